@@ -15,6 +15,7 @@
 use std::fs::File;
 use std::io::{self, Read as _, Write as _};
 use std::os::fd::OwnedFd;
+use std::os::unix::net::UnixStream;
 use std::path::Path;
 
 use crate::format::{InitFailure, ProcessSpec};
@@ -50,7 +51,7 @@ impl Lease {
 /// Runs the program and answers how it ended.
 pub(crate) fn run(run: &ProcessSpec, told: &mut Option<File>, lease: Lease) -> Result<u8, InitFailure> {
     let signals = Signals::block().map_err(unprepared("block signals"))?;
-    let (end, teller) = io::pipe().map_err(unprepared("make a pipe"))?;
+    let (end, teller) = UnixStream::pair().map_err(unprepared("make a pair of sockets"))?;
     match system::fork_sibling().map_err(unprepared("make a process"))? {
         Fork::Child { .. } => {
             drop(end);
@@ -72,7 +73,7 @@ fn leave(told: &mut Option<File>) -> Result<(), InitFailure> {
     system::only_kill().map_err(unprepared("let go of capabilities"))
 }
 
-/// Passes signals on until the reaper tells how the program has ended.
+/// Passes signals on until the reaper tells how the program has ended, and confirms that.
 fn front(reaper: i32, signals: &Signals, mut end: File) -> Result<u8, InitFailure> {
     loop {
         let [has_ended] = system::wait(signals, [&end]).map_err(unprepared("wait"))?;
@@ -81,6 +82,7 @@ fn front(reaper: i32, signals: &Signals, mut end: File) -> Result<u8, InitFailur
             let mut code = [KILLED];
             // A reaper that was killed tells nothing, and its program was killed with it.
             drop(end.read(&mut code));
+            drop(end.write_all(&code));
             let [code] = code;
             return Ok(code);
         }
@@ -105,7 +107,8 @@ fn reap(
         let [has_no_caller, has_no_front] =
             system::wait(signals, [&lease.0, &front]).map_err(unprepared("wait"))?;
         if has_no_caller || has_no_front {
-            kill_all(child);
+            system::kill(child, system::SIGKILL);
+            kill_orphans();
             break KILLED;
         }
         pass_on(signals, child);
@@ -113,8 +116,10 @@ fn reap(
             break status;
         }
     };
-    // The front may have been killed.
-    drop(front.write_all(&[code]));
+    // A front that is killed hangs up its terminal before the kernel closes its socket. So the program may have ended of that.
+    if front.write_all(&[code]).and_then(|()| front.read_exact(&mut [0])).is_err() {
+        kill_orphans();
+    }
     drop(front);
     while system::reap(true).is_some() {}
     Ok(code)
@@ -162,8 +167,7 @@ fn child(run: &ProcessSpec, parent: i32) -> InitFailure {
 }
 
 /// Ends everything that came of the program. Orphans become children of this process, so there are fewer each time.
-fn kill_all(child: i32) {
-    system::kill(child, system::SIGKILL);
+fn kill_orphans() {
     loop {
         for orphan in system::children() {
             system::kill(orphan, system::SIGKILL);
