@@ -13,6 +13,7 @@ mod guard;
 mod install;
 mod previous_version;
 mod prove;
+mod room;
 mod shell;
 mod slowest;
 mod tally;

@@ -7,6 +7,7 @@ use crate::bpf;
 use crate::deb;
 use crate::install;
 use crate::previous_version;
+use crate::room;
 use crate::shell::{CommandError, Shell};
 use crate::tally::{Outcome, Tally, counted, whole};
 use crate::workspace::{PROFILE, RELEASE, Workspace, host};
@@ -63,6 +64,7 @@ pub(crate) fn prove_long(house: &Workspace) -> Result<ExitCode, CommandError> {
 
 /// Builds everything that scenarios need.
 fn build(house: &Workspace, tally: &mut Tally, faulty: fn(&Workspace) -> Result<(), CommandError>) {
+    room::make(house);
     tally.step("install", || install::all(house).map(|()| Outcome::passed()));
     tally.step("build", || {
         house.build(PROFILE)?;
