@@ -7,7 +7,9 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
+use super::failed::expect;
 use super::hosts::Inside;
+use super::json::Fields as _;
 use super::{Context as _, Failed, Running};
 
 /// The binary, and the home in which it keeps its contexts.
@@ -141,6 +143,18 @@ impl Mill {
     pub fn json(&self, args: &[&str]) -> Result<Value, Failed> {
         let ran = self.ok(&[args, &["--json"]].concat())?;
         serde_json::from_str(&ran.out).or_fail(format_args!("`mill {} --json`: {}", args.join(" "), ran.out))
+    }
+
+    /// Checks that `mill status` has no warning but those of a disk that fills up: a scenario has no influence on how
+    /// full the machine's disk is.
+    ///
+    /// # Errors
+    /// It has another one.
+    pub fn warns_of_nothing(&self) -> Result<(), Failed> {
+        let status = self.json(&["status"])?;
+        let is_of_the_disk = |warning: &Value| warning.to_string().contains("a node's disk is ");
+        let ill = status.list("/warnings")?.iter().find(|warning| !is_of_the_disk(warning));
+        expect(ill.is_none(), "`mill status` warns of nothing", ill)
     }
 
     /// Runs a streaming command with `--json` that must succeed; answers one document per line.

@@ -83,7 +83,8 @@ pub(super) fn forms(hosts: &Hosts) -> Result<String, Failed> {
             })
         };
         let all = ["node-1", "node-2", "node-3"].into_iter().all(is_ready);
-        expect(all && status.out.starts_with("CLUSTER: 3 nodes, all healthy\n"), "it is formed", &status)?;
+        expect(all && status.out.starts_with("CLUSTER: 3 nodes, "), "it is formed", &status)?;
+        host.mill.warns_of_nothing()?;
     }
     Ok(token)
 }

@@ -205,7 +205,7 @@ fn looking(world: &World) -> Result<(), Failed> {
     let id = world.settled("shop", "web", 2)?.first().or_fail("an alloc")?.text("/id")?.to_owned();
     let node = mill.json(&["nodes"])?.text("/0/name")?.to_owned();
     for (args, says) in [
-        (&["status"][..], "CLUSTER: 1 node, all healthy"),
+        (&["status"][..], "CLUSTER: 1 node, "),
         (&["services"], "shop/web"),
         (&["allocs"], id.as_str()),
         (&["nodes"], "ready, leader"),
@@ -227,6 +227,7 @@ fn looking(world: &World) -> Result<(), Failed> {
         let answer = mill.json(args)?;
         expect(answer.is_object() || answer.is_array(), "and JSON to programs", &answer)?;
     }
+    mill.warns_of_nothing()?;
     let report = mill.json(&["doctor"])?;
     // The scenario has no influence on how full its disk is.
     let is_ours = |finding: &&Value| !finding.is("/check", "disk");
