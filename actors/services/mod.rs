@@ -11,20 +11,24 @@
 
 mod resolvers;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use mill_control::{dns, ingress, services};
 use mill_drivers::containers::Containers as _;
 use mill_drivers::datapath::{Datapath as _, DatapathError};
 use mill_drivers::node_drivers::Drivers;
+use mill_drivers::sockets::{PortFilter, Sockets as _};
+use mill_model::NodeId;
 use mill_model::dns::DnsTable;
 use mill_model::ingress::IngressTable;
+use mill_model::limits::MAPPED_PORTS;
 use mill_model::ports::ServiceTable;
 use serde_json::{Value, json};
 use strum::IntoStaticStr;
 use tokio::sync::watch;
-use tracing::warn;
+use tracing::{info, warn};
 
 pub use resolvers::Resolvers;
 
@@ -73,6 +77,8 @@ pub struct Services<D> {
     is_stale: bool,
     /// The table that the kernel has, as far as is known.
     table: Option<ServiceTable>,
+    /// Nodes that were down at the last write, which ended connections to them.
+    lost: BTreeSet<NodeId>,
     /// The tables that the plane was sent last.
     routes: Option<Arc<IngressTable>>,
     names: Option<Arc<DnsTable>>,
@@ -97,6 +103,7 @@ impl<D: Drivers> Actor for Services<D> {
             writing: None,
             is_stale: false,
             table: None,
+            lost: BTreeSet::new(),
             routes: None,
             names: None,
             due: None,
@@ -133,6 +140,20 @@ impl<D: Drivers> Actor for Services<D> {
             "hosts": self.routes.as_ref().map(|routes| routes.hosts.len()),
             "trouble": self.trouble,
         })
+    }
+}
+
+/// Ends connections to mapped ports of lost nodes. A client would wait for its answer for ever.
+async fn disconnect(drivers: &impl Drivers, lost: &BTreeSet<IpAddr>) {
+    if lost.is_empty() {
+        return;
+    }
+    let ports = PortFilter::Range(*MAPPED_PORTS.start(), *MAPPED_PORTS.end());
+    match drivers.sockets().disconnect(lost, &ports).await {
+        Ok(connections) => info!(?lost, connections, "connections to lost nodes are ended"),
+        Err(error) => {
+            warn!(?lost, error = mill_drivers::error_chain(&error), "connections to lost nodes may hang");
+        }
     }
 }
 
@@ -182,17 +203,23 @@ impl<D: Drivers> Services<D> {
         self.index = index;
         let mut table = services::table(&cluster, &down);
         table.extend(dns::entries(&cluster, self.args.served.borrow().name_server));
+        let lost = down.difference(&self.lost).filter_map(|node| Some(cluster.nodes.get(node)?.address()));
+        let lost: BTreeSet<IpAddr> = lost.collect();
         // Most changes of the state concern no replica that serves.
-        if self.table.as_ref() == Some(&table) {
+        if lost.is_empty() && self.table.as_ref() == Some(&table) {
+            self.lost = down;
             return;
         }
         self.table = Some(table.clone());
+        self.lost = down;
         let drivers = self.args.drivers.clone();
         let write = async move {
             if let Err(error) = drivers.containers().follow_resolvers().await {
                 warn!(%error, "containers aren't told of the node's name servers; another attempt follows");
             }
-            drivers.datapath().serve(&table).await
+            let served = drivers.datapath().serve(&table).await;
+            disconnect(&drivers, &lost).await;
+            served
         };
         self.writing = Some(ctx.spawn_task("write", write, Msg::Written));
     }
@@ -206,7 +233,7 @@ impl<D: Drivers> Services<D> {
             }
             Err(error) => {
                 let error = mill_drivers::error_chain(&error);
-                self.table = None;
+                (self.table, self.lost) = (None, BTreeSet::new());
                 warn!(error, "service addresses can't be written; another attempt follows");
                 self.trouble = Some(error);
                 ctx.timings().leader_round

@@ -1,5 +1,6 @@
 //! A replica is told to stop only when no node leads connections to it any more.
 
+use mill_model::NodeId;
 use mill_model::ports::ServiceTable;
 use mill_model::spec::defaults;
 use tokio::time::Instant;
@@ -69,5 +70,26 @@ async fn replica_stops_when_its_visitors_have_their_answers_or_its_drain_is_over
         assert_eq!(begun.elapsed() >= drain, !is_answered, "{:?}", begun.elapsed());
         ingress.hold_requests(0);
         town.settles().await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn connections_to_a_lost_node_end_on_the_others() {
+    let mut town = TestCluster::with_cluster(3, 79).await;
+    town.machines.iter().for_each(|machine| machine.fakes.datapath.be_able());
+    let begun = town.machines[0].begin(&SHOP.replace("port 80;", "port 80; replicas 3;")).await;
+    town.machines[0].end_of(begun.id).await;
+    town.settles().await;
+    let lost = (town.leader().await + 1) % 3;
+    let id = NodeId(u64::try_from(lost).unwrap() + 1);
+    let address = town.machines[lost].cluster().nodes[&id].address();
+    town.machines[lost].kill().await;
+    for other in (0..3).filter(|other| *other != lost) {
+        let ended = || town.machines[other].fakes.sockets.lost();
+        until("nobody waits for it", async || {
+            if ended().is_empty() { Err("connections go on".to_owned()) } else { Ok(()) }
+        })
+        .await;
+        assert_eq!(ended(), [address].into());
     }
 }

@@ -19,6 +19,7 @@ pub struct FakeSockets {
 struct State {
     listeners: Vec<Listener>,
     abstracts: Vec<AbstractListener>,
+    lost: BTreeSet<IpAddr>,
     broken: bool,
 }
 
@@ -50,6 +51,11 @@ impl FakeSockets {
         self.lock().broken = broken;
     }
 
+    /// The machines to which connections were ended.
+    pub fn lost(&self) -> BTreeSet<IpAddr> {
+        self.lock().lost.clone()
+    }
+
     fn lock(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -71,6 +77,11 @@ impl Sockets for FakeSockets {
 
     async fn abstract_listeners(&self) -> Result<Vec<AbstractListener>, SocketsError> {
         Ok(self.lock().abstracts.clone())
+    }
+
+    async fn disconnect(&self, machines: &BTreeSet<IpAddr>, _: &PortFilter) -> Result<usize, SocketsError> {
+        self.lock().lost.extend(machines);
+        Ok(0)
     }
 }
 

@@ -40,6 +40,13 @@ pub trait Sockets: Clone + Send + Sync + 'static {
 
     /// Lists the programs that can be reached at an abstract name in this network namespace.
     fn abstract_listeners(&self) -> impl Future<Output = Result<Vec<AbstractListener>, SocketsError>> + Send;
+
+    /// Ends the machine's connections to these ports of other machines, and counts them.
+    fn disconnect(
+        &self,
+        machines: &BTreeSet<IpAddr>,
+        ports: &PortFilter,
+    ) -> impl Future<Output = Result<usize, SocketsError>> + Send;
 }
 
 /// Selection of ports for a query.
@@ -105,6 +112,8 @@ pub enum SocketsError {
     /// The kernel's tables can't be read.
     #[error("failed to read {path}")]
     Read { path: String, source: io::Error },
+    #[error("the kernel doesn't end connections")]
+    Disconnect { source: io::Error },
     /// The work was cancelled: the runtime shuts down.
     #[error("looking for listeners was cancelled")]
     Cancelled,

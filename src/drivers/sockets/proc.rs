@@ -10,8 +10,11 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io;
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
+
+use rustix::io::Errno;
 
 use super::tables::{Row, TABLES, rows};
 use super::{AbstractListener, Listener, PortFilter, SocketHolder, Sockets, SocketsError, diag};
@@ -57,6 +60,16 @@ impl Sockets for ProcSockets {
 
     async fn abstract_listeners(&self) -> Result<Vec<AbstractListener>, SocketsError> {
         self.read_abstract_listeners().await
+    }
+
+    async fn disconnect(
+        &self,
+        machines: &BTreeSet<IpAddr>,
+        ports: &PortFilter,
+    ) -> Result<usize, SocketsError> {
+        let (machines, ports) = (machines.clone(), ports.clone());
+        let refused = |error: Errno| SocketsError::Disconnect { source: error.into() };
+        off_thread(move || diag::disconnect(&machines, &ports).map_err(refused)).await
     }
 }
 
