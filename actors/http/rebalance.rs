@@ -8,7 +8,7 @@ use mill_api::rebalance::{Rebalance, RebalanceState, ReplicaMove};
 use mill_api::{ApiError, Code};
 use mill_control::leader::{DownNodes, moves};
 use mill_fsm::{Alloc, Cluster, Command, MovingReplica, RebalanceEnd};
-use mill_model::limits::MOVES_SHOWN_MAX;
+use mill_model::limits::{MOVES_SHOWN_MAX, TRUSTED_PROXIES_MAX};
 use mill_model::{AllocId, ClusterSettings, NodeId, NodeName, SettingsChange};
 use tokio::sync::Mutex;
 use tokio::task::JoinError;
@@ -20,7 +20,7 @@ use super::reads::JsonResult;
 use super::server::Server;
 
 pub(super) async fn settings(VisibleCluster(cluster): VisibleCluster) -> Json<ClusterSettings> {
-    Json(cluster.settings)
+    Json(cluster.settings.clone())
 }
 
 pub(super) async fn change_settings<B: Backend>(
@@ -28,11 +28,17 @@ pub(super) async fn change_settings<B: Backend>(
     Extension(caller): Extension<Caller>,
     Body(change): Body<SettingsChange>,
 ) -> JsonResult<ClusterSettings> {
-    let settings = server.cluster().settings.changed(change);
+    if change.trusted_proxies.as_ref().is_some_and(|networks| networks.len() > TRUSTED_PROXIES_MAX) {
+        return Err(ApiError::new(Code::BadRequest, "the trusted proxies can't be set")
+            .because(format!("they are more than {TRUSTED_PROXIES_MAX} networks"))
+            .hint("name fewer and larger networks")
+            .into());
+    }
+    let settings = server.cluster().settings.changed(&change);
     let caller = caller.answering(&settings);
     server
-        .write(&caller, Command::ChangeSettings(change), |cluster, _| {
-            cluster.settings.changed(change) == cluster.settings
+        .write(&caller, Command::ChangeSettings(change.clone()), |cluster, _| {
+            cluster.settings.changed(&change) == cluster.settings
         })
         .await?;
     Ok(Json(settings))

@@ -31,11 +31,18 @@ pub(super) async fn list<B: Backend>(
 fn routes(cluster: &Cluster, down: &DownNodes) -> Vec<HostRoute> {
     let mut routes = vec![];
     for (host, entry) in ingress::table(cluster, down).hosts {
-        let certificate = certificate(cluster, &host);
+        let mut certificate = certificate(cluster, &host);
+        if entry.paths.values().all(|path| path.https_off) {
+            certificate = HostCertificate {
+                until: certificate.until,
+                exemption: Some("its routes have `https=\"off\"`".to_owned()),
+                ..HostCertificate::default()
+            };
+        }
         routes.extend(entry.paths.into_iter().map(|(path, found)| HostRoute {
             host: host.clone(),
             path,
-            service: found.service,
+            service: found.service.clone(),
             healthy: count(found.replicas.len()),
             certificate: certificate.clone(),
         }));

@@ -1,7 +1,8 @@
 //! Keeps the ingress of this node as the tables say.
 //!
 //! - owns: nothing that lasts; the table is on the plane's disk
-//! - messages from: the tables, and its own timer, since a port that another program has may become free
+//! - messages from: the tables; the driver, when places for visitors run out; its own timer, since a port that another program has may
+//!   become free
 //! - fails when: the tables' publisher is gone
 //! - restarted by: the plane's root, without limit
 
@@ -47,6 +48,8 @@ pub struct Ingress<I> {
     table: Option<Arc<IngressTable>>,
     serving: Option<TaskHandle>,
     again: Option<TimerHandle>,
+    /// Waits for a crowd while there is no trouble.
+    crowding: Option<TaskHandle>,
     watching: TaskHandle,
 }
 
@@ -56,7 +59,7 @@ impl<I: Driver> kit::Actor for Ingress<I> {
 
     async fn start(ctx: &ActorContext<Self>, args: Args<I>) -> Result<Self, Crash> {
         let watching = watch(ctx, &args.tables);
-        let mut state = Self { args, table: None, serving: None, again: None, watching };
+        let mut state = Self { args, table: None, serving: None, again: None, crowding: None, watching };
         state.serve(ctx);
         Ok(state)
     }
@@ -109,6 +112,9 @@ impl<I: Driver> Ingress<I> {
             }
             self.args.trouble.send_replace(trouble.clone());
         }
+        let ingress = self.args.ingress.clone();
+        let crowded = async move { ingress.until_crowded().await };
+        self.crowding = trouble.is_none().then(|| ctx.spawn_task("watch places", crowded, |_| Msg::Again));
         self.again = trouble.map(|_| ctx.send_after(ctx.timings().ingress_retry, Msg::Again));
         // The tables may have changed meanwhile.
         self.serve(ctx);

@@ -8,7 +8,7 @@ use crate::kit::ActorTree;
 
 fn tables(hosts: &[&str]) -> Arc<Tables> {
     let hosts = hosts.iter().map(|host| ((*host).to_owned(), IngressHost::default())).collect();
-    let ingress = Some(Arc::new(IngressTable { hosts, acme_thumbprint: None }));
+    let ingress = Some(Arc::new(IngressTable { hosts, ..IngressTable::default() }));
     Arc::new(Tables { ingress, ..Tables::default() })
 }
 
@@ -39,4 +39,11 @@ async fn newest_table_is_served_also_while_a_port_is_taken() {
     ingress.take_port(None);
     tokio::time::sleep(timings.ingress_retry * 2).await;
     assert_eq!(*trouble_seen.borrow(), None, "it is tried again");
+
+    ingress.crowd(true);
+    moment().await;
+    assert!(trouble_seen.borrow().as_ref().unwrap().starts_with("places for visitors run out"));
+    ingress.crowd(false);
+    tokio::time::sleep(timings.ingress_retry * 2).await;
+    assert_eq!(*trouble_seen.borrow(), None);
 }

@@ -11,6 +11,7 @@ use std::net::{Ipv4Addr, SocketAddrV4};
 use std::sync::Arc;
 
 use mill_drivers::dns;
+use mill_drivers::handover::SocketStore;
 use mill_model::dns::DnsTable;
 use serde_json::{Value, json};
 use strum::IntoStaticStr;
@@ -36,6 +37,7 @@ pub struct Args {
     pub(crate) tables: watch::Receiver<Arc<Tables>>,
     /// Address on which the name server listens. `None` if it doesn't.
     pub address: watch::Sender<Option<SocketAddrV4>>,
+    pub sockets: SocketStore,
 }
 
 pub struct NameServer {
@@ -68,9 +70,7 @@ impl kit::Actor for NameServer {
             Msg::Changed(_) => return Err(Crash::because("the publisher of tables is gone")),
             Msg::Ended(ended) => {
                 let Err(error) = ended?;
-                warn!(%error, "the name server has no sockets; another attempt follows");
-                self.stop_serving();
-                self.again = Some(ctx.send_after(ctx.timings().dns_retry, Msg::Again));
+                self.try_again(ctx, &error);
             }
             Msg::Again => {
                 self.again = None;
@@ -95,28 +95,34 @@ impl NameServer {
             (Some(served), listen) if served.borrow().listen == listen => {
                 served.send_replace(table);
             }
-            (_, None) => self.stop_serving(),
+            (_, None) => self.close(),
             _ if self.again.is_some() => {}
             (_, Some(listen)) => self.serve(ctx, listen, table),
         }
     }
 
     fn serve(&mut self, ctx: &ActorContext<Self>, listen: Ipv4Addr, table: Arc<DnsTable>) {
-        self.stop_serving();
+        let server = match dns::NameServer::open(listen, &self.args.sockets) {
+            Ok(server) => server,
+            Err(error) => return self.try_again(ctx, &error),
+        };
+        info!(address = %server.address(), "the name server listens");
+        self.args.address.send_replace(Some(server.address()));
         let (publish, tables) = watch::channel(table);
         self.table = Some(publish);
-        let (address, timings) = (self.args.address.clone(), Arc::clone(ctx.timings()));
-        let serve = async move {
-            let server = dns::NameServer::open(listen).await?;
-            info!(address = %server.address(), "the name server listens");
-            address.send_replace(Some(server.address()));
-            server.serve(tables, timings).await
-        };
+        let serve = server.serve(tables, Arc::clone(ctx.timings()));
         self.serving = Some(ctx.spawn_task("serve", serve, Msg::Ended));
     }
 
-    fn stop_serving(&mut self) {
+    fn try_again(&mut self, ctx: &ActorContext<Self>, error: &io::Error) {
+        warn!(%error, "the name server has no sockets; another attempt follows");
+        self.close();
+        self.again = Some(ctx.send_after(ctx.timings().dns_retry, Msg::Again));
+    }
+
+    fn close(&mut self) {
         (self.serving, self.table) = (None, None);
+        dns::NameServer::close(&self.args.sockets);
         self.args.address.send_replace(None);
     }
 }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::str::FromStr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use mill_model::Workload;
@@ -14,12 +15,13 @@ use super::UnreadableTables;
 type Read<T> = Result<T, UnreadableTables>;
 
 pub(super) fn write(table: &IngressTable) -> v1::Ingress {
-    let path = |(prefix, path): (&String, &IngressPath)| v1::IngressPath {
+    let path = |(prefix, path): (&String, &Arc<IngressPath>)| v1::IngressPath {
         prefix: prefix.clone(),
         project: path.service.project.to_string(),
         service: path.service.name.to_string(),
         websocket: path.websocket,
         h2c: path.h2c,
+        https_off: path.https_off,
         replicas: path.replicas.iter().map(ToString::to_string).collect(),
     };
     let certificate = |certificate: &SealedCertificate| v1::SealedCertificate {
@@ -34,6 +36,7 @@ pub(super) fn write(table: &IngressTable) -> v1::Ingress {
     v1::Ingress {
         hosts: table.hosts.iter().map(host).collect(),
         acme_thumbprint: table.acme_thumbprint.clone(),
+        trusted_proxies: table.trusted_proxies.iter().map(ToString::to_string).collect(),
     }
 }
 
@@ -42,8 +45,9 @@ pub(super) fn read(message: &v1::Ingress) -> Read<IngressTable> {
         let service =
             Workload { project: text(&path.project, "project")?, name: text(&path.service, "service")? };
         let replicas = path.replicas.iter().map(|address| text(address, "address")).collect::<Read<_>>()?;
-        let found = IngressPath { service, websocket: path.websocket, h2c: path.h2c, replicas };
-        Ok((path.prefix.clone(), found))
+        let v1::IngressPath { websocket, h2c, https_off, .. } = *path;
+        let found = IngressPath { service, websocket, h2c, https_off, replicas };
+        Ok((path.prefix.clone(), Arc::new(found)))
     };
     let certificate = |certificate: &v1::SealedCertificate| SealedCertificate {
         chain: certificate.chain.as_str().into(),
@@ -55,7 +59,9 @@ pub(super) fn read(message: &v1::Ingress) -> Read<IngressTable> {
         Ok((host.name.clone(), IngressHost { paths, certificate }))
     };
     let hosts = message.hosts.iter().map(host).collect::<Read<_>>()?;
-    Ok(IngressTable { hosts, acme_thumbprint: message.acme_thumbprint.clone() })
+    let trusted_proxies =
+        message.trusted_proxies.iter().map(|network| text(network, "network")).collect::<Read<_>>()?;
+    Ok(IngressTable { hosts, acme_thumbprint: message.acme_thumbprint.clone(), trusted_proxies })
 }
 
 fn text<T: FromStr>(text: &str, field: &'static str) -> Read<T> {
@@ -95,12 +101,14 @@ mod tests {
     fn routes_read_back_what_was_written() {
         let service = Workload { project: "shop".parse().unwrap(), name: "web".parse().unwrap() };
         let replicas = ["10.99.0.1:20000".parse().unwrap(), "10.99.0.2:20001".parse().unwrap()].into();
-        let path = IngressPath { service, websocket: true, h2c: false, replicas };
+        let path = IngressPath { service, websocket: true, h2c: false, https_off: true, replicas };
         let certificate = SealedCertificate { chain: "chain".into(), key: [1, 2].as_slice().into() };
-        let host = IngressHost { paths: [("/".to_owned(), path)].into(), certificate: Some(certificate) };
+        let host =
+            IngressHost { paths: [("/".to_owned(), Arc::new(path))].into(), certificate: Some(certificate) };
         let table = IngressTable {
             hosts: [("shop.test".to_owned(), host)].into(),
             acme_thumbprint: Some("thumb".to_owned()),
+            trusted_proxies: vec!["10.0.0.0/8".parse().unwrap()],
         };
         let mut wire = write(&table);
         assert_eq!(read(&wire).unwrap(), table);

@@ -25,6 +25,7 @@ use std::marker::PhantomData;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use mill_drivers::handover::SocketStore;
 use mill_drivers::ingress::Ingress;
 use mill_drivers::logs::Logs;
 use mill_drivers::mesh::Mesh;
@@ -60,6 +61,8 @@ pub struct Config {
     pub data: PathBuf,
     /// Its socket, `/run/mill/plane.sock`.
     pub socket: PathBuf,
+    /// The sockets that it listens on beyond its own end.
+    pub sockets: SocketStore,
 }
 
 /// Error of starting a data plane.
@@ -150,7 +153,8 @@ impl<L: Logs, M: Mesh, I: Ingress> kit::Actor for Plane<L, M, I> {
             ingress_actor::Args { ingress: args.ingress, tables: tables_seen.clone(), trouble };
         ctx.spawn_child::<ingress_actor::Ingress<I>>("ingress", args_of_ingress, Restart::Forever)?;
         let (address, name_server) = watch::channel(None);
-        let args_of_name_server = name_server::Args { tables: tables_seen.clone(), address };
+        let sockets = args.config.sockets.clone();
+        let args_of_name_server = name_server::Args { tables: tables_seen.clone(), address, sockets };
         ctx.spawn_child::<NameServer>("name-server", args_of_name_server, Restart::Forever)?;
         let readers = logs::Args { logs: args.logs, tables: tables_seen, progress };
         ctx.spawn_child::<Readers<L>>("logs", readers, Restart::OnCrash)?;

@@ -1,5 +1,6 @@
 //! Names on the wire and on the plane's disk.
 
+use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 use mill_model::dns::{DnsRecord, DnsTable};
@@ -23,7 +24,12 @@ pub(super) fn write(table: &DnsTable) -> v1::Dns {
         name: name.clone(),
         records: records.iter().map(record).collect(),
     });
-    v1::Dns { listen: table.listen.map(|address| address.to_string()), names: names.collect() }
+    let text = |address: Option<Ipv4Addr>| address.map(|address| address.to_string());
+    v1::Dns {
+        listen: text(table.listen),
+        service_address: text(table.service_address),
+        names: names.collect(),
+    }
 }
 
 pub(super) fn read(message: &v1::Dns) -> Result<Arc<DnsTable>, UnreadableTables> {
@@ -43,9 +49,10 @@ pub(super) fn read(message: &v1::Dns) -> Result<Arc<DnsTable>, UnreadableTables>
         Ok((name.name.clone(), name.records.iter().map(record).collect::<Result<_, _>>()?))
     };
     let records = message.names.iter().map(name).collect::<Result<_, _>>()?;
-    let listen =
-        message.listen.as_ref().map(|address| address.parse().map_err(wrong("listen"))).transpose()?;
-    Ok(Arc::new(DnsTable { listen, records }))
+    let address =
+        |text: &Option<String>| text.as_ref().map(|text| text.parse().map_err(wrong("address"))).transpose();
+    let (listen, service_address) = (address(&message.listen)?, address(&message.service_address)?);
+    Ok(Arc::new(DnsTable { listen, service_address, records }))
 }
 
 #[cfg(test)]
@@ -54,7 +61,8 @@ mod tests {
 
     #[test]
     fn names_read_back_what_was_written() {
-        let mut table = DnsTable { listen: Some([10, 99, 0, 1].into()), ..DnsTable::default() };
+        let (listen, service_address) = (Some([10, 99, 0, 1].into()), Some([10, 98, 0, 1].into()));
+        let mut table = DnsTable { listen, service_address, ..DnsTable::default() };
         table.insert("db.shop.mill", DnsRecord::Address([10, 98, 0, 7].into()));
         table
             .insert("db.shop.mill", DnsRecord::Replica { host: "node-1.node.mill".to_owned(), port: 20_000 });

@@ -28,7 +28,8 @@ fn logs(node: &Path) -> FileLogs {
 fn be_a_plane_if_told() {
     let Some(node) = std::env::var_os(BE_A_PLANE) else { return };
     let node = PathBuf::from(node);
-    let config = Config { data: node.join("plane"), socket: node.join("plane.sock") };
+    let config =
+        Config { data: node.join("plane"), socket: node.join("plane.sock"), sockets: Default::default() };
     runtime(&Timings::default()).unwrap().block_on(async {
         let plane = start(
             config,

@@ -36,7 +36,11 @@ impl Node {
     }
 
     fn config(&self) -> Config {
-        Config { data: self.path().join("plane"), socket: self.path().join("plane.sock") }
+        Config {
+            data: self.path().join("plane"),
+            socket: self.path().join("plane.sock"),
+            sockets: Default::default(),
+        }
     }
 
     async fn plane(&self) -> ActorTree<Msg> {

@@ -61,6 +61,8 @@ pub enum Msg {
     /// A plane that this room started has ended.
     #[strum(serialize = "plane-ended")]
     PlaneEnded(Result<Result<LaunchEnd, ProcessError>, TaskPanicked>),
+    /// The plane lends its listening sockets no more.
+    Lent(Result<(), TaskPanicked>),
     /// Time to try again.
     Again,
 }
@@ -111,6 +113,9 @@ pub struct PlaneLink<L: Logs, O> {
     busy: Option<TaskHandle>,
     sending: Option<TaskHandle>,
     running: Option<TaskHandle>,
+    /// True until the plane that was started here is found or has ended. It may live on after another has replaced it.
+    is_starting: bool,
+    holding: Option<TaskHandle>,
     again: Option<TimerHandle>,
 }
 
@@ -141,15 +146,19 @@ impl<L: Logs, O: Launcher> PlaneLink<L, O> {
         };
         info!(pid = followed.status.pid, revision = followed.status.installed_revision, "plane found");
         self.plane = Some(plane);
+        self.is_starting = false;
+        let (launcher, socket) = (self.args.plane.clone(), self.args.socket.clone());
+        let hold = async move { launcher.hold_sockets(&socket).await };
+        self.holding = Some(ctx.spawn_task("hold sockets", hold, Msg::Lent));
         self.revision = self.revision.max(followed.status.installed_revision);
         // Whatever it has: it gets ours.
         self.changed = true;
         self.followed(ctx, Ok(followed)).await
     }
 
-    /// Starts a plane unless one that this room started still runs. If another runs after all, ours leaves by itself.
+    /// Starts a plane unless one is starting. If another runs after all, ours leaves by itself.
     fn start_plane(&mut self, ctx: &Hand<L, O>) {
-        if self.running.is_none() {
+        if !std::mem::replace(&mut self.is_starting, true) {
             let plane = self.args.plane.clone();
             self.running = Some(ctx.spawn_task("plane", async move { plane.run().await }, Msg::PlaneEnded));
         }
@@ -240,9 +249,12 @@ impl<L: Logs, O: Launcher> PlaneLink<L, O> {
         &mut self,
         result: Result<Result<LaunchEnd, ProcessError>, TaskPanicked>,
     ) -> Result<(), Crash> {
-        self.running = None;
+        (self.running, self.is_starting) = (None, false);
         match result? {
             Ok(LaunchEnd::Elsewhere) => {}
+            Ok(LaunchEnd::Status(status)) if status.success() => {
+                info!("the plane that was started here has stopped");
+            }
             Ok(ended) => warn!(?ended, "the plane that was started here has ended"),
             Err(error) => {
                 warn!(error = %Crash::from(error), "no plane can be started");
@@ -294,6 +306,8 @@ impl<L: Logs, O: Launcher> kit::Actor for PlaneLink<L, O> {
             busy: None,
             sending: None,
             running: None,
+            is_starting: false,
+            holding: None,
             again: None,
         };
         state.connect(ctx);
@@ -322,6 +336,7 @@ impl<L: Logs, O: Launcher> kit::Actor for PlaneLink<L, O> {
             Msg::Followed(result) => self.followed(ctx, result?).await?,
             Msg::Sent(result) => self.sent(ctx, result?).await,
             Msg::PlaneEnded(result) => self.plane_ended(result)?,
+            Msg::Lent(ended) => ended?,
             Msg::Again => self.connect(ctx),
         }
         Ok(())

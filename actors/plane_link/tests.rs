@@ -55,7 +55,11 @@ impl Planes {
     }
 
     async fn start(&self) {
-        let config = plane::Config { data: self.path().join("plane"), socket: self.socket() };
+        let config = plane::Config {
+            data: self.path().join("plane"),
+            socket: self.socket(),
+            sockets: Default::default(),
+        };
         let tree = plane::start(
             config,
             self.logs(),

@@ -28,6 +28,9 @@ const THE_WHOLE_SERVER: &[u8] = &[0, 0, 0, 0, 0];
 const SERVING: &[u8] = &[0, 0, 0, 0, 2, 8, 1];
 const NOT_SERVING: &[u8] = &[0, 0, 0, 0, 2, 8, 2];
 
+/// A stream in both directions, whose messages are sent back.
+const ECHO: &str = "/Echo/Stream";
+
 /// Returns true if the program should be unhealthy.
 pub(crate) fn is_ill() -> bool {
     Path::new(&settings::text("ILL_FILE", "/tmp/ill")).exists()
@@ -87,22 +90,25 @@ async fn converse(client: TcpStream) -> Result<(), h2::Error> {
 }
 
 async fn answer(mut request: Request<RecvStream>, mut respond: SendResponse<Bytes>) -> Result<(), h2::Error> {
-    let mut asked = vec![];
+    let mut head = Response::new(());
+    head.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
+    let mut stream = respond.send_response(head, false)?;
+    let (mut asked, is_echo) = (vec![], request.uri().path() == ECHO);
     while let Some(part) = request.body_mut().data().await {
         let part = part?;
-        asked.extend_from_slice(&part);
         request.body_mut().flow_control().release_capacity(part.len())?;
+        match is_echo {
+            true => stream.send_data(part, false)?,
+            false => asked.extend_from_slice(&part),
+        }
     }
     let is_check = request.method() == Method::POST && request.uri().path() == CHECK;
     // codes of gRPC: 0 is OK, 5 is NOT_FOUND, 12 is UNIMPLEMENTED
     let (message, code) = match (is_check, asked == THE_WHOLE_SERVER) {
         (true, true) => (Some(if is_ill() { NOT_SERVING } else { SERVING }), "0"),
         (true, false) => (None, "5"),
-        (false, _) => (None, "12"),
+        (false, _) => (None, if is_echo { "0" } else { "12" }),
     };
-    let mut head = Response::new(());
-    head.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
-    let mut stream = respond.send_response(head, false)?;
     if let Some(message) = message {
         stream.send_data(Bytes::from_static(message), false)?;
     }

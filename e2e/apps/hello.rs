@@ -1,4 +1,4 @@
-//! A small HTTP/1.1 server that finishes open requests after its stop signal.
+//! A small HTTP/1.1 server that finishes open requests after its stop signal. A WebSocket gets back all that it sends.
 
 use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
@@ -99,6 +99,13 @@ impl Server {
                 return Ok(());
             }
             let request = read_head(&mut requests)?;
+            if request.upgrades {
+                answers.write_all(
+                    b"HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n",
+                )?;
+                answers.set_read_timeout(None)?;
+                return io::copy(&mut requests, &mut answers).map(drop);
+            }
             io::copy(&mut (&mut requests).take(request.body), &mut io::sink())?;
             let (status, text) = self.answer(&request.path);
             thread::sleep(self.reply_after);
@@ -177,6 +184,8 @@ struct Request {
     body: u64,
     /// True if the client wants the connection closed after the answer.
     last: bool,
+    /// True if the client wants a WebSocket.
+    upgrades: bool,
 }
 
 /// Reads a request's head.
@@ -186,7 +195,7 @@ fn read_head(requests: &mut BufReader<TcpStream>) -> io::Result<Request> {
     read_line(&mut head, &mut first)?;
     let target = first.split(' ').nth(1).unwrap_or("/");
     let path = target.split('?').next().unwrap_or(target).to_owned();
-    let mut request = Request { path, body: 0, last: false };
+    let mut request = Request { path, body: 0, last: false, upgrades: false };
     loop {
         let mut line = String::new();
         read_line(&mut head, &mut line)?;
@@ -194,6 +203,7 @@ fn read_head(requests: &mut BufReader<TcpStream>) -> io::Result<Request> {
         match name.to_ascii_lowercase().as_str() {
             "content-length" => request.body = value.trim().parse().map_err(io::Error::other)?,
             "connection" => request.last = value.trim().eq_ignore_ascii_case("close"),
+            "upgrade" => request.upgrades = true,
             _ => {}
         }
     }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::{Context as _, Failed};
 
 /// Longest wait for any part of an answer.
-const PATIENCE: Duration = Duration::from_secs(5);
+const PATIENCE: Duration = Duration::from_secs(10);
 
 #[derive(Debug)]
 pub struct Answer {

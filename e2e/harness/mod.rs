@@ -31,6 +31,7 @@ pub mod systemd_machine;
 pub mod terminal;
 pub mod tool;
 pub mod until;
+pub mod visitors;
 pub mod vm;
 pub mod world;
 

@@ -202,6 +202,19 @@ impl Node {
         processes::kill_9(i32::try_from(self.plane()?).or_fail("a process id")?)
     }
 
+    /// Has the plane stop, and waits until it has. The daemon starts another.
+    ///
+    /// # Errors
+    /// There is none, or it stays.
+    pub fn stop_plane(&self) -> Result<(), Failed> {
+        let plane = i32::try_from(self.plane()?).or_fail("a process id")?;
+        processes::terminate(plane)?;
+        until("the plane has stopped", READY_WITHIN, || {
+            let planes = processes::of(self.how.mill.binary(), "plane");
+            Ok(PollResult::at(planes.iter().all(|process| process.pid != plane), planes))
+        })
+    }
+
     pub fn data(&self) -> &Path {
         &self.how.data
     }

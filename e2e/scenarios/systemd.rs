@@ -15,7 +15,9 @@ use serde_json::Value;
 use super::{Scenario, ScenarioSetup};
 use crate::harness::failed::expect;
 use crate::harness::json::Fields as _;
+use crate::harness::steady_client::SteadyClient;
 use crate::harness::tool::Tool;
+use crate::harness::visitors;
 use crate::harness::world::SETTLES_WITHIN;
 use crate::harness::{
     Context as _, Failed, Machine, PollResult, SystemdMachine, http, namespaces, processes, until,
@@ -45,7 +47,17 @@ fn systemd(machine: &Machine, node: SystemdMachine, deb: &Path) -> Result<(), Fa
     deployed(&site)?;
     let asking = Asking::start(site.endpoints()?);
     let newer = newer(deb, &machine.folder)?;
+    let shop = visitors::Site { at: (Ipv4Addr::LOCALHOST, 80).into(), host: "shop.test" };
+    let visitors = [shop.by_new_connections(), shop.by_kept_connection(), shop.by_http2()?];
+    let mut socket = shop.websocket()?;
     upgraded(&site, &newer)?;
+    socket.echoes()?;
+    // The plane that the upgrade started is systemd's like any other.
+    site.node.ok(&["systemctl", "restart", UNITS[0], UNITS[1]])?;
+    expect(http::get_site(shop.at, shop.host, "/")?.status == 200, "the next plane answers", ())?;
+    visitors.iter().try_for_each(SteadyClient::all_answered)?;
+    drop((visitors, socket));
+    site.node.ok(&["systemctl", "reload", UNITS[0]])?;
     hung(&site)?;
     both_dead(&site)?;
     asking.end()?;
@@ -105,6 +117,7 @@ service "web" {{
     memory "32M"
     env {{ VERSION "v1" }}
     health path="/health" interval="1s"
+    route "shop.test" websocket=#true
 }}
 service "chatter" {{
     image "{image}"
@@ -128,9 +141,9 @@ service "chatter" {{
         let score: i32 = score.trim().parse().or_fail("a score")?;
         expect(score >= 0, "the kernel takes containers before the daemon", score)?;
     }
-    until("the pipes of six streams lie with systemd", SETTLES_WITHIN, || {
+    until("the pipes of six streams and four sockets lie with systemd", SETTLES_WITHIN, || {
         let count = site.node.property("mill-plane.service", "NFileDescriptorStore")?;
-        Ok(PollResult::at(count == "6", count))
+        Ok(PollResult::at(count == "10", count))
     })
 }
 
@@ -162,6 +175,10 @@ fn upgraded(site: &Site<'_>, newer: &Path) -> Result<(), Failed> {
     let package = site.node.bring(newer)?;
     site.node.ok(&["dpkg", "--install", &package])?;
     let after = site.pids()?;
+    until("systemd has each pipe and socket once", SETTLES_WITHIN, || {
+        let count = site.node.property("mill-plane.service", "NFileDescriptorStore")?;
+        Ok(PollResult::at(count == "10", count))
+    })?;
     expect(before.iter().zip(&after).all(|(old, new)| old != new), "other processes", (&before, &after))?;
     for pid in after {
         let runs = site.node.ok(&["readlink", &format!("/proc/{pid}/exe")])?;

@@ -103,7 +103,8 @@ impl Alarm {
             ),
             Self::Ingress => Advice::mend(
                 "visitors who come to this node don't reach every site, or see a certificate that browsers don't trust",
-                "another program has port 80 or 443: `mill doctor` names it; stop it, and the node goes on by itself",
+                "if another program has port 80 or 443, `mill doctor` names it: stop it, and the node goes on by itself. If \
+                 places for visitors run out, let the hosts point to more nodes",
             ),
             Self::Certificate => Advice::mend(
                 "it is tried again, after a longer pause each time; without a valid certificate visitors come by HTTP, and \

@@ -133,6 +133,7 @@ pub(crate) struct Route {
     pub(crate) path: String,
     pub(crate) websocket: bool,
     pub(crate) h2c: bool,
+    pub(crate) https_off: bool,
     pub(crate) port: NonZeroU16,
     pub(crate) span: Span,
     /// Fields that the grammar keeps for later, by name.

@@ -136,7 +136,14 @@ pub(crate) fn with_given(health: &draft::Health, check: HealthCheck) -> HealthCh
 
 fn route(route: &draft::Route) -> Route {
     let (host, path) = (route.host.clone(), route.path.clone());
-    Route { host, path, websocket: route.websocket, h2c: route.h2c, port: route.port }
+    Route {
+        host,
+        path,
+        websocket: route.websocket,
+        h2c: route.h2c,
+        https_off: route.https_off,
+        port: route.port,
+    }
 }
 
 /// A persistent volume implies stop-first: it has one writer.

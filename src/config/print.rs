@@ -206,11 +206,12 @@ impl Page {
     fn route(&mut self, route: &Route) {
         let path = unless_default(route.path.as_str(), &"/", |path| format!("path={}", text(path)));
         let h2c = route.h2c.then(|| "protocol=\"h2c\"".to_owned());
+        let https = route.https_off.then(|| "https=\"off\"".to_owned());
         let port = Some(format!("port={}", route.port));
         self.properties(
             "route",
             Some(text(&route.host)),
-            [path, flag("websocket", route.websocket), h2c, port],
+            [path, flag("websocket", route.websocket), h2c, https, port],
         );
     }
 

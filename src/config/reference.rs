@@ -265,6 +265,13 @@ const ROUTE: &[Field] = &[
         .default("`#false`"),
     field("protocol", "\"http\" or \"h2c\"", "What the service speaks: `h2c` for gRPC.", "protocol=\"h2c\"")
         .default("http"),
+    field(
+        "https",
+        "\"on\" or \"off\"",
+        "With `off`, HTTP is never redirected to HTTPS, and the route gets no certificate.",
+        "https=\"off\"",
+    )
+    .default("on"),
     PORT_OF,
     reserved("redirect", "Answer with a redirect.", "redirect=\"https://example.com\""),
     reserved("strip-prefix", "Take the prefix off before asking the service.", "strip-prefix=#true"),

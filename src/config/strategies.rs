@@ -245,10 +245,10 @@ fn health() -> impl Strategy<Value = (usize, Template, Vec<Template>, HealthChec
     )
 }
 
-fn routes() -> impl Strategy<Value = BTreeMap<(String, String), (bool, bool, usize)>> {
+fn routes() -> impl Strategy<Value = BTreeMap<(String, String), ([bool; 3], usize)>> {
     let host = "(\\*\\.)?[a-z0-9]{1,5}(\\.[a-z]{2,5}){0,2}";
     let path = prop_oneof![Just("/".to_owned()), "(/[a-z0-9._~-]{0,4}[a-z]){1,2}"];
-    btree_map((host, path), (any::<bool>(), any::<bool>(), 0..4_usize), 0..3)
+    btree_map((host, path), (any::<[bool; 3]>(), 0..4_usize), 0..3)
 }
 
 fn place() -> impl Strategy<Value = Vec<Place>> {
@@ -282,8 +282,8 @@ fn service() -> impl Strategy<Value = ServiceSpec> {
             };
             let first_stop = stop_first || persistent;
             let order = if first_stop { UpdateOrder::StopFirst } else { UpdateOrder::StartFirst };
-            let route = |((host, path), (websocket, h2c, index)): ((String, String), (bool, bool, usize))| {
-                Some(Route { host, path, websocket, h2c, port: tcp(&container.ports, index)? })
+            let route = |((host, path), ([websocket, h2c, https_off], index)): (_, ([bool; 3], usize))| {
+                Some(Route { host, path, websocket, h2c, https_off, port: tcp(&container.ports, index)? })
             };
             ServiceSpec {
                 name: WorkloadName::new("x").unwrap(),

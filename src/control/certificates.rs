@@ -1,5 +1,6 @@
 //! Selects the next host to get a certificate, and the time for it. Finds websites whose certificates aren't renewed.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use mill_fsm::Cluster;
@@ -35,9 +36,14 @@ pub fn exemption(host: &str, issuer: &Issuer) -> Option<&'static str> {
 /// The host whose order is due first, with its time. The past means: now.
 pub fn next(cluster: &Cluster) -> Option<(Timestamp, &str)> {
     let certificates = &cluster.certificates;
-    let hosts =
-        cluster.routed_hosts().into_iter().filter(|host| exemption(host, &certificates.issuer).is_none());
-    hosts.map(|host| (due(certificates.hosts.get(host)), host)).min()
+    ordered_hosts(cluster).into_iter().map(|host| (due(certificates.hosts.get(host)), host)).min()
+}
+
+/// The hosts for which certificates are ordered.
+fn ordered_hosts(cluster: &Cluster) -> BTreeSet<&str> {
+    let routes = cluster.routes().into_iter().filter(|(_, route)| !route.https_off);
+    let hosts = routes.map(|(_, route)| route.host.as_str());
+    hosts.filter(|host| exemption(host, &cluster.certificates.issuer).is_none()).collect()
 }
 
 /// Returns the time at which to order a certificate.
@@ -67,7 +73,6 @@ pub struct CertificateProblem<'a> {
 /// Returns the websites without a valid certificate, and those whose certificate should have been renewed by now.
 pub fn problems(cluster: &Cluster, now: Timestamp) -> Vec<CertificateProblem<'_>> {
     let certificates = &cluster.certificates;
-    let hosts = cluster.routed_hosts().into_iter();
     let judge = |host| {
         let known = certificates.hosts.get(host)?;
         let (issued, failure) = (known.issued.as_ref(), known.failure.as_ref());
@@ -81,7 +86,7 @@ pub fn problems(cluster: &Cluster, now: Timestamp) -> Vec<CertificateProblem<'_>
         let reason = failure.map(|failure| failure.reason.as_str());
         is_missing.then(|| CertificateProblem { host, until: issued.map(|issued| issued.until), reason })
     };
-    hosts.filter(|host| exemption(host, &certificates.issuer).is_none()).filter_map(judge).collect()
+    ordered_hosts(cluster).into_iter().filter_map(judge).collect()
 }
 
 /// Returns the record of a failed order.
@@ -140,9 +145,10 @@ mod tests {
             path: "/".to_owned(),
             websocket: false,
             h2c: false,
+            https_off: false,
             port: 80.try_into().unwrap(),
         };
-        web.routes = vec![route("a.com"), route("b.com")];
+        web.routes = vec![Route { https_off: true, ..route("0.com") }, route("a.com"), route("b.com")];
         world.begin(&project("shop", vec![web], vec![]), DeployKind::Deploy);
         assert_eq!(next(&world.cluster), Some((Timestamp(0), "a.com")));
 

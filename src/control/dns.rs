@@ -32,7 +32,8 @@ pub fn entries(cluster: &Cluster, name_server: Option<SocketAddrV4>) -> ServiceT
 
 /// The table of a node whose containers reach the name server at `listen`.
 pub fn table(cluster: &Cluster, down: &DownNodes, listen: Option<Ipv4Addr>) -> DnsTable {
-    let mut table = DnsTable { listen, ..DnsTable::default() };
+    let mut table =
+        DnsTable { listen, service_address: cluster.networks.name_server(), ..DnsTable::default() };
     let routes = cluster.routes();
     let websites = routes.iter().map(|(service, route)| (&service.project, route.host.as_str())).collect();
     for (service, address) in &cluster.addresses {
@@ -151,6 +152,7 @@ mod tests {
                 path: "/".to_owned(),
                 websocket: false,
                 h2c: false,
+                https_off: false,
                 port: PORT,
             };
             service.routes = host.map(route).into_iter().collect();

@@ -17,7 +17,8 @@ use crate::services::{is_serving, port_address};
 pub fn table(cluster: &Cluster, down: &DownNodes) -> IngressTable {
     let certificates = &cluster.certificates;
     let acme_thumbprint = certificates.account.as_ref().map(|account| account.thumbprint.clone());
-    let mut table = IngressTable { acme_thumbprint, ..IngressTable::default() };
+    let trusted_proxies = cluster.settings.trusted_proxies.clone();
+    let mut table = IngressTable { acme_thumbprint, trusted_proxies, ..IngressTable::default() };
     for (service, route) in cluster.routes() {
         let replicas = cluster.allocs_of(&service).filter(|alloc| is_serving(alloc, down));
         let replicas = replicas.filter_map(|alloc| address(cluster, alloc, route)).collect();
@@ -28,11 +29,9 @@ pub fn table(cluster: &Cluster, down: &DownNodes) -> IngressTable {
             key: Arc::clone(&issued.sealed_key),
         });
         // A route moves to another service of its project once the service before has given it up.
-        host.paths.entry(route.path.clone()).or_insert(IngressPath {
-            service,
-            websocket: route.websocket,
-            h2c: route.h2c,
-            replicas,
+        host.paths.entry(route.path.clone()).or_insert_with(|| {
+            let Route { websocket, h2c, https_off, .. } = *route;
+            Arc::new(IngressPath { service, websocket, h2c, https_off, replicas })
         });
     }
     table
@@ -84,7 +83,7 @@ mod tests {
         let number = port.try_into().unwrap();
         web.container.ports = vec![Port { name: None, number, protocol: Protocol::Tcp }];
         let (host, path) = ("shop.test".to_owned(), "/".to_owned());
-        web.routes = vec![Route { host, path, websocket: true, h2c: false, port: number }];
+        web.routes = vec![Route { host, path, websocket: true, h2c: false, https_off: false, port: number }];
         web
     }
 

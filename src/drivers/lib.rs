@@ -13,6 +13,7 @@ pub mod disk;
 pub mod dns;
 mod error_chain;
 mod files;
+pub mod handover;
 pub mod host;
 pub mod images;
 pub mod ingress;

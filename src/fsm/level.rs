@@ -26,7 +26,8 @@ use crate::deploy::StepReason;
 ///    moves of replicas.
 /// 8. Hosts that belong to one project; events about certificates; own issuers that are set again get a new account;
 ///    addresses that removed services had.
-pub const LEVEL: u32 = 8;
+/// 9. Trusted proxies; routes without HTTPS.
+pub const LEVEL: u32 = 9;
 
 /// The first at which a node may say what it is known by in the mesh.
 pub const MESH_KEYS: u32 = 4;
@@ -78,6 +79,9 @@ pub const FORMER_ADDRESSES: u32 = 8;
 /// From which on setting an issuer other than Let's Encrypt, even the same, has the cluster register anew.
 pub const NEW_ACCOUNTS: u32 = 8;
 
+/// From which on the settings name trusted proxies, and a route can do without HTTPS.
+pub const PROXIES: u32 = 9;
+
 /// Levels before this one have no cluster any more: what they know isn't told apart from it.
 const OLDEST: u32 = 2;
 
@@ -89,12 +93,16 @@ impl Command {
             Self::AdmitNode(new) if new.token.is_some() => JOIN_USES,
             Self::CreateToken(new) if new.uses.is_some() => JOIN_USES,
             Self::DeleteVolume(_) | Self::ForgetVolume(_) => VOLUMES,
+            Self::ChangeSettings(change) if change.trusted_proxies.is_some() => PROXIES,
             Self::ChangeSettings(_)
             | Self::BeginRebalance { .. }
             | Self::MoveReplica(_)
             | Self::EndRebalance(_) => REBALANCE,
             Self::StopAllocs { reason: StopReason::Moved, .. } => REBALANCE,
             Self::SetIssuer(_) | Self::SetAcmeAccount { .. } | Self::FinishOrder(_) => ROUTES,
+            Self::BeginDeploy { target, .. } if target.services.iter().any(has_route_without_https) => {
+                PROXIES
+            }
             Self::BeginDeploy { deployer_projects: Some(_), .. } => HOST_OWNERS,
             Self::BeginDeploy { target, .. } if target.containers().any(has_volume) => VOLUMES,
             Self::BeginDeploy { target, .. } if target.containers().any(|spec| spec.new_privileges) => {
@@ -136,6 +144,10 @@ impl Command {
 
 fn has_volume(container: &ContainerSpec) -> bool {
     container.persistent_volumes().next().is_some()
+}
+
+fn has_route_without_https(service: &ServiceSpec) -> bool {
+    service.routes.iter().any(|route| route.https_off)
 }
 
 /// Returns true if the health check asks for a host, or for other answers than by default.

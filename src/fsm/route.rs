@@ -175,7 +175,7 @@ pub(crate) mod tests {
         let port = 80.try_into().unwrap();
         let route = |(host, path): &(&str, &str)| {
             let (host, path) = ((*host).to_owned(), (*path).to_owned());
-            Route { host, path, websocket: false, h2c: false, port }
+            Route { host, path, websocket: false, h2c: false, https_off: false, port }
         };
         web.routes = routes.iter().map(route).collect();
         let target =
@@ -239,8 +239,14 @@ pub(crate) mod tests {
             let mut target = ProjectSpec { name: project.parse().unwrap(), services: vec![], tasks: vec![] };
             let mut web = ServiceSpec::new("web".parse().unwrap(), "r.test/app:v1".parse().unwrap());
             let (host, path) = (host.to_owned(), path.to_owned());
-            web.routes =
-                vec![Route { host, path, websocket: false, h2c: false, port: 80.try_into().unwrap() }];
+            web.routes = vec![Route {
+                host,
+                path,
+                websocket: false,
+                h2c: false,
+                https_off: false,
+                port: 80.try_into().unwrap(),
+            }];
             target.services.push(web);
             let deployer_projects = [target.name.clone()].into();
             assert_eq!(cluster.check_hosts(&target, None), Ok(()), "who may deploy all may share hosts");

@@ -11,6 +11,8 @@ pub const DOMAIN: &str = "mill";
 pub struct DnsTable {
     /// The node's address at which its containers reach the name server; `None`: they ask the node's own.
     pub listen: Option<Ipv4Addr>,
+    /// The service address that leads to the name server, also for the node's own processes.
+    pub service_address: Option<Ipv4Addr>,
     /// Records by their names in lower case, without a dot at the end. A name that only others are below has none.
     pub records: BTreeMap<String, BTreeSet<DnsRecord>>,
 }

@@ -2,8 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::net::SocketAddrV4;
+use std::net::{IpAddr, SocketAddrV4};
 use std::sync::Arc;
+
+use ipnet::IpNet;
 
 use crate::names::Workload;
 
@@ -15,13 +17,15 @@ pub struct IngressTable {
     /// Thumbprint of the cluster's ACME account key. With it any node can answer any HTTP-01 challenge, because the answer is
     /// the challenge's token followed by this (RFC 8555 §8.1 and §8.3). `None`: there is no account.
     pub acme_thumbprint: Option<String>,
+    /// Networks of proxies whose word on who a visitor is counts.
+    pub trusted_proxies: Vec<IpNet>,
 }
 
 /// A host with its services.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct IngressHost {
     /// Services by their path prefixes.
-    pub paths: BTreeMap<String, IngressPath>,
+    pub paths: BTreeMap<String, Arc<IngressPath>>,
     /// `None`: a self-signed certificate is shown.
     pub certificate: Option<SealedCertificate>,
 }
@@ -34,6 +38,8 @@ pub struct IngressPath {
     pub websocket: bool,
     /// True if the service speaks HTTP/2 without TLS.
     pub h2c: bool,
+    /// True if requests by HTTP aren't redirected.
+    pub https_off: bool,
     /// Addresses of the healthy replicas.
     pub replicas: BTreeSet<SocketAddrV4>,
 }
@@ -61,13 +67,24 @@ impl IngressTable {
         found.map(|(name, host)| (name.as_str(), host))
     }
 
+    /// Returns true if an address is that of a trusted proxy.
+    pub fn is_proxy(&self, address: IpAddr) -> bool {
+        self.trusted_proxies.iter().any(|network| network.contains(&address))
+    }
+
     /// All services that have a route.
     pub fn services(&self) -> BTreeSet<&Workload> {
         self.hosts.values().flat_map(|host| host.paths.values()).map(|path| &path.service).collect()
     }
 
+    /// The healthy replicas of all services.
+    pub fn replicas(&self) -> BTreeSet<SocketAddrV4> {
+        let paths = self.hosts.values().flat_map(|host| host.paths.values());
+        paths.flat_map(|path| path.replicas.iter().copied()).collect()
+    }
+
     /// The service for a request. The longest path prefix wins; an exact host comes before a wildcard.
-    pub fn find(&self, host: &str, path: &str) -> Option<&IngressPath> {
+    pub fn find(&self, host: &str, path: &str) -> Option<&Arc<IngressPath>> {
         let (_, host) = self.host(host)?;
         let covering = host.paths.iter().filter(|(prefix, _)| covers(prefix, path));
         covering.max_by_key(|(prefix, _)| prefix.len()).map(|(_, found)| found)
@@ -89,9 +106,15 @@ mod tests {
         let mut table = IngressTable::default();
         for (host, path, service) in routes {
             let service = Workload { project: "shop".parse().unwrap(), name: service.parse().unwrap() };
-            let path_entry = IngressPath { service, websocket: false, h2c: false, replicas: BTreeSet::new() };
+            let path_entry = IngressPath {
+                service,
+                websocket: false,
+                h2c: false,
+                https_off: false,
+                replicas: BTreeSet::new(),
+            };
             let host = table.hosts.entry((*host).to_owned()).or_default();
-            host.paths.insert((*path).to_owned(), path_entry);
+            host.paths.insert((*path).to_owned(), Arc::new(path_entry));
         }
         table
     }

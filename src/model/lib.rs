@@ -41,7 +41,7 @@ pub use alloc::{AllocStatus, Ended, Failure, FailureKind, Phase};
 pub use decrypted_secrets::{DecryptedSecrets, SecretUseError};
 pub use exec_error::{ExecError, ExecErrorKind};
 pub use image::{Digest, ImageRef, RegistryHost};
-pub use ipnet::Ipv4Net;
+pub use ipnet::{IpNet, Ipv4Net};
 pub use issuer::Issuer;
 pub use keys::{ClusterKeyId, TlsKeyPin};
 pub use mesh::{MeshPeer, MeshPublicKey};

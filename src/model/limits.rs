@@ -84,8 +84,28 @@ pub const INGRESS_HEAD_BYTES_MAX: usize = 64 << 10;
 /// Requests that one HTTP/2 connection may have open at the ingress: the least that RFC 9113 §6.5.2 recommends.
 pub const INGRESS_STREAMS_PER_CONNECTION_MAX: u32 = 100;
 
-/// Unused connections that each thread of the ingress keeps open to a replica.
-pub const INGRESS_IDLE_MAX: usize = 64;
+/// Requests that a node's ingress serves at a time. Each has a connection to a replica, so it needs a file as well.
+pub const INGRESS_REQUESTS_MAX: usize = 20_000;
+
+/// Connections and open requests that one client may have at a node's ingress: a quarter of all, so that it doesn't close the
+/// sites to others. A whole office behind one address needs a few hundred.
+pub const INGRESS_CLIENT_CONNECTIONS_MAX: usize = INGRESS_CONNECTIONS_MAX / 4;
+pub const INGRESS_CLIENT_REQUESTS_MAX: usize = INGRESS_REQUESTS_MAX / 4;
+
+/// Networks of trusted proxies. Each new connection is compared with all; the large content delivery networks have some hundred.
+pub const TRUSTED_PROXIES_MAX: usize = 1000;
+
+/// Bytes of a header of the PROXY protocol. One with all that balancers say of a TLS connection has a few hundred.
+pub const PROXY_HEADER_BYTES_MAX: usize = 4096;
+
+/// Replicas that the ingress tries for one request.
+pub const INGRESS_ATTEMPTS_MAX: usize = 16;
+
+/// Rounds over replicas that didn't answer an attempt to connect. One packet may be lost, as while a node's plane is replaced.
+pub const INGRESS_CONNECT_ROUNDS: u32 = 3;
+
+/// Unused connections that each thread of the ingress keeps open to replicas.
+pub const INGRESS_IDLE_MAX: usize = 1024;
 
 /// From how many percent on a volume counts as nearly full.
 pub const VOLUME_NEARLY_FULL_PERCENT: u64 = 85;
@@ -367,8 +387,11 @@ pub const RETIRING_CAS_MAX: usize = 16;
 /// may be larger, which is less than what an entry may have.
 pub const RESEALED_BYTES_PER_ENTRY: usize = 256 << 10;
 
-/// Requests that a name server forwards at a time. Each takes a socket and 64 KiB; a busy web server has a few.
-pub const DNS_FORWARDS_MAX: usize = 256;
+/// Requests that a name server forwards at a time. Each takes up to nine sockets; a busy web server has a few.
+pub const DNS_FORWARDS_MAX: usize = 512;
+
+/// Answers of other name servers that a node remembers. Each fits into a datagram, and takes a few KB here.
+pub const DNS_CACHED_MAX: u64 = 4096;
 
 /// Connections to a name server at a time. Only answers that are too long for a datagram take one.
 pub const DNS_CONNECTIONS_MAX: usize = 64;

@@ -1,30 +1,36 @@
 //! Defines the settings of the cluster, which are the same on all nodes.
 
+use ipnet::IpNet;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// Settings of the cluster.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ClusterSettings {
     /// Choice among the nodes that have as few replicas of a service.
     pub placement: PlacementPolicy,
     /// True if the cluster moves replicas by itself after a node has joined or returned.
     pub rebalance: bool,
+    /// Networks of load balancers and other proxies in front of the nodes. Their word on who a visitor is counts.
+    #[serde(default)]
+    #[schemars(with = "Vec<String>")]
+    pub trusted_proxies: Vec<IpNet>,
 }
 
 impl Default for ClusterSettings {
     fn default() -> Self {
-        Self { placement: PlacementPolicy::default(), rebalance: true }
+        Self { placement: PlacementPolicy::default(), rebalance: true, trusted_proxies: vec![] }
     }
 }
 
 impl ClusterSettings {
     /// Returns the settings after a change. Settings that the change doesn't name stay.
     #[must_use]
-    pub fn changed(self, change: SettingsChange) -> Self {
+    pub fn changed(&self, change: &SettingsChange) -> Self {
         Self {
             placement: change.placement.unwrap_or(self.placement),
             rebalance: change.rebalance.unwrap_or(self.rebalance),
+            trusted_proxies: change.trusted_proxies.as_ref().unwrap_or(&self.trusted_proxies).clone(),
         }
     }
 }
@@ -41,11 +47,15 @@ pub enum PlacementPolicy {
 }
 
 /// New values for some of the cluster's settings.
-#[derive(Debug, Default, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Default, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct SettingsChange {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub placement: Option<PlacementPolicy>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rebalance: Option<bool>,
+    /// Networks such as `10.0.0.0/8`. They replace all earlier ones.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Option<Vec<String>>")]
+    pub trusted_proxies: Option<Vec<IpNet>>,
 }

@@ -186,6 +186,9 @@ pub struct Route {
     pub websocket: bool,
     /// True if the service speaks HTTP/2 without TLS (gRPC).
     pub h2c: bool,
+    /// True if requests by HTTP aren't redirected, and the route needs no certificate.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub https_off: bool,
     /// Declared port that gets the requests.
     pub port: NonZeroU16,
 }

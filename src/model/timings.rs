@@ -1,5 +1,7 @@
 //! Every duration of Mill, in one place, each with its reason.
 
+mod defaults;
+
 use std::time::Duration;
 
 /// The durations that actors and deciders are handed. Tests use the same ones under paused time.
@@ -173,15 +175,41 @@ pub struct Timings {
     pub open_requests_answer: Duration,
     /// First pause before the ingress is asked again for open requests with a stopping replica. Later ones are longer.
     pub open_requests_look: Duration,
+    /// Time limit for each step by which a plane passes its sockets on. The longest is the stop of its actors.
+    pub handover_deadline: Duration,
     /// Pause before the ingress tries again to open a port that another program has.
     pub ingress_retry: Duration,
     /// Time for one name server of the node to answer what is forwarded to it. Two of them are asked before the C
     /// library's own timeout of 5 s.
     pub dns_attempt: Duration,
+    /// Time after which the node's next name server is asked as well. Answers from another continent take half of it.
+    pub dns_next_server: Duration,
+    /// Longest time for which an answer of another name server is remembered. A changed record is seen soon, and still a busy
+    /// program asks rarely.
+    pub dns_cached: Duration,
+    /// The same for the answer that there is no such record: a program may wait for one that was just made.
+    pub dns_absence_cached: Duration,
+    /// Time after which the node's `resolv.conf` is read again, if there is a request to forward.
+    pub dns_servers_kept: Duration,
     /// Time for which an unused connection to a name server stays open. Stub resolvers close theirs at once.
     pub dns_idle: Duration,
     /// Pause before the name server tries again to open its sockets. The mesh's address may appear at any moment.
     pub dns_retry: Duration,
+    /// Time for which a visitor's unused connection stays open: longer than the minute after which load balancers close theirs.
+    pub visitor_idle: Duration,
+    /// A visitor whose request has a body is cut when none of it comes for this long. A phone in a tunnel comes out of most.
+    pub visitor_upload_stalled: Duration,
+    /// Time for which an unused connection stays open when the ingress ends. A client that asks within it is told to connect anew;
+    /// a request that crosses with the close would be lost.
+    pub visitor_parting: Duration,
+    /// Longest wait of a plane that stops for the answers to open requests. New visitors wait meanwhile.
+    pub visitors_answered_deadline: Duration,
+    /// Longest time for which a plane that was replaced goes on with the connections that it has. WebSockets may never end.
+    pub visitors_kept: Duration,
+    /// Pause before the ingress looks again whether more of a PROXY header has come, or its last visitors have left.
+    pub ingress_look: Duration,
+    /// Time for a replica to answer an ACME challenge before the ingress does. Let's Encrypt waits for ten seconds.
+    pub challenge_deadline: Duration,
     /// Time limit of the ingress for connecting to a replica. After it the ingress tries another one. Packets between
     /// nodes of one region take a hundredth of this time.
     pub replica_connect_deadline: Duration,
@@ -304,139 +332,6 @@ pub struct Timings {
     /// After this long without a connection the client gives a stream up: a daemon or a leader is back long
     /// before.
     pub api_reconnect_for: Duration,
-}
-
-const fn ms(ms: u64) -> Duration {
-    Duration::from_millis(ms)
-}
-
-const fn secs(secs: u64) -> Duration {
-    Duration::from_secs(secs)
-}
-
-impl Default for Timings {
-    #[expect(clippy::too_many_lines, reason = "a table with a line for each duration")]
-    fn default() -> Self {
-        Self {
-            restart_backoff: [secs(1), secs(5), secs(30), secs(60)],
-            failures_forgotten_after: secs(600),
-            healthy_after: secs(1),
-            first_checks_every: ms(250),
-            runtime_deadline: secs(30),
-            pull_stalled_after: secs(30),
-            tls_probe_deadline: secs(2),
-            pull_backoff: [secs(1), secs(5), secs(30)],
-            blob_backoff: [ms(250), secs(1), secs(3)],
-            unpack_deadline: secs(600),
-            pull_kept: secs(24 * 3600),
-            runtime_probe: secs(5),
-            runtime_silence: secs(10),
-            runtime_given_up_after: secs(20),
-            runtime_backoff: [ms(50), ms(250), secs(1)],
-            pull_deadline: secs(3600),
-            raft_tick: ms(100),
-            gossip_round: ms(200),
-            indirect_ping_after: ms(150),
-            gossip_probe: ms(500),
-            gossip_suspicion: ms(1900),
-            suspicion_extension: secs(2),
-            gossip_exchange: secs(2),
-            gossip_late: ms(100),
-            voter_replaced_after: secs(60),
-            peer_connect_deadline: ms(2500),
-            peer_ping: secs(1),
-            peer_silence: secs(2),
-            peer_rest: ms(250),
-            disk_stall_timeout: secs(2),
-            catch_up_timeout: secs(3),
-            hand_over_deadline: secs(1),
-            snapshot_retry: secs(30),
-            actor_backoff: [ms(50), ms(250), secs(1), secs(5)],
-            actor_forgiven_after: secs(60),
-            ask_deadline: secs(5),
-            observe_deadline: ms(200),
-            log_poll: ms(100),
-            lock_patience: ms(500),
-            lock_look: ms(10),
-            write_deadline: secs(10),
-            leader_round: secs(1),
-            ended_kept: secs(24 * 3600),
-            images_kept: secs(3600),
-            collect_every: secs(60),
-            datapath_every: secs(30),
-            mesh_every: secs(10),
-            mesh_paths_every: secs(10),
-            mesh_path_patience: secs(1),
-            mesh_key_look: ms(100),
-            mesh_key_rest: secs(1),
-            mesh_keepalive: secs(25),
-            shutdown_deadline: secs(5),
-            api_connect_deadline: secs(5),
-            api_next_node: ms(250),
-            api_read_deadline: secs(15),
-            api_write_deadline: secs(60),
-            api_head_deadline: secs(15),
-            api_body_deadline: secs(30),
-            api_stalled_after: secs(30),
-            acme_request_deadline: secs(30),
-            acme_order_deadline: secs(120),
-            certificate_rest: secs(2),
-            certificate_round: secs(3600),
-            certificate_retries: [60, 300, 1800, 7200, 21_600].map(secs),
-            withdrawal_deadline: secs(2),
-            open_requests_answer: secs(1),
-            open_requests_look: ms(20),
-            ingress_retry: secs(5),
-            dns_attempt: secs(2),
-            dns_idle: secs(10),
-            dns_retry: secs(1),
-            replica_connect_deadline: secs(1),
-            replica_avoided: secs(1),
-            replica_idle: ms(1500),
-            resolve_deadline: secs(20),
-            log_window: ms(250),
-            log_drain_deadline: secs(10),
-            log_tail_deadline: secs(2),
-            accept_rest: ms(100),
-            api_farewell: ms(100),
-            check_margin: secs(1),
-            pull_shown_every: ms(250),
-            startup_look: ms(100),
-            memory_given_back_every: secs(2),
-            disk_thread_kept: secs(1),
-            status_told_every: secs(10),
-            version_deadline: secs(5),
-            unready_after: secs(5),
-            clock_jump_min: secs(2),
-            jump_told_for: secs(24 * 3600),
-            usage_every: secs(2),
-            usage_shared_for: Duration::from_millis(500),
-            lock_out: [secs(1), secs(5), secs(15), secs(60)],
-            lock_out_forgotten_after: secs(3600),
-            token_life_min: secs(60),
-            join_token_life: secs(24 * 3600),
-            certificate_life: secs(90 * 24 * 3600),
-            ca_kept: secs(30 * 24 * 3600),
-            removed_ca_kept: secs(365 * 24 * 3600),
-            certificate_look: secs(3600),
-            key_rotation_rest: secs(60),
-            cluster_key_rest: secs(10),
-            boot_grace: secs(30),
-            remote_query_timeout: ms(300),
-            task_lost_after: secs(30),
-            session_grace: secs(3),
-            failing_moves_after: secs(30),
-            rebalance_after: secs(30),
-            move_deadline: secs(600),
-            backup_look: secs(30),
-            backup_retry: secs(600),
-            clock_skew_max: secs(60),
-            api_keepalive: secs(5),
-            api_silence: secs(15),
-            api_reconnect_backoff: [ms(150), ms(500), secs(2)],
-            api_reconnect_for: secs(60),
-        }
-    }
 }
 
 impl Timings {

@@ -131,7 +131,11 @@ impl TestNode {
         let directory = tempfile::tempdir().unwrap();
         let logs = FakeLogs::default();
         let path = directory.path();
-        let config = plane::Config { data: path.join("data/plane"), socket: path.join("plane.sock") };
+        let config = plane::Config {
+            data: path.join("data/plane"),
+            socket: path.join("plane.sock"),
+            sockets: Default::default(),
+        };
         let planes = Planes {
             config,
             logs: logs.clone(),

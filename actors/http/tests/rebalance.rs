@@ -78,7 +78,7 @@ async fn failed_move_says_what_became_of_the_successor() {
 #[tokio::test]
 async fn settings_that_a_change_does_not_name_stay() {
     let room = unbalanced().await;
-    let pack = SettingsChange { placement: Some(PlacementPolicy::Pack), rebalance: None };
+    let pack = SettingsChange { placement: Some(PlacementPolicy::Pack), ..SettingsChange::default() };
     let changed = room.api().change_settings(&pack).await.unwrap();
     assert_eq!((changed.placement, changed.rebalance), (PlacementPolicy::Pack, true));
     assert_eq!(room.api().settings().await.unwrap(), changed);

@@ -65,7 +65,8 @@ fn service(spec: &ServiceSpec) -> Fields {
         let port = route.port;
         let kind = if route.websocket { " websocket" } else { "" };
         let h2c = if route.h2c { " h2c" } else { "" };
-        fields.set(format!("route {}{}", route.host, route.path), format!("port {port}{kind}{h2c}"));
+        let https = if route.https_off { " https off" } else { "" };
+        fields.set(format!("route {}{}", route.host, route.path), format!("port {port}{kind}{h2c}{https}"));
     }
     let Update { parallel, order, deadline } = &spec.update;
     fields.set("update parallel", parallel.to_string());

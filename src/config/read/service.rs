@@ -77,12 +77,15 @@ fn route(
     let websocket = inner.one("websocket").is_some_and(|field| flag(field, out).is_ok_and(|flag| flag.value));
     let protocol = inner.one("protocol").map(|field| choice(field, &[("http", false), ("h2c", true)], out));
     let h2c = protocol.transpose().map(|protocol| protocol.is_some_and(|protocol| protocol.value));
+    let https = inner.one("https").map(|field| choice(field, &[("on", false), ("off", true)], out));
+    let https_off = https.transpose().map(|https| https.is_some_and(|https| https.value));
     let port = ports::resolve(inner.one("port"), container, (field.span, "a route"), out);
     Ok(Route {
         host: host?,
         path: path.transpose()?.unwrap_or_else(|| "/".to_owned()),
         websocket,
         h2c: h2c?,
+        https_off: https_off?,
         port: port?,
         span: field.whole,
         reserved: inner.reserved,

@@ -47,7 +47,7 @@ pub(super) fn find(
     if runtime || containers.exists() {
         left.push(Leftover::at(LeftoverKind::Directory, &containers));
     }
-    let sockets = [&place.socket, &place.plane_socket];
+    let sockets = [&place.socket, &place.plane_socket, &crate::handover::socket_beside(&place.plane_socket)];
     left.extend(sockets.into_iter().filter(|path| is_there(path)).map(|path| entry(path)));
     if place.own_containerd {
         left.extend(place.own_folders().into_iter().filter(|path| is_there(path)).map(|path| entry(&path)));

@@ -1,117 +1,87 @@
-//! The answer to one request.
+//! Answers from the cluster's table.
 
-use hickory_proto::op::{Edns, Message, MessageType, Metadata, OpCode, Query, ResponseCode};
+use hickory_proto::op::{OpCode, Query, ResponseCode};
 use hickory_proto::rr::rdata::{A, PTR, SOA, SRV};
 use hickory_proto::rr::{DNSClass, Name, RData, Record, RecordType};
+use hickory_server::zone_handler::MessageRequest;
 use mill_model::dns::{DOMAIN, DnsRecord, DnsTable, Lookup};
 
 /// Seconds for which clients may keep an answer. A service keeps its address; only a removed one is remembered that long.
 const TTL: u32 = 5;
 
 /// Bytes of a datagram that arrives whole on nearly all networks (<https://www.dnsflagday.net/2020/>).
-const PAYLOAD_MAX: u16 = 1232;
+pub(super) const PAYLOAD_MAX: u16 = 1232;
 
-/// Bytes of a message's header (RFC 1035 §4.1.1). The highest bit of the third one marks a response.
-const HEADER_BYTES: usize = 12;
-const IS_RESPONSE: u8 = 0x80;
-
-/// Reaction to a request.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Reaction {
-    Reply(Box<Message>),
-    /// Other name servers know the name.
-    Forward,
-    /// It is no request.
-    Ignore,
+/// The content of a response.
+#[derive(Debug, Default)]
+pub(super) struct Reply {
+    pub(super) code: ResponseCode,
+    pub(super) is_authoritative: bool,
+    /// True if another name server has checked its signatures.
+    pub(super) is_authentic: bool,
+    pub(super) answers: Vec<Record>,
+    pub(super) authorities: Vec<Record>,
+    pub(super) additionals: Vec<Record>,
 }
 
-/// Answers what the table knows.
-pub(super) fn react(table: &DnsTable, bytes: &[u8]) -> Reaction {
-    let Ok(request) = Message::from_vec(bytes) else { return malformed(bytes) };
-    if request.metadata.message_type == MessageType::Response {
-        return Reaction::Ignore;
+impl Reply {
+    /// A reply without records.
+    pub(super) fn of(code: ResponseCode) -> Self {
+        Self { code, ..Self::default() }
     }
-    let mut response = response_to(&request);
-    let code = match request.queries.as_slice() {
-        _ if request.metadata.op_code != OpCode::Query => ResponseCode::NotImp,
-        _ if request.version() > 0 => ResponseCode::BADVERS,
-        [query] => match table.find(&lower_case(&query.name)) {
-            Lookup::Foreign => return Reaction::Forward,
-            _ if !matches!(query.query_class, DNSClass::IN | DNSClass::ANY) => ResponseCode::Refused,
-            Lookup::Missing => ResponseCode::NXDomain,
-            Lookup::Found(records) => {
-                let data = records.iter().filter_map(data).filter(|data| is_asked_for(query, data));
-                response.answers = data.map(|data| record(&query.name, data)).collect();
-                ResponseCode::NoError
-            }
-        },
-        _ => ResponseCode::FormErr,
+}
+
+/// Answers a request by the table. `None`: other name servers know the name.
+pub(super) fn reply(table: &DnsTable, request: &MessageRequest) -> Option<Reply> {
+    let query = match request.queries.queries() {
+        _ if request.metadata.op_code != OpCode::Query => return Some(Reply::of(ResponseCode::NotImp)),
+        _ if request.version() > 0 => return Some(Reply::of(ResponseCode::BADVERS)),
+        [query] => query.original(),
+        _ => return Some(Reply::of(ResponseCode::FormErr)),
     };
-    response.metadata.response_code = code;
-    if matches!(code, ResponseCode::NoError | ResponseCode::NXDomain) {
-        response.metadata.authoritative = true;
-        match response.answers.is_empty() {
-            true => {
-                response.authorities.extend(request.queries.first().and_then(|query| authority(&query.name)));
-            }
-            false => response.additionals = hosts(table, &response.answers),
+    let name = lower_case(&query.name);
+    let (code, mut answers) = match table.find(&name) {
+        Lookup::Foreign => return None,
+        _ if !matches!(query.query_class, DNSClass::IN | DNSClass::ANY) => {
+            return Some(Reply::of(ResponseCode::Refused));
         }
-    }
-    Reaction::Reply(Box::new(response))
-}
-
-/// The answer to a request that no other name server has answered.
-pub(super) fn failure(request: &[u8]) -> Option<Message> {
-    let request = Message::from_vec(request).ok()?;
-    let mut response = response_to(&request);
-    response.metadata.response_code = ResponseCode::ServFail;
-    Some(response)
-}
-
-/// The bytes of a response. One that is longer than the client takes in a datagram sends it to TCP.
-pub(super) fn datagram(response: &Message, request: &[u8]) -> Option<Vec<u8>> {
-    let bytes = response.to_vec().ok()?;
-    let taken = Message::from_vec(request).map_or(PAYLOAD_MAX, |request| request.max_payload());
-    match bytes.len() > usize::from(taken.min(PAYLOAD_MAX)) {
-        true => response.truncate().to_vec().ok(),
-        false => Some(bytes),
-    }
-}
-
-fn malformed(request: &[u8]) -> Reaction {
-    match request {
-        [a, b, flags, ..] if request.len() >= HEADER_BYTES && flags & IS_RESPONSE == 0 => {
-            let id = u16::from_be_bytes([*a, *b]);
-            Reaction::Reply(Box::new(Message::error_msg(id, OpCode::Query, ResponseCode::FormErr)))
+        Lookup::Missing if name == DOMAIN => (ResponseCode::NoError, vec![]),
+        Lookup::Missing => (ResponseCode::NXDomain, vec![]),
+        Lookup::Found(records) => {
+            let data = records.iter().filter(|record| is_asked_for(query, record)).filter_map(data);
+            (ResponseCode::NoError, data.map(|data| record(&query.name, data)).collect())
         }
-        _ => Reaction::Ignore,
+    };
+    if query.query_type == RecordType::SOA && name == DOMAIN {
+        answers.extend(authority(&query.name));
     }
-}
-
-fn response_to(request: &Message) -> Message {
-    let mut response = Message::response(request.metadata.id, request.metadata.op_code);
-    response.metadata = Metadata::response_from_request(&request.metadata);
-    response.metadata.recursion_available = true;
-    response.queries.clone_from(&request.queries);
-    if request.edns.is_some() {
-        let mut edns = Edns::new();
-        edns.set_max_payload(PAYLOAD_MAX);
-        response.set_edns(edns);
-    }
-    response
+    let authorities = answers.is_empty().then(|| authority(&query.name)).flatten().into_iter().collect();
+    let additionals = hosts(table, &answers);
+    Some(Reply { code, is_authoritative: true, is_authentic: false, answers, authorities, additionals })
 }
 
 /// The name in lower case, without the dot at its end.
 fn lower_case(name: &Name) -> String {
-    let mut text = name.to_lowercase().to_ascii();
-    if text.ends_with('.') {
-        text.pop();
+    let mut text = String::with_capacity(name.len());
+    for label in name {
+        if !text.is_empty() {
+            text.push('.');
+        }
+        // No name of the table has a dot within a label.
+        text.extend(
+            label.iter().map(|byte| if *byte == b'.' { '?' } else { char::from(byte.to_ascii_lowercase()) }),
+        );
     }
     text
 }
 
-fn is_asked_for(query: &Query, data: &RData) -> bool {
-    query.query_type == RecordType::ANY || query.query_type == data.record_type()
+fn is_asked_for(query: &Query, record: &DnsRecord) -> bool {
+    let kind = match record {
+        DnsRecord::Address(_) => RecordType::A,
+        DnsRecord::Replica { .. } => RecordType::SRV,
+        DnsRecord::Name(_) => RecordType::PTR,
+    };
+    query.query_type == RecordType::ANY || query.query_type == kind
 }
 
 fn data(record: &DnsRecord) -> Option<RData> {
@@ -160,6 +130,10 @@ fn hosts(table: &DnsTable, answers: &[Record]) -> Vec<Record> {
 
 #[cfg(test)]
 mod tests {
+    use hickory_proto::op::Message;
+    use hickory_server::net::xfer::Protocol;
+    use hickory_server::server::Request;
+
     use super::*;
 
     fn table() -> DnsTable {
@@ -177,18 +151,14 @@ mod tests {
 
     fn request(name: &str, kind: RecordType) -> Message {
         let mut request = Message::query();
-        request.metadata.id = 7;
-        request.metadata.recursion_desired = true;
         request.add_query(Query::query(Name::from_ascii(name).unwrap(), kind));
         request
     }
 
-    /// The response as a client reads it.
-    fn ask(request: &Message) -> Message {
-        let Reaction::Reply(response) = react(&table(), &request.to_vec().unwrap()) else {
-            panic!("no reply to {request:?}")
-        };
-        Message::from_vec(&response.to_vec().unwrap()).unwrap()
+    fn ask(request: &Message) -> Option<Reply> {
+        let request =
+            Request::from_bytes(request.to_vec().unwrap(), ([127, 0, 0, 1], 5).into(), Protocol::Udp);
+        reply(&table(), &request.unwrap())
     }
 
     #[test]
@@ -200,60 +170,36 @@ mod tests {
             ("shop.mill.", RecordType::A, ResponseCode::NoError, 0),
             ("web.shop.mill.", RecordType::A, ResponseCode::NXDomain, 0),
             ("db.shop.mill.", RecordType::SRV, ResponseCode::NoError, 100),
+            ("mill.", RecordType::SOA, ResponseCode::NoError, 1),
+            ("shop.mill.", RecordType::SOA, ResponseCode::NoError, 0),
             ("7.0.98.10.in-addr.arpa.", RecordType::PTR, ResponseCode::NoError, 1),
         ] {
-            let response = ask(&request(name, kind));
-            let metadata = response.metadata;
-            assert_eq!((metadata.id, metadata.response_code), (7, code), "{name} {kind}");
-            assert!(metadata.authoritative && metadata.recursion_available && metadata.recursion_desired);
+            let response = ask(&request(name, kind)).unwrap();
+            assert_eq!((response.code, response.is_authoritative), (code, true), "{name} {kind}");
             assert_eq!(response.answers.len(), answers, "{name} {kind}");
             assert_eq!(response.authorities.len(), usize::from(answers == 0), "{name} {kind}");
             assert_eq!(response.additionals.len(), usize::from(kind == RecordType::SRV));
         }
-        let address = &ask(&request("db.shop.mill.", RecordType::A)).answers[0];
+        let address = &ask(&request("db.shop.mill.", RecordType::A)).unwrap().answers[0];
         assert_eq!(address.data, RData::A(A::new(10, 98, 0, 7)));
         for (name, zone) in
             [("db.shop.mill.", "mill."), ("web.shop.mill.", "mill."), ("db.shop.", "db.shop.")]
         {
-            let zones = ask(&request(name, RecordType::AAAA)).authorities;
+            let zones = ask(&request(name, RecordType::AAAA)).unwrap().authorities;
             assert_eq!(zones[0].name, Name::from_ascii(zone).unwrap(), "{name}");
         }
     }
 
     #[test]
-    fn other_requests_are_forwarded_refused_or_ignored() {
-        let reaction = |request: &Message| react(&table(), &request.to_vec().unwrap());
-        assert_eq!(reaction(&request("example.com.", RecordType::A)), Reaction::Forward);
-        assert_eq!(reaction(&request("example.com.", RecordType::A).into_response()), Reaction::Ignore);
-        assert_eq!(react(&table(), &[0; 11]), Reaction::Ignore);
-
-        let code = |request: &Message| ask(request).metadata.response_code;
+    fn other_requests_are_forwarded_or_refused() {
+        let code = |request: &Message| ask(request).map(|reply| reply.code);
+        assert_eq!(code(&request("example.com.", RecordType::A)), None);
         let mut notify = request("db.shop.mill.", RecordType::A);
         notify.metadata.op_code = OpCode::Notify;
-        assert_eq!(code(&notify), ResponseCode::NotImp);
-        let mut newer = request("db.shop.mill.", RecordType::A);
-        let mut edns = Edns::new();
-        edns.set_version(1);
-        newer.set_edns(edns);
-        assert_eq!(u16::from(code(&newer)), u16::from(ResponseCode::BADVERS));
+        assert_eq!(code(&notify), Some(ResponseCode::NotImp));
         let mut chaos = request("db.shop.mill.", RecordType::A);
         chaos.queries[0].query_class = DNSClass::CH;
-        assert_eq!(code(&chaos), ResponseCode::Refused);
-        assert_eq!(code(&Message::query()), ResponseCode::FormErr);
-
-        let cut = &request("db.shop.mill.", RecordType::A).to_vec().unwrap()[..14];
-        let Reaction::Reply(response) = react(&table(), cut) else { panic!("no reply to half a request") };
-        assert_eq!((response.metadata.id, response.metadata.response_code), (7, ResponseCode::FormErr));
-        assert_eq!(failure(&[0; 3]), None);
-    }
-
-    #[test]
-    fn response_that_is_too_long_for_a_datagram_says_so() {
-        let request = request("db.shop.mill.", RecordType::SRV);
-        let whole = ask(&request);
-        let cut = datagram(&whole, &request.to_vec().unwrap()).unwrap();
-        assert!(cut.len() <= 512);
-        let cut = Message::from_vec(&cut).unwrap();
-        assert!(cut.metadata.truncation && cut.answers.is_empty());
+        assert_eq!(code(&chaos), Some(ResponseCode::Refused));
+        assert_eq!(code(&Message::query()), Some(ResponseCode::FormErr));
     }
 }

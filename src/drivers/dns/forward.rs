@@ -1,117 +1,170 @@
-//! Forwards requests to the node's name servers.
+//! Forwards requests to the node's name servers, and remembers their answers.
 
-use std::io;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::time::Duration;
+use std::net::{IpAddr, Ipv4Addr};
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Instant;
 
-use tokio::net::{TcpStream, UdpSocket};
+use futures::StreamExt as _;
+use futures::stream::FuturesUnordered;
+use hickory_proto::op::{Edns, Message, ResponseCode};
+use hickory_proto::serialize::binary::BinEncodable as _;
+use hickory_resolver::config::ResolverOpts;
+use hickory_resolver::net::{DnsError, NetError};
+use hickory_resolver::{ResponseCache, TtlConfig};
+use hickory_server::zone_handler::MessageRequest;
+use mill_model::Timings;
+use mill_model::limits::{DNS_CACHED_MAX, DNS_FORWARDS_MAX};
+use tokio::time::timeout;
 
-use super::{read_message, write_message};
-use crate::host::resolvers;
+use super::answer::{PAYLOAD_MAX, Reply};
+use super::places::Places;
+use super::upstream::Upstream;
+use crate::host::resolvers::NameServers;
 
-/// Rounds over all name servers, as the C library makes them.
-const ROUNDS: usize = 2;
+/// A name server's answer. That there is no such record is an error.
+type Outcome = Result<Message, NetError>;
 
-/// Codes of responses after which another name server is asked (RFC 1035 §4.1.1): it failed, or it refuses.
-const SERVER_FAILURE: u8 = 2;
-const REFUSED: u8 = 5;
-
-/// The protocol that the client uses. It is used with the name server as well, so that a long answer arrives whole.
-#[derive(Debug, Clone, Copy)]
-pub(super) enum Transport {
-    Udp,
-    Tcp,
+pub(super) struct Forwarder {
+    /// The node's `resolv.conf`, and the port of its name servers.
+    file: PathBuf,
+    port: u16,
+    timings: Arc<Timings>,
+    places: Places,
+    /// The name servers, and the time at which the file was read.
+    known: Mutex<Option<(Instant, Arc<Upstreams>)>>,
 }
 
-/// Asks the node's name servers in their order, for at most `attempt` each. `None`: none of them has answered.
-pub(super) async fn ask(transport: Transport, request: &[u8], attempt: Duration) -> Option<Vec<u8>> {
-    let servers = tokio::task::spawn_blocking(resolvers::name_servers).await.ok()?;
-    ask_any(transport, request, attempt, servers.into_iter()).await
+/// The node's name servers, with their answers.
+struct Upstreams {
+    settings: NameServers,
+    servers: Vec<Upstream>,
+    cache: ResponseCache,
 }
 
-async fn ask_any(
-    transport: Transport,
-    request: &[u8],
-    attempt: Duration,
-    servers: impl Iterator<Item = SocketAddr> + Clone,
-) -> Option<Vec<u8>> {
-    let mut failure = None;
-    for server in std::iter::repeat_n(servers, ROUNDS).flatten() {
-        let asked = async {
-            match transport {
-                Transport::Udp => by_datagram(server, request).await,
-                Transport::Tcp => by_connection(server, request).await,
-            }
-        };
-        match tokio::time::timeout(attempt, asked).await {
-            Ok(Ok(response)) if !is_failure(&response) => return Some(response),
-            Ok(Ok(response)) => failure = Some(response),
-            Ok(Err(error)) => tracing::debug!(%server, %error, "a name server can't be asked"),
-            Err(_) => tracing::debug!(%server, "a name server doesn't answer"),
-        }
+impl Forwarder {
+    pub(super) fn new(file: PathBuf, port: u16, timings: Arc<Timings>) -> Self {
+        Self { file, port, timings, places: Places::new(DNS_FORWARDS_MAX), known: Mutex::default() }
     }
-    failure
+
+    /// Asks the node's name servers but `itself`, this one. `None`: the request had to make room. Its client asks again after a
+    /// while, which slows one with many dead names down.
+    pub(super) async fn ask(&self, request: &MessageRequest, itself: Option<Ipv4Addr>) -> Option<Reply> {
+        let query = request.queries.queries().first()?.original();
+        let wants_dnssec = request.edns.as_ref().is_some_and(|edns| edns.flags().dnssec_ok);
+        // A client that checks signatures gets other answers than the rest.
+        let is_plain = !wants_dnssec && !request.metadata.checking_disabled;
+        let upstreams = self.upstreams();
+        if is_plain && let Some(known) = upstreams.cache.get(query, Instant::now()) {
+            return Some(reply(known));
+        }
+        let mut question = Message::query();
+        question.add_query(query.clone());
+        question.metadata.recursion_desired = true;
+        question.metadata.authentic_data = true;
+        question.metadata.checking_disabled = request.metadata.checking_disabled;
+        if request.edns.is_some() {
+            let mut edns = Edns::new();
+            edns.set_max_payload(PAYLOAD_MAX).set_dnssec_ok(wants_dnssec);
+            question.set_edns(edns);
+        }
+        let outcome =
+            self.places.run(upstreams.ask(&question, itself.map(IpAddr::V4), &self.timings)).await?;
+        let reply = reply(outcome.clone());
+        if is_plain && is_small(&reply) {
+            upstreams.cache.insert(query.clone(), outcome, Instant::now());
+        }
+        Some(reply)
+    }
+
+    /// The name servers that the file names now. Answers of earlier ones are forgotten.
+    fn upstreams(&self) -> Arc<Upstreams> {
+        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        let before = match &*known {
+            Some((read, known)) if read.elapsed() < self.timings.dns_servers_kept => {
+                return Arc::clone(known);
+            }
+            _ => known.take().map(|(_, before)| before),
+        };
+        let settings = NameServers::read(&self.file, self.port);
+        let same = before.filter(|before| before.settings == settings);
+        let now = same.unwrap_or_else(|| Arc::new(Upstreams::new(settings, &self.timings)));
+        *known = Some((Instant::now(), Arc::clone(&now)));
+        now
+    }
 }
 
-/// Each request has a socket, and so a port, of its own: a forged answer has to guess it (RFC 5452 §9.2).
-async fn by_datagram(server: SocketAddr, request: &[u8]) -> io::Result<Vec<u8>> {
-    let any: IpAddr = match server {
-        SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
-        SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
-    };
-    let socket = UdpSocket::bind((any, 0)).await?;
-    socket.connect(server).await?;
-    socket.send(request).await?;
-    let mut response = vec![0; usize::from(u16::MAX)];
+impl Upstreams {
+    fn new(settings: NameServers, timings: &Timings) -> Self {
+        let attempt = settings.timeout.unwrap_or(timings.dns_attempt);
+        let servers = settings.addresses.iter().filter_map(|address| Upstream::new(*address, attempt).ok());
+        let mut options = ResolverOpts::default();
+        options.positive_max_ttl = Some(timings.dns_cached);
+        options.negative_max_ttl = Some(timings.dns_absence_cached);
+        let cache = ResponseCache::new(DNS_CACHED_MAX, TtlConfig::from_opts(&options));
+        Self { servers: servers.collect(), settings, cache }
+    }
+
+    async fn ask(&self, question: &Message, itself: Option<IpAddr>, timings: &Timings) -> Outcome {
+        let mut outcome = Err(NetError::NoConnections);
+        for _ in 0..self.settings.attempts {
+            let servers = self.servers.iter().filter(|server| Some(server.address.ip()) != itself);
+            outcome = ask_each(servers, question, timings).await;
+            if is_answer(&outcome) {
+                break;
+            }
+        }
+        outcome
+    }
+}
+
+/// Asks name servers in their order: the next one when one has failed or is slow. The first answer counts.
+async fn ask_each(
+    mut servers: impl Iterator<Item = &Upstream>,
+    question: &Message,
+    timings: &Timings,
+) -> Outcome {
+    let mut asked = FuturesUnordered::new();
+    let mut failure = Err(NetError::NoConnections);
     loop {
-        let length = socket.recv(&mut response).await?;
-        if response.get(..2) == request.get(..2) {
-            response.truncate(length);
-            return Ok(response);
+        asked.extend(servers.next().map(|server| server.ask(question)));
+        match timeout(timings.dns_next_server, asked.next()).await {
+            Ok(Some(outcome)) if is_answer(&outcome) => return outcome,
+            Ok(Some(outcome)) => failure = outcome,
+            Ok(None) => return failure,
+            Err(_) => {}
         }
     }
 }
 
-async fn by_connection(server: SocketAddr, request: &[u8]) -> io::Result<Vec<u8>> {
-    let mut stream = TcpStream::connect(server).await?;
-    write_message(&mut stream, request).await?;
-    read_message(&mut stream).await
+fn is_answer(outcome: &Outcome) -> bool {
+    matches!(outcome, Ok(_) | Err(NetError::Dns(DnsError::NoRecordsFound(_))))
 }
 
-fn is_failure(response: &[u8]) -> bool {
-    response.get(3).is_none_or(|flags| matches!(flags & 0xf, SERVER_FAILURE | REFUSED))
+/// The cache counts answers, not their bytes, and one may have 64 KiB.
+fn is_small(reply: &Reply) -> bool {
+    let records = [&reply.answers, &reply.authorities, &reply.additionals].into_iter().flatten();
+    let bytes = records.map(|record| record.to_bytes().ok().map(|bytes| bytes.len())).sum::<Option<usize>>();
+    bytes.is_some_and(|bytes| bytes <= PAYLOAD_MAX.into())
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// A name server that answers each request with these bytes behind the request's id.
-    async fn server(rest: &'static [u8]) -> SocketAddr {
-        let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
-        let address = socket.local_addr().unwrap();
-        tokio::spawn(async move {
-            let mut request = [0; 512];
-            while let Ok((_, client)) = socket.recv_from(&mut request).await {
-                // Of another request, and too late.
-                socket.send_to(&[9, 9, 0, 0], client).await.unwrap();
-                socket.send_to(&[&request[..2], rest].concat(), client).await.unwrap();
-            }
-        });
-        address
-    }
-
-    #[tokio::test]
-    async fn next_name_server_is_asked_when_one_is_silent_or_fails() {
-        let silent = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
-        let silent = silent.local_addr().unwrap();
-        let (failing, working) = (server(&[0x80, 2, 1]).await, server(&[0x80, 0, 2]).await);
-        let ask = async |servers: &[SocketAddr]| {
-            let attempt = Duration::from_millis(200);
-            ask_any(Transport::Udp, &[1, 2, 3], attempt, servers.iter().copied()).await
-        };
-        assert_eq!(ask(&[silent, failing, working]).await, Some(vec![1, 2, 0x80, 0, 2]));
-        assert_eq!(ask(&[failing, silent]).await, Some(vec![1, 2, 0x80, 2, 1]), "better than no answer");
-        assert_eq!(ask(&[silent]).await, None);
+fn reply(outcome: Outcome) -> Reply {
+    match outcome {
+        Ok(message) => Reply {
+            code: message.metadata.response_code,
+            is_authoritative: false,
+            is_authentic: message.metadata.authentic_data,
+            answers: message.answers,
+            authorities: message.authorities,
+            additionals: message.additionals,
+        },
+        Err(NetError::Dns(DnsError::NoRecordsFound(absence))) => Reply {
+            authorities: absence.authorities.as_deref().unwrap_or_default().to_vec(),
+            ..Reply::of(absence.response_code)
+        },
+        Err(error) => {
+            tracing::debug!(%error, "no name server has answered");
+            Reply::of(ResponseCode::ServFail)
+        }
     }
 }

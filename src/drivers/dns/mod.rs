@@ -1,66 +1,93 @@
 //! Name server of a node's containers. Answers the cluster's names itself and forwards all others to the node's name servers.
 //!
 //! # Why
-//! - **hickory-proto without hickory-server.** What is forwarded stays as it was sent, byte by byte: clients may use whatever
-//!   their name server understands. Reading and writing our own answers takes no server.
-//! - **No cache.** The node's name servers have one.
+//! hickory-server serves datagrams. Connections are accepted here and read by hickory: its own listener takes any number of them,
+//! so one container could use up the files of the whole data plane.
 
 mod answer;
 mod forward;
+mod handler;
+mod places;
+#[cfg(test)]
+mod tests;
+mod upstream;
 
 use std::convert::Infallible;
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4};
+use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
+use std::path::PathBuf;
 use std::sync::Arc;
 
+use futures::StreamExt as _;
+use hickory_server::Server;
+use hickory_server::net::runtime::iocompat::AsyncIoTokioAsStd;
+use hickory_server::net::tcp::TcpStream as MessageStream;
+use hickory_server::net::xfer::Protocol;
+use hickory_server::server::{Request, ResponseHandle, TimeoutStream};
 use mill_model::Timings;
 use mill_model::dns::DnsTable;
-use mill_model::limits::{DNS_CONNECTIONS_MAX, DNS_FORWARDS_MAX};
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use mill_model::limits::DNS_CONNECTIONS_MAX;
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use answer::Reaction;
-use forward::Transport;
+use crate::handover::{SocketName, SocketStore};
+use crate::host::resolvers;
+use forward::Forwarder;
+use handler::Handler;
+use places::Places;
 
 /// The port that it takes if it can. Containers ask port 53 of another address, which the kernel replaces.
 pub const PORT: u16 = 4403;
 
-/// Bytes of the longest request in a datagram that name servers have to take (RFC 6891 §6.2.5).
-const DATAGRAM_MAX: usize = 4096;
-
 /// The name server's sockets.
 #[derive(Debug)]
 pub struct NameServer {
-    udp: Arc<UdpSocket>,
+    udp: UdpSocket,
     tcp: TcpListener,
     address: SocketAddrV4,
+    /// The file that names the node's name servers, and their port.
+    upstream: (PathBuf, u16),
 }
 
 /// The table to answer by, as it changes.
 pub type Tables = watch::Receiver<Arc<DnsTable>>;
 
 impl NameServer {
-    /// Opens its sockets at an address of the node, both with the same port.
+    /// Opens its sockets at an address of the node, both with the same port. Sockets that an earlier process left there are taken
+    /// over, with the requests that wait in them.
     ///
     /// # Errors
     /// The node doesn't have the address.
-    pub async fn open(address: Ipv4Addr) -> io::Result<Self> {
-        match Self::open_at(SocketAddrV4::new(address, PORT)).await {
-            Err(error) if error.kind() == io::ErrorKind::AddrInUse => {
+    pub fn open(address: Ipv4Addr, store: &SocketStore) -> io::Result<Self> {
+        let listen = |port| std::net::TcpListener::bind((address, port));
+        let tcp: std::net::TcpListener = store.open(
+            SocketName::DnsTcp,
+            |bound| bound.ip() == address,
+            || match listen(PORT) {
                 // The kernel chooses one that is free for TCP, and few programs speak UDP.
-                Self::open_at(SocketAddrV4::new(address, 0)).await
+                Err(error) if error.kind() == io::ErrorKind::AddrInUse => listen(0),
+                opened => opened,
+            },
+        )?;
+        let address = SocketAddrV4::new(address, tcp.local_addr()?.port());
+        let is_wanted = |bound| bound == SocketAddr::V4(address);
+        let udp = store.open(SocketName::DnsUdp, is_wanted, || std::net::UdpSocket::bind(address));
+        let udp = match udp {
+            Ok(udp) => udp,
+            Err(error) => {
+                Self::close(store);
+                return Err(error);
             }
-            opened => opened,
-        }
+        };
+        let (udp, tcp) = (UdpSocket::from_std(udp)?, TcpListener::from_std(tcp)?);
+        Ok(Self { udp, tcp, address, upstream: (resolvers::FILE.into(), resolvers::PORT) })
     }
 
-    async fn open_at(address: SocketAddrV4) -> io::Result<Self> {
-        let tcp = TcpListener::bind(address).await?;
-        let address = SocketAddrV4::new(*address.ip(), tcp.local_addr()?.port());
-        let udp = Arc::new(UdpSocket::bind(address).await?);
-        Ok(Self { udp, tcp, address })
+    /// Closes its sockets for later processes, too.
+    pub fn close(store: &SocketStore) {
+        store.close(SocketName::DnsTcp);
+        store.close(SocketName::DnsUdp);
     }
 
     pub const fn address(&self) -> SocketAddrV4 {
@@ -72,180 +99,49 @@ impl NameServer {
     /// # Errors
     /// The socket's.
     pub async fn serve(self, tables: Tables, timings: Arc<Timings>) -> io::Result<Infallible> {
+        let (file, port) = self.upstream;
+        let forwarder = Forwarder::new(file, port, Arc::clone(&timings));
+        let handler = Handler::new((*self.address.ip()).into(), tables, forwarder);
+        let mut server = Server::new(handler.clone());
+        server.register_socket(self.udp);
         tokio::select! {
-            ended = serve_datagrams(&self.udp, &tables, &timings) => ended,
-            ended = serve_connections(&self.tcp, &tables, &timings) => ended,
-        }
-    }
-}
-
-async fn serve_datagrams(
-    socket: &Arc<UdpSocket>,
-    tables: &Tables,
-    timings: &Timings,
-) -> io::Result<Infallible> {
-    let own = socket.local_addr()?.ip();
-    let mut buffer = vec![0; DATAGRAM_MAX];
-    let mut forwards = JoinSet::new();
-    loop {
-        let (length, client) = match socket.recv_from(&mut buffer).await {
-            Ok(received) => received,
-            // A client that is gone by the time of its answer.
-            Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => continue,
-            Err(error) => return Err(error),
-        };
-        while forwards.try_join_next().is_some() {}
-        if !is_of_this_machine(client, own) {
-            continue;
-        }
-        let request = buffer.get(..length).unwrap_or_default();
-        let table = Arc::clone(&tables.borrow());
-        match answer::react(&table, request) {
-            Reaction::Reply(response) => {
-                if let Some(bytes) = answer::datagram(&response, request) {
-                    send(socket, &bytes, client).await;
-                }
+            ended = server.block_until_done() => {
+                Err(ended.map_or_else(io::Error::other, |()| io::ErrorKind::NotConnected.into()))
             }
-            // Without an answer the client asks again.
-            Reaction::Forward if forwards.len() < DNS_FORWARDS_MAX => {
-                let (socket, request, attempt) = (Arc::clone(socket), request.to_vec(), timings.dns_attempt);
-                forwards.spawn(async move {
-                    let response = forward::ask(Transport::Udp, &request, attempt).await;
-                    if let Some(bytes) = response.or_else(|| answer::failure(&request)?.to_vec().ok()) {
-                        send(&socket, &bytes, client).await;
-                    }
-                });
-            }
-            Reaction::Forward | Reaction::Ignore => {}
+            never = accept(&self.tcp, &handler, &timings) => match never {},
         }
     }
 }
 
-/// Returns true if a client runs on the machine whose address is `own`. Without a mesh that address may be a public one, and a
-/// name server that forwards requests of strangers can be used in attacks (RFC 5358).
-fn is_of_this_machine(client: SocketAddr, own: IpAddr) -> bool {
-    client.ip() == own || client.ip().is_loopback()
-}
-
-async fn send(socket: &UdpSocket, response: &[u8], client: SocketAddr) {
-    if let Err(error) = socket.send_to(response, client).await {
-        tracing::debug!(%client, %error, "a DNS response can't be sent");
-    }
-}
-
-async fn serve_connections(
-    listener: &TcpListener,
-    tables: &Tables,
-    timings: &Arc<Timings>,
-) -> io::Result<Infallible> {
-    let places = Arc::new(Semaphore::new(DNS_CONNECTIONS_MAX));
-    let own = listener.local_addr()?.ip();
+async fn accept(listener: &TcpListener, handler: &Handler, timings: &Arc<Timings>) -> Infallible {
+    let places = Arc::new(Places::new(DNS_CONNECTIONS_MAX));
     let mut connections = JoinSet::new();
     loop {
-        let place = Arc::clone(&places).acquire_owned().await.map_err(io::Error::other)?;
-        let (stream, client) = match listener.accept().await {
-            Ok(accepted) => accepted,
+        match listener.accept().await {
+            Ok((stream, client)) if handler.serves(client) => {
+                while connections.try_join_next().is_some() {}
+                let (places, handler, timings) = (Arc::clone(&places), handler.clone(), Arc::clone(timings));
+                connections
+                    .spawn(async move { places.run(converse(stream, client, &handler, &timings)).await });
+            }
+            Ok(_) => {}
             // The client has left, or the system is out of file descriptors for a moment.
             Err(error) => {
                 tracing::debug!(%error, "a DNS connection isn't accepted");
                 tokio::time::sleep(timings.accept_rest).await;
-                continue;
             }
-        };
-        while connections.try_join_next().is_some() {}
-        if !is_of_this_machine(client, own) {
-            continue;
         }
-        let (tables, timings) = (tables.clone(), Arc::clone(timings));
-        connections.spawn(async move {
-            let _place = place;
-            // A client closes whenever it likes.
-            let _ = serve_connection(stream, &tables, &timings).await;
-        });
     }
 }
 
 /// Answers one request after the other until the client closes or is silent for too long (RFC 7766 §6.2.3).
-async fn serve_connection(mut stream: TcpStream, tables: &Tables, timings: &Timings) -> io::Result<()> {
-    loop {
-        let request = tokio::time::timeout(timings.dns_idle, read_message(&mut stream)).await??;
-        let table = Arc::clone(&tables.borrow());
-        let response = match answer::react(&table, &request) {
-            Reaction::Reply(response) => response.to_vec().ok(),
-            Reaction::Forward => {
-                let response = forward::ask(Transport::Tcp, &request, timings.dns_attempt).await;
-                response.or_else(|| answer::failure(&request)?.to_vec().ok())
-            }
-            Reaction::Ignore => None,
-        };
-        let Some(response) = response else { return Ok(()) };
-        tokio::time::timeout(timings.dns_idle, write_message(&mut stream, &response)).await??;
-    }
-}
-
-/// Reads a message with its length before it (RFC 1035 §4.2.2).
-async fn read_message(stream: &mut TcpStream) -> io::Result<Vec<u8>> {
-    let length = stream.read_u16().await?;
-    let mut message = vec![0; usize::from(length)];
-    stream.read_exact(&mut message).await?;
-    Ok(message)
-}
-
-async fn write_message(stream: &mut TcpStream, message: &[u8]) -> io::Result<()> {
-    let length = u16::try_from(message.len()).map_err(io::Error::other)?;
-    stream.write_all(&[&length.to_be_bytes(), message].concat()).await
-}
-
-#[cfg(test)]
-mod tests {
-    use hickory_proto::op::{Message, Query, ResponseCode};
-    use hickory_proto::rr::{Name, RecordType};
-    use mill_model::dns::DnsRecord;
-
-    use super::*;
-
-    fn request(name: &str) -> Vec<u8> {
-        let mut request = Message::query();
-        request.add_query(Query::query(Name::from_ascii(name).unwrap(), RecordType::A));
-        request.to_vec().unwrap()
-    }
-
-    #[test]
-    fn only_clients_of_the_same_machine_are_answered() {
-        let own = IpAddr::from([203, 0, 113, 7]);
-        for (client, answered) in [("203.0.113.7:5", true), ("127.0.0.1:5", true), ("203.0.113.8:5", false)] {
-            assert_eq!(is_of_this_machine(client.parse().unwrap(), own), answered, "{client}");
-        }
-    }
-
-    #[tokio::test]
-    async fn requests_are_answered_by_the_newest_table_over_udp_and_tcp() {
-        let server = NameServer::open(Ipv4Addr::LOCALHOST).await.unwrap();
-        let other = NameServer::open(Ipv4Addr::LOCALHOST).await.unwrap();
-        assert_ne!(server.address(), other.address(), "a port that is taken is no obstacle");
-        let address = server.address();
-        let (publish, tables) = watch::channel(Arc::<DnsTable>::default());
-        let _serving = tokio::spawn(server.serve(tables, Arc::default()));
-
-        let client = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
-        client.connect(address).await.unwrap();
-        let code = async || {
-            client.send(&request("db.shop.mill.")).await.unwrap();
-            let mut response = [0; 512];
-            let length = client.recv(&mut response).await.unwrap();
-            Message::from_vec(&response[..length]).unwrap().metadata.response_code
-        };
-        assert_eq!(code().await, ResponseCode::NXDomain);
-        let mut table = DnsTable::default();
-        table.insert("db.shop.mill", DnsRecord::Address([10, 98, 0, 7].into()));
-        publish.send_replace(Arc::new(table));
-        assert_eq!(code().await, ResponseCode::NoError);
-
-        let mut stream = TcpStream::connect(address).await.unwrap();
-        for _ in 0..2 {
-            write_message(&mut stream, &request("db.shop.mill.")).await.unwrap();
-            let response = Message::from_vec(&read_message(&mut stream).await.unwrap()).unwrap();
-            assert_eq!(response.answers.len(), 1);
-        }
+async fn converse(stream: TcpStream, client: SocketAddr, handler: &Handler, timings: &Timings) {
+    // Length and message are written apart.
+    let _ = stream.set_nodelay(true);
+    let (messages, sender) = MessageStream::from_stream(AsyncIoTokioAsStd(stream), client);
+    let mut messages = TimeoutStream::new(messages, timings.dns_idle);
+    while let Some(Ok(message)) = messages.next().await {
+        let Ok(request) = Request::from_bytes(message.into_parts().0, client, Protocol::Tcp) else { return };
+        handler.respond(&request, ResponseHandle::new(client, sender.clone(), Protocol::Tcp)).await;
     }
 }

@@ -3,11 +3,18 @@
 use std::fs;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV6};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
-const FILE: &str = "/etc/resolv.conf";
+pub(crate) const FILE: &str = "/etc/resolv.conf";
 
 /// The port of name servers.
-const PORT: u16 = 53;
+pub(crate) const PORT: u16 = 53;
+
+/// The C library's bounds: name servers that count, rounds over them by default and at most, and seconds for each.
+const SERVERS_MAX: usize = 3;
+const ATTEMPTS: u64 = 2;
+const ATTEMPTS_MAX: u64 = 5;
+const TIMEOUT_MAX: u64 = 30;
 
 /// The node's file; `None`: it has none.
 pub fn resolv_conf() -> Option<PathBuf> {
@@ -15,8 +22,36 @@ pub fn resolv_conf() -> Option<PathBuf> {
 }
 
 /// The name servers that programs of this node ask.
-pub(crate) fn name_servers() -> Vec<SocketAddr> {
-    servers(&fs::read_to_string(FILE).unwrap_or_default())
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct NameServers {
+    pub(crate) addresses: Vec<SocketAddr>,
+    /// Time for each of them to answer. `None`: the file doesn't say.
+    pub(crate) timeout: Option<Duration>,
+    /// Rounds over all of them.
+    pub(crate) attempts: u64,
+}
+
+impl NameServers {
+    /// Reads a `resolv.conf`. Its name servers listen at `port`.
+    pub(crate) fn read(file: &Path, port: u16) -> Self {
+        Self::of(&String::from_utf8_lossy(&fs::read(file).unwrap_or_default()), port)
+    }
+
+    fn of(text: &str, port: u16) -> Self {
+        let named = values(text, "nameserver").filter_map(|value| server(value, port));
+        let mut addresses: Vec<SocketAddr> = named.take(SERVERS_MAX).collect();
+        if addresses.is_empty() {
+            // The C library does the same.
+            addresses.push((Ipv4Addr::LOCALHOST, port).into());
+        }
+        let option = |name: &str, most| {
+            let options = values(text, "options").flat_map(str::split_ascii_whitespace);
+            let last = options.filter_map(|option| option.strip_prefix(name)?.parse::<u64>().ok()).last();
+            last.map(|number| number.clamp(1, most))
+        };
+        let timeout = option("timeout:", TIMEOUT_MAX).map(Duration::from_secs);
+        Self { addresses, timeout, attempts: option("attempts:", ATTEMPTS_MAX).unwrap_or(ATTEMPTS) }
+    }
 }
 
 /// The name server of a container, and the domains in which it looks for short names.
@@ -46,21 +81,13 @@ impl Resolver {
     }
 }
 
-fn servers(text: &str) -> Vec<SocketAddr> {
-    let found: Vec<SocketAddr> = values(text, "nameserver").filter_map(server).collect();
-    match found.is_empty() {
-        // The C library does the same.
-        true => vec![(Ipv4Addr::LOCALHOST, PORT).into()],
-        false => found,
-    }
-}
-
 /// An address that holds on one link only has the link's name behind it: `fe80::1%eth0`.
-fn server(value: &str) -> Option<SocketAddr> {
+fn server(value: &str, port: u16) -> Option<SocketAddr> {
+    let value = value.split_ascii_whitespace().next()?;
     let (address, link) = value.split_once('%').unwrap_or((value, ""));
     Some(match address.parse().ok()? {
-        IpAddr::V6(address) => SocketAddrV6::new(address, PORT, 0, link_index(link).unwrap_or(0)).into(),
-        address @ IpAddr::V4(_) => (address, PORT).into(),
+        IpAddr::V6(address) => SocketAddrV6::new(address, port, 0, link_index(link).unwrap_or(0)).into(),
+        address @ IpAddr::V4(_) => (address, port).into(),
     })
 }
 
@@ -75,7 +102,8 @@ fn values<'a>(text: &'a str, keyword: &'a str) -> impl Iterator<Item = &'a str> 
 }
 
 fn value<'a>(line: &'a str, keyword: &str) -> Option<&'a str> {
-    let rest = line.trim().strip_prefix(keyword)?;
+    let line = line.split(['#', ';']).next()?;
+    let rest = line.trim_start_matches('\u{feff}').trim().strip_prefix(keyword)?;
     rest.starts_with([' ', '\t']).then(|| rest.trim())
 }
 
@@ -109,10 +137,17 @@ mod tests {
             ),
             // Google's and Oracle's clouds have it at the address of their metadata.
             ("nameserver 169.254.169.254\nsearch c.shop.internal", vec!["169.254.169.254:53"]),
+            (
+                "\u{feff}nameserver 10.0.0.2 # office\r\nnameserver 10.0.0.3;old",
+                vec!["10.0.0.2:53", "10.0.0.3:53"],
+            ),
             ("# nothing\nnameserver x", vec!["127.0.0.1:53"]),
         ] {
-            let found: Vec<String> = servers(text).iter().map(ToString::to_string).collect();
+            let found: Vec<String> =
+                NameServers::of(text, PORT).addresses.iter().map(ToString::to_string).collect();
             assert_eq!(found, wanted, "{text}");
         }
+        let options = NameServers::of("options timeout:9 rotate\noptions attempts:99 timeout:1", PORT);
+        assert_eq!((options.timeout, options.attempts), (Some(Duration::from_secs(1)), ATTEMPTS_MAX));
     }
 }

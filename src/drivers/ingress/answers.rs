@@ -1,17 +1,26 @@
-//! Builds the responses that the ingress itself sends.
+//! The answers that the ingress itself gives.
 
 use bytes::Bytes;
-use http::header::{CONTENT_TYPE, LOCATION, RETRY_AFTER};
-use http::{HeaderValue, Request, Response, StatusCode};
-use http_body_util::{Either, Full};
+use http::header::{CONTENT_LENGTH, CONTENT_TYPE, LOCATION, RETRY_AFTER};
+use http::{HeaderValue, Method, StatusCode};
+use pingora_core::Result;
+use pingora_http::ResponseHeader;
+use pingora_proxy::Session;
 use thiserror::Error;
 
-use super::forward::ForwardedBody;
+use super::headers::REQUEST_ID;
 
-/// A body from a replica, or one of the ingress.
-pub(super) type ReplyBody = Either<ForwardedBody, Full<Bytes>>;
+/// An answer that no replica gave.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Answer {
+    Refusal(Refusal),
+    /// The answer to an ACME server.
+    Challenge(String),
+    /// The same address over HTTPS.
+    ToHttps(String),
+}
 
-/// Reason why a request isn't forwarded.
+/// Reason why a request isn't forwarded, or its answer isn't.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub(super) enum Refusal {
     #[error("the request names no host")]
@@ -20,12 +29,16 @@ pub(super) enum Refusal {
     NoRoute,
     #[error("this route takes no WebSockets")]
     NoWebSocket,
+    #[error("too many requests are open")]
+    Busy,
     #[error("no replica is healthy")]
     NoReplica,
     #[error("no replica accepts connections")]
     Unreachable,
     #[error("the replica broke off: {0}")]
     BrokenOff(String),
+    #[error("the request can't be forwarded: {0}")]
+    Malformed(String),
 }
 
 impl Refusal {
@@ -42,43 +55,43 @@ impl Refusal {
                 StatusCode::FORBIDDEN,
                 "WebSockets aren't enabled here. `websocket=#true` on the route enables them.",
             ),
-            Self::NoReplica | Self::Unreachable => {
+            Self::Busy | Self::NoReplica | Self::Unreachable => {
                 (StatusCode::SERVICE_UNAVAILABLE, "This site is not available at the moment.")
             }
             Self::BrokenOff(_) => (StatusCode::BAD_GATEWAY, "This site did not answer."),
+            Self::Malformed(_) => (StatusCode::BAD_REQUEST, "The request isn't valid HTTP."),
         }
     }
 }
 
-pub(super) fn refuse(refusal: &Refusal, id: &str) -> Response<ReplyBody> {
-    let (status, sentence) = refusal.shown();
-    let mut response = text(status, format!("{sentence}\nRequest {id}\n"));
-    if status == StatusCode::SERVICE_UNAVAILABLE {
-        response.headers_mut().insert(RETRY_AFTER, HeaderValue::from_static("5"));
+impl Answer {
+    /// Sends the answer. `id` is the request's.
+    pub(super) async fn send(&self, session: &mut Session, id: &HeaderValue) -> Result<()> {
+        let (status, body) = match self {
+            Self::Refusal(refusal) => {
+                let (status, sentence) = refusal.shown();
+                (status, format!("{sentence}\nRequest {}\n", id.to_str().unwrap_or_default()))
+            }
+            Self::Challenge(proof) => (StatusCode::OK, proof.clone()),
+            // Unlike 301 it keeps the method.
+            Self::ToHttps(_) => (StatusCode::PERMANENT_REDIRECT, String::new()),
+        };
+        let mut header = ResponseHeader::build(status, Some(5))?;
+        header.insert_header(REQUEST_ID, id.clone())?;
+        header.insert_header(CONTENT_LENGTH, body.len())?;
+        if let Self::ToHttps(address) = self {
+            header.insert_header(LOCATION, address)?;
+        } else {
+            header.insert_header(CONTENT_TYPE, "text/plain; charset=utf-8")?;
+        }
+        if status == StatusCode::SERVICE_UNAVAILABLE {
+            header.insert_header(RETRY_AFTER, "5")?;
+        }
+        let has_body = !body.is_empty() && session.req_header().method != Method::HEAD;
+        session.write_response_header(Box::new(header), !has_body).await?;
+        match has_body {
+            true => session.write_response_body(Some(Bytes::from(body)), true).await,
+            false => Ok(()),
+        }
     }
-    response
-}
-
-pub(super) fn text(status: StatusCode, text: String) -> Response<ReplyBody> {
-    let mut response = Response::new(Either::Right(Full::new(Bytes::from(text))));
-    *response.status_mut() = status;
-    let plain = HeaderValue::from_static("text/plain; charset=utf-8");
-    response.headers_mut().insert(CONTENT_TYPE, plain);
-    response
-}
-
-pub(super) fn empty() -> ReplyBody {
-    Either::Right(Full::default())
-}
-
-/// Sends a client to the same address over HTTPS; `None`: there is no such address.
-pub(super) fn to_https<B>(request: &Request<B>) -> Option<Response<ReplyBody>> {
-    let host = super::headers::host(request)?;
-    let path = request.uri().path_and_query().map_or("/", |path| path.as_str());
-    let location = HeaderValue::from_str(&format!("https://{host}{path}")).ok()?;
-    let mut response = Response::new(empty());
-    // Unlike 301 it keeps the method.
-    *response.status_mut() = StatusCode::PERMANENT_REDIRECT;
-    response.headers_mut().insert(LOCATION, location);
-    Some(response)
 }

@@ -1,198 +1,197 @@
-//! A client's connection, and the way of each of its requests.
+//! Connections of visitors, from their first byte to the proxy.
 
-use std::convert::Infallible;
-use std::net::IpAddr;
+use std::io;
+use std::net::TcpStream as StdTcpStream;
+use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicUsize, Ordering};
 
-use futures::future::try_join;
-use http::{HeaderValue, Method, Request, Response, StatusCode};
-use hyper::body::Incoming;
-use hyper::service::service_fn;
-use hyper::upgrade::OnUpgrade;
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
-use hyper_util::server::conn::auto;
-use mill_model::ingress::IngressPath;
-use mill_model::limits::{INGRESS_HEAD_BYTES_MAX, INGRESS_STREAMS_PER_CONNECTION_MAX};
-use tokio::io::{AsyncRead, AsyncWrite, copy_bidirectional};
-use tokio::net::TcpStream;
-use tokio::time::{Instant, timeout};
-use tokio_util::sync::CancellationToken;
+use pingora_core::apps::ServerApp as _;
+use pingora_core::protocols::{ALPN, IO};
+use pingora_proxy::HttpProxy;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::{mpsc, watch};
+use tokio::time::{sleep, timeout};
+use tokio_util::task::TaskTracker;
 use tracing::{debug, warn};
 
 use super::Scheme;
-use super::answers::{self, Refusal, ReplyBody};
-use super::forward::{ForwardedBody, forward};
-use super::headers;
-use super::replicas::Lease;
-use super::site::Site;
-use super::workers::Worker;
-use crate::clock::{Clock as _, SystemClock};
-use crate::net::WatchedStream;
+use super::origin::Origin;
+use super::places::Use;
+use super::proxy::Proxy;
+use super::visitor::{Visitor, VisitorStream};
+use super::workers::{Listening, Task, Worker};
 
-/// Path at which ACME servers look for the answer to a challenge (RFC 8555 §8.3).
-const CHALLENGE: &str = "/.well-known/acme-challenge/";
+/// The threads, as each of them sees them. Whichever wakes up first accepts a burst of connections. It shares them with the
+/// others: most stay for long, and a thread with all of them would be the only one at work.
+#[derive(Clone)]
+pub(super) struct Team(Arc<[Member]>);
 
-#[derive(Debug, Clone, Copy)]
-pub(super) struct Client {
-    pub(super) address: IpAddr,
-    pub(super) scheme: Scheme,
+struct Member {
+    tasks: mpsc::WeakUnboundedSender<Task>,
+    connections: Arc<AtomicUsize>,
 }
 
-/// Serves a connection until it ends, or until its port is closed and its requests are answered.
-pub(super) async fn serve(
-    worker: Arc<Worker>,
-    stream: TcpStream,
-    client: Client,
-    closing: CancellationToken,
-) {
-    // Answers are written whole. Waiting for more to send with them only costs time.
-    let _ = stream.set_nodelay(true);
-    match client.scheme {
-        Scheme::Http => serve_http(worker, stream, client, closing).await,
-        Scheme::Https => match timeout(worker.timings.api_head_deadline, worker.tls.accept(stream)).await {
-            Ok(Ok(stream)) => serve_http(worker, stream, client, closing).await,
+impl Team {
+    pub(super) fn new(threads: &[mpsc::UnboundedSender<Task>]) -> Self {
+        let member = |tasks: &mpsc::UnboundedSender<Task>| Member {
+            tasks: tasks.downgrade(),
+            connections: Arc::default(),
+        };
+        Self(threads.iter().map(member).collect())
+    }
+
+    /// The thread with the fewest connections, which counts one more from now on.
+    fn choose(&self) -> Option<(usize, &Member, Seat)> {
+        let ranked = self.0.iter().enumerate();
+        let (number, member) = ranked.min_by_key(|(_, member)| member.connections.load(Ordering::Relaxed))?;
+        Some((number, member, Seat::new(&member.connections)))
+    }
+}
+
+/// A connection among those of its thread, as long as it lasts.
+struct Seat(Arc<AtomicUsize>);
+
+impl Seat {
+    fn new(connections: &Arc<AtomicUsize>) -> Self {
+        connections.fetch_add(1, Ordering::Relaxed);
+        Self(Arc::clone(connections))
+    }
+}
+
+impl Drop for Seat {
+    fn drop(&mut self) {
+        self.0.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+/// A connection on its way to its thread.
+pub(super) struct Incoming {
+    stream: StdTcpStream,
+    visitor: Visitor,
+    seat: Seat,
+}
+
+/// The state by which a thread serves connections.
+pub(super) struct Serving {
+    pub(super) proxy: Arc<HttpProxy<Proxy>>,
+    pub(super) worker: Arc<Worker>,
+    pub(super) team: Team,
+    /// True once connections should end.
+    pub(super) closed: watch::Receiver<bool>,
+}
+
+impl Serving {
+    /// Accepts connections until the port is closed.
+    pub(super) async fn accept(self: Arc<Self>, listening: Listening, connections: TaskTracker) {
+        let Listening { scheme, port, listener, closing } = listening;
+        let listener = match TcpListener::from_std(listener) {
+            Ok(listener) => listener,
+            Err(error) => return warn!(%error, "a port can't be served"),
+        };
+        let accept = async {
+            loop {
+                match listener.accept().await {
+                    Ok((stream, peer)) => {
+                        if let Some(visitor) = self.admit(Origin::new(peer.ip(), scheme, port), scheme) {
+                            self.assign(stream, visitor, &connections);
+                        }
+                    }
+                    // The port was closed.
+                    Err(error) if error.kind() == io::ErrorKind::InvalidInput => return,
+                    Err(error) => {
+                        warn!(%error, "no connection accepted");
+                        sleep(self.worker.timings.accept_rest).await;
+                    }
+                }
+            }
+        };
+        let _ = closing.run_until_cancelled(accept).await;
+    }
+
+    /// Gives a connection its place. `None`: there is none for it.
+    fn admit(&self, origin: Origin, scheme: Scheme) -> Option<Visitor> {
+        let is_proxy = self.worker.site.load().table.is_proxy(origin.address);
+        let place = self.worker.places.client(origin.address).take(Use::Connection, is_proxy)?;
+        Some(Visitor::new(origin, scheme, is_proxy, place))
+    }
+
+    /// Gives a connection to the thread with the fewest.
+    fn assign(self: &Arc<Self>, stream: TcpStream, visitor: Visitor, connections: &TaskTracker) {
+        let Some((number, member, seat)) = self.team.choose() else { return };
+        // Threads that end take no more.
+        let Some(tasks) = member.tasks.upgrade().filter(|_| number != self.worker.number) else {
+            let serving = Arc::clone(self);
+            connections.spawn(async move {
+                let _seat = seat;
+                serving.greet(stream, visitor).await;
+            });
+            return;
+        };
+        if let Ok(stream) = stream.into_std() {
+            // The thread runs as long as there is a sender.
+            let _ = tasks.send(Task::Serve(Incoming { stream, visitor, seat }));
+        }
+    }
+
+    /// Serves a connection that another thread accepted.
+    pub(super) async fn serve(self: Arc<Self>, incoming: Incoming) {
+        let Incoming { stream, visitor, seat: _seat } = incoming;
+        match TcpStream::from_std(stream) {
+            Ok(stream) => self.greet(stream, visitor).await,
+            Err(error) => warn!(%error, "no connection served"),
+        }
+    }
+
+    /// Speaks with a visitor until the connection ends.
+    async fn greet(&self, mut stream: TcpStream, visitor: Visitor) {
+        let Some(visitor) = self.identify(&mut stream, visitor).await.map(Arc::new) else { return };
+        if visitor.scheme == Scheme::Http {
+            return self.pass(stream, None, visitor).await;
+        }
+        // Boxed, since connections without TLS would be as large otherwise.
+        let handshake = Box::pin(self.worker.tls.accept(stream));
+        match timeout(self.worker.timings.api_head_deadline, handshake).await {
+            Ok(Ok(stream)) => {
+                let stream = Box::new(stream);
+                let chosen = stream.get_ref().1.alpn_protocol();
+                let chosen = chosen.map(|name| if name == b"h2" { ALPN::H2 } else { ALPN::H1 });
+                self.pass(stream, chosen, visitor).await;
+            }
             Ok(Err(error)) => debug!(%error, "no TLS handshake"),
             Err(_) => debug!("no TLS handshake in time"),
-        },
-    }
-}
-
-async fn serve_http(
-    worker: Arc<Worker>,
-    stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
-    client: Client,
-    closing: CancellationToken,
-) {
-    let timings = Arc::clone(&worker.timings);
-    let spoken = Arc::new(AtomicBool::new(false));
-    let stream = WatchedStream::new(stream, &spoken, timings.api_head_deadline, timings.api_stalled_after);
-    let service = service_fn(move |request| {
-        spoken.store(true, Ordering::Relaxed);
-        let worker = Arc::clone(&worker);
-        async move { Ok::<_, Infallible>(answer(&worker, client, request).await) }
-    });
-    let mut builder = auto::Builder::new(TokioExecutor::new());
-    builder
-        .http1()
-        .timer(TokioTimer::new())
-        .header_read_timeout(timings.api_head_deadline)
-        .max_buf_size(INGRESS_HEAD_BYTES_MAX);
-    builder
-        .http2()
-        .timer(TokioTimer::new())
-        .keep_alive_interval(timings.api_silence)
-        .keep_alive_timeout(timings.api_silence)
-        .max_concurrent_streams(INGRESS_STREAMS_PER_CONNECTION_MAX)
-        .max_header_list_size(u32::try_from(INGRESS_HEAD_BYTES_MAX).unwrap_or(u32::MAX));
-    let connection = builder.serve_connection_with_upgrades(TokioIo::new(stream), service);
-    let mut connection = std::pin::pin!(connection);
-    let ended = tokio::select! {
-        ended = &mut connection => ended,
-        () = closing.cancelled() => {
-            connection.as_mut().graceful_shutdown();
-            connection.await
         }
-    };
-    if let Err(error) = ended {
-        debug!(%error, "connection ended");
     }
-}
 
-async fn answer(worker: &Worker, client: Client, request: Request<Incoming>) -> Response<ReplyBody> {
-    let id = worker.request_id();
-    let site = worker.site.load_full();
-    let host = headers::host(&request);
-    let mut response = match &host {
-        Some(host) => route(worker, &site, &Visit { client, host, id: &id }, request).await,
-        None => Err(Refusal::NoHost),
+    /// Returns the visitor that a trusted proxy's connection names, or else the proxy itself. `None`: the connection ends.
+    async fn identify(&self, stream: &mut TcpStream, visitor: Visitor) -> Option<Visitor> {
+        if !visitor.is_proxy {
+            return Some(visitor);
+        }
+        let timings = &self.worker.timings;
+        let named = visitor.origin.clone().after_proxy_header(stream, timings.ingress_look);
+        match timeout(timings.api_head_deadline, named).await.ok()?.ok()? {
+            origin if origin == visitor.origin => Some(visitor),
+            origin => self.admit(origin, visitor.scheme),
+        }
     }
-    .unwrap_or_else(|refusal| answers::refuse(&refusal, &id));
-    if let Ok(id) = HeaderValue::from_str(&id) {
-        response.headers_mut().insert(headers::REQUEST_ID, id);
-    }
-    response
-}
 
-struct Visit<'a> {
-    client: Client,
-    host: &'a str,
-    /// The request's id.
-    id: &'a str,
-}
-
-async fn route(
-    worker: &Worker,
-    site: &Site,
-    visit: &Visit<'_>,
-    request: Request<Incoming>,
-) -> Result<Response<ReplyBody>, Refusal> {
-    let Visit { client, host, .. } = *visit;
-    let path = request.uri().path();
-    if let Some((token, thumbprint)) = path.strip_prefix(CHALLENGE).zip(site.table.acme_thumbprint.as_ref())
-        && site.table.host(host).is_some()
+    /// Leaves a connection to the proxy.
+    async fn pass<S: 'static>(&self, stream: S, chosen: Option<ALPN>, visitor: Arc<Visitor>)
+    where
+        VisitorStream<S>: IO,
     {
-        return Ok(answers::text(StatusCode::OK, format!("{token}.{thumbprint}")));
-    }
-    // Without a certificate that browsers trust, HTTPS would only frighten visitors away.
-    if client.scheme == Scheme::Http && site.is_trusted(host, SystemClock.now()) {
-        return answers::to_https(&request).ok_or(Refusal::NoHost);
-    }
-    let found = site.table.find(host, path).ok_or(Refusal::NoRoute)?;
-    if request.method() == Method::CONNECT {
-        return Err(Refusal::NoRoute);
-    }
-    let begun = Instant::now();
-    let passed = pass(worker, found, visit, request).await;
-    let status = passed.as_ref().map_or_else(Refusal::status, Response::status);
-    worker.count(&found.service, status, begun.elapsed());
-    passed
-}
-
-/// Has a replica answer.
-async fn pass(
-    worker: &Worker,
-    found: &IngressPath,
-    visit: &Visit<'_>,
-    mut request: Request<Incoming>,
-) -> Result<Response<ReplyBody>, Refusal> {
-    let protocol = headers::upgrade(request.headers());
-    if protocol.is_some() && !found.websocket {
-        return Err(Refusal::NoWebSocket);
-    }
-    let upgrade = protocol.as_ref().map(|_| hyper::upgrade::on(&mut request));
-    headers::for_replica(&mut request, visit.client, visit.id, found.h2c, protocol.as_ref());
-    let forwarded = forward(worker, found, request).await;
-    let (mut response, mut lease) = forwarded.map_err(|refusal| log(worker, found, visit.id, refusal))?;
-    if response.status() == StatusCode::SWITCHING_PROTOCOLS || headers::is_event_stream(response.headers()) {
-        lease.mark_as_stream();
-    }
-    Ok(match (response.status(), upgrade) {
-        (StatusCode::SWITCHING_PROTOCOLS, Some(client)) => switch(client, response, lease),
-        _ => {
-            headers::for_client(&mut response, None);
-            response.map(|body| ReplyBody::Left(ForwardedBody::new(body, lease)))
+        let stream = match VisitorStream::new(stream, chosen, Arc::clone(&visitor), &self.worker.timings) {
+            Ok(stream) => Box::new(stream),
+            Err(error) => return debug!(%error, "no connection served"),
+        };
+        let (mut speaking, mut closed) =
+            (pin!(self.proxy.process_new(stream, &self.closed)), self.closed.clone());
+        tokio::select! {
+            biased;
+            _ = &mut speaking => return,
+            _ = closed.changed() => visitor.part(),
         }
-    })
-}
-
-fn log(worker: &Worker, path: &IngressPath, request_id: &str, refusal: Refusal) -> Refusal {
-    if worker.may_log() {
-        warn!(service = %path.service, request_id, reason = %refusal, "a request failed");
+        speaking.await;
     }
-    refusal
-}
-
-/// Connects a client with its replica once both speak another protocol.
-fn switch(client: OnUpgrade, mut response: Response<Incoming>, lease: Lease) -> Response<ReplyBody> {
-    let replica = hyper::upgrade::on(&mut response);
-    tokio::spawn(async move {
-        let _lease = lease;
-        if let Ok((client, replica)) = try_join(client, replica).await {
-            let _ = copy_bidirectional(&mut TokioIo::new(client), &mut TokioIo::new(replica)).await;
-        }
-    });
-    let protocol = headers::upgrade(response.headers());
-    headers::for_client(&mut response, protocol.as_ref());
-    response.map(|_| answers::empty())
 }

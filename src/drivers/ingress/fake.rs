@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use mill_model::Workload;
 use mill_model::ingress::IngressTable;
 use mill_model::traffic::Traffic;
+use tokio::sync::watch;
 
 use super::{Ingress, IngressError};
 
@@ -19,6 +20,7 @@ struct State {
     table: Option<Arc<IngressTable>>,
     taken: Option<u16>,
     open_requests: usize,
+    is_crowded: watch::Sender<bool>,
 }
 
 impl FakeIngress {
@@ -32,6 +34,11 @@ impl FakeIngress {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).open_requests = open;
     }
 
+    /// Has visitors take nearly all places, or leave them.
+    pub fn crowd(&self, is_crowded: bool) {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).is_crowded.send_replace(is_crowded);
+    }
+
     /// Has another program take a port, or give it back.
     pub fn take_port(&self, port: Option<u16>) {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).taken = port;
@@ -39,6 +46,12 @@ impl FakeIngress {
 }
 
 impl Ingress for FakeIngress {
+    async fn until_crowded(&self) {
+        let mut is_crowded = self.0.lock().unwrap_or_else(PoisonError::into_inner).is_crowded.subscribe();
+        // This fake has the sender.
+        let _ = is_crowded.wait_for(|is_crowded| *is_crowded).await;
+    }
+
     fn traffic(&self) -> BTreeMap<Workload, Traffic> {
         BTreeMap::new()
     }
@@ -50,6 +63,9 @@ impl Ingress for FakeIngress {
     async fn serve(&self, table: Arc<IngressTable>) -> Result<(), IngressError> {
         let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         state.table = Some(table);
+        if *state.is_crowded.borrow() {
+            return Err(IngressError::Crowded { connections: 16_000, requests: 0 });
+        }
         let taken = |port| Err(IngressError::PortTaken { port, holder: "nginx".to_owned() });
         state.taken.map_or(Ok(()), taken)
     }

@@ -1,49 +1,50 @@
-//! Heads of requests and responses on their way through the ingress.
+//! Heads of requests and responses on their way through the ingress. Pingora has dropped what is about one connection.
 
-use http::header::{
-    CONNECTION, CONTENT_TYPE, COOKIE, EXPECT, FORWARDED, HOST, TE, TRANSFER_ENCODING, UPGRADE,
-};
-use http::uri::{Authority, PathAndQuery, Scheme};
-use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, Uri, Version};
+use http::header::{CONNECTION, CONTENT_TYPE, COOKIE, EXPECT, HOST, TE, UPGRADE};
+use http::uri::Authority;
+use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, Version};
+use pingora_core::Result;
+use pingora_http::{RequestHeader, ResponseHeader};
 
-use super::connection::Client;
+use super::origin::Origin;
 
 pub(super) const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
-const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
+pub(super) const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 const FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
-const FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
+pub(super) const FORWARDED_PORT: HeaderName = HeaderName::from_static("x-forwarded-port");
+pub(super) const FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
+const REAL_IP: HeaderName = HeaderName::from_static("x-real-ip");
 
-/// Headers that are about one connection and go no further (RFC 9110 §7.6.1).
-const OF_CONNECTION: [HeaderName; 6] = [
-    CONNECTION,
-    HeaderName::from_static("keep-alive"),
-    HeaderName::from_static("proxy-connection"),
-    TE,
-    TRANSFER_ENCODING,
-    UPGRADE,
-];
+/// Headers of a response that are about its connection alone (RFC 9110 §7.6.1). Pingora sets the others itself.
+const OF_CONNECTION: [HeaderName; 2] =
+    [HeaderName::from_static("keep-alive"), HeaderName::from_static("proxy-connection")];
 
-/// The host that a request is for, in lower case and without its port; `None`: it names none, or several.
-pub(super) fn host<B>(request: &Request<B>) -> Option<String> {
+/// The host that a request is for, in lower case and without its port; `None`: it names none.
+pub(super) fn host(request: &RequestHeader) -> Option<String> {
     let authority = authority(request)?;
     let host = authority.host().trim_end_matches('.').to_ascii_lowercase();
     (!host.is_empty()).then_some(host)
 }
 
-fn authority<B>(request: &Request<B>) -> Option<Authority> {
-    // An absolute URI comes before the header (RFC 9112 §3.2.2). HTTP/2 has its `:authority` there.
-    if let Some(authority) = request.uri().authority() {
+/// Pingora has refused requests whose URI and `Host` header name different hosts, or several.
+fn authority(request: &RequestHeader) -> Option<Authority> {
+    // HTTP/2 has its `:authority` there.
+    if let Some(authority) = request.uri.authority() {
         return Some(authority.clone());
     }
-    let mut hosts = request.headers().get_all(HOST).iter();
-    let host = hosts.next()?;
-    hosts.next().is_none().then(|| Authority::try_from(host.as_bytes()).ok())?
+    Authority::try_from(request.headers.get(HOST)?.as_bytes()).ok()
 }
 
-/// The protocol that a message wants its connection to change to.
-pub(super) fn upgrade(headers: &HeaderMap) -> Option<HeaderValue> {
-    let is_asked = words(headers, &CONNECTION).any(|word| word.eq_ignore_ascii_case("upgrade"));
-    headers.get(UPGRADE).filter(|_| is_asked).cloned()
+/// Returns true if a request wants its connection to become a WebSocket. Any other protocol is ignored, as RFC 9110 §7.8
+/// lets a server do: curl and Java offer HTTP/2 in this way.
+pub(super) fn wants_websocket(request: &RequestHeader) -> bool {
+    // Pingora doesn't ask for `Connection: upgrade`, so a request without it would get one, too.
+    words(&request.headers, &UPGRADE).any(|word| word.eq_ignore_ascii_case("websocket"))
+}
+
+/// Returns true if a visitor sends the body only when it is asked for it.
+pub(super) fn waits_to_continue(request: &RequestHeader) -> bool {
+    words(&request.headers, &EXPECT).any(|word| word.eq_ignore_ascii_case("100-continue"))
 }
 
 /// Returns true if a response sends events for as long as both sides like.
@@ -51,147 +52,158 @@ pub(super) fn is_event_stream(headers: &HeaderMap) -> bool {
     headers.get(CONTENT_TYPE).is_some_and(|kind| kind.as_bytes().starts_with(b"text/event-stream"))
 }
 
-fn words<'a>(headers: &'a HeaderMap, name: &HeaderName) -> impl Iterator<Item = &'a str> {
-    let values = headers.get_all(name).iter().filter_map(|value| value.to_str().ok());
-    values.flat_map(|value| value.split(',')).map(str::trim)
+/// The items of a header that is a list. One that is no text is empty, and doesn't hide its neighbours.
+pub(super) fn words<'a>(
+    headers: &'a HeaderMap,
+    name: &HeaderName,
+) -> impl DoubleEndedIterator<Item = &'a str> + use<'a> {
+    let items =
+        headers.get_all(name).into_iter().flat_map(|value| value.as_bytes().split(|byte| *byte == b','));
+    items.map(|item| str::from_utf8(item).unwrap_or_default().trim())
 }
 
-/// Makes a client's request one to a replica. What it says of its own origin is replaced: everybody can write that.
-pub(super) fn for_replica<B>(
-    request: &mut Request<B>,
-    client: Client,
-    id: &str,
-    h2c: bool,
-    upgrade: Option<&HeaderValue>,
-) {
-    let authority = authority(request);
-    let takes_trailers = words(request.headers(), &TE).any(|word| word.eq_ignore_ascii_case("trailers"));
-    let headers = request.headers_mut();
-    remove_connection_headers(headers);
-    // The ingress has asked for the body already.
-    headers.remove(EXPECT);
-    headers.remove(FORWARDED);
-    join_cookies(headers);
-    let mut set = |name: HeaderName, value: &str| {
-        if let Ok(value) = HeaderValue::from_str(value) {
-            headers.insert(name, value);
-        }
+/// Headers by which requests tell where they come from, beside all `x-forwarded-*`.
+const ORIGINS: [&str; 7] = [
+    "forwarded",
+    "x-real-ip",
+    "true-client-ip",
+    "client-ip",
+    "x-client-ip",
+    "x-cluster-client-ip",
+    "x-request-id",
+];
+
+/// Returns true if a header tells where a request comes from. Everybody can write that, so only the ingress may.
+fn is_origin(name: &str) -> bool {
+    if name.contains('_') {
+        // CGI, WSGI and PHP make one name of both.
+        return is_origin(&name.replace('_', "-"));
+    }
+    name.starts_with("x-forwarded-") || ORIGINS.contains(&name)
+}
+
+/// Makes a visitor's request one to a replica. `original` is what the visitor sent. Other `X-Forwarded-*` than those
+/// of the origin pass if they are a trusted proxy's.
+pub(super) fn for_replica(
+    request: &mut RequestHeader,
+    original: &RequestHeader,
+    origin: &Origin,
+    is_of_proxy: bool,
+    id: &HeaderValue,
+) -> Result<()> {
+    let is_claim = |name: &str| {
+        is_origin(name) && !(is_of_proxy && name.starts_with("x-forwarded-") && !name.contains('_'))
     };
-    set(FORWARDED_FOR, &client.address.to_string());
-    set(FORWARDED_PROTO, client.scheme.as_str());
-    set(REQUEST_ID, id);
-    if let Some(authority) = &authority {
-        set(FORWARDED_HOST, authority.as_str());
-        set(HOST, authority.as_str());
+    let is_dropped = |name: &&HeaderName| is_claim(name.as_str()) || *name == EXPECT;
+    let claims: Vec<HeaderName> = request.headers.keys().filter(is_dropped).cloned().collect();
+    for name in &claims {
+        request.remove_header(name);
     }
-    if h2c && takes_trailers {
-        set(TE, "trailers");
-    }
-    if let Some(protocol) = upgrade {
-        headers.insert(UPGRADE, protocol.clone());
-        headers.insert(CONNECTION, HeaderValue::from_static("upgrade"));
-    }
-    let path = request.uri().path_and_query().cloned();
-    let path = path.unwrap_or_else(|| PathAndQuery::from_static("/"));
-    *request.uri_mut() = match authority.filter(|_| h2c) {
-        Some(authority) => {
-            request.headers_mut().remove(HOST);
-            let uri = Uri::builder().scheme(Scheme::HTTP).authority(authority).path_and_query(path.clone());
-            uri.build().unwrap_or_else(|_| Uri::from(path))
+    join_cookies(request)?;
+    request.insert_header(FORWARDED_FOR, origin.address_text.clone())?;
+    request.insert_header(REAL_IP, origin.address_text.clone())?;
+    request.insert_header(FORWARDED_PROTO, HeaderValue::from_static(origin.scheme.as_str()))?;
+    request.insert_header(FORWARDED_PORT, origin.port_text.clone())?;
+    request.insert_header(REQUEST_ID, id.clone())?;
+    if !request.headers.contains_key(FORWARDED_HOST) {
+        // Of HTTP/2 it is the `:authority`.
+        match (request.headers.get(HOST).cloned(), original.uri.authority()) {
+            (Some(host), _) => request.insert_header(FORWARDED_HOST, host)?,
+            (None, Some(authority)) => request.insert_header(FORWARDED_HOST, authority.as_str())?,
+            (None, None) => {}
         }
-        None => Uri::from(path),
-    };
-    *request.version_mut() = if h2c { Version::HTTP_2 } else { Version::HTTP_11 };
+    }
+    // gRPC servers want to see it (RFC 9110 §10.1.4).
+    if request.version == Version::HTTP_2 && words(&original.headers, &TE).any(|word| word == "trailers") {
+        request.insert_header(TE, HeaderValue::from_static("trailers"))?;
+    }
+    Ok(())
 }
 
-/// Makes a replica's response one to the client.
-pub(super) fn for_client<B>(response: &mut Response<B>, upgrade: Option<&HeaderValue>) {
-    remove_connection_headers(response.headers_mut());
-    if let Some(protocol) = upgrade {
-        response.headers_mut().insert(UPGRADE, protocol.clone());
-        response.headers_mut().insert(CONNECTION, HeaderValue::from_static("upgrade"));
+/// Makes a replica's response one to the visitor.
+pub(super) fn for_visitor(response: &mut ResponseHeader, id: &HeaderValue) -> Result<()> {
+    if response.status != StatusCode::SWITCHING_PROTOCOLS {
+        let named = words(&response.headers, &CONNECTION).filter_map(|word| HeaderName::try_from(word).ok());
+        let named: Vec<HeaderName> = named.filter(|name| response.headers.contains_key(name)).collect();
+        for name in named.iter().chain(&OF_CONNECTION) {
+            response.remove_header(name);
+        }
     }
-    *response.version_mut() = Version::HTTP_11;
-}
-
-fn remove_connection_headers(headers: &mut HeaderMap) {
-    let named: Vec<HeaderName> =
-        words(headers, &CONNECTION).filter_map(|word| HeaderName::try_from(word).ok()).collect();
-    for name in named.iter().chain(&OF_CONNECTION) {
-        headers.remove(name);
-    }
+    response.insert_header(REQUEST_ID, id.clone())
 }
 
 /// HTTP/2 clients may send one header for each cookie, and HTTP/1.1 has a single one (RFC 9113 §8.2.3).
-fn join_cookies(headers: &mut HeaderMap) {
-    if headers.get_all(COOKIE).iter().nth(1).is_none() {
-        return;
+fn join_cookies(request: &mut RequestHeader) -> Result<()> {
+    if request.headers.get_all(COOKIE).iter().nth(1).is_none() {
+        return Ok(());
     }
-    let cookies: Vec<&[u8]> = headers.get_all(COOKIE).iter().map(HeaderValue::as_bytes).collect();
-    if let Ok(joined) = HeaderValue::from_bytes(&cookies.join(&b"; "[..])) {
-        headers.insert(COOKIE, joined);
-    }
+    let cookies: Vec<&[u8]> = request.headers.get_all(COOKIE).iter().map(HeaderValue::as_bytes).collect();
+    let joined = cookies.join(&b"; "[..]);
+    request.insert_header(COOKIE, joined)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ingress::Scheme as ClientScheme;
+    use crate::ingress::Scheme;
 
-    fn request(uri: &str, headers: &[(&'static str, &str)]) -> Request<()> {
-        let mut request = Request::builder().uri(uri);
+    fn request(uri: &str, headers: &[(&'static str, &str)]) -> RequestHeader {
+        let mut request = RequestHeader::build("GET", uri.as_bytes(), None).unwrap();
         for (name, value) in headers {
-            request = request.header(*name, *value);
+            request.append_header(*name, *value).unwrap();
         }
-        request.body(()).unwrap()
+        request
     }
 
     #[test]
     fn host_is_read_however_a_client_writes_it() {
-        for (uri, headers, expected) in [
-            ("/", &[("host", "Shop.Test")][..], Some("shop.test")),
-            ("/", &[("host", "shop.test.:8080")], Some("shop.test")),
-            ("http://a.test/x", &[("host", "b.test")], Some("a.test")),
-            ("/", &[("host", "a.test"), ("host", "b.test")], None),
-            ("/", &[("host", "a test")], None),
-            ("/", &[], None),
+        for (host_header, expected) in [
+            ("Shop.Test", Some("shop.test")),
+            ("shop.test.:8080", Some("shop.test")),
+            ("a test", None),
+            ("", None),
         ] {
-            assert_eq!(host(&request(uri, headers)).as_deref(), expected, "{uri} {headers:?}");
+            let request = request("/", &[("host", host_header)]);
+            assert_eq!(host(&request).as_deref(), expected, "{host_header}");
         }
+        assert_eq!(host(&request("/", &[])), None);
     }
 
     #[test]
-    fn replica_gets_the_true_origin_and_no_header_of_the_clients_connection() {
-        let mut request = request(
-            "https://shop.test/a?b=c",
+    fn replica_gets_the_true_origin_and_nothing_that_a_visitor_says_of_it() {
+        let original = request(
+            "/a?b=c",
             &[
-                ("connection", "close, x-secret"),
-                ("x-secret", "1"),
-                ("transfer-encoding", "chunked"),
-                ("te", "trailers"),
+                ("host", "shop.test:444"),
                 ("x-forwarded-for", "10.0.0.1"),
+                ("X_Forwarded_For", "10.0.0.1"),
+                ("x-forwarded-prefix", "/admin"),
+                ("x-forwarded-ssl", "off"),
+                ("x-real-ip", "10.0.0.1"),
+                ("true-client-ip", "10.0.0.1"),
                 ("forwarded", "for=10.0.0.1"),
+                ("x-request-id", "mine"),
                 ("cookie", "a=1"),
                 ("cookie", "b=2"),
                 ("accept", "*/*"),
             ],
         );
-        let client = Client { address: "192.0.2.7".parse().unwrap(), scheme: ClientScheme::Https };
-        for_replica(&mut request, client, "c0ffee", false, None);
-        assert_eq!(request.uri(), "/a?b=c");
-        let mut left: Vec<String> = request
-            .headers()
-            .iter()
-            .map(|(name, value)| format!("{name}: {}", value.to_str().unwrap()))
-            .collect();
+        let origin = Origin::new([192, 0, 2, 7].into(), Scheme::Https, 444);
+        let mut request = original.clone();
+        for_replica(&mut request, &original, &origin, false, &HeaderValue::from_static("c0ffee")).unwrap();
+        let headers = request.headers.iter();
+        let mut left: Vec<String> =
+            headers.map(|(name, value)| format!("{name}: {}", value.to_str().unwrap())).collect();
         left.sort();
         let expected = [
             "accept: */*",
             "cookie: a=1; b=2",
-            "host: shop.test",
+            "host: shop.test:444",
             "x-forwarded-for: 192.0.2.7",
-            "x-forwarded-host: shop.test",
+            "x-forwarded-host: shop.test:444",
+            "x-forwarded-port: 444",
             "x-forwarded-proto: https",
+            "x-real-ip: 192.0.2.7",
             "x-request-id: c0ffee",
         ];
         assert_eq!(left, expected);

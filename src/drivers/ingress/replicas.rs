@@ -1,27 +1,14 @@
-//! Connections to replicas, of one thread.
+//! The choice among a service's replicas, and what each of them has to answer. Each thread has its own.
 
 use std::collections::{BTreeSet, HashMap};
-use std::io;
 use std::net::SocketAddrV4;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use bytes::Bytes;
-use http::{Request, Response};
-use http_body_util::{Either, Empty};
-use hyper::body::Incoming;
-use hyper::client::conn::{TrySendError, http1, http2};
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
-use mill_model::Timings;
-use mill_model::limits::INGRESS_IDLE_MAX;
-use tokio::net::TcpStream;
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 
-/// A client's body, or none where a request is sent again.
-pub(super) type RequestBody = Either<Incoming, Empty<Bytes>>;
-
-/// The replicas that this thread has connections to.
+/// The replicas that requests of this thread went to.
 #[derive(Default)]
 pub(super) struct Replicas {
     known: Mutex<HashMap<SocketAddrV4, Arc<Replica>>>,
@@ -33,15 +20,13 @@ pub(super) struct Replica {
     open_requests: AtomicUsize,
     /// Those of them that a stopping replica still has to answer. A stream ends when its program does.
     unanswered: AtomicUsize,
-    state: Mutex<State>,
+    avoided_until: Mutex<Option<Instant>>,
 }
 
-#[derive(Default)]
-struct State {
-    avoided_until: Option<Instant>,
-    idle: Vec<(http1::SendRequest<RequestBody>, Instant)>,
-    /// HTTP/2 has one connection for all requests.
-    shared: Option<http2::SendRequest<RequestBody>>,
+/// Open requests, and those of them that are no streams.
+pub(super) struct Load {
+    pub(super) open: usize,
+    pub(super) unanswered: usize,
 }
 
 impl Replicas {
@@ -70,13 +55,18 @@ impl Replicas {
         replicas.map(|replica| replica.unanswered.load(Ordering::Relaxed)).sum()
     }
 
-    /// Closes connections that weren't used for `idle`, and forgets replicas without any.
-    pub(super) fn sweep(&self, idle: Duration) {
-        self.known().retain(|_, replica| {
-            let mut state = replica.state();
-            state.idle.retain(|(_, since)| since.elapsed() < idle);
-            let is_open = state.shared.as_ref().is_some_and(|shared| !shared.is_closed());
-            !state.idle.is_empty() || is_open || replica.open_requests.load(Ordering::Relaxed) > 0
+    /// The load of all replicas together.
+    pub(super) fn load(&self) -> Load {
+        let known = self.known();
+        let sum =
+            |of: fn(&Replica) -> &AtomicUsize| known.values().map(|it| of(it).load(Ordering::Relaxed)).sum();
+        Load { open: sum(|replica| &replica.open_requests), unanswered: sum(|replica| &replica.unanswered) }
+    }
+
+    /// Forgets other replicas that have answered everything.
+    pub(super) fn keep(&self, addresses: &BTreeSet<SocketAddrV4>) {
+        self.known().retain(|address, replica| {
+            addresses.contains(address) || replica.open_requests.load(Ordering::Relaxed) > 0
         });
     }
 
@@ -87,118 +77,39 @@ impl Replicas {
 
 impl Replica {
     fn new(address: SocketAddrV4) -> Self {
-        Self {
-            address,
-            open_requests: AtomicUsize::new(0),
-            unanswered: AtomicUsize::new(0),
-            state: Mutex::default(),
-        }
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        let (open_requests, unanswered) = (AtomicUsize::new(0), AtomicUsize::new(0));
+        Self { address, open_requests, unanswered, avoided_until: Mutex::default() }
     }
 
     fn is_avoided(&self, now: Instant) -> bool {
-        self.state().avoided_until.is_some_and(|until| until > now)
+        let until = self.avoided_until.lock().unwrap_or_else(PoisonError::into_inner);
+        until.is_some_and(|until| until > now)
     }
 
     /// Prefers other replicas for a while.
     pub(super) fn avoid(&self, time: Duration) {
-        self.state().avoided_until = Some(Instant::now() + time);
-    }
-
-    /// A connection for one request: an unused one if there is any.
-    pub(super) async fn connect(self: &Arc<Self>, h2c: bool, timings: &Timings) -> io::Result<Lease> {
-        self.open_requests.fetch_add(1, Ordering::Relaxed);
-        self.unanswered.fetch_add(1, Ordering::Relaxed);
-        let mut lease = Lease { replica: Arc::clone(self), line: None, is_reused: true, is_stream: false };
-        if h2c {
-            let shared = self.state().shared.clone().filter(|shared| !shared.is_closed());
-            lease.line = shared.map(Line::Shared);
-        } else {
-            while let Some(mut line) = self.take_idle(timings.replica_idle) {
-                if line.ready().await.is_ok() {
-                    lease.line = Some(Line::Own(line));
-                    break;
-                }
-            }
-        }
-        if lease.line.is_none() {
-            lease.is_reused = false;
-            let opened = timeout(timings.replica_connect_deadline, self.open(h2c)).await;
-            lease.line = Some(opened.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))?);
-        }
-        Ok(lease)
-    }
-
-    fn take_idle(&self, idle: Duration) -> Option<http1::SendRequest<RequestBody>> {
-        let mut state = self.state();
-        std::iter::from_fn(|| state.idle.pop())
-            .find(|(line, since)| since.elapsed() < idle && !line.is_closed())
-            .map(|(line, _)| line)
-    }
-
-    async fn open(&self, h2c: bool) -> io::Result<Line> {
-        let stream = TcpStream::connect(self.address).await?;
-        stream.set_nodelay(true)?;
-        if h2c {
-            let mut builder = http2::Builder::new(TokioExecutor::new());
-            builder.timer(TokioTimer::new());
-            let (line, connection) =
-                builder.handshake(TokioIo::new(stream)).await.map_err(io::Error::other)?;
-            tokio::spawn(connection);
-            self.state().shared = Some(line.clone());
-            return Ok(Line::Shared(line));
-        }
-        let (line, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(io::Error::other)?;
-        tokio::spawn(connection.with_upgrades());
-        Ok(Line::Own(line))
+        let mut until = self.avoided_until.lock().unwrap_or_else(PoisonError::into_inner);
+        *until = Some(Instant::now() + time);
     }
 }
 
-enum Line {
-    Own(http1::SendRequest<RequestBody>),
-    Shared(http2::SendRequest<RequestBody>),
-}
-
-/// A connection that one request uses.
+/// A request that a replica has to answer.
 pub(super) struct Lease {
-    replica: Arc<Replica>,
-    line: Option<Line>,
-    /// True if earlier requests used the connection too. The replica may then be closing it right now.
-    pub(super) is_reused: bool,
+    pub(super) replica: Arc<Replica>,
     is_stream: bool,
 }
 
 impl Lease {
-    /// Sends a request. The error has the request if none of it was sent.
-    pub(super) async fn send(
-        &mut self,
-        request: Request<RequestBody>,
-    ) -> Result<Response<Incoming>, TrySendError<Request<RequestBody>>> {
-        match &mut self.line {
-            Some(Line::Own(line)) => line.try_send_request(request).await,
-            Some(Line::Shared(line)) => line.try_send_request(request).await,
-            // `connect` always sets one.
-            None => std::future::pending().await,
-        }
+    pub(super) fn new(replica: Arc<Replica>) -> Self {
+        replica.open_requests.fetch_add(1, Ordering::Relaxed);
+        replica.unanswered.fetch_add(1, Ordering::Relaxed);
+        Self { replica, is_stream: false }
     }
 
     /// Marks the answer as a stream without an end of its own.
     pub(super) fn mark_as_stream(&mut self) {
         if !std::mem::replace(&mut self.is_stream, true) {
             self.replica.unanswered.fetch_sub(1, Ordering::Relaxed);
-        }
-    }
-
-    /// Keeps the connection for the next request: the response has been read to its end.
-    pub(super) fn give_back(mut self) {
-        if let Some(Line::Own(line)) = self.line.take() {
-            let mut state = self.replica.state();
-            if state.idle.len() < INGRESS_IDLE_MAX && !line.is_closed() {
-                state.idle.push((line, Instant::now()));
-            }
         }
     }
 }

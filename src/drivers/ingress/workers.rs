@@ -9,19 +9,28 @@ use std::thread;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use http::StatusCode;
-use mill_model::limits::{INGRESS_CONNECTIONS_MAX, INGRESS_THREADS_MAX};
+use http::{HeaderValue, StatusCode};
+use mill_model::limits::{
+    INGRESS_ATTEMPTS_MAX, INGRESS_HEAD_BYTES_MAX, INGRESS_IDLE_MAX, INGRESS_STREAMS_PER_CONNECTION_MAX,
+    INGRESS_THREADS_MAX,
+};
 use mill_model::{Timings, Workload};
+use pingora_core::apps::HttpServerOptions;
+use pingora_core::protocols::http::v2::server::H2Options;
+use pingora_core::server::configuration::ServerConf;
+use pingora_proxy::{HttpProxy, http_proxy};
+use pingora_timeout::fast_timeout::set_fast_timeout_to_tokio_threshold;
 use tokio::runtime::{Builder, Runtime};
-use tokio::sync::{Semaphore, mpsc};
+use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
-use tracing::warn;
 
-use super::connection::{self, Client};
+use super::connection::{Incoming, Serving, Team};
 use super::counts::Counts;
+use super::places::Places;
+use super::proxy::Proxy;
 use super::replicas::Replicas;
 use super::site::Site;
 use super::{IngressError, Scheme, certificates};
@@ -29,9 +38,12 @@ use super::{IngressError, Scheme, certificates};
 /// Failures that each thread logs per second. A site that is down could fill the disk otherwise.
 const LOGGED_PER_SECOND: u32 = 5;
 
+/// Bytes of a body that a visitor may send before a replica has read them.
+const HTTP2_WINDOW: u32 = 1 << 20;
+
 /// The threads. They end when this is dropped, and finish open requests first.
 pub(super) struct Workers {
-    threads: Vec<mpsc::Sender<Listening>>,
+    threads: Vec<mpsc::UnboundedSender<Task>>,
     replicas: Vec<Weak<Replicas>>,
 }
 
@@ -40,10 +52,27 @@ pub(super) struct Door {
     _closing: DropGuard,
 }
 
-struct Listening {
-    scheme: Scheme,
-    listener: TcpListener,
-    closing: CancellationToken,
+/// A port that a thread accepts connections from.
+pub(super) struct Listening {
+    pub(super) scheme: Scheme,
+    pub(super) port: u16,
+    pub(super) listener: TcpListener,
+    pub(super) closing: CancellationToken,
+}
+
+pub(super) enum Task {
+    Listen(Listening),
+    /// A connection that another thread accepted.
+    Serve(Incoming),
+}
+
+/// The state that all threads have in common, also those of ports that were closed since.
+#[derive(Clone)]
+pub(super) struct SharedState {
+    pub(super) site: Arc<ArcSwap<Site>>,
+    pub(super) counts: Arc<Counts>,
+    pub(super) places: Arc<Places>,
+    pub(super) timings: Arc<Timings>,
 }
 
 /// All that requests need on one thread.
@@ -52,29 +81,29 @@ pub(super) struct Worker {
     pub(super) tls: TlsAcceptor,
     pub(super) replicas: Arc<Replicas>,
     /// The thread's number.
-    number: usize,
+    pub(super) number: usize,
     counts: Arc<Counts>,
     pub(super) timings: Arc<Timings>,
-    /// Places for connections, shared by all threads.
-    places: Arc<Semaphore>,
+    pub(super) places: Arc<Places>,
     next_id: AtomicU64,
     logged: Mutex<(Instant, u32)>,
 }
 
 impl Workers {
-    pub(super) fn start(
-        site: &Arc<ArcSwap<Site>>,
-        counts: &Arc<Counts>,
-        timings: &Arc<Timings>,
-    ) -> Result<Self, IngressError> {
+    pub(super) fn start(shared: &SharedState) -> Result<Self, IngressError> {
+        let SharedState { site, counts, places, timings } = shared;
         let failed = |source| IngressError::Thread { source };
         let tls = certificates::tls(site)
             .map_err(|source| IngressError::Certificate { host: "other hosts".to_owned(), source })?;
         let tls = TlsAcceptor::from(Arc::new(tls));
-        let places = Arc::new(Semaphore::new(INGRESS_CONNECTIONS_MAX));
+        // Pingora's own timer wakes up a hundred times a second, also on an idle node. It leaves longer times to tokio.
+        set_fast_timeout_to_tokio_threshold(Some(Duration::ZERO));
         let cores = thread::available_parallelism().map_or(1, usize::from);
-        let (mut threads, mut replicas) = (vec![], vec![]);
-        for number in 0..cores.min(INGRESS_THREADS_MAX) {
+        let (threads, tasks): (Vec<_>, Vec<_>) =
+            (0..cores.min(INGRESS_THREADS_MAX)).map(|_| mpsc::unbounded_channel()).unzip();
+        let team = Team::new(&threads);
+        let mut replicas = vec![];
+        for (number, tasks) in tasks.into_iter().enumerate() {
             let known = Arc::<Replicas>::default();
             replicas.push(Arc::downgrade(&known));
             let worker = Arc::new(Worker {
@@ -84,16 +113,14 @@ impl Workers {
                 number,
                 counts: Arc::clone(counts),
                 timings: Arc::clone(timings),
-                places: Arc::clone(&places),
+                places: Arc::clone(places),
                 next_id: AtomicU64::new(RandomState::new().hash_one(number)),
                 logged: Mutex::new((Instant::now(), 0)),
             });
             let runtime = Builder::new_current_thread().enable_all().build().map_err(failed)?;
-            // One message for each port.
-            let (sender, listening) = mpsc::channel(2);
-            let run = move || run(&runtime, &worker, listening);
+            let team = team.clone();
+            let run = move || run(&runtime, &worker, team, tasks);
             thread::Builder::new().name(format!("ingress-{number}")).spawn(run).map_err(failed)?;
-            threads.push(sender);
         }
         Ok(Self { threads, replicas })
     }
@@ -107,75 +134,77 @@ impl Workers {
     pub(super) fn open(&self, scheme: Scheme, listener: &TcpListener) -> io::Result<Door> {
         let closing = CancellationToken::new();
         let door = Door { _closing: closing.clone().drop_guard() };
+        let port = listener.local_addr()?.port();
         for thread in &self.threads {
             let (listener, closing) = (listener.try_clone()?, closing.clone());
-            thread.try_send(Listening { scheme, listener, closing }).map_err(io::Error::other)?;
+            let listening = Listening { scheme, port, listener, closing };
+            thread.send(Task::Listen(listening)).map_err(|_| io::Error::other("a thread has ended"))?;
         }
         Ok(door)
     }
 }
 
-fn run(runtime: &Runtime, worker: &Arc<Worker>, mut listening: mpsc::Receiver<Listening>) {
+fn run(runtime: &Runtime, worker: &Arc<Worker>, team: Team, mut tasks: mpsc::UnboundedReceiver<Task>) {
     let connections = TaskTracker::new();
     runtime.block_on(async {
-        let sweeping = tokio::spawn({
-            let worker = Arc::clone(worker);
-            async move {
-                loop {
-                    sleep(worker.timings.replica_idle).await;
-                    worker.replicas.sweep(worker.timings.replica_idle);
-                }
+        // Tokio interrupts itself for each timer that is the next one, which costs a fifth of all requests. So one always is.
+        let ticking = tokio::spawn(async {
+            loop {
+                sleep(Duration::from_secs(1)).await;
             }
         });
-        while let Some(listening) = listening.recv().await {
-            tokio::spawn(Arc::clone(worker).accept(listening, connections.clone()));
+        let (closing, closed) = watch::channel(false);
+        let serving = Arc::new(Serving { proxy: proxy(worker), worker: Arc::clone(worker), team, closed });
+        while let Some(task) = tasks.recv().await {
+            match task {
+                Task::Listen(listening) => {
+                    drop(connections.spawn(Arc::clone(&serving).accept(listening, connections.clone())));
+                }
+                Task::Serve(incoming) => drop(connections.spawn(Arc::clone(&serving).serve(incoming))),
+            }
         }
-        sweeping.abort();
+        ticking.abort();
+        closing.send_replace(true);
         connections.close();
-        let _ = timeout(worker.timings.shutdown_deadline, connections.wait()).await;
+        let _ = timeout(worker.timings.visitors_kept, connections.wait()).await;
     });
 }
 
-impl Worker {
-    async fn accept(self: Arc<Self>, listening: Listening, connections: TaskTracker) {
-        let Listening { scheme, listener, closing } = listening;
-        let listener = match tokio::net::TcpListener::from_std(listener) {
-            Ok(listener) => listener,
-            Err(error) => return warn!(%error, "a port can't be served"),
-        };
-        let accept = async {
-            loop {
-                let Ok(place) = Arc::clone(&self.places).acquire_owned().await else { return };
-                match listener.accept().await {
-                    Ok((stream, peer)) => {
-                        let client = Client { address: peer.ip().to_canonical(), scheme };
-                        let serve = connection::serve(Arc::clone(&self), stream, client, closing.clone());
-                        connections.spawn(async move {
-                            serve.await;
-                            drop(place);
-                        });
-                    }
-                    Err(error) => {
-                        warn!(%error, "no connection accepted");
-                        sleep(self.timings.accept_rest).await;
-                    }
-                }
-            }
-        };
-        let _ = closing.run_until_cancelled(accept).await;
-    }
+fn proxy(worker: &Arc<Worker>) -> Arc<HttpProxy<Proxy>> {
+    let conf = ServerConf {
+        threads: 1,
+        max_retries: INGRESS_ATTEMPTS_MAX,
+        upstream_keepalive_pool_size: INGRESS_IDLE_MAX,
+        ..ServerConf::default()
+    };
+    let mut proxy = http_proxy(&Arc::new(conf), Proxy(Arc::clone(worker)));
+    let mut options = HttpServerOptions::default();
+    options.h2c = true;
+    proxy.server_options = Some(options);
+    let mut http2 = H2Options::default();
+    http2
+        // An upload over a line of 100 ms gets on with 10 MB/s.
+        .initial_window_size(HTTP2_WINDOW)
+        .initial_connection_window_size(HTTP2_WINDOW)
+        .max_concurrent_streams(INGRESS_STREAMS_PER_CONNECTION_MAX)
+        .max_header_list_size(u32::try_from(INGRESS_HEAD_BYTES_MAX).unwrap_or(u32::MAX));
+    proxy.h2_options = Some(http2);
+    Arc::new(proxy)
+}
 
+impl Worker {
     pub(super) fn count(&self, service: &Workload, status: StatusCode, took: Duration) {
         self.counts.count(self.number, service, status.as_u16(), took);
     }
 
     /// An id for a request. Its order shows nothing about other requests.
-    pub(super) fn request_id(&self) -> String {
+    pub(super) fn request_id(&self) -> HeaderValue {
         let mut id = self.next_id.fetch_add(0x9e37_79b9_7f4a_7c15, Ordering::Relaxed);
         // SplitMix64, the finalizer.
         id = (id ^ (id >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         id = (id ^ (id >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        format!("{:016x}", id ^ (id >> 31))
+        let id = HeaderValue::from_str(&format!("{:016x}", id ^ (id >> 31)));
+        id.unwrap_or_else(|_| HeaderValue::from_static("0"))
     }
 
     /// Returns true if another failure may be logged.

@@ -25,7 +25,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 pub use fake::{FakeDatagrams, FakeNet, FakeNetwork, FakeStream};
 pub use tls::TlsNet;
 pub(crate) use tls::{names, names_address};
-pub use watched::WatchedStream;
+pub use watched::{Stall, WatchedStream};
 
 mod fake;
 mod pins;

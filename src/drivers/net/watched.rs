@@ -10,6 +10,38 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep, sleep, sleep_until};
 
+/// The time for which a client may take nothing of what it is owed.
+#[derive(Debug)]
+pub struct Stall {
+    allowed: Duration,
+    /// Running while the client takes nothing.
+    running: Option<Pin<Box<Sleep>>>,
+}
+
+impl Stall {
+    pub fn new(allowed: Duration) -> Self {
+        Self { allowed, running: None }
+    }
+
+    /// Turns a write that doesn't get on into an error once it has taken too long.
+    pub fn or_cut<T>(
+        &mut self,
+        context: &mut Context<'_>,
+        written: Poll<io::Result<T>>,
+    ) -> Poll<io::Result<T>> {
+        if written.is_ready() {
+            self.running = None;
+            return written;
+        }
+        let until = Instant::now() + self.allowed;
+        let stall = self.running.get_or_insert_with(|| Box::pin(sleep_until(until)));
+        match stall.as_mut().poll(context) {
+            Poll::Ready(()) => Poll::Ready(Err(io::ErrorKind::TimedOut.into())),
+            Poll::Pending => Poll::Pending,
+        }
+    }
+}
+
 /// A connection with an eye on its client: one that doesn't come to its first request, or takes nothing of what it is
 /// owed, is cut.
 pub struct WatchedStream<S> {
@@ -18,30 +50,14 @@ pub struct WatchedStream<S> {
     spoken: Arc<AtomicBool>,
     /// Until then it may be silent.
     silence: Pin<Box<Sleep>>,
-    stalled_after: Duration,
-    /// Running while the client takes nothing.
-    stall: Option<Pin<Box<Sleep>>>,
+    stall: Stall,
 }
 
 impl<S> WatchedStream<S> {
     /// `spoken` is set when the client's first request has come.
     pub fn new(stream: S, spoken: &Arc<AtomicBool>, silence: Duration, stalled_after: Duration) -> Self {
         let (spoken, silence) = (Arc::clone(spoken), Box::pin(sleep(silence)));
-        Self { stream, spoken, silence, stalled_after, stall: None }
-    }
-
-    /// Turns a write that doesn't get on into an error once it has taken too long.
-    fn or_cut<T>(&mut self, context: &mut Context<'_>, written: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
-        if written.is_ready() {
-            self.stall = None;
-            return written;
-        }
-        let until = Instant::now() + self.stalled_after;
-        let stall = self.stall.get_or_insert_with(|| Box::pin(sleep_until(until)));
-        match stall.as_mut().poll(context) {
-            Poll::Ready(()) => Poll::Ready(Err(io::ErrorKind::TimedOut.into())),
-            Poll::Pending => Poll::Pending,
-        }
+        Self { stream, spoken, silence, stall: Stall::new(stalled_after) }
     }
 }
 
@@ -67,7 +83,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for WatchedStream<S> {
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         let written = Pin::new(&mut self.stream).poll_write(context, bytes);
-        self.or_cut(context, written)
+        self.stall.or_cut(context, written)
     }
 
     fn poll_write_vectored(
@@ -76,7 +92,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for WatchedStream<S> {
         slices: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         let written = Pin::new(&mut self.stream).poll_write_vectored(context, slices);
-        self.or_cut(context, written)
+        self.stall.or_cut(context, written)
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -85,11 +101,11 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for WatchedStream<S> {
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         let flushed = Pin::new(&mut self.stream).poll_flush(context);
-        self.or_cut(context, flushed)
+        self.stall.or_cut(context, flushed)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         let shut = Pin::new(&mut self.stream).poll_shutdown(context);
-        self.or_cut(context, shut)
+        self.stall.or_cut(context, shut)
     }
 }

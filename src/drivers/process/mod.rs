@@ -12,7 +12,9 @@ mod tests;
 use std::io;
 use std::path::PathBuf;
 
-use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
+use rustix::process::{
+    Pid, PidfdFlags, Resource, Rlimit, Signal, getrlimit, pidfd_open, pidfd_send_signal, setrlimit,
+};
 use thiserror::Error;
 
 pub use atomic_file::AtomicFile;
@@ -21,6 +23,14 @@ pub use said::{SAID_BYTES_MAX, append_to, keep_small, older};
 pub(crate) use socket::listens;
 pub use socket::{listen, listener};
 pub use spawn::{DetachedProcess, FakeOther, LaunchEnd, Launcher, Starter};
+
+/// Lets this process open as many files as its hard limit allows. A shell gives it 1,024, which a few hundred visitors use up.
+pub fn allow_all_files() {
+    let maximum = getrlimit(Resource::Nofile).maximum;
+    if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }) {
+        tracing::warn!(%error, "the limit of open files can't be raised");
+    }
+}
 
 /// Sends a signal to a process if it is the one that is meant. It is held before `is_it` looks, so that its number
 /// can't become another's in between. One that has ended already is as good.

@@ -2,15 +2,16 @@
 
 use std::ffi::OsString;
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
 
 use tokio::process::Command;
 use tokio::sync::Notify;
 
 use super::{ProcessError, append_to, failed, keep_small};
+use crate::handover::{self, Inheritance, Sockets};
 use crate::systemd;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -28,6 +29,13 @@ pub trait Launcher: Clone + Send + Sync + 'static {
     /// Starts it and waits for its end. Dropped, the waiting ends and the process goes on.
     fn run(&self) -> impl Future<Output = Result<LaunchEnd, ProcessError>> + Send;
 
+    /// Holds the listening sockets of the running process for the next one that is started here. `socket` is its control socket.
+    /// Returns when that process has ended.
+    fn hold_sockets(&self, socket: &Path) -> impl Future<Output = ()> + Send {
+        let _ = socket;
+        async {}
+    }
+
     /// Limits the size of the process's output file, no matter which process started it. Must be called now and then.
     ///
     /// # Errors
@@ -42,6 +50,8 @@ pub struct DetachedProcess {
     pub arguments: Vec<OsString>,
     /// Standard output and error, appended.
     pub output: PathBuf,
+    /// The listening sockets of the last such process.
+    pub held: Arc<Mutex<Sockets>>,
 }
 
 impl DetachedProcess {
@@ -54,23 +64,51 @@ impl DetachedProcess {
         let link = PathBuf::from("/proc/self/exe");
         let program = std::env::current_exe().map_err(failed("read", link.clone()))?;
         let program = if program.exists() { program } else { link };
-        Ok(Self { program, arguments, output })
+        Ok(Self { program, arguments, output, held: Arc::default() })
+    }
+
+    /// The command that starts it with this process's output and service manager.
+    pub fn command(&self) -> std::process::Command {
+        let mut command = std::process::Command::new(&self.program);
+        command.args(&self.arguments).stdin(Stdio::null()).current_dir("/");
+        command
+    }
+
+    /// The command that starts it without them.
+    ///
+    /// # Errors
+    /// The file for its output can't be opened.
+    pub fn detached_command(&self) -> Result<std::process::Command, ProcessError> {
+        let output = append_to(&self.output).map_err(failed("open", &self.output))?;
+        let errors = output.try_clone().map_err(failed("open", &self.output))?;
+        let mut command = self.command();
+        command.stdout(output).stderr(errors);
+        for name in systemd::VARIABLES {
+            command.env_remove(name);
+        }
+        Ok(command)
     }
 }
 
 impl Launcher for DetachedProcess {
     async fn run(&self) -> Result<LaunchEnd, ProcessError> {
-        let output = append_to(&self.output).map_err(failed("open", &self.output))?;
-        let errors = output.try_clone().map_err(failed("open", &self.output))?;
-        let mut command = Command::new(&self.program);
-        command.args(&self.arguments).stdin(Stdio::null()).stdout(output).stderr(errors).current_dir("/");
-        for name in systemd::VARIABLES {
-            command.env_remove(name);
-        }
+        let mut command = self.detached_command()?;
+        let sockets = self.held.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let inheritance = Inheritance { sockets, watchdog: None };
+        handover::bequeath(&mut command, &inheritance).map_err(failed("start", &self.program))?;
+        let mut command = Command::from(command);
         own_session(&mut command);
         let mut child = command.spawn().map_err(failed("start", &self.program))?;
+        // Both would keep sockets open that the process closes.
+        drop((command, inheritance));
         let status = child.wait().await.map_err(failed("wait for", &self.program))?;
         Ok(LaunchEnd::Status(status))
+    }
+
+    async fn hold_sockets(&self, socket: &Path) {
+        let hold = |sockets| *self.held.lock().unwrap_or_else(PoisonError::into_inner) = sockets;
+        // What was borrowed last stays.
+        let _ = handover::borrow(&handover::socket_beside(socket), hold).await;
     }
 
     async fn keep_small(&self) -> Result<(), ProcessError> {
@@ -90,6 +128,14 @@ impl Launcher for Starter {
         match self {
             Self::Here(process) => process.run().await,
             Self::Unit => Ok(LaunchEnd::Elsewhere),
+        }
+    }
+
+    async fn hold_sockets(&self, socket: &Path) {
+        match self {
+            Self::Here(process) => process.hold_sockets(socket).await,
+            // The service manager does.
+            Self::Unit => {}
         }
     }
 

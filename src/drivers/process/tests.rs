@@ -110,6 +110,7 @@ async fn another_process_has_its_own_session_and_its_words_are_kept() {
         program: "/bin/sh".into(),
         arguments: ["-c", script].map(Into::into).to_vec(),
         output: output.clone(),
+        held: std::sync::Arc::default(),
     };
     let LaunchEnd::Status(status) = other.run().await.unwrap() else { panic!("not a process") };
     assert_eq!(status.code(), Some(7));

@@ -37,6 +37,8 @@ pub enum NotifyState {
     Alive,
     /// It is about to end, as it was told to.
     Stopping,
+    /// This other process is the service from now on.
+    MainProcess(u32),
     /// A line for `systemctl status`.
     Status(String),
 }
@@ -70,6 +72,12 @@ impl ServiceManager {
         Self { socket: Socket::at(path.as_os_str()).map(Arc::new), watchdog }
     }
 
+    /// The same one, with a time limit for signs of life that this process has learned in another way.
+    #[must_use]
+    pub fn with_watchdog(self, watchdog: Option<Duration>) -> Self {
+        Self { watchdog, ..self }
+    }
+
     pub fn is_there(&self) -> bool {
         self.socket.is_some()
     }
@@ -85,6 +93,7 @@ impl ServiceManager {
             NotifyState::Ready => "READY=1".to_owned(),
             NotifyState::Alive => "WATCHDOG=1".to_owned(),
             NotifyState::Stopping => "STOPPING=1".to_owned(),
+            NotifyState::MainProcess(pid) => format!("MAINPID={pid}"),
             // One line is one word of the protocol.
             NotifyState::Status(status) => format!("STATUS={}", status.replace(['\n', '\r'], " ")),
         };

@@ -11,6 +11,7 @@ use rustix::io::{FdFlags, fcntl_setfd};
 use tracing::{info, warn};
 
 use super::ServiceManager;
+use crate::handover::{SocketName, Sockets};
 
 /// The first descriptor that is passed (sd_listen_fds(3)).
 const FIRST: RawFd = 3;
@@ -27,24 +28,26 @@ pub struct FdStore {
 }
 
 impl FdStore {
-    /// The store that `manager` keeps for this process, with what an earlier one left in it.
+    /// The store that `manager` keeps for this process, with what an earlier one left in it, and the sockets among that.
     ///
     /// To be called once, before anything else opens a descriptor: those that were passed are taken here.
-    pub fn found(manager: &ServiceManager) -> Self {
-        let store = Self { manager: manager.clone(), ..Self::default() };
+    pub fn found(manager: &ServiceManager) -> (Self, Sockets) {
+        let (store, mut sockets) = (Self { manager: manager.clone(), ..Self::default() }, Sockets::new());
         let passed = passed(&|name| std::env::var_os(name), std::process::id());
         if !passed.is_empty() {
             info!(count = passed.len(), "descriptors found that an earlier process left");
         }
         for (descriptor, name) in passed {
-            // The service manager has its own copy: this one was for looking.
             let held = owned(descriptor);
-            match file(&held) {
-                Some(file) => drop(store.kept().insert(name, file)),
-                None => warn!(name, "a descriptor was passed that can't be used"),
-            }
+            let Some(file) = file(&held) else {
+                warn!(name, "a descriptor was passed that can't be used");
+                continue;
+            };
+            // A pipe is opened again by its path.
+            sockets.extend(SocketName::of_stored(&name).map(|name| (name, Arc::new(held))));
+            store.kept().insert(name, file);
         }
-        store
+        (store, sockets)
     }
 
     /// The store of a manager, empty.
@@ -60,9 +63,7 @@ impl FdStore {
         if !self.manager.is_there() || self.kept().get(name) == Some(&file) {
             return;
         }
-        if self.kept().remove(name).is_some() {
-            self.let_go(name);
-        }
+        self.forget(name);
         // Not polled: that a pipe has come to its end is this process's affair.
         let word = format!("FDSTORE=1\nFDNAME={name}\nFDPOLL=0");
         if self.manager.say(&word, Some(descriptor)) {
@@ -70,13 +71,10 @@ impl FdStore {
         }
     }
 
-    /// Lets go of all descriptors but those that are `wanted`.
+    /// Lets go of all pipes but those that are `wanted`.
     pub fn keep_only(&self, wanted: impl Fn(&str) -> bool) {
-        let gone: Vec<String> = self.kept().keys().filter(|name| !wanted(name)).cloned().collect();
-        for name in gone {
-            self.kept().remove(&name);
-            self.let_go(&name);
-        }
+        let pipes = self.names().into_iter().filter(|name| SocketName::of_stored(name).is_none());
+        pipes.filter(|name| !wanted(name)).for_each(|name| self.forget(&name));
     }
 
     /// Names of what is in it.
@@ -84,8 +82,17 @@ impl FdStore {
         self.kept().keys().cloned().collect()
     }
 
-    fn let_go(&self, name: &str) {
-        self.manager.say(&format!("FDSTOREREMOVE=1\nFDNAME={name}"), None);
+    /// Lets go of one descriptor.
+    pub(crate) fn forget(&self, name: &str) {
+        if self.kept().remove(name).is_some() {
+            self.manager.say(
+                &format!(
+                    "FDSTOREREMOVE=1
+FDNAME={name}"
+                ),
+                None,
+            );
+        }
     }
 
     fn kept(&self) -> std::sync::MutexGuard<'_, BTreeMap<String, File>> {

@@ -63,6 +63,7 @@ fn each_word_is_as_the_protocol_has_it() {
         (NotifyState::Ready, "READY=1"),
         (NotifyState::Alive, "WATCHDOG=1"),
         (NotifyState::Stopping, "STOPPING=1"),
+        (NotifyState::MainProcess(7), "MAINPID=7"),
         (NotifyState::Status("leads\nREADY=1".into()), "STATUS=leads READY=1"),
     ] {
         manager.tell(&news);
@@ -135,9 +136,11 @@ fn what_is_kept_is_passed_once_and_let_go_of_by_name() {
 
     store.keep("web.1.stderr", first.as_fd());
     assert!(listens.hears().unwrap().0.starts_with("FDSTORE=1"));
+    store.keep("http.socket", second.as_fd());
+    listens.hears().unwrap();
     store.keep_only(|name| name.ends_with("stdout"));
     assert_eq!(listens.hears().unwrap().0, "FDSTOREREMOVE=1\nFDNAME=web.1.stderr");
-    assert_eq!(store.names(), ["web.1.stdout"]);
+    assert_eq!(store.names(), ["http.socket", "web.1.stdout"]);
     listens.hears_nothing();
 }
 

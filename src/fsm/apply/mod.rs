@@ -115,7 +115,7 @@ impl Cluster {
             Command::SetIssuer(issuer) => self.set_issuer(issuer),
             Command::SetAcmeAccount { directory, account } => self.set_acme_account(&directory, account),
             Command::FinishOrder(order) => self.finish_order(order),
-            Command::ChangeSettings(change) => self.change_settings(change),
+            Command::ChangeSettings(change) => self.change_settings(&change),
             Command::BeginRebalance { after_return: true } => {
                 self.rebalance_after_return();
                 Ok(CommandOutput::Plain)

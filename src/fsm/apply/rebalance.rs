@@ -8,7 +8,7 @@ use crate::level::REBALANCE;
 use crate::rebalance::{MovingReplica, Rebalance, RebalanceEnd};
 
 impl Cluster {
-    pub(super) fn change_settings(&mut self, change: SettingsChange) -> ApplyResult {
+    pub(super) fn change_settings(&mut self, change: &SettingsChange) -> ApplyResult {
         self.settings = self.settings.changed(change);
         if !self.settings.rebalance && self.rebalance.as_ref().is_some_and(|known| !known.is_requested) {
             self.finish_rebalance(RebalanceEnd::Stopped);
@@ -90,13 +90,13 @@ mod tests {
         let mut cluster = Cluster::default();
         cluster.rebalance_after_return();
         assert_eq!(active(&cluster), Some(0));
-        let change = |rebalance| SettingsChange { rebalance: Some(rebalance), placement: None };
-        cluster.change_settings(change(false)).unwrap();
+        let change = |rebalance| SettingsChange { rebalance: Some(rebalance), ..SettingsChange::default() };
+        cluster.change_settings(&change(false)).unwrap();
         assert_eq!(active(&cluster), None);
         cluster.rebalance_after_return();
         assert_eq!(active(&cluster), None);
         cluster.begin_rebalance().unwrap();
-        cluster.change_settings(change(false)).unwrap();
+        cluster.change_settings(&change(false)).unwrap();
         assert_eq!(active(&cluster), Some(0), "a user asked for this one");
     }
 }

@@ -165,6 +165,7 @@ fn everything() -> Arc<ProjectSpec> {
             path: "/v1".to_owned(),
             websocket: true,
             h2c: true,
+            https_off: true,
             port: port(80),
         }],
         update: Update { parallel: 2, order: UpdateOrder::StopFirst, deadline: Duration::from_secs(60) },
@@ -284,9 +285,21 @@ fn drains_a_node(author: &mut Author) {
     }
 }
 
+/// A token is created and revoked.
+fn revokes_a_token(author: &mut Author) {
+    let (name, by, hash) = ("brief".parse().unwrap(), "ann".to_owned(), [9; 32]);
+    let new = NewToken { name, role: Role::Viewer, hash, expires_at: None, uses: None, by };
+    author.writes(4, Command::CreateToken(new));
+    let token = author.cluster.tokens[&hash].id;
+    author.writes(4, Command::RevokeToken { token, even_last_admin: false });
+}
+
 /// Settings are changed, and the move of a replica fails.
 fn moves_a_replica(author: &mut Author) {
-    let change = SettingsChange { placement: Some(PlacementPolicy::Pack), rebalance: Some(false) };
+    let trusted_proxies =
+        Some(["10.0.0.0/8", "2001:db8::/32"].map(|network| network.parse().unwrap()).into());
+    let change =
+        SettingsChange { placement: Some(PlacementPolicy::Pack), rebalance: Some(false), trusted_proxies };
     let id: AllocId = "store-2222".parse().unwrap();
     for command in [
         Command::ChangeSettings(change),
@@ -348,6 +361,7 @@ fn written() -> String {
     author.writes(4, begin);
     orders_certificates(&mut author);
     drains_a_node(&mut author);
+    revokes_a_token(&mut author);
     let mut state = u64::from(LEVEL);
     let mut dice = || {
         // Knuth's constants, as MMIX has them: the same numbers wherever this is written.

@@ -248,7 +248,7 @@ fn command(kind: Kind, level: u32) -> Result<Command, Malformed> {
         Kind::SetIssuer(message) => Command::SetIssuer(certificate::issuer(message)),
         Kind::SetAcmeAccount(message) => certificate::set_account(message)?,
         Kind::FinishOrder(message) => Command::FinishOrder(certificate::finished(message)?),
-        Kind::ChangeSettings(message) => Command::ChangeSettings(rebalance::settings_change(message)),
+        Kind::ChangeSettings(message) => Command::ChangeSettings(rebalance::settings_change(message)?),
         Kind::BeginRebalance(pb::BeginRebalance { after_return }) => Command::BeginRebalance { after_return },
         Kind::MoveReplica(message) => Command::MoveReplica(text(&message.alloc, "alloc id")?),
         Kind::EndRebalance(message) => {

@@ -1,22 +1,33 @@
 //! Settings of the cluster, and moves of replicas.
 
-use mill_model::{ClusterSettings, PlacementPolicy, SettingsChange};
+use mill_model::{ClusterSettings, IpNet, PlacementPolicy, SettingsChange};
 use mill_protos::v1 as pb;
 use pb::rebalance_end::{Balanced, Kind, Stopped};
 
 use super::Wire;
-use super::read::{Malformed, required, text, time};
+use super::read::{Malformed, required, text, texts, time};
 use crate::rebalance::{MovingReplica, Rebalance, RebalanceEnd};
 
 /// `None` for the defaults: binaries below level 7 don't know the message.
-pub(super) fn settings_to_message(settings: ClusterSettings) -> Option<pb::ClusterSettings> {
-    let ClusterSettings { placement, rebalance } = settings;
-    (settings != ClusterSettings::default())
-        .then(|| pb::ClusterSettings { placement: placement.wire().into(), keeps_replicas: !rebalance })
+pub(super) fn settings_to_message(settings: &ClusterSettings) -> Option<pb::ClusterSettings> {
+    let ClusterSettings { placement, rebalance, trusted_proxies } = settings;
+    (*settings != ClusterSettings::default()).then(|| pb::ClusterSettings {
+        placement: placement.wire().into(),
+        keeps_replicas: !rebalance,
+        trusted_proxies: networks(trusted_proxies),
+    })
 }
 
-pub(super) fn settings(message: pb::ClusterSettings) -> ClusterSettings {
-    ClusterSettings { placement: placement(message.placement()), rebalance: !message.keeps_replicas }
+pub(super) fn settings(message: &pb::ClusterSettings) -> Result<ClusterSettings, Malformed> {
+    Ok(ClusterSettings {
+        placement: placement(message.placement()),
+        rebalance: !message.keeps_replicas,
+        trusted_proxies: texts(&message.trusted_proxies, "network")?,
+    })
+}
+
+fn networks(all: &[IpNet]) -> Vec<String> {
+    all.iter().map(ToString::to_string).collect()
 }
 
 impl Wire for PlacementPolicy {
@@ -42,13 +53,16 @@ impl Wire for SettingsChange {
 
     fn wire(&self) -> pb::ChangeSettings {
         let placement = self.placement.map(|placement| placement.wire().into());
-        pb::ChangeSettings { placement, rebalance: self.rebalance }
+        let trusted_proxies =
+            self.trusted_proxies.as_ref().map(|all| pb::TrustedProxies { networks: networks(all) });
+        pb::ChangeSettings { placement, rebalance: self.rebalance, trusted_proxies }
     }
 }
 
-pub(super) fn settings_change(message: pb::ChangeSettings) -> SettingsChange {
+pub(super) fn settings_change(message: pb::ChangeSettings) -> Result<SettingsChange, Malformed> {
     let placement = message.placement.map(|_| placement(message.placement()));
-    SettingsChange { placement, rebalance: message.rebalance }
+    let trusted_proxies = message.trusted_proxies.map(|all| texts(&all.networks, "network")).transpose()?;
+    Ok(SettingsChange { placement, rebalance: message.rebalance, trusted_proxies })
 }
 
 impl Wire for Rebalance {

@@ -379,14 +379,15 @@ impl Wire for Route {
             path: self.path.clone(),
             websocket: self.websocket,
             h2c: self.h2c,
+            https_off: self.https_off,
             port: self.port.get().into(),
         }
     }
 }
 
 fn route(message: pb::Route) -> Result<Route, Malformed> {
-    let port = port(message.port)?;
-    Ok(Route { host: message.host, path: message.path, websocket: message.websocket, h2c: message.h2c, port })
+    let pb::Route { host, path, websocket, h2c, https_off, port: number } = message;
+    Ok(Route { host, path, websocket, h2c, https_off, port: port(number)? })
 }
 
 impl Wire for Update {

@@ -57,7 +57,7 @@ pub(crate) fn to_snapshot(cluster: &Cluster) -> pb::Snapshot {
             .collect(),
         volumes: cluster.volumes.iter().map(volume::to_message).collect(),
         certificates: certificate::to_message(&cluster.certificates),
-        settings: rebalance::settings_to_message(cluster.settings),
+        settings: rebalance::settings_to_message(&cluster.settings),
         rebalance: cluster.rebalance.as_ref().map(Wire::wire),
     }
 }
@@ -99,7 +99,7 @@ pub(crate) fn from_snapshot(message: pb::Snapshot) -> Result<Cluster, Malformed>
         former_addresses: each(message.former_addresses, read_address)?.into_iter().collect(),
         volumes: each(message.volumes, |message| volume::read(&message))?.into_iter().collect(),
         certificates: Arc::new(message.certificates.map(certificate::read).transpose()?.unwrap_or_default()),
-        settings: message.settings.map(rebalance::settings).unwrap_or_default(),
+        settings: message.settings.as_ref().map(rebalance::settings).transpose()?.unwrap_or_default(),
         rebalance: message.rebalance.map(rebalance::rebalance).transpose()?,
         spawns: each(message.spawns, spawn::read)?.into_iter().map(|s| (s.id.clone(), Arc::new(s))).collect(),
         ..Cluster::default()

@@ -10,10 +10,14 @@ use super::node::{self, Log, NodeArgs, RunMode};
 
 /// Run the process that running containers depend on, as systemd or the daemon does
 ///
-/// Reads the containers' logs, also while the daemon is down. You don't need to start it by hand. Settings come from
+/// Serves websites and names and reads the containers' logs, also while the daemon is down. You don't need to start it by hand. Settings come from
 /// flags, then the environment, then the daemon's settings file.
 #[derive(Debug, Args)]
 pub(crate) struct PlaneArgs {
+    /// Take the place of the running plane without cutting a connection, and go on in the background
+    #[arg(long)]
+    replace: bool,
+
     /// The daemon's settings file; /etc/mill/node.kdl by default, if it is there [env: MILL_NODE_CONFIG]
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
@@ -43,6 +47,8 @@ pub(crate) struct PlaneConfig {
     pub(crate) socket: PathBuf,
     /// Level and format of the log.
     pub(crate) log: Log,
+    /// True if it takes the place of the running one.
+    pub(crate) replaces: bool,
 }
 
 impl PlaneArgs {
@@ -73,7 +79,12 @@ impl PlaneArgs {
         };
         let config = node.resolve(RunMode::Plane, &node::Sources { env, file, hostname: "plane" })?;
         let config = config.resolved();
-        Ok(PlaneConfig { data_dir: config.data_dir, socket: config.plane_socket, log: config.log })
+        Ok(PlaneConfig {
+            data_dir: config.data_dir,
+            socket: config.plane_socket,
+            log: config.log,
+            replaces: self.replace,
+        })
     }
 }
 
@@ -89,6 +100,7 @@ mod tests {
             _ => None,
         };
         let args = PlaneArgs {
+            replace: false,
             config: None,
             data_dir: None,
             plane_socket: Some("/p".into()),

@@ -1,8 +1,10 @@
 //! Implements the `mill settings` command.
 
+use std::net::IpAddr;
+
 use clap::Args;
 use mill_api::Api;
-use mill_model::{ClusterSettings, PlacementPolicy, SettingsChange};
+use mill_model::{ClusterSettings, IpNet, PlacementPolicy, SettingsChange};
 
 use super::connection::ConnectionArgs;
 use super::error::CliError;
@@ -13,7 +15,7 @@ use super::ui::{Align, Table, Terminal, Ui};
 /// They are the same for all nodes. Settings of one node are in its `/etc/mill/node.kdl`.
 #[derive(Debug, Args)]
 pub(crate) struct SettingsArgs {
-    /// New values, such as `placement=pack rebalance=off`
+    /// New values, such as `placement=pack rebalance=off trusted-proxies=10.0.1.0/24,10.0.2.7`
     #[arg(value_name = "NAME=VALUE", value_parser = parse)]
     changes: Vec<SettingsChange>,
 
@@ -23,6 +25,7 @@ pub(crate) struct SettingsArgs {
 
 const PLACEMENT: &str = "placement";
 const REBALANCE: &str = "rebalance";
+const TRUSTED_PROXIES: &str = "trusted-proxies";
 
 /// Reads a change such as `placement=pack`.
 fn parse(text: &str) -> Result<SettingsChange, String> {
@@ -36,8 +39,26 @@ fn parse(text: &str) -> Result<SettingsChange, String> {
         (REBALANCE, "on" | "true" | "yes") => Ok(SettingsChange { rebalance: Some(true), ..change }),
         (REBALANCE, "off" | "false" | "no") => Ok(SettingsChange { rebalance: Some(false), ..change }),
         (REBALANCE, _) => wrong("on or off"),
-        _ => Err(format!("there is no setting `{name}`: the settings are {PLACEMENT} and {REBALANCE}")),
+        (TRUSTED_PROXIES, "none" | "off") => Ok(SettingsChange { trusted_proxies: Some(vec![]), ..change }),
+        (TRUSTED_PROXIES, list) => Ok(SettingsChange { trusted_proxies: Some(networks(list)?), ..change }),
+        _ => Err(format!(
+            "there is no setting `{name}`: the settings are {PLACEMENT}, {REBALANCE} and {TRUSTED_PROXIES}"
+        )),
     }
+}
+
+/// Reads networks and single addresses. Providers publish theirs one on each line.
+fn networks(list: &str) -> Result<Vec<IpNet>, String> {
+    let takes =
+        format!("{TRUSTED_PROXIES} takes addresses and networks, such as `10.0.1.0/24,10.0.2.7`, or `none`");
+    let network = |word: &str| {
+        let read = word.parse::<IpNet>().or_else(|_| word.parse::<IpAddr>().map(IpNet::from));
+        read.map(|network| network.trunc()).map_err(|_| format!("`{word}` is no address: {takes}"))
+    };
+    let words = list.split(|it: char| it == ',' || it == '\u{feff}' || it.is_whitespace());
+    let all = words.filter(|word| !word.is_empty()).map(network).collect::<Result<Vec<_>, _>>()?;
+    // A download that failed must not take the trust from all proxies.
+    if all.is_empty() { Err(takes) } else { Ok(all) }
 }
 
 fn first(values: &str) -> &str {
@@ -48,6 +69,7 @@ pub(crate) async fn run(ui: &mut Ui<'_>, api: &Api, args: &SettingsArgs) -> Resu
     let merge = |all: SettingsChange, next: &SettingsChange| SettingsChange {
         placement: next.placement.or(all.placement),
         rebalance: next.rebalance.or(all.rebalance),
+        trusted_proxies: next.trusted_proxies.clone().or(all.trusted_proxies),
     };
     let settings = match args.changes.is_empty() {
         true => api.settings().await?,
@@ -68,6 +90,12 @@ fn table(settings: &ClusterSettings, terminal: &Terminal) -> String {
     let mut table = Table::new(["SETTING", "VALUE", "MEANING"].map(|head| (head, Align::Left)));
     table.row().cell(PLACEMENT).cell(placement).cell(format!("a replica goes {to_node}"));
     table.row().cell(REBALANCE).cell(rebalance).cell(after_join);
+    let networks: Vec<String> = settings.trusted_proxies.iter().map(ToString::to_string).collect();
+    let (proxies, visitor) = match networks.is_empty() {
+        true => ("none".to_owned(), "each connection comes from the visitor itself"),
+        false => (networks.join(","), "proxies there say who their visitors are"),
+    };
+    table.row().cell(TRUSTED_PROXIES).cell(proxies).cell(visitor);
     table.render(terminal)
 }
 
@@ -78,12 +106,15 @@ mod tests {
 
     #[test]
     fn settings_are_read_as_they_are_shown() {
-        let settings = ClusterSettings { placement: PlacementPolicy::Pack, rebalance: false };
+        let trusted_proxies = networks("10.0.1.9/24,\r\n::1").unwrap();
+        assert_eq!(format!("{trusted_proxies:?}"), "[10.0.1.0/24, ::1/128]");
+        let settings =
+            ClusterSettings { placement: PlacementPolicy::Pack, rebalance: false, trusted_proxies };
         let shown = table(&settings, &fixtures::terminal());
         let words: Vec<Vec<&str>> =
             shown.lines().skip(1).map(|line| line.split_whitespace().collect()).collect();
         let read = words.iter().map(|words| parse(&format!("{}={}", words[0], words[1])).unwrap());
-        assert_eq!(read.fold(ClusterSettings::default(), ClusterSettings::changed), settings);
+        assert_eq!(read.fold(ClusterSettings::default(), |all, change| all.changed(&change)), settings);
     }
 
     #[test]
@@ -91,7 +122,9 @@ mod tests {
         for (typed, expected) in [
             ("placement", "placement is spread or pack, for example `placement=spread`"),
             ("rebalance=maybe", "rebalance is on or off"),
-            ("color=red", "the settings are placement and rebalance"),
+            ("trusted-proxies=10.0.0.0/8,lb.internal", "`lb.internal` is no address"),
+            ("trusted-proxies=", "or `none`"),
+            ("color=red", "the settings are placement, rebalance and trusted-proxies"),
         ] {
             let refusal = parse(typed).unwrap_err();
             assert!(refusal.contains(expected), "{refusal}");

@@ -365,7 +365,10 @@ fn welcome(config: &NodeConfig) {
 
 pub(crate) fn start_logging(log: &Log) {
     use tracing_subscriber::EnvFilter;
-    let filter = EnvFilter::try_new(&log.filter).unwrap_or_else(|_| EnvFilter::new("info"));
+    // These write a line for each visitor who leaves early, and for each question. Mill's own code logs what matters of it.
+    let quiet = "pingora=off,hickory=off";
+    let filter = EnvFilter::try_new(format!("{quiet},{}", log.filter));
+    let filter = filter.unwrap_or_else(|_| EnvFilter::new(format!("{quiet},info")));
     let to_stderr = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr);
     // Refused only if logging was started before.
     let _ = match log.json {

@@ -1,74 +1,163 @@
-//! `mill plane`: what running containers lean on, as a process of its own.
+//! `mill plane`: the process that running containers and their visitors depend on.
+
+mod replace;
 
 use std::sync::Arc;
 
-use mill_actors::kit::TreeEnd;
+use mill_actors::kit::{ActorTree, TreeEnd};
 use mill_actors::plane;
 use mill_drivers::clock::{Clock as _, SystemClock};
+use mill_drivers::handover::{self, Inheritance, Launch, Replacement, SocketStore};
 use mill_drivers::ingress::HttpIngress;
 use mill_drivers::logs::FileLogs;
 use mill_drivers::memory;
 use mill_drivers::mesh::TunnelMesh;
+use mill_drivers::process::{Lock, allow_all_files};
 use mill_drivers::systemd::{FdStore, NotifyState, ServiceManager};
 use mill_model::Timings;
-use tokio::signal::unix::{SignalKind, signal};
+use tokio::signal::unix::{Signal, SignalKind, signal};
+use tokio::time::{sleep, timeout};
+use tracing::{info, warn};
 
 use crate::cli::{CliError, Exit, PlaneConfig};
 use crate::daemon::{failed, start_logging};
 use crate::faults;
 use crate::service_notify;
 
-/// Rooms without which a plane isn't one. They never wait for a disk.
+/// Actors without which a plane isn't one. They never wait for a disk.
 const ROOMS: [&str; 2] = ["plane", "plane/logs"];
 
-/// Runs a plane until it is told to stop.
+/// The parts of a plane that outlive its actors.
+struct Process<'a> {
+    config: &'a PlaneConfig,
+    timings: Arc<Timings>,
+    manager: ServiceManager,
+    pipes: FdStore,
+    sockets: SocketStore,
+    ingress: HttpIngress,
+}
+
+/// Runs a plane until it is told to stop, or another one has taken its place.
 pub(crate) fn run(config: &PlaneConfig) -> Result<Exit, CliError> {
+    if config.replaces {
+        return replace::run(config);
+    }
     start_logging(&config.log);
     memory::bound();
+    allow_all_files();
     let manager = ServiceManager::found();
     // Before anything else has a descriptor.
-    let store = FdStore::found(&manager);
-    let timings = Timings::default();
-    let runtime =
-        plane::runtime(&timings).map_err(|error| failed("the runtime can't be started").source(&error))?;
-    let lived = runtime.block_on(live(config, &manager, store));
+    let (pipes, stored) = FdStore::found(&manager);
+    let (launch, Inheritance { sockets, watchdog }) = match Launch::found() {
+        None => (None, Inheritance { sockets: stored, watchdog: manager.watchdog() }),
+        Some((launch, Ok(inheritance))) => (Some(launch), inheritance),
+        Some((_, Err(error))) => return Err(failed("the running plane hasn't made room").source(&error)),
+    };
+    let (timings, sockets) = (Arc::new(Timings::default()), SocketStore::new(pipes.clone(), sockets));
+    let ingress = HttpIngress::new(&config.data_dir, sockets.clone(), Arc::clone(&timings));
+    let process =
+        Process { config, timings, manager: manager.with_watchdog(watchdog), pipes, sockets, ingress };
+    let runtime = plane::runtime(&process.timings);
+    let runtime = runtime.map_err(|error| failed("the runtime can't be started").source(&error))?;
+    let lived = runtime.block_on(process.live(launch));
     // A write to a disk that hangs keeps its thread for ever; the process needn't wait for it.
-    runtime.shutdown_timeout(timings.shutdown_deadline);
+    runtime.shutdown_timeout(process.timings.shutdown_deadline);
     lived
 }
 
-async fn live(config: &PlaneConfig, manager: &ServiceManager, store: FdStore) -> Result<Exit, CliError> {
-    let timings = Arc::new(Timings::default());
-    let now = Arc::new(|| SystemClock.now());
-    let logs = FileLogs::new(config.data_dir.join("allocs"), now, timings.log_poll).kept_in(store.clone());
-    let place = plane::Config { data: config.data_dir.join("plane"), socket: config.socket.clone() };
-    let ingress = HttpIngress::new(&config.data_dir, Arc::clone(&timings));
-    let tree = plane::start(place, logs, TunnelMesh::new(&config.data_dir), ingress, Arc::clone(&timings))
-        .await
-        .map_err(|error| {
+impl Process<'_> {
+    async fn live(&self, launch: Option<Launch>) -> Result<Exit, CliError> {
+        let Self { timings, manager, .. } = self;
+        let terminate = signal(SignalKind::terminate());
+        let mut terminate = terminate.map_err(|error| failed("signals can't be received").source(&error))?;
+        let tree = self.start().await?;
+        let path = handover::socket_beside(&self.config.socket);
+        let replacement = handover::listen(&path, &self.sockets, manager, timings.accept_rest);
+        let replacement = replacement.map_err(|error| failed("the plane can't be started").source(&error))?;
+        manager.tell(&NotifyState::Ready);
+        if let Some(launch) = launch {
+            launch.confirm();
+        }
+        let introspect = tree.introspect();
+        let status = || format!("pipes and sockets held beyond its end: {}", self.pipes.names().len());
+        let replacement = tokio::select! {
+            _ = terminate.recv() => None,
+            replacement = replacement => Some(replacement),
+            () = faults::obey(&introspect, "plane") => None,
+            () = service_notify::notify_service_manager(manager, &introspect, &ROOMS, timings, status) => None,
+            never = memory::give_back(timings.memory_given_back_every) => match never {},
+            ended = tree.ended() => match ended {
+                TreeEnd::GaveUp { error } => return Err(failed("the plane gave up").because(error)),
+                TreeEnd::Stopped => None,
+            }
+        };
+        drop(introspect);
+        self.ingress.retire();
+        match replacement {
+            Some(replacement) => self.make_room(tree, replacement, &mut terminate).await?,
+            None => {
+                manager.tell(&NotifyState::Stopping);
+                // Answers may come through the mesh, which the actors carry.
+                self.answer_visitors().await;
+                self.stop(tree).await?;
+            }
+        }
+        Ok(Exit::Ok)
+    }
+
+    async fn start(&self) -> Result<ActorTree<plane::Msg>, CliError> {
+        let (data, now) = (&self.config.data_dir, Arc::new(|| SystemClock.now()));
+        let logs = FileLogs::new(data.join("allocs"), now, self.timings.log_poll).kept_in(self.pipes.clone());
+        let (socket, sockets) = (self.config.socket.clone(), self.sockets.clone());
+        let place = plane::Config { data: data.join("plane"), socket, sockets };
+        let started =
+            plane::start(place, logs, TunnelMesh::new(data), self.ingress.clone(), Arc::clone(&self.timings));
+        started.await.map_err(|error| {
             failed("the plane can't be started").source(&error).hint(
                 "if one runs already, all is well: the daemon finds it, and you needn't start it by hand",
             )
-        })?;
-    let terminate = signal(SignalKind::terminate());
-    let mut terminate = terminate.map_err(|error| failed("signals can't be received").source(&error))?;
-    manager.tell(&NotifyState::Ready);
-    let introspect = tree.introspect();
-    let status = || format!("pipes held beyond its end: {}", store.names().len());
-    tokio::select! {
-        _ = terminate.recv() => {}
-        () = faults::obey(&introspect, "plane") => {}
-        () = service_notify::notify_service_manager(manager, &introspect, &ROOMS, &timings, status) => {}
-        never = memory::give_back(timings.memory_given_back_every) => match never {},
-        ended = tree.ended() => {
-            if let TreeEnd::GaveUp { error } = ended {
-                return Err(failed("the plane gave up").because(error));
-            }
-        }
+        })
     }
-    manager.tell(&NotifyState::Stopping);
-    match tree.stop(timings.shutdown_deadline).await {
-        Ok(()) => Ok(Exit::Ok),
-        Err(error) => Err(failed("not everything stopped in time").source(&error)),
+
+    async fn stop(&self, tree: ActorTree<plane::Msg>) -> Result<(), CliError> {
+        let stopped = tree.stop(self.timings.shutdown_deadline).await;
+        stopped.map_err(|error| failed("not everything stopped in time").source(&error))
+    }
+
+    /// Leaves everything to the next plane but the connections that this one has, and serves those to their end.
+    async fn make_room(
+        &self,
+        tree: ActorTree<plane::Msg>,
+        replacement: Replacement,
+        terminate: &mut Signal,
+    ) -> Result<(), CliError> {
+        self.stop(tree).await?;
+        // The last tasks drop the lock a moment after the actors.
+        let lock = self.config.data_dir.join("plane/lock");
+        let unlocked = async {
+            while Lock::take(&lock).is_err() {
+                sleep(self.timings.lock_look).await;
+            }
+        };
+        let _ = timeout(self.timings.lock_patience, unlocked).await;
+        // The next plane stores those that it captures. It wouldn't know of the others.
+        self.pipes.keep_only(|_| false);
+        if let Err(error) = replacement.complete(&self.sockets, &self.manager) {
+            self.answer_visitors().await;
+            return Err(failed("no plane has taken this one's place").source(&error));
+        }
+        self.sockets.release();
+        info!("another plane has taken over; this one ends with its last connection");
+        tokio::select! {
+            _ = timeout(self.timings.visitors_kept, self.ingress.until_deserted()) => {}
+            _ = terminate.recv() => self.answer_visitors().await,
+        }
+        Ok(())
+    }
+
+    async fn answer_visitors(&self) {
+        if timeout(self.timings.visitors_answered_deadline, self.ingress.until_answered()).await.is_err() {
+            warn!("the plane ends with open requests");
+        }
     }
 }

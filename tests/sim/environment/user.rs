@@ -141,7 +141,11 @@ impl World {
             .dice
             .pick(&[PlacementPolicy::Spread, PlacementPolicy::Pack])
             .unwrap_or(&PlacementPolicy::Spread);
-        let change = SettingsChange { placement: Some(placement), rebalance: Some(self.dice.percent(80)) };
+        let change = SettingsChange {
+            placement: Some(placement),
+            rebalance: Some(self.dice.percent(80)),
+            trusted_proxies: None,
+        };
         match self.dice.below(4) {
             0 => Command::ChangeSettings(change),
             1 => Command::EndRebalance(RebalanceEnd::Stopped),
@@ -169,6 +173,7 @@ impl World {
                 path: "/".to_owned(),
                 websocket: false,
                 h2c: false,
+                https_off: false,
                 port: port.number,
             };
             service.routes = service.container.ports.iter().map(route).collect();

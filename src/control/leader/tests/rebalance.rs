@@ -71,7 +71,12 @@ fn replica_stays_if_its_successor_fails() {
 #[test]
 fn nothing_moves_by_itself_if_the_settings_say_so() {
     let mut world = World::new();
-    world.apply(Command::ChangeSettings(SettingsChange { rebalance: Some(false), placement: None })).unwrap();
+    world
+        .apply(Command::ChangeSettings(SettingsChange {
+            rebalance: Some(false),
+            ..SettingsChange::default()
+        }))
+        .unwrap();
     world.begin(&project("shop", vec![service("web", "web1", 2, &[])], vec![]), DeployKind::Deploy);
     world.settle("shop/web");
     world.join(2, 1024, &[]);

@@ -1,9 +1,15 @@
 //! The ingress between real clients and real replicas, on the loopback device.
 
+mod odd_peers;
+mod proxies;
+mod succession;
+
 use std::collections::BTreeSet;
 use std::net::SocketAddrV4;
+use std::time::Duration;
 
 use mill_model::ingress::{IngressHost, IngressPath, SealedCertificate};
+use mill_model::limits::{INGRESS_HEAD_BYTES_MAX, INGRESS_THREADS_MAX};
 use mill_model::{SecretBox, Workload};
 use rcgen::{CertificateParams, KeyPair};
 use rustls::pki_types::{CertificateDer, ServerName};
@@ -21,11 +27,16 @@ use crate::seal::{ClusterKey, Seal as _};
 struct Node {
     home: tempfile::TempDir,
     ports: BTreeMap<Scheme, u16>,
+    sockets: SocketStore,
     ingress: HttpIngress,
 }
 
 impl Node {
     fn new() -> Self {
+        Self::with(Timings::default())
+    }
+
+    fn with(timings: Timings) -> Self {
         let home = tempfile::tempdir().unwrap();
         std::fs::create_dir(home.path().join("keys")).unwrap();
         let key = home.path().join(crate::node_directory::CLUSTER_KEY);
@@ -34,8 +45,15 @@ impl Node {
         let free: Vec<TcpListener> = (0..2).map(|_| TcpListener::bind("127.0.0.1:0").unwrap()).collect();
         let port = |at: usize| free[at].local_addr().unwrap().port();
         let ports: BTreeMap<_, _> = [(Scheme::Http, port(0)), (Scheme::Https, port(1))].into();
-        let ingress = HttpIngress::on(ports.clone(), home.path(), Arc::new(Timings::default()));
-        Self { home, ports, ingress }
+        let sockets = SocketStore::default();
+        let ingress = HttpIngress::on(ports.clone(), home.path(), sockets.clone(), Arc::new(timings));
+        Self { home, ports, sockets, ingress }
+    }
+
+    fn seal(&self, key: &KeyPair, pem: String) -> Option<SealedCertificate> {
+        let key = SecretBox::new(key.serialize_pem().into_bytes());
+        let key = ClusterSeal::of_home(self.home.path()).seal(&label("shop.test"), &key).unwrap();
+        Some(SealedCertificate { chain: pem.into(), key: key.into() })
     }
 
     async fn serve(&self, routes: &[(&str, &str, &[&Replica])]) {
@@ -60,9 +78,15 @@ fn table(routes: &[(&str, &str, &[&Replica])]) -> IngressTable {
     for (host, path, replicas) in routes {
         let service = Workload { project: "shop".parse().unwrap(), name: "web".parse().unwrap() };
         let replicas: BTreeSet<SocketAddrV4> = replicas.iter().map(|replica| replica.address).collect();
-        let found = IngressPath { service, websocket: *path == "/ws", h2c: false, replicas };
+        let found = IngressPath {
+            service,
+            websocket: *path == "/ws",
+            h2c: false,
+            https_off: *path == "/plain",
+            replicas,
+        };
         let host = table.hosts.entry((*host).to_owned()).or_insert_with(IngressHost::default);
-        host.paths.insert((*path).to_owned(), found);
+        host.paths.insert((*path).to_owned(), Arc::new(found));
     }
     table
 }
@@ -78,11 +102,18 @@ async fn ask<S: AsyncRead + AsyncWrite + Unpin>(
     while !head.ends_with("\r\n\r\n") {
         assert_ne!(stream.read_line(&mut head).await.unwrap(), 0, "the connection ended after {head:?}");
     }
-    let length = head.lines().find_map(|line| line.strip_prefix("content-length: ")).unwrap_or("0");
-    let mut body = vec![0; length.parse().unwrap()];
+    let mut body = vec![0; length(&head)];
     stream.read_exact(&mut body).await.unwrap();
     let status = head.split(' ').nth(1).unwrap().parse().unwrap();
     (status, head, String::from_utf8(body).unwrap())
+}
+
+/// The length that a head has for its body.
+fn length(head: &str) -> usize {
+    let head = head.to_ascii_lowercase();
+    head.lines()
+        .find_map(|line| line.strip_prefix("content-length: "))
+        .map_or(0, |length| length.parse().unwrap())
 }
 
 /// A server that answers with its name and the first line of the request.
@@ -112,29 +143,56 @@ impl Replica {
 
 async fn serve(mut stream: BufReader<TcpStream>, name: &str, answers: usize) {
     for _ in 0..answers {
-        let (mut head, mut length) = (String::new(), 0);
+        let mut head = String::new();
         while !head.ends_with("\r\n\r\n") {
             if stream.read_line(&mut head).await.unwrap_or(0) == 0 {
                 return;
             }
         }
-        if let Some(said) = head.lines().find_map(|line| line.strip_prefix("content-length: ")) {
-            length = said.parse().unwrap();
+        let first = head.lines().next().unwrap().to_owned();
+        if first.contains(" /early ") {
+            stream.write_all(b"HTTP/1.1 401 Unauthorized\r\ncontent-length: 0\r\n\r\n").await.unwrap();
         }
-        let mut body = vec![0; length];
-        stream.read_exact(&mut body).await.unwrap();
-        if head.contains("upgrade: echo") {
-            let answer = "HTTP/1.1 101 Switching Protocols\r\nconnection: upgrade\r\nupgrade: echo\r\n\r\n";
+        let Some(body) = read_body(&mut stream, &head).await else { return };
+        if first.contains(" /early ") {
+            continue;
+        }
+        if name == "hung" {
+            return std::future::pending().await;
+        }
+        if first.contains(" /parts ") {
+            let parts = b"HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n5\r\nhello\r\n0\r\n\r\n";
+            stream.write_all(parts).await.unwrap();
+            continue;
+        }
+        if head.to_ascii_lowercase().contains("upgrade: websocket") {
+            let answer =
+                "HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n";
             stream.write_all(answer.as_bytes()).await.unwrap();
             let mut line = String::new();
             stream.read_line(&mut line).await.unwrap();
             return stream.write_all(line.as_bytes()).await.unwrap();
         }
-        let first = head.lines().next().unwrap();
-        let text = format!("{name}: {first} {}", String::from_utf8(body).unwrap());
-        let answer = format!("HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n{text}", text.len());
+        let status =
+            if first.contains(" /.well-known/") && name == "web" { "404 Not Found" } else { "200 OK" };
+        let text = format!("{name}: {first} {body}");
+        let text = if first.contains(" /head ") { head.to_ascii_lowercase() } else { text };
+        let text = if name == "acme" { "token.other\n".to_owned() } else { text };
+        let answer = format!("HTTP/1.1 {status}\r\ncontent-length: {}\r\n\r\n{text}", text.len());
         stream.write_all(answer.as_bytes()).await.unwrap();
     }
+}
+
+/// `None`: the connection ended before the body did.
+async fn read_body(stream: &mut BufReader<TcpStream>, head: &str) -> Option<String> {
+    let mut body = vec![0; length(head)];
+    stream.read_exact(&mut body).await.ok()?;
+    if head.to_ascii_lowercase().contains("transfer-encoding: chunked") {
+        while !body.ends_with(b"0\r\n\r\n") {
+            stream.read_until(b'\n', &mut body).await.ok().filter(|read| *read > 0)?;
+        }
+    }
+    String::from_utf8(body).ok()
 }
 
 #[tokio::test]
@@ -144,6 +202,8 @@ async fn requests_reach_the_service_of_their_host_and_path() {
         .await;
     assert_eq!(node.get("shop.test", "/x?y").await, (200, "web: GET /x?y HTTP/1.1 ".to_owned()));
     assert_eq!(node.get("shop.test", "/api/x").await, (200, "api: GET /api/x HTTP/1.1 ".to_owned()));
+    let (_, whole_address) = node.get("shop.test", "http://shop.test/api/x").await;
+    assert!(whole_address.starts_with("api: "), "{whole_address}");
     for (host, path, status) in
         [("other.test", "/", 404), ("empty.test", "/", 503), ("shop.test", "/ws", 200)]
     {
@@ -156,7 +216,7 @@ async fn requests_reach_the_service_of_their_host_and_path() {
     }
     // Without routes nothing listens any more.
     node.serve(&[]).await;
-    while TcpStream::connect(("127.0.0.1", node.ports[&Scheme::Http])).await.is_ok() {}
+    TcpStream::connect(("127.0.0.1", node.ports[&Scheme::Http])).await.unwrap_err();
 }
 
 #[tokio::test]
@@ -184,13 +244,17 @@ async fn no_request_is_lost_when_replicas_close_connections_or_are_gone() {
 async fn connections_change_their_protocol_where_the_route_lets_them() {
     let (node, web) = (Node::new(), Replica::start("web", 99).await);
     node.serve(&[("shop.test", "/", &[&web]), ("shop.test", "/ws", &[&web])]).await;
-    let request = |path| {
-        format!("GET {path} HTTP/1.1\r\nHost: shop.test\r\nConnection: Upgrade\r\nUpgrade: echo\r\n\r\n")
+    let request = |path, protocol| {
+        format!(
+            "GET {path} HTTP/1.1\r\nHost: shop.test\r\nConnection: Upgrade\r\nUpgrade: {protocol}\r\n\r\n"
+        )
     };
+    for (path, protocol, status) in [("/", "websocket", 403), ("/", "h2c", 200), ("/ws", "h2c", 200)] {
+        let mut stream = BufReader::new(node.connect(Scheme::Http).await);
+        assert_eq!(ask(&mut stream, &request(path, protocol)).await.0, status, "{path} {protocol}");
+    }
     let mut stream = BufReader::new(node.connect(Scheme::Http).await);
-    assert_eq!(ask(&mut stream, &request("/")).await.0, 403);
-    let mut stream = BufReader::new(node.connect(Scheme::Http).await);
-    assert_eq!(ask(&mut stream, &request("/ws")).await.0, 101);
+    assert_eq!(ask(&mut stream, &request("/ws", "websocket")).await.0, 101);
     stream.write_all(b"hello\n").await.unwrap();
     let mut line = String::new();
     stream.read_line(&mut line).await.unwrap();
@@ -200,26 +264,22 @@ async fn connections_change_their_protocol_where_the_route_lets_them() {
 #[tokio::test]
 async fn certificate_is_chosen_by_name_and_http_leads_to_https_once_there_is_one() {
     let (node, web) = (Node::new(), Replica::start("web", 99).await);
-    let mut table = table(&[("shop.test", "/", &[&web]), ("blog.test", "/", &[&web])]);
+    let mut table =
+        table(&[("shop.test", "/", &[&web]), ("shop.test", "/plain", &[&web]), ("blog.test", "/", &[&web])]);
     table.acme_thumbprint = Some("thumb".to_owned());
     node.ingress.serve(Arc::new(table.clone())).await.unwrap();
     assert_eq!(node.get("shop.test", "/").await.0, 200, "a self-signed certificate is no reason to redirect");
 
-    let seal = |key: &KeyPair, pem: String| {
-        let key = SecretBox::new(key.serialize_pem().into_bytes());
-        let key = ClusterSeal::of_home(node.home.path()).seal(&label("shop.test"), &key).unwrap();
-        Some(SealedCertificate { chain: pem.into(), key: key.into() })
-    };
     let key = KeyPair::generate().unwrap();
     let mut expired = CertificateParams::new(vec!["shop.test".to_owned()]).unwrap();
     expired.not_after = rcgen::date_time_ymd(2020, 1, 1);
     table.hosts.get_mut("shop.test").unwrap().certificate =
-        seal(&key, expired.self_signed(&key).unwrap().pem());
+        node.seal(&key, expired.self_signed(&key).unwrap().pem());
     node.ingress.serve(Arc::new(table.clone())).await.unwrap();
     assert_eq!(node.get("shop.test", "/").await.0, 200, "an expired certificate is none either");
 
     let made = rcgen::generate_simple_self_signed(vec!["shop.test".to_owned()]).unwrap();
-    table.hosts.get_mut("shop.test").unwrap().certificate = seal(&made.signing_key, made.cert.pem());
+    table.hosts.get_mut("shop.test").unwrap().certificate = node.seal(&made.signing_key, made.cert.pem());
     node.ingress.serve(Arc::new(table.clone())).await.unwrap();
     let trusted = |name: &'static str| {
         let (trust, stream) = (made.cert.der().clone(), node.connect(Scheme::Https));
@@ -233,8 +293,19 @@ async fn certificate_is_chosen_by_name_and_http_leads_to_https_once_there_is_one
     let mut stream = BufReader::new(node.connect(Scheme::Http).await);
     let (status, head, _) = ask(&mut stream, "GET /a?b HTTP/1.1\r\nHost: shop.test\r\n\r\n").await;
     assert!(status == 308 && head.contains("location: https://shop.test/a?b\r\n"), "{head}");
-    let challenge = node.get("shop.test", "/.well-known/acme-challenge/token").await;
-    assert_eq!(challenge, (200, "token.thumb".to_owned()));
+    assert_eq!(node.get("shop.test", "/plain").await.0, 200, "the route has `https=\"off\"`");
+    let challenge = async || node.get("shop.test", "/.well-known/acme-challenge/token").await;
+    assert_eq!(challenge().await, (200, "token.thumb".to_owned()));
+    // A program may answer its own challenges. A page that it sends for every path is no such answer.
+    for (program, answer) in
+        [("acme", "token.other\n"), ("single-page", "token.thumb"), ("hung", "token.thumb")]
+    {
+        let replica = Replica::start(program, 99).await;
+        let path = Arc::make_mut(table.hosts.get_mut("shop.test").unwrap().paths.get_mut("/").unwrap());
+        path.replicas = [replica.address].into();
+        node.ingress.serve(Arc::new(table.clone())).await.unwrap();
+        assert_eq!(challenge().await, (200, answer.to_owned()), "{program}");
+    }
 
     // A certificate that can't be used is named, and the one before stays.
     let damaged = SealedCertificate { chain: "no PEM".into(), key: [0].as_slice().into() };
