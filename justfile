@@ -43,6 +43,6 @@ e2e *NAMES:
 prove-long:
     cargo xtask prove-long
 
-# Measurements of a release build beside the peers
-bench:
-    cargo xtask bench
+# Measurements of a release build beside the peers: all, or just bench ingress
+bench *NAMES:
+    cargo xtask bench {{ NAMES }}

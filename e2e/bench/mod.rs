@@ -36,7 +36,7 @@ pub const BENCHES: &[Scenario] = &[
     Scenario { name: "bench_exec", setup: ScenarioSetup::Node(exec::latency) },
     Scenario { name: "bench_fifty", setup: ScenarioSetup::Node(footprint::fifty_and_a_hundred) },
     Scenario { name: "bench_requests", setup: ScenarioSetup::Node(requests::answered) },
-    Scenario { name: "bench_ingress", setup: ScenarioSetup::Node(ingress::beside_nginx) },
+    Scenario { name: "bench_ingress", setup: ScenarioSetup::Addressed(ingress::beside_others) },
     Scenario { name: "bench_services", setup: ScenarioSetup::Addressed(services::ways) },
     Scenario { name: "bench_writes", setup: ScenarioSetup::Node(writes::through_the_api) },
     Scenario { name: "bench_sockets", setup: ScenarioSetup::Node(sockets::bind_and_connect) },

@@ -63,6 +63,10 @@ const NEEDED_FOR_PEERS: &[(&str, &str)] = &[
     ("iperf3", "iperf3"),
     ("ping", "iputils-ping"),
     ("wrk", "wrk"),
+    ("h2load", "nghttp2-client"),
+    ("nginx", "nginx-light"),
+    ("haproxy", "haproxy"),
+    ("caddy", "caddy"),
     ("knotd", "knot"),
     ("dnsperf", "dnsperf"),
 ];

@@ -153,10 +153,16 @@ pub(crate) fn scenarios(house: &Workspace, names: &[&str]) -> Result<ExitCode, C
     Ok(code(status.success()))
 }
 
-pub(crate) fn bench(house: &Workspace) -> Result<ExitCode, CommandError> {
+pub(crate) fn bench(house: &Workspace, names: &[&str]) -> Result<ExitCode, CommandError> {
     install::must_be_root()?;
     install::packages()?;
-    benches(house).map(|_| ExitCode::SUCCESS)
+    if names.is_empty() {
+        return benches(house).map(|_| ExitCode::SUCCESS);
+    }
+    install::for_peers()?;
+    house.build(RELEASE)?;
+    let names = names.iter().map(|name| format!("bench_{}", name.trim_start_matches("bench_")));
+    Ok(code(runner(house, RELEASE, "bench")?.args(["--long"]).args(names).status()?.success()))
 }
 
 /// Measures the release build beside its peers, then single parts of Mill by the examples of their crates.
