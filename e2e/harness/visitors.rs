@@ -143,18 +143,26 @@ impl Http2 {
         let Self { site, runtime, kept } = self;
         let call = async {
             let request =
-                || http::Request::post(format!("http://{}{path}", site.host)).body(()).or_fail(path);
-            let sent =
-                kept.as_mut().map(|kept| Ok::<_, Failed>(kept.send_request(request()?, messages == 0)));
-            let (response, mut sending) = match sent.transpose()? {
-                Some(Ok(sent)) => sent,
-                // The server has said that it takes no more requests on this connection.
-                _ => kept
-                    .insert(connect(site.at).await?)
-                    .send_request(request()?, messages == 0)
-                    .or_fail(path)?,
+                http::Request::post(format!("http://{}{path}", site.host)).body(()).or_fail(path)?;
+            let (response, mut sending) = loop {
+                let mut connection = match kept.take() {
+                    Some(connection) => connection,
+                    None => connect(site.at).await?,
+                };
+                let begun = async {
+                    let (response, sending) = connection.send_request(request.clone(), messages == 0)?;
+                    Ok::<_, h2::Error>((response.await?, sending))
+                };
+                match begun.await {
+                    // The server has said that it doesn't begin this request, so it belongs on a new connection (RFC 9113 §8.7).
+                    Err(error) if error.is_go_away() && error.reason() == Some(h2::Reason::NO_ERROR) => {}
+                    begun => {
+                        *kept = Some(connection);
+                        break begun.or_fail("a response")?;
+                    }
+                }
             };
-            let (head, mut body) = response.await.or_fail("a response")?.into_parts();
+            let (head, mut body) = response.into_parts();
             expect(head.status == 200, "the site answers", &head)?;
             for _ in 0..messages {
                 sending.send_data(Bytes::from_static(&[0; 5]), false).or_fail("a message")?;

@@ -194,6 +194,10 @@ fn killed_processes_cost_no_later_request(hosts: &Hosts) -> Result<(), Failed> {
         String::from_utf8_lossy(&environment).contains("REPLY_AFTER_MS=200")
     };
     kill(processes::all().into_iter().map(|process| process.pid).find(is_web).or_fail("a replica")?)?;
+    // A request that crosses with the end of a kept connection was in flight. The ingress repeats one that changes nothing.
+    for host in &hosts.all {
+        expect(ask(host, "/version")?.status == 200, "the other replica answers", host.address)?;
+    }
     all_answer()
 }
 
