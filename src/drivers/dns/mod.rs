@@ -60,26 +60,20 @@ impl NameServer {
     /// # Errors
     /// The node doesn't have the address.
     pub fn open(address: Ipv4Addr, store: &SocketStore) -> io::Result<Self> {
-        let listen = |port| std::net::TcpListener::bind((address, port));
-        let tcp: std::net::TcpListener = store.open(
-            SocketName::DnsTcp,
-            |bound| bound.ip() == address,
-            || match listen(PORT) {
-                // The kernel chooses one that is free for TCP, and few programs speak UDP.
-                Err(error) if error.kind() == io::ErrorKind::AddrInUse => listen(0),
-                opened => opened,
-            },
-        )?;
+        match Self::open_at(address, PORT, store) {
+            // The kernel chooses one that is free for TCP, and few programs speak UDP.
+            Err(error) if error.kind() == io::ErrorKind::AddrInUse => Self::open_at(address, 0, store),
+            opened => opened,
+        }
+    }
+
+    fn open_at(address: Ipv4Addr, port: u16, store: &SocketStore) -> io::Result<Self> {
+        let listen = || std::net::TcpListener::bind((address, port));
+        let tcp = store.open(SocketName::DnsTcp, |bound| bound.ip() == address, listen)?;
         let address = SocketAddrV4::new(address, tcp.local_addr()?.port());
         let is_wanted = |bound| bound == SocketAddr::V4(address);
         let udp = store.open(SocketName::DnsUdp, is_wanted, || std::net::UdpSocket::bind(address));
-        let udp = match udp {
-            Ok(udp) => udp,
-            Err(error) => {
-                Self::close(store);
-                return Err(error);
-            }
-        };
+        let udp = udp.inspect_err(|_| Self::close(store))?;
         let (udp, tcp) = (UdpSocket::from_std(udp)?, TcpListener::from_std(tcp)?);
         Ok(Self { udp, tcp, address, upstream: (resolvers::FILE.into(), resolvers::PORT) })
     }

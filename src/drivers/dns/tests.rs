@@ -178,11 +178,18 @@ fn only_clients_of_the_same_machine_are_answered() {
 async fn request_waits_for_the_next_name_server_at_the_same_port() {
     let store = SocketStore::default();
     let address = NameServer::open(Ipv4Addr::LOCALHOST, &store).unwrap().address();
-    let other = NameServer::open(Ipv4Addr::LOCALHOST, &SocketStore::default()).unwrap();
-    assert_ne!(other.address(), address, "a port that is taken is no obstacle");
     let client = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
     client.send_to(&request("db.mill.", RecordType::A).to_vec().unwrap(), address).await.unwrap();
     let next = NameServer::open(Ipv4Addr::LOCALHOST, &store).unwrap();
     tokio::spawn(next.serve(watch::channel(Arc::default()).1, Arc::default()));
     assert_eq!(client.recv_from(&mut [0; 512]).await.unwrap().1, SocketAddr::V4(address));
+}
+
+#[tokio::test]
+async fn port_that_is_taken_for_either_protocol_is_no_obstacle() {
+    let (for_udp, for_tcp) = (Ipv4Addr::new(127, 0, 0, 4), Ipv4Addr::new(127, 0, 0, 5));
+    let _taken = (UdpSocket::bind((for_udp, PORT)).await, TcpListener::bind((for_tcp, PORT)).await);
+    for address in [for_udp, for_tcp] {
+        assert_ne!(NameServer::open(address, &SocketStore::default()).unwrap().address().port(), PORT);
+    }
 }
