@@ -1,4 +1,4 @@
-//! Visitors of a site by each protocol. None of them repeats a request, and each request is one that nobody else may repeat.
+//! Visitors of a site by each protocol. They send no request twice that a server may have begun, and a proxy may not either.
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};

@@ -13,11 +13,11 @@ use tokio::sync::oneshot;
 #[derive(Debug)]
 pub(super) struct Places {
     count: usize,
-    taken: Mutex<Taken>,
+    taken: Mutex<Occupants>,
 }
 
 #[derive(Debug, Default)]
-struct Taken {
+struct Occupants {
     next: u64,
     /// By age. Work ends when its sender is dropped.
     work: BTreeMap<u64, oneshot::Sender<()>>,
@@ -53,7 +53,7 @@ impl Places {
         Place(self, number)
     }
 
-    fn taken(&self) -> MutexGuard<'_, Taken> {
+    fn taken(&self) -> MutexGuard<'_, Occupants> {
         self.taken.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

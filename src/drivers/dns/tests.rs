@@ -18,7 +18,7 @@ struct Node {
     address: SocketAddrV4,
     table: watch::Sender<Arc<DnsTable>>,
     file: tempfile::NamedTempFile,
-    /// Never answers.
+    /// The first name server, which never answers.
     silent: UdpSocket,
     /// Requests that the other one has got. Each dead name among them adds a permit.
     asked: Arc<(AtomicUsize, Semaphore)>,

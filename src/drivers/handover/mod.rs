@@ -1,7 +1,7 @@
 //! Listening sockets that outlive the plane, and their way from one plane to the next.
 //!
 //! # Why
-//! A socket that some process has open refuses nobody: connections and datagrams wait in it until the next plane takes them.
+//! A socket that some process has open refuses no client: connections and datagrams wait in it until the next plane takes them.
 //!
 //! | the plane | its sockets are held by | the next one gets them |
 //! |---|---|---|

@@ -1,4 +1,4 @@
-//! Where a request comes from. Trusted proxies say it for their visitors: by the PROXY protocol
+//! The origin of a request. Trusted proxies name it for their visitors: by the PROXY protocol
 //! (<https://www.haproxy.org/download/3.0/doc/proxy-protocol.txt>), or by `X-Forwarded-*`.
 
 use std::io;
