@@ -1,6 +1,6 @@
 //! Orders certificates for the hosts of routes, where this node leads.
 //!
-//! - owns: the order that is under way; what came of earlier ones is replicated state
+//! - owns: the order that is under way, and the times for questions to the issuer; what came of earlier ones is replicated state
 //! - messages from: the log, through its published state; its own timer and task
 //! - fails when: an order panics
 //! - restarted by: the node's root, at once; a new term starts a new one
@@ -9,22 +9,25 @@
 //! - **One order at a time.** ACME servers limit how many may be open, and a hundred hosts are done within minutes.
 //! - **Each step is followed by a short rest.** The server asks at any node, so all must know the new route and the account's
 //!   thumbprint before.
+//! - **The issuer is asked when it wants a certificate replaced** (RFC 9773). So one that it is about to revoke is replaced before.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use mill_control::certificates::{failure, next};
+use mill_control::certificates::{failure, next, scheduled, watched};
 use mill_drivers::acme::{Acme, AcmeError, NewAccount, NewCertificate};
 use mill_drivers::clock::Clock as _;
 use mill_drivers::error_chain;
 use mill_drivers::ingress;
 use mill_drivers::node_drivers::{Drivers as _, NodeDrivers};
+use mill_drivers::random::Random as _;
 use mill_drivers::seal::{Seal, SealError};
-use mill_fsm::certificate::{AcmeAccount, FinishedOrder, IssuedCertificate, OrderFailure};
+use mill_fsm::certificate::{AcmeAccount, ExternalKey, FinishedOrder, IssuedCertificate, OrderFailure};
 use mill_fsm::{Cluster, Command};
-use mill_model::Issuer;
 use mill_model::limits::ORDER_REASON_CHARS_MAX;
 use mill_model::text::cut;
+use mill_model::{Timestamp, Timings};
 use serde_json::{Value, json};
 use strum::IntoStaticStr;
 use thiserror::Error;
@@ -46,6 +49,8 @@ pub enum Msg {
     Due,
     /// A step is done, and its result is written or not.
     Done(Result<(), TaskPanicked>),
+    /// The issuer was asked about a host's certificate, and may be asked again at this time.
+    Asked(Result<(String, Timestamp), TaskPanicked>),
 }
 
 pub struct Args<O> {
@@ -66,6 +71,8 @@ pub struct Certificates<O> {
     watching: TaskHandle,
     step: Option<TaskHandle>,
     due: Option<TimerHandle>,
+    /// Times of the next questions to the issuer, by host.
+    questions: BTreeMap<String, Timestamp>,
 }
 
 impl<O: NodeDrivers> Actor for Certificates<O> {
@@ -74,7 +81,7 @@ impl<O: NodeDrivers> Actor for Certificates<O> {
 
     async fn start(ctx: &ActorContext<Self>, args: Args<O>) -> Result<Self, Crash> {
         let watching = ctx.on_change(&args.published.cluster.subscribe(), Msg::Changed);
-        let mut state = Self { args, watching, step: None, due: None };
+        let mut state = Self { args, watching, step: None, due: None, questions: BTreeMap::new() };
         state.look(ctx);
         Ok(state)
     }
@@ -88,6 +95,10 @@ impl<O: NodeDrivers> Actor for Certificates<O> {
             Msg::Done(done) => {
                 self.step = None;
                 done?;
+            }
+            Msg::Asked(asked) => {
+                self.step = None;
+                self.questions.extend([asked?]);
             }
         }
         self.look(ctx);
@@ -108,25 +119,53 @@ impl<O: NodeDrivers> Certificates<O> {
         let now = self.args.outside.drivers().clock().now();
         self.due = None;
         let Some((due, host)) = next(&cluster) else { return };
-        if due > now {
-            // A clock that is set meanwhile is noticed by then.
-            let rest = due.since(now).min(ctx.timings().certificate_round);
-            self.due = Some(ctx.send_after(rest, Msg::Due));
+        if due <= now {
+            self.questions.remove(host);
+            return self.order(ctx, Arc::clone(&cluster), host);
+        }
+        self.questions.retain(|host, _| cluster.certificates.hosts.contains_key(host));
+        let watched = watched(&cluster, now).into_iter().filter(|_| cluster.certificates.account.is_some());
+        let question =
+            watched.map(|(host, _)| (self.questions.get(host).copied().unwrap_or(now), host)).min();
+        if let Some((_, host)) = question.filter(|(at, _)| *at <= now) {
+            let (args, cluster, host) = (self.args.clone(), Arc::clone(&cluster), host.to_owned());
+            let timings = Arc::clone(ctx.timings());
+            let ask = async move {
+                let pause = args.schedule_renewal(&cluster, &host, &timings).await;
+                (host, now.after(pause))
+            };
+            self.step = Some(ctx.spawn_task("ask", ask, Msg::Asked));
             return;
         }
+        // A clock that is set meanwhile is noticed by then.
+        let rest =
+            question.map_or(due, |(at, _)| at.min(due)).since(now).min(ctx.timings().certificate_round);
+        self.due = Some(ctx.send_after(rest, Msg::Due));
+    }
+
+    fn order(&mut self, ctx: &ActorContext<Self>, cluster: Arc<Cluster>, host: &str) {
         let (args, host, timings) = (self.args.clone(), host.to_owned(), Arc::clone(ctx.timings()));
         let step = async move {
             sleep(timings.certificate_rest).await;
-            let command = args.step(&cluster, &host, timings.write_deadline).await.unwrap_or_else(|error| {
-                // The issuer may have been set again meanwhile, which forgives earlier failures.
-                let latest = Arc::clone(&args.published.cluster.borrow());
-                let reason = error_chain(&error);
-                warn!(host, reason, "no certificate; another attempt follows");
-                let reason = cut(reason, ORDER_REASON_CHARS_MAX);
-                let now = args.outside.drivers().clock().now();
-                let failure = failure(&latest, &host, reason, now, &timings);
-                finished(&cluster, &host, Err(failure))
-            });
+            let stepped = args.step(&cluster, &host, timings.write_deadline).await;
+            // The issuer may have been set again meanwhile, which forgives earlier failures.
+            let latest = Arc::clone(&args.published.cluster.borrow());
+            let (tried, present) = (&cluster.certificates, &latest.certificates);
+            let command = match stepped {
+                Ok(command) => command,
+                Err(_)
+                    if (&tried.issuer, &tried.external_key) != (&present.issuer, &present.external_key) =>
+                {
+                    return;
+                }
+                Err(error) => {
+                    let reason = error_chain(&error);
+                    warn!(host, reason, "no certificate; another attempt follows");
+                    let now = args.outside.drivers().clock().now();
+                    let failure = failure(&latest, &host, cut(reason, ORDER_REASON_CHARS_MAX), now, &timings);
+                    finished(&cluster, &host, Err(failure))
+                }
+            };
             let written =
                 args.raft.ask(timings.write_deadline, |reply| raft::Msg::Propose { command, reply }).await;
             if !matches!(written, Ok(Ok(_))) {
@@ -156,12 +195,13 @@ impl<O: NodeDrivers> Args<O> {
     async fn step(&self, cluster: &Cluster, host: &str, deadline: Duration) -> Result<Command, StepError> {
         let (acme, seal, issuer) =
             (self.outside.acme(), self.outside.drivers().seal(), &cluster.certificates.issuer);
-        let Some(account) = &cluster.certificates.account else { return self.register(issuer).await };
+        let Some(account) = &cluster.certificates.account else { return self.register(cluster).await };
         let credentials = seal.open(ACCOUNT, &account.sealed)?;
-        let ordered = match acme.order(issuer, &credentials, host).await {
+        let replaced = cluster.certificates.shown(host).map(|(_, issued)| &*issued.chain);
+        let ordered = match acme.order(issuer, &credentials, host, replaced).await {
             // The order counts as failed. Otherwise a server that keeps forgetting accounts would get one after the other.
             Err(AcmeError::UnknownAccount) => {
-                let command = self.register(issuer).await?;
+                let command = self.register(cluster).await?;
                 let propose = |reply| raft::Msg::Propose { command, reply };
                 if !matches!(self.raft.ask(deadline, propose).await, Ok(Ok(_))) {
                     warn!("the cluster's new account wasn't written");
@@ -173,21 +213,56 @@ impl<O: NodeDrivers> Args<O> {
         let NewCertificate { chain, key, from, until } = ordered?;
         info!(host, until = %until, "a certificate was issued");
         let sealed_key = seal.seal(&ingress::label(host), &key)?.into();
-        let issued = IssuedCertificate {
-            chain: chain.into(),
-            sealed_key,
-            from,
-            until,
-            is_due: false,
-            has_old_key: false,
-        };
+        let issued = IssuedCertificate::new(chain.into(), sealed_key, from, until);
         Ok(finished(cluster, host, Ok(issued)))
     }
 
-    async fn register(&self, issuer: &Issuer) -> Result<Command, StepError> {
-        let NewAccount { thumbprint, credentials } = self.outside.acme().register(issuer).await?;
+    /// Asks the issuer when it wants a host's certificate replaced, and records that. Returns the pause before it is asked again.
+    async fn schedule_renewal(&self, cluster: &Cluster, host: &str, timings: &Timings) -> Duration {
+        let [shortest, longest] = timings.renewal_info_pauses;
+        let certificates = &cluster.certificates;
+        let Some(((_, issued), account)) = certificates.shown(host).zip(certificates.account.as_ref()) else {
+            return longest;
+        };
+        let ask = async {
+            let credentials = self.outside.drivers().seal().open(ACCOUNT, &account.sealed)?;
+            Ok::<_, StepError>(
+                self.outside.acme().renewal_window(&certificates.issuer, &credentials, &issued.chain).await?,
+            )
+        };
+        let window = match ask.await {
+            Ok(Some(window)) => window,
+            Ok(None) => return longest,
+            Err(error) => {
+                info!(
+                    host,
+                    error = error_chain(&error),
+                    "the issuer doesn't say when to renew; the time stays"
+                );
+                return timings.certificate_round;
+            }
+        };
+        let mut chance = [0; 2];
+        // Without randomness it is the beginning of the window.
+        let _ = self.outside.random().fill(&mut chance);
+        if let Some(at) = scheduled(issued, (window.start, window.end), u16::from_ne_bytes(chance)) {
+            let command = Command::ScheduleRenewal { host: host.to_owned(), until: issued.until, at };
+            let propose = |reply| raft::Msg::Propose { command, reply };
+            if !matches!(self.raft.ask(timings.write_deadline, propose).await, Ok(Ok(_))) {
+                return shortest;
+            }
+        }
+        window.retry_after.clamp(shortest, longest)
+    }
+
+    async fn register(&self, cluster: &Cluster) -> Result<Command, StepError> {
+        let (issuer, seal) = (&cluster.certificates.issuer, self.outside.drivers().seal());
+        let key = cluster.certificates.external_key.as_ref();
+        let key = key.map(|key| seal.open(&ingress::label(ExternalKey::NAME), &key.sealed)).transpose()?;
+        let NewAccount { thumbprint, credentials } =
+            self.outside.acme().register(issuer, key.as_ref()).await?;
         info!(directory = issuer.directory, "the cluster has a new account for certificates");
-        let sealed = self.outside.drivers().seal().seal(ACCOUNT, &credentials)?.into();
+        let sealed = seal.seal(ACCOUNT, &credentials)?.into();
         let account = AcmeAccount { thumbprint, sealed };
         Ok(Command::SetAcmeAccount { directory: issuer.directory.clone(), account })
     }

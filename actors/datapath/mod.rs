@@ -30,6 +30,8 @@ pub enum Msg {
     Look,
     /// Result of a check and its repairs.
     Looked(Result<Result<DatapathReport, DatapathError>, TaskPanicked>),
+    /// Docker's containers aren't followed any more.
+    DockerLost(Result<DatapathError, TaskPanicked>),
 }
 
 #[derive(Debug)]
@@ -56,6 +58,7 @@ pub struct Datapath<D> {
     mended: usize,
     trouble: Option<String>,
     looking: TaskHandle,
+    following_docker: Option<TaskHandle>,
     due: Option<TimerHandle>,
 }
 
@@ -65,7 +68,15 @@ impl<D: Drivers> Actor for Datapath<D> {
 
     async fn start(ctx: &ActorContext<Self>, args: Args<D>) -> Result<Self, Crash> {
         let looking = look(ctx, &args.drivers);
-        Ok(Self { drivers: args.drivers, entries: None, mended: 0, trouble: None, looking, due: None })
+        Ok(Self {
+            drivers: args.drivers,
+            entries: None,
+            mended: 0,
+            trouble: None,
+            looking,
+            following_docker: None,
+            due: None,
+        })
     }
 
     async fn handle(&mut self, ctx: &ActorContext<Self>, msg: Msg) -> Result<(), Crash> {
@@ -73,9 +84,20 @@ impl<D: Drivers> Actor for Datapath<D> {
             Msg::Look => self.looking = look(ctx, &self.drivers),
             Msg::Looked(seen) => {
                 let mended = self.looked(seen?);
+                // Maps that were made anew are empty.
+                if mended || self.following_docker.is_none() {
+                    let drivers = self.drivers.clone();
+                    let follow = async move { drivers.datapath().follow_docker().await };
+                    self.following_docker = Some(ctx.spawn_task("follow docker", follow, Msg::DockerLost));
+                }
                 // At the start more may follow soon: the mesh's interface comes when another process has made it.
                 let rest = if mended { ctx.timings().leader_round } else { ctx.timings().datapath_every };
                 self.due = Some(ctx.send_after(rest, Msg::Look));
+            }
+            Msg::DockerLost(error) => {
+                self.following_docker = None;
+                let error = mill_drivers::error_chain(&error?);
+                warn!(error, "new containers of Docker may not reach services; another attempt follows");
             }
         }
         Ok(())

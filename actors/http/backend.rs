@@ -22,7 +22,8 @@ use mill_drivers::seal::Seal;
 use mill_drivers::sockets::Sockets;
 use mill_fsm::Command;
 use mill_gossip::Liveness;
-use mill_model::traffic::Traffic;
+use mill_model::isolation::RefusedAttempts;
+use mill_model::traffic::IngressTraffic;
 use mill_model::{AllocId, Bytes, ImageRef, NodeId, NodeName, Timestamp, VolumeId, Workload};
 
 use crate::kit::{ActorInfo, Introspect};
@@ -116,8 +117,11 @@ pub trait Backend: Clone + Send + Sync + 'static {
     /// Makes a CA that may become the cluster's; what makes it that. The present one is trusted until then.
     fn next_ca(&self, until: Timestamp) -> impl Future<Output = Result<Command, ApiError>> + Send;
 
-    /// Returns the traffic that the node's ingress has answered, by service.
-    fn traffic(&self) -> impl Future<Output = Result<BTreeMap<Workload, Traffic>, ApiError>> + Send;
+    /// Returns the traffic that the node's ingress has answered.
+    fn traffic(&self) -> impl Future<Output = Result<IngressTraffic, ApiError>> + Send;
+
+    /// Returns the attempts of the node's containers to reach one of these workloads that its kernel has refused.
+    fn refusals(&self, known: Vec<Workload>) -> impl Future<Output = Vec<RefusedAttempts>> + Send;
 
     /// Returns the disk use of the node and of its allocs.
     fn disk_use(&self) -> impl Future<Output = DiskUse> + Send;

@@ -9,7 +9,7 @@ use mill_api::recovery::Quorum;
 use mill_api::{ApiError, Code};
 use mill_fsm::Cluster;
 use mill_fsm::certificate::HostCertificate;
-use mill_model::{NodeName, Timestamp};
+use mill_model::{NodeName, Timestamp, Timings};
 
 use super::auth::VisibleCluster;
 use super::backend::Backend;
@@ -49,7 +49,7 @@ pub(super) async fn doctor<B: Backend>(
         findings.push(voters(&server.quorum()));
         findings.push(nodes(&server.view(&cluster).pairs_apart()));
     }
-    findings.extend(certificates(&visible, server.now()));
+    findings.extend(certificates(&visible, server.now(), &server.timings));
     Json(Report { node: Some(server.node_name()), findings })
 }
 
@@ -66,8 +66,8 @@ fn nodes(apart: &[[NodeName; 2]]) -> Finding {
 }
 
 /// Judges whether all websites have certificates. `None`: none needs one.
-fn certificates(cluster: &Cluster, now: Timestamp) -> Option<Finding> {
-    let problems = certificate_problems(cluster, now);
+fn certificates(cluster: &Cluster, now: Timestamp, timings: &Timings) -> Option<Finding> {
+    let problems = certificate_problems(cluster, now, timings);
     let is_issued = |host: &HostCertificate| host.issued.is_some();
     match problems.is_empty() {
         true if !cluster.certificates.hosts.values().any(is_issued) => None,

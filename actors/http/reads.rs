@@ -21,7 +21,7 @@ use super::refusal::{ErrorResponse, no_such_deploy};
 use super::server::Server;
 use super::streams::logs::tail;
 use super::views::{self, View};
-use super::{top, volumes};
+use super::{refused_calls, top, volumes};
 
 /// An answer, or why there is none.
 pub(super) type JsonResult<T> = Result<Json<T>, ErrorResponse>;
@@ -98,6 +98,7 @@ pub(super) async fn deploy(
 
 pub(super) async fn why<B: Backend>(
     State(server): State<Server<B>>,
+    Extension(caller): Extension<Caller>,
     VisibleCluster(cluster): VisibleCluster,
     PathParams((project, service)): PathParams<(ProjectName, WorkloadName)>,
 ) -> JsonResult<Why> {
@@ -105,7 +106,9 @@ pub(super) async fn why<B: Backend>(
     let workload = Workload { project, name: service };
     let why = views::why::why(&server.view(&cluster), &workload);
     let mut why = why.ok_or_else(|| no_such_workload(&server.view(&cluster), &workload))?;
-    for reason in &mut why.reasons {
+    why.refused = refused_calls::of(&server, &caller, &workload).await;
+    // Another node asks for the refused calls alone.
+    for reason in why.reasons.iter_mut().filter(|_| !caller.is_passed_on) {
         let Some(alloc) = &reason.alloc else { continue };
         let ended = cluster.allocs.get(alloc).and_then(|alloc| alloc.status.last_end.clone());
         reason.log_tail = tail(&server, alloc, ended.map(|end| end.incarnation)).await;

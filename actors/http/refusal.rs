@@ -112,9 +112,7 @@ pub(super) fn rejected_write(rejected: &Rejected) -> ApiError {
     let said = rejected.to_string();
     let plain = |code, hint: &str| ApiError::new(code, said.clone()).hint(hint);
     match rejected {
-        Rejected::AlreadyBootstrapped => {
-            plain(Code::Conflict, "`mill status` shows the cluster that this node belongs to")
-        }
+        Rejected::AlreadyBootstrapped => plain(Code::Conflict, "`mill status` shows this node's cluster"),
         Rejected::NotBootstrapped => plain(Code::Unavailable, "`mill init` makes a cluster of this node"),
         Rejected::NoSuchNode(_)
         | Rejected::NameTaken(_)
@@ -145,6 +143,10 @@ pub(super) fn rejected_write(rejected: &Rejected) -> ApiError {
         | Rejected::VolumesApart { .. }
         | Rejected::TooManyVolumes
         | Rejected::ServicesFull { .. }
+        | Rejected::PortTaken { .. }
+        | Rejected::TooManyPorts
+        | Rejected::TooManyCertificates
+        | Rejected::NoSuchCertificate(_)
         | Rejected::RouteTaken { .. }
         | Rejected::HostTaken { .. } => about_place(rejected),
         Rejected::TooManyTasks { .. }
@@ -277,6 +279,11 @@ fn about_place(rejected: &Rejected) -> ApiError {
             "choose another host or path, or take the route out of the other project and deploy that first",
         ),
         Rejected::HostTaken { .. } => plain(Code::Forbidden, HOST_TAKEN),
+        Rejected::PortTaken { .. } | Rejected::TooManyPorts => {
+            plain(Code::Conflict, "`mill routes` lists the ports that are taken")
+        }
+        Rejected::TooManyCertificates => plain(Code::Conflict, "`mill cert remove` makes room"),
+        Rejected::NoSuchCertificate(_) => plain(Code::NotFound, "`mill cert list` shows those of your own"),
         // Only the leader places replicas.
         _ => plain(Code::Conflict, "`mill volume list` shows where each volume is"),
     }

@@ -11,8 +11,8 @@ use super::backend::Backend;
 use super::refusal::ErrorResponse;
 use super::server::Server;
 use super::{
-    actors, certs, inspect, join, local, mesh, metrics, nodes, reads, rebalance, recovery, registries,
-    secrets, sites, streams, submit, tasks, tokens, top, volumes, writes,
+    actors, certs, dns, host_certs, inspect, join, local, mesh, metrics, nodes, reads, rebalance, recovery,
+    registries, secrets, sites, streams, submit, tasks, tokens, top, volumes, writes,
 };
 use crate::introspect;
 
@@ -74,8 +74,6 @@ pub(super) fn router<B: Backend>(server: Server<B>) -> Router {
         .route(paths::WHOAMI, get(tokens::whoami))
         .route(paths::TOKENS, get(tokens::list).post(tokens::create))
         .route(paths::TOKEN, delete(tokens::revoke))
-        .route(paths::SITES, get(sites::list))
-        .route(paths::ISSUER, get(sites::issuer).put(sites::set_issuer))
         .route(paths::SETTINGS, get(rebalance::settings).post(rebalance::change_settings))
         .route(paths::REBALANCE, get(rebalance::show).post(rebalance::begin).delete(rebalance::stop))
         .route(paths::VOLUMES, get(volumes::list))
@@ -83,10 +81,22 @@ pub(super) fn router<B: Backend>(server: Server<B>) -> Router {
         .route(paths::REGISTRIES, get(registries::list).post(registries::set))
         .route(paths::REGISTRY, delete(registries::forget))
         .route(paths::AUDIT, get(streams::audit::list_or_stream))
+        .merge(reach())
         .merge(membership())
         .fallback(no_such_route)
         .method_not_allowed_fallback(no_such_method)
         .with_state(server)
+}
+
+/// Routes about the ways to services.
+fn reach<B: Backend>() -> Router<Server<B>> {
+    Router::new()
+        .route(paths::SITES, get(sites::list))
+        .route(paths::PORTS, get(sites::ports))
+        .route(paths::DNS, get(dns::explain))
+        .route(paths::HOST_CERTS, get(host_certs::list).post(host_certs::add))
+        .route(paths::HOST_CERT, delete(host_certs::remove))
+        .route(paths::ISSUER, get(host_certs::issuer).put(host_certs::set_issuer))
 }
 
 /// Routes by which a node gets into a cluster, and a cluster out of trouble.
@@ -103,7 +113,7 @@ fn membership<B: Backend>() -> Router<Server<B>> {
 }
 
 /// Paths of the routes that contain no name.
-const PLAIN: [&str; 36] = [
+const PLAIN: [&str; 39] = [
     paths::OPENAPI,
     paths::STATUS,
     paths::NODES,
@@ -132,6 +142,9 @@ const PLAIN: [&str; 36] = [
     paths::AUDIT,
     paths::REGISTRIES,
     paths::SITES,
+    paths::PORTS,
+    paths::DNS,
+    paths::HOST_CERTS,
     paths::ISSUER,
     paths::SETTINGS,
     paths::REBALANCE,

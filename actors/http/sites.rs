@@ -1,38 +1,37 @@
-//! Hosts and paths of services, and the ACME server that issues their certificates.
+//! Hosts, paths and ports at which services are reached from outside.
+
+use std::collections::BTreeMap;
 
 use axum::Json;
 use axum::extract::{Extension, State};
-use http::Uri;
-use mill_api::routes::{HostCertificate, HostRoute, OrderFailure, SetIssuer};
+use mill_api::routes::{HostCertificate, HostRoute, OrderFailure, RouteTraffic, ServedPort};
 use mill_api::{ApiError, Code};
 use mill_control::certificates::{exemption, renewed_at};
 use mill_control::ingress;
-use mill_control::leader::DownNodes;
-use mill_fsm::{Cluster, Command};
-use mill_model::Issuer;
-use mill_model::limits::{ISSUER_CA_BYTES_MAX, NAME_LENGTH_MAX};
-use rustls::pki_types::CertificateDer;
-use rustls::pki_types::pem::PemObject as _;
+use mill_drivers::seal::Seal;
+use mill_fsm::Cluster;
+use mill_model::route::PublishedPort;
+use mill_model::{ProjectSpec, Role, basic_auth};
 
 use super::auth::{Caller, VisibleCluster};
 use super::backend::Backend;
-use super::body::Body;
-use super::reads::JsonResult;
+use super::refusal::not_proposed;
 use super::server::Server;
 use super::views::count;
+use crate::raft::ProposeError;
 
 pub(super) async fn list<B: Backend>(
     State(server): State<Server<B>>,
+    Extension(caller): Extension<Caller>,
     VisibleCluster(cluster): VisibleCluster,
 ) -> Json<Vec<HostRoute>> {
-    Json(routes(&cluster, &server.view(&cluster).down))
-}
-
-fn routes(cluster: &Cluster, down: &DownNodes) -> Vec<HostRoute> {
+    let table = ingress::table(&cluster, &server.view(&cluster).down);
+    let mut traffic =
+        if table.hosts.is_empty() { BTreeMap::new() } else { traffic(&server, &cluster, &caller).await };
     let mut routes = vec![];
-    for (host, entry) in ingress::table(cluster, down).hosts {
-        let mut certificate = certificate(cluster, &host);
-        if entry.paths.values().all(|path| path.https_off) {
+    for (host, entry) in table.hosts {
+        let mut certificate = certificate(&cluster, &host);
+        if entry.paths.values().all(|path| path.route.https_off) && !certificate.is_own {
             certificate = HostCertificate {
                 until: certificate.until,
                 exemption: Some("its routes have `https=\"off\"`".to_owned()),
@@ -45,92 +44,118 @@ fn routes(cluster: &Cluster, down: &DownNodes) -> Vec<HostRoute> {
             service: found.service.clone(),
             healthy: count(found.replicas.len()),
             certificate: certificate.clone(),
+            redirect: found.route.rules.redirect.as_ref().map(|redirect| redirect.to.clone()),
+            last_minute: traffic.remove(&found.name).unwrap_or_default(),
         }));
     }
-    routes
+    Json(routes)
+}
+
+/// The requests of each route at all nodes that answer. If another node asks, at this one.
+async fn traffic<B: Backend>(
+    server: &Server<B>,
+    cluster: &Cluster,
+    caller: &Caller,
+) -> BTreeMap<String, RouteTraffic> {
+    let others = async {
+        match caller.is_passed_on {
+            true => vec![],
+            false => server.ask_others(cluster, |api, _| async move { api.routes().await }).await,
+        }
+    };
+    // A plane that is away has answered nothing.
+    let (others, own) = tokio::join!(others, server.backend.traffic());
+    let own = own.unwrap_or_default().routes.into_iter();
+    let mut all: BTreeMap<String, RouteTraffic> =
+        own.map(|(route, traffic)| (route, (&traffic).into())).collect();
+    for route in others.iter().flatten() {
+        all.entry(format!("{}{}", route.host, route.path)).or_default().add(&route.last_minute);
+    }
+    all
 }
 
 fn certificate(cluster: &Cluster, host: &str) -> HostCertificate {
-    let known = cluster.certificates.hosts.get(host).cloned().unwrap_or_default();
-    let issued = known.issued.as_ref();
+    let issued = cluster.certificates.shown(host).map(|(_, issued)| issued);
+    let until = issued.map(|issued| issued.until);
+    if issued.is_some_and(|issued| issued.is_own) {
+        let exemption = Some("it has a certificate of your own".to_owned());
+        return HostCertificate { until, exemption, is_own: true, ..HostCertificate::default() };
+    }
+    let failure = cluster.certificates.hosts.get(host).and_then(|known| known.failure.clone());
     HostCertificate {
-        until: issued.map(|issued| issued.until),
-        renewed_at: issued.map(|issued| renewed_at(issued.from, issued.until)),
-        failure: known.failure.map(|failure| OrderFailure {
+        until,
+        renewed_at: issued.map(renewed_at),
+        failure: failure.map(|failure| OrderFailure {
             reason: failure.reason,
             attempts: failure.attempts,
             retry_at: failure.retry_at,
         }),
         exemption: exemption(host, &cluster.certificates.issuer).map(str::to_owned),
+        is_own: false,
     }
 }
 
-pub(super) async fn issuer(VisibleCluster(cluster): VisibleCluster) -> Json<Issuer> {
-    Json(cluster.certificates.issuer.clone())
-}
-
-pub(super) async fn set_issuer<B: Backend>(
+pub(super) async fn ports<B: Backend>(
     State(server): State<Server<B>>,
-    Extension(caller): Extension<Caller>,
-    Body(issuer): Body<SetIssuer>,
-) -> JsonResult<Issuer> {
-    let issuer = Issuer::from(issuer);
-    check(&issuer)?;
-    let caller = caller.answering(&issuer);
-    let command = Command::SetIssuer(issuer.clone());
-    server.write(&caller, command, |cluster, _| cluster.certificates.issuer == issuer).await?;
-    Ok(Json(issuer))
-}
-
-fn check(issuer: &Issuer) -> Result<(), ApiError> {
-    let bad = |what: &str, why: &str, hint: &str| {
-        Err(ApiError::new(Code::BadRequest, format!("the {what} can't be used")).because(why).hint(hint))
-    };
-    let is_address = issuer.directory.parse::<Uri>().is_ok_and(|uri| {
-        uri.scheme_str() == Some("https") && uri.host().is_some_and(|host| !host.is_empty())
+    VisibleCluster(cluster): VisibleCluster,
+) -> Json<Vec<ServedPort>> {
+    let ports = ingress::table(&cluster, &server.view(&cluster).down).ports.into_values();
+    let served = ports.map(|port| ServedPort {
+        listen: port.published.clone(),
+        service: port.service.clone(),
+        healthy: count(port.replicas.len()),
     });
-    if !is_address {
-        let hint = "for example https://acme-staging-v02.api.letsencrypt.org/directory";
-        return bad("directory", "it isn't an address that begins with https://", hint);
-    }
-    if let Some(ca) = &issuer.ca {
-        let all = CertificateDer::pem_slice_iter(ca.as_bytes()).collect::<Result<Vec<_>, _>>();
-        if ca.len() > ISSUER_CA_BYTES_MAX || !all.is_ok_and(|all| !all.is_empty()) {
-            return bad("CA", "it isn't a short file of PEM certificates", "is it the right file?");
-        }
-    }
-    let is_contact = |contact: &String| {
-        let is_long = contact.len() > 8 * NAME_LENGTH_MAX;
-        !is_long
-            && contact.split_once('@').is_some_and(|(name, host)| !name.is_empty() && !host.is_empty())
-            && !contact.chars().any(|character| character.is_whitespace() || character.is_control())
-            && !contact.contains([',', '?', ':'])
-    };
-    match issuer.contact.as_ref().is_none_or(is_contact) {
-        true => Ok(()),
-        false => bad("contact", "it isn't an e-mail address", "for example ops@example.com"),
-    }
+    Json(served.collect())
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+/// Refuses a config whose ports aren't free or not the deployer's to open, or whose lists of users can't be read.
+pub(super) fn check(
+    cluster: &Cluster,
+    role: &Role,
+    target: &ProjectSpec,
+    seal: &impl Seal,
+) -> Result<(), ApiError> {
+    check_new_ports(cluster, role, target)?;
+    cluster.check_published_ports(target).map_err(|taken| not_proposed(ProposeError::Rejected(taken)))?;
+    let routes = target.services.iter().flat_map(|spec| spec.routes.iter().map(move |route| (spec, route)));
+    let lists: BTreeMap<String, _> = routes
+        .filter_map(|(spec, route)| ingress::users(cluster, spec, route))
+        .map(|it| (it.label, it.value))
+        .collect();
+    for (secret, sealed) in lists {
+        // The nodes say why it can't be decrypted.
+        let Ok(value) = seal.open(&secret, &sealed) else { continue };
+        basic_auth::users(value.expose()).map_err(|error| {
+            ApiError::new(
+                Code::BadConfig,
+                format!("the secret `{secret}` of `basic-auth` is no list of users"),
+            )
+            .because(error.to_string())
+            .hint("give it a value with `NAME:PASSWORD` on each line: `mill secret set`")
+        })?;
+    }
+    Ok(())
+}
 
-    #[test]
-    fn issuer_that_no_order_could_use_is_refused() {
-        let default = Issuer::default();
-        assert_eq!(check(&default), Ok(()));
-        let ca = rcgen::generate_simple_self_signed(["ca.test".to_owned()]).unwrap().cert.pem();
-        let all = Issuer { ca: Some(ca), contact: Some("ops@shop.test".to_owned()), ..default.clone() };
-        assert_eq!(check(&all), Ok(()));
-        for wrong in [
-            Issuer { directory: "http://ca.test/".to_owned(), ..default.clone() },
-            Issuer { directory: "ca.test".to_owned(), ..default.clone() },
-            Issuer { ca: Some("text".to_owned()), ..default.clone() },
-            Issuer { contact: Some("mailto:ops@shop.test".to_owned()), ..default.clone() },
-            Issuer { contact: Some("ops".to_owned()), ..default },
-        ] {
-            assert!(check(&wrong).is_err(), "{wrong:?}");
-        }
+/// The ports of the nodes belong to no project: programs of a node trust what answers at its loopback address, and a service that
+/// is restarted may find its port taken.
+fn check_new_ports(cluster: &Cluster, role: &Role, target: &ProjectSpec) -> Result<(), ApiError> {
+    if role.only().is_none() {
+        return Ok(());
+    }
+    let services =
+        cluster.projects.get(&target.name).into_iter().flat_map(|project| project.services.values());
+    let deployed: Vec<&PublishedPort> = services.flat_map(|service| &service.spec.listen).collect();
+    let is_new = |wanted: &&PublishedPort| {
+        !deployed.iter().any(|had| (had.at, had.loopback) == (wanted.at, wanted.loopback))
+    };
+    match target.services.iter().flat_map(|service| &service.listen).find(is_new) {
+        None => Ok(()),
+        Some(new) => Err(ApiError::new(
+            Code::Forbidden,
+            format!("this token may not open port {} on the nodes", new.at),
+        )
+        .because("it is held to some projects, and the ports of the nodes are there for all")
+        .hint("have it deployed once with a token for all projects: later deploys keep it")),
     }
 }

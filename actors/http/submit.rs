@@ -25,7 +25,7 @@ use super::server::Server;
 use super::views;
 use super::views::plan::Notes;
 use super::writes::{DeployIntent, begin};
-use super::{abstract_sockets, image_settings, privileges};
+use super::{abstract_sockets, image_settings, privileges, sites};
 
 pub(super) async fn plan<B: Backend>(
     State(server): State<Server<B>>,
@@ -34,6 +34,7 @@ pub(super) async fn plan<B: Backend>(
 ) -> JsonResult<Plan> {
     let mut ready = prepare(&server, &caller, &request).await?;
     privileges::check(&server.cluster(), &caller.role, &ready.target)?;
+    sites::check(&server.cluster(), &caller.role, &ready.target, server.backend.seal())?;
     let unused = image_settings::unused(&server, &server.cluster(), &ready.target).await;
     let conflicts = abstract_sockets::conflicts(&server, &server.cluster(), &ready.target).await;
     for (name, warnings) in unused.into_iter().chain(conflicts) {

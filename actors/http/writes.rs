@@ -18,6 +18,7 @@ use super::privileges;
 use super::reads::{JsonResult, no_such_workload, project};
 use super::refusal::not_proposed;
 use super::server::Server;
+use super::sites;
 use super::views::{self, deploys, plan};
 use crate::raft::ProposeError;
 
@@ -38,6 +39,7 @@ pub(super) async fn begin<B: Backend>(
     caller.may_deploy(&target.name)?;
     let before = server.cluster();
     privileges::check(&before, &caller.role, &target)?;
+    sites::check(&before, &caller.role, &target, server.backend.seal())?;
     before
         .check_hosts(&target, caller.role.only())
         .map_err(|taken| not_proposed(ProposeError::Rejected(taken)))?;

@@ -22,7 +22,8 @@ use mill_drivers::node_drivers::{Drivers, NodeDrivers};
 use mill_drivers::random::Random as _;
 use mill_drivers::volumes::{EphemeralVolumes as _, Volumes as _};
 use mill_fsm::Command;
-use mill_model::traffic::Traffic;
+use mill_model::isolation::RefusedAttempts;
+use mill_model::traffic::IngressTraffic;
 use mill_model::{Bytes, Timestamp, VolumeId, Workload};
 use mill_rpc::v1;
 use mill_rpc::v1::plane_client::PlaneClient;
@@ -175,11 +176,18 @@ impl<O: NodeDrivers> Backend for NodeBackend<O> {
         Ok(Some((mesh::MeshStatus { trouble: told.trouble.or(trouble), ..told }, read_peers(&peers))))
     }
 
-    async fn traffic(&self) -> Result<BTreeMap<Workload, Traffic>, ApiError> {
+    async fn traffic(&self) -> Result<IngressTraffic, ApiError> {
         let mut request = tonic::Request::new(v1::TrafficRequest {});
         request.set_timeout(self.timings.ask_deadline);
         let answer = PlaneClient::new(self.plane_channel()?).traffic(request).await;
         Ok(read_traffic(&answer.map_err(|status| away(&status))?.into_inner()))
+    }
+
+    async fn refusals(&self, known: Vec<Workload>) -> Vec<RefusedAttempts> {
+        self.outside.drivers().datapath().refusals(known).await.unwrap_or_else(|error| {
+            tracing::debug!(%error, "refused connections can't be read");
+            vec![]
+        })
     }
 
     async fn disk_use(&self) -> DiskUse {

@@ -20,6 +20,7 @@ use mill_drivers::net::Net as _;
 use mill_drivers::node_directory::Keys;
 use mill_drivers::node_drivers::{Drivers as _, NodeDrivers};
 use mill_drivers::seal::{ClusterKey, DatagramSeal, Seal, SealError, open_for_node, seal_for_nodes};
+use mill_fsm::certificate::ExternalKey;
 use mill_fsm::{CaRotation, Cluster, Command, KeyRotation, ResealedValues, RetiringCa, SealedClusterKey};
 use mill_model::{ClusterKeyId, MeshPublicKey, SecretBox, Timestamp, limits};
 use tokio::time::sleep;
@@ -261,6 +262,10 @@ fn reseal(seal: &impl Seal, cluster: &Cluster) -> Result<ResealedValues, Renewal
     for (host, issued) in issued.filter(|(_, issued)| issued.has_old_key) {
         let Some(sealed) = again(&ingress::label(host), &issued.sealed_key)? else { break };
         certificates.push((host.clone(), sealed));
+    }
+    if let Some(external) = cluster.certificates.external_key.as_ref().filter(|key| key.has_old_key) {
+        let sealed = again(&ingress::label(ExternalKey::NAME), &external.sealed)?;
+        certificates.extend(sealed.map(|sealed| (ExternalKey::NAME.to_owned(), sealed)));
     }
     Ok(ResealedValues { key, secrets, logins, certificates })
 }

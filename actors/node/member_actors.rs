@@ -145,6 +145,7 @@ impl<O: NodeDrivers> Node<O> {
         let ingress = Recipient::new(move |table| link.tell(plane_link::Msg::Ingress(table)));
         let names = Recipient::new(move |table| too.tell(plane_link::Msg::Dns(table)));
         let args = services::Args {
+            node: identity.node,
             drivers: drivers.clone(),
             published: self.args.published.clone(),
             ingress,

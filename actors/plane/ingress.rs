@@ -1,74 +1,133 @@
 //! Routes on the wire and on the plane's disk.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
+use std::net::SocketAddrV4;
+use std::num::NonZeroU16;
 use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use mill_model::Workload;
-use mill_model::ingress::{IngressHost, IngressPath, IngressTable, SealedCertificate};
-use mill_model::traffic::Traffic;
+use mill_model::ingress::{
+    IngressHost, IngressPath, IngressPort, IngressTable, SealedCertificate, SealedSecret,
+};
+use mill_model::route::{PublishedPort, Route, RouteRules};
+use mill_model::traffic::{IngressTraffic, Traffic};
 use mill_rpc::v1;
+use serde::de::DeserializeOwned;
+use serde_json::json;
 
 use super::UnreadableTables;
 
 type Read<T> = Result<T, UnreadableTables>;
 
 pub(super) fn write(table: &IngressTable) -> v1::Ingress {
-    let path = |(prefix, path): (&String, &Arc<IngressPath>)| v1::IngressPath {
-        prefix: prefix.clone(),
-        project: path.service.project.to_string(),
-        service: path.service.name.to_string(),
-        websocket: path.websocket,
-        h2c: path.h2c,
-        https_off: path.https_off,
-        replicas: path.replicas.iter().map(ToString::to_string).collect(),
-    };
     let certificate = |certificate: &SealedCertificate| v1::SealedCertificate {
+        name: certificate.name.clone(),
         chain: certificate.chain.to_string(),
         key: certificate.key.to_vec().into(),
     };
     let host = |(name, host): (&String, &IngressHost)| v1::IngressHost {
         name: name.clone(),
-        paths: host.paths.iter().map(path).collect(),
+        paths: host.paths.values().map(|path| write_path(path)).collect(),
         certificate: host.certificate.as_ref().map(certificate),
+    };
+    let port = |port: &Arc<IngressPort>| v1::IngressPort {
+        project: port.service.project.to_string(),
+        service: port.service.name.to_string(),
+        published: json!(port.published).to_string(),
+        replicas: port.replicas.iter().map(ToString::to_string).collect(),
     };
     v1::Ingress {
         hosts: table.hosts.iter().map(host).collect(),
         acme_thumbprint: table.acme_thumbprint.clone(),
         trusted_proxies: table.trusted_proxies.iter().map(ToString::to_string).collect(),
+        ports: table.ports.values().map(port).collect(),
+    }
+}
+
+fn write_path(path: &IngressPath) -> v1::IngressPath {
+    let Route { websocket, h2c, https_off, port, ref rules, .. } = path.route;
+    let all = path.replicas.iter().map(ToString::to_string).collect();
+    let (replicas, guarded_replicas) = if rules.is_guarded() { (vec![], all) } else { (all, vec![]) };
+    let users = |secret: &SealedSecret| v1::SealedSecret {
+        label: secret.label.clone(),
+        value: secret.value.to_vec().into(),
+    };
+    v1::IngressPath {
+        prefix: path.route.path.clone(),
+        project: path.service.project.to_string(),
+        service: path.service.name.to_string(),
+        websocket,
+        h2c,
+        https_off,
+        port: port.get().into(),
+        rules: if rules.is_empty() { String::new() } else { json!(rules).to_string() },
+        users: path.users.as_ref().map(users),
+        replicas,
+        guarded_replicas,
     }
 }
 
 pub(super) fn read(message: &v1::Ingress) -> Read<IngressTable> {
-    let path = |path: &v1::IngressPath| {
-        let service =
-            Workload { project: text(&path.project, "project")?, name: text(&path.service, "service")? };
-        let replicas = path.replicas.iter().map(|address| text(address, "address")).collect::<Read<_>>()?;
-        let v1::IngressPath { websocket, h2c, https_off, .. } = *path;
-        let found = IngressPath { service, websocket, h2c, https_off, replicas };
-        Ok((path.prefix.clone(), Arc::new(found)))
-    };
-    let certificate = |certificate: &v1::SealedCertificate| SealedCertificate {
-        chain: certificate.chain.as_str().into(),
-        key: certificate.key.to_vec().into(),
-    };
     let host = |host: &v1::IngressHost| {
+        let path = |path: &v1::IngressPath| Ok((path.prefix.clone(), Arc::new(read_path(&host.name, path)?)));
+        let certificate = host.certificate.as_ref().map(|certificate| SealedCertificate {
+            name: if certificate.name.is_empty() { host.name.clone() } else { certificate.name.clone() },
+            chain: certificate.chain.as_str().into(),
+            key: certificate.key.to_vec().into(),
+        });
         let paths = host.paths.iter().map(path).collect::<Read<_>>()?;
-        let certificate = host.certificate.as_ref().map(certificate);
         Ok((host.name.clone(), IngressHost { paths, certificate }))
     };
-    let hosts = message.hosts.iter().map(host).collect::<Read<_>>()?;
-    let trusted_proxies =
-        message.trusted_proxies.iter().map(|network| text(network, "network")).collect::<Read<_>>()?;
-    Ok(IngressTable { hosts, acme_thumbprint: message.acme_thumbprint.clone(), trusted_proxies })
+    let port = |port: &v1::IngressPort| {
+        let published: PublishedPort = from_json(&port.published, "published")?;
+        let (service, replicas) = (service(&port.project, &port.service)?, replicas(&port.replicas)?);
+        Ok((published.at, Arc::new(IngressPort { service, published, replicas })))
+    };
+    Ok(IngressTable {
+        hosts: message.hosts.iter().map(host).collect::<Read<_>>()?,
+        acme_thumbprint: message.acme_thumbprint.clone(),
+        trusted_proxies: message
+            .trusted_proxies
+            .iter()
+            .map(|network| text(network, "network"))
+            .collect::<Read<_>>()?,
+        ports: message.ports.iter().map(port).collect::<Read<_>>()?,
+    })
+}
+
+fn read_path(host: &str, path: &v1::IngressPath) -> Read<IngressPath> {
+    let v1::IngressPath { websocket, h2c, https_off, .. } = *path;
+    let rules = if path.rules.is_empty() { RouteRules::default() } else { from_json(&path.rules, "rules")? };
+    // Daemons of earlier versions don't tell it. The plane goes by the addresses of the replicas.
+    let port = u16::try_from(path.port).ok().and_then(NonZeroU16::new).unwrap_or(NonZeroU16::MAX);
+    let route = Route { websocket, h2c, https_off, rules, ..Route::new(host, &path.prefix, port) };
+    let replicas = replicas(path.replicas.iter().chain(&path.guarded_replicas))?;
+    let users = path
+        .users
+        .as_ref()
+        .map(|secret| SealedSecret { label: secret.label.clone(), value: secret.value.to_vec().into() });
+    Ok(IngressPath { users, ..IngressPath::new(service(&path.project, &path.service)?, route, replicas) })
+}
+
+fn service(project: &str, name: &str) -> Read<Workload> {
+    Ok(Workload { project: text(project, "project")?, name: text(name, "service")? })
+}
+
+fn replicas<'a>(all: impl IntoIterator<Item = &'a String>) -> Read<BTreeSet<SocketAddrV4>> {
+    all.into_iter().map(|address| text(address, "address")).collect()
+}
+
+fn from_json<T: DeserializeOwned>(text: &str, field: &'static str) -> Read<T> {
+    serde_json::from_str(text).map_err(|_| UnreadableTables::Ingress { field })
 }
 
 fn text<T: FromStr>(text: &str, field: &'static str) -> Read<T> {
     text.parse().map_err(|_| UnreadableTables::Ingress { field })
 }
 
-pub(super) fn write_traffic(traffic: BTreeMap<Workload, Traffic>) -> v1::TrafficResponse {
+pub(super) fn write_traffic(traffic: IngressTraffic) -> v1::TrafficResponse {
     let service = |(service, traffic): (Workload, Traffic)| v1::ServiceTraffic {
         project: service.project.to_string(),
         service: service.name.to_string(),
@@ -76,43 +135,73 @@ pub(super) fn write_traffic(traffic: BTreeMap<Workload, Traffic>) -> v1::Traffic
         durations: traffic.durations.to_vec(),
         total_us: u64::try_from(traffic.total.as_micros()).unwrap_or(u64::MAX),
     };
-    v1::TrafficResponse { services: traffic.into_iter().map(service).collect() }
+    let route = |(route, traffic): (String, Traffic)| v1::RouteTraffic {
+        route,
+        responses: traffic.responses.to_vec(),
+        durations: traffic.durations.to_vec(),
+    };
+    let IngressTraffic { services, routes } = traffic;
+    v1::TrafficResponse {
+        services: services.into_iter().map(service).collect(),
+        routes: routes.into_iter().map(route).collect(),
+    }
 }
 
 /// Reads the traffic figures. Entries that can't be read, because the data plane is of another version, are left out.
-pub(crate) fn read_traffic(message: &v1::TrafficResponse) -> BTreeMap<Workload, Traffic> {
-    let service = |told: &v1::ServiceTraffic| {
-        let service = Workload { project: told.project.parse().ok()?, name: told.service.parse().ok()? };
-        let traffic = Traffic {
-            responses: told.responses.as_slice().try_into().ok()?,
-            durations: told.durations.as_slice().try_into().ok()?,
-            total: Duration::from_micros(told.total_us),
-        };
-        Some((service, traffic))
+pub(crate) fn read_traffic(message: &v1::TrafficResponse) -> IngressTraffic {
+    let counts = |responses: &[u64], durations: &[u64], total| {
+        Some(Traffic { responses: responses.try_into().ok()?, durations: durations.try_into().ok()?, total })
     };
-    message.services.iter().filter_map(service).collect()
+    let of_service = |told: &v1::ServiceTraffic| {
+        let traffic = counts(&told.responses, &told.durations, Duration::from_micros(told.total_us))?;
+        Some((service(&told.project, &told.service).ok()?, traffic))
+    };
+    let of_route = |told: &v1::RouteTraffic| {
+        Some((told.route.clone(), counts(&told.responses, &told.durations, Duration::ZERO)?))
+    };
+    IngressTraffic {
+        services: message.services.iter().filter_map(of_service).collect(),
+        routes: message.routes.iter().filter_map(of_route).collect(),
+    }
 }
 
 #[cfg(test)]
 mod tests {
+    use mill_model::ports::Protocol;
+    use mill_model::route::NodePort;
+
     use super::*;
 
     #[test]
     fn routes_read_back_what_was_written() {
         let service = Workload { project: "shop".parse().unwrap(), name: "web".parse().unwrap() };
-        let replicas = ["10.99.0.1:20000".parse().unwrap(), "10.99.0.2:20001".parse().unwrap()].into();
-        let path = IngressPath { service, websocket: true, h2c: false, https_off: true, replicas };
-        let certificate = SealedCertificate { chain: "chain".into(), key: [1, 2].as_slice().into() };
+        let replicas: BTreeSet<_> =
+            ["10.99.0.1:20000".parse().unwrap(), "10.99.0.2:20001".parse().unwrap()].into();
+        let port = 53.try_into().unwrap();
+        let rules = RouteRules {
+            basic_auth: Some("users".to_owned()),
+            timeout: Some(Duration::from_secs(5)),
+            ..RouteRules::default()
+        };
+        let route = Route { websocket: true, https_off: true, rules, ..Route::new("shop.test", "/", port) };
+        let users = Some(SealedSecret { label: "shop/users".to_owned(), value: [3].into() });
+        let path = IngressPath { users, ..IngressPath::new(service.clone(), route, replicas.clone()) };
+        let certificate =
+            SealedCertificate { name: "*.test".to_owned(), chain: "chain".into(), key: [1, 2].into() };
         let host =
             IngressHost { paths: [("/".to_owned(), Arc::new(path))].into(), certificate: Some(certificate) };
+        let at = NodePort { number: port, protocol: Protocol::Udp };
+        let published = PublishedPort { at, port, loopback: true, allow_networks: vec![] };
         let table = IngressTable {
             hosts: [("shop.test".to_owned(), host)].into(),
             acme_thumbprint: Some("thumb".to_owned()),
             trusted_proxies: vec!["10.0.0.0/8".parse().unwrap()],
+            ports: [(at, Arc::new(IngressPort { service, published, replicas }))].into(),
         };
         let mut wire = write(&table);
         assert_eq!(read(&wire).unwrap(), table);
-        wire.hosts[0].paths[0].replicas[0] = "nowhere".to_owned();
+        assert!(wire.hosts[0].paths[0].replicas.is_empty(), "a plane that knows no rules has none to ask");
+        wire.hosts[0].paths[0].guarded_replicas[0] = "nowhere".to_owned();
         assert_eq!(
             read(&wire).unwrap_err().to_string(),
             "the routes have a field `address` that makes no sense"

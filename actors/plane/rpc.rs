@@ -1,14 +1,14 @@
 //! The plane's side of the conversation with the daemon.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::net::SocketAddrV4;
 use std::pin::Pin;
 use std::sync::Arc;
 
 use futures::stream::select;
 use futures::{Stream, StreamExt as _};
-use mill_model::traffic::Traffic;
-use mill_model::{Timings, Workload};
+use mill_model::Timings;
+use mill_model::traffic::IngressTraffic;
 use mill_rpc::v1;
 use mill_rpc::v1::plane_server::Plane as Conversation;
 use tokio::sync::watch;
@@ -34,7 +34,7 @@ pub(super) struct Rpc {
     pub(super) progress: watch::Receiver<Progress>,
     pub(super) ingress_trouble: watch::Receiver<Option<String>>,
     pub(super) name_server: watch::Receiver<Option<SocketAddrV4>>,
-    pub(super) traffic: Arc<dyn Fn() -> BTreeMap<Workload, Traffic> + Send + Sync>,
+    pub(super) traffic: Arc<dyn Fn() -> IngressTraffic + Send + Sync>,
     pub(super) open_requests: CountRequests,
     pub(super) timings: Arc<Timings>,
 }

@@ -1,4 +1,4 @@
-//! Maintains the tables by which connections find replicas: the kernel's for service addresses, the ingress' for
+//! Maintains the tables by which connections find replicas: the kernel's for service addresses and `allow`, the ingress' for
 //! routes, and the name server's.
 //!
 //! - owns: nothing that a crash would lose: containers and visitors are served by these tables without a daemon
@@ -11,11 +11,11 @@
 
 mod resolvers;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use mill_control::{dns, ingress, services};
+use mill_control::{dns, ingress, isolation, services};
 use mill_drivers::containers::Containers as _;
 use mill_drivers::datapath::{Datapath as _, DatapathError};
 use mill_drivers::node_drivers::Drivers;
@@ -23,6 +23,7 @@ use mill_drivers::sockets::{PortFilter, Sockets as _};
 use mill_model::NodeId;
 use mill_model::dns::DnsTable;
 use mill_model::ingress::IngressTable;
+use mill_model::isolation::IsolationTable;
 use mill_model::limits::MAPPED_PORTS;
 use mill_model::ports::ServiceTable;
 use serde_json::{Value, json};
@@ -54,6 +55,7 @@ pub enum Msg {
 pub struct Args<D> {
     /// The node's drivers.
     pub drivers: D,
+    pub node: NodeId,
     /// The state, and which nodes are down.
     pub published: PublishedState,
     /// The plane, which has the ingress.
@@ -75,8 +77,8 @@ pub struct Services<D> {
     writing: Option<TaskHandle>,
     /// True if something has changed since the present write began.
     is_stale: bool,
-    /// The table that the kernel has, as far as is known.
-    table: Option<ServiceTable>,
+    /// The tables that the kernel has, as far as is known.
+    table: Option<(ServiceTable, IsolationTable)>,
     /// Nodes that were down at the last write, which ended connections to them.
     lost: BTreeSet<NodeId>,
     /// The tables that the plane was sent last.
@@ -135,7 +137,7 @@ impl<D: Drivers> Actor for Services<D> {
 
     fn observe(&self) -> Value {
         json!({
-            "ports": self.table.as_ref().map(BTreeMap::len),
+            "ports": self.table.as_ref().map(|(services, _)| services.len()),
             "names": self.names.as_ref().map(|names| names.records.len()),
             "hosts": self.routes.as_ref().map(|routes| routes.hosts.len()),
             "trouble": self.trouble,
@@ -203,6 +205,7 @@ impl<D: Drivers> Services<D> {
         self.index = index;
         let mut table = services::table(&cluster, &down);
         table.extend(dns::entries(&cluster, self.args.served.borrow().name_server));
+        let table = (table, isolation::table(&cluster, self.args.node));
         let lost = down.difference(&self.lost).filter_map(|node| Some(cluster.nodes.get(node)?.address()));
         let lost: BTreeSet<IpAddr> = lost.collect();
         // Most changes of the state concern no replica that serves.
@@ -217,7 +220,10 @@ impl<D: Drivers> Services<D> {
             if let Err(error) = drivers.containers().follow_resolvers().await {
                 warn!(%error, "containers aren't told of the node's name servers; another attempt follows");
             }
-            let served = drivers.datapath().serve(&table).await;
+            let (services, isolation) = &table;
+            // A new replica is closed before connections are led to it.
+            let isolated = drivers.datapath().isolate(isolation).await;
+            let served = isolated.and(drivers.datapath().serve(services).await);
             disconnect(&drivers, &lost).await;
             served
         };

@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::net::IpAddr;
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
@@ -21,9 +22,15 @@ pub struct AcmeServer {
     pub ca: PathBuf,
     /// The file with the CA that issues certificates.
     pub root: PathBuf,
+    /// A program that sets TXT records at its name server, as `--dns-hook` takes one.
+    pub hook: PathBuf,
 }
 
 impl AcmeServer {
+    /// Key id and key of the external account that it knows. It refuses other ones, and asks for none.
+    pub const EXTERNAL_ACCOUNT: (&str, &str) =
+        ("ops", "zWNDZM6eQGHWpSRTPal5eIUYFTu7EajVIoguysqZ9wG44nMEtx3MUAsUDkMTQ12W");
+
     /// Starts one at an address. It asks the node at `hosts` for the answers to its challenges.
     pub fn start(folder: &Path, at: IpAddr, hosts: IpAddr) -> Result<Self, Failed> {
         let folder = folder.join("acme");
@@ -36,9 +43,11 @@ impl AcmeServer {
             .args(["-addext", "basicConstraints=critical,CA:FALSE"])
             .args([Path::new("-out"), &ca, Path::new("-keyout"), &key])
             .run()?;
+        let (id, mac) = Self::EXTERNAL_ACCOUNT;
         let config = format!(
             r#"{{"pebble": {{"listenAddress": "{at}:14000", "managementListenAddress": "{at}:15000",
-            "certificate": "{}", "privateKey": "{}", "httpPort": 80, "tlsPort": 443}}}}"#,
+            "certificate": "{}", "privateKey": "{}", "httpPort": 80, "tlsPort": 443,
+            "externalAccountMACKeys": {{"{id}": "{mac}"}}}}}}"#,
             ca.display(),
             key.display()
         );
@@ -73,18 +82,37 @@ impl AcmeServer {
         let config = file("config.json");
         let config = config.to_str().or_fail("a path that is text")?;
         let pebble = start("pebble", &["-config", config, "-dnsserver", &format!("{at}:8053")])?;
-        let server = Self { pebble, names, directory: format!("https://{at}:14000/dir"), ca, root };
+        let hook = write_hook(&folder, at)?;
+        let server = Self { pebble, names, directory: format!("https://{at}:14000/dir"), ca, root, hook };
+        server.fetch_root(at)?;
+        Ok(server)
+    }
+
+    fn fetch_root(&self, at: IpAddr) -> Result<(), Failed> {
         let roots = format!("https://{at}:15000/roots/0");
         let pem = until("the ACME server answers", READY_WITHIN, || {
-            let answer = Tool::new("curl").args(["-sS", "--cacert"]).args([&server.ca]).args([&roots]).run();
+            let answer = Tool::new("curl").args(["-sS", "--cacert"]).args([&self.ca]).args([&roots]).run();
             Ok(match answer {
                 Ok(pem) if pem.contains("BEGIN CERTIFICATE") => PollResult::Yes(pem),
                 other => PollResult::No(format!("{other:?}")),
             })
         })?;
-        fs::write(&server.root, pem).or_fail("the ACME server's root")?;
-        Ok(server)
+        fs::write(&self.root, pem).or_fail("the ACME server's root")
     }
+}
+
+fn write_hook(folder: &Path, at: IpAddr) -> Result<PathBuf, Failed> {
+    let script = format!(
+        r#"#!/bin/sh
+[ "$1" = present ] && call=set-txt || call=clear-txt
+exec curl -sS --fail -d "{{\"host\": \"$2\", \"value\": \"$3\"}}" http://{at}:8055/$call
+"#
+    );
+    let hook = folder.join("hook");
+    fs::write(&hook, script)
+        .and_then(|()| fs::set_permissions(&hook, fs::Permissions::from_mode(0o755)))
+        .or_fail("a hook")?;
+    Ok(hook)
 }
 
 impl Drop for AcmeServer {

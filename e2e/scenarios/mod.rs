@@ -26,6 +26,7 @@ mod machine;
 mod mapped;
 mod membership;
 mod memory;
+mod neighbours;
 mod operator_workflow;
 mod order;
 mod paths;
@@ -107,6 +108,7 @@ pub const CORE: &[Scenario] = &[
     formation::FORMATION,
     addresses::ADDRESSES,
     routes::ROUTES,
+    neighbours::NEIGHBOURS,
     scraped::SCRAPED,
 ];
 

@@ -23,6 +23,7 @@ pub mod certs;
 pub mod client;
 pub mod daemon;
 pub mod deploys;
+pub mod dns;
 pub mod doctor;
 pub mod error;
 pub mod events;

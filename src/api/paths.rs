@@ -118,6 +118,14 @@ pub const REGISTRIES: &str = "/v1/registries";
 pub const REGISTRY: &str = "/v1/registries/{host}";
 /// `GET` → `[`[`crate::routes::HostRoute`]`]`
 pub const SITES: &str = "/v1/routes";
+/// `GET` → `[`[`crate::routes::ServedPort`]`]`
+pub const PORTS: &str = "/v1/ports";
+/// `GET`, `POST` [`crate::routes::AddCertificate`] → `[`[`crate::routes::OwnCertificate`]`]`
+pub const HOST_CERTS: &str = "/v1/host-certs";
+/// `DELETE` → `{}`
+pub const HOST_CERT: &str = "/v1/host-certs/{site}";
+/// `GET` → [`crate::dns::DnsAnswer`]
+pub const DNS: &str = "/v1/dns";
 /// `GET` → [`mill_model::Issuer`]; `PUT` [`crate::routes::SetIssuer`] → [`mill_model::Issuer`]
 pub const ISSUER: &str = "/v1/issuer";
 /// `GET` → [`mill_model::ClusterSettings`]; `POST` [`mill_model::SettingsChange`] → [`mill_model::ClusterSettings`]
@@ -239,7 +247,7 @@ impl Route {
     }
 }
 
-pub const ROUTES: [Route; 76] = [
+pub const ROUTES: [Route; 81] = [
     get(OPENAPI, "every route, shape and refusal, as OpenAPI 3.1 says it", "a document"),
     get(STATUS, "the cluster on one page", "Status"),
     get(NODES, "the nodes", "list of Node"),
@@ -289,6 +297,12 @@ pub const ROUTES: [Route; 76] = [
         "the hosts at which services are reached from outside, with their certificates",
         "list of HostRoute",
     ),
+    get(PORTS, "the ports that all nodes open for services", "list of ServedPort"),
+    get(HOST_CERTS, "the hosts that have a certificate of your own", "list of OwnCertificate"),
+    post(HOST_CERTS, "has one shown for the hosts that it names", "AddCertificate", "list of OwnCertificate")
+        .only(Access::Admin),
+    delete(HOST_CERT, "forgets it; the host gets one from the issuer again", "{}").only(Access::Admin),
+    get(DNS, "what the name server answers a container, and why", "DnsAnswer").with("query: name, project"),
     get(ISSUER, "the ACME server that issues certificates for hosts", "Issuer"),
     put(ISSUER, "has all certificates issued by another ACME server", "SetIssuer", "Issuer")
         .only(Access::Admin),

@@ -70,7 +70,7 @@ pub enum Change {
     Create {
         /// Number of replicas.
         replicas: u32,
-        /// Routes and persistent volumes that it would get.
+        /// Routes, published ports and persistent volumes that it would get.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         fields: Vec<FieldChange>,
     },

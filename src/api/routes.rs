@@ -1,6 +1,10 @@
-//! `GET /v1/routes`, `GET /v1/issuer`, `PUT /v1/issuer`: the hosts at which services are reached from outside, and who issues
-//! their certificates.
+//! `/v1/routes`, `/v1/ports`, `/v1/host-certs`, `/v1/issuer`: the hosts and ports at which services are reached from outside, and
+//! where the certificates of the hosts come from.
 
+use std::fmt;
+
+use mill_model::route::PublishedPort;
+use mill_model::traffic::{DURATIONS_MS, Traffic};
 use mill_model::{Issuer, Timestamp, Workload};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -8,7 +12,7 @@ use serde::{Deserialize, Serialize};
 /// A host and path with the service behind them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct HostRoute {
-    /// The host name; `*.` before it stands for one label.
+    /// The host name; `*.` before it stands for one label. `*` stands for all that no other route has.
     pub host: String,
     /// The beginning of the paths that go to the service.
     pub path: String,
@@ -18,6 +22,87 @@ pub struct HostRoute {
     pub healthy: u32,
     /// The host's certificate.
     pub certificate: HostCertificate,
+    /// The address that visitors are sent to in place of the service.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub redirect: Option<String>,
+    /// Its requests within the last minute, at all nodes that answer.
+    #[serde(default)]
+    pub last_minute: RouteTraffic,
+}
+
+/// Requests that a route has answered.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct RouteTraffic {
+    pub requests: u64,
+    /// Those with a status from 500 on.
+    pub errors: u64,
+    /// Requests by the time to the head of their response: up to 5, 10, 25, 50, 100, 250, 500, 1000, 2500, 5000 and 10,000 ms,
+    /// and longer.
+    pub durations: Vec<u64>,
+}
+
+impl RouteTraffic {
+    /// Adds the requests of another node.
+    pub fn add(&mut self, other: &Self) {
+        self.requests += other.requests;
+        self.errors += other.errors;
+        self.durations.resize(self.durations.len().max(other.durations.len()), 0);
+        self.durations.iter_mut().zip(&other.durations).for_each(|(count, more)| *count += more);
+    }
+
+    /// The milliseconds within which 99 % of the requests were answered. `None`: it is more than the last class has.
+    pub fn p99_ms(&self) -> Option<u32> {
+        let mut below = 0;
+        let reaches = |(_, count): &(u32, &u64)| {
+            below += **count;
+            below * 100 >= self.requests * 99
+        };
+        DURATIONS_MS.into_iter().zip(&self.durations).find(reaches).map(|(ms, _)| ms)
+    }
+}
+
+impl From<&Traffic> for RouteTraffic {
+    fn from(traffic: &Traffic) -> Self {
+        let [.., errors] = traffic.responses;
+        Self { requests: traffic.durations.iter().sum(), errors, durations: traffic.durations.to_vec() }
+    }
+}
+
+/// A port that every node opens, with the service behind it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct ServedPort {
+    /// The port, as the service's config has it.
+    pub listen: PublishedPort,
+    pub service: Workload,
+    /// Replicas that get connections.
+    pub healthy: u32,
+}
+
+/// A certificate of your own, for all hosts that it names.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct AddCertificate {
+    /// The certificate and those of its CAs, PEM.
+    pub chain: String,
+    /// Its private key, PEM, without a passphrase.
+    pub key: String,
+}
+
+impl fmt::Debug for AddCertificate {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("AddCertificate").finish_non_exhaustive()
+    }
+}
+
+/// A host that has a certificate of your own.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct OwnCertificate {
+    /// The host name; `*.` before it stands for one label.
+    pub host: String,
+    /// Expiry of the certificate.
+    pub until: Timestamp,
+    /// True if a route shows it.
+    pub is_used: bool,
 }
 
 /// State of a host's certificate that browsers trust. Until there is one, a self-signed certificate is shown.
@@ -35,6 +120,9 @@ pub struct HostCertificate {
     /// Reason why no certificate is ordered.
     #[serde(default)]
     pub exemption: Option<String>,
+    /// True if the certificate is one of your own.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_own: bool,
 }
 
 /// An order for a certificate that failed.
@@ -59,10 +147,37 @@ pub struct SetIssuer {
     /// An e-mail address to which the server may write.
     #[serde(default)]
     pub contact: Option<String>,
+    /// The account with the server's operator, if the server asks for one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub external_account: Option<ExternalAccount>,
+    /// Absolute path of a program on all primaries that sets DNS records, by which wildcards prove themselves.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub dns_hook: Option<String>,
+}
+
+/// Credentials for external account binding (RFC 8555 §7.3.4).
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ExternalAccount {
+    pub key_id: String,
+    /// The HMAC key in Base64, as the operator gives it out. It is never shown again.
+    pub key: String,
+}
+
+impl fmt::Debug for ExternalAccount {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("ExternalAccount").field("key_id", &self.key_id).finish_non_exhaustive()
+    }
 }
 
 impl From<SetIssuer> for Issuer {
-    fn from(SetIssuer { directory, ca, contact }: SetIssuer) -> Self {
-        Self { directory, ca, contact }
+    fn from(SetIssuer { directory, ca, contact, external_account, dns_hook }: SetIssuer) -> Self {
+        Self {
+            directory,
+            ca,
+            contact,
+            external_account: external_account.map(|account| account.key_id),
+            dns_hook,
+        }
     }
 }

@@ -103,13 +103,14 @@ impl Alarm {
             ),
             Self::Ingress => Advice::mend(
                 "visitors who come to this node don't reach every site, or see a certificate that browsers don't trust",
-                "if another program has port 80 or 443, `mill doctor` names it: stop it, and the node goes on by itself. If \
+                "if another program has port 80, 443 or one of `listen`, the warning names it: stop it, and the node goes on by itself. If \
                  places for visitors run out, let the hosts point to more nodes",
             ),
             Self::Certificate => Advice::mend(
                 "it is tried again, after a longer pause each time; without a valid certificate visitors come by HTTP, and \
                  browsers warn of the HTTPS address",
-                "`mill cert list` says why: most often the host's DNS record doesn't lead to a node, or port 80 is closed",
+                "`mill cert list` says why: most often the host's DNS record doesn't lead to a node, or port 80 is closed. A \
+                 certificate of your own is replaced by `mill cert add`",
             ),
             Self::Backup => Advice::mend(
                 "the backups from before are still there; it is tried again every ten minutes",

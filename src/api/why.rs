@@ -1,6 +1,6 @@
 //! `GET /v1/projects/{p}/services/{s}/why`: why a service isn't as wanted.
 
-use mill_model::{AllocId, Timestamp};
+use mill_model::{AllocId, Timestamp, Workload};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -17,6 +17,24 @@ pub struct Why {
     pub reasons: Vec<Reason>,
     /// Its living allocs.
     pub allocs: Vec<Alloc>,
+    /// Connections to it or of it that `allow` or `isolate` have refused within a day, latest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub refused: Vec<RefusedCalls>,
+}
+
+/// Attempts of a service or task to reach a service that doesn't allow it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct RefusedCalls {
+    /// The caller. Absent: it is gone, or of a project that the token doesn't see.
+    #[serde(default)]
+    pub from: Option<Workload>,
+    /// The service. Absent: it is of a project that the token doesn't see.
+    #[serde(default)]
+    pub to: Option<Workload>,
+    /// Connections and datagrams, also earlier ones.
+    pub attempts: u64,
+    /// Time of the last one.
+    pub last: Timestamp,
 }
 
 /// One thing that keeps a service from being as wanted.

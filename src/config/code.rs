@@ -122,6 +122,14 @@ codes! {
     BadPath "bad-path" "a path in a container is absolute and has no `..`"
     /// Not a host name.
     BadHost "bad-host" "a route is chosen by the host name that a client asks for"
+    /// Not an address or a path.
+    BadRedirect "bad-redirect" "a redirect leads to an address that begins with `https://` or `http://`, or to a path"
+    /// Not a network.
+    BadNetwork "bad-network" "a network is an address, with `/` and the length of its prefix if it is more than one"
+    /// Not a number of requests within a time.
+    BadRate "bad-rate" "a rate is a number of requests, `/`, and a time from a second to a day"
+    /// Not a header that a rule may set.
+    BadHeader "bad-header" "a header has a name of letters, digits and `-`, and a value of one line"
     /// Not a status of HTTP.
     BadStatus "bad-status" "answers by HTTP have a status from 200 to 599"
     /// Not a capability of Linux.
@@ -198,6 +206,10 @@ codes! {
     PlaceKind "place-kind" "a place is a label with its value, or a label to spread over"
     /// Two routes for the same requests.
     RouteClash "route-clash" "a request can go to one service only"
+    /// Rules of a route that don't go together.
+    RuleClash "rule-clash" "the rule can't work with the rest of its route"
+    /// A published port that is taken.
+    ListenClash "listen-clash" "a port of a node leads to one program only"
     /// A route on a host of another project.
     SharedHost "shared-host" "to browsers a host is one site: the pages of one path get the cookies and passwords of all others"
     /// One capability added and dropped.
@@ -218,6 +230,8 @@ codes! {
     ProjectRenamed "project-renamed" "the directory's name can't be a project's name as it is"
     /// A `place` by a label that no node has.
     UnknownLabel "unknown-label" "a replica waits until a node has it"
+    /// The address of a service whose `allow` keeps the reader out.
+    NotAllowed "not-allowed" "its connections to that service will be refused"
     /// An update that stops all replicas at once.
     AllAtOnce "all-at-once" "with stop-first the service doesn't answer until the first new replica is healthy"
     /// `${secret(X)}` in a command.

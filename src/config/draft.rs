@@ -6,9 +6,11 @@ use std::num::NonZeroU16;
 use std::time::Duration;
 
 use mill_model::image::ImageRef;
+use mill_model::isolation::Callers;
 use mill_model::names::{PortName, ProjectName, VolumeName, WorkloadName};
 use mill_model::ports::Protocol;
 use mill_model::resources::{Bytes, Millicores};
+use mill_model::route::{self, PublishedPort};
 use mill_model::spec::{Place, Stop, UpdateOrder};
 use mill_model::status_codes::StatusCodes;
 use mill_model::template::{Part, Template};
@@ -46,6 +48,8 @@ pub(crate) struct Service {
     pub(crate) replicas: Spanned<u32>,
     pub(crate) health: Option<Health>,
     pub(crate) routes: Vec<Route>,
+    pub(crate) listen: Vec<Spanned<PublishedPort>>,
+    pub(crate) allow: Vec<Spanned<Callers>>,
     pub(crate) update: Update,
     pub(crate) depends_on: Vec<Spanned<WorkloadName>>,
 }
@@ -129,15 +133,10 @@ pub(crate) enum Probe {
 
 #[derive(Debug, Clone)]
 pub(crate) struct Route {
-    pub(crate) host: String,
-    pub(crate) path: String,
-    pub(crate) websocket: bool,
-    pub(crate) h2c: bool,
-    pub(crate) https_off: bool,
-    pub(crate) port: NonZeroU16,
+    pub(crate) value: route::Route,
     pub(crate) span: Span,
-    /// Fields that the grammar keeps for later, by name.
-    pub(crate) reserved: Vec<Spanned<String>>,
+    /// The secret that `basic-auth` names.
+    pub(crate) users: Option<Spanned<String>>,
 }
 
 #[derive(Debug, Clone)]

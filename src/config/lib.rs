@@ -48,7 +48,7 @@ pub use ad_hoc_task::AdHocTask;
 pub use check::cluster::{ClusterFacts, HOST_TAKEN, HostOwner};
 pub use diagnostic::{Code, Diagnostic, Diagnostics, Severity};
 pub use encoding::{EncodingError, decode};
-pub use print::print;
+pub use print::{print, print_rules};
 pub use reference::reference;
 pub use render::RenderOptions;
 

@@ -3,7 +3,7 @@
 use mill_model::ports::Port;
 use mill_model::resources::Resources;
 use mill_model::spec::{
-    ContainerSpec, EnvVar, HealthCheck, Probe, ProjectSpec, Route, SecretFile, ServiceSpec, TaskSpec, Update,
+    ContainerSpec, EnvVar, HealthCheck, Probe, ProjectSpec, SecretFile, ServiceSpec, TaskSpec, Update,
     UpdateOrder, VolumeKind, VolumeMount, defaults,
 };
 use mill_model::template::Template;
@@ -25,7 +25,9 @@ pub(crate) fn project(project: &Project) -> Result<ProjectSpec, ErrorGuaranteed>
                 container,
                 replicas: service.replicas.value,
                 health: service.health.as_ref().and_then(health),
-                routes: service.routes.iter().map(route).collect(),
+                routes: service.routes.iter().map(|route| route.value.clone()).collect(),
+                listen: values(&service.listen),
+                allow: values(&service.allow),
                 update: update(workload, service),
                 depends_on: values(&service.depends_on),
                 place,
@@ -131,18 +133,6 @@ pub(crate) fn with_given(health: &draft::Health, check: HealthCheck) -> HealthCh
         retries: health.retries.unwrap_or(check.retries),
         start_period: health.start_period.unwrap_or(check.start_period),
         ..check
-    }
-}
-
-fn route(route: &draft::Route) -> Route {
-    let (host, path) = (route.host.clone(), route.path.clone());
-    Route {
-        host,
-        path,
-        websocket: route.websocket,
-        h2c: route.h2c,
-        https_off: route.https_off,
-        port: route.port,
     }
 }
 

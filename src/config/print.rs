@@ -3,7 +3,9 @@
 use std::fmt::Write as _;
 use std::time::Duration;
 
+use mill_model::IpNet;
 use mill_model::ports::{Port, Protocol};
+use mill_model::route::{PublishedPort, RouteRules};
 use mill_model::spec::{
     ContainerSpec, HealthCheck, Place, Probe, ProjectSpec, Route, SecretFile, ServiceSpec, TaskSpec,
     UpdateOrder, VolumeKind, VolumeMount, defaults,
@@ -26,6 +28,41 @@ pub fn print(spec: &ProjectSpec) -> String {
         page.task(task);
     }
     page.text
+}
+
+/// Writes the rules of a route as the lines of its block.
+pub fn print_rules(rules: &RouteRules) -> Vec<String> {
+    let line = |name: &str, value: Option<String>| value.map(|value| format!("{name} {value}"));
+    let is_set = |name: &str, value: bool| value.then(|| format!("{name} #true"));
+    let single = [
+        line("redirect", rules.redirect.as_ref().map(|redirect| text(&redirect.to))),
+        is_set("permanent", rules.redirect.as_ref().is_some_and(|redirect| redirect.permanent)),
+        is_set("strip-prefix", rules.strip_prefix),
+        line("timeout", rules.timeout.map(duration)),
+        line("max-body", rules.max_body.map(|size| text(&size.to_string()))),
+        line("basic-auth", rules.basic_auth.as_deref().map(text)),
+        networks(&rules.allow_networks),
+        line("rate-limit", rules.rate_limit.map(|rate| text(&rate.to_string()))),
+        is_set("sticky", rules.sticky),
+        is_set("compress", rules.compress),
+        line("hsts", rules.hsts.map(duration)),
+        is_set("access-log", rules.access_log),
+    ];
+    let headers = [("request-header", &rules.request_headers), ("response-header", &rules.response_headers)];
+    let headers = headers.into_iter().flat_map(|(name, rules)| {
+        rules.iter().map(move |rule| format!("{name} {} {}", text(&rule.name), text(&rule.value)))
+    });
+    single.into_iter().flatten().chain(headers).collect()
+}
+
+fn networks(all: &[IpNet]) -> Option<String> {
+    let all: Vec<String> = all.iter().map(ToString::to_string).collect();
+    (!all.is_empty()).then(|| format!("allow-networks {}", texts(&all)))
+}
+
+/// The block of a service's field. `None` without lines.
+fn block(lines: &[String]) -> Option<String> {
+    (!lines.is_empty()).then(|| format!("{{\n        {}\n    }}", lines.join("\n        ")))
 }
 
 struct Page {
@@ -115,6 +152,12 @@ impl Page {
         }
         for route in &service.routes {
             self.route(route);
+        }
+        for published in &service.listen {
+            self.listen(published);
+        }
+        for callers in &service.allow {
+            self.line("allow", &format!("from={}", text(&callers.to_string())));
         }
         self.mounts(container);
         self.stop(container);
@@ -211,7 +254,19 @@ impl Page {
         self.properties(
             "route",
             Some(text(&route.host)),
-            [path, flag("websocket", route.websocket), h2c, https, port],
+            [path, flag("websocket", route.websocket), h2c, https, port, block(&print_rules(&route.rules))],
+        );
+    }
+
+    fn listen(&mut self, published: &PublishedPort) {
+        let PublishedPort { at, port, loopback, allow_networks } = published;
+        let protocol = (at.protocol == Protocol::Udp).then(|| "protocol=\"udp\"".to_owned());
+        let address = loopback.then(|| "address=\"127.0.0.1\"".to_owned());
+        let allowed = block(networks(allow_networks).as_slice());
+        self.properties(
+            "listen",
+            Some(at.number.to_string()),
+            [Some(format!("port={port}")), protocol, address, allowed],
         );
     }
 

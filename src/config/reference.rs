@@ -2,7 +2,10 @@
 
 use std::fmt::Write as _;
 
+use self::reach::{ALLOW, LISTEN, ROUTE};
 use crate::raw_diagnostic::nearest;
+
+mod reach;
 
 /// A node or field of the grammar.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -119,9 +122,16 @@ pub const SERVICE: &[Field] = &[
         "health path=\"/health\" interval=\"10s\"",
     )
     .with(HEALTH),
-    field("route", "a host name", "Requests for this host come here. The longest host and path win.", "route \"shop.example.com\" path=\"/\"")
+    field("route", "a host name", "Requests for this host come here. The longest host and path win. `*.example.com` stands for one label; `*` or no name stands for every name and address that no other route has.", "route \"shop.example.com\" path=\"/\"")
         .repeats()
         .with(ROUTE),
+    field("listen", "the number of a port", "Every node opens this port, and forwards TCP or UDP to a healthy replica. A token that is held to projects can keep such a port, but not add one.", "listen 5432")
+        .repeats()
+        .with(LISTEN),
+    field("allow", "fields", "Only these services and tasks, and its own replicas, reach it from within containers. Routes, `listen` and programs of the nodes aren't affected.", "allow from=\"web\"")
+        .default("all; its own project after `mill settings isolate=on`")
+        .repeats()
+        .with(ALLOW),
     VOLUME,
     SECRET,
     field("stop", "fields", "How its container is asked to end.", "stop signal=\"SIGQUIT\" grace=\"30s\"").with(STOP),
@@ -151,7 +161,6 @@ pub const SERVICE: &[Field] = &[
     reserved("ulimits", "Limits of its processes.", "ulimits nofile=65536"),
     reserved("hostname", "What it takes for its host's name.", "hostname \"web\""),
     reserved("extra-hosts", "Names beyond DNS.", "extra-hosts { db \"10.0.0.9\" }"),
-    reserved("listen", "Ports published to the world without HTTP.", "listen 5432 port=\"pg\""),
     reserved("metadata", "Whether it may ask the cloud's metadata address.", "metadata #true"),
 ];
 
@@ -257,25 +266,6 @@ const HEALTH: &[Field] = &[
     )
     .default("30s"),
     PORT_OF,
-];
-
-const ROUTE: &[Field] = &[
-    field("path", "a path", "Prefix of the path, on `/` borders.", "path=\"/api\"").default("/"),
-    field("websocket", FLAG, "Whether connections may become WebSockets.", "websocket=#true")
-        .default("`#false`"),
-    field("protocol", "\"http\" or \"h2c\"", "What the service speaks: `h2c` for gRPC.", "protocol=\"h2c\"")
-        .default("http"),
-    field(
-        "https",
-        "\"on\" or \"off\"",
-        "With `off`, HTTP is never redirected to HTTPS, and the route gets no certificate.",
-        "https=\"off\"",
-    )
-    .default("on"),
-    PORT_OF,
-    reserved("redirect", "Answer with a redirect.", "redirect=\"https://example.com\""),
-    reserved("strip-prefix", "Take the prefix off before asking the service.", "strip-prefix=#true"),
-    reserved("timeout", "Longest wait for an answer.", "timeout=\"30s\""),
 ];
 
 const PORT_OF: Field = field("port", "the name or number of a port", "Which of its ports.", "port=\"http\"")

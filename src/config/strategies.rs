@@ -8,6 +8,7 @@ use mill_model::image::ImageRef;
 use mill_model::names::{PortName, ProjectName, VolumeName, WorkloadName};
 use mill_model::ports::{Port, Protocol};
 use mill_model::resources::{Bytes, Millicores, Resources};
+use mill_model::route::RouteRules;
 use mill_model::spec::{
     ContainerSpec, EnvVar, HealthCheck, Place, Probe, ProjectSpec, Route, SecretFile, ServiceSpec, Stop,
     TaskSpec, Update, UpdateOrder, VolumeKind, VolumeMount,
@@ -283,13 +284,23 @@ fn service() -> impl Strategy<Value = ServiceSpec> {
             let first_stop = stop_first || persistent;
             let order = if first_stop { UpdateOrder::StopFirst } else { UpdateOrder::StartFirst };
             let route = |((host, path), ([websocket, h2c, https_off], index)): (_, ([bool; 3], usize))| {
-                Some(Route { host, path, websocket, h2c, https_off, port: tcp(&container.ports, index)? })
+                Some(Route {
+                    host,
+                    path,
+                    websocket,
+                    h2c,
+                    https_off,
+                    port: tcp(&container.ports, index)?,
+                    rules: RouteRules::default(),
+                })
             };
             ServiceSpec {
                 name: WorkloadName::new("x").unwrap(),
                 replicas: if persistent { replicas.min(1) } else { replicas },
                 health: (kind < 4).then_some(health),
                 routes: routes.into_iter().filter_map(route).collect(),
+                listen: vec![],
+                allow: vec![],
                 update: Update { parallel, order, deadline },
                 depends_on: vec![],
                 place,

@@ -2,7 +2,7 @@
 //! deploy refuses them.
 
 use crate::code::Code;
-use crate::draft::{Project, VolumeKind, Workload};
+use crate::draft::{Kind, Project, Task, VolumeKind, Workload};
 use crate::raw_diagnostic::{DiagnosticSink, RawDiagnostic};
 use crate::span::Span;
 
@@ -12,7 +12,7 @@ pub(crate) fn check(project: &Project, out: &mut DiagnosticSink) {
         for field in &workload.reserved {
             refuse(field.span, &format!("`{}`", field.value), "remove it", out);
         }
-        kind(workload, out);
+        schedule(workload, out);
     }
 }
 
@@ -38,24 +38,8 @@ fn container(workload: &Workload, out: &mut DiagnosticSink) {
     }
 }
 
-fn kind(workload: &Workload, out: &mut DiagnosticSink) {
-    match &workload.kind {
-        crate::draft::Kind::Service(service) => {
-            for route in &service.routes {
-                for field in &route.reserved {
-                    refuse(field.span, &format!("`{}` of a route", field.value), "remove it", out);
-                }
-            }
-        }
-        crate::draft::Kind::Task(task) => {
-            if let Some(schedule) = &task.schedule {
-                refuse(
-                    schedule.span,
-                    "a schedule",
-                    "remove it, and start the task from a cron of your own",
-                    out,
-                );
-            }
-        }
+fn schedule(workload: &Workload, out: &mut DiagnosticSink) {
+    if let Kind::Task(Task { schedule: Some(schedule), .. }) = &workload.kind {
+        refuse(schedule.span, "a schedule", "remove it, and start the task from a cron of your own", out);
     }
 }

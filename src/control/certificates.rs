@@ -1,10 +1,12 @@
 //! Selects the next host to get a certificate, and the time for it. Finds websites whose certificates aren't renewed.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use mill_fsm::Cluster;
-use mill_fsm::certificate::{HostCertificate, OrderFailure};
+use mill_fsm::certificate::{HostCertificate, IssuedCertificate, OrderFailure};
+use mill_fsm::level::CERTIFICATE_SOURCES;
+use mill_model::route::ANY_HOST;
 use mill_model::{Issuer, Timestamp, Timings};
 
 /// Endings of names that no public issuer knows (RFC 6761, RFC 8375, and `.internal` by ICANN's resolution 2024.07.29.06).
@@ -26,8 +28,11 @@ const PRIVATE: [&str; 11] = [
 pub fn exemption(host: &str, issuer: &Issuer) -> Option<&'static str> {
     let is_below =
         |end: &str| host.strip_suffix(end).is_some_and(|rest| rest.is_empty() || rest.ends_with('.'));
-    if host.starts_with("*.") {
-        return Some("a wildcard can't prove itself by HTTP-01");
+    if host == ANY_HOST {
+        return Some("a certificate is for a name");
+    }
+    if host.starts_with("*.") && issuer.dns_hook.is_none() {
+        return Some("a wildcard proves itself by DNS: `mill cert issuer --dns-hook`");
     }
     let is_private = !host.contains('.') || PRIVATE.into_iter().any(is_below);
     (issuer.is_lets_encrypt() && is_private).then_some("public issuers don't know such names")
@@ -43,21 +48,44 @@ pub fn next(cluster: &Cluster) -> Option<(Timestamp, &str)> {
 fn ordered_hosts(cluster: &Cluster) -> BTreeSet<&str> {
     let routes = cluster.routes().into_iter().filter(|(_, route)| !route.https_off);
     let hosts = routes.map(|(_, route)| route.host.as_str());
-    hosts.filter(|host| exemption(host, &cluster.certificates.issuer).is_none()).collect()
+    let certificates = &cluster.certificates;
+    let has_own = |host: &str| certificates.shown(host).is_some_and(|(_, issued)| issued.is_own);
+    hosts.filter(|host| exemption(host, &certificates.issuer).is_none() && !has_own(host)).collect()
+}
+
+/// The certificates whose issuer is asked when it wants them replaced.
+pub fn watched(cluster: &Cluster, now: Timestamp) -> Vec<(&str, &IssuedCertificate)> {
+    let hosts = ordered_hosts(cluster).into_iter().filter(|_| cluster.level >= CERTIFICATE_SOURCES);
+    let issued = hosts.filter_map(|host| cluster.certificates.shown(host));
+    issued.filter(|(_, issued)| !issued.is_due && now < renewed_at(issued)).collect()
+}
+
+/// Chooses a time for renewal within the window that an issuer suggests. `chance` spreads clusters over it (RFC 9773 §4.2). `None`:
+/// the time that the certificate has stays. A tenth of its life is left in any case, for orders that fail.
+pub fn scheduled(
+    issued: &IssuedCertificate,
+    (start, end): (Timestamp, Timestamp),
+    chance: u16,
+) -> Option<Timestamp> {
+    let latest = issued.from.after(issued.until.since(issued.from) / 10 * 9);
+    let (start, end) = (start.min(latest), end.min(latest));
+    let is_within = issued.renew_at.is_some_and(|at| (start..=end).contains(&at));
+    (start <= end && !is_within)
+        .then(|| start.after(end.since(start) / u32::from(u16::MAX) * u32::from(chance)))
 }
 
 /// Returns the time at which to order a certificate.
 fn due(host: Option<&HostCertificate>) -> Timestamp {
     let Some(host) = host else { return Timestamp(0) };
     let renewal = host.issued.as_ref().filter(|issued| !issued.is_due);
-    let renewal = renewal.map_or(Timestamp(0), |issued| renewed_at(issued.from, issued.until));
+    let renewal = renewal.map_or(Timestamp(0), renewed_at);
     renewal.max(host.failure.as_ref().map_or(Timestamp(0), |failure| failure.retry_at))
 }
 
-/// Returns the time at which a certificate is replaced: after two thirds of its life, so that an issuer may be away
-/// for weeks.
-pub fn renewed_at(from: Timestamp, until: Timestamp) -> Timestamp {
-    from.after(until.since(from) * 2 / 3)
+/// Returns the time at which a certificate is replaced: when its issuer says, else after two thirds of its life, so that an issuer
+/// may be away for weeks.
+pub fn renewed_at(issued: &IssuedCertificate) -> Timestamp {
+    issued.renew_at.unwrap_or_else(|| issued.from.after(issued.until.since(issued.from) * 2 / 3))
 }
 
 /// A website without a valid certificate, or with one that isn't renewed.
@@ -66,27 +94,43 @@ pub struct CertificateProblem<'a> {
     pub host: &'a str,
     /// End of the present certificate. `None`: there is none.
     pub until: Option<Timestamp>,
-    /// Reason for the last failed order.
-    pub reason: Option<&'a str>,
+    pub cause: ProblemCause<'a>,
+}
+
+/// Reason why a certificate isn't replaced.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ProblemCause<'a> {
+    /// The last order failed for this reason. `None`: it is still under way.
+    Order(Option<&'a str>),
+    /// The operator has added it, and has to add the next.
+    Own,
+    /// The operator has added it, and a node that was removed knows its key.
+    OwnKeyKnown,
 }
 
 /// Returns the websites without a valid certificate, and those whose certificate should have been renewed by now.
-pub fn problems(cluster: &Cluster, now: Timestamp) -> Vec<CertificateProblem<'_>> {
+pub fn problems<'a>(cluster: &'a Cluster, now: Timestamp, timings: &Timings) -> Vec<CertificateProblem<'a>> {
     let certificates = &cluster.certificates;
     let judge = |host| {
         let known = certificates.hosts.get(host)?;
         let (issued, failure) = (known.issued.as_ref(), known.failure.as_ref());
         let is_missing = match issued {
             Some(issued) if now >= issued.until => true,
-            Some(issued) => {
-                failure.is_some() && (issued.is_due || now >= renewed_at(issued.from, issued.until))
-            }
+            Some(issued) => failure.is_some() && (issued.is_due || now >= renewed_at(issued)),
             None => failure.is_some(),
         };
-        let reason = failure.map(|failure| failure.reason.as_str());
-        is_missing.then(|| CertificateProblem { host, until: issued.map(|issued| issued.until), reason })
+        let cause = ProblemCause::Order(failure.map(|failure| failure.reason.as_str()));
+        is_missing.then(|| CertificateProblem { host, until: issued.map(|issued| issued.until), cause })
     };
-    ordered_hosts(cluster).into_iter().filter_map(judge).collect()
+    let shown = cluster.routed_hosts().into_iter().filter_map(|host| certificates.shown(host));
+    let own: BTreeMap<&str, &IssuedCertificate> = shown.filter(|(_, issued)| issued.is_own).collect();
+    let own = own.into_iter().filter_map(|(host, issued)| {
+        let is_ending =
+            now >= renewed_at(issued) && issued.until.since(now) <= timings.own_certificate_warning;
+        let cause = if issued.is_due { ProblemCause::OwnKeyKnown } else { ProblemCause::Own };
+        (is_ending || issued.is_due).then_some(CertificateProblem { host, until: Some(issued.until), cause })
+    });
+    ordered_hosts(cluster).into_iter().filter_map(judge).chain(own).collect()
 }
 
 /// Returns the record of a failed order.
@@ -110,7 +154,7 @@ fn pause(attempts: u32, timings: &Timings) -> Duration {
 
 #[cfg(test)]
 mod tests {
-    use mill_fsm::certificate::{FinishedOrder, IssuedCertificate};
+    use mill_fsm::certificate::{FinishedOrder, OwnCertificate};
     use mill_fsm::{Command, DeployKind};
     use mill_model::spec::Route;
 
@@ -122,14 +166,16 @@ mod tests {
     #[test]
     fn names_that_no_issuer_can_check_are_exempt() {
         let public = Issuer::default();
-        let own = Issuer { directory: "https://ca.shop.internal/acme".to_owned(), ..Issuer::default() };
+        let (directory, dns_hook) = ("https://ca.shop.internal/acme".to_owned(), Some("/hook".to_owned()));
+        let own = Issuer { directory, dns_hook, ..Issuer::default() };
         for (host, by_public, by_own) in [
             ("shop.com", false, false),
             ("latest.com", false, false),
             ("shop.example.com", true, false),
             ("example", true, false),
             ("shop.localhost", true, false),
-            ("*.shop.com", true, true),
+            ("*.shop.com", true, false),
+            ("*", true, true),
         ] {
             let exempt = [&public, &own].map(|issuer| exemption(host, issuer).is_some());
             assert_eq!(exempt, [by_public, by_own], "{host}");
@@ -140,14 +186,7 @@ mod tests {
     fn certificates_are_renewed_at_two_thirds_and_failures_wait_longer_each_time() {
         let mut world = World::new();
         let mut web = service("web", "v1", 1, &[]);
-        let route = |host: &str| Route {
-            host: host.to_owned(),
-            path: "/".to_owned(),
-            websocket: false,
-            h2c: false,
-            https_off: false,
-            port: 80.try_into().unwrap(),
-        };
+        let route = |host: &str| Route::new(host, "/", 80.try_into().unwrap());
         web.routes = vec![Route { https_off: true, ..route("0.com") }, route("a.com"), route("b.com")];
         world.begin(&project("shop", vec![web], vec![]), DeployKind::Deploy);
         assert_eq!(next(&world.cluster), Some((Timestamp(0), "a.com")));
@@ -164,16 +203,9 @@ mod tests {
         assert_eq!(pauses, [1, 5, 30, 120, 360, 360, 360]);
 
         let (from, until) = (Timestamp(0), Timestamp(0).after(90 * DAY));
-        let issued = IssuedCertificate {
-            chain: "".into(),
-            sealed_key: [].into(),
-            from,
-            until,
-            is_due: false,
-            has_old_key: false,
-        };
+        let issued = IssuedCertificate::new("".into(), [].into(), from, until);
         let missing = |world: &World, days: u32| -> Vec<(String, Option<Timestamp>)> {
-            let missing = problems(&world.cluster, from.after(days * DAY));
+            let missing = problems(&world.cluster, from.after(days * DAY), &timings);
             missing.into_iter().map(|missing| (missing.host.to_owned(), missing.until)).collect()
         };
         assert_eq!(missing(&world, 0), [("a.com".to_owned(), None)], "b.com wasn't tried yet");
@@ -188,6 +220,38 @@ mod tests {
         assert_eq!(missing(&world, 59), [], "there is time left");
         assert_eq!(missing(&world, 60), [("a.com".to_owned(), Some(until))]);
         assert_eq!(missing(&world, 90).len(), 2, "both have expired");
+    }
+
+    #[test]
+    fn renewal_follows_the_window_of_the_issuer_and_leaves_time_for_failures() {
+        let day = |number: u32| Timestamp(0).after(number * DAY);
+        let mut issued = IssuedCertificate::new("".into(), [].into(), day(0), day(100));
+        assert_eq!(scheduled(&issued, (day(50), day(52)), 0), Some(day(50)));
+        assert_eq!(scheduled(&issued, (day(99), day(200)), 7), Some(day(90)));
+        assert_eq!(scheduled(&issued, (day(52), day(50)), 0), None);
+        issued.renew_at = scheduled(&issued, (day(50), day(52)), u16::MAX / 2);
+        assert!((day(50)..day(52)).contains(&renewed_at(&issued)) && renewed_at(&issued) > day(50));
+        assert_eq!(scheduled(&issued, (day(50), day(52)), 0), None, "the same window moves nothing");
+        assert_eq!(scheduled(&issued, (day(1), day(2)), 0), Some(day(1)), "it is about to be revoked");
+    }
+
+    #[test]
+    fn certificate_of_the_operator_is_not_ordered_and_its_end_is_announced() {
+        let mut world = World::new();
+        let mut web = service("web", "v1", 1, &[]);
+        web.routes =
+            ["a.shop.com", "b.shop.com"].map(|host| Route::new(host, "/", 80.try_into().unwrap())).into();
+        world.begin(&project("shop", vec![web], vec![]), DeployKind::Deploy);
+        let (from, keys) = (Timestamp(0), [("*.shop.com".to_owned(), [].into())].into());
+        let own = OwnCertificate { chain: "".into(), from, until: from.after(365 * DAY), keys };
+        world.apply(Command::AddCertificate(own)).unwrap();
+        assert_eq!(next(&world.cluster), None);
+        let told = |days: u32| -> Vec<_> {
+            let problems = problems(&world.cluster, from.after(days * DAY), &Timings::default());
+            problems.iter().map(|problem| (problem.host, problem.cause)).collect()
+        };
+        assert_eq!(told(334), []);
+        assert_eq!(told(335), [("*.shop.com", ProblemCause::Own)]);
     }
 
     fn finish(world: &mut World, host: &str, result: Result<IssuedCertificate, OrderFailure>) {

@@ -38,8 +38,7 @@ pub fn table(cluster: &Cluster, down: &DownNodes, listen: Option<Ipv4Addr>) -> D
     let websites = routes.iter().map(|(service, route)| (&service.project, route.host.as_str())).collect();
     for (service, address) in &cluster.addresses {
         let name = service_name(service);
-        let [a, b, c, d] = address.octets();
-        table.insert(&format!("{d}.{c}.{b}.{a}.in-addr.arpa"), DnsRecord::Name(name.clone()));
+        table.insert(&reverse_name(*address), DnsRecord::Name(name.clone()));
         for name in [Some(name), short_name(service, &websites)].into_iter().flatten() {
             table.insert(&name, DnsRecord::Address(*address));
             for alloc in cluster.allocs_of(service).filter(|alloc| is_serving(alloc, down)) {
@@ -79,14 +78,25 @@ fn insert_replica(table: &mut DnsTable, cluster: &Cluster, service: &str, alloc:
     }
 }
 
-fn service_name(service: &Workload) -> String {
+/// The name by which the name of an address is asked for (RFC 1035 §3.5).
+pub fn reverse_name(address: Ipv4Addr) -> String {
+    let [a, b, c, d] = address.octets();
+    format!("{d}.{c}.{b}.{a}.in-addr.arpa")
+}
+
+/// A service's name with the domain and without it.
+pub fn names(service: &Workload) -> [String; 2] {
+    [service_name(service), format!("{}.{}", service.name, service.project)]
+}
+
+pub fn service_name(service: &Workload) -> String {
     format!("{}.{}.{DOMAIN}", service.name, service.project)
 }
 
 /// The service's name without the domain. `None`: it is a website of the same project, whose visitors may be containers, too. Or
 /// the project is called like the domain.
 fn short_name(service: &Workload, websites: &BTreeSet<(&ProjectName, &str)>) -> Option<String> {
-    let name = format!("{}.{}", service.name, service.project);
+    let [_, name] = names(service);
     let hosts = [name.as_str(), &format!("*.{}", service.project)];
     let is_website = hosts.into_iter().any(|host| websites.contains(&(&service.project, host)));
     (!is_website && service.project.as_str() != DOMAIN).then_some(name)
@@ -147,14 +157,7 @@ mod tests {
         let with_port = |name, host: Option<&str>| {
             let mut service = service(name, name, 1, &[]);
             service.container.ports = vec![port.clone()];
-            let route = |host: &str| Route {
-                host: host.to_owned(),
-                path: "/".to_owned(),
-                websocket: false,
-                h2c: false,
-                https_off: false,
-                port: PORT,
-            };
+            let route = |host: &str| Route::new(host, "/", PORT);
             service.routes = host.map(route).into_iter().collect();
             service
         };

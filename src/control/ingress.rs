@@ -2,39 +2,94 @@
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddrV4};
+use std::num::NonZeroU16;
 use std::sync::Arc;
 use std::time::Duration;
 
 use mill_fsm::{Alloc, Cluster, Runnable};
-use mill_model::AllocId;
-use mill_model::ingress::{IngressPath, IngressTable, SealedCertificate};
+use mill_model::ingress::{IngressPath, IngressPort, IngressTable, SealedCertificate, SealedSecret};
+use mill_model::ports::Protocol;
 use mill_model::spec::Route;
+use mill_model::{AllocId, ServiceSpec, Workload};
 
 use crate::leader::DownNodes;
 use crate::services::{is_serving, port_address};
 
-/// The routes of all projects. One without a healthy replica is in the table, too: its visitors are told to come again.
+/// The routes and published ports of all projects. One without a healthy replica is in the table, too: its visitors are told to
+/// come again.
 pub fn table(cluster: &Cluster, down: &DownNodes) -> IngressTable {
     let certificates = &cluster.certificates;
     let acme_thumbprint = certificates.account.as_ref().map(|account| account.thumbprint.clone());
     let trusted_proxies = cluster.settings.trusted_proxies.clone();
     let mut table = IngressTable { acme_thumbprint, trusted_proxies, ..IngressTable::default() };
-    for (service, route) in cluster.routes() {
-        let replicas = cluster.allocs_of(&service).filter(|alloc| is_serving(alloc, down));
-        let replicas = replicas.filter_map(|alloc| address(cluster, alloc, route)).collect();
-        let host = table.hosts.entry(route.host.clone()).or_default();
-        let issued = certificates.hosts.get(&route.host).and_then(|host| host.issued.as_ref());
-        host.certificate = issued.map(|issued| SealedCertificate {
-            chain: Arc::clone(&issued.chain),
-            key: Arc::clone(&issued.sealed_key),
-        });
-        // A route moves to another service of its project once the service before has given it up.
-        host.paths.entry(route.path.clone()).or_insert_with(|| {
-            let Route { websocket, h2c, https_off, .. } = *route;
-            Arc::new(IngressPath { service, websocket, h2c, https_off, replicas })
-        });
+    for (service, spec) in cluster.served_services() {
+        for route in &spec.routes {
+            let host = table.hosts.entry(route.host.clone()).or_default();
+            host.certificate = certificates.shown(&route.host).map(|(name, issued)| SealedCertificate {
+                name: name.to_owned(),
+                chain: Arc::clone(&issued.chain),
+                key: Arc::clone(&issued.sealed_key),
+            });
+            // A route moves to another service of its project once the service before has given it up.
+            host.paths
+                .entry(route.path.clone())
+                .or_insert_with(|| path(cluster, down, &service, spec, route));
+        }
+        for published in &spec.listen {
+            table.ports.entry(published.at).or_insert_with(|| {
+                let port_in =
+                    |own: &ServiceSpec| Some(own.listen.iter().find(|own| own.at == published.at)?.port);
+                let replicas =
+                    replicas(cluster, down, &service, (published.port, published.at.protocol), port_in);
+                Arc::new(IngressPort { service: service.clone(), published: published.clone(), replicas })
+            });
+        }
     }
+    guard_early(cluster, down, &mut table);
     table
+}
+
+/// Adds the guards that deploys under way bring. Other routes change when the last replica is replaced, but the first new one may
+/// already have the pages that a guard is for.
+fn guard_early(cluster: &Cluster, down: &DownNodes, table: &mut IngressTable) {
+    for deploy in cluster.active_deploys().into_values() {
+        let routes =
+            deploy.target.services.iter().flat_map(|spec| spec.routes.iter().map(move |route| (spec, route)));
+        for (spec, route) in routes.filter(|(_, route)| route.rules.is_guarded()) {
+            let service = Workload { project: deploy.project.clone(), name: spec.name.clone() };
+            let Some(host) = table.hosts.get_mut(&route.host) else { continue };
+            if host
+                .find(&route.path)
+                .is_some_and(|open| open.service == service && !open.route.rules.is_guarded())
+            {
+                host.paths.insert(route.path.clone(), path(cluster, down, &service, spec, route));
+            }
+        }
+    }
+}
+
+fn path(
+    cluster: &Cluster,
+    down: &DownNodes,
+    service: &Workload,
+    spec: &ServiceSpec,
+    route: &Route,
+) -> Arc<IngressPath> {
+    let port_in = |own: &ServiceSpec| {
+        Some(own.routes.iter().find(|own| own.host == route.host && own.path == route.path)?.port)
+    };
+    let replicas = replicas(cluster, down, service, (route.port, Protocol::Tcp), port_in);
+    Arc::new(IngressPath {
+        users: users(cluster, spec, route),
+        ..IngressPath::new(service.clone(), route.clone(), replicas)
+    })
+}
+
+/// The secret with the users of a service's route, in the version that the service is deployed with.
+pub fn users(cluster: &Cluster, service: &ServiceSpec, route: &Route) -> Option<SealedSecret> {
+    let name = route.rules.basic_auth.as_deref()?;
+    let pin = service.container.pins.iter().find(|pin| pin.secret.name.as_str() == name)?;
+    Some(SealedSecret { label: pin.secret.to_string(), value: Arc::clone(&cluster.sealed(pin)?.sealed) })
 }
 
 /// A replica whose visitors are still waiting for answers when it has to stop.
@@ -46,44 +101,59 @@ pub struct DrainingReplica {
     pub timeout: Duration,
 }
 
-/// Returns how visitors reach a replica. `None`: no route leads to its service.
+/// Returns how visitors reach a replica. `None`: no route or published port leads to its service.
 pub fn draining(cluster: &Cluster, alloc: &AllocId) -> Option<DrainingReplica> {
     let alloc = cluster.allocs.get(alloc)?;
     let IpAddr::V4(node) = cluster.nodes.get(&alloc.node)?.address() else { return None };
     let timeout = cluster.runnables.get(&alloc.version.hash)?.container().stop.drain;
-    let has_route = cluster.routes().iter().any(|(service, _)| *service == alloc.workload);
+    let is_public = |spec: &ServiceSpec| !spec.routes.is_empty() || !spec.listen.is_empty();
+    let has_route =
+        cluster.served_services().iter().any(|(service, spec)| *service == alloc.workload && is_public(spec));
     let addresses = alloc.status.ports.iter().map(|port| port_address(node, port)).collect();
     has_route.then_some(DrainingReplica { addresses, timeout })
 }
 
-/// A replica's address for a route. During an update a new version may have its port elsewhere than the old one.
-fn address(cluster: &Cluster, alloc: &Alloc, route: &Route) -> Option<SocketAddrV4> {
-    let IpAddr::V4(node) = cluster.nodes.get(&alloc.node)?.address() else { return None };
-    let own = match cluster.runnables.get(&alloc.version.hash)? {
-        Runnable::Service(spec) => {
-            spec.routes.iter().find(|own| own.host == route.host && own.path == route.path)
-        }
-        Runnable::Task(_) => None,
+/// The addresses of a port at a service's healthy replicas. During an update a new version may have that port elsewhere than the
+/// old one: `port_in` tells where a version has it.
+fn replicas(
+    cluster: &Cluster,
+    down: &DownNodes,
+    service: &Workload,
+    (number, protocol): (NonZeroU16, Protocol),
+    port_in: impl Fn(&ServiceSpec) -> Option<NonZeroU16>,
+) -> BTreeSet<SocketAddrV4> {
+    let address = |alloc: &Arc<Alloc>| {
+        let IpAddr::V4(node) = cluster.nodes.get(&alloc.node)?.address() else { return None };
+        let own = match cluster.runnables.get(&alloc.version.hash)? {
+            Runnable::Service(spec) => port_in(spec),
+            Runnable::Task(_) => None,
+        };
+        let has = |number| {
+            alloc
+                .status
+                .ports
+                .iter()
+                .find(|port| port.declared.number == number && port.declared.protocol == protocol)
+        };
+        Some(port_address(node, own.and_then(has).or_else(|| has(number))?))
     };
-    let has = |number| alloc.status.ports.iter().find(|port| port.declared.number == number);
-    let port = own.and_then(|own| has(own.port)).or_else(|| has(route.port))?;
-    Some(port_address(node, port))
+    cluster.allocs_of(service).filter(|alloc| is_serving(alloc, down)).filter_map(address).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use mill_fsm::DeployKind;
-    use mill_model::ports::{Port, Protocol};
+    use mill_model::ports::Port;
+    use mill_model::route::{NodePort, PublishedPort};
 
     use super::*;
     use crate::leader::tests::{World, project, service};
 
-    fn web(image: &str, port: u16) -> mill_model::ServiceSpec {
+    fn web(image: &str, port: u16) -> ServiceSpec {
         let mut web = service("web", image, 2, &[]);
         let number = port.try_into().unwrap();
         web.container.ports = vec![Port { name: None, number, protocol: Protocol::Tcp }];
-        let (host, path) = ("shop.test".to_owned(), "/".to_owned());
-        web.routes = vec![Route { host, path, websocket: true, h2c: false, https_off: false, port: number }];
+        web.routes = vec![Route::new("shop.test", "/", number)];
         web
     }
 
@@ -106,5 +176,44 @@ mod tests {
         world.begin(&project("shop", vec![web("v2", 8080)], vec![]), DeployKind::Deploy);
         world.settle("shop/web");
         assert_eq!(found(&world, &DownNodes::new()), Some(2));
+    }
+
+    #[test]
+    fn routes_and_published_ports_lead_to_the_port_that_they_name_now() {
+        let mut world = World::new();
+        let mut dns = web("v1", 53);
+        let (number, other) = (53.try_into().unwrap(), 8080.try_into().unwrap());
+        let port = |number, protocol| Port { name: None, number, protocol };
+        dns.container.ports =
+            vec![port(number, Protocol::Udp), port(number, Protocol::Tcp), port(other, Protocol::Tcp)];
+        let at = NodePort { number, protocol: Protocol::Udp };
+        dns.listen = vec![PublishedPort { at, port: number, loopback: false, allow_networks: vec![] }];
+        for (routed, index) in [(number, 1), (other, 2)] {
+            dns.routes[0].port = routed;
+            world.begin(&project("shop", vec![dns.clone()], vec![]), DeployKind::Deploy);
+            world.settle("shop/web");
+            let mapped = |index: usize| -> BTreeSet<u16> {
+                world.cluster.allocs.values().map(|alloc| alloc.status.ports[index].mapped.get()).collect()
+            };
+            let ports = |replicas: &BTreeSet<SocketAddrV4>| replicas.iter().map(SocketAddrV4::port).collect();
+            let table = table(&world.cluster, &DownNodes::new());
+            assert_eq!(mapped(0), ports(&table.ports[&at].replicas));
+            assert_eq!(mapped(index), ports(&table.find("shop.test", "/").unwrap().replicas), "{routed}");
+        }
+    }
+
+    #[test]
+    fn new_guard_holds_before_the_first_new_replica_serves() {
+        let mut world = World::new();
+        world.begin(&project("shop", vec![web("v1", 3000)], vec![]), DeployKind::Deploy);
+        world.settle("shop/web");
+        let mut next = web("v2", 3000);
+        let mut admin = Route::new("shop.test", "/admin", next.routes[0].port);
+        admin.rules.allow_networks = vec!["10.0.0.0/8".parse().unwrap()];
+        next.routes.push(admin);
+        world.begin(&project("shop", vec![next], vec![]), DeployKind::Deploy);
+        let table = table(&world.cluster, &DownNodes::new());
+        let is_guarded = |path| table.find("shop.test", path).unwrap().route.rules.is_guarded();
+        assert_eq!((is_guarded("/"), is_guarded("/admin/users")), (false, true));
     }
 }

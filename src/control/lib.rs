@@ -7,6 +7,7 @@ pub mod certificates;
 pub mod dispatch;
 pub mod dns;
 pub mod ingress;
+pub mod isolation;
 pub mod leader;
 pub mod members;
 pub mod node;

@@ -7,13 +7,17 @@
 //!   certificate is ordered anew.
 //! - **A certificate is kept until it expires, also without a route.** A project that is deployed again needs no new one, and ACME
 //!   servers limit how many they issue for a host.
+//! - **A certificate of the operator's stays until it is removed**, and none is ordered in its place: an issuer that wasn't
+//!   chosen for a host would publish its name.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 
 use imbl::OrdMap;
 use mill_model::Timestamp;
 use mill_model::issuer::Issuer;
+use mill_model::route::wildcard_above;
 
 use crate::cluster::Cluster;
 
@@ -23,7 +27,48 @@ pub struct Certificates {
     pub issuer: Issuer,
     /// The cluster's account with the issuer; `None`: it has none yet.
     pub account: Option<AcmeAccount>,
+    /// The key of the issuer's external account.
+    pub external_key: Option<ExternalKey>,
     pub hosts: OrdMap<String, HostCertificate>,
+}
+
+impl Certificates {
+    /// The certificate that is shown for a route's host, with the name under which it is kept. One of the operator's comes first,
+    /// also if it is for the wildcard above.
+    pub fn shown(&self, host: &str) -> Option<(&str, &IssuedCertificate)> {
+        let issued = |name: &str| {
+            let (name, known) = self.hosts.get_key_value(name)?;
+            Some((name.as_str(), known.issued.as_ref()?))
+        };
+        let exact = issued(host);
+        let above = || issued(&wildcard_above(host)?).filter(|(_, issued)| issued.is_own);
+        exact.filter(|(_, issued)| issued.is_own).or_else(above).or(exact)
+    }
+}
+
+/// The key of an account with the issuer's operator (RFC 8555 §7.3.4).
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ExternalKey {
+    /// Encrypted with the cluster key.
+    pub sealed: Arc<[u8]>,
+    /// True if that is the previous cluster key.
+    pub has_old_key: bool,
+}
+
+impl ExternalKey {
+    /// Its name among the keys of certificates. No host has it.
+    pub const NAME: &str = "external account";
+}
+
+/// A certificate that the operator adds.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct OwnCertificate {
+    /// PEM, the hosts' own certificate first.
+    pub chain: Arc<str>,
+    pub from: Timestamp,
+    pub until: Timestamp,
+    /// Its private key, encrypted for each of its hosts.
+    pub keys: BTreeMap<String, Arc<[u8]>>,
 }
 
 /// An account with an ACME server.
@@ -49,7 +94,7 @@ pub struct HostCertificate {
     pub failure: Option<OrderFailure>,
 }
 
-/// A certificate that an ACME server has issued.
+/// A certificate that an ACME server has issued, or the operator has added.
 #[derive(Clone, PartialEq, Eq)]
 pub struct IssuedCertificate {
     /// PEM, the host's own certificate first.
@@ -63,6 +108,26 @@ pub struct IssuedCertificate {
     pub is_due: bool,
     /// True if the certificate's key is encrypted with the previous cluster key.
     pub has_old_key: bool,
+    /// True if the operator has added it.
+    pub is_own: bool,
+    /// The time at which its issuer wants it replaced (RFC 9773). `None`: it hasn't said so.
+    pub renew_at: Option<Timestamp>,
+}
+
+impl IssuedCertificate {
+    /// A certificate that an ACME server has just issued.
+    pub const fn new(chain: Arc<str>, sealed_key: Arc<[u8]>, from: Timestamp, until: Timestamp) -> Self {
+        Self {
+            chain,
+            sealed_key,
+            from,
+            until,
+            is_due: false,
+            has_old_key: false,
+            is_own: false,
+            renew_at: None,
+        }
+    }
 }
 
 impl fmt::Debug for IssuedCertificate {
@@ -91,7 +156,7 @@ pub struct FinishedOrder {
 
 impl Cluster {
     /// The hosts that routes name.
-    pub fn routed_hosts(&self) -> std::collections::BTreeSet<&str> {
+    pub fn routed_hosts(&self) -> BTreeSet<&str> {
         self.routes().into_iter().map(|(_, route)| route.host.as_str()).collect()
     }
 }

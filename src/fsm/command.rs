@@ -12,7 +12,7 @@ use mill_model::{
 
 use crate::access::Author;
 use crate::alloc::{StopReason, Version};
-use crate::certificate::{AcmeAccount, FinishedOrder};
+use crate::certificate::{AcmeAccount, ExternalKey, FinishedOrder, OwnCertificate};
 use crate::deploy::{DeployKind, Outcome, StepReason, StepState};
 use crate::idempotency::IdempotencyKey;
 use crate::keys::{KeyRotation, ResealedValues};
@@ -172,8 +172,21 @@ pub enum Command {
     DeleteVolume(VolumeId),
     /// Forgets a deleted volume: its node has removed the data.
     ForgetVolume(VolumeId),
-    /// Has certificates issued by another ACME server.
-    SetIssuer(Issuer),
+    /// Has certificates issued by another ACME server. The key is that of its external account.
+    SetIssuer(Issuer, Option<ExternalKey>),
+    /// Has a certificate of the operator's shown for its hosts.
+    AddCertificate(OwnCertificate),
+    /// Forgets the operator's certificate for a host. Its other hosts keep it.
+    RemoveCertificate {
+        host: String,
+    },
+    /// Records the time at which an issuer wants a host's certificate replaced.
+    ScheduleRenewal {
+        host: String,
+        /// The end of the certificate that is meant.
+        until: Timestamp,
+        at: Timestamp,
+    },
     /// Gives the cluster an account with its issuer.
     SetAcmeAccount {
         /// The issuer's directory.

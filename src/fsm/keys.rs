@@ -88,7 +88,7 @@ pub struct ResealedValues {
     pub secrets: Vec<(SecretId, u32, Vec<u8>)>,
     /// Passwords of registries.
     pub logins: Vec<(RegistryHost, Vec<u8>)>,
-    /// Private keys of certificates, by their hosts.
+    /// Private keys of certificates, by their hosts, and the key of the issuer's external account.
     pub certificates: Vec<(String, Vec<u8>)>,
 }
 

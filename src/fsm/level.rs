@@ -4,6 +4,7 @@
 //! an entry above its own level stops applying. When all members know a higher one, their leader raises it by an entry
 //! ([`crate::Command::RaiseLevel`]): from there on every node that applies the log goes by the new rules.
 
+use mill_model::route::{ANY_HOST, Route};
 use mill_model::spec::Probe;
 use mill_model::{AllocStatus, ContainerSpec, Failure, Role, Roles, ServiceSpec};
 
@@ -27,7 +28,9 @@ use crate::deploy::StepReason;
 /// 8. Hosts that belong to one project; events about certificates; own issuers that are set again get a new account;
 ///    addresses that removed services had.
 /// 9. Trusted proxies; routes without HTTPS.
-pub const LEVEL: u32 = 9;
+/// 10. Rules of routes; routes for any host; published ports; services that not all may reach; certificates of the operator's,
+///     external accounts, DNS hooks and issuers' times for renewal.
+pub const LEVEL: u32 = 10;
 
 /// The first at which a node may say what it is known by in the mesh.
 pub const MESH_KEYS: u32 = 4;
@@ -82,6 +85,12 @@ pub const NEW_ACCOUNTS: u32 = 8;
 /// From which on the settings name trusted proxies, and a route can do without HTTPS.
 pub const PROXIES: u32 = 9;
 
+/// From which on routes have rules, ports are published and services are closed. Nodes below it would let everybody in.
+pub const ACCESS_RULES: u32 = 10;
+
+/// From which on certificates come by other ways than HTTP-01, and are renewed when their issuer says so.
+pub const CERTIFICATE_SOURCES: u32 = 10;
+
 /// Levels before this one have no cluster any more: what they know isn't told apart from it.
 const OLDEST: u32 = 2;
 
@@ -89,6 +98,12 @@ impl Command {
     /// The lowest level that understands it. A leader doesn't propose what is above its cluster's.
     pub fn level(&self) -> u32 {
         match self {
+            Self::BeginDeploy { target, .. } if target.services.iter().any(has_access_rules) => ACCESS_RULES,
+            Self::ChangeSettings(change) if change.isolate.is_some() => ACCESS_RULES,
+            Self::SetIssuer(issuer, key) if key.is_some() || issuer.dns_hook.is_some() => CERTIFICATE_SOURCES,
+            Self::AddCertificate(_) | Self::RemoveCertificate { .. } | Self::ScheduleRenewal { .. } => {
+                CERTIFICATE_SOURCES
+            }
             Self::RegisterNode(facts) if !facts.allowed.is_empty() => PRIVILEGES,
             Self::AdmitNode(new) if new.token.is_some() => JOIN_USES,
             Self::CreateToken(new) if new.uses.is_some() => JOIN_USES,
@@ -99,7 +114,7 @@ impl Command {
             | Self::MoveReplica(_)
             | Self::EndRebalance(_) => REBALANCE,
             Self::StopAllocs { reason: StopReason::Moved, .. } => REBALANCE,
-            Self::SetIssuer(_) | Self::SetAcmeAccount { .. } | Self::FinishOrder(_) => ROUTES,
+            Self::SetIssuer(..) | Self::SetAcmeAccount { .. } | Self::FinishOrder(_) => ROUTES,
             Self::BeginDeploy { target, .. } if target.services.iter().any(has_route_without_https) => {
                 PROXIES
             }
@@ -144,6 +159,11 @@ impl Command {
 
 fn has_volume(container: &ContainerSpec) -> bool {
     container.persistent_volumes().next().is_some()
+}
+
+fn has_access_rules(service: &ServiceSpec) -> bool {
+    let is_new = |route: &Route| !route.rules.is_empty() || route.host == ANY_HOST;
+    service.routes.iter().any(is_new) || !service.listen.is_empty() || !service.allow.is_empty()
 }
 
 fn has_route_without_https(service: &ServiceSpec) -> bool {

@@ -163,6 +163,15 @@ pub enum Rejected {
         /// A service that has a route there.
         by: Workload,
     },
+    /// Another project publishes a port of the nodes.
+    #[error("port {port} is published by `{by}`")]
+    PortTaken { port: mill_model::route::NodePort, by: Workload },
+    #[error("a cluster publishes at most {} ports", mill_model::limits::PUBLISHED_PORTS_MAX)]
+    TooManyPorts,
+    #[error("added certificates are for at most {} hosts", mill_model::limits::OWN_CERTIFICATE_NAMES_MAX)]
+    TooManyCertificates,
+    #[error("no certificate was added for `{0}`")]
+    NoSuchCertificate(String),
     /// Every address of services is taken.
     #[error("the services' network {network} has no address left")]
     ServicesFull { network: ipnet::Ipv4Net },

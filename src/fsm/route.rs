@@ -1,4 +1,4 @@
-//! Routes: which requests from outside go to which service.
+//! Routes and published ports: which requests from outside go to which service.
 //!
 //! # Why
 //! - **A project can't take the route of another one.** Otherwise its deploy could direct the other's visitors to itself.
@@ -8,7 +8,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use mill_model::ingress::covers;
-use mill_model::spec::Route;
+use mill_model::limits::PUBLISHED_PORTS_MAX;
+use mill_model::route::{NodePort, Route, wildcard_above};
 use mill_model::{ProjectName, ProjectSpec, ServiceSpec, Workload};
 
 use crate::cluster::Cluster;
@@ -19,21 +20,29 @@ use crate::rejected::Rejected;
 type RouteKey = (String, String);
 
 impl Cluster {
-    /// The routes that are served, with their services. A new service has its routes as soon as its deploy begins, and a changed
-    /// one gets other routes when its replicas are replaced.
-    pub fn routes(&self) -> Vec<(Workload, &Route)> {
+    /// The services as they are reached. A new one counts as soon as its deploy begins, and a changed one gets other routes and
+    /// rules when its replicas are replaced.
+    pub fn served_services(&self) -> Vec<(Workload, &ServiceSpec)> {
         let active = self.active_deploys();
-        let mut routes = vec![];
+        let mut services = vec![];
         for project in self.projects.values() {
             let present = project.services.values().map(|service| service.spec.as_ref());
             let target = active.get(&project.name).map(|deploy| deploy.target.services.as_slice());
             let is_new = |spec: &&ServiceSpec| !project.services.contains_key(&spec.name);
-            for spec in present.chain(target.unwrap_or_default().iter().filter(is_new)) {
-                let service = Workload { project: project.name.clone(), name: spec.name.clone() };
-                routes.extend(spec.routes.iter().map(|route| (service.clone(), route)));
-            }
+            let all = present.chain(target.unwrap_or_default().iter().filter(is_new));
+            let name =
+                |spec: &ServiceSpec| Workload { project: project.name.clone(), name: spec.name.clone() };
+            services.extend(all.map(|spec| (name(spec), spec)));
         }
-        routes
+        services
+    }
+
+    /// The routes that are served, with their services.
+    pub fn routes(&self) -> Vec<(Workload, &Route)> {
+        let services = self.served_services().into_iter();
+        services
+            .flat_map(|(service, spec)| spec.routes.iter().map(move |route| (service.clone(), route)))
+            .collect()
     }
 
     /// The routes that other projects have, will have after a deploy, or would have again if that fails.
@@ -69,8 +78,8 @@ impl Cluster {
         found
     }
 
-    /// All routes that projects have, will have after a deploy, or would have again if that fails.
-    fn claimed_routes(&self) -> BTreeMap<RouteKey, Workload> {
+    /// All services that projects have, will have after a deploy, or would have again if that fails.
+    fn claimed_services(&self) -> impl Iterator<Item = (Workload, &ServiceSpec)> {
         let present = self.projects.values().flat_map(|project| {
             project.services.values().map(|service| (&project.name, service.spec.as_ref()))
         });
@@ -80,11 +89,37 @@ impl Cluster {
         let before = deploys().flat_map(|deploy| {
             deploy.before.values().map(|service| (&deploy.project, service.spec.as_ref()))
         });
-        let routes = present.chain(coming).chain(before).flat_map(|(owner, spec)| {
-            let service = Workload { project: owner.clone(), name: spec.name.clone() };
+        let all = present.chain(coming).chain(before);
+        all.map(|(owner, spec)| (Workload { project: owner.clone(), name: spec.name.clone() }, spec))
+    }
+
+    fn claimed_routes(&self) -> BTreeMap<RouteKey, Workload> {
+        let routes = self.claimed_services().flat_map(|(service, spec)| {
             spec.routes.iter().map(move |route| ((route.host.clone(), route.path.clone()), service.clone()))
         });
         routes.collect()
+    }
+
+    /// Checks the ports that a new config publishes.
+    ///
+    /// # Errors
+    /// [`Rejected::PortTaken`], [`Rejected::TooManyPorts`]
+    pub fn check_published_ports(&self, target: &ProjectSpec) -> Result<(), Rejected> {
+        let wanted = target.services.iter().flat_map(|service| &service.listen);
+        let mut all: BTreeSet<NodePort> = wanted.map(|published| published.at).collect();
+        if all.is_empty() {
+            return Ok(());
+        }
+        let wanted = all.clone();
+        for (by, spec) in self.claimed_services().filter(|(service, _)| service.project != target.name) {
+            for port in spec.listen.iter().map(|published| published.at) {
+                if wanted.contains(&port) {
+                    return Err(Rejected::PortTaken { port, by });
+                }
+                all.insert(port);
+            }
+        }
+        if all.len() > PUBLISHED_PORTS_MAX { Err(Rejected::TooManyPorts) } else { Ok(()) }
     }
 
     /// Checks the routes of a new config. `deployer_projects` are the projects that its deployer may deploy; `None`: all.
@@ -152,14 +187,12 @@ fn neighbour<'a>(
         .map(|((other, _), service)| (other.as_str(), *service))
 }
 
-/// The wildcard that covers a host: it stands for one label.
-fn wildcard_above(host: &str) -> Option<String> {
-    host.split_once('.').map(|(_, rest)| format!("*.{rest}"))
-}
-
 #[cfg(test)]
 pub(crate) mod tests {
     use std::sync::Arc;
+
+    use mill_model::ports::Protocol;
+    use mill_model::route::PublishedPort;
 
     use super::*;
     use crate::tests::{apply, bootstrapped};
@@ -173,10 +206,7 @@ pub(crate) mod tests {
     ) -> Result<CommandOutput, Rejected> {
         let mut web = ServiceSpec::new("web".parse().unwrap(), "r.test/app:v1".parse().unwrap());
         let port = 80.try_into().unwrap();
-        let route = |(host, path): &(&str, &str)| {
-            let (host, path) = ((*host).to_owned(), (*path).to_owned());
-            Route { host, path, websocket: false, h2c: false, https_off: false, port }
-        };
+        let route = |(host, path): &(&str, &str)| Route::new(host, path, port);
         web.routes = routes.iter().map(route).collect();
         let target =
             Arc::new(ProjectSpec { name: project.parse().unwrap(), services: vec![web], tasks: vec![] });
@@ -238,15 +268,7 @@ pub(crate) mod tests {
         let taken = |project: &str, host: &str, path: &str| {
             let mut target = ProjectSpec { name: project.parse().unwrap(), services: vec![], tasks: vec![] };
             let mut web = ServiceSpec::new("web".parse().unwrap(), "r.test/app:v1".parse().unwrap());
-            let (host, path) = (host.to_owned(), path.to_owned());
-            web.routes = vec![Route {
-                host,
-                path,
-                websocket: false,
-                h2c: false,
-                https_off: false,
-                port: 80.try_into().unwrap(),
-            }];
+            web.routes = vec![Route::new(host, path, 80.try_into().unwrap())];
             target.services.push(web);
             let deployer_projects = [target.name.clone()].into();
             assert_eq!(cluster.check_hosts(&target, None), Ok(()), "who may deploy all may share hosts");
@@ -266,8 +288,39 @@ pub(crate) mod tests {
             ("shop", "blog.test", "/", true),
             ("shop", "*.test", "/", true),
             ("news", "*.shop.test", "/", true),
+            ("news", "*", "/", false),
         ] {
             assert_eq!(taken(project, host, path), is_taken, "{project} takes {host}{path}");
         }
+    }
+
+    #[test]
+    fn published_port_belongs_to_one_project() {
+        let mut cluster = bootstrapped();
+        let mut publish = |project: &str, numbers: std::ops::Range<u16>, protocol| {
+            let mut db = ServiceSpec::new("db".parse().unwrap(), "r.test/db:v1".parse().unwrap());
+            let published = |number: u16| {
+                let at = NodePort { number: number.try_into().unwrap(), protocol };
+                PublishedPort { at, port: at.number, loopback: false, allow_networks: vec![] }
+            };
+            db.listen = numbers.map(published).collect();
+            let target =
+                Arc::new(ProjectSpec { name: project.parse().unwrap(), services: vec![db], tasks: vec![] });
+            let (project, kind, by) = (target.name.clone(), DeployKind::Deploy, String::new());
+            let command =
+                Command::BeginDeploy { project, kind, target, replace: false, by, deployer_projects: None };
+            apply(&mut cluster, 3, command).map(drop).map_err(|rejected| rejected.to_string())
+        };
+        publish("shop", 53..54, Protocol::Tcp).unwrap();
+        publish("shop", 53..55, Protocol::Tcp).unwrap();
+        publish("blog", 53..54, Protocol::Udp).unwrap();
+        assert_eq!(
+            publish("blog", 54..55, Protocol::Tcp).unwrap_err(),
+            "port 54/tcp is published by `shop/db`"
+        );
+        assert_eq!(
+            publish("game", 1000..1238, Protocol::Udp).unwrap_err(),
+            "a cluster publishes at most 240 ports"
+        );
     }
 }

@@ -34,6 +34,7 @@ impl Cluster {
         seen.once.clear();
         seen.registries.clear();
         Arc::make_mut(&mut seen.certificates).account = None;
+        Arc::make_mut(&mut seen.certificates).external_key = None;
         seen.ca_key = None;
         seen.keys = SharedKeys::default();
         if role.only().is_some() {
@@ -65,7 +66,9 @@ impl Cluster {
         self.former_addresses =
             self.former_addresses.iter().filter(|(workload, _)| sees(&workload.project)).cloned().collect();
         self.volumes = kept(&self.volumes, |id, _| sees(&id.project));
-        let routed: BTreeSet<String> = self.routed_hosts().into_iter().map(str::to_owned).collect();
+        let hosts = self.routed_hosts().into_iter();
+        let names = hosts.flat_map(|host| [Some(host), self.certificates.shown(host).map(|(name, _)| name)]);
+        let routed: BTreeSet<String> = names.flatten().map(str::to_owned).collect();
         let certificates = Arc::make_mut(&mut self.certificates);
         certificates.hosts = kept(&certificates.hosts, |host, _| routed.contains(host));
         self.prune_runnables();

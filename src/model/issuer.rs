@@ -14,6 +14,12 @@ pub struct Issuer {
     /// An e-mail address to which the server may write.
     #[serde(default)]
     pub contact: Option<String>,
+    /// Key id of the account with the server's operator that the cluster's account is bound to (RFC 8555 §7.3.4).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub external_account: Option<String>,
+    /// Path of the program on the nodes that sets DNS records, by which wildcards prove themselves.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub dns_hook: Option<String>,
 }
 
 impl Issuer {
@@ -28,6 +34,12 @@ impl Issuer {
 
 impl Default for Issuer {
     fn default() -> Self {
-        Self { directory: Self::LETS_ENCRYPT.to_owned(), ca: None, contact: None }
+        Self {
+            directory: Self::LETS_ENCRYPT.to_owned(),
+            ca: None,
+            contact: None,
+            external_account: None,
+            dns_hook: None,
+        }
     }
 }

@@ -78,6 +78,38 @@ pub const CPU_MILLIS_MIN: u32 = 10;
 /// together stay well below the files that the plane may open (`LimitNOFILE` of its unit).
 pub const INGRESS_CONNECTIONS_MAX: usize = 20_000;
 
+/// Ports that the services of a cluster may publish. A plane passes all its sockets on in one message, which holds 253.
+pub const PUBLISHED_PORTS_MAX: usize = 240;
+
+/// Entries of each list in a route or of `allow`. Each request is held against all of them.
+pub const RULE_ENTRIES_MAX: usize = 100;
+
+/// Bytes of a header's value or a redirect's target in a config: what common servers take for a line.
+pub const HEADER_VALUE_BYTES_MAX: usize = 8 << 10;
+
+/// Longest time for which browsers may be told to refuse plain HTTP: the two years that their preload lists recommend.
+pub const HSTS_MAX: std::time::Duration = std::time::Duration::from_hours(2 * 8766);
+
+/// Clients whose rate of requests a node remembers: 6 MB. Further ones aren't limited until others have paused.
+pub const RATE_LIMITED_CLIENTS_MAX: usize = 100_000;
+
+/// Responses that a node compresses at a time, with 300 KB of state each. Further ones are sent as they are.
+pub const COMPRESSED_RESPONSES_MAX: usize = 256;
+
+/// Lines per second in a node's access log: a third of what journald takes of one service by default.
+pub const ACCESS_LOG_LINES_PER_SECOND: u32 = 100;
+
+/// Clients of a node's published UDP ports, each with a socket. The ports have equal shares, in which a new client takes the
+/// place of the longest silent.
+pub const UDP_CLIENTS_MAX: usize = 8192;
+
+/// Host names in one certificate of the operator's, as Let's Encrypt limits its own, and in all of them.
+pub const CERTIFICATE_NAMES_MAX: usize = 100;
+pub const OWN_CERTIFICATE_NAMES_MAX: usize = 500;
+
+/// Bytes of such a certificate with its chain, or of its key: several times what RSA with 4,096 bits needs.
+pub const CERTIFICATE_BYTES_MAX: usize = 32 << 10;
+
 /// Bytes of a request's head at the ingress: browsers send up to 4 KiB for each cookie, and some sites have a dozen.
 pub const INGRESS_HEAD_BYTES_MAX: usize = 64 << 10;
 

@@ -15,11 +15,19 @@ pub struct ClusterSettings {
     #[serde(default)]
     #[schemars(with = "Vec<String>")]
     pub trusted_proxies: Vec<IpNet>,
+    /// True if a service without `allow` is reached only from its own project.
+    #[serde(default)]
+    pub isolate: bool,
 }
 
 impl Default for ClusterSettings {
     fn default() -> Self {
-        Self { placement: PlacementPolicy::default(), rebalance: true, trusted_proxies: vec![] }
+        Self {
+            placement: PlacementPolicy::default(),
+            rebalance: true,
+            trusted_proxies: vec![],
+            isolate: false,
+        }
     }
 }
 
@@ -31,6 +39,7 @@ impl ClusterSettings {
             placement: change.placement.unwrap_or(self.placement),
             rebalance: change.rebalance.unwrap_or(self.rebalance),
             trusted_proxies: change.trusted_proxies.as_ref().unwrap_or(&self.trusted_proxies).clone(),
+            isolate: change.isolate.unwrap_or(self.isolate),
         }
     }
 }
@@ -58,4 +67,6 @@ pub struct SettingsChange {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Option<Vec<String>>")]
     pub trusted_proxies: Option<Vec<IpNet>>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub isolate: Option<bool>,
 }

@@ -10,9 +10,12 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::image::ImageRef;
+use crate::isolation::Callers;
 use crate::names::{ProjectName, VolumeName, WorkloadName};
 use crate::ports::Port;
 use crate::resources::{Bytes, Resources};
+use crate::route::PublishedPort;
+pub use crate::route::Route;
 use crate::secret::Pin;
 use crate::status_codes::StatusCodes;
 use crate::template::{Part, ServiceRef, Template};
@@ -42,6 +45,14 @@ pub struct ServiceSpec {
     pub health: Option<HealthCheck>,
     /// Routes by which ingress sends requests to the service.
     pub routes: Vec<Route>,
+    /// Ports that every node opens for the service.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub listen: Vec<PublishedPort>,
+    /// Services and tasks that may reach it, beside its own replicas: `shop/web`, `shop/*` or `*/*`. Empty: the cluster's setting
+    /// `isolate` decides.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(with = "Vec<String>")]
+    pub allow: Vec<Callers>,
     /// Settings for replacing an old version by a new one.
     pub update: Update,
     /// Workloads that must be healthy, or have succeeded, before this one is started in a deploy.
@@ -173,24 +184,6 @@ pub enum Probe {
         /// Declared port that the probe connects to.
         port: NonZeroU16,
     },
-}
-
-/// A rule of the ingress.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct Route {
-    /// Host name, lower case; the first label may be `*`.
-    pub host: String,
-    /// Path prefix, cut at `/` borders.
-    pub path: String,
-    /// True if connections may be upgraded to WebSocket.
-    pub websocket: bool,
-    /// True if the service speaks HTTP/2 without TLS (gRPC).
-    pub h2c: bool,
-    /// True if requests by HTTP aren't redirected, and the route needs no certificate.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub https_off: bool,
-    /// Declared port that gets the requests.
-    pub port: NonZeroU16,
 }
 
 /// A directory of a container that isn't its image's.
@@ -350,6 +343,8 @@ impl ServiceSpec {
             replicas: 1,
             health: None,
             routes: vec![],
+            listen: vec![],
+            allow: vec![],
             update: Update::default(),
             depends_on: vec![],
             place: vec![],

@@ -161,6 +161,16 @@ pub struct Timings {
     pub acme_request_deadline: Duration,
     /// Time limit for a certificate order. Meanwhile the server sends requests to the host from several places.
     pub acme_order_deadline: Duration,
+    /// Time limit for the program that sets a DNS record. Providers take up to some minutes until all their servers have it.
+    pub dns_hook_deadline: Duration,
+    /// Shortest and longest pause between two questions to an issuer for the time to renew a certificate (RFC 9773 §4.3.2).
+    pub renewal_info_pauses: [Duration; 2],
+    /// Time before the end of an operator's own certificate from which on there is a warning: enough to buy another.
+    pub own_certificate_warning: Duration,
+    /// Time for which refused connections of containers are shown: until an operator who looks in the morning has seen them.
+    pub refusals_shown_for: Duration,
+    /// Time for which a silent client of a published UDP port keeps its replica: that of Linux' connection tracking.
+    pub udp_client_idle: Duration,
     /// Pause before a step of an order: by then all nodes have the route.
     pub certificate_rest: Duration,
     /// Interval at which the leader checks for certificates that are due for renewal.

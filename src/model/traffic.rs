@@ -1,11 +1,23 @@
 //! Requests that the ingress has answered for a service.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
+
+use crate::names::Workload;
 
 /// Upper ends of the classes by which requests are counted, in milliseconds: the usual ones of Prometheus.
 pub const DURATIONS_MS: [u32; 11] = [5, 10, 25, 50, 100, 250, 500, 1000, 2500, 5000, 10_000];
 
-/// Traffic counters since the start of the ingress.
+/// The counts of a node's ingress.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct IngressTraffic {
+    /// Since its start, by service.
+    pub services: BTreeMap<Workload, Traffic>,
+    /// Within the last minute, by the host and path of a route.
+    pub routes: BTreeMap<String, Traffic>,
+}
+
+/// Counts of responses.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Traffic {
     /// Responses by the first digit of their status, from 1 to 5.

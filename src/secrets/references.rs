@@ -6,9 +6,11 @@ use mill_model::spec::{HealthCheck, Probe};
 use mill_model::template::{Part, Template};
 use mill_model::{ContainerSpec, SecretName, ServiceSpec, TaskSpec};
 
-/// The secrets that a service's containers are made with.
+/// The secrets that a service's containers are made with, and those with the users of its routes.
 pub fn names_of_service(spec: &ServiceSpec) -> BTreeSet<SecretName> {
-    names(&spec.container, spec.health.as_ref())
+    let users =
+        spec.routes.iter().filter_map(|route| SecretName::new(route.rules.basic_auth.as_deref()?).ok());
+    names(&spec.container, spec.health.as_ref()).into_iter().chain(users).collect()
 }
 
 /// The secrets that a task's container is made with.

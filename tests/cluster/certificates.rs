@@ -5,6 +5,7 @@ use std::time::SystemTime;
 use mill_api::certs::{Certificate, Owner, RotateCa};
 use mill_api::client::{Address, StreamEvent};
 use mill_api::daemon::InitRequest;
+use mill_api::routes::{ExternalAccount, SetIssuer};
 use mill_api::tokens::CreateToken;
 use mill_api::trust::Trust;
 use mill_api::{Api, ClientError, Code, Token};
@@ -161,4 +162,50 @@ async fn website_gets_a_certificate_also_from_a_server_that_was_set_up_anew() {
     let about: Vec<&str> = about.into_iter().filter(|kind| kind.starts_with("certificate")).collect();
     let pair = ["certificate_failed", "certificate_issued"];
     assert_eq!(about, [pair, pair].concat());
+}
+
+#[tokio::test(start_paused = true)]
+async fn certificate_is_replaced_early_when_its_issuer_asks_for_that() {
+    let machine = TestNode::with_cluster("node-1", 1).await;
+    machine.deploy("project \"shop\"\nservice \"web\" { image \"web:1\"; port 80; route \"a.com\" }").await;
+    let scheduled = async |number: usize| {
+        until("the issuer has named a time", async || {
+            let cluster = machine.cluster();
+            let issued = cluster.certificates.shown("a.com").map(|(_, issued)| issued);
+            let is_it = issued.is_some_and(|issued| {
+                issued.renew_at.is_some() && issued.chain.contains(&number.to_string())
+            });
+            if is_it { Ok(()) } else { Err(format!("{issued:?}")) }
+        })
+        .await;
+    };
+    scheduled(1).await;
+    pass(timings().renewal_info_pauses[0] * 2).await;
+    assert_eq!(machine.acme.orders().len(), 1);
+    machine.acme.recall("certificate 1 of a.com");
+    pass(timings().renewal_info_pauses[0]).await;
+    scheduled(2).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn order_with_options_that_were_corrected_since_counts_as_no_failure() {
+    let machine = TestNode::with_cluster("node-1", 1).await;
+    let set_issuer = async |key: &str| {
+        // The fake's key is the account's id.
+        let external_account = Some(ExternalAccount { key_id: "ops".to_owned(), key: key.to_owned() });
+        let directory = "https://ca.test/directory".to_owned();
+        let issuer = SetIssuer { directory, ca: None, contact: None, external_account, dns_hook: None };
+        machine.api().set_issuer(&issuer).await.unwrap();
+    };
+    machine.acme.refuse(Some("not yet"));
+    machine.deploy("project \"shop\"\nservice \"web\" { image \"web:1\"; port 80; route \"a.com\" }").await;
+    until("an order has failed", async || machine.acme.orders().pop().ok_or_else(String::new)).await;
+    pass(secs(1)).await;
+    machine.acme.refuse(None);
+    set_issuer("d3Jvbmc").await;
+    pass(timings().certificate_rest / 2).await;
+    set_issuer("b3Bz").await;
+    pass(timings().certificate_rest * 5).await;
+    let certificates = &machine.cluster().certificates;
+    assert!(certificates.shown("a.com").is_some(), "{certificates:?}");
 }

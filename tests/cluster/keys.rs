@@ -5,6 +5,7 @@ use std::path::Path;
 
 use mill_api::Api;
 use mill_api::nodes::RemoveQuery;
+use mill_api::routes::{ExternalAccount, SetIssuer};
 use mill_drivers::mesh::MeshKeys;
 use mill_drivers::seal::{ClusterKey, ClusterSeal, Seal as _, SealError, open_for_node};
 use mill_fsm::Cluster;
@@ -206,6 +207,29 @@ async fn node_that_only_runs_containers_has_no_ca_key_and_gets_certificates_all_
     until("its certificate is renewed", async || match certificate() == before {
         true => Err("it is the same".to_owned()),
         false => Ok(()),
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn external_account_outlives_the_cluster_key_that_it_was_encrypted_with() {
+    let town = town(3, 77).await;
+    // The fake's key is the account's id.
+    let external_account = Some(ExternalAccount { key_id: "ops".to_owned(), key: "b3Bz".to_owned() });
+    let directory = "https://ca.test/directory".to_owned();
+    let issuer = SetIssuer { directory, ca: None, contact: None, external_account, dns_hook: None };
+    town.machines[0].api().set_issuer(&issuer).await.unwrap();
+    remove(&town, 0, 2).await;
+    for number in [0, 1] {
+        has_new_keys(&town, number).await;
+        forgets_old_key(&town, number).await;
+    }
+    town.machines[0]
+        .deploy("project \"shop\"\nservice \"web\" { image \"web:1\"; port 80; route \"a.com\" }")
+        .await;
+    until("the host has a certificate", async || {
+        let certificates = &town.machines[0].cluster().certificates;
+        certificates.shown("a.com").map(drop).ok_or_else(|| format!("{certificates:?}"))
     })
     .await;
 }

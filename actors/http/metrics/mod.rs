@@ -41,7 +41,7 @@ pub(super) async fn page<B: Backend>(
         },
         server.backend.plane_actors(),
     );
-    let traffic = traffic.unwrap_or_else(|error| {
+    let traffic = traffic.map(|traffic| traffic.services).unwrap_or_else(|error| {
         debug!(%error, "the plane doesn't say what it has answered");
         BTreeMap::new()
     });

@@ -13,6 +13,7 @@ mod metrics;
 mod nodes;
 mod once;
 mod pulls;
+mod reach;
 mod reading;
 mod rebalance;
 mod registries;

@@ -1,6 +1,5 @@
 //! The room with a log that is a world, and a node that is a fake.
 
-use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
@@ -20,7 +19,8 @@ use mill_drivers::node_directory::{ClusterKeys, Keys, NextCa, Subject};
 use mill_drivers::seal::FakeSeal;
 use mill_drivers::sockets::FakeSockets;
 use mill_fsm::Command;
-use mill_model::traffic::Traffic;
+use mill_model::isolation::RefusedAttempts;
+use mill_model::traffic::{IngressTraffic, Traffic};
 use mill_model::{AllocId, Bytes, Digest, Incarnation, Timestamp, Timings, VolumeId, Workload};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 use serde_json::Value;
@@ -169,10 +169,21 @@ impl Backend for Fake {
         Ok(None)
     }
 
-    async fn traffic(&self) -> Result<BTreeMap<Workload, Traffic>, ApiError> {
+    async fn traffic(&self) -> Result<IngressTraffic, ApiError> {
         let mut traffic = Traffic::default();
         traffic.count(200, Duration::from_millis(7));
-        Ok([(Workload { project: "shop".parse().unwrap(), name: "web".parse().unwrap() }, traffic)].into())
+        let web = Workload { project: "shop".parse().unwrap(), name: "web".parse().unwrap() };
+        Ok(IngressTraffic {
+            services: [(web, traffic)].into(),
+            routes: [("shop.test/".to_owned(), traffic)].into(),
+        })
+    }
+
+    /// Every workload has tried every other.
+    async fn refusals(&self, known: Vec<Workload>) -> Vec<RefusedAttempts> {
+        let pairs =
+            known.iter().flat_map(|from| known.iter().map(move |to| (Some(from.clone()), to.clone())));
+        pairs.map(|(from, to)| RefusedAttempts { from, to, count: 3, ago: Duration::from_secs(1) }).collect()
     }
 
     async fn disk_use(&self) -> DiskUse {

@@ -148,6 +148,7 @@ impl Town {
             }
             paths::MEMBER => fill(route.path, &["7"]),
             paths::INSPECT => fill(route.path, &[&format!("{about}/web")]),
+            paths::DNS => format!("{}?name=web", paths::DNS),
             paths::LOGS => format!("{}?name={about}", paths::LOGS),
             paths::EXEC => fill(route.path, &[&format!("{about}/web")]),
             path if path.starts_with(paths::SHARED_SECRET) => fill(path, &["common"]),

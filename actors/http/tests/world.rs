@@ -76,6 +76,8 @@ pub(in crate::http) fn service(name: &str, image: &str, replicas: u32) -> Servic
         replicas,
         health: None,
         routes: vec![],
+        listen: vec![],
+        allow: vec![],
         update: Update { parallel: 1, order: UpdateOrder::StartFirst, deadline: defaults::UPDATE_DEADLINE },
         depends_on: vec![],
         place: vec![],

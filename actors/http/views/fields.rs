@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use mill_api::plan::FieldChange;
 use mill_config::interpolate::write;
+use mill_config::print_rules;
 use mill_model::spec::{HealthCheck, Place, Probe, Update, UpdateOrder, VolumeKind};
 use mill_model::{ContainerSpec, ServiceSpec, TaskSpec, Template};
 
@@ -67,7 +68,19 @@ fn service(spec: &ServiceSpec) -> Fields {
         let h2c = if route.h2c { " h2c" } else { "" };
         let https = if route.https_off { " https off" } else { "" };
         fields.set(format!("route {}{}", route.host, route.path), format!("port {port}{kind}{h2c}{https}"));
+        let rules = print_rules(&route.rules);
+        fields.maybe(
+            &format!("route {}{} rules", route.host, route.path),
+            (!rules.is_empty()).then(|| rules.join("; ")),
+        );
     }
+    for published in &spec.listen {
+        let loopback = if published.loopback { " at 127.0.0.1" } else { "" };
+        let from: String =
+            published.allow_networks.iter().map(|network| format!(" from {network}")).collect();
+        fields.set(format!("listen {}", published.at), format!("port {}{loopback}{from}", published.port));
+    }
+    fields.list("allow", spec.allow.iter().map(ToString::to_string));
     let Update { parallel, order, deadline } = &spec.update;
     fields.set("update parallel", parallel.to_string());
     fields.set(

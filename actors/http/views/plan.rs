@@ -97,7 +97,7 @@ impl Planner<'_> {
         }
     }
 
-    /// Returns the routes and persistent volumes of a new service.
+    /// Returns the routes, published ports and persistent volumes of a new service.
     fn gains(&self, name: &WorkloadName) -> Vec<FieldChange> {
         let Some(service) = self.target.services.iter().find(|service| service.name == *name) else {
             return vec![];
@@ -107,7 +107,20 @@ impl Planner<'_> {
             gain("route".to_owned(), format!("{}{}", route.host, route.path.trim_end_matches('/')))
         });
         let volumes = service.container.persistent_volumes();
-        routes.chain(volumes.map(|(name, size)| gain(format!("volume {name}"), size.to_string()))).collect()
+        let ports = service.listen.iter().map(|published| {
+            gain(
+                "listen".to_owned(),
+                format!(
+                    "{} at {}",
+                    published.at,
+                    if published.loopback { "127.0.0.1" } else { "all addresses" }
+                ),
+            )
+        });
+        routes
+            .chain(ports)
+            .chain(volumes.map(|(name, size)| gain(format!("volume {name}"), size.to_string())))
+            .collect()
     }
 
     fn fields(&self, name: &WorkloadName) -> Vec<FieldChange> {

@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use mill_api::status::{Alarm, Status};
-use mill_control::certificates::{CertificateProblem, problems};
+use mill_control::certificates::{CertificateProblem, ProblemCause, problems};
 use mill_fsm::Cluster;
+use mill_model::Timings;
 use mill_model::{NodeName, Timestamp};
 
 use super::{View, deploys, nodes, services};
@@ -29,8 +30,12 @@ pub(in crate::http) fn status(view: &View<'_>, node: NodeName, version: &str, no
 const WEBSITES_NAMED: usize = 3;
 
 /// Describes the websites without a valid certificate, or with one that isn't renewed.
-pub(in crate::http) fn certificate_problems(cluster: &Cluster, now: Timestamp) -> Vec<String> {
-    let problems = problems(cluster, now);
+pub(in crate::http) fn certificate_problems(
+    cluster: &Cluster,
+    now: Timestamp,
+    timings: &Timings,
+) -> Vec<String> {
+    let problems = problems(cluster, now, timings);
     let rest = problems.len().saturating_sub(WEBSITES_NAMED);
     let more = (rest > 0).then(|| format!("{rest} more; `mill cert list` shows them"));
     problems
@@ -42,13 +47,20 @@ pub(in crate::http) fn certificate_problems(cluster: &Cluster, now: Timestamp) -
 }
 
 fn certificate_problem(problem: &CertificateProblem<'_>, now: Timestamp) -> String {
-    let CertificateProblem { host, until, reason } = problem;
+    let CertificateProblem { host, until, cause } = problem;
     let state = match until {
         None => "has none".to_owned(),
         Some(until) if now >= *until => format!("had one until {until}"),
         Some(until) => format!("has one until {until}"),
     };
-    let why = reason.map(|reason| format!("; the last order failed: {reason}")).unwrap_or_default();
+    let why = match cause {
+        ProblemCause::Order(None) => String::new(),
+        ProblemCause::Order(Some(reason)) => format!("; the last order failed: {reason}"),
+        ProblemCause::Own => "; it is your own: `mill cert add` replaces it".to_owned(),
+        ProblemCause::OwnKeyKnown => {
+            "; it is your own, and a removed node knows its key: `mill cert add` replaces it".to_owned()
+        }
+    };
     format!("{host} {state}{why}")
 }
 
@@ -69,7 +81,7 @@ fn warnings(view: &View<'_>, now: Timestamp) -> Vec<String> {
     if let Some(trouble) = &view.moment.ingress_trouble {
         alarms.push((Alarm::Ingress, format!(": {trouble}; other nodes do")));
     }
-    for problem in certificate_problems(view.cluster, now) {
+    for problem in certificate_problems(view.cluster, now, view.timings) {
         alarms.push((Alarm::Certificate, format!(": {problem}")));
     }
     if let Some(trouble) = &view.moment.backup_trouble {

@@ -18,7 +18,7 @@ use super::{PrefetchView, View, allocs, deploys, failures, node_refusals, servic
 pub(in crate::http) fn why(view: &View<'_>, workload: &Workload) -> Option<Why> {
     let service = services::service(view, workload)?;
     let reasons = reasons(view, workload);
-    Some(Why { service, reasons, allocs: allocs::allocs_of(view, workload, false) })
+    Some(Why { service, reasons, allocs: allocs::allocs_of(view, workload, false), refused: vec![] })
 }
 
 /// Lists the reasons why a workload isn't in its wanted state, most serious first: failures, replicas that can't be

@@ -6,11 +6,12 @@ use mill_model::{ClusterSettings, Issuer, RegistryHost, SettingsChange, VolumeId
 use super::{Api, ClientError, EventStream, Nothing};
 use crate::audit::AuditRecord;
 use crate::certs::{Certificate, RotateCa, RotatedCa};
+use crate::dns::{DnsAnswer, DnsQuery};
 use crate::events::EventQuery;
 use crate::paths::{self, fill, with_query};
 use crate::rebalance::Rebalance;
 use crate::registries::{RegistryInfo, SetRegistry};
-use crate::routes::{HostRoute, SetIssuer};
+use crate::routes::{AddCertificate, HostRoute, OwnCertificate, ServedPort, SetIssuer};
 use crate::tokens::{CreateToken, CreatedToken, TokenInfo};
 use crate::volumes::Volume;
 
@@ -84,6 +85,32 @@ impl Api {
     /// The hosts at which services are reached from outside.
     pub async fn routes(&self) -> Result<Vec<HostRoute>, ClientError> {
         self.get(paths::SITES).await
+    }
+
+    /// The ports that all nodes open for services.
+    pub async fn ports(&self) -> Result<Vec<ServedPort>, ClientError> {
+        self.get(paths::PORTS).await
+    }
+
+    /// Explains what the name server answers a container.
+    pub async fn dns(&self, query: &DnsQuery) -> Result<DnsAnswer, ClientError> {
+        self.get(&with_query(paths::DNS, query)).await
+    }
+
+    /// The hosts that have a certificate of the operator's.
+    pub async fn own_certificates(&self) -> Result<Vec<OwnCertificate>, ClientError> {
+        self.get(paths::HOST_CERTS).await
+    }
+
+    /// Has a certificate shown for the hosts that it names.
+    pub async fn add_certificate(&self, added: &AddCertificate) -> Result<Vec<OwnCertificate>, ClientError> {
+        self.write(Method::POST, paths::HOST_CERTS, added).await
+    }
+
+    /// Forgets the operator's certificate for a host.
+    pub async fn remove_certificate(&self, host: &str) -> Result<(), ClientError> {
+        let Nothing {} = self.write(Method::DELETE, &fill(paths::HOST_CERT, &[host]), &Nothing {}).await?;
+        Ok(())
     }
 
     /// The ACME server that issues certificates for hosts.

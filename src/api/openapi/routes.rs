@@ -6,6 +6,7 @@ use schemars::{JsonSchema as _, Schema, SchemaGenerator};
 use super::shapes::{BodyShape, said};
 use crate::access::Access;
 use crate::allocs::AllocQuery;
+use crate::dns::DnsQuery;
 use crate::error::Code;
 use crate::events::EventQuery;
 use crate::logs::LogQuery;
@@ -21,6 +22,7 @@ pub(super) fn query(route: &Route) -> Option<fn(&mut SchemaGenerator) -> Schema>
         ("GET", paths::ALLOCS) => Some(AllocQuery::json_schema),
         ("DELETE", paths::NODE) => Some(RemoveQuery::json_schema),
         ("GET", paths::TASKS) => Some(TaskQuery::json_schema),
+        ("GET", paths::DNS) => Some(DnsQuery::json_schema),
         ("GET", paths::LOGS) => Some(LogQuery::json_schema),
         ("GET", paths::EVENTS | paths::AUDIT) => Some(EventQuery::json_schema),
         ("GET", paths::SECRET_VALUE | paths::SHARED_SECRET_VALUE) => Some(ValueQuery::json_schema),
@@ -41,6 +43,7 @@ pub(super) fn segment(name: &str) -> &'static str {
         "token" => "The token's name or number.",
         "task" => "The task's id, or as much of its beginning as means one.",
         "host" => "The registry's host, with a port if need be.",
+        "site" => "The host or wildcard, as its certificate names it.",
         "anything" => {
             "A node, project, service, task, alloc or deploy, by any name that means one: `shop/web`, `web-7k2f`, `#14`."
         }
@@ -93,7 +96,7 @@ fn is_its_own(route: &Route, code: Code) -> bool {
             matches!(code, Code::BadConfig | Code::NoImage | Code::NotYet | Code::TooLarge)
         }
         ("POST", paths::TASKS) => matches!(code, Code::NotFound | Code::BadConfig | Code::NoImage),
-        ("GET", paths::LOGS) => matches!(code, Code::NotFound | Code::Ambiguous),
+        ("GET", paths::LOGS | paths::DNS) => matches!(code, Code::NotFound | Code::Ambiguous),
         ("GET", paths::INSPECT | paths::EXEC | paths::TASK) | ("POST", paths::KILL | paths::SIGNAL) => {
             matches!(code, Code::Ambiguous)
         }

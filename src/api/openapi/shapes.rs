@@ -14,6 +14,7 @@ use crate::audit::AuditRecord;
 use crate::certs::{Certificate, RotateCa, RotatedCa};
 use crate::daemon::{Daemon, InitRequest, Initialized};
 use crate::deploys::{Deploy, DeployRequest, RollbackRequest, ScaleRequest};
+use crate::dns::DnsAnswer;
 use crate::doctor::Report;
 use crate::events::Event;
 use crate::exec::{ExecAsk, ExecTold};
@@ -28,7 +29,7 @@ use crate::projects::{HistoryEntry, Project};
 use crate::rebalance::Rebalance;
 use crate::recovery::{Backup, Quorum, Recovery, Restoration, RestoreRequest};
 use crate::registries::{RegistryInfo, SetRegistry};
-use crate::routes::{HostRoute, SetIssuer};
+use crate::routes::{AddCertificate, HostRoute, OwnCertificate, ServedPort, SetIssuer};
 use crate::secrets::{Rolled, Secret, SecretHistory, SecretSet, SetRequest, Value};
 use crate::services::Service;
 use crate::status::Status;
@@ -69,6 +70,7 @@ shapes! {
     DeployRequest RollbackRequest ScaleRequest Report Event ExecAsk ExecTold Inspected LabelRequest LogLine Member Mesh Node RemovedNode Plan Progress
     HistoryEntry Project Quorum Recovery Backup RestoreRequest Restoration RegistryInfo SetRegistry Rolled Secret SecretHistory SecretSet SetRequest Value Service
     ClusterSettings SettingsChange Rebalance Issuer SetIssuer HostRoute JoinRequest Admitted JoinCluster JoinedCluster SignalRequest SpawnRequest Status Task CreateToken CreatedToken TokenInfo Top Volume Whoami Why
+    AddCertificate OwnCertificate ServedPort DnsAnswer
 }
 
 /// Shape of a body, as given in the table of routes.

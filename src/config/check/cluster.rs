@@ -62,6 +62,9 @@ pub(crate) fn check(project: &Project, facts: &ClusterFacts, out: &mut Diagnosti
         }
         workload.service().iter().flat_map(|service| &service.routes).for_each(|route| {
             check_route(route, facts, out);
+            if let Some(users) = &route.users {
+                check_secret(&users.value, users.span, own, facts, out);
+            }
         });
         for secret in &workload.container.secrets {
             check_secret(&secret.name.value, secret.name.span, own, facts, out);
@@ -98,14 +101,14 @@ fn check_secret(
 }
 
 fn check_route(route: &Route, facts: &ClusterFacts, out: &mut DiagnosticSink) {
-    let key = (route.host.clone(), route.path.clone());
+    let key = (route.value.host.clone(), route.value.path.clone());
     let Some(by) = facts.routes_elsewhere.get(&key) else {
         if let Some(owner) = facts.hosts_elsewhere.get(&key) {
             check_host(route, owner, out);
         }
         return;
     };
-    let name = quote(&format!("{}{}", route.host, route.path));
+    let name = quote(&format!("{}{}", route.value.host, route.value.path));
     let finding = RawDiagnostic::new(Code::RouteClash, route.span, format!("{name} is a route of `{by}`"));
     out.error(finding.hint(format!(
         "give it another host or path, or take the route out of project `{}` first",

@@ -1,4 +1,4 @@
-//! A request goes to one service only.
+//! A request or connection from outside goes to one service only.
 
 use std::collections::BTreeMap;
 
@@ -9,6 +9,20 @@ use crate::draft::{Project, Route};
 use crate::raw_diagnostic::{DiagnosticSink, RawDiagnostic, quote};
 
 pub(super) fn check(project: &Project, out: &mut DiagnosticSink) {
+    check_routes(project, out);
+    let mut first = BTreeMap::new();
+    let services = project.workloads.iter().filter_map(|workload| workload.service());
+    for published in services.flat_map(|service| &service.listen) {
+        let port = published.value.at;
+        if let Some(other) = first.insert(port, published.span) {
+            let finding =
+                RawDiagnostic::new(Code::ListenClash, published.span, format!("a second `listen` at {port}"));
+            out.error(finding.hint("give them different numbers").see(other, "the other"));
+        }
+    }
+}
+
+fn check_routes(project: &Project, out: &mut DiagnosticSink) {
     let mut first: BTreeMap<(&str, &str), &Route> = BTreeMap::new();
     let services = project.workloads.iter().filter_map(|workload| workload.service());
     for (number, route) in services.flat_map(|service| &service.routes).enumerate() {
@@ -18,9 +32,10 @@ pub(super) fn check(project: &Project, out: &mut DiagnosticSink) {
             out.error(finding.hint("a wildcard such as `*.example.com` covers many hosts"));
             return;
         }
-        let key = (route.host.as_str(), route.path.as_str());
+        let key = (route.value.host.as_str(), route.value.path.as_str());
         if let Some(other) = first.get(&key) {
-            let message = format!("a second route for {}", quote(&format!("{}{}", route.host, route.path)));
+            let message =
+                format!("a second route for {}", quote(&format!("{}{}", route.value.host, route.value.path)));
             let finding = RawDiagnostic::new(Code::RouteClash, route.span, message);
             out.error(finding.hint("give them different hosts or paths").see(other.span, "the first"));
         } else {

@@ -226,11 +226,18 @@ fn port(field: &Field<'_>, owner: &str, out: &mut DiagnosticSink) -> Result<Port
     };
     let protocol = inner.one("protocol").map(|field| protocol(field, out)).transpose()?.unwrap_or_default();
     let name = label.map(|label| port_name(field, label, out)).transpose()?;
-    let whole = if let Value::Number(written) = &number.value { integer(written) } else { None };
-    let whole = whole.ok_or_else(|| wrong_type(field, number, out))?;
-    let bound = Some(whole).and_then(|number| u16::try_from(number).ok()).and_then(NonZeroU16::new);
-    let bound = bound.ok_or_else(|| values::out_of_range(field, number, (1, u16::MAX), out))?;
-    Ok(Port { name, number: Spanned::new(bound, number.span), protocol })
+    Ok(Port { name, number: Spanned::new(port_number(field, number, out)?, number.span), protocol })
+}
+
+pub(super) fn port_number(
+    field: &Field<'_>,
+    entry: &Entry,
+    out: &mut DiagnosticSink,
+) -> Result<NonZeroU16, ErrorGuaranteed> {
+    let whole = if let Value::Number(written) = &entry.value { integer(written) } else { None };
+    let whole = whole.ok_or_else(|| wrong_type(field, entry, out))?;
+    let bound = u16::try_from(whole).ok().and_then(NonZeroU16::new);
+    bound.ok_or_else(|| values::out_of_range(field, entry, (1, u16::MAX), out))
 }
 
 fn port_name(field: &Field<'_>, entry: &Entry, out: &mut DiagnosticSink) -> Read<PortName> {
@@ -246,7 +253,7 @@ fn port_name(field: &Field<'_>, entry: &Entry, out: &mut DiagnosticSink) -> Read
     Ok(name)
 }
 
-fn protocol(field: &Field<'_>, out: &mut DiagnosticSink) -> Result<Protocol, ErrorGuaranteed> {
+pub(super) fn protocol(field: &Field<'_>, out: &mut DiagnosticSink) -> Result<Protocol, ErrorGuaranteed> {
     choice(field, &[("tcp", Protocol::Tcp), ("udp", Protocol::Udp)], out).map(|protocol| protocol.value)
 }
 
@@ -304,14 +311,24 @@ fn volume_kind(fields: &Fields<'_>, out: &mut DiagnosticSink) -> Result<VolumeKi
     }
 }
 
+pub(super) fn secret_name(
+    field: &Field<'_>,
+    text: Spanned<String>,
+    out: &mut DiagnosticSink,
+) -> Read<String> {
+    if interpolate::is_secret_name(&text.value) {
+        return Ok(text);
+    }
+    // It may be a password, so it isn't repeated.
+    let message = match field.known.name {
+        "secret" => format!("{} names no secret", quote(&text.value)),
+        name => format!("`{name}` takes {}", field.known.takes),
+    };
+    Err(out.error(RawDiagnostic::new(Code::BadSecretName, text.span, message).hint(field.example())))
+}
+
 fn secret(field: &Field<'_>, owner: &str, out: &mut DiagnosticSink) -> Result<SecretFile, ErrorGuaranteed> {
-    let name = named(field, out).and_then(|text| match interpolate::is_secret_name(&text.value) {
-        true => Ok(text),
-        false => {
-            let message = format!("{} names no secret", quote(&text.value));
-            Err(out.error(RawDiagnostic::new(Code::BadSecretName, text.span, message).hint(field.example())))
-        }
-    });
+    let name = named(field, out).and_then(|text| secret_name(field, text, out));
     let node = field.node.ok_or_else(|| missing(field, out))?;
     let inner = Fields::of(node, field.known, owner, out);
     let path = inner.required("path", out).and_then(|field| text(field, out));

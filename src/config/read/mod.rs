@@ -4,6 +4,8 @@ mod container;
 mod fields;
 mod health;
 mod ports;
+mod reach;
+mod route;
 mod service;
 mod task;
 mod values;
@@ -26,7 +28,8 @@ pub(crate) fn project(nodes: &[Node], default_name: Option<&str>, out: &mut Diag
     let start = nodes.first().map_or(Span::default(), |node| node.name.span);
     let fields = Fields::new(FILE, "the file", start).children(nodes, out);
     let name = project_name(&fields, default_name, out);
-    let mut workloads: Vec<Workload> = fields.all("service").map(|field| service::read(field, out)).collect();
+    let mut workloads: Vec<Workload> =
+        fields.all("service").map(|field| service::read(field, name.as_ref().ok(), out)).collect();
     workloads.extend(fields.all("task").map(|field| task::read(field, out)));
     workloads.sort_by_key(|workload| workload.span.start);
     Project { name, workloads }

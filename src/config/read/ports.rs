@@ -1,4 +1,4 @@
-//! References of health checks and routes to the ports of their service.
+//! References of health checks, routes and published ports to the ports of their service.
 
 use std::num::NonZeroU16;
 
@@ -19,13 +19,43 @@ pub(super) fn resolve(
     asker: (Span, &str),
     out: &mut DiagnosticSink,
 ) -> Result<NonZeroU16, ErrorGuaranteed> {
-    let Some(field) = field else { return first(container, asker, out) };
+    let Some(field) = field else { return tcp_only(first(container, asker, out)?, asker.0, out) };
     let label = label(field, out)?;
-    let named: Vec<&Port> = container.ports.iter().filter(|port| is_called(port, &label.value)).collect();
-    // DNS is asked on 53 by UDP and TCP: one number, two ports.
-    let tcp = named.iter().find(|port| port.protocol == Protocol::Tcp);
-    match (tcp.or(named.first()), container.ports_broken) {
-        (Some(port), _) => tcp_only(port, label.span, out),
+    tcp_only(called(&label, Protocol::Tcp, container, out)?, label.span, out)
+}
+
+/// The port behind a published one: the one that a field names, else the one of the same number, else the first.
+pub(super) fn published<'a>(
+    field: Option<&Field<'_>>,
+    (number, protocol): (NonZeroU16, Option<Protocol>),
+    container: &'a Container,
+    span: Span,
+    out: &mut DiagnosticSink,
+) -> Result<&'a Port, ErrorGuaranteed> {
+    let label = match field {
+        Some(field) => label(field, out)?,
+        None if container.ports.iter().any(|port| port.number.value == number) => {
+            Spanned::new(number.to_string(), span)
+        }
+        None => Spanned::new(first(container, (span, "`listen`"), out)?.number.value.to_string(), span),
+    };
+    let port = called(&label, protocol.unwrap_or_default(), container, out)?;
+    let Some(wanted) = protocol.filter(|wanted| *wanted != port.protocol) else { return Ok(port) };
+    let message = format!("there is no port {} for {wanted}", quote(&label.value));
+    let hint = format!("declare it: `port {} protocol=\"{wanted}\"`", port.number.value);
+    Err(out.error(RawDiagnostic::new(Code::UnknownPort, label.span, message).hint(hint)))
+}
+
+/// The port of a name or number. DNS is asked on 53 by UDP and TCP: of two ports with one number it is the `preferred`.
+fn called<'a>(
+    label: &Spanned<String>,
+    preferred: Protocol,
+    container: &'a Container,
+    out: &mut DiagnosticSink,
+) -> Result<&'a Port, ErrorGuaranteed> {
+    let named = container.ports.iter().filter(|port| is_called(port, &label.value));
+    match (named.min_by_key(|port| port.protocol != preferred), container.ports_broken) {
+        (Some(port), _) => Ok(port),
         (None, Some(complained)) => Err(complained),
         (None, None) => {
             let labels: Vec<String> = container.ports.iter().map(Port::label).collect();
@@ -44,14 +74,14 @@ pub(super) fn resolve(
     }
 }
 
-fn first(
-    container: &Container,
+fn first<'a>(
+    container: &'a Container,
     (span, asker): (Span, &str),
     out: &mut DiagnosticSink,
-) -> Result<NonZeroU16, ErrorGuaranteed> {
+) -> Result<&'a Port, ErrorGuaranteed> {
     match (container.ports.first(), container.ports_broken) {
         (_, Some(complained)) => Err(complained),
-        (Some(port), None) => tcp_only(port, span, out),
+        (Some(port), None) => Ok(port),
         (None, None) => {
             let finding = RawDiagnostic::new(
                 Code::NoPort,

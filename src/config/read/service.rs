@@ -3,25 +3,25 @@
 use std::time::Duration;
 
 use mill_model::limits;
-use mill_model::names::WorkloadName;
+use mill_model::names::{ProjectName, WorkloadName};
 use mill_model::spec::{UpdateOrder, defaults};
 
 use super::container::{self, choice};
 use super::fields::{Field, Fields};
-use super::values::{self, flag, missing, text, texts};
-use super::{head, health, named, ports};
+use super::values::{self, texts};
+use super::{head, health, reach, route};
 use crate::check;
-use crate::draft::{Container, Kind, Route, Service, Update, Workload};
+use crate::draft::{Kind, Service, Update, Workload};
 use crate::kdl::{Entry, Value};
-use crate::raw_diagnostic::{DiagnosticSink, ErrorGuaranteed};
+use crate::raw_diagnostic::DiagnosticSink;
 use crate::reference::SERVICE;
 use crate::span::Spanned;
-use crate::value::{host, name};
+use crate::value::name;
 
 /// Shortest deadline of an update: starting a container takes a tenth of it.
 const DEADLINE_MIN: Duration = Duration::from_secs(1);
 
-pub(super) fn read(field: &Field<'_>, out: &mut DiagnosticSink) -> Workload {
+pub(super) fn read(field: &Field<'_>, project: Option<&ProjectName>, out: &mut DiagnosticSink) -> Workload {
     let head = head(field, out);
     let mut fields = Fields::new(SERVICE, head.owner, head.span).children(head.nodes, out);
     let container = container::read(&fields, out);
@@ -33,8 +33,13 @@ pub(super) fn read(field: &Field<'_>, out: &mut DiagnosticSink) -> Workload {
             .and_then(|field| health::read(field, &fields.owner, &container, out).ok()),
         routes: fields
             .all("route")
-            .filter_map(|field| route(field, &fields.owner, &container, out).ok())
+            .filter_map(|field| route::read(field, &fields.owner, &container, out).ok())
             .collect(),
+        listen: fields
+            .all("listen")
+            .filter_map(|field| reach::listen(field, &fields.owner, &container, out).ok())
+            .collect(),
+        allow: reach::allow(&fields, project, out),
         update: fields
             .one("update")
             .map_or_else(|| default_update(&fields), |field| update(field, &fields, out)),
@@ -62,34 +67,6 @@ fn replicas(fields: &mut Fields<'_>, out: &mut DiagnosticSink) -> Spanned<u32> {
         return Spanned::new(1, fields.span);
     }
     values::count(field, 0..=limits::REPLICAS_MAX, out).unwrap_or(Spanned::new(1, fields.span))
-}
-
-fn route(
-    field: &Field<'_>,
-    owner: &str,
-    container: &Container,
-    out: &mut DiagnosticSink,
-) -> Result<Route, ErrorGuaranteed> {
-    let host = named(field, out).and_then(|text| host::read(&text, out));
-    let node = field.node.ok_or_else(|| missing(field, out))?;
-    let inner = Fields::of(node, field.known, owner, out);
-    let path = inner.one("path").map(|field| text(field, out).and_then(|text| host::read_prefix(&text, out)));
-    let websocket = inner.one("websocket").is_some_and(|field| flag(field, out).is_ok_and(|flag| flag.value));
-    let protocol = inner.one("protocol").map(|field| choice(field, &[("http", false), ("h2c", true)], out));
-    let h2c = protocol.transpose().map(|protocol| protocol.is_some_and(|protocol| protocol.value));
-    let https = inner.one("https").map(|field| choice(field, &[("on", false), ("off", true)], out));
-    let https_off = https.transpose().map(|https| https.is_some_and(|https| https.value));
-    let port = ports::resolve(inner.one("port"), container, (field.span, "a route"), out);
-    Ok(Route {
-        host: host?,
-        path: path.transpose()?.unwrap_or_else(|| "/".to_owned()),
-        websocket,
-        h2c: h2c?,
-        https_off: https_off?,
-        port: port?,
-        span: field.whole,
-        reserved: inner.reserved,
-    })
 }
 
 fn default_update(fields: &Fields<'_>) -> Update {

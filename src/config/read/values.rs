@@ -175,6 +175,14 @@ pub(crate) fn out_of_range<T: Display>(
 
 /// A duration within bounds.
 pub(crate) fn duration(field: &Field<'_>, least: Duration, out: &mut DiagnosticSink) -> Read<Duration> {
+    duration_in(field, least..=limits::DURATION_MAX, out)
+}
+
+pub(crate) fn duration_in(
+    field: &Field<'_>,
+    range: RangeInclusive<Duration>,
+    out: &mut DiagnosticSink,
+) -> Read<Duration> {
     let entry = single(field, out)?;
     if let Value::Number(number) = &entry.value {
         let finding =
@@ -195,11 +203,11 @@ pub(crate) fn duration(field: &Field<'_>, least: Duration, out: &mut DiagnosticS
         };
         return Err(out.error(RawDiagnostic::new(Code::BadDuration, entry.span, message).hint(hint)));
     };
-    match (least..=limits::DURATION_MAX).contains(&duration) {
+    match range.contains(&duration) {
         true => Ok(Spanned::new(duration, entry.span)),
         false => {
             let show = |duration| humantime::format_duration(duration).to_string();
-            Err(out_of_range(field, entry, (show(least), show(limits::DURATION_MAX)), out))
+            Err(out_of_range(field, entry, (show(*range.start()), show(*range.end())), out))
         }
     }
 }

@@ -10,7 +10,7 @@ fn accept(text: &str) {
 /// Returns the other fields that the example of a field needs.
 fn companions(name: &str) -> &'static str {
     match name {
-        "health" | "route" => "port \"http\" 80\n",
+        "health" | "route" | "listen" => "port \"http\" 80\n",
         _ => "",
     }
 }
@@ -52,6 +52,8 @@ fn every_example_of_a_property_is_accepted_as_property_and_as_child() {
         ("port", "port 80", ""),
         ("health", "health", "path=\"/h\""),
         ("route", "route \"a.b\"", ""),
+        ("listen", "listen 8080", ""),
+        ("allow", "allow", ""),
         ("volume", "volume \"v\"", "path=\"/v\" ephemeral=#true"),
         ("secret", "secret \"s\"", "path=\"/s\""),
         ("stop", "stop", ""),
@@ -61,13 +63,19 @@ fn every_example_of_a_property_is_accepted_as_property_and_as_child() {
         for field in known.fields {
             let needs: Vec<&str> = match field.name {
                 "path" | "tcp" | "exec" | "grpc" | "image" if owner == "health" => vec![],
+                "permanent" => vec!["redirect=\"/new\""],
                 "size" | "nfs" => vec!["path=\"/v\""],
                 _ => needs.split(' ').filter(|need| !need.starts_with(field.name)).collect(),
             };
             let needs = needs.join(" ");
             let port = if owner == "port" { "" } else { "port \"http\" 80\n" };
             let child = field.example.replacen('=', " ", 1);
-            accept(&format!("service \"web\" {{\nimage \"x\"\n{port}{start} {needs} {}\n}}", field.example));
+            if child != field.example {
+                accept(&format!(
+                    "service \"web\" {{\nimage \"x\"\n{port}{start} {needs} {}\n}}",
+                    field.example
+                ));
+            }
             accept(&format!("service \"web\" {{\nimage \"x\"\n{port}{start} {needs} {{ {child} }}\n}}"));
         }
     }

@@ -1,13 +1,15 @@
 //! Host names and paths of routes.
 
+use mill_model::route::ANY_HOST;
+
 use crate::code::Code;
 use crate::raw_diagnostic::{DiagnosticSink, ErrorGuaranteed, RawDiagnostic, quote};
 use crate::span::Spanned;
 
-/// A host as clients ask for it: lower case; the first label may be `*`.
+/// A host as clients ask for it: lower case; the first label may be `*`, or the whole.
 pub(crate) fn read(text: &Spanned<String>, out: &mut DiagnosticSink) -> Result<String, ErrorGuaranteed> {
     let host = text.value.to_lowercase();
-    if is_host(&host) {
+    if is_host(&host) || host == ANY_HOST {
         return Ok(host);
     }
     let finding =

@@ -2,12 +2,16 @@
 
 pub(crate) mod capability;
 pub(crate) mod device;
+pub(crate) mod header;
 pub(crate) mod host;
 pub(crate) mod label;
 pub(crate) mod mode;
 pub(crate) mod name;
+pub(crate) mod network;
 pub(crate) mod nfs;
 pub(crate) mod path;
+pub(crate) mod rate;
+pub(crate) mod redirect;
 pub(crate) mod schedule;
 pub(crate) mod shell;
 pub(crate) mod signal;

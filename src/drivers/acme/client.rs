@@ -4,23 +4,30 @@ use std::future::Future;
 use std::net::IpAddr;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use http::{Request, Response};
 use http_body_util::{BodyExt as _, Limited};
 use instant_acme::{
-    Account, AccountCredentials, AuthorizationStatus, BodyWrapper, BytesResponse, ChallengeType, Error,
-    HttpClient, Identifier, NewAccount as AccountRequest, NewOrder, Order, OrderStatus, Problem, RetryPolicy,
+    Account, AccountCredentials, AuthorizationStatus, BodyWrapper, BytesResponse, CertificateIdentifier,
+    ChallengeType, Error, ExternalAccountKey, HttpClient, Identifier, NewAccount as AccountRequest, NewOrder,
+    Order, OrderStatus, Problem, RetryPolicy,
 };
 use mill_model::limits::ACME_RESPONSE_BYTES_MAX;
-use mill_model::{Issuer, SecretBox, Timings};
+use mill_model::{Issuer, SecretBox, Timestamp, Timings};
 use rcgen::{CertificateParams, DistinguishedName, KeyPair};
 use reqwest::{Certificate, Client};
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject as _;
 use tokio::net::lookup_host;
 use tokio::time::timeout;
+use tracing::warn;
 
-use super::{Acme, AcmeError, NewAccount, NewCertificate};
-use crate::node_directory::Validity;
+use super::hook::Record;
+use super::{Acme, AcmeError, NewAccount, NewCertificate, RenewalWindow};
+use crate::error_chain;
+use crate::node_directory::{Validity, authority_key_and_serial};
 
 /// Type of the problem that a server reports if it doesn't know the account that signed a request.
 const UNKNOWN_ACCOUNT: &str = "urn:ietf:params:acme:error:accountDoesNotExist";
@@ -51,20 +58,62 @@ impl AcmeClient {
         Ok(Box::new(Http(builder.build().map_err(AcmeError::Authorities)?)))
     }
 
-    async fn issue(&self, account: &Account, host: &str) -> Result<NewCertificate, AcmeError> {
-        let identifiers = [Identifier::Dns(host.to_owned())];
-        let mut order = account.new_order(&NewOrder::new(&identifiers)).await?;
-        let retries = RetryPolicy::new().timeout(self.timings.acme_order_deadline);
-        accept_challenges(&mut order).await?;
-        match order.poll_ready(&retries).await {
-            Ok(OrderStatus::Ready) => {}
-            Ok(_) => return Err(unproved(&mut order, host, "no reason given".to_owned()).await),
-            Err(Error::Api(problem)) => return Err(unproved(&mut order, host, detail(&problem)).await),
-            Err(error) => return Err(error.into()),
+    async fn account(&self, issuer: &Issuer, credentials: &SecretBox<Vec<u8>>) -> Result<Account, AcmeError> {
+        let credentials: AccountCredentials =
+            serde_json::from_slice(credentials.expose()).map_err(Error::from)?;
+        Ok(Account::builder_with_http(self.http(issuer)?).from_credentials(credentials).await?)
+    }
+
+    /// Has a host prove itself. `record` gets the DNS record that may have been set for it.
+    async fn prove<'a>(
+        &self,
+        order: &mut Order,
+        host: &str,
+        hook: Option<&'a str>,
+        record: &mut Option<Record<'a>>,
+    ) -> Result<(), AcmeError> {
+        let mut authorizations = order.authorizations();
+        while let Some(authorization) = authorizations.next().await {
+            let mut authorization = authorization?;
+            // A host that proved itself lately needn't do it again.
+            if authorization.status == AuthorizationStatus::Valid {
+                continue;
+            }
+            let (kind, name) = if hook.is_some() {
+                (ChallengeType::Dns01, "DNS-01")
+            } else {
+                (ChallengeType::Http01, "HTTP-01")
+            };
+            let challenge = authorization.challenge(kind);
+            let mut challenge =
+                challenge.ok_or_else(|| AcmeError::Refused(format!("it offers no {name} challenge")))?;
+            // Nodes answer HTTP-01 for any token.
+            if let Some(program) = hook {
+                let value = challenge.key_authorization().dns_value();
+                record
+                    .insert(Record::new(program, host, value, self.timings.dns_hook_deadline))
+                    .present()
+                    .await?;
+            }
+            challenge.set_ready().await?;
         }
+        let reason = match order.poll_ready(&self.retries()).await {
+            Ok(OrderStatus::Ready) => return Ok(()),
+            Ok(_) => "no reason given".to_owned(),
+            Err(Error::Api(problem)) => detail(&problem),
+            Err(error) => return Err(error.into()),
+        };
+        Err(unproved(order, host, reason).await)
+    }
+
+    fn retries(&self) -> RetryPolicy {
+        RetryPolicy::new().timeout(self.timings.acme_order_deadline)
+    }
+
+    async fn finalize(&self, order: &mut Order, host: &str) -> Result<NewCertificate, AcmeError> {
         let key = KeyPair::generate().map_err(|error| AcmeError::Protocol(error.into()))?;
         order.finalize_csr(&request(host, &key).map_err(|error| AcmeError::Protocol(error.into()))?).await?;
-        let chain = order.poll_certificate(&retries).await?;
+        let chain = order.poll_certificate(&self.retries()).await?;
         let validity = Validity::of_pem(&chain).map_err(|error| AcmeError::Protocol(error.into()))?;
         let key = SecretBox::new(key.serialize_pem().into_bytes());
         Ok(NewCertificate { chain, key, from: validity.from, until: validity.until })
@@ -72,13 +121,20 @@ impl AcmeClient {
 }
 
 impl Acme for AcmeClient {
-    async fn register(&self, issuer: &Issuer) -> Result<NewAccount, AcmeError> {
+    async fn register(
+        &self,
+        issuer: &Issuer,
+        external_key: Option<&SecretBox<Vec<u8>>>,
+    ) -> Result<NewAccount, AcmeError> {
         let contact: Vec<String> = issuer.contact.iter().map(|address| format!("mailto:{address}")).collect();
         let contact: Vec<&str> = contact.iter().map(String::as_str).collect();
         let request =
             AccountRequest { contact: &contact, terms_of_service_agreed: true, only_return_existing: false };
+        let external = issuer.external_account.clone().zip(external_key);
+        let external = external.map(|(id, key)| ExternalAccountKey::new(id, key.expose()));
         let builder = Account::builder_with_http(self.http(issuer)?);
-        let (account, credentials) = builder.create(&request, issuer.directory.clone(), None).await?;
+        let (account, credentials) =
+            builder.create(&request, issuer.directory.clone(), external.as_ref()).await?;
         let credentials = serde_json::to_vec(&credentials).map_err(Error::from)?;
         Ok(NewAccount {
             thumbprint: account.key_thumbprint().to_owned(),
@@ -91,30 +147,65 @@ impl Acme for AcmeClient {
         issuer: &Issuer,
         credentials: &SecretBox<Vec<u8>>,
         host: &str,
+        replaced: Option<&str>,
     ) -> Result<NewCertificate, AcmeError> {
-        let credentials: AccountCredentials =
-            serde_json::from_slice(credentials.expose()).map_err(Error::from)?;
-        let account = Account::builder_with_http(self.http(issuer)?).from_credentials(credentials).await?;
-        let issue = timeout(self.timings.acme_order_deadline, self.issue(&account, host));
-        issue.await.map_err(|_| AcmeError::Deadline)?
+        let account = self.account(issuer, credentials).await?;
+        let (hook, mut record) = (issuer.dns_hook.as_deref().filter(|_| host.starts_with("*.")), None);
+        let issue = async {
+            let mut order = new_order(&account, host, replaced).await?;
+            self.prove(&mut order, host, hook, &mut record).await?;
+            self.finalize(&mut order, host).await
+        };
+        let deadline = self.timings.acme_order_deadline
+            + hook.map_or(Duration::ZERO, |_| self.timings.dns_hook_deadline);
+        let issued = timeout(deadline, issue).await;
+        if let Some(record) = record
+            && let Err(error) = record.clean_up().await
+        {
+            warn!(host, error = error_chain(&error), "the record of a challenge stays in DNS");
+        }
+        issued.map_err(|_| AcmeError::Deadline)?
+    }
+
+    async fn renewal_window(
+        &self,
+        issuer: &Issuer,
+        credentials: &SecretBox<Vec<u8>>,
+        chain: &str,
+    ) -> Result<Option<RenewalWindow>, AcmeError> {
+        let Some(identifier) = identifier(chain) else { return Ok(None) };
+        let (info, retry_after) =
+            match self.account(issuer, credentials).await?.renewal_info(&identifier).await {
+                Err(Error::Unsupported(_)) => return Ok(None),
+                answer => answer?,
+            };
+        let time = |at: time::OffsetDateTime| {
+            Timestamp(u64::try_from(at.unix_timestamp()).unwrap_or_default() * 1000)
+        };
+        Ok(Some(RenewalWindow {
+            start: time(info.suggested_window.start),
+            end: time(info.suggested_window.end),
+            retry_after,
+        }))
     }
 }
 
-/// Tells the server that the host answers. Nodes do that for any token.
-async fn accept_challenges(order: &mut Order) -> Result<(), AcmeError> {
-    let mut authorizations = order.authorizations();
-    while let Some(authorization) = authorizations.next().await {
-        let mut authorization = authorization?;
-        // A host that proved itself lately needn't do it again.
-        if authorization.status == AuthorizationStatus::Valid {
-            continue;
-        }
-        let challenge = authorization.challenge(ChallengeType::Http01);
-        let mut challenge =
-            challenge.ok_or_else(|| AcmeError::Refused("it offers no HTTP-01 challenge".to_owned()))?;
-        challenge.set_ready().await?;
+async fn new_order(account: &Account, host: &str, replaced: Option<&str>) -> Result<Order, Error> {
+    let identifiers = [Identifier::Dns(host.to_owned())];
+    // A server refuses to replace what another account has got, or what an order that failed was to replace (RFC 9773 §5).
+    if let Some(replaced) = replaced.and_then(identifier)
+        && let Ok(order) = account.new_order(&NewOrder::new(&identifiers).replaces(replaced)).await
+    {
+        return Ok(order);
     }
-    Ok(())
+    account.new_order(&NewOrder::new(&identifiers)).await
+}
+
+/// The name by which an issuer knows the first certificate of a chain (RFC 9773 §4.1).
+fn identifier(chain: &str) -> Option<CertificateIdentifier<'static>> {
+    let certificate = CertificateDer::from_pem_slice(chain.as_bytes()).ok()?;
+    let (key, serial) = authority_key_and_serial(&certificate)?;
+    Some(CertificateIdentifier::new(key.into(), serial.into()).into_owned())
 }
 
 /// Returns the error of a failed validation: the server's result for the host, with the addresses at which it may
@@ -126,6 +217,9 @@ async fn unproved(order: &mut Order, host: &str, mut reason: String) -> AcmeErro
         if let Some(problem) = state.challenges.iter().find_map(|challenge| challenge.error.as_ref()) {
             reason = detail(problem);
         }
+    }
+    if host.starts_with("*.") {
+        return AcmeError::NoRecord { host: host.to_owned(), reason };
     }
     let addresses = lookup_host((host, 80)).await;
     let mut addresses: Vec<IpAddr> =
@@ -176,5 +270,29 @@ impl HttpClient for Http {
             let response = Response::from(client.execute(request).await.map_err(failed)?);
             Ok(response.map(|body| Limited::new(body, ACME_RESPONSE_BYTES_MAX)).into())
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rcgen::KeyIdMethod;
+
+    use super::*;
+
+    /// The values are those of RFC 9773 §4.1. The serial number needs a leading zero, which counts.
+    #[test]
+    fn certificate_is_named_by_the_key_of_its_issuer_and_its_serial_number() {
+        let key_id = [
+            0x69, 0x88, 0x5b, 0x6b, 0x87, 0x46, 0x40, 0x41, 0xe1, 0xb3, 0x7b, 0x84, 0x7b, 0xa0, 0xae, 0x2c,
+            0xde, 0x01, 0xc8, 0xd4,
+        ];
+        let mut params = CertificateParams::new(["shop.test".to_owned()]).unwrap();
+        let key = KeyPair::generate().unwrap();
+        assert!(identifier(&params.self_signed(&key).unwrap().pem()).is_none());
+        params.serial_number = Some(0x8765_4321.into());
+        params.key_identifier_method = KeyIdMethod::PreSpecified(key_id.into());
+        params.use_authority_key_identifier_extension = true;
+        let named = identifier(&params.self_signed(&key).unwrap().pem()).unwrap();
+        assert_eq!(named.to_string(), "aYhba4dGQEHhs3uEe6CuLN4ByNQ.AIdlQyE");
     }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use mill_model::{Issuer, SecretBox, Timestamp};
 
-use super::{Acme, AcmeError, NewAccount, NewCertificate};
+use super::{Acme, AcmeError, NewAccount, NewCertificate, RenewalWindow};
 
 /// Validity of the fake server's certificates, from 1970 on: longer than any test.
 const LIFE: Duration = Duration::from_secs(1000 * 365 * 24 * 3600);
@@ -21,6 +21,8 @@ struct State {
     /// Number of accounts that were created before it was set up anew.
     forgotten: usize,
     orders: Vec<String>,
+    /// Chains that it wants replaced at once.
+    recalled: Vec<String>,
 }
 
 impl FakeAcme {
@@ -35,6 +37,11 @@ impl FakeAcme {
         state.forgotten = state.accounts;
     }
 
+    /// Wants a chain replaced at once, as before it is revoked.
+    pub fn recall(&self, chain: &str) {
+        self.state().recalled.push(chain.to_owned());
+    }
+
     /// The hosts of all orders.
     pub fn orders(&self) -> Vec<String> {
         self.state().orders.clone()
@@ -46,7 +53,17 @@ impl FakeAcme {
 }
 
 impl Acme for FakeAcme {
-    async fn register(&self, _: &Issuer) -> Result<NewAccount, AcmeError> {
+    async fn register(
+        &self,
+        issuer: &Issuer,
+        external_key: Option<&SecretBox<Vec<u8>>>,
+    ) -> Result<NewAccount, AcmeError> {
+        // The key of each external account is its id.
+        if issuer.external_account.as_ref().map(String::as_bytes)
+            != external_key.map(|key| key.expose().as_slice())
+        {
+            return Err(AcmeError::Refused("the external account has another key".to_owned()));
+        }
         let mut state = self.state();
         state.accounts += 1;
         let credentials = SecretBox::new(state.accounts.to_string().into_bytes());
@@ -58,6 +75,7 @@ impl Acme for FakeAcme {
         _: &Issuer,
         credentials: &SecretBox<Vec<u8>>,
         host: &str,
+        _: Option<&str>,
     ) -> Result<NewCertificate, AcmeError> {
         let mut state = self.state();
         let account =
@@ -72,5 +90,20 @@ impl Acme for FakeAcme {
         let chain = format!("certificate {} of {host}", state.orders.len());
         let key = SecretBox::new(b"key".to_vec());
         Ok(NewCertificate { chain, key, from: Timestamp(0), until: Timestamp(0).after(LIFE) })
+    }
+
+    async fn renewal_window(
+        &self,
+        _: &Issuer,
+        _: &SecretBox<Vec<u8>>,
+        chain: &str,
+    ) -> Result<Option<RenewalWindow>, AcmeError> {
+        let is_recalled = self.state().recalled.iter().any(|recalled| recalled == chain);
+        let start = Timestamp(0).after(if is_recalled { Duration::ZERO } else { LIFE / 2 });
+        Ok(Some(RenewalWindow {
+            start,
+            end: start.after(Duration::from_secs(1)),
+            retry_after: Duration::ZERO,
+        }))
     }
 }

@@ -1,32 +1,59 @@
-//! Certificates from an ACME server (RFC 8555), for hosts that prove themselves by HTTP-01.
+//! Certificates from an ACME server (RFC 8555), for hosts that prove themselves by HTTP-01, and wildcards by DNS-01.
 //!
 //! # Why
 //! - **HTTP-01**, because any node can answer it without knowing the order: the answer is the challenge's token followed by the
 //!   thumbprint of the account's key (§8.3).
+//! - **DNS records are set by a program of the operator's.** There are a hundred providers, each with an API of its own.
 
 mod client;
 mod fake;
+mod hook;
 
 use std::future::Future;
 use std::net::IpAddr;
+use std::time::Duration;
 
 use mill_model::{Issuer, SecretBox, Timestamp};
 use thiserror::Error;
 
 pub use client::AcmeClient;
 pub use fake::FakeAcme;
+pub use hook::HookError;
 
 pub trait Acme: Clone + Send + Sync + 'static {
-    /// Creates an account, and with it accepts the server's terms of service.
-    fn register(&self, issuer: &Issuer) -> impl Future<Output = Result<NewAccount, AcmeError>> + Send;
+    /// Creates an account, and with it accepts the server's terms of service. `external_key` is that of the issuer's external account.
+    fn register(
+        &self,
+        issuer: &Issuer,
+        external_key: Option<&SecretBox<Vec<u8>>>,
+    ) -> impl Future<Output = Result<NewAccount, AcmeError>> + Send;
 
-    /// Orders a certificate for a host. The server asks the host for the answer to its challenge meanwhile.
+    /// Orders a certificate for a host. The server asks the host for the answer to its challenge meanwhile. `replaced` is the
+    /// chain that the host has: servers exempt its replacement from their limits.
     fn order(
         &self,
         issuer: &Issuer,
         credentials: &SecretBox<Vec<u8>>,
         host: &str,
+        replaced: Option<&str>,
     ) -> impl Future<Output = Result<NewCertificate, AcmeError>> + Send;
+
+    /// Asks when the server wants a chain of its own replaced (RFC 9773). `None`: it doesn't tell such things.
+    fn renewal_window(
+        &self,
+        issuer: &Issuer,
+        credentials: &SecretBox<Vec<u8>>,
+        chain: &str,
+    ) -> impl Future<Output = Result<Option<RenewalWindow>, AcmeError>> + Send;
+}
+
+/// The time within which an issuer wants a certificate replaced.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct RenewalWindow {
+    pub start: Timestamp,
+    pub end: Timestamp,
+    /// Pause before it may be asked again.
+    pub retry_after: Duration,
 }
 
 /// An account that was just created.
@@ -63,6 +90,13 @@ pub enum AcmeError {
     /// The server didn't get the answer to its challenge from the host.
     #[error("{host} doesn't prove itself to the ACME server: {reason} ({})", resolution(host, addresses))]
     Unproved { host: String, reason: String, addresses: Vec<IpAddr> },
+    /// The server didn't find the record that the hook has set.
+    #[error(
+        "{host} doesn't prove itself to the ACME server: {reason} (does the hook wait until all name servers have the record?)"
+    )]
+    NoRecord { host: String, reason: String },
+    #[error(transparent)]
+    Hook(#[from] HookError),
     #[error("the ACME server answers something else than RFC 8555 says")]
     Protocol(#[source] Box<dyn std::error::Error + Send + Sync>),
     #[error("the ACME server didn't finish in time")]

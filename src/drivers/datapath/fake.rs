@@ -6,6 +6,8 @@ use std::net::Ipv4Addr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use mill_model::Workload;
+use mill_model::isolation::{IsolationTable, RefusedAttempts};
 use mill_model::ports::ServiceTable;
 
 use super::{Datapath, DatapathError, DatapathRepair, Entry, Mapping, Mode, NodeNet};
@@ -136,6 +138,19 @@ impl Datapath for FakeDatapath {
         self.ask().await?;
         self.lock().services = table.clone();
         Ok(())
+    }
+
+    async fn isolate(&self, _: &IsolationTable) -> Result<(), DatapathError> {
+        self.ask().await
+    }
+
+    /// No program of a test connects.
+    async fn refusals(&self, _: Vec<Workload>) -> Result<Vec<RefusedAttempts>, DatapathError> {
+        self.ask().await.map(|()| vec![])
+    }
+
+    async fn follow_docker(&self) -> DatapathError {
+        std::future::pending().await
     }
 
     async fn entries(&self) -> Result<BTreeMap<ContainerName, Entry>, DatapathError> {

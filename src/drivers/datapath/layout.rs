@@ -4,9 +4,11 @@
 //! Any change to them is a new layout. [`VERSION`] then has to be incremented, so that maps with another name are
 //! created.
 
-use std::net::{Ipv4Addr, Ipv6Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
+use mill_model::isolation::Callers;
 use mill_model::ports::{Loopback, Protocol, ServicePort};
+use sha2::{Digest as _, Sha256};
 
 use crate::containers::ContainerName;
 
@@ -20,7 +22,16 @@ pub(super) const METADATA: &str = "metadata";
 pub(super) const MESH: &str = "mesh";
 pub(super) const SERVICES: &str = "services";
 pub(super) const HOST: &str = "host";
-pub(super) const MAPS: [&str; 9] = [NODE, ENTRIES, PORTS, "bound", "beliefs", METADATA, MESH, SERVICES, HOST];
+pub(super) const GUESTS: &str = "guests";
+pub(super) const BRIDGES: &str = "bridges";
+pub(super) const CLOSED: &str = "closed";
+pub(super) const CALLERS: &str = "callers";
+pub(super) const ALLOWED: &str = "allowed";
+pub(super) const REFUSALS: &str = "refusals";
+pub(super) const MAPS: [&str; 15] = [
+    NODE, ENTRIES, PORTS, "bound", "beliefs", METADATA, MESH, SERVICES, HOST, GUESTS, BRIDGES, CLOSED,
+    CALLERS, ALLOWED, REFUSALS,
+];
 
 /// The programs that refuse what containers mustn't reach or be reached by. They need no mapped ports.
 pub(super) const GUARDS: [&str; 5] =
@@ -179,6 +190,20 @@ pub(super) fn replica_key(service: &ServicePort, number: u32) -> ReplicaKeyBytes
 /// `struct replica`. Number 0 has no address, and the count for a port.
 pub(super) fn replica(address: Ipv4Addr, port: u32) -> ReplicaBytes {
     joined(&[&address.octets(), &port.to_ne_bytes()])
+}
+
+/// Encodes an address as the BPF programs' `struct replica_port`.
+pub(super) fn replica_port(address: SocketAddr, protocol: Protocol) -> [u8; 20] {
+    let at = match address.ip() {
+        IpAddr::V4(v4) => v4.to_ipv6_mapped(),
+        IpAddr::V6(v6) => v6,
+    };
+    joined(&[&at.octets(), &address.port().to_ne_bytes(), &[protocol_number(protocol)]])
+}
+
+/// The number for a workload or a whole project. Finding a name with the number of another takes 2⁶⁴ tries.
+pub(super) fn callers_id(callers: &Callers) -> u64 {
+    u64::from_ne_bytes(joined(&[&Sha256::digest(callers.to_string())]))
 }
 
 const fn protocol_number(protocol: Protocol) -> u8 {

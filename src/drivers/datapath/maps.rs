@@ -6,6 +6,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::path::Path;
 use std::sync::Arc;
 
+use aya::Pod;
 use aya::maps::{Array, HashMap, Map, MapData, MapError};
 use mill_model::ports::{Protocol, ServiceTable};
 
@@ -17,9 +18,6 @@ use super::layout::{
 use super::pins::Pins;
 use super::{DatapathError, Entry, Mapping, Pair};
 use crate::containers::ContainerName;
-
-/// An address, that of IPv4 as `::ffff:a.b.c.d`.
-type AddressBytes = [u8; 16];
 
 type Entries = HashMap<MapData, u64, EntryBytes>;
 type Ports = HashMap<MapData, PortBytes, NumberBytes>;
@@ -41,21 +39,49 @@ pub(super) fn write_host(pins: &Pins, cookie: u64) -> Result<bool, DatapathError
 
 /// Writes where containers reach nothing but DNS; whether it was something else.
 pub(super) fn write_metadata(pins: &Pins, services: &[IpAddr]) -> Result<bool, DatapathError> {
-    let failed = failed(METADATA);
-    let mut map: HashMap<MapData, AddressBytes, u32> = opened(&pins.map(METADATA)).map_err(failed)?;
-    let known: BTreeSet<AddressBytes> = map.keys().collect::<Result<_, _>>().map_err(failed)?;
     let octets = |address: &IpAddr| match address {
         IpAddr::V4(v4) => v4.to_ipv6_mapped().octets(),
         IpAddr::V6(v6) => v6.octets(),
     };
-    let wanted: BTreeSet<AddressBytes> = services.iter().map(octets).collect();
-    for address in wanted.difference(&known) {
-        map.insert(address, 1, 0).map_err(failed)?;
+    write_all(pins, METADATA, &services.iter().map(|address| (octets(address), 1_u32)).collect())
+}
+
+/// Makes a hash map hold exactly these entries; whether it held others. New ones are written before old ones go.
+pub(super) fn write_all<K: Pod + Ord, V: Pod + PartialEq>(
+    pins: &Pins,
+    name: &'static str,
+    wanted: &BTreeMap<K, V>,
+) -> Result<bool, DatapathError> {
+    let (failed, mut differs) = (failed(name), false);
+    let mut map: HashMap<MapData, K, V> = opened(&pins.map(name)).map_err(failed)?;
+    let known: Vec<K> = map.keys().collect::<Result<_, _>>().map_err(failed)?;
+    for (key, value) in wanted {
+        if map.get(key, 0).ok().as_ref() != Some(value) {
+            map.insert(key, value, 0).map_err(failed)?;
+            differs = true;
+        }
     }
-    for address in known.difference(&wanted) {
-        unless_gone(map.remove(address)).map_err(failed)?;
+    for key in known.iter().filter(|key| !wanted.contains_key(key)) {
+        unless_gone(map.remove(key)).map_err(failed)?;
+        differs = true;
     }
-    Ok(known != wanted)
+    Ok(differs)
+}
+
+/// All entries of a hash map.
+pub(super) fn read_all<K: Pod, V: Pod>(
+    pins: &Pins,
+    name: &'static str,
+) -> Result<Vec<(K, V)>, DatapathError> {
+    let map =
+        Map::from_map_data(MapData::from_pin(pins.map(name)).map_err(failed(name))?).map_err(failed(name))?;
+    let map: HashMap<MapData, K, V> = map.try_into().map_err(failed(name))?;
+    map.iter().collect::<Result<_, _>>().map_err(failed(name))
+}
+
+/// The containers that have entries, by the ids of their cgroups.
+pub(super) fn containers(pins: &Pins) -> Result<Vec<(u64, ContainerName)>, DatapathError> {
+    Ok(all(&entries(pins)?)?.into_iter().map(|(cgroup, entry)| (cgroup, entry.name)).collect())
 }
 
 /// Writes the node's end of the mesh; whether it was something else.
@@ -96,7 +122,7 @@ pub(super) fn write_services(pins: &Pins, table: &ServiceTable) -> Result<(), Da
 /// Writes the only value of a map; whether it was something else.
 fn write_only<const N: usize>(pins: &Pins, name: &'static str, value: &[u8; N]) -> Result<bool, DatapathError>
 where
-    [u8; N]: aya::Pod,
+    [u8; N]: Pod,
 {
     let map = Map::Array(MapData::from_pin(pins.map(name)).map_err(failed(name))?);
     let mut map = Array::<_, [u8; N]>::try_from(map).map_err(failed(name))?;
@@ -219,7 +245,7 @@ fn ports(pins: &Pins) -> Result<Ports, DatapathError> {
     opened(&pins.map(PORTS)).map_err(failed(PORTS))
 }
 
-fn opened<K: aya::Pod, V: aya::Pod>(path: &Path) -> Result<HashMap<MapData, K, V>, MapError> {
+fn opened<K: Pod, V: Pod>(path: &Path) -> Result<HashMap<MapData, K, V>, MapError> {
     HashMap::try_from(Map::HashMap(MapData::from_pin(path)?))
 }
 

@@ -176,6 +176,81 @@ struct {
 	__type(value, __u64);
 } host SEC(".maps");
 
+/* Network namespaces and bridges of a Docker Engine on this node, by the kernel's numbers for them. */
+struct {
+	__uint(type, BPF_MAP_TYPE_HASH);
+	__uint(max_entries, 16384);
+	__uint(map_flags, BPF_F_NO_PREALLOC);
+	__type(key, __u64);
+	__type(value, __u32);
+} guests SEC(".maps");
+
+struct {
+	__uint(type, BPF_MAP_TYPE_HASH);
+	__uint(max_entries, 4096);
+	__uint(map_flags, BPF_F_NO_PREALLOC);
+	__type(key, __u32);
+	__type(value, __u32);
+} bridges SEC(".maps");
+
+/* Services, tasks and whole projects are known by hashes of their names. */
+
+/* A port of a replica. */
+struct replica_port {
+	__be32 at[4];
+	__u16 port;
+	__u8 protocol;
+	__u8 zero;
+};
+
+/* The ports that not all containers may reach, with their service. */
+struct {
+	__uint(type, BPF_MAP_TYPE_HASH);
+	__uint(max_entries, 131072);
+	__uint(map_flags, BPF_F_NO_PREALLOC);
+	__type(key, struct replica_port);
+	__type(value, __u64);
+} closed SEC(".maps");
+
+struct caller {
+	__u64 workload, project;
+};
+
+/* Containers, by the ids of their cgroups. */
+struct {
+	__uint(type, BPF_MAP_TYPE_HASH);
+	__uint(max_entries, 16384);
+	__uint(map_flags, BPF_F_NO_PREALLOC);
+	__type(key, __u64);
+	__type(value, struct caller);
+} callers SEC(".maps");
+
+/* A closed service, and a workload or project that calls it. */
+struct call {
+	__u64 service, caller;
+};
+
+struct {
+	__uint(type, BPF_MAP_TYPE_HASH);
+	__uint(max_entries, 65536);
+	__uint(map_flags, BPF_F_NO_PREALLOC);
+	__type(key, struct call);
+	__type(value, __u32);
+} allowed SEC(".maps");
+
+struct refusal {
+	__u64 count;
+	__u64 last; /* by CLOCK_MONOTONIC, in nanoseconds */
+};
+
+/* The oldest are forgotten. */
+struct {
+	__uint(type, BPF_MAP_TYPE_LRU_HASH);
+	__uint(max_entries, 4096);
+	__type(key, struct call);
+	__type(value, struct refusal);
+} refusals SEC(".maps");
+
 INLINE int is_v4(const __be32 *at)
 {
 	return !at[0] && !at[1] && at[2] == htonl(0xffff);
@@ -535,6 +610,42 @@ INLINE int choose_replica(struct place *place, __u8 protocol)
 	return REPLICA;
 }
 
+INLINE void count_refusal(const struct call *call)
+{
+	struct refusal first = { .count = 1, .last = bpf_ktime_get_ns() };
+	struct refusal *known = bpf_map_lookup_elem(&refusals, call);
+	if (!known) {
+		bpf_map_update_elem(&refusals, call, &first, BPF_ANY);
+		return;
+	}
+	__sync_fetch_and_add(&known->count, 1);
+	known->last = first.last;
+}
+
+/* Whether the calling container may reach a place. One that isn't known may reach no closed service. */
+INLINE int may_call(const struct place *place, __u8 protocol)
+{
+	struct replica_port port = { .port = place->port, .protocol = protocol };
+	set(port.at, place->at);
+	__u64 *service = bpf_map_lookup_elem(&closed, &port);
+	struct node *node = service ? the_node() : 0;
+	if (!service || !node)
+		return 1;
+	__u64 id = container(node);
+	struct caller *caller = bpf_map_lookup_elem(&callers, &id);
+	struct call call = { .service = *service };
+	if (caller) {
+		call.caller = caller->project;
+		if (bpf_map_lookup_elem(&allowed, &call))
+			return 1;
+		call.caller = caller->workload;
+		if (bpf_map_lookup_elem(&allowed, &call))
+			return 1;
+	}
+	count_refusal(&call);
+	return 0;
+}
+
 /* Where a program's connection or datagram goes. `direct` is the place without the container's own rules: a replica's, if
  * the program asked for a service. It believes to be connected to what it asked for. */
 INLINE int send_to(struct bpf_sock_addr *ctx, struct place *place, struct place *direct, int is_datagram)
@@ -545,6 +656,8 @@ INLINE int send_to(struct bpf_sock_addr *ctx, struct place *place, struct place 
 		return REFUSE;
 	*direct = *place;
 	int verdict = reach(ctx, place, is_datagram);
+	if (verdict == ALLOW && !may_call(place, spoken(ctx)))
+		return REFUSE;
 	if (choice == NO_SERVICE || verdict != ALLOW)
 		return verdict;
 	remember_peer(ctx, &asked, place);
@@ -891,6 +1004,9 @@ int guard_ingress(struct __sk_buff *packet)
 	/* Without the interface the machine doesn't have the address. */
 	if (!end || !end->interface || packet->ingress_ifindex == LOOPBACK || packet->ingress_ifindex == end->interface)
 		return ALLOW;
+	__u32 interface = packet->ingress_ifindex;
+	if (bpf_map_lookup_elem(&bridges, &interface))
+		return ALLOW;
 	__be32 to[4] = {};
 	if (packet->protocol == htons(ETH_P_IP)) {
 		if (bpf_skb_load_bytes(packet, IPV4_DESTINATION, to, 4))
@@ -903,15 +1019,18 @@ int guard_ingress(struct __sk_buff *packet)
 }
 
 /*
- * What follows is attached to the root of all cgroups, so that the node's own processes reach services too. A container has
- * been asked for by then: programs of inner cgroups run first, and have made a replica of its service.
+ * What follows is attached to the root of all cgroups, so that the node's own processes and Docker's containers reach services too.
+ * One of Mill's has been asked for by then: programs of inner cgroups run first, and have made a replica of its service.
  */
 
 INLINE int reach_service(struct bpf_sock_addr *ctx, struct place *place)
 {
 	__u32 only = 0;
 	__u64 *cookie = bpf_map_lookup_elem(&host, &only);
-	if (!cookie || !*cookie || bpf_get_netns_cookie(ctx) != *cookie)
+	if (!cookie || !*cookie)
+		return ALLOW;
+	__u64 network = bpf_get_netns_cookie(ctx);
+	if (network != *cookie && !bpf_map_lookup_elem(&guests, &network))
 		return ALLOW;
 	struct place asked = *place;
 	int choice = choose_replica(place, spoken(ctx));

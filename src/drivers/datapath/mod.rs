@@ -19,7 +19,7 @@
 //!   for the mesh's address that don't come through the mesh. They need less of the kernel than mapped ports do, so they
 //!   are attached where ports can't be mapped, too.
 //! - **The node's own processes reach services** through programs at the root of all cgroups (`host_…`). They go by the network
-//!   namespace, so they leave alone what has a network of its own. Linux 5.14 is the first that tells its number.
+//!   namespace, so they leave alone what has a network of its own, but for Docker's containers. Linux 5.14 is the first that tells its number.
 //!
 //! # What can't be had
 //!
@@ -43,6 +43,8 @@ use std::path::PathBuf;
 use std::str::FromStr;
 use std::sync::Arc;
 
+use mill_model::Workload;
+use mill_model::isolation::{IsolationTable, RefusedAttempts};
 use mill_model::ports::{Loopback, MappedPort, Protocol, ServiceTable};
 use thiserror::Error;
 
@@ -51,7 +53,9 @@ use crate::containers::ContainerName;
 pub use fake::FakeDatapath;
 pub use kernel::KernelDatapath;
 
+mod docker;
 mod fake;
+mod isolation;
 mod kernel;
 mod layout;
 mod loopback;
@@ -88,6 +92,18 @@ pub trait Datapath: Clone + Send + Sync + 'static {
 
     /// Leads connections to services to these replicas from now on. Nothing happens where the kernel can't.
     fn serve(&self, table: &ServiceTable) -> impl Future<Output = Result<(), DatapathError>> + Send;
+
+    /// Keeps containers from the services that don't allow them. Nothing happens where the kernel can't.
+    fn isolate(&self, table: &IsolationTable) -> impl Future<Output = Result<(), DatapathError>> + Send;
+
+    /// The attempts to reach one of these workloads that the kernel has refused.
+    fn refusals(
+        &self,
+        known: Vec<Workload>,
+    ) -> impl Future<Output = Result<Vec<RefusedAttempts>, DatapathError>> + Send;
+
+    /// Lets the containers of a Docker Engine reach services, as they come. Returns only if that fails.
+    fn follow_docker(&self) -> impl Future<Output = DatapathError> + Send;
 
     /// Every entry there is.
     fn entries(&self) -> impl Future<Output = Result<BTreeMap<ContainerName, Entry>, DatapathError>> + Send;

@@ -1,12 +1,12 @@
 //! The kernel's number for a network namespace, by which a program tells the node's own processes from others.
 
 use std::io;
-use std::net::UdpSocket;
 use std::os::fd::AsRawFd as _;
+use std::os::unix::net::UnixDatagram;
 
-/// Returns the cookie of this process's network namespace (`SO_NETNS_COOKIE`, since Linux 5.14). It is never 0.
+/// Returns the cookie of this thread's network namespace (`SO_NETNS_COOKIE`, since Linux 5.14). It is never 0.
 pub(super) fn cookie() -> io::Result<u64> {
-    let socket = UdpSocket::bind("127.0.0.1:0")?;
+    let socket = UnixDatagram::unbound()?;
     let mut cookie = 0_u64;
     let mut length: libc::socklen_t = 8;
     // SAFETY: the kernel writes at most `length` bytes to `cookie`, which has that many, and how many to `length`. Both

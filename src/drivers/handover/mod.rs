@@ -21,6 +21,8 @@ use std::net::SocketAddr;
 use std::os::fd::{AsFd as _, OwnedFd};
 use std::sync::Arc;
 
+use mill_model::ports::Protocol;
+use mill_model::route::NodePort;
 use rustix::net::{Shutdown, SocketType, getsockname, shutdown, sockopt};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
@@ -39,24 +41,41 @@ pub enum SocketName {
     Https,
     DnsTcp,
     DnsUdp,
+    /// The socket of a port that a service publishes with `listen`.
+    Tcp(u16),
+    Udp(u16),
 }
 
 impl SocketName {
-    const ALL: [Self; 4] = [Self::Http, Self::Https, Self::DnsTcp, Self::DnsUdp];
+    pub(crate) const fn published(port: NodePort) -> Self {
+        match port.protocol {
+            Protocol::Tcp => Self::Tcp(port.number.get()),
+            Protocol::Udp => Self::Udp(port.number.get()),
+        }
+    }
+
+    pub(crate) const fn is_of_ingress(self) -> bool {
+        !matches!(self, Self::DnsTcp | Self::DnsUdp)
+    }
 
     /// Its name in the service manager's store.
-    const fn stored(self) -> &'static str {
+    fn stored(self) -> String {
         match self {
-            Self::Http => "http.socket",
-            Self::Https => "https.socket",
-            Self::DnsTcp => "dns-tcp.socket",
-            Self::DnsUdp => "dns-udp.socket",
+            Self::Http => "http.socket".to_owned(),
+            Self::Https => "https.socket".to_owned(),
+            Self::DnsTcp => "dns-tcp.socket".to_owned(),
+            Self::DnsUdp => "dns-udp.socket".to_owned(),
+            Self::Tcp(port) => format!("tcp-{port}.socket"),
+            Self::Udp(port) => format!("udp-{port}.socket"),
         }
     }
 
     /// The socket that has this name in the service manager's store.
     pub(crate) fn of_stored(name: &str) -> Option<Self> {
-        Self::ALL.into_iter().find(|known| known.stored() == name)
+        let port =
+            name.trim_matches(|character: char| !character.is_ascii_digit()).parse().unwrap_or_default();
+        let all = [Self::Http, Self::Https, Self::DnsTcp, Self::DnsUdp, Self::Tcp(port), Self::Udp(port)];
+        all.into_iter().find(|known| known.stored() == name)
     }
 }
 
@@ -73,7 +92,7 @@ impl SocketStore {
     /// A store with the sockets of an earlier process. The service manager gets all that are opened later.
     pub fn new(manager: FdStore, inherited: Sockets) -> Self {
         for (name, socket) in &inherited {
-            manager.keep(name.stored(), socket.as_fd());
+            manager.keep(&name.stored(), socket.as_fd());
         }
         Self { manager, sockets: watch::Sender::new(inherited) }
     }
@@ -95,13 +114,17 @@ impl SocketStore {
             None => {
                 self.close(name);
                 let socket = Arc::new(bind()?.into());
-                self.manager.keep(name.stored(), socket.as_fd());
+                self.manager.keep(&name.stored(), socket.as_fd());
                 self.sockets.send_modify(|sockets| drop(sockets.insert(name, Arc::clone(&socket))));
                 socket
             }
         };
         rustix::io::ioctl_fionbio(&socket, true)?;
         Ok(socket.try_clone()?.into())
+    }
+
+    pub(crate) fn names(&self) -> Vec<SocketName> {
+        self.sockets.borrow().keys().copied().collect()
     }
 
     /// Drops the sockets, which another process serves from now on.
@@ -115,7 +138,7 @@ impl SocketStore {
             let Some(socket) = sockets.remove(&name) else { return false };
             // A socket for datagrams answers that it isn't connected.
             let _ = shutdown(&socket, Shutdown::Read);
-            self.manager.forget(name.stored());
+            self.manager.forget(&name.stored());
             true
         });
     }

@@ -64,13 +64,20 @@ async fn plane_of_a_service_manager_is_replaced_by_way_of_that_manager_only() {
 #[test]
 fn message_keeps_its_form() {
     use std::io::{Read as _, Write as _};
+
+    use SocketName::{DnsTcp, DnsUdp, Http, Https, Tcp, Udp};
     let (mut ours, mut theirs) = std::os::unix::net::UnixStream::pair().unwrap();
     let socket = Arc::new(OwnedFd::from(TcpListener::bind("127.0.0.1:0").unwrap()));
-    let sockets = SocketName::ALL.map(|name| (name, Arc::clone(&socket))).into();
+    let names = [Http, Https, DnsTcp, DnsUdp, Tcp(5432), Udp(53)];
+    assert_eq!(names.map(|name| SocketName::of_stored(&name.stored())), names.map(Some));
+    let sockets = names.map(|name| (name, Arc::clone(&socket))).into();
     Inheritance { sockets, watchdog: Some(Duration::from_secs(10)) }.send(&ours).unwrap();
     let mut bytes = [0; 256];
     let length = theirs.read(&mut bytes).unwrap();
-    assert_eq!(&bytes[..length], br#"{"sockets":["http","https","dns-tcp","dns-udp"],"watchdog_ms":10000}"#);
+    assert_eq!(
+        &bytes[..length],
+        br#"{"sockets":["http","https","dns-tcp","dns-udp",{"tcp":5432},{"udp":53}],"watchdog_ms":10000}"#
+    );
     ours.write_all(br#"{"sockets":[{"later":5432}],"more":1}"#).unwrap();
     assert!(Inheritance::receive(&theirs).unwrap().sockets.is_empty());
 }

@@ -1,14 +1,17 @@
 //! The answers that the ingress itself gives.
 
+use std::time::Duration;
+
 use bytes::Bytes;
-use http::header::{CONTENT_LENGTH, CONTENT_TYPE, LOCATION, RETRY_AFTER};
+use http::header::{
+    ACCEPT, CACHE_CONTROL, CONTENT_LENGTH, CONTENT_TYPE, LOCATION, RETRY_AFTER, WWW_AUTHENTICATE,
+};
 use http::{HeaderValue, Method, StatusCode};
 use pingora_core::Result;
-use pingora_http::ResponseHeader;
-use pingora_proxy::Session;
+use pingora_http::{RequestHeader, ResponseHeader};
 use thiserror::Error;
 
-use super::headers::REQUEST_ID;
+use super::headers::{REQUEST_ID, words};
 
 /// An answer that no replica gave.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -16,8 +19,16 @@ pub(super) enum Answer {
     Refusal(Refusal),
     /// The answer to an ACME server.
     Challenge(String),
-    /// The same address over HTTPS.
-    ToHttps(String),
+    Redirect {
+        to: String,
+        permanent: bool,
+    },
+}
+
+impl From<Refusal> for Answer {
+    fn from(refusal: Refusal) -> Self {
+        Self::Refusal(refusal)
+    }
 }
 
 /// Reason why a request isn't forwarded, or its answer isn't.
@@ -29,6 +40,22 @@ pub(super) enum Refusal {
     NoRoute,
     #[error("this route takes no WebSockets")]
     NoWebSocket,
+    #[error("the path is another spelling of a guarded one")]
+    AmbiguousPath,
+    #[error("the client is in none of the route's networks")]
+    OtherNetwork,
+    /// With the time until the client may ask again.
+    #[error("the client is above the route's rate")]
+    TooFast(Duration),
+    /// With the route's name.
+    #[error("the request has no user's password")]
+    NoUser(String),
+    #[error("the route's users aren't known")]
+    NoUsers,
+    #[error("the body is larger than the route takes")]
+    TooLarge,
+    #[error("the replica didn't answer within the route's timeout")]
+    Timeout,
     #[error("too many requests are open")]
     Busy,
     #[error("no replica is healthy")]
@@ -55,7 +82,13 @@ impl Refusal {
                 StatusCode::FORBIDDEN,
                 "WebSockets aren't enabled here. `websocket=#true` on the route enables them.",
             ),
-            Self::Busy | Self::NoReplica | Self::Unreachable => {
+            Self::AmbiguousPath => (StatusCode::BAD_REQUEST, "The path can be read in more than one way."),
+            Self::OtherNetwork => (StatusCode::FORBIDDEN, "This site is not open to your network."),
+            Self::TooFast(_) => (StatusCode::TOO_MANY_REQUESTS, "You have sent too many requests."),
+            Self::NoUser(_) => (StatusCode::UNAUTHORIZED, "This site needs a name and a password."),
+            Self::TooLarge => (StatusCode::PAYLOAD_TOO_LARGE, "The upload is too large for this site."),
+            Self::Timeout => (StatusCode::GATEWAY_TIMEOUT, "This site did not answer in time."),
+            Self::NoUsers | Self::Busy | Self::NoReplica | Self::Unreachable => {
                 (StatusCode::SERVICE_UNAVAILABLE, "This site is not available at the moment.")
             }
             Self::BrokenOff(_) => (StatusCode::BAD_GATEWAY, "This site did not answer."),
@@ -65,33 +98,57 @@ impl Refusal {
 }
 
 impl Answer {
-    /// Sends the answer. `id` is the request's.
-    pub(super) async fn send(&self, session: &mut Session, id: &HeaderValue) -> Result<()> {
-        let (status, body) = match self {
-            Self::Refusal(refusal) => {
-                let (status, sentence) = refusal.shown();
-                (status, format!("{sentence}\nRequest {}\n", id.to_str().unwrap_or_default()))
+    /// The head and body of the answer to a request with this id.
+    pub(super) fn response(
+        &self,
+        request: &RequestHeader,
+        id: &HeaderValue,
+    ) -> Result<(ResponseHeader, Option<Bytes>)> {
+        let (mut header, body) = match self {
+            Self::Refusal(refusal) => refusal.response(request, id.to_str().unwrap_or_default())?,
+            Self::Challenge(proof) => {
+                let mut header = ResponseHeader::build(StatusCode::OK, None)?;
+                header.insert_header(CONTENT_TYPE, TEXT)?;
+                (header, proof.clone())
             }
-            Self::Challenge(proof) => (StatusCode::OK, proof.clone()),
-            // Unlike 301 it keeps the method.
-            Self::ToHttps(_) => (StatusCode::PERMANENT_REDIRECT, String::new()),
+            Self::Redirect { to, permanent } => {
+                // Unlike 301 and 302 they keep the method.
+                let status =
+                    if *permanent { StatusCode::PERMANENT_REDIRECT } else { StatusCode::TEMPORARY_REDIRECT };
+                let mut header = ResponseHeader::build(status, None)?;
+                header.insert_header(LOCATION, to.as_bytes())?;
+                (header, String::new())
+            }
         };
-        let mut header = ResponseHeader::build(status, Some(5))?;
         header.insert_header(REQUEST_ID, id.clone())?;
         header.insert_header(CONTENT_LENGTH, body.len())?;
-        if let Self::ToHttps(address) = self {
-            header.insert_header(LOCATION, address)?;
-        } else {
-            header.insert_header(CONTENT_TYPE, "text/plain; charset=utf-8")?;
+        Ok((header, (!body.is_empty() && request.method != Method::HEAD).then(|| body.into())))
+    }
+}
+
+const TEXT: &str = "text/plain; charset=utf-8";
+
+impl Refusal {
+    /// A page for browsers, and text for others. Neither repeats anything of the request.
+    fn response(&self, request: &RequestHeader, id: &str) -> Result<(ResponseHeader, String)> {
+        let (status, sentence) = self.shown();
+        let mut header = ResponseHeader::build(status, None)?;
+        header.insert_header(CACHE_CONTROL, "no-store")?;
+        match self {
+            Self::TooFast(wait) => header.insert_header(RETRY_AFTER, wait.as_secs() + 1)?,
+            // The name of a route has no quote or backslash.
+            Self::NoUser(route) => {
+                header
+                    .insert_header(WWW_AUTHENTICATE, format!("Basic realm=\"{route}\", charset=\"UTF-8\""))?;
+            }
+            _ if status == StatusCode::SERVICE_UNAVAILABLE => header.insert_header(RETRY_AFTER, "5")?,
+            _ => {}
         }
-        if status == StatusCode::SERVICE_UNAVAILABLE {
-            header.insert_header(RETRY_AFTER, "5")?;
+        if !words(&request.headers, &ACCEPT).any(|kind| kind.starts_with("text/html")) {
+            header.insert_header(CONTENT_TYPE, TEXT)?;
+            return Ok((header, format!("{sentence}\nRequest {id}\n")));
         }
-        let has_body = !body.is_empty() && session.req_header().method != Method::HEAD;
-        session.write_response_header(Box::new(header), !has_body).await?;
-        match has_body {
-            true => session.write_response_body(Some(Bytes::from(body)), true).await,
-            false => Ok(()),
-        }
+        header.insert_header(CONTENT_TYPE, "text/html; charset=utf-8")?;
+        Ok((header, format!(include_str!("error.html"), status = status, sentence = sentence, id = id)))
     }
 }

@@ -36,16 +36,10 @@ pub fn label(host: &str) -> String {
 
 /// Decrypts a certificate's private key.
 pub(super) fn open(
-    host: &str,
     sealed: &SealedCertificate,
     seal: &impl Seal,
 ) -> Result<Arc<CertifiedKey>, CertificateError> {
-    let label = label(host);
-    let opened = seal.open(&label, &sealed.key).or_else(|_| {
-        // The cluster may have got a new key since this process read it.
-        seal.reload();
-        seal.open(&label, &sealed.key)
-    })?;
+    let opened = seal.open_anew(&label(&sealed.name), &sealed.key)?;
     let chain = CertificateDer::pem_slice_iter(sealed.chain.as_bytes()).collect::<Result<Vec<_>, _>>()?;
     let key = PrivateKeyDer::from_pem_slice(opened.expose())?;
     Ok(Arc::new(CertifiedKey::from_der(chain, key, &crypto::ring::default_provider())?))

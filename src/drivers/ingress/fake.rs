@@ -1,12 +1,12 @@
 //! Implements a fake ingress that serves no requests and remembers its table.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::net::SocketAddrV4;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use mill_model::Workload;
 use mill_model::ingress::IngressTable;
-use mill_model::traffic::Traffic;
+use mill_model::ports::Protocol;
+use mill_model::traffic::IngressTraffic;
 use tokio::sync::watch;
 
 use super::{Ingress, IngressError};
@@ -52,8 +52,8 @@ impl Ingress for FakeIngress {
         let _ = is_crowded.wait_for(|is_crowded| *is_crowded).await;
     }
 
-    fn traffic(&self) -> BTreeMap<Workload, Traffic> {
-        BTreeMap::new()
+    fn traffic(&self) -> IngressTraffic {
+        IngressTraffic::default()
     }
 
     fn open_requests(&self, _: &BTreeSet<SocketAddrV4>) -> usize {
@@ -66,7 +66,8 @@ impl Ingress for FakeIngress {
         if *state.is_crowded.borrow() {
             return Err(IngressError::Crowded { connections: 16_000, requests: 0 });
         }
-        let taken = |port| Err(IngressError::PortTaken { port, holder: "nginx".to_owned() });
+        let taken =
+            |port| Err(IngressError::PortTaken { port, protocol: Protocol::Tcp, holder: "nginx".to_owned() });
         state.taken.map_or(Ok(()), taken)
     }
 }

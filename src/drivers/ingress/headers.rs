@@ -1,6 +1,6 @@
 //! Heads of requests and responses on their way through the ingress. Pingora has dropped what is about one connection.
 
-use http::header::{CONNECTION, CONTENT_TYPE, COOKIE, EXPECT, HOST, TE, UPGRADE};
+use http::header::{ACCEPT, CONNECTION, CONTENT_TYPE, COOKIE, EXPECT, HOST, TE, UPGRADE};
 use http::uri::Authority;
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, Version};
 use pingora_core::Result;
@@ -45,6 +45,11 @@ pub(super) fn wants_websocket(request: &RequestHeader) -> bool {
 /// Returns true if a visitor sends the body only when it is asked for it.
 pub(super) fn waits_to_continue(request: &RequestHeader) -> bool {
     words(&request.headers, &EXPECT).any(|word| word.eq_ignore_ascii_case("100-continue"))
+}
+
+/// Returns true if a request asks for a stream of events.
+pub(super) fn wants_events(request: &RequestHeader) -> bool {
+    words(&request.headers, &ACCEPT).any(|kind| kind.starts_with("text/event-stream"))
 }
 
 /// Returns true if a response sends events for as long as both sides like.

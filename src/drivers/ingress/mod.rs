@@ -1,4 +1,5 @@
-//! Ingress: takes requests from outside on ports 80 and 443 and forwards them to replicas.
+//! Ingress: takes requests from outside on ports 80 and 443, and all that comes to published ports, and forwards it to
+//! replicas.
 //!
 //! # Why
 //! - **Pingora speaks HTTP** with visitors and replicas, and knows when a connection can be used again. Mill's are the choice of
@@ -10,32 +11,45 @@
 
 mod answers;
 mod certificates;
+mod compression;
 mod connection;
 mod counts;
 mod fake;
+mod gate;
 mod headers;
+mod log_limit;
 mod origin;
+mod own_certificate;
 mod places;
 mod proxy;
+mod rates;
 mod replicas;
+mod rules;
 mod site;
+mod sockets;
+mod tcp;
 #[cfg(test)]
 mod tests;
+mod udp;
+mod users;
+mod visit;
 mod visitor;
 mod workers;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
 use std::io;
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV4, TcpListener};
+use std::net::{SocketAddr, SocketAddrV4};
+use std::os::fd::OwnedFd;
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::time::Instant;
 
+use mill_model::Timings;
 use mill_model::ingress::IngressTable;
 use mill_model::ports::Protocol;
-use mill_model::traffic::Traffic;
-use mill_model::{Timings, Workload};
-use rustix::net::{AddressFamily, SocketFlags, SocketType, bind, listen, socket_with, sockopt};
+use mill_model::route::NodePort;
+use mill_model::traffic::IngressTraffic;
 use thiserror::Error;
 
 use crate::handover::{SocketName, SocketStore};
@@ -43,9 +57,11 @@ use crate::seal::ClusterSeal;
 use crate::sockets::{PortFilter, ProcSockets, Sockets as _};
 pub use certificates::{CertificateError, label};
 pub use fake::FakeIngress;
+pub use own_certificate::{CheckedCertificate, OwnCertificateError};
 use places::{Places, Use};
 use replicas::Replicas;
 use site::Site;
+pub use users::UserListError;
 use workers::{Door, SharedState, Workers};
 
 /// Serves requests from outside.
@@ -56,8 +72,8 @@ pub trait Ingress: Clone + Send + Sync + 'static {
     /// Returns when places for visitors have become scarce. [`Self::serve`] fails as long as they are.
     fn until_crowded(&self) -> impl Future<Output = ()> + Send;
 
-    /// Returns the counts of answered requests by service.
-    fn traffic(&self) -> BTreeMap<Workload, Traffic>;
+    /// Returns the counts of answered requests.
+    fn traffic(&self) -> IngressTraffic;
 
     /// Returns the number of requests that replicas have yet to answer. A replica that new requests may still reach counts as one
     /// more. WebSockets and event streams don't count: they end when their program does.
@@ -68,13 +84,15 @@ pub trait Ingress: Clone + Send + Sync + 'static {
 #[derive(Debug, Error)]
 pub enum IngressError {
     #[error("port {port} is held by {holder}")]
-    PortTaken { port: u16, holder: String },
+    PortTaken { port: u16, protocol: Protocol, holder: String },
     #[error("port {port} can't be opened")]
     Port { port: u16, source: io::Error },
     #[error("no thread can be started for requests")]
     Thread { source: io::Error },
     #[error("the certificate of {host} can't be used")]
     Certificate { host: String, source: CertificateError },
+    #[error("{route} lets no visitor in, since its users aren't known")]
+    Users { route: String, source: UserListError },
     #[error("places for visitors run out: {connections} connections and {requests} requests are open")]
     Crowded { connections: usize, requests: usize },
     #[error("the process is shutting down")]
@@ -102,17 +120,7 @@ impl Scheme {
             Self::Https => 443,
         }
     }
-
-    const fn socket(self) -> SocketName {
-        match self {
-            Self::Http => SocketName::Http,
-            Self::Https => SocketName::Https,
-        }
-    }
 }
-
-/// Connections that may wait to be accepted: Linux' own limit (`net.core.somaxconn`) since 5.4.
-const BACKLOG: i32 = 4096;
 
 /// The ingress of this node. Clones are the same one.
 #[derive(Clone)]
@@ -129,10 +137,27 @@ struct IngressState {
     open: Mutex<Option<Open>>,
 }
 
+/// A port of the ingress.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Entrance {
+    Web { scheme: Scheme, port: u16 },
+    Published { port: NodePort, loopback: bool },
+}
+
+impl Entrance {
+    const fn socket(self) -> SocketName {
+        match self {
+            Self::Web { scheme: Scheme::Http, .. } => SocketName::Http,
+            Self::Web { scheme: Scheme::Https, .. } => SocketName::Https,
+            Self::Published { port, .. } => SocketName::published(port),
+        }
+    }
+}
+
 /// Ports that are open, and the threads that serve them.
 #[derive(Default)]
 struct Open {
-    doors: BTreeMap<Scheme, Door>,
+    doors: BTreeMap<Entrance, Door>,
     workers: Option<Workers>,
 }
 
@@ -148,8 +173,7 @@ impl HttpIngress {
     }
 
     fn on(ports: BTreeMap<Scheme, u16>, home: &Path, sockets: SocketStore, timings: Arc<Timings>) -> Self {
-        let shared =
-            SharedState { site: Arc::default(), counts: Arc::default(), places: Arc::default(), timings };
+        let shared = SharedState::new(timings);
         let (seal, open) = (ClusterSeal::of_home(home), Mutex::new(Some(Open::default())));
         Self(Arc::new(IngressState { ports, sockets, seal, shared, known: Mutex::default(), open }))
     }
@@ -195,8 +219,8 @@ impl Ingress for HttpIngress {
         // Private keys are decrypted and checked, which takes a millisecond for each new one.
         let served = tokio::task::spawn_blocking(move || shared.serve(table)).await;
         match served.unwrap_or(Err(IngressError::ShuttingDown)) {
-            Err(IngressError::PortTaken { port, .. }) => {
-                Err(IngressError::PortTaken { port, holder: holder(port).await })
+            Err(IngressError::PortTaken { port, protocol, .. }) => {
+                Err(IngressError::PortTaken { port, protocol, holder: holder(port, protocol).await })
             }
             served => served,
         }
@@ -210,8 +234,8 @@ impl Ingress for HttpIngress {
         }
     }
 
-    fn traffic(&self) -> BTreeMap<Workload, Traffic> {
-        self.0.shared.counts.all()
+    fn traffic(&self) -> IngressTraffic {
+        self.0.shared.counts.all(Instant::now())
     }
 
     fn open_requests(&self, replicas: &BTreeSet<SocketAddrV4>) -> usize {
@@ -223,9 +247,9 @@ impl Ingress for HttpIngress {
 }
 
 /// The program that listens on a port, for people.
-async fn holder(port: u16) -> String {
+async fn holder(port: u16, protocol: Protocol) -> String {
     let listeners = ProcSockets::default().listeners(&PortFilter::Ports([port].into())).await;
-    let found = listeners.ok().and_then(|found| found.into_iter().find(|it| it.protocol == Protocol::Tcp));
+    let found = listeners.ok().and_then(|found| found.into_iter().find(|it| it.protocol == protocol));
     found.map_or_else(|| "another program".to_owned(), |listener| listener.to_string())
 }
 
@@ -233,20 +257,39 @@ impl IngressState {
     fn serve(&self, table: Arc<IngressTable>) -> Result<(), IngressError> {
         let SharedState { site: served, counts, places, .. } = &self.shared;
         let mut open = self.open();
-        let is_empty = table.hosts.is_empty();
-        counts.keep(&table.services());
+        let wanted = self.entrances(&table);
+        counts.keep(&table);
         let (site, unusable) = Site::new(table, &served.load(), &self.seal);
         let replicas = site.table.replicas();
         served.store(Arc::new(site));
         self.known().iter().filter_map(Weak::upgrade).for_each(|known| known.keep(&replicas));
         let Some(open) = &mut *open else { return Ok(()) };
-        if is_empty {
-            *open = Open::default();
-            self.ports.keys().for_each(|scheme| self.sockets.close(scheme.socket()));
+        open.doors.retain(|entrance, _| wanted.contains(entrance));
+        // An earlier plane may have left sockets, too.
+        let is_unwanted = |name: SocketName| {
+            name.is_of_ingress() && !wanted.iter().any(|entrance| entrance.socket() == name)
+        };
+        self.sockets
+            .names()
+            .into_iter()
+            .filter(|name| is_unwanted(*name))
+            .for_each(|name| self.sockets.close(name));
+        if wanted.is_empty() {
+            open.workers = None;
             return Ok(());
         }
-        self.open_ports(open)?;
+        self.open_ports(open, &wanted)?;
         unusable.or_else(|| crowded(places)).map_or(Ok(()), Err)
+    }
+
+    fn entrances(&self, table: &IngressTable) -> BTreeSet<Entrance> {
+        let web = self.ports.iter().filter(|_| !table.hosts.is_empty());
+        let web = web.map(|(&scheme, &port)| Entrance::Web { scheme, port });
+        let published = table
+            .ports
+            .iter()
+            .map(|(&port, found)| Entrance::Published { port, loopback: found.published.loopback });
+        web.chain(published).collect()
     }
 
     fn open(&self) -> MutexGuard<'_, Option<Open>> {
@@ -258,7 +301,7 @@ impl IngressState {
     }
 
     /// Opens the ports that aren't open yet. Returns the first error after it has tried all.
-    fn open_ports(&self, open: &mut Open) -> Result<(), IngressError> {
+    fn open_ports(&self, open: &mut Open, wanted: &BTreeSet<Entrance>) -> Result<(), IngressError> {
         let workers = match &open.workers {
             Some(workers) => workers,
             None => {
@@ -271,57 +314,40 @@ impl IngressState {
             }
         };
         let mut result = Ok(());
-        for (scheme, port) in &self.ports {
-            if open.doors.contains_key(scheme) {
+        for entrance in wanted {
+            if open.doors.contains_key(entrance) {
                 continue;
             }
-            let listen = || listen_everywhere(*port, &self.shared.timings);
-            let opened = self.sockets.open(scheme.socket(), |bound| bound.port() == *port, listen);
-            let opened = opened.map_err(|source| match source.kind() {
-                io::ErrorKind::AddrInUse => IngressError::PortTaken { port: *port, holder: String::new() },
-                _ => IngressError::Port { port: *port, source },
-            });
-            let door = opened.and_then(|listener| {
-                workers.open(*scheme, &listener).map_err(|source| IngressError::Port { port: *port, source })
-            });
-            match door {
-                Ok(door) => drop(open.doors.insert(*scheme, door)),
+            match self.open_port(workers, *entrance) {
+                Ok(door) => drop(open.doors.insert(*entrance, door)),
                 Err(error) => result = result.and(Err(error)),
             }
         }
         result
+    }
+
+    fn open_port(&self, workers: &Workers, entrance: Entrance) -> Result<Door, IngressError> {
+        let (port, protocol, loopback) = match entrance {
+            Entrance::Web { port, .. } => (port, Protocol::Tcp, false),
+            Entrance::Published { port, loopback } => (port.number.get(), port.protocol, loopback),
+        };
+        let is_wanted = |bound: SocketAddr| bound.port() == port && bound.ip().is_loopback() == loopback;
+        let bind = || sockets::open(port, protocol, loopback, &self.shared.timings);
+        let door =
+            self.sockets.open(entrance.socket(), is_wanted, bind).and_then(
+                |socket: OwnedFd| match entrance {
+                    Entrance::Web { scheme, .. } => workers.open(scheme, &socket.into()),
+                    Entrance::Published { port, .. } => workers.publish(port, &socket),
+                },
+            );
+        door.map_err(|source| match source.kind() {
+            io::ErrorKind::AddrInUse => IngressError::PortTaken { port, protocol, holder: String::new() },
+            _ => IngressError::Port { port, source },
+        })
     }
 }
 
 fn crowded(places: &Places) -> Option<IngressError> {
     let (connections, requests) = (places.taken(Use::Connection), places.taken(Use::Request));
     places.are_scarce().then_some(IngressError::Crowded { connections, requests })
-}
-
-/// Listens on all addresses of IPv6 and IPv4, or of IPv4 alone where the kernel has no IPv6.
-fn listen_everywhere(port: u16, timings: &Timings) -> io::Result<TcpListener> {
-    listen_at((Ipv6Addr::UNSPECIFIED, port).into(), timings).or_else(|error| match error.kind() {
-        io::ErrorKind::AddrInUse => Err(error),
-        _ => listen_at((Ipv4Addr::UNSPECIFIED, port).into(), timings),
-    })
-}
-
-fn listen_at(address: SocketAddr, timings: &Timings) -> io::Result<TcpListener> {
-    let family = if address.is_ipv6() { AddressFamily::INET6 } else { AddressFamily::INET };
-    let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
-    let socket = socket_with(family, SocketType::STREAM, flags, None)?;
-    // Connections of an earlier process may still be closing.
-    sockopt::set_socket_reuseaddr(&socket, true)?;
-    if address.is_ipv6() {
-        sockopt::set_ipv6_v6only(&socket, false)?;
-    }
-    // Answers are written whole. Waiting for more to send with them only costs time.
-    sockopt::set_tcp_nodelay(&socket, true)?;
-    // Its connections have the same options. A visitor who vanishes from a silent stream is noticed after about three minutes.
-    sockopt::set_socket_keepalive(&socket, true)?;
-    sockopt::set_tcp_keepidle(&socket, timings.visitor_idle)?;
-    sockopt::set_tcp_keepintvl(&socket, timings.api_silence)?;
-    bind(&socket, &address)?;
-    listen(&socket, BACKLOG)?;
-    Ok(socket.into())
 }

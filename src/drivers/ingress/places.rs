@@ -132,7 +132,7 @@ impl Drop for Place {
 }
 
 /// The address by which a client is counted: of IPv6 the network, since its owner can use every address in it.
-fn network(address: IpAddr) -> IpAddr {
+pub(super) fn network(address: IpAddr) -> IpAddr {
     match address {
         IpAddr::V4(_) => address,
         IpAddr::V6(address) => {

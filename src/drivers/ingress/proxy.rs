@@ -2,31 +2,28 @@
 
 use std::net::SocketAddrV4;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use http::header::{CONTENT_LENGTH, TRANSFER_ENCODING};
-use http::{HeaderValue, Method, StatusCode, Version};
-use mill_model::ingress::IngressPath;
-use mill_model::limits::{INGRESS_CONNECT_ROUNDS, INGRESS_STREAMS_PER_CONNECTION_MAX};
+use http::{Method, StatusCode, Version};
+use mill_model::limits::{INGRESS_CONNECT_ROUNDS, INGRESS_STREAMS_PER_CONNECTION_MAX, SEEN_CHARS_MAX};
+use mill_model::text::cut;
 use pingora_core::modules::http::HttpModules;
 use pingora_core::protocols::TcpKeepalive;
 use pingora_core::upstreams::peer::HttpPeer;
-use pingora_core::{Error, ErrorSource, ErrorType, Result, RetryType};
+use pingora_core::{Error, ErrorSource, ErrorType, OrErr as _, Result, RetryType};
 use pingora_http::{RequestHeader, ResponseHeader};
 use pingora_proxy::{FailToProxy, ProxyHttp, ProxyWarnLogContext, Session};
-use tracing::warn;
+use tracing::{info, warn};
 
 use super::answers::{Answer, Refusal};
-use super::origin::Origin;
+use super::compression::Compression;
 use super::replicas::Lease;
+use super::visit::Visit;
 use super::visitor::{OpenRequest, Visitor};
 use super::workers::Worker;
-use super::{Scheme, headers};
-use crate::clock::{Clock as _, SystemClock};
-
-/// Path at which ACME servers look for the answer to a challenge (RFC 8555 §8.3).
-const CHALLENGE: &str = "/.well-known/acme-challenge/";
+use super::{gate, headers, rules};
 
 /// Closed connections that a request may meet before its replica counts as tried.
 const REUSED_MAX: u32 = 8;
@@ -34,91 +31,14 @@ const REUSED_MAX: u32 = 8;
 /// The sites of one thread, as pingora asks for them.
 pub(super) struct Proxy(pub(super) Arc<Worker>);
 
-/// A request on its way.
-pub(super) struct Visit {
-    /// The request's id.
-    id: HeaderValue,
-    request: Option<OpenRequest>,
-    /// The origin that a trusted proxy names.
-    behind: Option<Origin>,
-    /// The route that the request takes. `None`: the ingress itself answers.
-    path: Option<Arc<IngressPath>>,
-    begun: Option<Instant>,
-    lease: Option<Lease>,
-    tried: Vec<SocketAddrV4>,
-    /// Those of them that didn't answer an attempt to connect, and the rounds over such replicas so far.
-    silent: Vec<SocketAddrV4>,
-    rounds: u32,
-    reused: u32,
-    /// The reason why the last replica didn't answer.
-    failure: Option<Refusal>,
-    /// The ingress' answer to an ACME challenge, which a replica without a better one leaves to it.
-    proof: Option<String>,
-}
-
-impl Visit {
-    fn new(id: HeaderValue) -> Self {
-        let (request, behind, path, begun, lease, tried, silent) = Default::default();
-        Self {
-            id,
-            request,
-            behind,
-            path,
-            begun,
-            lease,
-            tried,
-            silent,
-            rounds: 1,
-            reused: 0,
-            failure: None,
-            proof: None,
-        }
-    }
-}
-
 impl Proxy {
-    /// Finds the service for a request.
-    fn find(
-        &self,
-        request: &RequestHeader,
-        visitor: &Visitor,
-        visit: &mut Visit,
-    ) -> Result<Arc<IngressPath>, Answer> {
-        let refusal = |refusal| Err(Answer::Refusal(refusal));
-        let site = self.0.site.load();
-        let Some(host) = headers::host(request) else { return refusal(Refusal::NoHost) };
-        let path = request.uri.path();
-        let found = site.table.find(&host, path);
-        let token = path.strip_prefix(CHALLENGE).filter(|_| site.table.host(&host).is_some());
-        if let Some((token, thumbprint)) = token.zip(site.table.acme_thumbprint.as_ref()) {
-            let proof = format!("{token}.{thumbprint}");
-            visit.proof = Some(proof.clone());
-            return found.cloned().ok_or(Answer::Challenge(proof));
-        }
-        // Without a certificate that browsers trust, HTTPS would only frighten visitors away.
-        let is_plain = visit.behind.as_ref().unwrap_or(&visitor.origin).scheme == Scheme::Http;
-        // A visitor who came by TLS from a proxy would come again in the same way.
-        let wants_https = visitor.scheme == Scheme::Http && found.is_none_or(|found| !found.https_off);
-        if is_plain && wants_https && site.is_trusted(&host, SystemClock.now()) {
-            let path = request.uri.path_and_query().map_or("/", |path| path.as_str());
-            return Err(Answer::ToHttps(format!("https://{host}{path}")));
-        }
-        match found {
-            None => refusal(Refusal::NoRoute),
-            Some(found) if !found.websocket && headers::wants_websocket(request) => {
-                refusal(Refusal::NoWebSocket)
-            }
-            Some(found) => Ok(Arc::clone(found)),
-        }
-    }
-
     /// The address and options by which pingora connects to a replica.
-    fn peer(&self, address: SocketAddrV4, h2c: bool, is_challenge: bool) -> HttpPeer {
+    fn peer(&self, address: SocketAddrV4, h2c: bool, timeout: Option<Duration>) -> HttpPeer {
         let timings = &self.0.timings;
         let mut peer = HttpPeer::new(address, false, String::new());
         let options = &mut peer.options;
         options.connection_timeout = Some(timings.replica_connect_deadline);
-        options.read_timeout = is_challenge.then_some(timings.challenge_deadline);
+        options.read_timeout = timeout;
         options.idle_timeout = Some(timings.replica_idle);
         options.tcp_keepalive = Some(TcpKeepalive {
             idle: timings.api_silence,
@@ -135,17 +55,61 @@ impl Proxy {
         peer
     }
 
+    /// The longest silence of the replica that has a request.
+    fn timeout(&self, request: &RequestHeader, visit: &Visit) -> Option<Duration> {
+        if visit.proof.is_some() {
+            return Some(self.0.timings.challenge_deadline);
+        }
+        visit
+            .rules()?
+            .timeout
+            .filter(|_| !headers::wants_websocket(request) && !headers::wants_events(request))
+    }
+
+    /// Sends an answer of the ingress.
+    async fn answer(&self, session: &mut Session, visit: &mut Visit, answer: &Answer) -> Result<()> {
+        let (mut header, body) = answer.response(session.req_header(), &visit.id)?;
+        self.count(visit, header.status);
+        if let Some((path, visitor)) = visit.path.as_ref().zip(Visitor::of(session)) {
+            rules::for_visitor(&path.route, &mut header, visit.origin(visitor).scheme)?;
+        }
+        session.write_response_header(Box::new(header), body.is_none()).await?;
+        match body {
+            Some(body) => session.write_response_body(Some(body), true).await,
+            None => Ok(()),
+        }
+    }
+
+    /// Applies the rules of the route to a replica's response.
+    fn apply_rules(&self, session: &Session, response: &mut ResponseHeader, visit: &mut Visit) -> Result<()> {
+        let Some((path, visitor)) = visit.path.as_ref().zip(Visitor::of(session)) else { return Ok(()) };
+        let (route, request, scheme) = (&path.route, session.req_header(), visit.origin(visitor).scheme);
+        rules::for_visitor(route, response, scheme)?;
+        let replica = visit.lease.as_ref().filter(|_| route.rules.sticky).map(|lease| lease.replica.address);
+        if let Some(replica) =
+            replica.filter(|replica| rules::sticky_replica(path, request) != Some(*replica))
+        {
+            rules::stick(route, response, replica, scheme)?;
+        }
+        if route.rules.compress {
+            visit.compression = Compression::begin(request, response, &self.0.compressions)?;
+        }
+        Ok(())
+    }
+
     fn count(&self, visit: &mut Visit, status: StatusCode) {
-        if let Some((path, begun)) = visit.path.as_ref().zip(visit.begun.take()) {
-            self.0.count(&path.service, status, begun.elapsed());
+        if let Some((path, begun)) = visit.path.as_ref().zip(visit.begun)
+            && !std::mem::replace(&mut visit.is_counted, true)
+        {
+            self.0.count(path, status, begun);
         }
     }
 
     fn log(&self, visit: &Visit, reason: &Refusal) {
         if let Some(path) = &visit.path
-            && self.0.may_log()
+            && self.0.failure_log.take().is_some()
         {
-            warn!(service = %path.service, request_id = visit.id.to_str().unwrap_or_default(), %reason, "a request failed");
+            warn!(service = %path.service, request_id = visit.id_text(), %reason, "a request failed");
         }
     }
 }
@@ -173,26 +137,24 @@ impl ProxyHttp for Proxy {
                 Some(visitor.origin.behind(&session.req_header().headers, &self.0.site.load().table));
         }
         visit.request = OpenRequest::new(&visitor, visit.behind.as_ref(), is_uploading);
-        let found = match visit.request {
-            Some(_) => self.find(session.req_header(), &visitor, visit),
-            None => {
+        let admitted = match visit.request {
+            Some(_) => gate::admit(&self.0, session.req_header(), &visitor, visit),
+            None => Err(Refusal::Busy.into()),
+        };
+        if let Err(answer) = admitted {
+            if matches!(answer, Answer::Refusal(Refusal::Busy | Refusal::TooLarge)) {
                 session.set_keepalive(None);
-                Err(Answer::Refusal(Refusal::Busy))
             }
-        };
-        let path = match found {
-            Ok(path) => path,
-            Err(answer) => return answer.send(session, &visit.id).await.map(|()| true),
-        };
-        if let Some(request) = visit.request.as_mut().filter(|_| path.h2c) {
+            return self.answer(session, visit, &answer).await.map(|()| true);
+        }
+        let is_h2c = visit.path.as_ref().is_some_and(|path| path.route.h2c);
+        if let Some(request) = visit.request.as_mut().filter(|_| is_h2c) {
             // Either side of a gRPC stream may be silent for as long as it likes.
             request.end_upload();
         } else if session.is_http2() {
             // The connection can't tell when one stream of it takes nothing.
             session.set_write_timeout(Some(self.0.timings.api_stalled_after));
         }
-        visit.path = Some(path);
-        visit.begun = Some(Instant::now());
         if is_uploading && headers::waits_to_continue(session.req_header()) {
             let kept = session.get_keepalive();
             session.write_continue_response().await.map_err(|error| error.into_down())?;
@@ -201,11 +163,14 @@ impl ProxyHttp for Proxy {
         Ok(false)
     }
 
-    async fn upstream_peer(&self, _: &mut Session, visit: &mut Visit) -> Result<Box<HttpPeer>> {
+    async fn upstream_peer(&self, session: &mut Session, visit: &mut Visit) -> Result<Box<HttpPeer>> {
         let Some(path) = &visit.path else {
             return Error::e_explain(ErrorType::InternalError, "a request without a service");
         };
-        let mut replica = self.0.replicas.choose(&path.replicas, &visit.tried);
+        let sticky =
+            path.route.rules.sticky.then(|| rules::sticky_replica(path, session.req_header())).flatten();
+        let sticky = sticky.and_then(|replica| self.0.replicas.choose(&[replica].into(), &visit.tried));
+        let mut replica = sticky.or_else(|| self.0.replicas.choose(&path.replicas, &visit.tried));
         if replica.is_none() && visit.rounds < INGRESS_CONNECT_ROUNDS && visit.proof.is_none() {
             visit.rounds += 1;
             let silent = std::mem::take(&mut visit.silent);
@@ -216,7 +181,9 @@ impl ProxyHttp for Proxy {
             visit.failure.get_or_insert(Refusal::NoReplica);
             return Error::e_explain(ErrorType::ConnectNoRoute, "no replica is left");
         };
-        let peer = self.peer(replica.address, path.h2c, visit.proof.is_some());
+        let peer = self.peer(replica.address, path.route.h2c, self.timeout(session.req_header(), visit));
+        // A body that is sent again is counted again.
+        visit.uploaded = 0;
         visit.lease = Some(Lease::new(replica));
         Ok(Box::new(peer))
     }
@@ -255,6 +222,11 @@ impl ProxyHttp for Proxy {
             error.set_retry(false);
             return error;
         }
+        if *error.etype() == ErrorType::ReadTimedout {
+            visit.failure = Some(Refusal::Timeout);
+            error.set_retry(false);
+            return error;
+        }
         // Several unused connections may have been closed since.
         visit.reused += u32::from(is_reused);
         if let Some(lease) = visit.lease.take()
@@ -278,17 +250,35 @@ impl ProxyHttp for Proxy {
         visit: &mut Visit,
     ) -> Result<()> {
         let Some(visitor) = Visitor::of(session) else { return Ok(()) };
-        let origin = visit.behind.as_ref().unwrap_or(&visitor.origin);
-        headers::for_replica(request, session.req_header(), origin, visitor.is_proxy, &visit.id)
+        headers::for_replica(
+            request,
+            session.req_header(),
+            visit.origin(visitor),
+            visitor.is_proxy,
+            &visit.id,
+        )?;
+        visit
+            .path
+            .as_ref()
+            .map_or(Ok(()), |path| rules::for_replica(&path.route, request, visit.user.as_deref()))
     }
 
     async fn request_body_filter(
         &self,
-        _: &mut Session,
-        _: &mut Option<Bytes>,
+        session: &mut Session,
+        body: &mut Option<Bytes>,
         is_end: bool,
         visit: &mut Visit,
     ) -> Result<()> {
+        // The messages of a WebSocket come this way, too.
+        if let Some(most) = visit.rules().and_then(|rules| rules.max_body).filter(|_| !session.was_upgraded())
+        {
+            visit.uploaded += body.as_ref().map_or(0, |body| body.len() as u64);
+            if visit.uploaded > most.0 {
+                visit.failure = Some(Refusal::TooLarge);
+                return Error::e_explain(ErrorType::HTTPStatus(413), "the body is too large");
+            }
+        }
         if let Some(request) = visit.request.as_mut().filter(|_| is_end) {
             request.end_upload();
         }
@@ -319,12 +309,51 @@ impl ProxyHttp for Proxy {
         self.count(visit, response.status);
         // An earlier attempt's failure has nothing to do with what happens from here on.
         visit.failure = None;
+        headers::for_visitor(response, &visit.id)?;
+        self.apply_rules(session, response, visit)?;
         if session.req_header().version == Version::HTTP_10 {
             // It knows no parts. The end of the connection is the end of the body.
             response.remove_header(&TRANSFER_ENCODING);
             session.set_keepalive(None);
         }
-        headers::for_visitor(response, &visit.id)
+        Ok(())
+    }
+
+    fn response_body_filter(
+        &self,
+        _: &mut Session,
+        body: &mut Option<Bytes>,
+        is_end: bool,
+        visit: &mut Visit,
+    ) -> Result<Option<Duration>> {
+        if let Some(compression) = &mut visit.compression {
+            let part = compression.compress(body.as_deref().unwrap_or_default(), is_end);
+            let part = part.or_err(ErrorType::InternalError, "a response can't be compressed")?;
+            // An empty part would end a body that is sent in chunks.
+            *body = (!part.is_empty()).then_some(part);
+        }
+        Ok(None)
+    }
+
+    async fn logging(&self, session: &mut Session, _: Option<&Error>, visit: &mut Visit) {
+        let Some(path) = visit.path.as_ref().filter(|path| path.route.rules.access_log) else { return };
+        let Some(left_out) = self.0.access_log.take() else { return };
+        let request = session.req_header();
+        info!(
+            target: "mill::access",
+            request_id = visit.id_text(),
+            client = Visitor::of(session).map(|visitor| display(visit.origin(visitor).address)),
+            user = visit.user,
+            method = request.method.as_str(),
+            host = headers::host(request),
+            path = cut(request.uri.path().to_owned(), SEEN_CHARS_MAX),
+            status = session.response_written().map(|response| response.status.as_u16()),
+            bytes = session.body_bytes_sent(),
+            ms = visit.begun.map(|begun| begun.elapsed().as_millis()),
+            service = %path.service,
+            left_out = (left_out > 0).then_some(left_out),
+            "request"
+        );
     }
 
     async fn fail_to_proxy(&self, session: &mut Session, error: &Error, visit: &mut Visit) -> FailToProxy {
@@ -348,12 +377,11 @@ impl ProxyHttp for Proxy {
                 (refusal.status(), Answer::Refusal(refusal))
             }
         };
-        self.count(visit, status);
         if !has_begun {
             // Pingora closes the connection after a failure.
             session.set_keepalive(None);
             // The visitor may have left meanwhile.
-            let _ = answer.send(session, &visit.id).await;
+            let _ = self.answer(session, visit, &answer).await;
         }
         FailToProxy { error_code: status.as_u16(), can_reuse_downstream: false }
     }

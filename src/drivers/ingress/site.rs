@@ -1,15 +1,16 @@
-//! The table that is served, with its certificates ready for use.
+//! The table that is served, with its certificates and users ready for use.
 
 use std::collections::HashMap;
 use std::sync::Arc;
 
 use mill_model::Timestamp;
-use mill_model::ingress::{IngressTable, SealedCertificate};
+use mill_model::ingress::{IngressTable, SealedCertificate, SealedSecret};
 use rustls::sign::CertifiedKey;
 use tracing::warn;
 
 use super::IngressError;
 use super::certificates::{self, CertificateError};
+use super::users::Users;
 use crate::node_directory::Validity;
 use crate::seal::Seal;
 
@@ -28,6 +29,7 @@ struct ShownCertificate {
 pub(super) struct Site {
     pub(super) table: Arc<IngressTable>,
     certificates: HashMap<String, ShownCertificate>,
+    users: HashMap<SealedSecret, Arc<Users>>,
 }
 
 impl Site {
@@ -43,7 +45,7 @@ impl Site {
             let known = before.certificates.get(name);
             let shown = match (known, &host.certificate) {
                 (Some(known), certificate) if known.of == *certificate => Ok(known.clone()),
-                (_, Some(sealed)) => certificates::open(name, sealed, seal).map(|key| issued(sealed, key)),
+                (_, Some(sealed)) => certificates::open(sealed, seal).map(|key| issued(sealed, key)),
                 (_, None) => self_signed(name),
             };
             let shown = shown.or_else(|source| {
@@ -55,7 +57,22 @@ impl Site {
                 certificates.insert(name.clone(), shown);
             }
         }
-        (Self { table, certificates }, unusable)
+        let mut users = HashMap::new();
+        for (path, secret) in table.paths().filter_map(|path| Some((path, path.users.as_ref()?))) {
+            let known = users.get(secret).or_else(|| before.users.get(secret)).cloned();
+            match known.map_or_else(|| Users::open(secret, seal).map(Arc::new), Ok) {
+                Ok(opened) => drop(users.insert(secret.clone(), opened)),
+                Err(source) => {
+                    unusable = unusable.or(Some(IngressError::Users { route: path.name.clone(), source }));
+                }
+            }
+        }
+        (Self { table, certificates, users }, unusable)
+    }
+
+    /// The users that a secret lists. `None`: it can't be read.
+    pub(super) fn users(&self, secret: &SealedSecret) -> Option<&Users> {
+        self.users.get(secret).map(Arc::as_ref)
     }
 
     /// The certificate for a host name in lower case.

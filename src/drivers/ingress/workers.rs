@@ -3,37 +3,44 @@
 use std::hash::{BuildHasher as _, RandomState};
 use std::io;
 use std::net::TcpListener;
+use std::os::fd::OwnedFd;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
 use http::{HeaderValue, StatusCode};
+use mill_model::Timings;
+use mill_model::ingress::IngressPath;
 use mill_model::limits::{
-    INGRESS_ATTEMPTS_MAX, INGRESS_HEAD_BYTES_MAX, INGRESS_IDLE_MAX, INGRESS_STREAMS_PER_CONNECTION_MAX,
-    INGRESS_THREADS_MAX,
+    ACCESS_LOG_LINES_PER_SECOND, COMPRESSED_RESPONSES_MAX, INGRESS_ATTEMPTS_MAX, INGRESS_HEAD_BYTES_MAX,
+    INGRESS_IDLE_MAX, INGRESS_STREAMS_PER_CONNECTION_MAX, INGRESS_THREADS_MAX,
 };
-use mill_model::{Timings, Workload};
+use mill_model::ports::Protocol;
+use mill_model::route::NodePort;
 use pingora_core::apps::HttpServerOptions;
 use pingora_core::protocols::http::v2::server::H2Options;
 use pingora_core::server::configuration::ServerConf;
 use pingora_proxy::{HttpProxy, http_proxy};
 use pingora_timeout::fast_timeout::set_fast_timeout_to_tokio_threshold;
 use tokio::runtime::{Builder, Runtime};
-use tokio::sync::{mpsc, watch};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::sync::{Semaphore, mpsc, watch};
+use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
+use tracing::warn;
 
 use super::connection::{Incoming, Serving, Team};
 use super::counts::Counts;
+use super::log_limit::LogLimit;
 use super::places::Places;
 use super::proxy::Proxy;
+use super::rates::Rates;
 use super::replicas::Replicas;
 use super::site::Site;
-use super::{IngressError, Scheme, certificates};
+use super::{IngressError, Scheme, certificates, tcp, udp};
 
 /// Failures that each thread logs per second. A site that is down could fill the disk otherwise.
 const LOGGED_PER_SECOND: u32 = 5;
@@ -62,6 +69,12 @@ pub(super) struct Listening {
 
 pub(super) enum Task {
     Listen(Listening),
+    /// A published port, to be served until it closes.
+    Publish {
+        port: NodePort,
+        socket: OwnedFd,
+        closing: CancellationToken,
+    },
     /// A connection that another thread accepted.
     Serve(Incoming),
 }
@@ -73,6 +86,18 @@ pub(super) struct SharedState {
     pub(super) counts: Arc<Counts>,
     pub(super) places: Arc<Places>,
     pub(super) timings: Arc<Timings>,
+    rates: Arc<Rates>,
+    compressions: Arc<Semaphore>,
+    access_log: Arc<LogLimit>,
+}
+
+impl SharedState {
+    pub(super) fn new(timings: Arc<Timings>) -> Self {
+        let (site, counts, places, rates) = Default::default();
+        let compressions = Arc::new(Semaphore::new(COMPRESSED_RESPONSES_MAX));
+        let access_log = Arc::new(LogLimit::new(ACCESS_LOG_LINES_PER_SECOND));
+        Self { site, counts, places, timings, rates, compressions, access_log }
+    }
 }
 
 /// All that requests need on one thread.
@@ -86,12 +111,16 @@ pub(super) struct Worker {
     pub(super) timings: Arc<Timings>,
     pub(super) places: Arc<Places>,
     next_id: AtomicU64,
-    logged: Mutex<(Instant, u32)>,
+    pub(super) rates: Arc<Rates>,
+    /// Places for responses that are being compressed.
+    pub(super) compressions: Arc<Semaphore>,
+    pub(super) access_log: Arc<LogLimit>,
+    pub(super) failure_log: LogLimit,
 }
 
 impl Workers {
     pub(super) fn start(shared: &SharedState) -> Result<Self, IngressError> {
-        let SharedState { site, counts, places, timings } = shared;
+        let SharedState { site, counts, places, timings, rates, compressions, access_log } = shared;
         let failed = |source| IngressError::Thread { source };
         let tls = certificates::tls(site)
             .map_err(|source| IngressError::Certificate { host: "other hosts".to_owned(), source })?;
@@ -115,7 +144,10 @@ impl Workers {
                 timings: Arc::clone(timings),
                 places: Arc::clone(places),
                 next_id: AtomicU64::new(RandomState::new().hash_one(number)),
-                logged: Mutex::new((Instant::now(), 0)),
+                rates: Arc::clone(rates),
+                compressions: Arc::clone(compressions),
+                access_log: Arc::clone(access_log),
+                failure_log: LogLimit::new(LOGGED_PER_SECOND),
             });
             let runtime = Builder::new_current_thread().enable_all().build().map_err(failed)?;
             let team = team.clone();
@@ -142,6 +174,19 @@ impl Workers {
         }
         Ok(door)
     }
+
+    /// Has a published port served: by all threads, or for UDP by one, which keeps the datagrams of a client in order.
+    pub(super) fn publish(&self, port: NodePort, socket: &OwnedFd) -> io::Result<Door> {
+        let closing = CancellationToken::new();
+        let door = Door { _closing: closing.clone().drop_guard() };
+        let only = usize::from(port.number.get()) % self.threads.len();
+        let threads = self.threads.iter().enumerate();
+        for (_, thread) in threads.filter(|(number, _)| port.protocol == Protocol::Tcp || *number == only) {
+            let task = Task::Publish { port, socket: socket.try_clone()?, closing: closing.clone() };
+            thread.send(task).map_err(|_| io::Error::other("a thread has ended"))?;
+        }
+        Ok(door)
+    }
 }
 
 fn run(runtime: &Runtime, worker: &Arc<Worker>, team: Team, mut tasks: mpsc::UnboundedReceiver<Task>) {
@@ -160,6 +205,10 @@ fn run(runtime: &Runtime, worker: &Arc<Worker>, team: Team, mut tasks: mpsc::Unb
                 Task::Listen(listening) => {
                     drop(connections.spawn(Arc::clone(&serving).accept(listening, connections.clone())));
                 }
+                Task::Publish { port, socket, closing } => {
+                    let served = publish(Arc::clone(worker), port, socket, connections.clone());
+                    drop(connections.spawn(closing.run_until_cancelled_owned(served)));
+                }
                 Task::Serve(incoming) => drop(connections.spawn(Arc::clone(&serving).serve(incoming))),
             }
         }
@@ -168,6 +217,16 @@ fn run(runtime: &Runtime, worker: &Arc<Worker>, team: Team, mut tasks: mpsc::Unb
         connections.close();
         let _ = timeout(worker.timings.visitors_kept, connections.wait()).await;
     });
+}
+
+async fn publish(worker: Arc<Worker>, port: NodePort, socket: OwnedFd, connections: TaskTracker) {
+    let served = match port.protocol {
+        Protocol::Tcp => tcp::accept(worker, port, socket.into(), connections).await,
+        Protocol::Udp => udp::serve(worker, port, socket.into()).await,
+    };
+    if let Err(error) = served {
+        warn!(%error, %port, "a port can't be served");
+    }
 }
 
 fn proxy(worker: &Arc<Worker>) -> Arc<HttpProxy<Proxy>> {
@@ -193,8 +252,8 @@ fn proxy(worker: &Arc<Worker>) -> Arc<HttpProxy<Proxy>> {
 }
 
 impl Worker {
-    pub(super) fn count(&self, service: &Workload, status: StatusCode, took: Duration) {
-        self.counts.count(self.number, service, status.as_u16(), took);
+    pub(super) fn count(&self, path: &IngressPath, status: StatusCode, begun: Instant) {
+        self.counts.count(self.number, path, status.as_u16(), (begun, Instant::now()));
     }
 
     /// An id for a request. Its order shows nothing about other requests.
@@ -205,15 +264,5 @@ impl Worker {
         id = (id ^ (id >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
         let id = HeaderValue::from_str(&format!("{:016x}", id ^ (id >> 31)));
         id.unwrap_or_else(|_| HeaderValue::from_static("0"))
-    }
-
-    /// Returns true if another failure may be logged.
-    pub(super) fn may_log(&self) -> bool {
-        let mut logged = self.logged.lock().unwrap_or_else(PoisonError::into_inner);
-        if logged.0.elapsed() > Duration::from_secs(1) {
-            *logged = (Instant::now(), 0);
-        }
-        logged.1 += 1;
-        logged.1 <= LOGGED_PER_SECOND
     }
 }

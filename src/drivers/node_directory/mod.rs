@@ -25,6 +25,7 @@ use crate::seal::ClusterKey;
 pub use authority::NextCa;
 pub use certificates::{CertificateError, ClusterKeys, Keys, Subject, TlsPublicKey, TlsPublicKeyError};
 pub use identity::{Identity, IdentityError};
+pub(crate) use validity::authority_key_and_serial;
 pub use validity::{Validity, ValidityError};
 
 const IDENTITY: &str = "node.kdl";

@@ -1,8 +1,8 @@
 //! From when to when a certificate is valid, read from the certificate itself.
 //!
 //! # Why
-//! Two moments of a certificate (RFC 5280 §4.1.2.5) are all that Mill reads of it by itself, and they stand at a fixed
-//! place: a whole X.509 parser would be a large dependency for that. What a certificate is worth, rustls decides.
+//! Two moments of a certificate (RFC 5280 §4.1.2.5) and the numbers by which its issuer knows it are all that Mill reads of it by
+//! itself: a whole X.509 parser would be a large dependency for that. What a certificate is worth, rustls decides.
 
 use mill_model::Timestamp;
 use rustls::pki_types::CertificateDer;
@@ -26,6 +26,14 @@ const SEQUENCE: u8 = 0x30;
 const VERSION: u8 = 0xa0;
 const UTC_TIME: u8 = 0x17;
 const GENERALIZED_TIME: u8 = 0x18;
+const INTEGER: u8 = 0x02;
+const OCTET_STRING: u8 = 0x04;
+const OID: u8 = 0x06;
+const EXTENSIONS: u8 = 0xa3;
+const KEY_IDENTIFIER: u8 = 0x80;
+
+/// The extension 2.5.29.35.
+const AUTHORITY_KEY: &[u8] = &[0x55, 0x1d, 0x23];
 
 impl Validity {
     /// Reads the validity of the first certificate in a PEM text.
@@ -55,6 +63,25 @@ impl Validity {
     pub fn renewal(&self) -> Timestamp {
         self.from.after(self.until.since(self.from) / 3 * 2)
     }
+}
+
+/// The identifier of the issuer's key (RFC 5280 §4.2.1.1) and the serial number, each without tag and length.
+pub(crate) fn authority_key_and_serial(der: &[u8]) -> Option<(&[u8], &[u8])> {
+    let signed = element(element(der)?.1)?.1;
+    let serial = find(signed, INTEGER)?;
+    let extensions = element(find(signed, EXTENSIONS)?)?.1;
+    let (_, extension) =
+        elements(extensions).find(|(_, extension)| find(extension, OID) == Some(AUTHORITY_KEY))?;
+    Some((find(element(find(extension, OCTET_STRING)?)?.1, KEY_IDENTIFIER)?, serial))
+}
+
+/// The content of the first element with a tag.
+fn find(der: &[u8], tag: u8) -> Option<&[u8]> {
+    elements(der).find(|(found, _)| *found == tag).map(|(_, inside)| inside)
+}
+
+fn elements(der: &[u8]) -> impl Iterator<Item = (u8, &[u8])> {
+    std::iter::successors(element(der), |(.., rest)| element(rest)).map(|(tag, inside, _)| (tag, inside))
 }
 
 /// `SEQUENCE { SEQUENCE { [0] version, serial, algorithm, issuer, SEQUENCE { from, until }, … } … }`

@@ -47,6 +47,17 @@ pub trait Seal: Clone + Send + Sync + 'static {
 
     /// The cluster key's file has changed.
     fn reload(&self);
+
+    /// Opens a value in a process that isn't told when the cluster gets a new key.
+    ///
+    /// # Errors
+    /// As [`Self::open`].
+    fn open_anew(&self, label: &str, sealed: &[u8]) -> Result<SecretBox<Vec<u8>>, SealError> {
+        self.open(label, sealed).or_else(|_| {
+            self.reload();
+            self.open(label, sealed)
+        })
+    }
 }
 
 /// Error of encrypting or decrypting. Contains nothing of the value.

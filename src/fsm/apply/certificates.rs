@@ -2,10 +2,12 @@
 
 use std::sync::Arc;
 
-use mill_model::ClusterKeyId;
 use mill_model::issuer::Issuer;
+use mill_model::{ClusterKeyId, Timestamp, limits};
 
-use crate::certificate::{AcmeAccount, FinishedOrder, HostCertificate, IssuedCertificate};
+use crate::certificate::{
+    AcmeAccount, ExternalKey, FinishedOrder, HostCertificate, IssuedCertificate, OwnCertificate,
+};
 use crate::cluster::Cluster;
 use crate::command::{ApplyResult, CommandOutput};
 use crate::event::EventKind;
@@ -14,16 +16,25 @@ use crate::rejected::Rejected;
 
 impl Cluster {
     /// Failed orders are tried again at once: a new issuer probably fixes their cause. The cluster registers anew with a server of
-    /// its own, which may have been set up again.
-    pub(super) fn set_issuer(&mut self, issuer: Issuer) -> ApplyResult {
-        let registers = self.level >= NEW_ACCOUNTS && !issuer.is_lets_encrypt();
+    /// its own, which may have been set up again. It doesn't with the same external account: some of those bind only once.
+    pub(super) fn set_issuer(&mut self, issuer: Issuer, external_key: Option<ExternalKey>) -> ApplyResult {
+        if let Some(key) = &external_key {
+            self.check_cluster_key(ClusterKeyId::of_sealed(&key.sealed))?;
+        }
+        let registers =
+            self.level >= NEW_ACCOUNTS && !issuer.is_lets_encrypt() && issuer.external_account.is_none();
         let certificates = Arc::make_mut(&mut self.certificates);
         let before = std::mem::replace(&mut certificates.issuer, issuer);
+        certificates.external_key = external_key;
         if before.directory != certificates.issuer.directory {
-            self.replace_certificates(|issued| issued);
+            self.replace_certificates(|issued| IssuedCertificate {
+                is_due: issued.is_due || !issued.is_own,
+                ..issued
+            });
             return Ok(CommandOutput::Plain);
         }
-        if registers || before.contact != certificates.issuer.contact {
+        let Issuer { contact, external_account, .. } = &certificates.issuer;
+        if registers || before.contact != *contact || before.external_account != *external_account {
             certificates.account = None;
         }
         let hosts = std::mem::take(&mut certificates.hosts).into_iter();
@@ -32,14 +43,11 @@ impl Cluster {
         Ok(CommandOutput::Plain)
     }
 
-    /// Has all certificates ordered anew, from another account. Until then the present ones are shown.
+    /// Has the certificates that `change` makes due ordered anew, from another account. Until then the present ones are shown.
     pub(super) fn replace_certificates(&mut self, change: impl Fn(IssuedCertificate) -> IssuedCertificate) {
         let certificates = Arc::make_mut(&mut self.certificates);
         certificates.account = None;
-        let due = |host: HostCertificate| HostCertificate {
-            issued: host.issued.map(|issued| change(IssuedCertificate { is_due: true, ..issued })),
-            failure: None,
-        };
+        let due = |host: HostCertificate| HostCertificate { issued: host.issued.map(&change), failure: None };
         let hosts = std::mem::take(&mut certificates.hosts).into_iter();
         certificates.hosts = hosts.map(|(name, host)| (name, due(host))).collect();
     }
@@ -57,6 +65,10 @@ impl Cluster {
             self.check_cluster_key(ClusterKeyId::of_sealed(&issued.sealed_key))?;
         }
         let name = order.host.clone();
+        // The operator was faster.
+        if self.own_certificate(&name).is_some() {
+            return Ok(CommandOutput::Plain);
+        }
         // Of projects that share a host the one with the shortest path has most of it.
         let routes = self.routes().into_iter().filter(|(_, route)| route.host == name);
         let project = routes.min_by_key(|(_, route)| route.path.len()).map(|(service, _)| service.project);
@@ -81,13 +93,52 @@ impl Cluster {
         Ok(CommandOutput::Plain)
     }
 
-    /// Forgets what hosts without a route had, except for certificates that are valid still.
+    pub(super) fn add_certificate(&mut self, own: OwnCertificate) -> ApplyResult {
+        let OwnCertificate { chain, from, until, keys } = own;
+        for (host, sealed_key) in keys {
+            self.check_cluster_key(ClusterKeyId::of_sealed(&sealed_key))?;
+            let issued = IssuedCertificate::new(Arc::clone(&chain), sealed_key, from, until);
+            let added =
+                HostCertificate { issued: Some(IssuedCertificate { is_own: true, ..issued }), failure: None };
+            Arc::make_mut(&mut self.certificates).hosts.insert(host, added);
+        }
+        let all = self.certificates.hosts.keys().filter_map(|host| self.own_certificate(host));
+        match all.count() > limits::OWN_CERTIFICATE_NAMES_MAX {
+            true => Err(Rejected::TooManyCertificates),
+            false => Ok(CommandOutput::Plain),
+        }
+    }
+
+    pub(super) fn remove_certificate(&mut self, host: String) -> ApplyResult {
+        if self.own_certificate(&host).is_none() {
+            return Err(Rejected::NoSuchCertificate(host));
+        }
+        Arc::make_mut(&mut self.certificates).hosts.remove(&host);
+        Ok(CommandOutput::Plain)
+    }
+
+    /// A certificate that was replaced since is passed over.
+    pub(super) fn schedule_renewal(&mut self, host: &str, until: Timestamp, at: Timestamp) -> ApplyResult {
+        let known = Arc::make_mut(&mut self.certificates).hosts.get_mut(host);
+        if let Some(issued) =
+            known.and_then(|host| host.issued.as_mut()).filter(|issued| issued.until == until)
+        {
+            issued.renew_at = Some(at);
+        }
+        Ok(CommandOutput::Plain)
+    }
+
+    fn own_certificate(&self, host: &str) -> Option<&IssuedCertificate> {
+        self.certificates.hosts.get(host)?.issued.as_ref().filter(|issued| issued.is_own)
+    }
+
+    /// Forgets what hosts without a route had, except for certificates that are valid still or the operator's.
     pub(super) fn forget_certificates(&mut self) {
         if self.certificates.hosts.is_empty() {
             return;
         }
         let routed = self.routed_hosts();
-        let is_valid = |issued: &IssuedCertificate| issued.until > self.time;
+        let is_valid = |issued: &IssuedCertificate| issued.is_own || issued.until > self.time;
         let is_kept = |name: &str, host: &HostCertificate| {
             routed.contains(name) || host.issued.as_ref().is_some_and(is_valid)
         };
@@ -108,8 +159,6 @@ impl Cluster {
 
 #[cfg(test)]
 mod tests {
-    use mill_model::Timestamp;
-
     use super::*;
     use crate::Command;
     use crate::certificate::OrderFailure;
@@ -127,14 +176,7 @@ mod tests {
 
     fn order(host: &str, until: u64) -> Command {
         let (from, until) = (Timestamp(1), Timestamp(until));
-        let issued = IssuedCertificate {
-            chain: "pem".into(),
-            sealed_key: [1].into(),
-            from,
-            until,
-            is_due: false,
-            has_old_key: false,
-        };
+        let issued = IssuedCertificate::new("pem".into(), [1].into(), from, until);
         let directory = Issuer::LETS_ENCRYPT.to_owned();
         Command::FinishOrder(FinishedOrder { host: host.to_owned(), directory, result: Ok(issued) })
     }
@@ -154,7 +196,7 @@ mod tests {
         apply(&mut cluster, 4, failed("b.test")).unwrap();
         let host = &cluster.certificates.hosts["a.test"];
         assert!(host.issued.is_some() && host.failure.is_some());
-        apply(&mut cluster, 4, Command::SetIssuer(Issuer::default())).unwrap();
+        apply(&mut cluster, 4, Command::SetIssuer(Issuer::default(), None)).unwrap();
         let host = &cluster.certificates.hosts["a.test"];
         assert!(host.issued.is_some() && host.failure.is_none(), "it is tried again at once");
 
@@ -174,12 +216,56 @@ mod tests {
         let account = Command::SetAcmeAccount { directory, account };
         apply(&mut cluster, 3, account.clone()).unwrap();
         let issuer = Issuer { directory: "https://ca.test/dir".to_owned(), ..Issuer::default() };
-        apply(&mut cluster, 4, Command::SetIssuer(issuer)).unwrap();
+        apply(&mut cluster, 4, Command::SetIssuer(issuer, None)).unwrap();
         let issued = cluster.certificates.hosts["a.test"].issued.as_ref();
         assert!(issued.is_some_and(|issued| issued.is_due), "it is shown until there is another");
         assert_eq!(cluster.certificates.account, None);
         for late in [account, order("a.test", 50)] {
             assert_eq!(apply(&mut cluster, 5, late), Err(Rejected::IssuerReplaced));
+        }
+    }
+
+    #[test]
+    fn certificate_of_the_operator_comes_first_and_stays_until_it_is_removed() {
+        let mut cluster = bootstrapped();
+        route(&mut cluster, &["a.shop.test", "shop.test"]);
+        apply(&mut cluster, 3, order("a.shop.test", 50)).unwrap();
+        let keys = ["*.shop.test", "shop.test"].map(|host| (host.to_owned(), [1].into())).into();
+        let own = OwnCertificate { chain: "own".into(), from: Timestamp(1), until: Timestamp(9), keys };
+        apply(&mut cluster, 4, Command::AddCertificate(own)).unwrap();
+        let issuer = Issuer { directory: "https://ca.test/dir".to_owned(), ..Issuer::default() };
+        apply(&mut cluster, 10, order("shop.test", 50)).unwrap();
+        apply(&mut cluster, 10, order("a.shop.test", 60)).unwrap();
+        apply(&mut cluster, 10, Command::SetIssuer(issuer, None)).unwrap();
+        let shown = |cluster: &Cluster, host| {
+            let (_, issued) = cluster.certificates.shown(host).unwrap();
+            (issued.chain.to_string(), issued.is_due)
+        };
+        for host in ["a.shop.test", "shop.test"] {
+            assert_eq!(shown(&cluster, host), ("own".to_owned(), false), "{host}");
+        }
+        let remove = |host: &str| Command::RemoveCertificate { host: host.to_owned() };
+        apply(&mut cluster, 11, remove("*.shop.test")).unwrap();
+        assert_eq!(shown(&cluster, "a.shop.test"), ("pem".to_owned(), true));
+        let ordered = apply(&mut cluster, 11, remove("a.shop.test"));
+        assert_eq!(ordered, Err(Rejected::NoSuchCertificate("a.shop.test".to_owned())));
+    }
+
+    #[test]
+    fn account_that_is_bound_to_an_external_one_stays_when_the_issuer_is_set_again() {
+        let mut cluster = bootstrapped();
+        let directory = "https://ca.test/dir".to_owned();
+        let set = |key_id: &str| {
+            let external_account = Some(key_id.to_owned());
+            let issuer = Issuer { directory: directory.clone(), external_account, ..Issuer::default() };
+            Command::SetIssuer(issuer, Some(ExternalKey { sealed: [1].into(), has_old_key: false }))
+        };
+        apply(&mut cluster, 3, set("one")).unwrap();
+        let account = AcmeAccount { thumbprint: "t".to_owned(), sealed: [1].into() };
+        apply(&mut cluster, 3, Command::SetAcmeAccount { directory: directory.clone(), account }).unwrap();
+        for (key_id, stays) in [("one", true), ("two", false)] {
+            apply(&mut cluster, 4, set(key_id)).unwrap();
+            assert_eq!(cluster.certificates.account.is_some(), stays, "{key_id}");
         }
     }
 }

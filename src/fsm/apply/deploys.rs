@@ -32,6 +32,7 @@ impl Cluster {
         self.check_pins(&asked.target)?;
         self.check_volumes(&asked.target)?;
         self.check_routes(&asked.target, asked.deployer_projects.as_ref())?;
+        self.check_published_ports(&asked.target)?;
         self.give_addresses(&asked.target)?;
         let waiting: Vec<DeployId> = self.waiting_deploys(&asked.project).map(|deploy| deploy.id).collect();
         let active = self.active_deploy(&asked.project).map(|deploy| deploy.id);

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use mill_model::{ClusterKeyId, limits};
 
-use crate::certificate::IssuedCertificate;
+use crate::certificate::{ExternalKey, IssuedCertificate};
 use crate::cluster::Cluster;
 use crate::command::{ApplyResult, CommandOutput};
 use crate::keys::{KeyRotation, ResealedValues};
@@ -41,7 +41,10 @@ impl Cluster {
             .into_iter()
             .map(|(host, login)| (host, crate::RegistryLogin { has_old_key: true, ..login }))
             .collect();
-        self.replace_certificates(|issued| IssuedCertificate { has_old_key: true, ..issued });
+        self.replace_certificates(|issued| IssuedCertificate { is_due: true, has_old_key: true, ..issued });
+        if let Some(key) = &mut Arc::make_mut(&mut self.certificates).external_key {
+            key.has_old_key = true;
+        }
         self.keys.reseals = self.has_old_values();
     }
 
@@ -51,6 +54,7 @@ impl Cluster {
         versions.any(|version| version.has_old_key)
             || self.registries.values().any(|login| login.has_old_key)
             || issued.any(|issued| issued.has_old_key)
+            || self.certificates.external_key.as_ref().is_some_and(|key| key.has_old_key)
     }
 
     /// Values that were deleted or set anew since are passed over.
@@ -78,10 +82,13 @@ impl Cluster {
         let certificates = Arc::make_mut(&mut self.certificates);
         for (host, sealed) in new.certificates {
             let issued = certificates.hosts.get_mut(&host).and_then(|host| host.issued.as_mut());
-            if let Some(issued) = issued.filter(|issued| issued.has_old_key) {
-                issued.has_old_key = false;
+            let external = certificates.external_key.as_mut().filter(|_| host == ExternalKey::NAME);
+            let old = issued.map(|issued| (&mut issued.has_old_key, &mut issued.sealed_key));
+            let old = old.or(external.map(|key| (&mut key.has_old_key, &mut key.sealed)));
+            if let Some((has_old_key, key)) = old.filter(|(has_old_key, _)| **has_old_key) {
+                *has_old_key = false;
                 if !sealed.is_empty() {
-                    issued.sealed_key = sealed.into();
+                    *key = sealed.into();
                 }
             }
         }

@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use mill_model::names::PortName;
+use mill_model::route::{HeaderRule, NodePort, PublishedPort, RateLimit, Redirect, RouteRules};
 use mill_model::spec::{
     EnvVar, HealthCheck, Place, Probe, Route, SecretFile, Stop, Update, UpdateOrder, VolumeKind, VolumeMount,
 };
@@ -20,7 +21,9 @@ use mill_model::{
 };
 
 use super::*;
-use crate::certificate::{AcmeAccount, FinishedOrder, IssuedCertificate, OrderFailure};
+use crate::certificate::{
+    AcmeAccount, ExternalKey, FinishedOrder, IssuedCertificate, OrderFailure, OwnCertificate,
+};
 use crate::keys::{CaRotation, KeyRotation, ResealedValues, SealedClusterKey};
 use crate::level::LEVEL;
 
@@ -167,7 +170,15 @@ fn everything() -> Arc<ProjectSpec> {
             h2c: true,
             https_off: true,
             port: port(80),
+            rules: route_rules(),
         }],
+        listen: vec![PublishedPort {
+            at: NodePort { number: port(5432), protocol: Protocol::Tcp },
+            port: port(80),
+            loopback: true,
+            allow_networks: vec!["127.0.0.0/8".parse().unwrap()],
+        }],
+        allow: ["full/web", "shop/*", "*/*"].map(|callers| callers.parse().unwrap()).into(),
         update: Update { parallel: 2, order: UpdateOrder::StopFirst, deadline: Duration::from_secs(60) },
         depends_on: vec![name(2)],
         place: place.clone(),
@@ -181,6 +192,26 @@ fn everything() -> Arc<ProjectSpec> {
         place: place.clone(),
     };
     Arc::new(ProjectSpec { name: "full".parse().unwrap(), services, tasks: vec![task] })
+}
+
+fn route_rules() -> RouteRules {
+    let header =
+        |name: &str, value: &str| vec![HeaderRule { name: name.to_owned(), value: value.to_owned() }];
+    RouteRules {
+        redirect: Some(Redirect { to: "https://shop.test".to_owned(), permanent: true }),
+        strip_prefix: true,
+        timeout: Some(Duration::from_secs(30)),
+        max_body: Some(Bytes(1 << 20)),
+        basic_auth: Some("users".to_owned()),
+        allow_networks: vec!["10.0.0.0/8".parse().unwrap()],
+        rate_limit: Some(RateLimit { requests: 100.try_into().unwrap(), per: Duration::from_secs(60) }),
+        sticky: true,
+        compress: true,
+        hsts: Some(Duration::from_secs(3600)),
+        access_log: true,
+        request_headers: header("x-stage", "test"),
+        response_headers: header("server", ""),
+    }
 }
 
 /// A project is deployed, removed and forgotten.
@@ -252,23 +283,26 @@ fn leaves_volumes(author: &mut Author) {
 fn orders_certificates(author: &mut Author) {
     let directory = "https://ca.test/directory".to_owned();
     let (ca, contact) = (Some("ca pem".to_owned()), Some("ann@shop.test".to_owned()));
-    author.writes(4, Command::SetIssuer(Issuer { directory: directory.clone(), ca, contact }));
+    let (external_account, dns_hook) = (Some("key id".to_owned()), Some("/etc/mill/dns".to_owned()));
+    let issuer = Issuer { directory: directory.clone(), ca, contact, external_account, dns_hook };
+    author.writes(
+        4,
+        Command::SetIssuer(issuer, Some(ExternalKey { sealed: [4; 40].into(), has_old_key: false })),
+    );
     let account = AcmeAccount { thumbprint: "thumbprint".to_owned(), sealed: [5; 40].into() };
     author.writes(4, Command::SetAcmeAccount { directory: directory.clone(), account });
-    let issued = IssuedCertificate {
-        chain: "chain pem".into(),
-        sealed_key: [6; 40].into(),
-        from: Timestamp(4),
-        until: Timestamp(1 << 41),
-        is_due: false,
-        has_old_key: false,
-    };
+    let (from, until) = (Timestamp(4), Timestamp(1 << 41));
+    let issued = IssuedCertificate::new("chain pem".into(), [6; 40].into(), from, until);
     let failure = OrderFailure { reason: "refused".to_owned(), attempts: 2, retry_at: Timestamp(1 << 40) };
     for result in [Ok(issued), Err(failure)] {
         let order = FinishedOrder { host: WEBSITE.to_owned(), directory: directory.clone(), result };
         author.writes(4, Command::FinishOrder(order));
     }
-    assert_eq!(author.cluster.certificates.hosts.len(), 1);
+    author.writes(4, Command::ScheduleRenewal { host: WEBSITE.to_owned(), until, at: Timestamp(1 << 40) });
+    let keys = ["*.own.test", "own.test"].map(|host| (host.to_owned(), [7; 40].into())).into();
+    author.writes(4, Command::AddCertificate(OwnCertificate { chain: "own pem".into(), from, until, keys }));
+    author.writes(4, Command::RemoveCertificate { host: "own.test".to_owned() });
+    assert_eq!(author.cluster.certificates.hosts.len(), 2);
     let is_about_certificates = |event: &&Event| {
         matches!(event.kind, EventKind::CertificateIssued { .. } | EventKind::CertificateFailed { .. })
     };
@@ -298,8 +332,12 @@ fn revokes_a_token(author: &mut Author) {
 fn moves_a_replica(author: &mut Author) {
     let trusted_proxies =
         Some(["10.0.0.0/8", "2001:db8::/32"].map(|network| network.parse().unwrap()).into());
-    let change =
-        SettingsChange { placement: Some(PlacementPolicy::Pack), rebalance: Some(false), trusted_proxies };
+    let change = SettingsChange {
+        placement: Some(PlacementPolicy::Pack),
+        rebalance: Some(false),
+        trusted_proxies,
+        isolate: Some(true),
+    };
     let id: AllocId = "store-2222".parse().unwrap();
     for command in [
         Command::ChangeSettings(change),

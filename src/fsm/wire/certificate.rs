@@ -1,5 +1,7 @@
 //! Certificates of hosts.
 
+use std::sync::Arc;
+
 use mill_model::Issuer;
 use mill_protos::v1 as pb;
 use pb::finish_order::Result as Kind;
@@ -7,7 +9,8 @@ use pb::finish_order::Result as Kind;
 use super::Wire;
 use super::read::{Malformed, required, time};
 use crate::certificate::{
-    AcmeAccount, Certificates, FinishedOrder, HostCertificate, IssuedCertificate, OrderFailure,
+    AcmeAccount, Certificates, ExternalKey, FinishedOrder, HostCertificate, IssuedCertificate, OrderFailure,
+    OwnCertificate,
 };
 use crate::command::Command;
 
@@ -19,7 +22,7 @@ pub(super) fn to_message(certificates: &Certificates) -> Option<pb::Certificates
         failure: host.failure.as_ref().map(Wire::wire),
     };
     (*certificates != Certificates::default()).then(|| pb::Certificates {
-        issuer: Some(certificates.issuer.wire()),
+        issuer: Some(issuer_message(&certificates.issuer, certificates.external_key.as_ref())),
         account: certificates.account.as_ref().map(Wire::wire),
         hosts: certificates.hosts.iter().map(host).collect(),
     })
@@ -30,25 +33,59 @@ pub(super) fn read(message: pb::Certificates) -> Result<Certificates, Malformed>
         let (issued, failure) = (host.issued.map(issued), host.failure.map(failure));
         (host.host, HostCertificate { issued, failure })
     };
+    let (issuer, external_key) = issuer(required(message.issuer, "issuer")?);
     Ok(Certificates {
-        issuer: issuer(required(message.issuer, "issuer")?),
+        issuer,
+        external_key,
         account: message.account.map(account),
         hosts: message.hosts.into_iter().map(host).collect(),
     })
 }
 
-impl Wire for Issuer {
-    type Message = pb::SetIssuer;
+pub(super) fn issuer_message(issuer: &Issuer, external_key: Option<&ExternalKey>) -> pb::SetIssuer {
+    let Issuer { directory, ca, contact, external_account, dns_hook } = issuer.clone();
+    let external_account = external_account.zip(external_key).map(|(key_id, key)| pb::ExternalAccount {
+        key_id,
+        sealed_key: key.sealed.to_vec(),
+        has_old_key: key.has_old_key,
+    });
+    pb::SetIssuer { directory, ca, contact, external_account, dns_hook }
+}
 
-    fn wire(&self) -> pb::SetIssuer {
-        let Self { directory, ca, contact } = self.clone();
-        pb::SetIssuer { directory, ca, contact }
+pub(super) fn issuer(message: pb::SetIssuer) -> (Issuer, Option<ExternalKey>) {
+    let pb::SetIssuer { directory, ca, contact, external_account, dns_hook } = message;
+    let parts = |pb::ExternalAccount { key_id, sealed_key, has_old_key }| {
+        (key_id, ExternalKey { sealed: sealed_key.into(), has_old_key })
+    };
+    let (external_account, key) = external_account.map(parts).unzip();
+    (Issuer { directory, ca, contact, external_account, dns_hook }, key)
+}
+
+impl Wire for OwnCertificate {
+    type Message = pb::AddCertificate;
+
+    fn wire(&self) -> pb::AddCertificate {
+        let key = |(host, sealed): (&String, &Arc<[u8]>)| pb::ResealedCertificate {
+            host: host.clone(),
+            sealed: sealed.to_vec(),
+        };
+        let keys = self.keys.iter().map(key).collect();
+        pb::AddCertificate {
+            chain: self.chain.to_string(),
+            from_ms: self.from.0,
+            until_ms: self.until.0,
+            keys,
+        }
     }
 }
 
-pub(super) fn issuer(message: pb::SetIssuer) -> Issuer {
-    let pb::SetIssuer { directory, ca, contact } = message;
-    Issuer { directory, ca, contact }
+pub(super) fn own(message: pb::AddCertificate) -> OwnCertificate {
+    OwnCertificate {
+        chain: message.chain.into(),
+        from: time(message.from_ms),
+        until: time(message.until_ms),
+        keys: message.keys.into_iter().map(|key| (key.host, key.sealed.into())).collect(),
+    }
 }
 
 impl Wire for AcmeAccount {
@@ -57,6 +94,15 @@ impl Wire for AcmeAccount {
     fn wire(&self) -> pb::AcmeAccount {
         pb::AcmeAccount { thumbprint: self.thumbprint.clone(), sealed: self.sealed.to_vec() }
     }
+}
+
+pub(super) fn set_issuer(message: pb::SetIssuer) -> Command {
+    let (issuer, external_key) = issuer(message);
+    Command::SetIssuer(issuer, external_key)
+}
+
+pub(super) fn schedule_renewal(message: pb::ScheduleRenewal) -> Command {
+    Command::ScheduleRenewal { host: message.host, until: time(message.until_ms), at: time(message.at_ms) }
 }
 
 pub(super) fn set_account(message: pb::SetAcmeAccount) -> Result<Command, Malformed> {
@@ -79,6 +125,8 @@ impl Wire for IssuedCertificate {
             until_ms: self.until.0,
             is_due: self.is_due,
             has_old_key: self.has_old_key,
+            is_own: self.is_own,
+            renew_at_ms: self.renew_at.map(|at| at.0),
         }
     }
 }
@@ -91,6 +139,8 @@ fn issued(message: pb::IssuedCertificate) -> IssuedCertificate {
         until: time(message.until_ms),
         is_due: message.is_due,
         has_old_key: message.has_old_key,
+        is_own: message.is_own,
+        renew_at: message.renew_at_ms.map(time),
     }
 }
 

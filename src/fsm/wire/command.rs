@@ -164,7 +164,18 @@ impl Wire for Command {
             }
             Command::DeleteVolume(id) => Kind::DeleteVolume(pb::DeleteVolume { id: id.to_string() }),
             Command::ForgetVolume(id) => Kind::ForgetVolume(pb::ForgetVolume { id: id.to_string() }),
-            Command::SetIssuer(issuer) => Kind::SetIssuer(issuer.wire()),
+            Command::SetIssuer(issuer, key) => {
+                Kind::SetIssuer(certificate::issuer_message(issuer, key.as_ref()))
+            }
+            Command::AddCertificate(own) => Kind::AddCertificate(own.wire()),
+            Command::RemoveCertificate { host } => {
+                Kind::RemoveCertificate(pb::RemoveCertificate { host: host.clone() })
+            }
+            Command::ScheduleRenewal { host, until, at } => Kind::ScheduleRenewal(pb::ScheduleRenewal {
+                host: host.clone(),
+                until_ms: until.0,
+                at_ms: at.0,
+            }),
             Command::SetAcmeAccount { directory, account } => {
                 let (directory, account) = (directory.clone(), Some(account.wire()));
                 Kind::SetAcmeAccount(pb::SetAcmeAccount { directory, account })
@@ -245,7 +256,10 @@ fn command(kind: Kind, level: u32) -> Result<Command, Malformed> {
         Kind::ResealValues(message) => Command::ResealValues(keys::resealed(message)?),
         Kind::DeleteVolume(message) => Command::DeleteVolume(text(&message.id, "volume")?),
         Kind::ForgetVolume(message) => Command::ForgetVolume(text(&message.id, "volume")?),
-        Kind::SetIssuer(message) => Command::SetIssuer(certificate::issuer(message)),
+        Kind::SetIssuer(message) => certificate::set_issuer(message),
+        Kind::AddCertificate(message) => Command::AddCertificate(certificate::own(message)),
+        Kind::RemoveCertificate(message) => Command::RemoveCertificate { host: message.host },
+        Kind::ScheduleRenewal(message) => certificate::schedule_renewal(message),
         Kind::SetAcmeAccount(message) => certificate::set_account(message)?,
         Kind::FinishOrder(message) => Command::FinishOrder(certificate::finished(message)?),
         Kind::ChangeSettings(message) => Command::ChangeSettings(rebalance::settings_change(message)?),

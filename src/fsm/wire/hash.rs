@@ -8,10 +8,17 @@ use super::Wire as _;
 use sha2::{Digest as _, Sha256};
 
 /// Hash of all that a service's containers depend on: not of the number of replicas, the order of updates,
-/// what it waits for in a deploy, or its routes.
+/// what it waits for in a deploy, or the ways by which it is reached.
 pub fn service_hash(spec: &ServiceSpec) -> SpecHash {
-    let message =
-        pb::ServiceSpec { replicas: 0, update: None, depends_on: vec![], routes: vec![], ..spec.wire() };
+    let message = pb::ServiceSpec {
+        replicas: 0,
+        update: None,
+        depends_on: vec![],
+        routes: vec![],
+        listen: vec![],
+        allow: vec![],
+        ..spec.wire()
+    };
     digest("service", &message.encode_to_vec())
 }
 

@@ -13,6 +13,7 @@ mod node;
 mod once;
 mod read;
 mod rebalance;
+mod route;
 mod secret;
 mod spawn;
 mod spec;

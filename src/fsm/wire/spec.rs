@@ -2,8 +2,8 @@
 
 use mill_model::ports::{Port, Protocol};
 use mill_model::spec::{
-    ContainerSpec, EnvVar, HealthCheck, Place, Probe, Route, SecretFile, Stop, Update, UpdateOrder,
-    VolumeKind, VolumeMount,
+    ContainerSpec, EnvVar, HealthCheck, Place, Probe, SecretFile, Stop, Update, UpdateOrder, VolumeKind,
+    VolumeMount,
 };
 use mill_model::template::{Part, ServiceField, ServiceRef};
 use mill_model::{
@@ -13,6 +13,7 @@ use mill_protos::v1 as pb;
 
 use super::Wire;
 use super::read::{Malformed, duration, each, millis, port, required, text, texts};
+use super::route::{published_port, route};
 
 impl Wire for ProjectSpec {
     type Message = pb::ProjectSpec;
@@ -44,6 +45,8 @@ impl Wire for ServiceSpec {
             replicas: self.replicas,
             health: self.health.as_ref().map(Wire::wire),
             routes: self.routes.iter().map(Wire::wire).collect(),
+            listen: self.listen.iter().map(Wire::wire).collect(),
+            allow: self.allow.iter().map(ToString::to_string).collect(),
             update: Some(self.update.wire()),
             depends_on: self.depends_on.iter().map(ToString::to_string).collect(),
             place: self.place.iter().map(Wire::wire).collect(),
@@ -58,6 +61,8 @@ pub(super) fn service(message: pb::ServiceSpec) -> Result<ServiceSpec, Malformed
         replicas: message.replicas,
         health: message.health.map(health).transpose()?,
         routes: each(message.routes, route)?,
+        listen: each(message.listen, published_port)?,
+        allow: texts(&message.allow, "allow")?,
         update: update(&required(message.update, "update")?)?,
         depends_on: texts(&message.depends_on, "depends_on")?,
         place: each(message.place, place)?,
@@ -368,26 +373,6 @@ fn health(message: pb::HealthCheck) -> Result<HealthCheck, Malformed> {
 fn status_codes(message: pb::StatusCodes) -> Result<StatusCodes, Malformed> {
     let code = |code: u32| u16::try_from(code).map_err(|_| "health status");
     StatusCodes::new(code(message.first)?, code(message.last)?).map_err(|_| "health status")
-}
-
-impl Wire for Route {
-    type Message = pb::Route;
-
-    fn wire(&self) -> pb::Route {
-        pb::Route {
-            host: self.host.clone(),
-            path: self.path.clone(),
-            websocket: self.websocket,
-            h2c: self.h2c,
-            https_off: self.https_off,
-            port: self.port.get().into(),
-        }
-    }
-}
-
-fn route(message: pb::Route) -> Result<Route, Malformed> {
-    let pb::Route { host, path, websocket, h2c, https_off, port: number } = message;
-    Ok(Route { host, path, websocket, h2c, https_off, port: port(number)? })
 }
 
 impl Wire for Update {

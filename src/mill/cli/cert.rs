@@ -3,14 +3,18 @@
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
+use mill_api::Api;
 use mill_api::certs::{Certificate, Owner, RotateCa, RotatedCa};
-use mill_api::client::ClientError;
-use mill_api::routes::{HostCertificate, HostRoute, SetIssuer};
-use mill_api::{Api, Code};
+use mill_api::routes::{
+    AddCertificate, ExternalAccount, HostCertificate, HostRoute, OwnCertificate, SetIssuer,
+};
 use mill_model::{Issuer, Timestamp};
+use serde_json::json;
 
 use super::connection::ConnectionArgs;
 use super::error::CliError;
+use super::routes::or_none;
+use super::secret_input::SecretSource;
 use super::text_file::read_text;
 use super::ui::{Align, Colour, Table, Terminal, Ui, ahead};
 
@@ -28,11 +32,18 @@ enum CertCommand {
     /// With `--json` only those of the node: `mill routes --json` has those of hosts.
     #[command(alias = "ls")]
     List(ListArgs),
+    /// Have a certificate of your own shown for the hosts that it names
+    ///
+    /// Mill orders none for these hosts, and warns 30 days before it ends. Add the next one in the same way.
+    Add(AddArgs),
+    /// Forget a host's certificate of your own; the host gets one from the ACME server again
+    #[command(alias = "rm", alias = "delete")]
+    Remove(RemoveArgs),
     /// Show or change the ACME server that issues certificates for hosts
     ///
     /// The default is Let's Encrypt. By deploying a route you accept the server's terms of service. When the server
     /// changes, all certificates are ordered anew, and the present ones are used until then. Failed orders are
-    /// retried at once, also if you name the same server.
+    /// retried at once, also if you name the same server. Options that you leave out are reset.
     Issuer(IssuerArgs),
     /// Give the cluster another CA; the one before is trusted for a while
     ///
@@ -40,6 +51,29 @@ enum CertCommand {
     /// CA before is trusted: `mill login`, with the same token, keeps it with the new fingerprint. In a pipeline's settings
     /// replace what follows its last `_` by the new fingerprint.
     RotateCa(RotateCaArgs),
+}
+
+#[derive(Debug, Args)]
+struct AddArgs {
+    /// A file with the certificate and those of its CAs, PEM
+    #[arg(value_name = "FILE")]
+    chain: PathBuf,
+
+    /// A file with its private key, PEM; without it the key is in the first file
+    #[arg(long, value_name = "FILE")]
+    key: Option<PathBuf>,
+
+    #[command(flatten)]
+    reach: ConnectionArgs,
+}
+
+#[derive(Debug, Args)]
+struct RemoveArgs {
+    /// The host or wildcard, as `mill cert list` shows it
+    host: String,
+
+    #[command(flatten)]
+    reach: ConnectionArgs,
 }
 
 #[derive(Debug, Args)]
@@ -69,6 +103,21 @@ struct IssuerArgs {
     #[arg(long, value_name = "ADDRESS", requires = "directory")]
     contact: Option<String>,
 
+    /// Key id for external account binding, as ZeroSSL and Google ask for; its key is asked for
+    #[arg(long, value_name = "ID", requires = "directory")]
+    eab_key_id: Option<String>,
+
+    /// A file with that key; `-`: stdin [env: MILL_EAB_KEY]
+    #[arg(long, value_name = "FILE", requires = "eab_key_id")]
+    eab_key_file: Option<PathBuf>,
+
+    /// A program on all primaries that sets DNS records, so that wildcards get certificates
+    ///
+    /// The leader runs `PATH present NAME VALUE` and `PATH cleanup NAME VALUE` as root. The first must end when all name servers of
+    /// the domain have that TXT record, within five minutes.
+    #[arg(long, value_name = "PATH", requires = "directory")]
+    dns_hook: Option<String>,
+
     #[command(flatten)]
     reach: ConnectionArgs,
 }
@@ -83,6 +132,8 @@ impl CertArgs {
     pub(crate) const fn reach(&self) -> &ConnectionArgs {
         match &self.command {
             CertCommand::List(args) => &args.reach,
+            CertCommand::Add(args) => &args.reach,
+            CertCommand::Remove(args) => &args.reach,
             CertCommand::Issuer(args) => &args.reach,
             CertCommand::RotateCa(args) => &args.reach,
         }
@@ -93,19 +144,32 @@ pub(crate) async fn run(ui: &mut Ui<'_>, api: &Api, args: &CertArgs) -> Result<(
     match &args.command {
         CertCommand::List(_) => {
             let own = api.certificates().await?;
-            let routes = if ui.json { vec![] } else { routes(api).await? };
-            ui.answer(&own, |own, terminal| list(own, terminal) + &hosts(&routes, terminal))
+            let (routes, added) = match ui.json {
+                true => (vec![], vec![]),
+                false => (or_none(api.routes().await)?, or_none(api.own_certificates().await)?),
+            };
+            ui.answer(&own, |own, terminal| {
+                let added = if added.is_empty() {
+                    String::new()
+                } else {
+                    format!("\n{}", list_added(&added, terminal))
+                };
+                list(own, terminal) + &hosts(&routes, terminal) + &added
+            })
+        }
+        CertCommand::Add(args) => {
+            let (chain, key) = (read_pem(&args.chain)?, read_pem(args.key.as_ref().unwrap_or(&args.chain))?);
+            let added = api.add_certificate(&AddCertificate { chain, key }).await?;
+            ui.answer(&added, |added, terminal| list_added(added, terminal))
+        }
+        CertCommand::Remove(args) => {
+            api.remove_certificate(&args.host).await?;
+            ui.answer(&json!({ "removed": args.host }), |_, _| {
+                format!("{} has no certificate of your own any more\n", args.host)
+            })
         }
         CertCommand::Issuer(args) => issuer(ui, api, args).await,
         CertCommand::RotateCa(args) => rotate(ui, api, args).await,
-    }
-}
-
-/// A node of an earlier version has none.
-async fn routes(api: &Api) -> Result<Vec<HostRoute>, ClientError> {
-    match api.routes().await {
-        Err(ClientError::Refused(error)) if error.code == Code::NotFound => Ok(vec![]),
-        routes => routes,
     }
 }
 
@@ -118,13 +182,34 @@ async fn issuer(ui: &mut Ui<'_>, api: &Api, args: &IssuerArgs) -> Result<(), Cli
                 other => other.to_owned(),
             };
             let ca = args.ca.as_deref().map(read_pem).transpose()?;
-            api.set_issuer(&SetIssuer { directory, ca, contact: args.contact.clone() }).await?
+            let source = SecretSource {
+                what: "key of the external account",
+                file: args.eab_key_file.as_deref(),
+                option: "--eab-key-file",
+                variable: "MILL_EAB_KEY",
+            };
+            let account = args
+                .eab_key_id
+                .clone()
+                .map(|key_id| source.get(ui).map(|key| ExternalAccount { key_id, key }));
+            let (contact, dns_hook) = (args.contact.clone(), args.dns_hook.clone());
+            api.set_issuer(&SetIssuer {
+                directory,
+                ca,
+                contact,
+                external_account: account.transpose()?,
+                dns_hook,
+            })
+            .await?
         }
     };
     ui.answer(&issuer, |issuer, _| {
         let contact = issuer.contact.as_deref().unwrap_or("-");
         let ca = if issuer.ca.is_some() { "your own" } else { "those that the nodes trust" };
-        format!("Directory: {}\nCAs:       {ca}\nContact:   {contact}\n", issuer.directory)
+        let more = [("Account:  ", &issuer.external_account), ("DNS hook: ", &issuer.dns_hook)];
+        let more: String =
+            more.iter().filter_map(|(name, value)| Some(format!("{name} {}\n", value.as_ref()?))).collect();
+        format!("Directory: {}\nCAs:       {ca}\nContact:   {contact}\n{more}", issuer.directory)
     })
 }
 
@@ -132,7 +217,7 @@ fn read_pem(path: &Path) -> Result<String, CliError> {
     read_text(path).map_err(|error| {
         CliError::usage(format!("{} can't be read", path.display()))
             .source(&error)
-            .hint("is it a file of PEM certificates, and whose is it?")
+            .hint("is it a file in PEM, and whose is it? `openssl` converts DER and PKCS #12")
     })
 }
 
@@ -161,6 +246,19 @@ fn list(all: &[Certificate], terminal: &Terminal) -> String {
             false => row.cell(until(certificate.until)),
         };
         row.cell(certificate.renewed_at.map(until).unwrap_or_default()).cell(&certificate.fingerprint);
+    }
+    table.render(terminal)
+}
+
+fn list_added(all: &[OwnCertificate], terminal: &Terminal) -> String {
+    let mut table = Table::new(["YOUR OWN FOR", "ENDS", "SHOWN"].map(|head| (head, Align::Left)));
+    for own in all {
+        let row = table.row().cell(&own.host);
+        match own.until <= terminal.now {
+            true => row.painted(Colour::Red, format!("ended {}", own.until)),
+            false => row.cell(ahead(own.until, terminal.now)),
+        };
+        row.cell(if own.is_used { "yes" } else { "once a route has the host" });
     }
     table.render(terminal)
 }
@@ -198,7 +296,9 @@ mod tests {
     #[test]
     fn certificates_are_listed_with_their_ends() {
         let terminal = fixtures::terminal();
-        let text = list(&fixtures::certificates(), &terminal) + &hosts(&fixtures::routes(), &terminal);
+        let text = list(&fixtures::certificates(), &terminal)
+            + &hosts(&fixtures::routes(), &terminal)
+            + &list_added(&fixtures::own_certificates(), &terminal);
         golden::check("certs", &text);
     }
 }

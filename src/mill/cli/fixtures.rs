@@ -30,7 +30,8 @@ use mill_model::{
 
 use super::ui::{Terminal, Ui};
 pub(crate) use access::{
-    audit, certificates, created_token, join_token, registries, routes, tokens, volumes, whoami,
+    audit, certificates, created_token, dns_answer, join_token, own_certificates, ports, registries, routes,
+    tokens, volumes, whoami,
 };
 pub(crate) use mesh::{mesh, quorum, recovered};
 pub(crate) use rebalance::rebalance;
@@ -253,7 +254,14 @@ pub(crate) fn status() -> Status {
 }
 
 pub(crate) fn why() -> Why {
+    let named = |name: &str| Some(Workload { project: "shop".parse().unwrap(), name: name.parse().unwrap() });
     Why {
+        refused: vec![mill_api::why::RefusedCalls {
+            from: named("worker"),
+            to: named("db"),
+            attempts: 12,
+            last: ago(4),
+        }],
         service: services().remove(2),
         reasons: vec![
             Reason {

@@ -18,6 +18,7 @@ mod context;
 mod daemon;
 mod deploy;
 mod dev;
+mod dns;
 pub(crate) mod doctor;
 mod drain;
 mod error;
@@ -125,6 +126,7 @@ enum Command {
     Volume(volume::VolumeArgs),
     #[command(alias = "route")]
     Routes(routes::RoutesArgs),
+    Dns(dns::DnsArgs),
 
     Run(Box<run::RunArgs>),
     Spawn(Box<spawn::SpawnArgs>),
@@ -367,6 +369,7 @@ async fn run_on(ui: &mut ui::Ui<'_>, command: &Command) -> Result<(), CliError> 
         Command::Mesh(args) => mesh::run(ui, api, args).await,
         Command::Token(args) => token::run(ui, api, args).await,
         Command::Registry(args) => registry::run(ui, api, args).await,
+        Command::Dns(args) => dns::run(ui, api, args).await,
         Command::Routes(_) => routes::run(ui, api).await,
         Command::Volume(args) => volume::run(ui, api, args).await,
         Command::Cert(args) => cert::run(ui, api, args).await,
@@ -400,6 +403,7 @@ impl Command {
             Self::Restart(args) => &args.reach,
             Self::Undeploy(args) => &args.reach,
             Self::Secret(args) => args.reach(),
+            Self::Dns(args) => &args.reach,
             Self::Routes(args) => &args.reach,
             Self::Volume(args) => args.reach(),
             Self::Run(args) => &args.reach,

@@ -15,7 +15,7 @@ use super::ui::{Align, Table, Terminal, Ui};
 /// They are the same for all nodes. Settings of one node are in its `/etc/mill/node.kdl`.
 #[derive(Debug, Args)]
 pub(crate) struct SettingsArgs {
-    /// New values, such as `placement=pack rebalance=off trusted-proxies=10.0.1.0/24,10.0.2.7`
+    /// New values, such as `placement=pack rebalance=off isolate=on trusted-proxies=10.0.1.0/24,10.0.2.7`
     #[arg(value_name = "NAME=VALUE", value_parser = parse)]
     changes: Vec<SettingsChange>,
 
@@ -25,6 +25,7 @@ pub(crate) struct SettingsArgs {
 
 const PLACEMENT: &str = "placement";
 const REBALANCE: &str = "rebalance";
+const ISOLATE: &str = "isolate";
 const TRUSTED_PROXIES: &str = "trusted-proxies";
 
 /// Reads a change such as `placement=pack`.
@@ -38,11 +39,13 @@ fn parse(text: &str) -> Result<SettingsChange, String> {
         (PLACEMENT, _) => wrong("spread or pack"),
         (REBALANCE, "on" | "true" | "yes") => Ok(SettingsChange { rebalance: Some(true), ..change }),
         (REBALANCE, "off" | "false" | "no") => Ok(SettingsChange { rebalance: Some(false), ..change }),
-        (REBALANCE, _) => wrong("on or off"),
+        (ISOLATE, "on" | "true" | "yes") => Ok(SettingsChange { isolate: Some(true), ..change }),
+        (ISOLATE, "off" | "false" | "no") => Ok(SettingsChange { isolate: Some(false), ..change }),
+        (REBALANCE | ISOLATE, _) => wrong("on or off"),
         (TRUSTED_PROXIES, "none" | "off") => Ok(SettingsChange { trusted_proxies: Some(vec![]), ..change }),
         (TRUSTED_PROXIES, list) => Ok(SettingsChange { trusted_proxies: Some(networks(list)?), ..change }),
         _ => Err(format!(
-            "there is no setting `{name}`: the settings are {PLACEMENT}, {REBALANCE} and {TRUSTED_PROXIES}"
+            "there is no setting `{name}`: the settings are {PLACEMENT}, {REBALANCE}, {ISOLATE} and {TRUSTED_PROXIES}"
         )),
     }
 }
@@ -69,6 +72,7 @@ pub(crate) async fn run(ui: &mut Ui<'_>, api: &Api, args: &SettingsArgs) -> Resu
     let merge = |all: SettingsChange, next: &SettingsChange| SettingsChange {
         placement: next.placement.or(all.placement),
         rebalance: next.rebalance.or(all.rebalance),
+        isolate: next.isolate.or(all.isolate),
         trusted_proxies: next.trusted_proxies.clone().or(all.trusted_proxies),
     };
     let settings = match args.changes.is_empty() {
@@ -90,6 +94,11 @@ fn table(settings: &ClusterSettings, terminal: &Terminal) -> String {
     let mut table = Table::new(["SETTING", "VALUE", "MEANING"].map(|head| (head, Align::Left)));
     table.row().cell(PLACEMENT).cell(placement).cell(format!("a replica goes {to_node}"));
     table.row().cell(REBALANCE).cell(rebalance).cell(after_join);
+    let (isolate, reached) = match settings.isolate {
+        true => ("on", "a service without `allow` is reached from its own project only"),
+        false => ("off", "a service without `allow` is reached from all projects"),
+    };
+    table.row().cell(ISOLATE).cell(isolate).cell(reached);
     let networks: Vec<String> = settings.trusted_proxies.iter().map(ToString::to_string).collect();
     let (proxies, visitor) = match networks.is_empty() {
         true => ("none".to_owned(), "each connection comes from the visitor itself"),
@@ -108,8 +117,12 @@ mod tests {
     fn settings_are_read_as_they_are_shown() {
         let trusted_proxies = networks("10.0.1.9/24,\r\n::1").unwrap();
         assert_eq!(format!("{trusted_proxies:?}"), "[10.0.1.0/24, ::1/128]");
-        let settings =
-            ClusterSettings { placement: PlacementPolicy::Pack, rebalance: false, trusted_proxies };
+        let settings = ClusterSettings {
+            placement: PlacementPolicy::Pack,
+            rebalance: false,
+            trusted_proxies,
+            isolate: true,
+        };
         let shown = table(&settings, &fixtures::terminal());
         let words: Vec<Vec<&str>> =
             shown.lines().skip(1).map(|line| line.split_whitespace().collect()).collect();
@@ -124,7 +137,7 @@ mod tests {
             ("rebalance=maybe", "rebalance is on or off"),
             ("trusted-proxies=10.0.0.0/8,lb.internal", "`lb.internal` is no address"),
             ("trusted-proxies=", "or `none`"),
-            ("color=red", "the settings are placement, rebalance and trusted-proxies"),
+            ("color=red", "the settings are placement, rebalance, isolate and trusted-proxies"),
         ] {
             let refusal = parse(typed).unwrap_err();
             assert!(refusal.contains(expected), "{refusal}");

@@ -39,8 +39,7 @@ impl UnknownCommand {
 const LIST: &str = "`mill --help` lists what there is";
 
 /// Commands that later versions have.
-const LATER: [&str; 9] =
-    ["upgrade", "project", "port-forward", "dns", "console", "up", "down", "compose", "unseal"];
+const LATER: [&str; 8] = ["upgrade", "project", "port-forward", "console", "up", "down", "compose", "unseal"];
 
 /// docker's, nomad's and kubectl's words, the longer ones first.
 const CALLED: [(&str, &str); 55] = [

@@ -5,11 +5,11 @@ use std::fmt::Write as _;
 use clap::Args;
 use mill_api::Api;
 use mill_api::allocs::WorkloadKind;
-use mill_api::why::{Reason, Why};
+use mill_api::why::{Reason, RefusedCalls, Why};
 
 use super::connection::ConnectionArgs;
 use super::error::CliError;
-use super::ui::{Colour, Terminal, Ui, age, duration, printable};
+use super::ui::{Colour, Terminal, Ui, age, count, duration, printable};
 use super::{allocs, services};
 
 /// Say why a service isn't as wanted, and what to do about it
@@ -45,6 +45,10 @@ fn render(why: &Why, terminal: &Terminal) -> String {
         text.push('\n');
         write_reason(&mut text, reason, terminal);
     }
+    for calls in &why.refused {
+        text.push('\n');
+        write_refused(&mut text, calls, terminal);
+    }
     let allocs = allocs::render(&why.allocs, terminal);
     if !allocs.is_empty() {
         let _ = write!(text, "\n{allocs}");
@@ -68,6 +72,23 @@ fn write_reason(text: &mut String, reason: &Reason, terminal: &Terminal) {
         let _ = writeln!(text, "  tried again in {}", duration(at.since(terminal.now)));
     }
     if let Some(hint) = &reason.hint {
+        let _ = writeln!(text, "  {} {hint}", terminal.paint(Colour::Cyan, "hint:"));
+    }
+}
+
+fn write_refused(text: &mut String, calls: &RefusedCalls, terminal: &Terminal) {
+    let from = calls.from.as_ref().map_or_else(
+        || "a container of another project, or one that is gone".to_owned(),
+        ToString::to_string,
+    );
+    let to = calls.to.as_ref().map_or_else(|| "a service of another project".to_owned(), ToString::to_string);
+    let attempts = count(usize::try_from(calls.attempts).unwrap_or(usize::MAX), "attempt");
+    let what = format!("{to} doesn't allow {from}: {attempts} refused");
+    let _ = writeln!(text, "{} (last {})", terminal.paint(Colour::Red, &what), age(calls.last, terminal.now));
+    if let Some((from, to)) = calls.from.as_ref().zip(calls.to.as_ref()) {
+        let hint = format!(
+            "`allow from=\"{from}\"` in the config of {to} lets it in; name there all others that connect, too"
+        );
         let _ = writeln!(text, "  {} {hint}", terminal.paint(Colour::Cyan, "hint:"));
     }
 }

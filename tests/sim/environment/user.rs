@@ -144,7 +144,7 @@ impl World {
         let change = SettingsChange {
             placement: Some(placement),
             rebalance: Some(self.dice.percent(80)),
-            trusted_proxies: None,
+            ..SettingsChange::default()
         };
         match self.dice.below(4) {
             0 => Command::ChangeSettings(change),
@@ -168,14 +168,8 @@ impl World {
         }
         self.change_task(&mut spec);
         for service in &mut spec.services {
-            let route = |port: &Port| Route {
-                host: format!("{}.{}.test", service.name, spec.name),
-                path: "/".to_owned(),
-                websocket: false,
-                h2c: false,
-                https_off: false,
-                port: port.number,
-            };
+            let route =
+                |port: &Port| Route::new(&format!("{}.{}.test", service.name, spec.name), "/", port.number);
             service.routes = service.container.ports.iter().map(route).collect();
             if service.replicas > 1 {
                 let is_shared = |mount: &VolumeMount| !matches!(mount.kind, VolumeKind::Persistent { .. });

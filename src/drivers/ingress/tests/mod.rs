@@ -2,14 +2,17 @@
 
 mod odd_peers;
 mod proxies;
+mod published;
+mod rules;
 mod succession;
 
 use std::collections::BTreeSet;
-use std::net::SocketAddrV4;
+use std::net::{SocketAddrV4, TcpListener};
 use std::time::Duration;
 
 use mill_model::ingress::{IngressHost, IngressPath, SealedCertificate};
 use mill_model::limits::{INGRESS_HEAD_BYTES_MAX, INGRESS_THREADS_MAX};
+use mill_model::route::Route;
 use mill_model::{SecretBox, Workload};
 use rcgen::{CertificateParams, KeyPair};
 use rustls::pki_types::{CertificateDer, ServerName};
@@ -53,7 +56,7 @@ impl Node {
     fn seal(&self, key: &KeyPair, pem: String) -> Option<SealedCertificate> {
         let key = SecretBox::new(key.serialize_pem().into_bytes());
         let key = ClusterSeal::of_home(self.home.path()).seal(&label("shop.test"), &key).unwrap();
-        Some(SealedCertificate { chain: pem.into(), key: key.into() })
+        Some(SealedCertificate { name: "shop.test".to_owned(), chain: pem.into(), key: key.into() })
     }
 
     async fn serve(&self, routes: &[(&str, &str, &[&Replica])]) {
@@ -78,13 +81,9 @@ fn table(routes: &[(&str, &str, &[&Replica])]) -> IngressTable {
     for (host, path, replicas) in routes {
         let service = Workload { project: "shop".parse().unwrap(), name: "web".parse().unwrap() };
         let replicas: BTreeSet<SocketAddrV4> = replicas.iter().map(|replica| replica.address).collect();
-        let found = IngressPath {
-            service,
-            websocket: *path == "/ws",
-            h2c: false,
-            https_off: *path == "/plain",
-            replicas,
-        };
+        let route = Route::new(host, path, 80.try_into().unwrap());
+        let route = Route { websocket: *path == "/ws", https_off: *path == "/plain", ..route };
+        let found = IngressPath::new(service, route, replicas);
         let host = table.hosts.entry((*host).to_owned()).or_insert_with(IngressHost::default);
         host.paths.insert((*path).to_owned(), Arc::new(found));
     }
@@ -308,7 +307,11 @@ async fn certificate_is_chosen_by_name_and_http_leads_to_https_once_there_is_one
     }
 
     // A certificate that can't be used is named, and the one before stays.
-    let damaged = SealedCertificate { chain: "no PEM".into(), key: [0].as_slice().into() };
+    let damaged = SealedCertificate {
+        name: "shop.test".to_owned(),
+        chain: "no PEM".into(),
+        key: [0].as_slice().into(),
+    };
     table.hosts.get_mut("shop.test").unwrap().certificate = Some(damaged);
     let error = node.ingress.serve(Arc::new(table)).await.unwrap_err();
     assert_eq!(error.to_string(), "the certificate of shop.test can't be used");

@@ -88,7 +88,7 @@ async fn calls_beyond_the_streams_of_a_connection_get_another_one() {
     let grpc = Replica { address, serving };
     let mut table = table(&[("grpc.test", "/", &[&grpc])]);
     let path = table.hosts.get_mut("grpc.test").unwrap().paths.get_mut("/").unwrap();
-    Arc::make_mut(path).h2c = true;
+    Arc::make_mut(path).route.h2c = true;
     node.ingress.serve(Arc::new(table)).await.unwrap();
     // The first call of each thread tells it the limit.
     let mut kept = vec![];

@@ -42,7 +42,7 @@ pub(super) enum Names {
 }
 
 /// The arguments that are names: command, argument, of what. A command of `*` is every one.
-const ARGUMENTS: [(&str, &str, Names); 41] = [
+const ARGUMENTS: [(&str, &str, Names); 42] = [
     ("*", "context", Names::Contexts),
     ("allocs", "name", Names::Services),
     ("allocs", "project", Names::Projects),
@@ -53,6 +53,7 @@ const ARGUMENTS: [(&str, &str, Names); 41] = [
     ("context use", "name", Names::Contexts),
     ("deploy", "attach", Names::Deploys),
     ("deploy", "cancel", Names::Deploys),
+    ("dns", "project", Names::Projects),
     ("drain", "node", Names::Nodes),
     ("exec", "name", Names::Running),
     ("history", "project", Names::Projects),
@@ -311,13 +312,15 @@ mod tests {
             };
             assert!(arguments.iter().any(|found| first(&found)), "{command} has no argument {name}");
         }
-        // What is called anew can't be completed; a config file's project needn't be there yet.
-        const NEW: [(&str, &str); 13] = [
+        // New names and names in DNS aren't completed; a config file's project needn't be there yet.
+        const NEW: [(&str, &str); 15] = [
             ("backup restore", "name"),
             ("daemon", "name"),
             ("dev", "name"),
             ("deploy", "project"),
             ("init", "name"),
+            ("cert remove", "host"),
+            ("dns", "name"),
             ("join", "name"),
             ("join", "token"),
             ("login", "name"),

@@ -180,6 +180,13 @@ fn route_shapes() -> Vec<(&'static str, Value)> {
     vec![
         ("Issuer", value(serde_json::to_value(mill_model::Issuer::default()))),
         ("SetIssuer", json!({ "directory": mill_model::Issuer::LETS_ENCRYPT, "contact": "ops@example.com" })),
+        ("ServedPort", value(serde_json::to_value(fixtures::ports().pop()))),
+        (
+            "AddCertificate",
+            json!({ "chain": "-----BEGIN CERTIFICATE-----…", "key": "-----BEGIN PRIVATE KEY-----…" }),
+        ),
+        ("OwnCertificate", value(serde_json::to_value(fixtures::own_certificates().pop()))),
+        ("DnsAnswer", value(serde_json::to_value(fixtures::dns_answer()))),
         ("HostRoute", value(serde_json::to_value(fixtures::routes().pop()))),
     ]
 }
@@ -471,7 +478,7 @@ fn all_commands_of_this_version_are_there() {
     names.sort_unstable();
     assert_eq!(
         names.join(" "),
-        "actors allocs backup cert clean completions context daemon deploy dev doctor drain events exec history init inspect join \
+        "actors allocs backup cert clean completions context daemon deploy dev dns doctor drain events exec history init inspect join \
          kill leave login logout logs man mesh node nodes plan plane ps rebalance recover registry remove restart resume rollback routes run scale secret \
          services settings spawn status token top undeploy volume why"
     );

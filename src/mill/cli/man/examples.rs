@@ -9,7 +9,7 @@ pub(super) fn of(path: &[&str]) -> &'static [Example] {
     EXAMPLES.iter().find(|(command, _)| *command == path).map_or(&[], |(_, examples)| examples)
 }
 
-const EXAMPLES: [(&str, &[Example]); 75] = [
+const EXAMPLES: [(&str, &[Example]); 78] = [
     (
         "",
         &[
@@ -198,6 +198,18 @@ const EXAMPLES: [(&str, &[Example]); 75] = [
     ("registry logout", &[("mill registry logout registry.example.com", "Forgets the credentials for it.")]),
     ("registry list", &[("mill registry list", "The registries with credentials.")]),
     ("routes", &[("mill routes", "Which service answers at which host name.")]),
+    ("dns", &[("mill dns db.shop", "The address that containers get for the service, and who may connect.")]),
+    (
+        "cert add",
+        &[(
+            "mill cert add fullchain.pem --key privkey.pem",
+            "A certificate of your own, for the hosts that it names.",
+        )],
+    ),
+    (
+        "cert remove",
+        &[("mill cert remove shop.example.com", "The host gets one from the ACME server again.")],
+    ),
     ("cert", &[("mill cert list", "The certificates, with their ends.")]),
     ("cert list", &[("mill cert list", "The certificates, with their ends.")]),
     (

@@ -1,0 +1,206 @@
+//! The sources of the hosts' certificates: the ACME server, and certificates that the operator adds.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use axum::Json;
+use axum::extract::{Extension, State};
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use http::Uri;
+use mill_api::routes::{AddCertificate, ExternalAccount, OwnCertificate, SetIssuer};
+use mill_api::{ApiError, Code};
+use mill_drivers::ingress::{CheckedCertificate, label};
+use mill_drivers::seal::Seal;
+use mill_fsm::certificate::{self, ExternalKey};
+use mill_fsm::{Cluster, Command};
+use mill_model::limits::{ISSUER_CA_BYTES_MAX, NAME_LENGTH_MAX, PATH_BYTES_MAX};
+use mill_model::route::wildcard_above;
+use mill_model::{Issuer, SecretBox};
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject as _;
+
+use super::actors::EmptyObject;
+use super::auth::{Caller, VisibleCluster};
+use super::backend::Backend;
+use super::body::{PathParams, SecretBody};
+use super::reads::JsonResult;
+use super::server::Server;
+
+pub(super) async fn list(VisibleCluster(cluster): VisibleCluster) -> Json<Vec<OwnCertificate>> {
+    let certificates = &cluster.certificates;
+    let used: BTreeSet<&str> =
+        cluster.routed_hosts().into_iter().filter_map(|host| Some(certificates.shown(host)?.0)).collect();
+    let own = certificates.hosts.iter().filter_map(|(host, known)| {
+        let until = known.issued.as_ref().filter(|issued| issued.is_own)?.until;
+        Some(OwnCertificate { host: host.clone(), until, is_used: used.contains(host.as_str()) })
+    });
+    Json(own.collect())
+}
+
+pub(super) async fn add<B: Backend>(
+    State(server): State<Server<B>>,
+    Extension(caller): Extension<Caller>,
+    SecretBody(AddCertificate { chain, key }): SecretBody<AddCertificate>,
+) -> JsonResult<Vec<OwnCertificate>> {
+    let unusable =
+        |why: String| ApiError::new(Code::BadRequest, "the certificate can't be used").because(why);
+    let checked = CheckedCertificate::read(&chain, &key).map_err(|error| {
+        unusable(error.to_string()).hint("it takes the files that nginx would: the chain, and its key")
+    })?;
+    let (from, until, key) =
+        (checked.validity.from, checked.validity.until, SecretBox::new(key.into_bytes()));
+    if !(from..until).contains(&server.now()) {
+        let why = format!("it is valid from {from} until {until}");
+        return Err(unusable(why).hint("is it the right file, and is this node's clock right?").into());
+    }
+    let cluster = server.cluster();
+    let routed = cluster.routed_hosts();
+    let is_used =
+        |name: &String| routed.iter().any(|host| host == name || wildcard_above(host).as_ref() == Some(name));
+    let told: Vec<_> = checked
+        .hosts
+        .iter()
+        .map(|host| OwnCertificate { host: host.clone(), until, is_used: is_used(host) })
+        .collect();
+    let (caller, chain) = (caller.answering(&told), Arc::<str>::from(checked.chain));
+    let write = || async {
+        let sealed = |host: &String| Ok((host.clone(), seal(server.backend.seal(), host, &key)?));
+        let keys = checked.hosts.iter().map(sealed).collect::<Result<_, ApiError>>()?;
+        let own = certificate::OwnCertificate { chain: Arc::clone(&chain), from, until, keys };
+        let is_there = |cluster: &Cluster, _: &_| {
+            checked
+                .hosts
+                .iter()
+                .any(|host| cluster.certificates.shown(host).is_some_and(|(_, shown)| shown.chain == chain))
+        };
+        server.write(&caller, Command::AddCertificate(own), is_there).await
+    };
+    server.with_newest_key(write).await?;
+    Ok(Json(told))
+}
+
+pub(super) async fn remove<B: Backend>(
+    State(server): State<Server<B>>,
+    Extension(caller): Extension<Caller>,
+    PathParams(host): PathParams<String>,
+) -> JsonResult<EmptyObject> {
+    let (caller, host) = (caller.answering(&EmptyObject {}), host.to_ascii_lowercase());
+    let is_gone = |cluster: &Cluster, _: &_| {
+        cluster.certificates.shown(&host).is_none_or(|(name, shown)| name != host || !shown.is_own)
+    };
+    server.write(&caller, Command::RemoveCertificate { host: host.clone() }, is_gone).await?;
+    Ok(Json(EmptyObject {}))
+}
+
+fn seal(seal: &impl Seal, name: &str, key: &SecretBox<Vec<u8>>) -> Result<Arc<[u8]>, ApiError> {
+    seal.seal(&label(name), key).map(Arc::from).map_err(|error| {
+        ApiError::new(Code::Unavailable, "the key can't be sealed")
+            .because(error.to_string())
+            .hint("is `keys/cluster.key` in the node's data directory as Mill wrote it?")
+    })
+}
+
+pub(super) async fn issuer(VisibleCluster(cluster): VisibleCluster) -> Json<Issuer> {
+    Json(cluster.certificates.issuer.clone())
+}
+
+pub(super) async fn set_issuer<B: Backend>(
+    State(server): State<Server<B>>,
+    Extension(caller): Extension<Caller>,
+    SecretBody(issuer): SecretBody<SetIssuer>,
+) -> JsonResult<Issuer> {
+    let key = issuer.external_account.as_ref().map(external_key).transpose()?;
+    let issuer = Issuer::from(issuer);
+    check(&issuer)?;
+    let caller = caller.answering(&issuer);
+    let write = || async {
+        let sealed =
+            key.as_ref().map(|key| seal(server.backend.seal(), ExternalKey::NAME, key)).transpose()?;
+        let command = Command::SetIssuer(
+            issuer.clone(),
+            sealed.map(|sealed| ExternalKey { sealed, has_old_key: false }),
+        );
+        server.write(&caller, command, |cluster, _| cluster.certificates.issuer == issuer).await
+    };
+    server.with_newest_key(write).await?;
+    Ok(Json(issuer))
+}
+
+/// Operators give the key out in either alphabet of Base64, with or without padding.
+fn external_key(ExternalAccount { key_id, key }: &ExternalAccount) -> Result<SecretBox<Vec<u8>>, ApiError> {
+    let is_short = |text: &str| (1..=8 * NAME_LENGTH_MAX).contains(&text.len());
+    let plain = key.trim().trim_end_matches('=').replace('+', "-").replace('/', "_");
+    let key = URL_SAFE_NO_PAD.decode(&plain).ok().filter(|_| is_short(&plain));
+    key.filter(|_| is_short(key_id) && key_id.bytes().all(|byte| byte.is_ascii_graphic()))
+        .map(SecretBox::new)
+        .ok_or_else(|| {
+            ApiError::new(Code::BadRequest, "the external account can't be used")
+                .because("its key id is one word, and its key is Base64")
+                .hint("the operator of the server calls them `kid` and `HMAC key`")
+        })
+}
+
+fn check(issuer: &Issuer) -> Result<(), ApiError> {
+    let bad = |what: &str, why: &str, hint: &str| {
+        Err(ApiError::new(Code::BadRequest, format!("the {what} can't be used")).because(why).hint(hint))
+    };
+    let is_address = issuer.directory.parse::<Uri>().is_ok_and(|uri| {
+        uri.scheme_str() == Some("https") && uri.host().is_some_and(|host| !host.is_empty())
+    });
+    if !is_address {
+        let hint = "for example https://acme-staging-v02.api.letsencrypt.org/directory";
+        return bad("directory", "it isn't an address that begins with https://", hint);
+    }
+    if let Some(ca) = &issuer.ca {
+        let all = CertificateDer::pem_slice_iter(ca.as_bytes()).collect::<Result<Vec<_>, _>>();
+        if ca.len() > ISSUER_CA_BYTES_MAX || !all.is_ok_and(|all| !all.is_empty()) {
+            return bad("CA", "it isn't a short file of PEM certificates", "is it the right file?");
+        }
+    }
+    let is_program = |path: &String| {
+        path.starts_with('/') && path.len() <= PATH_BYTES_MAX && !path.contains(char::is_control)
+    };
+    if !issuer.dns_hook.as_ref().is_none_or(is_program) {
+        return bad(
+            "DNS hook",
+            "it isn't an absolute path",
+            "name a program that all primaries have, such as /etc/mill/dns-hook",
+        );
+    }
+    let is_contact = |contact: &String| {
+        let is_long = contact.len() > 8 * NAME_LENGTH_MAX;
+        !is_long
+            && contact.split_once('@').is_some_and(|(name, host)| !name.is_empty() && !host.is_empty())
+            && !contact.chars().any(|character| character.is_whitespace() || character.is_control())
+            && !contact.contains([',', '?', ':'])
+    };
+    match issuer.contact.as_ref().is_none_or(is_contact) {
+        true => Ok(()),
+        false => bad("contact", "it isn't an e-mail address", "for example ops@example.com"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn issuer_that_no_order_could_use_is_refused() {
+        let default = Issuer::default();
+        assert_eq!(check(&default), Ok(()));
+        let ca = rcgen::generate_simple_self_signed(["ca.test".to_owned()]).unwrap().cert.pem();
+        let all = Issuer { ca: Some(ca), contact: Some("ops@shop.test".to_owned()), ..default.clone() };
+        assert_eq!(check(&all), Ok(()));
+        for wrong in [
+            Issuer { directory: "http://ca.test/".to_owned(), ..default.clone() },
+            Issuer { directory: "ca.test".to_owned(), ..default.clone() },
+            Issuer { ca: Some("text".to_owned()), ..default.clone() },
+            Issuer { contact: Some("mailto:ops@shop.test".to_owned()), ..default.clone() },
+            Issuer { dns_hook: Some("hook.sh".to_owned()), ..default.clone() },
+            Issuer { contact: Some("ops".to_owned()), ..default },
+        ] {
+            assert!(check(&wrong).is_err(), "{wrong:?}");
+        }
+    }
+}

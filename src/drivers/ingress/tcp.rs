@@ -1,0 +1,97 @@
+//! Forwards the connections of a published TCP port.
+
+use std::io;
+use std::net::{SocketAddr, SocketAddrV4};
+use std::sync::Arc;
+
+use mill_model::ingress::IngressPort;
+use mill_model::limits::{INGRESS_ATTEMPTS_MAX, INGRESS_CONNECT_ROUNDS};
+use mill_model::route::{NodePort, admits};
+use rustix::net::sockopt;
+use tokio::io::copy_bidirectional;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::time::{sleep, timeout};
+use tokio_util::task::TaskTracker;
+use tracing::{debug, warn};
+
+use super::places::Use;
+use super::replicas::Lease;
+use super::workers::Worker;
+
+/// Accepts connections until the port is closed.
+pub(super) async fn accept(
+    worker: Arc<Worker>,
+    port: NodePort,
+    listener: std::net::TcpListener,
+    connections: TaskTracker,
+) -> io::Result<()> {
+    let listener = TcpListener::from_std(listener)?;
+    loop {
+        match listener.accept().await {
+            Ok((stream, client)) => {
+                drop(connections.spawn(forward(Arc::clone(&worker), port, stream, client)));
+            }
+            // The port was closed.
+            Err(error) if error.kind() == io::ErrorKind::InvalidInput => return Ok(()),
+            Err(error) => {
+                warn!(%error, %port, "no connection accepted");
+                sleep(worker.timings.accept_rest).await;
+            }
+        }
+    }
+}
+
+async fn forward(worker: Arc<Worker>, port: NodePort, mut stream: TcpStream, client: SocketAddr) {
+    let Some(found) = worker.site.load().table.ports.get(&port).cloned() else { return };
+    let address = client.ip().to_canonical();
+    if !admits(&found.published.allow_networks, address) {
+        return;
+    }
+    let Some(_place) = worker.places.client(address).take(Use::Connection, false) else { return };
+    let Some((mut replica, _lease)) = connect(&worker, &found).await else {
+        if worker.failure_log.take().is_some() {
+            warn!(service = %found.service, %port, "no replica takes a connection");
+        }
+        return;
+    };
+    if let Err(error) = copy_bidirectional(&mut stream, &mut replica).await {
+        debug!(%error, %port, "a connection broke off");
+        // Neither side must take what it has got for the whole.
+        for side in [&stream, &replica] {
+            let _ = sockopt::set_socket_linger(side, Some(std::time::Duration::ZERO));
+        }
+    }
+}
+
+/// Tries one replica after the other, and again those that didn't answer.
+async fn connect(worker: &Worker, found: &IngressPort) -> Option<(TcpStream, Lease)> {
+    let mut tried: Vec<SocketAddrV4> = vec![];
+    for _ in 0..INGRESS_CONNECT_ROUNDS {
+        let mut silent = vec![];
+        while let Some(replica) =
+            worker.replicas.choose(&found.replicas, &tried).filter(|_| tried.len() < INGRESS_ATTEMPTS_MAX)
+        {
+            let (address, mut lease) = (replica.address, Lease::new(replica));
+            match timeout(worker.timings.replica_connect_deadline, TcpStream::connect(address)).await {
+                Ok(Ok(stream)) if tune(&stream, worker).is_ok() => {
+                    // A pool keeps its connections for ever, so a replica that stops doesn't wait for them.
+                    lease.mark_as_stream();
+                    return Some((stream, lease));
+                }
+                Ok(_) => {}
+                Err(_) => silent.push(address),
+            }
+            lease.replica.avoid(worker.timings.replica_avoided);
+            tried.push(address);
+        }
+        tried.retain(|address| !silent.contains(address));
+    }
+    None
+}
+
+fn tune(stream: &TcpStream, worker: &Worker) -> io::Result<()> {
+    stream.set_nodelay(true)?;
+    sockopt::set_socket_keepalive(stream, true)?;
+    sockopt::set_tcp_keepidle(stream, worker.timings.api_silence)?;
+    Ok(sockopt::set_tcp_keepintvl(stream, worker.timings.api_keepalive)?)
+}

@@ -1,0 +1,98 @@
+//! Tests of the TCP and UDP ports that services publish with `listen`.
+
+use mill_model::ingress::IngressPort;
+use mill_model::route::PublishedPort;
+use tokio::net::UdpSocket;
+
+use super::*;
+
+/// A port that is free.
+fn free(protocol: Protocol) -> PublishedPort {
+    let socket = sockets::open(0, protocol, false, &Timings::default()).unwrap();
+    let number =
+        SocketAddr::try_from(rustix::net::getsockname(&socket).unwrap()).unwrap().port().try_into().unwrap();
+    PublishedPort { at: NodePort { number, protocol }, port: number, loopback: false, allow_networks: vec![] }
+}
+
+async fn publish(node: &Node, published: &PublishedPort, replicas: &[SocketAddrV4]) {
+    let service = Workload { project: "shop".parse().unwrap(), name: "db".parse().unwrap() };
+    let port =
+        IngressPort { service, published: published.clone(), replicas: replicas.iter().copied().collect() };
+    let table = IngressTable { ports: [(published.at, Arc::new(port))].into(), ..IngressTable::default() };
+    node.ingress.serve(Arc::new(table)).await.unwrap();
+}
+
+#[tokio::test]
+async fn connections_reach_a_replica_that_answers_from_where_they_may_come() {
+    let (node, db, gone) = (Node::new(), Replica::start("db", 99).await, Replica::start("gone", 99).await);
+    let (mut published, replicas) = (free(Protocol::Tcp), [gone.address, db.address]);
+    gone.stop().await;
+    let port = published.at.number.get();
+    let answer = async |address: &str| {
+        let mut stream = TcpStream::connect((address, port)).await.ok()?;
+        stream.write_all(b"HELLO\r\n\r\n").await.ok()?;
+        // The replica still answers a client that has said all.
+        stream.shutdown().await.ok()?;
+        let mut answer = String::new();
+        stream.read_to_string(&mut answer).await.ok()?;
+        answer.ends_with("db: HELLO ").then_some(())
+    };
+    publish(&node, &published, &replicas).await;
+    for _ in 0..4 {
+        assert_eq!(answer("127.0.0.2").await, Some(()));
+    }
+    assert!(
+        TcpStream::connect(("127.0.0.1", node.ports[&Scheme::Http])).await.is_err(),
+        "there is no website"
+    );
+    assert_eq!(node.ingress.open_requests(&[db.address].into()), 1, "it may still get connections");
+
+    published.loopback = true;
+    publish(&node, &published, &replicas).await;
+    assert_eq!((answer("127.0.0.1").await, answer("127.0.0.2").await), (Some(()), None));
+    published.allow_networks = vec!["192.0.2.0/24".parse().unwrap()];
+    publish(&node, &published, &replicas).await;
+    assert_eq!(answer("127.0.0.1").await, None);
+    node.serve(&[]).await;
+    TcpStream::connect(("127.0.0.1", port)).await.unwrap_err();
+}
+
+#[tokio::test]
+async fn datagrams_stay_with_one_replica_and_answers_come_from_the_address_that_was_asked() {
+    let echo = async |name: u8| {
+        let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+        let SocketAddr::V4(address) = socket.local_addr().unwrap() else { panic!("it is IPv4") };
+        tokio::spawn(async move {
+            let mut datagram = [0; 2];
+            while let Ok((_, from)) = socket.recv_from(&mut datagram).await {
+                socket.send_to(&[datagram[0], name], from).await.unwrap();
+            }
+        });
+        address
+    };
+    let (node, published, replicas) = (Node::new(), free(Protocol::Udp), [echo(0).await, echo(1).await]);
+    publish(&node, &published, &replicas).await;
+    let client = async |address: &str| {
+        // A connected socket takes nothing from another address.
+        let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+        socket.connect((address, published.at.number.get())).await.unwrap();
+        socket
+    };
+    let replica_of = async |client: &UdpSocket, number: u8| {
+        client.send(&[number]).await.unwrap();
+        let mut answer = [0; 2];
+        client.recv(&mut answer).await.unwrap();
+        assert_eq!(answer[0], number);
+        usize::from(answer[1])
+    };
+    let (one, two) = (client("127.0.0.2").await, client("127.0.0.3").await);
+    let first = replica_of(&one, 0).await;
+    for number in 1..5 {
+        assert_eq!(
+            (replica_of(&one, number).await, replica_of(&two, 100 + number).await),
+            (first, 1 - first)
+        );
+    }
+    publish(&node, &published, &[replicas[1 - first]]).await;
+    assert_eq!(replica_of(&one, 9).await, 1 - first);
+}

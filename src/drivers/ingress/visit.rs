@@ -1,0 +1,84 @@
+//! The state of a request on its way through the ingress.
+
+use std::net::SocketAddrV4;
+use std::sync::Arc;
+use std::time::Instant;
+
+use http::HeaderValue;
+use mill_model::ingress::IngressPath;
+use mill_model::route::RouteRules;
+
+use super::answers::Refusal;
+use super::compression::Compression;
+use super::origin::Origin;
+use super::replicas::Lease;
+use super::visitor::{OpenRequest, Visitor};
+
+/// A request on its way.
+pub(super) struct Visit {
+    /// The request's id.
+    pub(super) id: HeaderValue,
+    pub(super) request: Option<OpenRequest>,
+    /// The origin that a trusted proxy names.
+    pub(super) behind: Option<Origin>,
+    /// The route that the request takes, and the time at which it was found. `None`: it has none.
+    pub(super) path: Option<Arc<IngressPath>>,
+    pub(super) begun: Option<Instant>,
+    pub(super) is_counted: bool,
+    /// The name by which the visitor has logged in.
+    pub(super) user: Option<String>,
+    /// Bytes of the request's body so far.
+    pub(super) uploaded: u64,
+    pub(super) lease: Option<Lease>,
+    pub(super) tried: Vec<SocketAddrV4>,
+    /// Those of them that didn't answer an attempt to connect, and the rounds over such replicas so far.
+    pub(super) silent: Vec<SocketAddrV4>,
+    pub(super) rounds: u32,
+    pub(super) reused: u32,
+    /// The reason why the last replica didn't answer.
+    pub(super) failure: Option<Refusal>,
+    /// The ingress' answer to an ACME challenge, which a replica without a better one leaves to it.
+    pub(super) proof: Option<String>,
+    pub(super) compression: Option<Box<Compression>>,
+}
+
+impl Visit {
+    pub(super) const fn new(id: HeaderValue) -> Self {
+        Self {
+            id,
+            request: None,
+            behind: None,
+            path: None,
+            begun: None,
+            is_counted: false,
+            user: None,
+            uploaded: 0,
+            lease: None,
+            tried: vec![],
+            silent: vec![],
+            rounds: 1,
+            reused: 0,
+            failure: None,
+            proof: None,
+            compression: None,
+        }
+    }
+
+    pub(super) fn enter(&mut self, path: &Arc<IngressPath>) {
+        self.path = Some(Arc::clone(path));
+        self.begun = Some(Instant::now());
+    }
+
+    /// The visitor, or the one that a trusted proxy names.
+    pub(super) fn origin<'a>(&'a self, visitor: &'a Visitor) -> &'a Origin {
+        self.behind.as_ref().unwrap_or(&visitor.origin)
+    }
+
+    pub(super) fn rules(&self) -> Option<&RouteRules> {
+        self.path.as_ref().map(|path| &path.route.rules)
+    }
+
+    pub(super) fn id_text(&self) -> &str {
+        self.id.to_str().unwrap_or_default()
+    }
+}

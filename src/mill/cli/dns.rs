@@ -1,0 +1,57 @@
+//! Implements the `mill dns` command.
+
+use std::fmt::Write as _;
+
+use clap::Args;
+use mill_api::Api;
+use mill_api::dns::{DnsAnswer, DnsQuery, DnsSource};
+use mill_model::ProjectName;
+
+use super::connection::ConnectionArgs;
+use super::error::CliError;
+use super::ui::{Colour, Terminal, Ui};
+
+/// Say what a container gets when it asks for a name, and why
+#[derive(Debug, Args)]
+pub(crate) struct DnsArgs {
+    /// A name as a program has it, such as `db` or `db.shop`; or an IPv4 address
+    name: String,
+
+    /// The project of the container that asks; needed if several have a service of that name
+    #[arg(short, long, value_name = "NAME")]
+    project: Option<ProjectName>,
+
+    #[command(flatten)]
+    pub(crate) reach: ConnectionArgs,
+}
+
+pub(crate) async fn run(ui: &mut Ui<'_>, api: &Api, args: &DnsArgs) -> Result<(), CliError> {
+    ui.answer(&api.dns(&DnsQuery { name: args.name.clone(), project: args.project.clone() }).await?, render)
+}
+
+fn render(answer: &DnsAnswer, terminal: &Terminal) -> String {
+    let source = match answer.source {
+        DnsSource::Cluster => terminal.paint(Colour::Green, "a name of the cluster"),
+        DnsSource::Missing => terminal.paint(Colour::Red, "doesn't exist"),
+        DnsSource::Forwarded => "no name of the cluster".into(),
+    };
+    let mut text = format!("{}: {source}\n", answer.name);
+    for record in &answer.records {
+        let _ = writeln!(text, "  {:<4} {}", record.kind, record.value);
+    }
+    for note in &answer.notes {
+        let _ = writeln!(text, "{note}");
+    }
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cli::{fixtures, golden};
+
+    #[test]
+    fn answer_comes_with_its_reasons() {
+        golden::check("dns", &render(&fixtures::dns_answer(), &fixtures::terminal()));
+    }
+}
