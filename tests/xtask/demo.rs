@@ -70,7 +70,7 @@ pub(crate) fn run(house: &Workspace) -> Result<(), CommandError> {
         stop(house)?;
     }
     fs::create_dir_all(&place.folder).about(&place.folder)?;
-    let guard = Guard::begin()?;
+    let guard = Guard::begin(house)?;
     let registry = start_registry(house, &place)?;
     start_node(&place)?;
     tour(house, &place, registry)?;

@@ -25,10 +25,9 @@ pub(crate) struct Guard(ChildStdin);
 
 impl Guard {
     /// From now on an end without [`Guard::keep`] takes the demo down.
-    pub(crate) fn begin() -> Result<Self, CommandError> {
+    pub(crate) fn begin(house: &Workspace) -> Result<Self, CommandError> {
         let cant_run = |source| CommandError::CantRun { program: COMMAND.to_owned(), source };
-        let this = std::env::current_exe().map_err(|_| CommandError::Lost)?;
-        let mut command = Command::new(this);
+        let mut command = Command::new(&house.xtask);
         let child = command.arg(COMMAND).stdin(Stdio::piped()).process_group(0).spawn();
         child.map_err(cant_run)?.stdin.take().map(Self).ok_or(CommandError::Lost)
     }

@@ -41,7 +41,7 @@ pub(crate) fn prove(house: &Workspace) -> Result<ExitCode, CommandError> {
     });
     tally.step("simulation", || counted(sim(house).args(["--seeds", SEEDS, "--clusters", CLUSTERS])));
     tally.step("scenarios", || counted(runner(house, PROFILE, "run")?));
-    tally.step("demo", || whole(demo(house)?));
+    tally.step("demo", || whole(demo(house)));
     Ok(code(tally.close(begun)))
 }
 
@@ -85,16 +85,15 @@ pub(crate) fn check(house: &Workspace) -> Result<ExitCode, CommandError> {
 
 /// The tour, once more while it runs, and its end: with a network, a `/run` and a BPF file system of its own, so that it
 /// neither finds nor leaves anything.
-fn demo(house: &Workspace) -> Result<Shell, CommandError> {
-    let this = std::env::current_exe().map_err(|_| CommandError::Lost)?;
+fn demo(house: &Workspace) -> Shell {
     let script = "(umount -l /sys/fs/bpf || true) 2> /dev/null; mount -t tmpfs tmpfs /run && ip link set lo up && \
                   \"$0\" demo && \"$0\" demo && \"$0\" demo stop";
-    Ok(Shell::new("unshare")
+    Shell::new("unshare")
         .args(["--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc", "sh", "-c", script])
-        .args([this])
+        .args([&house.xtask])
         .env("MILL_DEMO_DIR", &house.target.join("demo-proved").to_string_lossy())
         .env("MILL_CGROUP_PARENT", "/mill-demo-proved")
-        .env("CARGO_NET_OFFLINE", "true"))
+        .env("CARGO_NET_OFFLINE", "true")
 }
 
 /// Checks that run nothing of Mill.

@@ -19,6 +19,8 @@ pub(crate) struct Workspace {
     pub(crate) target: PathBuf,
     /// Tools that are built once for all clones.
     pub(crate) tools: PathBuf,
+    /// This program's path, read at its start. After a build has replaced the file, the kernel adds " (deleted)" to it.
+    pub(crate) xtask: PathBuf,
 }
 
 impl Workspace {
@@ -26,10 +28,10 @@ impl Workspace {
         let here = Path::new(env!("CARGO_MANIFEST_DIR"));
         let top = here.ancestors().nth(2).ok_or(CommandError::Lost)?.to_owned();
         // TARGET/debug/xtask: whatever told cargo where its target directory is, this binary is in it
-        let own = std::env::current_exe().map_err(|_| CommandError::Lost)?;
-        let target = own.ancestors().nth(2).ok_or(CommandError::Lost)?.to_owned();
+        let xtask = std::env::current_exe().map_err(|_| CommandError::Lost)?;
+        let target = xtask.ancestors().nth(2).ok_or(CommandError::Lost)?.to_owned();
         let home = std::env::var_os("HOME").map_or_else(|| PathBuf::from("/root"), PathBuf::from);
-        Ok(Self { top, target, tools: home.join(".cache/mill/tools") })
+        Ok(Self { top, target, tools: home.join(".cache/mill/tools"), xtask })
     }
 
     /// The `mill` of a profile.
