@@ -237,7 +237,7 @@ fn lost_node_is_waited_for_by_nobody(hosts: &Hosts) -> Result<(), Failed> {
         let answered = answered.clone();
         std::thread::spawn(move || {
             let mut answer = [0; 12];
-            // Nobody listens any more once one was answered.
+            // The scenario reads only the first answer.
             let _ = visitor.read_exact(&mut answer).map(|()| answered.send(answer));
         });
     }
@@ -249,5 +249,5 @@ fn lost_node_is_waited_for_by_nobody(hosts: &Hosts) -> Result<(), Failed> {
     }
     hosts.all[2].ip("link set eth0 up")?;
     mill.ok(&["undeploy", "slow", "--yes"])?;
-    expect(answer == *b"HTTP/1.1 502", "the visitor hears that nobody answers", answer)
+    expect(answer == *b"HTTP/1.1 502", "the visitor of the lost node gets 502", answer)
 }

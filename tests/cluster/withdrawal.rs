@@ -86,7 +86,7 @@ async fn connections_to_a_lost_node_end_on_the_others() {
     town.machines[lost].kill().await;
     for other in (0..3).filter(|other| *other != lost) {
         let ended = || town.machines[other].fakes.sockets.lost();
-        until("nobody waits for it", async || {
+        until("connections to the lost node end", async || {
             if ended().is_empty() { Err("connections go on".to_owned()) } else { Ok(()) }
         })
         .await;

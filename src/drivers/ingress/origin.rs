@@ -56,7 +56,7 @@ impl Origin {
     }
 
     fn by(self, header: &ProxyHeader<'_>) -> Self {
-        // A proxy's own health checks name nobody.
+        // A proxy's own health checks name no visitor.
         let Some(proxied) = header.proxied_address() else { return self };
         let port = proxied.destination.port();
         // Not all balancers that end TLS say so.
