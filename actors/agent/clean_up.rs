@@ -3,11 +3,11 @@
 
 use std::collections::BTreeSet;
 
-use mill_drivers::containers::{ContainerName, Containers as _};
+use mill_drivers::containers::Containers as _;
 use mill_drivers::node_drivers::Drivers;
 use mill_drivers::records::Records as _;
 use mill_drivers::volumes::EphemeralVolumes as _;
-use mill_model::{AllocId, Incarnation};
+use mill_model::{AllocId, ContainerName, Incarnation};
 use tracing::{debug, info, warn};
 
 use super::{Agent, Msg};

@@ -12,7 +12,7 @@ use std::num::NonZeroU16;
 use std::time::Duration;
 
 use mill_alloc::{Assignment, Check, CheckFailure, PortConflict, ProbeTarget};
-use mill_drivers::containers::{ContainerInfo, ContainerName, Containers as _, State};
+use mill_drivers::containers::{ContainerInfo, Containers as _, State};
 use mill_drivers::error_chain;
 use mill_drivers::images::Images as _;
 use mill_drivers::node_drivers::Drivers;
@@ -21,7 +21,7 @@ use mill_drivers::sockets::{Listener, PortFilter, Sockets as _};
 use mill_model::ports::{MappedPort, Protocol};
 use mill_model::spec::Probe;
 use mill_model::template::{Part, Template};
-use mill_model::{DecryptedSecrets, Failure, NodeName};
+use mill_model::{ContainerName, DecryptedSecrets, Failure, NodeName};
 use tokio::time::Instant;
 
 use super::launch::facts;

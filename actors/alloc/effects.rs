@@ -5,14 +5,14 @@ use std::time::Duration;
 
 use mill_alloc::{Check, CheckFailure, Effect, Exit, Input, Record};
 use mill_drivers::clock::Clock as _;
-use mill_drivers::containers::{ContainerName, Containers as _, Oom, OomKills, Signal};
+use mill_drivers::containers::{Containers as _, Oom, OomKills, Signal};
 use mill_drivers::datapath::{Datapath as _, Mapping};
 use mill_drivers::error_chain;
 use mill_drivers::node_drivers::Drivers;
 use mill_drivers::records::Records as _;
 use mill_drivers::volumes::EphemeralVolumes as _;
 use mill_model::ports::MappedPort;
-use mill_model::{Failure, Incarnation, Timings};
+use mill_model::{ContainerName, Failure, Incarnation, Timings};
 use tokio::sync::watch;
 use tracing::{debug, info, warn};
 

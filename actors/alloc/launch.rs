@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 use mill_alloc::Assignment;
 use mill_alloc::env::{PortView, TemplateContext, TemplateError};
-use mill_drivers::containers::{ContainerName, Launch, Mount, MountOwner, PrivateFile};
+use mill_drivers::containers::{Launch, Mount, MountOwner, PrivateFile};
 use mill_drivers::datapath::Mapping;
 use mill_drivers::error_chain;
 use mill_drivers::host::resolvers::Resolver;
@@ -14,7 +14,9 @@ use mill_drivers::node_drivers::Drivers;
 use mill_drivers::volumes::{EphemeralVolumes as _, VolumeError, Volumes as _};
 use mill_model::ports::MappedPort;
 use mill_model::spec::{SecretFile, VolumeKind};
-use mill_model::{Bytes, DecryptedSecrets, ExecError, Failure, NodeName, Pin, SecretUseError, VolumeId};
+use mill_model::{
+    Bytes, ContainerName, DecryptedSecrets, ExecError, Failure, NodeName, Pin, SecretUseError, VolumeId,
+};
 use thiserror::Error;
 
 use super::streams::OutputPipes;

@@ -3,8 +3,7 @@
 use std::path::PathBuf;
 
 use mill_control::node::Outputs;
-use mill_drivers::containers::ContainerName;
-use mill_model::AllocId;
+use mill_model::{AllocId, ContainerName};
 
 use crate::kit::Reply;
 

@@ -14,9 +14,10 @@
 #[cfg(test)]
 mod tests;
 
-use mill_drivers::containers::{ContainerName, Containers as _};
+use mill_drivers::containers::Containers as _;
 use mill_drivers::datapath::{Datapath as _, DatapathError, DatapathRepair, Entry};
 use mill_drivers::node_drivers::Drivers;
+use mill_model::ContainerName;
 use serde_json::{Value, json};
 use strum::IntoStaticStr;
 use tracing::{debug, info, warn};

@@ -1,9 +1,8 @@
 //! Defines the functions that the API needs from its node beyond the replicated state. They form one small trait, so
 //! that the API actor depends on no process.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::future::Future;
-use std::sync::Arc;
 
 use mill_api::ApiError;
 use mill_api::daemon::{InitRequest, Initialized};
@@ -12,7 +11,6 @@ use mill_api::join::{JoinCluster, JoinedCluster};
 use mill_api::pulling::{Layer, Pulling};
 use mill_api::recovery::{Restoration, RestoreRequest};
 use mill_api::top::DiskSpace;
-use mill_control::prefetch::PrefetchReport;
 use mill_drivers::containers::Containers;
 use mill_drivers::images::{self, Images, Progress};
 use mill_drivers::logs::Logs;
@@ -21,45 +19,16 @@ use mill_drivers::node_directory::ClusterKeys;
 use mill_drivers::seal::Seal;
 use mill_drivers::sockets::Sockets;
 use mill_fsm::Command;
-use mill_gossip::Liveness;
 use mill_model::isolation::RefusedAttempts;
 use mill_model::traffic::IngressTraffic;
-use mill_model::{AllocId, Bytes, ImageRef, NodeId, NodeName, Timestamp, VolumeId, Workload};
+use mill_model::{AllocId, Bytes, Timestamp, VolumeId, Workload};
+use mill_views::LocalStatus;
 
 use crate::kit::{ActorInfo, Introspect};
 use crate::mesh;
-use crate::metrics::ContainerUsage;
 
-/// Current facts that only this node knows and that are not replicated. They cover its own containers and images, not
-/// those of other nodes.
-#[derive(Debug, Clone, Default)]
-pub struct LocalStatus {
-    /// Progress of the images that the node is pulling, by image without its tag.
-    pub pulls: BTreeMap<ImageRef, Progress>,
-    /// State of the images that deploys want on the node before their allocs need them.
-    pub ahead: BTreeMap<NodeName, PrefetchReport>,
-    pub used: Arc<ContainerUsage>,
-    /// Reason why the node's kernel maps no ports. `None` if it does.
-    pub unmapped: Option<String>,
-    /// Reason why the node doesn't serve all routes. `None` if it does.
-    pub ingress_trouble: Option<String>,
-    /// Health of the other nodes as far as it is known, and since when.
-    pub standings: BTreeMap<NodeId, (Liveness, Timestamp)>,
-    /// Pairs of living nodes that don't reach each other.
-    pub apart: BTreeSet<(NodeId, NodeId)>,
-    /// Reason for which the node's last scheduled backup failed.
-    pub backup_trouble: Option<String>,
-}
-
-impl LocalStatus {
-    /// Returns the pull progress of a pinned image. `None` if the node isn't pulling it.
-    pub fn pulling(&self, image: &ImageRef) -> Option<Pulling> {
-        self.pulls.get(&image.untagged()).map(pulling)
-    }
-}
-
-/// A pull in the shape of the API.
-fn pulling(progress: &Progress) -> Pulling {
+/// Returns a pull in the shape of the API.
+pub(crate) fn pulling(progress: &Progress) -> Pulling {
     let layer = |layer: &images::Layer| Layer {
         digest: layer.digest.clone(),
         bytes_done: layer.bytes_done,

@@ -15,52 +15,22 @@
 //! - **The member's certificate comes later.** A daemon starts idle, and listens on TLS once it belongs to a cluster:
 //!   `Args::member` is watched. New connections use a new certificate. A new address requires a restart.
 
-mod abstract_sockets;
-mod actors;
-mod auth;
-pub mod backend;
-mod body;
-mod certs;
-mod connection;
-mod dns;
-mod host_certs;
-mod idempotency;
-mod image_settings;
-mod images;
-mod inspect;
-mod internode;
-mod join;
-mod listen;
-mod local;
-mod mesh;
-mod metrics;
-mod nodes;
-mod privileges;
+mod backend;
+mod caches;
+mod caller;
+mod lookup;
+mod member;
+mod other_nodes;
 mod rate_limit;
-mod read_target;
-mod reads;
-mod rebalance;
-mod recovery;
 mod refusal;
-mod refused_calls;
-mod registries;
-mod remote_allocs;
-mod routes;
-mod secrets;
+mod resources;
+mod router;
 mod server;
-mod sites;
 mod streams;
-mod submit;
-mod tasks;
 #[cfg(test)]
 mod tests;
-mod tokens;
-mod top;
-mod views;
-mod volumes;
-mod writes;
+mod transport;
 
-use std::fmt;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -68,7 +38,6 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use arc_swap::ArcSwap;
 use mill_model::limits::EXEC_SESSIONS_MAX;
-use mill_model::{NodeName, Timestamp};
 use rustls::ServerConfig;
 use serde_json::{Value, json};
 use strum::IntoStaticStr;
@@ -76,15 +45,17 @@ use tokio::sync::{Semaphore, watch};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-pub use backend::{Backend, DiskUse, LocalStatus};
-pub use internode::{InternodeListener, Service};
-pub use listen::ListenError;
+pub(crate) use backend::pulling;
+pub use backend::{Backend, DiskUse};
+pub use member::{DaemonInfo, Member};
+pub use transport::internode::{InternodeListener, Service};
+pub use transport::listen::ListenError;
 
 use crate::kit::{Actor, ActorContext, Address, Crash, TaskHandle, TaskPanicked};
 use crate::raft;
 use crate::rpc::Peers;
-use listen::ConnectionServer;
 use server::{Inner, Server};
+use transport::listen::{self, ConnectionServer};
 
 /// Messages to the API actor.
 #[derive(Debug, IntoStaticStr)]
@@ -94,41 +65,6 @@ pub enum Msg {
     MemberChanged,
     /// A listener has ended by itself, which none should.
     ListenerEnded(Result<(), TaskPanicked>),
-}
-
-/// This process and its machine.
-#[derive(Debug, Clone)]
-pub struct DaemonInfo {
-    /// Name that the node would get if it became a member now.
-    pub node: NodeName,
-    /// Version of the binary.
-    pub version: String,
-    pub since: Timestamp,
-    /// Directory in which the daemon keeps its data.
-    pub data_dir: PathBuf,
-    /// Reason why the node no longer belongs to a cluster. `None` if it never belonged to one, or still does.
-    pub was: Option<String>,
-}
-
-/// Membership of the node in its cluster.
-#[derive(Clone, PartialEq, Eq)]
-pub struct Member {
-    pub name: NodeName,
-    /// Address on which the API listens for TLS.
-    pub listen: SocketAddr,
-    /// Its certificate and those up to the cluster's CA, PEM.
-    pub certificate_chain: String,
-    /// Its certificate's private key, PEM.
-    pub private_key: String,
-}
-
-impl fmt::Debug for Member {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Member")
-            .field("name", &self.name)
-            .field("listen", &self.listen)
-            .finish_non_exhaustive()
-    }
 }
 
 /// Arguments with which the API starts.
@@ -190,9 +126,7 @@ impl<B: Backend> Actor for Http<B> {
             guard: rate_limit::RateLimiter::default(),
             connections: AtomicUsize::new(0),
             sessions: Arc::new(Semaphore::new(EXEC_SESSIONS_MAX)),
-            looked: top::LastUsage::default(),
-            others: remote_allocs::RemoteAllocCache::default(),
-            next_moves: rebalance::NextMoves::default(),
+            caches: caches::Caches::default(),
         });
         let open = TaskTracker::new();
         let (socket, entrance) = (args.socket, args.entrance);
@@ -230,7 +164,7 @@ impl<B: Backend> Actor for Http<B> {
 impl<B: Backend> Http<B> {
     fn door(&self) -> ConnectionServer<B> {
         let server = self.server.clone();
-        ConnectionServer { router: routes::router(server.clone()), server, open: self.open.clone() }
+        ConnectionServer { router: Arc::new(resources::router()), server, open: self.open.clone() }
     }
 
     /// Tells itself of each change of the membership.

@@ -1,6 +1,6 @@
 //! Refusals: what went wrong inside, in the words of the API (docs/guarantees.md P10).
 
-use axum::response::{IntoResponse, Response};
+use axum::response::{IntoResponse as _, Response};
 use http::header::{RETRY_AFTER, WWW_AUTHENTICATE};
 use http::{HeaderValue, StatusCode};
 use mill_api::{ApiError, Code};
@@ -11,34 +11,20 @@ use mill_model::DeployId;
 use crate::kit::AskError;
 use crate::raft::ProposeError;
 
-/// A refusal as an answer.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct ErrorResponse(pub(super) ApiError);
-
-impl<E: Into<ApiError>> From<E> for ErrorResponse {
-    fn from(error: E) -> Self {
-        Self(error.into())
+/// Returns a refusal as an answer.
+pub(super) fn response(error: &ApiError) -> Response {
+    let (status, wait) = (error.code.status(), error.retry_after_s);
+    let mut response = (status, axum::Json(error)).into_response();
+    if status == StatusCode::UNAUTHORIZED {
+        // RFC 9110 §15.5.2 demands it, and some clients send their token only then.
+        response.headers_mut().insert(WWW_AUTHENTICATE, HeaderValue::from_static("Bearer realm=\"mill\""));
     }
+    if let Some(seconds) = wait {
+        response.headers_mut().insert(RETRY_AFTER, seconds.into());
+    }
+    response
 }
 
-impl IntoResponse for ErrorResponse {
-    fn into_response(self) -> Response {
-        let (status, wait) = (self.0.code.status(), self.0.retry_after_s);
-        let mut response = (status, axum::Json(self.0)).into_response();
-        if status == StatusCode::UNAUTHORIZED {
-            // RFC 9110 §15.5.2 demands it, and some clients send their token only then.
-            response
-                .headers_mut()
-                .insert(WWW_AUTHENTICATE, HeaderValue::from_static("Bearer realm=\"mill\""));
-        }
-        if let Some(seconds) = wait {
-            response.headers_mut().insert(RETRY_AFTER, seconds.into());
-        }
-        response
-    }
-}
-
-/// There is no such deploy.
 pub(super) fn no_such_deploy(id: DeployId) -> ApiError {
     ApiError::new(Code::NotFound, format!("there is no deploy #{id}"))
         .because("it never was, or its project's history has grown past it")
@@ -472,7 +458,7 @@ mod tests {
     #[test]
     fn only_who_lacks_a_token_is_told_which_kind_to_send() {
         for (code, told) in [(Code::Unauthorized, true), (Code::Forbidden, false)] {
-            let answer = ErrorResponse(ApiError::new(code, "no")).into_response();
+            let answer = response(&ApiError::new(code, "no"));
             let scheme = answer.headers().get(WWW_AUTHENTICATE);
             assert_eq!(scheme.is_some_and(|scheme| scheme.as_bytes().starts_with(b"Bearer ")), told);
         }

@@ -7,22 +7,19 @@ use std::sync::atomic::AtomicUsize;
 
 use mill_api::{ApiError, Code};
 use mill_control::leader::{DownNodes, with_losses};
-use mill_fsm::{Alloc, Cluster, Command, CommandOutput};
+use mill_fsm::{Alloc, Cluster, Command, CommandOutput, Rejected};
 use mill_model::{DeployId, NodeId, NodeName, Timestamp, Timings};
+use mill_views::View;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
-use super::auth::Caller;
 use super::backend::Backend;
+use super::caches::Caches;
+use super::caller::Caller;
+use super::member::{DaemonInfo, Member};
 use super::rate_limit::RateLimiter;
-use super::rebalance::NextMoves;
-use super::refusal::{in_trouble, key_replaced, not_proposed, unanswered};
-use super::remote_allocs::RemoteAllocCache;
-use super::streams::StreamOptions;
-use super::top::LastUsage;
-use super::views::View;
-use super::{DaemonInfo, Member};
+use super::refusal::{in_trouble, not_proposed, rejected_write, unanswered};
 use crate::kit::{ActorPath, Address, AskError};
 use crate::raft::{self, ProposeError};
 use crate::rpc::Peers;
@@ -50,12 +47,7 @@ pub(super) struct Inner<B> {
     pub(super) connections: AtomicUsize,
     /// Programs that may still be run in containers for people.
     pub(super) sessions: Arc<Semaphore>,
-    /// Resource use of the containers at the last request for it.
-    pub(super) looked: LastUsage,
-    /// Reports of other nodes from the last request for them.
-    pub(super) others: RemoteAllocCache,
-    /// Moves of replicas, as they were computed last.
-    pub(super) next_moves: NextMoves,
+    pub(super) caches: Caches,
 }
 
 impl<B> Clone for Server<B> {
@@ -74,12 +66,6 @@ impl<B> std::ops::Deref for Server<B> {
 impl<B: Backend> Server<B> {
     pub(super) fn new(inner: Inner<B>) -> Self {
         Self { inner: Arc::new(inner) }
-    }
-
-    /// Returns the keepalive interval and the end conditions of a stream for `caller`.
-    pub(super) fn keeping(&self, caller: Caller) -> StreamOptions {
-        let (every, leaving) = (self.timings.api_keepalive, self.leaving.clone());
-        StreamOptions { every, leaving, over: Box::pin(caller.over(self.clone())) }
     }
 }
 
@@ -148,6 +134,15 @@ impl<B: Backend> Inner<B> {
     /// If there is no leader for a moment, or the log is restarting, the command had no effect and is proposed again.
     /// The retries last as long as an election or a start takes, unless the disk is in trouble.
     pub(super) async fn propose(&self, caller: &Caller, command: Command) -> Result<CommandOutput, ApiError> {
+        self.submit(caller, command).await?.map_err(|rejected| rejected_write(&rejected))
+    }
+
+    /// As [`Self::propose`], but a refusal by the state machine keeps its type.
+    async fn submit(
+        &self,
+        caller: &Caller,
+        command: Command,
+    ) -> Result<Result<CommandOutput, Rejected>, ApiError> {
         let command = caller.asks(command);
         let deadline = self.timings.write_deadline;
         let Some(log) = self.raft.borrow().clone() else {
@@ -158,8 +153,8 @@ impl<B: Backend> Inner<B> {
             let command = command.clone();
             let (refused, is_passing) =
                 match log.ask(deadline, |reply| raft::Msg::Write { command, reply }).await {
-                    Ok(Ok(done)) => return Ok(done),
-                    Ok(Err(rejected @ ProposeError::Rejected(_))) => return Err(not_proposed(rejected)),
+                    Ok(Ok(done)) => return Ok(Ok(done)),
+                    Ok(Err(ProposeError::Rejected(rejected))) => return Ok(Err(rejected)),
                     Ok(Err(error)) => (not_proposed(error.clone()), error.is_transient()),
                     Err(error) => (unanswered(&error), matches!(error, AskError::Unreachable(_))),
                 };
@@ -209,18 +204,19 @@ impl<B: Backend> Inner<B> {
         there.ok().and_then(Result::ok).map_or_else(|| self.cluster(), |cluster| Arc::clone(&cluster))
     }
 
-    /// Repeats a write whose value was encrypted with a cluster key that was replaced at that moment.
-    pub(super) async fn with_newest_key<T, F: Future<Output = Result<T, ApiError>> + Send>(
+    /// Writes a command that holds an encrypted value. `seal` is called again if the cluster key was replaced meanwhile.
+    pub(super) async fn propose_sealed(
         &self,
-        mut write: impl FnMut() -> F + Send,
-    ) -> Result<T, ApiError> {
+        caller: &Caller,
+        mut seal: impl FnMut() -> Result<Command, ApiError> + Send,
+    ) -> Result<CommandOutput, ApiError> {
         let begun = Instant::now();
         loop {
-            match write().await {
-                Err(error) if error == key_replaced() && begun.elapsed() < self.timings.ask_deadline => {
+            match self.submit(caller, seal()?).await? {
+                Err(Rejected::KeyReplaced) if begun.elapsed() < self.timings.ask_deadline => {
                     sleep(self.timings.actor_delay(1)).await;
                 }
-                answer => return answer,
+                answer => return answer.map_err(|rejected| rejected_write(&rejected)),
             }
         }
     }
@@ -230,13 +226,21 @@ impl<B: Backend> Inner<B> {
         &self,
         caller: &Caller,
         command: Command,
-        is_there: impl Fn(&Cluster, &CommandOutput) -> bool + Send,
+        is_there: impl Fn(&Cluster, &CommandOutput) -> bool + Send + Sync,
     ) -> Result<(Arc<Cluster>, CommandOutput), ApiError> {
         let done = self.propose(caller, command).await?;
+        Ok((self.readable(|cluster| is_there(cluster, &done)).await?, done))
+    }
+
+    /// Returns the state once it shows a write that was done.
+    pub(super) async fn readable(
+        &self,
+        is_there: impl Fn(&Cluster) -> bool + Send,
+    ) -> Result<Arc<Cluster>, ApiError> {
         let mut published = self.published.cluster.subscribe();
-        let there = published.wait_for(|cluster| is_there(cluster, &done));
+        let there = published.wait_for(move |cluster| is_there(cluster));
         match tokio::time::timeout(self.timings.write_deadline, there).await {
-            Ok(Ok(cluster)) => Ok((Arc::clone(&cluster), done)),
+            Ok(Ok(cluster)) => Ok(Arc::clone(&cluster)),
             Ok(Err(_)) | Err(_) => Err(ApiError::new(Code::Deadline, "it was done and can't be read yet")
                 .hint("look again in a moment: it needn't be done again")),
         }
@@ -252,14 +256,10 @@ impl<B: Backend> Inner<B> {
             return Err(ApiError::new(Code::Crashed, "the deploy was begun and has no number")
                 .hint("`mill history PROJECT` shows it; this is a defect of Mill: please report it"));
         };
-        let mut published = self.published.cluster.subscribe();
-        let there = published.wait_for(|cluster| cluster.deploys.contains_key(&id));
-        match tokio::time::timeout(self.timings.write_deadline, there).await {
-            Ok(Ok(cluster)) => Ok((Arc::clone(&cluster), id)),
-            Ok(Err(_)) | Err(_) => {
-                Err(ApiError::new(Code::Deadline, format!("deploy #{id} was begun and can't be read yet"))
-                    .hint(format!("`mill deploy --attach {id}` follows it")))
-            }
-        }
+        let cluster = self.readable(|cluster| cluster.deploys.contains_key(&id)).await.map_err(|_| {
+            ApiError::new(Code::Deadline, format!("deploy #{id} was begun and can't be read yet"))
+                .hint(format!("`mill deploy --attach {id}` follows it"))
+        })?;
+        Ok((cluster, id))
     }
 }

@@ -18,9 +18,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use mill_api::nodes::Usage;
-use mill_drivers::containers::{self, ContainerError, ContainerName, Containers as _, OomKills};
+use mill_drivers::containers::{self, ContainerError, Containers as _, OomKills};
 use mill_drivers::node_drivers::Drivers;
-use mill_model::Millicores;
+use mill_model::{ContainerName, Millicores};
 use serde_json::{Value, json};
 use strum::IntoStaticStr;
 use tokio::sync::watch;

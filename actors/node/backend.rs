@@ -27,13 +27,14 @@ use mill_model::traffic::IngressTraffic;
 use mill_model::{Bytes, Timestamp, VolumeId, Workload};
 use mill_rpc::v1;
 use mill_rpc::v1::plane_client::PlaneClient;
+use mill_views::LocalStatus;
 
 use tokio::sync::watch;
 use tonic::transport::{Channel, Endpoint};
 
 use super::Msg;
 use crate::gossip::{PeerHealth, PeerMap, pairs_apart};
-use crate::http::{Backend, DiskUse, LocalStatus};
+use crate::http::{Backend, DiskUse, pulling};
 use crate::images::PullProgress;
 use crate::introspect;
 use crate::kit::{ActorInfo, Address, Introspect};
@@ -113,7 +114,8 @@ impl<O: NodeDrivers> Backend for NodeBackend<O> {
         let seen = self.seen.borrow();
         let standings = seen.iter().map(|(node, peer)| (*node, (peer.standing, since(peer)))).collect();
         let ingress_trouble = self.served.borrow().trouble.clone();
-        let (pulls, ahead) = (self.pulls.now(), self.pulls.ahead());
+        let pulls = self.pulls.now().iter().map(|(image, pull)| (image.clone(), pulling(pull))).collect();
+        let ahead = self.pulls.ahead();
         let apart = pairs_apart(&seen);
         let backup_trouble = self.backup_trouble.borrow().clone();
         LocalStatus { pulls, ahead, used, unmapped, ingress_trouble, standings, apart, backup_trouble }

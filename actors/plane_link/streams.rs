@@ -3,9 +3,8 @@
 use std::collections::BTreeMap;
 
 use mill_control::node::Outputs;
-use mill_drivers::containers::ContainerName;
 use mill_drivers::logs::{LogError, Logs, Stream, StreamName};
-use mill_model::AllocId;
+use mill_model::{AllocId, ContainerName};
 use mill_rpc::v1;
 use tracing::warn;
 

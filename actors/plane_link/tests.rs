@@ -8,11 +8,10 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use mill_control::node::AgentCore;
-use mill_drivers::containers::ContainerName;
 use mill_drivers::ingress::FakeIngress;
 use mill_drivers::logs::{FileLogs, Query};
 use mill_drivers::mesh::FakeMesh;
-use mill_model::{AllocId, Incarnation, Timestamp, Timings};
+use mill_model::{AllocId, ContainerName, Incarnation, Timestamp, Timings};
 
 use super::*;
 use crate::alloc::OutputPipes;

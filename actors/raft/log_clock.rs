@@ -10,7 +10,7 @@ use std::time::Duration;
 use mill_control::steady_clock::SteadyClock;
 use mill_drivers::clock::Clock;
 use mill_fsm::Cluster;
-use mill_model::{Timestamp, Timings};
+use mill_model::{ClockJump, Timestamp, Timings};
 use tokio::time::Instant;
 use tracing::warn;
 
@@ -23,16 +23,7 @@ struct Inner {
     begun: Instant,
     pace: Option<SteadyClock>,
     /// And when it was noticed, by the clock that doesn't jump: the one that was set can't say how long ago that was.
-    jump: Option<(Jump, Instant)>,
-}
-
-/// The wall clock was set.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Jump {
-    /// Time at which the jump was noticed, by the new clock.
-    pub at: Timestamp,
-    /// By how many milliseconds; negative: backwards.
-    pub by_ms: i64,
+    jump: Option<(ClockJump, Instant)>,
 }
 
 impl Default for LogClock {
@@ -50,13 +41,13 @@ impl LogClock {
             inner.pace.get_or_insert_with(|| SteadyClock::new(timings.clock_jump_min)).now(wall, up, cluster);
         if let Some(by_ms) = stamp.jumped_ms {
             warn!(by_ms, "the wall clock was set; deadlines don't mind");
-            inner.jump = Some((Jump { at: wall, by_ms }, Instant::now()));
+            inner.jump = Some((ClockJump { at: wall, by_ms }, Instant::now()));
         }
         stamp.now
     }
 
     /// The last time that the wall clock was set while this daemon looked, if that was less than `within` ago.
-    pub fn jump(&self, within: Duration) -> Option<Jump> {
+    pub fn jump(&self, within: Duration) -> Option<ClockJump> {
         let noticed = self.0.lock().unwrap_or_else(PoisonError::into_inner).jump;
         noticed.filter(|(_, noticed)| noticed.elapsed() < within).map(|(jump, _)| jump)
     }
@@ -80,7 +71,7 @@ mod tests {
         clock.jump_forward(2 * day);
         let then = Timestamp(1_001_000).after(2 * day);
         assert_eq!(stamps.clone().now(&clock, &timings, &cluster), then);
-        assert_eq!(stamps.jump(day), Some(Jump { at: then, by_ms: 2 * 86_400_000 }));
+        assert_eq!(stamps.jump(day), Some(ClockJump { at: then, by_ms: 2 * 86_400_000 }));
         tokio::time::advance(Duration::from_secs(1)).await;
         clock.jump_back(2 * day);
         assert!(stamps.now(&clock, &timings, &cluster) > then, "the log's time doesn't go back");

@@ -32,8 +32,8 @@ mod state;
 mod takeover;
 mod transport;
 
-pub use log_clock::{Jump, LogClock};
-pub use msg::{LogEnd, Msg, ProposeError, PublishedState, Role, Unreachable, UnreachableNodes};
+pub use log_clock::LogClock;
+pub use msg::{LogEnd, Msg, ProposeError, PublishedState, Unreachable, UnreachableNodes};
 pub use service::Service;
 pub use state::Raft;
 

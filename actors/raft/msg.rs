@@ -6,7 +6,7 @@ use std::sync::atomic::AtomicU64;
 
 use bytes::Bytes;
 use mill_fsm::{Cluster, Command, CommandOutput, Halt, Rejected};
-use mill_model::{NodeId, Term, Timings};
+use mill_model::{Leadership, NodeId, Term, Timings};
 use strum::IntoStaticStr;
 use thiserror::Error;
 use tokio::sync::watch;
@@ -124,17 +124,6 @@ impl ProposeError {
     }
 }
 
-/// Role of this node in Raft.
-#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
-pub struct Role {
-    /// The current term.
-    pub term: Term,
-    /// Current leader, if known.
-    pub leader: Option<NodeId>,
-    /// True if this node leads and has applied all entries from before its term.
-    pub is_leading: bool,
-}
-
 /// Position of a log's last entry. Of the logs of a cluster that has lost its majority, the greatest has most.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct LogEnd {
@@ -164,7 +153,7 @@ pub struct PublishedState {
     /// The log's index as of which that is.
     pub(super) index: Arc<AtomicU64>,
     /// This node's role.
-    pub role: watch::Sender<Role>,
+    pub role: watch::Sender<Leadership>,
     /// The nodes whose votes elect a leader.
     pub voters: watch::Sender<BTreeSet<NodeId>>,
     /// End of this node's log, committed or not.
@@ -191,7 +180,7 @@ impl Default for PublishedState {
             cluster: watch::Sender::new(Arc::default()),
             known: watch::Sender::new(Arc::default()),
             index: Arc::default(),
-            role: watch::Sender::new(Role::default()),
+            role: watch::Sender::new(Leadership::default()),
             voters: watch::Sender::default(),
             log_end: watch::Sender::default(),
             halted: watch::Sender::new(None),
@@ -216,7 +205,7 @@ impl PublishedState {
         self.index.store(0, std::sync::atomic::Ordering::Release);
         self.cluster.send_replace(Arc::default());
         self.known.send_replace(Arc::default());
-        self.role.send_replace(Role::default());
+        self.role.send_replace(Leadership::default());
         self.voters.send_replace(BTreeSet::new());
         self.log_end.send_replace(LogEnd::default());
         self.removed.send_replace(false);

@@ -9,7 +9,7 @@ use mill_control::takeover::state_of_log;
 use mill_drivers::clock::Clock;
 use mill_drivers::disk::{Disk, LogFiles};
 use mill_fsm::{Cluster, Command, Entry, Halt, request_of};
-use mill_model::{NodeId, Term, Timings};
+use mill_model::{Leadership, NodeId, Term, Timings};
 use mill_wal::{Recovery, recover};
 use serde_json::json;
 use tokio::time::Instant;
@@ -19,7 +19,7 @@ use super::disk::{LogMissing, open_directory, unreadable};
 use super::pending_writes::{CompletedWrite, PendingWrites, WriteReply};
 use super::reads::PendingReads;
 use super::transport::PeerTransport;
-use super::{Args, Msg, ProposeError, Role, audit};
+use super::{Args, Msg, ProposeError, audit};
 use crate::kit::{ActorContext, Crash, Reply, TaskHandle, TimerHandle};
 
 /// State of the log's actor.
@@ -40,7 +40,7 @@ pub struct Raft<K: Disk, C> {
     pub(super) others: PeerTransport,
     /// Answers that wait for the state to be published.
     answers: Vec<CompletedWrite>,
-    pub(super) role: Role,
+    pub(super) role: Leadership,
     /// Away while a batch is written.
     pub(super) directory: Option<K::Directory>,
     /// The batch that is being written, and since when.
@@ -120,7 +120,7 @@ impl<K: Disk, C: Clock> Raft<K, C> {
             reads: PendingReads::default(),
             others: PeerTransport::new(args.peers.clone()),
             answers: vec![],
-            role: Role::default(),
+            role: Leadership::default(),
             directory: Some(directory),
             writing: None,
             failed: None,
@@ -363,7 +363,7 @@ impl<K: Disk, C: Clock> Raft<K, C> {
             RaftRole::Candidate => (None, false),
         };
         let still = leads && self.role.is_leading && self.role.term.0 == term;
-        self.role = Role { term: Term(term), leader, is_leading: still };
+        self.role = Leadership { term: Term(term), leader, is_leading: still };
         self.members_due = true;
         info!(term, ?role, "role changed");
     }

@@ -2,7 +2,7 @@
 
 use mill_model::{ProjectName, Role, RoleName};
 
-/// Access level that a route requires. The only table of levels is [`ROUTES`](crate::paths::ROUTES): the access
+/// Access level that a route requires. The only table of levels is [`crate::table`]: the access
 /// check, the text of the refusal, the reference and the tests are derived from it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Access {
@@ -35,6 +35,20 @@ impl Access {
         Self::Public,
         Self::Local,
     ];
+
+    /// Returns the level's name in the references.
+    pub const fn word(self) -> &'static str {
+        match self {
+            Self::See => "see",
+            Self::SeeAll => "see all",
+            Self::Deploy => "deploy",
+            Self::DeployAll => "deploy all",
+            Self::Admin => "admin",
+            Self::Join => "join",
+            Self::Public => "any client",
+            Self::Local => "socket only",
+        }
+    }
 
     pub const fn who(self) -> &'static str {
         match self {
@@ -73,7 +87,7 @@ impl Access {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::paths::ROUTES;
+    use crate::table::routes;
 
     #[test]
     fn what_changes_the_cluster_is_no_viewers_and_what_shows_all_is_no_projects() {
@@ -99,7 +113,7 @@ mod tests {
         for access in [Access::See, Access::Deploy] {
             assert!(access.admits(&held, Some(&shop)) && !access.admits(&held, Some(&blog)), "{access:?}");
         }
-        for route in ROUTES.iter().filter(|route| route.is_write()) {
+        for route in routes().filter(|route| route.is_write()) {
             assert!(!route.access.admits(&Role::Viewer, Some(&shop)), "{route:?}");
         }
     }

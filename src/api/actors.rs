@@ -4,6 +4,31 @@ use mill_model::{NodeName, Timestamp};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::access::Access;
+use crate::client::{Api, ClientError};
+use crate::endpoint::{Answerer, Effect, EmptyAnswer, Endpoint, Route};
+
+pub const GET: Endpoint<(), (), Actors> = Endpoint::get("/v1/actors", "Show both of a node's actor trees")
+    .access(Access::SeeAll)
+    .answerer(Answerer::Named);
+pub const RESTART: Endpoint<(), RestartActor, EmptyAnswer> =
+    Endpoint::post("/v1/actors/restart", "Restart an actor")
+        .access(Access::Admin)
+        .effect(Effect::Write)
+        .answerer(Answerer::Named);
+
+pub(crate) const ROUTES: &[Route] = &[GET.route, RESTART.route];
+
+impl Api {
+    pub async fn actors(&self) -> Result<Actors, ClientError> {
+        self.call(GET, &(), &()).await
+    }
+
+    pub async fn restart_actor(&self, path: &str) -> Result<(), ClientError> {
+        self.call(RESTART, &(), &RestartActor { path: path.to_owned() }).await.map(drop)
+    }
+}
+
 /// Both trees of a node.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Actors {

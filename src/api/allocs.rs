@@ -10,8 +10,19 @@ use mill_model::{Workload, WorkloadName};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::client::{Api, ClientError};
+use crate::endpoint::Endpoint;
 use crate::nodes::Usage;
 use crate::pulling::Pulling;
+
+pub const LIST: Endpoint<(), AllocQuery, Vec<Alloc>> =
+    Endpoint::get("/v1/allocs", "List the instances of services and tasks");
+
+impl Api {
+    pub async fn allocs(&self, query: &AllocQuery) -> Result<Vec<Alloc>, ClientError> {
+        self.call(LIST, &(), query).await
+    }
+}
 
 /// Filter for the list of allocs. Empty: all live allocs.
 #[derive(Debug, Default, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

@@ -4,6 +4,27 @@ use mill_model::Timestamp;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::access::Access;
+use crate::client::{Api, ClientError, EventStream};
+use crate::endpoint::{Endpoint, ListOrEvents};
+use crate::events::EventQuery;
+
+pub const LIST: Endpoint<(), EventQuery, ListOrEvents<AuditRecord>> =
+    Endpoint::get("/v1/audit", "List or follow the audit log").access(Access::Admin).details(
+        "With `follow` a stream whose event ids are the records' numbers. They are counted by the \
+         replicated state, and mean the same after a restart and at every node.",
+    );
+
+impl Api {
+    pub async fn audit(&self, since_id: Option<u64>) -> Result<Vec<AuditRecord>, ClientError> {
+        self.call(LIST.list(), &(), &EventQuery { follow: false, since_id }).await
+    }
+
+    pub async fn follow_audit(&self, since_id: Option<u64>) -> Result<EventStream<AuditRecord>, ClientError> {
+        self.follow(LIST.events(), &(), &EventQuery { follow: true, since_id }).await
+    }
+}
+
 /// A write that was done. Refused ones are in the log of the node that refused them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct AuditRecord {

@@ -4,6 +4,29 @@ use mill_model::Timestamp;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::access::Access;
+use crate::client::{Api, ClientError};
+use crate::endpoint::{Answerer, Endpoint, Route};
+
+pub const LIST: Endpoint<(), (), Vec<Certificate>> =
+    Endpoint::get("/v1/certs", "List the certificates that a node shows").answerer(Answerer::Named);
+pub const ROTATE_CA: Endpoint<(), RotateCa, RotatedCa> =
+    Endpoint::post("/v1/certs/rotate-ca", "Replace the cluster's CA; the old one is trusted for a while")
+        .access(Access::Admin)
+        .answerer(Answerer::Primary);
+
+pub(crate) const ROUTES: &[Route] = &[LIST.route, ROTATE_CA.route];
+
+impl Api {
+    pub async fn certificates(&self) -> Result<Vec<Certificate>, ClientError> {
+        self.call(LIST, &(), &()).await
+    }
+
+    pub async fn rotate_ca(&self, request: &RotateCa) -> Result<RotatedCa, ClientError> {
+        self.call(ROTATE_CA, &(), request).await
+    }
+}
+
 /// Certificate of the cluster or of a node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Certificate {

@@ -8,7 +8,27 @@ use mill_model::{Ipv4Net, NodeName, Timestamp};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::access::Access;
+use crate::client::{Api, ClientError};
+use crate::endpoint::{Effect, Endpoint, Route};
 use crate::token::Token;
+
+pub const GET: Endpoint<(), (), Daemon> =
+    Endpoint::get("/v1/daemon", "Show the daemon, also outside of a cluster").access(Access::Local);
+pub const INIT: Endpoint<(), InitRequest, Initialized> =
+    Endpoint::post("/v1/init", "Make a cluster of this machine").access(Access::Local).effect(Effect::Write);
+
+pub(crate) const ROUTES: &[Route] = &[GET.route, INIT.route];
+
+impl Api {
+    pub async fn daemon(&self) -> Result<Daemon, ClientError> {
+        self.call(GET, &(), &()).await
+    }
+
+    pub async fn init(&self, request: &InitRequest) -> Result<Initialized, ClientError> {
+        self.call(INIT, &(), request).await
+    }
+}
 
 /// State of this machine's daemon.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

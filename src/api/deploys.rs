@@ -2,11 +2,65 @@
 
 use std::collections::BTreeMap;
 
-use mill_model::{Advice, DeployId, ImageRef, ProjectName, SecretId, Timestamp, WorkloadName};
+use mill_model::{Advice, DeployId, ImageRef, ProjectName, SecretId, Timestamp, Workload, WorkloadName};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::client::{Api, ClientError};
+use crate::endpoint::{Endpoint, Route};
+use crate::error::Code;
 use crate::plan::Warning;
+
+pub const DEPLOY: Endpoint<(), DeployRequest, Deploy> = Endpoint::post("/v1/deploys", "Deploy a config file").refusals(&[Code::BadConfig, Code::NoImage, Code::NotYet]).details("A request that finds everything as it asks for begins no deploy: its answer is over already and has the \
+         number of the deploy that brought the project there.");
+pub const GET: Endpoint<DeployId, (), Deploy> = Endpoint::get("/v1/deploys/{id}", "Show a deploy");
+pub const CANCEL: Endpoint<DeployId, (), Deploy> =
+    Endpoint::post("/v1/deploys/{id}/cancel", "Cancel a deploy and go back to the config before it");
+pub const ROLLBACK: Endpoint<ProjectName, RollbackRequest, Deploy> =
+    Endpoint::post("/v1/projects/{project}/rollback", "Deploy an earlier config of a project");
+pub const SCALE: Endpoint<Workload, ScaleRequest, Deploy> = Endpoint::post(
+    "/v1/projects/{project}/services/{service}/scale",
+    "Change the number of a service's replicas",
+);
+pub const RESTART: Endpoint<Workload, (), Deploy> = Endpoint::post(
+    "/v1/projects/{project}/services/{service}/restart",
+    "Replace a service's replicas by new ones of the same version",
+);
+pub const UNDEPLOY: Endpoint<ProjectName, (), Deploy> =
+    Endpoint::delete("/v1/projects/{project}", "Stop and forget everything of a project");
+
+pub(crate) const ROUTES: &[Route] =
+    &[DEPLOY.route, GET.route, CANCEL.route, ROLLBACK.route, SCALE.route, RESTART.route, UNDEPLOY.route];
+
+impl Api {
+    pub async fn deploy(&self, request: &DeployRequest) -> Result<Deploy, ClientError> {
+        self.call(DEPLOY, &(), request).await
+    }
+
+    pub async fn deploy_status(&self, id: DeployId) -> Result<Deploy, ClientError> {
+        self.call(GET, &id, &()).await
+    }
+
+    pub async fn cancel(&self, id: DeployId) -> Result<Deploy, ClientError> {
+        self.call(CANCEL, &id, &()).await
+    }
+
+    pub async fn rollback(&self, project: &ProjectName, to: Option<DeployId>) -> Result<Deploy, ClientError> {
+        self.call(ROLLBACK, project, &RollbackRequest { to }).await
+    }
+
+    pub async fn scale(&self, service: &Workload, replicas: u32) -> Result<Deploy, ClientError> {
+        self.call(SCALE, service, &ScaleRequest { replicas }).await
+    }
+
+    pub async fn restart(&self, service: &Workload) -> Result<Deploy, ClientError> {
+        self.call(RESTART, service, &()).await
+    }
+
+    pub async fn undeploy(&self, project: &ProjectName) -> Result<Deploy, ClientError> {
+        self.call(UNDEPLOY, project, &()).await
+    }
+}
 
 /// A config to plan or deploy: the file itself, so that the server's complaints point into it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

@@ -4,6 +4,20 @@ use mill_model::ProjectName;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::client::{Api, ClientError};
+use crate::endpoint::Endpoint;
+use crate::error::Code;
+
+pub const EXPLAIN: Endpoint<(), DnsQuery, DnsAnswer> =
+    Endpoint::get("/v1/dns", "Explain what the name server answers a container")
+        .refusals(&[Code::NotFound, Code::Ambiguous]);
+
+impl Api {
+    pub async fn dns(&self, query: &DnsQuery) -> Result<DnsAnswer, ClientError> {
+        self.call(EXPLAIN, &(), query).await
+    }
+}
+
 /// A question that a container may ask.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]

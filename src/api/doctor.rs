@@ -4,6 +4,21 @@ use mill_model::{Advice, NodeName};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::access::Access;
+use crate::client::{Api, ClientError};
+use crate::endpoint::{Answerer, Endpoint};
+
+pub const GET: Endpoint<(), (), Report> = Endpoint::get("/v1/doctor", "Check a node's machine")
+    .access(Access::SeeAll)
+    .answerer(Answerer::Named)
+    .without_cluster();
+
+impl Api {
+    pub async fn doctor(&self) -> Result<Report, ClientError> {
+        self.call(GET, &(), &()).await
+    }
+}
+
 /// Findings of a node, or of the CLI on a machine without a daemon.
 #[derive(Debug, Default, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Report {

@@ -4,6 +4,25 @@ use mill_model::{Advice, AllocId, DeployId, NodeName, Phase, ProjectName, Timest
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::client::{Api, ClientError, EventStream};
+use crate::endpoint::{Endpoint, ListOrEvents};
+
+pub const LIST: Endpoint<(), EventQuery, ListOrEvents<Event>> =
+    Endpoint::get("/v1/events", "List or follow the cluster's events").details(
+        "With `follow` a stream whose event ids are the events' numbers. They are counted by the \
+         replicated state, and mean the same after a restart and at every node.",
+    );
+
+impl Api {
+    pub async fn events(&self, since_id: Option<u64>) -> Result<Vec<Event>, ClientError> {
+        self.call(LIST.list(), &(), &EventQuery { follow: false, since_id }).await
+    }
+
+    pub async fn follow_events(&self, since_id: Option<u64>) -> Result<EventStream<Event>, ClientError> {
+        self.follow(LIST.events(), &(), &EventQuery { follow: true, since_id }).await
+    }
+}
+
 /// Filter for the events to send.
 #[derive(Debug, Default, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct EventQuery {

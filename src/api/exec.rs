@@ -18,7 +18,12 @@ use mill_model::AllocId;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::error::ApiError;
+use crate::access::Access;
+use crate::endpoint::{Effect, Endpoint, Messages};
+use crate::error::{ApiError, Code};
+
+pub const OPEN: Endpoint<String, (), Messages<ExecAsk, ExecTold>> = Endpoint::get("/v1/exec/{name}", "Run a program in a container, over a WebSocket").access(Access::Deploy).effect(Effect::Write).refusals(&[Code::Ambiguous]).details("Text messages are JSON, binary ones carry a stream: their first byte is 0 for input, 1 for output, 2 for \
+         errors. Neither side sends more than it was told to have been read.");
 
 /// The WebSocket's subprotocol.
 pub const PROTOCOL: &str = "mill.exec.v1";

@@ -6,7 +6,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::actors::Actor;
 use crate::allocs::Alloc;
+use crate::client::{Api, ClientError};
 use crate::deploys::Deploy;
+use crate::endpoint::Endpoint;
+use crate::error::Code;
 use crate::nodes::Node;
 use crate::progress::Progress;
 use crate::projects::{HistoryEntry, Project};
@@ -15,6 +18,16 @@ use crate::secrets::SecretHistory;
 use crate::services::Service;
 use crate::tasks::Task;
 use crate::tokens::TokenInfo;
+
+pub const GET: Endpoint<String, (), Inspected> =
+    Endpoint::get("/v1/inspect/{anything}", "Show all about one object, by its name or as `KIND:NAME`")
+        .refusals(&[Code::Ambiguous]);
+
+impl Api {
+    pub async fn inspect(&self, name: &str) -> Result<Inspected, ClientError> {
+        self.call(GET, &name.to_owned(), &()).await
+    }
+}
 
 /// All that is known about one thing.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]

@@ -8,8 +8,33 @@ use mill_model::{Ipv4Net, Labels, MeshPeer, MeshPublicKey, NodeId, NodeName, Res
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::access::Access;
+use crate::client::{Api, ClientError};
+use crate::endpoint::{Answerer, Effect, Endpoint, Route};
 use crate::secrets::Value;
 use crate::token::Token;
+
+pub const ADMIT: Endpoint<(), JoinRequest, Admitted> =
+    Endpoint::post("/v1/join", "Admit a machine to the cluster")
+        .access(Access::Join)
+        .effect(Effect::Write)
+        .answerer(Answerer::Primary);
+pub const JOIN: Endpoint<(), JoinCluster, JoinedCluster> =
+    Endpoint::post("/v1/daemon/join", "Have this machine join a cluster")
+        .access(Access::Local)
+        .effect(Effect::Write);
+
+pub(crate) const ROUTES: &[Route] = &[ADMIT.route, JOIN.route];
+
+impl Api {
+    pub async fn join(&self, request: &JoinRequest) -> Result<Admitted, ClientError> {
+        self.call(ADMIT, &(), request).await
+    }
+
+    pub async fn join_cluster(&self, request: &JoinCluster) -> Result<JoinedCluster, ClientError> {
+        self.call(JOIN, &(), request).await
+    }
+}
 
 /// Description of a machine that wants to join. The same request again gets the same answer.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

@@ -1,7 +1,7 @@
 //! The HTTP API: its shapes, and the client that the CLI and tests use.
 //!
 //! Every shape is here, so that server and client can't disagree. JSON with `snake_case` names under `/v1`
-//! ([`paths`]); moments are RFC 3339, durations are milliseconds and say so in their name; streams are
+//! ([`endpoint`]); moments are RFC 3339, durations are milliseconds and say so in their name; streams are
 //! server-sent events ([`sse`]) that go on where they were cut. Fields are only ever added, and a reader ignores
 //! those that it doesn't know.
 //!
@@ -25,6 +25,7 @@ pub mod daemon;
 pub mod deploys;
 pub mod dns;
 pub mod doctor;
+pub mod endpoint;
 pub mod error;
 pub mod events;
 pub mod exec;
@@ -47,8 +48,10 @@ pub mod registries;
 pub mod routes;
 pub mod secrets;
 pub mod services;
+pub mod settings;
 pub mod sse;
 pub mod status;
+pub mod table;
 pub mod tasks;
 pub mod token;
 pub mod tokens;

@@ -15,6 +15,15 @@ use mill_model::{AllocId, Incarnation, Timestamp, Workload};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::endpoint::{Endpoint, Events};
+use crate::error::Code;
+
+pub const FOLLOW: Endpoint<(), LogQuery, Events<LogLine>> = Endpoint::get("/v1/logs", "Read the output of programs").refusals(&[Code::NotFound, Code::Ambiguous]).details("Event ids are opaque: the moment up to which everything was sent, and how many lines of each alloc were sent \
+         at that moment. Both are kept with the lines, so an id is valid after a restart of the daemon. Where \
+         lines after it were removed since, to make room or with their alloc, it is said. With `Accept: \
+         application/vnd.mill.event-stream` an event has a field `bytes`, and so many bytes of output follow it: whole \
+         lines with their line feeds, as they were written.");
+
 /// Filter for the log lines to send.
 #[derive(Debug, Default, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct LogQuery {

@@ -6,6 +6,21 @@ use mill_model::{MeshPublicKey, NodeName};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::access::Access;
+use crate::client::{Api, ClientError};
+use crate::endpoint::{Answerer, Endpoint};
+
+pub const GET: Endpoint<(), (), Mesh> =
+    Endpoint::get("/v1/mesh", "Show the encrypted network as a node sees it")
+        .access(Access::SeeAll)
+        .answerer(Answerer::Named);
+
+impl Api {
+    pub async fn mesh(&self) -> Result<Mesh, ClientError> {
+        self.call(GET, &(), &()).await
+    }
+}
+
 /// A node's end of the mesh.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Mesh {

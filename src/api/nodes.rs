@@ -9,6 +9,53 @@ use mill_model::{
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::access::Access;
+use crate::client::{Api, ClientError};
+use crate::endpoint::{Endpoint, Route};
+
+pub const LIST: Endpoint<(), (), Vec<Node>> = Endpoint::get("/v1/nodes", "List the nodes");
+pub const LABEL: Endpoint<NodeName, LabelRequest, Node> =
+    Endpoint::post("/v1/nodes/{node}/labels", "Set and remove a node's labels; nothing is moved")
+        .access(Access::Admin);
+pub const DRAIN: Endpoint<NodeName, (), Node> =
+    Endpoint::post("/v1/nodes/{node}/drain", "Drain a node").access(Access::Admin);
+pub const RESUME: Endpoint<NodeName, (), Node> =
+    Endpoint::post("/v1/nodes/{node}/resume", "Give a drained node work again").access(Access::Admin);
+pub const REMOVE: Endpoint<NodeName, RemoveQuery, RemovedNode> =
+    Endpoint::delete("/v1/nodes/{node}", "Remove a node that is empty or down").access(Access::Admin);
+pub const MEMBER: Endpoint<NodeId, (), Member> =
+    Endpoint::get("/v1/members/{number}", "Tell whether the cluster has removed a node")
+        .access(Access::Public);
+
+pub(crate) const ROUTES: &[Route] =
+    &[LIST.route, LABEL.route, DRAIN.route, RESUME.route, REMOVE.route, MEMBER.route];
+
+impl Api {
+    pub async fn nodes(&self) -> Result<Vec<Node>, ClientError> {
+        self.call(LIST, &(), &()).await
+    }
+
+    pub async fn label_node(&self, node: &NodeName, request: &LabelRequest) -> Result<Node, ClientError> {
+        self.call(LABEL, node, request).await
+    }
+
+    pub async fn drain_node(&self, node: &NodeName) -> Result<Node, ClientError> {
+        self.call(DRAIN, node, &()).await
+    }
+
+    pub async fn resume_node(&self, node: &NodeName) -> Result<Node, ClientError> {
+        self.call(RESUME, node, &()).await
+    }
+
+    pub async fn remove_node(&self, node: &NodeName, query: RemoveQuery) -> Result<RemovedNode, ClientError> {
+        self.call(REMOVE, node, &query).await
+    }
+
+    pub async fn member(&self, number: NodeId) -> Result<Member, ClientError> {
+        self.call(MEMBER, &number, &()).await
+    }
+}
+
 /// A machine of the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Node {

@@ -5,6 +5,21 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::allocs::WorkloadKind;
+use crate::client::{Api, ClientError};
+use crate::deploys::DeployRequest;
+use crate::endpoint::{Effect, Endpoint};
+use crate::error::Code;
+
+pub const PLAN: Endpoint<(), DeployRequest, Plan> =
+    Endpoint::post("/v1/plan", "Show what a deploy would do; nothing is changed")
+        .effect(Effect::Read)
+        .refusals(&[Code::BadConfig, Code::NoImage, Code::NotYet, Code::TooLarge]);
+
+impl Api {
+    pub async fn plan(&self, request: &DeployRequest) -> Result<Plan, ClientError> {
+        self.call(PLAN, &(), request).await
+    }
+}
 
 /// Names of nodes that are told before the rest is only counted: the line is read by people.
 const NAMES_SHOWN: usize = 3;

@@ -14,8 +14,19 @@ use mill_model::{AllocId, DeployId, Failure, NodeName, Timestamp, WorkloadName};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::client::{Api, ClientError, EventStream};
+use crate::endpoint::{Endpoint, Events};
 use crate::plan::NodeRefusal;
 use crate::pulling::Pulling;
+
+pub const FOLLOW: Endpoint<DeployId, (), Events<Progress>> = Endpoint::get("/v1/deploys/{id}/progress", "Follow a deploy from its beginning to its end").details("Event ids are the numbers of the cluster's events that tell the same, valid after a restart and at every \
+         node. Where some of them were forgotten since, it is told how each service stands instead.");
+
+impl Api {
+    pub async fn progress(&self, id: DeployId) -> Result<EventStream<Progress>, ClientError> {
+        self.follow(FOLLOW, &id, &()).await
+    }
+}
 
 /// Something that happened in a deploy.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

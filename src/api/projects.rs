@@ -6,7 +6,25 @@ use mill_model::{DeployId, ImageRef, ProjectName, Timestamp, WorkloadName};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::client::{Api, ClientError};
 use crate::deploys::{Action, DeployState};
+use crate::endpoint::{Endpoint, Route};
+
+pub const LIST: Endpoint<(), (), Vec<Project>> = Endpoint::get("/v1/projects", "List the projects");
+pub const HISTORY: Endpoint<ProjectName, (), Vec<HistoryEntry>> =
+    Endpoint::get("/v1/projects/{project}/history", "List a project's deploys, newest first");
+
+pub(crate) const ROUTES: &[Route] = &[LIST.route, HISTORY.route];
+
+impl Api {
+    pub async fn projects(&self) -> Result<Vec<Project>, ClientError> {
+        self.call(LIST, &(), &()).await
+    }
+
+    pub async fn history(&self, project: &ProjectName) -> Result<Vec<HistoryEntry>, ClientError> {
+        self.call(HISTORY, project, &()).await
+    }
+}
 
 /// Project: everything that one config file describes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

@@ -4,6 +4,34 @@ use mill_model::{AllocId, NodeName, Timestamp, Workload};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::access::Access;
+use crate::client::{Api, ClientError};
+use crate::endpoint::{Endpoint, Route};
+
+pub const GET: Endpoint<(), (), Rebalance> =
+    Endpoint::get("/v1/rebalance", "Show the moves that would balance the nodes, and the last rebalance");
+pub const BEGIN: Endpoint<(), (), Rebalance> =
+    Endpoint::post("/v1/rebalance", "Move replicas to nodes that suit them better, one by one")
+        .access(Access::Admin);
+pub const STOP: Endpoint<(), (), Rebalance> =
+    Endpoint::delete("/v1/rebalance", "Stop a rebalance; moved replicas stay").access(Access::Admin);
+
+pub(crate) const ROUTES: &[Route] = &[GET.route, BEGIN.route, STOP.route];
+
+impl Api {
+    pub async fn rebalance(&self) -> Result<Rebalance, ClientError> {
+        self.call(GET, &(), &()).await
+    }
+
+    pub async fn begin_rebalance(&self) -> Result<Rebalance, ClientError> {
+        self.call(BEGIN, &(), &()).await
+    }
+
+    pub async fn stop_rebalance(&self) -> Result<Rebalance, ClientError> {
+        self.call(STOP, &(), &()).await
+    }
+}
+
 /// State of the last rebalance, and the moves that would balance the nodes now.
 #[derive(Debug, Default, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Rebalance {

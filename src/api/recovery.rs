@@ -2,11 +2,55 @@
 
 use std::net::IpAddr;
 
+use mill_model::limits::BACKUP_BYTES_MAX;
 use mill_model::{NodeName, Timestamp};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::access::Access;
+use crate::client::{Api, ClientError};
+use crate::endpoint::{Answerer, Effect, Endpoint, Route};
 use crate::secrets::Value;
+
+pub const QUORUM: Endpoint<(), (), Quorum> =
+    Endpoint::get("/v1/quorum", "Show whether the cluster can change anything, as a node sees it")
+        .access(Access::SeeAll)
+        .answerer(Answerer::Named)
+        .without_cluster();
+pub const RECOVER: Endpoint<(), (), Recovery> =
+    Endpoint::post("/v1/recover", "Make this node lead alone, after most voters were lost")
+        .access(Access::Local)
+        .effect(Effect::Write);
+pub const BACKUP: Endpoint<(), (), Backup> =
+    Endpoint::get("/v1/backup", "Read the cluster's state and keys, unencrypted")
+        .access(Access::Local)
+        .secret();
+pub const RESTORE: Endpoint<(), RestoreRequest, Restoration> =
+    Endpoint::post("/v1/restore", "Make a cluster of this machine, with the state of a backup")
+        .access(Access::Local)
+        .effect(Effect::Write)
+        .secret()
+        .body_bytes_max(BACKUP_BYTES_MAX);
+
+pub(crate) const ROUTES: &[Route] = &[QUORUM.route, RECOVER.route, BACKUP.route, RESTORE.route];
+
+impl Api {
+    pub async fn quorum(&self) -> Result<Quorum, ClientError> {
+        self.call(QUORUM, &(), &()).await
+    }
+
+    pub async fn recover(&self) -> Result<Recovery, ClientError> {
+        self.call(RECOVER, &(), &()).await
+    }
+
+    pub async fn backup(&self) -> Result<Backup, ClientError> {
+        self.call(BACKUP, &(), &()).await
+    }
+
+    pub async fn restore(&self, request: &RestoreRequest) -> Result<Restoration, ClientError> {
+        self.call(RESTORE, &(), request).await
+    }
+}
 
 /// The cluster's ability to change anything, as one node sees it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

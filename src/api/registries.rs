@@ -6,6 +6,36 @@ use mill_model::{RegistryHost, Timestamp};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::access::Access;
+use crate::client::{Api, ClientError};
+use crate::endpoint::{EmptyAnswer, Endpoint, Route};
+
+pub const LIST: Endpoint<(), (), Vec<RegistryInfo>> =
+    Endpoint::get("/v1/registries", "List the registries that the cluster has credentials for")
+        .access(Access::Admin);
+pub const SET: Endpoint<(), SetRegistry, RegistryInfo> =
+    Endpoint::post("/v1/registries", "Store credentials for a registry, encrypted")
+        .access(Access::Admin)
+        .secret();
+pub const DELETE: Endpoint<RegistryHost, (), EmptyAnswer> =
+    Endpoint::delete("/v1/registries/{host}", "Delete the credentials for a registry").access(Access::Admin);
+
+pub(crate) const ROUTES: &[Route] = &[LIST.route, SET.route, DELETE.route];
+
+impl Api {
+    pub async fn registries(&self) -> Result<Vec<RegistryInfo>, ClientError> {
+        self.call(LIST, &(), &()).await
+    }
+
+    pub async fn set_registry(&self, request: &SetRegistry) -> Result<RegistryInfo, ClientError> {
+        self.call(SET, &(), request).await
+    }
+
+    pub async fn delete_registry(&self, host: &RegistryHost) -> Result<(), ClientError> {
+        self.call(DELETE, host, &()).await.map(drop)
+    }
+}
+
 /// A registry that the cluster has credentials for. The password is never given out again.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct RegistryInfo {

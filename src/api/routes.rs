@@ -9,6 +9,75 @@ use mill_model::{Issuer, Timestamp, Workload};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::access::Access;
+use crate::client::{Api, ClientError};
+use crate::endpoint::{EmptyAnswer, Endpoint, Route};
+
+pub const LIST: Endpoint<(), (), Vec<HostRoute>> =
+    Endpoint::get("/v1/routes", "List the hosts of websites, with their certificates");
+pub const PORTS: Endpoint<(), (), Vec<ServedPort>> =
+    Endpoint::get("/v1/ports", "List the ports that all nodes open for services");
+pub const CERTIFICATES: Endpoint<(), (), Vec<OwnCertificate>> =
+    Endpoint::get("/v1/host-certs", "List the hosts that have a certificate of your own");
+pub const ADD_CERTIFICATE: Endpoint<(), AddCertificate, Vec<OwnCertificate>> =
+    Endpoint::post("/v1/host-certs", "Add a certificate for the hosts that it names")
+        .access(Access::Admin)
+        .secret();
+pub const REMOVE_CERTIFICATE: Endpoint<String, (), EmptyAnswer> = Endpoint::delete(
+    "/v1/host-certs/{site}",
+    "Remove a host's own certificate; it gets one from the issuer again",
+)
+.access(Access::Admin);
+pub const ISSUER: Endpoint<(), (), Issuer> =
+    Endpoint::get("/v1/issuer", "Show the ACME server that issues certificates for hosts");
+pub const SET_ISSUER: Endpoint<(), SetIssuer, Issuer> =
+    Endpoint::put("/v1/issuer", "Have all certificates issued by another ACME server")
+        .access(Access::Admin)
+        .secret();
+
+pub(crate) const ROUTES: &[Route] = &[
+    LIST.route,
+    PORTS.route,
+    CERTIFICATES.route,
+    ADD_CERTIFICATE.route,
+    REMOVE_CERTIFICATE.route,
+    ISSUER.route,
+    SET_ISSUER.route,
+];
+
+impl Api {
+    pub async fn routes(&self) -> Result<Vec<HostRoute>, ClientError> {
+        self.call(LIST, &(), &()).await
+    }
+
+    pub async fn ports(&self) -> Result<Vec<ServedPort>, ClientError> {
+        self.call(PORTS, &(), &()).await
+    }
+
+    pub async fn own_certificates(&self) -> Result<Vec<OwnCertificate>, ClientError> {
+        self.call(CERTIFICATES, &(), &()).await
+    }
+
+    pub async fn add_certificate(
+        &self,
+        request: &AddCertificate,
+    ) -> Result<Vec<OwnCertificate>, ClientError> {
+        self.call(ADD_CERTIFICATE, &(), request).await
+    }
+
+    pub async fn remove_certificate(&self, host: &str) -> Result<(), ClientError> {
+        self.call(REMOVE_CERTIFICATE, &host.to_owned(), &()).await.map(drop)
+    }
+
+    pub async fn issuer(&self) -> Result<Issuer, ClientError> {
+        self.call(ISSUER, &(), &()).await
+    }
+
+    pub async fn set_issuer(&self, request: &SetIssuer) -> Result<Issuer, ClientError> {
+        self.call(SET_ISSUER, &(), request).await
+    }
+}
+
 /// A host and path with the service behind them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct HostRoute {

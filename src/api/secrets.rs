@@ -3,14 +3,109 @@
 use std::borrow::Cow;
 use std::fmt;
 
-use mill_model::{DeployId, SecretBox, SecretId, Timestamp, Workload};
+use mill_model::{DeployId, Scope, SecretBox, SecretId, Timestamp, Workload};
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use zeroize::Zeroize as _;
 
+use crate::access::Access;
+use crate::client::{Api, ClientError};
 use crate::deploys::Deploy;
+use crate::endpoint::{Endpoint, Route};
 use crate::error::ApiError;
 use crate::plan::Warning;
+
+pub const LIST: Endpoint<(), (), Vec<Secret>> =
+    Endpoint::get("/v1/secrets", "List the secrets, without their values");
+pub const SET: Endpoint<SecretId, SetRequest, SecretSet> = Endpoint::put(
+    "/v1/projects/{project}/secrets/{secret}",
+    "Give a project's secret a new version; nothing is restarted",
+)
+.secret();
+pub const SET_SHARED: Endpoint<SecretId, SetRequest, SecretSet> =
+    Endpoint::put("/v1/secrets/{secret}", "Give a shared secret a new version; nothing is restarted")
+        .secret()
+        .access(Access::DeployAll);
+pub const HISTORY: Endpoint<SecretId, (), SecretHistory> = Endpoint::get(
+    "/v1/projects/{project}/secrets/{secret}",
+    "List the versions and users of a project's secret",
+);
+pub const HISTORY_SHARED: Endpoint<SecretId, (), SecretHistory> =
+    Endpoint::get("/v1/secrets/{secret}", "List the versions and users of a shared secret");
+pub const DELETE: Endpoint<SecretId, (), Secret> = Endpoint::delete(
+    "/v1/projects/{project}/secrets/{secret}",
+    "Delete a project's secret that nothing uses",
+);
+pub const DELETE_SHARED: Endpoint<SecretId, (), Secret> =
+    Endpoint::delete("/v1/secrets/{secret}", "Delete a shared secret that nothing uses")
+        .access(Access::DeployAll);
+pub const VALUE: Endpoint<SecretId, ValueQuery, Value> = Endpoint::get(
+    "/v1/projects/{project}/secrets/{secret}/value",
+    "Read the value of a project's secret; the audit log records it",
+)
+.secret()
+.access(Access::Deploy);
+pub const VALUE_SHARED: Endpoint<SecretId, ValueQuery, Value> = Endpoint::get(
+    "/v1/secrets/{secret}/value",
+    "Read the value of a shared secret; the audit log records it",
+)
+.secret()
+.access(Access::DeployAll);
+pub const ROLL: Endpoint<SecretId, (), Rolled> = Endpoint::post(
+    "/v1/projects/{project}/secrets/{secret}/roll",
+    "Bring the users of a project's secret to its newest version",
+);
+pub const ROLL_SHARED: Endpoint<SecretId, (), Rolled> =
+    Endpoint::post("/v1/secrets/{secret}/roll", "Bring the users of a shared secret to its newest version")
+        .access(Access::DeployAll);
+
+pub(crate) const ROUTES: &[Route] = &[
+    LIST.route,
+    SET.route,
+    SET_SHARED.route,
+    HISTORY.route,
+    HISTORY_SHARED.route,
+    DELETE.route,
+    DELETE_SHARED.route,
+    VALUE.route,
+    VALUE_SHARED.route,
+    ROLL.route,
+    ROLL_SHARED.route,
+];
+
+impl Api {
+    pub async fn secrets(&self) -> Result<Vec<Secret>, ClientError> {
+        self.call(LIST, &(), &()).await
+    }
+
+    pub async fn set_secret(
+        &self,
+        secret: &SecretId,
+        value: SecretBox<Vec<u8>>,
+    ) -> Result<SecretSet, ClientError> {
+        self.call(by_scope(secret, SET, SET_SHARED), secret, &SetRequest { value: Value::new(value) }).await
+    }
+
+    pub async fn secret_history(&self, secret: &SecretId) -> Result<SecretHistory, ClientError> {
+        self.call(by_scope(secret, HISTORY, HISTORY_SHARED), secret, &()).await
+    }
+
+    pub async fn delete_secret(&self, secret: &SecretId) -> Result<Secret, ClientError> {
+        self.call(by_scope(secret, DELETE, DELETE_SHARED), secret, &()).await
+    }
+
+    pub async fn secret_value(&self, secret: &SecretId, version: Option<u32>) -> Result<Value, ClientError> {
+        self.call(by_scope(secret, VALUE, VALUE_SHARED), secret, &ValueQuery { version }).await
+    }
+
+    pub async fn roll_secret(&self, secret: &SecretId) -> Result<Rolled, ClientError> {
+        self.call(by_scope(secret, ROLL, ROLL_SHARED), secret, &()).await
+    }
+}
+
+fn by_scope<E>(secret: &SecretId, of_project: E, shared: E) -> E {
+    if secret.scope == Scope::Shared { shared } else { of_project }
+}
 
 /// A secret: its name in the cluster, never its value.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

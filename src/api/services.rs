@@ -7,7 +7,18 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::allocs::WorkloadKind;
+use crate::client::{Api, ClientError};
+use crate::endpoint;
 use crate::nodes::Usage;
+
+pub const LIST: endpoint::Endpoint<(), (), Vec<Service>> =
+    endpoint::Endpoint::get("/v1/services", "List services and tasks");
+
+impl Api {
+    pub async fn services(&self) -> Result<Vec<Service>, ClientError> {
+        self.call(LIST, &(), &()).await
+    }
+}
 
 /// A service or task with what runs of it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

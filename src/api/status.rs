@@ -4,9 +4,26 @@ use mill_model::{Advice, NodeName};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::access::Access;
+use crate::client::{Api, ClientError};
 use crate::deploys::Deploy;
+use crate::endpoint::{Endpoint, Route, Text};
 use crate::nodes::Node;
 use crate::services::Service;
+
+pub const GET: Endpoint<(), (), Status> = Endpoint::get("/v1/status", "Show the cluster on one page");
+pub const OPENAPI: Endpoint<(), (), serde_json::Value> =
+    Endpoint::get("/v1/openapi.json", "Describe every route, shape and refusal as OpenAPI 3.1");
+pub const METRICS: Endpoint<(), (), Text> =
+    Endpoint::get("/v1/metrics", "Read the node's metrics for Prometheus").access(Access::SeeAll);
+
+pub(crate) const ROUTES: &[Route] = &[GET.route, OPENAPI.route, METRICS.route];
+
+impl Api {
+    pub async fn status(&self) -> Result<Status, ClientError> {
+        self.call(GET, &(), &()).await
+    }
+}
 
 /// The cluster on one page.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

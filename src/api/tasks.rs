@@ -9,8 +9,53 @@ use mill_model::{
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::client::{Api, ClientError};
+use crate::endpoint::{Effect, Endpoint, Route};
+use crate::error::Code;
 use crate::plan::{NodeRefusal, Warning};
 use crate::pulling::Pulling;
+
+pub const LIST: Endpoint<(), TaskQuery, Vec<Task>> =
+    Endpoint::get("/v1/tasks", "List the tasks that wait or run");
+pub const SPAWN: Endpoint<(), SpawnRequest, Task> =
+    Endpoint::post("/v1/tasks", "Run a task once; the answer comes before it starts").refusals(&[
+        Code::NotFound,
+        Code::BadConfig,
+        Code::NoImage,
+    ]);
+pub const GET: Endpoint<String, (), Task> =
+    Endpoint::get("/v1/tasks/{task}", "Show a task's state or result").refusals(&[Code::Ambiguous]);
+pub const KILL: Endpoint<String, (), Task> =
+    Endpoint::post("/v1/tasks/{task}/kill", "Stop a task: stop signal, grace period, SIGKILL")
+        .refusals(&[Code::Ambiguous]);
+pub const SIGNAL: Endpoint<String, SignalRequest, Task> =
+    Endpoint::post("/v1/tasks/{task}/signal", "Send a signal to a task's program")
+        .effect(Effect::Write)
+        .refusals(&[Code::Ambiguous]);
+
+pub(crate) const ROUTES: &[Route] = &[LIST.route, SPAWN.route, GET.route, KILL.route, SIGNAL.route];
+
+impl Api {
+    pub async fn tasks(&self, query: &TaskQuery) -> Result<Vec<Task>, ClientError> {
+        self.call(LIST, &(), query).await
+    }
+
+    pub async fn spawn(&self, request: &SpawnRequest) -> Result<Task, ClientError> {
+        self.call(SPAWN, &(), request).await
+    }
+
+    pub async fn task(&self, id: &str) -> Result<Task, ClientError> {
+        self.call(GET, &id.to_owned(), &()).await
+    }
+
+    pub async fn kill(&self, id: &str) -> Result<Task, ClientError> {
+        self.call(KILL, &id.to_owned(), &()).await
+    }
+
+    pub async fn signal(&self, id: &str, request: &SignalRequest) -> Result<Task, ClientError> {
+        self.call(SIGNAL, &id.to_owned(), request).await
+    }
+}
 
 /// The project of what is run without one.
 pub const DEFAULT_PROJECT: &str = "default";

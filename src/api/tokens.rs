@@ -8,8 +8,40 @@ use mill_model::{ProjectName, Projects, Role, RoleName, Timestamp, TokenId, Toke
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::access::Access;
+use crate::client::{Api, ClientError};
+use crate::endpoint::{Endpoint, Route};
 use crate::token::Token;
 use crate::trust::Fingerprint;
+
+pub const WHOAMI: Endpoint<(), (), Whoami> =
+    Endpoint::get("/v1/whoami", "Show the caller as the cluster sees it");
+pub const LIST: Endpoint<(), (), Vec<TokenInfo>> =
+    Endpoint::get("/v1/tokens", "List the tokens, without their secrets").access(Access::Admin);
+pub const CREATE: Endpoint<(), CreateToken, CreatedToken> =
+    Endpoint::post("/v1/tokens", "Create a token, which is shown only this once").access(Access::Admin);
+pub const REVOKE: Endpoint<String, (), TokenInfo> =
+    Endpoint::delete("/v1/tokens/{token}", "Revoke a token, by its name or number").access(Access::Admin);
+
+pub(crate) const ROUTES: &[Route] = &[WHOAMI.route, LIST.route, CREATE.route, REVOKE.route];
+
+impl Api {
+    pub async fn whoami(&self) -> Result<Whoami, ClientError> {
+        self.call(WHOAMI, &(), &()).await
+    }
+
+    pub async fn tokens(&self) -> Result<Vec<TokenInfo>, ClientError> {
+        self.call(LIST, &(), &()).await
+    }
+
+    pub async fn create_token(&self, request: &CreateToken) -> Result<CreatedToken, ClientError> {
+        self.call(CREATE, &(), request).await
+    }
+
+    pub async fn revoke_token(&self, token: &str) -> Result<TokenInfo, ClientError> {
+        self.call(REVOKE, &token.to_owned(), &()).await
+    }
+}
 
 /// A token, without what proves it: that is shown once, when it is made.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

@@ -8,7 +8,17 @@ use mill_model::{AllocId, Bytes, NodeName, Phase, Resources, Timestamp, Workload
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::client::{Api, ClientError};
+use crate::endpoint::Endpoint;
 use crate::nodes::NodeState;
+
+pub const GET: Endpoint<(), (), Top> = Endpoint::get("/v1/top", "Read the resource use of nodes and allocs");
+
+impl Api {
+    pub async fn top(&self) -> Result<Top, ClientError> {
+        self.call(GET, &(), &()).await
+    }
+}
 
 /// One measurement of resource use.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

@@ -1,9 +1,28 @@
 //! `GET /v1/volumes`, `DELETE /v1/projects/{project}/volumes/{volume}`: persistent volumes.
 
 use mill_model::names::VolumeName;
-use mill_model::{Bytes, NodeName, ProjectName, Timestamp, WorkloadName};
+use mill_model::{Bytes, NodeName, ProjectName, Timestamp, VolumeId, WorkloadName};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+
+use crate::client::{Api, ClientError};
+use crate::endpoint::{Endpoint, Route};
+
+pub const LIST: Endpoint<(), (), Vec<Volume>> = Endpoint::get("/v1/volumes", "List the persistent volumes");
+pub const DELETE: Endpoint<VolumeId, (), Volume> =
+    Endpoint::delete("/v1/projects/{project}/volumes/{volume}", "Delete an unused volume and its data");
+
+pub(crate) const ROUTES: &[Route] = &[LIST.route, DELETE.route];
+
+impl Api {
+    pub async fn volumes(&self) -> Result<Vec<Volume>, ClientError> {
+        self.call(LIST, &(), &()).await
+    }
+
+    pub async fn delete_volume(&self, id: &VolumeId) -> Result<Volume, ClientError> {
+        self.call(DELETE, id, &()).await
+    }
+}
 
 /// A persistent volume.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

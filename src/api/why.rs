@@ -5,8 +5,21 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::allocs::Alloc;
+use crate::client::{Api, ClientError};
+use crate::endpoint::Endpoint;
 use crate::plan::NodeRefusal;
 use crate::services::Service;
+
+pub const EXPLAIN: Endpoint<Workload, (), Why> = Endpoint::get(
+    "/v1/projects/{project}/services/{service}/why",
+    "Explain why a service isn't as its config asks",
+);
+
+impl Api {
+    pub async fn why(&self, service: &Workload) -> Result<Why, ClientError> {
+        self.call(EXPLAIN, service, &()).await
+    }
+}
 
 /// Explanation of a service's current state.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

@@ -223,6 +223,14 @@ macro_rules! number {
                 fmt::Display::fmt(&self.0, f)
             }
         }
+
+        impl FromStr for $name {
+            type Err = std::num::ParseIntError;
+
+            fn from_str(text: &str) -> Result<Self, Self::Err> {
+                text.parse().map(Self)
+            }
+        }
     };
 }
 

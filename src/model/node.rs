@@ -9,6 +9,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
+use crate::Term;
 use crate::keys::TlsKeyPin;
 use crate::limits::LABEL_CHARS_MAX;
 use crate::mesh::MeshPublicKey;
@@ -218,6 +219,17 @@ label_part! {
 pub fn parse_label(text: &str) -> Result<(LabelName, LabelValue), LabelError> {
     let (name, value) = text.split_once('=').ok_or(LabelError::Form)?;
     Ok((name.parse()?, value.parse()?))
+}
+
+/// The leader of the cluster, as one node sees it.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
+pub struct Leadership {
+    /// The current term.
+    pub term: Term,
+    /// Current leader, if known.
+    pub leader: Option<NodeId>,
+    /// True if this node leads and has applied all entries from before its term.
+    pub is_leading: bool,
 }
 
 #[cfg(test)]

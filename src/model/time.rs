@@ -108,6 +108,15 @@ pub mod optional_human {
     }
 }
 
+/// The wall clock was set.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ClockJump {
+    /// Time at which the jump was noticed, by the new clock.
+    pub at: Timestamp,
+    /// By how many milliseconds; negative: backwards.
+    pub by_ms: i64,
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

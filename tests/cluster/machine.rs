@@ -8,13 +8,13 @@ use std::sync::{Arc, Mutex};
 use mill_actors::kit::{ActorTree, Introspect, LifecycleState, TreeEnd};
 use mill_actors::node::{self, Settings};
 use mill_actors::plane;
-use mill_actors::raft::{PublishedState, Role};
+use mill_actors::raft::PublishedState;
 use mill_api::Api;
 use mill_api::client::ClientError;
 use mill_api::daemon::InitRequest;
 use mill_api::deploys::{Deploy, DeployRequest, DeployState};
 use mill_drivers::acme::FakeAcme;
-use mill_drivers::containers::{ContainerName, Containers as _};
+use mill_drivers::containers::Containers as _;
 use mill_drivers::disk::{Crash, FakeDisk};
 use mill_drivers::ingress::FakeIngress;
 use mill_drivers::logs::{FakeLogs, Logs as _};
@@ -25,7 +25,7 @@ use mill_drivers::node_drivers::{Fakes, NodeDriverSet};
 use mill_drivers::process::{self, Launcher, ProcessError};
 use mill_drivers::random::SeededRandom;
 use mill_fsm::{Alloc, Cluster};
-use mill_model::{Bytes, DeployId, Millicores, Phase, Resources, Timings};
+use mill_model::{Bytes, ContainerName, DeployId, Leadership, Millicores, Phase, Resources, Timings};
 use tempfile::TempDir;
 use tokio::sync::Notify;
 
@@ -287,7 +287,7 @@ impl TestNode {
     }
 
     /// Returns the daemon's Raft role.
-    pub(super) fn role(&self) -> Role {
+    pub(super) fn role(&self) -> Leadership {
         *self.daemon.as_ref().unwrap().published.role.borrow()
     }
 

@@ -5,10 +5,10 @@
 
 use mill_api::client::ClientError;
 use mill_api::deploys::Deploy;
-use mill_drivers::containers::{ContainerName, Script};
+use mill_drivers::containers::Script;
 use mill_drivers::disk::Fault;
 use mill_drivers::random::{Random as _, SeededRandom};
-use mill_model::{DeployId, Workload};
+use mill_model::{ContainerName, DeployId, Workload};
 
 use super::machine::{TestNode, WEB};
 use super::{ms, pass, secs};

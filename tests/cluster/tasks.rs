@@ -2,8 +2,7 @@
 
 use mill_api::tasks::{SpawnRequest, Task, TaskState};
 use mill_drivers::clock::Clock as _;
-use mill_drivers::containers::ContainerName;
-use mill_model::Incarnation;
+use mill_model::{ContainerName, Incarnation};
 
 use super::machine::TestNode;
 use super::{pass, secs, until};

@@ -1,8 +1,8 @@
 //! Tests the actions of a user and the automatic actions of a node.
 
 use mill_api::deploys::{DeployState, ServiceOutcome};
-use mill_drivers::containers::{ContainerName, Script};
-use mill_model::{Incarnation, Phase};
+use mill_drivers::containers::Script;
+use mill_model::{ContainerName, Incarnation, Phase};
 
 use super::machine::{TestNode, WEB};
 use super::{ms, pass, secs, until};

@@ -20,6 +20,7 @@ const ROWS: &[&[&str]] = &[
     &["mill-control"],
     &["mill-init"],
     &["mill-api", "mill-drivers", "mill-rpc"],
+    &["mill-views"],
     &["mill-actors", "mill-sim"],
     &["mill"],
     &["mill-tests", "mill-e2e"],

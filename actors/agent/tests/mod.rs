@@ -12,13 +12,14 @@ use std::time::Duration;
 
 use mill_alloc::{Assignment, Kind, LastReported};
 use mill_control::dispatch::Outcome;
-use mill_drivers::containers::{ContainerName, Script};
+use mill_drivers::containers::Script;
 use mill_drivers::node_drivers::Fakes;
 use mill_fsm::Cluster;
 use mill_model::ports::{Port, Protocol};
 use mill_model::spec::{ContainerSpec, HealthCheck, Probe, Stop};
 use mill_model::{
-    DeployId, Failure, Incarnation, Millicores, Phase, Resources, SpecHash, Timestamp, Timings, Workload,
+    ContainerName, DeployId, Failure, Incarnation, Millicores, Phase, Resources, SpecHash, Timestamp,
+    Timings, Workload,
 };
 use tokio::sync::watch;
 use tokio::time::Instant;

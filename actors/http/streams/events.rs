@@ -1,63 +1,122 @@
-//! Serves the events of the cluster: as a list, or with `follow` as a stream.
+//! Serves the events and the audit log of the cluster: as a list, or with `follow` as a stream.
+
+use std::ops::Range;
 
 use axum::Json;
-use axum::extract::{Extension, State};
 use axum::response::{IntoResponse as _, Response};
-use http::HeaderMap;
-use mill_api::events::{Event, EventQuery};
+use mill_api::audit::{self, AuditRecord};
+use mill_api::endpoint::{ListOrEvents, Payload};
+use mill_api::events::{self, Event, EventQuery};
 use mill_fsm::Cluster;
-use mill_model::Role;
 
-use super::{ClientDisconnect, EventSender, RetainedRange, answer, last_number};
-use crate::http::auth::Caller;
+use super::{ClientDisconnect, EventResponse, answer, last_number};
 use crate::http::backend::Backend;
-use crate::http::body::QueryParams;
-use crate::http::refusal::ErrorResponse;
-use crate::http::server::Server;
-use crate::http::views;
+use crate::http::router::{Answer, Call, Reply, Router};
 
-pub(in crate::http) async fn list_or_stream<B: Backend>(
-    State(server): State<Server<B>>,
-    Extension(caller): Extension<Caller>,
-    headers: HeaderMap,
-    QueryParams(query): QueryParams<EventQuery>,
-) -> Result<Response, ErrorResponse> {
-    let after = last_number(&headers)?.or(query.since_id).unwrap_or_default();
-    Ok(match query.follow {
-        false => Json(after_id(&server.cluster().visible_to(&caller.role), after)).into_response(),
-        true => {
-            let role = caller.role.clone();
-            answer(server.keeping(caller), |out| follow(server, role, after, out))
-        }
-    })
+pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {
+    router
+        .serve(events::LIST, list_or_follow::<B, Event>)
+        .serve(audit::LIST, list_or_follow::<B, AuditRecord>);
 }
 
-/// The events after one; all that are kept if that one isn't any more.
-fn after_id(cluster: &Cluster, after: u64) -> Vec<Event> {
-    let kept = cluster.events.iter().filter(|event| event.id > after);
-    kept.map(|event| views::events::event(cluster, event)).collect()
+/// An item of a list that the state keeps for a while. The numbers of its items count up.
+trait NumberedItem: Payload + Sync {
+    fn number(&self) -> u64;
+
+    /// Returns the numbers from the first that is kept, or would be, to the one that comes next.
+    fn kept(cluster: &Cluster) -> Range<u64>;
+
+    /// Returns the items after one; all that are kept if that one isn't any more.
+    fn after(cluster: &Cluster, after: u64) -> Vec<Self>;
 }
 
-async fn follow<B: Backend>(
-    server: Server<B>,
-    role: Role,
-    mut after: u64,
-    out: EventSender,
-) -> Result<(), ClientDisconnect> {
-    let mut published = server.published.cluster.subscribe();
-    loop {
-        let cluster = published.borrow_and_update().visible_to(&role);
-        let kept = RetainedRange { first: cluster.oldest_event(), next: cluster.next_event() };
-        if let Some(message) = kept.lacks(after) {
-            out.reset(&after, Some(kept.first), message).await?;
-            after = kept.first.saturating_sub(1);
+impl NumberedItem for Event {
+    fn number(&self) -> u64 {
+        self.id
+    }
+
+    fn kept(cluster: &Cluster) -> Range<u64> {
+        cluster.oldest_event()..cluster.next_event()
+    }
+
+    fn after(cluster: &Cluster, after: u64) -> Vec<Self> {
+        let kept = cluster.events.iter().filter(|event| event.id > after);
+        kept.map(|event| mill_views::events::event(cluster, event)).collect()
+    }
+}
+
+impl NumberedItem for AuditRecord {
+    fn number(&self) -> u64 {
+        self.id
+    }
+
+    fn kept(cluster: &Cluster) -> Range<u64> {
+        let next = cluster.next_audit();
+        cluster.audit.front().map_or(next, |record| record.id)..next
+    }
+
+    fn after(cluster: &Cluster, after: u64) -> Vec<Self> {
+        let record = |record: &mill_fsm::AuditRecord| Self {
+            id: record.id,
+            at: record.at,
+            token: record.author.token.clone(),
+            from: record.author.from.clone(),
+            what: record.author.what.clone(),
+            made: Some(record.made.clone()).filter(|made| !made.is_empty()),
+        };
+        cluster.audit_after(after).map(record).collect()
+    }
+}
+
+enum Listing<T> {
+    List(Vec<T>),
+    Events(EventResponse<T>),
+}
+
+impl<T: Payload> Reply<ListOrEvents<T>> for Listing<T> {
+    fn into_reply(self) -> Response {
+        match self {
+            Self::List(items) => Json(items).into_response(),
+            Self::Events(events) => events.0,
         }
-        for event in after_id(&cluster, after) {
-            after = event.id;
-            out.item(&event.id.to_string(), &event).await?;
+    }
+}
+
+async fn list_or_follow<B: Backend, T: NumberedItem>(call: Call<B>, query: EventQuery) -> Answer<Listing<T>> {
+    let mut after = last_number(&call.head.headers)?.or(query.since_id).unwrap_or_default();
+    if !query.follow {
+        return Ok(Listing::List(T::after(&call.cluster, after)));
+    }
+    let (role, mut published) = (call.caller.role.clone(), call.server.published.cluster.subscribe());
+    Ok(Listing::Events(answer(call.server, call.caller, |out| async move {
+        loop {
+            let cluster = published.borrow_and_update().visible_to(&role);
+            let kept = T::kept(&cluster);
+            if let Some(message) = gap(&kept, after) {
+                out.reset(&after, Some(kept.start), message).await?;
+                after = kept.start.saturating_sub(1);
+            }
+            for item in T::after(&cluster, after) {
+                out.item(&item.number().to_string(), &item).await?;
+            }
+            // Those that the caller may not see are no gap when they are forgotten.
+            after = after.max(kept.end.saturating_sub(1));
+            published.changed().await.map_err(|_| ClientDisconnect)?;
         }
-        // Those that it may not see are no gap when they are forgotten.
-        after = after.max(kept.next.saturating_sub(1));
-        published.changed().await.map_err(|_| ClientDisconnect)?;
+    })))
+}
+
+/// Returns a message if a client that knows all items up to `after` misses some, or knows items that never existed.
+fn gap(kept: &Range<u64>, after: u64) -> Option<String> {
+    let (first, last) = (kept.start, kept.end.saturating_sub(1));
+    match after {
+        0 => None,
+        _ if after.saturating_add(1) < first => {
+            Some(format!("what happened between {after} and {first} is forgotten; it goes on from there"))
+        }
+        _ if after >= kept.end => Some(format!(
+            "{after} is no number of this cluster, which has come to {last}; it goes on from {first}"
+        )),
+        _ => None,
     }
 }

@@ -14,43 +14,40 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::extract::ws::{Message, WebSocket, WebSocketUpgrade};
-use axum::extract::{Extension, FromRequest as _, Request, State};
+use axum::extract::{FromRequest as _, Request};
 use axum::response::Response;
 use bytes::Bytes;
-use mill_api::exec::{ERRORS, ExecAsk, ExecTold, INPUT, OUTPUT, PROTOCOL, TerminalSize, message};
+use mill_api::exec::{self, ERRORS, ExecAsk, ExecTold, INPUT, OUTPUT, PROTOCOL, TerminalSize, message};
 use mill_api::names::{NameIndex, Target};
 use mill_api::{ApiError, Code};
 use mill_drivers::containers::{
-    ContainerError, ContainerName, Containers as _, ExecControl, ExecHandle, ExecRequest, ExecSession, Input,
-    Output, Size,
+    ContainerError, Containers as _, ExecControl, ExecHandle, ExecRequest, ExecSession, Input, Output, Size,
 };
 use mill_fsm::{Alloc, Cluster, Command};
 use mill_model::limits::{EXEC_CHUNK_BYTES, EXEC_MESSAGE_BYTES_MAX, EXEC_SESSIONS_MAX, EXEC_WINDOW_BYTES};
-use mill_model::{AllocId, ExecErrorKind};
+use mill_model::{AllocId, ContainerName, ExecErrorKind};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 use tokio::time::{Instant, interval, sleep_until, timeout};
 
-use crate::http::auth::{Caller, VisibleCluster};
 use crate::http::backend::Backend;
-use crate::http::body::PathParams;
-use crate::http::refusal::ErrorResponse;
+use crate::http::caller::Caller;
+use crate::http::router::{Answer, Call, Router};
 use crate::http::server::Server;
+
+pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {
+    router.serve(exec::OPEN, open);
+}
 
 /// Typed on a terminal where the input ends. The first Ctrl-D may only complete a line that has no end yet.
 const TERMINAL_INPUT_END: &[u8] = b"\x04\x04";
 
-pub(in crate::http) async fn open<B: Backend>(
-    State(server): State<Server<B>>,
-    Extension(caller): Extension<Caller>,
-    VisibleCluster(cluster): VisibleCluster,
-    PathParams(name): PathParams<String>,
-    request: Request,
-) -> Result<Response, ErrorResponse> {
+async fn open<B: Backend>(Call { server, caller, cluster, head }: Call<B>, name: String) -> Answer<Response> {
+    let request = Request::from_parts(head, axum::body::Body::empty());
     let alloc = alloc(&server, &cluster, &name)?;
     caller.may_deploy(&alloc.workload.project)?;
     if server.is_elsewhere(&cluster, alloc) && !caller.is_passed_on {
-        return Ok(server.pass_on(&caller, alloc.node, request).await?);
+        return server.pass_on(&caller, alloc.node, request).await;
     }
     let container = ContainerName { alloc: alloc.id.clone(), incarnation: alloc.status.incarnation };
     let upgrade = WebSocketUpgrade::from_request(request, &()).await.map_err(|rejected| {
@@ -264,7 +261,7 @@ impl Parts {
         let mut outcome: Option<(Outcome, Instant)> = None;
         let mut pings = interval(timings.api_keepalive);
         let mut leaving = pin!(server.leaving.cancelled());
-        let mut over = pin!(caller.over(server.clone()));
+        let mut over = pin!(super::access_ends(caller, server.clone()));
         let last = loop {
             if let Some((outcome, _)) = outcome.take_if(|_| !writes && !errs) {
                 break last_word(outcome);

@@ -4,13 +4,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::extract::{Extension, State};
-use axum::response::Response;
 use futures::StreamExt as _;
 use futures::stream::BoxStream;
+use http::HeaderValue;
 use http::header::{ACCEPT, CONTENT_TYPE};
-use http::{HeaderMap, HeaderValue};
-use mill_api::logs::{LogChunk, LogLine, LogQuery, LogStream};
+use mill_api::logs::{self, LogChunk, LogLine, LogQuery, LogStream};
 use mill_api::names::{NameIndex, Target};
 use mill_api::sse::BYTES_CONTENT_TYPE;
 use mill_api::{ApiError, Code};
@@ -22,12 +20,15 @@ use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
 use super::merge::{Cursor, Merge};
-use super::{ClientDisconnect, EventSender, answer, elsewhere, last_event_id};
-use crate::http::auth::{Caller, VisibleCluster};
+use super::{ClientDisconnect, EventResponse, EventSender, answer, elsewhere, last_event_id};
 use crate::http::backend::Backend;
-use crate::http::body::QueryParams;
-use crate::http::refusal::ErrorResponse;
+use crate::http::caller::Caller;
+use crate::http::router::{Answer, Call, Router};
 use crate::http::server::Server;
+
+pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {
+    router.serve(logs::FOLLOW, stream);
+}
 
 /// The last lines that a run of an alloc wrote, cut for a terminal. Nothing if they can't be had: they only add to what
 /// is told.
@@ -70,13 +71,10 @@ fn cut(line: &str) -> String {
     }
 }
 
-pub(in crate::http) async fn stream<B: Backend>(
-    State(server): State<Server<B>>,
-    Extension(caller): Extension<Caller>,
-    VisibleCluster(cluster): VisibleCluster,
-    headers: HeaderMap,
-    QueryParams(query): QueryParams<LogQuery>,
-) -> Result<Response, ErrorResponse> {
+async fn stream<B: Backend>(
+    Call { server, caller, cluster, head }: Call<B>,
+    query: LogQuery,
+) -> Answer<EventResponse<LogLine>> {
     let view = server.view(&cluster);
     // What has no log isn't meant, unless nothing else has the name.
     let known = NameIndex { nodes: vec![], deploys: vec![], ..view.known() };
@@ -88,18 +86,17 @@ pub(in crate::http) async fn stream<B: Backend>(
         target @ (Target::Node(_) | Target::Deploy(_)) => {
             return Err(ApiError::new(Code::BadRequest, format!("{target} has no log"))
                 .because("services, tasks, allocs and projects have one")
-                .hint("`mill services` lists them; `mill inspect` shows what is known of a node or deploy")
-                .into());
+                .hint("`mill services` lists them; `mill inspect` shows what is known of a node or deploy"));
         }
     };
     if query.lossless {
         may_hold_up(&cluster, &whose, &caller)?;
     }
-    let from = last_event_id(&headers).map(cursor).transpose()?;
+    let from = last_event_id(&head.headers).map(cursor).transpose()?;
     let is_passed_on = caller.is_passed_on;
-    let accepted = headers.get(ACCEPT).and_then(|accepted| accepted.to_str().ok());
+    let accepted = head.headers.get(ACCEPT).and_then(|accepted| accepted.to_str().ok());
     let in_bytes = accepted.is_some_and(|accepted| accepted.contains(BYTES_CONTENT_TYPE));
-    let mut response = answer(server.keeping(caller), |out| {
+    let mut response = answer(server.clone(), caller, |out| {
         // What was, doesn't go on.
         let query = LogQuery { follow: query.follow && !query.previous, ..query };
         let merge = match &whose {
@@ -125,7 +122,7 @@ pub(in crate::http) async fn stream<B: Backend>(
         reading.run()
     });
     if in_bytes {
-        response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(BYTES_CONTENT_TYPE));
+        response.0.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(BYTES_CONTENT_TYPE));
     }
     Ok(response)
 }
@@ -180,7 +177,7 @@ struct Reading<B> {
 
 /// Sends output in the representation that the client accepts.
 struct OutputSender {
-    events: EventSender,
+    events: EventSender<LogLine>,
     in_bytes: bool,
 }
 

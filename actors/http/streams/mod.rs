@@ -4,9 +4,8 @@
 //!
 //! A stream's producer runs inside the answer's body, and only when the connection takes bytes: a slow client holds up
 //! its own producer, a few items wait for it, and when it takes nothing for `Timings::api_stalled_after` the connection
-//! is cut ([`super::connection`]). Nothing is spawned, so nothing outlives the connection.
+//! is cut (`transport::connection`). Nothing is spawned, so nothing outlives the connection.
 
-pub(super) mod audit;
 mod elsewhere;
 pub(super) mod events;
 pub(super) mod exec;
@@ -15,7 +14,8 @@ mod merge;
 pub(super) mod progress;
 
 use std::convert::Infallible;
-use std::pin::Pin;
+use std::marker::PhantomData;
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::Body;
@@ -24,28 +24,34 @@ use bytes::Bytes;
 use futures::{Stream, StreamExt as _, stream};
 use http::HeaderMap;
 use http::header::{CACHE_CONTROL, CONTENT_TYPE};
+use mill_api::endpoint::Events;
 use mill_api::sse::Reset;
 use mill_api::{ApiError, Code, sse};
+use mill_fsm::Cluster;
 use serde::Serialize;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
-use tokio_util::sync::CancellationToken;
+
+use super::backend::Backend;
+use super::caller::Caller;
+use super::router::Reply;
+use super::server::Server;
 
 /// Items that wait for a client: enough to fill a packet, few enough that a slow client costs nothing.
 const WAITING_MAX: usize = 16;
 
 /// Channel into which a producer puts its items.
-#[derive(Clone)]
-pub(super) struct EventSender {
+pub(super) struct EventSender<T> {
     sender: mpsc::Sender<Bytes>,
+    item: PhantomData<fn(T)>,
 }
 
 /// The client is gone, or the daemon is about to be: the producer should return.
 pub(super) struct ClientDisconnect;
 
-impl EventSender {
+impl<T: Serialize> EventSender<T> {
     /// Sends an item under its id.
-    pub(super) async fn item(&self, id: &str, item: &impl Serialize) -> Result<(), ClientDisconnect> {
+    pub(super) async fn item(&self, id: &str, item: &T) -> Result<(), ClientDisconnect> {
         self.encoded(sse::item(id, item)).await
     }
 
@@ -53,7 +59,7 @@ impl EventSender {
     pub(super) async fn item_with_bytes(
         &self,
         id: &str,
-        item: &impl Serialize,
+        item: &T,
         bytes: &[u8],
     ) -> Result<(), ClientDisconnect> {
         self.encoded(sse::item_with_bytes(id, item, bytes)).await
@@ -96,29 +102,33 @@ impl EventSender {
     }
 }
 
-/// Keepalive interval and end conditions of a stream.
-pub(super) struct StreamOptions {
-    /// Interval between keepalive messages.
-    pub(super) every: Duration,
-    /// Fired when the daemon is about to end: the stream is cut, and its client comes back to the next daemon.
-    pub(super) leaving: CancellationToken,
-    /// Future that resolves when the caller may no longer see the stream, with the reason.
-    pub(super) over: Pin<Box<dyn Future<Output = ApiError> + Send>>,
+/// An answer of server-sent events, each with a `T`.
+pub(super) struct EventResponse<T>(pub(super) Response, PhantomData<T>);
+
+impl<T: 'static> Reply<Events<T>> for EventResponse<T> {
+    fn into_reply(self) -> Response {
+        self.0
+    }
 }
 
-/// An answer that `produce` writes as it goes.
-pub(super) fn answer<F>(keeping: StreamOptions, produce: impl FnOnce(EventSender) -> F) -> Response
+/// Returns an answer that `produce` writes as it goes. It is cut when the daemon is about to end, so that its client comes
+/// back to the next one.
+pub(super) fn answer<B: Backend, T: Serialize + 'static, F>(
+    server: Server<B>,
+    caller: Caller,
+    produce: impl FnOnce(EventSender<T>) -> F,
+) -> EventResponse<T>
 where
     F: Future<Output = Result<(), ClientDisconnect>> + Send + 'static,
 {
     let (sender, receiver) = mpsc::channel(WAITING_MAX);
-    let out = EventSender { sender };
-    let producer = produce(out.clone());
-    let StreamOptions { every, leaving, over } = keeping;
+    let producer = produce(EventSender { sender: sender.clone(), item: PhantomData });
+    let out = EventSender::<T> { sender, item: PhantomData };
+    let (every, leaving) = (server.timings.api_keepalive, server.leaving.clone());
     let producer = async move {
         tokio::select! {
             () = leaving.cancelled() => {}
-            refused = over => drop(out.fail(&refused).await),
+            refused = access_ends(caller, server) => drop(out.fail(&refused).await),
             _ = producer => {}
         }
     };
@@ -128,7 +138,33 @@ where
     let headers = response.headers_mut();
     headers.insert(CONTENT_TYPE, http::HeaderValue::from_static(sse::CONTENT_TYPE));
     headers.insert(CACHE_CONTROL, http::HeaderValue::from_static("no-store"));
-    response
+    EventResponse(response, PhantomData)
+}
+
+/// Returns the refusal once the caller's token has expired or was revoked.
+async fn access_ends<B: Backend>(caller: Caller, server: Server<B>) -> ApiError {
+    let refused =
+        |why: &str| ApiError::new(Code::Unauthorized, "the request isn't authorized any more").because(why);
+    let Some(token) = caller.token else { return std::future::pending().await };
+    let mut published = server.published.cluster.subscribe();
+    let is_gone = |cluster: &Arc<Cluster>| !cluster.tokens.values().any(|known| known.id == token);
+    let revoked = async {
+        // The state is no longer published. The daemon is ending, and reports that itcaller.
+        if published.wait_for(is_gone).await.is_err() {
+            std::future::pending::<()>().await;
+        }
+    };
+    let expiry = async {
+        let Some(end) = caller.expires_at else { return std::future::pending().await };
+        // A wall clock that was set meanwhile is looked at anew.
+        while server.now() < end {
+            tokio::time::sleep(end.since(server.now()).min(server.timings.collect_every)).await;
+        }
+    };
+    tokio::select! {
+        () = revoked => refused("its token was revoked"),
+        () = expiry => refused("its token has expired"),
+    }
 }
 
 /// Returns the items of `items` while `producer` runs, and the remaining ones after it has ended.
@@ -168,33 +204,4 @@ pub(super) fn last_number(headers: &HeaderMap) -> Result<Option<u64>, ApiError> 
         })
     };
     last_event_id(headers).map(number).transpose()
-}
-
-/// A list that is kept for a while, whose items have numbers that count up.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct RetainedRange {
-    /// The number of the first that is kept, or would be.
-    pub(super) first: u64,
-    /// The number that comes next.
-    pub(super) next: u64,
-}
-
-impl RetainedRange {
-    /// Returns a message if a client that knows all events up to `after` misses some, or knows events that never
-    /// existed. `None` for a client that knows none.
-    pub(super) fn lacks(self, after: u64) -> Option<String> {
-        match after {
-            0 => None,
-            _ if after.saturating_add(1) < self.first => Some(format!(
-                "what happened between {after} and {} is forgotten; it goes on from there",
-                self.first
-            )),
-            _ if after >= self.next => Some(format!(
-                "{after} is no number of this cluster, which has come to {}; it goes on from {}",
-                self.next.saturating_sub(1),
-                self.first
-            )),
-            _ => None,
-        }
-    }
 }

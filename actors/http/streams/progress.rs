@@ -3,39 +3,36 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use axum::extract::{Extension, State};
-use axum::response::Response;
-use http::HeaderMap;
 use mill_api::plan::NodeRefusal;
 use mill_api::{Progress, Pulling, Step};
 use mill_control::leader::{ahead, explain};
 use mill_control::prefetch::PrefetchState;
 use mill_fsm::{Alloc, Cluster, Deploy, StepState};
-use mill_model::{AllocStatus, DeployId, Ended, Failure, NodeName, Phase, Workload, WorkloadName};
+use mill_model::{
+    AllocStatus, DeployId, Ended, Failure, Incarnation, NodeName, Phase, Workload, WorkloadName,
+};
+use mill_views::{PrefetchView, node_name, node_refusals};
 use tokio::time::Instant;
 
-use super::{ClientDisconnect, EventSender, answer, last_number};
-use crate::http::auth::{Caller, VisibleCluster};
+use super::logs::tail;
+use super::{ClientDisconnect, EventResponse, EventSender, answer, last_number};
 use crate::http::backend::Backend;
-use crate::http::body::PathParams;
-use crate::http::reads::add_tail;
-use crate::http::refusal::{ErrorResponse, no_such_deploy};
+use crate::http::lookup;
+use crate::http::refusal::no_such_deploy;
+use crate::http::router::{Answer, Call, Router};
 use crate::http::server::Server;
-use crate::http::views::{PrefetchView, node_name, node_refusals, progress};
 
-pub(in crate::http) async fn stream<B: Backend>(
-    State(server): State<Server<B>>,
-    Extension(caller): Extension<Caller>,
-    VisibleCluster(cluster): VisibleCluster,
-    headers: HeaderMap,
-    PathParams(id): PathParams<DeployId>,
-) -> Result<Response, ErrorResponse> {
-    if !cluster.deploys.contains_key(&id) {
-        return Err(no_such_deploy(id).into());
-    }
-    let last = last_number(&headers)?.unwrap_or_default();
-    let keeping = server.keeping(caller);
-    Ok(answer(keeping, |out| {
+pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {
+    router.serve(mill_api::progress::FOLLOW, stream);
+}
+
+async fn stream<B: Backend>(
+    Call { server, caller, cluster, head }: Call<B>,
+    id: DeployId,
+) -> Answer<EventResponse<Progress>> {
+    lookup::deploy(&cluster, id)?;
+    let last = last_number(&head.headers)?.unwrap_or_default();
+    Ok(answer(server.clone(), caller, |out| {
         let (pulls, unplaced) = (BTreeMap::new(), BTreeMap::new());
         let watch = Watch { server, id, last, pulls, pulls_due: Instant::now(), unplaced, out };
         watch.run()
@@ -64,7 +61,7 @@ struct Watch<B> {
     pulls_due: Instant,
     /// Last report about services for which no node has enough space.
     unplaced: BTreeMap<WorkloadName, Vec<NodeRefusal>>,
-    out: EventSender,
+    out: EventSender<Progress>,
 }
 
 impl<B: Backend> Watch<B> {
@@ -93,16 +90,17 @@ impl<B: Backend> Watch<B> {
     }
 
     async fn tell_events(&mut self, cluster: &Cluster, deploy: &Deploy) -> Result<(), ClientDisconnect> {
-        let told: Vec<Progress> = match progress::events(cluster, deploy, self.last) {
-            Some(events) => {
-                events.into_iter().filter_map(|event| progress::told(cluster, deploy, event)).collect()
-            }
+        let told: Vec<Progress> = match mill_views::progress::events(cluster, deploy, self.last) {
+            Some(events) => events
+                .into_iter()
+                .filter_map(|event| mill_views::progress::told(cluster, deploy, event))
+                .collect(),
             None => {
                 if self.last > 0 {
                     let message = "some of what happened is forgotten; this is how it stands".to_owned();
                     self.out.reset(&self.last, None, message).await?;
                 }
-                progress::as_it_stands(cluster, deploy)
+                mill_views::progress::as_it_stands(cluster, deploy)
             }
         };
         for mut progress in told {
@@ -256,4 +254,14 @@ fn pulling<'a>(cluster: &'a Cluster, deploy: &'a Deploy) -> impl Iterator<Item =
     let mine =
         deploy.steps.keys().flat_map(move |name| cluster.allocs_of(&workload(name)).collect::<Vec<_>>());
     mine.filter(|alloc| alloc.deploy == deploy.id && alloc.status.phase == Phase::Pulling)
+}
+
+/// Adds the last log lines to news of a failure.
+pub(in crate::http) async fn add_tail<B: Backend>(server: &Server<B>, progress: &mut Progress) {
+    use mill_api::Step::{Failed, NotYetHealthy};
+    if let (Some(alloc), Failed { attempt, log_tail, .. } | NotYetHealthy { attempt, log_tail, .. }) =
+        (&progress.alloc, &mut progress.step)
+    {
+        *log_tail = tail(server, alloc, Some(Incarnation(*attempt))).await;
+    }
 }

@@ -9,11 +9,11 @@ use mill_fsm::DeployKind;
 use mill_model::spec::UpdateOrder;
 use mill_model::{DeployId, Failure, ImageRef, NodeName, ServiceSpec};
 use mill_scheduler::ReplicaFailure;
+use mill_views::LocalStatus;
 
 use super::streaming::{next, rest, said};
 use super::test_api::TestApi;
 use super::world::{World, after, project, service, workload};
-use crate::http::LocalStatus;
 
 fn node() -> NodeName {
     "node-1".parse().unwrap()
@@ -48,7 +48,7 @@ fn fetching(image: &str, deploy: DeployId, state: PrefetchState, bytes_done: Opt
     let pull = bytes_done.map(|done| Pull { layers: vec![layer(done)], trouble: None });
     let fetched = PrefetchReport::from([(image.clone(), PrefetchStatus { deploy, state })]);
     LocalStatus {
-        pulls: pull.map(|pull| (image.untagged(), pull)).into_iter().collect(),
+        pulls: pull.map(|pull| (image.untagged(), crate::http::pulling(&pull))).into_iter().collect(),
         ahead: [(node(), fetched)].into(),
         ..LocalStatus::default()
     }

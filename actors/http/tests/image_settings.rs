@@ -4,10 +4,9 @@ use std::collections::BTreeMap;
 
 use mill_api::deploys::DeployRequest;
 use mill_api::{ClientError, Code};
-use mill_drivers::containers::ContainerName;
 use mill_drivers::images::{ImageConfig, ImageHealthCheck, PullError};
 use mill_model::spec::{HealthCheck, Probe};
-use mill_model::{Incarnation, Template};
+use mill_model::{ContainerName, Incarnation, Template};
 
 use super::test_api::TestApi;
 use super::world::{World, workload};

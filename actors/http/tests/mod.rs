@@ -2,7 +2,7 @@
 //! commands.
 
 mod test_api;
-pub(in crate::http) mod world;
+mod world;
 
 mod access;
 mod ahead;
@@ -24,4 +24,5 @@ mod streaming;
 mod table;
 mod tasks;
 mod town;
+mod views;
 mod writing;

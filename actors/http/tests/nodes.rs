@@ -12,12 +12,12 @@ use mill_api::{ApiError, ClientError, Code};
 use mill_fsm::level::{JOIN_USES, LEVEL};
 use mill_fsm::{Admission, Command};
 use mill_model::{Labels, MeshPublicKey, NodeId, NodeName, Resources, RoleName, Roles, Timestamp, Timings};
+use mill_views::LocalStatus;
 
 use super::test_api::TestApi;
 use super::town::Town;
 use super::world::{World, token, workload};
 use crate::examples::facts;
-use crate::http::backend::LocalStatus;
 
 fn refused<T: std::fmt::Debug>(answer: Result<T, ClientError>) -> ApiError {
     match answer.unwrap_err() {

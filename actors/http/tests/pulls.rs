@@ -10,11 +10,11 @@ use mill_api::progress::{Progress, Step};
 use mill_drivers::images::{Layer, Progress as Pull};
 use mill_fsm::DeployKind;
 use mill_model::{Bytes, Ended, Failure, Incarnation, Millicores, Phase};
+use mill_views::LocalStatus;
 
 use super::streaming::{next, rest, said};
 use super::test_api::TestApi;
 use super::world::{World, project, service, workload};
-use crate::http::LocalStatus;
 
 /// A node that fetches `web:1`: of two layers one is here, and so many bytes of the other.
 fn fetching(done: u64, trouble: Option<&str>) -> LocalStatus {
@@ -23,7 +23,7 @@ fn fetching(done: u64, trouble: Option<&str>) -> LocalStatus {
     let coming = Layer { digest, bytes_done: done, bytes_total: 60, unpacked: false };
     let progress = Pull { layers: vec![here, coming], trouble: trouble.map(str::to_owned) };
     let image = "web:1".parse::<mill_model::ImageRef>().unwrap().untagged();
-    LocalStatus { pulls: [(image, progress)].into(), ..LocalStatus::default() }
+    LocalStatus { pulls: [(image, crate::http::pulling(&progress))].into(), ..LocalStatus::default() }
 }
 
 fn is_pulling(world: &mut World) -> bool {

@@ -9,11 +9,13 @@ use http_body_util::BodyExt as _;
 use mill_api::access::Access;
 use mill_api::client::StreamEvent;
 use mill_api::deploys::DeployRequest;
-use mill_api::paths::{self, ROUTES, Route};
+use mill_api::endpoint::Route;
 use mill_api::tasks::SpawnRequest;
 use mill_api::tokens::CreateToken;
 use mill_api::trust::{Fingerprint, SERVER_NAME};
-use mill_api::{ApiError, ClientError, Code};
+use mill_api::{
+    ApiError, ClientError, Code, deploys, exec, inspect, logs, nodes, paths, plan, status, table, tasks,
+};
 use mill_model::limits::{AUTH_FAILURES_FREE, TOKEN_REQUESTS_BURST};
 use mill_model::{Role, RoleName, Timestamp, Timings};
 
@@ -32,21 +34,18 @@ enum About {
 }
 
 fn about(route: &Route) -> About {
+    let said = [plan::PLAN.route, deploys::DEPLOY.route, tasks::SPAWN.route];
+    let found = [inspect::GET.route, logs::FOLLOW.route, exec::OPEN.route];
     match route.path {
-        paths::PLAN | paths::DEPLOYS => About::Said,
-        paths::TASKS if route.is_write() => About::Said,
-        paths::TASK | paths::KILL | paths::SIGNAL => About::Found,
-        paths::DEPLOY | paths::PROGRESS | paths::CANCEL | paths::INSPECT | paths::LOGS | paths::EXEC => {
-            About::Found
-        }
-        path if path.contains("{project}") => About::Said,
+        path if said.contains(route) || path.contains("{project}") => About::Said,
+        path if found.contains(route) || path.contains("{task}") || path.contains("{id}") => About::Found,
         _ => About::None,
     }
 }
 
 #[tokio::test]
 async fn every_role_is_held_to_the_table_at_every_route() {
-    for route in &ROUTES {
+    for route in table::routes() {
         // One of its own, since some of them undo what others are about.
         let town = Town::new().await;
         for (name, role, token) in roles() {
@@ -71,9 +70,9 @@ async fn every_role_is_held_to_the_table_at_every_route() {
                 let why = error.reason.as_deref().unwrap();
                 let other = format!("this is about `{target}`");
                 let told = why.contains(&other) || why.ends_with(route.access.who());
-                assert!(route.is_local() || told, "{cell}");
+                assert!(route.access == Access::Local || told, "{cell}");
                 let way = error.hint.is_some_and(|hint| hint.contains("mill token create"));
-                assert!(route.is_local() || way, "{cell}");
+                assert!(route.access == Access::Local || way, "{cell}");
             }
         }
         let (path, body) = town.request(route, "shop");
@@ -91,13 +90,13 @@ async fn every_role_is_held_to_the_table_at_every_route() {
 #[tokio::test]
 async fn consistent_read_needs_a_token_on_every_route() {
     let town = Town::new().await;
-    for route in ROUTES.iter().filter(|route| !route.is_write()) {
+    for route in table::routes().filter(|route| !route.is_write()) {
         let (path, body) = town.request(route, "shop");
         let path = paths::with_word(&path, paths::CONSISTENT);
         let (status, _, text) = town.ask(None, route.method, &path, &body).await;
         assert_eq!(status, StatusCode::UNAUTHORIZED, "{path}: {text}");
     }
-    let member = paths::fill(paths::MEMBER, &["7"]);
+    let member = nodes::MEMBER.target(&mill_model::NodeId(7), &());
     let consistent = paths::with_word(&member, paths::CONSISTENT);
     let (_, _, text) = town.ask(Some(&secret(99)), "GET", &consistent, "").await;
     let refused: ApiError = serde_json::from_str(&text).unwrap();
@@ -115,8 +114,8 @@ async fn a_deployer_of_one_project_reads_no_word_of_another() {
     let town = Town::new().await;
     let held = secret(22);
     // What describes the API knows no cluster; its examples have names of their own.
-    let tells = |route: &&Route| route.access == Access::See && route.path != paths::OPENAPI;
-    for route in ROUTES.iter().filter(tells) {
+    let tells = |route: &&Route| route.access == Access::See && **route != status::OPENAPI.route;
+    for route in table::routes().filter(tells) {
         let (path, body) = town.request(route, "shop");
         let (status, _, text) = town.ask(Some(&held), route.method, &path, &body).await;
         assert!(status.is_success(), "{path}: {status} {text}");

@@ -1,11 +1,14 @@
-//! The table of routes (`mill_api::paths::ROUTES`) is what is served: all of it and nothing else.
+//! The table of routes is what is served: all of it and nothing else.
 
-use mill_api::paths::{ROUTES, fill};
+use std::collections::BTreeSet;
+
+use mill_api::table;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::UnixStream;
 
-use super::test_api::TestApi;
+use super::test_api::{Fake, TestApi};
 use super::world::World;
+use crate::http::resources::router;
 
 async fn answer(room: &TestApi, method: &str, path: &str) -> String {
     let mut stream = UnixStream::connect(room.socket()).await.unwrap();
@@ -18,16 +21,11 @@ async fn answer(room: &TestApi, method: &str, path: &str) -> String {
 }
 
 #[tokio::test]
-async fn every_route_of_the_table_is_served() {
+async fn unknown_paths_and_methods_are_refused_in_words_and_head_has_no_body() {
     let room = TestApi::new(World::new()).await;
-    for route in ROUTES {
-        let text = answer(&room, route.method, &fill(route.path, &["nothing", "nothing"])).await;
-        assert!(text.starts_with("HTTP/1.1 "), "{route:?}: {text}");
-        assert!(
-            !text.starts_with("HTTP/1.1 405 ") && !text.contains("there is no route"),
-            "{route:?}: {text}"
-        );
-    }
+    let text = answer(&room, "HEAD", "/v1/nodes").await;
+    assert!(text.starts_with("HTTP/1.1 200 ") && text.ends_with("\r\n\r\n"), "{text}");
+    assert!(text.contains("content-length: ") && !text.contains("content-length: 0"), "{text}");
     let text = answer(&room, "GET", "/v1/statsu").await;
     assert!(text.contains("there is no route"), "what isn't served says so: {text}");
     let text = answer(&room, "DELETE", "/v1/status").await;
@@ -36,11 +34,7 @@ async fn every_route_of_the_table_is_served() {
 }
 
 #[test]
-fn every_route_that_is_served_is_in_the_table() {
-    let routes = include_str!("../routes.rs");
-    let lines = routes.lines().filter(|line| line.trim_start().starts_with(".route(paths::"));
-    let methods = |line: &str| {
-        ["get(", "post(", "put(", "delete("].iter().map(|method| line.matches(method).count()).sum::<usize>()
-    };
-    assert_eq!(lines.map(methods).sum::<usize>(), ROUTES.len());
+fn router_has_a_handler_for_each_route_of_the_table_and_no_other() {
+    let declared: BTreeSet<_> = table::routes().map(|route| (route.method, route.path)).collect();
+    assert_eq!(router::<Fake>().routes().collect::<BTreeSet<_>>(), declared);
 }

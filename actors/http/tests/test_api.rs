@@ -22,13 +22,14 @@ use mill_fsm::Command;
 use mill_model::isolation::RefusedAttempts;
 use mill_model::traffic::{IngressTraffic, Traffic};
 use mill_model::{AllocId, Bytes, Digest, Incarnation, Timestamp, Timings, VolumeId, Workload};
+use mill_views::LocalStatus;
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 use serde_json::Value;
 use tempfile::TempDir;
 use tokio::sync::watch;
 
 use super::world::{World, leading, token};
-use crate::http::backend::{Backend, DiskUse, LocalStatus};
+use crate::http::backend::{Backend, DiskUse};
 use crate::http::{Args, DaemonInfo, Http, InternodeListener, Member, Msg};
 use crate::kit::{Actor, ActorContext, ActorInfo, ActorTree, Crash, Introspect};
 use crate::raft;

@@ -7,7 +7,8 @@ use std::sync::Arc;
 use http::StatusCode;
 use http_body_util::BodyExt as _;
 use mill_api::deploys::DeployRequest;
-use mill_api::paths::{self, Route, fill};
+use mill_api::endpoint::Route;
+use mill_api::paths::fill;
 use mill_api::token::{SECRET_BYTES, TokenKind};
 use mill_api::trust::{Fingerprint, SERVER_NAME, Trust};
 use mill_api::{Api, Token};
@@ -141,22 +142,22 @@ impl Town {
     pub(super) fn request(&self, route: &Route, about: &str) -> (String, String) {
         let id = self.deploys[about].to_string();
         let path = match route.path {
-            paths::DEPLOY | paths::PROGRESS | paths::CANCEL => fill(route.path, &[&id]),
-            paths::TASK | paths::KILL | paths::SIGNAL => {
-                let (_, id) = TASKS.iter().find(|(project, _)| *project == about).unwrap();
-                fill(route.path, &[id])
+            path if path.contains("{id}") => fill(path, &[&id]),
+            path if path.contains("{task}") => {
+                fill(path, &[TASKS.iter().find(|(of, _)| *of == about).unwrap().1])
             }
-            paths::MEMBER => fill(route.path, &["7"]),
-            paths::INSPECT => fill(route.path, &[&format!("{about}/web")]),
-            paths::DNS => format!("{}?name=web", paths::DNS),
-            paths::LOGS => format!("{}?name={about}", paths::LOGS),
-            paths::EXEC => fill(route.path, &[&format!("{about}/web")]),
-            path if path.starts_with(paths::SHARED_SECRET) => fill(path, &["common"]),
+            path if path.contains("{number}") => fill(path, &["7"]),
+            path if path.contains("{anything}") || path.contains("{name}") => {
+                fill(path, &[format!("{about}/web")])
+            }
+            "/v1/dns" => "/v1/dns?name=web".to_owned(),
+            "/v1/logs" => format!("/v1/logs?name={about}"),
+            path if path.starts_with("/v1/secrets/") => fill(path, &["common"]),
             path if path.contains("{project}") => fill(path, &[about, "web"]),
             path => fill(path, &["nothing"]),
         };
-        let body = match route.path {
-            paths::PLAN | paths::DEPLOYS => serde_json::to_string(&DeployRequest {
+        let body = match route.path.rsplit('/').next().unwrap() {
+            "plan" | "deploys" => serde_json::to_string(&DeployRequest {
                 source: format!("project \"{about}\"\nservice \"web\" {{ image \"web:2\"; }}"),
                 file: "mill.kdl".into(),
                 default_project: "other".parse().unwrap(),
@@ -164,11 +165,11 @@ impl Town {
                 replace: true,
             })
             .unwrap(),
-            paths::TASKS => format!(r#"{{"project":"{about}","image":"web:2"}}"#),
-            paths::SIGNAL => r#"{"signal":"HUP"}"#.to_owned(),
-            paths::SCALE => r#"{"replicas":2}"#.to_owned(),
-            paths::SECRET | paths::SHARED_SECRET => r#"{"value":{"text":"x"}}"#.to_owned(),
-            paths::ROLLBACK => r#"{"to":null}"#.to_owned(),
+            "tasks" => format!(r#"{{"project":"{about}","image":"web:2"}}"#),
+            "signal" => r#"{"signal":"HUP"}"#.to_owned(),
+            "scale" => r#"{"replicas":2}"#.to_owned(),
+            "{secret}" => r#"{"value":{"text":"x"}}"#.to_owned(),
+            "rollback" => r#"{"to":null}"#.to_owned(),
             _ => String::new(),
         };
         (path, body)

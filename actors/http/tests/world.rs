@@ -15,13 +15,12 @@ use mill_model::node::NodeFacts;
 use mill_model::ports::{MappedPort, Port, Protocol};
 use mill_model::spec::{Stop, Update, UpdateOrder, defaults};
 use mill_model::{
-    AllocId, Bytes, ContainerSpec, DeployId, Ended, Failure, ImageRef, Incarnation, Millicores, Networks,
-    NodeId, Phase, ProjectSpec, Resources, Roles, ServiceSpec, TaskSpec, Timestamp, Timings, Workload,
+    AllocId, Bytes, ContainerSpec, DeployId, Ended, Failure, ImageRef, Incarnation, Leadership, Millicores,
+    Networks, NodeId, Phase, ProjectSpec, Resources, Roles, ServiceSpec, TaskSpec, Timestamp, Timings,
+    Workload,
 };
 
 use mill_model::Term;
-
-use crate::raft::Role;
 
 /// A cluster of one node that carries out what is decided.
 pub(in crate::http) struct World {
@@ -305,6 +304,6 @@ impl World {
     }
 }
 
-pub(in crate::http) fn leading() -> Role {
-    Role { term: Term(1), leader: Some(NodeId(1)), is_leading: true }
+pub(in crate::http) fn leading() -> Leadership {
+    Leadership { term: Term(1), leader: Some(NodeId(1)), is_leading: true }
 }

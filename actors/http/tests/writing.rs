@@ -10,12 +10,12 @@ use mill_api::plan::{Change, FieldChange};
 use mill_api::{Api, ApiError, ClientError, Code};
 use mill_drivers::images::PullError;
 use mill_fsm::{DeployKind, Rejected};
-use mill_model::{DeployId, Failure, NodeFacts, NodeId, ProjectName, Timings};
+use mill_model::{DeployId, Failure, Leadership, NodeFacts, NodeId, ProjectName, Timings};
 use tokio::time::Instant;
 
 use super::test_api::{TestApi, digest, hasty};
 use super::world::{World, project, service, workload};
-use crate::raft::{ProposeError, Role, Unreachable};
+use crate::raft::{ProposeError, Unreachable};
 
 fn refused<T: std::fmt::Debug>(answer: Result<T, ClientError>) -> ApiError {
     match answer.unwrap_err() {
@@ -398,7 +398,7 @@ async fn a_write_without_a_quorum_names_the_nodes_that_are_missing() {
     let away = |node: &NodeId| (*node, Unreachable { since: Instant::now(), was_heard: true });
     room.published.voters.send_replace(nodes.iter().copied().collect());
     room.published.down.send_replace(Arc::new(nodes[1..].iter().map(away).collect()));
-    room.published.role.send_replace(Role::default());
+    room.published.role.send_replace(Leadership::default());
     room.refuse(Some(ProposeError::NotLeader { leader: None }));
     let error = refused(room.api().scale(&workload("shop/web"), 2).await);
     assert_eq!(error.code, Code::Unavailable);

@@ -19,13 +19,15 @@ use super::tls::Addresses;
 use super::transport::{Sender, Transport};
 use crate::error::ApiError;
 use crate::exec::PROTOCOL;
-use crate::paths::{self, CONSISTENT, IDEMPOTENCY_KEY, with_word};
+use crate::paths::{CONSISTENT, IDEMPOTENCY_KEY, with_word};
 use crate::sse;
 
 pub(super) struct Request<'a> {
-    pub method: Method,
+    pub method: &'static str,
     /// With its query.
     pub path: &'a str,
+    /// True if the request changes nothing.
+    pub is_read: bool,
     pub body: Option<Vec<u8>>,
     /// Idempotency key that distinguishes this write from an identical one.
     pub once: Option<String>,
@@ -50,14 +52,14 @@ pub(super) async fn whole(
     collect(transport, body).await
 }
 
-impl Request<'_> {
-    fn is_read(&self) -> bool {
-        paths::is_read(self.method.as_str(), self.path)
+impl<'a> Request<'a> {
+    pub(super) const fn get(path: &'a str) -> Self {
+        Self { method: "GET", path, is_read: true, body: None, once: None, stream: None }
     }
 
     /// Returns true if the request may safely be sent to a second node.
     fn may_be_repeated(&self) -> bool {
-        self.once.is_some() || self.is_read()
+        self.once.is_some() || self.is_read
     }
 }
 
@@ -97,7 +99,7 @@ pub(super) async fn upgrade(
     path: &str,
 ) -> Result<Upgraded, ClientError> {
     let mut sender = transport.connect(timings).await?;
-    let request = Request { method: Method::GET, path, body: None, once: None, stream: None };
+    let request = Request { is_read: false, ..Request::get(path) };
     let mut request = encode(transport, &request)?;
     let key = generate_key();
     let invalid = |wrong: http::header::InvalidHeaderValue| ClientError::Request {
@@ -138,8 +140,8 @@ fn encode(transport: &Transport, request: &Request<'_>) -> Result<http::Request<
     let mut http = http::Request::new(Full::new(Bytes::from(request.body.clone().unwrap_or_default())));
     let invalid =
         |source: &dyn std::fmt::Display| ClientError::Request { source: serde::ser::Error::custom(source) };
-    *http.method_mut() = request.method.clone();
-    let path = match transport.has_moved() && request.is_read() {
+    *http.method_mut() = Method::from_bytes(request.method.as_bytes()).map_err(|wrong| invalid(&wrong))?;
+    let path = match transport.has_moved() && request.is_read {
         true => &with_word(request.path, CONSISTENT),
         false => request.path,
     };

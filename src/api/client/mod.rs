@@ -1,16 +1,14 @@
-//! The client: one method per route, the same over the local socket and over TLS.
+//! The client: the same over the local socket and over TLS. [`Api::call`] takes any route; the files of the resources
+//! add a short method for each.
 //!
 //! Every call has a deadline, every answer a bound. What lost its connection is asked for again, a write with the same
 //! idempotency key, so that it is done once; a write that can't have a key isn't, and the error says that it isn't known
 //! whether it was done. Streams go on by themselves where they were cut. Where several nodes are known, any of them does.
 
-mod access;
 mod address;
 mod call;
 mod error;
 mod exec;
-mod nodes;
-mod secrets;
 mod stream;
 #[cfg(test)]
 mod tests;
@@ -21,10 +19,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use http::{HeaderName, HeaderValue, Method};
-use mill_model::{DeployId, NodeName, ProjectName, Timings, Workload};
-use serde::Serialize;
-use serde::de::DeserializeOwned;
+use bytes::Bytes;
+use http::{HeaderName, HeaderValue};
+use mill_model::{NodeName, Timings};
 use tokio::time::{Instant, sleep};
 use tokio_tungstenite::tungstenite::handshake::client::generate_key;
 
@@ -35,23 +32,11 @@ pub use stream::{EventStream, StreamEvent, StreamItem};
 pub use tls::Addresses;
 pub use transport::{Dial, Stream};
 
-use crate::allocs::{Alloc, AllocQuery};
-use crate::deploys::{Deploy, DeployRequest, RollbackRequest, ScaleRequest};
-use crate::events::{Event, EventQuery};
-use crate::inspect::Inspected;
-use crate::logs::{LogChunk, LogLine, LogQuery};
-use crate::paths::{self, CONSISTENT, Route, fill, with_query, with_word};
-use crate::plan::Plan;
-use crate::progress::Progress;
-use crate::projects::{HistoryEntry, Project};
-use crate::services::Service;
-use crate::status::Status;
-use crate::tasks::{SignalRequest, SpawnRequest, Task, TaskQuery};
+use crate::endpoint::{Answerer, Effect, EmptyAnswer, Endpoint, Events, Payload, Route};
+use crate::logs::{self, LogChunk, LogLine, LogQuery};
+use crate::paths::{CONSISTENT, PathNames, with_word};
 use crate::token::Token;
-use crate::tokens::Whoami;
-use crate::top::Top;
 use crate::trust::{Trust, TrustError};
-use crate::why::Why;
 use call::Request;
 use transport::Transport;
 
@@ -125,278 +110,82 @@ impl Api {
         self.transport.to_string()
     }
 
-    /// The cluster on one page.
-    ///
-    /// # Errors
-    /// As every call: [`ClientError`].
-    pub async fn status(&self) -> Result<Status, ClientError> {
-        self.get(paths::STATUS).await
+    /// Calls a route that answers with JSON.
+    pub async fn call<P: PathNames, I: Payload, O: Payload>(
+        &self,
+        endpoint: Endpoint<P, I, O>,
+        names: &P,
+        input: &I,
+    ) -> Result<O, ClientError> {
+        let body = match endpoint.route.takes_body() {
+            true => serde_json::to_vec(input),
+            false => serde_json::to_vec(&EmptyAnswer {}),
+        };
+        let body = body.map_err(|source| ClientError::Request { source })?;
+        let answer = self.send(&endpoint.route, endpoint.target(names, input), body).await?;
+        serde_json::from_slice(&answer)
+            .map_err(|source| ClientError::Garbled { endpoint: self.endpoint(), source })
     }
 
-    /// Its services and tasks.
-    ///
-    /// # Errors
-    /// As every call.
-    pub async fn services(&self) -> Result<Vec<Service>, ClientError> {
-        self.get(paths::SERVICES).await
+    /// Opens a route that answers with a stream.
+    pub async fn follow<P: PathNames, I: Payload, T: Payload>(
+        &self,
+        endpoint: Endpoint<P, I, Events<T>>,
+        names: &P,
+        input: &I,
+    ) -> Result<EventStream<T>, ClientError> {
+        self.follow_after(endpoint.target(names, input), String::new()).await
     }
 
-    /// Its allocs.
-    ///
-    /// # Errors
-    /// As every call.
-    pub async fn allocs(&self, query: &AllocQuery) -> Result<Vec<Alloc>, ClientError> {
-        self.get(&with_query(paths::ALLOCS, query)).await
-    }
-
-    /// Returns the current resource use of nodes and allocs.
-    ///
-    /// # Errors
-    /// As every call.
-    pub async fn top(&self) -> Result<Top, ClientError> {
-        self.get(paths::TOP).await
-    }
-
-    /// Its tasks.
-    ///
-    /// # Errors
-    /// As every call.
-    pub async fn tasks(&self, query: &TaskQuery) -> Result<Vec<Task>, ClientError> {
-        self.get(&with_query(paths::TASKS, query)).await
-    }
-
-    /// Has a task run once.
-    ///
-    /// # Errors
-    /// As every call.
-    pub async fn spawn(&self, request: &SpawnRequest) -> Result<Task, ClientError> {
-        self.write(Method::POST, paths::TASKS, request).await
-    }
-
-    /// A task, by its whole id.
-    ///
-    /// # Errors
-    /// As every call.
-    pub async fn task(&self, id: &str) -> Result<Task, ClientError> {
-        self.get(&fill(paths::TASK, &[id])).await
-    }
-
-    /// Ends a task.
-    ///
-    /// # Errors
-    /// As every call.
-    pub async fn kill(&self, id: &str) -> Result<Task, ClientError> {
-        self.write(Method::POST, &fill(paths::KILL, &[id]), &Nothing {}).await
-    }
-
-    /// Sends a task's program a signal.
-    ///
-    /// # Errors
-    /// As every call.
-    pub async fn signal(&self, id: &str, request: &SignalRequest) -> Result<Task, ClientError> {
-        self.write(Method::POST, &fill(paths::SIGNAL, &[id]), request).await
-    }
-
-    /// Its projects.
-    ///
-    /// # Errors
-    /// As every call.
-    pub async fn projects(&self) -> Result<Vec<Project>, ClientError> {
-        self.get(paths::PROJECTS).await
-    }
-
-    /// A project's deploys, newest first.
-    ///
-    /// # Errors
-    /// As every call.
-    pub async fn history(&self, project: &ProjectName) -> Result<Vec<HistoryEntry>, ClientError> {
-        self.get(&fill(paths::HISTORY, &[project.as_str()])).await
-    }
-
-    /// Returns the changes that a deploy would make.
-    ///
-    /// # Errors
-    /// As every call.
-    pub async fn plan(&self, request: &DeployRequest) -> Result<Plan, ClientError> {
-        self.write(Method::POST, paths::PLAN, request).await
-    }
-
-    /// Begins a deploy.
-    ///
-    /// # Errors
-    /// As every call.
-    pub async fn deploy(&self, request: &DeployRequest) -> Result<Deploy, ClientError> {
-        self.write(Method::POST, paths::DEPLOYS, request).await
-    }
-
-    /// A deploy.
-    ///
-    /// # Errors
-    /// As every call.
-    pub async fn deploy_status(&self, id: DeployId) -> Result<Deploy, ClientError> {
-        self.get(&fill(paths::DEPLOY, &[&id.to_string()])).await
-    }
-
-    /// Streams the progress of a deploy, from its beginning to its end.
-    ///
-    /// # Errors
-    /// As every call.
-    pub async fn progress(&self, id: DeployId) -> Result<EventStream<Progress>, ClientError> {
-        self.follow(fill(paths::PROGRESS, &[&id.to_string()])).await
-    }
-
-    /// Calls a deploy off: it goes back to what was before.
-    ///
-    /// # Errors
-    /// As every call.
-    pub async fn cancel(&self, id: DeployId) -> Result<Deploy, ClientError> {
-        self.write(Method::POST, &fill(paths::CANCEL, &[&id.to_string()]), &Nothing {}).await
-    }
-
-    /// Begins a deploy of an earlier config.
-    ///
-    /// # Errors
-    /// As every call.
-    pub async fn rollback(&self, project: &ProjectName, to: Option<DeployId>) -> Result<Deploy, ClientError> {
-        let path = fill(paths::ROLLBACK, &[project.as_str()]);
-        self.write(Method::POST, &path, &RollbackRequest { to }).await
-    }
-
-    /// Begins a deploy of another number of replicas.
-    ///
-    /// # Errors
-    /// As every call.
-    pub async fn scale(&self, service: &Workload, replicas: u32) -> Result<Deploy, ClientError> {
-        let path = of_service(paths::SCALE, service);
-        self.write(Method::POST, &path, &ScaleRequest { replicas }).await
-    }
-
-    /// Begins a deploy of the same again.
-    ///
-    /// # Errors
-    /// As every call.
-    pub async fn restart(&self, service: &Workload) -> Result<Deploy, ClientError> {
-        self.write(Method::POST, &of_service(paths::RESTART, service), &Nothing {}).await
-    }
-
-    /// Begins to stop and forget all of a project.
-    ///
-    /// # Errors
-    /// As every call.
-    pub async fn undeploy(&self, project: &ProjectName) -> Result<Deploy, ClientError> {
-        self.write(Method::DELETE, &fill(paths::PROJECT, &[project.as_str()]), &Nothing {}).await
-    }
-
-    /// Explains the current state of a service.
-    ///
-    /// # Errors
-    /// As every call.
-    pub async fn why(&self, service: &Workload) -> Result<Why, ClientError> {
-        self.get(&of_service(paths::WHY, service)).await
-    }
-
-    /// All that is known about one thing, by any of its names ([`crate::objects`]).
-    ///
-    /// # Errors
-    /// As every call.
-    pub async fn inspect(&self, anything: &str) -> Result<Inspected, ClientError> {
-        self.get(&fill(paths::INSPECT, &[anything])).await
-    }
-
-    /// Lines that programs wrote, as JSON.
-    ///
-    /// # Errors
-    /// As every call.
+    /// Streams the lines that programs wrote, as JSON.
     pub async fn logs(&self, query: &LogQuery) -> Result<EventStream<LogLine>, ClientError> {
-        self.follow(with_query(paths::LOGS, query)).await
+        self.follow(logs::FOLLOW, &(), query).await
     }
 
-    /// Output of programs byte by byte, from after the event `last_id` of an earlier stream on; empty: from the
-    /// beginning.
-    ///
-    /// # Errors
-    /// As every call.
+    /// Streams the output of programs byte by byte, after the event `last_id` of an earlier stream. With an empty id it
+    /// begins at the beginning.
     pub async fn output(
         &self,
         query: &LogQuery,
         last_id: String,
     ) -> Result<EventStream<LogChunk>, ClientError> {
-        let (transport, timings) = (Arc::clone(&self.transport), Arc::clone(&self.timings));
-        EventStream::open(transport, timings, with_query(paths::LOGS, query), last_id).await
+        self.follow_after(logs::FOLLOW.target(&(), query), last_id).await
     }
 
     /// Runs a program in a container: in an alloc, or in the only one that a service has.
-    ///
-    /// # Errors
-    /// As every call.
     pub async fn exec(&self, name: &str) -> Result<Exec, ClientError> {
-        Exec::open(&self.transport, &self.timings, &fill(paths::EXEC, &[name])).await
+        Exec::open(&self.transport, &self.timings, &crate::exec::OPEN.target(&name.to_owned(), &())).await
     }
 
-    /// Returns the cluster's events after event `since_id`.
-    ///
-    /// # Errors
-    /// As every call.
-    pub async fn events(&self, since_id: Option<u64>) -> Result<Vec<Event>, ClientError> {
-        self.get(&with_query(paths::EVENTS, &EventQuery { follow: false, since_id })).await
-    }
-
-    /// Streams the cluster's events, beginning after event `since_id`.
-    ///
-    /// # Errors
-    /// As every call.
-    pub async fn follow_events(&self, since_id: Option<u64>) -> Result<EventStream<Event>, ClientError> {
-        self.follow(with_query(paths::EVENTS, &EventQuery { follow: true, since_id })).await
-    }
-
-    /// Returns the identity that the cluster assigns to this client.
-    ///
-    /// # Errors
-    /// As every call.
-    pub async fn whoami(&self) -> Result<Whoami, ClientError> {
-        self.get(paths::WHOAMI).await
-    }
-
-    /// The path, with who is to answer in its query.
-    fn addressed(&self, method: &Method, path: &str) -> String {
-        let route = paths::find(method.as_str(), path.split('?').next().unwrap_or_default());
-        let node = self.node.as_ref().filter(|_| route.is_some_and(Route::is_of_a_node));
-        let consistent = self.is_consistent && paths::is_read(method.as_str(), path);
-        let words = node.map(|node| format!("node={node}"));
-        let words = words.into_iter().chain(consistent.then(|| CONSISTENT.to_owned()));
-        words.fold(path.to_owned(), |path, word| with_word(&path, &word))
-    }
-
-    async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, ClientError> {
-        let path = &self.addressed(&Method::GET, path);
-        let request = Request { method: Method::GET, path, body: None, once: None, stream: None };
-        self.repeated(&request, self.timings.api_read_deadline).await
-    }
-
-    async fn write<T: DeserializeOwned>(
+    async fn follow_after<T: StreamItem>(
         &self,
-        method: Method,
-        path: &str,
-        body: &impl Serialize,
-    ) -> Result<T, ClientError> {
-        let body = serde_json::to_vec(body).map_err(|source| ClientError::Request { source })?;
-        let after = self.timings.api_write_deadline;
-        let route = paths::find(method.as_str(), path.split('?').next().unwrap_or_default());
-        if !route.is_some_and(Route::is_done_once) {
-            let path = self.addressed(&method, path);
-            let request = Request { method, path: &path, body: Some(body), once: None, stream: None };
-            return self.ask(&request, after).await;
+        path: String,
+        last_id: String,
+    ) -> Result<EventStream<T>, ClientError> {
+        EventStream::open(Arc::clone(&self.transport), Arc::clone(&self.timings), path, last_id).await
+    }
+
+    async fn send(&self, route: &Route, mut path: String, body: Vec<u8>) -> Result<Bytes, ClientError> {
+        if let Some(node) = self.node.as_ref().filter(|_| route.answerer == Answerer::Named) {
+            path = with_word(&path, &format!("node={node}"));
         }
-        let once = Some(generate_key());
-        self.repeated(&Request { method, path, body: Some(body), once, stream: None }, after).await
+        if self.is_consistent && !route.is_write() {
+            path = with_word(&path, CONSISTENT);
+        }
+        let read = Request { is_read: !route.is_write(), ..Request::get(&path) };
+        if route.method == read.method {
+            return self.repeated(&read, self.timings.api_read_deadline).await;
+        }
+        let once = (route.effect == Effect::WriteOnce).then(generate_key);
+        let request = Request { method: route.method, body: Some(body), once, ..read };
+        match request.once {
+            Some(_) => self.repeated(&request, self.timings.api_write_deadline).await,
+            None => self.ask(&request, self.timings.api_write_deadline).await,
+        }
     }
 
     /// Asks again when the connection was cut before the answer came: for a read, or a write with a key.
-    async fn repeated<T: DeserializeOwned>(
-        &self,
-        request: &Request<'_>,
-        deadline: Duration,
-    ) -> Result<T, ClientError> {
+    async fn repeated(&self, request: &Request<'_>, deadline: Duration) -> Result<Bytes, ClientError> {
         let begun = Instant::now();
         let mut cuts = 0;
         loop {
@@ -415,27 +204,9 @@ impl Api {
         }
     }
 
-    async fn ask<T: DeserializeOwned>(
-        &self,
-        request: &Request<'_>,
-        deadline: Duration,
-    ) -> Result<T, ClientError> {
-        let answer = tokio::time::timeout(deadline, call::whole(&self.transport, &self.timings, request))
+    async fn ask(&self, request: &Request<'_>, deadline: Duration) -> Result<Bytes, ClientError> {
+        tokio::time::timeout(deadline, call::whole(&self.transport, &self.timings, request))
             .await
-            .map_err(|_| ClientError::Deadline { endpoint: self.endpoint(), after: deadline })??;
-        serde_json::from_slice(&answer)
-            .map_err(|source| ClientError::Garbled { endpoint: self.endpoint(), source })
+            .map_err(|_| ClientError::Deadline { endpoint: self.endpoint(), after: deadline })?
     }
-
-    async fn follow<T: DeserializeOwned>(&self, path: String) -> Result<EventStream<T>, ClientError> {
-        EventStream::open(Arc::clone(&self.transport), Arc::clone(&self.timings), path, String::new()).await
-    }
-}
-
-/// A request or an answer that says nothing.
-#[derive(Debug, serde::Serialize, serde::Deserialize)]
-struct Nothing {}
-
-fn of_service(route: &str, service: &Workload) -> String {
-    fill(route, &[service.project.as_str(), service.name.as_str()])
 }

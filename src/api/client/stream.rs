@@ -3,7 +3,6 @@
 use std::marker::PhantomData;
 use std::sync::Arc;
 
-use http::Method;
 use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
 use mill_model::Timings;
@@ -203,11 +202,8 @@ impl<T: StreamItem> EventStream<T> {
 
     async fn connect(&mut self) -> Result<(), ClientError> {
         let request = call::Request {
-            method: Method::GET,
-            path: &self.path,
-            body: None,
-            once: None,
             stream: Some(call::StreamRequest { accept: T::ACCEPT, last_event_id: &self.last_id }),
+            ..call::Request::get(&self.path)
         };
         let after = self.timings.api_read_deadline;
         let (sender, body) = timeout(after, call::open(&self.transport, &self.timings, &request))

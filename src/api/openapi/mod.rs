@@ -2,17 +2,15 @@
 //!
 //! # Why
 //!
-//! - **From what is there already.** Routes, who may ask them and what they do are [`ROUTES`]; shapes are the types'
-//!   own JSON Schemas (`schemars`: 2020-12, which is what 3.1 speaks; `utoipa` would want a second description beside
-//!   each handler, and of 3.1 knows only a part); examples are values that the program's tests made (`examples.json`).
-//!   What is left to say stands in `routes`, and a test fails where it says nothing.
+//! - **From what is there already.** Routes are their [`Endpoint`](crate::endpoint::Endpoint)s. Shapes are the types' own
+//!   JSON Schemas (`schemars`: 2020-12, which is what 3.1 speaks; `utoipa` would want a second description beside each
+//!   handler, and of 3.1 knows only a part). Only `examples.json` is written by hand, and a test holds it to the types.
 //! - **Made when it is asked for.** It is needed seldom, takes a few milliseconds, and would be a quarter of a megabyte
 //!   of memory for ever.
 //! - **An answer's codes are part of its schema.** So a test that holds answers against the document sees a refusal that
 //!   isn't in it, not only a status that isn't.
 
 mod routes;
-mod shapes;
 #[cfg(test)]
 mod tests;
 
@@ -24,13 +22,13 @@ use schemars::generate::SchemaSettings;
 use serde_json::{Map, Value, json};
 
 use crate::access::Access;
+use crate::endpoint::{AnswerShape, Effect, Route, Shape};
 use crate::error::{ApiError, Code};
-use crate::paths::{ROUTES, Route, TEXT};
-use crate::sse;
-use shapes::{BodyShape, Shape};
+use crate::{paths, sse, table};
+pub use routes::{answer_in_words, input_in_words};
 
-/// A value of each shape, as a server sends it or takes it; written by the tests of the program.
-const EXAMPLES: &str = include_str!("examples.json");
+/// A value of each shape, as a server sends it or takes it.
+pub const EXAMPLES: &str = include_str!("examples.json");
 
 /// Version of this API: the version of the program that serves it.
 const VERSION: &str = env!("CARGO_PKG_VERSION");
@@ -39,7 +37,7 @@ const VERSION: &str = env!("CARGO_PKG_VERSION");
 pub fn document() -> Value {
     let mut writer = Writer::new();
     let mut paths: BTreeMap<&str, Map<String, Value>> = BTreeMap::new();
-    for route in &ROUTES {
+    for route in table::routes() {
         let operation = writer.operation(route);
         paths.entry(route.path).or_default().insert(route.method.to_lowercase(), operation);
     }
@@ -118,18 +116,18 @@ impl Writer {
         let mut operation = json!({
             "operationId": operation_id(route),
             "tags": [tag(route)],
-            "summary": route.does,
+            "summary": route.summary,
             "description": description(route),
             "responses": self.responses(route),
-            "x-mill-access": access(route.access),
+            "x-mill-access": route.access.word(),
         });
         let Value::Object(fields) = &mut operation else { return operation };
         let parameters = self.parameters(route);
         if !parameters.is_empty() {
             fields.insert("parameters".to_owned(), parameters.into());
         }
-        if let BodyShape::One(shape) = shapes::said(route.takes) {
-            let schema = (shape.schema)(&mut self.taken);
+        if route.takes_body() {
+            let (shape, schema) = (&route.input, (route.input.reference)(&mut self.taken));
             let body = json!({
                 "required": true,
                 "content": { "application/json": self.content(shape, &schema.to_value()) },
@@ -146,16 +144,15 @@ impl Writer {
     }
 
     fn parameters(&mut self, route: &'static Route) -> Vec<Value> {
-        let names = route.path.split('/').filter_map(|part| part.strip_prefix('{')?.strip_suffix('}'));
+        let names = route.path.split('/').filter_map(paths::placeholder);
         let mut parameters: Vec<Value> = names
             .map(|name| {
-                let schema = shapes::segment(name, &mut self.taken).to_value();
-                let says = routes::segment(name);
+                let (says, schema) = routes::segment(name, &mut self.taken);
                 json!({ "name": name, "in": "path", "required": true, "description": says, "schema": schema })
             })
             .collect();
-        if let Some(query) = routes::query(route) {
-            parameters.extend(query_parameters(&query(&mut self.taken).to_value()));
+        for query in routes::queries(route) {
+            parameters.extend(query_parameters(&(query.schema)(&mut self.taken).to_value()));
         }
         if !route.is_write() {
             parameters.push(json!({
@@ -166,7 +163,7 @@ impl Writer {
                 "schema": { "type": "boolean", "default": false },
             }));
         }
-        if is_stream(route) {
+        if matches!(route.answer, AnswerShape::Events(_) | AnswerShape::ListOrEvents(_)) {
             parameters.push(json!({
                 "name": "Last-Event-ID",
                 "in": "header",
@@ -175,7 +172,7 @@ impl Writer {
                 "schema": { "type": "string" },
             }));
         }
-        if route.is_done_once() {
+        if route.effect == Effect::WriteOnce {
             parameters.push(json!({
                 "name": "Idempotency-Key",
                 "in": "header",
@@ -202,32 +199,29 @@ impl Writer {
     }
 
     fn success(&mut self, route: &'static Route) -> (&'static str, Value) {
-        let answers = shapes::said(route.answers);
-        let content = match &answers {
-            BodyShape::Messages(shape) => {
+        let content = match &route.answer {
+            AnswerShape::Messages { asked, told } => {
                 // They are no body; their shape is among the components all the same.
-                let (asked, told) = (shapes::said(route.takes), (shape.schema)(&mut self.sent));
-                let asked = asked.shape().map(|shape| (shape.schema)(&mut self.taken));
+                let (asked, told) = ((asked.reference)(&mut self.taken), (told.reference)(&mut self.sent));
                 let switched = json!({
                     "description": "The connection is a WebSocket from here on: subprotocol `mill.exec.v1`.",
                     "x-mill-messages": { "told": told, "asked": asked },
                 });
                 return ("101", switched);
             }
-            BodyShape::Nothing if route.answers == TEXT => {
+            AnswerShape::Text => {
                 let example = "# HELP mill_raft_term The node's term in Raft.\n# TYPE mill_raft_term gauge\nmill_raft_term 7\n";
                 json!({ "text/plain": { "schema": { "type": "string" }, "example": example } })
             }
-            BodyShape::Nothing => {
+            AnswerShape::Json(shape) if routes::untyped(shape).is_some() => {
                 json!({ "application/json": { "schema": { "type": "object" }, "example": {} } })
             }
-            BodyShape::One(shape) => {
-                let schema = (shape.schema)(&mut self.sent).to_value();
+            AnswerShape::Json(shape) => {
+                let schema = (shape.reference)(&mut self.sent).to_value();
                 json!({ "application/json": self.content(shape, &schema) })
             }
-            BodyShape::List(shape) => json!({ "application/json": self.list(shape) }),
-            BodyShape::Stream(shape) => json!({ "text/event-stream": self.stream(shape) }),
-            BodyShape::ListOrStream(shape) => json!({
+            AnswerShape::Events(shape) => json!({ "text/event-stream": self.stream(shape) }),
+            AnswerShape::ListOrEvents(shape) => json!({
                 "application/json": self.list(shape),
                 "text/event-stream": self.stream(shape),
             }),
@@ -240,13 +234,13 @@ impl Writer {
     }
 
     fn list(&mut self, shape: &Shape) -> Value {
-        let schema = (shape.schema)(&mut self.sent).to_value();
+        let schema = (shape.reference)(&mut self.sent).to_value();
         json!({ "schema": { "type": "array", "items": schema }, "example": [self.example(shape)] })
     }
 
     /// One event: 3.1 has no words for a stream, and readers take the schema for that of each event, as 3.2 says it.
     fn stream(&mut self, shape: &Shape) -> Value {
-        let item = (shape.schema)(&mut self.sent).to_value();
+        let item = (shape.reference)(&mut self.sent).to_value();
         let reset = self.sent.subschema_for::<sse::Reset>().to_value();
         let refusal = self.sent.subschema_for::<ApiError>().to_value();
         let events = [
@@ -262,7 +256,9 @@ impl Writer {
     }
 
     fn example(&self, shape: &Shape) -> Value {
-        self.examples.get(shape.name).cloned().unwrap_or_default()
+        let (name, is_list) = routes::name(shape);
+        let example = self.examples.get(&name).cloned().unwrap_or_default();
+        if is_list { json!([example]) } else { example }
     }
 
     fn refusal(&mut self, codes: &[Code]) -> Value {
@@ -354,12 +350,8 @@ fn without_null(mut schema: Value) -> Value {
     schema
 }
 
-fn is_stream(route: &Route) -> bool {
-    matches!(shapes::said(route.answers), BodyShape::Stream(_) | BodyShape::ListOrStream(_))
-}
-
 fn description(route: &'static Route) -> String {
-    format!("Who may: {}.{}", route.access.who(), routes::details(route))
+    format!("Who may: {}. {}", route.access.who(), route.details).trim_end().to_owned()
 }
 
 fn operation_id(route: &Route) -> String {
@@ -375,24 +367,10 @@ fn tag(route: &Route) -> &'static str {
 }
 
 fn tags() -> Vec<Value> {
-    let mut names: Vec<&str> = ROUTES.iter().map(tag).collect();
+    let mut names: Vec<&str> = table::routes().map(tag).collect();
     names.sort_unstable();
     names.dedup();
     names.into_iter().map(|name| json!({ "name": name })).collect()
-}
-
-/// Returns the access level as a short text.
-const fn access(access: Access) -> &'static str {
-    match access {
-        Access::See => "see",
-        Access::SeeAll => "see all",
-        Access::Deploy => "deploy",
-        Access::DeployAll => "deploy all",
-        Access::Admin => "admin",
-        Access::Join => "join",
-        Access::Public => "any client",
-        Access::Local => "socket only",
-    }
 }
 
 fn word(code: Code) -> String {

@@ -1,10 +1,12 @@
 //! The document says all of every route, and its examples are what they are examples of.
 
+use std::collections::BTreeSet;
+
 use serde_json::{Map, Value};
 
-use super::shapes::{SHAPES, said};
 use super::{Writer, document, routes};
-use crate::paths::ROUTES;
+use crate::endpoint::AnswerShape;
+use crate::table;
 
 fn operations(document: &Value) -> impl Iterator<Item = (String, &Map<String, Value>)> {
     let paths = document["paths"].as_object().unwrap();
@@ -17,7 +19,7 @@ fn operations(document: &Value) -> impl Iterator<Item = (String, &Map<String, Va
 #[test]
 fn every_route_is_described_with_an_example_and_its_refusals() {
     let document = document();
-    assert_eq!(operations(&document).count(), ROUTES.len());
+    assert_eq!(operations(&document).count(), table::routes().count());
     let mut ids: Vec<&str> = vec![];
     for (name, operation) in operations(&document) {
         let text = |field: &str| operation[field].as_str().unwrap_or_default();
@@ -51,53 +53,51 @@ fn every_route_is_described_with_an_example_and_its_refusals() {
     assert_eq!(ids.len(), all, "no two operations have one id");
 }
 
-#[test]
-fn every_word_of_the_table_that_names_a_shape_is_one() {
-    for route in &ROUTES {
-        for words in [route.takes, route.answers] {
-            let named = words.split([' ', ';']).find(|word| word.starts_with(char::is_uppercase));
-            assert_eq!(named, said(words).shape().map(|shape| shape.name), "{route:?}");
+/// Returns true if `whole` has every field of `part`, with the same value.
+fn includes(whole: &Value, part: &Value) -> bool {
+    match part {
+        Value::Object(fields) => {
+            fields.iter().all(|(name, part)| whole.get(name).is_some_and(|it| includes(it, part)))
         }
-        assert_eq!(route.takes.contains("query:"), routes::query(route).is_some(), "{route:?}");
+        Value::Array(items) => items.iter().enumerate().all(|(index, part)| includes(&whole[index], part)),
+        _ => whole == part,
     }
 }
 
 #[test]
-fn a_query_has_the_parameters_that_the_table_names() {
-    for route in ROUTES.iter().filter(|route| route.takes.contains("query:")) {
-        let mut writer = Writer::new();
-        let parameters = writer.parameters(route);
-        let of_query = parameters.iter().filter(|parameter| parameter["in"] == "query");
-        let names = of_query.map(|parameter| parameter["name"].as_str().unwrap());
-        // Every read has it, and the table needn't say so.
-        let mut names: Vec<&str> = names.filter(|name| *name != "consistent").collect();
-        let mut said: Vec<&str> = route.takes.split("query: ").nth(1).unwrap().split(", ").collect();
-        names.sort_unstable();
-        said.sort_unstable();
-        assert_eq!(names, said, "{route:?}");
-    }
-}
-
-#[test]
-fn every_example_reads_as_its_type() {
-    let writer = Writer::new();
-    for shape in SHAPES {
-        let example = writer.examples.get(shape.name).unwrap_or_else(|| panic!("{}: no example", shape.name));
-        // What passes over a WebSocket is shown as several messages.
-        match example.as_array() {
-            Some(messages) => messages.iter().for_each(|message| {
-                (shape.read)(message).unwrap_or_else(|error| panic!("{}: {error}", shape.name));
-            }),
-            None => (shape.read)(example).unwrap_or_else(|error| panic!("{}: {error}", shape.name)),
+fn each_shape_has_an_example_that_its_type_reads_without_a_loss() {
+    let (writer, mut named) = (Writer::new(), BTreeSet::new());
+    for route in table::routes() {
+        let answers = match route.answer {
+            AnswerShape::Json(shape) | AnswerShape::Events(shape) | AnswerShape::ListOrEvents(shape) => {
+                vec![shape]
+            }
+            AnswerShape::Messages { asked, told } => vec![asked, told],
+            AnswerShape::Text => vec![],
+        };
+        let typed = answers.into_iter().filter(|shape| routes::untyped(shape).is_none());
+        for shape in typed.chain(route.takes_body().then_some(route.input)) {
+            let (name, _) = routes::name(&shape);
+            // What passes over a WebSocket is shown as several messages.
+            let examples = match (writer.example(&shape), route.answer) {
+                (Value::Array(messages), AnswerShape::Messages { .. }) => messages,
+                (example, _) => vec![example],
+            };
+            for example in examples {
+                let written =
+                    (shape.rewrite)(example.clone()).unwrap_or_else(|error| panic!("{name}: {error}"));
+                assert!(includes(&written, &example), "{name} in examples.json is read as {written}");
+            }
+            named.insert(name);
         }
     }
-    assert_eq!(writer.examples.len(), SHAPES.len(), "each example belongs to a shape");
+    assert!(writer.examples.keys().eq(&named), "each example belongs to a shape");
 }
 
 #[test]
 fn what_comes_in_and_what_goes_out_share_a_name_only_where_they_are_the_same() {
     let mut writer = Writer::new();
-    for route in &ROUTES {
+    for route in table::routes() {
         writer.operation(route);
     }
     let (taken, sent) = (writer.taken.take_definitions(true), writer.sent.take_definitions(true));

@@ -14,7 +14,7 @@
 //!
 //! Calls block now and then on files and on `/proc`, so the calling thread should do nothing else.
 //!
-//! [`ContainerName`]: crate::containers::ContainerName
+//! [`ContainerName`]: mill_model::ContainerName
 
 use std::fmt;
 use std::future::Future;

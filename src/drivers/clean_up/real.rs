@@ -5,7 +5,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use mill_model::Timings;
+use mill_model::{ContainerName, Timings};
 
 use super::owners::{self, Lock};
 use super::{
@@ -14,7 +14,7 @@ use super::{
 use crate::cgroups::{CgroupError, Cgroups};
 use crate::containerd::{Containerd, claimed_at};
 use crate::containers::managed_containerd::{ManagedContainerd, OwnConfig, OwnError};
-use crate::containers::{ContainerName, Containers as _, Runtime, RuntimeConfig};
+use crate::containers::{Containers as _, Runtime, RuntimeConfig};
 use crate::datapath::KernelDatapath;
 use crate::mesh;
 use crate::mounts::{resolved, resolved_place};

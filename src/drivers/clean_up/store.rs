@@ -4,10 +4,11 @@ use std::collections::BTreeSet;
 
 use containerd_client::services::v1 as api;
 use containerd_client::tonic::Code;
+use mill_model::ContainerName;
 
 use super::{Leftover, LeftoverKind};
 use crate::containerd::{Containerd, NAMESPACE, NamespacedChannel, RuntimeError};
-use crate::containers::{ContainerName, START_LEASE_PREFIX};
+use crate::containers::START_LEASE_PREFIX;
 use crate::images::CHAIN_LABEL;
 
 /// Prefix of all of Mill's leases.

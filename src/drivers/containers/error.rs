@@ -5,10 +5,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use mill_model::{ExecError, ExecErrorKind, Failure, ImageRef};
+use mill_model::{ContainerName, ExecError, ExecErrorKind, Failure, ImageRef};
 use thiserror::Error;
 
-use super::ContainerName;
 use super::oci::SpecError;
 use crate::cgroups::CgroupError;
 use crate::containerd::RuntimeError;

@@ -7,14 +7,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use mill_model::{AllocId, Bytes, ExecError, Failure, Millicores, Timestamp};
+use mill_model::{AllocId, Bytes, ContainerName, ExecError, Failure, Millicores, Timestamp};
 use tokio::io::duplex;
 use tokio::sync::{oneshot, watch};
 use tokio::time::Instant;
 
 use super::{
-    ContainerError, ContainerInfo, ContainerName, Containers, ExecControl, ExecHandle, ExecOutcome,
-    ExecRequest, ExecSession, Exit, Launch, Running, Signal, StartError, State, Usage,
+    ContainerError, ContainerInfo, Containers, ExecControl, ExecHandle, ExecOutcome, ExecRequest,
+    ExecSession, Exit, Launch, Running, Signal, StartError, State, Usage,
 };
 use crate::cgroups::{Oom, OomKills};
 use crate::containerd::RuntimeError;

@@ -11,7 +11,7 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use mill_model::{AllocId, Bytes, Failure, ImageRef, Millicores, Resources, Timestamp};
+use mill_model::{AllocId, Bytes, ContainerName, Failure, ImageRef, Millicores, Resources, Timestamp};
 use zeroize::Zeroize as _;
 
 pub use crate::cgroups::{Oom, OomKills, Usage};
@@ -20,7 +20,6 @@ use crate::host::resolvers::Resolver;
 pub use attached::{ExecControl, ExecHandle, ExecRequest, ExecSession, Input, Output, Size};
 pub use error::{ContainerError, StartError, TargetError};
 pub use fake::{FakeContainers, Script};
-pub use name::{ContainerName, ContainerNameError};
 pub use rootfs::Identity;
 pub(crate) use runtime::LEASE_PREFIX as START_LEASE_PREFIX;
 pub use runtime::{Runtime, RuntimeConfig};
@@ -30,7 +29,6 @@ mod attached;
 mod error;
 mod fake;
 pub mod managed_containerd;
-mod name;
 pub mod oci;
 mod rootfs;
 mod runtime;

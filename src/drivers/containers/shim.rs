@@ -4,9 +4,9 @@ use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
+use mill_model::ContainerName;
 use rustix::process::Signal;
 
-use super::ContainerName;
 use crate::containerd::NAMESPACE;
 use crate::mounts::resolved;
 use crate::process::signal_if;

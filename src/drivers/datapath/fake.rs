@@ -6,12 +6,11 @@ use std::net::Ipv4Addr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use mill_model::Workload;
 use mill_model::isolation::{IsolationTable, RefusedAttempts};
 use mill_model::ports::ServiceTable;
+use mill_model::{ContainerName, Workload};
 
 use super::{Datapath, DatapathError, DatapathRepair, Entry, Mapping, Mode, NodeNet};
-use crate::containers::ContainerName;
 
 /// Entries of a node in a test. Clones share state, which outlives the Mill that uses it, as the kernel's does.
 #[derive(Debug, Clone, Default)]

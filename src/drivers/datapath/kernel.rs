@@ -8,9 +8,9 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use aya::EbpfLoader;
-use mill_model::Workload;
 use mill_model::isolation::{IsolationTable, RefusedAttempts};
 use mill_model::ports::ServiceTable;
+use mill_model::{ContainerName, Workload};
 use tokio::sync::Mutex as Queue;
 use tracing::info;
 
@@ -23,7 +23,6 @@ use super::{
     isolation, loopback, maps, netns, reserved,
 };
 use crate::cgroups::Cgroups;
-use crate::containers::ContainerName;
 use crate::error_chain;
 
 /// `mill.bpf.c`, compiled (`cargo xtask bpf`).

@@ -6,11 +6,10 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
+use mill_model::ContainerName;
 use mill_model::isolation::Callers;
 use mill_model::ports::{Loopback, Protocol, ServicePort};
 use sha2::{Digest as _, Sha256};
-
-use crate::containers::ContainerName;
 
 /// Prefix of the names of pinned maps.
 pub(super) const VERSION: &str = "v1";

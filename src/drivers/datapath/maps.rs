@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use aya::Pod;
 use aya::maps::{Array, HashMap, Map, MapData, MapError};
+use mill_model::ContainerName;
 use mill_model::ports::{Protocol, ServiceTable};
 
 use super::layout::{
@@ -17,7 +18,6 @@ use super::layout::{
 };
 use super::pins::Pins;
 use super::{DatapathError, Entry, Mapping, Pair};
-use crate::containers::ContainerName;
 
 type Entries = HashMap<MapData, u64, EntryBytes>;
 type Ports = HashMap<MapData, PortBytes, NumberBytes>;

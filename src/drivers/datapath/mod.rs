@@ -43,12 +43,10 @@ use std::path::PathBuf;
 use std::str::FromStr;
 use std::sync::Arc;
 
-use mill_model::Workload;
 use mill_model::isolation::{IsolationTable, RefusedAttempts};
 use mill_model::ports::{Loopback, MappedPort, Protocol, ServiceTable};
+use mill_model::{ContainerName, Workload};
 use thiserror::Error;
-
-use crate::containers::ContainerName;
 
 pub use fake::FakeDatapath;
 pub use kernel::KernelDatapath;

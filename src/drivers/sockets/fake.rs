@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use mill_model::ContainerName;
 use mill_model::ports::Protocol;
 
 use super::{AbstractListener, Listener, PortFilter, SocketHolder, Sockets, SocketsError};
-use crate::containers::ContainerName;
 
 /// A machine's sockets in memory, shared by its clones.
 #[derive(Debug, Default, Clone)]

@@ -17,10 +17,9 @@ use std::future::Future;
 use std::io;
 use std::net::IpAddr;
 
+use mill_model::ContainerName;
 use mill_model::ports::Protocol;
 use thiserror::Error;
-
-use crate::containers::ContainerName;
 
 pub use abstracts::AbstractListener;
 pub use fake::FakeSockets;

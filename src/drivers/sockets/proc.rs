@@ -14,11 +14,11 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
+use mill_model::ContainerName;
 use rustix::io::Errno;
 
 use super::tables::{Row, TABLES, rows};
 use super::{AbstractListener, Listener, PortFilter, SocketHolder, Sockets, SocketsError, diag};
-use crate::containers::ContainerName;
 
 /// Sockets remembered at most: more than a node has listeners. Beyond it memory starts afresh.
 const REMEMBERED_MAX: usize = 10_000;

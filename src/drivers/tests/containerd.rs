@@ -4,11 +4,12 @@
 mod host;
 
 use host::{Build, Host, output_of, shell, until};
+use mill_model::ContainerName;
 use std::collections::BTreeSet;
 
 use containerd_client::services::v1 as api;
 use containerd_client::tonic::Request;
-use mill_drivers::containers::{ContainerName, Containers as _, Signal, State};
+use mill_drivers::containers::{Containers as _, Signal, State};
 use mill_drivers::images::Images as _;
 
 #[tokio::test]

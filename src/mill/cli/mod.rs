@@ -80,13 +80,12 @@ mod tests;
 use std::ffi::OsString;
 
 use clap::error::{ContextKind, ContextValue, ErrorKind};
-use clap::{CommandFactory as _, Parser, Subcommand};
+use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use mill_model::DeployId;
 
 pub(crate) use backup::{is_backup, write_scheduled as write_backup};
 use clean::CleanArgs;
 pub(crate) use complete::answer as complete;
-use connection::ConnectionArgs;
 pub(crate) use error::CliError;
 pub(crate) use exit::Exit;
 pub(crate) use node::NodeConfig;
@@ -201,15 +200,25 @@ pub(crate) enum Invocation {
 }
 
 /// A command for [`run()`].
-pub(crate) struct Client(Box<Command>);
+pub(crate) struct Client {
+    command: Box<Command>,
+    json: bool,
+}
 
 /// Reads the command line. What is wrong with it is said here.
 pub(crate) fn read(args: impl IntoIterator<Item = OsString>) -> Invocation {
     let args = leading_options::move_behind_command(args.into_iter().collect(), &Cli::command());
-    match Cli::try_parse_from(&args) {
-        Ok(cli) => invocation(cli.command).unwrap_or_else(|error| Invocation::Over(report(&error, false))),
+    match parse(&args) {
+        Ok(client) => invocation(client).unwrap_or_else(|error| Invocation::Over(report(&error, false))),
         Err(wrong) => Invocation::Over(tell(&wrong, &args)),
     }
+}
+
+fn parse(args: impl IntoIterator<Item: Into<OsString> + Clone>) -> Result<Client, clap::Error> {
+    let matches = Cli::command().try_get_matches_from(args)?;
+    let innermost = std::iter::successors(Some(&matches), |outer| Some(outer.subcommand()?.1)).last();
+    let json = innermost.is_some_and(|matches| matches!(matches.try_get_one("json"), Ok(Some(true))));
+    Ok(Client { command: Box::new(Cli::from_arg_matches(&matches)?.command), json })
 }
 
 /// Says what is wrong with a line, or the help that it asks for.
@@ -263,12 +272,12 @@ fn usage(wrong: &clap::Error) -> CliError {
     })
 }
 
-fn invocation(command: Command) -> Result<Invocation, CliError> {
-    Ok(match command {
+fn invocation(client: Client) -> Result<Invocation, CliError> {
+    Ok(match &*client.command {
         Command::Daemon(args) => Invocation::Daemon(Box::new(args.resolve()?)),
         Command::Dev(args) => Invocation::Dev(Box::new(args.resolve()?)),
         Command::Plane(args) => Invocation::Plane(args.resolve()?),
-        other => Invocation::Client(Client(Box::new(other))),
+        _ => Invocation::Client(client),
     })
 }
 
@@ -309,8 +318,7 @@ fn is_option(arg: &OsString) -> bool {
 
 /// Runs a command to its end.
 pub(crate) async fn run(client: &Client) -> Exit {
-    let Client(command) = client;
-    let json = command.wants_json();
+    let (command, json) = (&client.command, client.json);
     let mut process = ui::Process::new(json);
     match Box::pin(run_on(&mut process.ui(), command)).await {
         Ok(()) => Exit::Ok,
@@ -320,127 +328,56 @@ pub(crate) async fn run(client: &Client) -> Exit {
 
 async fn run_on(ui: &mut ui::Ui<'_>, command: &Command) -> Result<(), CliError> {
     match command {
-        Command::Plan(args) => return plan::run(ui, args).await,
-        Command::Deploy(args) => return deploy::run(ui, args).await,
-        Command::Doctor(args) => return doctor::run(ui, args).await,
-        Command::Clean(args) => return clean::clean(ui, args).await,
-        Command::Completions(args) => return complete::run(ui, args),
-        Command::Man(args) => return man::run(args),
-        Command::Init(args) => return init::run(ui, args).await,
-        Command::Join(args) => return join::run(ui, args).await,
-        Command::Recover(args) => return recover::run(ui, args).await,
-        Command::Backup(args) => return backup::run(ui, args).await,
-        Command::Login(args) => return login::login(ui, args).await,
-        Command::Logout(args) => return login::logout(ui, args),
-        Command::Context(args) => return context::run(ui, args),
-        _ => {}
-    }
-    let Some(reach) = command.reach() else { return Ok(()) };
-    let api = &reach.api()?;
-    match command {
-        Command::Rollback(args) => rollback::run(ui, api, args).await,
-        Command::History(args) => history::run(ui, api, args).await,
-        Command::Scale(args) => scale::run(ui, api, args).await,
-        Command::Restart(args) => restart::run(ui, api, args).await,
-        Command::Undeploy(args) => undeploy::run(ui, api, args).await,
-        Command::Secret(args) => secret::run(ui, api, args).await,
-        Command::Run(args) => run::run(ui, api, args).await,
-        Command::Spawn(args) => spawn::run(ui, api, args).await,
-        Command::Ps(args) => ps::run(ui, api, args).await,
-        Command::Kill(args) => kill::run(ui, api, args).await,
-        Command::Status(args) => status::run(ui, api, args).await,
-        Command::Services(args) => services::run(ui, api, args).await,
-        Command::Allocs(args) => allocs::run(ui, api, args).await,
-        Command::Nodes(args) => nodes::run(ui, api, args).await,
-        Command::Node(args) => label::run(ui, api, args).await,
-        Command::Drain(args) => drain::drain(ui, api, args).await,
-        Command::Rebalance(args) => rebalance::run(ui, api, args).await,
-        Command::Settings(args) => settings::run(ui, api, args).await,
-        Command::Resume(args) => drain::resume(ui, api, args).await,
-        Command::Remove(args) => drain::remove(ui, api, args).await,
-        Command::Leave(args) => drain::leave(ui, api, args).await,
-        Command::Inspect(args) => inspect::run(ui, api, args).await,
-        Command::Why(args) => why::run(ui, api, args).await,
-        Command::Logs(args) => logs::run(ui, api, args).await,
-        Command::Events(args) => events::run(ui, api, args).await,
-        Command::Exec(args) => exec::run(api, args).await,
-        Command::Top(args) => top::run(ui, api, args).await,
-        Command::Actors(args) => actors::run(ui, api, args).await,
-        Command::Mesh(args) => mesh::run(ui, api, args).await,
-        Command::Token(args) => token::run(ui, api, args).await,
-        Command::Registry(args) => registry::run(ui, api, args).await,
-        Command::Dns(args) => dns::run(ui, api, args).await,
-        Command::Routes(_) => routes::run(ui, api).await,
-        Command::Volume(args) => volume::run(ui, api, args).await,
-        Command::Cert(args) => cert::run(ui, api, args).await,
-        _ => Ok(()),
-    }
-}
-
-impl Command {
-    /// Returns true if the answer is to be JSON.
-    const fn wants_json(&self) -> bool {
-        match self {
-            Self::Clean(args) => args.json,
-            Self::Login(args) => args.json,
-            Self::Logout(args) => args.json,
-            Self::Context(args) => args.json,
-            other => match other.reach() {
-                Some(reach) => reach.json,
-                None => false,
-            },
-        }
-    }
-
-    /// Returns the connection options of the command. `None` if the command contacts no node.
-    const fn reach(&self) -> Option<&ConnectionArgs> {
-        Some(match self {
-            Self::Plan(args) => &args.reach,
-            Self::Deploy(args) => &args.reach,
-            Self::Rollback(args) => &args.reach,
-            Self::History(args) => &args.reach,
-            Self::Scale(args) => &args.reach,
-            Self::Restart(args) => &args.reach,
-            Self::Undeploy(args) => &args.reach,
-            Self::Secret(args) => args.reach(),
-            Self::Dns(args) => &args.reach,
-            Self::Routes(args) => &args.reach,
-            Self::Volume(args) => args.reach(),
-            Self::Run(args) => &args.reach,
-            Self::Spawn(args) => &args.reach,
-            Self::Ps(args) => &args.reach,
-            Self::Kill(args) => &args.reach,
-            Self::Status(args) => &args.reach,
-            Self::Services(args) => &args.reach,
-            Self::Allocs(args) => &args.reach,
-            Self::Nodes(args) => &args.reach,
-            Self::Node(args) => args.reach(),
-            Self::Drain(args) => &args.reach,
-            Self::Rebalance(args) => &args.reach,
-            Self::Settings(args) => &args.reach,
-            Self::Resume(args) => &args.reach,
-            Self::Remove(args) => &args.reach,
-            Self::Leave(args) => &args.reach,
-            Self::Inspect(args) => &args.reach,
-            Self::Why(args) => &args.reach,
-            Self::Logs(args) => &args.reach,
-            Self::Events(args) => &args.reach,
-            Self::Exec(args) => &args.reach,
-            Self::Top(args) => &args.reach,
-            Self::Actors(args) => args.reach(),
-            Self::Mesh(args) => &args.reach,
-            Self::Token(args) => args.reach(),
-            Self::Registry(args) => args.reach(),
-            Self::Cert(args) => args.reach(),
-            Self::Init(args) => &args.reach,
-            Self::Join(args) => &args.reach,
-            Self::Recover(args) => &args.reach,
-            Self::Backup(args) => args.reach(),
-            Self::Doctor(args) => &args.reach,
-            Self::Login(_) | Self::Logout(_) | Self::Context(_) => return None,
-            Self::Dev(_) | Self::Daemon(_) | Self::Plane(_) | Self::Clean(_) => return None,
-            Self::Completions(_) | Self::Man(_) => return None,
-        })
+        Command::Plan(args) => plan::run(ui, args).await,
+        Command::Deploy(args) => deploy::run(ui, args).await,
+        Command::Doctor(args) => doctor::run(ui, args).await,
+        Command::Clean(args) => clean::clean(ui, args).await,
+        Command::Completions(args) => complete::run(ui, args),
+        Command::Man(args) => man::run(args),
+        Command::Init(args) => init::run(ui, args).await,
+        Command::Join(args) => join::run(ui, args).await,
+        Command::Recover(args) => recover::run(ui, args).await,
+        Command::Backup(args) => backup::run(ui, args).await,
+        Command::Login(args) => login::login(ui, args).await,
+        Command::Logout(args) => login::logout(ui, args),
+        Command::Context(args) => context::run(ui, args),
+        Command::Rollback(args) => rollback::run(ui, &args.reach.api()?, args).await,
+        Command::History(args) => history::run(ui, &args.reach.api()?, args).await,
+        Command::Scale(args) => scale::run(ui, &args.reach.api()?, args).await,
+        Command::Restart(args) => restart::run(ui, &args.reach.api()?, args).await,
+        Command::Undeploy(args) => undeploy::run(ui, &args.reach.api()?, args).await,
+        Command::Secret(args) => secret::run(ui, &args.reach().api()?, args).await,
+        Command::Run(args) => run::run(ui, &args.reach.api()?, args).await,
+        Command::Spawn(args) => spawn::run(ui, &args.reach.api()?, args).await,
+        Command::Ps(args) => ps::run(ui, &args.reach.api()?, args).await,
+        Command::Kill(args) => kill::run(ui, &args.reach.api()?, args).await,
+        Command::Status(args) => status::run(ui, &args.reach.api()?, args).await,
+        Command::Services(args) => services::run(ui, &args.reach.api()?, args).await,
+        Command::Allocs(args) => allocs::run(ui, &args.reach.api()?, args).await,
+        Command::Nodes(args) => nodes::run(ui, &args.reach.api()?, args).await,
+        Command::Node(args) => label::run(ui, &args.reach().api()?, args).await,
+        Command::Drain(args) => drain::drain(ui, &args.reach.api()?, args).await,
+        Command::Rebalance(args) => rebalance::run(ui, &args.reach.api()?, args).await,
+        Command::Settings(args) => settings::run(ui, &args.reach.api()?, args).await,
+        Command::Resume(args) => drain::resume(ui, &args.reach.api()?, args).await,
+        Command::Remove(args) => drain::remove(ui, &args.reach.api()?, args).await,
+        Command::Leave(args) => drain::leave(ui, &args.reach.api()?, args).await,
+        Command::Inspect(args) => inspect::run(ui, &args.reach.api()?, args).await,
+        Command::Why(args) => why::run(ui, &args.reach.api()?, args).await,
+        Command::Logs(args) => logs::run(ui, &args.reach.api()?, args).await,
+        Command::Events(args) => events::run(ui, &args.reach.api()?, args).await,
+        Command::Exec(args) => exec::run(&args.reach.api()?, args).await,
+        Command::Top(args) => top::run(ui, &args.reach.api()?, args).await,
+        Command::Actors(args) => actors::run(ui, &args.reach().api()?, args).await,
+        Command::Mesh(args) => mesh::run(ui, &args.reach.api()?, args).await,
+        Command::Token(args) => token::run(ui, &args.reach().api()?, args).await,
+        Command::Registry(args) => registry::run(ui, &args.reach().api()?, args).await,
+        Command::Dns(args) => dns::run(ui, &args.reach.api()?, args).await,
+        Command::Routes(args) => routes::run(ui, &args.reach.api()?).await,
+        Command::Volume(args) => volume::run(ui, &args.reach().api()?, args).await,
+        Command::Cert(args) => cert::run(ui, &args.reach().api()?, args).await,
+        // `main` runs them.
+        Command::Dev(_) | Command::Daemon(_) | Command::Plane(_) => Ok(()),
     }
 }
 

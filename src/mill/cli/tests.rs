@@ -48,9 +48,9 @@ impl Cluster {
     async fn run(&self, line: &str) -> (Vec<String>, String, Result<(), CliError>) {
         let socket = self.directory.path().join("s");
         let words = line.split(' ').chain(["--socket", socket.to_str().unwrap()]);
-        let cli = Cli::try_parse_from(std::iter::once("mill").chain(words)).unwrap_or_else(|e| panic!("{e}"));
+        let cli = parse(std::iter::once("mill").chain(words)).unwrap_or_else(|e| panic!("{e}"));
         let mut screen = Screen::default();
-        if cli.command.reach().is_some_and(|reach| reach.json) {
+        if cli.json {
             screen = Screen::json();
         }
         let result = run_on(&mut screen.ui(), &cli.command).await;

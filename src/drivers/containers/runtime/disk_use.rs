@@ -11,10 +11,9 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use mill_model::Bytes;
+use mill_model::{Bytes, ContainerName};
 use tokio::sync::watch;
 
-use crate::containers::ContainerName;
 use crate::files::disk_bytes;
 use crate::mounts;
 

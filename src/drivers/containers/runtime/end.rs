@@ -6,11 +6,12 @@ use std::sync::Arc;
 
 use containerd_client::services::v1 as api;
 use containerd_client::tonic::Code;
+use mill_model::ContainerName;
 
 use super::{LEASE_PREFIX, RuntimeState, not_found};
 use crate::cgroups::CgroupError;
 use crate::containerd::{NAMESPACE, RuntimeError, timestamp};
-use crate::containers::{ContainerError, ContainerName, Exit, Signal};
+use crate::containers::{ContainerError, Exit, Signal};
 use crate::datapath::Datapath as _;
 use crate::mounts;
 

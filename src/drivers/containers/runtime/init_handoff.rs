@@ -23,12 +23,13 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use mill_init::format::{LEASE, SHIM, TOLD};
 use mill_init::{InitFailure, ProcessSpec, START};
+use mill_model::ContainerName;
 use rustix::fs::{CWD, Mode, mkfifoat, statfs};
 use rustix::mount::{MountFlags, mount};
 use tokio::io::AsyncReadExt as _;
 use tokio::net::unix::pipe;
 
-use crate::containers::{ContainerName, Identity, PrivateFile};
+use crate::containers::{Identity, PrivateFile};
 use crate::files::unless_gone;
 
 /// File system type that statfs(2) reports for a ramfs.

@@ -21,11 +21,11 @@ use std::time::Duration;
 
 use containerd_client::services::v1 as api;
 use containerd_client::types::v1::{Process, Status};
-use mill_model::{AllocId, Bytes, Failure, Millicores, Timestamp, Timings};
+use mill_model::{AllocId, Bytes, ContainerName, Failure, Millicores, Timestamp, Timings};
 
 use super::{
-    ContainerError, ContainerInfo, ContainerName, Containers, ExecOutcome, ExecRequest, ExecSession, Exit,
-    Launch, Running, Signal, StartError, State,
+    ContainerError, ContainerInfo, Containers, ExecOutcome, ExecRequest, ExecSession, Exit, Launch, Running,
+    Signal, StartError, State,
 };
 use crate::cgroups::{Account, CgroupError, Cgroups, Usage};
 use crate::containerd::{Containerd, RuntimeError, timestamp};

@@ -7,9 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use mill_model::Timings;
+use mill_model::{ContainerName, Timings};
 
-use crate::containers::ContainerName;
 use crate::containers::shim::Shim;
 
 const PROC: &str = "/proc";

@@ -8,6 +8,7 @@ use std::path::Path;
 use std::sync::{Arc, PoisonError};
 
 use aya::{Ebpf, EbpfLoader};
+use mill_model::ContainerName;
 use mill_model::isolation::IsolationTable;
 use mill_model::limits::MAPPED_PORTS;
 use rustix::net::netdevice::name_to_index;
@@ -15,7 +16,6 @@ use rustix::net::{AddressFamily, SocketFlags, SocketType, socket_with};
 use rustix::process::{Resource, Rlimit, setrlimit};
 
 use super::{DatapathState, OBJECT};
-use crate::containers::ContainerName;
 use crate::datapath::layout::{EntryValue, GUARDS, HOSTS, MAPPERS, MAPS, MeshEnd, Node, OWN_PORTS};
 use crate::datapath::programs::attached;
 use crate::datapath::{

@@ -16,8 +16,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 
 use mill_drivers::cgroups::Cgroups;
-use mill_drivers::containers::ContainerName;
 use mill_drivers::datapath::{Datapath as _, KernelDatapath, Mapping, Mode, NodeNet, Pair};
+use mill_model::ContainerName;
 use mill_model::ports::{Loopback, Protocol};
 
 mod sockets;

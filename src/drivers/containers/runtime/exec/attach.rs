@@ -3,13 +3,12 @@
 use std::sync::Arc;
 
 use containerd_client::services::v1 as api;
+use mill_model::ContainerName;
 use tokio::sync::{mpsc, oneshot};
 
 use super::{Exec, Fifos, InitHandoff, RuntimeState, read_from, write_to};
 use crate::containerd::RuntimeError;
-use crate::containers::{
-    ContainerError, ContainerName, ExecControl, ExecHandle, ExecRequest, ExecSession, Output, Size,
-};
+use crate::containers::{ContainerError, ExecControl, ExecHandle, ExecRequest, ExecSession, Output, Size};
 
 /// Told once: that the program was executed, or why not.
 type StartReply = oneshot::Sender<Result<(), ContainerError>>;

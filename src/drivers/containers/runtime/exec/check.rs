@@ -3,14 +3,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use mill_model::limits;
+use mill_model::{ContainerName, limits};
 use tokio::io::AsyncReadExt as _;
 use tokio::net::unix::pipe;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::{Exec, Fifos, InitHandoff, RuntimeState, read_from};
-use crate::containers::{ContainerError, ContainerName, ExecOutcome};
+use crate::containers::{ContainerError, ExecOutcome};
 
 /// Reads that empty a FIFO of the usual size, a page at a time.
 const PIPE_READS_MAX: usize = 32;

@@ -2,10 +2,11 @@
 
 use containerd_client::services::v1 as api;
 use containerd_client::types::v1::Status;
+use mill_model::ContainerName;
 use rustix::process::Signal as RawSignal;
 
 use super::RuntimeState;
-use crate::containers::{ContainerName, Signal};
+use crate::containers::Signal;
 use crate::process;
 
 impl RuntimeState {

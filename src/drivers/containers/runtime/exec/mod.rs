@@ -17,6 +17,7 @@ use std::sync::atomic::Ordering;
 
 use containerd_client::services::v1 as api;
 use mill_init::{InitFailure, ProcessSpec};
+use mill_model::ContainerName;
 use rustix::fs::{CWD, Mode, mkfifoat};
 use serde_json::{Value, json};
 use tokio::net::unix::pipe;
@@ -28,7 +29,7 @@ use super::told::exec_error;
 use super::{RuntimeState, not_found, text};
 use crate::containerd::RuntimeError;
 use crate::containers::oci::{self, Spec};
-use crate::containers::{ContainerError, ContainerName, Size};
+use crate::containers::{ContainerError, Size};
 
 mod attach;
 mod check;

@@ -1,0 +1,138 @@
+//! The daemon about itself and its machine.
+
+use mill_api::daemon::{self, Daemon, DaemonState, InitRequest, Initialized};
+use mill_api::doctor::{self, Check, Finding, Report};
+use mill_api::join::{self, JoinCluster, JoinedCluster};
+use mill_api::recovery::Quorum;
+use mill_api::{ApiError, Code};
+use mill_fsm::Cluster;
+use mill_fsm::certificate::HostCertificate;
+use mill_model::{NodeName, Timestamp, Timings};
+use mill_views::status::certificate_problems;
+
+use crate::http::backend::Backend;
+use crate::http::router::{Answer, Call, Router};
+use crate::http::server::Server;
+
+pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {
+    router
+        .serve(daemon::GET, daemon)
+        .serve(daemon::INIT, init)
+        .serve(join::JOIN, join)
+        .serve(doctor::GET, doctor);
+}
+
+async fn daemon<B: Backend>(Call { server, .. }: Call<B>) -> Answer<Daemon> {
+    let member = server.member.borrow().clone();
+    let leads = server.published.role.borrow().leader.is_some();
+    let state = match member {
+        None => DaemonState::Idle,
+        Some(_) if server.cluster().is_bootstrapped() && leads => DaemonState::Member,
+        Some(_) => DaemonState::Starting,
+    };
+    let listen = *server.bound.borrow();
+    Ok(Daemon {
+        state,
+        node: server.node_name(),
+        version: server.about.version.clone(),
+        pid: std::process::id(),
+        since: server.about.since,
+        data_dir: server.data_dir(),
+        listen,
+        plane_pid: server.backend.plane_pid(),
+    })
+}
+
+async fn doctor<B: Backend>(Call { server, cluster: visible, .. }: Call<B>) -> Answer<Report> {
+    let mut findings = server.backend.doctor().await;
+    let cluster = server.cluster();
+    if cluster.nodes.len() > 1 {
+        findings.push(voters(&server.quorum()));
+        findings.push(nodes(&server.view(&cluster).pairs_apart()));
+    }
+    findings.extend(certificates(&visible, server.now(), &server.timings));
+    Ok(Report { node: Some(server.node_name()), findings })
+}
+
+/// Judges whether all living nodes of the cluster reach each other.
+fn nodes(apart: &[[NodeName; 2]]) -> Finding {
+    let pairs: Vec<String> = apart.iter().map(|[one, other]| format!("{one} and {other}")).collect();
+    match pairs.is_empty() {
+        true => Finding::ok(Check::Nodes, "all that are up reach each other"),
+        false => {
+            let what = format!("{} don't reach each other", pairs.join(", "));
+            Finding::warn(Check::Nodes, what, Check::Nodes.advice().todo)
+        }
+    }
+}
+
+/// Judges whether all websites have certificates. `None`: none needs one.
+fn certificates(cluster: &Cluster, now: Timestamp, timings: &Timings) -> Option<Finding> {
+    let problems = certificate_problems(cluster, now, timings);
+    let is_issued = |host: &HostCertificate| host.issued.is_some();
+    match problems.is_empty() {
+        true if !cluster.certificates.hosts.values().any(is_issued) => None,
+        true => Some(Finding::ok(Check::Certificates, "those of all websites are valid")),
+        false => {
+            let fix = Check::Certificates.advice().todo;
+            Some(Finding::warn(Check::Certificates, problems.join(". "), fix))
+        }
+    }
+}
+
+/// Judges whether the cluster can change anything.
+fn voters(quorum: &Quorum) -> Finding {
+    let (up, away) = (quorum.voters_that_are(true), quorum.voters_that_are(false).join(", "));
+    match &quorum.leader {
+        Some(leader) => Finding::ok(
+            Check::Quorum,
+            format!("{leader} leads, {} of {} voters are up", up.len(), quorum.voters.len()),
+        ),
+        None if up.len() >= quorum.needed() => {
+            Finding::warn(Check::Quorum, "no node leads at the moment", "wait some seconds, and look again")
+        }
+        None => Finding::fail(
+            Check::Quorum,
+            format!(
+                "{} of {} voters are needed, and up are {}",
+                quorum.needed(),
+                quorum.voters.len(),
+                up.join(", ")
+            ),
+            format!("start {away} again; if that can't be, `mill recover` on a node that is left"),
+        ),
+    }
+}
+
+/// Creates a cluster. The work continues if the client hangs up, so that no incomplete cluster remains. A killed
+/// daemon does leave one. So a node that has an identity is itself asked if it belongs to a cluster.
+async fn init<B: Backend>(Call { server, .. }: Call<B>, request: InitRequest) -> Answer<Initialized> {
+    is_free(&server)?;
+    let backend = server.backend.clone();
+    to_its_end(async move { backend.init(request).await }).await
+}
+
+async fn join<B: Backend>(Call { server, .. }: Call<B>, request: JoinCluster) -> Answer<JoinedCluster> {
+    is_free(&server)?;
+    let backend = server.backend.clone();
+    to_its_end(async move { backend.join(request).await }).await
+}
+
+pub(super) fn is_free<B: Backend>(server: &Server<B>) -> Result<(), ApiError> {
+    if !server.cluster().is_bootstrapped() {
+        return Ok(());
+    }
+    Err(ApiError::new(Code::Conflict, "this node belongs to a cluster already")
+        .because(format!("its data is in {}", server.data_dir().display()))
+        .hint("`mill status` shows the cluster; if its token is lost, `mill token create --role admin`, as root here, makes another"))
+}
+
+/// Completes the work even if the caller has hung up.
+pub(super) async fn to_its_end<T: Send + 'static>(
+    work: impl Future<Output = Result<T, ApiError>> + Send + 'static,
+) -> Result<T, ApiError> {
+    tokio::spawn(work).await.unwrap_or_else(|_| {
+        Err(ApiError::new(Code::Crashed, "the daemon failed over it")
+            .hint("its log says more; the same may be tried again"))
+    })
+}

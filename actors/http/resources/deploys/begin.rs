@@ -1,0 +1,215 @@
+//! Begins deploys, and handles those that need no config file: rollback, scale, restart, undeploy, cancel.
+
+use std::sync::Arc;
+
+use mill_api::deploys::{self, Deploy, RollbackRequest, ScaleRequest};
+use mill_api::{ApiError, Code};
+use mill_fsm::level::HOST_OWNERS;
+use mill_fsm::{Cluster, Command, DeployKind, DeployRecord, Outcome, Project};
+use mill_model::limits::REPLICAS_MAX;
+use mill_model::{DeployId, ProjectName, ProjectSpec, Workload};
+
+use super::privileges;
+use crate::http::backend::Backend;
+use crate::http::caller::Caller;
+use crate::http::lookup;
+use crate::http::lookup::no_such_workload;
+use crate::http::refusal::not_proposed;
+use crate::http::resources::routes;
+use crate::http::router::{Answer, Call, Router};
+use crate::http::server::Server;
+use crate::raft::ProposeError;
+
+pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {
+    router
+        .serve(deploys::GET, show)
+        .serve(deploys::CANCEL, cancel)
+        .serve(deploys::ROLLBACK, rollback)
+        .serve(deploys::SCALE, scale)
+        .serve(deploys::RESTART, restart)
+        .serve(deploys::UNDEPLOY, undeploy);
+}
+
+/// A deploy to be begun.
+pub(in crate::http) struct DeployIntent {
+    pub(in crate::http) kind: DeployKind,
+    pub(in crate::http) target: Arc<ProjectSpec>,
+    pub(in crate::http) replace: bool,
+}
+
+/// Begins a deploy, unless there would be nothing to do.
+pub(in crate::http) async fn begin<B: Backend>(
+    server: &Server<B>,
+    caller: Caller,
+    wanted: DeployIntent,
+) -> Result<Deploy, ApiError> {
+    let DeployIntent { kind, target, replace } = wanted;
+    caller.may_deploy(&target.name)?;
+    let before = server.cluster();
+    privileges::check(&before, &caller.role, &target)?;
+    routes::check(&before, &caller.role, &target, server.backend.seal())?;
+    before
+        .check_hosts(&target, caller.role.only())
+        .map_err(|taken| not_proposed(ProposeError::Rejected(taken)))?;
+    if let Some(current) = current(&before, &target, &kind) {
+        return Ok(mill_views::deploys::unchanged(
+            mill_views::deploys::deploy(&before, current),
+            &kind,
+            &target,
+        ));
+    }
+    let project = target.name.clone();
+    let by = caller.name.clone();
+    // Nodes of earlier versions don't know it. Until all are upgraded only this node checks whose the hosts are.
+    let deployer_projects = caller.role.only().filter(|_| before.level >= HOST_OWNERS).cloned();
+    let command = Command::BeginDeploy { project, kind, target, replace, by, deployer_projects };
+    let (cluster, id) = server.begin(&caller, command).await?;
+    let deploy = lookup::deploy(&cluster, id)?;
+    Ok(mill_views::deploys::deploy(&cluster, deploy))
+}
+
+/// The deploy that brought the project to where `target` wants it already. A restart always has something to do.
+fn current<'a>(
+    cluster: &'a Cluster,
+    target: &Arc<ProjectSpec>,
+    kind: &DeployKind,
+) -> Option<&'a Arc<mill_fsm::Deploy>> {
+    if !mill_views::plan::is_unchanged(cluster, target, kind) {
+        return None;
+    }
+    let project = cluster.projects.get(&target.name)?;
+    let newest = mill_views::projects::current(project).or(project.history.back())?;
+    cluster.deploys.get(&newest.deploy)
+}
+
+async fn show<B: Backend>(Call { cluster, .. }: Call<B>, id: DeployId) -> Answer<Deploy> {
+    let deploy = lookup::deploy(&cluster, id)?;
+    Ok(mill_views::deploys::deploy(&cluster, deploy))
+}
+
+async fn rollback<B: Backend>(
+    Call { server, caller, .. }: Call<B>,
+    name: ProjectName,
+    RollbackRequest { to }: RollbackRequest,
+) -> Answer<Deploy> {
+    let cluster = server.cluster().visible_to(&caller.role);
+    let project = lookup::project(&cluster, &name)?;
+    let past = match to {
+        Some(id) => past(project, id)?,
+        None => last_good(&cluster, project)?,
+    };
+    let kind = DeployKind::Rollback { to: past.deploy };
+    let wanted = DeployIntent { kind, target: Arc::clone(&past.target), replace: false };
+    begin(&server, caller, wanted).await
+}
+
+/// A deploy of the history that can be gone back to.
+fn past(project: &Project, id: DeployId) -> Result<&DeployRecord, ApiError> {
+    let name = &project.name;
+    let history = || format!("`mill history {name}` lists the deploys that succeeded");
+    let past = project.history.iter().find(|past| past.deploy == id).ok_or_else(|| {
+        ApiError::new(Code::NotFound, format!("the history of `{name}` has no deploy #{id}"))
+            .because("only deploys of the project that have ended can be gone back to, and only the last of them are kept")
+            .hint(history())
+    })?;
+    match past.outcome {
+        _ if past.target.services.is_empty() && past.target.tasks.is_empty() => {
+            Err(ApiError::new(Code::Conflict, format!("deploy #{id} stopped everything of `{name}`"))
+                .hint(format!("`mill undeploy {name}` does that again; {}", history())))
+        }
+        Outcome::Succeeded => Ok(past),
+        outcome => Err(ApiError::new(Code::Conflict, format!("deploy #{id} can't be gone back to"))
+            .because(format!(
+                "it ended {}: its config never ran in full",
+                mill_views::deploys::ended(outcome).as_str()
+            ))
+            .hint(history())),
+    }
+}
+
+/// The last config before the current one. While another deploy is under way it isn't clear which is meant.
+fn last_good<'a>(cluster: &Cluster, project: &'a Project) -> Result<&'a DeployRecord, ApiError> {
+    let name = &project.name;
+    let open = cluster.deploys.values().find(|deploy| deploy.project == *name && deploy.outcome.is_none());
+    if let Some(open) = open {
+        let id = open.id;
+        return Err(ApiError::new(Code::Conflict, format!("deploy #{id} of `{name}` hasn't ended"))
+            .because("it isn't clear what to go back to while the config changes")
+            .hint(format!(
+                "`mill deploy --cancel {id}` takes it back; `mill rollback {name} --to N` names the deploy to go back to"
+            )));
+    }
+    project.rollback_target().ok_or_else(|| {
+        ApiError::new(Code::Conflict, format!("there is nothing to roll `{name}` back to"))
+            .because("its history has no earlier deploy that succeeded with another config")
+            .hint(format!("`mill history {name}` shows it"))
+    })
+}
+
+async fn scale<B: Backend>(
+    Call { server, caller, .. }: Call<B>,
+    workload: Workload,
+    ScaleRequest { replicas }: ScaleRequest,
+) -> Answer<Deploy> {
+    if replicas > REPLICAS_MAX {
+        return Err(ApiError::new(Code::BadRequest, format!("{replicas} replicas are too many"))
+            .because(format!("a service has at most {REPLICAS_MAX}"))
+            .hint("is the number right?"));
+    }
+    let mut spec = spec_with(&server, &caller, &workload)?;
+    let scaled = spec.services.iter_mut().find(|service| service.name == workload.name);
+    scaled.into_iter().for_each(|service| service.replicas = replicas);
+    let kind = DeployKind::Scale { service: workload.name };
+    let wanted = DeployIntent { kind, target: Arc::new(spec), replace: false };
+    begin(&server, caller, wanted).await
+}
+
+async fn restart<B: Backend>(Call { server, caller, .. }: Call<B>, workload: Workload) -> Answer<Deploy> {
+    let spec = spec_with(&server, &caller, &workload)?;
+    let kind = DeployKind::Restart { service: workload.name };
+    let wanted = DeployIntent { kind, target: Arc::new(spec), replace: false };
+    begin(&server, caller, wanted).await
+}
+
+/// The project's current config, if it has this service and no deploy is about to change it.
+fn spec_with<B: Backend>(
+    server: &Server<B>,
+    caller: &Caller,
+    workload: &Workload,
+) -> Result<ProjectSpec, ApiError> {
+    let cluster = server.cluster().visible_to(&caller.role);
+    let project = lookup::project(&cluster, &workload.project)?;
+    if project.tasks.contains_key(&workload.name) {
+        return Err(ApiError::new(Code::BadRequest, format!("`{workload}` is a task"))
+            .because("a task runs to its end, once for each deploy that needs it")
+            .hint("deploy again to have it run"));
+    }
+    let open = cluster.deploys.values().find(|d| d.project == workload.project && d.outcome.is_none());
+    if let Some(open) = open {
+        let rejected = mill_fsm::Rejected::DeployUnderWay(open.id);
+        return Err(not_proposed(ProposeError::Rejected(rejected)));
+    }
+    match project.services.contains_key(&workload.name) {
+        true => Ok(project.spec()),
+        false => Err(no_such_workload(&server.view(&cluster), workload)),
+    }
+}
+
+async fn undeploy<B: Backend>(Call { server, caller, .. }: Call<B>, name: ProjectName) -> Answer<Deploy> {
+    lookup::project(&server.cluster().visible_to(&caller.role), &name)?;
+    let target = Arc::new(ProjectSpec { name, services: vec![], tasks: vec![] });
+    let wanted = DeployIntent { kind: DeployKind::Undeploy, target, replace: false };
+    begin(&server, caller, wanted).await
+}
+
+async fn cancel<B: Backend>(Call { server, caller, cluster, .. }: Call<B>, id: DeployId) -> Answer<Deploy> {
+    let deploy = lookup::deploy(&cluster, id)?;
+    caller.may_deploy(&deploy.project)?;
+    server.propose(&caller, Command::CancelDeploy { deploy: id, outcome: Outcome::Cancelled }).await?;
+    let cancelled = |cluster: &Arc<Cluster>| {
+        cluster.deploys.get(&id).is_none_or(|deploy| deploy.cancelled.is_some() || deploy.outcome.is_some())
+    };
+    let cluster = server.reaches(cancelled).await;
+    let deploy = lookup::deploy(&cluster, id)?;
+    Ok(mill_views::deploys::deploy(&cluster, deploy))
+}

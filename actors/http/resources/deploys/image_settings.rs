@@ -1,0 +1,111 @@
+//! Settings of images that a deploy uses or replaces: their health checks and ports.
+//!
+//! # Why
+//! The health check becomes part of the spec, like the image's digest. So all replicas are checked in the same way, by
+//! nodes of every version, and a rollback restores the earlier check.
+
+use std::collections::BTreeMap;
+
+use futures::StreamExt as _;
+use mill_api::plan::Warning;
+use mill_config::ValidConfig;
+use mill_drivers::images::{ImageConfig, Images as _};
+use mill_fsm::Cluster;
+use mill_model::limits::IMAGES_RESOLVED_AT_ONCE;
+use mill_model::{Failure, ImageRef, ProjectSpec, ServiceSpec, WorkloadName};
+use mill_views::plan::Notes;
+use tokio::time::timeout;
+
+use crate::http::backend::Backend;
+use crate::http::server::Server;
+
+/// Gives each service with `health image=#true` the health check of its image.
+///
+/// # Errors
+/// Returns the reason for each service that doesn't get one.
+pub(in crate::http) async fn adopt_health_checks<B: Backend>(
+    server: &Server<B>,
+    cluster: &Cluster,
+    parsed: &mut ValidConfig,
+) -> Result<(), BTreeMap<WorkloadName, String>> {
+    let names: Vec<WorkloadName> = parsed.services_with_image_health().cloned().collect();
+    let services = parsed.spec.services.iter().filter(|service| names.contains(&service.name));
+    let mut missing = BTreeMap::new();
+    for (name, settings) in settings(server, services).await {
+        let check = match settings {
+            Ok(settings) => settings.health().ok_or_else(|| "it has no `HEALTHCHECK`".to_owned()),
+            // A registry that is down must not stop a deploy that doesn't change this service.
+            Err(failure) => {
+                match unchanged(cluster, &parsed.spec, &name).and_then(|spec| spec.health.clone()) {
+                    Some(check) => Ok(check),
+                    None => Err(failure.to_string()),
+                }
+            }
+        };
+        match check {
+            Ok(check) => parsed.set_image_health(&name, check),
+            Err(reason) => _ = missing.insert(name, reason),
+        }
+    }
+    match missing.is_empty() {
+        true => Ok(()),
+        false => Err(missing),
+    }
+}
+
+/// Returns warnings about settings that Mill doesn't use, for images that are new to their services.
+pub(in crate::http) async fn unused<B: Backend>(
+    server: &Server<B>,
+    cluster: &Cluster,
+    target: &ProjectSpec,
+) -> Notes {
+    let new = target.services.iter().filter(|service| unchanged(cluster, target, &service.name).is_none());
+    let mut notes = Notes::new();
+    for (name, settings) in settings(server, new).await {
+        let Some(service) = target.services.iter().find(|service| service.name == name) else { continue };
+        match settings {
+            Ok(settings) => _ = notes.insert(name, unused_by(service, &settings)),
+            // The plan is right without them, and the image may still be pulled.
+            Err(failure) => tracing::debug!(service = %name, %failure, "the image's settings can't be read"),
+        }
+    }
+    notes
+}
+
+fn unused_by(service: &ServiceSpec, settings: &ImageConfig) -> Vec<Warning> {
+    let health = settings.health().filter(|_| service.health.is_none()).map(|_| Warning {
+        message: "the image has a `HEALTHCHECK`, which isn't used".to_owned(),
+        hint: Some("`health image=#true` uses it".to_owned()),
+    });
+    let port = settings.replaced_port(&service.container).zip(service.container.ports.first());
+    let port = port.map(|(own, first)| Warning {
+        message: format!("the image sets PORT to {own}, Mill to {}, its first port", first.number),
+        hint: Some(format!("`port {own}` as the first one keeps the image's")),
+    });
+    health.into_iter().chain(port).collect()
+}
+
+/// The service as it is deployed, if it has the same image.
+fn unchanged<'a>(cluster: &'a Cluster, target: &ProjectSpec, name: &WorkloadName) -> Option<&'a ServiceSpec> {
+    let image = |service: &ServiceSpec| service.container.image.digest.clone();
+    let wanted = target.services.iter().find(|service| service.name == *name).map(image)?;
+    let deployed = &*cluster.projects.get(&target.name)?.services.get(name)?.spec;
+    (image(deployed) == wanted).then_some(deployed)
+}
+
+async fn settings<B: Backend>(
+    server: &Server<B>,
+    services: impl Iterator<Item = &ServiceSpec>,
+) -> Vec<(WorkloadName, Result<ImageConfig, Failure>)> {
+    let limit = server.timings.resolve_deadline;
+    let late = || Failure::PullFailed {
+        detail: format!("its registry gave no answer within {}", humantime::format_duration(limit)),
+    };
+    let images: Vec<(WorkloadName, ImageRef)> =
+        services.map(|service| (service.name.clone(), service.container.image.clone())).collect();
+    let asked = images.into_iter().map(|(name, image)| async move {
+        let settings = timeout(limit, server.backend.images().config(&image)).await;
+        (name, settings.map_or_else(|_| Err(late()), |asked| asked.map_err(|error| Failure::from(&error))))
+    });
+    futures::stream::iter(asked).buffer_unordered(IMAGES_RESOLVED_AT_ONCE).collect().await
+}

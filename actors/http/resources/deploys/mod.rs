@@ -1,0 +1,8 @@
+//! Checks, plans and begins deploys.
+
+mod abstract_sockets;
+pub(super) mod begin;
+mod image_settings;
+pub(super) mod images;
+pub(super) mod privileges;
+pub(super) mod submit;

@@ -1,0 +1,210 @@
+//! A config file comes in: to be planned, or deployed.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use mill_api::deploys::{self, Deploy, DeployRequest};
+use mill_api::names::closest;
+use mill_api::plan::{self, Plan, Warning};
+use mill_api::{ApiError, Code};
+use mill_config::{ClusterFacts, Diagnostics, HostOwner, Source, ValidConfig, parse};
+use mill_drivers::seal::Seal;
+use mill_fsm::{Cluster, DeployKind};
+use mill_model::limits::PATH_BYTES_MAX;
+use mill_model::{ProjectSpec, Role, Workload, WorkloadName};
+use mill_views::plan::Notes;
+
+use super::begin::{DeployIntent, begin};
+use super::images::{UnresolvedImage, check_registries, pin};
+use super::{abstract_sockets, image_settings, privileges};
+use crate::http::backend::Backend;
+use crate::http::caller::Caller;
+use crate::http::resources::routes;
+use crate::http::resources::secrets::{shelf, sizes};
+use crate::http::router::{Answer, Call, Router};
+use crate::http::server::Server;
+
+pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {
+    router.serve(plan::PLAN, plan).serve(deploys::DEPLOY, deploy);
+}
+
+async fn plan<B: Backend>(Call { server, caller, .. }: Call<B>, request: DeployRequest) -> Answer<Plan> {
+    let mut ready = prepare(&server, &caller, &request).await?;
+    privileges::check(&server.cluster(), &caller.role, &ready.target)?;
+    routes::check(&server.cluster(), &caller.role, &ready.target, server.backend.seal())?;
+    let unused = image_settings::unused(&server, &server.cluster(), &ready.target).await;
+    let conflicts = abstract_sockets::conflicts(&server, &server.cluster(), &ready.target).await;
+    for (name, warnings) in unused.into_iter().chain(conflicts) {
+        ready.notes.entry(name).or_default().extend(warnings);
+    }
+    let plan = mill_views::plan::plan(&server.cluster(), &server.down(), &ready.target, &ready.notes);
+    Ok(Plan { warnings: ready.warnings, ..plan })
+}
+
+async fn deploy<B: Backend>(Call { server, caller, .. }: Call<B>, request: DeployRequest) -> Answer<Deploy> {
+    let PreparedDeploy { target, notes, mut warnings } = prepare(&server, &caller, &request).await?;
+    let named = |(name, warning): (WorkloadName, Warning)| Warning {
+        message: format!("{name}: {}", warning.message),
+        ..warning
+    };
+    let notes =
+        notes.into_iter().flat_map(|(name, notes)| notes.into_iter().map(move |note| (name.clone(), note)));
+    warnings.extend(notes.map(named));
+    let wanted = DeployIntent { kind: DeployKind::Deploy, target, replace: request.replace };
+    let deploy = begin(&server, caller, wanted).await?;
+    Ok(Deploy { warnings, ..deploy })
+}
+
+/// A config that can be deployed.
+struct PreparedDeploy {
+    /// With every image pinned.
+    target: Arc<ProjectSpec>,
+    /// Warnings that were found while the images were pinned.
+    notes: Notes,
+    /// Warnings about the config file.
+    warnings: Vec<Warning>,
+}
+
+async fn prepare<B: Backend>(
+    server: &Server<B>,
+    caller: &Caller,
+    request: &DeployRequest,
+) -> Result<PreparedDeploy, ApiError> {
+    let cluster = server.cluster();
+    let mut parsed = read(caller, request, &cluster, server.backend.seal())?;
+    override_images(&mut parsed, request)?;
+    let warnings = parsed.warnings.iter().map(|complaint| Warning {
+        message: format!(
+            "{}:{}:{}: {}",
+            complaint.file, complaint.place.line, complaint.place.column, complaint.message
+        ),
+        hint: complaint.hint.clone(),
+    });
+    let warnings = warnings.collect();
+    check_registries(&cluster, &caller.role, &parsed.spec)?;
+    let pinned = pin(&server.backend, &server.timings, &cluster, &mut parsed.spec).await;
+    let notes = pinned.map_err(|unresolved| unresolvable(&parsed, request, &unresolved))?;
+    let adopted = image_settings::adopt_health_checks(server, &cluster, &mut parsed).await;
+    adopted.map_err(|missing| bad_config(request, &parsed.images_without_health(&missing).into()))?;
+    pin_secrets(&mut parsed, request, &cluster)?;
+    Ok(PreparedDeploy { target: Arc::new(parsed.spec), notes, warnings })
+}
+
+/// Reads the file, and holds it against what the cluster has.
+fn read(
+    caller: &Caller,
+    request: &DeployRequest,
+    cluster: &Cluster,
+    seal: &impl Seal,
+) -> Result<ValidConfig, ApiError> {
+    let DeployRequest { source, file, default_project, .. } = request;
+    if file.len() > PATH_BYTES_MAX {
+        return Err(ApiError::new(Code::BadRequest, "the file's name is too long")
+            .because(format!("a path has at most {PATH_BYTES_MAX} bytes")));
+    }
+    let wrong = |complaints: Diagnostics| bad_config(request, &complaints);
+    let text = Source { file, text: source, default_project: Some(default_project.as_str()) };
+    let mut parsed = parse(&text).map_err(wrong)?;
+    // Before anything is said of other projects, or a registry asked.
+    caller.may_deploy(&parsed.spec.name)?;
+    let unserved = parsed.unsupported();
+    if !unserved.is_empty() {
+        let error =
+            ApiError::new(Code::NotYet, format!("{file} asks for what this version doesn't serve yet"));
+        return Err(error.complaints(unserved));
+    }
+    let facts = ClusterFacts {
+        hosts_elsewhere: hosts_elsewhere(cluster, &parsed.spec, &caller.role),
+        ..facts(cluster, &parsed.spec, seal)
+    };
+    let warnings = parsed.check_cluster(&facts).map_err(wrong)?;
+    parsed.warnings.extend(warnings);
+    Ok(parsed)
+}
+
+/// From here on the spec says which version of each secret it means.
+fn pin_secrets(parsed: &mut ValidConfig, request: &DeployRequest, cluster: &Cluster) -> Result<(), ApiError> {
+    let pinned = mill_secrets::pin_all(&mut parsed.spec, &shelf(cluster));
+    // The file was held against the same state: its complaints said this already.
+    pinned.map_err(|unknown| {
+        let first = unknown.first().map(ToString::to_string).unwrap_or_default();
+        ApiError::new(Code::BadConfig, format!("{} can't be deployed as it is", request.file))
+            .because(first)
+            .hint("`mill secret list` lists the secrets")
+    })
+}
+
+pub(in crate::http) fn facts(cluster: &Cluster, spec: &ProjectSpec, seal: &impl Seal) -> ClusterFacts {
+    let elsewhere = cluster.projects.values().filter(|project| project.name != spec.name);
+    let services = elsewhere.flat_map(|project| {
+        project.services.iter().map(|(name, service)| {
+            let workload = Workload { project: project.name.clone(), name: name.clone() };
+            (workload, service.spec.container.ports.clone())
+        })
+    });
+    let nodes = || cluster.nodes.values().filter(|node| node.facts.roles.is_secondary());
+    ClusterFacts {
+        nodes: nodes().map(|node| node.facts.capacity).collect(),
+        labels: nodes().map(|node| node.labels.clone()).collect(),
+        services_elsewhere: services.collect(),
+        routes_elsewhere: cluster.routes_elsewhere(&spec.name),
+        hosts_elsewhere: BTreeMap::new(),
+        secrets: shelf(cluster).names_for(&spec.name),
+        secret_bytes: sizes(cluster, spec, seal),
+    }
+}
+
+/// The new routes that lie on hosts of other projects. Those whose project the deployer may not deploy come before others.
+fn hosts_elsewhere(
+    cluster: &Cluster,
+    spec: &ProjectSpec,
+    role: &Role,
+) -> BTreeMap<(String, String), HostOwner> {
+    let found = |may_share: bool| {
+        let found = cluster.routes_on_hosts_elsewhere(spec, |project| role.deploys(project) == may_share);
+        found.into_iter().map(move |(route, (host, service))| (route, HostOwner { host, service, may_share }))
+    };
+    found(true).chain(found(false)).collect()
+}
+
+fn override_images(parsed: &mut ValidConfig, request: &DeployRequest) -> Result<(), ApiError> {
+    for (name, image) in &request.images {
+        if !parsed.set_image(name, image) {
+            let services = parsed.spec.services.iter().map(|service| service.name.to_string());
+            let names = services.chain(parsed.spec.tasks.iter().map(|task| task.name.to_string()));
+            let similar = closest(name.as_str(), names);
+            let hint = match similar.as_slice() {
+                [] => "`--image NAME=IMAGE` takes the name of a service or task of the file".to_owned(),
+                similar => format!("did you mean `{}`?", similar.join("` or `")),
+            };
+            return Err(ApiError::new(
+                Code::BadRequest,
+                format!("{} has no service or task `{name}`", request.file),
+            )
+            .because("an image was given for it")
+            .hint(hint));
+        }
+    }
+    Ok(())
+}
+
+fn bad_config(request: &DeployRequest, complaints: &Diagnostics) -> ApiError {
+    let file = &request.file;
+    let error = ApiError::new(Code::BadConfig, format!("{file} can't be deployed as it is"));
+    let error = match complaints.omitted {
+        0 => error,
+        omitted => error.because(format!("these, and {omitted} more")),
+    };
+    error.complaints(complaints.list.clone())
+}
+
+fn unresolvable(parsed: &ValidConfig, request: &DeployRequest, unresolved: &[UnresolvedImage]) -> ApiError {
+    let why = unresolved.iter().map(|unresolved| {
+        let UnresolvedImage { workload, image, failure } = unresolved;
+        (workload.clone(), format!("{image}: {failure}"))
+    });
+    let complaints = parsed.images_without_digest(&why.collect());
+    let failures = unresolved.iter().map(|unresolved| &unresolved.failure);
+    let hint = failures.map(|failure| mill_views::failures::hint(failure, None)).next();
+    ApiError { code: Code::NoImage, hint, ..bad_config(request, &complaints.into()) }
+}

@@ -1,0 +1,123 @@
+//! Shows everything that is known about one object of any kind.
+//!
+//! A name is resolved within the caller's permissions. Only an admin can find a token. A caller who is limited to
+//! some projects doesn't see the actors of the machine.
+
+use mill_api::access::Access;
+use mill_api::actors::{Actor, Actors};
+use mill_api::inspect::{self, Inspected};
+use mill_api::names::NameIndex;
+use mill_api::objects::{ObjectIndex, ObjectRef};
+use mill_api::{ApiError, Code};
+use mill_views::View;
+
+use super::actors::both;
+use super::{registries, secrets, tokens};
+use crate::http::backend::Backend;
+use crate::http::caller::Caller;
+use crate::http::router::{Answer, Call, Router};
+use crate::http::server::Server;
+use crate::http::streams::progress::add_tail;
+
+pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {
+    router.serve(inspect::GET, one);
+}
+
+async fn one<B: Backend>(Call { server, caller, cluster, .. }: Call<B>, name: String) -> Answer<Inspected> {
+    let view = server.whole_view(&cluster, &caller).await;
+    let mut anything = anything(&view, &server, &caller);
+    let may_see_actors = Access::SeeAll.admits(&caller.role, None);
+    let mut trees = None;
+    let found = match anything.resolve(&name) {
+        // The plane is asked for its tree only when nothing else has the name, or nothing else can have it.
+        found if may_see_actors && (ObjectIndex::is_actors(&name) || is_unknown(&found)) => {
+            trees = both(&server).await.ok();
+            anything.actors = trees.as_ref().map(paths).unwrap_or_default();
+            anything.resolve(&name)
+        }
+        found => found,
+    };
+    let thing = found?;
+    let inspected = describe(&server, &view, trees, &thing);
+    let mut inspected = inspected.ok_or_else(|| {
+        ApiError::new(Code::NotFound, format!("{thing} is gone"))
+            .because("nothing of it is left to be shown")
+            .hint("`mill services` and `mill allocs --all` list what there is")
+    })?;
+    if let Inspected::Deploy { progress, .. } = &mut inspected {
+        for progress in progress {
+            add_tail(&server, progress).await;
+        }
+    }
+    Ok(inspected)
+}
+
+fn is_unknown(found: &Result<ObjectRef, ApiError>) -> bool {
+    found.as_ref().is_err_and(|error| error.code == Code::NotFound)
+}
+
+/// Returns everything that the caller may see, except actors.
+fn anything<B: Backend>(view: &View<'_>, server: &Server<B>, caller: &Caller) -> ObjectIndex {
+    let cluster = view.cluster;
+    let tasks = mill_views::tasks::ids(view);
+    let known = view.known();
+    let allocs = known.allocs.into_iter().filter(|id| !tasks.contains(id)).collect();
+    // They are in no project, so what is seen of the state by one who is held to some doesn't say whose they are.
+    let all = Access::Admin.admits(&caller.role, None).then(|| server.cluster());
+    let tokens = all.iter().flat_map(|all| all.tokens.values().map(|token| token.name.clone()));
+    let registries = all.iter().flat_map(|all| all.registries.keys().cloned());
+    ObjectIndex {
+        tasks: tasks.iter().cloned().collect(),
+        secrets: cluster.secrets().map(|(id, _)| id.clone()).collect(),
+        tokens: tokens.collect(),
+        registries: registries.collect(),
+        actors: vec![],
+        known: NameIndex { allocs, ..known },
+    }
+}
+
+fn describe<B: Backend>(
+    server: &Server<B>,
+    view: &View<'_>,
+    trees: Option<Actors>,
+    thing: &ObjectRef,
+) -> Option<Inspected> {
+    let all = server.cluster();
+    match thing {
+        ObjectRef::Known(target) => mill_views::inspect::inspect(view, target),
+        ObjectRef::Task(id) => mill_views::inspect::task(view, id),
+        ObjectRef::Secret(id) => Some(Inspected::Secret(Box::new(secrets::versions(view.cluster, id)?))),
+        ObjectRef::Token(name) => {
+            let token = all.tokens.values().find(|token| token.name == *name)?;
+            Some(Inspected::Token { token: Box::new(tokens::info(server, token)) })
+        }
+        ObjectRef::Registry(host) => {
+            let registry = registries::info(host, all.registries.get(host)?);
+            Some(Inspected::Registry { registry: Box::new(registry) })
+        }
+        ObjectRef::Actor(path) => {
+            let trees = trees?;
+            let found = std::iter::once(trees.daemon).chain(trees.plane).find_map(|root| take(root, path))?;
+            Some(Inspected::Actor { actor: Box::new(found) })
+        }
+    }
+}
+
+/// The paths of all actors of both trees.
+fn paths(trees: &Actors) -> Vec<String> {
+    fn all(actor: &Actor, into: &mut Vec<String>) {
+        into.push(actor.path.clone());
+        actor.children.iter().for_each(|child| all(child, into));
+    }
+    let mut paths = vec![];
+    std::iter::once(&trees.daemon).chain(&trees.plane).for_each(|root| all(root, &mut paths));
+    paths
+}
+
+/// The actor at a path, out of its tree.
+fn take(actor: Actor, path: &str) -> Option<Actor> {
+    match actor.path == path {
+        true => Some(actor),
+        false => actor.children.into_iter().find_map(|child| take(child, path)),
+    }
+}

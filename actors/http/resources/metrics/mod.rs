@@ -1,0 +1,208 @@
+//! `GET /v1/metrics`: numbers for Prometheus.
+//!
+//! # Why
+//! - **A node shows its own allocs and requests, and the leader what is one for the cluster.** So the sum over all nodes counts
+//!   nothing twice.
+//! - **Labels are names that Mill bounds**: projects, services, allocs and hosts. No path and no client is one.
+
+mod exposition;
+
+use std::collections::BTreeMap;
+
+use axum::response::{IntoResponse as _, Response};
+use http::header::CONTENT_TYPE;
+use mill_api::status;
+use mill_api::top::{Top, TopAlloc};
+use mill_fsm::{Cluster, DeployKind};
+use mill_model::traffic::{DURATIONS_MS, Traffic};
+use mill_model::{NodeName, Phase, VolumeId, Workload};
+use mill_views::View;
+use tracing::debug;
+
+use self::exposition::{Exposition, Kind, Labels};
+use super::top;
+use crate::http::backend::Backend;
+use crate::http::router::{Answer, Call, Router};
+use crate::kit::ActorInfo;
+
+pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {
+    router.serve(status::METRICS, page);
+}
+
+async fn page<B: Backend>(Call { server, cluster, .. }: Call<B>) -> Answer<Response> {
+    let (here, traffic, daemon, plane) = tokio::join!(
+        top::here(&server, &cluster),
+        server.backend.traffic(),
+        async {
+            match server.backend.daemon_actors() {
+                Some(tree) => Some(tree.tree().await),
+                None => None,
+            }
+        },
+        server.backend.plane_actors(),
+    );
+    let traffic = traffic.map(|traffic| traffic.services).unwrap_or_else(|error| {
+        debug!(%error, "the plane doesn't say what it has answered");
+        BTreeMap::new()
+    });
+    let mut page = Exposition::default();
+    let view = server.view(&cluster);
+    node(&mut page, &view, &here, server.about.version.as_str());
+    allocs(&mut page, &here);
+    requests(&mut page, &traffic);
+    volumes(&mut page, &cluster, &here.node, &server.backend).await;
+    actors(&mut page, &[("daemon", daemon), ("plane", plane.ok())]);
+    if view.role.is_leading {
+        whole(&mut page, &view, &cluster);
+    }
+    Ok(([(CONTENT_TYPE, exposition::CONTENT_TYPE)], page.into_text()).into_response())
+}
+
+fn node(page: &mut Exposition, view: &View<'_>, here: &Top, version: &str) {
+    page.metric("mill_node_info", Kind::Gauge, "The node and its version of Mill.");
+    page.sample("mill_node_info", &vec![("node", &here.node), ("version", &version)], 1);
+    let leads = u8::from(view.role.is_leading);
+    page.one("mill_raft_is_leader", Kind::Gauge, "Whether the node leads the cluster.", leads);
+    page.one("mill_raft_term", Kind::Gauge, "The node's term in Raft.", view.role.term.0);
+    let Some(node) = view.cluster.node_named(&here.node) else { return };
+    let (capacity, reserved) = (node.facts.capacity, node.reserved);
+    let cores = |millicores: mill_model::Millicores| f64::from(millicores.0) / 1000.0;
+    page.one("mill_node_cpu_cores", Kind::Gauge, "Cores for containers.", cores(capacity.cpu));
+    page.one("mill_node_cpu_reserved_cores", Kind::Gauge, "Cores that allocs reserve.", cores(reserved.cpu));
+    page.one("mill_node_memory_bytes", Kind::Gauge, "Memory for containers.", capacity.memory.0);
+    let help = "Memory that allocs reserve.";
+    page.one("mill_node_memory_reserved_bytes", Kind::Gauge, help, reserved.memory.0);
+}
+
+fn allocs(page: &mut Exposition, here: &Top) {
+    let own: Vec<&TopAlloc> = here.allocs.iter().filter(|alloc| alloc.node == here.node).collect();
+    let mut metric = |name: &str, kind, help: &str, value: &dyn Fn(&TopAlloc) -> Option<f64>| {
+        page.metric(name, kind, help);
+        for alloc in &own {
+            if let Some(value) = value(alloc) {
+                let mut labels = of(&alloc.workload);
+                labels.push(("alloc", &alloc.id));
+                page.sample(name, &labels, value);
+            }
+        }
+    };
+    // Beyond 2^53 µs, 285 years of processor time, digits are lost.
+    #[expect(clippy::cast_precision_loss, reason = "Prometheus' numbers are floats")]
+    let float = |number: u64| number as f64;
+    metric("mill_alloc_cpu_seconds_total", Kind::Counter, "Processor time used.", &|alloc| {
+        alloc.spent.map(|spent| float(spent.cpu_us) / 1e6)
+    });
+    metric(
+        "mill_alloc_memory_bytes",
+        Kind::Gauge,
+        "Memory used, without cache that can be dropped.",
+        &|alloc| alloc.spent.map(|spent| float(spent.memory)),
+    );
+    metric(
+        "mill_alloc_oom_kills_total",
+        Kind::Counter,
+        "Processes that the kernel killed because memory ran out.",
+        &|alloc| alloc.spent.map(|spent| float(spent.oom_kills)),
+    );
+    metric("mill_alloc_memory_limit_bytes", Kind::Gauge, "Memory that it can't exceed.", &|alloc| {
+        Some(float(alloc.limit.memory.0))
+    });
+    metric("mill_alloc_restarts_total", Kind::Counter, "Starts after a failure.", &|alloc| {
+        Some(f64::from(alloc.restarts))
+    });
+    metric("mill_alloc_healthy", Kind::Gauge, "Whether it is healthy.", &|alloc| {
+        Some(f64::from(u8::from(alloc.phase == Phase::Healthy)))
+    });
+}
+
+fn requests(page: &mut Exposition, traffic: &BTreeMap<Workload, Traffic>) {
+    let name = "mill_ingress_requests_total";
+    page.metric(name, Kind::Counter, "Requests from outside, by the class of their status.");
+    for (service, traffic) in traffic {
+        for (class, count) in (1..).zip(traffic.responses) {
+            let (class, mut labels) = (format!("{class}xx"), of(service));
+            labels.push(("code", &class));
+            page.sample(name, &labels, count);
+        }
+    }
+    let name = "mill_ingress_request_duration_seconds";
+    page.metric(name, Kind::Histogram, "Time until the head of the response.");
+    for (service, traffic) in traffic {
+        let ends = DURATIONS_MS.iter().map(|end| (f64::from(*end) / 1000.0).to_string());
+        let mut below = 0;
+        for (end, count) in ends.chain(["+Inf".to_owned()]).zip(traffic.durations) {
+            below += count;
+            let mut labels = of(service);
+            labels.push(("le", &end));
+            page.sample(&format!("{name}_bucket"), &labels, below);
+        }
+        page.sample(&format!("{name}_sum"), &of(service), traffic.total.as_secs_f64());
+        page.sample(&format!("{name}_count"), &of(service), below);
+    }
+}
+
+/// The persistent volumes of this node.
+async fn volumes(page: &mut Exposition, cluster: &Cluster, here: &NodeName, backend: &impl Backend) {
+    let own: Vec<_> = cluster.volumes.iter().filter(|(_, volume)| volume.node_name == *here).collect();
+    page.metric("mill_volume_size_bytes", Kind::Gauge, "Size of a persistent volume.");
+    for (id, volume) in &own {
+        page.sample("mill_volume_size_bytes", &of_volume(id), volume.size.0);
+    }
+    page.metric("mill_volume_used_bytes", Kind::Gauge, "What the data of a persistent volume takes.");
+    for (id, _) in own {
+        let Some(used) = backend.volume_used(id).await else { continue };
+        page.sample("mill_volume_used_bytes", &of_volume(id), used.0);
+    }
+}
+
+fn actors(page: &mut Exposition, trees: &[(&str, Option<ActorInfo>)]) {
+    fn restarts(actor: &ActorInfo) -> u64 {
+        actor.restarts + actor.children.iter().map(restarts).sum::<u64>()
+    }
+    page.metric("mill_actor_restarts_total", Kind::Counter, "Crashes of Mill's own actors, by process.");
+    for (process, tree) in trees {
+        if let Some(tree) = tree {
+            page.sample("mill_actor_restarts_total", &vec![("process", process)], restarts(tree));
+        }
+    }
+}
+
+/// Writes the metrics that exist once for the whole cluster.
+fn whole(page: &mut Exposition, view: &View<'_>, cluster: &Cluster) {
+    let mut states = BTreeMap::<String, u32>::new();
+    for node in cluster.nodes.values() {
+        *states.entry(mill_views::nodes::node(view, node).state.as_str().to_owned()).or_default() += 1;
+    }
+    page.metric("mill_nodes", Kind::Gauge, "Nodes of the cluster, by state.");
+    states.iter().for_each(|(state, count)| page.sample("mill_nodes", &vec![("state", state)], count));
+
+    let services = mill_views::services::services(view);
+    page.metric("mill_service_replicas_wanted", Kind::Gauge, "Replicas that a service should have.");
+    for service in &services {
+        page.sample("mill_service_replicas_wanted", &of(&service.workload), service.wanted);
+    }
+    page.metric("mill_service_replicas_healthy", Kind::Gauge, "Replicas that are healthy.");
+    for service in &services {
+        page.sample("mill_service_replicas_healthy", &of(&service.workload), service.healthy);
+    }
+
+    let open = cluster.deploys.values().filter(|deploy| deploy.outcome.is_none());
+    let open = open.filter(|deploy| deploy.kind != DeployKind::Undeploy).count();
+    page.one("mill_deploys_unfinished", Kind::Gauge, "Deploys that wait or are under way.", open);
+
+    let name = "mill_certificate_expiry_timestamp_seconds";
+    page.metric(name, Kind::Gauge, "When the certificate of a host expires.");
+    for (host, certificate) in &cluster.certificates.hosts {
+        if let Some(issued) = &certificate.issued {
+            page.sample(name, &vec![("host", host)], issued.until.0 / 1000);
+        }
+    }
+}
+
+fn of(workload: &Workload) -> Labels<'_> {
+    vec![("project", &workload.project), ("service", &workload.name)]
+}
+
+fn of_volume(volume: &VolumeId) -> Labels<'_> {
+    vec![("project", &volume.project), ("volume", &volume.name)]
+}

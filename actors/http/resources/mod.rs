@@ -1,0 +1,68 @@
+//! Holds the handlers of the API, one file for each resource. `serve` in each connects them with their routes.
+
+mod actors;
+mod certs;
+mod daemon;
+mod deploys;
+mod dns;
+mod host_certs;
+mod inspect;
+mod join;
+mod mesh;
+mod metrics;
+mod nodes;
+mod projects;
+mod rebalance;
+mod recovery;
+mod refused_calls;
+mod registries;
+mod routes;
+mod secrets;
+mod services;
+mod settings;
+mod status;
+mod tasks;
+mod tokens;
+mod top;
+mod volumes;
+
+use super::backend::Backend;
+use super::router::Router;
+use super::streams;
+
+pub(super) fn router<B: Backend>() -> Router<B> {
+    let resources = [
+        actors::serve,
+        certs::serve,
+        daemon::serve,
+        deploys::begin::serve,
+        deploys::submit::serve,
+        dns::serve,
+        host_certs::serve,
+        inspect::serve,
+        join::serve,
+        mesh::serve,
+        metrics::serve,
+        nodes::serve,
+        projects::serve,
+        rebalance::serve,
+        recovery::serve,
+        registries::serve,
+        routes::serve,
+        secrets::serve,
+        services::serve,
+        settings::serve,
+        status::serve,
+        tasks::serve,
+        tokens::serve,
+        top::serve,
+        volumes::serve,
+        streams::events::serve,
+        streams::exec::serve,
+        streams::logs::serve,
+        streams::progress::serve,
+    ];
+    let mut router = Router::new();
+    resources.into_iter().for_each(|serve: fn(&mut Router<B>)| serve(&mut router));
+    router
+}

@@ -1,0 +1,127 @@
+//! Handles user requests that describe nodes or act on them.
+
+use std::fmt::Write as _;
+use std::sync::Arc;
+
+use mill_api::nodes::{self, LabelRequest, Member, Node, NodeKnowledge, NodeState, RemoveQuery, RemovedNode};
+use mill_api::{ApiError, Code};
+use mill_fsm::level::ROTATED_KEYS;
+use mill_fsm::{Cluster, Command};
+use mill_model::{NodeId, NodeName};
+
+use crate::http::backend::Backend;
+use crate::http::caller::Caller;
+use crate::http::lookup;
+use crate::http::router::{Answer, Call, Router};
+use crate::http::server::Server;
+
+pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {
+    router
+        .serve(nodes::LIST, list)
+        .serve(nodes::LABEL, label)
+        .serve(nodes::DRAIN, drain)
+        .serve(nodes::RESUME, resume)
+        .serve(nodes::REMOVE, remove)
+        .serve(nodes::MEMBER, member);
+}
+
+async fn list<B: Backend>(Call { server, caller, cluster, .. }: Call<B>) -> Answer<Vec<Node>> {
+    let view = server.whole_view(&cluster, &caller).await;
+    Ok(mill_views::nodes::nodes(&view))
+}
+
+async fn label<B: Backend>(
+    Call { server, caller, .. }: Call<B>,
+    name: NodeName,
+    request: LabelRequest,
+) -> Answer<Node> {
+    if let Some(both) = request.unset.iter().find(|label| request.set.contains_key(*label)) {
+        return Err(ApiError::new(Code::BadRequest, format!("what is to become of the label `{both}`?"))
+            .because("it is given and taken away by one request")
+            .hint("do one of both: what is given takes the place of what was there"));
+    }
+    let cluster = server.cluster();
+    let node = lookup::node(&cluster, &name)?;
+    let mut labels = node.labels.clone();
+    labels.retain(|label, _| !request.unset.contains(label));
+    labels.extend(request.set.clone());
+    // What who asks again is told, whatever was said of it since.
+    let told = Node { labels, ..mill_views::nodes::node(&server.view(&cluster), node) };
+    let caller = caller.doing(&words(&request)).answering(&told);
+    let (set, unset) = (request.set.clone(), request.unset.iter().cloned().collect());
+    server.propose(&caller, Command::LabelNode { node: told.id, set, unset }).await?;
+    let is_so = |node: &mill_fsm::Node| {
+        request.set.iter().all(|(label, value)| node.labels.get(label) == Some(value))
+            && !request.unset.iter().any(|label| node.labels.contains_key(label))
+    };
+    let cluster = server.reaches(|cluster| cluster.nodes.get(&told.id).is_none_or(is_so)).await;
+    let now = cluster.nodes.get(&told.id).map(|node| mill_views::nodes::node(&server.view(&cluster), node));
+    Ok(now.unwrap_or(told))
+}
+
+async fn drain<B: Backend>(Call { server, caller, .. }: Call<B>, name: NodeName) -> Answer<Node> {
+    set_draining(&server, &caller, &name, true).await
+}
+
+async fn resume<B: Backend>(Call { server, caller, .. }: Call<B>, name: NodeName) -> Answer<Node> {
+    set_draining(&server, &caller, &name, false).await
+}
+
+async fn set_draining<B: Backend>(
+    server: &Server<B>,
+    caller: &Caller,
+    name: &NodeName,
+    drains: bool,
+) -> Result<Node, ApiError> {
+    let node = lookup::node(&server.cluster(), name)?.facts.id;
+    server.propose(caller, Command::DrainNode { node, drains }).await?;
+    let is_so = |cluster: &Arc<Cluster>| cluster.nodes.get(&node).is_none_or(|node| node.drains == drains);
+    let cluster = server.reaches(is_so).await;
+    Ok(mill_views::nodes::node(&server.view(&cluster), lookup::node(&cluster, name)?))
+}
+
+async fn remove<B: Backend>(
+    Call { server, caller, .. }: Call<B>,
+    name: NodeName,
+    RemoveQuery { force }: RemoveQuery,
+) -> Answer<RemovedNode> {
+    let cluster = server.cluster();
+    let told = mill_views::nodes::node(&server.view(&cluster), lookup::node(&cluster, &name)?);
+    if !force && told.allocs > 0 && told.state != NodeState::Down {
+        return Err(ApiError::new(Code::Conflict, format!("{name} isn't empty"))
+            .because(match told.allocs {
+                1 => "an alloc runs on it".to_owned(),
+                allocs => format!("{allocs} allocs run on it"),
+            })
+            .hint(format!("`mill drain {name}` moves them elsewhere first; `--force` ends them")));
+    }
+    let id = told.id;
+    let replaces_keys = cluster.level >= ROTATED_KEYS;
+    let replaces_ca = replaces_keys && cluster.knows_ca_key(lookup::node(&cluster, &name)?);
+    let knows = NodeKnowledge {
+        secrets: u32::try_from(cluster.secrets().count()).unwrap_or(u32::MAX),
+        used: cluster.secrets_used_on(id).into_iter().cloned().collect(),
+        replaces_keys,
+        tokens_until: replaces_ca.then(|| server.now().after(server.timings.removed_ca_kept)),
+    };
+    let told = RemovedNode { node: told, knows: Some(knows) };
+    server.propose(&caller.answering(&told), Command::RemoveNode(id)).await?;
+    server.reaches(|cluster| !cluster.nodes.contains_key(&id)).await;
+    Ok(told)
+}
+
+async fn member<B: Backend>(Call { server, .. }: Call<B>, number: NodeId) -> Answer<Member> {
+    Ok(Member { number, removed: server.cluster().was_removed(number) })
+}
+
+/// `zone=a disk-`, as it is typed.
+fn words(request: &LabelRequest) -> String {
+    let mut words = String::new();
+    for (label, value) in &request.set {
+        let _ = write!(words, " {label}={value}");
+    }
+    for label in &request.unset {
+        let _ = write!(words, " {label}-");
+    }
+    words.trim_start().to_owned()
+}

@@ -1,0 +1,152 @@
+//! Hosts, paths and ports at which services are reached from outside.
+
+use std::collections::BTreeMap;
+
+use mill_api::routes::{self, HostCertificate, HostRoute, OrderFailure, RouteTraffic, ServedPort};
+use mill_api::{ApiError, Code};
+use mill_control::certificates::{exemption, renewed_at};
+use mill_control::ingress;
+use mill_drivers::seal::Seal;
+use mill_fsm::Cluster;
+use mill_model::route::PublishedPort;
+use mill_model::{ProjectSpec, Role, basic_auth};
+use mill_views::count;
+
+use crate::http::backend::Backend;
+use crate::http::caller::Caller;
+use crate::http::refusal::not_proposed;
+use crate::http::router::{Answer, Call, Router};
+use crate::http::server::Server;
+use crate::raft::ProposeError;
+
+pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {
+    router.serve(routes::LIST, list).serve(routes::PORTS, ports);
+}
+
+async fn list<B: Backend>(Call { server, caller, cluster, .. }: Call<B>) -> Answer<Vec<HostRoute>> {
+    let table = ingress::table(&cluster, &server.view(&cluster).down);
+    let mut traffic =
+        if table.hosts.is_empty() { BTreeMap::new() } else { traffic(&server, &cluster, &caller).await };
+    let mut routes = vec![];
+    for (host, entry) in table.hosts {
+        let mut certificate = certificate(&cluster, &host);
+        if entry.paths.values().all(|path| path.route.https_off) && !certificate.is_own {
+            certificate = HostCertificate {
+                until: certificate.until,
+                exemption: Some("its routes have `https=\"off\"`".to_owned()),
+                ..HostCertificate::default()
+            };
+        }
+        routes.extend(entry.paths.into_iter().map(|(path, found)| HostRoute {
+            host: host.clone(),
+            path,
+            service: found.service.clone(),
+            healthy: count(found.replicas.len()),
+            certificate: certificate.clone(),
+            redirect: found.route.rules.redirect.as_ref().map(|redirect| redirect.to.clone()),
+            last_minute: traffic.remove(&found.name).unwrap_or_default(),
+        }));
+    }
+    Ok(routes)
+}
+
+/// The requests of each route at all nodes that answer. If another node asks, at this one.
+async fn traffic<B: Backend>(
+    server: &Server<B>,
+    cluster: &Cluster,
+    caller: &Caller,
+) -> BTreeMap<String, RouteTraffic> {
+    let others = server.ask_others(cluster, caller, |api, _| async move { api.routes().await });
+    // A plane that is away has answered nothing.
+    let (others, own) = tokio::join!(others, server.backend.traffic());
+    let own = own.unwrap_or_default().routes.into_iter();
+    let mut all: BTreeMap<String, RouteTraffic> =
+        own.map(|(route, traffic)| (route, (&traffic).into())).collect();
+    for route in others.iter().flatten() {
+        all.entry(format!("{}{}", route.host, route.path)).or_default().add(&route.last_minute);
+    }
+    all
+}
+
+fn certificate(cluster: &Cluster, host: &str) -> HostCertificate {
+    let issued = cluster.certificates.shown(host).map(|(_, issued)| issued);
+    let until = issued.map(|issued| issued.until);
+    if issued.is_some_and(|issued| issued.is_own) {
+        let exemption = Some("it has a certificate of your own".to_owned());
+        return HostCertificate { until, exemption, is_own: true, ..HostCertificate::default() };
+    }
+    let failure = cluster.certificates.hosts.get(host).and_then(|known| known.failure.clone());
+    HostCertificate {
+        until,
+        renewed_at: issued.map(renewed_at),
+        failure: failure.map(|failure| OrderFailure {
+            reason: failure.reason,
+            attempts: failure.attempts,
+            retry_at: failure.retry_at,
+        }),
+        exemption: exemption(host, &cluster.certificates.issuer).map(str::to_owned),
+        is_own: false,
+    }
+}
+
+async fn ports<B: Backend>(Call { server, cluster, .. }: Call<B>) -> Answer<Vec<ServedPort>> {
+    let ports = ingress::table(&cluster, &server.view(&cluster).down).ports.into_values();
+    let served = ports.map(|port| ServedPort {
+        listen: port.published.clone(),
+        service: port.service.clone(),
+        healthy: count(port.replicas.len()),
+    });
+    Ok(served.collect())
+}
+
+/// Refuses a config whose ports aren't free or not the deployer's to open, or whose lists of users can't be read.
+pub(super) fn check(
+    cluster: &Cluster,
+    role: &Role,
+    target: &ProjectSpec,
+    seal: &impl Seal,
+) -> Result<(), ApiError> {
+    check_new_ports(cluster, role, target)?;
+    cluster.check_published_ports(target).map_err(|taken| not_proposed(ProposeError::Rejected(taken)))?;
+    let routes = target.services.iter().flat_map(|spec| spec.routes.iter().map(move |route| (spec, route)));
+    let lists: BTreeMap<String, _> = routes
+        .filter_map(|(spec, route)| ingress::users(cluster, spec, route))
+        .map(|it| (it.label, it.value))
+        .collect();
+    for (secret, sealed) in lists {
+        // The nodes say why it can't be decrypted.
+        let Ok(value) = seal.open(&secret, &sealed) else { continue };
+        basic_auth::users(value.expose()).map_err(|error| {
+            ApiError::new(
+                Code::BadConfig,
+                format!("the secret `{secret}` of `basic-auth` is no list of users"),
+            )
+            .because(error.to_string())
+            .hint("give it a value with `NAME:PASSWORD` on each line: `mill secret set`")
+        })?;
+    }
+    Ok(())
+}
+
+/// The ports of the nodes belong to no project: programs of a node trust what answers at its loopback address, and a service that
+/// is restarted may find its port taken.
+fn check_new_ports(cluster: &Cluster, role: &Role, target: &ProjectSpec) -> Result<(), ApiError> {
+    if role.only().is_none() {
+        return Ok(());
+    }
+    let services =
+        cluster.projects.get(&target.name).into_iter().flat_map(|project| project.services.values());
+    let deployed: Vec<&PublishedPort> = services.flat_map(|service| &service.spec.listen).collect();
+    let is_new = |wanted: &&PublishedPort| {
+        !deployed.iter().any(|had| (had.at, had.loopback) == (wanted.at, wanted.loopback))
+    };
+    match target.services.iter().flat_map(|service| &service.listen).find(is_new) {
+        None => Ok(()),
+        Some(new) => Err(ApiError::new(
+            Code::Forbidden,
+            format!("this token may not open port {} on the nodes", new.at),
+        )
+        .because("it is held to some projects, and the ports of the nodes are there for all")
+        .hint("have it deployed once with a token for all projects: later deploys keep it")),
+    }
+}

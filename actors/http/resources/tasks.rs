@@ -1,0 +1,323 @@
+//! Tasks are spawned, killed, listed.
+
+use std::sync::Arc;
+
+use mill_api::names::{NameIndex, Target};
+use mill_api::plan::Warning;
+use mill_api::tasks::{self, DEFAULT_PROJECT, SignalRequest, SpawnRequest, Task, TaskQuery};
+use mill_api::{ApiError, Code};
+use mill_config::{AdHocTask, Diagnostics};
+use mill_drivers::containers::{Containers as _, Signal, UnknownSignal};
+use mill_drivers::error_chain;
+use mill_fsm::{Cluster, Command, CommandOutput};
+use mill_model::limits::NAME_LENGTH_MAX;
+use mill_model::{
+    AllocId, ContainerName, ImageRef, ProjectName, ProjectSpec, Role, TaskSpec, Workload, WorkloadName,
+};
+
+use super::deploys::images::{UnresolvedImage, check_registries, pin_task};
+use super::deploys::privileges;
+use super::deploys::submit::facts;
+use super::secrets::shelf;
+use crate::http::backend::Backend;
+use crate::http::lookup;
+use crate::http::lookup::{no_such_task, no_such_workload};
+use crate::http::refusal::not_proposed;
+use crate::http::router::{Answer, Call, Router};
+use crate::http::server::Server;
+
+pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {
+    router
+        .serve(tasks::LIST, list)
+        .serve(tasks::SPAWN, spawn)
+        .serve(tasks::GET, one)
+        .serve(tasks::KILL, kill)
+        .serve(tasks::SIGNAL, signal);
+}
+
+async fn list<B: Backend>(
+    Call { server, caller, cluster, .. }: Call<B>,
+    query: TaskQuery,
+) -> Answer<Vec<Task>> {
+    Ok(mill_views::tasks::tasks(&server.whole_view(&cluster, &caller).await, &query))
+}
+
+async fn one<B: Backend>(Call { server, cluster, .. }: Call<B>, name: String) -> Answer<Task> {
+    let id = find(&server, &cluster, &name)?;
+    lookup::task(&server.view(&cluster), &id)
+}
+
+async fn spawn<B: Backend>(Call { server, caller, .. }: Call<B>, request: SpawnRequest) -> Answer<Task> {
+    let project = project_of(&request)?;
+    caller.may_deploy(&project)?;
+    let cluster = server.cluster();
+    // An answer names only objects that the caller may see.
+    let base = base(&server, &cluster.visible_to(&caller.role), &project, &request)?;
+    let (spec, warnings) = prepare(&server, &cluster, (&project, base), &request, &caller.role).await?;
+    let id = draw(&server, &cluster, &spec.name)?;
+    let (spec, by) = (Arc::new(spec), caller.name.clone());
+    let command = Command::SpawnTask { id, project, spec, by };
+    let is_there = |cluster: &Cluster, done: &CommandOutput| match done {
+        CommandOutput::Task(id) => cluster.spawns.contains_key(id),
+        _ => true,
+    };
+    let (cluster, done) = server.write(&caller, command, is_there).await?;
+    // Of two that came at once with one key, the second is told the first one's task.
+    let CommandOutput::Task(id) = done else {
+        return Err(ApiError::new(Code::Crashed, "the task was taken and has no id")
+            .hint("`mill ps` shows it; this is a defect of Mill: please report it"));
+    };
+    Ok(Task { warnings, ..lookup::task(&server.view(&cluster), &id)? })
+}
+
+async fn kill<B: Backend>(Call { server, caller, cluster, .. }: Call<B>, name: String) -> Answer<Task> {
+    let id = match find(&server, &cluster, &name) {
+        Ok(id) => id,
+        Err(error) => return Err(replica(&cluster, &name).unwrap_or(error)),
+    };
+    let task = lookup::task(&server.view(&cluster), &id)?;
+    caller.may_deploy(&task.workload.project)?;
+    if task.state.is_over() {
+        return Ok(task);
+    }
+    server.propose(&caller, Command::KillTask(id.clone())).await?;
+    let is_told = |cluster: &Arc<Cluster>| {
+        let stops = cluster.allocs.get(&id).is_none_or(|alloc| !alloc.is_wanted());
+        stops && cluster.spawns.get(&id).is_none_or(|spawn| !cluster.is_waiting(spawn))
+    };
+    let cluster = server.reaches(is_told).await;
+    lookup::task(&server.view(&cluster), &id)
+}
+
+/// Sends a signal to the task's program. The program decides how to react. To end the program for certain, kill the
+/// task.
+async fn signal<B: Backend>(
+    Call { server, caller, cluster, .. }: Call<B>,
+    name: String,
+    request: SignalRequest,
+) -> Answer<Task> {
+    let id = match find(&server, &cluster, &name) {
+        Ok(id) => id,
+        Err(error) => return Err(replica(&cluster, &name).unwrap_or(error)),
+    };
+    caller.may_deploy(&lookup::task(&server.view(&cluster), &id)?.workload.project)?;
+    let running = cluster.allocs.get(&id).filter(|alloc| alloc.status.phase.may_run());
+    let Some(alloc) = running else { return Err(not_running(&id)) };
+    if server.is_elsewhere(&cluster, alloc) && !caller.is_passed_on {
+        let api = server.api_for(alloc.node, caller.passed_on())?;
+        return api.signal(&name, &request).await.map_err(|error| server.refusal_of(alloc.node, error));
+    }
+    let wanted: Signal = request.signal.parse().map_err(|error: UnknownSignal| {
+        ApiError::new(Code::BadRequest, "there is no such signal")
+            .because(error.to_string())
+            .hint("`kill -l` lists the signals of Linux")
+    })?;
+    let container = ContainerName { alloc: id.clone(), incarnation: alloc.status.incarnation };
+    server.propose(&caller.doing(&wanted.to_string()), Command::AuditOnly).await?;
+    server.backend.containers().signal(&container, wanted).await.map_err(|error| {
+        if error.is_not_found() {
+            return not_running(&id);
+        }
+        ApiError::new(Code::Crashed, format!("{id} wasn't sent {wanted}"))
+            .because(error_chain(&error))
+            .hint("`mill doctor` on its node looks at the runtime")
+    })?;
+    lookup::task(&server.view(&server.cluster()), &id)
+}
+
+fn not_running(id: &AllocId) -> ApiError {
+    ApiError::new(Code::Conflict, format!("{id} doesn't run"))
+        .because("a program can be sent a signal while it runs only")
+        .hint(format!("`mill inspect {id}` shows how it is"))
+}
+
+/// Returns the error for killing a service or one of its replicas, if that is what the name means.
+fn replica(cluster: &Cluster, name: &str) -> Option<ApiError> {
+    let is_meant = |alloc: &mill_fsm::Alloc| {
+        let Workload { name: service, .. } = &alloc.workload;
+        alloc.id.as_str() == name || service.as_str() == name || alloc.workload.to_string() == name
+    };
+    let alloc = cluster.allocs.values().find(|alloc| !alloc.is_task && is_meant(alloc))?;
+    let rejected = mill_fsm::Rejected::Replica(alloc.id.clone());
+    Some(not_proposed(crate::raft::ProposeError::Rejected(rejected)))
+}
+
+fn find<B: Backend>(server: &Server<B>, cluster: &Cluster, name: &str) -> Result<AllocId, ApiError> {
+    let allocs = mill_views::tasks::ids(&server.view(cluster)).into_iter().collect();
+    match (NameIndex { allocs, ..NameIndex::default() }).resolve(name) {
+        Ok(Target::Alloc(id)) => Ok(id),
+        Ok(_) => Err(no_such_task(name)),
+        Err(mill_api::names::NameError::Unknown { similar, .. }) if similar.is_empty() => {
+            Err(no_such_task(name))
+        }
+        Err(error) => Err(error.into()),
+    }
+}
+
+fn project_of(request: &SpawnRequest) -> Result<ProjectName, ApiError> {
+    match &request.project {
+        Some(project) => Ok(project.clone()),
+        None => DEFAULT_PROJECT.parse().map_err(|error: mill_model::names::NameError| {
+            ApiError::new(Code::BadRequest, "which project?").because(error.to_string())
+        }),
+    }
+}
+
+/// Prepares a task to run: validates it like a config, and pins its image and secrets. Also returns what the user should
+/// know of that.
+async fn prepare<B: Backend>(
+    server: &Server<B>,
+    cluster: &Cluster,
+    (project, base): (&ProjectName, TaskSpec),
+    request: &SpawnRequest,
+    role: &Role,
+) -> Result<(TaskSpec, Vec<Warning>), ApiError> {
+    let resources = base.container.resources;
+    let memory = request.memory.clone().unwrap_or_else(|| resources.memory.to_string());
+    let inline = AdHocTask {
+        project,
+        name: &base.name,
+        image: request.image.as_ref().unwrap_or(&base.container.image),
+        entrypoint: request.entrypoint.as_deref(),
+        command: request.command.as_deref(),
+        env: &request.env,
+        cpu: request.cpu.or(Some(f64::from(resources.cpu.0) / 1000.0)),
+        memory: Some(&memory),
+        timeout: request.timeout.as_deref(),
+        user: request.user.as_deref(),
+        workdir: request.workdir.as_deref(),
+        cap_add: &request.cap_add,
+    };
+    let parsed = inline.parse().map_err(|complaints| wrong(&complaints))?;
+    let unserved = parsed.unsupported();
+    if !unserved.is_empty() {
+        return Err(wrong(&unserved.into()));
+    }
+    let facts = facts(cluster, &parsed.spec, server.backend.seal());
+    parsed.check_cluster(&facts).map_err(|complaints| wrong(&complaints))?;
+    let before = base.container.pins.clone();
+    let task = inline.over(base.clone(), &parsed);
+    let mut alone = ProjectSpec { name: project.clone(), services: vec![], tasks: vec![task] };
+    check_registries(cluster, role, &alone)?;
+    let pinned = pin_task(&server.backend, &server.timings, cluster, &mut alone).await;
+    let warnings = pinned.map_err(|unresolved| no_image(&unresolved))?.into_values().flatten().collect();
+    mill_secrets::pin_all(&mut alone, &shelf(cluster)).map_err(|unknown| {
+        let first = unknown.first().map(ToString::to_string).unwrap_or_default();
+        ApiError::new(Code::BadConfig, "the task can't be run as it is")
+            .because(first)
+            .hint("`mill secret list` lists the secrets")
+    })?;
+    privileges::check(cluster, role, &alone)?;
+    let mut task = alone.tasks.pop().ok_or_else(|| ApiError::new(Code::Crashed, "the task is gone"))?;
+    // What the deploy pinned stays so: a secret that was set since comes with the next deploy.
+    for pin in &mut task.container.pins {
+        if let Some(deployed) = before.iter().find(|deployed| deployed.secret == pin.secret) {
+            *pin = deployed.clone();
+        }
+    }
+    Ok((task, warnings))
+}
+
+/// The task that is to be run, or one of the image alone.
+fn base<B: Backend>(
+    server: &Server<B>,
+    cluster: &Cluster,
+    project: &ProjectName,
+    request: &SpawnRequest,
+) -> Result<TaskSpec, ApiError> {
+    match (&request.task, &request.image) {
+        (Some(_), _) if request.name.is_some() => {
+            Err(ApiError::new(Code::BadRequest, "a task of a project has its name already")
+                .hint("leave `name` out, or `task`"))
+        }
+        (Some(name), _) => {
+            let known = cluster.projects.get(project).and_then(|known| known.tasks.get(name));
+            known.map(|task| task.spec.as_ref().clone()).ok_or_else(|| {
+                let workload = Workload { project: project.clone(), name: name.clone() };
+                no_task_of(server, cluster, &workload)
+            })
+        }
+        (None, Some(image)) => {
+            Ok(TaskSpec::new(request.name.clone().unwrap_or_else(|| named_after(image)), image.clone()))
+        }
+        (None, None) => Err(ApiError::new(Code::BadRequest, "what is to be run?")
+            .because("neither a task nor an image was named")
+            .hint("`task` names one of a deployed project, `image` anything that can be pulled")),
+    }
+}
+
+fn no_task_of<B: Backend>(server: &Server<B>, cluster: &Cluster, workload: &Workload) -> ApiError {
+    let project = cluster.projects.get(&workload.project);
+    match project.is_some_and(|project| project.services.contains_key(&workload.name)) {
+        true => ApiError::new(Code::BadRequest, format!("`{workload}` is a service"))
+            .because("only tasks are run once")
+            .hint("`mill exec` runs a program in a replica of it; `mill run IMAGE` runs one beside it"),
+        false => no_such_workload(&server.view(cluster), workload),
+    }
+}
+
+/// The last word of its path, as far as that can be a name.
+fn named_after(image: &ImageRef) -> WorkloadName {
+    let last = image.repository.rsplit('/').next().unwrap_or_default().to_ascii_lowercase();
+    let plain = |c: char| if c.is_ascii_alphanumeric() { c } else { '-' };
+    let name: String = last.chars().take(NAME_LENGTH_MAX).map(plain).collect();
+    WorkloadName::new(name.trim_matches('-')).unwrap_or_else(|_| unnamed())
+}
+
+#[expect(clippy::expect_used, reason = "`task` is a name")]
+fn unnamed() -> WorkloadName {
+    WorkloadName::new("task").expect("it is a DNS label")
+}
+
+/// An id that nothing has.
+fn draw<B: Backend>(server: &Server<B>, cluster: &Cluster, name: &WorkloadName) -> Result<AllocId, ApiError> {
+    let mut bytes = [0; 8];
+    loop {
+        server.backend.draw(&mut bytes)?;
+        let id = AllocId::derive(name, u64::from_le_bytes(bytes));
+        if !cluster.allocs.contains_key(&id) && !cluster.spawns.contains_key(&id) {
+            return Ok(id);
+        }
+    }
+}
+
+fn wrong(complaints: &Diagnostics) -> ApiError {
+    let first = complaints.list.first();
+    let error = ApiError::new(Code::BadRequest, "the task can't be run as it is");
+    let error = match first {
+        Some(first) => error.because(first.message.clone()),
+        None => error,
+    };
+    match first.and_then(|first| first.hint.clone()) {
+        Some(hint) => error.hint(hint),
+        None => error.hint("a request says what a config file may say, by the same rules"),
+    }
+}
+
+fn no_image(unresolved: &[UnresolvedImage]) -> ApiError {
+    let error = ApiError::new(Code::NoImage, "the image can't be resolved");
+    match unresolved.first() {
+        Some(UnresolvedImage { image, failure, .. }) => {
+            error.because(format!("{image}: {failure}")).hint(mill_views::failures::hint(failure, None))
+        }
+        None => error,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_has_no_name_is_called_after_its_image() {
+        for (image, name) in [
+            ("alpine:3", "alpine"),
+            ("r.test:5000/Team/my_tool:v1".to_ascii_lowercase().as_str(), "my-tool"),
+            ("r.test/a/__", "task"),
+        ] {
+            if let Ok(image) = image.parse() {
+                assert_eq!(named_after(&image).as_str(), name);
+            }
+        }
+    }
+}

@@ -1,0 +1,199 @@
+//! Tokens are made, listed and revoked; who asks is told who they are.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use mill_api::names::closest;
+use mill_api::token::{SECRET_BYTES, TokenKind};
+use mill_api::tokens::{self, CreateToken, CreatedToken, TokenInfo, Whoami, role};
+use mill_api::trust::{Fingerprint, Trust};
+use mill_api::{ApiError, Code, Token};
+use mill_fsm::level::JOIN_USES;
+use mill_fsm::{Cluster, Command, CommandOutput, NewToken};
+use mill_model::limits::{DURATION_MAX, TOKEN_PROJECTS_MAX};
+use mill_model::{Role, RoleName, Timestamp, TokenId, TokenName};
+
+use crate::http::backend::Backend;
+use crate::http::router::{Answer, Call, Router};
+use crate::http::server::Server;
+
+pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {
+    router
+        .serve(tokens::WHOAMI, whoami)
+        .serve(tokens::LIST, list)
+        .serve(tokens::CREATE, create)
+        .serve(tokens::REVOKE, revoke);
+}
+
+/// Longest life that a token can be given: longer is for ever. Ten years.
+const LIFE_MAX: Duration = DURATION_MAX.saturating_mul(122);
+
+async fn whoami<B: Backend>(Call { server, caller, .. }: Call<B>) -> Answer<Whoami> {
+    let ca = match Trust::from_pem(&server.cluster().ca_certificate) {
+        Ok(Trust::Certificate(ca)) => Some(Fingerprint::of(&ca)),
+        Ok(Trust::Pinned(_)) | Err(_) => None,
+    };
+    Ok(Whoami {
+        ca,
+        role: caller.role.name(),
+        projects: caller.role.only().cloned(),
+        name: caller.name,
+        expires_at: caller.expires_at,
+        cluster: server.cluster().id.clone(),
+        node: server.node_name().to_string(),
+    })
+}
+
+async fn list<B: Backend>(Call { server, .. }: Call<B>) -> Answer<Vec<TokenInfo>> {
+    let cluster = server.cluster();
+    let mut tokens: Vec<&mill_fsm::Token> = cluster.tokens.values().collect();
+    tokens.sort_by_key(|token| token.id);
+    Ok(tokens.into_iter().map(|token| info(&server, token)).collect())
+}
+
+/// Returns the data of a token that users may see.
+pub(super) fn info<B: Backend>(server: &Server<B>, token: &mill_fsm::Token) -> TokenInfo {
+    TokenInfo {
+        id: token.id,
+        name: token.name.clone(),
+        role: token.role.name(),
+        projects: token.role.only().cloned(),
+        created_at: token.created_at,
+        created_by: token.created_by.clone(),
+        expires_at: token.expires_at,
+        expired: token.is_expired(server.now()),
+        uses_left: token.uses_left,
+        last_used: server.guard.last_used(token.id),
+    }
+}
+
+async fn create<B: Backend>(
+    Call { server, caller, .. }: Call<B>,
+    request: CreateToken,
+) -> Answer<CreatedToken> {
+    let cluster = server.cluster();
+    let role = role(request.role, request.projects.as_ref()).ok_or_else(|| no_such_role(&request))?;
+    if role.only().is_some_and(|only| only.len() > TOKEN_PROJECTS_MAX) {
+        return Err(ApiError::new(Code::BadRequest, "the token names too many projects")
+            .because(format!("a token is held to at most {TOKEN_PROJECTS_MAX}"))
+            .hint("a deployer without projects has all of them"));
+    }
+    let is_join = role == Role::Join;
+    check_uses(request.uses, is_join, cluster.level)?;
+    let life = request.expires_in_ms.map(Duration::from_millis);
+    let life = life.or(is_join.then_some(server.timings.join_token_life));
+    let expires_at = life.map(|life| end(server.now(), life, server.timings.token_life_min)).transpose()?;
+    let name = match request.name {
+        Some(name) => name,
+        None => free_name(&cluster, request.role)?,
+    };
+    let mut secret = [0; SECRET_BYTES];
+    server.backend.draw(&mut secret)?;
+    let ca = Trust::from_pem(&cluster.ca_certificate);
+    let Ok(Trust::Certificate(ca)) = ca else {
+        return Err(ApiError::new(Code::Crashed, "the cluster's CA certificate can't be read")
+            .hint("this is a defect of Mill: please report it"));
+    };
+    let kind = if is_join { TokenKind::Join } else { TokenKind::Api };
+    let token = Token::new(kind, secret, Fingerprint::of(&ca));
+    let (hash, uses, by) = (token.secret_hash(), request.uses, caller.name.clone());
+    let new = NewToken { name, role, hash, expires_at, uses, by };
+    let is_there = |cluster: &Cluster, _: &CommandOutput| cluster.tokens.contains_key(&hash);
+    let (cluster, _) = server.write(&caller, Command::CreateToken(new), is_there).await?;
+    let made = cluster.tokens.get(&hash).ok_or_else(|| {
+        ApiError::new(Code::Conflict, "the token was made, and revoked before it could be shown")
+            .hint("`mill token list` shows those that there are")
+    })?;
+    let join_at = is_join.then(|| api_address(&server, &cluster)).flatten();
+    Ok(CreatedToken { token, info: info(&server, made), join_at })
+}
+
+/// Returns the address at which other machines reach this node's API.
+fn api_address<B: Backend>(server: &Server<B>, cluster: &Cluster) -> Option<SocketAddr> {
+    let port = server.bound.borrow().as_ref()?.port();
+    let node = cluster.node_named(&server.node_name())?;
+    Some(SocketAddr::new(node.facts.advertise, port))
+}
+
+fn no_such_role(request: &CreateToken) -> ApiError {
+    let role = request.role;
+    ApiError::new(Code::BadRequest, format!("there is no {role} of these projects"))
+        .because(match role {
+            RoleName::Deployer => "an empty list of projects would allow no project",
+            RoleName::Join | RoleName::Viewer | RoleName::Admin => "only deployers are held to projects",
+        })
+        .hint("leave the projects away, or make it a deployer's")
+}
+
+/// Only join tokens have a number of uses, and it isn't zero.
+fn check_uses(uses: Option<u32>, is_join: bool, level: u32) -> Result<(), ApiError> {
+    let refused =
+        |code, why: String| ApiError::new(code, "the token can't have a number of uses").because(why);
+    match uses {
+        None => Ok(()),
+        Some(_) if !is_join => Err(refused(Code::BadRequest, "only a join token has one".to_owned())
+            .hint("leave it away; a token for the API can be given an end")),
+        Some(0) => Err(refused(Code::BadRequest, "with 0 uses it would admit no machine".to_owned())
+            .hint("say how many machines may join with it")),
+        Some(_) if level < JOIN_USES => {
+            let why = format!(
+                "some nodes run a version of mill that doesn't count them: the cluster is at level {level}, and this needs {JOIN_USES}"
+            );
+            Err(refused(Code::Conflict, why).hint(
+                "`mill nodes` shows the versions: upgrade the older ones, or make a token that admits any number of machines",
+            ))
+        }
+        Some(_) => Ok(()),
+    }
+}
+
+/// Returns the time at which a token with this lifetime expires.
+fn end(now: Timestamp, life: Duration, shortest: Duration) -> Result<Timestamp, ApiError> {
+    if life < shortest || life > LIFE_MAX {
+        let shown = humantime::format_duration;
+        return Err(ApiError::new(Code::BadRequest, format!("a token can't live for {}", shown(life)))
+            .because(format!(
+                "it lives at least {} and at most {} days",
+                shown(shortest),
+                LIFE_MAX.as_secs() / 86_400
+            ))
+            .hint("without an end it lives until it is revoked"));
+    }
+    Ok(now.after(life))
+}
+
+/// The first of `deployer-1`, `deployer-2` that is free.
+fn free_name(cluster: &Cluster, role: RoleName) -> Result<TokenName, ApiError> {
+    let free = |name: &TokenName| !cluster.tokens.values().any(|token| token.name == *name);
+    let numbered =
+        (1..=cluster.tokens.len() + 1).filter_map(|number| TokenName::new(format!("{role}-{number}")).ok());
+    let name = numbered.into_iter().find(free);
+    name.ok_or_else(|| ApiError::new(Code::Conflict, "no name is free").hint("give the token one"))
+}
+
+fn by_id(cluster: &Cluster, id: TokenId) -> Option<&mill_fsm::Token> {
+    cluster.tokens.values().find(|token| token.id == id)
+}
+
+async fn revoke<B: Backend>(Call { server, caller, .. }: Call<B>, name: String) -> Answer<TokenInfo> {
+    let cluster = server.cluster();
+    let number = name.parse().ok().map(TokenId);
+    let named = cluster.tokens.values().find(|token| token.name.as_str() == name);
+    let token = named.or_else(|| by_id(&cluster, number?)).ok_or_else(|| no_such_token(&cluster, &name))?;
+    let revoked = info(&server, token);
+    // Root on a node can create another admin token. A remote caller couldn't.
+    let even_last_admin = caller.is_local();
+    let command = Command::RevokeToken { token: token.id, even_last_admin };
+    let caller = caller.answering(&revoked);
+    server.write(&caller, command, |cluster, _| by_id(cluster, revoked.id).is_none()).await?;
+    Ok(revoked)
+}
+
+fn no_such_token(cluster: &Cluster, name: &str) -> ApiError {
+    let shown: String = name.chars().take(mill_model::limits::NAME_LENGTH_MAX).collect();
+    let similar = closest(name, cluster.tokens.values().map(|token| token.name.to_string()));
+    ApiError::new(Code::NotFound, format!("there is no token `{shown}`")).hint(match similar.first() {
+        Some(similar) => format!("did you mean `{similar}`?"),
+        None => "`mill token list` shows those that there are".to_owned(),
+    })
+}

@@ -1,0 +1,163 @@
+//! Reads the resource use of nodes and allocs from the kernel, on request.
+//!
+//! # Why
+//! Nothing is read while no user asks. Any number of viewers costs as much as one: all requests within
+//! [`mill_model::Timings::usage_shared_for`] of a reading share it, and only one reading runs at a time.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use mill_api::status::Alarm;
+use mill_api::top::{self, Spent, Top, TopAlloc, TopNode};
+use mill_drivers::containers::{Containers as _, Usage};
+use mill_fsm::Cluster;
+use mill_model::limits::{DISK_FILLING_PERCENT, DISK_FULL_PERCENT};
+use mill_model::text::scaled;
+use mill_model::{Bytes, ContainerName, Resources};
+use mill_views::View;
+use tokio::time::Instant;
+
+use crate::http::backend::{Backend, DiskUse};
+use crate::http::caches::TimedUsage;
+use crate::http::caller::Caller;
+use crate::http::router::{Answer, Call, Router};
+use crate::http::server::Server;
+
+pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {
+    router.serve(top::GET, look);
+}
+
+async fn look<B: Backend>(Call { server, caller, cluster, .. }: Call<B>) -> Answer<Top> {
+    Ok(whole(&server, &cluster, &caller).await)
+}
+
+/// The resource use of all nodes that answer. If another node asks, of this one.
+async fn whole<B: Backend>(server: &Server<B>, cluster: &Cluster, caller: &Caller) -> Top {
+    let others = server.ask_others(cluster, caller, |api, _| async move { api.top().await });
+    let (others, look) = tokio::join!(others, fresh(server));
+    let mut top = own(server, cluster, &look);
+    others.iter().for_each(|other| add(&mut top, other));
+    top
+}
+
+/// Adds the values that another node reports about itself and its allocs.
+fn add(top: &mut Top, other: &Top) {
+    let looked = other.nodes.iter().find(|node| node.name == other.node).and_then(|node| node.at_us);
+    if let Some(node) = top.nodes.iter_mut().find(|node| node.name == other.node) {
+        node.at_us = looked;
+        node.disk = other.nodes.iter().find(|node| node.name == other.node).and_then(|node| node.disk);
+    }
+    let told: BTreeMap<_, _> = other.allocs.iter().map(|alloc| (&alloc.id, alloc)).collect();
+    for alloc in top.allocs.iter_mut().filter(|alloc| alloc.node == other.node) {
+        let told = told.get(&alloc.id);
+        alloc.spent = told.filter(|told| told.restarts == alloc.restarts).and_then(|told| told.spent);
+        alloc.disk = told.and_then(|told| told.disk);
+    }
+}
+
+/// A warning for each node whose disk has little room left.
+pub(super) async fn disk_warnings<B: Backend>(
+    server: &Server<B>,
+    cluster: &Cluster,
+    caller: &Caller,
+) -> Vec<String> {
+    let top = whole(server, cluster, caller).await;
+    top.nodes.iter().filter_map(|node| disk_warning(&top, node)).collect()
+}
+
+fn disk_warning(top: &Top, node: &TopNode) -> Option<String> {
+    let disk = node.disk?;
+    let alarm = match disk.percent() {
+        DISK_FULL_PERCENT.. => Alarm::DiskFull,
+        DISK_FILLING_PERCENT.. => Alarm::DiskFilling,
+        _ => return None,
+    };
+    let taken = |alloc: &TopAlloc| Some((alloc.disk?, alloc.id.clone()));
+    let most = top.allocs.iter().filter(|alloc| alloc.node == node.name).filter_map(taken).max();
+    let most = most
+        .filter(|(bytes, _)| bytes.0 > 0)
+        .map(|(bytes, id)| format!("; of its allocs {id} takes most, {}", human(bytes)));
+    let (alarm, name, percent) = (alarm.as_str(), &node.name, disk.percent());
+    Some(format!("{alarm}: {name} has used {percent} % of {}{}", human(disk.size), most.unwrap_or_default()))
+}
+
+fn human(bytes: Bytes) -> String {
+    scaled(bytes.0, 1024, ["", "K", "M", "G", "T"])
+}
+
+/// Returns the resource use of this node and of its own allocs.
+pub(super) async fn here<B: Backend>(server: &Server<B>, cluster: &Cluster) -> Top {
+    own(server, cluster, &fresh(server).await)
+}
+
+fn own<B: Backend>(server: &Server<B>, cluster: &Cluster, look: &TimedUsage) -> Top {
+    let since = look.at.duration_since(*server.caches.first_usage.get_or_init(|| look.at));
+    let at_us = u64::try_from(since.as_micros()).unwrap_or(u64::MAX);
+    let (view, here) = (server.view(cluster), server.node_name());
+    let (problem, used) = match &look.used {
+        Ok(used) => (None, Arc::clone(used)),
+        Err(problem) => (Some(problem.clone()), Arc::default()),
+    };
+    let nodes = cluster.nodes.values().map(|node| TopNode {
+        name: node.facts.name.clone(),
+        state: mill_views::nodes::node(&view, node).state,
+        capacity: node.facts.capacity,
+        at_us: (node.facts.name == here && problem.is_none()).then_some(at_us),
+        disk: look.disk.space.filter(|_| node.facts.name == here),
+    });
+    let mut nodes: Vec<TopNode> = nodes.collect();
+    nodes.sort_by(|a, b| a.name.cmp(&b.name));
+    let mut allocs: Vec<(u32, TopAlloc)> = cluster
+        .allocs
+        .values()
+        .filter(|alloc| alloc.is_live())
+        .map(|known| (known.index, alloc(&view, known, &used, &look.disk)))
+        .collect();
+    allocs.sort_by(|(a_index, a), (b_index, b)| {
+        (&a.workload, a_index, &a.id).cmp(&(&b.workload, b_index, &b.id))
+    });
+    Top {
+        node: here,
+        at: server.now(),
+        at_us,
+        problem,
+        nodes,
+        allocs: allocs.into_iter().map(|(_, alloc)| alloc).collect(),
+    }
+}
+
+/// The last look, or a new one when that is too old.
+async fn fresh<B: Backend>(server: &Server<B>) -> TimedUsage {
+    let read = async {
+        let used = server.backend.containers().usage().await;
+        let used = used.map(Arc::new).map_err(|error| mill_drivers::error_chain(&error));
+        let disk = Arc::new(server.backend.disk_use().await);
+        TimedUsage { at: Instant::now(), used, disk }
+    };
+    server.caches.usage.get(server.timings.usage_shared_for, read).await
+}
+
+fn alloc(
+    view: &View<'_>,
+    alloc: &mill_fsm::Alloc,
+    used: &BTreeMap<ContainerName, Usage>,
+    disk: &DiskUse,
+) -> TopAlloc {
+    let status = &alloc.status;
+    let container = ContainerName { alloc: alloc.id.clone(), incarnation: status.incarnation };
+    let limit = view.cluster.runnables.get(&alloc.version.hash);
+    TopAlloc {
+        id: alloc.id.clone(),
+        workload: alloc.workload.clone(),
+        node: view.node_name(alloc.node),
+        phase: status.phase,
+        restarts: status.incarnation.0.saturating_sub(1),
+        limit: limit.map_or_else(Resources::default, |runnable| runnable.container().resources),
+        spent: used.get(&container).map(|usage| Spent {
+            cpu_us: u64::try_from(usage.cpu_time.as_micros()).unwrap_or(u64::MAX),
+            memory: usage.memory.0,
+            oom_kills: usage.oom.map_or(0, |kills| kills.count),
+        }),
+        disk: disk.allocs.get(&alloc.id).copied(),
+    }
+}

@@ -1,0 +1,46 @@
+//! Presents machines in API answers.
+
+use mill_api::nodes::{Node, NodeState};
+use mill_gossip::Liveness;
+use mill_model::Timestamp;
+
+use super::{View, count, total};
+
+/// All machines, by name.
+pub fn nodes(view: &View<'_>) -> Vec<Node> {
+    let mut nodes: Vec<Node> = view.cluster.nodes.values().map(|known| node(view, known)).collect();
+    nodes.sort_by(|a, b| a.name.cmp(&b.name));
+    nodes
+}
+
+pub fn node(view: &View<'_>, node: &mill_fsm::Node) -> Node {
+    let facts = &node.facts;
+    let (state, since) = state(view, node);
+    let on: Vec<_> = view.cluster.allocs_on(facts.id).filter(|alloc| alloc.is_live()).collect();
+    Node {
+        id: facts.id,
+        name: facts.name.clone(),
+        advertise: facts.advertise,
+        state,
+        since,
+        leader: view.role.leader == Some(facts.id),
+        roles: facts.roles,
+        labels: node.labels.clone(),
+        version: facts.version.clone(),
+        capacity: facts.capacity,
+        reserved: node.reserved,
+        used: total(on.iter().map(|alloc| view.used(alloc))),
+        allocs: count(on.len()),
+    }
+}
+
+/// Returns the state that tells if the node takes work, and since when.
+fn state(view: &View<'_>, node: &mill_fsm::Node) -> (NodeState, Timestamp) {
+    match view.moment.standings.get(&node.facts.id) {
+        Some((Liveness::Down, since)) => (NodeState::Down, *since),
+        Some((Liveness::Suspect, since)) => (NodeState::Suspect, *since),
+        _ if !node.is_member => (NodeState::Joining, node.registered_at),
+        _ if node.drains => (NodeState::Draining, node.registered_at),
+        _ => (NodeState::Ready, node.registered_at),
+    }
+}
