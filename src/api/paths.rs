@@ -3,6 +3,7 @@
 use std::fmt::{Display, Write as _};
 use std::str::FromStr;
 
+use mill_model::limits::NAME_LENGTH_MAX;
 use mill_model::{
     DeployId, NodeId, NodeName, ProjectName, RegistryHost, Scope, SecretId, VolumeId, Workload,
 };
@@ -39,8 +40,10 @@ impl Segment for DeployId {}
 impl Segment for RegistryHost {}
 
 fn parse<T: FromStr<Err: Display>>(segments: &[&str], index: usize) -> Result<T, String> {
-    let text = percent_decode_str(segments.get(index).copied().unwrap_or_default()).decode_utf8();
-    text.map_err(|error| error.to_string())?.parse().map_err(|error: T::Err| error.to_string())
+    let segment = segments.get(index).copied().unwrap_or_default();
+    let wrong = |error: &dyn Display| format!("`{segment:.NAME_LENGTH_MAX$}`: {error}");
+    let text = percent_decode_str(segment).decode_utf8().map_err(|error| wrong(&error))?;
+    text.parse().map_err(|error| wrong(&error))
 }
 
 impl PathNames for () {

@@ -17,6 +17,14 @@ fn names_can_not_break_out_of_their_segment() {
 }
 
 #[test]
+fn refusal_of_a_path_names_the_beginning_of_the_wrong_segment() {
+    let why = mill_model::Workload::read(&["shop", "We_b"]).unwrap_err();
+    assert!(why.starts_with("`We_b`: "), "{why}");
+    let why = mill_model::DeployId::read(&[&"x".repeat(10_000)]).unwrap_err();
+    assert!(why.starts_with("`xxx") && why.len() < 200, "{why}");
+}
+
+#[test]
 fn a_path_leads_to_one_route_and_its_names() {
     for (method, path, route, names) in [
         ("GET", "/v1/status", status::GET.route.path, vec![]),
