@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use mill_alloc::{Check, CheckFailure, Effect, Exit, Input, Record};
+use mill_alloc::{Check, CheckFailure, Effect, EffectQueue, Exit, Input, Record};
 use mill_drivers::clock::Clock as _;
 use mill_drivers::containers::{Containers as _, Oom, OomKills, Signal};
 use mill_drivers::datapath::{Datapath as _, Mapping};
@@ -25,25 +25,20 @@ use crate::metrics::ContainerOomKills;
 use crate::{agent, images};
 
 impl<D: Drivers> Alloc<D> {
-    /// Does them in order. Answers the one that failed at once, if any did.
+    /// Carries out the effects in order. Returns the next input, if one of them was held back.
     pub(super) async fn run_effects(
         &mut self,
         ctx: &ActorContext<Self>,
         effects: Vec<Effect>,
     ) -> Result<Option<Input>, Crash> {
-        let mut unkept = None;
-        let mut failed = None;
-        for effect in effects {
+        let mut effects = EffectQueue::new(effects);
+        while let Some(effect) = effects.pop() {
             match effect {
-                Effect::Persist(record) => unkept = self.persist(&record).await.err(),
-                Effect::Start { incarnation } => match unkept.take() {
-                    None => self.start(ctx, incarnation),
-                    // Without its record a container might be started twice.
-                    Some(failure) => failed = Some(Input::StartFailed { incarnation, failure }),
-                },
+                Effect::Persist(record) => effects.persisted(self.persist(&record).await),
+                Effect::Start { incarnation } => self.start(ctx, incarnation),
                 Effect::Launch { .. } => {
                     if let Some(go) = self.go.take() {
-                        go.send(unkept.take().map_or(Ok(()), Err));
+                        go.send(effects.may_launch());
                     }
                 }
                 Effect::Pull { incarnation } => self.pull(ctx, incarnation),
@@ -58,10 +53,6 @@ impl<D: Drivers> Alloc<D> {
                 Effect::SetTimer { timer, after } => {
                     self.timers.insert(timer.kind, ctx.send_after(after, Msg::Fired(timer)));
                 }
-                // It could go to the next daemon's surprise: see `mill_alloc::life`.
-                Effect::Report(status) if unkept.is_some() && status.phase.is_terminal() => {
-                    failed = Some(Input::NotKept);
-                }
                 Effect::Report(status) => {
                     info!(
                         alloc = %status.id,
@@ -74,7 +65,7 @@ impl<D: Drivers> Alloc<D> {
                 }
             }
         }
-        Ok(failed)
+        Ok(effects.finish())
     }
 
     async fn persist(&self, record: &Record) -> Result<(), Failure> {

@@ -18,6 +18,6 @@ pub mod state_machine;
 pub use assignment::{Assignment, Kind};
 pub use record::{Record, RecordError, StopCause};
 pub use state_machine::{
-    AllocStateMachine, Check, CheckFailure, ContainerState, Effect, Exit, FoundContainer, Input,
+    AllocStateMachine, Check, CheckFailure, ContainerState, Effect, EffectQueue, Exit, FoundContainer, Input,
     LastReported, PortConflict, ProbeTarget, Timer, TimerKind,
 };

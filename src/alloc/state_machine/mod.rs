@@ -31,6 +31,7 @@
 //!   places it elsewhere and stops it here, it is retried under the same backoff. A node that is cut off from its
 //!   leader, or is the only one, needs no message from another node (P12).
 
+mod effect_queue;
 mod ending;
 mod health;
 mod messages;
@@ -57,6 +58,7 @@ use mill_model::{AllocStatus, Failure, Incarnation, Phase, Timestamp, Timings};
 use crate::assignment::Assignment;
 use crate::record::{Record, StopCause};
 
+pub use effect_queue::EffectQueue;
 pub use messages::{
     Check, CheckFailure, ContainerState, Effect, Exit, FoundContainer, Input, LastReported, PortConflict,
     ProbeTarget, Timer, TimerKind,

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use mill_alloc::{
-    AllocStateMachine, CheckFailure, ContainerState, Effect, Exit, FoundContainer, Input, Kind as Purpose,
-    PortConflict, ProbeTarget,
+    AllocStateMachine, CheckFailure, ContainerState, Effect, EffectQueue, Exit, FoundContainer, Input,
+    Kind as Purpose, PortConflict, ProbeTarget,
 };
 use mill_model::{AllocId, Digest, Failure, Incarnation, Phase};
 
@@ -141,7 +141,7 @@ impl World {
             let now = self.wall();
             let Some(actor) = self.daemon()?.agent.actors.get_mut(alloc) else { return Ok(()) };
             let effects = actor.life.step(now, input);
-            next = self.carry_out_of_life(alloc, effects)?;
+            next = self.run_effects(alloc, effects)?;
         }
         if let Some(incarnation) = made {
             // The start was not approved.
@@ -193,17 +193,16 @@ impl World {
         Ok(())
     }
 
-    fn carry_out_of_life(&mut self, alloc: &AllocId, effects: Vec<Effect>) -> SimResult<Option<Input>> {
-        let (mut unkept, mut failed) = (None, None);
-        for effect in effects {
+    fn run_effects(&mut self, alloc: &AllocId, effects: Vec<Effect>) -> SimResult<Option<Input>> {
+        let mut effects = EffectQueue::new(effects);
+        while let Some(effect) = effects.pop() {
             self.spark()?;
             match effect {
-                Effect::Persist(record) => unkept = self.keep(alloc, &record)?,
-                Effect::Start { incarnation } => match unkept.take() {
-                    None => self.start(alloc, incarnation)?,
-                    Some(failure) => failed = Some(Input::StartFailed { incarnation, failure }),
-                },
-                Effect::Launch { incarnation } => self.launch(alloc, incarnation, unkept.take())?,
+                Effect::Persist(record) => effects.persisted(self.keep(alloc, &record)?.map_or(Ok(()), Err)),
+                Effect::Start { incarnation } => self.start(alloc, incarnation)?,
+                Effect::Launch { incarnation } => {
+                    self.launch(alloc, incarnation, effects.may_launch().err())?;
+                }
                 Effect::Pull { incarnation } => self.pull(alloc, incarnation)?,
                 Effect::Watch { incarnation } => self.watch(alloc, incarnation)?,
                 Effect::Signal { incarnation } => self.signal(alloc, incarnation, false)?,
@@ -230,9 +229,6 @@ impl World {
                     let after = u64::try_from(after.as_millis()).unwrap_or(u64::MAX);
                     self.due_in(after, Due::Letter(MailboxId::Alloc(alloc.clone()), letter));
                 }
-                Effect::Report(status) if unkept.is_some() && status.phase.is_terminal() => {
-                    failed = Some(Input::NotKept);
-                }
                 Effect::Report(status) => {
                     note!(
                         self,
@@ -245,7 +241,7 @@ impl World {
                 }
             }
         }
-        Ok(failed)
+        Ok(effects.finish())
     }
 
     fn pull(&mut self, alloc: &AllocId, incarnation: Incarnation) -> SimResult {
