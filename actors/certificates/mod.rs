@@ -68,7 +68,6 @@ impl<O: Clone> Clone for Args<O> {
 
 pub struct Certificates<O> {
     args: Args<O>,
-    watching: TaskHandle,
     step: Option<TaskHandle>,
     due: Option<TimerHandle>,
     /// Times of the next questions to the issuer, by host.
@@ -80,18 +79,15 @@ impl<O: NodeDrivers> Actor for Certificates<O> {
     type Args = Args<O>;
 
     async fn start(ctx: &ActorContext<Self>, args: Args<O>) -> Result<Self, Crash> {
-        let watching = ctx.on_change(&args.published.cluster.subscribe(), Msg::Changed);
-        let mut state = Self { args, watching, step: None, due: None, questions: BTreeMap::new() };
+        ctx.watch(args.published.cluster.subscribe(), || Msg::Changed);
+        let mut state = Self { args, step: None, due: None, questions: BTreeMap::new() };
         state.look(ctx);
         Ok(state)
     }
 
     async fn handle(&mut self, ctx: &ActorContext<Self>, msg: Msg) -> Result<(), Crash> {
         match msg {
-            Msg::Changed => {
-                self.watching = ctx.on_change(&self.args.published.cluster.subscribe(), Msg::Changed);
-            }
-            Msg::Due => {}
+            Msg::Changed | Msg::Due => {}
             Msg::Done(done) => {
                 self.step = None;
                 done?;

@@ -18,7 +18,7 @@ use strum::IntoStaticStr;
 use tokio::sync::watch;
 
 use crate::agent;
-use crate::kit::{Actor, ActorContext, Address, Crash, Restart, TaskHandle};
+use crate::kit::{Actor, ActorContext, Address, Crash, Restart};
 use crate::raft::{self, PublishedState};
 use crate::recipient::Recipient;
 use crate::remote_agent::{AgentHandle, RemoteAgent};
@@ -65,7 +65,6 @@ pub struct Args {
 pub struct Dispatch {
     args: Args,
     nodes: BTreeSet<NodeId>,
-    watching: [TaskHandle; 2],
 }
 
 impl Actor for Dispatch {
@@ -73,15 +72,16 @@ impl Actor for Dispatch {
     type Args = Args;
 
     async fn start(ctx: &ActorContext<Self>, args: Args) -> Result<Self, Crash> {
-        let watching = watch_changes(ctx, &args);
-        let mut state = Self { args, nodes: BTreeSet::new(), watching };
+        ctx.watch(args.published.cluster.subscribe(), || Msg::Changed);
+        ctx.watch(args.down.clone(), || Msg::Changed);
+        let mut state = Self { args, nodes: BTreeSet::new() };
         state.sync_sessions(ctx)?;
         Ok(state)
     }
 
     async fn handle(&mut self, ctx: &ActorContext<Self>, msg: Msg) -> Result<(), Crash> {
         match msg {
-            Msg::Changed => self.changed(ctx),
+            Msg::Changed => self.sync_sessions(ctx),
         }
     }
 
@@ -91,11 +91,6 @@ impl Actor for Dispatch {
 }
 
 impl Dispatch {
-    fn changed(&mut self, ctx: &ActorContext<Self>) -> Result<(), Crash> {
-        self.watching = watch_changes(ctx, &self.args);
-        self.sync_sessions(ctx)
-    }
-
     /// Opens a session with each node that may run something, and ends those with nodes that aren't any more.
     fn sync_sessions(&mut self, ctx: &ActorContext<Self>) -> Result<(), Crash> {
         let cluster = Arc::clone(&self.args.published.cluster.borrow());
@@ -135,11 +130,4 @@ impl Dispatch {
         let (peers, published) = (peers.clone(), self.args.published.clone());
         AgentHandle::Remote(RemoteAgent { node, peers, published, timings })
     }
-}
-
-fn watch_changes(ctx: &ActorContext<Dispatch>, args: &Args) -> [TaskHandle; 2] {
-    [
-        ctx.on_change(&args.published.cluster.subscribe(), Msg::Changed),
-        ctx.on_change(&args.down, Msg::Changed),
-    ]
 }

@@ -95,7 +95,6 @@ pub(super) struct NodeSession {
     writing: Vec<TaskHandle>,
     orders: u64,
     reports: u64,
-    watching: [TaskHandle; 2],
     _listening: TaskHandle,
     _open: OpenSession,
 }
@@ -110,17 +109,18 @@ impl Actor for NodeSession {
         args.fetched.tell((args.node, PrefetchReport::new()))?;
         debug!(node = %args.node, held = inventory.allocs.len(), "session open");
         let session = Session::open(args.node, args.term, &inventory);
-        let (watching, _open) = (watch(ctx, &args), OpenSession::show(&args));
+        ctx.watch(args.cluster.clone(), || Msg::Changed);
+        ctx.watch(args.fetches.clone(), || Msg::Changed);
+        let _open = OpenSession::show(&args);
         let (ordering, writing) = (None, vec![]);
-        let mut state =
-            Self { args, session, ordering, writing, orders: 0, reports: 0, watching, _listening, _open };
+        let mut state = Self { args, session, ordering, writing, orders: 0, reports: 0, _listening, _open };
         state.send_orders(ctx);
         Ok(state)
     }
 
     async fn handle(&mut self, ctx: &ActorContext<Self>, msg: Msg) -> Result<(), Crash> {
         match msg {
-            Msg::Changed => self.changed(ctx),
+            Msg::Changed => self.send_orders(ctx),
             Msg::Answered(answers) => self.answered(ctx, answers?).await?,
             Msg::Said(NodeEvent::Statuses(batch)) => self.reported(ctx, &batch),
             Msg::Said(NodeEvent::Images(images)) => self.args.fetched.tell((self.args.node, images))?,
@@ -142,11 +142,6 @@ impl Actor for NodeSession {
     }
 }
 
-/// Hears of the next change of the state, or of what is to be fetched.
-fn watch(ctx: &ActorContext<NodeSession>, args: &Args) -> [TaskHandle; 2] {
-    [ctx.on_change(&args.cluster, Msg::Changed), ctx.on_change(&args.fetches, Msg::Changed)]
-}
-
 /// Opens the session; the node says what it has. When its events end, its agent has begun a new run or can't be reached any
 /// more, so the session ends too.
 async fn open(ctx: &ActorContext<NodeSession>, args: &Args) -> Result<(Inventory, TaskHandle), Crash> {
@@ -163,11 +158,6 @@ async fn open(ctx: &ActorContext<NodeSession>, args: &Args) -> Result<(Inventory
 }
 
 impl NodeSession {
-    fn changed(&mut self, ctx: &ActorContext<Self>) {
-        self.watching = watch(ctx, &self.args);
-        self.send_orders(ctx);
-    }
-
     fn send_orders(&mut self, ctx: &ActorContext<Self>) {
         let cluster = Arc::clone(&self.args.cluster.borrow());
         let wanted = Arc::clone(&self.args.fetches.borrow());

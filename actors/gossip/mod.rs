@@ -116,7 +116,6 @@ pub struct Gossip<N: Net, R> {
     refused: u64,
     /// Facts that this node has reported about itself.
     told: Option<GossipFacts>,
-    watching: [TaskHandle; 2],
     _listening: TaskHandle,
 }
 
@@ -143,6 +142,8 @@ impl<N: Net, R: Random + Clone> Actor for Gossip<N, R> {
         };
         args.seen.send_replace(PeerMap::default());
         args.published.down.send_replace(Arc::default());
+        ctx.watch(args.published.known.subscribe(), || Msg::Changed);
+        ctx.watch(args.published.is_runtime_silent.subscribe(), || Msg::Changed);
         let mut state = Self {
             machine: Machine::new(args.node, Arc::clone(ctx.timings()), args.random.number()?),
             socket,
@@ -150,7 +151,6 @@ impl<N: Net, R: Random + Clone> Actor for Gossip<N, R> {
             wake: None,
             refused: 0,
             told: None,
-            watching: watch_changes(ctx, &args.published),
             _listening: ctx.spawn_task("listen", listen, Msg::Deaf),
             args,
         };
@@ -197,7 +197,6 @@ impl<N: Net, R: Random + Clone> Gossip<N, R> {
 
     /// The cluster's nodes are those that the state has.
     async fn changed(&mut self, ctx: &ActorContext<Self>) -> Result<(), Crash> {
-        self.watching = watch_changes(ctx, &self.args.published);
         let published = self.args.published.known.subscribe();
         let nodes: BTreeMap<NodeId, SocketAddr> = {
             let cluster = published.borrow();
@@ -287,16 +286,6 @@ impl<N: Net, R: Random + Clone> Gossip<N, R> {
             differs
         });
     }
-}
-
-fn watch_changes<N: Net, R: Random + Clone>(
-    ctx: &ActorContext<Gossip<N, R>>,
-    published: &PublishedState,
-) -> [TaskHandle; 2] {
-    [
-        ctx.on_change(&published.known.subscribe(), Msg::Changed),
-        ctx.on_change(&published.is_runtime_silent.subscribe(), Msg::Changed),
-    ]
 }
 
 fn learn(seen: &mut BTreeMap<NodeId, PeerHealth>, news: PeerEvent) {

@@ -18,11 +18,32 @@ use super::tree_node::ActorPath;
 pub(super) enum Envelope<M> {
     Work {
         msg: M,
-        /// Set when the timer or task that sent it was dropped: then it isn't handled any more.
-        cancelled: Option<Arc<AtomicBool>>,
+        source: Source,
     },
     /// Something of the kit's own.
     Aside(SystemMessage),
+}
+
+/// Sender of a message.
+pub(super) enum Source {
+    /// A holder of the address.
+    Address,
+    /// A timer or a task. The flag is set when its handle was dropped: then the message isn't handled.
+    Errand { is_cancelled: Arc<AtomicBool> },
+    /// A watch. The flag is set while its message waits: then the watch sends no other.
+    Watch { is_waiting: Arc<AtomicBool> },
+}
+
+impl Source {
+    /// Notes that the message has left the mailbox. Returns false if it must not be handled.
+    pub(super) fn take(self) -> bool {
+        match self {
+            Self::Address => true,
+            Self::Errand { is_cancelled } => !is_cancelled.load(Ordering::Acquire),
+            // A swap, so that the handler sees every change for which no further message is sent.
+            Self::Watch { is_waiting } => is_waiting.swap(false, Ordering::AcqRel),
+        }
+    }
 }
 
 /// Messages that the kit itself puts into a mailbox, besides the actor's own messages.
@@ -47,12 +68,7 @@ impl<M> Clone for Mailbox<M> {
 
 impl<M: Message> Mailbox<M> {
     /// Puts a message in, if fewer than `max` wait.
-    pub(super) fn put(
-        &self,
-        msg: M,
-        cancelled: Option<Arc<AtomicBool>>,
-        max: usize,
-    ) -> Result<(), MailboxError> {
+    pub(super) fn put(&self, msg: M, source: Source, max: usize) -> Result<(), MailboxError> {
         if self.life.is_closed() {
             return Err(MailboxError::Gone);
         }
@@ -60,7 +76,7 @@ impl<M: Message> Mailbox<M> {
         let refused = match waiting >= max {
             true => Some(MailboxError::Full { waiting }),
             false => {
-                let sent = self.actor.send_message(Envelope::Work { msg, cancelled });
+                let sent = self.actor.send_message(Envelope::Work { msg, source });
                 sent.is_err().then_some(MailboxError::Gone)
             }
         };
@@ -103,7 +119,7 @@ impl<M: Message> Slot<M> {
     fn put(&self, msg: M, max: usize) -> Result<(), MailboxError> {
         // Cloned out: a refused message is dropped here, and its drop may use this very address.
         let current = self.current.read().unwrap_or_else(PoisonError::into_inner).clone();
-        current.map_or(Err(MailboxError::Gone), |mailbox| mailbox.put(msg, None, max))
+        current.map_or(Err(MailboxError::Gone), |mailbox| mailbox.put(msg, Source::Address, max))
     }
 }
 

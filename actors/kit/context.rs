@@ -88,21 +88,10 @@ impl<A: Actor> ActorContext<A> {
         tasks::task(&self.mailbox, name, future, done)
     }
 
-    /// Sends `msg` to this actor once, when the watched value changes after this call. A caller that reads the value
-    /// after this call misses no change. Nothing is sent if no sender is left to change the value.
-    pub fn on_change<T: Send + Sync + 'static>(
-        &self,
-        watched: &watch::Receiver<T>,
-        msg: A::Msg,
-    ) -> TaskHandle {
-        let mut watched = watched.clone();
-        watched.mark_unchanged();
-        let changed = async move {
-            if watched.changed().await.is_err() {
-                std::future::pending::<()>().await;
-            }
-        };
-        self.spawn_task("watch", changed, |_| msg)
+    /// Sends `msg` to this actor after each change of the watched value, until this life ends. At most one such
+    /// message waits at a time. An actor that reads the value after this call and at each message misses no change.
+    pub fn watch<T: Send + Sync + 'static>(&self, watched: watch::Receiver<T>, msg: fn() -> A::Msg) {
+        tasks::watch(&self.mailbox, watched, msg);
     }
 
     /// Starts an actor under this one. It can be told things at once; they wait until it is up.

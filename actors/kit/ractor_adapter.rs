@@ -93,10 +93,9 @@ impl<A: Actor> ractor::Actor for RactorAdapter<A> {
                 let _ = reply.send(observed.unwrap_or_else(|_| "its observe panicked".into()));
                 Ok(())
             }
-            Envelope::Work { msg, cancelled } => {
+            Envelope::Work { msg, source } => {
                 life.depth.fetch_sub(1, Ordering::Relaxed);
-                let taken_back = cancelled.is_some_and(|cancelled| cancelled.load(Ordering::Acquire));
-                if taken_back || life.is_closed() {
+                if !source.take() || life.is_closed() {
                     return Ok(());
                 }
                 life.node.stats.begin(msg.name());

@@ -1,6 +1,6 @@
-//! Timers and tasks: what an actor sends off and hears of again as a message.
+//! Timers, tasks and watches: what an actor sends off and hears of again as a message.
 //!
-//! Both end with the life that began them, and put their message into that life's own mailbox: nothing of an
+//! All end with the life that began them, and put their message into that life's own mailbox: nothing of an
 //! earlier life reaches a later one. A dropped handle also takes back a message that already waits.
 
 use std::fmt;
@@ -11,10 +11,11 @@ use std::time::Duration;
 
 use futures::FutureExt as _;
 use thiserror::Error;
+use tokio::sync::watch;
 use tokio::task::AbortHandle;
 
 use super::actor::{Crash, Message, panic_text};
-use super::address::Mailbox;
+use super::address::{Mailbox, Source};
 
 /// The hold on an errand: dropped, it ends it.
 struct Hold {
@@ -80,13 +81,13 @@ pub struct TaskPanicked {
 
 pub(super) fn after<M: Message>(mailbox: &Mailbox<M>, delay: Duration, msg: M) -> TimerHandle {
     let cancelled = Arc::new(AtomicBool::new(false));
-    let (to, mark) = (mailbox.clone(), Arc::clone(&cancelled));
-    let hold = send_off(mailbox, cancelled, async move {
+    let (to, source) = (mailbox.clone(), Source::Errand { is_cancelled: Arc::clone(&cancelled) });
+    let abort = send_off(mailbox, async move {
         tokio::time::sleep(delay).await;
         // Refused only when the life is over, and its messages with it.
-        let _ = to.put(msg, Some(mark), usize::MAX);
+        let _ = to.put(msg, source, usize::MAX);
     });
-    TimerHandle { hold }
+    TimerHandle { hold: Hold { cancelled, abort } }
 }
 
 pub(super) fn task<M, F>(
@@ -101,33 +102,45 @@ where
     F::Output: Send,
 {
     let cancelled = Arc::new(AtomicBool::new(false));
-    let (to, mark) = (mailbox.clone(), Arc::clone(&cancelled));
+    let (to, source) = (mailbox.clone(), Source::Errand { is_cancelled: Arc::clone(&cancelled) });
     // A future that is awaited by one that owns it is kept twice in that. In a box it isn't: the wait for a container's
     // end had grown to 14 KB so.
     let caught = Box::pin(AssertUnwindSafe(future).catch_unwind());
-    let hold = send_off(mailbox, cancelled, async move {
+    let abort = send_off(mailbox, async move {
         let result = caught.await;
         let result = result.map_err(|panic| TaskPanicked { task: name, text: panic_text(&*panic) });
         match std::panic::catch_unwind(AssertUnwindSafe(|| done(result))) {
             Ok(msg) => {
-                let _ = to.put(msg, Some(mark), usize::MAX);
+                let _ = to.put(msg, source, usize::MAX);
             }
             // The room would wait for ever for a message that can't be made.
             Err(panic) => to.life.fail(Crash::panicked(&*panic)),
         }
     });
-    TaskHandle { hold, name }
+    TaskHandle { hold: Hold { cancelled, abort }, name }
 }
 
-fn send_off<M>(
+pub(super) fn watch<M: Message, T: Send + Sync + 'static>(
     mailbox: &Mailbox<M>,
-    cancelled: Arc<AtomicBool>,
-    errand: impl Future<Output = ()> + Send + 'static,
-) -> Hold {
+    mut watched: watch::Receiver<T>,
+    msg: fn() -> M,
+) {
+    watched.mark_unchanged();
+    let (to, is_waiting) = (mailbox.clone(), Arc::new(AtomicBool::new(false)));
+    send_off(mailbox, async move {
+        while watched.changed().await.is_ok() {
+            if !is_waiting.swap(true, Ordering::AcqRel) {
+                let _ = to.put(msg(), Source::Watch { is_waiting: Arc::clone(&is_waiting) }, usize::MAX);
+            }
+        }
+    });
+}
+
+fn send_off<M>(mailbox: &Mailbox<M>, errand: impl Future<Output = ()> + Send + 'static) -> AbortHandle {
     let over = mailbox.life.over.clone();
     let errand = Box::pin(errand);
     let bounded = async move {
         let _ = over.run_until_cancelled(errand).await;
     };
-    Hold { cancelled, abort: mailbox.life.tasks.spawn(bounded).abort_handle() }
+    mailbox.life.tasks.spawn(bounded).abort_handle()
 }

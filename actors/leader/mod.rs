@@ -99,7 +99,6 @@ pub struct Leader<C, R> {
     without_runtime: Absences,
     /// Nodes whose replicas moved because their container runtime was silent.
     given_up: DownNodes,
-    watching: [TaskHandle; 5],
 }
 
 impl<C, R> Actor for Leader<C, R>
@@ -124,7 +123,11 @@ where
             fetched: Recipient::new(move |(node, images)| here.tell(Msg::Fetched { node, images })),
         };
         ctx.spawn_child::<dispatch::Dispatch>("dispatch", dispatch, Restart::OnCrash)?;
-        let watching = watch_changes(ctx, &args.published, &open);
+        ctx.watch(args.published.cluster.subscribe(), || Msg::Changed);
+        ctx.watch(args.published.down.subscribe(), || Msg::Changed);
+        ctx.watch(open.subscribe(), || Msg::Changed);
+        ctx.watch(args.published.is_runtime_silent.subscribe(), || Msg::Changed);
+        ctx.watch(args.published.silent_runtimes.subscribe(), || Msg::Changed);
         let mut state = Self {
             args,
             decided: 0,
@@ -139,7 +142,6 @@ where
             without_session: Absences::default(),
             without_runtime: Absences::default(),
             given_up: DownNodes::new(),
-            watching,
         };
         state.decide(ctx)?;
         Ok(state)
@@ -147,7 +149,7 @@ where
 
     async fn handle(&mut self, ctx: &ActorContext<Self>, msg: Msg) -> Result<(), Crash> {
         match msg {
-            Msg::Changed => self.changed(ctx),
+            Msg::Changed => self.decide(ctx),
             Msg::Fetched { node, images } => self.fetched(ctx, node, images),
             Msg::Due => self.decide(ctx),
             Msg::Written { applied } => self.written(ctx, applied),
@@ -170,11 +172,6 @@ where
     C: Clock + Clone,
     R: Random + Clone,
 {
-    fn changed(&mut self, ctx: &ActorContext<Self>) -> Result<(), Crash> {
-        self.watching = watch_changes(ctx, &self.args.published, &self.open);
-        self.decide(ctx)
-    }
-
     fn fetched(
         &mut self,
         ctx: &ActorContext<Self>,
@@ -280,25 +277,6 @@ where
             false => Ok(()),
         }
     }
-}
-
-fn watch_changes<C, R>(
-    ctx: &ActorContext<Leader<C, R>>,
-    published: &raft::PublishedState,
-    open: &watch::Sender<BTreeSet<NodeId>>,
-) -> [TaskHandle; 5]
-where
-    C: Clock + Clone,
-    R: Random + Clone,
-{
-    let (cluster, down) = (published.cluster.subscribe(), published.down.subscribe());
-    [
-        ctx.on_change(&cluster, Msg::Changed),
-        ctx.on_change(&down, Msg::Changed),
-        ctx.on_change(&open.subscribe(), Msg::Changed),
-        ctx.on_change(&published.is_runtime_silent.subscribe(), Msg::Changed),
-        ctx.on_change(&published.silent_runtimes.subscribe(), Msg::Changed),
-    ]
 }
 
 /// Nodes that lack something, with the time at which that began.

@@ -95,7 +95,6 @@ pub struct Mesh<M> {
     measuring: Option<TaskHandle>,
     measure: TimerHandle,
     telling: Vec<TaskHandle>,
-    watching: [TaskHandle; 2],
 }
 
 impl<M: Driver> Actor for Mesh<M> {
@@ -105,7 +104,8 @@ impl<M: Driver> Actor for Mesh<M> {
     async fn start(ctx: &ActorContext<Self>, args: Args<M>) -> Result<Self, Crash> {
         let kind = args.mesh.kind().await?;
         info!(%kind, "the mesh is carried");
-        let watching = watch(ctx, &args);
+        ctx.watch(args.published.known.subscribe(), || Msg::Look);
+        ctx.watch(args.keys.clone(), || Msg::Look);
         let wanted = Arc::new(wanted(&args, ctx.timings())?);
         let (upkeep, begun) = (Reconciler::default(), Instant::now());
         let mut state = Self {
@@ -120,7 +120,6 @@ impl<M: Driver> Actor for Mesh<M> {
             // The interface is there by then.
             measure: ctx.send_after(ctx.timings().mesh_path_patience, Msg::Measure),
             telling: vec![],
-            watching,
         };
         state.apply(ctx)?;
         Ok(state)
@@ -129,7 +128,6 @@ impl<M: Driver> Actor for Mesh<M> {
     async fn handle(&mut self, ctx: &ActorContext<Self>, msg: Msg) -> Result<(), Crash> {
         match msg {
             Msg::Look => {
-                self.watching = watch(ctx, &self.args);
                 self.wanted = Arc::new(wanted(&self.args, ctx.timings())?);
                 self.apply(ctx)?;
             }
@@ -216,11 +214,6 @@ impl<M: Driver> Mesh<M> {
         self.telling.retain(|task| !task.is_finished());
         self.telling.push(ctx.spawn_task("tell", tell, Msg::Done));
     }
-}
-
-/// The state, and what this node is known by.
-fn watch<M: Driver>(ctx: &ActorContext<Mesh<M>>, args: &Args<M>) -> [TaskHandle; 2] {
-    [ctx.on_change(&args.published.known.subscribe(), Msg::Look), ctx.on_change(&args.keys, Msg::Look)]
 }
 
 impl<M> Args<M> {

@@ -14,7 +14,7 @@ use crate::kit::{ActorContext, Crash, Restart};
 impl<O: NodeDrivers> Node<O> {
     pub(super) fn open_api(&self, ctx: &ActorContext<Self>) -> Result<(), Crash> {
         let settings = &self.args.settings;
-        let name = self.identity.as_ref().map_or(&settings.name, |identity| &identity.name);
+        let name = self.identity().map_or(&settings.name, |identity| &identity.name);
         let about = http::DaemonInfo {
             node: name.clone(),
             version: settings.version.clone(),
@@ -29,22 +29,17 @@ impl<O: NodeDrivers> Node<O> {
             home: Arc::clone(&self.args.home),
             actors: ctx.introspect(),
             plane: self.args.plane_socket.clone(),
-            pulls: self.pulls.clone(),
-            used: self.used.subscribe(),
-            served: self.served.subscribe(),
-            backup_trouble: self.backup_trouble.subscribe(),
-            seen: self.seen.subscribe(),
-            mesh: self.mesh.subscribe(),
+            channels: Arc::clone(&self.channels),
             timings: Arc::clone(ctx.timings()),
         };
         let args = http::Args {
             about,
             socket: settings.socket.clone(),
-            member: self.member.subscribe(),
+            member: self.channels.member.subscribe(),
             bound: watch::Sender::new(None),
             published: self.args.published.clone(),
-            raft: self.log.subscribe(),
-            peers: self.peers.subscribe(),
+            raft: self.channels.log.subscribe(),
+            peers: self.channels.peers.subscribe(),
             entrance: self.entrance.clone(),
             backend,
         };

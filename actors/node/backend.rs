@@ -29,19 +29,16 @@ use mill_rpc::v1;
 use mill_rpc::v1::plane_client::PlaneClient;
 use mill_views::LocalStatus;
 
-use tokio::sync::watch;
 use tonic::transport::{Channel, Endpoint};
 
 use super::Msg;
-use crate::gossip::{PeerHealth, PeerMap, pairs_apart};
+use crate::gossip::{PeerHealth, pairs_apart};
 use crate::http::{Backend, DiskUse, pulling};
-use crate::images::PullProgress;
 use crate::introspect;
-use crate::kit::{ActorInfo, Address, Introspect};
-use crate::mesh;
-use crate::metrics::ContainerUsage;
+use crate::kit::{ActorInfo, Address, AskError, Introspect};
+use crate::member::Channels;
 use crate::plane::{read_peers, read_traffic};
-use crate::plane_link::ServedIngress;
+use crate::{keys, mesh};
 
 /// Looks at the machine.
 pub type Doctor = Arc<dyn Fn() -> BoxFuture<'static, Vec<Finding>> + Send + Sync>;
@@ -57,12 +54,7 @@ pub struct NodeBackend<O> {
     pub(super) actors: Introspect,
     /// The plane's socket.
     pub(super) plane: PathBuf,
-    pub(super) pulls: PullProgress,
-    pub(super) used: watch::Receiver<Arc<ContainerUsage>>,
-    pub(super) served: watch::Receiver<ServedIngress>,
-    pub(super) backup_trouble: watch::Receiver<Option<String>>,
-    pub(super) seen: watch::Receiver<PeerMap>,
-    pub(super) mesh: watch::Receiver<Option<Address<mesh::Msg>>>,
+    pub(super) channels: Arc<Channels>,
     pub(super) timings: Arc<mill_model::Timings>,
 }
 
@@ -108,42 +100,37 @@ impl<O: NodeDrivers> Backend for NodeBackend<O> {
             Mode::Kernel => None,
             Mode::Fallback { reason } => Some(reason),
         };
-        let used = Arc::clone(&self.used.borrow());
+        let used = Arc::clone(&self.channels.used.borrow());
         let now = self.now();
         let since = |peer: &PeerHealth| Timestamp(now.0.saturating_sub(millis(peer.since.elapsed())));
-        let seen = self.seen.borrow();
+        let seen = self.channels.seen.borrow();
         let standings = seen.iter().map(|(node, peer)| (*node, (peer.standing, since(peer)))).collect();
-        let ingress_trouble = self.served.borrow().trouble.clone();
-        let pulls = self.pulls.now().iter().map(|(image, pull)| (image.clone(), pulling(pull))).collect();
-        let ahead = self.pulls.ahead();
+        let ingress_trouble = self.channels.served.borrow().trouble.clone();
+        let pulls =
+            self.channels.pulls.now().iter().map(|(image, pull)| (image.clone(), pulling(pull))).collect();
+        let ahead = self.channels.pulls.ahead();
         let apart = pairs_apart(&seen);
-        let backup_trouble = self.backup_trouble.borrow().clone();
+        let backup_trouble = self.channels.backup_trouble.borrow().clone();
         LocalStatus { pulls, ahead, used, unmapped, ingress_trouble, standings, apart, backup_trouble }
     }
 
     async fn init(&self, request: InitRequest) -> Result<Initialized, ApiError> {
         let deadline = self.timings.write_deadline * 3;
         let answer = self.root.ask(deadline, |reply| Msg::Init { request, reply }).await;
-        answer.unwrap_or_else(|error| {
-            Err(ApiError::new(Code::Unavailable, "the daemon did not answer").because(error.to_string()))
-        })
+        answer.map_err(|error| unanswered(&error))?
     }
 
     async fn join(&self, request: JoinCluster) -> Result<JoinedCluster, ApiError> {
         // To be taken in, then to be given the state.
         let deadline = self.timings.api_write_deadline;
         let answer = self.root.ask(deadline, |reply| Msg::Join { request, reply }).await;
-        answer.unwrap_or_else(|error| {
-            Err(ApiError::new(Code::Unavailable, "the daemon did not answer").because(error.to_string()))
-        })
+        answer.map_err(|error| unanswered(&error))?
     }
 
     async fn restore(&self, request: RestoreRequest) -> Result<Restoration, ApiError> {
         let (deadline, request) = (self.timings.api_write_deadline, Box::new(request));
         let answer = self.root.ask(deadline, |reply| Msg::Restore { request, reply }).await;
-        answer.unwrap_or_else(|error| {
-            Err(ApiError::new(Code::Unavailable, "the daemon did not answer").because(error.to_string()))
-        })
+        answer.map_err(|error| unanswered(&error))?
     }
 
     fn shared(&self) -> Result<ClusterKeys, ApiError> {
@@ -155,14 +142,14 @@ impl<O: NodeDrivers> Backend for NodeBackend<O> {
     }
 
     async fn next_ca(&self, until: Timestamp) -> Result<Command, ApiError> {
-        let answer = self.root.ask(self.timings.ask_deadline, |reply| Msg::PrepareCa { until, reply }).await;
-        answer.unwrap_or_else(|error| {
-            Err(ApiError::new(Code::Unavailable, "the daemon did not answer").because(error.to_string()))
-        })
+        let keys = self.channels.keys.borrow().clone();
+        let keys = keys.ok_or_else(|| ApiError::new(Code::Unavailable, "this node belongs to no cluster"))?;
+        let answer = keys.ask(self.timings.ask_deadline, |reply| keys::Msg::PrepareCa { until, reply }).await;
+        answer.map_err(|error| unanswered(&error))?
     }
 
     async fn mesh(&self) -> Result<Option<(mesh::MeshStatus, Peers)>, ApiError> {
-        let Some(room) = self.mesh.borrow().clone() else { return Ok(None) };
+        let Some(room) = self.channels.mesh.borrow().clone() else { return Ok(None) };
         let told = room.ask(self.timings.ask_deadline, mesh::Msg::Tell).await;
         let mut told = told.map_err(|error| {
             ApiError::new(Code::Unavailable, "the mesh is between two lives").because(error.to_string())
@@ -234,6 +221,10 @@ impl<O: NodeDrivers> Backend for NodeBackend<O> {
 
 fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}
+
+fn unanswered(error: &AskError) -> ApiError {
+    ApiError::new(Code::Unavailable, "the daemon did not answer").because(error.to_string())
 }
 
 fn away(error: &dyn std::error::Error) -> ApiError {

@@ -33,14 +33,15 @@ const LAST: Term = Term(u64::MAX);
 impl<O: NodeDrivers> Node<O> {
     /// Begins to leave, if the cluster has removed this node.
     pub(super) fn leave_if_removed(&mut self, ctx: &ActorContext<Self>) {
-        let Some((rooms, identity)) = self.rooms.as_ref().zip(self.identity.as_ref()) else { return };
+        let Some(member) = &self.member else { return };
+        let identity = &member.node.identity;
         let published = &self.args.published;
         let removed = *published.removed.borrow() || published.cluster.borrow().was_removed(identity.node);
         if !removed || self.farewell.is_some() {
             return;
         }
         warn!(node = %identity.name, "this node was removed from its cluster; what it runs ends");
-        let (agent, node, timings) = (rooms.agent.clone(), identity.node, ctx.timings().clone());
+        let (agent, node, timings) = (member.agent.clone(), identity.node, ctx.timings().clone());
         let (published, mesh) = (published.clone(), self.args.outside.mesh().clone());
         let containers = self.args.outside.drivers().containers().clone();
         let empty = async move {
@@ -63,7 +64,7 @@ impl<O: NodeDrivers> Node<O> {
 
     /// Marks this node as one that belongs to no cluster any more, and begins a new life.
     pub(super) fn reset_identity(&self, ctx: &ActorContext<Self>) -> Result<(), Crash> {
-        let Some(identity) = &self.identity else { return Ok(()) };
+        let Some(identity) = self.identity() else { return Ok(()) };
         let now = self.args.outside.drivers().clock().now();
         let cluster = identity.cluster.get(..8).unwrap_or(&identity.cluster);
         let was = format!("it was {} of cluster {cluster}, and was removed from it at {now}", identity.name);

@@ -5,7 +5,6 @@
 //! is killed after that, it is a member, but its token was never shown: root on the node can create another.
 
 use std::net::IpAddr;
-use std::sync::Arc;
 use std::time::Duration;
 
 use mill_api::daemon::{InitRequest, Initialized};
@@ -16,11 +15,9 @@ use mill_drivers::clock::Clock as _;
 use mill_drivers::node_directory::{Identity, Keys, Subject};
 use mill_drivers::node_drivers::{Drivers as _, NodeDrivers};
 use mill_drivers::random::{Random, RandomError};
-use mill_fsm::level::{MESH_KEYS, PRIVILEGES, ROTATED_KEYS};
-use mill_fsm::{Cluster, Command, CommandOutput, NewToken, Rejected};
+use mill_fsm::{Command, CommandOutput, NewToken, Rejected};
 use mill_model::networks::{host, is_reachable};
-use mill_model::node::NodeFacts;
-use mill_model::{MeshPublicKey, Networks, NodeId, Privileges, Role, Roles, TokenName};
+use mill_model::{Networks, NodeId, Role, TokenName};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 
@@ -71,7 +68,7 @@ impl<O: NodeDrivers> Node<O> {
             reply.send(Err(self.is_member_already()));
             return Ok(());
         }
-        if self.identity.as_ref().is_some_and(|identity| identity.node != FIRST) {
+        if self.identity().is_some_and(|identity| identity.node != FIRST) {
             reply.send(Err(self.is_member_already()));
             return Ok(());
         }
@@ -83,7 +80,7 @@ impl<O: NodeDrivers> Node<O> {
                 return Ok(());
             }
         };
-        if self.identity.is_none() {
+        if self.member.is_none() {
             let identity = self.identify(request, advertise, &networks)?;
             self.start_member(ctx, identity)?;
         }
@@ -110,7 +107,7 @@ impl<O: NodeDrivers> Node<O> {
         let mesh = networks.mesh.as_ref().and_then(|mesh| networks::place(mesh, host(mesh, FIRST.0)?));
         let instead_of = request.advertise.map(|_| self.args.settings.advertise);
         let identity = Identity { node: FIRST, name, cluster, advertise, instead_of, mesh, peers: vec![] };
-        let (now, life) = (self.args.outside.drivers().clock().now(), self.life);
+        let (now, life) = (self.args.outside.drivers().clock().now(), self.timings.certificate_life);
         let subject = Subject { node: FIRST, name: SERVER_NAME, addresses: &[advertise, identity.address()] };
         self.args.home.save_identity(&identity, &Keys::make(&subject, now, life)?)?;
         Ok(identity)
@@ -122,7 +119,8 @@ impl<O: NodeDrivers> Node<O> {
         networks: &Networks,
         reply: Reply<Result<Initialized, ApiError>>,
     ) -> Result<(), Crash> {
-        let Some((identity, rooms)) = self.identity.as_ref().zip(self.rooms.as_ref()) else { return Ok(()) };
+        let Some(member) = &self.member else { return Ok(()) };
+        let identity = &member.node.identity;
         let keys = self.args.home.keys()?;
         let ca = Fingerprint::of(&CertificateDer::from_pem_slice(keys.ca_certificate.as_bytes())?);
         let token = |kind| {
@@ -135,7 +133,7 @@ impl<O: NodeDrivers> Node<O> {
         let command = Command::Bootstrap {
             level: mill_fsm::level::LEVEL,
             cluster_id: identity.cluster.clone(),
-            node: self.facts(identity),
+            node: member.node.facts(&member.node.cluster()),
             admin_token_hash: admin_token.secret_hash(),
             ca_certificate: keys.ca_certificate,
             // An earlier attempt may have settled where the mesh is.
@@ -148,7 +146,7 @@ impl<O: NodeDrivers> Node<O> {
             admin_token,
             join_token: Some(join_token),
         };
-        let (raft, deadline) = (rooms.raft.clone(), ctx.timings().write_deadline);
+        let (raft, deadline) = (member.raft.clone(), ctx.timings().write_deadline);
         let mut role = self.args.published.role.subscribe();
         let propose = async move {
             // Without a leader within the deadline the proposal says so.
@@ -211,33 +209,5 @@ impl<O: NodeDrivers> Node<O> {
             self.is_member = true;
         }
         Ok(())
-    }
-
-    pub(super) fn facts(&self, identity: &Identity) -> NodeFacts {
-        let cluster = Arc::clone(&self.args.published.cluster.borrow());
-        let known = cluster.nodes.get(&identity.node);
-        NodeFacts {
-            id: identity.node,
-            name: identity.name.clone(),
-            advertise: identity.advertise,
-            capacity: self.args.settings.capacity,
-            version: self.args.settings.version.clone(),
-            roles: known.map_or_else(Roles::default, |node| node.facts.roles),
-            mesh_keys: self.mesh_keys(identity, &cluster),
-            allowed: self.allowed(&cluster),
-            tls_key: self.tls_key.filter(|_| cluster.level >= ROTATED_KEYS),
-        }
-    }
-
-    /// Returns the privileges that this node's settings allow deployers, once all nodes understand them.
-    fn allowed(&self, cluster: &Cluster) -> Privileges {
-        let says = cluster.level >= PRIVILEGES;
-        if says { self.args.settings.allowed.clone() } else { Privileges::default() }
-    }
-
-    /// Returns this node's public mesh keys, once all nodes understand them.
-    fn mesh_keys(&self, identity: &Identity, cluster: &Cluster) -> Vec<MeshPublicKey> {
-        let says = cluster.level >= if identity.mesh.is_some() { MESH_KEYS } else { ROTATED_KEYS };
-        if says { self.mesh_keys.borrow().clone() } else { vec![] }
     }
 }

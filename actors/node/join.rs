@@ -21,9 +21,9 @@ use mill_fsm::level::LEVEL;
 use mill_model::SecretBox;
 use tracing::info;
 
-use super::certificate::RenewalError;
 use super::init::on_its_way;
 use super::{Msg, Node, networks};
+use crate::keys::RenewalError;
 use crate::kit::{ActorContext, Crash, Reply, TaskHandle, TaskPanicked, TimerHandle};
 
 /// A `join` that is under way.
@@ -63,7 +63,7 @@ impl<O: NodeDrivers> Node<O> {
         if self.is_member {
             return reply.send(Err(self.is_member_already()));
         }
-        if self.identity.is_some() {
+        if self.member.is_some() {
             // An earlier one got so far.
             return self.await_state(ctx, reply);
         }
@@ -179,7 +179,7 @@ impl<O: NodeDrivers> Node<O> {
         let key = self.args.home.node_key()?;
         let certificate = match admitted.certificate {
             Some(certificate) => certificate,
-            None => shared.sign(&TlsPublicKey::of(&key)?, &subject, now, self.life)?,
+            None => shared.sign(&TlsPublicKey::of(&key)?, &subject, now, self.timings.certificate_life)?,
         };
         self.args.home.save_identity(&identity, &shared.with(key, certificate))?;
         Ok(identity)
@@ -195,7 +195,7 @@ impl<O: NodeDrivers> Node<O> {
     /// Notifies the waiting client if the node is a member.
     pub(super) fn tell_if_joined(&mut self) {
         let cluster = Arc::clone(&self.args.published.cluster.borrow());
-        let Some(identity) = &self.identity else { return };
+        let Some(identity) = self.member.as_ref().map(|member| &member.node.identity) else { return };
         let is_member = cluster.nodes.get(&identity.node).is_some_and(|node| node.is_member);
         let waits = |joining: &mut PendingJoin| matches!(joining.waits, Waits::ForTheState(_));
         let Some(PendingJoin { reply, .. }) = self.joining.take_if(|joining| is_member && waits(joining))
@@ -214,7 +214,7 @@ impl<O: NodeDrivers> Node<O> {
     /// The cluster hasn't found this node in time.
     pub(super) fn not_found(&mut self) {
         let Some(PendingJoin { reply, .. }) = self.joining.take() else { return };
-        let at = self.identity.as_ref().map(Identity::address);
+        let at = self.identity().map(Identity::address);
         let at = at.map_or_else(String::new, |at| format!(" at {at}"));
         reply.send(Err(ApiError::new(Code::Deadline, "the node was taken in, and has no state yet")
             .because(format!("the other nodes haven't reached it{at}, port {}", crate::rpc::PORT))

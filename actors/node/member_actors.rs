@@ -5,29 +5,28 @@ use std::sync::Arc;
 
 use mill_drivers::datapath::{Datapath as _, MeshNet, NodeNet};
 use mill_drivers::dns;
-use mill_drivers::mesh::PlaneMesh;
-use mill_drivers::net::{Credentials, Net as _};
-use mill_drivers::node_directory::{self, Identity, Keys, TlsPublicKey};
+use mill_drivers::mesh::{MeshError, MeshKeys, PlaneMesh};
+use mill_drivers::node_directory::{self, Identity, TlsPublicKey};
 use mill_drivers::node_drivers::{Drivers, NodeDrivers};
 use mill_drivers::random::Random as _;
-use mill_drivers::seal::DatagramSeal;
 use mill_model::networks::{is_reachable, unique_local};
-use mill_model::{NodeId, mesh};
+use mill_model::{MeshPublicKey, NodeId, mesh};
+use mill_rpc::v1::certificates_server::CertificatesServer;
 use tokio::sync::watch;
 use tonic::service::Routes;
-use tracing::error;
 
-use super::{Msg, Node, init};
+use super::{Args, Node, init};
 use crate::agent::{self, Agent};
 use crate::backups::{self, Backups};
 use crate::certificates::{self, Certificates};
 use crate::datapath::{self, Datapath};
 use crate::dispatch::AgentDirectory;
 use crate::gossip::{self, Gossip};
-use crate::http::Member;
 use crate::introspect;
+use crate::keys::{self, NodeKeys, SigningService};
 use crate::kit::{ActorContext, Address, Crash, Restart};
 use crate::leader::{self, Leader};
+use crate::member::MemberContext;
 use crate::metrics::{self, Metrics};
 use crate::plane_link::OpenRequests;
 use crate::raft::{self, Raft};
@@ -37,32 +36,21 @@ use crate::runtime_probe::{self, RuntimeProbe};
 use crate::secrets::SealedSecrets;
 use crate::services::{self, Resolvers, Services};
 use crate::withdrawal::Withdrawal;
-use crate::{alloc, plane_link, remote_agent};
+use crate::{alloc, jobs, plane_link, remote_agent};
 
 /// Actors of a node that has an identity.
-pub(super) struct MemberActors {
+pub(super) struct MemberActors<O> {
+    pub(super) node: Arc<MemberContext<O>>,
     pub(super) raft: Address<raft::Msg>,
     pub(super) agent: Address<agent::Msg>,
-    /// The ways to other nodes.
-    pub(super) peers: Peers,
     open_requests: OpenRequests,
 }
 
 impl<O: NodeDrivers> Node<O> {
     pub(super) fn start_member(&mut self, ctx: &ActorContext<Self>, identity: Identity) -> Result<(), Crash> {
-        let keys = self.args.home.keys()?;
-        self.tls_key = Some(TlsPublicKey::of(&keys.key)?.pin());
-        self.show_member(&identity, &keys);
-        self.gossip_seal.send_replace(DatagramSeal::of(&keys.cluster));
-        self.gossip_key = Some(ctx.send_after(ctx.timings().cluster_key_rest, Msg::ForgetGossipKey));
-        self.open_mesh(ctx, &identity)?;
-        let published = &self.args.published;
-        let peers = Peers::new(
-            self.args.outside.net().clone(),
-            identity.address(),
-            published.known.subscribe(),
-            Arc::clone(ctx.timings()),
-        );
+        let node = self.install_keys(ctx, identity)?;
+        let MemberContext { identity, published, peers, .. } = &*node;
+        self.open_mesh(ctx, identity)?;
         let raft = raft::Args {
             disk: self.args.outside.disk().clone(),
             directory: self.args.home.path().join(node_directory::LOG),
@@ -86,16 +74,19 @@ impl<O: NodeDrivers> Node<O> {
             address: identity.address(),
             streams,
             secrets: SealedSecrets::of(published.cluster.subscribe()),
-            resolvers: Resolvers { cluster: published.cluster.subscribe(), served: self.served.subscribe() },
+            resolvers: Resolvers {
+                cluster: published.cluster.subscribe(),
+                served: self.channels.served.subscribe(),
+            },
             starts: alloc::StartLimiter::new(self.args.settings.capacity.cpu),
             oom_kills: oom_kills.subscribe(),
         };
-        self.map_ports(ctx, &identity)?;
+        self.map_ports(ctx, identity)?;
         let open_requests = OpenRequests::at(&self.args.plane_socket, Arc::clone(ctx.timings()))?;
         let withdraw = self.withdrawal(identity.node, peers.clone(), open_requests.clone()).into_function();
-        let args = agent::Args { home, pulls: self.pulls.clone(), withdraw };
+        let args = agent::Args { home, pulls: self.channels.pulls.clone(), withdraw };
         let agent = ctx.spawn_child::<Agent<O::Drivers>>("agent", args, Restart::OnCrash)?;
-        let (drivers, used) = (self.args.outside.drivers().clone(), self.used.clone());
+        let (drivers, used) = (self.args.outside.drivers().clone(), self.channels.used.clone());
         let args = metrics::Args { drivers, used, oom_kills };
         ctx.spawn_child::<Metrics<O::Drivers>>("metrics", args, Restart::Forever)?;
         let drivers = self.args.outside.drivers().clone();
@@ -103,18 +94,60 @@ impl<O: NodeDrivers> Node<O> {
         ctx.spawn_child::<RuntimeProbe<O::Drivers>>("runtime-probe", args, Restart::Forever)?;
         if let Some(plan) = self.args.backups.clone() {
             let clock = self.args.outside.drivers().clock().clone();
-            let (published, trouble) = (published.clone(), self.backup_trouble.clone());
+            let (published, trouble) = (published.clone(), self.channels.backup_trouble.clone());
             let args = backups::Args { plan, clock, published, trouble };
             ctx.spawn_child::<Backups<_>>("backups", args, Restart::Forever)?;
         }
-        self.peers.send_replace(Some(peers.clone()));
-        let rooms = MemberActors { raft, agent, peers, open_requests };
-        self.answer_nodes(ctx, &identity, &rooms)?;
-        self.log.send_replace(Some(rooms.raft.clone()));
-        self.rooms = Some(rooms);
-        self.identity = Some(identity);
-        self.look_at_certificate(ctx);
+        self.channels.peers.send_replace(Some(peers.clone()));
+        jobs::start(ctx, &node, &raft)?;
+        self.channels.log.send_replace(Some(raft.clone()));
+        let member = MemberActors { node, raft, agent, open_requests };
+        self.answer_nodes(ctx, &member)?;
+        self.member = Some(member);
         Ok(())
+    }
+
+    /// Puts the node's keys into use, and starts the actor that keeps them current.
+    fn install_keys(
+        &self,
+        ctx: &ActorContext<Self>,
+        identity: Identity,
+    ) -> Result<Arc<MemberContext<O>>, Crash> {
+        let Args { settings, home, outside, published, .. } = self.args.clone();
+        let (own_keys, timings) = (home.keys()?, Arc::clone(&self.timings));
+        // Without a mesh the key is needed too: the cluster's new keys are encrypted for it.
+        if identity.mesh.is_some() || is_reachable(&identity.address()) {
+            self.find_mesh_key()?;
+        }
+        let node = Arc::new(MemberContext {
+            tls_key: TlsPublicKey::of(&own_keys.key)?.pin(),
+            peers: Peers::new(
+                outside.net().clone(),
+                identity.address(),
+                published.known.subscribe(),
+                Arc::clone(&timings),
+            ),
+            channels: Arc::clone(&self.channels),
+            identity,
+            settings,
+            home,
+            outside,
+            published,
+            timings,
+        });
+        keys::install(&node, &own_keys);
+        let keys = ctx.spawn_child::<NodeKeys<O>>("keys", Arc::clone(&node), Restart::Forever)?;
+        self.channels.keys.send_replace(Some(keys));
+        Ok(node)
+    }
+
+    /// This node's key of the mesh, made if there is none.
+    pub(super) fn find_mesh_key(&self) -> Result<MeshPublicKey, MeshError> {
+        let keys = MeshKeys::of(self.args.home.path());
+        let known = keys.public()?;
+        let known = if known.is_empty() { vec![keys.make(self.args.outside.random())?] } else { known };
+        self.channels.mesh_keys.send_replace(known);
+        self.channels.mesh_keys.borrow().first().copied().ok_or_else(|| keys.none())
     }
 
     fn withdrawal(&self, node: NodeId, peers: Peers, open_requests: OpenRequests) -> Withdrawal {
@@ -122,7 +155,7 @@ impl<O: NodeDrivers> Node<O> {
             node,
             peers,
             published: self.args.published.clone(),
-            installed: self.installed.subscribe(),
+            installed: self.channels.installed.subscribe(),
             timings: Arc::clone(&open_requests.timings),
             open_requests,
         }
@@ -150,65 +183,56 @@ impl<O: NodeDrivers> Node<O> {
             published: self.args.published.clone(),
             ingress,
             names,
-            served: self.served.subscribe(),
-            installed: self.installed.clone(),
+            served: self.channels.served.subscribe(),
+            installed: self.channels.installed.clone(),
         };
         ctx.spawn_child::<Services<O::Drivers>>("services", args, Restart::Forever)?;
         Ok(())
     }
 
     /// Begins with the mesh, over which all else is said to other nodes.
-    fn open_mesh(&mut self, ctx: &ActorContext<Self>, identity: &Identity) -> Result<(), Crash> {
+    fn open_mesh(&self, ctx: &ActorContext<Self>, identity: &Identity) -> Result<(), Crash> {
         if identity.mesh.is_none() {
-            if is_reachable(&identity.address()) {
-                // The cluster's new keys are encrypted for it.
-                self.find_mesh_key()?;
-            }
             return Ok(self.link.tell(plane_link::Msg::Mesh(PlaneMesh::Nothing))?);
         }
         let link = self.link.clone();
-        self.find_mesh_key()?;
         let args = crate::mesh::Args {
             mesh: self.args.outside.mesh().clone(),
             identity: identity.clone(),
             had_state: self.is_member,
-            keys: self.mesh_keys.subscribe(),
+            keys: self.channels.mesh_keys.subscribe(),
             published: self.args.published.clone(),
             plane: Recipient::new(move |carry| link.tell(plane_link::Msg::Mesh(carry))),
         };
         let mesh = ctx.spawn_child::<crate::mesh::Mesh<O::Mesh>>("mesh", args, Restart::Forever)?;
-        self.mesh.send_replace(Some(mesh));
+        self.channels.mesh.send_replace(Some(mesh));
         Ok(())
     }
 
     /// Listens for other nodes and keeps up with them, where any could come: not on a machine that keeps to itself, as `mill dev` does.
-    fn answer_nodes(
-        &self,
-        ctx: &ActorContext<Self>,
-        identity: &Identity,
-        rooms: &MemberActors,
-    ) -> Result<(), Crash> {
+    fn answer_nodes(&self, ctx: &ActorContext<Self>, member: &MemberActors<O>) -> Result<(), Crash> {
+        let identity = &member.node.identity;
         let (node, address) = (identity.node, identity.address());
         if !is_reachable(&address) {
             return Ok(());
         }
         let (published, timings, tree) = (&self.args.published, ctx.timings(), ctx.introspect());
         let log = raft::Service::server(
-            rooms.raft.clone(),
-            rooms.peers.clone(),
+            member.raft.clone(),
+            member.node.peers.clone(),
             published.known.subscribe(),
             Arc::clone(timings),
         );
         let agent = remote_agent::Service::server(
-            rooms.agent.clone(),
+            member.agent.clone(),
             published.clone(),
-            self.installed.subscribe(),
-            rooms.open_requests.clone(),
+            self.channels.installed.subscribe(),
+            member.open_requests.clone(),
         );
         let actors = introspect::Service::server(move || Some(tree.clone()));
         let api = self.entrance.clone().server();
         let routes = Routes::new(log).add_service(agent).add_service(actors).add_service(api);
-        let routes = routes.add_service(self.signs());
+        let routes = routes.add_service(CertificatesServer::new(SigningService(Arc::clone(&member.node))));
         let args = rpc::Args {
             net: self.args.outside.net().clone(),
             at: identity.place(rpc::PORT),
@@ -220,43 +244,28 @@ impl<O: NodeDrivers> Node<O> {
             net: self.args.outside.net().clone(),
             at: identity.place(gossip::PORT),
             node,
-            seal: self.gossip_seal.subscribe(),
+            seal: self.channels.gossip_seal.subscribe(),
             random: self.args.outside.random().clone(),
             published: published.clone(),
-            seen: self.seen.clone(),
+            seen: self.channels.seen.clone(),
         };
         ctx.spawn_child::<Gossip<O::Net, O::Random>>("gossip", args, Restart::Forever)?;
         Ok(())
     }
 
-    /// Tells the API who it answers as, and other nodes who calls them.
-    pub(super) fn show_member(&self, identity: &Identity, keys: &Keys) {
-        let listen = self.args.settings.listen;
-        let authorities = self.authorities(keys);
-        let certificate_chain = format!("{}{authorities}", keys.certificate);
-        let (name, private_key) = (identity.name.clone(), keys.key.clone());
-        let credentials = Credentials {
-            node: identity.node,
-            certificate: certificate_chain.clone(),
-            key: private_key.clone(),
-            authorities: self.trusted_by_nodes(keys, authorities),
-        };
-        if let Err(error) = self.args.outside.net().set_credentials(&credentials) {
-            let why = std::error::Error::source(&error).map(ToString::to_string);
-            error!(%error, why, "other nodes won't believe this one");
-        }
-        self.member.send_replace(Some(Arc::new(Member { name, listen, certificate_chain, private_key })));
-    }
-
     /// Has this node lead, for as long as its log does.
     pub(super) fn lead(&mut self, ctx: &ActorContext<Self>, term: mill_model::Term) -> Result<(), Crash> {
-        let Some((rooms, identity)) = self.rooms.as_ref().zip(self.identity.as_ref()) else { return Ok(()) };
-        let agents =
-            AgentDirectory { here: identity.node, agent: rooms.agent.clone(), peers: rooms.peers.clone() };
+        let Some(member) = &self.member else { return Ok(()) };
+        let identity = &member.node.identity;
+        let agents = AgentDirectory {
+            here: identity.node,
+            agent: member.agent.clone(),
+            peers: member.node.peers.clone(),
+        };
         let args = leader::Args {
             term,
             published: self.args.published.clone(),
-            raft: rooms.raft.clone(),
+            raft: member.raft.clone(),
             agents,
             clock: self.args.outside.drivers().clock().clone(),
             random: self.args.outside.random().clone(),
@@ -267,7 +276,7 @@ impl<O: NodeDrivers> Node<O> {
             Restart::OnCrash,
         )?;
         let (outside, published) = (self.args.outside.clone(), self.args.published.clone());
-        let args = certificates::Args { outside, published, raft: rooms.raft.clone() };
+        let args = certificates::Args { outside, published, raft: member.raft.clone() };
         ctx.spawn_child::<Certificates<O>>("certificates", args, Restart::OnCrash)?;
         self.leads = Some(term);
         Ok(())

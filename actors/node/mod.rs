@@ -7,32 +7,20 @@
 //! - restarted by: no actor; the process ends and its supervisor starts it again (systemd, `mill dev`'s user)
 //!
 //! A node without an identity has only the API and the link to its data plane. With an identity it has the log, the
-//! agent, and, if it leads, the leader actor. A node that its cluster has removed ends its workloads, deletes its
-//! identity, and begins a new life without one.
+//! agent, its keys, its background jobs, and, if it leads, the leader actor. A node that its cluster has removed ends
+//! its workloads, deletes its identity, and begins a new life without one.
 
 mod api;
 pub mod backend;
-mod ca_rotation;
-mod certificate;
 mod decommission;
 mod init;
 mod join;
-mod keys;
-mod level;
 mod member_actors;
-mod mesh_key;
 mod networks;
-mod register;
-mod removal_check;
 mod restore;
-mod signing;
-mod volumes;
 
-use std::collections::BTreeMap;
-use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Duration;
 
 use mill_api::ApiError;
 use mill_api::daemon::{InitRequest, Initialized};
@@ -41,39 +29,29 @@ use mill_api::recovery::{Restoration, RestoreRequest};
 use mill_drivers::containers::managed_containerd::OwnConfig;
 use mill_drivers::mesh::PlaneMesh;
 use mill_drivers::node_directory::{Identity, NodeDirectory};
-use mill_drivers::node_drivers::{Drivers, NodeDrivers};
-use mill_drivers::seal::DatagramSeal;
-use mill_fsm::{Command, RegistryLogin};
-use mill_model::{
-    ClusterKeyId, MeshPublicKey, NodeId, NodeName, Privileges, RegistryHost, Resources, Timestamp, Timings,
-    TlsKeyPin, VolumeId,
-};
-use mill_rpc::v1::SignResponse;
+use mill_drivers::node_drivers::NodeDrivers;
+use mill_model::Timings;
+use mill_model::networks::is_reachable;
 use serde_json::json;
 use strum::IntoStaticStr;
 use tokio::sync::watch;
+use tracing::{info, warn};
 
 use crate::backups::BackupPlan;
 use crate::containerd::Containerd;
-use crate::gossip::PeerMap;
-use crate::http::{self, Member};
-use crate::images::PullProgress;
+use crate::http::InternodeListener;
 use crate::kit::{
-    Actor, ActorContext, ActorTree, Address, AskError, Crash, Reply, Restart, StartError, StopError,
-    TaskHandle, TaskPanicked, TimerHandle,
+    Actor, ActorContext, ActorTree, Address, Crash, Reply, Restart, StartError, StopError, TaskHandle,
+    TaskPanicked,
 };
-use crate::logins;
-use crate::mesh;
-use crate::metrics::ContainerUsage;
+use crate::member::Channels;
+pub use crate::member::Settings;
 use crate::plane_link::{self, PlaneLink, ServedIngress};
 use crate::raft::{self, PublishedState};
-use crate::rpc::Peers;
 use backend::Doctor;
 use init::{BootstrapResult, PendingInit};
 use join::PendingJoin;
 use member_actors::MemberActors;
-use register::Registering;
-use volumes::Removing;
 
 /// Messages to the root actor.
 #[derive(Debug, IntoStaticStr)]
@@ -103,57 +81,12 @@ pub enum Msg {
     NotFound,
     /// The first command of the cluster was applied, or wasn't.
     Bootstrapped(Result<BootstrapResult, TaskPanicked>),
-    /// Make a CA that may become the cluster's.
-    PrepareCa {
-        /// Until when the present one is trusted then.
-        until: Timestamp,
-        /// Told what makes it the cluster's.
-        reply: Reply<Result<Command, ApiError>>,
-    },
-    /// It may be time for a new certificate.
-    LookAtCertificate,
     /// This node leads, or does no longer, or the state has changed.
     Changed,
     /// Have another node lead, if this one does.
     HandOver,
     /// Nothing of what the cluster had run here is left.
     Emptied(Result<(), TaskPanicked>),
-    /// The node has said what it is, or couldn't.
-    Registered(Result<Result<Result<mill_fsm::CommandOutput, raft::ProposeError>, AskError>, TaskPanicked>),
-    /// The pause after that is over.
-    RegisterAgain,
-    /// The data of a deleted volume was removed, or couldn't be.
-    VolumeRemoved(Result<Result<VolumeId, String>, TaskPanicked>),
-    /// The pause after that is over.
-    RemoveVolumes,
-    /// All others know this node's next key of the mesh.
-    UseNextKey,
-    /// The nodes that are up know the newest cluster key.
-    UseClusterKey,
-    /// They use it.
-    ForgetGossipKey,
-    /// A primary has signed a certificate for this node.
-    Signed(Result<SignResponse, TaskPanicked>),
-}
-
-/// Settings of a node, given by its operator.
-#[derive(Debug, Clone)]
-pub struct Settings {
-    /// Name of the node, unless `init` sets another.
-    pub name: NodeName,
-    /// Address at which other nodes reach this one, unless `init` or `join` sets another.
-    pub advertise: IpAddr,
-    /// True if the operator set the address. False if it was detected.
-    pub advertise_said: bool,
-    pub listen: SocketAddr,
-    /// The local control socket.
-    pub socket: PathBuf,
-    /// Resources that the node has for containers.
-    pub capacity: Resources,
-    /// Privileges that every deployer may use on this node, beyond those that all containers have.
-    pub allowed: Privileges,
-    /// Version of this binary.
-    pub version: String,
 }
 
 #[derive(Clone)]
@@ -206,68 +139,20 @@ pub async fn stop(
 
 pub struct Node<O> {
     args: Args<O>,
+    timings: Arc<Timings>,
     link: Address<plane_link::Msg>,
-    member: watch::Sender<Option<Arc<Member>>>,
-    log: watch::Sender<Option<Address<raft::Msg>>>,
-    /// The ways to other nodes, for the API.
-    peers: watch::Sender<Option<Peers>>,
-    /// Theirs to it.
-    entrance: http::InternodeListener,
-    /// Its end of the mesh, if the cluster has one.
-    mesh: watch::Sender<Option<Address<mesh::Msg>>>,
-    /// Public keys by which the mesh knows this node, the key in use first.
-    mesh_keys: watch::Sender<Vec<MeshPublicKey>>,
-    /// Until it uses the next one.
-    next_key: Option<TimerHandle>,
-    identity: Option<Identity>,
+    channels: Arc<Channels>,
+    /// API requests that other nodes pass on to this one. It holds the API server, which holds the channels.
+    entrance: InternodeListener,
+    /// `None` until the node has an identity.
+    member: Option<MemberActors<O>>,
     /// True if the node's membership is recorded on disk.
     is_member: bool,
-    rooms: Option<MemberActors>,
     leads: Option<mill_model::Term>,
     waiting: Option<PendingInit>,
     joining: Option<PendingJoin>,
-    /// The logins that its images were given.
-    logins: BTreeMap<RegistryHost, RegistryLogin>,
-    /// The cluster's CA, as this node shows it.
-    ca: String,
-    /// The newest cluster key of the state that this node has; `None`: the first one.
-    cluster_key: Option<ClusterKeyId>,
-    gossip_seal: watch::Sender<DatagramSeal>,
-    /// Until gossip goes on with its change to the newest cluster key.
-    gossip_key: Option<TimerHandle>,
-    /// True if, at the last check, nothing needed the cluster key before the newest.
-    old_key_unused: bool,
-    /// Keys that a removed node knows are being replaced.
-    replacing: Option<TaskHandle>,
-    /// A primary is asked for a certificate.
-    signing: Option<TaskHandle>,
-    /// Pin of this node's own TLS key in the state.
-    tls_key: Option<TlsKeyPin>,
-    /// Other nodes' TLS keys.
-    pins: BTreeMap<NodeId, TlsKeyPin>,
-    /// Validity period of the node's certificates.
-    life: Duration,
-    /// Until its certificate is looked at again.
-    look: Option<TimerHandle>,
-    registering: Option<Registering>,
-    removing_volume: Option<Removing>,
-    /// Others are asked whether the node still belongs to them.
-    asking: Option<TaskHandle>,
     /// Task that ends this node's workloads after the cluster has removed the node.
     farewell: Option<TaskHandle>,
-    /// The cluster's level is being raised.
-    raising: Option<TaskHandle>,
-    watching: [TaskHandle; 4],
-    /// Condition of the other nodes.
-    seen: watch::Sender<PeerMap>,
-    pulls: PullProgress,
-    used: watch::Sender<Arc<ContainerUsage>>,
-    /// Progress of the data plane in serving the routes.
-    served: watch::Sender<ServedIngress>,
-    /// Reason for which the last scheduled backup failed.
-    backup_trouble: watch::Sender<Option<String>>,
-    /// The index of the log up to which this node's tables lead connections.
-    installed: watch::Sender<u64>,
 }
 
 impl<O: NodeDrivers> Actor for Node<O> {
@@ -278,56 +163,27 @@ impl<O: NodeDrivers> Actor for Node<O> {
         if let Some(own) = args.containerd.clone() {
             ctx.spawn_child::<Containerd>("containerd", own, Restart::Forever)?;
         }
-        let served = watch::Sender::default();
-        let link = link_plane(ctx, &args, &served)?;
+        let channels = Arc::<Channels>::default();
+        let link = link_plane(ctx, &args, &channels.served)?;
         if args.home.forget_cluster()? {
             args.published.forget();
         }
         let identity = args.home.identity()?;
-        let is_member = args.home.was_member();
-        let member = watch::Sender::new(None);
-        let seen = watch::Sender::default();
-        let watching = watch_changes(ctx, &args.published, &seen);
+        ctx.watch(args.published.removed.subscribe(), || Msg::Changed);
+        ctx.watch(args.published.role.subscribe(), || Msg::Changed);
+        ctx.watch(args.published.cluster.subscribe(), || Msg::Changed);
         let mut state = Self {
+            is_member: args.home.was_member(),
             args,
+            timings: Arc::clone(ctx.timings()),
             link,
-            member,
-            log: watch::Sender::new(None),
-            peers: watch::Sender::new(None),
-            entrance: http::InternodeListener::default(),
-            mesh: watch::Sender::new(None),
-            mesh_keys: watch::Sender::default(),
-            next_key: None,
-            identity: None,
-            is_member,
-            rooms: None,
+            channels,
+            entrance: InternodeListener::default(),
+            member: None,
             leads: None,
             waiting: None,
             joining: None,
-            logins: BTreeMap::new(),
-            ca: String::new(),
-            cluster_key: None,
-            gossip_seal: watch::Sender::default(),
-            gossip_key: None,
-            old_key_unused: false,
-            replacing: None,
-            signing: None,
-            tls_key: None,
-            pins: BTreeMap::new(),
-            life: ctx.timings().certificate_life,
-            look: None,
-            registering: None,
-            removing_volume: None,
-            asking: None,
             farewell: None,
-            raising: None,
-            seen,
-            pulls: PullProgress::default(),
-            used: watch::Sender::default(),
-            served,
-            backup_trouble: watch::Sender::default(),
-            installed: watch::Sender::default(),
-            watching,
         };
         match identity {
             Some(identity) => {
@@ -347,96 +203,59 @@ impl<O: NodeDrivers> Actor for Node<O> {
 
     async fn handle(&mut self, ctx: &ActorContext<Self>, msg: Msg) -> Result<(), Crash> {
         match msg {
-            Msg::Init { request, reply } => self.init(ctx, request, reply).await,
-            Msg::Join { request, reply } => {
-                self.join(ctx, request, reply).await;
-                Ok(())
-            }
-            Msg::Restore { request, reply } => self.restore(ctx, *request, reply).await,
-            Msg::Admitted(answer) => self.admitted(ctx, answer),
-            Msg::NotFound => {
-                self.not_found();
-                Ok(())
-            }
-            Msg::Bootstrapped(result) => self.bootstrapped(result),
-            Msg::PrepareCa { until, reply } => {
-                reply.send(self.prepare_ca(until));
-                Ok(())
-            }
-            Msg::LookAtCertificate => {
-                self.look_at_certificate(ctx);
-                Ok(())
-            }
-            Msg::Changed => self.changed(ctx),
-            Msg::UseNextKey => self.use_next_key(ctx),
-            Msg::UseClusterKey => {
-                self.use_cluster_key(ctx);
-                Ok(())
-            }
-            Msg::ForgetGossipKey => {
-                self.forget_gossip_key();
-                Ok(())
-            }
-            Msg::Signed(signed) => self.signed(ctx, signed),
+            Msg::Init { request, reply } => self.init(ctx, request, reply).await?,
+            Msg::Join { request, reply } => self.join(ctx, request, reply).await,
+            Msg::Restore { request, reply } => self.restore(ctx, *request, reply).await?,
+            Msg::Admitted(answer) => self.admitted(ctx, answer)?,
+            Msg::NotFound => self.not_found(),
+            Msg::Bootstrapped(result) => self.bootstrapped(result)?,
+            Msg::Changed => self.changed(ctx)?,
             Msg::HandOver => {
-                if let Some(rooms) = &self.rooms {
-                    rooms.raft.tell(raft::Msg::HandOver)?;
-                }
-                Ok(())
+                self.member.iter().try_for_each(|member| member.raft.tell(raft::Msg::HandOver))?;
             }
             Msg::Emptied(emptied) => {
                 emptied?;
-                self.reset_identity(ctx)
-            }
-            Msg::Registered(result) => {
-                self.registered(ctx, result);
-                Ok(())
-            }
-            Msg::RegisterAgain => {
-                self.register_again(ctx);
-                Ok(())
-            }
-            Msg::VolumeRemoved(result) => {
-                self.volume_removed(ctx, result);
-                Ok(())
-            }
-            Msg::RemoveVolumes => {
-                self.remove_volumes_again(ctx);
-                Ok(())
+                self.reset_identity(ctx)?;
             }
         }
+        Ok(())
     }
 
     fn observe(&self) -> serde_json::Value {
         json!({
-            "node": self.identity.as_ref().map(|identity| identity.node),
-            "name": self.identity.as_ref().map(|identity| &identity.name),
+            "node": self.identity().map(|identity| identity.node),
+            "name": self.identity().map(|identity| &identity.name),
             "leads": self.leads,
         })
     }
 }
 
 impl<O: NodeDrivers> Node<O> {
-    /// Gives the node's images what the cluster is known by to registries, if that is news.
-    fn learn_logins(&mut self) {
-        let cluster = self.args.published.cluster.borrow().clone();
-        if !self.logins.iter().eq(cluster.registries.iter()) {
-            let drivers = self.args.outside.drivers();
-            logins::teach(drivers.images(), drivers.seal(), &cluster);
-            let known = cluster.registries.iter().map(|(host, login)| (host.clone(), login.clone()));
-            self.logins = known.collect();
+    fn identity(&self) -> Option<&Identity> {
+        self.member.as_ref().map(|member| &member.node.identity)
+    }
+
+    /// This machine may have another address than in its last life. The others follow it there once the state says so; until
+    /// then the mesh does by itself.
+    fn current_identity(&self, identity: Identity) -> Identity {
+        let Settings { advertise, advertise_said, .. } = self.args.settings;
+        let is_news = identity.instead_of.is_none_or(|daemons| advertise_said && daemons != advertise);
+        if !is_news || !is_reachable(&advertise) || advertise == identity.advertise {
+            return identity;
         }
+        info!(before = %identity.advertise, now = %advertise, "others reach this node elsewhere now");
+        let identity = Identity { advertise, instead_of: None, ..identity };
+        // Without room for that the next life looks again.
+        if let Err(error) = self.args.home.amend(&identity) {
+            warn!(%error, "where others reach this node can't be written down");
+        }
+        identity
     }
 
     /// Follows the role: a leader where the log leads, for as long as it does.
     fn changed(&mut self, ctx: &ActorContext<Self>) -> Result<(), Crash> {
-        self.watching = watch_changes(ctx, &self.args.published, &self.seen);
-        self.check_removed(ctx);
         self.leave_if_removed(ctx);
         self.note_member()?;
-        self.follow_keys(ctx);
-        self.pin_nodes();
-        self.learn_logins();
         let role = *self.args.published.role.borrow();
         let leads = role.is_leading.then_some(role.term);
         if leads != self.leads {
@@ -448,11 +267,6 @@ impl<O: NodeDrivers> Node<O> {
                 self.lead(ctx, term)?;
             }
         }
-        self.look_at_mesh_key(ctx);
-        self.register(ctx);
-        self.remove_deleted_volumes(ctx);
-        self.raise_level(ctx);
-        self.replace_keys(ctx);
         self.tell_if_joined();
         Ok(())
     }
@@ -470,19 +284,4 @@ fn link_plane<O: NodeDrivers>(
         served: served.clone(),
     };
     Ok(ctx.spawn_child::<PlaneLink<O::Logs, O::Plane>>("plane-link", plane, Restart::Forever)?)
-}
-
-/// Role, state, and how the others are: what a node's rooms follow from.
-fn watch_changes<O: NodeDrivers>(
-    ctx: &ActorContext<Node<O>>,
-    published: &PublishedState,
-    seen: &watch::Sender<PeerMap>,
-) -> [TaskHandle; 4] {
-    let (role, cluster) = (published.role.subscribe(), published.cluster.subscribe());
-    [
-        ctx.on_change(&published.removed.subscribe(), Msg::Changed),
-        ctx.on_change(&role, Msg::Changed),
-        ctx.on_change(&cluster, Msg::Changed),
-        ctx.on_change(&seen.subscribe(), Msg::Changed),
-    ]
 }

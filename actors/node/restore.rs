@@ -41,7 +41,7 @@ impl<O: NodeDrivers> Node<O> {
         reply: Reply<Result<Restoration, ApiError>>,
     ) -> Result<(), Crash> {
         self.overtake();
-        let moved = match (self.waiting.is_some(), self.is_member || self.identity.is_some()) {
+        let moved = match (self.waiting.is_some(), self.is_member || self.member.is_some()) {
             (true, _) => Err(on_its_way()),
             (_, true) => Err(self.is_member_already()),
             _ => self.move_here(&request).await,

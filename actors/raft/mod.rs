@@ -150,7 +150,7 @@ impl<K: Disk, C: Clock> Actor for Raft<K, C> {
             Msg::StateSent { node, arrived } => self.state_sent(node, arrived),
             Msg::Removed => self.removed(),
             Msg::TakeOver(reply) => self.takeover = Some(reply),
-            Msg::Members => self.members(ctx),
+            Msg::Members => self.members_due = true,
             Msg::Tick => self.tick(ctx),
             Msg::Written(written) => self.written(ctx, written)?,
             Msg::GiveUp => self.give_up()?,

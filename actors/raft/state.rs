@@ -69,8 +69,6 @@ pub struct Raft<K: Disk, C> {
     pub(super) leaving: Option<(NodeId, Duration)>,
     /// Request to lead alone, until nothing is being written.
     pub(super) takeover: Option<Reply<bool>>,
-    /// Tells when who is down has changed.
-    _down: TaskHandle,
 }
 
 impl<K: Disk, C: Clock> Raft<K, C> {
@@ -108,6 +106,7 @@ impl<K: Disk, C: Clock> Raft<K, C> {
             }
         };
         args.published.halted.send_replace(None);
+        ctx.watch(args.published.down.subscribe(), || Msg::Members);
         let mut state = Self {
             cluster: Cluster::default(),
             applied: 0,
@@ -136,7 +135,6 @@ impl<K: Disk, C: Clock> Raft<K, C> {
             removing: 0,
             leaving: None,
             takeover: None,
-            _down: ctx.on_change(&args.published.down.subscribe(), Msg::Members),
             args,
         };
         state.tick(ctx);
@@ -169,12 +167,6 @@ impl<K: Disk, C: Clock> Raft<K, C> {
             let others = self.cluster.nodes.keys().copied().filter(|node| *node != self.args.node);
             others.for_each(|node| self.others.meet(ctx, node));
         }
-    }
-
-    /// Time to look who should vote; who is down may have changed.
-    pub(super) fn members(&mut self, ctx: &ActorContext<Self>) {
-        self._down = ctx.on_change(&self.args.published.down.subscribe(), Msg::Members);
-        self.members_due = true;
     }
 
     /// Hands leadership to a node that can take it.

@@ -41,12 +41,10 @@ use crate::recipient::Recipient;
 #[derive(Debug, IntoStaticStr)]
 #[strum(serialize_all = "snake_case")]
 pub enum Msg {
-    /// The state or the nodes that are down have changed.
+    /// The state, the nodes that are down, or the table that the plane serves has changed.
     Changed,
     /// It is time to compare.
     Compare,
-    /// The plane has taken another table, or is away.
-    Served,
     /// The table is written, or can't be.
     Written(Result<Result<(), DatapathError>, TaskPanicked>),
 }
@@ -70,8 +68,6 @@ pub struct Args<D> {
 
 pub struct Services<D> {
     args: Args<D>,
-    watching: [TaskHandle; 2],
-    following: TaskHandle,
     /// The index of the log as of which the tables are.
     index: u64,
     writing: Option<TaskHandle>,
@@ -95,12 +91,11 @@ impl<D: Drivers> Actor for Services<D> {
     async fn start(ctx: &ActorContext<Self>, args: Args<D>) -> Result<Self, Crash> {
         // Another cluster's log counts anew.
         args.installed.send_replace(0);
-        let watching = watch(ctx, &args.published);
-        let following = ctx.on_change(&args.served, Msg::Served);
+        ctx.watch(args.published.cluster.subscribe(), || Msg::Changed);
+        ctx.watch(args.published.down.subscribe(), || Msg::Changed);
+        ctx.watch(args.served.clone(), || Msg::Changed);
         let mut state = Self {
             args,
-            watching,
-            following,
             index: 0,
             writing: None,
             is_stale: false,
@@ -117,16 +112,9 @@ impl<D: Drivers> Actor for Services<D> {
 
     async fn handle(&mut self, ctx: &ActorContext<Self>, msg: Msg) -> Result<(), Crash> {
         match msg {
-            Msg::Changed => {
-                self.watching = watch(ctx, &self.args.published);
-                self.compare(ctx);
-            }
+            Msg::Changed => self.compare(ctx),
             Msg::Compare => {
                 (self.table, self.routes, self.names) = (None, None, None);
-                self.compare(ctx);
-            }
-            Msg::Served => {
-                self.following = ctx.on_change(&self.args.served, Msg::Served);
                 self.compare(ctx);
             }
             Msg::Written(written) => self.written(ctx, written?),
@@ -157,13 +145,6 @@ async fn disconnect(drivers: &impl Drivers, lost: &BTreeSet<IpAddr>) {
             warn!(?lost, error = mill_drivers::error_chain(&error), "connections to lost nodes may hang");
         }
     }
-}
-
-fn watch<D: Drivers>(ctx: &ActorContext<Services<D>>, published: &PublishedState) -> [TaskHandle; 2] {
-    [
-        ctx.on_change(&published.cluster.subscribe(), Msg::Changed),
-        ctx.on_change(&published.down.subscribe(), Msg::Changed),
-    ]
 }
 
 impl<D: Drivers> Services<D> {

@@ -58,16 +58,13 @@ async fn has_new_keys(town: &TestCluster, number: usize) {
     .await;
 }
 
-/// Nothing has needed the old key since the look before: the node deletes it.
-async fn forgets_old_key(town: &TestCluster, number: usize) {
-    let machine = &town.machines[number];
-    assert_eq!(cluster_key(&machine.data()).lines().count(), 2);
-    until("one key is left", async || {
-        machine.look_at_certificate();
-        match cluster_key(&machine.data()).lines().count() {
-            1 => Ok(()),
-            keys => Err(keys.to_string()),
-        }
+/// Nothing has needed the old key since the look before: the nodes delete it.
+async fn forget_old_key(town: &TestCluster, numbers: &[usize]) {
+    let keys = |number: &usize| cluster_key(&town.machines[*number].data()).lines().count();
+    assert!(numbers.iter().all(|number| keys(number) == 2));
+    until("one key is left", async || match numbers.iter().find(|number| keys(number) != 1) {
+        None => Ok(()),
+        Some(number) => Err(format!("node {number} has more")),
     })
     .await;
 }
@@ -119,7 +116,7 @@ async fn removed_nodes_keys_open_nothing_of_the_state_after_its_removal() {
             );
         }
     }
-    forgets_old_key(&town, 0).await;
+    forget_old_key(&town, &[0]).await;
     set(&api, "shop/later", "hunter-later").await;
 }
 
@@ -136,7 +133,7 @@ async fn node_that_was_down_while_keys_were_replaced_returns() {
         remove(&town, by, gone).await;
         if gone == first {
             has_new_keys(&town, by).await;
-            forgets_old_key(&town, by).await;
+            forget_old_key(&town, &[by]).await;
         }
     }
     town.machines[away].start().await;
@@ -203,7 +200,6 @@ async fn node_that_only_runs_containers_has_no_ca_key_and_gets_certificates_all_
     for machine in &town.machines {
         machine.fakes.clock.jump_forward(Timings::default().certificate_life * 2 / 3);
     }
-    town.machines[2].look_at_certificate();
     until("its certificate is renewed", async || match certificate() == before {
         true => Err("it is the same".to_owned()),
         false => Ok(()),
@@ -222,8 +218,8 @@ async fn external_account_outlives_the_cluster_key_that_it_was_encrypted_with() 
     remove(&town, 0, 2).await;
     for number in [0, 1] {
         has_new_keys(&town, number).await;
-        forgets_old_key(&town, number).await;
     }
+    forget_old_key(&town, &[0, 1]).await;
     town.machines[0]
         .deploy("project \"shop\"\nservice \"web\" { image \"web:1\"; port 80; route \"a.com\" }")
         .await;

@@ -218,11 +218,6 @@ impl TestNode {
         self.directory.path().join("data/member").exists()
     }
 
-    /// The daemon looks at its certificate and its keys, as it does once an hour.
-    pub(super) fn look_at_certificate(&self) {
-        self.daemon.as_ref().unwrap().tree.root().tell(node::Msg::LookAtCertificate).unwrap();
-    }
-
     /// The daemon's directory.
     pub(super) fn data(&self) -> PathBuf {
         self.directory.path().join("data")

@@ -152,3 +152,27 @@ async fn a_task_is_aborted_with_its_handle_and_with_its_actor() {
     let gone = lines.iter().rposition(|line| line == "task gone").unwrap();
     assert!(gone < lines.iter().rposition(|line| line == "start root").unwrap(), "{lines:?}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_watch_fires_after_each_change_but_once_for_a_busy_actor() {
+    let diary = Diary::default();
+    let tree = tree(&diary).await;
+    let (value, watched) = tokio::sync::watch::channel(0);
+    order(&tree.root(), |ctx, _| {
+        ctx.watch(watched, || Msg::Note("changed"));
+        Ok(())
+    });
+    let change_thrice = async || {
+        for _ in 0..3 {
+            tokio::time::sleep(secs(1)).await;
+            value.send_modify(|value| *value += 1);
+        }
+        tokio::time::sleep(secs(60)).await;
+        diary.count("changed")
+    };
+    assert_eq!(change_thrice().await, 3);
+    tree.root().tell(Msg::Wait(secs(10))).unwrap();
+    assert_eq!(change_thrice().await, 4);
+    order(&tree.root(), |_, _| Err(Crash::because("ill")));
+    assert_eq!(change_thrice().await, 4);
+}

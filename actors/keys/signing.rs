@@ -5,81 +5,59 @@
 //! has of it. So such a node can't get a certificate for anything else.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use mill_api::trust::SERVER_NAME;
-use mill_drivers::clock::Clock;
-use mill_drivers::node_directory::{NodeDirectory, Subject, TlsPublicKey};
-use mill_drivers::node_drivers::{Drivers as _, NodeDrivers};
-use mill_fsm::Cluster;
-use mill_model::{NodeId, Timings};
+use mill_drivers::node_directory::{Subject, TlsPublicKey};
+use mill_drivers::node_drivers::NodeDrivers;
+use mill_model::NodeId;
 use mill_rpc::v1;
 use mill_rpc::v1::certificates_client::CertificatesClient;
-use mill_rpc::v1::certificates_server::{Certificates, CertificatesServer};
-use tokio::sync::watch;
+use mill_rpc::v1::certificates_server::Certificates;
 use tokio::time::{sleep, timeout};
 use tonic::{Request, Response, Status};
 use tracing::{debug, info, warn};
 
-use super::certificate::RenewalError;
-use super::{Msg, Node};
+use super::certificate::show_renewed;
+use super::{Msg, NodeKeys, RenewalError};
 use crate::kit::{ActorContext, TaskPanicked};
-use crate::rpc::{Caller, Peers};
+use crate::member::MemberContext;
+use crate::rpc::Caller;
 
 /// Signs certificates for other nodes.
-pub(super) struct Service<C> {
-    home: Arc<NodeDirectory>,
-    clock: C,
-    cluster: watch::Receiver<Arc<Cluster>>,
-    /// Validity period of the certificates.
-    life: Duration,
-}
+pub(crate) struct SigningService<O>(pub Arc<MemberContext<O>>);
 
 #[tonic::async_trait]
-impl<C: Clock> Certificates for Service<C> {
+impl<O: NodeDrivers> Certificates for SigningService<O> {
     async fn sign(&self, request: Request<v1::SignRequest>) -> Result<Response<v1::SignResponse>, Status> {
         let Caller(caller) = Caller::of(&request)?;
         let key = TlsPublicKey::from_bytes(&request.get_ref().public_key);
         let key = key.ok_or_else(|| Status::invalid_argument("this is no public key"))?;
-        let cluster = Arc::clone(&self.cluster.borrow());
+        let cluster = self.0.cluster();
         let node = cluster.nodes.get(&caller);
         let node = node.ok_or_else(|| Status::unavailable(format!("node {caller} isn't known here yet")))?;
         if node.facts.tls_key.is_some_and(|pin| pin != key.pin()) {
             return Err(Status::permission_denied(format!("node {caller} has another TLS key")));
         }
         let failed = |error: &dyn std::error::Error| Status::unavailable(error.to_string());
-        let shared = self.home.keys().map_err(|error| failed(&error))?.shared();
+        let shared = self.0.home.keys().map_err(|error| failed(&error))?.shared();
         let addresses = [node.facts.advertise, node.address()];
         let subject = Subject { node: caller, name: SERVER_NAME, addresses: &addresses };
-        let certificate = shared.sign(&key, &subject, self.clock.now(), self.life);
+        let certificate = shared.sign(&key, &subject, self.0.now(), self.0.timings.certificate_life);
         let certificate = certificate.map_err(|error| failed(&error))?;
         info!(node = %caller, "certificate signed");
         Ok(Response::new(v1::SignResponse { certificate, ca_certificate: shared.ca_certificate }))
     }
 }
 
-impl<O: NodeDrivers> Node<O> {
-    pub(super) fn signs(
-        &self,
-    ) -> CertificatesServer<Service<<O::Drivers as mill_drivers::node_drivers::Drivers>::Clock>> {
-        CertificatesServer::new(Service {
-            home: Arc::clone(&self.args.home),
-            clock: self.args.outside.drivers().clock().clone(),
-            cluster: self.args.published.cluster.subscribe(),
-            life: self.life,
-        })
-    }
-
+impl<O: NodeDrivers> NodeKeys<O> {
     /// Has a primary sign a certificate, unless one is about to.
     pub(super) fn request_certificate(&mut self, ctx: &ActorContext<Self>) -> Result<(), RenewalError> {
-        let Some((rooms, identity)) = self.rooms.as_ref().zip(self.identity.as_ref()) else { return Ok(()) };
         if self.signing.is_some() {
             return Ok(());
         }
-        let key = TlsPublicKey::of(&self.args.home.keys()?.key)?;
-        let (peers, node, timings) = (rooms.peers.clone(), identity.node, Arc::clone(ctx.timings()));
-        let cluster = self.args.published.cluster.subscribe();
-        let request = async move { request(&peers, node, &key, &cluster, &timings).await };
+        let key = TlsPublicKey::of(&self.node.home.keys()?.key)?;
+        let node = Arc::clone(&self.node);
+        let request = async move { request(&node, &key).await };
         self.signing = Some(ctx.spawn_task("certificate", request, Msg::Signed));
         Ok(())
     }
@@ -92,11 +70,10 @@ impl<O: NodeDrivers> Node<O> {
     ) -> Result<(), crate::kit::Crash> {
         self.signing = None;
         let v1::SignResponse { certificate, ca_certificate } = signed?;
-        let Some(identity) = self.identity.clone() else { return Ok(()) };
-        let taken = self.args.home.take_signed(&certificate, &ca_certificate);
-        match taken.and_then(|()| self.args.home.keys()) {
+        let taken = self.node.home.take_signed(&certificate, &ca_certificate);
+        match taken.and_then(|()| self.node.home.keys()) {
             Ok(keys) => {
-                self.show_certificate(&identity, &keys);
+                show_renewed(&self.node, &keys);
                 self.follow_keys(ctx);
             }
             // The next look at the certificate asks for another.
@@ -107,17 +84,13 @@ impl<O: NodeDrivers> Node<O> {
 }
 
 /// Asks one primary after the other until one signs by the present CA.
-async fn request(
-    peers: &Peers,
-    node: NodeId,
-    key: &TlsPublicKey,
-    cluster: &watch::Receiver<Arc<Cluster>>,
-    timings: &Timings,
-) -> v1::SignResponse {
+async fn request<O: NodeDrivers>(node: &MemberContext<O>, key: &TlsPublicKey) -> v1::SignResponse {
+    let MemberContext { peers, timings, identity, .. } = node;
     for round in 0_usize.. {
-        let state = Arc::clone(&cluster.borrow());
+        let state = node.cluster();
         let others = state.nodes.values().filter(|other| other.is_member && other.facts.roles.is_primary());
-        let others: Vec<NodeId> = others.map(|other| other.facts.id).filter(|id| *id != node).collect();
+        let others: Vec<NodeId> =
+            others.map(|other| other.facts.id).filter(|id| *id != identity.node).collect();
         let next = round.checked_rem(others.len()).and_then(|next| others.get(next));
         if let Some(Ok(channel)) = next.map(|next| peers.to(*next)) {
             let request = v1::SignRequest { public_key: key.as_bytes().to_vec().into() };

@@ -14,35 +14,14 @@
 use mill_drivers::mesh::{MeshError, MeshKeys};
 use mill_drivers::node_drivers::NodeDrivers;
 use mill_gossip::Liveness;
-use mill_model::{MeshPublicKey, NodeId};
+use mill_model::NodeId;
 use tracing::info;
 
-use super::{Msg, Node};
-use crate::kit::{ActorContext, Crash};
+use super::{Msg, NodeKeys};
+use crate::kit::ActorContext;
+use crate::member::MemberContext;
 
-impl<O: NodeDrivers> Node<O> {
-    /// This node's key of the mesh, made if there is none.
-    pub(super) fn find_mesh_key(&self) -> Result<MeshPublicKey, MeshError> {
-        let keys = self.mesh_key_file();
-        let known = keys.public()?;
-        let known = if known.is_empty() { vec![keys.make(self.args.outside.random())?] } else { known };
-        self.mesh_keys.send_replace(known);
-        self.mesh_keys.borrow().first().copied().ok_or_else(|| keys.none())
-    }
-
-    fn mesh_key_file(&self) -> MeshKeys {
-        MeshKeys::of(self.args.home.path())
-    }
-
-    /// Makes the next key, unless one is on its way.
-    pub(super) fn make_next_key(&self) -> Result<(), MeshError> {
-        if self.mesh_keys.borrow().len() == 1 {
-            let next = self.mesh_key_file().make(self.args.outside.random())?;
-            self.mesh_keys.send_modify(|keys| keys.push(next));
-        }
-        Ok(())
-    }
-
+impl<O: NodeDrivers> NodeKeys<O> {
     /// Uses the next key soon, if all others know it.
     pub(super) fn look_at_mesh_key(&mut self, ctx: &ActorContext<Self>) {
         if !self.may_use_next_key() {
@@ -53,11 +32,11 @@ impl<O: NodeDrivers> Node<O> {
     }
 
     fn may_use_next_key(&self) -> bool {
-        let Some(identity) = &self.identity else { return false };
-        let (cluster, seen) = (self.args.published.cluster.borrow().clone(), self.seen.borrow().clone());
+        let identity = &self.node.identity;
+        let (cluster, seen) = (self.node.cluster(), self.node.channels.seen.borrow().clone());
         let next = cluster.nodes.values().find(|node| node.facts.mesh_keys.len() > 1);
         let is_next = next.is_some_and(|next| {
-            next.facts.id == identity.node && next.facts.mesh_keys == *self.mesh_keys.borrow()
+            next.facts.id == identity.node && next.facts.mesh_keys == *self.node.channels.mesh_keys.borrow()
         });
         let digest = cluster.mesh_digest();
         let knows = |node: &NodeId| {
@@ -66,19 +45,27 @@ impl<O: NodeDrivers> Node<O> {
         };
         // New keys of the cluster may be encrypted for the key that would be forgotten.
         is_next
-            && self.follows_keys(&cluster)
+            && self.node.follows_keys(&cluster)
             && cluster.nodes.keys().all(|node| *node == identity.node || knows(node))
     }
 
-    pub(super) fn use_next_key(&mut self, ctx: &ActorContext<Self>) -> Result<(), Crash> {
+    pub(super) fn use_next_key(&mut self) -> Result<(), MeshError> {
         self.next_key = None;
-        let next = self.mesh_keys.borrow().get(1).copied();
+        let next = self.node.channels.mesh_keys.borrow().get(1).copied();
         if let Some(next) = next.filter(|_| self.may_use_next_key()) {
-            self.mesh_key_file().keep_only(&next)?;
-            self.mesh_keys.send_replace(vec![next]);
+            MeshKeys::of(self.node.home.path()).keep_only(&next)?;
+            self.node.channels.mesh_keys.send_replace(vec![next]);
             info!(key = %next, "the node has another key in the mesh");
-            self.register(ctx);
         }
         Ok(())
     }
+}
+
+/// Makes the next key, unless one is on its way.
+pub(super) fn make_next_key<O: NodeDrivers>(node: &MemberContext<O>) -> Result<(), MeshError> {
+    if node.channels.mesh_keys.borrow().len() == 1 {
+        let next = MeshKeys::of(node.home.path()).make(node.outside.random())?;
+        node.channels.mesh_keys.send_modify(|keys| keys.push(next));
+    }
+    Ok(())
 }

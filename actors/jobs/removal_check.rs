@@ -10,39 +10,34 @@ use mill_api::{Api, client::Address};
 use mill_drivers::node_directory::Identity;
 use mill_drivers::node_drivers::NodeDrivers;
 use mill_fsm::Cluster;
-use mill_model::Timings;
 use tokio::time::{sleep, timeout};
 use tracing::warn;
 
-use super::{Msg, Node};
-use crate::kit::ActorContext;
-use crate::raft::PublishedState;
+use super::{Log, Work};
+use crate::member::MemberContext;
 
-impl<O: NodeDrivers> Node<O> {
-    /// Asks whether this node was removed, for as long as it hears of no leader.
-    pub(super) fn check_removed(&mut self, ctx: &ActorContext<Self>) {
-        let published = self.args.published.clone();
-        let hears = published.role.borrow().leader.is_some() || *published.removed.borrow();
-        let Some(identity) = self.identity.clone().filter(|_| !hears) else {
-            return self.asking = None;
-        };
-        if self.asking.is_some() {
-            return;
-        }
-        let trust = self.args.home.keys().ok().and_then(|keys| Trust::from_pem(&keys.ca_certificate).ok());
-        let Some(trust) = trust else {
-            return warn!(
-                "the cluster's CA can't be read: others can't be asked whether they removed this node"
-            );
-        };
-        let (port, timings) = (self.args.settings.listen.port(), Arc::clone(ctx.timings()));
-        let ask = async move { ask(&identity, port, &trust, &published, &timings).await };
-        self.asking = Some(ctx.spawn_task("unheard", ask, |_| Msg::Changed));
+/// Asks for as long as this node hears of no leader.
+pub(super) fn plan<O: NodeDrivers>(node: Arc<MemberContext<O>>, _: Log) -> Option<Work> {
+    let mut role = node.published.role.subscribe();
+    if role.borrow().leader.is_some() || *node.published.removed.borrow() {
+        return None;
     }
+    let trust = node.home.keys().ok().and_then(|keys| Trust::from_pem(&keys.ca_certificate).ok());
+    let Some(trust) = trust else {
+        warn!("the cluster's CA can't be read: others can't be asked whether they removed this node");
+        return None;
+    };
+    Some(Box::pin(async move {
+        tokio::select! {
+            () = ask(&node, &trust) => {}
+            _ = role.wait_for(|role| role.leader.is_some()) => {}
+        }
+    }))
 }
 
 /// Returns when one of the others has said that this node was removed.
-async fn ask(identity: &Identity, port: u16, trust: &Trust, published: &PublishedState, timings: &Timings) {
+async fn ask<O>(node: &MemberContext<O>, trust: &Trust) {
+    let MemberContext { identity, published, timings, settings, .. } = node;
     for round in 0_usize.. {
         sleep(timings.peer_silence).await;
         // Looked up each time: at first this node may know only the nodes that it was given when it joined, and those
@@ -50,7 +45,8 @@ async fn ask(identity: &Identity, port: u16, trust: &Trust, published: &Publishe
         let others = others(identity, &published.known.borrow());
         let next = round.checked_rem(others.len()).and_then(|next| others.get(next));
         let Some(host) = next.map(ToString::to_string) else { continue };
-        let Ok(api) = Api::remote_without_token(Address { host, port }, trust) else { return };
+        let address = Address { host, port: settings.listen.port() };
+        let Ok(api) = Api::remote_without_token(address, trust) else { continue };
         let answer = timeout(timings.ask_deadline, api.member(identity.node)).await;
         if answer.is_ok_and(|answer| answer.is_ok_and(|member| member.removed)) {
             published.removed.send_replace(true);

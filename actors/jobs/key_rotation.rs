@@ -1,0 +1,93 @@
+//! Replaces the shared keys that a removed node knows, and then all that is encrypted with them (see `mill_fsm::keys`).
+//!
+//! The leader's node creates new keys and encrypts them for the others. Every node then finds them in the state and
+//! starts to use them ([`crate::keys`]).
+
+use std::sync::Arc;
+
+use mill_drivers::ingress;
+use mill_drivers::node_drivers::{Drivers as _, NodeDrivers};
+use mill_drivers::seal::{Seal, SealError};
+use mill_fsm::certificate::ExternalKey;
+use mill_fsm::{Cluster, Command, ResealedValues};
+use mill_model::limits;
+use tokio::time::sleep;
+use tracing::{error, warn};
+
+use super::{Log, Work};
+use crate::keys::{Due, RenewalError, newest, rotation};
+use crate::logins;
+use crate::member::MemberContext;
+
+pub(super) fn plan<O: NodeDrivers>(node: Arc<MemberContext<O>>, log: Log) -> Option<Work> {
+    let cluster = node.cluster();
+    let is_due = cluster.needs_new_keys() || cluster.keys.reseals;
+    if !is_due || !node.is_leading() || !node.follows_keys(&cluster) {
+        return None;
+    }
+    Some(Box::pin(async move {
+        match next_step(&node, &cluster) {
+            Ok(command) => {
+                if log.propose(command).await.is_err() {
+                    sleep(node.timings.leader_round).await;
+                }
+            }
+            Err(error) => {
+                let why = std::error::Error::source(&error).map(ToString::to_string);
+                warn!(%error, why, "the keys that a removed node knows are still in use; another attempt follows");
+                sleep(node.timings.key_rotation_rest).await;
+            }
+        }
+    }))
+}
+
+fn next_step<O: NodeDrivers>(node: &MemberContext<O>, cluster: &Cluster) -> Result<Command, RenewalError> {
+    if cluster.keys.reseals {
+        return reseal(node.outside.drivers().seal(), cluster).map(Command::ResealValues);
+    }
+    let due = Due { ca: cluster.keys.ca_due, cluster_key: cluster.keys.cluster_key_due };
+    let (now, kept) = (node.now(), node.timings.removed_ca_kept);
+    rotation(&node.home.keys()?, cluster, due, (now, now.after(kept))).map(Command::RotateKeys)
+}
+
+/// As many values as one entry may have, encrypted with the newest cluster key.
+fn reseal(seal: &impl Seal, cluster: &Cluster) -> Result<ResealedValues, RenewalError> {
+    let key = newest(cluster).ok_or(SealError::OtherKey)?;
+    let mut room = limits::RESEALED_BYTES_PER_ENTRY;
+    let mut again = |label: &str, sealed: &[u8]| -> Result<Option<Vec<u8>>, RenewalError> {
+        if room == 0 {
+            return Ok(None);
+        }
+        room = room.saturating_sub(sealed.len());
+        match seal.open(label, sealed) {
+            Ok(value) => Ok(Some(seal.seal(label, &value)?)),
+            Err(error) if error.is_about_key() => Err(error.into()),
+            Err(error) => {
+                error!(%error, value = label, "no key decrypts this value: set it anew");
+                Ok(Some(vec![]))
+            }
+        }
+    };
+    let (mut secrets, mut logins) = (vec![], vec![]);
+    for (id, secret) in cluster.secrets() {
+        for (number, version) in secret.versions.iter().filter(|(_, version)| version.has_old_key) {
+            let Some(sealed) = again(&id.to_string(), &version.sealed)? else { break };
+            secrets.push((id.clone(), *number, sealed));
+        }
+    }
+    for (host, login) in cluster.registries.iter().filter(|(_, login)| login.has_old_key) {
+        let Some(sealed) = again(&logins::label(host), &login.sealed)? else { break };
+        logins.push((host.clone(), sealed));
+    }
+    let mut certificates = vec![];
+    let issued = cluster.certificates.hosts.iter().filter_map(|(host, it)| Some((host, it.issued.as_ref()?)));
+    for (host, issued) in issued.filter(|(_, issued)| issued.has_old_key) {
+        let Some(sealed) = again(&ingress::label(host), &issued.sealed_key)? else { break };
+        certificates.push((host.clone(), sealed));
+    }
+    if let Some(external) = cluster.certificates.external_key.as_ref().filter(|key| key.has_old_key) {
+        let sealed = again(&ingress::label(ExternalKey::NAME), &external.sealed)?;
+        certificates.extend(sealed.map(|sealed| (ExternalKey::NAME.to_owned(), sealed)));
+    }
+    Ok(ResealedValues { key, secrets, logins, certificates })
+}

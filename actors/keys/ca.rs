@@ -1,0 +1,117 @@
+//! The cluster's CA is another: this node keeps its key, and shows what both those who know the old one and those who know
+//! the new one believe.
+//!
+//! A key is on disk before the state is told of its certificate, and in the state for all other nodes; once the state has it,
+//! each node takes it into use, also after a crash in between. The certificate that it shows then is under the new CA.
+
+use mill_api::{ApiError, Code};
+use mill_drivers::clock::Clock as _;
+use mill_drivers::mesh::MeshKeys;
+use mill_drivers::node_directory::NextCa;
+use mill_drivers::node_drivers::{Drivers as _, NodeDrivers};
+use mill_fsm::level::{ROTATED_KEYS, SEALED_CA_KEY};
+use mill_fsm::{Cluster, Command};
+use mill_model::Timestamp;
+use tracing::{info, warn};
+
+use super::certificate::{Renewal, renew, show};
+use super::{Due, Msg, NodeKeys, RenewalError, rotation};
+use crate::kit::ActorContext;
+use crate::member::MemberContext;
+
+impl<O: NodeDrivers> NodeKeys<O> {
+    /// Takes the state's keys into use, as far as they are news.
+    pub(super) fn follow_keys(&mut self, ctx: &ActorContext<Self>) {
+        let cluster = self.node.cluster();
+        if cluster.ca_certificate.is_empty() || self.node.follows_keys(&cluster) {
+            return;
+        }
+        match self.adopt_cluster_key(ctx, &cluster).and_then(|()| self.adopt_ca(ctx, &cluster)) {
+            Ok(true) => {
+                self.node
+                    .channels
+                    .keys_in_use
+                    .send_modify(|used| used.ca.clone_from(&cluster.ca_certificate));
+            }
+            // A primary is asked for a certificate.
+            Ok(false) => {}
+            Err(error) => {
+                let why = std::error::Error::source(&error).map(ToString::to_string);
+                warn!(%error, why, "the cluster's new keys are not in use yet; another attempt follows");
+                self.look = Some(ctx.send_after(ctx.timings().certificate_look, Msg::LookAtCertificate));
+            }
+        }
+    }
+
+    /// Returns true if this node now uses the state's CA.
+    fn adopt_ca(&mut self, ctx: &ActorContext<Self>, cluster: &Cluster) -> Result<bool, RenewalError> {
+        let before = self.node.home.keys()?;
+        if before.ca_certificate == cluster.ca_certificate {
+            show(&self.node, &before);
+            return Ok(true);
+        }
+        let is_primary =
+            cluster.nodes.get(&self.node.identity.node).is_none_or(|node| node.facts.roles.is_primary());
+        if !is_primary && cluster.keys.ca_key.is_some() {
+            self.request_certificate(ctx)?;
+            return Ok(false);
+        }
+        let next = match (&cluster.keys.ca_key, &cluster.ca_key) {
+            (Some(sealed), _) => {
+                let keys = MeshKeys::of(self.node.home.path());
+                Some(NextCa::open_for_node(&cluster.ca_certificate, sealed, &keys)?)
+            }
+            (None, Some(sealed)) => {
+                Some(NextCa::open(&cluster.ca_certificate, sealed, self.node.outside.drivers().seal())?)
+            }
+            (None, None) => None,
+        };
+        if let Some(next) = next {
+            self.node.home.keep_next_ca(&next)?;
+        }
+        if self.node.home.adopt_ca(&cluster.ca_certificate)? {
+            info!("the cluster's CA is another");
+            if renew(&self.node)? == Renewal::NeedsPrimary {
+                self.request_certificate(ctx)?;
+            }
+        }
+        Ok(true)
+    }
+}
+
+/// Makes a CA that may become the cluster's; what makes it that. The present one is trusted for a while then.
+pub(super) fn prepare_ca<O: NodeDrivers>(
+    node: &MemberContext<O>,
+    until: Timestamp,
+) -> Result<Command, ApiError> {
+    new_ca(node, until).map_err(|error| {
+        let why = std::error::Error::source(&error).map_or_else(|| error.to_string(), ToString::to_string);
+        ApiError::new(Code::Unavailable, "no other CA can be made")
+            .because(why)
+            .hint("only a node that has the CA's key can; is its disk full?")
+    })
+}
+
+fn new_ca<O: NodeDrivers>(node: &MemberContext<O>, until: Timestamp) -> Result<Command, RenewalError> {
+    let drivers = node.outside.drivers();
+    let (keys, now) = (node.home.keys()?, drivers.clock().now());
+    let cluster = node.cluster();
+    // A machine that keeps to itself, as `mill dev` does, has no key that anything could be encrypted for.
+    let is_alone = cluster.nodes.values().all(|node| node.facts.mesh_keys.is_empty());
+    if cluster.level >= ROTATED_KEYS && !is_alone {
+        let due = Due { ca: true, cluster_key: false };
+        let mut new = rotation(&keys, &cluster, due, (now, until))?;
+        // A limit on the trust in the present CA also applies to the CAs before it.
+        let retiring = new.ca.iter_mut().flat_map(|ca| &mut ca.retiring);
+        retiring.for_each(|old| old.until = old.until.min(until));
+        return Ok(Command::RotateKeys(new));
+    }
+    let next = keys.next_ca(now, &[])?;
+    node.home.keep_next_ca(&next)?;
+    let sealed_key = match cluster.level >= SEALED_CA_KEY {
+        true => Some(next.seal_key(drivers.seal())?),
+        false => None,
+    };
+    let NextCa { certificate, cross, .. } = next;
+    Ok(Command::RotateCa { certificate, cross, until, sealed_key })
+}

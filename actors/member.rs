@@ -1,0 +1,139 @@
+//! Defines all that the root actor shares with its background jobs and its API.
+
+use std::net::{IpAddr, SocketAddr};
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use mill_drivers::clock::Clock as _;
+use mill_drivers::node_directory::{Identity, NodeDirectory};
+use mill_drivers::node_drivers::{Drivers as _, NodeDrivers};
+use mill_drivers::seal::DatagramSeal;
+use mill_fsm::Cluster;
+use mill_fsm::level::{MESH_KEYS, PRIVILEGES, ROTATED_KEYS};
+use mill_model::node::NodeFacts;
+use mill_model::{
+    ClusterKeyId, MeshPublicKey, NodeName, Privileges, Resources, Roles, Timestamp, Timings, TlsKeyPin,
+};
+use tokio::sync::watch;
+
+use crate::gossip::PeerMap;
+use crate::http::Member;
+use crate::images::PullProgress;
+use crate::kit::Address;
+use crate::metrics::ContainerUsage;
+use crate::plane_link::ServedIngress;
+use crate::raft::PublishedState;
+use crate::rpc::Peers;
+use crate::{keys, mesh, raft};
+
+/// Settings of a node, given by its operator.
+#[derive(Debug, Clone)]
+pub struct Settings {
+    /// Name of the node, unless `init` sets another.
+    pub name: NodeName,
+    /// Address at which other nodes reach this one, unless `init` or `join` sets another.
+    pub advertise: IpAddr,
+    /// True if the operator set the address. False if it was detected.
+    pub advertise_said: bool,
+    pub listen: SocketAddr,
+    /// The local control socket.
+    pub socket: PathBuf,
+    /// Resources that the node has for containers.
+    pub capacity: Resources,
+    /// Privileges that every deployer may use on this node, beyond those that all containers have.
+    pub allowed: Privileges,
+    /// Version of this binary.
+    pub version: String,
+}
+
+/// Values that one child of the root actor publishes and others read. They outlive a restart of any child.
+#[derive(Default)]
+pub(crate) struct Channels {
+    /// Name and certificate with which the API answers.
+    pub member: watch::Sender<Option<Arc<Member>>>,
+    pub log: watch::Sender<Option<Address<raft::Msg>>>,
+    pub keys: watch::Sender<Option<Address<keys::Msg>>>,
+    /// This node's end of the mesh, if the cluster has one.
+    pub mesh: watch::Sender<Option<Address<mesh::Msg>>>,
+    /// Connections to other nodes, for the API.
+    pub peers: watch::Sender<Option<Peers>>,
+    /// Public keys by which the mesh knows this node, the key in use first.
+    pub mesh_keys: watch::Sender<Vec<MeshPublicKey>>,
+    pub keys_in_use: watch::Sender<KeysInUse>,
+    pub gossip_seal: watch::Sender<DatagramSeal>,
+    /// Condition of the other nodes.
+    pub seen: watch::Sender<PeerMap>,
+    pub pulls: PullProgress,
+    pub used: watch::Sender<Arc<ContainerUsage>>,
+    /// Progress of the data plane in serving the routes.
+    pub served: watch::Sender<ServedIngress>,
+    /// Reason for which the last scheduled backup failed.
+    pub backup_trouble: watch::Sender<Option<String>>,
+    /// Index of the log up to which this node's tables lead connections.
+    pub installed: watch::Sender<u64>,
+}
+
+/// Shared keys of the cluster that this node uses.
+#[derive(Debug, Default)]
+pub(crate) struct KeysInUse {
+    /// Certificate of the CA, PEM.
+    pub ca: String,
+    /// `None` stands for the first cluster key.
+    pub cluster_key: Option<ClusterKeyId>,
+}
+
+/// A node that has an identity, as its background jobs see it.
+pub(crate) struct MemberContext<O> {
+    pub identity: Identity,
+    /// Pin of this node's own TLS key.
+    pub tls_key: TlsKeyPin,
+    pub settings: Settings,
+    pub home: Arc<NodeDirectory>,
+    pub outside: O,
+    pub published: PublishedState,
+    pub channels: Arc<Channels>,
+    /// Connections to other nodes.
+    pub peers: Peers,
+    pub timings: Arc<Timings>,
+}
+
+impl<O: NodeDrivers> MemberContext<O> {
+    pub(crate) fn cluster(&self) -> Arc<Cluster> {
+        Arc::clone(&self.published.cluster.borrow())
+    }
+
+    pub(crate) fn now(&self) -> Timestamp {
+        self.outside.drivers().clock().now()
+    }
+
+    pub(crate) fn is_leading(&self) -> bool {
+        self.published.role.borrow().is_leading
+    }
+
+    /// Returns true if this node uses the newest keys of this state.
+    pub(crate) fn follows_keys(&self, cluster: &Cluster) -> bool {
+        let used = self.channels.keys_in_use.borrow();
+        used.ca == cluster.ca_certificate && used.cluster_key == keys::newest(cluster)
+    }
+
+    /// Describes this node, without the fields that some node of this state doesn't understand yet.
+    pub(crate) fn facts(&self, cluster: &Cluster) -> NodeFacts {
+        let Self { identity, settings, .. } = self;
+        let has_keys = cluster.level >= if identity.mesh.is_some() { MESH_KEYS } else { ROTATED_KEYS };
+        NodeFacts {
+            id: identity.node,
+            name: identity.name.clone(),
+            advertise: identity.advertise,
+            capacity: settings.capacity,
+            version: settings.version.clone(),
+            roles: cluster.nodes.get(&identity.node).map_or_else(Roles::default, |node| node.facts.roles),
+            mesh_keys: if has_keys { self.channels.mesh_keys.borrow().clone() } else { vec![] },
+            allowed: if cluster.level >= PRIVILEGES {
+                settings.allowed.clone()
+            } else {
+                Privileges::default()
+            },
+            tls_key: (cluster.level >= ROTATED_KEYS).then_some(self.tls_key),
+        }
+    }
+}
