@@ -5,7 +5,7 @@
 //! - fails when: this machine can carry no mesh any more, or the node's key is gone
 //! - restarted by: the node's root, without limit; the existing mesh keeps working meanwhile
 //!
-//! Without WireGuard in the kernel, the data plane carries the packets ([`crate::tunnel`]) and only receives its
+//! Without WireGuard in the kernel, the data plane carries the packets (`plane/tunnel`) and only receives its
 //! settings from here. So a daemon that dies interrupts no packets.
 //!
 //! Until the node has the state, it uses the peers that it received when it was admitted ([`Identity::peers`]),

@@ -22,11 +22,13 @@ mod restore;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use futures::future::BoxFuture;
 use mill_api::ApiError;
 use mill_api::daemon::{InitRequest, Initialized};
 use mill_api::join::{JoinCluster, JoinedCluster};
 use mill_api::recovery::{Restoration, RestoreRequest};
 use mill_drivers::containers::managed_containerd::OwnConfig;
+use mill_drivers::machine::HostNodeDrivers;
 use mill_drivers::mesh::PlaneMesh;
 use mill_drivers::node_directory::{Identity, NodeDirectory};
 use mill_drivers::node_drivers::NodeDrivers;
@@ -117,6 +119,15 @@ pub async fn start<O: NodeDrivers>(
     timings: Arc<Timings>,
 ) -> Result<ActorTree<Msg>, StartError> {
     ActorTree::start::<Node<O>>("daemon", args, timings).await
+}
+
+/// Starts a node on the real drivers. The future is boxed so that the actors are compiled here, and not again with each
+/// change of the program.
+pub fn start_on_host(
+    args: Args<HostNodeDrivers>,
+    timings: Arc<Timings>,
+) -> BoxFuture<'static, Result<ActorTree<Msg>, StartError>> {
+    Box::pin(start(args, timings))
 }
 
 /// Stops a node in order. A leader first hands over leadership, so that no client waits for an election.

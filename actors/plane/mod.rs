@@ -12,12 +12,17 @@
 
 mod carry;
 mod ingress;
+mod logs;
+mod name_server;
 mod names;
 #[cfg(test)]
 mod process_tests;
+mod routes;
 mod rpc;
+mod tables;
 #[cfg(test)]
 mod tests;
+mod tunnel;
 mod wire;
 
 use std::io;
@@ -25,7 +30,7 @@ use std::marker::PhantomData;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use mill_drivers::handover::SocketStore;
+use mill_drivers::dns;
 use mill_drivers::ingress::Ingress;
 use mill_drivers::logs::Logs;
 use mill_drivers::mesh::Mesh;
@@ -39,16 +44,14 @@ use tokio::sync::watch;
 use tokio_stream::wrappers::UnixListenerStream;
 use tonic::transport::Server;
 
-use crate::ingress as ingress_actor;
 use crate::introspect;
 use crate::kit::{self, ActorContext, ActorTree, Crash, Restart, StartError, TaskHandle, TaskPanicked};
-use crate::logs::{self, Progress, Readers};
-use crate::name_server::{self, NameServer};
-use crate::tables;
-use crate::tunnel::{self, Tunnel};
+use logs::{Progress, Readers};
+use name_server::NameServer;
+use tunnel::Tunnel;
 
 pub(crate) use carry::read_peers;
-pub(crate) use ingress::read_traffic;
+pub(crate) use routes::read_traffic;
 pub use wire::UnreadableTables;
 pub(crate) use wire::{LogStream, Tables, stream_name};
 
@@ -61,8 +64,7 @@ pub struct Config {
     pub data: PathBuf,
     /// Its socket, `/run/mill/plane.sock`.
     pub socket: PathBuf,
-    /// The sockets that it listens on beyond its own end.
-    pub sockets: SocketStore,
+    pub name_server: Arc<dyn dns::NameServer>,
 }
 
 /// Error of starting a data plane.
@@ -149,12 +151,11 @@ impl<L: Logs, M: Mesh, I: Ingress> kit::Actor for Plane<L, M, I> {
         let traffic = Arc::new(move || ingress.traffic());
         let ingress = args.ingress.clone();
         let open_requests = Arc::new(move |replicas: &_| ingress.open_requests(replicas));
-        let args_of_ingress =
-            ingress_actor::Args { ingress: args.ingress, tables: tables_seen.clone(), trouble };
-        ctx.spawn_child::<ingress_actor::Ingress<I>>("ingress", args_of_ingress, Restart::Forever)?;
+        let args_of_ingress = ingress::Args { ingress: args.ingress, tables: tables_seen.clone(), trouble };
+        ctx.spawn_child::<ingress::Ingress<I>>("ingress", args_of_ingress, Restart::Forever)?;
         let (address, name_server) = watch::channel(None);
-        let sockets = args.config.sockets.clone();
-        let args_of_name_server = name_server::Args { tables: tables_seen.clone(), address, sockets };
+        let server = Arc::clone(&args.config.name_server);
+        let args_of_name_server = name_server::Args { tables: tables_seen.clone(), address, server };
         ctx.spawn_child::<NameServer>("name-server", args_of_name_server, Restart::Forever)?;
         let readers = logs::Args { logs: args.logs, tables: tables_seen, progress };
         ctx.spawn_child::<Readers<L>>("logs", readers, Restart::OnCrash)?;

@@ -7,6 +7,7 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
+use mill_drivers::dns::FakeNameServer;
 use mill_drivers::ingress::FakeIngress;
 use mill_drivers::logs::{FileLogs, Logs as _, Query, Stream, StreamName};
 use mill_drivers::mesh::FakeMesh;
@@ -28,8 +29,11 @@ fn logs(node: &Path) -> FileLogs {
 fn be_a_plane_if_told() {
     let Some(node) = std::env::var_os(BE_A_PLANE) else { return };
     let node = PathBuf::from(node);
-    let config =
-        Config { data: node.join("plane"), socket: node.join("plane.sock"), sockets: Default::default() };
+    let config = Config {
+        data: node.join("plane"),
+        socket: node.join("plane.sock"),
+        name_server: Arc::new(FakeNameServer),
+    };
     runtime(&Timings::default()).unwrap().block_on(async {
         let plane = start(
             config,

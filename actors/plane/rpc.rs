@@ -17,12 +17,12 @@ use tokio_stream::wrappers::WatchStream;
 use tonic::{Request, Response, Status};
 
 use super::carry::write_peers;
-use super::ingress::write_traffic;
+use super::logs::Progress;
+use super::routes::write_traffic;
+use super::tables::{self, SetError};
+use super::tunnel;
 use super::wire::stream_id;
 use crate::kit::{Address, AskError};
-use crate::logs::Progress;
-use crate::tables::{self, SetError};
-use crate::tunnel;
 
 /// Counts the requests that the ingress has open with replicas.
 type CountRequests = Arc<dyn Fn(&BTreeSet<SocketAddrV4>) -> usize + Send + Sync>;

@@ -5,6 +5,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::time::Duration;
 
+use mill_drivers::dns::FakeNameServer;
 use mill_drivers::ingress::FakeIngress;
 use mill_drivers::logs::{FileLogs, HeldPipe, Logs as _, Query, Stream, StreamName};
 use mill_drivers::mesh::FakeMesh;
@@ -39,7 +40,7 @@ impl Node {
         Config {
             data: self.path().join("plane"),
             socket: self.path().join("plane.sock"),
-            sockets: Default::default(),
+            name_server: Arc::new(FakeNameServer),
         }
     }
 

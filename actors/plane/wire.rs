@@ -12,7 +12,7 @@ use mill_model::names::NameError;
 use mill_rpc::v1;
 use thiserror::Error;
 
-use super::{carry, ingress, names};
+use super::{carry, names, routes};
 
 /// All that a plane is fed.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -96,7 +96,7 @@ impl From<&Tables> for v1::Tables {
             ended: stream.ended,
         };
         let streams = tables.streams.iter().map(stream).collect();
-        let ingress = tables.ingress.as_deref().map(ingress::write);
+        let ingress = tables.ingress.as_deref().map(routes::write);
         let dns = tables.dns.as_deref().map(names::write);
         Self { revision: tables.revision, streams, mesh: carry::write(&tables.mesh), ingress, dns }
     }
@@ -112,7 +112,7 @@ impl TryFrom<&v1::Tables> for Tables {
         };
         let streams = tables.streams.iter().map(stream);
         let (streams, mesh) = (streams.collect::<Result<_, _>>()?, carry::read(tables.mesh.as_ref())?);
-        let ingress = tables.ingress.as_ref().map(ingress::read).transpose()?.map(Arc::new);
+        let ingress = tables.ingress.as_ref().map(routes::read).transpose()?.map(Arc::new);
         let dns = tables.dns.as_ref().map(names::read).transpose()?;
         Ok(Self { revision: tables.revision, streams, mesh, ingress, dns })
     }

@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use mill_control::node::AgentCore;
+use mill_drivers::dns::FakeNameServer;
 use mill_drivers::ingress::FakeIngress;
 use mill_drivers::logs::{FileLogs, Query};
 use mill_drivers::mesh::FakeMesh;
@@ -57,7 +58,7 @@ impl Planes {
         let config = plane::Config {
             data: self.path().join("plane"),
             socket: self.socket(),
-            sockets: Default::default(),
+            name_server: Arc::new(FakeNameServer),
         };
         let tree = plane::start(
             config,

@@ -16,6 +16,7 @@ use mill_api::deploys::{Deploy, DeployRequest, DeployState};
 use mill_drivers::acme::FakeAcme;
 use mill_drivers::containers::Containers as _;
 use mill_drivers::disk::{Crash, FakeDisk};
+use mill_drivers::dns::FakeNameServer;
 use mill_drivers::ingress::FakeIngress;
 use mill_drivers::logs::{FakeLogs, Logs as _};
 use mill_drivers::mesh::FakeMesh;
@@ -134,7 +135,7 @@ impl TestNode {
         let config = plane::Config {
             data: path.join("data/plane"),
             socket: path.join("plane.sock"),
-            sockets: Default::default(),
+            name_server: Arc::new(FakeNameServer),
         };
         let planes = Planes {
             config,
@@ -209,6 +210,8 @@ impl TestNode {
             backups: None,
         };
         let tree = node::start(args, Arc::new(timings())).await.unwrap();
+        // The API opens its socket after the root is up.
+        assert_eq!(tree.introspect().silent(&["daemon/http"], secs(5)).await, []);
         self.daemon = Some(Daemon { tree, published });
     }
 

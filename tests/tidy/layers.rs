@@ -20,7 +20,7 @@ const ROWS: &[&[&str]] = &[
     &["mill-control"],
     &["mill-init"],
     &["mill-api", "mill-drivers", "mill-rpc"],
-    &["mill-views"],
+    &["mill-edge", "mill-views"],
     &["mill-actors", "mill-sim"],
     &["mill"],
     &["mill-tests", "mill-e2e"],
@@ -140,7 +140,7 @@ pub(super) const DECIDERS: Rule = Rule {
             let foreign = manifest.dependencies(false).filter(|name| !name.starts_with("mill-"));
             for named in foreign.filter(|name| decides && !PURE.contains(name)) {
                 complaints.push(format!(
-                    "{}: a decider may not hold `{named}`; tests/tidy/arrow.rs lists what it may",
+                    "{}: a decider may not hold `{named}`; tests/tidy/layers.rs lists what it may",
                     manifest.0.path
                 ));
             }

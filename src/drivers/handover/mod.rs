@@ -47,14 +47,14 @@ pub enum SocketName {
 }
 
 impl SocketName {
-    pub(crate) const fn published(port: NodePort) -> Self {
+    pub const fn published(port: NodePort) -> Self {
         match port.protocol {
             Protocol::Tcp => Self::Tcp(port.number.get()),
             Protocol::Udp => Self::Udp(port.number.get()),
         }
     }
 
-    pub(crate) const fn is_of_ingress(self) -> bool {
+    pub const fn is_of_ingress(self) -> bool {
         !matches!(self, Self::DnsTcp | Self::DnsUdp)
     }
 
@@ -123,7 +123,7 @@ impl SocketStore {
         Ok(socket.try_clone()?.into())
     }
 
-    pub(crate) fn names(&self) -> Vec<SocketName> {
+    pub fn names(&self) -> Vec<SocketName> {
         self.sockets.borrow().keys().copied().collect()
     }
 

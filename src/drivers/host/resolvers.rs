@@ -5,10 +5,10 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV6};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-pub(crate) const FILE: &str = "/etc/resolv.conf";
+pub const FILE: &str = "/etc/resolv.conf";
 
 /// The port of name servers.
-pub(crate) const PORT: u16 = 53;
+pub const PORT: u16 = 53;
 
 /// The C library's bounds: name servers that count, rounds over them by default and at most, and seconds for each.
 const SERVERS_MAX: usize = 3;
@@ -23,17 +23,17 @@ pub fn resolv_conf() -> Option<PathBuf> {
 
 /// The name servers that programs of this node ask.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct NameServers {
-    pub(crate) addresses: Vec<SocketAddr>,
+pub struct NameServers {
+    pub addresses: Vec<SocketAddr>,
     /// Time for each of them to answer. `None`: the file doesn't say.
-    pub(crate) timeout: Option<Duration>,
+    pub timeout: Option<Duration>,
     /// Rounds over all of them.
-    pub(crate) attempts: u64,
+    pub attempts: u64,
 }
 
 impl NameServers {
     /// Reads a `resolv.conf`. Its name servers listen at `port`.
-    pub(crate) fn read(file: &Path, port: u16) -> Self {
+    pub fn read(file: &Path, port: u16) -> Self {
         Self::of(&String::from_utf8_lossy(&fs::read(file).unwrap_or_default()), port)
     }
 

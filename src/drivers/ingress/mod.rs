@@ -1,68 +1,20 @@
-//! Ingress: takes requests from outside on ports 80 and 443, and all that comes to published ports, and forwards it to
-//! replicas.
-//!
-//! # Why
-//! - **Pingora speaks HTTP** with visitors and replicas, and knows when a connection can be used again. Mill's are the choice of
-//!   the replica, certificates, and bounds on what visitors may take. So are accepting and TLS: pingora's listeners
-//!   can't take inherited sockets or count connections by client.
-//! - **One thread per core**, each with a runtime and connections to replicas of its own. A request takes no lock that another
-//!   thread holds.
-//! - **Ports are open only while there are routes.** So a node can run another web server as long as Mill needs no ports.
+//! Defines the ingress for the plane, and its certificates for the daemon. The real ingress is in `mill-edge`.
 
-mod answers;
-mod certificates;
-mod compression;
-mod connection;
-mod counts;
 mod fake;
-mod gate;
-mod headers;
-mod log_limit;
-mod origin;
 mod own_certificate;
-mod places;
-mod proxy;
-mod rates;
-mod replicas;
-mod rules;
-mod site;
-mod sockets;
-mod tcp;
-#[cfg(test)]
-mod tests;
-mod udp;
-mod users;
-mod visit;
-mod visitor;
-mod workers;
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::future::Future;
+use std::collections::BTreeSet;
+use std::error::Error;
 use std::io;
-use std::net::{SocketAddr, SocketAddrV4};
-use std::os::fd::OwnedFd;
-use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
-use std::time::Instant;
+use std::net::SocketAddrV4;
+use std::sync::Arc;
 
-use mill_model::Timings;
 use mill_model::ingress::IngressTable;
 use mill_model::ports::Protocol;
-use mill_model::route::NodePort;
 use mill_model::traffic::IngressTraffic;
-use thiserror::Error;
 
-use crate::handover::{SocketName, SocketStore};
-use crate::seal::ClusterSeal;
-use crate::sockets::{PortFilter, ProcSockets, Sockets as _};
-pub use certificates::{CertificateError, label};
 pub use fake::FakeIngress;
 pub use own_certificate::{CheckedCertificate, OwnCertificateError};
-use places::{Places, Use};
-use replicas::Replicas;
-use site::Site;
-pub use users::UserListError;
-use workers::{Door, SharedState, Workers};
 
 /// Serves requests from outside.
 pub trait Ingress: Clone + Send + Sync + 'static {
@@ -81,7 +33,7 @@ pub trait Ingress: Clone + Send + Sync + 'static {
 }
 
 /// Reason why routes aren't served as configured.
-#[derive(Debug, Error)]
+#[derive(Debug, thiserror::Error)]
 pub enum IngressError {
     #[error("port {port} is held by {holder}")]
     PortTaken { port: u16, protocol: Protocol, holder: String },
@@ -90,264 +42,16 @@ pub enum IngressError {
     #[error("no thread can be started for requests")]
     Thread { source: io::Error },
     #[error("the certificate of {host} can't be used")]
-    Certificate { host: String, source: CertificateError },
+    Certificate { host: String, source: Box<dyn Error + Send + Sync> },
     #[error("{route} lets no visitor in, since its users aren't known")]
-    Users { route: String, source: UserListError },
+    Users { route: String, source: Box<dyn Error + Send + Sync> },
     #[error("places for visitors run out: {connections} connections and {requests} requests are open")]
     Crowded { connections: usize, requests: usize },
     #[error("the process is shutting down")]
     ShuttingDown,
 }
 
-/// Protocol spoken on a port.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Scheme {
-    Http,
-    Https,
-}
-
-impl Scheme {
-    pub(crate) const fn as_str(self) -> &'static str {
-        match self {
-            Self::Http => "http",
-            Self::Https => "https",
-        }
-    }
-
-    const fn port(self) -> u16 {
-        match self {
-            Self::Http => 80,
-            Self::Https => 443,
-        }
-    }
-}
-
-/// The ingress of this node. Clones are the same one.
-#[derive(Clone)]
-pub struct HttpIngress(Arc<IngressState>);
-
-struct IngressState {
-    ports: BTreeMap<Scheme, u16>,
-    sockets: SocketStore,
-    seal: ClusterSeal,
-    shared: SharedState,
-    /// Replicas that each thread knows. A thread whose ports are closed still answers its last requests.
-    known: Mutex<Vec<Weak<Replicas>>>,
-    /// `None` once the ingress has retired.
-    open: Mutex<Option<Open>>,
-}
-
-/// A port of the ingress.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Entrance {
-    Web { scheme: Scheme, port: u16 },
-    Published { port: NodePort, loopback: bool },
-}
-
-impl Entrance {
-    const fn socket(self) -> SocketName {
-        match self {
-            Self::Web { scheme: Scheme::Http, .. } => SocketName::Http,
-            Self::Web { scheme: Scheme::Https, .. } => SocketName::Https,
-            Self::Published { port, .. } => SocketName::published(port),
-        }
-    }
-}
-
-/// Ports that are open, and the threads that serve them.
-#[derive(Default)]
-struct Open {
-    doors: BTreeMap<Entrance, Door>,
-    workers: Option<Workers>,
-}
-
-impl HttpIngress {
-    /// An ingress on ports 80 and 443. `home` is the node's directory, which has the cluster key.
-    pub fn new(home: &Path, sockets: SocketStore, timings: Arc<Timings>) -> Self {
-        Self::on(
-            [Scheme::Http, Scheme::Https].map(|scheme| (scheme, scheme.port())).into(),
-            home,
-            sockets,
-            timings,
-        )
-    }
-
-    fn on(ports: BTreeMap<Scheme, u16>, home: &Path, sockets: SocketStore, timings: Arc<Timings>) -> Self {
-        let shared = SharedState::new(timings);
-        let (seal, open) = (ClusterSeal::of_home(home), Mutex::new(Some(Open::default())));
-        Self(Arc::new(IngressState { ports, sockets, seal, shared, known: Mutex::default(), open }))
-    }
-
-    /// Accepts no more connections, which wait for the next ingress. Each visitor is asked to connect anew for later requests.
-    pub fn retire(&self) {
-        *self.0.open() = None;
-    }
-
-    /// Returns when only WebSockets and event streams are left of a retired ingress' visitors.
-    pub async fn until_answered(&self) {
-        self.until(|connections| {
-            let loads: Vec<_> =
-                self.0.known().iter().filter_map(Weak::upgrade).map(|known| known.load()).collect();
-            loads.iter().all(|load| load.unanswered == 0)
-                && connections <= loads.iter().map(|load| load.open).sum()
-        })
-        .await;
-    }
-
-    /// Returns when a retired ingress has no connection any more.
-    pub async fn until_deserted(&self) {
-        self.until(|connections| connections == 0).await;
-    }
-
-    async fn until(&self, is_over: impl Fn(usize) -> bool) {
-        let SharedState { places, timings, .. } = &self.0.shared;
-        let mut pause = timings.ingress_look;
-        loop {
-            // A thread may be about to count a connection that it has accepted.
-            tokio::time::sleep(pause).await;
-            if is_over(places.taken(Use::Connection)) {
-                return;
-            }
-            pause = (pause + timings.ingress_look).min(timings.visitor_parting);
-        }
-    }
-}
-
-impl Ingress for HttpIngress {
-    async fn serve(&self, table: Arc<IngressTable>) -> Result<(), IngressError> {
-        let shared = Arc::clone(&self.0);
-        // Private keys are decrypted and checked, which takes a millisecond for each new one.
-        let served = tokio::task::spawn_blocking(move || shared.serve(table)).await;
-        match served.unwrap_or(Err(IngressError::ShuttingDown)) {
-            Err(IngressError::PortTaken { port, protocol, .. }) => {
-                Err(IngressError::PortTaken { port, protocol, holder: holder(port, protocol).await })
-            }
-            served => served,
-        }
-    }
-
-    async fn until_crowded(&self) {
-        let places = &self.0.shared.places;
-        let crowded = places.crowded.notified();
-        if !places.are_scarce() {
-            crowded.await;
-        }
-    }
-
-    fn traffic(&self) -> IngressTraffic {
-        self.0.shared.counts.all(Instant::now())
-    }
-
-    fn open_requests(&self, replicas: &BTreeSet<SocketAddrV4>) -> usize {
-        let served = self.0.shared.site.load().table.replicas().intersection(replicas).count();
-        let known = self.0.known();
-        let threads = known.iter().filter_map(Weak::upgrade);
-        served + threads.map(|known| known.unanswered(replicas)).sum::<usize>()
-    }
-}
-
-/// The program that listens on a port, for people.
-async fn holder(port: u16, protocol: Protocol) -> String {
-    let listeners = ProcSockets::default().listeners(&PortFilter::Ports([port].into())).await;
-    let found = listeners.ok().and_then(|found| found.into_iter().find(|it| it.protocol == protocol));
-    found.map_or_else(|| "another program".to_owned(), |listener| listener.to_string())
-}
-
-impl IngressState {
-    fn serve(&self, table: Arc<IngressTable>) -> Result<(), IngressError> {
-        let SharedState { site: served, counts, places, .. } = &self.shared;
-        let mut open = self.open();
-        let wanted = self.entrances(&table);
-        counts.keep(&table);
-        let (site, unusable) = Site::new(table, &served.load(), &self.seal);
-        let replicas = site.table.replicas();
-        served.store(Arc::new(site));
-        self.known().iter().filter_map(Weak::upgrade).for_each(|known| known.keep(&replicas));
-        let Some(open) = &mut *open else { return Ok(()) };
-        open.doors.retain(|entrance, _| wanted.contains(entrance));
-        // An earlier plane may have left sockets, too.
-        let is_unwanted = |name: SocketName| {
-            name.is_of_ingress() && !wanted.iter().any(|entrance| entrance.socket() == name)
-        };
-        self.sockets
-            .names()
-            .into_iter()
-            .filter(|name| is_unwanted(*name))
-            .for_each(|name| self.sockets.close(name));
-        if wanted.is_empty() {
-            open.workers = None;
-            return Ok(());
-        }
-        self.open_ports(open, &wanted)?;
-        unusable.or_else(|| crowded(places)).map_or(Ok(()), Err)
-    }
-
-    fn entrances(&self, table: &IngressTable) -> BTreeSet<Entrance> {
-        let web = self.ports.iter().filter(|_| !table.hosts.is_empty());
-        let web = web.map(|(&scheme, &port)| Entrance::Web { scheme, port });
-        let published = table
-            .ports
-            .iter()
-            .map(|(&port, found)| Entrance::Published { port, loopback: found.published.loopback });
-        web.chain(published).collect()
-    }
-
-    fn open(&self) -> MutexGuard<'_, Option<Open>> {
-        self.open.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn known(&self) -> MutexGuard<'_, Vec<Weak<Replicas>>> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Opens the ports that aren't open yet. Returns the first error after it has tried all.
-    fn open_ports(&self, open: &mut Open, wanted: &BTreeSet<Entrance>) -> Result<(), IngressError> {
-        let workers = match &open.workers {
-            Some(workers) => workers,
-            None => {
-                let workers = Workers::start(&self.shared)?;
-                let mut known = self.known();
-                known.retain(|thread| thread.strong_count() > 0);
-                known.extend(workers.replicas());
-                drop(known);
-                open.workers.insert(workers)
-            }
-        };
-        let mut result = Ok(());
-        for entrance in wanted {
-            if open.doors.contains_key(entrance) {
-                continue;
-            }
-            match self.open_port(workers, *entrance) {
-                Ok(door) => drop(open.doors.insert(*entrance, door)),
-                Err(error) => result = result.and(Err(error)),
-            }
-        }
-        result
-    }
-
-    fn open_port(&self, workers: &Workers, entrance: Entrance) -> Result<Door, IngressError> {
-        let (port, protocol, loopback) = match entrance {
-            Entrance::Web { port, .. } => (port, Protocol::Tcp, false),
-            Entrance::Published { port, loopback } => (port.number.get(), port.protocol, loopback),
-        };
-        let is_wanted = |bound: SocketAddr| bound.port() == port && bound.ip().is_loopback() == loopback;
-        let bind = || sockets::open(port, protocol, loopback, &self.shared.timings);
-        let door =
-            self.sockets.open(entrance.socket(), is_wanted, bind).and_then(
-                |socket: OwnedFd| match entrance {
-                    Entrance::Web { scheme, .. } => workers.open(scheme, &socket.into()),
-                    Entrance::Published { port, .. } => workers.publish(port, &socket),
-                },
-            );
-        door.map_err(|source| match source.kind() {
-            io::ErrorKind::AddrInUse => IngressError::PortTaken { port, protocol, holder: String::new() },
-            _ => IngressError::Port { port, source },
-        })
-    }
-}
-
-fn crowded(places: &Places) -> Option<IngressError> {
-    let (connections, requests) = (places.taken(Use::Connection), places.taken(Use::Request));
-    places.are_scarce().then_some(IngressError::Crowded { connections, requests })
+/// The label by which a certificate's private key is encrypted for the cluster.
+pub fn label(host: &str) -> String {
+    format!("certificate {host}")
 }

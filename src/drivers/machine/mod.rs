@@ -5,16 +5,27 @@ use std::sync::Arc;
 
 use mill_model::Timings;
 
+use crate::acme::AcmeClient;
 use crate::clock::SystemClock;
 use crate::containers::{ContainerError, Runtime, RuntimeConfig};
 use crate::datapath::KernelDatapath;
+use crate::disk::RealDisk;
 use crate::images::{RegistrySettings, Store};
-use crate::node_drivers::Drivers;
+use crate::logs::FileLogs;
+use crate::mesh::KernelMesh;
+use crate::net::TlsNet;
+use crate::node_drivers::{Drivers, NodeDriverSet};
 use crate::probes::NetProbes;
+use crate::process::Starter;
+use crate::random::KernelRandom;
 use crate::records::DiskRecords;
 use crate::seal::ClusterSeal;
 use crate::sockets::ProcSockets;
 use crate::volumes::{LoopScratch, LoopVolumes};
+
+/// All real drivers of a node.
+pub type HostNodeDrivers =
+    NodeDriverSet<HostDrivers, RealDisk, KernelRandom, FileLogs, Starter, TlsNet, KernelMesh, AcmeClient>;
 
 /// Drivers that a node uses in production.
 #[derive(Debug, Clone)]

@@ -33,7 +33,7 @@ const CA_CERTIFICATE: &str = "keys/ca.pem";
 const CA_KEY: &str = "keys/ca.key";
 const NODE_CERTIFICATE: &str = "keys/node.pem";
 const NODE_KEY: &str = "keys/node.key";
-pub(crate) const CLUSTER_KEY: &str = "keys/cluster.key";
+pub const CLUSTER_KEY: &str = "keys/cluster.key";
 const MEMBER: &str = "member";
 /// Marker file that exists from the moment when the node has left its cluster until all files of its identity are
 /// removed.

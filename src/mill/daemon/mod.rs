@@ -22,7 +22,7 @@ use mill_drivers::datapath::{Datapath as _, KernelDatapath, Mode};
 use mill_drivers::disk::RealDisk;
 use mill_drivers::host;
 use mill_drivers::logs::FileLogs;
-use mill_drivers::machine::HostDrivers;
+use mill_drivers::machine::{HostDrivers, HostNodeDrivers};
 use mill_drivers::memory;
 use mill_drivers::mesh::KernelMesh;
 use mill_drivers::net::TlsNet;
@@ -44,10 +44,6 @@ use crate::service_notify;
 /// OOM score of the daemon, and of a plane and a containerd that it starts. It makes the kernel unwilling to kill
 /// them. `mill.service` has the same value.
 const OOM_SCORE: i32 = -900;
-
-/// The world as it is.
-type Real =
-    NodeDriverSet<HostDrivers, RealDisk, KernelRandom, FileLogs, Starter, TlsNet, KernelMesh, AcmeClient>;
 
 /// Threads that may wait for a disk, or the kernel, at once. More than a disk has use for: the log of the cluster waits
 /// for its disk among them, and must find one when every container of a node hangs on a volume that doesn't answer.
@@ -97,7 +93,7 @@ async fn run_node(config: &NodeConfig, dev: bool) -> Result<Exit, CliError> {
     let args = arguments(config, Arc::new(home), found, &timings)?;
     let published = args.published.clone();
     choose_mapping(args.outside.drivers.datapath()).await;
-    let tree = node::start(args, Arc::clone(&timings)).await.map_err(|error| {
+    let tree = node::start_on_host(args, Arc::clone(&timings)).await.map_err(|error| {
         failed("the daemon can't be started").source(&error).hint("`mill doctor` looks for the cause")
     })?;
     let manager = ServiceManager::found();
@@ -198,7 +194,7 @@ fn arguments(
     home: Arc<NodeDirectory>,
     found: containerd::ContainerdSetup,
     timings: &Arc<Timings>,
-) -> Result<node::Args<Real>, CliError> {
+) -> Result<node::Args<HostNodeDrivers>, CliError> {
     let socket = found.socket.clone();
     let runtime = RuntimeConfig {
         socket: found.socket,

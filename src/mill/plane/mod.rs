@@ -8,12 +8,12 @@ use mill_actors::kit::{ActorTree, TreeEnd};
 use mill_actors::plane;
 use mill_drivers::clock::{Clock as _, SystemClock};
 use mill_drivers::handover::{self, Inheritance, Launch, Replacement, SocketStore};
-use mill_drivers::ingress::HttpIngress;
 use mill_drivers::logs::FileLogs;
 use mill_drivers::memory;
 use mill_drivers::mesh::TunnelMesh;
 use mill_drivers::process::{Lock, allow_all_files};
 use mill_drivers::systemd::{FdStore, NotifyState, ServiceManager};
+use mill_edge::{DnsServer, HttpIngress};
 use mill_model::Timings;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::time::{sleep, timeout};
@@ -108,8 +108,10 @@ impl Process<'_> {
     async fn start(&self) -> Result<ActorTree<plane::Msg>, CliError> {
         let (data, now) = (&self.config.data_dir, Arc::new(|| SystemClock.now()));
         let logs = FileLogs::new(data.join("allocs"), now, self.timings.log_poll).kept_in(self.pipes.clone());
-        let (socket, sockets) = (self.config.socket.clone(), self.sockets.clone());
-        let place = plane::Config { data: data.join("plane"), socket, sockets };
+        let name_server =
+            Arc::new(DnsServer { store: self.sockets.clone(), timings: Arc::clone(&self.timings) });
+        let place =
+            plane::Config { data: data.join("plane"), socket: self.config.socket.clone(), name_server };
         let started =
             plane::start(place, logs, TunnelMesh::new(data), self.ingress.clone(), Arc::clone(&self.timings));
         started.await.map_err(|error| {

@@ -3,6 +3,8 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use mill_drivers::node_directory::Validity;
+use mill_drivers::seal::Seal;
 use mill_model::Timestamp;
 use mill_model::ingress::{IngressTable, SealedCertificate, SealedSecret};
 use rustls::sign::CertifiedKey;
@@ -11,8 +13,6 @@ use tracing::warn;
 use super::IngressError;
 use super::certificates::{self, CertificateError};
 use super::users::Users;
-use crate::node_directory::Validity;
-use crate::seal::Seal;
 
 /// A host's certificate.
 #[derive(Clone)]
@@ -50,7 +50,8 @@ impl Site {
             };
             let shown = shown.or_else(|source| {
                 warn!(host = name, error = %source, "a certificate can't be used");
-                unusable.get_or_insert(IngressError::Certificate { host: name.clone(), source });
+                unusable
+                    .get_or_insert(IngressError::Certificate { host: name.clone(), source: source.into() });
                 known.cloned().map_or_else(|| self_signed(name), Ok)
             });
             if let Ok(shown) = shown {
@@ -63,7 +64,8 @@ impl Site {
             match known.map_or_else(|| Users::open(secret, seal).map(Arc::new), Ok) {
                 Ok(opened) => drop(users.insert(secret.clone(), opened)),
                 Err(source) => {
-                    unusable = unusable.or(Some(IngressError::Users { route: path.name.clone(), source }));
+                    unusable = unusable
+                        .or(Some(IngressError::Users { route: path.name.clone(), source: source.into() }));
                 }
             }
         }

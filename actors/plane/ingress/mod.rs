@@ -3,7 +3,7 @@
 //! - owns: nothing that lasts; the table is on the plane's disk
 //! - messages from: the tables; the driver, when places for visitors run out; its own timer, since a port that another program has may
 //!   become free
-//! - fails when: the tables' publisher is gone
+//! - fails when: its task panics
 //! - restarted by: the plane's root, without limit
 
 use std::sync::Arc;
@@ -23,26 +23,24 @@ mod tests;
 
 #[derive(Debug, IntoStaticStr)]
 #[strum(serialize_all = "snake_case")]
-pub enum Msg {
+pub(super) enum Msg {
     /// The tables have changed.
     Changed,
     /// It is time for another attempt.
     Again,
-    /// The publisher of tables is gone.
-    Orphaned,
     /// The table is served, or not all of it.
     Served(Result<Result<(), IngressError>, TaskPanicked>),
 }
 
 #[derive(Clone)]
-pub struct Args<I> {
+pub(super) struct Args<I> {
     pub ingress: I,
     pub(crate) tables: watch::Receiver<Arc<Tables>>,
     /// Reason why routes aren't served as they should be. `None` if they are.
     pub trouble: watch::Sender<Option<String>>,
 }
 
-pub struct Ingress<I> {
+pub(super) struct Ingress<I> {
     args: Args<I>,
     /// The table that was given to the driver last.
     table: Option<Arc<IngressTable>>,
@@ -50,7 +48,6 @@ pub struct Ingress<I> {
     again: Option<TimerHandle>,
     /// Waits for a crowd while there is no trouble.
     crowding: Option<TaskHandle>,
-    watching: TaskHandle,
 }
 
 impl<I: Driver> kit::Actor for Ingress<I> {
@@ -58,23 +55,19 @@ impl<I: Driver> kit::Actor for Ingress<I> {
     type Args = Args<I>;
 
     async fn start(ctx: &ActorContext<Self>, args: Args<I>) -> Result<Self, Crash> {
-        let watching = watch(ctx, &args.tables);
-        let mut state = Self { args, table: None, serving: None, again: None, crowding: None, watching };
+        ctx.watch(args.tables.clone(), || Msg::Changed);
+        let mut state = Self { args, table: None, serving: None, again: None, crowding: None };
         state.serve(ctx);
         Ok(state)
     }
 
     async fn handle(&mut self, ctx: &ActorContext<Self>, msg: Msg) -> Result<(), Crash> {
         match msg {
-            Msg::Changed => {
-                self.watching = watch(ctx, &self.args.tables);
-                self.serve(ctx);
-            }
+            Msg::Changed => self.serve(ctx),
             Msg::Again => {
                 self.table = None;
                 self.serve(ctx);
             }
-            Msg::Orphaned => return Err(Crash::because("the publisher of tables is gone")),
             Msg::Served(served) => self.served(ctx, served?),
         }
         Ok(())
@@ -119,13 +112,4 @@ impl<I: Driver> Ingress<I> {
         // The tables may have changed meanwhile.
         self.serve(ctx);
     }
-}
-
-fn watch<I: Driver>(ctx: &ActorContext<Ingress<I>>, tables: &watch::Receiver<Arc<Tables>>) -> TaskHandle {
-    let mut tables = tables.clone();
-    let changed = async move { tables.changed().await.is_ok() };
-    ctx.spawn_task("watch tables", changed, |changed| match changed {
-        Ok(true) => Msg::Changed,
-        Ok(false) | Err(_) => Msg::Orphaned,
-    })
 }

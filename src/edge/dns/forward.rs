@@ -13,6 +13,7 @@ use hickory_resolver::config::ResolverOpts;
 use hickory_resolver::net::{DnsError, NetError};
 use hickory_resolver::{ResponseCache, TtlConfig};
 use hickory_server::zone_handler::MessageRequest;
+use mill_drivers::host::resolvers::NameServers;
 use mill_model::Timings;
 use mill_model::limits::{DNS_CACHED_MAX, DNS_FORWARDS_MAX};
 use tokio::time::timeout;
@@ -20,7 +21,6 @@ use tokio::time::timeout;
 use super::answer::{PAYLOAD_MAX, Reply};
 use super::places::Places;
 use super::upstream::Upstream;
-use crate::host::resolvers::NameServers;
 
 /// A name server's answer. That there is no such record is an error.
 type Outcome = Result<Message, NetError>;

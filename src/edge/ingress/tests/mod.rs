@@ -10,6 +10,8 @@ use std::collections::BTreeSet;
 use std::net::{SocketAddrV4, TcpListener};
 use std::time::Duration;
 
+use mill_drivers::ingress::label;
+use mill_drivers::seal::{ClusterKey, Seal as _};
 use mill_model::ingress::{IngressHost, IngressPath, SealedCertificate};
 use mill_model::limits::{INGRESS_HEAD_BYTES_MAX, INGRESS_THREADS_MAX};
 use mill_model::route::Route;
@@ -24,7 +26,6 @@ use tokio::net::TcpStream;
 use tokio::task::JoinHandle;
 
 use super::*;
-use crate::seal::{ClusterKey, Seal as _};
 
 /// A node's directory with a cluster key, and its ingress on free ports.
 struct Node {
@@ -42,7 +43,7 @@ impl Node {
     fn with(timings: Timings) -> Self {
         let home = tempfile::tempdir().unwrap();
         std::fs::create_dir(home.path().join("keys")).unwrap();
-        let key = home.path().join(crate::node_directory::CLUSTER_KEY);
+        let key = home.path().join(mill_drivers::node_directory::CLUSTER_KEY);
         std::fs::write(&key, ClusterKey::generate().text()).unwrap();
         std::fs::set_permissions(&key, std::os::unix::fs::PermissionsExt::from_mode(0o600)).unwrap();
         let free: Vec<TcpListener> = (0..2).map(|_| TcpListener::bind("127.0.0.1:0").unwrap()).collect();

@@ -3,7 +3,7 @@
 //! - owns: the mesh's interface and its peers, as last received
 //! - messages from: the tables (a watch: changes missed while the actor was down are seen when it starts); its own
 //!   clock, since another process may have changed the interface
-//! - fails when: the tables' publisher is gone
+//! - fails when: its task panics
 //! - restarted by: the data plane's root, without limit. The interface stays, with everything that is bound to its
 //!   addresses
 
@@ -23,11 +23,9 @@ mod tests;
 
 #[derive(Debug, IntoStaticStr)]
 #[strum(serialize_all = "snake_case")]
-pub enum Msg {
+pub(super) enum Msg {
     /// There are other tables, or it is time to look again.
     Look,
-    /// The publisher of tables is gone.
-    Orphaned,
     /// It was made as it should be, or wasn't.
     Applied(Result<Result<Vec<Change>, MeshError>, TaskPanicked>),
     Tell(Reply<TunnelStatus>),
@@ -35,7 +33,7 @@ pub enum Msg {
 }
 
 #[derive(Debug, Default)]
-pub struct TunnelStatus {
+pub(super) struct TunnelStatus {
     /// With each peer.
     pub peers: Peers,
     /// Reason that the mesh isn't as specified. `None` if it is.
@@ -43,17 +41,16 @@ pub struct TunnelStatus {
 }
 
 #[derive(Clone)]
-pub struct Args<M> {
+pub(super) struct Args<M> {
     pub mesh: M,
     pub(crate) tables: watch::Receiver<Arc<Tables>>,
 }
 
-pub struct Tunnel<M> {
+pub(super) struct Tunnel<M> {
     args: Args<M>,
     upkeep: Reconciler,
     look: Option<TimerHandle>,
     telling: Vec<TaskHandle>,
-    watching: TaskHandle,
 }
 
 impl<M: Mesh> kit::Actor for Tunnel<M> {
@@ -61,19 +58,15 @@ impl<M: Mesh> kit::Actor for Tunnel<M> {
     type Args = Args<M>;
 
     async fn start(ctx: &ActorContext<Self>, args: Args<M>) -> Result<Self, Crash> {
-        let watching = watch(ctx, &args.tables);
-        let mut state = Self { args, upkeep: Reconciler::default(), look: None, telling: vec![], watching };
+        ctx.watch(args.tables.clone(), || Msg::Look);
+        let mut state = Self { args, upkeep: Reconciler::default(), look: None, telling: vec![] };
         state.apply(ctx);
         Ok(state)
     }
 
     async fn handle(&mut self, ctx: &ActorContext<Self>, msg: Msg) -> Result<(), Crash> {
         match msg {
-            Msg::Look => {
-                self.watching = watch(ctx, &self.args.tables);
-                self.apply(ctx);
-            }
-            Msg::Orphaned => return Err(Crash::because("the publisher of tables is gone")),
+            Msg::Look => self.apply(ctx),
             Msg::Applied(result) => {
                 let every = match &self.args.tables.borrow().mesh {
                     PlaneMesh::Mesh(wanted) => reconciler::every(wanted, ctx.timings()),
@@ -129,13 +122,4 @@ impl<M: Mesh> Tunnel<M> {
         self.telling.retain(|task| !task.is_finished());
         self.telling.push(ctx.spawn_task("tell", tell, Msg::Done));
     }
-}
-
-fn watch<M: Mesh>(ctx: &ActorContext<Tunnel<M>>, tables: &watch::Receiver<Arc<Tables>>) -> TaskHandle {
-    let mut tables = tables.clone();
-    let changed = async move { tables.changed().await.is_ok() };
-    ctx.spawn_task("watch tables", changed, |changed| match changed {
-        Ok(true) => Msg::Look,
-        Ok(false) | Err(_) => Msg::Orphaned,
-    })
 }

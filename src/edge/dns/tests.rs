@@ -6,10 +6,10 @@ use std::time::Duration;
 use hickory_proto::op::{Edns, Message, Query, ResponseCode};
 use hickory_proto::rr::rdata::{A, SOA};
 use hickory_proto::rr::{Name, RData, Record, RecordType};
-use mill_model::dns::DnsRecord;
+use mill_model::dns::{DnsRecord, DnsTable};
 use mill_model::limits::DNS_FORWARDS_MAX;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, watch};
 
 use super::*;
 
@@ -32,9 +32,9 @@ impl Node {
         tokio::spawn(upstream(UdpSocket::bind(("127.0.0.3", port)).await.unwrap(), Arc::clone(&asked)));
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(file.path(), resolv_conf).unwrap();
-        let mut server = NameServer::open(Ipv4Addr::LOCALHOST, &SocketStore::default()).unwrap();
+        let mut server = Sockets::open(Ipv4Addr::LOCALHOST, &SocketStore::default()).unwrap();
         server.upstream = (file.path().to_owned(), port);
-        let (address, (table, tables)) = (server.address(), watch::channel(Arc::default()));
+        let (address, (table, tables)) = (server.address, watch::channel(Arc::default()));
         // No request ends by its time limit, unless the file has one.
         let (dns_attempt, dns_servers_kept) = (Duration::from_secs(3600), Duration::ZERO);
         let timings = Timings { dns_attempt, dns_servers_kept, dns_idle: dns_attempt, ..Timings::default() };
@@ -177,10 +177,10 @@ fn only_clients_of_the_same_machine_are_answered() {
 #[tokio::test]
 async fn request_waits_for_the_next_name_server_at_the_same_port() {
     let store = SocketStore::default();
-    let address = NameServer::open(Ipv4Addr::LOCALHOST, &store).unwrap().address();
+    let address = Sockets::open(Ipv4Addr::LOCALHOST, &store).unwrap().address;
     let client = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
     client.send_to(&request("db.mill.", RecordType::A).to_vec().unwrap(), address).await.unwrap();
-    let next = NameServer::open(Ipv4Addr::LOCALHOST, &store).unwrap();
+    let next = Sockets::open(Ipv4Addr::LOCALHOST, &store).unwrap();
     tokio::spawn(next.serve(watch::channel(Arc::default()).1, Arc::default()));
     assert_eq!(client.recv_from(&mut [0; 512]).await.unwrap().1, SocketAddr::V4(address));
 }
@@ -190,6 +190,6 @@ async fn port_that_is_taken_for_either_protocol_is_no_obstacle() {
     let (for_udp, for_tcp) = (Ipv4Addr::new(127, 0, 0, 4), Ipv4Addr::new(127, 0, 0, 5));
     let _taken = (UdpSocket::bind((for_udp, PORT)).await, TcpListener::bind((for_tcp, PORT)).await);
     for address in [for_udp, for_tcp] {
-        assert_ne!(NameServer::open(address, &SocketStore::default()).unwrap().address().port(), PORT);
+        assert_ne!(Sockets::open(address, &SocketStore::default()).unwrap().address.port(), PORT);
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! - owns: the name server's sockets
 //! - messages from: the tables, its own task and timer
-//! - fails when: the tables' publisher is gone, or the name server panics
+//! - fails when: the name server panics
 //! - restarted by: the plane's root, without limit
 
 use std::convert::Infallible;
@@ -11,7 +11,6 @@ use std::net::{Ipv4Addr, SocketAddrV4};
 use std::sync::Arc;
 
 use mill_drivers::dns;
-use mill_drivers::handover::SocketStore;
 use mill_model::dns::DnsTable;
 use serde_json::{Value, json};
 use strum::IntoStaticStr;
@@ -23,9 +22,9 @@ use crate::plane::Tables;
 
 #[derive(Debug, IntoStaticStr)]
 #[strum(serialize_all = "snake_case")]
-pub enum Msg {
-    /// The tables have changed, or their publisher is gone.
-    Changed(Result<bool, TaskPanicked>),
+pub(super) enum Msg {
+    /// The tables have changed.
+    Changed,
     /// The name server has ended. It does so only with an error.
     Ended(Result<io::Result<Infallible>, TaskPanicked>),
     /// It is time for another attempt.
@@ -33,20 +32,19 @@ pub enum Msg {
 }
 
 #[derive(Clone)]
-pub struct Args {
+pub(super) struct Args {
     pub(crate) tables: watch::Receiver<Arc<Tables>>,
     /// Address on which the name server listens. `None` if it doesn't.
     pub address: watch::Sender<Option<SocketAddrV4>>,
-    pub sockets: SocketStore,
+    pub server: Arc<dyn dns::NameServer>,
 }
 
-pub struct NameServer {
+pub(super) struct NameServer {
     args: Args,
     /// The table that is served.
     table: Option<watch::Sender<Arc<DnsTable>>>,
     serving: Option<TaskHandle>,
     again: Option<TimerHandle>,
-    watching: TaskHandle,
 }
 
 impl kit::Actor for NameServer {
@@ -55,19 +53,15 @@ impl kit::Actor for NameServer {
 
     async fn start(ctx: &ActorContext<Self>, args: Args) -> Result<Self, Crash> {
         args.address.send_replace(None);
-        let watching = watch(ctx, &args.tables);
-        let mut state = Self { args, table: None, serving: None, again: None, watching };
+        ctx.watch(args.tables.clone(), || Msg::Changed);
+        let mut state = Self { args, table: None, serving: None, again: None };
         state.follow(ctx);
         Ok(state)
     }
 
     async fn handle(&mut self, ctx: &ActorContext<Self>, msg: Msg) -> Result<(), Crash> {
         match msg {
-            Msg::Changed(Ok(true)) => {
-                self.watching = watch(ctx, &self.args.tables);
-                self.follow(ctx);
-            }
-            Msg::Changed(_) => return Err(Crash::because("the publisher of tables is gone")),
+            Msg::Changed => self.follow(ctx),
             Msg::Ended(ended) => {
                 let Err(error) = ended?;
                 self.try_again(ctx, &error);
@@ -102,16 +96,15 @@ impl NameServer {
     }
 
     fn serve(&mut self, ctx: &ActorContext<Self>, listen: Ipv4Addr, table: Arc<DnsTable>) {
-        let server = match dns::NameServer::open(listen, &self.args.sockets) {
-            Ok(server) => server,
+        let (publish, tables) = watch::channel(table);
+        let (address, answering) = match self.args.server.open(listen, tables) {
+            Ok(opened) => opened,
             Err(error) => return self.try_again(ctx, &error),
         };
-        info!(address = %server.address(), "the name server listens");
-        self.args.address.send_replace(Some(server.address()));
-        let (publish, tables) = watch::channel(table);
+        info!(%address, "the name server listens");
+        self.args.address.send_replace(Some(address));
         self.table = Some(publish);
-        let serve = server.serve(tables, Arc::clone(ctx.timings()));
-        self.serving = Some(ctx.spawn_task("serve", serve, Msg::Ended));
+        self.serving = Some(ctx.spawn_task("serve", answering, Msg::Ended));
     }
 
     fn try_again(&mut self, ctx: &ActorContext<Self>, error: &io::Error) {
@@ -122,12 +115,7 @@ impl NameServer {
 
     fn close(&mut self) {
         (self.serving, self.table) = (None, None);
-        dns::NameServer::close(&self.args.sockets);
+        self.args.server.close();
         self.args.address.send_replace(None);
     }
-}
-
-fn watch(ctx: &ActorContext<NameServer>, tables: &watch::Receiver<Arc<Tables>>) -> TaskHandle {
-    let mut tables = tables.clone();
-    ctx.spawn_task("watch tables", async move { tables.changed().await.is_ok() }, Msg::Changed)
 }

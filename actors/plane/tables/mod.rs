@@ -22,13 +22,13 @@ use crate::plane::{Tables, UnreadableTables};
 
 #[derive(Debug, IntoStaticStr)]
 #[strum(serialize_all = "snake_case")]
-pub enum Msg {
+pub(super) enum Msg {
     /// The daemon has new tables; told their revision when they are on disk and published.
     Set { tables: v1::Tables, reply: Reply<Result<u64, SetError>> },
 }
 
 #[derive(Debug, Error)]
-pub enum SetError {
+pub(super) enum SetError {
     /// Older than what is there: they were overtaken on their way. Those stay.
     #[error("tables of revision {offered} are older than those installed, {installed}")]
     Stale { offered: u64, installed: u64 },
@@ -47,12 +47,12 @@ pub enum SetError {
 }
 
 #[derive(Clone)]
-pub struct Args {
+pub(super) struct Args {
     pub kept: AtomicFile,
     pub(crate) published: watch::Sender<Arc<Tables>>,
 }
 
-pub struct Keeper {
+pub(super) struct Keeper {
     args: Args,
 }
 

@@ -122,8 +122,10 @@ impl Workers {
     pub(super) fn start(shared: &SharedState) -> Result<Self, IngressError> {
         let SharedState { site, counts, places, timings, rates, compressions, access_log } = shared;
         let failed = |source| IngressError::Thread { source };
-        let tls = certificates::tls(site)
-            .map_err(|source| IngressError::Certificate { host: "other hosts".to_owned(), source })?;
+        let tls = certificates::tls(site).map_err(|source| IngressError::Certificate {
+            host: "other hosts".to_owned(),
+            source: source.into(),
+        })?;
         let tls = TlsAcceptor::from(Arc::new(tls));
         // Pingora's own timer wakes up a hundred times a second, also on an idle node. It leaves longer times to tokio.
         set_fast_timeout_to_tokio_threshold(Some(Duration::ZERO));

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use http::header::CONTENT_LENGTH;
+use mill_drivers::clock::{Clock as _, SystemClock};
 use mill_model::ingress::IngressPath;
 use mill_model::route::admits;
 use pingora_http::RequestHeader;
@@ -15,7 +16,6 @@ use super::visit::Visit;
 use super::visitor::Visitor;
 use super::workers::Worker;
 use super::{Scheme, headers, rules};
-use crate::clock::{Clock as _, SystemClock};
 
 /// Path at which ACME servers look for the answer to a challenge (RFC 8555 §8.3).
 const CHALLENGE: &str = "/.well-known/acme-challenge/";

@@ -6,16 +6,15 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use http::HeaderMap;
 use http::header::AUTHORIZATION;
+use mill_drivers::seal::{Seal, SealError};
 use mill_model::basic_auth::{self, UsersError};
 use mill_model::ingress::SealedSecret;
 use sha2::{Digest as _, Sha256};
 use thiserror::Error;
 
-use crate::seal::{Seal, SealError};
-
 /// Reason why the users of a route aren't known.
 #[derive(Debug, Error)]
-pub enum UserListError {
+pub(super) enum UserListError {
     #[error("their secret can't be decrypted")]
     Sealed(#[from] SealError),
     #[error("their secret is no list of users")]

@@ -24,25 +24,40 @@ use hickory_server::net::runtime::iocompat::AsyncIoTokioAsStd;
 use hickory_server::net::tcp::TcpStream as MessageStream;
 use hickory_server::net::xfer::Protocol;
 use hickory_server::server::{Request, ResponseHandle, TimeoutStream};
+use mill_drivers::dns::{Answering, NameServer, PORT, Tables};
+use mill_drivers::handover::{SocketName, SocketStore};
+use mill_drivers::host::resolvers;
 use mill_model::Timings;
-use mill_model::dns::DnsTable;
 use mill_model::limits::DNS_CONNECTIONS_MAX;
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
-use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use crate::handover::{SocketName, SocketStore};
-use crate::host::resolvers;
 use forward::Forwarder;
 use handler::Handler;
 use places::Places;
 
-/// The port that it takes if it can. Containers ask port 53 of another address, which the kernel replaces.
-pub const PORT: u16 = 4403;
+/// The name server of this node.
+#[derive(Debug)]
+pub struct DnsServer {
+    /// Keeps the sockets beyond the end of this process.
+    pub store: SocketStore,
+    pub timings: Arc<Timings>,
+}
+
+impl NameServer for DnsServer {
+    fn open(&self, address: Ipv4Addr, tables: Tables) -> io::Result<(SocketAddrV4, Answering)> {
+        let sockets = Sockets::open(address, &self.store)?;
+        Ok((sockets.address, Box::pin(sockets.serve(tables, Arc::clone(&self.timings)))))
+    }
+
+    fn close(&self) {
+        Sockets::close(&self.store);
+    }
+}
 
 /// The name server's sockets.
 #[derive(Debug)]
-pub struct NameServer {
+struct Sockets {
     udp: UdpSocket,
     tcp: TcpListener,
     address: SocketAddrV4,
@@ -50,16 +65,10 @@ pub struct NameServer {
     upstream: (PathBuf, u16),
 }
 
-/// The table to answer by, as it changes.
-pub type Tables = watch::Receiver<Arc<DnsTable>>;
-
-impl NameServer {
+impl Sockets {
     /// Opens its sockets at an address of the node, both with the same port. Sockets that an earlier process left there are taken
     /// over, with the requests that wait in them.
-    ///
-    /// # Errors
-    /// The node doesn't have the address.
-    pub fn open(address: Ipv4Addr, store: &SocketStore) -> io::Result<Self> {
+    fn open(address: Ipv4Addr, store: &SocketStore) -> io::Result<Self> {
         match Self::open_at(address, PORT, store) {
             // The kernel chooses one that is free for TCP, and few programs speak UDP.
             Err(error) if error.kind() == io::ErrorKind::AddrInUse => Self::open_at(address, 0, store),
@@ -79,20 +88,13 @@ impl NameServer {
     }
 
     /// Closes its sockets for later processes, too.
-    pub fn close(store: &SocketStore) {
+    fn close(store: &SocketStore) {
         store.close(SocketName::DnsTcp);
         store.close(SocketName::DnsUdp);
     }
 
-    pub const fn address(&self) -> SocketAddrV4 {
-        self.address
-    }
-
     /// Answers until a socket fails.
-    ///
-    /// # Errors
-    /// The socket's.
-    pub async fn serve(self, tables: Tables, timings: Arc<Timings>) -> io::Result<Infallible> {
+    async fn serve(self, tables: Tables, timings: Arc<Timings>) -> io::Result<Infallible> {
         let (file, port) = self.upstream;
         let forwarder = Forwarder::new(file, port, Arc::clone(&timings));
         let handler = Handler::new((*self.address.ip()).into(), tables, forwarder);

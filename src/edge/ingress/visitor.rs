@@ -8,6 +8,7 @@ use std::sync::{Arc, LazyLock};
 use std::task::{Context, Poll, ready};
 
 use http::StatusCode;
+use mill_drivers::net::Stall;
 use mill_model::Timings;
 use mill_model::limits::INGRESS_HEAD_BYTES_MAX;
 use pingora_core::protocols::raw_connect::ProxyDigest;
@@ -24,7 +25,6 @@ use tokio::time::{Instant, Sleep, sleep};
 use super::Scheme;
 use super::origin::Origin;
 use super::places::{Place, Use};
-use crate::net::Stall;
 
 /// First bytes of HTTP/2 on a connection without TLS (RFC 9113 §3.4).
 const HTTP2_PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";

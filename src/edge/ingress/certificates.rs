@@ -4,6 +4,8 @@ use std::fmt;
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
+use mill_drivers::ingress::label;
+use mill_drivers::seal::{Seal, SealError};
 use mill_model::ingress::SealedCertificate;
 use rcgen::{CertificateParams, KeyPair};
 use rustls::pki_types::pem::PemObject as _;
@@ -14,11 +16,10 @@ use rustls::{ServerConfig, crypto};
 use thiserror::Error;
 
 use super::site::Site;
-use crate::seal::{Seal, SealError};
 
 /// Reason why a certificate can't be used.
 #[derive(Debug, Error)]
-pub enum CertificateError {
+pub(super) enum CertificateError {
     #[error("its private key can't be decrypted")]
     Sealed(#[from] SealError),
     #[error("it isn't PEM")]
@@ -27,11 +28,6 @@ pub enum CertificateError {
     Key(#[from] rustls::Error),
     #[error("a self-signed certificate can't be made")]
     SelfSigned(#[from] rcgen::Error),
-}
-
-/// The label by which a certificate's private key is encrypted for the cluster.
-pub fn label(host: &str) -> String {
-    format!("certificate {host}")
 }
 
 /// Decrypts a certificate's private key.

@@ -2,7 +2,7 @@
 //!
 //! - owns: the captures; publishes how far it is with the tables and which streams are drained
 //! - messages from: the tables (a watch: what it missed while it was down it sees when it starts), its children
-//! - fails when: the tables' publisher is gone
+//! - fails when: a child can't be started
 //! - restarted by: the plane's root
 
 mod stream;
@@ -17,23 +17,21 @@ use strum::IntoStaticStr;
 use tokio::sync::watch;
 use tracing::debug;
 
-use crate::kit::{self, ActorContext, Address, Crash, Restart, TaskHandle};
+use crate::kit::{self, ActorContext, Address, Crash, Restart};
 use crate::plane::{LogStream, Tables};
 use stream::Reader;
 
 #[derive(Debug, IntoStaticStr)]
 #[strum(serialize_all = "snake_case")]
-pub enum Msg {
+pub(super) enum Msg {
     /// There are other tables than before.
     Tables,
-    /// The publisher of tables is gone.
-    Orphaned,
     /// A stream whose container is gone has nothing more to read.
     Drained(StreamName),
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Progress {
+pub(super) struct Progress {
     /// The revision whose streams are those it captures.
     pub revision: u64,
     /// Streams of it that have ended and have nothing more to read.
@@ -41,7 +39,7 @@ pub struct Progress {
 }
 
 #[derive(Clone)]
-pub struct Args<L> {
+pub(super) struct Args<L> {
     pub logs: L,
     pub(crate) tables: watch::Receiver<Arc<Tables>>,
     pub progress: watch::Sender<Progress>,
@@ -53,10 +51,9 @@ struct CapturedStream {
     ended: Arc<AtomicBool>,
 }
 
-pub struct Readers<L> {
+pub(super) struct Readers<L> {
     args: Args<L>,
     captured: BTreeMap<StreamName, CapturedStream>,
-    _watching: Option<TaskHandle>,
 }
 
 impl<L: Logs> Readers<L> {
@@ -102,7 +99,6 @@ impl<L: Logs> Readers<L> {
             progress.revision = tables.revision;
             progress.drained.retain(|name| wanted.contains_key(name) && !gone.contains(name));
         });
-        self.watch(ctx);
         Ok(())
     }
 
@@ -118,15 +114,6 @@ impl<L: Logs> Readers<L> {
         // One stream's trouble is its own.
         let reader = ctx.spawn_child::<Reader<L>>(stream.name.to_string(), args, Restart::Forever)?;
         Ok(CapturedStream { reader, ended })
-    }
-
-    fn watch(&mut self, ctx: &ActorContext<Self>) {
-        let mut tables = self.args.tables.clone();
-        let changed = async move { tables.changed().await.is_ok() };
-        self._watching = Some(ctx.spawn_task("watch tables", changed, |changed| match changed {
-            Ok(true) => Msg::Tables,
-            Ok(false) | Err(_) => Msg::Orphaned,
-        }));
     }
 
     fn drained(&self, name: StreamName) {
@@ -146,7 +133,8 @@ impl<L: Logs> kit::Actor for Readers<L> {
     async fn start(ctx: &ActorContext<Self>, args: Args<L>) -> Result<Self, Crash> {
         // What an earlier life drained is drained again: its streams are captured anew.
         args.progress.send_modify(|progress| progress.drained.clear());
-        let mut state = Self { args, captured: BTreeMap::new(), _watching: None };
+        ctx.watch(args.tables.clone(), || Msg::Tables);
+        let mut state = Self { args, captured: BTreeMap::new() };
         state.converge(ctx)?;
         Ok(state)
     }
@@ -154,7 +142,6 @@ impl<L: Logs> kit::Actor for Readers<L> {
     async fn handle(&mut self, ctx: &ActorContext<Self>, msg: Msg) -> Result<(), Crash> {
         match msg {
             Msg::Tables => self.converge(ctx)?,
-            Msg::Orphaned => return Err(Crash::because("the publisher of tables is gone")),
             Msg::Drained(name) => self.drained(name),
         }
         Ok(())
