@@ -160,8 +160,6 @@ pub(super) fn launch(
     };
     let argv = |templates: &Option<Vec<_>>| templates.as_deref().map(|argv| facts.fill_all(argv)).transpose();
     Ok(LaunchWithSecrets(Launch {
-        name: name.clone(),
-        image: spec.image.clone(),
         entrypoint: argv(&spec.entrypoint)?,
         command: argv(&spec.command)?,
         env: facts.env(&spec.env, ports, told)?,
@@ -169,22 +167,16 @@ pub(super) fn launch(
         files: spec.secrets.iter().map(file).collect::<Result<_, _>>()?,
         resources: spec.resources,
         layer: outside.layer,
-        user: spec.user.clone(),
-        workdir: spec.workdir.clone(),
-        read_only_root: spec.read_only_root,
-        new_privileges: spec.new_privileges,
-        cap_add: spec.cap_add.clone(),
-        cap_drop: spec.cap_drop.clone(),
-        devices: spec.devices.clone(),
+        options: spec.options.clone(),
         mounts: outside.mounts,
         stop_signal: spec.stop.signal.clone(),
         labels: labels(assignment),
         stdout: outside.pipes.stdout,
         stderr: outside.pipes.stderr,
-        hostname: assignment.alloc.to_string(),
         address: outside.address,
         resolver: outside.resolver,
         mapping: outside.mapping,
+        ..Launch::new(name.clone(), spec.image.clone())
     }))
 }
 

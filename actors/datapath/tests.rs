@@ -17,31 +17,11 @@ fn name(text: &str) -> ContainerName {
 
 fn launch(container: &str, mapping: Option<Mapping>) -> Launch {
     Launch {
-        name: name(container),
-        image: format!("r.example/web@sha256:{}", "a".repeat(64)).parse().unwrap(),
-        entrypoint: None,
-        command: None,
-        env: vec![],
-        confidential: false,
-        files: vec![],
         resources: Resources { cpu: Millicores(100), memory: Bytes(1 << 20) },
-        layer: None,
-        user: None,
-        workdir: None,
-        read_only_root: false,
-        new_privileges: false,
-        cap_add: vec![],
-        cap_drop: vec![],
-        devices: vec![],
-        mounts: vec![],
-        stop_signal: None,
-        labels: [].into(),
         stdout: "/out".into(),
         stderr: "/err".into(),
-        hostname: "web".to_owned(),
-        address: [127, 0, 0, 1].into(),
-        resolver: None,
         mapping,
+        ..Launch::new(name(container), format!("r.example/web@sha256:{}", "a".repeat(64)).parse().unwrap())
     }
 }
 

@@ -1,4 +1,3 @@
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use mill_drivers::containers::{Launch, Script};
@@ -15,31 +14,8 @@ fn name(text: &str) -> ContainerName {
 async fn start(fakes: &Fakes, container: &str, cpu_millis: u32) {
     fakes.containers.script("web", Script { cpu_millis, ..Script::default() });
     let launch = Launch {
-        name: name(container),
-        image: "r.example/web:v1".parse().unwrap(),
-        entrypoint: None,
-        command: None,
-        env: vec![],
-        confidential: false,
-        files: vec![],
         resources: Resources { cpu: Millicores(1000), memory: Bytes(64 << 20) },
-        layer: None,
-        user: None,
-        workdir: None,
-        read_only_root: false,
-        new_privileges: false,
-        cap_add: vec![],
-        cap_drop: vec![],
-        devices: vec![],
-        mounts: vec![],
-        stop_signal: None,
-        labels: BTreeMap::new(),
-        stdout: "".into(),
-        stderr: "".into(),
-        hostname: "web".to_owned(),
-        address: [127, 0, 0, 1].into(),
-        resolver: None,
-        mapping: None,
+        ..Launch::new(name(container), "r.example/web:v1".parse().unwrap())
     };
     fakes.containers.start(&launch).await.unwrap();
 }

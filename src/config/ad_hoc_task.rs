@@ -50,7 +50,7 @@ impl AdHocTask<'_> {
     #[must_use]
     pub fn over(&self, base: TaskSpec, parsed: &ValidConfig) -> TaskSpec {
         let Some(asked) = parsed.spec.tasks.first().cloned() else { return base };
-        let rights = parsed.spec.services.first().map(|service| &service.container);
+        let rights = parsed.spec.services.first().map(|service| &service.container.options);
         let mut task = base;
         let (container, wanted) = (&mut task.container, asked.container);
         container.image = wanted.image;
@@ -69,11 +69,11 @@ impl AdHocTask<'_> {
             task.timeout = asked.timeout;
         }
         if let Some(rights) = rights {
-            container.user = rights.user.clone().or(container.user.take());
-            container.workdir = rights.workdir.clone().or(container.workdir.take());
+            container.options.user = rights.user.clone().or(container.options.user.take());
+            container.options.workdir = rights.workdir.clone().or(container.options.workdir.take());
             for name in &rights.cap_add {
-                if !container.cap_add.contains(name) {
-                    container.cap_add.push(name.clone());
+                if !container.options.cap_add.contains(name) {
+                    container.options.cap_add.push(name.clone());
                 }
             }
         }
@@ -196,7 +196,7 @@ mod tests {
         };
         let task = inline.over(base.clone(), &inline.parse().unwrap());
         let container = &task.container;
-        assert_eq!(container.cap_add, ["NET_RAW", "SYS_TIME"]);
+        assert_eq!(container.options.cap_add, ["NET_RAW", "SYS_TIME"]);
         assert_eq!(container.image, "web:2".parse().unwrap());
         assert_eq!(container.command.as_ref().unwrap().len(), 2);
         assert_eq!(container.env.iter().map(|v| v.name.as_str()).collect::<Vec<_>>(), ["A", "B", "C"]);
@@ -205,7 +205,7 @@ mod tests {
         assert_eq!(container.resources.memory.0, 128 << 20);
         assert_eq!(task.timeout, Duration::from_secs(90));
         assert_eq!(
-            (container.user.as_deref(), container.workdir.as_deref()),
+            (container.options.user.as_deref(), container.options.workdir.as_deref()),
             (Some("1000:1000"), Some("/srv"))
         );
         let bare = self::asked();

@@ -11,10 +11,11 @@ use mill_model::names::{PortName, ProjectName, VolumeName, WorkloadName};
 use mill_model::ports::Protocol;
 use mill_model::resources::{Bytes, Millicores};
 use mill_model::route::{self, PublishedPort};
-use mill_model::spec::{Place, Stop, UpdateOrder};
+use mill_model::spec::{ContainerOptions, Place, Stop, UpdateOrder};
 use mill_model::status_codes::StatusCodes;
 use mill_model::template::{Part, Template};
 
+use crate::options::Lists;
 use crate::raw_diagnostic::ErrorGuaranteed;
 use crate::span::{Span, Spanned};
 
@@ -75,13 +76,8 @@ pub(crate) struct Container {
     pub(crate) volumes: Vec<Volume>,
     pub(crate) secrets: Vec<SecretFile>,
     pub(crate) stop: Stop,
-    pub(crate) user: Option<String>,
-    pub(crate) workdir: Option<String>,
-    pub(crate) read_only_root: bool,
-    pub(crate) new_privileges: bool,
-    pub(crate) cap_add: Vec<Spanned<String>>,
-    pub(crate) cap_drop: Vec<Spanned<String>>,
-    pub(crate) devices: Vec<Spanned<String>>,
+    pub(crate) options: ContainerOptions,
+    pub(crate) lists: Lists,
 }
 
 /// A program and its arguments.

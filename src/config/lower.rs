@@ -66,13 +66,7 @@ fn container(container: &Container) -> Result<ContainerSpec, ErrorGuaranteed> {
         volumes: container.volumes.iter().map(volume).collect::<Result<_, _>>()?,
         secrets: container.secrets.iter().map(secret).collect(),
         stop: container.stop.clone(),
-        user: container.user.clone(),
-        workdir: container.workdir.clone(),
-        read_only_root: container.read_only_root,
-        new_privileges: container.new_privileges,
-        cap_add: values(&container.cap_add),
-        cap_drop: values(&container.cap_drop),
-        devices: values(&container.devices),
+        options: container.options.clone(),
         pins: vec![],
     })
 }

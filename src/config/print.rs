@@ -13,9 +13,9 @@ use mill_model::spec::{
 use mill_model::status_codes::StatusCodes;
 use mill_model::template::Template;
 
-use crate::interpolate;
 use crate::kdl::is_plain_word;
 use crate::value::shell;
+use crate::{interpolate, options};
 
 /// Writes a spec as a config file. What is as by default isn't written.
 pub fn print(spec: &ProjectSpec) -> String {
@@ -97,7 +97,7 @@ fn templates(list: &[Template]) -> String {
     list.iter().map(template).collect::<Vec<_>>().join(" ")
 }
 
-fn texts(list: &[String]) -> String {
+pub(crate) fn texts(list: &[String]) -> String {
     list.iter().map(|item| text(item)).collect::<Vec<_>>().join(" ")
 }
 
@@ -167,7 +167,7 @@ impl Page {
             self.line("depends-on", &names.join(" "));
         }
         self.places(&service.place);
-        self.rights(container);
+        options::lines(&container.options).for_each(|(name, value)| self.line(name, &value));
         self.text.push_str("}\n");
     }
 
@@ -327,20 +327,6 @@ impl Page {
                 Place::Spread { label } => format!("spread={}", text(label)),
             };
             self.line("place", &written);
-        }
-    }
-
-    fn rights(&mut self, container: &ContainerSpec) {
-        self.maybe("user", container.user.as_deref().map(text));
-        self.maybe("workdir", container.workdir.as_deref().map(text));
-        self.maybe("read-only-root", container.read_only_root.then(|| "#true".to_owned()));
-        self.maybe("no-new-privileges", container.new_privileges.then(|| "#false".to_owned()));
-        for (name, list) in [
-            ("cap-add", &container.cap_add),
-            ("cap-drop", &container.cap_drop),
-            ("devices", &container.devices),
-        ] {
-            self.maybe(name, (!list.is_empty()).then(|| texts(list)));
         }
     }
 }

@@ -3,6 +3,7 @@
 use std::fmt::Write as _;
 
 use self::reach::{ALLOW, LISTEN, ROUTE};
+use crate::options::OPTIONS;
 use crate::raw_diagnostic::nearest;
 
 mod reach;
@@ -36,21 +37,26 @@ pub enum Availability {
     Reserved,
 }
 
-const fn field(name: &'static str, takes: &'static str, doc: &'static str, example: &'static str) -> Field {
+pub(crate) const fn field(
+    name: &'static str,
+    takes: &'static str,
+    doc: &'static str,
+    example: &'static str,
+) -> Field {
     Field { name, takes, default: "", doc, example, repeats: false, served: Availability::Now, fields: &[] }
 }
 
-const fn reserved(name: &'static str, doc: &'static str, example: &'static str) -> Field {
+pub(crate) const fn reserved(name: &'static str, doc: &'static str, example: &'static str) -> Field {
     let field = field(name, "what a later version says", doc, example);
     Field { served: Availability::Reserved, repeats: true, ..field }
 }
 
 impl Field {
-    const fn default(self, default: &'static str) -> Self {
+    pub(crate) const fn default(self, default: &'static str) -> Self {
         Self { default, ..self }
     }
 
-    const fn repeats(self) -> Self {
+    pub(crate) const fn repeats(self) -> Self {
         Self { repeats: true, ..self }
     }
 
@@ -68,12 +74,12 @@ impl Field {
 }
 
 const REQUIRED: &str = "required";
-const TEXT: &str = "text";
+pub(crate) const TEXT: &str = "text";
 const TEXTS: &str = "texts";
 const COUNT: &str = "a whole number";
 const DURATION: &str = "a duration";
-const SIZE: &str = "a size";
-const FLAG: &str = "`#true` or `#false`";
+pub(crate) const SIZE: &str = "a size";
+pub(crate) const FLAG: &str = "`#true` or `#false`";
 
 /// Fields at the top level of a file.
 pub const FILE: &[Field] = &[
@@ -97,7 +103,19 @@ pub const FILE: &[Field] = &[
     .with(TASK),
 ];
 
-pub const SERVICE: &[Field] = &[
+/// Fields of a service: its own, then the options of its container.
+pub const SERVICE: &[Field] = &{
+    let mut all = [IMAGE; SERVICE_OWN.len() + OPTIONS.len()];
+    let (own, mut rest) = all.split_at_mut(SERVICE_OWN.len());
+    own.copy_from_slice(SERVICE_OWN);
+    let mut options = OPTIONS;
+    while let ([field, fields @ ..], [option, others @ ..]) = (rest, options) {
+        (*field, rest, options) = (option.field, fields, others);
+    }
+    all
+};
+
+const SERVICE_OWN: &[Field] = &[
     IMAGE,
     COMMAND,
     ENTRYPOINT,
@@ -144,24 +162,6 @@ pub const SERVICE: &[Field] = &[
     )
     .repeats(),
     PLACE,
-    field("user", TEXT, "Who runs it: a name or number, with `:` and a group if need be.", "user \"app:app\"")
-        .default("the image's"),
-    field("workdir", "a path", "Where it starts.", "workdir \"/srv\"").default("the image's"),
-    field("read-only-root", FLAG, "Whether its root file system can't be written.", "read-only-root #true")
-        .default("`#false`"),
-    field("no-new-privileges", FLAG, "Whether its programs can't gain privileges by executing others. `sudo` and `su` need `#false`.", "no-new-privileges #false")
-        .default("`#true`"),
-    field("cap-add", "names of capabilities", "Capabilities beyond the defaults (Docker's less NET_RAW). An admin has to deploy them first, or each node allow them: `allow-capabilities`.", "cap-add \"NET_ADMIN\"")
-        .repeats(),
-    field("cap-drop", "names of capabilities", "Capabilities taken away; `ALL` takes all.", "cap-drop \"ALL\"").repeats(),
-    field("devices", "paths", "Devices of the node that it may use. An admin has to deploy them first, or each node allow them: `allow-devices`.", "devices \"/dev/fuse\"").repeats(),
-    reserved("file", "Config files.", "file \"/etc/app.conf\" \"text\""),
-    reserved("mount", "Paths of the node.", "mount \"/srv/data\" path=\"/data\""),
-    reserved("shm-size", "Size of its shared memory.", "shm-size \"64M\""),
-    reserved("ulimits", "Limits of its processes.", "ulimits nofile=65536"),
-    reserved("hostname", "What it takes for its host's name.", "hostname \"web\""),
-    reserved("extra-hosts", "Names beyond DNS.", "extra-hosts { db \"10.0.0.9\" }"),
-    reserved("metadata", "Whether it may ask the cloud's metadata address.", "metadata #true"),
 ];
 
 pub const TASK: &[Field] = &[

@@ -10,8 +10,8 @@ use mill_model::ports::{Port, Protocol};
 use mill_model::resources::{Bytes, Millicores, Resources};
 use mill_model::route::RouteRules;
 use mill_model::spec::{
-    ContainerSpec, EnvVar, HealthCheck, Place, Probe, ProjectSpec, Route, SecretFile, ServiceSpec, Stop,
-    TaskSpec, Update, UpdateOrder, VolumeKind, VolumeMount,
+    ContainerOptions, ContainerSpec, EnvVar, HealthCheck, Place, Probe, ProjectSpec, Route, SecretFile,
+    ServiceSpec, Stop, TaskSpec, Update, UpdateOrder, VolumeKind, VolumeMount,
 };
 use mill_model::status_codes::StatusCodes;
 use mill_model::template::{Part, ServiceField, ServiceRef, Template};
@@ -155,33 +155,18 @@ fn resources() -> impl Strategy<Value = Resources> {
 
 /// Generates the container settings that a task can have.
 fn task_container() -> impl Strategy<Value = ContainerSpec> {
-    let stop = Stop {
-        signal: None,
-        grace: mill_model::spec::defaults::STOP_GRACE,
-        drain: mill_model::spec::defaults::STOP_DRAIN,
-    };
     let disk = option::of((2_u64..1 << 30).prop_map(|mib| Bytes(mib << 20)));
     let limits = (resources(), disk);
     (image(), option::of(argv()), option::of(argv()), env(), limits, volumes(false), secrets()).prop_map(
-        move |(image, entrypoint, command, env, (resources, disk), volumes, secrets)| ContainerSpec {
-            image,
+        |(image, entrypoint, command, env, (resources, disk), volumes, secrets)| ContainerSpec {
             entrypoint,
             command,
             env,
             resources,
             disk,
-            ports: vec![],
             volumes,
             secrets,
-            stop: stop.clone(),
-            user: None,
-            workdir: None,
-            read_only_root: false,
-            new_privileges: false,
-            cap_add: vec![],
-            cap_drop: vec![],
-            devices: vec![],
-            pins: vec![],
+            ..ContainerSpec::new(image)
         },
     )
 }
@@ -202,12 +187,8 @@ fn container() -> impl Strategy<Value = ContainerSpec> {
         devices,
     );
     (task_container(), ports(), volumes(true), stop(), rights).prop_map(
-        |(container, ports, volumes, stop, rights)| {
-            let (user, workdir, (read_only_root, new_privileges), cap_add, cap_drop, devices) = rights;
-            ContainerSpec {
-                ports,
-                volumes,
-                stop,
+        |(mut container, ports, volumes, stop, rights)| {
+            let ContainerOptions {
                 user,
                 workdir,
                 read_only_root,
@@ -215,8 +196,10 @@ fn container() -> impl Strategy<Value = ContainerSpec> {
                 cap_add,
                 cap_drop,
                 devices,
-                ..container
-            }
+                ..
+            } = &mut container.options;
+            (*user, *workdir, (*read_only_root, *new_privileges), *cap_add, *cap_drop, *devices) = rights;
+            ContainerSpec { ports, volumes, stop, ..container }
         },
     )
 }

@@ -120,7 +120,9 @@ impl Command {
             }
             Self::BeginDeploy { deployer_projects: Some(_), .. } => HOST_OWNERS,
             Self::BeginDeploy { target, .. } if target.containers().any(has_volume) => VOLUMES,
-            Self::BeginDeploy { target, .. } if target.containers().any(|spec| spec.new_privileges) => {
+            Self::BeginDeploy { target, .. }
+                if target.containers().any(|spec| spec.options.new_privileges) =>
+            {
                 NEW_PRIVILEGES
             }
             Self::BeginDeploy { target, .. } if target.containers().any(|spec| spec.disk.is_some()) => {

@@ -62,7 +62,7 @@ pub use resources::{Bytes, Millicores, Resources};
 pub use secret::{Pin, Scope, SecretId, SecretName};
 pub use secret_box::SecretBox;
 pub use settings::{ClusterSettings, PlacementPolicy, SettingsChange};
-pub use spec::{ContainerSpec, ProjectSpec, ServiceSpec, TaskSpec};
+pub use spec::{ContainerOptions, ContainerSpec, ProjectSpec, ServiceSpec, TaskSpec};
 pub use status_codes::StatusCodes;
 pub use template::Template;
 pub use time::{ClockJump, Timestamp};

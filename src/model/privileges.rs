@@ -91,8 +91,8 @@ impl Privileges {
     pub fn of(container: &ContainerSpec) -> Self {
         let is_extra = |name: &&String| !DEFAULT_CAPABILITIES.contains(&name.as_str());
         Self {
-            devices: container.devices.iter().cloned().collect(),
-            capabilities: container.cap_add.iter().filter(is_extra).cloned().collect(),
+            devices: container.options.devices.iter().cloned().collect(),
+            capabilities: container.options.cap_add.iter().filter(is_extra).cloned().collect(),
         }
     }
 
@@ -141,8 +141,11 @@ mod tests {
     fn default_capabilities_are_no_privilege_and_the_others_are_named() {
         let texts = |words: &[&str]| words.iter().map(|&word| word.to_owned()).collect::<Vec<_>>();
         let container = ContainerSpec {
-            cap_add: texts(&["CHOWN", "NET_ADMIN", "SYS_ADMIN"]),
-            devices: texts(&["/dev/fuse"]),
+            options: crate::ContainerOptions {
+                cap_add: texts(&["CHOWN", "NET_ADMIN", "SYS_ADMIN"]),
+                devices: texts(&["/dev/fuse"]),
+                ..Default::default()
+            },
             ..ContainerSpec::new("r.test/app:v1".parse().unwrap())
         };
         let asked = Privileges::of(&container);

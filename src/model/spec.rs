@@ -24,7 +24,7 @@ use crate::time::human;
 /// A project: everything that one file describes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ProjectSpec {
-    /// Name within its project.
+    /// Name of the project.
     pub name: ProjectName,
     /// Its services. Names are unique among services and tasks together.
     pub services: Vec<ServiceSpec>,
@@ -78,7 +78,7 @@ pub struct TaskSpec {
     pub place: Vec<Place>,
 }
 
-/// Snapshot and config from which a container is created.
+/// Image and settings from which a container is created.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ContainerSpec {
     /// Its image; pinned to a digest by the deploy.
@@ -102,6 +102,16 @@ pub struct ContainerSpec {
     pub secrets: Vec<SecretFile>,
     /// Settings for stopping the container.
     pub stop: Stop,
+    #[serde(flatten)]
+    pub options: ContainerOptions,
+    /// The versions of the secrets that it names, in the secrets' order; none until a deploy pins them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub pins: Vec<Pin>,
+}
+
+/// Settings of a container that reach its runtime unchanged. `src/config/options.rs` has a row for each.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct ContainerOptions {
     /// `user`, `user:group`, by name or number; `None`: the image's.
     pub user: Option<String>,
     /// Absolute path; `None`: the image's.
@@ -117,9 +127,6 @@ pub struct ContainerSpec {
     pub cap_drop: Vec<String>,
     /// Paths of the node's devices that it may use.
     pub devices: Vec<String>,
-    /// The versions of the secrets that it names, in the secrets' order; none until a deploy pins them.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub pins: Vec<Pin>,
 }
 
 /// An environment variable.
@@ -225,7 +232,7 @@ pub enum VolumeKind {
 pub struct SecretFile {
     /// The secret's name.
     pub name: String,
-    /// Absolute path of the volume in the container.
+    /// Absolute path of the file in the container.
     pub path: String,
     /// Owner of the file: `user` or `user:group`, by name or number. `None` for the user that the program runs as.
     pub owner: Option<String>,
@@ -394,13 +401,7 @@ impl ContainerSpec {
             volumes: vec![],
             secrets: vec![],
             stop: Stop::default(),
-            user: None,
-            workdir: None,
-            read_only_root: false,
-            new_privileges: false,
-            cap_add: vec![],
-            cap_drop: vec![],
-            devices: vec![],
+            options: ContainerOptions::default(),
             pins: vec![],
         }
     }

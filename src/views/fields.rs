@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use mill_api::plan::FieldChange;
 use mill_config::interpolate::write;
-use mill_config::print_rules;
+use mill_config::{describe_options, print_rules};
 use mill_model::spec::{HealthCheck, Place, Probe, Update, UpdateOrder, VolumeKind};
 use mill_model::{ContainerSpec, ServiceSpec, TaskSpec, Template};
 
@@ -141,13 +141,7 @@ fn container(spec: &ContainerSpec) -> Fields {
     fields.maybe("stop signal", spec.stop.signal.clone());
     fields.set("stop grace", time(spec.stop.grace));
     fields.set("stop drain", time(spec.stop.drain));
-    fields.maybe("user", spec.user.clone());
-    fields.maybe("workdir", spec.workdir.clone());
-    fields.set("read-only-root", spec.read_only_root.to_string());
-    fields.set("no-new-privileges", (!spec.new_privileges).to_string());
-    fields.list("cap-add", spec.cap_add.iter().cloned());
-    fields.list("cap-drop", spec.cap_drop.iter().cloned());
-    fields.list("devices", spec.devices.iter().cloned());
+    describe_options(&spec.options).for_each(|(name, value)| fields.set(name, value));
     fields
 }
 

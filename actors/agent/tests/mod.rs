@@ -73,24 +73,10 @@ fn task() -> Kind {
 fn assignment(kind: Kind) -> Assignment {
     let port = Port { name: None, number: 80.try_into().unwrap(), protocol: Protocol::Tcp };
     let container = ContainerSpec {
-        image: format!("r.example/web:v1@sha256:{}", "a".repeat(64)).parse().unwrap(),
-        entrypoint: None,
-        command: None,
-        env: vec![],
         resources: Resources::default(),
-        disk: None,
         ports: vec![port],
-        volumes: vec![],
-        secrets: vec![],
         stop: Stop { signal: None, grace: secs(10), drain: secs(7) },
-        user: None,
-        workdir: None,
-        read_only_root: false,
-        new_privileges: false,
-        cap_add: vec![],
-        cap_drop: vec![],
-        devices: vec![],
-        pins: vec![],
+        ..ContainerSpec::new(format!("r.example/web:v1@sha256:{}", "a".repeat(64)).parse().unwrap())
     };
     Assignment {
         alloc: id(WEB),

@@ -1,6 +1,5 @@
 //! Programs run in containers, over the real WebSocket.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use mill_api::client::{Exec, ExecEvent};
@@ -30,31 +29,8 @@ async fn shop(replicas: u32, script: Script) -> (TestApi, Vec<AllocId>) {
 
 pub(super) fn launch(name: &str) -> Launch {
     Launch {
-        name: name.parse().unwrap(),
-        image: "web:v1".parse().unwrap(),
-        entrypoint: None,
-        command: None,
-        env: vec![],
-        confidential: false,
-        files: vec![],
         resources: Resources { cpu: Millicores(1000), memory: Bytes(64 << 20) },
-        layer: None,
-        user: None,
-        workdir: None,
-        read_only_root: false,
-        new_privileges: false,
-        cap_add: vec![],
-        cap_drop: vec![],
-        devices: vec![],
-        mounts: vec![],
-        stop_signal: None,
-        labels: BTreeMap::new(),
-        stdout: "".into(),
-        stderr: "".into(),
-        hostname: "web".to_owned(),
-        address: [127, 0, 0, 1].into(),
-        resolver: None,
-        mapping: None,
+        ..Launch::new(name.parse().unwrap(), "web:v1".parse().unwrap())
     }
 }
 

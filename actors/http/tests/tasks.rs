@@ -86,7 +86,7 @@ async fn what_is_given_takes_the_place_of_what_was_deployed() {
     let spec = cluster.runnables[&cluster.spawns[&task.id].hash].container().clone();
     assert_eq!(spec.command.unwrap()[1].parts, [Part::AllocId]);
     assert_eq!((spec.env.len(), &spec.env[0].value.parts[..]), (1, &[Part::Secret("key".into())][..]));
-    assert_eq!((spec.resources.cpu.0, spec.user.as_deref()), (200, Some("1000")));
+    assert_eq!((spec.resources.cpu.0, spec.options.user.as_deref()), (200, Some("1000")));
     assert_eq!(spec.pins.iter().map(ToString::to_string).collect::<Vec<_>>().len(), 1);
     let unknown =
         SpawnRequest { env: [("A".to_owned(), "${secret(nope)}".to_owned())].into(), ..of_task("migrate") };

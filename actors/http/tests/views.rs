@@ -42,7 +42,7 @@ fn what_differs_is_named_as_the_config_names_it() {
     to.container.image = "web:v2".parse().unwrap();
     to.container.env.push(EnvVar { name: "A".into(), value: Template::text("1") });
     to.container.command = Some(vec![Template::text("a b"), Template::text("c")]);
-    to.container.user = Some("app".into());
+    to.container.options.user = Some("app".into());
     to.replicas = 3;
     to.update.order = UpdateOrder::StopFirst;
     let said = |from: &ServiceSpec, to: &ServiceSpec| -> Vec<String> {

@@ -13,7 +13,7 @@ use mill_control::prefetch::{PrefetchPlan, PrefetchState, PrefetchStatus, Prefet
 use mill_fsm::{Alloc, Cluster, Command, CommandOutput, DeployKind, Entry, Rejected};
 use mill_model::node::NodeFacts;
 use mill_model::ports::{MappedPort, Port, Protocol};
-use mill_model::spec::{Stop, Update, UpdateOrder, defaults};
+use mill_model::spec::{Update, UpdateOrder, defaults};
 use mill_model::{
     AllocId, Bytes, ContainerSpec, DeployId, Ended, Failure, ImageRef, Incarnation, Leadership, Millicores,
     Networks, NodeId, Phase, ProjectSpec, Resources, Roles, ServiceSpec, TaskSpec, Timestamp, Timings,
@@ -47,24 +47,8 @@ pub(in crate::http) fn token() -> Token {
 
 pub(in crate::http) fn container(image: &str) -> ContainerSpec {
     ContainerSpec {
-        image: image.parse().unwrap(),
-        entrypoint: None,
-        command: None,
-        env: vec![],
         resources: Resources { cpu: Millicores(100), memory: Bytes(64 << 20) },
-        disk: None,
-        ports: vec![],
-        volumes: vec![],
-        secrets: vec![],
-        stop: Stop { signal: None, grace: defaults::STOP_GRACE, drain: defaults::STOP_DRAIN },
-        user: None,
-        workdir: None,
-        read_only_root: false,
-        new_privileges: false,
-        cap_add: vec![],
-        cap_drop: vec![],
-        devices: vec![],
-        pins: vec![],
+        ..ContainerSpec::new(image.parse().unwrap())
     }
 }
 

@@ -15,24 +15,10 @@ pub(super) fn assignment(kind: Kind, port: Option<u16>) -> Assignment {
     let port = port.and_then(NonZeroU16::new);
     let ports = port.map(|number| Port { name: None, number, protocol: Protocol::Tcp });
     let container = ContainerSpec {
-        image: "r.example/web:v1".parse().unwrap(),
-        entrypoint: None,
-        command: None,
-        env: vec![],
         resources: Resources::default(),
-        disk: None,
         ports: ports.into_iter().collect(),
-        volumes: vec![],
-        secrets: vec![],
         stop: Stop { signal: None, grace: Duration::from_secs(10), drain: Duration::from_secs(7) },
-        user: None,
-        workdir: None,
-        read_only_root: false,
-        new_privileges: false,
-        cap_add: vec![],
-        cap_drop: vec![],
-        devices: vec![],
-        pins: vec![],
+        ..ContainerSpec::new("r.example/web:v1".parse().unwrap())
     };
     Assignment {
         alloc: "web-7k2f".parse().unwrap(),

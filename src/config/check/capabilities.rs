@@ -8,10 +8,9 @@ use crate::raw_diagnostic::{DiagnosticSink, RawDiagnostic};
 use crate::span::Span;
 
 pub(super) fn check(workload: &Workload, out: &mut DiagnosticSink) {
-    let container = &workload.container;
-    let dropped: BTreeMap<&str, Span> =
-        container.cap_drop.iter().map(|cap| (cap.value.as_str(), cap.span)).collect();
-    for added in &container.cap_add {
+    let list = |name| workload.container.lists.get(name).into_iter().flatten();
+    let dropped: BTreeMap<&str, Span> = list("cap-drop").map(|cap| (cap.value.as_str(), cap.span)).collect();
+    for added in list("cap-add") {
         let Some(dropped) = dropped.get(added.value.as_str()) else { continue };
         let finding = RawDiagnostic::new(
             Code::CapabilityClash,

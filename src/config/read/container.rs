@@ -11,15 +11,15 @@ use mill_model::spec::{Place, Stop, defaults};
 
 use super::fields::{Field, Fields, refuse_annotations};
 use super::named;
-use super::values::{self, Read, flag, missing, plain, single, text, texts, wrong_type};
+use super::values::{self, Read, flag, missing, plain, single, text, wrong_type};
 use crate::check;
 use crate::code::Code;
 use crate::draft::{Argv, Container, Port, SecretFile, TemplateText, Variable, Volume, VolumeKind};
-use crate::interpolate;
 use crate::kdl::{Entry, Node, Value, float, integer};
 use crate::raw_diagnostic::{DiagnosticSink, ErrorGuaranteed, RawDiagnostic, quote};
 use crate::span::Spanned;
-use crate::value::{capability, device, label, mode, name, nfs, path, signal, user, variable};
+use crate::value::{label, mode, name, nfs, path, signal, user, variable};
+use crate::{interpolate, options};
 
 pub(super) fn read(fields: &Fields<'_>, out: &mut DiagnosticSink) -> Container {
     let (mut ports, mut ports_broken) = (vec![], None);
@@ -34,6 +34,7 @@ pub(super) fn read(fields: &Fields<'_>, out: &mut DiagnosticSink) -> Container {
     if entrypoint.is_none() {
         check::command::one_word(command.as_ref(), out);
     }
+    let (options, lists) = options::read(fields, out);
     Container {
         image: fields.required("image", out).and_then(|field| image(field, out)),
         entrypoint,
@@ -48,18 +49,9 @@ pub(super) fn read(fields: &Fields<'_>, out: &mut DiagnosticSink) -> Container {
         ports_broken,
         volumes: fields.all("volume").filter_map(|field| volume(field, &fields.owner, out).ok()).collect(),
         secrets: fields.all("secret").filter_map(|field| secret(field, &fields.owner, out).ok()).collect(),
-        stop: fields.one("stop").map_or_else(default_stop, |field| stop(field, &fields.owner, out)),
-        user: fields.one("user").and_then(|field| user::read(field, out).ok()),
-        workdir: fields.one("workdir").and_then(|field| workdir(field, out)),
-        read_only_root: fields
-            .one("read-only-root")
-            .is_some_and(|field| flag(field, out).is_ok_and(|flag| flag.value)),
-        new_privileges: fields
-            .one("no-new-privileges")
-            .is_some_and(|field| flag(field, out).is_ok_and(|flag| !flag.value)),
-        cap_add: capabilities(fields, "cap-add", out),
-        cap_drop: capabilities(fields, "cap-drop", out),
-        devices: devices(fields, out),
+        stop: fields.one("stop").map_or_else(Stop::default, |field| stop(field, &fields.owner, out)),
+        options,
+        lists,
     }
 }
 
@@ -340,13 +332,9 @@ fn secret(field: &Field<'_>, owner: &str, out: &mut DiagnosticSink) -> Result<Se
     Ok(SecretFile { name: name?, path: path?, owner: owner?, mode })
 }
 
-fn default_stop() -> Stop {
-    Stop { signal: None, grace: defaults::STOP_GRACE, drain: defaults::STOP_DRAIN }
-}
-
 fn stop(field: &Field<'_>, owner: &str, out: &mut DiagnosticSink) -> Stop {
     field.refuse_values(out);
-    let mut stop = default_stop();
+    let mut stop = Stop::default();
     let Some(node) = field.node else { return stop };
     let inner = Fields::of(node, field.known, owner, out);
     stop.signal = inner.one("signal").and_then(|field| signal::read(field, out).ok());
@@ -356,24 +344,6 @@ fn stop(field: &Field<'_>, owner: &str, out: &mut DiagnosticSink) -> Stop {
     stop.grace = grace.map_or(stop.grace, |grace| grace.value);
     stop.drain = drain.map_or(stop.drain, |drain| drain.value);
     stop
-}
-
-fn workdir(field: &Field<'_>, out: &mut DiagnosticSink) -> Option<String> {
-    let text = text(field, out).ok()?;
-    path::read(text, out).ok().map(|path| path.value)
-}
-
-fn capabilities(fields: &Fields<'_>, name: &'static str, out: &mut DiagnosticSink) -> Vec<Spanned<String>> {
-    let written: Vec<Spanned<String>> = fields.all(name).flat_map(|field| texts(field, out)).collect();
-    let read =
-        written.iter().filter_map(|text| capability::read(text, name == "cap-drop", out).ok()).collect();
-    check::lists::without_duplicates(name, read, out)
-}
-
-fn devices(fields: &Fields<'_>, out: &mut DiagnosticSink) -> Vec<Spanned<String>> {
-    let written: Vec<Spanned<String>> = fields.all("devices").flat_map(|field| texts(field, out)).collect();
-    let read = written.into_iter().filter_map(|text| device::read(text, out).ok()).collect();
-    check::lists::without_duplicates("devices", read, out)
 }
 
 /// `place label="zone" is="a"`, `place spread="zone"`

@@ -8,7 +8,7 @@ mod reach;
 mod route;
 mod service;
 mod task;
-mod values;
+pub(crate) mod values;
 
 use mill_model::names::{ProjectName, WorkloadName};
 

@@ -18,24 +18,10 @@ fn id(name: &str) -> AllocId {
 fn assignment(name: &str, hash: u8) -> Arc<Assignment> {
     let port = Port { name: None, number: NonZeroU16::new(80).unwrap(), protocol: Protocol::Tcp };
     let container = ContainerSpec {
-        image: format!("r.example/web@sha256:{}", "a".repeat(64)).parse().unwrap(),
-        entrypoint: None,
-        command: None,
-        env: vec![],
         resources: Resources::default(),
-        disk: None,
         ports: vec![port],
-        volumes: vec![],
-        secrets: vec![],
         stop: Stop { signal: None, grace: Duration::ZERO, drain: Duration::ZERO },
-        user: None,
-        workdir: None,
-        read_only_root: false,
-        new_privileges: false,
-        cap_add: vec![],
-        cap_drop: vec![],
-        devices: vec![],
-        pins: vec![],
+        ..ContainerSpec::new(format!("r.example/web@sha256:{}", "a".repeat(64)).parse().unwrap())
     };
     Arc::new(Assignment {
         alloc: id(name),

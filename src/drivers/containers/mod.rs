@@ -11,7 +11,9 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use mill_model::{AllocId, Bytes, ContainerName, Failure, ImageRef, Millicores, Resources, Timestamp};
+use mill_model::{
+    AllocId, Bytes, ContainerName, ContainerOptions, Failure, ImageRef, Millicores, Resources, Timestamp,
+};
 use zeroize::Zeroize as _;
 
 pub use crate::cgroups::{Oom, OomKills, Usage};
@@ -154,20 +156,7 @@ pub struct Launch {
     /// Directory on a file system of limited size for what the container writes outside of its mounts. `None`: the
     /// runtime's own, on the node's disk.
     pub layer: Option<PathBuf>,
-    /// `user`, `user:group`, by name or number; `None`: the image's.
-    pub user: Option<String>,
-    /// Working directory of the program, created if missing. `None` for the image's.
-    pub workdir: Option<String>,
-    /// True if the container's root file system is read-only.
-    pub read_only_root: bool,
-    /// True if set-user-ID files and those with capabilities have an effect.
-    pub new_privileges: bool,
-    /// Capabilities beyond the defaults, with or without `CAP_`; `ALL`.
-    pub cap_add: Vec<String>,
-    /// Capabilities taken away; `ALL`.
-    pub cap_drop: Vec<String>,
-    /// Paths of the node's devices that it may use.
-    pub devices: Vec<String>,
+    pub options: ContainerOptions,
     /// Directories and files of the node that it sees.
     pub mounts: Vec<Mount>,
     /// Signal that asks the container to stop, such as `SIGQUIT`. `None` for the image's, else SIGTERM.
@@ -197,6 +186,31 @@ impl fmt::Debug for Launch {
 }
 
 impl Launch {
+    /// Returns the launch of an image as it is, with the default resources and without output.
+    pub fn new(name: ContainerName, image: ImageRef) -> Self {
+        Self {
+            hostname: name.alloc.to_string(),
+            name,
+            image,
+            entrypoint: None,
+            command: None,
+            env: vec![],
+            confidential: false,
+            files: vec![],
+            resources: mill_model::spec::defaults::RESOURCES,
+            layer: None,
+            options: ContainerOptions::default(),
+            mounts: vec![],
+            stop_signal: None,
+            labels: BTreeMap::new(),
+            stdout: PathBuf::new(),
+            stderr: PathBuf::new(),
+            address: [127, 0, 0, 1].into(),
+            resolver: None,
+            mapping: None,
+        }
+    }
+
     /// Leaves nothing in memory of what may be secrets.
     pub fn wipe(&mut self) {
         self.env.zeroize();

@@ -6,13 +6,13 @@ mod host;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use host::{Build, Host, LINK, output_of, shell, until};
+use host::{Build, Host, LINK, as_user, output_of, shell, until};
 use mill_drivers::cgroups::Oom;
 use mill_drivers::containers::managed_containerd::{ManagedContainerd, OwnConfig, OwnError};
 use mill_drivers::containers::{
     ContainerError, Containers as _, Launch, Mount, MountOwner, Signal, StartError, TargetError,
 };
-use mill_model::{Bytes, ExecErrorKind, ImageRef, Millicores, Resources, Timings};
+use mill_model::{Bytes, ContainerOptions, ExecErrorKind, ImageRef, Millicores, Resources, Timings};
 
 const PASSWD: &str = "root:x:0:0::/root:/bin/sh\napp:x:1000:1001::/home/app:/bin/sh\n";
 const GROUP: &str = "root:x:0:\nextra:x:2000:app\n";
@@ -53,7 +53,7 @@ async fn a_container_is_what_its_launch_and_its_image_say() {
     let script = "id -u; id -g; id -G; pwd; echo $FROM_IMAGE $PORT $HOME $HOSTNAME; cat /proc/sys/kernel/hostname; tail -n 1 /etc/hosts; \
                   grep -E '^(NoNewPrivs|Seccomp|CapEff|CapBnd):' /proc/self/status; echo $$";
     let launch = Launch {
-        user: Some("app".into()),
+        options: as_user("app"),
         env: vec![("PORT".into(), "20001".into())],
         ..shell("web-2222.1", &image, script)
     };
@@ -82,7 +82,7 @@ async fn the_root_is_read_only_when_asked_and_dangerous_calls_and_files_are_out_
         owner: MountOwner::Unchanged,
     };
     let launch = Launch {
-        read_only_root: true,
+        options: ContainerOptions { read_only_root: true, ..Default::default() },
         mounts: vec![mount("/tmp-vol", false), mount("/ro", true)],
         ..shell("web-2222.1", &image, &format!("{{ {script}; }} 2>/dev/null"))
     };
@@ -111,7 +111,7 @@ async fn names_can_be_changed_from_inside_and_a_volume_belongs_to_the_program() 
     let script = "busybox chmod 700 /scratch && touch /scratch/x; busybox stat -c '%U %a' /scratch /other; \
                   { echo x >> /etc/hosts; } 2>/dev/null";
     let app =
-        Launch { user: Some("app".into()), mounts: launch.mounts, ..shell("web-2222.2", &image, script) };
+        Launch { options: as_user("app"), mounts: launch.mounts, ..shell("web-2222.2", &image, script) };
     let (output, exit) = output_of(&host, app).await;
     assert_eq!(output, "app 700\nroot 755\n");
     assert_ne!(exit.code, 0, "the hosts file is root's");
@@ -252,13 +252,25 @@ async fn what_cannot_start_says_why_and_leaves_nothing() {
         assert_eq!(command(&error), Some((program.to_owned(), reason)), "{error:?}");
         assert!(error.is_permanent());
     }
-    let error = runtime.start(&Launch { user: Some("nobody".into()), ..plain.clone() }).await.unwrap_err();
+    let error = runtime.start(&Launch { options: as_user("nobody"), ..plain.clone() }).await.unwrap_err();
     assert!(matches!(&error, StartError::NoSuchUser { user } if user == "nobody"), "{error:?}");
     let error = runtime.start(&Launch { image: absent, ..plain.clone() }).await.unwrap_err();
     assert!(matches!(error, StartError::NoImage { .. }), "{error:?}");
-    let error = runtime.start(&Launch { devices: texts(&["/dev/nope"]), ..plain.clone() }).await.unwrap_err();
+    let error = runtime
+        .start(&Launch {
+            options: ContainerOptions { devices: texts(&["/dev/nope"]), ..Default::default() },
+            ..plain.clone()
+        })
+        .await
+        .unwrap_err();
     assert!(matches!(error, StartError::NoSuchDevice { .. }), "{error:?}");
-    let error = runtime.start(&Launch { cap_add: texts(&["NOPE"]), ..plain.clone() }).await.unwrap_err();
+    let error = runtime
+        .start(&Launch {
+            options: ContainerOptions { cap_add: texts(&["NOPE"]), ..Default::default() },
+            ..plain.clone()
+        })
+        .await
+        .unwrap_err();
     assert!(matches!(error, StartError::Spec(_)), "{error:?}");
     let missing = Mount {
         source: "/no/such/source".into(),
@@ -299,7 +311,7 @@ async fn programs_are_executed_inside_with_their_output_bounded_and_killed_at_th
     let host = Host::start().await;
     let image = image(&host).await;
     let runtime = host.runtime();
-    let service = Launch { user: Some("app".into()), ..shell("web-2222.1", &image, "sleep 600") };
+    let service = Launch { options: as_user("app"), ..shell("web-2222.1", &image, "sleep 600") };
     runtime.start(&service).await.unwrap();
     let exec = async |script: &str, deadline: Duration| {
         runtime.exec(&service.name, &texts(&["sh", "-c", script]), deadline).await

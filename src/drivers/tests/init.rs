@@ -13,12 +13,12 @@ use std::os::unix::net::{SocketAddr, UnixListener};
 use std::path::Path;
 use std::time::Duration;
 
-use host::{Build, Host, output_of, shell, until};
+use host::{Build, Host, as_user, output_of, shell, until};
 use mill_drivers::containers::{
     Containers as _, ExecControl, ExecRequest, ExecSession, Launch, Mount, MountOwner, PrivateFile, Size,
     keeps_from_abstract_sockets,
 };
-use mill_model::ImageRef;
+use mill_model::{ContainerOptions, ImageRef};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 const PASSWD: &str = "root:x:0:0::/root:/bin/sh\napp:x:1000:1001::/home/app:/bin/sh\n";
@@ -61,9 +61,12 @@ async fn a_container_reaches_its_own_abstract_sockets_and_no_others() {
     let socket = "use Socket; socket($s, AF_UNIX, SOCK_STREAM, 0); $at = pack_sockaddr_un(\"\\0$ARGV[0]\")";
     let listen = format!("{socket}; bind($s, $at) && listen($s, 9) or die $!; sleep 600");
     let service = |number: &str| Launch {
-        user: Some("app".into()),
-        cap_drop: texts(&["ALL"]),
-        read_only_root: true,
+        options: ContainerOptions {
+            user: Some("app".into()),
+            cap_drop: texts(&["ALL"]),
+            read_only_root: true,
+            ..Default::default()
+        },
         mounts: mounts.clone(),
         command: Some(texts(&["/usr/bin/perl", "-e", &listen, &name(number)])),
         ..shell(&format!("web-2222.{number}"), &image, "")
@@ -127,7 +130,15 @@ async fn a_program_is_what_runc_itself_would_have_made_of_it_save_for_added_capa
         ),
     ];
     for (user, cap_add, cap_drop, uid, gid, groups, permitted, bounding) in table {
-        let launch = Launch { user: user.map(str::to_owned), cap_add, cap_drop, ..plain.clone() };
+        let launch = Launch {
+            options: ContainerOptions {
+                user: user.map(str::to_owned),
+                cap_add,
+                cap_drop,
+                ..Default::default()
+            },
+            ..plain.clone()
+        };
         let (output, exit) = output_of(&host, launch).await;
         assert_eq!(exit.code, 0, "{output}");
         let seen = fields(&output);
@@ -163,7 +174,7 @@ async fn the_first_process_is_the_program_and_nothing_of_ours_is_left_to_it() {
     let script = "busybox tr '\\0' ' ' < /proc/1/cmdline; echo; busybox ls -1 /proc/self/fd | busybox wc -l; env | busybox sort; \
                   busybox ls -la /dev/mill/run; cat /dev/mill/run/start; echo x > /dev/mill/init; echo > /dev/stdout";
     let launch =
-        Launch { user: Some("app".into()), ..shell("web-2222.1", &image, &format!("{{ {script}; }} 2>&1")) };
+        Launch { options: as_user("app"), ..shell("web-2222.1", &image, &format!("{{ {script}; }} 2>&1")) };
     let (output, _) = output_of(&host, launch).await;
     assert!(output.starts_with("sh -c"), "{output}");
     // Three streams, and the folder that is read.
@@ -196,7 +207,7 @@ async fn what_a_program_is_given_is_in_no_file_and_on_no_command_line_of_the_run
         mode,
     };
     let launch = Launch {
-        user: Some("app".into()),
+        options: ContainerOptions { user: Some("app".into()), read_only_root: true, ..Default::default() },
         env: vec![("PASSWORD".into(), VALUE.into())],
         confidential: true,
         files: vec![
@@ -204,7 +215,6 @@ async fn what_a_program_is_given_is_in_no_file_and_on_no_command_line_of_the_run
             file("/etc/app/settings", Some("0:2000"), 0o440),
             file("/etc/new/roots", Some("root"), 0o400),
         ],
-        read_only_root: true,
         ..shell("web-2222.1", &image, "sleep 600")
     };
     runtime.start(&launch).await.unwrap();
@@ -285,7 +295,7 @@ async fn an_executed_program_has_its_streams_and_its_own_end() {
     let image = image(&host).await;
     let runtime = host.runtime();
     let service = Launch {
-        user: Some("app".into()),
+        options: as_user("app"),
         env: vec![("A".into(), "1".into())],
         ..shell("web-2222.1", &image, "sleep 600")
     };

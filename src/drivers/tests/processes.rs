@@ -11,7 +11,7 @@ use std::time::Duration;
 use host::{Build, Host, output_of, shell, until};
 use mill_drivers::containers::{Containers as _, ExecRequest, Launch, Mount, MountOwner, Runtime, Size};
 use mill_drivers::volumes::{EphemeralVolumes as _, LoopScratch};
-use mill_model::{Bytes, ImageRef, limits};
+use mill_model::{Bytes, ContainerOptions, ImageRef, limits};
 
 async fn image(host: &Host) -> ImageRef {
     let layers = &[&[("bin/plain", "text", 0o644)][..]][..];
@@ -65,7 +65,10 @@ async fn a_program_that_linux_refuses_says_what_it_lacks() {
         let wanted = format!("`{}` can't be run: {said}", argv[0]);
         assert!(error.to_string().starts_with(&wanted), "{error}");
     }
-    let may = Launch { cap_add: texts(&["NET_RAW"]), ..run(&["/volume/sleep", "600"]) };
+    let may = Launch {
+        options: ContainerOptions { cap_add: texts(&["NET_RAW"]), ..Default::default() },
+        ..run(&["/volume/sleep", "600"])
+    };
     runtime.start(&may).await.unwrap();
     runtime.remove(&may.name).await.unwrap();
     runtime.start(&run(&["sh", "-c", "sleep 600", &largest])).await.unwrap();

@@ -13,7 +13,8 @@ use std::time::Duration;
 use mill_model::names::PortName;
 use mill_model::route::{HeaderRule, NodePort, PublishedPort, RateLimit, Redirect, RouteRules};
 use mill_model::spec::{
-    EnvVar, HealthCheck, Place, Probe, Route, SecretFile, Stop, Update, UpdateOrder, VolumeKind, VolumeMount,
+    ContainerOptions, EnvVar, HealthCheck, Place, Probe, Route, SecretFile, Stop, Update, UpdateOrder,
+    VolumeKind, VolumeMount,
 };
 use mill_model::template::{Part, ServiceField, ServiceRef, Template};
 use mill_model::{
@@ -126,13 +127,15 @@ fn container() -> ContainerSpec {
             drain: Duration::from_secs(5),
         },
         disk: Some(Bytes(10 << 30)),
-        user: Some("web:www-data".to_owned()),
-        workdir: Some("/srv".to_owned()),
-        read_only_root: true,
-        new_privileges: false,
-        cap_add: vec!["NET_ADMIN".to_owned()],
-        cap_drop: vec!["ALL".to_owned()],
-        devices: vec!["/dev/fuse".to_owned()],
+        options: ContainerOptions {
+            user: Some("web:www-data".to_owned()),
+            workdir: Some("/srv".to_owned()),
+            read_only_root: true,
+            new_privileges: false,
+            cap_add: vec!["NET_ADMIN".to_owned()],
+            cap_drop: vec!["ALL".to_owned()],
+            devices: vec!["/dev/fuse".to_owned()],
+        },
         pins: vec![],
     }
 }

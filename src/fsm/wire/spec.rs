@@ -2,8 +2,8 @@
 
 use mill_model::ports::{Port, Protocol};
 use mill_model::spec::{
-    ContainerSpec, EnvVar, HealthCheck, Place, Probe, SecretFile, Stop, Update, UpdateOrder, VolumeKind,
-    VolumeMount,
+    ContainerOptions, ContainerSpec, EnvVar, HealthCheck, Place, Probe, SecretFile, Stop, Update,
+    UpdateOrder, VolumeKind, VolumeMount,
 };
 use mill_model::template::{Part, ServiceField, ServiceRef};
 use mill_model::{
@@ -118,13 +118,13 @@ impl Wire for ContainerSpec {
                 grace_ms: millis(self.stop.grace),
                 drain_ms: millis(self.stop.drain),
             }),
-            user: self.user.clone(),
-            workdir: self.workdir.clone(),
-            read_only_root: self.read_only_root,
-            new_privileges: self.new_privileges,
-            cap_add: self.cap_add.clone(),
-            cap_drop: self.cap_drop.clone(),
-            devices: self.devices.clone(),
+            user: self.options.user.clone(),
+            workdir: self.options.workdir.clone(),
+            read_only_root: self.options.read_only_root,
+            new_privileges: self.options.new_privileges,
+            cap_add: self.options.cap_add.clone(),
+            cap_drop: self.options.cap_drop.clone(),
+            devices: self.options.devices.clone(),
             pins: self.pins.iter().map(Wire::wire).collect(),
         }
     }
@@ -149,13 +149,15 @@ fn container(message: pb::ContainerSpec) -> Result<ContainerSpec, Malformed> {
             Ok(SecretFile { name, path, owner, mode })
         })?,
         stop: Stop { signal: stop.signal, grace: duration(stop.grace_ms), drain: duration(stop.drain_ms) },
-        user: message.user,
-        workdir: message.workdir,
-        read_only_root: message.read_only_root,
-        new_privileges: message.new_privileges,
-        cap_add: message.cap_add,
-        cap_drop: message.cap_drop,
-        devices: message.devices,
+        options: ContainerOptions {
+            user: message.user,
+            workdir: message.workdir,
+            read_only_root: message.read_only_root,
+            new_privileges: message.new_privileges,
+            cap_add: message.cap_add,
+            cap_drop: message.cap_drop,
+            devices: message.devices,
+        },
         pins: message.pins.iter().map(pin).collect::<Result<_, _>>()?,
     })
 }

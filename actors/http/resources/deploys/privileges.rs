@@ -88,7 +88,8 @@ mod tests {
     fn target(devices: &[&str], cap_add: &[&str], place: Vec<Place>) -> ProjectSpec {
         let texts = |words: &[&str]| words.iter().map(|&word| word.to_owned()).collect();
         let mut service = ServiceSpec::new("vpn".parse().unwrap(), "r.test/vpn:v1".parse().unwrap());
-        (service.container.devices, service.container.cap_add) = (texts(devices), texts(cap_add));
+        (service.container.options.devices, service.container.options.cap_add) =
+            (texts(devices), texts(cap_add));
         service.place = place;
         ProjectSpec { name: "shop".parse().unwrap(), services: vec![service], tasks: vec![] }
     }

@@ -138,7 +138,7 @@ pub(super) fn environment(launch: &Launch, image: &ImageConfig) -> BTreeMap<Stri
 
 /// Returns the program's working directory, always as an absolute path.
 pub(super) fn workdir(launch: &Launch, image: &ImageConfig) -> String {
-    let wanted = launch.workdir.clone().or_else(|| image.working_dir.clone()).unwrap_or_default();
+    let wanted = launch.options.workdir.clone().or_else(|| image.working_dir.clone()).unwrap_or_default();
     match wanted.starts_with('/') {
         true => wanted,
         false => format!("/{wanted}"),
@@ -147,7 +147,7 @@ pub(super) fn workdir(launch: &Launch, image: &ImageConfig) -> String {
 
 /// Returns the user that the program should run as, as named by the config or else by the image. Empty for root.
 pub(super) fn user(launch: &Launch, image: &ImageConfig) -> String {
-    launch.user.clone().or_else(|| image.user.clone()).unwrap_or_default()
+    launch.options.user.clone().or_else(|| image.user.clone()).unwrap_or_default()
 }
 
 /// Returns the signal that asks the program to stop.
@@ -167,7 +167,8 @@ pub fn spec(
     found: &ResolvedLaunch,
     host: &HostFacts,
 ) -> Result<Spec, SpecError> {
-    let capabilities = capabilities::granted(&launch.cap_add, &launch.cap_drop, host.capabilities)?;
+    let capabilities =
+        capabilities::granted(&launch.options.cap_add, &launch.options.cap_drop, host.capabilities)?;
     let of_init = capabilities::of_init(&capabilities, host.capabilities);
     let open_files = limits::OPEN_FILES_MAX.min(host.open_files_max);
     Ok(Spec(json!({
@@ -181,10 +182,10 @@ pub fn spec(
             "cwd": workdir(launch, image),
             "capabilities": { "bounding": of_init, "effective": of_init, "permitted": of_init },
             "rlimits": [{ "type": "RLIMIT_NOFILE", "hard": open_files, "soft": open_files }],
-            "noNewPrivileges": !launch.new_privileges,
+            "noNewPrivileges": !launch.options.new_privileges,
             "oomScoreAdj": OOM_SCORE,
         },
-        "root": { "path": "rootfs", "readonly": launch.read_only_root },
+        "root": { "path": "rootfs", "readonly": launch.options.read_only_root },
         "hostname": launch.hostname,
         "mounts": mounts::all(launch, found),
         "linux": {
@@ -214,8 +215,9 @@ pub fn run(
     identity: &Identity,
     host: &HostFacts,
 ) -> Result<ProcessSpec, SpecError> {
-    let granted = capabilities::granted(&launch.cap_add, &launch.cap_drop, host.capabilities)?;
-    let added = capabilities::added(&launch.cap_add, host.capabilities)?;
+    let granted =
+        capabilities::granted(&launch.options.cap_add, &launch.options.cap_drop, host.capabilities)?;
+    let added = capabilities::added(&launch.options.cap_add, host.capabilities)?;
     let mut environment = environment(launch, image);
     environment.entry("HOME".to_owned()).or_insert_with(|| identity.home.clone());
     let run = ProcessSpec {

@@ -1,8 +1,6 @@
 //! Specs, whole and by rule.
 
-use std::path::PathBuf;
-
-use mill_model::{Bytes, Millicores, Resources};
+use mill_model::{Bytes, ContainerOptions, Millicores, Resources};
 
 use super::*;
 use crate::containers::{Mount, MountOwner, PrivateFile};
@@ -10,31 +8,10 @@ use crate::containers::{Mount, MountOwner, PrivateFile};
 /// The plainest launch there is.
 pub(crate) fn launch(name: &str, image: &str) -> Launch {
     Launch {
-        name: name.parse().unwrap(),
-        image: image.parse().unwrap(),
-        entrypoint: None,
-        command: None,
-        env: vec![],
-        confidential: false,
-        files: vec![],
         resources: Resources { cpu: Millicores(250), memory: Bytes(64 << 20) },
-        layer: None,
-        user: None,
-        workdir: None,
-        read_only_root: false,
-        new_privileges: false,
-        cap_add: vec![],
-        cap_drop: vec![],
-        devices: vec![],
-        mounts: vec![],
-        stop_signal: None,
-        labels: BTreeMap::new(),
-        stdout: PathBuf::new(),
-        stderr: PathBuf::new(),
         hostname: "web-2222".to_owned(),
         address: [10, 0, 0, 1].into(),
-        resolver: None,
-        mapping: None,
+        ..Launch::new(name.parse().unwrap(), image.parse().unwrap())
     }
 }
 
@@ -126,8 +103,11 @@ fn workdir_user_and_stop_signal_are_ours_else_the_images_else_dockers_defaults()
         ..ImageConfig::default()
     };
     let ours = Launch {
-        user: Some("0:0".into()),
-        workdir: Some("/tmp".into()),
+        options: ContainerOptions {
+            user: Some("0:0".into()),
+            workdir: Some("/tmp".into()),
+            ..Default::default()
+        },
         stop_signal: Some("INT".into()),
         ..web()
     };
@@ -227,7 +207,11 @@ fn what_the_config_says_of_a_program_is_in_no_spec() {
 
 #[test]
 fn the_first_process_may_become_what_the_image_wants_and_the_seccomp_profile_is_the_programs() {
-    let launch = Launch { command: Some(texts("sh")), cap_drop: texts("ALL"), ..web() };
+    let launch = Launch {
+        options: ContainerOptions { cap_drop: texts("ALL"), ..Default::default() },
+        command: Some(texts("sh")),
+        ..web()
+    };
     let spec = spec(&launch, &ImageConfig::default(), &found(), &host()).unwrap().0;
     let becoming = json!(["CAP_CHOWN", "CAP_KILL", "CAP_SETGID", "CAP_SETPCAP", "CAP_SETUID"]);
     assert_eq!(spec["process"]["capabilities"]["effective"], becoming);
@@ -237,7 +221,11 @@ fn the_first_process_may_become_what_the_image_wants_and_the_seccomp_profile_is_
 
 #[test]
 fn added_capabilities_are_in_effect_for_a_program_that_is_not_root() {
-    let launch = Launch { command: Some(texts("sh")), cap_add: texts("NET_ADMIN CHOWN"), ..web() };
+    let launch = Launch {
+        options: ContainerOptions { cap_add: texts("NET_ADMIN CHOWN"), ..Default::default() },
+        command: Some(texts("sh")),
+        ..web()
+    };
     for (uid, ambient) in [(70, 0x1001), (0, 0)] {
         let identity = Identity { uid, ..found().identity };
         assert_eq!(run(&launch, &ImageConfig::default(), &identity, &host()).unwrap().ambient, ambient);
@@ -247,7 +235,11 @@ fn added_capabilities_are_in_effect_for_a_program_that_is_not_root() {
 #[test]
 fn programs_may_gain_privileges_only_if_the_launch_says_so() {
     for new_privileges in [false, true] {
-        let launch = Launch { command: Some(texts("sh")), new_privileges, ..web() };
+        let launch = Launch {
+            options: ContainerOptions { new_privileges, ..Default::default() },
+            command: Some(texts("sh")),
+            ..web()
+        };
         let spec = spec(&launch, &ImageConfig::default(), &found(), &host()).unwrap().0;
         assert_eq!(spec["process"]["noNewPrivileges"], !new_privileges);
     }

@@ -66,7 +66,7 @@ impl RuntimeState {
         let image = image.map_err(|error| StartError::Image(Box::new(error)))?;
         let image = image.ok_or_else(|| StartError::NoImage { image: launch.image.clone() })?;
         let stop_signal = oci::stop_signal(launch, &image.config)?;
-        let devices = host::devices(&launch.devices)?;
+        let devices = host::devices(&launch.options.devices)?;
         let question = RootfsQuery::of(launch, &image.config)?;
 
         let name = launch.name.to_string();

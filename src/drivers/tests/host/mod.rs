@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 use mill_drivers::cgroups::Cgroups;
 use mill_drivers::containers::{Containers as _, Launch, Runtime, RuntimeConfig};
 use mill_drivers::images::{Images as _, RegistrySettings, Store};
-use mill_model::{Bytes, ImageRef, Millicores, Resources, Timings};
+use mill_model::{Bytes, ContainerOptions, ImageRef, Millicores, Resources, Timings};
 use rustix::process::{Pid, Signal, kill_process};
 
 pub(crate) mod faulty;
@@ -306,34 +306,18 @@ fn run(command: &mut Command) {
     assert!(output.status.success(), "{command:?}: {}", String::from_utf8_lossy(&output.stderr));
 }
 
+pub(crate) fn as_user(user: &str) -> ContainerOptions {
+    ContainerOptions { user: Some(user.to_owned()), ..Default::default() }
+}
+
 /// A launch of a shell command.
 pub(crate) fn shell(name: &str, image: &ImageRef, script: &str) -> Launch {
     Launch {
-        name: name.parse().unwrap(),
-        image: image.clone(),
-        entrypoint: None,
         command: Some(["sh", "-c", script].map(str::to_owned).to_vec()),
-        env: vec![],
-        confidential: false,
-        files: vec![],
         resources: Resources { cpu: Millicores(1000), memory: Bytes(64 << 20) },
-        layer: None,
-        user: None,
-        workdir: None,
-        read_only_root: false,
-        new_privileges: false,
-        cap_add: vec![],
-        cap_drop: vec![],
-        devices: vec![],
-        mounts: vec![],
-        stop_signal: None,
-        labels: Default::default(),
-        stdout: PathBuf::new(),
-        stderr: PathBuf::new(),
         hostname: "web-2222".to_owned(),
         address: [10, 9, 8, 7].into(),
-        resolver: None,
-        mapping: None,
+        ..Launch::new(name.parse().unwrap(), image.clone())
     }
 }
 
