@@ -349,7 +349,7 @@ async fn a_token_that_asks_without_end_is_told_to_wait_and_root_is_not() {
 async fn every_write_is_in_the_audit_log_with_who_and_whence_and_no_refused_one() {
     let town = Town::new().await;
     let deployer = town.api(&secret(21));
-    deployer.scale(&workload("shop/web"), 2).await.unwrap();
+    deployer.scale(&workload("shop/web"), 0).await.unwrap();
     town.room.settle();
     code(town.api(&secret(20)).scale(&workload("shop/web"), 3).await);
     code(town.api(&secret(22)).undeploy(&"blog".parse().unwrap()).await);

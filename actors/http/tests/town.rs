@@ -14,9 +14,9 @@ use mill_api::trust::{Fingerprint, SERVER_NAME, Trust};
 use mill_api::{Api, Token};
 use mill_drivers::seal::{FakeSeal, Seal as _};
 use mill_fsm::{Command, NewToken};
-use mill_model::spec::EnvVar;
+use mill_model::spec::{EnvVar, VolumeKind, VolumeMount};
 use mill_model::template::{Part, Template};
-use mill_model::{DeployId, Projects, Role, SecretBox, Timestamp, Timings};
+use mill_model::{Bytes, DeployId, Projects, Role, SecretBox, Timestamp, Timings};
 
 use super::test_api::{TestApi, ca, member};
 use super::world::{World, project, service, task};
@@ -47,7 +47,7 @@ pub(super) fn make(world: &mut World, name: &str, role: Role, token: &Token, exp
 /// A task of each project.
 pub(super) const TASKS: [(&str, &str); 2] = [("shop", "job-2222"), ("blog", "job-3333")];
 
-/// Two projects, with a secret each and one that both use, and a token of each role.
+/// Two projects, with a volume and a secret each, a secret that both use, and a token of each role.
 pub(super) struct Town {
     pub(super) room: TestApi,
     pub(super) address: SocketAddr,
@@ -77,6 +77,9 @@ impl Town {
             let mut web = service("web", "web:1", 1);
             let value = Template { parts: vec![Part::Secret("common".into())] };
             web.container.env = vec![EnvVar { name: "KEY".into(), value }];
+            let kind = VolumeKind::Persistent { size: Bytes(1 << 30) };
+            let (volume, path) = ("web".parse().unwrap(), "/data".to_owned());
+            web.container.volumes = vec![VolumeMount { name: volume, path, kind, read_only: false }];
             let target = project(name, vec![web], vec![]);
             deploys.insert(name, world.deploy(&target));
         }
@@ -167,7 +170,7 @@ impl Town {
             .unwrap(),
             "tasks" => format!(r#"{{"project":"{about}","image":"web:2"}}"#),
             "signal" => r#"{"signal":"HUP"}"#.to_owned(),
-            "scale" => r#"{"replicas":2}"#.to_owned(),
+            "scale" => r#"{"replicas":0}"#.to_owned(),
             "{secret}" => r#"{"value":{"text":"x"}}"#.to_owned(),
             "rollback" => r#"{"to":null}"#.to_owned(),
             _ => String::new(),
