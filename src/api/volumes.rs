@@ -1,4 +1,4 @@
-//! `GET /v1/volumes`, `DELETE /v1/projects/{project}/volumes/{volume}`: persistent volumes.
+//! Defines the routes and types of persistent volumes.
 
 use mill_model::names::VolumeName;
 use mill_model::{Bytes, NodeName, ProjectName, Timestamp, VolumeId, WorkloadName};
@@ -9,10 +9,12 @@ use crate::client::{Api, ClientError};
 use crate::endpoint::{Endpoint, Route};
 
 pub const LIST: Endpoint<(), (), Vec<Volume>> = Endpoint::get("/v1/volumes", "List the persistent volumes");
+pub const GET: Endpoint<VolumeId, (), Volume> =
+    Endpoint::get("/v1/projects/{project}/volumes/{volume}", "Show a persistent volume");
 pub const DELETE: Endpoint<VolumeId, (), Volume> =
     Endpoint::delete("/v1/projects/{project}/volumes/{volume}", "Delete an unused volume and its data");
 
-pub(crate) const ROUTES: &[Route] = &[LIST.route, DELETE.route];
+pub(crate) const ROUTES: &[Route] = &[LIST.route, GET.route, DELETE.route];
 
 impl Api {
     pub async fn volumes(&self) -> Result<Vec<Volume>, ClientError> {

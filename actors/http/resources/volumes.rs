@@ -1,4 +1,4 @@
-//! Persistent volumes are listed and deleted.
+//! Lists, shows and deletes persistent volumes.
 
 use std::collections::BTreeMap;
 
@@ -15,11 +15,16 @@ use crate::http::router::{Answer, Call, Router};
 use crate::http::server::Server;
 
 pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {
-    router.serve(volumes::LIST, list).serve(volumes::DELETE, delete);
+    router.serve(volumes::LIST, list).serve(volumes::GET, get).serve(volumes::DELETE, delete);
 }
 
 async fn list<B: Backend>(Call { server, caller, cluster, .. }: Call<B>) -> Answer<Vec<Volume>> {
     Ok(all(&server, &cluster, &caller).await)
+}
+
+async fn get<B: Backend>(Call { server, caller, cluster, .. }: Call<B>, wanted: VolumeId) -> Answer<Volume> {
+    let found = all(&server, &cluster, &caller).await.into_iter().find(|volume| id(volume) == wanted);
+    found.ok_or_else(|| rejected_write(&Rejected::NoSuchVolume(wanted)))
 }
 
 /// All volumes, with what the data of those takes whose nodes answer.
