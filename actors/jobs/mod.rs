@@ -14,6 +14,7 @@ mod level;
 mod registration;
 mod removal_check;
 mod volume_removal;
+mod volume_watch;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -46,7 +47,9 @@ pub(crate) fn start<O: NodeDrivers>(
     start("level", level::plan)?;
     start("registration", registration::plan)?;
     start("removal-check", removal_check::plan)?;
-    start("volume-removal", volume_removal::plan)
+    start("volume-removal", volume_removal::plan)?;
+    start("volume-watch", volume_watch::plan)?;
+    Ok(())
 }
 
 /// Returns the work that is due. `None` if there is none until something changes.
