@@ -10,7 +10,7 @@ use crate::print;
 use crate::raw_diagnostic::{DiagnosticSink, ErrorGuaranteed};
 use crate::read::values::{self, Read};
 use crate::read::{self, Fields};
-use crate::reference::{self, FLAG, Field, TEXT, field};
+use crate::reference::{self, FLAG, Field, SIZE, TEXT, field};
 use crate::span::Spanned;
 use crate::value::{capability, device, path, user};
 
@@ -56,7 +56,11 @@ pub(crate) const OPTIONS: &[OptionRow] = &[
     },
     OptionRow::reserved("file", "Config files.", "file \"/etc/app.conf\" \"text\""),
     OptionRow::reserved("mount", "Paths of the node.", "mount \"/srv/data\" path=\"/data\""),
-    OptionRow::reserved("shm-size", "Size of its shared memory.", "shm-size \"64M\""),
+    OptionRow {
+        field: field("shm-size", SIZE, "Size of `/dev/shm`. What is stored there counts towards its `memory`.", "shm-size \"256M\"").default("64M"),
+        read: |reader, options| options.shm_size = reader.one(|field, out| Ok(values::size(field, 1, out)?.value)),
+        value: |options| Value::Text(options.shm_size.map(|size| size.to_string())),
+    },
     OptionRow::reserved("ulimits", "Limits of its processes.", "ulimits nofile=65536"),
     OptionRow::reserved("hostname", "What it takes for its host's name.", "hostname \"web\""),
     OptionRow::reserved("extra-hosts", "Names beyond DNS.", "extra-hosts { db \"10.0.0.9\" }"),

@@ -30,7 +30,8 @@ use crate::deploy::StepReason;
 /// 9. Trusted proxies; routes without HTTPS.
 /// 10. Rules of routes; routes for any host; published ports; services that not all may reach; certificates of the operator's,
 ///     external accounts, DNS hooks and issuers' times for renewal.
-pub const LEVEL: u32 = 10;
+/// 11. Sizes of containers' shared memory.
+pub const LEVEL: u32 = 11;
 
 /// The first at which a node may say what it is known by in the mesh.
 pub const MESH_KEYS: u32 = 4;
@@ -91,6 +92,9 @@ pub const ACCESS_RULES: u32 = 10;
 /// From which on certificates come by other ways than HTTP-01, and are renewed when their issuer says so.
 pub const CERTIFICATE_SOURCES: u32 = 10;
 
+/// From which on a container may have another size of shared memory. Nodes below it would start it with the default.
+pub const SHM_SIZES: u32 = 11;
+
 /// Levels before this one have no cluster any more: what they know isn't told apart from it.
 const OLDEST: u32 = 2;
 
@@ -98,6 +102,8 @@ impl Command {
     /// The lowest level that understands it. A leader doesn't propose what is above its cluster's.
     pub fn level(&self) -> u32 {
         match self {
+            Self::BeginDeploy { target, .. } if target.containers().any(has_shm_size) => SHM_SIZES,
+            Self::SpawnTask { spec, .. } if has_shm_size(&spec.container) => SHM_SIZES,
             Self::BeginDeploy { target, .. } if target.services.iter().any(has_access_rules) => ACCESS_RULES,
             Self::ChangeSettings(change) if change.isolate.is_some() => ACCESS_RULES,
             Self::SetIssuer(issuer, key) if key.is_some() || issuer.dns_hook.is_some() => CERTIFICATE_SOURCES,
@@ -157,6 +163,10 @@ impl Command {
             _ => OLDEST,
         }
     }
+}
+
+const fn has_shm_size(container: &ContainerSpec) -> bool {
+    container.options.shm_size.is_some()
 }
 
 fn has_volume(container: &ContainerSpec) -> bool {

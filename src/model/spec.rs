@@ -127,6 +127,9 @@ pub struct ContainerOptions {
     pub cap_drop: Vec<String>,
     /// Paths of the node's devices that it may use.
     pub devices: Vec<String>,
+    /// Size of `/dev/shm`. `None`: 64 MiB.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub shm_size: Option<Bytes>,
 }
 
 /// An environment variable.
@@ -431,6 +434,8 @@ pub mod defaults {
 
     /// A quarter of a core, 256 MiB.
     pub const RESOURCES: Resources = Resources { cpu: Millicores(250), memory: Bytes(256 << 20) };
+    /// Size of `/dev/shm`, as in Docker.
+    pub const SHM_SIZE: Bytes = Bytes(64 << 20);
     pub const HEALTH_INTERVAL: Duration = Duration::from_secs(10);
     pub const HEALTH_TIMEOUT: Duration = Duration::from_secs(2);
     pub const HEALTH_RETRIES: u32 = 3;

@@ -51,15 +51,15 @@ async fn a_container_is_what_its_launch_and_its_image_say() {
     let host = Host::start().await;
     let image = image(&host).await;
     let script = "id -u; id -g; id -G; pwd; echo $FROM_IMAGE $PORT $HOME $HOSTNAME; cat /proc/sys/kernel/hostname; tail -n 1 /etc/hosts; \
-                  grep -E '^(NoNewPrivs|Seccomp|CapEff|CapBnd):' /proc/self/status; echo $$";
+                  grep -E '^(NoNewPrivs|Seccomp|CapEff|CapBnd):' /proc/self/status; echo $$; grep /dev/shm /proc/mounts | grep -o 'size=[0-9]*k'";
     let launch = Launch {
-        options: as_user("app"),
+        options: ContainerOptions { shm_size: Some(Bytes(256 << 20)), ..as_user("app") },
         env: vec![("PORT".into(), "20001".into())],
         ..shell("web-2222.1", &image, script)
     };
     let (output, exit) = output_of(&host, launch).await;
     let wanted = "1000\n1001\n1001 2000\n/made/here\n1 20001 /home/app web-2222\nweb-2222\n10.9.8.7 web-2222\n\
-                  CapEff:\t0000000000000000\nCapBnd:\t00000000a80405fb\nNoNewPrivs:\t1\nSeccomp:\t2\n1\n";
+                  CapEff:\t0000000000000000\nCapBnd:\t00000000a80405fb\nNoNewPrivs:\t1\nSeccomp:\t2\n1\nsize=262144k\n";
     // Docker's set is a80425fb; NET_RAW is 0x2000.
     let sorted = |text: &str| text.lines().map(str::to_owned).collect::<BTreeSet<_>>();
     assert_eq!((sorted(&output), exit.code), (sorted(wanted), 0), "{output}");

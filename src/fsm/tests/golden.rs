@@ -135,6 +135,7 @@ fn container() -> ContainerSpec {
             cap_add: vec!["NET_ADMIN".to_owned()],
             cap_drop: vec!["ALL".to_owned()],
             devices: vec!["/dev/fuse".to_owned()],
+            shm_size: Some(Bytes(1 << 28)),
         },
         pins: vec![],
     }
@@ -322,6 +323,13 @@ fn drains_a_node(author: &mut Author) {
     }
 }
 
+fn kills_a_task(author: &mut Author) {
+    let (id, project): (AllocId, _) = ("brief-2222".parse().unwrap(), "brief".parse().unwrap());
+    let spec = Arc::new(TaskSpec::new("brief".parse().unwrap(), "r.test/app:v1".parse().unwrap()));
+    author.writes(4, Command::SpawnTask { id: id.clone(), project, spec, by: "ann".to_owned() });
+    author.writes(4, Command::KillTask(id));
+}
+
 /// A token is created and revoked.
 fn revokes_a_token(author: &mut Author) {
     let (name, by, hash) = ("brief".parse().unwrap(), "ann".to_owned(), [9; 32]);
@@ -402,6 +410,7 @@ fn written() -> String {
     author.writes(4, begin);
     orders_certificates(&mut author);
     drains_a_node(&mut author);
+    kills_a_task(&mut author);
     revokes_a_token(&mut author);
     let mut state = u64::from(LEVEL);
     let mut dice = || {

@@ -125,6 +125,7 @@ impl Wire for ContainerSpec {
             cap_add: self.options.cap_add.clone(),
             cap_drop: self.options.cap_drop.clone(),
             devices: self.options.devices.clone(),
+            shm_bytes: self.options.shm_size.map(|size| size.0),
             pins: self.pins.iter().map(Wire::wire).collect(),
         }
     }
@@ -157,6 +158,7 @@ fn container(message: pb::ContainerSpec) -> Result<ContainerSpec, Malformed> {
             cap_add: message.cap_add,
             cap_drop: message.cap_drop,
             devices: message.devices,
+            shm_size: message.shm_bytes.map(Bytes),
         },
         pins: message.pins.iter().map(pin).collect::<Result<_, _>>()?,
     })

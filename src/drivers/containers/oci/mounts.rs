@@ -3,6 +3,8 @@
 use std::path::Path;
 
 use mill_init::format::{FOLDER, PROGRAM_PATH};
+use mill_model::Bytes;
+use mill_model::spec::defaults;
 use serde_json::{Value, json};
 
 use super::ResolvedLaunch;
@@ -32,7 +34,7 @@ const RESOLV_CONF: &str = "/etc/resolv.conf";
 
 /// All mounts, in the order in which they are made.
 pub(super) fn all(launch: &Launch, found: &ResolvedLaunch) -> Vec<Value> {
-    let mut mounts = system();
+    let mut mounts = system(launch.options.shm_size.unwrap_or(defaults::SHM_SIZE));
     let is_overridden = launch.mounts.iter().any(|mount| mount.path == RESOLV_CONF);
     mounts.extend(
         found.resolv_conf.iter().filter(|_| !is_overridden).map(|node| bind(node, RESOLV_CONF, true)),
@@ -64,7 +66,7 @@ fn private(source: &Path, path: &str, is_data: bool) -> Value {
     json!({ "destination": path, "type": "bind", "source": source, "options": options })
 }
 
-fn system() -> Vec<Value> {
+fn system(shm_size: Bytes) -> Vec<Value> {
     let mount = |path: &str, kind: &str, source: &str, options: &str| {
         let options: Vec<&str> = options.split(',').collect();
         json!({ "destination": path, "type": kind, "source": source, "options": options })
@@ -76,7 +78,12 @@ fn system() -> Vec<Value> {
         mount("/sys", "sysfs", "sysfs", "nosuid,noexec,nodev,ro"),
         mount("/sys/fs/cgroup", "cgroup", "cgroup", "nosuid,noexec,nodev,relatime,ro"),
         mount("/dev/mqueue", "mqueue", "mqueue", "nosuid,noexec,nodev"),
-        mount("/dev/shm", "tmpfs", "shm", "nosuid,noexec,nodev,mode=1777,size=65536k"),
+        mount(
+            "/dev/shm",
+            "tmpfs",
+            "shm",
+            &format!("nosuid,noexec,nodev,mode=1777,size={}k", shm_size.0.div_ceil(1024)),
+        ),
     ]
 }
 
