@@ -191,3 +191,34 @@ fn names_answers(service: &ServiceSpec) -> bool {
 fn ended_with_its_node(status: &AllocStatus) -> bool {
     status.last_end.as_ref().is_some_and(|end| end.failure == Some(Failure::NodeDown))
 }
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use mill_model::{Bytes, ProjectSpec, TaskSpec};
+
+    use super::*;
+    use crate::DeployKind;
+
+    #[test]
+    fn size_of_shared_memory_needs_its_level_in_deploys_and_tasks() {
+        for (size, level) in [(None, OLDEST), (Some(Bytes(1 << 28)), SHM_SIZES)] {
+            let mut task = TaskSpec::new("job".parse().unwrap(), "job:1".parse().unwrap());
+            task.container.options.shm_size = size;
+            let (project, by) = ("shop".parse::<mill_model::ProjectName>().unwrap(), String::new());
+            let target = ProjectSpec { name: project.clone(), services: vec![], tasks: vec![task.clone()] };
+            let deploy = Command::BeginDeploy {
+                project: project.clone(),
+                kind: DeployKind::Deploy,
+                target: Arc::new(target),
+                replace: false,
+                by: by.clone(),
+                deployer_projects: None,
+            };
+            let spawn =
+                Command::SpawnTask { id: "job-2222".parse().unwrap(), project, spec: Arc::new(task), by };
+            assert_eq!([deploy.level(), spawn.level()], [level; 2]);
+        }
+    }
+}
