@@ -1,5 +1,5 @@
-//! The cluster's CA is another: this node keeps its key, and shows what both those who know the old one and those who know
-//! the new one believe.
+//! Takes a new CA of the cluster into use. The node keeps its own key, and shows a chain that holders of the old CA and
+//! of the new one both trust.
 //!
 //! A key is on disk before the state is told of its certificate, and in the state for all other nodes; once the state has it,
 //! each node takes it into use, also after a crash in between. The certificate that it shows then is under the new CA.

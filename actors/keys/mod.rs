@@ -132,7 +132,7 @@ impl<O: NodeDrivers> Actor for NodeKeys<O> {
             Msg::Changed => self.changed(ctx),
             Msg::PrepareCa { until, reply } => reply.send(ca::prepare_ca(&self.node, until)),
             Msg::LookAtCertificate => self.look_at_certificate(ctx),
-            Msg::Signed(signed) => self.signed(ctx, signed)?,
+            Msg::Signed(signed) => self.signed(ctx, signed?),
             Msg::UseNextKey => self.use_next_key()?,
             Msg::UseClusterKey => self.use_cluster_key(ctx),
             Msg::ForgetGossipKey => self.forget_gossip_key(),

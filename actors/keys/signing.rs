@@ -1,4 +1,4 @@
-//! Certificates for nodes that don't have the CA's key, because they only run containers: primaries sign them.
+//! Has primaries sign the certificates of nodes that only run containers and so don't have the CA's key.
 //!
 //! # Why
 //! A primary signs for the node that asks, which the connection has proved, and for the TLS key and the addresses that the state
@@ -19,7 +19,7 @@ use tracing::{debug, info, warn};
 
 use super::certificate::show_renewed;
 use super::{Msg, NodeKeys, RenewalError};
-use crate::kit::{ActorContext, TaskPanicked};
+use crate::kit::ActorContext;
 use crate::member::MemberContext;
 use crate::rpc::Caller;
 
@@ -62,14 +62,10 @@ impl<O: NodeDrivers> NodeKeys<O> {
         Ok(())
     }
 
-    /// Takes it into use.
-    pub(super) fn signed(
-        &mut self,
-        ctx: &ActorContext<Self>,
-        signed: Result<v1::SignResponse, TaskPanicked>,
-    ) -> Result<(), crate::kit::Crash> {
+    /// Takes a certificate that a primary has signed into use.
+    pub(super) fn signed(&mut self, ctx: &ActorContext<Self>, signed: v1::SignResponse) {
         self.signing = None;
-        let v1::SignResponse { certificate, ca_certificate } = signed?;
+        let v1::SignResponse { certificate, ca_certificate } = signed;
         let taken = self.node.home.take_signed(&certificate, &ca_certificate);
         match taken.and_then(|()| self.node.home.keys()) {
             Ok(keys) => {
@@ -79,7 +75,6 @@ impl<O: NodeDrivers> NodeKeys<O> {
             // The next look at the certificate asks for another.
             Err(error) => warn!(%error, "the new certificate can't be written"),
         }
-        Ok(())
     }
 }
 

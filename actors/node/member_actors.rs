@@ -141,7 +141,7 @@ impl<O: NodeDrivers> Node<O> {
         Ok(node)
     }
 
-    /// This node's key of the mesh, made if there is none.
+    /// Returns this node's key of the mesh, and makes one if there is none.
     pub(super) fn find_mesh_key(&self) -> Result<MeshPublicKey, MeshError> {
         let keys = MeshKeys::of(self.args.home.path());
         let known = keys.public()?;
