@@ -25,7 +25,7 @@ use mill_drivers::datapath::Datapath as _;
 use mill_drivers::node_drivers::Drivers;
 use mill_drivers::records::Records as _;
 use mill_drivers::sockets::{PortFilter, Sockets as _};
-use mill_model::limits::MAPPED_PORTS;
+use mill_model::limits::{DECLARED_PORTS, MAPPED_PORTS};
 use mill_model::ports::MappedPort;
 use mill_model::{AllocId, AllocStatus, Failure, Phase, Term};
 use serde_json::{Value, json};
@@ -217,9 +217,9 @@ impl<D: Drivers> Actor for Agent<D> {
 /// Returns the port at which the search for mapped ports starts. The port is arbitrary, but differs from the last
 /// daemon's.
 fn first_port(now_ms: u64) -> u16 {
-    let size = u64::try_from(MAPPED_PORTS.len()).unwrap_or(1);
+    let size = u64::try_from(DECLARED_PORTS.len()).unwrap_or(1);
     let offset = u16::try_from(now_ms % size).unwrap_or_default();
-    MAPPED_PORTS.start().saturating_add(offset)
+    DECLARED_PORTS.start().saturating_add(offset)
 }
 
 impl<D: Drivers> Agent<D> {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use mill_alloc::{Check, CheckFailure, Effect, EffectQueue, Exit, Input, Record};
 use mill_drivers::clock::Clock as _;
 use mill_drivers::containers::{Containers as _, Oom, OomKills, Signal};
-use mill_drivers::datapath::{Datapath as _, Mapping};
+use mill_drivers::datapath::{Datapath as _, Mapping, Pair};
 use mill_drivers::error_chain;
 use mill_drivers::node_drivers::Drivers;
 use mill_drivers::records::Records as _;
@@ -42,7 +42,10 @@ impl<D: Drivers> Alloc<D> {
                     }
                 }
                 Effect::Pull { incarnation } => self.pull(ctx, incarnation),
-                Effect::Watch { incarnation } => self.watch(ctx, incarnation),
+                Effect::Watch { incarnation } => {
+                    self.watch(ctx, incarnation);
+                    self.follow_ports(ctx, incarnation);
+                }
                 Effect::Signal { incarnation } => self.signal(ctx, incarnation),
                 Effect::Kill { incarnation } => self.kill(ctx, incarnation),
                 Effect::Remove { incarnation } => self.remove(ctx, incarnation),
@@ -98,7 +101,7 @@ impl<D: Drivers> Alloc<D> {
             node: self.home.node.clone(),
             address: self.home.address,
             name: self.name(incarnation),
-            ports: self.life.status().ports.clone(),
+            ports: self.life.declared_ports().to_vec(),
             is_mapped: self.mapping().is_some(),
             secrets: self.home.secrets.clone(),
             patience,
@@ -109,7 +112,8 @@ impl<D: Drivers> Alloc<D> {
     /// placed here.
     fn mapping(&self) -> Option<Mapping> {
         let loopback = self.life.loopback().filter(|_| self.home.drivers.datapath().mode().is_kernel());
-        loopback.map(|loopback| Mapping::new(loopback, &self.life.status().ports))
+        let service = self.life.assignment().address;
+        loopback.map(|loopback| Mapping { service, ..Mapping::new(loopback, self.life.declared_ports()) })
     }
 
     fn pull(&mut self, ctx: &ActorContext<Self>, incarnation: Incarnation) {
@@ -243,6 +247,21 @@ impl<D: Drivers> Alloc<D> {
             }
         };
         self.tasks.insert("watch", ctx.spawn_task("watch", watch, Msg::Came));
+    }
+
+    fn follow_ports(&mut self, ctx: &ActorContext<Self>, incarnation: Incarnation) {
+        let (name, here) = (self.name(incarnation), ctx.address());
+        let mut opened = self.home.drivers.datapath().opened();
+        let follow = async move {
+            let mut known = None;
+            while let Ok(all) = opened.wait_for(|all| all.get(&name) != known.as_ref()).await {
+                known = all.get(&name).cloned();
+                let ports = known.iter().flatten().map(Pair::mapped_port).collect();
+                // This task ends with its actor.
+                let _ = here.tell(Msg::Came(Ok(Input::Opened { incarnation, ports })));
+            }
+        };
+        self.tasks.insert("ports", ctx.spawn_task("ports", follow, Msg::Done));
     }
 
     fn signal(&mut self, ctx: &ActorContext<Self>, incarnation: Incarnation) {

@@ -173,6 +173,7 @@ pub(super) fn launch(
         labels: labels(assignment),
         stdout: outside.pipes.stdout,
         stderr: outside.pipes.stderr,
+        hostname: assignment.hostname(),
         address: outside.address,
         resolver: outside.resolver,
         mapping: outside.mapping,

@@ -31,8 +31,8 @@ pub enum Msg {
     Look,
     /// Result of a check and its repairs.
     Looked(Result<Result<DatapathReport, DatapathError>, TaskPanicked>),
-    /// Docker's containers aren't followed any more.
-    DockerLost(Result<DatapathError, TaskPanicked>),
+    /// Opened ports and Docker's containers aren't followed any more.
+    Lost(Result<DatapathError, TaskPanicked>),
 }
 
 #[derive(Debug)]
@@ -59,7 +59,7 @@ pub struct Datapath<D> {
     mended: usize,
     trouble: Option<String>,
     looking: TaskHandle,
-    following_docker: Option<TaskHandle>,
+    following: Option<TaskHandle>,
     due: Option<TimerHandle>,
 }
 
@@ -75,7 +75,7 @@ impl<D: Drivers> Actor for Datapath<D> {
             mended: 0,
             trouble: None,
             looking,
-            following_docker: None,
+            following: None,
             due: None,
         })
     }
@@ -86,19 +86,22 @@ impl<D: Drivers> Actor for Datapath<D> {
             Msg::Looked(seen) => {
                 let mended = self.looked(seen?);
                 // Maps that were made anew are empty.
-                if mended || self.following_docker.is_none() {
+                if mended || self.following.is_none() {
                     let drivers = self.drivers.clone();
-                    let follow = async move { drivers.datapath().follow_docker().await };
-                    self.following_docker = Some(ctx.spawn_task("follow docker", follow, Msg::DockerLost));
+                    let follow = async move { follow(&drivers).await };
+                    self.following = Some(ctx.spawn_task("follow", follow, Msg::Lost));
                 }
                 // At the start more may follow soon: the mesh's interface comes when another process has made it.
                 let rest = if mended { ctx.timings().leader_round } else { ctx.timings().datapath_every };
                 self.due = Some(ctx.send_after(rest, Msg::Look));
             }
-            Msg::DockerLost(error) => {
-                self.following_docker = None;
+            Msg::Lost(error) => {
+                self.following = None;
                 let error = mill_drivers::error_chain(&error?);
-                warn!(error, "new containers of Docker may not reach services; another attempt follows");
+                warn!(
+                    error,
+                    "new ports and new containers of Docker aren't followed; another attempt follows"
+                );
             }
         }
         Ok(())
@@ -112,6 +115,13 @@ impl<D: Drivers> Actor for Datapath<D> {
 fn look<D: Drivers>(ctx: &ActorContext<Datapath<D>>, drivers: &D) -> TaskHandle {
     let drivers = drivers.clone();
     ctx.spawn_task("look", async move { mend(&drivers).await }, Msg::Looked)
+}
+
+async fn follow<D: Drivers>(drivers: &D) -> DatapathError {
+    tokio::select! {
+        error = drivers.datapath().follow_openings() => error,
+        error = drivers.datapath().follow_docker() => error,
+    }
 }
 
 /// Compares the wanted mappings with the kernel's and repairs them. The running containers are listed before the

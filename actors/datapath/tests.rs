@@ -26,7 +26,7 @@ fn launch(container: &str, mapping: Option<Mapping>) -> Launch {
 }
 
 fn mapping(number: u16) -> Mapping {
-    Mapping { loopback: Loopback(NonZeroU16::new(number).unwrap()), ports: [].into() }
+    Mapping::new(Loopback(NonZeroU16::new(number).unwrap()), &[])
 }
 
 /// A kernel that can, a container that it maps, and one from before it could.

@@ -148,7 +148,7 @@ fn client_gets(host: &Host, is_answered: bool) -> Result<(), Failed> {
     until(&format!("the other project is answered: {is_answered}"), SETTLES_WITHIN, || {
         let asked = host.mill.run(&ask)?;
         Ok(PollResult::at(
-            if is_answered { asked.out == "v1" } else { asked.all().contains("not permitted") },
+            if is_answered { asked.out == "v1" } else { asked.all().contains("refused") },
             asked,
         ))
     })

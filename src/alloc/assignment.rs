@@ -1,5 +1,6 @@
 //! Defines the assignment: the description of an alloc that a node has to run.
 
+use std::net::Ipv4Addr;
 use std::num::NonZeroU16;
 use std::time::Duration;
 
@@ -22,6 +23,9 @@ pub struct Assignment {
     pub hash: SpecHash,
     /// Spec of the container, with the image pinned.
     pub container: ContainerSpec,
+    /// Address of its service. `None` for a task, and from leaders of earlier versions: undeclared ports then stay private.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub address: Option<Ipv4Addr>,
     /// The deploy that placed it.
     pub deploy: DeployId,
     /// True if no two replicas may run at the same time: they would write to one place.
@@ -65,6 +69,12 @@ impl Assignment {
     /// Returns true for a task, which runs to its end once.
     pub const fn is_task(&self) -> bool {
         matches!(self.kind, Kind::Task { .. })
+    }
+
+    /// The host name of its containers. Programs such as RabbitMQ find their data by it, so it stays with a volume.
+    pub fn hostname(&self) -> String {
+        let has_data = self.container.persistent_volumes().next().is_some();
+        if has_data { self.workload.name.to_string() } else { self.alloc.to_string() }
     }
 
     /// Returns true if the alloc has directories that are deleted when it ends.

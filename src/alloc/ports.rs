@@ -5,7 +5,7 @@ use std::num::NonZeroU16;
 use std::ops::RangeInclusive;
 
 use mill_model::AllocId;
-use mill_model::limits::MAPPED_PORTS;
+use mill_model::limits::DECLARED_PORTS;
 use mill_model::ports::{MappedPort, Port};
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
@@ -43,7 +43,7 @@ pub struct Clashes {
 
 impl Default for Pool {
     fn default() -> Self {
-        Self::new(MAPPED_PORTS)
+        Self::new(DECLARED_PORTS)
     }
 }
 

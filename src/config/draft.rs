@@ -73,6 +73,8 @@ pub(crate) struct Container {
     pub(crate) ports: Vec<Port>,
     /// Not all of its ports could be read: one that isn't there is no news.
     pub(crate) ports_broken: Option<ErrorGuaranteed>,
+    /// The field that leads to the image's main port, since the file names none.
+    pub(crate) image_port: Option<Span>,
     pub(crate) volumes: Vec<Volume>,
     pub(crate) secrets: Vec<SecretFile>,
     pub(crate) stop: Stop,

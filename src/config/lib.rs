@@ -39,6 +39,7 @@ mod strategies;
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
+use std::num::NonZeroU16;
 
 use mill_model::image::ImageRef;
 use mill_model::limits;
@@ -69,6 +70,9 @@ pub struct Source<'a> {
     pub default_project: Option<&'a str>,
 }
 
+/// The main ports of images, by their services.
+pub type ImagePorts = BTreeMap<WorkloadName, NonZeroU16>;
+
 /// A file that is right.
 #[derive(Debug, Clone)]
 pub struct ValidConfig {
@@ -88,6 +92,10 @@ pub struct ValidConfig {
 /// # Errors
 /// Everything that is wrong with it.
 pub fn parse(source: &Source<'_>) -> Result<ValidConfig, Diagnostics> {
+    parse_with(source, &ImagePorts::new())
+}
+
+fn parse_with(source: &Source<'_>, image_ports: &ImagePorts) -> Result<ValidConfig, Diagnostics> {
     let mut out = DiagnosticSink::default();
     let lines = Lines::of(source.text);
     let file = File { name: source.file, text: source.text, lines: &lines };
@@ -99,7 +107,7 @@ pub fn parse(source: &Source<'_>) -> Result<ValidConfig, Diagnostics> {
         return Err(out.errors(&file).unwrap_or_default());
     }
     let nodes = kdl::parse(source.text, &mut out);
-    let draft = read::project(&nodes, source.default_project, &mut out);
+    let draft = read::project(&nodes, source.default_project, image_ports, &mut out);
     check::project(&draft, &mut out);
     let spec = lower::project(&draft);
     let warnings = out.take_warnings(&file);
@@ -211,6 +219,29 @@ impl ValidConfig {
         let tasks = self.spec.tasks.iter_mut().map(|task| (&task.name, &mut task.container));
         let found = services.chain(tasks).find(|(name, _)| *name == workload);
         found.map(|(_, container)| container.image = image.clone()).is_some()
+    }
+
+    /// Services whose main port is their image's. It is 80 until [`Self::set_image_ports`] names another.
+    pub fn services_with_image_port(&self) -> impl Iterator<Item = &WorkloadName> {
+        let workloads =
+            self.draft.workloads.iter().filter(|workload| workload.container.image_port.is_some());
+        workloads.filter_map(|workload| Some(&workload.name.as_ref().ok()?.value))
+    }
+
+    /// Leads routes and checks of such services to these ports.
+    ///
+    /// # Errors
+    /// The file doesn't hold with them.
+    pub fn set_image_ports(&mut self, ports: &ImagePorts) -> Result<(), Diagnostics> {
+        let source =
+            Source { file: &self.file, text: &self.text, default_project: Some(self.spec.name.as_str()) };
+        let again = parse_with(&source, ports)?.spec.services;
+        for (spec, again) in self.spec.services.iter_mut().zip(again) {
+            spec.container.ports = again.container.ports;
+            spec.routes = again.routes;
+            spec.health = again.health.or(spec.health.take());
+        }
+        Ok(())
     }
 
     /// Services with `health image=#true`. Their specs have no health check until [`Self::set_image_health`] is called.

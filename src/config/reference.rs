@@ -122,7 +122,7 @@ const SERVICE_OWN: &[Field] = &[
     field(
         "port",
         "the number of a port, or a name and a number",
-        "What the program listens on. The first is *the* port, where no other is named.",
+        "A port of the program. The first is *the* port, where no other is named. Other services reach every TCP port that the program binds on all addresses, and the UDP ports that its image exposes, without this.",
         "port \"metrics\" 9090",
     )
     .repeats()
@@ -269,7 +269,7 @@ const HEALTH: &[Field] = &[
 ];
 
 const PORT_OF: Field = field("port", "the name or number of a port", "Which of its ports.", "port=\"http\"")
-    .default("the first");
+    .default("the first; without a `port` line the image's `PORT`, else the lowest that it exposes, else 80");
 
 const VOLUMES: &[Field] = &[
     field("path", "a path", "Where it is mounted.", "path=\"/data\"").default(REQUIRED),

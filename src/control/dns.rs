@@ -24,7 +24,7 @@ const PORT: NonZeroU16 = NonZeroU16::new(53).unwrap();
 /// refused at once.
 pub fn entries(cluster: &Cluster, name_server: Option<SocketAddrV4>) -> ServiceTable {
     let entry = |(address, protocol)| {
-        (ServicePort { address, port: PORT, protocol }, name_server.into_iter().collect())
+        (ServicePort { address, port: Some(PORT), protocol }, name_server.into_iter().collect())
     };
     let protocols = [Protocol::Tcp, Protocol::Udp].into_iter();
     protocols.filter_map(|protocol| Some((cluster.networks.name_server()?, protocol))).map(entry).collect()

@@ -3,19 +3,22 @@
 use std::net::{IpAddr, Ipv4Addr, SocketAddrV4};
 
 use mill_fsm::{Alloc, Cluster};
-use mill_model::ports::{MappedPort, Port, ServicePort, ServiceTable};
+use mill_model::ports::{MappedPort, Port, Protocol, ServicePort, ServiceTable};
 use mill_model::spec::HealthCheck;
 use mill_model::template::{Part, ServiceField, ServiceRef, Template};
 use mill_model::{ContainerSpec, Phase, ProjectName, Workload};
 
 use crate::leader::DownNodes;
 
-/// The healthy replicas behind every port of every service. A port without any is in the table, too: connections to it are
-/// refused at once.
+/// The healthy replicas behind every port of every service. Connections to a port without any are refused at once.
 pub fn table(cluster: &Cluster, down: &DownNodes) -> ServiceTable {
     let mut table = ServiceTable::new();
     for (service, address) in &cluster.addresses {
-        let key = |port: &Port| ServicePort { address: *address, port: port.number, protocol: port.protocol };
+        let key =
+            |port: &Port| ServicePort { address: *address, port: Some(port.number), protocol: port.protocol };
+        for protocol in [Protocol::Tcp, Protocol::Udp] {
+            table.entry(ServicePort { address: *address, port: None, protocol }).or_default();
+        }
         for port in declared(cluster, service) {
             table.entry(key(port)).or_default();
         }
@@ -102,7 +105,6 @@ fn text_of(cluster: &Cluster, project: &ProjectName, service: &ServiceRef) -> Op
 #[cfg(test)]
 mod tests {
     use mill_fsm::DeployKind;
-    use mill_model::ports::Protocol;
     use mill_model::spec::EnvVar;
 
     use super::*;
@@ -120,10 +122,11 @@ mod tests {
             vec![Port { name: None, number: 5432.try_into().unwrap(), protocol: Protocol::Tcp }];
         let target = project("shop", vec![db], vec![]);
         world.begin(&target, DeployKind::Deploy);
-        let (key, replicas) = table(&world.cluster, &DownNodes::new()).pop_first().unwrap();
-        assert_eq!((key.port.get(), replicas.len()), (5432, 0), "nothing serves yet");
+        let (key, replicas) = table(&world.cluster, &DownNodes::new()).pop_last().unwrap();
+        assert_eq!((key.port.map(u16::from), replicas.len()), (Some(5432), 0), "nothing serves yet");
         world.settle("shop/db");
         assert_eq!(table(&world.cluster, &DownNodes::new())[&key].len(), 2);
+        assert!(table(&world.cluster, &DownNodes::new())[&ServicePort { port: None, ..key }].is_empty());
         let down = [mill_model::NodeId(1)].into();
         assert!(table(&world.cluster, &down)[&key].is_empty(), "its node is down");
 

@@ -22,7 +22,7 @@ pub const ROUTES_PER_PROJECT_MAX: usize = 1000;
 /// Removed services whose addresses are remembered: more than are removed while a client still connects to one.
 pub const FORMER_ADDRESSES_KEPT: usize = 1000;
 
-/// Ports of one workload.
+/// Declared ports of one workload, and ports that one container may open beside them.
 pub const PORTS_MAX: usize = 64;
 
 /// Environment variables of one workload.
@@ -39,6 +39,12 @@ pub const EXEC_STRING_BYTES_MAX: usize = (128 << 10) - 1;
 /// The first and last number of a node's pool of mapped ports. Below Linux's default ephemeral range
 /// (32768–60999), above what programs usually declare.
 pub const MAPPED_PORTS: std::ops::RangeInclusive<u16> = 20_000..=29_999;
+
+/// The part of the pool that a node gives to declared ports.
+pub const DECLARED_PORTS: std::ops::RangeInclusive<u16> = 20_000..=27_499;
+
+/// The part that the kernel gives to ports which programs open without a declaration. Firewalls that cover the pool cover it.
+pub const OPENED_PORTS: std::ops::RangeInclusive<u16> = 27_500..=29_999;
 
 /// Failures in a row after which a node gives an alloc back to the leader.
 pub const FAILURES_BEFORE_GIVEN_BACK: u32 = 5;

@@ -32,7 +32,7 @@ impl fmt::Display for Protocol {
     }
 }
 
-/// An alloc's private loopback on its node, by number: where ports go that it binds and doesn't declare.
+/// An alloc's private loopback on its node, by number: where ports go that it keeps to itself.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema)]
 #[serde(transparent)]
 pub struct Loopback(pub NonZeroU16);
@@ -48,8 +48,8 @@ impl fmt::Display for Loopback {
 pub struct ServicePort {
     /// The service's address.
     pub address: Ipv4Addr,
-    /// The port that its programs declare.
-    pub port: NonZeroU16,
+    /// The port that its programs bind. `None` stands for all ports without an entry of their own.
+    pub port: Option<NonZeroU16>,
     /// Transport protocol of the port.
     pub protocol: Protocol,
 }
@@ -75,10 +75,10 @@ impl Port {
     }
 }
 
-/// A declared port and the number from the node's pool that stands for it.
+/// A port that is declared or was opened, and the number from the node's pool that stands for it.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 pub struct MappedPort {
-    /// Port as declared in the config.
+    /// The port as the config declares it, or as the program has bound it.
     pub declared: Port,
     /// The number on the node, unique there among live allocs.
     pub mapped: NonZeroU16,

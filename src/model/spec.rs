@@ -428,12 +428,15 @@ impl Default for Update {
 
 /// Default values of the config.
 pub mod defaults {
+    use std::num::NonZeroU16;
     use std::time::Duration;
 
     use crate::resources::{Bytes, Millicores, Resources};
 
     /// A quarter of a core, 256 MiB.
     pub const RESOURCES: Resources = Resources { cpu: Millicores(250), memory: Bytes(256 << 20) };
+    /// Main port of a service that needs one, if neither its config nor its image names any.
+    pub const PORT: NonZeroU16 = NonZeroU16::new(80).unwrap();
     /// Size of `/dev/shm`, as in Docker.
     pub const SHM_SIZE: Bytes = Bytes(64 << 20);
     pub const HEALTH_INTERVAL: Duration = Duration::from_secs(10);

@@ -53,6 +53,7 @@ fn assignments() -> [Arc<Assignment>; 2] {
             deploy: DeployId(4),
             is_alone: false,
             failures: 2,
+            address: None,
         })
     };
     [

@@ -1,7 +1,8 @@
 use mill_drivers::containers::Launch;
-use mill_drivers::datapath::Mapping;
+use mill_drivers::datapath::{Mapping, Pair};
 use mill_drivers::images::ImageConfig;
 use mill_drivers::probes::Answer;
+use mill_model::ports::Protocol;
 
 use super::*;
 
@@ -92,4 +93,25 @@ async fn port_that_another_program_took_between_two_runs_is_replaced() {
     assert_eq!(last(&world).0, other.to_string());
     world.restart_daemon(secs(1)).await;
     assert_eq!(world.mapped().await, other);
+}
+
+#[tokio::test(start_paused = true)]
+async fn opened_port_is_reported_and_ends_with_its_container() {
+    let mut world = TestAgent::new().await;
+    world.fakes.datapath.be_able();
+    world.restart_daemon(secs(1)).await;
+    world.run(assignment(plain())).await;
+    let mapped = world.mapped().await;
+    world.listens(1, mapped, Some(Answer::Well));
+    world.reach(Phase::Healthy).await;
+    let (declared, opened) = (4369.try_into().unwrap(), 28_000.try_into().unwrap());
+    let pair = Pair { protocol: Protocol::Tcp, declared, mapped: opened };
+    world.fakes.datapath.open(&container(1), pair);
+    let reported = || world.heard.lock().unwrap().last().unwrap().ports.clone();
+    until("it is reported", async || reported().get(1) == Some(&pair.mapped_port())).await;
+
+    world.fakes.containers.end(&container(1), 7);
+    until("it runs again", async || world.started() == [1, 2]).await;
+    assert_eq!(reported().len(), 1);
+    assert_eq!(last(&world).1.unwrap().to_string(), format!("1 tcp/80={mapped}"));
 }

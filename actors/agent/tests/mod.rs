@@ -88,6 +88,7 @@ fn assignment(kind: Kind) -> Assignment {
         deploy: DeployId(1),
         is_alone: false,
         failures: 0,
+        address: None,
     }
 }
 

@@ -130,17 +130,19 @@ fn about_service(cluster: &Cluster, down: &DownNodes, service: &Workload) -> Vec
     let address = cluster.addresses.get(service);
     let ports = services::table(cluster, down).into_iter().filter(|(port, _)| Some(&port.address) == address);
     let mut notes: Vec<String> = ports
-        .map(|(port, replicas)| {
-            let at = format!("port {}/{} of `{service}`", port.port, port.protocol);
-            match replicas.len() {
+        .filter_map(|(port, replicas)| {
+            let at = format!("port {}/{} of `{service}`", port.port?, port.protocol);
+            Some(match replicas.len() {
                 0 => format!("{at} has no healthy replica, and refuses connections: `mill why {service}`"),
                 1 => format!("{at} leads to 1 healthy replica"),
                 count => format!("{at} leads to {count} healthy replicas"),
-            }
+            })
         })
         .collect();
     if notes.is_empty() {
-        notes.push(format!("`{service}` declares no `port`, so nothing answers at its address"));
+        notes.push(format!(
+            "no healthy replica of `{service}` listens on all addresses, so connections are refused"
+        ));
     }
     if let Some(callers) = closed_services(cluster).get(service) {
         let has_project = callers.contains(&Callers::Project(service.project.clone()));

@@ -103,3 +103,32 @@ async fn plan_warns_of_a_socket_that_two_containers_would_bind() {
     assert!(!warned("command \"new\"; update order=\"stop-first\"").await);
     assert!(!warned("").await, "nothing changes");
 }
+
+#[tokio::test]
+async fn service_without_a_port_line_gets_the_ports_that_its_fields_lead_to() {
+    let room = room().await;
+    let exposes = |ports: &[&str]| ImageConfig {
+        exposed_ports: Some(ports.iter().map(|port| ((*port).to_owned(), serde_json::json!({}))).collect()),
+        ..ImageConfig::default()
+    };
+    let has_variable = ImageConfig { env: Some(vec!["PORT=3000".to_owned()]), ..exposes(&["81"]) };
+    for (image, fields, ports, warnings) in [
+        (exposes(&[]), "route \"a.test\"", &[80][..], 1),
+        (
+            exposes(&["9000/tcp", "53/udp", "8080"]),
+            "route \"a.test\"; health path=\"/\" port=81",
+            &[8080, 81],
+            0,
+        ),
+        (has_variable, "route \"a.test\"; listen 3000; listen 53 protocol=\"udp\"", &[3000, 53], 0),
+        (exposes(&["8080"]), "", &[], 0),
+    ] {
+        room.fake.images.set_config(&"r.test/web:1".parse().unwrap(), image);
+        assert_eq!(room.api().deploy(&file(fields)).await.unwrap().warnings.len(), warnings, "{fields}");
+        room.settle();
+        let web = workload("shop/web");
+        let spec = room.act(|world| world.cluster.projects[&web.project].services[&web.name].spec.clone());
+        assert_eq!(spec.container.ports.iter().map(|port| port.number.get()).collect::<Vec<_>>(), ports);
+        assert_eq!(spec.routes.first().map(|route| route.port.get()), ports.first().copied());
+    }
+}

@@ -103,6 +103,7 @@ impl AllocStateMachine {
         self.cancel(&OF_THE_LIVING);
         self.cancel(&[TimerKind::Grace, TimerKind::Kill]);
         self.checks = super::Checks::default();
+        self.close_ports();
         self.record.signalled = false;
         self.record.started_at = None;
         self.record.deadline = None;

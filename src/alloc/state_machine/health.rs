@@ -1,6 +1,5 @@
 //! Checks, and what follows from them.
 
-use std::net::SocketAddr;
 use std::time::Duration;
 
 use mill_model::spec::defaults;
@@ -118,14 +117,6 @@ impl AllocStateMachine {
         if self.phase() == Phase::Running && self.record.assignment.readiness() == Readiness::Age {
             // Its end is on the way, or the runtime can't say.
             self.set_timer(TimerKind::Age, self.timings.first_checks_every);
-        }
-    }
-
-    pub(super) fn located(&mut self, incarnation: Incarnation, seen: Vec<Option<SocketAddr>>) {
-        if incarnation == self.current() && self.is_up() {
-            for (port, seen) in self.record.status.ports.iter_mut().zip(seen) {
-                port.seen = seen;
-            }
         }
     }
 

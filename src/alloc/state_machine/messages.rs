@@ -57,6 +57,8 @@ pub enum Input {
         /// For each of its ports: where it is reached, if not at the mapped one of its node. Empty: it can't be said.
         seen: Vec<Option<SocketAddr>>,
     },
+    /// The program has opened ports that its config doesn't declare. These are all of them.
+    Opened { incarnation: Incarnation, ports: Vec<MappedPort> },
     /// Nothing is left of a container.
     Removed { incarnation: Incarnation },
     /// A container couldn't be removed.

@@ -35,6 +35,7 @@ mod effect_queue;
 mod ending;
 mod health;
 mod messages;
+mod ports;
 mod resume;
 
 #[cfg(test)]
@@ -231,6 +232,7 @@ impl AllocStateMachine {
             }
             Input::Checked { incarnation, result } => self.checked(incarnation, result),
             Input::Located { incarnation, seen } => self.located(incarnation, seen),
+            Input::Opened { incarnation, ports } => self.opened(incarnation, ports),
             Input::Removed { incarnation } => self.removed(incarnation),
             Input::RemoveFailed { incarnation } => self.remove_failed(incarnation),
             Input::Cleared => self.clearing = Clearing::Done,
@@ -321,14 +323,6 @@ impl AllocStateMachine {
         if incarnation == self.current() && is_wanted {
             self.record.launched = true;
             self.effects.push(Effect::Launch { incarnation });
-        }
-    }
-
-    /// The container starts with other ports than it was to. They are on disk before that.
-    fn ports_replaced(&mut self, incarnation: Incarnation, ports: Vec<MappedPort>) {
-        if incarnation == self.current() && self.container == Container::Starting {
-            self.record.status.ports = ports;
-            self.effects.push(Effect::Start { incarnation });
         }
     }
 

@@ -30,6 +30,7 @@ pub(super) fn assignment(kind: Kind, port: Option<u16>) -> Assignment {
         deploy: DeployId(1),
         is_alone: false,
         failures: 0,
+        address: None,
     }
 }
 

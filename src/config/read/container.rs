@@ -47,6 +47,7 @@ pub(super) fn read(fields: &Fields<'_>, out: &mut DiagnosticSink) -> Container {
         disk: fields.one("disk").and_then(|field| values::size(field, limits::SCRATCH_BYTES_MIN, out).ok()),
         ports,
         ports_broken,
+        image_port: None,
         volumes: fields.all("volume").filter_map(|field| volume(field, &fields.owner, out).ok()).collect(),
         secrets: fields.all("secret").filter_map(|field| secret(field, &fields.owner, out).ok()).collect(),
         stop: fields.one("stop").map_or_else(Stop::default, |field| stop(field, &fields.owner, out)),

@@ -3,6 +3,7 @@
 mod container;
 mod fields;
 mod health;
+mod implied_ports;
 mod ports;
 mod reach;
 mod route;
@@ -12,6 +13,7 @@ pub(crate) mod values;
 
 use mill_model::names::{ProjectName, WorkloadName};
 
+use crate::ImagePorts;
 use crate::code::Code;
 use crate::draft::{Project, Workload};
 use crate::kdl::Node;
@@ -24,12 +26,19 @@ pub(crate) use fields::{Field, Fields};
 pub(crate) use values::{Read, check_nul, plain, single, text, wrong_type};
 
 /// Reads a whole file.
-pub(crate) fn project(nodes: &[Node], default_name: Option<&str>, out: &mut DiagnosticSink) -> Project {
+pub(crate) fn project(
+    nodes: &[Node],
+    default_name: Option<&str>,
+    image_ports: &ImagePorts,
+    out: &mut DiagnosticSink,
+) -> Project {
     let start = nodes.first().map_or(Span::default(), |node| node.name.span);
     let fields = Fields::new(FILE, "the file", start).children(nodes, out);
     let name = project_name(&fields, default_name, out);
-    let mut workloads: Vec<Workload> =
-        fields.all("service").map(|field| service::read(field, name.as_ref().ok(), out)).collect();
+    let mut workloads: Vec<Workload> = fields
+        .all("service")
+        .map(|field| service::read(field, name.as_ref().ok(), image_ports, out))
+        .collect();
     workloads.extend(fields.all("task").map(|field| task::read(field, out)));
     workloads.sort_by_key(|workload| workload.span.start);
     Project { name, workloads }

@@ -9,22 +9,29 @@ use mill_model::spec::{UpdateOrder, defaults};
 use super::container::{self, choice};
 use super::fields::{Field, Fields};
 use super::values::{self, texts};
-use super::{head, health, reach, route};
-use crate::check;
+use super::{head, health, implied_ports, reach, route};
 use crate::draft::{Kind, Service, Update, Workload};
 use crate::kdl::{Entry, Value};
 use crate::raw_diagnostic::DiagnosticSink;
 use crate::reference::SERVICE;
 use crate::span::Spanned;
 use crate::value::name;
+use crate::{ImagePorts, check};
 
 /// Shortest deadline of an update: starting a container takes a tenth of it.
 const DEADLINE_MIN: Duration = Duration::from_secs(1);
 
-pub(super) fn read(field: &Field<'_>, project: Option<&ProjectName>, out: &mut DiagnosticSink) -> Workload {
+pub(super) fn read(
+    field: &Field<'_>,
+    project: Option<&ProjectName>,
+    image_ports: &ImagePorts,
+    out: &mut DiagnosticSink,
+) -> Workload {
     let head = head(field, out);
     let mut fields = Fields::new(SERVICE, head.owner, head.span).children(head.nodes, out);
-    let container = container::read(&fields, out);
+    let mut container = container::read(&fields, out);
+    let of_image = head.name.as_ref().ok().and_then(|name| image_ports.get(&name.value));
+    implied_ports::add(&fields, of_image.copied(), &mut container);
     let replicas = replicas(&mut fields, out);
     let service = Service {
         replicas,

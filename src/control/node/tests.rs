@@ -33,6 +33,7 @@ fn assignment(name: &str, hash: u8) -> Arc<Assignment> {
         deploy: DeployId(1),
         is_alone: false,
         failures: 0,
+        address: None,
     })
 }
 

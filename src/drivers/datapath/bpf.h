@@ -28,10 +28,12 @@ enum {
 	BPF_MAP_TYPE_ARRAY = 2,
 	BPF_MAP_TYPE_LRU_HASH = 9,
 	BPF_MAP_TYPE_SK_STORAGE = 24,
+	BPF_MAP_TYPE_RINGBUF = 27,
 };
 
 enum {
 	BPF_ANY = 0,
+	BPF_NOEXIST = 1,
 	/* Of a map: no memory is taken before there is something to hold. */
 	BPF_F_NO_PREALLOC = 1,
 	/* Of a socket's storage: what comes of a listening socket has what it has. */
@@ -58,6 +60,8 @@ enum {
 	/* The loopback device is the first of its network namespace. */
 	LOOPBACK = 1,
 	DNS = 53,
+	HTTP = 80,
+	HTTPS = 443,
 };
 
 struct bpf_sock {
@@ -177,6 +181,7 @@ struct sock {
 
 static void *(*bpf_map_lookup_elem)(void *map, const void *key) = (void *)1;
 static long (*bpf_map_update_elem)(void *map, const void *key, const void *value, __u64 flags) = (void *)2;
+static long (*bpf_map_delete_elem)(void *map, const void *key) = (void *)3;
 static __u64 (*bpf_ktime_get_ns)(void) = (void *)5;
 static __u32 (*bpf_get_prandom_u32)(void) = (void *)7;
 static long (*bpf_skb_load_bytes)(const void *packet, __u32 offset, void *to, __u32 length) = (void *)26;
@@ -186,6 +191,7 @@ static void *(*bpf_sk_storage_get)(void *map, void *sk, void *value, __u64 flags
 static long (*bpf_probe_read_kernel)(void *to, __u32 size, const void *from) = (void *)113;
 static __u64 (*bpf_get_netns_cookie)(void *ctx) = (void *)122;
 static __u64 (*bpf_get_current_ancestor_cgroup_id)(int level) = (void *)123;
+static long (*bpf_ringbuf_output)(void *map, void *data, __u64 size, __u64 flags) = (void *)130;
 static void *(*bpf_skc_to_tcp6_sock)(void *sk) = (void *)136;
 static void *(*bpf_skc_to_udp6_sock)(void *sk) = (void *)140;
 

@@ -9,8 +9,9 @@ use std::time::Duration;
 use mill_model::isolation::{IsolationTable, RefusedAttempts};
 use mill_model::ports::ServiceTable;
 use mill_model::{ContainerName, Workload};
+use tokio::sync::watch;
 
-use super::{Datapath, DatapathError, DatapathRepair, Entry, Mapping, Mode, NodeNet};
+use super::{Datapath, DatapathError, DatapathRepair, Entry, Mapping, Mode, NodeNet, OpenedPorts, Pair};
 
 /// Entries of a node in a test. Clones share state, which outlives the Mill that uses it, as the kernel's does.
 #[derive(Debug, Clone, Default)]
@@ -28,6 +29,7 @@ struct State {
     node: Option<NodeNet>,
     entries: BTreeMap<ContainerName, Mapping>,
     services: ServiceTable,
+    opened: watch::Sender<OpenedPorts>,
 }
 
 impl FakeDatapath {
@@ -54,6 +56,11 @@ impl FakeDatapath {
     /// Simulates another process that removes an entry.
     pub fn forget(&self, name: &ContainerName) {
         self.lock().entries.remove(name);
+    }
+
+    /// Simulates a program that binds an undeclared port on all addresses.
+    pub fn open(&self, name: &ContainerName, port: Pair) {
+        self.lock().opened.send_modify(|opened| _ = opened.entry(name.clone()).or_default().insert(port));
     }
 
     /// Simulates another process that detaches all programs.
@@ -150,6 +157,14 @@ impl Datapath for FakeDatapath {
 
     async fn follow_docker(&self) -> DatapathError {
         std::future::pending().await
+    }
+
+    async fn follow_openings(&self) -> DatapathError {
+        std::future::pending().await
+    }
+
+    fn opened(&self) -> watch::Receiver<OpenedPorts> {
+        self.lock().opened.subscribe()
     }
 
     async fn entries(&self) -> Result<BTreeMap<ContainerName, Entry>, DatapathError> {

@@ -11,7 +11,7 @@ use aya::EbpfLoader;
 use mill_model::isolation::{IsolationTable, RefusedAttempts};
 use mill_model::ports::ServiceTable;
 use mill_model::{ContainerName, Workload};
-use tokio::sync::Mutex as Queue;
+use tokio::sync::{Mutex as Queue, watch};
 use tracing::info;
 
 use self::changes::{for_containers, local, of_address, system, v4};
@@ -19,8 +19,8 @@ use super::layout::{GUARDS, HOSTS, Net};
 use super::pins::Pins;
 use super::programs::loaded;
 use super::{
-    Datapath, DatapathError, DatapathRepair, Entry, METADATA_SERVICES, Mapping, Mode, NodeNet, docker,
-    isolation, loopback, maps, netns, reserved,
+    Datapath, DatapathError, DatapathRepair, Entry, METADATA_SERVICES, Mapping, Mode, NodeNet, OpenedPorts,
+    docker, isolation, loopback, maps, netns, openings, reserved,
 };
 use crate::cgroups::Cgroups;
 use crate::error_chain;
@@ -50,6 +50,7 @@ struct DatapathState {
     node: Mutex<Option<NodeNet>>,
     /// The last table, which knows containers that have yet to start. `None`: this process has written none.
     isolation: Mutex<Option<IsolationTable>>,
+    opened: watch::Sender<OpenedPorts>,
     /// Held while something is put right, or an entry changes.
     turn: Mutex<()>,
     /// Waited for before `turn` is: a hundred containers that start at once need no thread each to wait on.
@@ -83,6 +84,7 @@ impl KernelDatapath {
             metadata,
             node: Mutex::new(None),
             isolation: Mutex::default(),
+            opened: watch::Sender::default(),
             turn: Mutex::new(()),
             queue: Arc::default(),
         };
@@ -244,6 +246,18 @@ impl Datapath for KernelDatapath {
             return std::future::pending().await;
         }
         docker::follow(self.shared.pins.clone()).await
+    }
+
+    async fn follow_openings(&self) -> DatapathError {
+        if !self.mode().is_kernel() {
+            return std::future::pending().await;
+        }
+        let Err(error) = openings::follow(&self.shared.pins, &self.shared.opened).await;
+        error
+    }
+
+    fn opened(&self) -> watch::Receiver<OpenedPorts> {
+        self.shared.opened.subscribe()
     }
 
     async fn entries(&self) -> Result<BTreeMap<ContainerName, Entry>, DatapathError> {

@@ -5,11 +5,15 @@
 //! created.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::num::NonZeroU16;
 
 use mill_model::ContainerName;
 use mill_model::isolation::Callers;
+use mill_model::limits::{OPENED_PORTS, PORTS_MAX};
 use mill_model::ports::{Loopback, Protocol, ServicePort};
 use sha2::{Digest as _, Sha256};
+
+use super::Mapping;
 
 /// Prefix of the names of pinned maps.
 pub(super) const VERSION: &str = "v1";
@@ -17,6 +21,8 @@ pub(super) const VERSION: &str = "v1";
 pub(super) const NODE: &str = "node";
 pub(super) const ENTRIES: &str = "entries";
 pub(super) const PORTS: &str = "ports";
+pub(super) const PROFILES: &str = "profiles";
+pub(super) const OPENINGS: &str = "openings";
 pub(super) const METADATA: &str = "metadata";
 pub(super) const MESH: &str = "mesh";
 pub(super) const SERVICES: &str = "services";
@@ -27,9 +33,9 @@ pub(super) const CLOSED: &str = "closed";
 pub(super) const CALLERS: &str = "callers";
 pub(super) const ALLOWED: &str = "allowed";
 pub(super) const REFUSALS: &str = "refusals";
-pub(super) const MAPS: [&str; 15] = [
-    NODE, ENTRIES, PORTS, "bound", "beliefs", METADATA, MESH, SERVICES, HOST, GUESTS, BRIDGES, CLOSED,
-    CALLERS, ALLOWED, REFUSALS,
+pub(super) const MAPS: [&str; 17] = [
+    NODE, ENTRIES, PORTS, "bound", "beliefs", PROFILES, OPENINGS, METADATA, MESH, SERVICES, HOST, GUESTS,
+    BRIDGES, CLOSED, CALLERS, ALLOWED, REFUSALS,
 ];
 
 /// The programs that refuse what containers mustn't reach or be reached by. They need no mapped ports.
@@ -76,6 +82,7 @@ pub(super) type NodeBytes = [u8; 64];
 pub(super) type EntryBytes = [u8; 32 + NAME_BYTES];
 pub(super) type PortBytes = [u8; 16];
 pub(super) type NumberBytes = [u8; 8];
+pub(super) type ProfileBytes = [u8; 16];
 pub(super) type MeshBytes = [u8; 24];
 pub(super) type ReplicaKeyBytes = [u8; 12];
 pub(super) type ReplicaBytes = [u8; 8];
@@ -133,7 +140,7 @@ impl Net {
     /// The number of an alloc by its private address.
     pub(super) fn loopback(self, v4: Ipv4Addr) -> Option<Loopback> {
         let [_, _, high, low] = v4.octets();
-        std::num::NonZeroU16::new(u16::from_be_bytes([high, low])).map(Loopback)
+        NonZeroU16::new(u16::from_be_bytes([high, low])).map(Loopback)
     }
 
     /// Returns true if the address belongs to this network.
@@ -182,7 +189,7 @@ impl MeshEnd {
 
 pub(super) fn replica_key(service: &ServicePort, number: u32) -> ReplicaKeyBytes {
     let protocol = protocol_number(service.protocol);
-    let port = service.port.get().to_ne_bytes();
+    let port = service.port.map_or(0, NonZeroU16::get).to_ne_bytes();
     joined(&[&service.address.octets(), &port, &[protocol, 0], &number.to_ne_bytes()])
 }
 
@@ -212,12 +219,33 @@ const fn protocol_number(protocol: Protocol) -> u8 {
     }
 }
 
-/// Kind of a port number: `enum { DECLARED, MAPPED, TAKEN }`.
+/// Encodes the settings of a container as `struct profile`.
+pub(super) fn profile(mapping: &Mapping) -> ProfileBytes {
+    let count = u16::try_from(OPENED_PORTS.len()).unwrap_or_default();
+    joined(&[
+        &mapping.service.unwrap_or(Ipv4Addr::UNSPECIFIED).octets(),
+        &u32::from(mapping.has_metadata).to_ne_bytes(),
+        &OPENED_PORTS.start().to_ne_bytes(),
+        &count.to_ne_bytes(),
+        &u32::try_from(PORTS_MAX).unwrap_or_default().to_ne_bytes(),
+    ])
+}
+
+/// Returns a mapping with the settings of a `struct profile`.
+pub(super) fn with_profile(mapping: Mapping, bytes: &ProfileBytes) -> Mapping {
+    let [a, b, c, d, e, f, g, h, ..] = *bytes;
+    let service = Some(Ipv4Addr::new(a, b, c, d)).filter(|address| !address.is_unspecified());
+    Mapping { service, has_metadata: [e, f, g, h] != [0; 4], ..mapping }
+}
+
+/// Kind of a port number in `struct port`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Kind {
     Declared = 0,
     Mapped = 1,
     Taken = 2,
+    Opened = 3,
+    Exposed = 5,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -234,16 +262,16 @@ impl PortKey {
         joined(&[&self.cgroup.to_ne_bytes(), &self.number.to_ne_bytes(), &[protocol, self.kind as u8]])
     }
 
-    /// A key, if it is of a number that a program binds.
-    pub(super) fn declared(bytes: &PortBytes) -> Option<Self> {
-        let protocol = match bytes.get(10..12)? {
-            [6, 0] => Protocol::Tcp,
-            [17, 0] => Protocol::Udp,
+    /// Reads a key, if it is of this kind.
+    pub(super) fn read(bytes: &PortBytes, kind: Kind) -> Option<Self> {
+        let protocol = match *bytes.get(10..12)? {
+            [6, found] if found == kind as u8 => Protocol::Tcp,
+            [17, found] if found == kind as u8 => Protocol::Udp,
             _ => return None,
         };
         let cgroup = u64::from_ne_bytes(joined(&[bytes.get(..8)?]));
         let number = u16::from_ne_bytes(joined(&[bytes.get(8..10)?]));
-        Some(Self { cgroup, number, protocol, kind: Kind::Declared })
+        Some(Self { cgroup, number, protocol, kind })
     }
 }
 
@@ -294,8 +322,8 @@ mod tests {
         let entry = EntryValue { v4, v6, name: "web-7k2f.3".parse().unwrap() };
         assert_eq!(EntryValue::read(&entry.bytes()), Some(entry));
         let key = |kind| PortKey { cgroup: 1 << 40, number: 80, protocol: Protocol::Udp, kind };
-        assert_eq!(PortKey::declared(&key(Kind::Declared).bytes()), Some(key(Kind::Declared)));
-        assert_eq!(PortKey::declared(&key(Kind::Mapped).bytes()), None);
+        assert_eq!(PortKey::read(&key(Kind::Declared).bytes(), Kind::Declared), Some(key(Kind::Declared)));
+        assert_eq!(PortKey::read(&key(Kind::Mapped).bytes(), Kind::Declared), None);
         assert_eq!(number_in(&number(20_001)), 20_001);
     }
 

@@ -13,18 +13,18 @@ use mill_model::ports::{Protocol, ServiceTable};
 
 use super::layout::{
     ENTRIES, EntryBytes, EntryValue, HOST, Kind, MESH, METADATA, MeshBytes, NODE, Net, NodeBytes,
-    NumberBytes, PORTS, PortBytes, PortKey, ReplicaBytes, ReplicaKeyBytes, SERVICES, number, number_in,
-    replica, replica_key,
+    NumberBytes, PORTS, PROFILES, PortBytes, PortKey, ProfileBytes, ReplicaBytes, ReplicaKeyBytes, SERVICES,
+    number, number_in, profile, replica, replica_key, with_profile,
 };
 use super::pins::Pins;
-use super::{DatapathError, Entry, Mapping, Pair};
+use super::{DatapathError, Entry, Mapping, OpenedPorts, Pair};
 
 type Entries = HashMap<MapData, u64, EntryBytes>;
 type Ports = HashMap<MapData, PortBytes, NumberBytes>;
 
-/// Returns true if the map of entries exists, which the programs need.
+/// Returns true if the maps of entries exist, which the programs need.
 pub(super) fn are_there(pins: &Pins) -> bool {
-    pins.map(ENTRIES).exists()
+    pins.map(ENTRIES).exists() && pins.map(PROFILES).exists()
 }
 
 /// Writes what is so for all containers; whether it was something else.
@@ -138,14 +138,16 @@ pub(super) fn put(
     pins: &Pins,
     cgroup: u64,
     entry: &EntryValue,
-    pairs: &BTreeSet<Pair>,
+    mapping: &Mapping,
 ) -> Result<(), DatapathError> {
     let mut ports = ports(pins)?;
-    for pair in pairs {
-        for (key, to) in keys(cgroup, pair) {
-            ports.insert(key.bytes(), number(to), 0).map_err(failed(PORTS))?;
-        }
+    let exposed = mapping.exposed_udp.iter().map(|port| {
+        (PortKey { cgroup, number: port.get(), protocol: Protocol::Udp, kind: Kind::Exposed }, port.get())
+    });
+    for (key, to) in mapping.ports.iter().flat_map(|pair| keys(cgroup, pair, Kind::Declared)).chain(exposed) {
+        ports.insert(key.bytes(), number(to), 0).map_err(failed(PORTS))?;
     }
+    profiles(pins)?.insert(cgroup, profile(mapping), 0).map_err(failed(PROFILES))?;
     // Last: from here on its ports are asked for.
     entries(pins)?.insert(cgroup, entry.bytes(), 0).map_err(failed(ENTRIES))
 }
@@ -156,10 +158,15 @@ pub(super) fn remove(pins: &Pins, name: &ContainerName) -> Result<Vec<EntryValue
     let mut gone = vec![];
     for (cgroup, entry) in all(&map)?.into_iter().filter(|(_, entry)| entry.name == *name) {
         unless_gone(map.remove(&cgroup)).map_err(failed(ENTRIES))?;
+        unless_gone(profiles(pins)?.remove(&cgroup)).map_err(failed(PROFILES))?;
         let mut ports = ports(pins)?;
-        let pairs = pairs(&ports)?.remove(&cgroup).unwrap_or_default();
-        for (key, _) in pairs.iter().flat_map(|pair| keys(cgroup, pair)) {
-            unless_gone(ports.remove(&key.bytes())).map_err(failed(PORTS))?;
+        let all = numbers(&ports)?;
+        for kind in [Kind::Declared, Kind::Opened, Kind::Exposed] {
+            let pairs = pairs(&all, kind).remove(&cgroup).unwrap_or_default();
+            let keys = pairs.iter().flat_map(|pair| keys(cgroup, pair, kind));
+            for (key, _) in keys.filter(|(key, _)| kind != Kind::Exposed || key.kind == kind) {
+                unless_gone(ports.remove(&key.bytes())).map_err(failed(PORTS))?;
+            }
         }
         gone.push(entry);
     }
@@ -172,12 +179,18 @@ pub(super) fn list(
     net: Net,
     current: impl Fn(&ContainerName) -> Option<u64>,
 ) -> Result<BTreeMap<ContainerName, Entry>, DatapathError> {
-    let mut pairs = pairs(&ports(pins)?)?;
+    let (numbers, profiles) = (numbers(&ports(pins)?)?, profiles(pins)?);
+    let (mut declared, exposed) = (pairs(&numbers, Kind::Declared), pairs(&numbers, Kind::Exposed));
     let mut found: BTreeMap<ContainerName, Entry> = BTreeMap::new();
     for (cgroup, entry) in all(&entries(pins)?)? {
         let Some(loopback) = net.loopback(entry.v4) else { continue };
         let is_current = current(&entry.name) == Some(cgroup);
-        let mapping = Mapping { loopback, ports: pairs.remove(&cgroup).unwrap_or_default() };
+        let mapping = Mapping {
+            ports: declared.remove(&cgroup).unwrap_or_default(),
+            exposed_udp: exposed.get(&cgroup).into_iter().flatten().map(|pair| pair.declared).collect(),
+            ..Mapping::new(loopback, &[])
+        };
+        let mapping = with_profile(mapping, &profiles.get(&cgroup, 0).unwrap_or_default());
         match found.get(&entry.name) {
             // Of a container with several cgroups the one that it has now counts.
             Some(other) if other.is_current => {}
@@ -187,18 +200,27 @@ pub(super) fn list(
     Ok(found)
 }
 
+/// The ports that containers have opened.
+pub(super) fn opened_ports(pins: &Pins) -> Result<OpenedPorts, DatapathError> {
+    let mut opened = pairs(&numbers(&ports(pins)?)?, Kind::Opened);
+    let containers = containers(pins)?.into_iter();
+    Ok(containers.filter_map(|(cgroup, name)| Some((name, opened.remove(&cgroup)?))).collect())
+}
+
 /// Private addresses that entries have.
 pub(super) fn addresses(pins: &Pins) -> Result<BTreeSet<Ipv6Addr>, DatapathError> {
     Ok(all(&entries(pins)?)?.into_iter().map(|(_, entry)| entry.v6).collect())
 }
 
 /// Returns the keys and values to write for a port.
-fn keys(cgroup: u64, pair: &Pair) -> [(PortKey, u16); 3] {
+fn keys(cgroup: u64, pair: &Pair, kind: Kind) -> [(PortKey, u16); 3] {
     let (protocol, declared, mapped) = (pair.protocol, pair.declared.get(), pair.mapped.get());
+    // The kernel takes the numbers of opened ports in TCP, whatever their protocol.
+    let taken = if kind == Kind::Opened { Protocol::Tcp } else { protocol };
     [
-        (PortKey { cgroup, number: declared, protocol, kind: Kind::Declared }, mapped),
+        (PortKey { cgroup, number: declared, protocol, kind }, mapped),
         (PortKey { cgroup, number: mapped, protocol, kind: Kind::Mapped }, declared),
-        (PortKey { cgroup: 0, number: mapped, protocol, kind: Kind::Taken }, 1),
+        (PortKey { cgroup: 0, number: mapped, protocol: taken, kind: Kind::Taken }, 1),
     ]
 }
 
@@ -216,21 +238,27 @@ fn all(map: &Entries) -> Result<Vec<(u64, EntryValue)>, DatapathError> {
     Ok(found)
 }
 
-/// Declared ports by cgroup.
-fn pairs(map: &Ports) -> Result<BTreeMap<u64, BTreeSet<Pair>>, DatapathError> {
-    let mut found: BTreeMap<u64, BTreeSet<Pair>> = BTreeMap::new();
+/// All keys of the map of ports, with the numbers that they lead to.
+fn numbers(map: &Ports) -> Result<Vec<(PortBytes, u16)>, DatapathError> {
+    let mut found = vec![];
     for key in map.keys() {
-        let bytes = key.map_err(failed(PORTS))?;
-        let Some(key) = PortKey::declared(&bytes) else { continue };
-        match map.get(&bytes, 0) {
-            Ok(to) => {
-                found.entry(key.cgroup).or_default().extend(pair(key.protocol, key.number, number_in(&to)));
-            }
+        let key = key.map_err(failed(PORTS))?;
+        match map.get(&key, 0) {
+            Ok(to) => found.push((key, number_in(&to))),
             Err(MapError::KeyNotFound) => {}
             Err(error) => return Err(failed(PORTS)(error)),
         }
     }
     Ok(found)
+}
+
+/// The ports of one kind, by cgroup.
+fn pairs(numbers: &[(PortBytes, u16)], kind: Kind) -> BTreeMap<u64, BTreeSet<Pair>> {
+    let mut found: BTreeMap<u64, BTreeSet<Pair>> = BTreeMap::new();
+    for (key, to) in numbers.iter().filter_map(|(key, to)| Some((PortKey::read(key, kind)?, *to))) {
+        found.entry(key.cgroup).or_default().extend(pair(key.protocol, key.number, to));
+    }
+    found
 }
 
 fn pair(protocol: Protocol, declared: u16, mapped: u16) -> Option<Pair> {
@@ -239,6 +267,10 @@ fn pair(protocol: Protocol, declared: u16, mapped: u16) -> Option<Pair> {
 
 fn entries(pins: &Pins) -> Result<Entries, DatapathError> {
     opened(&pins.map(ENTRIES)).map_err(failed(ENTRIES))
+}
+
+fn profiles(pins: &Pins) -> Result<HashMap<MapData, u64, ProfileBytes>, DatapathError> {
+    opened(&pins.map(PROFILES)).map_err(failed(PROFILES))
 }
 
 fn ports(pins: &Pins) -> Result<Ports, DatapathError> {
@@ -258,6 +290,6 @@ fn unless_gone(result: Result<(), MapError>) -> Result<(), MapError> {
     }
 }
 
-fn failed(name: &'static str) -> impl Fn(MapError) -> DatapathError + Copy {
+pub(super) fn failed(name: &'static str) -> impl Fn(MapError) -> DatapathError + Copy {
     move |source| DatapathError::Map { name, source: Arc::new(source) }
 }

@@ -47,8 +47,25 @@ struct port {
 	__u32 zero;
 };
 
-/* Kinds of numbers: what the program binds; what stands for it; the latter, whoever's it is. */
-enum { DECLARED = 0, MAPPED = 1, TAKEN = 2 };
+/* Kinds of numbers. */
+enum {
+	DECLARED = 0, /* the program binds it, as its config says */
+	MAPPED = 1, /* it stands for a port of the program */
+	TAKEN = 2, /* it stands for a port of any program */
+	OPENED = 3, /* the program has bound it on all addresses, and this file has mapped it */
+	EXPOSED = 5, /* the image names it for UDP */
+};
+
+/* Settings of a container. One that an earlier version started has none. */
+struct profile {
+	__be32 service; /* the address of its service; 0: it is a task, and opens no ports */
+	__u32 has_metadata; /* 1: it may ask the metadata services */
+	__u16 first, count; /* the mapped ports for those that it opens */
+	__u32 openings_left;
+};
+
+/* Attempts to draw a free mapped port. With nine in ten taken, one port in 30 stays private. */
+#define DRAWS 32
 
 /* What stands for a port. How the program has bound it, in either family, is written here alone. */
 struct mapping {
@@ -102,6 +119,20 @@ struct {
 	__type(key, struct port);
 	__type(value, struct mapping);
 } ports SEC(".maps");
+
+struct {
+	__uint(type, BPF_MAP_TYPE_HASH);
+	__uint(max_entries, 16384);
+	__uint(map_flags, BPF_F_NO_PREALLOC);
+	__type(key, __u64);
+	__type(value, struct profile);
+} profiles SEC(".maps");
+
+/* Wakes the daemon when a port was opened. The size is a multiple of every size of a page. */
+struct {
+	__uint(type, BPF_MAP_TYPE_RINGBUF);
+	__uint(max_entries, 65536);
+} openings SEC(".maps");
 
 /* Undeclared ports that containers have bound. The oldest are forgotten. */
 struct {
@@ -424,6 +455,15 @@ INLINE int binds_v4(struct bpf_sock_addr *ctx, const __be32 *at, __u8 protocol)
 	return is_v4(at) || (is_any6(at) && !is_v6only(ctx, protocol));
 }
 
+/* The port that stands for a private one. The websites listen on all addresses, so also on the private ones. Ports of the pool
+ * are bound on the node's address alone. */
+INLINE __u32 private_port(__u64 id, __u32 port)
+{
+	struct node *node = port == HTTP || port == HTTPS ? the_node() : 0;
+
+	return node && bpf_map_lookup_elem(&profiles, &id) ? node->first + port : port;
+}
+
 INLINE int bind_private(struct bpf_sock_addr *ctx, struct place *place, const struct entry *entry, __u64 id, __u8 protocol)
 {
 	__u32 on = bound_on(place->at);
@@ -436,6 +476,7 @@ INLINE int bind_private(struct bpf_sock_addr *ctx, struct place *place, const st
 		set(place->at, entry->v6);
 		note_bound(id, place->port, protocol, BOUND_V6, on);
 	}
+	place->port = private_port(id, place->port);
 	keep_inside(ctx);
 	return IS_PRIVATE;
 }
@@ -457,6 +498,67 @@ INLINE int bind_mapped(struct bpf_sock_addr *ctx, struct place *place, const str
 	return IS_MAPPED;
 }
 
+/* Takes a free mapped port; 0: none was found. A number has one meaning in both protocols, so that of TCP is the lock. */
+INLINE __u32 draw(const struct profile *profile)
+{
+	struct mapping taken = { .number = 1 };
+
+#pragma unroll
+	for (int attempt = 0; attempt < DRAWS; attempt++) {
+		__u16 port = profile->first + bpf_get_prandom_u32() % profile->count;
+		struct port key = { .number = port, .protocol = IPPROTO_TCP, .kind = TAKEN };
+
+		if (!number(0, port, IPPROTO_UDP, TAKEN) && !bpf_map_update_elem(&ports, &key, &taken, BPF_NOEXIST))
+			return port;
+	}
+	return 0;
+}
+
+/* Maps a port that no config declares, so that other services reach it. 0: it stays private. */
+INLINE struct mapping *open_port(__u64 id, __u32 port, __u8 protocol)
+{
+	struct profile *profile = bpf_map_lookup_elem(&profiles, &id);
+
+	if (!profile || !profile->service || (__s32)profile->openings_left <= 0)
+		return 0;
+	if (protocol == IPPROTO_UDP && !number(id, port, protocol, EXPOSED))
+		return 0;
+	__u32 mapped = draw(profile);
+	if (!mapped)
+		return 0;
+	struct port key = { .cgroup = id, .number = port, .protocol = protocol, .kind = OPENED };
+	struct mapping value = { .number = mapped };
+	if (bpf_map_update_elem(&ports, &key, &value, BPF_NOEXIST)) {
+		/* Another thread has bound the same port meanwhile. */
+		struct port lock = { .number = mapped, .protocol = IPPROTO_TCP, .kind = TAKEN };
+		bpf_map_delete_elem(&ports, &lock);
+	} else {
+		key.number = mapped;
+		key.kind = MAPPED;
+		value.number = port;
+		bpf_map_update_elem(&ports, &key, &value, BPF_ANY);
+		__sync_fetch_and_add(&profile->openings_left, -1);
+		bpf_ringbuf_output(&openings, &id, sizeof(id), 0);
+	}
+	return number(id, port, protocol, OPENED);
+}
+
+/* The mapping of an undeclared port that is being bound. 0: it is private. */
+INLINE struct mapping *opened(struct place *place, const struct node *node, __u64 id, __u8 protocol)
+{
+	struct mapping *mapping = number(id, place->port, protocol, OPENED);
+
+	if (!is_any(place->at) && (is_loopback(place->at) || !is_here(node, place->at))) {
+		/* Programs try a port on all addresses to see whether it is free, and then keep it to themselves. */
+		if (mapping && is_v4(place->at))
+			mapping->bound_v4 = UNBOUND;
+		else if (mapping)
+			mapping->bound_v6 = UNBOUND;
+		return 0;
+	}
+	return mapping ? mapping : open_port(id, place->port, protocol);
+}
+
 /* Where a container's socket is bound instead; what kind of socket it is then, or REFUSE. */
 INLINE int bind_of(struct bpf_sock_addr *ctx, struct place *place, const struct node *node, const struct entry *entry,
 		   __u64 id, __u8 protocol)
@@ -475,6 +577,9 @@ INLINE int bind_of(struct bpf_sock_addr *ctx, struct place *place, const struct 
 		return bind_mapped(ctx, place, node, mapping, protocol);
 	if (here && number(id, place->port, protocol, MAPPED))
 		return IS_MAPPED;
+	mapping = everywhere || here ? opened(place, node, id, protocol) : 0;
+	if (mapping)
+		return bind_mapped(ctx, place, node, mapping, protocol);
 	if (everywhere)
 		return bind_private(ctx, place, entry, id, protocol);
 	if (here && !is_in_pool(node, place->port) && !is_mills(node, place->port))
@@ -551,6 +656,27 @@ INLINE void remember_peer(struct bpf_sock_addr *ctx, const struct place *asked, 
 	}
 }
 
+/* Whether the node's address leads to Mill at this port, even for a container that has the port. Without a mesh that is the
+ * address of the websites. */
+INLINE int is_public(const struct node *node, __u32 port)
+{
+	__u32 only = 0;
+	struct mesh *end = port == HTTP || port == HTTPS ? bpf_map_lookup_elem(&mesh, &only) : 0;
+
+	return end ? !end->interface : is_mills(node, port);
+}
+
+/* The mapping of a port of the container's own. */
+INLINE struct mapping *own_mapping(__u64 id, __u32 port, __u8 protocol)
+{
+	struct mapping *mapping = number(id, port, protocol, DECLARED);
+
+	if (mapping)
+		return mapping;
+	mapping = number(id, port, protocol, OPENED);
+	return mapping && (mapping->bound_v4 || mapping->bound_v6) ? mapping : 0;
+}
+
 INLINE int reach(struct bpf_sock_addr *ctx, struct place *place, int is_datagram)
 {
 	__u8 protocol = spoken(ctx);
@@ -566,7 +692,8 @@ INLINE int reach(struct bpf_sock_addr *ctx, struct place *place, int is_datagram
 	if (!entry || is_private(entry, place->at))
 		return ALLOW;
 	struct place asked = *place;
-	struct mapping *mapping = own ? number(id, place->port, protocol, DECLARED) : 0;
+	int is_itself = own || (here && !is_public(node, place->port));
+	struct mapping *mapping = is_itself ? own_mapping(id, place->port, protocol) : 0;
 	int verdict;
 	if (mapping) {
 		place->port = mapping->number;
@@ -582,6 +709,7 @@ INLINE int reach(struct bpf_sock_addr *ctx, struct place *place, int is_datagram
 		if (!here && !own)
 			return REFUSE;
 		verdict = reach_own(place, entry->v4, entry->v6, has_v4, has_v6, is_datagram);
+		place->port = private_port(id, place->port);
 	}
 	if (verdict == ALLOW)
 		remember_peer(ctx, &asked, place);
@@ -597,8 +725,11 @@ INLINE int choose_replica(struct place *place, __u8 protocol)
 		return NO_SERVICE;
 	struct replica_key key = { .service = place->at[3], .port = place->port, .protocol = protocol };
 	struct replica *count = bpf_map_lookup_elem(&services, &key);
-	if (!count)
-		return NO_SERVICE;
+	if (!count) {
+		/* Port 0 stands for all others. */
+		key.port = 0;
+		return bpf_map_lookup_elem(&services, &key) ? NO_REPLICA : NO_SERVICE;
+	}
 	if (!count->port)
 		return NO_REPLICA;
 	key.number = 1 + bpf_get_prandom_u32() % count->port;
@@ -646,21 +777,49 @@ INLINE int may_call(const struct place *place, __u8 protocol)
 	return 0;
 }
 
+/* Refuses a connection as a closed port does: no socket listens on port 0. This program's own verdict would read "Operation not
+ * permitted", and only Linux 6.1 lets it choose another error. A datagram gets that all the same, since it would vanish. */
+INLINE int refuse(struct bpf_sock_addr *ctx, struct place *place)
+{
+	if (spoken(ctx) != IPPROTO_TCP)
+		return REFUSE;
+	if (is_v4(place->at))
+		set_v4(place->at, 0x7f000001);
+	else
+		set_v6(place->at, 1);
+	place->port = 0;
+	return ALLOW;
+}
+
+INLINE struct profile *the_profile(void)
+{
+	struct node *node = the_node();
+	__u64 id = node ? container(node) : 0;
+
+	return id ? bpf_map_lookup_elem(&profiles, &id) : 0;
+}
+
 /* Where a program's connection or datagram goes. `direct` is the place without the container's own rules: a replica's, if
  * the program asked for a service. It believes to be connected to what it asked for. */
 INLINE int send_to(struct bpf_sock_addr *ctx, struct place *place, struct place *direct, int is_datagram)
 {
 	struct place asked = *place;
 	int choice = choose_replica(place, spoken(ctx));
-	if (choice == NO_REPLICA)
-		return REFUSE;
 	*direct = *place;
-	int verdict = reach(ctx, place, is_datagram);
-	if (verdict == ALLOW && !may_call(place, spoken(ctx)))
-		return REFUSE;
-	if (choice == NO_SERVICE || verdict != ALLOW)
-		return verdict;
-	remember_peer(ctx, &asked, place);
+	if (choice == NO_REPLICA) {
+		/* A replica that starts reaches itself at the name of its service. */
+		struct profile *profile = the_profile();
+		if (!profile || profile->service != place->at[3])
+			return refuse(ctx, place);
+		set_v4(place->at, 0x7f000001);
+	}
+	/* A replica's port may have the number of one that the caller binds. */
+	if (choice != REPLICA && reach(ctx, place, is_datagram) != ALLOW)
+		return refuse(ctx, place);
+	if (!may_call(place, spoken(ctx)))
+		return refuse(ctx, place);
+	if (choice != NO_SERVICE)
+		remember_peer(ctx, &asked, place);
 	return ALLOW;
 }
 
@@ -720,7 +879,7 @@ INLINE int shows_local(struct bpf_sock_addr *ctx, struct place *place, int is_v6
 	if (!mapped)
 		return 0;
 	place->port = mapped->number;
-	struct mapping *mapping = number(id, place->port, protocol, DECLARED);
+	struct mapping *mapping = own_mapping(id, place->port, protocol);
 	if (mapping)
 		show_bound(place->at, is_v4(place->at) ? mapping->bound_v4 : mapping->bound_v6, is_waiting, is_v6);
 	return 1;
@@ -771,11 +930,18 @@ INLINE void come_from_loopback4(struct bpf_sock_addr *ctx)
 	bpf_bind(ctx, &from, sizeof(from));
 }
 
+/* From ::1 a closed port of the mesh's address would never answer: the kernel sends the reset by that address's interface, which
+ * doesn't lead to ::1. The container's private address is shown as ::1. */
 INLINE void come_from_loopback6(struct bpf_sock_addr *ctx, const struct place *place)
 {
 	struct sockaddr_in6 from = { .family = AF_INET6 };
+	struct node *node = the_node();
+	__u64 id = node ? container(node) : 0;
+	struct entry *entry = bpf_map_lookup_elem(&entries, &id);
 	if (is_v4(place->at))
 		set_v4(from.address, 0x7f000001);
+	else if (entry && !is_any6(entry->v6))
+		set(from.address, entry->v6);
 	else
 		set_v6(from.address, 1);
 	bpf_bind(ctx, &from, sizeof(from));
@@ -955,7 +1121,7 @@ int listens(struct bpf_sock_ops *ctx)
 }
 
 /*
- * What follows needs no port to be mapped, and less of the kernel (Linux 5.7): these programs are attached by themselves
+ * What follows needs no port to be mapped, and less of the kernel (Linux 5.8): these programs are attached by themselves
  * where the others can't be.
  */
 
@@ -963,21 +1129,32 @@ int listens(struct bpf_sock_ops *ctx)
 INLINE int may_reach(const __be32 *at, __u32 port)
 {
 	struct address key = { .at = { at[0], at[1], at[2], at[3] } };
-	return port == DNS || !bpf_map_lookup_elem(&metadata, &key);
+	if (port == DNS || !bpf_map_lookup_elem(&metadata, &key))
+		return 1;
+	struct profile *profile = the_profile();
+	return profile && profile->has_metadata;
 }
 
 SEC("cgroup/connect4")
 int guard_connect4(struct bpf_sock_addr *ctx)
 {
 	struct place place = read4(ctx);
-	return may_reach(place.at, place.port) ? ALLOW : REFUSE;
+	if (may_reach(place.at, place.port))
+		return ALLOW;
+	int verdict = refuse(ctx, &place);
+	write4(ctx, &place);
+	return verdict;
 }
 
 SEC("cgroup/connect6")
 int guard_connect6(struct bpf_sock_addr *ctx)
 {
 	struct place place = read6(ctx);
-	return may_reach(place.at, place.port) ? ALLOW : REFUSE;
+	if (may_reach(place.at, place.port))
+		return ALLOW;
+	int verdict = refuse(ctx, &place);
+	write6(ctx, &place);
+	return verdict;
 }
 
 SEC("cgroup/sendmsg4")
@@ -1036,7 +1213,7 @@ INLINE int reach_service(struct bpf_sock_addr *ctx, struct place *place)
 	int choice = choose_replica(place, spoken(ctx));
 	if (choice == REPLICA)
 		remember_peer(ctx, &asked, place);
-	return choice == NO_REPLICA ? REFUSE : ALLOW;
+	return choice == NO_REPLICA ? refuse(ctx, place) : ALLOW;
 }
 
 SEC("cgroup/connect4")

@@ -15,6 +15,8 @@
 //!   started ([`Containers::mapped`]). Entries that are lost are put back from there; one without any, from a time when
 //!   the kernel couldn't, stays as it was started, and is only refused what is refused to all.
 //!
+//! - **The kernel maps undeclared ports by itself**, in the call that binds one on all addresses, and wakes the daemon, which
+//!   reports it. A program never waits for the daemon, and an idle node polls nothing.
 //! - **Guards are programs of their own** (`guard_…`): they refuse the clouds' metadata services to containers, and packets
 //!   for the mesh's address that don't come through the mesh. They need less of the kernel than mapped ports do, so they
 //!   are attached where ports can't be mapped, too.
@@ -40,16 +42,17 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::num::NonZeroU16;
 use std::path::PathBuf;
-use std::str::FromStr;
 use std::sync::Arc;
 
 use mill_model::isolation::{IsolationTable, RefusedAttempts};
-use mill_model::ports::{Loopback, MappedPort, Protocol, ServiceTable};
+use mill_model::ports::ServiceTable;
 use mill_model::{ContainerName, Workload};
 use thiserror::Error;
+use tokio::sync::watch;
 
 pub use fake::FakeDatapath;
 pub use kernel::KernelDatapath;
+pub use mapping::{Mapping, MappingError, Pair};
 
 mod docker;
 mod fake;
@@ -57,8 +60,10 @@ mod isolation;
 mod kernel;
 mod layout;
 mod loopback;
+mod mapping;
 mod maps;
 mod netns;
+mod openings;
 mod pins;
 mod programs;
 mod reserved;
@@ -103,9 +108,18 @@ pub trait Datapath: Clone + Send + Sync + 'static {
     /// Lets the containers of a Docker Engine reach services, as they come. Returns only if that fails.
     fn follow_docker(&self) -> impl Future<Output = DatapathError> + Send;
 
+    /// Keeps [`Datapath::opened`] up to date. Returns only if that fails.
+    fn follow_openings(&self) -> impl Future<Output = DatapathError> + Send;
+
+    /// The ports that containers have opened without declaring them.
+    fn opened(&self) -> watch::Receiver<OpenedPorts>;
+
     /// Every entry there is.
     fn entries(&self) -> impl Future<Output = Result<BTreeMap<ContainerName, Entry>, DatapathError>> + Send;
 }
+
+/// Undeclared ports that the kernel has mapped, without the containers that have none.
+pub type OpenedPorts = BTreeMap<ContainerName, BTreeSet<Pair>>;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Mode {
@@ -165,69 +179,6 @@ const METADATA_SERVICES: [IpAddr; 10] = [
     IpAddr::V6(Ipv6Addr::new(0xfd00, 0xa9fe, 0xa9fe, 0, 0, 0, 0, 1)),
     IpAddr::V6(Ipv6Addr::new(0xfd00, 0xc1, 0, 0, 0, 0, 0xa9fe, 0xa9fe)),
 ];
-
-/// Port mapping of one container.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Mapping {
-    pub loopback: Loopback,
-    pub ports: BTreeSet<Pair>,
-}
-
-/// A declared port and what stands for it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Pair {
-    pub protocol: Protocol,
-    pub declared: NonZeroU16,
-    /// Port that is bound instead of the declared one.
-    pub mapped: NonZeroU16,
-}
-
-impl Mapping {
-    /// Builds the mapping of an alloc with these ports.
-    pub fn new(loopback: Loopback, ports: &[MappedPort]) -> Self {
-        let pair = |port: &MappedPort| Pair {
-            protocol: port.declared.protocol,
-            declared: port.declared.number,
-            mapped: port.mapped,
-        };
-        Self { loopback, ports: ports.iter().map(pair).collect() }
-    }
-}
-
-/// A text that is no mapping.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
-#[error("a mapping is a number and ports: `17 tcp/80=20001`")]
-pub struct MappingError;
-
-impl fmt::Display for Mapping {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}", self.loopback)?;
-        self.ports
-            .iter()
-            .try_for_each(|pair| write!(f, " {}/{}={}", pair.protocol, pair.declared, pair.mapped))
-    }
-}
-
-impl FromStr for Mapping {
-    type Err = MappingError;
-    fn from_str(text: &str) -> Result<Self, MappingError> {
-        let mut words = text.split(' ');
-        let loopback = words.next().and_then(|word| word.parse().ok()).ok_or(MappingError)?;
-        let ports = words.map(pair).collect::<Option<_>>().ok_or(MappingError)?;
-        Ok(Self { loopback: Loopback(loopback), ports })
-    }
-}
-
-fn pair(word: &str) -> Option<Pair> {
-    let (protocol, numbers) = word.split_once('/')?;
-    let (declared, mapped) = numbers.split_once('=')?;
-    let protocol = match protocol {
-        "tcp" => Protocol::Tcp,
-        "udp" => Protocol::Udp,
-        _ => return None,
-    };
-    Some(Pair { protocol, declared: declared.parse().ok()?, mapped: mapped.parse().ok()? })
-}
 
 /// An entry that was found.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -340,27 +291,4 @@ pub enum DatapathError {
     /// The process ends before the answer is there.
     #[error("interrupted")]
     Interrupted,
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_mapping_reads_back_what_it_prints_and_nothing_else_is_one() {
-        let number = |number| NonZeroU16::new(number).unwrap();
-        let pair = |protocol, declared, mapped| Pair {
-            protocol,
-            declared: number(declared),
-            mapped: number(mapped),
-        };
-        let ports = [pair(Protocol::Tcp, 80, 20_001), pair(Protocol::Udp, 53, 20_002)].into();
-        let mapping = Mapping { loopback: Loopback(number(17)), ports };
-        assert_eq!(mapping.to_string(), "17 tcp/80=20001 udp/53=20002");
-        assert_eq!(mapping.to_string().parse(), Ok(mapping));
-        assert_eq!("17".parse(), Ok(Mapping { loopback: Loopback(number(17)), ports: BTreeSet::new() }));
-        for bad in ["", "0", "x tcp/80=20001", "17 tcp/80", "17 icmp/1=2", "17 tcp/0=20001", "17  tcp/1=2"] {
-            assert_eq!(bad.parse::<Mapping>(), Err(MappingError), "{bad}");
-        }
-    }
 }

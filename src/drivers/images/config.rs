@@ -1,7 +1,10 @@
 //! Reads an image's settings for running it.
 
+use std::collections::{BTreeMap, BTreeSet};
+use std::num::NonZeroU16;
 use std::time::Duration;
 
+use mill_model::ports::Protocol;
 use mill_model::spec::{HealthCheck, Probe};
 use mill_model::{ContainerSpec, Digest, ImageRef, Template, limits};
 use serde::Deserialize;
@@ -25,6 +28,8 @@ pub struct ImageConfig {
     pub working_dir: Option<String>,
     /// Signal that asks the container to stop.
     pub stop_signal: Option<String>,
+    /// Ports that the Dockerfile's `EXPOSE` names: `80/tcp`, `53/udp`, `8080`.
+    pub exposed_ports: Option<BTreeMap<String, serde_json::Value>>,
     pub healthcheck: Option<ImageHealthCheck>,
     /// Program that runs commands in shell form.
     pub shell: Option<Vec<String>>,
@@ -79,10 +84,31 @@ impl ImageConfig {
         })
     }
 
+    /// Returns the lowest ports that the image exposes in a protocol, as many as a container may have.
+    pub fn exposed(&self, protocol: Protocol) -> BTreeSet<NonZeroU16> {
+        let port = |text: &String| {
+            let (number, spoken) = text.split_once('/').unwrap_or((text, "tcp"));
+            spoken.eq_ignore_ascii_case(&protocol.to_string()).then(|| number.parse().ok())?
+        };
+        let all: BTreeSet<NonZeroU16> =
+            self.exposed_ports.iter().flat_map(BTreeMap::keys).filter_map(port).collect();
+        all.into_iter().take(limits::PORTS_MAX).collect()
+    }
+
+    /// Returns the port at which the image's program most likely listens: its `PORT`, else the lowest that it exposes.
+    pub fn main_port(&self) -> Option<NonZeroU16> {
+        let own = self.port_variable().and_then(|port| port.parse().ok());
+        own.or_else(|| self.exposed(Protocol::Tcp).pop_first())
+    }
+
+    fn port_variable(&self) -> Option<&str> {
+        self.env.iter().flatten().find_map(|variable| variable.strip_prefix("PORT="))
+    }
+
     /// Returns the image's `PORT` if Mill sets another one for this container.
     pub fn replaced_port(&self, container: &ContainerSpec) -> Option<&str> {
         let port = container.ports.first().filter(|_| container.env.iter().all(|var| var.name != "PORT"))?;
-        let own = self.env.iter().flatten().find_map(|variable| variable.strip_prefix("PORT="))?;
+        let own = self.port_variable()?;
         (own != port.number.to_string()).then_some(own)
     }
 }

@@ -112,8 +112,8 @@ fn a_declared_port_is_bound_on_the_nodes_address_and_its_program_does_not_know()
 }
 
 #[test]
-fn an_undeclared_port_is_the_containers_own_whatever_its_number() {
-    let name = "an_undeclared_port_is_the_containers_own_whatever_its_number";
+fn undeclared_port_of_a_task_is_its_own_whatever_its_number() {
+    let name = "undeclared_port_of_a_task_is_its_own_whatever_its_number";
     on_a_machine(name, async |machine: Machine| {
         let datapath = machine.datapath().await;
         machine.container(&datapath, "mq-2222.1", &[("5672", 20_001)]).await;
@@ -230,7 +230,7 @@ fn localhost_is_the_container_and_nothing_of_the_nodes() {
         let private = Ipv6Addr::new(a, b, c, d, 0, 0, 0x7f40, 1);
         assert_eq!(
             other.told(&format!("connect c tcp [{private}]:9999")),
-            "PermissionDenied",
+            "ConnectionRefused",
             "another's private address"
         );
     });
@@ -269,7 +269,7 @@ fn what_is_not_a_programs_to_bind_is_refused() {
         assert_eq!(old.told("bind b tcp 0.0.0.0:4400"), "PermissionDenied");
         assert_eq!(old.told("connect c tcp 127.0.0.1:20005"), "127.0.0.1:20005");
         let [metadata, _] = METADATA;
-        assert_eq!(old.told(&format!("connect c tcp {metadata}:80")), "PermissionDenied");
+        assert_eq!(old.told(&format!("connect c tcp {metadata}:80")), "ConnectionRefused");
     });
 }
 

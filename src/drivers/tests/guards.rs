@@ -20,7 +20,7 @@ fn metadata_service_answers_containers_only_dns() {
                 assert_eq!(&service.told(&format!("bind {at}/udp udp {at}")), at);
             }
             assert_eq!(node.told(&format!("connect c tcp {http}")), http, "the node needs it");
-            assert_eq!(web.told(&format!("connect c tcp {http}")), "PermissionDenied");
+            assert_eq!(web.told(&format!("connect c tcp {http}")), "ConnectionRefused");
             assert_eq!(web.told(&format!("connect c tcp {dns}")), dns);
             let any = if address.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" };
             web.told(&format!("socket u udp {any}"));
@@ -28,7 +28,7 @@ fn metadata_service_answers_containers_only_dns() {
             assert_eq!(web.told(&format!("send u {dns}")), "sent");
         }
         let mapped = format!("[::ffff:{}]:80", METADATA[0]);
-        assert_eq!(web.told(&format!("connect c tcp {mapped}")), "PermissionDenied", "by its other name");
+        assert_eq!(web.told(&format!("connect c tcp {mapped}")), "ConnectionRefused", "by its other name");
     });
 }
 

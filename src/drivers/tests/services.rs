@@ -14,8 +14,7 @@ use mill_model::isolation::IsolationTable;
 use mill_model::ports::{Protocol, ServicePort, ServiceTable};
 
 fn table(port: u16, protocol: Protocol, replicas: &[u16]) -> ServiceTable {
-    let service =
-        ServicePort { address: "10.98.0.7".parse().unwrap(), port: port.try_into().unwrap(), protocol };
+    let service = ServicePort { address: "10.98.0.7".parse().unwrap(), port: port.try_into().ok(), protocol };
     let places = replicas.iter().map(|port| SocketAddrV4::new(HERE.parse().unwrap(), *port)).collect();
     [(service, places)].into()
 }
@@ -55,7 +54,7 @@ fn containers_and_the_nodes_own_processes_reach_a_service_and_other_networks_do_
         for client in [&mut web, &mut process] {
             assert_eq!(
                 client.told("connect c tcp 10.98.0.7:5432"),
-                "PermissionDenied",
+                "ConnectionRefused",
                 "no replica is healthy"
             );
         }
@@ -117,13 +116,13 @@ fn closed_service_is_reached_by_those_it_allows_and_by_no_way_around() {
             let v6 = String::from_utf8(addresses).unwrap().split_whitespace().nth(3).unwrap().to_owned();
             let mut other = machine.program(Some("other-2222.4"));
             for way in ["10.98.0.7:5432", &format!("{HERE}:20001"), &format!("[::ffff:{HERE}]:20001"), &v6] {
-                assert_eq!(other.told(&format!("connect c tcp {way}")), "PermissionDenied", "{way}");
+                assert_eq!(other.told(&format!("connect c tcp {way}")), "ConnectionRefused", "{way}");
             }
             other.told("socket u udp 0.0.0.0:0");
             assert_eq!(other.told(&format!("send u {HERE}:20002")), "PermissionDenied");
             assert_eq!(
                 machine.program(Some("new-2222.5")).told("connect c tcp 10.98.0.7:5432"),
-                "PermissionDenied"
+                "ConnectionRefused"
             );
             let mut refused = datapath.refusals(all.to_vec()).await.unwrap();
             refused.sort_by_key(|refused| refused.count);

@@ -21,10 +21,11 @@ impl World {
             (*places != right).then(|| format!("{what} of {service} lead to {places:?} and not to {right:?}"))
         };
         let by_address = services::table(cluster, down);
-        let by_address = by_address.iter().find_map(|(port, places)| {
-            let (service, _) = cluster.addresses.iter().find(|(_, address)| **address == port.address)?;
-            differs("addresses", service, places)
-        });
+        let by_address =
+            by_address.iter().filter(|(port, _)| port.port.is_some()).find_map(|(port, places)| {
+                let (service, _) = cluster.addresses.iter().find(|(_, address)| **address == port.address)?;
+                differs("addresses", service, places)
+            });
         let routes = ingress::table(cluster, down);
         let mut paths = routes.hosts.values().flat_map(|host| host.paths.values());
         by_address.or_else(|| paths.find_map(|path| differs("routes", &path.service, &path.replicas)))

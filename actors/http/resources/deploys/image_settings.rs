@@ -8,10 +8,11 @@ use std::collections::BTreeMap;
 
 use futures::StreamExt as _;
 use mill_api::plan::Warning;
-use mill_config::ValidConfig;
+use mill_config::{ImagePorts, ValidConfig};
 use mill_drivers::images::{ImageConfig, Images as _};
 use mill_fsm::Cluster;
 use mill_model::limits::IMAGES_RESOLVED_AT_ONCE;
+use mill_model::spec::defaults;
 use mill_model::{Failure, ImageRef, ProjectSpec, ServiceSpec, WorkloadName};
 use mill_views::plan::Notes;
 use tokio::time::timeout;
@@ -51,6 +52,35 @@ pub(in crate::http) async fn adopt_health_checks<B: Backend>(
         true => Ok(()),
         false => Err(missing),
     }
+}
+
+/// Finds the main ports of the images whose services need one and declare none. `notes` gets those that name none.
+///
+/// # Errors
+/// Returns the reason for each image that can't be read.
+pub(in crate::http) async fn main_ports<B: Backend>(
+    server: &Server<B>,
+    cluster: &Cluster,
+    parsed: &ValidConfig,
+    notes: &mut Notes,
+) -> Result<ImagePorts, BTreeMap<WorkloadName, String>> {
+    let names: Vec<&WorkloadName> = parsed.services_with_image_port().collect();
+    let services = parsed.spec.services.iter().filter(|service| names.contains(&&service.name));
+    let (mut ports, mut unread) = (ImagePorts::new(), BTreeMap::new());
+    for (name, settings) in settings(server, services).await {
+        let deployed = unchanged(cluster, &parsed.spec, &name).and_then(|spec| spec.container.ports.first());
+        match (settings.map(|settings| settings.main_port()), deployed) {
+            (Ok(Some(port)), _) => _ = ports.insert(name, port),
+            (Ok(None), Some(_)) => {}
+            (Ok(None), None) => notes.entry(name).or_default().push(Warning {
+                message: format!("the image exposes no port, so Mill takes {}", defaults::PORT),
+                hint: Some("`port 8080` names another".to_owned()),
+            }),
+            (Err(_), Some(deployed)) => _ = ports.insert(name, deployed.number),
+            (Err(failure), None) => _ = unread.insert(name, failure.to_string()),
+        }
+    }
+    if unread.is_empty() { Ok(ports) } else { Err(unread) }
 }
 
 /// Returns warnings about settings that Mill doesn't use, for images that are new to their services.

@@ -83,7 +83,12 @@ async fn prepare<B: Backend>(
     let warnings = warnings.collect();
     check_registries(&cluster, &caller.role, &parsed.spec)?;
     let pinned = pin(&server.backend, &server.timings, &cluster, &mut parsed.spec).await;
-    let notes = pinned.map_err(|unresolved| unresolvable(&parsed, request, &unresolved))?;
+    let mut notes = pinned.map_err(|unresolved| unresolvable(&parsed, request, &unresolved))?;
+    let ports = image_settings::main_ports(server, &cluster, &parsed, &mut notes).await;
+    let ports = ports.map_err(|unread| bad_config(request, &parsed.images_without_digest(&unread).into()))?;
+    if !ports.is_empty() {
+        parsed.set_image_ports(&ports).map_err(|complaints| bad_config(request, &complaints))?;
+    }
     let adopted = image_settings::adopt_health_checks(server, &cluster, &mut parsed).await;
     adopted.map_err(|missing| bad_config(request, &parsed.images_without_health(&missing).into()))?;
     pin_secrets(&mut parsed, request, &cluster)?;

@@ -10,6 +10,7 @@ use containerd_client::services::v1::container::Runtime as ShimName;
 use containerd_client::types::Mount;
 use mill_init::START;
 use mill_model::Failure;
+use mill_model::ports::Protocol;
 use prost::Message as _;
 
 use super::init_handoff::InitHandoff;
@@ -20,7 +21,7 @@ use crate::containerd::{RuntimeError, SNAPSHOTTER};
 use crate::containers::oci::{self, ResolvedLaunch, Spec};
 use crate::containers::rootfs::{self, RootfsQuery, RootfsResult};
 use crate::containers::{Launch, MountOwner, Running, StartError, keeps_from_abstract_sockets};
-use crate::datapath::Datapath as _;
+use crate::datapath::{Datapath as _, Mapping};
 use crate::files;
 use crate::images;
 
@@ -107,7 +108,9 @@ impl RuntimeState {
 
         let mut labels = string_map(&launch.labels);
         labels.insert(STOP_LABEL.to_owned(), stop_signal.number().to_string());
-        labels.extend(launch.mapping.iter().map(|mapping| (MAPPING_LABEL.to_owned(), mapping.to_string())));
+        let exposed_udp = image.config.exposed(Protocol::Udp);
+        let mapping = launch.mapping.clone().map(|mapping| Mapping { exposed_udp, ..mapping });
+        labels.extend(mapping.iter().map(|mapping| (MAPPING_LABEL.to_owned(), mapping.to_string())));
         let record = api::Container {
             id: name.clone(),
             labels,
@@ -124,6 +127,10 @@ impl RuntimeState {
         // beside it: what it leaves unstarted is removed with its lease.
         self.containerd.release(&lease_id, false).await?;
         let running = self.make_task(launch, mounts).await?;
+        if let Some(mapping) = &mapping {
+            // Its cgroup is there, and its program doesn't run yet.
+            self.datapath.put(&launch.name, mapping).await?;
+        }
         may.await.map_err(StartError::CalledOff)?;
         let start = api::StartRequest { container_id: launch.name.to_string(), exec_id: String::new() };
         self.containerd.call("start a task", self.containerd.tasks().start(start)).await?;
@@ -175,10 +182,6 @@ impl RuntimeState {
         let mut tasks = self.containerd.tasks();
         let created = self.containerd.call("create a task", tasks.create(create)).await;
         let created = created?;
-        if let Some(mapping) = &launch.mapping {
-            // Its cgroup is there, and its program doesn't run yet.
-            self.datapath.put(&launch.name, mapping).await?;
-        }
         Ok(Running { pid: created.pid })
     }
 }

@@ -153,7 +153,7 @@ impl DatapathState {
             Some(_) => drop(add(v6)?),
             None => v6 = Ipv6Addr::UNSPECIFIED,
         }
-        maps::put(&self.pins, cgroup, &EntryValue { v4, v6, name }, &mapping.ports)?;
+        maps::put(&self.pins, cgroup, &EntryValue { v4, v6, name }, mapping)?;
         let table = self.isolation.lock().unwrap_or_else(PoisonError::into_inner);
         let table = table.as_ref().filter(|table| !table.callers.is_empty());
         table.map_or(Ok(()), |table| isolation::write_callers(&self.pins, table))

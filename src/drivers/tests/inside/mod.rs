@@ -215,7 +215,10 @@ pub(crate) fn mapping(number: u16, ports: &[(&str, u16)]) -> Mapping {
         };
         Pair { protocol, declared: declared.parse().unwrap(), mapped: (*mapped).try_into().unwrap() }
     };
-    Mapping { loopback: Loopback(number.try_into().unwrap()), ports: ports.iter().map(pair).collect() }
+    Mapping {
+        ports: ports.iter().map(pair).collect(),
+        ..Mapping::new(Loopback(number.try_into().unwrap()), &[])
+    }
 }
 
 pub(crate) fn run(line: &str) {
