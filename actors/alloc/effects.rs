@@ -342,7 +342,8 @@ impl<D: Drivers> Alloc<D> {
     }
 
     async fn limit_cpu(&self, incarnation: Incarnation) {
-        let (name, cpu) = (self.name(incarnation), self.life.assignment().container.resources.cpu);
+        let Some(cpu) = self.life.assignment().container.ceilings().cpu else { return };
+        let name = self.name(incarnation);
         match self.home.drivers.containers().limit_cpu(&name, cpu).await {
             Err(error) if !error.is_not_found() => {
                 let error = error_chain(&error);

@@ -166,6 +166,7 @@ pub(super) fn launch(
         confidential: !outside.secrets.is_empty(),
         files: spec.secrets.iter().map(file).collect::<Result<_, _>>()?,
         resources: spec.resources,
+        ceilings: spec.ceilings(),
         layer: outside.layer,
         options: spec.options.clone(),
         mounts: outside.mounts,

@@ -5,7 +5,7 @@ use std::num::NonZeroU16;
 use std::time::Duration;
 
 use mill_model::ports::Protocol;
-use mill_model::spec::{ContainerSpec, HealthCheck, Probe, VolumeKind, VolumeMount, defaults};
+use mill_model::spec::{ContainerSpec, HealthCheck, OnFailure, Probe, VolumeKind, VolumeMount, defaults};
 use mill_model::time::human;
 use mill_model::{AllocId, DeployId, SpecHash, Workload};
 use serde::{Deserialize, Serialize};
@@ -93,12 +93,17 @@ impl Assignment {
         tcp.map_or(Readiness::Age, |port| Readiness::Port(port.number))
     }
 
-    /// Returns the period during which failed checks of a new incarnation don't count.
-    pub(crate) fn start_period(&self) -> Duration {
+    /// Returns the time after a start before which no failed check counts.
+    pub(crate) fn first_counted_failure(&self) -> Duration {
         match self.readiness() {
-            Readiness::Probe(health) => health.start_period,
+            Readiness::Probe(health) => health.start_period.max(health.interval),
             _ => defaults::HEALTH_START_PERIOD,
         }
+    }
+
+    /// Returns true if it is started again when its checks have failed too often.
+    pub(crate) fn restarts_when_unhealthy(&self) -> bool {
+        !matches!(self.readiness(), Readiness::Probe(health) if health.on_failure == OnFailure::NoTraffic)
     }
 
     /// The declared port that a check of this alloc goes to, if it goes to one.

@@ -59,12 +59,14 @@ impl AdHocTask<'_> {
         for variable in wanted.env {
             put(&mut container.env, variable);
         }
+        let (mut reserved, mut most) = (container.resources, container.ceilings());
         if self.cpu.is_some() {
-            container.resources.cpu = wanted.resources.cpu;
+            (reserved.cpu, most.cpu) = (wanted.resources.cpu, Some(wanted.resources.cpu));
         }
         if self.memory.is_some() {
-            container.resources.memory = wanted.resources.memory;
+            (reserved.memory, most.memory) = (wanted.resources.memory, Some(wanted.resources.memory));
         }
+        container.set_resources(reserved, most);
         if self.timeout.is_some() {
             task.timeout = asked.timeout;
         }

@@ -9,9 +9,9 @@ use mill_model::image::ImageRef;
 use mill_model::isolation::Callers;
 use mill_model::names::{PortName, ProjectName, VolumeName, WorkloadName};
 use mill_model::ports::Protocol;
-use mill_model::resources::{Bytes, Millicores};
+use mill_model::resources::{Bytes, Millicores, Resources};
 use mill_model::route::{self, PublishedPort};
-use mill_model::spec::{ContainerOptions, Place, Stop, UpdateOrder};
+use mill_model::spec::{ContainerOptions, OnFailure, Place, Stop, UpdateOrder, defaults};
 use mill_model::status_codes::StatusCodes;
 use mill_model::template::{Part, Template};
 
@@ -51,6 +51,7 @@ pub(crate) struct Service {
     pub(crate) routes: Vec<Route>,
     pub(crate) listen: Vec<Spanned<PublishedPort>>,
     pub(crate) allow: Vec<Spanned<Callers>>,
+    pub(crate) aliases: Vec<Spanned<String>>,
     pub(crate) update: Update,
     pub(crate) depends_on: Vec<Spanned<WorkloadName>>,
 }
@@ -67,8 +68,8 @@ pub(crate) struct Container {
     pub(crate) entrypoint: Option<Argv>,
     pub(crate) command: Option<Argv>,
     pub(crate) env: Vec<Variable>,
-    pub(crate) cpu: Option<Spanned<Millicores>>,
-    pub(crate) memory: Option<Spanned<Bytes>>,
+    pub(crate) cpu: Amount<Millicores>,
+    pub(crate) memory: Amount<Bytes>,
     pub(crate) disk: Option<Spanned<Bytes>>,
     pub(crate) ports: Vec<Port>,
     /// Not all of its ports could be read: one that isn't there is no news.
@@ -80,6 +81,24 @@ pub(crate) struct Container {
     pub(crate) stop: Stop,
     pub(crate) options: ContainerOptions,
     pub(crate) lists: Lists,
+}
+
+/// A resource as the file names it.
+#[derive(Debug, Clone)]
+pub(crate) struct Amount<T> {
+    pub(crate) ceiling: Option<Spanned<T>>,
+    pub(crate) reserve: Option<Spanned<T>>,
+}
+
+impl<T: Copy> Amount<T> {
+    pub(crate) fn ceiling(&self) -> Option<T> {
+        self.ceiling.as_ref().map(|ceiling| ceiling.value)
+    }
+
+    /// The value that is reserved, if the file names any.
+    pub(crate) fn reserved(&self) -> Option<&Spanned<T>> {
+        self.reserve.as_ref().or(self.ceiling.as_ref())
+    }
 }
 
 /// A program and its arguments.
@@ -116,6 +135,7 @@ pub(crate) struct Health {
     pub(crate) timeout: Option<Duration>,
     pub(crate) retries: Option<u32>,
     pub(crate) start_period: Option<Duration>,
+    pub(crate) on_failure: OnFailure,
     pub(crate) span: Span,
 }
 
@@ -199,6 +219,13 @@ impl Workload {
 }
 
 impl Container {
+    pub(crate) fn reserved(&self) -> Resources {
+        Resources {
+            cpu: self.cpu.reserved().map_or(defaults::RESERVATION.cpu, |cpu| cpu.value),
+            memory: self.memory.reserved().map_or(defaults::RESERVATION.memory, |memory| memory.value),
+        }
+    }
+
     pub(crate) fn persistent_volumes(&self) -> impl Iterator<Item = &Volume> {
         self.volumes.iter().filter(|volume| matches!(volume.kind, Ok(VolumeKind::Persistent { .. })))
     }

@@ -1,7 +1,7 @@
 //! From a draft without complaints to a spec, every default filled in.
 
 use mill_model::ports::Port;
-use mill_model::resources::Resources;
+use mill_model::resources::Ceilings;
 use mill_model::spec::{
     ContainerSpec, EnvVar, HealthCheck, Probe, ProjectSpec, SecretFile, ServiceSpec, TaskSpec, Update,
     UpdateOrder, VolumeKind, VolumeMount, defaults,
@@ -28,6 +28,7 @@ pub(crate) fn project(project: &Project) -> Result<ProjectSpec, ErrorGuaranteed>
                 routes: service.routes.iter().map(|route| route.value.clone()).collect(),
                 listen: values(&service.listen),
                 allow: values(&service.allow),
+                aliases: values(&service.aliases),
                 update: update(workload, service),
                 depends_on: values(&service.depends_on),
                 place,
@@ -53,14 +54,13 @@ fn container(container: &Container) -> Result<ContainerSpec, ErrorGuaranteed> {
     let argv = |argv: &Argv| templates(&argv.words);
     let env = container.env.iter();
     let ports = container.ports.iter();
-    let cpu = container.cpu.as_ref().map_or(defaults::RESOURCES.cpu, |cpu| cpu.value);
-    let memory = container.memory.as_ref().map_or(defaults::RESOURCES.memory, |memory| memory.value);
-    Ok(ContainerSpec {
+    let mut spec = ContainerSpec {
         image: container.image.clone()?.value,
         entrypoint: container.entrypoint.as_ref().map(argv),
         command: container.command.as_ref().map(argv),
         env: env.map(|v| EnvVar { name: v.name.value.clone(), value: v.value.template.clone() }).collect(),
-        resources: Resources { cpu, memory },
+        resources: container.reserved(),
+        ceilings: None,
         disk: container.disk.as_ref().map(|disk| disk.value),
         ports: ports.map(port).collect(),
         volumes: container.volumes.iter().map(volume).collect::<Result<_, _>>()?,
@@ -68,7 +68,12 @@ fn container(container: &Container) -> Result<ContainerSpec, ErrorGuaranteed> {
         stop: container.stop.clone(),
         options: container.options.clone(),
         pins: vec![],
-    })
+    };
+    spec.set_resources(
+        spec.resources,
+        Ceilings { cpu: container.cpu.ceiling(), memory: container.memory.ceiling() },
+    );
+    Ok(spec)
 }
 
 fn port(port: &draft::Port) -> Port {
@@ -115,6 +120,7 @@ fn health(health: &draft::Health) -> Option<HealthCheck> {
         timeout: defaults::HEALTH_TIMEOUT,
         retries: defaults::HEALTH_RETRIES,
         start_period: defaults::HEALTH_START_PERIOD,
+        on_failure: health.on_failure,
     };
     Some(with_given(health, by_default))
 }
@@ -126,6 +132,7 @@ pub(crate) fn with_given(health: &draft::Health, check: HealthCheck) -> HealthCh
         timeout: health.timeout.unwrap_or(check.timeout),
         retries: health.retries.unwrap_or(check.retries),
         start_period: health.start_period.unwrap_or(check.start_period),
+        on_failure: health.on_failure,
         ..check
     }
 }

@@ -3,15 +3,15 @@
 use std::fmt::Write as _;
 use std::time::Duration;
 
-use mill_model::IpNet;
 use mill_model::ports::{Port, Protocol};
 use mill_model::route::{PublishedPort, RouteRules};
 use mill_model::spec::{
-    ContainerSpec, HealthCheck, Place, Probe, ProjectSpec, Route, SecretFile, ServiceSpec, TaskSpec,
-    UpdateOrder, VolumeKind, VolumeMount, defaults,
+    ContainerSpec, HealthCheck, OnFailure, Place, Probe, ProjectSpec, Route, SecretFile, ServiceSpec,
+    TaskSpec, UpdateOrder, VolumeKind, VolumeMount, defaults,
 };
 use mill_model::status_codes::StatusCodes;
 use mill_model::template::Template;
+use mill_model::{Bytes, IpNet};
 
 use crate::kdl::is_plain_word;
 use crate::value::shell;
@@ -114,6 +114,17 @@ fn unless_default<T: PartialEq>(value: T, default: &T, write: impl FnOnce(T) -> 
     (value != *default).then(|| write(value))
 }
 
+/// The ceiling of a resource, and its reservation unless that follows from it.
+fn amount<T: Copy + PartialEq>(
+    (reserved, ceiling): (T, Option<T>),
+    default: T,
+    write: impl Fn(T) -> String,
+) -> [Option<String>; 2] {
+    let reserve =
+        unless_default(reserved, &ceiling.unwrap_or(default), |value| format!("reserve={}", write(value)));
+    [ceiling.map(write), reserve]
+}
+
 impl Page {
     fn line(&mut self, name: &str, rest: &str) {
         let _ = writeln!(self.text, "    {name} {rest}");
@@ -159,6 +170,7 @@ impl Page {
         for callers in &service.allow {
             self.line("allow", &format!("from={}", text(&callers.to_string())));
         }
+        self.maybe("alias", (!service.aliases.is_empty()).then(|| texts(&service.aliases)));
         self.mounts(container);
         self.stop(container);
         self.update(service);
@@ -195,9 +207,10 @@ impl Page {
     }
 
     fn resources(&mut self, container: &ContainerSpec) {
-        let resources = container.resources;
-        self.line("cpu", &resources.cpu.to_string());
-        self.line("memory", &text(&resources.memory.to_string()));
+        let (reserved, most, default) = (container.resources, container.ceilings(), defaults::RESERVATION);
+        self.properties("cpu", None, amount((reserved.cpu, most.cpu), default.cpu, |cpu| cpu.to_string()));
+        let size = |size: Bytes| text(&size.to_string());
+        self.properties("memory", None, amount((reserved.memory, most.memory), default.memory, size));
         self.maybe("disk", container.disk.map(|disk| text(&disk.to_string())));
         if container.env.is_empty() {
             return;
@@ -236,6 +249,7 @@ impl Page {
             wait("timeout", health.timeout, defaults::HEALTH_TIMEOUT),
             retries,
             wait("start-period", health.start_period, defaults::HEALTH_START_PERIOD),
+            (health.on_failure == OnFailure::NoTraffic).then(|| "on-failure=\"no-traffic\"".to_owned()),
         ]
         .into_iter()
         .flatten()

@@ -150,6 +150,7 @@ const SERVICE_OWN: &[Field] = &[
         .default("all; its own project after `mill settings isolate=on`")
         .repeats()
         .with(ALLOW),
+    field("alias", "names", "Further names by which the project's containers find it: letters, digits, `-` and `_`.", "alias \"app_db\"").repeats(),
     VOLUME,
     SECRET,
     field("stop", "fields", "How its container is asked to end.", "stop signal=\"SIGQUIT\" grace=\"30s\"").with(STOP),
@@ -195,12 +196,16 @@ const ENTRYPOINT: Field =
 const CPU: Field = field(
     "cpu",
     "a number of cores",
-    "Processor time: reserved, and its ceiling. Until a container has started, it may use a whole idle core.",
+    "Processor time: its ceiling, and its reservation unless `reserve` names a smaller one. Until a container has started, it may use a whole idle core.",
     "cpu 0.5",
 )
-.default("0.25");
-const MEMORY: Field =
-    field("memory", SIZE, "Memory: reserved, and its ceiling.", "memory \"512M\"").default("256M");
+.default("no ceiling")
+.with(&[field("reserve", "a number of cores", "Its room on a node, and its share of a busy processor. May stand without a ceiling.", "reserve=0.1")
+    .default("the ceiling; without one 0.01")]);
+const MEMORY: Field = field("memory", SIZE, "Memory: its ceiling, and its reservation unless `reserve` names a smaller one.", "memory \"512M\"")
+    .default("no ceiling")
+    .with(&[field("reserve", SIZE, "Its room on a node. A node that runs out of memory ends the container that is furthest over this. May stand without a ceiling.", "reserve=\"128M\"")
+        .default("the ceiling; without one 16M")]);
 const DISK: Field = field(
     "disk",
     SIZE,
@@ -257,7 +262,7 @@ const HEALTH: &[Field] = &[
     ),
     field("interval", DURATION, "From the start of a check to the next.", "interval=\"10s\"").default("10s"),
     field("timeout", DURATION, "After this a check has failed.", "timeout=\"2s\"").default("2s"),
-    field("retries", COUNT, "Failed checks in a row that make it unhealthy.", "retries=3").default("3"),
+    field("retries", COUNT, "Failed checks in a row that make it unhealthy. Until its first success it is asked more often, and one failure counts in each `interval`.", "retries=3").default("3"),
     field(
         "start-period",
         DURATION,
@@ -265,6 +270,8 @@ const HEALTH: &[Field] = &[
         "start-period=\"30s\"",
     )
     .default("30s"),
+    field("on-failure", "\"restart\" or \"no-traffic\"", "With `no-traffic` an unhealthy replica keeps running, and gets its traffic back when a check succeeds.", "on-failure=\"no-traffic\"")
+        .default("restart"),
     PORT_OF,
 ];
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 use mill_model::image::ImageRef;
 use mill_model::names::{PortName, ProjectName, VolumeName, WorkloadName};
 use mill_model::ports::{Port, Protocol};
-use mill_model::resources::{Bytes, Millicores, Resources};
+use mill_model::resources::{Bytes, Ceilings, Millicores, Resources};
 use mill_model::route::RouteRules;
 use mill_model::spec::{
     ContainerOptions, ContainerSpec, EnvVar, HealthCheck, Place, Probe, ProjectSpec, Route, SecretFile,
@@ -156,17 +156,23 @@ fn resources() -> impl Strategy<Value = Resources> {
 /// Generates the container settings that a task can have.
 fn task_container() -> impl Strategy<Value = ContainerSpec> {
     let disk = option::of((2_u64..1 << 30).prop_map(|mib| Bytes(mib << 20)));
-    let limits = (resources(), disk);
+    let limits = (resources(), disk, any::<[bool; 2]>());
     (image(), option::of(argv()), option::of(argv()), env(), limits, volumes(false), secrets()).prop_map(
-        |(image, entrypoint, command, env, (resources, disk), volumes, secrets)| ContainerSpec {
-            entrypoint,
-            command,
-            env,
-            resources,
-            disk,
-            volumes,
-            secrets,
-            ..ContainerSpec::new(image)
+        |(image, entrypoint, command, env, (resources, disk, [has_cpu, has_memory]), volumes, secrets)| {
+            ContainerSpec {
+                entrypoint,
+                command,
+                env,
+                resources,
+                ceilings: Some(Ceilings {
+                    cpu: has_cpu.then_some(resources.cpu),
+                    memory: has_memory.then_some(Bytes(resources.memory.0 * 2)),
+                }),
+                disk,
+                volumes,
+                secrets,
+                ..ContainerSpec::new(image)
+            }
         },
     )
 }
@@ -224,7 +230,19 @@ fn health() -> impl Strategy<Value = (usize, Template, Vec<Template>, HealthChec
     (0..5_usize, path, argv(), waits).prop_map(
         |(kind, path, argv, (interval, timeout, retries, start_period))| {
             let probe = Probe::Exec { command: argv.clone() };
-            (kind, path, argv, HealthCheck { probe, interval, timeout, retries, start_period })
+            (
+                kind,
+                path,
+                argv,
+                HealthCheck {
+                    probe,
+                    interval,
+                    timeout,
+                    retries,
+                    start_period,
+                    on_failure: Default::default(),
+                },
+            )
         },
     )
 }
@@ -288,6 +306,7 @@ fn service() -> impl Strategy<Value = ServiceSpec> {
                 depends_on: vec![],
                 place,
                 container,
+                aliases: vec![],
             }
         },
     )

@@ -46,6 +46,15 @@ pub fn table(cluster: &Cluster, down: &DownNodes, listen: Option<Ipv4Addr>) -> D
             }
         }
     }
+    for (service, spec) in cluster.served_services() {
+        let Some(address) = cluster.addresses.get(&service) else { continue };
+        for name in spec.aliases.iter().map(|alias| format!("{alias}.{}.{DOMAIN}", service.project)) {
+            // During a deploy the name may still be that of a service.
+            if table.find(&name) == Lookup::Missing {
+                table.insert(&name, DnsRecord::Address(*address));
+            }
+        }
+    }
     // A client of a removed service may still ask for it.
     for name in cluster.former_addresses.iter().filter_map(|(service, _)| short_name(service, &websites)) {
         table.records.entry(name).or_default();
@@ -110,7 +119,7 @@ fn node_name(node: &mill_fsm::Node) -> String {
 mod tests {
     use mill_fsm::DeployKind;
     use mill_model::ports::Port;
-    use mill_model::spec::Route;
+    use mill_model::spec::{Route, ServiceSpec};
 
     use super::*;
     use crate::leader::tests::{World, project, service};
@@ -181,5 +190,14 @@ mod tests {
             matches!(table.find("db.shop"), Lookup::Found(records) if records.is_empty()),
             "it was removed"
         );
+    }
+
+    #[test]
+    fn alias_leads_to_its_service() {
+        let mut world = World::new();
+        let db = ServiceSpec { aliases: vec!["app_db".to_owned()], ..service("db", "db1", 1, &[]) };
+        world.begin(&project("shop", vec![db], vec![]), DeployKind::Deploy);
+        let table = table(&world.cluster, &DownNodes::new(), None);
+        assert_eq!(table.find("app_db.shop.mill"), table.find("db.shop.mill"));
     }
 }

@@ -5,8 +5,9 @@
 //! ([`crate::Command::RaiseLevel`]): from there on every node that applies the log goes by the new rules.
 
 use mill_model::route::{ANY_HOST, Route};
-use mill_model::spec::Probe;
-use mill_model::{AllocStatus, ContainerSpec, Failure, Role, Roles, ServiceSpec};
+use mill_model::spec::defaults::{FIXED_RESOURCES, RESERVATION};
+use mill_model::spec::{OnFailure, Probe};
+use mill_model::{AllocStatus, ContainerSpec, Failure, ProjectSpec, Role, Roles, ServiceSpec, TaskSpec};
 
 use crate::alloc::StopReason;
 use crate::command::Command;
@@ -31,7 +32,9 @@ use crate::deploy::StepReason;
 /// 10. Rules of routes; routes for any host; published ports; services that not all may reach; certificates of the operator's,
 ///     external accounts, DNS hooks and issuers' times for renewal.
 /// 11. Sizes of containers' shared memory.
-pub const LEVEL: u32 = 11;
+/// 12. Applications as they are: ceilings apart from reservations; aliases; files, mounts, devices and further options of
+///     containers; services that end, or run on each node; tasks with dependencies and schedules.
+pub const LEVEL: u32 = 12;
 
 /// The first at which a node may say what it is known by in the mesh.
 pub const MESH_KEYS: u32 = 4;
@@ -95,6 +98,9 @@ pub const CERTIFICATE_SOURCES: u32 = 10;
 /// From which on a container may have another size of shared memory. Nodes below it would start it with the default.
 pub const SHM_SIZES: u32 = 11;
 
+/// From which on specs have the fields that existing applications need. Nodes below it would run them without.
+pub const APPLICATIONS: u32 = 12;
+
 /// Levels before this one have no cluster any more: what they know isn't told apart from it.
 const OLDEST: u32 = 2;
 
@@ -102,6 +108,8 @@ impl Command {
     /// The lowest level that understands it. A leader doesn't propose what is above its cluster's.
     pub fn level(&self) -> u32 {
         match self {
+            Self::BeginDeploy { target, .. } if needs_applications(target) => APPLICATIONS,
+            Self::SpawnTask { spec, .. } if is_new_task(spec) => APPLICATIONS,
             Self::BeginDeploy { target, .. } if target.containers().any(has_shm_size) => SHM_SIZES,
             Self::SpawnTask { spec, .. } if has_shm_size(&spec.container) => SHM_SIZES,
             Self::BeginDeploy { target, .. } if target.services.iter().any(has_access_rules) => ACCESS_RULES,
@@ -165,6 +173,40 @@ impl Command {
     }
 }
 
+/// Gives a project the defaults of its cluster's level, so that a config that uses nothing new can be deployed during an upgrade.
+pub fn apply_defaults(project: &mut ProjectSpec, level: u32) {
+    if level >= APPLICATIONS {
+        return;
+    }
+    for container in project.containers_mut() {
+        let (mut reserved, mut most) = (container.resources, container.ceilings());
+        if (reserved.cpu, most.cpu) == (RESERVATION.cpu, None) {
+            (reserved.cpu, most.cpu) = (FIXED_RESOURCES.cpu, Some(FIXED_RESOURCES.cpu));
+        }
+        if (reserved.memory, most.memory) == (RESERVATION.memory, None) {
+            (reserved.memory, most.memory) = (FIXED_RESOURCES.memory, Some(FIXED_RESOURCES.memory));
+        }
+        container.set_resources(reserved, most);
+    }
+}
+
+fn needs_applications(project: &ProjectSpec) -> bool {
+    project.services.iter().any(is_new_service) || project.tasks.iter().any(is_new_task)
+}
+
+fn is_new_service(service: &ServiceSpec) -> bool {
+    let keeps_running = service.health.as_ref().is_some_and(|health| health.on_failure != OnFailure::Restart);
+    is_new_container(&service.container) || keeps_running || !service.aliases.is_empty()
+}
+
+fn is_new_task(task: &TaskSpec) -> bool {
+    is_new_container(&task.container)
+}
+
+fn is_new_container(container: &ContainerSpec) -> bool {
+    container.ceilings.is_some()
+}
+
 const fn has_shm_size(container: &ContainerSpec) -> bool {
     container.options.shm_size.is_some()
 }
@@ -196,7 +238,7 @@ fn ended_with_its_node(status: &AllocStatus) -> bool {
 mod tests {
     use std::sync::Arc;
 
-    use mill_model::{Bytes, ProjectSpec, TaskSpec};
+    use mill_model::{Bytes, Ceilings};
 
     use super::*;
     use crate::DeployKind;
@@ -219,6 +261,19 @@ mod tests {
             let spawn =
                 Command::SpawnTask { id: "job-2222".parse().unwrap(), project, spec: Arc::new(task), by };
             assert_eq!([deploy.level(), spawn.level()], [level; 2]);
+        }
+    }
+
+    #[test]
+    fn resources_that_no_config_names_are_fixed_until_all_nodes_do_without_ceilings() {
+        let mut task = TaskSpec::new("job".parse().unwrap(), "job:1".parse().unwrap());
+        task.container.set_resources(RESERVATION, Ceilings::default());
+        let asked = ProjectSpec { name: "shop".parse().unwrap(), services: vec![], tasks: vec![task] };
+        for (level, reserved) in [(SHM_SIZES, FIXED_RESOURCES), (APPLICATIONS, RESERVATION)] {
+            let mut project = asked.clone();
+            apply_defaults(&mut project, level);
+            assert_eq!(project.tasks[0].container.resources, reserved);
+            assert_eq!(needs_applications(&project), level == APPLICATIONS);
         }
     }
 }

@@ -15,6 +15,7 @@ use proptest::prelude::*;
 use crate::command::NewAlloc;
 use crate::*;
 
+mod full_project;
 mod golden;
 
 /// A number that says little: most of what is drawn from it hits something that exists.

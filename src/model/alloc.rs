@@ -81,7 +81,7 @@ impl Phase {
             ),
             Self::Healthy => Advice::fine("its check succeeds: it gets traffic"),
             Self::Unhealthy => Advice::mend(
-                "its check fails: it gets no traffic, and is started again when it fails too often",
+                "its check fails: it gets no traffic, and is started again unless `on-failure` is `no-traffic`",
                 "`mill why NAME` shows what the check sees",
             ),
             Self::Stopping => Advice::fine("it was told to stop, and has its grace until SIGKILL"),
@@ -136,7 +136,7 @@ pub enum Failure {
     },
     /// The kernel killed it at its memory ceiling.
     OutOfMemory,
-    /// The kernel killed it below its memory ceiling: the node had none left.
+    /// The node had no memory left, and the kernel killed it as the container furthest over its reservation.
     NodeOutOfMemory,
     /// Its checks failed too often.
     Unhealthy {
@@ -256,9 +256,9 @@ impl FailureKind {
                 "give it more `memory`, or make it use less",
             ),
             Self::NodeOutOfMemory => Advice::mend(
-                "the kernel killed it below its `memory`: its node had none left",
-                "what runs on its node, in containers and beside them, uses more than it has: `mill nodes` shows how \
-                 much containers use, `free` on it the rest",
+                "its node had no memory left, and it was the container furthest over its reservation",
+                "`memory reserve=…` keeps room for what it needs; `mill top` shows how much containers use, `free` on \
+                 the node the rest",
             ),
             Self::Unhealthy => Advice::mend(
                 "its checks failed too often",
@@ -359,7 +359,7 @@ impl fmt::Display for Failure {
             Self::Signalled { signal } => write!(f, "killed by signal {signal}"),
             Self::OutOfMemory => f.write_str("out of memory: it reached its ceiling"),
             Self::NodeOutOfMemory => f.write_str(
-                "out of memory: the node had none left, though this container was below its ceiling",
+                "out of memory: the node had none left, and this container was furthest over its reservation",
             ),
             Self::Unhealthy { last } => write!(f, "unhealthy: {last}"),
             Self::TimedOut => f.write_str("ran longer than its timeout"),

@@ -58,7 +58,7 @@ pub use networks::Networks;
 pub use node::{LabelName, LabelValue, Labels, Leadership, NodeFacts, Roles};
 pub use privileges::Privileges;
 pub use random::SplitMix64;
-pub use resources::{Bytes, Millicores, Resources};
+pub use resources::{Bytes, Ceilings, Millicores, Resources};
 pub use secret::{Pin, Scope, SecretId, SecretName};
 pub use secret_box::SecretBox;
 pub use settings::{ClusterSettings, PlacementPolicy, SettingsChange};

@@ -25,6 +25,9 @@ pub const FORMER_ADDRESSES_KEPT: usize = 1000;
 /// Declared ports of one workload, and ports that one container may open beside them.
 pub const PORTS_MAX: usize = 64;
 
+/// Aliases of one service. Each is a name in every node's name server.
+pub const ALIASES_MAX: usize = 16;
+
 /// Environment variables of one workload.
 pub const ENV_MAX: usize = 500;
 

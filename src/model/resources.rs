@@ -1,4 +1,4 @@
-//! Defines the resources that a container reserves. They are also its limits.
+//! Defines the resources that a container reserves, and its ceilings.
 
 use std::fmt;
 use std::str::FromStr;
@@ -21,7 +21,7 @@ pub struct Millicores(pub u32);
 #[serde(transparent)]
 pub struct Bytes(pub u64);
 
-/// Reservation and ceiling at once: what is promised is what can be used.
+/// Processor time and memory that a container reserves, or that a node has.
 #[derive(
     Debug, Default, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema,
 )]
@@ -30,6 +30,21 @@ pub struct Resources {
     pub cpu: Millicores,
     /// Reserved amount of memory.
     pub memory: Bytes,
+}
+
+/// The most that a container may use.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Ceilings {
+    /// `None`: all processor time that its neighbours don't need.
+    pub cpu: Option<Millicores>,
+    /// `None`: all memory that its node has free.
+    pub memory: Option<Bytes>,
+}
+
+impl From<Resources> for Ceilings {
+    fn from(Resources { cpu, memory }: Resources) -> Self {
+        Self { cpu: Some(cpu), memory: Some(memory) }
+    }
 }
 
 impl Resources {

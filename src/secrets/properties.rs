@@ -56,6 +56,7 @@ fn health(names: &[usize]) -> Option<HealthCheck> {
         timeout: defaults::HEALTH_TIMEOUT,
         retries: 3,
         start_period: defaults::HEALTH_START_PERIOD,
+        on_failure: Default::default(),
     })
 }
 

@@ -1,12 +1,13 @@
 //! Two texts of a service or task, field by field, as the config calls them.
 
 use std::collections::BTreeMap;
+use std::fmt::Display;
 use std::time::Duration;
 
 use mill_api::plan::FieldChange;
 use mill_config::interpolate::write;
 use mill_config::{describe_options, print_rules};
-use mill_model::spec::{HealthCheck, Place, Probe, Update, UpdateOrder, VolumeKind};
+use mill_model::spec::{HealthCheck, OnFailure, Place, Probe, Update, UpdateOrder, VolumeKind};
 use mill_model::{ContainerSpec, ServiceSpec, TaskSpec, Template};
 
 /// Lists the differences between two specs of a service.
@@ -81,6 +82,7 @@ fn service(spec: &ServiceSpec) -> Fields {
         fields.set(format!("listen {}", published.at), format!("port {}{loopback}{from}", published.port));
     }
     fields.list("allow", spec.allow.iter().map(ToString::to_string));
+    fields.list("alias", spec.aliases.iter().cloned());
     let Update { parallel, order, deadline } = &spec.update;
     fields.set("update parallel", parallel.to_string());
     fields.set(
@@ -112,8 +114,9 @@ fn container(spec: &ContainerSpec) -> Fields {
     for variable in &spec.env {
         fields.set(format!("env {}", variable.name), write(&variable.value));
     }
-    fields.set("cpu", spec.resources.cpu.to_string());
-    fields.set("memory", spec.resources.memory.to_string());
+    let (reserved, most) = (spec.resources, spec.ceilings());
+    fields.set("cpu", amount(reserved.cpu, most.cpu));
+    fields.set("memory", amount(reserved.memory, most.memory));
     fields.maybe("disk", spec.disk.map(|disk| disk.to_string()));
     for port in &spec.ports {
         fields.set(format!("port {}", port.label()), format!("{}/{}", port.number, port.protocol));
@@ -145,6 +148,14 @@ fn container(spec: &ContainerSpec) -> Fields {
     fields
 }
 
+fn amount<T: Copy + PartialEq + Display>(reserved: T, ceiling: Option<T>) -> String {
+    match ceiling {
+        Some(ceiling) if ceiling == reserved => ceiling.to_string(),
+        Some(ceiling) => format!("{ceiling} ({reserved} reserved)"),
+        None => format!("no ceiling ({reserved} reserved)"),
+    }
+}
+
 fn health(fields: &mut Fields, check: &HealthCheck) {
     let (kind, value) = match &check.probe {
         Probe::Http { path, port, .. } => ("path", format!("{} port {port}", write(path))),
@@ -161,6 +172,7 @@ fn health(fields: &mut Fields, check: &HealthCheck) {
     fields.set("health timeout", time(check.timeout));
     fields.set("health retries", check.retries.to_string());
     fields.set("health start-period", time(check.start_period));
+    fields.maybe("health on-failure", (check.on_failure == OnFailure::NoTraffic).then_some("no-traffic"));
 }
 
 fn places(fields: &mut Fields, places: &[Place]) {

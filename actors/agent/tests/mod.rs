@@ -55,7 +55,14 @@ fn plain() -> Kind {
 fn checked(probe: Probe) -> Kind {
     let (interval, timeout) = (secs(10), secs(2));
     Kind::Service {
-        health: Some(HealthCheck { probe, interval, timeout, retries: 3, start_period: secs(30) }),
+        health: Some(HealthCheck {
+            probe,
+            interval,
+            timeout,
+            retries: 3,
+            start_period: secs(30),
+            on_failure: Default::default(),
+        }),
     }
 }
 

@@ -9,10 +9,12 @@ use mill_api::{ApiError, Code};
 use mill_config::{AdHocTask, Diagnostics};
 use mill_drivers::containers::{Containers as _, Signal, UnknownSignal};
 use mill_drivers::error_chain;
-use mill_fsm::{Cluster, Command, CommandOutput};
+use mill_fsm::{Cluster, Command, CommandOutput, level};
 use mill_model::limits::NAME_LENGTH_MAX;
+use mill_model::spec::defaults::RESERVATION;
 use mill_model::{
-    AllocId, ContainerName, ImageRef, ProjectName, ProjectSpec, Role, TaskSpec, Workload, WorkloadName,
+    AllocId, Ceilings, ContainerName, ImageRef, ProjectName, ProjectSpec, Role, TaskSpec, Workload,
+    WorkloadName,
 };
 
 use super::deploys::images::{UnresolvedImage, check_registries, pin_task};
@@ -172,8 +174,6 @@ async fn prepare<B: Backend>(
     request: &SpawnRequest,
     role: &Role,
 ) -> Result<(TaskSpec, Vec<Warning>), ApiError> {
-    let resources = base.container.resources;
-    let memory = request.memory.clone().unwrap_or_else(|| resources.memory.to_string());
     let inline = AdHocTask {
         project,
         name: &base.name,
@@ -181,8 +181,8 @@ async fn prepare<B: Backend>(
         entrypoint: request.entrypoint.as_deref(),
         command: request.command.as_deref(),
         env: &request.env,
-        cpu: request.cpu.or(Some(f64::from(resources.cpu.0) / 1000.0)),
-        memory: Some(&memory),
+        cpu: request.cpu,
+        memory: request.memory.as_deref(),
         timeout: request.timeout.as_deref(),
         user: request.user.as_deref(),
         workdir: request.workdir.as_deref(),
@@ -198,6 +198,7 @@ async fn prepare<B: Backend>(
     let before = base.container.pins.clone();
     let task = inline.over(base.clone(), &parsed);
     let mut alone = ProjectSpec { name: project.clone(), services: vec![], tasks: vec![task] };
+    level::apply_defaults(&mut alone, cluster.level);
     check_registries(cluster, role, &alone)?;
     let pinned = pin_task(&server.backend, &server.timings, cluster, &mut alone).await;
     let warnings = pinned.map_err(|unresolved| no_image(&unresolved))?.into_values().flatten().collect();
@@ -238,7 +239,10 @@ fn base<B: Backend>(
             })
         }
         (None, Some(image)) => {
-            Ok(TaskSpec::new(request.name.clone().unwrap_or_else(|| named_after(image)), image.clone()))
+            let mut task =
+                TaskSpec::new(request.name.clone().unwrap_or_else(|| named_after(image)), image.clone());
+            task.container.set_resources(RESERVATION, Ceilings::default());
+            Ok(task)
         }
         (None, None) => Err(ApiError::new(Code::BadRequest, "what is to be run?")
             .because("neither a task nor an image was named")

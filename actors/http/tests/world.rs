@@ -64,6 +64,7 @@ pub(in crate::http) fn service(name: &str, image: &str, replicas: u32) -> Servic
         update: Update { parallel: 1, order: UpdateOrder::StartFirst, deadline: defaults::UPDATE_DEADLINE },
         depends_on: vec![],
         place: vec![],
+        aliases: vec![],
     }
 }
 

@@ -26,12 +26,12 @@ impl AllocStateMachine {
                 }
                 Readiness::Never => {}
                 Readiness::Probe(_) | Readiness::Port(_) => {
-                    let period = self.record.assignment.start_period();
+                    let period = self.record.assignment.first_counted_failure();
                     self.set_timer(TimerKind::StartPeriod, self.left_of(period, started));
                 }
             },
             Phase::Healthy => self.hope(),
-            Phase::Unhealthy => {
+            Phase::Unhealthy if self.record.assignment.restarts_when_unhealthy() => {
                 let drain = self.left_of(self.record.assignment.container.stop.drain, since);
                 // The alloc may have recovered while the daemon was down. So the check that starts now may finish
                 // before the drain ends.
@@ -159,18 +159,27 @@ impl AllocStateMachine {
             return;
         }
         self.checks.failed_in_row = self.checks.failed_in_row.saturating_add(1);
+        if let (Phase::Running, Readiness::Probe(health)) = (self.phase(), self.record.assignment.readiness())
+        {
+            // Checks are hurried until the first success. The program has its `retries` intervals all the same.
+            self.checks.count_failures = false;
+            self.set_timer(TimerKind::StartPeriod, health.interval);
+        }
         if self.checks.failed_in_row < retries {
             return;
         }
+        let restarts = self.record.assignment.restarts_when_unhealthy();
         match self.phase() {
             // It never had traffic that could be drained.
-            Phase::Running => self.end(StopCause::Failed { failure: self.diagnosis() }),
+            Phase::Running if restarts => self.end(StopCause::Failed { failure: self.diagnosis() }),
             Phase::Healthy => {
                 let ailment = self.diagnosis();
                 self.set_phase(Phase::Unhealthy);
                 self.record.status.ailment = Some(ailment);
                 self.cancel(&[TimerKind::Forgive]);
-                self.set_timer(TimerKind::Drain, self.record.assignment.container.stop.drain);
+                if restarts {
+                    self.set_timer(TimerKind::Drain, self.record.assignment.container.stop.drain);
+                }
             }
             _ => {}
         }

@@ -206,7 +206,7 @@ pub enum TimerKind {
     Backoff,
     /// The next check is due.
     Check,
-    /// Failures of checks count from now on.
+    /// The next failure of a check counts, though none has succeeded yet.
     StartPeriod,
     /// Has run long enough to count as healthy.
     Age,

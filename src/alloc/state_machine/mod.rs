@@ -39,6 +39,8 @@ mod ports;
 mod resume;
 
 #[cfg(test)]
+mod health_tests;
+#[cfg(test)]
 mod kill_tests;
 #[cfg(test)]
 mod properties;

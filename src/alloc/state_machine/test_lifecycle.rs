@@ -53,6 +53,7 @@ pub(super) fn checked() -> Kind {
         timeout: Duration::from_secs(2),
         retries: 3,
         start_period: Duration::from_secs(30),
+        on_failure: Default::default(),
     };
     Kind::Service { health: Some(health) }
 }

@@ -103,22 +103,6 @@ fn what_keeps_it_from_health_is_told_once_when_it_takes_long() {
 }
 
 #[test]
-fn failures_count_only_after_the_start_period_and_the_last_one_is_the_reason() {
-    let mut story = TestLifecycle::running(checked(), None);
-    story.answer(Err("a"));
-    story.fire(TimerKind::StartPeriod);
-    for (seen, phase) in [("b", Phase::Running), ("c", Phase::Running), ("d", Phase::Stopping)] {
-        story.fire(TimerKind::Check);
-        story.answer(Err(seen));
-        story.is(phase);
-    }
-    assert!(story.has(&Effect::Signal { incarnation: ONE }));
-    story.exit(0);
-    story.is(Phase::Waiting);
-    assert_eq!(story.last_failure(), Some(Failure::Unhealthy { last: "d".into() }));
-}
-
-#[test]
 fn an_unhealthy_one_loses_traffic_at_once_and_is_restarted_after_the_drain_unless_it_recovers() {
     let mut story = TestLifecycle::running(checked(), None);
     story.answer(Ok(()));
@@ -301,8 +285,8 @@ fn a_stop_order_wins_in_every_phase() {
     assert_eq!(waiting.last_failure(), Some(Failure::Exited { code: 1 }), "why it last ended is kept");
 
     let mut unhealthy = TestLifecycle::running(checked(), None);
-    unhealthy.fire(TimerKind::StartPeriod);
     for _ in 0..3 {
+        unhealthy.fire(TimerKind::StartPeriod);
         unhealthy.answer(Err("500"));
         unhealthy.fire(TimerKind::Check);
     }

@@ -8,7 +8,7 @@ use mill_model::node::{LabelName, Labels};
 use mill_model::ports::Port;
 use mill_model::resources::Resources;
 use mill_model::secret::SecretName;
-use mill_model::spec::{Place, defaults};
+use mill_model::spec::Place;
 use mill_model::template::{Part, ServiceField, ServiceRef};
 
 use super::environment::check_strings;
@@ -130,16 +130,14 @@ fn check_host(route: &Route, HostOwner { host, service, may_share }: &HostOwner,
 
 fn check_resources(workload: &Workload, nodes: &[Resources], out: &mut DiagnosticSink) {
     let container = &workload.container;
-    let cpu = container.cpu.as_ref().map_or(defaults::RESOURCES.cpu, |cpu| cpu.value);
-    let memory = container.memory.as_ref().map_or(defaults::RESOURCES.memory, |memory| memory.value);
-    let wanted = Resources { cpu, memory };
+    let wanted @ Resources { cpu, memory } = container.reserved();
     if nodes.is_empty() || nodes.iter().any(|node| node.holds(&wanted)) {
         return;
     }
     let most_cpu = nodes.iter().map(|node| node.cpu).max().unwrap_or_default();
     let most_memory = nodes.iter().map(|node| node.memory).max().unwrap_or_default();
-    let cpu_span = container.cpu.as_ref().map_or(workload.span, |cpu| cpu.span);
-    let memory_span = container.memory.as_ref().map_or(workload.span, |memory| memory.span);
+    let cpu_span = container.cpu.reserved().map_or(workload.span, |cpu| cpu.span);
+    let memory_span = container.memory.reserved().map_or(workload.span, |memory| memory.span);
     let (span, message, reason) = match (cpu > most_cpu, memory > most_memory) {
         (true, _) => {
             (cpu_span, format!("{cpu} cores"), format!("the largest node has {most_cpu} for containers"))

@@ -42,4 +42,31 @@ pub(super) fn check(project: &Project, out: &mut DiagnosticSink) {
                 .see(other.span, label),
         );
     }
+    check_aliases(project, out);
+}
+
+/// An alias leads to one service.
+fn check_aliases(project: &Project, out: &mut DiagnosticSink) {
+    let names = project.workloads.iter().filter_map(|workload| workload.name.as_ref().ok());
+    let mut taken: BTreeMap<&str, Span> = names.map(|name| (name.value.as_str(), name.span)).collect();
+    for service in project.workloads.iter().filter_map(Workload::service) {
+        if let Some(extra) = service.aliases.get(limits::ALIASES_MAX) {
+            let finding = RawDiagnostic::new(
+                Code::TooMany,
+                extra.span,
+                format!("{} aliases of one service", service.aliases.len()),
+            );
+            out.error(finding.because(format!("a service has at most {}", limits::ALIASES_MAX)));
+        }
+        for alias in &service.aliases {
+            if let Some(first) = taken.insert(&alias.value, alias.span) {
+                let finding = RawDiagnostic::new(
+                    Code::DuplicateName,
+                    alias.span,
+                    format!("the name `{}` is taken", alias.value),
+                );
+                out.error(finding.hint("remove the alias, or rename it").see(first, "first used here"));
+            }
+        }
+    }
 }

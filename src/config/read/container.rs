@@ -6,16 +6,15 @@ use mill_model::image::{ImageError, ImageRef};
 use mill_model::limits;
 use mill_model::names::PortName;
 use mill_model::ports::Protocol;
-use mill_model::resources::Millicores;
 use mill_model::spec::{Place, Stop, defaults};
 
 use super::fields::{Field, Fields, refuse_annotations};
-use super::named;
-use super::values::{self, Read, flag, missing, plain, single, text, wrong_type};
+use super::values::{self, Read, flag, missing, plain, text, wrong_type};
+use super::{named, resources};
 use crate::check;
 use crate::code::Code;
 use crate::draft::{Argv, Container, Port, SecretFile, TemplateText, Variable, Volume, VolumeKind};
-use crate::kdl::{Entry, Node, Value, float, integer};
+use crate::kdl::{Entry, Node, Value, integer};
 use crate::raw_diagnostic::{DiagnosticSink, ErrorGuaranteed, RawDiagnostic, quote};
 use crate::span::Spanned;
 use crate::value::{label, mode, name, nfs, path, signal, user, variable};
@@ -40,10 +39,8 @@ pub(super) fn read(fields: &Fields<'_>, out: &mut DiagnosticSink) -> Container {
         entrypoint,
         command,
         env: fields.one("env").map_or(vec![], |field| env(field, out)),
-        cpu: fields.one("cpu").and_then(|field| cpu(field, out).ok()),
-        memory: fields
-            .one("memory")
-            .and_then(|field| values::size(field, limits::MEMORY_BYTES_MIN, out).ok()),
+        cpu: resources::cpu(fields, out),
+        memory: resources::memory(fields, out),
         disk: fields.one("disk").and_then(|field| values::size(field, limits::SCRATCH_BYTES_MIN, out).ok()),
         ports,
         ports_broken,
@@ -175,29 +172,6 @@ fn variable_value(
             ))
         }
     }
-}
-
-fn cpu(field: &Field<'_>, out: &mut DiagnosticSink) -> Read<Millicores> {
-    let entry = single(field, out)?;
-    let Value::Number(written) = &entry.value else { return Err(wrong_type(field, entry, out)) };
-    let millis = float(written) * 1000.0;
-    let (least, most) = (Millicores(limits::CPU_MILLIS_MIN), Millicores(limits::CPU_MILLIS_MAX));
-    if !(f64::from(least.0) - 1e-6..=f64::from(most.0)).contains(&millis) {
-        return Err(values::out_of_range(field, entry, (least, most), out));
-    }
-    if (millis - millis.round()).abs() > 1e-6 {
-        let finding =
-            RawDiagnostic::new(Code::OutOfRange, entry.span, "`cpu` is finer than a thousandth of a core");
-        let finding = finding.because("processor time is given out in thousandths of a core");
-        return Err(out.error(finding.hint(field.example())));
-    }
-    #[expect(
-        clippy::cast_possible_truncation,
-        clippy::cast_sign_loss,
-        reason = "within the bounds checked above"
-    )]
-    let millis = Millicores(millis.round() as u32);
-    Ok(Spanned::new(millis, entry.span))
 }
 
 /// `port 80`, `port "http" 80`

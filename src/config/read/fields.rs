@@ -175,6 +175,11 @@ impl Field<'_> {
         format!("for example `{}`", self.known.example)
     }
 
+    /// The field with its values alone, for one whose own fields are read apart.
+    pub(crate) fn without_fields(&self) -> Self {
+        Self { node: None, ..self.clone() }
+    }
+
     /// Complains about a block and properties: the field has values only.
     pub(crate) fn refuse_fields(&self, out: &mut DiagnosticSink) {
         let Some(node) = self.node else { return };

@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use mill_model::limits;
+use mill_model::spec::OnFailure;
 use mill_model::status_codes::{StatusCodes, StatusCodesError};
 
-use super::container::refuse_no_program;
+use super::container::{choice, refuse_no_program};
 use super::fields::{Field, Fields};
 use super::ports;
 use super::values::{self, entry_text, flag, missing, single, templated};
@@ -36,7 +37,10 @@ pub(super) fn read(
     let start_period = wait("start-period", Duration::ZERO);
     let retries =
         inner.one("retries").and_then(|f| values::count(f, 1..=limits::HEALTH_RETRIES_MAX, out).ok());
+    let words = [("restart", OnFailure::Restart), ("no-traffic", OnFailure::NoTraffic)];
+    let on_failure = inner.one("on-failure").and_then(|field| choice(field, &words, out).ok());
     Ok(Health {
+        on_failure: on_failure.map(|choice| choice.value).unwrap_or_default(),
         probe: refused.map_or_else(|| probe(&inner, container, out), Err)?,
         interval: interval.map(|interval| interval.value),
         timeout: timeout.map(|timeout| timeout.value),

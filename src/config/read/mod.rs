@@ -6,6 +6,7 @@ mod health;
 mod implied_ports;
 mod ports;
 mod reach;
+mod resources;
 mod route;
 mod service;
 mod task;

@@ -15,7 +15,7 @@ use crate::kdl::{Entry, Value};
 use crate::raw_diagnostic::DiagnosticSink;
 use crate::reference::SERVICE;
 use crate::span::Spanned;
-use crate::value::name;
+use crate::value::{host, name};
 use crate::{ImagePorts, check};
 
 /// Shortest deadline of an update: starting a container takes a tenth of it.
@@ -47,6 +47,7 @@ pub(super) fn read(
             .filter_map(|field| reach::listen(field, &fields.owner, &container, out).ok())
             .collect(),
         allow: reach::allow(&fields, project, out),
+        aliases: aliases(&fields, out),
         update: fields
             .one("update")
             .map_or_else(|| default_update(&fields), |field| update(field, &fields, out)),
@@ -100,6 +101,11 @@ fn update(field: &Field<'_>, fields: &Fields<'_>, out: &mut DiagnosticSink) -> U
         update.deadline = deadline.value;
     }
     update
+}
+
+fn aliases(fields: &Fields<'_>, out: &mut DiagnosticSink) -> Vec<Spanned<String>> {
+    let written: Vec<Spanned<String>> = fields.all("alias").flat_map(|field| texts(field, out)).collect();
+    written.into_iter().filter_map(|text| host::read_alias(&text, out).ok()).collect()
 }
 
 fn depends_on(fields: &Fields<'_>, out: &mut DiagnosticSink) -> Vec<Spanned<WorkloadName>> {

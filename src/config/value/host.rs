@@ -4,6 +4,7 @@ use mill_model::route::ANY_HOST;
 
 use crate::code::Code;
 use crate::raw_diagnostic::{DiagnosticSink, ErrorGuaranteed, RawDiagnostic, quote};
+use crate::read::Read;
 use crate::span::Spanned;
 
 /// A host as clients ask for it: lower case; the first label may be `*`, or the whole.
@@ -47,6 +48,18 @@ pub(crate) fn read_single(
     let finding =
         finding.because("it is sent as the request's `Host`: a name, without scheme, port and path");
     Err(out.error(finding.hint("for example `host=\"shop.example.com\"`")))
+}
+
+/// One label of a host name, in lower case. It may have `_`, which DNS carries and Compose files use.
+pub(crate) fn read_alias(text: &Spanned<String>, out: &mut DiagnosticSink) -> Read<String> {
+    let alias = text.value.to_lowercase();
+    if is_host(&alias.replace('_', "x")) && !alias.contains('.') {
+        return Ok(Spanned::new(alias, text.span));
+    }
+    let finding =
+        RawDiagnostic::new(Code::BadName, text.span, format!("{} can't be an alias", quote(&text.value)));
+    let finding = finding.because("an alias has at most 63 letters, digits, `-` and `_`; a name with a dot would be asked of the internet first");
+    Err(out.error(finding.hint("for example `alias \"app_db\"`")))
 }
 
 fn just_host(rest: &str) -> Option<String> {

@@ -18,7 +18,7 @@ use mill_model::Bytes;
 use rustix::fs::{Mode, OFlags};
 use rustix::io::Errno;
 
-use super::{CgroupError, Cgroups, Hierarchy, Usage, below, children};
+use super::{CgroupError, Cgroups, Hierarchy, OomScale, Usage, below, children};
 
 /// Containers whose idle page cache is read at one look, beside those of which it isn't known: at a look a second that of
 /// 1,000 containers is at most 8 s old.
@@ -35,6 +35,8 @@ const OPEN_MAX: usize = 4_000;
 pub struct Account {
     looks: u64,
     groups: BTreeMap<String, Group>,
+    /// Known from the first look that finds a container.
+    scale: Option<OomScale>,
 }
 
 /// A container's files, and its page cache that hadn't been touched lately at a look.
@@ -46,6 +48,8 @@ struct Group {
     events: Option<OwnedFd>,
     idle: u64,
     idle_read_at: u64,
+    /// Its use when its processes got their present OOM score.
+    scored_at: Bytes,
 }
 
 /// Files and keys that hold the numbers in one hierarchy layout.
@@ -117,7 +121,23 @@ impl Account {
                 Err(error) => return Err(error),
             }
         }
+        self.rescore(cgroups, &all);
         Ok(all)
+    }
+
+    /// Keeps the OOM scores of containers up with their use.
+    fn rescore(&mut self, cgroups: &Cgroups, all: &BTreeMap<String, Usage>) {
+        let scale = *self.scale.get_or_insert_with(|| OomScale::of(cgroups));
+        for (name, group) in &mut self.groups {
+            let Some(usage) = all.get(name).filter(|usage| scale.is_step(group.scored_at, usage.memory))
+            else {
+                continue;
+            };
+            group.scored_at = usage.memory;
+            if let Err(error) = OomScale::of(cgroups).rescore(cgroups, name) {
+                tracing::debug!(container = name, %error, "its OOM score stays as it is");
+            }
+        }
     }
 
     /// Those whose idle cache was read longest ago.
@@ -144,7 +164,7 @@ impl Account {
             None => {
                 let (cpu, memory) = (cpu.file(name, files.cpu)?, memory_folder.file(name, files.memory)?);
                 let events = memory_folder.file(name, files.events).ok();
-                (Group { cpu, memory, events, idle: 0, idle_read_at: 0 }, true)
+                (Group { cpu, memory, events, idle: 0, idle_read_at: 0, scored_at: Bytes(0) }, true)
             }
         };
         let spent = cpu.number(&group.cpu, (name, files.cpu), files.cpu_key)?;

@@ -19,8 +19,10 @@ use crate::process::{self, Lock};
 
 mod account;
 mod hierarchies;
+mod oom_score;
 
 pub use account::Account;
+pub(crate) use oom_score::OomScale;
 
 /// Processor time is counted in periods of this many microseconds: the kernel's and Docker's default.
 pub(crate) const CPU_PERIOD_US: u32 = 100_000;

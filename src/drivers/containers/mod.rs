@@ -11,8 +11,10 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use mill_model::spec::defaults::FIXED_RESOURCES;
 use mill_model::{
-    AllocId, Bytes, ContainerName, ContainerOptions, Failure, ImageRef, Millicores, Resources, Timestamp,
+    AllocId, Bytes, Ceilings, ContainerName, ContainerOptions, Failure, ImageRef, Millicores, Resources,
+    Timestamp,
 };
 use zeroize::Zeroize as _;
 
@@ -152,7 +154,9 @@ pub struct Launch {
     pub confidential: bool,
     /// Files that it alone sees, in memory. With any of them it leaves no core.
     pub files: Vec<PrivateFile>,
+    /// The reservation, from which its shares follow.
     pub resources: Resources,
+    pub ceilings: Ceilings,
     /// Directory on a file system of limited size for what the container writes outside of its mounts. `None`: the
     /// runtime's own, on the node's disk.
     pub layer: Option<PathBuf>,
@@ -197,7 +201,8 @@ impl Launch {
             env: vec![],
             confidential: false,
             files: vec![],
-            resources: mill_model::spec::defaults::RESOURCES,
+            resources: FIXED_RESOURCES,
+            ceilings: FIXED_RESOURCES.into(),
             layer: None,
             options: ContainerOptions::default(),
             mounts: vec![],

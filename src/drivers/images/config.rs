@@ -73,7 +73,7 @@ impl ImageConfig {
         let interval = time(check.interval);
         let retries = if check.retries == 0 { DOCKERS_RETRIES } else { check.retries };
         let retries = retries.min(limits::HEALTH_RETRIES_MAX);
-        // Docker asks at each interval, Mill much more often until the first success.
+        // Nodes below level 12 count each of the hurried checks before the first success.
         let start_period = Duration::from_nanos(check.start_period) + interval * retries;
         Some(HealthCheck {
             probe: Probe::Exec { command: command.into_iter().map(Template::text).collect() },
@@ -81,6 +81,7 @@ impl ImageConfig {
             timeout: time(check.timeout),
             retries,
             start_period: start_period.min(limits::DURATION_MAX),
+            on_failure: Default::default(),
         })
     }
 

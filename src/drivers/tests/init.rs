@@ -163,7 +163,10 @@ async fn a_program_is_what_runc_itself_would_have_made_of_it_save_for_added_capa
         // Other signals may be ignored because the process that started containerd ignores them.
         let ignored = u64::from_str_radix(&seen["SigIgn"], 16).unwrap();
         assert_eq!(ignored & 1 << 12, 0, "a broken pipe ends it: {output}");
-        assert!(output.lines().any(|line| line == "100"), "the score when memory runs out: {output}");
+        assert!(
+            output.lines().any(|line| line.parse().is_ok_and(|score: u32| (1..500).contains(&score))),
+            "the score when memory runs out is less its reservation: {output}"
+        );
     }
 }
 

@@ -10,17 +10,12 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use mill_model::names::PortName;
-use mill_model::route::{HeaderRule, NodePort, PublishedPort, RateLimit, Redirect, RouteRules};
-use mill_model::spec::{
-    ContainerOptions, EnvVar, HealthCheck, Place, Probe, Route, SecretFile, Stop, Update, UpdateOrder,
-    VolumeKind, VolumeMount,
-};
-use mill_model::template::{Part, ServiceField, ServiceRef, Template};
+use mill_model::spec::{VolumeKind, VolumeMount};
 use mill_model::{
     ClusterKeyId, ContainerSpec, Issuer, MeshPublicKey, PlacementPolicy, ProjectName, SettingsChange,
 };
 
+use super::full_project::everything;
 use super::*;
 use crate::certificate::{
     AcmeAccount, ExternalKey, FinishedOrder, IssuedCertificate, OrderFailure, OwnCertificate,
@@ -32,7 +27,7 @@ use crate::level::LEVEL;
 const STATE: &str = "state ";
 
 /// Host of a route.
-const WEBSITE: &str = "*.example.com";
+pub(super) const WEBSITE: &str = "*.example.com";
 
 /// Commands drawn at random between the first and the last: many enough that each kind is carried out and refused.
 const DRAWN: u64 = 400;
@@ -64,157 +59,6 @@ impl Author {
         self.log.push('\n');
         // What is refused is refused by all.
         let _ = self.cluster.apply(&entry).unwrap();
-    }
-}
-
-fn text(text: &str) -> Template {
-    Template::text(text)
-}
-
-fn port(number: u16) -> std::num::NonZeroU16 {
-    number.try_into().unwrap()
-}
-
-/// A container that has all that one can have.
-fn container() -> ContainerSpec {
-    let service = |project: Option<&str>, field| {
-        let project = project.map(|project| project.parse().unwrap());
-        Part::Service(ServiceRef { project, name: name(1), field })
-    };
-    let named = ServiceField::NamedPort(PortName::new("stats").unwrap());
-    let parts = vec![
-        Part::Text("x".to_owned()),
-        Part::Secret("key".to_owned()),
-        service(None, ServiceField::Address),
-        service(Some("blog"), ServiceField::Host),
-        service(None, ServiceField::Port),
-        service(None, named),
-        Part::AllocId,
-        Part::AllocIndex,
-        Part::NodeName,
-    ];
-    let volume = |name: &str, kind| VolumeMount {
-        name: name.parse().unwrap(),
-        path: format!("/{name}"),
-        kind,
-        read_only: name == "nfs",
-    };
-    ContainerSpec {
-        image: format!("r.test:5000/team/app:v1@sha256:{}", "a".repeat(64)).parse().unwrap(),
-        entrypoint: Some(vec![text("/bin/app")]),
-        command: Some(vec![text("--listen"), Template { parts: parts.clone() }]),
-        env: vec![EnvVar { name: "URL".to_owned(), value: Template { parts } }],
-        resources: Resources { cpu: Millicores(10), memory: Bytes(1 << 20) },
-        ports: vec![
-            Port { name: Some(PortName::new("http").unwrap()), number: port(80), protocol: Protocol::Tcp },
-            Port { name: None, number: port(53), protocol: Protocol::Udp },
-        ],
-        volumes: vec![
-            volume("data", VolumeKind::Persistent { size: Bytes(1 << 30) }),
-            volume("cache", VolumeKind::Ephemeral { size: Some(Bytes(1 << 20)) }),
-            volume("scratch", VolumeKind::Ephemeral { size: None }),
-            volume("nfs", VolumeKind::Nfs { source: "10.0.0.9:/export".to_owned() }),
-        ],
-        secrets: vec![SecretFile {
-            name: "key".to_owned(),
-            path: "/run/key".to_owned(),
-            owner: Some("app:app".to_owned()),
-            mode: 0o440,
-        }],
-        stop: Stop {
-            signal: Some("SIGQUIT".to_owned()),
-            grace: Duration::from_secs(30),
-            drain: Duration::from_secs(5),
-        },
-        disk: Some(Bytes(10 << 30)),
-        options: ContainerOptions {
-            user: Some("web:www-data".to_owned()),
-            workdir: Some("/srv".to_owned()),
-            read_only_root: true,
-            new_privileges: false,
-            cap_add: vec!["NET_ADMIN".to_owned()],
-            cap_drop: vec!["ALL".to_owned()],
-            devices: vec!["/dev/fuse".to_owned()],
-            shm_size: Some(Bytes(1 << 28)),
-        },
-        pins: vec![],
-    }
-}
-
-/// A project with all that one can have: a field that is added is missed here by the compiler.
-fn everything() -> Arc<ProjectSpec> {
-    let probes = [
-        Probe::Http {
-            path: text("/health"),
-            port: port(80),
-            host: Some("shop.example.com".into()),
-            status: "200-299".parse().unwrap(),
-        },
-        Probe::Tcp { port: port(80) },
-        Probe::Exec { command: vec![text("true")] },
-        Probe::Grpc { port: port(80) },
-    ];
-    let place =
-        vec![Place::Label { label: "disk".into(), is: "ssd".into() }, Place::Spread { label: "zone".into() }];
-    let service = |(number, probe): (usize, Probe)| ServiceSpec {
-        name: format!("full-{number}").parse().unwrap(),
-        container: container(),
-        replicas: 1,
-        health: Some(HealthCheck {
-            probe,
-            interval: Duration::from_secs(5),
-            timeout: Duration::from_secs(1),
-            retries: 2,
-            start_period: Duration::from_secs(20),
-        }),
-        routes: vec![Route {
-            host: WEBSITE.to_owned(),
-            path: "/v1".to_owned(),
-            websocket: true,
-            h2c: true,
-            https_off: true,
-            port: port(80),
-            rules: route_rules(),
-        }],
-        listen: vec![PublishedPort {
-            at: NodePort { number: port(5432), protocol: Protocol::Tcp },
-            port: port(80),
-            loopback: true,
-            allow_networks: vec!["127.0.0.0/8".parse().unwrap()],
-        }],
-        allow: ["full/web", "shop/*", "*/*"].map(|callers| callers.parse().unwrap()).into(),
-        update: Update { parallel: 2, order: UpdateOrder::StopFirst, deadline: Duration::from_secs(60) },
-        depends_on: vec![name(2)],
-        place: place.clone(),
-    };
-    let services = probes.into_iter().enumerate().map(service).collect();
-    let task = TaskSpec {
-        name: name(2),
-        container: container(),
-        timeout: Duration::from_secs(60),
-        schedule: Some("30 4 * * *".to_owned()),
-        place: place.clone(),
-    };
-    Arc::new(ProjectSpec { name: "full".parse().unwrap(), services, tasks: vec![task] })
-}
-
-fn route_rules() -> RouteRules {
-    let header =
-        |name: &str, value: &str| vec![HeaderRule { name: name.to_owned(), value: value.to_owned() }];
-    RouteRules {
-        redirect: Some(Redirect { to: "https://shop.test".to_owned(), permanent: true }),
-        strip_prefix: true,
-        timeout: Some(Duration::from_secs(30)),
-        max_body: Some(Bytes(1 << 20)),
-        basic_auth: Some("users".to_owned()),
-        allow_networks: vec!["10.0.0.0/8".parse().unwrap()],
-        rate_limit: Some(RateLimit { requests: 100.try_into().unwrap(), per: Duration::from_secs(60) }),
-        sticky: true,
-        compress: true,
-        hsts: Some(Duration::from_secs(3600)),
-        access_log: true,
-        request_headers: header("x-stage", "test"),
-        response_headers: header("server", ""),
     }
 }
 

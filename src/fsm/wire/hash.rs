@@ -17,6 +17,7 @@ pub fn service_hash(spec: &ServiceSpec) -> SpecHash {
         routes: vec![],
         listen: vec![],
         allow: vec![],
+        aliases: vec![],
         ..spec.wire()
     };
     digest("service", &message.encode_to_vec())

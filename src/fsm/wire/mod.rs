@@ -18,6 +18,7 @@ mod secret;
 mod spawn;
 mod spec;
 mod state;
+mod template;
 mod volume;
 
 /// A type that is stored and replicated.

@@ -2,18 +2,18 @@
 
 use mill_model::ports::{Port, Protocol};
 use mill_model::spec::{
-    ContainerOptions, ContainerSpec, EnvVar, HealthCheck, Place, Probe, SecretFile, Stop, Update,
+    ContainerOptions, ContainerSpec, EnvVar, HealthCheck, OnFailure, Place, Probe, SecretFile, Stop, Update,
     UpdateOrder, VolumeKind, VolumeMount,
 };
-use mill_model::template::{Part, ServiceField, ServiceRef};
 use mill_model::{
-    Bytes, Millicores, Pin, ProjectSpec, Resources, ServiceSpec, StatusCodes, TaskSpec, Template,
+    Bytes, Ceilings, Millicores, Pin, ProjectSpec, Resources, ServiceSpec, StatusCodes, TaskSpec, Template,
 };
 use mill_protos::v1 as pb;
 
 use super::Wire;
 use super::read::{Malformed, duration, each, millis, port, required, text, texts};
 use super::route::{published_port, route};
+use super::template::{arguments, template};
 
 impl Wire for ProjectSpec {
     type Message = pb::ProjectSpec;
@@ -47,6 +47,7 @@ impl Wire for ServiceSpec {
             routes: self.routes.iter().map(Wire::wire).collect(),
             listen: self.listen.iter().map(Wire::wire).collect(),
             allow: self.allow.iter().map(ToString::to_string).collect(),
+            aliases: self.aliases.clone(),
             update: Some(self.update.wire()),
             depends_on: self.depends_on.iter().map(ToString::to_string).collect(),
             place: self.place.iter().map(Wire::wire).collect(),
@@ -63,6 +64,7 @@ pub(super) fn service(message: pb::ServiceSpec) -> Result<ServiceSpec, Malformed
         routes: each(message.routes, route)?,
         listen: each(message.listen, published_port)?,
         allow: texts(&message.allow, "allow")?,
+        aliases: message.aliases,
         update: update(&required(message.update, "update")?)?,
         depends_on: texts(&message.depends_on, "depends_on")?,
         place: each(message.place, place)?,
@@ -109,6 +111,10 @@ impl Wire for ContainerSpec {
             command: arguments(&self.command),
             env: self.env.iter().map(env).collect(),
             resources: Some(self.resources.wire()),
+            ceilings: self.ceilings.map(|Ceilings { cpu, memory }| pb::Ceilings {
+                cpu_millis: cpu.map(|cpu| cpu.0),
+                memory_bytes: memory.map(|memory| memory.0),
+            }),
             disk_bytes: self.disk.map(|disk| disk.0),
             ports: self.ports.iter().map(Wire::wire).collect(),
             volumes: self.volumes.iter().map(Wire::wire).collect(),
@@ -142,6 +148,10 @@ fn container(message: pb::ContainerSpec) -> Result<ContainerSpec, Malformed> {
         command: list(message.command)?,
         env: each(message.env, env)?,
         resources: required(message.resources, "resources").map(resources)?,
+        ceilings: message.ceilings.map(|most| Ceilings {
+            cpu: most.cpu_millis.map(Millicores),
+            memory: most.memory_bytes.map(Bytes),
+        }),
         disk: message.disk_bytes.map(Bytes),
         ports: each(message.ports, declared_port)?,
         volumes: each(message.volumes, volume)?,
@@ -174,85 +184,6 @@ impl Wire for Pin {
 
 pub(super) fn pin(message: &pb::Pin) -> Result<Pin, Malformed> {
     Ok(Pin { secret: text(&message.secret, "secret")?, version: message.version })
-}
-
-fn arguments(list: &[Template]) -> pb::Arguments {
-    pb::Arguments { items: list.iter().map(Wire::wire).collect() }
-}
-
-impl Wire for Template {
-    type Message = pb::Template;
-
-    fn wire(&self) -> pb::Template {
-        pb::Template { parts: self.parts.iter().map(Wire::wire).collect() }
-    }
-}
-
-fn template(message: pb::Template) -> Result<Template, Malformed> {
-    Ok(Template { parts: each(message.parts, part)? })
-}
-
-impl Wire for Part {
-    type Message = pb::Part;
-
-    fn wire(&self) -> pb::Part {
-        use pb::part::Part as Kind;
-        let kind = match self {
-            Part::Text(text) => Kind::Text(text.clone()),
-            Part::Secret(name) => Kind::Secret(name.clone()),
-            Part::Service(service) => Kind::Service(service.wire()),
-            Part::AllocId => Kind::AllocId(pb::Empty {}),
-            Part::AllocIndex => Kind::AllocIndex(pb::Empty {}),
-            Part::NodeName => Kind::NodeName(pb::Empty {}),
-        };
-        pb::Part { part: Some(kind) }
-    }
-}
-
-fn part(message: pb::Part) -> Result<Part, Malformed> {
-    use pb::part::Part as Kind;
-    Ok(match required(message.part, "template part")? {
-        Kind::Text(text) => Part::Text(text),
-        Kind::Secret(name) => Part::Secret(name),
-        Kind::Service(service) => Part::Service(service_ref(service)?),
-        Kind::AllocId(_) => Part::AllocId,
-        Kind::AllocIndex(_) => Part::AllocIndex,
-        Kind::NodeName(_) => Part::NodeName,
-    })
-}
-
-impl Wire for ServiceRef {
-    type Message = pb::ServiceRef;
-
-    fn wire(&self) -> pb::ServiceRef {
-        use pb::service_ref::Field;
-        let field = match &self.field {
-            ServiceField::Address => Field::Address(pb::Empty {}),
-            ServiceField::Host => Field::Host(pb::Empty {}),
-            ServiceField::Port => Field::Port(pb::Empty {}),
-            ServiceField::NamedPort(name) => Field::NamedPort(name.to_string()),
-        };
-        pb::ServiceRef {
-            project: self.project.as_ref().map(ToString::to_string),
-            name: self.name.to_string(),
-            field: Some(field),
-        }
-    }
-}
-
-fn service_ref(message: pb::ServiceRef) -> Result<ServiceRef, Malformed> {
-    use pb::service_ref::Field;
-    let field = match required(message.field, "service reference")? {
-        Field::Address(_) => ServiceField::Address,
-        Field::Host(_) => ServiceField::Host,
-        Field::Port(_) => ServiceField::Port,
-        Field::NamedPort(name) => ServiceField::NamedPort(text(&name, "port name")?),
-    };
-    Ok(ServiceRef {
-        project: message.project.map(|name| text(&name, "project name")).transpose()?,
-        name: text(&message.name, "service name")?,
-        field,
-    })
 }
 
 impl Wire for Resources {
@@ -348,6 +279,7 @@ impl Wire for HealthCheck {
             timeout_ms: millis(self.timeout),
             retries: self.retries,
             start_period_ms: millis(self.start_period),
+            keeps_running: self.on_failure == OnFailure::NoTraffic,
         }
     }
 }
@@ -371,6 +303,7 @@ fn health(message: pb::HealthCheck) -> Result<HealthCheck, Malformed> {
         timeout: duration(message.timeout_ms),
         retries: message.retries,
         start_period: duration(message.start_period_ms),
+        on_failure: if message.keeps_running { OnFailure::NoTraffic } else { OnFailure::Restart },
     })
 }
 

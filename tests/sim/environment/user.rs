@@ -266,6 +266,7 @@ impl World {
                 timeout: Duration::from_secs(2),
                 retries: u32::try_from(dice.between(1, 4)).unwrap_or(1),
                 start_period: Duration::from_secs(dice.between(1, 40)),
+                on_failure: Default::default(),
             });
         }
         if dice.percent(25)

@@ -9,7 +9,7 @@ use mill_api::plan::{self, Plan, Warning};
 use mill_api::{ApiError, Code};
 use mill_config::{ClusterFacts, Diagnostics, HostOwner, Source, ValidConfig, parse};
 use mill_drivers::seal::Seal;
-use mill_fsm::{Cluster, DeployKind};
+use mill_fsm::{Cluster, DeployKind, level};
 use mill_model::limits::PATH_BYTES_MAX;
 use mill_model::{ProjectSpec, Role, Workload, WorkloadName};
 use mill_views::plan::Notes;
@@ -73,6 +73,7 @@ async fn prepare<B: Backend>(
     let cluster = server.cluster();
     let mut parsed = read(caller, request, &cluster, server.backend.seal())?;
     override_images(&mut parsed, request)?;
+    level::apply_defaults(&mut parsed.spec, cluster.level);
     let warnings = parsed.warnings.iter().map(|complaint| Warning {
         message: format!(
             "{}:{}:{}: {}",

@@ -12,7 +12,7 @@ use std::path::PathBuf;
 
 use mill_init::format::PROGRAM_PATH;
 use mill_init::{ProcessSpec, START};
-use mill_model::{Millicores, limits};
+use mill_model::{Bytes, Millicores, limits};
 use serde_json::{Value, json};
 use thiserror::Error;
 
@@ -30,10 +30,6 @@ pub(super) use mounts::targets;
 
 /// Docker's, for images that set none.
 const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
-
-/// OOM score of containers. When the node itself is short of memory, containers are killed before the system's
-/// services (which are at 0). Raising the score needs no privilege.
-const OOM_SCORE: i32 = 100;
 
 /// Properties of the node that a spec depends on.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -78,6 +74,8 @@ pub struct ResolvedLaunch {
     pub runs: PathBuf,
     /// Paths of the launch's files on the node, in the launch's order.
     pub files: Vec<PathBuf>,
+    /// `oom_score_adj` of its processes.
+    pub oom_score: i64,
 }
 
 /// A runtime spec, as JSON.
@@ -183,7 +181,7 @@ pub fn spec(
             "capabilities": { "bounding": of_init, "effective": of_init, "permitted": of_init },
             "rlimits": [{ "type": "RLIMIT_NOFILE", "hard": open_files, "soft": open_files }],
             "noNewPrivileges": !launch.options.new_privileges,
-            "oomScoreAdj": OOM_SCORE,
+            "oomScoreAdj": found.oom_score,
         },
         "root": { "path": "rootfs", "readonly": launch.options.read_only_root },
         "hostname": launch.hostname,
@@ -261,19 +259,25 @@ fn resources(launch: &Launch, devices: &[Device], host: &HostFacts) -> Value {
     rules.push(rule("c", 136, None, "rwm"));
     rules.extend(devices.iter().map(|d| rule(kind(d), d.major, Some(d.minor), "rwm")));
 
-    let memory = i64::try_from(launch.resources.memory.0).unwrap_or(i64::MAX);
-    let mut ceiling = json!({ "limit": memory });
-    if host.limits_swap {
-        // Memory and swap together: swapping isn't more memory.
-        ceiling["swap"] = json!(memory);
+    let bytes = |size: Bytes| json!(i64::try_from(size.0).unwrap_or(i64::MAX));
+    let mut memory = json!({ "reservation": bytes(launch.resources.memory) });
+    if let Some(ceiling) = launch.ceilings.memory {
+        memory["limit"] = bytes(ceiling);
+        if host.limits_swap {
+            // Memory and swap together: swapping isn't more memory.
+            memory["swap"] = bytes(ceiling);
+        }
     }
-    // Its own quota would slow down its start. `Containers::limit_cpu` sets that; until then its neighbours are
-    // protected by the shares.
-    let cpu = launch.resources.cpu.max(Millicores(limits::START_CPU_MILLIS_MIN));
+    let mut cpu = json!({ "shares": shares(launch.resources.cpu.0), "period": cgroups::CPU_PERIOD_US });
+    if let Some(ceiling) = launch.ceilings.cpu {
+        // Its own quota would slow down its start. `Containers::limit_cpu` sets that; until then its neighbours are
+        // protected by the shares.
+        cpu["quota"] = json!(cgroups::cpu_quota_us(ceiling.max(Millicores(limits::START_CPU_MILLIS_MIN))));
+    }
     json!({
         "devices": rules,
-        "memory": ceiling,
-        "cpu": { "shares": shares(launch.resources.cpu.0), "quota": cgroups::cpu_quota_us(cpu), "period": cgroups::CPU_PERIOD_US },
+        "memory": memory,
+        "cpu": cpu,
         "pids": { "limit": limits::PIDS_MAX },
     })
 }

@@ -1,6 +1,6 @@
 //! Specs, whole and by rule.
 
-use mill_model::{Bytes, ContainerOptions, Millicores, Resources};
+use mill_model::{Bytes, Ceilings, ContainerOptions, Millicores, Resources};
 
 use super::*;
 use crate::containers::{Mount, MountOwner, PrivateFile};
@@ -9,6 +9,7 @@ use crate::containers::{Mount, MountOwner, PrivateFile};
 pub(crate) fn launch(name: &str, image: &str) -> Launch {
     Launch {
         resources: Resources { cpu: Millicores(250), memory: Bytes(64 << 20) },
+        ceilings: Ceilings { cpu: Some(Millicores(250)), memory: Some(Bytes(64 << 20)) },
         hostname: "web-2222".to_owned(),
         address: [10, 0, 0, 1].into(),
         ..Launch::new(name.parse().unwrap(), image.parse().unwrap())
@@ -38,6 +39,7 @@ fn found() -> ResolvedLaunch {
         program: "/run/memory/init-1".into(),
         runs: "/run/memory/web-2222.1/run".into(),
         files: vec![],
+        oom_score: 500,
     }
 }
 
@@ -250,10 +252,10 @@ fn ceilings_are_the_launchs_resources() {
     let launch = Launch { command: Some(texts("sh")), ..web() };
     let spec_on = |host: &HostFacts| spec(&launch, &ImageConfig::default(), &found(), host).unwrap().0;
     let resources = &spec_on(&host())["linux"]["resources"];
-    assert_eq!(resources["memory"], json!({ "limit": 64 << 20, "swap": 64 << 20 }));
+    assert_eq!(resources["memory"], json!({ "reservation": 64 << 20, "limit": 64 << 20, "swap": 64 << 20 }));
     let cpu = |millis| {
         let resources = Resources { cpu: Millicores(millis), ..launch.resources };
-        let launch = Launch { resources, ..launch.clone() };
+        let launch = Launch { resources, ceilings: resources.into(), ..launch.clone() };
         spec(&launch, &ImageConfig::default(), &found(), &host()).unwrap().0["linux"]["resources"]["cpu"]
             .take()
     };
@@ -263,7 +265,10 @@ fn ceilings_are_the_launchs_resources() {
     assert_eq!(resources["pids"], json!({ "limit": limits::PIDS_MAX }));
     assert_eq!(spec_on(&host())["process"]["rlimits"][0]["hard"], 4096);
     let no_swap = HostFacts { limits_swap: false, open_files_max: u64::MAX, ..host() };
-    assert_eq!(spec_on(&no_swap)["linux"]["resources"]["memory"], json!({ "limit": 64 << 20 }));
+    assert_eq!(
+        spec_on(&no_swap)["linux"]["resources"]["memory"],
+        json!({ "reservation": 64 << 20, "limit": 64 << 20 })
+    );
     assert_eq!(spec_on(&no_swap)["process"]["rlimits"][0]["soft"], limits::OPEN_FILES_MAX);
 }
 
@@ -315,4 +320,13 @@ fn devices_are_made_and_allowed() {
     assert_eq!(rules[0], json!({ "allow": false, "access": "rwm" }));
     let wanted = json!({ "allow": true, "type": "c", "major": 10, "minor": 229, "access": "rwm" });
     assert!(rules.contains(&wanted));
+}
+
+#[test]
+fn container_without_ceilings_has_its_shares_and_no_limits() {
+    let launch = Launch { ceilings: Ceilings::default(), ..web() };
+    let resources =
+        &spec(&launch, &ImageConfig::default(), &found(), &host()).unwrap().0["linux"]["resources"];
+    assert_eq!(resources["memory"], json!({ "reservation": 64 << 20 }));
+    assert_eq!(resources["cpu"], json!({ "shares": 256, "period": 100_000 }));
 }

@@ -9,14 +9,15 @@ use containerd_client::services::v1 as api;
 use containerd_client::services::v1::container::Runtime as ShimName;
 use containerd_client::types::Mount;
 use mill_init::START;
-use mill_model::Failure;
 use mill_model::ports::Protocol;
+use mill_model::{Bytes, Failure};
 use prost::Message as _;
 
 use super::init_handoff::InitHandoff;
 use super::{
     LEASE_PREFIX, MAPPING_LABEL, RuntimeState, SHIM, STOP_LABEL, host, layer, names, string_map, text, told,
 };
+use crate::cgroups::OomScale;
 use crate::containerd::{RuntimeError, SNAPSHOTTER};
 use crate::containers::oci::{self, ResolvedLaunch, Spec};
 use crate::containers::rootfs::{self, RootfsQuery, RootfsResult};
@@ -103,7 +104,8 @@ impl RuntimeState {
                 source: Arc::new(source),
             })?,
         };
-        let found = ResolvedLaunch { identity, devices, resolv_conf, program, runs, files };
+        let oom_score = OomScale::of(&self.cgroups).score(launch.resources.memory, Bytes(0));
+        let found = ResolvedLaunch { identity, devices, resolv_conf, program, runs, files, oom_score };
         let spec = oci::spec(launch, &image.config, &found, &self.host)?;
 
         let mut labels = string_map(&launch.labels);

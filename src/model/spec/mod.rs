@@ -3,21 +3,25 @@
 //! `src/config` creates these types from text, `src/fsm` stores them, and a node runs them. Lists keep the order of
 //! the config.
 
-use std::num::NonZeroU16;
+pub mod defaults;
+mod health;
+mod options;
+
 use std::time::Duration;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+pub use self::health::{HealthCheck, OnFailure, Probe};
+pub use self::options::ContainerOptions;
 use crate::image::ImageRef;
 use crate::isolation::Callers;
 use crate::names::{ProjectName, VolumeName, WorkloadName};
 use crate::ports::Port;
-use crate::resources::{Bytes, Resources};
+use crate::resources::{Bytes, Ceilings, Resources};
 use crate::route::PublishedPort;
 pub use crate::route::Route;
 use crate::secret::Pin;
-use crate::status_codes::StatusCodes;
 use crate::template::{Part, ServiceRef, Template};
 use crate::time::human;
 
@@ -53,6 +57,9 @@ pub struct ServiceSpec {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(with = "Vec<String>")]
     pub allow: Vec<Callers>,
+    /// Further names by which containers of the project find it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub aliases: Vec<String>,
     /// Settings for replacing an old version by a new one.
     pub update: Update,
     /// Workloads that must be healthy, or have succeeded, before this one is started in a deploy.
@@ -89,8 +96,11 @@ pub struct ContainerSpec {
     pub command: Option<Vec<Template>>,
     /// Environment variables, over the image's.
     pub env: Vec<EnvVar>,
-    /// Resources that the container reserves and can't exceed.
+    /// Resources that the container reserves.
     pub resources: Resources,
+    /// Resources that the container can't exceed. `None`: those that it reserves.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ceilings: Option<Ceilings>,
     /// Size limit of what the container writes outside of its volumes. `None`: the node's disk is the limit.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub disk: Option<Bytes>,
@@ -109,29 +119,6 @@ pub struct ContainerSpec {
     pub pins: Vec<Pin>,
 }
 
-/// Settings of a container that reach its runtime unchanged. `src/config/options.rs` has a row for each.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct ContainerOptions {
-    /// `user`, `user:group`, by name or number; `None`: the image's.
-    pub user: Option<String>,
-    /// Absolute path; `None`: the image's.
-    pub workdir: Option<String>,
-    /// True if the container's root file system is read-only.
-    pub read_only_root: bool,
-    /// True if its programs may gain privileges by executing others, as `sudo` does.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub new_privileges: bool,
-    /// Capabilities beyond the defaults: `NET_ADMIN`, without `CAP_`.
-    pub cap_add: Vec<String>,
-    /// Capabilities taken away; `ALL` takes all of the defaults.
-    pub cap_drop: Vec<String>,
-    /// Paths of the node's devices that it may use.
-    pub devices: Vec<String>,
-    /// Size of `/dev/shm`. `None`: 64 MiB.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub shm_size: Option<Bytes>,
-}
-
 /// An environment variable.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct EnvVar {
@@ -139,61 +126,6 @@ pub struct EnvVar {
     pub name: String,
     /// Value of the variable.
     pub value: Template,
-}
-
-/// Health check of a service.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct HealthCheck {
-    /// Probe that each check runs.
-    pub probe: Probe,
-    /// Time between two checks, from the start of one to the start of the next.
-    #[serde(with = "human")]
-    #[schemars(with = "String")]
-    pub interval: Duration,
-    /// After this without an answer a check has failed.
-    #[serde(with = "human")]
-    #[schemars(with = "String")]
-    pub timeout: Duration,
-    /// Failed checks in a row that make it unhealthy.
-    pub retries: u32,
-    /// After its start, failures for this long don't count.
-    #[serde(with = "human")]
-    #[schemars(with = "String")]
-    pub start_period: Duration,
-}
-
-/// A kind of health check.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(tag = "kind", rename_all = "snake_case")]
-pub enum Probe {
-    /// The answer to a GET has one of the expected status codes.
-    Http {
-        /// Starts with `/`.
-        path: Template,
-        /// Declared port that the probe connects to.
-        port: NonZeroU16,
-        /// Host name that the request asks for. `None`: the address that the probe connects to.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        host: Option<String>,
-        /// Status codes of a healthy answer.
-        #[serde(default, skip_serializing_if = "StatusCodes::is_default")]
-        status: StatusCodes,
-    },
-    /// The port accepts.
-    Tcp {
-        /// Declared port that the probe connects to.
-        port: NonZeroU16,
-    },
-    /// A program inside the container exits with 0.
-    Exec {
-        /// The program and its arguments.
-        command: Vec<Template>,
-    },
-    /// `grpc.health.v1.Health/Check` answers SERVING.
-    Grpc {
-        /// Declared port that the probe connects to.
-        port: NonZeroU16,
-    },
 }
 
 /// A directory of a container that isn't its image's.
@@ -300,26 +232,6 @@ pub enum Place {
     },
 }
 
-impl Probe {
-    /// The texts with references in it.
-    pub fn templates(&self) -> &[Template] {
-        match self {
-            Self::Http { path, .. } => std::slice::from_ref(path),
-            Self::Exec { command } => command,
-            Self::Tcp { .. } | Self::Grpc { .. } => &[],
-        }
-    }
-
-    /// The same, to be changed.
-    pub fn templates_mut(&mut self) -> &mut [Template] {
-        match self {
-            Self::Http { path, .. } => std::slice::from_mut(path),
-            Self::Exec { command } => command,
-            Self::Tcp { .. } | Self::Grpc { .. } => &mut [],
-        }
-    }
-}
-
 impl ProjectSpec {
     /// The services whose addresses its containers and health checks name.
     pub fn services_named(&self) -> impl Iterator<Item = &ServiceRef> {
@@ -336,6 +248,12 @@ impl ProjectSpec {
     pub fn containers(&self) -> impl Iterator<Item = &ContainerSpec> {
         let services = self.services.iter().map(|service| &service.container);
         services.chain(self.tasks.iter().map(|task| &task.container))
+    }
+
+    /// The same, to be changed.
+    pub fn containers_mut(&mut self) -> impl Iterator<Item = &mut ContainerSpec> {
+        let services = self.services.iter_mut().map(|service| &mut service.container);
+        services.chain(self.tasks.iter_mut().map(|task| &mut task.container))
     }
 
     /// The secrets that its containers run with.
@@ -358,6 +276,7 @@ impl ServiceSpec {
             update: Update::default(),
             depends_on: vec![],
             place: vec![],
+            aliases: vec![],
         }
     }
 }
@@ -391,14 +310,25 @@ impl ContainerSpec {
         })
     }
 
-    /// A container of `image`, everything else by default.
+    /// The resources that it can't exceed.
+    pub fn ceilings(&self) -> Ceilings {
+        self.ceilings.unwrap_or(self.resources.into())
+    }
+
+    /// Sets both. Ceilings that equal the reservation aren't stored, so that such a spec keeps the hash that it always had.
+    pub fn set_resources(&mut self, reserved: Resources, ceilings: Ceilings) {
+        self.resources = reserved;
+        self.ceilings = Some(ceilings).filter(|ceilings| *ceilings != reserved.into());
+    }
+
+    /// A container of `image` with [`defaults::FIXED_RESOURCES`], everything else by default.
     pub fn new(image: ImageRef) -> Self {
         Self {
             image,
             entrypoint: None,
             command: None,
             env: vec![],
-            resources: defaults::RESOURCES,
+            resources: defaults::FIXED_RESOURCES,
             disk: None,
             ports: vec![],
             volumes: vec![],
@@ -406,6 +336,7 @@ impl ContainerSpec {
             stop: Stop::default(),
             options: ContainerOptions::default(),
             pins: vec![],
+            ceilings: None,
         }
     }
 }
@@ -426,29 +357,7 @@ impl Default for Update {
     }
 }
 
-/// Default values of the config.
-pub mod defaults {
-    use std::num::NonZeroU16;
-    use std::time::Duration;
-
-    use crate::resources::{Bytes, Millicores, Resources};
-
-    /// A quarter of a core, 256 MiB.
-    pub const RESOURCES: Resources = Resources { cpu: Millicores(250), memory: Bytes(256 << 20) };
-    /// Main port of a service that needs one, if neither its config nor its image names any.
-    pub const PORT: NonZeroU16 = NonZeroU16::new(80).unwrap();
-    /// Size of `/dev/shm`, as in Docker.
-    pub const SHM_SIZE: Bytes = Bytes(64 << 20);
-    pub const HEALTH_INTERVAL: Duration = Duration::from_secs(10);
-    pub const HEALTH_TIMEOUT: Duration = Duration::from_secs(2);
-    pub const HEALTH_RETRIES: u32 = 3;
-    pub const HEALTH_START_PERIOD: Duration = Duration::from_secs(30);
-    pub const STOP_GRACE: Duration = Duration::from_secs(10);
-    pub const STOP_DRAIN: Duration = Duration::from_secs(10);
-    pub const UPDATE_PARALLEL: u32 = 1;
-    pub const UPDATE_DEADLINE: Duration = Duration::from_secs(600);
-    /// `mode` of a secret's file: its owner's alone.
-    pub const SECRET_MODE: u32 = 0o400;
-    /// `timeout` of a task
-    pub const TASK_TIMEOUT: Duration = Duration::from_secs(3600);
+/// Keeps a field that has its default out of JSON, where earlier versions don't have it.
+fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
 }

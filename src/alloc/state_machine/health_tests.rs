@@ -1,0 +1,61 @@
+//! Tests when failed checks count, and what follows from them.
+
+use mill_model::spec::{HealthCheck, OnFailure};
+
+use super::test_lifecycle::{ONE, TestLifecycle, checked};
+use super::*;
+use crate::Kind;
+
+fn running(change: impl FnOnce(&mut HealthCheck)) -> TestLifecycle {
+    let mut kind = checked();
+    if let Kind::Service { health: Some(health), .. } = &mut kind {
+        change(health);
+    }
+    TestLifecycle::running(kind, None)
+}
+
+#[test]
+fn hurried_checks_count_once_in_each_interval_after_the_start_period() {
+    for (period, first) in [(30, 30), (5, 10)] {
+        let mut story = running(|health| health.start_period = Duration::from_secs(period));
+        for (seconds, seen) in [(first, "a"), (10, "b"), (10, "c")] {
+            for _ in 0..5 {
+                story.answer(Err("hurried"));
+                story.is(Phase::Running);
+                story.fire(TimerKind::Check);
+            }
+            assert_eq!(story.fire(TimerKind::StartPeriod), Duration::from_secs(seconds));
+            story.answer(Err(seen));
+            if seen != "c" {
+                story.fire(TimerKind::Check);
+            }
+        }
+        assert!(story.has(&Effect::Signal { incarnation: ONE }));
+        story.exit(0);
+        story.is(Phase::Waiting);
+        assert_eq!(story.last_failure(), Some(Failure::Unhealthy { last: "c".into() }));
+    }
+}
+
+#[test]
+fn unhealthy_replica_without_traffic_keeps_running_and_recovers() {
+    let mut story = running(|health| health.on_failure = OnFailure::NoTraffic);
+    for _ in 0..5 {
+        story.fire(TimerKind::StartPeriod);
+        story.answer(Err("no database"));
+        story.fire(TimerKind::Check);
+    }
+    story.answer(Ok(()));
+    story.is(Phase::Healthy);
+    for _ in 0..5 {
+        story.fire(TimerKind::Check);
+        story.answer(Err("no database"));
+    }
+    let found = vec![FoundContainer { incarnation: ONE, state: ContainerState::Running }];
+    assert!(!story.timers.contains_key(&TimerKind::Drain));
+    let mut story = story.restarted(Duration::from_secs(60), found);
+    story.is(Phase::Unhealthy);
+    assert!(!story.timers.contains_key(&TimerKind::Drain), "nor does the next daemon end it");
+    story.answer(Ok(()));
+    story.is(Phase::Healthy);
+}
