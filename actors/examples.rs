@@ -17,6 +17,7 @@ pub(crate) fn facts(id: u64) -> NodeFacts {
         mesh_keys: vec![MeshPublicKey::new([last; 32])],
         allowed: Default::default(),
         tls_key: None,
+        offer: Default::default(),
     }
 }
 

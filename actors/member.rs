@@ -9,8 +9,8 @@ use mill_drivers::node_directory::{Identity, NodeDirectory};
 use mill_drivers::node_drivers::{Drivers as _, NodeDrivers};
 use mill_drivers::seal::DatagramSeal;
 use mill_fsm::Cluster;
-use mill_fsm::level::{MESH_KEYS, PRIVILEGES, ROTATED_KEYS};
-use mill_model::node::NodeFacts;
+use mill_fsm::level::{APPLICATIONS, MESH_KEYS, PRIVILEGES, ROTATED_KEYS};
+use mill_model::node::{NodeFacts, NodeOffer};
 use mill_model::{
     ClusterKeyId, MeshPublicKey, NodeName, Privileges, Resources, Roles, Timestamp, Timings, TlsKeyPin,
 };
@@ -42,6 +42,7 @@ pub struct Settings {
     pub capacity: Resources,
     /// Privileges that every deployer may use on this node, beyond those that all containers have.
     pub allowed: Privileges,
+    pub offer: NodeOffer,
     /// Version of this binary.
     pub version: String,
 }
@@ -133,6 +134,7 @@ impl<O: NodeDrivers> MemberContext<O> {
             } else {
                 Privileges::default()
             },
+            offer: if cluster.level >= APPLICATIONS { settings.offer.clone() } else { NodeOffer::default() },
             tls_key: (cluster.level >= ROTATED_KEYS).then_some(self.tls_key),
         }
     }

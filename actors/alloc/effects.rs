@@ -112,8 +112,13 @@ impl<D: Drivers> Alloc<D> {
     /// placed here.
     fn mapping(&self) -> Option<Mapping> {
         let loopback = self.life.loopback().filter(|_| self.home.drivers.datapath().mode().is_kernel());
-        let service = self.life.assignment().address;
-        loopback.map(|loopback| Mapping { service, ..Mapping::new(loopback, self.life.declared_ports()) })
+        let assignment = self.life.assignment();
+        let (service, has_metadata) = (assignment.address, assignment.container.options.metadata);
+        loopback.map(|loopback| Mapping {
+            service,
+            has_metadata,
+            ..Mapping::new(loopback, self.life.declared_ports())
+        })
     }
 
     fn pull(&mut self, ctx: &ActorContext<Self>, incarnation: Incarnation) {
@@ -152,6 +157,7 @@ impl<D: Drivers> Alloc<D> {
                     pipes,
                     mounts,
                     layer,
+                    mount_roots: &home.mounts,
                     address: home.address,
                     mapping,
                     resolver,

@@ -15,7 +15,7 @@ use mill_drivers::volumes::{EphemeralVolumes as _, VolumeError, Volumes as _};
 use mill_model::ports::MappedPort;
 use mill_model::spec::{SecretFile, VolumeKind};
 use mill_model::{
-    Bytes, ContainerName, DecryptedSecrets, ExecError, Failure, NodeName, Pin, SecretUseError, VolumeId,
+    ContainerName, DecryptedSecrets, ExecError, Failure, NodeName, Pin, SecretUseError, VolumeId,
 };
 use thiserror::Error;
 
@@ -30,8 +30,8 @@ pub(super) enum LaunchError {
     FileServer { name: String },
     #[error("volume `{name}` can't be mounted")]
     Volume { name: String, source: VolumeError },
-    #[error("its disk use can't be limited to {size}")]
-    Disk { size: Bytes, source: VolumeError },
+    #[error("the place for what it writes outside of its volumes can't be made")]
+    Layer(#[source] VolumeError),
 }
 
 impl From<LaunchError> for Failure {
@@ -79,6 +79,8 @@ pub(super) struct LaunchInputs<'a> {
     pub(super) mounts: Vec<Mount>,
     /// Directory for what it writes outside of them; `None`: the node's disk has room for it.
     pub(super) layer: Option<PathBuf>,
+    /// Paths of the node that it may mount.
+    pub(super) mount_roots: &'a [String],
     /// Address at which the container's mapped ports are reached.
     pub(super) address: IpAddr,
     /// Port mapping of the kernel, if the kernel maps the ports.
@@ -113,14 +115,21 @@ pub(super) async fn mounts<D: Drivers>(
     Ok(mounts)
 }
 
-/// Makes the file system for what a container writes outside of its volumes, if its size is limited.
+/// Makes the place for what a container writes outside of its volumes, if that is limited or kept.
 pub(super) async fn layer<D: Drivers>(
     drivers: &D,
     assignment: &Assignment,
 ) -> Result<Option<PathBuf>, LaunchError> {
-    let Some(size) = assignment.container.disk else { return Ok(None) };
-    let made = drivers.scratch().make_layer(&assignment.alloc, size).await;
-    made.map(Some).map_err(|source| LaunchError::Disk { size, source })
+    let container = &assignment.container;
+    if container.disk.is_none() && !container.options.keep_writes {
+        return Ok(None);
+    }
+    drivers
+        .scratch()
+        .make_layer(&assignment.alloc, container.disk)
+        .await
+        .map(Some)
+        .map_err(LaunchError::Layer)
 }
 
 /// A launch that leaves nothing in memory of the secrets that were filled in, however its start ends.
@@ -170,6 +179,8 @@ pub(super) fn launch(
         layer: outside.layer,
         options: spec.options.clone(),
         mounts: outside.mounts,
+        mount_roots: outside.mount_roots.to_vec(),
+        cdi_devices: assignment.devices.clone(),
         stop_signal: spec.stop.signal.clone(),
         labels: labels(assignment),
         stdout: outside.pipes.stdout,

@@ -85,6 +85,8 @@ pub struct AllocContext<D> {
     pub secrets: SealedSecrets,
     /// The name server of containers.
     pub resolvers: Resolvers,
+    /// Paths that containers may mount.
+    pub mounts: Vec<String>,
     /// Limiter of simultaneous container starts.
     pub starts: StartLimiter,
     /// Processes of running containers that were killed because memory ran out.

@@ -114,6 +114,7 @@ impl<O: NodeDrivers> Node<O> {
             mesh_keys: vec![],
             allowed: Default::default(),
             tls_key: None,
+            offer: Default::default(),
         };
         let mut key = [0; 32];
         self.args.outside.random().fill(&mut key).map_err(|error| unusable(error.to_string()))?;

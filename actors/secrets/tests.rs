@@ -21,6 +21,7 @@ fn cluster() -> Cluster {
         mesh_keys: vec![],
         allowed: Default::default(),
         tls_key: None,
+        offer: Default::default(),
     };
     let (cluster_id, ca_certificate) = ("c".to_owned(), "pem".to_owned());
     let (admin_token_hash, networks) = ([7; 32], Networks::default());

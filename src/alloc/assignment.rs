@@ -26,6 +26,9 @@ pub struct Assignment {
     /// Address of its service. `None` for a task, and from leaders of earlier versions: undeclared ports then stay private.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub address: Option<Ipv4Addr>,
+    /// Devices of the node that it has for itself, as `KIND=NAME`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub devices: Vec<String>,
     /// The deploy that placed it.
     pub deploy: DeployId,
     /// True if no two replicas may run at the same time: they would write to one place.
@@ -74,13 +77,16 @@ impl Assignment {
     /// The host name of its containers. Programs such as RabbitMQ find their data by it, so it stays with a volume.
     pub fn hostname(&self) -> String {
         let has_data = self.container.persistent_volumes().next().is_some();
-        if has_data { self.workload.name.to_string() } else { self.alloc.to_string() }
+        let by_default = || if has_data { self.workload.name.to_string() } else { self.alloc.to_string() };
+        self.container.options.hostname.clone().unwrap_or_else(by_default)
     }
 
     /// Returns true if the alloc has directories that are deleted when it ends.
     pub(crate) fn has_scratch(&self) -> bool {
         let is_ephemeral = |volume: &VolumeMount| matches!(volume.kind, VolumeKind::Ephemeral { .. });
-        self.container.disk.is_some() || self.container.volumes.iter().any(is_ephemeral)
+        self.container.disk.is_some()
+            || self.container.options.keep_writes
+            || self.container.volumes.iter().any(is_ephemeral)
     }
 
     pub(crate) fn readiness(&self) -> Readiness<'_> {

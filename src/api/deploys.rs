@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use mill_model::spec::FileEntry;
 use mill_model::{Advice, DeployId, ImageRef, ProjectName, SecretId, Timestamp, Workload, WorkloadName};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -75,6 +76,9 @@ pub struct DeployRequest {
     /// Images in place of the file's.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub images: BTreeMap<WorkloadName, ImageRef>,
+    /// Contents of the files and directories that the config names, by its `from`.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub files: BTreeMap<String, Vec<FileEntry>>,
     /// Take the place of a running deploy of the project instead of waiting for it. A plan ignores it.
     #[serde(default)]
     pub replace: bool,

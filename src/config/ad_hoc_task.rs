@@ -50,7 +50,6 @@ impl AdHocTask<'_> {
     #[must_use]
     pub fn over(&self, base: TaskSpec, parsed: &ValidConfig) -> TaskSpec {
         let Some(asked) = parsed.spec.tasks.first().cloned() else { return base };
-        let rights = parsed.spec.services.first().map(|service| &service.container.options);
         let mut task = base;
         let (container, wanted) = (&mut task.container, asked.container);
         container.image = wanted.image;
@@ -70,13 +69,12 @@ impl AdHocTask<'_> {
         if self.timeout.is_some() {
             task.timeout = asked.timeout;
         }
-        if let Some(rights) = rights {
-            container.options.user = rights.user.clone().or(container.options.user.take());
-            container.options.workdir = rights.workdir.clone().or(container.options.workdir.take());
-            for name in &rights.cap_add {
-                if !container.options.cap_add.contains(name) {
-                    container.options.cap_add.push(name.clone());
-                }
+        let (options, wanted) = (&mut container.options, wanted.options);
+        options.user = wanted.user.or(options.user.take());
+        options.workdir = wanted.workdir.or(options.workdir.take());
+        for name in wanted.cap_add {
+            if !options.cap_add.contains(&name) {
+                options.cap_add.push(name);
             }
         }
         task
@@ -93,6 +91,9 @@ impl AdHocTask<'_> {
             ("cpu", self.cpu.map(|cores| cores.to_string())),
             ("memory", self.memory.map(text)),
             ("timeout", self.timeout.map(text)),
+            ("user", self.user.map(text)),
+            ("workdir", self.workdir.map(text)),
+            ("cap-add", Some(self.cap_add).filter(|names| !names.is_empty()).map(words)),
         ];
         for (name, value) in fields {
             if let Some(value) = value {
@@ -107,28 +108,7 @@ impl AdHocTask<'_> {
             page.push_str("    }\n");
         }
         page.push_str("}\n");
-        self.rights(&mut page);
         page
-    }
-
-    /// A file's tasks don't have these; its services do, by the same rules.
-    fn rights(&self, page: &mut String) {
-        if self.user.is_none() && self.workdir.is_none() && self.cap_add.is_empty() {
-            return;
-        }
-        let other = if self.name.as_str() == "rights" { "rights-2" } else { "rights" };
-        let _ = writeln!(page, "service \"{other}\" {{\n    image {}", text(&self.image.to_string()));
-        // Of which no node can have too little.
-        page.push_str("    cpu 0.01\n    memory \"8M\"\n");
-        for (name, value) in [("user", self.user), ("workdir", self.workdir)] {
-            if let Some(value) = value {
-                let _ = writeln!(page, "    {name} {}", text(value));
-            }
-        }
-        for capability in self.cap_add {
-            let _ = writeln!(page, "    cap-add {}", text(capability));
-        }
-        page.push_str("}\n");
     }
 }
 

@@ -138,6 +138,8 @@ codes! {
     BadSignal "bad-signal" "Linux has no such signal"
     /// Not a device.
     BadDevice "bad-device" "devices are files below `/dev`"
+    /// A file without content, or one that can't be sent.
+    BadFile "bad-file" "a `file` has a text, or comes with the deploy from a file or directory"
     /// Not a user.
     BadUser "bad-user" "a user is a name or number, with `:` and a group if need be"
     /// Not the name of a variable.
@@ -203,7 +205,7 @@ codes! {
     /// A health path without `/`.
     HealthPath "health-path" "the path is sent as it is, and a request's path begins with `/`"
     /// A `place` of no kind, or of two.
-    PlaceKind "place-kind" "a place is a label with its value, or a label to spread over"
+    PlaceKind "place-kind" "a place is a label with its value, a label to spread over, or a node"
     /// Two routes for the same requests.
     RouteClash "route-clash" "a request can go to one service only"
     /// Rules of a route that don't go together.

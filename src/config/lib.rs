@@ -8,6 +8,7 @@
 //! without bound, or take more than time in proportion to its length.
 
 mod ad_hoc_task;
+mod attach;
 mod check;
 mod code;
 pub mod diagnostic;
@@ -47,6 +48,7 @@ use mill_model::names::WorkloadName;
 use mill_model::spec::{HealthCheck, ProjectSpec};
 
 pub use ad_hoc_task::AdHocTask;
+pub use attach::Attachments;
 pub use check::cluster::{ClusterFacts, HOST_TAKEN, HostOwner};
 pub use diagnostic::{Code, Diagnostic, Diagnostics, Severity};
 pub use encoding::{EncodingError, decode};

@@ -8,7 +8,7 @@ use mill_model::spec::{
 };
 use mill_model::template::Template;
 
-use crate::draft::{self, Argv, Container, Kind, Project, Service, TemplateText, Workload};
+use crate::draft::{self, Argv, Container, Kind, Project, Service, TemplateText};
 use crate::raw_diagnostic::ErrorGuaranteed;
 use crate::span::Spanned;
 
@@ -22,6 +22,7 @@ pub(crate) fn project(project: &Project) -> Result<ProjectSpec, ErrorGuaranteed>
         match &workload.kind {
             Kind::Service(service) => services.push(ServiceSpec {
                 name,
+                update: update(&container, service),
                 container,
                 replicas: service.replicas.value,
                 health: service.health.as_ref().and_then(health),
@@ -29,7 +30,6 @@ pub(crate) fn project(project: &Project) -> Result<ProjectSpec, ErrorGuaranteed>
                 listen: values(&service.listen),
                 allow: values(&service.allow),
                 aliases: values(&service.aliases),
-                update: update(workload, service),
                 depends_on: values(&service.depends_on),
                 place,
             }),
@@ -137,10 +137,9 @@ pub(crate) fn with_given(health: &draft::Health, check: HealthCheck) -> HealthCh
     }
 }
 
-/// A persistent volume implies stop-first: it has one writer.
-fn update(workload: &Workload, service: &Service) -> Update {
-    let persistent = workload.container.persistent_volumes().next().is_some();
-    let implied = if persistent { UpdateOrder::StopFirst } else { UpdateOrder::default() };
+/// A successor couldn't start beside a replica that has its volume or its device.
+fn update(container: &ContainerSpec, service: &Service) -> Update {
+    let implied = if container.is_exclusive() { UpdateOrder::StopFirst } else { UpdateOrder::default() };
     let order = service.update.order.as_ref().map_or(implied, |order| order.value);
     Update { parallel: service.update.parallel.value, order, deadline: service.update.deadline }
 }

@@ -89,6 +89,11 @@ pub(crate) fn text(text: &str) -> String {
     quoted
 }
 
+/// A name, in quotes if it needs them.
+pub(crate) fn word(name: &str) -> String {
+    if is_plain_word(name) { name.to_owned() } else { text(name) }
+}
+
 fn template(template: &Template) -> String {
     text(&interpolate::write(template))
 }
@@ -191,6 +196,7 @@ impl Page {
         self.maybe("schedule", task.schedule.as_deref().map(text));
         self.mounts(&task.container);
         self.places(&task.place);
+        options::lines(&task.container.options).for_each(|(name, value)| self.line(name, &value));
         self.text.push_str("}\n");
     }
 
@@ -217,8 +223,7 @@ impl Page {
         }
         self.text.push_str("    env {\n");
         for variable in &container.env {
-            let name = &variable.name;
-            let name = if is_plain_word(name) { name.clone() } else { text(name) };
+            let name = word(&variable.name);
             let _ = writeln!(self.text, "        {name} {}", template(&variable.value));
         }
         self.text.push_str("    }\n");
@@ -327,7 +332,12 @@ impl Page {
         let update = &service.update;
         let parallel =
             unless_default(update.parallel, &defaults::UPDATE_PARALLEL, |n| format!("parallel={n}"));
-        let order = (update.order == UpdateOrder::StopFirst).then(|| "order=\"stop-first\"".to_owned());
+        let order = match update.order {
+            UpdateOrder::StopFirst => Some("order=\"stop-first\"".to_owned()),
+            UpdateOrder::StartFirst => {
+                service.container.is_exclusive().then(|| "order=\"start-first\"".to_owned())
+            }
+        };
         let deadline = unless_default(update.deadline, &defaults::UPDATE_DEADLINE, |d| {
             format!("deadline={}", duration(d))
         });
@@ -339,6 +349,7 @@ impl Page {
             let written = match place {
                 Place::Label { label, is } => format!("label={} is={}", text(label), text(is)),
                 Place::Spread { label } => format!("spread={}", text(label)),
+                Place::Node { name } => format!("node={}", text(name.as_str())),
             };
             self.line("place", &written);
         }

@@ -46,11 +46,6 @@ pub(crate) const fn field(
     Field { name, takes, default: "", doc, example, repeats: false, served: Availability::Now, fields: &[] }
 }
 
-pub(crate) const fn reserved(name: &'static str, doc: &'static str, example: &'static str) -> Field {
-    let field = field(name, "what a later version says", doc, example);
-    Field { served: Availability::Reserved, repeats: true, ..field }
-}
-
 impl Field {
     pub(crate) const fn default(self, default: &'static str) -> Self {
         Self { default, ..self }
@@ -64,7 +59,7 @@ impl Field {
         Self { served: Availability::Later, ..self }
     }
 
-    const fn with(self, fields: &'static [Self]) -> Self {
+    pub(crate) const fn with(self, fields: &'static [Self]) -> Self {
         Self { fields, ..self }
     }
 
@@ -76,7 +71,7 @@ impl Field {
 const REQUIRED: &str = "required";
 pub(crate) const TEXT: &str = "text";
 const TEXTS: &str = "texts";
-const COUNT: &str = "a whole number";
+pub(crate) const COUNT: &str = "a whole number";
 const DURATION: &str = "a duration";
 pub(crate) const SIZE: &str = "a size";
 pub(crate) const FLAG: &str = "`#true` or `#false`";
@@ -104,16 +99,21 @@ pub const FILE: &[Field] = &[
 ];
 
 /// Fields of a service: its own, then the options of its container.
-pub const SERVICE: &[Field] = &{
-    let mut all = [IMAGE; SERVICE_OWN.len() + OPTIONS.len()];
-    let (own, mut rest) = all.split_at_mut(SERVICE_OWN.len());
-    own.copy_from_slice(SERVICE_OWN);
+pub const SERVICE: &[Field] = &with_options::<{ SERVICE_OWN.len() + OPTIONS.len() }>(SERVICE_OWN);
+
+/// The same of a task.
+pub const TASK: &[Field] = &with_options::<{ TASK_OWN.len() + OPTIONS.len() }>(TASK_OWN);
+
+const fn with_options<const N: usize>(own: &[Field]) -> [Field; N] {
+    let mut all = [IMAGE; N];
+    let (first, mut rest) = all.split_at_mut(own.len());
+    first.copy_from_slice(own);
     let mut options = OPTIONS;
     while let ([field, fields @ ..], [option, others @ ..]) = (rest, options) {
         (*field, rest, options) = (option.field, fields, others);
     }
     all
-};
+}
 
 const SERVICE_OWN: &[Field] = &[
     IMAGE,
@@ -165,7 +165,7 @@ const SERVICE_OWN: &[Field] = &[
     PLACE,
 ];
 
-pub const TASK: &[Field] = &[
+const TASK_OWN: &[Field] = &[
     IMAGE,
     COMMAND,
     ENTRYPOINT,
@@ -310,12 +310,13 @@ const STOP: &[Field] = &[
 const UPDATE: &[Field] = &[
     field("parallel", COUNT, "Replicas replaced at a time.", "parallel=1").default("1"),
     field("order", "\"start-first\" or \"stop-first\"", "Which goes first.", "order=\"stop-first\"")
-        .default("start-first; with a persistent volume stop-first"),
+        .default("start-first; with a persistent volume or a `device` stop-first"),
     field("deadline", DURATION, "After this the deploy of the service has failed.", "deadline=\"10m\"")
         .default("10m"),
 ];
 
 const PLACES: &[Field] = &[
+    field("node", "the name of a node", "Only this node.", "node=\"node-2\""),
     field("label", TEXT, "Only nodes with this label …", "label=\"zone\""),
     field("is", TEXT, "… of this value.", "is=\"a\""),
     field(
@@ -336,6 +337,8 @@ const FOREIGN: &[(&str, &str)] = &[
     ("domain", "route"),
     ("environment", "env"),
     ("expose", "port"),
+    ("gpus", "device"),
+    ("group-add", "groups"),
     ("healthcheck", "health"),
     ("host", "route"),
     ("instances", "replicas"),
@@ -343,7 +346,7 @@ const FOREIGN: &[(&str, &str)] = &[
     ("labels", "place"),
     ("mem", "memory"),
     ("mem-limit", "memory"),
-    ("mounts", "volume"),
+    ("mounts", "mount"),
     ("no-new-privs", "no-new-privileges"),
     ("ports", "port"),
     ("ram", "memory"),
@@ -406,8 +409,11 @@ pub(crate) fn names(known: &'static [Field]) -> Vec<&'static str> {
 pub fn reference() -> String {
     let mut text = String::from("## The file\n\n");
     table(&mut text, FILE);
-    for (title, fields) in [("service", SERVICE), ("task", TASK)] {
-        let _ = write!(text, "\n## `{title}`\n\n");
+    let options: Vec<Field> = OPTIONS.iter().map(|option| option.field).collect();
+    for (title, fields) in
+        [("`service`", SERVICE_OWN), ("`task`", TASK_OWN), ("Options of services and tasks", &options)]
+    {
+        let _ = write!(text, "\n## {title}\n\n");
         table(&mut text, fields);
     }
     for field in SERVICE.iter().filter(|field| !field.fields.is_empty()) {

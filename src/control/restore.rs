@@ -76,6 +76,7 @@ mod tests {
             mesh_keys: vec![],
             allowed: Default::default(),
             tls_key: None,
+            offer: Default::default(),
         };
         Admission { key: [9; 32], facts, labels: Labels::new(), replaces: None, token: None }
     }

@@ -45,6 +45,8 @@ pub struct Alloc {
     pub placed_at: Timestamp,
     /// Resources that the alloc reserves on its node while it lives.
     pub resources: Resources,
+    /// Devices of its node that it has for itself while it lives, as `KIND=NAME`.
+    pub devices: Vec<String>,
     /// Set: it shall stop.
     pub stop: Option<StopReason>,
     /// Last status that the node reported.

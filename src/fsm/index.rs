@@ -228,6 +228,7 @@ mod tests {
             resources: Resources { cpu: Millicores(100), memory: Bytes(1 << 20) },
             stop: None,
             status,
+            devices: Default::default(),
         }
     }
 

@@ -6,12 +6,13 @@
 
 use mill_model::route::{ANY_HOST, Route};
 use mill_model::spec::defaults::{FIXED_RESOURCES, RESERVATION};
-use mill_model::spec::{OnFailure, Probe};
+use mill_model::spec::{OnFailure, Place, Probe};
 use mill_model::{AllocStatus, ContainerSpec, Failure, ProjectSpec, Role, Roles, ServiceSpec, TaskSpec};
 
 use crate::alloc::StopReason;
 use crate::command::Command;
 use crate::deploy::StepReason;
+use crate::wire::options::further;
 
 /// Highest level of features that this binary supports.
 ///
@@ -109,6 +110,7 @@ impl Command {
     pub fn level(&self) -> u32 {
         match self {
             Self::BeginDeploy { target, .. } if needs_applications(target) => APPLICATIONS,
+            Self::RegisterNode(facts) if !facts.offer.is_empty() => APPLICATIONS,
             Self::SpawnTask { spec, .. } if is_new_task(spec) => APPLICATIONS,
             Self::BeginDeploy { target, .. } if target.containers().any(has_shm_size) => SHM_SIZES,
             Self::SpawnTask { spec, .. } if has_shm_size(&spec.container) => SHM_SIZES,
@@ -196,15 +198,16 @@ fn needs_applications(project: &ProjectSpec) -> bool {
 
 fn is_new_service(service: &ServiceSpec) -> bool {
     let keeps_running = service.health.as_ref().is_some_and(|health| health.on_failure != OnFailure::Restart);
-    is_new_container(&service.container) || keeps_running || !service.aliases.is_empty()
+    is_new_container(&service.container, &service.place) || keeps_running || !service.aliases.is_empty()
 }
 
 fn is_new_task(task: &TaskSpec) -> bool {
-    is_new_container(&task.container)
+    is_new_container(&task.container, &task.place)
 }
 
-fn is_new_container(container: &ContainerSpec) -> bool {
-    container.ceilings.is_some()
+fn is_new_container(container: &ContainerSpec, place: &[Place]) -> bool {
+    let is_on_node = |place: &Place| matches!(place, Place::Node { .. });
+    container.ceilings.is_some() || further(&container.options).is_some() || place.iter().any(is_on_node)
 }
 
 const fn has_shm_size(container: &ContainerSpec) -> bool {

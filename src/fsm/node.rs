@@ -93,6 +93,14 @@ impl Cluster {
         digest.first_chunk().map_or(0, |bytes| u64::from_be_bytes(*bytes))
     }
 
+    /// The devices of a node that no live alloc has.
+    pub fn free_devices<'a>(&'a self, node: &'a Node) -> impl Iterator<Item = &'a str> {
+        let is_free = |device: &&String| {
+            !self.allocs_on(node.facts.id).any(|alloc| alloc.is_live() && alloc.devices.contains(device))
+        };
+        node.facts.offer.devices.iter().filter(is_free).map(String::as_str)
+    }
+
     /// A node by its name.
     pub fn node_named(&self, name: &NodeName) -> Option<&Node> {
         self.nodes.values().find(|node| node.facts.name == *name)

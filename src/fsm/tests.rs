@@ -272,6 +272,7 @@ pub(crate) fn facts(id: u64, name: &str, cpu: u32) -> NodeFacts {
         mesh_keys: vec![],
         allowed: Default::default(),
         tls_key: None,
+        offer: Default::default(),
     }
 }
 

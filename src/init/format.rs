@@ -41,6 +41,8 @@ pub const LEASED: u8 = 2;
 /// Flag of a file that ends with the ambient capabilities. It is only set if there are some, because programs of
 /// versions before them can't read such a file.
 pub const AMBIENT: u8 = 4;
+/// Flag of a program that runs as the child of the container's first process.
+pub const INIT: u8 = 8;
 
 /// Program to run, and the identity to run it with.
 #[derive(Clone, PartialEq, Eq, Default)]
@@ -61,6 +63,8 @@ pub struct ProcessSpec {
     pub no_core: bool,
     /// True if the program ends when [`LEASE`] is released.
     pub leased: bool,
+    /// True if the container's first process stays, as the program's parent.
+    pub has_init: bool,
     /// Columns and rows of the program's terminal. 0 and 0 if there is no terminal or its size is unknown.
     pub terminal: (u16, u16),
 }
@@ -118,7 +122,19 @@ impl ProcessSpec {
             return Err(DecodeError::Length);
         }
         let (no_core, leased) = (flags & NO_CORE != 0, flags & LEASED != 0);
-        Ok(Self { argv, env, uid, gid, groups, capabilities, ambient, no_core, leased, terminal })
+        Ok(Self {
+            argv,
+            env,
+            uid,
+            gid,
+            groups,
+            capabilities,
+            ambient,
+            no_core,
+            leased,
+            has_init: flags & INIT != 0,
+            terminal,
+        })
     }
 }
 

@@ -65,6 +65,23 @@ pub(crate) fn run(run: &ProcessSpec, told: &mut Option<File>, lease: Lease) -> R
     }
 }
 
+/// Runs the container's own program as a child, passes signals on to it, and reaps all orphans. Answers how it ended.
+pub(crate) fn stay_first(run: &ProcessSpec, told: &mut Option<File>) -> Result<u8, InitFailure> {
+    let signals = Signals::block().map_err(unprepared("block signals"))?;
+    let child = match system::fork().map_err(unprepared("make a process"))? {
+        Fork::Child { parent } => return Err(child(run, parent)),
+        Fork::Parent { child } => child,
+    };
+    leave(told)?;
+    loop {
+        system::wait(&signals, []).map_err(unprepared("wait"))?;
+        pass_on(&signals, child);
+        if let Some(code) = ended(child) {
+            return Ok(code);
+        }
+    }
+}
+
 /// Leaves the streams and the report to the program: who waits for their end waits for the program's. From here on,
 /// this process only has to signal others, whichever user they run as.
 fn leave(told: &mut Option<File>) -> Result<(), InitFailure> {

@@ -66,6 +66,7 @@ fn run(told: &mut Option<File>) -> Result<u8, InitFailure> {
     let run = ProcessSpec::decode(&bytes)
         .map_err(|garbled| because(format!("what to run can't be read: {garbled}")))?;
     match run.leased {
+        false if run.has_init => guard::stay_first(&run, told),
         false => Err(execute(&run)),
         true => {
             let lease = Lease::take(&beside(&file, LEASE)).map_err(unprepared("find the caller"))?;

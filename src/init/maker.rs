@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use crate::format::{AMBIENT, InitFailure, Kind, LEASED, MAGIC, NO_CORE, ProcessSpec};
+use crate::format::{AMBIENT, INIT, InitFailure, Kind, LEASED, MAGIC, NO_CORE, ProcessSpec};
 
 /// Name of the file for a container's own program. The files for other programs have names of their own.
 pub const START: &str = "start";
@@ -39,7 +39,12 @@ impl ProcessSpec {
     pub fn encode(&self) -> Result<Vec<u8>, Unwritable> {
         let flag = |is_set: bool, bit: u8| if is_set { bit } else { 0 };
         let has_ambient = self.ambient != 0;
-        let flags = [flag(self.no_core, NO_CORE), flag(self.leased, LEASED), flag(has_ambient, AMBIENT)];
+        let flags = [
+            flag(self.no_core, NO_CORE),
+            flag(self.leased, LEASED),
+            flag(has_ambient, AMBIENT),
+            flag(self.has_init, INIT),
+        ];
         let mut body = vec![flags.into_iter().fold(0, |all, flag| all | flag)];
         body.extend(self.capabilities.to_le_bytes());
         body.extend(self.uid.to_le_bytes());

@@ -20,6 +20,7 @@ fn run() -> ProcessSpec {
         no_core: true,
         leased: false,
         terminal: (80, 24),
+        has_init: false,
     }
 }
 
@@ -36,8 +37,7 @@ proptest! {
         (no_core, leased) in any::<(bool, bool)>(),
     ) {
         let run = ProcessSpec {
-            argv, env, uid, gid, groups, capabilities, ambient, no_core, leased, terminal,
-        };
+            argv, env, uid, gid, groups, capabilities, ambient, no_core, leased, terminal, has_init: false,};
         prop_assert_eq!(ProcessSpec::decode(&run.encode().unwrap()), Ok(run));
     }
 

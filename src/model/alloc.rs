@@ -285,7 +285,7 @@ impl FailureKind {
             ),
             Self::NoSuchUser => Advice::mend(
                 "the image has no such user or group",
-                "check `user` against the image, or give a number",
+                "check `user` and `groups` against the image, or give a number",
             ),
             Self::PortTaken => Advice::mend(
                 "another process holds a port that the program binds itself",

@@ -283,7 +283,22 @@ pub const LAYERS_AT_ONCE: usize = 3;
 /// Attempts to get one blob within a pull before the pull has failed; each goes on where the last one stopped.
 pub const BLOB_ATTEMPTS_MAX: u32 = 5;
 
-/// Processes and threads of one container: enough for a JVM with a thread per connection, too few for a fork
+/// Bytes of all files that travel with a project's deploy. Each deploy of its history holds them, in every node's memory.
+pub const FILES_BYTES_MAX: usize = 1 << 20;
+
+/// Number of these files. Each takes a page of memory in every container that has it.
+pub const FILES_MAX: usize = 1000;
+
+/// Devices of one kind that a container may ask for: more than the largest machines have.
+pub const DEVICES_MAX: u32 = 256;
+
+/// The most that `pids` may be: `PID_MAX_LIMIT` in linux/threads.h.
+pub const PIDS_LIMIT_MAX: u32 = 1 << 22;
+
+/// Open files of a program until it raises that. Some allocate memory by this limit: `slapd` takes 700 MB at a million.
+pub const OPEN_FILES_SOFT: u64 = 1 << 16;
+
+/// Processes and threads of one container, unless its config says otherwise: enough for a JVM with a thread per connection, too few for a fork
 /// bomb to take the node's pids.
 pub const PIDS_MAX: i64 = 4096;
 
@@ -291,7 +306,7 @@ pub const PIDS_MAX: i64 = 4096;
 /// (JVM, Go, .NET) take less than a core for one core, so they come to the same size as by the container's own.
 pub const START_CPU_MILLIS_MIN: u32 = 1000;
 
-/// Open files of one container, where the node's own ceiling is no lower: Docker's default.
+/// Open files to which a program may raise its limit, where the node's own ceiling is no lower: Docker's default.
 pub const OPEN_FILES_MAX: u64 = 1 << 20;
 
 /// Output of a program executed within a container that is kept: its end, for the message of a failed check.

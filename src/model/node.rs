@@ -43,6 +43,29 @@ pub struct NodeFacts {
     /// Its TLS key: other nodes accept no other one from it, whichever CA has signed it. `None` below level 6.
     #[serde(default)]
     pub tls_key: Option<TlsKeyPin>,
+    /// Paths and devices that it has for containers. Empty below level 12.
+    #[serde(default, skip_serializing_if = "NodeOffer::is_empty")]
+    pub offer: NodeOffer,
+}
+
+/// Paths and devices that a node has for containers.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct NodeOffer {
+    /// Paths that containers may mount, with all below them.
+    pub mounts: Vec<String>,
+    /// Devices by the Container Device Interface, as `KIND=NAME`: `nvidia.com/gpu=0`.
+    pub devices: Vec<String>,
+}
+
+impl NodeOffer {
+    pub const fn is_empty(&self) -> bool {
+        self.mounts.is_empty() && self.devices.is_empty()
+    }
+}
+
+/// The kind of a device that is written as `KIND=NAME`.
+pub fn device_kind(device: &str) -> &str {
+    device.split_once('=').map_or(device, |(kind, _)| kind)
 }
 
 /// Roles of a node in the cluster: at least one of the two.

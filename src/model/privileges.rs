@@ -10,7 +10,7 @@ use std::fmt;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::spec::ContainerSpec;
+use crate::spec::{ContainerOptions, ContainerSpec};
 
 /// All capabilities of Linux (capabilities(7), as of 6.18), without `CAP_`.
 pub const CAPABILITIES: [&str; 41] = [
@@ -84,15 +84,26 @@ pub struct Privileges {
     /// Capabilities beyond the default ones, without `CAP_`.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub capabilities: BTreeSet<String>,
+    /// Options that no node allows to deployers: `privileged`, `metadata`.
+    #[serde(skip)]
+    pub options: BTreeSet<String>,
 }
 
 impl Privileges {
     /// The privileges that a container asks for.
     pub fn of(container: &ContainerSpec) -> Self {
         let is_extra = |name: &&String| !DEFAULT_CAPABILITIES.contains(&name.as_str());
+        let ContainerOptions { devices, cap_add, ulimits, privileged, metadata, .. } = &container.options;
+        // These limits let a program take the processor from all others, as the capability does.
+        let is_urgent = ["nice", "rtprio"].iter().any(|name| ulimits.contains_key(*name));
+        let capabilities =
+            cap_add.iter().filter(is_extra).cloned().chain(is_urgent.then(|| "SYS_NICE".to_owned()));
+        let options =
+            [("privileged", privileged), ("metadata", metadata)].into_iter().filter(|(_, is_set)| **is_set);
         Self {
-            devices: container.options.devices.iter().cloned().collect(),
-            capabilities: container.options.cap_add.iter().filter(is_extra).cloned().collect(),
+            devices: devices.iter().cloned().collect(),
+            capabilities: capabilities.collect(),
+            options: options.map(|(name, _)| name.to_owned()).collect(),
         }
     }
 
@@ -102,6 +113,7 @@ impl Privileges {
         Self {
             devices: self.devices.difference(&other.devices).cloned().collect(),
             capabilities: self.capabilities.difference(&other.capabilities).cloned().collect(),
+            options: self.options.difference(&other.options).cloned().collect(),
         }
     }
 
@@ -114,7 +126,7 @@ impl Privileges {
 
     /// Returns whether the set is empty.
     pub fn is_empty(&self) -> bool {
-        self.devices.is_empty() && self.capabilities.is_empty()
+        self.devices.is_empty() && self.capabilities.is_empty() && self.options.is_empty()
     }
 }
 
@@ -128,7 +140,8 @@ impl fmt::Display for Privileges {
         };
         let devices = list("device", "devices", &self.devices);
         let capabilities = list("capability", "capabilities", &self.capabilities);
-        let parts: Vec<String> = devices.into_iter().chain(capabilities).collect();
+        let parts: Vec<String> =
+            devices.into_iter().chain(capabilities).chain(list("option", "options", &self.options)).collect();
         f.write_str(&parts.join(" and "))
     }
 }

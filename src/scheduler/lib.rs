@@ -9,6 +9,6 @@ pub mod rebalance;
 pub mod rollout;
 
 pub use node_mismatch::{NodeMismatch, NodeUnavailable, Unplaceable};
-pub use place::{CandidateNodes, NodeView, Request, VolumeSite};
+pub use place::{CandidateNodes, NodeView, Request, VolumeSite, excluded};
 pub use rebalance::{Balancer, MovableService, ReplicaMove};
 pub use rollout::{Action, Health, Replica, ReplicaFailure, Rollout, RolloutStatus};

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use mill_model::names::VolumeName;
+use mill_model::spec::DeviceRequest;
 use mill_model::{AllocId, Bytes, LabelValue, Millicores, NodeName, Resources};
 
 /// Reason for which a node takes no replicas at all.
@@ -32,6 +33,14 @@ pub enum NodeMismatch {
         /// Actual value of the label. `None` if there is none.
         value: Option<LabelValue>,
     },
+    /// The replica belongs on another node.
+    OtherNode { wanted: NodeName },
+    /// Its settings don't allow this path to be mounted.
+    Mount { source: String },
+    /// It has no device of this kind.
+    NoDevice { kind: String },
+    /// Too few devices of a kind are free.
+    Devices { wanted: DeviceRequest, free: u32 },
     /// A persistent volume is on another node.
     Volume {
         volume: VolumeName,
@@ -69,6 +78,12 @@ impl fmt::Display for NodeMismatch {
             Self::Volume { volume, node, is_removed: true } => {
                 write!(f, "the volume {volume} was on {node}, which left the cluster")
             }
+            Self::OtherNode { wanted } => write!(f, "it belongs on {wanted}"),
+            Self::Mount { source } => write!(f, "its `allow-mounts` doesn't have {source}"),
+            Self::NoDevice { kind } => write!(f, "has no {kind}"),
+            Self::Devices { wanted, free } => {
+                write!(f, "{free} {} free, {} wanted", wanted.kind, wanted.count)
+            }
             Self::VolumeUsed { volume, by } => write!(f, "{by} still uses the volume {volume}"),
             Self::Cpu { free, wanted } => write!(f, "{free} cpu free, {wanted} wanted"),
             Self::Memory { free, wanted } => write!(f, "{free} memory free, {wanted} wanted"),
@@ -90,8 +105,12 @@ impl Unplaceable {
     /// The label, as `NAME=VALUE`, for want of which a node that is ready can't take it: to give it to one would help. Not
     /// where another node would do as soon as it has room.
     pub fn wants_label(&self) -> Option<String> {
-        let is_full =
-            |misfit: &NodeMismatch| matches!(misfit, NodeMismatch::Cpu { .. } | NodeMismatch::Memory { .. });
+        let is_full = |misfit: &NodeMismatch| {
+            matches!(
+                misfit,
+                NodeMismatch::Cpu { .. } | NodeMismatch::Memory { .. } | NodeMismatch::Devices { .. }
+            )
+        };
         if self.misfits.values().any(is_full) {
             return None;
         }

@@ -15,8 +15,8 @@ use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
 use mill_model::names::VolumeName;
-use mill_model::spec::Place;
-use mill_model::{AllocId, Labels, NodeId, NodeName, PlacementPolicy, Resources};
+use mill_model::spec::{DeviceRequest, NodeMount, Place};
+use mill_model::{AllocId, ContainerSpec, Labels, NodeId, NodeName, PlacementPolicy, Resources};
 
 use crate::node_mismatch::{NodeMismatch, NodeUnavailable, Unplaceable};
 
@@ -33,6 +33,38 @@ pub struct NodeView<'a> {
     pub capacity: Resources,
     /// Free resources of the node.
     pub free: Resources,
+    /// Paths that containers may mount.
+    pub mounts: &'a [String],
+    /// Numbers of its free devices, by kind.
+    pub free_devices: BTreeMap<&'a str, u32>,
+}
+
+impl NodeView<'_> {
+    /// Frees what a replica has reserved.
+    pub fn give_back(&mut self, resources: Resources, devices: &[DeviceRequest]) {
+        self.free = self.free.plus(resources);
+        self.count_devices(devices, u32::saturating_add);
+    }
+
+    fn count_devices(&mut self, devices: &[DeviceRequest], change: fn(u32, u32) -> u32) {
+        for DeviceRequest { kind, count } in devices {
+            self.free_devices
+                .get_mut(kind.as_str())
+                .into_iter()
+                .for_each(|free| *free = change(*free, *count));
+        }
+    }
+
+    /// The first kind of which too few are free, with their number.
+    fn lacks<'r>(&self, devices: &'r [DeviceRequest]) -> Option<(&'r DeviceRequest, u32)> {
+        let free =
+            |wanted: &DeviceRequest| self.free_devices.get(wanted.kind.as_str()).copied().unwrap_or_default();
+        devices.iter().map(|wanted| (wanted, free(wanted))).find(|(wanted, free)| *free < wanted.count)
+    }
+
+    fn has_room(&self, request: &Request<'_>) -> bool {
+        self.free.holds(&request.resources) && self.lacks(request.devices).is_none()
+    }
 }
 
 /// Requirements of a replica that is to be placed.
@@ -44,6 +76,15 @@ pub struct Request<'a> {
     /// Node requirements of the persistent volumes. `None` if there are no volumes yet, so that they may be created
     /// on any node.
     pub volume: Option<VolumeSite<'a>>,
+    pub mounts: &'a [NodeMount],
+    pub devices: &'a [DeviceRequest],
+}
+
+impl<'a> Request<'a> {
+    pub fn new(container: &'a ContainerSpec, place: &'a [Place], volume: Option<VolumeSite<'a>>) -> Self {
+        let (mounts, devices) = (&container.options.mounts, &container.options.cdi_devices);
+        Self { resources: container.resources, place, volume, mounts, devices }
+    }
 }
 
 /// A persistent volume that exists already.
@@ -88,7 +129,7 @@ impl<'a> CandidateNodes<'a> {
     ) -> Self {
         let spread = request.place.iter().filter_map(|place| match place {
             Place::Spread { label } => Some(label.as_str()),
-            Place::Label { .. } => None,
+            Place::Label { .. } | Place::Node { .. } => None,
         });
         let spread: Vec<&str> = spread.collect();
         let levels = spread.len() + 1;
@@ -138,7 +179,7 @@ impl<'a> CandidateNodes<'a> {
     /// No node fits; every node's reason.
     pub fn place(&mut self, nodes: &mut [NodeView<'_>]) -> Result<NodeId, Unplaceable> {
         let wanted = self.request.resources;
-        let fits = self.open.iter().copied().filter(|at| nodes[*at].free.holds(&wanted));
+        let fits = self.open.iter().copied().filter(|at| nodes[*at].has_room(&self.request));
         let loads = fits.map(|at| (at, load(nodes[at].capacity, nodes[at].free.minus(wanted))));
         // The first of equals has the lowest id.
         let best = loads.min_by(|(a, low), (b, high)| {
@@ -153,6 +194,7 @@ impl<'a> CandidateNodes<'a> {
         self.count(at);
         let node = &mut nodes[at];
         node.free = node.free.minus(wanted);
+        node.count_devices(self.request.devices, u32::saturating_sub);
         Ok(node.id)
     }
 
@@ -183,7 +225,7 @@ impl<'a> CandidateNodes<'a> {
 
     /// Returns the nodes that have room for a replica, without those on which replicas keep failing.
     pub(crate) fn open_to(&self, nodes: &[NodeView<'_>]) -> impl Iterator<Item = usize> {
-        let fits = |at: &usize| nodes[*at].free.holds(&self.request.resources) && !self.failing.contains(at);
+        let fits = |at: &usize| nodes[*at].has_room(&self.request) && !self.failing.contains(at);
         self.open.iter().copied().filter(fits)
     }
 
@@ -221,15 +263,25 @@ pub(crate) fn load(capacity: Resources, free: Resources) -> u64 {
     cpu.max(share(free.memory.0, capacity.memory.0))
 }
 
+/// Returns the first constraint that a node of this name and these labels doesn't meet.
+pub fn excluded((own, labels): (&NodeName, &Labels), place: &[Place]) -> Option<NodeMismatch> {
+    place.iter().find_map(|place| match place {
+        Place::Label { label, is } => {
+            let value = labels.get(label.as_str());
+            let mismatch =
+                || NodeMismatch::Label { label: label.clone(), wanted: is.clone(), value: value.cloned() };
+            value.is_none_or(|value| value.as_str() != is).then(mismatch)
+        }
+        Place::Node { name } => (name != own).then(|| NodeMismatch::OtherNode { wanted: name.clone() }),
+        Place::Spread { .. } => None,
+    })
+}
+
 /// Returns the reason for which a node can't take a replica, however many resources are free.
 fn never(node: &NodeView<'_>, request: &Request<'_>) -> Option<NodeMismatch> {
     if let Some(unready) = node.unready {
         return Some(NodeMismatch::Unready(unready));
     }
-    let constraints = request.place.iter().filter_map(|place| match place {
-        Place::Label { label, is } => Some((label, is)),
-        Place::Spread { .. } => None,
-    });
     if let Some(site) = request.volume {
         let volume = || site.volume.clone();
         if site.node != node.id {
@@ -240,14 +292,16 @@ fn never(node: &NodeView<'_>, request: &Request<'_>) -> Option<NodeMismatch> {
             return Some(NodeMismatch::VolumeUsed { volume: volume(), by: user.clone() });
         }
     }
-    for (label, wanted) in constraints {
-        match node.labels.get(label.as_str()) {
-            Some(value) if value.as_str() == wanted => {}
-            value => {
-                let (label, wanted, value) = (label.clone(), wanted.clone(), value.cloned());
-                return Some(NodeMismatch::Label { label, wanted, value });
-            }
-        }
+    if let Some(mismatch) = excluded((node.name, node.labels), request.place) {
+        return Some(mismatch);
+    }
+    if let Some(mount) = request.mounts.iter().find(|mount| !mount.is_within(node.mounts)) {
+        return Some(NodeMismatch::Mount { source: mount.source.clone() });
+    }
+    if let Some(wanted) =
+        request.devices.iter().find(|wanted| !node.free_devices.contains_key(wanted.kind.as_str()))
+    {
+        return Some(NodeMismatch::NoDevice { kind: wanted.kind.clone() });
     }
     (!node.capacity.holds(&request.resources)).then_some(NodeMismatch::TooSmall { capacity: node.capacity })
 }
@@ -260,7 +314,8 @@ fn misfit(node: &NodeView<'_>, request: &Request<'_>) -> Option<NodeMismatch> {
         } else if wanted.memory > node.free.memory {
             Some(NodeMismatch::Memory { free: node.free.memory, wanted: wanted.memory })
         } else {
-            None
+            let (wanted, free) = node.lacks(request.devices)?;
+            Some(NodeMismatch::Devices { wanted: wanted.clone(), free })
         }
     })
 }

@@ -179,6 +179,7 @@ fn places(fields: &mut Fields, places: &[Place]) {
     let place = |place: &Place| match place {
         Place::Label { label, is } => format!("{label}={is}"),
         Place::Spread { label } => format!("spread over {label}"),
+        Place::Node { name } => format!("on {name}"),
     };
     fields.list("place", places.iter().map(place));
 }

@@ -149,7 +149,8 @@ impl Planner<'_> {
                 }
                 false => format!("with stop-first up to {parallel} of its replicas are missing at a time"),
             };
-            let hint = all.then(|| "`update order=\"start-first\"` leaves no gap".to_owned());
+            let hint = (all && !service.container.is_exclusive())
+                .then(|| "`update order=\"start-first\"` leaves no gap".to_owned());
             warnings.push(Warning { message, hint });
         }
         if let Some(scaled) = self.scaled_by_hand(step, service) {

@@ -191,6 +191,7 @@ impl TestNode {
                 capacity: Resources { cpu: Millicores(4000), memory: Bytes(4 << 30) },
                 allowed: Default::default(),
                 version: self.version.to_owned(),
+                offer: Default::default(),
             },
             home: Arc::new(home.await),
             outside: NodeDriverSet {
@@ -321,6 +322,7 @@ impl TestNode {
             default_project: "shop".parse().unwrap(),
             images: BTreeMap::new(),
             replace: false,
+            files: Default::default(),
         };
         self.api().deploy(&request).await
     }

@@ -158,6 +158,7 @@ impl Log {
             mesh_keys: vec![],
             allowed: Default::default(),
             tls_key: None,
+            offer: Default::default(),
         };
         let (cluster_id, ca_certificate) = ("bench".to_owned(), String::new());
         let networks = Networks::default();

@@ -54,6 +54,7 @@ fn assignments() -> [Arc<Assignment>; 2] {
             is_alone: false,
             failures: 2,
             address: None,
+            devices: Default::default(),
         })
     };
     [

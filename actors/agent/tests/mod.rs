@@ -96,6 +96,7 @@ fn assignment(kind: Kind) -> Assignment {
         is_alone: false,
         failures: 0,
         address: None,
+        devices: Default::default(),
     }
 }
 
@@ -161,6 +162,7 @@ impl TestAgent {
             },
             starts: alloc::StartLimiter::new(ONE_CORE),
             oom_kills: watch::channel(Arc::default()).1,
+            mounts: Default::default(),
         };
         let withdraw: Withdraw = Arc::new(|_| Box::pin(async {}));
         let args = Args { home, pulls: PullProgress::default(), withdraw };

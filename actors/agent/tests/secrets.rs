@@ -28,6 +28,7 @@ fn begin_cluster(world: &TestAgent) {
         mesh_keys: vec![],
         allowed: Default::default(),
         tls_key: None,
+        offer: Default::default(),
     };
     let (cluster_id, ca_certificate) = ("c".to_owned(), "pem".to_owned());
     let networks = Networks::default();

@@ -49,6 +49,7 @@ async fn join<B: Backend>(Call { server, caller, .. }: Call<B>, request: JoinReq
             mesh_keys: if cluster.level >= MESH_KEYS { vec![request.mesh_key] } else { vec![] },
             allowed: Default::default(),
             tls_key: tls_key.as_ref().filter(|_| cluster.level >= ROTATED_KEYS).map(TlsPublicKey::pin),
+            offer: Default::default(),
         },
     };
     let is_there = |cluster: &Cluster, done: &CommandOutput| match done {

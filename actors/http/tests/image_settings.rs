@@ -18,6 +18,7 @@ fn file(web: &str) -> DeployRequest {
         default_project: "shop".parse().unwrap(),
         images: BTreeMap::new(),
         replace: false,
+        files: Default::default(),
     }
 }
 

@@ -8,6 +8,7 @@ mod access;
 mod ahead;
 mod bad;
 mod exec;
+mod files;
 mod image_settings;
 mod metrics;
 mod nodes;

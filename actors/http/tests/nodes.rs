@@ -42,6 +42,7 @@ fn placed(place: &str) -> DeployRequest {
         default_project: "shop".parse().unwrap(),
         images: [].into(),
         replace: false,
+        files: Default::default(),
     }
 }
 

@@ -18,7 +18,14 @@ fn api(town: &Town, role: &str) -> Api {
 async fn deploy(town: &Town, role: &str, project: &str, fields: &str) -> Result<(), (Code, String)> {
     let source = format!("service \"web\" {{ image \"web:1\"; port 80; {fields} }}");
     let (file, default_project) = ("mill.kdl".to_owned(), project.parse().unwrap());
-    let request = DeployRequest { source, file, default_project, images: [].into(), replace: true };
+    let request = DeployRequest {
+        source,
+        file,
+        default_project,
+        images: [].into(),
+        replace: true,
+        files: Default::default(),
+    };
     let deployed = api(town, role).deploy(&request).await;
     town.room.settle();
     deployed.map(drop).map_err(refusal)

@@ -395,6 +395,7 @@ async fn deployer_of_one_project_gets_no_part_of_a_host_of_another() {
             default_project: "other".parse().unwrap(),
             images: [].into(),
             replace: true,
+            files: Default::default(),
         }
     };
     let (site, login) = (r#""blog.test""#, r#""blog.test" path="/login""#);
@@ -425,6 +426,7 @@ async fn deployer_of_one_project_has_no_node_ask_its_own_programs_for_images() {
         default_project: "other".parse().unwrap(),
         images: [].into(),
         replace: true,
+        files: Default::default(),
     };
     let Err(ClientError::Refused(error)) = town.api(&held).deploy(&file("1")).await else {
         panic!("the node asked itself")

@@ -166,6 +166,7 @@ impl Town {
                 default_project: "other".parse().unwrap(),
                 images: [].into(),
                 replace: true,
+                files: Default::default(),
             })
             .unwrap(),
             "tasks" => format!(r#"{{"project":"{about}","image":"web:2"}}"#),

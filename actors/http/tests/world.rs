@@ -122,6 +122,7 @@ impl World {
             mesh_keys: vec![],
             allowed: Default::default(),
             tls_key: None,
+            offer: Default::default(),
         };
         let bootstrap = Command::Bootstrap {
             level: mill_fsm::level::LEVEL,

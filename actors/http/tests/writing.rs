@@ -35,6 +35,7 @@ fn file(source: &str) -> DeployRequest {
         default_project: shop(),
         images: BTreeMap::new(),
         replace: false,
+        files: Default::default(),
     }
 }
 

@@ -31,6 +31,7 @@ pub(super) fn assignment(kind: Kind, port: Option<u16>) -> Assignment {
         is_alone: false,
         failures: 0,
         address: None,
+        devices: Default::default(),
     }
 }
 

@@ -159,20 +159,20 @@ fn check_resources(workload: &Workload, nodes: &[Resources], out: &mut Diagnosti
 
 /// Warns of a label that no node has at present: one may get it at any time, but a slip would wait for ever.
 fn check_place(place: &Place, span: Span, nodes: &[Labels], out: &mut DiagnosticSink) {
-    let (Place::Label { label, .. } | Place::Spread { label }) = place;
+    let (Place::Label { label, .. } | Place::Spread { label }) = place else { return };
     let values: BTreeSet<&str> =
         nodes.iter().filter_map(|labels| Some(labels.get(label.as_str())?.as_str())).collect();
     let (message, value) = match place {
         _ if nodes.is_empty() => return,
         Place::Label { is, .. } if values.contains(is.as_str()) => return,
         Place::Label { is, .. } => (format!("no node has the label `{label}={is}`"), is.as_str()),
-        Place::Spread { .. } if !values.is_empty() => return,
-        Place::Spread { .. } => (format!("no node has a label `{label}`"), "VALUE"),
+        _ if !values.is_empty() => return,
+        _ => (format!("no node has a label `{label}`"), "VALUE"),
     };
     let finding = RawDiagnostic::new(Code::UnknownLabel, span, message);
     let finding = match place {
         Place::Label { .. } => finding,
-        Place::Spread { .. } => finding.because("without it replicas are spread over nodes alone"),
+        _ => finding.because("without it replicas are spread over nodes alone"),
     };
     let names = nodes.iter().flat_map(|labels| labels.keys().map(LabelName::as_str));
     let meant = if values.is_empty() { did_you_mean(label, names) } else { did_you_mean(value, values) };

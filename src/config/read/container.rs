@@ -336,9 +336,13 @@ fn one_place(
     let inner = Fields::of(node, field.known, owner, out);
     let mut text = |name| inner.one(name).map(|field| label::read(field, out)).transpose();
     let (label, is, spread) = (text("label"), text("is"), text("spread"));
-    let place = match (label?, is?, spread?) {
-        (Some(label), Some(is), None) => Place::Label { label, is },
-        (None, None, Some(label)) => Place::Spread { label },
+    let node = inner.one("node").map(|field| {
+        values::text(field, out).and_then(|text| name::read("node", &text.value, text.span, out))
+    });
+    let place = match (label?, is?, spread?, node.transpose()?) {
+        (Some(label), Some(is), None, None) => Place::Label { label, is },
+        (None, None, Some(label), None) => Place::Spread { label },
+        (None, None, None, Some(name)) => Place::Node { name: name.value },
         _ => {
             let finding =
                 RawDiagnostic::new(Code::PlaceKind, field.whole, "this place is of no kind, or of two");

@@ -169,7 +169,20 @@ pub(crate) fn refuse_annotations(node: &Node, out: &mut DiagnosticSink) {
     }
 }
 
-impl Field<'_> {
+impl<'a> Field<'a> {
+    /// The field with its first value alone, and with the rest if there are more.
+    pub(crate) fn split_first(&self) -> (Self, Option<Self>) {
+        let mut first = self.without_fields();
+        let rest = first.values.split_off(first.values.len().min(1));
+        (first, (!rest.is_empty()).then(|| Self { values: rest, ..self.without_fields() }))
+    }
+
+    /// A line of the field's block, whose name the user chooses.
+    pub(crate) fn of_child(&self, node: &'a Node) -> Self {
+        let values = node.entries.iter().filter(|entry| entry.key.is_none()).collect();
+        Self { known: self.known, span: node.name.span, whole: node.span, values, node: Some(node) }
+    }
+
     /// "for example `replicas 2`"
     pub(crate) fn example(&self) -> String {
         format!("for example `{}`", self.known.example)

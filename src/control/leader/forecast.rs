@@ -7,9 +7,9 @@
 
 use std::collections::BTreeMap;
 
-use mill_fsm::{Change, Cluster, Step};
+use mill_fsm::{Alloc, Change, Cluster, Step};
 use mill_model::spec::{Place, Update, UpdateOrder};
-use mill_model::{ContainerSpec, NodeId, ProjectSpec, Resources, Workload, WorkloadName};
+use mill_model::{ContainerSpec, NodeId, ProjectSpec, Workload, WorkloadName};
 use mill_scheduler::{CandidateNodes, Request, Unplaceable, VolumeSite};
 
 use super::placement::{DownNodes, give_back, replicas, views, volume_site};
@@ -38,7 +38,6 @@ pub fn forecast<'a>(
         let workload = Workload { project: target.name.clone(), name: name.clone() };
         let there: Vec<NodeId> = there(cluster, &workload, step).collect();
         let Some(asked) = asked(cluster, target, step, there.len()) else { continue };
-        let resources = asked.request.resources;
         let mut sites =
             CandidateNodes::new(&nodes, asked.request, there).with_policy(cluster.settings.placement);
         let mut olds = olds(cluster, &workload, step);
@@ -46,7 +45,7 @@ pub fn forecast<'a>(
         for number in 0..asked.replicas {
             // One that is replaced makes room: before its successor comes, or when that many successors are there.
             if asked.order == UpdateOrder::StopFirst || number >= asked.parallel {
-                olds.pop().into_iter().for_each(|(node, resources)| give_back(&mut nodes, node, resources));
+                olds.pop().into_iter().for_each(|alloc| give_back(&mut nodes, alloc));
             }
             match sites.place(&mut nodes) {
                 Ok(node) => *forecast.placed.entry(node).or_default() += 1,
@@ -56,12 +55,11 @@ pub fn forecast<'a>(
                 }
             }
         }
-        olds.into_iter().for_each(|(node, resources)| give_back(&mut nodes, node, resources));
+        olds.into_iter().for_each(|alloc| give_back(&mut nodes, alloc));
         if step.is_task {
             // It has ended before what waits for it is placed.
-            for (node, count) in &forecast.placed {
-                (0..*count).for_each(|_| give_back(&mut nodes, *node, resources));
-            }
+            let own = nodes.iter_mut().filter(|node| forecast.placed.contains_key(&node.id));
+            own.for_each(|node| node.give_back(asked.request.resources, asked.request.devices));
         }
         forecasts.insert(name, forecast);
     }
@@ -108,7 +106,7 @@ fn asked<'a>(
         // The current user of its volumes has released them by then.
         let volume = volume_site(cluster, &target.name, container);
         let volume = volume.map(|site| VolumeSite { user: None, ..site });
-        Request { resources: container.resources, place, volume }
+        Request::new(container, place, volume)
     };
     if let Some(task) = target.tasks.iter().find(|task| task.name == step.name) {
         let request = request(&task.container, &task.place);
@@ -132,14 +130,14 @@ fn asked<'a>(
     (replicas > 0).then_some(ForecastInput { replicas, request, parallel: parallel.max(1), order })
 }
 
-/// Returns the resources that leaving replicas will free, with their nodes.
-fn olds(cluster: &Cluster, workload: &Workload, step: &Step) -> Vec<(NodeId, Resources)> {
+/// Returns the replicas that leave.
+fn olds<'a>(cluster: &'a Cluster, workload: &Workload, step: &Step) -> Vec<&'a Alloc> {
     if step.change != Change::Replace {
         return vec![];
     }
     let version = step.to.map(|to| to.version);
     let old = cluster.allocs_of(workload).filter(|alloc| alloc.is_live() && Some(alloc.version) != version);
-    old.map(|alloc| (alloc.node, alloc.resources)).collect()
+    old.map(AsRef::as_ref).collect()
 }
 
 #[cfg(test)]

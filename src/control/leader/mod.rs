@@ -22,6 +22,7 @@ use std::collections::BTreeMap;
 use mill_fsm::{Cluster, Command, Entry, StepState, Target};
 use mill_model::{NodeId, Phase, Timestamp, Timings, Workload};
 use mill_scheduler::Unplaceable;
+pub use mill_scheduler::excluded;
 
 pub use fetches::ahead;
 pub use forecast::{Forecast, forecast, in_order};

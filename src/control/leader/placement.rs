@@ -12,9 +12,9 @@ use mill_fsm::command::NewAlloc;
 use mill_fsm::volume::Volume;
 use mill_fsm::{Alloc, Cluster, Node, Runnable, Version};
 use mill_model::names::VolumeName;
-use mill_model::{
-    AllocId, ContainerSpec, DeployId, NodeId, Phase, ProjectName, Resources, VolumeId, Workload,
-};
+use mill_model::node::device_kind;
+use mill_model::spec::DeviceRequest;
+use mill_model::{AllocId, ContainerSpec, DeployId, NodeId, Phase, ProjectName, VolumeId, Workload};
 use mill_scheduler::{CandidateNodes, NodeUnavailable, NodeView, Request, Unplaceable, VolumeSite};
 
 /// Nodes that were given up: they get nothing, and what ran there may be started elsewhere.
@@ -69,15 +69,18 @@ impl<'a> PlacementRequest<'a> {
         placed: &[NodeId],
         volume: Option<VolumeSite<'a>>,
     ) -> CandidateNodes<'a> {
-        let (resources, place) = (self.runnable.container().resources, self.runnable.place());
         let known = replicas(cluster, self.workload, self.version).chain(placed.iter().copied());
         let mut avoided = failing_nodes(cluster, self.workload, self.version);
         avoided.extend(
             cluster.allocs_of(self.workload).filter(|alloc| moves(cluster, alloc)).map(|alloc| alloc.node),
         );
-        CandidateNodes::new(nodes, Request { resources, place, volume }, known)
-            .last(nodes, &avoided)
-            .with_policy(cluster.settings.placement)
+        CandidateNodes::new(
+            nodes,
+            Request::new(self.runnable.container(), self.runnable.place(), volume),
+            known,
+        )
+        .last(nodes, &avoided)
+        .with_policy(cluster.settings.placement)
     }
 }
 
@@ -156,7 +159,7 @@ impl<'a> Placer<'a> {
         let mut nodes = self.nodes.get_or_insert_with(|| views(self.cluster, self.down)).clone();
         let mut sites = wanted.later_candidates(&nodes, self.cluster);
         let successor = |alloc: &&Arc<Alloc>| {
-            give_back(&mut nodes, alloc.node, alloc.resources);
+            give_back(&mut nodes, alloc);
             sites.place(&mut nodes).ok().or_else(|| sites.waits_at(&nodes, alloc.node))
         };
         leaving.iter().map(successor).collect()
@@ -192,9 +195,10 @@ impl<'a> Placer<'a> {
 }
 
 /// Frees the resources that a leaving replica has reserved.
-pub(super) fn give_back(nodes: &mut [NodeView<'_>], node: NodeId, resources: Resources) {
-    if let Some(view) = nodes.iter_mut().find(|view| view.id == node) {
-        view.free = view.free.plus(resources);
+pub(super) fn give_back(nodes: &mut [NodeView<'_>], alloc: &Alloc) {
+    let one = |device: &String| DeviceRequest { kind: device_kind(device).to_owned(), count: 1 };
+    if let Some(view) = nodes.iter_mut().find(|view| view.id == alloc.node) {
+        view.give_back(alloc.resources, &alloc.devices.iter().map(one).collect::<Vec<_>>());
     }
 }
 
@@ -266,8 +270,17 @@ pub(super) fn views<'a>(cluster: &'a Cluster, down: &DownNodes) -> Vec<NodeView<
         },
         capacity: node.facts.capacity,
         free: node.free(),
+        mounts: &node.facts.offer.mounts,
+        free_devices: free_devices(cluster, node),
     });
     nodes.collect()
+}
+
+fn free_devices<'a>(cluster: &'a Cluster, node: &'a Node) -> BTreeMap<&'a str, u32> {
+    let mut free: BTreeMap<&str, u32> =
+        node.facts.offer.devices.iter().map(|device| (device_kind(device), 0)).collect();
+    cluster.free_devices(node).for_each(|device| *free.entry(device_kind(device)).or_default() += 1);
+    free
 }
 
 fn unready(node: &Node) -> Option<NodeUnavailable> {

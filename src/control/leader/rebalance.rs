@@ -75,9 +75,9 @@ pub fn moves<'a>(cluster: &'a Cluster, down: &DownNodes) -> Balancer<'a, 'a> {
     let active = cluster.active_deploys();
     let movable = |workload: &'a Workload| {
         let service = cluster.projects.get(&workload.project)?.services.get(&workload.name)?;
-        let is_stateful = service.spec.container.persistent_volumes().next().is_some();
+        let is_exclusive = service.spec.container.is_exclusive();
         let target = Target { version: service.version, replicas: service.spec.replicas };
-        let may_move = service.spec.update.order == UpdateOrder::StartFirst && !is_stateful;
+        let may_move = service.spec.update.order == UpdateOrder::StartFirst && !is_exclusive;
         let is_quiet = !active.contains_key(&workload.project) && cluster.is_settled(workload, target);
         (may_move && is_quiet).then(|| movable(cluster, down, &nodes, workload, target))?
     };

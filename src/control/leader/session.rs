@@ -286,6 +286,7 @@ fn assignment(cluster: &Cluster, alloc: &Alloc) -> Option<Assignment> {
         hash: alloc.version.hash,
         container,
         address: cluster.addresses.get(&alloc.workload).copied().filter(|_| !alloc.is_task),
+        devices: alloc.devices.clone(),
         deploy: alloc.deploy,
         is_alone: matches!(runnable, Runnable::Service(spec) if spec.update.order == UpdateOrder::StopFirst),
         failures: 0,

@@ -31,6 +31,7 @@ fn machine(id: u64, roles: Roles) -> NodeFacts {
         mesh_keys: vec![],
         allowed: Default::default(),
         tls_key: None,
+        offer: Default::default(),
     }
 }
 

@@ -34,6 +34,7 @@ fn assignment(name: &str, hash: u8) -> Arc<Assignment> {
         is_alone: false,
         failures: 0,
         address: None,
+        devices: Default::default(),
     })
 }
 

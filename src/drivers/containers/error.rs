@@ -9,6 +9,7 @@ use mill_model::{ContainerName, ExecError, ExecErrorKind, Failure, ImageRef};
 use thiserror::Error;
 
 use super::oci::SpecError;
+use crate::cdi::UnknownDevice;
 use crate::cgroups::CgroupError;
 use crate::containerd::RuntimeError;
 use crate::datapath::DatapathError;
@@ -43,6 +44,10 @@ pub enum StartError {
         /// As the config names it.
         path: String,
     },
+    #[error("{path} of the node can't be mounted")]
+    NodePath { path: String, source: Arc<io::Error> },
+    #[error(transparent)]
+    Cdi(#[from] UnknownDevice),
     #[error("the container can't be described to the runtime")]
     Spec(#[from] SpecError),
     /// The image's record or config is unusable.
@@ -129,6 +134,8 @@ impl StartError {
             Self::Image(error) => error.is_permanent(),
             Self::NoImage { .. }
             | Self::NoSuchDevice { .. }
+            | Self::NodePath { .. }
+            | Self::Cdi(_)
             | Self::Rootfs { .. }
             | Self::Layer { .. }
             | Self::Etc { .. }

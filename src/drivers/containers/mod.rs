@@ -157,12 +157,16 @@ pub struct Launch {
     /// The reservation, from which its shares follow.
     pub resources: Resources,
     pub ceilings: Ceilings,
-    /// Directory on a file system of limited size for what the container writes outside of its mounts. `None`: the
+    /// Directory of its alloc for what the container writes outside of its mounts. `None`: the
     /// runtime's own, on the node's disk.
     pub layer: Option<PathBuf>,
     pub options: ContainerOptions,
     /// Directories and files of the node that it sees.
     pub mounts: Vec<Mount>,
+    /// Paths of the node within which the mounts of its options must lie.
+    pub mount_roots: Vec<String>,
+    /// Devices by the Container Device Interface, as `KIND=NAME`.
+    pub cdi_devices: Vec<String>,
     /// Signal that asks the container to stop, such as `SIGQUIT`. `None` for the image's, else SIGTERM.
     pub stop_signal: Option<String>,
     /// Kept with the container and given back by [`Containers::list`].
@@ -206,6 +210,8 @@ impl Launch {
             layer: None,
             options: ContainerOptions::default(),
             mounts: vec![],
+            mount_roots: vec![],
+            cdi_devices: vec![],
             stop_signal: None,
             labels: BTreeMap::new(),
             stdout: PathBuf::new(),

@@ -119,7 +119,7 @@ async fn a_container_with_a_disk_limit_fills_its_own_layer_and_not_the_nodes_dis
     let alloc = "web-2222".parse().unwrap();
     let script = "cat /bin/plain; dd if=/dev/zero of=/big bs=1M count=40 2>/dev/null; echo $?; test -e /old && echo old; : > /old";
     for run in ["web-2222.1", "web-2222.2"] {
-        let layer = Some(scratch.make_layer(&alloc, Bytes(16 << 20)).await.unwrap());
+        let layer = Some(scratch.make_layer(&alloc, Some(Bytes(16 << 20))).await.unwrap());
         let (output, exit) = output_of(&host, Launch { layer, ..shell(run, &image, script) }).await;
         assert_eq!((output.as_str(), exit.code), ("text1\n", 0), "each run begins with the image's files");
     }

@@ -55,7 +55,7 @@ impl EphemeralVolumes for FakeScratch {
         Ok(PathBuf::from(format!("/fake/{alloc}/{volume}")))
     }
 
-    async fn make_layer(&self, alloc: &AllocId, _size: Bytes) -> Result<PathBuf, VolumeError> {
+    async fn make_layer(&self, alloc: &AllocId, _size: Option<Bytes>) -> Result<PathBuf, VolumeError> {
         self.ready()?.volumes.entry(alloc.clone()).or_default();
         Ok(PathBuf::from(format!("/fake/{alloc}/{LAYER}")))
     }

@@ -87,8 +87,14 @@ impl EphemeralVolumes for LoopScratch {
         Ok(point)
     }
 
-    async fn make_layer(&self, alloc: &AllocId, size: Bytes) -> Result<PathBuf, VolumeError> {
-        self.mount(alloc, LAYER, size).await.map(|(point, _)| point)
+    async fn make_layer(&self, alloc: &AllocId, size: Option<Bytes>) -> Result<PathBuf, VolumeError> {
+        if let Some(size) = size {
+            return self.mount(alloc, LAYER, size).await.map(|(point, _)| point);
+        }
+        let point = self.paths(alloc, LAYER).point;
+        files::create_private_directory(&self.directory).map_err(system("create", &self.directory))?;
+        std::fs::create_dir_all(&point).map_err(system("create", &point))?;
+        Ok(point)
     }
 
     async fn used(&self) -> Result<BTreeMap<AllocId, Bytes>, VolumeError> {

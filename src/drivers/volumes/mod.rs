@@ -38,11 +38,11 @@ pub trait EphemeralVolumes: Clone + Send + Sync + 'static {
     ) -> impl Future<Output = Result<PathBuf, VolumeError>> + Send;
 
     /// Makes a file system of this size for what an alloc's containers write outside of their volumes, or finds it as
-    /// it was left; answers its directory.
+    /// it was left; answers its directory. Without a size that is a directory of the node's disk.
     fn make_layer(
         &self,
         alloc: &AllocId,
-        size: Bytes,
+        size: Option<Bytes>,
     ) -> impl Future<Output = Result<PathBuf, VolumeError>> + Send;
 
     /// Returns the disk space that the volumes of each alloc take. Their containers' own layers aren't counted.

@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use mill_model::node::device_kind;
+use mill_model::spec::DeviceRequest;
 use mill_model::{AllocId, AllocStatus, NodeId, Phase, Resources};
 
 use crate::alloc::{Alloc, StopReason};
@@ -10,6 +12,7 @@ use crate::cluster::{Cluster, Runnable};
 use crate::command::{ApplyResult, CommandOutput, NewAlloc};
 use crate::event::EventKind;
 use crate::invariants::ChangedState;
+use crate::node::Node;
 use crate::rejected::Rejected;
 
 impl Cluster {
@@ -32,19 +35,32 @@ impl Cluster {
             let node = self.nodes.get(&new.node).ok_or(Rejected::NoSuchNode(new.node))?;
             let wanted = runnable.container().resources;
             let sum = reserved.entry(new.node).or_default();
-            if !node.free().minus(*sum).holds(&wanted) {
+            let devices = self.choose_devices(node, &runnable.container().options.cdi_devices);
+            let Some(devices) = devices.filter(|_| node.free().minus(*sum).holds(&wanted)) else {
                 return Err(Rejected::NoCapacity { node: new.node, alloc: new.id });
-            }
+            };
             *sum = sum.plus(wanted);
             let is_task = matches!(runnable, Runnable::Task(_));
             let runnable = runnable.clone();
             self.mount_volumes(&new, runnable.container())?;
-            self.insert_alloc(self.placed(new, wanted, is_task), touched);
+            self.insert_alloc(Alloc { devices, ..self.placed(new, wanted, is_task) }, touched);
         }
         for (id, sum) in reserved {
             self.reserve(id, |reserved| reserved.plus(sum));
         }
         Ok(CommandOutput::Plain)
+    }
+
+    /// The first free devices of each kind. `None` if too few are free.
+    fn choose_devices(&self, node: &Node, wanted: &[DeviceRequest]) -> Option<Vec<String>> {
+        let mut chosen = vec![];
+        for DeviceRequest { kind, count } in wanted {
+            let mut free = self.free_devices(node).filter(|device| device_kind(device) == kind);
+            for _ in 0..*count {
+                chosen.push(free.next()?.to_owned());
+            }
+        }
+        Some(chosen)
     }
 
     fn placed(&self, new: NewAlloc, resources: Resources, is_task: bool) -> Alloc {
@@ -59,6 +75,7 @@ impl Cluster {
             deploy: new.deploy,
             placed_at: self.time,
             resources,
+            devices: vec![],
             stop: None,
             status,
         }

@@ -232,6 +232,7 @@ mod tests {
             mesh_keys: vec![],
             allowed: Default::default(),
             tls_key: None,
+            offer: Default::default(),
         }
     }
 

@@ -5,8 +5,8 @@ use std::time::Duration;
 use mill_model::names::PortName;
 use mill_model::route::{HeaderRule, NodePort, PublishedPort, RateLimit, Redirect, RouteRules};
 use mill_model::spec::{
-    ContainerOptions, EnvVar, HealthCheck, OnFailure, Place, Probe, Route, SecretFile, Stop, Update,
-    UpdateOrder, VolumeKind, VolumeMount,
+    ConfigFile, ContainerOptions, DeviceRequest, EnvVar, FileContent, FileEntry, HealthCheck, NodeMount,
+    OnFailure, Place, Probe, Route, SecretFile, Stop, Ulimit, Update, UpdateOrder, VolumeKind, VolumeMount,
 };
 use mill_model::template::{Part, ServiceField, ServiceRef, Template};
 use mill_model::{Ceilings, ContainerSpec};
@@ -74,16 +74,7 @@ fn container() -> ContainerSpec {
             drain: Duration::from_secs(5),
         },
         disk: Some(Bytes(10 << 30)),
-        options: ContainerOptions {
-            user: Some("web:www-data".to_owned()),
-            workdir: Some("/srv".to_owned()),
-            read_only_root: true,
-            new_privileges: false,
-            cap_add: vec!["NET_ADMIN".to_owned()],
-            cap_drop: vec!["ALL".to_owned()],
-            devices: vec!["/dev/fuse".to_owned()],
-            shm_size: Some(Bytes(1 << 28)),
-        },
+        options: options(),
         pins: vec![],
         ceilings: Some(Ceilings { cpu: Some(Millicores(500)), memory: None }),
     }
@@ -102,8 +93,11 @@ pub(super) fn everything() -> Arc<ProjectSpec> {
         Probe::Exec { command: vec![text("true")] },
         Probe::Grpc { port: port(80) },
     ];
-    let place =
-        vec![Place::Label { label: "disk".into(), is: "ssd".into() }, Place::Spread { label: "zone".into() }];
+    let place = vec![
+        Place::Label { label: "disk".into(), is: "ssd".into() },
+        Place::Spread { label: "zone".into() },
+        Place::Node { name: "two".parse().unwrap() },
+    ];
     let service = |(number, probe): (usize, Probe)| ServiceSpec {
         name: format!("full-{number}").parse().unwrap(),
         container: container(),
@@ -165,5 +159,38 @@ fn route_rules() -> RouteRules {
         access_log: true,
         request_headers: header("x-stage", "test"),
         response_headers: header("server", ""),
+    }
+}
+
+fn options() -> ContainerOptions {
+    let pair = |name: &str, value: &str| [(name.to_owned(), value.to_owned())].into();
+    let entry = FileEntry { name: "a/b".to_owned(), content: FileContent([0, 255].into()), executable: true };
+    ContainerOptions {
+        user: Some("web:www-data".to_owned()),
+        workdir: Some("/srv".to_owned()),
+        read_only_root: true,
+        new_privileges: false,
+        cap_add: vec!["NET_ADMIN".to_owned()],
+        cap_drop: vec!["ALL".to_owned()],
+        devices: vec!["/dev/fuse".to_owned()],
+        shm_size: Some(Bytes(1 << 28)),
+        hostname: Some("rabbit".to_owned()),
+        extra_hosts: pair("legacy", "10.0.0.9"),
+        ulimits: [("nofile".to_owned(), Ulimit { soft: Some(1024), hard: None })].into(),
+        sysctls: pair("kernel.shmmax", "1024"),
+        groups: vec!["video".to_owned()],
+        pids: Some(100),
+        tty: true,
+        init: true,
+        privileged: true,
+        metadata: true,
+        keep_writes: true,
+        files: vec![ConfigFile {
+            path: "/etc/app".to_owned(),
+            from: Some("conf".to_owned()),
+            entries: vec![entry],
+        }],
+        mounts: vec![NodeMount { source: "/srv".to_owned(), path: "/mnt".to_owned(), read_only: true }],
+        cdi_devices: vec![DeviceRequest { kind: "example.com/card".to_owned(), count: 1 }],
     }
 }

@@ -10,6 +10,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use mill_model::node::NodeOffer;
 use mill_model::spec::{VolumeKind, VolumeMount};
 use mill_model::{
     ClusterKeyId, ContainerSpec, Issuer, MeshPublicKey, PlacementPolicy, ProjectName, SettingsChange,
@@ -234,7 +235,8 @@ fn replaces_keys(author: &mut Author, moment: u64) {
 fn written() -> String {
     let mut author = Author::default();
     beginning().into_iter().for_each(|command| author.writes(2, command));
-    let known = NodeFacts { mesh_keys: vec![MeshPublicKey::new([9; 32])], ..facts(2, "two", 2000) };
+    let offer = NodeOffer { mounts: vec!["/srv".to_owned()], devices: vec!["example.com/card=0".to_owned()] };
+    let known = NodeFacts { offer, mesh_keys: vec![MeshPublicKey::new([9; 32])], ..facts(2, "two", 2000) };
     author.writes(3, Command::RegisterNode(known));
     let set = [("zone".parse().unwrap(), "a".parse().unwrap())].into();
     author.writes(3, Command::LabelNode { node: NodeId(1), set, unset: vec![] });

@@ -79,6 +79,7 @@ impl Wire for Alloc {
             deploy: self.deploy.0,
             placed_at_ms: self.placed_at.0,
             is_task: self.is_task,
+            devices: self.devices.clone(),
             stop: self.stop.map(|reason| reason.wire().into()),
             status: Some(self.status.wire()),
         }
@@ -103,6 +104,7 @@ pub(super) fn alloc(
         deploy: mill_model::DeployId(message.deploy),
         placed_at: time(message.placed_at_ms),
         resources: runnable.container().resources,
+        devices: message.devices,
         stop,
         status: status(required(message.status, "alloc status")?)?,
     })

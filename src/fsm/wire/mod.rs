@@ -11,6 +11,7 @@ pub(crate) mod hash;
 mod keys;
 mod node;
 mod once;
+pub(crate) mod options;
 mod read;
 mod rebalance;
 mod route;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::str::FromStr;
 
-use mill_model::node::NodeFacts;
+use mill_model::node::{NodeFacts, NodeOffer};
 use mill_model::{
     LabelName, Labels, MeshPublicKey, Networks, NodeId, Privileges, Resources, Roles, TlsKeyPin, TokenId,
 };
@@ -33,6 +33,8 @@ impl Wire for NodeFacts {
             roles: roles.into(),
             mesh_keys: self.mesh_keys.iter().map(|key| key.as_bytes().to_vec()).collect(),
             allowed: (!self.allowed.is_empty()).then(|| self.allowed.wire()),
+            mounts: self.offer.mounts.clone(),
+            devices: self.offer.devices.clone(),
             tls_key: self.tls_key.map(|pin| pin.as_bytes().to_vec()).unwrap_or_default(),
         }
     }
@@ -53,6 +55,7 @@ pub(super) fn facts(message: pb::NodeFacts) -> Result<NodeFacts, Malformed> {
         roles,
         mesh_keys: each(message.mesh_keys, |bytes| key(&bytes).map(MeshPublicKey::new))?,
         allowed: message.allowed.map(privileges).unwrap_or_default(),
+        offer: NodeOffer { mounts: message.mounts, devices: message.devices },
         tls_key: match message.tls_key.as_slice() {
             [] => None,
             bytes => Some(TlsKeyPin::new(key(bytes)?)),
@@ -64,7 +67,7 @@ impl Wire for Privileges {
     type Message = pb::Privileges;
 
     fn wire(&self) -> pb::Privileges {
-        let Self { devices, capabilities } = self;
+        let Self { devices, capabilities, .. } = self;
         pb::Privileges {
             devices: devices.iter().cloned().collect(),
             capabilities: capabilities.iter().cloned().collect(),
@@ -74,7 +77,11 @@ impl Wire for Privileges {
 
 fn privileges(message: pb::Privileges) -> Privileges {
     let pb::Privileges { devices, capabilities } = message;
-    Privileges { devices: devices.into_iter().collect(), capabilities: capabilities.into_iter().collect() }
+    Privileges {
+        devices: devices.into_iter().collect(),
+        capabilities: capabilities.into_iter().collect(),
+        ..Privileges::default()
+    }
 }
 
 impl Wire for Node {

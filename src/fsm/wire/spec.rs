@@ -11,6 +11,7 @@ use mill_model::{
 use mill_protos::v1 as pb;
 
 use super::Wire;
+use super::options::{further, with_further};
 use super::read::{Malformed, duration, each, millis, port, required, text, texts};
 use super::route::{published_port, route};
 use super::template::{arguments, template};
@@ -132,6 +133,7 @@ impl Wire for ContainerSpec {
             cap_drop: self.options.cap_drop.clone(),
             devices: self.options.devices.clone(),
             shm_bytes: self.options.shm_size.map(|size| size.0),
+            further: further(&self.options),
             pins: self.pins.iter().map(Wire::wire).collect(),
         }
     }
@@ -169,6 +171,7 @@ fn container(message: pb::ContainerSpec) -> Result<ContainerSpec, Malformed> {
             cap_drop: message.cap_drop,
             devices: message.devices,
             shm_size: message.shm_bytes.map(Bytes),
+            ..with_further(message.further.unwrap_or_default())
         },
         pins: message.pins.iter().map(pin).collect::<Result<_, _>>()?,
     })
@@ -341,6 +344,7 @@ impl Wire for Place {
         let kind = match self {
             Place::Label { label, is } => Kind::Label(pb::LabelIs { label: label.clone(), is: is.clone() }),
             Place::Spread { label } => Kind::Spread(label.clone()),
+            Place::Node { name } => Kind::Node(name.to_string()),
         };
         pb::Place { place: Some(kind) }
     }
@@ -351,5 +355,6 @@ fn place(message: pb::Place) -> Result<Place, Malformed> {
     Ok(match required(message.place, "place")? {
         Kind::Label(label) => Place::Label { label: label.label, is: label.is },
         Kind::Spread(label) => Place::Spread { label },
+        Kind::Node(name) => Place::Node { name: text(&name, "node name")? },
     })
 }

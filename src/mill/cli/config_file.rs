@@ -15,6 +15,7 @@ use mill_config::{Diagnostic, Diagnostics, EncodingError, Source, ValidConfig};
 use mill_model::limits::{CONFIG_BYTES_MAX, NAME_LENGTH_MAX};
 use mill_model::{ImageRef, ProjectName, WorkloadName};
 
+use super::attachments;
 use super::error::{CliError, look};
 use super::ui::Ui;
 
@@ -83,7 +84,9 @@ impl FileArgs {
             }
         };
         let default_project = self.project.clone().or_else(|| named_after(holder.as_deref()));
-        let parsed = self.check(&file, &source, default_project.as_ref())?;
+        let mut parsed = self.check(&file, &source, default_project.as_ref())?;
+        let (files, unread) = attachments::read(&holder.unwrap_or_default(), &parsed.sources());
+        parsed.attach(&files, &unread).map_err(|complaints| wrong(&file, &source, complaints))?;
         let images: BTreeMap<_, _> = self.images.iter().cloned().collect();
         if images.len() < self.images.len() {
             return Err(CliError::usage("`--image` names a service twice")
@@ -91,16 +94,11 @@ impl FileArgs {
                 .hint("leave one of the two away"));
         }
         let default_project = default_project.unwrap_or(parsed.spec.name);
-        Ok((DeployRequest { source, file, default_project, images, replace }, parsed.warnings))
+        Ok((DeployRequest { source, file, default_project, images, files, replace }, parsed.warnings))
     }
 
     fn check(&self, file: &str, text: &str, default: Option<&ProjectName>) -> Result<ValidConfig, CliError> {
-        let wrong = |complaints: Diagnostics| {
-            CliError::usage(format!("{file} can't be deployed"))
-                .complaints(complaints, text)
-                .because("it has the errors shown above")
-                .hint("put it right; nothing was changed")
-        };
+        let wrong = |complaints| wrong(file, text, complaints);
         let default_project = default.map(ProjectName::as_str);
         let mut parsed = mill_config::parse(&Source { file, text, default_project }).map_err(wrong)?;
         let unserved = parsed.unsupported();
@@ -124,6 +122,13 @@ impl FileArgs {
             _ => Ok(parsed),
         }
     }
+}
+
+fn wrong(file: &str, text: &str, complaints: Diagnostics) -> CliError {
+    CliError::usage(format!("{file} can't be deployed"))
+        .complaints(complaints, text)
+        .because("it has the errors shown above")
+        .hint("put it right; nothing was changed")
 }
 
 fn names(parsed: &ValidConfig) -> Vec<&str> {

@@ -8,6 +8,7 @@
 mod actors;
 mod allocs;
 mod attach;
+mod attachments;
 mod backup;
 mod cert;
 mod clean;

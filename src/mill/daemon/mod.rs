@@ -15,7 +15,6 @@ use mill_actors::raft::PublishedState;
 use mill_api::client::ClientError;
 use mill_api::daemon::{InitRequest, MeshKind};
 use mill_drivers::acme::AcmeClient;
-use mill_drivers::backup_file;
 use mill_drivers::clock::{Clock as _, SystemClock};
 use mill_drivers::containers::RuntimeConfig;
 use mill_drivers::datapath::{Datapath as _, KernelDatapath, Mode};
@@ -31,7 +30,9 @@ use mill_drivers::node_drivers::{Drivers as _, NodeDriverSet};
 use mill_drivers::process::{DetachedProcess, Starter};
 use mill_drivers::random::KernelRandom;
 use mill_drivers::systemd::{NotifyState, ServiceManager};
+use mill_drivers::{backup_file, cdi};
 use mill_model::Timings;
+use mill_model::node::NodeOffer;
 use tokio::runtime::Handle;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::task::spawn_blocking;
@@ -217,6 +218,7 @@ fn arguments(
         socket: config.socket.clone(),
         capacity,
         allowed: config.allowed.clone(),
+        offer: NodeOffer { mounts: config.mounts.clone(), devices: cdi::Registry::of_node().devices() },
         version: env!("CARGO_PKG_VERSION").to_owned(),
     };
     let now = Arc::new(|| SystemClock.now());

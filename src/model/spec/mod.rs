@@ -4,6 +4,7 @@
 //! the config.
 
 pub mod defaults;
+mod files;
 mod health;
 mod options;
 
@@ -12,11 +13,12 @@ use std::time::Duration;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+pub use self::files::{ConfigFile, FileContent, FileEntry};
 pub use self::health::{HealthCheck, OnFailure, Probe};
-pub use self::options::ContainerOptions;
+pub use self::options::{ContainerOptions, DeviceRequest, HOST_GATEWAY, NodeMount, ULIMITS, Ulimit};
 use crate::image::ImageRef;
 use crate::isolation::Callers;
-use crate::names::{ProjectName, VolumeName, WorkloadName};
+use crate::names::{NodeName, ProjectName, VolumeName, WorkloadName};
 use crate::ports::Port;
 use crate::resources::{Bytes, Ceilings, Resources};
 use crate::route::PublishedPort;
@@ -230,6 +232,11 @@ pub enum Place {
         /// Name of the label.
         label: String,
     },
+    /// Only the node of this name.
+    Node {
+        /// Name of the node.
+        name: NodeName,
+    },
 }
 
 impl ProjectSpec {
@@ -308,6 +315,11 @@ impl ContainerSpec {
             VolumeKind::Persistent { size } => Some((&volume.name, *size)),
             VolumeKind::Ephemeral { .. } | VolumeKind::Nfs { .. } => None,
         })
+    }
+
+    /// Returns true if it has something that no other container can have meanwhile: a persistent volume or a device.
+    pub fn is_exclusive(&self) -> bool {
+        self.persistent_volumes().next().is_some() || !self.options.cdi_devices.is_empty()
     }
 
     /// The resources that it can't exceed.

@@ -1,8 +1,13 @@
 //! Defines the options of a container.
 
+use std::collections::BTreeMap;
+use std::fmt;
+use std::path::Path;
+
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::ConfigFile;
 use crate::resources::Bytes;
 
 /// Settings of a container that reach its runtime unchanged. `src/config/options.rs` has a row for each.
@@ -26,4 +31,112 @@ pub struct ContainerOptions {
     /// Size of `/dev/shm`. `None`: 64 MiB.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub shm_size: Option<Bytes>,
+    /// Host name of the container. `None`: its service's name if it has a persistent volume, else its alloc's.
+    #[serde(default, skip_serializing_if = "super::is_default")]
+    pub hostname: Option<String>,
+    /// Addresses by name, for `/etc/hosts`. [`HOST_GATEWAY`] stands for the node's.
+    #[serde(default, skip_serializing_if = "super::is_default")]
+    pub extra_hosts: BTreeMap<String, String>,
+    /// Limits of its processes, by the names in [`ULIMITS`].
+    #[serde(default, skip_serializing_if = "super::is_default")]
+    pub ulimits: BTreeMap<String, Ulimit>,
+    /// Kernel settings of its own IPC namespace.
+    #[serde(default, skip_serializing_if = "super::is_default")]
+    pub sysctls: BTreeMap<String, String>,
+    /// Further groups of its program, by name or number.
+    #[serde(default, skip_serializing_if = "super::is_default")]
+    pub groups: Vec<String>,
+    /// Most processes and threads. `None`: 4,096.
+    #[serde(default, skip_serializing_if = "super::is_default")]
+    pub pids: Option<u32>,
+    /// True if its program has a terminal.
+    #[serde(default, skip_serializing_if = "super::is_default")]
+    pub tty: bool,
+    /// True if its first process is Mill's, which passes signals on and reaps orphans.
+    #[serde(default, skip_serializing_if = "super::is_default")]
+    pub init: bool,
+    /// True if it has all capabilities and devices of its node, and no filter for system calls.
+    #[serde(default, skip_serializing_if = "super::is_default")]
+    pub privileged: bool,
+    /// True if it may ask the cloud's metadata service.
+    #[serde(default, skip_serializing_if = "super::is_default")]
+    pub metadata: bool,
+    /// True if what it writes outside of its volumes outlives its restarts.
+    #[serde(default, skip_serializing_if = "super::is_default")]
+    pub keep_writes: bool,
+    /// Files and directories that came with the deploy.
+    #[serde(default, skip_serializing_if = "super::is_default")]
+    pub files: Vec<ConfigFile>,
+    /// Paths of the node that it sees.
+    #[serde(default, skip_serializing_if = "super::is_default")]
+    pub mounts: Vec<NodeMount>,
+    /// Devices that it gets for itself, by the Container Device Interface.
+    #[serde(default, skip_serializing_if = "super::is_default")]
+    pub cdi_devices: Vec<DeviceRequest>,
+}
+
+/// Value in `extra-hosts` that stands for the node's address, as in Docker.
+pub const HOST_GATEWAY: &str = "host-gateway";
+
+/// The limits of getrlimit(2), in lower case and without `RLIMIT_`.
+pub const ULIMITS: [&str; 16] = [
+    "as",
+    "core",
+    "cpu",
+    "data",
+    "fsize",
+    "locks",
+    "memlock",
+    "msgqueue",
+    "nice",
+    "nofile",
+    "nproc",
+    "rss",
+    "rtprio",
+    "rttime",
+    "sigpending",
+    "stack",
+];
+
+/// A limit of a process. `None` stands for no limit.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Ulimit {
+    /// The limit at its start.
+    pub soft: Option<u64>,
+    /// The limit up to which it may raise that.
+    pub hard: Option<u64>,
+}
+
+/// `1024:4096`, or one value for both.
+impl fmt::Display for Ulimit {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let [soft, hard] =
+            [self.soft, self.hard].map(|limit| limit.map_or("unlimited".to_owned(), |most| most.to_string()));
+        if soft == hard { f.write_str(&soft) } else { write!(f, "{soft}:{hard}") }
+    }
+}
+
+/// A file or directory of the node within a container.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct NodeMount {
+    /// Absolute path on the node.
+    pub source: String,
+    /// Absolute path in the container.
+    pub path: String,
+    pub read_only: bool,
+}
+
+impl NodeMount {
+    /// Returns true if its source is one of these paths, or lies below one.
+    pub fn is_within(&self, roots: &[String]) -> bool {
+        roots.iter().any(|root| Path::new(&self.source).starts_with(root))
+    }
+}
+
+/// A number of devices of one kind.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct DeviceRequest {
+    /// Vendor and class: `nvidia.com/gpu`.
+    pub kind: String,
+    pub count: u32,
 }

@@ -39,6 +39,8 @@ fn views(machines: &[Machine]) -> Vec<NodeView<'_>> {
         unready: machine.unready,
         capacity: machine.capacity,
         free: machine.capacity,
+        free_devices: Default::default(),
+        mounts: Default::default(),
     });
     views.collect()
 }
@@ -59,7 +61,13 @@ fn place(nodes: &mut [NodeView<'_>], request: Request<'_>, there: &[u64], replic
 
 #[test]
 fn replicas_of_a_service_spread_first_and_load_second() {
-    let request = Request { resources: resources(500, 512), place: &[], volume: None };
+    let request = Request {
+        resources: resources(500, 512),
+        place: &[],
+        volume: None,
+        devices: Default::default(),
+        mounts: Default::default(),
+    };
     let machines = [machine("a", &[]), machine("b", &[])];
     let (roomy, tight) = (resources(4000, 4096), resources(1000, 1024));
     for (free, there, chosen) in [
@@ -80,7 +88,13 @@ fn single_replicas_of_many_services_fill_all_nodes_alike() {
     let large = Machine { capacity: resources(8000, 8192), ..machine("large", &[]) };
     let machines = [machine("a", &[]), machine("b", &[]), large];
     let mut nodes = views(&machines);
-    let request = Request { resources: resources(500, 64), place: &[], volume: None };
+    let request = Request {
+        resources: resources(500, 64),
+        place: &[],
+        volume: None,
+        devices: Default::default(),
+        mounts: Default::default(),
+    };
     let placed: Vec<u64> = (0..12).flat_map(|_| place(&mut nodes, request, &[], 1)).collect();
     let count = |node| placed.iter().filter(|placed| **placed == node).count();
     assert_eq!([count(1), count(2), count(3)], [3, 3, 6], "{placed:?}");
@@ -96,7 +110,13 @@ fn replicas_spread_over_zones_before_they_spread_over_their_nodes() {
         machine("elsewhere", &[]),
     ];
     let place_of = |place: &[Place]| {
-        let request = Request { resources: resources(100, 64), place, volume: None };
+        let request = Request {
+            resources: resources(100, 64),
+            place,
+            volume: None,
+            devices: Default::default(),
+            mounts: Default::default(),
+        };
         place_all(&machines, request, 6)
     };
     assert_eq!(place_of(&[]), [1, 2, 3, 4, 5, 1]);
@@ -113,7 +133,13 @@ fn place_all(machines: &[Machine], request: Request<'_>, replicas: usize) -> Vec
 fn what_is_in_a_zone_counts_though_its_node_takes_no_more() {
     let drained = Machine { unready: Some(NodeUnavailable::Draining), ..machine("a1", &[("zone", "a")]) };
     let machines = [drained, machine("a2", &[("zone", "a")]), machine("b1", &[("zone", "b")])];
-    let request = Request { resources: resources(100, 64), place: &[spread("zone")], volume: None };
+    let request = Request {
+        resources: resources(100, 64),
+        place: &[spread("zone")],
+        volume: None,
+        devices: Default::default(),
+        mounts: Default::default(),
+    };
     assert_eq!(place(&mut views(&machines), request, &[1, 99], 3), [3, 2, 3]);
 }
 
@@ -130,7 +156,13 @@ fn a_refusal_names_every_node_with_its_reason() {
     let mut nodes = views(&machines);
     (nodes[0].free, nodes[1].free) = (resources(100, 4096), resources(4000, 64));
     let place = [label("zone", "a")];
-    let request = Request { resources: resources(500, 512), place: &place, volume: None };
+    let request = Request {
+        resources: resources(500, 512),
+        place: &place,
+        volume: None,
+        devices: Default::default(),
+        mounts: Default::default(),
+    };
     let mut sites = CandidateNodes::new(&nodes, request, []);
     let refusal = sites.place(&mut nodes).unwrap_err();
     assert_eq!(
@@ -147,7 +179,13 @@ fn a_refusal_names_every_node_with_its_reason() {
     assert_eq!(sites.waits_at(&nodes, NodeId(2)), Some(NodeId(2)));
     assert_eq!(sites.waits_at(&nodes, NodeId(3)), Some(NodeId(1)));
 
-    let large = Request { resources: resources(8000, 512), place: &[], volume: None };
+    let large = Request {
+        resources: resources(8000, 512),
+        place: &[],
+        volume: None,
+        devices: Default::default(),
+        mounts: Default::default(),
+    };
     let refusal = CandidateNodes::new(&nodes[..1], large, []).place(&mut nodes[..1]).unwrap_err();
     assert_eq!(said(&refusal), ["node-1: has only 4 cpu and 4G memory"]);
     let mut elsewhere = CandidateNodes::new(&nodes[2..], request, []);
@@ -195,6 +233,7 @@ fn places() -> impl Strategy<Value = Vec<Place>> {
 fn may_have(node: &NodeView<'_>, request: &Request<'_>) -> bool {
     let meets = request.place.iter().all(|place| match place {
         Place::Label { label, is } => value(node, label).is_some_and(|value| value.as_str() == is),
+        Place::Node { name } => name == node.name,
         Place::Spread { .. } => true,
     });
     node.unready.is_none() && meets && node.free.holds(&request.resources)
@@ -209,7 +248,7 @@ fn value<'n>(node: &NodeView<'n>, label: &str) -> Option<&'n LabelValue> {
 fn path(node: &NodeView<'_>, request: &Request<'_>) -> Vec<String> {
     let values = request.place.iter().filter_map(|place| match place {
         Place::Spread { label } => Some(format!("{:?}", value(node, label))),
-        Place::Label { .. } => None,
+        Place::Label { .. } | Place::Node { .. } => None,
     });
     values.chain([node.id.to_string()]).collect()
 }
@@ -233,7 +272,7 @@ proptest! {
         place in places(),
         replicas in 0..40_usize,
     ) {
-        let request = Request { resources: resources(100, 64), place: &place, volume: None };
+        let request = Request { resources: resources(100, 64), place: &place, volume: None, devices: Default::default(), mounts: Default::default(),};
         let mut nodes = views(&machines);
         let mut sites = CandidateNodes::new(&nodes, request, []);
         for _ in 0..replicas {
@@ -256,7 +295,7 @@ proptest! {
         place in places(),
         replicas in 0..40_usize,
     ) {
-        let request = Request { resources: resources(100, 64), place: &place, volume: None };
+        let request = Request { resources: resources(100, 64), place: &place, volume: None, devices: Default::default(), mounts: Default::default(),};
         let mut nodes = views(&machines);
         let placed = self::place(&mut nodes, request, &[], replicas);
         let counts = counted(&nodes, &request, &placed);
@@ -278,7 +317,7 @@ proptest! {
         place in places(),
         there in proptest::collection::vec(1..12_u64, 0..20),
     ) {
-        let request = Request { resources: resources(100, 64), place: &place, volume: None };
+        let request = Request { resources: resources(100, 64), place: &place, volume: None, devices: Default::default(), mounts: Default::default(),};
         let mut nodes = views(&machines);
         let there: Vec<u64> = there.into_iter().filter(|id| *id <= nodes.len() as u64).collect();
         let open: Vec<_> = nodes.iter().filter(|node| may_have(node, &request)).cloned().collect();

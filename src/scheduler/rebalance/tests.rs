@@ -45,6 +45,8 @@ impl TestCluster {
             unready: None,
             capacity: resources(1000),
             free: resources(1000).minus(reserved(at)),
+            free_devices: Default::default(),
+            mounts: Default::default(),
         };
         self.names.iter().enumerate().map(view).collect()
     }
@@ -54,7 +56,13 @@ impl TestCluster {
         let views = self.views();
         let id = |at: &usize| NodeId(u64::try_from(*at).unwrap() + 1);
         let movable = |(number, (cpu, nodes)): (usize, &(u32, Vec<usize>))| {
-            let request = Request { resources: resources(*cpu), place: &[], volume: None };
+            let request = Request {
+                resources: resources(*cpu),
+                place: &[],
+                volume: None,
+                devices: Default::default(),
+                mounts: Default::default(),
+            };
             let there = nodes.iter().map(id);
             let replica = |(index, node)| (format!("s{number}-{index}").parse().unwrap(), id(node));
             MovableService {

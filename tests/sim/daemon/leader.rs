@@ -108,6 +108,7 @@ impl World {
             mesh_keys: vec![],
             allowed: Default::default(),
             tls_key: None,
+            offer: Default::default(),
         })
     }
 

@@ -369,6 +369,7 @@ fn node(id: u64) -> Outcome<NodeFacts> {
         mesh_keys: vec![],
         allowed: Default::default(),
         tls_key: None,
+        offer: Default::default(),
     })
 }
 

@@ -4,5 +4,6 @@ mod abstract_sockets;
 pub(super) mod begin;
 mod image_settings;
 pub(super) mod images;
+mod mounts;
 pub(super) mod privileges;
 pub(super) mod submit;

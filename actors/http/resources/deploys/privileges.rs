@@ -9,6 +9,7 @@
 //!   take it to all other nodes.
 
 use mill_api::{ApiError, Code};
+use mill_control::leader::excluded;
 use mill_fsm::{Cluster, Node};
 use mill_model::spec::Place;
 use mill_model::{Privileges, ProjectSpec, Role, WorkloadName};
@@ -55,24 +56,19 @@ fn current(cluster: &Cluster, target: &ProjectSpec, name: &WorkloadName, place: 
     same_place.map(|(container, _)| Privileges::of(container)).unwrap_or_default()
 }
 
-fn may_run(node: &Node, place: &[Place]) -> bool {
-    let fits = |place: &Place| match place {
-        Place::Label { label, is } => {
-            node.labels.get(label.as_str()).is_some_and(|value| value.as_str() == is)
-        }
-        Place::Spread { .. } => true,
-    };
-    node.facts.roles.is_secondary() && place.iter().all(fits)
+pub(super) fn may_run(node: &Node, place: &[Place]) -> bool {
+    node.facts.roles.is_secondary() && excluded((&node.facts.name, &node.labels), place).is_none()
 }
 
 fn forbidden(target: &ProjectSpec, name: &WorkloadName, refused: &Privileges, why: &str) -> ApiError {
     let project = &target.name;
     ApiError::new(Code::Forbidden, format!("only an admin may give {project}/{name} the {refused}"))
         .because(format!("with that it could take over its node, and {why}"))
-        .hint(
-            "have an admin deploy it once: later deploys keep it; or allow it to every deployer by `allow-devices` and \
+        .hint(match refused.options.is_empty() {
+            true => "have an admin deploy it once: later deploys keep it; or allow it to every deployer by `allow-devices` and \
              `allow-capabilities` in /etc/mill/node.kdl of each node",
-        )
+            false => "have an admin deploy it once: later deploys keep it",
+        })
 }
 
 #[cfg(test)]

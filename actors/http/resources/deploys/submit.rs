@@ -16,7 +16,7 @@ use mill_views::plan::Notes;
 
 use super::begin::{DeployIntent, begin};
 use super::images::{UnresolvedImage, check_registries, pin};
-use super::{abstract_sockets, image_settings, privileges};
+use super::{abstract_sockets, image_settings, mounts, privileges};
 use crate::http::backend::Backend;
 use crate::http::caller::Caller;
 use crate::http::resources::routes;
@@ -92,6 +92,7 @@ async fn prepare<B: Backend>(
     }
     let adopted = image_settings::adopt_health_checks(server, &cluster, &mut parsed).await;
     adopted.map_err(|missing| bad_config(request, &parsed.images_without_health(&missing).into()))?;
+    mounts::choose_nodes(&cluster, &server.node_name(), &mut parsed.spec, &mut notes)?;
     pin_secrets(&mut parsed, request, &cluster)?;
     Ok(PreparedDeploy { target: Arc::new(parsed.spec), notes, warnings })
 }
@@ -119,6 +120,7 @@ fn read(
             ApiError::new(Code::NotYet, format!("{file} asks for what this version doesn't serve yet"));
         return Err(error.complaints(unserved));
     }
+    parsed.attach(&request.files, &BTreeMap::new()).map_err(wrong)?;
     let facts = ClusterFacts {
         hosts_elsewhere: hosts_elsewhere(cluster, &parsed.spec, &caller.role),
         ..facts(cluster, &parsed.spec, seal)

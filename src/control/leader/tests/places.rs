@@ -1,6 +1,9 @@
 //! Tests the placement of replicas in a cluster of several nodes, by the nodes' labels.
 
-use mill_model::spec::{Place, UpdateOrder, defaults};
+use std::collections::BTreeSet;
+
+use mill_model::node::{NodeFacts, NodeOffer};
+use mill_model::spec::{DeviceRequest, NodeMount, Place, UpdateOrder, defaults};
 use mill_model::{AllocId, ServiceSpec, WorkloadName};
 
 use super::*;
@@ -145,4 +148,51 @@ fn replica_that_keeps_failing_on_its_node_tries_each_other_once_and_then_stays()
     let (moves, rest) = tried.split_at(3);
     assert_eq!(moves.iter().collect::<std::collections::BTreeSet<_>>().len(), 3, "{tried:?}");
     assert!(rest.iter().all(|node| *node == moves[2]), "{tried:?}");
+}
+
+fn offers(world: &mut World, node: u64, mounts: &[&str], devices: &[&str]) {
+    let [mounts, devices] = [mounts, devices].map(|all| all.iter().map(|text| (*text).to_owned()).collect());
+    let facts = world.cluster.nodes[&NodeId(node)].facts.clone();
+    world.apply(Command::RegisterNode(NodeFacts { offer: NodeOffer { mounts, devices }, ..facts })).unwrap();
+}
+
+#[test]
+fn each_device_is_given_to_one_replica_and_passes_on_to_its_successor() {
+    let mut world = zones();
+    offers(&mut world, 2, &[], &["a.org/gpu=0", "a.org/gpu=1", "a.org/tpu=0"]);
+    offers(&mut world, 3, &[], &["a.org/gpu=0"]);
+    let wanting = |image, replicas| {
+        let mut service = placed(image, replicas, vec![]);
+        service.container.options.cdi_devices =
+            vec![DeviceRequest { kind: "a.org/gpu".to_owned(), count: 1 }];
+        service.update.order = UpdateOrder::StopFirst;
+        service
+    };
+    for image in ["w1", "w2"] {
+        let id = begin(&mut world, wanting(image, 3));
+        world.settle("shop/web");
+        assert_eq!(world.outcome(id), Outcome::Succeeded);
+        let live = world.cluster.allocs.values().filter(|alloc| alloc.is_live());
+        let given: BTreeSet<String> =
+            live.map(|alloc| format!("{} {}", alloc.node, alloc.devices.join(" "))).collect();
+        assert_eq!(given, ["2 a.org/gpu=0", "2 a.org/gpu=1", "3 a.org/gpu=0"].map(str::to_owned).into());
+    }
+    begin(&mut world, wanting("w2", 4));
+    world.settle("shop/web");
+    let refusal = explain(&world.cluster, &world.down, &workload()).unwrap();
+    let reasons: BTreeSet<String> = refusal.misfits.values().map(ToString::to_string).collect();
+    assert_eq!(reasons, ["0 a.org/gpu free, 1 wanted", "has no a.org/gpu"].map(str::to_owned).into());
+}
+
+#[test]
+fn replicas_with_a_mount_run_where_a_node_allows_it() {
+    let mut world = zones();
+    offers(&mut world, 2, &["/srv/dat"], &[]);
+    offers(&mut world, 4, &["/srv"], &[]);
+    let mut service = placed("w1", 2, vec![]);
+    service.container.options.mounts =
+        vec![NodeMount { source: "/srv/data".into(), path: "/data".into(), read_only: false }];
+    begin(&mut world, service);
+    world.settle("shop/web");
+    assert_eq!(world.spread("shop/web"), [(4, 2)].into());
 }

@@ -63,6 +63,7 @@ fn node(id: u64, mib: u64) -> NodeFacts {
         mesh_keys: vec![],
         allowed: Default::default(),
         tls_key: None,
+        offer: Default::default(),
     }
 }
 

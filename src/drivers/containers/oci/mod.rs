@@ -7,17 +7,19 @@
 //! A spec is written to disk. So it names `mill-init` as the program and contains neither the environment nor the
 //! arguments. Those are in [`run`], which never leaves memory.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use mill_init::format::PROGRAM_PATH;
 use mill_init::{ProcessSpec, START};
-use mill_model::{Bytes, Millicores, limits};
+use mill_model::spec::Ulimit;
+use mill_model::{Bytes, ContainerOptions, Millicores, limits};
 use serde_json::{Value, json};
 use thiserror::Error;
 
 use super::rootfs::Identity;
-use super::{Launch, Signal};
+use super::{Launch, Mount, Signal};
+use crate::cdi::Edits;
 use crate::cgroups;
 use crate::images::ImageConfig;
 
@@ -76,6 +78,10 @@ pub struct ResolvedLaunch {
     pub files: Vec<PathBuf>,
     /// `oom_score_adj` of its processes.
     pub oom_score: i64,
+    /// The mounts that the launch's options name.
+    pub binds: Vec<Mount>,
+    /// The changes that its devices need.
+    pub edits: Edits,
 }
 
 /// A runtime spec, as JSON.
@@ -165,37 +171,61 @@ pub fn spec(
     found: &ResolvedLaunch,
     host: &HostFacts,
 ) -> Result<Spec, SpecError> {
-    let capabilities =
-        capabilities::granted(&launch.options.cap_add, &launch.options.cap_drop, host.capabilities)?;
+    let capabilities = granted(launch, host)?;
     let of_init = capabilities::of_init(&capabilities, host.capabilities);
-    let open_files = limits::OPEN_FILES_MAX.min(host.open_files_max);
-    Ok(Spec(json!({
+    let options = &launch.options;
+    let mut spec = json!({
         "ociVersion": "1.0.2",
         "process": {
-            "terminal": false,
+            "terminal": options.tty,
             "user": { "uid": 0, "gid": 0 },
             "args": init_arguments(START),
             "env": [],
             // runc makes it, while the root can still be written.
             "cwd": workdir(launch, image),
             "capabilities": { "bounding": of_init, "effective": of_init, "permitted": of_init },
-            "rlimits": [{ "type": "RLIMIT_NOFILE", "hard": open_files, "soft": open_files }],
-            "noNewPrivileges": !launch.options.new_privileges,
+            "rlimits": rlimits(options, host),
+            "noNewPrivileges": !(options.new_privileges || options.privileged),
             "oomScoreAdj": found.oom_score,
         },
         "root": { "path": "rootfs", "readonly": launch.options.read_only_root },
         "hostname": launch.hostname,
         "mounts": mounts::all(launch, found),
+        "hooks": found.edits.hooks(),
         "linux": {
             "cgroupsPath": format!("{}/{}", host.cgroup_parent, launch.name),
             "namespaces": namespaces(host),
             "resources": resources(launch, &found.devices, host),
             "devices": found.devices.iter().map(device_node).collect::<Vec<_>>(),
-            "seccomp": seccomp::profile(&capabilities),
-            "maskedPaths": mounts::MASKED,
-            "readonlyPaths": mounts::READ_ONLY,
+            "sysctl": options.sysctls,
         },
-    })))
+    });
+    if !options.privileged {
+        let linux = &mut spec["linux"];
+        linux["seccomp"] = seccomp::profile(&capabilities);
+        linux["maskedPaths"] = json!(mounts::MASKED);
+        linux["readonlyPaths"] = json!(mounts::READ_ONLY);
+    }
+    Ok(Spec(spec))
+}
+
+fn granted(launch: &Launch, host: &HostFacts) -> Result<BTreeSet<&'static str>, SpecError> {
+    let all = ["ALL".to_owned()];
+    let added = if launch.options.privileged { &all[..] } else { &launch.options.cap_add };
+    capabilities::granted(added, &launch.options.cap_drop, host.capabilities)
+}
+
+fn rlimits(options: &ContainerOptions, host: &HostFacts) -> Vec<Value> {
+    let open_files = Ulimit { soft: Some(limits::OPEN_FILES_SOFT), hard: Some(limits::OPEN_FILES_MAX) };
+    let mut all = options.ulimits.clone();
+    all.entry("nofile".to_owned()).or_insert(open_files);
+    let rlimit = |(name, limit): (String, Ulimit)| {
+        // The kernel has no process without a limit of open files.
+        let most = if name == "nofile" { host.open_files_max } else { u64::MAX };
+        let [soft, hard] = [limit.soft, limit.hard].map(|limit| limit.unwrap_or(most).min(most));
+        json!({ "type": format!("RLIMIT_{}", name.to_ascii_uppercase()), "soft": soft, "hard": hard })
+    };
+    all.into_iter().map(rlimit).collect()
 }
 
 /// Returns the arguments of `mill-init`. The id names the file that describes the program it has to become.
@@ -211,24 +241,30 @@ pub fn run(
     launch: &Launch,
     image: &ImageConfig,
     identity: &Identity,
+    edits: &Edits,
     host: &HostFacts,
 ) -> Result<ProcessSpec, SpecError> {
-    let granted =
-        capabilities::granted(&launch.options.cap_add, &launch.options.cap_drop, host.capabilities)?;
+    let granted = granted(launch, host)?;
     let added = capabilities::added(&launch.options.cap_add, host.capabilities)?;
     let mut environment = environment(launch, image);
     environment.entry("HOME".to_owned()).or_insert_with(|| identity.home.clone());
+    if launch.options.tty {
+        environment.entry("TERM".to_owned()).or_insert_with(|| "xterm".to_owned());
+    }
+    let of_devices = edits.env.iter().filter_map(|variable| variable.split_once('='));
+    environment.extend(of_devices.map(|(name, value)| (name.to_owned(), value.to_owned())));
     let run = ProcessSpec {
         argv: arguments(launch, image)?.into_iter().map(String::into_bytes).collect(),
         env: environment.into_iter().map(|(name, value)| format!("{name}={value}").into_bytes()).collect(),
         uid: identity.uid,
         gid: identity.gid,
-        groups: identity.groups.clone(),
+        groups: [&identity.groups[..], &edits.additional_gids].concat(),
         capabilities: capabilities::mask(&granted),
         // Root has all of them in any case, and what it executes as another user shall lose them.
         ambient: if identity.uid == 0 { 0 } else { capabilities::mask(&added) },
         no_core: launch.confidential || !launch.files.is_empty(),
         leased: false,
+        has_init: launch.options.init,
         terminal: (0, 0),
     };
     match run.encode() {
@@ -252,7 +288,7 @@ fn resources(launch: &Launch, devices: &[Device], host: &HostFacts) -> Value {
         }
         rule
     };
-    let mut rules = vec![json!({ "allow": false, "access": "rwm" })];
+    let mut rules = vec![json!({ "allow": launch.options.privileged, "access": "rwm" })];
     // null, zero, full, random, urandom, tty, console, ptmx, and pseudo terminals.
     let usual = [(1, 3), (1, 5), (1, 7), (1, 8), (1, 9), (5, 0), (5, 1), (5, 2)];
     rules.extend(usual.map(|(major, minor)| rule("c", major, Some(minor), "rwm")));
@@ -278,7 +314,7 @@ fn resources(launch: &Launch, devices: &[Device], host: &HostFacts) -> Value {
         "devices": rules,
         "memory": memory,
         "cpu": cpu,
-        "pids": { "limit": limits::PIDS_MAX },
+        "pids": { "limit": launch.options.pids.map_or(limits::PIDS_MAX, i64::from) },
     })
 }
 

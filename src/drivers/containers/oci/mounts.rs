@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use mill_init::format::{FOLDER, PROGRAM_PATH};
-use mill_model::Bytes;
+use mill_model::ContainerOptions;
 use mill_model::spec::defaults;
 use serde_json::{Value, json};
 
@@ -34,15 +34,16 @@ const RESOLV_CONF: &str = "/etc/resolv.conf";
 
 /// All mounts, in the order in which they are made.
 pub(super) fn all(launch: &Launch, found: &ResolvedLaunch) -> Vec<Value> {
-    let mut mounts = system(launch.options.shm_size.unwrap_or(defaults::SHM_SIZE));
-    let is_overridden = launch.mounts.iter().any(|mount| mount.path == RESOLV_CONF);
+    let mut mounts = system(&launch.options);
+    let mut volumes: Vec<_> = launch.mounts.iter().chain(&found.binds).collect();
+    let is_overridden = volumes.iter().any(|mount| mount.path == RESOLV_CONF);
     mounts.extend(
         found.resolv_conf.iter().filter(|_| !is_overridden).map(|node| bind(node, RESOLV_CONF, true)),
     );
     // Outer ones first, so that none hides another.
-    let mut volumes: Vec<_> = launch.mounts.iter().collect();
     volumes.sort_by_key(|mount| Path::new(&mount.path).components().count());
     mounts.extend(volumes.into_iter().map(|mount| bind(&mount.source, &mount.path, mount.read_only)));
+    mounts.extend(found.edits.mounts());
     // A file may be mounted into a volume. The first process comes last: nothing hides it.
     mounts.extend(
         launch.files.iter().zip(&found.files).map(|(file, source)| private(source, &file.path, true)),
@@ -56,7 +57,11 @@ pub(super) fn all(launch: &Launch, found: &ResolvedLaunch) -> Vec<Value> {
 pub(in crate::containers) fn targets(launch: &Launch) -> Vec<String> {
     let volumes = launch.mounts.iter().map(|mount| &mount.path);
     let files = launch.files.iter().map(|file| &file.path);
-    std::iter::once(RESOLV_CONF.to_owned()).chain(volumes.chain(files).cloned()).collect()
+    let node_paths = launch.options.mounts.iter().map(|mount| &mount.path);
+    let config_files = launch.options.files.iter().map(|file| &file.path);
+    std::iter::once(RESOLV_CONF.to_owned())
+        .chain(volumes.chain(files).chain(node_paths).chain(config_files).cloned())
+        .collect()
 }
 
 /// Builds a read-only bind mount.
@@ -66,7 +71,9 @@ fn private(source: &Path, path: &str, is_data: bool) -> Value {
     json!({ "destination": path, "type": "bind", "source": source, "options": options })
 }
 
-fn system(shm_size: Bytes) -> Vec<Value> {
+fn system(options: &ContainerOptions) -> Vec<Value> {
+    let shm_size = options.shm_size.unwrap_or(defaults::SHM_SIZE);
+    let access = if options.privileged { "rw" } else { "ro" };
     let mount = |path: &str, kind: &str, source: &str, options: &str| {
         let options: Vec<&str> = options.split(',').collect();
         json!({ "destination": path, "type": kind, "source": source, "options": options })
@@ -75,8 +82,8 @@ fn system(shm_size: Bytes) -> Vec<Value> {
         mount("/proc", "proc", "proc", "nosuid,noexec,nodev"),
         mount("/dev", "tmpfs", "tmpfs", "nosuid,strictatime,mode=755,size=65536k"),
         mount("/dev/pts", "devpts", "devpts", "nosuid,noexec,newinstance,ptmxmode=0666,mode=0620,gid=5"),
-        mount("/sys", "sysfs", "sysfs", "nosuid,noexec,nodev,ro"),
-        mount("/sys/fs/cgroup", "cgroup", "cgroup", "nosuid,noexec,nodev,relatime,ro"),
+        mount("/sys", "sysfs", "sysfs", &format!("nosuid,noexec,nodev,{access}")),
+        mount("/sys/fs/cgroup", "cgroup", "cgroup", &format!("nosuid,noexec,nodev,relatime,{access}")),
         mount("/dev/mqueue", "mqueue", "mqueue", "nosuid,noexec,nodev"),
         mount(
             "/dev/shm",

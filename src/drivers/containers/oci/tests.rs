@@ -40,6 +40,8 @@ fn found() -> ResolvedLaunch {
         runs: "/run/memory/web-2222.1/run".into(),
         files: vec![],
         oom_score: 500,
+        binds: vec![],
+        edits: Default::default(),
     }
 }
 
@@ -81,7 +83,7 @@ fn the_environment_is_the_images_under_ours_with_a_path_home_and_host_name() {
     let image = ImageConfig { env: Some(texts("A=1 B=2=3 PATH=/opt EMPTY=")), ..ImageConfig::default() };
     let launch = Launch { env: vec![("A".into(), "ours".into()), ("PORT".into(), "20001".into())], ..web() };
     let launch = Launch { command: Some(texts("sh")), ..launch };
-    let run = run(&launch, &image, &found().identity, &host()).unwrap();
+    let run = run(&launch, &image, &found().identity, &Edits::default(), &host()).unwrap();
     let env: Vec<&str> = run.env.iter().map(|variable| str::from_utf8(variable).unwrap()).collect();
     let wanted = [
         "A=ours",
@@ -197,14 +199,14 @@ fn what_the_config_says_of_a_program_is_in_no_spec() {
             .all(|mount| { mount["options"].as_array().unwrap().contains(&json!("ro")) })
     );
 
-    let run = run(&launch, &image, &found.identity, &host()).unwrap();
+    let run = run(&launch, &image, &found.identity, &Edits::default(), &host()).unwrap();
     let wanted: Vec<Vec<u8>> =
         texts("serve --password hunter2").into_iter().map(String::into_bytes).collect();
     assert_eq!((run.argv.clone(), run.uid, run.gid, run.groups.clone()), (wanted, 70, 71, vec![101]));
     assert_eq!((run.capabilities, run.ambient, run.no_core, run.leased), (0xa804_05fb, 0, true, false));
     assert!(!format!("{launch:?}").contains("hunter2") && !format!("{run:?}").contains("hunter2"));
     let broken = Launch { env: vec![("A".into(), "x\0y".into())], files: vec![], ..launch };
-    assert_eq!(super::run(&broken, &image, &found.identity, &host()), Err(SpecError::Nul));
+    assert_eq!(super::run(&broken, &image, &found.identity, &Edits::default(), &host()), Err(SpecError::Nul));
 }
 
 #[test]
@@ -217,7 +219,12 @@ fn the_first_process_may_become_what_the_image_wants_and_the_seccomp_profile_is_
     let spec = spec(&launch, &ImageConfig::default(), &found(), &host()).unwrap().0;
     let becoming = json!(["CAP_CHOWN", "CAP_KILL", "CAP_SETGID", "CAP_SETPCAP", "CAP_SETUID"]);
     assert_eq!(spec["process"]["capabilities"]["effective"], becoming);
-    assert_eq!(run(&launch, &ImageConfig::default(), &found().identity, &host()).unwrap().capabilities, 0);
+    assert_eq!(
+        run(&launch, &ImageConfig::default(), &found().identity, &Edits::default(), &host())
+            .unwrap()
+            .capabilities,
+        0
+    );
     assert_eq!(spec["linux"]["seccomp"], seccomp::profile(&std::collections::BTreeSet::new()));
 }
 
@@ -230,7 +237,10 @@ fn added_capabilities_are_in_effect_for_a_program_that_is_not_root() {
     };
     for (uid, ambient) in [(70, 0x1001), (0, 0)] {
         let identity = Identity { uid, ..found().identity };
-        assert_eq!(run(&launch, &ImageConfig::default(), &identity, &host()).unwrap().ambient, ambient);
+        assert_eq!(
+            run(&launch, &ImageConfig::default(), &identity, &Edits::default(), &host()).unwrap().ambient,
+            ambient
+        );
     }
 }
 
@@ -269,7 +279,7 @@ fn ceilings_are_the_launchs_resources() {
         spec_on(&no_swap)["linux"]["resources"]["memory"],
         json!({ "reservation": 64 << 20, "limit": 64 << 20 })
     );
-    assert_eq!(spec_on(&no_swap)["process"]["rlimits"][0]["soft"], limits::OPEN_FILES_MAX);
+    assert_eq!(spec_on(&no_swap)["process"]["rlimits"][0]["hard"], limits::OPEN_FILES_MAX);
 }
 
 #[test]
@@ -329,4 +339,21 @@ fn container_without_ceilings_has_its_shares_and_no_limits() {
         &spec(&launch, &ImageConfig::default(), &found(), &host()).unwrap().0["linux"]["resources"];
     assert_eq!(resources["memory"], json!({ "reservation": 64 << 20 }));
     assert_eq!(resources["cpu"], json!({ "shares": 256, "period": 100_000 }));
+}
+
+#[test]
+fn open_files_have_a_low_soft_limit_and_none_above_the_nodes() {
+    let limits = |ulimits: &[(&str, Ulimit)]| {
+        let mut launch = web();
+        launch.options.ulimits = ulimits.iter().map(|(name, limit)| ((*name).to_owned(), *limit)).collect();
+        let host = HostFacts { open_files_max: 500_000, ..host() };
+        spec(&launch, &ImageConfig::default(), &found(), &host).unwrap().0["process"]["rlimits"].take()
+    };
+    assert_eq!(limits(&[]), json!([{ "type": "RLIMIT_NOFILE", "soft": 65_536, "hard": 500_000 }]));
+    let open = Ulimit { soft: Some(1024), hard: None };
+    let wanted = json!([
+        { "type": "RLIMIT_MEMLOCK", "soft": 1024, "hard": u64::MAX },
+        { "type": "RLIMIT_NOFILE", "soft": 1024, "hard": 500_000 },
+    ]);
+    assert_eq!(limits(&[("nofile", open), ("memlock", open)]), wanted);
 }

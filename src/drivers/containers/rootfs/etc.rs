@@ -17,6 +17,7 @@ use rustix::io::Errno;
 
 use super::files::Files;
 use super::{Ownership, StartError, failed, ownership, targets};
+use crate::files::unless_gone;
 
 /// Owner and mode of a directory that the image lacks.
 const ROOTS: Ownership = Ownership { uid: 0, gid: 0, mode: Some(0o755) };
@@ -39,16 +40,26 @@ pub(in crate::containers) fn write(
     let mut place = upper.to_owned();
     for (path, ownership) in directories {
         place = upper.join(path.strip_prefix("/").unwrap_or(path));
-        fs::create_dir(&place).and_then(|()| ownership.set(&place)).map_err(lost(&place))?;
+        if !fs::symlink_metadata(&place).is_ok_and(|found| found.is_dir()) {
+            let made = remove(&place).and_then(|()| fs::create_dir(&place));
+            made.and_then(|()| ownership.set(&place)).map_err(lost(&place))?;
+        }
     }
     for (name, text) in files {
         let path = place.join(name);
         // Whatever the daemon's umask is.
-        let written =
-            fs::write(&path, text).and_then(|()| fs::set_permissions(&path, Permissions::from_mode(0o644)));
+        let written = remove(&path)
+            .and_then(|()| fs::write(&path, text))
+            .and_then(|()| fs::set_permissions(&path, Permissions::from_mode(0o644)));
         written.map_err(lost(&path))?;
     }
     Ok(())
+}
+
+/// Removes what an earlier run has left at a path. It may be a link to a file of the node, so it is never opened.
+fn remove(path: &Path) -> io::Result<()> {
+    let is_directory = fs::symlink_metadata(path).is_ok_and(|found| found.is_dir());
+    unless_gone(if is_directory { fs::remove_dir_all(path) } else { fs::remove_file(path) })
 }
 
 /// The directory that takes what a container writes.

@@ -34,6 +34,8 @@ mod view;
 pub(super) struct RootfsQuery {
     /// `user`, `user:group`, by name or number; empty: root.
     pub(super) user: String,
+    /// Further groups, by name or number.
+    pub(super) groups: Vec<String>,
     /// The program to run.
     pub(super) program: String,
     pub(super) path: String,
@@ -97,10 +99,14 @@ impl RootfsQuery {
         let path = super::oci::environment(launch, image).remove("PATH").unwrap_or_default();
         Ok(Self {
             user: super::oci::user(launch, image),
+            groups: launch.options.groups.clone(),
             program,
             path,
             workdir: super::oci::workdir(launch, image),
-            has_mounts: !launch.mounts.is_empty(),
+            has_mounts: !(launch.mounts.is_empty()
+                && launch.options.mounts.is_empty()
+                && launch.options.files.is_empty()
+                && launch.cdi_devices.is_empty()),
             owners: launch.files.iter().map(|file| file.owner.clone()).collect(),
             targets: super::oci::targets(launch),
             directories: launch
@@ -118,9 +124,18 @@ pub(super) async fn look(mounts: Vec<Mount>, question: RootfsQuery) -> Result<Ro
     view::with(mounts, move |files| answer(files, &question)).await
 }
 
+/// Returns the device and the inode at a path within the root of a process.
+pub(super) fn inode_within(pid: u32, path: &str) -> io::Result<(u64, u64)> {
+    let stat = Files::below(Path::new(&format!("/proc/{pid}/root")))?.stat(path)?;
+    Ok((stat.st_dev, stat.st_ino))
+}
+
 fn answer(files: &Files, question: &RootfsQuery) -> Result<RootfsResult, StartError> {
     targets::check(files, &question.targets)?;
-    let identity = users::resolve(files, &question.user)?;
+    let mut identity = users::resolve(files, &question.user)?;
+    for group in &question.groups {
+        identity.groups.push(users::group(files, group)?);
+    }
     let owner = |name: &Option<String>| match name {
         Some(name) => users::resolve(files, name),
         None => Ok(identity.clone()),

@@ -43,6 +43,7 @@ fn question(program: &str) -> RootfsQuery {
         owners: vec![],
         targets: vec![],
         directories: vec![],
+        groups: vec![],
     }
 }
 

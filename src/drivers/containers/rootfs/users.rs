@@ -36,6 +36,17 @@ pub(super) fn resolve(files: &Files, wanted: &str) -> Result<Identity, StartErro
     identity(&passwd, &groups, wanted).ok_or_else(|| StartError::NoSuchUser { user: wanted.to_owned() })
 }
 
+/// The id of a group, by name or number.
+pub(super) fn group(files: &Files, wanted: &str) -> Result<u32, StartError> {
+    let groups = files.text("etc/group").map_err(failed("read /etc/group"))?;
+    group_id(&groups, wanted).ok_or_else(|| StartError::NoSuchUser { user: format!(":{wanted}") })
+}
+
+fn group_id(groups: &str, wanted: &str) -> Option<u32> {
+    let named = groups.lines().filter_map(group_line).find(|line| line.name == wanted);
+    named.map(|line| line.gid).or_else(|| wanted.parse().ok().filter(|id| *id <= ID_MAX))
+}
+
 fn identity(passwd: &str, groups: &str, wanted: &str) -> Option<Identity> {
     let (user, group) = match wanted.split_once(':') {
         Some((user, group)) => (user, Some(group).filter(|group| !group.is_empty())),
@@ -56,10 +67,7 @@ fn identity(passwd: &str, groups: &str, wanted: &str) -> Option<Identity> {
     };
     let lines = || groups.lines().filter_map(group_line);
     let (gid, supplementary) = match group {
-        Some(group) => {
-            let number = group.parse().ok().filter(|id| *id <= ID_MAX);
-            (lines().find(|line| line.name == group).map(|line| line.gid).or(number)?, vec![])
-        }
+        Some(group) => (group_id(groups, group)?, vec![]),
         None => {
             let member = |line: &GroupLine<'_>| {
                 !name.is_empty() && line.members.split(',').any(|one| one.trim() == name)

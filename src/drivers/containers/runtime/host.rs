@@ -6,9 +6,10 @@ use std::sync::Arc;
 
 use rustix::process::{Resource, getrlimit};
 
+use crate::cdi::Edits;
 use crate::cgroups::{CgroupError, Cgroups};
-use crate::containers::StartError;
 use crate::containers::oci::{Device, HostFacts};
+use crate::containers::{Launch, StartError};
 
 /// Bit of `CAP_SYS_RESOURCE`, with which limits can be raised.
 const CAP_SYS_RESOURCE: u32 = 24;
@@ -44,9 +45,38 @@ fn bounding(status: &Path) -> Result<u64, CgroupError> {
         .ok_or_else(|| CgroupError::Malformed { path: status.to_owned() })
 }
 
-/// The devices that a launch names.
-pub(super) fn devices(paths: &[String]) -> Result<Vec<Device>, StartError> {
-    paths.iter().map(|path| device(path)).collect()
+/// The devices of a launch: those that it names, or all of the node's if it is privileged, and those of its edits.
+pub(super) fn devices(launch: &Launch, edits: &Edits) -> Result<Vec<Device>, StartError> {
+    let mut devices: Vec<Device> =
+        launch.options.devices.iter().map(|path| device(path)).collect::<Result<_, _>>()?;
+    for node in &edits.device_nodes {
+        let own = device(node.on_node())?;
+        let (uid, gid) = (node.uid.unwrap_or(own.uid), node.gid.unwrap_or(own.gid));
+        devices.push(Device {
+            path: node.path.clone(),
+            mode: node.file_mode.map_or(own.mode, |mode| mode & 0o7777),
+            uid,
+            gid,
+            ..own
+        });
+    }
+    if launch.options.privileged {
+        all_devices(Path::new("/dev"), &mut devices);
+    }
+    Ok(devices)
+}
+
+/// Passes over links, and what each container has for itself.
+fn all_devices(folder: &Path, devices: &mut Vec<Device>) {
+    const OWN: [&str; 6] = ["/dev/console", "/dev/mqueue", "/dev/ptmx", "/dev/pts", "/dev/shm", "/dev/mill"];
+    for entry in std::fs::read_dir(folder).into_iter().flatten().flatten() {
+        let path = entry.path();
+        match (path.to_str().filter(|path| !OWN.contains(path)), entry.file_type()) {
+            (Some(_), Ok(kind)) if kind.is_dir() => all_devices(&path, devices),
+            (Some(path), Ok(kind)) if !kind.is_symlink() => devices.extend(device(path)),
+            _ => {}
+        }
+    }
 }
 
 fn device(path: &str) -> Result<Device, StartError> {

@@ -105,6 +105,11 @@ impl Memory {
         self.folder.join(name.to_string()).join("run")
     }
 
+    /// The folder for the files that came with a container's deploy.
+    pub(super) fn config_files(&self, name: &ContainerName) -> PathBuf {
+        self.folder.join(name.to_string()).join("config")
+    }
+
     /// Lays down what a process is to become.
     pub(super) fn lay(&self, name: &ContainerName, id: &str, run: &ProcessSpec) -> io::Result<InitHandoff> {
         self.prepare()?;

@@ -1,4 +1,4 @@
-//! Puts what a container writes outside of its mounts on a file system of limited size.
+//! Puts what a container writes outside of its mounts on a file system of limited size, or where its next run finds it.
 //!
 //! containerd prepares an overlay whose upper layer lies in its own directory, on the node's disk. The size of that
 //! layer could be limited by project quotas, which few machines have switched on. So the upper layer is moved to a file
@@ -13,12 +13,15 @@ use containerd_client::types::Mount;
 
 use super::text;
 
-/// Moves the upper layer of a prepared snapshot to a new directory in `place`, and removes those of earlier runs.
+/// Name of the directory that all runs of an alloc share if it keeps its writes.
+pub(super) const KEPT: &str = "kept";
+
+/// Moves the upper layer of a prepared snapshot to the directory `name` in `place`, and removes those of earlier runs.
 pub(super) fn relocate(mut mounts: Vec<Mount>, place: &Path, name: &str) -> io::Result<Vec<Mount>> {
     for entry in fs::read_dir(place)? {
         let entry = entry?;
         // `lost+found` stays, since fsck needs it.
-        if entry.file_name() != "lost+found" {
+        if entry.file_name() != "lost+found" && entry.file_name() != KEPT {
             fs::remove_dir_all(entry.path())?;
         }
     }

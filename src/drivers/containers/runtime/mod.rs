@@ -35,6 +35,7 @@ use init_handoff::Memory;
 use resolv_conf::ResolvConfCopy;
 pub(super) use told::start_error;
 
+mod binds;
 mod bundle;
 mod disk_use;
 mod end;

@@ -7,6 +7,8 @@
 
 use std::fs;
 
+use mill_model::spec::HOST_GATEWAY;
+
 use crate::containers::Launch;
 
 /// Hosts file of the node, and the minimal entries that every node would have.
@@ -24,7 +26,13 @@ pub(super) fn files(launch: &Launch) -> Vec<(&'static str, String)> {
 
 fn with_name(known: &str, launch: &Launch) -> String {
     let end = if known.is_empty() || known.ends_with('\n') { "" } else { "\n" };
-    format!("{known}{end}{} {}\n", launch.address, launch.hostname)
+    let line = |(name, address): (&String, &String)| match address.as_str() {
+        HOST_GATEWAY => format!("{} {name}\n", launch.address),
+        address => format!("{address} {name}\n"),
+    };
+    // The first line of a name counts.
+    let extra: String = launch.options.extra_hosts.iter().map(line).collect();
+    format!("{extra}{known}{end}{} {}\n", launch.address, launch.hostname)
 }
 
 #[cfg(test)]

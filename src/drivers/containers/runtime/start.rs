@@ -13,10 +13,12 @@ use mill_model::ports::Protocol;
 use mill_model::{Bytes, Failure};
 use prost::Message as _;
 
+use super::binds::{self, NodePath};
 use super::init_handoff::InitHandoff;
 use super::{
     LEASE_PREFIX, MAPPING_LABEL, RuntimeState, SHIM, STOP_LABEL, host, layer, names, string_map, text, told,
 };
+use crate::cdi::{Edits, Registry};
 use crate::cgroups::OomScale;
 use crate::containerd::{RuntimeError, SNAPSHOTTER};
 use crate::containers::oci::{self, ResolvedLaunch, Spec};
@@ -24,7 +26,7 @@ use crate::containers::rootfs::{self, RootfsQuery, RootfsResult};
 use crate::containers::{Launch, MountOwner, Running, StartError, keeps_from_abstract_sockets};
 use crate::datapath::{Datapath as _, Mapping};
 use crate::files;
-use crate::images;
+use crate::images::{self, ImageConfig};
 
 /// Type of a spec as containerd's own client names it.
 const SPEC_TYPE: &str = "types.containerd.io/opencontainers/runtime-spec/1/Spec";
@@ -68,7 +70,7 @@ impl RuntimeState {
         let image = image.map_err(|error| StartError::Image(Box::new(error)))?;
         let image = image.ok_or_else(|| StartError::NoImage { image: launch.image.clone() })?;
         let stop_signal = oci::stop_signal(launch, &image.config)?;
-        let devices = host::devices(&launch.options.devices)?;
+        let node_paths = binds::node_paths(launch)?;
         let question = RootfsQuery::of(launch, &image.config)?;
 
         let name = launch.name.to_string();
@@ -83,30 +85,16 @@ impl RuntimeState {
             false => error.into(),
         })?;
         let mounts = match launch.layer.clone() {
-            Some(place) => limited(mounts, place, name.clone()).await?,
+            Some(place) if launch.options.keep_writes => {
+                relocated(mounts, place, layer::KEPT.to_owned()).await?
+            }
+            Some(place) => relocated(mounts, place, name.clone()).await?,
             None => mounts,
         };
         let command = question.program.clone();
-        let RootfsResult { identity, owners, directories, etc } =
-            rootfs::look(mounts.clone(), question).await?;
-        let owned = launch.mounts.iter().filter(|mount| mount.owner != MountOwner::Unchanged);
-        owned.zip(directories).try_for_each(|(mount, owner)| owner.give_to(&mount.source))?;
-        rootfs::etc::write(&mounts, &etc, &names::files(launch))?;
-        let files =
-            self.memory.write_files(&launch.name, &launch.files, &owners).map_err(self.in_memory())?;
-        let run = oci::run(launch, &image.config, &identity, &self.host)?;
-        let laid = self.memory.lay(&launch.name, START, &run).map_err(self.in_memory())?;
-        let (program, runs) = (self.memory.program(), self.memory.runs(&launch.name));
-        let resolv_conf = match &launch.resolver {
-            Some(_) => None,
-            None => self.resolv_conf.current().map_err(|source| StartError::Etc {
-                path: self.resolv_conf.path().to_owned(),
-                source: Arc::new(source),
-            })?,
-        };
-        let oom_score = OomScale::of(&self.cgroups).score(launch.resources.memory, Bytes(0));
-        let found = ResolvedLaunch { identity, devices, resolv_conf, program, runs, files, oom_score };
-        let spec = oci::spec(launch, &image.config, &found, &self.host)?;
+        let found = rootfs::look(mounts.clone(), question).await?;
+        rootfs::etc::write(&mounts, &found.etc, &names::files(launch))?;
+        let (spec, laid) = self.describe(launch, &image.config, found, &node_paths)?;
 
         let mut labels = string_map(&launch.labels);
         labels.insert(STOP_LABEL.to_owned(), stop_signal.number().to_string());
@@ -129,6 +117,7 @@ impl RuntimeState {
         // beside it: what it leaves unstarted is removed with its lease.
         self.containerd.release(&lease_id, false).await?;
         let running = self.make_task(launch, mounts).await?;
+        node_paths.iter().try_for_each(|path| path.confirm(running.pid))?;
         if let Some(mapping) = &mapping {
             // Its cgroup is there, and its program doesn't run yet.
             self.datapath.put(&launch.name, mapping).await?;
@@ -137,6 +126,43 @@ impl RuntimeState {
         let start = api::StartRequest { container_id: launch.name.to_string(), exec_id: String::new() };
         self.containerd.call("start a task", self.containerd.tasks().start(start)).await?;
         self.becomes(launch, laid, &command).await.map(|()| running)
+    }
+
+    /// Writes the files that the container starts with, and returns its spec.
+    fn describe(
+        &self,
+        launch: &Launch,
+        image: &ImageConfig,
+        found: RootfsResult,
+        node_paths: &[NodePath],
+    ) -> Result<(Spec, InitHandoff), StartError> {
+        let RootfsResult { identity, owners, directories, .. } = found;
+        let edits = match launch.cdi_devices.as_slice() {
+            [] => Edits::default(),
+            devices => Registry::of_node().edits(devices)?,
+        };
+        let devices = host::devices(launch, &edits)?;
+        let owned = launch.mounts.iter().filter(|mount| mount.owner != MountOwner::Unchanged);
+        owned.zip(directories).try_for_each(|(mount, owner)| owner.give_to(&mount.source))?;
+        let files =
+            self.memory.write_files(&launch.name, &launch.files, &owners).map_err(self.in_memory())?;
+        let run = oci::run(launch, image, &identity, &edits, &self.host)?;
+        let laid = self.memory.lay(&launch.name, START, &run).map_err(self.in_memory())?;
+        let (program, runs) = (self.memory.program(), self.memory.runs(&launch.name));
+        let resolv_conf = match &launch.resolver {
+            Some(_) => None,
+            None => self.resolv_conf.current().map_err(|source| StartError::Etc {
+                path: self.resolv_conf.path().to_owned(),
+                source: Arc::new(source),
+            })?,
+        };
+        let binds = binds::config_files(&self.memory.config_files(&launch.name), &launch.options.files);
+        let mut binds = binds.map_err(self.in_memory())?;
+        binds.extend(node_paths.iter().map(|path| path.mount.clone()));
+        let oom_score = OomScale::of(&self.cgroups).score(launch.resources.memory, Bytes(0));
+        let found =
+            ResolvedLaunch { identity, devices, resolv_conf, program, runs, files, oom_score, binds, edits };
+        Ok((oci::spec(launch, image, &found, &self.host)?, laid))
     }
 
     /// Waits until the container's first process has become its program.
@@ -177,6 +203,7 @@ impl RuntimeState {
             // Those of the record are for the shim's own start only.
             options: Some(self.shim_options()),
             rootfs: mounts,
+            terminal: launch.options.tty,
             stdout: text(&launch.stdout),
             stderr: text(stderr(launch)),
             ..Default::default()
@@ -188,8 +215,8 @@ impl RuntimeState {
     }
 }
 
-/// Moves the container's own layer to a file system of limited size.
-async fn limited(mounts: Vec<Mount>, place: PathBuf, name: String) -> Result<Vec<Mount>, StartError> {
+/// Moves the container's own layer to a directory of its alloc.
+async fn relocated(mounts: Vec<Mount>, place: PathBuf, name: String) -> Result<Vec<Mount>, StartError> {
     let failed = {
         let path = place.clone();
         move |source| StartError::Layer { path, source: Arc::new(source) }

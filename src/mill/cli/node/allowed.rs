@@ -1,4 +1,4 @@
-//! The settings `allow-devices` and `allow-capabilities`: lists with commas between their names.
+//! The settings `allow-devices`, `allow-capabilities` and `allow-mounts`: lists with commas between their names.
 
 use std::collections::BTreeSet;
 
@@ -12,7 +12,16 @@ impl NodeArgs {
     pub(super) fn allowed(&self, settings: &Settings<'_>) -> Result<Privileges, CliError> {
         let devices = settings.get("allow-devices", self.allow_devices.as_ref());
         let capabilities = settings.get("allow-capabilities", self.allow_capabilities.as_ref());
-        Ok(Privileges { devices: names(devices, device)?, capabilities: names(capabilities, capability)? })
+        Ok(Privileges {
+            devices: names(devices, device)?,
+            capabilities: names(capabilities, capability)?,
+            ..Privileges::default()
+        })
+    }
+
+    /// Paths that containers may mount.
+    pub(super) fn mounts(&self, settings: &Settings<'_>) -> Result<Vec<String>, CliError> {
+        Ok(names(settings.get("allow-mounts", self.allow_mounts.as_ref()), mount)?.into_iter().collect())
     }
 }
 
@@ -35,6 +44,13 @@ fn device(path: &str) -> Result<String, (&'static str, &'static str)> {
     let is_plain = path.starts_with("/dev/") && parts.all(|part| !matches!(part, "" | "." | ".."));
     let wrong = ("it isn't the path of a device", "as config files name them: `/dev/fuse,/dev/net/tun`");
     is_plain.then(|| path.to_owned()).ok_or(wrong)
+}
+
+fn mount(path: &str) -> Result<String, (&'static str, &'static str)> {
+    let is_plain = path.starts_with('/') && path.split('/').all(|part| part != "..");
+    is_plain
+        .then(|| path.to_owned())
+        .ok_or(("it isn't an absolute path without `..`", "for example `/srv,/var/log`"))
 }
 
 fn capability(name: &str) -> Result<String, (&'static str, &'static str)> {

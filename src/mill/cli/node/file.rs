@@ -14,7 +14,7 @@ use mill_api::names::closest;
 
 use crate::cli::error::CliError;
 
-const SETTINGS: [&str; 19] = [
+const SETTINGS: [&str; 20] = [
     "name",
     "data-dir",
     "socket",
@@ -26,6 +26,7 @@ const SETTINGS: [&str; 19] = [
     "insecure-registries",
     "credential-helpers",
     "allow-devices",
+    "allow-mounts",
     "allow-capabilities",
     "backup-dir",
     "backup-schedule",

@@ -95,6 +95,10 @@ pub(crate) struct NodeArgs {
     #[arg(long, value_name = "NAME,…")]
     pub(crate) allow_capabilities: Option<String>,
 
+    /// Paths of this machine that containers may mount, with all below them: `/srv,/var/log` [env: MILL_ALLOW_MOUNTS]
+    #[arg(long, value_name = "PATH,…")]
+    pub(crate) allow_mounts: Option<String>,
+
     /// Directory in which the node writes backups of the cluster by itself: `mill backup` [env: MILL_BACKUP_DIR]
     #[arg(long, value_name = "DIR")]
     pub(crate) backup_dir: Option<String>,
@@ -143,6 +147,8 @@ pub(crate) struct NodeConfig {
     pub(crate) registries: RegistrySettings,
     /// Privileges that deployers may use on the machine.
     pub(crate) allowed: Privileges,
+    /// Paths that containers may mount.
+    pub(crate) mounts: Vec<String>,
     /// `None` if the node writes no backups by itself.
     pub(crate) backups: Option<BackupSettings>,
     /// The cgroup of all containers, from a hierarchy's root: `/mill`.
@@ -305,6 +311,7 @@ impl NodeArgs {
             containerd: self.which_containerd(&settings, dev)?,
             registries: self.registries(&settings)?,
             allowed: self.allowed(&settings)?,
+            mounts: self.mounts(&settings)?,
             backups: self.backups(&settings)?,
             cgroup_parent: self.cgroup_parent(&settings)?,
             log: self.log(&settings)?,

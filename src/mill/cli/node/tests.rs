@@ -32,6 +32,7 @@ fn without_settings_a_daemon_is_a_node_and_dev_keeps_to_itself() {
             backups: None,
             cgroup_parent: "/mill".to_owned(),
             log: Log { filter: "info".into(), json: false },
+            mounts: Default::default(),
         }
     );
     let dev = resolve(RunMode::Dev, &NodeArgs::default(), &[], "").unwrap();

@@ -1,0 +1,78 @@
+//! Tests deploys with files that travel and with paths of a node.
+
+use std::collections::BTreeMap;
+
+use mill_api::deploys::DeployRequest;
+use mill_api::plan::Change;
+use mill_api::{ClientError, Code};
+use mill_fsm::Command;
+use mill_model::limits::FILES_BYTES_MAX;
+use mill_model::node::{NodeFacts, NodeOffer};
+use mill_model::spec::{FileContent, FileEntry, Place};
+
+use super::test_api::TestApi;
+use super::world::{World, workload};
+
+fn request(web: &str, entries: &[(&str, &[u8])]) -> DeployRequest {
+    let entry = |(name, bytes): &(&str, &[u8])| FileEntry {
+        name: (*name).to_owned(),
+        content: FileContent((*bytes).into()),
+        executable: false,
+    };
+    DeployRequest {
+        source: format!("service \"web\" {{ image \"r.test/web:1\"; {web} }}"),
+        file: "mill.kdl".to_owned(),
+        default_project: "shop".parse().unwrap(),
+        images: BTreeMap::new(),
+        files: [("conf".to_owned(), entries.iter().map(entry).collect())].into(),
+        replace: false,
+    }
+}
+
+#[tokio::test]
+async fn changed_file_replaces_the_replicas_and_wrong_ones_are_refused() {
+    let (room, field) = (TestApi::new(World::new()).await, "file \"/etc/web\" from=\"conf\"");
+    room.api().deploy(&request(field, &[("a", b"1"), ("b/c", b"\xff")])).await.unwrap();
+    room.settle();
+    let planned = async |entries| {
+        room.api().plan(&request(field, entries)).await.map(|mut plan| plan.services.remove(0).change)
+    };
+    assert_eq!(planned(&[("b/c", b"\xff"), ("a", b"1")]).await.unwrap(), Change::Unchanged);
+    let Change::Change { fields } = planned(&[("a", b"2"), ("b/c", b"\xff")]).await.unwrap() else {
+        panic!("no change")
+    };
+    assert_eq!(fields.iter().map(|field| field.field.as_str()).collect::<Vec<_>>(), ["file /etc/web/a"]);
+
+    let large = vec![0; FILES_BYTES_MAX];
+    let names = [&["../a"][..], &["/a"], &["a", "a"], &["a", "a/b"], &["", "a"], &["a//b"]];
+    let wrong =
+        names.map(|names| request(field, &names.iter().map(|name| (*name, &b""[..])).collect::<Vec<_>>()));
+    for request in wrong
+        .into_iter()
+        .chain([request(field, &[("a", &large)]), request("file \"/a\" from=\"other\"", &[])])
+    {
+        let Err(ClientError::Refused(refusal)) = room.api().plan(&request).await else {
+            panic!("{request:?} is taken")
+        };
+        assert_eq!(refusal.code, Code::BadConfig);
+    }
+}
+
+#[tokio::test]
+async fn service_with_a_mount_needs_a_node_that_allows_it_and_is_held_to_that() {
+    let (room, mount) = (TestApi::new(World::new()).await, request("mount \"/srv/data\"", &[]));
+    let Err(ClientError::Refused(refusal)) = room.api().deploy(&mount).await else { panic!("it is taken") };
+    assert!(refusal.hint.unwrap().contains("`allow-mounts \"/srv/data\"`"));
+    let name = room.act(|world| {
+        let facts = world.cluster.nodes.values().next().unwrap().facts.clone();
+        let offer = NodeOffer { mounts: vec!["/srv".to_owned()], devices: vec![] };
+        world.apply(Command::RegisterNode(NodeFacts { offer, ..facts.clone() })).unwrap();
+        facts.name
+    });
+    room.api().deploy(&mount).await.unwrap();
+    room.settle();
+    let web = workload("shop/web");
+    let place = room.act(|world| world.cluster.projects[&web.project].services[&web.name].spec.place.clone());
+    assert_eq!(place, [Place::Node { name }]);
+    assert_eq!(room.api().plan(&mount).await.unwrap().services[0].change, Change::Unchanged);
+}

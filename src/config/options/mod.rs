@@ -1,0 +1,261 @@
+//! Lists the options of a container. One row gives an option's documentation, its reader, its printer and its line in a
+//! plan.
+
+mod devices;
+pub(crate) mod files;
+mod mounts;
+mod settings;
+
+use std::collections::BTreeMap;
+
+use mill_model::ContainerOptions;
+use mill_model::limits::PIDS_LIMIT_MAX;
+use mill_model::spec::ConfigFile;
+
+use crate::check::lists::without_duplicates;
+use crate::print;
+use crate::raw_diagnostic::{DiagnosticSink, ErrorGuaranteed};
+use crate::read::values::{self, Read};
+use crate::read::{self, Fields};
+use crate::reference::{COUNT, FLAG, Field, SIZE, TEXT, field};
+use crate::span::Spanned;
+use crate::value::{capability, device, path, user};
+
+pub(crate) const OPTIONS: &[OptionRow] = &[
+    OptionRow {
+        field: field("user", TEXT, "Who runs it: a name or number, with `:` and a group if need be.", "user \"app:app\"")
+        .default("the image's"),
+        read: |reader, options| options.user = reader.one(user::read),
+        value: |options| Value::Text(options.user.clone()),
+    },
+    OptionRow {
+        field: field("workdir", "a path", "Where it starts.", "workdir \"/srv\"").default("the image's"),
+        read: |reader, options| options.workdir = reader.one(|field, out| Ok(path::read(values::text(field, out)?, out)?.value)),
+        value: |options| Value::Text(options.workdir.clone()),
+    },
+    OptionRow {
+        field: field("read-only-root", FLAG, "Whether its root file system can't be written.", "read-only-root #true")
+        .default("`#false`"),
+        read: |reader, options| options.read_only_root = reader.flag() == Some(true),
+        value: |options| Value::Flag(options.read_only_root),
+    },
+    OptionRow {
+        field: field("no-new-privileges", FLAG, "Whether its programs can't gain privileges by executing others. `sudo` and `su` need `#false`.", "no-new-privileges #false")
+        .default("`#true`"),
+        read: |reader, options| options.new_privileges = reader.flag() == Some(false),
+        value: |options| Value::Flag(!options.new_privileges),
+    },
+    OptionRow {
+        field: field("cap-add", "names of capabilities", "Capabilities beyond the defaults (Docker's less NET_RAW). An admin has to deploy them first, or each node allow them: `allow-capabilities`.", "cap-add \"NET_ADMIN\"")
+        .repeats(),
+        read: |reader, options| options.cap_add = reader.list(|text, out| capability::read(&text, false, out)),
+        value: |options| Value::Texts(options.cap_add.clone()),
+    },
+    OptionRow {
+        field: field("cap-drop", "names of capabilities", "Capabilities taken away; `ALL` takes all.", "cap-drop \"ALL\"").repeats(),
+        read: |reader, options| options.cap_drop = reader.list(|text, out| capability::read(&text, true, out)),
+        value: |options| Value::Texts(options.cap_drop.clone()),
+    },
+    OptionRow {
+        field: field("devices", "paths", "Devices of the node that it may use. An admin has to deploy them first, or each node allow them: `allow-devices`.", "devices \"/dev/fuse\"").repeats(),
+        read: |reader, options| options.devices = reader.list(device::read),
+        value: |options| Value::Texts(options.devices.clone()),
+    },
+    OptionRow {
+        field: field("device", "a kind and a number", "Devices that it gets for itself, of those that the node's CDI specifications name. It is placed where so many are free, and its updates are stop-first.", "device \"nvidia.com/gpu\" 1").repeats(),
+        read: |reader, options| options.cdi_devices = reader.each(devices::read),
+        value: |options| Value::Lines(options.cdi_devices.iter().map(devices::print).collect()),
+    },
+    OptionRow {
+        field: field("file", "a path, and a text or `from`", "A file or directory that travels with the deploy and can't be written. A change replaces the replicas. All files of a project have at most 1 MiB; they aren't secret.", "file \"/etc/nginx/nginx.conf\" from=\"nginx.conf\"")
+            .repeats()
+            .with(files::FIELDS),
+        read: |reader, options| options.files = reader.each(files::read),
+        value: |options| Value::Files(options.files.clone()),
+    },
+    OptionRow {
+        field: field("mount", "a path of the node", "A file or directory of the node, within its setting `allow-mounts`. The service stays on the node that it gets first, unless `place node` names another.", "mount \"/srv/data\" path=\"/data\"")
+            .repeats()
+            .with(mounts::FIELDS),
+        read: |reader, options| options.mounts = reader.each(mounts::read),
+        value: |options| Value::Lines(options.mounts.iter().map(mounts::print).collect()),
+    },
+    OptionRow {
+        field: field("shm-size", SIZE, "Size of `/dev/shm`. What is stored there counts towards its `memory`.", "shm-size \"256M\"").default("64M"),
+        read: |reader, options| options.shm_size = reader.one(|field, out| Ok(values::size(field, 1, out)?.value)),
+        value: |options| Value::Text(options.shm_size.map(|size| size.to_string())),
+    },
+    OptionRow {
+        field: field("hostname", "a host name", "Its own host name. Other containers find it by `alias`.", "hostname \"rabbit\"")
+            .default("with a persistent volume the service's name, else the alloc's"),
+        read: |reader, options| options.hostname = reader.one(|field, out| settings::host_name(&values::text(field, out)?, out)),
+        value: |options| Value::Text(options.hostname.clone()),
+    },
+    OptionRow {
+        field: field("extra-hosts", "names and addresses", "Further lines of its `/etc/hosts`. `host-gateway` stands for the node's address.", "extra-hosts { legacy \"10.0.0.9\" }"),
+        read: |reader, options| options.extra_hosts = reader.pairs(settings::extra_host),
+        value: |options| Value::pairs(&options.extra_hosts),
+    },
+    OptionRow {
+        field: field("ulimits", "names and limits", "Limits of its processes, named as in getrlimit(2): a number, `unlimited`, or `SOFT:HARD`. `nice` and `rtprio` count as the capability SYS_NICE.", "ulimits nofile=\"4096:8192\" memlock=\"unlimited\"")
+            .default("`nofile=\"65536:1048576\"`"),
+        read: |reader, options| options.ulimits = reader.pairs(settings::ulimit),
+        value: |options| Value::pairs(&options.ulimits),
+    },
+    OptionRow {
+        field: field("sysctls", "names and values", "Kernel settings that belong to the container: `kernel.shm…`, `kernel.msg…`, `kernel.sem`, `fs.mqueue.…`.", "sysctls kernel.shmmax=1073741824"),
+        read: |reader, options| options.sysctls = reader.pairs(settings::sysctl),
+        value: |options| Value::pairs(&options.sysctls),
+    },
+    OptionRow {
+        field: field("groups", "names or numbers, as texts", "Further groups of its program.", "groups \"video\" \"999\"").repeats(),
+        read: |reader, options| options.groups = reader.list(settings::group),
+        value: |options| Value::Texts(options.groups.clone()),
+    },
+    OptionRow {
+        field: field("pids", COUNT, "Most processes and threads.", "pids 20000").default("4096"),
+        read: |reader, options| options.pids = reader.one(|field, out| Ok(values::count(field, 1..=PIDS_LIMIT_MAX, out)?.value)),
+        value: |options| Value::Lines(options.pids.iter().map(u32::to_string).collect()),
+    },
+    OptionRow {
+        field: field("tty", FLAG, "Whether its program has a terminal. Both of its outputs are then stdout.", "tty #true").default("`#false`"),
+        read: |reader, options| options.tty = reader.flag() == Some(true),
+        value: |options| Value::Flag(options.tty),
+    },
+    OptionRow {
+        field: field("init", FLAG, "Whether a small first process passes signals on to its program and reaps orphans.", "init #true").default("`#false`"),
+        read: |reader, options| options.init = reader.flag() == Some(true),
+        value: |options| Value::Flag(options.init),
+    },
+    OptionRow {
+        field: field("keep-writes", FLAG, "Whether what it writes outside of its volumes outlives its restarts, until the replica is replaced. With `disk`, a reboot empties it.", "keep-writes #true").default("`#false`"),
+        read: |reader, options| options.keep_writes = reader.flag() == Some(true),
+        value: |options| Value::Flag(options.keep_writes),
+    },
+    OptionRow {
+        field: field("privileged", FLAG, "Whether it has all capabilities and devices of its node, and no filter for system calls. An admin has to deploy it first.", "privileged #true").default("`#false`"),
+        read: |reader, options| options.privileged = reader.flag() == Some(true),
+        value: |options| Value::Flag(options.privileged),
+    },
+    OptionRow {
+        field: field("metadata", FLAG, "Whether it may ask the cloud's metadata service. An admin has to deploy it first. The node's kernel must map ports.", "metadata #true").default("`#false`"),
+        read: |reader, options| options.metadata = reader.flag() == Some(true),
+        value: |options| Value::Flag(options.metadata),
+    },
+];
+
+pub(crate) struct OptionRow {
+    pub(crate) field: Field,
+    read: fn(&mut Reader<'_>, &mut ContainerOptions),
+    value: fn(&ContainerOptions) -> Value,
+}
+
+#[derive(PartialEq)]
+enum Value {
+    Flag(bool),
+    Text(Option<String>),
+    Texts(Vec<String>),
+    /// One line of KDL for each, without the option's name.
+    Lines(Vec<String>),
+    Files(Vec<ConfigFile>),
+}
+
+impl Value {
+    fn pairs(all: &BTreeMap<String, impl ToString>) -> Self {
+        let pair = |(name, value): (&String, &_)| {
+            format!("{}={}", print::word(name), print::text(&ToString::to_string(value)))
+        };
+        let all: Vec<String> = all.iter().map(pair).collect();
+        Self::Lines((!all.is_empty()).then(|| all.join(" ")).into_iter().collect())
+    }
+}
+
+/// The items of each option that is a list, with their places in the file. Those of `file` and `mount` are paths in the container.
+pub(crate) type Lists = BTreeMap<&'static str, Vec<Spanned<String>>>;
+
+type Item<T> = Result<(Spanned<String>, T), ErrorGuaranteed>;
+
+/// Reads the option of one row.
+struct Reader<'a> {
+    name: &'static str,
+    fields: &'a Fields<'a>,
+    lists: Lists,
+    out: &'a mut DiagnosticSink,
+}
+
+impl Reader<'_> {
+    fn one<T>(
+        &mut self,
+        read: fn(&read::Field<'_>, &mut DiagnosticSink) -> Result<T, ErrorGuaranteed>,
+    ) -> Option<T> {
+        read(self.fields.one(self.name)?, self.out).ok()
+    }
+
+    /// Reads an option that is repeated for each item. `read` returns the item with the text by which it is known.
+    fn each<T>(&mut self, read: fn(&read::Field<'_>, &str, &mut DiagnosticSink) -> Item<T>) -> Vec<T> {
+        let items =
+            self.fields.all(self.name).filter_map(|field| read(field, &self.fields.owner, self.out).ok());
+        let (names, items) = items.unzip();
+        self.lists.insert(self.name, names);
+        items
+    }
+
+    fn pairs<T>(&mut self, read: settings::ReadPair<T>) -> BTreeMap<String, T> {
+        self.fields.one(self.name).map(|field| settings::pairs(field, read, self.out)).unwrap_or_default()
+    }
+
+    fn flag(&mut self) -> Option<bool> {
+        self.one(values::flag).map(|flag| flag.value)
+    }
+
+    fn list(&mut self, read: fn(Spanned<String>, &mut DiagnosticSink) -> Read<String>) -> Vec<String> {
+        let written: Vec<_> =
+            self.fields.all(self.name).flat_map(|field| values::texts(field, self.out)).collect();
+        let items = written.into_iter().filter_map(|text| read(text, self.out).ok()).collect();
+        let items = without_duplicates(self.name, items, self.out);
+        self.lists.entry(self.name).or_insert(items).iter().map(|item| item.value.clone()).collect()
+    }
+}
+
+pub(crate) fn read(fields: &Fields<'_>, out: &mut DiagnosticSink) -> (ContainerOptions, Lists) {
+    let (mut options, mut reader) =
+        (ContainerOptions::default(), Reader { name: "", fields, lists: Lists::new(), out });
+    for row in OPTIONS {
+        reader.name = row.field.name;
+        (row.read)(&mut reader, &mut options);
+    }
+    if let Some(kinds) = reader.lists.get("device") {
+        devices::refuse_repeats(kinds, reader.out);
+    }
+    (options, reader.lists)
+}
+
+/// Returns the name and the KDL value of each option that isn't as by default.
+pub(crate) fn lines(options: &ContainerOptions) -> impl Iterator<Item = (&'static str, String)> {
+    let changed =
+        OPTIONS.iter().filter(|row| (row.value)(options) != (row.value)(&ContainerOptions::default()));
+    changed.flat_map(|row| {
+        let lines = match (row.value)(options) {
+            Value::Flag(flag) => vec![format!("#{flag}")],
+            Value::Text(text) => text.as_deref().map(print::text).into_iter().collect(),
+            Value::Texts(texts) => vec![print::texts(&texts)],
+            Value::Lines(lines) => lines,
+            Value::Files(all) => all.iter().map(files::print).collect(),
+        };
+        lines.into_iter().map(|line| (row.field.name, line))
+    })
+}
+
+/// Returns the name and the value of each option that has one, as a plan shows them.
+pub fn describe_options(options: &ContainerOptions) -> impl Iterator<Item = (String, String)> {
+    OPTIONS.iter().flat_map(|row| {
+        let value = match (row.value)(options) {
+            Value::Flag(flag) => Some(flag.to_string()),
+            Value::Text(text) => text,
+            Value::Texts(texts) => (!texts.is_empty()).then(|| texts.join(" ")),
+            Value::Lines(lines) => (!lines.is_empty()).then(|| lines.join("; ")),
+            Value::Files(all) => return all.iter().flat_map(files::describe).collect(),
+        };
+        Vec::from_iter(value.map(|value| (row.field.name.to_owned(), value)))
+    })
+}

@@ -1,0 +1,127 @@
+//! Prepares the mounts that a container's options name: paths of the node, and files that came with the deploy.
+//!
+//! # Why
+//! A container that may write below an allowed path can put a link to `/` there, even while another one starts. So a path is
+//! resolved and held against the settings, and what the runtime has mounted is compared with that before the program runs.
+
+use std::fs::{self, Permissions};
+use std::io;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use mill_model::spec::{ConfigFile, NodeMount};
+use rustix::fs::{CWD, Mode, OFlags, ResolveFlags, fstat, openat2};
+
+use crate::containers::{Launch, Mount, MountOwner, StartError, rootfs};
+
+/// A path of the node that may be mounted.
+pub(super) struct NodePath {
+    pub(super) mount: Mount,
+    inode: (u64, u64),
+}
+
+impl NodePath {
+    /// Returns an error if the container of this process has something else at its path.
+    pub(super) fn confirm(&self, pid: u32) -> Result<(), StartError> {
+        let failed = failed(self.mount.source.display().to_string());
+        match rootfs::inode_within(pid, &self.mount.path) {
+            Ok(inode) if inode == self.inode => Ok(()),
+            Ok(_) => Err(failed(io::Error::other("it was replaced while the container was made"))),
+            Err(error) => Err(failed(error)),
+        }
+    }
+}
+
+pub(super) fn node_paths(launch: &Launch) -> Result<Vec<NodePath>, StartError> {
+    let resolve =
+        |mount: &NodeMount| node_path(mount, &launch.mount_roots).map_err(failed(mount.source.clone()));
+    launch.options.mounts.iter().map(resolve).collect()
+}
+
+/// Writes the files below `folder`, and returns their mounts.
+pub(super) fn config_files(folder: &Path, files: &[ConfigFile]) -> io::Result<Vec<Mount>> {
+    let mut mounts = vec![];
+    for (index, file) in files.iter().enumerate() {
+        let source = folder.join(index.to_string());
+        directory(if file.single().is_some() { folder } else { &source })?;
+        for entry in &file.entries {
+            let path = if entry.name.is_empty() { source.clone() } else { source.join(&entry.name) };
+            path.parent().map_or(Ok(()), directory)?;
+            fs::write(&path, &entry.content.0)?;
+            fs::set_permissions(&path, Permissions::from_mode(if entry.executable { 0o755 } else { 0o644 }))?;
+        }
+        mounts.push(bind(source, &file.path, true));
+    }
+    Ok(mounts)
+}
+
+fn node_path(mount: &NodeMount, roots: &[String]) -> io::Result<NodePath> {
+    let source = fs::canonicalize(&mount.source)?;
+    // A root may itself be a link: /etc/localtime.
+    if !roots.iter().filter_map(|root| fs::canonicalize(root).ok()).any(|root| source.starts_with(root)) {
+        return Err(io::Error::other(format!(
+            "it is {}, which the node's `allow-mounts` doesn't have",
+            source.display()
+        )));
+    }
+    let stat = fstat(openat2(
+        CWD,
+        &source,
+        OFlags::PATH | OFlags::CLOEXEC,
+        Mode::empty(),
+        ResolveFlags::NO_SYMLINKS,
+    )?)?;
+    Ok(NodePath { mount: bind(source, &mount.path, mount.read_only), inode: (stat.st_dev, stat.st_ino) })
+}
+
+/// Makes a directory and those above it for every user to read, whatever the daemon's umask is.
+fn directory(path: &Path) -> io::Result<()> {
+    if path.exists() {
+        return Ok(());
+    }
+    path.parent().map_or(Ok(()), directory)?;
+    fs::create_dir(path)?;
+    fs::set_permissions(path, Permissions::from_mode(0o755))
+}
+
+fn bind(source: PathBuf, path: &str, read_only: bool) -> Mount {
+    Mount { source, path: path.to_owned(), read_only, owner: MountOwner::Unchanged }
+}
+
+fn failed(path: String) -> impl FnOnce(io::Error) -> StartError {
+    move |source| StartError::NodePath { path, source: Arc::new(source) }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::symlink;
+
+    use super::*;
+
+    #[test]
+    fn link_below_an_allowed_path_does_not_lead_out_of_it() {
+        let folder = tempfile::tempdir().unwrap();
+        let at = |name: &str| folder.path().join(name).display().to_string();
+        for directory in ["srv/data", "srv2"] {
+            fs::create_dir_all(at(directory)).unwrap();
+        }
+        symlink("data", at("srv/inner")).unwrap();
+        symlink("../srv2", at("srv/outer")).unwrap();
+        for (source, is_allowed) in
+            [("srv", true), ("srv/inner", true), ("srv/outer", false), ("srv2", false), ("srv/no", false)]
+        {
+            let mount = NodeMount { source: at(source), path: "/data".to_owned(), read_only: false };
+            assert_eq!(node_path(&mount, &[at("srv")]).is_ok(), is_allowed, "{source}");
+        }
+    }
+
+    #[test]
+    fn mount_of_another_file_than_the_resolved_one_is_refused() {
+        let resolved = |source: &str| {
+            let mount = NodeMount { source: source.to_owned(), path: "/etc".to_owned(), read_only: false };
+            node_path(&mount, &["/".to_owned()]).unwrap().confirm(std::process::id())
+        };
+        assert!(resolved("/etc").is_ok() && resolved("/usr").is_err());
+    }
+}

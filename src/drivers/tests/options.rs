@@ -1,0 +1,94 @@
+//! Tests the options of containers with containerd and runc.
+
+#![expect(clippy::unwrap_used, reason = "what can't be asked of the machine fails the test")]
+
+mod host;
+
+use std::fs;
+
+use host::{Build, Host, output_of, shell};
+use mill_drivers::containers::Launch;
+use mill_model::ContainerOptions;
+use mill_model::spec::{ConfigFile, FileContent, FileEntry, NodeMount, Ulimit};
+
+fn file(path: &str, name: &str, text: &str, executable: bool) -> ConfigFile {
+    let entry = FileEntry { name: name.to_owned(), content: FileContent(text.as_bytes().into()), executable };
+    ConfigFile { path: path.to_owned(), from: None, entries: vec![entry] }
+}
+
+#[tokio::test]
+async fn options_reach_the_program() {
+    let host = Host::start().await;
+    let image = host.image(&Build { name: "web", ..Build::default() }).await;
+    let data = tempfile::tempdir().unwrap();
+    fs::write(data.path().join("old"), "of the node\n").unwrap();
+    let source = data.path().display().to_string();
+    let pair = |name: &str, value: &str| [(name.to_owned(), value.to_owned())].into();
+    let default = ContainerOptions::default;
+    let mount = |read_only| ContainerOptions {
+        mounts: vec![NodeMount { source: source.clone(), path: "/data".to_owned(), read_only }],
+        ..default()
+    };
+    let files =
+        vec![file("/etc/app", "a/b", "text\n", false), file("/hook", "", "#!/bin/sh\necho ran\n", true)];
+    let limits = [("nofile".to_owned(), Ulimit { soft: Some(100), hard: Some(200) })].into();
+    let may_mount =
+        "mount -t tmpfs t /dev/shm 2>/dev/null && echo may || echo no; test -c /dev/loop-control && echo all";
+    for (options, script, wanted) in [
+        (
+            ContainerOptions { extra_hosts: pair("db", "10.0.0.9"), ..default() },
+            "head -1 /etc/hosts",
+            "10.0.0.9 db\n",
+        ),
+        (ContainerOptions { ulimits: limits, ..default() }, "ulimit -n; ulimit -Hn", "100\n200\n"),
+        (
+            ContainerOptions { sysctls: pair("kernel.msgmax", "1234"), ..default() },
+            "cat /proc/sys/kernel/msgmax",
+            "1234\n",
+        ),
+        (ContainerOptions { groups: vec!["999".to_owned()], ..default() }, "id -G | grep -ow 999", "999\n"),
+        (
+            ContainerOptions { pids: Some(77), ..default() },
+            "cat /sys/fs/cgroup/pids/pids.max /sys/fs/cgroup/pids.max 2>&-",
+            "77\n",
+        ),
+        (ContainerOptions { tty: true, ..default() }, "test -t 0 && echo $TERM >&2", "xterm\r\n"),
+        (
+            ContainerOptions { init: true, ..default() },
+            "trap 'echo $PPID; exit' TERM; kill 1; sleep 20 & wait",
+            "1\n",
+        ),
+        (default(), may_mount, "no\n"),
+        (ContainerOptions { privileged: true, ..default() }, may_mount, "may\nall\n"),
+        (
+            ContainerOptions { files, user: Some("7".to_owned()), ..default() },
+            "cat /etc/app/a/b; /hook",
+            "text\nran\n",
+        ),
+        (mount(true), "cat /data/old; touch /data/new 2>&- || echo no", "of the node\nno\n"),
+        (mount(false), "touch /data/new && echo made", "made\n"),
+    ] {
+        let launch =
+            Launch { options, mount_roots: vec![source.clone()], ..shell("web-2222.1", &image, script) };
+        assert_eq!(output_of(&host, launch).await.0, wanted, "{script}");
+    }
+    assert!(data.path().join("new").exists(), "the node's files outlive the container");
+}
+
+#[tokio::test]
+async fn kept_writes_outlive_a_run_and_its_links_lead_mill_nowhere() {
+    let host = Host::start().await;
+    let image = host.image(&Build { name: "web", ..Build::default() }).await;
+    let (layer, node) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let outside = node.path().display();
+    let options = ContainerOptions { keep_writes: true, ..ContainerOptions::default() };
+    for (run, script, wanted) in [
+        (1, format!("echo one > /note; ln -sf {outside}/hosts /etc/hosts"), ""),
+        (2, "cat /note /etc/hostname".to_owned(), "one\nweb-2222\n"),
+    ] {
+        let launch = shell(&format!("web-2222.{run}"), &image, &script);
+        let launch = Launch { options: options.clone(), layer: Some(layer.path().to_owned()), ..launch };
+        assert_eq!(output_of(&host, launch).await.0, wanted);
+    }
+    assert_eq!(fs::read_dir(node.path()).unwrap().count(), 0);
+}

@@ -1,0 +1,80 @@
+//! Encodes and decodes the options of containers that came with level 12.
+
+use std::collections::BTreeMap;
+
+use mill_model::spec::{
+    ConfigFile, ContainerOptions, DeviceRequest, FileContent, FileEntry, NodeMount, Ulimit,
+};
+use mill_protos::v1 as pb;
+
+/// `None` if all are as by default, so that the spec has the encoding and the hash of earlier levels.
+pub(crate) fn further(options: &ContainerOptions) -> Option<pb::FurtherOptions> {
+    let values = |all: &BTreeMap<String, String>| {
+        all.clone().into_iter().map(|(name, value)| pb::NamedValue { name, value }).collect()
+    };
+    let ulimit = |(name, Ulimit { soft, hard })| pb::Ulimit { name, soft, hard };
+    let entry = |FileEntry { name, content, executable }| pb::FileEntry {
+        name,
+        content: content.0.to_vec(),
+        executable,
+    };
+    let file = |ConfigFile { path, from, entries }| pb::ConfigFile {
+        path,
+        from,
+        entries: entries.into_iter().map(entry).collect(),
+    };
+    let mount = |NodeMount { source, path, read_only }| pb::NodeMount { source, path, read_only };
+    let device = |DeviceRequest { kind, count }| pb::DeviceRequest { kind, count };
+    let message = pb::FurtherOptions {
+        hostname: options.hostname.clone(),
+        extra_hosts: values(&options.extra_hosts),
+        ulimits: options.ulimits.clone().into_iter().map(ulimit).collect(),
+        sysctls: values(&options.sysctls),
+        groups: options.groups.clone(),
+        pids: options.pids,
+        tty: options.tty,
+        init: options.init,
+        privileged: options.privileged,
+        metadata: options.metadata,
+        keep_writes: options.keep_writes,
+        files: options.files.iter().cloned().map(file).collect(),
+        mounts: options.mounts.iter().cloned().map(mount).collect(),
+        cdi_devices: options.cdi_devices.iter().cloned().map(device).collect(),
+    };
+    (message != pb::FurtherOptions::default()).then_some(message)
+}
+
+/// Returns these options, and all others as by default.
+pub(super) fn with_further(message: pb::FurtherOptions) -> ContainerOptions {
+    let values = |all: Vec<pb::NamedValue>| all.into_iter().map(|one| (one.name, one.value)).collect();
+    let ulimit = |pb::Ulimit { name, soft, hard }| (name, Ulimit { soft, hard });
+    let entry = |pb::FileEntry { name, content, executable }| FileEntry {
+        name,
+        content: FileContent(content.into()),
+        executable,
+    };
+    let file = |pb::ConfigFile { path, from, entries }| ConfigFile {
+        path,
+        from,
+        entries: entries.into_iter().map(entry).collect(),
+    };
+    let mount = |pb::NodeMount { source, path, read_only }| NodeMount { source, path, read_only };
+    let device = |pb::DeviceRequest { kind, count }| DeviceRequest { kind, count };
+    ContainerOptions {
+        hostname: message.hostname,
+        extra_hosts: values(message.extra_hosts),
+        ulimits: message.ulimits.into_iter().map(ulimit).collect(),
+        sysctls: values(message.sysctls),
+        groups: message.groups,
+        pids: message.pids,
+        tty: message.tty,
+        init: message.init,
+        privileged: message.privileged,
+        metadata: message.metadata,
+        keep_writes: message.keep_writes,
+        files: message.files.into_iter().map(file).collect(),
+        mounts: message.mounts.into_iter().map(mount).collect(),
+        cdi_devices: message.cdi_devices.into_iter().map(device).collect(),
+        ..ContainerOptions::default()
+    }
+}

@@ -1,0 +1,63 @@
+//! Defines the files that travel with a deploy.
+
+use std::fmt;
+use std::sync::Arc;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+/// A file or a directory that a container can read.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct ConfigFile {
+    /// Absolute path in the container.
+    pub path: String,
+    /// Its path beside the config file. `None`: the config has its text.
+    pub from: Option<String>,
+    /// One entry without a name for a file; all files below it for a directory.
+    pub entries: Vec<FileEntry>,
+}
+
+/// The content of one file.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct FileEntry {
+    /// Its path within a directory, with `/` between the names. Empty for a file by itself.
+    pub name: String,
+    /// Its bytes, in Base64.
+    #[schemars(with = "String")]
+    pub content: FileContent,
+    pub executable: bool,
+}
+
+/// Bytes that all copies of a spec share.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(try_from = "String", into = "String")]
+pub struct FileContent(pub Arc<[u8]>);
+
+impl ConfigFile {
+    /// The entry of a file. `None` for a directory.
+    pub fn single(&self) -> Option<&FileEntry> {
+        self.entries.first().filter(|entry| entry.name.is_empty())
+    }
+}
+
+impl fmt::Debug for FileContent {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} bytes", self.0.len())
+    }
+}
+
+impl From<FileContent> for String {
+    fn from(content: FileContent) -> Self {
+        STANDARD.encode(content.0)
+    }
+}
+
+impl TryFrom<String> for FileContent {
+    type Error = base64::DecodeError;
+
+    fn try_from(text: String) -> Result<Self, Self::Error> {
+        STANDARD.decode(text).map(|bytes| Self(bytes.into()))
+    }
+}
