@@ -17,9 +17,9 @@ mod tests;
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use mill_drivers::clock::Clock;
-use mill_drivers::schedule::Schedule;
+use mill_drivers::clock::{Clock, time_zone};
 use mill_model::Timestamp;
+use mill_model::schedule::Schedule;
 use serde_json::{Value, json};
 use strum::IntoStaticStr;
 use tokio::sync::watch;
@@ -83,7 +83,8 @@ impl<C: Clock + Clone> Actor for Backups<C> {
         match msg {
             Msg::Found(newest) => {
                 let now = self.args.clock.now();
-                self.due = newest?.map_or(Some(now), |at| self.args.plan.schedule.next_after(at));
+                self.due =
+                    newest?.map_or(Some(now), |at| self.args.plan.schedule.next_after(at, time_zone()));
                 self.look(ctx);
             }
             Msg::Look if self.writing.is_some() => {
@@ -115,7 +116,7 @@ impl<C: Clock + Clone> Backups<C> {
     fn written(&mut self, ctx: &ActorContext<Self>, written: Result<(), String>) {
         self.writing = None;
         let now = self.args.clock.now();
-        let next = self.args.plan.schedule.next_after(now);
+        let next = self.args.plan.schedule.next_after(now, time_zone());
         match written {
             Ok(()) => {
                 info!("a backup is written");

@@ -39,7 +39,7 @@ async fn backups_are_written_at_once_then_on_schedule_and_again_after_a_failure(
     tokio::time::sleep(timings.backup_look).await;
     assert_eq!(count(), 1);
 
-    let due = schedule.next_after(clock.now()).unwrap();
+    let due = schedule.next_after(clock.now(), time_zone()).unwrap();
     *fails.lock().unwrap() = true;
     tokio::time::sleep(due.since(clock.now()) + timings.backup_look).await;
     assert_eq!((count(), trouble.borrow().as_deref()), (2, Some("no space")));

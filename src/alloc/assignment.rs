@@ -34,6 +34,9 @@ pub struct Assignment {
     /// True if no two replicas may run at the same time: they would write to one place.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_alone: bool,
+    /// True if it is a replica that isn't started again when it exits with 0.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub may_end: bool,
     /// Failures in a row of the alloc that this one succeeds: the backoff goes with it, so that a bad image
     /// doesn't race around the cluster.
     pub failures: u32,

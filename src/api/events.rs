@@ -276,7 +276,7 @@ impl Kind {
             Phase::Unhealthy => Self::AllocUnhealthy,
             Phase::Stopping => Self::AllocSignalled,
             Phase::Waiting => Self::AllocWaiting,
-            Phase::Stopped => Self::AllocStopped,
+            Phase::Stopped | Phase::Completed => Self::AllocStopped,
             Phase::Failed => Self::AllocFailed,
             Phase::Lost => Self::AllocLost,
         }

@@ -2,7 +2,7 @@
 
 use std::net::{Ipv4Addr, SocketAddr};
 
-use mill_model::{Advice, DeployId, ImageRef, SpecHash, Timestamp, Workload};
+use mill_model::{Advice, AllocId, DeployId, ImageRef, SpecHash, Timestamp, Workload};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -60,6 +60,22 @@ pub struct Service {
     /// Description of the problem, in a sentence.
     #[serde(default)]
     pub problem: Option<String>,
+    /// The times at which a task starts by itself.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub schedule: Option<Schedule>,
+}
+
+/// The schedule of a task.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Schedule {
+    /// The cron expression.
+    pub expression: String,
+    /// IANA name of its time zone.
+    pub time_zone: String,
+    /// The last run that it has started. It is kept for as long as the schedule is.
+    pub last_run: Option<AllocId>,
+    /// Time of the next start. It is past while the start waits for a run to end.
+    pub next_run: Option<Timestamp>,
 }
 
 /// Address of one replica's port.
@@ -90,7 +106,7 @@ pub enum ServiceState {
     Waiting,
     /// A task that runs.
     Running,
-    /// A task whose last run succeeded.
+    /// A task whose last run succeeded, or a service whose replicas have all completed.
     Done,
     /// A task whose last run failed.
     Failed,

@@ -87,7 +87,7 @@ pub struct TopAlloc {
     /// Times that it was started again after a failure. Another number means another container: its counter begins
     /// at nothing.
     pub restarts: u32,
-    /// Resource limit of the alloc.
+    /// The most that it may use: its ceilings, or without one all of its node's capacity.
     pub limit: Resources,
     /// Past and current resource use of the alloc's container. Absent if it has no container, or if its use isn't
     /// known here.

@@ -21,6 +21,10 @@ const REFERENCES: [(&str, &str); 9] = [
     ("${service.accounts/auth.address}", "the same of a service in another project"),
 ];
 
+const APPLICATIONS: &str = "A service needs nothing but its image. Without `cpu` and `memory` it reserves next to nothing and may use \
+what its node has free. Other services reach it by its name, at every port that it binds on all addresses. Two things differ from \
+Docker: an unhealthy replica is started again, and each start begins with the image's files. `on-failure` and `keep-writes` change that.";
+
 fn example(file: &str) -> String {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../config-examples").join(file);
     std::fs::read_to_string(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
@@ -63,6 +67,11 @@ fn document() -> String {
          services and tasks.\n\n",
         limits::CONFIG_BYTES_MAX >> 10,
         limits::WORKLOADS_PER_PROJECT_MAX,
+    );
+    let _ = write!(
+        text,
+        "## Existing applications\n\n{APPLICATIONS}\n\n```kdl\n{}```\n\n",
+        example("office.kdl")
     );
     text.push_str(&reference());
     text.push_str(

@@ -11,7 +11,7 @@ use mill_model::names::{PortName, ProjectName, VolumeName, WorkloadName};
 use mill_model::ports::Protocol;
 use mill_model::resources::{Bytes, Millicores, Resources};
 use mill_model::route::{self, PublishedPort};
-use mill_model::spec::{ContainerOptions, OnFailure, Place, Stop, UpdateOrder, defaults};
+use mill_model::spec::{ContainerOptions, OnFailure, Overlap, Place, Stop, UpdateOrder, defaults};
 use mill_model::status_codes::StatusCodes;
 use mill_model::template::{Part, Template};
 
@@ -34,8 +34,7 @@ pub(crate) struct Workload {
     pub(crate) container: Container,
     pub(crate) kind: Kind,
     pub(crate) place: Vec<Spanned<Place>>,
-    /// Fields that the grammar keeps for later, by name.
-    pub(crate) reserved: Vec<Spanned<String>>,
+    pub(crate) depends_on: Vec<Spanned<WorkloadName>>,
 }
 
 #[derive(Debug, Clone)]
@@ -47,19 +46,23 @@ pub(crate) enum Kind {
 #[derive(Debug, Clone)]
 pub(crate) struct Service {
     pub(crate) replicas: Spanned<u32>,
+    pub(crate) per_node: bool,
+    pub(crate) may_end: bool,
     pub(crate) health: Option<Health>,
     pub(crate) routes: Vec<Route>,
     pub(crate) listen: Vec<Spanned<PublishedPort>>,
     pub(crate) allow: Vec<Spanned<Callers>>,
     pub(crate) aliases: Vec<Spanned<String>>,
     pub(crate) update: Update,
-    pub(crate) depends_on: Vec<Spanned<WorkloadName>>,
 }
 
 #[derive(Debug, Clone)]
 pub(crate) struct Task {
     pub(crate) timeout: Duration,
-    pub(crate) schedule: Option<Spanned<String>>,
+    pub(crate) schedule: Option<String>,
+    pub(crate) time_zone: Option<String>,
+    pub(crate) overlap: Overlap,
+    pub(crate) on_deploy: bool,
 }
 
 #[derive(Debug, Clone)]

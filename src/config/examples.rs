@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use crate::reference::{Availability, FILE, Field};
+use crate::reference::{FILE, Field};
 use crate::{RenderOptions, Source, ValidConfig, parse, print};
 
 fn all() -> Vec<(String, String)> {
@@ -49,7 +49,7 @@ fn every_example_is_right_and_prints_as_itself() {
 
 #[test]
 fn all_examples_but_the_full_one_can_be_deployed() {
-    for file in ["hello.kdl", "migrate.kdl", "shop.kdl", "three-replicas.kdl"] {
+    for file in ["hello.kdl", "migrate.kdl", "office.kdl", "shop.kdl", "three-replicas.kdl"] {
         let parsed = read(file, &example(file));
         assert_eq!(parsed.deployable(), Ok(&parsed.spec), "{file}");
     }
@@ -77,23 +77,4 @@ fn the_full_example_has_every_field() {
 fn the_full_example_is_refused_by_a_deploy() {
     let refusal = read("full.kdl", &example("full.kdl")).deployable().unwrap_err().list;
     assert!(!refusal.is_empty() && refusal.iter().all(|complaint| complaint.code == crate::Code::NotServed));
-}
-
-#[test]
-fn what_is_not_served_in_the_full_example_is_refused_field_by_field() {
-    let text = example("full.kdl");
-    let refused: Vec<String> =
-        read("full.kdl", &text).unsupported().into_iter().map(|complaint| complaint.message).collect();
-    let reserved =
-        FILE.iter().flat_map(|top| top.fields).flat_map(|field| [field].into_iter().chain(field.fields));
-    for field in reserved.filter(|field| field.served == Availability::Reserved) {
-        assert!(
-            refused.iter().any(|message| message.contains(&format!("`{}`", field.name))),
-            "{}: {refused:#?}",
-            field.name
-        );
-    }
-    for what in ["a volume of a file server", "a schedule", "`replicas \"per-node\"`"] {
-        assert!(refused.iter().any(|message| message.starts_with(what)), "{what}: {refused:#?}");
-    }
 }

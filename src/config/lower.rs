@@ -25,18 +25,27 @@ pub(crate) fn project(project: &Project) -> Result<ProjectSpec, ErrorGuaranteed>
                 update: update(&container, service),
                 container,
                 replicas: service.replicas.value,
+                per_node: service.per_node,
+                may_end: service.may_end,
                 health: service.health.as_ref().and_then(health),
                 routes: service.routes.iter().map(|route| route.value.clone()).collect(),
                 listen: values(&service.listen),
                 allow: values(&service.allow),
                 aliases: values(&service.aliases),
-                depends_on: values(&service.depends_on),
+                depends_on: values(&workload.depends_on),
                 place,
             }),
-            Kind::Task(task) => {
-                let schedule = task.schedule.as_ref().map(|schedule| schedule.value.clone());
-                tasks.push(TaskSpec { name, container, timeout: task.timeout, schedule, place });
-            }
+            Kind::Task(task) => tasks.push(TaskSpec {
+                name,
+                container,
+                timeout: task.timeout,
+                schedule: task.schedule.clone(),
+                time_zone: task.time_zone.clone(),
+                overlap: task.overlap,
+                on_deploy: Some(task.on_deploy),
+                depends_on: values(&workload.depends_on),
+                place,
+            }),
         }
     }
     Ok(ProjectSpec { name: project.name.clone()?, services, tasks })

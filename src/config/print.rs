@@ -6,12 +6,12 @@ use std::time::Duration;
 use mill_model::ports::{Port, Protocol};
 use mill_model::route::{PublishedPort, RouteRules};
 use mill_model::spec::{
-    ContainerSpec, HealthCheck, OnFailure, Place, Probe, ProjectSpec, Route, SecretFile, ServiceSpec,
-    TaskSpec, UpdateOrder, VolumeKind, VolumeMount, defaults,
+    ContainerSpec, HealthCheck, OnFailure, Overlap, Place, Probe, ProjectSpec, Route, SecretFile,
+    ServiceSpec, TaskSpec, UpdateOrder, VolumeKind, VolumeMount, defaults,
 };
 use mill_model::status_codes::StatusCodes;
 use mill_model::template::Template;
-use mill_model::{Bytes, IpNet};
+use mill_model::{Bytes, IpNet, WorkloadName};
 
 use crate::kdl::is_plain_word;
 use crate::value::shell;
@@ -161,7 +161,9 @@ impl Page {
         for port in &container.ports {
             self.port(port);
         }
-        self.maybe("replicas", unless_default(service.replicas, &1, |replicas| replicas.to_string()));
+        let count = unless_default(service.replicas, &1, |replicas| replicas.to_string());
+        self.maybe("replicas", service.per_node.then(|| text("per-node")).or(count));
+        self.maybe("restart", service.may_end.then(|| text("on-failure")));
         self.resources(container);
         if let Some(health) = &service.health {
             self.health(health);
@@ -179,10 +181,7 @@ impl Page {
         self.mounts(container);
         self.stop(container);
         self.update(service);
-        if !service.depends_on.is_empty() {
-            let names: Vec<String> = service.depends_on.iter().map(|name| text(name.as_str())).collect();
-            self.line("depends-on", &names.join(" "));
-        }
+        self.depends_on(&service.depends_on);
         self.places(&service.place);
         options::lines(&container.options).for_each(|(name, value)| self.line(name, &value));
         self.text.push_str("}\n");
@@ -193,11 +192,25 @@ impl Page {
         self.program(&task.container);
         self.resources(&task.container);
         self.maybe("timeout", unless_default(task.timeout, &defaults::TASK_TIMEOUT, duration));
-        self.maybe("schedule", task.schedule.as_deref().map(text));
+        let zone = task.time_zone.as_ref().map(|zone| format!("time-zone={}", text(zone)));
+        let overlap =
+            unless_default(task.overlap, &Overlap::Skip, |rule| format!("overlap={}", text(rule.word())));
+        self.properties("schedule", task.schedule.as_deref().map(text), [zone, overlap]);
+        let on_deploy = task.on_deploy.unwrap_or_default();
+        self.maybe(
+            "on-deploy",
+            unless_default(on_deploy, &task.schedule.is_none(), |flag| format!("#{flag}")),
+        );
+        self.depends_on(&task.depends_on);
         self.mounts(&task.container);
         self.places(&task.place);
         options::lines(&task.container.options).for_each(|(name, value)| self.line(name, &value));
         self.text.push_str("}\n");
+    }
+
+    fn depends_on(&mut self, names: &[WorkloadName]) {
+        let names: Vec<String> = names.iter().map(ToString::to_string).collect();
+        self.maybe("depends-on", (!names.is_empty()).then(|| texts(&names)));
     }
 
     fn program(&mut self, container: &ContainerSpec) {

@@ -4,9 +4,11 @@ use std::fmt::Write as _;
 
 use self::reach::{ALLOW, LISTEN, ROUTE};
 use crate::options::OPTIONS;
-use crate::raw_diagnostic::nearest;
 
 mod reach;
+mod suggest;
+
+pub(crate) use self::suggest::suggest;
 
 /// A node or field of the grammar.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -33,8 +35,6 @@ pub enum Availability {
     Now,
     /// It is read and checked whole; a deploy with it is refused.
     Later,
-    /// Its name is kept, its contents aren't settled and aren't looked at; a deploy with it is refused.
-    Reserved,
 }
 
 pub(crate) const fn field(
@@ -127,7 +127,8 @@ const SERVICE_OWN: &[Field] = &[
     )
     .repeats()
     .with(PORT),
-    field("replicas", COUNT, "How many run.", "replicas 2").default("1"),
+    field("replicas", "a whole number or \"per-node\"", "How many run. With `per-node`, one on each node that its `place` and its mounts allow, as nodes come and go.", "replicas 2").default("1"),
+    field("restart", "\"always\" or \"on-failure\"", "With `on-failure` a replica that exits with 0 is completed: it counts as healthy in a deploy, and runs again only when it is replaced or its node is drained.", "restart \"on-failure\"").default("always"),
     CPU,
     MEMORY,
     DISK,
@@ -155,13 +156,7 @@ const SERVICE_OWN: &[Field] = &[
     SECRET,
     field("stop", "fields", "How its container is asked to end.", "stop signal=\"SIGQUIT\" grace=\"30s\"").with(STOP),
     field("update", "fields", "How a new version replaces an old one.", "update parallel=2 deadline=\"5m\"").with(UPDATE),
-    field(
-        "depends-on",
-        "names of services and tasks",
-        "Within a deploy: started after these services are healthy and these tasks have succeeded.",
-        "depends-on \"db\" \"migrate\"",
-    )
-    .repeats(),
+    DEPENDS_ON,
     PLACE,
 ];
 
@@ -177,9 +172,19 @@ const TASK_OWN: &[Field] = &[
     VOLUME,
     SECRET,
     PLACE,
-    field("schedule", "a cron expression", "When it starts by itself.", "schedule \"30 4 * * *\"").later(),
+    DEPENDS_ON,
+    field("on-deploy", FLAG, "Whether it runs at each deploy that changes it. A task that others wait for also runs when they start anew. A rollback runs none.", "on-deploy #false")
+        .default("`#true`; with a `schedule` `#false`"),
+    field("schedule", "a cron expression", "When it starts by itself. Times at which the cluster had no leader are made up for by one late start. `mill ps` shows the last and the next run.", "schedule \"30 4 * * *\"").with(SCHEDULE),
 ];
 
+const DEPENDS_ON: Field = field(
+    "depends-on",
+    "names of services and tasks",
+    "Within a deploy: started after these services are healthy and these tasks have succeeded.",
+    "depends-on \"db\" \"migrate\"",
+)
+.repeats();
 const IMAGE: Field = field(
     "image",
     "the name of an image",
@@ -232,6 +237,23 @@ const PLACE: Field =
         .repeats()
         .with(PLACES);
 
+const SCHEDULE: &[Field] = &[
+    field(
+        "time-zone",
+        "the name of a time zone",
+        "Whose clock is meant, by the rules that this version of Mill knows.",
+        "time-zone=\"Europe/Berlin\"",
+    )
+    .default("UTC"),
+    field(
+        "overlap",
+        "\"skip\", \"wait\" or \"allow\"",
+        "If the last run goes on: this one is left out, follows it, or runs beside it.",
+        "overlap=\"wait\"",
+    )
+    .default("skip"),
+];
+
 const PORT: &[Field] =
     &[field("protocol", "\"tcp\" or \"udp\"", "What is spoken there.", "protocol=\"udp\"").default("tcp")];
 
@@ -283,7 +305,7 @@ const VOLUMES: &[Field] = &[
     field(
         "size",
         SIZE,
-        "With `ephemeral`: at most this large. Without: makes it persistent, of at least this size. It stays on the node where its service ran first (*not served yet* for tasks).",
+        "With `ephemeral`: at most this large. Without: makes it persistent, of at least this size. It stays on the node where its service or task ran first.",
         "size=\"5Gi\"",
     ),
     field("ephemeral", FLAG, "Made empty for an alloc and removed with it.", "ephemeral=#true")
@@ -327,79 +349,6 @@ const PLACES: &[Field] = &[
     ),
 ];
 
-/// Fields as other tools call them, and as Mill does.
-const FOREIGN: &[(&str, &str)] = &[
-    ("args", "command"),
-    ("cap_add", "cap-add"),
-    ("cmd", "command"),
-    ("count", "replicas"),
-    ("disk-size", "disk"),
-    ("domain", "route"),
-    ("environment", "env"),
-    ("expose", "port"),
-    ("gpus", "device"),
-    ("group-add", "groups"),
-    ("healthcheck", "health"),
-    ("host", "route"),
-    ("instances", "replicas"),
-    ("job", "task"),
-    ("labels", "place"),
-    ("mem", "memory"),
-    ("mem-limit", "memory"),
-    ("mounts", "mount"),
-    ("no-new-privs", "no-new-privileges"),
-    ("ports", "port"),
-    ("ram", "memory"),
-    ("scale", "replicas"),
-    ("secrets", "secret"),
-    ("services", "service"),
-    ("stop-grace-period", "stop"),
-    ("stop-signal", "stop"),
-    ("storage", "disk"),
-    ("test", "exec"),
-    ("volumes", "volume"),
-    ("working-dir", "workdir"),
-];
-
-/// Suggests a fix for a name that isn't among `known`.
-pub(crate) fn suggest(name: &str, known: &'static [Field]) -> Option<String> {
-    if let Some(word) = name.strip_suffix(':').filter(|word| known.iter().any(|field| field.name == *word)) {
-        return Some(format!("write `{word}` without the colon"));
-    }
-    let written = name.to_lowercase().replace('_', "-");
-    let is_service = known.iter().any(|field| field.name == "replicas");
-    if is_service && matches!(&*written, "restart" | "restart-policy") {
-        return Some("leave it out: a service is started again whenever it ends".to_owned());
-    }
-    let foreign = FOREIGN.iter().find(|(theirs, _)| *theirs == written).map(|(_, ours)| *ours);
-    let meant = foreign.filter(|ours| known.iter().any(|field| field.name == *ours));
-    if let Some(meant) = meant.or_else(|| nearest(name, known.iter().map(|field| field.name))) {
-        return Some(format!("did you mean `{meant}`?"));
-    }
-    if FILE.iter().any(|field| field.name == written) {
-        return Some(format!("`{written}` belongs to the top of the file: is a `}}` missing above?"));
-    }
-    let homes = homes_of(&written);
-    if homes.is_empty() {
-        return None;
-    }
-    Some(format!("`{written}` belongs into {}", homes.join(" or ")))
-}
-
-/// Returns the places in which a field is allowed: "a service", "`health`".
-fn homes_of(name: &str) -> Vec<String> {
-    let has = |fields: &[Field]| fields.iter().any(|field| field.name == name);
-    let mut homes = Vec::new();
-    for (fields, home) in [(SERVICE, "a service"), (TASK, "a task")] {
-        if has(fields) {
-            homes.push(home.to_owned());
-        }
-    }
-    let inner = SERVICE.iter().filter(|field| has(field.fields));
-    homes.extend(inner.map(|field| format!("`{}`", field.name)));
-    homes
-}
-
 /// The names of all of them.
 pub(crate) fn names(known: &'static [Field]) -> Vec<&'static str> {
     known.iter().map(|field| field.name).collect()
@@ -416,7 +365,8 @@ pub fn reference() -> String {
         let _ = write!(text, "\n## {title}\n\n");
         table(&mut text, fields);
     }
-    for field in SERVICE.iter().filter(|field| !field.fields.is_empty()) {
+    let of_tasks = TASK_OWN.iter().filter(|field| !SERVICE_OWN.contains(field));
+    for field in SERVICE.iter().chain(of_tasks).filter(|field| !field.fields.is_empty()) {
         let served = if field.served == Availability::Now { "" } else { " *Not served yet.*" };
         let _ = write!(text, "\n### `{}`\n\n{}{served}\n\n", field.name, escape(field.doc));
         table(&mut text, field.fields);
@@ -428,7 +378,7 @@ fn table(text: &mut String, fields: &[Field]) {
     text.push_str("| field | takes | default | meaning | example |\n|---|---|---|---|---|\n");
     for field in fields {
         let mut meaning = field.doc.to_owned();
-        if field.repeats && field.served != Availability::Reserved {
+        if field.repeats {
             meaning.push_str(" May be repeated.");
         }
         if field.served != Availability::Now {

@@ -10,8 +10,8 @@ use mill_model::ports::{Port, Protocol};
 use mill_model::resources::{Bytes, Ceilings, Millicores, Resources};
 use mill_model::route::RouteRules;
 use mill_model::spec::{
-    ContainerOptions, ContainerSpec, EnvVar, HealthCheck, Place, Probe, ProjectSpec, Route, SecretFile,
-    ServiceSpec, Stop, TaskSpec, Update, UpdateOrder, VolumeKind, VolumeMount,
+    ContainerOptions, ContainerSpec, EnvVar, HealthCheck, Overlap, Place, Probe, ProjectSpec, Route,
+    SecretFile, ServiceSpec, Stop, TaskSpec, Update, UpdateOrder, VolumeKind, VolumeMount,
 };
 use mill_model::status_codes::StatusCodes;
 use mill_model::template::{Part, ServiceField, ServiceRef, Template};
@@ -307,6 +307,8 @@ fn service() -> impl Strategy<Value = ServiceSpec> {
                 place,
                 container,
                 aliases: vec![],
+                may_end: false,
+                per_node: false,
             }
         },
     )
@@ -317,7 +319,20 @@ fn task() -> impl Strategy<Value = TaskSpec> {
     (task_container(), duration(1000, 30 * DAY), schedule, place()).prop_map(
         |(container, timeout, schedule, place)| {
             let name = WorkloadName::new("x").unwrap();
-            TaskSpec { name, container, timeout, schedule: schedule.map(str::to_owned), place }
+            let (time_zone, on_deploy) = (schedule.map(|_| "Asia/Tokyo".to_owned()), Some(place.is_empty()));
+            let overlap = schedule.map_or(Overlap::Skip, |_| Overlap::Wait);
+            let schedule = schedule.map(str::to_owned);
+            TaskSpec {
+                name,
+                container,
+                timeout,
+                schedule,
+                time_zone,
+                overlap,
+                on_deploy,
+                depends_on: vec![],
+                place,
+            }
         },
     )
 }

@@ -31,7 +31,6 @@ pub mod probes;
 pub mod process;
 pub mod random;
 pub mod records;
-pub mod schedule;
 pub mod seal;
 pub mod sockets;
 pub mod systemd;

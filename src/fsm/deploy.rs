@@ -119,7 +119,7 @@ pub enum Change {
     Settings,
     /// It left the config.
     Remove,
-    /// A task that others wait for.
+    /// A task that is run.
     Run,
     Nothing,
 }
@@ -182,6 +182,9 @@ pub enum StepReason {
     Deadline {
         #[serde(with = "mill_model::time::human")]
         deadline: Duration,
+        /// The cause, if it wasn't the replicas' own health.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        obstacle: Option<Obstacle>,
     },
     /// Another service or task, on which this one depends, wasn't completed.
     Dependency { name: WorkloadName },
@@ -191,13 +194,28 @@ pub enum StepReason {
     Cancelled,
 }
 
+/// Cause for which a step was still waiting at its deadline.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(tag = "kind", rename_all = "snake_case")]
+pub enum Obstacle {
+    /// No node could take its next replica, for these reasons.
+    NoPlace { nodes: String },
+    /// A node was still pulling its image.
+    Pulling { node: NodeName },
+}
+
 impl fmt::Display for StepReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::AllocFailed { alloc, failure } => write!(f, "{alloc} {failure}"),
             Self::FetchFailed { node, failure } => write!(f, "{node}: {failure}"),
-            Self::Deadline { deadline } => {
-                write!(f, "not done after {}", humantime::format_duration(*deadline))
+            Self::Deadline { deadline, obstacle } => {
+                write!(f, "not done after {}", humantime::format_duration(*deadline))?;
+                match obstacle {
+                    Some(Obstacle::NoPlace { nodes }) => write!(f, ": no node could take it ({nodes})"),
+                    Some(Obstacle::Pulling { node }) => write!(f, ": {node} was still pulling its image"),
+                    None => Ok(()),
+                }
             }
             Self::Dependency { name } => write!(f, "it depends on `{name}`"),
             Self::StillUsed { name } => write!(f, "`{name}` is as before, and may need it"),

@@ -110,6 +110,9 @@ impl Command {
     pub fn level(&self) -> u32 {
         match self {
             Self::BeginDeploy { target, .. } if needs_applications(target) => APPLICATIONS,
+            Self::AdvanceStep { reason: Some(StepReason::Deadline { obstacle: Some(_), .. }), .. } => {
+                APPLICATIONS
+            }
             Self::RegisterNode(facts) if !facts.offer.is_empty() => APPLICATIONS,
             Self::SpawnTask { spec, .. } if is_new_task(spec) => APPLICATIONS,
             Self::BeginDeploy { target, .. } if target.containers().any(has_shm_size) => SHM_SIZES,
@@ -180,6 +183,7 @@ pub fn apply_defaults(project: &mut ProjectSpec, level: u32) {
     if level >= APPLICATIONS {
         return;
     }
+    project.tasks.iter_mut().for_each(|task| task.on_deploy = None);
     for container in project.containers_mut() {
         let (mut reserved, mut most) = (container.resources, container.ceilings());
         if (reserved.cpu, most.cpu) == (RESERVATION.cpu, None) {
@@ -198,11 +202,16 @@ fn needs_applications(project: &ProjectSpec) -> bool {
 
 fn is_new_service(service: &ServiceSpec) -> bool {
     let keeps_running = service.health.as_ref().is_some_and(|health| health.on_failure != OnFailure::Restart);
-    is_new_container(&service.container, &service.place) || keeps_running || !service.aliases.is_empty()
+    is_new_container(&service.container, &service.place)
+        || keeps_running
+        || !service.aliases.is_empty()
+        || service.per_node
+        || service.may_end
 }
 
 fn is_new_task(task: &TaskSpec) -> bool {
-    is_new_container(&task.container, &task.place)
+    let has_times = task.schedule.is_some() || task.on_deploy.is_some() || !task.depends_on.is_empty();
+    is_new_container(&task.container, &task.place) || has_times
 }
 
 fn is_new_container(container: &ContainerSpec, place: &[Place]) -> bool {

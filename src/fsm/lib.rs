@@ -40,7 +40,7 @@ pub use access::{AuditRecord, Author, RegistryLogin, RetiringCa, Token};
 pub use alloc::{Alloc, StopReason, Version};
 pub use cluster::{Cluster, Runnable};
 pub use command::{ApplyResult, Command, CommandOutput, Entry, NewToken};
-pub use deploy::{Change, Deploy, DeployKind, Outcome, Step, StepReason, StepState, Target};
+pub use deploy::{Change, Deploy, DeployKind, Obstacle, Outcome, Step, StepReason, StepState, Target};
 pub use event::{Event, EventKind};
 pub use idempotency::{IdempotencyKey, IdempotencyRecord};
 pub use invariants::InvariantViolation;

@@ -154,7 +154,7 @@ mod tests {
     fn default_capabilities_are_no_privilege_and_the_others_are_named() {
         let texts = |words: &[&str]| words.iter().map(|&word| word.to_owned()).collect::<Vec<_>>();
         let container = ContainerSpec {
-            options: crate::ContainerOptions {
+            options: ContainerOptions {
                 cap_add: texts(&["CHOWN", "NET_ADMIN", "SYS_ADMIN"]),
                 devices: texts(&["/dev/fuse"]),
                 ..Default::default()

@@ -215,6 +215,11 @@ impl<'a> CandidateNodes<'a> {
         self.groups_of(at).iter().map(|group| self.counts[*group])
     }
 
+    /// The nodes that may get a replica as soon as they have room.
+    pub fn suitable(&self, nodes: &[NodeView<'_>]) -> impl Iterator<Item = NodeId> {
+        self.open.iter().map(|at| nodes[*at].id)
+    }
+
     pub(crate) const fn resources(&self) -> Resources {
         self.request.resources
     }

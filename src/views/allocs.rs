@@ -65,9 +65,8 @@ fn is_old(view: &View<'_>, alloc: &mill_fsm::Alloc) -> bool {
         // A task that a user ran is always as requested.
         true if alloc.deploy == mill_fsm::NO_DEPLOY => false,
         true => task().unwrap_or(false),
-        false => {
-            desired_target(view.cluster, &alloc.workload).is_none_or(|target| target.version != alloc.version)
-        }
+        false => desired_target(view.cluster, &view.down, &alloc.workload)
+            .is_none_or(|target| target.version != alloc.version),
     }
 }
 

@@ -95,7 +95,7 @@ pub fn reason(cluster: &Cluster, deploy: &mill_fsm::Deploy, step: &Step) -> Stri
         }
         _ => None,
     };
-    let is_late = matches!(step.reason, Some(StepReason::Deadline { .. }));
+    let is_late = matches!(step.reason, Some(StepReason::Deadline { obstacle: None, .. }));
     let found = cluster.events.iter().rev().filter(|_| is_late).find_map(complaint);
     found.unwrap_or(said)
 }

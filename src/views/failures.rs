@@ -1,6 +1,7 @@
 //! Suggests remedies for failures.
 
-use mill_model::{AllocId, Failure};
+use mill_fsm::{Cluster, Deploy, Obstacle, Step, StepReason};
+use mill_model::{AllocId, Failure, VolumeId};
 
 /// Describes the result of the check that made an alloc unhealthy, in words that follow "unhealthy". A node of an
 /// earlier version doesn't report the result.
@@ -33,4 +34,60 @@ pub fn hint(failure: &Failure, alloc: Option<&AllocId>) -> String {
         }
         _ => todo,
     }
+}
+
+/// Suggests what to do about a step of a deploy that failed by itself.
+pub fn step_hint(cluster: &Cluster, deploy: &Deploy, step: &Step) -> Option<String> {
+    let (todo, has_run) = match step.reason.as_ref()? {
+        StepReason::AllocFailed { alloc, failure } => {
+            let has_run = matches!(
+                failure,
+                Failure::Exited { .. }
+                    | Failure::Signalled { .. }
+                    | Failure::Unhealthy { .. }
+                    | Failure::TimedOut
+            );
+            (hint(failure, Some(alloc)), has_run || is_for_memory(failure))
+        }
+        StepReason::FetchFailed { failure, .. } => (hint(failure, None), false),
+        StepReason::Deadline { obstacle: Some(Obstacle::NoPlace { .. }), .. } => (
+            "ask for less, or make room: `mill nodes` shows what is free, `mill plan` whether it fits"
+                .to_owned(),
+            false,
+        ),
+        StepReason::Deadline { obstacle: Some(Obstacle::Pulling { node }), .. } => (
+            format!(
+                "is the way from {node} to the registry slow? Only a very large image needs a longer `update deadline=…`"
+            ),
+            false,
+        ),
+        StepReason::Deadline { obstacle: None, .. } => {
+            let logs = format!("`mill logs {}/{} --all` shows what it wrote", deploy.project, step.name);
+            (format!("{logs}; if it only needs longer, `update deadline=…` gives it more time"), true)
+        }
+        StepReason::Dependency { .. } | StepReason::StillUsed { .. } | StepReason::Cancelled => return None,
+    };
+    let Some(volume) = fresh_volume(cluster, deploy, step).filter(|_| has_run) else { return Some(todo) };
+    Some(format!(
+        "{todo}. This was its first start with the volume {volume}, which may now hold half-made data: `mill volume delete {volume}` \
+         before the next deploy starts again from nothing"
+    ))
+}
+
+/// A volume that this deploy has made for the step's service or task.
+fn fresh_volume(cluster: &Cluster, deploy: &Deploy, step: &Step) -> Option<VolumeId> {
+    let service =
+        deploy.target.services.iter().find(|spec| spec.name == step.name).map(|spec| &spec.container);
+    let container = service.or_else(|| {
+        deploy.target.tasks.iter().find(|spec| spec.name == step.name).map(|spec| &spec.container)
+    })?;
+    let is_fresh = |id: &VolumeId| {
+        let created =
+            cluster.volumes.get(id).filter(|volume| !volume.is_deleted).map(|volume| volume.created_at);
+        created >= deploy.started_at && deploy.ended_at.is_none_or(|end| created <= Some(end))
+    };
+    let mut ids = container
+        .persistent_volumes()
+        .map(|(name, _)| VolumeId { project: deploy.project.clone(), name: name.clone() });
+    ids.find(is_fresh)
 }

@@ -59,7 +59,8 @@ fn difference(from: &Fields, to: &Fields) -> Vec<FieldChange> {
 
 fn service(spec: &ServiceSpec) -> Fields {
     let mut fields = container(&spec.container);
-    fields.set("replicas", spec.replicas.to_string());
+    fields.set("replicas", if spec.per_node { "per-node".to_owned() } else { spec.replicas.to_string() });
+    fields.maybe("restart", spec.may_end.then_some("on-failure"));
     if let Some(check) = &spec.health {
         health(&mut fields, check);
     }
@@ -102,6 +103,10 @@ fn task(spec: &TaskSpec) -> Fields {
     let mut fields = container(&spec.container);
     fields.set("timeout", time(spec.timeout));
     fields.maybe("schedule", spec.schedule.clone());
+    fields.maybe("schedule time-zone", spec.time_zone.clone());
+    fields.maybe("schedule overlap", spec.schedule.as_ref().map(|_| spec.overlap.word()));
+    fields.maybe("on-deploy", spec.on_deploy.map(|flag| flag.to_string()));
+    fields.list("depends-on", spec.depends_on.iter().map(ToString::to_string));
     places(&mut fields, &spec.place);
     fields
 }

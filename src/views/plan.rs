@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use mill_api::allocs::WorkloadKind;
 use mill_api::plan::{Change, FieldChange, Placement, Plan, PlannedService, Refusal, Warning};
-use mill_control::leader::{DownNodes, Forecast, forecast, in_order};
+use mill_control::leader::{DownNodes, Forecast, forecast, in_order, replicas_of};
 use mill_fsm::{Change as FsmChange, Cluster, DeployKind, Outcome, Project, Step};
 use mill_model::spec::UpdateOrder;
 use mill_model::{ProjectSpec, ServiceSpec, WorkloadName};
@@ -21,7 +21,7 @@ pub fn plan(cluster: &Cluster, down: &DownNodes, target: &Arc<ProjectSpec>, note
     let steps = cluster.preview(target, DeployKind::Deploy);
     let forecasts = forecast(cluster, down, target, &steps);
     let project = cluster.projects.get(&target.name);
-    let planner = Planner { cluster, target, project, notes };
+    let planner = Planner { cluster, down, target, project, notes };
     let mut names = in_order(target);
     names.extend(
         steps.iter().map(|step| step.name.clone()).filter(|name| !names.contains(name)).collect::<Vec<_>>(),
@@ -47,13 +47,17 @@ pub fn is_unchanged(cluster: &Cluster, target: &Arc<ProjectSpec>, kind: &DeployK
     let open = |deploy: &Arc<mill_fsm::Deploy>| deploy.project == target.name && deploy.outcome.is_none();
     let tasks_stay = project.tasks.keys().all(|name| target.tasks.iter().any(|task| task.name == *name));
     let steps = cluster.preview(target, kind.clone());
+    // After a first deploy that failed, its services are still listed.
+    let is_listed = project.history.back().is_some_and(|last| last.kind != DeployKind::Undeploy);
     tasks_stay
+        && !(*kind == DeployKind::Undeploy && is_listed)
         && !cluster.deploys.values().any(open)
         && steps.iter().all(|step| step.change == FsmChange::Nothing)
 }
 
 struct Planner<'a> {
     cluster: &'a Cluster,
+    down: &'a DownNodes,
     target: &'a ProjectSpec,
     project: Option<&'a Project>,
     notes: &'a Notes,
@@ -81,7 +85,12 @@ impl Planner<'_> {
         let replicas = |target: Option<mill_fsm::Target>| target.map_or(0, |target| target.replicas);
         match step.change {
             FsmChange::Create => {
-                Change::Create { replicas: replicas(step.to), fields: self.gains(&step.name) }
+                let service = self.target.services.iter().find(|service| service.name == step.name);
+                let per_node = service.and_then(|service| replicas_of(self.cluster, self.down, service));
+                Change::Create {
+                    replicas: per_node.unwrap_or(replicas(step.to)),
+                    fields: self.gains(&step.name),
+                }
             }
             FsmChange::Replace => Change::Change { fields: self.fields(&step.name) },
             FsmChange::Settings => Change::Settings { fields: self.fields(&step.name) },
@@ -137,7 +146,9 @@ impl Planner<'_> {
     }
 
     fn warnings(&self, step: &Step, service: &ServiceSpec) -> Vec<Warning> {
-        let running = step.from.map_or(0, |from| from.replicas);
+        let running = replicas_of(self.cluster, self.down, service)
+            .or(step.from.map(|from| from.replicas))
+            .unwrap_or_default();
         let replaced = step.change == FsmChange::Replace;
         let mut warnings = vec![];
         if replaced && service.update.order == UpdateOrder::StopFirst && running > 0 {

@@ -200,6 +200,7 @@ impl Teller<'_> {
                 Step::Failed { failure: failure.clone(), attempt: incarnation.0.max(1), log_tail: vec![] }
             }
             (Phase::Waiting, _) => return None,
+            (Phase::Completed, _) => Step::Succeeded,
             (Phase::Stopped | Phase::Failed, _) if !stopping && self.is_task(workload) => Step::Succeeded,
             (Phase::Stopped | Phase::Failed, _) => Step::Stopped { old: old() },
         };
@@ -232,10 +233,9 @@ impl Teller<'_> {
 
 /// Returns the services and tasks that must be done before a service's turn comes.
 fn depends_on(deploy: &Deploy, name: &WorkloadName) -> Vec<WorkloadName> {
-    let service = deploy.target.services.iter().find(|service| service.name == *name);
     let changes =
         |name: &&WorkloadName| deploy.steps.get(*name).is_some_and(|step| step.change != Change::Nothing);
-    service.map_or(vec![], |service| service.depends_on.iter().filter(changes).cloned().collect())
+    deploy.target.depends_on(name).iter().filter(changes).cloned().collect()
 }
 
 /// The deploy that stood before this one in the line.
@@ -270,23 +270,7 @@ fn failed(cluster: &Cluster, deploy: &Deploy) -> Vec<FailedService> {
         .map(|step| FailedService {
             name: step.name.clone(),
             reason: deploys::reason(cluster, deploy, step),
-            hint: match &step.reason {
-                Some(StepReason::AllocFailed { alloc, failure }) => {
-                    Some(failures::hint(failure, Some(alloc)))
-                }
-                Some(StepReason::FetchFailed { failure, .. }) => Some(failures::hint(failure, None)),
-                Some(StepReason::Deadline { .. }) => {
-                    let waited_for = match step.from {
-                        Some(_) => {
-                            format!("`mill why {}/{}` says what it waited for", deploy.project, step.name)
-                        }
-                        // Nothing is left of a service that was new.
-                        None => "`mill plan` shows whether there is a place for it".to_owned(),
-                    };
-                    Some(format!("{waited_for}; a longer `update deadline=…` gives it more time"))
-                }
-                _ => None,
-            },
+            hint: failures::step_hint(cluster, deploy, step),
         })
         .collect()
 }

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use mill_api::plan::NodeRefusal;
-use mill_api::services::{Endpoint, Service, ServiceState};
+use mill_api::services::{Endpoint, Schedule, Service, ServiceState};
 use mill_api::why::Reason;
-use mill_control::leader::desired_target;
-use mill_fsm::{Alloc, Change, Cluster, Runnable, Step, StepState, Target, Version};
+use mill_control::leader::{desired_target, last_runs, next_run};
+use mill_fsm::{Alloc, Change, Cluster, Runnable, Spawn, Step, StepState, Target, Version};
 use mill_model::{DeployId, Phase, ProjectSpec, Timestamp, Workload};
 
 use super::{View, allocs, count, total, why, workloads};
@@ -53,13 +53,14 @@ pub fn service(view: &View<'_>, workload: &Workload) -> Option<Service> {
 
 fn without_problem(view: &View<'_>, workload: &Workload) -> Option<Service> {
     let cluster = view.cluster;
-    let shown = shown(cluster, workload)?;
+    let shown = shown(view, workload)?;
     let live: Vec<&Arc<Alloc>> = cluster.allocs_of(workload).filter(|alloc| alloc.is_live()).collect();
     let healthy: Vec<&Arc<Alloc>> =
         live.iter().copied().filter(|alloc| alloc.status.phase == Phase::Healthy).collect();
     let running = |alloc: &&&Arc<Alloc>| {
         matches!(alloc.status.phase, Phase::Running | Phase::Healthy | Phase::Unhealthy)
     };
+    let completed = count(live.iter().filter(|alloc| alloc.status.phase == Phase::Completed).count());
     let (deploy, deployed_at) = origin(cluster, workload, shown.target.version);
     let container = shown.runnable.container();
     let wanted = match shown.is_task {
@@ -71,7 +72,7 @@ fn without_problem(view: &View<'_>, workload: &Workload) -> Option<Service> {
         kind: allocs::kind(shown.is_task),
         state: match shown.is_task {
             true => task_state(cluster, workload, !live.is_empty()),
-            false => service_state(cluster, workload, wanted, count(healthy.len())),
+            false => service_state(cluster, workload, wanted, (count(healthy.len()), completed)),
         },
         image: container.image.clone(),
         spec_hash: shown.target.version.hash,
@@ -86,6 +87,19 @@ fn without_problem(view: &View<'_>, workload: &Workload) -> Option<Service> {
         deploy,
         deployed_at,
         problem: None,
+        schedule: schedule(cluster, workload, shown.runnable),
+    })
+}
+
+fn schedule(cluster: &Cluster, workload: &Workload, runnable: &Runnable) -> Option<Schedule> {
+    let Runnable::Task(spec) = runnable else { return None };
+    let expression = spec.schedule.clone()?;
+    let last = last_runs(cluster).get(workload).copied().map(AsRef::as_ref);
+    Some(Schedule {
+        expression,
+        time_zone: spec.time_zone.clone().unwrap_or_else(|| "UTC".to_owned()),
+        last_run: last.map(|last: &Spawn| last.id.clone()),
+        next_run: next_run(cluster, workload, last),
     })
 }
 
@@ -107,7 +121,8 @@ struct WorkloadView<'a> {
 
 /// Returns the target that shall run. For a workload that is being added or removed, returns the target that will run
 /// or did run.
-fn shown<'a>(cluster: &'a Cluster, workload: &Workload) -> Option<WorkloadView<'a>> {
+fn shown<'a>(view: &View<'a>, workload: &Workload) -> Option<WorkloadView<'a>> {
+    let cluster = view.cluster;
     let is_service =
         |version: &Version| matches!(cluster.runnables.get(&version.hash), Some(Runnable::Service(_)));
     let task = || {
@@ -128,8 +143,11 @@ fn shown<'a>(cluster: &'a Cluster, workload: &Workload) -> Option<WorkloadView<'
         let spawn = cluster.waiting_spawns().find(|spawn| spawn.workload == *workload)?;
         Some(Target { version: Version { hash: spawn.hash, restarts: 0 }, replicas: 1 })
     };
-    let target =
-        desired_target(cluster, workload).or_else(task).or_else(coming).or_else(left).or_else(waits)?;
+    let target = desired_target(cluster, &view.down, workload)
+        .or_else(task)
+        .or_else(coming)
+        .or_else(left)
+        .or_else(waits)?;
     let runnable = cluster.runnables.get(&target.version.hash)?;
     Some(WorkloadView { target, runnable, is_task: !is_service(&target.version) })
 }
@@ -140,7 +158,12 @@ fn step_of(cluster: &Cluster, workload: &Workload) -> Option<Step> {
     (!step.state.is_ended()).then_some(step)
 }
 
-fn service_state(cluster: &Cluster, workload: &Workload, wanted: u32, healthy: u32) -> ServiceState {
+fn service_state(
+    cluster: &Cluster,
+    workload: &Workload,
+    wanted: u32,
+    (healthy, completed): (u32, u32),
+) -> ServiceState {
     let changing = |step: &Step| match step.state {
         StepState::Rolling | StepState::RollingBack => step.change != Change::Settings,
         _ => step.change == Change::Create,
@@ -148,7 +171,8 @@ fn service_state(cluster: &Cluster, workload: &Workload, wanted: u32, healthy: u
     match step_of(cluster, workload) {
         Some(step) if changing(&step) => ServiceState::Deploying,
         _ if wanted == 0 => ServiceState::Stopped,
-        _ if healthy >= wanted => ServiceState::Healthy,
+        _ if completed >= wanted => ServiceState::Done,
+        _ if healthy.saturating_add(completed) >= wanted => ServiceState::Healthy,
         _ if healthy == 0 => ServiceState::Down,
         _ => ServiceState::Degraded,
     }

@@ -157,10 +157,15 @@ fn coming(view: &View<'_>, alloc: &Alloc) -> Option<Reason> {
 fn waits(view: &View<'_>, workload: &Workload) -> Option<Reason> {
     let deploy = view.cluster.active_deploy(&workload.project)?;
     let step = deploy.steps.get(&workload.name).filter(|step| step.state == StepState::Waiting)?;
-    let service = deploy.target.services.iter().find(|service| service.name == workload.name)?;
     let open =
         |name: &&mill_model::WorkloadName| deploy.steps.get(*name).is_some_and(|step| !step.state.is_ended());
-    let on: Vec<String> = service.depends_on.iter().filter(open).map(|name| format!("`{name}`")).collect();
+    let on: Vec<String> = deploy
+        .target
+        .depends_on(&workload.name)
+        .iter()
+        .filter(open)
+        .map(|name| format!("`{name}`"))
+        .collect();
     let what = format!("deploy #{} waits for {} before it begins with it", deploy.id, on.join(", "));
     (!on.is_empty()).then(|| Reason { since: Some(step.since), ..reason(what) })
 }
@@ -209,10 +214,9 @@ fn undone(view: &View<'_>, workload: &Workload) -> Option<Reason> {
         _ => None,
     };
     let hint = match said {
-        StepReason::AllocFailed { failure, .. } | StepReason::FetchFailed { failure, .. } => {
-            failures::hint(failure, alloc.as_ref())
+        StepReason::AllocFailed { .. } | StepReason::FetchFailed { .. } | StepReason::Deadline { .. } => {
+            failures::step_hint(view.cluster, last, step)?
         }
-        StepReason::Deadline { .. } => "a longer `update deadline=…` gives it more time".to_owned(),
         StepReason::Dependency { name } | StepReason::StillUsed { name } => {
             format!("`mill why {}/{name}` says what is wrong there", workload.project)
         }

@@ -38,9 +38,12 @@ const PURE: &[&str] = &[
     "base64",
     "bytes",
     "crc32fast",
+    "croner",
     "humantime",
     "imbl",
     "ipnet",
+    // Only for its calendar and the time zones that are part of the binary.
+    "jiff",
     "kdl",
     "miette",
     "prost",

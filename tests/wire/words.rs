@@ -55,6 +55,7 @@ fn assignments() -> [Arc<Assignment>; 2] {
             failures: 2,
             address: None,
             devices: Default::default(),
+            may_end: false,
         })
     };
     [

@@ -97,6 +97,7 @@ fn assignment(kind: Kind) -> Assignment {
         failures: 0,
         address: None,
         devices: Default::default(),
+        may_end: false,
     }
 }
 

@@ -145,14 +145,16 @@ fn alloc(
 ) -> TopAlloc {
     let status = &alloc.status;
     let container = ContainerName { alloc: alloc.id.clone(), incarnation: status.incarnation };
-    let limit = view.cluster.runnables.get(&alloc.version.hash);
+    let runnable = view.cluster.runnables.get(&alloc.version.hash);
+    let own = runnable.map(|runnable| runnable.container().ceilings()).unwrap_or_default();
+    let node = view.cluster.nodes.get(&alloc.node).map(|node| node.facts.capacity).unwrap_or_default();
     TopAlloc {
         id: alloc.id.clone(),
         workload: alloc.workload.clone(),
         node: view.node_name(alloc.node),
         phase: status.phase,
         restarts: status.incarnation.0.saturating_sub(1),
-        limit: limit.map_or_else(Resources::default, |runnable| runnable.container().resources),
+        limit: Resources { cpu: own.cpu.unwrap_or(node.cpu), memory: own.memory.unwrap_or(node.memory) },
         spent: used.get(&container).map(|usage| Spent {
             cpu_us: u64::try_from(usage.cpu_time.as_micros()).unwrap_or(u64::MAX),
             memory: usage.memory.0,

@@ -235,7 +235,7 @@ fn had_image(status: &AllocStatus) -> bool {
         |end: &Ended| matches!(end.failure, Some(Failure::NoSuchImage { .. } | Failure::PullFailed { .. }));
     match status.phase {
         Phase::Starting | Phase::Running | Phase::Healthy | Phase::Unhealthy => true,
-        Phase::Waiting | Phase::Failed | Phase::Stopped => {
+        Phase::Waiting | Phase::Failed | Phase::Stopped | Phase::Completed => {
             status.last_end.as_ref().is_some_and(|end| !for_want_of_it(end))
         }
         Phase::Pending | Phase::Pulling | Phase::Stopping | Phase::Lost => false,

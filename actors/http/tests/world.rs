@@ -65,6 +65,8 @@ pub(in crate::http) fn service(name: &str, image: &str, replicas: u32) -> Servic
         depends_on: vec![],
         place: vec![],
         aliases: vec![],
+        may_end: false,
+        per_node: false,
     }
 }
 
@@ -75,6 +77,10 @@ pub(in crate::http) fn task(name: &str, image: &str) -> TaskSpec {
         timeout: defaults::TASK_TIMEOUT,
         schedule: None,
         place: vec![],
+        depends_on: vec![],
+        on_deploy: None,
+        overlap: Default::default(),
+        time_zone: None,
     }
 }
 

@@ -429,3 +429,12 @@ async fn a_log_that_does_not_answer_is_told_as_it_is() {
     assert_eq!(refused(api.scale(&workload("shop/web"), 2).await).code, Code::Unavailable);
     api.status().await.unwrap();
 }
+
+#[tokio::test]
+async fn limit_of_an_alloc_is_its_ceiling_or_else_its_node() {
+    let room = TestApi::new(World::new()).await;
+    let api = room.api();
+    deployed(&room, &api, &file(r#"service "db" { image "r.test/db:1"; cpu 2 reserve=0.1 }"#)).await;
+    let limit = api.top().await.unwrap().allocs[0].limit;
+    assert_eq!((limit.cpu.0, limit.memory.0), (2000, 1 << 30));
+}

@@ -38,7 +38,7 @@ impl AllocStateMachine {
         self.record.ending = Some(ending);
         self.cancel(&OF_THE_LIVING);
         match self.phase() {
-            Phase::Pending | Phase::Pulling | Phase::Waiting => {
+            Phase::Pending | Phase::Pulling | Phase::Waiting | Phase::Completed => {
                 self.container = Container::Absent;
                 self.last(Phase::Stopped);
             }
@@ -85,7 +85,7 @@ impl AllocStateMachine {
         // A program that never became healthy and leaves by itself while its port is someone else's.
         let clash = clash.filter(|_| matches!(self.phase(), Phase::Starting | Phase::Running));
         match (exit, clash) {
-            (Exit::Code(0), _) if self.record.assignment.is_task() => None,
+            (Exit::Code(0), _) if self.record.assignment.is_task() || self.record.assignment.may_end => None,
             (Exit::Code(1..), Some(PortConflict { port, holder })) => {
                 Some(Failure::PortTaken { port, holder })
             }
@@ -119,6 +119,10 @@ impl AllocStateMachine {
             _ if is_task && failed => self.last(Phase::Failed),
             _ if is_task => self.last(Phase::Stopped),
             _ if rebooted => self.begin(),
+            _ if !failed => {
+                self.forgive();
+                self.set_phase(Phase::Completed);
+            }
             _ => self.wait(at),
         }
     }

@@ -1,8 +1,8 @@
-//! Tests when failed checks count, and what follows from them.
+//! Tests which failed checks and which exits restart a replica.
 
 use mill_model::spec::{HealthCheck, OnFailure};
 
-use super::test_lifecycle::{ONE, TestLifecycle, checked};
+use super::test_lifecycle::{ONE, START, TestLifecycle, assignment, checked, plain};
 use super::*;
 use crate::Kind;
 
@@ -58,4 +58,19 @@ fn unhealthy_replica_without_traffic_keeps_running_and_recovers() {
     assert!(!story.timers.contains_key(&TimerKind::Drain), "nor does the next daemon end it");
     story.answer(Ok(()));
     story.is(Phase::Healthy);
+}
+
+#[test]
+fn replica_that_may_end_is_completed_by_0_and_restarted_by_other_codes() {
+    let assignment = Arc::new(Assignment { may_end: true, ..assignment(plain(), None) });
+    let life = AllocStateMachine::new(assignment, vec![], LastReported::default(), Arc::default(), START);
+    let mut story = TestLifecycle::over(life).after(Input::Resume { found: vec![] }).run(1);
+    story.exit(1);
+    story.fire(TimerKind::Backoff);
+    let mut story = story.run(2);
+    story.exit(0);
+    let story = story.restarted(Duration::from_secs(600), vec![]);
+    story.is(Phase::Completed);
+    assert!(story.timers.is_empty() && story.life.status().failures == 0);
+    story.after(Input::Stop).after(Input::Removed { incarnation: Incarnation(2) }).is(Phase::Stopped);
 }

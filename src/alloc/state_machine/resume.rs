@@ -56,11 +56,12 @@ impl AllocStateMachine {
                     false => self.effects.push(Effect::Pull { incarnation: current }),
                 }
             }
-            Phase::Waiting => {
+            Phase::Waiting | Phase::Completed => {
                 // Also if it isn't found: not all that a removal does may have been done.
                 self.remove(current);
                 match self.ordered_to_stop() {
                     true => self.end(StopCause::Ordered),
+                    false if self.phase() == Phase::Completed => {}
                     false => self.back_off(),
                 }
             }
@@ -149,7 +150,7 @@ impl AllocStateMachine {
 
     /// Renumbers an incarnation that has no container yet.
     fn skip_to(&mut self, highest: Incarnation) {
-        let waits = self.phase() == Phase::Waiting;
+        let waits = matches!(self.phase(), Phase::Waiting | Phase::Completed);
         self.record.status.incarnation = if waits { highest } else { highest.next() };
         for effect in &mut self.effects {
             if let Effect::Pull { incarnation } = effect {

@@ -9,7 +9,7 @@ use crate::draft::{Project, Workload};
 use crate::raw_diagnostic::{DiagnosticSink, RawDiagnostic, did_you_mean};
 use crate::span::Spanned;
 
-/// Dependencies of each service, by name.
+/// Dependencies of each service and task, by name.
 type Graph<'a> = BTreeMap<&'a WorkloadName, &'a [Spanned<WorkloadName>]>;
 
 pub(super) fn check(project: &Project, out: &mut DiagnosticSink) {
@@ -17,8 +17,7 @@ pub(super) fn check(project: &Project, out: &mut DiagnosticSink) {
     let names: BTreeSet<WorkloadName> = project.workloads.iter().filter_map(named).collect();
     let mut graph = Graph::new();
     for workload in &project.workloads {
-        let Some(service) = workload.service() else { continue };
-        for wanted in service.depends_on.iter().filter(|wanted| !names.contains(&wanted.value)) {
+        for wanted in workload.depends_on.iter().filter(|wanted| !names.contains(&wanted.value)) {
             let message = format!("there is no service or task `{}`", wanted.value);
             let hint = did_you_mean(wanted.value.as_str(), names.iter().map(WorkloadName::as_str));
             let hint = hint.unwrap_or_else(|| {
@@ -27,7 +26,7 @@ pub(super) fn check(project: &Project, out: &mut DiagnosticSink) {
             out.error(RawDiagnostic::new(Code::UnknownDependency, wanted.span, message).hint(hint));
         }
         if let Ok(name) = &workload.name {
-            graph.insert(&name.value, &service.depends_on);
+            graph.insert(&name.value, &workload.depends_on);
         }
     }
     report_cycles(graph, out);

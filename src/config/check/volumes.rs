@@ -22,8 +22,9 @@ pub(super) fn check(project: &Project, out: &mut DiagnosticSink) {
 fn check_service(workload: &Workload, volume: &Volume, out: &mut DiagnosticSink) {
     let Some(service) = workload.service() else { return };
     let replicas = &service.replicas;
-    if replicas.value > 1 {
-        let message = format!("{} replicas would share the volume `{}`", replicas.value, volume.name.value);
+    if replicas.value > 1 || service.per_node {
+        let count = if service.per_node { "all nodes'".to_owned() } else { replicas.value.to_string() };
+        let message = format!("{count} replicas would share the volume `{}`", volume.name.value);
         let finding = RawDiagnostic::new(Code::VolumeReplicas, replicas.span, message);
         let finding = finding
             .hint("set `replicas 1`, or make the volume `ephemeral=#true` so that each replica has its own");

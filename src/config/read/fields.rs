@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use crate::code::Code;
 use crate::kdl::{Entry, Node};
 use crate::raw_diagnostic::{DiagnosticSink, ErrorGuaranteed, RawDiagnostic, quote};
-use crate::reference::{self, Availability};
-use crate::span::{Span, Spanned};
+use crate::reference;
+use crate::span::Span;
 
 /// A field as it is written.
 #[derive(Debug, Clone)]
@@ -32,14 +32,12 @@ pub(crate) struct Fields<'a> {
     pub(crate) owner: String,
     /// Place at which a missing field is reported.
     pub(crate) span: Span,
-    /// Names that the grammar keeps for later.
-    pub(crate) reserved: Vec<Spanned<String>>,
 }
 
 impl<'a> Fields<'a> {
     pub(crate) fn new(known: &'static [reference::Field], owner: impl Into<String>, span: Span) -> Self {
         let (found, first) = (vec![], BTreeMap::new());
-        Self { found, first, known, owner: owner.into(), span, reserved: vec![] }
+        Self { found, first, known, owner: owner.into(), span }
     }
 
     pub(crate) fn children(mut self, nodes: &'a [Node], out: &mut DiagnosticSink) -> Self {
@@ -92,10 +90,6 @@ impl<'a> Fields<'a> {
             return;
         };
         let field = make(known);
-        if known.served == Availability::Reserved {
-            self.reserved.push(Spanned::new(name.to_owned(), field.whole));
-            return;
-        }
         match self.first.get(known.name).and_then(|index| self.found.get(*index)) {
             Some(first) if !known.repeats => refuse_twice(known, span, first.span, out),
             Some(_) => self.found.push(field),

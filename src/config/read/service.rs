@@ -28,13 +28,18 @@ pub(super) fn read(
     out: &mut DiagnosticSink,
 ) -> Workload {
     let head = head(field, out);
-    let mut fields = Fields::new(SERVICE, head.owner, head.span).children(head.nodes, out);
+    let fields = Fields::new(SERVICE, head.owner, head.span).children(head.nodes, out);
     let mut container = container::read(&fields, out);
     let of_image = head.name.as_ref().ok().and_then(|name| image_ports.get(&name.value));
     implied_ports::add(&fields, of_image.copied(), &mut container);
-    let replicas = replicas(&mut fields, out);
+    let (replicas, per_node) = replicas(&fields, out);
+    let restart = fields
+        .one("restart")
+        .and_then(|field| choice(field, &[("always", false), ("on-failure", true)], out).ok());
     let service = Service {
         replicas,
+        per_node,
+        may_end: restart.is_some_and(|restart| restart.value),
         health: fields
             .one("health")
             .and_then(|field| health::read(field, &fields.owner, &container, out).ok()),
@@ -51,7 +56,6 @@ pub(super) fn read(
         update: fields
             .one("update")
             .map_or_else(|| default_update(&fields), |field| update(field, &fields, out)),
-        depends_on: depends_on(&fields, out),
     };
     Workload {
         name: head.name,
@@ -59,22 +63,20 @@ pub(super) fn read(
         container,
         kind: Kind::Service(Box::new(service)),
         place: container::place(&fields, out),
-        reserved: fields.reserved,
+        depends_on: depends_on(&fields, out),
     }
 }
 
-/// A number, or the word that is kept for later.
-fn replicas(fields: &mut Fields<'_>, out: &mut DiagnosticSink) -> Spanned<u32> {
-    let Some(field) = fields.one("replicas") else { return Spanned::new(1, fields.span) };
-    let per_node = |entry: &&Entry| matches!(&entry.value, Value::Text(text) if text.value == "per-node");
-    if let [entry] = field.values.as_slice()
-        && per_node(entry)
+/// A number, and whether it holds for each node.
+fn replicas(fields: &Fields<'_>, out: &mut DiagnosticSink) -> (Spanned<u32>, bool) {
+    let Some(field) = fields.one("replicas") else { return (Spanned::new(1, fields.span), false) };
+    if let [Entry { value: Value::Text(text), span, .. }] = field.values.as_slice()
+        && text.value == "per-node"
     {
-        let reserved = Spanned::new("replicas \"per-node\"".to_owned(), field.whole);
-        fields.reserved.push(reserved);
-        return Spanned::new(1, fields.span);
+        field.refuse_fields(out);
+        return (Spanned::new(1, *span), true);
     }
-    values::count(field, 0..=limits::REPLICAS_MAX, out).unwrap_or(Spanned::new(1, fields.span))
+    (values::count(field, 0..=limits::REPLICAS_MAX, out).unwrap_or(Spanned::new(1, fields.span)), false)
 }
 
 fn default_update(fields: &Fields<'_>) -> Update {
@@ -108,7 +110,7 @@ fn aliases(fields: &Fields<'_>, out: &mut DiagnosticSink) -> Vec<Spanned<String>
     written.into_iter().filter_map(|text| host::read_alias(&text, out).ok()).collect()
 }
 
-fn depends_on(fields: &Fields<'_>, out: &mut DiagnosticSink) -> Vec<Spanned<WorkloadName>> {
+pub(super) fn depends_on(fields: &Fields<'_>, out: &mut DiagnosticSink) -> Vec<Spanned<WorkloadName>> {
     let written: Vec<Spanned<String>> =
         fields.all("depends-on").flat_map(|field| texts(field, out)).collect();
     let read = |text: Spanned<String>| name::read("service or task", &text.value, text.span, out).ok();

@@ -28,7 +28,7 @@ fn every_example_is_accepted_where_it_belongs() {
     }
     for field in TASK {
         let image = if field.name == "image" { "" } else { "image \"x\"\n" };
-        accept(&format!("task \"a\" {{\n{image}{}\n}}", field.example));
+        accept(&format!("{others}task \"a\" {{\n{image}{}\n}}", field.example));
     }
 }
 
@@ -88,11 +88,11 @@ fn a_foreign_or_misplaced_name_is_explained() {
         ("image:", SERVICE, "write `image` without the colon"),
         ("Replica", SERVICE, "did you mean `replicas`?"),
         ("interval", SERVICE, "`interval` belongs into `health`"),
-        ("depends_on", TASK, "`depends-on` belongs into a service"),
+        ("replicas", TASK, "`replicas` belongs into a service"),
         ("timeout", SERVICE, "`timeout` belongs into a task or `health` or `route`"),
         ("services", FILE, "did you mean `service`?"),
         ("mem_limit", SERVICE, "did you mean `memory`?"),
-        ("restart", SERVICE, "leave it out: a service is started again whenever it ends"),
+        ("restart_policy", SERVICE, "did you mean `restart`?"),
     ] {
         assert_eq!(suggest(name, known).as_deref(), Some(hint), "{name}");
     }

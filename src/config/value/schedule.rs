@@ -2,6 +2,9 @@
 
 use std::ops::RangeInclusive;
 
+use mill_model::Timestamp;
+use mill_model::schedule::{Schedule, time_zone};
+
 use crate::code::Code;
 use crate::raw_diagnostic::{DiagnosticSink, RawDiagnostic, quote};
 use crate::read::Read;
@@ -45,7 +48,24 @@ pub(crate) fn read(text: Spanned<String>, out: &mut DiagnosticSink) -> Read<Stri
             );
         }
     }
+    let first = text.value.parse::<Schedule>().ok().zip(time_zone(None));
+    if first.and_then(|(schedule, zone)| schedule.next_after(Timestamp(0), zone)).is_none() {
+        let finding = refuse(format!("{} never comes", quote(&text.value)));
+        return Err(
+            out.error(finding.because("no year has such a day").hint("is the day or the month wrong?"))
+        );
+    }
     Ok(text)
+}
+
+pub(crate) fn read_zone(name: Spanned<String>, out: &mut DiagnosticSink) -> Read<String> {
+    if time_zone(Some(&name.value)).is_some() {
+        return Ok(name);
+    }
+    let finding =
+        RawDiagnostic::new(Code::BadSchedule, name.span, format!("{} is no time zone", quote(&name.value)));
+    let finding = finding.because("a time zone has its name in the IANA database");
+    Err(out.error(finding.hint("for example \"Europe/Berlin\"; `timedatectl list-timezones` lists them")))
 }
 
 fn is_item(item: &str, range: &RangeInclusive<u8>, names: &[&str]) -> bool {

@@ -1,13 +1,22 @@
 //! Moves a deploy on: each step starts when what it depends on is done, rolls, and is rolled back if it fails.
 
-use mill_fsm::{Change, Command, Deploy, Runnable, Step, StepReason, StepState, StopReason, Target};
+use std::time::Duration;
+
+use mill_fsm::level::APPLICATIONS;
+use mill_fsm::{
+    Change, Command, Deploy, Obstacle, Runnable, Step, StepReason, StepState, StopReason, Target,
+};
+use mill_model::limits::SEEN_CHARS_MAX;
 use mill_model::spec::{Update, defaults};
-use mill_model::{AllocId, Failure, Phase, Workload, WorkloadName};
+use mill_model::text::cut;
+use mill_model::{AllocId, Failure, NodeId, Phase, Workload, WorkloadName};
 use mill_scheduler::RolloutStatus;
 
+use super::per_node::NodeRollouts;
 use super::placement::{PlacementRequest, Placer};
 use super::rollouts::{REMOVAL, RolloutCause, RolloutInput};
-use super::{Decision, LeaderInput};
+use super::{Decision, LeaderInput, explain, replicas_of};
+use crate::prefetch::PrefetchState;
 
 /// First signal sent to a program that is killed, unless the request or its config names another.
 const SIGTERM: u8 = 15;
@@ -83,7 +92,7 @@ impl DeployContext<'_, '_, '_> {
                 let others = self.deploy.steps.values().filter(|other| other.change != Change::Remove);
                 others.map(|other| &other.name).collect()
             }
-            _ => self.depends_on(&step.name),
+            _ => self.deploy.target.depends_on(&step.name).iter().collect(),
         };
         let mut ready = Readiness::Ready;
         for name in waited_for {
@@ -98,11 +107,6 @@ impl DeployContext<'_, '_, '_> {
         ready
     }
 
-    fn depends_on(&self, name: &WorkloadName) -> Vec<&WorkloadName> {
-        let service = self.deploy.target.services.iter().find(|service| service.name == *name);
-        service.map_or(vec![], |service| service.depends_on.iter().collect())
-    }
-
     fn workload(&self, step: &Step) -> Workload {
         Workload { project: self.deploy.project.clone(), name: step.name.clone() }
     }
@@ -111,7 +115,13 @@ impl DeployContext<'_, '_, '_> {
         let service = self.deploy.target.services.iter().find(|service| service.name == step.name);
         let update = service.map_or(&REMOVAL, |service| &service.update);
         let workload = self.workload(step);
-        let keep = step.from.map_or(0, |from| from.replicas);
+        if let Some(rollouts) = NodeRollouts::of(self.facts, &workload, step.to) {
+            return self.rolling_on_each_node(step, update, rollouts);
+        }
+        let before = self.deploy.before.get(&step.name);
+        let per_node =
+            before.and_then(|service| replicas_of(self.facts.cluster, self.facts.down, &service.spec));
+        let keep = per_node.or(step.from.map(|from| from.replicas)).unwrap_or_default();
         let posed = RolloutInput {
             workload: &workload,
             cluster: self.facts.cluster,
@@ -143,13 +153,49 @@ impl DeployContext<'_, '_, '_> {
         }
     }
 
+    fn rolling_on_each_node(&mut self, step: &Step, update: &Update, rollouts: NodeRollouts<'_>) {
+        if let Some(reason) = self.must_turn_back(step, update).or_else(|| rollouts.failure()) {
+            return self.advance(step, StepState::RollingBack, Some(reason));
+        }
+        if rollouts.is_done() {
+            return self.advance(step, StepState::Done, None);
+        }
+        let cause = RolloutCause { deploy: self.deploy.id, old: StopReason::Replaced };
+        rollouts.awaiting_images(self.facts, cause).carry_out(cause, self.placing, self.decision);
+    }
+
+    /// Returns the reason for a step that is over its time, with what it was waiting for.
+    fn too_late(&self, step: &Step, deadline: Duration) -> StepReason {
+        let (cluster, workload) = (self.facts.cluster, self.workload(step));
+        let no_place = || {
+            let misfits = explain(cluster, self.facts.down, &workload)?.misfits;
+            let nodes: Vec<String> =
+                misfits.iter().map(|(node, misfit)| format!("{node}: {misfit}")).collect();
+            Some(Obstacle::NoPlace { nodes: cut(nodes.join("; "), SEEN_CHARS_MAX) })
+        };
+        let pulling = || {
+            let image = &cluster.runnables.get(&step.to?.version.hash)?.container().image;
+            let fetches = |node: &NodeId| {
+                self.facts.fetching.heard(*node, image, self.deploy.id) == Some(&PrefetchState::UnderWay)
+            };
+            let pulls = cluster
+                .allocs_of(&workload)
+                .find(|alloc| alloc.is_wanted() && alloc.status.phase == Phase::Pulling);
+            let node =
+                pulls.map(|alloc| alloc.node).or_else(|| cluster.nodes.keys().copied().find(fetches))?;
+            Some(Obstacle::Pulling { node: cluster.nodes.get(&node)?.facts.name.clone() })
+        };
+        let obstacle = pulling().or_else(no_place).filter(|_| cluster.level >= APPLICATIONS);
+        StepReason::Deadline { deadline, obstacle }
+    }
+
     fn must_turn_back(&mut self, step: &Step, update: &Update) -> Option<StepReason> {
         if self.deploy.cancelled.is_some() {
             return Some(StepReason::Cancelled);
         }
         let deadline = step.started_at.unwrap_or(step.since).after(update.deadline);
         if deadline <= self.facts.now {
-            return Some(StepReason::Deadline { deadline: update.deadline });
+            return Some(self.too_late(step, update.deadline));
         }
         self.decision.wake_at(deadline);
         None
@@ -173,10 +219,17 @@ impl DeployContext<'_, '_, '_> {
         }
         .keeping_what_serves();
         let deadline = step.since.after(update.deadline);
+        let on_behalf = RolloutCause { deploy: self.deploy.id, old: StopReason::RolledBack };
+        if let Some(rollouts) = NodeRollouts::of(self.facts, &workload, step.from) {
+            if rollouts.is_done() || deadline <= self.facts.now {
+                return self.advance(step, StepState::RolledBack, None);
+            }
+            self.decision.wake_at(deadline);
+            return rollouts.carry_out(on_behalf, self.placing, self.decision);
+        }
         match posed.rollout().next_ignoring_failures() {
             RolloutStatus::Going(actions) if deadline > self.facts.now => {
                 self.decision.wake_at(deadline);
-                let on_behalf = RolloutCause { deploy: self.deploy.id, old: StopReason::RolledBack };
                 posed.carry_out(actions, on_behalf, self.placing, self.decision);
             }
             // Past its deadline the deploy ends; the service is kept at its count like any other.
@@ -197,8 +250,8 @@ impl DeployContext<'_, '_, '_> {
         let Some(alloc) = self.facts.cluster.allocs_of(&workload).find(mine) else {
             let deadline = step.started_at.unwrap_or(step.since).after(defaults::UPDATE_DEADLINE);
             if deadline <= self.facts.now {
-                let deadline = defaults::UPDATE_DEADLINE;
-                return self.advance(step, StepState::RollingBack, Some(StepReason::Deadline { deadline }));
+                let reason = self.too_late(step, defaults::UPDATE_DEADLINE);
+                return self.advance(step, StepState::RollingBack, Some(reason));
             }
             self.decision.wake_at(deadline);
             return self.start_task(&workload, target);

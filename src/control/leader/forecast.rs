@@ -5,7 +5,7 @@
 //! each other roll out at the same time. In a tight cluster one may then have to wait for another for a moment. It is
 //! placed as soon as it fits, so the forecast can ignore this.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use mill_fsm::{Alloc, Change, Cluster, Step};
 use mill_model::spec::{Place, Update, UpdateOrder};
@@ -13,6 +13,7 @@ use mill_model::{ContainerSpec, NodeId, ProjectSpec, Workload, WorkloadName};
 use mill_scheduler::{CandidateNodes, Request, Unplaceable, VolumeSite};
 
 use super::placement::{DownNodes, give_back, replicas, views, volume_site};
+use super::replicas_of;
 
 /// Forecast for the new replicas of one service or task.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
@@ -37,7 +38,7 @@ pub fn forecast<'a>(
         let Some(step) = steps.get(&name).copied() else { continue };
         let workload = Workload { project: target.name.clone(), name: name.clone() };
         let there: Vec<NodeId> = there(cluster, &workload, step).collect();
-        let Some(asked) = asked(cluster, target, step, there.len()) else { continue };
+        let Some(asked) = asked(cluster, down, target, step, there.len()) else { continue };
         let mut sites =
             CandidateNodes::new(&nodes, asked.request, there).with_policy(cluster.settings.placement);
         let mut olds = olds(cluster, &workload, step);
@@ -68,15 +69,17 @@ pub fn forecast<'a>(
 
 /// Names of a project's tasks and services, each after those that it depends on, else in the order of the config.
 pub fn in_order(target: &ProjectSpec) -> Vec<WorkloadName> {
-    let mut ordered: Vec<WorkloadName> = target.tasks.iter().map(|task| task.name.clone()).collect();
-    let mut left: Vec<_> = target.services.iter().collect();
+    let tasks = target.tasks.iter().map(|task| (&task.name, &task.depends_on));
+    let mut left: Vec<_> =
+        tasks.chain(target.services.iter().map(|service| (&service.name, &service.depends_on))).collect();
+    let mut open: BTreeSet<&WorkloadName> = left.iter().map(|(name, _)| *name).collect();
+    let mut ordered = vec![];
     while !left.is_empty() {
-        let ready = |name: &WorkloadName| {
-            ordered.contains(name) || !target.services.iter().any(|service| service.name == *name)
-        };
-        let next = left.iter().position(|service| service.depends_on.iter().all(ready));
+        let next = left.iter().position(|(_, depends_on)| depends_on.iter().all(|name| !open.contains(name)));
         // A cycle, which no config that was let in has: any order will do.
-        ordered.push(left.remove(next.unwrap_or_default()).name.clone());
+        let (name, _) = left.remove(next.unwrap_or_default());
+        open.remove(name);
+        ordered.push(name.clone());
     }
     ordered
 }
@@ -97,6 +100,7 @@ fn there(cluster: &Cluster, workload: &Workload, step: &Step) -> impl Iterator<I
 
 fn asked<'a>(
     cluster: &'a Cluster,
+    down: &DownNodes,
     target: &'a ProjectSpec,
     step: &Step,
     there: usize,
@@ -121,7 +125,9 @@ fn asked<'a>(
     let service = target.services.iter().find(|service| service.name == step.name)?;
     let before = step.from.map_or(0, |from| from.replicas);
     let replicas = match step.change {
-        Change::Create | Change::Replace => service.replicas.saturating_sub(there),
+        Change::Create | Change::Replace => {
+            replicas_of(cluster, down, service).unwrap_or(service.replicas).saturating_sub(there)
+        }
         Change::Scale => service.replicas.saturating_sub(before.max(there)),
         Change::Settings | Change::Remove | Change::Run | Change::Nothing => 0,
     };

@@ -18,6 +18,8 @@ pub(super) fn mark_lost(facts: &LeaderInput<'_>, decision: &mut Decision) {
         for alloc in facts.cluster.allocs_on(*node).filter(|alloc| alloc.is_live()) {
             let ends = alloc.status.since.after(facts.timings.task_lost_after);
             match alloc.status.phase {
+                // It doesn't run, so there is nothing to replace.
+                Phase::Completed if alloc.stop.is_none() => {}
                 Phase::Lost if !(alloc.is_task && facts.cluster.level >= LOST_TASKS) => {}
                 Phase::Lost if ends > facts.now => decision.wake_at(ends),
                 Phase::Lost => statuses.push(failed(facts, alloc)),

@@ -9,26 +9,30 @@ mod deploys;
 mod fetches;
 mod forecast;
 mod losses;
+mod per_node;
 mod placement;
 mod rebalance;
 mod replica_counts;
 mod retention;
 mod rollouts;
+mod schedules;
 pub mod session;
 mod spawns;
 
 use std::collections::BTreeMap;
 
-use mill_fsm::{Cluster, Command, Entry, StepState, Target};
-use mill_model::{NodeId, Phase, Timestamp, Timings, Workload};
+use mill_fsm::{Cluster, Command, Entry, Runnable, StepState, Target};
+use mill_model::{NodeId, Phase, ServiceSpec, Timestamp, Timings, Workload};
 use mill_scheduler::Unplaceable;
 pub use mill_scheduler::excluded;
 
 pub use fetches::ahead;
 pub use forecast::{Forecast, forecast, in_order};
+use per_node::nodes_of;
 pub use placement::DownNodes;
 use placement::{PlacementRequest, Placer};
 pub use rebalance::moves;
+pub use schedules::{last_runs, next_run};
 pub use spawns::explain_spawn;
 
 use crate::prefetch::{PrefetchPlan, PrefetchTracker};
@@ -133,6 +137,7 @@ pub fn decide(facts: &LeaderInput<'_>, random: &mut dyn FnMut() -> u64) -> Decis
         deploys::advance(facts, deploy, &mut placing, &mut decision);
     }
     replica_counts::reconcile_services(facts, &mut placing, &mut decision);
+    schedules::start_due(facts, &mut placing, &mut decision);
     spawns::place(facts, &mut placing, &mut decision);
     rebalance::advance(facts, &idle, &mut decision);
     retention::ended(facts, &mut decision);
@@ -141,7 +146,22 @@ pub fn decide(facts: &LeaderInput<'_>, random: &mut dyn FnMut() -> u64) -> Decis
 
 /// Returns the version of a service or task that should run now. While a deploy changes the workload, this is the
 /// deploy's target.
-pub fn desired_target(cluster: &Cluster, workload: &Workload) -> Option<Target> {
+pub fn desired_target(cluster: &Cluster, down: &DownNodes, workload: &Workload) -> Option<Target> {
+    let target = stored_target(cluster, workload)?;
+    match cluster.runnables.get(&target.version.hash) {
+        Some(Runnable::Service(spec)) => {
+            Some(Target { replicas: replicas_of(cluster, down, spec).unwrap_or(target.replicas), ..target })
+        }
+        _ => Some(target),
+    }
+}
+
+/// The number of replicas of a service that runs on each node. `None` for others.
+pub fn replicas_of(cluster: &Cluster, down: &DownNodes, spec: &ServiceSpec) -> Option<u32> {
+    spec.per_node.then(|| u32::try_from(nodes_of(cluster, down, spec).len()).unwrap_or(u32::MAX))
+}
+
+fn stored_target(cluster: &Cluster, workload: &Workload) -> Option<Target> {
     let step = cluster.active_deploy(&workload.project).and_then(|deploy| deploy.steps.get(&workload.name));
     match step {
         Some(step) if step.state == StepState::Rolling => return step.to,
@@ -155,7 +175,7 @@ pub fn desired_target(cluster: &Cluster, workload: &Workload) -> Option<Target> 
 /// Returns the reason for which the next replica of a service can't be placed now. `None` if it can, if none is
 /// missing, or if one of the service's own replicas is about to free its resources.
 pub fn explain(cluster: &Cluster, down: &DownNodes, workload: &Workload) -> Option<Unplaceable> {
-    let target = desired_target(cluster, workload)?;
+    let target = desired_target(cluster, down, workload)?;
     let there = placement::replicas(cluster, workload, target.version).count();
     let leaves = |alloc: &std::sync::Arc<mill_fsm::Alloc>| {
         alloc.is_live() && alloc.stop.is_some() && alloc.status.phase != Phase::Lost

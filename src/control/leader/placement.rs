@@ -123,6 +123,27 @@ impl<'a> Placer<'a> {
         indexes.iter().zip(placed).map(alloc).collect()
     }
 
+    /// A place on this node; `None`: it has no room.
+    pub(super) fn place_on(
+        &mut self,
+        wanted: PlacementRequest<'_>,
+        (node, index): (NodeId, u32),
+        deploy: DeployId,
+    ) -> Option<NewAlloc> {
+        let nodes = self.nodes.get_or_insert_with(|| views(self.cluster, self.down));
+        let only = std::slice::from_mut(nodes.iter_mut().find(|view| view.id == node)?);
+        wanted.candidates(only, self.cluster, &[]).place(only).ok()?;
+        let PlacementRequest { workload, version, .. } = wanted;
+        Some(NewAlloc {
+            id: self.fresh_id(workload),
+            workload: workload.clone(),
+            index,
+            version,
+            node,
+            deploy,
+        })
+    }
+
     /// A place for a task whose id is given; `None`: there is no room.
     pub(super) fn place_as(
         &mut self,
@@ -179,7 +200,7 @@ impl<'a> Placer<'a> {
         (0..replicas).map_while(|_| sites.place(&mut nodes).ok()).count()
     }
 
-    fn fresh_id(&mut self, workload: &Workload) -> AllocId {
+    pub(super) fn fresh_id(&mut self, workload: &Workload) -> AllocId {
         // With a thousand replicas of one name, one draw in a thousand repeats; some draws are always enough.
         let mut id = AllocId::derive(&workload.name, (self.random)());
         for _ in 0..16 {
@@ -209,6 +230,10 @@ pub(super) fn refusal(
     wanted: PlacementRequest<'_>,
 ) -> Option<Unplaceable> {
     let mut nodes = views(cluster, down);
+    if matches!(wanted.runnable, Runnable::Service(spec) if spec.per_node) {
+        let served: BTreeSet<NodeId> = replicas(cluster, wanted.workload, wanted.version).collect();
+        nodes.retain(|node| !served.contains(&node.id));
+    }
     wanted.candidates(&nodes, cluster, &[]).place(&mut nodes).err()
 }
 

@@ -54,7 +54,9 @@ fn status(facts: &LeaderInput<'_>, moving: &MovingReplica, decision: &mut Decisi
         return if alloc.status.phase == Phase::Lost { MoveStatus::Done } else { MoveStatus::Going };
     }
     // A deploy of its service replaces it anyway.
-    if desired_target(cluster, &alloc.workload).is_none_or(|target| target.version != alloc.version) {
+    if desired_target(cluster, facts.down, &alloc.workload)
+        .is_none_or(|target| target.version != alloc.version)
+    {
         return MoveStatus::Done;
     }
     let has_failed = |other: &&Arc<Alloc>| {
@@ -77,7 +79,8 @@ pub fn moves<'a>(cluster: &'a Cluster, down: &DownNodes) -> Balancer<'a, 'a> {
         let service = cluster.projects.get(&workload.project)?.services.get(&workload.name)?;
         let is_exclusive = service.spec.container.is_exclusive();
         let target = Target { version: service.version, replicas: service.spec.replicas };
-        let may_move = service.spec.update.order == UpdateOrder::StartFirst && !is_exclusive;
+        let may_move =
+            service.spec.update.order == UpdateOrder::StartFirst && !is_exclusive && !service.spec.per_node;
         let is_quiet = !active.contains_key(&workload.project) && cluster.is_settled(workload, target);
         (may_move && is_quiet).then(|| movable(cluster, down, &nodes, workload, target))?
     };

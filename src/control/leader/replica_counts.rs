@@ -9,6 +9,7 @@ use mill_fsm::{Alloc, Command, Deploy, StepState, StopReason, Target};
 use mill_model::{AllocId, DeployId, ProjectName, Workload, WorkloadName};
 use mill_scheduler::RolloutStatus;
 
+use super::per_node::NodeRollouts;
 use super::placement::{Placer, leaves_node};
 use super::rollouts::{RolloutCause, RolloutInput};
 use super::{Decision, LeaderInput};
@@ -28,6 +29,16 @@ pub(super) fn reconcile_services(facts: &LeaderInput<'_>, placing: &mut Placer<'
         for (name, service) in &project.services {
             let workload = Workload { project: project.name.clone(), name: name.clone() };
             let target = Target { version: service.version, replicas: service.spec.replicas };
+            let cause = || RolloutCause {
+                deploy: project.history.back().map_or(DeployId(0), |past| past.deploy),
+                old: StopReason::Replaced,
+            };
+            if service.spec.per_node {
+                let rollouts =
+                    NodeRollouts::of(facts, &workload, Some(target)).filter(|_| !in_work(deploy, name));
+                rollouts.into_iter().for_each(|rollouts| rollouts.carry_out(cause(), placing, decision));
+                continue;
+            }
             let stays = || !leaving || !cluster.allocs_of(&workload).any(leaves);
             if cluster.is_settled(&workload, target) && stays() || in_work(deploy, name) {
                 continue;
@@ -47,13 +58,7 @@ pub(super) fn reconcile_services(facts: &LeaderInput<'_>, placing: &mut Placer<'
             let posed = posed.moving_what_is_stranded(facts, placing).keeping_what_serves();
             if let RolloutStatus::Going(mut actions) = posed.rollout().next_ignoring_failures() {
                 posed.skip_drains_without_capacity(&mut actions, placing);
-                let deploy = project.history.back().map_or(DeployId(0), |past| past.deploy);
-                posed.carry_out(
-                    actions,
-                    RolloutCause { deploy, old: StopReason::Replaced },
-                    placing,
-                    decision,
-                );
+                posed.carry_out(actions, cause(), placing, decision);
             }
         }
     }

@@ -1,23 +1,27 @@
 //! Forgets what has ended: allocs beyond what is kept for looking into, projects of which nothing is left.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use mill_fsm::{Alloc, Cluster, Command};
 use mill_model::{AllocId, Timestamp, Workload, limits};
 
-use super::{Decision, LeaderInput};
+use super::{Decision, LeaderInput, last_runs};
 
 pub(super) fn ended(facts: &LeaderInput<'_>, decision: &mut Decision) {
     let cluster = facts.cluster;
     let active = cluster.active_deploys();
+    // The next start of a schedule follows from its last run.
+    let last_runs: BTreeSet<&AllocId> = last_runs(cluster).into_values().map(|spawn| &spawn.id).collect();
     let (mut forgotten, mut ended_tasks) = (vec![], vec![]);
     for (workload, ended) in ended_by_workload(cluster) {
         let is_task = ended.first().is_some_and(|alloc| alloc.is_task);
         let kept = if is_task { usize::MAX } else { limits::ENDED_ALLOCS_KEPT };
         let in_deploy =
             |alloc: &Alloc| active.get(&workload.project).is_some_and(|deploy| deploy.id == alloc.deploy);
-        for (count, alloc) in ended.into_iter().filter(|alloc| !in_deploy(alloc)).enumerate() {
+        for (count, alloc) in
+            ended.into_iter().filter(|alloc| !in_deploy(alloc) && !last_runs.contains(&alloc.id)).enumerate()
+        {
             let until = alloc.status.since.after(facts.timings.ended_kept);
             if count >= kept || until <= facts.now {
                 forgotten.push(alloc.id.clone());
@@ -29,7 +33,7 @@ pub(super) fn ended(facts: &LeaderInput<'_>, decision: &mut Decision) {
             }
         }
     }
-    for spawn in cluster.spawns.values() {
+    for spawn in cluster.spawns.values().filter(|spawn| !last_runs.contains(&spawn.id)) {
         let Some(since) = spawn.called_off_at else { continue };
         let until = since.after(facts.timings.ended_kept);
         if until <= facts.now {
@@ -69,7 +73,8 @@ fn projects(facts: &LeaderInput<'_>, decision: &mut Decision) {
         let has_allocs = cluster.workloads_with_allocs().any(|workload| workload.project == project.name);
         let has_tasks = cluster.waiting_spawns().any(|spawn| spawn.workload.project == project.name);
         let has_deploys = cluster.deploys.values().any(|d| d.project == project.name && d.outcome.is_none());
-        if has_allocs || has_tasks || has_deploys {
+        let has_schedule = project.tasks.values().any(|task| task.spec.schedule.is_some());
+        if has_schedule || has_allocs || has_tasks || has_deploys {
             continue;
         }
         let until = project.changed_at.after(facts.timings.ended_kept);

@@ -209,7 +209,7 @@ pub(super) struct RolloutCause {
     pub(super) old: StopReason,
 }
 
-fn replica(alloc: &std::sync::Arc<Alloc>) -> Replica {
+pub(super) fn replica(alloc: &std::sync::Arc<Alloc>) -> Replica {
     let status = &alloc.status;
     let failure = || status.last_end.as_ref().and_then(|end| end.failure.clone());
     // One that its node takes down by itself, because it is ill, is started again there: it stays.
@@ -217,7 +217,7 @@ fn replica(alloc: &std::sync::Arc<Alloc>) -> Replica {
         Health::Stopping
     } else if status.phase == Phase::Lost {
         Health::Away
-    } else if status.phase == Phase::Healthy {
+    } else if matches!(status.phase, Phase::Healthy | Phase::Completed) {
         Health::Healthy
     } else if status.failures > 0 {
         let last = failure().unwrap_or(Failure::Vanished);

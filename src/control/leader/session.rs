@@ -289,6 +289,7 @@ fn assignment(cluster: &Cluster, alloc: &Alloc) -> Option<Assignment> {
         devices: alloc.devices.clone(),
         deploy: alloc.deploy,
         is_alone: matches!(runnable, Runnable::Service(spec) if spec.update.order == UpdateOrder::StopFirst),
+        may_end: matches!(runnable, Runnable::Service(spec) if spec.may_end),
         failures: 0,
     })
 }

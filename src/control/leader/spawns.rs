@@ -46,7 +46,7 @@ fn clear_undeployed(cluster: &Cluster, decision: &mut Decision) {
     decision.commands.extend(waiting.into_iter().map(Command::KillTask));
 }
 
-fn is_undeployed(cluster: &Cluster, project: &ProjectName) -> bool {
+pub(super) fn is_undeployed(cluster: &Cluster, project: &ProjectName) -> bool {
     cluster.active_deploy(project).is_some_and(|deploy| deploy.kind == DeployKind::Undeploy)
 }
 

@@ -1,9 +1,12 @@
 //! Tests the leader's decisions in a small simulated cluster.
 
 mod losses;
+mod per_node;
 mod places;
 mod rebalance;
+mod schedules;
 mod spawns;
+mod tasks;
 mod world;
 
 use std::sync::Arc;

@@ -35,7 +35,7 @@ impl AgentCore {
         let living = self.allocs.iter().filter(|(_, entry)| !entry.status.phase.is_terminal());
         let first = |status: &AllocStatus| match status.phase {
             // Its current run is over, if there was one.
-            Phase::Pending | Phase::Waiting => status.incarnation.next(),
+            Phase::Pending | Phase::Waiting | Phase::Completed => status.incarnation.next(),
             _ => status.incarnation,
         };
         Outputs {

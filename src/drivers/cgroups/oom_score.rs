@@ -13,7 +13,7 @@ use std::path::Path;
 use mill_model::Bytes;
 use rustix::thread::{CapabilitySet, capabilities};
 
-use super::{CgroupError, Cgroups, Hierarchy, key, number, read};
+use super::{CgroupError, Cgroups, Hierarchy, below, key, number, read};
 
 /// The score of a container that reserves nothing.
 const BASE: i64 = 500;
@@ -33,13 +33,13 @@ impl OomScale {
     pub(crate) fn of(cgroups: &Cgroups) -> Self {
         let info = rustix::system::sysinfo();
         let machine = info.totalram.saturating_add(info.totalswap).saturating_mul(info.mem_unit.into());
-        let bound = cgroups.file("memory", "", Files::of(cgroups).ceiling).and_then(|path| number(&path));
+        // A group above the containers' may have less: the node may itself be a container.
+        let parent = cgroups.root("memory").map(|root| below(root, cgroups.parent())).unwrap_or_default();
+        let bounds =
+            parent.ancestors().filter_map(|group| number(&group.join(Files::of(cgroups).ceiling)).ok());
         let may_lower =
             capabilities(None).is_ok_and(|own| own.effective.contains(CapabilitySet::SYS_RESOURCE));
-        Self {
-            total: bound.map_or(machine, |bound| bound.min(machine)),
-            lowest: if may_lower { BASE - WHOLE } else { 0 },
-        }
+        Self { total: bounds.fold(machine, u64::min), lowest: if may_lower { BASE - WHOLE } else { 0 } }
     }
 
     /// The score of a container whose processes, all but the largest, use `others`.

@@ -23,3 +23,8 @@ impl Clock for SystemClock {
         SystemTime::now().into()
     }
 }
+
+/// The machine's time zone.
+pub fn time_zone() -> jiff::tz::TimeZone {
+    jiff::tz::TimeZone::system()
+}

@@ -78,7 +78,7 @@ impl FromStr for Mapping {
             match word.split_once(':') {
                 Some(("service", address)) => mapping.service = Some(address.parse().or(Err(MappingError))?),
                 Some(("exposed", port)) => {
-                    _ = mapping.exposed_udp.insert(port.parse().or(Err(MappingError))?)
+                    mapping.exposed_udp.insert(port.parse().or(Err(MappingError))?);
                 }
                 Some(("metadata", "yes")) => mapping.has_metadata = true,
                 _ => _ = mapping.ports.insert(pair(word).ok_or(MappingError)?),

@@ -6,7 +6,7 @@ mod host;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use host::{Build, Host, LINK, as_user, output_of, shell, until};
+use host::{Build, Host, LINK, as_user, is_v2_alone, output_of, shell, until};
 use mill_drivers::cgroups::Oom;
 use mill_drivers::containers::managed_containerd::{ManagedContainerd, OwnConfig, OwnError};
 use mill_drivers::containers::{
@@ -39,11 +39,6 @@ async fn image(host: &Host) -> ImageRef {
 
 fn texts(words: &[&str]) -> Vec<String> {
     words.iter().map(|word| (*word).to_owned()).collect()
-}
-
-/// Returns true if the machine has only cgroup v2, and no older hierarchy.
-fn is_v2_alone() -> bool {
-    std::path::Path::new("/sys/fs/cgroup/cgroup.controllers").exists()
 }
 
 #[tokio::test]
@@ -150,66 +145,14 @@ async fn signals_memory_and_exit_codes_are_told_apart() {
     runtime.remove(&killed.name).await.unwrap();
 
     let resources = Resources { cpu: Millicores(1000), memory: Bytes(16 << 20) };
-    let hog = Launch { resources, ..shell("web-2222.4", &image, "exec dd if=/dev/zero of=/dev/null bs=64M") };
+    let script = "exec dd if=/dev/zero of=/dev/null bs=64M count=1";
+    let hog = Launch { resources, ceilings: resources.into(), ..shell("web-2222.4", &image, script) };
     runtime.start(&hog).await.unwrap();
     let exit = runtime.wait(&hog.name).await.unwrap();
     assert_eq!((exit.code, exit.signal, exit.oom.unwrap().whose), (137, Some(9), Oom::Ceiling));
     let list = runtime.list(&hog.name.alloc).await.unwrap();
     assert_eq!(list[0].state, mill_drivers::containers::State::Ended(exit), "also for who asks later");
     runtime.remove(&hog.name).await.unwrap();
-}
-
-#[tokio::test]
-async fn ceilings_hold_and_usage_is_told() {
-    let host = Host::start().await;
-    let image = image(&host).await;
-    let runtime = host.runtime();
-    let resources = Resources { cpu: Millicores(200), memory: Bytes(32 << 20) };
-    let busy = Launch { resources, ..shell("web-2222.1", &image, "while :; do :; done") };
-    runtime.start(&busy).await.unwrap();
-    runtime.limit_cpu(&busy.name, resources.cpu).await.unwrap();
-    let used = async || runtime.usage().await.unwrap()[&busy.name];
-    let first = used().await;
-    let begun = std::time::Instant::now();
-    until("it has used some processor time", async || {
-        used().await.cpu_time > first.cpu_time + Duration::from_millis(100)
-    })
-    .await;
-    let used = used().await;
-    let share = (used.cpu_time - first.cpu_time).as_secs_f64() / begun.elapsed().as_secs_f64();
-    // A fifth of a core; one period of 100 ms may be counted in full.
-    assert!(share < 0.6, "used {share} of a core");
-    assert!(used.memory.0 > 0 && used.memory.0 < 32 << 20, "{used:?}");
-    let group = host.cgroup_parent.trim_start_matches('/');
-    let memory = (32 << 20).to_string();
-    let limits: &[(&str, &str)] = match is_v2_alone() {
-        // Swap is counted by itself there.
-        true => &[
-            ("memory.max", &memory),
-            ("memory.swap.max", "0"),
-            ("pids.max", "4096"),
-            ("cpu.max", "20000 100000"),
-        ],
-        false => &[
-            ("memory/memory.limit_in_bytes", &memory),
-            ("memory/memory.memsw.limit_in_bytes", &memory),
-            ("pids/pids.max", "4096"),
-            ("cpu/cpu.cfs_quota_us", "20000"),
-        ],
-    };
-    for (file, limit) in limits {
-        let (controller, file) = file.split_once('/').unwrap_or((".", file));
-        let path = format!("/sys/fs/cgroup/{controller}/{group}/web-2222.1/{file}");
-        assert_eq!(std::fs::read_to_string(&path).unwrap().trim(), *limit, "{path}");
-    }
-    // JVMs and databases size themselves by this file.
-    let file = if is_v2_alone() { "memory.max" } else { "memory/memory.limit_in_bytes" };
-    let look = texts(&["cat", &format!("/sys/fs/cgroup/{file}")]);
-    let seen = runtime.exec(&busy.name, &look, Duration::from_secs(20)).await.unwrap();
-    assert_eq!(seen.output.trim(), memory, "{seen:?}");
-    runtime.remove(&busy.name).await.unwrap();
-    assert!(runtime.usage().await.unwrap().is_empty());
-    assert!(runtime.limit_cpu(&busy.name, resources.cpu).await.unwrap_err().is_not_found());
 }
 
 #[tokio::test]

@@ -3,8 +3,8 @@
 
 mod inside;
 
-use inside::{METADATA, Machine, net, on_a_machine, run};
-use mill_drivers::datapath::{Datapath as _, DatapathRepair, MeshNet, NodeNet};
+use inside::{METADATA, Machine, container, mapping, net, on_a_machine, run};
+use mill_drivers::datapath::{Datapath as _, DatapathRepair, Mapping, MeshNet, NodeNet};
 
 #[test]
 fn metadata_service_answers_containers_only_dns() {
@@ -29,6 +29,12 @@ fn metadata_service_answers_containers_only_dns() {
         }
         let mapped = format!("[::ffff:{}]:80", METADATA[0]);
         assert_eq!(web.told(&format!("connect c tcp {mapped}")), "ConnectionRefused", "by its other name");
+
+        let admitted = Mapping { has_metadata: true, ..mapping(2, &[]) };
+        machine.cgroup("agent-2222.2");
+        datapath.put(&container("agent-2222.2"), &admitted).await.unwrap();
+        let http = format!("{}:80", METADATA[0]);
+        assert_eq!(machine.program(Some("agent-2222.2")).told(&format!("connect c tcp {http}")), http);
     });
 }
 

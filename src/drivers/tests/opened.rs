@@ -2,6 +2,7 @@
 
 #![expect(clippy::unwrap_used, reason = "what can't be asked of the machine fails the test")]
 
+#[expect(dead_code, reason = "each test binary uses its part of the machine")]
 mod inside;
 
 use std::collections::BTreeSet;

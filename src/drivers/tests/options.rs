@@ -1,15 +1,15 @@
-//! Tests the options of containers with containerd and runc.
+//! Tests the options and ceilings of containers with containerd and runc.
 
-#![expect(clippy::unwrap_used, reason = "what can't be asked of the machine fails the test")]
-
+#[expect(dead_code, reason = "each test binary uses its part of the host")]
 mod host;
 
 use std::fs;
+use std::time::Duration;
 
-use host::{Build, Host, output_of, shell};
-use mill_drivers::containers::Launch;
-use mill_model::ContainerOptions;
+use host::{Build, Host, is_v2_alone, output_of, shell, until};
+use mill_drivers::containers::{Containers as _, Launch};
 use mill_model::spec::{ConfigFile, FileContent, FileEntry, NodeMount, Ulimit};
+use mill_model::{Bytes, ContainerOptions, Millicores, Resources};
 
 fn file(path: &str, name: &str, text: &str, executable: bool) -> ConfigFile {
     let entry = FileEntry { name: name.to_owned(), content: FileContent(text.as_bytes().into()), executable };
@@ -91,4 +91,58 @@ async fn kept_writes_outlive_a_run_and_its_links_lead_mill_nowhere() {
         assert_eq!(output_of(&host, launch).await.0, wanted);
     }
     assert_eq!(fs::read_dir(node.path()).unwrap().count(), 0);
+}
+
+#[tokio::test]
+async fn ceilings_hold_and_usage_is_told() {
+    let host = Host::start().await;
+    let image = host.image(&Build { name: "web", ..Build::default() }).await;
+    let runtime = host.runtime();
+    let resources = Resources { cpu: Millicores(200), memory: Bytes(32 << 20) };
+    let script = "ulimit -t 60; while :; do :; done";
+    let busy = Launch { resources, ceilings: resources.into(), ..shell("web-2222.1", &image, script) };
+    runtime.start(&busy).await.unwrap();
+    runtime.limit_cpu(&busy.name, resources.cpu).await.unwrap();
+    let used = async || runtime.usage().await.unwrap()[&busy.name];
+    let first = used().await;
+    let begun = std::time::Instant::now();
+    until("it has used some processor time", async || {
+        used().await.cpu_time > first.cpu_time + Duration::from_millis(100)
+    })
+    .await;
+    let used = used().await;
+    let share = (used.cpu_time - first.cpu_time).as_secs_f64() / begun.elapsed().as_secs_f64();
+    // A fifth of a core; one period of 100 ms may be counted in full.
+    assert!(share < 0.6, "used {share} of a core");
+    assert!(used.memory.0 > 0 && used.memory.0 < 32 << 20, "{used:?}");
+    let group = host.cgroup_parent.trim_start_matches('/');
+    let memory = (32 << 20).to_string();
+    let limits: &[(&str, &str)] = match is_v2_alone() {
+        // Swap is counted by itself there.
+        true => &[
+            ("memory.max", &memory),
+            ("memory.swap.max", "0"),
+            ("pids.max", "4096"),
+            ("cpu.max", "20000 100000"),
+        ],
+        false => &[
+            ("memory/memory.limit_in_bytes", &memory),
+            ("memory/memory.memsw.limit_in_bytes", &memory),
+            ("pids/pids.max", "4096"),
+            ("cpu/cpu.cfs_quota_us", "20000"),
+        ],
+    };
+    for (file, limit) in limits {
+        let (controller, file) = file.split_once('/').unwrap_or((".", file));
+        let path = format!("/sys/fs/cgroup/{controller}/{group}/web-2222.1/{file}");
+        assert_eq!(fs::read_to_string(&path).unwrap().trim(), *limit, "{path}");
+    }
+    // JVMs and databases size themselves by this file.
+    let file = if is_v2_alone() { "memory.max" } else { "memory/memory.limit_in_bytes" };
+    let look = ["cat".to_owned(), format!("/sys/fs/cgroup/{file}")];
+    let seen = runtime.exec(&busy.name, &look, Duration::from_secs(20)).await.unwrap();
+    assert_eq!(seen.output.trim(), memory, "{seen:?}");
+    runtime.remove(&busy.name).await.unwrap();
+    assert!(runtime.usage().await.unwrap().is_empty());
+    assert!(runtime.limit_cpu(&busy.name, resources.cpu).await.unwrap_err().is_not_found());
 }

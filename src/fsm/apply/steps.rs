@@ -1,5 +1,6 @@
 //! A deploy's steps: made when its turn comes, moved on by the leader.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use imbl::OrdMap;
@@ -23,14 +24,17 @@ impl Cluster {
         }
         let gone = project.services.iter().filter(|(name, _)| !steps.contains_key(*name));
         let removals: Vec<Step> = gone.map(|(name, service)| self.removal(name, service)).collect();
-        let changed: Vec<&ServiceSpec> = deploy
+        let started = steps.values().filter(|step| starts_anew(step.change)).map(|step| &step.name);
+        let due = match deploy.kind {
+            DeployKind::Deploy => due_tasks(&deploy.target, project, started.collect()),
+            _ => BTreeSet::new(),
+        };
+        let tasks: Vec<Step> = deploy
             .target
-            .services
+            .tasks
             .iter()
-            .filter(|spec| steps.get(&spec.name).is_some_and(|step| starts_anew(step.change)))
+            .map(|spec| self.task_step(spec, project, due.contains(&spec.name)))
             .collect();
-        let tasks: Vec<Step> =
-            deploy.target.tasks.iter().map(|spec| self.task_step(spec, project, deploy, &changed)).collect();
         for step in removals.into_iter().chain(tasks) {
             steps.insert(step.name.clone(), step);
         }
@@ -85,21 +89,11 @@ impl Cluster {
         self.step(name, Change::Remove, Some(from), None)
     }
 
-    /// A task that services wait for runs when it or one of them is new; never on a rollback.
-    fn task_step(
-        &self,
-        spec: &TaskSpec,
-        project: &Project,
-        deploy: &Deploy,
-        changed: &[&ServiceSpec],
-    ) -> Step {
+    fn task_step(&self, spec: &TaskSpec, project: &Project, is_due: bool) -> Step {
         let hash = task_hash(spec);
         let known = project.tasks.get(&spec.name).map(|task| task.hash);
-        let waited_for = deploy.target.services.iter().any(|service| service.depends_on.contains(&spec.name));
-        let dependent_changed = changed.iter().any(|service| service.depends_on.contains(&spec.name));
-        let due = waited_for && (known != Some(hash) || dependent_changed);
         let to = Target { version: Version { hash, restarts: 0 }, replicas: 1 };
-        let change = match deploy.kind == DeployKind::Deploy && due {
+        let change = match is_due {
             true => Change::Run,
             false if known != Some(hash) => Change::Settings,
             false => Change::Nothing,
@@ -183,6 +177,33 @@ impl Cluster {
             None => project.services.remove(name),
         };
     }
+}
+
+/// The tasks that a deploy runs: changed ones that are waited for or ask for it, and those for which a workload waits that is
+/// `started` or run.
+fn due_tasks<'a>(
+    target: &'a ProjectSpec,
+    project: &Project,
+    mut started: Vec<&'a WorkloadName>,
+) -> BTreeSet<WorkloadName> {
+    let of_services = target.services.iter().flat_map(|service| &service.depends_on);
+    let waited_for: BTreeSet<_> =
+        of_services.chain(target.tasks.iter().flat_map(|task| &task.depends_on)).collect();
+    let is_due = |spec: &&TaskSpec| {
+        let known = project.tasks.get(&spec.name);
+        // A task from before tasks ran by themselves may be one that resets a database.
+        let asks = spec.on_deploy == Some(true) && known.is_none_or(|task| task.spec.on_deploy.is_some());
+        known.map(|task| task.hash) != Some(task_hash(spec)) && (asks || waited_for.contains(&spec.name))
+    };
+    let changed: Vec<&WorkloadName> = target.tasks.iter().filter(is_due).map(|task| &task.name).collect();
+    let tasks: BTreeSet<&WorkloadName> = target.tasks.iter().map(|task| &task.name).collect();
+    let mut due: BTreeSet<WorkloadName> = changed.iter().copied().cloned().collect();
+    started.extend(changed);
+    while let Some(name) = started.pop() {
+        let needed = target.depends_on(name).iter().filter(|name| tasks.contains(name));
+        started.extend(needed.filter(|name| due.insert((*name).clone())));
+    }
+    due
 }
 
 /// Returns true if the change starts a service's containers from a new spec.

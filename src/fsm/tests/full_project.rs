@@ -6,7 +6,8 @@ use mill_model::names::PortName;
 use mill_model::route::{HeaderRule, NodePort, PublishedPort, RateLimit, Redirect, RouteRules};
 use mill_model::spec::{
     ConfigFile, ContainerOptions, DeviceRequest, EnvVar, FileContent, FileEntry, HealthCheck, NodeMount,
-    OnFailure, Place, Probe, Route, SecretFile, Stop, Ulimit, Update, UpdateOrder, VolumeKind, VolumeMount,
+    OnFailure, Overlap, Place, Probe, Route, SecretFile, Stop, Ulimit, Update, UpdateOrder, VolumeKind,
+    VolumeMount,
 };
 use mill_model::template::{Part, ServiceField, ServiceRef, Template};
 use mill_model::{Ceilings, ContainerSpec};
@@ -129,6 +130,8 @@ pub(super) fn everything() -> Arc<ProjectSpec> {
         update: Update { parallel: 2, order: UpdateOrder::StopFirst, deadline: Duration::from_secs(60) },
         depends_on: vec![name(2)],
         place: place.clone(),
+        per_node: number == 1,
+        may_end: number == 2,
         aliases: vec!["app_db".to_owned()],
     };
     let services = probes.into_iter().enumerate().map(service).collect();
@@ -137,6 +140,10 @@ pub(super) fn everything() -> Arc<ProjectSpec> {
         container: container(),
         timeout: Duration::from_secs(60),
         schedule: Some("30 4 * * *".to_owned()),
+        time_zone: Some("Europe/Berlin".to_owned()),
+        overlap: Overlap::Wait,
+        on_deploy: Some(true),
+        depends_on: vec![name(1)],
         place: place.clone(),
     };
     Arc::new(ProjectSpec { name: "full".parse().unwrap(), services, tasks: vec![task] })

@@ -8,13 +8,10 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use mill_model::node::NodeOffer;
 use mill_model::spec::{VolumeKind, VolumeMount};
-use mill_model::{
-    ClusterKeyId, ContainerSpec, Issuer, MeshPublicKey, PlacementPolicy, ProjectName, SettingsChange,
-};
+use mill_model::{ClusterKeyId, Issuer, MeshPublicKey, PlacementPolicy, ProjectName, SettingsChange};
 
 use super::full_project::everything;
 use super::*;

@@ -203,7 +203,7 @@ macro_rules! phases {
     };
 }
 
-phases! { Pending Pulling Starting Running Healthy Unhealthy Stopping Waiting Stopped Failed Lost }
+phases! { Pending Pulling Starting Running Healthy Unhealthy Stopping Waiting Stopped Failed Lost Completed }
 
 impl Wire for Failure {
     type Message = pb::Failure;

@@ -10,7 +10,7 @@ use super::Wire;
 use super::alloc::{failure, version};
 use super::read::{Malformed, duration, each, hash, millis, required, text, time};
 use super::spec;
-use crate::deploy::{Change, Deploy, DeployKind, Outcome, Step, StepReason, StepState, Target};
+use crate::deploy::{Change, Deploy, DeployKind, Obstacle, Outcome, Step, StepReason, StepState, Target};
 use crate::project::{DeployRecord, Service, Task};
 
 macro_rules! enums {
@@ -174,8 +174,12 @@ impl Wire for StepReason {
             StepReason::FetchFailed { node, failure } => {
                 Reason::FetchFailed(pb::FetchFailed { node: node.to_string(), failure: Some(failure.wire()) })
             }
-            StepReason::Deadline { deadline } => {
-                Reason::Deadline(pb::DeadlinePassed { deadline_ms: millis(*deadline) })
+            StepReason::Deadline { deadline, obstacle } => {
+                let obstacle = obstacle.as_ref().map(|obstacle| match obstacle {
+                    Obstacle::NoPlace { nodes } => pb::deadline_passed::Obstacle::NoPlace(nodes.clone()),
+                    Obstacle::Pulling { node } => pb::deadline_passed::Obstacle::PullingOn(node.to_string()),
+                });
+                Reason::Deadline(pb::DeadlinePassed { deadline_ms: millis(*deadline), obstacle })
             }
             StepReason::Dependency { name } => Reason::Dependency(name.to_string()),
             StepReason::StillUsed { name } => Reason::StillUsed(name.to_string()),
@@ -196,7 +200,16 @@ pub(super) fn reason(message: pb::StepReason) -> Result<StepReason, Malformed> {
             node: text(&failed.node, "node name")?,
             failure: failure(required(failed.failure, "failure")?)?,
         },
-        Reason::Deadline(passed) => StepReason::Deadline { deadline: duration(passed.deadline_ms) },
+        Reason::Deadline(passed) => StepReason::Deadline {
+            deadline: duration(passed.deadline_ms),
+            obstacle: match passed.obstacle {
+                Some(pb::deadline_passed::Obstacle::NoPlace(nodes)) => Some(Obstacle::NoPlace { nodes }),
+                Some(pb::deadline_passed::Obstacle::PullingOn(node)) => {
+                    Some(Obstacle::Pulling { node: text(&node, "node name")? })
+                }
+                None => None,
+            },
+        },
         Reason::Dependency(name) => StepReason::Dependency { name: text(&name, "dependency")? },
         Reason::StillUsed(name) => StepReason::StillUsed { name: text(&name, "user")? },
         Reason::Cancelled(_) => StepReason::Cancelled,

@@ -2,8 +2,8 @@
 
 use mill_model::ports::{Port, Protocol};
 use mill_model::spec::{
-    ContainerOptions, ContainerSpec, EnvVar, HealthCheck, OnFailure, Place, Probe, SecretFile, Stop, Update,
-    UpdateOrder, VolumeKind, VolumeMount,
+    ContainerOptions, ContainerSpec, EnvVar, HealthCheck, OnFailure, Overlap, Place, Probe, SecretFile, Stop,
+    Update, UpdateOrder, VolumeKind, VolumeMount,
 };
 use mill_model::{
     Bytes, Ceilings, Millicores, Pin, ProjectSpec, Resources, ServiceSpec, StatusCodes, TaskSpec, Template,
@@ -44,6 +44,8 @@ impl Wire for ServiceSpec {
             name: self.name.to_string(),
             container: Some(self.container.wire()),
             replicas: self.replicas,
+            per_node: self.per_node,
+            may_end: self.may_end,
             health: self.health.as_ref().map(Wire::wire),
             routes: self.routes.iter().map(Wire::wire).collect(),
             listen: self.listen.iter().map(Wire::wire).collect(),
@@ -61,6 +63,8 @@ pub(super) fn service(message: pb::ServiceSpec) -> Result<ServiceSpec, Malformed
         name: text(&message.name, "service name")?,
         container: container(required(message.container, "container")?)?,
         replicas: message.replicas,
+        per_node: message.per_node,
+        may_end: message.may_end,
         health: message.health.map(health).transpose()?,
         routes: each(message.routes, route)?,
         listen: each(message.listen, published_port)?,
@@ -76,11 +80,20 @@ impl Wire for TaskSpec {
     type Message = pb::TaskSpec;
 
     fn wire(&self) -> pb::TaskSpec {
+        let overlap = match self.overlap {
+            Overlap::Skip => pb::Overlap::Unspecified,
+            Overlap::Wait => pb::Overlap::Wait,
+            Overlap::Allow => pb::Overlap::Allow,
+        };
         pb::TaskSpec {
             name: self.name.to_string(),
             container: Some(self.container.wire()),
             timeout_ms: millis(self.timeout),
             schedule: self.schedule.clone(),
+            time_zone: self.time_zone.clone(),
+            overlap: overlap.into(),
+            on_deploy: self.on_deploy,
+            depends_on: self.depends_on.iter().map(ToString::to_string).collect(),
             place: self.place.iter().map(Wire::wire).collect(),
         }
     }
@@ -92,6 +105,14 @@ pub(super) fn task(message: pb::TaskSpec) -> Result<TaskSpec, Malformed> {
         container: container(required(message.container, "container")?)?,
         timeout: duration(message.timeout_ms),
         schedule: message.schedule,
+        time_zone: message.time_zone,
+        overlap: match pb::Overlap::try_from(message.overlap).map_err(|_| "overlap")? {
+            pb::Overlap::Unspecified => Overlap::Skip,
+            pb::Overlap::Wait => Overlap::Wait,
+            pb::Overlap::Allow => Overlap::Allow,
+        },
+        on_deploy: message.on_deploy,
+        depends_on: texts(&message.depends_on, "depends_on")?,
         place: each(message.place, place)?,
     })
 }

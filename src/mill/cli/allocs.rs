@@ -48,7 +48,7 @@ pub(crate) fn colour(phase: Phase) -> Colour {
         Phase::Pending | Phase::Pulling | Phase::Starting | Phase::Running | Phase::Stopping => Colour::Cyan,
         Phase::Waiting | Phase::Lost => Colour::Yellow,
         Phase::Unhealthy | Phase::Failed => Colour::Red,
-        Phase::Stopped => Colour::Grey,
+        Phase::Stopped | Phase::Completed => Colour::Grey,
     }
 }
 

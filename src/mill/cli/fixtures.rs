@@ -132,6 +132,7 @@ pub(crate) fn services() -> Vec<Service> {
         deploy: DeployId(14),
         deployed_at: ago(180),
         problem: None,
+        schedule: None,
     };
     let endpoint = |port: u16| Endpoint {
         port: "3000".into(),

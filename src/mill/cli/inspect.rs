@@ -30,7 +30,7 @@ pub(crate) struct InspectArgs {
 }
 
 pub(crate) async fn run(ui: &mut Ui<'_>, api: &Api, args: &InspectArgs) -> Result<(), CliError> {
-    let inspected = api.inspect(&args.name).await?;
+    let inspected = api.inspect(&super::workload::qualified(api, &args.name).await?).await?;
     ui.answer(&inspected, render)
 }
 

@@ -14,6 +14,7 @@ use super::connection::ConnectionArgs;
 use super::error::CliError;
 use super::follow::interrupted;
 use super::ui::{Colour, Terminal, Ui, reader_gone};
+use super::workload;
 
 /// Show what programs wrote
 ///
@@ -21,8 +22,9 @@ use super::ui::{Colour, Terminal, Ui, reader_gone};
 /// was down.
 #[derive(Debug, Args)]
 pub(crate) struct LogsArgs {
-    /// A service or task (`web`, `shop/web`), an alloc (`web-7k2f`), or a whole project (`shop`, `project:shop`)
-    name: String,
+    /// A service or task (`web`, `shop/web`), an alloc (`web-7k2f`), or a whole project (`shop`, `project:shop`); by default the
+    /// project of the config file here, else the only one
+    name: Option<String>,
 
     /// Go on with new lines as they come
     #[arg(short, long)]
@@ -63,8 +65,12 @@ enum OutputFilter {
 }
 
 pub(crate) async fn run(ui: &mut Ui<'_>, api: &Api, args: &LogsArgs) -> Result<(), CliError> {
+    let name = match &args.name {
+        Some(name) => workload::qualified(api, name).await?,
+        None => format!("project:{}", workload::project(api, None).await?.name),
+    };
     let query = LogQuery {
-        name: args.name.clone(),
+        name: name.clone(),
         follow: args.follow,
         n: args.lines,
         since: args.since,
@@ -80,7 +86,7 @@ pub(crate) async fn run(ui: &mut Ui<'_>, api: &Api, args: &LogsArgs) -> Result<(
     let mut stream = api.output(&query, String::new()).await?;
     let mut interrupted = std::pin::pin!(interrupted());
     let mut gone = std::pin::pin!(reader_gone());
-    let mut shown = LineFormat { timestamps: args.timestamps, only: args.name.clone(), width: 0 };
+    let mut shown = LineFormat { timestamps: args.timestamps, only: name.clone(), width: 0 };
     let (mut begun, mut is_empty) = (BegunLines::default(), true);
     loop {
         let heard = tokio::select! {
@@ -96,7 +102,7 @@ pub(crate) async fn run(ui: &mut Ui<'_>, api: &Api, args: &LogsArgs) -> Result<(
             StreamEvent::Lost { .. } => ui.say("connection lost; trying to get it back")?,
             StreamEvent::Reset(reset) => ui.say(&reset.message)?,
             // Silence could be taken for a command that didn't look.
-            StreamEvent::End if is_empty => return ui.say(&nothing(args)),
+            StreamEvent::End if is_empty => return ui.say(&nothing(&name, args)),
             StreamEvent::End => return begun.0.values().try_for_each(|chunk| shown.write(ui, chunk)),
         }
     }
@@ -135,8 +141,7 @@ impl BegunLines {
 }
 
 /// Returns the message for a log without lines.
-fn nothing(args: &LogsArgs) -> String {
-    let name = &args.name;
+fn nothing(name: &str, args: &LogsArgs) -> String {
     let Some(since) = args.since else {
         return match args.previous {
             true => format!("no earlier run of {name} is kept, or it wrote nothing"),
@@ -268,7 +273,7 @@ mod tests {
             else {
                 panic!("{line}")
             };
-            assert!(nothing(&args).starts_with(says), "{line}: {}", nothing(&args));
+            assert!(nothing("web", &args).starts_with(says), "{line}: {}", nothing("web", &args));
         }
     }
 

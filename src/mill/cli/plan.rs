@@ -113,7 +113,10 @@ fn what(service: &PlannedService) -> String {
         }
         Change::Run { .. } => format!("run     {image}{places}"),
         Change::Change { .. } => format!("change{places}"),
-        Change::Settings { .. } => "change, running containers stay".to_owned(),
+        Change::Settings { .. } => match service.kind {
+            WorkloadKind::Service => "change, running containers stay".to_owned(),
+            WorkloadKind::Task => "store   for its later runs".to_owned(),
+        },
         Change::Scale { from, to } => format!("scale   {from} → {to}{places}"),
         Change::Remove => "remove".to_owned(),
         Change::Unchanged => match service.kind {

@@ -1,7 +1,10 @@
 //! Implements the `mill ps` command.
 
+use std::time::Duration;
+
 use clap::Args;
 use mill_api::Api;
+use mill_api::services::Service;
 use mill_api::tasks::{Task, TaskQuery, TaskState};
 use mill_model::ProjectName;
 
@@ -14,7 +17,8 @@ const ENDED_SHOWN: usize = 20;
 
 /// List tasks: those that wait, run, and have ended lately
 ///
-/// A task that has ended is kept with its exit code and its output for a day, the last 1,000 of them. `mill allocs` lists
+/// A task that has ended is kept with its exit code and its output for a day, the last 1,000 of them. Tasks with a
+/// schedule follow, with their last and next run; in JSON `mill services` has them. `mill allocs` lists
 /// the replicas of services.
 #[derive(Debug, Args)]
 pub(crate) struct PsArgs {
@@ -33,13 +37,18 @@ pub(crate) struct PsArgs {
 pub(crate) async fn run(ui: &mut Ui<'_>, api: &Api, args: &PsArgs) -> Result<(), CliError> {
     let query = TaskQuery { project: args.project.clone(), task: None, all: true };
     let mut tasks = api.tasks(&query).await?;
+    let mut scheduled = if ui.json { vec![] } else { api.services().await? };
+    let is_asked = |project: &ProjectName| args.project.as_ref().is_none_or(|asked| asked == project);
+    scheduled.retain(|service| service.schedule.is_some() && is_asked(&service.workload.project));
+    let schedules = render_schedules(&scheduled, &tasks, &ui.data_terminal);
     let hidden = if args.all { 0 } else { keep_latest(&mut tasks) };
-    if tasks.is_empty() {
+    if tasks.is_empty() && scheduled.is_empty() {
         ui.say("no tasks; `mill spawn` and `mill run` begin them, `mill allocs` lists services' replicas")?;
     } else if hidden > 0 {
         ui.say(&format!("{hidden} more have ended; `--all` lists them"))?;
     }
-    ui.answer(&tasks, |tasks, terminal| render(tasks, terminal))
+    let gap = if tasks.is_empty() || schedules.is_empty() { "" } else { "\n" };
+    ui.answer(&tasks, |tasks, terminal| format!("{}{gap}{schedules}", render(tasks, terminal)))
 }
 
 /// Leaves out all but the latest of those that have ended; how many.
@@ -92,6 +101,33 @@ pub(crate) fn render(tasks: &[Task], terminal: &Terminal) -> String {
             .cell(age(task.asked_at, terminal.now))
             .cell(by)
             .cell(task.reason.clone().unwrap_or_default());
+    }
+    table.render(terminal)
+}
+
+/// `runs` has the last run of each.
+fn render_schedules(tasks: &[Service], runs: &[Task], terminal: &Terminal) -> String {
+    if tasks.is_empty() {
+        return String::new();
+    }
+    let mut table =
+        Table::new(["SCHEDULED", "TIMES", "LAST RUN", "NEXT RUN"].map(|title| (title, Align::Left)));
+    for (task, schedule) in tasks.iter().filter_map(|task| Some((task, task.schedule.as_ref()?))) {
+        let last = runs.iter().find(|run| Some(&run.id) == schedule.last_run.as_ref());
+        let next = schedule.next_run.map(|next| match next.since(terminal.now).as_secs() {
+            0 => "due".to_owned(),
+            seconds @ 1..60 => format!("in {seconds}s"),
+            seconds => format!("in {}", humantime::format_duration(Duration::from_secs(seconds / 60 * 60))),
+        });
+        table
+            .row()
+            .cell(task.workload.to_string())
+            .cell(format!("{} {}", schedule.expression, schedule.time_zone))
+            .cell(
+                last.map(|run| format!("{}, {}", age(run.asked_at, terminal.now), state(run)))
+                    .unwrap_or_default(),
+            )
+            .cell(next.unwrap_or_default());
     }
     table.render(terminal)
 }

@@ -126,7 +126,7 @@ fn stream<T: Serialize>(items: &[T]) -> Response {
 async fn each_command_about_tasks_asks_what_it_should() {
     let cluster = Cluster::new();
     for (line, asked) in [
-        ("ps --project shop", vec!["GET /v1/tasks?all=true&project=shop"]),
+        ("ps --project shop", vec!["GET /v1/tasks?all=true&project=shop", "GET /v1/services"]),
         ("kill import-7k2f", vec!["POST /v1/tasks/import-7k2f/kill {}"]),
         ("kill -s HUP import-7k2f", vec![r#"POST /v1/tasks/import-7k2f/signal {"signal":"HUP"}"#]),
         (
@@ -344,7 +344,6 @@ fn a_wrong_line_is_refused_by_itself() {
         "deploy --attach 1 --replace",
         "deploy --attach 1 --cancel 2",
         "deploy --image web",
-        "logs",
         "logs web --previous --all",
         "logs web --since tomorrow",
         "status --context a --addr b",
@@ -374,7 +373,7 @@ fn a_wrong_line_is_refused_by_itself() {
 fn a_wrong_line_is_an_error_for_programs_too() {
     for (line, message, hint) in [
         ("status --jsno --json", "unexpected argument '--jsno' found", "'--json'"),
-        ("logs --json", "the following required arguments were not provided: <NAME>", "try '--help'"),
+        ("why --json", "the following required arguments were not provided: <SERVICE>", "try '--help'"),
         ("deploy --attach x --json", "invalid value 'x' for '--attach <N>'", "try '--help'"),
     ] {
         let args: Vec<OsString> =

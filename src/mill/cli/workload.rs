@@ -14,6 +14,7 @@ use super::exit::Exit;
 
 /// The service or task called `name`, also if only ended allocs are left of it.
 pub(crate) async fn find(api: &Api, name: &str) -> Result<Workload, CliError> {
+    let name = &qualified(api, name).await?;
     let find = |workloads| NameIndex { workloads, ..NameIndex::default() }.workload(name);
     let services = api.services().await?;
     let unknown = match find(services.into_iter().map(|service| service.workload).collect()) {
@@ -22,6 +23,16 @@ pub(crate) async fn find(api: &Api, name: &str) -> Result<Workload, CliError> {
     };
     let all = api.allocs(&AllocQuery { all: true, ..AllocQuery::default() }).await?;
     Ok(find(all.into_iter().map(|alloc| alloc.workload).collect()).map_err(|_| unknown)?)
+}
+
+/// Puts the project of the config file here before a name, if the cluster has such a service or task of that project.
+pub(crate) async fn qualified(api: &Api, name: &str) -> Result<String, CliError> {
+    // A file that is being edited doesn't stop a command that needs none.
+    let project = config_file::project_of(Path::new(FILE)).ok().flatten();
+    let Some((project, name)) = project.zip(name.parse().ok()) else { return Ok(name.to_owned()) };
+    let here = Workload { project, name };
+    let is_known = api.services().await?.iter().any(|service| service.workload == here);
+    Ok(if is_known { here.to_string() } else { here.name.to_string() })
 }
 
 /// The project called `name`; without a name that of the config file here, else the only one.

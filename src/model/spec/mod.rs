@@ -3,6 +3,7 @@
 //! `src/config` creates these types from text, `src/fsm` stores them, and a node runs them. Lists keep the order of
 //! the config.
 
+mod container;
 pub mod defaults;
 mod files;
 mod health;
@@ -13,18 +14,17 @@ use std::time::Duration;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+pub use self::container::{ContainerSpec, EnvVar, SecretFile, Stop, VolumeKind, VolumeMount};
 pub use self::files::{ConfigFile, FileContent, FileEntry};
 pub use self::health::{HealthCheck, OnFailure, Probe};
 pub use self::options::{ContainerOptions, DeviceRequest, HOST_GATEWAY, NodeMount, ULIMITS, Ulimit};
 use crate::image::ImageRef;
 use crate::isolation::Callers;
-use crate::names::{NodeName, ProjectName, VolumeName, WorkloadName};
-use crate::ports::Port;
-use crate::resources::{Bytes, Ceilings, Resources};
+use crate::names::{NodeName, ProjectName, WorkloadName};
 use crate::route::PublishedPort;
 pub use crate::route::Route;
 use crate::secret::Pin;
-use crate::template::{Part, ServiceRef, Template};
+use crate::template::{Part, ServiceRef};
 use crate::time::human;
 
 /// A project: everything that one file describes.
@@ -45,8 +45,14 @@ pub struct ServiceSpec {
     pub name: WorkloadName,
     /// Container that each replica runs.
     pub container: ContainerSpec,
-    /// Number of replicas.
+    /// Number of replicas. Without meaning if `per_node` is set.
     pub replicas: u32,
+    /// True if one replica runs on each node that may have one.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub per_node: bool,
+    /// True if a replica that exits with 0 isn't started again.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub may_end: bool,
     /// Health check of the service. `None` if a running replica counts as healthy.
     pub health: Option<HealthCheck>,
     /// Routes by which ingress sends requests to the service.
@@ -83,113 +89,41 @@ pub struct TaskSpec {
     pub timeout: Duration,
     /// Cron expression of the times at which the task starts by itself.
     pub schedule: Option<String>,
+    /// IANA name of the schedule's time zone. `None`: UTC.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub time_zone: Option<String>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub overlap: Overlap,
+    /// True if it runs at each deploy that changes it. `None`: it was deployed before tasks did.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub on_deploy: Option<bool>,
+    /// Workloads that must be healthy, or have succeeded, before a deploy runs it.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub depends_on: Vec<WorkloadName>,
     /// Constraints and preferences for the nodes to run on.
     pub place: Vec<Place>,
 }
 
-/// Image and settings from which a container is created.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct ContainerSpec {
-    /// Its image; pinned to a digest by the deploy.
-    pub image: ImageRef,
-    /// Replaces the image's entrypoint.
-    pub entrypoint: Option<Vec<Template>>,
-    /// Replaces the image's command.
-    pub command: Option<Vec<Template>>,
-    /// Environment variables, over the image's.
-    pub env: Vec<EnvVar>,
-    /// Resources that the container reserves.
-    pub resources: Resources,
-    /// Resources that the container can't exceed. `None`: those that it reserves.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub ceilings: Option<Ceilings>,
-    /// Size limit of what the container writes outside of its volumes. `None`: the node's disk is the limit.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub disk: Option<Bytes>,
-    /// Ports that the container listens on. The first is the main port.
-    pub ports: Vec<Port>,
-    /// Its directories that aren't the image's.
-    pub volumes: Vec<VolumeMount>,
-    /// Secrets that it reads as files.
-    pub secrets: Vec<SecretFile>,
-    /// Settings for stopping the container.
-    pub stop: Stop,
-    #[serde(flatten)]
-    pub options: ContainerOptions,
-    /// The versions of the secrets that it names, in the secrets' order; none until a deploy pins them.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub pins: Vec<Pin>,
+/// Treatment of a scheduled start while the task's last run goes on.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum Overlap {
+    /// It is left out.
+    #[default]
+    Skip,
+    /// It follows when that run has ended.
+    Wait,
+    /// It takes place beside that run.
+    Allow,
 }
 
-/// An environment variable.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct EnvVar {
-    /// Its name: no `=`, no NUL, not empty.
-    pub name: String,
-    /// Value of the variable.
-    pub value: Template,
-}
+impl Overlap {
+    /// Each with its word in a config.
+    pub const WORDS: [(&str, Self); 3] = [("skip", Self::Skip), ("wait", Self::Wait), ("allow", Self::Allow)];
 
-/// A directory of a container that isn't its image's.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct VolumeMount {
-    /// Its name in the project.
-    pub name: VolumeName,
-    /// Absolute path of the volume in the container.
-    pub path: String,
-    /// Kind of the volume.
-    pub kind: VolumeKind,
-    /// True if the volume is read-only.
-    pub read_only: bool,
-}
-
-/// Kinds of volumes.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(tag = "kind", rename_all = "snake_case")]
-pub enum VolumeKind {
-    /// Outlives its allocs.
-    Persistent {
-        /// At least this large.
-        size: Bytes,
-    },
-    /// Made empty for an alloc and removed with it.
-    Ephemeral {
-        /// At most this large; `None`: the node's default.
-        size: Option<Bytes>,
-    },
-    /// A directory of a file server.
-    Nfs {
-        /// Server and exported directory as `HOST:/EXPORT`.
-        source: String,
-    },
-}
-
-/// A secret as a file.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct SecretFile {
-    /// The secret's name.
-    pub name: String,
-    /// Absolute path of the file in the container.
-    pub path: String,
-    /// Owner of the file: `user` or `user:group`, by name or number. `None` for the user that the program runs as.
-    pub owner: Option<String>,
-    /// Permission bits of the file.
-    pub mode: u32,
-}
-
-/// Settings for stopping a container.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct Stop {
-    /// A signal's name, `SIGQUIT`; `None`: the image's, else SIGTERM.
-    pub signal: Option<String>,
-    /// Time from the signal to SIGKILL.
-    #[serde(with = "human")]
-    #[schemars(with = "String")]
-    pub grace: Duration,
-    /// Longest wait for open requests before the signal.
-    #[serde(with = "human")]
-    #[schemars(with = "String")]
-    pub drain: Duration,
+    pub fn word(self) -> &'static str {
+        Self::WORDS.iter().find(|(_, one)| *one == self).map_or("", |(word, _)| word)
+    }
 }
 
 /// Settings for replacing an old version by a new one.
@@ -251,6 +185,14 @@ impl ProjectSpec {
         })
     }
 
+    /// The workloads for which a deploy waits before it begins with this one.
+    pub fn depends_on(&self, name: &WorkloadName) -> &[WorkloadName] {
+        let service =
+            self.services.iter().find(|service| service.name == *name).map(|service| &service.depends_on);
+        let task = || self.tasks.iter().find(|task| task.name == *name).map(|task| &task.depends_on);
+        service.or_else(task).map_or(&[], Vec::as_slice)
+    }
+
     /// Returns the container specs of all services and tasks.
     pub fn containers(&self) -> impl Iterator<Item = &ContainerSpec> {
         let services = self.services.iter().map(|service| &service.container);
@@ -284,6 +226,8 @@ impl ServiceSpec {
             depends_on: vec![],
             place: vec![],
             aliases: vec![],
+            may_end: false,
+            per_node: false,
         }
     }
 }
@@ -292,70 +236,17 @@ impl TaskSpec {
     /// A task that runs `image`, everything else by default.
     pub fn new(name: WorkloadName, image: ImageRef) -> Self {
         let container = ContainerSpec::new(image);
-        Self { name, container, timeout: defaults::TASK_TIMEOUT, schedule: None, place: vec![] }
-    }
-}
-
-impl ContainerSpec {
-    /// All texts with references in them, but for those of its health check.
-    pub fn templates(&self) -> impl Iterator<Item = &Template> {
-        let argv = self.entrypoint.iter().chain(&self.command).flatten();
-        argv.chain(self.env.iter().map(|var| &var.value))
-    }
-
-    /// The same, to be changed.
-    pub fn templates_mut(&mut self) -> impl Iterator<Item = &mut Template> {
-        let argv = self.entrypoint.iter_mut().chain(&mut self.command).flatten();
-        argv.chain(self.env.iter_mut().map(|var| &mut var.value))
-    }
-
-    /// The names and sizes of its persistent volumes.
-    pub fn persistent_volumes(&self) -> impl Iterator<Item = (&VolumeName, Bytes)> {
-        self.volumes.iter().filter_map(|volume| match &volume.kind {
-            VolumeKind::Persistent { size } => Some((&volume.name, *size)),
-            VolumeKind::Ephemeral { .. } | VolumeKind::Nfs { .. } => None,
-        })
-    }
-
-    /// Returns true if it has something that no other container can have meanwhile: a persistent volume or a device.
-    pub fn is_exclusive(&self) -> bool {
-        self.persistent_volumes().next().is_some() || !self.options.cdi_devices.is_empty()
-    }
-
-    /// The resources that it can't exceed.
-    pub fn ceilings(&self) -> Ceilings {
-        self.ceilings.unwrap_or(self.resources.into())
-    }
-
-    /// Sets both. Ceilings that equal the reservation aren't stored, so that such a spec keeps the hash that it always had.
-    pub fn set_resources(&mut self, reserved: Resources, ceilings: Ceilings) {
-        self.resources = reserved;
-        self.ceilings = Some(ceilings).filter(|ceilings| *ceilings != reserved.into());
-    }
-
-    /// A container of `image` with [`defaults::FIXED_RESOURCES`], everything else by default.
-    pub fn new(image: ImageRef) -> Self {
         Self {
-            image,
-            entrypoint: None,
-            command: None,
-            env: vec![],
-            resources: defaults::FIXED_RESOURCES,
-            disk: None,
-            ports: vec![],
-            volumes: vec![],
-            secrets: vec![],
-            stop: Stop::default(),
-            options: ContainerOptions::default(),
-            pins: vec![],
-            ceilings: None,
+            name,
+            container,
+            timeout: defaults::TASK_TIMEOUT,
+            schedule: None,
+            place: vec![],
+            depends_on: vec![],
+            on_deploy: None,
+            overlap: Default::default(),
+            time_zone: None,
         }
-    }
-}
-
-impl Default for Stop {
-    fn default() -> Self {
-        Self { signal: None, grace: defaults::STOP_GRACE, drain: defaults::STOP_DRAIN }
     }
 }
 

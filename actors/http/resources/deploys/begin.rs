@@ -158,7 +158,14 @@ async fn scale<B: Backend>(
     }
     let mut spec = spec_with(&server, &caller, &workload)?;
     let scaled = spec.services.iter_mut().find(|service| service.name == workload.name);
-    scaled.into_iter().for_each(|service| service.replicas = replicas);
+    if let Some(service) = scaled {
+        if service.per_node {
+            return Err(ApiError::new(Code::Conflict, format!("`{workload}` can't be scaled"))
+                .because("it runs once on each node")
+                .hint("`place` in its config chooses the nodes; a number in `replicas` lets it be scaled"));
+        }
+        service.replicas = replicas;
+    }
     let kind = DeployKind::Scale { service: workload.name };
     let wanted = DeployIntent { kind, target: Arc::new(spec), replace: false };
     begin(&server, caller, wanted).await
@@ -181,8 +188,8 @@ fn spec_with<B: Backend>(
     let project = lookup::project(&cluster, &workload.project)?;
     if project.tasks.contains_key(&workload.name) {
         return Err(ApiError::new(Code::BadRequest, format!("`{workload}` is a task"))
-            .because("a task runs to its end, once for each deploy that needs it")
-            .hint("deploy again to have it run"));
+            .because("a task runs to its end")
+            .hint(format!("`mill run {workload}` runs it again")));
     }
     let open = cluster.deploys.values().find(|d| d.project == workload.project && d.outcome.is_none());
     if let Some(open) = open {

@@ -21,7 +21,11 @@ pub(super) fn choose_nodes(
     project: &mut ProjectSpec,
     notes: &mut Notes,
 ) -> Result<(), ApiError> {
-    let services = project.services.iter_mut().map(|spec| (&spec.name, &spec.container, &mut spec.place));
+    let services = project
+        .services
+        .iter_mut()
+        .filter(|spec| !spec.per_node)
+        .map(|spec| (&spec.name, &spec.container, &mut spec.place));
     let tasks = project.tasks.iter_mut().map(|spec| (&spec.name, &spec.container, &mut spec.place));
     for (name, container, place) in services.chain(tasks) {
         // Below that level nodes don't say what they allow, and the deploy is refused for its level.

@@ -93,6 +93,7 @@ async fn prepare<B: Backend>(
     let adopted = image_settings::adopt_health_checks(server, &cluster, &mut parsed).await;
     adopted.map_err(|missing| bad_config(request, &parsed.images_without_health(&missing).into()))?;
     mounts::choose_nodes(&cluster, &server.node_name(), &mut parsed.spec, &mut notes)?;
+    note_tasks_of_earlier_levels(&cluster, &parsed.spec, &mut notes);
     pin_secrets(&mut parsed, request, &cluster)?;
     Ok(PreparedDeploy { target: Arc::new(parsed.spec), notes, warnings })
 }
@@ -128,6 +129,22 @@ fn read(
     let warnings = parsed.check_cluster(&facts).map_err(wrong)?;
     parsed.warnings.extend(warnings);
     Ok(parsed)
+}
+
+/// Warns of tasks that have only run when a user asked, and will now run at deploys.
+fn note_tasks_of_earlier_levels(cluster: &Cluster, spec: &ProjectSpec, notes: &mut Notes) {
+    let known = cluster.projects.get(&spec.name).into_iter().flat_map(|project| project.tasks.values());
+    for known in known.filter(|task| task.spec.on_deploy.is_none()) {
+        let name = &known.spec.name;
+        let is_waited_for = spec.services.iter().any(|service| service.depends_on.contains(name));
+        if !is_waited_for && spec.tasks.iter().any(|task| task.name == *name && task.on_deploy == Some(true))
+        {
+            notes.entry(name.clone()).or_default().push(Warning {
+                message: "after this deploy it runs at each one that changes it".to_owned(),
+                hint: Some("`on-deploy #false` leaves it to `mill run`".to_owned()),
+            });
+        }
+    }
 }
 
 /// From here on the spec says which version of each secret it means.

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use mill_fsm::{Command, DeployKind, Outcome};
+use mill_fsm::{Command, DeployKind, Obstacle, Outcome};
 use mill_model::spec::defaults;
 use mill_model::{Bytes, Failure, ServiceSpec, TaskSpec};
 use mill_scheduler::ReplicaFailure;
@@ -133,7 +133,10 @@ fn a_slow_fetch_ends_in_the_deadline_with_nothing_stopped() {
     world.pass(defaults::UPDATE_DEADLINE);
     assert_eq!(world.settle("shop/web"), 2);
     let step = &world.deploy(id).steps[&"web".parse::<WorkloadName>().unwrap()];
-    assert!(matches!(step.reason, Some(StepReason::Deadline { .. })), "{step:?}");
+    assert!(
+        matches!(step.reason, Some(StepReason::Deadline { obstacle: Some(Obstacle::Pulling { .. }), .. })),
+        "{step:?}"
+    );
     assert_eq!((world.outcome(id), world.healthy("shop/web")), (Outcome::Failed, before));
 }
 

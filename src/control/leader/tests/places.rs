@@ -146,7 +146,7 @@ fn replica_that_keeps_failing_on_its_node_tries_each_other_once_and_then_stays()
         world.settle("shop/web");
     }
     let (moves, rest) = tried.split_at(3);
-    assert_eq!(moves.iter().collect::<std::collections::BTreeSet<_>>().len(), 3, "{tried:?}");
+    assert_eq!(moves.iter().collect::<BTreeSet<_>>().len(), 3, "{tried:?}");
     assert!(rest.iter().all(|node| *node == moves[2]), "{tried:?}");
 }
 

@@ -225,7 +225,7 @@ fn the_first_process_may_become_what_the_image_wants_and_the_seccomp_profile_is_
             .capabilities,
         0
     );
-    assert_eq!(spec["linux"]["seccomp"], seccomp::profile(&std::collections::BTreeSet::new()));
+    assert_eq!(spec["linux"]["seccomp"], seccomp::profile(&BTreeSet::new()));
 }
 
 #[test]

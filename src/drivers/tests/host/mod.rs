@@ -348,3 +348,8 @@ pub(crate) async fn until(what: &str, mut so: impl AsyncFnMut() -> bool) {
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }
+
+/// Returns true if the machine has only cgroup v2, and no older hierarchy.
+pub(crate) fn is_v2_alone() -> bool {
+    Path::new("/sys/fs/cgroup/cgroup.controllers").exists()
+}

@@ -60,7 +60,7 @@ pub(crate) async fn run(api: &Api, args: &ExecArgs) -> Result<(), CliError> {
     let terminal = (!args.no_tty && (args.tty || terminal::is_one())).then(terminal::size);
     // Before anything runs: what is told meanwhile isn't lost.
     let signals = Signals::hook()?;
-    let mut exec = api.exec(&args.name).await?;
+    let mut exec = api.exec(&super::workload::qualified(api, &args.name).await?).await?;
     exec.ask(&ExecAsk::Begin { command: args.command.clone(), terminal }).await?;
     match exec.next().await? {
         ExecEvent::Told(ExecTold::Began { .. }) => {}

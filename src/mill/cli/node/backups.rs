@@ -3,7 +3,7 @@
 use std::num::NonZeroU16;
 use std::path::PathBuf;
 
-use mill_drivers::schedule::Schedule;
+use mill_model::schedule::Schedule;
 
 use super::{NodeArgs, Settings};
 use crate::cli::error::CliError;

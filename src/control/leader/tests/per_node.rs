@@ -1,0 +1,66 @@
+//! Tests services that run once on each node.
+
+use mill_fsm::StepState;
+use mill_model::spec::{Place, UpdateOrder};
+
+use super::*;
+
+fn three_nodes() -> World {
+    let mut world = World::new();
+    world.label(1, &[("logs", "yes")], &[]);
+    for id in [2, 3] {
+        world.join(id, 1024, &[("logs", "yes")]);
+    }
+    world
+}
+
+fn begin(world: &mut World, image: &str, order: UpdateOrder) -> DeployId {
+    let place = vec![Place::Label { label: "logs".into(), is: "yes".into() }];
+    let mut service = ServiceSpec { per_node: true, place, ..service("agent", image, 1, &[]) };
+    service.update.order = order;
+    world.begin(&project("shop", vec![service], vec![]), DeployKind::Deploy)
+}
+
+fn nodes(world: &mut World) -> Vec<(u64, u32)> {
+    world.settle("shop/agent");
+    world.spread("shop/agent").into_iter().collect()
+}
+
+#[test]
+fn replicas_follow_the_nodes_as_they_come_and_go() {
+    let mut world = three_nodes();
+    begin(&mut world, "a1", UpdateOrder::StartFirst);
+    assert_eq!(nodes(&mut world), [(1, 1), (2, 1), (3, 1)]);
+    world.join(4, 1024, &[("logs", "yes")]);
+    world.label(1, &[], &["logs"]);
+    assert_eq!(nodes(&mut world), [(2, 1), (3, 1), (4, 1)]);
+    let before = world.healthy("shop/agent");
+    world.down.insert(NodeId(3));
+    world.settle("shop/agent");
+    assert_eq!(world.healthy("shop/agent").len(), 2, "no node gets a second one");
+    world.down.clear();
+    world.settle("shop/agent");
+    assert_eq!(world.healthy("shop/agent"), before);
+}
+
+#[test]
+fn update_goes_node_by_node_and_a_bad_one_stops_at_the_first() {
+    for (order, fewest, most) in [(UpdateOrder::StartFirst, 3, 2), (UpdateOrder::StopFirst, 2, 1)] {
+        let mut world = three_nodes();
+        begin(&mut world, "a1", order);
+        world.settle("shop/agent");
+        world.fails.push(("bad", Failure::Exited { code: 1 }));
+        for (image, outcome) in [("a2", Outcome::Succeeded), ("bad", Outcome::Failed)] {
+            let id = begin(&mut world, image, order);
+            while world.decide() | world.work() {
+                let live =
+                    |node| world.cluster.allocs_on(NodeId(node)).filter(|alloc| alloc.is_live()).count();
+                let is_rolling = world.state(id, "agent") == StepState::Rolling;
+                assert!(!is_rolling || (1..=3).all(|node| live(node) <= most), "{order:?}");
+                assert!(world.healthy("shop/agent").len() >= fewest, "{order:?} {image}");
+            }
+            assert_eq!(world.outcome(id), outcome);
+            assert_eq!(world.images("shop/agent"), ["a2"; 3]);
+        }
+    }
+}

@@ -1,0 +1,282 @@
+//! Defines the reasons for which an incarnation ends.
+
+use std::fmt;
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::advice::Advice;
+use crate::exec_error::ExecError;
+use crate::secret::Pin;
+
+/// Reason why an incarnation ended or never began. The kind decides what Mill does. The detail is for people.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(tag = "kind", rename_all = "snake_case")]
+pub enum Failure {
+    /// The program exited by itself.
+    Exited {
+        /// Its exit code. 0 is a failure for a service that may not end.
+        code: u8,
+    },
+    /// A signal that Mill didn't send ended it.
+    Signalled {
+        /// Number of the signal.
+        signal: u8,
+    },
+    /// The kernel killed it at its memory ceiling.
+    OutOfMemory,
+    /// The node had no memory left, and the kernel killed it as the container furthest over its reservation.
+    NodeOutOfMemory,
+    /// Its checks failed too often.
+    Unhealthy {
+        /// Result of the last check.
+        last: String,
+    },
+    /// A task ran longer than its timeout.
+    TimedOut,
+    /// There is no such image, or none that this machine can run.
+    NoSuchImage {
+        /// Request to the registry and its answer, or what is wrong with the image.
+        detail: String,
+    },
+    /// The registry didn't give the image; it may later.
+    PullFailed {
+        /// Request to the registry, and its answer.
+        detail: String,
+    },
+    /// The image has no such program, or it can't be executed.
+    NoSuchCommand {
+        /// Name of the program. Empty if neither the config nor the image names one.
+        command: String,
+        /// Reason for which it can't be executed. Absent if the image has no such program.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        reason: Option<Box<ExecError>>,
+    },
+    /// The image has no such user or group.
+    NoSuchUser {
+        /// As the config or image names it.
+        user: String,
+    },
+    /// Another process holds a port that this one binds itself, ignoring `PORT`.
+    PortTaken {
+        /// Number of the port.
+        port: u16,
+        /// Holder of the port: an alloc, or a process by name and pid.
+        holder: String,
+    },
+    /// A secret that it runs with can't be had on its node, or can't be what it is used for.
+    SecretUnavailable {
+        /// Secret that is unavailable.
+        secret: Box<Pin>,
+        /// Reason, without any part of the secret's value.
+        detail: String,
+    },
+    /// The runtime couldn't make or start the container.
+    Runtime {
+        /// Message of the program.
+        detail: String,
+    },
+    /// The container vanished behind Mill's back: no exit status is to be had.
+    Vanished,
+    /// Its node was removed from the cluster: what became of it isn't known.
+    NodeRemoved,
+    /// Its node went down. What becomes of a task isn't known; a service's replica starts again with the node.
+    NodeDown,
+}
+
+/// A [`Failure`] without its detail.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum FailureKind {
+    Exited,
+    Signalled,
+    OutOfMemory,
+    NodeOutOfMemory,
+    Unhealthy,
+    TimedOut,
+    NoSuchImage,
+    PullFailed,
+    NoSuchCommand,
+    NoSuchUser,
+    PortTaken,
+    SecretUnavailable,
+    Runtime,
+    Vanished,
+    NodeRemoved,
+    NodeDown,
+}
+
+crate::every!(
+    FailureKind: Exited, Signalled, OutOfMemory, NodeOutOfMemory, Unhealthy, TimedOut, NoSuchImage, PullFailed, NoSuchCommand,
+    NoSuchUser, PortTaken, SecretUnavailable, Runtime, Vanished, NodeRemoved,
+    NodeDown
+);
+
+impl FailureKind {
+    /// Its word in `kind` of a failure in JSON.
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Exited => "exited",
+            Self::Signalled => "signalled",
+            Self::OutOfMemory => "out_of_memory",
+            Self::NodeOutOfMemory => "node_out_of_memory",
+            Self::Unhealthy => "unhealthy",
+            Self::TimedOut => "timed_out",
+            Self::NoSuchImage => "no_such_image",
+            Self::PullFailed => "pull_failed",
+            Self::NoSuchCommand => "no_such_command",
+            Self::NoSuchUser => "no_such_user",
+            Self::PortTaken => "port_taken",
+            Self::SecretUnavailable => "secret_unavailable",
+            Self::Runtime => "runtime",
+            Self::Vanished => "vanished",
+            Self::NodeRemoved => "node_removed",
+            Self::NodeDown => "node_down",
+        }
+    }
+
+    /// Returns the meaning of the state, and advice for the user.
+    pub const fn advice(self) -> Advice {
+        const LOGS: &str = "`mill logs NAME --all` shows what it wrote";
+        match self {
+            Self::Exited => Advice::mend("the program ended by itself, with that exit code", LOGS),
+            Self::Signalled => Advice::mend("a signal that Mill didn't send ended the program", LOGS),
+            Self::OutOfMemory => Advice::mend(
+                "the kernel killed it when it reached its `memory`",
+                "give it more `memory`, or make it use less",
+            ),
+            Self::NodeOutOfMemory => Advice::mend(
+                "its node had no memory left, and it was the container furthest over its reservation",
+                "`memory reserve=…` keeps room for what it needs; `mill top` shows how much containers use, `free` on \
+                 the node the rest",
+            ),
+            Self::Unhealthy => Advice::mend(
+                "its checks failed too often",
+                "is `health` right (port, path, start-period)? `mill logs NAME --all` shows what the program wrote \
+                 meanwhile",
+            ),
+            Self::TimedOut => Advice::mend(
+                "a task ran longer than its timeout",
+                "give it a longer `timeout`; `mill logs NAME --all` shows what it wrote",
+            ),
+            Self::NoSuchImage => Advice::mend(
+                "the registry has no such image, or none that its node can run",
+                "check the image's name and tag, and that it was pushed; one that is damaged, or made for another kind \
+                 of machine, has to be built again",
+            ),
+            Self::PullFailed => Advice::mend(
+                "the registry didn't give the image; it is asked again",
+                "can the node reach the registry, and may it read the image? `mill registry login HOST` gives it \
+                 credentials; one without TLS belongs into `insecure-registries` in /etc/mill/node.kdl",
+            ),
+            Self::NoSuchCommand => Advice::mend(
+                "the image has no such program, or it can't be run",
+                "check `command` and `entrypoint` against the image",
+            ),
+            Self::NoSuchUser => Advice::mend(
+                "the image has no such user or group",
+                "check `user` and `groups` against the image, or give a number",
+            ),
+            Self::PortTaken => Advice::mend(
+                "another process holds a port that the program binds itself",
+                "let the program listen on $PORT, or stop what holds the port",
+            ),
+            Self::SecretUnavailable => Advice::mend(
+                "a secret that it runs with can't be had on its node, or can't be what it is used for",
+                "the daemon's log on its node says more; `mill secret set NAME --roll` gives it another value",
+            ),
+            Self::Runtime => Advice::mend(
+                "containerd or runc couldn't make or start the container",
+                "`mill doctor` on its node looks at the container runtime",
+            ),
+            Self::Vanished => Advice::mend(
+                "the container was removed behind Mill's back",
+                "`mill doctor` on its node looks at the container runtime",
+            ),
+            Self::NodeRemoved => Advice::mend(
+                "its node was removed from the cluster while it ran",
+                "a service's replica is placed elsewhere by itself; a task is its caller's to run again",
+            ),
+            Self::NodeDown => Advice::mend(
+                "its node went down while it ran: whether a task came to its end there isn't known",
+                "a service needs nothing. Run a task again, if it may run twice; should the node come back, what still \
+                 runs of it there is stopped",
+            ),
+        }
+    }
+}
+
+impl Failure {
+    pub const fn kind(&self) -> FailureKind {
+        match self {
+            Self::Exited { .. } => FailureKind::Exited,
+            Self::Signalled { .. } => FailureKind::Signalled,
+            Self::OutOfMemory => FailureKind::OutOfMemory,
+            Self::NodeOutOfMemory => FailureKind::NodeOutOfMemory,
+            Self::Unhealthy { .. } => FailureKind::Unhealthy,
+            Self::TimedOut => FailureKind::TimedOut,
+            Self::NoSuchImage { .. } => FailureKind::NoSuchImage,
+            Self::PullFailed { .. } => FailureKind::PullFailed,
+            Self::NoSuchCommand { .. } => FailureKind::NoSuchCommand,
+            Self::NoSuchUser { .. } => FailureKind::NoSuchUser,
+            Self::PortTaken { .. } => FailureKind::PortTaken,
+            Self::SecretUnavailable { .. } => FailureKind::SecretUnavailable,
+            Self::Runtime { .. } => FailureKind::Runtime,
+            Self::Vanished => FailureKind::Vanished,
+            Self::NodeRemoved => FailureKind::NodeRemoved,
+            Self::NodeDown => FailureKind::NodeDown,
+        }
+    }
+
+    /// Returns the meaning of the failure, and advice for the user.
+    pub fn advice(&self) -> Advice {
+        match self {
+            Self::NoSuchCommand { reason: Some(reason), .. } => reason.kind.advice(),
+            _ => self.kind().advice(),
+        }
+    }
+
+    /// Returns true if a retry can't help until the user changes something.
+    pub const fn is_permanent(&self) -> bool {
+        matches!(self, Self::NoSuchImage { .. } | Self::NoSuchCommand { .. } | Self::NoSuchUser { .. })
+    }
+}
+
+impl fmt::Display for Failure {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Exited { code } => write!(f, "exited with code {code}"),
+            Self::Signalled { signal } => write!(f, "killed by signal {signal}"),
+            Self::OutOfMemory => f.write_str("out of memory: it reached its ceiling"),
+            Self::NodeOutOfMemory => f.write_str(
+                "out of memory: the node had none left, and this container was furthest over its reservation",
+            ),
+            Self::Unhealthy { last } => write!(f, "unhealthy: {last}"),
+            Self::TimedOut => f.write_str("ran longer than its timeout"),
+            Self::NoSuchImage { detail } => write!(f, "no usable image: {detail}"),
+            Self::PullFailed { detail } => write!(f, "the image can't be pulled: {detail}"),
+            Self::NoSuchCommand { command, reason: None } => {
+                write!(f, "no such program in the image: `{command}`")
+            }
+            Self::NoSuchCommand { command, reason: Some(reason) } if command.is_empty() => {
+                write!(f, "{reason}")
+            }
+            Self::NoSuchCommand { command, reason: Some(reason) } => {
+                write!(f, "`{command}` can't be run: {reason}")
+            }
+            Self::NoSuchUser { user } => write!(f, "no such user in the image: `{user}`"),
+            Self::PortTaken { port, holder } => {
+                write!(
+                    f,
+                    "port {port} is taken by {holder}; a program that obeys $PORT can run several times on one node"
+                )
+            }
+            Self::SecretUnavailable { secret, detail } => {
+                write!(f, "the secret `{secret}` can't be used: {detail}")
+            }
+            Self::Runtime { detail } => write!(f, "the container can't be started: {detail}"),
+            Self::Vanished => f.write_str("the container vanished"),
+            Self::NodeRemoved => f.write_str("its node was removed from the cluster"),
+            Self::NodeDown => f.write_str("its node went down while it ran"),
+        }
+    }
+}

@@ -1,0 +1,183 @@
+//! Defines the container of a service or task.
+
+use std::time::Duration;
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::{ContainerOptions, defaults};
+use crate::image::ImageRef;
+use crate::names::VolumeName;
+use crate::ports::Port;
+use crate::resources::{Bytes, Ceilings, Resources};
+use crate::secret::Pin;
+use crate::template::Template;
+use crate::time::human;
+
+/// Image and settings from which a container is created.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct ContainerSpec {
+    /// Its image; pinned to a digest by the deploy.
+    pub image: ImageRef,
+    /// Replaces the image's entrypoint.
+    pub entrypoint: Option<Vec<Template>>,
+    /// Replaces the image's command.
+    pub command: Option<Vec<Template>>,
+    /// Environment variables, over the image's.
+    pub env: Vec<EnvVar>,
+    /// Resources that the container reserves.
+    pub resources: Resources,
+    /// Resources that the container can't exceed. `None`: those that it reserves.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ceilings: Option<Ceilings>,
+    /// Size limit of what the container writes outside of its volumes. `None`: the node's disk is the limit.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub disk: Option<Bytes>,
+    /// Ports that the container listens on. The first is the main port.
+    pub ports: Vec<Port>,
+    /// Its directories that aren't the image's.
+    pub volumes: Vec<VolumeMount>,
+    /// Secrets that it reads as files.
+    pub secrets: Vec<SecretFile>,
+    /// Settings for stopping the container.
+    pub stop: Stop,
+    #[serde(flatten)]
+    pub options: ContainerOptions,
+    /// The versions of the secrets that it names, in the secrets' order; none until a deploy pins them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub pins: Vec<Pin>,
+}
+
+/// An environment variable.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct EnvVar {
+    /// Its name: no `=`, no NUL, not empty.
+    pub name: String,
+    /// Value of the variable.
+    pub value: Template,
+}
+
+/// A directory of a container that isn't its image's.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct VolumeMount {
+    /// Its name in the project.
+    pub name: VolumeName,
+    /// Absolute path of the volume in the container.
+    pub path: String,
+    /// Kind of the volume.
+    pub kind: VolumeKind,
+    /// True if the volume is read-only.
+    pub read_only: bool,
+}
+
+/// Kinds of volumes.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(tag = "kind", rename_all = "snake_case")]
+pub enum VolumeKind {
+    /// Outlives its allocs.
+    Persistent {
+        /// At least this large.
+        size: Bytes,
+    },
+    /// Made empty for an alloc and removed with it.
+    Ephemeral {
+        /// At most this large; `None`: the node's default.
+        size: Option<Bytes>,
+    },
+    /// A directory of a file server.
+    Nfs {
+        /// Server and exported directory as `HOST:/EXPORT`.
+        source: String,
+    },
+}
+
+/// A secret as a file.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct SecretFile {
+    /// The secret's name.
+    pub name: String,
+    /// Absolute path of the file in the container.
+    pub path: String,
+    /// Owner of the file: `user` or `user:group`, by name or number. `None` for the user that the program runs as.
+    pub owner: Option<String>,
+    /// Permission bits of the file.
+    pub mode: u32,
+}
+
+/// Settings for stopping a container.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Stop {
+    /// A signal's name, `SIGQUIT`; `None`: the image's, else SIGTERM.
+    pub signal: Option<String>,
+    /// Time from the signal to SIGKILL.
+    #[serde(with = "human")]
+    #[schemars(with = "String")]
+    pub grace: Duration,
+    /// Longest wait for open requests before the signal.
+    #[serde(with = "human")]
+    #[schemars(with = "String")]
+    pub drain: Duration,
+}
+
+impl ContainerSpec {
+    /// All texts with references in them, but for those of its health check.
+    pub fn templates(&self) -> impl Iterator<Item = &Template> {
+        let argv = self.entrypoint.iter().chain(&self.command).flatten();
+        argv.chain(self.env.iter().map(|var| &var.value))
+    }
+
+    /// The same, to be changed.
+    pub fn templates_mut(&mut self) -> impl Iterator<Item = &mut Template> {
+        let argv = self.entrypoint.iter_mut().chain(&mut self.command).flatten();
+        argv.chain(self.env.iter_mut().map(|var| &mut var.value))
+    }
+
+    /// The names and sizes of its persistent volumes.
+    pub fn persistent_volumes(&self) -> impl Iterator<Item = (&VolumeName, Bytes)> {
+        self.volumes.iter().filter_map(|volume| match &volume.kind {
+            VolumeKind::Persistent { size } => Some((&volume.name, *size)),
+            VolumeKind::Ephemeral { .. } | VolumeKind::Nfs { .. } => None,
+        })
+    }
+
+    /// Returns true if it has something that no other container can have meanwhile: a persistent volume or a device.
+    pub fn is_exclusive(&self) -> bool {
+        self.persistent_volumes().next().is_some() || !self.options.cdi_devices.is_empty()
+    }
+
+    /// The resources that it can't exceed.
+    pub fn ceilings(&self) -> Ceilings {
+        self.ceilings.unwrap_or(self.resources.into())
+    }
+
+    /// Sets both. Ceilings that equal the reservation aren't stored, so that such a spec keeps the hash that it always had.
+    pub fn set_resources(&mut self, reserved: Resources, ceilings: Ceilings) {
+        self.resources = reserved;
+        self.ceilings = Some(ceilings).filter(|ceilings| *ceilings != reserved.into());
+    }
+
+    /// A container of `image` with [`defaults::FIXED_RESOURCES`], everything else by default.
+    pub fn new(image: ImageRef) -> Self {
+        Self {
+            image,
+            entrypoint: None,
+            command: None,
+            env: vec![],
+            resources: defaults::FIXED_RESOURCES,
+            disk: None,
+            ports: vec![],
+            volumes: vec![],
+            secrets: vec![],
+            stop: Stop::default(),
+            options: ContainerOptions::default(),
+            pins: vec![],
+            ceilings: None,
+        }
+    }
+}
+
+impl Default for Stop {
+    fn default() -> Self {
+        Self { signal: None, grace: defaults::STOP_GRACE, drain: defaults::STOP_DRAIN }
+    }
+}
