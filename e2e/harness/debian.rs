@@ -4,7 +4,8 @@
 //! packages' install scripts would have done, and an image needs, is done here and nothing else: the user list
 //! of base-passwd and the package's own user; nginx's default site switched on and its first page in place, and two
 //! other sites that differ in what they listen on, for those who ask for them; redis' data and log directories;
-//! postgres' directories and, when a container begins, its cluster, which Debian makes at installation; dnsmasq's user.
+//! postgres' directories and, when a container begins, its cluster, which Debian makes at installation; dnsmasq's user;
+//! RabbitMQ's directories; the links to BusyBox.
 //! Programs and their configuration files are Debian's, byte for byte.
 
 use std::fs;
@@ -33,6 +34,7 @@ pub struct Package {
 
 /// Its user and group.
 const POSTGRES: u32 = 101;
+const RABBITMQ: u32 = 103;
 
 /// Those that scenarios run.
 pub const PACKAGES: &[Package] = &[
@@ -78,6 +80,16 @@ pub const PACKAGES: &[Package] = &[
         user: "",
         finish: as_it_is,
     },
+    Package {
+        name: "rabbitmq-server",
+        // its start is a shell script
+        also: &["dash", "coreutils", "grep", "sed", "hostname"],
+        command: &["/usr/lib/rabbitmq/bin/rabbitmq-server"],
+        runs_as: Some("rabbitmq"),
+        user: "rabbitmq:x:103:103::/var/lib/rabbitmq:/usr/sbin/nologin\n",
+        finish: finish_rabbitmq,
+    },
+    Package { name: "busybox", also: &[], command: &[], runs_as: None, user: "", finish: finish_busybox },
 ];
 
 /// Builds the images of [`PACKAGES`] in `folder` and pushes them as `NAME:debian`.
@@ -97,12 +109,17 @@ pub fn push_all(folder: &Path, registry: SocketAddr) -> Result<(), Failed> {
         let arguments = words.map(|argument| format!("--config.cmd={argument}"));
         let user = package.runs_as.map(|user| format!("--config.user={user}"));
         let settings: Vec<String> = program.into_iter().chain(arguments).chain(user).collect();
+        let settings = if settings.is_empty() { vec!["--config.cmd=sh".to_owned()] } else { settings };
         let settings: Vec<&str> = settings.iter().map(String::as_str).collect();
         layout.derive(&raw, package.name, &settings)?;
         layout.push(package.name, registry, &format!("{}:debian", package.name))?;
         fs::remove_dir_all(&root).or_fail("the unpacked packages")?;
     }
-    Ok(())
+    // Debian's Redis listens on `localhost` alone. That of an image listens on all addresses.
+    let open = ["/etc/redis/redis.conf", "--daemonize", "no", "--bind", "*", "--protected-mode", "no"];
+    let open = open.map(|word| format!("--config.cmd={word}"));
+    layout.derive("redis-server", "redis-open", &open.each_ref().map(String::as_str))?;
+    layout.push("redis-open", registry, "redis-server:open")
 }
 
 /// Fetches `package` with what it depends on and unpacks it all into `root`.
@@ -159,8 +176,10 @@ fn finish_nginx(root: &Path) -> Result<(), Failed> {
 /// Makes a cluster as the package's install script would, open to its network as its readers would have it.
 const BEGIN_POSTGRES: &str = r#"set -e
 data=/var/lib/postgresql/data
-/usr/local/pgsql/bin/initdb --pgdata=$data --auth=trust --locale=C.UTF-8 --no-sync
-echo 'host all all all trust' >> $data/pg_hba.conf
+if ! test -e $data/PG_VERSION; then
+    /usr/local/pgsql/bin/initdb --pgdata=$data --auth=trust --locale=C.UTF-8 --no-sync
+    echo 'host all all all trust' >> $data/pg_hba.conf
+fi
 exec /usr/local/pgsql/bin/postgres -D $data -c listen_addresses='*'
 "#;
 
@@ -191,4 +210,17 @@ fn finish_redis(root: &Path) -> Result<(), Failed> {
         fs::create_dir_all(root.join(folder)).or_fail("redis' directories")?;
     }
     Ok(())
+}
+
+fn finish_rabbitmq(root: &Path) -> Result<(), Failed> {
+    for folder in ["var/lib/rabbitmq", "var/log/rabbitmq"] {
+        let folder = root.join(folder);
+        fs::create_dir_all(&folder).or_fail("RabbitMQ's directories")?;
+        chown(&folder, Some(RABBITMQ), Some(RABBITMQ)).or_fail("RabbitMQ's directories")?;
+    }
+    Ok(())
+}
+
+fn finish_busybox(root: &Path) -> Result<(), Failed> {
+    Tool::new("chroot").args([root]).args(["/bin/busybox", "--install", "-s", "/bin"]).run().map(drop)
 }

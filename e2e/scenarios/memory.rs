@@ -19,8 +19,8 @@ pub(super) const MEMORY: Scenario =
     Scenario { name: "memory_pressure", setup: ScenarioSetup::Node(memory_pressure) };
 
 /// Limit for the memory that all services together may use beyond their use before the greedy ones started.
-const ROOM: u64 = 256 << 20;
-/// The greedy ones: each within its own ceiling, together more than there is room for.
+const ROOM: u64 = 384 << 20;
+/// The greedy ones: without a ceiling, and together more than there is room for.
 const GREEDY: usize = 6;
 const GREEDY_MB: u64 = 96;
 
@@ -51,6 +51,16 @@ service "hog" {
 }
 "#;
 
+/// Larger than each of the greedy ones, and within its reservation.
+const LARGE: &str = r#"project "large"
+service "db" {
+    image IMAGE(apps:1)
+    command "hog"
+    memory reserve="160M"
+    env { HOG_MB "128" }
+}
+"#;
+
 fn greedy(replicas: usize) -> String {
     format!(
         r#"project "many"
@@ -58,8 +68,6 @@ service "greedy" {{
     image IMAGE(apps:1)
     command "hog"
     replicas {replicas}
-    cpu 0.05
-    memory "128M"
     env {{ HOG_MB "{GREEDY_MB}" }}
     update parallel={replicas}
 }}
@@ -112,6 +120,7 @@ fn over_its_ceiling(world: &World) -> Result<(), Failed> {
 /// All of the node together reach a bound that no container reaches by itself.
 fn short_of_memory(world: &World, daemon: u32, plane: u32) -> Result<(), Failed> {
     let pressure = Pressure::put_on(&[daemon, plane], ROOM)?;
+    world.deploy_ok(LARGE)?;
     let ran = world.deploy(&greedy(GREEDY))?;
     let told = ran.code == 0 || ran.err.contains("out of memory") && ran.err.contains("hint: ");
     expect(told, "the deploy succeeds or says why it doesn't", &ran)?;
@@ -131,13 +140,20 @@ fn short_of_memory(world: &World, daemon: u32, plane: u32) -> Result<(), Failed>
         Ok(if ends.is_empty() { PollResult::No(events.out) } else { PollResult::Yes(ends) })
     })?;
     expect(
-        ends.iter().all(|end| end.contains("the node")),
+        ends.iter().all(|end| end.contains("furthest over its reservation")),
         "it isn't their own ceiling that they reached",
         &ends,
     )?;
     // The API takes writes meanwhile, and what makes room makes all well.
     world.deploy_ok(&greedy(1))?;
     world.settled("many", "greedy", 1)?;
+    let large = world.allocs("large", "db")?;
+    expect(
+        large.iter().all(|alloc| alloc["incarnation"] == 1),
+        "the largest one lives within its reservation",
+        &large,
+    )?;
+    world.mill.ok(&["undeploy", "large", "--yes"])?;
     world.mill.ok(&["undeploy", "many", "--yes"])?;
     Ok(())
 }

@@ -7,6 +7,7 @@ use crate::harness::{Failed, Machine, SystemdMachine, World};
 mod access;
 mod addresses;
 mod api;
+mod applications;
 mod bad_registries;
 mod bad_versions;
 mod checks;
@@ -84,6 +85,7 @@ pub const CORE: &[Scenario] = &[
     recovery::RECOVERY,
     shop::SHOP,
     volumes::POSTGRES,
+    applications::OFFICE,
     secrets::SECRETS,
     disks::FAILS,
     hello::DEPLOYS,
@@ -124,6 +126,7 @@ pub const FURTHER: &[Scenario] = &[
     api::DESCRIBED,
     refusals::REQUESTS,
     mapped::PORTS,
+    applications::STOCK,
     unmodified::NGINX_REDIS,
     unmodified::CLASH,
     progress::SLOW_REGISTRY,
