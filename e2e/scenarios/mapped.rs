@@ -345,8 +345,6 @@ fn refusals(world: &World) -> Result<(), Failed> {
     let [one, other, ..] = world.settled("ports", "three", REPLICAS)?.try_into().or_fail_three()?;
     let theirs = endpoint(&other)?.port();
     for (tried, wanted) in [
-        (format!("bind/{ADDRESS}:{theirs}"), "PermissionDenied"),
-        (format!("bind/{ADDRESS}:4400"), "PermissionDenied"),
         ("bind/10.9.9.9:80".to_owned(), "PermissionDenied"),
         // The scenario's registry, and the API: the node's own.
         ("connect/127.0.0.1:5000".to_owned(), "ConnectionRefused"),
@@ -357,7 +355,16 @@ fn refusals(world: &World) -> Result<(), Failed> {
         expect(came == wanted, &format!("{tried} is refused"), &came)?;
     }
     let came = tries(&one, &format!("connect/{ADDRESS}:{theirs}"))?;
-    expect(came == format!("{ADDRESS}:{theirs}"), "another's mapped port is there for all", &came)
+    expect(came == format!("{ADDRESS}:{theirs}"), "another's mapped port is there for all", &came)?;
+    for port in [theirs, 4400] {
+        let came = tries(&one, &format!("bind/{ADDRESS}:{port}"))?;
+        expect(
+            came == format!("{ADDRESS}:{port}"),
+            "a number that is taken on the node is mapped too",
+            &came,
+        )?;
+    }
+    all_answer(world, &["three"])
 }
 
 /// Has a program of `three` try something.

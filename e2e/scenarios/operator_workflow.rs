@@ -144,7 +144,7 @@ fn logs(world: &World) -> Result<(), Failed> {
     let mill = &world.mill;
     let none = mill.ok(&["logs", "web", "--previous"])?;
     expect(
-        none.out.is_empty() && none.err.contains("no earlier run of web"),
+        none.out.is_empty() && none.err.contains("no earlier run of shop/web"),
         "nothing is said to be",
         &none,
     )?;

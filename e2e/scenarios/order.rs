@@ -7,7 +7,7 @@ use serde_json::Value;
 use super::{Scenario, ScenarioSetup};
 use crate::harness::failed::expect;
 use crate::harness::json::Fields as _;
-use crate::harness::{Failed, World};
+use crate::harness::{Context as _, Failed, World};
 
 pub(super) const DEPENDENCIES: Scenario =
     Scenario { name: "dependency_order_with_task", setup: ScenarioSetup::Node(dependencies) };
@@ -113,6 +113,8 @@ fn projects(world: &mut World) -> Result<(), Failed> {
     world.deploy_ok(&site("shop", "v2"))?;
     expect(shape(world, "blog")? == blog, "a deploy of shop leaves blog alone", &blog)?;
     expect(shape(world, "shop")? != shop, "shop has its new version", &shop)?;
+    // The config file here would say which project is meant.
+    std::fs::remove_file(world.mill.home().join("mill.kdl")).or_fail("the config file")?;
     let ambiguous = world.mill.run(&["logs", "web"])?;
     expect(
         ambiguous.code != 0 && ambiguous.err.contains("shop/web") && ambiguous.err.contains("blog/web"),

@@ -42,7 +42,7 @@ pub struct Service {
     pub healthy: u32,
     /// Times that its living allocs were started again after a failure.
     pub restarts: u32,
-    /// Addresses of its healthy replicas.
+    /// Addresses of its healthy replicas: at the declared ports, or without any at those that they have bound.
     pub endpoints: Vec<Endpoint>,
     /// Hosts and paths at which it is reached from outside.
     #[serde(default)]

@@ -197,12 +197,15 @@ fn task_state(cluster: &Cluster, workload: &Workload, is_live: bool) -> ServiceS
 fn endpoints(cluster: &Cluster, healthy: &[&Arc<Alloc>]) -> Vec<Endpoint> {
     let of = |alloc: &&Arc<Alloc>| {
         let node = cluster.nodes.get(&alloc.node).map(|node| node.address());
-        let ports = alloc.status.ports.clone().into_iter();
-        node.into_iter().flat_map(move |address| {
-            ports
-                .clone()
-                .map(move |port| Endpoint { port: port.declared.label(), address: port.reached_at(address) })
-        })
+        let runnable = cluster.runnables.get(&alloc.version.hash);
+        let declared = runnable.map_or(&[][..], |runnable| &runnable.container().ports);
+        let ports = alloc.status.ports.iter();
+        ports
+            .filter(|port| declared.is_empty() || declared.contains(&port.declared))
+            .filter_map(|port| {
+                Some(Endpoint { port: port.declared.label(), address: port.reached_at(node?) })
+            })
+            .collect::<Vec<_>>()
     };
     healthy.iter().flat_map(of).collect()
 }
