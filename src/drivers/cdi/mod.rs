@@ -83,7 +83,12 @@ impl Registry {
     fn read(folders: &[&Path]) -> Self {
         let mut registry = Self::default();
         for folder in folders {
-            let paths = fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path());
+            let entries = fs::read_dir(folder).inspect_err(|error| {
+                if error.kind() != std::io::ErrorKind::NotFound {
+                    tracing::warn!(folder = %folder.display(), %error, "CDI specifications can't be listed");
+                }
+            });
+            let paths = entries.into_iter().flatten().flatten().map(|entry| entry.path());
             let is_spec =
                 |path: &PathBuf| path.extension().is_some_and(|ending| ending == "json" || ending == "yaml");
             for path in paths.filter(is_spec).collect::<BTreeSet<_>>() {

@@ -134,8 +134,12 @@ impl Account {
                 continue;
             };
             group.scored_at = usage.memory;
-            if let Err(error) = OomScale::of(cgroups).rescore(cgroups, name) {
-                tracing::debug!(container = name, %error, "its OOM score stays as it is");
+            // The scale is read again, since the limit of a group above may have changed.
+            match OomScale::of(cgroups).rescore(cgroups, name) {
+                Err(error) if !error.is_not_found() => {
+                    tracing::warn!(container = name, %error, "the container's OOM score can't be updated");
+                }
+                Ok(()) | Err(_) => {}
             }
         }
     }

@@ -11,6 +11,7 @@
 use std::path::Path;
 
 use mill_model::Bytes;
+use rustix::io::Errno;
 use rustix::thread::{CapabilitySet, capabilities};
 
 use super::{CgroupError, Cgroups, Hierarchy, below, key, number, read};
@@ -68,11 +69,18 @@ impl OomScale {
             [files.reservation, files.ceiling].into_iter().filter_map(|name| number(&file(name).ok()?).ok());
         let reserved = reserved.filter(|bytes| *bytes > 0).min().unwrap_or_default();
         let score = self.score(Bytes(reserved), Bytes(used.saturating_sub(largest))).to_string();
-        for process in processes() {
-            // It may have ended.
-            let _ = std::fs::write(process.join("oom_score_adj"), &score);
+        processes().try_for_each(|process| write_score(&process, &score))
+    }
+}
+
+/// Sets the score of a process, unless the process has ended.
+fn write_score(process: &Path, score: &str) -> Result<(), CgroupError> {
+    let path = process.join("oom_score_adj");
+    match std::fs::write(&path, score) {
+        Err(error) if !matches!(Errno::from_io_error(&error), Some(Errno::NOENT | Errno::SRCH)) => {
+            Err(CgroupError::Write { path, source: error.into() })
         }
-        Ok(())
+        Ok(()) | Err(_) => Ok(()),
     }
 }
 
@@ -124,5 +132,12 @@ mod tests {
         assert!(points(16, 200, 0) < points(16, 10, 290), "one process, and thirty");
         assert_eq!(points(100, 150, 0), points(16, 66, 0));
         assert_eq!(OomScale { lowest: 0, ..scale }.score(Bytes(700 << 20), Bytes(0)), 0);
+    }
+
+    #[test]
+    fn refused_score_is_an_error_and_an_ended_process_is_none() {
+        let refused = write_score(Path::new("/proc/self"), "1001");
+        assert!(matches!(refused, Err(CgroupError::Write { .. })), "{refused:?}");
+        write_score(Path::new("/proc/0"), "500").unwrap();
     }
 }
