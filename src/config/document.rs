@@ -22,8 +22,8 @@ const REFERENCES: [(&str, &str); 9] = [
 ];
 
 const APPLICATIONS: &str = "A service needs nothing but its image. Without `cpu` and `memory` it reserves next to nothing and may use \
-what its node has free. Other services reach it by its name, at every port that it binds on all addresses. Two things differ from \
-Docker: an unhealthy replica is started again, and each start begins with the image's files. `on-failure` and `keep-writes` change that.";
+what its node has free. Other services reach it by its name, at every port that it binds on all addresses. Unlike in \
+Docker, an unhealthy replica is started again, and each start begins with the image's files. `on-failure` and `keep-writes` change that.";
 
 fn example(file: &str) -> String {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../config-examples").join(file);

@@ -71,17 +71,7 @@ pub(in crate::http) fn service(name: &str, image: &str, replicas: u32) -> Servic
 }
 
 pub(in crate::http) fn task(name: &str, image: &str) -> TaskSpec {
-    TaskSpec {
-        name: name.parse().unwrap(),
-        container: container(image),
-        timeout: defaults::TASK_TIMEOUT,
-        schedule: None,
-        place: vec![],
-        depends_on: vec![],
-        on_deploy: None,
-        overlap: Default::default(),
-        time_zone: None,
-    }
+    TaskSpec { container: container(image), ..TaskSpec::new(name.parse().unwrap(), image.parse().unwrap()) }
 }
 
 pub(in crate::http) fn after(name: &str, service: ServiceSpec) -> ServiceSpec {

@@ -244,7 +244,7 @@ impl TaskSpec {
             place: vec![],
             depends_on: vec![],
             on_deploy: None,
-            overlap: Default::default(),
+            overlap: Overlap::default(),
             time_zone: None,
         }
     }

@@ -24,8 +24,8 @@ use screen::{Key, Screen};
 
 /// Show what nodes and allocs use, live: processor, memory, disk, restarts
 ///
-/// CPU is in cores, and in per cent of what the alloc reserved, which it can't exceed. Memory is without page cache that
-/// can be dropped, as `docker stats` counts it. DISK is what an alloc wrote outside of its persistent volumes, and of a
+/// CPU is in cores, and in per cent of the alloc's ceiling, or of its node if it has none. Memory is without page cache
+/// that can be dropped, as `docker stats` counts it. DISK is what an alloc wrote outside of its persistent volumes, and of a
 /// node all that is taken.
 ///
 /// Keys: c, m, d, n and r sort by cpu, memory, disk, name and restarts; the arrows, j and k move; q ends. Without a terminal one
