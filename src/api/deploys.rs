@@ -1,9 +1,11 @@
 //! `POST /v1/deploys` and all that answers a [`Deploy`]: rollback, scale, restart, undeploy, cancel.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use mill_model::spec::FileEntry;
-use mill_model::{Advice, DeployId, ImageRef, ProjectName, SecretId, Timestamp, Workload, WorkloadName};
+use mill_model::{
+    Advice, DeployId, ImageRef, ProjectName, SecretId, SecretName, Timestamp, Workload, WorkloadName,
+};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -11,6 +13,7 @@ use crate::client::{Api, ClientError};
 use crate::endpoint::{Endpoint, Route};
 use crate::error::Code;
 use crate::plan::Warning;
+use crate::secrets::Value;
 
 pub const DEPLOY: Endpoint<(), DeployRequest, Deploy> = Endpoint::post("/v1/deploys", "Deploy a config file").refusals(&[Code::BadConfig, Code::NoImage, Code::NotYet]).details("A request that finds everything as it asks for begins no deploy: its answer is over already and has the \
          number of the deploy that brought the project there.");
@@ -79,9 +82,31 @@ pub struct DeployRequest {
     /// Contents of the files and directories that the config names, by its `from`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub files: BTreeMap<String, Vec<FileEntry>>,
+    /// Values of secrets of the project. A deploy sets those that differ, once it has found the config right; a plan sets none.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub secrets: BTreeMap<SecretName, Value>,
+    /// Services and tasks that the file doesn't have and that stay as they are, if the project has them.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub keep: BTreeSet<WorkloadName>,
     /// Take the place of a running deploy of the project instead of waiting for it. A plan ignores it.
     #[serde(default)]
     pub replace: bool,
+}
+
+impl DeployRequest {
+    /// A request with nothing but the file.
+    pub fn new(source: impl Into<String>, file: impl Into<String>, default_project: ProjectName) -> Self {
+        Self {
+            source: source.into(),
+            file: file.into(),
+            default_project,
+            images: BTreeMap::new(),
+            files: BTreeMap::new(),
+            secrets: BTreeMap::new(),
+            keep: BTreeSet::new(),
+            replace: false,
+        }
+    }
 }
 
 /// Body of `POST /v1/projects/{p}/rollback`

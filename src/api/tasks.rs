@@ -84,6 +84,9 @@ pub struct SpawnRequest {
     /// A task of that project as it was deployed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub task: Option<WorkloadName>,
+    /// A service of that project. The task has its container, without its ports and persistent volumes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub service: Option<WorkloadName>,
     /// Name of the task if it isn't a deployed one. If absent, it is named after its image.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub name: Option<WorkloadName>,

@@ -240,6 +240,28 @@ codes! {
     SecretOnCommandLine "secret-on-command-line" "any user of the machine can read the arguments of its programs"
     /// One word with spaces as a command.
     OneWord "one-word" "each word of a command is a value of its own; this asks for a program whose name has spaces"
+
+    // Compose files.
+    /// Not YAML.
+    BadYaml "bad-yaml" "a Compose file is YAML"
+    /// A file that a Compose file names, and that can't be read.
+    UnreadableFile "unreadable-file" "the project is incomplete without it"
+    /// A line of a file of variables that sets none.
+    BadEnvFile "bad-env-file" "each line is `NAME=VALUE`, a comment, or empty"
+    /// `${` without a variable.
+    BadSubstitution "bad-substitution" "a variable is written `$NAME`, `${NAME}` or `${NAME:-default}`"
+    /// A variable without a value.
+    UnsetVariable "unset-variable" "values come from the shell's environment and from `.env`"
+    /// A value that its key can't have.
+    BadValue "bad-value" "the Compose specification gives this key other values"
+    /// A service, volume, network, secret or config that no file defines.
+    UndefinedName "undefined-name" "a name is defined in one of the project's files"
+    /// Files or services that include or extend each other.
+    ComposeCycle "compose-cycle" "reading it would never end"
+    /// A key that Mill can't honour.
+    ComposeUnsupported "compose-unsupported" "the service wouldn't run as the file says"
+    /// A key that has another effect than in Docker.
+    ComposeDiffers "compose-differs" "Mill does this in another way than Docker"
 }
 
 impl Code {

@@ -149,7 +149,7 @@ pub(crate) enum Probe {
     Tcp { port: NonZeroU16 },
     Exec { command: Vec<TemplateText> },
     Grpc { port: NonZeroU16 },
-    Image,
+    Image { is_optional: bool },
 }
 
 #[derive(Debug, Clone)]

@@ -160,7 +160,9 @@ fn every_kind_of_complaint_is_in_the_table() {
         .flat_map(|(name, bytes)| judge(name, bytes).list)
         .map(|complaint| complaint.code)
         .collect();
-    let unseen: Vec<&Code> = Code::ALL.iter().filter(|code| !seen.contains(code)).collect();
+    // The reader of Compose files has a table for the others.
+    let unseen: Vec<&Code> =
+        Code::ALL.iter().filter(|code| **code < Code::BadYaml && !seen.contains(code)).collect();
     assert!(unseen.is_empty(), "no bad file leads to {unseen:?}");
 }
 

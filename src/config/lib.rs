@@ -57,6 +57,14 @@ pub use print::{print, print_rules};
 pub use reference::reference;
 pub use render::RenderOptions;
 
+/// Parts for readers of other formats, which write a config file and complain in the same way.
+pub mod authoring {
+    pub use crate::print::{duration, exec, template, text, word};
+    pub use crate::raw_diagnostic::{FINDINGS_MAX, File, RawDiagnostic, did_you_mean, listed, quote};
+    pub use crate::span::{Lines, Span};
+    pub use crate::value::name::likeness;
+}
+
 use draft::{Health, Probe, Project};
 use encoding::decode_with_mark;
 use raw_diagnostic::{DiagnosticSink, File, RawDiagnostic};
@@ -251,6 +259,12 @@ impl ValidConfig {
         self.image_health().map(|(name, _)| name)
     }
 
+    /// Returns true if such a service does without a check when its image has none: `image="if-any"`.
+    pub fn is_image_health_optional(&self, service: &WorkloadName) -> bool {
+        let is_optional = |health: &Health| matches!(health.probe, Probe::Image { is_optional: true });
+        self.image_health().any(|(name, health)| name == service && is_optional(health))
+    }
+
     /// Gives such a service the health check of its image. Times that the file gives replace the image's.
     pub fn set_image_health(&mut self, service: &WorkloadName, check: HealthCheck) {
         let given = self.image_health().find(|(name, _)| *name == service);
@@ -276,7 +290,8 @@ impl ValidConfig {
     fn image_health(&self) -> impl Iterator<Item = (&WorkloadName, &Health)> {
         self.draft.workloads.iter().filter_map(|workload| {
             let health = workload.service()?.health.as_ref()?;
-            matches!(health.probe, Probe::Image).then_some((&workload.name.as_ref().ok()?.value, health))
+            matches!(health.probe, Probe::Image { .. })
+                .then_some((&workload.name.as_ref().ok()?.value, health))
         })
     }
 

@@ -121,7 +121,7 @@ fn health(health: &draft::Health) -> Option<HealthCheck> {
         draft::Probe::Tcp { port } => Probe::Tcp { port: *port },
         draft::Probe::Exec { command } => Probe::Exec { command: templates(command) },
         draft::Probe::Grpc { port } => Probe::Grpc { port: *port },
-        draft::Probe::Image => return None,
+        draft::Probe::Image { .. } => return None,
     };
     let by_default = HealthCheck {
         probe,

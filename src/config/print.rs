@@ -70,7 +70,7 @@ struct Page {
 }
 
 /// Quotes a text, with escapes for all that KDL doesn't take as it is.
-pub(crate) fn text(text: &str) -> String {
+pub fn text(text: &str) -> String {
     let mut quoted = String::from("\"");
     for character in text.chars() {
         match character {
@@ -90,11 +90,12 @@ pub(crate) fn text(text: &str) -> String {
 }
 
 /// A name, in quotes if it needs them.
-pub(crate) fn word(name: &str) -> String {
+pub fn word(name: &str) -> String {
     if is_plain_word(name) { name.to_owned() } else { text(name) }
 }
 
-fn template(template: &Template) -> String {
+/// Quotes a text with references.
+pub fn template(template: &Template) -> String {
     text(&interpolate::write(template))
 }
 
@@ -107,7 +108,7 @@ pub(crate) fn texts(list: &[String]) -> String {
 }
 
 /// Without blanks: `1h30m`.
-fn duration(duration: Duration) -> String {
+pub fn duration(duration: Duration) -> String {
     text(&humantime::format_duration(duration).to_string().replace(' ', ""))
 }
 
@@ -370,7 +371,7 @@ impl Page {
 }
 
 /// A program's words. A single one is read as a command line, so it is quoted for that.
-fn exec(command: &[Template]) -> String {
+pub fn exec(command: &[Template]) -> String {
     match command {
         [word] => {
             let word = interpolate::write(word);

@@ -8,7 +8,7 @@ use crate::span::{Lines, Span};
 
 /// Maximum number of complaints that are kept; the others are only counted. It is more than a person reads, and small
 /// enough that a megabyte of nonsense costs no memory.
-const FINDINGS_MAX: usize = 100;
+pub const FINDINGS_MAX: usize = 100;
 
 /// Proof that a complaint was made. Whatever can't be read becomes this, so that a file with a hole in it can't
 /// pass for a good one.
@@ -17,45 +17,56 @@ pub(crate) struct ErrorGuaranteed(());
 
 /// A complaint that knows its bytes, not yet its line.
 #[derive(Debug, Clone)]
-pub(crate) struct RawDiagnostic {
-    pub(crate) code: Code,
-    pub(crate) span: Span,
-    message: String,
+pub struct RawDiagnostic {
+    pub code: Code,
+    pub span: Span,
+    pub message: String,
     reason: Cow<'static, str>,
     hint: Option<String>,
     related: Vec<(Span, String)>,
 }
 
 impl RawDiagnostic {
-    pub(crate) fn new(code: Code, span: Span, message: impl Into<String>) -> Self {
+    pub fn new(code: Code, span: Span, message: impl Into<String>) -> Self {
         let (message, reason) = (message.into(), Cow::Borrowed(code.reason()));
         Self { code, span, message, reason, hint: None, related: vec![] }
     }
 
     /// A reason better than the code's own.
-    pub(crate) fn because(mut self, reason: impl Into<Cow<'static, str>>) -> Self {
+    pub fn because(mut self, reason: impl Into<Cow<'static, str>>) -> Self {
         self.reason = reason.into();
         self
     }
 
-    pub(crate) fn hint(mut self, hint: impl Into<String>) -> Self {
+    pub fn hint(mut self, hint: impl Into<String>) -> Self {
         self.hint = Some(hint.into());
         self
     }
 
     /// Adds a suggested fix, if there is one.
-    pub(crate) fn maybe_hint(mut self, hint: Option<String>) -> Self {
+    pub fn maybe_hint(mut self, hint: Option<String>) -> Self {
         self.hint = hint.or(self.hint);
         self
     }
 
     /// Another place that has to do with it.
-    pub(crate) fn see(mut self, span: Span, label: impl Into<String>) -> Self {
+    pub fn see(mut self, span: Span, label: impl Into<String>) -> Self {
         self.related.push((span, label.into()));
         self
     }
 
-    fn placed(self, file: &File<'_>, severity: Severity) -> Diagnostic {
+    /// Counts its places from the start of a file that is a part of a longer text. Places in other files are dropped.
+    pub fn within(mut self, file: Span) -> Self {
+        let shift = |span: Span| {
+            Span::new(span.start.saturating_sub(file.start), span.end.saturating_sub(file.start))
+        };
+        self.span = shift(self.span);
+        self.related.retain(|(span, _)| (file.start..=file.end).contains(&span.start));
+        self.related.iter_mut().for_each(|(span, _)| *span = shift(*span));
+        self
+    }
+
+    pub fn placed(self, file: &File<'_>, severity: Severity) -> Diagnostic {
         let place = |span| file.lines.place(file.text, span);
         let related = self.related.into_iter();
         Diagnostic {
@@ -74,10 +85,10 @@ impl RawDiagnostic {
 }
 
 /// The file that findings are about.
-pub(crate) struct File<'a> {
-    pub(crate) name: &'a str,
-    pub(crate) text: &'a str,
-    pub(crate) lines: &'a Lines,
+pub struct File<'a> {
+    pub name: &'a str,
+    pub text: &'a str,
+    pub lines: &'a Lines,
 }
 
 #[derive(Debug, Default)]
@@ -155,7 +166,7 @@ fn tame(text: &str) -> String {
 }
 
 /// Text from the file inside a message: short, and without characters that would act on a terminal.
-pub(crate) fn quote(text: &str) -> String {
+pub fn quote(text: &str) -> String {
     const SHOWN_MAX: usize = 60;
     if text.is_empty() {
         return "an empty text".to_owned();
@@ -199,12 +210,12 @@ pub(crate) fn nearest<'a>(text: &str, candidates: impl IntoIterator<Item = &'a s
 }
 
 /// "did you mean `x`?", if something similar is known.
-pub(crate) fn did_you_mean<'a>(text: &str, candidates: impl IntoIterator<Item = &'a str>) -> Option<String> {
+pub fn did_you_mean<'a>(text: &str, candidates: impl IntoIterator<Item = &'a str>) -> Option<String> {
     nearest(text, candidates).map(|candidate| format!("did you mean `{candidate}`?"))
 }
 
 /// `a`, `b` and `c`
-pub(crate) fn listed<T: AsRef<str>>(words: &[T]) -> String {
+pub fn listed<T: AsRef<str>>(words: &[T]) -> String {
     let quoted: Vec<String> = words.iter().map(|word| quote(word.as_ref())).collect();
     match quoted.as_slice() {
         [] => String::new(),

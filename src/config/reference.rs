@@ -278,8 +278,8 @@ const HEALTH: &[Field] = &[
     field("grpc", FLAG, "Ask `grpc.health.v1.Health/Check`.", "grpc=#true"),
     field(
         "image",
-        FLAG,
-        "Ask as the image's `HEALTHCHECK` says. Its times hold as well, unless they are given here.",
+        "`#true`, `#false` or \"if-any\"",
+        "Ask as the image's `HEALTHCHECK` says. Its times hold as well, unless they are given here. With `if-any` an image may have none.",
         "image=#true",
     ),
     field("interval", DURATION, "From the start of a check to the next.", "interval=\"10s\"").default("10s"),

@@ -10,6 +10,7 @@
 //!   = hint: did you mean `replicas`?
 //! ```
 
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
 use unicode_width::UnicodeWidthChar as _;
@@ -51,10 +52,17 @@ enum Paint {
 impl Diagnostics {
     /// All of them as text. `text` is the file that they are about.
     pub fn render(&self, text: &str, look: RenderOptions) -> String {
-        let lines = Lines::of(text);
+        self.render_in(&|_| text, look)
+    }
+
+    /// The same for complaints about several files. `text_of` returns a file's text by its name.
+    pub fn render_in<'a>(&self, text_of: &dyn Fn(&str) -> &'a str, look: RenderOptions) -> String {
+        let mut files = BTreeMap::new();
         let mut drawn = String::new();
         for complaint in &self.list {
-            Page { text, lines: &lines, look, drawn: &mut drawn }.complaint(complaint);
+            let text = text_of(&complaint.file);
+            let lines = files.entry(&complaint.file).or_insert_with(|| Lines::of(text));
+            Page { text, lines, look, drawn: &mut drawn }.complaint(complaint);
             drawn.push('\n');
         }
         drawn.push_str(&self.sum());

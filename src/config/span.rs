@@ -5,13 +5,13 @@ use serde::{Deserialize, Serialize};
 
 /// Bytes `start..end` of the text.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Span {
-    pub(crate) start: usize,
-    pub(crate) end: usize,
+pub struct Span {
+    pub start: usize,
+    pub end: usize,
 }
 
 impl Span {
-    pub(crate) const fn new(start: usize, end: usize) -> Self {
+    pub const fn new(start: usize, end: usize) -> Self {
         Self { start, end }
     }
 
@@ -62,7 +62,7 @@ pub struct SourceLocation {
 ///
 /// Lines end as in editors: LF, CRLF or a lone CR. KDL's rarer line ends end a node, but not a line.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Lines {
+pub struct Lines {
     starts: Vec<usize>,
 }
 
@@ -70,7 +70,7 @@ pub(crate) struct Lines {
 pub(crate) const BYTE_ORDER_MARK: char = '\u{FEFF}';
 
 impl Lines {
-    pub(crate) fn of(text: &str) -> Self {
+    pub fn of(text: &str) -> Self {
         let first = if text.starts_with(BYTE_ORDER_MARK) { BYTE_ORDER_MARK.len_utf8() } else { 0 };
         let mut starts = vec![first];
         let mut bytes = text.bytes().enumerate().peekable();

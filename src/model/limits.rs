@@ -10,6 +10,18 @@ pub const CONFIG_BYTES_MAX: usize = 1 << 20;
 /// Nesting in a config file. The grammar needs three levels; a parser's stack must not be the limit.
 pub const CONFIG_DEPTH_MAX: usize = 16;
 
+/// Nesting in a Compose file, also of variables, includes and `extends`. Its keys need eight levels.
+pub const COMPOSE_DEPTH_MAX: usize = 32;
+
+/// Files that one Compose project reads, counted for each use. A file for each service of the largest project fits.
+pub const COMPOSE_FILES_MAX: usize = 1000;
+
+/// Memory for a Compose project with its aliases, variables and `extends` written out. Ten lines of aliases can stand for terabytes.
+pub const COMPOSE_BYTES_MAX: usize = 64 << 20;
+
+/// Items in one list of a Compose file, and ports in one range. It is more than a service can have of anything.
+pub const COMPOSE_ITEMS_MAX: usize = 1000;
+
 /// Services and tasks in one project: ten times the size that Mill is made for.
 pub const WORKLOADS_PER_PROJECT_MAX: usize = 500;
 

@@ -321,6 +321,8 @@ impl TestNode {
             file: "mill.kdl".to_owned(),
             default_project: "shop".parse().unwrap(),
             images: BTreeMap::new(),
+            secrets: Default::default(),
+            keep: Default::default(),
             replace: false,
             files: Default::default(),
         };

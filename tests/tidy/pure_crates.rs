@@ -5,7 +5,7 @@ use super::tree::{File, Line, Tree};
 
 /// Rooms that decide.
 const ROOMS: &[&str] =
-    &["config", "fsm", "scheduler", "alloc", "gossip", "secrets", "consensus", "wal", "control"];
+    &["config", "fsm", "scheduler", "alloc", "gossip", "secrets", "consensus", "wal", "control", "compose"];
 
 /// Names that a decider can't use, each with the reason.
 const FOREIGN: &[(&str, &str)] = &[

@@ -73,21 +73,32 @@ async fn set<B: Backend>(
     SetRequest { value }: SetRequest,
 ) -> Answer<SecretSet> {
     mill_secrets::check(value.bytes().expose()).map_err(|error| unfit(&id, error))?;
-    let command = || {
-        let sealed = server.backend.seal().seal(&id.to_string(), value.bytes());
-        let sealed = sealed.map_err(|error| locked(&id, &error))?;
-        Ok(Command::SetSecret { secret: id.clone(), sealed, by: caller.name.clone() })
-    };
-    let CommandOutput::SecretVersion(version) = server.propose_sealed(&caller, command).await? else {
-        return Err(ApiError::new(Code::Crashed, "the secret was set and has no version")
-            .hint("this is a defect of Mill: please report it"));
-    };
-    let there = |cluster: &Arc<Cluster>| cluster.secret(&id).is_some_and(|s| s.latest >= version);
-    let cluster = server.reaches(there).await.visible_to(&caller.role);
+    let (_, cluster) = store(&server, &caller, &id, &value).await?;
+    let cluster = cluster.visible_to(&caller.role);
     let secret = describe(&cluster, &id, &uses(&cluster)).ok_or_else(|| none(&cluster, &id))?;
     let value = value.bytes().expose();
     let warnings = newline(value).into_iter().chain(encoding(value)).collect();
     Ok(SecretSet { secret, warnings })
+}
+
+/// Gives a secret a new version. Returns that, and a state that shows it.
+pub(super) async fn store<B: Backend>(
+    server: &Server<B>,
+    caller: &Caller,
+    id: &SecretId,
+    value: &Value,
+) -> Result<(u32, Arc<Cluster>), ApiError> {
+    let command = || {
+        let sealed = server.backend.seal().seal(&id.to_string(), value.bytes());
+        let sealed = sealed.map_err(|error| locked(id, &error))?;
+        Ok(Command::SetSecret { secret: id.clone(), sealed, by: caller.name.clone() })
+    };
+    let CommandOutput::SecretVersion(version) = server.propose_sealed(caller, command).await? else {
+        return Err(ApiError::new(Code::Crashed, "the secret was set and has no version")
+            .hint("this is a defect of Mill: please report it"));
+    };
+    let there = |cluster: &Arc<Cluster>| cluster.secret(id).is_some_and(|s| s.latest >= version);
+    Ok((version, server.reaches(there).await))
 }
 
 async fn history<B: Backend>(Call { cluster, .. }: Call<B>, id: SecretId) -> Answer<SecretHistory> {
@@ -298,7 +309,7 @@ fn none(cluster: &Cluster, id: &SecretId) -> ApiError {
     }
 }
 
-fn unfit(id: &SecretId, error: ValueError) -> ApiError {
+pub(super) fn unfit(id: &SecretId, error: ValueError) -> ApiError {
     let (code, hint) = match error {
         ValueError::Empty => (Code::BadRequest, "did the pipe or the file have anything in it?"),
         ValueError::TooLong { .. } => (Code::TooLarge, "a larger file belongs into an image or a volume"),

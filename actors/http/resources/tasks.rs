@@ -11,10 +11,11 @@ use mill_drivers::containers::{Containers as _, Signal, UnknownSignal};
 use mill_drivers::error_chain;
 use mill_fsm::{Cluster, Command, CommandOutput, level};
 use mill_model::limits::NAME_LENGTH_MAX;
+use mill_model::spec::VolumeKind;
 use mill_model::spec::defaults::RESERVATION;
 use mill_model::{
-    AllocId, Ceilings, ContainerName, ImageRef, ProjectName, ProjectSpec, Role, TaskSpec, Workload,
-    WorkloadName,
+    AllocId, Ceilings, ContainerName, ImageRef, ProjectName, ProjectSpec, Role, ServiceSpec, TaskSpec,
+    Workload, WorkloadName,
 };
 
 use super::deploys::images::{UnresolvedImage, check_registries, pin_task};
@@ -55,7 +56,8 @@ async fn spawn<B: Backend>(Call { server, caller, .. }: Call<B>, request: SpawnR
     let cluster = server.cluster();
     // An answer names only objects that the caller may see.
     let base = base(&server, &cluster.visible_to(&caller.role), &project, &request)?;
-    let (spec, warnings) = prepare(&server, &cluster, (&project, base), &request, &caller.role).await?;
+    let (spec, mut warnings) = prepare(&server, &cluster, (&project, base), &request, &caller.role).await?;
+    warnings.extend(missing_volumes(&cluster, &project, &request));
     let id = draw(&server, &cluster, &spec.name)?;
     let (spec, by) = (Arc::new(spec), caller.name.clone());
     let command = Command::SpawnTask { id, project, spec, by };
@@ -226,6 +228,12 @@ fn base<B: Backend>(
     project: &ProjectName,
     request: &SpawnRequest,
 ) -> Result<TaskSpec, ApiError> {
+    if let Some(name) = &request.service {
+        let workload = Workload { project: project.clone(), name: name.clone() };
+        let known = cluster.projects.get(project).and_then(|known| known.services.get(name));
+        let service = known.ok_or_else(|| no_such_workload(&server.view(cluster), &workload))?;
+        return beside(&service.spec, request);
+    }
     match (&request.task, &request.image) {
         (Some(_), _) if request.name.is_some() => {
             Err(ApiError::new(Code::BadRequest, "a task of a project has its name already")
@@ -248,6 +256,38 @@ fn base<B: Backend>(
             .because("neither a task nor an image was named")
             .hint("`task` names one of a deployed project, `image` anything that can be pulled")),
     }
+}
+
+/// A task with the container of a service. The service keeps whatever only one container can have.
+fn beside(service: &ServiceSpec, request: &SpawnRequest) -> Result<TaskSpec, ApiError> {
+    if request.task.is_some() {
+        return Err(ApiError::new(Code::BadRequest, "a task and a service are named")
+            .hint("leave `task` out, or `service`"));
+    }
+    let mut container = service.container.clone();
+    container.ports.clear();
+    container.volumes.retain(|volume| !matches!(volume.kind, VolumeKind::Persistent { .. }));
+    container.options.cdi_devices.clear();
+    let short: String = service.name.as_str().chars().take(NAME_LENGTH_MAX - "-run".len()).collect();
+    let name = request.name.clone().or_else(|| format!("{short}-run").parse().ok()).unwrap_or_else(unnamed);
+    Ok(TaskSpec {
+        place: service.place.clone(),
+        container: container.clone(),
+        ..TaskSpec::new(name, container.image)
+    })
+}
+
+/// Warns of the volumes of a service that a task beside it doesn't have.
+fn missing_volumes(cluster: &Cluster, project: &ProjectName, request: &SpawnRequest) -> Vec<Warning> {
+    let service = request.service.as_ref().and_then(|name| cluster.projects.get(project)?.services.get(name));
+    let volumes = service.into_iter().flat_map(|service| service.spec.container.persistent_volumes());
+    let warning = |(name, _)| Warning {
+        message: format!(
+            "it doesn't have the volume `{name}`, which belongs to the service; `mill exec` has it"
+        ),
+        hint: None,
+    };
+    volumes.map(warning).collect()
 }
 
 fn no_task_of<B: Backend>(server: &Server<B>, cluster: &Cluster, workload: &Workload) -> ApiError {

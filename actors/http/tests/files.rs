@@ -25,6 +25,8 @@ fn request(web: &str, entries: &[(&str, &[u8])]) -> DeployRequest {
         default_project: "shop".parse().unwrap(),
         images: BTreeMap::new(),
         files: [("conf".to_owned(), entries.iter().map(entry).collect())].into(),
+        secrets: Default::default(),
+        keep: Default::default(),
         replace: false,
     }
 }

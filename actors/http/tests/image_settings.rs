@@ -17,6 +17,8 @@ fn file(web: &str) -> DeployRequest {
         file: "mill.kdl".to_owned(),
         default_project: "shop".parse().unwrap(),
         images: BTreeMap::new(),
+        secrets: Default::default(),
+        keep: Default::default(),
         replace: false,
         files: Default::default(),
     }
@@ -53,6 +55,17 @@ async fn service_gets_the_health_check_of_its_image_if_its_config_says_so() {
     room.api().deploy(&again).await.unwrap();
     room.settle();
     assert_eq!(health(&room).unwrap().timeout.as_secs(), 8, "the check of the deployed image is known");
+}
+
+#[tokio::test]
+async fn optional_check_is_the_images_or_none() {
+    let room = room().await;
+    for has_check in [true, false] {
+        room.api().deploy(&file("health image=\"if-any\"")).await.unwrap();
+        room.settle();
+        assert_eq!(health(&room).is_some(), has_check);
+        room.fake.images.set_config(&"r.test/web:1".parse().unwrap(), ImageConfig::default());
+    }
 }
 
 #[tokio::test]

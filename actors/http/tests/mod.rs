@@ -7,6 +7,7 @@ mod world;
 mod access;
 mod ahead;
 mod bad;
+mod compose;
 mod exec;
 mod files;
 mod image_settings;

@@ -41,6 +41,8 @@ fn placed(place: &str) -> DeployRequest {
         file: "mill.kdl".to_owned(),
         default_project: "shop".parse().unwrap(),
         images: [].into(),
+        secrets: Default::default(),
+        keep: Default::default(),
         replace: false,
         files: Default::default(),
     }

@@ -23,6 +23,8 @@ async fn deploy(town: &Town, role: &str, project: &str, fields: &str) -> Result<
         file,
         default_project,
         images: [].into(),
+        secrets: Default::default(),
+        keep: Default::default(),
         replace: true,
         files: Default::default(),
     };

@@ -394,6 +394,8 @@ async fn deployer_of_one_project_gets_no_part_of_a_host_of_another() {
             file: "mill.kdl".into(),
             default_project: "other".parse().unwrap(),
             images: [].into(),
+            secrets: Default::default(),
+            keep: Default::default(),
             replace: true,
             files: Default::default(),
         }
@@ -425,6 +427,8 @@ async fn deployer_of_one_project_has_no_node_ask_its_own_programs_for_images() {
         file: "mill.kdl".into(),
         default_project: "other".parse().unwrap(),
         images: [].into(),
+        secrets: Default::default(),
+        keep: Default::default(),
         replace: true,
         files: Default::default(),
     };

@@ -165,6 +165,8 @@ impl Town {
                 file: "mill.kdl".into(),
                 default_project: "other".parse().unwrap(),
                 images: [].into(),
+                secrets: Default::default(),
+                keep: Default::default(),
                 replace: true,
                 files: Default::default(),
             })

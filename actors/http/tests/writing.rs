@@ -34,6 +34,8 @@ fn file(source: &str) -> DeployRequest {
         file: "mill.kdl".to_owned(),
         default_project: shop(),
         images: BTreeMap::new(),
+        secrets: Default::default(),
+        keep: Default::default(),
         replace: false,
         files: Default::default(),
     }

@@ -12,7 +12,7 @@ use super::ports;
 use super::values::{self, entry_text, flag, missing, single, templated};
 use crate::code::Code;
 use crate::draft::{Container, Health, Probe, TemplateText};
-use crate::kdl::Value;
+use crate::kdl::{Entry, Value};
 use crate::raw_diagnostic::{DiagnosticSink, ErrorGuaranteed, RawDiagnostic, listed, quote};
 use crate::value::{host, shell};
 
@@ -72,6 +72,7 @@ fn probe(
     for kind in KINDS {
         let Some(field) = fields.one(kind) else { continue };
         let wanted = match kind {
+            "image" if is_optional(field) => true,
             "tcp" | "grpc" | "image" => flag(field, out)?.value,
             _ => true,
         };
@@ -116,7 +117,7 @@ fn one_probe(
             out.error(finding.hint("remove `port`"));
         }
         return match field.known.name {
-            "image" => Ok(Probe::Image),
+            "image" => Ok(Probe::Image { is_optional: is_optional(field) }),
             _ => command(field, out).map(|command| Probe::Exec { command }),
         };
     }
@@ -131,6 +132,10 @@ fn one_probe(
         "tcp" => Ok(Probe::Tcp { port: port? }),
         _ => Ok(Probe::Grpc { port: port? }),
     }
+}
+
+fn is_optional(image: &Field<'_>) -> bool {
+    matches!(image.values.as_slice(), [Entry { value: Value::Text(text), .. }] if text.value == "if-any")
 }
 
 /// Complains about fields that only a check by HTTP has.

@@ -25,7 +25,7 @@ where
 }
 
 /// The nearest text that is a name: lower case, other characters as `-`, cut to length.
-pub(crate) fn likeness(text: &str) -> Option<String> {
+pub fn likeness(text: &str) -> Option<String> {
     let lower = text.chars().take(limits::NAME_LENGTH_MAX).flat_map(char::to_lowercase);
     let mut name = String::new();
     for character in lower {

@@ -14,13 +14,17 @@ use mill_model::spec::{FileContent, FileEntry};
 pub(super) fn read(folder: &Path, sources: &BTreeSet<&str>) -> (Attachments, BTreeMap<String, String>) {
     let (mut read, mut unread) = (Attachments::new(), BTreeMap::new());
     for source in sources {
-        let mut walk = Walk { entries: vec![], bytes_left: FILES_BYTES_MAX, names_left: 2 * FILES_MAX };
-        match walk.visit(&folder.join(source), "") {
-            Ok(()) => _ = read.insert((*source).to_owned(), walk.entries),
+        match read_one(&folder.join(source)) {
+            Ok(entries) => _ = read.insert((*source).to_owned(), entries),
             Err(reason) => _ = unread.insert((*source).to_owned(), reason),
         }
     }
     (read, unread)
+}
+
+pub(super) fn read_one(path: &Path) -> Result<Vec<FileEntry>, String> {
+    let mut walk = Walk { entries: vec![], bytes_left: FILES_BYTES_MAX, names_left: 2 * FILES_MAX };
+    walk.visit(path, "").map(|()| walk.entries)
 }
 
 /// Ends at the limits, however large or deep a directory is.

@@ -70,6 +70,11 @@ impl ConnectionArgs {
         self.choose(&CliEnvironment { env: &env, is_root, exists: &exists })
     }
 
+    /// Returns false if the cluster is reached over the network. Without any cluster this machine may become its node.
+    pub(crate) fn is_on_node(&self) -> bool {
+        !matches!(self.way(), Ok(ConnectionTarget::Remote { .. }))
+    }
+
     pub(crate) fn api(&self) -> Result<Api, CliError> {
         match self.way()? {
             ConnectionTarget::Socket(path) => Ok(Api::local(path)),

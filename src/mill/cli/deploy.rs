@@ -2,16 +2,17 @@
 
 use clap::Args;
 use mill_api::Api;
+use mill_api::deploys::Deploy;
 use mill_model::DeployId;
 
-use super::config_file::{FileArgs, refused};
+use super::config_file::{Deployment, FileArgs};
 use super::connection::ConnectionArgs;
 use super::error::CliError;
 use super::exit::Exit;
 use super::follow;
 use super::ui::Ui;
 
-/// Bring a project to what its config file says
+/// Bring a project to what its config file or Compose file says
 ///
 /// Services that are so already aren't touched; those that left the file are stopped. What fails is rolled back: the
 /// old version runs on at full count, the reason and the last log lines are printed, and the exit code is 1.
@@ -58,10 +59,34 @@ pub(crate) async fn run(ui: &mut Ui<'_>, args: &DeployArgs) -> Result<(), CliErr
         return call_off(ui, &api, args, cancel).await;
     }
     // Before any connection: a bad file is refused whole, and needs no cluster for that.
-    let request = args.file.request(ui, args.replace)?;
+    args.file.note_choice(ui)?;
+    let mut deployment = args.file.read(&[], args.reach.is_on_node())?;
+    deployment.draw_warnings(ui)?;
+    deployment.request.replace = args.replace;
     let api = args.reach.api()?;
-    let deploy = api.deploy(&request).await.map_err(|error| refused(error, &request))?;
+    let deploy = begin(&api, &deployment).await?;
     follow::begun(ui, &api, &deploy, args.detach).await
+}
+
+pub(super) async fn begin(api: &Api, deployment: &Deployment) -> Result<Deploy, CliError> {
+    let missing = deployment
+        .compose
+        .as_ref()
+        .map(|project| project.conversion.missing_directories.as_slice())
+        .unwrap_or_default();
+    if !missing.is_empty() {
+        // A deploy that is refused leaves nothing behind.
+        api.plan(&deployment.request).await.map_err(|error| deployment.refused(error))?;
+    }
+    for path in missing {
+        std::fs::create_dir_all(path).map_err(|error| {
+            let failed = CliError::new(Exit::Failed, format!("the directory {path} can't be created"));
+            failed.source(&error).hint("a service mounts it: create it, or correct its path")
+        })?;
+    }
+    let mut deploy = api.deploy(&deployment.request).await.map_err(|error| deployment.refused(error))?;
+    deployment.locate_warnings(&mut deploy.warnings);
+    Ok(deploy)
 }
 
 async fn call_off(
@@ -73,7 +98,7 @@ async fn call_off(
     let id = match id {
         Some(id) => id,
         None => {
-            let project = super::workload::project_of(api, &args.file).await?;
+            let project = super::workload::project_of(api, &args.file.source).await?;
             project.deploying.ok_or_else(|| {
                 CliError::new(Exit::Refused, format!("no deploy of {} is under way", project.name))
                     .because("there is nothing to call off")

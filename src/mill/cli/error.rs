@@ -5,6 +5,7 @@ use std::fmt::Write as _;
 use std::io;
 
 use mill_api::client::ClientError;
+use mill_compose::{Findings, Texts};
 use mill_config::{Diagnostics, RenderOptions};
 use serde::Serialize;
 
@@ -34,9 +35,9 @@ pub(crate) struct CliError {
 pub(crate) struct BadConfig {
     #[serde(flatten)]
     pub(crate) complaints: Diagnostics,
-    /// The file, to draw them in.
+    /// The files, to draw them in.
     #[serde(skip)]
-    pub(crate) text: String,
+    pub(crate) texts: Texts,
 }
 
 #[derive(Debug, Clone, Serialize)]
@@ -95,7 +96,7 @@ impl CliError {
     pub(crate) fn render(&self, terminal: &Terminal) -> String {
         let mut text = String::new();
         if let Some(config) = &self.config {
-            let _ = writeln!(text, "{}", config.complaints.render(&config.text, look(terminal)));
+            let _ = writeln!(text, "{}", draw_in(&config.complaints, &config.texts, terminal));
         }
         let _ = writeln!(text, "{} {}", terminal.paint(Colour::Red, "error:"), printable(&self.message));
         for because in &self.because {
@@ -130,7 +131,14 @@ impl CliError {
     /// Says what is wrong with a config file.
     #[must_use]
     pub(crate) fn complaints(self, complaints: Diagnostics, config: &str) -> Self {
-        Self { config: Some(Box::new(BadConfig { complaints, text: config.to_owned() })), ..self }
+        let file = complaints.list.first().map(|complaint| complaint.file.clone()).unwrap_or_default();
+        self.findings(Findings { diagnostics: complaints, texts: [(file, config.to_owned())].into() })
+    }
+
+    /// The same for several files.
+    #[must_use]
+    pub(crate) fn findings(self, Findings { diagnostics, texts }: Findings) -> Self {
+        Self { config: Some(Box::new(BadConfig { complaints: diagnostics, texts })), ..self }
     }
 
     /// Returns true if the reader of the output has gone, so that a message would have no reader.
@@ -139,12 +147,17 @@ impl CliError {
     }
 }
 
-/// Returns the options for drawing error messages on a terminal, or elsewhere.
-pub(crate) fn look(terminal: &Terminal) -> RenderOptions {
-    RenderOptions {
-        color: terminal.colour,
-        columns: terminal.width.unwrap_or(RenderOptions::default().columns),
-    }
+/// Draws complaints with the lines that they are about.
+pub(crate) fn draw(findings: &Findings, terminal: &Terminal) -> String {
+    draw_in(&findings.diagnostics, &findings.texts, terminal)
+}
+
+fn draw_in(complaints: &Diagnostics, texts: &Texts, terminal: &Terminal) -> String {
+    let columns = terminal.width.unwrap_or(RenderOptions::default().columns);
+    complaints.render_in(
+        &|file| texts.get(file).map_or("", String::as_str),
+        RenderOptions { color: terminal.colour, columns },
+    )
 }
 
 impl From<ClientError> for CliError {

@@ -2,11 +2,11 @@
 
 use std::fmt::Write as _;
 use std::net::IpAddr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use clap::Args;
-use mill_api::ClientError;
 use mill_api::daemon::{InitRequest, Initialized, MeshKind};
+use mill_api::{Api, ClientError};
 use mill_model::{Ipv4Net, NodeName};
 
 use super::connection::ConnectionArgs;
@@ -57,17 +57,21 @@ fn mesh_kind(text: &str) -> Result<MeshKind, &'static str> {
 
 pub(crate) async fn run(ui: &mut Ui<'_>, args: &InitArgs) -> Result<(), CliError> {
     let api = args.reach.api().map_err(no_daemon)?;
-    // Found out first: a token that can't be kept is better not made.
-    let path = contexts::path(&|name| std::env::var(name).ok())?;
-    Contexts::load(&path)?;
     let InitArgs { name, advertise, mesh, mesh_cidr, service_cidr, reach: _ } = args;
     let (name, advertise, mesh) = (name.clone(), *advertise, *mesh);
     let request = InitRequest { name, advertise, mesh, mesh_cidr: *mesh_cidr, service_cidr: *service_cidr };
-    let answer = api.init(&request).await.map_err(unanswered)?;
+    let (answer, path) = create(&api, &request).await?;
     ui.answer(&answer, render)?;
     warn_of(ui, advertise)?;
-    let name = remember(&path, &answer)?;
-    ui.say(&format!("context `{name}` written to {}", path.display()))
+    keep_token(ui, &path, &answer)
+}
+
+/// Makes the cluster. Returns the file in which its token can be kept.
+pub(super) async fn create(api: &Api, request: &InitRequest) -> Result<(Initialized, PathBuf), CliError> {
+    // Found out first: a token that can't be kept is better not made.
+    let path = contexts::path(&|name| std::env::var(name).ok())?;
+    Contexts::load(&path)?;
+    Ok((api.init(request).await.map_err(unanswered)?, path))
 }
 
 /// An address that this machine hasn't is mostly a slip, and it can't be known from here whether others reach it.
@@ -99,6 +103,10 @@ pub(super) fn unanswered(error: ClientError) -> CliError {
         ClientError::Refused(_) => error.into(),
         _ => no_daemon(error.into()),
     }
+}
+
+pub(super) fn keep_token(ui: &mut Ui<'_>, path: &Path, answer: &Initialized) -> Result<(), CliError> {
+    ui.say(&format!("context `{}` written to {}", remember(path, answer)?, path.display()))
 }
 
 fn remember(path: &Path, answer: &Initialized) -> Result<String, CliError> {

@@ -7,8 +7,8 @@ use clap::Args;
 use mill_api::Api;
 use mill_api::client::StreamEvent;
 use mill_api::logs::{LogChunk, LogLine, LogQuery, LogStream};
-use mill_model::AllocId;
 use mill_model::limits::LOG_LINE_BYTES_MAX;
+use mill_model::{AllocId, ProjectName, Workload};
 
 use super::connection::ConnectionArgs;
 use super::error::CliError;
@@ -20,11 +20,12 @@ use super::workload;
 ///
 /// All replicas of a service on all nodes, in the order of time; also of a run that has crashed, and while the daemon
 /// was down.
-#[derive(Debug, Args)]
+#[derive(Debug, Default, Args)]
 pub(crate) struct LogsArgs {
     /// A service or task (`web`, `shop/web`), an alloc (`web-7k2f`), or a whole project (`shop`, `project:shop`); by default the
-    /// project of the config file here, else the only one
-    name: Option<String>,
+    /// project of the config file here, else the only one. Several names are services of one project
+    #[arg(value_name = "NAME")]
+    names: Vec<String>,
 
     /// Go on with new lines as they come
     #[arg(short, long)]
@@ -64,11 +65,37 @@ enum OutputFilter {
     Stderr,
 }
 
-pub(crate) async fn run(ui: &mut Ui<'_>, api: &Api, args: &LogsArgs) -> Result<(), CliError> {
-    let name = match &args.name {
-        Some(name) => workload::qualified(api, name).await?,
-        None => format!("project:{}", workload::project(api, None).await?.name),
+impl LogsArgs {
+    /// Follows a project from its last lines on.
+    pub(crate) fn following(project: &ProjectName, lines: u64) -> Self {
+        Self {
+            names: vec![format!("project:{project}")],
+            follow: true,
+            lines: Some(lines),
+            ..Self::default()
+        }
+    }
+}
+
+/// Returns the name to ask for, and the services to show if that isn't all of them.
+async fn selection(api: &Api, names: &[String]) -> Result<(String, Vec<Workload>), CliError> {
+    if let [name] = names {
+        return Ok((workload::qualified(api, name).await?, vec![]));
+    }
+    let services = workload::find_all(api, names).await?;
+    let project = match services.first() {
+        Some(first) if services.iter().all(|other| other.project == first.project) => first.project.clone(),
+        Some(_) => {
+            return Err(CliError::usage("these services belong to several projects")
+                .hint("ask for each project by itself"));
+        }
+        None => workload::project(api, None).await?.name,
     };
+    Ok((format!("project:{project}"), services))
+}
+
+pub(crate) async fn run(ui: &mut Ui<'_>, api: &Api, args: &LogsArgs) -> Result<(), CliError> {
+    let (name, only) = selection(api, &args.names).await?;
     let query = LogQuery {
         name: name.clone(),
         follow: args.follow,
@@ -95,6 +122,7 @@ pub(crate) async fn run(ui: &mut Ui<'_>, api: &Api, args: &LogsArgs) -> Result<(
             () = &mut gone, if args.follow => return Ok(()),
         };
         match heard {
+            StreamEvent::Item(chunk) if !only.is_empty() && !only.contains(&chunk.head.workload) => {}
             StreamEvent::Item(chunk) => {
                 is_empty = false;
                 begun.complete(chunk).iter().try_for_each(|chunk| shown.write(ui, chunk))?;

@@ -13,6 +13,7 @@ mod backup;
 mod cert;
 mod clean;
 mod complete;
+mod compose;
 mod config_file;
 mod connection;
 mod context;
@@ -21,6 +22,7 @@ mod deploy;
 mod dev;
 mod dns;
 pub(crate) mod doctor;
+mod down;
 mod drain;
 mod error;
 mod events;
@@ -54,11 +56,13 @@ mod services;
 mod settings;
 mod spawn;
 mod status;
+mod stop;
 mod text_file;
 mod token;
 mod top;
 mod undeploy;
 mod unknown_command;
+mod up;
 mod volume;
 mod why;
 mod workload;
@@ -112,6 +116,8 @@ pub(crate) struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum Command {
+    Up(Box<up::UpArgs>),
+    Down(Box<down::DownArgs>),
     #[command(alias = "validate")]
     Plan(Box<plan::PlanArgs>),
     Deploy(Box<deploy::DeployArgs>),
@@ -119,7 +125,10 @@ enum Command {
     History(history::HistoryArgs),
     Scale(scale::ScaleArgs),
     Restart(restart::RestartArgs),
+    Stop(stop::StopArgs),
+    Start(stop::StartArgs),
     Undeploy(undeploy::UndeployArgs),
+    Compose(Box<compose::ComposeArgs>),
     #[command(alias = "secrets")]
     Secret(Box<secret::SecretArgs>),
     #[command(alias = "volumes")]
@@ -329,6 +338,9 @@ pub(crate) async fn run(client: &Client) -> Exit {
 
 async fn run_on(ui: &mut ui::Ui<'_>, command: &Command) -> Result<(), CliError> {
     match command {
+        Command::Up(args) => up::run(ui, args).await,
+        Command::Down(args) => down::run(ui, args).await,
+        Command::Compose(args) => compose::run(ui, args),
         Command::Plan(args) => plan::run(ui, args).await,
         Command::Deploy(args) => deploy::run(ui, args).await,
         Command::Doctor(args) => doctor::run(ui, args).await,
@@ -346,6 +358,8 @@ async fn run_on(ui: &mut ui::Ui<'_>, command: &Command) -> Result<(), CliError> 
         Command::History(args) => history::run(ui, &args.reach.api()?, args).await,
         Command::Scale(args) => scale::run(ui, &args.reach.api()?, args).await,
         Command::Restart(args) => restart::run(ui, &args.reach.api()?, args).await,
+        Command::Stop(args) => stop::stop(ui, &args.reach.api()?, args).await,
+        Command::Start(args) => stop::start(ui, &args.reach.api()?, args).await,
         Command::Undeploy(args) => undeploy::run(ui, &args.reach.api()?, args).await,
         Command::Secret(args) => secret::run(ui, &args.reach().api()?, args).await,
         Command::Run(args) => run::run(ui, &args.reach.api()?, args).await,

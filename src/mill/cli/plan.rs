@@ -6,7 +6,7 @@ use clap::Args;
 use mill_api::allocs::WorkloadKind;
 use mill_api::plan::{Change, FieldChange, Plan, PlannedService};
 
-use super::config_file::{FileArgs, refused};
+use super::config_file::FileArgs;
 use super::connection::ConnectionArgs;
 use super::error::CliError;
 use super::exit::Exit;
@@ -26,8 +26,12 @@ pub(crate) struct PlanArgs {
 
 pub(crate) async fn run(ui: &mut Ui<'_>, args: &PlanArgs) -> Result<(), CliError> {
     // Before any connection: a bad file is refused whole, and needs no cluster for that.
-    let request = args.file.request(ui, false)?;
-    let plan = args.reach.api()?.plan(&request).await.map_err(|error| refused(error, &request))?;
+    args.file.note_choice(ui)?;
+    let deployment = args.file.read(&[], args.reach.is_on_node())?;
+    deployment.draw_warnings(ui)?;
+    let mut plan =
+        args.reach.api()?.plan(&deployment.request).await.map_err(|error| deployment.refused(error))?;
+    deployment.locate_warnings(&mut plan.warnings);
     ui.answer(&plan, render)?;
     match plan.is_refused() {
         false => Ok(()),

@@ -11,6 +11,7 @@ use mill_model::ProjectName;
 use super::connection::ConnectionArgs;
 use super::error::CliError;
 use super::ui::{Align, Colour, Table, Terminal, Ui, age};
+use super::{services, workload};
 
 /// Number of ended tasks that are shown unless all are requested. It covers those that a user is likely to look for.
 const ENDED_SHOWN: usize = 20;
@@ -19,7 +20,7 @@ const ENDED_SHOWN: usize = 20;
 ///
 /// A task that has ended is kept with its exit code and its output for a day, the last 1,000 of them. Tasks with a
 /// schedule follow, with their last and next run; in JSON `mill services` has them. `mill allocs` lists
-/// the replicas of services.
+/// the replicas of services. Beside a Compose file that is deployed, it lists the services and tasks of that project.
 #[derive(Debug, Args)]
 pub(crate) struct PsArgs {
     /// Only of this project
@@ -35,16 +36,22 @@ pub(crate) struct PsArgs {
 }
 
 pub(crate) async fn run(ui: &mut Ui<'_>, api: &Api, args: &PsArgs) -> Result<(), CliError> {
-    let query = TaskQuery { project: args.project.clone(), task: None, all: true };
+    let here = if args.project.is_none() && !ui.json { workload::of_compose_file(api).await? } else { None };
+    let project = args.project.clone().or_else(|| Some(here.as_ref()?.first()?.workload.project.clone()));
+    let query = TaskQuery { project: project.clone(), task: None, all: true };
     let mut tasks = api.tasks(&query).await?;
     let mut scheduled = if ui.json { vec![] } else { api.services().await? };
-    let is_asked = |project: &ProjectName| args.project.as_ref().is_none_or(|asked| asked == project);
+    let is_asked = |own: &ProjectName| project.as_ref().is_none_or(|asked| asked == own);
     scheduled.retain(|service| service.schedule.is_some() && is_asked(&service.workload.project));
     let schedules = render_schedules(&scheduled, &tasks, &ui.data_terminal);
     let hidden = if args.all { 0 } else { keep_latest(&mut tasks) };
-    if tasks.is_empty() && scheduled.is_empty() {
+    if let Some(here) = here {
+        let gap = if tasks.is_empty() && scheduled.is_empty() { "" } else { "\n" };
+        write!(ui.data, "{}{gap}", services::render(&here, &ui.data_terminal))?;
+    } else if tasks.is_empty() && scheduled.is_empty() {
         ui.say("no tasks; `mill spawn` and `mill run` begin them, `mill allocs` lists services' replicas")?;
-    } else if hidden > 0 {
+    }
+    if hidden > 0 {
         ui.say(&format!("{hidden} more have ended; `--all` lists them"))?;
     }
     let gap = if tasks.is_empty() || schedules.is_empty() { "" } else { "\n" };

@@ -5,19 +5,19 @@ use mill_api::Api;
 
 use super::connection::ConnectionArgs;
 use super::error::CliError;
-use super::follow;
 use super::ui::Ui;
+use super::{follow, workload};
 
 /// Replace a service's replicas by new ones of the same version
 ///
 /// As a deploy does it: one after the other, the new one healthy before the old one stops.
 #[derive(Debug, Args)]
 pub(crate) struct RestartArgs {
-    /// The service, `web` or `shop/web`
+    /// The services, `web` or `shop/web`; by default all of the file here
     #[arg(value_name = "SERVICE")]
-    name: String,
+    names: Vec<String>,
 
-    /// Return at once; `mill deploy --attach N` follows it
+    /// Return once the last has begun; `mill deploy --attach N` follows it
     #[arg(short, long)]
     detach: bool,
 
@@ -26,7 +26,13 @@ pub(crate) struct RestartArgs {
 }
 
 pub(crate) async fn run(ui: &mut Ui<'_>, api: &Api, args: &RestartArgs) -> Result<(), CliError> {
-    let workload = super::workload::find(api, &args.name).await?;
-    let deploy = api.restart(&workload).await?;
-    follow::begun(ui, api, &deploy, args.detach).await
+    let workloads = match args.names.as_slice() {
+        [] => workload::services(api, &[]).await?.into_iter().map(|service| service.workload).collect(),
+        names => workload::find_all(api, names).await?,
+    };
+    for (index, workload) in workloads.iter().enumerate() {
+        let deploy = api.restart(workload).await?;
+        follow::begun(ui, api, &deploy, args.detach && index + 1 == workloads.len()).await?;
+    }
+    Ok(())
 }

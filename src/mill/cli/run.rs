@@ -2,7 +2,10 @@
 
 use clap::Args;
 use mill_api::Api;
+use mill_api::allocs::WorkloadKind;
 use mill_api::tasks::SpawnRequest;
+use mill_config::authoring::likeness;
+use mill_model::image::ImageError;
 use mill_model::{ImageRef, ProjectName, WorkloadName};
 
 use super::attach;
@@ -10,6 +13,7 @@ use super::connection::ConnectionArgs;
 use super::error::CliError;
 use super::spawn::{ChangeArgs, begin, spawned};
 use super::ui::Ui;
+use super::workload;
 
 /// Run an image once, with its output here
 ///
@@ -21,9 +25,10 @@ use super::ui::Ui;
     after_help = "Examples:\n  mill run alpine -- echo hello\n  mill run -p shop -e TOKEN='${secret(api.token)}' example.com/report:v2 > report.csv\n  mill run --detach --timeout 6h registry.example.com/import:v3"
 )]
 pub(crate) struct RunArgs {
-    /// Image to run
-    #[arg(value_name = "IMAGE")]
-    image: ImageRef,
+    /// Image to run, or a deployed service of the Compose file here: then it has all of the service but its ports and named
+    /// volumes
+    #[arg(value_name = "IMAGE", value_parser = parse_target)]
+    image: (String, ImageRef),
 
     /// Its arguments instead of the image's
     #[arg(trailing_var_arg = true, allow_hyphen_values = true, value_name = "ARGS")]
@@ -50,19 +55,39 @@ pub(crate) struct RunArgs {
 }
 
 pub(crate) async fn run(ui: &mut Ui<'_>, api: &Api, args: &RunArgs) -> Result<(), CliError> {
-    let request = SpawnRequest {
-        project: args.project.clone(),
-        name: args.name.clone(),
-        image: Some(args.image.clone()),
-        ..args.changes.request(&args.command)
-    };
     if args.detach {
-        let task = begin(ui, api, &request).await?;
+        let task = begin(ui, api, &request(api, args).await?).await?;
         return spawned(ui, &task);
     }
     let attached = async {
-        let task = begin(ui, api, &request).await?;
+        let task = begin(ui, api, &request(api, args).await?).await?;
         attach::to_the_end(ui, api, task).await
     };
     attached.await.map_err(attach::of_mill)
+}
+
+async fn request(api: &Api, args: &RunArgs) -> Result<SpawnRequest, CliError> {
+    let (typed, image) = &args.image;
+    let request = SpawnRequest {
+        project: args.project.clone(),
+        name: args.name.clone(),
+        ..args.changes.request(&args.command)
+    };
+    let is_name = args.project.is_none() && !typed.contains(['/', ':']);
+    let services = if is_name { workload::of_compose_file(api).await? } else { None };
+    let name = likeness(typed).unwrap_or_default();
+    let Some(service) = services.into_iter().flatten().find(|service| service.workload.name.as_str() == name)
+    else {
+        return Ok(SpawnRequest { image: Some(image.clone()), ..request });
+    };
+    let (project, name) = (Some(service.workload.project), Some(service.workload.name));
+    Ok(match service.kind {
+        WorkloadKind::Service => SpawnRequest { project, service: name, ..request },
+        WorkloadKind::Task => SpawnRequest { project, task: name, ..request },
+    })
+}
+
+/// Keeps the text: `redis` may be a service, `redis:latest` isn't.
+fn parse_target(text: &str) -> Result<(String, ImageRef), ImageError> {
+    Ok((text.to_owned(), text.parse()?))
 }

@@ -39,10 +39,18 @@ impl UnknownCommand {
 const LIST: &str = "`mill --help` lists what there is";
 
 /// Commands that later versions have.
-const LATER: [&str; 8] = ["upgrade", "project", "port-forward", "console", "up", "down", "compose", "unseal"];
+const LATER: [&str; 5] = ["upgrade", "project", "port-forward", "console", "unseal"];
 
 /// docker's, nomad's and kubectl's words, the longer ones first.
-const CALLED: [(&str, &str); 55] = [
+const CALLED: [(&str, &str); 61] = [
+    ("compose up", "mill up"),
+    ("compose down", "mill down"),
+    ("compose ps", "mill ps"),
+    ("compose logs", "mill logs"),
+    ("compose exec", "mill exec"),
+    ("compose run", "mill run"),
+    ("compose stop", "mill stop"),
+    ("compose restart", "mill restart"),
     ("job run", "mill deploy -f FILE"),
     ("job plan", "mill plan -f FILE"),
     ("job stop", "mill undeploy PROJECT"),
@@ -91,8 +99,6 @@ const CALLED: [(&str, &str); 55] = [
     ("diff", "mill plan -f FILE"),
     ("delete", "mill undeploy PROJECT"),
     ("rm", "mill undeploy PROJECT"),
-    ("stop", "mill scale SERVICE 0"),
-    ("start", "mill scale SERVICE N"),
     ("attach", "mill logs NAME -f"),
     ("port", "mill services"),
     ("info", "mill status"),
@@ -204,7 +210,7 @@ mod tests {
             ("node ls", Some(UnknownCommand::Called("mill nodes"))),
             ("node label", None),
             ("volume create x", Some(UnknownCommand::Needless(CREATED))),
-            ("down", Some(UnknownCommand::Later)),
+            ("unseal", Some(UnknownCommand::Later)),
             ("system prune", Some(UnknownCommand::Needless(UNUSED))),
             ("images", Some(UnknownCommand::Needless(FETCHED))),
             ("frobnicate", None),

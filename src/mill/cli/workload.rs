@@ -1,14 +1,14 @@
 //! Finds the service, project or deploy that the user means.
 
-use std::path::Path;
-
 use mill_api::Api;
-use mill_api::allocs::AllocQuery;
+use mill_api::allocs::{AllocQuery, WorkloadKind};
 use mill_api::names::{NameError, NameIndex, Target};
 use mill_api::projects::Project;
-use mill_model::{ProjectName, Workload};
+use mill_api::services::Service;
+use mill_config::authoring::likeness;
+use mill_model::{ProjectName, ProjectSpec, Workload, WorkloadName};
 
-use super::config_file::{self, FILE, FileArgs};
+use super::config_file::{FILE, ProjectHere, SourceArgs};
 use super::error::CliError;
 use super::exit::Exit;
 
@@ -25,14 +25,65 @@ pub(crate) async fn find(api: &Api, name: &str) -> Result<Workload, CliError> {
     Ok(find(all.into_iter().map(|alloc| alloc.workload).collect()).map_err(|_| unknown)?)
 }
 
+pub(crate) async fn find_all(api: &Api, names: &[String]) -> Result<Vec<Workload>, CliError> {
+    let mut found = vec![];
+    for name in names {
+        found.push(find(api, name).await?);
+    }
+    Ok(found)
+}
+
+/// The services that are named. Without a name, those of the project whose file is here, each after its dependencies.
+pub(crate) async fn services(api: &Api, names: &[String]) -> Result<Vec<Service>, CliError> {
+    let mut all = api.services().await?;
+    let wanted = match names {
+        [] => in_start_order(&super::config_file::spec_here()?),
+        _ => find_all(api, names).await?,
+    };
+    all.retain(|service| {
+        wanted.contains(&service.workload) && (!names.is_empty() || service.kind == WorkloadKind::Service)
+    });
+    all.sort_by_key(|service| wanted.iter().position(|workload| *workload == service.workload));
+    if all.is_empty() {
+        return Err(CliError::new(Exit::Refused, "there are no such services")
+            .because("they aren't deployed")
+            .hint("`mill up` deploys them"));
+    }
+    Ok(all)
+}
+
+fn in_start_order(spec: &ProjectSpec) -> Vec<Workload> {
+    let services = spec.services.iter().map(|service| &service.name);
+    let mut waiting: Vec<&WorkloadName> = services.chain(spec.tasks.iter().map(|task| &task.name)).collect();
+    let mut ordered = vec![];
+    // A config that was checked has no cycle.
+    while let Some(next) =
+        waiting.iter().position(|name| spec.depends_on(name).iter().all(|other| !waiting.contains(&other)))
+    {
+        ordered.push(Workload { project: spec.name.clone(), name: waiting.remove(next).clone() });
+    }
+    ordered
+}
+
 /// Puts the project of the config file here before a name, if the cluster has such a service or task of that project.
 pub(crate) async fn qualified(api: &Api, name: &str) -> Result<String, CliError> {
     // A file that is being edited doesn't stop a command that needs none.
-    let project = config_file::project_of(Path::new(FILE)).ok().flatten();
-    let Some((project, name)) = project.zip(name.parse().ok()) else { return Ok(name.to_owned()) };
-    let here = Workload { project, name };
+    let project = ProjectHere::find().ok().and_then(|here| here.name(|_| true));
+    // `app_db` of a Compose file is `app-db` here.
+    let in_mill = likeness(name).filter(|_| !name.contains(['/', ':'])).and_then(|name| name.parse().ok());
+    let Some(here) = project.zip(in_mill).map(|(project, name)| Workload { project, name }) else {
+        return Ok(name.to_owned());
+    };
     let is_known = api.services().await?.iter().any(|service| service.workload == here);
-    Ok(if is_known { here.to_string() } else { here.name.to_string() })
+    Ok(if is_known { here.to_string() } else { name.to_owned() })
+}
+
+/// The services and tasks of the Compose file here, as they are deployed. `None` if there are none.
+pub(crate) async fn of_compose_file(api: &Api) -> Result<Option<Vec<Service>>, CliError> {
+    let Ok(ProjectHere::Compose(project)) = ProjectHere::find() else { return Ok(None) };
+    let mut services = api.services().await?;
+    services.retain(|service| service.workload.project == project);
+    Ok((!services.is_empty()).then_some(services))
 }
 
 /// The project called `name`; without a name that of the config file here, else the only one.
@@ -40,14 +91,17 @@ pub(crate) async fn project(api: &Api, name: Option<&str>) -> Result<Project, Cl
     let projects = api.projects().await?;
     let here = match name {
         Some(_) => None,
-        None => config_file::project_of(Path::new(FILE))?,
+        None => ProjectHere::find()?.name(|here| projects.iter().any(|project| project.name == *here)),
     };
     choose(projects, name, here.as_ref())
 }
 
 /// The project of a config file that was named, or is here; else the only one.
-pub(crate) async fn project_of(api: &Api, file: &FileArgs) -> Result<Project, CliError> {
-    let here = file.whose()?;
+pub(crate) async fn project_of(api: &Api, source: &SourceArgs) -> Result<Project, CliError> {
+    if *source == SourceArgs::default() {
+        return project(api, None).await;
+    }
+    let here = source.whose()?;
     choose(api.projects().await?, None, here.as_ref())
 }
 

@@ -33,18 +33,20 @@ pub(in crate::http) async fn adopt_health_checks<B: Backend>(
     let services = parsed.spec.services.iter().filter(|service| names.contains(&service.name));
     let mut missing = BTreeMap::new();
     for (name, settings) in settings(server, services).await {
-        let check = match settings {
-            Ok(settings) => settings.health().ok_or_else(|| "it has no `HEALTHCHECK`".to_owned()),
+        let check = match (settings, unchanged(cluster, &parsed.spec, &name)) {
+            (Ok(settings), _) => Ok(settings.health()),
             // A registry that is down must not stop a deploy that doesn't change this service.
-            Err(failure) => {
-                match unchanged(cluster, &parsed.spec, &name).and_then(|spec| spec.health.clone()) {
-                    Some(check) => Ok(check),
-                    None => Err(failure.to_string()),
-                }
+            (Err(_), Some(deployed))
+                if deployed.health.is_some() || parsed.is_image_health_optional(&name) =>
+            {
+                Ok(deployed.health.clone())
             }
+            (Err(failure), _) => Err(failure.to_string()),
         };
         match check {
-            Ok(check) => parsed.set_image_health(&name, check),
+            Ok(Some(check)) => parsed.set_image_health(&name, check),
+            Ok(None) if parsed.is_image_health_optional(&name) => {}
+            Ok(None) => _ = missing.insert(name, "it has no `HEALTHCHECK`".to_owned()),
             Err(reason) => _ = missing.insert(name, reason),
         }
     }

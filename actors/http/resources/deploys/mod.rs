@@ -6,4 +6,5 @@ mod image_settings;
 pub(super) mod images;
 mod mounts;
 pub(super) mod privileges;
+mod sent_secrets;
 pub(super) mod submit;

@@ -12,10 +12,12 @@ use mill_drivers::seal::Seal;
 use mill_fsm::{Cluster, DeployKind, level};
 use mill_model::limits::PATH_BYTES_MAX;
 use mill_model::{ProjectSpec, Role, Workload, WorkloadName};
+use mill_secrets::SecretIndex;
 use mill_views::plan::Notes;
 
 use super::begin::{DeployIntent, begin};
 use super::images::{UnresolvedImage, check_registries, pin};
+use super::sent_secrets::NewSecrets;
 use super::{abstract_sockets, image_settings, mounts, privileges};
 use crate::http::backend::Backend;
 use crate::http::caller::Caller;
@@ -30,19 +32,20 @@ pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {
 
 async fn plan<B: Backend>(Call { server, caller, .. }: Call<B>, request: DeployRequest) -> Answer<Plan> {
     let mut ready = prepare(&server, &caller, &request).await?;
-    privileges::check(&server.cluster(), &caller.role, &ready.target)?;
-    routes::check(&server.cluster(), &caller.role, &ready.target, server.backend.seal())?;
     let unused = image_settings::unused(&server, &server.cluster(), &ready.target).await;
     let conflicts = abstract_sockets::conflicts(&server, &server.cluster(), &ready.target).await;
     for (name, warnings) in unused.into_iter().chain(conflicts) {
         ready.notes.entry(name).or_default().extend(warnings);
     }
-    let plan = mill_views::plan::plan(&server.cluster(), &server.down(), &ready.target, &ready.notes);
+    let plan =
+        mill_views::plan::plan(&server.cluster(), &server.down(), &Arc::new(ready.target), &ready.notes);
     Ok(Plan { warnings: ready.warnings, ..plan })
 }
 
 async fn deploy<B: Backend>(Call { server, caller, .. }: Call<B>, request: DeployRequest) -> Answer<Deploy> {
-    let PreparedDeploy { target, notes, mut warnings } = prepare(&server, &caller, &request).await?;
+    let PreparedDeploy { mut target, notes, mut warnings, secrets } =
+        prepare(&server, &caller, &request).await?;
+    secrets.store(&server, &caller, &mut target, |name| request.keep.contains(name)).await?;
     let named = |(name, warning): (WorkloadName, Warning)| Warning {
         message: format!("{name}: {}", warning.message),
         ..warning
@@ -50,7 +53,8 @@ async fn deploy<B: Backend>(Call { server, caller, .. }: Call<B>, request: Deplo
     let notes =
         notes.into_iter().flat_map(|(name, notes)| notes.into_iter().map(move |note| (name.clone(), note)));
     warnings.extend(notes.map(named));
-    let wanted = DeployIntent { kind: DeployKind::Deploy, target, replace: request.replace };
+    let wanted =
+        DeployIntent { kind: DeployKind::Deploy, target: Arc::new(target), replace: request.replace };
     let deploy = begin(&server, caller, wanted).await?;
     Ok(Deploy { warnings, ..deploy })
 }
@@ -58,11 +62,12 @@ async fn deploy<B: Backend>(Call { server, caller, .. }: Call<B>, request: Deplo
 /// A config that can be deployed.
 struct PreparedDeploy {
     /// With every image pinned.
-    target: Arc<ProjectSpec>,
+    target: ProjectSpec,
     /// Warnings that were found while the images were pinned.
     notes: Notes,
     /// Warnings about the config file.
     warnings: Vec<Warning>,
+    secrets: NewSecrets,
 }
 
 async fn prepare<B: Backend>(
@@ -71,7 +76,7 @@ async fn prepare<B: Backend>(
     request: &DeployRequest,
 ) -> Result<PreparedDeploy, ApiError> {
     let cluster = server.cluster();
-    let mut parsed = read(caller, request, &cluster, server.backend.seal())?;
+    let (mut parsed, secrets) = read(caller, request, &cluster, server.backend.seal())?;
     override_images(&mut parsed, request)?;
     level::apply_defaults(&mut parsed.spec, cluster.level);
     let warnings = parsed.warnings.iter().map(|complaint| Warning {
@@ -94,8 +99,14 @@ async fn prepare<B: Backend>(
     adopted.map_err(|missing| bad_config(request, &parsed.images_without_health(&missing).into()))?;
     mounts::choose_nodes(&cluster, &server.node_name(), &mut parsed.spec, &mut notes)?;
     note_tasks_of_earlier_levels(&cluster, &parsed.spec, &mut notes);
-    pin_secrets(&mut parsed, request, &cluster)?;
-    Ok(PreparedDeploy { target: Arc::new(parsed.spec), notes, warnings })
+    pin_secrets(&mut parsed, request, &secrets.index(&cluster))?;
+    let mut target = parsed.spec;
+    // Asking the registries took time.
+    let cluster = server.cluster();
+    add_kept(&mut target, request, &cluster)?;
+    privileges::check(&cluster, &caller.role, &target)?;
+    routes::check(&cluster, &caller.role, &target, server.backend.seal())?;
+    Ok(PreparedDeploy { target, notes, warnings, secrets })
 }
 
 /// Reads the file, and holds it against what the cluster has.
@@ -104,7 +115,7 @@ fn read(
     request: &DeployRequest,
     cluster: &Cluster,
     seal: &impl Seal,
-) -> Result<ValidConfig, ApiError> {
+) -> Result<(ValidConfig, NewSecrets), ApiError> {
     let DeployRequest { source, file, default_project, .. } = request;
     if file.len() > PATH_BYTES_MAX {
         return Err(ApiError::new(Code::BadRequest, "the file's name is too long")
@@ -122,13 +133,44 @@ fn read(
         return Err(error.complaints(unserved));
     }
     parsed.attach(&request.files, &BTreeMap::new()).map_err(wrong)?;
-    let facts = ClusterFacts {
+    let secrets = NewSecrets::of(request, &parsed.spec.name, cluster, seal)?;
+    let mut facts = ClusterFacts {
         hosts_elsewhere: hosts_elsewhere(cluster, &parsed.spec, &caller.role),
         ..facts(cluster, &parsed.spec, seal)
     };
+    secrets.add_to(&mut facts);
     let warnings = parsed.check_cluster(&facts).map_err(wrong)?;
     parsed.warnings.extend(warnings);
-    Ok(parsed)
+    Ok((parsed, secrets))
+}
+
+/// Adds the services and tasks that are to stay, as the project's last deploy wants them.
+fn add_kept(target: &mut ProjectSpec, request: &DeployRequest, cluster: &Cluster) -> Result<(), ApiError> {
+    if request.keep.is_empty() {
+        return Ok(());
+    }
+    let open = cluster
+        .waiting_deploys(&target.name)
+        .last()
+        .or(cluster.active_deploy(&target.name))
+        .filter(|_| !request.replace);
+    let last = open
+        .map(|deploy| deploy.target.as_ref().clone())
+        .or_else(|| Some(cluster.projects.get(&target.name)?.spec()));
+    let own = target.services.iter().map(|spec| &spec.name).chain(target.tasks.iter().map(|spec| &spec.name));
+    if let Some(name) = own.into_iter().find(|name| request.keep.contains(*name)) {
+        return Err(ApiError::new(Code::BadRequest, format!("`{name}` is both deployed and kept"))
+            .hint("leave it out of the file, or of `keep`"));
+    }
+    let Some(last) = last else { return Ok(()) };
+    target.services.extend(last.services.into_iter().filter(|spec| request.keep.contains(&spec.name)));
+    target.tasks.extend(last.tasks.into_iter().filter(|spec| request.keep.contains(&spec.name)));
+    mill_config::validate(target).map(drop).map_err(|complaints| {
+        let first = complaints.list.first().map(|complaint| complaint.message.clone()).unwrap_or_default();
+        ApiError::new(Code::Conflict, "these services don't go with those that stay as they are")
+            .because(first)
+            .hint("deploy all of the project")
+    })
 }
 
 /// Warns of tasks that have only run when a user asked, and will now run at deploys.
@@ -148,8 +190,12 @@ fn note_tasks_of_earlier_levels(cluster: &Cluster, spec: &ProjectSpec, notes: &m
 }
 
 /// From here on the spec says which version of each secret it means.
-fn pin_secrets(parsed: &mut ValidConfig, request: &DeployRequest, cluster: &Cluster) -> Result<(), ApiError> {
-    let pinned = mill_secrets::pin_all(&mut parsed.spec, &shelf(cluster));
+fn pin_secrets(
+    parsed: &mut ValidConfig,
+    request: &DeployRequest,
+    index: &SecretIndex,
+) -> Result<(), ApiError> {
+    let pinned = mill_secrets::pin_all(&mut parsed.spec, index);
     // The file was held against the same state: its complaints said this already.
     pinned.map_err(|unknown| {
         let first = unknown.first().map(ToString::to_string).unwrap_or_default();

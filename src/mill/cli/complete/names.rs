@@ -42,7 +42,7 @@ pub(super) enum Names {
 }
 
 /// The arguments that are names: command, argument, of what. A command of `*` is every one.
-const ARGUMENTS: [(&str, &str, Names); 42] = [
+const ARGUMENTS: [(&str, &str, Names); 44] = [
     ("*", "context", Names::Contexts),
     ("allocs", "name", Names::Services),
     ("allocs", "project", Names::Projects),
@@ -60,14 +60,14 @@ const ARGUMENTS: [(&str, &str, Names); 42] = [
     ("inspect", "name", Names::Anything),
     ("kill", "names", Names::Tasks),
     ("logout", "name", Names::Contexts),
-    ("logs", "name", Names::Running),
+    ("logs", "names", Names::Running),
     ("mesh", "node", Names::Nodes),
     ("node", "node", Names::Nodes),
     ("ps", "project", Names::Projects),
     ("remove", "node", Names::Nodes),
     ("resume", "node", Names::Nodes),
     ("registry logout", "host", Names::Registries),
-    ("restart", "name", Names::Services),
+    ("restart", "names", Names::Services),
     ("rollback", "project", Names::Projects),
     ("rollback", "to", Names::Deploys),
     ("scale", "name", Names::Services),
@@ -79,6 +79,8 @@ const ARGUMENTS: [(&str, &str, Names); 42] = [
     ("secret", "project", Names::Projects),
     ("services", "project", Names::Projects),
     ("spawn", "name", Names::Templates),
+    ("start", "names", Names::Services),
+    ("stop", "names", Names::Services),
     ("token create", "projects", Names::Projects),
     ("token revoke", "token", Names::Tokens),
     ("top", "project", Names::Projects),
@@ -313,11 +315,14 @@ mod tests {
             assert!(arguments.iter().any(|found| first(&found)), "{command} has no argument {name}");
         }
         // New names and names in DNS aren't completed; a config file's project needn't be there yet.
-        const NEW: [(&str, &str); 15] = [
+        const NEW: &[(&str, &str)] = &[
             ("backup restore", "name"),
             ("daemon", "name"),
             ("dev", "name"),
+            ("compose config", "project"),
+            ("compose convert", "project"),
             ("deploy", "project"),
+            ("down", "project"),
             ("init", "name"),
             ("cert remove", "host"),
             ("dns", "name"),
@@ -329,6 +334,7 @@ mod tests {
             ("run", "name"),
             ("run", "project"),
             ("token create", "name"),
+            ("up", "project"),
         ];
         let words =
             ["name", "names", "node", "project", "projects", "context", "token", "host", "task", "path"];

@@ -9,7 +9,7 @@ pub(super) fn of(path: &[&str]) -> &'static [Example] {
     EXAMPLES.iter().find(|(command, _)| *command == path).map_or(&[], |(_, examples)| examples)
 }
 
-const EXAMPLES: [(&str, &[Example]); 78] = [
+const EXAMPLES: [(&str, &[Example]); 85] = [
     (
         "",
         &[
@@ -18,6 +18,25 @@ const EXAMPLES: [(&str, &[Example]); 78] = [
             ("mill status", "The cluster on one page."),
         ],
     ),
+    (
+        "up",
+        &[
+            ("mill up", "Runs compose.yaml of this directory."),
+            (
+                "mill up web --profile debug",
+                "Deploys one service with its dependencies, and leaves the others.",
+            ),
+        ],
+    ),
+    ("down", &[("mill down", "Stops the project of this directory, and keeps its data.")]),
+    ("stop", &[("mill stop worker", "Stops it until `mill start` or the next deploy.")]),
+    ("start", &[("mill start worker", "Brings it back.")]),
+    ("compose", &[("mill compose convert", "Prints the config file that the Compose file here becomes.")]),
+    (
+        "compose convert",
+        &[("mill compose convert -o mill.kdl", "From now on the project needs no Compose file.")],
+    ),
+    ("compose config", &[("mill compose config", "Prints the merged files with their variables replaced.")]),
     ("plan", &[("mill plan -f shop.kdl", "Shows what a deploy would change, and where it would be placed.")]),
     (
         "deploy",

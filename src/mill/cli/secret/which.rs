@@ -1,13 +1,11 @@
 //! Finds the secret that the user means.
 
-use std::path::Path;
-
 use clap::Args;
 use mill_api::names::closest;
 use mill_api::secrets::Secret;
 use mill_model::{ProjectName, SecretId};
 
-use super::super::config_file::{self, FILE};
+use super::super::config_file::{FILE, ProjectHere};
 use super::super::error::CliError;
 use super::super::exit::Exit;
 
@@ -93,7 +91,7 @@ impl WhichArgs {
 
 /// The project of the config file in this directory.
 fn here() -> Result<Option<ProjectName>, CliError> {
-    config_file::project_of(Path::new(FILE))
+    Ok(ProjectHere::find()?.name(|_| true))
 }
 
 fn none(typed: &str, secrets: &[Secret]) -> CliError {

@@ -1,0 +1,85 @@
+//! Handles the secrets whose values come with a deploy.
+//!
+//! # Why
+//! A plan must show what a new value changes without setting it, and a deploy that is refused shouldn't have set it.
+//! Each deploy pins the version that has its own value, so two that arrive at once don't get each other's.
+
+use std::collections::BTreeMap;
+
+use mill_api::deploys::DeployRequest;
+use mill_api::secrets::Value;
+use mill_api::{ApiError, Code};
+use mill_config::ClusterFacts;
+use mill_drivers::seal::Seal;
+use mill_fsm::Cluster;
+use mill_model::limits::SECRETS_MAX;
+use mill_model::{ProjectName, ProjectSpec, SecretId, WorkloadName};
+use mill_secrets::SecretIndex;
+
+use crate::http::backend::Backend;
+use crate::http::caller::Caller;
+use crate::http::resources::secrets::{store, unfit};
+use crate::http::server::Server;
+
+/// The values that the cluster doesn't have yet, each with the version that it would get.
+pub(super) struct NewSecrets(BTreeMap<SecretId, (u32, Value)>);
+
+impl NewSecrets {
+    pub(super) fn of(
+        request: &DeployRequest,
+        project: &ProjectName,
+        cluster: &Cluster,
+        seal: &impl Seal,
+    ) -> Result<Self, ApiError> {
+        if request.secrets.len() > SECRETS_MAX {
+            return Err(ApiError::new(Code::TooLarge, "the deploy has too many secrets")
+                .because(format!("a cluster has at most {SECRETS_MAX}")));
+        }
+        let mut new = BTreeMap::new();
+        for (name, value) in &request.secrets {
+            let id = SecretId::of_project(project.clone(), name.clone());
+            mill_secrets::check(value.bytes().expose()).map_err(|error| unfit(&id, error))?;
+            let known = cluster.secret(&id);
+            let newest = known.and_then(|secret| {
+                seal.open(&id.to_string(), &secret.versions.get(&secret.latest)?.sealed).ok()
+            });
+            if newest.as_ref() != Some(value.bytes()) {
+                new.insert(id, (known.map_or(0, |secret| secret.latest).saturating_add(1), value.clone()));
+            }
+        }
+        Ok(Self(new))
+    }
+
+    /// Makes the facts those of a cluster that has them.
+    pub(super) fn add_to(&self, facts: &mut ClusterFacts) {
+        for (id, (_, value)) in &self.0 {
+            facts.secrets.insert(id.name.clone());
+            facts.secret_bytes.insert(id.name.to_string(), value.bytes().expose().len());
+        }
+    }
+
+    /// The secrets of a cluster that has them.
+    pub(super) fn index(&self, cluster: &Cluster) -> SecretIndex {
+        let known = cluster.secrets().map(|(id, secret)| (id.clone(), secret.latest));
+        known.chain(self.0.iter().map(|(id, (version, _))| (id.clone(), *version))).collect()
+    }
+
+    /// Sets them, and pins the versions that they really got.
+    pub(super) async fn store<B: Backend>(
+        self,
+        server: &Server<B>,
+        caller: &Caller,
+        target: &mut ProjectSpec,
+        is_kept: impl Fn(&WorkloadName) -> bool,
+    ) -> Result<(), ApiError> {
+        for (id, (_, value)) in self.0 {
+            let caller = caller.for_part(id.name.as_str()).doing(&format!("secret {id}"));
+            let (version, _) = store(server, &caller, &id, &value).await?;
+            let services = target.services.iter_mut().map(|spec| (&spec.name, &mut spec.container));
+            let all = services.chain(target.tasks.iter_mut().map(|spec| (&spec.name, &mut spec.container)));
+            let pins = all.filter(|(name, _)| !is_kept(name)).flat_map(|(_, container)| &mut container.pins);
+            pins.filter(|pin| pin.secret == id).for_each(|pin| pin.version = version);
+        }
+        Ok(())
+    }
+}

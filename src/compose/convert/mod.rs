@@ -1,0 +1,287 @@
+//! Converts a model into the text of a config file.
+
+mod extension;
+mod health;
+mod mounts;
+mod names;
+mod page;
+mod ports;
+mod resources;
+mod rules;
+mod secrets;
+mod service;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+
+use mill_config::authoring::{RawDiagnostic, Span, likeness, quote, text};
+use mill_config::{Code, Diagnostic, Severity, Source};
+use mill_model::limits::{COMPOSE_ITEMS_MAX, FILES_BYTES_MAX, WORKLOADS_PER_PROJECT_MAX};
+use mill_model::{SecretName, WorkloadName};
+
+use self::page::{Line, Page};
+pub use self::secrets::{Secret, SecretOrigin};
+use crate::report::{Findings, Report};
+use crate::tree::Node;
+use crate::{Files, Model};
+
+#[derive(Clone, Copy)]
+pub struct ConvertOptions<'a> {
+    pub files: &'a dyn Files,
+    /// The directory that the config's paths are relative to.
+    pub directory: &'a Path,
+    /// False if the project is deployed from a machine that isn't a node. Its directories can't be mounted then.
+    pub is_on_node: bool,
+}
+
+/// A project as a config of Mill.
+#[derive(Debug, Clone)]
+pub struct Conversion {
+    /// Text of the config file. Errors and warnings are comments in it.
+    pub source: String,
+    /// The secrets that it names and that the project's files give.
+    pub secrets: BTreeMap<SecretName, Secret>,
+    /// Services of the files that aren't meant now. They stay as they are deployed.
+    pub kept: BTreeSet<WorkloadName>,
+    /// The paths of this machine that Docker would create as directories.
+    pub missing_directories: Vec<String>,
+    /// The origin of each line.
+    origins: Vec<Span>,
+    report: Report,
+}
+
+/// State of a conversion that all services share.
+struct Converter<'a> {
+    model: &'a Model,
+    options: ConvertOptions<'a>,
+    report: Report,
+    secrets: BTreeMap<SecretName, Secret>,
+    /// The services by the names that lead to them.
+    host_names: BTreeMap<String, &'a str>,
+    /// The first service that mounts each named volume, and the volume's name in the file.
+    volume_users: BTreeMap<String, (&'a str, &'a str)>,
+    file_bytes_left: usize,
+    missing_directories: Vec<String>,
+    /// Complaints since the last service was written.
+    comments: Vec<String>,
+}
+
+/// A service of the Compose file, and the lines that it has become so far.
+struct Workload<'a> {
+    name: &'a str,
+    service: &'a Node,
+    is_task: bool,
+    lines: Vec<Line>,
+}
+
+impl Model {
+    /// Writes the project as a config file. Its findings say whether it can be deployed.
+    pub fn convert(&self, options: ConvertOptions<'_>) -> Conversion {
+        let mut converter = Converter {
+            model: self,
+            options,
+            report: self.report.clone(),
+            secrets: BTreeMap::new(),
+            host_names: names::of_services(self),
+            volume_users: BTreeMap::new(),
+            file_bytes_left: FILES_BYTES_MAX,
+            missing_directories: vec![],
+            comments: vec![],
+        };
+        let page = converter.project();
+        let Converter { report, secrets, missing_directories, .. } = converter;
+        let kept = self.left_out.keys().filter_map(|name| likeness(name)?.parse().ok()).collect();
+        let mut conversion = Conversion {
+            source: page.text,
+            origins: page.origins,
+            secrets,
+            kept,
+            missing_directories,
+            report,
+        };
+        conversion.check();
+        conversion
+    }
+}
+
+impl Conversion {
+    pub fn findings(&self) -> Findings {
+        self.report.findings()
+    }
+
+    /// Moves a complaint about [`Self::source`] to the place in the Compose file that it comes from.
+    pub fn locate(&self, complaint: &Diagnostic) -> Diagnostic {
+        self.report.place(self.translate(complaint), complaint.severity)
+    }
+
+    /// The file and line that a line of [`Self::source`] comes from: `compose.yaml:12`.
+    pub fn origin_of(&self, line: usize) -> String {
+        let placed = self
+            .report
+            .place(RawDiagnostic::new(Code::ComposeDiffers, self.origin(line), ""), Severity::Warning);
+        format!("{}:{}", placed.file, placed.place.line)
+    }
+
+    /// Holds the text against the rules of config files. After an error they would mostly repeat it.
+    fn check(&mut self) {
+        if self.report.has_errors() {
+            return;
+        }
+        let complaints =
+            match mill_config::parse(&Source { file: "", text: &self.source, default_project: None }) {
+                Ok(valid) => [valid.unsupported(), valid.warnings].concat(),
+                Err(complaints) => complaints.list,
+            };
+        for complaint in complaints {
+            self.report.add(complaint.severity, self.translate(&complaint));
+        }
+    }
+
+    fn translate(&self, complaint: &Diagnostic) -> RawDiagnostic {
+        let problem =
+            RawDiagnostic::new(complaint.code, self.origin(complaint.place.line), complaint.message.clone());
+        let problem = complaint
+            .related
+            .iter()
+            .fold(problem, |problem, other| problem.see(self.origin(other.place.line), other.label.clone()));
+        let hint = hint_for(complaint.code).or(complaint.hint.as_deref());
+        problem
+            .because(complaint.reason.clone())
+            .hint(hint.unwrap_or("`mill compose convert` shows the config that it becomes"))
+    }
+
+    fn origin(&self, line: usize) -> Span {
+        self.origins.get(line.saturating_sub(1)).copied().unwrap_or_default()
+    }
+}
+
+impl<'a> Converter<'a> {
+    fn project(&mut self) -> Page {
+        let (model, mut page) = (self.model, Page::default());
+        let at =
+            model.tree.get("name").or(model.tree.get("services")).map_or(Span::default(), |node| node.span);
+        match model.project() {
+            Some(project) if project.as_str() != model.name => {
+                let message = format!("the project {} is called `{project}` in Mill", quote(&model.name));
+                self.warning(
+                    RawDiagnostic::new(Code::ProjectRenamed, at, message)
+                        .because("names become host names")
+                        .hint(format!("write `name: {project}`")),
+                );
+            }
+            Some(_) => {}
+            None => self.error(
+                RawDiagnostic::new(Code::NoProjectName, at, "the project has no name")
+                    .hint("add a first line: `name: shop`"),
+            ),
+        }
+        let services = model.services();
+        if let Some((_, extra)) = services.get(WORKLOADS_PER_PROJECT_MAX) {
+            let problem = RawDiagnostic::new(
+                Code::TooMany,
+                extra.key,
+                format!("a project has at most {WORKLOADS_PER_PROJECT_MAX} services"),
+            );
+            self.error(problem.hint("split it into several projects"));
+            return page;
+        }
+        let values = services.iter().flat_map(|(_, service)| service.map()).flatten();
+        if let Some((name, list)) = values.into_iter().find(|(_, value)| value.count() > COMPOSE_ITEMS_MAX) {
+            let problem = RawDiagnostic::new(
+                Code::TooMany,
+                list.key,
+                format!("`{name}` has more than {COMPOSE_ITEMS_MAX} items"),
+            );
+            self.error(problem.hint("a service has far fewer: is a range or an alias larger than meant?"));
+            return page;
+        }
+        if services.is_empty() && !self.report.has_errors() {
+            let hint = if model.left_out.is_empty() {
+                "add one below `services:`"
+            } else {
+                "choose some with `--profile NAME`"
+            };
+            self.error(
+                RawDiagnostic::new(Code::NothingToRun, at, "the project has no service to run").hint(hint),
+            );
+        }
+        self.apply_project_rules();
+        page.write(
+            &Line::new("project", at).value(text(model.project().as_ref().map_or("", |name| name.as_str()))),
+            &self.comments,
+        );
+        for (name, service) in services {
+            self.comments.clear();
+            let block = self.workload(name, service);
+            page.blank();
+            page.write(&block, &self.comments);
+        }
+        page
+    }
+
+    fn workload(&mut self, name: &'a str, service: &'a Node) -> Line {
+        let mut workload =
+            Workload { name, service, is_task: service::is_task(self.model, name, service), lines: vec![] };
+        self.apply_rules(service, "services");
+        self.program(&mut workload);
+        self.environment(&mut workload);
+        if !workload.is_task {
+            self.ports(&mut workload);
+            self.health(&mut workload);
+            self.aliases(&mut workload);
+        }
+        self.resources(&mut workload);
+        self.mounts(&mut workload);
+        self.secrets_and_configs(&mut workload);
+        self.lifecycle(&mut workload);
+        self.placement(&mut workload);
+        self.options(&mut workload);
+        self.extension(&mut workload);
+        let kind = if workload.is_task { "task" } else { "service" };
+        Line { fields: workload.lines, ..Line::new(kind, service.key).value(text(&names::of(name))) }
+    }
+
+    fn error(&mut self, problem: RawDiagnostic) {
+        self.comments.push(format!("error: {}", problem.message));
+        self.report.error(problem);
+    }
+
+    fn warning(&mut self, problem: RawDiagnostic) {
+        self.comments.push(format!("warning: {}", problem.message));
+        self.report.warning(problem);
+    }
+}
+
+impl Workload<'_> {
+    fn add(&mut self, line: Line) {
+        self.lines.push(line);
+    }
+}
+
+fn unsupported(span: Span, message: impl Into<String>) -> RawDiagnostic {
+    RawDiagnostic::new(Code::ComposeUnsupported, span, message)
+}
+
+fn differs(span: Span, message: impl Into<String>) -> RawDiagnostic {
+    RawDiagnostic::new(Code::ComposeDiffers, span, message)
+}
+
+/// Returns a hint in the words of Compose, for complaints whose own is written in those of a config file.
+fn hint_for(code: Code) -> Option<&'static str> {
+    Some(match code {
+        Code::VolumeReplicas => "run one replica, or mount no named volume",
+        Code::VolumeStartFirst => "remove `update_config.order`",
+        Code::DependencyCycle => {
+            "remove one `depends_on`, and let the program try again until the other is there"
+        }
+        Code::ListenClash | Code::RouteClash => {
+            "publish another port, or give each website a name: `x-mill: {route: shop.example.com}`"
+        }
+        Code::DuplicateName => "rename one of them: `_`, `.` and capitals make no difference in Mill",
+        Code::BadImage => "write it as `registry.example.com/name:tag`, and check its variables",
+        Code::BadPath => "write an absolute path without `..`",
+        Code::OneWord => "write each word as an item of its own, or the command as one text without `[ ]`",
+        Code::SecretOnCommandLine => "pass it in `environment`, if the program reads it there",
+        _ => return None,
+    })
+}

@@ -1,0 +1,260 @@
+//! Converts `volumes`, `volumes_from` and `tmpfs`.
+//!
+//! # Why
+//! A directory travels with the deploy only if the file says `ro`. A guess from its content would change its answer
+//! once the program has written there, and a database would then start on a copy that it can't write.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use mill_config::Code;
+use mill_config::authoring::{RawDiagnostic, Span, quote, text};
+use mill_model::Bytes;
+use mill_model::limits::{NAME_LENGTH_MAX, SCRATCH_BYTES_MIN};
+
+use super::page::{Line, TRUE};
+use super::{Converter, Workload, differs, names, unsupported};
+use crate::normalize::RELATIVE;
+use crate::tree::Node;
+use crate::{PathKind, paths, units};
+
+/// Size of a named volume unless `x-mill` gives one.
+const VOLUME_SIZE: Bytes = Bytes(10 << 30);
+
+/// Files that give a container the time zone of the machine.
+const TIME_ZONE: [&str; 2] = ["/etc/localtime", "/etc/timezone"];
+
+#[derive(Clone, Copy)]
+struct Mount<'a> {
+    source: &'a str,
+    target: &'a str,
+    is_read_only: bool,
+    origin: Span,
+}
+
+impl<'a> Converter<'a> {
+    pub(super) fn mounts(&mut self, workload: &mut Workload<'a>) {
+        let service = workload.service;
+        let mut all: Vec<(&Node, bool)> = service.items("volumes").iter().map(|node| (node, false)).collect();
+        for from in service.items("volumes_from") {
+            if self.report.spend(all.len() * size_of::<Line>(), from.span).is_err() {
+                return;
+            }
+            let (name, options) = from.text().split_once(':').unwrap_or((from.text(), ""));
+            if name == "container" {
+                self.error(
+                    unsupported(from.span, "there is no such container")
+                        .because("Mill knows services")
+                        .hint("name a service"),
+                );
+            }
+            let other = self.model.tree.get("services").and_then(|all| all.child(name));
+            all.extend(
+                other
+                    .into_iter()
+                    .flat_map(|other| other.items("volumes"))
+                    .map(|node| (node, options == "ro")),
+            );
+        }
+        let mut targets = BTreeSet::new();
+        all.retain(|(node, _)| targets.insert(Path::new(node.text_at("target"))));
+        for (node, is_read_only) in all {
+            let (source, target) = (node.text_at("source"), node.text_at("target"));
+            let mount = Mount {
+                source,
+                target,
+                is_read_only: is_read_only || node.is_set("read_only"),
+                origin: node.span,
+            };
+            let is_covered = Path::new(target).ancestors().skip(1).any(|above| targets.contains(above));
+            let line = match node.get("type").map_or("volume", Node::text) {
+                "bind" => self.bind(mount, node.is_set(RELATIVE)),
+                "tmpfs" => Some(ephemeral(mount, node.text_at("tmpfs.size"), workload)),
+                "volume" if source.is_empty() => {
+                    self.anonymous(mount, is_covered || service.is_set("read_only"), workload)
+                }
+                "volume" => self.named(mount, workload),
+                other => {
+                    let problem = unsupported(node.span, format!("a volume can't be of the type `{other}`"));
+                    self.error(
+                        problem
+                            .because("Mill mounts volumes, paths and files")
+                            .hint("use `volume` or `bind`"),
+                    );
+                    None
+                }
+            };
+            workload.lines.extend(line);
+        }
+        for node in service.items("tmpfs") {
+            let (target, options) = node.text().split_once(':').unwrap_or((node.text(), ""));
+            let size = options.split(',').find_map(|option| option.strip_prefix("size=")).unwrap_or_default();
+            workload.add(ephemeral(
+                Mount { source: "", target, is_read_only: false, origin: node.span },
+                size,
+                workload,
+            ));
+        }
+    }
+
+    /// Returns the line for a file or directory that travels with the deploy. `None` if it can't.
+    pub(super) fn portable(&mut self, source: &str, target: &str, origin: Span) -> Option<Line> {
+        let size = self.options.files.portable_size(Path::new(source))?;
+        self.file_bytes_left = self.file_bytes_left.checked_sub(size)?;
+        let from = match TIME_ZONE.contains(&source) {
+            true => source.into(),
+            false => paths::relative(Path::new(source), self.options.directory),
+        };
+        Some(Line::new("file", origin).text(target).field("from", text(&from.display().to_string())))
+    }
+
+    fn bind(&mut self, mount: Mount<'_>, is_relative: bool) -> Option<Line> {
+        let Mount { source, target, is_read_only, origin } = mount;
+        if source.ends_with("/docker.sock") {
+            let hint = "leave the service out: Mill itself routes websites (`x-mill: {route: …}`), updates and monitors";
+            self.error(
+                unsupported(origin, "Docker's socket can't be mounted")
+                    .because("there is no Docker to talk to")
+                    .hint(hint),
+            );
+            return None;
+        }
+        if TIME_ZONE.contains(&source) {
+            let line = self.portable(source, target, origin);
+            if line.is_none() {
+                self.warning(
+                    differs(origin, format!("{source} isn't mounted"))
+                        .because("this machine has none")
+                        .hint("set `TZ` in `environment`"),
+                );
+            }
+            return line;
+        }
+        let kind = self.options.files.kind(Path::new(source));
+        let may_travel =
+            is_relative && (kind == PathKind::File || kind == PathKind::Directory && is_read_only);
+        if let Some(line) = may_travel.then(|| self.portable(source, target, origin)).flatten() {
+            if !is_read_only {
+                let problem = differs(origin, "a file beside the project is copied, and can't be written");
+                self.warning(
+                    problem
+                        .because("it travels with the deploy")
+                        .hint("add `:ro`; if the program writes it, mount its directory"),
+                );
+            }
+            return Some(line);
+        }
+        if is_relative && !self.options.is_on_node {
+            let hint = match may_travel {
+                true => "put it into the image: the files that travel with a deploy have at most 1 MiB",
+                false => {
+                    "add `:ro`, and it travels with the deploy; data belongs into a named volume: `data:/path`"
+                }
+            };
+            let problem = unsupported(
+                origin,
+                format!("{} can't be mounted from here", quote(&self.report.name_of(Path::new(source)))),
+            );
+            self.error(problem.because("this machine isn't the node that runs the service").hint(hint));
+        }
+        if kind == PathKind::Missing && self.options.is_on_node {
+            self.missing_directories.push(source.to_owned());
+        }
+        Some(
+            Line::new("mount", origin)
+                .text(source)
+                .field("path", text(target))
+                .maybe("read-only", is_read_only.then_some(TRUE)),
+        )
+    }
+
+    /// A volume without a name is the container's own directory, which has the image's files, unless that can't be written.
+    fn anonymous(&mut self, mount: Mount<'_>, needs_volume: bool, workload: &Workload<'_>) -> Option<Line> {
+        let message = match needs_volume {
+            true => "a volume without a name begins empty at each start, without the image's files",
+            false => "a volume without a name is lost when its container is replaced",
+        };
+        let problem = differs(mount.origin, message).because("Mill keeps volumes by their names");
+        self.warning(problem.hint(format!("name it to keep it: `data:{}`", mount.target)));
+        needs_volume.then(|| ephemeral(mount, "", workload))
+    }
+
+    fn named(&mut self, mount: Mount<'a>, workload: &Workload<'a>) -> Option<Line> {
+        let definition = self.definition("volumes", mount.source, mount.origin)?;
+        self.apply_rules(definition, "volumes");
+        if let Some(options) = definition.get("driver_opts").filter(|options| options.count() > 0) {
+            return self.with_driver_options(mount, options, workload);
+        }
+        let name = names::of(mount.source);
+        let (first, spelling) =
+            *self.volume_users.entry(name.clone()).or_insert((workload.name, mount.source));
+        if spelling != mount.source {
+            let message = format!("the volumes {} and {} would be one", quote(spelling), quote(mount.source));
+            self.error(
+                RawDiagnostic::new(Code::DuplicateName, mount.origin, message)
+                    .because(format!("both are `{name}` in Mill"))
+                    .hint("rename one of them"),
+            );
+        } else if first != workload.name {
+            let message = format!("the volume {} belongs to {} already", quote(mount.source), quote(first));
+            self.error(
+                RawDiagnostic::new(Code::VolumeShared, mount.origin, message)
+                    .hint("mount a directory of the node in both: `./shared:/path`"),
+            );
+        }
+        let size = units::bytes(definition.text_at("x-mill.size")).map(Bytes);
+        if size.is_none() {
+            let problem = differs(
+                definition.key,
+                format!("a named volume holds {VOLUME_SIZE}, and takes that room at once"),
+            );
+            self.warning(
+                problem
+                    .because("volumes of Mill have a size")
+                    .hint("`x-mill: {size: 2G}` at the volume sets it; it can grow later"),
+            );
+        }
+        let line = Line::new("volume", mount.origin).text(&name).field("path", text(mount.target));
+        Some(
+            line.field("size", text(&size.unwrap_or(VOLUME_SIZE).to_string()))
+                .maybe("read-only", mount.is_read_only.then_some(TRUE)),
+        )
+    }
+
+    fn with_driver_options(
+        &mut self,
+        mount: Mount<'_>,
+        options: &Node,
+        workload: &Workload<'_>,
+    ) -> Option<Line> {
+        let mut flags = options.text_at("o").split(',');
+        if options.text_at("type") == "tmpfs" {
+            return Some(ephemeral(
+                mount,
+                flags.find_map(|flag| flag.strip_prefix("size=")).unwrap_or_default(),
+                workload,
+            ));
+        }
+        if flags.any(|flag| flag == "bind") {
+            let source =
+                paths::absolute(options.text_at("device"), &self.model.directory).display().to_string();
+            return self
+                .bind(Mount { source: &source, ..mount }, !options.text_at("device").starts_with('/'));
+        }
+        let problem = unsupported(options.key, "these `driver_opts` aren't supported")
+            .because("Mill mounts no file servers or devices");
+        self.error(problem.hint("mount it on the node, and name that path: `/mnt/share:/path`"));
+        None
+    }
+}
+
+/// An empty directory, named after its path.
+fn ephemeral(mount: Mount<'_>, size: &str, workload: &Workload<'_>) -> Line {
+    let number = workload.lines.iter().filter(|line| line.name == "volume").count() + 1;
+    let name: String = format!("tmp{number}-{}", mount.target).chars().take(NAME_LENGTH_MAX).collect();
+    let size = units::bytes(size)
+        .filter(|size| *size > 0)
+        .map(|size| text(&Bytes(size.max(SCRATCH_BYTES_MIN)).to_string()));
+    let line = Line::new("volume", mount.origin).text(&names::of(&name)).field("path", text(mount.target));
+    line.field("ephemeral", TRUE).maybe("size", size)
+}

@@ -1,0 +1,75 @@
+//! Reports the keys for which the table has a warning or an error.
+
+use std::collections::BTreeSet;
+
+use super::{Converter, differs, unsupported};
+use crate::keys::{self, Key, Rule, Shape};
+use crate::tree::{Node, Value};
+
+impl Converter<'_> {
+    /// Applies the table to the keys of a map, and to those below them.
+    pub(super) fn apply_rules(&mut self, node: &Node, path: &str) {
+        for (name, value) in node.map().into_iter().flatten() {
+            let Some(key) = keys::of(path).and_then(|keys| keys.get(name.as_str())) else { continue };
+            let path = keys::join(path, name);
+            let shown = path.strip_prefix("services.").unwrap_or(&path);
+            match key.rule {
+                _ if is_harmless(key, value) => {}
+                Rule::Warning(reason, hint) => self.warning(
+                    differs(value.key, format!("`{shown}` has no effect")).because(reason).hint(hint),
+                ),
+                Rule::Error(reason, hint) => self.error(
+                    unsupported(value.key, format!("`{shown}` isn't supported")).because(reason).hint(hint),
+                ),
+                Rule::Honoured(_) | Rule::Ignored => match (key.shape, &value.value) {
+                    (Shape::Map(_), _) => self.apply_rules(value, &path),
+                    (Shape::Maps(_), Value::List(items)) => {
+                        items.iter().for_each(|item| self.apply_rules(item, &path));
+                    }
+                    (Shape::Named(_), Value::Map(map)) => {
+                        map.values().for_each(|item| self.apply_rules(item, &path));
+                    }
+                    _ => {}
+                },
+            }
+        }
+    }
+
+    /// Applies it to the networks that the services use, and warns if these keep services apart.
+    pub(super) fn apply_project_rules(&mut self) {
+        let (tree, services) = (&self.model.tree, self.model.services());
+        let networks_of = |service| {
+            let named: BTreeSet<&str> = Node::entries(service, "networks").map(|(name, _)| name).collect();
+            if named.is_empty() { ["default"].into() } else { named }
+        };
+        let sets: BTreeSet<BTreeSet<&str>> =
+            services.iter().map(|(_, service)| networks_of(service)).collect();
+        for (_, network) in
+            tree.entries("networks").filter(|(name, _)| sets.iter().any(|set| set.contains(name)))
+        {
+            self.apply_rules(network, "networks");
+        }
+        for (name, used) in services.iter().flat_map(|(_, service)| service.entries("networks")) {
+            if name != "default" {
+                self.definition("networks", name, used.key);
+            }
+        }
+        let is_apart = sets.iter().any(|one| sets.iter().any(|other| one.is_disjoint(other)));
+        if let Some(networks) = tree.get("networks").filter(|_| is_apart) {
+            let problem = differs(networks.key, "`networks` doesn't separate: all services reach each other");
+            self.warning(
+                problem
+                    .because("a project has one network")
+                    .hint("`x-mill: {allow: {from: web}}` closes a service to all but `web`"),
+            );
+        }
+    }
+}
+
+fn is_harmless(key: &Key, value: &Node) -> bool {
+    match &value.value {
+        Value::Null => true,
+        Value::Scalar(scalar) => ["", "false"].iter().chain(key.harmless).any(|word| *word == scalar.text),
+        Value::List(_) | Value::Map(_) => value.count() == 0,
+    }
+}

@@ -1,0 +1,233 @@
+//! Converts the keys that say what runs, when, how often and where.
+
+use std::collections::BTreeSet;
+
+use mill_config::Code;
+use mill_config::authoring::{RawDiagnostic, duration, quote, template, text};
+use mill_model::limits::{DURATION_MAX, REPLICAS_MAX};
+
+use super::page::{Line, TRUE};
+use super::{Converter, Workload, differs, names, unsupported};
+use crate::model::dependencies;
+use crate::normalize::flag;
+use crate::tree::Node;
+use crate::{Model, units};
+
+/// Treatment of a program that has ended.
+#[derive(PartialEq, Eq)]
+enum Restart {
+    Unsaid,
+    Never,
+    OnFailure,
+    Always,
+}
+
+pub(super) fn is_task(model: &Model, name: &str, service: &Node) -> bool {
+    let condition = |other: &Node| {
+        other
+            .get("depends_on")?
+            .child(name)
+            .map(|wait| wait.text_at("condition") == "service_completed_successfully")
+    };
+    let mut others = model.tree.entries("services").map(|(_, other)| other).chain(model.left_out.values());
+    let is_one_off = restart(service) == Some(Restart::Never)
+        && !is_server(service)
+        && service.get("x-mill.route").is_none();
+    flag(service.text_at("x-mill.task")).unwrap_or_else(|| {
+        let is_job =
+            service.text_at("deploy.mode").ends_with("-job") || service.get("x-mill.schedule").is_some();
+        is_one_off || is_job || others.any(|other| condition(other) == Some(true))
+    })
+}
+
+impl Converter<'_> {
+    pub(super) fn program(&mut self, workload: &mut Workload<'_>) {
+        let service = workload.service;
+        self.image(workload);
+        let (mut entrypoint, mut command) = (service.items("entrypoint"), service.items("command"));
+        // Docker takes `[""]` for an empty one too.
+        if let Some(empty) =
+            service.get("entrypoint").filter(|_| entrypoint.iter().all(|word| word.text().is_empty()))
+        {
+            (entrypoint, command) = (command, &[]);
+            if entrypoint.is_empty() {
+                let problem = unsupported(empty.key, "an empty `entrypoint` needs a `command`");
+                self.error(
+                    problem
+                        .because("the image's command goes with its entrypoint")
+                        .hint("write the program into `command`"),
+                );
+            }
+        }
+        for (name, words) in [("entrypoint", entrypoint), ("command", command)] {
+            let values = self.words(workload, words).iter().map(template).collect();
+            workload.lines.extend(words.first().map(|first| Line { values, ..Line::new(name, first.span) }));
+        }
+    }
+
+    fn image(&mut self, workload: &mut Workload<'_>) {
+        let service = workload.service;
+        let image = service.get("image").filter(|image| !image.text().is_empty());
+        let push = "build it, push it to a registry, and name it in `image`";
+        match (image, service.get("build")) {
+            (Some(_), None) => {}
+            (Some(_), Some(build)) => self.warning(
+                differs(build.key, "`build` isn't run: the registry's image is taken")
+                    .because("Mill builds no images yet")
+                    .hint(push),
+            ),
+            (None, Some(build)) => self.error(
+                unsupported(build.key, "`build` isn't supported")
+                    .because("Mill builds no images yet")
+                    .hint(push),
+            ),
+            (None, None) => {
+                let problem = RawDiagnostic::new(
+                    Code::MissingField,
+                    service.key,
+                    format!("{} has no `image` and no `build`", quote(workload.name)),
+                );
+                self.error(problem.hint("add one, and check the variables in it"));
+            }
+        }
+        workload.lines.extend(image.map(|image| Line::new("image", image.span).text(image.text())));
+        let is_other =
+            |platform: &&Node| platform.text().split_once('/').is_some_and(|(system, _)| system != "linux");
+        if let Some(platform) = service.get("platform").filter(is_other) {
+            self.error(
+                unsupported(platform.span, "this `platform` isn't supported")
+                    .because("nodes run Linux")
+                    .hint("use an image for Linux"),
+            );
+        }
+    }
+
+    pub(super) fn lifecycle(&mut self, workload: &mut Workload<'_>) {
+        let service = workload.service;
+        let mut known = BTreeSet::new();
+        for (name, node) in dependencies(service) {
+            if self.model.tree.get("services").is_some_and(|all| all.child(name).is_some())
+                && known.insert(name)
+            {
+                workload.add(Line::new("depends-on", node.key).text(&names::of(name)));
+            }
+        }
+        let restart = restart(service);
+        if let Some(node) = restart_node(service).filter(|_| restart.is_none()) {
+            let problem = RawDiagnostic::new(
+                Code::BadValue,
+                node.span,
+                format!("{} is no rule for restarts", quote(node.text())),
+            );
+            self.error(problem.hint("write `\"no\"`, `always`, `unless-stopped` or `on-failure`"));
+        }
+        if let Some(mode) = service.get("deploy.mode").filter(|mode| mode.text() == "global-job") {
+            self.error(
+                unsupported(mode.span, "a job can't run on every node")
+                    .because("a task runs once")
+                    .hint("write `global` with `restart: on-failure`"),
+            );
+        }
+        let replicas = service.get("deploy.replicas").or(service.get("scale"));
+        if workload.is_task {
+            workload.add(Line::new("timeout", service.key).value(duration(DURATION_MAX)));
+            workload.lines.extend(
+                replicas
+                    .filter(|count| count.text() == "0")
+                    .map(|count| Line::new("on-deploy", count.span).value("#false")),
+            );
+            if let Some(ports) = service.get("ports").filter(|_| !service.items("ports").is_empty()) {
+                let problem =
+                    differs(ports.key, format!("{} is a task, and publishes no ports", quote(workload.name)));
+                self.warning(
+                    problem.because("it runs to its end").hint("`x-mill: {task: false}` makes it a service"),
+                );
+            }
+            return;
+        }
+        match service.get("deploy.mode").filter(|mode| mode.text() == "global") {
+            Some(mode) => workload.add(Line::new("replicas", mode.span).text("per-node")),
+            None => workload
+                .lines
+                .extend(replicas.map(|count| Line::new("replicas", count.span).value(count.text()))),
+        }
+        let may_end =
+            restart != Some(Restart::Always) && (restart != Some(Restart::Unsaid) || !is_server(service));
+        workload.lines.extend(may_end.then(|| Line::new("restart", service.key).text("on-failure")));
+        let signal = service.get("stop_signal").map(|signal| text(signal.text()));
+        let grace = units::duration(service.text_at("stop_grace_period")).map(duration);
+        let stop = service.get("stop_signal").or(service.get("stop_grace_period"));
+        workload.lines.extend(
+            stop.map(|node| Line::new("stop", node.span).maybe("signal", signal).maybe("grace", grace)),
+        );
+        workload.lines.extend(update(workload));
+        // Docker keeps them until the container is replaced.
+        workload.lines.extend(
+            (!service.is_set("read_only")).then(|| Line::new("keep-writes", service.key).value(TRUE)),
+        );
+    }
+
+    pub(super) fn placement(&mut self, workload: &mut Workload<'_>) {
+        for node in workload.service.items("deploy.placement.constraints") {
+            let line = Line::new("place", node.span);
+            match node.text().split_once("==").map(|(key, value)| (key.trim(), value.trim())) {
+                Some(("node.platform.os", "linux")) => {}
+                Some(("node.hostname", name)) => workload.add(line.field("node", text(name))),
+                Some((key, value)) if let Some(label) = key.strip_prefix("node.labels.") => {
+                    workload.add(line.field("label", text(label)).field("is", text(value)));
+                }
+                _ => {
+                    let problem = unsupported(node.span, "this constraint isn't supported")
+                        .because("Mill places by a label's value, or by a node's name");
+                    self.error(problem.hint("give the nodes a label with `mill node label`, and write `node.labels.NAME == VALUE`"));
+                }
+            }
+        }
+        for node in workload.service.items("deploy.placement.preferences") {
+            let label = node.text_at("spread");
+            workload.add(
+                Line::new("place", node.span)
+                    .field("spread", text(label.strip_prefix("node.labels.").unwrap_or(label))),
+            );
+        }
+    }
+}
+
+fn update(workload: &Workload<'_>) -> Option<Line> {
+    let service = workload.service;
+    // Two copies of a database mustn't write to one directory.
+    let is_written = |line: &Line| {
+        line.name == "devices"
+            || line.name == "mount" && !line.fields.iter().any(|field| field.name == "read-only")
+    };
+    let implied = workload.lines.iter().any(is_written).then_some("stop-first");
+    let order = service.get("deploy.update_config.order").map(Node::text).or(implied);
+    let all_at_once =
+        |count: &Node| if count.text() == "0" { REPLICAS_MAX.to_string() } else { count.text().to_owned() };
+    let line = Line::new("update", service.get("deploy.update_config").map_or(service.key, |node| node.key));
+    let line = line
+        .maybe("parallel", service.get("deploy.update_config.parallelism").map(all_at_once))
+        .maybe("order", order.map(text));
+    (!line.fields.is_empty()).then_some(line)
+}
+
+fn restart_node(service: &Node) -> Option<&Node> {
+    service.get("deploy.restart_policy.condition").or(service.get("restart"))
+}
+
+/// `None` for a word that Compose doesn't have.
+fn restart(service: &Node) -> Option<Restart> {
+    Some(match restart_node(service).and_then(|node| node.text().split(':').next()).unwrap_or_default() {
+        "" => Restart::Unsaid,
+        "no" | "none" | "false" => Restart::Never,
+        "on-failure" => Restart::OnFailure,
+        "always" | "any" | "unless-stopped" => Restart::Always,
+        _ => return None,
+    })
+}
+
+fn is_server(service: &Node) -> bool {
+    let is_checked = service.items("healthcheck.test").first().is_some_and(|kind| kind.text() != "NONE")
+        && !service.is_set("healthcheck.disable");
+    is_checked || !service.items("ports").is_empty() || !service.items("expose").is_empty()
+}

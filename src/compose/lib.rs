@@ -1,0 +1,94 @@
+//! Reads Compose files and converts them into a config of Mill.
+//!
+//! [`read`] makes one [`Model`] of a project's files, as `docker compose config` does. [`Model::convert`] writes it
+//! as a config file, which is deployed like any other. `keys` has the one table of all keys with their rules.
+//!
+//! # Why
+//! - **By way of a config file.** `mill up` deploys the text that `mill compose convert` prints, so the two can't
+//!   differ, and the cluster checks one format. Each line of that text knows its origin, so the cluster's complaints
+//!   point into the Compose file.
+//! - **No disk and no environment.** The caller hands in [`Files`] and the variables.
+
+mod convert;
+mod dotenv;
+mod keys;
+mod load;
+mod locate;
+mod merge;
+mod model;
+mod normalize;
+mod paths;
+mod report;
+mod short_forms;
+mod substitute;
+mod tree;
+mod units;
+mod words;
+mod yaml;
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::{Path, PathBuf};
+
+pub use convert::{Conversion, ConvertOptions, Secret, SecretOrigin};
+pub use locate::{FILE_NAMES, is_compose};
+pub use model::Model;
+pub use report::{Findings, Texts};
+
+/// Variables by name.
+pub type Variables = BTreeMap<String, String>;
+
+/// The disk of the machine that has the project. All paths are absolute.
+pub trait Files {
+    /// Returns at most `most` bytes of a file.
+    ///
+    /// # Errors
+    /// It can't be read.
+    fn read(&self, path: &Path, most: usize) -> io::Result<Vec<u8>>;
+
+    fn kind(&self, path: &Path) -> PathKind;
+
+    /// Returns the size of a file or directory if it can travel with a deploy.
+    fn portable_size(&self, path: &Path) -> Option<usize>;
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum PathKind {
+    Missing,
+    File,
+    Directory,
+    /// A socket, a pipe or a device.
+    Other,
+}
+
+/// A project as the command line names it.
+#[derive(Debug, Clone, Default)]
+pub struct Request {
+    /// Absolute. The other paths are relative to it.
+    pub working_directory: PathBuf,
+    /// Later ones override earlier ones. If there is none, [`Request::find_files`] looks for them.
+    pub files: Vec<PathBuf>,
+    /// Files in place of `.env`.
+    pub env_files: Vec<PathBuf>,
+    /// The shell's environment.
+    pub variables: Variables,
+    pub project: Option<String>,
+    pub profiles: Vec<String>,
+    /// Only these services and their dependencies. If there is none, all of the active profiles.
+    pub services: Vec<String>,
+}
+
+/// Reads a project's files.
+///
+/// # Errors
+/// They can't be read to their end. Errors in single values are reported by the model, so that a user sees all at once.
+pub fn read(request: &Request, files: &dyn Files) -> Result<Model, Findings> {
+    let mut report = report::Report::new(&request.working_directory);
+    match load::project(request, files, &mut report) {
+        Ok(project) => Ok(Model::new(project, request, files, report)),
+        Err(report::Aborted) => Err(report.findings()),
+    }
+}

@@ -1,0 +1,264 @@
+//! Reads the files of a project into one tree: variables, includes, `extends` and overrides.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::rc::Rc;
+
+use mill_config::Code;
+use mill_config::authoring::{RawDiagnostic, Span, did_you_mean, quote};
+use mill_model::limits::COMPOSE_DEPTH_MAX;
+
+use crate::dotenv::{Assignments, EnvFile};
+use crate::merge::{merge, remove_repeats, remove_reset};
+use crate::normalize::Normalizer;
+use crate::report::{Aborted, FileKind, Report};
+use crate::substitute::{Substitution, Unset};
+use crate::tree::{Map, Node, Value};
+use crate::{Files, PathKind, Request, Variables, paths, yaml};
+
+const PROJECT_NAME: &str = "COMPOSE_PROJECT_NAME";
+
+pub(crate) struct Project {
+    /// As Compose has it.
+    pub(crate) name: String,
+    pub(crate) directory: PathBuf,
+    pub(crate) tree: Node,
+    pub(crate) variables: Variables,
+    pub(crate) unset: Unset,
+}
+
+pub(crate) fn project(request: &Request, files: &dyn Files, report: &mut Report) -> Result<Project, Aborted> {
+    let here = &request.working_directory;
+    let mut paths = request.find_files(files);
+    if paths.is_empty() {
+        paths.push(here.join(crate::FILE_NAMES[0]));
+    }
+    let directory = paths.first().map_or_else(|| here.clone(), |first| paths::parent(first));
+    let mut loader = Loader::new(files, report);
+    let documents = loader.parse_all(&paths, None)?;
+    // A `.env` in the working directory counts too if no file was named, since it may name them.
+    let outer = match request.files.is_empty() && request.env_files.is_empty() && *here != directory {
+        true => loader.variables(&request.variables, &[], here)?,
+        false => request.variables.clone(),
+    };
+    let mut variables = loader.variables(&outer, &request.env_files(), &directory)?;
+    let name = loader.name(request, &documents, &variables, &directory)?;
+    variables.insert(PROJECT_NAME.to_owned(), name.clone());
+    let mut tree = loader.merge_all(documents, &Scope { directory: &directory, variables: &variables })?;
+    tree.child_mut("services").into_iter().flat_map(Node::children_mut).for_each(remove_repeats);
+    Ok(Project { name, directory, tree, variables, unset: loader.unset })
+}
+
+pub(crate) struct Loader<'a> {
+    files: &'a dyn Files,
+    report: &'a mut Report,
+    pub(crate) unset: Unset,
+    /// The files and services that are being included or extended.
+    trail: Vec<(PathBuf, String)>,
+}
+
+/// The surroundings in which a file is read.
+struct Scope<'a> {
+    directory: &'a Path,
+    variables: &'a Variables,
+}
+
+/// The services of the files that `extends` names, before they are extended themselves.
+type Bases = BTreeMap<PathBuf, Rc<Node>>;
+
+impl<'a> Loader<'a> {
+    pub(crate) fn new(files: &'a dyn Files, report: &'a mut Report) -> Self {
+        Self { files, report, unset: Unset::new(), trail: vec![] }
+    }
+
+    /// Returns `outer` over the variables of the named files, or of the directory's `.env`.
+    pub(crate) fn variables(
+        &mut self,
+        outer: &Variables,
+        named: &[PathBuf],
+        directory: &Path,
+    ) -> Result<Variables, Aborted> {
+        let default = directory.join(".env");
+        let default = (named.is_empty() && self.files.kind(&default) == PathKind::File).then_some(&default);
+        let mut found = Assignments::new();
+        for path in named.iter().chain(default) {
+            let (text, start) = self.report.open(self.files, (path, FileKind::Variables), None)?;
+            EnvFile { text: &text, start, is_raw: false }.read(
+                outer,
+                &mut found,
+                &mut self.unset,
+                self.report,
+            )?;
+        }
+        Ok(found.into_iter().map(|(name, (value, _))| (name, value)).chain(outer.clone()).collect())
+    }
+
+    fn name(
+        &mut self,
+        request: &Request,
+        documents: &[(PathBuf, Node)],
+        variables: &Variables,
+        directory: &Path,
+    ) -> Result<String, Aborted> {
+        let written = documents.iter().rev().find_map(|(_, document)| document.get("name"));
+        let lookup = |name: &str| variables.get(name).cloned();
+        let mut substitution = Substitution { lookup: &lookup, unset: &mut self.unset, report: self.report };
+        let written =
+            written.map(|name| substitution.text(name.text(), name.span)).transpose()?.map(|name| name.text);
+        let of_directory = directory.file_name().map(|name| name.to_string_lossy().into_owned());
+        let names = [request.project.clone(), lookup(PROJECT_NAME), written, of_directory];
+        let name =
+            names.into_iter().flatten().find(|name| !name.is_empty()).unwrap_or_default().to_lowercase();
+        let name = name.replace(|c: char| !c.is_ascii_alphanumeric() && !"_-".contains(c), "");
+        Ok(name.trim_start_matches(['_', '-']).to_owned())
+    }
+
+    /// Returns the YAML documents of some files, each with its file.
+    fn parse_all(
+        &mut self,
+        paths: &[PathBuf],
+        named_at: Option<Span>,
+    ) -> Result<Vec<(PathBuf, Node)>, Aborted> {
+        let mut all = vec![];
+        for path in paths {
+            let (text, start) = self.report.open(self.files, (path, FileKind::Compose), named_at)?;
+            let documents = yaml::parse(&text, start, self.report)?;
+            let filled = documents.into_iter().filter(|document| !matches!(document.value, Value::Null));
+            all.extend(filled.map(|document| (path.clone(), document)));
+        }
+        Ok(all)
+    }
+
+    fn merge_all(&mut self, documents: Vec<(PathBuf, Node)>, scope: &Scope<'_>) -> Result<Node, Aborted> {
+        let mut tree = Node::new(Value::Map(Map::new()), Span::default());
+        for (path, document) in documents {
+            let mut document = self.prepare(document, scope)?;
+            let mut included = tree.with(Value::Map(Map::new()));
+            for include in document.items("include") {
+                merge(&mut included, self.include(include, scope)?, "");
+            }
+            document.remove("include");
+            if let Some(services) = document.child_mut("services") {
+                let mut bases = Bases::from([(path.clone(), Rc::new(services.clone()))]);
+                for (name, service) in services.map_mut().into_iter().flatten() {
+                    self.extend(service, (&path, name), scope, &mut bases)?;
+                }
+            }
+            merge(&mut tree, included, "");
+            merge(&mut tree, document, "");
+        }
+        remove_reset(&mut tree);
+        Ok(tree)
+    }
+
+    /// Replaces a document's variables and brings it into its long form.
+    fn prepare(&mut self, mut document: Node, scope: &Scope<'_>) -> Result<Node, Aborted> {
+        let lookup = |name: &str| scope.variables.get(name).cloned();
+        Substitution { lookup: &lookup, unset: &mut self.unset, report: self.report }.tree(&mut document)?;
+        let home = scope.variables.get("HOME").map_or("/root", String::as_str);
+        Normalizer { directory: scope.directory, home, report: self.report }.document(document).ok_or(Aborted)
+    }
+
+    fn include(&mut self, include: &Node, scope: &Scope<'_>) -> Result<Node, Aborted> {
+        let mut resolve =
+            |key| include.items(key).iter().map(|path| self.local_path(path, scope.directory)).collect();
+        let (paths, env_files): (Result<Vec<_>, _>, Result<Vec<_>, _>) =
+            (resolve("path"), resolve("env_file"));
+        let paths = paths?;
+        let first = paths.first().cloned().unwrap_or_default();
+        let directory = include
+            .get("project_directory")
+            .map_or_else(|| paths::parent(&first), |named| named.text().into());
+        self.enter((first, String::new()), include.span)?;
+        let documents = self.parse_all(&paths, Some(include.span))?;
+        let variables = self.variables(scope.variables, &env_files?, &directory)?;
+        let mut tree = self.merge_all(documents, &Scope { directory: &directory, variables: &variables })?;
+        self.trail.pop();
+        tree.remove("name");
+        Ok(tree)
+    }
+
+    /// Merges a service over the one that it extends.
+    fn extend(
+        &mut self,
+        service: &mut Node,
+        (file, name): (&Path, &str),
+        scope: &Scope<'_>,
+        bases: &mut Bases,
+    ) -> Result<(), Aborted> {
+        let Some(extends) = service.remove("extends").filter(|extends| extends.map().is_some()) else {
+            return Ok(());
+        };
+        self.enter((file.to_owned(), name.to_owned()), extends.span)?;
+        let other = extends.get("file").map(|path| self.local_path(path, scope.directory)).transpose()?;
+        let directory = other.as_deref().map(paths::parent);
+        let scope = Scope { directory: directory.as_deref().unwrap_or(scope.directory), ..*scope };
+        let file = other.as_deref().unwrap_or(file);
+        let services = self.services_of(file, extends.span, &scope, bases)?;
+        let name = extends.text_at("service");
+        let Some(base) = services.child(name) else {
+            let message = format!("{} has no service {}", self.report.name_of(file), quote(name));
+            let similar =
+                did_you_mean(name, services.map().into_iter().flatten().map(|(name, _)| name.as_str()));
+            let problem = RawDiagnostic::new(Code::UndefinedName, extends.span, message);
+            return Err(self
+                .report
+                .abort(problem.hint("`file` names the file that has it").maybe_hint(similar)));
+        };
+        self.report.spend(base.measure().0, extends.span)?;
+        let mut base = Node { tag: service.tag, ..service.with(base.value.clone()) };
+        self.extend(&mut base, (file, name), &scope, bases)?;
+        self.trail.pop();
+        merge(&mut base, std::mem::take(service), "services");
+        *service = base;
+        Ok(())
+    }
+
+    fn services_of(
+        &mut self,
+        file: &Path,
+        span: Span,
+        scope: &Scope<'_>,
+        bases: &mut Bases,
+    ) -> Result<Rc<Node>, Aborted> {
+        if let Some(services) = bases.get(file) {
+            return Ok(Rc::clone(services));
+        }
+        let mut tree = Node::new(Value::Map(Map::new()), span);
+        for (_, document) in self.parse_all(&[file.to_owned()], Some(span))? {
+            merge(&mut tree, self.prepare(document, scope)?, "");
+        }
+        Ok(Rc::clone(
+            bases.entry(file.to_owned()).or_insert(Rc::new(tree.remove("services").unwrap_or_default())),
+        ))
+    }
+
+    fn enter(&mut self, step: (PathBuf, String), span: Span) -> Result<(), Aborted> {
+        let message = match &step {
+            _ if self.trail.len() >= COMPOSE_DEPTH_MAX => {
+                format!("more than {COMPOSE_DEPTH_MAX} files or services build on each other")
+            }
+            _ if !self.trail.contains(&step) => {
+                self.trail.push(step);
+                return Ok(());
+            }
+            (file, service) if service.is_empty() => format!("{} includes itself", self.report.name_of(file)),
+            (_, service) => format!("{} extends itself", quote(service)),
+        };
+        Err(self.report.abort(
+            RawDiagnostic::new(Code::ComposeCycle, span, message)
+                .hint("move the shared part into a file or service of its own"),
+        ))
+    }
+
+    fn local_path(&mut self, path: &Node, directory: &Path) -> Result<PathBuf, Aborted> {
+        if !paths::is_remote(path.text()) {
+            return Ok(paths::absolute(path.text(), directory));
+        }
+        let problem =
+            RawDiagnostic::new(Code::ComposeUnsupported, path.span, "this file isn't on this machine");
+        Err(self
+            .report
+            .abort(problem.because("Mill reads local files only").hint("fetch it, and name its path")))
+    }
+}

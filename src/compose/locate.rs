@@ -1,0 +1,63 @@
+//! Finds the Compose files of a directory.
+
+use std::path::{Path, PathBuf};
+
+use crate::load::Loader;
+use crate::report::Report;
+use crate::{Files, PathKind, Request, paths};
+
+/// The names of a Compose file. The first that exists is taken.
+pub const FILE_NAMES: [&str; 4] =
+    ["compose.yaml", "compose.yml", "docker-compose.yaml", "docker-compose.yml"];
+
+const OVERRIDE_NAMES: [&str; 4] = [
+    "compose.override.yaml",
+    "compose.override.yml",
+    "docker-compose.override.yaml",
+    "docker-compose.override.yml",
+];
+
+impl Request {
+    /// Returns the files that were named, else those of `COMPOSE_FILE`, else those of the nearest directory that has any.
+    pub fn find_files(&self, files: &dyn Files) -> Vec<PathBuf> {
+        let here = &self.working_directory;
+        if !self.files.is_empty() {
+            return self.files.iter().map(|file| paths::absolute(file, here)).collect();
+        }
+        // Errors in the variables are reported when the project is read.
+        let variables =
+            Loader::new(files, &mut Report::new(here)).variables(&self.variables, &self.env_files(), here);
+        if let Some(named) = variables
+            .as_ref()
+            .unwrap_or(&self.variables)
+            .get("COMPOSE_FILE")
+            .filter(|named| !named.is_empty())
+        {
+            return named.split(':').map(|file| paths::absolute(file, here)).collect();
+        }
+        let first = |directory: &Path, names: [&str; 4]| {
+            names
+                .into_iter()
+                .map(|name| directory.join(name))
+                .find(|path| files.kind(path) != PathKind::Missing)
+        };
+        let found = here.ancestors().find_map(|directory| Some((directory, first(directory, FILE_NAMES)?)));
+        found.map_or(vec![], |(directory, file)| {
+            [file].into_iter().chain(first(directory, OVERRIDE_NAMES)).collect()
+        })
+    }
+
+    pub(crate) fn env_files(&self) -> Vec<PathBuf> {
+        self.env_files.iter().map(|file| paths::absolute(file, &self.working_directory)).collect()
+    }
+}
+
+/// Returns true if a text is a Compose file rather than a config of Mill, in which no line begins like this.
+pub fn is_compose(text: &str) -> bool {
+    let text = text.trim_start_matches('\u{FEFF}');
+    let mut lines = text.lines().map(str::trim).filter(|line| !line.is_empty());
+    let is_key = |line: &str| line.split([' ', '\t']).next().is_some_and(|word| word.ends_with(':'));
+    lines
+        .next()
+        .is_some_and(|first| first.starts_with(['#', '{', '%']) || first.starts_with("---") || is_key(first))
+}

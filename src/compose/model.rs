@@ -1,0 +1,233 @@
+//! Holds a project whose files are merged, with the services that are meant.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+
+use mill_config::Code;
+use mill_config::authoring::{RawDiagnostic, Span, did_you_mean, likeness, listed, quote};
+use mill_model::ProjectName;
+
+use crate::dotenv::{Assignments, EnvFile};
+use crate::load::Project;
+use crate::normalize::RELATIVE;
+use crate::report::{Aborted, FileKind, Findings, Report};
+use crate::substitute::Unset;
+use crate::tree::{Map, Node, Scalar, Value};
+use crate::{Files, PathKind, Request, Variables};
+
+/// A project with its files merged, its variables replaced and all values in their long form.
+#[derive(Debug, Clone)]
+pub struct Model {
+    /// As Compose has it.
+    pub(crate) name: String,
+    pub(crate) directory: PathBuf,
+    pub(crate) tree: Node,
+    pub(crate) variables: Variables,
+    /// The services that the files define and that aren't meant now.
+    pub(crate) left_out: Map,
+    pub(crate) report: Report,
+}
+
+impl Model {
+    pub(crate) fn new(project: Project, request: &Request, files: &dyn Files, report: Report) -> Self {
+        let Project { name, directory, tree, variables, mut unset } = project;
+        let mut model = Self { name, directory, tree, variables, left_out: Map::new(), report };
+        model.select(request);
+        for service in model.tree.child_mut("services").into_iter().flat_map(Node::children_mut) {
+            // Its reason is in the report, and the other services are still checked.
+            let _ = gather_environment(service, (files, &model.variables), &mut unset, &mut model.report);
+        }
+        let builds = model.tree.child_mut("services").into_iter().flat_map(Node::children_mut);
+        for arguments in builds.filter_map(|service| service.child_mut("build")?.child_mut("args")?.map_mut())
+        {
+            for (name, node) in arguments.iter_mut().filter(|(_, node)| node.scalar().is_none()) {
+                let Some(value) = model.variables.get(name) else { continue };
+                if model.report.spend(value.len(), node.span).is_ok() {
+                    *node = node.with_text(value);
+                }
+            }
+        }
+        model.warn_of(&unset);
+        model
+    }
+
+    /// The project's name in Mill. `None` if its name has no letter or digit.
+    pub fn project(&self) -> Option<ProjectName> {
+        likeness(&self.name)?.parse().ok()
+    }
+
+    /// The directory of its first file.
+    pub fn directory(&self) -> &Path {
+        &self.directory
+    }
+
+    /// The names of the files that were read, the first Compose file first.
+    pub fn file_names(&self) -> Vec<&str> {
+        self.report.names()
+    }
+
+    /// Errors and warnings of reading, without those of converting.
+    pub fn findings(&self) -> Findings {
+        self.report.findings()
+    }
+
+    /// Returns it as a Compose file in JSON. All values are texts.
+    pub fn to_json(&self) -> serde_json::Value {
+        let mut tree = self.tree.clone();
+        tree.insert("name", tree.with_text(&self.name));
+        json(&tree)
+    }
+
+    /// The services that are meant, in the order of the files.
+    pub(crate) fn services(&self) -> Vec<(&str, &Node)> {
+        let mut services: Vec<_> = self.tree.entries("services").collect();
+        services.sort_by_key(|(_, service)| service.key);
+        services
+    }
+
+    /// Leaves the services that were named with their dependencies, or those of the active profiles.
+    fn select(&mut self, request: &Request) {
+        let all =
+            self.tree.child_mut("services").and_then(Node::map_mut).map(std::mem::take).unwrap_or_default();
+        let named: Vec<&str> = request.services.iter().filter_map(|name| self.find(name, &all)).collect();
+        let from_shell = self.variables.get("COMPOSE_PROFILES").filter(|_| request.profiles.is_empty());
+        let mut active: BTreeSet<&str> = request.profiles.iter().map(String::as_str).collect();
+        active.extend(from_shell.into_iter().flat_map(|profiles| profiles.split(',').map(str::trim)));
+        active.extend(
+            named
+                .iter()
+                .filter_map(|name| all.get(*name))
+                .flat_map(|service| service.items("profiles"))
+                .map(Node::text),
+        );
+        let is_active = |service: &Node| {
+            let profiles = service.items("profiles");
+            profiles.is_empty()
+                || active.contains("*")
+                || profiles.iter().any(|profile| active.contains(profile.text()))
+        };
+        let by_profile =
+            || all.iter().filter(|(_, service)| is_active(service)).map(|(name, _)| name.as_str()).collect();
+        let mut open: Vec<&str> = if request.services.is_empty() { by_profile() } else { named };
+        let mut meant: BTreeSet<String> = open.iter().map(|name| (*name).to_owned()).collect();
+        while let Some(service) = open.pop().and_then(|name| all.get(name)) {
+            for (name, node) in dependencies(service) {
+                match all.get(name) {
+                    Some(other) if is_active(other) => {
+                        open.extend(meant.insert(name.to_owned()).then_some(name));
+                    }
+                    _ if node.text_at("required") == "false" || self.report.is_full() => {}
+                    other => self.report.error(missing_dependency(name, node.key, other, &all)),
+                }
+            }
+        }
+        let (meant, left_out) = all.into_iter().partition(|(name, _)| meant.contains(name));
+        self.left_out = left_out;
+        self.tree
+            .child_mut("services")
+            .into_iter()
+            .zip([meant])
+            .for_each(|(services, meant)| services.value = Value::Map(meant));
+    }
+
+    /// Finds a service by its name in the file or in Mill.
+    fn find<'a>(&mut self, name: &str, all: &'a Map) -> Option<&'a str> {
+        let names = || all.keys().map(String::as_str);
+        let found = names()
+            .find(|known| *known == name)
+            .or_else(|| names().find(|known| likeness(known).as_deref() == Some(name)));
+        if found.is_none() {
+            let span = self.tree.get("services").map_or(Span::default(), |services| services.key);
+            let problem =
+                RawDiagnostic::new(Code::UndefinedName, span, format!("there is no service {}", quote(name)));
+            let hint = did_you_mean(name, names())
+                .unwrap_or_else(|| format!("there are {}", listed(&names().collect::<Vec<_>>())));
+            self.report.error(problem.because("the command line names it").hint(hint));
+        }
+        found
+    }
+
+    fn warn_of(&mut self, unset: &Unset) {
+        let Some(first) = unset.values().min() else { return };
+        let names: Vec<&String> = unset.keys().collect();
+        let message =
+            format!("{} {} unset, and so empty", listed(&names), if names.len() == 1 { "is" } else { "are" });
+        let hint = "set it in `.env` or in the shell; a dollar that the program should see is doubled: `$$`";
+        self.report.warning(RawDiagnostic::new(Code::UnsetVariable, *first, message).hint(hint));
+    }
+}
+
+/// The services that one needs, each with the value that says so.
+pub(crate) fn dependencies(service: &Node) -> Vec<(&str, &Node)> {
+    let linked = service.items("links").iter().chain(service.items("volumes_from"));
+    let linked = linked
+        .filter_map(|item| Some((item.text().split(':').next().filter(|name| *name != "container")?, item)));
+    service.entries("depends_on").chain(linked).collect()
+}
+
+fn missing_dependency(name: &str, span: Span, inactive: Option<&Node>, all: &Map) -> RawDiagnostic {
+    let Some(profile) = inactive.and_then(|service| service.items("profiles").first()) else {
+        let problem =
+            RawDiagnostic::new(Code::UndefinedName, span, format!("there is no service {}", quote(name)));
+        return problem
+            .hint("define it, or remove this")
+            .maybe_hint(did_you_mean(name, all.keys().map(String::as_str)));
+    };
+    RawDiagnostic::new(Code::UndefinedName, span, format!("the service {} is left out", quote(name)))
+        .because("none of its profiles is active")
+        .hint(format!("add `--profile {}`, or write `required: false`", profile.text()))
+}
+
+/// Puts the variables of `env_file` below those of `environment`, and gives bare names their values.
+fn gather_environment(
+    service: &mut Node,
+    (files, variables): (&dyn Files, &Variables),
+    unset: &mut Unset,
+    report: &mut Report,
+) -> Result<(), Aborted> {
+    let from_outside = |name: &str, value: &str| {
+        let mut scalar = Scalar::default();
+        scalar.push(value, Some(name));
+        Value::Scalar(scalar)
+    };
+    let mut found = Assignments::new();
+    for file in service.items("env_file") {
+        let path = Path::new(file.text_at("path"));
+        if file.text_at("required") != "false" || files.kind(path) != PathKind::Missing {
+            let (text, start) = report.open(files, (path, FileKind::Variables), Some(file.span))?;
+            EnvFile { text: &text, start, is_raw: file.text_at("format") == "raw" }
+                .read(variables, &mut found, unset, report)?;
+        }
+    }
+    let mut all: Map = found
+        .iter()
+        .map(|(name, (value, span))| (name.clone(), Node::new(from_outside(name, value), *span)))
+        .collect();
+    for (name, node) in service.entries("environment") {
+        let outside = variables.get(name).filter(|_| node.scalar().is_none());
+        report.spend(outside.map_or(0, String::len), node.span)?;
+        all.insert(
+            name.to_owned(),
+            outside.map_or_else(|| node.clone(), |value| node.with(from_outside(name, value))),
+        );
+    }
+    service.remove("env_file");
+    if !all.is_empty() {
+        service.insert("environment", service.get("environment").unwrap_or(service).with(Value::Map(all)));
+    }
+    Ok(())
+}
+
+/// Dollars are doubled, so that it reads back the same.
+fn json(node: &Node) -> serde_json::Value {
+    match &node.value {
+        Value::Null => serde_json::Value::Null,
+        Value::Scalar(scalar) => scalar.text.replace('$', "$$").into(),
+        Value::List(items) => items.iter().map(json).collect(),
+        Value::Map(map) => map
+            .iter()
+            .filter(|(key, _)| *key != RELATIVE)
+            .map(|(key, value)| (key.clone(), json(value)))
+            .collect(),
+    }
+}

@@ -1,0 +1,90 @@
+//! Expands the short forms of ports, volumes and devices into the keys of their long forms.
+
+use std::net::IpAddr;
+use std::ops::RangeInclusive;
+
+use mill_model::limits::COMPOSE_ITEMS_MAX;
+
+use crate::tree::Node;
+
+/// Expands one item of a list. The error says how it is written.
+pub(crate) type Expand = fn(&Node) -> Result<Vec<Node>, &'static str>;
+
+/// `[[ADDRESS:]PUBLISHED:]TARGET[/PROTOCOL]`, with ranges.
+pub(crate) fn port(node: &Node) -> Result<Vec<Node>, &'static str> {
+    const FORM: &str =
+        "a port is written `8080:80`, `127.0.0.1:8080:80`, `53:53/udp` or `80`, with numbers up to 65535";
+    let (numbers, protocol) = node.text().split_once('/').unwrap_or((node.text(), "tcp"));
+    let mut parts = numbers.rsplitn(3, ':');
+    let targets = parts.next().and_then(port_range).ok_or(FORM)?;
+    let (published, address) = (parts.next().unwrap_or_default(), parts.next().unwrap_or_default());
+    let address = address.trim_matches(['[', ']']);
+    let outer = if ["", "0"].contains(&published) { None } else { Some(port_range(published).ok_or(FORM)?) };
+    if !address.is_empty() && address.parse::<IpAddr>().is_err() {
+        return Err(FORM);
+    }
+    if targets.len() > COMPOSE_ITEMS_MAX {
+        return Err("Mill publishes single ports, not thousands; a relay for calls needs a narrow range");
+    }
+    let published: Vec<String> = match outer {
+        Some(outer) if outer.len() == targets.len() => outer.map(|number| number.to_string()).collect(),
+        Some(_) if targets.len() > 1 => return Err("both ranges have the same number of ports"),
+        _ => vec![published.to_owned(); targets.len()],
+    };
+    let protocol = protocol.to_lowercase();
+    let long = |(target, published): (u16, &String)| {
+        let target = target.to_string();
+        node.with_fields(&[
+            ("target", &target),
+            ("published", published),
+            ("host_ip", address),
+            ("protocol", &protocol),
+        ])
+    };
+    Ok(targets.zip(&published).map(long).collect())
+}
+
+/// `80` or `8000-8010`.
+pub(crate) fn port_range(text: &str) -> Option<RangeInclusive<u16>> {
+    let (first, last) = text.split_once('-').unwrap_or((text, text));
+    Some(first.parse().ok()?..=last.parse().ok()?).filter(|range| *range.start() > 0 && !range.is_empty())
+}
+
+/// `[SOURCE:]TARGET[:OPTIONS]`
+pub(crate) fn volume(node: &Node) -> Result<Vec<Node>, &'static str> {
+    let parts: Vec<&str> = node.text().split(':').collect();
+    let (source, target, options) = match parts[..] {
+        [_, path, ..] if path.starts_with('\\') => return Err("nodes run Linux, which has no drive letters"),
+        [target] if !target.is_empty() => ("", target, ""),
+        [source, target] | [source, target, _] if !source.is_empty() && !target.is_empty() => {
+            (source, target, parts.get(2).copied().unwrap_or_default())
+        }
+        _ => return Err("a volume is written `NAME:/path`, `./directory:/path:ro` or `/path`"),
+    };
+    let kind = if source.starts_with(['.', '/', '~']) { "bind" } else { "volume" };
+    let read_only = if options.split(',').any(|option| option == "ro") { "true" } else { "" };
+    Ok(vec![node.with_fields(&[
+        ("type", kind),
+        ("source", source),
+        ("target", target),
+        ("read_only", read_only),
+    ])])
+}
+
+/// `SOURCE[:TARGET[:PERMISSIONS]]`
+pub(crate) fn device(node: &Node) -> Result<Vec<Node>, &'static str> {
+    let (source, target, permissions) = match node.text().split(':').collect::<Vec<_>>()[..] {
+        [source] => (source, source, "rwm"),
+        [source, target] => (source, target, "rwm"),
+        [source, target, permissions] => (source, target, permissions),
+        _ => return Err("a device is written `/dev/dri` or `/dev/dri:/dev/dri:rwm`"),
+    };
+    Ok(vec![node.with_fields(&[("source", source), ("target", target), ("permissions", permissions)])])
+}
+
+/// `all`
+pub(crate) fn gpus(node: &Node) -> Result<Vec<Node>, &'static str> {
+    (node.text() == "all")
+        .then(|| vec![node.with_fields(&[("count", "all")])])
+        .ok_or("it is `all`, or a list")
+}

@@ -1,0 +1,127 @@
+//! Tests of the config that a project becomes.
+
+use mill_config::Source;
+
+use super::{Project, golden};
+
+fn everything() -> Project {
+    Project::new(include_str!("../golden/everything.yaml"))
+        .file(".env", "DB_PASSWORD=hunter2")
+        .file("db.env", "POSTGRES_PASSWORD=hunter3\nPOSTGRES_USER=app")
+        .file("api.key", "hunter4")
+        .file("nginx.conf", "")
+        .file("site/index.html", "")
+}
+
+fn secrets(project: &Project) -> Vec<String> {
+    let shown = |(name, secret): (_, crate::Secret)| {
+        format!("{name}={}", String::from_utf8_lossy(secret.value.expose()))
+    };
+    project.config().secrets.into_iter().map(shown).collect()
+}
+
+#[test]
+fn each_key_becomes_its_field() {
+    let conversion = everything().config();
+    golden("golden/everything.kdl", &conversion.source);
+    assert_eq!(
+        secrets(&everything()),
+        ["DB_PASSWORD=hunter2", "api_key=hunter4", "app-db.POSTGRES_PASSWORD=hunter3"]
+    );
+    assert_eq!(conversion.missing_directories, ["/srv/shop/uploads"]);
+}
+
+#[test]
+fn printed_model_reads_back_as_the_same_model() {
+    let printed = everything().model().to_json();
+    assert_eq!(everything().file("compose.yaml", printed.to_string()).model().to_json(), printed);
+}
+
+#[test]
+fn passwords_from_outside_the_file_stay_out_of_the_config() {
+    for (keys, expected) in [
+        ("environment: [A=$DB_PASSWORD]", &["DB_PASSWORD=hunter2"][..]),
+        ("environment: [DB_PASSWORD]", &["DB_PASSWORD=hunter2"]),
+        ("environment: {API_KEY: $PLAIN}", &["PLAIN=hunter5"]),
+        ("environment: {A: $URL}", &["URL=db://app:hunter6@db"]),
+        ("environment: {A: 'db://app:$PLAIN@db'}", &["PLAIN=hunter5"]),
+        ("command: sh -c 'serve \"$DB_PASSWORD\"'", &["DB_PASSWORD=hunter2"]),
+        ("healthcheck: {test: 'ping -p$DB_PASSWORD'}", &["DB_PASSWORD=hunter2"]),
+        ("configs: [a]\n}configs: {a: {content: 'x $DB_PASSWORD'}}", &["config.a=x hunter2"]),
+        (
+            "environment: {A_PASSWORD: written, B_PASSWORD: '${NONE:-default}', C_PASSWORD: '${NONE:-}', KEYCLOAK: $USER}",
+            &[],
+        ),
+    ] {
+        let (keys, top) = keys.split_once("\n}").unwrap_or((keys, ""));
+        let project = Project::web(keys).file("compose.override.yaml", top).variable("USER", "ann");
+        let project = project.file(".env", "DB_PASSWORD=hunter2\nPLAIN=hunter5\nURL=db://app:hunter6@db");
+        assert_eq!(secrets(&project), expected, "{keys}");
+        assert!(!project.config().source.contains("hunter"), "{keys}");
+    }
+}
+
+#[test]
+fn restart_and_ports_decide_between_service_and_task() {
+    for (keys, is_task, may_end) in [
+        ("", false, true),
+        ("ports: [80]", false, false),
+        ("restart: always", false, false),
+        ("restart: on-failure:3", false, true),
+        ("restart: 'no'", true, false),
+        ("restart: no\nexpose: [80]", false, true),
+        ("deploy: {restart_policy: {condition: none}}", true, false),
+        ("deploy: {mode: replicated-job}", true, false),
+        ("restart: no\nx-mill: {task: false}", false, true),
+        ("x-mill: {task: true}", true, false),
+    ] {
+        let text = Project::web(keys).config().source;
+        let spec = mill_config::parse(&Source { file: "", text: &text, default_project: None }).unwrap().spec;
+        assert_eq!(
+            (spec.services.is_empty(), spec.services.iter().any(|service| service.may_end)),
+            (is_task, may_end),
+            "{keys}"
+        );
+    }
+}
+
+#[test]
+fn directory_travels_only_if_it_is_read_only_and_small() {
+    for (volume, line) in [
+        ("./small:/a:ro", "file \"/a\" from=\"small\""),
+        ("./small/x:/a", "file \"/a\" from=\"small/x\""),
+        ("./small:/a", "mount \"/srv/shop/small\" path=\"/a\"\n"),
+        ("./large:/a:ro", "mount \"/srv/shop/large\" path=\"/a\" read-only=#true"),
+        ("/srv/shop/small:/a:ro", "mount \"/srv/shop/small\""),
+    ] {
+        let project = Project::web(&format!("volumes: ['{volume}']"))
+            .file("small/x", "x")
+            .file("large/x", vec![0; 2 << 20]);
+        let source = project.config().source;
+        assert!(source.contains(line), "{source}");
+        assert_eq!(
+            source.contains("stop-first"),
+            volume == "./small:/a",
+            "only a path that is written has one writer"
+        );
+        assert_eq!(
+            project.findings().has_errors(),
+            line.starts_with("mount") && volume.starts_with('.'),
+            "{volume} from elsewhere"
+        );
+    }
+}
+
+#[test]
+fn complaint_of_the_cluster_points_into_the_compose_file() {
+    let conversion = Project::web("user: app\nmem_limit: 900g").config();
+    let valid =
+        mill_config::parse(&Source { file: "", text: &conversion.source, default_project: None }).unwrap();
+    let node =
+        mill_model::Resources { cpu: mill_model::Millicores(1000), memory: mill_model::Bytes(8 << 20) };
+    let refused = valid
+        .check_cluster(&mill_config::ClusterFacts { nodes: vec![node], ..Default::default() })
+        .unwrap_err();
+    let located = conversion.locate(&refused.list[0]);
+    assert_eq!((located.file.as_str(), located.place.line, located.place.column), ("compose.yaml", 5, 16));
+}

@@ -1,0 +1,107 @@
+//! Tests of the whole crate, on files in memory.
+
+mod complaints;
+mod converting;
+mod document;
+mod properties;
+mod reading;
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use serde_json::Value;
+
+use crate::{Conversion, ConvertOptions, Files, Findings, Model, PathKind, Request};
+
+const HOME: &str = "/srv/shop";
+
+#[derive(Default)]
+struct Project {
+    files: BTreeMap<PathBuf, Vec<u8>>,
+    request: Request,
+}
+
+impl Files for Project {
+    fn read(&self, path: &Path, most: usize) -> io::Result<Vec<u8>> {
+        Ok(self.files.get(path).ok_or(io::ErrorKind::NotFound)?.iter().copied().take(most).collect())
+    }
+
+    fn kind(&self, path: &Path) -> PathKind {
+        match self.files.keys().find(|file| file.starts_with(path)) {
+            Some(file) if file == path => PathKind::File,
+            Some(_) => PathKind::Directory,
+            None => PathKind::Missing,
+        }
+    }
+
+    fn portable_size(&self, path: &Path) -> Option<usize> {
+        let below = self.files.iter().filter(|(file, _)| file.starts_with(path));
+        below.map(|(_, bytes)| bytes.len()).reduce(|a, b| a + b)
+    }
+}
+
+impl Project {
+    fn new(compose: &str) -> Self {
+        let request = Request { working_directory: HOME.into(), ..Request::default() };
+        Self { request, ..Self::default() }.file("compose.yaml", compose)
+    }
+
+    /// A project with one service `web`, which has an image and these keys.
+    fn web(keys: &str) -> Self {
+        Self::new(&format!("services:\n  web:\n    image: nginx\n    {}\n", keys.replace('\n', "\n    ")))
+    }
+
+    fn file(mut self, name: &str, content: impl AsRef<[u8]>) -> Self {
+        self.files.insert(crate::paths::absolute(name, Path::new(HOME)), content.as_ref().to_vec());
+        self
+    }
+
+    fn variable(mut self, name: &str, value: &str) -> Self {
+        self.request.variables.insert(name.to_owned(), value.to_owned());
+        self
+    }
+
+    fn model(&self) -> Model {
+        crate::read(&self.request, self).unwrap()
+    }
+
+    /// The value at a JSON pointer in its model, which has no errors.
+    fn at(&self, pointer: &str) -> Value {
+        let model = self.model();
+        assert!(!model.findings().has_errors(), "{}", model.findings().diagnostics);
+        model.to_json().pointer(pointer).cloned().unwrap_or_default()
+    }
+
+    fn convert(&self, is_on_node: bool) -> Result<Conversion, Findings> {
+        let options = ConvertOptions { files: self, directory: Path::new(HOME), is_on_node };
+        Ok(crate::read(&self.request, self)?.convert(options))
+    }
+
+    /// Its conversion, which has no errors.
+    fn config(&self) -> Conversion {
+        let conversion = self.convert(true).unwrap();
+        assert!(
+            !conversion.findings().has_errors(),
+            "{}\n{}",
+            conversion.findings().diagnostics,
+            conversion.source
+        );
+        conversion
+    }
+
+    /// Its errors and warnings on a machine that is no node.
+    fn findings(&self) -> Findings {
+        self.convert(false).map_or_else(|findings| findings, |conversion| conversion.findings())
+    }
+}
+
+/// Compares a text with a file of the repository. `UPDATE_GOLDEN=1` writes the file.
+#[expect(clippy::disallowed_methods, reason = "the test's own setting")]
+fn golden(path: &str, text: &str) {
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(path);
+    if std::env::var("UPDATE_GOLDEN").is_ok() {
+        std::fs::write(&path, text).unwrap();
+    }
+    assert_eq!(std::fs::read_to_string(&path).unwrap(), text, "UPDATE_GOLDEN=1 writes {}", path.display());
+}

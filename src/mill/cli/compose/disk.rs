@@ -1,0 +1,40 @@
+//! Gives the reader of Compose files this machine's disk.
+
+use std::fs::{self, File};
+use std::io::{self, Read as _};
+use std::path::{Path, PathBuf};
+
+use mill_compose::{Files, PathKind};
+
+use crate::cli::attachments;
+
+#[derive(Debug, Default)]
+pub(crate) struct Disk {
+    /// A file that can be read only once, such as stdin: the path that stands for it, and its text.
+    pub(crate) piped: Option<(PathBuf, String)>,
+}
+
+impl Files for Disk {
+    fn read(&self, path: &Path, most: usize) -> io::Result<Vec<u8>> {
+        if let Some((_, text)) = self.piped.as_ref().filter(|(piped, _)| piped == path) {
+            return Ok(text.clone().into_bytes());
+        }
+        let mut bytes = vec![];
+        File::open(path)?.take(u64::try_from(most).unwrap_or(u64::MAX)).read_to_end(&mut bytes)?;
+        Ok(bytes)
+    }
+
+    fn kind(&self, path: &Path) -> PathKind {
+        match fs::metadata(path) {
+            Ok(metadata) if metadata.is_file() => PathKind::File,
+            Ok(metadata) if metadata.is_dir() => PathKind::Directory,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => PathKind::Missing,
+            _ => PathKind::Other,
+        }
+    }
+
+    fn portable_size(&self, path: &Path) -> Option<usize> {
+        let entries = attachments::read_one(path).ok()?;
+        Some(entries.iter().map(|entry| entry.name.len() + entry.content.0.len()).sum())
+    }
+}

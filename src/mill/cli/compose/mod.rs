@@ -1,0 +1,124 @@
+//! Implements the `mill compose` commands, and reads Compose files for the others.
+
+mod disk;
+mod project;
+
+use std::fs::File;
+use std::io::{self, Write as _};
+use std::path::{Path, PathBuf};
+
+use clap::{Args, Subcommand};
+use mill_compose::{Conversion, Findings, Model, SecretOrigin};
+
+pub(crate) use self::disk::Disk;
+pub(crate) use self::project::{ComposeFiles, ComposeProject};
+use super::config_file::SourceArgs;
+use super::error::{CliError, draw};
+use super::exit::Exit;
+use super::ui::Ui;
+
+/// Show a Compose file as Mill reads it, or convert it into a config file
+#[derive(Debug, Args)]
+pub(crate) struct ComposeArgs {
+    #[command(subcommand)]
+    command: ComposeCommand,
+}
+
+#[derive(Debug, Subcommand)]
+enum ComposeCommand {
+    /// Write the config file that `mill up` would deploy
+    ///
+    /// The result needs no Compose file. Warnings and errors are comments in it; after an error the exit code is 2. It
+    /// has no passwords: the commands that set them as secrets go to stderr.
+    Convert(ConvertArgs),
+    /// Print the project as one Compose file in JSON
+    ///
+    /// Its files are merged, its variables replaced and its values in their long form. Passwords are in it.
+    Config(SourceArgs),
+}
+
+#[derive(Debug, Args)]
+struct ConvertArgs {
+    #[command(flatten)]
+    source: SourceArgs,
+
+    /// Write it to this new file instead of stdout
+    #[arg(short, long, value_name = "FILE")]
+    output: Option<PathBuf>,
+}
+
+pub(crate) fn run(ui: &mut Ui<'_>, args: &ComposeArgs) -> Result<(), CliError> {
+    match &args.command {
+        ComposeCommand::Convert(args) => convert(ui, args),
+        ComposeCommand::Config(source) => {
+            let files = source.compose_files()?;
+            let model = files.read()?;
+            conclude(ui, &files, model.findings())?;
+            Ok(writeln!(ui.data, "{:#}", model.to_json())?)
+        }
+    }
+}
+
+fn convert(ui: &mut Ui<'_>, args: &ConvertArgs) -> Result<(), CliError> {
+    let files = args.source.compose_files()?;
+    let model = files.read()?;
+    let beside = args
+        .output
+        .as_ref()
+        .and_then(|path| files.request.working_directory.join(path).parent()?.canonicalize().ok());
+    let conversion = files.convert(&model, beside.as_deref().unwrap_or(model.directory()), true);
+    match &args.output {
+        Some(path) => write_new(path, &conversion.source)?,
+        None => write!(ui.data, "{}", conversion.source)?,
+    }
+    conclude(ui, &files, conversion.findings()).map_err(|error| CliError {
+        message: "the config lacks some of the Compose file".to_owned(),
+        hint: Some("each `// error:` in it says what is missing".to_owned()),
+        ..error
+    })?;
+    secret_commands(&model, &conversion).iter().try_for_each(|line| ui.say(line))
+}
+
+/// Draws the warnings, or returns the errors.
+fn conclude(ui: &mut Ui<'_>, files: &ComposeFiles, findings: Findings) -> Result<(), CliError> {
+    match findings.diagnostics.list.is_empty() {
+        true => Ok(()),
+        false if findings.has_errors() => Err(files.wrong(findings)),
+        false => ui.say(&draw(&findings, &ui.talk_terminal)),
+    }
+}
+
+fn write_new(path: &Path, text: &str) -> Result<(), CliError> {
+    let failed = |error: io::Error| {
+        let hint = match error.kind() {
+            io::ErrorKind::AlreadyExists => "remove it first, or name another file",
+            _ => "is its directory there, and is there room on the disk?",
+        };
+        CliError::new(Exit::Failed, format!("{} can't be written", path.display())).source(&error).hint(hint)
+    };
+    let mut file = File::create_new(path).map_err(failed)?;
+    file.write_all(text.as_bytes()).map_err(|error| {
+        // Half of a config would be deployed in place of the Compose file.
+        drop(std::fs::remove_file(path));
+        failed(error)
+    })
+}
+
+fn secret_commands(model: &Model, conversion: &Conversion) -> Vec<String> {
+    let project = model.project().map(|name| name.to_string()).unwrap_or_default();
+    let commands = conversion.secrets.iter().map(|(name, secret)| {
+        let source = match &secret.origin {
+            SecretOrigin::File(path) => {
+                format!("--file '{}'", path.display().to_string().replace('\'', "'\\''"))
+            }
+            SecretOrigin::Variable(variable) => format!("  # the value of {}", variable.escape_debug()),
+            SecretOrigin::Config(config) => {
+                format!("  # the content of the config {}", config.escape_debug())
+            }
+        };
+        format!("mill secret set {project}/{name} {source}")
+    });
+    let head =
+        (!conversion.secrets.is_empty()).then(|| "# its secrets, unless `mill up` has set them:".to_owned());
+    head.into_iter().chain(commands).collect()
+}

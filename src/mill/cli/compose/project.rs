@@ -1,0 +1,127 @@
+//! Reads a Compose project, and makes a request to deploy it.
+
+use std::path::{Path, PathBuf};
+
+use mill_api::deploys::DeployRequest;
+use mill_api::plan::Warning;
+use mill_api::secrets::Value;
+use mill_compose::{Conversion, ConvertOptions, Findings, Model, Request};
+use mill_config::{Diagnostics, Source, ValidConfig};
+
+use super::Disk;
+use crate::cli::attachments;
+use crate::cli::error::CliError;
+
+/// The files of a project, before they are read.
+#[derive(Debug)]
+pub(crate) struct ComposeFiles {
+    pub(crate) request: Request,
+    pub(crate) disk: Disk,
+}
+
+/// A project that can be deployed.
+#[derive(Debug)]
+pub(crate) struct ComposeProject {
+    pub(crate) model: Model,
+    pub(crate) conversion: Conversion,
+}
+
+impl ComposeFiles {
+    /// The project of the working directory, with the shell's variables.
+    pub(crate) fn here() -> Self {
+        let variables = std::env::vars_os()
+            .filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()));
+        let working_directory = std::env::current_dir().unwrap_or_else(|_| PathBuf::from("/"));
+        Self {
+            request: Request { working_directory, variables: variables.collect(), ..Request::default() },
+            disk: Disk::default(),
+        }
+    }
+
+    /// The first of its files. `None` if there is none.
+    pub(crate) fn first(&self) -> Option<PathBuf> {
+        self.request.find_files(&self.disk).into_iter().next()
+    }
+
+    pub(crate) fn read(&self) -> Result<Model, CliError> {
+        mill_compose::read(&self.request, &self.disk).map_err(|findings| self.wrong(findings))
+    }
+
+    /// Converts it into a config whose paths are relative to `directory`.
+    pub(crate) fn convert(&self, model: &Model, directory: &Path, is_on_node: bool) -> Conversion {
+        model.convert(ConvertOptions { files: &self.disk, directory, is_on_node })
+    }
+
+    /// Reads and checks it as far as that is possible here.
+    pub(crate) fn prepare(
+        &self,
+        is_on_node: bool,
+    ) -> Result<(DeployRequest, ValidConfig, ComposeProject), CliError> {
+        let model = self.read()?;
+        let conversion = self.convert(&model, model.directory(), is_on_node);
+        let findings = conversion.findings();
+        if findings.has_errors() {
+            return Err(self.wrong(findings));
+        }
+        let project = ComposeProject { model, conversion };
+        let (file, text) = (self.name(), &project.conversion.source);
+        let wrong = |complaints| self.wrong(project.locate(&complaints));
+        let mut parsed =
+            mill_config::parse(&Source { file: &file, text, default_project: None }).map_err(wrong)?;
+        let (files, unread) = attachments::read(project.model.directory(), &parsed.sources());
+        parsed.attach(&files, &unread).map_err(wrong)?;
+        let secrets = project
+            .conversion
+            .secrets
+            .iter()
+            .map(|(name, secret)| (name.clone(), Value::new(secret.value.clone())));
+        let request = DeployRequest {
+            files,
+            secrets: secrets.collect(),
+            keep: project.conversion.kept.clone(),
+            ..DeployRequest::new(text, file, parsed.spec.name.clone())
+        };
+        Ok((request, parsed, project))
+    }
+
+    pub(crate) fn wrong(&self, findings: Findings) -> CliError {
+        CliError::usage(format!("{} can't be deployed", self.name()))
+            .findings(findings)
+            .hint("put it right, or name the services that can run: `mill up SERVICE…`; nothing was changed")
+    }
+
+    /// Its name in messages.
+    fn name(&self) -> String {
+        let first = self.first().unwrap_or_default();
+        let short = first.strip_prefix(&self.request.working_directory).unwrap_or(&first);
+        short.display().to_string()
+    }
+}
+
+impl ComposeProject {
+    /// Moves complaints about the converted config to their places in the Compose files.
+    pub(crate) fn locate(&self, complaints: &Diagnostics) -> Findings {
+        let list = complaints.list.iter().map(|complaint| self.conversion.locate(complaint)).collect();
+        Findings {
+            diagnostics: Diagnostics { list, omitted: complaints.omitted },
+            ..self.conversion.findings()
+        }
+    }
+
+    /// The same for the cluster's warnings, which begin with `FILE:LINE:COLUMN: `. Those that the CLI has found too are dropped.
+    pub(crate) fn locate_warnings(&self, file: &str, warnings: &mut Vec<Warning>) {
+        let known = self.conversion.findings().diagnostics.list;
+        warnings.retain_mut(|warning| {
+            let placed =
+                warning.message.strip_prefix(file).and_then(|rest| rest.strip_prefix(':')?.split_once(": "));
+            let Some((line, message)) =
+                placed.and_then(|(place, message)| Some((place.split(':').next()?.parse().ok()?, message)))
+            else {
+                return true;
+            };
+            let is_new = !known.iter().any(|known| known.message == message);
+            warning.message = format!("{}: {message}", self.conversion.origin_of(line));
+            is_new
+        });
+    }
+}

@@ -1,0 +1,287 @@
+//! Finds the config file or the Compose files that a command means, and makes a request of them.
+//!
+//! The cluster checks the request again, and by more rules: it knows its nodes and its other projects.
+
+mod kdl;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use clap::Args;
+use mill_api::client::ClientError;
+use mill_api::deploys::DeployRequest;
+use mill_api::plan::Warning;
+use mill_compose::{FILE_NAMES, Findings, is_compose};
+use mill_config::ValidConfig;
+use mill_model::{ImageRef, ProjectName, ProjectSpec, WorkloadName};
+
+use self::kdl::ConfigText;
+use super::compose::{ComposeFiles, ComposeProject};
+use super::error::{CliError, draw};
+use super::ui::Ui;
+
+/// Default name of a config file.
+pub(crate) const FILE: &str = "mill.kdl";
+
+/// Options that name a project's files.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Args)]
+pub(crate) struct SourceArgs {
+    /// Config file or Compose file; `-` reads stdin. Further Compose files are merged over it [default: mill.kdl, else
+    /// compose.yaml here or above]
+    #[arg(short, long = "file", value_name = "FILE")]
+    files: Vec<PathBuf>,
+
+    /// The project's name; by default the file's, else that of its directory. The name in a mill.kdl wins
+    #[arg(short, long, value_name = "NAME", alias = "project-name")]
+    project: Option<ProjectName>,
+
+    /// Variables of a Compose file come from this file instead of `.env`
+    #[arg(long = "env-file", value_name = "FILE")]
+    env_files: Vec<PathBuf>,
+
+    /// Include the services of this profile of a Compose file
+    #[arg(long = "profile", value_name = "NAME")]
+    profiles: Vec<String>,
+}
+
+/// Options for the files, and for values that replace those in them.
+#[derive(Debug, Clone, Default, Args)]
+pub(crate) struct FileArgs {
+    #[command(flatten)]
+    pub(crate) source: SourceArgs,
+
+    /// Run this image instead of the file's: `--image web=registry.example.com/web:v2`
+    #[arg(long = "image", value_name = "SERVICE=IMAGE", value_parser = parse_image)]
+    images: Vec<(WorkloadName, ImageRef)>,
+}
+
+/// A project that was read and checked. No request was sent yet.
+#[derive(Debug)]
+pub(crate) struct Deployment {
+    pub(crate) request: DeployRequest,
+    pub(crate) spec: ProjectSpec,
+    pub(crate) warnings: Findings,
+    pub(crate) compose: Option<ComposeProject>,
+}
+
+enum Format {
+    Config(ConfigText),
+    Compose(ComposeFiles),
+}
+
+impl SourceArgs {
+    /// The project that is meant where the file isn't sent; `None`: no file was named, and none is here.
+    pub(crate) fn whose(&self) -> Result<Option<ProjectName>, CliError> {
+        match &self.project {
+            Some(name) => Ok(Some(name.clone())),
+            None if !self.has_file() => Ok(None),
+            None => match self.format()? {
+                Format::Config(config) => config.project().map(Some),
+                Format::Compose(files) => Ok(files.read()?.project()),
+            },
+        }
+    }
+
+    /// The Compose files that are meant, also beside a mill.kdl.
+    pub(crate) fn compose_files(&self) -> Result<ComposeFiles, CliError> {
+        let files = self.compose();
+        match (self.files.is_empty(), files.first()) {
+            (true, Some(_)) => Ok(files),
+            (true, None) => Err(no_file("there is no Compose file here or above")),
+            (false, _) => match self.format()? {
+                Format::Compose(files) => Ok(files),
+                Format::Config(config) => Err(CliError::usage(format!("{} is no Compose file", config.file))
+                    .hint("`mill plan` checks a config file")),
+            },
+        }
+    }
+
+    fn has_file(&self) -> bool {
+        !self.files.is_empty() || Path::new(FILE).exists() || self.compose().first().is_some()
+    }
+
+    fn format(&self) -> Result<Format, CliError> {
+        let is_yaml =
+            |path: &Path| path.extension().is_some_and(|ending| ending == "yaml" || ending == "yml");
+        let mut compose = self.compose();
+        let unknown = match self.files.as_slice() {
+            [] if Path::new(FILE).exists() => return ConfigText::read(Path::new(FILE)).map(Format::Config),
+            [] if compose.first().is_none() => {
+                return Err(no_file(&format!("there is no {FILE} and no Compose file here")));
+            }
+            [only] if !is_yaml(only) => Some(only),
+            several => several.iter().find(|path| *path == Path::new("-")),
+        };
+        let Some(path) = unknown else { return Ok(Format::Compose(compose)) };
+        let config = ConfigText::read(path)?;
+        if self.files.len() == 1 && !is_compose(&config.text) {
+            return Ok(Format::Config(config));
+        }
+        // A pipe can't be read again, and its paths begin here.
+        if !path.is_file() {
+            let stdin = compose.request.working_directory.join("stdin");
+            compose
+                .request
+                .files
+                .iter_mut()
+                .filter(|file| *file == path)
+                .for_each(|file| file.clone_from(&stdin));
+            compose.disk.piped = Some((stdin, config.text));
+        }
+        Ok(Format::Compose(compose))
+    }
+
+    fn compose(&self) -> ComposeFiles {
+        let mut files = ComposeFiles::here();
+        files.request.files.clone_from(&self.files);
+        files.request.env_files.clone_from(&self.env_files);
+        files.request.profiles.clone_from(&self.profiles);
+        files.request.project = self.project.as_ref().map(ToString::to_string);
+        files
+    }
+}
+
+impl FileArgs {
+    /// Reads the project, or only `services` of it. The error contains everything that is wrong.
+    pub(crate) fn read(&self, services: &[String], is_on_node: bool) -> Result<Deployment, CliError> {
+        let SourceArgs { project, env_files, profiles, .. } = &self.source;
+        let (mut request, mut parsed, compose) = match self.source.format()? {
+            Format::Config(config)
+                if !services.is_empty() || !env_files.is_empty() || !profiles.is_empty() =>
+            {
+                return Err(CliError::usage(format!("{} is deployed whole, as it stands", config.file))
+                    .because("services, `--profile` and `--env-file` are for Compose files")
+                    .hint("leave them out; services that haven't changed aren't touched"));
+            }
+            Format::Config(config) => {
+                config.prepare(project.as_ref()).map(|(request, parsed)| (request, parsed, None))?
+            }
+            Format::Compose(mut files) => {
+                files.request.services = services.to_vec();
+                files
+                    .prepare(is_on_node)
+                    .map(|(request, parsed, project)| (request, parsed, Some(project)))?
+            }
+        };
+        request.images = self.images(&request.file, &mut parsed)?;
+        let of_config = || Findings {
+            diagnostics: parsed.warnings.clone().into(),
+            texts: [(request.file.clone(), request.source.clone())].into(),
+        };
+        let warnings = compose.as_ref().map_or_else(of_config, |project| project.conversion.findings());
+        Ok(Deployment { request, spec: parsed.spec, warnings, compose })
+    }
+
+    /// Says so if a Compose file is passed over for mill.kdl.
+    pub(crate) fn note_choice(&self, ui: &mut Ui<'_>) -> Result<(), CliError> {
+        match FILE_NAMES
+            .iter()
+            .find(|name| self.source.files.is_empty() && Path::new(FILE).exists() && Path::new(name).exists())
+        {
+            Some(name) => ui.say(&format!("note: {FILE} is taken; `-f {name}` takes the Compose file")),
+            None => Ok(()),
+        }
+    }
+
+    fn images(
+        &self,
+        file: &str,
+        parsed: &mut ValidConfig,
+    ) -> Result<BTreeMap<WorkloadName, ImageRef>, CliError> {
+        for (service, image) in &self.images {
+            if !parsed.set_image(service, image) {
+                let services = parsed.spec.services.iter().map(|service| service.name.as_str());
+                let names: Vec<&str> =
+                    services.chain(parsed.spec.tasks.iter().map(|task| task.name.as_str())).collect();
+                return Err(CliError::usage(format!("{file} has no service or task `{service}`"))
+                    .because("`--image` names it")
+                    .hint(format!("it has: {}", names.join(", "))));
+            }
+        }
+        let images: BTreeMap<_, _> = self.images.iter().cloned().collect();
+        if images.len() < self.images.len() {
+            return Err(CliError::usage("`--image` names a service twice")
+                .because("a service runs one image")
+                .hint("leave one of the two away"));
+        }
+        Ok(images)
+    }
+}
+
+impl Deployment {
+    pub(crate) fn draw_warnings(&self, ui: &mut Ui<'_>) -> Result<(), CliError> {
+        match self.warnings.diagnostics.list.is_empty() {
+            true => Ok(()),
+            false => ui.say(&draw(&self.warnings, &ui.talk_terminal)),
+        }
+    }
+
+    /// A refusal by the cluster, with the files to draw its complaints in.
+    pub(crate) fn refused(&self, error: ClientError) -> CliError {
+        let mut error = CliError::from(error);
+        match (error.config.take(), &self.compose) {
+            (Some(config), Some(project)) => error.findings(project.locate(&config.complaints)),
+            (Some(config), None) => error.complaints(config.complaints, &self.request.source),
+            (None, _) => error,
+        }
+    }
+
+    /// Makes the cluster's warnings point into the files that the user wrote.
+    pub(crate) fn locate_warnings(&self, warnings: &mut Vec<Warning>) {
+        if let Some(project) = &self.compose {
+            project.locate_warnings(&self.request.file, warnings);
+        }
+    }
+}
+
+/// The project of the working directory.
+pub(crate) enum ProjectHere {
+    Config(ProjectName),
+    /// A Compose file may be there for Docker alone, so it counts only if the cluster has its project.
+    Compose(ProjectName),
+    None,
+}
+
+impl ProjectHere {
+    pub(crate) fn find() -> Result<Self, CliError> {
+        let project = SourceArgs::default().whose();
+        Ok(match Path::new(FILE).exists() {
+            true => project?.map_or(Self::None, Self::Config),
+            false => project.ok().flatten().map_or(Self::None, Self::Compose),
+        })
+    }
+
+    /// Its name. `is_deployed` says whether the cluster has a project.
+    pub(crate) fn name(self, is_deployed: impl FnOnce(&ProjectName) -> bool) -> Option<ProjectName> {
+        match self {
+            Self::Config(name) => Some(name),
+            Self::Compose(name) => is_deployed(&name).then_some(name),
+            Self::None => None,
+        }
+    }
+}
+
+/// The project of the working directory with the services of its active profiles.
+pub(crate) fn spec_here() -> Result<ProjectSpec, CliError> {
+    if !SourceArgs::default().has_file() {
+        return Err(CliError::usage("which service?")
+            .because(format!("none was named, and there is no {FILE} and no Compose file here"))
+            .hint("`mill services` lists them"));
+    }
+    Ok(FileArgs::default().read(&[], true)?.spec)
+}
+
+fn parse_image(text: &str) -> Result<(WorkloadName, ImageRef), String> {
+    let (service, image) = text.split_once('=').ok_or("it is SERVICE=IMAGE, such as web=nginx:1.27")?;
+    let service = service.parse().map_err(|wrong| format!("`{service}`: {wrong}"))?;
+    let image = image.parse().map_err(|wrong| format!("`{image}`: {wrong}"))?;
+    Ok((service, image))
+}
+
+fn no_file(message: &str) -> CliError {
+    CliError::usage(message)
+        .because(format!("a Compose file is called {}", FILE_NAMES.join(", ")))
+        .hint("`-f FILE` names another file, `-f -` reads stdin")
+}

@@ -1,0 +1,65 @@
+//! Implements the `mill stop` and `mill start` commands.
+
+use clap::Args;
+use mill_api::Api;
+
+use super::config_file::spec_here;
+use super::connection::ConnectionArgs;
+use super::error::CliError;
+use super::ui::Ui;
+use super::{follow, workload};
+
+/// Stop services, and keep their config and volumes
+///
+/// They are scaled to 0, each before those that it depends on. `mill start` or the next deploy brings them back.
+#[derive(Debug, Args)]
+pub(crate) struct StopArgs {
+    /// The services, `web` or `shop/web`; by default all of the file here
+    #[arg(value_name = "SERVICE")]
+    names: Vec<String>,
+
+    #[command(flatten)]
+    pub(crate) reach: ConnectionArgs,
+}
+
+/// Start services that were stopped
+///
+/// Each gets as many replicas as the file here says, else one. Nothing else of the file is deployed.
+#[derive(Debug, Args)]
+pub(crate) struct StartArgs {
+    /// The services, `web` or `shop/web`; by default all of the file here
+    #[arg(value_name = "SERVICE")]
+    names: Vec<String>,
+
+    #[command(flatten)]
+    pub(crate) reach: ConnectionArgs,
+}
+
+pub(crate) async fn stop(ui: &mut Ui<'_>, api: &Api, args: &StopArgs) -> Result<(), CliError> {
+    for service in workload::services(api, &args.names).await?.iter().rev() {
+        match service.wanted {
+            0 => ui.say(&format!("{} is stopped already", service.workload))?,
+            _ => follow::begun(ui, api, &api.scale(&service.workload, 0).await?, false).await?,
+        }
+    }
+    Ok(())
+}
+
+pub(crate) async fn start(ui: &mut Ui<'_>, api: &Api, args: &StartArgs) -> Result<(), CliError> {
+    let file = spec_here().ok();
+    for service in workload::services(api, &args.names).await? {
+        let workload = &service.workload;
+        let in_file = file
+            .iter()
+            .filter(|file| file.name == workload.project)
+            .flat_map(|file| &file.services)
+            .find(|spec| spec.name == workload.name);
+        let least = u32::from(!args.names.is_empty());
+        match (service.wanted, in_file.map_or(1, |spec| spec.replicas).max(least)) {
+            (0, 0) => {}
+            (0, replicas) => follow::begun(ui, api, &api.scale(workload, replicas).await?, false).await?,
+            _ => ui.say(&format!("{workload} isn't stopped"))?,
+        }
+    }
+    Ok(())
+}

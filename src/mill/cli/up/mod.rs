@@ -1,0 +1,122 @@
+//! Implements the `mill up` command.
+
+mod addresses;
+mod warnings;
+
+use std::time::Instant;
+
+use clap::Args;
+use mill_api::Api;
+use mill_api::daemon::{DaemonState, InitRequest};
+
+use self::warnings::KnownWarnings;
+use super::config_file::{Deployment, FileArgs};
+use super::connection::{ConnectionArgs, ConnectionTarget};
+use super::error::CliError;
+use super::exit::Exit;
+use super::logs::{self, LogsArgs};
+use super::ui::{Ui, count};
+use super::{deploy, follow, init};
+
+/// Lines of each replica that `--attach` begins with: enough for the start of a server.
+const ATTACH_LINES: u64 = 100;
+
+/// Run the Compose file here
+///
+/// Reads it, deploys what has changed, waits until that is healthy, and prints the addresses. Services that left the file are
+/// stopped. Passwords from `.env` become secrets. Ctrl-C leaves the deploy running, and the next `mill up` waits for it. On a
+/// machine without a cluster it offers to make one.
+#[derive(Debug, Args)]
+pub(crate) struct UpArgs {
+    /// Only these services and those that they depend on; the others stay as they are
+    #[arg(value_name = "SERVICE")]
+    services: Vec<String>,
+
+    #[command(flatten)]
+    file: FileArgs,
+
+    /// Follow the project's output afterwards
+    #[arg(long)]
+    attach: bool,
+
+    /// Make a cluster of this machine without asking, if it has none
+    #[arg(short, long)]
+    yes: bool,
+
+    #[command(flatten)]
+    of_compose: ComposeFlags,
+
+    #[command(flatten)]
+    pub(crate) reach: ConnectionArgs,
+}
+
+/// Flags of `docker compose up` that ask for what `mill up` does anyway.
+#[derive(Debug, Args)]
+struct ComposeFlags {
+    /// Changes nothing: `mill up` returns when the project is healthy
+    #[arg(short, long, conflicts_with = "attach")]
+    detach: bool,
+
+    #[arg(long, hide = true, aliases = ["remove-orphans", "quiet-pull", "build"], action = clap::ArgAction::Count)]
+    wait: u8,
+}
+
+pub(crate) async fn run(ui: &mut Ui<'_>, args: &UpArgs) -> Result<(), CliError> {
+    let begun = Instant::now();
+    args.file.note_choice(ui)?;
+    let deployment = args.file.read(&args.services, args.reach.is_on_node())?;
+    ui.say(&heading(&deployment))?;
+    let known = KnownWarnings::of(&deployment);
+    known.say_new(ui)?;
+    let api = connect(ui, args).await?;
+    let deploy = deploy::begin(&api, &deployment).await?;
+    follow::begun(ui, &api, &deploy, false).await?;
+    known.remember();
+    if !ui.json {
+        addresses::show(ui, &api, &deployment, begun.elapsed()).await?;
+    }
+    match args.attach {
+        true => logs::run(ui, &api, &LogsArgs::following(&deployment.spec.name, ATTACH_LINES)).await,
+        false => Ok(()),
+    }
+}
+
+/// `shop: compose.yaml with .env, 4 services`
+fn heading(deployment: &Deployment) -> String {
+    let Deployment { spec, request, compose, .. } = deployment;
+    let others = compose.iter().flat_map(|project| project.model.file_names()).skip(1).collect::<Vec<_>>();
+    let with = match others.as_slice() {
+        [] => String::new(),
+        [_] | [_, _] => format!(" with {}", others.join(" and ")),
+        _ => format!(" with {} more files", others.len()),
+    };
+    format!(
+        "{}: {}{with}, {}",
+        spec.name,
+        request.file,
+        count(spec.services.len() + spec.tasks.len(), "service")
+    )
+}
+
+/// Connects to the cluster, and makes one if this machine's daemon has none.
+async fn connect(ui: &mut Ui<'_>, args: &UpArgs) -> Result<Api, CliError> {
+    let no_cluster = |error: CliError| {
+        match error.exit {
+        Exit::Unreachable => error.hint("`systemctl start mill` or `mill dev &` starts a daemon here; `mill login https://HOST:4400` uses another machine's"),
+        _ => error,
+    }
+    };
+    let api = args.reach.api().map_err(no_cluster)?;
+    let is_local = matches!(args.reach.way()?, ConnectionTarget::Socket(_));
+    if is_local && api.daemon().await.map_err(init::unanswered)?.state == DaemonState::Idle {
+        ui.confirm("This machine belongs to no cluster. Make it a cluster of one?", args.yes).map_err(
+            |error| {
+                error.hint("`mill up --yes` or `mill init` makes one; `mill join HOST:4400` joins another")
+            },
+        )?;
+        let (answer, contexts) = init::create(&api, &InitRequest::default()).await?;
+        ui.say(&format!("{} is a cluster now; `mill token create --join` lets others in", answer.node))?;
+        init::keep_token(ui, &contexts, &answer)?;
+    }
+    Ok(api)
+}
