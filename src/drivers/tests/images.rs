@@ -107,6 +107,17 @@ async fn callers_share_one_download_and_a_stored_image_needs_none() {
 }
 
 #[tokio::test]
+async fn one_image_is_pulled_under_several_names_at_once() {
+    let host = Host::start().await;
+    let (registry, store) = (Faulty::start(layout(&host), Faults::default()).await, store(&host));
+    let pinned = registry.image().pinned(store.resolve(&registry.image()).await.unwrap());
+    let names =
+        ["web", "worker", "beat"].map(|name| ImageRef { repository: name.to_owned(), ..pinned.clone() });
+    futures::future::try_join_all(names.iter().map(|name| store.pull(name, |_| {}))).await.unwrap();
+    assert_eq!(store.list().await.unwrap().len(), 3);
+}
+
+#[tokio::test]
 async fn a_broken_download_goes_on_where_it_stopped() {
     let host = Host::start().await;
     for no_ranges in [false, true] {

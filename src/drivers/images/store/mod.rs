@@ -51,6 +51,8 @@ struct SharedStore {
     registry: Registry,
     /// Pulls under way, by the name of the image record.
     flights: Mutex<BTreeMap<String, Flight>>,
+    /// Images of several names may have one manifest, and with it one lease.
+    manifests: NamedLocks,
     blobs: NamedLocks,
     arrivals: BlobProgress,
     layers: NamedLocks,
@@ -85,6 +87,7 @@ impl Store {
             flights: Mutex::default(),
             blobs: NamedLocks::default(),
             arrivals: BlobProgress::default(),
+            manifests: NamedLocks::default(),
             layers: NamedLocks::default(),
         };
         Self { shared: Arc::new(shared) }

@@ -50,6 +50,7 @@ impl SharedStore {
         let Some(digest) = &image.digest else {
             return Err(PullError::NotPinned { image: image.clone().into() });
         };
+        let _turn = self.manifests.take(digest.as_str()).await;
         self.containerd.ensure_namespace().await?;
         let lease_id = format!("{LEASE_PREFIX}{}", digest.hex());
         let lease = self.containerd.lease(lease_id.clone(), self.containerd.timings().pull_kept).await?;
