@@ -42,10 +42,15 @@ pub(super) fn choose_nodes(
         };
         let nodes: Vec<&Node> =
             cluster.nodes.values().filter(|node| may_run(node, place)).filter(allows).collect();
-        let chosen = nodes
-            .iter()
-            .min_by_key(|node| node.facts.name != *here)
-            .ok_or_else(|| not_allowed(&workload, container))?;
+        let chosen =
+            nodes.iter().min_by_key(|node| node.facts.name != *here).ok_or_else(|| {
+                match cluster.nodes.values().any(|node| may_run(node, place)) {
+                    true => not_allowed(&workload, container),
+                    false => ApiError::new(Code::Unplaceable, format!("no node may run {workload}"))
+                        .because("none has the labels that it asks for")
+                        .hint("`mill node label NODE NAME=VALUE` gives one to the node that has its files"),
+                }
+            })?;
         if nodes.len() > 1 {
             notes.entry(name.clone()).or_default().push(Warning {
                 message: format!("it mounts paths of {}, and stays there", chosen.facts.name),
