@@ -140,6 +140,9 @@ pub(super) fn rejected_write(rejected: &Rejected) -> ApiError {
         | Rejected::NotATask(_)
         | Rejected::Replica(_)
         | Rejected::NoSuchTask(_) => about_task(rejected),
+        Rejected::TooManyImages | Rejected::NoSuchImage(_) | Rejected::ImageUsed { .. } => {
+            about_image(rejected)
+        }
         Rejected::KeyReused => key_reused(said),
         Rejected::KeyReplaced => key_replaced(),
         Rejected::KeysChanged | Rejected::IssuerReplaced => plain(Code::Unavailable, "try again in a moment"),
@@ -161,10 +164,21 @@ pub(super) fn rejected_write(rejected: &Rejected) -> ApiError {
         | Rejected::WrongProject => {
             plain(Code::Conflict, "`mill status` shows how things stand; try again if it still makes sense")
         }
-        Rejected::Invariant(broken) => ApiError::new(Code::Crashed, said)
-            .because(broken.to_string())
-            .hint("nothing was changed; this is a defect of Mill: please report it"),
+        Rejected::Invariant(broken) => defect(said).because(broken.to_string()),
     }
+}
+
+fn defect(said: String) -> ApiError {
+    ApiError::new(Code::Crashed, said).hint("nothing was changed; this is a defect of Mill: please report it")
+}
+
+fn about_image(rejected: &Rejected) -> ApiError {
+    let (code, hint) = match rejected {
+        Rejected::NoSuchImage(_) => (Code::NotFound, "`mill image list` lists the images"),
+        Rejected::ImageUsed { .. } => (Code::Conflict, "deploy another version first, or `mill down`"),
+        _ => (Code::Conflict, "`mill image delete` makes room"),
+    };
+    ApiError::new(code, rejected.to_string()).hint(hint)
 }
 
 fn about_deploy(rejected: &Rejected) -> ApiError {

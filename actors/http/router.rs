@@ -2,6 +2,7 @@
 //!
 //! A handler takes a [`Call`], then the names in the path and the input, as far as its route has them.
 
+use std::any::Any;
 use std::collections::HashMap;
 use std::sync::Arc;
 
@@ -13,7 +14,7 @@ use futures::{FutureExt as _, TryFutureExt as _};
 use http::HeaderValue;
 use http::header::CACHE_CONTROL;
 use http::request::Parts;
-use mill_api::endpoint::{Endpoint, Messages, Payload, Route, Text};
+use mill_api::endpoint::{Endpoint, Messages, Octets, Payload, Route, Text};
 use mill_api::paths::PathNames;
 use mill_api::{ApiError, Code};
 use mill_fsm::Cluster;
@@ -133,6 +134,11 @@ fn input<I: Payload>(route: &Route, head: &Parts, body: &[u8]) -> Answer<I> {
             ApiError::new(Code::BadRequest, "the query isn't what this route takes")
                 .because(rejection.body_text())
         });
+    }
+    if route.input.is::<Octets>()
+        && let Ok(bytes) = (Box::new(Octets(body.to_vec())) as Box<dyn Any>).downcast()
+    {
+        return Ok(*bytes);
     }
     // `null` is how JSON writes `()`.
     serde_json::from_slice(if route.takes_body() { body } else { b"null" }).map_err(|error| {

@@ -6,6 +6,7 @@
 //! - fails when: a pull can't be supervised any more
 //! - restarted by: the agent; callers that wait for a pull learn that it has no answer, and ask again
 
+mod copies;
 mod pull;
 mod pull_progress;
 #[cfg(test)]
@@ -29,6 +30,7 @@ use tracing::{debug, info, warn};
 
 use crate::kit::{Actor, ActorContext, Address, AskError, Crash, Reply, Restart, TaskHandle, TaskPanicked};
 
+pub(crate) use copies::ImageCopies;
 pub use pull_progress::PullProgress;
 
 #[derive(Debug, IntoStaticStr)]

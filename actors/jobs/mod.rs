@@ -9,6 +9,7 @@
 //! called at the start, after each change and after each work, but never during work. So work that has failed pauses
 //! before it ends, and periodic work ends with a pause.
 
+mod image_copies;
 mod key_rotation;
 mod level;
 mod registration;
@@ -43,6 +44,7 @@ pub(crate) fn start<O: NodeDrivers>(
         let args = Args { node: Arc::clone(node), log: log.clone(), plan };
         ctx.spawn_child::<Job<O>>(name, args, Restart::Forever).map(drop)
     };
+    start("image-copies", image_copies::plan)?;
     start("key-rotation", key_rotation::plan)?;
     start("level", level::plan)?;
     start("registration", registration::plan)?;
@@ -77,6 +79,11 @@ impl Log {
     /// Has a command applied by whichever node leads.
     async fn write(&self, command: Command) -> Result<CommandOutput, WriteError> {
         Ok(self.raft.ask(self.deadline, |reply| raft::Msg::Write { command, reply }).await??)
+    }
+
+    /// Waits until this node's state has everything that any client was told before.
+    async fn catch_up(&self) -> Result<(), AskError> {
+        self.raft.ask(self.deadline, raft::Msg::Read).await
     }
 
     /// Has a command applied only if this node leads. Another leader decides anew.

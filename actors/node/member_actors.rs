@@ -5,12 +5,14 @@ use std::sync::Arc;
 
 use mill_drivers::datapath::{Datapath as _, MeshNet, NodeNet};
 use mill_drivers::dns;
+use mill_drivers::images::Images as _;
 use mill_drivers::mesh::{MeshError, MeshKeys, PlaneMesh};
 use mill_drivers::node_directory::{self, Identity, TlsPublicKey};
 use mill_drivers::node_drivers::{Drivers, NodeDrivers};
 use mill_drivers::random::Random as _;
 use mill_model::networks::{is_reachable, unique_local};
 use mill_model::{MeshPublicKey, NodeId, mesh};
+use mill_rpc::v1::blobs_server::BlobsServer;
 use mill_rpc::v1::certificates_server::CertificatesServer;
 use tokio::sync::watch;
 use tonic::service::Routes;
@@ -22,6 +24,7 @@ use crate::certificates::{self, Certificates};
 use crate::datapath::{self, Datapath};
 use crate::dispatch::AgentDirectory;
 use crate::gossip::{self, Gossip};
+use crate::images::ImageCopies;
 use crate::introspect;
 use crate::keys::{self, NodeKeys, SigningService};
 use crate::kit::{ActorContext, Address, Crash, Restart};
@@ -51,6 +54,7 @@ impl<O: NodeDrivers> Node<O> {
         let node = self.install_keys(ctx, identity)?;
         let MemberContext { identity, published, peers, .. } = &*node;
         self.open_mesh(ctx, identity)?;
+        self.args.outside.drivers().images().know_cluster(Arc::new(ImageCopies::of(&node)));
         let raft = raft::Args {
             disk: self.args.outside.disk().clone(),
             directory: self.args.home.path().join(node_directory::LOG),
@@ -234,6 +238,7 @@ impl<O: NodeDrivers> Node<O> {
         let api = self.entrance.clone().server();
         let routes = Routes::new(log).add_service(agent).add_service(actors).add_service(api);
         let routes = routes.add_service(CertificatesServer::new(SigningService(Arc::clone(&member.node))));
+        let routes = routes.add_service(BlobsServer::new(ImageCopies::of(&member.node)));
         let args = rpc::Args {
             net: self.args.outside.net().clone(),
             at: identity.place(rpc::PORT),

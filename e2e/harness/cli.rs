@@ -94,7 +94,7 @@ impl Mill {
 
     /// A command of it, not started yet: nothing to read, no colours, a home of its own.
     pub fn command(&self, args: &[&str]) -> Command {
-        let mut command = self.inside.command(&self.binary);
+        let mut command = self.inside.within(&self.home).command(&self.binary);
         command.args(args).stdin(Stdio::null()).env("HOME", &self.home).env("NO_COLOR", "1");
         command.env_remove("XDG_CONFIG_HOME").current_dir(&self.home);
         command.envs(self.env.iter().map(|(name, value)| (name, value)));

@@ -60,6 +60,13 @@ impl Inside {
         Self(enter.split(' ').map(str::to_owned).collect())
     }
 
+    /// The same with a working directory. Entering a host's mounts leaves the one that a command had.
+    #[must_use]
+    pub fn within(&self, folder: &Path) -> Self {
+        let change = ["env".to_owned(), format!("--chdir={}", folder.display())];
+        Self(self.0.iter().cloned().chain(change.into_iter().filter(|_| !self.0.is_empty())).collect())
+    }
+
     /// A program there, not started yet. It keeps its process id: nothing lies between.
     pub fn command(&self, program: &Path) -> Command {
         match self.0.split_first() {

@@ -12,6 +12,7 @@ mod bad_registries;
 mod bad_versions;
 mod checks;
 mod clean;
+mod compose;
 mod daemon_down;
 mod disks;
 mod endurance;
@@ -85,6 +86,8 @@ pub const CORE: &[Scenario] = &[
     recovery::RECOVERY,
     shop::SHOP,
     volumes::POSTGRES,
+    compose::UP,
+    compose::THREE,
     applications::OFFICE,
     secrets::SECRETS,
     disks::FAILS,

@@ -79,6 +79,14 @@ impl<T: JsonSchema + Serialize + DeserializeOwned + Send + 'static> Payload for 
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
 pub struct EmptyAnswer {}
 
+/// A body that is sent as it is, not as JSON.
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+pub struct Octets(pub Vec<u8>);
+
+impl Octets {
+    pub const MEDIA_TYPE: &'static str = "application/octet-stream";
+}
+
 /// An answer of server-sent events, each with a `T`.
 pub struct Events<T>(PhantomData<T>);
 

@@ -29,6 +29,7 @@ pub mod endpoint;
 pub mod error;
 pub mod events;
 pub mod exec;
+pub mod images;
 pub mod inspect;
 pub mod join;
 pub mod logs;

@@ -5,9 +5,11 @@ use std::str::FromStr;
 
 use mill_model::limits::NAME_LENGTH_MAX;
 use mill_model::{
-    DeployId, NodeId, NodeName, ProjectName, RegistryHost, Scope, SecretId, VolumeId, Workload,
+    DeployId, ImageId, NodeId, NodeName, ProjectName, RegistryHost, Scope, SecretId, VolumeId, Workload,
 };
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
+
+use crate::images::BlobPosition;
 
 /// The header that tells one write from another of the same: a client repeats a write whose answer it lost with the same
 /// key, and it is done once.
@@ -83,6 +85,26 @@ impl PathNames for VolumeId {
 
     fn read(segments: &[&str]) -> Result<Self, String> {
         Ok(Self { project: parse(segments, 0)?, name: parse(segments, 1)? })
+    }
+}
+
+impl PathNames for ImageId {
+    fn segments(&self) -> Vec<String> {
+        [self.repository.segments(), vec![self.digest.to_string()]].concat()
+    }
+
+    fn read(segments: &[&str]) -> Result<Self, String> {
+        Ok(Self { repository: Workload::read(segments)?, digest: parse(segments, 2)? })
+    }
+}
+
+impl PathNames for BlobPosition {
+    fn segments(&self) -> Vec<String> {
+        vec![self.project.to_string(), self.digest.to_string(), self.offset.to_string()]
+    }
+
+    fn read(segments: &[&str]) -> Result<Self, String> {
+        Ok(Self { project: parse(segments, 0)?, digest: parse(segments, 1)?, offset: parse(segments, 2)? })
     }
 }
 

@@ -2,9 +2,9 @@
 
 use crate::endpoint::Route;
 use crate::{
-    actors, allocs, audit, certs, daemon, deploys, dns, doctor, events, exec, inspect, join, logs, mesh,
-    nodes, plan, progress, projects, rebalance, recovery, registries, routes, secrets, services, settings,
-    status, tasks, tokens, top, volumes, why,
+    actors, allocs, audit, certs, daemon, deploys, dns, doctor, events, exec, images, inspect, join, logs,
+    mesh, nodes, plan, progress, projects, rebalance, recovery, registries, routes, secrets, services,
+    settings, status, tasks, tokens, top, volumes, why,
 };
 
 /// The routes of each resource, in the order of docs/api.md.
@@ -26,6 +26,7 @@ static RESOURCES: &[&[Route]] = &[
     settings::ROUTES,
     rebalance::ROUTES,
     volumes::ROUTES,
+    images::ROUTES,
     &[inspect::GET.route],
     &[exec::OPEN.route],
     &[logs::FOLLOW.route],

@@ -8,7 +8,7 @@ use mill_config::Code;
 use mill_config::authoring::{RawDiagnostic, Span};
 
 use crate::Variables;
-use crate::report::{Aborted, Report};
+use crate::report::{FatalError, Report};
 use crate::substitute::{Substitution, Unset};
 
 /// Values by name, each with the place of its name.
@@ -30,7 +30,7 @@ impl EnvFile<'_> {
         found: &mut Assignments,
         unset: &mut Unset,
         report: &mut Report,
-    ) -> Result<(), Aborted> {
+    ) -> Result<(), FatalError> {
         let mut rest = self.text.trim_start();
         while !rest.is_empty() {
             let (line, next) = rest.split_once('\n').unwrap_or((rest, ""));

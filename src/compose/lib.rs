@@ -33,7 +33,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 
-pub use convert::{Conversion, ConvertOptions, Secret, SecretOrigin};
+pub use convert::{Build, Conversion, ConvertOptions, Secret, SecretOrigin};
 pub use locate::{FILE_NAMES, is_compose};
 pub use model::Model;
 pub use report::{Findings, Texts};
@@ -89,6 +89,6 @@ pub fn read(request: &Request, files: &dyn Files) -> Result<Model, Findings> {
     let mut report = report::Report::new(&request.working_directory);
     match load::project(request, files, &mut report) {
         Ok(project) => Ok(Model::new(project, request, files, report)),
-        Err(report::Aborted) => Err(report.findings()),
+        Err(report::FatalError) => Err(report.findings()),
     }
 }

@@ -11,7 +11,7 @@ use mill_model::limits::COMPOSE_DEPTH_MAX;
 use crate::dotenv::{Assignments, EnvFile};
 use crate::merge::{merge, remove_repeats, remove_reset};
 use crate::normalize::Normalizer;
-use crate::report::{Aborted, FileKind, Report};
+use crate::report::{FatalError, FileKind, Report};
 use crate::substitute::{Substitution, Unset};
 use crate::tree::{Map, Node, Value};
 use crate::{Files, PathKind, Request, Variables, paths, yaml};
@@ -27,7 +27,11 @@ pub(crate) struct Project {
     pub(crate) unset: Unset,
 }
 
-pub(crate) fn project(request: &Request, files: &dyn Files, report: &mut Report) -> Result<Project, Aborted> {
+pub(crate) fn project(
+    request: &Request,
+    files: &dyn Files,
+    report: &mut Report,
+) -> Result<Project, FatalError> {
     let here = &request.working_directory;
     let mut paths = request.find_files(files);
     if paths.is_empty() {
@@ -77,7 +81,7 @@ impl<'a> Loader<'a> {
         outer: &Variables,
         named: &[PathBuf],
         directory: &Path,
-    ) -> Result<Variables, Aborted> {
+    ) -> Result<Variables, FatalError> {
         let default = directory.join(".env");
         let default = (named.is_empty() && self.files.kind(&default) == PathKind::File).then_some(&default);
         let mut found = Assignments::new();
@@ -99,7 +103,7 @@ impl<'a> Loader<'a> {
         documents: &[(PathBuf, Node)],
         variables: &Variables,
         directory: &Path,
-    ) -> Result<String, Aborted> {
+    ) -> Result<String, FatalError> {
         let written = documents.iter().rev().find_map(|(_, document)| document.get("name"));
         let lookup = |name: &str| variables.get(name).cloned();
         let mut substitution = Substitution { lookup: &lookup, unset: &mut self.unset, report: self.report };
@@ -118,7 +122,7 @@ impl<'a> Loader<'a> {
         &mut self,
         paths: &[PathBuf],
         named_at: Option<Span>,
-    ) -> Result<Vec<(PathBuf, Node)>, Aborted> {
+    ) -> Result<Vec<(PathBuf, Node)>, FatalError> {
         let mut all = vec![];
         for path in paths {
             let (text, start) = self.report.open(self.files, (path, FileKind::Compose), named_at)?;
@@ -129,7 +133,7 @@ impl<'a> Loader<'a> {
         Ok(all)
     }
 
-    fn merge_all(&mut self, documents: Vec<(PathBuf, Node)>, scope: &Scope<'_>) -> Result<Node, Aborted> {
+    fn merge_all(&mut self, documents: Vec<(PathBuf, Node)>, scope: &Scope<'_>) -> Result<Node, FatalError> {
         let mut tree = Node::new(Value::Map(Map::new()), Span::default());
         for (path, document) in documents {
             let mut document = self.prepare(document, scope)?;
@@ -152,14 +156,16 @@ impl<'a> Loader<'a> {
     }
 
     /// Replaces a document's variables and brings it into its long form.
-    fn prepare(&mut self, mut document: Node, scope: &Scope<'_>) -> Result<Node, Aborted> {
+    fn prepare(&mut self, mut document: Node, scope: &Scope<'_>) -> Result<Node, FatalError> {
         let lookup = |name: &str| scope.variables.get(name).cloned();
         Substitution { lookup: &lookup, unset: &mut self.unset, report: self.report }.tree(&mut document)?;
         let home = scope.variables.get("HOME").map_or("/root", String::as_str);
-        Normalizer { directory: scope.directory, home, report: self.report }.document(document).ok_or(Aborted)
+        Normalizer { directory: scope.directory, home, report: self.report }
+            .document(document)
+            .ok_or(FatalError)
     }
 
-    fn include(&mut self, include: &Node, scope: &Scope<'_>) -> Result<Node, Aborted> {
+    fn include(&mut self, include: &Node, scope: &Scope<'_>) -> Result<Node, FatalError> {
         let mut resolve =
             |key| include.items(key).iter().map(|path| self.local_path(path, scope.directory)).collect();
         let (paths, env_files): (Result<Vec<_>, _>, Result<Vec<_>, _>) =
@@ -185,7 +191,7 @@ impl<'a> Loader<'a> {
         (file, name): (&Path, &str),
         scope: &Scope<'_>,
         bases: &mut Bases,
-    ) -> Result<(), Aborted> {
+    ) -> Result<(), FatalError> {
         let Some(extends) = service.remove("extends").filter(|extends| extends.map().is_some()) else {
             return Ok(());
         };
@@ -220,7 +226,7 @@ impl<'a> Loader<'a> {
         span: Span,
         scope: &Scope<'_>,
         bases: &mut Bases,
-    ) -> Result<Rc<Node>, Aborted> {
+    ) -> Result<Rc<Node>, FatalError> {
         if let Some(services) = bases.get(file) {
             return Ok(Rc::clone(services));
         }
@@ -233,7 +239,7 @@ impl<'a> Loader<'a> {
         ))
     }
 
-    fn enter(&mut self, step: (PathBuf, String), span: Span) -> Result<(), Aborted> {
+    fn enter(&mut self, step: (PathBuf, String), span: Span) -> Result<(), FatalError> {
         let message = match &step {
             _ if self.trail.len() >= COMPOSE_DEPTH_MAX => {
                 format!("more than {COMPOSE_DEPTH_MAX} files or services build on each other")
@@ -251,7 +257,7 @@ impl<'a> Loader<'a> {
         ))
     }
 
-    fn local_path(&mut self, path: &Node, directory: &Path) -> Result<PathBuf, Aborted> {
+    fn local_path(&mut self, path: &Node, directory: &Path) -> Result<PathBuf, FatalError> {
         if !paths::is_remote(path.text()) {
             return Ok(paths::absolute(path.text(), directory));
         }

@@ -10,7 +10,7 @@ use mill_model::ProjectName;
 use crate::dotenv::{Assignments, EnvFile};
 use crate::load::Project;
 use crate::normalize::RELATIVE;
-use crate::report::{Aborted, FileKind, Findings, Report};
+use crate::report::{FatalError, FileKind, Findings, Report};
 use crate::substitute::Unset;
 use crate::tree::{Map, Node, Scalar, Value};
 use crate::{Files, PathKind, Request, Variables};
@@ -37,7 +37,12 @@ impl Model {
             // Its reason is in the report, and the other services are still checked.
             let _ = gather_environment(service, (files, &model.variables), &mut unset, &mut model.report);
         }
-        let builds = model.tree.child_mut("services").into_iter().flat_map(Node::children_mut);
+        let builds = model
+            .tree
+            .child_mut("services")
+            .into_iter()
+            .flat_map(Node::children_mut)
+            .chain(model.left_out.values_mut());
         for arguments in builds.filter_map(|service| service.child_mut("build")?.child_mut("args")?.map_mut())
         {
             for (name, node) in arguments.iter_mut().filter(|(_, node)| node.scalar().is_none()) {
@@ -184,7 +189,7 @@ fn gather_environment(
     (files, variables): (&dyn Files, &Variables),
     unset: &mut Unset,
     report: &mut Report,
-) -> Result<(), Aborted> {
+) -> Result<(), FatalError> {
     let from_outside = |name: &str, value: &str| {
         let mut scalar = Scalar::default();
         scalar.push(value, Some(name));

@@ -31,7 +31,7 @@ impl Findings {
 
 /// Reading can't go on. The reason is in the report.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Aborted;
+pub(crate) struct FatalError;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum FileKind {
@@ -77,7 +77,7 @@ impl Report {
         files: &dyn Files,
         (path, kind): (&Path, FileKind),
         named_at: Option<Span>,
-    ) -> Result<(String, usize), Aborted> {
+    ) -> Result<(String, usize), FatalError> {
         let name = self.name_of(path);
         let read = match files.read(path, CONFIG_BYTES_MAX + 1) {
             _ if self.files.len() >= COMPOSE_FILES_MAX => {
@@ -128,7 +128,7 @@ impl Report {
     }
 
     /// Accounts for memory that isn't bounded by the size of the files.
-    pub(crate) fn spend(&mut self, bytes: usize, span: Span) -> Result<(), Aborted> {
+    pub(crate) fn spend(&mut self, bytes: usize, span: Span) -> Result<(), FatalError> {
         if let Some(left) = self.bytes_left.checked_sub(bytes) {
             self.bytes_left = left;
             return Ok(());
@@ -150,9 +150,9 @@ impl Report {
         }
     }
 
-    pub(crate) fn abort(&mut self, problem: RawDiagnostic) -> Aborted {
+    pub(crate) fn abort(&mut self, problem: RawDiagnostic) -> FatalError {
         self.error(problem);
-        Aborted
+        FatalError
     }
 
     /// Adds a warning, unless one with this message is there: a key that ten services have is one matter.

@@ -50,7 +50,7 @@ pub(crate) fn port_range(text: &str) -> Option<RangeInclusive<u16>> {
     Some(first.parse().ok()?..=last.parse().ok()?).filter(|range| *range.start() > 0 && !range.is_empty())
 }
 
-/// `[SOURCE:]TARGET[:OPTIONS]`
+/// Expands a volume that is written `[SOURCE:]TARGET[:OPTIONS]`.
 pub(crate) fn volume(node: &Node) -> Result<Vec<Node>, &'static str> {
     let parts: Vec<&str> = node.text().split(':').collect();
     let (source, target, options) = match parts[..] {
@@ -71,7 +71,7 @@ pub(crate) fn volume(node: &Node) -> Result<Vec<Node>, &'static str> {
     ])])
 }
 
-/// `SOURCE[:TARGET[:PERMISSIONS]]`
+/// Expands a device that is written `SOURCE[:TARGET[:PERMISSIONS]]`.
 pub(crate) fn device(node: &Node) -> Result<Vec<Node>, &'static str> {
     let (source, target, permissions) = match node.text().split(':').collect::<Vec<_>>()[..] {
         [source] => (source, source, "rwm"),
@@ -82,7 +82,7 @@ pub(crate) fn device(node: &Node) -> Result<Vec<Node>, &'static str> {
     Ok(vec![node.with_fields(&[("source", source), ("target", target), ("permissions", permissions)])])
 }
 
-/// `all`
+/// Expands `gpus: all`.
 pub(crate) fn gpus(node: &Node) -> Result<Vec<Node>, &'static str> {
     (node.text() == "all")
         .then(|| vec![node.with_fields(&[("count", "all")])])

@@ -6,7 +6,7 @@ use mill_config::Code;
 use mill_config::authoring::{RawDiagnostic, Span, quote};
 use mill_model::limits::COMPOSE_DEPTH_MAX;
 
-use crate::report::{Aborted, Report};
+use crate::report::{FatalError, Report};
 use crate::tree::{Node, Scalar, Value};
 
 /// The variables that had no value, each with its first use.
@@ -20,20 +20,20 @@ pub(crate) struct Substitution<'a> {
 
 impl Substitution<'_> {
     /// Replaces the variables in all values below a node. Keys stay as they are.
-    pub(crate) fn tree(&mut self, node: &mut Node) -> Result<(), Aborted> {
+    pub(crate) fn tree(&mut self, node: &mut Node) -> Result<(), FatalError> {
         if node.text().contains('$') {
             node.value = Value::Scalar(self.text(node.text(), node.span)?);
         }
         node.children_mut().into_iter().try_for_each(|child| self.tree(child))
     }
 
-    pub(crate) fn text(&mut self, text: &str, span: Span) -> Result<Scalar, Aborted> {
+    pub(crate) fn text(&mut self, text: &str, span: Span) -> Result<Scalar, FatalError> {
         let mut result = Scalar::default();
         self.append(text, (span, 0), &mut result)?;
         Ok(result)
     }
 
-    fn append(&mut self, mut rest: &str, at: (Span, usize), result: &mut Scalar) -> Result<(), Aborted> {
+    fn append(&mut self, mut rest: &str, at: (Span, usize), result: &mut Scalar) -> Result<(), FatalError> {
         while let Some((before, behind)) = rest.split_once('$') {
             result.push(before, None);
             let (name, tail) = split_name(behind);
@@ -62,7 +62,7 @@ impl Substitution<'_> {
         inner: &str,
         (span, depth): (Span, usize),
         result: &mut Scalar,
-    ) -> Result<(), Aborted> {
+    ) -> Result<(), FatalError> {
         let (name, rule) = split_name(inner);
         let value = (self.lookup)(name);
         self.report.spend(value.as_ref().map_or(0, String::len), span)?;

@@ -7,12 +7,12 @@ use mill_config::Code;
 use mill_config::authoring::{RawDiagnostic, Span, quote};
 use mill_model::limits::COMPOSE_DEPTH_MAX;
 
-use crate::report::{Aborted, Report};
+use crate::report::{FatalError, Report};
 use crate::tree::{Map, Node, Scalar, Tag, Value};
 use crate::units;
 
 /// Returns the documents of a file that begins at offset `start`.
-pub(crate) fn parse(text: &str, start: usize, report: &mut Report) -> Result<Vec<Node>, Aborted> {
+pub(crate) fn parse(text: &str, start: usize, report: &mut Report) -> Result<Vec<Node>, FatalError> {
     let mut builder = Builder { report, open: vec![], anchors: BTreeMap::new(), documents: vec![] };
     for event in Parser::new_from_str_with_options(text, Options::default()) {
         let (event, span) = event.map_err(|error| builder.report.abort(syntax_error(&error, text, start)))?;
@@ -40,7 +40,7 @@ struct Collection {
 }
 
 impl Builder<'_> {
-    fn take(&mut self, event: Event<'_>, span: Span) -> Result<(), Aborted> {
+    fn take(&mut self, event: Event<'_>, span: Span) -> Result<(), FatalError> {
         let tag = match event.tag().filter(|tag| tag.is_custom()).map(|tag| tag.suffix()) {
             Some("reset") => Tag::Reset,
             Some("override") => Tag::Override,
@@ -63,13 +63,13 @@ impl Builder<'_> {
         }
     }
 
-    fn begin(&mut self, node: Node, anchor: usize) -> Result<(), Aborted> {
+    fn begin(&mut self, node: Node, anchor: usize) -> Result<(), FatalError> {
         self.check_depth(1, node.span)?;
         self.open.push(Collection { node, anchor, key: None, merged: vec![] });
         Ok(())
     }
 
-    fn end(&mut self) -> Result<(), Aborted> {
+    fn end(&mut self) -> Result<(), FatalError> {
         let Some(Collection { mut node, anchor, merged, .. }) = self.open.pop() else { return Ok(()) };
         if let Some(first) = node.map().and_then(|map| map.values().map(|value| value.key).min()) {
             (node.span, node.key) = (first, first);
@@ -87,7 +87,7 @@ impl Builder<'_> {
         self.add(node, anchor)
     }
 
-    fn repeat(&mut self, anchor: usize, span: Span) -> Result<(), Aborted> {
+    fn repeat(&mut self, anchor: usize, span: Span) -> Result<(), FatalError> {
         let Some(node) = self.anchors.get(&anchor) else {
             let problem =
                 RawDiagnostic::new(Code::ComposeCycle, span, "this alias is a part of its own anchor");
@@ -100,7 +100,7 @@ impl Builder<'_> {
         self.add(node, 0)
     }
 
-    fn check_depth(&mut self, more: usize, span: Span) -> Result<(), Aborted> {
+    fn check_depth(&mut self, more: usize, span: Span) -> Result<(), FatalError> {
         if self.open.len() + more <= COMPOSE_DEPTH_MAX {
             return Ok(());
         }
@@ -109,7 +109,7 @@ impl Builder<'_> {
         Err(self.report.abort(problem.because(reason).hint("is this the right file?")))
     }
 
-    fn add(&mut self, mut node: Node, anchor: usize) -> Result<(), Aborted> {
+    fn add(&mut self, mut node: Node, anchor: usize) -> Result<(), FatalError> {
         if anchor != 0 {
             self.report.spend(node.measure().0, node.span)?;
             self.anchors.insert(anchor, node.clone());

@@ -242,7 +242,7 @@ codes! {
     OneWord "one-word" "each word of a command is a value of its own; this asks for a program whose name has spaces"
 
     // Compose files.
-    /// Not YAML.
+    /// A Compose file isn't YAML.
     BadYaml "bad-yaml" "a Compose file is YAML"
     /// A file that a Compose file names, and that can't be read.
     UnreadableFile "unreadable-file" "the project is incomplete without it"

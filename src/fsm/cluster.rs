@@ -7,8 +7,8 @@ use std::sync::Arc;
 use imbl::{OrdMap, Vector};
 use mill_model::spec::Place;
 use mill_model::{
-    AllocId, ClusterSettings, ContainerSpec, DeployId, Networks, NodeId, ProjectName, RegistryHost, SecretId,
-    ServiceSpec, SpecHash, TaskSpec, Timestamp, TokenId, VolumeId, Workload,
+    AllocId, ClusterSettings, ContainerSpec, DeployId, ImageId, Networks, NodeId, ProjectName, RegistryHost,
+    SecretId, ServiceSpec, SpecHash, TaskSpec, Timestamp, TokenId, VolumeId, Workload,
 };
 
 use crate::access::{AuditRecord, RegistryLogin, RetiringCa, Token};
@@ -17,6 +17,7 @@ use crate::certificate::Certificates;
 use crate::deploy::Deploy;
 use crate::event::Event;
 use crate::idempotency::IdempotencyRecord;
+use crate::image::PushedImage;
 use crate::index::{Allocs, Instances, OnNode};
 use crate::keys::SharedKeys;
 use crate::level::LEVEL;
@@ -70,6 +71,8 @@ pub struct Cluster {
     /// still connect to one, with a password perhaps.
     pub former_addresses: Vector<(Workload, Ipv4Addr)>,
     pub volumes: OrdMap<VolumeId, Volume>,
+    /// Images that were pushed to the cluster.
+    pub images: OrdMap<ImageId, PushedImage>,
     /// Certificates of the hosts that routes name.
     pub certificates: Arc<Certificates>,
     pub settings: ClusterSettings,
@@ -142,6 +145,7 @@ impl Default for Cluster {
             addresses: OrdMap::new(),
             former_addresses: Vector::new(),
             volumes: OrdMap::new(),
+            images: OrdMap::new(),
             certificates: Arc::default(),
             settings: ClusterSettings::default(),
             rebalance: None,

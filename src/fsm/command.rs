@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use mill_model::node::NodeFacts;
 use mill_model::{
-    AllocId, AllocStatus, DeployId, Issuer, LabelName, Labels, Networks, NodeId, ProjectName, ProjectSpec,
-    RegistryHost, Role, SecretId, SettingsChange, TaskSpec, Timestamp, TokenId, TokenName, VolumeId,
-    Workload, WorkloadName,
+    AllocId, AllocStatus, DeployId, ImageId, Issuer, LabelName, Labels, Networks, NodeId, ProjectName,
+    ProjectSpec, RegistryHost, Role, SecretId, SettingsChange, TaskSpec, Timestamp, TokenId, TokenName,
+    VolumeId, Workload, WorkloadName,
 };
 
 use crate::access::Author;
@@ -15,6 +15,7 @@ use crate::alloc::{StopReason, Version};
 use crate::certificate::{AcmeAccount, ExternalKey, FinishedOrder, OwnCertificate};
 use crate::deploy::{DeployKind, Outcome, StepReason, StepState};
 use crate::idempotency::IdempotencyKey;
+use crate::image::NewImage;
 use crate::keys::{KeyRotation, ResealedValues};
 use crate::node::Admission;
 use crate::rebalance::RebalanceEnd;
@@ -172,6 +173,16 @@ pub enum Command {
     DeleteVolume(VolumeId),
     /// Forgets a deleted volume: its node has removed the data.
     ForgetVolume(VolumeId),
+    /// Records an image that a node has received, and forgets old versions of it.
+    AddImage(NewImage),
+    /// Records that a node has a copy of an image, or has lost it.
+    HoldImage {
+        id: ImageId,
+        node: NodeId,
+        is_held: bool,
+    },
+    /// Forgets an image that nothing uses. Its nodes remove the bytes.
+    DeleteImage(ImageId),
     /// Has certificates issued by another ACME server. The key is that of its external account.
     SetIssuer(Issuer, Option<ExternalKey>),
     /// Has a certificate of the operator's shown for its hosts.

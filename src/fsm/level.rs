@@ -35,7 +35,8 @@ use crate::wire::options::further;
 /// 11. Sizes of containers' shared memory.
 /// 12. Applications as they are: ceilings apart from reservations; aliases; files, mounts, devices and further options of
 ///     containers; services that end, or run on each node; tasks with dependencies and schedules.
-pub const LEVEL: u32 = 12;
+/// 13. Images that were pushed to the cluster.
+pub const LEVEL: u32 = 13;
 
 /// The first at which a node may say what it is known by in the mesh.
 pub const MESH_KEYS: u32 = 4;
@@ -102,6 +103,9 @@ pub const SHM_SIZES: u32 = 11;
 /// From which on specs have the fields that existing applications need. Nodes below it would run them without.
 pub const APPLICATIONS: u32 = 12;
 
+/// From which on the cluster keeps images itself. Nodes below it would ask a registry for them.
+pub const PUSHED_IMAGES: u32 = 13;
+
 /// Levels before this one have no cluster any more: what they know isn't told apart from it.
 const OLDEST: u32 = 2;
 
@@ -109,6 +113,7 @@ impl Command {
     /// The lowest level that understands it. A leader doesn't propose what is above its cluster's.
     pub fn level(&self) -> u32 {
         match self {
+            Self::AddImage(_) | Self::HoldImage { .. } | Self::DeleteImage(_) => PUSHED_IMAGES,
             Self::BeginDeploy { target, .. } if needs_applications(target) => APPLICATIONS,
             Self::AdvanceStep { reason: Some(StepReason::Deadline { obstacle: Some(_), .. }), .. } => {
                 APPLICATIONS

@@ -17,6 +17,7 @@ pub mod command;
 pub mod deploy;
 pub mod event;
 pub mod idempotency;
+pub mod image;
 pub mod keys;
 pub mod level;
 pub mod node;

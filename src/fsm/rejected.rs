@@ -205,6 +205,12 @@ pub enum Rejected {
     /// A value was encrypted with a cluster key that was replaced.
     #[error("the cluster key was replaced meanwhile")]
     KeyReplaced,
+    #[error("the cluster has {} images, and no more can be pushed", limits::PUSHED_IMAGES_MAX)]
+    TooManyImages,
+    #[error("the cluster has no such version of the image `{0}`")]
+    NoSuchImage(Workload),
+    #[error("this version of the image `{image}` is used by {by}")]
+    ImageUsed { image: Workload, by: Workload },
     /// More registries than make sense.
     #[error("there are credentials for {} registries, and no more can be kept", limits::REGISTRIES_MAX)]
     TooManyRegistries,

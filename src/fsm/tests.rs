@@ -281,7 +281,7 @@ pub(crate) fn apply(cluster: &mut Cluster, now: u64, command: Command) -> Result
 }
 
 /// Returns the first commands of a cluster of two machines.
-fn beginning() -> [Command; 3] {
+pub(crate) fn beginning() -> [Command; 3] {
     let bootstrap = Command::Bootstrap {
         level: level::LEVEL,
         cluster_id: "c".to_owned(),

@@ -66,6 +66,7 @@ impl Cluster {
         self.former_addresses =
             self.former_addresses.iter().filter(|(workload, _)| sees(&workload.project)).cloned().collect();
         self.volumes = kept(&self.volumes, |id, _| sees(&id.project));
+        self.images = kept(&self.images, |id, _| sees(&id.repository.project));
         let hosts = self.routed_hosts().into_iter();
         let names = hosts.flat_map(|host| [Some(host), self.certificates.shown(host).map(|(name, _)| name)]);
         let routed: BTreeSet<String> = names.flatten().map(str::to_owned).collect();

@@ -24,6 +24,7 @@ pub mod networks;
 pub mod node;
 pub mod ports;
 pub mod privileges;
+pub mod pushed_image;
 pub mod random;
 pub mod resources;
 pub mod route;
@@ -60,6 +61,7 @@ pub use names::{
 pub use networks::Networks;
 pub use node::{LabelName, LabelValue, Labels, Leadership, NodeFacts, Roles};
 pub use privileges::Privileges;
+pub use pushed_image::{BuildSpec, ImageId};
 pub use random::SplitMix64;
 pub use resources::{Bytes, Ceilings, Millicores, Resources};
 pub use secret::{Pin, Scope, SecretId, SecretName};

@@ -384,6 +384,19 @@ pub const VERSIONS_WITH_IMAGES: usize = 5;
 /// The same on a disk that is nearly full: one can still go back to the version before.
 pub const VERSIONS_WITH_IMAGES_MIN: usize = 2;
 
+/// Nodes that keep each pushed image. No registry can give it again, and one node may fail.
+pub const IMAGE_COPIES: usize = 2;
+
+/// Pushed images in the cluster's state, and tags of one: the kept versions of 400 services take less than a megabyte.
+pub const PUSHED_IMAGES_MAX: usize = 2000;
+pub const IMAGE_TAGS_MAX: usize = 8;
+
+/// Bytes of a pushed image in one message between nodes: half of what gRPC takes by default.
+pub const BLOB_PART_BYTES_MAX: usize = 2 << 20;
+
+/// Pushed images leave a twentieth of their disk free, or these bytes if that is less: the log must still be written.
+pub const PUSH_LEAVES_FREE_BYTES: u64 = 2 << 30;
+
 /// Images have to leave a tenth of their disk free, or these bytes if that is less: room for the next pull, and for what
 /// else is on the disk.
 pub const IMAGES_LEAVE_FREE_BYTES: u64 = 10 << 30;

@@ -116,6 +116,8 @@ pub struct Timings {
     pub ended_kept: Duration,
     /// Images that nothing uses, and no rollback may need, are removed after this: what is run again soon needs no pull.
     pub images_kept: Duration,
+    /// Time that a node has to copy a pushed image before the next one begins too. Most images take less on a gigabit line.
+    pub image_copy_patience: Duration,
     /// Interval at which unused images and leftovers are searched.
     pub collect_every: Duration,
     /// Interval at which the port mappings are checked. A manual `rm` is rare, and it only affects programs that bind

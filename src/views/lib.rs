@@ -6,6 +6,7 @@ pub mod events;
 pub mod failures;
 pub mod fields;
 mod gap;
+pub mod images;
 pub mod inspect;
 mod local_status;
 pub mod nodes;

@@ -11,6 +11,7 @@ mod audit;
 mod certificates;
 mod disks;
 mod formation;
+mod images;
 mod keys;
 mod kills;
 mod leaving;

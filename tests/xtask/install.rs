@@ -22,6 +22,7 @@ const NEEDED: &[(&str, &str)] = &[
     ("nft", "nftables"),
     // images, a registry, machines for scenarios
     ("docker-registry", "docker-registry"),
+    ("buildah", "buildah"),
     ("skopeo", "skopeo"),
     ("umoci", "umoci"),
     ("busybox", "busybox-static"),

@@ -6,6 +6,7 @@ mod daemon;
 mod deploys;
 mod dns;
 mod host_certs;
+mod images;
 mod inspect;
 mod join;
 mod mesh;
@@ -39,6 +40,7 @@ pub(super) fn router<B: Backend>() -> Router<B> {
         deploys::submit::serve,
         dns::serve,
         host_certs::serve,
+        images::serve,
         inspect::serve,
         join::serve,
         mesh::serve,

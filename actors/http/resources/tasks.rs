@@ -19,8 +19,8 @@ use mill_model::{
 };
 
 use super::deploys::images::{UnresolvedImage, check_registries, pin_task};
-use super::deploys::privileges;
 use super::deploys::submit::facts;
+use super::deploys::{privileges, pushed_images};
 use super::secrets::shelf;
 use crate::http::backend::Backend;
 use crate::http::lookup;
@@ -202,6 +202,11 @@ async fn prepare<B: Backend>(
     let mut alone = ProjectSpec { name: project.clone(), services: vec![], tasks: vec![task] };
     level::apply_defaults(&mut alone, cluster.level);
     check_registries(cluster, role, &alone)?;
+    if let Some((_, reason)) = pushed_images::pin(cluster, &server.down(), role, &mut alone)?.pop() {
+        return Err(ApiError::new(Code::NoImage, "the task's image can't be had")
+            .because(reason)
+            .hint(pushed_images::HINT));
+    }
     let pinned = pin_task(&server.backend, &server.timings, cluster, &mut alone).await;
     let warnings = pinned.map_err(|unresolved| no_image(&unresolved))?.into_values().flatten().collect();
     mill_secrets::pin_all(&mut alone, &shelf(cluster)).map_err(|unknown| {

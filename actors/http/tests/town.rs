@@ -143,7 +143,7 @@ impl Town {
 
     /// A request to a route about a project.
     pub(super) fn request(&self, route: &Route, about: &str) -> (String, String) {
-        let id = self.deploys[about].to_string();
+        let (id, digest) = (self.deploys[about].to_string(), format!("sha256:{:064}", 0));
         let path = match route.path {
             path if path.contains("{id}") => fill(path, &[&id]),
             path if path.contains("{task}") => {
@@ -156,7 +156,8 @@ impl Town {
             "/v1/dns" => "/v1/dns?name=web".to_owned(),
             "/v1/logs" => format!("/v1/logs?name={about}"),
             path if path.starts_with("/v1/secrets/") => fill(path, &["common"]),
-            path if path.contains("{project}") => fill(path, &[about, "web"]),
+            path if path.contains("{offset}") => fill(path, &[about, &digest, "0"]),
+            path if path.contains("{project}") => fill(path, &[about, "web", &digest]),
             path => fill(path, &["nothing"]),
         };
         let body = match route.path.rsplit('/').next().unwrap() {
@@ -172,6 +173,7 @@ impl Town {
             })
             .unwrap(),
             "tasks" => format!(r#"{{"project":"{about}","image":"web:2"}}"#),
+            "{image}" => r#"{"manifest":"{}","tag":"v1"}"#.to_owned(),
             "signal" => r#"{"signal":"HUP"}"#.to_owned(),
             "scale" => r#"{"replicas":0}"#.to_owned(),
             "{secret}" => r#"{"value":{"text":"x"}}"#.to_owned(),

@@ -28,7 +28,8 @@ pub(super) struct Request<'a> {
     pub path: &'a str,
     /// True if the request changes nothing.
     pub is_read: bool,
-    pub body: Option<Vec<u8>>,
+    /// With its media type.
+    pub body: Option<(&'static str, Bytes)>,
     /// Idempotency key that distinguishes this write from an identical one.
     pub once: Option<String>,
     pub stream: Option<StreamRequest<'a>>,
@@ -137,7 +138,7 @@ async fn refused(
 }
 
 fn encode(transport: &Transport, request: &Request<'_>) -> Result<http::Request<Full<Bytes>>, ClientError> {
-    let mut http = http::Request::new(Full::new(Bytes::from(request.body.clone().unwrap_or_default())));
+    let mut http = http::Request::new(Full::new(request.body.clone().unwrap_or_default().1));
     let invalid =
         |source: &dyn std::fmt::Display| ClientError::Request { source: serde::ser::Error::custom(source) };
     *http.method_mut() = Method::from_bytes(request.method.as_bytes()).map_err(|wrong| invalid(&wrong))?;
@@ -158,8 +159,8 @@ fn encode(transport: &Transport, request: &Request<'_>) -> Result<http::Request<
     if let Some((name, caller)) = transport.caller() {
         headers.insert(name, caller.clone());
     }
-    if request.body.is_some() {
-        headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
+    if let Some((kind, _)) = request.body {
+        headers.insert(CONTENT_TYPE, HeaderValue::from_static(kind));
     }
     if let Some(key) = &request.once {
         headers.insert(IDEMPOTENCY_KEY, value(key)?);

@@ -15,6 +15,7 @@ mod tests;
 mod tls;
 mod transport;
 
+use std::any::Any;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,7 +33,7 @@ pub use stream::{EventStream, StreamEvent, StreamItem};
 pub use tls::Addresses;
 pub use transport::{Dial, Stream};
 
-use crate::endpoint::{Answerer, Effect, EmptyAnswer, Endpoint, Events, Payload, Route};
+use crate::endpoint::{Answerer, Effect, EmptyAnswer, Endpoint, Events, Octets, Payload, Route};
 use crate::logs::{self, LogChunk, LogLine, LogQuery};
 use crate::paths::{CONSISTENT, PathNames, with_word};
 use crate::token::Token;
@@ -117,9 +118,10 @@ impl Api {
         names: &P,
         input: &I,
     ) -> Result<O, ClientError> {
-        let body = match endpoint.route.takes_body() {
-            true => serde_json::to_vec(input),
-            false => serde_json::to_vec(&EmptyAnswer {}),
+        let body = match (input as &dyn Any).downcast_ref::<Octets>() {
+            Some(Octets(bytes)) => Ok(bytes.clone()),
+            None if endpoint.route.takes_body() => serde_json::to_vec(input),
+            None => serde_json::to_vec(&EmptyAnswer {}),
         };
         let body = body.map_err(|source| ClientError::Request { source })?;
         let answer = self.send(&endpoint.route, endpoint.target(names, input), body).await?;
@@ -177,7 +179,8 @@ impl Api {
             return self.repeated(&read, self.timings.api_read_deadline).await;
         }
         let once = (route.effect == Effect::WriteOnce).then(generate_key);
-        let request = Request { method: route.method, body: Some(body), once, ..read };
+        let kind = if route.input.is::<Octets>() { Octets::MEDIA_TYPE } else { "application/json" };
+        let request = Request { method: route.method, body: Some((kind, body.into())), once, ..read };
         match request.once {
             Some(_) => self.repeated(&request, self.timings.api_write_deadline).await,
             None => self.ask(&request, self.timings.api_write_deadline).await,

@@ -22,7 +22,7 @@ use schemars::generate::SchemaSettings;
 use serde_json::{Map, Value, json};
 
 use crate::access::Access;
-use crate::endpoint::{AnswerShape, Effect, Route, Shape};
+use crate::endpoint::{AnswerShape, Effect, Octets, Route, Shape};
 use crate::error::{ApiError, Code};
 use crate::{paths, sse, table};
 pub use routes::{answer_in_words, input_in_words};
@@ -126,7 +126,11 @@ impl Writer {
         if !parameters.is_empty() {
             fields.insert("parameters".to_owned(), parameters.into());
         }
-        if route.takes_body() {
+        if route.input.is::<Octets>() {
+            let content =
+                json!({ Octets::MEDIA_TYPE: { "schema": { "type": "string", "format": "binary" } } });
+            fields.insert("requestBody".to_owned(), json!({ "required": true, "content": content }));
+        } else if route.takes_body() {
             let (shape, schema) = (&route.input, (route.input.reference)(&mut self.taken));
             let body = json!({
                 "required": true,

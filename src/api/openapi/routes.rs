@@ -5,7 +5,7 @@ use schemars::{Schema, SchemaGenerator};
 use serde_json::Value;
 
 use crate::access::Access;
-use crate::endpoint::{AnswerShape, Answerer, Effect, EmptyAnswer, Route, Shape};
+use crate::endpoint::{AnswerShape, Answerer, Effect, EmptyAnswer, Octets, Route, Shape};
 use crate::error::Code;
 use crate::nodes::NodeQuery;
 
@@ -23,6 +23,9 @@ pub(super) fn segment(name: &str, generator: &mut SchemaGenerator) -> (&'static 
         "service" => ("The service's or task's name.", generator.subschema_for::<WorkloadName>()),
         "secret" => ("The secret's name.", generator.subschema_for::<SecretName>()),
         "volume" => ("The volume's name.", text),
+        "image" => ("The image's name within its project.", generator.subschema_for::<WorkloadName>()),
+        "digest" => ("`sha256:` and 64 hexadecimal digits.", generator.subschema_for::<mill_model::Digest>()),
+        "offset" => ("The number of bytes before these.", generator.subschema_for::<u64>()),
         "node" => ("The node's name.", generator.subschema_for::<NodeName>()),
         "number" => ("The node's number.", generator.subschema_for::<NodeId>()),
         "id" => ("The deploy's number.", generator.subschema_for::<DeployId>()),
@@ -59,6 +62,7 @@ pub fn input_in_words(route: &Route) -> String {
     };
     let body = match &route.answer {
         AnswerShape::Messages { asked, .. } => Some(format!("messages {}", (asked.name)())),
+        _ if route.input.is::<Octets>() => Some("bytes".to_owned()),
         _ => route.takes_body().then(|| name(&route.input).0),
     };
     body.into_iter().chain(queries(route).map(fields)).collect::<Vec<_>>().join("; ")

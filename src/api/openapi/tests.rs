@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use serde_json::{Map, Value};
 
 use super::{Writer, document, routes};
-use crate::endpoint::AnswerShape;
+use crate::endpoint::{AnswerShape, Octets};
 use crate::table;
 
 fn operations(document: &Value) -> impl Iterator<Item = (String, &Map<String, Value>)> {
@@ -43,8 +43,10 @@ fn every_route_is_described_with_an_example_and_its_refusals() {
             assert!(content.get("schema").is_some(), "{name}");
             assert!(content.get("example").is_some_and(|example| !example.is_null()), "{name}");
         }
-        if let Some(body) = operation.get("requestBody") {
-            assert!(!body["content"]["application/json"]["example"].is_null(), "{name}");
+        if let Some(body) =
+            operation.get("requestBody").and_then(|body| body["content"].get("application/json"))
+        {
+            assert!(!body["example"].is_null(), "{name}");
         }
     }
     ids.sort_unstable();
@@ -76,7 +78,7 @@ fn each_shape_has_an_example_that_its_type_reads_without_a_loss() {
             AnswerShape::Text => vec![],
         };
         let typed = answers.into_iter().filter(|shape| routes::untyped(shape).is_none());
-        for shape in typed.chain(route.takes_body().then_some(route.input)) {
+        for shape in typed.chain((route.takes_body() && !route.input.is::<Octets>()).then_some(route.input)) {
             let (name, _) = routes::name(&shape);
             // What passes over a WebSocket is shown as several messages.
             let examples = match (writer.example(&shape), route.answer) {

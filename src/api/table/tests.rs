@@ -54,7 +54,7 @@ fn a_path_leads_to_one_route_and_its_names() {
         assert_eq!(find(method, path), None, "{method} {path}");
     }
     for route in routes() {
-        let path = fill(route.path, &["a", "b"]);
+        let path = fill(route.path, &["a", "b", "c"]);
         assert_eq!(find(route.method, &path), Some(route), "no route stands before another");
     }
 }

@@ -1,4 +1,4 @@
-//! Converts `healthcheck`.
+//! Converts a service's `healthcheck`.
 
 use std::time::Duration;
 

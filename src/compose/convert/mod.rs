@@ -1,5 +1,6 @@
 //! Converts a model into the text of a config file.
 
+mod build;
 mod extension;
 mod health;
 mod mounts;
@@ -19,6 +20,7 @@ use mill_config::{Code, Diagnostic, Severity, Source};
 use mill_model::limits::{COMPOSE_ITEMS_MAX, FILES_BYTES_MAX, WORKLOADS_PER_PROJECT_MAX};
 use mill_model::{SecretName, WorkloadName};
 
+pub use self::build::Build;
 use self::page::{Line, Page};
 pub use self::secrets::{Secret, SecretOrigin};
 use crate::report::{Findings, Report};
@@ -43,6 +45,8 @@ pub struct Conversion {
     pub secrets: BTreeMap<SecretName, Secret>,
     /// Services of the files that aren't meant now. They stay as they are deployed.
     pub kept: BTreeSet<WorkloadName>,
+    /// The images to build, in the order of the files.
+    pub builds: Vec<Build>,
     /// The paths of this machine that Docker would create as directories.
     pub missing_directories: Vec<String>,
     /// The origin of each line.
@@ -61,6 +65,7 @@ struct Converter<'a> {
     /// The first service that mounts each named volume, and the volume's name in the file.
     volume_users: BTreeMap<String, (&'a str, &'a str)>,
     file_bytes_left: usize,
+    builds: Vec<Build>,
     missing_directories: Vec<String>,
     /// Complaints since the last service was written.
     comments: Vec<String>,
@@ -86,16 +91,18 @@ impl Model {
             volume_users: BTreeMap::new(),
             file_bytes_left: FILES_BYTES_MAX,
             missing_directories: vec![],
+            builds: vec![],
             comments: vec![],
         };
         let page = converter.project();
-        let Converter { report, secrets, missing_directories, .. } = converter;
+        let Converter { report, secrets, builds, missing_directories, .. } = converter;
         let kept = self.left_out.keys().filter_map(|name| likeness(name)?.parse().ok()).collect();
         let mut conversion = Conversion {
             source: page.text,
             origins: page.origins,
             secrets,
             kept,
+            builds,
             missing_directories,
             report,
         };

@@ -204,7 +204,7 @@ impl<'a> Converter<'a> {
     }
 
     /// The variable that a secret or config names, and its value.
-    fn variable_of(&mut self, definition: &'a Node) -> Option<(&'a Node, &'a str)> {
+    pub(super) fn variable_of(&mut self, definition: &'a Node) -> Option<(&'a Node, &'a str)> {
         let Some(variable) = definition.get("environment") else {
             let problem = RawDiagnostic::new(Code::MissingField, definition.key, "this has no content");
             self.error(

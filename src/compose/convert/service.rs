@@ -40,8 +40,8 @@ pub(super) fn is_task(model: &Model, name: &str, service: &Node) -> bool {
     })
 }
 
-impl Converter<'_> {
-    pub(super) fn program(&mut self, workload: &mut Workload<'_>) {
+impl<'a> Converter<'a> {
+    pub(super) fn program(&mut self, workload: &mut Workload<'a>) {
         let service = workload.service;
         self.image(workload);
         let (mut entrypoint, mut command) = (service.items("entrypoint"), service.items("command"));
@@ -62,43 +62,6 @@ impl Converter<'_> {
         for (name, words) in [("entrypoint", entrypoint), ("command", command)] {
             let values = self.words(workload, words).iter().map(template).collect();
             workload.lines.extend(words.first().map(|first| Line { values, ..Line::new(name, first.span) }));
-        }
-    }
-
-    fn image(&mut self, workload: &mut Workload<'_>) {
-        let service = workload.service;
-        let image = service.get("image").filter(|image| !image.text().is_empty());
-        let push = "build it, push it to a registry, and name it in `image`";
-        match (image, service.get("build")) {
-            (Some(_), None) => {}
-            (Some(_), Some(build)) => self.warning(
-                differs(build.key, "`build` isn't run: the registry's image is taken")
-                    .because("Mill builds no images yet")
-                    .hint(push),
-            ),
-            (None, Some(build)) => self.error(
-                unsupported(build.key, "`build` isn't supported")
-                    .because("Mill builds no images yet")
-                    .hint(push),
-            ),
-            (None, None) => {
-                let problem = RawDiagnostic::new(
-                    Code::MissingField,
-                    service.key,
-                    format!("{} has no `image` and no `build`", quote(workload.name)),
-                );
-                self.error(problem.hint("add one, and check the variables in it"));
-            }
-        }
-        workload.lines.extend(image.map(|image| Line::new("image", image.span).text(image.text())));
-        let is_other =
-            |platform: &&Node| platform.text().split_once('/').is_some_and(|(system, _)| system != "linux");
-        if let Some(platform) = service.get("platform").filter(is_other) {
-            self.error(
-                unsupported(platform.span, "this `platform` isn't supported")
-                    .because("nodes run Linux")
-                    .hint("use an image for Linux"),
-            );
         }
     }
 

@@ -86,7 +86,7 @@ pub(crate) const KEYS: &[Key] = keys! {
         "extends" Map(Keys(&["service"])), SAME;
         "healthcheck" Map(No), Honoured("An unhealthy container is started again; Docker only marks it. Without one the image's holds, else the first port.");
         "deploy" Map(No), SAME;
-        "build" Map(Keys(&["context"])), Honoured("Not built yet: with an `image` the registry's is taken, without one it is an error.");
+        "build" Map(Keys(&["context"])), Honoured("See *Images*.");
         "command entrypoint" Words, Honoured("An empty `entrypoint` needs a `command`.");
         "environment" Pairs, Honoured("`PORT` is the first port unless it is set. Dates stay as they are written.");
         "env_file" Maps(Keys(&["path"])), SAME;
@@ -115,7 +115,7 @@ pub(crate) const KEYS: &[Key] = keys! {
         "devices" Maps(Form(device)), Honoured("At the same path, with all permissions; or by their CDI kind. An admin has to deploy them first.");
         "gpus" Maps(Form(gpus)), Honoured("NVIDIA's, by CDI. The service has them for itself, and `all` is one.");
         "platform" Text, Honoured("Each node takes the image for its own processor. Other systems than Linux are errors.");
-        "pull_policy" Text, Honoured("A tag is resolved at each deploy.");
+        "pull_policy" Text, Honoured("A tag is resolved at each deploy. Any other than `build` and `never` pulls an `image` instead of building it.");
         "labels" Pairs, Honoured("Host names for Traefik and Caddy get a warning with the line that does the same. Others aren't used.");
         "logging" Map(No), SAME;
         "x-mill" Any, Honoured("See *Mill's own fields*.");
@@ -148,11 +148,13 @@ pub(crate) const KEYS: &[Key] = keys! {
         "file" Text, SAME;
     }
     "services.build" {
-        "context dockerfile dockerfile_inline target network isolation provenance sbom" Text, SAME;
-        "args labels additional_contexts ssh" Pairs, SAME;
-        "cache_from cache_to tags platforms entitlements" Texts, SAME;
+        "context dockerfile dockerfile_inline target network" Text, SAME;
+        "isolation provenance sbom" Text, Ignored;
+        "platforms" Texts, Honoured("It is built for the nodes.");
+        "args labels ssh" Pairs, SAME;
+        "additional_contexts" Pairs, Honoured("`service:` is an error.");
+        "cache_from cache_to tags entitlements no_cache_filter" Texts, SAME;
         "no_cache pull privileged" Flag, SAME;
-        "no_cache_filter" Texts, SAME;
         "shm_size" Size, SAME;
         "extra_hosts" Hosts, SAME;
         "secrets" Maps(Keys(&["source"])), SAME;

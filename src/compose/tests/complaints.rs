@@ -29,6 +29,7 @@ fn mistakes() -> Vec<Project> {
         Project::web("").file(".env", format!("A0=a\n{doubling}")),
         Project::web("").file(".env", "A=1\nmy password!=hunter2\nB=\"hunter2"),
         Project::web("env_file: none.env"),
+        Project::web("build: app"),
         Project::web(
             "enviroment: []\nimage: again\nhealthcheck: {restart: always, interval: 5}\nmem_limit: lots\ntty: maybe",
         ),

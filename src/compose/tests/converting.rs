@@ -125,3 +125,38 @@ fn complaint_of_the_cluster_points_into_the_compose_file() {
     let located = conversion.locate(&refused.list[0]);
     assert_eq!((located.file.as_str(), located.place.line, located.place.column), ("compose.yaml", 5, 16));
 }
+
+#[test]
+fn build_gives_an_image_of_the_cluster_to_each_service_that_names_it() {
+    let file = "services:\n  worker: {image: app}\n  pulled: {image: other, build: ., pull_policy: always}\n  web:\n    image: app\n    \
+                build: {context: src, target: prod, pull: true, no_cache: false, args: [A=1, SHELL, UNSET], secrets: [npm], extra_hosts: ['a=::1']}\n\
+                secrets: {npm: {environment: TOKEN}}";
+    let mut project =
+        Project::new(file).file("src/Dockerfile", "").variable("SHELL", "sh").variable("TOKEN", "hunter2");
+    let conversion = project.config();
+    assert_eq!(conversion.source.matches("image \"mill.local/shop/web\"").count(), 2);
+    let [build] = conversion.builds.as_slice() else { panic!("{:?}", conversion.builds) };
+    let flags: Vec<String> = build
+        .spec
+        .flags
+        .iter()
+        .map(|(flag, value)| format!("{flag} {}", value.as_deref().unwrap_or("-")))
+        .collect();
+    assert_eq!(
+        flags,
+        [
+            "build-arg A=1",
+            "build-arg SHELL=sh",
+            "target prod",
+            "pull -",
+            "add-host a:::1",
+            "secret id=npm,env=MILL_BUILD_SECRET_0"
+        ]
+    );
+    assert_eq!(
+        (build.spec.context.as_str(), build.users.len(), build.spec.environment[0].1.expose().as_str()),
+        ("/srv/shop/src", 2, "hunter2")
+    );
+    project.request.services = vec!["worker".to_owned()];
+    assert_eq!(project.config().builds[0].spec, build.spec, "also without the service that builds it");
+}

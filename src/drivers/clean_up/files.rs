@@ -13,9 +13,10 @@ use crate::mounts;
 
 /// Files of a node in its data directory, kept until it leaves its cluster. They are removed in this order: the
 /// node's identity comes last, and after it the lock.
-const HOME: [&str; 12] = [
+const HOME: [&str; 13] = [
     "allocs",
     "scratch",
+    "images",
     "raft",
     "plane",
     "plane.log",

@@ -21,6 +21,11 @@ pub enum PullError {
         /// As asked for.
         image: Box<ImageRef>,
     },
+    /// It was pushed to the cluster, and no node gives it.
+    #[error(
+        "`{image}` can't be had from any node: {reason}; `mill up --build` or `mill image push` sends it again"
+    )]
+    NoCopy { image: Box<ImageRef>, reason: String },
     /// The registry has it for other machines only.
     #[error("`{image}` isn't made for this machine ({wanted}), only for {found}")]
     NoSuchPlatform {
@@ -209,6 +214,7 @@ impl PullError {
             | Self::NotPinned { .. } => true,
             Self::Registry { status, .. } => matches!(status, 400..=407 | 410..=417),
             Self::Unreachable { .. }
+            | Self::NoCopy { .. }
             | Self::BrokenOff { .. }
             | Self::Stalled { .. }
             | Self::Truncated { .. }

@@ -7,7 +7,10 @@ use std::time::Duration;
 use mill_model::{Bytes, Digest, ImageRef, Timestamp};
 
 use super::config::sha256;
-use super::{GcReport, ImageConfig, Images, Layer, Login, Logins, Progress, PullError, StoredImage};
+use super::{
+    ClusterImages, GcReport, ImageConfig, Images, Layer, Login, Logins, Progress, PullError, StoredImage,
+    read_document,
+};
 use crate::host::Disk;
 
 /// Images of a node in a test. Clones share state.
@@ -24,6 +27,7 @@ struct State {
     configs: BTreeMap<String, ImageConfig>,
     missing: BTreeSet<String>,
     logins: Logins,
+    cluster: Option<Arc<dyn ClusterImages>>,
     /// Registries that accept only this login.
     wanted: Logins,
     failures: Vec<PullError>,
@@ -96,6 +100,10 @@ impl FakeImages {
         if !slow.is_zero() {
             tokio::time::sleep(slow).await;
         }
+        let cluster = self.state().cluster.clone();
+        if let Some((cluster, id)) = cluster.zip(image.pushed_id()) {
+            read_document(&*cluster, image, &id.digest).await?;
+        }
         let mut state = self.state();
         if !state.failures.is_empty() {
             return Err(state.failures.remove(0));
@@ -124,6 +132,10 @@ fn key(image: &ImageRef) -> String {
 impl Images for FakeImages {
     fn know(&self, logins: Logins) {
         self.state().logins = logins;
+    }
+
+    fn know_cluster(&self, cluster: Arc<dyn ClusterImages>) {
+        self.state().cluster = Some(cluster);
     }
 
     async fn resolve(&self, image: &ImageRef) -> Result<Digest, PullError> {

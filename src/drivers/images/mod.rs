@@ -4,12 +4,19 @@
 //! 1.6 has no transfer service. What containers are made from never leaves containerd.
 
 use std::collections::BTreeSet;
+use std::fmt;
 use std::future::Future;
+use std::sync::Arc;
 
-use mill_model::{Digest, ImageRef, Timestamp};
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use mill_model::{Digest, ImageRef, Timestamp, limits};
 
 use crate::host::Disk;
 
+pub(crate) use archive::temporary_file;
+pub use archive::{ArchiveError, LocalImage};
+pub use blobs::{Blob, BlobError, BlobFile, BlobStore};
 pub use config::{ImageConfig, ImageHealthCheck};
 pub use error::{HelperError, InvalidImage, PullError, RedirectProblem};
 pub use fake::FakeImages;
@@ -18,6 +25,8 @@ pub use registry::{RegistrySettings, is_of_node};
 pub use store::Store;
 pub(crate) use store::{CHAIN_LABEL, ready};
 
+mod archive;
+mod blobs;
 mod config;
 mod error;
 mod fake;
@@ -30,6 +39,9 @@ mod store;
 pub trait Images: Clone + Send + Sync + 'static {
     /// From now on the node is known so to registries, and to others not at all.
     fn know(&self, logins: Logins);
+
+    /// From now on images that were pushed to the cluster come from there.
+    fn know_cluster(&self, cluster: Arc<dyn ClusterImages>);
 
     /// The digest that a tag means now, without getting the image. A pinned reference answers itself.
     fn resolve(&self, image: &ImageRef) -> impl Future<Output = Result<Digest, PullError>> + Send;
@@ -63,6 +75,46 @@ pub trait Images: Clone + Send + Sync + 'static {
         &self,
         keep: &BTreeSet<Digest>,
     ) -> impl Future<Output = Result<GcReport, PullError>> + Send;
+}
+
+/// The images that were pushed to the cluster, on whichever node they are.
+pub trait ClusterImages: fmt::Debug + Send + Sync {
+    /// Returns the next bytes of a manifest, config or layer of an image; none at its end.
+    fn read<'a>(
+        &'a self,
+        image: &'a ImageRef,
+        blob: &'a Digest,
+        offset: u64,
+    ) -> BoxFuture<'a, Result<Bytes, PullError>>;
+}
+
+/// Reads a manifest or a config whole, and checks it.
+///
+/// # Errors
+/// No node has it, it is too large, or it isn't what its digest says.
+pub async fn read_document(
+    cluster: &dyn ClusterImages,
+    image: &ImageRef,
+    digest: &Digest,
+) -> Result<Vec<u8>, PullError> {
+    let (mut whole, most) = (vec![], limits::MANIFEST_BYTES_MAX.max(limits::IMAGE_CONFIG_BYTES_MAX));
+    while whole.len() as u64 <= most {
+        match cluster.read(image, digest, whole.len() as u64).await? {
+            part if !part.is_empty() => whole.extend_from_slice(&part),
+            _ if config::sha256(&whole) == digest.as_str() => return Ok(whole),
+            _ => return Err(PullError::DigestMismatch { url: image.to_string(), wanted: digest.clone() }),
+        }
+    }
+    Err(PullError::Unusable {
+        image: image.clone().into(),
+        subject: "a document",
+        reason: InvalidImage::TooLarge { most },
+    })
+}
+
+/// This machine's kind, as builders name it: `linux/amd64`.
+pub fn platform() -> String {
+    manifest::Platform { variant: None, ..manifest::Platform::here() }.to_string()
 }
 
 /// Progress of a pull.

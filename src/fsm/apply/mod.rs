@@ -5,6 +5,7 @@ mod addresses;
 mod allocs;
 mod certificates;
 mod deploys;
+mod images;
 mod join_uses;
 mod keys;
 mod nodes;
@@ -16,6 +17,7 @@ mod volumes;
 
 use mill_model::limits;
 
+use self::nodes::InitialCluster;
 use crate::access::RegistryLogin;
 use crate::cluster::Cluster;
 use crate::command::{ApplyResult, Command, CommandOutput, Entry};
@@ -64,14 +66,8 @@ impl Cluster {
         }
         match command {
             Command::Bootstrap { level, cluster_id, node, admin_token_hash, ca_certificate, networks } => {
-                let first = nodes::InitialCluster {
-                    level,
-                    cluster_id,
-                    node,
-                    admin_token_hash,
-                    ca_certificate,
-                    networks,
-                };
+                let first =
+                    InitialCluster { level, cluster_id, node, admin_token_hash, ca_certificate, networks };
                 self.bootstrap(first)
             }
             Command::AdmitNode(new) => self.admit_node(new, touched),
@@ -112,6 +108,9 @@ impl Cluster {
             Command::KillTask(id) => self.kill_task(&id),
             Command::DeleteVolume(volume) => self.delete_volume(&volume),
             Command::ForgetVolume(volume) => self.forget_volume(&volume),
+            Command::AddImage(new) => self.add_image(new),
+            Command::HoldImage { id, node, is_held } => self.hold_image(&id, node, is_held),
+            Command::DeleteImage(id) => self.delete_image(&id),
             Command::SetIssuer(issuer, external_key) => self.set_issuer(issuer, external_key),
             Command::AddCertificate(own) => self.add_certificate(own),
             Command::RemoveCertificate { host } => self.remove_certificate(host),

@@ -18,6 +18,7 @@ use super::*;
 use crate::certificate::{
     AcmeAccount, ExternalKey, FinishedOrder, IssuedCertificate, OrderFailure, OwnCertificate,
 };
+use crate::image::pushed;
 use crate::keys::{CaRotation, KeyRotation, ResealedValues, SealedClusterKey};
 use crate::level::LEVEL;
 
@@ -228,6 +229,14 @@ fn replaces_keys(author: &mut Author, moment: u64) {
     author.writes(moment, Command::ResealValues(ResealedValues { key, secrets, logins, certificates }));
 }
 
+/// Of seven versions, two are forgotten and one is deleted. One gets a second copy.
+fn pushes_images(author: &mut Author) {
+    "1234567".chars().for_each(|digit| author.writes(4, Command::AddImage(pushed(digit))));
+    author.writes(4, Command::HoldImage { id: pushed('7').id, node: NodeId(2), is_held: true });
+    author.writes(4, Command::DeleteImage(pushed('3').id));
+    assert_eq!(author.cluster.images.len(), 4);
+}
+
 /// A short and busy life of a cluster at this binary's level.
 fn written() -> String {
     let mut author = Author::default();
@@ -240,6 +249,7 @@ fn written() -> String {
     comes_and_goes(&mut author);
     leaves_volumes(&mut author);
     moves_a_replica(&mut author);
+    pushes_images(&mut author);
     let (kind, target) = (DeployKind::Deploy, everything());
     let deployer_projects = Some([target.name.clone()].into());
     let begin = Command::BeginDeploy {

@@ -164,6 +164,11 @@ impl Wire for Command {
             }
             Command::DeleteVolume(id) => Kind::DeleteVolume(pb::DeleteVolume { id: id.to_string() }),
             Command::ForgetVolume(id) => Kind::ForgetVolume(pb::ForgetVolume { id: id.to_string() }),
+            Command::AddImage(new) => Kind::AddImage(super::image::addition(new)),
+            Command::HoldImage { id, node, is_held } => {
+                Kind::HoldImage(pb::HoldImage { id: id.to_string(), node: node.0, is_held: *is_held })
+            }
+            Command::DeleteImage(id) => Kind::DeleteImage(pb::DeleteImage { id: id.to_string() }),
             Command::SetIssuer(issuer, key) => {
                 Kind::SetIssuer(certificate::issuer_message(issuer, key.as_ref()))
             }
@@ -255,6 +260,9 @@ fn command(kind: Kind, level: u32) -> Result<Command, Malformed> {
         Kind::RotateKeys(message) => Command::RotateKeys(keys::rotation(message)?),
         Kind::ResealValues(message) => Command::ResealValues(keys::resealed(message)?),
         Kind::DeleteVolume(message) => Command::DeleteVolume(text(&message.id, "volume")?),
+        Kind::AddImage(message) => Command::AddImage(super::image::read_addition(message)?),
+        Kind::HoldImage(message) => super::image::read_holding(&message)?,
+        Kind::DeleteImage(message) => Command::DeleteImage(text(&message.id, "image")?),
         Kind::ForgetVolume(message) => Command::ForgetVolume(text(&message.id, "volume")?),
         Kind::SetIssuer(message) => certificate::set_issuer(message),
         Kind::AddCertificate(message) => Command::AddCertificate(certificate::own(message)),

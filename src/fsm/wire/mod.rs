@@ -8,6 +8,7 @@ mod command;
 mod deploy;
 mod event;
 pub(crate) mod hash;
+mod image;
 mod keys;
 mod node;
 mod once;

@@ -15,7 +15,7 @@ use super::event::event;
 use super::keys;
 use super::node::{networks, node};
 use super::read::{Malformed, each, hash, required, text, time};
-use super::{certificate, rebalance, secret, spawn, spec, volume};
+use super::{certificate, image, rebalance, secret, spawn, spec, volume};
 use crate::alloc::Alloc;
 use crate::cluster::{Cluster, Runnable};
 use crate::project::Project;
@@ -55,6 +55,7 @@ pub(crate) fn to_snapshot(cluster: &Cluster) -> pb::Snapshot {
             .iter()
             .map(|(service, address)| service_address((service, address)))
             .collect(),
+        images: cluster.images.iter().map(image::to_message).collect(),
         volumes: cluster.volumes.iter().map(volume::to_message).collect(),
         certificates: certificate::to_message(&cluster.certificates),
         settings: rebalance::settings_to_message(&cluster.settings),
@@ -97,6 +98,7 @@ pub(crate) fn from_snapshot(message: pb::Snapshot) -> Result<Cluster, Malformed>
         secrets: each(message.secrets, secret::read)?.into_iter().collect(),
         addresses: each(message.addresses, read_address)?.into_iter().collect(),
         former_addresses: each(message.former_addresses, read_address)?.into_iter().collect(),
+        images: each(message.images, image::read)?.into_iter().collect(),
         volumes: each(message.volumes, |message| volume::read(&message))?.into_iter().collect(),
         certificates: Arc::new(message.certificates.map(certificate::read).transpose()?.unwrap_or_default()),
         settings: message.settings.as_ref().map(rebalance::settings).transpose()?.unwrap_or_default(),

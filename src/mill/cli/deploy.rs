@@ -10,6 +10,7 @@ use super::connection::ConnectionArgs;
 use super::error::CliError;
 use super::exit::Exit;
 use super::follow;
+use super::image::{BuildArgs, PendingBuilds};
 use super::ui::Ui;
 
 /// Bring a project to what its config file or Compose file says
@@ -21,6 +22,9 @@ use super::ui::Ui;
 pub(crate) struct DeployArgs {
     #[command(flatten)]
     pub(crate) file: FileArgs,
+
+    #[command(flatten)]
+    build: BuildArgs,
 
     /// Take the place of a deploy of the same project that is under way, instead of waiting for it
     #[arg(long)]
@@ -64,21 +68,29 @@ pub(crate) async fn run(ui: &mut Ui<'_>, args: &DeployArgs) -> Result<(), CliErr
     deployment.draw_warnings(ui)?;
     deployment.request.replace = args.replace;
     let api = args.reach.api()?;
-    let deploy = begin(&api, &deployment).await?;
+    let deploy = begin(ui, &api, &mut deployment, &args.build).await?;
     follow::begun(ui, &api, &deploy, args.detach).await
 }
 
-pub(super) async fn begin(api: &Api, deployment: &Deployment) -> Result<Deploy, CliError> {
+/// Builds what has to be built, and begins the deploy.
+pub(super) async fn begin(
+    ui: &mut Ui<'_>,
+    api: &Api,
+    deployment: &mut Deployment,
+    args: &BuildArgs,
+) -> Result<Deploy, CliError> {
+    let builds = PendingBuilds::find(api, deployment, args).await?;
     let missing = deployment
         .compose
         .as_ref()
-        .map(|project| project.conversion.missing_directories.as_slice())
+        .map(|project| project.conversion.missing_directories.clone())
         .unwrap_or_default();
-    if !missing.is_empty() {
-        // A deploy that is refused leaves nothing behind.
+    if !missing.is_empty() || !builds.is_empty() {
+        // A refusal comes before any work, and leaves nothing behind.
         api.plan(&deployment.request).await.map_err(|error| deployment.refused(error))?;
     }
-    for path in missing {
+    builds.run(ui, api, deployment).await?;
+    for path in &missing {
         std::fs::create_dir_all(path).map_err(|error| {
             let failed = CliError::new(Exit::Failed, format!("the directory {path} can't be created"));
             failed.source(&error).hint("a service mounts it: create it, or correct its path")

@@ -30,7 +30,7 @@ pub(crate) struct DownArgs {
     #[arg(long, hide = true)]
     remove_orphans: bool,
 
-    /// Taken for scripts of Compose: nodes remove unused images by themselves
+    /// Taken for scripts of Compose: `mill image delete` deletes images
     #[arg(long, hide = true)]
     rmi: Option<String>,
 

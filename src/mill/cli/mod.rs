@@ -30,6 +30,7 @@ mod exec;
 mod exit;
 mod follow;
 mod history;
+mod image;
 mod init;
 mod inspect;
 mod join;
@@ -133,6 +134,8 @@ enum Command {
     Secret(Box<secret::SecretArgs>),
     #[command(alias = "volumes")]
     Volume(volume::VolumeArgs),
+    #[command(alias = "images")]
+    Image(image::ImageArgs),
     #[command(alias = "route")]
     Routes(routes::RoutesArgs),
     Dns(dns::DnsArgs),
@@ -341,6 +344,7 @@ async fn run_on(ui: &mut ui::Ui<'_>, command: &Command) -> Result<(), CliError> 
         Command::Up(args) => up::run(ui, args).await,
         Command::Down(args) => down::run(ui, args).await,
         Command::Compose(args) => compose::run(ui, args),
+        Command::Image(args) => image::run(ui, args).await,
         Command::Plan(args) => plan::run(ui, args).await,
         Command::Deploy(args) => deploy::run(ui, args).await,
         Command::Doctor(args) => doctor::run(ui, args).await,

@@ -10,6 +10,7 @@ use super::config_file::FileArgs;
 use super::connection::ConnectionArgs;
 use super::error::CliError;
 use super::exit::Exit;
+use super::image::{BuildArgs, PendingBuilds};
 use super::ui::{Colour, Terminal, Ui, count, image};
 
 /// Show what a deploy would do, where, and what stands in its way
@@ -27,10 +28,12 @@ pub(crate) struct PlanArgs {
 pub(crate) async fn run(ui: &mut Ui<'_>, args: &PlanArgs) -> Result<(), CliError> {
     // Before any connection: a bad file is refused whole, and needs no cluster for that.
     args.file.note_choice(ui)?;
-    let deployment = args.file.read(&[], args.reach.is_on_node())?;
+    let mut deployment = args.file.read(&[], args.reach.is_on_node())?;
     deployment.draw_warnings(ui)?;
-    let mut plan =
-        args.reach.api()?.plan(&deployment.request).await.map_err(|error| deployment.refused(error))?;
+    let api = args.reach.api()?;
+    let builds = PendingBuilds::find(&api, &mut deployment, &BuildArgs::default()).await?;
+    let mut plan = api.plan(&deployment.request).await.map_err(|error| deployment.refused(error))?;
+    builds.explain(&mut plan);
     deployment.locate_warnings(&mut plan.warnings);
     ui.answer(&plan, render)?;
     match plan.is_refused() {

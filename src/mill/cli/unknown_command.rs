@@ -108,20 +108,17 @@ const CALLED: [(&str, &str); 61] = [
 
 const UNUSED: &str = "containers, images and logs that nothing uses any more are removed by themselves";
 const FETCHED: &str = "nodes fetch the images that they run, and remove them when nothing uses them any more";
-const MADE: &str =
-    "Mill runs images and makes none: `docker build` or `podman build`, and `push` to a registry";
+const MADE: &str = "`mill up` builds the images of a Compose file, and `mill image push` sends others";
 
 const CREATED: &str = "a volume is created by the first deploy whose config names it: `volume \"data\" path=\"/data\" size=\"5G\"`";
 
 /// docker's words for what needs no hand here. `mill clean` is none of these: it takes everything.
-const NEEDLESS: [(&str, &str); 11] = [
+const NEEDLESS: [(&str, &str); 9] = [
     ("volume create", CREATED),
     ("system prune", UNUSED),
     ("container prune", UNUSED),
     ("image prune", UNUSED),
     ("prune", UNUSED),
-    ("images", FETCHED),
-    ("image", FETCHED),
     ("pull", FETCHED),
     ("build", MADE),
     ("push", MADE),
@@ -212,7 +209,7 @@ mod tests {
             ("volume create x", Some(UnknownCommand::Needless(CREATED))),
             ("unseal", Some(UnknownCommand::Later)),
             ("system prune", Some(UnknownCommand::Needless(UNUSED))),
-            ("images", Some(UnknownCommand::Needless(FETCHED))),
+            ("pull", Some(UnknownCommand::Needless(FETCHED))),
             ("frobnicate", None),
             ("", None),
         ] {

@@ -60,6 +60,7 @@ impl Default for Timings {
             leader_round: secs(1),
             ended_kept: secs(24 * 3600),
             images_kept: secs(3600),
+            image_copy_patience: secs(15),
             collect_every: secs(60),
             datapath_every: secs(30),
             mesh_every: secs(10),

@@ -14,6 +14,7 @@ use mill_fsm::Cluster;
 use mill_model::limits::IMAGES_RESOLVED_AT_ONCE;
 use mill_model::spec::defaults;
 use mill_model::{Failure, ImageRef, ProjectSpec, ServiceSpec, WorkloadName};
+use mill_views::images::why_unavailable;
 use mill_views::plan::Notes;
 use tokio::time::timeout;
 
@@ -136,8 +137,21 @@ async fn settings<B: Backend>(
     let images: Vec<(WorkloadName, ImageRef)> =
         services.map(|service| (service.name.clone(), service.container.image.clone())).collect();
     let asked = images.into_iter().map(|(name, image)| async move {
+        let Some(image) = readable(server, image) else { return (name, Ok(ImageConfig::default())) };
         let settings = timeout(limit, server.backend.images().config(&image)).await;
         (name, settings.map_or_else(|_| Err(late()), |asked| asked.map_err(|error| Failure::from(&error))))
     });
     futures::stream::iter(asked).buffer_unordered(IMAGES_RESOLVED_AT_ONCE).collect().await
+}
+
+/// Returns the image whose settings count. A plan may name one that is still to be built: the newest of its name stands for it.
+fn readable<B: Backend>(server: &Server<B>, image: ImageRef) -> Option<ImageRef> {
+    let Some(id) = image.pushed_id() else { return Some(image) };
+    let (cluster, down) = (server.cluster(), server.down());
+    if why_unavailable(&cluster, &down, &image).is_none() || !cluster.image_users(&id).is_empty() {
+        return Some(image);
+    }
+    let newest = ImageRef::pushed(&id.repository);
+    let (id, _) = cluster.pushed_image(&newest)?;
+    why_unavailable(&cluster, &down, &newest).is_none().then(|| newest.pinned(id.digest.clone()))
 }

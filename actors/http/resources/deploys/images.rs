@@ -205,7 +205,9 @@ fn containers(spec: &ProjectSpec) -> impl Iterator<Item = (&WorkloadName, &Conta
     services.chain(spec.tasks.iter().map(|task| (&task.name, &task.container)))
 }
 
-fn containers_mut(spec: &mut ProjectSpec) -> impl Iterator<Item = (&WorkloadName, &mut ContainerSpec)> {
+pub(super) fn containers_mut(
+    spec: &mut ProjectSpec,
+) -> impl Iterator<Item = (&WorkloadName, &mut ContainerSpec)> {
     let services = spec.services.iter_mut().map(|service| (&service.name, &mut service.container));
     services.chain(spec.tasks.iter_mut().map(|task| (&task.name, &mut task.container)))
 }

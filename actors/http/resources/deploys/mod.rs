@@ -6,5 +6,6 @@ mod image_settings;
 pub(super) mod images;
 mod mounts;
 pub(super) mod privileges;
+pub(super) mod pushed_images;
 mod sent_secrets;
 pub(super) mod submit;

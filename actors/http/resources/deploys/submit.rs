@@ -18,7 +18,7 @@ use mill_views::plan::Notes;
 use super::begin::{DeployIntent, begin};
 use super::images::{UnresolvedImage, check_registries, pin};
 use super::sent_secrets::NewSecrets;
-use super::{abstract_sockets, image_settings, mounts, privileges};
+use super::{abstract_sockets, image_settings, mounts, privileges, pushed_images};
 use crate::http::backend::Backend;
 use crate::http::caller::Caller;
 use crate::http::resources::routes;
@@ -31,7 +31,7 @@ pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {
 }
 
 async fn plan<B: Backend>(Call { server, caller, .. }: Call<B>, request: DeployRequest) -> Answer<Plan> {
-    let mut ready = prepare(&server, &caller, &request).await?;
+    let mut ready = prepare(&server, &caller, &request, Purpose::Plan).await?;
     let unused = image_settings::unused(&server, &server.cluster(), &ready.target).await;
     let conflicts = abstract_sockets::conflicts(&server, &server.cluster(), &ready.target).await;
     for (name, warnings) in unused.into_iter().chain(conflicts) {
@@ -44,7 +44,7 @@ async fn plan<B: Backend>(Call { server, caller, .. }: Call<B>, request: DeployR
 
 async fn deploy<B: Backend>(Call { server, caller, .. }: Call<B>, request: DeployRequest) -> Answer<Deploy> {
     let PreparedDeploy { mut target, notes, mut warnings, secrets } =
-        prepare(&server, &caller, &request).await?;
+        prepare(&server, &caller, &request, Purpose::Deploy).await?;
     secrets.store(&server, &caller, &mut target, |name| request.keep.contains(name)).await?;
     let named = |(name, warning): (WorkloadName, Warning)| Warning {
         message: format!("{name}: {}", warning.message),
@@ -57,6 +57,13 @@ async fn deploy<B: Backend>(Call { server, caller, .. }: Call<B>, request: Deplo
         DeployIntent { kind: DeployKind::Deploy, target: Arc::new(target), replace: request.replace };
     let deploy = begin(&server, caller, wanted).await?;
     Ok(Deploy { warnings, ..deploy })
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Purpose {
+    /// It may name images that are still to be pushed.
+    Plan,
+    Deploy,
 }
 
 /// A config that can be deployed.
@@ -74,6 +81,7 @@ async fn prepare<B: Backend>(
     server: &Server<B>,
     caller: &Caller,
     request: &DeployRequest,
+    purpose: Purpose,
 ) -> Result<PreparedDeploy, ApiError> {
     let cluster = server.cluster();
     let (mut parsed, secrets) = read(caller, request, &cluster, server.backend.seal())?;
@@ -88,8 +96,15 @@ async fn prepare<B: Backend>(
     });
     let warnings = warnings.collect();
     check_registries(&cluster, &caller.role, &parsed.spec)?;
+    let unavailable = pushed_images::pin(&cluster, &server.down(), &caller.role, &mut parsed.spec)?;
+    if purpose == Purpose::Deploy && !unavailable.is_empty() {
+        let complaints = parsed.images_without_digest(&unavailable.into_iter().collect());
+        return Err(ApiError { code: Code::NoImage, ..bad_config(request, &complaints.into()) }
+            .hint(pushed_images::HINT));
+    }
     let pinned = pin(&server.backend, &server.timings, &cluster, &mut parsed.spec).await;
     let mut notes = pinned.map_err(|unresolved| unresolvable(&parsed, request, &unresolved))?;
+    pushed_images::note(unavailable, &mut notes);
     let ports = image_settings::main_ports(server, &cluster, &parsed, &mut notes).await;
     let ports = ports.map_err(|unread| bad_config(request, &parsed.images_without_digest(&unread).into()))?;
     if !ports.is_empty() {

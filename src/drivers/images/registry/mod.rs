@@ -24,7 +24,8 @@ use super::logins::{CredentialHelper, Login, Logins};
 use super::manifest::{self, Descriptor, Document, Manifest, Platform};
 use challenge::Challenge;
 use credentials::{CredentialCache, RegistryAuth};
-use http::{Body, Http, Request, check_hop, is_same_server};
+pub(super) use http::Body;
+use http::{Http, Request, check_hop, is_same_server};
 
 mod challenge;
 mod credentials;

@@ -138,7 +138,7 @@ impl SharedStore {
     async fn append(&self, writer: &mut BlobWriter, getting: Getting<'_>) -> Result<(), PullError> {
         let wanted = getting.wanted;
         let Descriptor { digest, size, .. } = wanted.blob;
-        let mut body = self.registry.blob(wanted.image, digest, writer.offset()).await?;
+        let mut body = self.remote_blob(wanted.image, digest, writer.offset()).await?;
         let mut pending = BytesMut::new();
         loop {
             let part = body.next().await;

@@ -21,7 +21,7 @@ use tokio::sync::watch;
 use super::config::{self, ImageConfig};
 use super::error::PullError;
 use super::registry::{Registry, RegistrySettings};
-use super::{GcReport, Images, InvalidImage, Logins, Progress, StoredImage};
+use super::{ClusterImages, GcReport, Images, InvalidImage, Logins, Progress, StoredImage};
 use crate::containerd::{Containerd, RuntimeError};
 use crate::files::NamedLocks;
 use crate::host::Disk;
@@ -30,6 +30,7 @@ use blob_progress::BlobProgress;
 mod blob_progress;
 mod collect;
 mod fetch;
+mod origin;
 mod pull;
 
 /// Label of an image record: the name of its topmost snapshot; empty for an image without layers.
@@ -49,6 +50,8 @@ pub struct Store {
 struct SharedStore {
     containerd: Containerd,
     registry: Registry,
+    /// `None` until the node is a member.
+    cluster: Mutex<Option<Arc<dyn ClusterImages>>>,
     /// Pulls under way, by the name of the image record.
     flights: Mutex<BTreeMap<String, Flight>>,
     /// Images of several names may have one manifest, and with it one lease.
@@ -84,6 +87,7 @@ impl Store {
         let shared = SharedStore {
             containerd,
             registry,
+            cluster: Mutex::default(),
             flights: Mutex::default(),
             blobs: NamedLocks::default(),
             arrivals: BlobProgress::default(),
@@ -118,6 +122,10 @@ impl Images for Store {
         self.shared.registry.know(logins);
     }
 
+    fn know_cluster(&self, cluster: Arc<dyn ClusterImages>) {
+        *self.shared.cluster.lock().unwrap_or_else(PoisonError::into_inner) = Some(cluster);
+    }
+
     async fn resolve(&self, image: &ImageRef) -> Result<Digest, PullError> {
         match &image.digest {
             Some(digest) => Ok(digest.clone()),
@@ -129,7 +137,7 @@ impl Images for Store {
         // A node without containerd still knows the registry.
         match ready(&self.shared.containerd, image).await {
             Ok(Some(unpacked)) => Ok(unpacked.config),
-            _ => self.shared.registry.config(image).await,
+            _ => self.shared.remote_config(image).await,
         }
     }
 

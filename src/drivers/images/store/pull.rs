@@ -104,7 +104,7 @@ impl SharedStore {
         let here = self.containerd.read_blob(digest, limits::MANIFEST_BYTES_MAX).await;
         match RuntimeError::unless_not_found(here)? {
             Some(body) => Ok(RawManifest { digest: digest.clone(), media_type: None, body }),
-            None => self.registry.manifest(pull.image, digest.as_str()).await,
+            None => self.remote_manifest(pull.image, digest).await,
         }
     }
 

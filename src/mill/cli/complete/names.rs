@@ -37,12 +37,13 @@ pub(super) enum Names {
     Tokens,
     Registries,
     Volumes,
+    Images,
     Actors,
     Contexts,
 }
 
 /// The arguments that are names: command, argument, of what. A command of `*` is every one.
-const ARGUMENTS: [(&str, &str, Names); 44] = [
+const ARGUMENTS: [(&str, &str, Names); 45] = [
     ("*", "context", Names::Contexts),
     ("allocs", "name", Names::Services),
     ("allocs", "project", Names::Projects),
@@ -57,6 +58,7 @@ const ARGUMENTS: [(&str, &str, Names); 44] = [
     ("drain", "node", Names::Nodes),
     ("exec", "name", Names::Running),
     ("history", "project", Names::Projects),
+    ("image delete", "name", Names::Images),
     ("inspect", "name", Names::Anything),
     ("kill", "names", Names::Tasks),
     ("logout", "name", Names::Contexts),
@@ -133,6 +135,13 @@ impl Names {
                 };
                 Ok(volumes.map(named).collect())
             }
+            Self::Images => Ok(api
+                .images()
+                .await?
+                .images
+                .into_iter()
+                .map(|image| (image.image.repository, None))
+                .collect()),
             Self::Registries => {
                 let registries = api.registries().await?.into_iter();
                 Ok(registries.map(|registry| (registry.host.to_string(), Some(registry.user))).collect())
@@ -323,6 +332,7 @@ mod tests {
             ("compose convert", "project"),
             ("deploy", "project"),
             ("down", "project"),
+            ("image push", "name"),
             ("init", "name"),
             ("cert remove", "host"),
             ("dns", "name"),

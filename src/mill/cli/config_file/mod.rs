@@ -218,6 +218,10 @@ impl Deployment {
         }
     }
 
+    pub(crate) fn set_image(&mut self, users: &[WorkloadName], image: &ImageRef) {
+        self.request.images.extend(users.iter().map(|user| (user.clone(), image.clone())));
+    }
+
     /// A refusal by the cluster, with the files to draw its complaints in.
     pub(crate) fn refused(&self, error: ClientError) -> CliError {
         let mut error = CliError::from(error);

@@ -24,7 +24,7 @@ use super::error::CliError;
 use super::exit::Exit;
 use super::ui::{Terminal, Ui};
 use board::{Board, Row};
-use draw::Live;
+pub(crate) use draw::Live;
 
 /// Interval for redrawing the times of open rows. Tenths of a second are shown.
 const DRAW_EVERY: Duration = Duration::from_millis(100);

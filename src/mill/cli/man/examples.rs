@@ -9,7 +9,7 @@ pub(super) fn of(path: &[&str]) -> &'static [Example] {
     EXAMPLES.iter().find(|(command, _)| *command == path).map_or(&[], |(_, examples)| examples)
 }
 
-const EXAMPLES: [(&str, &[Example]); 85] = [
+const EXAMPLES: [(&str, &[Example]); 89] = [
     (
         "",
         &[
@@ -37,6 +37,16 @@ const EXAMPLES: [(&str, &[Example]); 85] = [
         &[("mill compose convert -o mill.kdl", "From now on the project needs no Compose file.")],
     ),
     ("compose config", &[("mill compose config", "Prints the merged files with their variables replaced.")]),
+    ("image", &[("mill image list", "The images that the cluster keeps itself.")]),
+    (
+        "image push",
+        &[(
+            "mill image push web:v2 shop/web:v2",
+            "Sends an image of the Docker here; configs name it mill.local/shop/web:v2.",
+        )],
+    ),
+    ("image list", &[("mill image list", "Each version with its nodes and its users.")]),
+    ("image delete", &[("mill image delete shop/web:v1", "Deletes one version.")]),
     ("plan", &[("mill plan -f shop.kdl", "Shows what a deploy would change, and where it would be placed.")]),
     (
         "deploy",

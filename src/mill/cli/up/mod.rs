@@ -14,6 +14,7 @@ use super::config_file::{Deployment, FileArgs};
 use super::connection::{ConnectionArgs, ConnectionTarget};
 use super::error::CliError;
 use super::exit::Exit;
+use super::image::BuildArgs;
 use super::logs::{self, LogsArgs};
 use super::ui::{Ui, count};
 use super::{deploy, follow, init};
@@ -23,7 +24,7 @@ const ATTACH_LINES: u64 = 100;
 
 /// Run the Compose file here
 ///
-/// Reads it, deploys what has changed, waits until that is healthy, and prints the addresses. Services that left the file are
+/// Reads it, builds and deploys what has changed, waits until that is healthy, and prints the addresses. Services that left the file are
 /// stopped. Passwords from `.env` become secrets. Ctrl-C leaves the deploy running, and the next `mill up` waits for it. On a
 /// machine without a cluster it offers to make one.
 #[derive(Debug, Args)]
@@ -34,6 +35,9 @@ pub(crate) struct UpArgs {
 
     #[command(flatten)]
     file: FileArgs,
+
+    #[command(flatten)]
+    build: BuildArgs,
 
     /// Follow the project's output afterwards
     #[arg(long)]
@@ -57,19 +61,19 @@ struct ComposeFlags {
     #[arg(short, long, conflicts_with = "attach")]
     detach: bool,
 
-    #[arg(long, hide = true, aliases = ["remove-orphans", "quiet-pull", "build"], action = clap::ArgAction::Count)]
+    #[arg(long, hide = true, aliases = ["remove-orphans", "quiet-pull"], action = clap::ArgAction::Count)]
     wait: u8,
 }
 
 pub(crate) async fn run(ui: &mut Ui<'_>, args: &UpArgs) -> Result<(), CliError> {
     let begun = Instant::now();
     args.file.note_choice(ui)?;
-    let deployment = args.file.read(&args.services, args.reach.is_on_node())?;
+    let mut deployment = args.file.read(&args.services, args.reach.is_on_node())?;
     ui.say(&heading(&deployment))?;
     let known = KnownWarnings::of(&deployment);
     known.say_new(ui)?;
     let api = connect(ui, args).await?;
-    let deploy = deploy::begin(&api, &deployment).await?;
+    let deploy = deploy::begin(ui, &api, &mut deployment, &args.build).await?;
     follow::begun(ui, &api, &deploy, false).await?;
     known.remember();
     if !ui.json {

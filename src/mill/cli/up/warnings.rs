@@ -15,17 +15,17 @@ use crate::cli::ui::{Colour, Terminal, Ui, count};
 
 const COLUMNS: usize = 80;
 
-pub(super) struct KnownWarnings<'a> {
-    warnings: &'a [Diagnostic],
+pub(super) struct KnownWarnings {
+    warnings: Vec<Diagnostic>,
     path: Option<PathBuf>,
 }
 
-impl<'a> KnownWarnings<'a> {
-    pub(super) fn of(deployment: &'a Deployment) -> Self {
+impl KnownWarnings {
+    pub(super) fn of(deployment: &Deployment) -> Self {
         let variable = |name| std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
         let cache = variable("XDG_CACHE_HOME").or_else(|| Some(variable("HOME")?.join(".cache")));
         let path = cache.map(|cache| cache.join("mill/warnings").join(deployment.spec.name.as_str()));
-        Self { warnings: &deployment.warnings.diagnostics.list, path }
+        Self { warnings: deployment.warnings.diagnostics.list.clone(), path }
     }
 
     pub(super) fn say_new(&self, ui: &mut Ui<'_>) -> Result<(), CliError> {

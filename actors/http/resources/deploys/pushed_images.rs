@@ -1,0 +1,60 @@
+//! Pins the images that were pushed to the cluster. Their tags are in the state, so no registry is asked.
+
+use mill_api::plan::Warning;
+use mill_api::{ApiError, Code};
+use mill_control::leader::DownNodes;
+use mill_fsm::Cluster;
+use mill_model::{Digest, ProjectSpec, Role, WorkloadName};
+use mill_views::images::why_unavailable;
+use mill_views::plan::Notes;
+
+use super::images::containers_mut;
+
+/// Pins them, and returns the reason for each that no node can give now.
+///
+/// # Errors
+/// The image belongs to a project that the caller may not see.
+pub(in crate::http) fn pin(
+    cluster: &Cluster,
+    down: &DownNodes,
+    role: &Role,
+    spec: &mut ProjectSpec,
+) -> Result<Vec<(WorkloadName, String)>, ApiError> {
+    let deployed = cluster.projects.get(&spec.name);
+    let mut unavailable = vec![];
+    for (name, container) in containers_mut(spec) {
+        let Some(repository) = container.image.pushed_repository() else { continue };
+        if !role.sees(&repository.project) {
+            let refused = ApiError::new(
+                Code::Forbidden,
+                format!("this token can't use the images of `{}`", repository.project),
+            );
+            return Err(refused
+                .because(format!("its role is {role}"))
+                .hint("push the image to this project"));
+        }
+        let reason = why_unavailable(cluster, down, &container.image)
+            .map(|reason| format!("{}: {reason}", container.image));
+        // A plan shows an image that is still to be built with a digest of zeros.
+        let known = cluster.pushed_image(&container.image).map(|(id, _)| id.digest.clone());
+        container.image.digest = known
+            .or(container.image.digest.take())
+            .or_else(|| format!("sha256:{:064}", 0).parse::<Digest>().ok());
+        // Its running replicas have the image, and a change of another service must get through.
+        let runs = deployed
+            .and_then(|project| project.services.get(name))
+            .is_some_and(|service| service.spec.container.image == container.image);
+        unavailable.extend(reason.filter(|_| !runs).map(|reason| (name.clone(), reason)));
+    }
+    Ok(unavailable)
+}
+
+pub(in crate::http) const HINT: &str =
+    "`mill up` builds and sends it; `mill image push` sends one that is built";
+
+/// The warnings of a plan about such images.
+pub(super) fn note(unavailable: Vec<(WorkloadName, String)>, notes: &mut Notes) {
+    for (name, message) in unavailable {
+        notes.entry(name).or_default().push(Warning { message, hint: Some(HINT.to_owned()) });
+    }
+}

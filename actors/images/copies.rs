@@ -1,0 +1,126 @@
+//! Reads the blobs of pushed images from this node or from another, and serves this node's to the others.
+
+use std::fmt;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures::FutureExt as _;
+use futures::future::BoxFuture;
+use mill_drivers::error_chain;
+use mill_drivers::images::{BlobStore, ClusterImages, PullError};
+use mill_drivers::node_drivers::NodeDrivers;
+use mill_model::{Digest, ImageRef, NodeId, ProjectName, Timings};
+use mill_rpc::v1::blobs_client::BlobsClient;
+use mill_rpc::v1::{self, ReadBlobRequest, ReadBlobResponse};
+use mill_views::images::why_unavailable;
+use tokio::time::timeout;
+use tonic::{Request, Response, Status};
+
+use crate::member::MemberContext;
+use crate::raft::PublishedState;
+use crate::rpc::Peers;
+
+/// The copies of the cluster's images, as one node reaches them.
+#[derive(Clone)]
+pub(crate) struct ImageCopies {
+    pub(crate) store: BlobStore,
+    node: NodeId,
+    peers: Peers,
+    published: PublishedState,
+    timings: Arc<Timings>,
+}
+
+impl ImageCopies {
+    pub(crate) fn of<O: NodeDrivers>(member: &MemberContext<O>) -> Self {
+        let MemberContext { home, identity, peers, published, timings, .. } = member;
+        let store = BlobStore::in_directory(home.path());
+        Self {
+            store,
+            node: identity.node,
+            peers: peers.clone(),
+            published: published.clone(),
+            timings: Arc::clone(timings),
+        }
+    }
+
+    /// The error says why no node has given them.
+    async fn read_anywhere(&self, image: &ImageRef, blob: &Digest, offset: u64) -> Result<Bytes, String> {
+        let project = image.pushed_repository().ok_or("it is an image of a registry")?.project;
+        let mut trouble = match self.store.read(&project, blob, offset).await {
+            Ok(Some(part)) => return Ok(part),
+            Ok(None) => "its copies are incomplete".to_owned(),
+            Err(error) => error_chain(&error),
+        };
+        let (cluster, down) =
+            (Arc::clone(&self.published.cluster.borrow()), self.published.down_nodes(&self.timings));
+        let holders = cluster
+            .pushed_image(image)
+            .map(|(_, pushed)| cluster.live_holders(pushed, &down).collect::<Vec<_>>());
+        for holder in holders.into_iter().flatten().filter(|holder| *holder != self.node) {
+            match self.read_at(holder, &project, blob, offset).await {
+                Ok(part) => return Ok(part),
+                Err(reason) => {
+                    let name = cluster.nodes.get(&holder).map(|node| node.facts.name.to_string());
+                    trouble = format!("{}: {reason}", name.unwrap_or_default());
+                }
+            }
+        }
+        Err(why_unavailable(&cluster, &down, image).unwrap_or(trouble))
+    }
+
+    async fn read_at(
+        &self,
+        node: NodeId,
+        project: &ProjectName,
+        blob: &Digest,
+        offset: u64,
+    ) -> Result<Bytes, String> {
+        let mut client = BlobsClient::new(self.peers.to(node).map_err(|error| error.to_string())?);
+        let request = ReadBlobRequest { project: project.to_string(), digest: blob.to_string(), offset };
+        let answer = timeout(self.timings.pull_stalled_after, client.read_blob(request))
+            .await
+            .map_err(|_| "it doesn't answer")?;
+        answer.map(|answer| answer.into_inner().part).map_err(|status| status.message().to_owned())
+    }
+}
+
+impl ClusterImages for ImageCopies {
+    fn read<'a>(
+        &'a self,
+        image: &'a ImageRef,
+        blob: &'a Digest,
+        offset: u64,
+    ) -> BoxFuture<'a, Result<Bytes, PullError>> {
+        let no_copy = |reason| PullError::NoCopy { image: image.clone().into(), reason };
+        self.read_anywhere(image, blob, offset).map(move |read| read.map_err(no_copy)).boxed()
+    }
+}
+
+impl fmt::Debug for ImageCopies {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.store.fmt(f)
+    }
+}
+
+#[tonic::async_trait]
+impl v1::blobs_server::Blobs for ImageCopies {
+    async fn read_blob(
+        &self,
+        request: Request<ReadBlobRequest>,
+    ) -> Result<Response<ReadBlobResponse>, Status> {
+        let ReadBlobRequest { project, digest, offset } = request.into_inner();
+        let (project, digest) = project
+            .parse()
+            .ok()
+            .zip(digest.parse().ok())
+            .ok_or_else(|| Status::invalid_argument("this names no blob"))?;
+        let part = self
+            .store
+            .read(&project, &digest, offset)
+            .await
+            .map_err(|error| Status::internal(error_chain(&error)))?;
+        Ok(Response::new(ReadBlobResponse {
+            part: part.ok_or_else(|| Status::not_found(format!("it lacks {digest}")))?,
+        }))
+    }
+}

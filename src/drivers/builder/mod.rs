@@ -1,0 +1,203 @@
+//! Builds images with the Docker, Podman, Buildah or BuildKit of this machine. Only the command line uses it.
+
+mod arguments;
+mod ignore;
+mod source;
+
+use std::collections::VecDeque;
+use std::fs::File;
+use std::io;
+use std::path::Path;
+use std::process::{ExitStatus, Stdio};
+use std::time::Duration;
+
+use mill_model::BuildSpec;
+use thiserror::Error;
+use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, BufReader};
+use tokio::net::unix::pipe;
+use tokio::process::Command;
+
+pub use self::source::source_digest;
+use crate::images::{ArchiveError, temporary_file};
+
+/// The variable that names the builder to use.
+pub const CHOICE: &str = "MILL_BUILDER";
+
+/// Time that a builder has to say that it works. Podman sets its storage up at the first call.
+const ANSWERS_WITHIN: Duration = Duration::from_secs(20);
+
+/// Last lines of a builder that an error shows: a compiler's message fits. Longer lines are split.
+const LINES_KEPT: usize = 25;
+const LINE_BYTES_MAX: u64 = 1000;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Builder {
+    Buildx,
+    Docker,
+    Podman,
+    Buildah,
+    Buildctl,
+}
+
+#[derive(Debug, Error)]
+pub enum BuildError {
+    #[error("`{program}` can't be run")]
+    Unusable { program: &'static str, source: io::Error },
+    #[error("`{program}` ended with {status}")]
+    Failed { program: &'static str, status: ExitStatus, lines: Vec<String> },
+    #[error(transparent)]
+    Archive(#[from] ArchiveError),
+}
+
+/// One image to build.
+#[derive(Debug, Clone, Copy)]
+pub struct Build<'a> {
+    pub spec: &'a BuildSpec,
+    /// Its name in the builder's own store.
+    pub name: &'a str,
+    /// The nodes' platform: `linux/amd64`.
+    pub platform: &'a str,
+}
+
+impl Builder {
+    /// Returns the first that answers, or the one that [`CHOICE`] names if it does.
+    pub async fn find() -> Option<Self> {
+        let chosen = std::env::var(CHOICE).ok().filter(|name| !name.is_empty());
+        let probes = [
+            (Self::Docker, "version"),
+            (Self::Podman, "info"),
+            (Self::Buildah, "version"),
+            (Self::Buildctl, "debug workers"),
+        ];
+        for (builder, probe) in probes {
+            if chosen.as_ref().is_none_or(|name| name == builder.program()) && builder.answers(probe).await {
+                let has_buildx = builder == Self::Docker && builder.answers("buildx version").await;
+                return Some(if has_buildx { Self::Buildx } else { builder });
+            }
+        }
+        None
+    }
+
+    pub const fn program(self) -> &'static str {
+        match self {
+            Self::Buildx | Self::Docker => "docker",
+            Self::Podman => "podman",
+            Self::Buildah => "buildah",
+            Self::Buildctl => "buildctl",
+        }
+    }
+
+    /// Builds an image, and returns its archive. `heard` gets each line of the builder.
+    ///
+    /// # Errors
+    /// The build fails.
+    pub async fn build(self, build: Build<'_>, heard: &mut dyn FnMut(&str)) -> Result<File, BuildError> {
+        if self != Self::Buildctl {
+            self.run_build(build, &[], None, heard).await?;
+            return self.save(build.name).await;
+        }
+        let archive = temporary_file()?;
+        self.run_build(build, &[format!("--output=type=docker,name={}", build.name)], Some(&archive), heard)
+            .await?;
+        Ok(archive)
+    }
+
+    /// Builds an image, and pushes it to the registry that its name has.
+    ///
+    /// # Errors
+    /// The build or the push fails.
+    pub async fn publish(self, build: Build<'_>, heard: &mut dyn FnMut(&str)) -> Result<(), BuildError> {
+        if self == Self::Buildctl {
+            return self
+                .run_build(
+                    build,
+                    &[format!("--output=type=image,name={},push=true", build.name)],
+                    None,
+                    heard,
+                )
+                .await;
+        }
+        self.run_build(build, &[], None, heard).await?;
+        self.run(Command::new(self.program()).args(["push", "--", build.name]), None, heard).await
+    }
+
+    /// Returns the archive of an image in the builder's own store.
+    ///
+    /// # Errors
+    /// It has none of this name.
+    pub async fn save(self, name: &str) -> Result<File, BuildError> {
+        let arguments = match self {
+            Self::Buildah => vec!["push", "--quiet", "--", name, "docker-archive:/dev/stdout"],
+            _ => vec!["save", "--", name],
+        };
+        let archive = temporary_file()?;
+        self.run(Command::new(self.program()).args(arguments), Some(&archive), &mut |_| {}).await?;
+        Ok(archive)
+    }
+
+    async fn run_build(
+        self,
+        build: Build<'_>,
+        more: &[String],
+        output: Option<&File>,
+        heard: &mut dyn FnMut(&str),
+    ) -> Result<(), BuildError> {
+        let write = |text: &String| {
+            let directory = tempfile::tempdir()?;
+            std::fs::write(directory.path().join("Dockerfile"), text).map(|()| directory)
+        };
+        let inline = build.spec.inline.as_ref().map(write).transpose().map_err(ArchiveError::Temporary)?;
+        let dockerfile = inline.as_ref().map(|directory| directory.path().join("Dockerfile"));
+        let mut command = Command::new(self.program());
+        command
+            .args(arguments::of(
+                self,
+                build,
+                dockerfile.as_deref().unwrap_or(Path::new(&build.spec.dockerfile)),
+            ))
+            .args(more);
+        command.envs(build.spec.environment.iter().map(|(name, value)| (name, value.expose())));
+        // An attestation has the time of the build, so the same files would give another image.
+        self.run(command.env("BUILDX_NO_DEFAULT_ATTESTATIONS", "1"), output, heard).await
+    }
+
+    /// Runs a command to its end. Its stdout goes to `output`, or with its stderr to `heard`.
+    async fn run(
+        self,
+        command: &mut Command,
+        output: Option<&File>,
+        heard: &mut dyn FnMut(&str),
+    ) -> Result<(), BuildError> {
+        let (program, mut lines) = (self.program(), VecDeque::new());
+        let run = async {
+            let (reader, writer) = io::pipe()?;
+            let stdout = output.map_or_else(
+                || writer.try_clone().map(Stdio::from),
+                |file| file.try_clone().map(Stdio::from),
+            )?;
+            let mut child =
+                command.stdin(Stdio::null()).stdout(stdout).stderr(writer).kill_on_drop(true).spawn()?;
+            // The command holds the pipe open as long as it has it.
+            command.stdout(Stdio::null()).stderr(Stdio::null());
+            let (mut reader, mut line) =
+                (BufReader::new(pipe::Receiver::from_owned_fd(reader.into())?), vec![]);
+            while (&mut reader).take(LINE_BYTES_MAX).read_until(b'\n', &mut line).await? > 0 {
+                let text = String::from_utf8_lossy(&std::mem::take(&mut line)).trim_end().to_owned();
+                heard(&text);
+                lines.drain(..lines.len().saturating_sub(LINES_KEPT - 1));
+                lines.push_back(text);
+            }
+            child.wait().await
+        };
+        match run.await.map_err(|source| BuildError::Unusable { program, source })? {
+            status if status.success() => Ok(()),
+            status => Err(BuildError::Failed { program, status, lines: lines.into() }),
+        }
+    }
+
+    async fn answers(self, probe: &str) -> bool {
+        let (mut command, mut unheard) = (Command::new(self.program()), |_: &str| {});
+        let asked = self.run(command.args(probe.split(' ')), None, &mut unheard);
+        matches!(tokio::time::timeout(ANSWERS_WITHIN, asked).await, Ok(Ok(())))
+    }
+}

@@ -1,0 +1,342 @@
+//! Reads an image from the archive of `docker save`, or from an OCI layout in an archive or a directory.
+//!
+//! Nothing is extracted: the blobs are read where they lie. Plain layers are compressed into files without a name, which
+//! leave nothing behind however the process ends. The formats are those of moby's image/spec/v1.2.md and of the OCI's
+//! image-layout.md.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::{self, BufReader, Read, Seek as _};
+use std::os::unix::fs::FileExt as _;
+use std::path::{Component, Path, PathBuf};
+use std::sync::Arc;
+
+use flate2::Compression;
+use flate2::read::MultiGzDecoder;
+use flate2::write::GzEncoder;
+use mill_model::Digest;
+use mill_model::limits::{IMAGE_LAYERS_MAX, MANIFEST_BYTES_MAX};
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use serde_json::json;
+use thiserror::Error;
+
+use super::Blob;
+use super::manifest::{Descriptor, Platform};
+
+const GZIP: [u8; 2] = [0x1f, 0x8b];
+const ZSTD: [u8; 4] = [0x28, 0xb5, 0x2f, 0xfd];
+
+/// Levels of indexes that are followed. Builders write two.
+const INDEX_DEPTH_MAX: usize = 4;
+
+/// An image on this machine, ready to be sent.
+#[derive(Debug)]
+pub struct LocalImage {
+    pub manifest: String,
+    /// The name that its archive gives it.
+    pub name: Option<String>,
+    blobs: BTreeMap<Digest, Extent>,
+}
+
+#[derive(Debug, Error)]
+pub enum ArchiveError {
+    #[error("it can't be read as an archive of an image")]
+    Unreadable(#[from] io::Error),
+    #[error("it has no `{0}`")]
+    Missing(String),
+    #[error("its `{name}` can't be read")]
+    Malformed { name: String, source: serde_json::Error },
+    #[error("it has {0} images, not one")]
+    Count(usize),
+    #[error("it has {0} layers, more than can be stacked")]
+    Layers(usize),
+    #[error("it is made for {found}, and the cluster's nodes are {wanted}")]
+    Platform { found: String, wanted: String },
+    #[error("a temporary file can't be written in {}", temporary_directory().display())]
+    Temporary(#[source] io::Error),
+}
+
+/// A stretch of a file.
+#[derive(Debug, Clone)]
+struct Extent {
+    file: Arc<File>,
+    start: u64,
+    size: u64,
+}
+
+enum Members {
+    Archive(BTreeMap<PathBuf, Extent>),
+    Directory(PathBuf),
+}
+
+/// The files of one image within its archive.
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct Listing {
+    config: String,
+    layers: Vec<String>,
+    repo_tags: Option<Vec<String>>,
+}
+
+/// An index or a manifest.
+#[derive(Deserialize)]
+struct OciDocument {
+    #[serde(default)]
+    manifests: Vec<Descriptor>,
+    config: Option<Descriptor>,
+    #[serde(default)]
+    layers: Vec<Descriptor>,
+}
+
+impl LocalImage {
+    /// Reads an archive or a directory. `platform` is that of the nodes.
+    ///
+    /// # Errors
+    /// It holds no single image for that platform.
+    pub fn open(path: &Path, platform: &str) -> Result<Self, ArchiveError> {
+        match path.is_dir() {
+            true => Self::of(&Members::Directory(path.to_owned()), platform),
+            false => Self::from_file(File::open(path)?, platform),
+        }
+    }
+
+    /// Reads an archive, which may be compressed or come through a pipe.
+    ///
+    /// # Errors
+    /// As [`Self::open`].
+    pub fn from_file(mut file: File, platform: &str) -> Result<Self, ArchiveError> {
+        if !file.metadata()?.is_file() {
+            file = spool(file)?;
+        }
+        file.rewind()?;
+        let mut head = [0; 2];
+        if file.read_exact_at(&mut head, 0).is_ok() && head == GZIP {
+            file = spool(MultiGzDecoder::new(file))?;
+        }
+        Self::of(&Members::Archive(list(&Arc::new(file))?), platform)
+    }
+
+    /// Returns at most `most` bytes of a blob.
+    ///
+    /// # Errors
+    /// The image has no such blob, or the disk fails.
+    pub fn read(&self, digest: &Digest, offset: u64, most: u64) -> io::Result<Vec<u8>> {
+        let blob = self.blobs.get(digest).ok_or(io::ErrorKind::NotFound)?;
+        let offset = offset.min(blob.size);
+        Extent {
+            file: Arc::clone(&blob.file),
+            start: blob.start + offset,
+            size: most.min(blob.size - offset),
+        }
+        .bytes()
+    }
+
+    /// Compressed bytes of its config and its layers.
+    pub fn size(&self) -> u64 {
+        self.blobs.values().map(|blob| blob.size).sum()
+    }
+
+    fn of(members: &Members, wanted: &str) -> Result<Self, ArchiveError> {
+        let listing = match members.document::<Vec<Listing>>("manifest.json") {
+            Ok(listings) => only(listings)?,
+            Err(ArchiveError::Missing(_)) => members.oci_listing(wanted)?,
+            Err(error) => return Err(error),
+        };
+        let found = kind(&members.document(&listing.config)?);
+        if found != wanted {
+            return Err(ArchiveError::Platform { found, wanted: wanted.to_owned() });
+        }
+        if listing.layers.len() > IMAGE_LAYERS_MAX {
+            return Err(ArchiveError::Layers(listing.layers.len()));
+        }
+        let config = members.get(&listing.config)?;
+        let mut parts = vec![("config.v1+json", Blob::of(config.clone())?, config)];
+        let layers = listing.layers.iter().map(|name| members.get(name)).collect::<Result<Vec<_>, _>>()?;
+        for some in layers.chunks(std::thread::available_parallelism().map_or(1, usize::from)) {
+            std::thread::scope(|scope| {
+                let threads: Vec<_> =
+                    some.iter().map(|layer| scope.spawn(|| compressed(layer.clone()))).collect();
+                let mut done = threads
+                    .into_iter()
+                    .map(|thread| thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)));
+                done.try_for_each(|layer| layer.map(|layer| parts.push(layer)))
+            })?;
+        }
+        let descriptor = |(kind, blob, _): &(&str, Blob, Extent)| json!({ "mediaType": format!("application/vnd.oci.image.{kind}"), "digest": blob.digest, "size": blob.size });
+        let manifest = json!({
+            "schemaVersion": 2,
+            "mediaType": "application/vnd.oci.image.manifest.v1+json",
+            "config": parts.first().map(descriptor),
+            "layers": parts.iter().skip(1).map(descriptor).collect::<Vec<_>>(),
+        });
+        let blobs = parts.into_iter().map(|(_, blob, extent)| (blob.digest, extent)).collect();
+        Ok(Self {
+            manifest: manifest.to_string(),
+            name: listing.repo_tags.into_iter().flatten().next(),
+            blobs,
+        })
+    }
+}
+
+/// Creates a file without a name. Images are too large for a /tmp in memory.
+///
+/// # Errors
+/// The directory can't be written.
+pub(crate) fn temporary_file() -> Result<File, ArchiveError> {
+    tempfile::tempfile_in(temporary_directory()).map_err(ArchiveError::Temporary)
+}
+
+fn temporary_directory() -> PathBuf {
+    let on_disk = Path::new("/var/tmp");
+    if std::env::var_os("TMPDIR").is_none() && on_disk.is_dir() {
+        on_disk.to_owned()
+    } else {
+        std::env::temp_dir()
+    }
+}
+
+impl Members {
+    fn get(&self, name: &str) -> Result<Extent, ArchiveError> {
+        let found = match self {
+            Self::Archive(members) => members.get(&clean(Path::new(name))).cloned(),
+            Self::Directory(directory) => match File::open(directory.join(clean(Path::new(name)))) {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => None,
+                file => Some(Extent::whole(file?)?),
+            },
+        };
+        found.ok_or_else(|| ArchiveError::Missing(name.to_owned()))
+    }
+
+    fn document<T: DeserializeOwned>(&self, name: &str) -> Result<T, ArchiveError> {
+        let reader = BufReader::new(self.get(name)?.take(MANIFEST_BYTES_MAX));
+        serde_json::from_reader(reader)
+            .map_err(|source| ArchiveError::Malformed { name: name.to_owned(), source })
+    }
+
+    fn oci_listing(&self, wanted: &str) -> Result<Listing, ArchiveError> {
+        let path = |blob: &Descriptor| format!("blobs/sha256/{}", blob.digest.hex());
+        let mut document: OciDocument = self.document("index.json")?;
+        for _ in 0..INDEX_DEPTH_MAX {
+            if let Some(config) = &document.config {
+                return Ok(Listing {
+                    config: path(config),
+                    layers: document.layers.iter().map(path).collect(),
+                    repo_tags: None,
+                });
+            }
+            let kinds: Vec<String> =
+                document.manifests.iter().filter_map(|entry| entry.platform.as_ref().map(kind)).collect();
+            document
+                .manifests
+                .retain(|entry| entry.platform.as_ref().is_none_or(|platform| kind(platform) == wanted));
+            document.manifests.dedup_by(|a, b| a.digest == b.digest);
+            if document.manifests.is_empty() && !kinds.is_empty() {
+                return Err(ArchiveError::Platform { found: kinds.join(", "), wanted: wanted.to_owned() });
+            }
+            document = self.document(&path(&only(document.manifests)?))?;
+        }
+        Err(ArchiveError::Count(0))
+    }
+}
+
+impl Extent {
+    fn whole(file: File) -> io::Result<Self> {
+        Ok(Self { size: file.metadata()?.len(), file: Arc::new(file), start: 0 })
+    }
+
+    fn bytes(mut self) -> io::Result<Vec<u8>> {
+        let mut bytes = vec![0; usize::try_from(self.size).map_err(io::Error::other)?];
+        self.read_exact(&mut bytes).map(|()| bytes)
+    }
+}
+
+impl Read for Extent {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let most = usize::try_from(self.size).unwrap_or(usize::MAX).min(buffer.len());
+        let count = self.file.read_at(buffer.split_at_mut(most).0, self.start)?;
+        if count == 0 && most > 0 {
+            return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the archive is cut off"));
+        }
+        self.start += count as u64;
+        self.size -= count as u64;
+        Ok(count)
+    }
+}
+
+/// Finds the files of an archive. Docker writes a layer that occurs twice as a link.
+fn list(file: &Arc<File>) -> io::Result<BTreeMap<PathBuf, Extent>> {
+    let (mut members, mut links) = (BTreeMap::new(), vec![]);
+    for entry in tar::Archive::new(&**file).entries_with_seek()? {
+        // Its message would quote the bytes of a file that is no archive.
+        let entry =
+            entry.map_err(|error| io::Error::new(error.kind(), "it is no tar file, or is cut off"))?;
+        let path = clean(&entry.path()?);
+        match entry.link_name()? {
+            Some(target) if entry.header().entry_type().is_symlink() => {
+                links.push((clean(&path.with_file_name(&*target)), path));
+            }
+            Some(target) => links.push((clean(&target), path)),
+            None => {
+                _ = members.insert(
+                    path,
+                    Extent { file: Arc::clone(file), start: entry.raw_file_position(), size: entry.size() },
+                );
+            }
+        }
+    }
+    for (target, path) in links {
+        members.extend(members.get(&target).cloned().map(|extent| (path, extent)));
+    }
+    Ok(members)
+}
+
+/// Returns a layer as it is sent, with the end of its media type.
+fn compressed(layer: Extent) -> Result<(&'static str, Blob, Extent), ArchiveError> {
+    let head = Extent { size: layer.size.min(4), ..layer.clone() }.bytes()?;
+    let (kind, layer) = match head.as_slice() {
+        head if head.starts_with(&GZIP) => ("layer.v1.tar+gzip", layer),
+        head if head == ZSTD => ("layer.v1.tar+zstd", layer),
+        _ => {
+            let mut encoder = GzEncoder::new(temporary_file()?, Compression::new(3));
+            io::copy(&mut BufReader::with_capacity(1 << 18, layer), &mut encoder).map_err(of_copying)?;
+            ("layer.v1.tar+gzip", Extent::whole(encoder.finish().map_err(of_copying)?)?)
+        }
+    };
+    Ok((kind, Blob::of(layer.clone())?, layer))
+}
+
+fn spool(mut from: impl Read) -> Result<File, ArchiveError> {
+    let mut file = temporary_file()?;
+    io::copy(&mut from, &mut file).map_err(of_copying)?;
+    file.rewind()?;
+    Ok(file)
+}
+
+fn of_copying(error: io::Error) -> ArchiveError {
+    if error.kind() == io::ErrorKind::StorageFull { ArchiveError::Temporary(error) } else { error.into() }
+}
+
+/// Returns a path that stays within its archive or directory.
+fn clean(path: &Path) -> PathBuf {
+    let mut clean = PathBuf::new();
+    for component in path.components() {
+        match component {
+            Component::Normal(name) => clean.push(name),
+            Component::ParentDir => _ = clean.pop(),
+            _ => {}
+        }
+    }
+    clean
+}
+
+fn kind(platform: &Platform) -> String {
+    format!("{}/{}", platform.os, platform.architecture)
+}
+
+fn only<T>(all: Vec<T>) -> Result<T, ArchiveError> {
+    <[T; 1]>::try_from(all).map(|[one]| one).map_err(|all| ArchiveError::Count(all.len()))
+}
+
+#[cfg(test)]
+mod tests;

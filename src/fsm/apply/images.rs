@@ -1,0 +1,152 @@
+//! Adds and removes pushed images.
+
+use std::collections::BTreeSet;
+
+use mill_model::limits::{IMAGE_TAGS_MAX, PUSHED_IMAGES_MAX, VERSIONS_WITH_IMAGES};
+use mill_model::{Digest, ImageId, NodeId, Timestamp, Workload};
+
+use crate::cluster::Cluster;
+use crate::command::{ApplyResult, CommandOutput};
+use crate::image::{NewImage, PushedImage};
+use crate::rejected::Rejected;
+
+impl Cluster {
+    /// Makes an image the newest of its name, and gives it the tag.
+    pub(super) fn add_image(&mut self, new: NewImage) -> ApplyResult {
+        let NewImage { id, tag, source, bytes, node, by } = new;
+        if !self.nodes.contains_key(&node) {
+            return Err(Rejected::NoSuchNode(node));
+        }
+        let mut pushed_at = self.time;
+        for (other, mut image) in self.versions_of(&id.repository) {
+            pushed_at = pushed_at.max(Timestamp(image.pushed_at.0.saturating_add(1)));
+            image.tags.retain(|known| *known != tag);
+            self.images.insert(other, image);
+        }
+        let (mut tags, mut holders) =
+            self.images.remove(&id).map(|known| (known.tags, known.holders)).unwrap_or_default();
+        tags.push(tag);
+        tags.drain(..tags.len().saturating_sub(IMAGE_TAGS_MAX));
+        holders.insert(node);
+        let repository = id.repository.clone();
+        self.images.insert(id, PushedImage { tags, source, bytes, pushed_at, by, holders });
+        self.forget_old_images(&repository);
+        match self.images.len() > PUSHED_IMAGES_MAX {
+            true => Err(Rejected::TooManyImages),
+            false => Ok(CommandOutput::Plain),
+        }
+    }
+
+    /// An image that was deleted meanwhile stays so.
+    pub(super) fn hold_image(&mut self, id: &ImageId, node: NodeId, is_held: bool) -> ApplyResult {
+        if let Some(image) = self.images.get_mut(id) {
+            image.holders.insert(node);
+            image.holders.retain(|holder| self.nodes.contains_key(holder) && (is_held || *holder != node));
+        }
+        Ok(CommandOutput::Plain)
+    }
+
+    pub(super) fn delete_image(&mut self, id: &ImageId) -> ApplyResult {
+        if let Some(by) = self.image_users(id).pop_first() {
+            return Err(Rejected::ImageUsed { image: id.repository.clone(), by });
+        }
+        self.images
+            .remove(id)
+            .map(|_| CommandOutput::Plain)
+            .ok_or_else(|| Rejected::NoSuchImage(id.repository.clone()))
+    }
+
+    /// Keeps the newest versions, those that are used, and those that a rollback may need.
+    fn forget_old_images(&mut self, repository: &Workload) {
+        let recent =
+            self.projects.values().flat_map(|project| project.recent_images(VERSIONS_WITH_IMAGES)).cloned();
+        let needed: BTreeSet<Digest> = recent.chain(self.image_uses().map(|(id, _)| id.digest)).collect();
+        let mut versions = self.versions_of(repository);
+        versions.sort_by_key(|(_, image)| image.pushed_at);
+        for (id, _) in
+            versions.iter().rev().skip(VERSIONS_WITH_IMAGES).filter(|(id, _)| !needed.contains(&id.digest))
+        {
+            self.images.remove(id);
+        }
+    }
+
+    fn versions_of(&self, repository: &Workload) -> Vec<(ImageId, PushedImage)> {
+        let versions = self.images.iter().filter(|(id, _)| id.repository == *repository);
+        versions.map(|(id, image)| (id.clone(), image.clone())).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use mill_model::{ImageRef, ProjectSpec, ServiceSpec};
+
+    use super::*;
+    use crate::image::pushed;
+    use crate::tests::{apply, beginning};
+    use crate::{Command, DeployKind};
+
+    fn cluster() -> Cluster {
+        let mut cluster = Cluster::default();
+        beginning().into_iter().for_each(|command| drop(apply(&mut cluster, 1, command)));
+        cluster
+    }
+
+    fn digits(cluster: &Cluster) -> String {
+        cluster.images.keys().filter_map(|id| id.digest.hex().get(..1)).collect()
+    }
+
+    #[test]
+    fn newest_five_and_used_images_are_kept_and_a_tag_moves() {
+        let (mut cluster, first) = (cluster(), pushed('1'));
+        apply(&mut cluster, 5, Command::AddImage(first.clone())).unwrap();
+        let latest = ImageRef::pushed(&first.id.repository);
+        let services = vec![ServiceSpec::new("app".parse().unwrap(), latest.pinned(first.id.digest.clone()))];
+        let target = Arc::new(ProjectSpec { name: "blog".parse().unwrap(), services, tasks: vec![] });
+        let (project, kind) = (target.name.clone(), DeployKind::Deploy);
+        let begin = Command::BeginDeploy {
+            project,
+            kind,
+            target,
+            replace: false,
+            by: String::new(),
+            deployer_projects: None,
+        };
+        apply(&mut cluster, 5, begin).unwrap();
+        // All at one time, and against the order of their digests.
+        for digit in "98765432".chars() {
+            apply(&mut cluster, 5, Command::AddImage(pushed(digit))).unwrap();
+        }
+        assert_eq!(digits(&cluster), "123456");
+        assert_eq!(cluster.pushed_image(&latest).unwrap().0, &pushed('2').id);
+        assert!(matches!(
+            apply(&mut cluster, 6, Command::DeleteImage(first.id)),
+            Err(Rejected::ImageUsed { .. })
+        ));
+        apply(&mut cluster, 6, Command::DeleteImage(pushed('2').id)).unwrap();
+        apply(&mut cluster, 6, Command::HoldImage { id: pushed('2').id, node: NodeId(1), is_held: true })
+            .unwrap();
+        assert_eq!((digits(&cluster).as_str(), cluster.pushed_image(&latest)), ("13456", None));
+    }
+
+    #[test]
+    fn nodes_take_turns_until_two_that_stay_have_a_copy() {
+        let (mut cluster, new) = (cluster(), pushed('1'));
+        apply(&mut cluster, 5, Command::AddImage(new.clone())).unwrap();
+        let turns = |holders: &[u64], keepers: &[u64]| {
+            let image = PushedImage {
+                holders: holders.iter().copied().map(NodeId).collect(),
+                ..cluster.images[&new.id].clone()
+            };
+            let keepers = keepers.iter().copied().map(NodeId).collect();
+            let mut turns: Vec<usize> =
+                (1..=4).filter_map(|node| image.turn_to_copy(&new.id, NodeId(node), &keepers)).collect();
+            turns.sort_unstable();
+            turns
+        };
+        assert_eq!(turns(&[1], &[1, 2, 3, 4]), [0, 1, 2]);
+        assert_eq!(turns(&[1], &[2, 3, 4]), [0, 0, 1], "the holder is drained");
+        assert!(turns(&[1, 2], &[1, 2, 3, 4]).is_empty() && turns(&[1], &[1]).is_empty());
+    }
+}

@@ -1,0 +1,247 @@
+//! Implements the `mill image` commands.
+
+mod build;
+mod push;
+mod steps;
+
+use std::fs::File;
+use std::io;
+use std::os::fd::AsFd as _;
+use std::path::Path;
+
+use clap::{Args, Subcommand};
+use mill_api::Api;
+use mill_api::images::Image;
+use mill_config::authoring::likeness;
+use mill_drivers::builder::Builder;
+use mill_drivers::images::{ArchiveError, LocalImage};
+use mill_model::pushed_image::CLUSTER_REGISTRY;
+use mill_model::{ImageRef, Workload};
+
+pub(crate) use self::build::{BuildArgs, PendingBuilds};
+use self::push::{Upload, await_copies};
+use self::steps::Steps;
+use super::config_file::ProjectHere;
+use super::connection::ConnectionArgs;
+use super::error::CliError;
+use super::exit::Exit;
+use super::ui::{Align, Colour, Table, Terminal, Ui, age, transfer};
+
+/// Digits of a digest that are shown.
+const DIGITS: usize = 12;
+
+/// Keep images in the cluster, without a registry
+///
+/// Two nodes keep each image. The last five versions of a name stay, and those that are used or that a rollback may need.
+#[derive(Debug, Args)]
+pub(crate) struct ImageArgs {
+    #[command(subcommand)]
+    command: ImageCommand,
+}
+
+#[derive(Debug, Subcommand)]
+enum ImageCommand {
+    /// Send an image to the cluster, and print the name that configs use
+    ///
+    /// Only layers that the cluster lacks are sent. After an interruption the next push goes on where it stopped.
+    Push(PushArgs),
+    /// List the images, with the nodes that have them
+    #[command(alias = "ls")]
+    List(ConnectionArgs),
+    /// Delete images that nothing uses
+    #[command(alias = "rm")]
+    Delete(DeleteArgs),
+}
+
+#[derive(Debug, Args)]
+struct PushArgs {
+    /// A tar file of `docker save`, an OCI layout, `-` for stdin, or an image of the Docker, Podman or Buildah here
+    source: String,
+
+    /// Its name in the cluster: `web`, `web:v2` or `shop/web:v2`; by default its own, in the project of the file here
+    name: Option<String>,
+
+    #[command(flatten)]
+    reach: ConnectionArgs,
+}
+
+#[derive(Debug, Args)]
+struct DeleteArgs {
+    /// `shop/web` for all its versions, `shop/web:v2`, or `shop/web@4f2a` with the beginning of a digest
+    name: String,
+
+    /// Skip the confirmation
+    #[arg(short, long)]
+    yes: bool,
+
+    #[command(flatten)]
+    reach: ConnectionArgs,
+}
+
+pub(crate) async fn run(ui: &mut Ui<'_>, args: &ImageArgs) -> Result<(), CliError> {
+    match &args.command {
+        ImageCommand::Push(args) => push(ui, &args.reach.api()?, args).await,
+        ImageCommand::List(reach) => ui.list(
+            &reach.api()?.images().await?.images,
+            "no images; `mill up` and `mill image push` send them",
+            render,
+        ),
+        ImageCommand::Delete(args) => delete(ui, &args.reach.api()?, args).await,
+    }
+}
+
+async fn push(ui: &mut Ui<'_>, api: &Api, args: &PushArgs) -> Result<(), CliError> {
+    let named = args.name.as_deref().map(target).transpose()?;
+    let known = api.images().await?;
+    let image = open(&args.source, &known.platform).await?;
+    let own = image.name.as_deref().and_then(|name| name.rsplit('/').next());
+    let own = own
+        .map(|name| name.split_once(':').unwrap_or((name, "latest")))
+        .and_then(|(name, tag)| Some(format!("{}:{tag}", likeness(name)?)));
+    let (repository, name) = match (named, own) {
+        (Some(named), _) => named,
+        (None, Some(own)) => target(&own)?,
+        (None, None) => {
+            return Err(CliError::usage("the image has no name")
+                .hint(format!("give it one: `mill image push {} shop/web`", args.source)));
+        }
+    };
+    let mut steps = Steps::new(ui, repository.name.as_str().len());
+    let upload = Upload { image: &image, repository: &repository, tag: name.reference(), source: None };
+    let sent = upload.send(ui, &mut steps, api, &known).await?;
+    await_copies(ui, &mut steps, api, &sent).await?;
+    ui.answer(&serde_json::json!({ "image": sent }), |_, _| format!("{name}\n"))
+}
+
+async fn open(source: &str, platform: &str) -> Result<LocalImage, CliError> {
+    let failed = || {
+        CliError::usage(format!("{source} can't be pushed"))
+            .hint("push a file of `docker save IMAGE`, an OCI layout, or the name of an image here")
+    };
+    let read = match source {
+        "-" => io::stdin()
+            .as_fd()
+            .try_clone_to_owned()
+            .map_err(ArchiveError::from)
+            .and_then(|stdin| LocalImage::from_file(File::from(stdin), platform)),
+        path if Path::new(path).exists() || path.starts_with(['.', '/']) || path.contains(".tar") => {
+            LocalImage::open(Path::new(path), platform)
+        }
+        name => {
+            let builder = Builder::find().await.filter(|builder| *builder != Builder::Buildctl);
+            let builder = builder.ok_or_else(|| {
+                failed().because("it is no file, and no Docker, Podman or Buildah answers here")
+            })?;
+            LocalImage::from_file(
+                builder.save(name).await.map_err(|error| build::with_cause(failed(), error))?,
+                platform,
+            )
+        }
+    };
+    read.map_err(|error| match error {
+        ArchiveError::Temporary(_) => CliError::new(Exit::Failed, failed().message)
+            .source(&error)
+            .hint("make room there, or name another directory in TMPDIR"),
+        ArchiveError::Platform { .. } => {
+            failed().source(&error).hint(format!("build it with `--platform {platform}`"))
+        }
+        _ => failed().source(&error),
+    })
+}
+
+/// Reads `web`, `shop/web:v2` or `mill.local/shop/web`.
+fn target(name: &str) -> Result<(Workload, ImageRef), CliError> {
+    let short = name.strip_prefix(CLUSTER_REGISTRY).and_then(|rest| rest.strip_prefix('/')).unwrap_or(name);
+    let whole = match short.contains('/') {
+        true => short.to_owned(),
+        false => {
+            let project = ProjectHere::find()?.name(|_| true);
+            let unknown = || {
+                CliError::usage("which project?")
+                    .because("an image belongs to one, and there is no config file here")
+                    .hint(format!("name it: `shop/{short}`"))
+            };
+            format!("{}/{short}", project.ok_or_else(unknown)?)
+        }
+    };
+    let image =
+        format!("{CLUSTER_REGISTRY}/{whole}").parse::<ImageRef>().ok().filter(|image| image.digest.is_none());
+    image.and_then(|image| Some((image.pushed_repository()?, image))).ok_or_else(|| {
+        CliError::usage(format!("`{name}` can't name an image of the cluster"))
+            .because("its project and its name have lower-case letters, digits and `-`")
+            .hint("for example `shop/web:v2`")
+    })
+}
+
+async fn delete(ui: &mut Ui<'_>, api: &Api, args: &DeleteArgs) -> Result<(), CliError> {
+    let (name, digits) = args
+        .name
+        .split_once('@')
+        .map_or((args.name.as_str(), ""), |(name, digest)| (name, digest.trim_start_matches("sha256:")));
+    let (repository, wanted) = target(name)?;
+    let mut images = api.images().await?.images;
+    images.retain(|image| {
+        let has_tag = !name.contains(':') || image.tags.iter().any(|tag| tag == wanted.reference());
+        image
+            .image
+            .pushed_id()
+            .is_some_and(|id| id.repository == repository && id.digest.hex().starts_with(digits))
+            && has_tag
+    });
+    let refused = |message| CliError::new(Exit::Refused, message);
+    if images.is_empty() {
+        return Err(refused(format!("the cluster has no image `{}`", args.name))
+            .hint("`mill image list` lists the images"));
+    }
+    if let Some(user) = images.iter().find_map(|image| image.used_by.first()) {
+        return Err(refused(format!("`{}` is used by {user}", args.name))
+            .hint(format!("`mill down` first, or name an unused version: `{repository}@DIGEST`")));
+    }
+    ui.confirm(
+        &format!(
+            "Delete {} of {repository}? No registry has them.",
+            super::ui::count(images.len(), "version")
+        ),
+        args.yes,
+    )?;
+    for id in images.iter().filter_map(|image| image.image.pushed_id()) {
+        api.delete_image(&id).await?;
+        ui.say(&format!("deleted {repository}@{:.DIGITS$}", id.digest.hex()))?;
+    }
+    ui.answer(&images, |_, _| String::new())
+}
+
+fn render(images: &[Image], terminal: &Terminal) -> String {
+    let left = |head| (head, Align::Left);
+    let mut table = Table::new([
+        left("IMAGE"),
+        left("TAGS"),
+        left("DIGEST"),
+        ("SIZE", Align::Right),
+        left("NODES"),
+        left("USED BY"),
+        left("PUSHED"),
+    ])
+    .spare(&["PUSHED"]);
+    for image in images {
+        let nodes = image
+            .nodes
+            .iter()
+            .map(ToString::to_string)
+            .chain(image.nodes_down.iter().map(|node| format!("{node} (down)")));
+        let nodes = nodes.collect::<Vec<_>>().join(", ");
+        let row = table
+            .row()
+            .cell(format!("{CLUSTER_REGISTRY}/{}", image.image.repository))
+            .cell(image.tags.join(", "));
+        row.cell(format!("{:.DIGITS$}", image.image.digest.as_ref().map_or("", |digest| digest.hex())))
+            .cell(transfer(image.bytes.0));
+        match image.nodes.is_empty() {
+            true => row.painted(Colour::Red, if nodes.is_empty() { "none".to_owned() } else { nodes }),
+            false => row.cell(nodes),
+        };
+        row.cell(image.used_by.iter().map(ToString::to_string).collect::<Vec<_>>().join(", "))
+            .cell(age(image.pushed_at, terminal.now));
+    }
+    table.render(terminal)
+}
