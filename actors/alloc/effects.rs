@@ -147,7 +147,7 @@ impl<D: Drivers> Alloc<D> {
             let make = async {
                 let pins = &assignment.container.pins;
                 let secrets = home.secrets.open(home.drivers.seal(), pins, timings.ask_deadline).await?;
-                let mounts = mounts(&home.drivers, &assignment).await?;
+                let (mounts, _kept_mounted) = mounts(&home.drivers, &assignment).await?;
                 let layer = layer(&home.drivers, &assignment).await?;
                 let pipes = open(&home.streams, &name, &timings).await?;
                 // Where the kernel doesn't lead to service addresses, the node's name servers are all that there is.

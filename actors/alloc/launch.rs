@@ -11,7 +11,7 @@ use mill_drivers::datapath::Mapping;
 use mill_drivers::error_chain;
 use mill_drivers::host::resolvers::Resolver;
 use mill_drivers::node_drivers::Drivers;
-use mill_drivers::volumes::{EphemeralVolumes as _, VolumeError, Volumes as _};
+use mill_drivers::volumes::{EphemeralVolumes as _, MountedVolume, VolumeError, Volumes as _};
 use mill_model::ports::MappedPort;
 use mill_model::spec::{SecretFile, VolumeKind};
 use mill_model::{
@@ -91,28 +91,45 @@ pub(super) struct LaunchInputs<'a> {
     pub(super) secrets: &'a DecryptedSecrets,
 }
 
-/// Makes the directories that a container sees, or finds them as an earlier run left them.
+/// Makes the directories that a container sees, or finds them as an earlier run left them. The persistent ones among them
+/// are to be kept until it runs.
 pub(super) async fn mounts<D: Drivers>(
     drivers: &D,
     assignment: &Assignment,
-) -> Result<Vec<Mount>, LaunchError> {
-    let mut mounts = vec![];
+) -> Result<(Vec<Mount>, Vec<MountedVolume>), LaunchError> {
+    let (mut mounts, mut persistent) = (vec![], vec![]);
     for volume in &assignment.container.volumes {
         let name = || volume.name.to_string();
-        let (made, owner) = match &volume.kind {
+        let failed = |source| LaunchError::Volume { name: name(), source };
+        let source = match &volume.kind {
             VolumeKind::Ephemeral { size } => {
-                (drivers.scratch().make(&assignment.alloc, &volume.name, *size).await, MountOwner::Program)
+                drivers.scratch().make(&assignment.alloc, &volume.name, *size).await.map_err(failed)?
             }
             VolumeKind::Persistent { size } => {
-                let id = VolumeId { project: assignment.workload.project.clone(), name: volume.name.clone() };
-                (drivers.volumes().mount(&id, *size).await, MountOwner::Image)
+                let id = VolumeId::new(&assignment.workload.project, &volume.name);
+                let stamp = assignment.stamps.get(&volume.name).copied();
+                let mounted = drivers.volumes().mount(&id, stamp, *size).await.map_err(failed)?;
+                let path = mounted.path.clone();
+                persistent.push(mounted);
+                path
             }
             VolumeKind::Nfs { .. } => return Err(LaunchError::FileServer { name: name() }),
         };
-        let source = made.map_err(|source| LaunchError::Volume { name: name(), source })?;
-        mounts.push(Mount { source, path: volume.path.clone(), read_only: volume.read_only, owner });
+        let copies_image = volume.copies_image();
+        let owner = match (volume.shared, volume.is_persistent() || copies_image) {
+            (true, _) => MountOwner::ImageOrFirstProgram,
+            (false, true) => MountOwner::Image,
+            (false, false) => MountOwner::Program,
+        };
+        mounts.push(Mount {
+            source,
+            path: volume.path.clone(),
+            read_only: volume.read_only,
+            owner,
+            copies_image,
+        });
     }
-    Ok(mounts)
+    Ok((mounts, persistent))
 }
 
 /// Makes the place for what a container writes outside of its volumes, if that is limited or kept.

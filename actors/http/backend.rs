@@ -18,6 +18,7 @@ use mill_drivers::mesh::Peers;
 use mill_drivers::node_directory::ClusterKeys;
 use mill_drivers::seal::Seal;
 use mill_drivers::sockets::Sockets;
+use mill_drivers::volumes::VolumeStatus;
 use mill_fsm::Command;
 use mill_model::isolation::RefusedAttempts;
 use mill_model::traffic::IngressTraffic;
@@ -48,6 +49,8 @@ pub(crate) fn pulling(progress: &Progress) -> Pulling {
 pub struct DiskUse {
     /// The disk that holds the node's data. `None` if it can't be measured.
     pub space: Option<DiskSpace>,
+    /// The disk that holds its persistent volumes. An operator may have mounted another one there.
+    pub volume_space: Option<DiskSpace>,
     /// Space that each alloc takes outside of its persistent volumes.
     pub allocs: BTreeMap<AllocId, Bytes>,
 }
@@ -95,8 +98,8 @@ pub trait Backend: Clone + Send + Sync + 'static {
     /// Returns the disk use of the node and of its allocs.
     fn disk_use(&self) -> impl Future<Output = DiskUse> + Send;
 
-    /// Returns the space used by one of the node's persistent volumes, if the volume is in use.
-    fn volume_used(&self, volume: &VolumeId) -> impl Future<Output = Option<Bytes>> + Send;
+    /// Returns the size and use of a persistent volume, if the node has its data.
+    fn volume_status(&self, volume: &VolumeId) -> impl Future<Output = Option<VolumeStatus>> + Send;
 
     fn now(&self) -> Timestamp;
 

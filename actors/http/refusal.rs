@@ -260,8 +260,8 @@ fn about_place(rejected: &Rejected) -> ApiError {
             "take the volume out of its config and deploy, or `mill undeploy` the project",
         ),
         Rejected::VolumeReplicas { .. } => {
-            plain(Code::Conflict, "keep one replica, or give each its own volume: `ephemeral=#true`")
-                .because("a persistent volume has one writer")
+            plain(Code::Conflict, "keep one replica; or give each its own volume by `ephemeral=#true`, or all one node by `shared=#true`")
+                .because("a persistent volume has one writer unless it is shared")
         }
         Rejected::VolumesApart { .. } => plain(
             Code::Conflict,

@@ -14,6 +14,7 @@ mod key_rotation;
 mod level;
 mod registration;
 mod removal_check;
+mod volume_adoption;
 mod volume_removal;
 mod volume_watch;
 
@@ -49,6 +50,7 @@ pub(crate) fn start<O: NodeDrivers>(
     start("level", level::plan)?;
     start("registration", registration::plan)?;
     start("removal-check", removal_check::plan)?;
+    start("volume-adoption", volume_adoption::plan)?;
     start("volume-removal", volume_removal::plan)?;
     start("volume-watch", volume_watch::plan)?;
     Ok(())

@@ -15,10 +15,11 @@ use crate::member::MemberContext;
 pub(super) fn plan<O: NodeDrivers>(node: Arc<MemberContext<O>>, log: Log) -> Option<Work> {
     let cluster = node.cluster();
     let mut deleted = cluster.volumes.iter().filter(|(_, volume)| volume.is_deleted);
-    let id = deleted.find(|(_, volume)| volume.node == node.identity.node)?.0.clone();
+    let (id, volume) = deleted.find(|(_, volume)| volume.node == node.identity.node)?;
+    let (id, stamp) = (id.clone(), volume.stamp());
     Some(Box::pin(async move {
         let remove = async {
-            node.outside.drivers().volumes().remove(&id).await?;
+            node.outside.drivers().volumes().remove(&id, stamp).await?;
             info!(volume = %id, "removed a deleted volume with its data");
             Ok::<_, Crash>(log.write(Command::ForgetVolume(id)).await?)
         };

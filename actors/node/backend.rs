@@ -1,6 +1,7 @@
 //! Answers the API requests that need the node itself and not only the replicated state.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,7 +21,7 @@ use mill_drivers::mesh::Peers;
 use mill_drivers::node_directory::{ClusterKeys, NodeDirectory};
 use mill_drivers::node_drivers::{Drivers, NodeDrivers};
 use mill_drivers::random::Random as _;
-use mill_drivers::volumes::{EphemeralVolumes as _, Volumes as _};
+use mill_drivers::volumes::{self, EphemeralVolumes as _, VolumeStatus, Volumes as _};
 use mill_fsm::Command;
 use mill_model::isolation::RefusedAttempts;
 use mill_model::traffic::IngressTraffic;
@@ -189,13 +190,16 @@ impl<O: NodeDrivers> Backend for NodeBackend<O> {
             let used = allocs.entry(container.alloc).or_default();
             *used = Bytes(used.0.saturating_add(layer.0));
         }
-        let space = host::disk(self.home.path())
-            .map(|disk| DiskSpace { used: Bytes(disk.size.0.saturating_sub(disk.free.0)), size: disk.size });
-        DiskUse { space, allocs }
+        let space = |path: &Path| {
+            let disk = host::disk(path)?;
+            Some(DiskSpace { used: Bytes(disk.size.0.saturating_sub(disk.free.0)), size: disk.size })
+        };
+        let home = self.home.path();
+        DiskUse { space: space(home), volume_space: space(&home.join(volumes::DIRECTORY)), allocs }
     }
 
-    async fn volume_used(&self, volume: &VolumeId) -> Option<Bytes> {
-        self.outside.drivers().volumes().used(volume).await
+    async fn volume_status(&self, volume: &VolumeId) -> Option<VolumeStatus> {
+        self.outside.drivers().volumes().status(volume).await
     }
 
     async fn doctor(&self) -> Vec<Finding> {

@@ -14,6 +14,8 @@ pub(super) const POSTGRES: Scenario =
     Scenario { name: "postgres_keeps_its_data", setup: ScenarioSetup::Addressed(postgres) };
 pub(super) const PINNED: Scenario =
     Scenario { name: "volume_stays_on_its_node", setup: ScenarioSetup::Machine(pinned) };
+pub(super) const SHARED: Scenario =
+    Scenario { name: "services_share_a_volume", setup: ScenarioSetup::Addressed(shared) };
 
 /// A volume is removed within a moment after its deletion.
 const REMOVED_WITHIN: Duration = Duration::from_secs(30);
@@ -91,6 +93,41 @@ fn postgres(world: &mut World) -> Result<(), Failed> {
         Ok(PollResult::at(left.list("")?.is_empty() && !image.exists(), left))
     })
     .map(drop)
+}
+
+/// The image has files in `/etc`. The writer's volume gets them, and the reader sees them elsewhere.
+const SHARERS: &str = r#"project "shop"
+service "writer" {
+    image IMAGE(busybox:debian)
+    command "sleep" "1000"
+    replicas 2
+    volume "files" path="/etc" shared=#true
+    stop signal="SIGKILL" drain="0s"
+}
+service "reader" {
+    image IMAGE(busybox:debian)
+    command "sleep" "1000"
+    volume "files" path="/files" shared=#true read-only=#true
+    stop signal="SIGKILL" drain="0s"
+}
+"#;
+
+fn shared(world: &mut World) -> Result<(), Failed> {
+    world.deploy_ok(SHARERS)?;
+    let reads = |script| world.mill.run(&["exec", "shop/reader", "--", "sh", "-c", script]);
+    let writers = world.settled("shop", "writer", 2)?;
+    let writer = writers.first().or_fail("a replica")?.text("/id")?;
+    world.mill.ok(&["exec", writer, "--", "sh", "-c", "echo written > /etc/note"])?;
+    let seen = reads("cat /files/note; grep -c ^root: /files/passwd; touch /files/own")?;
+    expect(
+        seen.out == "written\n1\n" && seen.code != 0,
+        "it reads the image's and the writer's files, and writes none",
+        &seen,
+    )?;
+    let listed = world.mill.json(&["volume", "list"])?;
+    expect(listed.list("/0/shared_with")? == ["writer"], "the list names both", &listed)?;
+    let sized = world.deploy(&SHARERS.replace("shared=#true", "shared=#true size=\"8M\""))?;
+    expect(sized.code != 0 && sized.err.contains("leave the size out"), "a directory gets no size", &sized)
 }
 
 const ON_HOSTS: &str = r#"project "shop"

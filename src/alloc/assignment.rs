@@ -1,13 +1,15 @@
 //! Defines the assignment: the description of an alloc that a node has to run.
 
+use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 use std::num::NonZeroU16;
 use std::time::Duration;
 
+use mill_model::names::VolumeName;
 use mill_model::ports::Protocol;
 use mill_model::spec::{ContainerSpec, HealthCheck, OnFailure, Probe, VolumeKind, VolumeMount, defaults};
 use mill_model::time::human;
-use mill_model::{AllocId, DeployId, SpecHash, Workload};
+use mill_model::{AllocId, DeployId, SpecHash, Timestamp, Workload};
 use serde::{Deserialize, Serialize};
 
 /// One alloc as the leader assigns it. Never changes: another version is another alloc.
@@ -29,6 +31,9 @@ pub struct Assignment {
     /// Devices of the node that it has for itself, as `KIND=NAME`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub devices: Vec<String>,
+    /// Stamps of its persistent volumes. Those of earlier versions have none.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub stamps: BTreeMap<VolumeName, Timestamp>,
     /// The deploy that placed it.
     pub deploy: DeployId,
     /// True if no two replicas may run at the same time: they would write to one place.

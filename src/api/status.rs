@@ -10,6 +10,7 @@ use crate::deploys::Deploy;
 use crate::endpoint::{Endpoint, Route, Text};
 use crate::nodes::Node;
 use crate::services::Service;
+use crate::volumes;
 
 pub const GET: Endpoint<(), (), Status> = Endpoint::get("/v1/status", "Show the cluster on one page");
 pub const OPENAPI: Endpoint<(), (), serde_json::Value> =
@@ -67,6 +68,12 @@ pub enum Alarm {
     Runtime,
     /// A volume has little room left.
     VolumeFull,
+    /// A volume has next to no room left.
+    VolumeCritical,
+    /// The file system of a volume has errors.
+    VolumeDamaged,
+    /// A node had foreign data under the name of a new volume.
+    VolumeSetAside,
     /// A node's disk has little room left.
     DiskFilling,
     /// A node's disk has next to no room left.
@@ -77,7 +84,7 @@ pub enum Alarm {
     ClockSet,
 }
 
-mill_model::every!(Alarm: LogTrouble, NoLeader, Halted, Unmapped, Ingress, Certificate, Backup, Apart, Runtime, VolumeFull, DiskFilling, DiskFull, PasswordExpires, ClockSet);
+mill_model::every!(Alarm: LogTrouble, NoLeader, Halted, Unmapped, Ingress, Certificate, Backup, Apart, Runtime, VolumeFull, VolumeCritical, VolumeDamaged, VolumeSetAside, DiskFilling, DiskFull, PasswordExpires, ClockSet);
 
 impl Alarm {
     pub const fn as_str(self) -> &'static str {
@@ -92,6 +99,9 @@ impl Alarm {
             Self::Apart => "two nodes don't reach each other",
             Self::Runtime => "a node's containerd doesn't answer",
             Self::VolumeFull => "a volume is nearly full",
+            Self::VolumeCritical => "a volume is nearly full, and its writes are about to fail",
+            Self::VolumeDamaged => "a volume is damaged",
+            Self::VolumeSetAside => "foreign data had a volume's name",
             Self::DiskFilling => "a node's disk is filling up",
             Self::DiskFull => "a node's disk is nearly full",
             Self::PasswordExpires => "a registry's password expires",
@@ -143,10 +153,9 @@ impl Alarm {
                 "what runs there goes on; the node gets no replicas, and after half a minute its replicas are replaced on others",
                 "`systemctl restart containerd` on the node: containers outlive that; `mill doctor` there says more",
             ),
-            Self::VolumeFull => Advice::mend(
-                "its service is told that no space is left once it is full; the node and other services aren't affected",
-                "remove what the service doesn't need, or give the volume a larger `size` and deploy",
-            ),
+            Self::VolumeFull | Self::VolumeCritical => volumes::VOLUME_FULL,
+            Self::VolumeDamaged => volumes::VOLUME_DAMAGED,
+            Self::VolumeSetAside => volumes::VOLUME_SET_ASIDE,
             Self::DiskFilling => Advice::mend(
                 "nothing is refused yet; containers share the disk, and one alone can fill it",
                 "`mill top --sort disk` shows who takes it; `disk \"10G\"` in a service limits it",

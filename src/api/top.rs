@@ -55,6 +55,9 @@ pub struct TopNode {
     /// The disk that holds the node's data and its containers. Absent if the node doesn't answer.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub disk: Option<DiskSpace>,
+    /// The disk that holds its persistent volumes, which is mostly the same. Absent if the node doesn't say.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub volume_disk: Option<DiskSpace>,
 }
 
 /// Space on a node's disk.

@@ -1,20 +1,42 @@
 //! Defines the routes and types of persistent volumes.
 
+use mill_model::limits::{VOLUME_CRITICAL_PERCENT, VOLUME_NEARLY_FULL_PERCENT};
 use mill_model::names::VolumeName;
-use mill_model::{Bytes, NodeName, ProjectName, Timestamp, VolumeId, WorkloadName};
+use mill_model::volume::percent_full;
+use mill_model::{Advice, Bytes, NodeName, ProjectName, Timestamp, VolumeId, WorkloadName};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::client::{Api, ClientError};
 use crate::endpoint::{Endpoint, Route};
+use crate::status::Alarm;
 
 pub const LIST: Endpoint<(), (), Vec<Volume>> = Endpoint::get("/v1/volumes", "List the persistent volumes");
 pub const GET: Endpoint<VolumeId, (), Volume> =
     Endpoint::get("/v1/projects/{project}/volumes/{volume}", "Show a persistent volume");
 pub const DELETE: Endpoint<VolumeId, (), Volume> =
     Endpoint::delete("/v1/projects/{project}/volumes/{volume}", "Delete an unused volume and its data");
+pub const RESET: Endpoint<VolumeId, (), Volume> = Endpoint::post(
+    "/v1/projects/{project}/volumes/{volume}/reset",
+    "Give up a volume's data, so that its users begin with an empty one",
+);
 
-pub(crate) const ROUTES: &[Route] = &[LIST.route, GET.route, DELETE.route];
+pub(crate) const ROUTES: &[Route] = &[LIST.route, GET.route, DELETE.route, RESET.route];
+
+pub(crate) const VOLUME_FULL: Advice = Advice::mend(
+    "its service is told that no space is left once it is full; the node and other services aren't affected",
+    "remove what the service doesn't need, or give the volume a larger `size` and deploy",
+);
+
+pub(crate) const VOLUME_DAMAGED: Advice = Advice::mend(
+    "the kernel met an error in its file system, and lets it only be read; `dmesg` on its node says more",
+    "`mill restart SERVICE` repairs it; stop all users of a shared one first. If it happens again, replace the disk",
+);
+
+pub(crate) const VOLUME_SET_ASIDE: Advice = Advice::mend(
+    "the machine had it from another cluster, or from a volume that was given up while it was away",
+    "copy what you need of it, then remove it or move it elsewhere",
+);
 
 impl Api {
     pub async fn volumes(&self) -> Result<Vec<Volume>, ClientError> {
@@ -38,25 +60,52 @@ pub struct Volume {
     /// True if that node was removed from the cluster.
     #[serde(default)]
     pub node_removed: bool,
-    /// Size of the volume.
+    /// Size of the volume; 0: it has none, and shares its node's disk.
     pub size: Bytes,
     /// Space taken by the volume's data. `None` if the volume isn't in use or its node doesn't answer.
     #[serde(default)]
     pub used: Option<Bytes>,
+    /// Space that is left in a volume with a size. Its file system takes some of the size.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub free: Option<Bytes>,
     /// The service or task whose config mounts it; `None`: nothing does.
     #[serde(default)]
     pub used_by: Option<WorkloadName>,
+    /// Further services and tasks that run with it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub shared_with: Vec<WorkloadName>,
     /// Creation time of the volume.
     pub created_at: Timestamp,
     /// True if the volume's data is being removed.
     #[serde(default)]
     pub deleted: bool,
+    /// True if its file system has errors, and can't be written until it is repaired.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub damaged: bool,
+    /// Paths on its node of foreign data that had its name.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub set_aside: Vec<String>,
 }
 
 impl Volume {
-    /// Returns the used share of the volume, in percent.
+    pub fn id(&self) -> VolumeId {
+        VolumeId::new(&self.project, &self.name)
+    }
+
+    /// Returns the used share of the volume, in percent. `None` if it has no size, or its use is unknown.
     pub fn percent(&self) -> Option<u64> {
-        let used = self.used?.0.saturating_mul(100);
-        used.checked_div(self.size.0).map(|percent| percent.min(100))
+        let (used, size) = (self.used?, self.size.nonzero()?);
+        // Nodes of earlier versions don't say what is free.
+        Some(percent_full(used, self.free.unwrap_or(Bytes(size.0.saturating_sub(used.0)))))
+    }
+}
+
+/// Returns the worst trouble of a volume that is so full.
+pub const fn alarm(percent: Option<u64>, is_damaged: bool) -> Option<Alarm> {
+    match percent {
+        _ if is_damaged => Some(Alarm::VolumeDamaged),
+        Some(VOLUME_CRITICAL_PERCENT..) => Some(Alarm::VolumeCritical),
+        Some(VOLUME_NEARLY_FULL_PERCENT..) => Some(Alarm::VolumeFull),
+        _ => None,
     }
 }

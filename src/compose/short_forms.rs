@@ -62,13 +62,14 @@ pub(crate) fn volume(node: &Node) -> Result<Vec<Node>, &'static str> {
         _ => return Err("a volume is written `NAME:/path`, `./directory:/path:ro` or `/path`"),
     };
     let kind = if source.starts_with(['.', '/', '~']) { "bind" } else { "volume" };
-    let read_only = if options.split(',').any(|option| option == "ro") { "true" } else { "" };
-    Ok(vec![node.with_fields(&[
-        ("type", kind),
-        ("source", source),
-        ("target", target),
-        ("read_only", read_only),
-    ])])
+    let has = |wanted| options.split(',').any(|option| option == wanted);
+    let read_only = if has("ro") { "true" } else { "" };
+    let mut long =
+        node.with_fields(&[("type", kind), ("source", source), ("target", target), ("read_only", read_only)]);
+    if has("nocopy") {
+        long.insert("volume", node.with_fields(&[("nocopy", "true")]));
+    }
+    Ok(vec![long])
 }
 
 /// Expands a device that is written `SOURCE[:TARGET[:PERMISSIONS]]`.

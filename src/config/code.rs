@@ -193,11 +193,11 @@ codes! {
     /// TCP asked of a UDP port.
     NotTcp "not-tcp" "this is spoken over TCP"
     /// A persistent volume that several replicas would share.
-    VolumeReplicas "volume-replicas" "a persistent volume has one writer at a time"
+    VolumeReplicas "volume-replicas" "a persistent volume is on one node, and has one user at a time unless it is shared"
     /// A persistent volume in two workloads.
-    VolumeShared "volume-shared" "a persistent volume has one writer at a time"
-    /// A volume without a size, or of two kinds.
-    VolumeKind "volume-kind" "a volume is persistent (`size`), made empty for each replica (`ephemeral=#true`) or from a file server (`nfs`)"
+    VolumeShared "volume-shared" "a persistent volume has one user at a time unless all of them share it"
+    /// A volume of two kinds, or of two sizes.
+    VolumeKind "volume-kind" "a volume is persistent, made empty for each replica (`ephemeral=#true`) or from a file server (`nfs`)"
     /// A persistent volume and start-first.
     VolumeStartFirst "volume-start-first" "a persistent volume has one writer at a time, so the old replica must stop before the new one starts"
     /// A health check of no kind, or of two.

@@ -166,11 +166,13 @@ pub(crate) struct Volume {
     pub(crate) path: Spanned<String>,
     pub(crate) kind: Result<VolumeKind, ErrorGuaranteed>,
     pub(crate) read_only: bool,
+    pub(crate) shared: bool,
+    pub(crate) copy: Option<bool>,
 }
 
 #[derive(Debug, Clone)]
 pub(crate) enum VolumeKind {
-    Persistent { size: Spanned<Bytes> },
+    Persistent { size: Option<Bytes> },
     Ephemeral { size: Option<Bytes> },
     Nfs { source: Spanned<String> },
 }

@@ -95,12 +95,15 @@ fn port(port: &draft::Port) -> Port {
 
 fn volume(volume: &draft::Volume) -> Result<VolumeMount, ErrorGuaranteed> {
     let kind = match volume.kind.as_ref().map_err(|complained| *complained)? {
-        draft::VolumeKind::Persistent { size } => VolumeKind::Persistent { size: size.value },
+        draft::VolumeKind::Persistent { size } => VolumeKind::Persistent { size: *size },
         draft::VolumeKind::Ephemeral { size } => VolumeKind::Ephemeral { size: *size },
         draft::VolumeKind::Nfs { source } => VolumeKind::Nfs { source: source.value.clone() },
     };
     let (name, path) = (volume.name.value.clone(), volume.path.value.clone());
-    Ok(VolumeMount { name, path, kind, read_only: volume.read_only })
+    let plain = VolumeMount::new(name, path, kind);
+    // A default that is written out leaves the spec and its hash as they are.
+    let copy = volume.copy.filter(|copy| *copy != plain.copies_image());
+    Ok(VolumeMount { read_only: volume.read_only, shared: volume.shared, copy, ..plain })
 }
 
 fn secret(secret: &draft::SecretFile) -> SecretFile {

@@ -323,13 +323,15 @@ impl Page {
     fn volume(&mut self, volume: &VolumeMount) {
         let size = |size: &_| Some(format!("size={}", text(&ToString::to_string(size))));
         let (size, ephemeral, nfs) = match &volume.kind {
-            VolumeKind::Persistent { size: bytes } => (size(bytes), false, None),
+            VolumeKind::Persistent { size: bytes } => (bytes.as_ref().and_then(size), false, None),
             VolumeKind::Ephemeral { size: bytes } => (bytes.as_ref().and_then(size), true, None),
             VolumeKind::Nfs { source } => (None, false, Some(format!("nfs={}", text(source)))),
         };
         let path = Some(format!("path={}", text(&volume.path)));
         let (ephemeral, read_only) = (flag("ephemeral", ephemeral), flag("read-only", volume.read_only));
-        self.properties("volume", Some(text(volume.name.as_str())), [path, size, ephemeral, nfs, read_only]);
+        let (shared, copy) = (flag("shared", volume.shared), volume.copy.map(|copy| format!("copy=#{copy}")));
+        let properties = [path, size, ephemeral, nfs, read_only, shared, copy];
+        self.properties("volume", Some(text(volume.name.as_str())), properties);
     }
 
     fn stop(&mut self, container: &ContainerSpec) {

@@ -223,7 +223,7 @@ const ENV: Field =
 const VOLUME: Field = field(
     "volume",
     "its name",
-    "A directory that isn't the image's: persistent (`size`), `ephemeral`, or from a file server (`nfs`).",
+    "A directory that isn't the image's: persistent, `ephemeral`, or from a file server (`nfs`). A persistent one stays on the node where its first user ran.",
     "volume \"scratch\" path=\"/tmp\" ephemeral=#true",
 )
 .repeats()
@@ -305,13 +305,23 @@ const VOLUMES: &[Field] = &[
     field(
         "size",
         SIZE,
-        "With `ephemeral`: at most this large. Without: makes it persistent, of at least this size. It stays on the node where its service or task ran first.",
+        "The most that it holds. A persistent volume reserves this room at once, and can grow later.",
         "size=\"5Gi\"",
-    ),
+    )
+    .default("a persistent volume shares the node's disk; an ephemeral one holds 1G"),
     field("ephemeral", FLAG, "Made empty for an alloc and removed with it.", "ephemeral=#true")
         .default("`#false`"),
     field("nfs", "HOST:/EXPORT", "From a file server.", "nfs=\"10.0.0.9:/export\"").later(),
     field("read-only", FLAG, "Whether it can't be written.", "read-only=#true").default("`#false`"),
+    field(
+        "shared",
+        FLAG,
+        "Whether other replicas, services and tasks of the project may have it at the same time. Each of them says so, and all run on its node.",
+        "shared=#true",
+    )
+    .default("`#false`"),
+    field("copy", FLAG, "Whether it gets the image's files at `path` while it is empty.", "copy=#false")
+        .default("`#true`; with `ephemeral` `#false`"),
 ];
 
 const SECRETS: &[Field] = &[

@@ -103,16 +103,15 @@ fn ports() -> impl Strategy<Value = Vec<Port>> {
 
 fn volumes(persistent: bool) -> impl Strategy<Value = Vec<VolumeMount>> {
     let size = (1..u64::MAX).prop_map(Bytes);
-    let lasting = size.clone().prop_map(|size| VolumeKind::Persistent { size });
+    let lasting = option::of(size.clone()).prop_map(|size| VolumeKind::Persistent { size });
     let passing = option::of(size).prop_map(|size| VolumeKind::Ephemeral { size });
     let nfs = Just(VolumeKind::Nfs { source: "[fd00::1]:/export".to_owned() });
     let kind = prop_oneof![u32::from(persistent) => lasting, 1 => passing, 1 => nfs];
-    btree_map(name(), (path(), kind, any::<bool>()), 0..4).prop_map(|volumes| {
-        let mount = |(index, (name, (path, kind, read_only))): (usize, (String, _))| VolumeMount {
-            name: VolumeName::new(name).unwrap(),
-            path: format!("/v{index}{path}"),
-            kind,
-            read_only,
+    btree_map(name(), (path(), kind, any::<[bool; 3]>()), 0..4).prop_map(|volumes| {
+        let mount = |(index, (name, (path, kind, flags))): (usize, (String, (_, _, [bool; 3])))| {
+            let plain = VolumeMount::new(VolumeName::new(name).unwrap(), format!("/v{index}{path}"), kind);
+            let (shared, copy) = (flags[1] && plain.is_persistent(), flags[2].then(|| !plain.copies_image()));
+            VolumeMount { read_only: flags[0], shared, copy, ..plain }
         };
         volumes.into_iter().enumerate().map(mount).collect()
     })
@@ -273,8 +272,7 @@ fn service() -> impl Strategy<Value = ServiceSpec> {
             (parallel, stop_first, deadline),
             place,
         )| {
-            let persistent =
-                container.volumes.iter().any(|v| matches!(v.kind, VolumeKind::Persistent { .. }));
+            let persistent = container.volumes.iter().any(VolumeMount::is_persistent);
             let port = tcp(&container.ports, kind);
             health.probe = match (kind, port) {
                 (0, Some(port)) => Probe::Http { path, port, host, status },
@@ -353,10 +351,10 @@ pub(crate) fn project() -> impl Strategy<Value = ProjectSpec> {
                 service.depends_on = earlier.iter().filter(wanted).cloned().collect();
                 earlier.push(service.name.clone());
                 service.routes.retain(|route| hosts.insert((route.host.clone(), route.path.clone())));
-                service.container.volumes.retain(|volume| {
-                    !matches!(volume.kind, VolumeKind::Persistent { .. })
-                        || volumes.insert(volume.name.clone())
-                });
+                service
+                    .container
+                    .volumes
+                    .retain(|volume| !volume.is_persistent() || volumes.insert(volume.name.clone()));
             }
             for (task, name) in tasks.iter_mut().zip(task_names) {
                 task.name = name;

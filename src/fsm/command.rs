@@ -173,6 +173,13 @@ pub enum Command {
     DeleteVolume(VolumeId),
     /// Forgets a deleted volume: its node has removed the data.
     ForgetVolume(VolumeId),
+    /// Gives up the data of a volume that no alloc uses, though a config names it. Its next user creates it anew.
+    ResetVolume(VolumeId),
+    /// Records that a node has the data of a volume whose node was removed.
+    AdoptVolume {
+        id: VolumeId,
+        node: NodeId,
+    },
     /// Records an image that a node has received, and forgets old versions of it.
     AddImage(NewImage),
     /// Records that a node has a copy of an image, or has lost it.

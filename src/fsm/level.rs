@@ -6,7 +6,7 @@
 
 use mill_model::route::{ANY_HOST, Route};
 use mill_model::spec::defaults::{FIXED_RESOURCES, RESERVATION};
-use mill_model::spec::{OnFailure, Place, Probe};
+use mill_model::spec::{OnFailure, Place, Probe, VolumeMount};
 use mill_model::{AllocStatus, ContainerSpec, Failure, ProjectSpec, Role, Roles, ServiceSpec, TaskSpec};
 
 use crate::alloc::StopReason;
@@ -36,7 +36,8 @@ use crate::wire::options::further;
 /// 12. Applications as they are: ceilings apart from reservations; aliases; files, mounts, devices and further options of
 ///     containers; services that end, or run on each node; tasks with dependencies and schedules.
 /// 13. Images that were pushed to the cluster.
-pub const LEVEL: u32 = 13;
+/// 14. Volumes without a size, shared ones, and stamps that tell their data from foreign data; resets and adoptions of volumes.
+pub const LEVEL: u32 = 14;
 
 /// The first at which a node may say what it is known by in the mesh.
 pub const MESH_KEYS: u32 = 4;
@@ -106,6 +107,9 @@ pub const APPLICATIONS: u32 = 12;
 /// From which on the cluster keeps images itself. Nodes below it would ask a registry for them.
 pub const PUSHED_IMAGES: u32 = 13;
 
+/// From which on volumes may be shared or have no size, and new ones are stamped. Nodes below it would mount foreign data.
+pub const SHARED_VOLUMES: u32 = 14;
+
 /// Levels before this one have no cluster any more: what they know isn't told apart from it.
 const OLDEST: u32 = 2;
 
@@ -113,16 +117,16 @@ impl Command {
     /// The lowest level that understands it. A leader doesn't propose what is above its cluster's.
     pub fn level(&self) -> u32 {
         match self {
+            Self::BeginDeploy { target, deployer_projects, .. } => {
+                project_level(target).max(if deployer_projects.is_some() { HOST_OWNERS } else { OLDEST })
+            }
+            Self::SpawnTask { spec, .. } => task_level(spec),
+            Self::ResetVolume(_) | Self::AdoptVolume { .. } => SHARED_VOLUMES,
             Self::AddImage(_) | Self::HoldImage { .. } | Self::DeleteImage(_) => PUSHED_IMAGES,
-            Self::BeginDeploy { target, .. } if needs_applications(target) => APPLICATIONS,
             Self::AdvanceStep { reason: Some(StepReason::Deadline { obstacle: Some(_), .. }), .. } => {
                 APPLICATIONS
             }
             Self::RegisterNode(facts) if !facts.offer.is_empty() => APPLICATIONS,
-            Self::SpawnTask { spec, .. } if is_new_task(spec) => APPLICATIONS,
-            Self::BeginDeploy { target, .. } if target.containers().any(has_shm_size) => SHM_SIZES,
-            Self::SpawnTask { spec, .. } if has_shm_size(&spec.container) => SHM_SIZES,
-            Self::BeginDeploy { target, .. } if target.services.iter().any(has_access_rules) => ACCESS_RULES,
             Self::ChangeSettings(change) if change.isolate.is_some() => ACCESS_RULES,
             Self::SetIssuer(issuer, key) if key.is_some() || issuer.dns_hook.is_some() => CERTIFICATE_SOURCES,
             Self::AddCertificate(_) | Self::RemoveCertificate { .. } | Self::ScheduleRenewal { .. } => {
@@ -139,28 +143,6 @@ impl Command {
             | Self::EndRebalance(_) => REBALANCE,
             Self::StopAllocs { reason: StopReason::Moved, .. } => REBALANCE,
             Self::SetIssuer(..) | Self::SetAcmeAccount { .. } | Self::FinishOrder(_) => ROUTES,
-            Self::BeginDeploy { target, .. } if target.services.iter().any(has_route_without_https) => {
-                PROXIES
-            }
-            Self::BeginDeploy { deployer_projects: Some(_), .. } => HOST_OWNERS,
-            Self::BeginDeploy { target, .. } if target.containers().any(has_volume) => VOLUMES,
-            Self::BeginDeploy { target, .. }
-                if target.containers().any(|spec| spec.options.new_privileges) =>
-            {
-                NEW_PRIVILEGES
-            }
-            Self::BeginDeploy { target, .. } if target.containers().any(|spec| spec.disk.is_some()) => {
-                DISK_LIMITS
-            }
-            Self::BeginDeploy { target, .. } if target.services_named().next().is_some() => SERVICE_ADDRESSES,
-            Self::BeginDeploy { target, .. }
-                if target.services.iter().any(|spec| !spec.routes.is_empty()) =>
-            {
-                ROUTES
-            }
-            Self::BeginDeploy { target, .. } if target.services.iter().any(names_answers) => HEALTH_ANSWERS,
-            Self::SpawnTask { spec, .. } if has_volume(&spec.container) => VOLUMES,
-            Self::SpawnTask { spec, .. } if spec.container.disk.is_some() => DISK_LIMITS,
             Self::ResealValues(new) if !new.certificates.is_empty() => ROUTES,
             Self::RotateKeys(_) | Self::ResealValues(_) => ROTATED_KEYS,
             Self::AdmitNode(new) if new.facts.tls_key.is_some() => ROTATED_KEYS,
@@ -201,6 +183,39 @@ pub fn apply_defaults(project: &mut ProjectSpec, level: u32) {
     }
 }
 
+fn project_level(project: &ProjectSpec) -> u32 {
+    let any_container = |needs: fn(&ContainerSpec) -> bool| project.containers().any(needs);
+    let any_service = |needs: fn(&ServiceSpec) -> bool| project.services.iter().any(needs);
+    highest([
+        (SHARED_VOLUMES, any_container(has_new_volume)),
+        (APPLICATIONS, needs_applications(project)),
+        (SHM_SIZES, any_container(has_shm_size)),
+        (ACCESS_RULES, any_service(has_access_rules)),
+        (PROXIES, any_service(has_route_without_https)),
+        (VOLUMES, any_container(has_volume)),
+        (NEW_PRIVILEGES, any_container(|spec| spec.options.new_privileges)),
+        (DISK_LIMITS, any_container(|spec| spec.disk.is_some())),
+        (SERVICE_ADDRESSES, project.services_named().next().is_some()),
+        (ROUTES, any_service(|spec| !spec.routes.is_empty())),
+        (HEALTH_ANSWERS, any_service(names_answers)),
+    ])
+}
+
+fn task_level(task: &TaskSpec) -> u32 {
+    highest([
+        (SHARED_VOLUMES, has_new_volume(&task.container)),
+        (APPLICATIONS, is_new_task(task)),
+        (SHM_SIZES, has_shm_size(&task.container)),
+        (VOLUMES, has_volume(&task.container)),
+        (DISK_LIMITS, task.container.disk.is_some()),
+    ])
+}
+
+/// Returns the highest of the levels that are needed.
+fn highest(levels: impl IntoIterator<Item = (u32, bool)>) -> u32 {
+    levels.into_iter().filter_map(|(level, is_needed)| is_needed.then_some(level)).max().unwrap_or(OLDEST)
+}
+
 fn needs_applications(project: &ProjectSpec) -> bool {
     project.services.iter().any(is_new_service) || project.tasks.iter().any(is_new_task)
 }
@@ -232,6 +247,11 @@ fn has_volume(container: &ContainerSpec) -> bool {
     container.persistent_volumes().next().is_some()
 }
 
+fn has_new_volume(container: &ContainerSpec) -> bool {
+    let has_no_size = |volume: &VolumeMount| volume.is_persistent() && volume.size().is_none();
+    container.volumes.iter().any(|volume| volume.shared || volume.copy.is_some() || has_no_size(volume))
+}
+
 fn has_access_rules(service: &ServiceSpec) -> bool {
     let is_new = |route: &Route| !route.rules.is_empty() || route.host == ANY_HOST;
     service.routes.iter().any(is_new) || !service.listen.is_empty() || !service.allow.is_empty()
@@ -255,6 +275,7 @@ fn ended_with_its_node(status: &AllocStatus) -> bool {
 mod tests {
     use std::sync::Arc;
 
+    use mill_model::spec::VolumeKind;
     use mill_model::{Bytes, Ceilings};
 
     use super::*;
@@ -278,6 +299,28 @@ mod tests {
             let spawn =
                 Command::SpawnTask { id: "job-2222".parse().unwrap(), project, spec: Arc::new(task), by };
             assert_eq!([deploy.level(), spawn.level()], [level; 2]);
+        }
+    }
+
+    #[test]
+    fn volume_needs_the_newer_level_only_for_what_earlier_nodes_would_misread() {
+        let mount =
+            |size| VolumeMount::new("data".parse().unwrap(), "/data", VolumeKind::Persistent { size });
+        let sized = mount(Some(Bytes(1 << 30)));
+        let (shared, empty) = (
+            VolumeMount { shared: true, ..sized.clone() },
+            VolumeMount { copy: Some(false), ..sized.clone() },
+        );
+        for (volume, level) in [
+            (sized, VOLUMES),
+            (mount(None), SHARED_VOLUMES),
+            (shared, SHARED_VOLUMES),
+            (empty, SHARED_VOLUMES),
+        ] {
+            let mut task = TaskSpec::new("job".parse().unwrap(), "job:1".parse().unwrap());
+            task.container.volumes.push(volume);
+            let project = ProjectSpec { name: "shop".parse().unwrap(), services: vec![], tasks: vec![task] };
+            assert_eq!([project_level(&project), task_level(&project.tasks[0])], [level; 2]);
         }
     }
 

@@ -7,7 +7,10 @@
 //!   its place would look like lost data.
 //! - **Deleting is a mark first.** The node removes the data only of volumes with this mark, never of unknown ones, and
 //!   then the record goes. So an old or incomplete state never costs data.
+//! - **A name doesn't identify data.** A machine may have files of that name from another cluster, or from a volume that
+//!   was given up while it was away. The stamp tells them apart.
 
+use mill_model::spec::VolumeMount;
 use mill_model::{
     Bytes, ContainerSpec, NodeId, NodeName, ProjectName, ProjectSpec, Timestamp, VolumeId, Workload,
 };
@@ -23,62 +26,69 @@ pub struct Volume {
     pub node: NodeId,
     /// The name of that node, which may have been removed since.
     pub node_name: NodeName,
-    /// The largest size that was asked for.
-    pub size: Bytes,
+    /// The largest size that was asked for. `None` if it was created without one.
+    pub size: Option<Bytes>,
     /// Time at which the volume's first replica was placed.
     pub created_at: Timestamp,
     /// True if the node should remove the volume's data.
     pub is_deleted: bool,
+    /// False if it was created before nodes kept stamps.
+    pub is_stamped: bool,
+}
+
+impl Volume {
+    /// The value that its node keeps beside the data.
+    pub fn stamp(&self) -> Option<Timestamp> {
+        self.is_stamped.then_some(self.created_at)
+    }
 }
 
 /// The persistent volumes of a project's container.
 pub(crate) fn mounted<'a>(
     project: &'a ProjectName,
     container: &'a ContainerSpec,
-) -> impl Iterator<Item = (VolumeId, Bytes)> + 'a {
-    let id = |(name, size): (&mill_model::names::VolumeName, Bytes)| {
-        (VolumeId { project: project.clone(), name: name.clone() }, size)
-    };
-    container.persistent_volumes().map(id)
+) -> impl Iterator<Item = (VolumeId, &'a VolumeMount)> + 'a {
+    container.persistent_volumes().map(|mount| (VolumeId::new(project, &mount.name), mount))
 }
 
 impl Cluster {
-    /// The volumes of a workload's container that exist already.
+    /// The volumes of a project's container that exist already.
     pub fn volumes_of<'a>(
         &'a self,
-        workload: &'a Workload,
+        project: &'a ProjectName,
         container: &'a ContainerSpec,
     ) -> impl Iterator<Item = (VolumeId, &'a Volume)> {
-        let known = |(id, _): (VolumeId, Bytes)| self.volumes.get(&id).map(|volume| (id, volume));
-        mounted(&workload.project, container).filter_map(known)
+        mounted(project, container).filter_map(|(id, _)| self.volumes.get(&id).map(|volume| (id, volume)))
     }
 
-    /// The alloc that has mounted a volume and may still write to it.
-    pub fn volume_user(&self, id: &VolumeId) -> Option<&Alloc> {
-        let mounts = |alloc: &&Alloc| {
-            let runnable = self.runnables.get(&alloc.version.hash);
-            alloc.is_live()
-                && alloc.workload.project == id.project
-                && runnable
-                    .is_some_and(|it| it.container().persistent_volumes().any(|(name, _)| *name == id.name))
-        };
-        self.allocs.values().map(AsRef::as_ref).find(mounts)
+    /// The allocs that have mounted a volume and may still write to it.
+    pub fn volume_users<'a>(&'a self, id: &VolumeId) -> impl Iterator<Item = (&'a Alloc, &'a VolumeMount)> {
+        let live =
+            self.allocs.values().filter(|alloc| alloc.is_live() && alloc.workload.project == id.project);
+        live.filter_map(|alloc| {
+            let mut mounts = self.runnables.get(&alloc.version.hash)?.container().persistent_volumes();
+            Some((alloc.as_ref(), mounts.find(|mount| mount.name == id.name)?))
+        })
     }
 
-    /// The service or task that mounts a volume by its present config, or by that of a deploy which hasn't ended.
+    /// An alloc that has to end before another can have this mount. Two go together only if both share the volume.
+    pub fn volume_rival(&self, project: &ProjectName, wanted: &VolumeMount) -> Option<&Alloc> {
+        let id = VolumeId::new(project, &wanted.name);
+        let rival = self.volume_users(&id).find(|(_, mount)| !(mount.shared && wanted.shared));
+        rival.map(|(alloc, _)| alloc)
+    }
+
+    /// A service or task that mounts a volume by its present config, or by that of a deploy which hasn't ended.
     pub fn volume_holder(&self, id: &VolumeId) -> Option<Workload> {
         let present = self.projects.get(&id.project).map(Project::spec);
         let deploys =
             self.deploys.values().filter(|deploy| deploy.outcome.is_none() && deploy.project == id.project);
-        let coming = deploys.map(|deploy| deploy.target.as_ref().clone());
-        let mounts =
-            |container: &ContainerSpec| container.persistent_volumes().any(|(name, _)| *name == id.name);
-        let holder = |spec: ProjectSpec| {
-            let services = spec.services.into_iter().map(|service| (service.name, service.container));
-            let tasks = spec.tasks.into_iter().map(|task| (task.name, task.container));
-            services.chain(tasks).find(|(_, container)| mounts(container)).map(|(name, _)| name)
+        let holder = |spec: &ProjectSpec| {
+            let mounts =
+                |container: &ContainerSpec| container.persistent_volumes().any(|it| it.name == id.name);
+            spec.volume_users().find(|user| mounts(user.container)).map(|user| user.name.clone())
         };
-        let name = present.into_iter().chain(coming).find_map(holder)?;
+        let name = present.iter().chain(deploys.map(|deploy| deploy.target.as_ref())).find_map(holder)?;
         Some(Workload { project: id.project.clone(), name })
     }
 }

@@ -163,6 +163,15 @@ pub const INGRESS_IDLE_MAX: usize = 1024;
 /// From how many percent on a volume counts as nearly full.
 pub const VOLUME_NEARLY_FULL_PERCENT: u64 = 85;
 
+/// From how many percent on a volume's writes are about to fail: a second warning for those who put off the first.
+pub const VOLUME_CRITICAL_PERCENT: u64 = 95;
+
+/// Most room of a disk that volumes leave free: enough for the log, its snapshots and the pull of a large image.
+pub const DISK_KEPT_BYTES_MAX: u64 = 2 << 30;
+
+/// Depth of an image's directories that are copied into a volume. Each level holds three descriptors.
+pub const VOLUME_COPY_DEPTH_MAX: usize = 100;
+
 /// From how many percent on a node's disk counts as filling up: time enough to look before it is full.
 pub const DISK_FILLING_PERCENT: u64 = 85;
 

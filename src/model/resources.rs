@@ -21,6 +21,13 @@ pub struct Millicores(pub u32);
 #[serde(transparent)]
 pub struct Bytes(pub u64);
 
+impl Bytes {
+    /// Returns `None` for 0, which stands for "no size" in stored and sent formats.
+    pub fn nonzero(self) -> Option<Self> {
+        (self.0 > 0).then_some(self)
+    }
+}
+
 /// Processor time and memory that a container reserves, or that a node has.
 #[derive(
     Debug, Default, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema,

@@ -1,4 +1,4 @@
-//! The names of persistent volumes across projects.
+//! The names of persistent volumes across projects, and the measures of their room.
 
 use std::fmt;
 use std::str::FromStr;
@@ -7,6 +7,8 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
+use crate::Bytes;
+use crate::limits::{DISK_FULL_PERCENT, DISK_KEPT_BYTES_MAX};
 use crate::names::{ProjectName, VolumeName};
 
 /// A persistent volume: `shop/db-data`.
@@ -22,6 +24,12 @@ pub struct VolumeId {
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[error("`{0}` isn't PROJECT/VOLUME, in lower-case letters, digits and `-`")]
 pub struct VolumeIdError(String);
+
+impl VolumeId {
+    pub fn new(project: &ProjectName, name: &VolumeName) -> Self {
+        Self { project: project.clone(), name: name.clone() }
+    }
+}
 
 impl fmt::Display for VolumeId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -40,6 +48,17 @@ impl FromStr for VolumeId {
     }
 }
 
+/// Returns the room that volumes may still reserve on a disk. The rest stays free for the node's log and containers.
+pub fn reservable(free: Bytes, size: Bytes) -> Bytes {
+    let kept = (size.0 / 100 * (100 - DISK_FULL_PERCENT)).min(DISK_KEPT_BYTES_MAX);
+    Bytes(free.0.saturating_sub(kept))
+}
+
+/// Returns how full a file system is, as df(1) does: its own tables count for neither part, and it is rounded up.
+pub fn percent_full(used: Bytes, free: Bytes) -> u64 {
+    used.0.saturating_mul(100).div_ceil(used.0.saturating_add(free.0).max(1))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -49,6 +68,13 @@ mod tests {
         assert_eq!("shop/db-data".parse::<VolumeId>().unwrap().to_string(), "shop/db-data");
         for bad in ["", "db-data", "shop/", "/db-data", "shop/a/b", "shop/..", "Shop/x"] {
             assert!(bad.parse::<VolumeId>().is_err(), "{bad}");
+        }
+    }
+
+    #[test]
+    fn twentieth_of_a_disk_stays_free_but_no_more_than_two_gigabytes() {
+        for (free, size, room) in [(10_000, 10_000, 9500), (400, 10_000, 0), (10 << 30, 1 << 40, 8 << 30)] {
+            assert_eq!(reservable(Bytes(free), Bytes(size)), Bytes(room));
         }
     }
 }

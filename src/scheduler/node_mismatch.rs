@@ -5,7 +5,7 @@ use std::fmt;
 
 use mill_model::names::VolumeName;
 use mill_model::spec::DeviceRequest;
-use mill_model::{AllocId, Bytes, LabelValue, Millicores, NodeName, Resources};
+use mill_model::{AllocId, Bytes, LabelValue, Millicores, NodeName, Resources, WorkloadName};
 
 /// Reason for which a node takes no replicas at all.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -50,6 +50,8 @@ pub enum NodeMismatch {
     },
     /// Another alloc has mounted a persistent volume.
     VolumeUsed { volume: VolumeName, by: AllocId },
+    /// A workload that shares a volume with the replica can't run on it.
+    Sharer { name: WorkloadName, mismatch: Box<Self> },
     /// Too little processor time is left.
     Cpu { free: Millicores, wanted: Millicores },
     /// Too little memory is left.
@@ -85,6 +87,9 @@ impl fmt::Display for NodeMismatch {
                 write!(f, "{free} {} free, {} wanted", wanted.kind, wanted.count)
             }
             Self::VolumeUsed { volume, by } => write!(f, "{by} still uses the volume {volume}"),
+            Self::Sharer { name, mismatch } => {
+                write!(f, "can't run {name}, which shares a volume: {mismatch}")
+            }
             Self::Cpu { free, wanted } => write!(f, "{free} cpu free, {wanted} wanted"),
             Self::Memory { free, wanted } => write!(f, "{free} memory free, {wanted} wanted"),
             Self::TooSmall { capacity } => {
@@ -102,6 +107,16 @@ pub struct Unplaceable {
 }
 
 impl Unplaceable {
+    /// A volume that keeps the replica off the other nodes, its node, and that node's own reason: `None` if it was removed.
+    pub fn waits_for_volume(&self) -> Option<(&VolumeName, &NodeName, Option<&NodeMismatch>)> {
+        self.misfits.values().find_map(|misfit| match misfit {
+            NodeMismatch::Volume { volume, node, is_removed } => {
+                Some((volume, node, self.misfits.get(node).filter(|_| !is_removed)))
+            }
+            _ => None,
+        })
+    }
+
     /// The label, as `NAME=VALUE`, for want of which a node that is ready can't take it: to give it to one would help. Not
     /// where another node would do as soon as it has room.
     pub fn wants_label(&self) -> Option<String> {

@@ -16,7 +16,9 @@ use std::collections::BTreeMap;
 
 use mill_model::names::VolumeName;
 use mill_model::spec::{DeviceRequest, NodeMount, Place};
-use mill_model::{AllocId, ContainerSpec, Labels, NodeId, NodeName, PlacementPolicy, Resources};
+use mill_model::{
+    AllocId, ContainerSpec, Labels, NodeId, NodeName, PlacementPolicy, Resources, WorkloadName,
+};
 
 use crate::node_mismatch::{NodeMismatch, NodeUnavailable, Unplaceable};
 
@@ -76,6 +78,8 @@ pub struct Request<'a> {
     /// Node requirements of the persistent volumes. `None` if there are no volumes yet, so that they may be created
     /// on any node.
     pub volume: Option<VolumeSite<'a>>,
+    /// One of its persistent volumes. All replicas that have it need one node.
+    pub ties: Option<&'a VolumeName>,
     pub mounts: &'a [NodeMount],
     pub devices: &'a [DeviceRequest],
 }
@@ -83,7 +87,8 @@ pub struct Request<'a> {
 impl<'a> Request<'a> {
     pub fn new(container: &'a ContainerSpec, place: &'a [Place], volume: Option<VolumeSite<'a>>) -> Self {
         let (mounts, devices) = (&container.options.mounts, &container.options.cdi_devices);
-        Self { resources: container.resources, place, volume, mounts, devices }
+        let ties = container.persistent_volumes().next().map(|volume| &volume.name);
+        Self { resources: container.resources, place, volume, ties, mounts, devices }
     }
 }
 
@@ -97,7 +102,7 @@ pub struct VolumeSite<'a> {
     pub node_name: &'a NodeName,
     /// True if that node was removed from the cluster.
     pub is_removed: bool,
-    /// The alloc that has to end first: a volume has one writer.
+    /// The alloc that has to end first, because it doesn't share the volume with this replica.
     pub user: Option<&'a AllocId>,
 }
 
@@ -110,12 +115,14 @@ pub struct CandidateNodes<'a> {
     request: Request<'a>,
     /// Positions of the nodes that may get a replica as soon as they have room.
     open: Vec<usize>,
+    /// Reasons of the nodes that are closed for the sake of a volume that doesn't exist yet, by position.
+    closed: BTreeMap<usize, NodeMismatch>,
     /// The groups that each node belongs to, the widest first, itself last.
     groups: Vec<usize>,
     levels: usize,
     /// Replicas in each group. A node's own is at its position.
     counts: Vec<u32>,
-    /// Positions of nodes on which replicas keep failing: they are chosen last.
+    /// Positions of nodes that are chosen last: replicas keep failing there, or the sharers of a volume have no room.
     failing: Vec<usize>,
     policy: PlacementPolicy,
 }
@@ -149,8 +156,8 @@ impl<'a> CandidateNodes<'a> {
         let may = |(at, node): (usize, &NodeView<'_>)| never(node, &request).is_none().then_some(at);
         let open = nodes.iter().enumerate().filter_map(may).collect();
         let counts = vec![0; all + 1 + known.len()];
-        let mut sites =
-            Self { request, open, groups, levels, counts, failing: vec![], policy: PlacementPolicy::Spread };
+        let (closed, policy) = (BTreeMap::new(), PlacementPolicy::Spread);
+        let mut sites = Self { request, open, closed, groups, levels, counts, failing: vec![], policy };
         for node in there {
             // A replica may be on a node that is gone from the list.
             if let Ok(at) = nodes.binary_search_by_key(&node, |view| view.id) {
@@ -166,6 +173,29 @@ impl<'a> CandidateNodes<'a> {
         let position = |node: &NodeId| nodes.binary_search_by_key(node, |view| view.id).ok();
         self.failing.extend(failing.iter().filter_map(position));
         self
+    }
+
+    /// Leaves the nodes on which these sharers of a new volume could follow, and prefers those with room for `all` of them.
+    #[must_use]
+    pub fn beside(
+        mut self,
+        nodes: &[NodeView<'_>],
+        sharers: &[(&WorkloadName, Request<'_>)],
+        all: Resources,
+    ) -> Self {
+        self.close(|at| {
+            let (name, mismatch) =
+                sharers.iter().find_map(|(name, it)| Some((*name, never(&nodes[at], it)?)))?;
+            Some(NodeMismatch::Sharer { name: name.clone(), mismatch: Box::new(mismatch) })
+        });
+        self.failing.extend(self.open.iter().filter(|at| !nodes[**at].free.holds(&all)));
+        self
+    }
+
+    /// Closes each open node for which there is a reason.
+    fn close(&mut self, reason: impl Fn(usize) -> Option<NodeMismatch>) {
+        self.closed.extend(self.open.iter().filter_map(|at| Some((*at, reason(*at)?))));
+        self.open.retain(|at| !self.closed.contains_key(at));
     }
 
     #[must_use]
@@ -193,6 +223,11 @@ impl<'a> CandidateNodes<'a> {
         let Some((at, _)) = best else { return Err(self.refusal(nodes)) };
         self.count(at);
         let node = &mut nodes[at];
+        if let Some(volume) = self.request.ties {
+            let home =
+                NodeMismatch::Volume { volume: volume.clone(), node: node.name.clone(), is_removed: false };
+            self.close(|other| (other != at).then(|| home.clone()));
+        }
         node.free = node.free.minus(wanted);
         node.count_devices(self.request.devices, u32::saturating_sub);
         Ok(node.id)
@@ -256,8 +291,11 @@ impl<'a> CandidateNodes<'a> {
     }
 
     fn refusal(&self, nodes: &[NodeView<'_>]) -> Unplaceable {
-        let misfit = |node: &NodeView<'_>| Some((node.name.clone(), misfit(node, &self.request)?));
-        Unplaceable { misfits: nodes.iter().filter_map(misfit).collect() }
+        let misfit = |(at, node): (usize, &NodeView<'_>)| {
+            let reason = self.closed.get(&at).cloned().or_else(|| misfit(node, &self.request))?;
+            Some((node.name.clone(), reason))
+        };
+        Unplaceable { misfits: nodes.iter().enumerate().filter_map(misfit).collect() }
     }
 }
 

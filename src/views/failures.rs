@@ -1,7 +1,8 @@
 //! Suggests remedies for failures.
 
 use mill_fsm::{Cluster, Deploy, Obstacle, Step, StepReason};
-use mill_model::{AllocId, Failure, VolumeId};
+use mill_model::{AllocId, Failure, ProjectName, VolumeId};
+use mill_scheduler::{NodeMismatch, NodeUnavailable, Unplaceable};
 
 /// Describes the result of the check that made an alloc unhealthy, in words that follow "unhealthy". A node of an
 /// earlier version doesn't report the result.
@@ -74,7 +75,26 @@ pub fn step_hint(cluster: &Cluster, deploy: &Deploy, step: &Step) -> Option<Stri
     ))
 }
 
-/// A volume that this deploy has made for the step's service or task.
+/// Returns the remedy for a replica whose volume is on a node that takes no replicas.
+pub fn volume_hint(project: &ProjectName, unplaceable: &Unplaceable) -> Option<String> {
+    let (volume, node, reason) = unplaceable.waits_for_volume()?;
+    let reset =
+        format!("`mill volume reset {project}/{volume}` gives up the data and begins with an empty volume");
+    match reason {
+        None => Some(format!(
+            "it runs again when the machine that was {node} joins with its disk. If that is lost, {reset}"
+        )),
+        Some(NodeMismatch::Unready(NodeUnavailable::Down)) => Some(format!(
+            "it runs again when {node} is back. If that is gone for good: `mill remove {node}`, then {reset}"
+        )),
+        Some(NodeMismatch::Unready(NodeUnavailable::Draining)) => {
+            Some(format!("it stays with its data, and runs again after `mill resume {node}`"))
+        }
+        Some(_) => None,
+    }
+}
+
+/// A volume that this deploy has made for the step's service or task alone.
 fn fresh_volume(cluster: &Cluster, deploy: &Deploy, step: &Step) -> Option<VolumeId> {
     let service =
         deploy.target.services.iter().find(|spec| spec.name == step.name).map(|spec| &spec.container);
@@ -88,6 +108,7 @@ fn fresh_volume(cluster: &Cluster, deploy: &Deploy, step: &Step) -> Option<Volum
     };
     let mut ids = container
         .persistent_volumes()
-        .map(|(name, _)| VolumeId { project: deploy.project.clone(), name: name.clone() });
+        .filter(|mount| !mount.shared)
+        .map(|mount| VolumeId::new(&deploy.project, &mount.name));
     ids.find(is_fresh)
 }

@@ -128,13 +128,20 @@ fn container(spec: &ContainerSpec) -> Fields {
     }
     for volume in &spec.volumes {
         let kind = match &volume.kind {
-            VolumeKind::Persistent { size } => format!("size {size}"),
+            VolumeKind::Persistent { size: Some(size) } => format!("size {size}"),
+            VolumeKind::Persistent { size: None } => "no size".to_owned(),
             VolumeKind::Ephemeral { size: Some(size) } => format!("ephemeral, size {size}"),
             VolumeKind::Ephemeral { size: None } => "ephemeral".to_owned(),
             VolumeKind::Nfs { source } => format!("nfs {source}"),
         };
-        let read_only = if volume.read_only { ", read-only" } else { "" };
-        fields.set(format!("volume {}", volume.name), format!("{} ({kind}{read_only})", volume.path));
+        let flags = [
+            (volume.read_only, ", read-only"),
+            (volume.shared, ", shared"),
+            (volume.copy == Some(true), ", with the image's files"),
+            (volume.copy == Some(false), ", without the image's files"),
+        ];
+        let flags: String = flags.into_iter().filter_map(|(is_set, words)| is_set.then_some(words)).collect();
+        fields.set(format!("volume {}", volume.name), format!("{} ({kind}{flags})", volume.path));
     }
     for secret in &spec.secrets {
         let owner = secret.owner.as_ref().map(|owner| format!(" owner={owner}")).unwrap_or_default();

@@ -8,7 +8,7 @@ use mill_api::plan::{Change, FieldChange, Placement, Plan, PlannedService, Refus
 use mill_control::leader::{DownNodes, Forecast, forecast, in_order, replicas_of};
 use mill_fsm::{Change as FsmChange, Cluster, DeployKind, Outcome, Project, Step};
 use mill_model::spec::UpdateOrder;
-use mill_model::{ProjectSpec, ServiceSpec, WorkloadName};
+use mill_model::{ProjectName, ProjectSpec, ServiceSpec, WorkloadName};
 
 use super::{fields, node_name, node_refusals, projects};
 
@@ -77,7 +77,7 @@ impl Planner<'_> {
             image: container.map(|container| container.image.clone()),
             placements: forecast.map(|forecast| self.placements(forecast)).unwrap_or_default(),
             warnings: warnings.collect(),
-            refusal: forecast.and_then(refusal),
+            refusal: forecast.and_then(|forecast| refusal(&self.target.name, forecast)),
         }
     }
 
@@ -110,7 +110,13 @@ impl Planner<'_> {
         let routes = service.routes.iter().map(|route| {
             gain("route".to_owned(), format!("{}{}", route.host, route.path.trim_end_matches('/')))
         });
-        let volumes = service.container.persistent_volumes();
+        let volumes = service.container.persistent_volumes().map(|volume| {
+            let size = volume.size().map_or_else(|| "on the node's disk".to_owned(), |size| size.to_string());
+            gain(
+                format!("volume {}", volume.name),
+                if volume.shared { format!("{size}, shared") } else { size },
+            )
+        });
         let ports = service.listen.iter().map(|published| {
             gain(
                 "listen".to_owned(),
@@ -121,10 +127,7 @@ impl Planner<'_> {
                 ),
             )
         });
-        routes
-            .chain(ports)
-            .chain(volumes.map(|(name, size)| gain(format!("volume {name}"), size.to_string())))
-            .collect()
+        routes.chain(ports).chain(volumes).collect()
     }
 
     fn fields(&self, name: &WorkloadName) -> Vec<FieldChange> {
@@ -189,7 +192,7 @@ impl Planner<'_> {
     }
 }
 
-fn refusal(forecast: &Forecast) -> Option<Refusal> {
+fn refusal(project: &ProjectName, forecast: &Forecast) -> Option<Refusal> {
     let unplaceable = forecast.unplaceable.as_ref()?;
     let placed: u32 = forecast.placed.values().sum();
     Some(Refusal {
@@ -204,7 +207,9 @@ fn refusal(forecast: &Forecast) -> Option<Refusal> {
                     "a deploy would wait until its deadline for a node that is it: `mill node label NODE {label}`"
                 )
             }
-            None => "a deploy would wait for room until its deadline; ask for less, or make room".to_owned(),
+            None => super::failures::volume_hint(project, unplaceable).unwrap_or_else(|| {
+                "a deploy would wait for room until its deadline; ask for less, or make room".to_owned()
+            }),
         }),
     })
 }

@@ -32,7 +32,9 @@ pub fn reasons(view: &View<'_>, workload: &Workload) -> Vec<Reason> {
         nodes: node_refusals(&unplaceable),
         hint: Some(match unplaceable.wants_label() {
             Some(label) => format!("`mill node label NODE {label}` has it placed on that node"),
-            None => "it is placed as soon as it fits; `mill nodes` shows what is free".to_owned(),
+            None => failures::volume_hint(&workload.project, &unplaceable).unwrap_or_else(|| {
+                "it is placed as soon as it fits; `mill nodes` shows what is free".to_owned()
+            }),
         }),
         ..reason(String::new())
     });

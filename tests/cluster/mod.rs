@@ -26,6 +26,7 @@ mod secrets;
 mod tasks;
 mod test_cluster;
 mod user_workflows;
+mod volumes;
 mod withdrawal;
 
 use std::time::Duration;

@@ -76,22 +76,3 @@ async fn a_stopped_daemon_leaves_containers_running_and_the_next_adopts_them() {
     machine.settles().await;
     assert!(machine.cluster().allocs.values().all(|alloc| alloc.status.phase == Phase::Healthy));
 }
-
-#[tokio::test(start_paused = true)]
-async fn each_node_shows_a_volume_with_its_use() {
-    let town = super::test_cluster::TestCluster::with_cluster(2, 31).await;
-    let config =
-        "project \"shop\"\nservice \"db\" { image \"db:1\"; volume \"data\" path=\"/data\" size=\"1G\" }";
-    town.machines[0].deploy(config).await;
-    town.agrees().await;
-    for machine in &town.machines {
-        let get =
-            async |id: &str| machine.api().call(mill_api::volumes::GET, &id.parse().unwrap(), &()).await;
-        // The fake's volumes are nine tenths full, rounded down.
-        assert_eq!(get("shop/data").await.unwrap().percent(), Some(89));
-        let refused = get("shop/other").await.unwrap_err();
-        assert!(
-            matches!(refused, mill_api::ClientError::Refused(error) if error.code == mill_api::Code::NotFound)
-        );
-    }
-}

@@ -104,6 +104,7 @@ fn answer(seen: impl Iterator<Item = Usage>) -> Outcome<Top> {
             capacity,
             at_us: Some(0),
             disk: None,
+            volume_disk: None,
         }],
         allocs: (0..).zip(seen).map(alloc).collect(),
     })

@@ -56,6 +56,7 @@ fn assignments() -> [Arc<Assignment>; 2] {
             address: None,
             devices: Default::default(),
             may_end: false,
+            stamps: [("uploads".parse().unwrap(), Timestamp(5))].into(),
         })
     };
     [

@@ -261,7 +261,7 @@ async fn a_task_is_not_started_where_it_can_not_be_written_down_that_it_may_have
 async fn an_ephemeral_volume_outlives_its_containers_and_ends_with_the_alloc() {
     let world = TestAgent::new().await;
     let (name, kind) = ("tmp".parse().unwrap(), VolumeKind::Ephemeral { size: None });
-    let volume = VolumeMount { name, path: "/tmp".to_owned(), kind, read_only: false };
+    let volume = VolumeMount::new(name, "/tmp", kind);
     let mut assignment = without_ports(plain());
     assignment.container.volumes.push(volume);
     world.run(assignment).await;

@@ -98,6 +98,7 @@ fn assignment(kind: Kind) -> Assignment {
         address: None,
         devices: Default::default(),
         may_end: false,
+        stamps: Default::default(),
     }
 }
 

@@ -11,7 +11,7 @@ use mill_drivers::containers::{Containers as _, Signal, UnknownSignal};
 use mill_drivers::error_chain;
 use mill_fsm::{Cluster, Command, CommandOutput, level};
 use mill_model::limits::NAME_LENGTH_MAX;
-use mill_model::spec::VolumeKind;
+use mill_model::spec::VolumeMount;
 use mill_model::spec::defaults::RESERVATION;
 use mill_model::{
     AllocId, Ceilings, ContainerName, ImageRef, ProjectName, ProjectSpec, Role, ServiceSpec, TaskSpec,
@@ -271,7 +271,7 @@ fn beside(service: &ServiceSpec, request: &SpawnRequest) -> Result<TaskSpec, Api
     }
     let mut container = service.container.clone();
     container.ports.clear();
-    container.volumes.retain(|volume| !matches!(volume.kind, VolumeKind::Persistent { .. }));
+    container.volumes.retain(|volume| volume.shared || !volume.is_persistent());
     container.options.cdi_devices.clear();
     let short: String = service.name.as_str().chars().take(NAME_LENGTH_MAX - "-run".len()).collect();
     let name = request.name.clone().or_else(|| format!("{short}-run").parse().ok()).unwrap_or_else(unnamed);
@@ -286,13 +286,13 @@ fn beside(service: &ServiceSpec, request: &SpawnRequest) -> Result<TaskSpec, Api
 fn missing_volumes(cluster: &Cluster, project: &ProjectName, request: &SpawnRequest) -> Vec<Warning> {
     let service = request.service.as_ref().and_then(|name| cluster.projects.get(project)?.services.get(name));
     let volumes = service.into_iter().flat_map(|service| service.spec.container.persistent_volumes());
-    let warning = |(name, _)| Warning {
+    let warning = |VolumeMount { name, .. }: &VolumeMount| Warning {
         message: format!(
             "it doesn't have the volume `{name}`, which belongs to the service; `mill exec` has it"
         ),
         hint: None,
     };
-    volumes.map(warning).collect()
+    volumes.filter(|volume| !volume.shared).map(warning).collect()
 }
 
 fn no_task_of<B: Backend>(server: &Server<B>, cluster: &Cluster, workload: &Workload) -> ApiError {

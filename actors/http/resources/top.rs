@@ -32,7 +32,7 @@ async fn look<B: Backend>(Call { server, caller, cluster, .. }: Call<B>) -> Answ
 }
 
 /// The resource use of all nodes that answer. If another node asks, of this one.
-async fn whole<B: Backend>(server: &Server<B>, cluster: &Cluster, caller: &Caller) -> Top {
+pub(super) async fn whole<B: Backend>(server: &Server<B>, cluster: &Cluster, caller: &Caller) -> Top {
     let others = server.ask_others(cluster, caller, |api, _| async move { api.top().await });
     let (others, look) = tokio::join!(others, fresh(server));
     let mut top = own(server, cluster, &look);
@@ -42,10 +42,9 @@ async fn whole<B: Backend>(server: &Server<B>, cluster: &Cluster, caller: &Calle
 
 /// Adds the values that another node reports about itself and its allocs.
 fn add(top: &mut Top, other: &Top) {
-    let looked = other.nodes.iter().find(|node| node.name == other.node).and_then(|node| node.at_us);
-    if let Some(node) = top.nodes.iter_mut().find(|node| node.name == other.node) {
-        node.at_us = looked;
-        node.disk = other.nodes.iter().find(|node| node.name == other.node).and_then(|node| node.disk);
+    let told = other.nodes.iter().find(|node| node.name == other.node);
+    if let Some((node, told)) = top.nodes.iter_mut().find(|node| node.name == other.node).zip(told) {
+        (node.at_us, node.disk, node.volume_disk) = (told.at_us, told.disk, told.volume_disk);
     }
     let told: BTreeMap<_, _> = other.allocs.iter().map(|alloc| (&alloc.id, alloc)).collect();
     for alloc in top.allocs.iter_mut().filter(|alloc| alloc.node == other.node) {
@@ -62,16 +61,35 @@ pub(super) async fn disk_warnings<B: Backend>(
     caller: &Caller,
 ) -> Vec<String> {
     let top = whole(server, cluster, caller).await;
-    top.nodes.iter().filter_map(|node| disk_warning(&top, node)).collect()
+    top.nodes
+        .iter()
+        .flat_map(|node| [disk_warning(&top, node), volume_disk_warning(node)])
+        .flatten()
+        .collect()
+}
+
+const fn alarm(percent: u64) -> Option<Alarm> {
+    match percent {
+        DISK_FULL_PERCENT.. => Some(Alarm::DiskFull),
+        DISK_FILLING_PERCENT.. => Some(Alarm::DiskFilling),
+        _ => None,
+    }
+}
+
+/// Warns of the disk of a node's volumes if that is another one.
+fn volume_disk_warning(node: &TopNode) -> Option<String> {
+    let disk = node.volume_disk.filter(|disk| node.disk.is_some_and(|first| first.size != disk.size))?;
+    let (name, percent) = (&node.name, disk.percent());
+    Some(format!(
+        "{}: {name} has used {percent} % of the {} for its volumes",
+        alarm(percent)?.as_str(),
+        human(disk.size)
+    ))
 }
 
 fn disk_warning(top: &Top, node: &TopNode) -> Option<String> {
     let disk = node.disk?;
-    let alarm = match disk.percent() {
-        DISK_FULL_PERCENT.. => Alarm::DiskFull,
-        DISK_FILLING_PERCENT.. => Alarm::DiskFilling,
-        _ => return None,
-    };
+    let alarm = alarm(disk.percent())?;
     let taken = |alloc: &TopAlloc| Some((alloc.disk?, alloc.id.clone()));
     let most = top.allocs.iter().filter(|alloc| alloc.node == node.name).filter_map(taken).max();
     let most = most
@@ -81,7 +99,7 @@ fn disk_warning(top: &Top, node: &TopNode) -> Option<String> {
     Some(format!("{alarm}: {name} has used {percent} % of {}{}", human(disk.size), most.unwrap_or_default()))
 }
 
-fn human(bytes: Bytes) -> String {
+pub(super) fn human(bytes: Bytes) -> String {
     scaled(bytes.0, 1024, ["", "K", "M", "G", "T"])
 }
 
@@ -104,6 +122,7 @@ fn own<B: Backend>(server: &Server<B>, cluster: &Cluster, look: &TimedUsage) -> 
         capacity: node.facts.capacity,
         at_us: (node.facts.name == here && problem.is_none()).then_some(at_us),
         disk: look.disk.space.filter(|_| node.facts.name == here),
+        volume_disk: look.disk.volume_space.filter(|_| node.facts.name == here),
     });
     let mut nodes: Vec<TopNode> = nodes.collect();
     nodes.sort_by(|a, b| a.name.cmp(&b.name));

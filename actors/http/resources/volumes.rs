@@ -1,12 +1,13 @@
-//! Lists, shows and deletes persistent volumes.
+//! Lists, shows, resets and deletes persistent volumes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
+use futures::future::join_all;
 use mill_api::status::Alarm;
-use mill_api::volumes::{self, Volume};
+use mill_api::volumes::{self, Volume, alarm};
+use mill_api::{ApiError, Code};
 use mill_fsm::{Cluster, Command, Rejected};
-use mill_model::limits::VOLUME_NEARLY_FULL_PERCENT;
-use mill_model::{Bytes, VolumeId};
+use mill_model::VolumeId;
 
 use crate::http::backend::Backend;
 use crate::http::caller::Caller;
@@ -15,81 +16,179 @@ use crate::http::router::{Answer, Call, Router};
 use crate::http::server::Server;
 
 pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {
-    router.serve(volumes::LIST, list).serve(volumes::GET, get).serve(volumes::DELETE, delete);
+    router
+        .serve(volumes::LIST, list)
+        .serve(volumes::GET, get)
+        .serve(volumes::DELETE, delete)
+        .serve(volumes::RESET, reset);
 }
 
 async fn list<B: Backend>(Call { server, caller, cluster, .. }: Call<B>) -> Answer<Vec<Volume>> {
-    Ok(all(&server, &cluster, &caller).await)
+    Ok(all(&server, &cluster, &caller).await.into_values().collect())
 }
 
 async fn get<B: Backend>(Call { server, caller, cluster, .. }: Call<B>, wanted: VolumeId) -> Answer<Volume> {
-    let found = all(&server, &cluster, &caller).await.into_iter().find(|volume| id(volume) == wanted);
+    let found = all(&server, &cluster, &caller).await.remove(&wanted);
     found.ok_or_else(|| rejected_write(&Rejected::NoSuchVolume(wanted)))
 }
 
-/// All volumes, with what the data of those takes whose nodes answer.
-async fn all<B: Backend>(server: &Server<B>, cluster: &Cluster, caller: &Caller) -> Vec<Volume> {
-    let mut all: Vec<Volume> = cluster.volumes.keys().filter_map(|id| describe(cluster, id)).collect();
+/// All volumes, as their nodes find them if these answer.
+pub(super) async fn all<B: Backend>(
+    server: &Server<B>,
+    cluster: &Cluster,
+    caller: &Caller,
+) -> BTreeMap<VolumeId, Volume> {
+    let described = cluster.volumes.keys().filter_map(|id| Some((id.clone(), describe(cluster, id).ok()?)));
+    let mut all: BTreeMap<VolumeId, Volume> = described.collect();
     let here = server.node_name();
-    let is_elsewhere = |volume: &Volume| volume.node != here;
-    let others = match all.iter().any(is_elsewhere) {
-        true => server.ask_others(cluster, caller, |api, _| async move { api.volumes().await }).await,
+    let others = match all.values().any(|volume| volume.node != here) {
+        true => {
+            server
+                .ask_others(cluster, caller, |api, node| async move { Ok((node, api.volumes().await?)) })
+                .await
+        }
         false => vec![],
     };
-    let told: BTreeMap<VolumeId, Bytes> =
-        others.into_iter().flatten().filter_map(|volume| Some((id(&volume), volume.used?))).collect();
-    for volume in &mut all {
-        volume.used = match is_elsewhere(volume) {
-            true => told.get(&id(volume)).copied(),
-            false => server.backend.volume_used(&id(volume)).await,
-        };
+    for (node, volumes) in others {
+        for told in volumes.into_iter().filter(|volume| volume.node == node) {
+            let Some(known) = all.get_mut(&told.id()).filter(|known| !known.node_removed) else { continue };
+            let Volume { size, used, free, damaged, set_aside, .. } = told;
+            *known = Volume { size, used, free, damaged, set_aside, ..known.clone() };
+        }
     }
+    let own = all.iter_mut().filter(|(_, volume)| volume.node == here && !volume.node_removed);
+    join_all(own.map(|(id, volume)| async move {
+        let Some(status) = server.backend.volume_status(id).await else { return };
+        (volume.size, volume.used, volume.free) = (status.size.unwrap_or_default(), status.used, status.free);
+        volume.damaged = status.is_damaged;
+        volume.set_aside = status.set_aside.iter().map(|path| path.display().to_string()).collect();
+    }))
+    .await;
     all
 }
 
-fn id(volume: &Volume) -> VolumeId {
-    VolumeId { project: volume.project.clone(), name: volume.name.clone() }
-}
-
-/// A warning for each volume that has little room left.
+/// A warning for each volume that has little room left or is damaged, and for foreign data that was found in its place.
 pub(super) async fn warnings<B: Backend>(
     server: &Server<B>,
     cluster: &Cluster,
     caller: &Caller,
 ) -> Vec<String> {
-    let all = all(server, cluster, caller).await;
-    let is_full =
-        |volume: &&Volume| volume.percent().is_some_and(|percent| percent >= VOLUME_NEARLY_FULL_PERCENT);
-    let warn = |volume: &Volume| {
-        let (alarm, percent) = (Alarm::VolumeFull.as_str(), volume.percent().unwrap_or_default());
-        format!("{alarm}: {} has used {percent} % of {}", id(volume), volume.size)
-    };
-    all.iter().filter(is_full).map(warn).collect()
+    all(server, cluster, caller).await.values().flat_map(warnings_of).collect()
 }
 
-fn describe(cluster: &Cluster, id: &VolumeId) -> Option<Volume> {
-    let volume = cluster.volumes.get(id)?;
-    let user = cluster.volume_user(id).map(|alloc| alloc.workload.clone());
-    Some(Volume {
+fn warnings_of(volume: &Volume) -> impl Iterator<Item = String> {
+    let (id, Volume { node, size, .. }) = (volume.id(), volume);
+    let trouble = alarm(volume.percent(), volume.damaged).map(|alarm| match volume.percent() {
+        Some(percent) if !volume.damaged => {
+            format!("{}: {id} has used {percent} % of {size}", alarm.as_str())
+        }
+        _ => format!("{}: {id} on {node}", alarm.as_str()),
+    });
+    let aside = move |path| {
+        format!("{}: {id} began empty; the other data is at {node}:{path}", Alarm::VolumeSetAside.as_str())
+    };
+    trouble.into_iter().chain(volume.set_aside.iter().map(aside))
+}
+
+fn describe(cluster: &Cluster, id: &VolumeId) -> Answer<Volume> {
+    let volume =
+        cluster.volumes.get(id).ok_or_else(|| rejected_write(&Rejected::NoSuchVolume(id.clone())))?;
+    let users: BTreeSet<_> = cluster.volume_users(id).map(|(alloc, _)| alloc.workload.name.clone()).collect();
+    let mut users = users.into_iter();
+    Ok(Volume {
         project: id.project.clone(),
         name: id.name.clone(),
         node: volume.node_name.clone(),
         node_removed: !cluster.nodes.contains_key(&volume.node),
-        size: volume.size,
+        size: volume.size.unwrap_or_default(),
         used: None,
-        used_by: user.or_else(|| cluster.volume_holder(id)).map(|workload| workload.name),
+        free: None,
+        used_by: users.next().or_else(|| cluster.volume_holder(id).map(|workload| workload.name)),
+        shared_with: users.collect(),
         created_at: volume.created_at,
         deleted: volume.is_deleted,
+        damaged: false,
+        set_aside: vec![],
     })
 }
 
-async fn delete<B: Backend>(
-    Call { server, caller, cluster: before, .. }: Call<B>,
-    id: VolumeId,
+async fn delete<B: Backend>(call: Call<B>, id: VolumeId) -> Answer<Volume> {
+    let told = describe(&call.cluster, &id)?;
+    if let Some(user) = told.used_by.as_ref().filter(|_| told.node_removed) {
+        return Err(ApiError::new(Code::Conflict, format!("`{}/{user}` uses the volume `{id}`", id.project))
+            .because(format!("it waits for the data on {}, which left the cluster", told.node))
+            .hint(format!(
+                "`mill volume reset {id}` gives up the data, and it begins with an empty volume"
+            )));
+    }
+    give_up(&call, told, Command::DeleteVolume(id)).await
+}
+
+async fn reset<B: Backend>(call: Call<B>, id: VolumeId) -> Answer<Volume> {
+    let told = describe(&call.cluster, &id)?;
+    let node = &told.node;
+    if call.cluster.volumes.get(&id).is_some_and(|volume| call.server.down().contains(&volume.node)) {
+        return Err(ApiError::new(Code::Conflict, format!("the volume `{id}` is on {node}, which is down"))
+            .because("its users may still run there, and write to it")
+            .hint(format!("if {node} is gone for good, `mill remove {node}` comes first")));
+    }
+    if let Some((user, _)) = call.cluster.volume_users(&id).next() {
+        let stop = if user.is_task {
+            format!("mill kill {}", user.id)
+        } else {
+            format!("mill stop {}", user.workload)
+        };
+        return Err(ApiError::new(
+            Code::Conflict,
+            format!("`{}` runs with the volume `{id}`", user.workload),
+        )
+        .hint(format!("`{stop}` ends it")));
+    }
+    give_up(&call, told, Command::ResetVolume(id)).await
+}
+
+async fn give_up<B: Backend>(
+    Call { server, caller, .. }: &Call<B>,
+    volume: Volume,
+    command: Command,
 ) -> Answer<Volume> {
-    let none = || rejected_write(&Rejected::NoSuchVolume(id.clone()));
-    let told = Volume { deleted: true, ..describe(&before, &id).ok_or_else(none)? };
-    server.propose(&caller.answering(&told), Command::DeleteVolume(id.clone())).await?;
-    server.reaches(|cluster| cluster.volumes.get(&id).is_none_or(|volume| volume.is_deleted)).await;
+    let told = Volume { deleted: true, ..volume };
+    server.propose(&caller.answering(&told), command).await?;
+    let id = told.id();
+    // A service that waited may have created it anew by then.
+    server
+        .reaches(|cluster| {
+            cluster.volumes.get(&id).is_none_or(|it| it.is_deleted || it.created_at != told.created_at)
+        })
+        .await;
     Ok(told)
+}
+
+#[cfg(test)]
+mod tests {
+    use mill_model::{Bytes, Timestamp};
+
+    use super::*;
+
+    #[test]
+    fn warnings_name_the_volume_and_its_trouble() {
+        let volume = r#"{"project": "shop", "name": "data", "node": "node-1", "size": 1073741824, "created_at": "TIME"}"#;
+        let volume: Volume =
+            serde_json::from_str(&volume.replace("\"TIME\"", &serde_json::to_string(&Timestamp(0)).unwrap()))
+                .unwrap();
+        let filled =
+            |used| Volume { used: Some(Bytes(used)), free: Some(Bytes(100 - used)), ..volume.clone() };
+        let hurt = Volume { damaged: true, set_aside: vec!["/v/data.aside-1".into()], ..filled(99) };
+        let all: Vec<String> =
+            [filled(84), filled(85), filled(95), hurt].iter().flat_map(warnings_of).collect();
+        assert_eq!(
+            all,
+            [
+                "a volume is nearly full: shop/data has used 85 % of 1G",
+                "a volume is nearly full, and its writes are about to fail: shop/data has used 95 % of 1G",
+                "a volume is damaged: shop/data on node-1",
+                "foreign data had a volume's name: shop/data began empty; the other data is at node-1:/v/data.aside-1",
+            ]
+        );
+    }
 }

@@ -2,6 +2,7 @@
 //! commands.
 
 mod test_api;
+mod volumes;
 mod world;
 
 mod access;

@@ -18,6 +18,7 @@ use mill_drivers::mesh::Peers;
 use mill_drivers::node_directory::{ClusterKeys, Keys, NextCa, Subject};
 use mill_drivers::seal::FakeSeal;
 use mill_drivers::sockets::FakeSockets;
+use mill_drivers::volumes::VolumeStatus;
 use mill_fsm::Command;
 use mill_model::isolation::RefusedAttempts;
 use mill_model::traffic::{IngressTraffic, Traffic};
@@ -191,8 +192,9 @@ impl Backend for Fake {
         self.state().disk.clone()
     }
 
-    async fn volume_used(&self, _: &VolumeId) -> Option<Bytes> {
-        Some(Bytes(900 << 20))
+    async fn volume_status(&self, _: &VolumeId) -> Option<VolumeStatus> {
+        let [size, used, free] = [1024, 900, 100].map(|mebibytes| Some(Bytes(mebibytes << 20)));
+        Some(VolumeStatus { size, used, free, ..VolumeStatus::default() })
     }
 
     async fn doctor(&self) -> Vec<Finding> {

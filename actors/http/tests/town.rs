@@ -77,9 +77,8 @@ impl Town {
             let mut web = service("web", "web:1", 1);
             let value = Template { parts: vec![Part::Secret("common".into())] };
             web.container.env = vec![EnvVar { name: "KEY".into(), value }];
-            let kind = VolumeKind::Persistent { size: Bytes(1 << 30) };
-            let (volume, path) = ("web".parse().unwrap(), "/data".to_owned());
-            web.container.volumes = vec![VolumeMount { name: volume, path, kind, read_only: false }];
+            let kind = VolumeKind::Persistent { size: Some(Bytes(1 << 30)) };
+            web.container.volumes = vec![VolumeMount::new("web".parse().unwrap(), "/data", kind)];
             let target = project(name, vec![web], vec![]);
             deploys.insert(name, world.deploy(&target));
         }

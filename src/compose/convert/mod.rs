@@ -62,8 +62,9 @@ struct Converter<'a> {
     secrets: BTreeMap<SecretName, Secret>,
     /// The services by the names that lead to them.
     host_names: BTreeMap<String, &'a str>,
-    /// The first service that mounts each named volume, and the volume's name in the file.
-    volume_users: BTreeMap<String, (&'a str, &'a str)>,
+    /// The names of volumes in the file, by their names in Mill.
+    volume_spellings: BTreeMap<String, &'a str>,
+    shared_volumes: BTreeSet<&'a str>,
     file_bytes_left: usize,
     builds: Vec<Build>,
     missing_directories: Vec<String>,
@@ -88,7 +89,8 @@ impl Model {
             report: self.report.clone(),
             secrets: BTreeMap::new(),
             host_names: names::of_services(self),
-            volume_users: BTreeMap::new(),
+            volume_spellings: BTreeMap::new(),
+            shared_volumes: mounts::shared_volumes(self),
             file_bytes_left: FILES_BYTES_MAX,
             missing_directories: vec![],
             builds: vec![],
@@ -276,7 +278,7 @@ fn differs(span: Span, message: impl Into<String>) -> RawDiagnostic {
 /// Returns a hint in the words of Compose, for complaints whose own is written in those of a config file.
 fn hint_for(code: Code) -> Option<&'static str> {
     Some(match code {
-        Code::VolumeReplicas => "run one replica, or mount no named volume",
+        Code::VolumeReplicas => "write a number as `deploy.replicas`, or mount no named volume",
         Code::VolumeStartFirst => "remove `update_config.order`",
         Code::DependencyCycle => {
             "remove one `depends_on`, and let the program try again until the other is there"

@@ -4,7 +4,7 @@
 //! A directory travels with the deploy only if the file says `ro`. A guess from its content would change its answer
 //! once the program has written there, and a database would then start on a copy that it can't write.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use mill_config::Code;
@@ -12,14 +12,11 @@ use mill_config::authoring::{RawDiagnostic, Span, quote, text};
 use mill_model::Bytes;
 use mill_model::limits::{NAME_LENGTH_MAX, SCRATCH_BYTES_MIN};
 
-use super::page::{Line, TRUE};
+use super::page::{FALSE, Line, TRUE};
 use super::{Converter, Workload, differs, names, unsupported};
 use crate::normalize::RELATIVE;
 use crate::tree::Node;
-use crate::{PathKind, paths, units};
-
-/// Size of a named volume unless `x-mill` gives one.
-const VOLUME_SIZE: Bytes = Bytes(10 << 30);
+use crate::{Model, PathKind, paths, units};
 
 /// Files that give a container the time zone of the machine.
 const TIME_ZONE: [&str; 2] = ["/etc/localtime", "/etc/timezone"];
@@ -29,6 +26,8 @@ struct Mount<'a> {
     source: &'a str,
     target: &'a str,
     is_read_only: bool,
+    /// True if the volume stays without the image's files.
+    is_left_empty: bool,
     origin: Span,
 }
 
@@ -64,6 +63,7 @@ impl<'a> Converter<'a> {
                 source,
                 target,
                 is_read_only: is_read_only || node.is_set("read_only"),
+                is_left_empty: node.is_set("volume.nocopy"),
                 origin: node.span,
             };
             let is_covered = Path::new(target).ancestors().skip(1).any(|above| targets.contains(above));
@@ -90,7 +90,7 @@ impl<'a> Converter<'a> {
             let (target, options) = node.text().split_once(':').unwrap_or((node.text(), ""));
             let size = options.split(',').find_map(|option| option.strip_prefix("size=")).unwrap_or_default();
             workload.add(ephemeral(
-                Mount { source: "", target, is_read_only: false, origin: node.span },
+                Mount { source: "", target, is_read_only: false, is_left_empty: true, origin: node.span },
                 size,
                 workload,
             ));
@@ -109,7 +109,7 @@ impl<'a> Converter<'a> {
     }
 
     fn bind(&mut self, mount: Mount<'_>, is_relative: bool) -> Option<Line> {
-        let Mount { source, target, is_read_only, origin } = mount;
+        let Mount { source, target, is_read_only, origin, .. } = mount;
         if source.ends_with("/docker.sock") {
             let hint = "leave the service out: Mill itself routes websites (`x-mill: {route: …}`), updates and monitors";
             self.error(
@@ -171,12 +171,13 @@ impl<'a> Converter<'a> {
     /// A volume without a name is the container's own directory, which has the image's files, unless that can't be written.
     fn anonymous(&mut self, mount: Mount<'_>, needs_volume: bool, workload: &Workload<'_>) -> Option<Line> {
         let message = match needs_volume {
-            true => "a volume without a name begins empty at each start, without the image's files",
+            true => "a volume without a name holds 1G, and is lost when its container is replaced",
             false => "a volume without a name is lost when its container is replaced",
         };
         let problem = differs(mount.origin, message).because("Mill keeps volumes by their names");
         self.warning(problem.hint(format!("name it to keep it: `data:{}`", mount.target)));
-        needs_volume.then(|| ephemeral(mount, "", workload))
+        needs_volume
+            .then(|| ephemeral(mount, "", workload).maybe("copy", (!mount.is_left_empty).then_some(TRUE)))
     }
 
     fn named(&mut self, mount: Mount<'a>, workload: &Workload<'a>) -> Option<Line> {
@@ -186,8 +187,7 @@ impl<'a> Converter<'a> {
             return self.with_driver_options(mount, options, workload);
         }
         let name = names::of(mount.source);
-        let (first, spelling) =
-            *self.volume_users.entry(name.clone()).or_insert((workload.name, mount.source));
+        let spelling = *self.volume_spellings.entry(name.clone()).or_insert(mount.source);
         if spelling != mount.source {
             let message = format!("the volumes {} and {} would be one", quote(spelling), quote(mount.source));
             self.error(
@@ -195,29 +195,14 @@ impl<'a> Converter<'a> {
                     .because(format!("both are `{name}` in Mill"))
                     .hint("rename one of them"),
             );
-        } else if first != workload.name {
-            let message = format!("the volume {} belongs to {} already", quote(mount.source), quote(first));
-            self.error(
-                RawDiagnostic::new(Code::VolumeShared, mount.origin, message)
-                    .hint("mount a directory of the node in both: `./shared:/path`"),
-            );
         }
-        let size = units::bytes(definition.text_at("x-mill.size")).map(Bytes);
-        if size.is_none() {
-            let problem = differs(
-                definition.key,
-                format!("a named volume holds {VOLUME_SIZE}, and takes that room at once"),
-            );
-            self.warning(
-                problem
-                    .because("volumes of Mill have a size")
-                    .hint("`x-mill: {size: 2G}` at the volume sets it; it can grow later"),
-            );
-        }
+        let size = units::bytes(definition.text_at("x-mill.size")).map(|size| text(&Bytes(size).to_string()));
         let line = Line::new("volume", mount.origin).text(&name).field("path", text(mount.target));
         Some(
-            line.field("size", text(&size.unwrap_or(VOLUME_SIZE).to_string()))
-                .maybe("read-only", mount.is_read_only.then_some(TRUE)),
+            line.maybe("size", size)
+                .maybe("read-only", mount.is_read_only.then_some(TRUE))
+                .maybe("shared", self.shared_volumes.contains(mount.source).then_some(TRUE))
+                .maybe("copy", mount.is_left_empty.then_some(FALSE)),
         )
     }
 
@@ -246,6 +231,26 @@ impl<'a> Converter<'a> {
         self.error(problem.hint("mount it on the node, and name that path: `/mnt/share:/path`"));
         None
     }
+}
+
+/// The named volumes that several containers may have at a time. Services that aren't meant now count too, so that the
+/// others are the same whichever are meant.
+pub(super) fn shared_volumes(model: &Model) -> BTreeSet<&str> {
+    let left_out = model.left_out.iter().map(|(name, service)| (name.as_str(), service));
+    let services: BTreeMap<&str, &Node> = model.tree.entries("services").chain(left_out).collect();
+    let lenders = services.values().flat_map(|service| service.items("volumes_from"));
+    let lenders: BTreeSet<&str> = lenders.filter_map(|from| from.text().split(':').next()).collect();
+    let (mut seen, mut shared) = (BTreeSet::new(), BTreeSet::new());
+    for (name, service) in services {
+        let counts = ["scale", "deploy.replicas"].map(|key| service.text_at(key).parse::<u32>().unwrap_or(1));
+        let has_company = counts.iter().any(|count| *count > 1)
+            || service.text_at("deploy.update_config.order") == "start-first"
+            || lenders.contains(name);
+        let sources: BTreeSet<&str> =
+            service.items("volumes").iter().map(|node| node.text_at("source")).collect();
+        shared.extend(sources.into_iter().filter(|source| !seen.insert(*source) || has_company));
+    }
+    shared
 }
 
 /// An empty directory, named after its path.

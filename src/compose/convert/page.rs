@@ -22,6 +22,7 @@ pub(super) struct Page {
 const BLOCKS: [&str; 4] = ["service", "task", "env", "extra-hosts"];
 
 pub(super) const TRUE: &str = "#true";
+pub(super) const FALSE: &str = "#false";
 
 impl Line {
     pub(super) fn new(name: &str, origin: Span) -> Self {

@@ -61,7 +61,7 @@ pub(crate) const KEYS: &[Key] = keys! {
         "labels" Pairs, Ignored;
     }
     "volumes.x-mill" {
-        "size" Size, Honoured("10G if there is none.");
+        "size" Size, Honoured("Without it the volume shares the node's disk.");
     }
     "secrets configs" {
         "file" Path, SAME;
@@ -200,7 +200,7 @@ pub(crate) const KEYS: &[Key] = keys! {
     }
     "services.volumes.volume" {
         "subpath" Text, Error("a volume is mounted whole", "give each directory a volume of its own");
-        "nocopy" Flag, Ignored;
+        "nocopy" Flag, SAME;
         "labels" Pairs, Ignored;
     }
     "services.volumes.tmpfs" {

@@ -44,10 +44,7 @@ fn mistakes() -> Vec<Project> {
         Project::web(
             "pid: host\nnetwork_mode: service:db\nvolumes: [/var/run/docker.sock:/s, ./data:/d]\ndevices: [/dev/a:/dev/b]\nx-mill: {rout: a}",
         ),
-        Project::web("volumes: [a:/a]\nsecrets: [s]").file(
-            "compose.override.yaml",
-            "services:\n  b: {image: b, volumes: [a:/a]}\nvolumes: {a: }\nsecrets: {s: {file: none}}",
-        ),
+        Project::web("secrets: [s]").file("compose.override.yaml", "secrets: {s: {file: none}}"),
         Project::web("depends_on: [web]\nworking_dir: app\nports: [4400:80]\nx-mill: {replicas: many}"),
         Project::web(
             "dns: 1.1.1.1\nprivileged: true\nenvironment: {MODE: 0440}\nlabels: ['traefik.x.rule=Host(`a.test`)']\nports: [443:443]\ncommand: a && b",

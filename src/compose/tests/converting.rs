@@ -113,6 +113,35 @@ fn directory_travels_only_if_it_is_read_only_and_small() {
 }
 
 #[test]
+fn volume_is_shared_only_if_two_containers_may_have_it() {
+    for (keys, other, flags) in [
+        ("", "", ""),
+        ("", "volumes: ['a:/b:ro']", " shared=#true"),
+        ("", "volumes: [a:/b], profiles: [debug]", " shared=#true"),
+        ("", "volumes_from: [web]", " shared=#true"),
+        ("scale: 2", "", " shared=#true"),
+        ("deploy: {update_config: {order: start-first}}", "", " shared=#true"),
+    ] {
+        let other = format!("services:\n  b: {{image: b, {other}}}\nvolumes: {{a: }}");
+        let config =
+            Project::web(&format!("volumes: [a:/a]\n{keys}")).file("compose.override.yaml", other).config();
+        assert!(config.source.contains(&format!("volume \"a\" path=\"/a\"{flags}\n")), "{}", config.source);
+        assert_eq!(config.findings().diagnostics.list, []);
+    }
+}
+
+#[test]
+fn volume_gets_the_images_files_where_docker_copies_them() {
+    let keys = "volumes: ['a:/a:nocopy', /a/modules]\ntmpfs: /run";
+    let source = Project::web(keys).file("compose.override.yaml", "volumes: {a: }").config().source;
+    for line in
+        ["\"/a\" copy=#false\n", "\"/a/modules\" ephemeral=#true copy=#true\n", "\"/run\" ephemeral=#true\n"]
+    {
+        assert!(source.contains(line), "{line}: {source}");
+    }
+}
+
+#[test]
 fn complaint_of_the_cluster_points_into_the_compose_file() {
     let conversion = Project::web("user: app\nmem_limit: 900g").config();
     let valid =

@@ -1,20 +1,23 @@
-//! A persistent volume has one writer: one replica, of one service or task, and the old before the new.
+//! A persistent volume that isn't shared has one writer: one replica, of one service or task, and the old before the new.
 
 use std::collections::BTreeMap;
 
+use mill_model::Bytes;
 use mill_model::spec::UpdateOrder;
 
 use crate::code::Code;
-use crate::draft::{Project, Volume, Workload};
+use crate::draft::{Project, Volume, VolumeKind, Workload};
 use crate::raw_diagnostic::{DiagnosticSink, RawDiagnostic};
-use crate::span::Span;
 
 pub(super) fn check(project: &Project, out: &mut DiagnosticSink) {
-    let mut holders: BTreeMap<&str, (&Workload, Span)> = BTreeMap::new();
+    let mut holders: BTreeMap<&str, (&Workload, &Volume)> = BTreeMap::new();
     for workload in &project.workloads {
         for volume in workload.container.persistent_volumes() {
             check_service(workload, volume, out);
-            check_holder(workload, volume, &mut holders, out);
+            let (holder, first) = *holders.entry(volume.name.value.as_str()).or_insert((workload, volume));
+            if holder.span != workload.span {
+                check_second_user(volume, (holder, first), out);
+            }
         }
     }
 }
@@ -22,15 +25,19 @@ pub(super) fn check(project: &Project, out: &mut DiagnosticSink) {
 fn check_service(workload: &Workload, volume: &Volume, out: &mut DiagnosticSink) {
     let Some(service) = workload.service() else { return };
     let replicas = &service.replicas;
-    if replicas.value > 1 || service.per_node {
+    if service.per_node || replicas.value > 1 && !volume.shared {
         let count = if service.per_node { "all nodes'".to_owned() } else { replicas.value.to_string() };
         let message = format!("{count} replicas would share the volume `{}`", volume.name.value);
-        let finding = RawDiagnostic::new(Code::VolumeReplicas, replicas.span, message);
-        let finding = finding
-            .hint("set `replicas 1`, or make the volume `ephemeral=#true` so that each replica has its own");
+        let finding = RawDiagnostic::new(Code::VolumeReplicas, replicas.span, message).hint(
+            "set `replicas 1`; or give each its own by `ephemeral=#true`, or run them all on one node by `shared=#true`",
+        );
         out.error(finding.see(volume.name.span, "the volume"));
     }
-    let order = service.update.order.as_ref().filter(|order| order.value == UpdateOrder::StartFirst);
+    let order = service
+        .update
+        .order
+        .as_ref()
+        .filter(|order| order.value == UpdateOrder::StartFirst && !volume.shared);
     if let Some(order) = order {
         let message = format!("start-first with the persistent volume `{}`", volume.name.value);
         let finding = RawDiagnostic::new(Code::VolumeStartFirst, order.span, message);
@@ -38,29 +45,25 @@ fn check_service(workload: &Workload, volume: &Volume, out: &mut DiagnosticSink)
     }
 }
 
-fn check_holder<'a>(
-    workload: &'a Workload,
-    volume: &'a Volume,
-    holders: &mut BTreeMap<&'a str, (&'a Workload, Span)>,
-    out: &mut DiagnosticSink,
-) {
-    let name = volume.name.value.as_str();
-    let Some((holder, span)) = holders.get(name) else {
-        holders.insert(name, (workload, volume.name.span));
+fn check_second_user(volume: &Volume, (holder, first): (&Workload, &Volume), out: &mut DiagnosticSink) {
+    let (name, at) = (&volume.name.value, volume.name.span);
+    let finding = if !(volume.shared && first.shared) {
+        let message = format!("the volume `{name}` belongs to another {} already", holder.what());
+        RawDiagnostic::new(Code::VolumeShared, at, message)
+            .hint("write `shared=#true` at both, and they run on one node; or give each a volume of its own")
+    } else if size(volume) != size(first) {
+        RawDiagnostic::new(Code::VolumeKind, at, format!("the volume `{name}` has two sizes"))
+            .because("its first user creates it, and that may be either")
+            .hint("write the same `size` at both, or at neither")
+    } else {
         return;
     };
-    if holder.span == workload.span {
-        return;
+    out.error(finding.see(first.name.span, "mounted here"));
+}
+
+const fn size(volume: &Volume) -> Option<Bytes> {
+    match volume.kind {
+        Ok(VolumeKind::Persistent { size }) => size,
+        _ => None,
     }
-    let (what, mount) = (holder.what(), volume.name.span);
-    let finding = RawDiagnostic::new(
-        Code::VolumeShared,
-        mount,
-        format!("the volume `{name}` belongs to another {what} already"),
-    );
-    out.error(
-        finding
-            .hint("give each a volume of its own, or use `nfs` for what several write")
-            .see(*span, "mounted here"),
-    );
 }

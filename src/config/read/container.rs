@@ -247,12 +247,18 @@ fn volume(field: &Field<'_>, owner: &str, out: &mut DiagnosticSink) -> Result<Vo
     let inner = Fields::of(node, field.known, owner, out);
     let path = inner.required("path", out).and_then(|field| text(field, out));
     let path = path.and_then(|path| path::read_mount(path, out));
-    let read_only = inner.one("read-only").is_some_and(|field| flag(field, out).is_ok_and(|flag| flag.value));
-    let kind = volume_kind(&inner, out);
-    Ok(Volume { name: name?, path: path?, kind, read_only })
+    let mut value = |name| inner.one(name).and_then(|field| flag(field, out).ok()).map(|flag| flag.value);
+    let (read_only, shared, copy) =
+        (value("read-only") == Some(true), value("shared") == Some(true), value("copy"));
+    let kind = volume_kind(&inner, shared, out);
+    Ok(Volume { name: name?, path: path?, kind, read_only, shared, copy })
 }
 
-fn volume_kind(fields: &Fields<'_>, out: &mut DiagnosticSink) -> Result<VolumeKind, ErrorGuaranteed> {
+fn volume_kind(
+    fields: &Fields<'_>,
+    shared: bool,
+    out: &mut DiagnosticSink,
+) -> Result<VolumeKind, ErrorGuaranteed> {
     let size = fields.one("size").map(|field| values::size(field, 1, out)).transpose();
     let ephemeral = fields.one("ephemeral").map(|field| flag(field, out)).transpose();
     let source =
@@ -260,14 +266,14 @@ fn volume_kind(fields: &Fields<'_>, out: &mut DiagnosticSink) -> Result<VolumeKi
     let (size, ephemeral, source) = (size?, ephemeral?.is_some_and(|flag| flag.value), source?);
     let refuse =
         |message: &str, hint: &str| RawDiagnostic::new(Code::VolumeKind, fields.span, message).hint(hint);
-    match (size, ephemeral, source) {
-        (Some(size), false, None) => Ok(VolumeKind::Persistent { size }),
-        (size, true, None) => Ok(VolumeKind::Ephemeral { size: size.map(|size| size.value) }),
-        (None, false, Some(source)) => Ok(VolumeKind::Nfs { source }),
-        (None, false, None) => Err(out.error(refuse(
-            "a volume without a size",
-            "add `size=\"5G\"` to keep its contents, or `ephemeral=#true` to begin empty with each replica",
+    match (size.map(|size| size.value), ephemeral, source) {
+        (size, false, None) => Ok(VolumeKind::Persistent { size }),
+        (_, true, None) if shared => Err(out.error(refuse(
+            "a volume both ephemeral and shared",
+            "remove `ephemeral` to share it, or `shared` to give each replica its own",
         ))),
+        (size, true, None) => Ok(VolumeKind::Ephemeral { size }),
+        (None, false, Some(source)) => Ok(VolumeKind::Nfs { source }),
         (_, true, Some(_)) => {
             Err(out.error(refuse("a volume both ephemeral and of a file server", "remove one of them")))
         }

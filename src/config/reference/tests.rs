@@ -64,7 +64,7 @@ fn every_example_of_a_property_is_accepted_as_property_and_as_child() {
             let needs: Vec<&str> = match field.name {
                 "path" | "tcp" | "exec" | "grpc" | "image" if owner == "health" => vec![],
                 "permanent" => vec!["redirect=\"/new\""],
-                "size" | "nfs" => vec!["path=\"/v\""],
+                "size" | "nfs" | "shared" => vec!["path=\"/v\""],
                 _ => needs.split(' ').filter(|need| !need.starts_with(field.name)).collect(),
             };
             let needs = needs.join(" ");

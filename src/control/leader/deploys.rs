@@ -86,13 +86,24 @@ impl DeployContext<'_, '_, '_> {
 
     fn readiness(&self, step: &Step) -> Readiness {
         let waited_for: Vec<&WorkloadName> = match step.change {
+            Change::Remove if self.deploy.steps.values().any(|other| self.takes_volume(other, step)) => {
+                vec![]
+            }
             // Workloads that were removed from the config are stopped last, when no other workload can still use
             // them.
             Change::Remove => {
                 let others = self.deploy.steps.values().filter(|other| other.change != Change::Remove);
                 others.map(|other| &other.name).collect()
             }
-            _ => self.deploy.target.depends_on(&step.name).iter().collect(),
+            _ => {
+                let former = self.deploy.steps.values().filter(|other| self.takes_volume(step, other));
+                self.deploy
+                    .target
+                    .depends_on(&step.name)
+                    .iter()
+                    .chain(former.map(|other| &other.name))
+                    .collect()
+            }
         };
         let mut ready = Readiness::Ready;
         for name in waited_for {
@@ -105,6 +116,20 @@ impl DeployContext<'_, '_, '_> {
             }
         }
         ready
+    }
+
+    /// Returns true if a step takes over a volume of a service that is removed, which must therefore end first. A new sharer
+    /// counts too: it may be the same database under another name.
+    fn takes_volume(&self, step: &Step, removed: &Step) -> bool {
+        let before = (removed.change == Change::Remove).then(|| self.deploy.before.get(&removed.name));
+        let Some(before) = before.flatten() else { return false };
+        before.spec.container.persistent_volumes().any(|old| {
+            let runnable = step.to.and_then(|to| self.facts.cluster.runnables.get(&to.version.hash));
+            let mut mounts = runnable.into_iter().flat_map(|it| it.container().persistent_volumes());
+            mounts.any(|new| {
+                new.name == old.name && (step.change == Change::Create || !(new.shared && old.shared))
+            })
+        })
     }
 
     fn workload(&self, step: &Step) -> Workload {

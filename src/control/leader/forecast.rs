@@ -10,10 +10,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use mill_fsm::{Alloc, Change, Cluster, Step};
 use mill_model::spec::{Place, Update, UpdateOrder};
 use mill_model::{ContainerSpec, NodeId, ProjectSpec, Workload, WorkloadName};
-use mill_scheduler::{CandidateNodes, Request, Unplaceable, VolumeSite};
+use mill_scheduler::{CandidateNodes, Request, Unplaceable};
 
-use super::placement::{DownNodes, give_back, replicas, views, volume_site};
+use super::placement::{DownNodes, give_back, replicas, views};
 use super::replicas_of;
+use super::volume_sites::VolumeSites;
 
 /// Forecast for the new replicas of one service or task.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
@@ -33,14 +34,17 @@ pub fn forecast<'a>(
 ) -> BTreeMap<WorkloadName, Forecast> {
     let steps: BTreeMap<&WorkloadName, &Step> = steps.into_iter().map(|step| (&step.name, step)).collect();
     let mut nodes = views(cluster, down);
-    let mut forecasts = BTreeMap::new();
+    let (mut forecasts, mut volumes) = (BTreeMap::new(), VolumeSites::new(cluster));
     for name in in_order(target) {
         let Some(step) = steps.get(&name).copied() else { continue };
         let workload = Workload { project: target.name.clone(), name: name.clone() };
         let there: Vec<NodeId> = there(cluster, &workload, step).collect();
-        let Some(asked) = asked(cluster, down, target, step, there.len()) else { continue };
+        let Some(asked) = asked(&volumes, down, target, step, there.len()) else { continue };
         let mut sites =
             CandidateNodes::new(&nodes, asked.request, there).with_policy(cluster.settings.placement);
+        if volumes.chooses_for_others(&target.name, asked.container) {
+            sites = volumes.narrow(sites, &nodes, target, (&name, asked.container));
+        }
         let mut olds = olds(cluster, &workload, step);
         let mut forecast = Forecast::default();
         for number in 0..asked.replicas {
@@ -57,6 +61,9 @@ pub fn forecast<'a>(
             }
         }
         olds.into_iter().for_each(|alloc| give_back(&mut nodes, alloc));
+        if let Some(node) = forecast.placed.keys().next() {
+            volumes.note(&target.name, asked.container, *node);
+        }
         if step.is_task {
             // It has ended before what waits for it is placed.
             let own = nodes.iter_mut().filter(|node| forecast.placed.contains_key(&node.id));
@@ -87,6 +94,7 @@ pub fn in_order(target: &ProjectSpec) -> Vec<WorkloadName> {
 /// New replicas of one step.
 struct ForecastInput<'a> {
     replicas: u32,
+    container: &'a ContainerSpec,
     request: Request<'a>,
     parallel: u32,
     order: UpdateOrder,
@@ -99,7 +107,7 @@ fn there(cluster: &Cluster, workload: &Workload, step: &Step) -> impl Iterator<I
 }
 
 fn asked<'a>(
-    cluster: &'a Cluster,
+    volumes: &VolumeSites<'a>,
     down: &DownNodes,
     target: &'a ProjectSpec,
     step: &Step,
@@ -107,16 +115,14 @@ fn asked<'a>(
 ) -> Option<ForecastInput<'a>> {
     let there = u32::try_from(there).unwrap_or(u32::MAX);
     let request = |container: &'a ContainerSpec, place: &'a [Place]| {
-        // The current user of its volumes has released them by then.
-        let volume = volume_site(cluster, &target.name, container);
-        let volume = volume.map(|site| VolumeSite { user: None, ..site });
-        Request::new(container, place, volume)
+        Request::new(container, place, volumes.later_site(&target.name, container))
     };
     if let Some(task) = target.tasks.iter().find(|task| task.name == step.name) {
         let request = request(&task.container, &task.place);
         let due = step.change == Change::Run && there == 0;
         return due.then_some(ForecastInput {
             replicas: 1,
+            container: &task.container,
             request,
             parallel: 1,
             order: UpdateOrder::StartFirst,
@@ -126,14 +132,14 @@ fn asked<'a>(
     let before = step.from.map_or(0, |from| from.replicas);
     let replicas = match step.change {
         Change::Create | Change::Replace => {
-            replicas_of(cluster, down, service).unwrap_or(service.replicas).saturating_sub(there)
+            replicas_of(volumes.cluster(), down, service).unwrap_or(service.replicas).saturating_sub(there)
         }
         Change::Scale => service.replicas.saturating_sub(before.max(there)),
         Change::Settings | Change::Remove | Change::Run | Change::Nothing => 0,
     };
     let Update { parallel, order, .. } = service.update;
-    let request = request(&service.container, &service.place);
-    (replicas > 0).then_some(ForecastInput { replicas, request, parallel: parallel.max(1), order })
+    let (container, request) = (&service.container, request(&service.container, &service.place));
+    (replicas > 0).then_some(ForecastInput { replicas, container, request, parallel: parallel.max(1), order })
 }
 
 /// Returns the replicas that leave.

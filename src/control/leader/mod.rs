@@ -18,6 +18,7 @@ mod rollouts;
 mod schedules;
 pub mod session;
 mod spawns;
+mod volume_sites;
 
 use std::collections::BTreeMap;
 

@@ -9,13 +9,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use mill_fsm::command::NewAlloc;
-use mill_fsm::volume::Volume;
 use mill_fsm::{Alloc, Cluster, Node, Runnable, Version};
-use mill_model::names::VolumeName;
 use mill_model::node::device_kind;
 use mill_model::spec::DeviceRequest;
-use mill_model::{AllocId, ContainerSpec, DeployId, NodeId, Phase, ProjectName, VolumeId, Workload};
+use mill_model::{AllocId, DeployId, NodeId, Phase, ProjectName, ProjectSpec, Workload};
 use mill_scheduler::{CandidateNodes, NodeUnavailable, NodeView, Request, Unplaceable, VolumeSite};
+
+use super::volume_sites::VolumeSites;
 
 /// Nodes that were given up: they get nothing, and what ran there may be started elsewhere.
 pub type DownNodes = BTreeSet<NodeId>;
@@ -28,6 +28,7 @@ pub(super) struct Placer<'a> {
     nodes: Option<Vec<NodeView<'a>>>,
     /// Nodes on which this decision has placed replicas of a version. The state doesn't contain them yet.
     placed: BTreeMap<(Workload, Version), Vec<NodeId>>,
+    volumes: VolumeSites<'a>,
     random: &'a mut dyn FnMut() -> u64,
     taken: BTreeSet<AllocId>,
 }
@@ -46,65 +47,63 @@ impl<'a> PlacementRequest<'a> {
     pub(super) fn candidates(
         &self,
         nodes: &[NodeView<'_>],
-        cluster: &'a Cluster,
+        volumes: &VolumeSites<'a>,
         placed: &[NodeId],
     ) -> CandidateNodes<'a> {
-        self.candidates_with(nodes, cluster, placed, self.volume_site(cluster))
+        self.candidates_with(
+            nodes,
+            volumes,
+            placed,
+            volumes.site(&self.workload.project, self.runnable.container()),
+        )
     }
 
     /// The same for when the replicas of today have ended.
-    fn later_candidates(&self, nodes: &[NodeView<'_>], cluster: &'a Cluster) -> CandidateNodes<'a> {
-        let volume = self.volume_site(cluster).map(|site| VolumeSite { user: None, ..site });
-        self.candidates_with(nodes, cluster, &[], volume)
-    }
-
-    fn volume_site(&self, cluster: &'a Cluster) -> Option<VolumeSite<'a>> {
-        volume_site(cluster, &self.workload.project, self.runnable.container())
+    fn later_candidates(&self, nodes: &[NodeView<'_>], volumes: &VolumeSites<'a>) -> CandidateNodes<'a> {
+        self.candidates_with(
+            nodes,
+            volumes,
+            &[],
+            volumes.later_site(&self.workload.project, self.runnable.container()),
+        )
     }
 
     fn candidates_with(
         &self,
         nodes: &[NodeView<'_>],
-        cluster: &'a Cluster,
+        volumes: &VolumeSites<'a>,
         placed: &[NodeId],
         volume: Option<VolumeSite<'a>>,
     ) -> CandidateNodes<'a> {
+        let (cluster, container) = (volumes.cluster(), self.runnable.container());
         let known = replicas(cluster, self.workload, self.version).chain(placed.iter().copied());
         let mut avoided = failing_nodes(cluster, self.workload, self.version);
         avoided.extend(
             cluster.allocs_of(self.workload).filter(|alloc| moves(cluster, alloc)).map(|alloc| alloc.node),
         );
-        CandidateNodes::new(
-            nodes,
-            Request::new(self.runnable.container(), self.runnable.place(), volume),
-            known,
-        )
-        .last(nodes, &avoided)
-        .with_policy(cluster.settings.placement)
+        let request = Request::new(container, self.runnable.place(), volume);
+        let candidates = CandidateNodes::new(nodes, request, known)
+            .last(nodes, &avoided)
+            .with_policy(cluster.settings.placement);
+        let Workload { project, name } = self.workload;
+        match volumes.chooses_for_others(project, container).then(|| coming_spec(cluster, project)).flatten()
+        {
+            Some(spec) => volumes.narrow(candidates, nodes, &spec, (name, container)),
+            None => candidates,
+        }
     }
 }
 
-/// A persistent volume of a container that exists already. All of them are on one node.
-pub(super) fn volume_site<'a>(
-    cluster: &'a Cluster,
-    project: &ProjectName,
-    container: &'a ContainerSpec,
-) -> Option<VolumeSite<'a>> {
-    let site = |(volume, _)| {
-        let id = VolumeId { project: project.clone(), name: VolumeName::clone(volume) };
-        let Volume { node, node_name, .. } = cluster.volumes.get(&id)?;
-        let user = cluster.volume_user(&id).map(|alloc| &alloc.id);
-        let is_removed = !cluster.nodes.contains_key(node);
-        Some(VolumeSite { volume, node: *node, node_name, is_removed, user })
-    };
-    let sites = container.persistent_volumes().filter_map(site);
-    // One that is in use tells more than one that is free.
-    sites.max_by_key(|site| site.user.is_some())
+/// The config that a project is being brought to, else its present one.
+fn coming_spec(cluster: &Cluster, project: &ProjectName) -> Option<Arc<ProjectSpec>> {
+    let target = cluster.active_deploy(project).map(|deploy| Arc::clone(&deploy.target));
+    target.or_else(|| Some(Arc::new(cluster.projects.get(project)?.spec())))
 }
 
 impl<'a> Placer<'a> {
     pub(super) fn new(cluster: &'a Cluster, down: &'a DownNodes, random: &'a mut dyn FnMut() -> u64) -> Self {
-        Self { cluster, down, nodes: None, placed: BTreeMap::new(), random, taken: BTreeSet::new() }
+        let volumes = VolumeSites::new(cluster);
+        Self { cluster, down, nodes: None, placed: BTreeMap::new(), volumes, random, taken: BTreeSet::new() }
     }
 
     /// A place for each of `indexes`, as far as there is room.
@@ -132,7 +131,7 @@ impl<'a> Placer<'a> {
     ) -> Option<NewAlloc> {
         let nodes = self.nodes.get_or_insert_with(|| views(self.cluster, self.down));
         let only = std::slice::from_mut(nodes.iter_mut().find(|view| view.id == node)?);
-        wanted.candidates(only, self.cluster, &[]).place(only).ok()?;
+        wanted.candidates(only, &self.volumes, &[]).place(only).ok()?;
         let PlacementRequest { workload, version, .. } = wanted;
         Some(NewAlloc {
             id: self.fresh_id(workload),
@@ -163,9 +162,12 @@ impl<'a> Placer<'a> {
         }
         let nodes = self.nodes.get_or_insert_with(|| views(self.cluster, self.down));
         let placed = self.placed.entry((wanted.workload.clone(), wanted.version)).or_default();
-        let mut sites = wanted.candidates(nodes, self.cluster, placed);
+        let mut sites = wanted.candidates(nodes, &self.volumes, placed);
         let new: Vec<NodeId> = (0..replicas).map_while(|_| sites.place(nodes).ok()).collect();
         placed.extend(&new);
+        if let Some(node) = new.first() {
+            self.volumes.note(&wanted.workload.project, wanted.runnable.container(), *node);
+        }
         new
     }
 
@@ -178,7 +180,7 @@ impl<'a> Placer<'a> {
         leaving: &[&Arc<Alloc>],
     ) -> Vec<Option<NodeId>> {
         let mut nodes = self.nodes.get_or_insert_with(|| views(self.cluster, self.down)).clone();
-        let mut sites = wanted.later_candidates(&nodes, self.cluster);
+        let mut sites = wanted.later_candidates(&nodes, &self.volumes);
         let successor = |alloc: &&Arc<Alloc>| {
             give_back(&mut nodes, alloc);
             sites.place(&mut nodes).ok().or_else(|| sites.waits_at(&nodes, alloc.node))
@@ -189,14 +191,14 @@ impl<'a> Placer<'a> {
     /// Returns true if there is room for a replica on a node on which none keeps failing.
     pub(super) fn has_better(&mut self, wanted: PlacementRequest<'_>) -> bool {
         let mut nodes = self.nodes.get_or_insert_with(|| views(self.cluster, self.down)).clone();
-        let place = wanted.candidates(&nodes, self.cluster, &[]).place(&mut nodes);
+        let place = wanted.candidates(&nodes, &self.volumes, &[]).place(&mut nodes);
         place.is_ok_and(|node| !failing_nodes(self.cluster, wanted.workload, wanted.version).contains(&node))
     }
 
     /// For how many more there is room now, of so many.
     pub(super) fn room_for(&mut self, wanted: PlacementRequest<'_>, replicas: usize) -> usize {
         let mut nodes = self.nodes.get_or_insert_with(|| views(self.cluster, self.down)).clone();
-        let mut sites = wanted.candidates(&nodes, self.cluster, &[]);
+        let mut sites = wanted.candidates(&nodes, &self.volumes, &[]);
         (0..replicas).map_while(|_| sites.place(&mut nodes).ok()).count()
     }
 
@@ -234,7 +236,7 @@ pub(super) fn refusal(
         let served: BTreeSet<NodeId> = replicas(cluster, wanted.workload, wanted.version).collect();
         nodes.retain(|node| !served.contains(&node.id));
     }
-    wanted.candidates(&nodes, cluster, &[]).place(&mut nodes).err()
+    wanted.candidates(&nodes, &VolumeSites::new(cluster), &[]).place(&mut nodes).err()
 }
 
 /// Returns the nodes of a version's replicas that stay. Nodes that are down or being drained are left out: their

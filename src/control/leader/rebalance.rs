@@ -11,6 +11,7 @@ use mill_model::{AllocId, NodeId, Phase, Workload};
 use mill_scheduler::{Balancer, MovableService, NodeView};
 
 use super::placement::{DownNodes, PlacementRequest, keeps_failing, views};
+use super::volume_sites::VolumeSites;
 use super::{Decision, LeaderInput, desired_target};
 
 /// Chooses the next replica to move, unless one is on its way.
@@ -108,6 +109,6 @@ fn movable<'a>(
     // The youngest has the least to lose, such as a warm cache.
     allocs.sort_by_key(|alloc| std::cmp::Reverse((alloc.placed_at, alloc.id.clone())));
     let replicas = allocs.into_iter().map(|alloc| (alloc.id.clone(), alloc.node)).collect();
-    let candidates = wanted.candidates(nodes, cluster, &[]).last(nodes, &failing);
+    let candidates = wanted.candidates(nodes, &VolumeSites::new(cluster), &[]).last(nodes, &failing);
     Some(MovableService { candidates, replicas })
 }

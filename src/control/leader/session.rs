@@ -278,6 +278,7 @@ fn assignment(cluster: &Cluster, alloc: &Alloc) -> Option<Assignment> {
         }
         Runnable::Task(spec) => Kind::Task { timeout: spec.timeout },
     };
+    let volumes = cluster.volumes_of(project, runnable.container());
     Some(Assignment {
         alloc: alloc.id.clone(),
         workload: alloc.workload.clone(),
@@ -287,6 +288,7 @@ fn assignment(cluster: &Cluster, alloc: &Alloc) -> Option<Assignment> {
         container,
         address: cluster.addresses.get(&alloc.workload).copied().filter(|_| !alloc.is_task),
         devices: alloc.devices.clone(),
+        stamps: volumes.filter_map(|(id, volume)| Some((id.name, volume.stamp()?))).collect(),
         deploy: alloc.deploy,
         is_alone: matches!(runnable, Runnable::Service(spec) if spec.update.order == UpdateOrder::StopFirst),
         may_end: matches!(runnable, Runnable::Service(spec) if spec.may_end),

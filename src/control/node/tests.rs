@@ -36,6 +36,7 @@ fn assignment(name: &str, hash: u8) -> Arc<Assignment> {
         address: None,
         devices: Default::default(),
         may_end: false,
+        stamps: Default::default(),
     })
 }
 

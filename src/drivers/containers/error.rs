@@ -63,6 +63,10 @@ pub enum StartError {
         /// The system's word.
         source: Arc<io::Error>,
     },
+    #[error(
+        "the empty volume at {path} can't get its owner and the image's files (`copy=#false` leaves the files out)"
+    )]
+    Volume { path: String, source: Arc<io::Error> },
     /// The directory for the container's own layer can't be made.
     #[error("what the container writes can't be kept at {path}")]
     Layer {
@@ -137,6 +141,7 @@ impl StartError {
             | Self::NodePath { .. }
             | Self::Cdi(_)
             | Self::Rootfs { .. }
+            | Self::Volume { .. }
             | Self::Layer { .. }
             | Self::Etc { .. }
             | Self::Memory { .. }

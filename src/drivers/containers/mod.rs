@@ -264,6 +264,8 @@ pub struct Mount {
     /// True if the mount is read-only.
     pub read_only: bool,
     pub owner: MountOwner,
+    /// True if the directory gets the image's files at `path` while it is empty.
+    pub copies_image: bool,
 }
 
 /// Owner that a directory of the node gets when a container starts with it, as long as it is empty.
@@ -273,8 +275,10 @@ pub enum MountOwner {
     Unchanged,
     /// The user that the program runs as.
     Program,
-    /// The owner of the image's directory at that path, with its mode.
+    /// The owner of the image's directory at that path, with its mode. Without such a directory the program's user.
     Image,
+    /// The same, but a program takes it only from root: another container's user may have it already.
+    ImageOrFirstProgram,
 }
 
 /// A container that was started.

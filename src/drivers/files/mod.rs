@@ -7,8 +7,10 @@ use std::path::Path;
 
 use rustix::io::Errno;
 
+pub(crate) use measurement::{Measurement, tree_bytes};
 pub(crate) use named_locks::NamedLocks;
 
+mod measurement;
 mod named_locks;
 
 /// Permission bits of a directory with users' data.

@@ -21,7 +21,7 @@ use crate::random::KernelRandom;
 use crate::records::DiskRecords;
 use crate::seal::ClusterSeal;
 use crate::sockets::ProcSockets;
-use crate::volumes::{LoopScratch, LoopVolumes};
+use crate::volumes::{self, LocalVolumes, LoopScratch};
 
 /// All real drivers of a node.
 pub type HostNodeDrivers =
@@ -33,7 +33,7 @@ pub struct HostDrivers {
     containers: Runtime,
     images: Store,
     scratch: LoopScratch,
-    volumes: LoopVolumes,
+    volumes: LocalVolumes,
     sockets: ProcSockets,
     probes: NetProbes,
     clock: SystemClock,
@@ -58,7 +58,7 @@ impl HostDrivers {
             containers,
             images: Store::new(&runtime.socket, registries, Arc::clone(timings)),
             scratch: LoopScratch::new(data.join("scratch")),
-            volumes: LoopVolumes::new(data.join("volumes")),
+            volumes: LocalVolumes::new(data.join(volumes::DIRECTORY)),
             sockets: ProcSockets::with_containers(&runtime.cgroup_parent),
             probes: NetProbes,
             clock: SystemClock,
@@ -72,7 +72,7 @@ impl Drivers for HostDrivers {
     type Containers = Runtime;
     type Images = Store;
     type Scratch = LoopScratch;
-    type Volumes = LoopVolumes;
+    type Volumes = LocalVolumes;
     type Sockets = ProcSockets;
     type Probes = NetProbes;
     type Clock = SystemClock;
@@ -92,7 +92,7 @@ impl Drivers for HostDrivers {
         &self.scratch
     }
 
-    fn volumes(&self) -> &LoopVolumes {
+    fn volumes(&self) -> &LocalVolumes {
         &self.volumes
     }
 

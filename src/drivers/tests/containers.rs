@@ -75,6 +75,7 @@ async fn the_root_is_read_only_when_asked_and_dangerous_calls_and_files_are_out_
         path: path.into(),
         read_only,
         owner: MountOwner::Unchanged,
+        copies_image: false,
     };
     let launch = Launch {
         options: ContainerOptions { read_only_root: true, ..Default::default() },
@@ -93,7 +94,7 @@ async fn names_can_be_changed_from_inside_and_a_volume_belongs_to_the_program() 
     let volume = |name: &str, owner| {
         let source = host.dir.path().join(name);
         std::fs::create_dir(&source).unwrap();
-        Mount { source, path: format!("/{name}"), read_only: false, owner }
+        Mount { source, path: format!("/{name}"), read_only: false, owner, copies_image: false }
     };
     let script = "busybox sed -i 's/web-2222/renamed/' /etc/hosts; busybox tail -n 1 /etc/hosts; cat /etc/hostname; \
                   busybox stat -c '%U %a' /etc /etc/hosts /scratch /other";
@@ -122,8 +123,13 @@ async fn signals_memory_and_exit_codes_are_told_apart() {
 
     let told = host.dir.path().join("told");
     std::fs::create_dir(&told).unwrap();
-    let mount =
-        Mount { source: told.clone(), path: "/told".into(), read_only: false, owner: MountOwner::Unchanged };
+    let mount = Mount {
+        source: told.clone(),
+        path: "/told".into(),
+        read_only: false,
+        owner: MountOwner::Unchanged,
+        copies_image: false,
+    };
     let script = "trap 'exit 5' INT; : > /told/trap; while :; do sleep 0.02; done";
     let sleeper = Launch { mounts: vec![mount], ..shell("web-2222.2", &image, script) };
     runtime.start(&sleeper).await.unwrap();
@@ -168,6 +174,7 @@ async fn what_cannot_start_says_why_and_leaves_nothing() {
         path: "/volume".into(),
         read_only: true,
         owner: MountOwner::Unchanged,
+        copies_image: false,
     };
     let absent: ImageRef = image.pinned(format!("sha256:{}", "0".repeat(64)).parse().unwrap());
     let command = |error: &StartError| match error {
@@ -220,6 +227,7 @@ async fn what_cannot_start_says_why_and_leaves_nothing() {
         path: "/x".into(),
         read_only: true,
         owner: MountOwner::Unchanged,
+        copies_image: false,
     };
     let error = runtime.start(&Launch { mounts: vec![missing], ..plain.clone() }).await.unwrap_err();
     let failure = mill_model::Failure::from(&error);

@@ -56,6 +56,7 @@ async fn a_container_reaches_its_own_abstract_sockets_and_no_others() {
             path: path.into(),
             read_only: true,
             owner: MountOwner::Unchanged,
+            copies_image: false,
         })
         .to_vec();
     let socket = "use Socket; socket($s, AF_UNIX, SOCK_STREAM, 0); $at = pack_sockaddr_un(\"\\0$ARGV[0]\")";

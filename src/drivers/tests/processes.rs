@@ -46,8 +46,13 @@ async fn a_program_that_linux_refuses_says_what_it_lacks() {
     }
     let flags = rustix::fs::XattrFlags::empty();
     rustix::fs::setxattr(volume.join("sleep"), "security.capability", NET_RAW_CAPABILITY, flags).unwrap();
-    let mount =
-        Mount { source: volume, path: "/volume".into(), read_only: true, owner: MountOwner::Unchanged };
+    let mount = Mount {
+        source: volume,
+        path: "/volume".into(),
+        read_only: true,
+        owner: MountOwner::Unchanged,
+        copies_image: false,
+    };
     let run = |argv: &[&str]| Launch {
         command: Some(texts(argv)),
         mounts: vec![mount.clone()],

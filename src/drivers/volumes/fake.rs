@@ -1,13 +1,13 @@
-//! Ephemeral volumes that are names only.
+//! Volumes that are names only.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use mill_model::names::VolumeName;
-use mill_model::{AllocId, Bytes};
+use mill_model::{AllocId, Bytes, Timestamp, VolumeId};
 
-use super::{EphemeralVolumes, LAYER, VolumeError};
+use super::{EphemeralVolumes, LAYER, MountedVolume, VolumeError, VolumeStatus, Volumes};
 
 /// Ephemeral volumes of a node in a test. Clones share state.
 #[derive(Debug, Clone, Default)]
@@ -73,6 +73,56 @@ impl EphemeralVolumes for FakeScratch {
 
     async fn leftovers(&self, known: &BTreeSet<AllocId>) -> Result<BTreeSet<AllocId>, VolumeError> {
         Ok(self.ready()?.volumes.keys().filter(|alloc| !known.contains(alloc)).cloned().collect())
+    }
+}
+
+/// Persistent volumes of a node in a test. Those with a size are nine tenths full. Clones share state.
+#[derive(Debug, Clone, Default)]
+pub struct FakeVolumes {
+    volumes: Arc<Mutex<BTreeMap<VolumeId, FakeVolume>>>,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct FakeVolume {
+    stamp: Option<Timestamp>,
+    size: Option<Bytes>,
+}
+
+impl FakeVolumes {
+    fn volumes(&self) -> MutexGuard<'_, BTreeMap<VolumeId, FakeVolume>> {
+        self.volumes.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Volumes for FakeVolumes {
+    async fn mount(
+        &self,
+        id: &VolumeId,
+        stamp: Option<Timestamp>,
+        size: Option<Bytes>,
+    ) -> Result<MountedVolume, VolumeError> {
+        let mut volumes = self.volumes();
+        let own = volumes.get(id).filter(|known| known.stamp == stamp);
+        let size = own.map_or(size, |own| own.size.and(own.size.max(size)));
+        volumes.insert(id.clone(), FakeVolume { stamp, size });
+        Ok(MountedVolume { path: PathBuf::from(format!("/fake/{id}")), _start: Arc::default() })
+    }
+
+    async fn status(&self, id: &VolumeId) -> Option<VolumeStatus> {
+        let size = self.volumes().get(id)?.size;
+        let tenths = |count| size.map(|size| Bytes(size.0 / 10 * count));
+        Some(VolumeStatus { size, used: tenths(9), free: tenths(1), ..VolumeStatus::default() })
+    }
+
+    async fn keep_room(&self, _: &VolumeId) {}
+
+    async fn has(&self, id: &VolumeId, stamp: Option<Timestamp>) -> bool {
+        self.volumes().get(id).is_some_and(|known| known.stamp == stamp)
+    }
+
+    async fn remove(&self, id: &VolumeId, _: Option<Timestamp>) -> Result<(), VolumeError> {
+        self.volumes().remove(id);
+        Ok(())
     }
 }
 

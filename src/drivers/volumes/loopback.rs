@@ -6,15 +6,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
-use std::io;
+use std::io::ErrorKind::{DirectoryNotEmpty, NotADirectory, NotFound, ReadOnlyFilesystem};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
 
 use mill_model::names::VolumeName;
 use mill_model::{AllocId, Bytes, limits};
 use rustix::mount::UnmountFlags;
 
+use super::programs::run;
 use super::{EphemeralVolumes, LAYER, VolumeError, system};
 use crate::{files, mounts};
 
@@ -128,7 +128,7 @@ impl EphemeralVolumes for LoopScratch {
     async fn leftovers(&self, known: &BTreeSet<AllocId>) -> Result<BTreeSet<AllocId>, VolumeError> {
         let entries = match std::fs::read_dir(&self.directory) {
             Ok(entries) => entries,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(BTreeSet::new()),
+            Err(error) if error.kind() == NotFound => return Ok(BTreeSet::new()),
             Err(error) => return Err(system("read", &self.directory)(error)),
         };
         let names = entries.flatten().filter_map(|entry| entry.file_name().into_string().ok());
@@ -171,8 +171,13 @@ async fn format(paths: &Paths, size: Bytes) -> Result<(), VolumeError> {
 pub(super) fn remove_lost_and_found(point: &Path) -> Result<(), VolumeError> {
     let lost = point.join("lost+found");
     match std::fs::remove_dir(&lost) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(system("remove", &lost)(error)),
-        _ => Ok(()),
+        // It has files if e2fsck has found some without a name.
+        Err(error)
+            if matches!(error.kind(), NotFound | DirectoryNotEmpty | NotADirectory | ReadOnlyFilesystem) =>
+        {
+            Ok(())
+        }
+        removed => removed.map_err(system("remove", &lost)),
     }
 }
 
@@ -180,27 +185,6 @@ pub(super) fn remove_lost_and_found(point: &Path) -> Result<(), VolumeError> {
 fn open_up(point: &Path) -> Result<(), VolumeError> {
     remove_lost_and_found(point)?;
     std::fs::set_permissions(point, std::fs::Permissions::from_mode(MODE)).map_err(system("open up", point))
-}
-
-pub(super) async fn run(program: &'static str, options: &[&str], paths: &[&Path]) -> Result<(), VolumeError> {
-    let path = paths.first().map(|path| path.to_path_buf()).unwrap_or_default();
-    let mut command = tokio::process::Command::new(program);
-    // These programs aren't on every user's PATH.
-    let search = std::env::var("PATH").unwrap_or_default() + ":/usr/sbin:/sbin";
-    command.args(options).args(paths).env("PATH", search).stdin(Stdio::null()).kill_on_drop(true);
-    let output = command.output().await.map_err(|error| match error.kind() {
-        io::ErrorKind::NotFound => VolumeError::NotInstalled { program },
-        _ => system("run a program on", &path)(error),
-    })?;
-    // e2fsck: 1 says that it has repaired something.
-    let is_good = output.status.success() || (program == "e2fsck" && output.status.code() == Some(1));
-    match is_good {
-        true => Ok(()),
-        false => {
-            let said = String::from_utf8_lossy(&output.stderr).trim().to_owned();
-            Err(VolumeError::Program { program, path, said })
-        }
-    }
 }
 
 #[cfg(test)]
@@ -223,7 +207,7 @@ mod tests {
         assert_eq!(std::fs::metadata(&point).unwrap().permissions().mode() & 0o7777, MODE);
 
         let full = std::fs::write(point.join("big"), vec![1; 8 << 20]).unwrap_err();
-        assert_eq!(full.kind(), io::ErrorKind::StorageFull);
+        assert_eq!(full.kind(), std::io::ErrorKind::StorageFull);
         std::fs::write(point.join("big"), "kept").unwrap();
         let again = LoopScratch::new(dir.path().to_owned());
         assert_eq!(again.make(&alloc, &volume, size).await.unwrap(), point);

@@ -13,16 +13,22 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use mill_model::names::VolumeName;
-use mill_model::{AllocId, Bytes, VolumeId};
+use mill_model::{AllocId, Bytes, Timestamp, VolumeId};
 use thiserror::Error;
 
-pub use fake::FakeScratch;
+pub use fake::{FakeScratch, FakeVolumes};
 pub use loopback::LoopScratch;
-pub use persistent::{FakeVolumes, LoopVolumes};
+pub use persistent::LocalVolumes;
 
 mod fake;
+mod image;
 mod loopback;
 mod persistent;
+mod programs;
+mod stamp;
+
+/// Name of the directory of persistent volumes, within a node's data directory.
+pub const DIRECTORY: &str = "volumes";
 
 /// Name of the file system for a container's own layer. No volume can have it.
 const LAYER: &str = "_layer";
@@ -58,21 +64,53 @@ pub trait EphemeralVolumes: Clone + Send + Sync + 'static {
     ) -> impl Future<Output = Result<BTreeSet<AllocId>, VolumeError>> + Send;
 }
 
-/// A node's persistent volumes.
+/// A node's persistent volumes. Data with another stamp than the given one is foreign: it is set aside, never used or removed.
 pub trait Volumes: Clone + Send + Sync + 'static {
-    /// Mounts a volume and returns its directory. Creates the volume if there is none, and enlarges a smaller one.
+    /// Mounts a volume. Creates it if there is none, repairs a damaged one and enlarges a smaller one.
     fn mount(
         &self,
         volume: &VolumeId,
-        size: Bytes,
-    ) -> impl Future<Output = Result<PathBuf, VolumeError>> + Send;
+        stamp: Option<Timestamp>,
+        size: Option<Bytes>,
+    ) -> impl Future<Output = Result<MountedVolume, VolumeError>> + Send;
 
-    /// Returns the disk space that a volume's data takes. `None` if the volume isn't mounted, so that no data is
-    /// added.
-    fn used(&self, volume: &VolumeId) -> impl Future<Output = Option<Bytes>> + Send;
+    /// Returns the size and use of a volume. `None` if the node has no data of it.
+    fn status(&self, volume: &VolumeId) -> impl Future<Output = Option<VolumeStatus>> + Send;
+
+    /// Reserves a volume's room again if some of it was given back to the node's disk.
+    fn keep_room(&self, volume: &VolumeId) -> impl Future<Output = ()> + Send;
+
+    /// Returns true if the node has the data of a volume.
+    fn has(&self, volume: &VolumeId, stamp: Option<Timestamp>) -> impl Future<Output = bool> + Send;
 
     /// Removes a volume with its data. Succeeds if there is none.
-    fn remove(&self, volume: &VolumeId) -> impl Future<Output = Result<(), VolumeError>> + Send;
+    fn remove(
+        &self,
+        volume: &VolumeId,
+        stamp: Option<Timestamp>,
+    ) -> impl Future<Output = Result<(), VolumeError>> + Send;
+}
+
+/// A volume that stays mounted while this value lives. The caller keeps it until its container has a mount of its own.
+#[derive(Debug)]
+pub struct MountedVolume {
+    pub path: PathBuf,
+    _start: Arc<()>,
+}
+
+/// A persistent volume as its node finds it.
+#[derive(Debug, Default, Clone, PartialEq, Eq)]
+pub struct VolumeStatus {
+    /// `None` if it shares the node's disk.
+    pub size: Option<Bytes>,
+    /// Space that its data takes. `None` if it isn't mounted, or not counted yet.
+    pub used: Option<Bytes>,
+    /// Space that is left of its size.
+    pub free: Option<Bytes>,
+    /// True if the kernel has met an error in its file system.
+    pub is_damaged: bool,
+    /// Foreign data that was found in its place.
+    pub set_aside: Vec<PathBuf>,
 }
 
 /// A volume can't be made or removed.
@@ -98,12 +136,18 @@ pub enum VolumeError {
         said: String,
     },
     /// The node's disk has no room for it.
-    #[error("the node's disk has no room for a volume of {size}: {free} are free")]
+    #[error(
+        "the node's disk has no room for a volume of {size}: it can give {room}, and keeps some free for itself"
+    )]
     NoRoom {
         /// As asked for.
         size: Bytes,
-        free: Bytes,
+        room: Bytes,
     },
+    #[error(
+        "its file system has errors that need a decision: copy {image}, then repair it with `e2fsck -fy {image}`"
+    )]
+    Damaged { image: PathBuf },
     /// The size asked for can't hold a file system.
     #[error("a volume of {size} is too small: at least {least}")]
     TooSmall {
@@ -116,3 +160,6 @@ pub enum VolumeError {
 fn system(doing: &'static str, path: &Path) -> impl FnOnce(io::Error) -> VolumeError {
     move |source| VolumeError::System { doing, path: path.to_owned(), source: Arc::new(source) }
 }
+
+#[cfg(test)]
+mod tests;

@@ -66,9 +66,14 @@ impl Cluster {
         }
         match command {
             Command::Bootstrap { level, cluster_id, node, admin_token_hash, ca_certificate, networks } => {
-                let first =
-                    InitialCluster { level, cluster_id, node, admin_token_hash, ca_certificate, networks };
-                self.bootstrap(first)
+                self.bootstrap(InitialCluster {
+                    level,
+                    cluster_id,
+                    node,
+                    admin_token_hash,
+                    ca_certificate,
+                    networks,
+                })
             }
             Command::AdmitNode(new) => self.admit_node(new, touched),
             Command::RegisterNode(facts) => self.register_node(facts),
@@ -108,6 +113,8 @@ impl Cluster {
             Command::KillTask(id) => self.kill_task(&id),
             Command::DeleteVolume(volume) => self.delete_volume(&volume),
             Command::ForgetVolume(volume) => self.forget_volume(&volume),
+            Command::ResetVolume(volume) => self.reset_volume(&volume),
+            Command::AdoptVolume { id, node } => self.adopt_volume(&id, node),
             Command::AddImage(new) => self.add_image(new),
             Command::HoldImage { id, node, is_held } => self.hold_image(&id, node, is_held),
             Command::DeleteImage(id) => self.delete_image(&id),
@@ -118,11 +125,7 @@ impl Cluster {
             Command::SetAcmeAccount { directory, account } => self.set_acme_account(&directory, account),
             Command::FinishOrder(order) => self.finish_order(order),
             Command::ChangeSettings(change) => self.change_settings(&change),
-            Command::BeginRebalance { after_return: true } => {
-                self.rebalance_after_return();
-                Ok(CommandOutput::Plain)
-            }
-            Command::BeginRebalance { after_return: false } => self.begin_rebalance(),
+            Command::BeginRebalance { after_return } => self.begin_rebalance(after_return),
             Command::MoveReplica(alloc) => self.move_replica(alloc),
             Command::EndRebalance(end) => self.end_rebalance(end),
             Command::AuditOnly => Ok(CommandOutput::Plain),

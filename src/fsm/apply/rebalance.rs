@@ -17,7 +17,11 @@ impl Cluster {
     }
 
     /// Begins a rebalance that a user asked for, or hurries the one that waits.
-    pub(super) fn begin_rebalance(&mut self) -> ApplyResult {
+    pub(super) fn begin_rebalance(&mut self, after_return: bool) -> ApplyResult {
+        if after_return {
+            self.rebalance_after_return();
+            return Ok(CommandOutput::Plain);
+        }
         match self.rebalance.as_mut().filter(|known| known.is_active()) {
             Some(known) => known.is_requested = true,
             None => self.rebalance = Some(self.new_rebalance(true)),
@@ -73,7 +77,7 @@ mod tests {
     #[test]
     fn replicas_that_have_left_their_nodes_are_counted() {
         let mut cluster = Cluster::default();
-        cluster.begin_rebalance().unwrap();
+        cluster.begin_rebalance(false).unwrap();
         for alloc in ["web-1", "web-2"] {
             cluster.move_replica(alloc.parse().unwrap()).unwrap();
         }
@@ -95,7 +99,7 @@ mod tests {
         assert_eq!(active(&cluster), None);
         cluster.rebalance_after_return();
         assert_eq!(active(&cluster), None);
-        cluster.begin_rebalance().unwrap();
+        cluster.begin_rebalance(false).unwrap();
         cluster.change_settings(&change(false)).unwrap();
         assert_eq!(active(&cluster), Some(0), "a user asked for this one");
     }

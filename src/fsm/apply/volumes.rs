@@ -1,10 +1,12 @@
 //! Creates persistent volumes with their first replica, and deletes them only on request.
 
-use mill_model::{ContainerSpec, NodeId, ProjectSpec, VolumeId, Workload, limits};
+use std::collections::BTreeSet;
+
+use mill_model::{Bytes, ContainerSpec, NodeId, NodeName, ProjectSpec, VolumeId, limits};
 
 use crate::cluster::Cluster;
 use crate::command::{ApplyResult, CommandOutput, NewAlloc};
-use crate::level::VOLUMES;
+use crate::level::{SHARED_VOLUMES, VOLUMES};
 use crate::rejected::Rejected;
 use crate::volume::{Volume, mounted};
 
@@ -15,24 +17,37 @@ impl Cluster {
             return Ok(());
         }
         for service in &target.services {
-            let volumes = mounted(&target.name, &service.container);
-            let mut known = volumes.filter_map(|(id, _)| Some((self.volumes.get(&id)?.node, id)));
-            if let Some((home, first)) = known.next()
-                && let Some((_, other)) = known.find(|(node, _)| *node != home)
-            {
-                return Err(Rejected::VolumesApart { first, other });
-            }
+            self.check_together(target, [&service.container])?;
             if service.replicas > 1
-                && let Some((volume, _)) = mounted(&target.name, &service.container).next()
+                && let Some((volume, _)) =
+                    mounted(&target.name, &service.container).find(|(_, it)| !it.shared)
             {
                 return Err(Rejected::VolumeReplicas { service: service.name.clone(), volume });
             }
         }
+        for group in target.volume_groups().iter().filter(|group| group.len() > 1) {
+            self.check_together(target, group.iter().map(|user| user.container))?;
+        }
         let volumes = target.containers().flat_map(|container| mounted(&target.name, container));
-        let new = volumes.filter(|(id, _)| !self.volumes.contains_key(id)).count();
-        match self.volumes.len() + new > limits::VOLUMES_MAX {
+        let new: BTreeSet<VolumeId> =
+            volumes.map(|(id, _)| id).filter(|id| !self.volumes.contains_key(id)).collect();
+        match self.volumes.len() + new.len() > limits::VOLUMES_MAX {
             true => Err(Rejected::TooManyVolumes),
             false => Ok(()),
+        }
+    }
+
+    /// Refuses containers that need one node, if their volumes are on two.
+    fn check_together<'a>(
+        &'a self,
+        target: &'a ProjectSpec,
+        containers: impl IntoIterator<Item = &'a ContainerSpec>,
+    ) -> Result<(), Rejected> {
+        let mut known = containers.into_iter().flat_map(|container| self.volumes_of(&target.name, container));
+        let Some((first, home)) = known.next() else { return Ok(()) };
+        match known.find(|(_, volume)| volume.node != home.node) {
+            Some((other, _)) => Err(Rejected::VolumesApart { first, other }),
+            None => Ok(()),
         }
     }
 
@@ -45,38 +60,64 @@ impl Cluster {
         if self.level < VOLUMES {
             return Ok(());
         }
-        for (id, size) in mounted(&new.workload.project, container) {
-            if let Some(user) = self.volume_user(&id) {
-                return Err(Rejected::VolumeUsed { volume: id, by: user.workload.clone() });
+        for (id, mount) in mounted(&new.workload.project, container) {
+            if let Some(rival) = self.volume_rival(&id.project, mount) {
+                return Err(Rejected::VolumeUsed { volume: id, by: rival.workload.clone() });
             }
             let volume = match self.volumes.get(&id) {
                 Some(known) if known.is_deleted || known.node != new.node => {
                     return Err(Rejected::VolumeElsewhere { volume: id, node: known.node_name.clone() });
                 }
-                Some(known) => Volume { size: known.size.max(size), ..known.clone() },
-                None => self.created(new.node, size)?,
+                Some(known) => Volume { size: known.size.and(known.size.max(mount.size())), ..known.clone() },
+                None => self.created(new.node, mount.size())?,
             };
             self.volumes.insert(id, volume);
         }
         Ok(())
     }
 
-    fn created(&self, node: NodeId, size: mill_model::Bytes) -> Result<Volume, Rejected> {
-        let node_name = self.nodes.get(&node).ok_or(Rejected::NoSuchNode(node))?.facts.name.clone();
-        Ok(Volume { node, node_name, size, created_at: self.time, is_deleted: false })
+    fn created(&self, node: NodeId, size: Option<Bytes>) -> Result<Volume, Rejected> {
+        let (node_name, is_stamped) = (self.name_of(node)?, self.level >= SHARED_VOLUMES);
+        Ok(Volume { node, node_name, size, created_at: self.time, is_deleted: false, is_stamped })
+    }
+
+    fn name_of(&self, node: NodeId) -> Result<NodeName, Rejected> {
+        Ok(self.nodes.get(&node).ok_or(Rejected::NoSuchNode(node))?.facts.name.clone())
+    }
+
+    fn known_volume(&self, id: &VolumeId) -> Result<Volume, Rejected> {
+        self.volumes.get(id).cloned().ok_or_else(|| Rejected::NoSuchVolume(id.clone()))
+    }
+
+    /// Gives up the data of a volume that no config names.
+    pub(super) fn delete_volume(&mut self, id: &VolumeId) -> ApplyResult {
+        self.known_volume(id)?;
+        match self.volume_holder(id) {
+            Some(by) => Err(Rejected::VolumeUsed { volume: id.clone(), by }),
+            None => self.reset_volume(id),
+        }
     }
 
     /// Marks a volume for its node to remove. If the node is gone, the record goes at once.
-    pub(super) fn delete_volume(&mut self, id: &VolumeId) -> ApplyResult {
-        let known = self.volumes.get(id).ok_or_else(|| Rejected::NoSuchVolume(id.clone()))?.clone();
-        let user: Option<Workload> = self.volume_user(id).map(|alloc| alloc.workload.clone());
-        if let Some(by) = user.or_else(|| self.volume_holder(id)) {
-            return Err(Rejected::VolumeUsed { volume: id.clone(), by });
+    pub(super) fn reset_volume(&mut self, id: &VolumeId) -> ApplyResult {
+        let known = self.known_volume(id)?;
+        if let Some((user, _)) = self.volume_users(id).next() {
+            return Err(Rejected::VolumeUsed { volume: id.clone(), by: user.workload.clone() });
         }
         match self.nodes.contains_key(&known.node) {
             true => self.volumes.insert(id.clone(), Volume { is_deleted: true, ..known }),
             false => self.volumes.remove(id),
         };
+        Ok(CommandOutput::Plain)
+    }
+
+    /// Gives the volume of a removed node to the node that has found its data.
+    pub(super) fn adopt_volume(&mut self, id: &VolumeId, node: NodeId) -> ApplyResult {
+        let known = self.known_volume(id)?;
+        if self.nodes.contains_key(&known.node) {
+            return Err(Rejected::VolumeElsewhere { volume: id.clone(), node: known.node_name });
+        }
+        self.volumes.insert(id.clone(), Volume { node, node_name: self.name_of(node)?, ..known });
         Ok(CommandOutput::Plain)
     }
 
@@ -94,7 +135,7 @@ mod tests {
     use std::sync::Arc;
 
     use mill_model::spec::{VolumeKind, VolumeMount};
-    use mill_model::{AllocStatus, Bytes, DeployId, Phase, ProjectSpec, ServiceSpec};
+    use mill_model::{AllocStatus, Bytes, DeployId, Phase, ProjectSpec, ServiceSpec, Workload};
 
     use super::*;
     use crate::tests::{apply, bootstrapped};
@@ -102,13 +143,15 @@ mod tests {
 
     fn service(name: &str, volumes: &[&str]) -> ServiceSpec {
         let mut service = ServiceSpec::new(name.parse().unwrap(), "r.test/db:v1".parse().unwrap());
-        let volume = |name: &&str| VolumeMount {
-            name: name.parse().unwrap(),
-            path: format!("/{name}"),
-            kind: VolumeKind::Persistent { size: Bytes(1 << 30) },
-            read_only: false,
-        };
+        let kind = VolumeKind::Persistent { size: Some(Bytes(1 << 30)) };
+        let volume = |name: &&str| VolumeMount::new(name.parse().unwrap(), format!("/{name}"), kind.clone());
         service.container.volumes = volumes.iter().map(volume).collect();
+        service
+    }
+
+    fn sharing(name: &str, volumes: &[&str]) -> ServiceSpec {
+        let mut service = service(name, volumes);
+        service.container.volumes.iter_mut().for_each(|volume| volume.shared = true);
         service
     }
 
@@ -196,5 +239,55 @@ mod tests {
         place(&mut cluster, &other, "other-2222", 2).unwrap();
         let both = deploy(&mut cluster, vec![service("one", &["a", "b"])]);
         assert!(matches!(both, Err(Rejected::VolumesApart { .. })), "{both:?}");
+    }
+
+    #[test]
+    fn volume_has_several_users_only_if_all_share_it_on_one_node() {
+        let (mut cluster, alone) = (bootstrapped(), service("db", &["data"]));
+        let web = ServiceSpec { replicas: 2, ..sharing("web", &["data"]) };
+        deploy(&mut cluster, vec![web.clone()]).unwrap();
+        place(&mut cluster, &web, "web-2222", 2).unwrap();
+        assert!(matches!(place(&mut cluster, &web, "web-3333", 1), Err(Rejected::VolumeElsewhere { .. })));
+        place(&mut cluster, &web, "web-3333", 2).unwrap();
+        let rival = |cluster: &Cluster, service: &ServiceSpec| {
+            cluster.volume_rival(&"shop".parse().unwrap(), &service.container.volumes[0]).is_some()
+        };
+        assert_eq!([rival(&cluster, &web), rival(&cluster, &alone)], [false, true]);
+
+        let mut cluster = bootstrapped();
+        deploy(&mut cluster, vec![alone.clone()]).unwrap();
+        place(&mut cluster, &alone, "db-2222", 2).unwrap();
+        assert!(rival(&cluster, &web));
+    }
+
+    #[test]
+    fn shared_volume_cannot_tie_services_whose_volumes_are_apart() {
+        let mut cluster = bootstrapped();
+        let (one, other) = (service("one", &["a"]), service("other", &["b"]));
+        deploy(&mut cluster, vec![one.clone(), other.clone()]).unwrap();
+        place(&mut cluster, &one, "one-2222", 1).unwrap();
+        place(&mut cluster, &other, "other-2222", 2).unwrap();
+        let tied = deploy(&mut cluster, vec![sharing("one", &["a", "new"]), sharing("other", &["b", "new"])]);
+        assert!(matches!(tied, Err(Rejected::VolumesApart { .. })), "{tied:?}");
+    }
+
+    #[test]
+    fn volume_of_a_removed_node_is_adopted_with_its_stamp_or_reset_to_a_new_one() {
+        let (mut cluster, db) = (bootstrapped(), service("db", &["data"]));
+        let id: VolumeId = "shop/data".parse().unwrap();
+        deploy(&mut cluster, vec![db.clone()]).unwrap();
+        place(&mut cluster, &db, "db-2222", 2).unwrap();
+        let stamp = cluster.volumes[&id].stamp();
+        let (reset, adopt) =
+            (Command::ResetVolume(id.clone()), Command::AdoptVolume { id: id.clone(), node: NodeId(1) });
+        assert!(matches!(apply(&mut cluster, 5, reset.clone()), Err(Rejected::VolumeUsed { .. })));
+        assert!(matches!(apply(&mut cluster, 5, adopt.clone()), Err(Rejected::VolumeElsewhere { .. })));
+        apply(&mut cluster, 6, Command::RemoveNode(NodeId(2))).unwrap();
+        for (command, is_same) in [(adopt, true), (reset, false)] {
+            let mut cluster = cluster.clone();
+            apply(&mut cluster, 7, command).unwrap();
+            place(&mut cluster, &db, "db-3333", 1).unwrap();
+            assert_eq!(cluster.volumes[&id].stamp() == stamp, is_same);
+        }
     }
 }

@@ -46,6 +46,8 @@ fn container() -> ContainerSpec {
         path: format!("/{name}"),
         kind,
         read_only: name == "nfs",
+        shared: false,
+        copy: None,
     };
     ContainerSpec {
         image: format!("r.test:5000/team/app:v1@sha256:{}", "a".repeat(64)).parse().unwrap(),
@@ -58,7 +60,7 @@ fn container() -> ContainerSpec {
             Port { name: None, number: port(53), protocol: Protocol::Udp },
         ],
         volumes: vec![
-            volume("data", VolumeKind::Persistent { size: Bytes(1 << 30) }),
+            volume("data", VolumeKind::Persistent { size: Some(Bytes(1 << 30)) }),
             volume("cache", VolumeKind::Ephemeral { size: Some(Bytes(1 << 20)) }),
             volume("scratch", VolumeKind::Ephemeral { size: None }),
             volume("nfs", VolumeKind::Nfs { source: "10.0.0.9:/export".to_owned() }),

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 
 use mill_model::node::NodeOffer;
 use mill_model::spec::{VolumeKind, VolumeMount};
-use mill_model::{ClusterKeyId, Issuer, MeshPublicKey, PlacementPolicy, ProjectName, SettingsChange};
+use mill_model::{ClusterKeyId, Issuer, Labels, MeshPublicKey, PlacementPolicy, ProjectName, SettingsChange};
 
 use super::full_project::everything;
 use super::*;
@@ -81,16 +81,20 @@ fn comes_and_goes(author: &mut Author) {
     author.writes(4, Command::ForgetProject(project));
 }
 
-/// A service leaves two volumes, of which one is deleted.
+/// A service leaves four volumes on a node that is removed. One is deleted, one reset and one adopted.
 fn leaves_volumes(author: &mut Author) {
     let mut store = ServiceSpec::new(name(0), "r.test/store:v1".parse().unwrap());
-    let volume = |name: &str| VolumeMount {
-        name: name.parse().unwrap(),
-        path: format!("/{name}"),
-        kind: VolumeKind::Persistent { size: Bytes(1 << 30) },
-        read_only: false,
+    let volume = |name: &str, size| VolumeMount {
+        shared: true,
+        copy: Some(false),
+        ..VolumeMount::new(name.parse().unwrap(), format!("/{name}"), VolumeKind::Persistent { size })
     };
-    store.container.volumes = vec![volume("kept"), volume("old")];
+    let sized = ["kept", "old", "reset"].map(|name| volume(name, Some(Bytes(1 << 30))));
+    store.container.volumes = sized.into_iter().chain([volume("adopted", None)]).collect();
+    let (key, facts) = ([3; 32], facts(3, "three", 2000));
+    let new = Admission { key, facts: facts.clone(), labels: Labels::new(), replaces: None, token: None };
+    author.writes(4, Command::AdmitNode(new));
+    author.writes(4, Command::RegisterNode(facts));
     let hash = service_hash(&store);
     let project: ProjectName = "store".parse().unwrap();
     let workload = Workload { project: project.clone(), name: name(0) };
@@ -110,11 +114,11 @@ fn leaves_volumes(author: &mut Author) {
         let id: AllocId = "store-2222".parse().unwrap();
         if begins {
             let (workload, version) = (workload.clone(), Version { hash, restarts: 0 });
-            let new = NewAlloc { id, workload, index: 0, version, node: NodeId(1), deploy };
+            let new = NewAlloc { id, workload, index: 0, version, node: NodeId(3), deploy };
             author.writes(4, Command::PlaceAllocs(vec![new]));
         } else {
             let ended = AllocStatus { id, revision: 1, phase: Phase::Stopped, ports: vec![], ..status(0) };
-            author.writes(4, Command::ReportAllocs { node: NodeId(1), statuses: vec![ended] });
+            author.writes(4, Command::ReportAllocs { node: NodeId(3), statuses: vec![ended] });
         }
         author
             .writes(4, Command::AdvanceStep { deploy, name: name(0), state: StepState::Done, reason: None });
@@ -123,7 +127,10 @@ fn leaves_volumes(author: &mut Author) {
     let old: mill_model::VolumeId = "store/old".parse().unwrap();
     author.writes(4, Command::DeleteVolume(old.clone()));
     author.writes(4, Command::ForgetVolume(old));
-    assert_eq!(author.cluster.volumes.len(), 1);
+    author.writes(4, Command::RemoveNode(NodeId(3)));
+    author.writes(4, Command::ResetVolume("store/reset".parse().unwrap()));
+    author.writes(4, Command::AdoptVolume { id: "store/adopted".parse().unwrap(), node: NodeId(1) });
+    assert_eq!(author.cluster.volumes.values().map(|volume| volume.node.0).collect::<Vec<_>>(), [1, 3]);
 }
 
 /// Certificates are ordered from another issuer than the usual one: one is issued, one isn't.

@@ -164,6 +164,10 @@ impl Wire for Command {
             }
             Command::DeleteVolume(id) => Kind::DeleteVolume(pb::DeleteVolume { id: id.to_string() }),
             Command::ForgetVolume(id) => Kind::ForgetVolume(pb::ForgetVolume { id: id.to_string() }),
+            Command::ResetVolume(id) => Kind::ResetVolume(pb::ResetVolume { id: id.to_string() }),
+            Command::AdoptVolume { id, node } => {
+                Kind::AdoptVolume(pb::AdoptVolume { id: id.to_string(), node: node.0 })
+            }
             Command::AddImage(new) => Kind::AddImage(super::image::addition(new)),
             Command::HoldImage { id, node, is_held } => {
                 Kind::HoldImage(pb::HoldImage { id: id.to_string(), node: node.0, is_held: *is_held })
@@ -251,15 +255,14 @@ fn command(kind: Kind, level: u32) -> Result<Command, Malformed> {
         Kind::RevokeToken(message) => {
             Command::RevokeToken { token: TokenId(message.token), even_last_admin: message.even_last_admin }
         }
-        Kind::SetRegistry(message) => Command::SetRegistry {
-            host: text(&message.host, "registry")?,
-            user: message.user,
-            sealed: message.sealed,
-            by: message.by,
-        },
+        Kind::SetRegistry(pb::SetRegistry { host, user, sealed, by }) => {
+            Command::SetRegistry { host: text(&host, "registry")?, user, sealed, by }
+        }
         Kind::RotateKeys(message) => Command::RotateKeys(keys::rotation(message)?),
         Kind::ResealValues(message) => Command::ResealValues(keys::resealed(message)?),
         Kind::DeleteVolume(message) => Command::DeleteVolume(text(&message.id, "volume")?),
+        Kind::ResetVolume(message) => Command::ResetVolume(text(&message.id, "volume")?),
+        Kind::AdoptVolume(message) => super::volume::read_adoption(&message)?,
         Kind::AddImage(message) => Command::AddImage(super::image::read_addition(message)?),
         Kind::HoldImage(message) => super::image::read_holding(&message)?,
         Kind::DeleteImage(message) => Command::DeleteImage(text(&message.id, "image")?),

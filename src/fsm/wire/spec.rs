@@ -254,7 +254,7 @@ impl Wire for VolumeMount {
     fn wire(&self) -> pb::VolumeMount {
         use pb::volume_mount::Kind;
         let kind = match &self.kind {
-            VolumeKind::Persistent { size } => Kind::PersistentBytes(size.0),
+            VolumeKind::Persistent { size } => Kind::PersistentBytes(size.unwrap_or_default().0),
             VolumeKind::Ephemeral { size } => {
                 Kind::Ephemeral(pb::EphemeralVolume { size_bytes: size.map(|size| size.0) })
             }
@@ -265,6 +265,8 @@ impl Wire for VolumeMount {
             path: self.path.clone(),
             read_only: self.read_only,
             kind: Some(kind),
+            shared: self.shared,
+            copy: self.copy,
         }
     }
 }
@@ -272,12 +274,13 @@ impl Wire for VolumeMount {
 fn volume(message: pb::VolumeMount) -> Result<VolumeMount, Malformed> {
     use pb::volume_mount::Kind;
     let kind = match required(message.kind, "volume kind")? {
-        Kind::PersistentBytes(size) => VolumeKind::Persistent { size: Bytes(size) },
+        Kind::PersistentBytes(size) => VolumeKind::Persistent { size: Bytes(size).nonzero() },
         Kind::Ephemeral(ephemeral) => VolumeKind::Ephemeral { size: ephemeral.size_bytes.map(Bytes) },
         Kind::Nfs(source) => VolumeKind::Nfs { source },
     };
     let name = text(&message.name, "volume name")?;
-    Ok(VolumeMount { name, path: message.path, kind, read_only: message.read_only })
+    let pb::VolumeMount { path, read_only, shared, copy, .. } = message;
+    Ok(VolumeMount { name, path, kind, read_only, shared, copy })
 }
 
 impl Wire for HealthCheck {

@@ -4,6 +4,7 @@ use mill_model::{Bytes, NodeId, VolumeId};
 use mill_protos::v1 as pb;
 
 use super::read::{Malformed, text, time};
+use crate::command::Command;
 use crate::volume::Volume;
 
 pub(super) fn to_message((id, volume): (&VolumeId, &Volume)) -> pb::Volume {
@@ -11,9 +12,10 @@ pub(super) fn to_message((id, volume): (&VolumeId, &Volume)) -> pb::Volume {
         id: id.to_string(),
         node: volume.node.0,
         node_name: volume.node_name.to_string(),
-        size_bytes: volume.size.0,
+        size_bytes: volume.size.unwrap_or_default().0,
         created_at_ms: volume.created_at.0,
         is_deleted: volume.is_deleted,
+        is_stamped: volume.is_stamped,
     }
 }
 
@@ -21,9 +23,14 @@ pub(super) fn read(message: &pb::Volume) -> Result<(VolumeId, Volume), Malformed
     let volume = Volume {
         node: NodeId(message.node),
         node_name: text(&message.node_name, "node name")?,
-        size: Bytes(message.size_bytes),
+        size: Bytes(message.size_bytes).nonzero(),
         created_at: time(message.created_at_ms),
         is_deleted: message.is_deleted,
+        is_stamped: message.is_stamped,
     };
     Ok((text(&message.id, "volume")?, volume))
+}
+
+pub(super) fn read_adoption(message: &pb::AdoptVolume) -> Result<Command, Malformed> {
+    Ok(Command::AdoptVolume { id: text(&message.id, "volume")?, node: NodeId(message.node) })
 }

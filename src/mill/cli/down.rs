@@ -68,5 +68,5 @@ pub(crate) async fn run(ui: &mut Ui<'_>, args: &DownArgs) -> Result<(), CliError
 
 async fn volumes_of(api: &Api, project: &ProjectName) -> Result<Vec<VolumeId>, CliError> {
     let own = api.volumes().await?.into_iter().filter(|volume| volume.project == *project && !volume.deleted);
-    Ok(own.map(|volume| VolumeId { project: volume.project, name: volume.name }).collect())
+    Ok(own.map(|volume| volume.id()).collect())
 }

@@ -5,9 +5,8 @@ use std::time::Duration;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{ContainerOptions, defaults};
+use super::{ContainerOptions, VolumeMount, defaults};
 use crate::image::ImageRef;
-use crate::names::VolumeName;
 use crate::ports::Port;
 use crate::resources::{Bytes, Ceilings, Resources};
 use crate::secret::Pin;
@@ -57,40 +56,6 @@ pub struct EnvVar {
     pub value: Template,
 }
 
-/// A directory of a container that isn't its image's.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct VolumeMount {
-    /// Its name in the project.
-    pub name: VolumeName,
-    /// Absolute path of the volume in the container.
-    pub path: String,
-    /// Kind of the volume.
-    pub kind: VolumeKind,
-    /// True if the volume is read-only.
-    pub read_only: bool,
-}
-
-/// Kinds of volumes.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(tag = "kind", rename_all = "snake_case")]
-pub enum VolumeKind {
-    /// Outlives its allocs.
-    Persistent {
-        /// At least this large.
-        size: Bytes,
-    },
-    /// Made empty for an alloc and removed with it.
-    Ephemeral {
-        /// At most this large; `None`: the node's default.
-        size: Option<Bytes>,
-    },
-    /// A directory of a file server.
-    Nfs {
-        /// Server and exported directory as `HOST:/EXPORT`.
-        source: String,
-    },
-}
-
 /// A secret as a file.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct SecretFile {
@@ -132,15 +97,11 @@ impl ContainerSpec {
         argv.chain(self.env.iter_mut().map(|var| &mut var.value))
     }
 
-    /// The names and sizes of its persistent volumes.
-    pub fn persistent_volumes(&self) -> impl Iterator<Item = (&VolumeName, Bytes)> {
-        self.volumes.iter().filter_map(|volume| match &volume.kind {
-            VolumeKind::Persistent { size } => Some((&volume.name, *size)),
-            VolumeKind::Ephemeral { .. } | VolumeKind::Nfs { .. } => None,
-        })
+    pub fn persistent_volumes(&self) -> impl Iterator<Item = &VolumeMount> {
+        self.volumes.iter().filter(|volume| volume.is_persistent())
     }
 
-    /// Returns true if it has something that no other container can have meanwhile: a persistent volume or a device.
+    /// Returns true if it has something that a successor shouldn't have meanwhile: a persistent volume or a device.
     pub fn is_exclusive(&self) -> bool {
         self.persistent_volumes().next().is_some() || !self.options.cdi_devices.is_empty()
     }

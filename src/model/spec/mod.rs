@@ -8,16 +8,18 @@ pub mod defaults;
 mod files;
 mod health;
 mod options;
+mod volumes;
 
 use std::time::Duration;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-pub use self::container::{ContainerSpec, EnvVar, SecretFile, Stop, VolumeKind, VolumeMount};
+pub use self::container::{ContainerSpec, EnvVar, SecretFile, Stop};
 pub use self::files::{ConfigFile, FileContent, FileEntry};
 pub use self::health::{HealthCheck, OnFailure, Probe};
 pub use self::options::{ContainerOptions, DeviceRequest, HOST_GATEWAY, NodeMount, ULIMITS, Ulimit};
+pub use self::volumes::{VolumeKind, VolumeMount, VolumeUser};
 use crate::image::ImageRef;
 use crate::isolation::Callers;
 use crate::names::{NodeName, ProjectName, WorkloadName};

@@ -65,6 +65,7 @@ fn replicas_of_a_service_spread_first_and_load_second() {
         resources: resources(500, 512),
         place: &[],
         volume: None,
+        ties: None,
         devices: Default::default(),
         mounts: Default::default(),
     };
@@ -92,6 +93,7 @@ fn single_replicas_of_many_services_fill_all_nodes_alike() {
         resources: resources(500, 64),
         place: &[],
         volume: None,
+        ties: None,
         devices: Default::default(),
         mounts: Default::default(),
     };
@@ -114,6 +116,7 @@ fn replicas_spread_over_zones_before_they_spread_over_their_nodes() {
             resources: resources(100, 64),
             place,
             volume: None,
+            ties: None,
             devices: Default::default(),
             mounts: Default::default(),
         };
@@ -137,6 +140,7 @@ fn what_is_in_a_zone_counts_though_its_node_takes_no_more() {
         resources: resources(100, 64),
         place: &[spread("zone")],
         volume: None,
+        ties: None,
         devices: Default::default(),
         mounts: Default::default(),
     };
@@ -160,6 +164,7 @@ fn a_refusal_names_every_node_with_its_reason() {
         resources: resources(500, 512),
         place: &place,
         volume: None,
+        ties: None,
         devices: Default::default(),
         mounts: Default::default(),
     };
@@ -183,6 +188,7 @@ fn a_refusal_names_every_node_with_its_reason() {
         resources: resources(8000, 512),
         place: &[],
         volume: None,
+        ties: None,
         devices: Default::default(),
         mounts: Default::default(),
     };
@@ -272,7 +278,7 @@ proptest! {
         place in places(),
         replicas in 0..40_usize,
     ) {
-        let request = Request { resources: resources(100, 64), place: &place, volume: None, devices: Default::default(), mounts: Default::default(),};
+        let request = Request { resources: resources(100, 64), place: &place, volume: None, ties: None, devices: Default::default(), mounts: Default::default(),};
         let mut nodes = views(&machines);
         let mut sites = CandidateNodes::new(&nodes, request, []);
         for _ in 0..replicas {
@@ -295,7 +301,7 @@ proptest! {
         place in places(),
         replicas in 0..40_usize,
     ) {
-        let request = Request { resources: resources(100, 64), place: &place, volume: None, devices: Default::default(), mounts: Default::default(),};
+        let request = Request { resources: resources(100, 64), place: &place, volume: None, ties: None, devices: Default::default(), mounts: Default::default(),};
         let mut nodes = views(&machines);
         let placed = self::place(&mut nodes, request, &[], replicas);
         let counts = counted(&nodes, &request, &placed);
@@ -317,7 +323,7 @@ proptest! {
         place in places(),
         there in proptest::collection::vec(1..12_u64, 0..20),
     ) {
-        let request = Request { resources: resources(100, 64), place: &place, volume: None, devices: Default::default(), mounts: Default::default(),};
+        let request = Request { resources: resources(100, 64), place: &place, volume: None, ties: None, devices: Default::default(), mounts: Default::default(),};
         let mut nodes = views(&machines);
         let there: Vec<u64> = there.into_iter().filter(|id| *id <= nodes.len() as u64).collect();
         let open: Vec<_> = nodes.iter().filter(|node| may_have(node, &request)).cloned().collect();

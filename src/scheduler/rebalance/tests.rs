@@ -60,6 +60,7 @@ impl TestCluster {
                 resources: resources(*cpu),
                 place: &[],
                 volume: None,
+                ties: None,
                 devices: Default::default(),
                 mounts: Default::default(),
             };

@@ -172,8 +172,7 @@ impl World {
                 |port: &Port| Route::new(&format!("{}.{}.test", service.name, spec.name), "/", port.number);
             service.routes = service.container.ports.iter().map(route).collect();
             if service.replicas > 1 {
-                let is_shared = |mount: &VolumeMount| !matches!(mount.kind, VolumeKind::Persistent { .. });
-                service.container.volumes.retain(is_shared);
+                service.container.volumes.retain(|mount| mount.shared || !mount.is_persistent());
             }
             let digest = service.container.image.digest.as_ref();
             let kind = digest.and_then(|digest| self.kinds.get(digest));
@@ -273,7 +272,7 @@ impl World {
             && let Some(name) = name("tmp".to_owned())
         {
             let kind = VolumeKind::Ephemeral { size: None };
-            container.volumes.push(VolumeMount { name, path: "/tmp".to_owned(), kind, read_only: false });
+            container.volumes.push(VolumeMount::new(name, "/tmp", kind));
         }
         // A replica alone may have data that outlives it.
         if service.replicas == 1
@@ -281,13 +280,13 @@ impl World {
             && dice.percent(30)
             && let Some(name) = name(format!("{}-data", service.name))
         {
-            let kind = VolumeKind::Persistent { size: Bytes(1 << 30) };
-            service.container.volumes.push(VolumeMount {
-                name,
-                path: "/data".to_owned(),
-                kind,
-                read_only: false,
-            });
+            let kind = VolumeKind::Persistent { size: Some(Bytes(1 << 30)) };
+            service.container.volumes.push(VolumeMount::new(name, "/data", kind));
+        } else if dice.percent(10)
+            && let Some(name) = name("common".to_owned())
+        {
+            let mount = VolumeMount::new(name, "/common", VolumeKind::Persistent { size: None });
+            service.container.volumes.push(VolumeMount { shared: true, ..mount });
         }
     }
 

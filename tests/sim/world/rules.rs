@@ -8,18 +8,16 @@ use std::sync::Arc;
 use mill_consensus::Payload;
 use mill_fsm::command::NewAlloc;
 use mill_fsm::{Alloc, Cluster, Command, Runnable, StepState, Target};
-use mill_model::names::VolumeName;
-use mill_model::spec::{Update, UpdateOrder};
+use mill_model::spec::{Update, UpdateOrder, VolumeMount};
 use mill_model::{AllocId, Phase, ProjectName, Workload};
 
 use super::{SimResult, World, broken};
 use crate::environment::{Container, Name};
 
 /// The persistent volumes of a container, by their projects.
-fn volumes_of(container: &Container) -> BTreeSet<(&ProjectName, &VolumeName)> {
+fn volumes_of(container: &Container) -> impl Iterator<Item = (&ProjectName, &VolumeMount)> {
     let assignment = &container.assignment;
-    let volumes = assignment.container.persistent_volumes();
-    volumes.map(|(name, _)| (&assignment.workload.project, name)).collect()
+    assignment.container.persistent_volumes().map(|mount| (&assignment.workload.project, mount))
 }
 
 impl World {
@@ -98,16 +96,24 @@ impl World {
         }
     }
 
-    /// A container starts with persistent volumes. No other one writes to them, on any machine.
+    /// A container starts with persistent volumes. No other one writes to them, unless both share them on one machine.
     pub(crate) fn judge_writers_of(&mut self, name: &Name) -> SimResult {
         let Some(container) = self.here.runtime.containers.get(name) else { return Ok(()) };
-        let volumes = volumes_of(container);
-        if volumes.is_empty() {
+        if volumes_of(container).next().is_none() {
             return Ok(());
         }
-        let writes = |other: &Container| other.is_running() && !volumes_of(other).is_disjoint(&volumes);
-        if let Some((node, other, _)) =
-            self.containers().find(|(_, other, container)| *other != name && writes(container))
+        let clashes = |other: &Container, is_here: bool| {
+            let mut pairs =
+                volumes_of(container).flat_map(|own| volumes_of(other).map(move |its| (own, its)));
+            other.is_running()
+                && pairs.any(|((project, own), (its_project, its))| {
+                    (project, &own.name) == (its_project, &its.name) && !(is_here && own.shared && its.shared)
+                })
+        };
+        let is_here = |other: &Name| self.here.runtime.containers.contains_key(other);
+        if let Some((node, other, _)) = self
+            .containers()
+            .find(|(_, other, container)| *other != name && clashes(container, is_here(other)))
         {
             return broken(format!("{name:?} starts with a volume that {other:?} writes to on {node}"));
         }

@@ -9,3 +9,4 @@ pub(super) mod privileges;
 pub(super) mod pushed_images;
 mod sent_secrets;
 pub(super) mod submit;
+mod volume_sizes;

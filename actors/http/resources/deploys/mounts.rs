@@ -9,7 +9,7 @@ use mill_api::{ApiError, Code};
 use mill_fsm::level::APPLICATIONS;
 use mill_fsm::{Cluster, Node, Outcome};
 use mill_model::spec::Place;
-use mill_model::{ContainerSpec, NodeName, ProjectSpec, VolumeId, Workload};
+use mill_model::{ContainerSpec, NodeName, ProjectSpec, Workload};
 use mill_views::plan::Notes;
 
 use super::privileges::may_run;
@@ -71,9 +71,7 @@ fn node_in(place: &[Place]) -> Option<&NodeName> {
 
 /// The node that has its volumes, or on which it mounted paths last.
 fn earlier_node(cluster: &Cluster, workload: &Workload, container: &ContainerSpec) -> Option<NodeName> {
-    let volume = container.persistent_volumes().find_map(|(name, _)| {
-        cluster.volumes.get(&VolumeId { project: workload.project.clone(), name: name.clone() })
-    });
+    let volume = cluster.volumes_of(&workload.project, container).map(|(_, volume)| volume).next();
     let mounted = |spec: &ProjectSpec| {
         let services = spec.services.iter().map(|spec| (&spec.name, &spec.container, &spec.place));
         let mut all =

@@ -18,7 +18,7 @@ use mill_views::plan::Notes;
 use super::begin::{DeployIntent, begin};
 use super::images::{UnresolvedImage, check_registries, pin};
 use super::sent_secrets::NewSecrets;
-use super::{abstract_sockets, image_settings, mounts, privileges, pushed_images};
+use super::{abstract_sockets, image_settings, mounts, privileges, pushed_images, volume_sizes};
 use crate::http::backend::Backend;
 use crate::http::caller::Caller;
 use crate::http::resources::routes;
@@ -116,6 +116,7 @@ async fn prepare<B: Backend>(
     note_tasks_of_earlier_levels(&cluster, &parsed.spec, &mut notes);
     pin_secrets(&mut parsed, request, &secrets.index(&cluster))?;
     let mut target = parsed.spec;
+    volume_sizes::check(server, caller, &target, &mut notes).await?;
     // Asking the registries took time.
     let cluster = server.cluster();
     add_kept(&mut target, request, &cluster)?;

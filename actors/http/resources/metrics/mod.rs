@@ -10,12 +10,14 @@ mod exposition;
 use std::collections::BTreeMap;
 
 use axum::response::{IntoResponse as _, Response};
+use futures::future::join_all;
 use http::header::CONTENT_TYPE;
 use mill_api::status;
 use mill_api::top::{Top, TopAlloc};
+use mill_drivers::volumes::VolumeStatus;
 use mill_fsm::{Cluster, DeployKind};
 use mill_model::traffic::{DURATIONS_MS, Traffic};
-use mill_model::{NodeName, Phase, VolumeId, Workload};
+use mill_model::{Bytes, NodeName, Phase, VolumeId, Workload};
 use mill_views::View;
 use tracing::debug;
 
@@ -143,16 +145,23 @@ fn requests(page: &mut Exposition, traffic: &BTreeMap<Workload, Traffic>) {
 
 /// The persistent volumes of this node.
 async fn volumes(page: &mut Exposition, cluster: &Cluster, here: &NodeName, backend: &impl Backend) {
-    let own: Vec<_> = cluster.volumes.iter().filter(|(_, volume)| volume.node_name == *here).collect();
-    page.metric("mill_volume_size_bytes", Kind::Gauge, "Size of a persistent volume.");
-    for (id, volume) in &own {
-        page.sample("mill_volume_size_bytes", &of_volume(id), volume.size.0);
-    }
-    page.metric("mill_volume_used_bytes", Kind::Gauge, "What the data of a persistent volume takes.");
-    for (id, _) in own {
-        let Some(used) = backend.volume_used(id).await else { continue };
-        page.sample("mill_volume_used_bytes", &of_volume(id), used.0);
-    }
+    let own = cluster.volumes.iter().filter(|(_, volume)| volume.node_name == *here);
+    let own = join_all(own.map(|(id, volume)| async move {
+        let recorded = VolumeStatus { size: volume.size, ..VolumeStatus::default() };
+        (id, backend.volume_status(id).await.unwrap_or(recorded))
+    }))
+    .await;
+    let mut gauge = |name, help, value: fn(&VolumeStatus) -> Option<Bytes>| {
+        page.metric(name, Kind::Gauge, help);
+        for (id, bytes) in own.iter().filter_map(|(id, status)| Some((id, value(status)?))) {
+            page.sample(name, &of_volume(id), bytes.0);
+        }
+    };
+    gauge("mill_volume_size_bytes", "Size of a persistent volume.", |status| status.size);
+    gauge("mill_volume_used_bytes", "What the data of a persistent volume takes.", |status| status.used);
+    gauge("mill_volume_free_bytes", "Room that is left in a persistent volume with a size.", |status| {
+        status.free
+    });
 }
 
 fn actors(page: &mut Exposition, trees: &[(&str, Option<ActorInfo>)]) {

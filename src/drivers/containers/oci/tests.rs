@@ -289,6 +289,7 @@ fn volumes_are_mounted_outer_first_over_the_nodes_files() {
         path: path.into(),
         read_only,
         owner: MountOwner::Unchanged,
+        copies_image: false,
     };
     let launch = Launch {
         command: Some(texts("sh")),

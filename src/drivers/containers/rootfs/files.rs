@@ -71,6 +71,15 @@ impl Files {
         }
     }
 
+    /// Opens a directory for reading. `None` if there is none at this path.
+    pub(super) fn directory(&self, path: &str) -> Result<Option<File>, Errno> {
+        match self.open(path, OFlags::RDONLY | OFlags::DIRECTORY) {
+            Ok(directory) => Ok(Some(directory.into())),
+            Err(Errno::NOENT | Errno::NOTDIR) => Ok(None),
+            Err(errno) => Err(errno),
+        }
+    }
+
     fn open(&self, path: impl rustix::path::Arg, flags: OFlags) -> Result<OwnedFd, Errno> {
         let resolve = ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS;
         rustix::fs::openat2(&self.root, path, flags | OFlags::CLOEXEC, Mode::empty(), resolve)

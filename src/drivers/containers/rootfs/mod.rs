@@ -6,6 +6,7 @@
 //!
 //! The image's files are hostile: names are resolved by `openat2(RESOLVE_IN_ROOT)`, so no link leads out of them.
 
+use std::collections::BTreeSet;
 use std::fs::Permissions;
 use std::io;
 use std::os::unix::fs::PermissionsExt as _;
@@ -18,17 +19,20 @@ use rustix::io::Errno;
 
 use super::runtime::start_error;
 use super::{Launch, MountOwner, StartError};
+use crate::files::NamedLocks;
 use crate::images::ImageConfig;
 use files::Files;
 
 pub use users::Identity;
 
+mod copy;
 pub(super) mod etc;
 mod files;
 mod program;
 mod targets;
 mod users;
 mod view;
+mod volumes;
 
 #[derive(Debug, Clone)]
 pub(super) struct RootfsQuery {
@@ -48,8 +52,8 @@ pub(super) struct RootfsQuery {
     pub(super) owners: Vec<Option<String>>,
     /// Mount targets of files, in addition to the system's own.
     pub(super) targets: Vec<String>,
-    /// Directories whose owners are asked for, and who that is.
-    pub(super) directories: Vec<(String, MountOwner)>,
+    /// Directories of the node that get an owner, and perhaps the image's files, if they are empty.
+    pub(super) volumes: Vec<super::Mount>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -58,8 +62,6 @@ pub(super) struct RootfsResult {
     pub(super) identity: Identity,
     /// The owners that were asked for, in their order.
     pub(super) owners: Vec<Identity>,
-    /// Owners and modes of the directories that were asked for, in their order.
-    pub(super) directories: Vec<Ownership>,
     /// The directories that lead to the image's `/etc`, the outermost first.
     pub(super) etc: Vec<(PathBuf, Ownership)>,
 }
@@ -74,16 +76,6 @@ pub(super) struct Ownership {
 }
 
 impl Ownership {
-    /// Gives an empty directory of the node this owner and mode. One with files has its own already.
-    pub(super) fn give_to(self, directory: &Path) -> Result<(), StartError> {
-        let lost = |doing| move |source| StartError::Rootfs { doing, source: Arc::new(source) };
-        let mut entries = std::fs::read_dir(directory).map_err(lost("look into a volume"))?;
-        if entries.next().is_some() {
-            return Ok(());
-        }
-        self.set(directory).map_err(lost("give a volume its owner"))
-    }
-
     fn set(self, directory: &Path) -> io::Result<()> {
         std::os::unix::fs::chown(directory, Some(self.uid), Some(self.gid))?;
         match self.mode {
@@ -109,19 +101,41 @@ impl RootfsQuery {
                 && launch.cdi_devices.is_empty()),
             owners: launch.files.iter().map(|file| file.owner.clone()).collect(),
             targets: super::oci::targets(launch),
-            directories: launch
+            volumes: launch
                 .mounts
                 .iter()
                 .filter(|mount| mount.owner != MountOwner::Unchanged)
-                .map(|mount| (mount.path.clone(), mount.owner))
+                .cloned()
                 .collect(),
         })
     }
 }
 
-/// Looks into the files of a snapshot that was prepared and isn't in use yet.
-pub(super) async fn look(mounts: Vec<Mount>, question: RootfsQuery) -> Result<RootfsResult, StartError> {
-    view::with(mounts, move |files| answer(files, &question)).await
+/// Looks into the files of a snapshot that was prepared and isn't in use yet, and prepares empty volumes from them.
+pub(super) async fn look(
+    mounts: Vec<Mount>,
+    question: RootfsQuery,
+    locks: &NamedLocks,
+) -> Result<RootfsResult, StartError> {
+    // In one order, or two containers that share two volumes could wait for each other.
+    let sources: BTreeSet<String> =
+        question.volumes.iter().map(|it| it.source.display().to_string()).collect();
+    let mut turns = vec![];
+    for source in sources {
+        turns.push(locks.take(&source).await);
+    }
+    // The snapshot is removed once the caller stops waiting, and a copy of it would lack files.
+    let waiting = Arc::new(());
+    let caller = Arc::downgrade(&waiting);
+    let work = move |files: &Files| {
+        let found = answer(files, &question)?;
+        for volume in &question.volumes {
+            volumes::prepare(files, volume, &found.identity, &|| caller.strong_count() > 0)?;
+        }
+        drop(turns);
+        Ok(found)
+    };
+    view::with(mounts, work).await
 }
 
 /// Returns the device and the inode at a path within the root of a process.
@@ -141,14 +155,8 @@ fn answer(files: &Files, question: &RootfsQuery) -> Result<RootfsResult, StartEr
         None => Ok(identity.clone()),
     };
     let owners = question.owners.iter().map(owner).collect::<Result<_, _>>()?;
-    let programs = |mode| Ownership { uid: identity.uid, gid: identity.gid, mode };
-    let directories = question.directories.iter().map(|(path, owner)| match owner {
-        MountOwner::Image => ownership(files, Path::new(path), programs(Some(0o755))),
-        MountOwner::Program | MountOwner::Unchanged => Ok(programs(None)),
-    });
-    let directories = directories.collect::<Result<_, _>>()?;
     let etc = etc::directories(files)?;
-    let found = RootfsResult { identity, owners, directories, etc };
+    let found = RootfsResult { identity, owners, etc };
     match program::check(files, question) {
         Ok(()) => Ok(found),
         Err(failed) if failed.kind == Kind::NotFound && question.has_mounts => Ok(found),

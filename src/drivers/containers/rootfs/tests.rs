@@ -42,7 +42,7 @@ fn question(program: &str) -> RootfsQuery {
         has_mounts: false,
         owners: vec![],
         targets: vec![],
-        directories: vec![],
+        volumes: vec![],
         groups: vec![],
     }
 }

@@ -86,7 +86,7 @@ fn directory(path: &Path) -> io::Result<()> {
 }
 
 fn bind(source: PathBuf, path: &str, read_only: bool) -> Mount {
-    Mount { source, path: path.to_owned(), read_only, owner: MountOwner::Unchanged }
+    Mount { source, path: path.to_owned(), read_only, owner: MountOwner::Unchanged, copies_image: false }
 }
 
 fn failed(path: String) -> impl FnOnce(io::Error) -> StartError {

@@ -31,6 +31,7 @@ use crate::cgroups::{Account, CgroupError, Cgroups, Usage};
 use crate::containerd::{Containerd, RuntimeError, timestamp};
 use crate::datapath::{Datapath as _, KernelDatapath, Mapping};
 use crate::files;
+use crate::files::NamedLocks;
 use init_handoff::Memory;
 use resolv_conf::ResolvConfCopy;
 pub(super) use told::start_error;
@@ -87,6 +88,8 @@ struct RuntimeState {
     cgroups: Cgroups,
     account: Mutex<Account>,
     disk_use: disk_use::DiskUse,
+    /// Held while an empty volume is prepared, by its directory.
+    volume_locks: NamedLocks,
     host: super::oci::HostFacts,
     /// FIFOs of executed programs.
     fifos: PathBuf,
@@ -124,6 +127,7 @@ impl Runtime {
             cgroups,
             account: Mutex::default(),
             disk_use: disk_use::DiskUse::default(),
+            volume_locks: NamedLocks::default(),
             host,
             fifos,
             runc_root: config.state.join("runc"),

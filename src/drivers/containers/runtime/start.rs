@@ -23,7 +23,7 @@ use crate::cgroups::OomScale;
 use crate::containerd::{RuntimeError, SNAPSHOTTER};
 use crate::containers::oci::{self, ResolvedLaunch, Spec};
 use crate::containers::rootfs::{self, RootfsQuery, RootfsResult};
-use crate::containers::{Launch, MountOwner, Running, StartError, keeps_from_abstract_sockets};
+use crate::containers::{Launch, Running, StartError, keeps_from_abstract_sockets};
 use crate::datapath::{Datapath as _, Mapping};
 use crate::files;
 use crate::images::{self, ImageConfig};
@@ -92,7 +92,7 @@ impl RuntimeState {
             None => mounts,
         };
         let command = question.program.clone();
-        let found = rootfs::look(mounts.clone(), question).await?;
+        let found = rootfs::look(mounts.clone(), question, &self.volume_locks).await?;
         rootfs::etc::write(&mounts, &found.etc, &names::files(launch))?;
         let (spec, laid) = self.describe(launch, &image.config, found, &node_paths)?;
 
@@ -136,14 +136,12 @@ impl RuntimeState {
         found: RootfsResult,
         node_paths: &[NodePath],
     ) -> Result<(Spec, InitHandoff), StartError> {
-        let RootfsResult { identity, owners, directories, .. } = found;
+        let RootfsResult { identity, owners, .. } = found;
         let edits = match launch.cdi_devices.as_slice() {
             [] => Edits::default(),
             devices => Registry::of_node().edits(devices)?,
         };
         let devices = host::devices(launch, &edits)?;
-        let owned = launch.mounts.iter().filter(|mount| mount.owner != MountOwner::Unchanged);
-        owned.zip(directories).try_for_each(|(mount, owner)| owner.give_to(&mount.source))?;
         let files =
             self.memory.write_files(&launch.name, &launch.files, &owners).map_err(self.in_memory())?;
         let run = oci::run(launch, image, &identity, &edits, &self.host)?;

@@ -43,7 +43,7 @@ pub(super) enum Names {
 }
 
 /// The arguments that are names: command, argument, of what. A command of `*` is every one.
-const ARGUMENTS: [(&str, &str, Names); 45] = [
+const ARGUMENTS: [(&str, &str, Names); 46] = [
     ("*", "context", Names::Contexts),
     ("allocs", "name", Names::Services),
     ("allocs", "project", Names::Projects),
@@ -87,6 +87,7 @@ const ARGUMENTS: [(&str, &str, Names); 45] = [
     ("token revoke", "token", Names::Tokens),
     ("top", "project", Names::Projects),
     ("undeploy", "project", Names::Projects),
+    ("volume reset", "volume", Names::Volumes),
     ("volume delete", "volume", Names::Volumes),
     ("why", "name", Names::Services),
 ];

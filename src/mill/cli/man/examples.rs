@@ -9,7 +9,7 @@ pub(super) fn of(path: &[&str]) -> &'static [Example] {
     EXAMPLES.iter().find(|(command, _)| *command == path).map_or(&[], |(_, examples)| examples)
 }
 
-const EXAMPLES: [(&str, &[Example]); 89] = [
+const EXAMPLES: [(&str, &[Example]); 90] = [
     (
         "",
         &[
@@ -215,6 +215,10 @@ const EXAMPLES: [(&str, &[Example]); 89] = [
     ("token revoke", &[("mill token revoke ci", "From now on it is good for nothing.")]),
     ("volume", &[("mill volume list", "The persistent volumes, with the nodes that have their data.")]),
     ("volume list", &[("mill volume list", "The persistent volumes, with the nodes that have their data.")]),
+    (
+        "volume reset",
+        &[("mill volume reset shop/db-data", "Lets the database begin anew after its node was lost.")],
+    ),
     ("volume delete", &[("mill volume delete shop/db-data", "Removes the volume and all data in it.")]),
     ("registry", &[("mill registry list", "The registries with credentials.")]),
     (

@@ -1,0 +1,141 @@
+//! Refuses sizes that a config's volumes can't get, before their services are stopped for them.
+//!
+//! # Why
+//! - **The nodes are asked.** The state has only the sizes that deploys wanted, also those of deploys that failed. A node that
+//!   doesn't answer refuses nothing here: it has the last word when it mounts the volume.
+//! - **A size that is deployed already passes.** A rollback leaves a config with less than its volume has.
+
+use std::collections::BTreeMap;
+
+use mill_api::plan::Warning;
+use mill_api::volumes::Volume;
+use mill_api::{ApiError, Code};
+use mill_fsm::{Cluster, Project};
+use mill_model::spec::VolumeUser;
+use mill_model::volume::reservable;
+use mill_model::{Bytes, NodeName, ProjectSpec, VolumeId};
+use mill_views::plan::Notes;
+
+use super::privileges::may_run;
+use crate::http::backend::Backend;
+use crate::http::caller::Caller;
+use crate::http::resources::top::{self, human};
+use crate::http::resources::volumes;
+use crate::http::server::Server;
+
+/// The room that each node which answers can still reserve.
+type Rooms = BTreeMap<NodeName, Bytes>;
+
+pub(super) async fn check<B: Backend>(
+    server: &Server<B>,
+    caller: &Caller,
+    target: &ProjectSpec,
+    notes: &mut Notes,
+) -> Result<(), ApiError> {
+    let cluster = server.cluster();
+    let present = cluster.projects.get(&target.name).map(Project::spec);
+    let (deployed, mut wanted) = (present.as_ref().map(sizes).unwrap_or_default(), sizes(target));
+    wanted.retain(|id, (size, _)| match cluster.volumes.contains_key(id) {
+        true => deployed.get(id).is_none_or(|(before, _)| before != size),
+        false => size.is_some(),
+    });
+    if wanted.is_empty() {
+        return Ok(());
+    }
+    let (known, top) =
+        tokio::join!(volumes::all(server, &cluster, caller), top::whole(server, &cluster, caller));
+    let disks = top.nodes.into_iter().filter_map(|node| Some((node.name, node.volume_disk?)));
+    let mut rooms: Rooms = disks
+        .map(|(node, disk)| (node, reservable(Bytes(disk.size.0.saturating_sub(disk.used.0)), disk.size)))
+        .collect();
+    for (id, (size, user)) in wanted {
+        let warning = match (known.get(&id).filter(|volume| !volume.deleted), size) {
+            (Some(volume), size) => check_change(volume, size, &mut rooms)?,
+            (None, Some(size)) => check_new(&cluster, (&id, size), user, &mut rooms)?,
+            (None, None) => None,
+        };
+        if let Some(warning) = warning {
+            notes.entry(user.name.clone()).or_default().push(warning);
+        }
+    }
+    Ok(())
+}
+
+/// The size of each persistent volume, and one of its users.
+fn sizes(spec: &ProjectSpec) -> BTreeMap<VolumeId, (Option<Bytes>, VolumeUser<'_>)> {
+    let mounts =
+        spec.volume_users().flat_map(|user| user.container.persistent_volumes().map(move |it| (it, user)));
+    mounts.map(|(mount, user)| (VolumeId::new(&spec.name, &mount.name), (mount.size(), user))).collect()
+}
+
+fn check_change(
+    volume: &Volume,
+    size: Option<Bytes>,
+    rooms: &mut Rooms,
+) -> Result<Option<Warning>, ApiError> {
+    let (id, has) = (volume.id(), volume.size);
+    let other_way = "or name a new volume, and copy the files into it";
+    match (has.nonzero(), size) {
+        (None, None) => Ok(None),
+        (Some(_), None) => {
+            Ok(Some(Warning { message: format!("the volume {id} keeps its size of {has}"), hint: None }))
+        }
+        (None, Some(size)) => {
+            Err(ApiError::new(Code::BadConfig, format!("the volume {id} can't get a size of {size}"))
+                .because("it was created without one, as a directory of its node's disk")
+                .hint(format!("leave the size out, {other_way}")))
+        }
+        (Some(_), Some(size)) if size < has && volume.used.is_some() => {
+            Err(ApiError::new(Code::BadConfig, format!("the volume {id} can't shrink from {has} to {size}"))
+                .because("volumes only grow")
+                .hint(format!("give it the size {has}, {other_way}")))
+        }
+        (Some(_), Some(size)) => {
+            let Some(room) = rooms.get_mut(&volume.node) else { return Ok(None) };
+            let left = room.0.saturating_add(has.0).checked_sub(size.0.max(has.0));
+            *room = left
+                .map(Bytes)
+                .ok_or_else(|| no_room(&id, size, &volume.node, Bytes(room.0.saturating_add(has.0))))?;
+            Ok(None)
+        }
+    }
+}
+
+/// Counts a new volume against the node with the most room.
+fn check_new(
+    cluster: &Cluster,
+    (id, size): (&VolumeId, Bytes),
+    user: VolumeUser<'_>,
+    rooms: &mut Rooms,
+) -> Result<Option<Warning>, ApiError> {
+    let home = cluster.volumes_of(&id.project, user.container).next().map(|(_, volume)| volume.node);
+    let nodes = cluster
+        .nodes
+        .values()
+        .filter(|node| home.map_or(may_run(node, user.place), |home| home == node.facts.id));
+    let nodes: Vec<_> = nodes.map(|node| (&node.facts.name, rooms.get(&node.facts.name).copied())).collect();
+    let Some((best, Some(room))) =
+        nodes.iter().max_by_key(|(_, room)| room.unwrap_or(Bytes(u64::MAX))).copied()
+    else {
+        return Ok(None);
+    };
+    rooms.insert(
+        best.clone(),
+        Bytes(room.0.checked_sub(size.0).ok_or_else(|| no_room(id, size, best, room))?),
+    );
+    let short: Vec<&str> =
+        nodes.iter().filter(|(_, room)| *room < Some(size)).map(|(name, _)| name.as_str()).collect();
+    Ok((!short.is_empty()).then(|| Warning {
+        message: format!("it may be placed on {}, without room for the volume {id}", short.join(" or ")),
+        hint: Some(format!("`place node=\"{best}\"` chooses a node with room")),
+    }))
+}
+
+fn no_room(id: &VolumeId, size: Bytes, node: &NodeName, room: Bytes) -> ApiError {
+    ApiError::new(Code::Unplaceable, format!("there is no room for the volume {id} of {size}"))
+        .because(format!(
+            "{node} can give it {}, since a size is reserved at once and a node keeps some room for itself",
+            human(room)
+        ))
+        .hint("give it a smaller size, or make room; a new volume without a size takes only what it holds")
+}

@@ -1,0 +1,83 @@
+//! Tests which sizes of volumes a plan accepts.
+
+use std::sync::Arc;
+
+use mill_api::ClientError;
+use mill_api::deploys::DeployRequest;
+use mill_api::top::DiskSpace;
+use mill_model::Bytes;
+
+use super::test_api::{TestApi, ca, member};
+use super::world::World;
+use crate::http::backend::DiskUse;
+
+/// A service with volumes, each written `NAME` or `NAME=SIZE`.
+fn request(volumes: &str) -> DeployRequest {
+    let line = |volume: &str| {
+        let (name, size) = volume
+            .split_once('=')
+            .map_or((volume, String::new()), |(name, size)| (name, format!("size=\"{size}\"")));
+        format!("volume \"{name}\" path=\"/{name}\" {size};")
+    };
+    let lines: String = volumes.split(' ').map(line).collect();
+    DeployRequest::new(
+        format!("service \"db\" {{ image \"r.test/db:1\"; {lines} }}"),
+        "mill.kdl",
+        "shop".parse().unwrap(),
+    )
+}
+
+/// A node whose second disk can give 8G to volumes, with these deployed. It says of each that it has 1G.
+async fn node_with(volumes: &str) -> TestApi {
+    let room = TestApi::new(World::new()).await;
+    room.member.send_replace(Some(Arc::new(member(&ca(), 0))));
+    let [space, volume_space] = [(1, 4), (90, 100)]
+        .map(|(used, size)| Some(DiskSpace { used: Bytes(used << 30), size: Bytes(size << 30) }));
+    room.fake.disk_holds(DiskUse { space, volume_space, ..DiskUse::default() });
+    room.api().deploy(&request(volumes)).await.unwrap();
+    room.settle();
+    room
+}
+
+async fn refusal(room: &TestApi, volumes: &str) -> Option<String> {
+    match room.api().plan(&request(volumes)).await {
+        Err(ClientError::Refused(refused)) => Some(refused.message),
+        planned => planned.map(|_| None).unwrap(),
+    }
+}
+
+#[tokio::test]
+async fn sizes_that_the_disk_cannot_reserve_are_refused() {
+    let room = node_with("a=1G").await;
+    for (volumes, refused) in [
+        ("a=9G", None),
+        ("a=10G", Some("shop/a of 10G")),
+        ("a=1G b=8G c", None),
+        ("a=1G b=500G", Some("shop/b of 500G")),
+        ("a=2G b=4G c=4G", Some("shop/c of 4G")),
+    ] {
+        let refused = refused.map(|volume| format!("there is no room for the volume {volume}"));
+        assert_eq!(refusal(&room, volumes).await, refused, "{volumes}");
+    }
+}
+
+#[tokio::test]
+async fn smaller_size_is_refused_unless_it_is_deployed_already() {
+    let room = node_with("a=500M").await;
+    assert_eq!(refusal(&room, "a=600M").await.unwrap(), "the volume shop/a can't shrink from 1G to 600M");
+    for volumes in ["a=500M", "a=1G", "a"] {
+        assert_eq!(refusal(&room, volumes).await, None, "{volumes}");
+    }
+}
+
+#[tokio::test]
+async fn disk_that_holds_only_volumes_has_its_own_warning() {
+    let room = node_with("a").await;
+    let warnings = room.api().status().await.unwrap().warnings;
+    assert!(
+        warnings.contains(
+            &"a node's disk is filling up: node-1 has used 90 % of the 100G for its volumes".to_owned()
+        ),
+        "{warnings:?}"
+    );
+}

@@ -1,0 +1,101 @@
+//! Tests the placement of services that share volumes, and the handover of a volume to another service.
+
+use mill_model::ServiceSpec;
+use mill_model::spec::{Place, UpdateOrder, VolumeKind, VolumeMount};
+
+use super::*;
+
+/// The third node has the label `disk=ssd`.
+fn three_nodes() -> World {
+    let mut world = World::new();
+    world.join(2, 1024, &[]);
+    world.join(3, 1024, &[("disk", "ssd")]);
+    world
+}
+
+fn mounting(name: &str, volumes: &[&str], shared: bool) -> ServiceSpec {
+    let mut spec = service(name, name, 1, &[]);
+    let mount = |name: &&str| VolumeMount {
+        shared,
+        ..VolumeMount::new(name.parse().unwrap(), format!("/{name}"), VolumeKind::Persistent { size: None })
+    };
+    spec.container.volumes = volumes.iter().map(mount).collect();
+    spec.update.order = UpdateOrder::StopFirst;
+    spec
+}
+
+/// Deploys the services, and returns the nodes of their replicas. The forecast has named the same.
+fn deploy(world: &mut World, services: Vec<ServiceSpec>) -> Vec<BTreeMap<u64, u32>> {
+    let target = project("shop", services, vec![]);
+    let id = world.begin(&target, DeployKind::Deploy);
+    let forecasts = forecast(&world.cluster, &world.down, &target, world.deploy(id).steps.values());
+    world.settle("shop/a");
+    assert_eq!(world.outcome(id), Outcome::Succeeded);
+    let spread = |name: &mill_model::WorkloadName| world.spread(&format!("shop/{name}"));
+    for (name, forecast) in &forecasts {
+        assert!(
+            forecast.placed.keys().map(|node| node.0).eq(spread(name).into_keys()),
+            "{name}: {forecast:?}"
+        );
+    }
+    target.services.iter().map(|service| spread(&service.name)).collect()
+}
+
+#[test]
+fn chain_of_sharers_goes_to_one_node_with_all_replicas() {
+    let many = ServiceSpec { replicas: 3, ..mounting("a", &["x"], true) };
+    let services = vec![many, mounting("b", &["y"], true), mounting("c", &["x", "y"], true)];
+    assert_eq!(deploy(&mut three_nodes(), services), [[(1, 3)].into(), [(1, 1)].into(), [(1, 1)].into()]);
+}
+
+#[test]
+fn first_sharer_goes_where_a_later_one_may_run() {
+    let mut late = mounting("b", &["x"], true);
+    late.depends_on = vec!["a".parse().unwrap()];
+    late.place = vec![Place::Label { label: "disk".into(), is: "ssd".into() }];
+    assert_eq!(deploy(&mut three_nodes(), vec![mounting("a", &["x"], true), late]), vec![[(3, 1)].into(); 2]);
+}
+
+#[test]
+fn first_sharer_goes_where_all_have_room() {
+    let mut world = three_nodes();
+    world.join(4, 1536, &[]);
+    let mut other = service("other", "other", 1, &[]);
+    other.container.resources.memory = Bytes(200 << 20);
+    other.place = vec![Place::Node { name: "node-4".parse().unwrap() }];
+    world.begin(&project("blog", vec![other], vec![]), DeployKind::Deploy);
+    world.settle("blog/other");
+    let mut large = mounting("b", &["x"], true);
+    large.container.resources.memory = Bytes(1000 << 20);
+    assert_eq!(deploy(&mut world, vec![mounting("a", &["x"], true), large]), vec![[(4, 1)].into(); 2]);
+}
+
+#[test]
+fn sharers_that_no_node_suits_create_no_volume_and_say_why() {
+    let mut world = three_nodes();
+    let on = |name, node: &str| ServiceSpec {
+        place: vec![Place::Node { name: node.parse().unwrap() }],
+        ..mounting(name, &["x"], true)
+    };
+    world.begin(&project("shop", vec![on("a", "node-1"), on("b", "node-2")], vec![]), DeployKind::Deploy);
+    world.settle("shop/a");
+    assert!(world.cluster.volumes.is_empty());
+    let first = Workload { project: "shop".parse().unwrap(), name: "a".parse().unwrap() };
+    let refusal = explain(&world.cluster, &world.down, &first).unwrap();
+    let first = refusal.misfits.values().next().unwrap().to_string();
+    assert_eq!(first, "can't run b, which shares a volume: it belongs on node-2");
+}
+
+#[test]
+fn renamed_service_gets_its_volume_after_the_old_one_has_ended() {
+    for shared in [false, true] {
+        let mut world = three_nodes();
+        deploy(&mut world, vec![mounting("a", &["x"], shared)]);
+        let id =
+            world.begin(&project("shop", vec![mounting("b", &["x"], shared)], vec![]), DeployKind::Deploy);
+        while world.decide() | world.work() {
+            assert!(world.cluster.volume_users(&"shop/x".parse().unwrap()).count() <= 1, "shared: {shared}");
+        }
+        assert_eq!((world.outcome(id), world.healthy("shop/b").len()), (Outcome::Succeeded, 1));
+    }
+}

@@ -1,0 +1,93 @@
+//! Finds the node that persistent volumes tie a replica to.
+//!
+//! # Why
+//! The first user of a shared volume chooses the node for all of them, and for the users of their other shared volumes. So it
+//! is placed only where each of these could follow.
+
+use std::collections::BTreeMap;
+
+use mill_fsm::Cluster;
+use mill_model::spec::{VolumeMount, VolumeUser};
+use mill_model::{ContainerSpec, NodeId, ProjectName, ProjectSpec, Resources, VolumeId, WorkloadName};
+use mill_scheduler::{CandidateNodes, NodeView, Request, VolumeSite};
+
+/// The nodes of volumes: those of the state, and those that a decision or a forecast has added to it.
+pub(super) struct VolumeSites<'a> {
+    cluster: &'a Cluster,
+    new: BTreeMap<VolumeId, NodeId>,
+}
+
+impl<'a> VolumeSites<'a> {
+    pub(super) const fn new(cluster: &'a Cluster) -> Self {
+        Self { cluster, new: BTreeMap::new() }
+    }
+
+    pub(super) const fn cluster(&self) -> &'a Cluster {
+        self.cluster
+    }
+
+    /// Notes that a container was placed, and its new volumes with it.
+    pub(super) fn note(&mut self, project: &ProjectName, container: &ContainerSpec, node: NodeId) {
+        self.new
+            .extend(container.persistent_volumes().map(|mount| (VolumeId::new(project, &mount.name), node)));
+    }
+
+    /// A persistent volume of a container that has its node already. All of them are on one node.
+    pub(super) fn site(&self, project: &ProjectName, container: &'a ContainerSpec) -> Option<VolumeSite<'a>> {
+        let site = |mount: &'a VolumeMount| {
+            let user = self.cluster.volume_rival(project, mount).map(|alloc| &alloc.id);
+            Some(VolumeSite { user, ..self.free_site(project, mount)? })
+        };
+        // One that is in use tells more than one that is free.
+        container.persistent_volumes().filter_map(site).max_by_key(|site| site.user.is_some())
+    }
+
+    /// The same for when the users of today have ended.
+    pub(super) fn later_site(
+        &self,
+        project: &ProjectName,
+        container: &'a ContainerSpec,
+    ) -> Option<VolumeSite<'a>> {
+        container.persistent_volumes().find_map(|mount| self.free_site(project, mount))
+    }
+
+    /// Returns true if placing this container chooses the node of others too.
+    pub(super) fn chooses_for_others(&self, project: &ProjectName, container: &'a ContainerSpec) -> bool {
+        container.persistent_volumes().any(|mount| mount.shared)
+            && self.later_site(project, container).is_none()
+    }
+
+    /// Narrows the candidates of such a container to the nodes that suit the other users in `spec`.
+    pub(super) fn narrow<'c>(
+        &self,
+        candidates: CandidateNodes<'c>,
+        nodes: &[NodeView<'_>],
+        spec: &ProjectSpec,
+        (name, container): (&WorkloadName, &ContainerSpec),
+    ) -> CandidateNodes<'c> {
+        let shares = |user: &VolumeUser<'_>| {
+            user.shared_volumes().any(|name| container.persistent_volumes().any(|own| own.name == *name))
+        };
+        let group =
+            spec.volume_groups().into_iter().find(|group| group.iter().any(shares)).unwrap_or_default();
+        let replicas = group.iter().flat_map(|user| (0..user.replicas).map(|_| user.container.resources));
+        let all = replicas.fold(Resources::default(), Resources::plus);
+        let others = group.iter().filter(|user| user.name != name).map(|user| {
+            let site = self.later_site(&spec.name, user.container);
+            (user.name, Request::new(user.container, user.place, site))
+        });
+        candidates.beside(nodes, &others.collect::<Vec<_>>(), all)
+    }
+
+    fn free_site(&self, project: &ProjectName, mount: &'a VolumeMount) -> Option<VolumeSite<'a>> {
+        let id = VolumeId::new(project, &mount.name);
+        let (node, node_name) = match self.cluster.volumes.get(&id) {
+            Some(known) => (known.node, &known.node_name),
+            None => {
+                self.cluster.nodes.get(self.new.get(&id)?).map(|node| (node.facts.id, &node.facts.name))?
+            }
+        };
+        let is_removed = !self.cluster.nodes.contains_key(&node);
+        Some(VolumeSite { volume: &mount.name, node, node_name, is_removed, user: None })
+    }
+}

@@ -1,0 +1,252 @@
+//! A persistent volume with a size: ext4 in a file of that size, mounted through a loop device.
+//!
+//! # Why
+//! - **The whole size is reserved.** A sparse file on a full disk would give a database I/O errors instead of "no space left".
+//! - **The file has its name only once it is formatted.** A crash leaves no half-made volume behind, and a volume with data
+//!   is never formatted again.
+//! - **`VOLUME.grows` lies beside it while it is enlarged**, with the former size. After a crash the next mount finds that mark
+//!   and ends the work.
+//! - **It stays mounted** after its container has ended. A container that still holds it open can't be cut off, and the next
+//!   one starts sooner.
+//! - **It is checked only while no loop device has it.** A container keeps its own mount when the node's is gone, and e2fsck
+//!   wouldn't notice that.
+
+use std::fs::File;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use mill_model::volume::reservable;
+use mill_model::{Bytes, limits};
+use rustix::fs::{FallocateFlags, IFlags};
+use rustix::io::Errno;
+use rustix::mount::UnmountFlags;
+use tracing::{info, warn};
+
+use super::loopback::{is_mounted, remove_lost_and_found};
+use super::programs::{rewrite, run};
+use super::{VolumeError, VolumeStatus, system};
+use crate::{error_chain, files, host};
+
+/// After an error the kernel stops writing, so that the damage doesn't spread.
+const MOUNT_OPTIONS: &str = "loop,nodev,nosuid,errors=remount-ro";
+
+/// Pauses until a loop device that is still attached counts as used. udev opens each for a moment.
+const DETACH_PAUSES: [Duration; 3] =
+    [Duration::from_millis(50), Duration::from_millis(250), Duration::from_millis(700)];
+
+/// The image that is mounted at a directory, and lies beside it.
+#[derive(Debug, Clone)]
+pub(super) struct Image {
+    pub(super) file: PathBuf,
+    point: PathBuf,
+    growth_mark: PathBuf,
+}
+
+impl Image {
+    pub(super) fn at(point: &Path) -> Self {
+        Self {
+            file: point.with_extension("img"),
+            point: point.to_owned(),
+            growth_mark: point.with_extension("grows"),
+        }
+    }
+
+    pub(super) fn exists(&self) -> Result<bool, VolumeError> {
+        self.file.try_exists().map_err(system("look at", &self.file))
+    }
+
+    pub(super) async fn create(&self, size: Bytes) -> Result<(), VolumeError> {
+        let least = Bytes(limits::SCRATCH_BYTES_MIN);
+        if size < least {
+            return Err(VolumeError::TooSmall { size, least });
+        }
+        let fresh = self.file.with_extension("new");
+        // A program of an earlier daemon may still write to the old one.
+        files::remove(&fresh).map_err(system("remove", &fresh))?;
+        let file = File::create(&fresh).map_err(system("create", &fresh))?;
+        // btrfs would need new room for each block that is written again. Other file systems refuse the flag.
+        let _ = rustix::fs::ioctl_getflags(&file)
+            .and_then(|flags| rustix::fs::ioctl_setflags(&file, flags | IFlags::NOCOW));
+        let made = async {
+            reserve(&fresh, size)?;
+            // No blocks are kept for root. Discarding would give the reserved room back.
+            run("mkfs.ext4", &["-q", "-F", "-m", "0", "-E", "nodiscard"], &[&fresh]).await
+        };
+        made.await.inspect_err(|_| drop(std::fs::remove_file(&fresh)))?;
+        file.sync_all().map_err(system("write", &fresh))?;
+        std::fs::rename(&fresh, &self.file).map_err(system("name", &self.file))?;
+        sync_parent(&self.file)
+    }
+
+    /// Has it mounted, repaired and at least this large, as far as its other users allow. It isn't unmounted while `is_awaited`,
+    /// because a container that is being started would get the bare directory.
+    pub(super) async fn mount(&self, size: Option<Bytes>, is_awaited: bool) -> Result<(), VolumeError> {
+        if let Some(size) = size {
+            self.begin_growth(size)?;
+        }
+        let mut is_damaged = false;
+        if is_mounted(&self.point)? {
+            if self.grows()
+                && let Err(error) = self.grow_mounted().await
+            {
+                info!(image = %self.file.display(), error = error_chain(&error), "a volume can't grow while it is mounted");
+            }
+            is_damaged = self.is_damaged();
+            if !(is_damaged || self.grows()) || is_awaited {
+                return Ok(());
+            }
+            let image = self.clone();
+            if let Err(error) =
+                files::off_thread(move || image.unmount()).await.map_err(system("reach", &self.point))?
+            {
+                warn!(error = error_chain(&error), "a volume is repaired or enlarged at a later start");
+                return Ok(());
+            }
+        }
+        match self.is_attached().await? {
+            true => {
+                warn!(image = %self.file.display(), "a volume is in use, and is checked or enlarged at a later start");
+            }
+            false => self.check_and_grow(is_damaged).await?,
+        }
+        run("mount", &["-t", "ext4", "-o", MOUNT_OPTIONS], &[&self.file, &self.point]).await?;
+        remove_lost_and_found(&self.point)
+    }
+
+    pub(super) fn unmount(&self) -> Result<(), VolumeError> {
+        match rustix::mount::unmount(&self.point, UnmountFlags::empty()) {
+            Ok(()) | Err(Errno::INVAL | Errno::NOENT) => Ok(()),
+            Err(errno) => Err(system("unmount", &self.point)(errno.into())),
+        }
+    }
+
+    /// Unmounts it, and forgets an enlargement that was begun. Its file is the caller's to remove or rename.
+    pub(super) fn release(&self) -> Result<(), VolumeError> {
+        self.unmount()?;
+        files::remove(&self.growth_mark).map_err(system("remove", &self.growth_mark))
+    }
+
+    /// Returns its size, and its use if it is mounted. `None` if there is no image.
+    pub(super) fn status(&self) -> Option<VolumeStatus> {
+        let length = std::fs::metadata(&self.file).ok()?.len();
+        let former = std::fs::read_to_string(&self.growth_mark).ok().and_then(|text| text.parse().ok());
+        let mut status =
+            VolumeStatus { size: Some(Bytes(former.unwrap_or(length))), ..VolumeStatus::default() };
+        if is_mounted(&self.point).unwrap_or(false)
+            && let Ok(disk) = rustix::fs::statvfs(&self.point)
+        {
+            status.used = Some(Bytes(disk.f_blocks.saturating_sub(disk.f_bfree) * disk.f_frsize));
+            // Without a free inode no file can be made.
+            status.free = Some(Bytes(if disk.f_ffree == 0 { 0 } else { disk.f_bavail * disk.f_frsize }));
+            status.is_damaged = self.is_damaged();
+        }
+        Some(status)
+    }
+
+    /// Takes back the room that was given away: a loop device turns `fstrim` and the zeroing of inode tables into holes.
+    pub(super) fn fill_holes(&self) -> Result<(), VolumeError> {
+        match std::fs::metadata(&self.file) {
+            Ok(file) if files::disk_bytes(&file) < file.len() => reserve(&self.file, Bytes(file.len())),
+            _ => Ok(()),
+        }
+    }
+
+    fn length(&self) -> Result<Bytes, VolumeError> {
+        Ok(Bytes(std::fs::metadata(&self.file).map_err(system("look at", &self.file))?.len()))
+    }
+
+    fn grows(&self) -> bool {
+        self.growth_mark.exists()
+    }
+
+    /// Lengthens the file if it is shorter, and leaves the mark that its file system has to follow.
+    fn begin_growth(&self, size: Bytes) -> Result<(), VolumeError> {
+        let (before, was_marked) = (self.length()?, self.grows());
+        if size <= before {
+            return Ok(());
+        }
+        if !was_marked {
+            files::replace(&self.growth_mark, &[before.0.to_string().as_bytes()])
+                .map_err(system("write", &self.growth_mark))?;
+        }
+        reserve(&self.file, size).inspect_err(|_| {
+            let cut = File::options().write(true).open(&self.file).and_then(|file| file.set_len(before.0));
+            if cut.is_ok() && !was_marked {
+                let _ = std::fs::remove_file(&self.growth_mark);
+            }
+        })
+    }
+
+    /// The kernel does this only for a caller with `CAP_SYS_RESOURCE` (`ext4_resize_begin` in fs/ext4/resize.c).
+    async fn grow_mounted(&self) -> Result<(), VolumeError> {
+        let device =
+            Path::new("/dev").join(self.device().map_err(system("find the device of", &self.point))?);
+        run("losetup", &["--set-capacity"], &[&device]).await?;
+        run("resize2fs", &[], &[&device]).await?;
+        files::remove(&self.growth_mark).map_err(system("remove", &self.growth_mark))
+    }
+
+    async fn check_and_grow(&self, is_damaged: bool) -> Result<(), VolumeError> {
+        // Without `-f` it takes no time unless the kernel has noted errors. resize2fs demands the whole check.
+        let options: &[&str] = if is_damaged || self.grows() { &["-f", "-p"] } else { &["-p"] };
+        rewrite("e2fsck", options, &self.file).await?;
+        if self.grows() {
+            let length = self.length()?;
+            rewrite("resize2fs", &[], &self.file).await?;
+            // It cuts off a rest that is too short for a block group, and the next mount would enlarge it again.
+            let file = File::options().write(true).open(&self.file);
+            file.and_then(|file| file.set_len(length.0)).map_err(system("size", &self.file))?;
+            files::remove(&self.growth_mark).map_err(system("remove", &self.growth_mark))?;
+        }
+        Ok(())
+    }
+
+    async fn is_attached(&self) -> Result<bool, VolumeError> {
+        let mut pauses = DETACH_PAUSES.into_iter();
+        while !run("losetup", &["--associated"], &[&self.file]).await?.is_empty() {
+            let Some(pause) = pauses.next() else { return Ok(true) };
+            tokio::time::sleep(pause).await;
+        }
+        Ok(false)
+    }
+
+    /// Returns true if the kernel has met an error in the mounted file system.
+    fn is_damaged(&self) -> bool {
+        let count =
+            |device| std::fs::read_to_string(Path::new("/sys/fs/ext4").join(device).join("errors_count"));
+        self.device().and_then(count).is_ok_and(|count| count.trim() != "0")
+    }
+
+    /// The name of the loop device that is mounted: `loop3`.
+    pub(super) fn device(&self) -> std::io::Result<PathBuf> {
+        let number = std::fs::metadata(&self.point)?.dev();
+        let (major, minor) = (rustix::fs::major(number), rustix::fs::minor(number));
+        let device = std::fs::read_link(format!("/sys/dev/block/{major}:{minor}"))?;
+        Ok(device.file_name().unwrap_or_default().into())
+    }
+}
+
+/// Takes room on the node's disk for the whole file, unless too little would stay free.
+fn reserve(path: &Path, size: Bytes) -> Result<(), VolumeError> {
+    let file = File::options().write(true).open(path).map_err(system("open", path))?;
+    let held = files::disk_bytes(&file.metadata().map_err(system("look at", path))?);
+    let room = host::disk(path).map_or(Bytes(u64::MAX), |disk| reservable(disk.free, disk.size));
+    let no_room = VolumeError::NoRoom { size, room: Bytes(room.0.saturating_add(held) >> 20 << 20) };
+    if size.0.saturating_sub(held) > room.0 {
+        return Err(no_room);
+    }
+    match rustix::fs::fallocate(&file, FallocateFlags::empty(), 0, size.0) {
+        Ok(()) => Ok(()),
+        // Some file systems can't: ZFS, and NFS before 4.2.
+        Err(Errno::OPNOTSUPP) => file.set_len(size.0).map_err(system("size", path)),
+        Err(Errno::NOSPC) => Err(no_room),
+        Err(errno) => Err(system("reserve room for", path)(errno.into())),
+    }
+}
+
+/// Without it a power loss could take the new name away.
+pub(super) fn sync_parent(path: &Path) -> Result<(), VolumeError> {
+    let parent = path.parent().unwrap_or(path);
+    files::sync(parent).map_err(system("write", parent))
+}

@@ -1,0 +1,89 @@
+//! Tells a volume's own data from foreign data of the same name, by the file `VOLUME.stamp`.
+//!
+//! Foreign data comes from another cluster, or from a volume that was given up while this machine was away. It is never
+//! removed, but renamed to `VOLUME.aside-N` or `VOLUME.aside-N.img`.
+
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+
+use mill_model::Timestamp;
+use tracing::warn;
+
+use super::image::{Image, sync_parent};
+use super::{VolumeError, system};
+use crate::files;
+
+const ASIDE: &str = "aside-";
+
+/// Returns true if the data at a volume's directory has this stamp. That of earlier versions has none.
+pub(super) fn matches(point: &Path, stamp: Option<Timestamp>) -> Result<bool, VolumeError> {
+    let path = file(point);
+    match std::fs::read_to_string(&path) {
+        Ok(text) => Ok(stamp.is_some_and(|stamp| text.trim() == stamp.0.to_string())),
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(stamp.is_none()),
+        Err(error) => Err(system("read", &path)(error)),
+    }
+}
+
+/// Sets foreign data aside. From then on the data at this directory has the stamp.
+pub(super) fn claim(point: &Path, stamp: Option<Timestamp>) -> Result<(), VolumeError> {
+    if matches(point, stamp)? {
+        return Ok(());
+    }
+    let image = Image::at(point);
+    if image.exists()? {
+        image.release()?;
+        set_aside(point, &image.file, ".img")?;
+    }
+    if has_files(point)? {
+        set_aside(point, point, "")?;
+    }
+    match stamp {
+        Some(stamp) => files::replace(&file(point), &[format!("{}\n", stamp.0).as_bytes()])
+            .map_err(system("write", &file(point))),
+        None => remove(point),
+    }
+}
+
+pub(super) fn remove(point: &Path) -> Result<(), VolumeError> {
+    files::remove(&file(point)).map_err(system("remove", &file(point)))
+}
+
+/// Lists the foreign data that was found in a volume's place.
+pub(super) fn list_aside(point: &Path) -> Vec<PathBuf> {
+    let prefix = point.with_extension(ASIDE).display().to_string();
+    let entries =
+        point.parent().and_then(|project| std::fs::read_dir(project).ok()).into_iter().flatten().flatten();
+    let mut found: Vec<_> = entries
+        .map(|entry| entry.path())
+        .filter(|path| path.to_string_lossy().starts_with(&prefix))
+        .collect();
+    found.sort();
+    found
+}
+
+pub(super) fn has_files(directory: &Path) -> Result<bool, VolumeError> {
+    match std::fs::read_dir(directory) {
+        Ok(mut entries) => Ok(entries.next().is_some()),
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(false),
+        Err(error) => Err(system("read", directory)(error)),
+    }
+}
+
+fn set_aside(point: &Path, data: &Path, ending: &str) -> Result<(), VolumeError> {
+    let mut number = 1;
+    let aside = loop {
+        let aside = point.with_extension(format!("{ASIDE}{number}{ending}"));
+        if !aside.try_exists().map_err(system("look at", &aside))? {
+            break aside;
+        }
+        number += 1;
+    };
+    std::fs::rename(data, &aside).map_err(system("set aside", data))?;
+    warn!(path = %aside.display(), "data of another volume had this one's name, and was set aside");
+    sync_parent(&aside)
+}
+
+fn file(point: &Path) -> PathBuf {
+    point.with_extension("stamp")
+}

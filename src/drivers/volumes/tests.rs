@@ -1,0 +1,235 @@
+//! Tests persistent volumes with the kernel's loop devices and ext4.
+
+use std::fs::{self, File};
+use std::io::{ErrorKind, Write as _};
+
+use mill_model::volume::percent_full;
+use rustix::mount::{MountFlags, UnmountFlags};
+use rustix::thread::{CapabilitySet, capabilities};
+
+use super::image::Image;
+use super::programs::run;
+use super::*;
+use crate::{files, mounts};
+
+const STAMP: Option<Timestamp> = Some(Timestamp(7));
+
+/// One volume on a disk of 256 MiB.
+struct Disk {
+    dir: tempfile::TempDir,
+    volumes: LocalVolumes,
+    id: VolumeId,
+    point: PathBuf,
+}
+
+impl Disk {
+    fn new() -> Self {
+        assert!(rustix::process::geteuid().is_root(), "this test mounts: it needs root, mount and e2fsprogs");
+        let dir = tempfile::tempdir().unwrap();
+        rustix::mount::mount("tmpfs", dir.path(), "tmpfs", MountFlags::empty(), c"size=256m").unwrap();
+        let (volumes, point) =
+            (LocalVolumes::new(dir.path().join("volumes")), dir.path().join("volumes/shop/data"));
+        Self { dir, volumes, id: "shop/data".parse().unwrap(), point }
+    }
+
+    async fn mount(&self, mebibytes: u64) {
+        let mounted = self.volumes.mount(&self.id, STAMP, Bytes(mebibytes << 20).nonzero()).await.unwrap();
+        assert_eq!(mounted.path, self.point);
+    }
+
+    async fn status(&self) -> VolumeStatus {
+        self.volumes.status(&self.id).await.unwrap()
+    }
+
+    fn image(&self) -> Image {
+        Image::at(&self.point)
+    }
+
+    fn write(&self, name: &str, bytes: usize) -> io::Result<()> {
+        fs::write(self.point.join(name), vec![1; bytes])
+    }
+
+    fn names(&self) -> Vec<String> {
+        let entries = fs::read_dir(self.point.parent().unwrap()).unwrap().flatten();
+        let names: BTreeSet<String> = entries.map(|entry| entry.file_name().into_string().unwrap()).collect();
+        names.into_iter().collect()
+    }
+
+    /// Mounts the volume a second time, as a container does.
+    fn hold(&self) -> PathBuf {
+        let held = self.dir.path().join("held");
+        fs::create_dir(&held).unwrap();
+        rustix::mount::mount_bind(&self.point, &held).unwrap();
+        held
+    }
+
+    fn cause_error(&self) {
+        let device = self.image().device().unwrap();
+        fs::write(Path::new("/sys/fs/ext4").join(device).join("trigger_fs_error"), "a test").unwrap();
+    }
+}
+
+impl Drop for Disk {
+    fn drop(&mut self) {
+        for point in
+            mounts::within(self.dir.path()).unwrap().iter().map(PathBuf::as_path).chain([self.dir.path()])
+        {
+            let _ = rustix::mount::unmount(point, UnmountFlags::DETACH);
+        }
+    }
+}
+
+#[tokio::test]
+async fn volume_keeps_its_data_when_it_is_mounted_again_and_enlarged() {
+    let disk = Disk::new();
+    disk.mount(8).await;
+    assert_eq!(fs::read_dir(&disk.point).unwrap().count(), 0, "it starts empty");
+    disk.write("file", 4).unwrap();
+    assert_eq!(disk.write("big", 12 << 20).unwrap_err().kind(), ErrorKind::StorageFull);
+    // As after a reboot.
+    disk.image().unmount().unwrap();
+    for (asked, size) in [(8, 8), (4, 8), (0, 8), (32, 32)] {
+        disk.mount(asked).await;
+        assert_eq!(fs::read(disk.point.join("file")).unwrap(), [1; 4]);
+        assert_eq!(disk.status().await.size, Some(Bytes(size << 20)));
+    }
+    disk.write("big", 12 << 20).unwrap();
+    // As after a crash between the two steps of an enlargement.
+    disk.image().unmount().unwrap();
+    File::options().write(true).open(disk.image().file).unwrap().set_len(64 << 20).unwrap();
+    File::create(disk.point.with_extension("grows")).unwrap();
+    disk.mount(64).await;
+    disk.write("bigger", 36 << 20).unwrap();
+    assert_eq!(disk.names(), ["data", "data.img", "data.stamp"]);
+    for _ in 0..2 {
+        disk.volumes.remove(&disk.id, STAMP).await.unwrap();
+    }
+    assert_eq!((disk.volumes.status(&disk.id).await, disk.names()), (None, vec![]));
+}
+
+#[tokio::test]
+async fn volume_grows_beside_its_users_if_the_kernel_lets_it_and_else_after_them() {
+    let disk = Disk::new();
+    disk.mount(8).await;
+    let held = disk.hold();
+    disk.mount(32).await;
+    let may_resize = capabilities(None).unwrap().effective.contains(CapabilitySet::SYS_RESOURCE);
+    assert_eq!(fs::write(held.join("big"), vec![1; 12 << 20]).is_ok(), may_resize);
+    assert_eq!(disk.status().await.size, Some(Bytes(if may_resize { 32 << 20 } else { 8 << 20 })));
+    rustix::mount::unmount(&held, UnmountFlags::empty()).unwrap();
+    disk.mount(32).await;
+    disk.write("big", 20 << 20).unwrap();
+}
+
+#[tokio::test]
+async fn volume_without_a_size_is_counted_and_never_hidden_by_an_image() {
+    let disk = Disk::new();
+    disk.mount(0).await;
+    disk.write("file", 3 << 20).unwrap();
+    disk.mount(8).await;
+    let used = loop {
+        if let Some(used) = disk.status().await.used {
+            break used;
+        }
+    };
+    assert_eq!((used, disk.status().await.size), (Bytes(3 << 20), None));
+    disk.volumes.remove(&disk.id, STAMP).await.unwrap();
+    assert_eq!(disk.names(), [""; 0]);
+}
+
+#[tokio::test]
+async fn volume_leaves_a_twentieth_of_the_disk_free() {
+    let disk = Disk::new();
+    let refusal =
+        async || disk.volumes.mount(&disk.id, STAMP, Some(Bytes(250 << 20))).await.unwrap_err().to_string();
+    assert!(
+        refusal().await.contains("no room for a volume of 250M: it can give 243M"),
+        "{}",
+        refusal().await
+    );
+    assert_eq!((disk.volumes.status(&disk.id).await, disk.names()), (None, vec!["data.stamp".to_owned()]));
+    disk.mount(8).await;
+    assert!(refusal().await.contains("no room"));
+    assert_eq!(disk.status().await.size, Some(Bytes(8 << 20)));
+    assert_eq!(disk.names(), ["data", "data.img", "data.stamp"]);
+}
+
+#[tokio::test]
+async fn volume_that_takes_no_further_byte_is_full() {
+    let disk = Disk::new();
+    disk.mount(64).await;
+    let percent = async || {
+        disk.status().await.used.zip(disk.status().await.free).map(|(used, free)| percent_full(used, free))
+    };
+    assert_eq!(percent().await, Some(1));
+    let mut file = File::create(disk.point.join("big")).unwrap();
+    while file.write_all(&[1; 1024]).is_ok() {}
+    assert_eq!(percent().await, Some(100));
+}
+
+#[tokio::test]
+async fn room_that_fstrim_gave_away_is_taken_back() {
+    let disk = Disk::new();
+    disk.mount(64).await;
+    disk.write("file", 4).unwrap();
+    let held = || files::disk_bytes(&fs::metadata(disk.image().file).unwrap()) >> 20;
+    run("fstrim", &[], &[&disk.point]).await.unwrap();
+    assert!(held() < 32, "{}", held());
+    disk.volumes.keep_room(&disk.id).await;
+    // The kernel may be zeroing inode tables meanwhile.
+    assert!(held() >= 56, "{}", held());
+    assert_eq!(fs::read(disk.point.join("file")).unwrap(), [1; 4]);
+}
+
+#[tokio::test]
+async fn damaged_volume_is_read_only_until_it_is_repaired_while_no_other_has_it() {
+    let disk = Disk::new();
+    let starting = disk.volumes.mount(&disk.id, STAMP, Some(Bytes(8 << 20))).await.unwrap();
+    disk.write("file", 4).unwrap();
+    rustix::fs::syncfs(File::open(&disk.point).unwrap()).unwrap();
+    disk.cause_error();
+    let is_closed = async || disk.status().await.is_damaged && disk.write("more", 4).is_err();
+    disk.mount(8).await;
+    assert!(is_closed().await, "a container is being started with it");
+    drop(starting);
+    let held = disk.hold();
+    disk.mount(8).await;
+    assert!(is_closed().await, "a container has it");
+    rustix::mount::unmount(&held, UnmountFlags::empty()).unwrap();
+    disk.mount(8).await;
+    assert!(!disk.status().await.is_damaged);
+    disk.write("more", 4).unwrap();
+    assert_eq!(fs::read(disk.point.join("file")).unwrap(), [1; 4]);
+}
+
+#[tokio::test]
+async fn volume_that_cannot_be_repaired_safely_is_not_mounted() {
+    let disk = Disk::new();
+    disk.mount(8).await;
+    disk.cause_error();
+    disk.image().unmount().unwrap();
+    let image = disk.image().file;
+    // The root directory is lost.
+    run("debugfs", &["-w", "-R", "clri <2>"], &[&image]).await.unwrap();
+    let refused = disk.volumes.mount(&disk.id, STAMP, None).await.unwrap_err();
+    assert!(matches!(refused, VolumeError::Damaged { .. }), "{refused}");
+    assert_eq!(disk.status().await.used, None);
+}
+
+#[tokio::test]
+async fn foreign_data_is_set_aside_and_never_used_or_removed() {
+    let disk = Disk::new();
+    // From an earlier version, then from another cluster.
+    for (stamp, size) in [(None, Some(Bytes(8 << 20))), (Some(Timestamp(1)), None), (STAMP, None)] {
+        assert!(!disk.volumes.has(&disk.id, stamp).await);
+        disk.volumes.mount(&disk.id, stamp, size).await.unwrap();
+        assert_eq!(fs::read_dir(&disk.point).unwrap().count(), 0, "{stamp:?}");
+        disk.write("file", 4).unwrap();
+        assert!(disk.volumes.has(&disk.id, stamp).await);
+    }
+    let aside = ["aside-1", "aside-1.img"].map(|ending| disk.point.with_extension(ending));
+    assert_eq!(disk.status().await.set_aside, aside);
+    disk.volumes.remove(&disk.id, Some(Timestamp(9))).await.unwrap();
+    assert_eq!(disk.names(), ["data.aside-1", "data.aside-1.img", "data.aside-2"]);
+    assert!(aside[0].join("file").exists());
+}

@@ -1,0 +1,85 @@
+//! A volume is seen from each node, and its service finds a way on when the volume's node is lost.
+
+use mill_api::nodes::RemoveQuery;
+use mill_api::volumes::{DELETE, GET, RESET};
+use mill_api::{ClientError, Code};
+use mill_model::{VolumeId, Workload};
+
+use super::leaving::is_nobody;
+use super::test_cluster::TestCluster;
+use super::until;
+
+const DB: &str = r#"project "shop"; service "db" { image "db:1"; volume "data" path="/data" size="1G" }"#;
+
+fn id() -> VolumeId {
+    "shop/data".parse().unwrap()
+}
+
+/// Three nodes with the database. Returns the machine that has its volume, and another.
+async fn with_database(seed: u64) -> (TestCluster, usize, usize) {
+    let town = TestCluster::with_cluster(3, seed).await;
+    let begun = town.machines[0].begin(DB).await;
+    town.machines[0].end_of(begun.id).await;
+    town.settles().await;
+    town.agrees().await;
+    let home = town.machines.iter().position(|machine| !machine.tags().is_empty()).unwrap();
+    (town, home, (home + 1) % 3)
+}
+
+/// Waits until `mill why` advises this command.
+async fn advises(town: &TestCluster, by: usize, command: &str) {
+    let db = Workload { project: id().project, name: "db".parse().unwrap() };
+    until("it names the way out", async || {
+        let reasons = town.machines[by].api().why(&db).await.map_err(|error| error.to_string())?.reasons;
+        let found =
+            reasons.iter().filter_map(|reason| reason.hint.as_ref()).any(|hint| hint.contains(command));
+        found.then_some(()).ok_or_else(|| format!("{reasons:?}"))
+    })
+    .await;
+}
+
+fn hint<T: std::fmt::Debug>(answer: Result<T, ClientError>) -> String {
+    let Err(ClientError::Refused(refused)) = answer else { panic!("{answer:?}") };
+    refused.hint.unwrap()
+}
+
+#[tokio::test(start_paused = true)]
+async fn each_node_shows_a_volume_with_its_use() {
+    let (town, ..) = with_database(31).await;
+    for machine in &town.machines {
+        let get = async |id: &str| machine.api().call(GET, &id.parse().unwrap(), &()).await;
+        // The fake's volumes are nine tenths full.
+        assert_eq!(get("shop/data").await.unwrap().percent(), Some(90));
+        assert!(
+            matches!(get("shop/other").await, Err(ClientError::Refused(error)) if error.code == Code::NotFound)
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn each_refusal_leads_on_until_a_service_whose_node_is_lost_runs_again() {
+    let (mut town, home, by) = with_database(32).await;
+    let (api, node) = (town.machines[by].api(), format!("node-{}", home + 1));
+    assert!(hint(api.call(RESET, &id(), &()).await).contains("`mill stop shop/db`"));
+    town.machines[home].lose_power().await;
+    advises(&town, by, &format!("`mill remove {node}`, then `mill volume reset shop/data`")).await;
+    assert!(hint(api.call(RESET, &id(), &()).await).contains(&format!("`mill remove {node}`")));
+    api.remove_node(&node.parse().unwrap(), RemoveQuery::default()).await.unwrap();
+    advises(&town, by, "If that is lost, `mill volume reset shop/data`").await;
+    assert!(hint(api.call(DELETE, &id(), &()).await).contains("`mill volume reset shop/data`"));
+    api.call(RESET, &id(), &()).await.unwrap();
+    town.settles().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn removed_machine_that_joins_again_gets_its_volume_back() {
+    let (town, home, by) = with_database(33).await;
+    let before = town.machines[by].cluster().volumes[&id()].clone();
+    town.machines[by].api().remove_node(&before.node_name, RemoveQuery { force: true }).await.unwrap();
+    is_nobody(&town.machines[home]).await;
+    town.join(home, by).await.unwrap();
+    town.agrees().await;
+    town.settles().await;
+    let after = town.machines[home].cluster().volumes[&id()].clone();
+    assert_eq!((after.stamp(), town.machines[home].tags().len()), (before.stamp(), 1));
+}
