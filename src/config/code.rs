@@ -222,6 +222,8 @@ codes! {
     TooLarge "too-large" "no node could ever hold it"
     /// An image whose registry has none of that name, or can't be asked.
     NoDigest "no-digest" "every replica runs the same digest, and the registry doesn't say which"
+    /// A `mount` that no node which may run its container allows.
+    ClosedMount "closed-mount" "it needs a node that has its labels and allows its paths"
     /// `health image=#true`, and an image without a `HEALTHCHECK` or one that can't be read.
     NoHealthCheck "no-health-check" "the service's health can't be asked for as its image says"
     /// Part of the grammar, but not served by this version.

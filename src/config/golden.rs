@@ -102,7 +102,10 @@ fn judge(name: &str, bytes: &[u8]) -> Diagnostics {
             let bare = parsed.spec.services.iter().map(|service| service.name.clone());
             let bare = bare.map(|name| (name, "it has no `HEALTHCHECK`".to_owned())).collect();
             let unchecked = parsed.images_without_health(&bare);
-            [parsed.warnings.clone(), parsed.unsupported(), held, undigested, unchecked].concat().into()
+            let closed = parsed.mounts_without_node(&"closed".parse().unwrap(), Some("allow it on a node"));
+            [parsed.warnings.clone(), parsed.unsupported(), held, undigested, unchecked, closed]
+                .concat()
+                .into()
         }
     }
 }

@@ -222,6 +222,21 @@ impl ValidConfig {
         })
     }
 
+    /// Returns the complaint that no node can run a service or task with its mounts. It points at the first of them.
+    pub fn mounts_without_node(&self, name: &WorkloadName, hint: Option<&str>) -> Vec<Diagnostic> {
+        self.look(|out| {
+            for workload in
+                self.draft.workloads.iter().filter(|it| it.name.as_ref().is_ok_and(|its| its.value == *name))
+            {
+                let first = workload.container.lists.get("mount").and_then(|mounts| mounts.first());
+                let message = format!("no node can give {} `{name}` its mounts", workload.what());
+                let finding =
+                    RawDiagnostic::new(Code::ClosedMount, first.map_or(workload.span, |it| it.span), message);
+                out.error(finding.maybe_hint(hint.map(str::to_owned)));
+            }
+        })
+    }
+
     /// Replaces the image of a service or task: `--image web=registry.example.com/web:v2`. Says whether there is one
     /// of this name.
     pub fn set_image(&mut self, workload: &WorkloadName, image: &ImageRef) -> bool {

@@ -64,6 +64,7 @@ async fn changed_file_replaces_the_replicas_and_wrong_ones_are_refused() {
 async fn service_with_a_mount_needs_a_node_that_allows_it_and_is_held_to_that() {
     let (room, mount) = (TestApi::new(World::new()).await, request("mount \"/srv/data\"", &[]));
     let Err(ClientError::Refused(refusal)) = room.api().deploy(&mount).await else { panic!("it is taken") };
+    assert_eq!(refusal.complaints[0].code, mill_config::Code::ClosedMount);
     assert!(refusal.hint.unwrap().contains("`allow-mounts \"/srv/data\"`"));
     let name = room.act(|world| {
         let facts = world.cluster.nodes.values().next().unwrap().facts.clone();

@@ -6,6 +6,7 @@
 
 use mill_api::plan::Warning;
 use mill_api::{ApiError, Code};
+use mill_config::ValidConfig;
 use mill_fsm::level::APPLICATIONS;
 use mill_fsm::{Cluster, Node, Outcome};
 use mill_model::spec::Place;
@@ -18,9 +19,10 @@ use super::privileges::may_run;
 pub(super) fn choose_nodes(
     cluster: &Cluster,
     here: &NodeName,
-    project: &mut ProjectSpec,
+    config: &mut ValidConfig,
     notes: &mut Notes,
 ) -> Result<(), ApiError> {
+    let project = &mut config.spec;
     let services = project
         .services
         .iter_mut()
@@ -42,15 +44,16 @@ pub(super) fn choose_nodes(
         };
         let nodes: Vec<&Node> =
             cluster.nodes.values().filter(|node| may_run(node, place)).filter(allows).collect();
-        let chosen =
-            nodes.iter().min_by_key(|node| node.facts.name != *here).ok_or_else(|| {
-                match cluster.nodes.values().any(|node| may_run(node, place)) {
-                    true => not_allowed(&workload, container),
-                    false => ApiError::new(Code::Unplaceable, format!("no node may run {workload}"))
-                        .because("none has the labels that it asks for")
-                        .hint("`mill node label NODE NAME=VALUE` gives one to the node that has its files"),
-                }
-            })?;
+        let Some(chosen) = nodes.iter().min_by_key(|node| node.facts.name != *here) else {
+            let error = match cluster.nodes.values().any(|node| may_run(node, place)) {
+                true => not_allowed(&workload, container),
+                false => ApiError::new(Code::Unplaceable, format!("no node may run {workload}"))
+                    .because("none has the labels that it asks for")
+                    .hint("`mill node label NODE NAME=VALUE` gives one to the node that has its files"),
+            };
+            let complaints = config.mounts_without_node(&workload.name, error.hint.as_deref());
+            return Err(error.complaints(complaints));
+        };
         if nodes.len() > 1 {
             notes.entry(name.clone()).or_default().push(Warning {
                 message: format!("it mounts paths of {}, and stays there", chosen.facts.name),

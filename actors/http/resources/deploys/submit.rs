@@ -112,7 +112,7 @@ async fn prepare<B: Backend>(
     }
     let adopted = image_settings::adopt_health_checks(server, &cluster, &mut parsed).await;
     adopted.map_err(|missing| bad_config(request, &parsed.images_without_health(&missing).into()))?;
-    mounts::choose_nodes(&cluster, &server.node_name(), &mut parsed.spec, &mut notes)?;
+    mounts::choose_nodes(&cluster, &server.node_name(), &mut parsed, &mut notes)?;
     note_tasks_of_earlier_levels(&cluster, &parsed.spec, &mut notes);
     pin_secrets(&mut parsed, request, &secrets.index(&cluster))?;
     let mut target = parsed.spec;
