@@ -35,4 +35,5 @@ pub mod rpc;
 pub mod runtime_probe;
 pub mod secrets;
 pub mod services;
+pub mod transfers;
 pub mod withdrawal;

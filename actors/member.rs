@@ -3,6 +3,7 @@
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use mill_drivers::clock::Clock as _;
 use mill_drivers::node_directory::{Identity, NodeDirectory};
@@ -24,6 +25,7 @@ use crate::metrics::ContainerUsage;
 use crate::plane_link::ServedIngress;
 use crate::raft::PublishedState;
 use crate::rpc::Peers;
+use crate::transfers::TransferProgress;
 use crate::{keys, mesh, raft};
 
 /// Settings of a node, given by its operator.
@@ -72,6 +74,7 @@ pub(crate) struct Channels {
     pub backup_trouble: watch::Sender<Option<String>>,
     /// Index of the log up to which this node's tables lead connections.
     pub installed: watch::Sender<u64>,
+    pub transfers: TransferProgress,
 }
 
 /// Shared keys of the cluster that this node uses.
@@ -101,6 +104,23 @@ pub(crate) struct MemberContext<O> {
 impl<O: NodeDrivers> MemberContext<O> {
     pub(crate) fn cluster(&self) -> Arc<Cluster> {
         Arc::clone(&self.published.cluster.borrow())
+    }
+
+    /// Returns the state once it is so. `None` if it isn't within this time.
+    pub(crate) async fn reaches(
+        &self,
+        is_so: impl FnMut(&Arc<Cluster>) -> bool,
+        within: Duration,
+    ) -> Option<Arc<Cluster>> {
+        let mut published = self.published.cluster.subscribe();
+        let cluster = tokio::time::timeout(within, published.wait_for(is_so)).await.ok()?.ok()?;
+        Some(Arc::clone(&cluster))
+    }
+
+    /// Waits until the state is so.
+    pub(crate) async fn until(&self, is_so: impl FnMut(&Arc<Cluster>) -> bool) {
+        // The sender lives as long as this value.
+        drop(self.published.cluster.subscribe().wait_for(is_so).await);
     }
 
     pub(crate) fn now(&self) -> Timestamp {

@@ -18,7 +18,8 @@ use mill_drivers::mesh::Peers;
 use mill_drivers::node_directory::ClusterKeys;
 use mill_drivers::seal::Seal;
 use mill_drivers::sockets::Sockets;
-use mill_drivers::volumes::VolumeStatus;
+use mill_drivers::store::Stores;
+use mill_drivers::volumes::{VolumeStatus, Volumes};
 use mill_fsm::Command;
 use mill_model::isolation::RefusedAttempts;
 use mill_model::traffic::IngressTraffic;
@@ -27,6 +28,7 @@ use mill_views::LocalStatus;
 
 use crate::kit::{ActorInfo, Introspect};
 use crate::mesh;
+use crate::transfers::TransferProgress;
 
 /// Returns a pull in the shape of the API.
 pub(crate) fn pulling(progress: &Progress) -> Pulling {
@@ -67,6 +69,8 @@ pub trait Backend: Clone + Send + Sync + 'static {
     type Containers: Containers;
     /// Sockets of the machine.
     type Sockets: Sockets;
+    type Volumes: Volumes;
+    type Stores: Stores;
 
     fn images(&self) -> &Self::Images;
 
@@ -79,6 +83,12 @@ pub trait Backend: Clone + Send + Sync + 'static {
     fn containers(&self) -> &Self::Containers;
 
     fn sockets(&self) -> &Self::Sockets;
+
+    fn volumes(&self) -> &Self::Volumes;
+
+    fn stores(&self) -> &Self::Stores;
+
+    fn transfers(&self) -> &TransferProgress;
 
     /// Fills `bytes` with unpredictable random data.
     ///

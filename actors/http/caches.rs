@@ -23,6 +23,8 @@ pub(super) struct Caches {
     pub(super) remote_allocs: Recent<Arc<RemoteAllocs>>,
     /// For a thousand services they take a part of a second to compute, so one request at a time does it.
     pub(super) moves: Mutex<Option<KnownMoves>>,
+    /// Each listing of the backup store is a process, so one request at a time makes it.
+    pub(super) store_turn: Mutex<()>,
 }
 
 /// A value with the time at which it was read.

@@ -93,6 +93,9 @@ pub(super) fn in_trouble(refused: ApiError, trouble: &str) -> ApiError {
     )
 }
 
+/// The hint for commands that only the leader itself proposes, or nothing does.
+const LEADERS_OWN: &str = "`mill status` shows how things stand; try again if it still makes sense";
+
 /// A command that the state machine refused.
 pub(super) fn rejected_write(rejected: &Rejected) -> ApiError {
     let said = rejected.to_string();
@@ -107,8 +110,9 @@ pub(super) fn rejected_write(rejected: &Rejected) -> ApiError {
         | Rejected::MeshFull { .. }
         | Rejected::LastPrimary(_)
         | Rejected::TooManyLabels => about_node(rejected),
-        Rejected::NoSuchProject(_) => plain(Code::NotFound, "`mill services` lists what there is"),
-        Rejected::NoSuchWorkload(_) => plain(Code::NotFound, "`mill services` lists what there is"),
+        Rejected::NoSuchProject(_) | Rejected::NoSuchWorkload(_) => {
+            plain(Code::NotFound, "`mill services` lists what there is")
+        }
         Rejected::NoSuchDeploy(_)
         | Rejected::DeployEnded(_)
         | Rejected::DeployUnderWay(_)
@@ -143,6 +147,7 @@ pub(super) fn rejected_write(rejected: &Rejected) -> ApiError {
         Rejected::TooManyImages | Rejected::NoSuchImage(_) | Rejected::ImageUsed { .. } => {
             about_image(rejected)
         }
+        Rejected::Data(refusal) => super::resources::transfers::refused(refusal),
         Rejected::KeyReused => key_reused(said),
         Rejected::KeyReplaced => key_replaced(),
         Rejected::KeysChanged | Rejected::IssuerReplaced => plain(Code::Unavailable, "try again in a moment"),
@@ -156,14 +161,11 @@ pub(super) fn rejected_write(rejected: &Rejected) -> ApiError {
         | Rejected::CaRetiring(_)
         | Rejected::TooManyRegistries
         | Rejected::NoSuchRegistry(_) => about_access(rejected),
-        // What only the leader itself proposes, and what nothing proposes: a defect, in words.
         Rejected::DeployUnfinished(_)
         | Rejected::StepBackwards { .. }
         | Rejected::AllocExists(_)
         | Rejected::VersionUnknown(_)
-        | Rejected::WrongProject => {
-            plain(Code::Conflict, "`mill status` shows how things stand; try again if it still makes sense")
-        }
+        | Rejected::WrongProject => plain(Code::Conflict, LEADERS_OWN),
         Rejected::Invariant(broken) => defect(said).because(broken.to_string()),
     }
 }

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use mill_drivers::ingress;
 use mill_drivers::node_drivers::{Drivers as _, NodeDrivers};
 use mill_drivers::seal::{Seal, SealError};
+use mill_fsm::backup::BackupStore;
 use mill_fsm::certificate::ExternalKey;
 use mill_fsm::{Cluster, Command, ResealedValues};
 use mill_model::limits;
@@ -89,5 +90,7 @@ fn reseal(seal: &impl Seal, cluster: &Cluster) -> Result<ResealedValues, Renewal
         let sealed = again(&ingress::label(ExternalKey::NAME), &external.sealed)?;
         certificates.extend(sealed.map(|sealed| (ExternalKey::NAME.to_owned(), sealed)));
     }
-    Ok(ResealedValues { key, secrets, logins, certificates })
+    let store = cluster.backup_store.as_ref().filter(|store| store.has_old_key);
+    let backup_store = store.map(|store| again(BackupStore::LABEL, &store.sealed)).transpose()?.flatten();
+    Ok(ResealedValues { key, secrets, logins, certificates, backup_store })
 }

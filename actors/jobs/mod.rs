@@ -14,8 +14,12 @@ mod key_rotation;
 mod level;
 mod registration;
 mod removal_check;
+mod revocation;
+mod state_backups;
 mod volume_adoption;
+mod volume_backups;
 mod volume_removal;
+mod volume_transfers;
 mod volume_watch;
 
 use std::sync::Arc;
@@ -23,7 +27,8 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use mill_drivers::node_drivers::NodeDrivers;
-use mill_fsm::{Command, CommandOutput};
+use mill_fsm::{Cluster, Command, CommandOutput};
+use mill_model::Timestamp;
 use serde_json::{Value, json};
 use strum::IntoStaticStr;
 use thiserror::Error;
@@ -50,8 +55,12 @@ pub(crate) fn start<O: NodeDrivers>(
     start("level", level::plan)?;
     start("registration", registration::plan)?;
     start("removal-check", removal_check::plan)?;
+    start("revocation", revocation::plan)?;
+    start("state-backups", state_backups::plan)?;
     start("volume-adoption", volume_adoption::plan)?;
+    start("volume-backups", volume_backups::plan)?;
     start("volume-removal", volume_removal::plan)?;
+    start("volume-transfers", volume_transfers::plan)?;
     start("volume-watch", volume_watch::plan)?;
     Ok(())
 }
@@ -60,6 +69,15 @@ pub(crate) fn start<O: NodeDrivers>(
 type Plan<O> = fn(Arc<MemberContext<O>>, Log) -> Option<Work>;
 
 type Work = BoxFuture<'static, ()>;
+
+/// Work that waits for a time, or for a change of the state. It ends earlier too, since the machine's clock may be set.
+fn wait_until<O: NodeDrivers>(node: &MemberContext<O>, seen: Arc<Cluster>, due: Timestamp) -> Work {
+    let mut published = node.published.cluster.subscribe();
+    let pause = due.since(node.now()).min(node.timings.backup_look);
+    Box::pin(async move {
+        drop(tokio::time::timeout(pause, published.wait_for(|cluster| !Arc::ptr_eq(cluster, &seen))).await);
+    })
+}
 
 /// A job's access to the replicated log.
 #[derive(Clone)]

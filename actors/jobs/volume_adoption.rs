@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use mill_drivers::error_chain;
 use mill_drivers::node_drivers::{Drivers as _, NodeDrivers};
 use mill_drivers::volumes::Volumes as _;
 use mill_fsm::Command;
@@ -25,7 +26,10 @@ pub(super) fn plan<O: NodeDrivers>(node: Arc<MemberContext<O>>, log: Log) -> Opt
     lost.first()?;
     Some(Box::pin(async move {
         for (id, stamp) in lost {
-            if node.outside.drivers().volumes().has(&id, stamp).await {
+            let has = node.outside.drivers().volumes().has(&id, stamp).await.inspect_err(|error| {
+                warn!(volume = %id, error = error_chain(error), "this node can't tell whether it has a lost volume's data");
+            });
+            if has.unwrap_or(false) {
                 match log.write(Command::AdoptVolume { id: id.clone(), node: here }).await {
                     Ok(_) => info!(volume = %id, "found the data of a volume whose node was removed"),
                     Err(error) => {

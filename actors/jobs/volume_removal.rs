@@ -1,10 +1,11 @@
-//! Removes the data of this node's deleted volumes, one at a time, then has the cluster forget each.
+//! Removes the data of this node's deleted volumes and the copies that transfers left over, one at a time,
+//! then has the cluster forget each.
 
 use std::sync::Arc;
 
 use mill_drivers::node_drivers::{Drivers as _, NodeDrivers};
 use mill_drivers::volumes::Volumes as _;
-use mill_fsm::Command;
+use mill_fsm::{Command, DataCommand};
 use tokio::time::sleep;
 use tracing::{info, warn};
 
@@ -15,16 +16,30 @@ use crate::member::MemberContext;
 pub(super) fn plan<O: NodeDrivers>(node: Arc<MemberContext<O>>, log: Log) -> Option<Work> {
     let cluster = node.cluster();
     let mut deleted = cluster.volumes.iter().filter(|(_, volume)| volume.is_deleted);
-    let (id, volume) = deleted.find(|(_, volume)| volume.node == node.identity.node)?;
-    let (id, stamp) = (id.clone(), volume.stamp());
+    let deleted = deleted
+        .find(|(_, volume)| volume.node == node.identity.node)
+        .map(|(id, volume)| (id.clone(), volume.stamp()));
+    let leftover = cluster.leftovers.iter().find(|leftover| leftover.node == node.identity.node).cloned();
+    if deleted.is_none() && leftover.is_none() {
+        return None;
+    }
     Some(Box::pin(async move {
+        let volumes = node.outside.drivers().volumes();
         let remove = async {
-            node.outside.drivers().volumes().remove(&id, stamp).await?;
-            info!(volume = %id, "removed a deleted volume with its data");
-            Ok::<_, Crash>(log.write(Command::ForgetVolume(id)).await?)
+            if let Some(leftover) = leftover {
+                volumes.discard(&leftover.volume, leftover.stamp).await?;
+                info!(volume = %leftover.volume, "removed a copy of a volume that a transfer left over");
+                log.write(DataCommand::ForgetLeftover(leftover).into()).await?;
+            }
+            if let Some((id, stamp)) = deleted {
+                volumes.remove(&id, stamp).await?;
+                info!(volume = %id, "removed a deleted volume with its data");
+                log.write(Command::ForgetVolume(id)).await?;
+            }
+            Ok::<_, Crash>(())
         };
         if let Err(error) = remove.await {
-            warn!(%error, "a deleted volume can't be removed; another attempt follows");
+            warn!(%error, "the data of a volume can't be removed; another attempt follows");
             sleep(node.timings.leader_round).await;
         }
     }))

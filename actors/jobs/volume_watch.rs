@@ -1,10 +1,11 @@
 //! Keeps the room of this node's volumes reserved, and logs once when one fills up, is damaged, or is well again.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use mill_api::status::Alarm;
 use mill_api::volumes::alarm;
+use mill_drivers::error_chain;
 use mill_drivers::node_drivers::{Drivers as _, NodeDrivers};
 use mill_drivers::volumes::Volumes as _;
 use mill_model::VolumeId;
@@ -19,11 +20,17 @@ pub(super) fn plan<O: NodeDrivers>(node: Arc<MemberContext<O>>, _: Log) -> Optio
     sized_volumes(&node)?;
     Some(Box::pin(async move {
         let (mut measured, mut alarms) = (node.channels.used.subscribe(), BTreeMap::<VolumeId, Alarm>::new());
-        let volumes = node.outside.drivers().volumes();
+        let (volumes, mut without_room) = (node.outside.drivers().volumes(), BTreeSet::new());
         while let (Ok(()), Some(own)) = (measured.changed().await, sized_volumes(&node)) {
             alarms.retain(|id, _| own.contains(id));
             for id in own {
-                volumes.keep_room(&id).await;
+                match volumes.keep_room(&id).await {
+                    Ok(()) => without_room.retain(|other| *other != id),
+                    Err(error) if without_room.insert(id.clone()) => {
+                        warn!(volume = %id, error = error_chain(&error), "a volume's room can't be reserved again");
+                    }
+                    Err(_) => {}
+                }
                 let Some(status) = volumes.status(&id).await else { continue };
                 let Some(percent) = status.used.zip(status.free).map(|(used, free)| percent_full(used, free))
                 else {

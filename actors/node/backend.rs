@@ -39,6 +39,7 @@ use crate::introspect;
 use crate::kit::{ActorInfo, Address, AskError, Introspect};
 use crate::member::Channels;
 use crate::plane::{read_peers, read_traffic};
+use crate::transfers::TransferProgress;
 use crate::{keys, mesh};
 
 /// Looks at the machine.
@@ -65,6 +66,8 @@ impl<O: NodeDrivers> Backend for NodeBackend<O> {
     type Seal = <O::Drivers as Drivers>::Seal;
     type Containers = <O::Drivers as Drivers>::Containers;
     type Sockets = <O::Drivers as Drivers>::Sockets;
+    type Volumes = <O::Drivers as Drivers>::Volumes;
+    type Stores = <O::Drivers as Drivers>::Stores;
 
     fn images(&self) -> &Self::Images {
         self.outside.drivers().images()
@@ -84,6 +87,18 @@ impl<O: NodeDrivers> Backend for NodeBackend<O> {
 
     fn sockets(&self) -> &Self::Sockets {
         self.outside.drivers().sockets()
+    }
+
+    fn volumes(&self) -> &Self::Volumes {
+        self.outside.drivers().volumes()
+    }
+
+    fn stores(&self) -> &Self::Stores {
+        self.outside.drivers().stores()
+    }
+
+    fn transfers(&self) -> &TransferProgress {
+        &self.channels.transfers
     }
 
     fn draw(&self, bytes: &mut [u8]) -> Result<(), ApiError> {

@@ -14,6 +14,7 @@ use mill_model::networks::{is_reachable, unique_local};
 use mill_model::{MeshPublicKey, NodeId, mesh};
 use mill_rpc::v1::blobs_server::BlobsServer;
 use mill_rpc::v1::certificates_server::CertificatesServer;
+use mill_rpc::v1::transfers_server::TransfersServer;
 use tokio::sync::watch;
 use tonic::service::Routes;
 
@@ -38,6 +39,7 @@ use crate::rpc::{self, Peers, Rpc};
 use crate::runtime_probe::{self, RuntimeProbe};
 use crate::secrets::SealedSecrets;
 use crate::services::{self, Resolvers, Services};
+use crate::transfers::VolumeSender;
 use crate::withdrawal::Withdrawal;
 use crate::{alloc, jobs, plane_link, remote_agent};
 
@@ -239,6 +241,7 @@ impl<O: NodeDrivers> Node<O> {
         let routes = Routes::new(log).add_service(agent).add_service(actors).add_service(api);
         let routes = routes.add_service(CertificatesServer::new(SigningService(Arc::clone(&member.node))));
         let routes = routes.add_service(BlobsServer::new(ImageCopies::of(&member.node)));
+        let routes = routes.add_service(TransfersServer::new(VolumeSender(Arc::clone(&member.node))));
         let args = rpc::Args {
             net: self.args.outside.net().clone(),
             at: identity.place(rpc::PORT),

@@ -123,8 +123,15 @@ impl<O: NodeDrivers> Node<O> {
         let (state, id) = move_to(state, new, now).map_err(|error| unusable(error.to_string()))?;
         let node = state.nodes.get(&id).cloned().ok_or_else(|| unusable("it has no nodes".to_owned()))?;
         let address = SocketAddr::new(node.facts.advertise, settings.listen.port());
+        let mut tokens: Vec<_> = state
+            .tokens
+            .values()
+            .filter(|token| !token.is_expired(now))
+            .map(|token| token.name.clone())
+            .collect();
+        tokens.sort();
         let answer =
-            Restoration { node: node.facts.name.clone(), url: format!("https://{address}"), removed };
+            Restoration { node: node.facts.name.clone(), url: format!("https://{address}"), removed, tokens };
         Ok(MovedCluster { state, node, answer })
     }
 

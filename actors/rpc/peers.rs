@@ -111,14 +111,29 @@ impl Peers {
         if let Some((_, channel)) = known.channel.as_ref().filter(|(there, _)| *there == at) {
             return Ok(channel.clone());
         }
-        let connector = Connector { dial: Arc::clone(&self.0.dial), node, at: SocketAddr::new(at, PORT) };
-        let channel = Endpoint::from_static("http://node.mill.internal")
-            .http2_keep_alive_interval(self.0.timings.peer_ping)
-            .keep_alive_timeout(self.0.timings.peer_silence)
-            .keep_alive_while_idle(true)
-            .connect_with_connector_lazy(connector);
+        let channel = self.connect_with(node, at, self.0.timings.peer_silence);
         known.channel = Some((at, channel.clone()));
         Ok(channel)
+    }
+
+    /// Returns a channel with a connection of its own, for so much data that the log's messages would wait behind it.
+    ///
+    /// # Errors
+    /// The node's address is unknown.
+    pub fn bulk_to(&self, node: NodeId) -> Result<Channel, Unknown> {
+        let at =
+            self.0.cluster.borrow().nodes.get(&node).map(mill_fsm::Node::address).ok_or(Unknown { node })?;
+        // On a slow line the answer to a ping waits behind a window full of data.
+        Ok(self.connect_with(node, at, self.0.timings.pull_stalled_after))
+    }
+
+    fn connect_with(&self, node: NodeId, at: IpAddr, silence: Duration) -> Channel {
+        let connector = Connector { dial: Arc::clone(&self.0.dial), node, at: SocketAddr::new(at, PORT) };
+        Endpoint::from_static("http://node.mill.internal")
+            .http2_keep_alive_interval(self.0.timings.peer_ping)
+            .keep_alive_timeout(silence)
+            .keep_alive_while_idle(true)
+            .connect_with_connector_lazy(connector)
     }
 }
 

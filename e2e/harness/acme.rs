@@ -115,6 +115,30 @@ exec curl -sS --fail -d "{{\"host\": \"$2\", \"value\": \"$3\"}}" http://{at}:80
     Ok(hook)
 }
 
+impl AcmeServer {
+    /// The serial numbers of the certificates that it has issued, by its log.
+    pub fn serials(&self) -> Result<Vec<String>, Failed> {
+        let log =
+            fs::read_to_string(self.ca.with_file_name("pebble.log")).or_fail("the ACME server's log")?;
+        Ok(log
+            .lines()
+            .filter_map(|line| {
+                Some(line.split_once("Issued certificate serial ")?.1.split(' ').next()?.to_owned())
+            })
+            .collect())
+    }
+
+    pub fn is_revoked(&self, serial: &str) -> Result<bool, Failed> {
+        let url = self.directory.replace(":14000/dir", &format!(":15000/cert-status-by-serial/{serial}"));
+        Ok(Tool::new("curl")
+            .args(["-sS", "--fail", "--cacert"])
+            .args([&self.ca])
+            .args([&url])
+            .run()?
+            .contains("Revoked"))
+    }
+}
+
 impl Drop for AcmeServer {
     fn drop(&mut self) {
         for child in [&mut self.pebble, &mut self.names] {

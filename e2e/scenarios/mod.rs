@@ -47,6 +47,7 @@ mod stolen;
 mod systemd;
 mod tasks;
 mod time_jumps;
+mod transfers;
 mod typing;
 mod unmodified;
 mod upgraded;
@@ -145,7 +146,7 @@ pub const FURTHER: &[Scenario] = &[
     random_kills::CONTAINERD,
     endurance::HUNDRED,
     endurance::LIVES,
-    volumes::PINNED,
+    transfers::UNDER_LOAD,
     compose::THREE,
     rolling::ROLLING,
     membership::REFUSALS,

@@ -100,5 +100,17 @@ fn shop(machine: &mut Machine) -> Result<(), Failed> {
         processes::all().into_iter().find(|process| process.args.ends_with(&["-h".into(), "*".into()]));
     processes::kill_9(server.or_fail("postgres runs")?.pid)?;
     second.node.kill_plane()?;
-    hosts.all.iter().try_for_each(|host| has_orders(host, &acme.root)).or_fail("after kill -9")
+    hosts.all.iter().try_for_each(|host| has_orders(host, &acme.root)).or_fail("after kill -9")?;
+
+    let (stolen, kept) = (acme.serials()?, hosts.all[0].mill.clone());
+    kept.ok(&["remove", "node-3", "--force"])?;
+    until("the certificate that it knows is revoked, and its successor isn't", SETTLES_WITHIN, || {
+        let all = acme
+            .serials()?
+            .into_iter()
+            .map(|serial| Ok((stolen.contains(&serial), acme.is_revoked(&serial)?)));
+        let all = all.collect::<Result<Vec<_>, Failed>>()?;
+        Ok(PollResult::at(all == [(true, true), (false, false)], all))
+    })
+    .map(drop)
 }

@@ -251,13 +251,31 @@ fn whole_first_run(site: &Site<'_>) -> Result<(), Failed> {
     expect(missing.is_empty() && count > 0, "no line is lost", (count, missing))
 }
 
+/// It ends only by its own signal, takes its time for that, and exits with 0.
+const LAST_WORDS: &str = r#"project "last"
+service "words" {
+    image "IMAGE"
+    command "sh" "-c" "trap 'sleep 1; echo farewell > /data/said; exit 0' USR1; while :; do sleep 0.1; done"
+    restart "on-failure"
+    volume "data" path="/data"
+    stop signal="SIGUSR1" drain="0s"
+}
+"#;
+
 /// After a reboot everything is as it was deployed.
 fn rebooted(site: &mut Site<'_>) -> Result<(), Failed> {
+    site.node.write("/root/last.kdl", &LAST_WORDS.replace("IMAGE", &site.machine.image("busybox:debian")))?;
+    site.node.ok(&["mill", "deploy", "--file", "/root/last.kdl"])?;
     site.node.reboot()?;
     until("both units are up", BACK_WITHIN, || site.pids().map(PollResult::Yes))?;
     until("the node has seen the reboot", BACK_WITHIN, || {
         Ok(PollResult::at(programs().len() == 3, programs()))
     })?;
+    until("it had its own signal and its grace, and its exit isn't taken for its end", BACK_WITHIN, || {
+        let said = site.node.run(&["mill", "exec", "last/words", "--", "cat", "/data/said"])?;
+        Ok(PollResult::at(said.out == "farewell\n", said))
+    })?;
+    site.node.ok(&["mill", "undeploy", "last", "--yes"])?;
     site.settled()?;
     for address in site.endpoints()? {
         let answer = http::get(address, "/version")?;

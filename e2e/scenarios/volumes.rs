@@ -1,19 +1,16 @@
-//! Tests that a database keeps its data over crashes, updates, restarts of everything and the end of its project,
+//! Tests that a database keeps its data over crashes, updates, a restore, restarts of everything and the end of its project,
 //! until a user deletes its volume (product promise P7).
 
 use std::time::Duration;
 
 use super::{Scenario, ScenarioSetup};
 use crate::harness::failed::expect;
-use crate::harness::hosts::Hosts;
 use crate::harness::json::Fields as _;
-use crate::harness::world::{SETTLES_WITHIN, allocs, settled};
-use crate::harness::{Context as _, Failed, Machine, PollResult, World, processes, until};
+use crate::harness::world::SETTLES_WITHIN;
+use crate::harness::{Context as _, Failed, PollResult, World, processes, until};
 
 pub(super) const POSTGRES: Scenario =
     Scenario { name: "postgres_keeps_its_data", setup: ScenarioSetup::Addressed(postgres) };
-pub(super) const PINNED: Scenario =
-    Scenario { name: "volume_stays_on_its_node", setup: ScenarioSetup::Machine(pinned) };
 pub(super) const SHARED: Scenario =
     Scenario { name: "services_share_a_volume", setup: ScenarioSetup::Addressed(shared) };
 
@@ -25,7 +22,7 @@ const BEGIN: &str = "set -e; cd /var/lib/postgresql; [ -s data/PG_VERSION ] || {
                      --locale=C.UTF-8; }; exec /usr/local/pgsql/bin/postgres -D data";
 
 /// PostgreSQL as Debian has it, its data in a volume. It runs as its own user, which must be let into the volume.
-fn config(size: &str, version: &str) -> String {
+pub(super) fn config(size: &str, version: &str) -> String {
     format!(
         r#"project "shop"
 service "db" {{
@@ -79,6 +76,19 @@ fn postgres(world: &mut World) -> Result<(), Failed> {
     let refused = world.mill.run(&["volume", "delete", "shop/db-data", "--yes"])?;
     expect(refused.code != 0 && refused.err.contains("shop/db"), "a used volume isn't deleted", &refused)?;
 
+    let store = world.node.data().with_file_name("store");
+    std::fs::create_dir(&store).or_fail("the store's directory")?;
+    world.mill.feed(
+        &["backup", "store", "set", store.to_str().or_fail("a path")?, "--passphrase-file", "-"],
+        "secret",
+    )?;
+    world.mill.ok(&["volume", "backup", "shop/db-data"])?;
+    sql(world, "DELETE FROM orders")?;
+    world.mill.ok(&["volume", "restore", "shop/db-data", "--yes"])?;
+    has_orders(world, "1000").or_fail("after a restore")?;
+    let version = world.mill.ok(&["cp", "shop/db:/var/lib/postgresql/data/PG_VERSION", "-"])?;
+    expect(version.out.starts_with("PG_VERSION"), "a file is copied out as an archive", &version)?;
+
     world.mill.ok(&["undeploy", "shop", "--yes"])?;
     let left = world.mill.ok(&["volume", "list"])?;
     expect(left.out.contains("shop/db-data"), "the volume outlives its project", &left)?;
@@ -128,48 +138,4 @@ fn shared(world: &mut World) -> Result<(), Failed> {
     expect(listed.list("/0/shared_with")? == ["writer"], "the list names both", &listed)?;
     let sized = world.deploy(&SHARERS.replace("shared=#true", "shared=#true size=\"8M\""))?;
     expect(sized.code != 0 && sized.err.contains("leave the size out"), "a directory gets no size", &sized)
-}
-
-const ON_HOSTS: &str = r#"project "shop"
-service "db" {
-    image "IMAGE"
-    command "hello"
-    port 3000
-    cpu 0.1
-    memory "32M"
-    health path="/health" interval="1s"
-    volume "data" path="/data" size="8M"
-}
-"#;
-
-/// A service waits for the node that has its data, says so, and runs there again when it is back.
-fn pinned(machine: &mut Machine) -> Result<(), Failed> {
-    let mut hosts = Hosts::start(machine, 3)?;
-    let token = hosts.all[0].mill.json(&["init"])?.text("/join_token")?.to_owned();
-    for host in &hosts.all[1..] {
-        host.mill.feed(&["join", "10.77.0.1:4400", "--token", "-"], &token)?;
-    }
-    hosts.all[0].knows(3)?;
-    let file = hosts.all[0].folder.join("mill.kdl");
-    std::fs::write(&file, ON_HOSTS.replace("IMAGE", &hosts.image("apps:1"))).or_fail("a config file")?;
-    hosts.all[0].mill.ok(&["deploy", "-f", file.to_str().or_fail("a path that is text")?])?;
-    let placed = settled(&hosts.all[0].mill, "shop", "db", 1)?;
-    let home = placed.first().or_fail("one alloc")?.text("/node")?.to_owned();
-    let at = (0..3).find(|at| format!("node-{}", at + 1) == home).or_fail(&home)?;
-    let other = hosts.all[(at + 1) % 3].mill.clone();
-
-    other.ok(&["drain", &home, "--detach"]).or_fail("draining its node")?;
-    until("it says what it waits for", SETTLES_WITHIN, || {
-        let why = other.run(&["why", "shop/db"])?;
-        Ok(PollResult::at(why.out.contains(&format!("the volume data is on {home}")), why))
-    })?;
-    other.ok(&["resume", &home])?;
-    let back = settled(&other, "shop", "db", 1)?;
-    expect(back.iter().all(|alloc| alloc.is("/node", &home)), "it runs where its data is", &back)?;
-
-    hosts.all[at].node.end_daemon()?;
-    hosts.all[at].node.start_again()?;
-    settled(&other, "shop", "db", 1)?;
-    let all = allocs(&other, "shop", "db")?;
-    expect(all.iter().all(|alloc| alloc.is("/node", &home)), "nowhere else", all)
 }

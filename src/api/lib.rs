@@ -18,7 +18,9 @@
 pub mod access;
 pub mod actors;
 pub mod allocs;
+pub mod archives;
 pub mod audit;
+pub mod backups;
 pub mod certs;
 pub mod client;
 pub mod daemon;
@@ -57,6 +59,7 @@ pub mod tasks;
 pub mod token;
 pub mod tokens;
 pub mod top;
+pub mod transfers;
 pub mod trust;
 pub mod volumes;
 pub mod why;

@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use mill_model::limits::BACKUP_BYTES_MAX;
-use mill_model::{NodeName, Timestamp};
+use mill_model::{NodeName, Timestamp, TokenName};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -146,4 +146,7 @@ pub struct Restoration {
     pub url: String,
     /// Nodes of the backup. The cluster has removed them.
     pub removed: Vec<NodeName>,
+    /// Tokens of the backup. They are good again, also those that were revoked after it. Join tokens aren't.
+    #[serde(default)]
+    pub tokens: Vec<TokenName>,
 }

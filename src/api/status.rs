@@ -10,7 +10,7 @@ use crate::deploys::Deploy;
 use crate::endpoint::{Endpoint, Route, Text};
 use crate::nodes::Node;
 use crate::services::Service;
-use crate::volumes;
+use crate::{backups, volumes};
 
 pub const GET: Endpoint<(), (), Status> = Endpoint::get("/v1/status", "Show the cluster on one page");
 pub const OPENAPI: Endpoint<(), (), serde_json::Value> =
@@ -62,6 +62,8 @@ pub enum Alarm {
     Certificate,
     /// The node couldn't write a scheduled backup.
     Backup,
+    /// A backup to the store has failed or is late.
+    StoreBackup,
     /// Two living nodes don't reach each other.
     Apart,
     /// The container runtime of a node doesn't answer.
@@ -84,7 +86,7 @@ pub enum Alarm {
     ClockSet,
 }
 
-mill_model::every!(Alarm: LogTrouble, NoLeader, Halted, Unmapped, Ingress, Certificate, Backup, Apart, Runtime, VolumeFull, VolumeCritical, VolumeDamaged, VolumeSetAside, DiskFilling, DiskFull, PasswordExpires, ClockSet);
+mill_model::every!(Alarm: LogTrouble, NoLeader, Halted, Unmapped, Ingress, Certificate, Backup, StoreBackup, Apart, Runtime, VolumeFull, VolumeCritical, VolumeDamaged, VolumeSetAside, DiskFilling, DiskFull, PasswordExpires, ClockSet);
 
 impl Alarm {
     pub const fn as_str(self) -> &'static str {
@@ -96,6 +98,7 @@ impl Alarm {
             Self::Ingress => "this node doesn't serve all routes",
             Self::Certificate => "a website's certificate is missing or isn't renewed",
             Self::Backup => "this node's last backup failed",
+            Self::StoreBackup => "a backup is missing",
             Self::Apart => "two nodes don't reach each other",
             Self::Runtime => "a node's containerd doesn't answer",
             Self::VolumeFull => "a volume is nearly full",
@@ -154,6 +157,7 @@ impl Alarm {
                 "`systemctl restart containerd` on the node: containers outlive that; `mill doctor` there says more",
             ),
             Self::VolumeFull | Self::VolumeCritical => volumes::VOLUME_FULL,
+            Self::StoreBackup => backups::BACKUP_MISSING,
             Self::VolumeDamaged => volumes::VOLUME_DAMAGED,
             Self::VolumeSetAside => volumes::VOLUME_SET_ASIDE,
             Self::DiskFilling => Advice::mend(

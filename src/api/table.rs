@@ -2,9 +2,9 @@
 
 use crate::endpoint::Route;
 use crate::{
-    actors, allocs, audit, certs, daemon, deploys, dns, doctor, events, exec, images, inspect, join, logs,
-    mesh, nodes, plan, progress, projects, rebalance, recovery, registries, routes, secrets, services,
-    settings, status, tasks, tokens, top, volumes, why,
+    actors, allocs, archives, audit, backups, certs, daemon, deploys, dns, doctor, events, exec, images,
+    inspect, join, logs, mesh, nodes, plan, progress, projects, rebalance, recovery, registries, routes,
+    secrets, services, settings, status, tasks, tokens, top, transfers, volumes, why,
 };
 
 /// The routes of each resource, in the order of docs/api.md.
@@ -26,9 +26,12 @@ static RESOURCES: &[&[Route]] = &[
     settings::ROUTES,
     rebalance::ROUTES,
     volumes::ROUTES,
+    transfers::ROUTES,
+    backups::ROUTES,
     images::ROUTES,
     &[inspect::GET.route],
     &[exec::OPEN.route],
+    &[archives::COPY.route],
     &[logs::FOLLOW.route],
     &[events::LIST.route],
     &[audit::LIST.route],

@@ -7,6 +7,7 @@ use mill_model::{Advice, Bytes, NodeName, ProjectName, Timestamp, VolumeId, Work
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::backups::BackupStatus;
 use crate::client::{Api, ClientError};
 use crate::endpoint::{Endpoint, Route};
 use crate::status::Alarm;
@@ -85,6 +86,15 @@ pub struct Volume {
     /// Paths on its node of foreign data that had its name.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub set_aside: Vec<String>,
+    /// The node to which it is being moved, or will be because its own is drained.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub moving_to: Option<NodeName>,
+    /// Reason for which it stays on a drained node.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stays_because: Option<String>,
+    /// `None` if it has had no backup and has no schedule.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backup: Option<BackupStatus>,
 }
 
 impl Volume {

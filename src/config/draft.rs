@@ -11,7 +11,9 @@ use mill_model::names::{PortName, ProjectName, VolumeName, WorkloadName};
 use mill_model::ports::Protocol;
 use mill_model::resources::{Bytes, Millicores, Resources};
 use mill_model::route::{self, PublishedPort};
-use mill_model::spec::{ContainerOptions, OnFailure, Overlap, Place, Stop, UpdateOrder, defaults};
+use mill_model::spec::{
+    BackupPolicy, ContainerOptions, OnFailure, Overlap, Place, Stop, UpdateOrder, defaults,
+};
 use mill_model::status_codes::StatusCodes;
 use mill_model::template::{Part, Template};
 
@@ -168,6 +170,7 @@ pub(crate) struct Volume {
     pub(crate) read_only: bool,
     pub(crate) shared: bool,
     pub(crate) copy: Option<bool>,
+    pub(crate) backup: Option<Spanned<BackupPolicy>>,
 }
 
 #[derive(Debug, Clone)]

@@ -32,6 +32,12 @@ pub(crate) fn project(project: &Project) -> Result<ProjectSpec, ErrorGuaranteed>
                 listen: values(&service.listen),
                 allow: values(&service.allow),
                 aliases: values(&service.aliases),
+                backups: workload
+                    .container
+                    .volumes
+                    .iter()
+                    .filter_map(|volume| Some(volume.backup.as_ref()?.value.clone()))
+                    .collect(),
                 depends_on: values(&workload.depends_on),
                 place,
             }),

@@ -6,8 +6,8 @@ use std::time::Duration;
 use mill_model::ports::{Port, Protocol};
 use mill_model::route::{PublishedPort, RouteRules};
 use mill_model::spec::{
-    ContainerSpec, HealthCheck, OnFailure, Overlap, Place, Probe, ProjectSpec, Route, SecretFile,
-    ServiceSpec, TaskSpec, UpdateOrder, VolumeKind, VolumeMount, defaults,
+    BackupPolicy, ContainerSpec, HealthCheck, OnFailure, Overlap, Place, Probe, ProjectSpec, Route,
+    SecretFile, ServiceSpec, TaskSpec, UpdateOrder, VolumeKind, VolumeMount, defaults,
 };
 use mill_model::status_codes::StatusCodes;
 use mill_model::template::Template;
@@ -63,6 +63,17 @@ fn networks(all: &[IpNet]) -> Option<String> {
 /// The block of a service's field. `None` without lines.
 fn block(lines: &[String]) -> Option<String> {
     (!lines.is_empty()).then(|| format!("{{\n        {}\n    }}", lines.join("\n        ")))
+}
+
+fn backup_line(backup: &BackupPolicy) -> String {
+    let parts = [
+        Some(format!("backup schedule={}", text(&backup.schedule))),
+        backup.time_zone.as_ref().map(|zone| format!("time-zone={}", text(zone))),
+        unless_default(backup.keep, &defaults::BACKUPS_KEPT, |keep| format!("keep={keep}")),
+        backup.before.as_ref().map(|command| format!("before={}", text(command))),
+        (!backup.pause).then(|| "pause=#false".to_owned()),
+    ];
+    parts.into_iter().flatten().collect::<Vec<_>>().join(" ")
 }
 
 struct Page {
@@ -179,7 +190,7 @@ impl Page {
             self.line("allow", &format!("from={}", text(&callers.to_string())));
         }
         self.maybe("alias", (!service.aliases.is_empty()).then(|| texts(&service.aliases)));
-        self.mounts(container);
+        self.mounts(container, &service.backups);
         self.stop(container);
         self.update(service);
         self.depends_on(&service.depends_on);
@@ -203,7 +214,7 @@ impl Page {
             unless_default(on_deploy, &task.schedule.is_none(), |flag| format!("#{flag}")),
         );
         self.depends_on(&task.depends_on);
-        self.mounts(&task.container);
+        self.mounts(&task.container, &[]);
         self.places(&task.place);
         options::lines(&task.container.options).for_each(|(name, value)| self.line(name, &value));
         self.text.push_str("}\n");
@@ -303,9 +314,9 @@ impl Page {
         );
     }
 
-    fn mounts(&mut self, container: &ContainerSpec) {
+    fn mounts(&mut self, container: &ContainerSpec, backups: &[BackupPolicy]) {
         for volume in &container.volumes {
-            self.volume(volume);
+            self.volume(volume, backups.iter().find(|backup| backup.volume == volume.name));
         }
         for secret in &container.secrets {
             let SecretFile { name, path, owner, mode } = secret;
@@ -320,7 +331,7 @@ impl Page {
         }
     }
 
-    fn volume(&mut self, volume: &VolumeMount) {
+    fn volume(&mut self, volume: &VolumeMount, backup: Option<&BackupPolicy>) {
         let size = |size: &_| Some(format!("size={}", text(&ToString::to_string(size))));
         let (size, ephemeral, nfs) = match &volume.kind {
             VolumeKind::Persistent { size: bytes } => (bytes.as_ref().and_then(size), false, None),
@@ -330,7 +341,8 @@ impl Page {
         let path = Some(format!("path={}", text(&volume.path)));
         let (ephemeral, read_only) = (flag("ephemeral", ephemeral), flag("read-only", volume.read_only));
         let (shared, copy) = (flag("shared", volume.shared), volume.copy.map(|copy| format!("copy=#{copy}")));
-        let properties = [path, size, ephemeral, nfs, read_only, shared, copy];
+        let properties =
+            [path, size, ephemeral, nfs, read_only, shared, copy, block(backup.map(backup_line).as_slice())];
         self.properties("volume", Some(text(volume.name.as_str())), properties);
     }
 

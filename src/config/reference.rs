@@ -322,6 +322,15 @@ const VOLUMES: &[Field] = &[
     .default("`#false`"),
     field("copy", FLAG, "Whether it gets the image's files at `path` while it is empty.", "copy=#false")
         .default("`#true`; with `ephemeral` `#false`"),
+    field("backup", "fields", "Backs a persistent volume of a service up to the cluster's store (`mill backup store set`). Changing it restarts nothing.", "backup schedule=\"0 3 * * *\" keep=14").with(BACKUP),
+];
+
+const BACKUP: &[Field] = &[
+    field("schedule", "a cron expression", "When it is backed up. Missed times are made up for by one late backup.", "schedule=\"0 3 * * *\"").default(REQUIRED),
+    SCHEDULE[0],
+    field("keep", COUNT, "How many backups are kept, the newest ones.", "keep=30").default("14"),
+    field("before", "a command for `/bin/sh`", "Runs in the container first. If it fails, the backup fails.", "before=\"pg_dumpall -U postgres > /var/lib/postgresql/data/dump.sql\""),
+    field("pause", FLAG, "Whether all files are of one instant, as a database needs them. For that they are copied on the node's disk first, and the containers are paused for the last changes. Else they are read while they change.", "pause=#false").default("`#true`"),
 ];
 
 const SECRETS: &[Field] = &[

@@ -305,6 +305,7 @@ fn service() -> impl Strategy<Value = ServiceSpec> {
                 place,
                 container,
                 aliases: vec![],
+                backups: vec![],
                 may_end: false,
                 per_node: false,
             }

@@ -3,6 +3,7 @@
 //! Glue between two deciders lives here and not in actors, so that the simulation runs it too. No clock, no
 //! socket, no disk.
 
+pub mod backups;
 pub mod certificates;
 pub mod dispatch;
 pub mod dns;

@@ -7,8 +7,10 @@ use std::net::Ipv4Addr;
 
 use mill_fsm::{Admission, Cluster, Command, CommandOutput, Entry, Halt, Node, Rejected};
 use mill_model::node::NodeFacts;
-use mill_model::{NodeId, NodeName, Timestamp};
+use mill_model::{NodeId, NodeName, Role, Timestamp};
 use thiserror::Error;
+
+use crate::backups;
 
 /// Name and address of the new node until the last old one is removed, which may have the same as it will have. The
 /// addresses are for documentation (RFC 5737): no machine has them.
@@ -55,6 +57,12 @@ pub fn move_to(mut cluster: Cluster, new: Admission, now: Timestamp) -> Result<(
     apply(Command::RegisterNode(NodeFacts { id, ..meanwhile }))?;
     apply(Command::RemoveNode(last.id))?;
     apply(Command::RegisterNode(NodeFacts { id, ..facts }))?;
+    // A join token that was revoked or used up since would let a machine in that gets all secrets.
+    cluster.tokens = cluster.tokens.into_iter().filter(|(_, token)| token.role != Role::Join).collect();
+    cluster.forget_exposure();
+    if let Some(store) = &mut cluster.backup_store {
+        store.series = backups::series(&cluster.id, now);
+    }
     Ok((cluster, id))
 }
 

@@ -5,9 +5,11 @@ use std::fs::{self, File};
 use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 
-use age::secrecy::SecretString;
-use age::{DecryptError, Decryptor, scrypt};
+use age::secrecy::{ExposeSecret as _, SecretString};
+use age::{DecryptError, Decryptor, scrypt, x25519};
 use mill_model::{SecretBox, Timestamp};
+use serde::{Deserialize, Serialize};
+use tempfile::TempDir;
 use thiserror::Error;
 
 use crate::files;
@@ -52,9 +54,7 @@ fn write_with(
     content: &[u8],
 ) -> Result<(), BackupFileError> {
     let failed = |source| BackupFileError::Io { doing: "write", path: path.to_owned(), source };
-    let mut recipient = scrypt::Recipient::new(secret(passphrase));
-    recipient.set_work_factor(work);
-    let sealed = age::encrypt(&recipient, content).map_err(|error| failed(io::Error::other(error)))?;
+    let sealed = encrypt(work, passphrase, content).map_err(failed)?;
     files::replace(path, &[&sealed]).map_err(failed)
 }
 
@@ -94,6 +94,61 @@ pub fn read(
         Ok(_) => Ok(content),
         Err(_) => Err(BackupFileError::Damaged { path }),
     }
+}
+
+/// A key that encrypts without the passphrase, and decrypts only with it.
+///
+/// Every node can open the backup store, a removed one too. The cluster's state has the keys that replaced those which such a
+/// node knows, so the store's own encryption isn't enough for it.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct StateKey {
+    /// The public key.
+    recipient: String,
+    /// The private key, as a file that the passphrase opens.
+    locked: Vec<u8>,
+}
+
+/// Names of the private key and the content in a directory that [`StateKey::write`] has filled.
+const STATE_FILES: [&str; 2] = ["key.age", "state.age"];
+
+impl StateKey {
+    pub fn new(passphrase: &SecretBox<String>) -> io::Result<Self> {
+        let identity = x25519::Identity::generate();
+        let locked = encrypt(WORK, passphrase, identity.to_string().expose_secret().as_bytes())?;
+        Ok(Self { recipient: identity.to_public().to_string(), locked })
+    }
+
+    /// Returns a temporary directory with the encrypted content and the locked key.
+    pub fn write(&self, content: &[u8]) -> io::Result<TempDir> {
+        let recipient: x25519::Recipient = self.recipient.parse().map_err(io::Error::other)?;
+        let (directory, [key, state]) = (tempfile::tempdir()?, STATE_FILES);
+        fs::write(directory.path().join(key), &self.locked)?;
+        fs::write(
+            directory.path().join(state),
+            age::encrypt(&recipient, content).map_err(io::Error::other)?,
+        )?;
+        Ok(directory)
+    }
+
+    /// Reads the content of such a directory.
+    pub fn read(
+        directory: &Path,
+        passphrase: &SecretBox<String>,
+        max: u64,
+    ) -> Result<SecretBox<Vec<u8>>, BackupFileError> {
+        let [key, path] = STATE_FILES.map(|name| directory.join(name));
+        let identity = read(&key, passphrase, max)?;
+        let identity =
+            str::from_utf8(identity.expose()).ok().and_then(|text| text.parse::<x25519::Identity>().ok());
+        let content = identity.and_then(|identity| age::decrypt(&identity, &fs::read(&path).ok()?).ok());
+        content.map(SecretBox::new).ok_or(BackupFileError::Damaged { path })
+    }
+}
+
+fn encrypt(work: u8, passphrase: &SecretBox<String>, content: &[u8]) -> io::Result<Vec<u8>> {
+    let mut recipient = scrypt::Recipient::new(secret(passphrase));
+    recipient.set_work_factor(work);
+    age::encrypt(&recipient, content).map_err(io::Error::other)
 }
 
 /// Returns the time at which the newest file was written whose name `is_ours` accepts. `None` if there is none.
@@ -157,6 +212,17 @@ mod tests {
         assert!(matches!(read(&path, &right, max), Err(BackupFileError::Damaged { .. })));
         fs::write(&path, "service \"web\" {}").unwrap();
         assert!(matches!(read(&path, &right, max), Err(BackupFileError::NoBackup { .. })));
+    }
+
+    #[test]
+    fn state_key_encrypts_without_the_passphrase_and_decrypts_only_with_it() {
+        let [right, wrong] = ["correct horse", "battery"].map(|text| SecretBox::new(text.to_owned()));
+        let directory = StateKey::new(&right).unwrap().write(b"state").unwrap();
+        assert_eq!(StateKey::read(directory.path(), &right, 1 << 20).unwrap().expose(), b"state");
+        assert!(matches!(
+            StateKey::read(directory.path(), &wrong, 1 << 20),
+            Err(BackupFileError::Passphrase { .. })
+        ));
     }
 
     #[test]

@@ -34,7 +34,10 @@ pub mod random;
 pub mod records;
 pub mod seal;
 pub mod sockets;
+pub mod store;
 pub mod systemd;
+pub mod tree;
 pub mod volumes;
 
 pub use error_chain::error_chain;
+pub use files::off_thread;

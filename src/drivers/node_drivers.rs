@@ -18,6 +18,7 @@ use crate::random::Random;
 use crate::records::{FakeRecords, Records};
 use crate::seal::{FakeSeal, Seal};
 use crate::sockets::{FakeSockets, Sockets};
+use crate::store::{FakeStores, Stores};
 use crate::volumes::{EphemeralVolumes, FakeScratch, FakeVolumes, Volumes};
 
 /// Everything outside a node's tree of actors.
@@ -133,6 +134,7 @@ pub trait Drivers: Clone + Send + Sync + 'static {
     type Images: Images;
     type Scratch: EphemeralVolumes;
     type Volumes: Volumes;
+    type Stores: Stores;
     type Sockets: Sockets;
     /// Health checks over the network.
     type Probes: Probes;
@@ -147,6 +149,7 @@ pub trait Drivers: Clone + Send + Sync + 'static {
     fn images(&self) -> &Self::Images;
     fn scratch(&self) -> &Self::Scratch;
     fn volumes(&self) -> &Self::Volumes;
+    fn stores(&self) -> &Self::Stores;
     fn sockets(&self) -> &Self::Sockets;
     /// Health checks over the network.
     fn probes(&self) -> &Self::Probes;
@@ -199,6 +202,7 @@ impl Drivers for Fakes {
     type Images = FakeImages;
     type Scratch = FakeScratch;
     type Volumes = FakeVolumes;
+    type Stores = FakeStores;
     type Sockets = FakeSockets;
     type Probes = FakeProbes;
     type Clock = FakeClock;
@@ -220,6 +224,10 @@ impl Drivers for Fakes {
 
     fn volumes(&self) -> &FakeVolumes {
         &self.volumes
+    }
+
+    fn stores(&self) -> &FakeStores {
+        &FakeStores
     }
 
     fn sockets(&self) -> &FakeSockets {

@@ -4,7 +4,7 @@
 //!
 //! # Why
 //! - **A removed node knows their private keys**, and that of the ACME account. So the cluster then gets another account, and each
-//!   certificate is ordered anew.
+//!   certificate is ordered anew. The old one is revoked once its successor is there.
 //! - **A certificate is kept until it expires, also without a route.** A project that is deployed again needs no new one, and ACME
 //!   servers limit how many they issue for a host.
 //! - **A certificate of the operator's stays until it is removed**, and none is ordered in its place: an issuer that wasn't
@@ -30,6 +30,8 @@ pub struct Certificates {
     /// The key of the issuer's external account.
     pub external_key: Option<ExternalKey>,
     pub hosts: OrdMap<String, HostCertificate>,
+    /// Exposed certificates that aren't shown any more and are still to be revoked, with their hosts.
+    pub revocations: Vec<(String, IssuedCertificate)>,
 }
 
 impl Certificates {
@@ -110,6 +112,8 @@ pub struct IssuedCertificate {
     pub has_old_key: bool,
     /// True if the operator has added it.
     pub is_own: bool,
+    /// True if a removed node knows its key.
+    pub is_exposed: bool,
     /// The time at which its issuer wants it replaced (RFC 9773). `None`: it hasn't said so.
     pub renew_at: Option<Timestamp>,
 }
@@ -125,6 +129,7 @@ impl IssuedCertificate {
             is_due: false,
             has_old_key: false,
             is_own: false,
+            is_exposed: false,
             renew_at: None,
         }
     }

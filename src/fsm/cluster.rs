@@ -4,15 +4,16 @@ use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
-use imbl::{OrdMap, Vector};
+use imbl::{OrdMap, OrdSet, Vector};
 use mill_model::spec::Place;
 use mill_model::{
     AllocId, ClusterSettings, ContainerSpec, DeployId, ImageId, Networks, NodeId, ProjectName, RegistryHost,
-    SecretId, ServiceSpec, SpecHash, TaskSpec, Timestamp, TokenId, VolumeId, Workload,
+    SecretId, ServiceSpec, SpecHash, TaskSpec, Timestamp, TokenId, TransferId, VolumeId, Workload,
 };
 
 use crate::access::{AuditRecord, RegistryLogin, RetiringCa, Token};
 use crate::alloc::Alloc;
+use crate::backup::BackupStore;
 use crate::certificate::Certificates;
 use crate::deploy::Deploy;
 use crate::event::Event;
@@ -26,6 +27,7 @@ use crate::project::Project;
 use crate::rebalance::Rebalance;
 use crate::secret::Secret;
 use crate::spawn::Spawn;
+use crate::transfer::{Leftover, Transfer};
 use crate::volume::Volume;
 
 /// Everything that all nodes agree on. Cheap to clone: copies share what they have in common.
@@ -71,6 +73,10 @@ pub struct Cluster {
     /// still connect to one, with a password perhaps.
     pub former_addresses: Vector<(Workload, Ipv4Addr)>,
     pub volumes: OrdMap<VolumeId, Volume>,
+    /// Active transfers of volumes, and the latest ended ones.
+    pub transfers: OrdMap<TransferId, Transfer>,
+    pub leftovers: OrdSet<Leftover>,
+    pub backup_store: Option<BackupStore>,
     /// Images that were pushed to the cluster.
     pub images: OrdMap<ImageId, PushedImage>,
     /// Certificates of the hosts that routes name.
@@ -145,6 +151,9 @@ impl Default for Cluster {
             addresses: OrdMap::new(),
             former_addresses: Vector::new(),
             volumes: OrdMap::new(),
+            transfers: OrdMap::new(),
+            leftovers: OrdSet::new(),
+            backup_store: None,
             images: OrdMap::new(),
             certificates: Arc::default(),
             settings: ClusterSettings::default(),

@@ -7,11 +7,12 @@ use mill_model::node::NodeFacts;
 use mill_model::{
     AllocId, AllocStatus, DeployId, ImageId, Issuer, LabelName, Labels, Networks, NodeId, ProjectName,
     ProjectSpec, RegistryHost, Role, SecretId, SettingsChange, TaskSpec, Timestamp, TokenId, TokenName,
-    VolumeId, Workload, WorkloadName,
+    TransferId, VolumeId, Workload, WorkloadName,
 };
 
 use crate::access::Author;
 use crate::alloc::{StopReason, Version};
+use crate::backup::{BackupFailure, BackupStore, SavedBackup};
 use crate::certificate::{AcmeAccount, ExternalKey, FinishedOrder, OwnCertificate};
 use crate::deploy::{DeployKind, Outcome, StepReason, StepState};
 use crate::idempotency::IdempotencyKey;
@@ -20,6 +21,7 @@ use crate::keys::{KeyRotation, ResealedValues};
 use crate::node::Admission;
 use crate::rebalance::RebalanceEnd;
 use crate::rejected::Rejected;
+use crate::transfer::{Leftover, Transfer, TransferStep};
 
 /// One record of the replicated log.
 #[derive(Debug, Clone, PartialEq)]
@@ -180,6 +182,8 @@ pub enum Command {
         id: VolumeId,
         node: NodeId,
     },
+    /// Transfers or backs up the data of volumes.
+    Data(DataCommand),
     /// Records an image that a node has received, and forgets old versions of it.
     AddImage(NewImage),
     /// Records that a node has a copy of an image, or has lost it.
@@ -213,6 +217,10 @@ pub enum Command {
     },
     /// Records the result of an order for a host's certificate.
     FinishOrder(FinishedOrder),
+    /// Forgets the first certificate of a host that was to be revoked.
+    EndRevocation {
+        host: String,
+    },
     ChangeSettings(SettingsChange),
     /// Has replicas moved to nodes that suit them better.
     BeginRebalance {
@@ -242,6 +250,29 @@ impl Command {
             Self::Audited { command, .. } => command.removes(),
             _ => None,
         }
+    }
+}
+
+/// A change of transfers or backups.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum DataCommand {
+    BeginTransfer(Transfer),
+    AdvanceTransfer(TransferId, TransferStep),
+    /// Forgets a copy that its node has removed.
+    ForgetLeftover(Leftover),
+    /// `None`: the cluster has no store from now on.
+    SetStore(Option<BackupStore>),
+    RequestBackup(VolumeId),
+    ReportBackup {
+        /// `None`: the cluster's state.
+        volume: Option<VolumeId>,
+        result: Result<SavedBackup, BackupFailure>,
+    },
+}
+
+impl From<DataCommand> for Command {
+    fn from(command: DataCommand) -> Self {
+        Self::Data(command)
     }
 }
 

@@ -90,6 +90,8 @@ pub struct ResealedValues {
     pub logins: Vec<(RegistryHost, Vec<u8>)>,
     /// Private keys of certificates, by their hosts, and the key of the issuer's external account.
     pub certificates: Vec<(String, Vec<u8>)>,
+    /// Key and credentials of the backup store.
+    pub backup_store: Option<Vec<u8>>,
 }
 
 impl fmt::Debug for ResealedValues {

@@ -37,7 +37,8 @@ use crate::wire::options::further;
 ///     containers; services that end, or run on each node; tasks with dependencies and schedules.
 /// 13. Images that were pushed to the cluster.
 /// 14. Volumes without a size, shared ones, and stamps that tell their data from foreign data; resets and adoptions of volumes.
-pub const LEVEL: u32 = 14;
+/// 15. Transfers and backups of volumes; revocation of certificates whose keys a removed node knows.
+pub const LEVEL: u32 = 15;
 
 /// The first at which a node may say what it is known by in the mesh.
 pub const MESH_KEYS: u32 = 4;
@@ -110,6 +111,12 @@ pub const PUSHED_IMAGES: u32 = 13;
 /// From which on volumes may be shared or have no size, and new ones are stamped. Nodes below it would mount foreign data.
 pub const SHARED_VOLUMES: u32 = 14;
 
+/// From which on volumes are moved, imported, backed up and restored. Nodes below it would take a copy for foreign data.
+pub const TRANSFERS: u32 = 15;
+
+/// From which on the state has the certificates that are to be revoked.
+pub const REVOCATIONS: u32 = 15;
+
 /// Levels before this one have no cluster any more: what they know isn't told apart from it.
 const OLDEST: u32 = 2;
 
@@ -121,6 +128,9 @@ impl Command {
                 project_level(target).max(if deployer_projects.is_some() { HOST_OWNERS } else { OLDEST })
             }
             Self::SpawnTask { spec, .. } => task_level(spec),
+            Self::Data(_) => TRANSFERS,
+            Self::ResealValues(new) if new.backup_store.is_some() => TRANSFERS,
+            Self::EndRevocation { .. } => REVOCATIONS,
             Self::ResetVolume(_) | Self::AdoptVolume { .. } => SHARED_VOLUMES,
             Self::AddImage(_) | Self::HoldImage { .. } | Self::DeleteImage(_) => PUSHED_IMAGES,
             Self::AdvanceStep { reason: Some(StepReason::Deadline { obstacle: Some(_), .. }), .. } => {
@@ -187,6 +197,7 @@ fn project_level(project: &ProjectSpec) -> u32 {
     let any_container = |needs: fn(&ContainerSpec) -> bool| project.containers().any(needs);
     let any_service = |needs: fn(&ServiceSpec) -> bool| project.services.iter().any(needs);
     highest([
+        (TRANSFERS, any_service(|spec| !spec.backups.is_empty())),
         (SHARED_VOLUMES, any_container(has_new_volume)),
         (APPLICATIONS, needs_applications(project)),
         (SHM_SIZES, any_container(has_shm_size)),

@@ -12,6 +12,7 @@
 
 pub mod access;
 pub mod alloc;
+pub mod backup;
 pub mod cluster;
 pub mod command;
 pub mod deploy;
@@ -28,6 +29,7 @@ mod route;
 pub mod secret;
 pub mod snapshot;
 pub mod spawn;
+pub mod transfer;
 pub mod visibility;
 pub mod volume;
 
@@ -40,7 +42,7 @@ mod wire;
 pub use access::{AuditRecord, Author, RegistryLogin, RetiringCa, Token};
 pub use alloc::{Alloc, StopReason, Version};
 pub use cluster::{Cluster, Runnable};
-pub use command::{ApplyResult, Command, CommandOutput, Entry, NewToken};
+pub use command::{ApplyResult, Command, CommandOutput, DataCommand, Entry, NewToken};
 pub use deploy::{Change, Deploy, DeployKind, Obstacle, Outcome, Step, StepReason, StepState, Target};
 pub use event::{Event, EventKind};
 pub use idempotency::{IdempotencyKey, IdempotencyRecord};
@@ -49,7 +51,7 @@ pub use keys::{CaRotation, KeyRotation, ResealedValues, SealedClusterKey, Shared
 pub use node::{Admission, Node};
 pub use project::{DeployRecord, Project, Service, Task};
 pub use rebalance::{MovingReplica, Rebalance, RebalanceEnd};
-pub use rejected::{Halt, Rejected};
+pub use rejected::{DataRefusal, Halt, Rejected};
 pub use secret::{Secret, SecretUser, SecretVersion};
 pub use spawn::{NO_DEPLOY, Spawn};
 pub use wire::hash::{service_hash, task_hash};

@@ -148,6 +148,8 @@ pub enum Rejected {
     /// More volumes than are kept.
     #[error("there are {} volumes already", limits::VOLUMES_MAX)]
     TooManyVolumes,
+    #[error(transparent)]
+    Data(#[from] DataRefusal),
     /// Visitors of the other project would be led to this one.
     #[error("`{route}` is a route of `{by}`")]
     RouteTaken {
@@ -223,6 +225,20 @@ pub enum Rejected {
     /// It would have broken an invariant: a bug, told by an alarm.
     #[error("the command would break an invariant")]
     Invariant(#[source] InvariantViolation),
+}
+
+/// A refused change of transfers or backups.
+#[derive(Debug, Clone, PartialEq, Eq, Error)]
+pub enum DataRefusal {
+    #[error("the volume `{0}` is being moved, restored or imported")]
+    InTransfer(VolumeId),
+    #[error("{} transfers of volumes are under way, and no more are taken", limits::TRANSFERS_MAX)]
+    TooManyTransfers,
+    /// It was decided from a state that is past.
+    #[error("the volume or its transfer has changed meanwhile")]
+    Overtaken,
+    #[error("the cluster has no store for backups")]
+    NoStore,
 }
 
 /// Reason for a permanent stop of applying entries on this node, until it is upgraded or repaired.

@@ -35,6 +35,11 @@ impl Cluster {
         seen.registries.clear();
         Arc::make_mut(&mut seen.certificates).account = None;
         Arc::make_mut(&mut seen.certificates).external_key = None;
+        Arc::make_mut(&mut seen.certificates).revocations.clear();
+        seen.leftovers.clear();
+        if let Some(store) = &mut seen.backup_store {
+            store.sealed = Arc::default();
+        }
         seen.ca_key = None;
         seen.keys = SharedKeys::default();
         if role.only().is_some() {
@@ -66,6 +71,7 @@ impl Cluster {
         self.former_addresses =
             self.former_addresses.iter().filter(|(workload, _)| sees(&workload.project)).cloned().collect();
         self.volumes = kept(&self.volumes, |id, _| sees(&id.project));
+        self.transfers = kept(&self.transfers, |_, transfer| sees(&transfer.project));
         self.images = kept(&self.images, |id, _| sees(&id.repository.project));
         let hosts = self.routed_hosts().into_iter();
         let names = hosts.flat_map(|host| [Some(host), self.certificates.shown(host).map(|(name, _)| name)]);

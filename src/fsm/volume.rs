@@ -1,8 +1,8 @@
 //! Persistent volumes: which node has the data of each.
 //!
 //! # Why
-//! - **A volume stays where it was created.** The first replica that mounts it decides on the node. Later replicas are
-//!   placed there, or wait.
+//! - **A volume stays on its node** until a transfer takes it to another. The first replica that mounts it decides on the
+//!   node. Later replicas are placed there, or wait.
 //! - **Nothing removes one but a person.** A volume outlives its service, its project and even its node: an empty one in
 //!   its place would look like lost data.
 //! - **Deleting is a mark first.** The node removes the data only of volumes with this mark, never of unknown ones, and
@@ -16,6 +16,7 @@ use mill_model::{
 };
 
 use crate::alloc::Alloc;
+use crate::backup::BackupStatus;
 use crate::cluster::Cluster;
 use crate::project::Project;
 
@@ -34,12 +35,15 @@ pub struct Volume {
     pub is_deleted: bool,
     /// False if it was created before nodes kept stamps.
     pub is_stamped: bool,
+    /// Beginning of the transfer that gave it its data.
+    pub copied_at: Option<Timestamp>,
+    pub backups: BackupStatus,
 }
 
 impl Volume {
     /// The value that its node keeps beside the data.
     pub fn stamp(&self) -> Option<Timestamp> {
-        self.is_stamped.then_some(self.created_at)
+        self.copied_at.or(self.is_stamped.then_some(self.created_at))
     }
 }
 

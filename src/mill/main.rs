@@ -1,5 +1,5 @@
-//! `mill`: the program. It reads its command line ([`cli`]) and is then one of three things: a client that asks a
-//! cluster, the daemon, or the plane.
+//! `mill`: the program. It reads its command line ([`cli`]) and is then a client that asks a cluster, the daemon, the
+//! plane, or a worker for the backup store.
 
 mod cli;
 mod daemon;
@@ -14,6 +14,15 @@ use std::process::ExitCode;
 use cli::{CliError, Exit, Invocation};
 
 fn main() -> ExitCode {
+    if std::env::args_os().skip(1).eq([mill_drivers::store::WORKER_COMMAND]) {
+        mill_drivers::host::work_in_background();
+        return if mill_store::serve(&mill_model::Timings::default()).is_ok() {
+            Exit::Ok
+        } else {
+            Exit::Failed
+        }
+        .into();
+    }
     if let Some(exit) = cli::complete(std::env::args_os()) {
         return exit.into();
     }
@@ -22,6 +31,7 @@ fn main() -> ExitCode {
         Invocation::Over(exit) => exit,
         Invocation::Daemon(config) => over(daemon::run(&config, false)),
         Invocation::Dev(config) => over(daemon::run(&config, true)),
+        Invocation::Halt(config) => block_on(async { over(daemon::halt::run(&config).await) }),
         Invocation::Plane(config) => over(plane::run(&config)),
     };
     exit.into()

@@ -35,6 +35,20 @@ fn the_units_run_what_the_command_line_knows() {
 }
 
 #[test]
+fn containers_are_ended_at_shutdown_only_and_after_the_daemon() {
+    const SHUTDOWN: &str = include_str!("package/mill-shutdown.service");
+    assert!(matches!(invocation(&SHUTDOWN.replace("ExecStop", "ExecStart")), Invocation::Halt(_)));
+    assert_eq!(
+        (values(SHUTDOWN, "Before"), values(SHUTDOWN, "RefuseManualStop")),
+        (vec!["mill.service"], vec!["yes"])
+    );
+    assert!(
+        values(DAEMON, "Wants")[0].contains("mill-shutdown.service")
+            && MANIFEST.contains("mill-shutdown.service")
+    );
+}
+
+#[test]
 fn what_lies_in_run_outlives_the_units_that_made_it() {
     for unit in [DAEMON, PLANE] {
         let [directory] = values(unit, "RuntimeDirectory")[..] else { panic!("one directory: {unit}") };

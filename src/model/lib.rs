@@ -72,4 +72,4 @@ pub use status_codes::StatusCodes;
 pub use template::Template;
 pub use time::{ClockJump, Timestamp};
 pub use timings::Timings;
-pub use volume::VolumeId;
+pub use volume::{TransferId, VolumeId};

@@ -1,5 +1,9 @@
 //! Bounds, each with its reason (docs/guarantees.md P11).
 
+mod volumes;
+
+pub use volumes::*;
+
 /// A project, service or node name: a DNS label has 63 octets (RFC 1035 §2.3.4); room is left for the
 /// alloc's suffix and for what later names are built from it.
 pub const NAME_LENGTH_MAX: usize = 40;
@@ -160,17 +164,8 @@ pub const INGRESS_CONNECT_ROUNDS: u32 = 3;
 /// Unused connections that each thread of the ingress keeps open to replicas.
 pub const INGRESS_IDLE_MAX: usize = 1024;
 
-/// From how many percent on a volume counts as nearly full.
-pub const VOLUME_NEARLY_FULL_PERCENT: u64 = 85;
-
-/// From how many percent on a volume's writes are about to fail: a second warning for those who put off the first.
-pub const VOLUME_CRITICAL_PERCENT: u64 = 95;
-
 /// Most room of a disk that volumes leave free: enough for the log, its snapshots and the pull of a large image.
 pub const DISK_KEPT_BYTES_MAX: u64 = 2 << 30;
-
-/// Depth of an image's directories that are copied into a volume. Each level holds three descriptors.
-pub const VOLUME_COPY_DEPTH_MAX: usize = 100;
 
 /// From how many percent on a node's disk counts as filling up: time enough to look before it is full.
 pub const DISK_FILLING_PERCENT: u64 = 85;
@@ -332,9 +327,6 @@ pub const OPEN_FILES_MAX: u64 = 1 << 20;
 
 /// Output of a program executed within a container that is kept: its end, for the message of a failed check.
 pub const EXEC_OUTPUT_BYTES_MAX: usize = 4 << 10;
-
-/// Persistent volumes of a cluster. Each is a line of the state: 20 for each of 50 nodes.
-pub const VOLUMES_MAX: usize = 1000;
 
 /// An ephemeral volume whose config names no size.
 pub const SCRATCH_BYTES_DEFAULT: u64 = 1 << 30;

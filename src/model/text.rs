@@ -18,6 +18,18 @@ pub fn transfer(bytes: u64) -> String {
     scaled(bytes, 1000, [" B", " kB", " MB", " GB", " TB"])
 }
 
+/// An amount of memory or disk space: `1.5G`.
+#[must_use]
+pub fn space(bytes: u64) -> String {
+    scaled(bytes, 1024, ["", "K", "M", "G", "T"])
+}
+
+/// The beginning of a long random id, which tells it from the few others that an operator has.
+#[must_use]
+pub fn short_id(id: &str) -> &str {
+    id.get(..8).unwrap_or(id)
+}
+
 /// An amount in the largest unit that leaves a digit before the point, with a digit behind it while that matters.
 #[must_use]
 pub fn scaled(amount: u64, base: u64, units: [&str; 5]) -> String {

@@ -331,6 +331,34 @@ pub struct Timings {
     pub backup_look: Duration,
     /// Pause after a backup that failed. A full disk or a missing mount takes a person some minutes to mend.
     pub backup_retry: Duration,
+    /// Time after which a scheduled backup that hasn't ended is reported. The first one of a large volume may take longer.
+    pub backup_overdue_after: Duration,
+    /// Longest pause of a volume's containers for a backup. Health checks by default give up after half a minute.
+    pub backup_pause_max: Duration,
+    /// Interval for looking whether all processes of a container are frozen. Most are within a millisecond.
+    pub freeze_look: Duration,
+    /// Time for the command that runs before a backup: a dump of some hundred gigabytes.
+    pub backup_command_deadline: Duration,
+    /// Interval of backups of the cluster's state in the store.
+    pub state_backup_every: Duration,
+    /// Interval in which the store gives up the room of forgotten backups. Each time it reads all lists of files.
+    pub prune_every: Duration,
+    /// Time without progress after which work with the backup store is given up: a pack of 100 MB on a line of 2 Mbit/s.
+    pub store_stalled_after: Duration,
+    /// Time for an answer of the backup store for which a client waits. The client's own deadline is longer.
+    pub store_question_deadline: Duration,
+    /// Pauses before a request to the backup store is repeated.
+    pub store_retries: [Duration; 3],
+    /// Duration of a pass after which a copy counts as close to its original.
+    pub quick_pass: Duration,
+    /// Pause between passes of a copy that waits for its writers to stop, and before a broken transfer goes on.
+    pub transfer_rest: Duration,
+    /// Time in which the upload of an import must begin.
+    pub upload_begins_within: Duration,
+    /// Time for which a drain avoids a node to which a volume couldn't be moved.
+    pub failed_move_rest: Duration,
+    /// Pauses until a loop device that is still attached counts as used. udev opens each for a moment.
+    pub loop_detach_pauses: [Duration; 3],
     /// Maximum difference between the clock of a joining machine and the cluster's clock. Time services keep clocks
     /// within a second. A time that is more than a minute old by one of two clocks may be in the future by the other.
     pub clock_skew_max: Duration,

@@ -7,9 +7,9 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
-use crate::Bytes;
 use crate::limits::{DISK_FULL_PERCENT, DISK_KEPT_BYTES_MAX};
 use crate::names::{ProjectName, VolumeName};
+use crate::{Bytes, Timestamp};
 
 /// A persistent volume: `shop/db-data`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema)]
@@ -18,6 +18,18 @@ pub struct VolumeId {
     pub project: ProjectName,
     /// Its name there.
     pub name: VolumeName,
+}
+
+/// A transfer of volumes, by the millisecond in which it began.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+#[serde(transparent)]
+pub struct TransferId(pub u64);
+
+impl TransferId {
+    /// The time of its beginning, which is also the stamp of the copies that it makes.
+    pub const fn stamp(self) -> Timestamp {
+        Timestamp(self.0)
+    }
 }
 
 /// A text that isn't `PROJECT/VOLUME`.

@@ -50,6 +50,8 @@ pub enum NodeMismatch {
     },
     /// Another alloc has mounted a persistent volume.
     VolumeUsed { volume: VolumeName, by: AllocId },
+    /// A persistent volume is being moved, restored or imported.
+    VolumeInTransfer { volume: VolumeName },
     /// A workload that shares a volume with the replica can't run on it.
     Sharer { name: WorkloadName, mismatch: Box<Self> },
     /// Too little processor time is left.
@@ -87,6 +89,9 @@ impl fmt::Display for NodeMismatch {
                 write!(f, "{free} {} free, {} wanted", wanted.kind, wanted.count)
             }
             Self::VolumeUsed { volume, by } => write!(f, "{by} still uses the volume {volume}"),
+            Self::VolumeInTransfer { volume } => {
+                write!(f, "the volume {volume} is being moved, restored or imported")
+            }
             Self::Sharer { name, mismatch } => {
                 write!(f, "can't run {name}, which shares a volume: {mismatch}")
             }

@@ -104,6 +104,8 @@ pub struct VolumeSite<'a> {
     pub is_removed: bool,
     /// The alloc that has to end first, because it doesn't share the volume with this replica.
     pub user: Option<&'a AllocId>,
+    /// True if its data is about to be replaced.
+    pub is_in_transfer: bool,
 }
 
 /// The nodes as one service or task sees them, and where its replicas are.
@@ -322,7 +324,13 @@ pub fn excluded((own, labels): (&NodeName, &Labels), place: &[Place]) -> Option<
 
 /// Returns the reason for which a node can't take a replica, however many resources are free.
 fn never(node: &NodeView<'_>, request: &Request<'_>) -> Option<NodeMismatch> {
-    if let Some(unready) = node.unready {
+    // A replica stays with its data until that is moved.
+    let has_data = request.volume.is_some_and(|site| site.node == node.id);
+    if let Some(site) = request.volume.filter(|site| site.is_in_transfer) {
+        return Some(NodeMismatch::VolumeInTransfer { volume: site.volume.clone() });
+    }
+    if let Some(unready) = node.unready.filter(|unready| !(has_data && *unready == NodeUnavailable::Draining))
+    {
         return Some(NodeMismatch::Unready(unready));
     }
     if let Some(site) = request.volume {

@@ -78,8 +78,9 @@ pub fn step_hint(cluster: &Cluster, deploy: &Deploy, step: &Step) -> Option<Stri
 /// Returns the remedy for a replica whose volume is on a node that takes no replicas.
 pub fn volume_hint(project: &ProjectName, unplaceable: &Unplaceable) -> Option<String> {
     let (volume, node, reason) = unplaceable.waits_for_volume()?;
-    let reset =
-        format!("`mill volume reset {project}/{volume}` gives up the data and begins with an empty volume");
+    let reset = format!(
+        "`mill volume restore {project}/{volume}` brings its last backup, or `mill volume reset {project}/{volume}` begins with an empty volume"
+    );
     match reason {
         None => Some(format!(
             "it runs again when the machine that was {node} joins with its disk. If that is lost, {reset}"
@@ -87,9 +88,6 @@ pub fn volume_hint(project: &ProjectName, unplaceable: &Unplaceable) -> Option<S
         Some(NodeMismatch::Unready(NodeUnavailable::Down)) => Some(format!(
             "it runs again when {node} is back. If that is gone for good: `mill remove {node}`, then {reset}"
         )),
-        Some(NodeMismatch::Unready(NodeUnavailable::Draining)) => {
-            Some(format!("it stays with its data, and runs again after `mill resume {node}`"))
-        }
         Some(_) => None,
     }
 }

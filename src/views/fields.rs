@@ -84,6 +84,15 @@ fn service(spec: &ServiceSpec) -> Fields {
     }
     fields.list("allow", spec.allow.iter().map(ToString::to_string));
     fields.list("alias", spec.aliases.iter().cloned());
+    for backup in &spec.backups {
+        let zone = backup.time_zone.as_deref().unwrap_or("UTC");
+        let pause = if backup.pause { "" } else { ", without a pause" };
+        fields.set(
+            format!("backup {}", backup.volume),
+            format!("{} ({zone}, keep {}{pause})", backup.schedule, backup.keep),
+        );
+        fields.maybe(&format!("backup {} before", backup.volume), backup.before.clone());
+    }
     let Update { parallel, order, deadline } = &spec.update;
     fields.set("update parallel", parallel.to_string());
     fields.set(

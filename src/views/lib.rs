@@ -16,6 +16,7 @@ pub mod projects;
 pub mod services;
 pub mod status;
 pub mod tasks;
+pub mod transfers;
 pub mod why;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -79,6 +79,9 @@ fn warnings(view: &View<'_>, now: Timestamp) -> Vec<String> {
     for problem in certificate_problems(view.cluster, now, view.timings) {
         alarms.push((Alarm::Certificate, format!(": {problem}")));
     }
+    for trouble in mill_control::backups::troubles(view.cluster, now, view.timings) {
+        alarms.push((Alarm::StoreBackup, format!(": {trouble}")));
+    }
     if let Some(trouble) = &view.moment.backup_trouble {
         alarms.push((Alarm::Backup, format!(": {trouble}")));
     }

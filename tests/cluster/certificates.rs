@@ -24,7 +24,7 @@ async fn shown(api: &Api) -> Certificate {
 }
 
 /// Returns the address on which the node's API listens.
-async fn listens(machine: &TestNode) -> Address {
+pub(super) async fn listens(machine: &TestNode) -> Address {
     let listen = until("it listens", async || {
         let daemon = machine.api().daemon().await.map_err(|error| error.to_string())?;
         daemon.listen.ok_or_else(|| "not yet".to_owned())
@@ -33,7 +33,7 @@ async fn listens(machine: &TestNode) -> Address {
     format!("https://{listen}").parse().unwrap()
 }
 
-fn remote(address: &Address, token: &Token) -> Api {
+pub(super) fn remote(address: &Address, token: &Token) -> Api {
     Api::remote(address.clone(), token.clone(), &Trust::Pinned(token.ca)).unwrap()
 }
 
@@ -208,4 +208,39 @@ async fn order_with_options_that_were_corrected_since_counts_as_no_failure() {
     pass(timings().certificate_rest * 5).await;
     let certificates = &machine.cluster().certificates;
     assert!(certificates.shown("a.com").is_some(), "{certificates:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn certificates_that_a_removed_node_knows_are_revoked_once_they_are_not_shown() {
+    let town = super::test_cluster::TestCluster::with_cluster(3, 71).await;
+    let leader = town.leader().await;
+    let machine = &town.machines[leader];
+    let deploy = async |hosts: &str| {
+        let begun = machine
+            .begin(&format!("project \"shop\"\nservice \"web\" {{ image \"web:1\"; port 80; {hosts} }}"))
+            .await;
+        machine.end_of(begun.id).await
+    };
+    let chains = || -> Vec<String> {
+        machine
+            .cluster()
+            .certificates
+            .hosts
+            .values()
+            .filter_map(|host| Some(host.issued.as_ref()?.chain.to_string()))
+            .collect()
+    };
+    deploy(r#"route "a.com"; route "b.com""#).await;
+    let mut exposed = until("both are issued", async || {
+        Some(chains()).filter(|all| all.len() == 2).ok_or_else(String::new)
+    })
+    .await;
+    deploy(r#"route "a.com""#).await;
+    let stolen = format!("node-{}", (leader + 1) % 3 + 1).parse().unwrap();
+    machine.api().remove_node(&stolen, mill_api::nodes::RemoveQuery { force: true }).await.unwrap();
+    let revoked = async || Some(machine.acme.revoked()).filter(|all| all.len() == 2).ok_or_else(String::new);
+    let revoked = until("both are revoked", revoked).await;
+    exposed.reverse();
+    assert_eq!(revoked, exposed, "that without a route needs no successor");
+    assert!(matches!(&chains()[..], [new] if !exposed.contains(new)));
 }

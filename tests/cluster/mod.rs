@@ -25,6 +25,7 @@ mod restarts;
 mod secrets;
 mod tasks;
 mod test_cluster;
+mod transfers;
 mod user_workflows;
 mod volumes;
 mod withdrawal;

@@ -120,6 +120,11 @@ async fn backup_makes_a_new_machine_the_cluster_and_others_join_it() {
     let request = RestoreRequest { backup, name: None, advertise: None };
     let restored = api.restore(&request).await.unwrap();
     assert_eq!((restored.node.as_str(), restored.removed.len()), ("node-3", 2));
+    let tokens = until("it answers", async || api.tokens().await.map_err(|error| error.to_string())).await;
+    assert!(
+        tokens.iter().map(|token| &token.name).eq(&restored.tokens) && tokens.len() == 1,
+        "the join tokens are gone: {tokens:?}"
+    );
     let value = until("the secret is there", async || {
         api.secret_value(&kept, None).await.map_err(|error| error.to_string())
     });

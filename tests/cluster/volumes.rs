@@ -11,12 +11,12 @@ use super::until;
 
 const DB: &str = r#"project "shop"; service "db" { image "db:1"; volume "data" path="/data" size="1G" }"#;
 
-fn id() -> VolumeId {
+pub(super) fn id() -> VolumeId {
     "shop/data".parse().unwrap()
 }
 
 /// Three nodes with the database. Returns the machine that has its volume, and another.
-async fn with_database(seed: u64) -> (TestCluster, usize, usize) {
+pub(super) async fn with_database(seed: u64) -> (TestCluster, usize, usize) {
     let town = TestCluster::with_cluster(3, seed).await;
     let begun = town.machines[0].begin(DB).await;
     town.machines[0].end_of(begun.id).await;
@@ -62,10 +62,10 @@ async fn each_refusal_leads_on_until_a_service_whose_node_is_lost_runs_again() {
     let (api, node) = (town.machines[by].api(), format!("node-{}", home + 1));
     assert!(hint(api.call(RESET, &id(), &()).await).contains("`mill stop shop/db`"));
     town.machines[home].lose_power().await;
-    advises(&town, by, &format!("`mill remove {node}`, then `mill volume reset shop/data`")).await;
+    advises(&town, by, &format!("`mill remove {node}`, then `mill volume restore shop/data`")).await;
     assert!(hint(api.call(RESET, &id(), &()).await).contains(&format!("`mill remove {node}`")));
     api.remove_node(&node.parse().unwrap(), RemoveQuery::default()).await.unwrap();
-    advises(&town, by, "If that is lost, `mill volume reset shop/data`").await;
+    advises(&town, by, "or `mill volume reset shop/data`").await;
     assert!(hint(api.call(DELETE, &id(), &()).await).contains("`mill volume reset shop/data`"));
     api.call(RESET, &id(), &()).await.unwrap();
     town.settles().await;

@@ -20,7 +20,7 @@ const ROWS: &[&[&str]] = &[
     &["mill-control", "mill-compose"],
     &["mill-init"],
     &["mill-api", "mill-drivers", "mill-rpc"],
-    &["mill-edge", "mill-views"],
+    &["mill-edge", "mill-store", "mill-views"],
     &["mill-actors", "mill-sim"],
     &["mill"],
     &["mill-tests", "mill-e2e"],

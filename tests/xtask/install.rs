@@ -36,6 +36,9 @@ const NEEDED: &[(&str, &str)] = &[
     ("setpriv", "util-linux"),
     ("mkfs.ext4", "e2fsprogs"),
     ("strace", "strace"),
+    // stores of backups, and the program whose format they have
+    ("restic", "restic"),
+    ("/usr/lib/openssh/sftp-server", "openssh-sftp-server"),
     // shells that complete, the manual
     ("zsh", "zsh"),
     ("fish", "fish"),

@@ -1,6 +1,7 @@
 //! Holds the handlers of the API, one file for each resource. `serve` in each connects them with their routes.
 
 mod actors;
+mod backups;
 mod certs;
 mod daemon;
 mod deploys;
@@ -25,6 +26,7 @@ mod status;
 mod tasks;
 mod tokens;
 mod top;
+pub(super) mod transfers;
 mod volumes;
 
 use super::backend::Backend;
@@ -34,6 +36,7 @@ use super::streams;
 pub(super) fn router<B: Backend>() -> Router<B> {
     let resources = [
         actors::serve,
+        backups::serve,
         certs::serve,
         daemon::serve,
         deploys::begin::serve,
@@ -58,7 +61,9 @@ pub(super) fn router<B: Backend>() -> Router<B> {
         tasks::serve,
         tokens::serve,
         top::serve,
+        transfers::serve,
         volumes::serve,
+        streams::archives::serve,
         streams::events::serve,
         streams::exec::serve,
         streams::logs::serve,

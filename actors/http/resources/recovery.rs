@@ -2,14 +2,13 @@
 
 use futures::future::join_all;
 use mill_api::recovery::{self, Backup, Quorum, Recovery, Restoration, RestoreRequest, Voter};
-use mill_api::secrets::Value;
 use mill_api::{ApiError, Code};
 use mill_fsm::Command;
-use mill_model::SecretBox;
 use tokio::time::timeout;
 
 use super::daemon::{is_free, to_its_end};
 use super::join::{are_newest, newest_keys};
+use crate::backups::store::state_backup;
 use crate::http::backend::Backend;
 use crate::http::refusal::{key_replaced, unanswered};
 use crate::http::router::{Answer, Call, Router};
@@ -72,28 +71,16 @@ async fn backup<B: Backend>(Call { server, caller, .. }: Call<B>) -> Answer<Back
     if !are_newest(&keys, &cluster) {
         return Err(key_replaced());
     }
-    let ca_key = keys.ca_key.ok_or_else(|| {
+    let (node, now) = (server.node_name(), server.now());
+    let backup = tokio::task::spawn_blocking(move || state_backup(&cluster, keys, node, now)).await;
+    let backup = backup.map_err(|error| {
+        ApiError::new(Code::Crashed, "the state can't be read").because(error.to_string())
+    })?;
+    backup.ok_or_else(|| {
         ApiError::new(Code::Conflict, "this node hasn't all keys of the cluster")
             .because("it runs containers only")
             .hint("make the backup on a node whose roles include `primary`: `mill nodes`")
-    })?;
-    let (id, ca_certificate) = (cluster.id.clone(), keys.ca_certificate);
-    let state = tokio::task::spawn_blocking(move || cluster.to_snapshot()).await;
-    let state = state.map_err(|error| {
-        ApiError::new(Code::Crashed, "the state can't be read").because(error.to_string())
-    })?;
-    let text = |text: &str| Value::new(SecretBox::new(text.as_bytes().to_vec()));
-    let backup = Backup {
-        version: Backup::VERSION,
-        cluster: id,
-        node: server.node_name(),
-        made_at: server.now(),
-        ca_certificate,
-        ca_key: text(ca_key.expose()),
-        cluster_key: text(keys.cluster.text()),
-        state: Value::new(SecretBox::new(state)),
-    };
-    Ok(backup)
+    })
 }
 
 async fn restore<B: Backend>(Call { server, .. }: Call<B>, request: RestoreRequest) -> Answer<Restoration> {

@@ -12,7 +12,7 @@ use mill_api::top::{self, Spent, Top, TopAlloc, TopNode};
 use mill_drivers::containers::{Containers as _, Usage};
 use mill_fsm::Cluster;
 use mill_model::limits::{DISK_FILLING_PERCENT, DISK_FULL_PERCENT};
-use mill_model::text::scaled;
+use mill_model::text::space;
 use mill_model::{Bytes, ContainerName, Resources};
 use mill_views::View;
 use tokio::time::Instant;
@@ -100,7 +100,7 @@ fn disk_warning(top: &Top, node: &TopNode) -> Option<String> {
 }
 
 pub(super) fn human(bytes: Bytes) -> String {
-    scaled(bytes.0, 1024, ["", "K", "M", "G", "T"])
+    space(bytes.0)
 }
 
 /// Returns the resource use of this node and of its own allocs.

@@ -6,8 +6,11 @@ use futures::future::join_all;
 use mill_api::status::Alarm;
 use mill_api::volumes::{self, Volume, alarm};
 use mill_api::{ApiError, Code};
+use mill_control::backups::scheduled;
+use mill_control::leader::transfers::due_moves;
 use mill_fsm::{Cluster, Command, Rejected};
-use mill_model::VolumeId;
+use mill_model::{NodeId, NodeName, VolumeId};
+use mill_views::transfers::backup_status;
 
 use crate::http::backend::Backend;
 use crate::http::caller::Caller;
@@ -40,6 +43,15 @@ pub(super) async fn all<B: Backend>(
 ) -> BTreeMap<VolumeId, Volume> {
     let described = cluster.volumes.keys().filter_map(|id| Some((id.clone(), describe(cluster, id).ok()?)));
     let mut all: BTreeMap<VolumeId, Volume> = described.collect();
+    // The room on other nodes depends on projects that the caller may not see.
+    let whole = server.cluster();
+    for due in due_moves(&whole, &server.down(), server.now(), &server.timings) {
+        for name in due.volumes.keys() {
+            let Some(volume) = all.get_mut(&VolumeId::new(&due.project, name)) else { continue };
+            volume.moving_to = due.to.as_ref().ok().and_then(|node| node_name(cluster, *node));
+            volume.stays_because = due.to.clone().err();
+        }
+    }
     let here = server.node_name();
     let others = match all.values().any(|volume| volume.node != here) {
         true => {
@@ -109,7 +121,18 @@ fn describe(cluster: &Cluster, id: &VolumeId) -> Answer<Volume> {
         deleted: volume.is_deleted,
         damaged: false,
         set_aside: vec![],
+        moving_to: cluster
+            .transfer_of(id)
+            .filter(|it| it.from().is_some())
+            .and_then(|it| node_name(cluster, it.to)),
+        stays_because: None,
+        backup: Some(backup_status(&volume.backups, scheduled(cluster, id, volume)))
+            .filter(|it| *it != Default::default()),
     })
+}
+
+fn node_name(cluster: &Cluster, node: NodeId) -> Option<NodeName> {
+    cluster.nodes.get(&node).map(|node| node.facts.name.clone())
 }
 
 async fn delete<B: Backend>(call: Call<B>, id: VolumeId) -> Answer<Volume> {
@@ -118,7 +141,7 @@ async fn delete<B: Backend>(call: Call<B>, id: VolumeId) -> Answer<Volume> {
         return Err(ApiError::new(Code::Conflict, format!("`{}/{user}` uses the volume `{id}`", id.project))
             .because(format!("it waits for the data on {}, which left the cluster", told.node))
             .hint(format!(
-                "`mill volume reset {id}` gives up the data, and it begins with an empty volume"
+                "`mill volume restore {id}` brings its last backup; with `mill volume reset {id}` it begins with an empty volume"
             )));
     }
     give_up(&call, told, Command::DeleteVolume(id)).await

@@ -26,6 +26,7 @@ use mill_drivers::containers::{
 use mill_fsm::{Alloc, Cluster, Command};
 use mill_model::limits::{EXEC_CHUNK_BYTES, EXEC_MESSAGE_BYTES_MAX, EXEC_SESSIONS_MAX, EXEC_WINDOW_BYTES};
 use mill_model::{AllocId, ContainerName, ExecErrorKind};
+use serde::Serialize;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 use tokio::time::{Instant, interval, sleep_until, timeout};
@@ -50,25 +51,36 @@ async fn open<B: Backend>(Call { server, caller, cluster, head }: Call<B>, name:
         return server.pass_on(&caller, alloc.node, request).await;
     }
     let container = ContainerName { alloc: alloc.id.clone(), incarnation: alloc.status.incarnation };
-    let upgrade = WebSocketUpgrade::from_request(request, &()).await.map_err(|rejected| {
-        ApiError::new(Code::BadRequest, "this route is for WebSockets")
-            .because(rejected.body_text())
-            .hint("`mill exec` speaks it; docs/api.md says what passes")
-    })?;
-    let permit = Arc::clone(&server.sessions).try_acquire_owned().map_err(|_| {
-        ApiError::new(Code::Overloaded, "too many programs are run in containers")
-            .because(format!("a node has room for {EXEC_SESSIONS_MAX} at a time"))
-            .hint("end some, or try again in a moment")
-    })?;
-    let upgrade = upgrade.protocols([PROTOCOL]).max_message_size(EXEC_MESSAGE_BYTES_MAX);
-    let upgrade =
-        upgrade.max_frame_size(EXEC_MESSAGE_BYTES_MAX).max_write_buffer_size(4 * EXEC_MESSAGE_BYTES_MAX);
+    let (upgrade, permit) = accept(&server, request, PROTOCOL).await?;
     let asked = ExecTarget { caller, container };
     Ok(upgrade.on_upgrade(move |socket| begin(server, asked, socket, permit)))
 }
 
+/// Takes a WebSocket in, if the node has room for another session.
+pub(super) async fn accept<B: Backend>(
+    server: &Server<B>,
+    request: Request,
+    protocol: &'static str,
+) -> Answer<(WebSocketUpgrade, OwnedSemaphorePermit)> {
+    let upgrade = WebSocketUpgrade::from_request(request, &()).await.map_err(|rejected| {
+        ApiError::new(Code::BadRequest, "this route is for WebSockets")
+            .because(rejected.body_text())
+            .hint("`mill` speaks it; docs/api.md says what passes")
+    })?;
+    let permit = Arc::clone(&server.sessions).try_acquire_owned().map_err(|_| {
+        ApiError::new(Code::Overloaded, "too many programs are run in containers, or files are copied")
+            .because(format!("a node has room for {EXEC_SESSIONS_MAX} at a time"))
+            .hint("end some, or try again in a moment")
+    })?;
+    let upgrade = upgrade.protocols([protocol]).max_message_size(EXEC_MESSAGE_BYTES_MAX);
+    Ok((
+        upgrade.max_frame_size(EXEC_MESSAGE_BYTES_MAX).max_write_buffer_size(4 * EXEC_MESSAGE_BYTES_MAX),
+        permit,
+    ))
+}
+
 /// Finds the running alloc for a name: an alloc, or the only replica that a service runs.
-fn alloc<'a, B: Backend>(
+pub(super) fn alloc<'a, B: Backend>(
     server: &Server<B>,
     cluster: &'a Cluster,
     name: &str,
@@ -80,7 +92,7 @@ fn alloc<'a, B: Backend>(
     match &target {
         Target::Alloc(id) => cluster.allocs.get(id).filter(|alloc| runs(alloc)).ok_or_else(|| {
             ApiError::new(Code::Conflict, format!("{target} doesn't run"))
-                .because("a program can be run in a container that runs only")
+                .because("only a container that runs can be reached")
                 .hint(format!("`mill inspect {name}` shows how it is"))
         }),
         Target::Workload(_) => only(cluster, &target),
@@ -103,13 +115,13 @@ fn only<'a>(cluster: &'a Cluster, target: &Target) -> Result<&'a Arc<Alloc>, Api
     match running.as_slice() {
         [only] => Ok(only),
         [] => Err(ApiError::new(Code::Conflict, format!("{target} doesn't run"))
-            .because("a program can be run in a container that runs only")
+            .because("only a container that runs can be reached")
             .hint(format!("`mill why {workload}` says why"))),
         several => {
             let names: Vec<&str> = several.iter().map(|alloc| alloc.id.as_str()).collect();
             Err(ApiError::new(Code::Ambiguous, format!("{target} runs {} replicas", names.len()))
                 .because(format!("they are {}", names.join(", ")))
-                .hint("say which: `mill exec ALLOC -- COMMAND`"))
+                .hint("name one of them in its place: `mill exec ALLOC -- COMMAND`"))
         }
     }
 }
@@ -141,12 +153,12 @@ async fn begin<B: Backend>(
     };
     let (command, terminal) = match wanted {
         Ok(ExecAsk::Begin { command, terminal }) if !command.is_empty() => (command, terminal),
-        Ok(_) => return fail(&mut socket, unexpected("it doesn't say what to run"), patience).await,
-        Err(why) => return fail(&mut socket, unexpected(&why), patience).await,
+        Ok(_) => return close_with(&mut socket, unexpected("it doesn't say what to run"), patience).await,
+        Err(why) => return close_with(&mut socket, unexpected(&why), patience).await,
     };
     let done = format!("{} in {}", command.first().map_or("", String::as_str), container.alloc);
     if let Err(error) = server.propose(&caller.doing(&done), Command::AuditOnly).await {
-        return fail(&mut socket, ExecTold::Failed { error, code: None }, patience).await;
+        return close_with(&mut socket, ExecTold::Failed { error, code: None }, patience).await;
     }
     let attach = ExecRequest { argv: command, terminal: terminal.map(size) };
     let attached = server.backend.containers().attach(&container, &attach).await;
@@ -156,7 +168,7 @@ async fn begin<B: Backend>(
                 Parts::of(socket, attached, attach.terminal.is_some()).run(&server, caller).await;
             }
         }
-        Err(error) => fail(&mut socket, refused(&container.alloc, &error), patience).await,
+        Err(error) => close_with(&mut socket, refused(&container.alloc, &error), patience).await,
     }
 }
 
@@ -193,14 +205,18 @@ const fn size(size: TerminalSize) -> Size {
 /// The client is gone.
 struct ClientGone;
 
-async fn tell(socket: &mut WebSocket, told: &ExecTold) -> Result<(), ClientGone> {
+async fn tell(socket: &mut WebSocket, told: &(impl Serialize + Sync)) -> Result<(), ClientGone> {
     let text = serde_json::to_string(told).map_err(|_| ClientGone)?;
     socket.send(Message::text(text)).await.map_err(|_| ClientGone)
 }
 
 /// The last word. The client closes when it has heard it: a connection that is closed while something of the client's
 /// is on its way takes what it was sent along.
-async fn fail(socket: &mut WebSocket, told: ExecTold, patience: Duration) {
+pub(super) async fn close_with(
+    socket: &mut WebSocket,
+    told: impl Serialize + Send + Sync,
+    patience: Duration,
+) {
     // A client that doesn't receive this has left.
     let _ = tell(socket, &told).await;
     let _ = socket.send(Message::Close(None)).await;
@@ -297,7 +313,7 @@ impl Parts {
                 Err(None) => return,
             }
         };
-        fail(&mut session.socket, last, timings.log_tail_deadline).await;
+        close_with(&mut session.socket, last, timings.log_tail_deadline).await;
     }
 }
 

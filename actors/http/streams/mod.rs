@@ -6,6 +6,7 @@
 //! its own producer, a few items wait for it, and when it takes nothing for `Timings::api_stalled_after` the connection
 //! is cut (`transport::connection`). Nothing is spawned, so nothing outlives the connection.
 
+pub(super) mod archives;
 mod elsewhere;
 pub(super) mod events;
 pub(super) mod exec;

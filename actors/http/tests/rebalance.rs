@@ -50,7 +50,8 @@ async fn moves_are_told_before_they_are_made_and_counted_after() {
 
 #[tokio::test]
 async fn deployer_of_one_project_sees_no_moves_of_another() {
-    let town = Town::of(unbalanced_world(&["shop", "blog"]), BTreeMap::new(), Timings::default()).await;
+    let town =
+        Box::pin(Town::of(unbalanced_world(&["shop", "blog"]), BTreeMap::new(), Timings::default())).await;
     let seen = async |name: &str| {
         let (.., token) = roles().into_iter().find(|(known, ..)| *known == name).unwrap();
         planned(&town.api(&token).rebalance().await.unwrap())

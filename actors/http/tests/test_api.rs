@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::Duration;
 
+use crate::transfers::TransferProgress;
 use mill_api::daemon::{InitRequest, Initialized};
 use mill_api::doctor::{Check, Finding};
 use mill_api::join::{JoinCluster, JoinedCluster};
@@ -18,6 +19,8 @@ use mill_drivers::mesh::Peers;
 use mill_drivers::node_directory::{ClusterKeys, Keys, NextCa, Subject};
 use mill_drivers::seal::FakeSeal;
 use mill_drivers::sockets::FakeSockets;
+use mill_drivers::store::FakeStores;
+use mill_drivers::volumes::FakeVolumes;
 use mill_drivers::volumes::VolumeStatus;
 use mill_fsm::Command;
 use mill_model::isolation::RefusedAttempts;
@@ -43,6 +46,8 @@ pub(super) struct Fake {
     pub(super) seal: FakeSeal,
     pub(super) containers: FakeContainers,
     pub(super) sockets: FakeSockets,
+    volume_copies: FakeVolumes,
+    transfers: Arc<TransferProgress>,
     state: Arc<Mutex<FakeState>>,
     actors: Arc<OnceLock<Introspect>>,
 }
@@ -107,6 +112,8 @@ impl Backend for Fake {
     type Seal = FakeSeal;
     type Containers = FakeContainers;
     type Sockets = FakeSockets;
+    type Volumes = FakeVolumes;
+    type Stores = FakeStores;
 
     fn images(&self) -> &FakeImages {
         &self.images
@@ -126,6 +133,18 @@ impl Backend for Fake {
 
     fn sockets(&self) -> &FakeSockets {
         &self.sockets
+    }
+
+    fn volumes(&self) -> &FakeVolumes {
+        &self.volume_copies
+    }
+
+    fn stores(&self) -> &FakeStores {
+        &FakeStores
+    }
+
+    fn transfers(&self) -> &TransferProgress {
+        &self.transfers
     }
 
     fn draw(&self, bytes: &mut [u8]) -> Result<(), ApiError> {

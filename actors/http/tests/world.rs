@@ -65,6 +65,7 @@ pub(in crate::http) fn service(name: &str, image: &str, replicas: u32) -> Servic
         depends_on: vec![],
         place: vec![],
         aliases: vec![],
+        backups: vec![],
         may_end: false,
         per_node: false,
     }

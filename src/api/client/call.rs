@@ -18,7 +18,6 @@ use super::error::{ClientError, Disconnect};
 use super::tls::Addresses;
 use super::transport::{Sender, Transport};
 use crate::error::ApiError;
-use crate::exec::PROTOCOL;
 use crate::paths::{CONSISTENT, IDEMPOTENCY_KEY, with_word};
 use crate::sse;
 
@@ -98,6 +97,7 @@ pub(super) async fn upgrade(
     transport: &Transport,
     timings: &Timings,
     path: &str,
+    protocol: &'static str,
 ) -> Result<Upgraded, ClientError> {
     let mut sender = transport.connect(timings).await?;
     let request = Request { is_read: false, ..Request::get(path) };
@@ -110,7 +110,7 @@ pub(super) async fn upgrade(
     headers.insert(CONNECTION, HeaderValue::from_static("Upgrade"));
     headers.insert(UPGRADE, HeaderValue::from_static("websocket"));
     headers.insert(SEC_WEBSOCKET_VERSION, HeaderValue::from_static("13"));
-    headers.insert(SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static(PROTOCOL));
+    headers.insert(SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static(protocol));
     headers.insert(SEC_WEBSOCKET_KEY, HeaderValue::from_str(&key).map_err(invalid)?);
     let response = sender.send_request(request).await.map_err(|source| cut(transport, source))?;
     if response.status() != StatusCode::SWITCHING_PROTOCOLS {

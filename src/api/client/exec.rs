@@ -14,7 +14,9 @@ use tokio_tungstenite::tungstenite::protocol::{Role, WebSocketConfig};
 use super::call;
 use super::error::{ClientError, Disconnect};
 use super::transport::Transport;
-use crate::exec::{ERRORS, ExecAsk, ExecTold, INPUT, OUTPUT, message};
+use crate::exec::{ERRORS, ExecAsk, ExecTold, INPUT, OUTPUT, PROTOCOL, message};
+
+pub(super) type Socket = WebSocketStream<TokioIo<Upgraded>>;
 
 /// Event of a program run by `exec`.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -29,7 +31,7 @@ pub enum ExecEvent {
 
 /// A program that runs, or is about to. Dropping it ends the program.
 pub struct Exec {
-    socket: WebSocketStream<TokioIo<Upgraded>>,
+    socket: Socket,
     endpoint: String,
     silence: std::time::Duration,
 }
@@ -40,14 +42,7 @@ impl Exec {
         timings: &Timings,
         path: &str,
     ) -> Result<Self, ClientError> {
-        let after = timings.api_read_deadline;
-        let stream = timeout(after, call::upgrade(transport, timings, path))
-            .await
-            .map_err(|_| ClientError::Deadline { endpoint: transport.to_string(), after })??;
-        let config = WebSocketConfig::default()
-            .max_message_size(Some(EXEC_MESSAGE_BYTES_MAX))
-            .max_frame_size(Some(EXEC_MESSAGE_BYTES_MAX));
-        let socket = WebSocketStream::from_raw_socket(TokioIo::new(stream), Role::Client, Some(config)).await;
+        let socket = open_socket(transport, timings, path, PROTOCOL).await?;
         Ok(Self { socket, endpoint: transport.to_string(), silence: timings.api_silence })
     }
 
@@ -106,4 +101,20 @@ impl Exec {
     fn cut(&self, source: Disconnect) -> ClientError {
         ClientError::Cut { endpoint: self.endpoint.clone(), source }
     }
+}
+
+pub(super) async fn open_socket(
+    transport: &Transport,
+    timings: &Timings,
+    path: &str,
+    protocol: &'static str,
+) -> Result<Socket, ClientError> {
+    let after = timings.api_read_deadline;
+    let stream = timeout(after, call::upgrade(transport, timings, path, protocol))
+        .await
+        .map_err(|_| ClientError::Deadline { endpoint: transport.to_string(), after })??;
+    let config = WebSocketConfig::default()
+        .max_message_size(Some(EXEC_MESSAGE_BYTES_MAX))
+        .max_frame_size(Some(EXEC_MESSAGE_BYTES_MAX));
+    Ok(WebSocketStream::from_raw_socket(TokioIo::new(stream), Role::Client, Some(config)).await)
 }

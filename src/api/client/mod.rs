@@ -6,6 +6,7 @@
 //! whether it was done. Streams go on by themselves where they were cut. Where several nodes are known, any of them does.
 
 mod address;
+mod archive;
 mod call;
 mod error;
 mod exec;
@@ -27,13 +28,15 @@ use tokio::time::{Instant, sleep};
 use tokio_tungstenite::tungstenite::handshake::client::generate_key;
 
 pub use address::{Address, AddressError, DEFAULT_PORT};
+pub use archive::ArchiveSocket;
 pub use error::{ClientError, Disconnect};
 pub use exec::{Exec, ExecEvent};
 pub use stream::{EventStream, StreamEvent, StreamItem};
 pub use tls::Addresses;
 pub use transport::{Dial, Stream};
 
-use crate::endpoint::{Answerer, Effect, EmptyAnswer, Endpoint, Events, Octets, Payload, Route};
+use crate::archives::{ArchiveAsk, ArchiveTold};
+use crate::endpoint::{Answerer, Effect, EmptyAnswer, Endpoint, Events, Messages, Octets, Payload, Route};
 use crate::logs::{self, LogChunk, LogLine, LogQuery};
 use crate::paths::{CONSISTENT, PathNames, with_word};
 use crate::token::Token;
@@ -157,6 +160,16 @@ impl Api {
     /// Runs a program in a container: in an alloc, or in the only one that a service has.
     pub async fn exec(&self, name: &str) -> Result<Exec, ClientError> {
         Exec::open(&self.transport, &self.timings, &crate::exec::OPEN.target(&name.to_owned(), &())).await
+    }
+
+    /// Opens a route that carries an archive.
+    pub async fn archive<P: PathNames, I: Payload>(
+        &self,
+        endpoint: Endpoint<P, I, Messages<ArchiveAsk, ArchiveTold>>,
+        names: &P,
+        input: &I,
+    ) -> Result<ArchiveSocket, ClientError> {
+        ArchiveSocket::open(&self.transport, &self.timings, &endpoint.target(names, input)).await
     }
 
     async fn follow_after<T: StreamItem>(

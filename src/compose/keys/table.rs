@@ -54,7 +54,7 @@ pub(crate) const KEYS: &[Key] = keys! {
     }
     "volumes" {
         "name" Text, Honoured("A volume belongs to its project, and is called by its key.");
-        "external" Any, Error("a volume belongs to its project, and Docker's aren't Mill's", "remove it to begin with an empty volume, or mount its directory");
+        "external" Any, Error("a volume belongs to its project, and Docker's aren't Mill's", "remove it, and copy the data by `mill volume import PROJECT/NAME --docker VOLUME`");
         "driver" Text, Error("Mill has no plugins of Docker", "remove it to keep the data on the node"), unless ["local"];
         "driver_opts" Pairs, Honoured("`o: bind` is a path of the node, and `type: tmpfs` an ephemeral volume. Others are errors.");
         "x-mill" Map(No), SAME;

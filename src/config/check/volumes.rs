@@ -10,6 +10,7 @@ use crate::draft::{Project, Volume, VolumeKind, Workload};
 use crate::raw_diagnostic::{DiagnosticSink, RawDiagnostic};
 
 pub(super) fn check(project: &Project, out: &mut DiagnosticSink) {
+    check_backups(project, out);
     let mut holders: BTreeMap<&str, (&Workload, &Volume)> = BTreeMap::new();
     for workload in &project.workloads {
         for volume in workload.container.persistent_volumes() {
@@ -17,6 +18,33 @@ pub(super) fn check(project: &Project, out: &mut DiagnosticSink) {
             let (holder, first) = *holders.entry(volume.name.value.as_str()).or_insert((workload, volume));
             if holder.span != workload.span {
                 check_second_user(volume, (holder, first), out);
+            }
+        }
+    }
+}
+
+fn check_backups(project: &Project, out: &mut DiagnosticSink) {
+    let mut first = BTreeMap::new();
+    for workload in &project.workloads {
+        for volume in &workload.container.volumes {
+            let (name, Some(backup)) = (&volume.name.value, &volume.backup) else { continue };
+            let refuse = |message: String, hint: &str| {
+                RawDiagnostic::new(Code::VolumeKind, backup.span, message).hint(hint)
+            };
+            if matches!(volume.kind, Ok(VolumeKind::Ephemeral { .. } | VolumeKind::Nfs { .. })) {
+                out.error(refuse(
+                    format!("a backup of the volume `{name}`, which isn't persistent"),
+                    "remove `backup`",
+                ));
+            } else if workload.service().is_none() {
+                let hint = "write it at a service that shares the volume, or call `mill volume backup`";
+                out.error(refuse(format!("a backup of the volume `{name}` in a task"), hint));
+            } else if let Some(other) = first.insert(name, backup.span) {
+                let finding = refuse(
+                    format!("a second backup of the volume `{name}`"),
+                    "keep the one at the service in which `before` runs",
+                );
+                out.error(finding.see(other, "first given here"));
             }
         }
     }

@@ -10,7 +10,7 @@ use mill_model::spec::{Place, Stop, defaults};
 
 use super::fields::{Field, Fields, refuse_annotations};
 use super::values::{self, Read, flag, missing, plain, text, wrong_type};
-use super::{named, resources};
+use super::{backup, named, resources};
 use crate::check;
 use crate::code::Code;
 use crate::draft::{Argv, Container, Port, SecretFile, TemplateText, Variable, Volume, VolumeKind};
@@ -251,7 +251,10 @@ fn volume(field: &Field<'_>, owner: &str, out: &mut DiagnosticSink) -> Result<Vo
     let (read_only, shared, copy) =
         (value("read-only") == Some(true), value("shared") == Some(true), value("copy"));
     let kind = volume_kind(&inner, shared, out);
-    Ok(Volume { name: name?, path: path?, kind, read_only, shared, copy })
+    let name = name?;
+    let backup =
+        inner.one("backup").and_then(|field| backup::read(field, &name.value, &inner.owner, out).ok());
+    Ok(Volume { name, path: path?, kind, read_only, shared, copy, backup })
 }
 
 fn volume_kind(

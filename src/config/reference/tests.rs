@@ -64,12 +64,12 @@ fn every_example_of_a_property_is_accepted_as_property_and_as_child() {
             let needs: Vec<&str> = match field.name {
                 "path" | "tcp" | "exec" | "grpc" | "image" if owner == "health" => vec![],
                 "permanent" => vec!["redirect=\"/new\""],
-                "size" | "nfs" | "shared" => vec!["path=\"/v\""],
+                "size" | "nfs" | "shared" | "backup" => vec!["path=\"/v\""],
                 _ => needs.split(' ').filter(|need| !need.starts_with(field.name)).collect(),
             };
             let needs = needs.join(" ");
             let port = if owner == "port" { "" } else { "port \"http\" 80\n" };
-            let child = field.example.replacen('=', " ", 1);
+            let child = field.example.replacen('=', " ", usize::from(field.fields.is_empty()));
             if child != field.example {
                 accept(&format!(
                     "service \"web\" {{\nimage \"x\"\n{port}{start} {needs} {}\n}}",

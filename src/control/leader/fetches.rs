@@ -86,7 +86,12 @@ fn is_stop_first(deploy: &Deploy, step: &Step) -> bool {
 }
 
 /// Adds an image to what a node shall fetch.
-fn want(wanted: &mut BTreeMap<NodeId, PrefetchPlan>, node: NodeId, image: &ImageRef, deploy: DeployId) {
+pub(super) fn want(
+    wanted: &mut BTreeMap<NodeId, PrefetchPlan>,
+    node: NodeId,
+    image: &ImageRef,
+    deploy: DeployId,
+) {
     let latest = wanted.entry(node).or_default().entry(image.clone()).or_insert(deploy);
     *latest = deploy.max(*latest);
 }

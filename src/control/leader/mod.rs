@@ -18,6 +18,7 @@ mod rollouts;
 mod schedules;
 pub mod session;
 mod spawns;
+pub mod transfers;
 mod volume_sites;
 
 use std::collections::BTreeMap;
@@ -140,6 +141,7 @@ pub fn decide(facts: &LeaderInput<'_>, random: &mut dyn FnMut() -> u64) -> Decis
     replica_counts::reconcile_services(facts, &mut placing, &mut decision);
     schedules::start_due(facts, &mut placing, &mut decision);
     spawns::place(facts, &mut placing, &mut decision);
+    transfers::advance(facts, &idle, &mut decision);
     rebalance::advance(facts, &idle, &mut decision);
     retention::ended(facts, &mut decision);
     decision

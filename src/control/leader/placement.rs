@@ -95,7 +95,7 @@ impl<'a> PlacementRequest<'a> {
 }
 
 /// The config that a project is being brought to, else its present one.
-fn coming_spec(cluster: &Cluster, project: &ProjectName) -> Option<Arc<ProjectSpec>> {
+pub(super) fn coming_spec(cluster: &Cluster, project: &ProjectName) -> Option<Arc<ProjectSpec>> {
     let target = cluster.active_deploy(project).map(|deploy| Arc::clone(&deploy.target));
     target.or_else(|| Some(Arc::new(cluster.projects.get(project)?.spec())))
 }
@@ -276,9 +276,13 @@ pub(super) fn drains(cluster: &Cluster, node: NodeId) -> bool {
 }
 
 /// Returns true if the alloc is replaced by one on another node, because its node is being drained or the other one suits it
-/// better.
+/// better. One with a persistent volume goes when that is moved.
 pub(super) fn leaves_node(cluster: &Cluster, alloc: &Alloc) -> bool {
-    drains(cluster, alloc.node) || moves(cluster, alloc)
+    let has_volume = || {
+        let runnable = cluster.runnables.get(&alloc.version.hash);
+        runnable.is_some_and(|runnable| runnable.container().persistent_volumes().next().is_some())
+    };
+    drains(cluster, alloc.node) && !has_volume() || moves(cluster, alloc)
 }
 
 fn moves(cluster: &Cluster, alloc: &Alloc) -> bool {

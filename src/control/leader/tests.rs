@@ -7,6 +7,7 @@ mod rebalance;
 mod schedules;
 mod spawns;
 mod tasks;
+mod transfers;
 mod volumes;
 mod world;
 

@@ -39,7 +39,10 @@ impl<'a> VolumeSites<'a> {
             Some(VolumeSite { user, ..self.free_site(project, mount)? })
         };
         // One that is in use tells more than one that is free.
-        container.persistent_volumes().filter_map(site).max_by_key(|site| site.user.is_some())
+        container
+            .persistent_volumes()
+            .filter_map(site)
+            .max_by_key(|site| (site.is_in_transfer, site.user.is_some()))
     }
 
     /// The same for when the users of today have ended.
@@ -81,13 +84,23 @@ impl<'a> VolumeSites<'a> {
 
     fn free_site(&self, project: &ProjectName, mount: &'a VolumeMount) -> Option<VolumeSite<'a>> {
         let id = VolumeId::new(project, &mount.name);
+        let transfer = self.cluster.blocking_transfer(&id).map(|transfer| &transfer.to);
         let (node, node_name) = match self.cluster.volumes.get(&id) {
             Some(known) => (known.node, &known.node_name),
-            None => {
-                self.cluster.nodes.get(self.new.get(&id)?).map(|node| (node.facts.id, &node.facts.name))?
-            }
+            None => self
+                .cluster
+                .nodes
+                .get(transfer.or(self.new.get(&id))?)
+                .map(|node| (node.facts.id, &node.facts.name))?,
         };
         let is_removed = !self.cluster.nodes.contains_key(&node);
-        Some(VolumeSite { volume: &mount.name, node, node_name, is_removed, user: None })
+        Some(VolumeSite {
+            volume: &mount.name,
+            node,
+            node_name,
+            is_removed,
+            user: None,
+            is_in_transfer: transfer.is_some(),
+        })
     }
 }

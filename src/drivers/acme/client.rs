@@ -44,6 +44,10 @@ impl AcmeClient {
     }
 
     fn http(&self, issuer: &Issuer) -> Result<Box<dyn HttpClient>, AcmeError> {
+        Ok(Box::new(Http(self.client(issuer)?)))
+    }
+
+    fn client(&self, issuer: &Issuer) -> Result<Client, AcmeError> {
         // The process may have installed one; then that is used.
         let _ = rustls::crypto::ring::default_provider().install_default();
         let builder = Client::builder()
@@ -55,7 +59,7 @@ impl AcmeClient {
                 .tls_certs_only(Certificate::from_pem_bundle(ca.as_bytes()).map_err(AcmeError::Authorities)?),
             None => builder,
         };
-        Ok(Box::new(Http(builder.build().map_err(AcmeError::Authorities)?)))
+        builder.build().map_err(AcmeError::Authorities)
     }
 
     async fn account(&self, issuer: &Issuer, credentials: &SecretBox<Vec<u8>>) -> Result<Account, AcmeError> {
@@ -167,6 +171,10 @@ impl Acme for AcmeClient {
         issued.map_err(|_| AcmeError::Deadline)?
     }
 
+    async fn revoke(&self, issuer: &Issuer, chain: &str, key: &SecretBox<Vec<u8>>) -> Result<(), AcmeError> {
+        super::revoke::revoke(&self.client(issuer)?, &issuer.directory, chain, key.expose()).await
+    }
+
     async fn renewal_window(
         &self,
         issuer: &Issuer,
@@ -235,7 +243,7 @@ fn request(host: &str, key: &KeyPair) -> Result<Vec<u8>, rcgen::Error> {
     Ok(params.serialize_request(key)?.der().to_vec())
 }
 
-fn detail(problem: &Problem) -> String {
+pub(super) fn detail(problem: &Problem) -> String {
     let parts = problem.subproblems.iter().filter_map(|part| part.detail.clone());
     let detail = problem.detail.clone().or_else(|| problem.r#type.clone());
     let all: Vec<String> = detail.into_iter().chain(parts).collect();

@@ -23,6 +23,7 @@ struct State {
     orders: Vec<String>,
     /// Chains that it wants replaced at once.
     recalled: Vec<String>,
+    revoked: Vec<String>,
 }
 
 impl FakeAcme {
@@ -40,6 +41,11 @@ impl FakeAcme {
     /// Wants a chain replaced at once, as before it is revoked.
     pub fn recall(&self, chain: &str) {
         self.state().recalled.push(chain.to_owned());
+    }
+
+    /// The chains that it has revoked.
+    pub fn revoked(&self) -> Vec<String> {
+        self.state().revoked.clone()
     }
 
     /// The hosts of all orders.
@@ -90,6 +96,14 @@ impl Acme for FakeAcme {
         let chain = format!("certificate {} of {host}", state.orders.len());
         let key = SecretBox::new(b"key".to_vec());
         Ok(NewCertificate { chain, key, from: Timestamp(0), until: Timestamp(0).after(LIFE) })
+    }
+
+    async fn revoke(&self, _: &Issuer, chain: &str, key: &SecretBox<Vec<u8>>) -> Result<(), AcmeError> {
+        if key.expose() != b"key" {
+            return Err(AcmeError::Refused("the certificate has another key".to_owned()));
+        }
+        self.state().revoked.push(chain.to_owned());
+        Ok(())
     }
 
     async fn renewal_window(

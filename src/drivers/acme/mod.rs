@@ -8,6 +8,7 @@
 mod client;
 mod fake;
 mod hook;
+mod revoke;
 
 use std::future::Future;
 use std::net::IpAddr;
@@ -37,6 +38,14 @@ pub trait Acme: Clone + Send + Sync + 'static {
         host: &str,
         replaced: Option<&str>,
     ) -> impl Future<Output = Result<NewCertificate, AcmeError>> + Send;
+
+    /// Has the first certificate of a chain revoked, because its key is compromised. That key signs the request.
+    fn revoke(
+        &self,
+        issuer: &Issuer,
+        chain: &str,
+        key: &SecretBox<Vec<u8>>,
+    ) -> impl Future<Output = Result<(), AcmeError>> + Send;
 
     /// Asks when the server wants a chain of its own replaced (RFC 9773). `None`: it doesn't tell such things.
     fn renewal_window(

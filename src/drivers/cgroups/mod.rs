@@ -18,6 +18,7 @@ use crate::mounts::{self, Mount};
 use crate::process::{self, Lock};
 
 mod account;
+mod freezer;
 mod hierarchies;
 mod oom_score;
 

@@ -214,6 +214,8 @@ pub enum ContainerError {
     /// It can't be said whose ports are mapped, or they can't be taken away.
     #[error("the container's mapped ports can't be used")]
     Datapath(#[from] DatapathError),
+    #[error("not all processes of `{name}` are frozen")]
+    NotFrozen { name: ContainerName },
     /// It was killed and doesn't end.
     #[error("`{name}` was killed and hasn't ended within {} s", after.as_secs_f64())]
     WontDie { name: ContainerName, after: Duration },

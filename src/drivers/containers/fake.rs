@@ -4,6 +4,7 @@ mod echo;
 mod script;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fs::File;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -62,6 +63,7 @@ struct Fake {
     pid: u32,
     started_at: Timestamp,
     cpu_limit: Option<Millicores>,
+    is_paused: bool,
     /// Time and exit code of the end, if already decided.
     ends: Option<(Instant, u8)>,
     oom: Option<OomKills>,
@@ -296,6 +298,7 @@ impl Containers for FakeContainers {
             started_at: at,
             oom: None,
             cpu_limit: None,
+            is_paused: false,
         };
         state.containers.insert(launch.name.clone(), fake);
         drop(state);
@@ -304,6 +307,11 @@ impl Containers for FakeContainers {
     }
 
     async fn list(&self, alloc: &AllocId) -> Result<Vec<ContainerInfo>, ContainerError> {
+        self.state()
+            .containers
+            .iter_mut()
+            .filter(|(name, _)| name.alloc == *alloc)
+            .for_each(|(_, fake)| fake.is_paused = false);
         self.ask("list tasks").await?;
         let state = self.state();
         let theirs = state.containers.iter().filter(|(name, _)| name.alloc == *alloc);
@@ -356,6 +364,21 @@ impl Containers for FakeContainers {
 
     async fn limit_cpu(&self, name: &ContainerName, cpu: Millicores) -> Result<(), ContainerError> {
         self.live(name, |fake| fake.cpu_limit = Some(cpu))
+    }
+
+    async fn pause(&self, name: &ContainerName) -> Result<(), ContainerError> {
+        self.live(name, |fake| fake.is_paused = true)
+    }
+
+    async fn resume(&self, name: &ContainerName) -> Result<(), ContainerError> {
+        let was_paused = self.live(name, |fake| std::mem::take(&mut fake.is_paused))?;
+        was_paused.then_some(()).ok_or_else(|| ContainerError::NotFrozen { name: name.clone() })
+    }
+
+    /// Its first mount stands for its root.
+    async fn open_root(&self, name: &ContainerName) -> Result<File, ContainerError> {
+        let root = self.live(name, |fake| File::open(&fake.launch.mounts.first()?.source).ok())?;
+        root.ok_or_else(|| ContainerError::NotFound { name: name.clone() })
     }
 
     async fn stop_signal(&self, name: &ContainerName) -> Result<Signal, ContainerError> {

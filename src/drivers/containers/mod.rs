@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::fs::File;
 use std::future::Future;
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -87,6 +88,15 @@ pub trait Containers: Clone + Send + Sync + 'static {
         name: &ContainerName,
         cpu: Millicores,
     ) -> impl Future<Output = Result<(), ContainerError>> + Send;
+
+    /// Freezes all processes of a container. [`Self::list`] thaws them too, so a daemon that dies leaves none frozen.
+    fn pause(&self, name: &ContainerName) -> impl Future<Output = Result<(), ContainerError>> + Send;
+
+    /// Thaws a container. Fails if it isn't frozen.
+    fn resume(&self, name: &ContainerName) -> impl Future<Output = Result<(), ContainerError>> + Send;
+
+    /// Opens the root directory of a running container, with its mounts.
+    fn open_root(&self, name: &ContainerName) -> impl Future<Output = Result<File, ContainerError>> + Send;
 
     /// Returns the signal that asks this container to stop: the launch's signal, else the image's, else SIGTERM.
     fn stop_signal(

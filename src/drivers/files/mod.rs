@@ -89,9 +89,7 @@ pub(crate) fn is_damage(error: &io::Error) -> bool {
 ///
 /// # Errors
 /// `Interrupted`: the process ends before it is done.
-pub(crate) async fn off_thread<T: Send + 'static>(
-    work: impl FnOnce() -> T + Send + 'static,
-) -> io::Result<T> {
+pub async fn off_thread<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> io::Result<T> {
     match tokio::task::spawn_blocking(work).await {
         Ok(done) => Ok(done),
         Err(error) => match error.try_into_panic() {

@@ -74,6 +74,14 @@ pub fn be_killed_last(score: i32) {
     }
 }
 
+/// Lets this process yield the processor to containers, and be killed before them. It has inherited the daemon's standing.
+pub fn work_in_background() {
+    forbid_core_dumps();
+    // Where either is refused, the work is the same.
+    let _ = rustix::process::nice(10);
+    let _ = fs::write("/proc/self/oom_score_adj", "1000");
+}
+
 /// Returns the machine's host name as the kernel reports it.
 pub fn hostname() -> String {
     rustix::system::uname().nodename().to_string_lossy().into_owned()

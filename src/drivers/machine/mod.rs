@@ -21,6 +21,7 @@ use crate::random::KernelRandom;
 use crate::records::DiskRecords;
 use crate::seal::ClusterSeal;
 use crate::sockets::ProcSockets;
+use crate::store::StoreWorkers;
 use crate::volumes::{self, LocalVolumes, LoopScratch};
 
 /// All real drivers of a node.
@@ -34,6 +35,7 @@ pub struct HostDrivers {
     images: Store,
     scratch: LoopScratch,
     volumes: LocalVolumes,
+    stores: StoreWorkers,
     sockets: ProcSockets,
     probes: NetProbes,
     clock: SystemClock,
@@ -58,7 +60,8 @@ impl HostDrivers {
             containers,
             images: Store::new(&runtime.socket, registries, Arc::clone(timings)),
             scratch: LoopScratch::new(data.join("scratch")),
-            volumes: LocalVolumes::new(data.join(volumes::DIRECTORY)),
+            volumes: LocalVolumes::new(data.join(volumes::DIRECTORY), Arc::clone(timings)),
+            stores: StoreWorkers { patience: timings.store_stalled_after },
             sockets: ProcSockets::with_containers(&runtime.cgroup_parent),
             probes: NetProbes,
             clock: SystemClock,
@@ -73,6 +76,7 @@ impl Drivers for HostDrivers {
     type Images = Store;
     type Scratch = LoopScratch;
     type Volumes = LocalVolumes;
+    type Stores = StoreWorkers;
     type Sockets = ProcSockets;
     type Probes = NetProbes;
     type Clock = SystemClock;
@@ -94,6 +98,10 @@ impl Drivers for HostDrivers {
 
     fn volumes(&self) -> &LocalVolumes {
         &self.volumes
+    }
+
+    fn stores(&self) -> &StoreWorkers {
+        &self.stores
     }
 
     fn sockets(&self) -> &ProcSockets {

@@ -146,3 +146,20 @@ async fn ceilings_hold_and_usage_is_told() {
     assert!(runtime.usage().await.unwrap().is_empty());
     assert!(runtime.limit_cpu(&busy.name, resources.cpu).await.unwrap_err().is_not_found());
 }
+
+#[tokio::test]
+async fn paused_container_is_thawed_by_a_daemon_that_finds_it() {
+    let host = Host::start().await;
+    let image = host.image(&Build { name: "web", ..Build::default() }).await;
+    let launch = shell("web-2222.1", &image, "sleep 100");
+    let (runtime, name) = (host.runtime(), &launch.name);
+    runtime.start(&launch).await.unwrap();
+    runtime.pause(name).await.unwrap();
+    runtime.resume(name).await.unwrap();
+    runtime.pause(name).await.unwrap();
+    runtime.list(&name.alloc).await.unwrap();
+    assert!(runtime.resume(name).await.is_err(), "a backup learns that its pause was cut short");
+    let command = ["/bin/sh", "-c", ":"].map(str::to_owned);
+    assert_eq!(runtime.exec(name, &command, Duration::from_secs(60)).await.unwrap().code, 0);
+    runtime.remove(name).await.unwrap();
+}

@@ -1,4 +1,4 @@
-//! Volumes that are names only.
+//! Volumes without mounts.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -6,8 +6,12 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use mill_model::names::VolumeName;
 use mill_model::{AllocId, Bytes, Timestamp, VolumeId};
+use tempfile::TempDir;
 
-use super::{EphemeralVolumes, LAYER, MountedVolume, VolumeError, VolumeStatus, Volumes};
+use super::{
+    EphemeralVolumes, LAYER, MountedVolume, NewCopy, SnapshotDirectory, VolumeError, VolumeStatus, Volumes,
+    system,
+};
 
 /// Ephemeral volumes of a node in a test. Clones share state.
 #[derive(Debug, Clone, Default)]
@@ -76,22 +80,49 @@ impl EphemeralVolumes for FakeScratch {
     }
 }
 
-/// Persistent volumes of a node in a test. Those with a size are nine tenths full. Clones share state.
+/// Persistent volumes of a node in a test, as temporary directories. Those with a size are nine tenths full. Clones share state.
 #[derive(Debug, Clone, Default)]
 pub struct FakeVolumes {
-    volumes: Arc<Mutex<BTreeMap<VolumeId, FakeVolume>>>,
+    copies: Arc<Mutex<Copies>>,
 }
 
-#[derive(Debug, Clone, Copy)]
-struct FakeVolume {
-    stamp: Option<Timestamp>,
+type Copies = BTreeMap<(VolumeId, Option<Timestamp>), FakeCopy>;
+
+#[derive(Debug)]
+struct FakeCopy {
+    directory: TempDir,
     size: Option<Bytes>,
 }
 
 impl FakeVolumes {
-    fn volumes(&self) -> MutexGuard<'_, BTreeMap<VolumeId, FakeVolume>> {
-        self.volumes.lock().unwrap_or_else(PoisonError::into_inner)
+    /// The directories of all copies of a volume, the oldest first.
+    pub fn directories(&self, id: &VolumeId) -> Vec<PathBuf> {
+        self.copies()
+            .iter()
+            .filter(|((known, _), _)| known == id)
+            .map(|(_, copy)| copy.directory.path().to_owned())
+            .collect()
     }
+
+    fn copies(&self) -> MutexGuard<'_, Copies> {
+        self.copies.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn directory(
+        &self,
+        id: &VolumeId,
+        stamp: Option<Timestamp>,
+        size: Option<Bytes>,
+    ) -> Result<PathBuf, VolumeError> {
+        let (mut copies, directory) = (self.copies(), temporary()?);
+        let copy = copies.entry((id.clone(), stamp)).or_insert(FakeCopy { directory, size });
+        copy.size = copy.size.and(copy.size.max(size));
+        Ok(copy.directory.path().to_owned())
+    }
+}
+
+fn temporary() -> Result<TempDir, VolumeError> {
+    tempfile::tempdir().map_err(system("create", &std::env::temp_dir()))
 }
 
 impl Volumes for FakeVolumes {
@@ -101,28 +132,42 @@ impl Volumes for FakeVolumes {
         stamp: Option<Timestamp>,
         size: Option<Bytes>,
     ) -> Result<MountedVolume, VolumeError> {
-        let mut volumes = self.volumes();
-        let own = volumes.get(id).filter(|known| known.stamp == stamp);
-        let size = own.map_or(size, |own| own.size.and(own.size.max(size)));
-        volumes.insert(id.clone(), FakeVolume { stamp, size });
-        Ok(MountedVolume { path: PathBuf::from(format!("/fake/{id}")), _start: Arc::default() })
+        Ok(MountedVolume { path: self.directory(id, stamp, size)?, _start: Arc::default() })
+    }
+
+    async fn open(&self, id: &VolumeId, stamp: Option<Timestamp>) -> Result<MountedVolume, VolumeError> {
+        if self.has(id, stamp).await? { self.mount(id, stamp, None).await } else { Err(VolumeError::NoData) }
+    }
+
+    async fn stage(&self, id: &VolumeId, copy: NewCopy) -> Result<PathBuf, VolumeError> {
+        self.directory(id, Some(copy.stamp), copy.size)
+    }
+
+    async fn discard(&self, id: &VolumeId, stamp: Option<Timestamp>) -> Result<(), VolumeError> {
+        self.copies().remove(&(id.clone(), stamp));
+        Ok(())
+    }
+
+    async fn snapshot_directory(&self, _: &VolumeId) -> Result<SnapshotDirectory, VolumeError> {
+        Ok(SnapshotDirectory(temporary()?.keep()))
     }
 
     async fn status(&self, id: &VolumeId) -> Option<VolumeStatus> {
-        let size = self.volumes().get(id)?.size;
+        let size = self.copies().iter().rfind(|((known, _), _)| known == id)?.1.size;
         let tenths = |count| size.map(|size| Bytes(size.0 / 10 * count));
         Some(VolumeStatus { size, used: tenths(9), free: tenths(1), ..VolumeStatus::default() })
     }
 
-    async fn keep_room(&self, _: &VolumeId) {}
-
-    async fn has(&self, id: &VolumeId, stamp: Option<Timestamp>) -> bool {
-        self.volumes().get(id).is_some_and(|known| known.stamp == stamp)
+    async fn keep_room(&self, _: &VolumeId) -> Result<(), VolumeError> {
+        Ok(())
     }
 
-    async fn remove(&self, id: &VolumeId, _: Option<Timestamp>) -> Result<(), VolumeError> {
-        self.volumes().remove(id);
-        Ok(())
+    async fn has(&self, id: &VolumeId, stamp: Option<Timestamp>) -> Result<bool, VolumeError> {
+        Ok(self.copies().contains_key(&(id.clone(), stamp)))
+    }
+
+    async fn remove(&self, id: &VolumeId, stamp: Option<Timestamp>) -> Result<(), VolumeError> {
+        self.discard(id, stamp).await
     }
 }
 

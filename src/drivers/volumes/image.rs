@@ -14,10 +14,9 @@
 use std::fs::File;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use mill_model::volume::reservable;
-use mill_model::{Bytes, limits};
+use mill_model::{Bytes, Timings, limits};
 use rustix::fs::{FallocateFlags, IFlags};
 use rustix::io::Errno;
 use rustix::mount::UnmountFlags;
@@ -30,10 +29,6 @@ use crate::{error_chain, files, host};
 
 /// After an error the kernel stops writing, so that the damage doesn't spread.
 const MOUNT_OPTIONS: &str = "loop,nodev,nosuid,errors=remount-ro";
-
-/// Pauses until a loop device that is still attached counts as used. udev opens each for a moment.
-const DETACH_PAUSES: [Duration; 3] =
-    [Duration::from_millis(50), Duration::from_millis(250), Duration::from_millis(700)];
 
 /// The image that is mounted at a directory, and lies beside it.
 #[derive(Debug, Clone)]
@@ -81,7 +76,12 @@ impl Image {
 
     /// Has it mounted, repaired and at least this large, as far as its other users allow. It isn't unmounted while `is_awaited`,
     /// because a container that is being started would get the bare directory.
-    pub(super) async fn mount(&self, size: Option<Bytes>, is_awaited: bool) -> Result<(), VolumeError> {
+    pub(super) async fn mount(
+        &self,
+        size: Option<Bytes>,
+        is_awaited: bool,
+        timings: &Timings,
+    ) -> Result<(), VolumeError> {
         if let Some(size) = size {
             self.begin_growth(size)?;
         }
@@ -104,7 +104,7 @@ impl Image {
                 return Ok(());
             }
         }
-        match self.is_attached().await? {
+        match self.is_attached(timings).await? {
             true => {
                 warn!(image = %self.file.display(), "a volume is in use, and is checked or enlarged at a later start");
             }
@@ -202,8 +202,8 @@ impl Image {
         Ok(())
     }
 
-    async fn is_attached(&self) -> Result<bool, VolumeError> {
-        let mut pauses = DETACH_PAUSES.into_iter();
+    async fn is_attached(&self, timings: &Timings) -> Result<bool, VolumeError> {
+        let mut pauses = timings.loop_detach_pauses.into_iter();
         while !run("losetup", &["--associated"], &[&self.file]).await?.is_empty() {
             let Some(pause) = pauses.next() else { return Ok(true) };
             tokio::time::sleep(pause).await;

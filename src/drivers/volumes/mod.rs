@@ -16,10 +16,12 @@ use mill_model::names::VolumeName;
 use mill_model::{AllocId, Bytes, Timestamp, VolumeId};
 use thiserror::Error;
 
+pub use copies::SnapshotDirectory;
 pub use fake::{FakeScratch, FakeVolumes};
 pub use loopback::LoopScratch;
 pub use persistent::LocalVolumes;
 
+mod copies;
 mod fake;
 mod image;
 mod loopback;
@@ -74,14 +76,46 @@ pub trait Volumes: Clone + Send + Sync + 'static {
         size: Option<Bytes>,
     ) -> impl Future<Output = Result<MountedVolume, VolumeError>> + Send;
 
+    /// Mounts a volume to read it. Unlike [`Self::mount`] it creates nothing and sets nothing aside.
+    fn open(
+        &self,
+        volume: &VolumeId,
+        stamp: Option<Timestamp>,
+    ) -> impl Future<Output = Result<MountedVolume, VolumeError>> + Send;
+
+    /// Makes the directory for a new copy of a volume, or finds it as it was left. The first mount with its stamp makes it
+    /// the volume.
+    fn stage(
+        &self,
+        volume: &VolumeId,
+        copy: NewCopy,
+    ) -> impl Future<Output = Result<PathBuf, VolumeError>> + Send;
+
+    /// Removes the copy of a volume that has this stamp. Succeeds if there is none.
+    fn discard(
+        &self,
+        volume: &VolumeId,
+        stamp: Option<Timestamp>,
+    ) -> impl Future<Output = Result<(), VolumeError>> + Send;
+
+    /// Makes an empty directory on a disk that has room for the volume's files.
+    fn snapshot_directory(
+        &self,
+        volume: &VolumeId,
+    ) -> impl Future<Output = Result<SnapshotDirectory, VolumeError>> + Send;
+
     /// Returns the size and use of a volume. `None` if the node has no data of it.
     fn status(&self, volume: &VolumeId) -> impl Future<Output = Option<VolumeStatus>> + Send;
 
     /// Reserves a volume's room again if some of it was given back to the node's disk.
-    fn keep_room(&self, volume: &VolumeId) -> impl Future<Output = ()> + Send;
+    fn keep_room(&self, volume: &VolumeId) -> impl Future<Output = Result<(), VolumeError>> + Send;
 
     /// Returns true if the node has the data of a volume.
-    fn has(&self, volume: &VolumeId, stamp: Option<Timestamp>) -> impl Future<Output = bool> + Send;
+    fn has(
+        &self,
+        volume: &VolumeId,
+        stamp: Option<Timestamp>,
+    ) -> impl Future<Output = Result<bool, VolumeError>> + Send;
 
     /// Removes a volume with its data. Succeeds if there is none.
     fn remove(
@@ -89,6 +123,15 @@ pub trait Volumes: Clone + Send + Sync + 'static {
         volume: &VolumeId,
         stamp: Option<Timestamp>,
     ) -> impl Future<Output = Result<(), VolumeError>> + Send;
+}
+
+/// A copy that is to take a volume's place.
+#[derive(Debug, Clone, Copy)]
+pub struct NewCopy {
+    pub stamp: Timestamp,
+    pub size: Option<Bytes>,
+    /// The stamp of the volume's present data, if that is on this node. Other data in its place is foreign.
+    pub replaces: Option<Option<Timestamp>>,
 }
 
 /// A volume that stays mounted while this value lives. The caller keeps it until its container has a mount of its own.
@@ -148,6 +191,14 @@ pub enum VolumeError {
         "its file system has errors that need a decision: copy {image}, then repair it with `e2fsck -fy {image}`"
     )]
     Damaged { image: PathBuf },
+    #[error("the node has no data of the volume: no container has run with it, or its disk isn't mounted")]
+    NoData,
+    #[error("the copy has become the volume already")]
+    InPlace,
+    #[error(
+        "the node's disk has no room for a copy of its {used}: it can give {room}. `pause=#false` needs none"
+    )]
+    NoRoomForSnapshot { used: String, room: String },
     /// The size asked for can't hold a file system.
     #[error("a volume of {size} is too small: at least {least}")]
     TooSmall {

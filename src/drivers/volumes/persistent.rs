@@ -10,13 +10,15 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
-use mill_model::{Bytes, Timestamp, VolumeId};
-use tracing::debug;
+use mill_model::{Bytes, Timestamp, Timings, VolumeId};
 
 use super::image::{Image, sync_parent};
-use super::{MountedVolume, VolumeError, VolumeStatus, Volumes, stamp, system};
+use super::{
+    MountedVolume, NewCopy, SnapshotDirectory, VolumeError, VolumeStatus, Volumes, copies, stamp, system,
+};
 use crate::files::{self, Measurement};
 use crate::mounts;
 
@@ -24,33 +26,51 @@ use crate::mounts;
 #[derive(Debug, Clone)]
 pub struct LocalVolumes {
     directory: PathBuf,
+    timings: Arc<Timings>,
     known: Arc<Mutex<BTreeMap<VolumeId, Arc<LocalVolume>>>>,
 }
 
 #[derive(Debug, Default)]
 struct LocalVolume {
     point: PathBuf,
+    timings: Arc<Timings>,
     /// Held by each change of its files.
     turn: tokio::sync::Mutex<()>,
     /// Cloned for each container that is being started with it.
     starts: Arc<()>,
+    /// True once the snapshots of an earlier daemon are removed. Each backup opens its volume before it takes one.
+    is_swept: AtomicBool,
     used: Measurement<Option<Bytes>>,
 }
 
 impl LocalVolumes {
     /// Volumes below `directory`: `/var/lib/mill/volumes`.
-    pub fn new(directory: PathBuf) -> Self {
-        Self { directory, known: Arc::default() }
+    pub fn new(directory: PathBuf, timings: Arc<Timings>) -> Self {
+        Self { directory, timings, known: Arc::default() }
+    }
+
+    /// Unmounts all volumes, as their machine goes down.
+    pub fn unmount_all(&self) -> Result<(), VolumeError> {
+        let points = mounts::within(&self.directory).map_err(system("look at", &self.directory))?;
+        let images = points.iter().map(|point| Image::at(point)).filter(|image| image.file.exists());
+        images.map(|image| image.unmount()).collect::<Vec<_>>().into_iter().collect()
+    }
+
+    /// Runs work that goes on when its caller stops waiting.
+    async fn detached<T: Send + 'static>(
+        &self,
+        work: impl Future<Output = Result<T, VolumeError>> + Send + 'static,
+    ) -> Result<T, VolumeError> {
+        files::create_private_directory(&self.directory).map_err(system("create", &self.directory))?;
+        tokio::spawn(work).await.map_err(|error| system("reach", &self.directory)(io::Error::other(error)))?
     }
 
     fn volume(&self, id: &VolumeId) -> Arc<LocalVolume> {
         let point = self.directory.join(id.project.as_str()).join(id.name.as_str());
         let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
-        Arc::clone(
-            known
-                .entry(id.clone())
-                .or_insert_with(|| Arc::new(LocalVolume { point, ..LocalVolume::default() })),
-        )
+        Arc::clone(known.entry(id.clone()).or_insert_with(|| {
+            Arc::new(LocalVolume { point, timings: Arc::clone(&self.timings), ..LocalVolume::default() })
+        }))
     }
 }
 
@@ -61,10 +81,58 @@ impl Volumes for LocalVolumes {
         stamp: Option<Timestamp>,
         size: Option<Bytes>,
     ) -> Result<MountedVolume, VolumeError> {
-        files::create_private_directory(&self.directory).map_err(system("create", &self.directory))?;
         let volume = self.volume(id);
-        let mounted = tokio::spawn(async move { volume.mount(stamp, size).await }).await;
-        mounted.map_err(|error| system("reach", &self.directory)(io::Error::other(error)))?
+        self.detached(async move { volume.mount(&volume.turn.lock().await, stamp, size).await }).await
+    }
+
+    async fn open(&self, id: &VolumeId, stamp: Option<Timestamp>) -> Result<MountedVolume, VolumeError> {
+        let volume = self.volume(id);
+        let open = async move {
+            if !volume.is_swept.swap(true, Ordering::Relaxed) {
+                volume.off_thread(copies::remove_snapshots).await?;
+            }
+            let turn = volume.turn.lock().await;
+            match volume.off_thread(move |point| has(point, stamp)).await? {
+                true => volume.mount(&turn, stamp, None).await,
+                false => Err(VolumeError::NoData),
+            }
+        };
+        self.detached(open).await
+    }
+
+    async fn stage(&self, id: &VolumeId, copy: NewCopy) -> Result<PathBuf, VolumeError> {
+        let volume = self.volume(id);
+        let stage = async move {
+            let _turn = volume.turn.lock().await;
+            let data = volume.off_thread(move |point| copies::stage(point, copy)).await?;
+            let image = Image::at(&data);
+            if let Some(size) = copy.size {
+                if !image.exists()? {
+                    image.create(size).await?;
+                }
+                image.mount(None, false, &volume.timings).await?;
+            }
+            Ok(data)
+        };
+        self.detached(stage).await
+    }
+
+    async fn discard(&self, id: &VolumeId, stamp: Option<Timestamp>) -> Result<(), VolumeError> {
+        let volume = self.volume(id);
+        let turn = volume.turn.lock().await;
+        volume.off_thread(move |point| copies::retire(point, stamp)).await?;
+        // The new copy may be mounted while the old one is removed.
+        drop(turn);
+        volume
+            .off_thread(move |point| {
+                copies::discard(point, stamp)
+                    .and_then(|()| if point.exists() { Ok(()) } else { copies::remove_snapshots(point) })
+            })
+            .await
+    }
+
+    async fn snapshot_directory(&self, id: &VolumeId) -> Result<SnapshotDirectory, VolumeError> {
+        self.volume(id).off_thread(copies::snapshot_directory).await
     }
 
     async fn status(&self, id: &VolumeId) -> Option<VolumeStatus> {
@@ -81,20 +149,14 @@ impl Volumes for LocalVolumes {
         Some(status)
     }
 
-    async fn keep_room(&self, id: &VolumeId) {
+    async fn keep_room(&self, id: &VolumeId) -> Result<(), VolumeError> {
         let volume = self.volume(id);
-        let Ok(_turn) = volume.turn.try_lock() else { return };
-        if let Err(error) = volume.off_thread(|point| Image::at(point).fill_holes()).await {
-            debug!(volume = %id, %error, "a volume's room can't be reserved again");
-        }
+        let Ok(_turn) = volume.turn.try_lock() else { return Ok(()) };
+        volume.off_thread(|point| Image::at(point).fill_holes()).await
     }
 
-    async fn has(&self, id: &VolumeId, stamp: Option<Timestamp>) -> bool {
-        let look = move |point: &Path| {
-            let exists = Image::at(point).exists()? || stamp.is_some() && point.is_dir();
-            Ok(exists && stamp::matches(point, stamp)?)
-        };
-        self.volume(id).off_thread(look).await.unwrap_or(false)
+    async fn has(&self, id: &VolumeId, stamp: Option<Timestamp>) -> Result<bool, VolumeError> {
+        self.volume(id).off_thread(move |point| has(point, stamp)).await
     }
 
     async fn remove(&self, id: &VolumeId, stamp: Option<Timestamp>) -> Result<(), VolumeError> {
@@ -104,11 +166,12 @@ impl Volumes for LocalVolumes {
             if !point.parent().is_some_and(Path::exists) {
                 return Ok(());
             }
-            stamp::claim(point, stamp)?;
+            copies::claim(point, stamp)?;
             let image = Image::at(point);
             image.release()?;
             files::remove(&image.file).map_err(system("remove", &image.file))?;
             files::unless_gone(mounts::remove_dir_all(point)).map_err(system("remove", point))?;
+            copies::remove_snapshots(point)?;
             stamp::remove(point)
         };
         volume.off_thread(remove).await?;
@@ -117,17 +180,22 @@ impl Volumes for LocalVolumes {
     }
 }
 
+fn has(point: &Path, stamp: Option<Timestamp>) -> Result<bool, VolumeError> {
+    let exists = Image::at(point).exists()? || stamp.is_some() && point.is_dir();
+    Ok(exists && stamp::matches(point, stamp)? || copies::is_incoming(point, stamp)?)
+}
+
 impl LocalVolume {
     async fn mount(
         &self,
+        _turn: &tokio::sync::MutexGuard<'_, ()>,
         stamp: Option<Timestamp>,
         size: Option<Bytes>,
     ) -> Result<MountedVolume, VolumeError> {
-        let _turn = self.turn.lock().await;
         let has_files = self.off_thread(move |point| {
             let project = point.parent().unwrap_or(point);
             std::fs::create_dir_all(project).map_err(system("create", project))?;
-            stamp::claim(point, stamp)?;
+            copies::claim(point, stamp)?;
             if !point.exists() {
                 std::fs::create_dir(point).map_err(system("create", point))?;
                 sync_parent(point)?;
@@ -143,7 +211,7 @@ impl LocalVolume {
             image.create(size).await.inspect_err(|_| drop(std::fs::remove_dir(&self.point)))?;
         }
         if image.exists()? {
-            image.mount(size, Arc::strong_count(&self.starts) > 1).await?;
+            image.mount(size, Arc::strong_count(&self.starts) > 1, &self.timings).await?;
         }
         Ok(MountedVolume { path: self.point.clone(), _start: Arc::clone(&self.starts) })
     }

@@ -51,7 +51,12 @@ pub(super) fn remove(point: &Path) -> Result<(), VolumeError> {
 
 /// Lists the foreign data that was found in a volume's place.
 pub(super) fn list_aside(point: &Path) -> Vec<PathBuf> {
-    let prefix = point.with_extension(ASIDE).display().to_string();
+    list_beside(point, ASIDE)
+}
+
+/// Lists the paths that are the volume's with an extension that begins so.
+pub(super) fn list_beside(point: &Path, extension: &str) -> Vec<PathBuf> {
+    let prefix = point.with_extension(extension).display().to_string();
     let entries =
         point.parent().and_then(|project| std::fs::read_dir(project).ok()).into_iter().flatten().flatten();
     let mut found: Vec<_> = entries

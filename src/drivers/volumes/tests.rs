@@ -27,8 +27,10 @@ impl Disk {
         assert!(rustix::process::geteuid().is_root(), "this test mounts: it needs root, mount and e2fsprogs");
         let dir = tempfile::tempdir().unwrap();
         rustix::mount::mount("tmpfs", dir.path(), "tmpfs", MountFlags::empty(), c"size=256m").unwrap();
-        let (volumes, point) =
-            (LocalVolumes::new(dir.path().join("volumes")), dir.path().join("volumes/shop/data"));
+        let (volumes, point) = (
+            LocalVolumes::new(dir.path().join("volumes"), Arc::default()),
+            dir.path().join("volumes/shop/data"),
+        );
         Self { dir, volumes, id: "shop/data".parse().unwrap(), point }
     }
 
@@ -175,7 +177,7 @@ async fn room_that_fstrim_gave_away_is_taken_back() {
     let held = || files::disk_bytes(&fs::metadata(disk.image().file).unwrap()) >> 20;
     run("fstrim", &[], &[&disk.point]).await.unwrap();
     assert!(held() < 32, "{}", held());
-    disk.volumes.keep_room(&disk.id).await;
+    disk.volumes.keep_room(&disk.id).await.unwrap();
     // The kernel may be zeroing inode tables meanwhile.
     assert!(held() >= 56, "{}", held());
     assert_eq!(fs::read(disk.point.join("file")).unwrap(), [1; 4]);
@@ -221,15 +223,81 @@ async fn foreign_data_is_set_aside_and_never_used_or_removed() {
     let disk = Disk::new();
     // From an earlier version, then from another cluster.
     for (stamp, size) in [(None, Some(Bytes(8 << 20))), (Some(Timestamp(1)), None), (STAMP, None)] {
-        assert!(!disk.volumes.has(&disk.id, stamp).await);
+        assert!(!disk.volumes.has(&disk.id, stamp).await.unwrap());
         disk.volumes.mount(&disk.id, stamp, size).await.unwrap();
         assert_eq!(fs::read_dir(&disk.point).unwrap().count(), 0, "{stamp:?}");
         disk.write("file", 4).unwrap();
-        assert!(disk.volumes.has(&disk.id, stamp).await);
+        assert!(disk.volumes.has(&disk.id, stamp).await.unwrap());
     }
     let aside = ["aside-1", "aside-1.img"].map(|ending| disk.point.with_extension(ending));
     assert_eq!(disk.status().await.set_aside, aside);
     disk.volumes.remove(&disk.id, Some(Timestamp(9))).await.unwrap();
     assert_eq!(disk.names(), ["data.aside-1", "data.aside-1.img", "data.aside-2"]);
     assert!(aside[0].join("file").exists());
+}
+
+/// Stages a copy with a file in it, which is to replace the data of [`STAMP`].
+async fn stage(disk: &Disk, mebibytes: u64) -> Option<Timestamp> {
+    let copy = NewCopy { stamp: Timestamp(8), size: Bytes(mebibytes << 20).nonzero(), replaces: Some(STAMP) };
+    fs::write(disk.volumes.stage(&disk.id, copy).await.unwrap().join("new"), "").unwrap();
+    Some(copy.stamp)
+}
+
+#[tokio::test]
+async fn copy_takes_the_place_of_a_volume_whether_the_old_data_is_removed_before_or_after() {
+    for (old, new, discards_first) in [(0, 0, false), (0, 16, true), (16, 0, false), (16, 16, true)] {
+        let disk = Disk::new();
+        disk.mount(old).await;
+        disk.write("old", 1).unwrap();
+        let stamp = stage(&disk, new).await;
+        assert!(disk.point.join("old").exists() && disk.volumes.has(&disk.id, stamp).await.unwrap());
+        if discards_first {
+            disk.volumes.discard(&disk.id, STAMP).await.unwrap();
+        }
+        disk.volumes.mount(&disk.id, stamp, None).await.unwrap();
+        // Work that has an old state finds nothing, and takes nothing away.
+        assert!(matches!(disk.volumes.open(&disk.id, STAMP).await, Err(VolumeError::NoData)));
+        let again = NewCopy { stamp: Timestamp(8), size: None, replaces: None };
+        assert!(matches!(disk.volumes.stage(&disk.id, again).await, Err(VolumeError::InPlace)));
+        disk.volumes.discard(&disk.id, STAMP).await.unwrap();
+        assert_eq!([disk.point.join("new").exists(), disk.point.join("old").exists()], [true, false]);
+        let expected =
+            if new == 0 { &["data", "data.stamp"][..] } else { &["data", "data.img", "data.stamp"] };
+        assert_eq!(disk.names(), expected);
+    }
+}
+
+#[tokio::test]
+async fn crash_between_the_steps_of_a_replacement_is_made_up_for_by_the_next_mount() {
+    for steps in 1..=3 {
+        let disk = Disk::new();
+        disk.mount(0).await;
+        disk.write("old", 1).unwrap();
+        let stamp = stage(&disk, 0).await;
+        copies::retire(&disk.point, STAMP).unwrap();
+        if steps >= 2 {
+            stamp::claim(&disk.point, stamp).unwrap();
+        }
+        if steps == 3 {
+            fs::rename(disk.point.with_extension("incoming-8").join("data"), &disk.point).unwrap();
+        }
+        disk.volumes.mount(&disk.id, stamp, None).await.unwrap();
+        assert!(disk.point.join("new").exists(), "after {steps} steps");
+        assert_eq!(disk.names(), ["data", "data.retired-7", "data.stamp"]);
+    }
+}
+
+#[tokio::test]
+async fn copy_that_is_given_up_goes_and_the_volume_stays() {
+    let disk = Disk::new();
+    disk.mount(0).await;
+    disk.write("old", 150 << 20).unwrap();
+    let stamp = stage(&disk, 16).await;
+    disk.volumes.discard(&disk.id, stamp).await.unwrap();
+    assert!(matches!(
+        disk.volumes.snapshot_directory(&disk.id).await,
+        Err(VolumeError::NoRoomForSnapshot { .. })
+    ));
+    assert!(disk.point.join("old").exists());
+    assert_eq!(disk.names(), ["data", "data.stamp"]);
 }

@@ -11,7 +11,7 @@ use crate::certificate::{
 use crate::cluster::Cluster;
 use crate::command::{ApplyResult, CommandOutput};
 use crate::event::EventKind;
-use crate::level::{CERTIFICATE_EVENTS, NEW_ACCOUNTS};
+use crate::level::{CERTIFICATE_EVENTS, NEW_ACCOUNTS, REVOCATIONS};
 use crate::rejected::Rejected;
 
 impl Cluster {
@@ -72,6 +72,9 @@ impl Cluster {
         // Of projects that share a host the one with the shortest path has most of it.
         let routes = self.routes().into_iter().filter(|(_, route)| route.host == name);
         let project = routes.min_by_key(|(_, route)| route.path.len()).map(|(service, _)| service.project);
+        if order.result.is_ok() {
+            self.revoke_if_exposed(&name);
+        }
         let host = Arc::make_mut(&mut self.certificates).hosts.entry(order.host).or_default();
         let event = match order.result {
             Ok(issued) => {
@@ -97,6 +100,7 @@ impl Cluster {
         let OwnCertificate { chain, from, until, keys } = own;
         for (host, sealed_key) in keys {
             self.check_cluster_key(ClusterKeyId::of_sealed(&sealed_key))?;
+            self.revoke_if_exposed(&host);
             let issued = IssuedCertificate::new(Arc::clone(&chain), sealed_key, from, until);
             let added =
                 HostCertificate { issued: Some(IssuedCertificate { is_own: true, ..issued }), failure: None };
@@ -124,6 +128,58 @@ impl Cluster {
             known.and_then(|host| host.issued.as_mut()).filter(|issued| issued.until == until)
         {
             issued.renew_at = Some(at);
+        }
+        Ok(CommandOutput::Plain)
+    }
+
+    /// Marks the issuer's certificates when a node is removed, which has their keys.
+    pub(super) fn expose_certificates(&mut self) {
+        if self.level >= REVOCATIONS {
+            self.change_issued(|issued| IssuedCertificate { is_exposed: !issued.is_own, ..issued });
+        }
+    }
+
+    /// Has no certificate revoked. A cluster that is restored may be a rehearsal, and its original still shows them.
+    pub fn forget_exposure(&mut self) {
+        Arc::make_mut(&mut self.certificates).revocations.clear();
+        self.change_issued(|issued| IssuedCertificate { is_exposed: false, ..issued });
+    }
+
+    fn change_issued(&mut self, change: impl Fn(IssuedCertificate) -> IssuedCertificate) {
+        let certificates = Arc::make_mut(&mut self.certificates);
+        let changed = |host: HostCertificate| HostCertificate { issued: host.issued.map(&change), ..host };
+        certificates.hosts = std::mem::take(&mut certificates.hosts)
+            .into_iter()
+            .map(|(name, host)| (name, changed(host)))
+            .collect();
+    }
+
+    /// Has exposed certificates revoked that get no successor, because no route names their hosts.
+    pub(super) fn revoke_unrouted(&mut self) {
+        let routed = self.routed_hosts();
+        let unrouted = self
+            .certificates
+            .hosts
+            .keys()
+            .filter(|host| !self.keys.reseals && !routed.contains(host.as_str()));
+        for host in unrouted.cloned().collect::<Vec<_>>() {
+            self.revoke_if_exposed(&host);
+        }
+    }
+
+    fn revoke_if_exposed(&mut self, host: &str) {
+        let certificates = Arc::make_mut(&mut self.certificates);
+        let exposed = certificates
+            .hosts
+            .get_mut(host)
+            .and_then(|known| known.issued.take_if(|issued| issued.is_exposed));
+        certificates.revocations.extend(exposed.map(|issued| (host.to_owned(), issued)));
+    }
+
+    pub(super) fn end_revocation(&mut self, host: &str) -> ApplyResult {
+        let revocations = &mut Arc::make_mut(&mut self.certificates).revocations;
+        if let Some(at) = revocations.iter().position(|(known, _)| known == host) {
+            revocations.remove(at);
         }
         Ok(CommandOutput::Plain)
     }

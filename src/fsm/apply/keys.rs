@@ -45,6 +45,9 @@ impl Cluster {
         if let Some(key) = &mut Arc::make_mut(&mut self.certificates).external_key {
             key.has_old_key = true;
         }
+        if let Some(store) = &mut self.backup_store {
+            store.has_old_key = true;
+        }
         self.keys.reseals = self.has_old_values();
     }
 
@@ -55,6 +58,7 @@ impl Cluster {
             || self.registries.values().any(|login| login.has_old_key)
             || issued.any(|issued| issued.has_old_key)
             || self.certificates.external_key.as_ref().is_some_and(|key| key.has_old_key)
+            || self.backup_store.as_ref().is_some_and(|store| store.has_old_key)
     }
 
     /// Values that were deleted or set anew since are passed over.
@@ -92,7 +96,16 @@ impl Cluster {
                 }
             }
         }
+        if let Some((store, sealed)) =
+            self.backup_store.as_mut().filter(|store| store.has_old_key).zip(new.backup_store)
+        {
+            store.has_old_key = false;
+            if !sealed.is_empty() {
+                store.sealed = sealed.into();
+            }
+        }
         self.keys.reseals = self.has_old_values();
+        self.revoke_unrouted();
         Ok(CommandOutput::Plain)
     }
 

@@ -3,6 +3,7 @@
 mod access;
 mod addresses;
 mod allocs;
+mod backups;
 mod certificates;
 mod deploys;
 mod images;
@@ -13,6 +14,7 @@ mod rebalance;
 mod secrets;
 mod spawns;
 mod steps;
+mod transfers;
 mod volumes;
 
 use mill_model::limits;
@@ -60,6 +62,7 @@ impl Cluster {
         Ok(result)
     }
 
+    #[expect(clippy::too_many_lines, reason = "a table, in which each command stands once")]
     fn run(&mut self, command: Command, touched: &mut ChangedState) -> ApplyResult {
         if !self.is_bootstrapped() && !matches!(command, Command::Bootstrap { .. }) {
             return Err(Rejected::NotBootstrapped);
@@ -115,6 +118,8 @@ impl Cluster {
             Command::ForgetVolume(volume) => self.forget_volume(&volume),
             Command::ResetVolume(volume) => self.reset_volume(&volume),
             Command::AdoptVolume { id, node } => self.adopt_volume(&id, node),
+            Command::Data(command) => self.run_data_command(command),
+            Command::EndRevocation { host } => self.end_revocation(&host),
             Command::AddImage(new) => self.add_image(new),
             Command::HoldImage { id, node, is_held } => self.hold_image(&id, node, is_held),
             Command::DeleteImage(id) => self.delete_image(&id),

@@ -141,6 +141,7 @@ impl Cluster {
             self.nodes.insert(id, node);
             self.record(EventKind::NodeDraining { node: id, drains });
             if !drains {
+                self.cancel_drain_moves(id);
                 self.rebalance_after_return();
             }
         }
@@ -163,7 +164,9 @@ impl Cluster {
             self.put_alloc(ended);
         }
         self.expose_keys(had_ca_key);
+        self.expose_certificates();
         self.nodes.remove(&id);
+        self.end_transfers_of(id, &format!("{name} was removed from the cluster"));
         touched.nodes.insert(id);
         self.record(EventKind::NodeRemoved { node: id, name });
         Ok(CommandOutput::Plain)

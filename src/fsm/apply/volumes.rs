@@ -4,10 +4,12 @@ use std::collections::BTreeSet;
 
 use mill_model::{Bytes, ContainerSpec, NodeId, NodeName, ProjectSpec, VolumeId, limits};
 
+use crate::backup::BackupStatus;
 use crate::cluster::Cluster;
 use crate::command::{ApplyResult, CommandOutput, NewAlloc};
 use crate::level::{SHARED_VOLUMES, VOLUMES};
-use crate::rejected::Rejected;
+use crate::rejected::{DataRefusal, Rejected};
+use crate::transfer::TransferState;
 use crate::volume::{Volume, mounted};
 
 impl Cluster {
@@ -61,6 +63,9 @@ impl Cluster {
             return Ok(());
         }
         for (id, mount) in mounted(&new.workload.project, container) {
+            if self.blocking_transfer(&id).is_some() {
+                return Err(DataRefusal::InTransfer(id).into());
+            }
             if let Some(rival) = self.volume_rival(&id.project, mount) {
                 return Err(Rejected::VolumeUsed { volume: id, by: rival.workload.clone() });
             }
@@ -76,12 +81,21 @@ impl Cluster {
         Ok(())
     }
 
-    fn created(&self, node: NodeId, size: Option<Bytes>) -> Result<Volume, Rejected> {
+    pub(super) fn created(&self, node: NodeId, size: Option<Bytes>) -> Result<Volume, Rejected> {
         let (node_name, is_stamped) = (self.name_of(node)?, self.level >= SHARED_VOLUMES);
-        Ok(Volume { node, node_name, size, created_at: self.time, is_deleted: false, is_stamped })
+        Ok(Volume {
+            node,
+            node_name,
+            size,
+            created_at: self.time,
+            is_deleted: false,
+            is_stamped,
+            copied_at: None,
+            backups: BackupStatus::default(),
+        })
     }
 
-    fn name_of(&self, node: NodeId) -> Result<NodeName, Rejected> {
+    pub(super) fn name_of(&self, node: NodeId) -> Result<NodeName, Rejected> {
         Ok(self.nodes.get(&node).ok_or(Rejected::NoSuchNode(node))?.facts.name.clone())
     }
 
@@ -101,6 +115,7 @@ impl Cluster {
     /// Marks a volume for its node to remove. If the node is gone, the record goes at once.
     pub(super) fn reset_volume(&mut self, id: &VolumeId) -> ApplyResult {
         let known = self.known_volume(id)?;
+        self.check_no_transfer(id)?;
         if let Some((user, _)) = self.volume_users(id).next() {
             return Err(Rejected::VolumeUsed { volume: id.clone(), by: user.workload.clone() });
         }
@@ -117,7 +132,14 @@ impl Cluster {
         if self.nodes.contains_key(&known.node) {
             return Err(Rejected::VolumeElsewhere { volume: id.clone(), node: known.node_name });
         }
-        self.volumes.insert(id.clone(), Volume { node, node_name: self.name_of(node)?, ..known });
+        let node_name = self.name_of(node)?;
+        // Its data is probably newer than what was to stand in for it.
+        let failed = TransferState::Failed {
+            reason: format!("{node_name} has joined with the volume's data"),
+            at: self.time,
+        };
+        self.end_transfers(|transfer| (transfer.makes_copies() && transfer.has(id)).then(|| failed.clone()));
+        self.volumes.insert(id.clone(), Volume { node, node_name, ..known });
         Ok(CommandOutput::Plain)
     }
 

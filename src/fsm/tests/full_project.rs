@@ -135,6 +135,7 @@ pub(super) fn everything() -> Arc<ProjectSpec> {
         per_node: number == 1,
         may_end: number == 2,
         aliases: vec!["app_db".to_owned()],
+        backups: vec![backup()],
     };
     let services = probes.into_iter().enumerate().map(service).collect();
     let task = TaskSpec {
@@ -201,5 +202,16 @@ fn options() -> ContainerOptions {
         }],
         mounts: vec![NodeMount { source: "/srv".to_owned(), path: "/mnt".to_owned(), read_only: true }],
         cdi_devices: vec![DeviceRequest { kind: "example.com/card".to_owned(), count: 1 }],
+    }
+}
+
+fn backup() -> mill_model::spec::BackupPolicy {
+    mill_model::spec::BackupPolicy {
+        volume: "data".parse().unwrap(),
+        schedule: "0 3 * * *".to_owned(),
+        time_zone: Some("Europe/Berlin".to_owned()),
+        keep: 3,
+        before: Some("dump".to_owned()),
+        pause: true,
     }
 }

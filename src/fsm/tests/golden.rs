@@ -11,16 +11,21 @@ use std::path::{Path, PathBuf};
 
 use mill_model::node::NodeOffer;
 use mill_model::spec::{VolumeKind, VolumeMount};
-use mill_model::{ClusterKeyId, Issuer, Labels, MeshPublicKey, PlacementPolicy, ProjectName, SettingsChange};
+use mill_model::{
+    ClusterKeyId, Issuer, Labels, MeshPublicKey, PlacementPolicy, ProjectName, SettingsChange, VolumeId,
+};
 
 use super::full_project::everything;
 use super::*;
+use crate::DataCommand;
+use crate::backup::{BackupFailure, BackupStore, SavedBackup};
 use crate::certificate::{
     AcmeAccount, ExternalKey, FinishedOrder, IssuedCertificate, OrderFailure, OwnCertificate,
 };
 use crate::image::pushed;
 use crate::keys::{CaRotation, KeyRotation, ResealedValues, SealedClusterKey};
 use crate::level::LEVEL;
+use crate::transfer::{Transfer, TransferKind, TransferState, TransferStep};
 
 /// Prefix of a log's last line.
 const STATE: &str = "state ";
@@ -124,7 +129,7 @@ fn leaves_volumes(author: &mut Author) {
             .writes(4, Command::AdvanceStep { deploy, name: name(0), state: StepState::Done, reason: None });
         author.writes(4, Command::EndDeploy(deploy));
     }
-    let old: mill_model::VolumeId = "store/old".parse().unwrap();
+    let old: VolumeId = "store/old".parse().unwrap();
     author.writes(4, Command::DeleteVolume(old.clone()));
     author.writes(4, Command::ForgetVolume(old));
     author.writes(4, Command::RemoveNode(NodeId(3)));
@@ -233,7 +238,79 @@ fn replaces_keys(author: &mut Author, moment: u64) {
     let secrets = first.map(|(id, secret)| (id.clone(), secret.latest, vec![9; 40])).into_iter().collect();
     let logins = author.cluster.registries.keys().map(|host| (host.clone(), vec![9; 40])).collect();
     let certificates = vec![(WEBSITE.to_owned(), vec![9; 40])];
-    author.writes(moment, Command::ResealValues(ResealedValues { key, secrets, logins, certificates }));
+    author.writes(
+        moment,
+        Command::ResealValues(ResealedValues {
+            key,
+            secrets,
+            logins,
+            certificates,
+            backup_store: Some(vec![9; 40]),
+        }),
+    );
+}
+
+/// A volume is imported, backed up, verified and moved. A restore of it fails, and another is left paused.
+fn transfers_data(author: &mut Author) {
+    let volume: VolumeId = "moved/data".parse().unwrap();
+    let (location, series) = ("/backups".to_owned(), "c-1".to_owned());
+    let store = BackupStore {
+        location,
+        series,
+        sealed: [4; 40].into(),
+        has_old_key: false,
+        state_backups: Default::default(),
+    };
+    let (backup, bytes, at) = ("ab".repeat(32), Bytes(9), Timestamp(4));
+    let (copied, pause) = (TransferStep::Copied(bytes), TransferStep::Pause);
+    let complete = |paused_at| TransferStep::Complete { paused_at, bytes };
+    let restore = TransferKind::Restore { backup: backup.clone() };
+    let whole = [
+        copied.clone(),
+        pause.clone(),
+        TransferStep::Resume,
+        copied.clone(),
+        pause.clone(),
+        complete(Some(at)),
+    ];
+    for (to, kind, steps) in [
+        (1, TransferKind::Import, vec![copied.clone(), pause.clone(), complete(Some(at))]),
+        (2, TransferKind::Move { from: NodeId(1), is_for_drain: true }, whole.to_vec()),
+        (1, TransferKind::Verify { backup: backup.clone() }, vec![complete(None)]),
+        (2, restore.clone(), vec![TransferStep::Fail("no room".to_owned())]),
+        (2, TransferKind::Import, vec![TransferStep::Cancel]),
+        (2, restore, vec![copied, pause]),
+    ] {
+        let (id, volumes) =
+            (author.cluster.next_transfer(at), [(volume.name.clone(), Some(Bytes(1 << 30)))].into());
+        let transfer = Transfer {
+            id,
+            project: volume.project.clone(),
+            volumes,
+            to: NodeId(to),
+            kind,
+            state: TransferState::Copying,
+            bytes,
+        };
+        author.writes(4, DataCommand::BeginTransfer(transfer).into());
+        steps.into_iter().for_each(|step| author.writes(4, DataCommand::AdvanceTransfer(id, step).into()));
+    }
+    assert_eq!((author.cluster.volumes[&volume].node, author.cluster.leftovers.len()), (NodeId(2), 3));
+    let failure = BackupFailure { begun_at: at, ended_at: at, reason: "no room".to_owned() };
+    for command in [
+        DataCommand::ForgetLeftover(author.cluster.leftovers.get_min().unwrap().clone()),
+        DataCommand::SetStore(None),
+        DataCommand::SetStore(Some(store)),
+        DataCommand::ReportBackup {
+            volume: Some(volume.clone()),
+            result: Ok(SavedBackup { id: backup, begun_at: at, bytes }),
+        },
+        DataCommand::ReportBackup { volume: None, result: Err(failure) },
+        DataCommand::RequestBackup(volume),
+    ] {
+        author.writes(4, command.into());
+    }
+    author.writes(4, Command::EndRevocation { host: WEBSITE.to_owned() });
 }
 
 /// Of seven versions, two are forgotten and one is deleted. One gets a second copy.
@@ -257,6 +334,7 @@ fn written() -> String {
     leaves_volumes(&mut author);
     moves_a_replica(&mut author);
     pushes_images(&mut author);
+    transfers_data(&mut author);
     let (kind, target) = (DeployKind::Deploy, everything());
     let deployer_projects = Some([target.name.clone()].into());
     let begin = Command::BeginDeploy {
@@ -322,6 +400,7 @@ fn read(level: u32) -> (Cluster, BTreeSet<String>, Cluster) {
             };
             let word = match command {
                 Command::AuditOnly => "Witness".to_owned(),
+                Command::Data(_) => "DataCommand".to_owned(),
                 command => format!("{command:?}"),
             };
             done.insert(word.split([' ', '(']).next().unwrap_or_default().to_owned());

@@ -21,10 +21,16 @@ pub(super) fn to_message(certificates: &Certificates) -> Option<pb::Certificates
         issued: host.issued.as_ref().map(Wire::wire),
         failure: host.failure.as_ref().map(Wire::wire),
     };
+    let revocation = |(host, issued): &(String, IssuedCertificate)| pb::HostCertificate {
+        host: host.clone(),
+        issued: Some(issued.wire()),
+        failure: None,
+    };
     (*certificates != Certificates::default()).then(|| pb::Certificates {
         issuer: Some(issuer_message(&certificates.issuer, certificates.external_key.as_ref())),
         account: certificates.account.as_ref().map(Wire::wire),
         hosts: certificates.hosts.iter().map(host).collect(),
+        revocations: certificates.revocations.iter().map(revocation).collect(),
     })
 }
 
@@ -39,6 +45,11 @@ pub(super) fn read(message: pb::Certificates) -> Result<Certificates, Malformed>
         external_key,
         account: message.account.map(account),
         hosts: message.hosts.into_iter().map(host).collect(),
+        revocations: message
+            .revocations
+            .into_iter()
+            .filter_map(|it| Some((it.host, issued(it.issued?))))
+            .collect(),
     })
 }
 
@@ -126,6 +137,7 @@ impl Wire for IssuedCertificate {
             is_due: self.is_due,
             has_old_key: self.has_old_key,
             is_own: self.is_own,
+            is_exposed: self.is_exposed,
             renew_at_ms: self.renew_at.map(|at| at.0),
         }
     }
@@ -140,6 +152,7 @@ fn issued(message: pb::IssuedCertificate) -> IssuedCertificate {
         is_due: message.is_due,
         has_old_key: message.has_old_key,
         is_own: message.is_own,
+        is_exposed: message.is_exposed,
         renew_at: message.renew_at_ms.map(time),
     }
 }

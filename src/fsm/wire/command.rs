@@ -168,6 +168,8 @@ impl Wire for Command {
             Command::AdoptVolume { id, node } => {
                 Kind::AdoptVolume(pb::AdoptVolume { id: id.to_string(), node: node.0 })
             }
+            Command::Data(command) => Kind::Data(command.wire()),
+            Command::EndRevocation { host } => Kind::EndRevocation(pb::EndRevocation { host: host.clone() }),
             Command::AddImage(new) => Kind::AddImage(super::image::addition(new)),
             Command::HoldImage { id, node, is_held } => {
                 Kind::HoldImage(pb::HoldImage { id: id.to_string(), node: node.0, is_held: *is_held })
@@ -263,6 +265,8 @@ fn command(kind: Kind, level: u32) -> Result<Command, Malformed> {
         Kind::DeleteVolume(message) => Command::DeleteVolume(text(&message.id, "volume")?),
         Kind::ResetVolume(message) => Command::ResetVolume(text(&message.id, "volume")?),
         Kind::AdoptVolume(message) => super::volume::read_adoption(&message)?,
+        Kind::Data(message) => Command::Data(super::transfer::command(message)?),
+        Kind::EndRevocation(message) => Command::EndRevocation { host: message.host },
         Kind::AddImage(message) => Command::AddImage(super::image::read_addition(message)?),
         Kind::HoldImage(message) => super::image::read_holding(&message)?,
         Kind::DeleteImage(message) => Command::DeleteImage(text(&message.id, "image")?),

@@ -18,6 +18,7 @@ pub fn service_hash(spec: &ServiceSpec) -> SpecHash {
         listen: vec![],
         allow: vec![],
         aliases: vec![],
+        backups: vec![],
         ..spec.wire()
     };
     digest("service", &message.encode_to_vec())

@@ -93,6 +93,7 @@ impl Wire for ResealedValues {
             secrets: secrets.collect(),
             logins: logins.collect(),
             certificates: certificates.collect(),
+            backup_store: self.backup_store.clone(),
         }
     }
 }
@@ -103,5 +104,6 @@ pub(super) fn resealed(message: pb::ResealValues) -> Result<ResealedValues, Malf
         secrets: each(message.secrets, |it| Ok((text(&it.secret, "secret")?, it.version, it.sealed)))?,
         logins: each(message.logins, |it| Ok((text(&it.host, "registry")?, it.sealed)))?,
         certificates: message.certificates.into_iter().map(|it| (it.host, it.sealed)).collect(),
+        backup_store: message.backup_store,
     })
 }

@@ -21,6 +21,7 @@ mod spawn;
 mod spec;
 mod state;
 mod template;
+mod transfer;
 mod volume;
 
 /// A type that is stored and replicated.

@@ -1,9 +1,11 @@
 //! Encodes and decodes persistent volumes.
 
+use mill_model::spec::BackupPolicy;
 use mill_model::{Bytes, NodeId, VolumeId};
 use mill_protos::v1 as pb;
 
 use super::read::{Malformed, text, time};
+use super::{Wire, transfer};
 use crate::command::Command;
 use crate::volume::Volume;
 
@@ -16,6 +18,8 @@ pub(super) fn to_message((id, volume): (&VolumeId, &Volume)) -> pb::Volume {
         created_at_ms: volume.created_at.0,
         is_deleted: volume.is_deleted,
         is_stamped: volume.is_stamped,
+        copied_at_ms: volume.copied_at.map(|at| at.0),
+        backups: volume.backups.wire(),
     }
 }
 
@@ -27,10 +31,26 @@ pub(super) fn read(message: &pb::Volume) -> Result<(VolumeId, Volume), Malformed
         created_at: time(message.created_at_ms),
         is_deleted: message.is_deleted,
         is_stamped: message.is_stamped,
+        copied_at: message.copied_at_ms.map(time),
+        backups: transfer::status(message.backups.clone()),
     };
     Ok((text(&message.id, "volume")?, volume))
 }
 
 pub(super) fn read_adoption(message: &pb::AdoptVolume) -> Result<Command, Malformed> {
     Ok(Command::AdoptVolume { id: text(&message.id, "volume")?, node: NodeId(message.node) })
+}
+
+impl Wire for BackupPolicy {
+    type Message = pb::BackupPolicy;
+
+    fn wire(&self) -> pb::BackupPolicy {
+        let Self { volume, schedule, time_zone, keep, before, pause } = self.clone();
+        pb::BackupPolicy { volume: volume.to_string(), schedule, time_zone, keep, before, pause }
+    }
+}
+
+pub(super) fn read_policy(message: pb::BackupPolicy) -> Result<BackupPolicy, Malformed> {
+    let pb::BackupPolicy { volume, schedule, time_zone, keep, before, pause } = message;
+    Ok(BackupPolicy { volume: text(&volume, "volume")?, schedule, time_zone, keep, before, pause })
 }

@@ -8,6 +8,7 @@ use mill_api::client::ClientError;
 use mill_api::daemon::DaemonState;
 use mill_api::nodes::{Node, NodeKnowledge, RemoveQuery, RemovedNode};
 use mill_api::plan::NodeRefusal;
+use mill_api::volumes::Volume;
 use mill_api::{Api, Code};
 use mill_model::{NodeName, Workload};
 use tokio::time::{Instant, sleep};
@@ -30,8 +31,8 @@ const NAMES_SHOWN: usize = 5;
 
 /// Move everything off a node, then stop using it
 ///
-/// Services get a successor elsewhere first, as in an update; tasks run to their end. Returns when nothing runs on the node
-/// any more. Interrupting it doesn't undo it: `mill resume` does.
+/// Services get a successor elsewhere first, as in an update; tasks run to their end. Volumes are moved with their
+/// services, as by `mill volume move`. Returns when nothing runs on the node any more. Interrupting it doesn't undo it: `mill resume` does.
 #[derive(Debug, Args)]
 pub(crate) struct DrainArgs {
     /// Name of the node
@@ -204,16 +205,25 @@ async fn empty(
     let (mut said, mut said_at) = (String::new(), Some(begun));
     loop {
         match look(api, name).await {
-            Ok((node, left)) if left.is_empty() => return Ok(DrainOutcome::Nothing(Box::new(node))),
-            Ok((_, left)) => {
-                let names = list(&left.iter().map(|alloc| alloc.id.to_string()).collect::<Vec<_>>());
+            Ok((node, left, volumes))
+                if left.is_empty() && volumes.iter().all(|volume| volume.moving_to.is_none()) =>
+            {
+                stuck(&volumes).try_for_each(|reason| ui.say(&reason))?;
+                return Ok(DrainOutcome::Nothing(Box::new(node)));
+            }
+            Ok((_, left, volumes)) => {
+                let moving = volumes.iter().filter_map(|it| {
+                    Some(format!("the volume {} (moves to {})", it.id(), it.moving_to.as_ref()?))
+                });
+                let names =
+                    list(&left.iter().map(|alloc| alloc.id.to_string()).chain(moving).collect::<Vec<_>>());
                 if names != said {
                     ui.say(&format!("still on {name}: {names}"))?;
                     (said, said_at) = (names, Some(Instant::now()));
                 }
                 if said_at.is_some_and(|at| at.elapsed() >= EXPLAINED_AFTER) {
                     said_at = None;
-                    for reason in why(api, &left).await {
+                    for reason in why(api, &left).await.into_iter().chain(stuck(&volumes)) {
                         ui.say(&reason)?;
                     }
                 }
@@ -252,8 +262,14 @@ async fn why(api: &Api, left: &[Alloc]) -> Vec<String> {
     reasons
 }
 
-/// A node, and what runs there.
-async fn look(api: &Api, name: &NodeName) -> Result<(Node, Vec<Alloc>), ClientError> {
+fn stuck(volumes: &[Volume]) -> impl Iterator<Item = String> {
+    volumes.iter().filter_map(|volume| {
+        Some(format!("  the volume {} stays: {}", volume.id(), volume.stays_because.as_ref()?))
+    })
+}
+
+/// A node, what runs there, and its volumes.
+async fn look(api: &Api, name: &NodeName) -> Result<(Node, Vec<Alloc>, Vec<Volume>), ClientError> {
     let gone = || {
         let gone = mill_api::ApiError::new(Code::NotFound, format!("there is no node `{name}` any more"));
         ClientError::Refused(Box::new(gone))
@@ -263,7 +279,9 @@ async fn look(api: &Api, name: &NodeName) -> Result<(Node, Vec<Alloc>), ClientEr
     let mut mine = allocs;
     mine.retain(|alloc| alloc.node == *name && !alloc.phase.is_terminal());
     mine.sort_by(|a, b| (&a.workload, &a.id).cmp(&(&b.workload, &b.id)));
-    Ok((node, mine))
+    let mut volumes = api.volumes().await?;
+    volumes.retain(|volume| volume.node == *name && !volume.node_removed);
+    Ok((node, mine, volumes))
 }
 
 fn list(names: &[String]) -> String {

@@ -17,6 +17,7 @@ mod compose;
 mod config_file;
 mod connection;
 mod context;
+mod cp;
 mod daemon;
 mod deploy;
 mod dev;
@@ -133,7 +134,7 @@ enum Command {
     #[command(alias = "secrets")]
     Secret(Box<secret::SecretArgs>),
     #[command(alias = "volumes")]
-    Volume(volume::VolumeArgs),
+    Volume(Box<volume::VolumeArgs>),
     #[command(alias = "images")]
     Image(image::ImageArgs),
     #[command(alias = "route")]
@@ -168,6 +169,7 @@ enum Command {
     Logs(logs::LogsArgs),
     Events(events::EventsArgs),
     Exec(exec::ExecArgs),
+    Cp(cp::CpArgs),
     Top(top::TopArgs),
     Actors(actors::ActorsArgs),
     Mesh(mesh::MeshArgs),
@@ -188,10 +190,15 @@ enum Command {
     Leave(drain::LeaveArgs),
     Recover(recover::RecoverArgs),
     #[command(alias = "snapshot")]
-    Backup(backup::BackupArgs),
+    Backup(Box<backup::BackupArgs>),
     Dev(Box<dev::DevArgs>),
     Daemon(Box<daemon::DaemonArgs>),
     Plane(plane::PlaneArgs),
+    /// End this machine's containers and unmount its volumes, as systemd has it done at shutdown
+    ///
+    /// Each container gets its stop signal and its grace, all at once. The daemon must be stopped first, and starts the
+    /// services again when it is back. It takes the daemon's settings.
+    Halt(Box<daemon::DaemonArgs>),
     Doctor(doctor::DoctorArgs),
     Clean(CleanArgs),
     #[command(alias = "completion")]
@@ -208,6 +215,7 @@ pub(crate) enum Invocation {
     /// Daemon and cluster in one.
     Dev(Box<NodeConfig>),
     Plane(PlaneConfig),
+    Halt(Box<NodeConfig>),
     /// Nothing is left to do but to end: help was printed, or the command line was wrong.
     Over(Exit),
 }
@@ -288,6 +296,7 @@ fn usage(wrong: &clap::Error) -> CliError {
 fn invocation(client: Client) -> Result<Invocation, CliError> {
     Ok(match &*client.command {
         Command::Daemon(args) => Invocation::Daemon(Box::new(args.resolve()?)),
+        Command::Halt(args) => Invocation::Halt(Box::new(args.resolve()?)),
         Command::Dev(args) => Invocation::Dev(Box::new(args.resolve()?)),
         Command::Plane(args) => Invocation::Plane(args.resolve()?),
         _ => Invocation::Client(client),
@@ -386,6 +395,7 @@ async fn run_on(ui: &mut ui::Ui<'_>, command: &Command) -> Result<(), CliError> 
         Command::Logs(args) => logs::run(ui, &args.reach.api()?, args).await,
         Command::Events(args) => events::run(ui, &args.reach.api()?, args).await,
         Command::Exec(args) => exec::run(&args.reach.api()?, args).await,
+        Command::Cp(args) => cp::run(ui, &args.reach.api()?, args).await,
         Command::Top(args) => top::run(ui, &args.reach.api()?, args).await,
         Command::Actors(args) => actors::run(ui, &args.reach().api()?, args).await,
         Command::Mesh(args) => mesh::run(ui, &args.reach.api()?, args).await,
@@ -396,7 +406,7 @@ async fn run_on(ui: &mut ui::Ui<'_>, command: &Command) -> Result<(), CliError> 
         Command::Volume(args) => volume::run(ui, &args.reach().api()?, args).await,
         Command::Cert(args) => cert::run(ui, &args.reach().api()?, args).await,
         // `main` runs them.
-        Command::Dev(_) | Command::Daemon(_) | Command::Plane(_) => Ok(()),
+        Command::Dev(_) | Command::Daemon(_) | Command::Plane(_) | Command::Halt(_) => Ok(()),
     }
 }
 

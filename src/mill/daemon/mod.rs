@@ -1,6 +1,7 @@
 //! `mill daemon` and `mill dev`: the composition root of a node.
 
 mod containerd;
+pub(crate) mod halt;
 mod startup_errors;
 
 use std::ffi::OsString;
@@ -197,17 +198,7 @@ fn arguments(
     timings: &Arc<Timings>,
 ) -> Result<node::Args<HostNodeDrivers>, CliError> {
     let socket = found.socket.clone();
-    let runtime = RuntimeConfig {
-        socket: found.socket,
-        cgroup_parent: config.cgroup_parent.clone(),
-        state: state_dir(config).join("containers"),
-    };
-    let drivers = HostDrivers::new(&config.data_dir, &runtime, config.registries.clone(), timings);
-    let drivers = drivers.map_err(|error| {
-        failed("containers can't be run on this machine")
-            .source(&error)
-            .hint("`mill doctor` looks for the cause")
-    })?;
+    let drivers = drivers(config, found.socket, timings)?;
     let capacity =
         host::capacity().map_err(|error| failed("this machine can't be looked at").source(&error))?;
     let settings = node::Settings {
@@ -229,7 +220,7 @@ fn arguments(
         let node = cli::doctor::Node { mode: Some(datapath.mode()), ..node.clone() };
         Box::pin(async move { cli::doctor::findings(&node).await })
     });
-    let plane = plane(config)?;
+    let (plane, identity) = (plane(config)?, Arc::clone(&home));
     Ok(node::Args {
         settings,
         home,
@@ -247,16 +238,32 @@ fn arguments(
         containerd: found.own,
         plane_socket: config.plane_socket.clone(),
         doctor,
-        backups: config.backups.clone().map(|backups| plan(backups, config.socket.clone())),
+        backups: config.backups.clone().map(|backups| plan(backups, config.socket.clone(), identity)),
+    })
+}
+
+fn drivers(config: &NodeConfig, socket: PathBuf, timings: &Arc<Timings>) -> Result<HostDrivers, CliError> {
+    let runtime = RuntimeConfig {
+        socket,
+        cgroup_parent: config.cgroup_parent.clone(),
+        state: state_dir(config).join("containers"),
+    };
+    HostDrivers::new(&config.data_dir, &runtime, config.registries.clone(), timings).map_err(|error| {
+        failed("containers can't be run on this machine")
+            .source(&error)
+            .hint("`mill doctor` looks for the cause")
     })
 }
 
 /// The node is its own client: what a user gets from `mill backup create` is what is written here.
-fn plan(settings: BackupSettings, socket: PathBuf) -> BackupPlan {
+fn plan(settings: BackupSettings, socket: PathBuf, home: Arc<NodeDirectory>) -> BackupPlan {
     let (schedule, directory) = (settings.schedule.clone(), settings.directory.clone());
     let newest: OnDisk<_> = Arc::new(move || {
-        let directory = directory.clone();
-        let find = spawn_blocking(move || backup_file::newest(&directory, cli::is_backup));
+        let (directory, home) = (directory.clone(), Arc::clone(&home));
+        let find = spawn_blocking(move || {
+            let cluster = home.identity().ok()??.cluster;
+            backup_file::newest(&directory, |name| cli::is_backup(&cluster, name))
+        });
         Box::pin(async move { find.await.unwrap_or_default() })
     });
     let write: OnDisk<_> = Arc::new(move || {

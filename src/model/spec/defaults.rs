@@ -25,3 +25,6 @@ pub const UPDATE_DEADLINE: Duration = Duration::from_secs(600);
 pub const SECRET_MODE: u32 = 0o400;
 /// `timeout` of a task
 pub const TASK_TIMEOUT: Duration = Duration::from_secs(3600);
+
+/// Backups of a volume that are kept: daily ones of two weeks.
+pub const BACKUPS_KEPT: u32 = 14;

@@ -19,7 +19,7 @@ pub use self::container::{ContainerSpec, EnvVar, SecretFile, Stop};
 pub use self::files::{ConfigFile, FileContent, FileEntry};
 pub use self::health::{HealthCheck, OnFailure, Probe};
 pub use self::options::{ContainerOptions, DeviceRequest, HOST_GATEWAY, NodeMount, ULIMITS, Ulimit};
-pub use self::volumes::{VolumeKind, VolumeMount, VolumeUser};
+pub use self::volumes::{BackupPolicy, VolumeKind, VolumeMount, VolumeUser};
 use crate::image::ImageRef;
 use crate::isolation::Callers;
 use crate::names::{NodeName, ProjectName, WorkloadName};
@@ -70,6 +70,9 @@ pub struct ServiceSpec {
     /// Further names by which containers of the project find it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub aliases: Vec<String>,
+    /// Backups of its persistent volumes.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub backups: Vec<BackupPolicy>,
     /// Settings for replacing an old version by a new one.
     pub update: Update,
     /// Workloads that must be healthy, or have succeeded, before this one is started in a deploy.
@@ -228,6 +231,7 @@ impl ServiceSpec {
             depends_on: vec![],
             place: vec![],
             aliases: vec![],
+            backups: vec![],
             may_end: false,
             per_node: false,
         }

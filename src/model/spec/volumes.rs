@@ -51,6 +51,25 @@ pub enum VolumeKind {
     },
 }
 
+/// Says when a persistent volume is backed up, and how.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct BackupPolicy {
+    /// A persistent volume of the service.
+    pub volume: VolumeName,
+    /// A cron expression.
+    pub schedule: String,
+    /// IANA name of the schedule's time zone. `None`: UTC.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub time_zone: Option<String>,
+    /// Number of backups that are kept, the newest ones.
+    pub keep: u32,
+    /// A command for `/bin/sh` that runs in the container first.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub before: Option<String>,
+    /// True if the volume's containers are paused for a moment, so that all files are of the same instant.
+    pub pause: bool,
+}
+
 /// A service or task that mounts a persistent volume.
 #[derive(Debug, Clone, Copy)]
 pub struct VolumeUser<'a> {

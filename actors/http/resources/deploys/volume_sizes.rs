@@ -33,6 +33,13 @@ pub(super) async fn check<B: Backend>(
     notes: &mut Notes,
 ) -> Result<(), ApiError> {
     let cluster = server.cluster();
+    for service in
+        target.services.iter().filter(|it| !it.backups.is_empty() && cluster.backup_store.is_none())
+    {
+        let message = "it isn't backed up until the cluster has a store".to_owned();
+        let hint = Some("an admin sets one: `mill backup store set LOCATION`".to_owned());
+        notes.entry(service.name.clone()).or_default().push(Warning { message, hint });
+    }
     let present = cluster.projects.get(&target.name).map(Project::spec);
     let (deployed, mut wanted) = (present.as_ref().map(sizes).unwrap_or_default(), sizes(target));
     wanted.retain(|id, (size, _)| match cluster.volumes.contains_key(id) {
@@ -74,7 +81,9 @@ fn check_change(
     rooms: &mut Rooms,
 ) -> Result<Option<Warning>, ApiError> {
     let (id, has) = (volume.id(), volume.size);
-    let other_way = "or name a new volume, and copy the files into it";
+    let other_way = format!(
+        "or give it the size with a copy: `mill volume backup {id}`, then `mill volume restore {id} --size SIZE`"
+    );
     match (has.nonzero(), size) {
         (None, None) => Ok(None),
         (Some(_), None) => {

@@ -6,14 +6,14 @@ use mill_model::spec::{Place, UpdateOrder, VolumeKind, VolumeMount};
 use super::*;
 
 /// The third node has the label `disk=ssd`.
-fn three_nodes() -> World {
+pub(super) fn three_nodes() -> World {
     let mut world = World::new();
     world.join(2, 1024, &[]);
     world.join(3, 1024, &[("disk", "ssd")]);
     world
 }
 
-fn mounting(name: &str, volumes: &[&str], shared: bool) -> ServiceSpec {
+pub(super) fn mounting(name: &str, volumes: &[&str], shared: bool) -> ServiceSpec {
     let mut spec = service(name, name, 1, &[]);
     let mount = |name: &&str| VolumeMount {
         shared,
@@ -25,7 +25,7 @@ fn mounting(name: &str, volumes: &[&str], shared: bool) -> ServiceSpec {
 }
 
 /// Deploys the services, and returns the nodes of their replicas. The forecast has named the same.
-fn deploy(world: &mut World, services: Vec<ServiceSpec>) -> Vec<BTreeMap<u64, u32>> {
+pub(super) fn deploy(world: &mut World, services: Vec<ServiceSpec>) -> Vec<BTreeMap<u64, u32>> {
     let target = project("shop", services, vec![]);
     let id = world.begin(&target, DeployKind::Deploy);
     let forecasts = forecast(&world.cluster, &world.down, &target, world.deploy(id).steps.values());

@@ -25,7 +25,6 @@ use files::Files;
 
 pub use users::Identity;
 
-mod copy;
 pub(super) mod etc;
 mod files;
 mod program;

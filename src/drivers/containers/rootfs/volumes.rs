@@ -15,8 +15,9 @@ use rustix::fs::{AtFlags, Mode, OFlags, RenameFlags};
 use rustix::io::Errno;
 
 use super::files::Files;
-use super::{Identity, Ownership, copy};
+use super::{Identity, Ownership};
 use crate::containers::{Mount, MountOwner, StartError};
+use crate::tree;
 
 const INCOMPLETE: &str = ".mill-copying";
 const COMPLETE: &str = ".mill-copied";
@@ -31,7 +32,7 @@ pub(super) fn prepare(
     let prepare = || {
         let volume = File::open(&mount.source)?;
         recover(&volume, &mount.source)?;
-        if copy::names(&volume)?.next().is_some() {
+        if tree::names(&volume)?.next().is_some() {
             return Ok(());
         }
         let original = image.directory(&mount.path)?;
@@ -39,7 +40,7 @@ pub(super) fn prepare(
             ownership.set(&mount.source)?;
         }
         match original {
-            Some(original) if mount.copies_image && copy::names(&original)?.next().is_some() => {
+            Some(original) if mount.copies_image && tree::names(&original)?.next().is_some() => {
                 let filled = fill(&original, &volume, is_wanted);
                 filled.and(recover(&volume, &mount.source))
             }
@@ -70,7 +71,7 @@ fn ownership(
 
 fn fill(original: &File, volume: &File, is_wanted: &dyn Fn() -> bool) -> io::Result<()> {
     rustix::fs::mkdirat(volume, INCOMPLETE, Mode::RWXU)?;
-    copy::tree(original, &copy::open(volume, INCOMPLETE, OFlags::DIRECTORY)?, is_wanted)?;
+    tree::copy(original, &tree::open(volume, INCOMPLETE, OFlags::DIRECTORY)?, is_wanted)?;
     rustix::fs::syncfs(volume)?;
     Ok(rustix::fs::renameat(volume, INCOMPLETE, volume, COMPLETE)?)
 }
@@ -78,12 +79,12 @@ fn fill(original: &File, volume: &File, is_wanted: &dyn Fn() -> bool) -> io::Res
 /// Removes an incomplete copy, and moves the files of a complete one to their places.
 fn recover(volume: &File, path: &Path) -> io::Result<()> {
     // It follows no link, neither at this name nor below it.
-    if copy::open(volume, INCOMPLETE, OFlags::DIRECTORY).is_ok() {
+    if tree::open(volume, INCOMPLETE, OFlags::DIRECTORY).is_ok() {
         std::fs::remove_dir_all(path.join(INCOMPLETE))?;
     }
-    let Ok(complete) = copy::open(volume, COMPLETE, OFlags::DIRECTORY) else { return Ok(()) };
+    let Ok(complete) = tree::open(volume, COMPLETE, OFlags::DIRECTORY) else { return Ok(()) };
     let mut has_rest = false;
-    for name in copy::names(&complete)?.collect::<io::Result<Vec<_>>>()? {
+    for name in tree::names(&complete)?.collect::<io::Result<Vec<_>>>()? {
         match rustix::fs::renameat_with(&complete, &name, volume, &name, RenameFlags::NOREPLACE) {
             // A sharer has written this name meanwhile.
             Err(Errno::EXIST) => has_rest = true,

@@ -14,6 +14,7 @@
 //! they give no more information, arrive twice, and are lost while no client listens.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -189,6 +190,11 @@ impl Containers for Runtime {
         let mut found = vec![];
         for record in self.shared.containerd.records(&format!("{alloc}.")).await? {
             let Ok(name) = record.id.parse::<ContainerName>() else { continue };
+            if let Some(error) =
+                self.shared.cgroups.set_frozen(&record.id, false).err().filter(|error| !error.is_not_found())
+            {
+                tracing::warn!(container = %name, %error, "a container may still be frozen");
+            }
             // Forget programs that a dead Mill executed in the container. A failure must not hide that the container
             // runs.
             if let Err(error) = self.shared.forget_executed(&name).await {
@@ -218,6 +224,43 @@ impl Containers for Runtime {
             true => ContainerError::NotFound { name: name.clone() },
             false => error.into(),
         })
+    }
+
+    async fn pause(&self, name: &ContainerName) -> Result<(), ContainerError> {
+        let (cgroups, timings, group) =
+            (&self.shared.cgroups, self.shared.containerd.timings(), name.to_string());
+        let begun = tokio::time::Instant::now();
+        // cgroup v1 may stop halfway, and goes on when it is told again.
+        while !cgroups.set_frozen(&group, true).and_then(|()| cgroups.is_frozen(&group))? {
+            if begun.elapsed() >= timings.backup_pause_max {
+                return Err(ContainerError::NotFrozen { name: name.clone() });
+            }
+            tokio::time::sleep(timings.freeze_look).await;
+        }
+        Ok(())
+    }
+
+    async fn resume(&self, name: &ContainerName) -> Result<(), ContainerError> {
+        let (cgroups, group) = (&self.shared.cgroups, name.to_string());
+        let was_frozen = cgroups.is_frozen(&group);
+        cgroups.set_frozen(&group, false)?;
+        was_frozen?.then_some(()).ok_or_else(|| ContainerError::NotFrozen { name: name.clone() })
+    }
+
+    async fn open_root(&self, name: &ContainerName) -> Result<File, ContainerError> {
+        let pid = || async {
+            let task = self
+                .shared
+                .task(name)
+                .await?
+                .filter(|task| matches!(task.status(), Status::Running | Status::Paused));
+            task.map(|task| task.pid).ok_or_else(|| ContainerError::NotFound { name: name.clone() })
+        };
+        let path = PathBuf::from(format!("/proc/{}/root", pid().await?));
+        let root = File::open(&path);
+        // If it still runs, the number wasn't another process's.
+        pid().await?;
+        root.map_err(|source| ContainerError::State { path, source: Arc::new(source) })
     }
 
     async fn stop_signal(&self, name: &ContainerName) -> Result<Signal, ContainerError> {

@@ -97,6 +97,7 @@ fn values_are_encrypted_again_and_those_that_were_set_since_stay() {
     let again = |key: u64, names: &[&str]| {
         let secrets = names.iter().map(|name| (id(name), 1, sealed(key, "again"))).collect();
         Command::ResealValues(ResealedValues {
+            backup_store: None,
             key: ClusterKeyId(key),
             secrets,
             logins: vec![],
@@ -108,8 +109,17 @@ fn values_are_encrypted_again_and_those_that_were_set_since_stay() {
     assert!(cluster.keys.reseals, "one secret and the login are left");
     let (key, secrets) = (ClusterKeyId(7), vec![(id("shop/c"), 1, vec![])]);
     let logins = vec![(host.clone(), sealed(7, "again"))];
-    apply(&mut cluster, Command::ResealValues(ResealedValues { key, secrets, logins, certificates: vec![] }))
-        .unwrap();
+    apply(
+        &mut cluster,
+        Command::ResealValues(ResealedValues {
+            backup_store: None,
+            key,
+            secrets,
+            logins,
+            certificates: vec![],
+        }),
+    )
+    .unwrap();
     assert!(!cluster.keys.reseals);
     let now = |name: &str| cluster.secret(&id(name)).unwrap().versions[&1].sealed.to_vec();
     assert_eq!(now("shop/a"), sealed(7, "set since"));
@@ -131,7 +141,13 @@ fn next_keys_wait_until_nothing_is_encrypted_with_the_ones_before_the_last() {
     let (key, secrets) = (ClusterKeyId(7), vec![(id("shop/a"), 1, sealed(7, "again"))]);
     apply(
         &mut cluster,
-        Command::ResealValues(ResealedValues { key, secrets, logins: vec![], certificates: vec![] }),
+        Command::ResealValues(ResealedValues {
+            backup_store: None,
+            key,
+            secrets,
+            logins: vec![],
+            certificates: vec![],
+        }),
     )
     .unwrap();
     assert!(cluster.needs_new_keys());

@@ -43,7 +43,7 @@ pub(super) enum Names {
 }
 
 /// The arguments that are names: command, argument, of what. A command of `*` is every one.
-const ARGUMENTS: [(&str, &str, Names); 46] = [
+const ARGUMENTS: [(&str, &str, Names); 57] = [
     ("*", "context", Names::Contexts),
     ("allocs", "name", Names::Services),
     ("allocs", "project", Names::Projects),
@@ -88,6 +88,17 @@ const ARGUMENTS: [(&str, &str, Names); 46] = [
     ("top", "project", Names::Projects),
     ("undeploy", "project", Names::Projects),
     ("volume reset", "volume", Names::Volumes),
+    ("volume move", "volume", Names::Volumes),
+    ("volume import", "volume", Names::Volumes),
+    ("volume backup", "volume", Names::Volumes),
+    ("volume backups", "volume", Names::Volumes),
+    ("volume restore", "volume", Names::Volumes),
+    ("volume cancel", "volume", Names::Volumes),
+    ("backup list", "volume", Names::Volumes),
+    ("backup verify", "volume", Names::Volumes),
+    ("volume move", "node", Names::Nodes),
+    ("volume import", "node", Names::Nodes),
+    ("volume restore", "node", Names::Nodes),
     ("volume delete", "volume", Names::Volumes),
     ("why", "name", Names::Services),
 ];
@@ -333,6 +344,7 @@ mod tests {
             ("compose convert", "project"),
             ("deploy", "project"),
             ("down", "project"),
+            ("halt", "name"),
             ("image push", "name"),
             ("init", "name"),
             ("cert remove", "host"),

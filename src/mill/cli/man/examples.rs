@@ -9,7 +9,7 @@ pub(super) fn of(path: &[&str]) -> &'static [Example] {
     EXAMPLES.iter().find(|(command, _)| *command == path).map_or(&[], |(_, examples)| examples)
 }
 
-const EXAMPLES: [(&str, &[Example]); 90] = [
+const EXAMPLES: [(&str, &[Example]); 104] = [
     (
         "",
         &[
@@ -139,7 +139,7 @@ const EXAMPLES: [(&str, &[Example]); 90] = [
     (
         "backup restore",
         &[(
-            "mill backup restore /backups/mill-2026-11-21T03-00-00.backup",
+            "mill backup restore /backups/mill-c0ffee12-2026-11-21T03-00-00.backup",
             "On a new machine, after all nodes were lost.",
         )],
     ),
@@ -219,6 +219,59 @@ const EXAMPLES: [(&str, &[Example]); 90] = [
         "volume reset",
         &[("mill volume reset shop/db-data", "Lets the database begin anew after its node was lost.")],
     ),
+    (
+        "volume move",
+        &[(
+            "mill volume move shop/db-data node-2",
+            "Copies it while the database runs, then starts that on node-2.",
+        )],
+    ),
+    (
+        "volume import",
+        &[(
+            "mill volume import shop/db-data --docker shop_db-data",
+            "Takes the data of a Compose project over, before the first `mill up`.",
+        )],
+    ),
+    ("volume backup", &[("mill volume backup shop/db-data", "Saves it in the store now.")]),
+    ("volume backups", &[("mill volume backups shop/db-data", "Its backups, the oldest first.")]),
+    ("volume restore", &[("mill volume restore shop/db-data", "Brings its latest backup back.")]),
+    ("volume cancel", &[("mill volume cancel shop/db-data", "Leaves it where and as it is.")]),
+    (
+        "backup store",
+        &[("mill backup store set /mnt/backups", "Asks for a passphrase, and creates a repository there.")],
+    ),
+    (
+        "backup store set",
+        &[
+            (
+                "mill backup store set s3:https://s3.example.com/bucket/mill",
+                "Uses a bucket, with the access key of the environment.",
+            ),
+            (
+                "mill backup store set sftp:backup@nas.example.com:/srv/mill",
+                "Uses a machine that root reaches by ssh from every node.",
+            ),
+        ],
+    ),
+    (
+        "backup store show",
+        &[("mill backup store show", "The store, and when the cluster's state was last saved.")],
+    ),
+    ("backup store remove", &[("mill backup store remove", "Ends all backups to the store.")]),
+    ("backup list", &[("mill backup list", "The backups of all volumes and of the cluster's state.")]),
+    (
+        "backup verify",
+        &[("mill backup verify shop/db-data", "Reads its latest backup, and says how long that took.")],
+    ),
+    (
+        "cp",
+        &[
+            ("mill cp db:/tmp/dump.sql .", "Copies a file out of the only replica of db."),
+            ("mill cp ./site/. web:/srv/www", "Copies the contents of a directory in."),
+        ],
+    ),
+    ("halt", &[("mill halt", "Ends the containers of a machine without systemd, after its daemon.")]),
     ("volume delete", &[("mill volume delete shop/db-data", "Removes the volume and all data in it.")]),
     ("registry", &[("mill registry list", "The registries with credentials.")]),
     (

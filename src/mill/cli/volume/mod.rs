@@ -1,17 +1,22 @@
 //! Implements the `mill volume` command.
 
+pub(super) mod backups;
+mod import;
+mod transfer;
+
 use clap::{Args, Subcommand};
 use mill_api::Api;
+use mill_api::transfers::{CANCEL, TransferKind, TransferRequest};
 use mill_api::volumes::{RESET, Volume};
 use mill_model::VolumeId;
 use mill_model::limits::VOLUME_NEARLY_FULL_PERCENT;
-use mill_model::text::scaled;
+use mill_model::text::space;
 
 use super::connection::ConnectionArgs;
 use super::error::CliError;
 use super::ui::{Align, Colour, Table, Terminal, Ui, age};
 
-/// List, reset and delete persistent volumes
+/// List, move, back up, restore and delete persistent volumes
 #[derive(Debug, Args)]
 pub(crate) struct VolumeArgs {
     #[command(subcommand)]
@@ -23,6 +28,19 @@ enum VolumeCommand {
     /// List the persistent volumes
     #[command(alias = "ls")]
     List(ListArgs),
+    Move(transfer::MoveArgs),
+    Import(import::ImportArgs),
+    /// Back a volume up now
+    ///
+    /// The `backup` of its config applies, with `keep`. Without one its containers are paused for a moment, and no earlier backup
+    /// is removed. Interrupting this doesn't stop the backup.
+    Backup(OneArgs),
+    Backups(backups::ListArgs),
+    Restore(backups::RestoreArgs),
+    /// Call off a move, restore or import
+    ///
+    /// The volume keeps the data and the node that it has.
+    Cancel(OneArgs),
     /// Delete a persistent volume with its data
     ///
     /// Refused while a service has it in its config.
@@ -32,7 +50,7 @@ enum VolumeCommand {
     ///
     /// This is the way out when its node is gone for good: `mill remove NODE` comes first. On a node that is there, stop its services
     /// first.
-    Reset(DeleteArgs),
+    Reset(ResetArgs),
 }
 
 #[derive(Debug, Args)]
@@ -54,12 +72,36 @@ struct DeleteArgs {
     reach: ConnectionArgs,
 }
 
+#[derive(Debug, Args)]
+struct OneArgs {
+    /// The volume, as `PROJECT/NAME`
+    volume: VolumeId,
+
+    #[command(flatten)]
+    reach: ConnectionArgs,
+}
+
+#[derive(Debug, Args)]
+struct ResetArgs {
+    #[command(flatten)]
+    target: DeleteArgs,
+
+    /// Begin with the files of this backup instead, as `mill volume restore` does
+    #[arg(long, value_name = "BACKUP")]
+    from: Option<String>,
+}
+
 impl VolumeArgs {
     /// The cluster that it asks.
     pub(crate) const fn reach(&self) -> &ConnectionArgs {
         match &self.command {
             VolumeCommand::List(args) => &args.reach,
-            VolumeCommand::Delete(args) | VolumeCommand::Reset(args) => &args.reach,
+            VolumeCommand::Move(args) => &args.reach,
+            VolumeCommand::Import(args) => &args.reach,
+            VolumeCommand::Backup(args) | VolumeCommand::Cancel(args) => &args.reach,
+            VolumeCommand::Backups(args) => &args.reach,
+            VolumeCommand::Restore(args) => &args.reach,
+            VolumeCommand::Delete(args) | VolumeCommand::Reset(ResetArgs { target: args, .. }) => &args.reach,
         }
     }
 }
@@ -77,7 +119,23 @@ pub(crate) async fn run(ui: &mut Ui<'_>, api: &Api, args: &VolumeArgs) -> Result
                 false => ui.say(&format!("{} removes the data of {volume}", deleted.node)),
             }
         }
-        VolumeCommand::Reset(DeleteArgs { volume, yes, .. }) => {
+        VolumeCommand::Move(args) => transfer::move_volume(ui, api, args).await,
+        VolumeCommand::Import(args) => import::run(ui, api, args).await,
+        VolumeCommand::Backup(args) => backups::back_up(ui, api, &args.volume).await,
+        VolumeCommand::Backups(args) => backups::list(ui, api, args).await,
+        VolumeCommand::Restore(args) => {
+            backups::restore(ui, api, &args.volume, args.request(), args.yes).await
+        }
+        VolumeCommand::Cancel(args) => {
+            let cancelled = api.call(CANCEL, &args.volume, &()).await?;
+            ui.answer(&cancelled, |_, _| format!("{} stays as it was\n", args.volume))
+        }
+        VolumeCommand::Reset(ResetArgs { target, from: backup @ Some(_) }) => {
+            let request =
+                TransferRequest { backup: backup.clone(), ..transfer::request(TransferKind::Restore) };
+            backups::restore(ui, api, &target.volume, request, target.yes).await
+        }
+        VolumeCommand::Reset(ResetArgs { target: DeleteArgs { volume, yes, .. }, .. }) => {
             ui.confirm(&format!("Give up all data in the volume {volume}?"), *yes)?;
             let reset = api.call(RESET, volume, &()).await?;
             let fate =
@@ -100,11 +158,13 @@ fn list(all: &[Volume], terminal: &Terminal) -> String {
         left("USED BY"),
         left("CREATED"),
         ("DATA", Align::Right),
+        left("BACKUP"),
     ]);
     for volume in all {
-        let node = match volume.node_removed {
-            true => format!("{} (removed)", volume.node),
-            false => volume.node.to_string(),
+        let node = match &volume.moving_to {
+            _ if volume.node_removed => format!("{} (removed)", volume.node),
+            Some(next) => format!("{} (moves to {next})", volume.node),
+            None => volume.node.to_string(),
         };
         let user = match &volume.used_by {
             _ if volume.deleted => "being deleted".to_owned(),
@@ -124,9 +184,12 @@ fn list(all: &[Volume], terminal: &Terminal) -> String {
             Some(percent) => row.cell(format!("{percent}%")),
         };
         row.cell(user).cell(age(volume.created_at, terminal.now));
-        row.cell(
-            volume.used.map_or_else(|| "-".to_owned(), |used| scaled(used.0, 1024, ["", "K", "M", "G", "T"])),
-        );
+        row.cell(volume.used.map_or_else(|| "-".to_owned(), |used| space(used.0)));
+        match volume.backup.as_ref().map(|backup| (backup.last_at, &backup.failure)) {
+            Some((_, Some(_))) => row.painted(Colour::Red, "failed"),
+            Some((Some(at), None)) => row.cell(age(at, terminal.now)),
+            _ => row.cell("-"),
+        };
     }
     table.render(terminal)
 }

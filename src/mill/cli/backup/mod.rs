@@ -1,5 +1,7 @@
 //! Implements the `mill backup` command.
 
+mod store;
+
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -10,6 +12,7 @@ use mill_api::{Api, ClientError};
 use mill_drivers::backup_file::{self, BackupFileError};
 use mill_drivers::error_chain;
 use mill_model::limits::BACKUP_BYTES_MAX;
+use mill_model::text::short_id;
 use mill_model::{NodeName, SecretBox, Timestamp};
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
@@ -21,17 +24,21 @@ use super::init::{no_daemon, unanswered, warn_of};
 use super::node::BackupSettings;
 use super::secret_input::SecretSource;
 use super::ui::{Terminal, Ui};
+use super::volume::backups;
 
-/// Beginning and end of the names that backups in a directory get, with the time between them.
+/// Beginning and end of the names that backups in a directory get, with the cluster and the time between them.
 const NAME: (&str, &str) = ("mill-", ".backup");
+
+const BYTES_MAX: u64 = BACKUP_BYTES_MAX as u64;
 
 /// Time that a restored node has to lead its cluster.
 const LEADS_WITHIN: Duration = Duration::from_secs(30);
 
-/// Save all that the cluster knows in a file, and bring it back
+/// Save all that the cluster knows, bring it back, and manage the store for backups
 ///
-/// Projects, secrets, tokens, certificates and history, encrypted with a passphrase. The data of volumes isn't in it. Run
-/// both as root on a node.
+/// `create` writes projects, secrets, tokens, certificates and history to a file, encrypted with a passphrase. Run it and
+/// `restore` as root on a node. A cluster that has a store saves the same there every hour, and the data of volumes too:
+/// see `mill volume backup`.
 #[derive(Debug, Args)]
 pub(crate) struct BackupArgs {
     #[command(subcommand)]
@@ -51,14 +58,18 @@ enum BackupCommand {
     /// What ran in the cluster is started here, and other machines join as to any cluster. The nodes of the backup are removed:
     /// one that comes back after all needs `mill clean --data` and joins anew. While a node is left, use `mill recover` there.
     Restore(RestoreArgs),
+    Store(store::StoreArgs),
+    #[command(alias = "ls")]
+    List(backups::ListArgs),
+    Verify(backups::VerifyArgs),
 }
 
 #[derive(Debug, Args)]
 struct CreateArgs {
-    /// A file, or a directory in which the backup is named by its time
+    /// A file, or a directory in which the backup is named by its cluster and its time
     file: PathBuf,
 
-    /// Keep only so many backups in the directory, the newest ones
+    /// Keep only so many backups of this cluster in the directory, the newest ones
     #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u16).range(1..))]
     keep: Option<u16>,
 
@@ -73,7 +84,16 @@ struct CreateArgs {
 #[derive(Debug, Args)]
 struct RestoreArgs {
     /// File that `mill backup create` wrote
-    file: PathBuf,
+    #[arg(required_unless_present = "store")]
+    file: Option<PathBuf>,
+
+    /// Read it from this store instead, as `mill backup store set` has named it
+    #[arg(long, value_name = "LOCATION", conflicts_with = "file")]
+    store: Option<String>,
+
+    /// A backup in the store; by default the newest
+    #[arg(long, value_name = "BACKUP", requires = "store")]
+    from: Option<String>,
 
     /// Name of this node; by default the one given to the daemon, else its host name
     #[arg(long)]
@@ -107,15 +127,21 @@ impl BackupArgs {
         match &self.command {
             BackupCommand::Create(args) => &args.reach,
             BackupCommand::Restore(args) => &args.reach,
+            BackupCommand::Store(args) => args.reach(),
+            BackupCommand::List(args) => &args.reach,
+            BackupCommand::Verify(args) => &args.reach,
         }
     }
 }
 
 pub(crate) async fn run(ui: &mut Ui<'_>, args: &BackupArgs) -> Result<(), CliError> {
-    let api = args.reach().api().map_err(no_daemon)?;
+    let api = args.reach().api();
     match &args.command {
-        BackupCommand::Create(args) => create(ui, &api, args).await,
-        BackupCommand::Restore(args) => restore(ui, &api, args).await,
+        BackupCommand::Create(args) => create(ui, &api.map_err(no_daemon)?, args).await,
+        BackupCommand::Restore(args) => restore(ui, &api.map_err(no_daemon)?, args).await,
+        BackupCommand::Store(args) => store::run(ui, &api?, args).await,
+        BackupCommand::List(args) => backups::list(ui, &api?, args).await,
+        BackupCommand::Verify(args) => backups::verify(ui, &api?, args).await,
     }
 }
 
@@ -142,17 +168,19 @@ async fn write(
     let content = SecretBox::new(serde_json::to_vec(&backup).map_err(|error| {
         CliError::new(Exit::Failed, "the backup can't be put into a file").source(&error)
     })?);
-    let file = if place.is_dir() { place.join(name_at(backup.made_at)) } else { place.to_owned() };
+    let file =
+        if place.is_dir() { place.join(name_at(&backup.cluster, backup.made_at)) } else { place.to_owned() };
     backup_file::write(&file, passphrase, content.expose()).map_err(|error| unwritten(&error))?;
     if let Some(keep) = keep {
-        backup_file::remove_old(place, keep.into(), is_backup).map_err(|error| unwritten(&error))?;
+        backup_file::remove_old(place, keep.into(), |name| is_backup(&backup.cluster, name))
+            .map_err(|error| unwritten(&error))?;
     }
     Ok(BackupFile { file, made_at: backup.made_at })
 }
 
-/// Returns true for the names that backups in a directory get.
-pub(crate) fn is_backup(name: &str) -> bool {
-    name.starts_with(NAME.0) && name.ends_with(NAME.1)
+/// Returns true for the names that backups of this cluster get in a directory.
+pub(crate) fn is_backup(cluster: &str, name: &str) -> bool {
+    name.starts_with(&format!("{}{}-", NAME.0, short_id(cluster))) && name.ends_with(NAME.1)
 }
 
 /// Writes a backup as a node's settings say.
@@ -175,7 +203,12 @@ async fn restore(ui: &mut Ui<'_>, api: &Api, args: &RestoreArgs) -> Result<(), C
             .hint("if that is lost or damaged: end the daemon, `mill clean --data`, and start it again"));
     }
     let passphrase = passphrase(ui, args.passphrase_file.as_deref())?;
-    let backup = read(&args.file, &passphrase)?;
+    let backup = match (&args.store, &args.file) {
+        (Some(location), _) => {
+            decode(&store::read_state(ui, location, args.from.as_deref(), &passphrase).await?)?
+        }
+        (None, file) => read(file.as_deref().unwrap_or(Path::new("")), &passphrase)?,
+    };
     let question = format!(
         "Make a cluster of this machine, as {} knew it at {}? If nodes of it still run, there are two.",
         backup.node, backup.made_at
@@ -210,12 +243,16 @@ async fn leads(api: &Api) -> Result<(), CliError> {
 
 fn render(restored: &Restoration, _: &Terminal) -> String {
     let removed: Vec<&str> = restored.removed.iter().map(NodeName::as_str).collect();
+    let tokens: Vec<String> = restored.tokens.iter().map(ToString::to_string).collect();
     format!(
-        "{} is the cluster's only node, at {}\nremoved: {}\nTokens are good still, for the new address. \
-         `mill token create --join` lets other machines join.\n",
+        "{} is the cluster's only node, at {}\nremoved: {}\ntokens that are good, for the new address: {}\n\
+         If one of them was revoked after the backup, `mill token revoke` it again. Join tokens are revoked: \
+         `mill token create --join` lets other machines join.\n`mill volume list` shows the volumes that wait for their machines, \
+         or for `mill volume restore`.\n",
         restored.node,
         restored.url,
-        removed.join(", ")
+        removed.join(", "),
+        tokens.join(", ")
     )
 }
 
@@ -229,18 +266,22 @@ const fn passphrase_source(file: Option<&Path>) -> SecretSource<'_> {
 }
 
 fn read(file: &Path, passphrase: &SecretBox<String>) -> Result<Backup, CliError> {
-    let max = u64::try_from(BACKUP_BYTES_MAX).unwrap_or(u64::MAX);
-    let content = backup_file::read(file, passphrase, max).map_err(|error| {
-        let hint = match &error {
-            BackupFileError::Passphrase { .. } => "type it again",
-            BackupFileError::Damaged { .. } => "take an earlier backup",
-            BackupFileError::Io { .. } => "is it there, and yours to read?",
-            BackupFileError::NoBackup { .. } | BackupFileError::TooLarge { .. } => {
-                "`mill backup create` makes one"
-            }
-        };
-        CliError::new(Exit::Failed, "the backup can't be opened").because(error_chain(&error)).hint(hint)
-    })?;
+    decode(&backup_file::read(file, passphrase, BYTES_MAX).map_err(|error| unopened(&error))?)
+}
+
+fn unopened(error: &BackupFileError) -> CliError {
+    let hint = match error {
+        BackupFileError::Passphrase { .. } => "type it again",
+        BackupFileError::Damaged { .. } => "take an earlier backup",
+        BackupFileError::Io { .. } => "is it there, and yours to read?",
+        BackupFileError::NoBackup { .. } | BackupFileError::TooLarge { .. } => {
+            "`mill backup create` makes one"
+        }
+    };
+    CliError::new(Exit::Failed, "the backup can't be opened").because(error_chain(error)).hint(hint)
+}
+
+fn decode(content: &SecretBox<Vec<u8>>) -> Result<Backup, CliError> {
     serde_json::from_slice(content.expose()).map_err(|error| {
         CliError::new(Exit::Failed, "the backup can't be understood")
             .because(format!("line {}, column {}", error.line(), error.column()))
@@ -254,10 +295,10 @@ fn unwritten(error: &BackupFileError) -> CliError {
         .hint("is there room, and may you write there?")
 }
 
-/// Name of a backup in a directory, such as `mill-2026-11-21T11-59-48.backup`.
-fn name_at(made_at: Timestamp) -> String {
+/// Name of a backup in a directory, such as `mill-c0ffee12-2026-11-21T11-59-48.backup`.
+fn name_at(cluster: &str, made_at: Timestamp) -> String {
     let time: String = made_at.to_string().chars().take(19).collect();
-    format!("{}{}{}", NAME.0, time.replace(':', "-"), NAME.1)
+    format!("{}{}-{}{}", NAME.0, short_id(cluster), time.replace(':', "-"), NAME.1)
 }
 
 #[cfg(test)]
@@ -266,8 +307,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_of_backups_sort_by_their_time() {
-        assert_eq!(name_at(fixtures::NOW), "mill-2026-11-21T12-00-00.backup");
+    fn names_of_backups_have_their_cluster_and_sort_by_their_time() {
+        let name = name_at("c0ffee1234", fixtures::NOW);
+        assert_eq!(name, "mill-c0ffee12-2026-11-21T12-00-00.backup");
+        assert!(is_backup("c0ffee1234", &name) && !is_backup("decade5678", &name));
+        assert!(!is_backup("c0ffee1234", "mill-2026-11-21T12-00-00.backup"), "it may be another cluster's");
     }
 
     /// The file was written by the first version that makes backups.

@@ -1,0 +1,81 @@
+//! The cluster's backup store, as this node reaches it.
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+
+use mill_api::recovery::Backup;
+use mill_api::secrets::Value;
+use mill_drivers::error_chain;
+use mill_drivers::node_directory::ClusterKeys;
+use mill_drivers::seal::Seal;
+use mill_drivers::store::{Snapshot, StoreAccess, StoreAnswer, StoreError, StoreRequest, StoreTask, Stores};
+use mill_fsm::backup::{BackupFailure, BackupStore, SavedBackup};
+use mill_fsm::{Cluster, DataRefusal};
+use mill_model::limits::VOLUME_REASON_CHARS_MAX;
+use mill_model::text::cut;
+use mill_model::{NodeName, SecretBox, Timestamp};
+
+pub(crate) struct OpenStore<'a, S> {
+    driver: &'a S,
+    pub(crate) access: StoreAccess,
+    pub(crate) series: String,
+}
+
+impl<'a, S: Stores> OpenStore<'a, S> {
+    pub(crate) fn of(cluster: &Cluster, driver: &'a S, seal: &impl Seal) -> Result<Self, StoreError> {
+        let store = cluster.backup_store.as_ref().ok_or_else(|| StoreError::failed(DataRefusal::NoStore))?;
+        let unusable = |why: String| StoreError::failed(format_args!("the store's key can't be used: {why}"));
+        let json =
+            seal.open(BackupStore::LABEL, &store.sealed).map_err(|error| unusable(error_chain(&error)))?;
+        let access =
+            serde_json::from_slice(json.expose()).map_err(|_| unusable("it is damaged".to_owned()))?;
+        Ok(Self { driver, access, series: store.series.clone() })
+    }
+
+    pub(crate) async fn run(&self, task: StoreTask, done: Arc<AtomicU64>) -> Result<StoreAnswer, StoreError> {
+        self.driver.run(StoreRequest { access: self.access.clone(), task }, done).await
+    }
+
+    /// Runs a task that saves, and returns its snapshot.
+    pub(crate) async fn save(&self, task: StoreTask) -> Result<Snapshot, StoreError> {
+        self.run(task, Arc::default())
+            .await?
+            .snapshots
+            .pop()
+            .ok_or_else(|| StoreError::failed("the store names no snapshot"))
+    }
+}
+
+/// The outcome of a backup as the state keeps it.
+pub(crate) fn outcome(
+    result: Result<Snapshot, String>,
+    begun_at: Timestamp,
+    ended_at: Timestamp,
+) -> Result<SavedBackup, BackupFailure> {
+    match result {
+        Ok(Snapshot { id, bytes, .. }) => Ok(SavedBackup { id, begun_at, bytes }),
+        Err(reason) => {
+            Err(BackupFailure { begun_at, ended_at, reason: cut(reason, VOLUME_REASON_CHARS_MAX) })
+        }
+    }
+}
+
+/// All that a cluster knows. `None` if the node lacks the CA's key. A large state takes a while.
+pub(crate) fn state_backup(
+    cluster: &Cluster,
+    keys: ClusterKeys,
+    node: NodeName,
+    made_at: Timestamp,
+) -> Option<Backup> {
+    let text = |text: &str| Value::new(SecretBox::new(text.as_bytes().to_vec()));
+    Some(Backup {
+        version: Backup::VERSION,
+        cluster: cluster.id.clone(),
+        node,
+        made_at,
+        ca_key: text(keys.ca_key?.expose()),
+        cluster_key: text(keys.cluster.text()),
+        ca_certificate: keys.ca_certificate,
+        state: Value::new(SecretBox::new(cluster.to_snapshot())),
+    })
+}

@@ -1,0 +1,202 @@
+//! Begins, shows and cancels transfers of volumes.
+
+use mill_api::transfers::{self, Transfer, TransferKind, TransferQuery, TransferRequest};
+use mill_api::{ApiError, Code};
+use mill_control::leader::transfers::{VolumeGroup, choose_node, group_of, new_transfer, pass_over};
+use mill_fsm::transfer::{self as stored, TransferKind as Kind, TransferStep};
+use mill_fsm::{Cluster, DataCommand, DataRefusal, Rejected};
+use mill_model::limits::SCRATCH_BYTES_MIN;
+use mill_model::{Bytes, NodeId, VolumeId};
+use tokio::time::timeout;
+
+use super::backups;
+use crate::http::backend::Backend;
+use crate::http::lookup;
+use crate::http::refusal::rejected_write;
+use crate::http::router::{Answer, Call, Router};
+
+pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {
+    router.serve(transfers::BEGIN, begin).serve(transfers::GET, get).serve(transfers::CANCEL, cancel);
+}
+
+pub(in crate::http) fn refused(refusal: &DataRefusal) -> ApiError {
+    let (code, hint) = match refusal {
+        DataRefusal::InTransfer(id) => {
+            (Code::Conflict, format!("wait for its end, or `mill volume cancel {id}`"))
+        }
+        DataRefusal::TooManyTransfers => (Code::Overloaded, "wait for the end of one".to_owned()),
+        DataRefusal::Overtaken => (
+            Code::Conflict,
+            "`mill volume list` shows how things stand; try again if it still makes sense".to_owned(),
+        ),
+        DataRefusal::NoStore => {
+            (Code::Conflict, "an admin sets one: `mill backup store set LOCATION`".to_owned())
+        }
+    };
+    ApiError::new(code, refusal.to_string()).hint(hint)
+}
+
+async fn begin<B: Backend>(call: Call<B>, id: VolumeId, request: TransferRequest) -> Answer<Transfer> {
+    let Call { server, caller, .. } = &call;
+    if let Some(size) = request.size.filter(|size| size.0 < SCRATCH_BYTES_MIN) {
+        let least = Bytes(SCRATCH_BYTES_MIN);
+        return Err(ApiError::new(Code::BadRequest, format!("a volume of {size} is too small"))
+            .hint(format!("give it at least {least}")));
+    }
+    let backup = match request.kind {
+        TransferKind::Restore | TransferKind::Verify => {
+            Some(backups::choose(&call, &id, request.backup.as_deref()).await?)
+        }
+        TransferKind::Move | TransferKind::Import => None,
+    };
+    let cluster = server.cluster();
+    let asked =
+        request.node.as_ref().map(|name| lookup::node(&cluster, name)).transpose()?.map(|node| node.facts.id);
+    let known = cluster.volumes.get(&id);
+    let (mut volumes, kind) = match (request.kind, backup) {
+        (TransferKind::Move, _) => {
+            let known = known.ok_or_else(|| rejected_write(&Rejected::NoSuchVolume(id.clone())))?;
+            (group_of(&cluster, &id), Kind::Move { from: known.node, is_for_drain: false })
+        }
+        (kind, Some(backup)) => {
+            let size = size_of(&cluster, &id).unwrap_or(backup.label.size);
+            let kind = if kind == TransferKind::Verify {
+                Kind::Verify { backup: backup.id }
+            } else {
+                Kind::Restore { backup: backup.id }
+            };
+            ([(id.name.clone(), size)].into(), kind)
+        }
+        (_, None) => ([(id.name.clone(), size_of(&cluster, &id).flatten())].into(), Kind::Import),
+    };
+    volumes.entry(id.name.clone()).and_modify(|size| *size = request.size.or(*size));
+    if let Some(active) = cluster.transfer_of(&id).filter(|_| request.kind != TransferKind::Verify) {
+        // A client that was interrupted follows it again.
+        let is_same =
+            active.kind == kind && kind != Kind::Import && asked.is_none_or(|node| node == active.to);
+        return if is_same {
+            Ok(show(&call, active).await)
+        } else {
+            Err(refused(&DataRefusal::InTransfer(id)))
+        };
+    }
+    let to = target(&call, &cluster, (&id, &volumes), &kind, asked)?;
+    let transfer = new_transfer(cluster.next_transfer(server.now()), (id.project.clone(), volumes), to, kind);
+    let doing = caller
+        .doing(&format!("{:?} on {}", request.kind, server.view(&cluster).node_name(to)).to_lowercase());
+    server
+        .write(&doing, DataCommand::BeginTransfer(transfer.clone()).into(), |cluster, _| {
+            cluster.transfers.contains_key(&transfer.id)
+        })
+        .await?;
+    Ok(show(&call, &transfer).await)
+}
+
+/// The size that a volume has, else the one that its config gives it. `None` if there is neither volume nor config.
+fn size_of(cluster: &Cluster, id: &VolumeId) -> Option<Option<Bytes>> {
+    let spec = cluster.projects.get(&id.project).map(mill_fsm::Project::spec);
+    let mut mounts = spec.iter().flat_map(|spec| spec.containers()).flat_map(|it| it.persistent_volumes());
+    let configured = mounts.find(|mount| mount.name == id.name).map(|mount| mount.size());
+    cluster.volumes.get(id).map(|volume| volume.size).max(configured)
+}
+
+fn target<B: Backend>(
+    call: &Call<B>,
+    cluster: &Cluster,
+    (id, volumes): (&VolumeId, &VolumeGroup),
+    kind: &Kind,
+    asked: Option<NodeId>,
+) -> Answer<NodeId> {
+    let (down, view) = (call.server.down(), call.server.view(cluster));
+    let node_of = |id: &VolumeId| {
+        cluster.volumes.get(id).map(|volume| volume.node).filter(|node| cluster.nodes.contains_key(node))
+    };
+    let home = node_of(id).or_else(|| {
+        cluster.tied_volumes(id).iter().find_map(|name| node_of(&VolumeId::new(&id.project, name)))
+    });
+    let conflict = |message: String, hint: String| Err(ApiError::new(Code::Conflict, message).hint(hint));
+    match (kind, home.map(|node| (node, view.node_name(node)))) {
+        (Kind::Verify { .. }, _) => {
+            let here = lookup::node(cluster, &call.server.node_name())?.facts.id;
+            Ok(asked.or(home.filter(|node| !down.contains(node))).unwrap_or(here))
+        }
+        (_, Some((node, name))) if down.contains(&node) => conflict(
+            format!("`{id}` belongs on {name}, which is down"),
+            format!("if {name} is gone for good: `mill remove {name}`, then `mill volume restore {id}`"),
+        ),
+        (Kind::Move { from, .. }, _) if !cluster.nodes.contains_key(from) => conflict(
+            format!("the node of `{id}` has left the cluster"),
+            format!("`mill volume restore {id}` brings its last backup"),
+        ),
+        (Kind::Move { from, .. }, Some((_, name))) if asked == Some(*from) => {
+            conflict(format!("`{id}` is on {name} already"), "`mill nodes` lists the others".to_owned())
+        }
+        (Kind::Restore { .. } | Kind::Import, Some((node, name))) => {
+            match asked.is_none_or(|asked| asked == node) {
+                true => Ok(node),
+                false => conflict(
+                    format!("`{id}` belongs on {name}"),
+                    "leave the node out; `mill volume move` takes it elsewhere later".to_owned(),
+                ),
+            }
+        }
+        _ => {
+            let veto = |node| pass_over(Some(node) == home || asked.is_some_and(|asked| asked != node));
+            choose_node(cluster, &down, (&id.project, volumes), veto).map_err(|reasons| {
+                ApiError::new(Code::Unplaceable, format!("`{id}` has no node to go to"))
+                    .because(reasons)
+                    .hint("`mill nodes` shows what is free")
+            })
+        }
+    }
+}
+
+async fn get<B: Backend>(call: Call<B>, id: VolumeId, query: TransferQuery) -> Answer<Transfer> {
+    let mut own = call.cluster.transfers.values().rev().filter(|it| it.has(&id));
+    let transfer = own.find(|it| query.id.is_none_or(|wanted| wanted == it.id)).ok_or_else(|| none(&id))?;
+    Ok(show(&call, transfer).await)
+}
+
+async fn cancel<B: Backend>(call: Call<B>, id: VolumeId) -> Answer<Transfer> {
+    let any = || call.cluster.active_transfers().find(|it| it.has(&id));
+    let transfer = call.cluster.transfer_of(&id).or_else(any).ok_or_else(|| none(&id))?;
+    if let Kind::Move { from, is_for_drain: true } = transfer.kind {
+        let node = call.server.view(&call.cluster).node_name(from);
+        return Err(ApiError::new(Code::Conflict, format!("`{id}` is moved because {node} is drained"))
+            .hint(format!("`mill resume {node}` calls both off")));
+    }
+    let told = Transfer { state: transfers::TransferState::Cancelled, ..show(&call, transfer).await };
+    let has_ended =
+        |cluster: &Cluster, _: &_| cluster.transfers.get(&transfer.id).is_none_or(|it| !it.is_active());
+    call.server
+        .write(
+            &call.caller.answering(&told),
+            DataCommand::AdvanceTransfer(transfer.id, TransferStep::Cancel).into(),
+            has_ended,
+        )
+        .await?;
+    Ok(told)
+}
+
+fn none(id: &VolumeId) -> ApiError {
+    ApiError::new(Code::NotFound, format!("there is no such transfer of `{id}`"))
+        .hint("`mill volume list` shows where each volume is")
+}
+
+/// A transfer with the progress that only its node knows.
+async fn show<B: Backend>(Call { server, caller, .. }: &Call<B>, transfer: &stored::Transfer) -> Transfer {
+    let mut told = mill_views::transfers::transfer(&server.view(&server.cluster()), transfer);
+    let elsewhere = async {
+        let (api, id) = (server.api_of(transfer.to).ok()?, transfer.volume_ids().next()?);
+        let asked = api.call(transfers::GET, &id, &TransferQuery { id: Some(transfer.id) }).await;
+        asked.ok().map(|there| there.bytes)
+    };
+    if transfer.is_active() {
+        let bytes = match told.to == server.node_name() || caller.is_passed_on {
+            true => server.backend.transfers().bytes(transfer.id),
+            false => timeout(server.timings.remote_query_timeout, elsewhere).await.ok().flatten(),
+        };
+        told.bytes = bytes.unwrap_or(told.bytes);
+    }
+    told
+}

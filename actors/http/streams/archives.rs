@@ -1,0 +1,232 @@
+//! Copies files into and out of containers, and takes the files of imports, over WebSockets (`mill_api::archives`).
+
+use std::io;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use axum::extract::Request;
+use axum::extract::ws::{Message, WebSocket};
+use axum::response::Response;
+use mill_api::archives::{self, ArchiveTold, CopyQuery, PROTOCOL};
+use mill_api::transfers::{self, UploadQuery};
+use mill_api::{ApiError, Code};
+use mill_drivers::containers::Containers as _;
+use mill_drivers::tree::{self, Attributes, Entry, Kind, Ownership, TreeWriter, archive};
+use mill_drivers::volumes::Volumes as _;
+use mill_drivers::{error_chain, off_thread};
+use mill_fsm::transfer::{Transfer, TransferKind, TransferState, TransferStep};
+use mill_fsm::{Cluster, Command, DataCommand};
+use mill_model::limits::VOLUME_REASON_CHARS_MAX;
+use mill_model::text::cut;
+use mill_model::{Bytes, ContainerName, VolumeId};
+use tokio::time::timeout;
+
+use super::exec::{accept, alloc, close_with};
+use crate::http::backend::Backend;
+use crate::http::caller::Caller;
+use crate::http::router::{Answer, Call, Router};
+use crate::http::server::Server;
+use crate::transfers::new_copy;
+
+pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {
+    router.serve(archives::COPY, copy).serve(transfers::UPLOAD, upload);
+}
+
+async fn copy<B: Backend>(
+    Call { server, caller, cluster, head }: Call<B>,
+    name: String,
+    query: CopyQuery,
+) -> Answer<Response> {
+    let (request, alloc) =
+        (Request::from_parts(head, axum::body::Body::empty()), alloc(&server, &cluster, &name)?);
+    caller.may_deploy(&alloc.workload.project)?;
+    if server.is_elsewhere(&cluster, alloc) && !caller.is_passed_on {
+        return server.pass_on(&caller, alloc.node, request).await;
+    }
+    let (upgrade, permit) = accept(&server, request, PROTOCOL).await?;
+    let container = ContainerName { alloc: alloc.id.clone(), incarnation: alloc.status.incarnation };
+    let direction = if query.upload { "to" } else { "from" };
+    server.propose(&caller.doing(&format!("{direction} {}", query.path)), Command::AuditOnly).await?;
+    Ok(upgrade.on_upgrade(async move |mut socket| {
+        let copied = while_allowed(&server, caller, copy_files(&server, &mut socket, &container, query)).await.and_then(|copied| {
+            copied.map_err(|error| {
+                let code = if error.kind() == io::ErrorKind::NotFound { Code::NotFound } else { Code::Conflict };
+                ApiError::new(code, format!("the files can't be copied {direction} {}", container.alloc))
+                    .because(error.to_string())
+                    .hint(format!("paths begin at the container's `/`; `mill exec {} -- ls -l PATH` shows what is there", container.alloc))
+            })
+        });
+        finish(&server, socket, copied).await;
+        drop(permit);
+    }))
+}
+
+async fn copy_files<B: Backend>(
+    server: &Server<B>,
+    socket: &mut WebSocket,
+    container: &ContainerName,
+    query: CopyQuery,
+) -> io::Result<u64> {
+    let root = server
+        .backend
+        .containers()
+        .open_root(container)
+        .await
+        .map_err(|error| io::Error::other(error_chain(&error)))?;
+    let path = Path::new("/").join(&query.path);
+    if !query.upload {
+        let (mut parts, mut bytes) =
+            (archive::pack(off_thread(move || tree::source(&root, &path)).await??), 0);
+        while let Some(part) = parts.recv().await.transpose()? {
+            bytes += part.len() as u64;
+            socket.send(Message::Binary(part)).await.map_err(io::Error::other)?;
+        }
+        return Ok(bytes);
+    }
+    let (directory, rename) = off_thread(move || tree::destination(&root, &path, query.contents)).await??;
+    let owner = directory.metadata()?;
+    let ownership = if query.keep_owners {
+        Ownership::Exact
+    } else {
+        Ownership::Given { uid: owner.uid(), gid: owner.gid() }
+    };
+    let done = AtomicU64::new(0);
+    receive(server, socket, (TreeWriter::new(directory, ownership).keeping_root(), rename), &done).await?;
+    Ok(done.into_inner())
+}
+
+async fn upload<B: Backend>(
+    Call { server, caller, head, .. }: Call<B>,
+    id: VolumeId,
+    query: UploadQuery,
+) -> Answer<Response> {
+    let request = Request::from_parts(head, axum::body::Body::empty());
+    let import = |cluster: &Cluster| {
+        cluster
+            .transfer_of(&id)
+            .filter(|it| it.kind == TransferKind::Import && it.state == TransferState::Copying)
+            .cloned()
+    };
+    let unawaited = || {
+        ApiError::new(Code::Conflict, format!("no import of `{id}` waits for its files"))
+            .hint("`mill volume import` begins one")
+    };
+    let cluster = if caller.is_passed_on {
+        server.reaches(|cluster| import(cluster).is_some()).await
+    } else {
+        server.cluster()
+    };
+    let transfer = import(&cluster).ok_or_else(unawaited)?;
+    if cluster.node_named(&server.node_name()).is_none_or(|here| here.facts.id != transfer.to) {
+        return server.pass_on(&caller, transfer.to, request).await;
+    }
+    let (upgrade, permit) = accept(&server, request, PROTOCOL).await?;
+    let done = server.backend.transfers().begin(transfer.id).ok_or_else(unawaited)?;
+    let ownership =
+        query.uid.map_or(Ownership::Exact, |uid| Ownership::Given { uid, gid: query.gid.unwrap_or(uid) });
+    Ok(upgrade.on_upgrade(async move |mut socket| {
+        let mut published = server.published.cluster.subscribe();
+        let is_over = published
+            .wait_for(|cluster| cluster.transfers.get(&transfer.id).is_none_or(|it| !it.is_active()));
+        let work = async {
+            tokio::select! {
+                staged = stage(&server, &mut socket, (&transfer, &id), ownership, &done) => staged,
+                () = async { drop(is_over.await) } => Err(io::Error::other("it was cancelled")),
+            }
+        };
+        let staged = while_allowed(&server, caller.clone(), work).await.and_then(|staged| {
+            staged.map_err(|error| {
+                ApiError::new(Code::Conflict, format!("{id} wasn't imported"))
+                    .because(error.to_string())
+                    .hint("the volume is as it was")
+            })
+        });
+        let bytes = done.load(Ordering::Relaxed);
+        let step = match &staged {
+            Ok(()) => TransferStep::Copied(Bytes(bytes)),
+            Err(error) => TransferStep::Fail(cut(
+                error.reason.clone().unwrap_or_else(|| error.message.clone()),
+                VOLUME_REASON_CHARS_MAX,
+            )),
+        };
+        let written = server.propose(&caller, DataCommand::AdvanceTransfer(transfer.id, step).into()).await;
+        finish(&server, socket, staged.and(written).map(|_| bytes)).await;
+        drop(permit);
+    }))
+}
+
+async fn stage<B: Backend>(
+    server: &Server<B>,
+    socket: &mut WebSocket,
+    (transfer, id): (&Transfer, &VolumeId),
+    ownership: Ownership,
+    done: &AtomicU64,
+) -> io::Result<()> {
+    let copy = new_copy(&server.cluster(), transfer, id);
+    let directory = server
+        .backend
+        .volumes()
+        .stage(id, copy)
+        .await
+        .map_err(|error| io::Error::other(error_chain(&error)))?;
+    let mut writer = TreeWriter::for_volume(&directory, copy.size, ownership)?;
+    // An archive needn't have an entry for its top.
+    let attributes = Attributes {
+        mode: 0o755,
+        modified: ((copy.stamp.0 / 1000).cast_signed(), 0),
+        ..Attributes::default()
+    };
+    writer.create(&Entry { path: Default::default(), kind: Kind::Directory, attributes })?;
+    let writer = receive(server, socket, (writer, None), done).await?;
+    off_thread(move || writer.sync()).await?
+}
+
+/// Unpacks what the client sends. A client that leaves, or is silent, cuts the archive off.
+async fn receive<B: Backend>(
+    server: &Server<B>,
+    socket: &mut WebSocket,
+    (writer, rename): (TreeWriter, Option<std::path::PathBuf>),
+    done: &AtomicU64,
+) -> io::Result<TreeWriter> {
+    let (parts, unpacked) = archive::unpack(writer, rename);
+    let pass_on = async move {
+        while let Ok(Some(Ok(message))) = timeout(server.timings.api_silence, socket.recv()).await {
+            match message {
+                Message::Binary(part) => {
+                    done.fetch_add(part.len() as u64, Ordering::Relaxed);
+                    drop(parts.send(part).await);
+                }
+                Message::Ping(_) | Message::Pong(_) => {}
+                Message::Text(_) | Message::Close(_) => break,
+            }
+        }
+        drop(parts);
+        std::future::pending().await
+    };
+    tokio::select! {
+        unpacked = unpacked => unpacked,
+        never = pass_on => never,
+    }
+}
+
+/// Ends work when the daemon stops, or the caller's token does.
+async fn while_allowed<B: Backend, T>(
+    server: &Server<B>,
+    caller: Caller,
+    work: impl Future<Output = T>,
+) -> Answer<T> {
+    tokio::select! {
+        done = work => Ok(done),
+        error = super::access_ends(caller, server.clone()) => Err(error),
+        () = server.leaving.cancelled() => Err(ApiError::new(Code::Unavailable, "the daemon is stopping").hint("try again when it is back")),
+    }
+}
+
+async fn finish<B: Backend>(server: &Server<B>, mut socket: WebSocket, bytes: Answer<u64>) {
+    let told = bytes.map_or_else(
+        |error| ArchiveTold::Failed { error },
+        |bytes| ArchiveTold::Done { bytes: Bytes(bytes) },
+    );
+    close_with(&mut socket, told, server.timings.log_tail_deadline).await;
+}

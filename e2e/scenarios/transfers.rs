@@ -1,0 +1,146 @@
+//! Tests that PostgreSQL under pgbench loses nothing that it has confirmed: in moves, crashes, updates, and a restore on another
+//! cluster (product promise P7).
+
+use std::path::Path;
+
+use super::volumes::config;
+use super::{Scenario, ScenarioSetup};
+use crate::harness::cli::Mill;
+use crate::harness::failed::expect;
+use crate::harness::hosts::Hosts;
+use crate::harness::json::Fields as _;
+use crate::harness::running::Running;
+use crate::harness::tool::Tool;
+use crate::harness::world::{SETTLES_WITHIN, settled};
+use crate::harness::{Context as _, Failed, Machine, PollResult, until};
+
+pub(super) const UNDER_LOAD: Scenario =
+    Scenario { name: "postgres_travels_under_load", setup: ScenarioSetup::Machine(under_load) };
+
+const VOLUME: &str = "shop/db-data";
+const PASSPHRASE: &str = "correct horse";
+
+/// Each transaction of pgbench adds the same amount to four tables.
+const BALANCED: &str = "SELECT count(DISTINCT total) FROM (SELECT sum(abalance) FROM pgbench_accounts UNION ALL SELECT sum(tbalance) \
+                        FROM pgbench_tellers UNION ALL SELECT sum(bbalance) FROM pgbench_branches UNION ALL SELECT \
+                        coalesce(sum(delta), 0) FROM pgbench_history) AS sums (total)";
+
+fn under_load(machine: &mut Machine) -> Result<(), Failed> {
+    let mut hosts = Hosts::start(machine, 4)?;
+    let token = hosts.all[0].mill.json(&["init"])?.text("/join_token")?.to_owned();
+    for host in &hosts.all[1..3] {
+        host.mill.feed(&["join", "10.77.0.1:4400", "--token", "-"], &token)?;
+    }
+    hosts.all[0].knows(3)?;
+    let (image, file) = (hosts.image("postgresql:debian"), machine.folder.join("mill.kdl"));
+    let deploy = |mill: &Mill, version: &str| {
+        std::fs::write(
+            &file,
+            config("400M", version).replace("IMAGE(postgresql:debian)", &format!("\"{image}\"")),
+        )
+        .or_fail("a config file")?;
+        mill.ok(&["deploy", "-f", text(&file)?]).map(drop)
+    };
+    deploy(&hosts.all[0].mill, "v0")?;
+    let home =
+        settled(&hosts.all[0].mill, "shop", "db", 1)?.first().or_fail("one alloc")?.text("/node")?.to_owned();
+    let at = (0..3).find(|at| format!("node-{}", at + 1) == home).or_fail(&home)?;
+    let (next, mill) = ((at + 1) % 3, hosts.all[(at + 2) % 3].mill.clone());
+    let other = format!("node-{}", next + 1);
+    mill.ok(&in_database("pgbench", &["--initialize", "--scale", "2", "postgres"]))?;
+
+    survives(&mill, "a move", || {
+        let moved = mill.ok(&["volume", "move", VOLUME, &other])?;
+        expect(
+            moved.out.contains(&format!("is on {other}")) && moved.out.contains("were away for"),
+            "it names the gap",
+            &moved,
+        )
+    })?;
+    survives(&mill, "a move back, in which both daemons are killed", || {
+        mill.ok(&["volume", "move", VOLUME, &home, "--detach"])?;
+        for killed in [at, next] {
+            hosts.all[killed].node.kill_daemon()?;
+            hosts.all[killed].node.start_again()?;
+        }
+        until("it is moved", SETTLES_WITHIN, || {
+            mill.run(&["volume", "move", VOLUME, &home]).map(|run| PollResult::at(run.code == 0, run))
+        })
+        .map(drop)
+    })?;
+    survives(&mill, "a drain", || mill.ok(&["drain", &home]).map(drop))?;
+    for update in 1..=20 {
+        survives(&mill, "an update", || deploy(&mill, &format!("v{update}")))?;
+    }
+
+    let store = machine.folder.join("store");
+    std::fs::create_dir(&store).or_fail("the store's directory")?;
+    mill.feed(&["backup", "store", "set", text(&store)?, "--passphrase-file", "-"], PASSPHRASE)?;
+    let saved = survives(&mill, "a backup", || mill.ok(&["volume", "backup", VOLUME]).map(drop))?;
+    mill.ok(&["backup", "verify"])?;
+    let password = format!("--password-command=echo {PASSPHRASE}");
+    Tool::new("restic").args(["--no-cache", &password, "-r", text(&store)?, "check", "--read-data"]).run()?;
+
+    let spare = &hosts.all[3].mill;
+    spare.feed(
+        &["backup", "restore", "--store", text(&store)?, "--passphrase-file", "-", "--yes"],
+        PASSPHRASE,
+    )?;
+    until("the volume is restored", SETTLES_WITHIN, || {
+        spare.run(&["volume", "restore", VOLUME, "--yes"]).map(|run| PollResult::at(run.code == 0, run))
+    })?;
+    has_all(spare, saved).or_fail("after a restore on another cluster")
+}
+
+/// Does something while pgbench runs. Returns the transactions that were confirmed before.
+fn survives(mill: &Mill, what: &str, action: impl FnOnce() -> Result<(), Failed>) -> Result<u64, Failed> {
+    let (idle, mut load): (u64, Running) = (
+        transactions(mill)?,
+        mill.begin(&in_database("pgbench", &["--no-vacuum", "--client", "2", "--time", "120", "postgres"]))?,
+    );
+    let mut confirmed = idle;
+    until("pgbench writes", SETTLES_WITHIN, || {
+        confirmed = transactions(mill)?;
+        Ok(PollResult::at(confirmed > idle, confirmed))
+    })?;
+    action().or_fail(what)?;
+    if !load.has_ended()? {
+        load.interrupt()?;
+    }
+    // It counts a transaction when the server has confirmed it.
+    let report = load.ended()?.out;
+    let counted = report.lines().find_map(|line| {
+        line.strip_prefix("number of transactions actually processed: ")?.parse::<u64>().ok()
+    });
+    has_all(mill, confirmed.max(idle + counted.unwrap_or_default())).or_fail(format!("after {what}"))?;
+    Ok(confirmed)
+}
+
+fn has_all(mill: &Mill, confirmed: u64) -> Result<(), Failed> {
+    settled(mill, "shop", "db", 1)?;
+    let found =
+        (sql(mill, BALANCED)?, sql(mill, "SELECT count(*) FROM pgbench_accounts")?, transactions(mill)?);
+    expect(
+        found.0 == 1 && found.1 == 200_000 && found.2 >= confirmed,
+        "the sums agree, and all rows are there",
+        (found, confirmed),
+    )
+}
+
+fn transactions(mill: &Mill) -> Result<u64, Failed> {
+    sql(mill, "SELECT count(*) FROM pgbench_history")
+}
+
+fn sql(mill: &Mill, query: &str) -> Result<u64, Failed> {
+    mill.ok(&in_database("psql", &["-At", "-c", query, "postgres"]))?.out.trim().parse().or_fail(query)
+}
+
+fn in_database<'a>(program: &'a str, arguments: &[&'a str]) -> Vec<&'a str> {
+    let run =
+        ["exec", "shop/db", "--", "sh", "-c", r#"exec "/usr/local/pgsql/bin/$0" -h localhost "$@""#, program];
+    [&run[..], arguments].concat()
+}
+
+fn text(path: &Path) -> Result<&str, Failed> {
+    path.to_str().or_fail("a path that is text")
+}

@@ -1,0 +1,135 @@
+//! Defines the routes and types by which volumes are moved, restored and imported, and backups are verified.
+
+use mill_model::names::VolumeName;
+use mill_model::{Bytes, NodeName, ProjectName, Timestamp, TransferId, VolumeId, WorkloadName};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::access::Access;
+use crate::archives::{ArchiveAsk, ArchiveTold};
+use crate::endpoint::{Effect, Endpoint, Messages, Route};
+use crate::error::Code;
+
+const PATH: &str = "/v1/projects/{project}/volumes/{volume}/transfer";
+
+pub const BEGIN: Endpoint<VolumeId, TransferRequest, Transfer> =
+    Endpoint::post(PATH, "Begin to move, restore or import a volume, or to verify its backup")
+        .details(
+            "Its users run until the new data is complete. A move takes all volumes along that they need.",
+        )
+        .effect(Effect::Write)
+        .refusals(&[Code::Unplaceable]);
+pub const GET: Endpoint<VolumeId, TransferQuery, Transfer> =
+    Endpoint::get(PATH, "Show a transfer of a volume");
+pub const CANCEL: Endpoint<VolumeId, (), Transfer> =
+    Endpoint::delete(PATH, "Cancel the transfer of a volume, which keeps the data that it has");
+pub const UPLOAD: Endpoint<VolumeId, UploadQuery, Messages<ArchiveAsk, ArchiveTold>> = Endpoint::get(
+    "/v1/projects/{project}/volumes/{volume}/transfer/archive",
+    "Send the files of an import, over a WebSocket",
+)
+.access(Access::Deploy)
+.effect(Effect::Write)
+.details("Binary messages are the parts of a tar archive.");
+
+pub(crate) const ROUTES: &[Route] = &[BEGIN.route, GET.route, CANCEL.route, UPLOAD.route];
+
+/// Source of a volume's new data.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum TransferKind {
+    /// Its present node.
+    Move,
+    /// A backup in the store.
+    Restore,
+    /// A backup is read, and nothing is changed.
+    Verify,
+    /// An archive that the client sends next.
+    Import,
+}
+
+/// A transfer that should begin.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct TransferRequest {
+    pub kind: TransferKind,
+    /// The node that gets the data. `None`: the volume's own, else the one with the most room for its users.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub node: Option<NodeName>,
+    /// Size of the new copy. `None`: the volume's, else its config's, else its backup's.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub size: Option<Bytes>,
+    /// The beginning of a backup's id. `None`: the volume's latest.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backup: Option<String>,
+}
+
+/// Selects one of a volume's transfers.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct TransferQuery {
+    /// `None`: the latest.
+    #[serde(default)]
+    pub id: Option<TransferId>,
+}
+
+/// The owner of imported files. Without one they keep those of the archive.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct UploadQuery {
+    /// The number of the user.
+    #[serde(default)]
+    pub uid: Option<u32>,
+    /// The number of the group. `None`: the same as `uid`.
+    #[serde(default)]
+    pub gid: Option<u32>,
+}
+
+/// Stage of a transfer.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum TransferState {
+    /// The users run with the old data meanwhile.
+    Copying,
+    /// The copy is ready, and the users are about to be stopped.
+    Copied,
+    /// The users are stopped.
+    Paused,
+    /// The copy is the volume.
+    Done,
+    /// The volume has its old data.
+    Failed,
+    /// The volume has its old data.
+    Cancelled,
+}
+
+/// New data on its way to volumes.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Transfer {
+    pub id: TransferId,
+    pub project: ProjectName,
+    pub volumes: Vec<VolumeName>,
+    pub kind: TransferKind,
+    /// The node that a move leaves.
+    #[serde(default)]
+    pub from: Option<NodeName>,
+    /// The node that gets the data.
+    pub to: NodeName,
+    /// Id of the backup that is read.
+    #[serde(default)]
+    pub backup: Option<String>,
+    pub state: TransferState,
+    /// The cause of its failure, or the obstacle that it waits for.
+    #[serde(default)]
+    pub reason: Option<String>,
+    /// Bytes that were copied so far.
+    pub bytes: Bytes,
+    pub begun_at: Timestamp,
+    #[serde(default)]
+    pub ended_at: Option<Timestamp>,
+    /// Services that aren't healthy again after it is done.
+    #[serde(default)]
+    pub starting: Vec<WorkloadName>,
+    /// Milliseconds from the order to stop its services until all were healthy again.
+    #[serde(default)]
+    pub gap_ms: Option<u64>,
+}

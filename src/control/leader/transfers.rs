@@ -1,0 +1,233 @@
+//! Moves the volumes of drained nodes, and stops the users of volumes whose new copies are ready.
+//!
+//! # Why
+//! - **Users are stopped only when they can start again**: the new node has room for them and their images.
+//! - **They run with the old data again** if a node goes down in the pause. The transfer goes on when it is back.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use mill_fsm::level::TRANSFERS;
+use mill_fsm::transfer::{Transfer, TransferKind, TransferState, TransferStep};
+use mill_fsm::{Cluster, DataCommand};
+use mill_model::limits::{DRAIN_MOVES_MAX, TRANSFERS_MAX, VOLUME_REASON_CHARS_MAX};
+use mill_model::names::VolumeName;
+use mill_model::text::cut;
+use mill_model::{Bytes, NodeId, ProjectName, Timestamp, Timings, TransferId, VolumeId};
+use mill_scheduler::{CandidateNodes, NodeView, Request};
+
+use super::fetches::want;
+use super::placement::{DownNodes, coming_spec, views};
+use super::{Decision, LeaderInput};
+use crate::prefetch::PrefetchState;
+
+/// Volumes of a project that need one node, with their sizes.
+pub type VolumeGroup = BTreeMap<VolumeName, Option<Bytes>>;
+
+/// Volumes that are still to leave a drained node.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct DueMove {
+    pub project: ProjectName,
+    pub volumes: VolumeGroup,
+    pub from: NodeId,
+    /// Their next node, or the reason of each node that can't be it.
+    pub to: Result<NodeId, String>,
+}
+
+/// Returns the volumes that move together with this one.
+pub fn group_of(cluster: &Cluster, volume: &VolumeId) -> VolumeGroup {
+    let home = cluster.volumes.get(volume).map(|known| known.node);
+    let size = |name: VolumeName| {
+        let known = cluster.volumes.get(&VolumeId::new(&volume.project, &name))?;
+        (Some(known.node) == home && !known.is_deleted).then_some((name, known.size))
+    };
+    cluster.tied_volumes(volume).into_iter().filter_map(size).collect()
+}
+
+/// Returns the node with the most free memory that can run the users of these volumes, or each node's reason. `veto` gives
+/// further reasons.
+pub fn choose_node(
+    cluster: &Cluster,
+    down: &DownNodes,
+    (project, volumes): (&ProjectName, &VolumeGroup),
+    veto: impl Fn(NodeId) -> Option<String>,
+) -> Result<NodeId, String> {
+    let mut nodes = views(cluster, down);
+    for other in cluster
+        .active_transfers()
+        .filter(|it| it.from().is_some() && (&it.project, &it.volumes) != (project, volumes))
+    {
+        if let Some(node) = nodes.iter_mut().find(|node| node.id == other.to) {
+            // A move that doesn't fit fails by itself.
+            let _ = reserve_users(cluster, node, &other.project, &other.volumes);
+        }
+    }
+    let (mut fitting, mut reasons) = (vec![], vec![]);
+    for node in &mut nodes {
+        match veto(node.id).map_or_else(|| reserve_users(cluster, node, project, volumes), Err) {
+            Ok(()) => fitting.push((std::cmp::Reverse(node.free.memory), node.id)),
+            Err(reason) if reason.is_empty() => {}
+            Err(reason) => reasons.push(format!("{}: {reason}", node.name)),
+        }
+    }
+    let none = || if reasons.is_empty() { "there is no other node".to_owned() } else { reasons.join("; ") };
+    fitting.into_iter().min().map(|(_, node)| node).ok_or_else(none)
+}
+
+/// The veto against a node that isn't worth a word.
+pub fn pass_over(is_passed_over: bool) -> Option<String> {
+    is_passed_over.then(String::new)
+}
+
+/// Takes the room for all users of some volumes from a node.
+fn reserve_users(
+    cluster: &Cluster,
+    node: &mut NodeView<'_>,
+    project: &ProjectName,
+    volumes: &VolumeGroup,
+) -> Result<(), String> {
+    if let Some(unready) = node.unready {
+        return Err(mill_scheduler::NodeMismatch::Unready(unready).to_string());
+    }
+    let Some(spec) = coming_spec(cluster, project) else { return Ok(()) };
+    let only = std::slice::from_mut(node);
+    for user in spec
+        .volume_users()
+        .filter(|user| user.container.persistent_volumes().any(|it| volumes.contains_key(&it.name)))
+    {
+        let mut candidates = CandidateNodes::new(only, Request::new(user.container, user.place, None), []);
+        for _ in 0..user.replicas.max(1) {
+            candidates.place(only).map_err(|refused| {
+                let reasons: Vec<String> = refused.misfits.values().map(ToString::to_string).collect();
+                format!("can't run {}: {}", user.name, reasons.join(", "))
+            })?;
+        }
+    }
+    Ok(())
+}
+
+/// Returns the volumes on drained nodes that aren't being moved yet.
+pub fn due_moves(cluster: &Cluster, down: &DownNodes, now: Timestamp, timings: &Timings) -> Vec<DueMove> {
+    let is_emptied =
+        |node: NodeId| !down.contains(&node) && cluster.nodes.get(&node).is_some_and(|node| node.drains);
+    let (mut due, mut seen) = (vec![], BTreeSet::new());
+    for (id, volume) in
+        cluster.volumes.iter().filter(|(_, volume)| is_emptied(volume.node) && !volume.is_deleted)
+    {
+        if seen.contains(id) {
+            continue;
+        }
+        let (project, volumes) = (&id.project, group_of(cluster, id));
+        let ids: Vec<VolumeId> = volumes.keys().map(|name| VolumeId::new(project, name)).collect();
+        let is_busy = ids.iter().any(|id| cluster.transfer_of(id).is_some());
+        seen.extend(ids);
+        if is_busy {
+            continue;
+        }
+        let failure = |node: NodeId| {
+            cluster.transfers.values().rev().filter(|it| it.to == node && it.has(id)).find_map(|it| match &it
+                .state
+            {
+                TransferState::Failed { reason, at } if now < at.after(timings.failed_move_rest) => {
+                    Some(reason.clone())
+                }
+                _ => None,
+            })
+        };
+        let to = match cluster.level >= TRANSFERS {
+            true => choose_node(cluster, down, (project, &volumes), |node| {
+                pass_over(node == volume.node).or_else(|| failure(node))
+            }),
+            false => Err("volumes move once all nodes run this version of mill".to_owned()),
+        };
+        due.push(DueMove { project: project.clone(), volumes, from: volume.node, to });
+    }
+    due
+}
+
+pub(super) fn advance(facts: &LeaderInput<'_>, idle: &DownNodes, decision: &mut Decision) {
+    for transfer in facts.cluster.active_transfers().filter(|transfer| transfer.makes_copies()) {
+        let step = next_step(facts, idle, transfer, decision);
+        decision.commands.extend(step.map(|step| DataCommand::AdvanceTransfer(transfer.id, step).into()));
+    }
+    if facts.cluster.nodes.values().any(|node| node.drains) {
+        begin_move(facts, idle, decision);
+    }
+}
+
+fn next_step(
+    facts: &LeaderInput<'_>,
+    idle: &DownNodes,
+    transfer: &Transfer,
+    decision: &mut Decision,
+) -> Option<TransferStep> {
+    let cluster = facts.cluster;
+    let is_away = idle.contains(&transfer.to) || transfer.from().is_some_and(|from| idle.contains(&from));
+    let images = if transfer.from().is_some() { fetch_images(facts, transfer, decision) } else { Ok(true) };
+    match transfer.state {
+        TransferState::Paused { .. } if is_away => Some(TransferStep::Resume),
+        // The node completes a move, after the last changes.
+        TransferState::Paused { at } => (transfer.from().is_none()
+            && cluster.transfer_users(transfer).next().is_none())
+        .then_some(TransferStep::Complete { paused_at: Some(at), bytes: transfer.bytes }),
+        TransferState::Copied if !is_away && !cluster.transfer_users(transfer).any(|user| user.is_task) => {
+            let group = (&transfer.project, &transfer.volumes);
+            let room = || choose_node(cluster, idle, group, |node| pass_over(node != transfer.to)).map(drop);
+            match transfer.from().map_or(Ok(()), |_| room()).and(images) {
+                Ok(has_images) => has_images.then_some(TransferStep::Pause),
+                Err(reason) => Some(TransferStep::Fail(cut(reason, VOLUME_REASON_CHARS_MAX))),
+            }
+        }
+        _ => None,
+    }
+}
+
+/// Has the new node fetch the images of the users. Returns true if it has them all.
+fn fetch_images(
+    facts: &LeaderInput<'_>,
+    transfer: &Transfer,
+    decision: &mut Decision,
+) -> Result<bool, String> {
+    let mut has_all = true;
+    for user in facts.cluster.transfer_users(transfer).filter(|user| !user.is_task) {
+        let Some(runnable) = facts.cluster.runnables.get(&user.version.hash) else { continue };
+        let image = &runnable.container().image;
+        want(&mut decision.fetches, transfer.to, image, user.deploy);
+        match facts.fetching.heard(transfer.to, image, user.deploy) {
+            Some(PrefetchState::Here) => {}
+            Some(PrefetchState::Failing(failing)) if failing.is_final() => {
+                return Err(format!(
+                    "the node can't get the image of {}: {}",
+                    user.workload.name, failing.last
+                ));
+            }
+            _ => has_all = false,
+        }
+    }
+    Ok(has_all)
+}
+
+/// One in each decision, so that the next one counts the room that this one takes.
+fn begin_move(facts: &LeaderInput<'_>, idle: &DownNodes, decision: &mut Decision) {
+    let cluster = facts.cluster;
+    let has_turn = |from: NodeId| {
+        cluster.active_transfers().count() < TRANSFERS_MAX
+            && cluster.active_transfers().filter(|it| it.from() == Some(from)).count() < DRAIN_MOVES_MAX
+    };
+    let mut due =
+        due_moves(cluster, idle, facts.now, facts.timings).into_iter().filter(|due| has_turn(due.from));
+    if let Some((to, due)) = due.find_map(|due| Some((due.to.clone().ok()?, due))) {
+        let kind = TransferKind::Move { from: due.from, is_for_drain: true };
+        let transfer = new_transfer(cluster.next_transfer(facts.now), (due.project, due.volumes), to, kind);
+        decision.commands.push(DataCommand::BeginTransfer(transfer).into());
+    }
+}
+
+pub fn new_transfer(
+    id: TransferId,
+    group: (ProjectName, VolumeGroup),
+    to: NodeId,
+    kind: TransferKind,
+) -> Transfer {
+    let (project, volumes) = group;
+    Transfer { id, project, volumes, to, kind, state: TransferState::Copying, bytes: Bytes(0) }
+}

@@ -1,0 +1,221 @@
+//! Tests mirrors and archives on real directories. They give files away, so they need root.
+
+use std::fs;
+use std::os::unix::fs::{FileExt as _, MetadataExt as _, PermissionsExt as _, lchown, symlink};
+use std::time::{Duration, SystemTime};
+
+use mill_model::limits::MIRROR_BLOCK_BYTES;
+use mill_model::{SplitMix64, Timestamp};
+use rustix::fs::{CWD, FileType, XattrFlags};
+use tempfile::TempDir;
+
+use super::archive::{read_archive, write_archive};
+use super::mirror::{Mirror, Original};
+use super::*;
+
+const BLOCK: u64 = MIRROR_BLOCK_BYTES as u64;
+
+fn directories<const N: usize>() -> [TempDir; N] {
+    assert!(rustix::process::geteuid().is_root(), "this test gives files away: it needs root");
+    [(); N].map(|()| tempfile::tempdir().unwrap())
+}
+
+fn walk(directory: &TempDir) -> Walk {
+    Walk::new(File::open(directory).unwrap(), PathBuf::new())
+}
+
+/// All entries, with their contents.
+fn listing(directory: &TempDir) -> Vec<(Entry, Vec<u8>)> {
+    let content = |found: &OpenEntry| {
+        found.file.as_ref().map(|file| fs::read(path_of(file)).unwrap()).unwrap_or_default()
+    };
+    walk(directory).map(Result::unwrap).map(|found| (found.entry.clone(), content(&found))).collect()
+}
+
+fn assert_equal(original: &TempDir, copy: &TempDir, context: &str) {
+    let (original, copy) = (listing(original), listing(copy));
+    let entries = |all: &[(Entry, Vec<u8>)]| all.iter().map(|(entry, _)| entry.clone()).collect::<Vec<_>>();
+    assert_eq!(entries(&original), entries(&copy), "{context}");
+    assert!(original == copy, "{context}: the contents differ");
+}
+
+/// Changes a tree of few names, so that they meet often. Many changes fail, as they would for a program.
+fn change(root: &Path, random: &mut SplitMix64) {
+    let mut below = |count: u64| random.number() % count;
+    let mut path = || {
+        (0..=below(3))
+            .fold(root.to_owned(), |path, _| path.join(["a", "a.b", "b"][usize::try_from(below(3)).unwrap()]))
+    };
+    let (one, other) = (path(), path());
+    let is_file = one.symlink_metadata().ok().is_none_or(|it| it.is_file());
+    let file = || File::options().write(true).create(true).truncate(false).open(&one);
+    let (offset, byte) = (below(4) * BLOCK + below(2) * 5000, u8::try_from(below(3)).unwrap());
+    drop(match below(12) {
+        0 | 1 => fs::create_dir(&one),
+        2..=4 if is_file => file().and_then(|file| file.write_all_at(&[byte; 6000], offset)),
+        5 if is_file => file().and_then(|file| file.set_len(offset)),
+        6 => fs::rename(&one, &other),
+        7 if is_file => fs::hard_link(&one, &other),
+        8 => symlink("nowhere", &one),
+        9 => fs::remove_file(&one).or_else(|_| fs::remove_dir_all(&one)),
+        10 if byte == 0 => rustix::fs::lremovexattr(&one, "user.x").map_err(Into::into),
+        10 => rustix::fs::lsetxattr(&one, "user.x", &[byte], XattrFlags::empty()).map_err(Into::into),
+        _ => lchown(&one, Some(byte.into()), None),
+    });
+}
+
+/// Runs a pass, and `between` after each batch. Returns the bytes that it has sent.
+fn pass(original: &mut Original, mirror: &mut Mirror, now: Timestamp, mut between: impl FnMut()) -> u64 {
+    original.begin_pass(now, true).unwrap();
+    let mut bytes = 0;
+    loop {
+        let progress = mirror.apply(&original.next_batch().unwrap().changes).unwrap();
+        bytes += progress.bytes;
+        if progress.ends_pass {
+            return bytes;
+        }
+        between();
+    }
+}
+
+/// Begins anew with what the copy has.
+fn resume(from: &TempDir, to: &TempDir) -> (Original, Mirror) {
+    let (mut original, mut copy) = (Original::at(from.path()).unwrap(), Original::at(to.path()).unwrap());
+    copy.begin_pass(Timestamp(0), true).unwrap();
+    while !copy.next_batch().unwrap().ends_pass {}
+    copy.into_inventory().iter().for_each(|part| original.learn(part).unwrap());
+    (original, Mirror::new(to.path(), None).unwrap())
+}
+
+#[test]
+fn quiet_pass_makes_the_copy_equal_whatever_changed_before_and_wherever_it_was_interrupted() {
+    for seed in 0..12 {
+        let ([from, to], mut random) = (directories(), SplitMix64(seed));
+        let (mut original, mut mirror) = resume(&from, &to);
+        for round in 0..8 {
+            (0..15).for_each(|_| change(from.path(), &mut random));
+            pass(&mut original, &mut mirror, Timestamp(0), || change(from.path(), &mut random));
+            (0..15).for_each(|_| change(from.path(), &mut random));
+            if round % 2 == 1 {
+                original.begin_pass(Timestamp(0), true).unwrap();
+                mirror.apply(&original.next_batch().unwrap().changes).unwrap();
+                change(from.path(), &mut random);
+                (original, mirror) = resume(&from, &to);
+            }
+            pass(&mut original, &mut mirror, Timestamp(0), || ());
+            assert_equal(&from, &to, &format!("seed {seed}, round {round}"));
+        }
+    }
+}
+
+#[test]
+fn only_changed_blocks_are_sent_and_holes_take_no_room() {
+    let [from, to] = directories();
+    let file = File::create(from.path().join("table")).unwrap();
+    file.write_all_at(&vec![1; 3 * MIRROR_BLOCK_BYTES], 0).unwrap();
+    file.set_len(1 << 40).unwrap();
+    // By this clock every change time is trusted.
+    let later = Timestamp::from(SystemTime::now() + Duration::from_secs(60));
+    let (mut original, mut mirror) = resume(&from, &to);
+    assert_eq!(pass(&mut original, &mut mirror, later, || ()), 3 * BLOCK);
+    let (before, modified) = (file.metadata().unwrap(), file.metadata().unwrap().modified().unwrap());
+    // As a program does that hides its change. The kernel's clock has to tick for it.
+    while (file.metadata().unwrap().ctime(), file.metadata().unwrap().ctime_nsec())
+        == (before.ctime(), before.ctime_nsec())
+    {
+        file.write_all_at(b"x", BLOCK + 7).unwrap();
+        file.set_modified(modified).unwrap();
+    }
+    assert_eq!(pass(&mut original, &mut mirror, later, || ()), BLOCK);
+    let (mut original, mut mirror) = resume(&from, &to);
+    assert_eq!(pass(&mut original, &mut mirror, later, || ()), 0);
+    let copy = fs::metadata(to.path().join("table")).unwrap();
+    assert!(copy.len() == 1 << 40 && copy.blocks() * 512 < 4 * BLOCK, "{copy:?}");
+}
+
+#[test]
+fn archive_keeps_all_but_fractions_of_seconds_and_counts_only_when_it_is_whole() {
+    let [from, to, cut] = directories();
+    let long = from.path().join("d".repeat(200));
+    fs::create_dir(&long).unwrap();
+    let tool = long.join(OsStr::from_bytes(b"to\xffol\n"));
+    fs::write(&tool, vec![7; 1024]).unwrap();
+    lchown(&tool, Some(3_000_000), Some(5)).unwrap();
+    fs::set_permissions(&tool, fs::Permissions::from_mode(0o4750)).unwrap();
+    rustix::fs::setxattr(&tool, "user.x", b"\x00\xff", XattrFlags::empty()).unwrap();
+    fs::hard_link(&tool, from.path().join("same")).unwrap();
+    symlink(Path::new("/..").join("t".repeat(200)), from.path().join("link")).unwrap();
+    rustix::fs::mknodat(CWD, from.path().join("pipe"), FileType::Fifo, Mode::RUSR, 0).unwrap();
+    let mut archive = vec![];
+    write_archive(walk(&from), &mut archive).unwrap();
+    let unpack = |bytes: &[u8], to: &TempDir| {
+        read_archive(bytes, &mut TreeWriter::new(File::open(to).unwrap(), Ownership::Exact), None)
+    };
+    unpack(&archive, &to).unwrap();
+    let mut expected = listing(&from);
+    expected.iter_mut().for_each(|(entry, _)| entry.attributes.modified.1 = 0);
+    assert_eq!(listing(&to), expected);
+    assert_eq!(rustix::fs::getxattr(to.path().join("same"), "user.x", &mut [0; 8][..]), Ok(2));
+    for length in (0..archive.len() - 512).step_by(256) {
+        assert_eq!(
+            unpack(&archive[..length], &cut).unwrap_err().kind(),
+            io::ErrorKind::UnexpectedEof,
+            "{length}"
+        );
+    }
+    assert!(unpack(&[b'x'; 600], &cut).unwrap_err().to_string().contains("isn't a tar archive"));
+}
+
+#[test]
+fn nothing_is_written_outside_of_the_tree() {
+    let [root, outside] = directories();
+    fs::write(outside.path().join("file"), "kept").unwrap();
+    let before = listing(&outside);
+    let mut writer = TreeWriter::new(File::open(&root).unwrap(), Ownership::Exact);
+    let mut create = |path: &str, kind| {
+        writer.create(&Entry { path: path.into(), kind, attributes: Attributes::default() })
+    };
+    let file = || Kind::File { size: 1 };
+    create("directory", Kind::Symlink { target: outside.path().into() }).unwrap();
+    create("file", Kind::Symlink { target: outside.path().join("file") }).unwrap();
+    create("file", file()).unwrap();
+    create("directory", Kind::Directory).unwrap_err();
+    create("directory/file", file()).unwrap_err();
+    create("hard", Kind::HardLink { first: "directory/file".into() }).unwrap_err();
+    create("../file", file()).unwrap_err();
+    create(outside.path().join("file").to_str().unwrap(), file()).unwrap();
+    writer.remove(Path::new("directory/file")).unwrap();
+    writer.finish().unwrap();
+    assert_eq!(listing(&outside), before);
+}
+
+#[test]
+fn copy_lands_where_cp_puts_it_and_links_lead_as_in_the_container() {
+    for (from, to, contents, expected) in [
+        ("/site", "/srv", false, Some("srv/site/index")),
+        ("/site", "/srv/new", false, Some("srv/new/index")),
+        ("/site/.", "/srv", true, Some("srv/index")),
+        ("/site/.", "/srv/new", true, Some("srv/new/index")),
+        ("/site/index", "/link/", false, Some("srv/index")),
+        ("/../site/index", "/link/other", false, Some("srv/other")),
+        ("/site/index", "/none/", false, None),
+        ("/site/index", "/none/index", false, None),
+    ] {
+        let [directory] = directories();
+        ["site", "srv"].iter().for_each(|name| fs::create_dir(directory.path().join(name)).unwrap());
+        fs::write(directory.path().join("site/index"), "page").unwrap();
+        symlink("/srv", directory.path().join("link")).unwrap();
+        let (root, mut archive) = (File::open(&directory).unwrap(), vec![]);
+        write_archive(source(&root, Path::new(from)).unwrap(), &mut archive).unwrap();
+        let found = destination(&root, Path::new(to), contents).ok();
+        assert_eq!(found.is_some(), expected.is_some(), "{from} {to}");
+        let Some(((target, rename), expected)) = found.zip(expected) else { continue };
+        read_archive(archive.as_slice(), &mut TreeWriter::new(target, Ownership::Own), rename.as_deref())
+            .unwrap();
+        assert_eq!(
+            fs::read(directory.path().join(expected)).ok().as_deref(),
+            Some(&b"page"[..]),
+            "{from} {to}"
+        );
+    }
+}

@@ -1,0 +1,144 @@
+//! Copies of a volume that aren't the volume. Each is a directory beside it, with the files or the image as `data`:
+//!
+//! - `VOLUME.incoming-STAMP` is filled by a transfer.
+//! - `VOLUME.retired-STAMP` was the volume until one.
+//! - `VOLUME.snapshot-…` is read by a backup, and has the files directly.
+//!
+//! # Why
+//! An incoming copy takes the volume's place by three steps, each of which may be repeated: the old data leaves, the stamp is
+//! written, the copy is renamed. Each mount ends what a crash has left of them, so no container sees the steps.
+
+use std::path::{Path, PathBuf};
+
+use mill_model::Timestamp;
+use mill_model::text::space;
+use mill_model::volume::reservable;
+use tracing::warn;
+
+use super::image::{Image, sync_parent};
+use super::{NewCopy, VolumeError, stamp, system};
+use crate::{files, host, mounts};
+
+/// The file in an incoming copy that has the stamp of the data that it replaces.
+const REPLACES: &str = "replaces";
+
+const SNAPSHOT: &str = "snapshot-";
+
+/// A directory that is removed when this value is dropped.
+#[derive(Debug)]
+pub struct SnapshotDirectory(pub(super) PathBuf);
+
+impl SnapshotDirectory {
+    pub fn path(&self) -> &Path {
+        &self.0
+    }
+}
+
+impl Drop for SnapshotDirectory {
+    fn drop(&mut self) {
+        let path = std::mem::take(&mut self.0);
+        std::thread::spawn(move || {
+            if let Err(error) = files::unless_gone(std::fs::remove_dir_all(&path)) {
+                warn!(path = %path.display(), %error, "a backup's copy of a volume stays until the next backup");
+            }
+        });
+    }
+}
+
+/// Makes the directory of an incoming copy, and returns the place of its files.
+pub(super) fn stage(point: &Path, copy: NewCopy) -> Result<PathBuf, VolumeError> {
+    if stamp::matches(point, Some(copy.stamp))? {
+        return Err(VolumeError::InPlace);
+    }
+    let directory = beside(point, "incoming", Some(copy.stamp));
+    let (data, replaces) = (directory.join("data"), directory.join(REPLACES));
+    std::fs::create_dir_all(&data).map_err(system("create", &data))?;
+    if let Some(old) = copy.replaces {
+        files::replace(&replaces, &[text(old).as_bytes()]).map_err(system("write", &replaces))?;
+    }
+    data.ancestors().take(3).try_for_each(sync_parent)?;
+    Ok(data)
+}
+
+pub(super) fn is_incoming(point: &Path, stamp: Option<Timestamp>) -> Result<bool, VolumeError> {
+    let directory = beside(point, "incoming", stamp);
+    directory.try_exists().map_err(system("look at", &directory))
+}
+
+/// Makes the data at a volume's directory that of this stamp: an incoming copy, if there is one.
+pub(super) fn claim(point: &Path, stamp: Option<Timestamp>) -> Result<(), VolumeError> {
+    if !is_incoming(point, stamp)? {
+        return stamp::claim(point, stamp);
+    }
+    let directory = beside(point, "incoming", stamp);
+    if let Ok(old) = std::fs::read_to_string(directory.join(REPLACES)) {
+        retire(point, old.parse().ok().map(Timestamp))?;
+    }
+    stamp::claim(point, stamp)?;
+    if !Image::at(point).exists()? && !stamp::has_files(point)? {
+        rename(&directory.join("data"), point)?;
+        sync_parent(point)?;
+    }
+    remove_all(&directory)
+}
+
+/// Moves the data at a volume's directory out of the way, if it has this stamp.
+pub(super) fn retire(point: &Path, stamp: Option<Timestamp>) -> Result<(), VolumeError> {
+    if !stamp::matches(point, stamp)? {
+        return Ok(());
+    }
+    if Image::at(point).exists()? || stamp::has_files(point)? {
+        let directory = beside(point, "retired", stamp);
+        std::fs::create_dir_all(&directory).map_err(system("create", &directory))?;
+        rename(point, &directory.join("data"))?;
+        sync_parent(point)?;
+    }
+    files::unless_gone(std::fs::remove_dir(point)).map_err(system("remove", point))?;
+    stamp::remove(point)
+}
+
+/// Removes the copies with this stamp that aren't the volume.
+pub(super) fn discard(point: &Path, stamp: Option<Timestamp>) -> Result<(), VolumeError> {
+    ["incoming", "retired"].into_iter().try_for_each(|kind| remove_all(&beside(point, kind, stamp)))
+}
+
+pub(super) fn snapshot_directory(point: &Path) -> Result<SnapshotDirectory, VolumeError> {
+    remove_snapshots(point)?;
+    let (project, used) = (point.parent().unwrap_or(point), files::tree_bytes(point));
+    if let Some(room) =
+        host::disk(project).map(|disk| reservable(disk.free, disk.size).0).filter(|room| *room < used)
+    {
+        let [used, room] = [used, room].map(space);
+        return Err(VolumeError::NoRoomForSnapshot { used, room });
+    }
+    let prefix = point.with_extension(SNAPSHOT);
+    let made = tempfile::Builder::new().prefix(prefix.file_name().unwrap_or_default()).tempdir_in(project);
+    Ok(SnapshotDirectory(made.map_err(system("create", &prefix))?.keep()))
+}
+
+/// Removes those that a crash has left.
+pub(super) fn remove_snapshots(point: &Path) -> Result<(), VolumeError> {
+    stamp::list_beside(point, SNAPSHOT).iter().try_for_each(|directory| remove_all(directory))
+}
+
+/// Renames an image if there is one, else the directory. Neither there is as good.
+fn rename(from: &Path, to: &Path) -> Result<(), VolumeError> {
+    let image = Image::at(from);
+    if !image.exists()? {
+        return files::unless_gone(std::fs::rename(from, to)).map_err(system("rename", from));
+    }
+    image.release()?;
+    std::fs::rename(&image.file, Image::at(to).file).map_err(system("rename", &image.file))
+}
+
+fn remove_all(directory: &Path) -> Result<(), VolumeError> {
+    mounts::remove_dir_all(directory).map_err(system("remove", directory))
+}
+
+fn beside(point: &Path, kind: &str, stamp: Option<Timestamp>) -> PathBuf {
+    point.with_extension(format!("{kind}-{}", text(stamp)))
+}
+
+fn text(stamp: Option<Timestamp>) -> String {
+    stamp.map_or_else(|| "unstamped".to_owned(), |stamp| stamp.0.to_string())
+}

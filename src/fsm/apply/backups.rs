@@ -1,0 +1,54 @@
+//! Sets the store for backups, and records requests for backups and their outcomes.
+
+use mill_model::{ClusterKeyId, VolumeId};
+
+use crate::backup::{BackupFailure, BackupStatus, BackupStore, SavedBackup};
+use crate::cluster::Cluster;
+use crate::command::{ApplyResult, CommandOutput};
+use crate::rejected::{DataRefusal, Rejected};
+
+impl Cluster {
+    /// Another store has none of the backups so far, so each is due. New credentials are tried at once.
+    pub(super) fn set_store(&mut self, store: Option<BackupStore>) -> ApplyResult {
+        if let Some(store) = &store {
+            self.check_cluster_key(ClusterKeyId::of_sealed(&store.sealed))?;
+        }
+        let before = std::mem::replace(&mut self.backup_store, store);
+        let is_same =
+            before.zip(self.backup_store.as_ref()).is_some_and(|(old, new)| old.location == new.location);
+        for id in self.volumes.keys().cloned().collect::<Vec<_>>() {
+            if let Some(volume) = self.volumes.get_mut(&id) {
+                let last = volume.backups.last.take().filter(|_| is_same);
+                volume.backups = BackupStatus { last, ..BackupStatus::default() };
+            }
+        }
+        Ok(CommandOutput::Plain)
+    }
+
+    pub(super) fn request_backup(&mut self, id: &VolumeId) -> ApplyResult {
+        self.backup_store.as_ref().ok_or(DataRefusal::NoStore)?;
+        let volume = self.volumes.get_mut(id).filter(|volume| !volume.is_deleted);
+        volume.ok_or_else(|| Rejected::NoSuchVolume(id.clone()))?.backups.requested_at = Some(self.time);
+        Ok(CommandOutput::Plain)
+    }
+
+    pub(super) fn report_backup(
+        &mut self,
+        volume: Option<&VolumeId>,
+        result: Result<SavedBackup, BackupFailure>,
+    ) -> ApplyResult {
+        let status = match volume {
+            Some(id) => self.volumes.get_mut(id).map(|volume| &mut volume.backups),
+            None => self.backup_store.as_mut().map(|store| &mut store.state_backups),
+        };
+        let Some(status) = status else { return Ok(CommandOutput::Plain) };
+        let begun_at = result.as_ref().map_or_else(|failure| failure.begun_at, |saved| saved.begun_at);
+        // A backup that began before a request may lack what the user wants saved.
+        status.requested_at.take_if(|at| *at <= begun_at);
+        match result {
+            Ok(saved) => (status.last, status.failure) = (Some(saved), None),
+            Err(failure) => status.failure = Some(failure),
+        }
+        Ok(CommandOutput::Plain)
+    }
+}

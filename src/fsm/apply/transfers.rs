@@ -1,0 +1,182 @@
+//! Begins transfers, moves them on, and makes their copies the volumes.
+
+use mill_model::{AllocId, NodeId, Timestamp, TransferId, VolumeId, limits};
+
+use crate::alloc::StopReason;
+use crate::cluster::Cluster;
+use crate::command::{ApplyResult, CommandOutput, DataCommand};
+use crate::rejected::{DataRefusal, Rejected};
+use crate::transfer::{Leftover, Transfer, TransferKind, TransferState, TransferStep};
+use crate::volume::Volume;
+
+impl Cluster {
+    pub(super) fn run_data_command(&mut self, command: DataCommand) -> ApplyResult {
+        match command {
+            DataCommand::BeginTransfer(transfer) => self.begin_transfer(transfer),
+            DataCommand::AdvanceTransfer(id, step) => self.advance_transfer(id, step),
+            DataCommand::ForgetLeftover(leftover) => {
+                self.leftovers.remove(&leftover);
+                Ok(CommandOutput::Plain)
+            }
+            DataCommand::SetStore(store) => self.set_store(store),
+            DataCommand::RequestBackup(volume) => self.request_backup(&volume),
+            DataCommand::ReportBackup { volume, result } => self.report_backup(volume.as_ref(), result),
+        }
+    }
+
+    fn begin_transfer(&mut self, transfer: Transfer) -> ApplyResult {
+        self.name_of(transfer.to)?;
+        if self.active_transfers().count() >= limits::TRANSFERS_MAX {
+            return Err(DataRefusal::TooManyTransfers.into());
+        }
+        if self.transfers.contains_key(&transfer.id) {
+            return Err(DataRefusal::Overtaken.into());
+        }
+        for id in transfer.volume_ids().filter(|_| transfer.makes_copies()) {
+            self.check_no_transfer(&id)?;
+            self.check_replaceable(&id, &transfer)?;
+        }
+        self.transfers.insert(transfer.id, Transfer { state: TransferState::Copying, ..transfer });
+        Ok(CommandOutput::Plain)
+    }
+
+    pub(super) fn check_no_transfer(&self, id: &VolumeId) -> Result<(), Rejected> {
+        self.transfer_of(id).map_or(Ok(()), |_| Err(DataRefusal::InTransfer(id.clone()).into()))
+    }
+
+    fn check_replaceable(&self, id: &VolumeId, transfer: &Transfer) -> Result<(), Rejected> {
+        let Some(known) = self.volumes.get(id) else {
+            return match transfer.from() {
+                Some(_) => Err(Rejected::NoSuchVolume(id.clone())),
+                None if self.volumes.len() >= limits::VOLUMES_MAX => Err(Rejected::TooManyVolumes),
+                None => Ok(()),
+            };
+        };
+        let is_there = self.nodes.contains_key(&known.node);
+        let is_in_place = match transfer.from() {
+            Some(from) => is_there && known.node == from && from != transfer.to,
+            None => !is_there || known.node == transfer.to,
+        };
+        if known.is_deleted || known.stamp() == Some(transfer.id.stamp()) {
+            return Err(DataRefusal::Overtaken.into());
+        }
+        match is_in_place {
+            true => Ok(()),
+            false => Err(Rejected::VolumeElsewhere { volume: id.clone(), node: known.node_name.clone() }),
+        }
+    }
+
+    fn advance_transfer(&mut self, id: TransferId, step: TransferStep) -> ApplyResult {
+        let mut transfer =
+            self.transfers.get(&id).filter(|it| it.is_active()).cloned().ok_or(DataRefusal::Overtaken)?;
+        let at = self.time;
+        transfer.state = match (step, &transfer.state) {
+            (TransferStep::Copied(bytes), TransferState::Copying) => {
+                transfer.bytes = bytes;
+                TransferState::Copied
+            }
+            (TransferStep::Pause, TransferState::Copied) => self.pause(&transfer)?,
+            (TransferStep::Resume, _) if transfer.from().is_some() => TransferState::Copying,
+            (TransferStep::Resume, TransferState::Paused { .. }) => TransferState::Copied,
+            (TransferStep::Complete { bytes, .. }, _) if !transfer.makes_copies() => {
+                transfer.bytes = bytes;
+                TransferState::Done { paused_at: None, at }
+            }
+            (TransferStep::Complete { paused_at: Some(named), bytes }, TransferState::Paused { at })
+                if named == *at =>
+            {
+                transfer.bytes = bytes;
+                self.complete(&transfer, named)?
+            }
+            (TransferStep::Fail(reason), _) => TransferState::Failed { reason, at },
+            (TransferStep::Cancel, _) => TransferState::Cancelled { at },
+            _ => return Err(DataRefusal::Overtaken.into()),
+        };
+        self.put_transfer(transfer);
+        Ok(CommandOutput::Plain)
+    }
+
+    /// Stops the users. A task isn't stopped for it, and the services shouldn't wait for its end.
+    fn pause(&mut self, transfer: &Transfer) -> Result<TransferState, Rejected> {
+        if let Some(failed) = self.untied(transfer) {
+            return Ok(failed);
+        }
+        if self.transfer_users(transfer).any(|user| user.is_task) {
+            return Err(DataRefusal::Overtaken.into());
+        }
+        let users: Vec<AllocId> = self.transfer_users(transfer).map(|user| user.id.clone()).collect();
+        let reason = if transfer.from().is_some() { StopReason::Moved } else { StopReason::Replaced };
+        self.stop_allocs(&users, reason)?;
+        Ok(TransferState::Paused { at: self.time })
+    }
+
+    fn complete(&mut self, transfer: &Transfer, paused_at: Timestamp) -> Result<TransferState, Rejected> {
+        if self.transfer_users(transfer).next().is_some() {
+            return Err(DataRefusal::Overtaken.into());
+        }
+        if let Some(failed) = self.untied(transfer) {
+            return Ok(failed);
+        }
+        for (id, size) in transfer.volume_ids().zip(transfer.volumes.values()) {
+            let copied_at = Some(transfer.id.stamp());
+            let mut new = Volume { copied_at, ..self.created(transfer.to, *size)? };
+            if let Some(old) = self.volumes.get(&id).cloned() {
+                self.leave_over(Leftover { volume: id.clone(), node: old.node, stamp: old.stamp() });
+                (new.created_at, new.backups) = (old.created_at, old.backups);
+            }
+            self.volumes.insert(id, new);
+        }
+        Ok(TransferState::Done { paused_at: Some(paused_at), at: self.time })
+    }
+
+    /// The failure of a transfer that would part volumes which need one node. A deploy may have tied them since it began.
+    fn untied(&self, transfer: &Transfer) -> Option<TransferState> {
+        let tied = transfer.volume_ids().flat_map(|id| self.tied_volumes(&id));
+        let others = tied.map(|name| VolumeId::new(&transfer.project, &name)).filter(|id| !transfer.has(id));
+        let is_apart = |volume: &&Volume| volume.node != transfer.to && self.nodes.contains_key(&volume.node);
+        let (id, volume) =
+            others.filter_map(|id| Some((id.clone(), self.volumes.get(&id).filter(is_apart)?))).next()?;
+        let reason = format!("its users need the volume {id} too, which is on {}", volume.node_name);
+        Some(TransferState::Failed { reason, at: self.time })
+    }
+
+    /// Ends the active transfers for which `end` gives a state.
+    pub(super) fn end_transfers(&mut self, end: impl Fn(&Transfer) -> Option<TransferState>) {
+        let ended = self.active_transfers().filter_map(|it| Some(Transfer { state: end(it)?, ..it.clone() }));
+        for transfer in ended.collect::<Vec<_>>() {
+            self.put_transfer(transfer);
+        }
+    }
+
+    /// Fails the transfers of a node that was removed, and forgets what it was to remove.
+    pub(super) fn end_transfers_of(&mut self, node: NodeId, reason: &str) {
+        let failed = TransferState::Failed { reason: reason.to_owned(), at: self.time };
+        self.end_transfers(|it| (it.to == node || it.from() == Some(node)).then(|| failed.clone()));
+        self.leftovers = self.leftovers.iter().filter(|leftover| leftover.node != node).cloned().collect();
+    }
+
+    pub(super) fn cancel_drain_moves(&mut self, node: NodeId) {
+        let (kind, at) = (TransferKind::Move { from: node, is_for_drain: true }, self.time);
+        self.end_transfers(|it| (it.kind == kind).then_some(TransferState::Cancelled { at }));
+    }
+
+    fn put_transfer(&mut self, transfer: Transfer) {
+        let is_given_up =
+            matches!(transfer.state, TransferState::Failed { .. } | TransferState::Cancelled { .. });
+        for volume in transfer.volume_ids().filter(|_| is_given_up && transfer.makes_copies()) {
+            self.leave_over(Leftover { volume, node: transfer.to, stamp: Some(transfer.id.stamp()) });
+        }
+        self.transfers.insert(transfer.id, transfer);
+        let ended = self.transfers.values().filter_map(|it| Some((it.ended_at()?, it.id)));
+        let ended: Vec<_> = ended.collect();
+        if let Some((_, oldest)) = ended.iter().min().filter(|_| ended.len() > limits::TRANSFERS_KEPT) {
+            self.transfers.remove(oldest);
+        }
+    }
+
+    fn leave_over(&mut self, leftover: Leftover) {
+        if self.nodes.contains_key(&leftover.node) {
+            self.leftovers.insert(leftover);
+        }
+    }
+}

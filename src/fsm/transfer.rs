@@ -1,0 +1,194 @@
+//! Transfers: a volume gets new data, from its old node, a backup or an upload.
+//!
+//! The receiving node makes a copy beside whatever it has, while the volume's users run. Then they are stopped, a move copies
+//! the last changes, and one entry of the log makes the copy the volume.
+//!
+//! # Why
+//! - **One entry decides.** Before it the old data is the volume and isn't touched, after it the new. So an interruption
+//!   anywhere leaves one complete copy, and the state says which.
+//! - **The copy has a stamp of its own.** The old data can't pass for the volume again, even on a machine that joins anew.
+//! - **Data is removed only as a [`Leftover`]**, which the same entry names.
+//! - **A move takes all volumes along that need one node.** Else their users could run nowhere.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use mill_model::names::VolumeName;
+use mill_model::{Bytes, ContainerSpec, NodeId, ProjectName, Timestamp, TransferId, VolumeId};
+
+use crate::alloc::Alloc;
+use crate::cluster::Cluster;
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Transfer {
+    pub id: TransferId,
+    pub project: ProjectName,
+    /// The volumes, with the sizes that their copies get.
+    pub volumes: BTreeMap<VolumeName, Option<Bytes>>,
+    /// The node that makes the copies.
+    pub to: NodeId,
+    pub kind: TransferKind,
+    pub state: TransferState,
+    /// Bytes that were copied, as last reported.
+    pub bytes: Bytes,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum TransferKind {
+    Move {
+        from: NodeId,
+        is_for_drain: bool,
+    },
+    Restore {
+        backup: String,
+    },
+    /// Reads a backup and changes nothing.
+    Verify {
+        backup: String,
+    },
+    Import,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum TransferState {
+    Copying,
+    /// The copy is on disk. That of a move lacks only the latest changes.
+    Copied,
+    /// The volumes' users are told to stop, and none is placed.
+    Paused {
+        at: Timestamp,
+    },
+    Done {
+        paused_at: Option<Timestamp>,
+        at: Timestamp,
+    },
+    Failed {
+        reason: String,
+        at: Timestamp,
+    },
+    Cancelled {
+        at: Timestamp,
+    },
+}
+
+/// A change of a transfer's state.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum TransferStep {
+    Copied(Bytes),
+    Pause,
+    /// Lets the users run with the old data again. A move goes back to copying.
+    Resume,
+    /// Counts only for the pause that it names: the old data may have been written since.
+    Complete {
+        paused_at: Option<Timestamp>,
+        bytes: Bytes,
+    },
+    Fail(String),
+    Cancel,
+}
+
+/// A copy of a volume that its node is to remove: the old one after a transfer, the new one after a failure.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Leftover {
+    pub volume: VolumeId,
+    pub node: NodeId,
+    pub stamp: Option<Timestamp>,
+}
+
+impl Transfer {
+    pub const fn is_active(&self) -> bool {
+        self.ended_at().is_none()
+    }
+
+    pub const fn ended_at(&self) -> Option<Timestamp> {
+        match self.state {
+            TransferState::Copying | TransferState::Copied | TransferState::Paused { .. } => None,
+            TransferState::Done { at, .. }
+            | TransferState::Failed { at, .. }
+            | TransferState::Cancelled { at } => Some(at),
+        }
+    }
+
+    /// The node that a move leaves.
+    pub const fn from(&self) -> Option<NodeId> {
+        match self.kind {
+            TransferKind::Move { from, .. } => Some(from),
+            _ => None,
+        }
+    }
+
+    pub fn volume_ids(&self) -> impl Iterator<Item = VolumeId> {
+        self.volumes.keys().map(|name| VolumeId::new(&self.project, name))
+    }
+
+    pub fn has(&self, volume: &VolumeId) -> bool {
+        self.project == volume.project && self.volumes.contains_key(&volume.name)
+    }
+
+    pub const fn makes_copies(&self) -> bool {
+        !matches!(self.kind, TransferKind::Verify { .. })
+    }
+}
+
+impl Cluster {
+    pub fn active_transfers(&self) -> impl Iterator<Item = &Transfer> {
+        self.transfers.values().filter(|transfer| transfer.is_active())
+    }
+
+    /// The transfer that is about to replace a volume's data.
+    pub fn transfer_of(&self, volume: &VolumeId) -> Option<&Transfer> {
+        self.active_transfers().find(|transfer| transfer.makes_copies() && transfer.has(volume))
+    }
+
+    /// The transfer for which a volume's users must wait. They don't create a volume that is about to be filled.
+    pub fn blocking_transfer(&self, volume: &VolumeId) -> Option<&Transfer> {
+        self.transfer_of(volume).filter(|transfer| {
+            matches!(transfer.state, TransferState::Paused { .. }) || !self.volumes.contains_key(volume)
+        })
+    }
+
+    /// The allocs that may write to the volumes of a transfer.
+    pub fn transfer_users<'a>(&'a self, transfer: &'a Transfer) -> impl Iterator<Item = &'a Alloc> {
+        let live = self
+            .allocs
+            .values()
+            .filter(|alloc| alloc.is_live() && alloc.workload.project == transfer.project);
+        let mounts = |container: &ContainerSpec| {
+            container.persistent_volumes().any(|mount| transfer.volumes.contains_key(&mount.name))
+        };
+        live.map(AsRef::as_ref).filter(move |alloc| {
+            self.runnables.get(&alloc.version.hash).is_some_and(|it| mounts(it.container()))
+        })
+    }
+
+    /// The id for a transfer that begins now.
+    pub fn next_transfer(&self, now: Timestamp) -> TransferId {
+        let after = self.transfers.get_max().map_or(0, |(id, _)| id.0.saturating_add(1));
+        TransferId(now.max(self.time).0.saturating_add(1).max(after))
+    }
+
+    /// A volume and all others that need the same node: by the present config, a deploy's, or a running container.
+    pub fn tied_volumes(&self, volume: &VolumeId) -> BTreeSet<VolumeName> {
+        let project = self.projects.get(&volume.project).into_iter();
+        let present = project.flat_map(|project| {
+            let services = project.services.values().map(|service| &service.spec.container);
+            services.chain(project.tasks.values().map(|task| &task.spec.container))
+        });
+        let deploys = self
+            .deploys
+            .values()
+            .filter(|deploy| deploy.outcome.is_none() && deploy.project == volume.project);
+        let live =
+            self.allocs.values().filter(|alloc| alloc.is_live() && alloc.workload.project == volume.project);
+        let running = live.filter_map(|alloc| Some(self.runnables.get(&alloc.version.hash)?.container()));
+        let containers = present.chain(deploys.flat_map(|deploy| deploy.target.containers())).chain(running);
+        let mut groups: Vec<BTreeSet<VolumeName>> = containers
+            .map(|container| container.persistent_volumes().map(|mount| mount.name.clone()).collect())
+            .filter(|names: &BTreeSet<_>| names.len() > 1)
+            .collect();
+        let mut tied = BTreeSet::from([volume.name.clone()]);
+        while let Some(at) = groups.iter().position(|names| !names.is_disjoint(&tied)) {
+            tied.extend(groups.swap_remove(at));
+        }
+        tied
+    }
+}

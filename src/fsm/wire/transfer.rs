@@ -1,0 +1,252 @@
+//! Encodes and decodes transfers and backups of volumes.
+
+use mill_model::{Bytes, NodeId, TransferId};
+use mill_protos::v1 as pb;
+use pb::advance_transfer::Step;
+use pb::data_command::Command as Kind;
+use pb::report_backup::Result as Report;
+use pb::transfer::Kind as Source;
+use pb::transfer_state::Kind as State;
+
+use super::Wire;
+use super::read::{Malformed, required, text, time};
+use crate::backup::{BackupFailure, BackupStatus, BackupStore, SavedBackup};
+use crate::command::DataCommand;
+use crate::transfer::{Leftover, Transfer, TransferKind, TransferState, TransferStep};
+
+impl Wire for DataCommand {
+    type Message = pb::DataCommand;
+
+    fn wire(&self) -> pb::DataCommand {
+        let command = match self {
+            Self::BeginTransfer(transfer) => Kind::BeginTransfer(transfer.wire()),
+            Self::AdvanceTransfer(id, step) => {
+                Kind::AdvanceTransfer(pb::AdvanceTransfer { id: id.0, step: Some(step.wire()) })
+            }
+            Self::ForgetLeftover(leftover) => Kind::ForgetLeftover(leftover.wire()),
+            Self::SetStore(Some(store)) => Kind::SetStore(store.wire()),
+            Self::SetStore(None) => Kind::RemoveStore(true),
+            Self::RequestBackup(volume) => Kind::RequestBackup(volume.to_string()),
+            Self::ReportBackup { volume, result } => Kind::ReportBackup(pb::ReportBackup {
+                volume: volume.as_ref().map(ToString::to_string),
+                result: Some(match result {
+                    Ok(saved) => Report::Saved(saved.wire()),
+                    Err(failure) => Report::Failure(failure.wire()),
+                }),
+            }),
+        };
+        pb::DataCommand { command: Some(command) }
+    }
+}
+
+pub(super) fn command(message: pb::DataCommand) -> Result<DataCommand, Malformed> {
+    Ok(match required(message.command, "command")? {
+        Kind::BeginTransfer(message) => DataCommand::BeginTransfer(transfer(message)?),
+        Kind::AdvanceTransfer(message) => {
+            DataCommand::AdvanceTransfer(TransferId(message.id), step(required(message.step, "step")?))
+        }
+        Kind::ForgetLeftover(message) => DataCommand::ForgetLeftover(leftover(&message)?),
+        Kind::SetStore(message) => DataCommand::SetStore(Some(store(message))),
+        Kind::RemoveStore(_) => DataCommand::SetStore(None),
+        Kind::RequestBackup(volume) => DataCommand::RequestBackup(text(&volume, "volume")?),
+        Kind::ReportBackup(message) => DataCommand::ReportBackup {
+            volume: message.volume.map(|volume| text(&volume, "volume")).transpose()?,
+            result: match required(message.result, "result of a backup")? {
+                Report::Saved(message) => Ok(saved(message)),
+                Report::Failure(message) => Err(failure(message)),
+            },
+        },
+    })
+}
+
+impl Wire for TransferStep {
+    type Message = Step;
+
+    fn wire(&self) -> Step {
+        match self {
+            Self::Copied(bytes) => Step::Copied(bytes.0),
+            Self::Pause => Step::Pause(true),
+            Self::Resume => Step::Resume(true),
+            Self::Complete { paused_at, bytes } => Step::Complete(pb::CompleteTransfer {
+                paused_at_ms: paused_at.map(|at| at.0),
+                bytes: bytes.0,
+            }),
+            Self::Fail(reason) => Step::Fail(reason.clone()),
+            Self::Cancel => Step::Cancel(true),
+        }
+    }
+}
+
+fn step(message: Step) -> TransferStep {
+    match message {
+        Step::Copied(bytes) => TransferStep::Copied(Bytes(bytes)),
+        Step::Pause(_) => TransferStep::Pause,
+        Step::Resume(_) => TransferStep::Resume,
+        Step::Complete(it) => {
+            TransferStep::Complete { paused_at: it.paused_at_ms.map(time), bytes: Bytes(it.bytes) }
+        }
+        Step::Fail(reason) => TransferStep::Fail(reason),
+        Step::Cancel(_) => TransferStep::Cancel,
+    }
+}
+
+impl Wire for Transfer {
+    type Message = pb::Transfer;
+
+    fn wire(&self) -> pb::Transfer {
+        let kind = match &self.kind {
+            TransferKind::Move { from, is_for_drain } => {
+                Source::Move(pb::VolumeMove { from: from.0, is_for_drain: *is_for_drain })
+            }
+            TransferKind::Restore { backup } => Source::Restore(backup.clone()),
+            TransferKind::Verify { backup } => Source::Verify(backup.clone()),
+            TransferKind::Import => Source::Import(true),
+        };
+        let (state, paused_at, reason) = match &self.state {
+            TransferState::Copying => (State::Copying, None, ""),
+            TransferState::Copied => (State::Copied, None, ""),
+            TransferState::Paused { at } => (State::Paused, Some(*at), ""),
+            TransferState::Done { paused_at, .. } => (State::Done, *paused_at, ""),
+            TransferState::Failed { reason, .. } => (State::Failed, None, reason.as_str()),
+            TransferState::Cancelled { .. } => (State::Cancelled, None, ""),
+        };
+        pb::Transfer {
+            id: self.id.0,
+            project: self.project.to_string(),
+            volumes: self
+                .volumes
+                .iter()
+                .map(|(name, size)| (name.to_string(), size.unwrap_or_default().0))
+                .collect(),
+            to: self.to.0,
+            kind: Some(kind),
+            state: Some(pb::TransferState {
+                kind: state.into(),
+                paused_at_ms: paused_at.map(|at| at.0),
+                ended_at_ms: self.ended_at().unwrap_or_default().0,
+                reason: reason.to_owned(),
+            }),
+            bytes: self.bytes.0,
+        }
+    }
+}
+
+pub(super) fn transfer(message: pb::Transfer) -> Result<Transfer, Malformed> {
+    let state = required(message.state, "state of a transfer")?;
+    let (paused_at, at) = (state.paused_at_ms.map(time), time(state.ended_at_ms));
+    let volume = |(name, size): (&String, &u64)| Ok((text(name, "volume")?, Bytes(*size).nonzero()));
+    Ok(Transfer {
+        id: TransferId(message.id),
+        project: text(&message.project, "project name")?,
+        volumes: message.volumes.iter().map(volume).collect::<Result<_, Malformed>>()?,
+        to: NodeId(message.to),
+        kind: match required(message.kind, "kind of a transfer")? {
+            Source::Move(it) => TransferKind::Move { from: NodeId(it.from), is_for_drain: it.is_for_drain },
+            Source::Restore(backup) => TransferKind::Restore { backup },
+            Source::Verify(backup) => TransferKind::Verify { backup },
+            Source::Import(_) => TransferKind::Import,
+        },
+        state: match State::try_from(state.kind).map_err(|_| "state of a transfer")? {
+            State::Copying => TransferState::Copying,
+            State::Copied => TransferState::Copied,
+            State::Paused => TransferState::Paused { at: required(paused_at, "time of a pause")? },
+            State::Done => TransferState::Done { paused_at, at },
+            State::Failed => TransferState::Failed { reason: state.reason, at },
+            State::Cancelled => TransferState::Cancelled { at },
+        },
+        bytes: Bytes(message.bytes),
+    })
+}
+
+impl Wire for Leftover {
+    type Message = pb::Leftover;
+
+    fn wire(&self) -> pb::Leftover {
+        pb::Leftover {
+            volume: self.volume.to_string(),
+            node: self.node.0,
+            stamp_ms: self.stamp.map(|at| at.0),
+        }
+    }
+}
+
+pub(super) fn leftover(message: &pb::Leftover) -> Result<Leftover, Malformed> {
+    Ok(Leftover {
+        volume: text(&message.volume, "volume")?,
+        node: NodeId(message.node),
+        stamp: message.stamp_ms.map(time),
+    })
+}
+
+impl Wire for BackupStore {
+    type Message = pb::BackupStore;
+
+    fn wire(&self) -> pb::BackupStore {
+        pb::BackupStore {
+            location: self.location.clone(),
+            series: self.series.clone(),
+            sealed: self.sealed.to_vec(),
+            has_old_key: self.has_old_key,
+            state_backups: self.state_backups.wire(),
+        }
+    }
+}
+
+pub(super) fn store(message: pb::BackupStore) -> BackupStore {
+    let pb::BackupStore { location, series, sealed, has_old_key, state_backups } = message;
+    BackupStore { location, series, sealed: sealed.into(), has_old_key, state_backups: status(state_backups) }
+}
+
+impl Wire for BackupStatus {
+    /// `None` as long as there was no backup: binaries below level 15 don't know the message.
+    type Message = Option<pb::BackupStatus>;
+
+    fn wire(&self) -> Option<pb::BackupStatus> {
+        (*self != Self::default()).then(|| pb::BackupStatus {
+            requested_at_ms: self.requested_at.map(|at| at.0),
+            last: self.last.as_ref().map(Wire::wire),
+            failure: self.failure.as_ref().map(Wire::wire),
+        })
+    }
+}
+
+pub(super) fn status(message: Option<pb::BackupStatus>) -> BackupStatus {
+    let message = message.unwrap_or_default();
+    BackupStatus {
+        requested_at: message.requested_at_ms.map(time),
+        last: message.last.map(saved),
+        failure: message.failure.map(failure),
+    }
+}
+
+impl Wire for SavedBackup {
+    type Message = pb::SavedBackup;
+
+    fn wire(&self) -> pb::SavedBackup {
+        pb::SavedBackup { id: self.id.clone(), begun_at_ms: self.begun_at.0, bytes: self.bytes.0 }
+    }
+}
+
+fn saved(message: pb::SavedBackup) -> SavedBackup {
+    SavedBackup { id: message.id, begun_at: time(message.begun_at_ms), bytes: Bytes(message.bytes) }
+}
+
+impl Wire for BackupFailure {
+    type Message = pb::BackupFailure;
+
+    fn wire(&self) -> pb::BackupFailure {
+        pb::BackupFailure {
+            begun_at_ms: self.begun_at.0,
+            ended_at_ms: self.ended_at.0,
+            reason: self.reason.clone(),
+        }
+    }
+}
+
+fn failure(message: pb::BackupFailure) -> BackupFailure {
+    BackupFailure {
+        begun_at: time(message.begun_at_ms),
+        ended_at: time(message.ended_at_ms),
+        reason: message.reason,
+    }
+}

@@ -1,0 +1,114 @@
+//! Implements the `mill cp` command.
+
+use std::fs::File;
+use std::io::{self, IsTerminal as _};
+use std::path::Path;
+
+use clap::Args;
+use mill_api::Api;
+use mill_api::archives::{COPY, CopyQuery};
+use mill_drivers::tree::{self, Ownership, TreeWriter, archive};
+use tokio::sync::mpsc;
+
+use super::connection::ConnectionArgs;
+use super::error::CliError;
+use super::exit::Exit;
+use super::ui::Ui;
+
+/// Copy files into a container that runs, or out of it
+///
+/// One side is `SERVICE:PATH` or `ALLOC:PATH`, which may lead into a volume. The other is a path on this machine, or `-` for a
+/// tar archive on stdin or stdout. A directory that exists gets the copy inside; a source that ends with `/.` gives only its
+/// contents. The image needs no programs for it.
+#[derive(Debug, Args)]
+pub(crate) struct CpArgs {
+    /// A file or directory
+    source: String,
+
+    /// Its new name, or a directory
+    destination: String,
+
+    /// Keep owners, set-ID bits and extended attributes. Else files belong to you, or in a container to their directory's owner
+    #[arg(short, long)]
+    archive: bool,
+
+    #[command(flatten)]
+    pub(crate) reach: ConnectionArgs,
+}
+
+pub(crate) async fn run(ui: &mut Ui<'_>, api: &Api, args: &CpArgs) -> Result<(), CliError> {
+    let contents = args.source.rsplit(['/', ':']).next().is_some_and(|last| last == "." || last == "..")
+        || args.source.ends_with(":/");
+    let query =
+        |path: &str, upload| CopyQuery { path: path.to_owned(), upload, contents, keep_owners: args.archive };
+    match (in_container(&args.source), in_container(&args.destination)) {
+        (Some((name, path)), None) if args.destination == "-" => {
+            print(ui, api, name, &query(path, false)).await
+        }
+        (Some((name, path)), None) => download(api, name, &query(path, false), &args.destination).await,
+        (None, Some((name, path))) if args.source == "-" => {
+            upload(api, name, &query(&format!("{path}/"), true), &args.source).await
+        }
+        (None, Some((name, path))) => upload(api, name, &query(path, true), &args.source).await,
+        _ => Err(CliError::usage("one side must be in a container, and the other on this machine").hint(
+            "for example `mill cp db:/tmp/dump.sql .`; a path of this machine with a colon begins with `./`",
+        )),
+    }
+}
+
+/// The container and the path of `NAME:PATH`.
+fn in_container(side: &str) -> Option<(&str, &str)> {
+    side.split_once(':').filter(|(name, _)| !name.is_empty() && !name.starts_with(['.', '/']))
+}
+
+async fn upload(api: &Api, name: &str, query: &CopyQuery, source: &str) -> Result<(), CliError> {
+    let parts = match source {
+        "-" => archive::read(io::stdin()),
+        _ => archive::pack(local(source, tree::source).map_err(failed(source, "read"))?),
+    };
+    api.archive(COPY, &name.to_owned(), query)
+        .await?
+        .send(parts)
+        .await?
+        .map(drop)
+        .map_err(failed(source, "read"))
+}
+
+async fn download(api: &Api, name: &str, query: &CopyQuery, destination: &str) -> Result<(), CliError> {
+    let found = local(destination, |root, path| tree::destination(root, path, query.contents));
+    let (directory, rename) = found.map_err(failed(destination, "written"))?;
+    let writer =
+        TreeWriter::new(directory, if query.keep_owners { Ownership::Exact } else { Ownership::Own });
+    let (parts, unpacked) = archive::unpack(writer.keeping_root(), rename);
+    let socket = api.archive(COPY, &name.to_owned(), query).await?;
+    // The server's error comes first: it is the reason for an archive that is cut off.
+    let received = async { Ok::<_, CliError>(socket.receive(parts).await?) };
+    tokio::try_join!(biased; received, async { unpacked.await.map_err(failed(destination, "written")) })
+        .map(drop)
+}
+
+async fn print(ui: &mut Ui<'_>, api: &Api, name: &str, query: &CopyQuery) -> Result<(), CliError> {
+    if io::stdout().is_terminal() {
+        return Err(CliError::usage("a tar archive isn't for a terminal")
+            .hint("pipe it into `tar -x`, or name a destination"));
+    }
+    let (sender, mut parts) = mpsc::channel(1);
+    let socket = api.archive(COPY, &name.to_owned(), query).await?;
+    let written = async {
+        while let Some(part) = parts.recv().await {
+            ui.data.write_all(AsRef::<[u8]>::as_ref(&part))?;
+        }
+        Ok::<_, CliError>(ui.data.flush()?)
+    };
+    tokio::try_join!(async { Ok(socket.receive(sender).await?) }, written).map(drop)
+}
+
+/// Finds a path of this machine as one of a container is found.
+fn local<T>(path: &str, find: impl FnOnce(&File, &Path) -> io::Result<T>) -> io::Result<T> {
+    find(&File::open("/")?, &std::env::current_dir()?.join(path))
+}
+
+fn failed(path: &str, doing: &str) -> impl FnOnce(io::Error) -> CliError {
+    let message = format!("{path} can't be {doing}");
+    |error| CliError::new(Exit::Failed, message).source(&error).hint("files that were copied until then stay")
+}

@@ -1,0 +1,169 @@
+//! Implements `mill volume move`, and follows a transfer of any kind to its end.
+
+use std::time::Duration;
+
+use clap::Args;
+use mill_api::transfers::{
+    BEGIN, GET, Transfer, TransferKind, TransferQuery, TransferRequest, TransferState,
+};
+use mill_api::{Api, volumes};
+use mill_model::text::space;
+use mill_model::{Bytes, NodeName, VolumeId};
+use tokio::time::{Instant, sleep};
+
+use crate::cli::connection::ConnectionArgs;
+use crate::cli::error::CliError;
+use crate::cli::exit::Exit;
+use crate::cli::follow::interrupted;
+use crate::cli::ui::{Ui, duration};
+
+/// Interval for looking at the cluster. It is short because a person waits.
+pub(super) const LOOK_EVERY: Duration = Duration::from_millis(250);
+
+/// Interval for saying how much is copied.
+const PROGRESS_EVERY: Duration = Duration::from_secs(5);
+
+/// Time that services have to become healthy with their new data, as a deploy gives them by default.
+const HEALTHY_WITHIN: Duration = mill_model::spec::defaults::UPDATE_DEADLINE;
+
+/// Move a volume to another node, with its services
+///
+/// The files are copied while the services run. Then these are stopped, the last changes are copied, and they start on the new
+/// node. Other volumes that they need go along. Interrupting this doesn't stop the move: `mill volume cancel` does.
+#[derive(Debug, Args)]
+pub(super) struct MoveArgs {
+    /// The volume, as `PROJECT/NAME`
+    volume: VolumeId,
+
+    /// Its new node; by default the one with the most free memory that can run its services
+    node: Option<NodeName>,
+
+    /// Give it this size there, such as 10G
+    #[arg(long)]
+    size: Option<Bytes>,
+
+    /// Return at once
+    #[arg(short, long)]
+    detach: bool,
+
+    #[command(flatten)]
+    pub(super) reach: ConnectionArgs,
+}
+
+pub(super) const fn request(kind: TransferKind) -> TransferRequest {
+    TransferRequest { kind, node: None, size: None, backup: None }
+}
+
+pub(super) async fn move_volume(ui: &mut Ui<'_>, api: &Api, args: &MoveArgs) -> Result<(), CliError> {
+    let MoveArgs { volume: id, node, size, .. } = args;
+    let volume = api.call(volumes::GET, id, &()).await?;
+    if node.as_ref() == Some(&volume.node)
+        && size.is_none()
+        && !volume.node_removed
+        && volume.moving_to.is_none()
+    {
+        return ui.answer(&volume, |volume, _| format!("{id} is on {} already\n", volume.node));
+    }
+    let begun = api
+        .call(BEGIN, id, &TransferRequest { node: node.clone(), size: *size, ..request(TransferKind::Move) })
+        .await?;
+    if args.detach {
+        return ui.answer(&begun, |it, _| format!("{} is being moved to {}\n", names(it), it.to));
+    }
+    ui.say(&format!("copying {} from {} to {}", names(&begun), volume.node, begun.to))?;
+    finish(ui, api, id, begun).await
+}
+
+/// Follows a transfer, and answers with its outcome.
+pub(super) async fn finish(
+    ui: &mut Ui<'_>,
+    api: &Api,
+    id: &VolumeId,
+    begun: Transfer,
+) -> Result<(), CliError> {
+    let done = follow(ui, api, id, begun).await?;
+    ui.answer(&done, |done, _| {
+        let gap = done
+            .gap_ms
+            .map(|gap| format!("; its services were away for {}", duration(Duration::from_millis(gap))));
+        let what = if done.kind == TransferKind::Move { "is on" } else { "has its new files on" };
+        format!(
+            "{} {what} {} ({} copied){}\n",
+            names(done),
+            done.to,
+            space(done.bytes.0),
+            gap.unwrap_or_default()
+        )
+    })
+}
+
+/// Waits until a transfer is done and its services are healthy, and tells of each stage.
+pub(super) async fn follow(
+    ui: &mut Ui<'_>,
+    api: &Api,
+    id: &VolumeId,
+    mut transfer: Transfer,
+) -> Result<Transfer, CliError> {
+    let mut interrupted = std::pin::pin!(interrupted());
+    let (mut said, mut said_at) = (None, Instant::now());
+    loop {
+        let stage = match transfer.state {
+            TransferState::Failed | TransferState::Cancelled => return Err(failure(&transfer)),
+            TransferState::Done if transfer.starting.is_empty() => return Ok(transfer),
+            TransferState::Done => Some(format!("starting {} on {}", list(&transfer.starting), transfer.to)),
+            _ if transfer.reason.is_some() => {
+                transfer.reason.as_ref().map(|reason| format!("waiting: {reason}"))
+            }
+            TransferState::Paused => Some("stopping its users".to_owned()),
+            TransferState::Copying | TransferState::Copied => None,
+        };
+        if stage != said || stage.is_none() && said_at.elapsed() >= PROGRESS_EVERY {
+            ui.say(&stage.clone().unwrap_or_else(|| format!("{} copied", space(transfer.bytes.0))))?;
+            (said, said_at) = (stage, Instant::now());
+        }
+        if let Some(service) = transfer.starting.first().filter(|_| said_at.elapsed() >= HEALTHY_WITHIN) {
+            return Err(CliError::new(
+                Exit::Failed,
+                format!("{id} has its data on {}, but {service} isn't healthy", transfer.to),
+            )
+            .hint(format!("`mill why {}/{service}` says why", transfer.project)));
+        }
+        let look = async {
+            sleep(LOOK_EVERY).await;
+            api.call(GET, id, &TransferQuery { id: Some(transfer.id) }).await
+        };
+        tokio::select! {
+            answer = look => match answer {
+                Ok(now) => transfer = now,
+                Err(error) if error.is_transient() => {}
+                Err(error) => return Err(error.into()),
+            },
+            () = &mut interrupted => {
+                return Err(CliError::new(Exit::Interrupted, "it goes on without this command")
+                    .hint(format!("`mill volume list` shows where {id} is; `mill volume cancel {id}` calls it off")));
+            }
+        }
+    }
+}
+
+fn failure(transfer: &Transfer) -> CliError {
+    let (what, hint) = match transfer.kind {
+        TransferKind::Move => ("wasn't moved", "it is where it was, with all of its data"),
+        TransferKind::Restore => ("wasn't restored", "it has the data that it had"),
+        TransferKind::Import => ("wasn't imported", "it has the data that it had"),
+        TransferKind::Verify => {
+            ("can't be restored from this backup", "`restic check --read-data` examines the whole store")
+        }
+    };
+    CliError::new(Exit::Failed, format!("{} {what}", names(transfer)))
+        .because(transfer.reason.as_deref().unwrap_or("it was cancelled"))
+        .hint(hint)
+}
+
+fn names(transfer: &Transfer) -> String {
+    list(&transfer.volumes.iter().map(|name| VolumeId::new(&transfer.project, name)).collect::<Vec<_>>())
+}
+
+fn list(names: &[impl ToString]) -> String {
+    names.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
+}

@@ -1,0 +1,78 @@
+//! `mill halt`: ends the node's containers and unmounts its volumes, as its machine goes down.
+//!
+//! # Why
+//! - **systemd doesn't know the containers.** It would send all of them SIGTERM at the very end, wait 90 s for those that
+//!   ignore it, and kill them.
+//! - **The daemon is gone by then, and the containers are removed.** So no exit is taken for a service's or a task's own end.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::join_all;
+use mill_alloc::Record;
+use mill_drivers::containers::{ContainerError, Containers, Signal, State};
+use mill_drivers::error_chain;
+use mill_drivers::node_drivers::Drivers as _;
+use mill_drivers::records::{RecordEntry, Records as _};
+use mill_model::Timings;
+use mill_model::spec::Stop;
+use tokio::time::timeout;
+use tracing::{info, warn};
+
+use super::{containerd, drivers, failed, start_logging, startup_errors};
+use crate::cli::{CliError, Exit, NodeConfig};
+
+pub(crate) async fn run(config: &NodeConfig) -> Result<Exit, CliError> {
+    start_logging(&config.log);
+    startup_errors::root()?;
+    let _ = rustls::crypto::ring::default_provider().install_default();
+    let (config, timings) = (&config.resolved(), Arc::new(Timings::default()));
+    // A daemon that runs has this lock, and would start the containers again.
+    let home = startup_errors::open(&config.data_dir, &timings).await?;
+    if !home.was_member() {
+        return Ok(Exit::Ok);
+    }
+    let drivers = drivers(config, containerd::find(config, &timings).await?.socket, &timings)?;
+    let records = drivers
+        .records()
+        .list()
+        .await
+        .map_err(|error| failed("the node's allocs can't be listed").source(&error))?;
+    let mut exit = Exit::Ok;
+    for (entry, stopped) in
+        records.iter().zip(join_all(records.iter().map(|entry| stop(drivers.containers(), entry))).await)
+    {
+        if let Err(error) = stopped {
+            warn!(alloc = %entry.alloc, error = error_chain(&error), "a container isn't stopped");
+            exit = Exit::Failed;
+        }
+    }
+    drivers.volumes().unmount_all().map_err(|error| failed("a volume stays mounted").source(&error))?;
+    Ok(exit)
+}
+
+async fn stop(containers: &impl Containers, entry: &RecordEntry) -> Result<(), ContainerError> {
+    let record = entry.kept.as_ref().ok().and_then(|kept| Record::decode(&kept.bytes).ok());
+    let grace: Duration =
+        record.as_ref().map_or(Stop::default().grace, |record| record.assignment.container.stop.grace);
+    for container in
+        containers.list(&entry.alloc).await?.iter().filter(|it| matches!(it.state, State::Running { .. }))
+    {
+        let name = &container.name;
+        // Some programs take a second signal for "at once".
+        if record.as_ref().is_none_or(|record| !record.signalled) {
+            let signal = containers.stop_signal(name).await.unwrap_or(Signal::TERM);
+            containers.signal(name, signal).await.or_else(|error| {
+                if matches!(error, ContainerError::NotFound { .. }) { Ok(()) } else { Err(error) }
+            })?;
+        }
+        match timeout(grace, containers.wait(name)).await {
+            Ok(_) => info!(container = %name, "a container has ended"),
+            Err(_) => {
+                warn!(container = %name, ?grace, "a container hasn't ended within its grace, and is killed");
+            }
+        }
+        containers.remove(name).await?;
+    }
+    Ok(())
+}

@@ -1,0 +1,46 @@
+//! Limits of persistent volumes, their transfers and their backups.
+
+/// From how many percent on a volume counts as nearly full.
+pub const VOLUME_NEARLY_FULL_PERCENT: u64 = 85;
+
+/// From how many percent on a volume's writes are about to fail: a second warning for those who put off the first.
+pub const VOLUME_CRITICAL_PERCENT: u64 = 95;
+
+/// Depth of an image's directories that are copied into a volume. Each level holds three descriptors.
+pub const VOLUME_COPY_DEPTH_MAX: usize = 100;
+
+/// Persistent volumes of a cluster. Each is a line of the state: 20 for each of 50 nodes.
+pub const VOLUMES_MAX: usize = 1000;
+
+/// Transfers that are under way at a time. Each keeps a disk busy.
+pub const TRANSFERS_MAX: usize = 16;
+
+/// Ended transfers that the state remembers: those of some drains.
+pub const TRANSFERS_KEPT: usize = 64;
+
+/// Moves off one drained node at a time. With two, one copies while the other waits for its services to stop.
+pub const DRAIN_MOVES_MAX: usize = 2;
+
+/// Passes of a copy before its writers are stopped. A volume that changes faster than it is copied never gets closer.
+pub const LIVE_PASSES_MAX: usize = 5;
+
+/// Bytes of a file that are compared as one. The sender keeps 24 bytes for each, which is 100 MB for a terabyte.
+pub const MIRROR_BLOCK_BYTES: usize = 256 << 10;
+
+/// Bytes of changes in one message. A quarter of what gRPC takes by default.
+pub const MIRROR_BATCH_BYTES: usize = 1 << 20;
+
+/// Bytes of an archive in one message.
+pub const ARCHIVE_PART_BYTES: usize = 64 << 10;
+
+/// Bytes of all headers of one entry of an archive: its names and extended attributes, each of which has 64 KB at most.
+pub const ARCHIVE_HEADER_BYTES_MAX: u64 = 1 << 20;
+
+/// Backups that a schedule may keep: hourly ones of a year.
+pub const BACKUPS_KEPT_MAX: u32 = 10_000;
+
+/// Backups of the cluster's state in the store: those of two days.
+pub const STATE_BACKUPS_KEPT: u32 = 48;
+
+/// Characters of the reason for a failed transfer or backup in the state: a few lines of a program's output.
+pub const VOLUME_REASON_CHARS_MAX: usize = 600;

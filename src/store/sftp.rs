@@ -1,0 +1,146 @@
+//! A repository behind SFTP. The node's `ssh` makes the connection, with root's keys, known hosts and settings.
+
+use std::io::{self, SeekFrom};
+use std::ops::Range;
+use std::process::Stdio;
+
+use bytes::Bytes;
+use mill_model::Timings;
+use russh_sftp::client::error::Error;
+use russh_sftp::client::{Config, SftpSession};
+use russh_sftp::protocol::StatusCode;
+use tokio::io::{AsyncReadExt as _, AsyncSeekExt as _, AsyncWriteExt as _};
+use tokio::process::{Child, Command};
+use tokio::runtime::Runtime;
+
+use crate::backend::{DIRECTORIES, Files};
+
+/// Bytes of what ssh says that go into an error.
+const COMPLAINT_BYTES_MAX: u64 = 2000;
+
+pub(crate) struct Sftp {
+    session: SftpSession,
+    root: String,
+    _server: Child,
+    runtime: Runtime,
+}
+
+pub(crate) fn ssh(destination: &str, port: Option<u16>, timings: &Timings) -> Command {
+    let mut command = Command::new("ssh");
+    let connect = format!("ConnectTimeout={}", timings.api_connect_deadline.as_secs());
+    command.args(["-o", "BatchMode=yes", "-o", "ServerAliveInterval=60", "-o", &connect]);
+    command.args(port.iter().flat_map(|port| ["-p".to_owned(), port.to_string()])).args([
+        "-s",
+        "--",
+        destination,
+        "sftp",
+    ]);
+    command
+}
+
+impl Sftp {
+    /// Speaks to a program that serves SFTP on its standard streams.
+    pub(crate) fn over(mut command: Command, root: String, timings: &Timings) -> io::Result<Self> {
+        let runtime = crate::runtime()?;
+        let (session, server) = runtime.block_on(async {
+            command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
+            let mut server = command.spawn().map_err(|error| {
+                io::Error::other(format!("ssh can't be run (is openssh-client installed?): {error}"))
+            })?;
+            let (input, output) =
+                server.stdin.take().zip(server.stdout.take()).ok_or(io::ErrorKind::BrokenPipe)?;
+            let mut complaints =
+                server.stderr.take().ok_or(io::ErrorKind::BrokenPipe)?.take(COMPLAINT_BYTES_MAX);
+            let config =
+                Config { request_timeout_secs: timings.store_stalled_after.as_secs(), ..Config::default() };
+            let mut said = vec![];
+            tokio::select! {
+                Ok(session) = SftpSession::new_with_config(tokio::io::join(output, input), config) => {
+                    server.stderr = Some(complaints.into_inner());
+                    return Ok((session, server));
+                }
+                _ = server.wait() => complaints.read_to_end(&mut said).await?,
+            };
+            let said = String::from_utf8_lossy(&said).split_whitespace().collect::<Vec<_>>().join(" ");
+            Err(io::Error::other(format!("root's ssh doesn't reach the store: {said}")))
+        })?;
+        Ok(Self { session, root, _server: server, runtime })
+    }
+
+    fn path(&self, path: &str) -> String {
+        format!("{}/{path}", self.root.trim_end_matches('/'))
+    }
+
+    /// Version 3 of the protocol has no code for "it exists".
+    async fn make_directory(&self, path: &str) -> io::Result<()> {
+        match self.session.create_dir(path).await {
+            Err(error) if !self.session.try_exists(path).await.map_err(to_io)? => Err(to_io(error)),
+            _ => Ok(()),
+        }
+    }
+}
+
+impl Files for Sftp {
+    fn list(&self, directory: &str) -> io::Result<Vec<(String, u64)>> {
+        let (mut found, mut open) = (vec![], vec![self.path(directory)]);
+        while let Some(directory) = open.pop() {
+            let entries = match self.runtime.block_on(self.session.read_dir(&directory)).map_err(to_io) {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
+                entries => entries?,
+            };
+            for entry in entries {
+                match entry.file_type().is_dir() {
+                    true => open.push(format!("{directory}/{}", entry.file_name())),
+                    false => found.push((entry.file_name(), entry.metadata().len())),
+                }
+            }
+        }
+        Ok(found)
+    }
+
+    fn read(&self, path: &str, range: Option<Range<u64>>) -> io::Result<Bytes> {
+        self.runtime.block_on(async {
+            let (mut file, range) =
+                (self.session.open(self.path(path)).await.map_err(to_io)?, range.unwrap_or(0..u64::MAX));
+            let mut content = vec![];
+            file.seek(SeekFrom::Start(range.start)).await?;
+            (&mut file).take(range.end - range.start).read_to_end(&mut content).await?;
+            file.close().await?;
+            Ok(content.into())
+        })
+    }
+
+    fn write(&self, path: &str, content: Bytes) -> io::Result<()> {
+        self.runtime.block_on(async {
+            if let Some((directory, _)) = path.rsplit_once('/') {
+                self.make_directory(&self.path(directory)).await?;
+            }
+            let path = self.path(path);
+            let fresh = format!("{path}.new");
+            let mut file = self.session.create(&fresh).await.map_err(to_io)?;
+            file.write_all(&content).await?;
+            file.flush().await?;
+            file.sync_all().await.map_err(to_io)?;
+            file.close().await?;
+            self.session.rename(fresh, path).await.map_err(to_io)
+        })
+    }
+
+    fn remove(&self, path: &str) -> io::Result<()> {
+        self.runtime.block_on(self.session.remove_file(self.path(path))).map_err(to_io)
+    }
+
+    fn create(&self) -> io::Result<()> {
+        self.runtime.block_on(self.make_directory(&self.root))?;
+        DIRECTORIES.iter().try_for_each(|name| self.runtime.block_on(self.make_directory(&self.path(name))))
+    }
+}
+
+fn to_io(error: Error) -> io::Error {
+    match &error {
+        Error::Status(status) if status.status_code == StatusCode::NoSuchFile => {
+            io::ErrorKind::NotFound.into()
+        }
+        _ => io::Error::other(error),
+    }
+}

@@ -1,0 +1,93 @@
+//! Shows transfers of volumes, and the outcomes of backups.
+
+use mill_api::backups::BackupStatus;
+use mill_api::transfers::{Transfer, TransferKind, TransferState};
+use mill_fsm::transfer::{self as stored, TransferKind as Kind, TransferState as State};
+use mill_model::{Phase, Timestamp, Workload, WorkloadName};
+
+use crate::View;
+
+pub fn transfer(view: &View<'_>, transfer: &stored::Transfer) -> Transfer {
+    let (kind, backup) = match &transfer.kind {
+        Kind::Move { .. } => (TransferKind::Move, None),
+        Kind::Restore { backup } => (TransferKind::Restore, Some(backup.clone())),
+        Kind::Verify { backup } => (TransferKind::Verify, Some(backup.clone())),
+        Kind::Import => (TransferKind::Import, None),
+    };
+    let (state, reason) = match &transfer.state {
+        State::Copying => (TransferState::Copying, obstacle(view, transfer)),
+        State::Copied => (TransferState::Copied, obstacle(view, transfer)),
+        State::Paused { .. } => (TransferState::Paused, obstacle(view, transfer)),
+        State::Done { .. } => (TransferState::Done, None),
+        State::Failed { reason, .. } => (TransferState::Failed, Some(reason.clone())),
+        State::Cancelled { .. } => (TransferState::Cancelled, None),
+    };
+    let (starting, gap_ms) = match transfer.state {
+        State::Done { paused_at: Some(paused_at), .. } => recovery(view, transfer, paused_at),
+        _ => (vec![], None),
+    };
+    Transfer {
+        id: transfer.id,
+        project: transfer.project.clone(),
+        volumes: transfer.volumes.keys().cloned().collect(),
+        kind,
+        from: transfer.from().map(|node| view.node_name(node)),
+        to: view.node_name(transfer.to),
+        backup,
+        state,
+        reason,
+        bytes: transfer.bytes,
+        begun_at: transfer.id.stamp(),
+        ended_at: transfer.ended_at(),
+        starting,
+        gap_ms,
+    }
+}
+
+fn obstacle(view: &View<'_>, transfer: &stored::Transfer) -> Option<String> {
+    let down = transfer.from().into_iter().chain([transfer.to]).find(|node| view.down.contains(node));
+    let task =
+        || view.cluster.transfer_users(transfer).find(|user| user.is_task && transfer.state == State::Copied);
+    down.map(|node| format!("{} is down", view.node_name(node)))
+        .or_else(|| Some(format!("the task {} uses the volume", task()?.id)))
+}
+
+/// The services that aren't healthy again yet. If there are none, the milliseconds for which any was away.
+fn recovery(
+    view: &View<'_>,
+    transfer: &stored::Transfer,
+    paused_at: Timestamp,
+) -> (Vec<WorkloadName>, Option<u64>) {
+    let services = view
+        .cluster
+        .projects
+        .get(&transfer.project)
+        .into_iter()
+        .flat_map(|project| project.services.values());
+    let (mut starting, mut healthy_at) = (vec![], None);
+    for spec in services.map(|service| &service.spec) {
+        if !spec.container.persistent_volumes().any(|mount| transfer.volumes.contains_key(&mount.name)) {
+            continue;
+        }
+        let workload = Workload { project: transfer.project.clone(), name: spec.name.clone() };
+        let healthy = view
+            .cluster
+            .allocs_of(&workload)
+            .filter(|alloc| matches!(alloc.status.phase, Phase::Healthy | Phase::Completed));
+        let times: Vec<Timestamp> = healthy.map(|alloc| alloc.status.since).collect();
+        starting.extend((times.len() < spec.replicas as usize).then_some(workload.name));
+        healthy_at = healthy_at.max(times.into_iter().max());
+    }
+    let gap = healthy_at.filter(|_| starting.is_empty()).map(|at| at.0.saturating_sub(paused_at.0));
+    (starting, gap)
+}
+
+pub fn backup_status(status: &mill_fsm::backup::BackupStatus, next_at: Option<Timestamp>) -> BackupStatus {
+    BackupStatus {
+        last: status.last.as_ref().map(|last| last.id.clone()),
+        last_at: status.last.as_ref().map(|last| last.begun_at),
+        failure: status.failure.as_ref().map(|failure| failure.reason.clone()),
+        next_at,
+        requested: status.requested_at.is_some(),
+    }
+}

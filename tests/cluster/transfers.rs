@@ -1,0 +1,163 @@
+//! Files reach a volume by a move, an import and a restore, whichever node is asked and whichever is killed meanwhile.
+
+use std::fs::{self, File};
+use std::path::PathBuf;
+use std::time::Duration;
+
+use mill_api::backups::{LIST, REQUEST, SET_STORE, StoreRequest};
+use mill_api::nodes::RemoveQuery;
+use mill_api::tokens::CreateToken;
+use mill_api::transfers::{
+    BEGIN, GET, Transfer, TransferKind, TransferQuery, TransferRequest, TransferState, UPLOAD, UploadQuery,
+};
+use mill_api::{Api, volumes};
+use mill_drivers::tree::{Walk, archive};
+use mill_model::{NodeName, RoleName};
+
+use super::certificates::{listens, remote};
+use super::test_cluster::TestCluster;
+use super::until;
+use super::volumes::{id, with_database};
+
+fn name(machine: usize) -> NodeName {
+    format!("node-{}", machine + 1).parse().unwrap()
+}
+
+async fn begin(api: &Api, kind: TransferKind, node: Option<usize>) -> Transfer {
+    api.call(BEGIN, &id(), &TransferRequest { kind, node: node.map(name), size: None, backup: None })
+        .await
+        .unwrap()
+}
+
+async fn ended(api: &Api, transfer: &Transfer) -> Transfer {
+    until("the transfer ends", async || {
+        let now = api
+            .call(GET, &id(), &TransferQuery { id: Some(transfer.id) })
+            .await
+            .map_err(|error| error.to_string())?;
+        if now.ended_at.is_some() && now.starting.is_empty() { Ok(now) } else { Err(format!("{now:?}")) }
+    })
+    .await
+}
+
+/// Waits until the volume has one copy among the machines that run, and returns its machine and its file `rows`.
+async fn only_copy(town: &TestCluster) -> (usize, PathBuf) {
+    until("one copy is left", async || {
+        let machines = town.machines.iter().enumerate().filter(|(_, machine)| machine.is_on());
+        let all = machines.flat_map(|(at, machine)| {
+            machine.fakes.volumes.directories(&id()).into_iter().map(move |path| (at, path.join("rows")))
+        });
+        <[_; 1]>::try_from(all.collect::<Vec<_>>()).map(|[only]| only).map_err(|all| format!("{all:?}"))
+    })
+    .await
+}
+
+async fn has_rows(town: &TestCluster, machine: usize, rows: &str) {
+    let (found, file) = only_copy(town).await;
+    assert_eq!((found, fs::read_to_string(file).unwrap().as_str()), (machine, rows));
+    assert_eq!(town.machines[machine].tags().len(), 1, "its service runs there");
+}
+
+#[tokio::test(start_paused = true)]
+async fn move_ends_with_the_last_writes_on_the_new_node_though_either_node_is_killed_in_it() {
+    for (seed, kills_source, at_pause) in [(41, false, false), (42, false, true), (43, true, true)] {
+        let (mut town, home, to) = with_database(seed).await;
+        let (api, (_, rows)) = (town.machines[3 - home - to].api(), only_copy(&town).await);
+        fs::write(&rows, "before").unwrap();
+        // The pause lasts until the container is stopped.
+        town.machines[home].fakes.containers.slow_down(Duration::from_secs(1));
+        let begun = begin(&api, TransferKind::Move, Some(to)).await;
+        until("the time to kill has come", async || {
+            let is_paused = town.machines[home].cluster().blocking_transfer(&id()).is_some();
+            (is_paused || !at_pause).then_some(()).ok_or_else(String::new)
+        })
+        .await;
+        let victim = if kills_source { home } else { to };
+        town.machines[victim].kill().await;
+        until("it says what it waits for, and the pause is over", async || {
+            let now =
+                api.call(GET, &id(), &TransferQuery::default()).await.map_err(|error| error.to_string())?;
+            (now.state == TransferState::Copying && now.reason.is_some())
+                .then_some(())
+                .ok_or_else(|| format!("{now:?}"))
+        })
+        .await;
+        fs::write(&rows, "during").unwrap();
+        town.machines[victim].start().await;
+        assert_eq!(ended(&api, &begun).await.state, TransferState::Done);
+        has_rows(&town, to, "during").await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn import_replaces_the_files_only_if_all_of_them_arrive() {
+    let (town, home, by) = with_database(44).await;
+    let (api, source) = (town.machines[by].api(), tempfile::tempdir().unwrap());
+    fs::write(only_copy(&town).await.1, "old").unwrap();
+    fs::write(source.path().join("rows"), "imported").unwrap();
+    let never_sent = begin(&api, TransferKind::Import, None).await;
+    assert_eq!(ended(&api, &never_sent).await.reason.as_deref(), Some("its files didn't arrive"));
+    // A paused clock stands while a thread waits for parts of an archive.
+    tokio::time::resume();
+    let cut = begin(&api, TransferKind::Import, None).await;
+    let socket = async || api.archive(UPLOAD, &id(), &UploadQuery::default()).await.unwrap();
+    let (_, no_parts) = tokio::sync::mpsc::channel(1);
+    socket().await.send(no_parts).await.unwrap_err();
+    assert_eq!(ended(&api, &cut).await.state, TransferState::Failed);
+    has_rows(&town, home, "old").await;
+    let whole = begin(&api, TransferKind::Import, None).await;
+    socket()
+        .await
+        .send(archive::pack(Walk::new(File::open(&source).unwrap(), PathBuf::new())))
+        .await
+        .unwrap()
+        .unwrap();
+    assert_eq!(ended(&api, &whole).await.state, TransferState::Done);
+    has_rows(&town, home, "imported").await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn volume_of_a_lost_node_comes_back_from_the_store_after_the_keys_were_replaced() {
+    let (mut town, home, by) = with_database(45).await;
+    let (api, store) = (town.machines[by].api(), tempfile::tempdir().unwrap());
+    let request = StoreRequest {
+        location: store.path().display().to_string(),
+        passphrase: mill_api::secrets::Value::new(b"secret".to_vec().into()),
+        s3: None,
+    };
+    api.call(SET_STORE, &(), &request).await.unwrap();
+    fs::write(only_copy(&town).await.1, "saved").unwrap();
+    api.call(REQUEST, &id(), &()).await.unwrap();
+    until("volume and state are saved", async || {
+        let status = api.call(volumes::GET, &id(), &()).await.unwrap().backup;
+        let all = api.call(LIST, &(), &()).await.unwrap();
+        (all.len() == 2 && status.as_ref().is_some_and(|it| it.last.is_some()))
+            .then_some(())
+            .ok_or_else(|| format!("{status:?} {all:?}"))
+    })
+    .await;
+    let request = CreateToken {
+        projects: Some(["blog".parse().unwrap()].into()),
+        ..CreateToken::new(RoleName::Deployer)
+    };
+    let stranger =
+        remote(&listens(&town.machines[by]).await, &api.create_token(&request).await.unwrap().token);
+    assert_eq!(
+        stranger.call(LIST, &(), &()).await.unwrap(),
+        [],
+        "it sees neither the state nor another project"
+    );
+    town.machines[home].lose_power().await;
+    until("the node is removed", async || {
+        api.remove_node(&name(home), RemoveQuery::default()).await.map_err(|error| error.to_string())
+    })
+    .await;
+    until("the keys are replaced", async || {
+        let keys = town.machines[by].cluster().keys.clone();
+        (keys.cluster_key.is_some() && !keys.reseals).then_some(()).ok_or_else(String::new)
+    })
+    .await;
+    let begun = begin(&api, TransferKind::Restore, Some(by)).await;
+    assert_eq!(ended(&api, &begun).await.state, TransferState::Done);
+    has_rows(&town, by, "saved").await;
+}
