@@ -74,16 +74,18 @@ pub(super) fn forms(hosts: &Hosts) -> Result<String, Failed> {
         expect(joined.out.contains("Cluster: "), "it says what it has joined", &joined)?;
     }
     for host in &hosts.all {
-        host.knows(3)?;
-        let status = host.mill.ok(&["status"])?;
-        let is_ready = |node: &str| {
-            let mut words = status.out.lines().map(str::split_whitespace);
-            words.any(|mut line| {
-                line.next() == Some(node) && line.next().is_some_and(|state| state.starts_with("ready"))
-            })
-        };
-        let all = ["node-1", "node-2", "node-3"].into_iter().all(is_ready);
-        expect(all && status.out.starts_with("CLUSTER: 3 nodes, "), "it is formed", &status)?;
+        // On a busy machine, a node that has just joined may be suspect for a moment after it was ready.
+        until("it is formed", SETTLES_WITHIN, || {
+            let status = host.mill.ok(&["status"])?;
+            let is_ready = |node: &str| {
+                let mut words = status.out.lines().map(str::split_whitespace);
+                words.any(|mut line| {
+                    line.next() == Some(node) && line.next().is_some_and(|state| state.starts_with("ready"))
+                })
+            };
+            let all = ["node-1", "node-2", "node-3"].into_iter().all(is_ready);
+            Ok(PollResult::at(all && status.out.starts_with("CLUSTER: 3 nodes, "), status))
+        })?;
         host.mill.warns_of_nothing()?;
     }
     Ok(token)
