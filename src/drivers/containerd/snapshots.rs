@@ -105,15 +105,26 @@ impl Containerd {
         layer: Descriptor,
         mounts: Vec<Mount>,
     ) -> Result<String, RuntimeError> {
-        let asked = "unpack a layer";
+        let (asked, directory) = ("unpack a layer", mounts.iter().find_map(written_directory));
         let mut client = api::diff_client::DiffClient::with_interceptor(self.channel(), self.stamp());
         let request =
             api::ApplyRequest { diff: Some(layer), mounts, payloads: HashMap::new(), sync_fs: false };
         let answer = self.call_within(self.timings().unpack_deadline, asked, client.apply(request)).await?;
+        // Else a loss of power leaves a snapshot that counts as complete, with empty files. containerd 1.6 ignores `sync_fs`.
+        if let Some(directory) = directory.and_then(|path| std::fs::File::open(path).ok()) {
+            let synced = crate::off_thread(move || Ok(rustix::fs::syncfs(directory)?)).await.flatten();
+            synced.map_err(|error| RuntimeError::told(asked, tonic::Status::data_loss(error.to_string())))?;
+        }
         Ok(answer.applied.ok_or(RuntimeError::Malformed { asked })?.digest)
     }
 
     fn snapshots(&self) -> snap::snapshots_client::SnapshotsClient<NamespacedChannel> {
         snap::snapshots_client::SnapshotsClient::with_interceptor(self.channel(), self.stamp())
     }
+}
+
+/// The directory in which the writes to a mount land.
+fn written_directory(mount: &Mount) -> Option<PathBuf> {
+    let upper = mount.options.iter().find_map(|option| option.strip_prefix("upperdir="));
+    upper.or((mount.r#type == "bind").then_some(mount.source.as_str())).map(PathBuf::from)
 }
