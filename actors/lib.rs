@@ -3,6 +3,7 @@
 //! A room shows its neighbours a `Msg` and an address, nothing else. What a room decides is in `src/`; what it calls
 //! on the outside world is in `src/drivers`.
 
+mod account;
 pub mod agent;
 pub mod alloc;
 pub mod backups;

@@ -1,5 +1,6 @@
 //! Defines all that the root actor shares with its background jobs and its API.
 
+use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -63,6 +64,8 @@ pub(crate) struct Channels {
     /// Public keys by which the mesh knows this node, the key in use first.
     pub mesh_keys: watch::Sender<Vec<MeshPublicKey>>,
     pub keys_in_use: watch::Sender<KeysInUse>,
+    /// Set when the node has got its root key.
+    pub is_unsealed: watch::Sender<bool>,
     pub gossip_seal: watch::Sender<DatagramSeal>,
     /// Condition of the other nodes.
     pub seen: watch::Sender<PeerMap>,
@@ -75,6 +78,8 @@ pub(crate) struct Channels {
     /// Index of the log up to which this node's tables lead connections.
     pub installed: watch::Sender<u64>,
     pub transfers: TransferProgress,
+    /// File servers of this node's containers that don't answer.
+    pub silent_servers: watch::Sender<BTreeSet<String>>,
 }
 
 /// Shared keys of the cluster that this node uses.
@@ -121,6 +126,11 @@ impl<O: NodeDrivers> MemberContext<O> {
     pub(crate) async fn until(&self, is_so: impl FnMut(&Arc<Cluster>) -> bool) {
         // The sender lives as long as this value.
         drop(self.published.cluster.subscribe().wait_for(is_so).await);
+    }
+
+    /// Waits until this node doesn't lead.
+    pub(crate) async fn until_deposed(&self) {
+        drop(self.published.role.subscribe().wait_for(|role| !role.is_leading).await);
     }
 
     pub(crate) fn now(&self) -> Timestamp {

@@ -8,7 +8,7 @@ use std::process::ExitCode;
 use mill_e2e::bench::BENCHES;
 use mill_e2e::harness::runner::{self, Parallelism, Setup};
 use mill_e2e::harness::{Context as _, Failed, images, namespaces};
-use mill_e2e::scenarios::{CORE, FURTHER, Scenario, ScenarioSetup};
+use mill_e2e::scenarios::{CORE, FURTHER, NFS, Scenario, ScenarioSetup};
 
 const USAGE: &str = "\
 mill-e2e list
@@ -71,6 +71,12 @@ fn run(args: &[String], known: &[&'static [Scenario]], parallelism: Parallelism)
         if scenarios.len() < before {
             writeln!(io::stdout(), "without --older FILE there is no rolling upgrade").or_fail("stdout")?;
         }
+    }
+    if !options.vm
+        && options.names == ["all"]
+        && scenarios.extract_if(.., |it| it.name == NFS.name).count() > 0
+    {
+        writeln!(io::stdout(), "without --vm there is no NFS").or_fail("stdout")?;
     }
     let tally = match options.vm {
         true => runner::run_in_vm(&setup, &scenarios, &mut io::stdout())?,

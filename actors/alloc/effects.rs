@@ -12,12 +12,14 @@ use mill_drivers::node_drivers::Drivers;
 use mill_drivers::records::Records as _;
 use mill_drivers::volumes::EphemeralVolumes as _;
 use mill_model::ports::MappedPort;
-use mill_model::{ContainerName, Failure, Incarnation, Timings};
+use mill_model::{ContainerName, Failure, Incarnation, Phase, Timings};
 use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
 use tracing::{debug, info, warn};
 
 use super::check::Checker;
-use super::launch::{LaunchInputs, covered, launch, layer, mounts};
+use super::launch::{LaunchInputs, covered, launch};
+use super::mounts::{layer, mounts, until_ready};
 use super::streams::{OutputEvent, OutputPipes};
 use super::{Alloc, Msg};
 use crate::kit::{ActorContext, Address, Crash, Reply};
@@ -64,6 +66,12 @@ impl<D: Drivers> Alloc<D> {
                         last_end = status.last_end.as_ref().and_then(|end| end.failure.as_ref()).map(tracing::field::display),
                         "alloc reported",
                     );
+                    if status.phase == Phase::Stopping {
+                        self.stopping.cancel();
+                    }
+                    if status.phase.is_terminal() {
+                        self.remove_image_volumes();
+                    }
                     self.agent.tell(agent::Msg::Reported(status))?;
                 }
             }
@@ -140,14 +148,19 @@ impl<D: Drivers> Alloc<D> {
         let mapping = self.mapping();
         let (agent, checker) = (self.agent.clone(), self.checker(ctx, incarnation));
         let may = self.may(ctx, incarnation);
+        self.stopping = CancellationToken::new();
+        let stopping = self.stopping.clone();
         let start = async move {
+            if stopping.run_until_cancelled(until_ready(&home, &assignment, &timings)).await.is_none() {
+                return Input::StartFailed { incarnation, failure: unwanted() };
+            }
             if let Some(ports) = replaced(&agent, &checker, &timings).await {
                 return Input::PortsReplaced { incarnation, ports };
             }
             let make = async {
                 let pins = &assignment.container.pins;
                 let secrets = home.secrets.open(home.drivers.seal(), pins, timings.ask_deadline).await?;
-                let (mounts, _kept_mounted) = mounts(&home.drivers, &assignment).await?;
+                let (mounts, _kept_mounted) = mounts(&home.drivers, &assignment, &timings).await?;
                 let layer = layer(&home.drivers, &assignment).await?;
                 let pipes = open(&home.streams, &name, &timings).await?;
                 // Where the kernel doesn't lead to service addresses, the node's name servers are all that there is.
@@ -199,7 +212,6 @@ impl<D: Drivers> Alloc<D> {
                 return Ok(());
             }
             let (go, word) = Reply::channel();
-            let unwanted = || Failure::Runtime { detail: "it isn't wanted any more".to_owned() };
             here.tell(Msg::Made { incarnation, go }).map_err(|_| unwanted())?;
             word.await.unwrap_or_else(|_| Err(unwanted()))
         }
@@ -347,6 +359,18 @@ impl<D: Drivers> Alloc<D> {
         self.tasks.insert("clear", ctx.spawn_task("clear", clear, Msg::Came));
     }
 
+    /// Only the image says whether there are any, so the alloc's end doesn't wait for this. The agent's sweep finds what stays.
+    fn remove_image_volumes(&self) {
+        let (alloc, scratch) = (self.alloc().clone(), self.home.drivers.scratch().clone());
+        if !self.life.assignment().has_scratch() {
+            tokio::spawn(async move {
+                if let Err(error) = scratch.remove(&alloc).await {
+                    warn!(%alloc, error = error_chain(&error), "the volumes of an image stay until the next sweep");
+                }
+            });
+        }
+    }
+
     async fn limit_cpu(&self, incarnation: Incarnation) {
         let Some(cpu) = self.life.assignment().container.ceilings().cpu else { return };
         let name = self.name(incarnation);
@@ -398,6 +422,10 @@ async fn survived_kills(
         // The daemon is stopping.
         None => std::future::pending().await,
     }
+}
+
+fn unwanted() -> Failure {
+    Failure::Runtime { detail: "it isn't wanted any more".to_owned() }
 }
 
 /// A removal kills first and waits for that: twice what one call of the runtime may take.

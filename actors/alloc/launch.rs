@@ -6,17 +6,15 @@ use std::path::PathBuf;
 
 use mill_alloc::Assignment;
 use mill_alloc::env::{PortView, TemplateContext, TemplateError};
-use mill_drivers::containers::{Launch, Mount, MountOwner, PrivateFile};
+use mill_drivers::containers::{Launch, Mount, PrivateFile};
 use mill_drivers::datapath::Mapping;
 use mill_drivers::error_chain;
 use mill_drivers::host::resolvers::Resolver;
-use mill_drivers::node_drivers::Drivers;
-use mill_drivers::volumes::{EphemeralVolumes as _, MountedVolume, VolumeError, Volumes as _};
+use mill_drivers::images::PullError;
+use mill_drivers::volumes::VolumeError;
 use mill_model::ports::MappedPort;
-use mill_model::spec::{SecretFile, VolumeKind};
-use mill_model::{
-    ContainerName, DecryptedSecrets, ExecError, Failure, NodeName, Pin, SecretUseError, VolumeId,
-};
+use mill_model::spec::SecretFile;
+use mill_model::{ContainerName, DecryptedSecrets, ExecError, Failure, NodeName, Pin, SecretUseError};
 use thiserror::Error;
 
 use super::streams::OutputPipes;
@@ -26,8 +24,8 @@ use super::streams::OutputPipes;
 pub(super) enum LaunchError {
     #[error(transparent)]
     Unfillable(#[from] TemplateError),
-    #[error("volume `{name}` can't be mounted: this version has no volumes of file servers")]
-    FileServer { name: String },
+    #[error("its image can't be read")]
+    Image(#[source] Box<PullError>),
     #[error("volume `{name}` can't be mounted")]
     Volume { name: String, source: VolumeError },
     #[error("the place for what it writes outside of its volumes can't be made")]
@@ -89,64 +87,6 @@ pub(super) struct LaunchInputs<'a> {
     pub(super) resolver: Option<Resolver>,
     /// Secrets that only this container receives.
     pub(super) secrets: &'a DecryptedSecrets,
-}
-
-/// Makes the directories that a container sees, or finds them as an earlier run left them. The persistent ones among them
-/// are to be kept until it runs.
-pub(super) async fn mounts<D: Drivers>(
-    drivers: &D,
-    assignment: &Assignment,
-) -> Result<(Vec<Mount>, Vec<MountedVolume>), LaunchError> {
-    let (mut mounts, mut persistent) = (vec![], vec![]);
-    for volume in &assignment.container.volumes {
-        let name = || volume.name.to_string();
-        let failed = |source| LaunchError::Volume { name: name(), source };
-        let source = match &volume.kind {
-            VolumeKind::Ephemeral { size } => {
-                drivers.scratch().make(&assignment.alloc, &volume.name, *size).await.map_err(failed)?
-            }
-            VolumeKind::Persistent { size } => {
-                let id = VolumeId::new(&assignment.workload.project, &volume.name);
-                let stamp = assignment.stamps.get(&volume.name).copied();
-                let mounted = drivers.volumes().mount(&id, stamp, *size).await.map_err(failed)?;
-                let path = mounted.path.clone();
-                persistent.push(mounted);
-                path
-            }
-            VolumeKind::Nfs { .. } => return Err(LaunchError::FileServer { name: name() }),
-        };
-        let copies_image = volume.copies_image();
-        let owner = match (volume.shared, volume.is_persistent() || copies_image) {
-            (true, _) => MountOwner::ImageOrFirstProgram,
-            (false, true) => MountOwner::Image,
-            (false, false) => MountOwner::Program,
-        };
-        mounts.push(Mount {
-            source,
-            path: volume.path.clone(),
-            read_only: volume.read_only,
-            owner,
-            copies_image,
-        });
-    }
-    Ok((mounts, persistent))
-}
-
-/// Makes the place for what a container writes outside of its volumes, if that is limited or kept.
-pub(super) async fn layer<D: Drivers>(
-    drivers: &D,
-    assignment: &Assignment,
-) -> Result<Option<PathBuf>, LaunchError> {
-    let container = &assignment.container;
-    if container.disk.is_none() && !container.options.keep_writes {
-        return Ok(None);
-    }
-    drivers
-        .scratch()
-        .make_layer(&assignment.alloc, container.disk)
-        .await
-        .map(Some)
-        .map_err(LaunchError::Layer)
 }
 
 /// A launch that leaves nothing in memory of the secrets that were filled in, however its start ends.

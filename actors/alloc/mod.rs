@@ -9,6 +9,7 @@
 mod check;
 mod effects;
 mod launch;
+mod mounts;
 mod start_limiter;
 mod streams;
 
@@ -30,6 +31,7 @@ use mill_model::{AllocId, Failure, Incarnation, NodeName};
 use serde_json::{Value, json};
 use strum::IntoStaticStr;
 use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 use crate::kit::{Actor, ActorContext, Address, Crash, Reply, TaskHandle, TaskPanicked, TimerHandle};
@@ -39,6 +41,7 @@ use crate::secrets::SealedSecrets;
 use crate::services::Resolvers;
 use crate::{agent, images};
 
+pub(crate) use mounts::ping;
 pub use start_limiter::StartLimiter;
 pub use streams::{OutputEvent, OutputPipes};
 
@@ -81,6 +84,7 @@ pub struct AllocContext<D> {
     pub address: IpAddr,
     /// Recipient that makes the data plane read the containers' output.
     pub streams: Recipient<OutputEvent>,
+    pub cluster: watch::Receiver<Arc<mill_fsm::Cluster>>,
     /// The secrets that containers run with.
     pub secrets: SealedSecrets,
     /// The name server of containers.
@@ -113,6 +117,8 @@ pub struct Alloc<D> {
     removals: BTreeMap<Incarnation, TaskHandle>,
     /// Reply to the task that waits for permission to start the created container.
     go: Option<Reply<Result<(), Failure>>>,
+    /// Ends the wait of a start that isn't wanted any more.
+    stopping: CancellationToken,
     looked: u32,
     look_again: Option<TimerHandle>,
 }
@@ -134,6 +140,7 @@ impl<D: Drivers> Actor for Alloc<D> {
             tasks: BTreeMap::new(),
             removals: BTreeMap::new(),
             go: None,
+            stopping: CancellationToken::new(),
             looked: 0,
             look_again: None,
         };

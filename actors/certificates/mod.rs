@@ -115,6 +115,11 @@ impl<O: NodeDrivers> Certificates<O> {
         let now = self.args.outside.drivers().clock().now();
         self.due = None;
         let Some((due, host)) = next(&cluster) else { return };
+        // An order would fail, and the next one wait for long.
+        if self.args.outside.drivers().seal().is_sealed() {
+            self.due = Some(ctx.send_after(ctx.timings().leader_round, Msg::Due));
+            return;
+        }
         if due <= now {
             self.questions.remove(host);
             return self.order(ctx, Arc::clone(&cluster), host);

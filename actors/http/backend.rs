@@ -11,6 +11,7 @@ use mill_api::join::{JoinCluster, JoinedCluster};
 use mill_api::pulling::{Layer, Pulling};
 use mill_api::recovery::{Restoration, RestoreRequest};
 use mill_api::top::DiskSpace;
+use mill_drivers::cloud::Cloud;
 use mill_drivers::containers::Containers;
 use mill_drivers::images::{self, Images, Progress};
 use mill_drivers::logs::Logs;
@@ -71,6 +72,7 @@ pub trait Backend: Clone + Send + Sync + 'static {
     type Sockets: Sockets;
     type Volumes: Volumes;
     type Stores: Stores;
+    type Cloud: Cloud;
 
     fn images(&self) -> &Self::Images;
 
@@ -87,6 +89,8 @@ pub trait Backend: Clone + Send + Sync + 'static {
     fn volumes(&self) -> &Self::Volumes;
 
     fn stores(&self) -> &Self::Stores;
+
+    fn cloud(&self) -> &Self::Cloud;
 
     fn transfers(&self) -> &TransferProgress;
 

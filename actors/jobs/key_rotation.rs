@@ -10,6 +10,7 @@ use mill_drivers::node_drivers::{Drivers as _, NodeDrivers};
 use mill_drivers::seal::{Seal, SealError};
 use mill_fsm::backup::BackupStore;
 use mill_fsm::certificate::ExternalKey;
+use mill_fsm::cloud::Provider;
 use mill_fsm::{Cluster, Command, ResealedValues};
 use mill_model::limits;
 use tokio::time::sleep;
@@ -23,7 +24,11 @@ use crate::member::MemberContext;
 pub(super) fn plan<O: NodeDrivers>(node: Arc<MemberContext<O>>, log: Log) -> Option<Work> {
     let cluster = node.cluster();
     let is_due = cluster.needs_new_keys() || cluster.keys.reseals;
-    if !is_due || !node.is_leading() || !node.follows_keys(&cluster) {
+    if !is_due
+        || !node.is_leading()
+        || !node.follows_keys(&cluster)
+        || cluster.keys.reseals && node.outside.drivers().seal().is_sealed()
+    {
         return None;
     }
     Some(Box::pin(async move {
@@ -92,5 +97,7 @@ fn reseal(seal: &impl Seal, cluster: &Cluster) -> Result<ResealedValues, Renewal
     }
     let store = cluster.backup_store.as_ref().filter(|store| store.has_old_key);
     let backup_store = store.map(|store| again(BackupStore::LABEL, &store.sealed)).transpose()?.flatten();
-    Ok(ResealedValues { key, secrets, logins, certificates, backup_store })
+    let provider = cluster.provider.as_ref().filter(|provider| provider.has_old_key);
+    let provider = provider.map(|provider| again(Provider::LABEL, &provider.sealed)).transpose()?.flatten();
+    Ok(ResealedValues { key, secrets, logins, certificates, backup_store, provider })
 }

@@ -9,13 +9,18 @@
 //! called at the start, after each change and after each work, but never during work. So work that has failed pauses
 //! before it ends, and periodic work ends with a pause.
 
+mod disk_mounts;
+mod each;
+mod file_servers;
 mod image_copies;
 mod key_rotation;
 mod level;
+mod provider;
 mod registration;
 mod removal_check;
 mod revocation;
 mod state_backups;
+mod unseal;
 mod volume_adoption;
 mod volume_backups;
 mod volume_removal;
@@ -50,13 +55,18 @@ pub(crate) fn start<O: NodeDrivers>(
         let args = Args { node: Arc::clone(node), log: log.clone(), plan };
         ctx.spawn_child::<Job<O>>(name, args, Restart::Forever).map(drop)
     };
+    start("disk-mounts", disk_mounts::plan)?;
+    start("file-servers", file_servers::plan)?;
     start("image-copies", image_copies::plan)?;
     start("key-rotation", key_rotation::plan)?;
     start("level", level::plan)?;
+    start("provider", provider::plan)?;
+    start("provider-servers", provider::plan_servers)?;
     start("registration", registration::plan)?;
     start("removal-check", removal_check::plan)?;
     start("revocation", revocation::plan)?;
     start("state-backups", state_backups::plan)?;
+    start("unseal", unseal::plan)?;
     start("volume-adoption", volume_adoption::plan)?;
     start("volume-backups", volume_backups::plan)?;
     start("volume-removal", volume_removal::plan)?;
@@ -142,6 +152,7 @@ impl<O: NodeDrivers> Actor for Job<O> {
         ctx.watch(channels.seen.subscribe(), || Msg::Changed);
         ctx.watch(channels.mesh_keys.subscribe(), || Msg::Changed);
         ctx.watch(channels.keys_in_use.subscribe(), || Msg::Changed);
+        ctx.watch(channels.is_unsealed.subscribe(), || Msg::Changed);
         let mut job = Self { args, work: None };
         job.handle(ctx, Msg::Changed).await?;
         Ok(job)

@@ -19,7 +19,9 @@ pub(super) fn plan<O: NodeDrivers>(node: Arc<MemberContext<O>>, log: Log) -> Opt
         .certificates
         .revocations
         .first()
-        .filter(|_| node.is_leading() && node.follows_keys(&cluster))?
+        .filter(|_| {
+            node.is_leading() && node.follows_keys(&cluster) && !node.outside.drivers().seal().is_sealed()
+        })?
         .clone();
     let issuer = cluster.certificates.issuer.clone();
     Some(Box::pin(async move {

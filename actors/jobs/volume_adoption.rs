@@ -19,7 +19,9 @@ pub(super) fn plan<O: NodeDrivers>(node: Arc<MemberContext<O>>, log: Log) -> Opt
     let name = &cluster.nodes.get(&here).filter(|_| cluster.level >= SHARED_VOLUMES)?.facts.name;
     // Without a stamp only the node's name says whose data it is.
     let may_be_here = |volume: &Volume| {
-        !cluster.nodes.contains_key(&volume.node) && (volume.is_stamped || volume.node_name == *name)
+        volume.disk.is_none()
+            && !cluster.nodes.contains_key(&volume.node)
+            && (volume.is_stamped || volume.node_name == *name)
     };
     let lost = cluster.volumes.iter().filter(|(_, volume)| may_be_here(volume));
     let lost: Vec<_> = lost.map(|(id, volume)| (id.clone(), volume.stamp())).collect();

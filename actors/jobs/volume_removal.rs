@@ -15,11 +15,17 @@ use crate::member::MemberContext;
 
 pub(super) fn plan<O: NodeDrivers>(node: Arc<MemberContext<O>>, log: Log) -> Option<Work> {
     let cluster = node.cluster();
-    let mut deleted = cluster.volumes.iter().filter(|(_, volume)| volume.is_deleted);
+    let mut deleted = cluster.volumes.iter().filter(|(_, volume)| volume.is_deleted && volume.disk.is_none());
     let deleted = deleted
         .find(|(_, volume)| volume.node == node.identity.node)
         .map(|(id, volume)| (id.clone(), volume.stamp()));
-    let leftover = cluster.leftovers.iter().find(|leftover| leftover.node == node.identity.node).cloned();
+    let is_at_hand = |id| {
+        cluster.disk(id).is_none_or(|(volume, _)| {
+            volume.is_in_place() && node.outside.drivers().volumes().disks().contains_key(id)
+        })
+    };
+    let leftover =
+        cluster.leftovers.iter().find(|it| it.node == node.identity.node && is_at_hand(&it.volume)).cloned();
     if deleted.is_none() && leftover.is_none() {
         return None;
     }

@@ -23,7 +23,7 @@ use mill_api::ApiError;
 use mill_drivers::net::Net as _;
 use mill_drivers::node_directory::{CertificateError, Keys, NodeDirectoryError, ValidityError};
 use mill_drivers::node_drivers::{Drivers as _, NodeDrivers};
-use mill_drivers::seal::{DatagramSeal, SealError};
+use mill_drivers::seal::{DatagramSeal, Seal as _, SealError};
 use mill_fsm::{Command, RegistryLogin};
 use mill_model::{NodeId, NodeName, RegistryHost, Timestamp, TlsKeyPin};
 use mill_rpc::v1::SignResponse;
@@ -110,6 +110,7 @@ impl<O: NodeDrivers> Actor for NodeKeys<O> {
 
     async fn start(ctx: &ActorContext<Self>, node: Self::Args) -> Result<Self, Crash> {
         ctx.watch(node.published.cluster.subscribe(), || Msg::Changed);
+        ctx.watch(node.channels.is_unsealed.subscribe(), || Msg::Changed);
         ctx.watch(node.channels.seen.subscribe(), || Msg::Changed);
         let mut keys = Self {
             node,
@@ -186,8 +187,8 @@ impl<O: NodeDrivers> NodeKeys<O> {
     /// Gives the node's images what the cluster is known by to registries, if that is news.
     fn learn_logins(&mut self) {
         let cluster = self.node.cluster();
-        if !self.logins.iter().eq(cluster.registries.iter()) {
-            let drivers = self.node.outside.drivers();
+        let drivers = self.node.outside.drivers();
+        if !self.logins.iter().eq(cluster.registries.iter()) && !drivers.seal().is_sealed() {
             logins::teach(drivers.images(), drivers.seal(), &cluster);
             let known = cluster.registries.iter().map(|(host, login)| (host.clone(), login.clone()));
             self.logins = known.collect();

@@ -8,7 +8,8 @@ use std::sync::Arc;
 
 use mill_api::trust::SERVER_NAME;
 use mill_drivers::node_directory::{Subject, TlsPublicKey};
-use mill_drivers::node_drivers::NodeDrivers;
+use mill_drivers::node_drivers::{Drivers as _, NodeDrivers};
+use mill_drivers::seal::Seal as _;
 use mill_model::NodeId;
 use mill_rpc::v1;
 use mill_rpc::v1::certificates_client::CertificatesClient;
@@ -23,7 +24,7 @@ use crate::kit::ActorContext;
 use crate::member::MemberContext;
 use crate::rpc::Caller;
 
-/// Signs certificates for other nodes.
+/// Signs certificates for other nodes, and unseals them.
 pub(crate) struct SigningService<O>(pub Arc<MemberContext<O>>);
 
 #[tonic::async_trait]
@@ -46,6 +47,26 @@ impl<O: NodeDrivers> Certificates for SigningService<O> {
         let certificate = certificate.map_err(|error| failed(&error))?;
         info!(node = %caller, "certificate signed");
         Ok(Response::new(v1::SignResponse { certificate, ca_certificate: shared.ca_certificate }))
+    }
+
+    async fn unseal(
+        &self,
+        request: Request<v1::UnsealRequest>,
+    ) -> Result<Response<v1::UnsealResponse>, Status> {
+        let Caller(caller) = Caller::of(&request)?;
+        if !self.0.cluster().nodes.contains_key(&caller) {
+            return Err(Status::permission_denied(format!("node {caller} isn't known here")));
+        }
+        let root = self
+            .0
+            .outside
+            .drivers()
+            .seal()
+            .root()
+            .ok_or_else(|| Status::not_found("there is no root key"))?;
+        let key = root.export().map_err(|error| Status::unavailable(error.to_string()))?;
+        info!(node = %caller, "gave the root key to a node that is sealed");
+        Ok(Response::new(v1::UnsealResponse { root_key: key.expose().clone() }))
     }
 }
 

@@ -21,6 +21,7 @@ use mill_drivers::mesh::Peers;
 use mill_drivers::node_directory::{ClusterKeys, NodeDirectory};
 use mill_drivers::node_drivers::{Drivers, NodeDrivers};
 use mill_drivers::random::Random as _;
+use mill_drivers::seal::Seal as _;
 use mill_drivers::volumes::{self, EphemeralVolumes as _, VolumeStatus, Volumes as _};
 use mill_fsm::Command;
 use mill_model::isolation::RefusedAttempts;
@@ -67,6 +68,7 @@ impl<O: NodeDrivers> Backend for NodeBackend<O> {
     type Containers = <O::Drivers as Drivers>::Containers;
     type Sockets = <O::Drivers as Drivers>::Sockets;
     type Volumes = <O::Drivers as Drivers>::Volumes;
+    type Cloud = <O::Drivers as Drivers>::Cloud;
     type Stores = <O::Drivers as Drivers>::Stores;
 
     fn images(&self) -> &Self::Images {
@@ -95,6 +97,10 @@ impl<O: NodeDrivers> Backend for NodeBackend<O> {
 
     fn stores(&self) -> &Self::Stores {
         self.outside.drivers().stores()
+    }
+
+    fn cloud(&self) -> &Self::Cloud {
+        self.outside.drivers().cloud()
     }
 
     fn transfers(&self) -> &TransferProgress {
@@ -127,7 +133,20 @@ impl<O: NodeDrivers> Backend for NodeBackend<O> {
         let ahead = self.channels.pulls.ahead();
         let apart = pairs_apart(&seen);
         let backup_trouble = self.channels.backup_trouble.borrow().clone();
-        LocalStatus { pulls, ahead, used, unmapped, ingress_trouble, standings, apart, backup_trouble }
+        let (silent_servers, is_sealed) =
+            (self.channels.silent_servers.borrow().clone(), self.seal().is_sealed());
+        LocalStatus {
+            pulls,
+            ahead,
+            used,
+            unmapped,
+            ingress_trouble,
+            standings,
+            apart,
+            backup_trouble,
+            silent_servers,
+            is_sealed,
+        }
     }
 
     async fn init(&self, request: InitRequest) -> Result<Initialized, ApiError> {

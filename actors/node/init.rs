@@ -15,9 +15,10 @@ use mill_drivers::clock::Clock as _;
 use mill_drivers::node_directory::{Identity, Keys, Subject};
 use mill_drivers::node_drivers::{Drivers as _, NodeDrivers};
 use mill_drivers::random::{Random, RandomError};
+use mill_drivers::seal::{RootKey, Seal as _, SealError};
 use mill_fsm::{Command, CommandOutput, NewToken, Rejected};
 use mill_model::networks::{host, is_reachable};
-use mill_model::{Networks, NodeId, Role, TokenName};
+use mill_model::{Networks, NodeId, Role, ShareScheme, TokenName};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 
@@ -80,11 +81,28 @@ impl<O: NodeDrivers> Node<O> {
                 return Ok(());
             }
         };
+        let scheme = request.seal;
         if self.member.is_none() {
             let identity = self.identify(request, advertise, &networks)?;
             self.start_member(ctx, identity)?;
         }
-        self.bootstrap(ctx, &networks, reply)
+        let shares = self.make_root_key(scheme)?;
+        self.bootstrap(ctx, &networks, shares, reply)
+    }
+
+    /// Returns the shares of a new root key. That of an earlier attempt is given up: its shares were never shown.
+    fn make_root_key(&self, scheme: Option<ShareScheme>) -> Result<Vec<String>, Crash> {
+        let (seal, root) = (self.args.outside.drivers().seal(), scheme.map(|_| RootKey::generate()));
+        let before = self.args.home.keys()?.cluster;
+        let key = before.with_root(root.as_ref());
+        if key != before {
+            self.args.home.replace_cluster_key(&key)?;
+            seal.reload();
+        }
+        let Some((scheme, root)) = scheme.zip(root) else { return Ok(vec![]) };
+        let store = seal.root().ok_or(SealError::KeyForm)?;
+        store.unseal(&root.text())?;
+        Ok(store.split(scheme)?)
     }
 
     pub(super) fn is_member_already(&self) -> ApiError {
@@ -117,6 +135,7 @@ impl<O: NodeDrivers> Node<O> {
         &mut self,
         ctx: &ActorContext<Self>,
         networks: &Networks,
+        shares: Vec<String>,
         reply: Reply<Result<Initialized, ApiError>>,
     ) -> Result<(), Crash> {
         let Some(member) = &self.member else { return Ok(()) };
@@ -145,6 +164,7 @@ impl<O: NodeDrivers> Node<O> {
             url: format!("https://{address}"),
             admin_token,
             join_token: Some(join_token),
+            shares,
         };
         let (raft, deadline) = (member.raft.clone(), ctx.timings().write_deadline);
         let mut role = self.args.published.role.subscribe();

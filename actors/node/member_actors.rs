@@ -79,6 +79,7 @@ impl<O: NodeDrivers> Node<O> {
             node: identity.name.clone(),
             address: identity.address(),
             streams,
+            cluster: published.cluster.subscribe(),
             secrets: SealedSecrets::of(published.cluster.subscribe()),
             resolvers: Resolvers {
                 cluster: published.cluster.subscribe(),

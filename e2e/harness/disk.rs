@@ -51,6 +51,14 @@ fn fill(ballast: &Path) -> io::Result<()> {
     Ok(())
 }
 
+/// Stops the file system at a path as a loss of power does: nothing more is written, not even its journal (`EXT4_IOC_SHUTDOWN`).
+///
+/// # Errors
+/// The tool's.
+pub fn shut_down(path: &Path) -> Result<(), Failed> {
+    Tool::new("xfs_io").args(["-x", "-c", "shutdown"]).args([path]).run().map(drop)
+}
+
 /// A mounted file system. It goes with the scenario's mounts, and the loop device with it.
 pub struct SmallDisk {
     image: PathBuf,
@@ -121,6 +129,16 @@ impl SmallDisk {
         // e2fsck(8): 1 is "errors were corrected"
         Tool::new("sh").args(["-c", "e2fsck -f -y \"$0\" || [ $? -eq 1 ]"]).args([&self.image]).run()?;
         self.attach()
+    }
+
+    /// Unmounts it, and mounts it again. No process may have it open.
+    ///
+    /// # Errors
+    /// One of the tools fails, or another mount of it is left.
+    pub fn remount(&self) -> Result<(), Failed> {
+        let _ = Tool::new("umount").args([&self.at]).run();
+        let users = Tool::new("losetup").args(["--associated"]).args([&self.image]).run()?;
+        if users.is_empty() { self.attach() } else { Err(Failed::because(users)) }
     }
 
     /// The loop device.

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use super::cli::Mill;
 use super::containerd::{Containerd, SOCKET};
+use super::disk::{SmallDisk, shut_down};
 use super::json::Fields as _;
 use super::namespaces;
 use super::node::Node;
@@ -46,7 +47,7 @@ pub struct Host {
     pub mill: Mill,
     pub node: Node,
     pub folder: PathBuf,
-    _containerd: Containerd,
+    pub containerd: Containerd,
     keeper: NamespaceHolder,
 }
 
@@ -115,6 +116,29 @@ impl Hosts {
         Ok(Self { all: (1..=count).map(host).collect::<Result<_, _>>()?, registry })
     }
 
+    /// Cuts the power of the last host, whose folder is this disk, and boots it again.
+    ///
+    /// # Errors
+    /// It doesn't come up.
+    pub fn lose_power(&mut self, disk: &SmallDisk) -> Result<(), Failed> {
+        let (number, host) =
+            (u8::try_from(self.all.len()).or_fail("a number")?, self.all.pop().or_fail("a host")?);
+        let network = |pid: i64| fs::read_link(format!("/proc/{pid}/ns/net")).ok();
+        let (folder, own) = (host.folder.clone(), network(host.keeper.0.id().into()));
+        shut_down(&folder)?;
+        Tool::new("ip").args(["link", "delete", &format!("host{number}")]).run()?;
+        until("nothing runs there", READY_WITHIN, || {
+            let left: Vec<Process> =
+                processes::all().into_iter().filter(|it| network(it.pid.into()) == own).collect();
+            left.iter().for_each(|process| drop(processes::kill_9(process.pid)));
+            Ok(PollResult::at(left.is_empty(), left))
+        })?;
+        drop(host);
+        until("its disk is free", READY_WITHIN, || disk.remount().map(PollResult::Yes))?;
+        self.all.push(Host::start(&folder.join(BINARY), &folder, number, self.registry.address())?);
+        Ok(())
+    }
+
     /// Returns the address at which all hosts reach the registry.
     pub fn registry(&self) -> SocketAddr {
         self.registry.address()
@@ -131,7 +155,9 @@ impl Host {
         fs::create_dir_all(folder).or_fail("a host's folder")?;
         let own = folder.join(BINARY);
         // The link is the same file until another file is put in its place.
-        fs::hard_link(binary, &own).or_else(|_| fs::copy(binary, &own).map(drop)).or_fail("a binary")?;
+        if !own.exists() {
+            fs::hard_link(binary, &own).or_else(|_| fs::copy(binary, &own).map(drop)).or_fail("a binary")?;
+        }
         let keeper = NamespaceHolder(
             Command::new("unshare")
                 .args(["--net", "--mount", "--", "sleep", "infinity"])
@@ -156,7 +182,7 @@ impl Host {
             .with_env("MILL_CGROUP_PARENT", &format!("{}/host-{number}", namespaces::cgroup_parent()?));
         let node = Node::start_idle(&mill, folder, "mill")?;
         let (address, folder) = (address.into(), folder.to_owned());
-        Ok(Self { address, mill, node, folder, _containerd: containerd, keeper })
+        Ok(Self { address, mill, node, folder, containerd, keeper })
     }
 
     /// Has another address when its daemon, which is killed, is back.

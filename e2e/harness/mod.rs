@@ -5,6 +5,7 @@ pub mod capture;
 pub mod census;
 pub mod cli;
 pub mod clock;
+pub mod cloud;
 pub mod containerd;
 pub mod debian;
 pub mod disk;

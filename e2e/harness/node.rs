@@ -82,7 +82,7 @@ impl Node {
         let node = Self::spawn(How { mill: mill.clone(), command: "daemon", data, log, may_bpf: true })?;
         until("the daemon answers", READY_WITHIN, || {
             let answer = mill.run(&["status"])?;
-            Ok(PollResult::at(answer.err.contains("belongs to no cluster"), answer))
+            Ok(PollResult::at(answer.code == 0 || answer.err.contains("belongs to no cluster"), answer))
         })?;
         Ok(node)
     }

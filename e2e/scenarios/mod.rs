@@ -12,6 +12,7 @@ mod bad_registries;
 mod bad_versions;
 mod checks;
 mod clean;
+mod cloud;
 mod compose;
 mod daemon_down;
 mod disks;
@@ -29,6 +30,7 @@ mod mapped;
 mod membership;
 mod memory;
 mod neighbours;
+mod nfs;
 mod operator_workflow;
 mod order;
 mod paths;
@@ -52,6 +54,8 @@ mod typing;
 mod unmodified;
 mod upgraded;
 mod volumes;
+
+pub use nfs::NFS;
 
 /// An end-to-end test of the release binary.
 #[derive(Debug)]
@@ -147,6 +151,9 @@ pub const FURTHER: &[Scenario] = &[
     endurance::HUNDRED,
     endurance::LIVES,
     transfers::UNDER_LOAD,
+    transfers::CRASHES,
+    cloud::CLOUD,
+    NFS,
     compose::THREE,
     rolling::ROLLING,
     membership::REFUSALS,

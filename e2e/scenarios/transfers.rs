@@ -1,4 +1,4 @@
-//! Tests that PostgreSQL under pgbench loses nothing that it has confirmed: in moves, crashes, updates, and a restore on another
+//! Tests that PostgreSQL under pgbench loses nothing that it has confirmed: in moves, crashes, losses of power, updates, and a restore on another
 //! cluster (product promise P7).
 
 use std::path::Path;
@@ -6,6 +6,7 @@ use std::path::Path;
 use super::volumes::config;
 use super::{Scenario, ScenarioSetup};
 use crate::harness::cli::Mill;
+use crate::harness::disk::SmallDisk;
 use crate::harness::failed::expect;
 use crate::harness::hosts::Hosts;
 use crate::harness::json::Fields as _;
@@ -16,6 +17,9 @@ use crate::harness::{Context as _, Failed, Machine, PollResult, until};
 
 pub(super) const UNDER_LOAD: Scenario =
     Scenario { name: "postgres_travels_under_load", setup: ScenarioSetup::Machine(under_load) };
+
+pub(super) const CRASHES: Scenario =
+    Scenario { name: "sealed_postgres_survives_crashes", setup: ScenarioSetup::Machine(crashes) };
 
 const VOLUME: &str = "shop/db-data";
 const PASSPHRASE: &str = "correct horse";
@@ -92,17 +96,68 @@ fn under_load(machine: &mut Machine) -> Result<(), Failed> {
     has_all(spare, saved).or_fail("after a restore on another cluster")
 }
 
+/// One host, whose cluster has a root key. Only a second service needs a secret.
+fn crashes(machine: &mut Machine) -> Result<(), Failed> {
+    let disk = SmallDisk::mount(&machine.folder, &machine.folder.join("hosts/host-1"), 4 << 30)?;
+    let (mut hosts, file) = (Hosts::start(machine, 1)?, machine.folder.join("mill.kdl"));
+    let mut mill = hosts.all[0].mill.clone();
+    // The binary and the settings were installed long ago.
+    Tool::new("sync").args(["--file-system"]).args([&hosts.all[0].folder]).run()?;
+    let shares = mill.ok(&["init", "--seal", "2/3"])?.out;
+    mill.feed(&["secret", "set", "shop/key", "-"], "hunter2")?;
+    let app = format!(
+        r#"service "app" {{ image "{}"; entrypoint "sleep" "9999"; env KEY="${{secret(key)}}"; }}"#,
+        hosts.image("busybox:debian")
+    );
+    let db = config("400M", "v0")
+        .replace("IMAGE(postgresql:debian)", &format!("\"{}\"", hosts.image("postgresql:debian")));
+    std::fs::write(&file, db + &app).or_fail("a config file")?;
+    mill.ok(&["deploy", "-f", text(&file)?])?;
+    mill.ok(&in_database("pgbench", &["--initialize", "--scale", "2", "postgres"]))?;
+
+    survives(&mill, "the end of daemon, plane and containerd", || {
+        let host = &mut hosts.all[0];
+        host.node.end_daemon()?;
+        host.node.end_plane()?;
+        host.containerd.kill_and_restart()?;
+        host.node.start_again()
+    })?;
+    mill.warns_of_nothing().or_fail("a node stays unsealed while its machine runs")?;
+    for _ in 0..3 {
+        let (confirmed, _load) = load(&mill)?;
+        hosts.lose_power(&disk)?;
+        mill = hosts.all[0].mill.clone();
+        until("all is there after a loss of power", SETTLES_WITHIN, || {
+            has_all(&mill, confirmed).map(PollResult::Yes)
+        })?;
+        let why = mill.run(&["why", "shop/app"])?;
+        expect(
+            why.out.contains("mill unseal") && hosts.all[0].containers()? == 1,
+            "only the database runs",
+            why,
+        )?;
+        mill.feed(&["unseal", "--shares-file", "-"], &shares)?;
+        settled(&mill, "shop", "app", 1)?;
+    }
+    Ok(())
+}
+
+/// Starts pgbench. Returns the transactions that it has had confirmed after a while.
+fn load(mill: &Mill) -> Result<(u64, Running), Failed> {
+    let idle = transactions(mill)?;
+    let load =
+        mill.begin(&in_database("pgbench", &["--no-vacuum", "--client", "2", "--time", "120", "postgres"]))?;
+    let confirmed = until("pgbench writes", SETTLES_WITHIN, || {
+        let now = transactions(mill)?;
+        Ok(if now > idle { PollResult::Yes(now) } else { PollResult::No(now.to_string()) })
+    })?;
+    Ok((confirmed, load))
+}
+
 /// Does something while pgbench runs. Returns the transactions that were confirmed before.
 fn survives(mill: &Mill, what: &str, action: impl FnOnce() -> Result<(), Failed>) -> Result<u64, Failed> {
-    let (idle, mut load): (u64, Running) = (
-        transactions(mill)?,
-        mill.begin(&in_database("pgbench", &["--no-vacuum", "--client", "2", "--time", "120", "postgres"]))?,
-    );
-    let mut confirmed = idle;
-    until("pgbench writes", SETTLES_WITHIN, || {
-        confirmed = transactions(mill)?;
-        Ok(PollResult::at(confirmed > idle, confirmed))
-    })?;
+    let idle = transactions(mill)?;
+    let (confirmed, mut load) = load(mill)?;
     action().or_fail(what)?;
     if !load.has_ended()? {
         load.interrupt()?;

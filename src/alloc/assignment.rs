@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use mill_model::names::VolumeName;
 use mill_model::ports::Protocol;
-use mill_model::spec::{ContainerSpec, HealthCheck, OnFailure, Probe, VolumeKind, VolumeMount, defaults};
+use mill_model::spec::{ContainerSpec, HealthCheck, OnFailure, Probe, defaults};
 use mill_model::time::human;
 use mill_model::{AllocId, DeployId, SpecHash, Timestamp, Workload};
 use serde::{Deserialize, Serialize};
@@ -89,12 +89,11 @@ impl Assignment {
         self.container.options.hostname.clone().unwrap_or_else(by_default)
     }
 
-    /// Returns true if the alloc has directories that are deleted when it ends.
-    pub(crate) fn has_scratch(&self) -> bool {
-        let is_ephemeral = |volume: &VolumeMount| matches!(volume.kind, VolumeKind::Ephemeral { .. });
+    /// Returns true if the alloc has directories or mounts by its config that go when it ends.
+    pub fn has_scratch(&self) -> bool {
         self.container.disk.is_some()
             || self.container.options.keep_writes
-            || self.container.volumes.iter().any(is_ephemeral)
+            || self.container.volumes.iter().any(|volume| !volume.is_persistent())
     }
 
     pub(crate) fn readiness(&self) -> Readiness<'_> {

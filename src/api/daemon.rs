@@ -4,7 +4,7 @@ use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 
-use mill_model::{Ipv4Net, NodeName, Timestamp};
+use mill_model::{Ipv4Net, NodeName, ShareScheme, Timestamp};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -99,6 +99,10 @@ pub struct InitRequest {
     #[serde(default)]
     #[schemars(with = "Option<String>")]
     pub service_cidr: Option<Ipv4Net>,
+    /// Gives the cluster a root key that is on no disk, with the number of shares that are needed and that of all: `3/5`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Option<String>")]
+    pub seal: Option<ShareScheme>,
 }
 
 /// A new cluster. The tokens are shown once: the cluster keeps only their hashes.
@@ -113,6 +117,9 @@ pub struct Initialized {
     /// Lets other machines join; `None` in versions with one machine only.
     #[serde(default)]
     pub join_token: Option<Token>,
+    /// Shares of the root key, if the cluster has one.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub shares: Vec<String>,
 }
 
 impl fmt::Debug for Initialized {

@@ -10,7 +10,7 @@ use crate::deploys::Deploy;
 use crate::endpoint::{Endpoint, Route, Text};
 use crate::nodes::Node;
 use crate::services::Service;
-use crate::{backups, volumes};
+use crate::{backups, provider, seal, volumes};
 
 pub const GET: Endpoint<(), (), Status> = Endpoint::get("/v1/status", "Show the cluster on one page");
 pub const OPENAPI: Endpoint<(), (), serde_json::Value> =
@@ -76,6 +76,12 @@ pub enum Alarm {
     VolumeDamaged,
     /// A node had foreign data under the name of a new volume.
     VolumeSetAside,
+    /// A cloud volume doesn't get to its node.
+    VolumeWaits,
+    /// An NFS server doesn't answer a node.
+    FileServer,
+    /// The node lacks the root key.
+    Sealed,
     /// A node's disk has little room left.
     DiskFilling,
     /// A node's disk has next to no room left.
@@ -86,7 +92,7 @@ pub enum Alarm {
     ClockSet,
 }
 
-mill_model::every!(Alarm: LogTrouble, NoLeader, Halted, Unmapped, Ingress, Certificate, Backup, StoreBackup, Apart, Runtime, VolumeFull, VolumeCritical, VolumeDamaged, VolumeSetAside, DiskFilling, DiskFull, PasswordExpires, ClockSet);
+mill_model::every!(Alarm: LogTrouble, NoLeader, Halted, Unmapped, Ingress, Certificate, Backup, StoreBackup, Apart, Runtime, VolumeFull, VolumeCritical, VolumeDamaged, VolumeSetAside, VolumeWaits, FileServer, Sealed, DiskFilling, DiskFull, PasswordExpires, ClockSet);
 
 impl Alarm {
     pub const fn as_str(self) -> &'static str {
@@ -105,6 +111,9 @@ impl Alarm {
             Self::VolumeCritical => "a volume is nearly full, and its writes are about to fail",
             Self::VolumeDamaged => "a volume is damaged",
             Self::VolumeSetAside => "foreign data had a volume's name",
+            Self::VolumeWaits => "a cloud volume waits",
+            Self::FileServer => "a file server doesn't answer",
+            Self::Sealed => "this node is sealed",
             Self::DiskFilling => "a node's disk is filling up",
             Self::DiskFull => "a node's disk is nearly full",
             Self::PasswordExpires => "a registry's password expires",
@@ -160,6 +169,9 @@ impl Alarm {
             Self::StoreBackup => backups::BACKUP_MISSING,
             Self::VolumeDamaged => volumes::VOLUME_DAMAGED,
             Self::VolumeSetAside => volumes::VOLUME_SET_ASIDE,
+            Self::VolumeWaits => provider::VOLUME_WAITS,
+            Self::FileServer => volumes::FILE_SERVER,
+            Self::Sealed => seal::SEALED,
             Self::DiskFilling => Advice::mend(
                 "nothing is refused yet; containers share the disk, and one alone can fill it",
                 "`mill top --sort disk` shows who takes it; `disk \"10G\"` in a service limits it",

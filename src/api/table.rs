@@ -3,8 +3,8 @@
 use crate::endpoint::Route;
 use crate::{
     actors, allocs, archives, audit, backups, certs, daemon, deploys, dns, doctor, events, exec, images,
-    inspect, join, logs, mesh, nodes, plan, progress, projects, rebalance, recovery, registries, routes,
-    secrets, services, settings, status, tasks, tokens, top, transfers, volumes, why,
+    inspect, join, logs, mesh, nodes, plan, progress, projects, provider, rebalance, recovery, registries,
+    routes, seal, secrets, services, settings, status, tasks, tokens, top, transfers, volumes, why,
 };
 
 /// The routes of each resource, in the order of docs/api.md.
@@ -28,6 +28,7 @@ static RESOURCES: &[&[Route]] = &[
     volumes::ROUTES,
     transfers::ROUTES,
     backups::ROUTES,
+    provider::ROUTES,
     images::ROUTES,
     &[inspect::GET.route],
     &[exec::OPEN.route],
@@ -41,6 +42,7 @@ static RESOURCES: &[&[Route]] = &[
     certs::ROUTES,
     tokens::ROUTES,
     registries::ROUTES,
+    seal::ROUTES,
     daemon::ROUTES,
     join::ROUTES,
     recovery::ROUTES,

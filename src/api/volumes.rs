@@ -9,7 +9,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::backups::BackupStatus;
 use crate::client::{Api, ClientError};
-use crate::endpoint::{Endpoint, Route};
+use crate::endpoint::{Effect, Endpoint, Route};
+use crate::error::Code;
 use crate::status::Alarm;
 
 pub const LIST: Endpoint<(), (), Vec<Volume>> = Endpoint::get("/v1/volumes", "List the persistent volumes");
@@ -22,7 +23,18 @@ pub const RESET: Endpoint<VolumeId, (), Volume> = Endpoint::post(
     "Give up a volume's data, so that its users begin with an empty one",
 );
 
-pub(crate) const ROUTES: &[Route] = &[LIST.route, GET.route, DELETE.route, RESET.route];
+pub const RELEASE: Endpoint<VolumeId, ReleaseRequest, Volume> =
+    Endpoint::post("/v1/projects/{project}/volumes/{volume}/release", "Give a cloud volume to another node")
+        .details("Its users are stopped, and other volumes that they need go along. It is there when `moving_to` is absent again.")
+        .effect(Effect::Write)
+        .refusals(&[Code::Unplaceable]);
+
+pub(crate) const ROUTES: &[Route] = &[LIST.route, GET.route, DELETE.route, RESET.route, RELEASE.route];
+
+pub(crate) const FILE_SERVER: Advice = Advice::mend(
+    "programs that read or write its files wait, and go on when it is back; containers that mount it don't start",
+    "start the NFS server, and let the nodes reach its TCP port 2049",
+);
 
 pub(crate) const VOLUME_FULL: Advice = Advice::mend(
     "its service is told that no space is left once it is full; the node and other services aren't affected",
@@ -95,6 +107,33 @@ pub struct Volume {
     /// `None` if it has had no backup and has no schedule.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup: Option<BackupStatus>,
+    /// `None` if it is on its node's own disk.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cloud: Option<CloudVolume>,
+}
+
+/// A volume at the cluster's provider.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct CloudVolume {
+    /// Its name at the provider.
+    pub name: String,
+    pub region: String,
+    /// The step that it waits for. `None` if its node has mounted it.
+    pub waits_for: Option<String>,
+    /// The reason for which that step hasn't been taken.
+    pub trouble: Option<String>,
+}
+
+/// The next node of a cloud volume.
+#[derive(Debug, Default, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ReleaseRequest {
+    /// `None`: the one with the most free memory. Its present node calls a move off.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub node: Option<NodeName>,
+    /// True if the provider needn't confirm that its node has lost it. If that node still writes to it, it may be ruined.
+    #[serde(default)]
+    pub force: bool,
 }
 
 impl Volume {

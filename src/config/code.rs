@@ -226,8 +226,8 @@ codes! {
     ClosedMount "closed-mount" "it needs a node that has its labels and allows its paths"
     /// `health image=#true`, and an image without a `HEALTHCHECK` or one that can't be read.
     NoHealthCheck "no-health-check" "the service's health can't be asked for as its image says"
-    /// Part of the grammar, but not served by this version.
-    NotServed "not-served" "not served yet: the grammar knows it, this version of Mill doesn't do it"
+    /// Earlier versions read a field that they didn't serve.
+    NotServed "not-served" "the node that answers has an earlier version of Mill, which reads this field but doesn't serve it"
 
     // Warnings.
     /// The project's name was made from the directory's.

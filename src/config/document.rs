@@ -36,9 +36,8 @@ fn using(reference: &str) -> String {
     format!("{db}service \"web\" {{\n    image \"x\"\n    env {{ VALUE {reference:?} }}\n}}\n")
 }
 
-fn is_served(text: &str) -> bool {
-    let source = Source { file: "mill.kdl", text, default_project: Some("shop") };
-    parse(&source).unwrap_or_else(|complaints| panic!("{text}\n{complaints}")).deployable().is_ok()
+fn is_valid(text: &str) -> bool {
+    parse(&Source { file: "mill.kdl", text, default_project: Some("shop") }).is_ok()
 }
 
 fn document() -> String {
@@ -79,8 +78,8 @@ fn document() -> String {
          but `$` and `{` is itself.\n\n| written | stands for |\n|---|---|\n",
     );
     for (reference, meaning) in REFERENCES {
-        let served = if is_served(&using(reference)) { "" } else { ". *Not served yet.*" };
-        let _ = writeln!(text, "| `{reference}` | {meaning}{served} |");
+        assert!(is_valid(&using(reference)), "{reference}");
+        let _ = writeln!(text, "| `{reference}` | {meaning} |");
     }
     text.push_str(
         "\n## What can be wrong\n\nThe code stands in brackets behind `error` or `warning`, and in `code` of \
@@ -109,23 +108,23 @@ fn the_document_is_what_the_reader_knows() {
 }
 
 #[test]
-fn every_whole_example_in_the_document_parses_and_can_be_deployed() {
+fn every_whole_example_in_the_document_parses() {
     let text = document();
     let blocks: Vec<&str> =
         text.split("```kdl\n").skip(1).map(|rest| rest.split("```").next().unwrap()).collect();
     assert!(!blocks.is_empty());
     for block in blocks {
-        assert!(is_served(block), "{block}");
+        assert!(is_valid(block), "{block}");
     }
     for value in ["500ms", "10s", "1m30s", "2h"] {
         let file = using("x").replace("port 5432", &format!("stop grace=\"{value}\""));
-        assert!(is_served(&file), "{file}");
+        assert!(is_valid(&file), "{file}");
     }
     for (health, comment) in
         [("health path=\"/up\"", "// c"), ("health { path \"/up\"; }", "/* c */ /- cpu 1")]
     {
         assert!(
-            is_served(&using("x").replace("port 5432", &format!("port 80\n{health}\n{comment}"))),
+            is_valid(&using("x").replace("port 5432", &format!("port 80\n{health}\n{comment}"))),
             "{health}"
         );
     }

@@ -170,6 +170,7 @@ pub(crate) struct Volume {
     pub(crate) read_only: bool,
     pub(crate) shared: bool,
     pub(crate) copy: Option<bool>,
+    pub(crate) cloud: bool,
     pub(crate) backup: Option<Spanned<BackupPolicy>>,
 }
 

@@ -48,10 +48,9 @@ fn every_example_is_right_and_prints_as_itself() {
 }
 
 #[test]
-fn all_examples_but_the_full_one_can_be_deployed() {
+fn all_examples_are_valid() {
     for file in ["hello.kdl", "migrate.kdl", "office.kdl", "shop.kdl", "three-replicas.kdl"] {
-        let parsed = read(file, &example(file));
-        assert_eq!(parsed.deployable(), Ok(&parsed.spec), "{file}");
+        assert!(read(file, &example(file)).spec.containers().next().is_some(), "{file}");
     }
 }
 
@@ -71,10 +70,4 @@ fn the_full_example_has_every_field() {
         rest.extend(field.fields);
     }
     assert_eq!(missing, Vec::<&str>::new());
-}
-
-#[test]
-fn the_full_example_is_refused_by_a_deploy() {
-    let refusal = read("full.kdl", &example("full.kdl")).deployable().unwrap_err().list;
-    assert!(!refusal.is_empty() && refusal.iter().all(|complaint| complaint.code == crate::Code::NotServed));
 }

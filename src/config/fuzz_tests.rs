@@ -27,7 +27,6 @@ pub(crate) fn digest(bytes: &[u8]) {
             let printed = print(&parsed.spec);
             let again = parse(&Source { file: "printed", text: &printed, default_project: None });
             assert_eq!(again.map(|again| again.spec).as_ref(), Ok(&parsed.spec), "{printed}");
-            parsed.unsupported();
             let facts = ClusterFacts {
                 nodes: vec![
                     parsed.spec.services.first().map_or_else(Default::default, |s| s.container.resources),

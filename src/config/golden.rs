@@ -103,9 +103,7 @@ fn judge(name: &str, bytes: &[u8]) -> Diagnostics {
             let bare = bare.map(|name| (name, "it has no `HEALTHCHECK`".to_owned())).collect();
             let unchecked = parsed.images_without_health(&bare);
             let closed = parsed.mounts_without_node(&"closed".parse().unwrap(), Some("allow it on a node"));
-            [parsed.warnings.clone(), parsed.unsupported(), held, undigested, unchecked, closed]
-                .concat()
-                .into()
+            [parsed.warnings.clone(), held, undigested, unchecked, closed].concat().into()
         }
     }
 }
@@ -163,9 +161,9 @@ fn every_kind_of_complaint_is_in_the_table() {
         .flat_map(|(name, bytes)| judge(name, bytes).list)
         .map(|complaint| complaint.code)
         .collect();
-    // The reader of Compose files has a table for the others.
-    let unseen: Vec<&Code> =
-        Code::ALL.iter().filter(|code| **code < Code::BadYaml && !seen.contains(code)).collect();
+    // The reader of Compose files has a table for the others. Only earlier versions say `not-served`.
+    let own = Code::ALL.iter().filter(|code| **code < Code::BadYaml && **code != Code::NotServed);
+    let unseen: Vec<&Code> = own.filter(|code| !seen.contains(code)).collect();
     assert!(unseen.is_empty(), "no bad file leads to {unseen:?}");
 }
 

@@ -24,7 +24,6 @@ mod read;
 pub mod reference;
 mod render;
 mod span;
-mod unsupported;
 mod value;
 
 #[cfg(test)]
@@ -96,8 +95,6 @@ pub struct ValidConfig {
 }
 
 /// Reads a config file.
-///
-/// Fields that this version doesn't serve are accepted and checked; before a deploy ask [`ValidConfig::unsupported`].
 ///
 /// # Errors
 /// Everything that is wrong with it.
@@ -173,23 +170,6 @@ pub fn validate(spec: &ProjectSpec) -> Result<ValidConfig, Diagnostics> {
 }
 
 impl ValidConfig {
-    /// Returns the features in the file that this version of Mill doesn't support. A deploy is refused because of
-    /// them.
-    pub fn unsupported(&self) -> Vec<Diagnostic> {
-        self.look(|out| unsupported::check(&self.draft, out))
-    }
-
-    /// The spec, for a deploy. There is no way around what isn't served: part of it isn't even in the spec.
-    ///
-    /// # Errors
-    /// What this version of Mill doesn't serve.
-    pub fn deployable(&self) -> Result<&ProjectSpec, Diagnostics> {
-        match self.unsupported() {
-            unserved if unserved.is_empty() => Ok(&self.spec),
-            unserved => Err(unserved.into()),
-        }
-    }
-
     /// Checks the file against the cluster's state and returns the warnings.
     ///
     /// # Errors

@@ -109,7 +109,7 @@ fn volume(volume: &draft::Volume) -> Result<VolumeMount, ErrorGuaranteed> {
     let plain = VolumeMount::new(name, path, kind);
     // A default that is written out leaves the spec and its hash as they are.
     let copy = volume.copy.filter(|copy| *copy != plain.copies_image());
-    Ok(VolumeMount { read_only: volume.read_only, shared: volume.shared, copy, ..plain })
+    Ok(VolumeMount { read_only: volume.read_only, shared: volume.shared, copy, cloud: volume.cloud, ..plain })
 }
 
 fn secret(secret: &draft::SecretFile) -> SecretFile {

@@ -341,8 +341,18 @@ impl Page {
         let path = Some(format!("path={}", text(&volume.path)));
         let (ephemeral, read_only) = (flag("ephemeral", ephemeral), flag("read-only", volume.read_only));
         let (shared, copy) = (flag("shared", volume.shared), volume.copy.map(|copy| format!("copy=#{copy}")));
-        let properties =
-            [path, size, ephemeral, nfs, read_only, shared, copy, block(backup.map(backup_line).as_slice())];
+        let cloud = flag("cloud", volume.cloud);
+        let properties = [
+            path,
+            size,
+            cloud,
+            ephemeral,
+            nfs,
+            read_only,
+            shared,
+            copy,
+            block(backup.map(backup_line).as_slice()),
+        ];
         self.properties("volume", Some(text(volume.name.as_str())), properties);
     }
 

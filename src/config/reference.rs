@@ -24,17 +24,8 @@ pub struct Field {
     pub example: &'static str,
     /// True if the field may be given more than once.
     pub repeats: bool,
-    pub served: Availability,
     /// Fields in its block, or among its properties.
     pub fields: &'static [Self],
-}
-
-/// Support status of a field in this version.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Availability {
-    Now,
-    /// It is read and checked whole; a deploy with it is refused.
-    Later,
 }
 
 pub(crate) const fn field(
@@ -43,7 +34,7 @@ pub(crate) const fn field(
     doc: &'static str,
     example: &'static str,
 ) -> Field {
-    Field { name, takes, default: "", doc, example, repeats: false, served: Availability::Now, fields: &[] }
+    Field { name, takes, default: "", doc, example, repeats: false, fields: &[] }
 }
 
 impl Field {
@@ -53,10 +44,6 @@ impl Field {
 
     pub(crate) const fn repeats(self) -> Self {
         Self { repeats: true, ..self }
-    }
-
-    const fn later(self) -> Self {
-        Self { served: Availability::Later, ..self }
     }
 
     pub(crate) const fn with(self, fields: &'static [Self]) -> Self {
@@ -223,7 +210,7 @@ const ENV: Field =
 const VOLUME: Field = field(
     "volume",
     "its name",
-    "A directory that isn't the image's: persistent, `ephemeral`, or from a file server (`nfs`). A persistent one stays on the node where its first user ran.",
+    "A directory that isn't the image's: persistent, `ephemeral`, or from a file server (`nfs`). A persistent one is on the node where its first user ran, or at a `cloud`.",
     "volume \"scratch\" path=\"/tmp\" ephemeral=#true",
 )
 .repeats()
@@ -311,7 +298,8 @@ const VOLUMES: &[Field] = &[
     .default("a persistent volume shares the node's disk; an ephemeral one holds 1G"),
     field("ephemeral", FLAG, "Made empty for an alloc and removed with it.", "ephemeral=#true")
         .default("`#false`"),
-    field("nfs", "HOST:/EXPORT", "From a file server.", "nfs=\"10.0.0.9:/export\"").later(),
+    field("nfs", "HOST:/EXPORT", "A directory of an NFS server, which all replicas share on any nodes.", "nfs=\"10.0.0.9:/export\""),
+    field("cloud", FLAG, "Whether it is a block volume of the cluster's provider (`mill provider set`), which follows its service to another node. It needs a `size`.", "cloud=#true").default("`#false`"),
     field("read-only", FLAG, "Whether it can't be written.", "read-only=#true").default("`#false`"),
     field(
         "shared",
@@ -386,8 +374,7 @@ pub fn reference() -> String {
     }
     let of_tasks = TASK_OWN.iter().filter(|field| !SERVICE_OWN.contains(field));
     for field in SERVICE.iter().chain(of_tasks).filter(|field| !field.fields.is_empty()) {
-        let served = if field.served == Availability::Now { "" } else { " *Not served yet.*" };
-        let _ = write!(text, "\n### `{}`\n\n{}{served}\n\n", field.name, escape(field.doc));
+        let _ = write!(text, "\n### `{}`\n\n{}\n\n", field.name, escape(field.doc));
         table(&mut text, field.fields);
     }
     text
@@ -399,9 +386,6 @@ fn table(text: &mut String, fields: &[Field]) {
         let mut meaning = field.doc.to_owned();
         if field.repeats {
             meaning.push_str(" May be repeated.");
-        }
-        if field.served != Availability::Now {
-            meaning.push_str(" *Not served yet.*");
         }
         let cells = [
             &format!("`{}`", field.name),

@@ -110,7 +110,10 @@ fn volumes(persistent: bool) -> impl Strategy<Value = Vec<VolumeMount>> {
     btree_map(name(), (path(), kind, any::<[bool; 3]>()), 0..4).prop_map(|volumes| {
         let mount = |(index, (name, (path, kind, flags))): (usize, (String, (_, _, [bool; 3])))| {
             let plain = VolumeMount::new(VolumeName::new(name).unwrap(), format!("/v{index}{path}"), kind);
-            let (shared, copy) = (flags[1] && plain.is_persistent(), flags[2].then(|| !plain.copies_image()));
+            let (shared, copy) = (
+                flags[1] && plain.is_persistent(),
+                (flags[2] && plain.export().is_none()).then(|| !plain.copies_image()),
+            );
             VolumeMount { read_only: flags[0], shared, copy, ..plain }
         };
         volumes.into_iter().enumerate().map(mount).collect()

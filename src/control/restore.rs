@@ -60,6 +60,8 @@ pub fn move_to(mut cluster: Cluster, new: Admission, now: Timestamp) -> Result<(
     // A join token that was revoked or used up since would let a machine in that gets all secrets.
     cluster.tokens = cluster.tokens.into_iter().filter(|(_, token)| token.role != Role::Join).collect();
     cluster.forget_exposure();
+    // The original may still run, and this cluster would take its cloud volumes away.
+    cluster.provider = None;
     if let Some(store) = &mut cluster.backup_store {
         store.series = backups::series(&cluster.id, now);
     }

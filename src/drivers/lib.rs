@@ -8,6 +8,7 @@ pub mod cdi;
 pub mod cgroups;
 pub mod clean_up;
 pub mod clock;
+pub mod cloud;
 pub mod containerd;
 pub mod containers;
 pub mod datapath;

@@ -5,6 +5,7 @@ use mill_model::Timestamp;
 
 use crate::acme::Acme;
 use crate::clock::{Clock, FakeClock};
+use crate::cloud::{Cloud, FakeCloud};
 use crate::containers::{Containers, FakeContainers};
 use crate::datapath::{Datapath, FakeDatapath};
 use crate::disk::Disk;
@@ -135,6 +136,7 @@ pub trait Drivers: Clone + Send + Sync + 'static {
     type Scratch: EphemeralVolumes;
     type Volumes: Volumes;
     type Stores: Stores;
+    type Cloud: Cloud;
     type Sockets: Sockets;
     /// Health checks over the network.
     type Probes: Probes;
@@ -150,6 +152,7 @@ pub trait Drivers: Clone + Send + Sync + 'static {
     fn scratch(&self) -> &Self::Scratch;
     fn volumes(&self) -> &Self::Volumes;
     fn stores(&self) -> &Self::Stores;
+    fn cloud(&self) -> &Self::Cloud;
     fn sockets(&self) -> &Self::Sockets;
     /// Health checks over the network.
     fn probes(&self) -> &Self::Probes;
@@ -168,6 +171,7 @@ pub struct Fakes {
     pub images: FakeImages,
     pub scratch: FakeScratch,
     pub volumes: FakeVolumes,
+    pub cloud: FakeCloud,
     pub sockets: FakeSockets,
     /// Health checks over the network.
     pub probes: FakeProbes,
@@ -187,6 +191,7 @@ impl Default for Fakes {
             images: FakeImages::default(),
             scratch: FakeScratch::default(),
             volumes: FakeVolumes::default(),
+            cloud: FakeCloud::default(),
             sockets: FakeSockets::default(),
             probes: FakeProbes::default(),
             clock: FakeClock::at(Timestamp(0)),
@@ -203,6 +208,7 @@ impl Drivers for Fakes {
     type Scratch = FakeScratch;
     type Volumes = FakeVolumes;
     type Stores = FakeStores;
+    type Cloud = FakeCloud;
     type Sockets = FakeSockets;
     type Probes = FakeProbes;
     type Clock = FakeClock;
@@ -228,6 +234,10 @@ impl Drivers for Fakes {
 
     fn stores(&self) -> &FakeStores {
         &FakeStores
+    }
+
+    fn cloud(&self) -> &FakeCloud {
+        &self.cloud
     }
 
     fn sockets(&self) -> &FakeSockets {

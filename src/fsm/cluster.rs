@@ -15,6 +15,7 @@ use crate::access::{AuditRecord, RegistryLogin, RetiringCa, Token};
 use crate::alloc::Alloc;
 use crate::backup::BackupStore;
 use crate::certificate::Certificates;
+use crate::cloud::Provider;
 use crate::deploy::Deploy;
 use crate::event::Event;
 use crate::idempotency::IdempotencyRecord;
@@ -77,6 +78,7 @@ pub struct Cluster {
     pub transfers: OrdMap<TransferId, Transfer>,
     pub leftovers: OrdSet<Leftover>,
     pub backup_store: Option<BackupStore>,
+    pub provider: Option<Provider>,
     /// Images that were pushed to the cluster.
     pub images: OrdMap<ImageId, PushedImage>,
     /// Certificates of the hosts that routes name.
@@ -154,6 +156,7 @@ impl Default for Cluster {
             transfers: OrdMap::new(),
             leftovers: OrdSet::new(),
             backup_store: None,
+            provider: None,
             images: OrdMap::new(),
             certificates: Arc::default(),
             settings: ClusterSettings::default(),

@@ -14,6 +14,7 @@ use crate::access::Author;
 use crate::alloc::{StopReason, Version};
 use crate::backup::{BackupFailure, BackupStore, SavedBackup};
 use crate::certificate::{AcmeAccount, ExternalKey, FinishedOrder, OwnCertificate};
+use crate::cloud::CloudCommand;
 use crate::deploy::{DeployKind, Outcome, StepReason, StepState};
 use crate::idempotency::IdempotencyKey;
 use crate::image::NewImage;
@@ -268,6 +269,7 @@ pub enum DataCommand {
         volume: Option<VolumeId>,
         result: Result<SavedBackup, BackupFailure>,
     },
+    Cloud(CloudCommand),
 }
 
 impl From<DataCommand> for Command {

@@ -92,6 +92,8 @@ pub struct ResealedValues {
     pub certificates: Vec<(String, Vec<u8>)>,
     /// Key and credentials of the backup store.
     pub backup_store: Option<Vec<u8>>,
+    /// Token of the provider.
+    pub provider: Option<Vec<u8>>,
 }
 
 impl fmt::Debug for ResealedValues {

@@ -9,6 +9,7 @@ use mill_model::spec::defaults::{FIXED_RESOURCES, RESERVATION};
 use mill_model::spec::{OnFailure, Place, Probe, VolumeMount};
 use mill_model::{AllocStatus, ContainerSpec, Failure, ProjectSpec, Role, Roles, ServiceSpec, TaskSpec};
 
+use crate::DataCommand;
 use crate::alloc::StopReason;
 use crate::command::Command;
 use crate::deploy::StepReason;
@@ -38,7 +39,8 @@ use crate::wire::options::further;
 /// 13. Images that were pushed to the cluster.
 /// 14. Volumes without a size, shared ones, and stamps that tell their data from foreign data; resets and adoptions of volumes.
 /// 15. Transfers and backups of volumes; revocation of certificates whose keys a removed node knows.
-pub const LEVEL: u32 = 15;
+/// 16. Volumes of file servers and of clouds; clusters whose secrets need a root key.
+pub const LEVEL: u32 = 16;
 
 /// The first at which a node may say what it is known by in the mesh.
 pub const MESH_KEYS: u32 = 4;
@@ -117,6 +119,9 @@ pub const TRANSFERS: u32 = 15;
 /// From which on the state has the certificates that are to be revoked.
 pub const REVOCATIONS: u32 = 15;
 
+/// From which on volumes may be a file server's or a cloud's. Nodes below it would refuse the first, and make the second on their disk.
+pub const REMOTE_VOLUMES: u32 = 16;
+
 /// Levels before this one have no cluster any more: what they know isn't told apart from it.
 const OLDEST: u32 = 2;
 
@@ -128,6 +133,8 @@ impl Command {
                 project_level(target).max(if deployer_projects.is_some() { HOST_OWNERS } else { OLDEST })
             }
             Self::SpawnTask { spec, .. } => task_level(spec),
+            Self::Data(DataCommand::Cloud(_)) => REMOTE_VOLUMES,
+            Self::ResealValues(new) if new.provider.is_some() => REMOTE_VOLUMES,
             Self::Data(_) => TRANSFERS,
             Self::ResealValues(new) if new.backup_store.is_some() => TRANSFERS,
             Self::EndRevocation { .. } => REVOCATIONS,
@@ -197,6 +204,7 @@ fn project_level(project: &ProjectSpec) -> u32 {
     let any_container = |needs: fn(&ContainerSpec) -> bool| project.containers().any(needs);
     let any_service = |needs: fn(&ServiceSpec) -> bool| project.services.iter().any(needs);
     highest([
+        (REMOTE_VOLUMES, any_container(has_remote_volume)),
         (TRANSFERS, any_service(|spec| !spec.backups.is_empty())),
         (SHARED_VOLUMES, any_container(has_new_volume)),
         (APPLICATIONS, needs_applications(project)),
@@ -214,6 +222,7 @@ fn project_level(project: &ProjectSpec) -> u32 {
 
 fn task_level(task: &TaskSpec) -> u32 {
     highest([
+        (REMOTE_VOLUMES, has_remote_volume(&task.container)),
         (SHARED_VOLUMES, has_new_volume(&task.container)),
         (APPLICATIONS, is_new_task(task)),
         (SHM_SIZES, has_shm_size(&task.container)),
@@ -261,6 +270,10 @@ fn has_volume(container: &ContainerSpec) -> bool {
 fn has_new_volume(container: &ContainerSpec) -> bool {
     let has_no_size = |volume: &VolumeMount| volume.is_persistent() && volume.size().is_none();
     container.volumes.iter().any(|volume| volume.shared || volume.copy.is_some() || has_no_size(volume))
+}
+
+fn has_remote_volume(container: &ContainerSpec) -> bool {
+    container.volumes.iter().any(|volume| volume.cloud || volume.export().is_some())
 }
 
 fn has_access_rules(service: &ServiceSpec) -> bool {
@@ -323,6 +336,11 @@ mod tests {
             VolumeMount { copy: Some(false), ..sized.clone() },
         );
         for (volume, level) in [
+            (VolumeMount { cloud: true, ..sized.clone() }, REMOTE_VOLUMES),
+            (
+                VolumeMount { kind: VolumeKind::Nfs { source: "nas:/data".to_owned() }, ..sized.clone() },
+                REMOTE_VOLUMES,
+            ),
             (sized, VOLUMES),
             (mount(None), SHARED_VOLUMES),
             (shared, SHARED_VOLUMES),

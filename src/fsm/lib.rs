@@ -13,6 +13,7 @@
 pub mod access;
 pub mod alloc;
 pub mod backup;
+pub mod cloud;
 pub mod cluster;
 pub mod command;
 pub mod deploy;

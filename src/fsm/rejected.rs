@@ -239,6 +239,12 @@ pub enum DataRefusal {
     Overtaken,
     #[error("the cluster has no store for backups")]
     NoStore,
+    #[error("the cluster has no provider for cloud volumes")]
+    NoProvider,
+    #[error("the volume `{0}` is at the cluster's provider")]
+    ProviderUsed(VolumeId),
+    #[error("the volume `{volume}` is {}, and can't change that", if *is_cloud { "a cloud volume" } else { "on its node's own disk" })]
+    OtherKind { volume: VolumeId, is_cloud: bool },
 }
 
 /// Reason for a permanent stop of applying entries on this node, until it is upgraded or repaired.

@@ -40,6 +40,9 @@ impl Cluster {
         if let Some(store) = &mut seen.backup_store {
             store.sealed = Arc::default();
         }
+        if let Some(provider) = &mut seen.provider {
+            provider.sealed = Arc::default();
+        }
         seen.ca_key = None;
         seen.keys = SharedKeys::default();
         if role.only().is_some() {

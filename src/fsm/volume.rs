@@ -1,7 +1,7 @@
 //! Persistent volumes: which node has the data of each.
 //!
 //! # Why
-//! - **A volume stays on its node** until a transfer takes it to another. The first replica that mounts it decides on the
+//! - **A volume stays on its node** until a transfer takes it to another, or it is a cloud volume. The first replica that mounts it decides on the
 //!   node. Later replicas are placed there, or wait.
 //! - **Nothing removes one but a person.** A volume outlives its service, its project and even its node: an empty one in
 //!   its place would look like lost data.
@@ -17,6 +17,7 @@ use mill_model::{
 
 use crate::alloc::Alloc;
 use crate::backup::BackupStatus;
+use crate::cloud::CloudDisk;
 use crate::cluster::Cluster;
 use crate::project::Project;
 
@@ -38,6 +39,8 @@ pub struct Volume {
     /// Beginning of the transfer that gave it its data.
     pub copied_at: Option<Timestamp>,
     pub backups: BackupStatus,
+    /// `None` if it is on its node's own disk.
+    pub disk: Option<CloudDisk>,
 }
 
 impl Volume {

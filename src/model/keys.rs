@@ -1,4 +1,4 @@
-//! Identifiers of keys. They say nothing of the key itself.
+//! Identifiers of keys, and the way in which one is split. They say nothing of the key itself.
 
 use std::fmt;
 use std::str::FromStr;
@@ -7,6 +7,8 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
+
+use crate::limits::SHARES_MAX;
 
 /// Identifies a cluster key: the first eight bytes of the SHA-256 of its public half.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -84,6 +86,55 @@ impl TryFrom<String> for TlsKeyPin {
 impl From<TlsKeyPin> for String {
     fn from(pin: TlsKeyPin) -> Self {
         pin.to_string()
+    }
+}
+
+/// Says into how many shares a root key is split, and how many of them give it back: `3/5`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(try_from = "String", into = "String")]
+pub struct ShareScheme {
+    needed: u8,
+    shares: u8,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Error)]
+#[error(
+    "it is NEEDED/SHARES, such as 3/5, with {SHARES_MAX} shares at most and no more needed than there are"
+)]
+pub struct ShareSchemeError;
+
+impl ShareScheme {
+    pub const fn needed(self) -> u8 {
+        self.needed
+    }
+
+    pub const fn shares(self) -> u8 {
+        self.shares
+    }
+}
+
+impl FromStr for ShareScheme {
+    type Err = ShareSchemeError;
+
+    fn from_str(text: &str) -> Result<Self, ShareSchemeError> {
+        let numbers =
+            text.split_once('/').and_then(|(needed, shares)| needed.parse().ok().zip(shares.parse().ok()));
+        let is_sound = |(needed, shares): &(u8, u8)| (1..=*shares).contains(needed) && *shares <= SHARES_MAX;
+        numbers.filter(is_sound).map(|(needed, shares)| Self { needed, shares }).ok_or(ShareSchemeError)
+    }
+}
+
+impl TryFrom<String> for ShareScheme {
+    type Error = ShareSchemeError;
+
+    fn try_from(text: String) -> Result<Self, ShareSchemeError> {
+        text.parse()
+    }
+}
+
+impl From<ShareScheme> for String {
+    fn from(scheme: ShareScheme) -> Self {
+        format!("{}/{}", scheme.needed, scheme.shares)
     }
 }
 

@@ -7,6 +7,7 @@ pub mod access;
 pub mod advice;
 pub mod alloc;
 pub mod basic_auth;
+pub mod cloud;
 pub mod container_name;
 pub mod decrypted_secrets;
 pub mod dns;
@@ -52,7 +53,7 @@ pub use failure::{Failure, FailureKind};
 pub use image::{Digest, ImageRef, RegistryHost};
 pub use ipnet::{IpNet, Ipv4Net};
 pub use issuer::Issuer;
-pub use keys::{ClusterKeyId, TlsKeyPin};
+pub use keys::{ClusterKeyId, ShareScheme, TlsKeyPin};
 pub use mesh::{MeshPeer, MeshPublicKey};
 pub use names::{
     AllocId, DeployId, Incarnation, NodeId, NodeName, ProjectName, SpecHash, Term, TokenId, TokenName,

@@ -246,7 +246,10 @@ pub const SECRET_NAME_LENGTH_MAX: usize = 128;
 /// belong into an image or a volume.
 pub const SECRET_BYTES_MAX: usize = 64 << 10;
 
-/// Bytes of a sealed value: the longest value with its label, and what sealing adds to it (about 200 bytes).
+/// Shares of a root key. Each is kept by another person, or in another place.
+pub const SHARES_MAX: u8 = 16;
+
+/// Bytes of a sealed value: the longest value with its label, and what sealing adds to it (about 200 bytes, twice that with a root key).
 pub const SEALED_BYTES_MAX: usize = SECRET_BYTES_MAX + (1 << 10);
 
 /// Newest versions of a secret that are kept though nothing names them: enough to look back over a bad week of

@@ -359,6 +359,26 @@ pub struct Timings {
     pub failed_move_rest: Duration,
     /// Pauses until a loop device that is still attached counts as used. udev opens each for a moment.
     pub loop_detach_pauses: [Duration; 3],
+    /// Time for which a node is down before its cloud volumes are taken from it. Its containers outlive a daemon that restarts.
+    pub disk_failover_after: Duration,
+    /// Time for the device of an attached cloud volume to appear. udev takes seconds while a machine boots.
+    pub disk_appears_within: Duration,
+    /// Interval for looking whether a device has appeared, or a node is unsealed. A service waits for that.
+    pub readiness_look: Duration,
+    /// Time for one answer of a cloud's API.
+    pub provider_deadline: Duration,
+    /// Interval for asking about a provider's action. Hetzner allows 3,600 requests an hour.
+    pub provider_poll: Duration,
+    /// Time after which a provider's action is no longer waited for. One takes some seconds.
+    pub provider_action_deadline: Duration,
+    /// Pauses after failed work with a provider; the last one repeats.
+    pub provider_backoff: [Duration; 5],
+    /// Longest pause that a provider's rate limit causes. Its budget refills all the time, long before the reset that it names.
+    pub provider_pause_max: Duration,
+    /// Interval for listing a provider's servers while a node is none of them.
+    pub servers_look: Duration,
+    /// Interval for asking the file servers of a node's containers whether they answer, and the time that each has for it.
+    pub file_server_look: Duration,
     /// Maximum difference between the clock of a joining machine and the cluster's clock. Time services keep clocks
     /// within a second. A time that is more than a minute old by one of two clocks may be in the future by the other.
     pub clock_skew_max: Duration,
@@ -403,6 +423,11 @@ impl Timings {
     /// Returns the lock-out time of an address after its `failures`-th failure beyond the free ones, counted from 1.
     pub fn lock_out_for(&self, failures: u32) -> Duration {
         nth(&self.lock_out, failures)
+    }
+
+    /// The pause after the `attempts`-th failed work with a provider, counted from 1.
+    pub fn provider_delay(&self, attempts: u32) -> Duration {
+        nth(&self.provider_backoff, attempts)
     }
 
     /// The pause after the `attempts`-th attempt to reach the runtime, counted from 1.

@@ -60,6 +60,11 @@ impl FromStr for VolumeId {
     }
 }
 
+/// Returns the server of `HOST:/EXPORT`. An IPv6 address keeps its brackets.
+pub fn file_server(export: &str) -> &str {
+    export.split_once(":/").map_or(export, |(server, _)| server)
+}
+
 /// Returns the room that volumes may still reserve on a disk. The rest stays free for the node's log and containers.
 pub fn reservable(free: Bytes, size: Bytes) -> Bytes {
     let kept = (size.0 / 100 * (100 - DISK_FULL_PERCENT)).min(DISK_KEPT_BYTES_MAX);

@@ -52,6 +52,8 @@ pub enum NodeMismatch {
     VolumeUsed { volume: VolumeName, by: AllocId },
     /// A persistent volume is being moved, restored or imported.
     VolumeInTransfer { volume: VolumeName },
+    /// It is no server of the cluster's provider, and can't have a cloud volume.
+    NoServer,
     /// A workload that shares a volume with the replica can't run on it.
     Sharer { name: WorkloadName, mismatch: Box<Self> },
     /// Too little processor time is left.
@@ -82,6 +84,7 @@ impl fmt::Display for NodeMismatch {
             Self::Volume { volume, node, is_removed: true } => {
                 write!(f, "the volume {volume} was on {node}, which left the cluster")
             }
+            Self::NoServer => f.write_str("isn't known as a server of the provider"),
             Self::OtherNode { wanted } => write!(f, "it belongs on {wanted}"),
             Self::Mount { source } => write!(f, "its `allow-mounts` doesn't have {source}"),
             Self::NoDevice { kind } => write!(f, "has no {kind}"),

@@ -194,6 +194,13 @@ impl<'a> CandidateNodes<'a> {
         self
     }
 
+    /// Leaves the nodes that can have a cloud volume.
+    #[must_use]
+    pub fn among_servers(mut self, nodes: &[NodeView<'_>], is_server: impl Fn(NodeId) -> bool) -> Self {
+        self.close(|at| (!is_server(nodes[at].id)).then_some(NodeMismatch::NoServer));
+        self
+    }
+
     /// Closes each open node for which there is a reason.
     fn close(&mut self, reason: impl Fn(usize) -> Option<NodeMismatch>) {
         self.closed.extend(self.open.iter().filter_map(|at| Some((*at, reason(*at)?))));

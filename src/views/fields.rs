@@ -145,6 +145,7 @@ fn container(spec: &ContainerSpec) -> Fields {
         };
         let flags = [
             (volume.read_only, ", read-only"),
+            (volume.cloud, ", cloud"),
             (volume.shared, ", shared"),
             (volume.copy == Some(true), ", with the image's files"),
             (volume.copy == Some(false), ", without the image's files"),

@@ -2,6 +2,7 @@
 
 pub mod allocs;
 pub mod deploys;
+pub mod disks;
 pub mod events;
 pub mod failures;
 pub mod fields;

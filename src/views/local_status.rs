@@ -28,6 +28,10 @@ pub struct LocalStatus {
     pub apart: BTreeSet<(NodeId, NodeId)>,
     /// Reason for which the node's last scheduled backup failed.
     pub backup_trouble: Option<String>,
+    /// File servers of its containers that don't answer.
+    pub silent_servers: BTreeSet<String>,
+    /// True if it lacks the root key.
+    pub is_sealed: bool,
 }
 
 impl LocalStatus {

@@ -112,6 +112,7 @@ impl Planner<'_> {
         });
         let volumes = service.container.persistent_volumes().map(|volume| {
             let size = volume.size().map_or_else(|| "on the node's disk".to_owned(), |size| size.to_string());
+            let size = if volume.cloud { format!("{size} at the provider") } else { size };
             gain(
                 format!("volume {}", volume.name),
                 if volume.shared { format!("{size}, shared") } else { size },

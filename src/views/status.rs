@@ -1,10 +1,12 @@
 //! The cluster on one page.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use mill_api::status::{Alarm, Status};
 use mill_control::certificates::{CertificateProblem, ProblemCause, problems};
-use mill_fsm::Cluster;
+use mill_fsm::{Cluster, Runnable};
+use mill_model::volume::file_server;
 use mill_model::{ClockJump, Timings};
 use mill_model::{NodeName, Timestamp};
 
@@ -14,6 +16,7 @@ use super::{View, deploys, nodes, services};
 pub fn status(view: &View<'_>, node: NodeName, version: &str, now: Timestamp) -> Status {
     let leader = view.role.leader.map(|id| view.node_name(id));
     let open = view.cluster.deploys.values().filter(|deploy| deploy.outcome.is_none());
+    let warnings = warnings(view, now).into_iter().chain(file_servers(view, &node)).collect();
     Status {
         node,
         version: version.to_owned(),
@@ -21,7 +24,7 @@ pub fn status(view: &View<'_>, node: NodeName, version: &str, now: Timestamp) ->
         nodes: nodes::nodes(view),
         services: services::services(view),
         deploys: open.map(|deploy| deploys::deploy(view.cluster, deploy)).collect(),
-        warnings: warnings(view, now),
+        warnings,
     }
 }
 
@@ -59,6 +62,19 @@ fn certificate_problem(problem: &CertificateProblem<'_>, now: Timestamp) -> Stri
     format!("{host} {state}{why}")
 }
 
+/// A warning for each file server that the visible containers of this node wait for.
+fn file_servers(view: &View<'_>, node: &NodeName) -> impl Iterator<Item = String> {
+    view.moment.silent_servers.iter().filter_map(move |server| {
+        let own =
+            view.cluster.allocs_on(view.cluster.node_named(node)?.facts.id).filter(|alloc| alloc.is_live());
+        let mounts = |runnable: &Runnable| runnable.container().exports().any(|it| file_server(it) == server);
+        let waiting = own.filter(|alloc| view.cluster.runnables.get(&alloc.version.hash).is_some_and(mounts));
+        let names: BTreeSet<String> = waiting.map(|alloc| alloc.workload.to_string()).collect();
+        let names = names.into_iter().reduce(|all, next| format!("{all}, {next}"))?;
+        Some(format!("{}: {server}; on {node} reads and writes wait in {names}", Alarm::FileServer.as_str()))
+    })
+}
+
 fn warnings(view: &View<'_>, now: Timestamp) -> Vec<String> {
     let mut alarms: Vec<(Alarm, String)> = vec![];
     let waits = "what runs goes on, writes are refused";
@@ -66,6 +82,9 @@ fn warnings(view: &View<'_>, now: Timestamp) -> Vec<String> {
         alarms.push((Alarm::LogTrouble, format!(": {waits}: {trouble}")));
     } else if view.role.leader.is_none() {
         alarms.push((Alarm::NoLeader, format!(": {waits}")));
+    }
+    if view.moment.is_sealed {
+        alarms.push((Alarm::Sealed, ": containers with secrets wait for `mill unseal`".to_owned()));
     }
     if let Some(halt) = &view.halted {
         alarms.push((Alarm::Halted, format!(": {halt}")));

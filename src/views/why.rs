@@ -11,7 +11,7 @@ use mill_model::{AllocId, AllocStatus, Ended, Failure, Phase, Workload};
 use mill_scheduler::ReplicaFailure;
 
 use super::failures::is_for_memory;
-use super::{PrefetchView, View, allocs, deploys, failures, node_refusals, services};
+use super::{PrefetchView, View, allocs, deploys, disks, failures, node_refusals, services};
 
 /// Explains the current state of a workload. `None` if the state has none of this name. Log lines aren't included
 /// yet.
@@ -24,8 +24,14 @@ pub fn why(view: &View<'_>, workload: &Workload) -> Option<Why> {
 /// Lists the reasons why a workload isn't in its wanted state, most serious first: failures, replicas that can't be
 /// placed, changes that a deploy left undone, changes that are merely in progress.
 pub fn reasons(view: &View<'_>, workload: &Workload) -> Vec<Reason> {
+    let disks = disks::reasons(view, workload);
+    // All else follows from that, and its remedies are those of a node's own disk.
+    if disks.iter().any(|reason| reason.hint.is_some()) {
+        return disks;
+    }
     let live: Vec<&Arc<Alloc>> = view.cluster.allocs_of(workload).filter(|alloc| alloc.is_wanted()).collect();
-    let mut failing: Vec<Reason> = live.iter().filter_map(|alloc| failing(view, alloc)).collect();
+    let mut failing: Vec<Reason> =
+        live.iter().filter_map(|alloc| sealed(view, alloc).or_else(|| failing(view, alloc))).collect();
     failing.sort_by_key(|reason| reason.since);
     let unplaced = explain(view.cluster, &view.down, workload).map(|unplaceable| Reason {
         what: "no node can take its next replica".to_owned(),
@@ -41,6 +47,7 @@ pub fn reasons(view: &View<'_>, workload: &Workload) -> Vec<Reason> {
     let coming = live.iter().filter_map(|alloc| coming(view, alloc));
     failing
         .into_iter()
+        .chain(disks)
         .chain(unplaced)
         .chain(spawns(view, workload))
         .chain(waits(view, workload))
@@ -62,7 +69,7 @@ fn spawns(view: &View<'_>, workload: &Workload) -> Vec<Reason> {
     mine.filter_map(|spawn| Some(waits(explain_spawn(view.cluster, &view.down, spawn)?, &spawn.id))).collect()
 }
 
-fn reason(what: String) -> Reason {
+pub(crate) fn reason(what: String) -> Reason {
     Reason { what, since: None, alloc: None, next_try: None, nodes: vec![], log_tail: vec![], hint: None }
 }
 
@@ -153,6 +160,16 @@ fn coming(view: &View<'_>, alloc: &Alloc) -> Option<Reason> {
         _ => return None,
     };
     Some(Reason { since: Some(status.since), alloc: Some(id.clone()), ..reason(what) })
+}
+
+/// The reason of an alloc that waits for the root key. This node stands for all, since any other would have unsealed it.
+fn sealed(view: &View<'_>, alloc: &Alloc) -> Option<Reason> {
+    let runnable = view.cluster.runnables.get(&alloc.version.hash)?;
+    let waits = view.moment.is_sealed
+        && alloc.status.phase == Phase::Starting
+        && !runnable.container().pins.is_empty();
+    let hint = Some("`mill unseal` takes shares of the root key".to_owned());
+    waits.then(|| Reason { hint, ..reason(format!("{} needs secrets, and the cluster is sealed", alloc.id)) })
 }
 
 /// Returns the condition for which a deploy waits before it begins with the workload.

@@ -9,6 +9,7 @@
 mod anywhere;
 mod audit;
 mod certificates;
+mod cloud;
 mod disks;
 mod formation;
 mod images;
@@ -22,6 +23,7 @@ mod programs;
 mod random_faults;
 mod recovery;
 mod restarts;
+mod sealed;
 mod secrets;
 mod tasks;
 mod test_cluster;

@@ -42,7 +42,12 @@ impl TestCluster {
 
     /// A cluster of all of them.
     pub(super) async fn with_cluster(count: usize, seed: u64) -> Self {
-        let mut town = Self::of(count, seed);
+        Self::of(count, seed).form().await
+    }
+
+    /// Starts the machines, and makes a cluster of them.
+    pub(super) async fn form(self) -> Self {
+        let (count, mut town) = (self.machines.len(), self);
         town.machines[0].start().await;
         town.machines[0].api().init(&InitRequest::default()).await.unwrap();
         for number in 1..count {

@@ -6,6 +6,7 @@ use mill_api::{ClientError, Code};
 use mill_model::{VolumeId, Workload};
 
 use super::leaving::is_nobody;
+use super::machine::timings;
 use super::test_cluster::TestCluster;
 use super::until;
 
@@ -27,7 +28,7 @@ pub(super) async fn with_database(seed: u64) -> (TestCluster, usize, usize) {
 }
 
 /// Waits until `mill why` advises this command.
-async fn advises(town: &TestCluster, by: usize, command: &str) {
+pub(super) async fn advises(town: &TestCluster, by: usize, command: &str) {
     let db = Workload { project: id().project, name: "db".parse().unwrap() };
     until("it names the way out", async || {
         let reasons = town.machines[by].api().why(&db).await.map_err(|error| error.to_string())?.reasons;
@@ -82,4 +83,24 @@ async fn removed_machine_that_joins_again_gets_its_volume_back() {
     town.settles().await;
     let after = town.machines[home].cluster().volumes[&id()].clone();
     assert_eq!((after.stamp(), town.machines[home].tags().len()), (before.stamp(), 1));
+}
+
+#[tokio::test(start_paused = true)]
+async fn each_node_says_which_nodes_wait_for_a_file_server_until_it_is_back() {
+    let town = TestCluster::with_cluster(3, 34).await;
+    let web = r#"service "web" { image "web:1"; replicas 3; volume "media" path="/media" nfs="nas:/media" }"#;
+    town.machines[0].end_of(town.machines[0].begin(web).await.id).await;
+    town.settles().await;
+    for (is_silent, expected) in [
+        (true, &["a file server doesn't answer: nas; on node-2 reads and writes wait in shop/web"][..]),
+        (false, &[]),
+    ] {
+        town.machines[1].fakes.scratch.silence_servers(is_silent);
+        super::pass(timings().file_server_look * 4).await;
+        for machine in &town.machines {
+            let mut warnings = machine.api().status().await.unwrap().warnings;
+            warnings.retain(|warning| warning.contains("file server"));
+            assert_eq!(warnings, expected);
+        }
+    }
 }

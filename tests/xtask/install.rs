@@ -38,6 +38,7 @@ const NEEDED: &[(&str, &str)] = &[
     ("strace", "strace"),
     // stores of backups, and the program whose format they have
     ("restic", "restic"),
+    ("xfs_io", "xfsprogs"),
     ("/usr/lib/openssh/sftp-server", "openssh-sftp-server"),
     // shells that complete, the manual
     ("zsh", "zsh"),
@@ -57,6 +58,8 @@ const NEEDED_FOR_MACHINES: &[(&str, &str)] = &[
     ("qemu-system-x86_64", "qemu-system-x86"),
     ("/usr/lib/qemu/virtiofsd", "qemu-system-common"),
     ("depmod", "kmod"),
+    ("mount.nfs", "nfs-common"),
+    ("rpc.nfsd", "nfs-kernel-server"),
 ];
 
 /// Programs that Mill is compared with, and the measuring tools, with their packages.

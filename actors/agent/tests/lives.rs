@@ -319,3 +319,19 @@ async fn an_end_that_the_disk_takes_in_no_form_is_told_when_it_does() {
     world.fakes.records.be_read_only(false);
     world.reach(Phase::Stopped).await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn volume_of_an_image_is_the_same_after_a_restart_and_goes_with_its_alloc() {
+    let (world, assignment) = (TestAgent::new().await, without_ports(plain()));
+    let config = serde_json::from_str(r#"{"Volumes": {"/data": {}}}"#).unwrap();
+    world.fakes.images.set_config(&assignment.container.image, config);
+    world.run(assignment).await;
+    world.reach(Phase::Healthy).await;
+    world.fakes.containers.end(&container(1), 1);
+    world.hear(Phase::Healthy, 2).await;
+    let mounts: Vec<_> =
+        world.fakes.containers.started().into_iter().flat_map(|launch| launch.mounts).collect();
+    assert_eq!((mounts.len(), &mounts[0], mounts[0].path.as_str()), (2, &mounts[1], "/data"));
+    world.stop().await;
+    until("it is removed", async || world.fakes.scratch.volumes().is_empty()).await;
+}

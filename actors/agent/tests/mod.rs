@@ -157,6 +157,7 @@ impl TestAgent {
             node: "node-1".parse().unwrap(),
             address: "127.0.0.1".parse().unwrap(),
             streams,
+            cluster: self.cluster.subscribe(),
             secrets: SealedSecrets::of(self.cluster.subscribe()),
             resolvers: Resolvers {
                 cluster: self.cluster.subscribe(),

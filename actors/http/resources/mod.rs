@@ -14,11 +14,13 @@ mod mesh;
 mod metrics;
 mod nodes;
 mod projects;
+mod provider;
 mod rebalance;
 mod recovery;
 mod refused_calls;
 mod registries;
 mod routes;
+mod seal;
 mod secrets;
 mod services;
 mod settings;
@@ -50,10 +52,12 @@ pub(super) fn router<B: Backend>() -> Router<B> {
         metrics::serve,
         nodes::serve,
         projects::serve,
+        provider::serve,
         rebalance::serve,
         recovery::serve,
         registries::serve,
         routes::serve,
+        seal::serve,
         secrets::serve,
         services::serve,
         settings::serve,

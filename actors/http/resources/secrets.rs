@@ -319,6 +319,11 @@ pub(super) fn unfit(id: &SecretId, error: ValueError) -> ApiError {
 
 /// The key is missing or mustn't be used, or the sealed value is damaged.
 fn locked(id: &SecretId, error: &SealError) -> ApiError {
+    if matches!(error, SealError::Sealed) {
+        return ApiError::new(Code::Conflict, format!("the secret `{id}` can't be opened"))
+            .because("this node is sealed")
+            .hint("`mill unseal` takes shares of the root key");
+    }
     let hint = match error.is_about_key() {
         true => "`mill doctor` on the node, and its log, say more",
         false => "set it anew",

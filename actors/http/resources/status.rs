@@ -1,10 +1,13 @@
 //! Shows the cluster on one page, and the description of the API.
 
-use mill_api::status::{self, Status};
+use mill_api::status::{self, Alarm, Status};
+use mill_fsm::Cluster;
 
 use super::{top, volumes};
 use crate::http::backend::Backend;
+use crate::http::caller::Caller;
 use crate::http::router::{Answer, Call, Router};
+use crate::http::server::Server;
 
 pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {
     router.serve(status::GET, status).serve(status::OPENAPI, openapi);
@@ -12,15 +15,33 @@ pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {
 
 async fn status<B: Backend>(Call { server, caller, cluster, .. }: Call<B>) -> Answer<Status> {
     let cluster = server.with_losses(cluster);
-    let (view, volumes, disks) = tokio::join!(
+    let (view, volumes, disks, servers) = tokio::join!(
         server.whole_view(&cluster, &caller),
         volumes::warnings(&server, &cluster, &caller),
-        top::disk_warnings(&server, &cluster, &caller)
+        top::disk_warnings(&server, &cluster, &caller),
+        file_servers_elsewhere(&server, &cluster, &caller)
     );
     let mut status =
         mill_views::status::status(&view, server.node_name(), &server.about.version, server.now());
-    status.warnings.extend(disks.into_iter().chain(volumes));
+    status.warnings.extend(servers.into_iter().chain(disks).chain(volumes));
     Ok(status)
+}
+
+/// The other nodes' warnings of file servers. Each asks those of its own containers, since a firewall may let only some through.
+async fn file_servers_elsewhere<B: Backend>(
+    server: &Server<B>,
+    cluster: &Cluster,
+    caller: &Caller,
+) -> Vec<String> {
+    if cluster.runnables.values().all(|runnable| runnable.container().exports().next().is_none()) {
+        return vec![];
+    }
+    let pages = server.ask_others(cluster, caller, |api, _| async move { api.status().await }).await;
+    pages
+        .into_iter()
+        .flat_map(|page| page.warnings)
+        .filter(|it| it.starts_with(Alarm::FileServer.as_str()))
+        .collect()
 }
 
 async fn openapi<B: Backend>(_: Call<B>) -> Answer<serde_json::Value> {

@@ -191,10 +191,6 @@ async fn prepare<B: Backend>(
         cap_add: &request.cap_add,
     };
     let parsed = inline.parse().map_err(|complaints| wrong(&complaints))?;
-    let unserved = parsed.unsupported();
-    if !unserved.is_empty() {
-        return Err(wrong(&unserved.into()));
-    }
     let facts = facts(cluster, &parsed.spec, server.backend.seal());
     parsed.check_cluster(&facts).map_err(|complaints| wrong(&complaints))?;
     let before = base.container.pins.clone();

@@ -2,6 +2,7 @@
 
 use mill_api::transfers::{self, Transfer, TransferKind, TransferQuery, TransferRequest};
 use mill_api::{ApiError, Code};
+use mill_control::leader::coming_spec;
 use mill_control::leader::transfers::{VolumeGroup, choose_node, group_of, new_transfer, pass_over};
 use mill_fsm::transfer::{self as stored, TransferKind as Kind, TransferStep};
 use mill_fsm::{Cluster, DataCommand, DataRefusal, Rejected};
@@ -29,6 +30,16 @@ pub(in crate::http) fn refused(refusal: &DataRefusal) -> ApiError {
             Code::Conflict,
             "`mill volume list` shows how things stand; try again if it still makes sense".to_owned(),
         ),
+        DataRefusal::NoProvider => {
+            (Code::Conflict, "an admin sets one: `mill provider set digitalocean`, or `hetzner`".to_owned())
+        }
+        DataRefusal::ProviderUsed(id) => (Code::Conflict, format!("`mill volume delete {id}` comes first")),
+        DataRefusal::OtherKind { volume, .. } => (
+            Code::Conflict,
+            format!(
+                "give the new one another name. `mill volume backup {volume}` and `mill volume restore NEW --from BACKUP` bring the data"
+            ),
+        ),
         DataRefusal::NoStore => {
             (Code::Conflict, "an admin sets one: `mill backup store set LOCATION`".to_owned())
         }
@@ -43,6 +54,7 @@ async fn begin<B: Backend>(call: Call<B>, id: VolumeId, request: TransferRequest
         return Err(ApiError::new(Code::BadRequest, format!("a volume of {size} is too small"))
             .hint(format!("give it at least {least}")));
     }
+    check_cloud(&call, &id, &request)?;
     let backup = match request.kind {
         TransferKind::Restore | TransferKind::Verify => {
             Some(backups::choose(&call, &id, request.backup.as_deref()).await?)
@@ -90,6 +102,23 @@ async fn begin<B: Backend>(call: Call<B>, id: VolumeId, request: TransferRequest
         })
         .await?;
     Ok(show(&call, &transfer).await)
+}
+
+/// A cloud volume takes new data only on its own disk.
+fn check_cloud<B: Backend>(call: &Call<B>, id: &VolumeId, request: &TransferRequest) -> Answer<()> {
+    let spec = coming_spec(&call.cluster, &id.project);
+    let mut mounts = spec.iter().flat_map(|spec| spec.containers()).flat_map(|it| it.cloud_volumes());
+    let known = call.cluster.volumes.get(id);
+    let is_cloud =
+        known.map_or_else(|| mounts.any(|mount| mount.name == id.name), |volume| volume.disk.is_some());
+    let (why, hint) = match request.kind {
+        _ if !is_cloud || request.kind == TransferKind::Verify => return Ok(()),
+        TransferKind::Move => ("it moves without a copy", "`mill volume move` of this version does that"),
+        _ if request.size.is_some() => ("its config says its size", "leave the size out"),
+        _ if known.is_some_and(mill_fsm::volume::Volume::is_in_place) => return Ok(()),
+        _ => ("no node has mounted it", "start its service, and try again when `mill why` names no volume"),
+    };
+    Err(ApiError::new(Code::Conflict, format!("`{id}` is a cloud volume")).because(why).hint(hint))
 }
 
 /// The size that a volume has, else the one that its config gives it. `None` if there is neither volume nor config.

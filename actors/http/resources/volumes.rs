@@ -10,6 +10,8 @@ use mill_control::backups::scheduled;
 use mill_control::leader::transfers::due_moves;
 use mill_fsm::{Cluster, Command, Rejected};
 use mill_model::{NodeId, NodeName, VolumeId};
+use mill_views::View;
+use mill_views::disks::cloud_volume;
 use mill_views::transfers::backup_status;
 
 use crate::http::backend::Backend;
@@ -41,10 +43,11 @@ pub(super) async fn all<B: Backend>(
     cluster: &Cluster,
     caller: &Caller,
 ) -> BTreeMap<VolumeId, Volume> {
-    let described = cluster.volumes.keys().filter_map(|id| Some((id.clone(), describe(cluster, id).ok()?)));
-    let mut all: BTreeMap<VolumeId, Volume> = described.collect();
     // The room on other nodes depends on projects that the caller may not see.
     let whole = server.cluster();
+    let view = server.view(&whole);
+    let described = cluster.volumes.keys().filter_map(|id| Some((id.clone(), describe(&view, id).ok()?)));
+    let mut all: BTreeMap<VolumeId, Volume> = described.collect();
     for due in due_moves(&whole, &server.down(), server.now(), &server.timings) {
         for name in due.volumes.keys() {
             let Some(volume) = all.get_mut(&VolumeId::new(&due.project, name)) else { continue };
@@ -71,7 +74,8 @@ pub(super) async fn all<B: Backend>(
     let own = all.iter_mut().filter(|(_, volume)| volume.node == here && !volume.node_removed);
     join_all(own.map(|(id, volume)| async move {
         let Some(status) = server.backend.volume_status(id).await else { return };
-        (volume.size, volume.used, volume.free) = (status.size.unwrap_or_default(), status.used, status.free);
+        let size = if volume.cloud.is_some() { volume.size } else { status.size.unwrap_or_default() };
+        (volume.size, volume.used, volume.free) = (size, status.used, status.free);
         volume.damaged = status.is_damaged;
         volume.set_aside = status.set_aside.iter().map(|path| path.display().to_string()).collect();
     }))
@@ -99,10 +103,15 @@ fn warnings_of(volume: &Volume) -> impl Iterator<Item = String> {
     let aside = move |path| {
         format!("{}: {id} began empty; the other data is at {node}:{path}", Alarm::VolumeSetAside.as_str())
     };
-    trouble.into_iter().chain(volume.set_aside.iter().map(aside))
+    let waits = volume.cloud.clone().and_then(|cloud| cloud.waits_for.zip(cloud.trouble));
+    let waits = waits.map(|(step, trouble)| {
+        format!("{}: {} for {step}: {trouble}", Alarm::VolumeWaits.as_str(), volume.id())
+    });
+    trouble.into_iter().chain(waits).chain(volume.set_aside.iter().map(aside))
 }
 
-fn describe(cluster: &Cluster, id: &VolumeId) -> Answer<Volume> {
+pub(super) fn describe(view: &View<'_>, id: &VolumeId) -> Answer<Volume> {
+    let cluster = view.cluster;
     let volume =
         cluster.volumes.get(id).ok_or_else(|| rejected_write(&Rejected::NoSuchVolume(id.clone())))?;
     let users: BTreeSet<_> = cluster.volume_users(id).map(|(alloc, _)| alloc.workload.name.clone()).collect();
@@ -124,7 +133,10 @@ fn describe(cluster: &Cluster, id: &VolumeId) -> Answer<Volume> {
         moving_to: cluster
             .transfer_of(id)
             .filter(|it| it.from().is_some())
-            .and_then(|it| node_name(cluster, it.to)),
+            .map(|it| it.to)
+            .or(volume.next_node().filter(|_| !volume.is_deleted))
+            .and_then(|to| node_name(cluster, to)),
+        cloud: cloud_volume(view, id),
         stays_because: None,
         backup: Some(backup_status(&volume.backups, scheduled(cluster, id, volume)))
             .filter(|it| *it != Default::default()),
@@ -136,8 +148,8 @@ fn node_name(cluster: &Cluster, node: NodeId) -> Option<NodeName> {
 }
 
 async fn delete<B: Backend>(call: Call<B>, id: VolumeId) -> Answer<Volume> {
-    let told = describe(&call.cluster, &id)?;
-    if let Some(user) = told.used_by.as_ref().filter(|_| told.node_removed) {
+    let told = describe(&call.server.view(&call.cluster), &id)?;
+    if let Some(user) = told.used_by.as_ref().filter(|_| told.node_removed && told.cloud.is_none()) {
         return Err(ApiError::new(Code::Conflict, format!("`{}/{user}` uses the volume `{id}`", id.project))
             .because(format!("it waits for the data on {}, which left the cluster", told.node))
             .hint(format!(
@@ -148,7 +160,7 @@ async fn delete<B: Backend>(call: Call<B>, id: VolumeId) -> Answer<Volume> {
 }
 
 async fn reset<B: Backend>(call: Call<B>, id: VolumeId) -> Answer<Volume> {
-    let told = describe(&call.cluster, &id)?;
+    let told = describe(&call.server.view(&call.cluster), &id)?;
     let node = &told.node;
     if call.cluster.volumes.get(&id).is_some_and(|volume| call.server.down().contains(&volume.node)) {
         return Err(ApiError::new(Code::Conflict, format!("the volume `{id}` is on {node}, which is down"))

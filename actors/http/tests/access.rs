@@ -77,6 +77,7 @@ async fn an_idle_daemon_answers_only_for_its_machine() {
         url: "https://127.0.0.1:4400".into(),
         admin_token: token(),
         join_token: None,
+        shares: vec![],
     };
     room.fake.inits(initialized.clone());
     assert_eq!(api.init(&InitRequest::default()).await.unwrap(), initialized);

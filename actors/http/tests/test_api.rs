@@ -12,6 +12,7 @@ use mill_api::join::{JoinCluster, JoinedCluster};
 use mill_api::recovery::{Restoration, RestoreRequest};
 use mill_api::trust::Trust;
 use mill_api::{Api, ApiError, Code};
+use mill_drivers::cloud::FakeCloud;
 use mill_drivers::containers::FakeContainers;
 use mill_drivers::images::FakeImages;
 use mill_drivers::logs::{Chunk, FakeLogs, Stream};
@@ -46,6 +47,7 @@ pub(super) struct Fake {
     pub(super) seal: FakeSeal,
     pub(super) containers: FakeContainers,
     pub(super) sockets: FakeSockets,
+    cloud: FakeCloud,
     volume_copies: FakeVolumes,
     transfers: Arc<TransferProgress>,
     state: Arc<Mutex<FakeState>>,
@@ -114,6 +116,11 @@ impl Backend for Fake {
     type Sockets = FakeSockets;
     type Volumes = FakeVolumes;
     type Stores = FakeStores;
+    type Cloud = FakeCloud;
+
+    fn cloud(&self) -> &FakeCloud {
+        &self.cloud
+    }
 
     fn images(&self) -> &FakeImages {
         &self.images

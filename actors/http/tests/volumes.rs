@@ -81,3 +81,12 @@ async fn disk_that_holds_only_volumes_has_its_own_warning() {
         "{warnings:?}"
     );
 }
+
+#[tokio::test]
+async fn volume_does_not_change_its_kind() {
+    let room = node_with("a=1G").await;
+    let mut request = request("a=1G");
+    request.source = request.source.replace("size=", "cloud=#true size=");
+    let Err(ClientError::Refused(refused)) = room.api().plan(&request).await else { panic!("it is planned") };
+    assert_eq!(refused.message, "the volume `shop/a` is on its node's own disk, and can't change that");
+}

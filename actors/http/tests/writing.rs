@@ -147,11 +147,6 @@ async fn a_bad_file_is_refused_whole_with_every_complaint_at_its_place() {
         ("}", Code::BadConfig, 1),
         ("", Code::BadConfig, 1),
         ("service \"web\" { image \"x\"; memory \"9T\"; }", Code::BadConfig, 1),
-        (
-            "service \"web\" { image \"x\"; volume \"data\" nfs=\"nas:/data\" path=\"/data\"; }",
-            Code::NotYet,
-            1,
-        ),
     ] {
         for error in [refused(api.plan(&file(source)).await), refused(api.deploy(&file(source)).await)] {
             assert_eq!((error.code, error.complaints.len()), (code, count), "{source}: {error:?}");

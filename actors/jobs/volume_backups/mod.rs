@@ -8,6 +8,7 @@ use mill_control::backups::due;
 use mill_drivers::containers::{ContainerError, Containers as _};
 use mill_drivers::error_chain;
 use mill_drivers::node_drivers::{Drivers as _, NodeDrivers};
+use mill_drivers::seal::Seal as _;
 use mill_drivers::store::{Label, Snapshot, StoreError, StoreTask};
 use mill_drivers::volumes::{VolumeError, Volumes as _};
 use mill_fsm::{Cluster, DataCommand};
@@ -46,7 +47,7 @@ enum BackupError {
 
 pub(super) fn plan<O: NodeDrivers>(node: Arc<MemberContext<O>>, log: Log) -> Option<Work> {
     let cluster = node.cluster();
-    let (due, _) = next(&node, &cluster)?;
+    let (due, _) = next(&node, &cluster).filter(|_| !node.outside.drivers().seal().is_sealed())?;
     if due > node.now() {
         return Some(wait_until(&node, cluster, due));
     }
@@ -59,10 +60,9 @@ pub(super) fn plan<O: NodeDrivers>(node: Arc<MemberContext<O>>, log: Log) -> Opt
         let begun_at = node.now().max(cluster.time);
         let Some((_, id)) = next(&node, &cluster).filter(|(due, _)| *due <= begun_at) else { return };
         let facts = |cluster: &Cluster| {
-            let volume = cluster
-                .volumes
-                .get(&id)
-                .filter(|volume| !volume.is_deleted && cluster.blocking_transfer(&id).is_none())?;
+            let volume = cluster.volumes.get(&id).filter(|volume| {
+                !volume.is_deleted && volume.is_in_place() && cluster.blocking_transfer(&id).is_none()
+            })?;
             Some((volume.stamp(), cluster.backup_store.as_ref()?.location.clone()))
         };
         let before = facts(&cluster);
@@ -84,10 +84,9 @@ pub(super) fn plan<O: NodeDrivers>(node: Arc<MemberContext<O>>, log: Log) -> Opt
 
 /// The volume whose backup is due first. A request is due whatever this node's clock says.
 fn next<O: NodeDrivers>(node: &MemberContext<O>, cluster: &Cluster) -> Option<(Timestamp, VolumeId)> {
-    let own = cluster
-        .volumes
-        .iter()
-        .filter(|(_, volume)| cluster.backup_store.is_some() && volume.node == node.identity.node);
+    let own = cluster.volumes.iter().filter(|(_, volume)| {
+        cluster.backup_store.is_some() && volume.node == node.identity.node && volume.is_in_place()
+    });
     own.filter_map(|(id, volume)| {
         let due = due(cluster, id, volume, &node.timings)?;
         Some((volume.backups.requested_at.map_or(due, |at| at.min(node.now())), id.clone()))

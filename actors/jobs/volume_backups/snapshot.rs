@@ -12,7 +12,7 @@ use mill_drivers::tree::mirror::{Mirror, Original};
 use mill_drivers::volumes::{SnapshotDirectory, Volumes as _};
 use mill_model::{ContainerName, Timestamp, VolumeId};
 use tokio::time::{Instant, timeout};
-use tracing::info;
+use tracing::{info, warn};
 
 use super::{BackupError, writers};
 use crate::member::MemberContext;
@@ -109,7 +109,8 @@ impl<C: Containers> Drop for Frozen<C> {
             let (containers, rest) = (self.containers.clone(), self.rest);
             // To list a container thaws it, and is no error if it isn't frozen.
             tokio::spawn(async move {
-                while containers.list(&alloc).await.is_err() {
+                while let Err(error) = containers.list(&alloc).await {
+                    warn!(%alloc, %error, "a container that a backup has paused isn't thawed yet; another attempt follows");
                     tokio::time::sleep(rest).await;
                 }
             });

@@ -40,8 +40,7 @@ pub(super) fn assignment(kind: Kind, port: Option<u16>) -> Assignment {
 /// With an ephemeral volume.
 pub(super) fn with_scratch(assignment: Assignment) -> Assignment {
     let (name, kind) = ("tmp".parse().unwrap(), VolumeKind::Ephemeral { size: None });
-    let volume =
-        VolumeMount { name, path: "/tmp".to_owned(), kind, read_only: false, shared: false, copy: None };
+    let volume = VolumeMount::new(name, "/tmp", kind);
     let container = ContainerSpec { volumes: vec![volume], ..assignment.container };
     Assignment { container, ..assignment }
 }

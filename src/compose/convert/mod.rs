@@ -138,7 +138,7 @@ impl Conversion {
         }
         let complaints =
             match mill_config::parse(&Source { file: "", text: &self.source, default_project: None }) {
-                Ok(valid) => [valid.unsupported(), valid.warnings].concat(),
+                Ok(valid) => valid.warnings,
                 Err(complaints) => complaints.list,
             };
         for complaint in complaints {

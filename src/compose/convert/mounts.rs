@@ -5,6 +5,7 @@
 //! once the program has written there, and a database would then start on a copy that it can't write.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv6Addr;
 use std::path::Path;
 
 use mill_config::Code;
@@ -200,6 +201,7 @@ impl<'a> Converter<'a> {
         let line = Line::new("volume", mount.origin).text(&name).field("path", text(mount.target));
         Some(
             line.maybe("size", size)
+                .maybe("cloud", definition.is_set("x-mill.cloud").then_some(TRUE))
                 .maybe("read-only", mount.is_read_only.then_some(TRUE))
                 .maybe("shared", self.shared_volumes.contains(mount.source).then_some(TRUE))
                 .maybe("copy", mount.is_left_empty.then_some(FALSE)),
@@ -220,6 +222,9 @@ impl<'a> Converter<'a> {
                 workload,
             ));
         }
+        if matches!(options.text_at("type"), "nfs" | "nfs4") {
+            return Some(self.file_server(mount, options));
+        }
         if flags.any(|flag| flag == "bind") {
             let source =
                 paths::absolute(options.text_at("device"), &self.model.directory).display().to_string();
@@ -227,9 +232,33 @@ impl<'a> Converter<'a> {
                 .bind(Mount { source: &source, ..mount }, !options.text_at("device").starts_with('/'));
         }
         let problem = unsupported(options.key, "these `driver_opts` aren't supported")
-            .because("Mill mounts no file servers or devices");
+            .because("Mill mounts no devices, and of file servers only NFS");
         self.error(problem.hint("mount it on the node, and name that path: `/mnt/share:/path`"));
         None
+    }
+
+    fn file_server(&mut self, mount: Mount<'_>, options: &Node) -> Line {
+        let flags: Vec<&str> = options.text_at("o").split(',').map(str::trim).collect();
+        let device = options.text_at("device");
+        let (named, export) = device.split_once(":/").unwrap_or(("", device.trim_start_matches('/')));
+        let server = match flags.iter().find_map(|flag| flag.strip_prefix("addr=")).unwrap_or(named) {
+            address if address.parse::<Ipv6Addr>().is_ok() => format!("[{address}]"),
+            server => server.to_owned(),
+        };
+        let is_kept = |flag: &&str| flag.starts_with("addr=") || ["", "rw", "ro", "hard"].contains(flag);
+        let unused: Vec<&str> = flags.iter().copied().filter(|flag| !is_kept(flag)).collect();
+        if !unused.is_empty() {
+            self.warning(
+                differs(options.key, format!("the options {} aren't used", quote(&unused.join(","))))
+                    .because("Mill mounts with `hard`, and the newest version that the server has")
+                    .hint("if you need them, write them into /etc/nfsmount.conf of each node"),
+            );
+        }
+        Line::new("volume", mount.origin)
+            .text(&names::of(mount.source))
+            .field("path", text(mount.target))
+            .field("nfs", text(&format!("{server}:/{export}")))
+            .maybe("read-only", (mount.is_read_only || flags.contains(&"ro")).then_some(TRUE))
     }
 }
 

@@ -56,12 +56,13 @@ pub(crate) const KEYS: &[Key] = keys! {
         "name" Text, Honoured("A volume belongs to its project, and is called by its key.");
         "external" Any, Error("a volume belongs to its project, and Docker's aren't Mill's", "remove it, and copy the data by `mill volume import PROJECT/NAME --docker VOLUME`");
         "driver" Text, Error("Mill has no plugins of Docker", "remove it to keep the data on the node"), unless ["local"];
-        "driver_opts" Pairs, Honoured("`o: bind` is a path of the node, and `type: tmpfs` an ephemeral volume. Others are errors.");
+        "driver_opts" Pairs, Honoured("`o: bind` is a path of the node, `type: tmpfs` an ephemeral volume, and `type: nfs` a file server's. Others are errors.");
         "x-mill" Map(No), SAME;
         "labels" Pairs, Ignored;
     }
     "volumes.x-mill" {
         "size" Size, Honoured("Without it the volume shares the node's disk.");
+        "cloud" Flag, Honoured("A block volume of the cluster's provider. It needs a `size`.");
     }
     "secrets configs" {
         "file" Path, SAME;

@@ -189,3 +189,22 @@ fn build_gives_an_image_of_the_cluster_to_each_service_that_names_it() {
     project.request.services = vec!["worker".to_owned()];
     assert_eq!(project.config().builds[0].spec, build.spec, "also without the service that builds it");
 }
+
+#[test]
+fn volume_of_a_file_server_or_a_cloud_keeps_its_kind() {
+    for (definition, expected) in [
+        (
+            "driver_opts: {type: nfs, o: 'addr=10.0.0.9,rw,nfsvers=4', device: ':/media'}",
+            r#"nfs="10.0.0.9:/media""#,
+        ),
+        ("driver_opts: {type: nfs4, o: ro, device: 'nas:/'}", r#"nfs="nas:/" read-only=#true"#),
+        ("driver_opts: {type: nfs, o: 'addr=fd00::9', device: /media}", r#"nfs="[fd00::9]:/media""#),
+        ("x-mill: {size: 20G, cloud: true}", r#"size="20G" cloud=#true"#),
+    ] {
+        let text = format!(
+            "services: {{web: {{image: x, volumes: ['data:/data']}}}}\nvolumes: {{data: {{{definition}}}}}"
+        );
+        let source = Project::new(&text).config().source;
+        assert!(source.contains(expected), "{source}");
+    }
+}

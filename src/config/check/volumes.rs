@@ -13,6 +13,7 @@ pub(super) fn check(project: &Project, out: &mut DiagnosticSink) {
     check_backups(project, out);
     let mut holders: BTreeMap<&str, (&Workload, &Volume)> = BTreeMap::new();
     for workload in &project.workloads {
+        check_kinds(workload, out);
         for volume in workload.container.persistent_volumes() {
             check_service(workload, volume, out);
             let (holder, first) = *holders.entry(volume.name.value.as_str()).or_insert((workload, volume));
@@ -20,6 +21,38 @@ pub(super) fn check(project: &Project, out: &mut DiagnosticSink) {
                 check_second_user(volume, (holder, first), out);
             }
         }
+    }
+}
+
+fn check_kinds(workload: &Workload, out: &mut DiagnosticSink) {
+    let cloud = workload.container.persistent_volumes().find(|volume| volume.cloud);
+    for volume in &workload.container.volumes {
+        let name = &volume.name.value;
+        let refuse = |message: String| RawDiagnostic::new(Code::VolumeKind, volume.name.span, message);
+        let finding = match (&volume.kind, cloud) {
+            (Ok(VolumeKind::Persistent { size: None }), _) if volume.cloud => {
+                refuse(format!("the cloud volume `{name}` has no size"))
+                    .because("the provider sells it by its size")
+                    .hint("add one: `size=\"10G\"`")
+            }
+            (Ok(VolumeKind::Persistent { .. }), Some(other)) if !volume.cloud => {
+                refuse(format!("the volume `{name}` would keep a cloud volume on its node"))
+                    .because("a cloud volume moves when its node fails, and this one can't follow")
+                    .hint("write `cloud=#true` or `ephemeral=#true` at it")
+                    .see(other.name.span, "the cloud volume")
+            }
+            (Ok(VolumeKind::Ephemeral { .. } | VolumeKind::Nfs { .. }), _) if volume.cloud => {
+                refuse(format!("the volume `{name}` is of two kinds"))
+                    .hint("keep one of `cloud`, `ephemeral` and `nfs`")
+            }
+            (Ok(VolumeKind::Nfs { .. }), _) if volume.copy == Some(true) => {
+                refuse(format!("the volume `{name}` can't get the image's files"))
+                    .because("its files are the server's")
+                    .hint("remove `copy`")
+            }
+            _ => continue,
+        };
+        out.error(finding);
     }
 }
 
@@ -79,6 +112,9 @@ fn check_second_user(volume: &Volume, (holder, first): (&Workload, &Volume), out
         let message = format!("the volume `{name}` belongs to another {} already", holder.what());
         RawDiagnostic::new(Code::VolumeShared, at, message)
             .hint("write `shared=#true` at both, and they run on one node; or give each a volume of its own")
+    } else if volume.cloud != first.cloud {
+        RawDiagnostic::new(Code::VolumeKind, at, format!("the volume `{name}` is of two kinds"))
+            .hint("write `cloud=#true` at both, or at neither")
     } else if size(volume) != size(first) {
         RawDiagnostic::new(Code::VolumeKind, at, format!("the volume `{name}` has two sizes"))
             .because("its first user creates it, and that may be either")

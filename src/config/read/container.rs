@@ -250,11 +250,12 @@ fn volume(field: &Field<'_>, owner: &str, out: &mut DiagnosticSink) -> Result<Vo
     let mut value = |name| inner.one(name).and_then(|field| flag(field, out).ok()).map(|flag| flag.value);
     let (read_only, shared, copy) =
         (value("read-only") == Some(true), value("shared") == Some(true), value("copy"));
+    let cloud = value("cloud") == Some(true);
     let kind = volume_kind(&inner, shared, out);
     let name = name?;
     let backup =
         inner.one("backup").and_then(|field| backup::read(field, &name.value, &inner.owner, out).ok());
-    Ok(Volume { name, path: path?, kind, read_only, shared, copy, backup })
+    Ok(Volume { name, path: path?, kind, read_only, shared, copy, cloud, backup })
 }
 
 fn volume_kind(

@@ -11,7 +11,7 @@ pub(crate) fn read(text: Spanned<String>, out: &mut DiagnosticSink) -> Read<Stri
     let plain = |part: &str| part.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '.' | '-'));
     let v6 = |part: &str| part.chars().all(|c| c.is_ascii_hexdigit() || matches!(c, ':' | '.'));
     let bracketed = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
-    let host_good = !host.is_empty() && bracketed.map_or_else(|| plain(host), v6);
+    let host_good = !host.is_empty() && !host.starts_with('-') && bracketed.map_or_else(|| plain(host), v6);
     let odd = |c: char| c.is_whitespace() || c.is_control() || c == ',';
     if host_good && !export.contains(odd) && !export.split('/').any(|part| part == "..") {
         return Ok(text);

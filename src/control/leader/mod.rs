@@ -6,6 +6,7 @@
 //! commands and asks again once they are applied; a command that is rejected meanwhile is decided anew.
 
 mod deploys;
+pub mod disks;
 mod fetches;
 mod forecast;
 mod losses;
@@ -31,7 +32,7 @@ pub use mill_scheduler::excluded;
 pub use fetches::ahead;
 pub use forecast::{Forecast, forecast, in_order};
 use per_node::nodes_of;
-pub use placement::DownNodes;
+pub use placement::{DownNodes, coming_spec};
 use placement::{PlacementRequest, Placer};
 pub use rebalance::moves;
 pub use schedules::{last_runs, next_run};
@@ -141,6 +142,7 @@ pub fn decide(facts: &LeaderInput<'_>, random: &mut dyn FnMut() -> u64) -> Decis
     replica_counts::reconcile_services(facts, &mut placing, &mut decision);
     schedules::start_due(facts, &mut placing, &mut decision);
     spawns::place(facts, &mut placing, &mut decision);
+    disks::advance(facts, &idle, &mut decision);
     transfers::advance(facts, &idle, &mut decision);
     rebalance::advance(facts, &idle, &mut decision);
     retention::ended(facts, &mut decision);

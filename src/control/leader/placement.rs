@@ -85,6 +85,10 @@ impl<'a> PlacementRequest<'a> {
         let candidates = CandidateNodes::new(nodes, request, known)
             .last(nodes, &avoided)
             .with_policy(cluster.settings.placement);
+        let candidates = match volume.is_none() && container.cloud_volumes().next().is_some() {
+            true => candidates.among_servers(nodes, |node| cluster.server(node).is_some()),
+            false => candidates,
+        };
         let Workload { project, name } = self.workload;
         match volumes.chooses_for_others(project, container).then(|| coming_spec(cluster, project)).flatten()
         {
@@ -95,7 +99,7 @@ impl<'a> PlacementRequest<'a> {
 }
 
 /// The config that a project is being brought to, else its present one.
-pub(super) fn coming_spec(cluster: &Cluster, project: &ProjectName) -> Option<Arc<ProjectSpec>> {
+pub fn coming_spec(cluster: &Cluster, project: &ProjectName) -> Option<Arc<ProjectSpec>> {
     let target = cluster.active_deploy(project).map(|deploy| Arc::clone(&deploy.target));
     target.or_else(|| Some(Arc::new(cluster.projects.get(project)?.spec())))
 }

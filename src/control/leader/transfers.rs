@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use mill_fsm::cloud::DiskStep;
 use mill_fsm::level::TRANSFERS;
 use mill_fsm::transfer::{Transfer, TransferKind, TransferState, TransferStep};
 use mill_fsm::{Cluster, DataCommand};
@@ -17,7 +18,7 @@ use mill_scheduler::{CandidateNodes, NodeView, Request};
 
 use super::fetches::want;
 use super::placement::{DownNodes, coming_spec, views};
-use super::{Decision, LeaderInput};
+use super::{Decision, LeaderInput, disks};
 use crate::prefetch::PrefetchState;
 
 /// Volumes of a project that need one node, with their sizes.
@@ -43,6 +44,10 @@ pub fn group_of(cluster: &Cluster, volume: &VolumeId) -> VolumeGroup {
     cluster.tied_volumes(volume).into_iter().filter_map(size).collect()
 }
 
+pub fn ids_of((project, volumes): (&ProjectName, &VolumeGroup)) -> impl Iterator<Item = VolumeId> {
+    volumes.keys().map(move |name| VolumeId::new(project, name))
+}
+
 /// Returns the node with the most free memory that can run the users of these volumes, or each node's reason. `veto` gives
 /// further reasons.
 pub fn choose_node(
@@ -63,7 +68,8 @@ pub fn choose_node(
     }
     let (mut fitting, mut reasons) = (vec![], vec![]);
     for node in &mut nodes {
-        match veto(node.id).map_or_else(|| reserve_users(cluster, node, project, volumes), Err) {
+        let veto = veto(node.id).or_else(|| disks::veto(cluster, (project, volumes), node.id));
+        match veto.map_or_else(|| reserve_users(cluster, node, project, volumes), Err) {
             Ok(()) => fitting.push((std::cmp::Reverse(node.free.memory), node.id)),
             Err(reason) if reason.is_empty() => {}
             Err(reason) => reasons.push(format!("{}: {reason}", node.name)),
@@ -117,8 +123,8 @@ pub fn due_moves(cluster: &Cluster, down: &DownNodes, now: Timestamp, timings: &
             continue;
         }
         let (project, volumes) = (&id.project, group_of(cluster, id));
-        let ids: Vec<VolumeId> = volumes.keys().map(|name| VolumeId::new(project, name)).collect();
-        let is_busy = ids.iter().any(|id| cluster.transfer_of(id).is_some());
+        let ids: Vec<VolumeId> = ids_of((project, &volumes)).collect();
+        let is_busy = volume.next_node().is_some() || ids.iter().any(|id| cluster.transfer_of(id).is_some());
         seen.extend(ids);
         if is_busy {
             continue;
@@ -213,12 +219,21 @@ fn begin_move(facts: &LeaderInput<'_>, idle: &DownNodes, decision: &mut Decision
         cluster.active_transfers().count() < TRANSFERS_MAX
             && cluster.active_transfers().filter(|it| it.from() == Some(from)).count() < DRAIN_MOVES_MAX
     };
-    let mut due =
-        due_moves(cluster, idle, facts.now, facts.timings).into_iter().filter(|due| has_turn(due.from));
-    if let Some((to, due)) = due.find_map(|due| Some((due.to.clone().ok()?, due))) {
+    let due = due_moves(cluster, idle, facts.now, facts.timings).into_iter();
+    for (to, due) in due.filter_map(|due| Some((due.to.clone().ok()?, due))) {
+        let ids: Vec<VolumeId> = ids_of((&due.project, &due.volumes)).collect();
+        if ids.iter().any(|id| cluster.disk(id).is_some()) {
+            if ids.iter().flat_map(|id| cluster.volume_users(id)).any(|(user, _)| user.is_task) {
+                continue;
+            }
+            return decision.commands.push(cluster.disk_step(ids, DiskStep::Leave(to)));
+        }
+        if !has_turn(due.from) {
+            continue;
+        }
         let kind = TransferKind::Move { from: due.from, is_for_drain: true };
         let transfer = new_transfer(cluster.next_transfer(facts.now), (due.project, due.volumes), to, kind);
-        decision.commands.push(DataCommand::BeginTransfer(transfer).into());
+        return decision.commands.push(DataCommand::BeginTransfer(transfer).into());
     }
 }
 

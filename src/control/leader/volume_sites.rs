@@ -100,7 +100,8 @@ impl<'a> VolumeSites<'a> {
             node_name,
             is_removed,
             user: None,
-            is_in_transfer: transfer.is_some(),
+            is_in_transfer: transfer.is_some()
+                || self.cluster.volumes.get(&id).is_some_and(|it| it.next_node().is_some()),
         })
     }
 }

@@ -50,6 +50,7 @@ pub(super) fn find(
     }
     let sockets = [&place.socket, &place.plane_socket, &crate::handover::socket_beside(&place.plane_socket)];
     left.extend(sockets.into_iter().filter(|path| is_there(path)).map(|path| entry(path)));
+    left.extend(root_key(place).filter(|path| is_there(path)).map(|path| entry(&path)));
     if place.own_containerd {
         left.extend(place.own_folders().into_iter().filter(|path| is_there(path)).map(|path| entry(&path)));
     }
@@ -95,13 +96,22 @@ pub(super) fn find_mounts(place: &CleanUpScope) -> Result<Vec<Leftover>, SweepEr
         within.extend(place.own_folders());
     }
     within.iter_mut().for_each(|folder| *folder = mounts::resolved(folder));
-    let ours = |point: &PathBuf| within.iter().any(|folder| point != folder && point.starts_with(folder));
+    let key = root_key(place).map(|path| mounts::resolved(&path));
+    let ours = |point: &PathBuf| {
+        key.as_ref() == Some(point)
+            || within.iter().any(|folder| point != folder && point.starts_with(folder))
+    };
     let points = mounted(Path::new("/"))?;
     Ok(points
         .iter()
         .filter(|point| ours(point))
         .map(|point| Leftover::at(LeftoverKind::Mount, point))
         .collect())
+}
+
+/// The directory of the root key, if the node's keys are to go.
+fn root_key(place: &CleanUpScope) -> Option<PathBuf> {
+    place.with_data.then(|| crate::seal::memory_beside(&place.plane_socket))
 }
 
 /// Takes a mount away.

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU16;
+use std::path::{Component, Path, PathBuf};
 use std::time::Duration;
 
 use mill_model::ports::Protocol;
@@ -30,6 +31,8 @@ pub struct ImageConfig {
     pub stop_signal: Option<String>,
     /// Ports that the Dockerfile's `EXPOSE` names: `80/tcp`, `53/udp`, `8080`.
     pub exposed_ports: Option<BTreeMap<String, serde_json::Value>>,
+    /// Paths that the Dockerfile's `VOLUME` names.
+    pub volumes: Option<BTreeMap<String, serde_json::Value>>,
     pub healthcheck: Option<ImageHealthCheck>,
     /// Program that runs commands in shell form.
     pub shell: Option<Vec<String>>,
@@ -94,6 +97,30 @@ impl ImageConfig {
         let all: BTreeSet<NonZeroU16> =
             self.exposed_ports.iter().flat_map(BTreeMap::keys).filter_map(port).collect();
         all.into_iter().take(limits::PORTS_MAX).collect()
+    }
+
+    /// Returns the paths of its `VOLUME`s at or above which the container mounts nothing, the outermost ones only.
+    pub fn unmounted_volumes(&self, container: &ContainerSpec) -> Vec<String> {
+        let options = &container.options;
+        let mounts =
+            container.volumes.iter().map(|it| &it.path).chain(options.mounts.iter().map(|it| &it.path));
+        let mut taken: Vec<PathBuf> =
+            mounts.chain(options.files.iter().map(|it| &it.path)).map(PathBuf::from).collect();
+        taken.extend(["/dev", "/proc", "/sys", "/etc/hosts", "/etc/resolv.conf"].map(PathBuf::from));
+        let declared = self.volumes.iter().flat_map(BTreeMap::keys).map(|path| Path::new("/").join(path));
+        let declared: BTreeSet<PathBuf> = declared.map(|path| path.components().collect()).collect();
+        let mut paths = vec![];
+        for path in declared.into_iter().take(limits::IMAGE_VOLUMES_MAX) {
+            // A volume at `/etc` would hide the files that Mill writes there.
+            let is_odd = path == Path::new("/etc")
+                || path.parent().is_none()
+                || path.components().any(|part| part == Component::ParentDir);
+            if !is_odd && !taken.iter().any(|mount| path.starts_with(mount)) {
+                paths.push(path.display().to_string());
+                taken.push(path);
+            }
+        }
+        paths
     }
 
     /// Returns the port at which the image's program most likely listens: its `PORT`, else the lowest that it exposes.
@@ -189,6 +216,23 @@ mod tests {
     use mill_model::spec::EnvVar;
 
     use super::*;
+
+    #[test]
+    fn volumes_of_an_image_count_unless_something_is_mounted_at_or_above_them() {
+        let paths =
+            ["/data/", "/data/sub", "/database", "/db/files", "cache", "/", "/a/../etc", "/proc/x", "/srv"];
+        let image = ImageConfig {
+            volumes: Some(paths.map(|path| (path.to_owned(), ().into())).into()),
+            ..ImageConfig::default()
+        };
+        let mut container =
+            mill_model::ServiceSpec::new("a".parse().unwrap(), "a:1".parse().unwrap()).container;
+        let kind = mill_model::spec::VolumeKind::Persistent { size: None };
+        container.volumes = ["/db", "/srv/uploads"]
+            .map(|path| mill_model::spec::VolumeMount::new("v".parse().unwrap(), path, kind.clone()))
+            .into();
+        assert_eq!(image.unmounted_volumes(&container), ["/cache", "/data", "/database", "/srv"]);
+    }
 
     #[test]
     fn chain_ids_hash_the_chain_below_with_the_next_layer() {

@@ -7,6 +7,7 @@ use mill_model::Timings;
 
 use crate::acme::AcmeClient;
 use crate::clock::SystemClock;
+use crate::cloud::HttpCloud;
 use crate::containers::{ContainerError, Runtime, RuntimeConfig};
 use crate::datapath::KernelDatapath;
 use crate::disk::RealDisk;
@@ -36,6 +37,7 @@ pub struct HostDrivers {
     scratch: LoopScratch,
     volumes: LocalVolumes,
     stores: StoreWorkers,
+    cloud: HttpCloud,
     sockets: ProcSockets,
     probes: NetProbes,
     clock: SystemClock,
@@ -52,6 +54,7 @@ impl HostDrivers {
         data: &Path,
         runtime: &RuntimeConfig,
         registries: RegistrySettings,
+        seal: ClusterSeal,
         timings: &Arc<Timings>,
     ) -> Result<Self, ContainerError> {
         let containers = Runtime::new(runtime, Arc::clone(timings))?;
@@ -62,11 +65,12 @@ impl HostDrivers {
             scratch: LoopScratch::new(data.join("scratch")),
             volumes: LocalVolumes::new(data.join(volumes::DIRECTORY), Arc::clone(timings)),
             stores: StoreWorkers { patience: timings.store_stalled_after },
+            cloud: HttpCloud::new(Arc::clone(timings)),
             sockets: ProcSockets::with_containers(&runtime.cgroup_parent),
             probes: NetProbes,
             clock: SystemClock,
             records: DiskRecords::new(data.join("allocs")),
-            seal: ClusterSeal::of_home(data),
+            seal,
         })
     }
 }
@@ -77,6 +81,7 @@ impl Drivers for HostDrivers {
     type Scratch = LoopScratch;
     type Volumes = LocalVolumes;
     type Stores = StoreWorkers;
+    type Cloud = HttpCloud;
     type Sockets = ProcSockets;
     type Probes = NetProbes;
     type Clock = SystemClock;
@@ -102,6 +107,10 @@ impl Drivers for HostDrivers {
 
     fn stores(&self) -> &StoreWorkers {
         &self.stores
+    }
+
+    fn cloud(&self) -> &HttpCloud {
+        &self.cloud
     }
 
     fn sockets(&self) -> &ProcSockets {

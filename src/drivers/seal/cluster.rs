@@ -7,14 +7,18 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use age::EncryptError;
 use age::secrecy::ExposeSecret as _;
-use age::x25519::Identity;
+use age::x25519::{Identity, Recipient};
 use age_core::format::{FileKey, Stanza};
 use mill_model::{ClusterKeyId, SecretBox};
 use sha2::{Digest as _, Sha256};
 
 use super::envelope::{decrypt, encrypt};
-use super::{Seal, SealError};
+use super::root::RootMemory;
+use super::{RootKey, RootKeyStore, Seal, SealError};
 use crate::node_directory;
+
+/// Beginning of the line in the key's file that has the public half of the root key. For age it is a comment.
+const ROOT: &str = "# root key: ";
 
 /// The cluster's key, as its file holds it: an age identity a line, the newest first. The newest one encrypts, and all of them
 /// decrypt. There are two only while the key is replaced.
@@ -62,7 +66,19 @@ impl ClusterKey {
 
     /// The newest key alone.
     pub fn newest(&self) -> Self {
-        Self(SecretBox::new(self.lines().take(1).map(|line| format!("{line}\n")).collect()))
+        let root = self.text().lines().filter(|line| line.starts_with(ROOT));
+        Self(SecretBox::new(self.lines().take(1).chain(root).map(|line| format!("{line}\n")).collect()))
+    }
+
+    /// The same keys, for a cluster with this root key.
+    pub fn with_root(&self, root: Option<&RootKey>) -> Self {
+        let root = root.map(|root| format!("{ROOT}{}", root.recipient()));
+        Self(SecretBox::new(self.lines().chain(root.as_deref()).map(|line| format!("{line}\n")).collect()))
+    }
+
+    fn root(&self) -> Result<Option<Recipient>, SealError> {
+        let text = self.text().lines().find_map(|line| line.strip_prefix(ROOT));
+        text.map(|text| text.trim().parse().map_err(|_| SealError::KeyForm)).transpose()
     }
 
     /// Each key's text, the newest first.
@@ -94,7 +110,13 @@ fn id_of(identity: &Identity) -> ClusterKeyId {
 pub struct ClusterSeal {
     key: PathBuf,
     /// Read at its first use: before, the node may belong to no cluster yet.
-    identities: Arc<Mutex<Option<Arc<Vec<Identity>>>>>,
+    loaded: Arc<Mutex<Option<Arc<LoadedKeys>>>>,
+    memory: RootMemory,
+}
+
+struct LoadedKeys {
+    identities: Vec<Identity>,
+    root: Option<RootKeyStore>,
 }
 
 impl fmt::Debug for ClusterSeal {
@@ -106,18 +128,28 @@ impl fmt::Debug for ClusterSeal {
 impl ClusterSeal {
     /// With the key of the node whose data is in `home`, once there is one.
     pub fn of_home(home: &Path) -> Self {
-        Self { key: home.join(node_directory::CLUSTER_KEY), identities: Arc::default() }
+        Self {
+            key: home.join(node_directory::CLUSTER_KEY),
+            loaded: Arc::default(),
+            memory: RootMemory::default(),
+        }
     }
 
-    fn identities(&self) -> Result<Arc<Vec<Identity>>, SealError> {
-        let mut kept = self.identities.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(identities) = kept.as_ref() {
-            return Ok(Arc::clone(identities));
+    /// Keeps the root key beside the plane's socket, whose path both processes of a node know.
+    #[must_use]
+    pub fn with_memory(mut self, plane_socket: &Path) -> Self {
+        self.memory.directory = Some(super::memory_beside(plane_socket));
+        self
+    }
+
+    fn keys(&self) -> Result<Arc<LoadedKeys>, SealError> {
+        let mut kept = self.loaded.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(keys) = kept.as_ref() {
+            return Ok(Arc::clone(keys));
         }
         let key = ClusterKey::of_text(SecretBox::new(node_directory::read_secret(&self.key)?));
-        let identities = Arc::new(key.identities()?);
-        *kept = Some(Arc::clone(&identities));
-        Ok(identities)
+        let root = key.root()?.map(|recipient| RootKeyStore { recipient, memory: self.memory.clone() });
+        Ok(Arc::clone(kept.insert(Arc::new(LoadedKeys { identities: key.identities()?, root }))))
     }
 }
 
@@ -133,18 +165,28 @@ impl age::Recipient for KeyName {
 
 impl Seal for ClusterSeal {
     fn seal(&self, label: &str, value: &SecretBox<Vec<u8>>) -> Result<Vec<u8>, SealError> {
-        let identities = self.identities()?;
-        let newest = identities.first().ok_or(SealError::KeyForm)?;
+        let keys = self.keys()?;
+        let newest = keys.identities.first().ok_or(SealError::KeyForm)?;
         let (name, recipient) = (KeyName(id_of(newest)), newest.to_public());
-        encrypt(&[&name, &recipient], label, value)
+        let inner = keys.root.as_ref().map(|root| encrypt(&[&root.recipient], "", value)).transpose()?;
+        encrypt(&[&name, &recipient], label, inner.map(SecretBox::new).as_ref().unwrap_or(value))
     }
 
     fn open(&self, label: &str, sealed: &[u8]) -> Result<SecretBox<Vec<u8>>, SealError> {
-        decrypt(&self.identities()?, label, sealed)
+        let keys = self.keys()?;
+        let inner = decrypt(&keys.identities, label, sealed)?;
+        match &keys.root {
+            Some(root) => decrypt(&[root.key()?], "", inner.expose()),
+            None => Ok(inner),
+        }
+    }
+
+    fn root(&self) -> Option<RootKeyStore> {
+        self.keys().ok()?.root.clone()
     }
 
     fn reload(&self) {
-        *self.identities.lock().unwrap_or_else(PoisonError::into_inner) = None;
+        *self.loaded.lock().unwrap_or_else(PoisonError::into_inner) = None;
     }
 }
 

@@ -17,9 +17,9 @@ pub(super) fn encrypt(
     label: &str,
     value: &SecretBox<Vec<u8>>,
 ) -> Result<Vec<u8>, SealError> {
-    let length = u16::try_from(label.len()).map_err(|_| SealError::Unsealed)?;
+    let length = u16::try_from(label.len()).map_err(|_| SealError::Encryption)?;
     let encryptor =
-        Encryptor::with_recipients(recipients.iter().copied()).map_err(|_| SealError::Unsealed)?;
+        Encryptor::with_recipients(recipients.iter().copied()).map_err(|_| SealError::Encryption)?;
     let mut sealed = vec![];
     let written = encryptor.wrap_output(&mut sealed).and_then(|mut writer| {
         writer.write_all(&length.to_be_bytes())?;
@@ -27,7 +27,7 @@ pub(super) fn encrypt(
         writer.write_all(value.expose())?;
         writer.finish()
     });
-    written.map_err(|_| SealError::Unsealed)?;
+    written.map_err(|_| SealError::Encryption)?;
     Ok(sealed)
 }
 

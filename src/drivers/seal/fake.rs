@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use mill_model::SecretBox;
 
-use super::{ClusterSeal, Seal, SealError};
+use super::{ClusterSeal, RootKeyStore, Seal, SealError};
 
 /// Mask that is applied to each byte of a value, so that no state contains a value in plain text.
 const MASK: u8 = 0xA5;
@@ -79,6 +79,10 @@ impl Seal for FakeSeal {
         }
         inner.opened.push(label.to_owned());
         Ok(SecretBox::new(masked.iter().skip(1).map(|byte| byte ^ MASK).collect()))
+    }
+
+    fn root(&self) -> Option<RootKeyStore> {
+        self.inner().real.as_ref()?.root()
     }
 
     fn reload(&self) {

@@ -2,7 +2,7 @@
 //!
 //! [`ClusterSeal`] is age (<https://age-encryption.org/v1>) with an X25519 identity, the *cluster key*: made by
 //! `mill init`, kept in `keys/cluster.key`, root's alone. `age --decrypt -i cluster.key` opens what it sealed, should
-//! Mill itself ever be out of reach.
+//! Mill itself ever be out of reach. A cluster that was made with `--seal` needs its root key too ([`RootKeyStore`]).
 //!
 //! # Why
 //! - **A label is sealed in with each value**, and asked for when it is opened: a sealed value that got to another
@@ -18,6 +18,9 @@ mod datagrams;
 mod envelope;
 mod fake;
 mod nodes;
+mod root;
+
+use std::path::{Path, PathBuf};
 
 use mill_model::SecretBox;
 use thiserror::Error;
@@ -29,6 +32,12 @@ pub use cluster::{ClusterKey, ClusterSeal};
 pub use datagrams::{DatagramSeal, SEALING_BYTES};
 pub use fake::FakeSeal;
 pub use nodes::{open_for_node, seal_for_nodes};
+pub use root::{RootKey, RootKeyStore, UnsealError, UnsealProgress};
+
+/// The directory in which a node keeps its root key.
+pub(crate) fn memory_beside(plane_socket: &Path) -> PathBuf {
+    plane_socket.with_file_name("seal")
+}
 
 /// Seals and opens.
 pub trait Seal: Clone + Send + Sync + 'static {
@@ -47,6 +56,14 @@ pub trait Seal: Clone + Send + Sync + 'static {
 
     /// The cluster key's file has changed.
     fn reload(&self);
+
+    /// The place for the cluster's root key. `None` if it has none.
+    fn root(&self) -> Option<RootKeyStore>;
+
+    /// Returns true if nothing can be opened until the node has the root key.
+    fn is_sealed(&self) -> bool {
+        self.root().is_some_and(|root| root.is_sealed())
+    }
 
     /// Opens a value in a process that isn't told when the cluster gets a new key.
     ///
@@ -72,6 +89,8 @@ pub enum SealError {
     /// The cluster key's file holds something else.
     #[error("the cluster key is damaged")]
     KeyForm,
+    #[error("this node is sealed until `mill unseal`")]
+    Sealed,
     /// Sealed by another cluster, or with a key that was replaced.
     #[error("it was sealed with another cluster's key")]
     OtherKey,
@@ -82,12 +101,12 @@ pub enum SealError {
     #[error("the sealed value belongs to something else")]
     OtherLabel,
     #[error("the value can't be sealed")]
-    Unsealed,
+    Encryption,
 }
 
 impl SealError {
     /// Returns true if the error concerns the key, and so every value.
     pub const fn is_about_key(&self) -> bool {
-        matches!(self, Self::Key(_) | Self::KeyForm)
+        matches!(self, Self::Key(_) | Self::KeyForm | Self::Sealed)
     }
 }

@@ -10,7 +10,7 @@ use mill_model::{MeshPublicKey, SecretBox};
 
 use super::SealError;
 use super::envelope::{decrypt, encrypt};
-use crate::mesh::{MeshKey, MeshKeys};
+use crate::mesh::MeshKeys;
 
 const PUBLIC: Hrp = Hrp::parse_unchecked("age");
 const PRIVATE: Hrp = Hrp::parse_unchecked("age-secret-key-");
@@ -34,17 +34,17 @@ pub fn seal_for_nodes(
 /// # Errors
 /// It wasn't, or it is damaged, or the node's keys can't be read.
 pub fn open_for_node(keys: &MeshKeys, label: &str, sealed: &[u8]) -> Result<SecretBox<Vec<u8>>, SealError> {
-    let identities = keys.all()?.iter().map(identity).collect::<Result<Vec<_>, _>>()?;
+    let identities = keys.all()?.iter().map(|key| identity(key.bytes())).collect::<Result<Vec<_>, _>>()?;
     decrypt(&identities, label, sealed)
 }
 
 fn recipient(key: &MeshPublicKey) -> Result<age::x25519::Recipient, SealError> {
-    let text = bech32::encode::<Bech32>(PUBLIC, key.as_bytes()).map_err(|_| SealError::Unsealed)?;
-    text.parse().map_err(|_| SealError::Unsealed)
+    let text = bech32::encode::<Bech32>(PUBLIC, key.as_bytes()).map_err(|_| SealError::Encryption)?;
+    text.parse().map_err(|_| SealError::Encryption)
 }
 
-fn identity(key: &MeshKey) -> Result<Identity, SealError> {
-    let text = bech32::encode_upper::<Bech32>(PRIVATE, key.bytes()).map_err(|_| SealError::KeyForm)?;
+pub(super) fn identity(key: &[u8]) -> Result<Identity, SealError> {
+    let text = bech32::encode_upper::<Bech32>(PRIVATE, key).map_err(|_| SealError::KeyForm)?;
     SecretBox::new(text).expose().parse().map_err(|_| SealError::KeyForm)
 }
 
@@ -74,6 +74,6 @@ mod tests {
         assert!(matches!(open_for_node(&keys[2], "ca", &sealed), Err(SealError::OtherKey)));
         keys[1].keep_only(&known[2]).unwrap();
         assert_eq!(open_for_node(&keys[1], "ca", &sealed).unwrap(), value);
-        assert!(matches!(seal_for_nodes(&[], "ca", &value), Err(SealError::Unsealed)));
+        assert!(matches!(seal_for_nodes(&[], "ca", &value), Err(SealError::Encryption)));
     }
 }

@@ -102,9 +102,10 @@ pub(super) fn discard(point: &Path, stamp: Option<Timestamp>) -> Result<(), Volu
     ["incoming", "retired"].into_iter().try_for_each(|kind| remove_all(&beside(point, kind, stamp)))
 }
 
-pub(super) fn snapshot_directory(point: &Path) -> Result<SnapshotDirectory, VolumeError> {
+/// Makes a directory beside `point` that has room for the files at `data`.
+pub(super) fn snapshot_directory(point: &Path, data: &Path) -> Result<SnapshotDirectory, VolumeError> {
     remove_snapshots(point)?;
-    let (project, used) = (point.parent().unwrap_or(point), files::tree_bytes(point));
+    let (project, used) = (point.parent().unwrap_or(point), files::tree_bytes(data));
     if let Some(room) =
         host::disk(project).map(|disk| reservable(disk.free, disk.size).0).filter(|room| *room < used)
     {

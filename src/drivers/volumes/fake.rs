@@ -9,9 +9,10 @@ use mill_model::{AllocId, Bytes, Timestamp, VolumeId};
 use tempfile::TempDir;
 
 use super::{
-    EphemeralVolumes, LAYER, MountedVolume, NewCopy, SnapshotDirectory, VolumeError, VolumeStatus, Volumes,
-    system,
+    Disk, EphemeralVolumes, LAYER, MountedVolume, NewCopy, SnapshotDirectory, VolumeError, VolumeStatus,
+    Volumes, system,
 };
+use crate::cloud::FakeCloud;
 
 /// Ephemeral volumes of a node in a test. Clones share state.
 #[derive(Debug, Clone, Default)]
@@ -23,12 +24,18 @@ pub struct FakeScratch {
 struct State {
     volumes: BTreeMap<AllocId, BTreeSet<VolumeName>>,
     failures: Vec<VolumeError>,
+    are_servers_silent: bool,
 }
 
 impl FakeScratch {
     /// The next call fails so; several are used up in order.
     pub fn fail_next(&self, error: VolumeError) {
         self.state().failures.push(error);
+    }
+
+    /// From now on file servers give no answer, or do again.
+    pub fn silence_servers(&self, are_silent: bool) {
+        self.state().are_servers_silent = are_silent;
     }
 
     pub fn volumes(&self) -> BTreeMap<AllocId, BTreeSet<VolumeName>> {
@@ -64,6 +71,29 @@ impl EphemeralVolumes for FakeScratch {
         Ok(PathBuf::from(format!("/fake/{alloc}/{LAYER}")))
     }
 
+    async fn make_for_image(
+        &self,
+        alloc: &AllocId,
+        layer_size: Option<Bytes>,
+        number: usize,
+    ) -> Result<PathBuf, VolumeError> {
+        Ok(self.make_layer(alloc, layer_size).await?.join(number.to_string()))
+    }
+
+    async fn mount_export(
+        &self,
+        alloc: &AllocId,
+        volume: &VolumeName,
+        _: &str,
+    ) -> Result<PathBuf, VolumeError> {
+        self.make(alloc, volume, None).await
+    }
+
+    async fn ping(&self, _: &str) -> Result<(), VolumeError> {
+        let is_silent = self.state().are_servers_silent;
+        if is_silent { std::future::pending().await } else { Ok(()) }
+    }
+
     async fn used(&self) -> Result<BTreeMap<AllocId, Bytes>, VolumeError> {
         let size =
             |volumes: &BTreeSet<VolumeName>| Bytes(u64::try_from(volumes.len()).unwrap_or_default() << 20);
@@ -84,6 +114,14 @@ impl EphemeralVolumes for FakeScratch {
 #[derive(Debug, Clone, Default)]
 pub struct FakeVolumes {
     copies: Arc<Mutex<Copies>>,
+    disks: Arc<Mutex<Disks>>,
+}
+
+#[derive(Debug, Default)]
+struct Disks {
+    /// The provider, and the server that this node is.
+    server: Option<(FakeCloud, u64)>,
+    mounted: BTreeSet<VolumeId>,
 }
 
 type Copies = BTreeMap<(VolumeId, Option<Timestamp>), FakeCopy>;
@@ -102,6 +140,15 @@ impl FakeVolumes {
             .filter(|((known, _), _)| known == id)
             .map(|(_, copy)| copy.directory.path().to_owned())
             .collect()
+    }
+
+    /// From now on the node has the devices of the volumes that are attached to this server.
+    pub fn be_server(&self, cloud: FakeCloud, server: u64) {
+        self.devices().server = Some((cloud, server));
+    }
+
+    fn devices(&self) -> MutexGuard<'_, Disks> {
+        self.disks.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn copies(&self) -> MutexGuard<'_, Copies> {
@@ -133,6 +180,44 @@ impl Volumes for FakeVolumes {
         size: Option<Bytes>,
     ) -> Result<MountedVolume, VolumeError> {
         Ok(MountedVolume { path: self.directory(id, stamp, size)?, _start: Arc::default() })
+    }
+
+    async fn mount_disk(
+        &self,
+        id: &VolumeId,
+        Disk { device, may_replace, .. }: Disk,
+    ) -> Result<(), VolumeError> {
+        let Disks { server, mounted } = &mut *self.devices();
+        let has = |(cloud, server): &(FakeCloud, u64)| {
+            cloud.all().iter().any(|it| it.server == Some(*server) && device == it.device)
+        };
+        if server.as_ref().is_some_and(has) {
+            mounted.insert(id.clone());
+            return Ok(());
+        }
+        mounted.retain(|other| other != id || !may_replace);
+        Err(if mounted.contains(id) { VolumeError::DeviceGone } else { VolumeError::NoDevice { device } })
+    }
+
+    async fn unmount_disk(&self, id: &VolumeId) -> Result<(), VolumeError> {
+        self.devices().mounted.remove(id);
+        Ok(())
+    }
+
+    fn disks(&self) -> BTreeMap<VolumeId, bool> {
+        self.devices().mounted.iter().map(|id| (id.clone(), true)).collect()
+    }
+
+    async fn mount_on_disk(
+        &self,
+        id: &VolumeId,
+        stamp: Option<Timestamp>,
+    ) -> Result<MountedVolume, VolumeError> {
+        if self.disks().contains_key(id) {
+            self.mount(id, stamp, None).await
+        } else {
+            Err(VolumeError::NotMounted)
+        }
     }
 
     async fn open(&self, id: &VolumeId, stamp: Option<Timestamp>) -> Result<MountedVolume, VolumeError> {

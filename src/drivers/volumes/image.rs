@@ -131,8 +131,12 @@ impl Image {
     pub(super) fn status(&self) -> Option<VolumeStatus> {
         let length = std::fs::metadata(&self.file).ok()?.len();
         let former = std::fs::read_to_string(&self.growth_mark).ok().and_then(|text| text.parse().ok());
-        let mut status =
-            VolumeStatus { size: Some(Bytes(former.unwrap_or(length))), ..VolumeStatus::default() };
+        Some(self.usage(Some(Bytes(former.unwrap_or(length)))))
+    }
+
+    /// Returns the use of the file system that is mounted at its directory.
+    pub(super) fn usage(&self, size: Option<Bytes>) -> VolumeStatus {
+        let mut status = VolumeStatus { size, ..VolumeStatus::default() };
         if is_mounted(&self.point).unwrap_or(false)
             && let Ok(disk) = rustix::fs::statvfs(&self.point)
         {
@@ -141,7 +145,7 @@ impl Image {
             status.free = Some(Bytes(if disk.f_ffree == 0 { 0 } else { disk.f_bavail * disk.f_frsize }));
             status.is_damaged = self.is_damaged();
         }
-        Some(status)
+        status
     }
 
     /// Takes back the room that was given away: a loop device turns `fstrim` and the zeroing of inode tables into holes.
@@ -212,7 +216,7 @@ impl Image {
     }
 
     /// Returns true if the kernel has met an error in the mounted file system.
-    fn is_damaged(&self) -> bool {
+    pub(super) fn is_damaged(&self) -> bool {
         let count =
             |device| std::fs::read_to_string(Path::new("/sys/fs/ext4").join(device).join("errors_count"));
         self.device().and_then(count).is_ok_and(|count| count.trim() != "0")

@@ -9,13 +9,15 @@ use std::fs::File;
 use std::io::ErrorKind::{DirectoryNotEmpty, NotADirectory, NotFound, ReadOnlyFilesystem};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use mill_model::names::VolumeName;
 use mill_model::{AllocId, Bytes, limits};
 use rustix::mount::UnmountFlags;
 
 use super::programs::run;
-use super::{EphemeralVolumes, LAYER, VolumeError, system};
+use super::{EphemeralVolumes, IMAGE_VOLUMES, LAYER, VolumeError, nfs, system};
+use crate::files::Measurement;
 use crate::{files, mounts};
 
 /// Permissions of a volume: every user in the container may write, as into `/tmp`, whatever user its image has.
@@ -25,6 +27,8 @@ const MODE: u32 = 0o1777;
 #[derive(Debug, Clone)]
 pub struct LoopScratch {
     directory: PathBuf,
+    /// Disk space of the `VOLUME`s of images.
+    of_images: Arc<Measurement<BTreeMap<AllocId, u64>>>,
 }
 
 /// The files of one volume.
@@ -37,7 +41,7 @@ struct Paths {
 impl LoopScratch {
     /// Volumes below `directory`: `/var/lib/mill/scratch`.
     pub fn new(directory: PathBuf) -> Self {
-        Self { directory }
+        Self { directory, of_images: Arc::default() }
     }
 
     fn paths(&self, alloc: &AllocId, volume: &str) -> Paths {
@@ -97,9 +101,40 @@ impl EphemeralVolumes for LoopScratch {
         Ok(point)
     }
 
+    async fn make_for_image(
+        &self,
+        alloc: &AllocId,
+        layer_size: Option<Bytes>,
+        number: usize,
+    ) -> Result<PathBuf, VolumeError> {
+        let path = self.make_layer(alloc, layer_size).await?.join(IMAGE_VOLUMES).join(number.to_string());
+        std::fs::create_dir_all(&path).map_err(system("create", &path))?;
+        Ok(path)
+    }
+
+    async fn mount_export(
+        &self,
+        alloc: &AllocId,
+        volume: &VolumeName,
+        export: &str,
+    ) -> Result<PathBuf, VolumeError> {
+        files::create_private_directory(&self.directory).map_err(system("create", &self.directory))?;
+        let point = self.paths(alloc, volume.as_str()).point.with_extension(nfs::EXTENSION);
+        nfs::mount(export, &point).await.map(|()| point)
+    }
+
+    async fn ping(&self, server: &str) -> Result<(), VolumeError> {
+        nfs::ping(server).await
+    }
+
     async fn used(&self) -> Result<BTreeMap<AllocId, Bytes>, VolumeError> {
-        let mut used = BTreeMap::new();
-        for alloc in self.leftovers(&BTreeSet::new()).await? {
+        let (allocs, mut used) = (self.leftovers(&BTreeSet::new()).await?, BTreeMap::new());
+        let trees: Vec<_> =
+            allocs.iter().map(|it| (it.clone(), self.paths(it, LAYER).point.join(IMAGE_VOLUMES))).collect();
+        let measure =
+            move || trees.into_iter().map(|(alloc, tree)| (alloc, files::tree_bytes(&tree))).collect();
+        let of_images = self.of_images.get(measure).await;
+        for alloc in allocs {
             let directory = self.directory.join(alloc.as_str());
             // It may be removed meanwhile.
             let entries = std::fs::read_dir(&directory).into_iter().flatten().flatten();
@@ -107,7 +142,8 @@ impl EphemeralVolumes for LoopScratch {
                 let path = entry.path();
                 path.extension().is_some_and(|kind| kind == "img") && !path.ends_with(format!("{LAYER}.img"))
             });
-            let bytes = images.filter_map(|image| Some(files::disk_bytes(&image.metadata().ok()?))).sum();
+            let bytes = images.filter_map(|image| Some(files::disk_bytes(&image.metadata().ok()?)));
+            let bytes = bytes.chain(of_images.get(&alloc).copied()).sum();
             used.insert(alloc, Bytes(bytes));
         }
         Ok(used)
@@ -138,6 +174,10 @@ impl EphemeralVolumes for LoopScratch {
 }
 
 fn remove(directory: &Path) -> Result<(), VolumeError> {
+    if !directory.exists() {
+        return Ok(());
+    }
+    nfs::unmount_all(directory)?;
     for point in mount_points(directory)? {
         match rustix::mount::unmount(&point, UnmountFlags::empty()) {
             Ok(()) | Err(rustix::io::Errno::INVAL | rustix::io::Errno::NOENT) => {}
@@ -222,6 +262,20 @@ mod tests {
         assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0);
         let loops = std::process::Command::new("losetup").arg("--list").output().unwrap();
         assert!(!String::from_utf8_lossy(&loops.stdout).contains(&*dir.path().to_string_lossy()));
+    }
+
+    #[tokio::test]
+    async fn removal_of_an_alloc_leaves_the_files_of_an_export() {
+        assert!(rustix::process::geteuid().is_root(), "this test mounts: it needs root");
+        let (dir, (alloc, volume)) = (tempfile::tempdir().unwrap(), names());
+        let (scratch, export) = (LoopScratch::new(dir.path().join("scratch")), dir.path().join("export"));
+        let point = dir.path().join("scratch/web-2222/scratch.nfs");
+        [&export, &point].into_iter().try_for_each(std::fs::create_dir_all).unwrap();
+        std::fs::write(export.join("file"), "kept").unwrap();
+        rustix::mount::mount_bind(&export, &point).unwrap();
+        assert_eq!(scratch.mount_export(&alloc, &volume, "nas:/export").await.unwrap(), point);
+        scratch.remove(&alloc).await.unwrap();
+        assert_eq!((point.exists(), export.join("file").exists()), (false, true));
     }
 
     #[tokio::test]

@@ -22,9 +22,11 @@ pub use loopback::LoopScratch;
 pub use persistent::LocalVolumes;
 
 mod copies;
+mod disk;
 mod fake;
 mod image;
 mod loopback;
+mod nfs;
 mod persistent;
 mod programs;
 mod stamp;
@@ -34,6 +36,9 @@ pub const DIRECTORY: &str = "volumes";
 
 /// Name of the file system for a container's own layer. No volume can have it.
 const LAYER: &str = "_layer";
+
+/// Name of the directory in that file system that has the `VOLUME`s of the image.
+pub(crate) const IMAGE_VOLUMES: &str = "volumes";
 
 /// A node's ephemeral volumes.
 pub trait EphemeralVolumes: Clone + Send + Sync + 'static {
@@ -52,6 +57,26 @@ pub trait EphemeralVolumes: Clone + Send + Sync + 'static {
         alloc: &AllocId,
         size: Option<Bytes>,
     ) -> impl Future<Output = Result<PathBuf, VolumeError>> + Send;
+
+    /// Makes the directory for the `number`-th `VOLUME` of an alloc's image, or finds it as it was left. It lies in the
+    /// file system of [`Self::make_layer`].
+    fn make_for_image(
+        &self,
+        alloc: &AllocId,
+        layer_size: Option<Bytes>,
+        number: usize,
+    ) -> impl Future<Output = Result<PathBuf, VolumeError>> + Send;
+
+    /// Mounts `HOST:/EXPORT` for an alloc, or finds it mounted. Removing the alloc's volumes only unmounts it.
+    fn mount_export(
+        &self,
+        alloc: &AllocId,
+        volume: &VolumeName,
+        export: &str,
+    ) -> impl Future<Output = Result<PathBuf, VolumeError>> + Send;
+
+    /// Asks an NFS server for a sign of life. It may never answer.
+    fn ping(&self, server: &str) -> impl Future<Output = Result<(), VolumeError>> + Send;
 
     /// Returns the disk space that the volumes of each alloc take. Their containers' own layers aren't counted.
     fn used(&self) -> impl Future<Output = Result<BTreeMap<AllocId, Bytes>, VolumeError>> + Send;
@@ -74,6 +99,26 @@ pub trait Volumes: Clone + Send + Sync + 'static {
         volume: &VolumeId,
         stamp: Option<Timestamp>,
         size: Option<Bytes>,
+    ) -> impl Future<Output = Result<MountedVolume, VolumeError>> + Send;
+
+    /// Mounts the device of a cloud volume, or finds it mounted. From then on the volume and its copies lie on it.
+    fn mount_disk(
+        &self,
+        volume: &VolumeId,
+        disk: Disk,
+    ) -> impl Future<Output = Result<(), VolumeError>> + Send;
+
+    /// Unmounts the device of a cloud volume. Fails while something still uses it.
+    fn unmount_disk(&self, volume: &VolumeId) -> impl Future<Output = Result<(), VolumeError>> + Send;
+
+    /// The cloud volumes that the node has something of, and whether each is ready for [`Self::mount_on_disk`].
+    fn disks(&self) -> BTreeMap<VolumeId, bool>;
+
+    /// As [`Self::mount`], but never on the node's own disk.
+    fn mount_on_disk(
+        &self,
+        volume: &VolumeId,
+        stamp: Option<Timestamp>,
     ) -> impl Future<Output = Result<MountedVolume, VolumeError>> + Send;
 
     /// Mounts a volume to read it. Unlike [`Self::mount`] it creates nothing and sets nothing aside.
@@ -125,6 +170,20 @@ pub trait Volumes: Clone + Send + Sync + 'static {
     ) -> impl Future<Output = Result<(), VolumeError>> + Send;
 }
 
+/// The device of a cloud volume, and what may be done with it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Disk {
+    pub device: PathBuf,
+    /// It is refused if a node has mounted it with a later epoch.
+    pub epoch: Timestamp,
+    /// True if no container has had it. Only then is it formatted, if it is blank.
+    pub is_new: bool,
+    /// True if the mount of an earlier device may be dropped, because its users are being stopped.
+    pub may_replace: bool,
+    /// The size that its file system has to grow to.
+    pub grows_to: Option<Bytes>,
+}
+
 /// A copy that is to take a volume's place.
 #[derive(Debug, Clone, Copy)]
 pub struct NewCopy {
@@ -170,6 +229,22 @@ pub enum VolumeError {
     /// A program isn't installed.
     #[error("`{program}` isn't on PATH: volumes need e2fsprogs and mount")]
     NotInstalled { program: &'static str },
+    #[error("the node can't mount NFS: install nfs-common, or nfs-utils")]
+    NoNfsClient,
+    #[error("the file server {server} doesn't answer at port 2049")]
+    ServerAway { server: String, source: Arc<io::Error> },
+    #[error("{device} isn't there")]
+    NoDevice { device: PathBuf },
+    #[error("the device that was mounted is gone")]
+    DeviceGone,
+    #[error("{device} is still in use")]
+    DeviceBusy { device: PathBuf },
+    #[error("{device} doesn't have its new size yet")]
+    NotGrown { device: PathBuf },
+    #[error("another node has had the volume since this one got it")]
+    Fenced,
+    #[error("the cloud volume isn't mounted on this node")]
+    NotMounted,
     /// A program failed.
     #[error("`{program}` failed on {path}: {said}")]
     Program {

@@ -1,6 +1,7 @@
 //! The real [`Volumes`]: each has its files at `DIRECTORY/PROJECT/VOLUME`.
 //!
-//! That is a plain directory, or the mount point of an [`Image`] if the volume has a size.
+//! That is a plain directory, or the mount point of an [`Image`] if the volume has a size. A cloud volume lies on its
+//! device instead ([`DiskPoint`]).
 //!
 //! # Why
 //! - **The disk decides which of the two a volume is**, once it has data. A config that says otherwise never hides files.
@@ -11,13 +12,15 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use mill_model::{Bytes, Timestamp, Timings, VolumeId};
 
+use super::disk::{self, DiskPoint};
 use super::image::{Image, sync_parent};
 use super::{
-    MountedVolume, NewCopy, SnapshotDirectory, VolumeError, VolumeStatus, Volumes, copies, stamp, system,
+    Disk, MountedVolume, NewCopy, SnapshotDirectory, VolumeError, VolumeStatus, Volumes, copies, stamp,
+    system,
 };
 use crate::files::{self, Measurement};
 use crate::mounts;
@@ -28,6 +31,8 @@ pub struct LocalVolumes {
     directory: PathBuf,
     timings: Arc<Timings>,
     known: Arc<Mutex<BTreeMap<VolumeId, Arc<LocalVolume>>>>,
+    /// Cloud volumes that have a mount point, each with its device once this daemon has mounted that.
+    disks: Arc<Mutex<BTreeMap<VolumeId, Option<Disk>>>>,
 }
 
 #[derive(Debug, Default)]
@@ -46,13 +51,15 @@ struct LocalVolume {
 impl LocalVolumes {
     /// Volumes below `directory`: `/var/lib/mill/volumes`.
     pub fn new(directory: PathBuf, timings: Arc<Timings>) -> Self {
-        Self { directory, timings, known: Arc::default() }
+        let disks = Arc::new(Mutex::new(disk_points(&directory).map(|id| (id, None)).collect()));
+        Self { directory, timings, known: Arc::default(), disks }
     }
 
     /// Unmounts all volumes, as their machine goes down.
     pub fn unmount_all(&self) -> Result<(), VolumeError> {
         let points = mounts::within(&self.directory).map_err(system("look at", &self.directory))?;
-        let images = points.iter().map(|point| Image::at(point)).filter(|image| image.file.exists());
+        let is_own = |point: &&PathBuf| Image::at(point).file.exists() || is_disk_point(point);
+        let images = points.iter().filter(is_own).map(|point| Image::at(point));
         images.map(|image| image.unmount()).collect::<Vec<_>>().into_iter().collect()
     }
 
@@ -63,6 +70,10 @@ impl LocalVolumes {
     ) -> Result<T, VolumeError> {
         files::create_private_directory(&self.directory).map_err(system("create", &self.directory))?;
         tokio::spawn(work).await.map_err(|error| system("reach", &self.directory)(io::Error::other(error)))?
+    }
+
+    fn devices(&self) -> MutexGuard<'_, BTreeMap<VolumeId, Option<Disk>>> {
+        self.disks.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn volume(&self, id: &VolumeId) -> Arc<LocalVolume> {
@@ -83,6 +94,56 @@ impl Volumes for LocalVolumes {
     ) -> Result<MountedVolume, VolumeError> {
         let volume = self.volume(id);
         self.detached(async move { volume.mount(&volume.turn.lock().await, stamp, size).await }).await
+    }
+
+    async fn mount_disk(&self, id: &VolumeId, disk: Disk) -> Result<(), VolumeError> {
+        let (volume, all, id) = (self.volume(id), self.clone(), id.clone());
+        let mount = async move {
+            let _turn = volume.turn.lock().await;
+            let mounted = DiskPoint::beside(&volume.point).mount(&disk, false, volume.is_awaited()).await;
+            // One that can't grow is as good as it was.
+            let is_usable = matches!(
+                mounted,
+                Ok(()) | Err(VolumeError::DeviceBusy { .. } | VolumeError::NotGrown { .. })
+            );
+            all.devices()
+                .insert(id, is_usable.then_some(Disk { grows_to: None, may_replace: false, ..disk }));
+            mounted
+        };
+        self.detached(mount).await
+    }
+
+    async fn unmount_disk(&self, id: &VolumeId) -> Result<(), VolumeError> {
+        let volume = self.volume(id);
+        let _turn = volume.turn.lock().await;
+        let (point, device) =
+            (DiskPoint::beside(&volume.point), self.devices().get(id).cloned().flatten().map(|it| it.device));
+        if volume.is_awaited() {
+            return Err(VolumeError::DeviceBusy { device: device.unwrap_or(point.0) });
+        }
+        point.release(device.as_deref()).await?;
+        volume.off_thread(copies::remove_snapshots).await?;
+        self.devices().remove(id);
+        Ok(())
+    }
+
+    fn disks(&self) -> BTreeMap<VolumeId, bool> {
+        self.devices().iter().map(|(id, disk)| (id.clone(), disk.is_some())).collect()
+    }
+
+    async fn mount_on_disk(
+        &self,
+        id: &VolumeId,
+        stamp: Option<Timestamp>,
+    ) -> Result<MountedVolume, VolumeError> {
+        let (volume, all, id) = (self.volume(id), self.clone(), id.clone());
+        let mount = async move {
+            let turn = volume.turn.lock().await;
+            let disk = all.devices().get(&id).cloned().flatten().ok_or(VolumeError::NotMounted)?;
+            DiskPoint::beside(&volume.point).mount(&disk, true, volume.is_awaited()).await?;
+            volume.mount(&turn, stamp, None).await
+        };
+        self.detached(mount).await
     }
 
     async fn open(&self, id: &VolumeId, stamp: Option<Timestamp>) -> Result<MountedVolume, VolumeError> {
@@ -106,7 +167,7 @@ impl Volumes for LocalVolumes {
             let _turn = volume.turn.lock().await;
             let data = volume.off_thread(move |point| copies::stage(point, copy)).await?;
             let image = Image::at(&data);
-            if let Some(size) = copy.size {
+            if let Some(size) = copy.size.filter(|_| !volume.is_on_disk()) {
                 if !image.exists()? {
                     image.create(size).await?;
                 }
@@ -132,11 +193,24 @@ impl Volumes for LocalVolumes {
     }
 
     async fn snapshot_directory(&self, id: &VolumeId) -> Result<SnapshotDirectory, VolumeError> {
-        self.volume(id).off_thread(copies::snapshot_directory).await
+        let volume = self.volume(id);
+        let own = volume.point.clone();
+        // A cloud volume may have more room than its node.
+        let make = move |data: &Path| {
+            copies::remove_snapshots(data)?;
+            copies::snapshot_directory(&own, data).or_else(|error| {
+                if own == data { Err(error) } else { copies::snapshot_directory(data, data) }
+            })
+        };
+        volume.off_thread(make).await
     }
 
     async fn status(&self, id: &VolumeId) -> Option<VolumeStatus> {
         let volume = self.volume(id);
+        if volume.is_on_disk() {
+            let point = DiskPoint::beside(&volume.point);
+            return files::off_thread(move || point.status()).await.ok()?;
+        }
         let look = |point: &Path| {
             let status = Image::at(point).status().or_else(|| point.is_dir().then(VolumeStatus::default));
             Ok(status.map(|status| VolumeStatus { set_aside: stamp::list_aside(point), ..status }))
@@ -151,7 +225,7 @@ impl Volumes for LocalVolumes {
 
     async fn keep_room(&self, id: &VolumeId) -> Result<(), VolumeError> {
         let volume = self.volume(id);
-        let Ok(_turn) = volume.turn.try_lock() else { return Ok(()) };
+        let Some(_turn) = volume.turn.try_lock().ok().filter(|_| !volume.is_on_disk()) else { return Ok(()) };
         volume.off_thread(|point| Image::at(point).fill_holes()).await
     }
 
@@ -185,7 +259,39 @@ fn has(point: &Path, stamp: Option<Timestamp>) -> Result<bool, VolumeError> {
     Ok(exists && stamp::matches(point, stamp)? || copies::is_incoming(point, stamp)?)
 }
 
+fn is_disk_point(path: &Path) -> bool {
+    path.extension().is_some_and(|kind| kind == disk::EXTENSION)
+}
+
+/// The volumes that have a mount point for a device.
+fn disk_points(directory: &Path) -> impl Iterator<Item = VolumeId> {
+    let entries =
+        |directory: &Path| std::fs::read_dir(directory).into_iter().flatten().flatten().map(|it| it.path());
+    let points =
+        entries(directory).flat_map(move |project| entries(&project)).filter(|path| is_disk_point(path));
+    points.filter_map(move |point| {
+        point.strip_prefix(directory).ok()?.with_extension("").to_str()?.parse().ok()
+    })
+}
+
 impl LocalVolume {
+    /// Returns true if a container is being started with it, or its files are being read.
+    fn is_awaited(&self) -> bool {
+        Arc::strong_count(&self.starts) > 1
+    }
+
+    fn is_on_disk(&self) -> bool {
+        DiskPoint::beside(&self.point)
+            .0
+            .symlink_metadata()
+            .map_or_else(|error| error.kind() != io::ErrorKind::NotFound, |_| true)
+    }
+
+    /// The directory of its files.
+    fn place(&self) -> Result<PathBuf, VolumeError> {
+        if self.is_on_disk() { DiskPoint::beside(&self.point).data() } else { Ok(self.point.clone()) }
+    }
+
     async fn mount(
         &self,
         _turn: &tokio::sync::MutexGuard<'_, ()>,
@@ -202,18 +308,19 @@ impl LocalVolume {
             }
             Ok(!Image::at(point).exists()? && stamp::has_files(point)?)
         });
-        let (has_files, image) = (has_files.await?, Image::at(&self.point));
+        let (has_files, point) = (has_files.await?, self.place()?);
+        let image = Image::at(&point);
         if let Some(size) = size
             && !has_files
             && !image.exists()?
         {
             // Without its empty directory it doesn't pass for a volume without a size.
-            image.create(size).await.inspect_err(|_| drop(std::fs::remove_dir(&self.point)))?;
+            image.create(size).await.inspect_err(|_| drop(std::fs::remove_dir(&point)))?;
         }
         if image.exists()? {
-            image.mount(size, Arc::strong_count(&self.starts) > 1, &self.timings).await?;
+            image.mount(size, self.is_awaited(), &self.timings).await?;
         }
-        Ok(MountedVolume { path: self.point.clone(), _start: Arc::clone(&self.starts) })
+        Ok(MountedVolume { path: point, _start: Arc::clone(&self.starts) })
     }
 
     /// Works with its directory on another thread: to unmount is to write what isn't on disk yet.
@@ -221,7 +328,7 @@ impl LocalVolume {
         &self,
         work: impl FnOnce(&Path) -> Result<T, VolumeError> + Send + 'static,
     ) -> Result<T, VolumeError> {
-        let point = self.point.clone();
+        let point = self.place()?;
         files::off_thread(move || work(&point)).await.map_err(system("reach", &self.point))?
     }
 }

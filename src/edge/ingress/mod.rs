@@ -38,7 +38,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{SocketAddr, SocketAddrV4};
 use std::os::fd::OwnedFd;
-use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Instant;
 
@@ -120,19 +119,24 @@ struct Open {
 }
 
 impl HttpIngress {
-    /// An ingress on ports 80 and 443. `home` is the node's directory, which has the cluster key.
-    pub fn new(home: &Path, sockets: SocketStore, timings: Arc<Timings>) -> Self {
+    /// An ingress on ports 80 and 443.
+    pub fn new(seal: ClusterSeal, sockets: SocketStore, timings: Arc<Timings>) -> Self {
         Self::on(
             [Scheme::Http, Scheme::Https].map(|scheme| (scheme, scheme.port())).into(),
-            home,
+            seal,
             sockets,
             timings,
         )
     }
 
-    fn on(ports: BTreeMap<Scheme, u16>, home: &Path, sockets: SocketStore, timings: Arc<Timings>) -> Self {
+    fn on(
+        ports: BTreeMap<Scheme, u16>,
+        seal: ClusterSeal,
+        sockets: SocketStore,
+        timings: Arc<Timings>,
+    ) -> Self {
         let shared = SharedState::new(timings);
-        let (seal, open) = (ClusterSeal::of_home(home), Mutex::new(Some(Open::default())));
+        let open = Mutex::new(Some(Open::default()));
         Self(Arc::new(IngressState { ports, sockets, seal, shared, known: Mutex::default(), open }))
     }
 

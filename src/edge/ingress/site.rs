@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use mill_drivers::node_directory::Validity;
-use mill_drivers::seal::Seal;
+use mill_drivers::seal::{Seal, SealError};
 use mill_model::Timestamp;
 use mill_model::ingress::{IngressTable, SealedCertificate, SealedSecret};
 use rustls::sign::CertifiedKey;
@@ -50,9 +50,15 @@ impl Site {
             };
             let shown = shown.or_else(|source| {
                 warn!(host = name, error = %source, "a certificate can't be used");
+                // A site that has a certificate must not fall back to plain HTTP after each reboot.
+                let trusted_until = matches!(source, CertificateError::Sealed(SealError::Sealed))
+                    .then_some(Timestamp(u64::MAX));
                 unusable
                     .get_or_insert(IngressError::Certificate { host: name.clone(), source: source.into() });
-                known.cloned().map_or_else(|| self_signed(name), Ok)
+                known.cloned().map_or_else(
+                    || self_signed(name).map(|own| ShownCertificate { trusted_until, ..own }),
+                    Ok,
+                )
             });
             if let Ok(shown) = shown {
                 certificates.insert(name.clone(), shown);

@@ -48,6 +48,9 @@ impl Cluster {
         if let Some(store) = &mut self.backup_store {
             store.has_old_key = true;
         }
+        if let Some(provider) = &mut self.provider {
+            provider.has_old_key = true;
+        }
         self.keys.reseals = self.has_old_values();
     }
 
@@ -59,6 +62,7 @@ impl Cluster {
             || issued.any(|issued| issued.has_old_key)
             || self.certificates.external_key.as_ref().is_some_and(|key| key.has_old_key)
             || self.backup_store.as_ref().is_some_and(|store| store.has_old_key)
+            || self.provider.as_ref().is_some_and(|provider| provider.has_old_key)
     }
 
     /// Values that were deleted or set anew since are passed over.
@@ -96,12 +100,13 @@ impl Cluster {
                 }
             }
         }
-        if let Some((store, sealed)) =
-            self.backup_store.as_mut().filter(|store| store.has_old_key).zip(new.backup_store)
-        {
-            store.has_old_key = false;
-            if !sealed.is_empty() {
-                store.sealed = sealed.into();
+        let store =
+            self.backup_store.as_mut().map(|it| (&mut it.has_old_key, &mut it.sealed)).zip(new.backup_store);
+        let provider =
+            self.provider.as_mut().map(|it| (&mut it.has_old_key, &mut it.sealed)).zip(new.provider);
+        for ((has_old_key, value), sealed) in store.into_iter().chain(provider) {
+            if std::mem::take(has_old_key) && !sealed.is_empty() {
+                *value = sealed.into();
             }
         }
         self.keys.reseals = self.has_old_values();

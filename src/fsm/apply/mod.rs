@@ -5,6 +5,7 @@ mod addresses;
 mod allocs;
 mod backups;
 mod certificates;
+mod cloud;
 mod deploys;
 mod images;
 mod join_uses;

@@ -18,6 +18,7 @@ impl Cluster {
                 self.leftovers.remove(&leftover);
                 Ok(CommandOutput::Plain)
             }
+            DataCommand::Cloud(command) => self.run_cloud_command(command),
             DataCommand::SetStore(store) => self.set_store(store),
             DataCommand::RequestBackup(volume) => self.request_backup(&volume),
             DataCommand::ReportBackup { volume, result } => self.report_backup(volume.as_ref(), result),
@@ -57,7 +58,9 @@ impl Cluster {
             Some(from) => is_there && known.node == from && from != transfer.to,
             None => !is_there || known.node == transfer.to,
         };
-        if known.is_deleted || known.stamp() == Some(transfer.id.stamp()) {
+        // A cloud volume gets its copy on its own disk.
+        let is_off_its_disk = known.disk.is_some() && (known.node != transfer.to || !known.is_in_place());
+        if is_off_its_disk || known.is_deleted || known.stamp() == Some(transfer.id.stamp()) {
             return Err(DataRefusal::Overtaken.into());
         }
         match is_in_place {
@@ -122,7 +125,8 @@ impl Cluster {
             let mut new = Volume { copied_at, ..self.created(transfer.to, *size)? };
             if let Some(old) = self.volumes.get(&id).cloned() {
                 self.leave_over(Leftover { volume: id.clone(), node: old.node, stamp: old.stamp() });
-                (new.created_at, new.backups) = (old.created_at, old.backups);
+                new.size = if old.disk.is_some() { old.size } else { new.size };
+                (new.created_at, new.backups, new.disk) = (old.created_at, old.backups, old.disk);
             }
             self.volumes.insert(id, new);
         }

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use mill_model::{Bytes, ContainerSpec, NodeId, NodeName, ProjectSpec, VolumeId, limits};
 
 use crate::backup::BackupStatus;
+use crate::cloud::DiskPhase;
 use crate::cluster::Cluster;
 use crate::command::{ApplyResult, CommandOutput, NewAlloc};
 use crate::level::{SHARED_VOLUMES, VOLUMES};
@@ -18,6 +19,7 @@ impl Cluster {
         if self.level < VOLUMES {
             return Ok(());
         }
+        self.check_disks(target)?;
         for service in &target.services {
             self.check_together(target, [&service.container])?;
             if service.replicas > 1
@@ -63,7 +65,9 @@ impl Cluster {
             return Ok(());
         }
         for (id, mount) in mounted(&new.workload.project, container) {
-            if self.blocking_transfer(&id).is_some() {
+            if self.blocking_transfer(&id).is_some()
+                || self.volumes.get(&id).and_then(Volume::next_node).is_some()
+            {
                 return Err(DataRefusal::InTransfer(id).into());
             }
             if let Some(rival) = self.volume_rival(&id.project, mount) {
@@ -73,8 +77,16 @@ impl Cluster {
                 Some(known) if known.is_deleted || known.node != new.node => {
                     return Err(Rejected::VolumeElsewhere { volume: id, node: known.node_name.clone() });
                 }
+                Some(known) if known.disk.is_some() != mount.cloud => {
+                    return Err(DataRefusal::OtherKind { volume: id, is_cloud: !mount.cloud }.into());
+                }
+                // It has its new size when its node says so.
+                Some(known) if mount.cloud => known.clone(),
                 Some(known) => Volume { size: known.size.and(known.size.max(mount.size())), ..known.clone() },
-                None => self.created(new.node, mount.size())?,
+                None => {
+                    let disk = mount.cloud.then(|| self.new_disk(new.node)).transpose()?;
+                    Volume { disk, ..self.created(new.node, mount.size())? }
+                }
             };
             self.volumes.insert(id, volume);
         }
@@ -92,6 +104,7 @@ impl Cluster {
             is_stamped,
             copied_at: None,
             backups: BackupStatus::default(),
+            disk: None,
         })
     }
 
@@ -112,15 +125,16 @@ impl Cluster {
         }
     }
 
-    /// Marks a volume for its node to remove. If the node is gone, the record goes at once.
+    /// Marks a volume for its node to remove. If its data went with the node, the record goes at once.
     pub(super) fn reset_volume(&mut self, id: &VolumeId) -> ApplyResult {
         let known = self.known_volume(id)?;
         self.check_no_transfer(id)?;
         if let Some((user, _)) = self.volume_users(id).next() {
             return Err(Rejected::VolumeUsed { volume: id.clone(), by: user.workload.clone() });
         }
-        match self.nodes.contains_key(&known.node) {
-            true => self.volumes.insert(id.clone(), Volume { is_deleted: true, ..known }),
+        let disk = known.disk.clone().map(|disk| self.in_phase(disk, DiskPhase::Leaving(known.node)));
+        match self.nodes.contains_key(&known.node) || disk.is_some() {
+            true => self.volumes.insert(id.clone(), Volume { is_deleted: true, disk, ..known }),
             false => self.volumes.remove(id),
         };
         Ok(CommandOutput::Plain)

@@ -45,6 +45,7 @@ fn container() -> ContainerSpec {
         name: name.parse().unwrap(),
         path: format!("/{name}"),
         kind,
+        cloud: false,
         read_only: name == "nfs",
         shared: false,
         copy: None,

@@ -5,6 +5,8 @@
 //! `UPDATE_GOLDEN=1` writes the file of a new level; existing files are never rewritten. If a log fails, nodes of two
 //! versions would disagree during a rolling upgrade, and a node would misread its own disk after it.
 
+mod cloud;
+
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -246,6 +248,7 @@ fn replaces_keys(author: &mut Author, moment: u64) {
             logins,
             certificates,
             backup_store: Some(vec![9; 40]),
+            provider: Some(vec![9; 40]),
         }),
     );
 }
@@ -335,6 +338,7 @@ fn written() -> String {
     moves_a_replica(&mut author);
     pushes_images(&mut author);
     transfers_data(&mut author);
+    cloud::moves_a_volume(&mut author);
     let (kind, target) = (DeployKind::Deploy, everything());
     let deployer_projects = Some([target.name.clone()].into());
     let begin = Command::BeginDeploy {

@@ -94,6 +94,7 @@ impl Wire for ResealedValues {
             logins: logins.collect(),
             certificates: certificates.collect(),
             backup_store: self.backup_store.clone(),
+            provider: self.provider.clone(),
         }
     }
 }
@@ -105,5 +106,6 @@ pub(super) fn resealed(message: pb::ResealValues) -> Result<ResealedValues, Malf
         logins: each(message.logins, |it| Ok((text(&it.host, "registry")?, it.sealed)))?,
         certificates: message.certificates.into_iter().map(|it| (it.host, it.sealed)).collect(),
         backup_store: message.backup_store,
+        provider: message.provider,
     })
 }

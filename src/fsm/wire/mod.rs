@@ -4,6 +4,7 @@
 mod access;
 mod alloc;
 mod certificate;
+mod cloud;
 mod command;
 mod deploy;
 mod event;

@@ -269,6 +269,7 @@ impl Wire for VolumeMount {
             kind: Some(kind),
             shared: self.shared,
             copy: self.copy,
+            cloud: self.cloud,
         }
     }
 }
@@ -281,8 +282,8 @@ fn volume(message: pb::VolumeMount) -> Result<VolumeMount, Malformed> {
         Kind::Nfs(source) => VolumeKind::Nfs { source },
     };
     let name = text(&message.name, "volume name")?;
-    let pb::VolumeMount { path, read_only, shared, copy, .. } = message;
-    Ok(VolumeMount { name, path, kind, read_only, shared, copy })
+    let pb::VolumeMount { path, read_only, shared, copy, cloud, .. } = message;
+    Ok(VolumeMount { name, path, kind, read_only, shared, copy, cloud })
 }
 
 impl Wire for HealthCheck {

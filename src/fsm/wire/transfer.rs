@@ -25,6 +25,7 @@ impl Wire for DataCommand {
             }
             Self::ForgetLeftover(leftover) => Kind::ForgetLeftover(leftover.wire()),
             Self::SetStore(Some(store)) => Kind::SetStore(store.wire()),
+            Self::Cloud(command) => Kind::Cloud(command.wire()),
             Self::SetStore(None) => Kind::RemoveStore(true),
             Self::RequestBackup(volume) => Kind::RequestBackup(volume.to_string()),
             Self::ReportBackup { volume, result } => Kind::ReportBackup(pb::ReportBackup {
@@ -47,6 +48,7 @@ pub(super) fn command(message: pb::DataCommand) -> Result<DataCommand, Malformed
         }
         Kind::ForgetLeftover(message) => DataCommand::ForgetLeftover(leftover(&message)?),
         Kind::SetStore(message) => DataCommand::SetStore(Some(store(message))),
+        Kind::Cloud(message) => DataCommand::Cloud(super::cloud::command(message)?),
         Kind::RemoveStore(_) => DataCommand::SetStore(None),
         Kind::RequestBackup(volume) => DataCommand::RequestBackup(text(&volume, "volume")?),
         Kind::ReportBackup(message) => DataCommand::ReportBackup {

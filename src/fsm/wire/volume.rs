@@ -5,7 +5,7 @@ use mill_model::{Bytes, NodeId, VolumeId};
 use mill_protos::v1 as pb;
 
 use super::read::{Malformed, text, time};
-use super::{Wire, transfer};
+use super::{Wire, cloud, transfer};
 use crate::command::Command;
 use crate::volume::Volume;
 
@@ -20,6 +20,7 @@ pub(super) fn to_message((id, volume): (&VolumeId, &Volume)) -> pb::Volume {
         is_stamped: volume.is_stamped,
         copied_at_ms: volume.copied_at.map(|at| at.0),
         backups: volume.backups.wire(),
+        disk: volume.disk.as_ref().map(Wire::wire),
     }
 }
 
@@ -33,6 +34,7 @@ pub(super) fn read(message: &pb::Volume) -> Result<(VolumeId, Volume), Malformed
         is_stamped: message.is_stamped,
         copied_at: message.copied_at_ms.map(time),
         backups: transfer::status(message.backups.clone()),
+        disk: message.disk.clone().map(cloud::disk).transpose()?,
     };
     Ok((text(&message.id, "volume")?, volume))
 }

@@ -224,6 +224,7 @@ pub(crate) fn initialized() -> Initialized {
         url: "https://10.0.0.1:4400".into(),
         admin_token: Token::new(TokenKind::Api, [1; 20], Fingerprint::of(b"ca")),
         join_token: Some(Token::new(TokenKind::Join, [2; 20], Fingerprint::of(b"ca"))),
+        shares: vec![],
     }
 }
 

@@ -6,14 +6,17 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use mill_api::daemon::{InitRequest, Initialized, MeshKind};
+use mill_api::provider::{ProviderRequest, SET};
 use mill_api::{Api, ClientError};
-use mill_model::{Ipv4Net, NodeName};
+use mill_model::cloud::ProviderName;
+use mill_model::{Ipv4Net, NodeName, ShareScheme};
 
 use super::connection::ConnectionArgs;
 use super::contexts::{self, Context, Contexts};
 use super::error::CliError;
 use super::exit::Exit;
 use super::ui::{Terminal, Ui};
+use super::{provider, unseal};
 
 /// Make a new cluster of this machine's daemon
 ///
@@ -42,6 +45,23 @@ pub(crate) struct InitArgs {
     #[arg(long, value_name = "CIDR")]
     service_cidr: Option<Ipv4Net>,
 
+    /// Keep the key of all secrets on no disk, but in shares: 3/5 prints five, of which `mill unseal` needs three
+    #[arg(long, value_name = "NEEDED/SHARES")]
+    seal: Option<ShareScheme>,
+
+    /// The cloud that has the volumes with `cloud=#true`: `digitalocean` or `hetzner`; `mill provider set` does this later
+    #[arg(long, value_name = "NAME")]
+    provider: Option<ProviderName>,
+
+    /// Its API token; `-` reads it from stdin. Every user of this machine can read a token that is typed here: leave this
+    /// away, and it is asked for [env: MILL_PROVIDER_TOKEN]
+    #[arg(long, value_name = "TOKEN", requires = "provider")]
+    provider_token: Option<String>,
+
+    /// Address of its API, if it isn't the provider's own
+    #[arg(long, value_name = "URL", requires = "provider")]
+    provider_endpoint: Option<String>,
+
     #[command(flatten)]
     pub(crate) reach: ConnectionArgs,
 }
@@ -57,13 +77,35 @@ fn mesh_kind(text: &str) -> Result<MeshKind, &'static str> {
 
 pub(crate) async fn run(ui: &mut Ui<'_>, args: &InitArgs) -> Result<(), CliError> {
     let api = args.reach.api().map_err(no_daemon)?;
-    let InitArgs { name, advertise, mesh, mesh_cidr, service_cidr, reach: _ } = args;
-    let (name, advertise, mesh) = (name.clone(), *advertise, *mesh);
-    let request = InitRequest { name, advertise, mesh, mesh_cidr: *mesh_cidr, service_cidr: *service_cidr };
+    let InitArgs { advertise, mesh, mesh_cidr, service_cidr, seal, .. } = *args;
+    let account = account(ui, args)?;
+    let request = InitRequest { name: args.name.clone(), advertise, mesh, mesh_cidr, service_cidr, seal };
     let (answer, path) = create(&api, &request).await?;
     ui.answer(&answer, render)?;
+    if let Some(needed) = seal.map(ShareScheme::needed) {
+        ui.say(&format!("keep the shares apart, and not on the nodes: without {needed} of them all secrets are lost at the next reboot of all nodes"))?;
+    }
     warn_of(ui, advertise)?;
-    keep_token(ui, &path, &answer)
+    keep_token(ui, &path, &answer)?;
+    let Some(account) = account else { return Ok(()) };
+    let set = api.call(SET, &(), &account).await.map_err(|error| {
+        CliError::from(error).hint(format!(
+            "the cluster is made, but has no provider: `mill provider set {}` tries again",
+            account.name
+        ))
+    })?;
+    let text = provider::render(&set, &ui.talk_terminal);
+    ui.say(text.trim_end())
+}
+
+/// Asked for first, so that a missing token leaves no cluster behind.
+fn account(ui: &mut Ui<'_>, args: &InitArgs) -> Result<Option<ProviderRequest>, CliError> {
+    let Some(name) = args.provider else { return Ok(None) };
+    let token = match args.provider_token.as_deref() {
+        Some(token) if token != "-" => token.to_owned(),
+        file => provider::token(ui, file.map(Path::new), "--provider-token -")?,
+    };
+    Ok(Some(provider::request(name, token, args.provider_endpoint.clone())))
 }
 
 /// Makes the cluster. Returns the file in which its token can be kept.
@@ -120,7 +162,7 @@ fn render(answer: &Initialized, _: &Terminal) -> String {
     if let Some(join) = &answer.join_token {
         let _ = writeln!(text, "Join token:  {join}   (24 h; `mill token create --join` makes more)");
     }
-    text
+    text + &unseal::shares(&answer.shares)
 }
 
 #[cfg(test)]

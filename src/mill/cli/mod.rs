@@ -43,6 +43,7 @@ mod logs;
 mod man;
 mod mesh;
 mod nodes;
+mod provider;
 mod ps;
 mod rebalance;
 mod recover;
@@ -64,6 +65,7 @@ mod token;
 mod top;
 mod undeploy;
 mod unknown_command;
+mod unseal;
 mod up;
 mod volume;
 mod why;
@@ -188,6 +190,8 @@ enum Command {
     Init(init::InitArgs),
     Join(join::JoinArgs),
     Leave(drain::LeaveArgs),
+    Unseal(unseal::UnsealArgs),
+    Provider(Box<provider::ProviderArgs>),
     Recover(recover::RecoverArgs),
     #[command(alias = "snapshot")]
     Backup(Box<backup::BackupArgs>),
@@ -404,6 +408,8 @@ async fn run_on(ui: &mut ui::Ui<'_>, command: &Command) -> Result<(), CliError> 
         Command::Dns(args) => dns::run(ui, &args.reach.api()?, args).await,
         Command::Routes(args) => routes::run(ui, &args.reach.api()?).await,
         Command::Volume(args) => volume::run(ui, &args.reach().api()?, args).await,
+        Command::Provider(args) => provider::run(ui, &args.reach().api()?, args).await,
+        Command::Unseal(args) => unseal::run(ui, &args.reach.api()?, args).await,
         Command::Cert(args) => cert::run(ui, &args.reach().api()?, args).await,
         // `main` runs them.
         Command::Dev(_) | Command::Daemon(_) | Command::Plane(_) | Command::Halt(_) => Ok(()),

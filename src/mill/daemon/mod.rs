@@ -30,6 +30,7 @@ use mill_drivers::node_directory::NodeDirectory;
 use mill_drivers::node_drivers::{Drivers as _, NodeDriverSet};
 use mill_drivers::process::{DetachedProcess, Starter};
 use mill_drivers::random::KernelRandom;
+use mill_drivers::seal::ClusterSeal;
 use mill_drivers::systemd::{NotifyState, ServiceManager};
 use mill_drivers::{backup_file, cdi};
 use mill_model::Timings;
@@ -248,7 +249,8 @@ fn drivers(config: &NodeConfig, socket: PathBuf, timings: &Arc<Timings>) -> Resu
         cgroup_parent: config.cgroup_parent.clone(),
         state: state_dir(config).join("containers"),
     };
-    HostDrivers::new(&config.data_dir, &runtime, config.registries.clone(), timings).map_err(|error| {
+    let seal = ClusterSeal::of_home(&config.data_dir).with_memory(&config.plane_socket);
+    HostDrivers::new(&config.data_dir, &runtime, config.registries.clone(), seal, timings).map_err(|error| {
         failed("containers can't be run on this machine")
             .source(&error)
             .hint("`mill doctor` looks for the cause")

@@ -12,6 +12,7 @@ use mill_drivers::logs::FileLogs;
 use mill_drivers::memory;
 use mill_drivers::mesh::TunnelMesh;
 use mill_drivers::process::{Lock, allow_all_files};
+use mill_drivers::seal::ClusterSeal;
 use mill_drivers::systemd::{FdStore, NotifyState, ServiceManager};
 use mill_edge::{DnsServer, HttpIngress};
 use mill_model::Timings;
@@ -54,7 +55,8 @@ pub(crate) fn run(config: &PlaneConfig) -> Result<Exit, CliError> {
         Some((_, Err(error))) => return Err(failed("the running plane hasn't made room").source(&error)),
     };
     let (timings, sockets) = (Arc::new(Timings::default()), SocketStore::new(pipes.clone(), sockets));
-    let ingress = HttpIngress::new(&config.data_dir, sockets.clone(), Arc::clone(&timings));
+    let seal = ClusterSeal::of_home(&config.data_dir).with_memory(&config.socket);
+    let ingress = HttpIngress::new(seal, sockets.clone(), Arc::clone(&timings));
     let process =
         Process { config, timings, manager: manager.with_watchdog(watchdog), pipes, sockets, ingress };
     let runtime = plane::runtime(&process.timings);

@@ -44,3 +44,12 @@ pub const STATE_BACKUPS_KEPT: u32 = 48;
 
 /// Characters of the reason for a failed transfer or backup in the state: a few lines of a program's output.
 pub const VOLUME_REASON_CHARS_MAX: usize = 600;
+
+/// `VOLUME`s of an image that get a directory. Real images have three at most.
+pub const IMAGE_VOLUMES_MAX: usize = 32;
+
+/// Pages of a provider's list that are read: 5,000 servers or volumes at Hetzner's 50 a page.
+pub const PROVIDER_PAGES_MAX: u32 = 100;
+
+/// Bytes of a provider's answer. A page of 200 droplets has about one megabyte.
+pub const PROVIDER_ANSWER_BYTES_MAX: usize = 16 << 20;

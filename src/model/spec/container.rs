@@ -97,6 +97,15 @@ impl ContainerSpec {
         argv.chain(self.env.iter_mut().map(|var| &mut var.value))
     }
 
+    pub fn cloud_volumes(&self) -> impl Iterator<Item = &VolumeMount> {
+        self.volumes.iter().filter(|volume| volume.cloud)
+    }
+
+    /// The directories of file servers that it mounts, as `HOST:/EXPORT`.
+    pub fn exports(&self) -> impl Iterator<Item = &str> {
+        self.volumes.iter().filter_map(VolumeMount::export)
+    }
+
     pub fn persistent_volumes(&self) -> impl Iterator<Item = &VolumeMount> {
         self.volumes.iter().filter(|volume| volume.is_persistent())
     }

@@ -26,6 +26,9 @@ pub struct VolumeMount {
     /// True if the empty volume gets the image's files at its path. `None`: only a persistent one does.
     #[serde(default, skip_serializing_if = "is_default")]
     pub copy: Option<bool>,
+    /// True if this persistent volume is a block volume of the cluster's provider.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub cloud: bool,
 }
 
 /// Kinds of volumes.
@@ -82,7 +85,7 @@ pub struct VolumeUser<'a> {
 impl VolumeMount {
     /// A mount that can be written, with everything else by default.
     pub fn new(name: VolumeName, path: impl Into<String>, kind: VolumeKind) -> Self {
-        Self { name, path: path.into(), kind, read_only: false, shared: false, copy: None }
+        Self { name, path: path.into(), kind, read_only: false, shared: false, copy: None, cloud: false }
     }
 
     pub const fn is_persistent(&self) -> bool {
@@ -95,6 +98,11 @@ impl VolumeMount {
             VolumeKind::Persistent { size } | VolumeKind::Ephemeral { size } => size,
             VolumeKind::Nfs { .. } => None,
         }
+    }
+
+    /// The `HOST:/EXPORT` of a file server's volume.
+    pub fn export(&self) -> Option<&str> {
+        if let VolumeKind::Nfs { source } = &self.kind { Some(source) } else { None }
     }
 
     /// Returns true if the volume gets the image's files while it is empty.

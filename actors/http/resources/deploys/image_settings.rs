@@ -1,4 +1,4 @@
-//! Settings of images that a deploy uses or replaces: their health checks and ports.
+//! Settings of images that a deploy uses or replaces: their health checks, ports and volumes.
 //!
 //! # Why
 //! The health check becomes part of the spec, like the image's digest. So all replicas are checked in the same way, by
@@ -115,7 +115,11 @@ fn unused_by(service: &ServiceSpec, settings: &ImageConfig) -> Vec<Warning> {
         message: format!("the image sets PORT to {own}, Mill to {}, its first port", first.number),
         hint: Some(format!("`port {own}` as the first one keeps the image's")),
     });
-    health.into_iter().chain(port).collect()
+    let volumes = settings.unmounted_volumes(&service.container).into_iter().map(|path| Warning {
+        message: format!("the image's `VOLUME` {path} outlives restarts, but each new replica begins with the image's files"),
+        hint: Some(format!("`volume \"data\" path={path:?}` keeps it")),
+    });
+    health.into_iter().chain(port).chain(volumes).collect()
 }
 
 /// The service as it is deployed, if it has the same image.

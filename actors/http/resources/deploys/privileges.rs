@@ -11,7 +11,7 @@
 use mill_api::{ApiError, Code};
 use mill_control::leader::excluded;
 use mill_fsm::{Cluster, Node};
-use mill_model::spec::Place;
+use mill_model::spec::{Place, VolumeMount};
 use mill_model::{Privileges, ProjectSpec, Role, WorkloadName};
 
 /// Refuses a config that asks for more of the nodes than `role` may use.
@@ -19,6 +19,7 @@ pub(in crate::http) fn check(cluster: &Cluster, role: &Role, target: &ProjectSpe
     if *role == Role::Admin {
         return Ok(());
     }
+    check_exports(cluster.projects.get(&target.name).map(mill_fsm::Project::spec).as_ref(), target)?;
     let services = target.services.iter().map(|spec| (&spec.name, &spec.container, &spec.place));
     let tasks = target.tasks.iter().map(|spec| (&spec.name, &spec.container, &spec.place));
     for (name, container, place) in services.chain(tasks) {
@@ -44,6 +45,24 @@ pub(in crate::http) fn check(cluster: &Cluster, role: &Role, target: &ProjectSpe
         }
     }
     Ok(())
+}
+
+/// An NFS server trusts the node, not the project. So only an admin gives a project an export, or the right to write to it.
+fn check_exports(present: Option<&ProjectSpec>, target: &ProjectSpec) -> Result<(), ApiError> {
+    let granted: Vec<_> =
+        present.into_iter().flat_map(ProjectSpec::containers).flat_map(|it| &it.volumes).collect();
+    let is_new = |mount: &&VolumeMount| {
+        !granted.iter().any(|it| it.kind == mount.kind && (mount.read_only || !it.read_only))
+    };
+    match target.containers().flat_map(|it| &it.volumes).filter(is_new).find_map(VolumeMount::export) {
+        None => Ok(()),
+        Some(export) => Err(ApiError::new(
+            Code::Forbidden,
+            format!("only an admin may give {} the export {export}", target.name),
+        )
+        .because("a file server trusts the node, and so would let every project in")
+        .hint("have an admin deploy it once: later deploys keep it")),
+    }
 }
 
 /// The privileges of the workload as it is deployed, if it may be placed on the same nodes.
@@ -155,5 +174,28 @@ mod tests {
         assert_eq!(check(&cluster, &deployer, &tun(on("yes"))), Ok(()));
         deploy(&mut cluster, &tun(on("yes")));
         assert!(check(&cluster, &deployer, &tun(vec![])).is_err(), "node 1 doesn't allow it");
+    }
+
+    #[test]
+    fn deployer_keeps_the_exports_of_its_project_and_gains_none() {
+        let spec = |fields: &str| {
+            let text = format!("service \"web\" {{ image \"x\"; volume \"v\" path=\"/v\" {fields}; }}");
+            mill_config::parse(&mill_config::Source { file: "", text: &text, default_project: Some("shop") })
+                .unwrap()
+                .spec
+        };
+        let (writes, reads) = (r#"nfs="nas:/a""#, r#"nfs="nas:/a" read-only=#true"#);
+        for (present, target, may) in [
+            (writes, reads, true),
+            (reads, writes, false),
+            (writes, r#"nfs="nas:/""#, false),
+            ("", reads, false),
+        ] {
+            assert_eq!(
+                check_exports(Some(&spec(present)), &spec(target)).is_ok(),
+                may,
+                "{present} to {target}"
+            );
+        }
     }
 }

@@ -142,12 +142,6 @@ fn read(
     let mut parsed = parse(&text).map_err(wrong)?;
     // Before anything is said of other projects, or a registry asked.
     caller.may_deploy(&parsed.spec.name)?;
-    let unserved = parsed.unsupported();
-    if !unserved.is_empty() {
-        let error =
-            ApiError::new(Code::NotYet, format!("{file} asks for what this version doesn't serve yet"));
-        return Err(error.complaints(unserved));
-    }
     parsed.attach(&request.files, &BTreeMap::new()).map_err(wrong)?;
     let secrets = NewSecrets::of(request, &parsed.spec.name, cluster, seal)?;
     let mut facts = ClusterFacts {

@@ -20,7 +20,7 @@ use super::privileges::may_run;
 use crate::http::backend::Backend;
 use crate::http::caller::Caller;
 use crate::http::resources::top::{self, human};
-use crate::http::resources::volumes;
+use crate::http::resources::{transfers, volumes};
 use crate::http::server::Server;
 
 /// The room that each node which answers can still reserve.
@@ -40,6 +40,8 @@ pub(super) async fn check<B: Backend>(
         let hint = Some("an admin sets one: `mill backup store set LOCATION`".to_owned());
         notes.entry(service.name.clone()).or_default().push(Warning { message, hint });
     }
+    cluster.check_disks(target).map_err(|refusal| transfers::refused(&refusal))?;
+    note_cloud_sizes(&cluster, target, notes);
     let present = cluster.projects.get(&target.name).map(Project::spec);
     let (deployed, mut wanted) = (present.as_ref().map(sizes).unwrap_or_default(), sizes(target));
     wanted.retain(|id, (size, _)| match cluster.volumes.contains_key(id) {
@@ -68,11 +70,33 @@ pub(super) async fn check<B: Backend>(
     Ok(())
 }
 
-/// The size of each persistent volume, and one of its users.
+/// Warns of cloud volumes that will be larger than their config says, because they are paid for by their size.
+fn note_cloud_sizes(cluster: &Cluster, target: &ProjectSpec, notes: &mut Notes) {
+    let Some(provider) = cluster.provider.as_ref().map(|provider| provider.name) else { return };
+    for (user, mount) in
+        target.volume_users().flat_map(|user| user.container.cloud_volumes().map(move |it| (user, it)))
+    {
+        let (id, asked) = (VolumeId::new(&target.name, &mount.name), mount.size().unwrap_or_default());
+        let (has, sold) = (cluster.volumes.get(&id).and_then(|volume| volume.size), provider.size_for(asked));
+        let message = match has {
+            Some(has) if has > sold => format!("the volume {id} keeps its size of {has}: volumes only grow"),
+            _ if has != Some(sold) && sold != asked => {
+                format!("the volume {id} gets {sold}, the next size that {provider} has")
+            }
+            _ => continue,
+        };
+        notes.entry(user.name.clone()).or_default().push(Warning { message, hint: None });
+    }
+}
+
+/// The size of each volume on a node's own disk, and one of its users.
 fn sizes(spec: &ProjectSpec) -> BTreeMap<VolumeId, (Option<Bytes>, VolumeUser<'_>)> {
     let mounts =
         spec.volume_users().flat_map(|user| user.container.persistent_volumes().map(move |it| (it, user)));
-    mounts.map(|(mount, user)| (VolumeId::new(&spec.name, &mount.name), (mount.size(), user))).collect()
+    mounts
+        .filter(|(mount, _)| !mount.cloud)
+        .map(|(mount, user)| (VolumeId::new(&spec.name, &mount.name), (mount.size(), user)))
+        .collect()
 }
 
 fn check_change(

@@ -12,11 +12,11 @@ use bytes::Bytes;
 use mill_model::ImageRef;
 use reqwest::header::{HeaderMap, LOCATION};
 use reqwest::{Client, Method, Response, Url};
-use rustls::{CertificateError, ClientConfig};
+use rustls::CertificateError;
 
 use super::credentials::RegistryAuth;
 use super::is_loopback;
-use super::trust::MachineTrust;
+use super::trust::machine_tls;
 use crate::images::error::{PullError, RedirectProblem};
 
 /// Hops to where a blob really is. Registries use one.
@@ -80,18 +80,11 @@ impl Http {
         if let Some(client) = cell.get() {
             return Ok(client.clone());
         }
-        // The process may have installed one; then that is used.
-        let _ = rustls::crypto::ring::default_provider().install_default();
-        let mut tls = ClientConfig::builder()
-            .dangerous()
-            .with_custom_certificate_verifier(Arc::new(MachineTrust::default()))
-            .with_no_client_auth();
-        tls.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
         let builder = Client::builder()
             .user_agent(concat!("mill/", env!("CARGO_PKG_VERSION")))
             .connect_timeout(self.stalled_after)
             .redirect(reqwest::redirect::Policy::none())
-            .tls_backend_preconfigured(tls);
+            .tls_backend_preconfigured(machine_tls());
         let builder = if is_direct { builder.no_proxy() } else { builder };
         let client = builder.build().map_err(|error| PullError::Tls { source: Arc::new(error) })?;
         Ok(cell.get_or_init(|| client).clone())

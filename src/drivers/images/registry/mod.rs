@@ -31,7 +31,7 @@ mod challenge;
 mod credentials;
 mod helper;
 mod http;
-mod trust;
+pub(super) mod trust;
 
 /// Docker's registry answers at another name than the one its images carry.
 const DOCKER_HOST: &str = "registry-1.docker.io";

@@ -20,9 +20,21 @@ use rustls_native_certs::load_native_certs;
 
 use crate::node_directory::Validity;
 
+/// TLS settings of an HTTP client that trusts what the machine trusts.
+pub(crate) fn machine_tls() -> rustls::ClientConfig {
+    // The process may have installed one; then that is used.
+    let _ = ring::default_provider().install_default();
+    let mut tls = rustls::ClientConfig::builder()
+        .dangerous()
+        .with_custom_certificate_verifier(Arc::new(MachineTrust::default()))
+        .with_no_client_auth();
+    tls.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+    tls
+}
+
 /// Verifies registries by the machine's certificates.
 #[derive(Debug)]
-pub(super) struct MachineTrust(Arc<CryptoProvider>);
+struct MachineTrust(Arc<CryptoProvider>);
 
 impl Default for MachineTrust {
     fn default() -> Self {

@@ -50,7 +50,12 @@ impl Node {
         let port = |at: usize| free[at].local_addr().unwrap().port();
         let ports: BTreeMap<_, _> = [(Scheme::Http, port(0)), (Scheme::Https, port(1))].into();
         let sockets = SocketStore::default();
-        let ingress = HttpIngress::on(ports.clone(), home.path(), sockets.clone(), Arc::new(timings));
+        let ingress = HttpIngress::on(
+            ports.clone(),
+            ClusterSeal::of_home(home.path()),
+            sockets.clone(),
+            Arc::new(timings),
+        );
         Self { home, ports, sockets, ingress }
     }
 

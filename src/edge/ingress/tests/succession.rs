@@ -23,7 +23,12 @@ async fn retired_ingress_serves_its_connections_and_leaves_new_ones_to_the_next(
     while !ask(&mut busy, get).await.1.to_ascii_lowercase().contains("connection: close") {}
     assert_eq!(idle.read(&mut [0]).await.unwrap_or(0), 0, "an unused connection is closed");
     let mut waiting = connect().await;
-    let next = HttpIngress::on(node.ports.clone(), node.home.path(), node.sockets.clone(), Arc::default());
+    let next = HttpIngress::on(
+        node.ports.clone(),
+        ClusterSeal::of_home(node.home.path()),
+        node.sockets.clone(),
+        Arc::default(),
+    );
     next.serve(Arc::new(table(&[("shop.test", "/", &[&new])]))).await.unwrap();
     assert_eq!(ask(&mut waiting, get).await.2, "new: GET / HTTP/1.1 ");
 

@@ -98,6 +98,7 @@ fn values_are_encrypted_again_and_those_that_were_set_since_stay() {
         let secrets = names.iter().map(|name| (id(name), 1, sealed(key, "again"))).collect();
         Command::ResealValues(ResealedValues {
             backup_store: None,
+            provider: None,
             key: ClusterKeyId(key),
             secrets,
             logins: vec![],
@@ -113,6 +114,7 @@ fn values_are_encrypted_again_and_those_that_were_set_since_stay() {
         &mut cluster,
         Command::ResealValues(ResealedValues {
             backup_store: None,
+            provider: None,
             key,
             secrets,
             logins,
@@ -143,6 +145,7 @@ fn next_keys_wait_until_nothing_is_encrypted_with_the_ones_before_the_last() {
         &mut cluster,
         Command::ResealValues(ResealedValues {
             backup_store: None,
+            provider: None,
             key,
             secrets,
             logins: vec![],

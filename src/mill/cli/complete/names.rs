@@ -43,7 +43,7 @@ pub(super) enum Names {
 }
 
 /// The arguments that are names: command, argument, of what. A command of `*` is every one.
-const ARGUMENTS: [(&str, &str, Names); 57] = [
+const ARGUMENTS: [(&str, &str, Names); 59] = [
     ("*", "context", Names::Contexts),
     ("allocs", "name", Names::Services),
     ("allocs", "project", Names::Projects),
@@ -96,6 +96,8 @@ const ARGUMENTS: [(&str, &str, Names); 57] = [
     ("volume cancel", "volume", Names::Volumes),
     ("backup list", "volume", Names::Volumes),
     ("backup verify", "volume", Names::Volumes),
+    ("volume release", "volume", Names::Volumes),
+    ("volume release", "node", Names::Nodes),
     ("volume move", "node", Names::Nodes),
     ("volume import", "node", Names::Nodes),
     ("volume restore", "node", Names::Nodes),

@@ -48,7 +48,6 @@ impl ConfigText {
         let wrong = |complaints| wrong(file, text, complaints);
         let default_project = asked.cloned().or_else(|| named_after(holder.as_deref()));
         let mut parsed = self.parse(default_project.as_ref()).map_err(wrong)?;
-        parsed.deployable().map_err(wrong)?;
         if let Some(asked) = asked.filter(|asked| **asked != parsed.spec.name) {
             return Err(CliError::usage(format!(
                 "{file} describes project `{}`, not `{asked}`",

@@ -187,7 +187,7 @@ fn all_commands_of_this_version_are_there() {
     assert_eq!(
         names.join(" "),
         "actors allocs backup cert clean completions compose context cp daemon deploy dev dns doctor down drain events exec halt history image init inspect join \
-         kill leave login logout logs man mesh node nodes plan plane ps rebalance recover registry remove restart resume rollback routes run scale secret \
-         services settings spawn start status stop token top undeploy up volume why"
+         kill leave login logout logs man mesh node nodes plan plane provider ps rebalance recover registry remove restart resume rollback routes run scale secret \
+         services settings spawn start status stop token top undeploy unseal up volume why"
     );
 }

@@ -9,7 +9,7 @@ pub(super) fn of(path: &[&str]) -> &'static [Example] {
     EXAMPLES.iter().find(|(command, _)| *command == path).map_or(&[], |(_, examples)| examples)
 }
 
-const EXAMPLES: [(&str, &[Example]); 104] = [
+const EXAMPLES: [(&str, &[Example]); 110] = [
     (
         "",
         &[
@@ -233,6 +233,24 @@ const EXAMPLES: [(&str, &[Example]); 104] = [
             "Takes the data of a Compose project over, before the first `mill up`.",
         )],
     ),
+    (
+        "volume release",
+        &[(
+            "mill volume release shop/db-data",
+            "Takes it from its node, which is down, without the usual wait.",
+        )],
+    ),
+    ("provider", &[("mill provider set hetzner", "Asks for the token of a project at Hetzner Cloud.")]),
+    (
+        "provider set",
+        &[(
+            "mill provider set digitalocean --token-file token.txt",
+            "Volumes with `cloud=#true` are DigitalOcean's from now on.",
+        )],
+    ),
+    ("provider show", &[("mill provider show", "The server that each node is.")]),
+    ("provider remove", &[("mill provider remove", "The cluster forgets the token.")]),
+    ("unseal", &[("mill unseal", "Asks for shares until the node has enough.")]),
     ("volume backup", &[("mill volume backup shop/db-data", "Saves it in the store now.")]),
     ("volume backups", &[("mill volume backups shop/db-data", "Its backups, the oldest first.")]),
     ("volume restore", &[("mill volume restore shop/db-data", "Brings its latest backup back.")]),

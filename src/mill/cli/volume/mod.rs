@@ -2,12 +2,13 @@
 
 pub(super) mod backups;
 mod import;
+mod release;
 mod transfer;
 
 use clap::{Args, Subcommand};
 use mill_api::Api;
 use mill_api::transfers::{CANCEL, TransferKind, TransferRequest};
-use mill_api::volumes::{RESET, Volume};
+use mill_api::volumes::{GET, RELEASE, RESET, ReleaseRequest, Volume};
 use mill_model::VolumeId;
 use mill_model::limits::VOLUME_NEARLY_FULL_PERCENT;
 use mill_model::text::space;
@@ -29,6 +30,7 @@ enum VolumeCommand {
     #[command(alias = "ls")]
     List(ListArgs),
     Move(transfer::MoveArgs),
+    Release(release::ReleaseArgs),
     Import(import::ImportArgs),
     /// Back a volume up now
     ///
@@ -97,6 +99,7 @@ impl VolumeArgs {
         match &self.command {
             VolumeCommand::List(args) => &args.reach,
             VolumeCommand::Move(args) => &args.reach,
+            VolumeCommand::Release(args) => &args.reach,
             VolumeCommand::Import(args) => &args.reach,
             VolumeCommand::Backup(args) | VolumeCommand::Cancel(args) => &args.reach,
             VolumeCommand::Backups(args) => &args.reach,
@@ -116,10 +119,12 @@ pub(crate) async fn run(ui: &mut Ui<'_>, api: &Api, args: &VolumeArgs) -> Result
             let deleted = api.delete_volume(volume).await?;
             match ui.json {
                 true => ui.answer(&deleted, |_, _| String::new()),
+                false if deleted.cloud.is_some() => ui.say(&format!("the provider destroys {volume}")),
                 false => ui.say(&format!("{} removes the data of {volume}", deleted.node)),
             }
         }
         VolumeCommand::Move(args) => transfer::move_volume(ui, api, args).await,
+        VolumeCommand::Release(args) => release::run(ui, api, args).await,
         VolumeCommand::Import(args) => import::run(ui, api, args).await,
         VolumeCommand::Backup(args) => backups::back_up(ui, api, &args.volume).await,
         VolumeCommand::Backups(args) => backups::list(ui, api, args).await,
@@ -127,6 +132,13 @@ pub(crate) async fn run(ui: &mut Ui<'_>, api: &Api, args: &VolumeArgs) -> Result
             backups::restore(ui, api, &args.volume, args.request(), args.yes).await
         }
         VolumeCommand::Cancel(args) => {
+            // A volume that is being imported may not exist yet.
+            let volume = api.call(GET, &args.volume, &()).await.ok();
+            if let Some(volume) = volume.filter(|it| it.cloud.is_some() && it.moving_to.is_some()) {
+                let request = ReleaseRequest { node: Some(volume.node), force: false };
+                let stays = api.call(RELEASE, &args.volume, &request).await?;
+                return ui.answer(&stays, |_, _| format!("{} stays on {}\n", args.volume, stays.node));
+            }
             let cancelled = api.call(CANCEL, &args.volume, &()).await?;
             ui.answer(&cancelled, |_, _| format!("{} stays as it was\n", args.volume))
         }
@@ -138,11 +150,14 @@ pub(crate) async fn run(ui: &mut Ui<'_>, api: &Api, args: &VolumeArgs) -> Result
         VolumeCommand::Reset(ResetArgs { target: DeleteArgs { volume, yes, .. }, .. }) => {
             ui.confirm(&format!("Give up all data in the volume {volume}?"), *yes)?;
             let reset = api.call(RESET, volume, &()).await?;
-            let fate =
-                if reset.node_removed { "keeps its files, should it come back" } else { "removes the data" };
+            let fate = match (&reset.cloud, reset.node_removed) {
+                (Some(_), _) => "the provider destroys the data".to_owned(),
+                (None, true) => format!("{} keeps its files, should it come back", reset.node),
+                (None, false) => format!("{} removes the data", reset.node),
+            };
             match ui.json {
                 true => ui.answer(&reset, |_, _| String::new()),
-                false => ui.say(&format!("{volume} begins empty with its next user; {} {fate}", reset.node)),
+                false => ui.say(&format!("{volume} begins empty with its next user; {fate}")),
             }
         }
     }
@@ -164,6 +179,7 @@ fn list(all: &[Volume], terminal: &Terminal) -> String {
         let node = match &volume.moving_to {
             _ if volume.node_removed => format!("{} (removed)", volume.node),
             Some(next) => format!("{} (moves to {next})", volume.node),
+            None if volume.cloud.is_some() => format!("{} (cloud)", volume.node),
             None => volume.node.to_string(),
         };
         let user = match &volume.used_by {

@@ -29,7 +29,7 @@ const HEALTHY_WITHIN: Duration = mill_model::spec::defaults::UPDATE_DEADLINE;
 /// Move a volume to another node, with its services
 ///
 /// The files are copied while the services run. Then these are stopped, the last changes are copied, and they start on the new
-/// node. Other volumes that they need go along. Interrupting this doesn't stop the move: `mill volume cancel` does.
+/// node. A cloud volume is attached there without a copy. Other volumes that they need go along. Interrupting this doesn't stop the move: `mill volume cancel` does.
 #[derive(Debug, Args)]
 pub(super) struct MoveArgs {
     /// The volume, as `PROJECT/NAME`
@@ -63,6 +63,14 @@ pub(super) async fn move_volume(ui: &mut Ui<'_>, api: &Api, args: &MoveArgs) -> 
         && volume.moving_to.is_none()
     {
         return ui.answer(&volume, |volume, _| format!("{id} is on {} already\n", volume.node));
+    }
+    if volume.cloud.is_some() {
+        if size.is_some() {
+            return Err(CliError::usage("a cloud volume keeps its size in a move")
+                .hint("a larger `size` in its config enlarges it"));
+        }
+        let request = volumes::ReleaseRequest { node: node.clone(), force: false };
+        return super::release::release(ui, api, id, &request, args.detach).await;
     }
     let begun = api
         .call(BEGIN, id, &TransferRequest { node: node.clone(), size: *size, ..request(TransferKind::Move) })

@@ -1,0 +1,72 @@
+//! Takes shares of the root key, and makes new ones.
+
+use mill_api::seal::{self, SealStatus, Shares, SplitRequest, UnsealRequest};
+use mill_api::{ApiError, Code};
+use mill_drivers::error_chain;
+use mill_drivers::seal::{RootKeyStore, Seal as _, UnsealError};
+use tracing::info;
+
+use crate::http::backend::Backend;
+use crate::http::router::{Answer, Call, Router};
+use crate::http::server::Server;
+
+pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {
+    router.serve(seal::GET, get).serve(seal::UNSEAL, unseal).serve(seal::SPLIT, split);
+}
+
+async fn get<B: Backend>(Call { server, .. }: Call<B>) -> Answer<SealStatus> {
+    Ok(status(&server))
+}
+
+async fn unseal<B: Backend>(
+    Call { server, caller, .. }: Call<B>,
+    request: UnsealRequest,
+) -> Answer<SealStatus> {
+    let text = str::from_utf8(request.share.bytes().expose()).unwrap_or_default();
+    root(&server)?.add_share(text).map_err(|error| {
+        let (code, hint) = match error {
+            UnsealError::Form => (Code::BadRequest, "a share is one word that begins with `mill-share1`"),
+            UnsealError::OtherCluster => {
+                (Code::BadRequest, "`mill context list` shows which cluster is meant")
+            }
+            UnsealError::Mismatch => (Code::BadRequest, "one of them was altered: begin again with others"),
+            UnsealError::Memory { .. } => {
+                (Code::Unavailable, "the daemon must be able to mount a ramfs; then give the shares again")
+            }
+        };
+        ApiError::new(code, format!("{} can't use the share", server.node_name()))
+            .because(error_chain(&error))
+            .hint(hint)
+    })?;
+    info!(by = caller.name, "took a share of the root key");
+    Ok(status(&server))
+}
+
+async fn split<B: Backend>(Call { server, .. }: Call<B>, request: SplitRequest) -> Answer<Shares> {
+    let shares = root(&server)?.split(request.scheme).map_err(|error| {
+        ApiError::new(Code::Conflict, "the root key can't be split")
+            .because(error.to_string())
+            .hint("run this on a node that is unsealed")
+    })?;
+    info!(shares = shares.len(), "split the root key once more");
+    Ok(Shares { shares })
+}
+
+fn status<B: Backend>(server: &Server<B>) -> SealStatus {
+    let seal = server.backend.seal();
+    let progress = seal.root().map(|root| root.progress()).unwrap_or_default();
+    SealStatus {
+        node: server.node_name(),
+        sealed: seal.is_sealed(),
+        given: progress.given,
+        needed: progress.needed,
+    }
+}
+
+fn root<B: Backend>(server: &Server<B>) -> Answer<RootKeyStore> {
+    server.backend.seal().root().ok_or_else(|| {
+        ApiError::new(Code::Conflict, "the cluster has no root key")
+            .because("it was made without `--seal`")
+            .hint("nothing is to be done: its nodes open secrets by themselves")
+    })
+}

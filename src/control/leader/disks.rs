@@ -1,0 +1,152 @@
+//! Decides when cloud volumes are taken from a node that is away, and finds the servers that nodes are (see `mill_fsm::cloud`).
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use mill_fsm::cloud::{DiskPhase, DiskStep};
+use mill_fsm::{Cluster, Node};
+use mill_model::cloud::{SERVER_LABEL, Server, ServerListing};
+use mill_model::{NodeId, Phase, ProjectName, Timestamp, Timings, VolumeId};
+use mill_scheduler::NodeMismatch;
+
+use super::fetches::want;
+use super::transfers::{VolumeGroup, choose_node, group_of, ids_of, pass_over};
+use super::{Decision, DownNodes, LeaderInput};
+
+/// Returns the server of each node that is one: by its label, else by its address. Names decide among private networks that
+/// have the same addresses.
+pub fn match_servers(cluster: &Cluster, listed: &[ServerListing]) -> BTreeMap<NodeId, Server> {
+    let server_of = |node: &Node| {
+        let mut found: Vec<&ServerListing> = match node.labels.get(SERVER_LABEL) {
+            Some(label) => listed
+                .iter()
+                .filter(|it| label.as_str() == it.name || label.as_str() == it.server.id.to_string())
+                .collect(),
+            None => listed.iter().filter(|it| it.addresses.contains(&node.facts.advertise)).collect(),
+        };
+        if found.len() > 1 {
+            found.retain(|it| it.name.eq_ignore_ascii_case(node.facts.name.as_str()));
+        }
+        found.pop().filter(|_| found.is_empty()).map(|it| (node.facts.id, it.server.clone()))
+    };
+    cluster.nodes.values().filter_map(server_of).collect()
+}
+
+/// Returns true if a node is down or removed.
+pub fn is_away(cluster: &Cluster, down: &DownNodes, node: NodeId) -> bool {
+    down.contains(&node) || !cluster.nodes.contains_key(&node)
+}
+
+/// Returns the volumes that go with this one and their next node, or each node's reason. `asked` is the only candidate.
+pub fn next_node(
+    cluster: &Cluster,
+    down: &DownNodes,
+    id: &VolumeId,
+    asked: Option<NodeId>,
+) -> (Vec<VolumeId>, Result<NodeId, String>) {
+    let (home, volumes) = (cluster.volumes.get(id).map(|volume| volume.node), group_of(cluster, id));
+    let veto = |node| pass_over(Some(node) == home || asked.is_some_and(|asked| asked != node));
+    let group = (&id.project, &volumes);
+    (ids_of(group).collect(), choose_node(cluster, down, group, veto))
+}
+
+/// Returns the time from which on a volume is taken from its node, which is away. `None` while a user isn't marked as lost.
+pub fn failover_at(cluster: &Cluster, id: &VolumeId, timings: &Timings) -> Option<Timestamp> {
+    let volumes = group_of(cluster, id);
+    let ids: Vec<VolumeId> = ids_of((&id.project, &volumes)).collect();
+    let mut statuses = ids.iter().flat_map(|id| cluster.volume_users(id)).map(|(user, _)| &user.status);
+    statuses.try_fold(Timestamp(0), |latest, status| match status.phase {
+        Phase::Lost => Some(latest.max(status.since.after(timings.disk_failover_after))),
+        Phase::Completed => Some(latest),
+        _ => None,
+    })
+}
+
+/// Returns the reason for which a node can't have these volumes, if they are cloud volumes.
+pub(super) fn veto(cluster: &Cluster, group: (&ProjectName, &VolumeGroup), node: NodeId) -> Option<String> {
+    let (_, disk) = ids_of(group).find_map(|id| cluster.disk(&id))?;
+    let Some(Server { region, .. }) = cluster.server(node) else {
+        return Some(NodeMismatch::NoServer.to_string());
+    };
+    (*region != disk.server.region).then(|| format!("is in {region}, the volume in {}", disk.server.region))
+}
+
+pub(super) fn advance(facts: &LeaderInput<'_>, idle: &DownNodes, decision: &mut Decision) {
+    let (cluster, mut seen) = (facts.cluster, BTreeSet::new());
+    for (id, volume, disk) in cluster.disks() {
+        let is_fenced = matches!(disk.phase, DiskPhase::Fencing(_));
+        let has_gone = is_away(cluster, facts.down, volume.node);
+        if volume.is_deleted {
+            let fence = || cluster.disk_step([id.clone()], DiskStep::Fence(volume.node));
+            decision.commands.extend((has_gone && !is_fenced).then(fence));
+            continue;
+        }
+        for (to, (user, _)) in
+            disk.next_node().iter().flat_map(|to| cluster.volume_users(id).map(move |it| (*to, it)))
+        {
+            if let Some(runnable) = cluster.runnables.get(&user.version.hash) {
+                want(&mut decision.fetches, to, &runnable.container().image, user.deploy);
+            }
+        }
+        let has_target =
+            disk.next_node().is_some_and(|to| !is_away(cluster, idle, to) && cluster.server(to).is_some());
+        let is_well = if has_gone {
+            is_fenced && has_target
+        } else {
+            !is_fenced && (has_target || disk.next_node().is_none())
+        };
+        if is_well || seen.contains(id) {
+            continue;
+        }
+        let (group, to) = next_node(cluster, idle, id, None);
+        seen.extend(group.iter().cloned());
+        let step = match (has_gone, to, failover_at(cluster, id, facts.timings)) {
+            (false, ..) => DiskStep::Stay,
+            (true, Ok(to), Some(at)) if at <= facts.now => DiskStep::Fence(to),
+            (true, Ok(_), Some(at)) => {
+                decision.wake_at(at);
+                continue;
+            }
+            (true, ..) => continue,
+        };
+        decision.commands.push(cluster.disk_step(group, step));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::leader::tests::World;
+
+    #[test]
+    fn node_is_the_server_with_its_label_else_the_only_one_with_its_address() {
+        let mut world = World::new();
+        world.join(2, 1024, &[]);
+        world.join(3, 1024, &[]);
+        world.join(4, 1024, &[("server", "behind-nat")]);
+        let listing = |(id, name, node): (u64, &str, u64)| ServerListing {
+            server: Server { id, region: "fsn1".to_owned() },
+            name: name.to_owned(),
+            addresses: world
+                .cluster
+                .nodes
+                .get(&NodeId(node))
+                .map(|node| node.facts.advertise)
+                .into_iter()
+                .collect(),
+        };
+        let listed = [
+            (10, "a", 1),
+            (20, "b", 2),
+            (21, "node-2", 2),
+            (30, "c", 3),
+            (31, "d", 3),
+            (40, "e", 4),
+            (41, "behind-nat", 0),
+        ];
+        let found = match_servers(&world.cluster, &listed.map(listing));
+        assert_eq!(
+            found.iter().map(|(node, it)| (node.0, it.id)).collect::<Vec<_>>(),
+            [(1, 10), (2, 21), (4, 41)]
+        );
+    }
+}

@@ -1,0 +1,121 @@
+//! Block volumes of clouds, by their HTTP APIs. Each provider is one file that knows its paths and shapes.
+//!
+//! A call makes one attempt. The caller reads the volume again before the next one, so nothing depends on the wording of an
+//! error, and a request whose answer was lost does no harm.
+
+mod digitalocean;
+mod fake;
+mod hetzner;
+mod http;
+
+use std::future::Future;
+use std::net::IpAddr;
+use std::time::Duration;
+
+use mill_model::cloud::{ProviderName, Server, ServerListing};
+use mill_model::{Bytes, SecretBox};
+use thiserror::Error;
+
+pub use self::http::HttpCloud;
+pub use fake::FakeCloud;
+
+/// The API of a provider.
+pub trait Cloud: Clone + Send + Sync + 'static {
+    fn servers(
+        &self,
+        account: &Account,
+    ) -> impl Future<Output = Result<Vec<ServerListing>, CloudError>> + Send;
+
+    /// Lists the volumes of this name, or all.
+    fn volumes(
+        &self,
+        account: &Account,
+        name: Option<&str>,
+    ) -> impl Future<Output = Result<Vec<VolumeListing>, CloudError>> + Send;
+
+    fn volume(
+        &self,
+        account: &Account,
+        id: &str,
+    ) -> impl Future<Output = Result<Option<VolumeListing>, CloudError>> + Send;
+
+    /// Creates a volume without a file system in the region of a server.
+    fn create(
+        &self,
+        account: &Account,
+        name: &str,
+        size: Bytes,
+        near: &Server,
+    ) -> impl Future<Output = Result<VolumeListing, CloudError>> + Send;
+
+    /// Returns when the provider says that it is done.
+    fn change(
+        &self,
+        account: &Account,
+        volume: &VolumeListing,
+        change: Change,
+    ) -> impl Future<Output = Result<(), CloudError>> + Send;
+}
+
+#[derive(Debug, Clone)]
+pub struct Account {
+    pub provider: ProviderName,
+    /// `None`: the provider's own.
+    pub endpoint: Option<String>,
+    pub token: SecretBox<String>,
+}
+
+/// A volume as its provider lists it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct VolumeListing {
+    pub id: String,
+    pub name: String,
+    pub size: Bytes,
+    pub region: String,
+    /// The server that it is attached to.
+    pub server: Option<u64>,
+    /// Its path there.
+    pub device: String,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Change {
+    Attach(u64),
+    Detach(u64),
+    Resize(Bytes),
+    Destroy,
+}
+
+#[derive(Debug, Error)]
+pub enum CloudError {
+    #[error("the provider can't be reached")]
+    Unreachable(#[source] reqwest::Error),
+    #[error("the provider answers {status}: {message}")]
+    Refused { status: u16, message: String, retry_after: Option<Duration> },
+    #[error("the provider's answer isn't as its API describes it")]
+    Malformed,
+    #[error("the provider's action has failed: {message}")]
+    ActionFailed { message: String },
+    #[error("the provider's action hasn't ended within {seconds} s")]
+    ActionPending { seconds: u64 },
+}
+
+impl CloudError {
+    /// The pause that the provider asks for.
+    pub const fn retry_after(&self) -> Option<Duration> {
+        if let Self::Refused { retry_after, .. } = self { *retry_after } else { None }
+    }
+
+    pub const fn is_about_token(&self) -> bool {
+        matches!(self, Self::Refused { status: 401 | 403, .. })
+    }
+}
+
+/// Returns true if a token may be sent to this URL: with TLS, or to an address of a private network.
+pub fn is_safe_endpoint(endpoint: &str) -> bool {
+    let Ok(url) = reqwest::Url::parse(endpoint) else { return false };
+    let is_near =
+        |host: &str| matches!(host.parse(), Ok(IpAddr::V4(it)) if it.is_private() || it.is_loopback());
+    let is_plain = url.username().is_empty() && url.password().is_none() && url.query().is_none();
+    is_plain && (url.scheme() == "https" || url.scheme() == "http" && url.host_str().is_some_and(is_near))
+}

@@ -1,0 +1,104 @@
+//! Implements `mill volume release`, and `move` and `cancel` for cloud volumes.
+
+use clap::Args;
+use mill_api::Api;
+use mill_api::volumes::{GET, RELEASE, ReleaseRequest, Volume};
+use mill_model::{NodeName, VolumeId};
+use tokio::time::{Instant, sleep};
+
+use super::transfer::LOOK_EVERY;
+use crate::cli::connection::ConnectionArgs;
+use crate::cli::error::CliError;
+use crate::cli::exit::Exit;
+use crate::cli::follow::interrupted;
+use crate::cli::ui::{Ui, duration};
+
+/// Take a cloud volume from its node now, and give it to another
+///
+/// A volume leaves a node that is down by itself after half a minute, once the provider confirms the detach.
+#[derive(Debug, Args)]
+pub(super) struct ReleaseArgs {
+    /// The volume, as `PROJECT/NAME`
+    volume: VolumeId,
+
+    /// Its new node; by default the one with the most free memory that can run its services
+    node: Option<NodeName>,
+
+    /// Don't wait for the provider to confirm the detach. Only if you know that its node is off
+    #[arg(long)]
+    force: bool,
+
+    /// Skip the confirmation of `--force`
+    #[arg(short, long)]
+    yes: bool,
+
+    /// Return at once
+    #[arg(short, long)]
+    detach: bool,
+
+    #[command(flatten)]
+    pub(super) reach: ConnectionArgs,
+}
+
+pub(super) async fn run(ui: &mut Ui<'_>, api: &Api, args: &ReleaseArgs) -> Result<(), CliError> {
+    let ReleaseArgs { volume: id, node, force, yes, detach, .. } = args;
+    let volume = api.call(GET, id, &()).await?;
+    if *force && volume.cloud.is_some() && !volume.deleted {
+        ui.confirm(
+            &format!("If {} still writes to {id}, that may ruin it. Is that node off?", volume.node),
+            *yes,
+        )?;
+    }
+    release(ui, api, id, &ReleaseRequest { node: node.clone(), force: *force }, *detach).await
+}
+
+/// Gives the volume to a node, and waits until that has mounted it.
+pub(super) async fn release(
+    ui: &mut Ui<'_>,
+    api: &Api,
+    id: &VolumeId,
+    request: &ReleaseRequest,
+    detach: bool,
+) -> Result<(), CliError> {
+    let (begun, mut volume) = (Instant::now(), api.call(RELEASE, id, request).await?);
+    let to = volume.moving_to.clone().unwrap_or_else(|| volume.node.clone());
+    if volume.deleted {
+        return ui.answer(&volume, |_, _| format!("{id} is forgotten; destroy it at the provider\n"));
+    }
+    if detach {
+        return ui.answer(&volume, |_, _| format!("{id} is being given to {to}\n"));
+    }
+    let (mut interrupted, mut said) = (std::pin::pin!(interrupted()), None);
+    while let Some(stage) = stage(&volume) {
+        if said.replace(stage.clone()).as_ref() != Some(&stage) {
+            ui.say(&stage)?;
+        }
+        let look = async {
+            sleep(LOOK_EVERY).await;
+            api.call(GET, id, &()).await
+        };
+        tokio::select! {
+            answer = look => match answer {
+                Ok(now) => volume = now,
+                Err(error) if error.is_transient() => {}
+                Err(error) => return Err(error.into()),
+            },
+            () = &mut interrupted => {
+                return Err(CliError::new(Exit::Interrupted, "it goes on without this command")
+                    .hint(format!("`mill volume list` shows where {id} is; `mill volume cancel {id}` calls it off until it is detached")));
+            }
+        }
+    }
+    if volume.node != to {
+        return Err(CliError::new(Exit::Failed, format!("{id} is on {}, not on {to}", volume.node))
+            .because("the move was cancelled, or one of the two nodes came or went")
+            .hint("`mill nodes` shows which are up"));
+    }
+    ui.answer(&volume, |_, _| format!("{id} is on {to} after {}\n", duration(begun.elapsed())))
+}
+
+fn stage(volume: &Volume) -> Option<String> {
+    let cloud = volume.cloud.as_ref()?;
+    let waits = format!("waiting for {}", cloud.waits_for.as_ref()?);
+    Some(cloud.trouble.iter().fold(waits, |waits, trouble| format!("{waits}: {trouble}")))
+}
