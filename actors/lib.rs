@@ -31,6 +31,7 @@ pub mod plane_link;
 pub mod raft;
 pub mod recipient;
 mod reconciler;
+pub mod recorder;
 pub mod remote_agent;
 pub mod rpc;
 pub mod runtime_probe;

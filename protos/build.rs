@@ -3,7 +3,7 @@
 use std::io::Result;
 
 fn main() -> Result<()> {
-    let files = ["access", "spec", "cloud", "volume", "state", "command", "gossip", "mirror"]
+    let files = ["access", "spec", "cloud", "notify", "volume", "state", "command", "gossip", "mirror"]
         .map(|name| format!("mill/v1/{name}.proto"));
     println!("cargo::rerun-if-changed=mill");
     // Maps in an order: the same state has the same bytes on every node.

@@ -52,6 +52,9 @@ pub(crate) fn outcome(
     begun_at: Timestamp,
     ended_at: Timestamp,
 ) -> Result<SavedBackup, BackupFailure> {
+    let outcome = crate::recorder::outcome(result.is_ok());
+    metrics::histogram!("mill_backup_duration_seconds", "outcome" => outcome)
+        .record(ended_at.since(begun_at));
     match result {
         Ok(Snapshot { id, bytes, .. }) => Ok(SavedBackup { id, begun_at, bytes }),
         Err(reason) => {

@@ -179,6 +179,8 @@ impl<O: NodeDrivers> Certificates<O> {
 }
 
 fn finished(cluster: &Cluster, host: &str, result: Result<IssuedCertificate, OrderFailure>) -> Command {
+    let outcome = crate::recorder::outcome(result.is_ok());
+    metrics::counter!("mill_certificate_orders_total", "outcome" => outcome).increment(1);
     let directory = cluster.certificates.issuer.directory.clone();
     Command::FinishOrder(FinishedOrder { host: host.to_owned(), directory, result })
 }

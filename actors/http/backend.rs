@@ -17,6 +17,7 @@ use mill_drivers::images::{self, Images, Progress};
 use mill_drivers::logs::Logs;
 use mill_drivers::mesh::Peers;
 use mill_drivers::node_directory::ClusterKeys;
+use mill_drivers::notify::Notifier;
 use mill_drivers::seal::Seal;
 use mill_drivers::sockets::Sockets;
 use mill_drivers::store::Stores;
@@ -73,6 +74,7 @@ pub trait Backend: Clone + Send + Sync + 'static {
     type Volumes: Volumes;
     type Stores: Stores;
     type Cloud: Cloud;
+    type Notifier: Notifier;
 
     fn images(&self) -> &Self::Images;
 
@@ -92,6 +94,8 @@ pub trait Backend: Clone + Send + Sync + 'static {
 
     fn cloud(&self) -> &Self::Cloud;
 
+    fn notifier(&self) -> &Self::Notifier;
+
     fn transfers(&self) -> &TransferProgress;
 
     /// Fills `bytes` with unpredictable random data.
@@ -105,6 +109,9 @@ pub trait Backend: Clone + Send + Sync + 'static {
 
     /// Returns the traffic that the node's ingress has answered.
     fn traffic(&self) -> impl Future<Output = Result<IngressTraffic, ApiError>> + Send;
+
+    /// Returns what the plane has counted, in the text format of Prometheus.
+    fn plane_metrics(&self) -> impl Future<Output = Result<String, ApiError>> + Send;
 
     /// Returns the attempts of the node's containers to reach one of these workloads that its kernel has refused.
     fn refusals(&self, known: Vec<Workload>) -> impl Future<Output = Vec<RefusedAttempts>> + Send;

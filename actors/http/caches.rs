@@ -14,12 +14,14 @@ use tokio::sync::Mutex;
 use tokio::time::Instant;
 
 use super::backend::DiskUse;
+use super::background::LoadHistory;
 
 #[derive(Default)]
 pub(super) struct Caches {
     pub(super) usage: Recent<TimedUsage>,
     /// The time of the first reading of the usage, from which the later ones count.
     pub(super) first_usage: OnceLock<Instant>,
+    pub(super) load: LoadHistory,
     pub(super) remote_allocs: Recent<Arc<RemoteAllocs>>,
     /// For a thousand services they take a part of a second to compute, so one request at a time does it.
     pub(super) moves: Mutex<Option<KnownMoves>>,

@@ -126,6 +126,9 @@ pub(super) fn forbidden(caller: &Caller, access: Access, project: Option<&Projec
         (Access::See | Access::SeeAll, _) => {
             "ask an admin for one that may: `mill token create --role viewer`".to_owned()
         }
+        (Access::Metrics, _) => {
+            "ask an admin for one that may: `mill token create --role metrics`".to_owned()
+        }
         (Access::Join, _) => "an admin makes one that may: `mill token create --join`".to_owned(),
         (Access::Admin | Access::Local | Access::Public, _) => {
             "ask an admin; `mill token create --role admin`, as root on a node, makes one".to_owned()

@@ -16,8 +16,10 @@
 //!   `Args::member` is watched. New connections use a new certificate. A new address requires a restart.
 
 mod backend;
+mod background;
 mod caches;
 mod caller;
+mod dashboard;
 mod lookup;
 mod member;
 mod other_nodes;
@@ -128,6 +130,7 @@ impl<B: Backend> Actor for Http<B> {
             sessions: Arc::new(Semaphore::new(EXEC_SESSIONS_MAX)),
             caches: caches::Caches::default(),
         });
+        background::start(ctx, &server)?;
         let open = TaskTracker::new();
         let (socket, entrance) = (args.socket, args.entrance);
         let mut state = Self { server, socket, entrance, open, tls: None, tasks: vec![] };

@@ -96,6 +96,8 @@ pub(super) fn in_trouble(refused: ApiError, trouble: &str) -> ApiError {
 /// The hint for commands that only the leader itself proposes, or nothing does.
 const LEADERS_OWN: &str = "`mill status` shows how things stand; try again if it still makes sense";
 
+const SERVICES: &str = "`mill services` lists what there is";
+
 /// A command that the state machine refused.
 pub(super) fn rejected_write(rejected: &Rejected) -> ApiError {
     let said = rejected.to_string();
@@ -110,9 +112,7 @@ pub(super) fn rejected_write(rejected: &Rejected) -> ApiError {
         | Rejected::MeshFull { .. }
         | Rejected::LastPrimary(_)
         | Rejected::TooManyLabels => about_node(rejected),
-        Rejected::NoSuchProject(_) | Rejected::NoSuchWorkload(_) => {
-            plain(Code::NotFound, "`mill services` lists what there is")
-        }
+        Rejected::NoSuchProject(_) | Rejected::NoSuchWorkload(_) => plain(Code::NotFound, SERVICES),
         Rejected::NoSuchDeploy(_)
         | Rejected::DeployEnded(_)
         | Rejected::DeployUnderWay(_)
@@ -148,6 +148,8 @@ pub(super) fn rejected_write(rejected: &Rejected) -> ApiError {
             about_image(rejected)
         }
         Rejected::Data(refusal) => super::resources::transfers::refused(refusal),
+        Rejected::TooManyReceivers => plain(Code::Conflict, "`mill notify remove` makes room"),
+        Rejected::NoSuchReceiver(_) => plain(Code::NotFound, "`mill notify list` shows those that there are"),
         Rejected::KeyReused => key_reused(said),
         Rejected::KeyReplaced => key_replaced(),
         Rejected::KeysChanged | Rejected::IssuerReplaced => plain(Code::Unavailable, "try again in a moment"),

@@ -5,15 +5,18 @@
 //! - fails when: an attempt panics
 //! - restarted by: images, for ever; it begins anew, and the driver goes on where the last attempt stopped
 
+use metrics::histogram;
 use mill_drivers::images::{Images as _, Progress, PullError};
 use mill_drivers::node_drivers::Drivers;
 use mill_model::{Failure, ImageRef, limits};
 use serde_json::{Value, json};
 use strum::IntoStaticStr;
 use tokio::sync::watch;
+use tokio::time::Instant;
 use tracing::warn;
 
 use crate::kit::{Actor, ActorContext, Address, Crash, TaskHandle, TaskPanicked, TimerHandle};
+use crate::recorder::outcome;
 
 #[derive(Debug, IntoStaticStr)]
 #[strum(serialize_all = "snake_case")]
@@ -80,7 +83,14 @@ impl<D: Drivers> Pull<D> {
         let (images, image) = (self.args.drivers.images().clone(), self.args.image.clone());
         let progress = self.progress.clone();
         let pull = async move {
-            images.pull(&image, move |news| progress.send_modify(|shown| update(shown, news))).await
+            let (begun, shown) = (Instant::now(), progress.subscribe());
+            let result =
+                images.pull(&image, move |news| progress.send_modify(|shown| update(shown, news))).await;
+            if result.is_err() || shown.borrow().is_some() {
+                histogram!("mill_image_pull_duration_seconds", "outcome" => outcome(result.is_ok()))
+                    .record(begun.elapsed());
+            }
+            result
         };
         self.attempt = Some(ctx.spawn_task("attempt", pull, Msg::Done));
     }

@@ -10,6 +10,7 @@
 //! before it ends, and periodic work ends with a pause.
 
 mod disk_mounts;
+mod durations;
 mod each;
 mod file_servers;
 mod image_copies;
@@ -56,6 +57,7 @@ pub(crate) fn start<O: NodeDrivers>(
         ctx.spawn_child::<Job<O>>(name, args, Restart::Forever).map(drop)
     };
     start("disk-mounts", disk_mounts::plan)?;
+    start("durations", durations::plan)?;
     start("file-servers", file_servers::plan)?;
     start("image-copies", image_copies::plan)?;
     start("key-rotation", key_rotation::plan)?;

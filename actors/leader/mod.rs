@@ -219,7 +219,9 @@ where
                 0
             })
         };
+        let begun = Instant::now();
         let Decision { mut commands, fetches, wake } = decide(&facts, &mut draw);
+        metrics::histogram!("mill_scheduler_round_duration_seconds").record(begun.elapsed());
         if let Some(error) = broken {
             return Err(error.into());
         }

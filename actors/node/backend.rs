@@ -69,6 +69,7 @@ impl<O: NodeDrivers> Backend for NodeBackend<O> {
     type Sockets = <O::Drivers as Drivers>::Sockets;
     type Volumes = <O::Drivers as Drivers>::Volumes;
     type Cloud = <O::Drivers as Drivers>::Cloud;
+    type Notifier = <O::Drivers as Drivers>::Notifier;
     type Stores = <O::Drivers as Drivers>::Stores;
 
     fn images(&self) -> &Self::Images {
@@ -101,6 +102,10 @@ impl<O: NodeDrivers> Backend for NodeBackend<O> {
 
     fn cloud(&self) -> &Self::Cloud {
         self.outside.drivers().cloud()
+    }
+
+    fn notifier(&self) -> &Self::Notifier {
+        self.outside.drivers().notifier()
     }
 
     fn transfers(&self) -> &TransferProgress {
@@ -205,6 +210,13 @@ impl<O: NodeDrivers> Backend for NodeBackend<O> {
         request.set_timeout(self.timings.ask_deadline);
         let answer = PlaneClient::new(self.plane_channel()?).traffic(request).await;
         Ok(read_traffic(&answer.map_err(|status| away(&status))?.into_inner()))
+    }
+
+    async fn plane_metrics(&self) -> Result<String, ApiError> {
+        let mut request = tonic::Request::new(v1::MetricsRequest {});
+        request.set_timeout(self.timings.ask_deadline);
+        let answer = PlaneClient::new(self.plane_channel()?).metrics(request).await;
+        Ok(answer.map_err(|status| away(&status))?.into_inner().text)
     }
 
     async fn refusals(&self, known: Vec<Workload>) -> Vec<RefusedAttempts> {

@@ -106,6 +106,13 @@ impl Conversation for Rpc {
         Ok(Response::new(write_traffic((self.traffic)())))
     }
 
+    async fn metrics(
+        &self,
+        _request: Request<v1::MetricsRequest>,
+    ) -> Result<Response<v1::MetricsResponse>, Status> {
+        Ok(Response::new(v1::MetricsResponse { text: crate::recorder::render() }))
+    }
+
     async fn open_requests(
         &self,
         request: Request<v1::OpenRequestsRequest>,

@@ -16,7 +16,9 @@ const SNAPSHOT_SPARE_BYTES: u64 = 1 << 20;
 
 impl<K: Disk, C: Clock> Raft<K, C> {
     pub(super) fn written(&mut self, ctx: &ActorContext<Self>, written: BatchResult) -> Result<(), Crash> {
-        self.writing = None;
+        if let Some((_, begun)) = self.writing.take() {
+            metrics::histogram!("mill_raft_disk_write_duration_seconds").record(begun.elapsed());
+        }
         let directory = match written.result {
             Ok(directory) => directory,
             Err(error) => return self.fail(ctx, error.into_crash()),

@@ -13,6 +13,7 @@ use std::collections::BTreeMap;
 
 use mill_consensus::{Committed, Payload, ProposalPosition};
 use mill_fsm::{CommandOutput, Rejected, request_of};
+use tokio::time::Instant;
 
 use super::ProposeError;
 use crate::kit::{Reply, TaskHandle};
@@ -25,8 +26,8 @@ pub(super) type CompletedWrite = (WriteReply, Result<CommandOutput, ProposeError
 
 #[derive(Default)]
 pub(super) struct PendingWrites {
-    /// Put into the log by this node: by index, each with the term.
-    placed: BTreeMap<u64, (u64, WriteReply)>,
+    /// Put into the log by this node: by index, each with the term and the time.
+    placed: BTreeMap<u64, (u64, Instant, WriteReply)>,
     /// Sent to the leader: by the number in the entry, each with the leader's term.
     sent: BTreeMap<u64, ForwardedWrite>,
     /// Term of the last applied entry.
@@ -41,7 +42,7 @@ struct ForwardedWrite {
 
 impl PendingWrites {
     pub(super) fn placed(&mut self, place: ProposalPosition, answer: WriteReply) {
-        self.placed.insert(place.index, (place.term, answer));
+        self.placed.insert(place.index, (place.term, Instant::now(), answer));
     }
 
     pub(super) fn sent(&mut self, request: u64, term: u64, answer: WriteReply, sending: TaskHandle) {
@@ -62,7 +63,10 @@ impl PendingWrites {
         let mut answered = vec![];
         if let Some(result) = result.map(|result| result.map_err(ProposeError::Rejected)) {
             let at = committed.index..=committed.index;
-            let mine = self.placed.extract_if(at, |_, (term, _)| *term == committed.term).next();
+            let mine = self.placed.extract_if(at, |_, (term, ..)| *term == committed.term).next();
+            if let Some((_, (_, begun, _))) = &mine {
+                metrics::histogram!("mill_raft_commit_duration_seconds").record(begun.elapsed());
+            }
             let theirs = match &committed.payload {
                 Payload::Command(entry) if !self.sent.is_empty() => {
                     request_of(entry).and_then(|request| self.sent.remove(&request))
@@ -70,13 +74,13 @@ impl PendingWrites {
                 _ => None,
             };
             let waiting =
-                mine.map(|(_, (_, answer))| answer).into_iter().chain(theirs.map(|sent| sent.answer));
+                mine.map(|(_, (.., answer))| answer).into_iter().chain(theirs.map(|sent| sent.answer));
             answered.extend(waiting.map(|answer| (answer, result.clone())));
         }
         if committed.term > self.term {
             self.term = committed.term;
-            let placed = self.placed.extract_if(.., |_, (term, _)| *term < committed.term);
-            answered.extend(placed.map(|(_, (_, answer))| (answer, Err(ProposeError::Lost))));
+            let placed = self.placed.extract_if(.., |_, (term, ..)| *term < committed.term);
+            answered.extend(placed.map(|(_, (.., answer))| (answer, Err(ProposeError::Lost))));
             let sent = self.sent.extract_if(.., |_, sent| sent.term < committed.term);
             answered.extend(sent.map(|(_, sent)| (sent.answer, Err(ProposeError::Lost))));
         }
@@ -90,14 +94,14 @@ impl PendingWrites {
 
     /// Nothing is applied any more.
     pub(super) fn end(&mut self, why: &ProposeError) -> Vec<CompletedWrite> {
-        let placed = std::mem::take(&mut self.placed).into_values().map(|(_, answer)| answer);
+        let placed = std::mem::take(&mut self.placed).into_values().map(|(.., answer)| answer);
         let sent = std::mem::take(&mut self.sent).into_values().map(|sent| sent.answer);
         placed.chain(sent).map(|answer| (answer, Err(why.clone()))).collect()
     }
 
     /// Removes the writes for which no client waits any longer.
     pub(super) fn forget_abandoned(&mut self) {
-        self.placed.retain(|_, (_, answer)| !answer.is_abandoned());
+        self.placed.retain(|_, (.., answer)| !answer.is_abandoned());
         self.sent.retain(|_, sent| !sent.answer.is_abandoned());
     }
 

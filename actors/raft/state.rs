@@ -399,6 +399,7 @@ impl<K: Disk, C: Clock> Raft<K, C> {
             }
         };
         self.answers.extend(self.writes.applied(committed, result));
+        metrics::counter!("mill_raft_entries_applied_total").increment(1);
         self.applied = committed.index;
         self.replica.applied(committed.index);
         // A leader knows what is committed once something of its own term is (the Raft paper, §8).

@@ -1,6 +1,7 @@
 //! Provides the test harness for scenarios.
 
 pub mod acme;
+pub mod browser;
 pub mod capture;
 pub mod census;
 pub mod cli;
@@ -30,6 +31,7 @@ pub mod search;
 pub mod steady_client;
 pub mod systemd_machine;
 pub mod terminal;
+pub mod tmux;
 pub mod tool;
 pub mod until;
 pub mod visitors;

@@ -8,6 +8,7 @@ mod access;
 mod addresses;
 mod api;
 mod applications;
+mod bad_day;
 mod bad_registries;
 mod bad_versions;
 mod checks;
@@ -42,7 +43,6 @@ mod refusals;
 mod registries;
 mod rolling;
 mod routes;
-mod scraped;
 mod secrets;
 mod shop;
 mod stolen;
@@ -88,6 +88,7 @@ pub enum ScenarioSetup {
 /// The core set, which every full run plays: together they touch each subsystem once. The longest ones start first.
 pub const CORE: &[Scenario] = &[
     systemd::SYSTEMD,
+    bad_day::BAD_DAY,
     recovery::RECOVERY,
     shop::SHOP,
     volumes::POSTGRES,
@@ -119,7 +120,6 @@ pub const CORE: &[Scenario] = &[
     addresses::ADDRESSES,
     routes::ROUTES,
     neighbours::NEIGHBOURS,
-    scraped::SCRAPED,
 ];
 
 /// Scenarios that are run by name, after a change to their subsystem.

@@ -6,10 +6,12 @@ use mill_model::{ProjectName, Role, RoleName};
 /// check, the text of the refusal, the reference and the tests are derived from it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Access {
-    /// Every token but those for machines that join. What one that is held to projects gets is about those, and nodes.
+    /// Every token but those for metrics and for machines that join. What one that is held to projects gets is about those, and nodes.
     See,
     /// The same, if they aren't held to some projects: it shows the machine, on which all are.
     SeeAll,
+    /// The same, and tokens for metrics, which open nothing else.
+    Metrics,
     /// A deployer of the project that it is about, and admins.
     Deploy,
     /// Deployers of all projects, and admins: it is about something that every project may use.
@@ -25,9 +27,10 @@ pub enum Access {
 
 impl Access {
     /// All of them.
-    pub const ALL: [Self; 8] = [
+    pub const ALL: [Self; 9] = [
         Self::See,
         Self::SeeAll,
+        Self::Metrics,
         Self::Deploy,
         Self::DeployAll,
         Self::Admin,
@@ -41,6 +44,7 @@ impl Access {
         match self {
             Self::See => "see",
             Self::SeeAll => "see all",
+            Self::Metrics => "metrics",
             Self::Deploy => "deploy",
             Self::DeployAll => "deploy all",
             Self::Admin => "admin",
@@ -54,6 +58,7 @@ impl Access {
         match self {
             Self::See => "viewers, deployers and admins",
             Self::SeeAll => "viewers, admins, and a deployer that isn't held to some projects",
+            Self::Metrics => "tokens for metrics, and those that see all",
             Self::Deploy => "deployers of its project, and admins",
             Self::DeployAll => "deployers of all projects, and admins",
             Self::Admin => "admins",
@@ -69,10 +74,13 @@ impl Access {
         if self != Self::Public && (*role == Role::Join || self == Self::Join) {
             return *role == Role::Join && self == Self::Join;
         }
+        if *role == Role::Metrics {
+            return matches!(self, Self::Metrics | Self::Public);
+        }
         match self {
             Self::Public => true,
             Self::See => project.is_none_or(|project| role.sees(project)),
-            Self::SeeAll => role.only().is_none(),
+            Self::SeeAll | Self::Metrics => role.only().is_none(),
             Self::Deploy => match project {
                 Some(project) => role.deploys(project),
                 None => role.name() != RoleName::Viewer,
@@ -97,10 +105,12 @@ mod tests {
         for access in Access::ALL {
             let joins = matches!(access, Access::Join | Access::Public);
             assert_eq!(access.admits(&Role::Join, None), joins, "{access:?}");
+            let scrapes = matches!(access, Access::Metrics | Access::Public);
+            assert_eq!(access.admits(&Role::Metrics, None), scrapes, "{access:?}");
             let may = [&Role::Viewer, &held, &all, &Role::Admin].map(|role| access.admits(role, None));
             let expected = match access {
                 Access::See | Access::Public => [true, true, true, true],
-                Access::SeeAll => [true, false, true, true],
+                Access::SeeAll | Access::Metrics => [true, false, true, true],
                 Access::Deploy => [false, true, true, true],
                 Access::DeployAll => [false, false, true, true],
                 Access::Admin => [false, false, false, true],

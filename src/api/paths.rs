@@ -4,6 +4,7 @@ use std::fmt::{Display, Write as _};
 use std::str::FromStr;
 
 use mill_model::limits::NAME_LENGTH_MAX;
+use mill_model::names::ReceiverName;
 use mill_model::{
     DeployId, ImageId, NodeId, NodeName, ProjectName, RegistryHost, Scope, SecretId, VolumeId, Workload,
 };
@@ -38,6 +39,7 @@ impl Segment for String {}
 impl Segment for ProjectName {}
 impl Segment for NodeName {}
 impl Segment for NodeId {}
+impl Segment for ReceiverName {}
 impl Segment for DeployId {}
 impl Segment for RegistryHost {}
 

@@ -14,7 +14,10 @@ pub const LIST: Endpoint<(), (), Vec<Project>> = Endpoint::get("/v1/projects", "
 pub const HISTORY: Endpoint<ProjectName, (), Vec<HistoryEntry>> =
     Endpoint::get("/v1/projects/{project}/history", "List a project's deploys, newest first");
 
-pub(crate) const ROUTES: &[Route] = &[LIST.route, HISTORY.route];
+pub const LATEST: Endpoint<(), (), Vec<ProjectDeploy>> =
+    Endpoint::get("/v1/history", "List the latest deploys of all projects, newest first");
+
+pub(crate) const ROUTES: &[Route] = &[LIST.route, HISTORY.route, LATEST.route];
 
 impl Api {
     pub async fn projects(&self) -> Result<Vec<Project>, ClientError> {
@@ -70,4 +73,12 @@ pub struct HistoryEntry {
     pub images: BTreeMap<WorkloadName, ImageRef>,
     /// True if the project has this config now.
     pub current: bool,
+}
+
+/// A deploy with its project.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct ProjectDeploy {
+    pub project: ProjectName,
+    #[serde(flatten)]
+    pub entry: HistoryEntry,
 }

@@ -1,5 +1,8 @@
 //! `GET /v1/status`: the cluster on one page.
 
+use std::collections::BTreeSet;
+
+use mill_model::problem::Problem;
 use mill_model::{Advice, NodeName};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -10,15 +13,17 @@ use crate::deploys::Deploy;
 use crate::endpoint::{Endpoint, Route, Text};
 use crate::nodes::Node;
 use crate::services::Service;
-use crate::{backups, provider, seal, volumes};
+use crate::{backups, notify, provider, seal, volumes};
 
 pub const GET: Endpoint<(), (), Status> = Endpoint::get("/v1/status", "Show the cluster on one page");
 pub const OPENAPI: Endpoint<(), (), serde_json::Value> =
     Endpoint::get("/v1/openapi.json", "Describe every route, shape and refusal as OpenAPI 3.1");
 pub const METRICS: Endpoint<(), (), Text> =
-    Endpoint::get("/v1/metrics", "Read the node's metrics for Prometheus").access(Access::SeeAll);
+    Endpoint::get("/v1/metrics", "Read the node's metrics for Prometheus").access(Access::Metrics);
+pub const PROBLEMS: Endpoint<(), (), Problems> =
+    Endpoint::get("/v1/problems", "List all that is wrong in the cluster, with remedies");
 
-pub(crate) const ROUTES: &[Route] = &[GET.route, OPENAPI.route, METRICS.route];
+pub(crate) const ROUTES: &[Route] = &[GET.route, PROBLEMS.route, OPENAPI.route, METRICS.route];
 
 impl Api {
     pub async fn status(&self) -> Result<Status, ClientError> {
@@ -45,6 +50,15 @@ pub struct Status {
     /// Problems that an operator should know of, such as an almost full disk or a clock that jumped.
     #[serde(default)]
     pub warnings: Vec<String>,
+}
+
+/// All that is wrong in the cluster.
+#[derive(Debug, Default, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Problems {
+    /// The urgent ones first.
+    pub problems: Vec<Problem>,
+    /// Nodes that didn't answer. Problems of their disks and volumes are missing.
+    pub silent_nodes: BTreeSet<NodeName>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -90,9 +104,11 @@ pub enum Alarm {
     PasswordExpires,
     /// The node's clock was set.
     ClockSet,
+    /// A receiver of notifications can't be reached.
+    Notification,
 }
 
-mill_model::every!(Alarm: LogTrouble, NoLeader, Halted, Unmapped, Ingress, Certificate, Backup, StoreBackup, Apart, Runtime, VolumeFull, VolumeCritical, VolumeDamaged, VolumeSetAside, VolumeWaits, FileServer, Sealed, DiskFilling, DiskFull, PasswordExpires, ClockSet);
+mill_model::every!(Alarm: LogTrouble, NoLeader, Halted, Unmapped, Ingress, Certificate, Backup, StoreBackup, Apart, Runtime, VolumeFull, VolumeCritical, VolumeDamaged, VolumeSetAside, VolumeWaits, FileServer, Sealed, DiskFilling, DiskFull, PasswordExpires, ClockSet, Notification);
 
 impl Alarm {
     pub const fn as_str(self) -> &'static str {
@@ -118,7 +134,52 @@ impl Alarm {
             Self::DiskFull => "a node's disk is nearly full",
             Self::PasswordExpires => "a registry's password expires",
             Self::ClockSet => "this node's clock was set",
+            Self::Notification => "a notification can't be delivered",
         }
+    }
+
+    /// Returns its word in [`Problem::kind`]. Two degrees of one problem have the same.
+    pub const fn kind(self) -> &'static str {
+        match self {
+            Self::LogTrouble => "log",
+            Self::NoLeader => "no_leader",
+            Self::Halted => "halted",
+            Self::Unmapped => "unmapped",
+            Self::Ingress => "ingress",
+            Self::Certificate => "certificate",
+            Self::Backup => "node_backup",
+            Self::StoreBackup => "backup",
+            Self::Apart => "nodes_apart",
+            Self::Runtime => "runtime",
+            Self::VolumeFull | Self::VolumeCritical => "volume_full",
+            Self::VolumeDamaged => "volume_damaged",
+            Self::VolumeSetAside => "volume_set_aside",
+            Self::VolumeWaits => "volume_waits",
+            Self::FileServer => "file_server",
+            Self::Sealed => "sealed",
+            Self::DiskFilling | Self::DiskFull => "disk_full",
+            Self::PasswordExpires => "password_expires",
+            Self::ClockSet => "clock_set",
+            Self::Notification => "notification",
+        }
+    }
+
+    /// Returns true if it always affects users, or is about to.
+    pub const fn is_urgent(self) -> bool {
+        matches!(
+            self,
+            Self::LogTrouble
+                | Self::NoLeader
+                | Self::Halted
+                | Self::Ingress
+                | Self::Apart
+                | Self::Runtime
+                | Self::VolumeCritical
+                | Self::VolumeDamaged
+                | Self::FileServer
+                | Self::Sealed
+                | Self::DiskFull
+        )
     }
 
     /// Returns the meaning of the state, and advice for the user.
@@ -172,6 +233,7 @@ impl Alarm {
             Self::VolumeWaits => provider::VOLUME_WAITS,
             Self::FileServer => volumes::FILE_SERVER,
             Self::Sealed => seal::SEALED,
+            Self::Notification => notify::UNDELIVERED,
             Self::DiskFilling => Advice::mend(
                 "nothing is refused yet; containers share the disk, and one alone can fill it",
                 "`mill top --sort disk` shows who takes it; `disk \"10G\"` in a service limits it",

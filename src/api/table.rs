@@ -3,8 +3,9 @@
 use crate::endpoint::Route;
 use crate::{
     actors, allocs, archives, audit, backups, certs, daemon, deploys, dns, doctor, events, exec, images,
-    inspect, join, logs, mesh, nodes, plan, progress, projects, provider, rebalance, recovery, registries,
-    routes, seal, secrets, services, settings, status, tasks, tokens, top, transfers, volumes, why,
+    inspect, join, load, logs, mesh, nodes, notify, plan, progress, projects, provider, rebalance, recovery,
+    registries, routes, seal, secrets, services, settings, status, tasks, tokens, top, transfers, volumes,
+    why,
 };
 
 /// The routes of each resource, in the order of docs/api.md.
@@ -15,6 +16,7 @@ static RESOURCES: &[&[Route]] = &[
     &[allocs::LIST.route],
     &[why::EXPLAIN.route],
     &[top::GET.route],
+    &[load::GET.route],
     tasks::ROUTES,
     projects::ROUTES,
     &[plan::PLAN.route],
@@ -42,6 +44,7 @@ static RESOURCES: &[&[Route]] = &[
     certs::ROUTES,
     tokens::ROUTES,
     registries::ROUTES,
+    notify::ROUTES,
     seal::ROUTES,
     daemon::ROUTES,
     join::ROUTES,

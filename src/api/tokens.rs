@@ -154,6 +154,7 @@ pub struct Whoami {
 pub fn role(name: RoleName, projects: Option<&BTreeSet<ProjectName>>) -> Option<Role> {
     match (name, projects) {
         (RoleName::Join, None) => Some(Role::Join),
+        (RoleName::Metrics, None) => Some(Role::Metrics),
         (RoleName::Viewer, None) => Some(Role::Viewer),
         (RoleName::Admin, None) => Some(Role::Admin),
         (RoleName::Deployer, None) => Some(Role::Deployer(Projects::All)),

@@ -49,19 +49,20 @@ fn after_rest(due: Timestamp, status: &BackupStatus, timings: &Timings) -> Times
 }
 
 /// Describes each scheduled backup that has failed or is late.
-pub fn troubles(cluster: &Cluster, now: Timestamp, timings: &Timings) -> Vec<String> {
+pub fn troubles(cluster: &Cluster, now: Timestamp, timings: &Timings) -> Vec<(Option<VolumeId>, String)> {
     let of_volume = |(id, volume): (&VolumeId, &Volume)| {
         let due = scheduled(cluster, id, volume)?;
-        match &volume.backups.failure {
+        let trouble = match &volume.backups.failure {
             _ if cluster.backup_store.is_none() => {
                 Some(format!("{id} has a schedule, but the cluster has no store: `mill backup store set`"))
             }
             Some(failure) => Some(format!("{id}: {}", failure.reason)),
             None => (due.after(timings.backup_overdue_after) <= now)
                 .then(|| format!("{id} was due at {due}, and {} hasn't saved it yet", volume.node_name)),
-        }
+        };
+        Some((Some(id.clone()), trouble?))
     };
     let of_state = cluster.backup_store.iter().filter_map(|store| store.state_backups.failure.as_ref());
-    let of_state = of_state.map(|failure| format!("the cluster's state: {}", failure.reason));
+    let of_state = of_state.map(|failure| (None, format!("the cluster's state: {}", failure.reason)));
     cluster.volumes.iter().filter_map(of_volume).chain(of_state).collect()
 }

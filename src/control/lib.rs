@@ -12,6 +12,7 @@ pub mod isolation;
 pub mod leader;
 pub mod members;
 pub mod node;
+pub mod notify;
 pub mod prefetch;
 pub mod replica;
 pub mod restore;

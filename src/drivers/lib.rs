@@ -29,6 +29,7 @@ pub mod net;
 mod netlink;
 pub mod node_directory;
 pub mod node_drivers;
+pub mod notify;
 pub mod probes;
 pub mod process;
 pub mod random;

@@ -13,6 +13,7 @@ use crate::images::{FakeImages, Images};
 use crate::logs::Logs;
 use crate::mesh::Mesh;
 use crate::net::Net;
+use crate::notify::{FakeNotifier, Notifier};
 use crate::probes::{FakeProbes, Probes};
 use crate::process::Launcher;
 use crate::random::Random;
@@ -137,6 +138,7 @@ pub trait Drivers: Clone + Send + Sync + 'static {
     type Volumes: Volumes;
     type Stores: Stores;
     type Cloud: Cloud;
+    type Notifier: Notifier;
     type Sockets: Sockets;
     /// Health checks over the network.
     type Probes: Probes;
@@ -153,6 +155,7 @@ pub trait Drivers: Clone + Send + Sync + 'static {
     fn volumes(&self) -> &Self::Volumes;
     fn stores(&self) -> &Self::Stores;
     fn cloud(&self) -> &Self::Cloud;
+    fn notifier(&self) -> &Self::Notifier;
     fn sockets(&self) -> &Self::Sockets;
     /// Health checks over the network.
     fn probes(&self) -> &Self::Probes;
@@ -172,6 +175,7 @@ pub struct Fakes {
     pub scratch: FakeScratch,
     pub volumes: FakeVolumes,
     pub cloud: FakeCloud,
+    pub notifier: FakeNotifier,
     pub sockets: FakeSockets,
     /// Health checks over the network.
     pub probes: FakeProbes,
@@ -192,6 +196,7 @@ impl Default for Fakes {
             scratch: FakeScratch::default(),
             volumes: FakeVolumes::default(),
             cloud: FakeCloud::default(),
+            notifier: FakeNotifier::default(),
             sockets: FakeSockets::default(),
             probes: FakeProbes::default(),
             clock: FakeClock::at(Timestamp(0)),
@@ -209,6 +214,7 @@ impl Drivers for Fakes {
     type Volumes = FakeVolumes;
     type Stores = FakeStores;
     type Cloud = FakeCloud;
+    type Notifier = FakeNotifier;
     type Sockets = FakeSockets;
     type Probes = FakeProbes;
     type Clock = FakeClock;
@@ -234,6 +240,10 @@ impl Drivers for Fakes {
 
     fn stores(&self) -> &FakeStores {
         &FakeStores
+    }
+
+    fn notifier(&self) -> &FakeNotifier {
+        &self.notifier
     }
 
     fn cloud(&self) -> &FakeCloud {

@@ -5,6 +5,7 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 use imbl::{OrdMap, OrdSet, Vector};
+use mill_model::names::ReceiverName;
 use mill_model::spec::Place;
 use mill_model::{
     AllocId, ClusterSettings, ContainerSpec, DeployId, ImageId, Networks, NodeId, ProjectName, RegistryHost,
@@ -24,6 +25,7 @@ use crate::index::{Allocs, Instances, OnNode};
 use crate::keys::SharedKeys;
 use crate::level::LEVEL;
 use crate::node::Node;
+use crate::notify::Receiver;
 use crate::project::Project;
 use crate::rebalance::Rebalance;
 use crate::secret::Secret;
@@ -79,6 +81,8 @@ pub struct Cluster {
     pub leftovers: OrdSet<Leftover>,
     pub backup_store: Option<BackupStore>,
     pub provider: Option<Provider>,
+    /// Receivers of notifications.
+    pub receivers: OrdMap<ReceiverName, Receiver>,
     /// Images that were pushed to the cluster.
     pub images: OrdMap<ImageId, PushedImage>,
     /// Certificates of the hosts that routes name.
@@ -157,6 +161,7 @@ impl Default for Cluster {
             leftovers: OrdSet::new(),
             backup_store: None,
             provider: None,
+            receivers: OrdMap::new(),
             images: OrdMap::new(),
             certificates: Arc::default(),
             settings: ClusterSettings::default(),

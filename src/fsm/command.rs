@@ -20,6 +20,7 @@ use crate::idempotency::IdempotencyKey;
 use crate::image::NewImage;
 use crate::keys::{KeyRotation, ResealedValues};
 use crate::node::Admission;
+use crate::notify::NotifyCommand;
 use crate::rebalance::RebalanceEnd;
 use crate::rejected::Rejected;
 use crate::transfer::{Leftover, Transfer, TransferStep};
@@ -185,6 +186,7 @@ pub enum Command {
     },
     /// Transfers or backs up the data of volumes.
     Data(DataCommand),
+    Notify(NotifyCommand),
     /// Records an image that a node has received, and forgets old versions of it.
     AddImage(NewImage),
     /// Records that a node has a copy of an image, or has lost it.

@@ -15,6 +15,7 @@
 use std::fmt;
 use std::sync::Arc;
 
+use mill_model::names::ReceiverName;
 use mill_model::{ClusterKeyId, RegistryHost, SecretId};
 use sha2::{Digest as _, Sha256};
 
@@ -94,6 +95,8 @@ pub struct ResealedValues {
     pub backup_store: Option<Vec<u8>>,
     /// Token of the provider.
     pub provider: Option<Vec<u8>>,
+    /// Addresses of the receivers of notifications.
+    pub receivers: Vec<(ReceiverName, Vec<u8>)>,
 }
 
 impl fmt::Debug for ResealedValues {

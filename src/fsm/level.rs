@@ -40,7 +40,8 @@ use crate::wire::options::further;
 /// 14. Volumes without a size, shared ones, and stamps that tell their data from foreign data; resets and adoptions of volumes.
 /// 15. Transfers and backups of volumes; revocation of certificates whose keys a removed node knows.
 /// 16. Volumes of file servers and of clouds; clusters whose secrets need a root key.
-pub const LEVEL: u32 = 16;
+/// 17. Receivers of notifications; tokens for metrics alone.
+pub const LEVEL: u32 = 17;
 
 /// The first at which a node may say what it is known by in the mesh.
 pub const MESH_KEYS: u32 = 4;
@@ -122,6 +123,9 @@ pub const REVOCATIONS: u32 = 15;
 /// From which on volumes may be a file server's or a cloud's. Nodes below it would refuse the first, and make the second on their disk.
 pub const REMOTE_VOLUMES: u32 = 16;
 
+/// From which on the cluster sends notifications, and has tokens for metrics alone.
+pub const MONITORING: u32 = 17;
+
 /// Levels before this one have no cluster any more: what they know isn't told apart from it.
 const OLDEST: u32 = 2;
 
@@ -133,6 +137,9 @@ impl Command {
                 project_level(target).max(if deployer_projects.is_some() { HOST_OWNERS } else { OLDEST })
             }
             Self::SpawnTask { spec, .. } => task_level(spec),
+            Self::Notify(_) => MONITORING,
+            Self::ResealValues(new) if !new.receivers.is_empty() => MONITORING,
+            Self::CreateToken(new) if new.role == Role::Metrics => MONITORING,
             Self::Data(DataCommand::Cloud(_)) => REMOTE_VOLUMES,
             Self::ResealValues(new) if new.provider.is_some() => REMOTE_VOLUMES,
             Self::Data(_) => TRANSFERS,

@@ -23,6 +23,7 @@ pub mod image;
 pub mod keys;
 pub mod level;
 pub mod node;
+pub mod notify;
 pub mod project;
 pub mod rebalance;
 pub mod rejected;

@@ -1,5 +1,6 @@
 //! Defines the reasons for refusing a command, which then changes nothing.
 
+use mill_model::names::ReceiverName;
 use mill_model::{
     AllocId, DeployId, NodeId, NodeName, Pin, ProjectName, RegistryHost, SecretId, Timestamp, TokenId,
     TokenName, VolumeId, Workload, WorkloadName, limits,
@@ -150,6 +151,10 @@ pub enum Rejected {
     TooManyVolumes,
     #[error(transparent)]
     Data(#[from] DataRefusal),
+    #[error("the cluster has {} receivers of notifications, and takes no more", limits::RECEIVERS_MAX)]
+    TooManyReceivers,
+    #[error("there is no receiver `{0}`")]
+    NoSuchReceiver(ReceiverName),
     /// Visitors of the other project would be led to this one.
     #[error("`{route}` is a route of `{by}`")]
     RouteTaken {

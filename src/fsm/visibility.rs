@@ -17,6 +17,7 @@ use crate::cluster::Cluster;
 use crate::event::EventKind;
 use crate::index::OnNode;
 use crate::keys::SharedKeys;
+use crate::notify::Receiver;
 
 impl Cluster {
     /// Returns the part of the state that `role` may see: all of it, or a copy without the projects that the role has
@@ -43,6 +44,9 @@ impl Cluster {
         if let Some(provider) = &mut seen.provider {
             provider.sealed = Arc::default();
         }
+        let without_address =
+            |receiver| Receiver { sealed: Arc::default(), announced: Arc::default(), ..receiver };
+        seen.receivers = seen.receivers.into_iter().map(|(name, it)| (name, without_address(it))).collect();
         seen.ca_key = None;
         seen.keys = SharedKeys::default();
         if role.only().is_some() {
@@ -52,6 +56,7 @@ impl Cluster {
     }
 
     fn keep_projects(&mut self, sees: &dyn Fn(&ProjectName) -> bool) {
+        self.receivers.clear();
         self.oldest_event = Some(self.oldest_event());
         // Into a new vector: `Vector::retain` corrupts memory (see `.clippy.toml`).
         self.events =

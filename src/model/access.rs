@@ -13,6 +13,8 @@ use crate::names::ProjectName;
 pub enum Role {
     /// Lets machines join, and nothing else.
     Join,
+    /// Reads the metrics for Prometheus, and nothing else.
+    Metrics,
     /// Sees everything but secrets and who may do what; changes nothing.
     Viewer,
     /// Sees and changes projects: all, or some and then nothing of others.
@@ -35,6 +37,8 @@ pub enum Projects {
 pub enum RoleName {
     /// Name of [`Role::Join`]
     Join,
+    /// Name of [`Role::Metrics`]
+    Metrics,
     /// Name of [`Role::Viewer`]
     Viewer,
     /// Name of [`Role::Deployer`]
@@ -45,11 +49,12 @@ pub enum RoleName {
 
 impl RoleName {
     /// All, from the one that may least to the one that may most.
-    pub const ALL: [Self; 4] = [Self::Join, Self::Viewer, Self::Deployer, Self::Admin];
+    pub const ALL: [Self; 5] = [Self::Join, Self::Metrics, Self::Viewer, Self::Deployer, Self::Admin];
 
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Join => "join",
+            Self::Metrics => "metrics",
             Self::Viewer => "viewer",
             Self::Deployer => "deployer",
             Self::Admin => "admin",
@@ -68,6 +73,7 @@ impl Role {
     pub const fn name(&self) -> RoleName {
         match self {
             Self::Join => RoleName::Join,
+            Self::Metrics => RoleName::Metrics,
             Self::Viewer => RoleName::Viewer,
             Self::Deployer(_) => RoleName::Deployer,
             Self::Admin => RoleName::Admin,
@@ -76,12 +82,12 @@ impl Role {
 
     /// Returns true if the role may see anything of `project`.
     pub fn sees(&self, project: &ProjectName) -> bool {
-        *self != Self::Join && self.only().is_none_or(|only| only.contains(project))
+        !matches!(self, Self::Join | Self::Metrics) && self.only().is_none_or(|only| only.contains(project))
     }
 
     pub fn deploys(&self, project: &ProjectName) -> bool {
         match self {
-            Self::Join | Self::Viewer => false,
+            Self::Join | Self::Metrics | Self::Viewer => false,
             Self::Deployer(_) | Self::Admin => self.sees(project),
         }
     }
@@ -90,7 +96,7 @@ impl Role {
     pub const fn only(&self) -> Option<&BTreeSet<ProjectName>> {
         match self {
             Self::Deployer(Projects::Only(only)) => Some(only),
-            Self::Join | Self::Viewer | Self::Deployer(Projects::All) | Self::Admin => None,
+            Self::Join | Self::Metrics | Self::Viewer | Self::Deployer(Projects::All) | Self::Admin => None,
         }
     }
 }
@@ -116,6 +122,7 @@ mod tests {
         let some = Role::Deployer(Projects::Only([shop.clone()].into()));
         for (role, sees_shop, changes_shop, sees_blog, changes_blog) in [
             (Role::Join, false, false, false, false),
+            (Role::Metrics, false, false, false, false),
             (Role::Viewer, true, false, true, false),
             (some.clone(), true, true, false, false),
             (Role::Deployer(Projects::All), true, true, true, true),

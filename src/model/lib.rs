@@ -25,6 +25,7 @@ pub mod networks;
 pub mod node;
 pub mod ports;
 pub mod privileges;
+pub mod problem;
 pub mod pushed_image;
 pub mod random;
 pub mod resources;

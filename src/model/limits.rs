@@ -1,7 +1,9 @@
 //! Bounds, each with its reason (docs/guarantees.md P11).
 
+mod monitoring;
 mod volumes;
 
+pub use monitoring::*;
 pub use volumes::*;
 
 /// A project, service or node name: a DNS label has 63 octets (RFC 1035 §2.3.4); room is left for the

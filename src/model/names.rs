@@ -123,6 +123,10 @@ label! {
     VolumeName
 }
 label! {
+    /// Name that people use for a receiver of notifications.
+    ReceiverName
+}
+label! {
     /// Name that people use for a token. It is unique among the cluster's tokens.
     TokenName
 }

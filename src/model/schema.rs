@@ -9,7 +9,9 @@ use crate::image::{Digest, ImageRef, RegistryHost};
 use crate::keys::TlsKeyPin;
 use crate::limits::{LABEL_CHARS_MAX, NAME_LENGTH_MAX, SECRET_NAME_LENGTH_MAX};
 use crate::mesh::MeshPublicKey;
-use crate::names::{AllocId, NodeName, PortName, ProjectName, SpecHash, TokenName, VolumeName, WorkloadName};
+use crate::names::{
+    AllocId, NodeName, PortName, ProjectName, ReceiverName, SpecHash, TokenName, VolumeName, WorkloadName,
+};
 use crate::node::{LabelName, LabelValue, Roles};
 use crate::secret::{SecretId, SecretName};
 use crate::status_codes::StatusCodes;
@@ -44,6 +46,7 @@ texts! {
     NodeName "What people call a machine." { "pattern": LABEL, "maxLength": NAME_LENGTH_MAX }
     PortName "A declared port within its service." { "pattern": LABEL, "maxLength": NAME_LENGTH_MAX }
     VolumeName "A volume within its project." { "pattern": LABEL, "maxLength": NAME_LENGTH_MAX }
+    ReceiverName "Name of a receiver of notifications." { "pattern": LABEL, "maxLength": NAME_LENGTH_MAX }
     TokenName "What people call a token." { "pattern": LABEL, "maxLength": NAME_LENGTH_MAX }
     AllocId "One placed instance of a service or task: `web-7k2f`." { "pattern": ALLOC }
     SpecHash "The hash of everything that a running container depends on." { "pattern": "^[0-9a-fA-F]{64}$" }

@@ -365,6 +365,18 @@ pub struct Timings {
     pub disk_appears_within: Duration,
     /// Interval for looking whether a device has appeared, or a node is unsealed. A service waits for that.
     pub readiness_look: Duration,
+    /// Interval of the looks for problems to notify of. A problem is sent at the second look that finds it.
+    pub notify_look: Duration,
+    /// Time for the delivery of one notification. It is below the time that a client waits for a test.
+    pub notify_deadline: Duration,
+    /// Pause after a failed delivery. Mail servers lock accounts that try more often.
+    pub notify_retry: Duration,
+    /// Time between two points of a plot.
+    pub load_step: Duration,
+    /// Pause between two requests of the console for the page that it shows.
+    pub console_refresh: Duration,
+    /// Shortest time between two frames of the console, so that a flood of output doesn't fill a slow link.
+    pub console_frame: Duration,
     /// Time for one answer of a cloud's API.
     pub provider_deadline: Duration,
     /// Interval for asking about a provider's action. Hetzner allows 3,600 requests an hour.

@@ -12,12 +12,14 @@ pub mod inspect;
 mod local_status;
 pub mod nodes;
 pub mod plan;
+pub mod problems;
 pub mod progress;
 pub mod projects;
 pub mod services;
 pub mod status;
 pub mod tasks;
 pub mod transfers;
+pub mod warnings;
 pub mod why;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,7 +1,7 @@
 //! Projects and their histories.
 
 use mill_api::deploys::DeployState;
-use mill_api::projects::{HistoryEntry, Project};
+use mill_api::projects::{HistoryEntry, Project, ProjectDeploy};
 use mill_fsm::{Cluster, DeployRecord, Outcome};
 use mill_model::{ImageRef, ProjectSpec, WorkloadName};
 
@@ -61,6 +61,21 @@ fn under_way(deploy: &mill_fsm::Deploy) -> HistoryEntry {
         images: images(&deploy.target),
         current: false,
     }
+}
+
+/// The latest deploys of all projects, newest first.
+pub fn latest(cluster: &Cluster) -> Vec<ProjectDeploy> {
+    let mut all = vec![];
+    for project in cluster.projects.values() {
+        all.extend(
+            history(cluster, project)
+                .into_iter()
+                .map(|entry| ProjectDeploy { project: project.name.clone(), entry }),
+        );
+    }
+    all.sort_by_key(|deploy| std::cmp::Reverse(deploy.entry.id));
+    all.truncate(mill_model::limits::DEPLOYS_LISTED_MAX);
+    all
 }
 
 fn reason(cluster: &Cluster, past: &DeployRecord) -> Option<String> {

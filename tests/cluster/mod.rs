@@ -18,6 +18,7 @@ mod kills;
 mod leaving;
 mod machine;
 mod mesh;
+mod notify;
 mod panics;
 mod programs;
 mod random_faults;

@@ -36,6 +36,10 @@ const NEEDED: &[(&str, &str)] = &[
     ("setpriv", "util-linux"),
     ("mkfs.ext4", "e2fsprogs"),
     ("strace", "strace"),
+    // the console and the dashboard
+    ("tmux", "tmux"),
+    ("chromedriver", "chromium-driver"),
+    ("/usr/share/fonts/truetype/dejavu/DejaVuSans.ttf", "fonts-dejavu-core"),
     // stores of backups, and the program whose format they have
     ("restic", "restic"),
     ("xfs_io", "xfsprogs"),

@@ -10,9 +10,12 @@ mod host_certs;
 mod images;
 mod inspect;
 mod join;
+mod load;
 mod mesh;
 mod metrics;
 mod nodes;
+pub(super) mod notify;
+pub(super) mod problems;
 mod projects;
 mod provider;
 mod rebalance;
@@ -48,9 +51,12 @@ pub(super) fn router<B: Backend>() -> Router<B> {
         images::serve,
         inspect::serve,
         join::serve,
+        load::serve,
         mesh::serve,
         metrics::serve,
         nodes::serve,
+        notify::serve,
+        problems::serve,
         projects::serve,
         provider::serve,
         rebalance::serve,

@@ -1,6 +1,6 @@
 //! Lists projects and their deploys.
 
-use mill_api::projects::{self, HistoryEntry, Project};
+use mill_api::projects::{self, HistoryEntry, Project, ProjectDeploy};
 use mill_model::ProjectName;
 
 use crate::http::backend::Backend;
@@ -8,7 +8,7 @@ use crate::http::lookup;
 use crate::http::router::{Answer, Call, Router};
 
 pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {
-    router.serve(projects::LIST, list).serve(projects::HISTORY, history);
+    router.serve(projects::LIST, list).serve(projects::HISTORY, history).serve(projects::LATEST, latest);
 }
 
 async fn list<B: Backend>(Call { cluster, .. }: Call<B>) -> Answer<Vec<Project>> {
@@ -18,4 +18,8 @@ async fn list<B: Backend>(Call { cluster, .. }: Call<B>) -> Answer<Vec<Project>>
 async fn history<B: Backend>(Call { cluster, .. }: Call<B>, name: ProjectName) -> Answer<Vec<HistoryEntry>> {
     let project = lookup::project(&cluster, &name)?;
     Ok(mill_views::projects::history(&cluster, project))
+}
+
+async fn latest<B: Backend>(Call { cluster, .. }: Call<B>) -> Answer<Vec<ProjectDeploy>> {
+    Ok(mill_views::projects::latest(&cluster))
 }

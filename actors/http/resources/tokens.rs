@@ -120,7 +120,9 @@ fn no_such_role(request: &CreateToken) -> ApiError {
     ApiError::new(Code::BadRequest, format!("there is no {role} of these projects"))
         .because(match role {
             RoleName::Deployer => "an empty list of projects would allow no project",
-            RoleName::Join | RoleName::Viewer | RoleName::Admin => "only deployers are held to projects",
+            RoleName::Join | RoleName::Metrics | RoleName::Viewer | RoleName::Admin => {
+                "only deployers are held to projects"
+            }
         })
         .hint("leave the projects away, or make it a deployer's")
 }

@@ -5,16 +5,18 @@
 //! [`mill_model::Timings::usage_shared_for`] of a reading share it, and only one reading runs at a time.
 
 use std::collections::BTreeMap;
+use std::fmt::Display;
 use std::sync::Arc;
 
 use mill_api::status::Alarm;
-use mill_api::top::{self, Spent, Top, TopAlloc, TopNode};
+use mill_api::top::{self, DiskSpace, Spent, Top, TopAlloc, TopNode};
 use mill_drivers::containers::{Containers as _, Usage};
 use mill_fsm::Cluster;
 use mill_model::limits::{DISK_FILLING_PERCENT, DISK_FULL_PERCENT};
 use mill_model::text::space;
-use mill_model::{Bytes, ContainerName, Resources};
+use mill_model::{Bytes, ContainerName, NodeName, Resources};
 use mill_views::View;
+use mill_views::warnings::Warning;
 use tokio::time::Instant;
 
 use crate::http::backend::{Backend, DiskUse};
@@ -61,11 +63,19 @@ pub(super) async fn disk_warnings<B: Backend>(
     caller: &Caller,
 ) -> Vec<String> {
     let top = whole(server, cluster, caller).await;
-    top.nodes
-        .iter()
-        .flat_map(|node| [disk_warning(&top, node), volume_disk_warning(node)])
-        .flatten()
-        .collect()
+    let of_node = |node: &TopNode| {
+        let taken = |alloc: &TopAlloc| Some((alloc.disk.filter(|bytes| bytes.0 > 0)?, alloc.id.clone()));
+        let most = top.allocs.iter().filter(|alloc| alloc.node == node.name).filter_map(taken).max();
+        let most = most.map(|(bytes, id)| format!("; of its allocs {id} takes most, {}", human(bytes)));
+        warnings(&node.name, [node.disk, node.volume_disk], &most.unwrap_or_default())
+    };
+    top.nodes.iter().flat_map(of_node).map(|warning| warning.to_string()).collect()
+}
+
+/// The same of this node alone. They name no alloc, which might be of a project that the reader doesn't see.
+pub(super) async fn own_disk_warnings<B: Backend>(server: &Server<B>) -> Vec<Warning> {
+    let disk = fresh(server).await.disk;
+    warnings(&server.node_name(), [disk.space, disk.volume_space], "")
 }
 
 const fn alarm(percent: u64) -> Option<Alarm> {
@@ -76,27 +86,21 @@ const fn alarm(percent: u64) -> Option<Alarm> {
     }
 }
 
-/// Warns of the disk of a node's volumes if that is another one.
-fn volume_disk_warning(node: &TopNode) -> Option<String> {
-    let disk = node.volume_disk.filter(|disk| node.disk.is_some_and(|first| first.size != disk.size))?;
-    let (name, percent) = (&node.name, disk.percent());
-    Some(format!(
-        "{}: {name} has used {percent} % of the {} for its volumes",
-        alarm(percent)?.as_str(),
-        human(disk.size)
-    ))
-}
-
-fn disk_warning(top: &Top, node: &TopNode) -> Option<String> {
-    let disk = node.disk?;
-    let alarm = alarm(disk.percent())?;
-    let taken = |alloc: &TopAlloc| Some((alloc.disk?, alloc.id.clone()));
-    let most = top.allocs.iter().filter(|alloc| alloc.node == node.name).filter_map(taken).max();
-    let most = most
-        .filter(|(bytes, _)| bytes.0 > 0)
-        .map(|(bytes, id)| format!("; of its allocs {id} takes most, {}", human(bytes)));
-    let (alarm, name, percent) = (alarm.as_str(), &node.name, disk.percent());
-    Some(format!("{alarm}: {name} has used {percent} % of {}{}", human(disk.size), most.unwrap_or_default()))
+/// Warns of a node's disk, and of that of its volumes if that is another one.
+fn warnings(node: &NodeName, [first, volumes]: [Option<DiskSpace>; 2], most: &str) -> Vec<Warning> {
+    let warning = |disk: DiskSpace, subject: &dyn Display, of: String| {
+        Some(Warning::new(
+            alarm(disk.percent())?,
+            subject,
+            format!(": {node} has used {} % of {of}", disk.percent()),
+        ))
+    };
+    let volumes = volumes.filter(|disk| first.is_some_and(|first| first.size != disk.size));
+    let first = first.and_then(|disk| warning(disk, node, format!("{}{most}", human(disk.size))));
+    let volumes = volumes.and_then(|disk| {
+        warning(disk, &format!("volumes of {node}"), format!("the {} for its volumes", human(disk.size)))
+    });
+    first.into_iter().chain(volumes).collect()
 }
 
 pub(super) fn human(bytes: Bytes) -> String {

@@ -13,6 +13,7 @@ use mill_model::{NodeId, NodeName, VolumeId};
 use mill_views::View;
 use mill_views::disks::cloud_volume;
 use mill_views::transfers::backup_status;
+use mill_views::warnings::Warning;
 
 use crate::http::backend::Backend;
 use crate::http::caller::Caller;
@@ -71,16 +72,18 @@ pub(super) async fn all<B: Backend>(
             *known = Volume { size, used, free, damaged, set_aside, ..known.clone() };
         }
     }
-    let own = all.iter_mut().filter(|(_, volume)| volume.node == here && !volume.node_removed);
-    join_all(own.map(|(id, volume)| async move {
-        let Some(status) = server.backend.volume_status(id).await else { return };
-        let size = if volume.cloud.is_some() { volume.size } else { status.size.unwrap_or_default() };
-        (volume.size, volume.used, volume.free) = (size, status.used, status.free);
-        volume.damaged = status.is_damaged;
-        volume.set_aside = status.set_aside.iter().map(|path| path.display().to_string()).collect();
-    }))
-    .await;
+    let own = all.values_mut().filter(|volume| volume.node == here && !volume.node_removed);
+    join_all(own.map(|volume| measure(server, volume))).await;
     all
+}
+
+/// Adds what only this node knows of one of its volumes.
+async fn measure<B: Backend>(server: &Server<B>, volume: &mut Volume) {
+    let Some(status) = server.backend.volume_status(&volume.id()).await else { return };
+    let size = if volume.cloud.is_some() { volume.size } else { status.size.unwrap_or_default() };
+    (volume.size, volume.used, volume.free) = (size, status.used, status.free);
+    volume.damaged = status.is_damaged;
+    volume.set_aside = status.set_aside.iter().map(|path| path.display().to_string()).collect();
 }
 
 /// A warning for each volume that has little room left or is damaged, and for foreign data that was found in its place.
@@ -89,25 +92,37 @@ pub(super) async fn warnings<B: Backend>(
     cluster: &Cluster,
     caller: &Caller,
 ) -> Vec<String> {
-    all(server, cluster, caller).await.values().flat_map(warnings_of).collect()
+    all(server, cluster, caller)
+        .await
+        .values()
+        .flat_map(warnings_of)
+        .map(|warning| warning.to_string())
+        .collect()
 }
 
-fn warnings_of(volume: &Volume) -> impl Iterator<Item = String> {
+/// The same of this node's volumes alone.
+pub(super) async fn own_warnings<B: Backend>(server: &Server<B>, cluster: &Cluster) -> Vec<Warning> {
+    let (view, here) = (server.view(cluster), server.node_name());
+    let own = cluster.volumes.iter().filter(|(_, volume)| volume.node_name == here);
+    let mut own: Vec<Volume> =
+        own.filter_map(|(id, _)| describe(&view, id).ok().filter(|it| !it.node_removed)).collect();
+    join_all(own.iter_mut().map(|volume| measure(server, volume))).await;
+    own.iter().flat_map(warnings_of).collect()
+}
+
+fn warnings_of(volume: &Volume) -> Vec<Warning> {
     let (id, Volume { node, size, .. }) = (volume.id(), volume);
+    let warning =
+        |alarm, detail| Warning::new(alarm, &id, format!(": {id} {detail}")).in_project(&id.project);
     let trouble = alarm(volume.percent(), volume.damaged).map(|alarm| match volume.percent() {
-        Some(percent) if !volume.damaged => {
-            format!("{}: {id} has used {percent} % of {size}", alarm.as_str())
-        }
-        _ => format!("{}: {id} on {node}", alarm.as_str()),
+        Some(percent) if !volume.damaged => warning(alarm, format!("has used {percent} % of {size}")),
+        _ => warning(alarm, format!("on {node}")),
     });
-    let aside = move |path| {
-        format!("{}: {id} began empty; the other data is at {node}:{path}", Alarm::VolumeSetAside.as_str())
-    };
+    let aside =
+        |path| warning(Alarm::VolumeSetAside, format!("began empty; the other data is at {node}:{path}"));
     let waits = volume.cloud.clone().and_then(|cloud| cloud.waits_for.zip(cloud.trouble));
-    let waits = waits.map(|(step, trouble)| {
-        format!("{}: {} for {step}: {trouble}", Alarm::VolumeWaits.as_str(), volume.id())
-    });
-    trouble.into_iter().chain(waits).chain(volume.set_aside.iter().map(aside))
+    let waits = waits.map(|(step, trouble)| warning(Alarm::VolumeWaits, format!("for {step}: {trouble}")));
+    trouble.into_iter().chain(waits).chain(volume.set_aside.iter().map(aside)).collect()
 }
 
 pub(super) fn describe(view: &View<'_>, id: &VolumeId) -> Answer<Volume> {
@@ -214,8 +229,11 @@ mod tests {
         let filled =
             |used| Volume { used: Some(Bytes(used)), free: Some(Bytes(100 - used)), ..volume.clone() };
         let hurt = Volume { damaged: true, set_aside: vec!["/v/data.aside-1".into()], ..filled(99) };
-        let all: Vec<String> =
-            [filled(84), filled(85), filled(95), hurt].iter().flat_map(warnings_of).collect();
+        let all: Vec<String> = [filled(84), filled(85), filled(95), hurt]
+            .iter()
+            .flat_map(warnings_of)
+            .map(|it| it.to_string())
+            .collect();
         assert_eq!(
             all,
             [

@@ -13,6 +13,7 @@ mod exec;
 mod files;
 mod image_settings;
 mod metrics;
+mod monitoring;
 mod nodes;
 mod once;
 mod pulls;

@@ -18,6 +18,7 @@ use mill_drivers::images::FakeImages;
 use mill_drivers::logs::{Chunk, FakeLogs, Stream};
 use mill_drivers::mesh::Peers;
 use mill_drivers::node_directory::{ClusterKeys, Keys, NextCa, Subject};
+use mill_drivers::notify::FakeNotifier;
 use mill_drivers::seal::FakeSeal;
 use mill_drivers::sockets::FakeSockets;
 use mill_drivers::store::FakeStores;
@@ -48,6 +49,7 @@ pub(super) struct Fake {
     pub(super) containers: FakeContainers,
     pub(super) sockets: FakeSockets,
     cloud: FakeCloud,
+    pub(super) notifier: FakeNotifier,
     volume_copies: FakeVolumes,
     transfers: Arc<TransferProgress>,
     state: Arc<Mutex<FakeState>>,
@@ -117,6 +119,11 @@ impl Backend for Fake {
     type Volumes = FakeVolumes;
     type Stores = FakeStores;
     type Cloud = FakeCloud;
+    type Notifier = FakeNotifier;
+
+    fn notifier(&self) -> &FakeNotifier {
+        &self.notifier
+    }
 
     fn cloud(&self) -> &FakeCloud {
         &self.cloud
@@ -195,6 +202,10 @@ impl Backend for Fake {
 
     async fn mesh(&self) -> Result<Option<(crate::mesh::MeshStatus, Peers)>, ApiError> {
         Ok(None)
+    }
+
+    async fn plane_metrics(&self) -> Result<String, ApiError> {
+        Ok(String::new())
     }
 
     async fn traffic(&self) -> Result<IngressTraffic, ApiError> {

@@ -34,6 +34,7 @@ pub(super) fn roles() -> Vec<(&'static str, Role, Token)> {
         ("all", Role::Deployer(Projects::All), secret(21)),
         ("some", Role::Deployer(shop), secret(22)),
         ("admin", Role::Admin, secret(23)),
+        ("metrics", Role::Metrics, secret(25)),
         ("join", Role::Join, Token::new(TokenKind::Join, [24; SECRET_BYTES], Fingerprint::of(b"ca"))),
     ]
 }

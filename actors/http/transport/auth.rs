@@ -64,7 +64,7 @@ pub(super) fn authorize<B: Backend>(
 }
 
 /// Returns the caller for root on a node.
-fn root(what: String) -> Caller {
+pub(in crate::http) fn root(what: String) -> Caller {
     Caller {
         name: "local".to_owned(),
         role: Role::Admin,

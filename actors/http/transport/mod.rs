@@ -1,6 +1,6 @@
 //! Brings requests to their handlers: listeners, connections, the access check, and the way to other nodes.
 
-mod auth;
+pub(super) mod auth;
 mod connection;
 mod idempotency;
 pub(super) mod internode;

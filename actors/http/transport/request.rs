@@ -20,9 +20,9 @@ use super::read_target::ReadTarget;
 use super::{auth, idempotency};
 use crate::http::backend::Backend;
 use crate::http::caller::Origin;
-use crate::http::refusal;
 use crate::http::router::{Call, Router};
 use crate::http::server::Server;
+use crate::http::{dashboard, refusal};
 use crate::introspect;
 
 pub(super) async fn answer<B: Backend>(
@@ -61,6 +61,9 @@ async fn handle<B: Backend>(
     request: Request<Incoming>,
 ) -> Result<Response, ApiError> {
     let (mut head, body) = request.into_parts();
+    if let Some(file) = dashboard::file(&head) {
+        return Ok(file);
+    }
     let route = table::find(head.method.as_str(), head.uri.path());
     let target = ReadTarget::take(route, &mut head);
     let is_consistent = target.as_ref().is_ok_and(|target| target.is_consistent);

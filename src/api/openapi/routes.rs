@@ -22,6 +22,7 @@ pub(super) fn segment(name: &str, generator: &mut SchemaGenerator) -> (&'static 
         "project" => ("The project's name.", generator.subschema_for::<ProjectName>()),
         "service" => ("The service's or task's name.", generator.subschema_for::<WorkloadName>()),
         "secret" => ("The secret's name.", generator.subschema_for::<SecretName>()),
+        "receiver" => ("The receiver's name.", text),
         "volume" => ("The volume's name.", text),
         "image" => ("The image's name within its project.", generator.subschema_for::<WorkloadName>()),
         "digest" => ("`sha256:` and 64 hexadecimal digits.", generator.subschema_for::<mill_model::Digest>()),

@@ -16,6 +16,7 @@ use crate::logs::FileLogs;
 use crate::mesh::KernelMesh;
 use crate::net::TlsNet;
 use crate::node_drivers::{Drivers, NodeDriverSet};
+use crate::notify::NetworkNotifier;
 use crate::probes::NetProbes;
 use crate::process::Starter;
 use crate::random::KernelRandom;
@@ -38,6 +39,7 @@ pub struct HostDrivers {
     volumes: LocalVolumes,
     stores: StoreWorkers,
     cloud: HttpCloud,
+    notifier: NetworkNotifier,
     sockets: ProcSockets,
     probes: NetProbes,
     clock: SystemClock,
@@ -66,6 +68,7 @@ impl HostDrivers {
             volumes: LocalVolumes::new(data.join(volumes::DIRECTORY), Arc::clone(timings)),
             stores: StoreWorkers { patience: timings.store_stalled_after },
             cloud: HttpCloud::new(Arc::clone(timings)),
+            notifier: NetworkNotifier { timings: Arc::clone(timings) },
             sockets: ProcSockets::with_containers(&runtime.cgroup_parent),
             probes: NetProbes,
             clock: SystemClock,
@@ -82,6 +85,7 @@ impl Drivers for HostDrivers {
     type Volumes = LocalVolumes;
     type Stores = StoreWorkers;
     type Cloud = HttpCloud;
+    type Notifier = NetworkNotifier;
     type Sockets = ProcSockets;
     type Probes = NetProbes;
     type Clock = SystemClock;
@@ -107,6 +111,10 @@ impl Drivers for HostDrivers {
 
     fn stores(&self) -> &StoreWorkers {
         &self.stores
+    }
+
+    fn notifier(&self) -> &NetworkNotifier {
+        &self.notifier
     }
 
     fn cloud(&self) -> &HttpCloud {

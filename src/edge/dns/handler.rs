@@ -3,10 +3,11 @@
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
-use hickory_proto::op::{Edns, Header, HeaderCounts, MessageType, Metadata};
+use hickory_proto::op::{Edns, Header, HeaderCounts, MessageType, Metadata, ResponseCode};
 use hickory_server::net::runtime::Time;
 use hickory_server::server::{Request, RequestHandler, ResponseHandler, ResponseInfo};
 use hickory_server::zone_handler::MessageResponseBuilder;
+use metrics::counter;
 
 use super::Tables;
 use super::answer::{self, PAYLOAD_MAX, Reply};
@@ -66,12 +67,17 @@ impl Handler {
         let itself = {
             let table = self.tables.borrow();
             if let Some(reply) = answer::reply(&table, request) {
+                counter!("mill_dns_queries_total", "outcome" => "answered").increment(1);
                 return Some(reply);
             }
             table.service_address
         };
         // Boxed, since every request's task would be as large otherwise.
-        Box::pin(self.forwarder.ask(request, itself)).await
+        let reply = Box::pin(self.forwarder.ask(request, itself)).await;
+        let has_failed = reply.as_ref().is_none_or(|reply| reply.code == ResponseCode::ServFail);
+        counter!("mill_dns_queries_total", "outcome" => if has_failed { "failed" } else { "forwarded" })
+            .increment(1);
+        reply
     }
 }
 

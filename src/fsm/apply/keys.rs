@@ -8,6 +8,7 @@ use crate::certificate::{ExternalKey, IssuedCertificate};
 use crate::cluster::Cluster;
 use crate::command::{ApplyResult, CommandOutput};
 use crate::keys::{KeyRotation, ResealedValues};
+use crate::notify::Receiver;
 use crate::rejected::Rejected;
 use crate::secret::{Secret, SecretVersion};
 
@@ -51,6 +52,10 @@ impl Cluster {
         if let Some(provider) = &mut self.provider {
             provider.has_old_key = true;
         }
+        self.receivers = std::mem::take(&mut self.receivers)
+            .into_iter()
+            .map(|(name, receiver)| (name, Receiver { has_old_key: true, ..receiver }))
+            .collect();
         self.keys.reseals = self.has_old_values();
     }
 
@@ -63,6 +68,7 @@ impl Cluster {
             || self.certificates.external_key.as_ref().is_some_and(|key| key.has_old_key)
             || self.backup_store.as_ref().is_some_and(|store| store.has_old_key)
             || self.provider.as_ref().is_some_and(|provider| provider.has_old_key)
+            || self.receivers.values().any(|receiver| receiver.has_old_key)
     }
 
     /// Values that were deleted or set anew since are passed over.
@@ -109,6 +115,14 @@ impl Cluster {
                 *value = sealed.into();
             }
         }
+        for (name, sealed) in new.receivers {
+            if let Some(receiver) = self.receivers.get_mut(&name)
+                && std::mem::take(&mut receiver.has_old_key)
+                && !sealed.is_empty()
+            {
+                receiver.sealed = sealed.into();
+            }
+        }
         self.keys.reseals = self.has_old_values();
         self.revoke_unrouted();
         Ok(CommandOutput::Plain)
@@ -116,7 +130,7 @@ impl Cluster {
 
     /// Refuses a value that was encrypted with a replaced key. Nodes delete replaced keys, so the value could never
     /// be decrypted.
-    pub(super) fn check_cluster_key(&self, used: Option<ClusterKeyId>) -> Result<(), Rejected> {
+    pub(crate) fn check_cluster_key(&self, used: Option<ClusterKeyId>) -> Result<(), Rejected> {
         match (&self.keys.cluster_key, used) {
             (Some(newest), Some(used)) if newest.id != used => Err(Rejected::KeyReplaced),
             _ => Ok(()),

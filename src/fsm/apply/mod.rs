@@ -120,6 +120,7 @@ impl Cluster {
             Command::ResetVolume(volume) => self.reset_volume(&volume),
             Command::AdoptVolume { id, node } => self.adopt_volume(&id, node),
             Command::Data(command) => self.run_data_command(command),
+            Command::Notify(command) => self.run_notify_command(command),
             Command::EndRevocation { host } => self.end_revocation(&host),
             Command::AddImage(new) => self.add_image(new),
             Command::HoldImage { id, node, is_held } => self.hold_image(&id, node, is_held),

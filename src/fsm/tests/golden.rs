@@ -6,6 +6,7 @@
 //! versions would disagree during a rolling upgrade, and a node would misread its own disk after it.
 
 mod cloud;
+mod notify;
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -249,6 +250,7 @@ fn replaces_keys(author: &mut Author, moment: u64) {
             certificates,
             backup_store: Some(vec![9; 40]),
             provider: Some(vec![9; 40]),
+            receivers: vec![("chat".parse().unwrap(), vec![9; 40])],
         }),
     );
 }
@@ -339,6 +341,7 @@ fn written() -> String {
     pushes_images(&mut author);
     transfers_data(&mut author);
     cloud::moves_a_volume(&mut author);
+    notify::announces_problems(&mut author);
     let (kind, target) = (DeployKind::Deploy, everything());
     let deployer_projects = Some([target.name.clone()].into());
     let begin = Command::BeginDeploy {
@@ -404,6 +407,7 @@ fn read(level: u32) -> (Cluster, BTreeSet<String>, Cluster) {
             };
             let word = match command {
                 Command::AuditOnly => "Witness".to_owned(),
+                Command::Notify(_) => "NotifyCommand".to_owned(),
                 Command::Data(_) => "DataCommand".to_owned(),
                 command => format!("{command:?}"),
             };

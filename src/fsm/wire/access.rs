@@ -108,6 +108,7 @@ impl Wire for Role {
         };
         let role = match self {
             Self::Join => pb::role::Role::Join(pb::Join {}),
+            Self::Metrics => pb::role::Role::Metrics(pb::MetricsReader {}),
             Self::Viewer => pb::role::Role::Viewer(pb::Viewer {}),
             Self::Deployer(of) => pb::role::Role::Deployer(pb::Deployer { only: projects(of) }),
             Self::Admin => pb::role::Role::Admin(pb::Admin {}),
@@ -119,6 +120,7 @@ impl Wire for Role {
 fn role(message: pb::Role) -> Result<Role, Malformed> {
     Ok(match required(message.role, "role")? {
         pb::role::Role::Join(pb::Join {}) => Role::Join,
+        pb::role::Role::Metrics(pb::MetricsReader {}) => Role::Metrics,
         pb::role::Role::Viewer(pb::Viewer {}) => Role::Viewer,
         pb::role::Role::Deployer(pb::Deployer { only: None }) => Role::Deployer(Projects::All),
         pb::role::Role::Deployer(pb::Deployer { only: Some(only) }) => {

@@ -169,6 +169,7 @@ impl Wire for Command {
                 Kind::AdoptVolume(pb::AdoptVolume { id: id.to_string(), node: node.0 })
             }
             Command::Data(command) => Kind::Data(command.wire()),
+            Command::Notify(command) => Kind::Notify(command.wire()),
             Command::EndRevocation { host } => Kind::EndRevocation(pb::EndRevocation { host: host.clone() }),
             Command::AddImage(new) => Kind::AddImage(super::image::addition(new)),
             Command::HoldImage { id, node, is_held } => {
@@ -244,11 +245,9 @@ fn command(kind: Kind, level: u32) -> Result<Command, Malformed> {
             Command::ReportAllocs { node: NodeId(message.node), statuses: each(message.statuses, status)? }
         }
         Kind::ForgetProject(message) => Command::ForgetProject(text(&message.project, "project name")?),
-        Kind::SetSecret(message) => Command::SetSecret {
-            secret: text(&message.secret, "secret")?,
-            sealed: message.sealed,
-            by: message.by,
-        },
+        Kind::SetSecret(pb::SetSecret { secret, sealed, by }) => {
+            Command::SetSecret { secret: text(&secret, "secret")?, sealed, by }
+        }
         Kind::DeleteSecret(message) => {
             Command::DeleteSecret { secret: text(&message.secret, "secret")?, by: message.by }
         }
@@ -265,6 +264,7 @@ fn command(kind: Kind, level: u32) -> Result<Command, Malformed> {
         Kind::DeleteVolume(message) => Command::DeleteVolume(text(&message.id, "volume")?),
         Kind::ResetVolume(message) => Command::ResetVolume(text(&message.id, "volume")?),
         Kind::AdoptVolume(message) => super::volume::read_adoption(&message)?,
+        Kind::Notify(message) => Command::Notify(super::notify::command(message)?),
         Kind::Data(message) => Command::Data(super::transfer::command(message)?),
         Kind::EndRevocation(message) => Command::EndRevocation { host: message.host },
         Kind::AddImage(message) => Command::AddImage(super::image::read_addition(message)?),

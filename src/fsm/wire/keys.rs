@@ -95,6 +95,11 @@ impl Wire for ResealedValues {
             certificates: certificates.collect(),
             backup_store: self.backup_store.clone(),
             provider: self.provider.clone(),
+            receivers: self
+                .receivers
+                .iter()
+                .map(|(name, sealed)| (name.to_string(), sealed.clone()))
+                .collect(),
         }
     }
 }
@@ -107,5 +112,8 @@ pub(super) fn resealed(message: pb::ResealValues) -> Result<ResealedValues, Malf
         certificates: message.certificates.into_iter().map(|it| (it.host, it.sealed)).collect(),
         backup_store: message.backup_store,
         provider: message.provider,
+        receivers: each(message.receivers.into_iter().collect(), |(name, sealed)| {
+            Ok((text(&name, "receiver")?, sealed))
+        })?,
     })
 }

@@ -12,6 +12,7 @@ pub(crate) mod hash;
 mod image;
 mod keys;
 mod node;
+mod notify;
 mod once;
 pub(crate) mod options;
 mod read;

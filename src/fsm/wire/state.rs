@@ -15,7 +15,7 @@ use super::event::event;
 use super::keys;
 use super::node::{networks, node};
 use super::read::{Malformed, each, hash, required, text, time};
-use super::{certificate, cloud, image, rebalance, secret, spawn, spec, transfer, volume};
+use super::{certificate, cloud, image, notify, rebalance, secret, spawn, spec, transfer, volume};
 use crate::alloc::Alloc;
 use crate::cluster::{Cluster, Runnable};
 use crate::project::Project;
@@ -60,6 +60,7 @@ pub(crate) fn to_snapshot(cluster: &Cluster) -> pb::Snapshot {
         transfers: cluster.transfers.values().map(Wire::wire).collect(),
         leftovers: cluster.leftovers.iter().map(Wire::wire).collect(),
         provider: cluster.provider.as_ref().map(Wire::wire),
+        receivers: cluster.receivers.iter().map(notify::to_message).collect(),
         backup_store: cluster.backup_store.as_ref().map(Wire::wire),
         certificates: certificate::to_message(&cluster.certificates),
         settings: rebalance::settings_to_message(&cluster.settings),
@@ -107,6 +108,7 @@ pub(crate) fn from_snapshot(message: pb::Snapshot) -> Result<Cluster, Malformed>
         transfers: each(message.transfers, transfer::transfer)?.into_iter().map(|it| (it.id, it)).collect(),
         leftovers: each(message.leftovers, |message| transfer::leftover(&message))?.into_iter().collect(),
         provider: message.provider.map(cloud::provider).transpose()?,
+        receivers: each(message.receivers, notify::receiver)?.into_iter().collect(),
         backup_store: message.backup_store.map(transfer::store),
         certificates: Arc::new(message.certificates.map(certificate::read).transpose()?.unwrap_or_default()),
         settings: message.settings.as_ref().map(rebalance::settings).transpose()?.unwrap_or_default(),

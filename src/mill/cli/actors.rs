@@ -9,20 +9,25 @@ use mill_model::NodeName;
 use serde::Serialize;
 
 use super::connection::ConnectionArgs;
+use super::console;
 use super::error::CliError;
 use super::ui::{Align, Colour, Table, Terminal, Ui, age, micros};
 
 /// Show both trees of actors of a node, live
 ///
 /// The daemon's and the plane's: each actor's state, messages that wait, messages per second, how long all but one
-/// in a hundred take, restarts and last error.
+/// in a hundred take, restarts and last error. On a terminal it opens that page of `mill console`.
 #[derive(Debug, Args)]
 #[command(args_conflicts_with_subcommands = true)]
 pub(crate) struct ActorsArgs {
     #[command(subcommand)]
     action: Option<Action>,
 
-    /// Also show the state that each actor reports
+    /// Print the trees once and end
+    #[arg(short = 'n', long)]
+    once: bool,
+
+    /// Print them once, with the state that each actor reports
     #[arg(short, long)]
     observed: bool,
 
@@ -82,6 +87,9 @@ pub(crate) async fn run(ui: &mut Ui<'_>, api: &Api, args: &ActorsArgs) -> Result
         };
     }
     let actors = of(&args.node).actors().await?;
+    if !args.once && !args.observed && console::has_terminal(ui) {
+        return console::show(ui, api, console::View::Actors(args.node.clone())).await;
+    }
     ui.answer(&actors, |actors, terminal| render(actors, args.observed, terminal))
 }
 
@@ -117,7 +125,7 @@ fn similar(actors: &Actors, typed: &str) -> Vec<String> {
     similar.take(3).map(|path| format!("`{path}`")).collect()
 }
 
-fn render(actors: &Actors, observed: bool, terminal: &Terminal) -> String {
+pub(super) fn render(actors: &Actors, observed: bool, terminal: &Terminal) -> String {
     let mut table = Table::new([
         ("ACTOR", Align::Left),
         ("STATE", Align::Left),

@@ -127,11 +127,14 @@ fn render_audit(record: &AuditRecord, terminal: &Terminal) -> String {
     )
 }
 
+pub(super) fn colour(event: &Event) -> Colour {
+    let bad = ["fail", "lost", "crash", "unhealthy", "down"].iter().any(|word| event.kind.contains(word));
+    if bad { Colour::Red } else { Colour::Green }
+}
+
 fn render(event: &Event, terminal: &Terminal) -> String {
     let at = event.at.to_string();
-    let bad = ["fail", "lost", "crash", "unhealthy", "down"].iter().any(|word| event.kind.contains(word));
     let kind = format!("{:<18}", event.kind);
-    let colour = if bad { Colour::Red } else { Colour::Green };
     let subject = match (&event.alloc, &event.project, &event.service, &event.node) {
         (Some(alloc), ..) => alloc.to_string(),
         (_, Some(project), Some(service), _) => format!("{project}/{service}"),
@@ -142,7 +145,7 @@ fn render(event: &Event, terminal: &Terminal) -> String {
     format!(
         "{}  {}  {subject:<16}  {}",
         terminal.paint(Colour::Grey, &at),
-        terminal.paint(colour, &kind),
+        terminal.paint(colour(event), &kind),
         printable(&event.message)
     )
 }

@@ -40,8 +40,17 @@ pub(crate) fn colour(state: DeployState) -> Colour {
 }
 
 fn render(history: &[HistoryEntry], terminal: &Terminal) -> String {
+    table(history.iter().map(|entry| ("", entry)), terminal)
+}
+
+/// Renders deploys with the names of their projects.
+pub(super) fn table<'a>(
+    history: impl Iterator<Item = (&'a str, &'a HistoryEntry)>,
+    terminal: &Terminal,
+) -> String {
     let mut table = Table::new([
         ("DEPLOY", Align::Right),
+        ("PROJECT", Align::Left),
         ("WHAT", Align::Left),
         ("STATE", Align::Left),
         ("WHEN", Align::Left),
@@ -51,7 +60,7 @@ fn render(history: &[HistoryEntry], terminal: &Terminal) -> String {
         ("REASON", Align::Left),
     ])
     .spare(&["BY", "TOOK", "IMAGES"]);
-    for entry in history {
+    for (project, entry) in history {
         let what = match &entry.action {
             Action::Deploy => "deploy".to_owned(),
             Action::Rollback { to } => format!("rollback to #{to}"),
@@ -65,6 +74,7 @@ fn render(history: &[HistoryEntry], terminal: &Terminal) -> String {
         table
             .row()
             .cell(format!("#{}", entry.id))
+            .cell(project)
             .cell(what)
             .painted(colour(entry.state), format!("{}{current}", entry.state.as_str()))
             .cell(age(entry.started_at, terminal.now))

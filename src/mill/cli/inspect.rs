@@ -35,7 +35,7 @@ pub(crate) async fn run(ui: &mut Ui<'_>, api: &Api, args: &InspectArgs) -> Resul
 }
 
 /// The JSON as an outline: names, colons and indentation, nothing that is empty. What is short comes first.
-fn render(inspected: &Inspected, terminal: &Terminal) -> String {
+pub(super) fn render(inspected: &Inspected, terminal: &Terminal) -> String {
     let mut text = String::new();
     if let Ok(Value::Object(fields)) = serde_json::to_value(inspected) {
         write_fields(&mut text, &fields, 0, terminal);

@@ -16,6 +16,7 @@ mod complete;
 mod compose;
 mod config_file;
 mod connection;
+mod console;
 mod context;
 mod cp;
 mod daemon;
@@ -43,6 +44,7 @@ mod logs;
 mod man;
 mod mesh;
 mod nodes;
+mod notify;
 mod provider;
 mod ps;
 mod rebalance;
@@ -173,6 +175,8 @@ enum Command {
     Exec(exec::ExecArgs),
     Cp(cp::CpArgs),
     Top(top::TopArgs),
+    Console(console::ConsoleArgs),
+    Notify(Box<notify::NotifyArgs>),
     Actors(actors::ActorsArgs),
     Mesh(mesh::MeshArgs),
 
@@ -401,6 +405,8 @@ async fn run_on(ui: &mut ui::Ui<'_>, command: &Command) -> Result<(), CliError> 
         Command::Exec(args) => exec::run(&args.reach.api()?, args).await,
         Command::Cp(args) => cp::run(ui, &args.reach.api()?, args).await,
         Command::Top(args) => top::run(ui, &args.reach.api()?, args).await,
+        Command::Console(args) => console::run(ui, &args.reach.api()?, args).await,
+        Command::Notify(args) => notify::run(ui, &args.reach().api()?, args).await,
         Command::Actors(args) => actors::run(ui, &args.reach().api()?, args).await,
         Command::Mesh(args) => mesh::run(ui, &args.reach.api()?, args).await,
         Command::Token(args) => token::run(ui, &args.reach().api()?, args).await,

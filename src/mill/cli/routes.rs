@@ -45,7 +45,7 @@ pub(super) fn or_none<T>(listed: Result<Vec<T>, ClientError>) -> Result<Vec<T>, 
     }
 }
 
-fn list(all: &[HostRoute], terminal: &Terminal) -> String {
+pub(super) fn list(all: &[HostRoute], terminal: &Terminal) -> String {
     let (left, right) = (|head| (head, Align::Left), |head| (head, Align::Right));
     let mut table = Table::new([
         left("ROUTE"),
@@ -67,7 +67,7 @@ fn list(all: &[HostRoute], terminal: &Terminal) -> String {
     table.render(terminal)
 }
 
-fn list_ports(all: &[ServedPort], terminal: &Terminal) -> String {
+pub(super) fn list_ports(all: &[ServedPort], terminal: &Terminal) -> String {
     let mut table = Table::new([
         ("PORT", Align::Left),
         ("SERVICE", Align::Left),

@@ -25,7 +25,7 @@ enum TokenCommand {
     ///
     /// A viewer sees everything but secrets' values and who may do what. A deployer also changes projects, sets and gets
     /// their secrets and runs programs in their containers: all projects, or those that are named, and then sees no
-    /// others. An admin may everything.
+    /// others. An admin may everything. A token for metrics opens `/v1/metrics` alone.
     ///
     /// As root on a node no token is needed to make one: that is the way back in when the last admin token is lost.
     Create(CreateArgs),
@@ -41,7 +41,7 @@ enum TokenCommand {
 
 #[derive(Debug, Args)]
 struct CreateArgs {
-    /// Role of the token: viewer, deployer or admin
+    /// Role of the token: viewer, deployer, admin or metrics
     #[arg(long, value_parser = parse_role, required_unless_present = "join")]
     role: Option<RoleName>,
 
@@ -104,7 +104,7 @@ fn parse_role(text: &str) -> Result<RoleName, String> {
     match found {
         Some(RoleName::Join) => Err("`--join` makes a token for machines".to_owned()),
         Some(role) => Ok(role),
-        None => Err("a role is viewer, deployer or admin".to_owned()),
+        None => Err("a role is viewer, deployer, admin or metrics".to_owned()),
     }
 }
 
@@ -206,9 +206,9 @@ mod tests {
     }
 
     #[test]
-    fn a_role_is_one_of_three_words() {
+    fn role_is_one_of_four_words() {
         assert_eq!(parse_role("deployer"), Ok(RoleName::Deployer));
-        assert!(parse_role("root").unwrap_err().contains("viewer, deployer or admin"));
+        assert!(parse_role("root").unwrap_err().contains("viewer, deployer, admin or metrics"));
         assert!(parse_role("join").unwrap_err().contains("--join"));
     }
 }

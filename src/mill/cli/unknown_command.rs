@@ -39,7 +39,7 @@ impl UnknownCommand {
 const LIST: &str = "`mill --help` lists what there is";
 
 /// Commands that later versions have.
-const LATER: [&str; 4] = ["upgrade", "project", "port-forward", "console"];
+const LATER: [&str; 3] = ["upgrade", "project", "port-forward"];
 
 /// docker's, nomad's and kubectl's words, the longer ones first.
 const CALLED: [(&str, &str); 61] = [
@@ -207,7 +207,7 @@ mod tests {
             ("node ls", Some(UnknownCommand::Called("mill nodes"))),
             ("node label", None),
             ("volume create x", Some(UnknownCommand::Needless(CREATED))),
-            ("console", Some(UnknownCommand::Later)),
+            ("upgrade", Some(UnknownCommand::Later)),
             ("system prune", Some(UnknownCommand::Needless(UNUSED))),
             ("pull", Some(UnknownCommand::Needless(FETCHED))),
             ("frobnicate", None),

@@ -29,7 +29,7 @@ pub(crate) async fn run(ui: &mut Ui<'_>, api: &Api, args: &WhyArgs) -> Result<()
     ui.answer(&why, render)
 }
 
-fn render(why: &Why, terminal: &Terminal) -> String {
+pub(super) fn render(why: &Why, terminal: &Terminal) -> String {
     let service = &why.service;
     let state = terminal.paint(services::colour(service.state), service.state.as_str());
     let mut text = match service.kind {

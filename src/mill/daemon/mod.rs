@@ -56,6 +56,7 @@ const DISK_THREADS: usize = 512;
 pub(crate) fn run(config: &NodeConfig, dev: bool) -> Result<Exit, CliError> {
     start_logging(&config.log);
     memory::bound();
+    mill_actors::recorder::install_in_daemon();
     // Secrets pass through this process.
     host::forbid_core_dumps();
     host::be_killed_last(OOM_SCORE);

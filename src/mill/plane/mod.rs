@@ -45,6 +45,7 @@ pub(crate) fn run(config: &PlaneConfig) -> Result<Exit, CliError> {
     }
     start_logging(&config.log);
     memory::bound();
+    mill_actors::recorder::install_in_plane();
     allow_all_files();
     let manager = ServiceManager::found();
     // Before anything else has a descriptor.

@@ -1,11 +1,21 @@
-//! Prometheus' text format (<https://prometheus.io/docs/instrumenting/exposition_formats/>).
+//! Writes the metrics that are read when Prometheus asks, with the exporter's formatting.
+//!
+//! # Why
+//! They aren't kept in the recorder. It would keep the series of allocs that are gone, and it has neither counters of fractions
+//! nor histograms whose classes another process has counted.
 
-use std::fmt::{Display, Write as _};
+use std::fmt::Display;
+
+use metrics::{Key, Label};
+use metrics_exporter_prometheus::LabelSet;
+use metrics_exporter_prometheus::formatting::{write_help_line, write_metric_line, write_type_line};
+use strum::IntoStaticStr;
 
 /// Content type that tells scrapers the format.
 pub(super) const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, IntoStaticStr)]
+#[strum(serialize_all = "snake_case")]
 pub(super) enum Kind {
     Counter,
     Gauge,
@@ -22,24 +32,15 @@ pub(super) struct Exposition(String);
 impl Exposition {
     /// Begins a metric. Its samples follow at once.
     pub(super) fn metric(&mut self, name: &str, kind: Kind, help: &str) {
-        let kind = match kind {
-            Kind::Counter => "counter",
-            Kind::Gauge => "gauge",
-            Kind::Histogram => "histogram",
-        };
-        // Writing to a string can't fail, here and below.
-        let _ = write!(self.0, "# HELP {name} {help}\n# TYPE {name} {kind}\n");
+        write_help_line(&mut self.0, name, None, None, help);
+        write_type_line(&mut self.0, name, None, None, kind.into());
     }
 
     pub(super) fn sample(&mut self, name: &str, labels: &Labels<'_>, value: impl Display) {
-        self.0.push_str(name);
-        for (number, (label, text)) in labels.iter().enumerate() {
-            let before = if number == 0 { '{' } else { ',' };
-            let text = text.to_string().replace('\\', r"\\").replace('"', "\\\"").replace('\n', r"\n");
-            let _ = write!(self.0, "{before}{label}=\"{text}\"");
-        }
-        let end = if labels.is_empty() { "" } else { "}" };
-        let _ = writeln!(self.0, "{end} {value}");
+        let labels: Vec<Label> =
+            labels.iter().map(|(name, text)| Label::new(*name, text.to_string())).collect();
+        let labels = LabelSet::from_key_and_global(&Key::from_parts("", labels), &Default::default());
+        write_metric_line::<&str, _>(&mut self.0, name, None, &labels, None, value, None);
     }
 
     /// A metric with one sample.
@@ -50,22 +51,5 @@ impl Exposition {
 
     pub(super) fn into_text(self) -> String {
         self.0
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn text_of_users_stays_text() {
-        let mut page = Exposition::default();
-        page.one("mill_a", Kind::Gauge, "A.", 1.5);
-        page.metric("mill_b_total", Kind::Counter, "B.");
-        page.sample("mill_b_total", &vec![("host", &"a\"b\\\nc"), ("code", &2)], 7);
-        let expected = "# HELP mill_a A.\n# TYPE mill_a gauge\nmill_a 1.5\n\
-                        # HELP mill_b_total B.\n# TYPE mill_b_total counter\n\
-                        mill_b_total{host=\"a\\\"b\\\\\\nc\",code=\"2\"} 7\n";
-        assert_eq!(page.into_text(), expected);
     }
 }

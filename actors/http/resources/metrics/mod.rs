@@ -7,7 +7,7 @@
 
 mod exposition;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use axum::response::{IntoResponse as _, Response};
 use futures::future::join_all;
@@ -16,6 +16,7 @@ use mill_api::status;
 use mill_api::top::{Top, TopAlloc};
 use mill_drivers::volumes::VolumeStatus;
 use mill_fsm::{Cluster, DeployKind};
+use mill_model::problem::Problem;
 use mill_model::traffic::{DURATIONS_MS, Traffic};
 use mill_model::{Bytes, NodeName, Phase, VolumeId, Workload};
 use mill_views::View;
@@ -26,13 +27,14 @@ use super::top;
 use crate::http::backend::Backend;
 use crate::http::router::{Answer, Call, Router};
 use crate::kit::ActorInfo;
+use crate::recorder;
 
 pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {
     router.serve(status::METRICS, page);
 }
 
 async fn page<B: Backend>(Call { server, cluster, .. }: Call<B>) -> Answer<Response> {
-    let (here, traffic, daemon, plane) = tokio::join!(
+    let (here, traffic, daemon, plane, counted_by_plane, mut found) = tokio::join!(
         top::here(&server, &cluster),
         server.backend.traffic(),
         async {
@@ -42,6 +44,8 @@ async fn page<B: Backend>(Call { server, cluster, .. }: Call<B>) -> Answer<Respo
             }
         },
         server.backend.plane_actors(),
+        server.backend.plane_metrics(),
+        super::problems::own(&server, &cluster),
     );
     let traffic = traffic.map(|traffic| traffic.services).unwrap_or_else(|error| {
         debug!(%error, "the plane doesn't say what it has answered");
@@ -56,8 +60,22 @@ async fn page<B: Backend>(Call { server, cluster, .. }: Call<B>) -> Answer<Respo
     actors(&mut page, &[("daemon", daemon), ("plane", plane.ok())]);
     if view.role.is_leading {
         whole(&mut page, &view, &cluster);
+        found.extend(mill_views::problems::of_cluster(&view, server.now()));
     }
-    Ok(([(CONTENT_TYPE, exposition::CONTENT_TYPE)], page.into_text()).into_response())
+    problems(&mut page, &found);
+    // A plane of an earlier version counts nothing.
+    let text = page.into_text() + &recorder::render() + &counted_by_plane.unwrap_or_default();
+    Ok(([(CONTENT_TYPE, exposition::CONTENT_TYPE)], text).into_response())
+}
+
+fn problems(page: &mut Exposition, found: &[Problem]) {
+    let severity = |problem: &Problem| if problem.is_urgent { "critical" } else { "warning" };
+    let series: BTreeSet<_> = found.iter().map(|it| (&it.kind, &it.subject, severity(it))).collect();
+    page.metric("mill_problem", Kind::Gauge, "A problem that `mill console` lists, for as long as it lasts.");
+    for (kind, subject, severity) in &series {
+        page.sample("mill_problem", &vec![("kind", kind), ("subject", subject), ("severity", severity)], 1);
+    }
+    page.one("mill_problems", Kind::Gauge, "Problems that the node reports.", series.len());
 }
 
 fn node(page: &mut Exposition, view: &View<'_>, here: &Top, version: &str) {
@@ -66,6 +84,15 @@ fn node(page: &mut Exposition, view: &View<'_>, here: &Top, version: &str) {
     let leads = u8::from(view.role.is_leading);
     page.one("mill_raft_is_leader", Kind::Gauge, "Whether the node leads the cluster.", leads);
     page.one("mill_raft_term", Kind::Gauge, "The node's term in Raft.", view.role.term.0);
+    if let Some(disk) = here.nodes.iter().find_map(|node| node.disk) {
+        page.one(
+            "mill_node_disk_size_bytes",
+            Kind::Gauge,
+            "Size of the disk of the data directory.",
+            disk.size.0,
+        );
+        page.one("mill_node_disk_used_bytes", Kind::Gauge, "Space that is taken on that disk.", disk.used.0);
+    }
     let Some(node) = view.cluster.node_named(&here.node) else { return };
     let (capacity, reserved) = (node.facts.capacity, node.reserved);
     let cores = |millicores: mill_model::Millicores| f64::from(millicores.0) / 1000.0;
@@ -199,6 +226,14 @@ fn whole(page: &mut Exposition, view: &View<'_>, cluster: &Cluster) {
     let open = cluster.deploys.values().filter(|deploy| deploy.outcome.is_none());
     let open = open.filter(|deploy| deploy.kind != DeployKind::Undeploy).count();
     page.one("mill_deploys_unfinished", Kind::Gauge, "Deploys that wait or are under way.", open);
+
+    let name = "mill_volume_backup_timestamp_seconds";
+    page.metric(name, Kind::Gauge, "When the latest backup of a volume began.");
+    for (id, last) in
+        cluster.volumes.iter().filter_map(|(id, volume)| Some((id, volume.backups.last.as_ref()?)))
+    {
+        page.sample(name, &of_volume(id), last.begun_at.0 / 1000);
+    }
 
     let name = "mill_certificate_expiry_timestamp_seconds";
     page.metric(name, Kind::Gauge, "When the certificate of a host expires.");

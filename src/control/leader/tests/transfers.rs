@@ -157,7 +157,10 @@ fn backup_is_due_by_its_last_success_and_reported_when_it_fails_or_is_late() {
     let look = |world: &World, at| {
         (
             due(&world.cluster, &id(), &world.cluster.volumes[&id()], &timings),
-            troubles(&world.cluster, hour(at), &timings).concat(),
+            troubles(&world.cluster, hour(at), &timings)
+                .into_iter()
+                .map(|(_, text)| text)
+                .collect::<String>(),
         )
     };
     assert!(matches!(look(&world, 1), (None, trouble) if trouble.contains("has no store")));

@@ -99,6 +99,7 @@ fn values_are_encrypted_again_and_those_that_were_set_since_stay() {
         Command::ResealValues(ResealedValues {
             backup_store: None,
             provider: None,
+            receivers: vec![],
             key: ClusterKeyId(key),
             secrets,
             logins: vec![],
@@ -115,6 +116,7 @@ fn values_are_encrypted_again_and_those_that_were_set_since_stay() {
         Command::ResealValues(ResealedValues {
             backup_store: None,
             provider: None,
+            receivers: vec![],
             key,
             secrets,
             logins,
@@ -146,6 +148,7 @@ fn next_keys_wait_until_nothing_is_encrypted_with_the_ones_before_the_last() {
         Command::ResealValues(ResealedValues {
             backup_store: None,
             provider: None,
+            receivers: vec![],
             key,
             secrets,
             logins: vec![],

@@ -43,12 +43,13 @@ pub(super) enum Names {
 }
 
 /// The arguments that are names: command, argument, of what. A command of `*` is every one.
-const ARGUMENTS: [(&str, &str, Names); 59] = [
+const ARGUMENTS: [(&str, &str, Names); 60] = [
     ("*", "context", Names::Contexts),
     ("allocs", "name", Names::Services),
     ("allocs", "project", Names::Projects),
     ("actors restart", "path", Names::Actors),
     ("actors", "node", Names::Nodes),
+    ("console", "node", Names::Nodes),
     ("context remove", "name", Names::Contexts),
     ("context show", "name", Names::Contexts),
     ("context use", "name", Names::Contexts),
@@ -354,6 +355,7 @@ mod tests {
             ("join", "name"),
             ("join", "token"),
             ("login", "name"),
+            ("notify add", "name"),
             ("plan", "project"),
             ("registry login", "host"),
             ("run", "name"),

@@ -104,8 +104,8 @@ fn api_reference() -> String {
     }
     text.push_str(
         "\n## Roles\n\nWho comes over the socket is root on the node, and may do everything. Tokens of the role \
-         `join` are for machines that join.\n\n| who may | that is | join | viewer | deployer | deployer of some projects | \
-         admin |\n|---|---|---|---|---|---|---|\n",
+         `join` are for machines that join.\n\n| who may | that is | join | metrics | viewer | deployer | deployer of some projects | \
+         admin |\n|---|---|---|---|---|---|---|---|\n",
     );
     for access in Access::ALL {
         let held = Role::Deployer(Projects::Only(std::collections::BTreeSet::new()));
@@ -116,10 +116,13 @@ fn api_reference() -> String {
             (_, true, true) => "its projects",
         };
         let all = Role::Deployer(Projects::All);
-        let [join, viewer, deployer, some, admin] =
-            [&Role::Join, &Role::Viewer, &all, &held, &Role::Admin].map(may);
+        let [join, metrics, viewer, deployer, some, admin] =
+            [&Role::Join, &Role::Metrics, &Role::Viewer, &all, &held, &Role::Admin].map(may);
         let (word, who) = (access.word(), access.who());
-        let _ = writeln!(text, "| {word} | {who} | {join} | {viewer} | {deployer} | {some} | {admin} |");
+        let _ = writeln!(
+            text,
+            "| {word} | {who} | {join} | {metrics} | {viewer} | {deployer} | {some} | {admin} |"
+        );
     }
     text.push_str(
         "\n## Refusals\n\nEvery answer that isn't a success has this body: what, and as far as they are known why and what \
@@ -186,8 +189,8 @@ fn all_commands_of_this_version_are_there() {
     names.sort_unstable();
     assert_eq!(
         names.join(" "),
-        "actors allocs backup cert clean completions compose context cp daemon deploy dev dns doctor down drain events exec halt history image init inspect join \
-         kill leave login logout logs man mesh node nodes plan plane provider ps rebalance recover registry remove restart resume rollback routes run scale secret \
+        "actors allocs backup cert clean completions compose console context cp daemon deploy dev dns doctor down drain events exec halt history image init inspect join \
+         kill leave login logout logs man mesh node nodes notify plan plane provider ps rebalance recover registry remove restart resume rollback routes run scale secret \
          services settings spawn start status stop token top undeploy unseal up volume why"
     );
 }

@@ -9,7 +9,7 @@ pub(super) fn of(path: &[&str]) -> &'static [Example] {
     EXAMPLES.iter().find(|(command, _)| *command == path).map_or(&[], |(_, examples)| examples)
 }
 
-const EXAMPLES: [(&str, &[Example]); 110] = [
+const EXAMPLES: [(&str, &[Example]); 116] = [
     (
         "",
         &[
@@ -240,6 +240,30 @@ const EXAMPLES: [(&str, &[Example]); 110] = [
             "Takes it from its node, which is down, without the usual wait.",
         )],
     ),
+    (
+        "console",
+        &[
+            ("mill console", "Problems first; `?` lists the keys."),
+            ("mill console actors --node node-2", "Begins with the actors of another node."),
+        ],
+    ),
+    (
+        "notify",
+        &[("mill notify add https://hooks.slack.com/services/…", "Problems go to a channel of Slack.")],
+    ),
+    (
+        "notify add",
+        &[
+            ("mill notify add -", "Reads the URL from stdin, which keeps it out of the shell's history."),
+            (
+                "mill notify add mailto:ops@example.com --smtp smtp://mail.example.com --smtp-user mill",
+                "Asks for the password.",
+            ),
+        ],
+    ),
+    ("notify list", &[("mill notify list", "Each receiver, without the secret part of its address.")]),
+    ("notify test", &[("mill notify test", "Fails if any receiver doesn't take the message.")]),
+    ("notify remove", &[("mill notify remove slack", "The cluster forgets its address.")]),
     ("provider", &[("mill provider set hetzner", "Asks for the token of a project at Hetzner Cloud.")]),
     (
         "provider set",

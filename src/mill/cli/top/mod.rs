@@ -5,7 +5,7 @@
 
 mod page;
 mod rates;
-mod screen;
+pub(super) mod screen;
 
 use std::time::Duration;
 

@@ -180,7 +180,7 @@ fn write(text: &str) -> io::Result<()> {
 }
 
 /// Returns when another process wants this one to end. The terminal must be restored first.
-pub(super) async fn told_to_end() {
+pub(in crate::cli) async fn told_to_end() {
     let told = |kind| async move {
         match signal(kind) {
             Ok(mut signals) => drop(signals.recv().await),

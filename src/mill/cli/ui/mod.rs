@@ -40,6 +40,23 @@ pub(crate) enum Colour {
     Bold,
 }
 
+impl Colour {
+    pub(crate) const ALL: [Self; 6] =
+        [Self::Green, Self::Yellow, Self::Red, Self::Cyan, Self::Grey, Self::Bold];
+
+    /// Returns the parameters of its escape sequence (ECMA-48 §8.3.117).
+    pub(crate) const fn code(self) -> &'static str {
+        match self {
+            Self::Green => "32",
+            Self::Yellow => "33",
+            Self::Red => "1;31",
+            Self::Cyan => "36",
+            Self::Grey => "90",
+            Self::Bold => "1",
+        }
+    }
+}
+
 impl Terminal {
     /// No terminal, no colours, the first moment of time.
     #[cfg(test)]
@@ -52,15 +69,7 @@ impl Terminal {
         if !self.colour || text.is_empty() {
             return Cow::Borrowed(text);
         }
-        let code = match colour {
-            Colour::Green => "32",
-            Colour::Yellow => "33",
-            Colour::Red => "1;31",
-            Colour::Cyan => "36",
-            Colour::Grey => "90",
-            Colour::Bold => "1",
-        };
-        Cow::Owned(format!("\x1b[{code}m{text}\x1b[0m"))
+        Cow::Owned(format!("\x1b[{}m{text}\x1b[0m", colour.code()))
     }
 }
 

@@ -163,7 +163,7 @@ pub(crate) async fn run(ui: &mut Ui<'_>, api: &Api, args: &VolumeArgs) -> Result
     }
 }
 
-fn list(all: &[Volume], terminal: &Terminal) -> String {
+pub(super) fn list(all: &[Volume], terminal: &Terminal) -> String {
     let left = |head| (head, Align::Left);
     let mut table = Table::new([
         left("VOLUME"),

@@ -1,0 +1,50 @@
+//! Sends notifications to webhooks, to Slack and by e-mail.
+
+mod destination;
+mod fake;
+mod network;
+#[cfg(test)]
+mod tests;
+
+use std::time::Duration;
+
+pub use destination::{Destination, DestinationError, MailServer};
+pub use fake::FakeNotifier;
+pub use network::NetworkNotifier;
+use serde_json::Value;
+use thiserror::Error;
+
+#[derive(Debug, Clone)]
+pub struct Message {
+    /// The subject of an e-mail.
+    pub summary: String,
+    pub text: String,
+    /// The body for a webhook.
+    pub document: Value,
+}
+
+/// A failed delivery. No text has the path of a URL, which is a secret.
+#[derive(Debug, Error)]
+pub enum NotifyError {
+    #[error("the request failed")]
+    Unreachable(#[source] reqwest::Error),
+    #[error("it answered with the status {0}")]
+    Refused(reqwest::StatusCode),
+    #[error("the mail server didn't take it: {0}")]
+    Smtp(lettre::transport::smtp::Error),
+    #[error("the e-mail can't be written")]
+    Mail(#[from] lettre::error::Error),
+    #[error(transparent)]
+    Address(#[from] DestinationError),
+    #[error("it didn't answer within {} s", .0.as_secs())]
+    Deadline(Duration),
+}
+
+pub trait Notifier: Clone + Send + Sync + 'static {
+    /// Returns when the receiver has accepted the message.
+    fn send(
+        &self,
+        to: &Destination,
+        message: &Message,
+    ) -> impl Future<Output = Result<(), NotifyError>> + Send;
+}

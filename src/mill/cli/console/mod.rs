@@ -1,0 +1,149 @@
+//! Implements the `mill console` command.
+//!
+//! [`pages`] turns answers of the API into rows, [`state`] turns keys into requests, and [`draw`] shows both.
+//!
+//! # Why
+//! - **A page is the text of a command**, so the console and the command line can't disagree.
+//! - **No key waits for the network.** Each page has one request under way at a time, and only cells that change are sent to the
+//!   terminal. So a slow link on either side only makes the numbers older.
+
+mod draw;
+mod pages;
+mod state;
+#[cfg(test)]
+mod tests;
+
+use std::io::{self, IsTerminal as _};
+
+use clap::{Args, ValueEnum};
+use futures::stream::{FuturesUnordered, StreamExt as _};
+use mill_api::Api;
+use mill_model::{NodeName, Timings};
+pub(super) use pages::View;
+use ratatui::DefaultTerminal;
+use ratatui::crossterm::event::{self, Event};
+use state::{Console, Effect};
+use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep_until};
+
+use super::connection::ConnectionArgs;
+use super::error::CliError;
+use super::top::screen::told_to_end;
+use super::ui::{Terminal, Ui};
+
+/// Look into the cluster, live: problems, services, deploys, logs, nodes, volumes, routes, events, actors
+///
+/// The digits choose a page, Enter opens a row, `/` searches, `?` lists all keys and `q` ends. It asks before it scales, restarts or
+/// rolls back. A browser shows the same at `https://NODE:4400/ui`.
+#[derive(Debug, Args)]
+pub(crate) struct ConsoleArgs {
+    /// The page to begin with
+    #[arg(value_enum, default_value_t)]
+    page: Tab,
+
+    /// Show the actors of this node; by default those of the one that is asked
+    #[arg(long, value_name = "NODE")]
+    node: Option<NodeName>,
+
+    #[command(flatten)]
+    pub(crate) reach: ConnectionArgs,
+}
+
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub(super) enum Tab {
+    #[default]
+    Problems,
+    Services,
+    Deploys,
+    Nodes,
+    Volumes,
+    Routes,
+    Events,
+    Actors,
+}
+
+pub(crate) async fn run(ui: &mut Ui<'_>, api: &Api, args: &ConsoleArgs) -> Result<(), CliError> {
+    if !has_terminal(ui) {
+        return Err(CliError::usage("the console needs a terminal, and has no JSON")
+            .because("it reads keys and draws on the whole screen")
+            .hint("over ssh, add `-t`; for a script there is `mill status --json`"));
+    }
+    let Some(node) = args.node.clone() else { return show(ui, api, View::of(args.page)).await };
+    let node = api.clone().of_node(node).actors().await?.node;
+    show(ui, api, View::Actors(Some(node))).await
+}
+
+pub(super) fn has_terminal(ui: &Ui<'_>) -> bool {
+    let can_draw = std::env::var("TERM").is_ok_and(|term| term != "dumb");
+    can_draw && !ui.json && io::stdin().is_terminal() && io::stdout().is_terminal()
+}
+
+/// Runs the console until its user ends it, and puts the terminal back as it was.
+pub(super) async fn show(ui: &mut Ui<'_>, api: &Api, view: View) -> Result<(), CliError> {
+    // A wrong address or token is an error of the command, and no empty screen.
+    let caller = api.whoami().await?;
+    let console = Console::new(format!("{} as {}", caller.node, caller.role), view);
+    let result = match ratatui::try_init() {
+        Ok(mut screen) => Box::pin(interact(&mut screen, api, console, ui.data_terminal.colour)).await,
+        Err(error) => Err(error),
+    };
+    // A terminal that is gone needs nothing put back.
+    drop(ratatui::try_restore());
+    Ok(result?)
+}
+
+async fn interact(
+    screen: &mut DefaultTerminal,
+    api: &Api,
+    mut console: Console,
+    colour: bool,
+) -> io::Result<()> {
+    let terminal = |screen: &DefaultTerminal| {
+        let width = screen.size().ok().map(|size| usize::from(size.width));
+        Terminal { width, colour, now: std::time::SystemTime::now().into() }
+    };
+    let (mut events, mut ends, mut actions) =
+        (read_events(), std::pin::pin!(told_to_end()), FuturesUnordered::new());
+    let (mut problems, mut page) =
+        (pages::problems(api), pages::updates(api, console.view(), terminal(screen)));
+    let (mut next_frame, mut is_drawn) = (Instant::now(), false);
+    loop {
+        let effect = tokio::select! {
+            biased;
+            () = &mut ends => Effect::Quit,
+            event = events.recv() => {
+                next_frame = Instant::now();
+                match event {
+                    Some(Event::Key(key)) => console.press(key),
+                    Some(Event::Resize(..)) if !console.view().is_stream() => Effect::Load,
+                    Some(_) => Effect::None,
+                    None => Effect::Quit,
+                }
+            }
+            // A timer that is due fires only at the runtime's next turn, which a flood of output delays.
+            () = async { if next_frame > Instant::now() { sleep_until(next_frame).await } }, if !is_drawn => {
+                screen.draw(|frame| draw::frame(frame, &mut console, colour))?;
+                (next_frame, is_drawn) = (Instant::now() + Timings::default().console_frame, true);
+                continue;
+            }
+            Some(update) = actions.next() => console.update(update),
+            Some(update) = problems.next() => console.update(update),
+            Some(update) = page.next() => console.update(update),
+        };
+        is_drawn = false;
+        match effect {
+            Effect::None => {}
+            Effect::Load => page = pages::updates(api, console.view(), terminal(screen)),
+            Effect::Run(action) => actions.push(action.run(api)),
+            Effect::Quit => return Ok(()),
+        }
+    }
+}
+
+/// Reads keys on a thread, since a read of a terminal can't be called off. The thread ends with the process.
+fn read_events() -> mpsc::Receiver<Event> {
+    // A slow frame makes the thread wait.
+    let (sender, events) = mpsc::channel(16);
+    std::thread::spawn(move || while event::read().is_ok_and(|event| sender.blocking_send(event).is_ok()) {});
+    events
+}
