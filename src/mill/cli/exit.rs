@@ -1,4 +1,4 @@
-//! Exit codes: one enum, documented in `--help` and docs/cli.md.
+//! Exit codes: one enum, documented in `--help-all` and docs/cli.md.
 
 use std::process::ExitCode;
 

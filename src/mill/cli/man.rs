@@ -89,7 +89,7 @@ fn page(command: &Command, path: &[&str], below: &[&Command]) -> io::Result<Vec<
     Ok(page)
 }
 
-/// Writes the exit codes from `--help` as a list with their meanings.
+/// Writes the exit codes from `--help-all` as a list with their meanings.
 fn exit_status(page: &mut Roff) {
     for line in exit::HELP.lines().skip(1) {
         match line.strip_prefix("  ").and_then(|line| line.split_once("  ")) {

@@ -45,6 +45,7 @@ mod man;
 mod mesh;
 mod nodes;
 mod notify;
+mod overview;
 mod provider;
 mod ps;
 mod rebalance;
@@ -118,6 +119,10 @@ const PROGRAM: &str = "mill";
 pub(crate) struct Cli {
     #[command(subcommand)]
     command: Command,
+
+    /// Print a line about each command, and the exit codes
+    #[arg(long, action = clap::ArgAction::Help)]
+    help_all: (),
 }
 
 #[derive(Debug, Subcommand)]
@@ -243,8 +248,11 @@ pub(crate) fn read(args: impl IntoIterator<Item = OsString>) -> Invocation {
     }
 }
 
-fn parse(args: impl IntoIterator<Item: Into<OsString> + Clone>) -> Result<Client, clap::Error> {
-    let matches = Cli::command().try_get_matches_from(args)?;
+fn parse(args: impl IntoIterator<Item: Into<OsString>>) -> Result<Client, clap::Error> {
+    let args: Vec<OsString> = args.into_iter().map(Into::into).collect();
+    let wants_all = args.get(1).is_some_and(|arg| arg == "--help-all");
+    let command = if wants_all { Cli::command() } else { Cli::command().override_help(overview::text()) };
+    let matches = command.try_get_matches_from(args)?;
     let innermost = std::iter::successors(Some(&matches), |outer| Some(outer.subcommand()?.1)).last();
     let json = innermost.is_some_and(|matches| matches!(matches.try_get_one("json"), Ok(Some(true))));
     Ok(Client { command: Box::new(Cli::from_arg_matches(&matches)?.command), json })

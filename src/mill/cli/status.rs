@@ -10,8 +10,10 @@ use mill_api::status::Status;
 
 use super::connection::ConnectionArgs;
 use super::error::CliError;
-use super::ui::{Colour, Terminal, Ui, age, count};
+use super::ui::{Colour, Terminal, Ui, age, count, printable};
 use super::{nodes, services};
+
+const SMALL_TERMINAL_ROWS: usize = 24;
 
 /// Show the cluster on one page: nodes, services, what is under way and what is wrong
 #[derive(Debug, Args)]
@@ -39,14 +41,21 @@ fn render(status: &Status, terminal: &Terminal) -> String {
             format!("deploy {project} #{id} {state}, begun {since}; `mill deploy --attach {id}` follows it");
         let _ = writeln!(text, "{}", terminal.paint(Colour::Cyan, &line));
     }
-    let _ = write!(text, "\n{}", nodes::render(&status.nodes, terminal));
-    match status.services.is_empty() {
-        true => text.push_str("\nno services yet: `mill deploy -f FILE` deploys some\n"),
-        false => {
-            let _ = write!(text, "\n{}", services::render(&status.services, terminal));
-        }
+    let services = match status.services.is_empty() {
+        true => "no services yet: `mill deploy -f FILE` deploys some\n".to_owned(),
+        false => services::render(&status.services, terminal),
+    };
+    let tables = format!("{}\n{services}", nodes::render(&status.nodes, terminal));
+    let page = format!("{text}\n{tables}");
+    let rows = |columns: usize| {
+        page.lines().map(|line| printable(line).chars().count().div_ceil(columns).max(1)).sum::<usize>()
+    };
+    // A terminal shows the end of a long page.
+    if terminal.width.is_some_and(|columns| rows(columns) >= SMALL_TERMINAL_ROWS) {
+        format!("{tables}\n{text}")
+    } else {
+        page
     }
-    text
 }
 
 /// `CLUSTER: 3 nodes, all healthy`
@@ -87,6 +96,19 @@ mod tests {
         golden::check("status", &render(&status, &fixtures::terminal()));
         let coloured = Terminal { colour: true, width: Some(80), ..fixtures::terminal() };
         golden::check("status_on_a_terminal", &render(&status, &coloured));
+    }
+
+    #[test]
+    fn warnings_of_a_long_page_stay_on_the_screen() {
+        let mut status = fixtures::status();
+        (status.services, status.warnings) =
+            (vec![status.services[0].clone(); 20], vec!["a disk is full".to_owned()]);
+        let page = render(&status, &Terminal { width: Some(80), ..fixtures::terminal() });
+        assert!(page.lines().rev().take(4).any(|line| line == "warning: a disk is full"), "{page}");
+        assert!(
+            render(&status, &fixtures::terminal()).starts_with("CLUSTER:"),
+            "scripts read the first line"
+        );
     }
 
     #[test]

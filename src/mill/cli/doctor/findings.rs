@@ -30,8 +30,8 @@ pub(super) fn judge(host: &Host) -> Vec<Finding> {
     let mut findings = vec![
         root(host.is_root),
         kernel(&host.kernel),
-        program(Check::Containerd, host.containerd.as_deref(), CONTAINERD_MIN),
-        program(Check::Runc, host.runc.as_deref(), RUNC_MIN),
+        program(Check::Containerd, host.containerd.as_ref(), CONTAINERD_MIN),
+        program(Check::Runc, host.runc.as_ref(), RUNC_MIN),
         cgroups(&host.cgroups),
         overlay(host.overlay),
         volumes(host.mkfs, host.loops),
@@ -80,9 +80,11 @@ fn kernel(release: &str) -> Finding {
     }
 }
 
-fn program(check: Check, said: Option<&str>, min: (u64, u64)) -> Finding {
-    let Some(said) = said else {
-        return Finding::fail(check, "not found in PATH", check.advice().todo);
+fn program(check: Check, said: Option<&Result<String, String>>, min: (u64, u64)) -> Finding {
+    let said = match said {
+        Some(Ok(said)) => said,
+        Some(Err(failure)) => return Finding::fail(check, failure, "install its package again"),
+        None => return Finding::fail(check, "not found in PATH", check.advice().todo),
     };
     match said.split_whitespace().find_map(version_in) {
         Some(version) if version >= min => Finding::ok(check, said),
@@ -288,10 +290,10 @@ pub(super) mod tests {
         Host {
             is_root: true,
             kernel: "6.1.0-18-amd64".into(),
-            containerd: Some(
+            containerd: Some(Ok(
                 "containerd github.com/containerd/containerd 1.6.20~ds1 1.6.20~ds1-1+deb12u1".into(),
-            ),
-            runc: Some("runc version 1.1.5+ds1".into()),
+            )),
+            runc: Some(Ok("runc version 1.1.5+ds1".into())),
             cgroups: Cgroups {
                 v2: Some("/sys/fs/cgroup".into()),
                 v1: vec![],
@@ -328,7 +330,7 @@ pub(super) mod tests {
             is_root: false,
             kernel: "3.10.0-1160.el7.x86_64".into(),
             containerd: None,
-            runc: Some("runc version 0.1".into()),
+            runc: Some(Ok("runc version 0.1".into())),
             cgroups: Cgroups { v2: None, v1: vec!["cpu".into(), "pids".into()], v2_controllers: vec![] },
             overlay: false,
             disk: Some(Disk {
@@ -387,13 +389,14 @@ pub(super) mod tests {
     #[test]
     fn each_check_sees_its_own_trouble() {
         type Change = fn(&mut Host);
-        let cases: [(&str, Change); 17] = [
+        let cases: [(&str, Change); 18] = [
             ("woooooooooo", |host| host.is_root = false),
             ("owooooooooo", |host| host.kernel = "custom".into()),
             ("oFooooooooo", |host| host.kernel = "5.9.16".into()),
             ("ooooooooooo", |host| host.kernel = "5.10.0-28-amd64".into()),
-            ("ooFoooooooo", |host| host.containerd = Some("containerd x v1.5.9 abc".into())),
-            ("oowoooooooo", |host| host.containerd = Some("hello".into())),
+            ("ooFoooooooo", |host| host.containerd = Some(Ok("containerd x v1.5.9 abc".into()))),
+            ("oowoooooooo", |host| host.containerd = Some(Ok("hello".into()))),
+            ("oooFooooooo", |host| host.runc = Some(Err("runc version 1.1.5: no libseccomp".into()))),
             ("ooooFoooooo", |host| host.cgroups = Cgroups::default()),
             ("oooooowoooo", |host| host.mkfs = false),
             ("oooooowoooo", |host| host.loops = false),

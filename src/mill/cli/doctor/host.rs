@@ -30,9 +30,9 @@ const ROOTS_PATH: &str = ":/usr/local/sbin:/usr/sbin:/sbin";
 pub(super) struct Host {
     pub(super) is_root: bool,
     pub(super) kernel: String,
-    /// Output of `containerd --version`. `None` if there is no such program, or it gave no answer.
-    pub(super) containerd: Option<String>,
-    pub(super) runc: Option<String>,
+    /// Output of `containerd --version`. `None` if there is no such program, or it gave no answer. `Err` if it failed.
+    pub(super) containerd: Option<Result<String, String>>,
+    pub(super) runc: Option<Result<String, String>>,
     pub(super) cgroups: Cgroups,
     /// True if the kernel supports overlayfs.
     pub(super) overlay: bool,
@@ -111,7 +111,7 @@ pub(super) async fn look(node: &Node) -> Host {
         runc: version("runc").await,
         cgroups,
         overlay: filesystems.lines().any(|line| line.ends_with("\toverlay")) || module.exists(),
-        mkfs: version("mkfs.ext4").await.is_some(),
+        mkfs: matches!(version("mkfs.ext4").await, Some(Ok(_))),
         loops: Path::new("/dev/loop-control").exists(),
         disk: host::disk(&node.data_dir),
         socket: match &node.containerd {
@@ -182,13 +182,18 @@ pub(super) async fn said_by(program: &str, arguments: &[&str]) -> Option<Output>
     tokio::time::timeout(Timings::default().version_deadline, command.output()).await.ok()?.ok()
 }
 
-async fn version(program: &str) -> Option<String> {
+async fn version(program: &str) -> Option<Result<String, String>> {
     let argument = if program.starts_with("mkfs") { "-V" } else { "--version" };
     let output = said_by(program, &[argument]).await?;
     // mkfs.ext4 says it on stderr.
     let text = if output.stdout.is_empty() { output.stderr } else { output.stdout };
     let text = String::from_utf8_lossy(&text);
-    text.lines().next().map(str::to_owned).filter(|line| !line.is_empty())
+    let line = text.lines().next().unwrap_or_default().to_owned();
+    Some(if output.status.success() {
+        Ok(line)
+    } else {
+        Err(format!("it can't run ({}): {line}", output.status))
+    })
 }
 
 /// Finds the cgroup hierarchies in the text of `/proc/self/mounts` (proc(5)).
@@ -255,5 +260,6 @@ cgroup /sys/fs/cgroup/memory cgroup rw,memory 0 0
     #[tokio::test]
     async fn a_program_that_is_missing_has_no_version() {
         assert_eq!(version("mill-has-no-such-program").await, None);
+        assert!(matches!(version("false").await, Some(Err(_))), "one that fails has none either");
     }
 }

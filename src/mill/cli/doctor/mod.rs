@@ -49,6 +49,8 @@ pub(crate) async fn run(ui: &mut Ui<'_>, args: &DoctorArgs) -> Result<(), CliErr
     ui.answer(&report, render)?;
     match report.is_failed() {
         false => Ok(()),
+        // The report says it, and an error would be a second document.
+        true if ui.json => Err(CliError::new(Exit::Failed, "")),
         true => Err(CliError::new(Exit::Failed, "Mill can't work here as things stand")
             .because(failures(&report))
             .hint("each finding above says what to do")),

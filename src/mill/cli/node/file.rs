@@ -9,7 +9,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use kdl::{KdlDocument, KdlNode, KdlValue};
+use kdl::{KdlDocument, KdlEntry, KdlNode, KdlValue};
 use mill_api::names::closest;
 
 use crate::cli::error::CliError;
@@ -36,6 +36,10 @@ const SETTINGS: [&str; 20] = [
     "log",
     "log-format",
 ];
+
+/// The settings that take several values. One text with commas, as the flags have it, is read too.
+const LISTS: [&str; 5] =
+    ["insecure-registries", "credential-helpers", "allow-devices", "allow-mounts", "allow-capabilities"];
 
 /// Contents of a settings file.
 #[derive(Debug, Default)]
@@ -97,16 +101,37 @@ fn value(node: &KdlNode) -> Result<String, &'static str> {
     if node.children().is_some() {
         return Err("it has a block, and settings have none");
     }
+    let is_list = LISTS.contains(&node.name().value());
+    let text = |entry: &KdlEntry| match entry.value() {
+        _ if entry.name().is_some() => Err("its values have no names"),
+        KdlValue::String(text) => Ok(text.clone()),
+        KdlValue::Integer(number) => Ok(number.to_string()),
+        _ => Err("its value is text, in quotes"),
+    };
     match node.entries() {
-        [one] if one.name().is_none() => match one.value() {
-            KdlValue::String(text) => Ok(text.clone()),
-            KdlValue::Integer(number) => Ok(number.to_string()),
-            _ => Err("its value is text, in quotes"),
-        },
+        [one] if one.name().is_none() => text(one),
+        all @ [_, ..] if is_list => Ok(all.iter().map(text).collect::<Result<Vec<_>, _>>()?.join(",")),
+        _ if is_list => Err("it has no value"),
         _ => Err("it has one value"),
     }
 }
 
 fn line_of(text: &str, offset: usize) -> usize {
     text.bytes().take(offset).filter(|byte| *byte == b'\n').count() + 1
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn list_is_written_as_in_a_config_file_or_with_commas() {
+        let read =
+            |text: &str| Some(NodeFile::parse(text, Path::new("node.kdl")).ok()?.settings.pop_first()?.1.0);
+        assert_eq!(read(r#"allow-mounts "/srv" "/var/log""#).as_deref(), Some("/srv,/var/log"));
+        assert_eq!(read(r#"allow-mounts "/srv,/var/log""#).as_deref(), Some("/srv,/var/log"));
+        for wrong in [r#"name "a" "b""#, "allow-mounts", r#"allow-mounts "/srv" path="/x""#] {
+            assert_eq!(read(wrong), None, "{wrong}");
+        }
+    }
 }

@@ -1,0 +1,57 @@
+//! Writes the first page of help, which fits on a terminal of 80 by 24 cells. `--help-all` has clap's own list.
+
+use std::fmt::Write as _;
+
+const USUAL: [(&str, &str); 10] = [
+    ("up", "Run the Compose file here"),
+    ("deploy", "Bring a project to what its config file says"),
+    ("status", "Show the cluster on one page"),
+    ("console", "Look into the cluster, live"),
+    ("logs", "Show what programs wrote"),
+    ("why", "Say why a service isn't as wanted, and what to do"),
+    ("exec", "Run a program in a container"),
+    ("scale", "Change how many replicas a service has"),
+    ("rollback", "Bring an earlier config of a project back"),
+    ("down", "Stop and remove the project of the file here"),
+];
+
+const GROUPS: [(&str, &str); 7] = [
+    ("Projects", "plan history restart stop start undeploy compose"),
+    ("Tasks, data", "run spawn ps kill secret volume image cp backup"),
+    ("Looking", "services allocs routes dns inspect events top actors notify"),
+    ("Nodes", "nodes node drain resume remove rebalance mesh"),
+    ("Cluster", "init join leave settings provider unseal recover"),
+    ("Access", "login logout context token registry cert"),
+    ("This machine", "dev doctor daemon plane halt clean completions"),
+];
+
+pub(super) fn text() -> String {
+    let mut text = "Run containers on one to fifty machines\nUsage: mill COMMAND [OPTIONS]\n\n".to_owned();
+    for list in [&USUAL[..], &GROUPS[..]] {
+        for (head, rest) in list {
+            let _ = writeln!(text, "  {head:<14}{rest}");
+        }
+        text.push('\n');
+    }
+    text + "`mill help COMMAND` explains one; `mill --help-all` has all, and the exit codes.\n"
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::CommandFactory as _;
+
+    use super::*;
+
+    #[test]
+    fn page_has_each_command_once_and_leaves_a_line_for_the_prompt() {
+        let grouped = GROUPS.iter().flat_map(|(_, names)| names.split(' '));
+        let mut listed: Vec<&str> = USUAL.iter().map(|(name, _)| *name).chain(grouped).collect();
+        let cli = crate::cli::Cli::command();
+        let mut all: Vec<&str> =
+            cli.get_subcommands().filter(|it| !it.is_hide_set()).map(|it| it.get_name()).collect();
+        listed.sort_unstable();
+        all.sort_unstable();
+        assert_eq!(listed, all);
+        assert!(text().lines().count() < 24 && text().lines().all(|line| line.len() <= 80), "{}", text());
+    }
+}
