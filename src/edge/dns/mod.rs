@@ -55,6 +55,9 @@ impl NameServer for DnsServer {
     }
 }
 
+/// Ports that are tried if the usual one is taken. Few programs speak UDP, so the first nearly always does.
+const OTHER_PORTS: usize = 8;
+
 /// The name server's sockets.
 #[derive(Debug)]
 struct Sockets {
@@ -69,11 +72,16 @@ impl Sockets {
     /// Opens its sockets at an address of the node, both with the same port. Sockets that an earlier process left there are taken
     /// over, with the requests that wait in them.
     fn open(address: Ipv4Addr, store: &SocketStore) -> io::Result<Self> {
-        match Self::open_at(address, PORT, store) {
-            // The kernel chooses one that is free for TCP, and few programs speak UDP.
-            Err(error) if error.kind() == io::ErrorKind::AddrInUse => Self::open_at(address, 0, store),
-            opened => opened,
-        }
+        // In place of a port that is taken, the kernel chooses one that is free for TCP. It may not be free for UDP.
+        let attempts =
+            [PORT].into_iter().chain([0; OTHER_PORTS]).map(|port| Self::open_at(address, port, store));
+        let is_taken = |opened: &io::Result<Self>| {
+            opened.as_ref().is_err_and(|it| it.kind() == io::ErrorKind::AddrInUse)
+        };
+        attempts
+            .into_iter()
+            .find(|opened| !is_taken(opened))
+            .unwrap_or_else(|| Err(io::ErrorKind::AddrInUse.into()))
     }
 
     fn open_at(address: Ipv4Addr, port: u16, store: &SocketStore) -> io::Result<Self> {
