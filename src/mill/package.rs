@@ -112,7 +112,7 @@ fn the_settings_that_come_along_are_the_defaults_and_can_each_be_used() {
         .filter_map(|line| line.strip_prefix("// "))
         .filter(|line| line.contains(" \""))
         .collect();
-    assert_eq!(uncommented.len(), 12, "{uncommented:?}");
+    assert_eq!(uncommented.len(), 13, "{uncommented:?}");
     let config = resolve(&uncommented.join("\n"));
     assert_eq!(config.data_dir, Path::new(DATA_DIR));
     assert_eq!(config.advertise, Some("10.0.0.1".parse().unwrap()));

@@ -22,7 +22,7 @@ pub use error::{HelperError, InvalidImage, PullError, RedirectProblem};
 pub use fake::FakeImages;
 pub use logins::{CredentialHelper, CredentialHelperError, Login, Logins};
 pub(crate) use registry::trust::machine_tls;
-pub use registry::{RegistrySettings, is_of_node};
+pub use registry::{Mirror, RegistrySettings, is_of_node};
 pub use store::Store;
 pub(crate) use store::{CHAIN_LABEL, ready};
 

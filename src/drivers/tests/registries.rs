@@ -114,6 +114,30 @@ fn a_registry_without_tls_is_named_as_one_and_may_send_to_one_with_it() {
 }
 
 #[tokio::test]
+async fn mirror_is_asked_first_and_gets_no_login_of_its_registry() {
+    let ok = || (format!("200 OK\r\ndocker-content-digest: {DIGEST}"), String::new());
+    let who = || ("401 Who\r\nwww-authenticate: Basic realm=\"x\"".to_owned(), String::new());
+    let registry =
+        Web::start(LOOPBACK, None, move |_, login| if login.is_some() { ok() } else { who() }).await;
+    let mirror =
+        Web::start(LOOPBACK, None, move |line, _| if line.contains("/cache/web/") { ok() } else { who() })
+            .await;
+    let host = format!("{LOOPBACK}:{}", registry.port);
+    let mirrors = [(host.clone(), format!("{LOOPBACK}:{}/cache", mirror.port).parse().unwrap())].into();
+    let settings = RegistrySettings { mirrors, ..RegistrySettings::default() };
+    let store = Store::new(Path::new("/nonexistent/containerd.sock"), settings, Arc::default());
+    store.know([(host.clone(), Login { user: "ann".to_owned(), password: PASSWORD.to_owned() })].into());
+    for (name, requests) in [("web", 0), ("private", 2)] {
+        assert_eq!(
+            store.resolve(&format!("{host}/{name}:v1").parse().unwrap()).await.unwrap().as_str(),
+            DIGEST
+        );
+        assert_eq!(mirror.asked(), [format!("HEAD /v2/cache/{name}/manifests/v1 HTTP/1.1 -")]);
+        assert_eq!(registry.asked().len(), requests);
+    }
+}
+
+#[tokio::test]
 async fn a_registry_that_refuses_head_is_asked_with_get() {
     for status in ["405 No", "404 No", "403 No", "400 No", "501 No"] {
         let answers = move |line: &str, _: Option<&str>| match line.starts_with("HEAD") {

@@ -26,11 +26,13 @@ use challenge::Challenge;
 use credentials::{CredentialCache, RegistryAuth};
 pub(super) use http::Body;
 use http::{Http, Request, check_hop, is_same_server};
+pub use mirror::Mirror;
 
 mod challenge;
 mod credentials;
 mod helper;
 mod http;
+mod mirror;
 pub(super) mod trust;
 
 /// Docker's registry answers at another name than the one its images carry.
@@ -46,6 +48,8 @@ pub struct RegistrySettings {
     pub insecure: BTreeSet<String>,
     /// Programs that know the logins of registries.
     pub helpers: BTreeMap<String, CredentialHelper>,
+    /// Registries that are asked first.
+    pub mirrors: BTreeMap<String, Mirror>,
 }
 
 #[derive(Debug)]
@@ -184,8 +188,27 @@ impl Registry {
         self.with_tls.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Sends, answers a challenge once, and judges the status.
+    /// Asks the registry's mirror, and the registry itself if that fails. Each gets its own login only.
     async fn send(&self, ask: &Ask<'_>) -> Result<Response, PullError> {
+        let Some(mirror) = self.settings.mirrors.get(canonical_registry(&ask.image.registry)) else {
+            return self.send_to_registry(ask).await;
+        };
+        let image = &mirror.name_of(ask.image, &repository(ask.image));
+        let (method, path, headers) = (ask.method.clone(), ask.path.clone(), ask.headers.clone());
+        let of_mirror = match self.send_to_registry(&Ask { image, method, path, headers }).await {
+            Ok(answer) => return Ok(answer),
+            Err(error) => error,
+        };
+        tracing::info!(%image, error = crate::error_chain(&of_mirror), "the mirror fails; the registry itself is asked");
+        match self.send_to_registry(ask).await {
+            // A node that reaches only its mirror is helped by what that says.
+            Err(PullError::Unreachable { .. }) => Err(of_mirror),
+            answer => answer,
+        }
+    }
+
+    /// Sends, answers a challenge once, and judges the status.
+    async fn send_to_registry(&self, ask: &Ask<'_>) -> Result<Response, PullError> {
         let key = (canonical_registry(&ask.image.registry).to_owned(), ask.image.repository.clone());
         let known = self.proofs.of(&key);
         let mut login = known.login.clone();

@@ -14,7 +14,7 @@ use mill_api::names::closest;
 
 use crate::cli::error::CliError;
 
-const SETTINGS: [&str; 20] = [
+const SETTINGS: [&str; 21] = [
     "name",
     "data-dir",
     "socket",
@@ -25,6 +25,7 @@ const SETTINGS: [&str; 20] = [
     "containerd",
     "insecure-registries",
     "credential-helpers",
+    "registry-mirrors",
     "allow-devices",
     "allow-mounts",
     "allow-capabilities",
@@ -38,8 +39,14 @@ const SETTINGS: [&str; 20] = [
 ];
 
 /// The settings that take several values. One text with commas, as the flags have it, is read too.
-const LISTS: [&str; 5] =
-    ["insecure-registries", "credential-helpers", "allow-devices", "allow-mounts", "allow-capabilities"];
+const LISTS: [&str; 6] = [
+    "insecure-registries",
+    "credential-helpers",
+    "registry-mirrors",
+    "allow-devices",
+    "allow-mounts",
+    "allow-capabilities",
+];
 
 /// Contents of a settings file.
 #[derive(Debug, Default)]

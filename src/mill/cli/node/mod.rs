@@ -85,6 +85,11 @@ pub(crate) struct NodeArgs {
     #[arg(long, value_name = "HOST=NAME,…")]
     pub(crate) credential_helpers: Option<String>,
 
+    /// Registries that are asked first: `mirror.example.com` for Docker Hub, `ghcr.io=cache.lan/ghcr` for another
+    /// [env: MILL_REGISTRY_MIRRORS]
+    #[arg(long, value_name = "[HOST=]MIRROR,…", alias = "registry-mirror")]
+    pub(crate) registry_mirrors: Option<String>,
+
     /// Devices of this machine that deployers may give to containers; others need an admin: `/dev/fuse,/dev/net/tun`
     /// [env: MILL_ALLOW_DEVICES]
     #[arg(long, value_name = "PATH,…")]

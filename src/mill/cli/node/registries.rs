@@ -1,10 +1,11 @@
-//! The settings `insecure-registries` and `credential-helpers`: lists with commas between registries.
+//! The settings `insecure-registries`, `credential-helpers` and `registry-mirrors`: lists with commas between registries.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;
 
-use mill_drivers::images::{CredentialHelper, RegistrySettings};
+use mill_drivers::images::{CredentialHelper, Mirror, RegistrySettings};
 use mill_model::RegistryHost;
+use mill_model::image::{DEFAULT_REGISTRY, canonical_registry};
 
 use super::{NodeArgs, Setting, Settings};
 use crate::cli::error::CliError;
@@ -14,7 +15,9 @@ impl NodeArgs {
     pub(super) fn registries(&self, settings: &Settings<'_>) -> Result<RegistrySettings, CliError> {
         let insecure = settings.get("insecure-registries", self.insecure_registries.as_ref());
         let helpers = settings.get("credential-helpers", self.credential_helpers.as_ref());
+        let mirrors = settings.get("registry-mirrors", self.registry_mirrors.as_ref());
         Ok(RegistrySettings {
+            mirrors: mirrors.as_ref().map_or(Ok(BTreeMap::new()), mirrors_by_host)?,
             insecure: insecure.as_ref().map_or(Ok(BTreeSet::new()), hosts)?,
             helpers: helpers.as_ref().map_or(Ok(BTreeMap::new()), helpers_by_host)?,
         })
@@ -39,6 +42,22 @@ fn helpers_by_host(setting: &Setting) -> Result<BTreeMap<String, CredentialHelpe
         .split(',')
         .map(|entry| read(entry).map_err(|wrong| refused(setting, &*wrong, hint)))
         .collect()
+}
+
+fn mirrors_by_host(setting: &Setting) -> Result<BTreeMap<String, Mirror>, CliError> {
+    let hint = "`mirror.example.com` for Docker Hub, `ghcr.io=cache.lan/ghcr` for another registry; one without TLS is written without \
+                `http://`, and stands in `insecure-registries` too";
+    let mut mirrors = BTreeMap::new();
+    let mut read = |entry: &str| -> Result<(), Box<dyn Error>> {
+        let (registry, mirror) = entry.split_once('=').unwrap_or((DEFAULT_REGISTRY, entry));
+        let registry = canonical_registry(&host(registry)?).to_owned();
+        mirrors.insert(registry, mirror.parse()?).map_or(Ok(()), |_| Err("a registry has one mirror".into()))
+    };
+    setting
+        .text
+        .split(',')
+        .try_for_each(|entry| read(entry).map_err(|wrong| refused(setting, &*wrong, hint)))?;
+    Ok(mirrors)
 }
 
 fn host(text: &str) -> Result<String, Box<dyn Error>> {

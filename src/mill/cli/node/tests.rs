@@ -80,6 +80,20 @@ fn registries_without_tls_are_named_as_images_name_them() {
 }
 
 #[test]
+fn mirror_is_for_docker_hub_unless_another_registry_is_named() {
+    let read =
+        |file| resolve(RunMode::Daemon, &NodeArgs::default(), &[], file).map(|it| it.registries.mirrors);
+    let mirrors = read("registry-mirrors \"https://m.test/\" \"ghcr.io=cache.lan/ghcr\"").unwrap();
+    let wanted = [("docker.io", "m.test"), ("ghcr.io", "cache.lan/ghcr")];
+    assert_eq!(mirrors, wanted.map(|(host, mirror)| (host.to_owned(), mirror.parse().unwrap())).into());
+    for wrong in
+        ["registry-mirrors \"http://m.test\"", "registry-mirrors \"a.test\" \"index.docker.io=b.test\""]
+    {
+        assert!(read(wrong).unwrap_err().hint.unwrap().contains("insecure-registries"), "{wrong}");
+    }
+}
+
+#[test]
 fn credential_helpers_are_given_by_registry() {
     let file = "credential-helpers \"1.ecr.test=ecr-login, eu.gcr.io = docker-credential-gcr\"";
     let config = resolve(RunMode::Daemon, &NodeArgs::default(), &[], file).unwrap();
