@@ -37,6 +37,11 @@ const DAEMON: &[Metric] = &[
     ("mill_backup_duration_seconds", "Backups of volumes and of the state to the store.", SUCCESS_OR_FAILURE),
     ("mill_certificate_orders_total", "Orders of certificates for websites.", SUCCESS_OR_FAILURE),
     ("mill_notifications_total", "Messages to receivers of notifications.", SUCCESS_OR_FAILURE),
+    (
+        "mill_shipped_batches_total",
+        "Batches of output or spans that were offered to the collector.",
+        SUCCESS_OR_FAILURE,
+    ),
 ];
 
 const PLANE: &[Metric] = &[(

@@ -19,12 +19,13 @@ use mill_drivers::mesh::Peers;
 use mill_drivers::node_directory::ClusterKeys;
 use mill_drivers::notify::Notifier;
 use mill_drivers::seal::Seal;
+use mill_drivers::ship::Shipper;
 use mill_drivers::sockets::Sockets;
 use mill_drivers::store::Stores;
 use mill_drivers::volumes::{VolumeStatus, Volumes};
 use mill_fsm::Command;
 use mill_model::isolation::RefusedAttempts;
-use mill_model::traffic::IngressTraffic;
+use mill_model::traffic::{IngressTraffic, RequestSpan};
 use mill_model::{AllocId, Bytes, Timestamp, VolumeId, Workload};
 use mill_views::LocalStatus;
 
@@ -75,6 +76,7 @@ pub trait Backend: Clone + Send + Sync + 'static {
     type Stores: Stores;
     type Cloud: Cloud;
     type Notifier: Notifier;
+    type Shipper: Shipper;
 
     fn images(&self) -> &Self::Images;
 
@@ -96,6 +98,8 @@ pub trait Backend: Clone + Send + Sync + 'static {
 
     fn notifier(&self) -> &Self::Notifier;
 
+    fn shipper(&self) -> &Self::Shipper;
+
     fn transfers(&self) -> &TransferProgress;
 
     /// Fills `bytes` with unpredictable random data.
@@ -109,6 +113,9 @@ pub trait Backend: Clone + Send + Sync + 'static {
 
     /// Returns the traffic that the node's ingress has answered.
     fn traffic(&self) -> impl Future<Output = Result<IngressTraffic, ApiError>> + Send;
+
+    /// Takes the spans that the ingress has. A plane that is away has none.
+    fn take_spans(&self) -> impl Future<Output = Vec<RequestSpan>> + Send;
 
     /// Returns what the plane has counted, in the text format of Prometheus.
     fn plane_metrics(&self) -> impl Future<Output = Result<String, ApiError>> + Send;

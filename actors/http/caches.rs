@@ -1,6 +1,7 @@
 //! Keeps results that are costly to get, so that any number of viewers costs as much as one.
 
 use std::collections::BTreeMap;
+use std::net::SocketAddrV4;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
@@ -9,12 +10,13 @@ use mill_control::leader::DownNodes;
 use mill_drivers::containers::Usage;
 use mill_fsm::Cluster;
 use mill_model::ContainerName;
+use mill_model::traffic::Traffic;
 use mill_views::RemoteAllocs;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
 use super::backend::DiskUse;
-use super::background::LoadHistory;
+use super::background::{LoadHistory, ShippingTallies};
 
 #[derive(Default)]
 pub(super) struct Caches {
@@ -22,6 +24,7 @@ pub(super) struct Caches {
     /// The time of the first reading of the usage, from which the later ones count.
     pub(super) first_usage: OnceLock<Instant>,
     pub(super) load: LoadHistory,
+    pub(super) shipped: ShippingTallies,
     pub(super) remote_allocs: Recent<Arc<RemoteAllocs>>,
     /// For a thousand services they take a part of a second to compute, so one request at a time does it.
     pub(super) moves: Mutex<Option<KnownMoves>>,
@@ -59,6 +62,8 @@ pub(super) struct TimedUsage {
     /// `Err` holds the reason if it isn't known.
     pub(super) used: Result<Arc<BTreeMap<ContainerName, Usage>>, String>,
     pub(super) disk: Arc<DiskUse>,
+    /// Requests by the address of their replica. `None`: the plane didn't answer.
+    pub(super) requests: Option<Arc<BTreeMap<SocketAddrV4, Traffic>>>,
 }
 
 /// The moves that would balance the nodes in one state.

@@ -99,6 +99,7 @@ const LEADERS_OWN: &str = "`mill status` shows how things stand; try again if it
 const SERVICES: &str = "`mill services` lists what there is";
 
 /// A command that the state machine refused.
+#[expect(clippy::too_many_lines, reason = "a table, in which each refusal stands once")]
 pub(super) fn rejected_write(rejected: &Rejected) -> ApiError {
     let said = rejected.to_string();
     let plain = |code, hint: &str| ApiError::new(code, said.clone()).hint(hint);
@@ -115,6 +116,7 @@ pub(super) fn rejected_write(rejected: &Rejected) -> ApiError {
         Rejected::NoSuchProject(_) | Rejected::NoSuchWorkload(_) => plain(Code::NotFound, SERVICES),
         Rejected::NoSuchDeploy(_)
         | Rejected::DeployEnded(_)
+        | Rejected::NoTrial(_)
         | Rejected::DeployUnderWay(_)
         | Rejected::TooManyDeploys => about_deploy(rejected),
         Rejected::KindChanged(_) => plain(Code::Conflict, "deploy without it first, then again with it"),
@@ -191,6 +193,8 @@ fn about_deploy(rejected: &Rejected) -> ApiError {
         Rejected::DeployEnded(id) => ApiError::new(Code::Conflict, format!("deploy #{id} has ended"))
             .because("only a deploy that waits or is under way can be called off")
             .hint("`mill rollback PROJECT` brings the config before it back"),
+        Rejected::NoTrial(id) => ApiError::new(Code::Conflict, format!("deploy #{id} has gone on meanwhile"))
+            .hint(format!("`mill deploy --attach {id}` shows how it stands")),
         Rejected::DeployUnderWay(id) => {
             ApiError::new(Code::Conflict, format!("deploy #{id} of this project is under way or waits"))
                 .because("what it leads to isn't known before its end")
@@ -385,6 +389,7 @@ mod tests {
             (Rejected::NoSuchWorkload("web".parse().unwrap()), Code::NotFound),
             (Rejected::NoSuchDeploy(deploy), Code::NotFound),
             (Rejected::DeployEnded(deploy), Code::Conflict),
+            (Rejected::NoTrial(deploy), Code::Conflict),
             (Rejected::DeployUnfinished(deploy), Code::Conflict),
             (Rejected::DeployUnderWay(deploy), Code::Conflict),
             (Rejected::TooManyDeploys, Code::Overloaded),

@@ -12,6 +12,7 @@ use mill_fsm::backup::BackupStore;
 use mill_fsm::certificate::ExternalKey;
 use mill_fsm::cloud::Provider;
 use mill_fsm::notify::Receiver;
+use mill_fsm::shipping::Shipping;
 use mill_fsm::{Cluster, Command, ResealedValues};
 use mill_model::limits;
 use tokio::time::sleep;
@@ -100,9 +101,11 @@ fn reseal(seal: &impl Seal, cluster: &Cluster) -> Result<ResealedValues, Renewal
     let backup_store = store.map(|store| again(BackupStore::LABEL, &store.sealed)).transpose()?.flatten();
     let provider = cluster.provider.as_ref().filter(|provider| provider.has_old_key);
     let provider = provider.map(|provider| again(Provider::LABEL, &provider.sealed)).transpose()?.flatten();
+    let shipping = cluster.shipping.as_ref().filter(|shipping| shipping.has_old_key);
+    let shipping = shipping.map(|shipping| again(Shipping::LABEL, &shipping.sealed)).transpose()?.flatten();
     let mut receivers = vec![];
     for (name, receiver) in cluster.receivers.iter().filter(|(_, receiver)| receiver.has_old_key) {
         receivers.extend(again(Receiver::LABEL, &receiver.sealed)?.map(|sealed| (name.clone(), sealed)));
     }
-    Ok(ResealedValues { key, secrets, logins, certificates, backup_store, provider, receivers })
+    Ok(ResealedValues { key, secrets, logins, certificates, backup_store, provider, receivers, shipping })
 }

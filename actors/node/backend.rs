@@ -25,7 +25,7 @@ use mill_drivers::seal::Seal as _;
 use mill_drivers::volumes::{self, EphemeralVolumes as _, VolumeStatus, Volumes as _};
 use mill_fsm::Command;
 use mill_model::isolation::RefusedAttempts;
-use mill_model::traffic::IngressTraffic;
+use mill_model::traffic::{IngressTraffic, RequestSpan};
 use mill_model::{Bytes, Timestamp, VolumeId, Workload};
 use mill_rpc::v1;
 use mill_rpc::v1::plane_client::PlaneClient;
@@ -70,6 +70,7 @@ impl<O: NodeDrivers> Backend for NodeBackend<O> {
     type Volumes = <O::Drivers as Drivers>::Volumes;
     type Cloud = <O::Drivers as Drivers>::Cloud;
     type Notifier = <O::Drivers as Drivers>::Notifier;
+    type Shipper = <O::Drivers as Drivers>::Shipper;
     type Stores = <O::Drivers as Drivers>::Stores;
 
     fn images(&self) -> &Self::Images {
@@ -106,6 +107,10 @@ impl<O: NodeDrivers> Backend for NodeBackend<O> {
 
     fn notifier(&self) -> &Self::Notifier {
         self.outside.drivers().notifier()
+    }
+
+    fn shipper(&self) -> &Self::Shipper {
+        self.outside.drivers().shipper()
     }
 
     fn transfers(&self) -> &TransferProgress {
@@ -210,6 +215,15 @@ impl<O: NodeDrivers> Backend for NodeBackend<O> {
         request.set_timeout(self.timings.ask_deadline);
         let answer = PlaneClient::new(self.plane_channel()?).traffic(request).await;
         Ok(read_traffic(&answer.map_err(|status| away(&status))?.into_inner()))
+    }
+
+    async fn take_spans(&self) -> Vec<RequestSpan> {
+        let Ok(channel) = self.plane_channel() else { return vec![] };
+        let mut request = tonic::Request::new(v1::TakeSpansRequest {});
+        request.set_timeout(self.timings.ask_deadline);
+        let answer = PlaneClient::new(channel).take_spans(request).await;
+        let spans = answer.into_iter().flat_map(|answer| answer.into_inner().spans);
+        spans.filter_map(|span| serde_json::from_str(&span).ok()).collect()
     }
 
     async fn plane_metrics(&self) -> Result<String, ApiError> {

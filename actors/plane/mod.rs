@@ -150,6 +150,8 @@ impl<L: Logs, M: Mesh, I: Ingress> kit::Actor for Plane<L, M, I> {
         let ingress = args.ingress.clone();
         let traffic = Arc::new(move || ingress.traffic());
         let ingress = args.ingress.clone();
+        let take_spans = Arc::new(move || ingress.take_spans());
+        let ingress = args.ingress.clone();
         let open_requests = Arc::new(move |replicas: &_| ingress.open_requests(replicas));
         let args_of_ingress = ingress::Args { ingress: args.ingress, tables: tables_seen.clone(), trouble };
         ctx.spawn_child::<ingress::Ingress<I>>("ingress", args_of_ingress, Restart::Forever)?;
@@ -167,6 +169,7 @@ impl<L: Logs, M: Mesh, I: Ingress> kit::Actor for Plane<L, M, I> {
             ingress_trouble,
             name_server,
             traffic,
+            take_spans,
             open_requests,
             timings: Arc::clone(ctx.timings()),
         };

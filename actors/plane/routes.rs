@@ -42,6 +42,7 @@ pub(super) fn write(table: &IngressTable) -> v1::Ingress {
         hosts: table.hosts.iter().map(host).collect(),
         acme_thumbprint: table.acme_thumbprint.clone(),
         trusted_proxies: table.trusted_proxies.iter().map(ToString::to_string).collect(),
+        traced_per_million: table.traced_per_million,
         ports: table.ports.values().map(port).collect(),
     }
 }
@@ -93,6 +94,7 @@ pub(super) fn read(message: &v1::Ingress) -> Read<IngressTable> {
             .iter()
             .map(|network| text(network, "network"))
             .collect::<Read<_>>()?,
+        traced_per_million: message.traced_per_million,
         ports: message.ports.iter().map(port).collect::<Read<_>>()?,
     })
 }
@@ -140,8 +142,14 @@ pub(super) fn write_traffic(traffic: IngressTraffic) -> v1::TrafficResponse {
         responses: traffic.responses.to_vec(),
         durations: traffic.durations.to_vec(),
     };
-    let IngressTraffic { services, routes } = traffic;
+    let replica = |(address, traffic): (SocketAddrV4, Traffic)| v1::ReplicaTraffic {
+        address: address.to_string(),
+        responses: traffic.responses.to_vec(),
+        durations: traffic.durations.to_vec(),
+    };
+    let IngressTraffic { services, routes, replicas } = traffic;
     v1::TrafficResponse {
+        replicas: replicas.into_iter().map(replica).collect(),
         services: services.into_iter().map(service).collect(),
         routes: routes.into_iter().map(route).collect(),
     }
@@ -159,7 +167,11 @@ pub(crate) fn read_traffic(message: &v1::TrafficResponse) -> IngressTraffic {
     let of_route = |told: &v1::RouteTraffic| {
         Some((told.route.clone(), counts(&told.responses, &told.durations, Duration::ZERO)?))
     };
+    let of_replica = |told: &v1::ReplicaTraffic| {
+        Some((told.address.parse().ok()?, counts(&told.responses, &told.durations, Duration::ZERO)?))
+    };
     IngressTraffic {
+        replicas: message.replicas.iter().filter_map(of_replica).collect(),
         services: message.services.iter().filter_map(of_service).collect(),
         routes: message.routes.iter().filter_map(of_route).collect(),
     }
@@ -196,6 +208,7 @@ mod tests {
             hosts: [("shop.test".to_owned(), host)].into(),
             acme_thumbprint: Some("thumb".to_owned()),
             trusted_proxies: vec!["10.0.0.0/8".parse().unwrap()],
+            traced_per_million: 5,
             ports: [(at, Arc::new(IngressPort { service, published, replicas }))].into(),
         };
         let mut wire = write(&table);

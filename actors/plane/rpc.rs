@@ -8,7 +8,7 @@ use std::sync::Arc;
 use futures::stream::select;
 use futures::{Stream, StreamExt as _};
 use mill_model::Timings;
-use mill_model::traffic::IngressTraffic;
+use mill_model::traffic::{IngressTraffic, RequestSpan};
 use mill_rpc::v1;
 use mill_rpc::v1::plane_server::Plane as Conversation;
 use tokio::sync::watch;
@@ -35,6 +35,7 @@ pub(super) struct Rpc {
     pub(super) ingress_trouble: watch::Receiver<Option<String>>,
     pub(super) name_server: watch::Receiver<Option<SocketAddrV4>>,
     pub(super) traffic: Arc<dyn Fn() -> IngressTraffic + Send + Sync>,
+    pub(super) take_spans: Arc<dyn Fn() -> Vec<RequestSpan> + Send + Sync>,
     pub(super) open_requests: CountRequests,
     pub(super) timings: Arc<Timings>,
 }
@@ -104,6 +105,14 @@ impl Conversation for Rpc {
         _request: Request<v1::TrafficRequest>,
     ) -> Result<Response<v1::TrafficResponse>, Status> {
         Ok(Response::new(write_traffic((self.traffic)())))
+    }
+
+    async fn take_spans(
+        &self,
+        _request: Request<v1::TakeSpansRequest>,
+    ) -> Result<Response<v1::TakeSpansResponse>, Status> {
+        let spans = (self.take_spans)().iter().filter_map(|span| serde_json::to_string(span).ok()).collect();
+        Ok(Response::new(v1::TakeSpansResponse { spans }))
     }
 
     async fn metrics(

@@ -145,6 +145,10 @@ impl Server {
                 ("200 OK", format!("hello from {} on {}\n", settings::text("VERSION", "none"), hostname()))
             }
             "/version" => ("200 OK", settings::text("VERSION", "none")),
+            "/order" if settings::text("ORDERS", "") == "fail" => {
+                ("500 Internal Server Error", String::new())
+            }
+            "/order" => ("200 OK", String::new()),
             "/hostname" => ("200 OK", hostname()),
             "/health" => match self.healthy_after {
                 Some(after) if self.begun.elapsed() >= after && !checked::is_ill() => {

@@ -1,7 +1,8 @@
 //! `mill exec`: pipes and a terminal, exit codes, who is meant; and whose end it is that the client, or the daemon,
 //! dies.
 
-use std::io::Write as _;
+use std::io::{Read as _, Write as _};
+use std::net::{Shutdown, SocketAddr, TcpStream};
 use std::process::{Child, Stdio};
 use std::time::Duration;
 
@@ -13,7 +14,7 @@ use crate::harness::containerd::ctr;
 use crate::harness::failed::expect;
 use crate::harness::json::Fields as _;
 use crate::harness::terminal::Terminal;
-use crate::harness::{Context as _, Failed, PollResult, World, processes, until};
+use crate::harness::{Context as _, Failed, PollResult, World, http, processes, until};
 
 pub(super) const EXEC: Scenario = Scenario { name: "exec", setup: ScenarioSetup::Node(exec) };
 
@@ -50,11 +51,53 @@ fn exec(world: &mut World) -> Result<(), Failed> {
     names(world).or_fail("names")?;
     codes(world).or_fail("exit codes")?;
     terminal(world).or_fail("on a terminal")?;
+    tools(world).or_fail("with the node's tools")?;
+    forwarded(world).or_fail("a forwarded port")?;
     client_dies(world).or_fail("the client dies")?;
     daemon_dies(world).or_fail("the daemon dies")?;
     world.holds_again(&full)?;
     world.mill.ok(&["undeploy", "shop", "--yes"])?;
     world.holds_again(&held)
+}
+
+fn tools(world: &World) -> Result<(), Failed> {
+    let used =
+        world.mill.ok(&["debug", "web", "sh", "-c", "wget -qO- 127.0.0.1:3000/hostname; ls /dev/mill"])?;
+    expect(used.out.starts_with("web-") && used.out.contains("tools-"), "the tools work", &used)?;
+    let any = world.mill.ok(&["debug", "pair", "ps"])?;
+    expect(any.err.contains("in pair-") && any.out.contains("sleeper"), "any replica is taken", &any)?;
+    until("the tools are gone", ENDS_WITHIN, || {
+        let left = world.mill.ok(&["debug", "web", "ls", "/dev/mill"])?;
+        Ok(PollResult::at(left.out.matches("tools-").count() == 1, left.out))
+    })
+    .map(drop)
+}
+
+/// The program echoes what follows an upgrade: far more than a window, up to a half-close.
+fn forwarded(world: &World) -> Result<(), Failed> {
+    let refused = world.mill.run(&["port-forward", "web", ":22"])?;
+    expect(refused.code != 0 && refused.err.contains("it has 3000"), "a wrong port is refused", &refused)?;
+    let forward = world.mill.begin(&["port-forward", "web", "13000:3000"])?;
+    forward.says("127.0.0.1:13000 leads to port 3000")?;
+    let mut stream = TcpStream::connect("127.0.0.1:13000").or_fail("a connection")?;
+    stream.set_read_timeout(Some(ENDS_WITHIN)).or_fail("a time limit")?;
+    // The end of one connection holds up no other.
+    http::get(SocketAddr::from(([127, 0, 0, 1], 13000)), "/")?;
+    let sent: Vec<u8> = (0..1_u32 << 22).flat_map(u32::to_le_bytes).collect();
+    let (mut writer, mut echoed) = (stream.try_clone().or_fail("a second handle")?, vec![]);
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            writer.write_all(b"GET / HTTP/1.1\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n")?;
+            writer.write_all(&sent)?;
+            writer.shutdown(Shutdown::Write)
+        });
+        stream.read_to_end(&mut echoed).or_fail("the echo")
+    })?;
+    expect(echoed.ends_with(&sent), "all comes back", echoed.len())?;
+    forward.interrupt()?;
+    let ended = forward.ended()?;
+    expect(ended.code == 0 && ended.err.is_empty(), "Ctrl-C ends it quietly", &ended)?;
+    Ok(())
 }
 
 /// Runs a command with something to read.

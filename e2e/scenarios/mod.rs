@@ -11,6 +11,7 @@ mod applications;
 mod bad_day;
 mod bad_registries;
 mod bad_versions;
+mod canaries;
 mod checks;
 mod clean;
 mod cloud;
@@ -44,6 +45,7 @@ mod registries;
 mod rolling;
 mod routes;
 mod secrets;
+mod shipping;
 mod shop;
 mod stolen;
 mod systemd;
@@ -145,6 +147,8 @@ pub const FURTHER: &[Scenario] = &[
     time_jumps::TIME,
     bad_registries::FAULTS,
     bad_versions::ROLL_BACK,
+    canaries::CANARIES,
+    shipping::SHIPPING,
     random_kills::DAEMON,
     random_kills::PLANE,
     random_kills::CONTAINERD,

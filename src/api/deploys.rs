@@ -1,6 +1,7 @@
-//! `POST /v1/deploys` and all that answers a [`Deploy`]: rollback, scale, restart, undeploy, cancel.
+//! `POST /v1/deploys` and all that answers a [`Deploy`]: rollback, scale, restart, undeploy, cancel, promote.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use mill_model::spec::FileEntry;
 use mill_model::{
@@ -20,6 +21,8 @@ pub const DEPLOY: Endpoint<(), DeployRequest, Deploy> = Endpoint::post("/v1/depl
 pub const GET: Endpoint<DeployId, (), Deploy> = Endpoint::get("/v1/deploys/{id}", "Show a deploy");
 pub const CANCEL: Endpoint<DeployId, (), Deploy> =
     Endpoint::post("/v1/deploys/{id}/cancel", "Cancel a deploy and go back to the config before it");
+pub const PROMOTE: Endpoint<DeployId, PromoteRequest, Deploy> =
+    Endpoint::post("/v1/deploys/{id}/promote", "Promote a deploy's canaries, or end its watch");
 pub const ROLLBACK: Endpoint<ProjectName, RollbackRequest, Deploy> =
     Endpoint::post("/v1/projects/{project}/rollback", "Deploy an earlier config of a project");
 pub const SCALE: Endpoint<Workload, ScaleRequest, Deploy> = Endpoint::post(
@@ -33,8 +36,16 @@ pub const RESTART: Endpoint<Workload, (), Deploy> = Endpoint::post(
 pub const UNDEPLOY: Endpoint<ProjectName, (), Deploy> =
     Endpoint::delete("/v1/projects/{project}", "Stop and forget everything of a project");
 
-pub(crate) const ROUTES: &[Route] =
-    &[DEPLOY.route, GET.route, CANCEL.route, ROLLBACK.route, SCALE.route, RESTART.route, UNDEPLOY.route];
+pub(crate) const ROUTES: &[Route] = &[
+    DEPLOY.route,
+    GET.route,
+    CANCEL.route,
+    PROMOTE.route,
+    ROLLBACK.route,
+    SCALE.route,
+    RESTART.route,
+    UNDEPLOY.route,
+];
 
 impl Api {
     pub async fn deploy(&self, request: &DeployRequest) -> Result<Deploy, ClientError> {
@@ -91,6 +102,10 @@ pub struct DeployRequest {
     /// Take the place of a running deploy of the project instead of waiting for it. A plan ignores it.
     #[serde(default)]
     pub replace: bool,
+    /// Watch the new replicas for so long after the last step, and take the deploy back if they fail: `2m`. A plan ignores it.
+    #[serde(default, skip_serializing_if = "Option::is_none", with = "mill_model::time::optional_human")]
+    #[schemars(with = "Option<String>")]
+    pub watch: Option<Duration>,
 }
 
 impl DeployRequest {
@@ -105,8 +120,18 @@ impl DeployRequest {
             secrets: BTreeMap::new(),
             keep: BTreeSet::new(),
             replace: false,
+            watch: None,
         }
     }
+}
+
+/// Body of `POST /v1/deploys/{id}/promote`
+#[derive(Debug, Default, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct PromoteRequest {
+    /// Only the canaries of this service. By default all that serve.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub service: Option<WorkloadName>,
 }
 
 /// Body of `POST /v1/projects/{p}/rollback`
@@ -157,6 +182,23 @@ pub struct Deploy {
     /// Warnings found when the deploy was requested; only in the answer to that request.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<Warning>,
+    /// The services whose new version is on trial now.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub trials: Vec<Trial>,
+}
+
+/// A service whose canaries serve, or whose new replicas are watched.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Trial {
+    /// Name of the service.
+    pub service: WorkloadName,
+    /// True for canaries, false for a watch.
+    pub is_canary: bool,
+    /// Beginning of the trial.
+    pub since: Timestamp,
+    /// Time at which it ends by itself. Absent: it waits for a promotion.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub until: Option<Timestamp>,
 }
 
 /// A service or task within a deploy.

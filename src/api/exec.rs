@@ -25,6 +25,18 @@ use crate::error::{ApiError, Code};
 pub const OPEN: Endpoint<String, (), Messages<ExecAsk, ExecTold>> = Endpoint::get("/v1/exec/{name}", "Run a program in a container, over a WebSocket").access(Access::Deploy).effect(Effect::Write).refusals(&[Code::Ambiguous]).details("Text messages are JSON, binary ones carry a stream: their first byte is 0 for input, 1 for output, 2 for \
          errors. Neither side sends more than it was told to have been read.");
 
+pub const DEBUG: Endpoint<String, (), Messages<ExecAsk, ExecTold>> = Endpoint::get("/v1/debug/{name}", "Run a program in a container with the node's tools, over a WebSocket").access(Access::Deploy).effect(Effect::Write).details("As `/v1/exec/{name}`, with the node's busybox at the end of `PATH`. Of a service's replicas it takes any.");
+pub const FORWARD: Endpoint<String, ForwardQuery, Messages<ExecAsk, ExecTold>> = Endpoint::get("/v1/forward/{name}", "Connect to a container's TCP port, over a WebSocket").access(Access::Deploy).effect(Effect::Write).details("As `/v1/exec/{name}` without `begin`: input goes to the port, and output comes from it. Of a service's replicas it \
+         takes a healthy one.");
+
+/// The port to connect to.
+#[derive(Debug, Default, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct ForwardQuery {
+    /// The number at which the program listens.
+    pub port: u16,
+}
+
 /// The WebSocket's subprotocol.
 pub const PROTOCOL: &str = "mill.exec.v1";
 

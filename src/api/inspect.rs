@@ -106,7 +106,7 @@ pub enum Inspected {
 #[serde(rename_all = "snake_case")]
 pub enum WorkloadSpec {
     /// Of a service.
-    Service(ServiceSpec),
+    Service(Box<ServiceSpec>),
     /// Of a task.
-    Task(TaskSpec),
+    Task(Box<TaskSpec>),
 }

@@ -56,6 +56,7 @@ pub mod seal;
 pub mod secrets;
 pub mod services;
 pub mod settings;
+pub mod shipping;
 pub mod sse;
 pub mod status;
 pub mod table;

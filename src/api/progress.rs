@@ -5,8 +5,8 @@
 //! stay valid after a change of leaders and a restart of the daemon. Between two ids of a deploy there may be ids of
 //! other events.
 //!
-//! [`Step::Pulling`], [`Step::Pulled`] and [`Step::Unplaced`] are sent only to clients that are connected at the
-//! moment. They carry the id of the event before them, aren't kept for replay, and may be thinned out (the bytes of a
+//! [`Step::Pulling`], [`Step::Pulled`], [`Step::Unplaced`] and [`Step::Promoted`] are sent only to clients that are
+//! connected at the moment. They carry the id of the event before them, aren't kept for replay, and may be thinned out (the bytes of a
 //! later `pulling` include those of an earlier). If the cluster has dropped some of the events, a new client first
 //! receives the current state of each service, all under the id of the newest event, and then the following steps.
 
@@ -134,6 +134,16 @@ pub enum Step {
         #[serde(default)]
         log_tail: Vec<String>,
     },
+    /// (service) Its canaries serve, or its new replicas are watched. A client that connects later is told again.
+    OnTrial {
+        /// True for canaries, false for a watch.
+        is_canary: bool,
+        /// Length of the trial in milliseconds. Absent: it waits for a promotion.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        for_ms: Option<u64>,
+    },
+    /// (service) Its canaries were promoted.
+    Promoted,
     /// (service) It failed for good, or the deploy was called off: its old version comes back.
     RollingBack {
         /// Reason in one sentence.

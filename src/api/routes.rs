@@ -119,6 +119,16 @@ impl RouteTraffic {
         self.durations.iter_mut().zip(&other.durations).for_each(|(count, more)| *count += more);
     }
 
+    /// Returns the requests since earlier counts. `None`: some of those are higher.
+    pub fn since(&self, earlier: &Self) -> Option<Self> {
+        let classes = self.durations.iter().zip(&earlier.durations);
+        Some(Self {
+            requests: self.requests.checked_sub(earlier.requests)?,
+            errors: self.errors.checked_sub(earlier.errors)?,
+            durations: classes.map(|(now, before)| now.checked_sub(*before)).collect::<Option<_>>()?,
+        })
+    }
+
     /// The milliseconds within which 99 % of the requests were answered. `None`: it is more than the last class has.
     pub fn p99_ms(&self) -> Option<u32> {
         let mut below = 0;

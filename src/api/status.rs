@@ -106,9 +106,11 @@ pub enum Alarm {
     ClockSet,
     /// A receiver of notifications can't be reached.
     Notification,
+    /// The collector doesn't take logs or traces.
+    Shipping,
 }
 
-mill_model::every!(Alarm: LogTrouble, NoLeader, Halted, Unmapped, Ingress, Certificate, Backup, StoreBackup, Apart, Runtime, VolumeFull, VolumeCritical, VolumeDamaged, VolumeSetAside, VolumeWaits, FileServer, Sealed, DiskFilling, DiskFull, PasswordExpires, ClockSet, Notification);
+mill_model::every!(Alarm: LogTrouble, NoLeader, Halted, Unmapped, Ingress, Certificate, Backup, StoreBackup, Apart, Runtime, VolumeFull, VolumeCritical, VolumeDamaged, VolumeSetAside, VolumeWaits, FileServer, Sealed, DiskFilling, DiskFull, PasswordExpires, ClockSet, Notification, Shipping);
 
 impl Alarm {
     pub const fn as_str(self) -> &'static str {
@@ -135,6 +137,7 @@ impl Alarm {
             Self::PasswordExpires => "a registry's password expires",
             Self::ClockSet => "this node's clock was set",
             Self::Notification => "a notification can't be delivered",
+            Self::Shipping => "logs or traces can't be shipped",
         }
     }
 
@@ -161,6 +164,7 @@ impl Alarm {
             Self::PasswordExpires => "password_expires",
             Self::ClockSet => "clock_set",
             Self::Notification => "notification",
+            Self::Shipping => "shipping",
         }
     }
 
@@ -234,6 +238,7 @@ impl Alarm {
             Self::FileServer => volumes::FILE_SERVER,
             Self::Sealed => seal::SEALED,
             Self::Notification => notify::UNDELIVERED,
+            Self::Shipping => crate::shipping::UNSHIPPED,
             Self::DiskFilling => Advice::mend(
                 "nothing is refused yet; containers share the disk, and one alone can fill it",
                 "`mill top --sort disk` shows who takes it; `disk \"10G\"` in a service limits it",

@@ -4,8 +4,8 @@ use crate::endpoint::Route;
 use crate::{
     actors, allocs, archives, audit, backups, certs, daemon, deploys, dns, doctor, events, exec, images,
     inspect, join, load, logs, mesh, nodes, notify, plan, progress, projects, provider, rebalance, recovery,
-    registries, routes, seal, secrets, services, settings, status, tasks, tokens, top, transfers, volumes,
-    why,
+    registries, routes, seal, secrets, services, settings, shipping, status, tasks, tokens, top, transfers,
+    volumes, why,
 };
 
 /// The routes of each resource, in the order of docs/api.md.
@@ -33,7 +33,7 @@ static RESOURCES: &[&[Route]] = &[
     provider::ROUTES,
     images::ROUTES,
     &[inspect::GET.route],
-    &[exec::OPEN.route],
+    &[exec::OPEN.route, exec::DEBUG.route, exec::FORWARD.route],
     &[archives::COPY.route],
     &[logs::FOLLOW.route],
     &[events::LIST.route],
@@ -45,6 +45,7 @@ static RESOURCES: &[&[Route]] = &[
     tokens::ROUTES,
     registries::ROUTES,
     notify::ROUTES,
+    shipping::ROUTES,
     seal::ROUTES,
     daemon::ROUTES,
     join::ROUTES,

@@ -4,6 +4,8 @@
 //! Processor time is returned as a counter with the time at which it was read. The client computes rates from two
 //! answers, over any interval it likes. The node keeps no state per client.
 
+use std::collections::BTreeMap;
+
 use mill_model::{AllocId, Bytes, NodeName, Phase, Resources, Timestamp, Workload};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -11,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use crate::client::{Api, ClientError};
 use crate::endpoint::Endpoint;
 use crate::nodes::NodeState;
+use crate::routes::RouteTraffic;
 
 pub const GET: Endpoint<(), (), Top> = Endpoint::get("/v1/top", "Read the resource use of nodes and allocs");
 
@@ -58,6 +61,9 @@ pub struct TopNode {
     /// The disk that holds its persistent volumes, which is mostly the same. Absent if the node doesn't say.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub volume_disk: Option<DiskSpace>,
+    /// True if the allocs' `requests` have those that came in at this node.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub counts_requests: bool,
 }
 
 /// Space on a node's disk.
@@ -99,6 +105,28 @@ pub struct TopAlloc {
     /// Space on the node's disk that the alloc takes outside of its persistent volumes. Absent if it isn't known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub disk: Option<Bytes>,
+    /// Requests of visitors that it has had while healthy, by the node at which they came in.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub requests: BTreeMap<NodeName, RouteTraffic>,
+}
+
+impl Top {
+    /// Returns the requests that allocs have had since an earlier measurement, at the nodes that took part in both.
+    pub fn requests_since(&self, earlier: &Self) -> BTreeMap<AllocId, RouteTraffic> {
+        let counted = |node: &NodeName| earlier.nodes.iter().any(|it| it.name == *node && it.counts_requests);
+        let before: BTreeMap<_, _> =
+            earlier.allocs.iter().map(|alloc| (&alloc.id, &alloc.requests)).collect();
+        let mut all = BTreeMap::<AllocId, RouteTraffic>::new();
+        for alloc in &self.allocs {
+            for (node, now) in alloc.requests.iter().filter(|(node, _)| counted(node)) {
+                let before = before.get(&alloc.id).and_then(|requests| requests.get(node));
+                // Smaller counts have begun anew.
+                let added = before.and_then(|before| now.since(before));
+                all.entry(alloc.id.clone()).or_default().add(added.as_ref().unwrap_or(now));
+            }
+        }
+        all
+    }
 }
 
 /// Past and current resource use of a container.

@@ -200,6 +200,8 @@ codes! {
     VolumeKind "volume-kind" "a volume is persistent, made empty for each replica (`ephemeral=#true`) or from a file server (`nfs`)"
     /// A persistent volume and start-first.
     VolumeStartFirst "volume-start-first" "a persistent volume has one writer at a time, so the old replica must stop before the new one starts"
+    /// Canaries that can't run, or a promotion without any.
+    BadCanary "bad-canary" "a canary is an additional replica of the new version that serves beside the old ones"
     /// A health check of no kind, or of two.
     HealthKind "health-kind" "a check asks in one way: `path` (HTTP), `tcp=#true`, `exec`, `grpc=#true` or `image=#true`"
     /// A health path without `/`.

@@ -194,6 +194,8 @@ pub(crate) struct Update {
     pub(crate) parallel: Spanned<u32>,
     pub(crate) order: Option<Spanned<UpdateOrder>>,
     pub(crate) deadline: Duration,
+    pub(crate) canary: Option<Spanned<u32>>,
+    pub(crate) promote_after: Option<Spanned<Duration>>,
 }
 
 impl Workload {

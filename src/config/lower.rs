@@ -159,5 +159,11 @@ pub(crate) fn with_given(health: &draft::Health, check: HealthCheck) -> HealthCh
 fn update(container: &ContainerSpec, service: &Service) -> Update {
     let implied = if container.is_exclusive() { UpdateOrder::StopFirst } else { UpdateOrder::default() };
     let order = service.update.order.as_ref().map_or(implied, |order| order.value);
-    Update { parallel: service.update.parallel.value, order, deadline: service.update.deadline }
+    Update {
+        parallel: service.update.parallel.value,
+        order,
+        deadline: service.update.deadline,
+        canary: service.update.canary.as_ref().map_or(0, |canary| canary.value),
+        promote_after: service.update.promote_after.as_ref().map(|time| time.value),
+    }
 }

@@ -379,7 +379,9 @@ impl Page {
         let deadline = unless_default(update.deadline, &defaults::UPDATE_DEADLINE, |d| {
             format!("deadline={}", duration(d))
         });
-        self.properties("update", None, [parallel, order, deadline]);
+        let canary = unless_default(update.canary, &0, |n| format!("canary={n}"));
+        let promote_after = update.promote_after.map(|time| format!("promote-after={}", duration(time)));
+        self.properties("update", None, [parallel, order, deadline, canary, promote_after]);
     }
 
     fn places(&mut self, places: &[Place]) {

@@ -342,6 +342,9 @@ const UPDATE: &[Field] = &[
         .default("start-first; with a persistent volume or a `device` stop-first"),
     field("deadline", DURATION, "After this the deploy of the service has failed.", "deadline=\"10m\"")
         .default("10m"),
+    field("canary", COUNT, "New replicas that serve beside the old ones until `mill promote`. The deadline rests meanwhile.", "canary=1").default("0"),
+    field("promote-after", DURATION, "Canaries are promoted after this time, unless they fail more requests or are slower than the old replicas.", "promote-after=\"5m\"")
+        .default("never"),
 ];
 
 const PLACES: &[Field] = &[

@@ -285,6 +285,7 @@ fn service() -> impl Strategy<Value = ServiceSpec> {
             };
             let first_stop = stop_first || persistent;
             let order = if first_stop { UpdateOrder::StopFirst } else { UpdateOrder::StartFirst };
+            let canary = if first_stop { 0 } else { parallel % 3 };
             let route = |((host, path), ([websocket, h2c, https_off], index)): (_, ([bool; 3], usize))| {
                 Some(Route {
                     host,
@@ -303,7 +304,13 @@ fn service() -> impl Strategy<Value = ServiceSpec> {
                 routes: routes.into_iter().filter_map(route).collect(),
                 listen: vec![],
                 allow: vec![],
-                update: Update { parallel, order, deadline },
+                update: Update {
+                    parallel,
+                    order,
+                    deadline,
+                    canary,
+                    promote_after: (canary == 2).then_some(deadline),
+                },
                 depends_on: vec![],
                 place,
                 container,

@@ -21,7 +21,9 @@ pub fn table(cluster: &Cluster, down: &DownNodes) -> IngressTable {
     let certificates = &cluster.certificates;
     let acme_thumbprint = certificates.account.as_ref().map(|account| account.thumbprint.clone());
     let trusted_proxies = cluster.settings.trusted_proxies.clone();
-    let mut table = IngressTable { acme_thumbprint, trusted_proxies, ..IngressTable::default() };
+    let traced_per_million = cluster.shipping.as_ref().map_or(0, |shipping| shipping.traced_per_million);
+    let mut table =
+        IngressTable { acme_thumbprint, trusted_proxies, traced_per_million, ..IngressTable::default() };
     for (service, spec) in cluster.served_services() {
         for route in &spec.routes {
             let host = table.hosts.entry(route.host.clone()).or_default();
@@ -104,13 +106,17 @@ pub struct DrainingReplica {
 /// Returns how visitors reach a replica. `None`: no route or published port leads to its service.
 pub fn draining(cluster: &Cluster, alloc: &AllocId) -> Option<DrainingReplica> {
     let alloc = cluster.allocs.get(alloc)?;
-    let IpAddr::V4(node) = cluster.nodes.get(&alloc.node)?.address() else { return None };
     let timeout = cluster.runnables.get(&alloc.version.hash)?.container().stop.drain;
     let is_public = |spec: &ServiceSpec| !spec.routes.is_empty() || !spec.listen.is_empty();
     let has_route =
         cluster.served_services().iter().any(|(service, spec)| *service == alloc.workload && is_public(spec));
-    let addresses = alloc.status.ports.iter().map(|port| port_address(node, port)).collect();
-    has_route.then_some(DrainingReplica { addresses, timeout })
+    has_route.then_some(DrainingReplica { addresses: addresses(cluster, alloc)?, timeout })
+}
+
+/// The addresses by which ingresses know a replica. `None`: its node has none that they can use.
+pub fn addresses(cluster: &Cluster, alloc: &Alloc) -> Option<BTreeSet<SocketAddrV4>> {
+    let IpAddr::V4(node) = cluster.nodes.get(&alloc.node)?.address() else { return None };
+    Some(alloc.status.ports.iter().map(|port| port_address(node, port)).collect())
 }
 
 /// The addresses of a port at a service's healthy replicas. During an update a new version may have that port elsewhere than the

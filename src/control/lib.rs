@@ -19,3 +19,4 @@ pub mod restore;
 pub mod services;
 pub mod steady_clock;
 pub mod takeover;
+pub mod verdict;

@@ -35,6 +35,7 @@ pub mod process;
 pub mod random;
 pub mod records;
 pub mod seal;
+pub mod ship;
 pub mod sockets;
 pub mod store;
 pub mod systemd;

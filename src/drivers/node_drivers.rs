@@ -19,6 +19,7 @@ use crate::process::Launcher;
 use crate::random::Random;
 use crate::records::{FakeRecords, Records};
 use crate::seal::{FakeSeal, Seal};
+use crate::ship::{FakeShipper, Shipper};
 use crate::sockets::{FakeSockets, Sockets};
 use crate::store::{FakeStores, Stores};
 use crate::volumes::{EphemeralVolumes, FakeScratch, FakeVolumes, Volumes};
@@ -139,6 +140,7 @@ pub trait Drivers: Clone + Send + Sync + 'static {
     type Stores: Stores;
     type Cloud: Cloud;
     type Notifier: Notifier;
+    type Shipper: Shipper;
     type Sockets: Sockets;
     /// Health checks over the network.
     type Probes: Probes;
@@ -156,6 +158,8 @@ pub trait Drivers: Clone + Send + Sync + 'static {
     fn stores(&self) -> &Self::Stores;
     fn cloud(&self) -> &Self::Cloud;
     fn notifier(&self) -> &Self::Notifier;
+
+    fn shipper(&self) -> &Self::Shipper;
     fn sockets(&self) -> &Self::Sockets;
     /// Health checks over the network.
     fn probes(&self) -> &Self::Probes;
@@ -176,6 +180,7 @@ pub struct Fakes {
     pub volumes: FakeVolumes,
     pub cloud: FakeCloud,
     pub notifier: FakeNotifier,
+    pub shipper: FakeShipper,
     pub sockets: FakeSockets,
     /// Health checks over the network.
     pub probes: FakeProbes,
@@ -197,6 +202,7 @@ impl Default for Fakes {
             volumes: FakeVolumes::default(),
             cloud: FakeCloud::default(),
             notifier: FakeNotifier::default(),
+            shipper: FakeShipper::default(),
             sockets: FakeSockets::default(),
             probes: FakeProbes::default(),
             clock: FakeClock::at(Timestamp(0)),
@@ -215,6 +221,7 @@ impl Drivers for Fakes {
     type Stores = FakeStores;
     type Cloud = FakeCloud;
     type Notifier = FakeNotifier;
+    type Shipper = FakeShipper;
     type Sockets = FakeSockets;
     type Probes = FakeProbes;
     type Clock = FakeClock;
@@ -244,6 +251,10 @@ impl Drivers for Fakes {
 
     fn notifier(&self) -> &FakeNotifier {
         &self.notifier
+    }
+
+    fn shipper(&self) -> &FakeShipper {
+        &self.shipper
     }
 
     fn cloud(&self) -> &FakeCloud {

@@ -29,6 +29,7 @@ use crate::notify::Receiver;
 use crate::project::Project;
 use crate::rebalance::Rebalance;
 use crate::secret::Secret;
+use crate::shipping::Shipping;
 use crate::spawn::Spawn;
 use crate::transfer::{Leftover, Transfer};
 use crate::volume::Volume;
@@ -83,6 +84,8 @@ pub struct Cluster {
     pub provider: Option<Provider>,
     /// Receivers of notifications.
     pub receivers: OrdMap<ReceiverName, Receiver>,
+    /// `None`: no output is shipped.
+    pub shipping: Option<Shipping>,
     /// Images that were pushed to the cluster.
     pub images: OrdMap<ImageId, PushedImage>,
     /// Certificates of the hosts that routes name.
@@ -162,6 +165,7 @@ impl Default for Cluster {
             backup_store: None,
             provider: None,
             receivers: OrdMap::new(),
+            shipping: None,
             images: OrdMap::new(),
             certificates: Arc::default(),
             settings: ClusterSettings::default(),

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use mill_model::node::NodeFacts;
 use mill_model::{
@@ -23,7 +24,9 @@ use crate::node::Admission;
 use crate::notify::NotifyCommand;
 use crate::rebalance::RebalanceEnd;
 use crate::rejected::Rejected;
+use crate::shipping::Shipping;
 use crate::transfer::{Leftover, Transfer, TransferStep};
+use crate::trial::TrialChange;
 
 /// One record of the replicated log.
 #[derive(Debug, Clone, PartialEq)]
@@ -83,7 +86,11 @@ pub enum Command {
         by: String,
         /// The projects that the deployer is held to; `None`: may deploy all. Known from level 8 on.
         deployer_projects: Option<BTreeSet<ProjectName>>,
+        /// Time for which its new replicas are watched after the last step.
+        watch: Option<Duration>,
     },
+    /// Moves a service's canaries on, or ends the watch of a deploy.
+    AdvanceTrial(DeployId, TrialChange),
     /// Rolls a deploy back, or takes a waiting one out of the line.
     CancelDeploy {
         deploy: DeployId,
@@ -187,6 +194,8 @@ pub enum Command {
     /// Transfers or backs up the data of volumes.
     Data(DataCommand),
     Notify(NotifyCommand),
+    /// Sets the collector of logs, or removes it.
+    SetShipping(Option<Shipping>),
     /// Records an image that a node has received, and forgets old versions of it.
     AddImage(NewImage),
     /// Records that a node has a copy of an image, or has lost it.

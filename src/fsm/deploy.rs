@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::alloc::Version;
 use crate::project::Service;
+use crate::trial::{CanaryPhase, Regression};
 
 /// Command that requested a deploy.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -80,6 +81,8 @@ pub struct Deploy {
     /// Set: it shall be rolled back and end so.
     pub cancelled: Option<Outcome>,
     pub outcome: Option<Outcome>,
+    /// Time for which its new replicas are watched after the last step.
+    pub watch: Option<Duration>,
 }
 
 /// Change that one deploy makes to one service or task.
@@ -96,6 +99,8 @@ pub struct Step {
     /// Since when it is in this state.
     pub since: Timestamp,
     pub started_at: Option<Timestamp>,
+    /// `None`: it has no canaries.
+    pub canary: Option<CanaryPhase>,
 }
 
 /// A version in a number of replicas.
@@ -192,6 +197,10 @@ pub enum StepReason {
     StillUsed { name: WorkloadName },
     /// Cancelled by a user.
     Cancelled,
+    /// The new version answered worse than the old one.
+    Regression(Regression),
+    /// Another service failed while the deploy was watched.
+    TakenBackWith { name: WorkloadName },
 }
 
 /// Cause for which a step was still waiting at its deadline.
@@ -220,6 +229,8 @@ impl fmt::Display for StepReason {
             Self::Dependency { name } => write!(f, "it depends on `{name}`"),
             Self::StillUsed { name } => write!(f, "`{name}` is as before, and may need it"),
             Self::Cancelled => f.write_str("cancelled"),
+            Self::Regression(regression) => regression.fmt(f),
+            Self::TakenBackWith { name } => write!(f, "`{name}` failed, and the whole deploy is taken back"),
         }
     }
 }
@@ -240,6 +251,7 @@ impl Deploy {
             steps: OrdMap::new(),
             cancelled: None,
             outcome: None,
+            watch: None,
         }
     }
 

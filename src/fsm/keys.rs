@@ -97,6 +97,8 @@ pub struct ResealedValues {
     pub provider: Option<Vec<u8>>,
     /// Addresses of the receivers of notifications.
     pub receivers: Vec<(ReceiverName, Vec<u8>)>,
+    /// The address of the collector of logs.
+    pub shipping: Option<Vec<u8>>,
 }
 
 impl fmt::Debug for ResealedValues {

@@ -41,7 +41,8 @@ use crate::wire::options::further;
 /// 15. Transfers and backups of volumes; revocation of certificates whose keys a removed node knows.
 /// 16. Volumes of file servers and of clouds; clusters whose secrets need a root key.
 /// 17. Receivers of notifications; tokens for metrics alone.
-pub const LEVEL: u32 = 17;
+/// 18. Canaries; deploys that are watched; a collector of logs and traces.
+pub const LEVEL: u32 = 18;
 
 /// The first at which a node may say what it is known by in the mesh.
 pub const MESH_KEYS: u32 = 4;
@@ -126,6 +127,12 @@ pub const REMOTE_VOLUMES: u32 = 16;
 /// From which on the cluster sends notifications, and has tokens for metrics alone.
 pub const MONITORING: u32 = 17;
 
+/// From which on a new version can be on trial. A leader below it would replace all replicas without waiting.
+pub const TRIALS: u32 = 18;
+
+/// From which on nodes ship output to a collector.
+pub const SHIPPING: u32 = 18;
+
 /// Levels before this one have no cluster any more: what they know isn't told apart from it.
 const OLDEST: u32 = 2;
 
@@ -133,10 +140,15 @@ impl Command {
     /// The lowest level that understands it. A leader doesn't propose what is above its cluster's.
     pub fn level(&self) -> u32 {
         match self {
+            Self::BeginDeploy { watch: Some(_), .. }
+            | Self::AdvanceTrial(..)
+            | Self::AdvanceStep { reason: Some(StepReason::TakenBackWith { .. }), .. } => TRIALS,
             Self::BeginDeploy { target, deployer_projects, .. } => {
                 project_level(target).max(if deployer_projects.is_some() { HOST_OWNERS } else { OLDEST })
             }
             Self::SpawnTask { spec, .. } => task_level(spec),
+            Self::SetShipping(_) => SHIPPING,
+            Self::ResealValues(new) if new.shipping.is_some() => SHIPPING,
             Self::Notify(_) => MONITORING,
             Self::ResealValues(new) if !new.receivers.is_empty() => MONITORING,
             Self::CreateToken(new) if new.role == Role::Metrics => MONITORING,
@@ -211,6 +223,7 @@ fn project_level(project: &ProjectSpec) -> u32 {
     let any_container = |needs: fn(&ContainerSpec) -> bool| project.containers().any(needs);
     let any_service = |needs: fn(&ServiceSpec) -> bool| project.services.iter().any(needs);
     highest([
+        (TRIALS, any_service(|spec| spec.update.canary > 0)),
         (REMOTE_VOLUMES, any_container(has_remote_volume)),
         (TRANSFERS, any_service(|spec| !spec.backups.is_empty())),
         (SHARED_VOLUMES, any_container(has_new_volume)),
@@ -326,6 +339,7 @@ mod tests {
                 replace: false,
                 by: by.clone(),
                 deployer_projects: None,
+                watch: None,
             };
             let spawn =
                 Command::SpawnTask { id: "job-2222".parse().unwrap(), project, spec: Arc::new(task), by };

@@ -29,9 +29,11 @@ pub mod rebalance;
 pub mod rejected;
 mod route;
 pub mod secret;
+pub mod shipping;
 pub mod snapshot;
 pub mod spawn;
 pub mod transfer;
+pub mod trial;
 pub mod visibility;
 pub mod volume;
 

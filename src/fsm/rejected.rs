@@ -64,6 +64,8 @@ pub enum Rejected {
     /// A step's state leads only forwards.
     #[error("a step can't go from {from} to {to}")]
     StepBackwards { from: StepState, to: StepState },
+    #[error("deploy #{0} isn't waiting for that")]
+    NoTrial(DeployId),
     /// The random part of an id was drawn twice.
     #[error("an alloc `{0}` exists already")]
     AllocExists(AllocId),

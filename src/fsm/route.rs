@@ -215,7 +215,15 @@ pub(crate) mod tests {
         apply(
             cluster,
             3,
-            Command::BeginDeploy { project, kind, target, replace: false, by, deployer_projects },
+            Command::BeginDeploy {
+                project,
+                kind,
+                target,
+                replace: false,
+                by,
+                deployer_projects,
+                watch: None,
+            },
         )
     }
 
@@ -307,8 +315,15 @@ pub(crate) mod tests {
             let target =
                 Arc::new(ProjectSpec { name: project.parse().unwrap(), services: vec![db], tasks: vec![] });
             let (project, kind, by) = (target.name.clone(), DeployKind::Deploy, String::new());
-            let command =
-                Command::BeginDeploy { project, kind, target, replace: false, by, deployer_projects: None };
+            let command = Command::BeginDeploy {
+                project,
+                kind,
+                target,
+                replace: false,
+                by,
+                deployer_projects: None,
+                watch: None,
+            };
             apply(&mut cluster, 3, command).map(drop).map_err(|rejected| rejected.to_string())
         };
         publish("shop", 53..54, Protocol::Tcp).unwrap();

@@ -112,15 +112,7 @@ pub(crate) fn busy() -> Cluster {
         let set = Command::SetSecret { secret, sealed: vec![1], by: String::new() };
         apply(&mut cluster, 2, set).unwrap();
         let target = target(project, 3);
-        let begin = Command::BeginDeploy {
-            project: target.name.clone(),
-            kind: DeployKind::Deploy,
-            target: Arc::clone(&target),
-            replace: false,
-            by: String::new(),
-            deployer_projects: None,
-        };
-        apply(&mut cluster, 3, begin).unwrap();
+        apply(&mut cluster, 3, begin(&target)).unwrap();
         let new = |index: u32| NewAlloc {
             id: alloc_id(u32::try_from(number).unwrap() * 10 + index),
             workload: Workload { project: target.name.clone(), name: name(0) },
@@ -212,7 +204,7 @@ fn command(cluster: &Cluster, kind: Dice, dice: Dice) -> Command {
             let target = if dice & 0x30 == 0 { target } else { pinned(cluster, &target, dice) };
             let (project, kind, replace) = (target.name.clone(), pick(&kinds, dice >> 3), dice & 8 == 0);
             let (by, deployer_projects) = ("test".to_owned(), None);
-            Command::BeginDeploy { project, kind, target, replace, by, deployer_projects }
+            Command::BeginDeploy { project, kind, target, replace, by, deployer_projects, watch: None }
         }
         1 => Command::CancelDeploy { deploy, outcome: pick(&[Outcome::Cancelled, Outcome::Replaced], dice) },
         2 | 3 => {
@@ -301,15 +293,18 @@ pub(crate) fn bootstrapped() -> Cluster {
     cluster
 }
 
+fn begin(target: &Arc<ProjectSpec>) -> Command {
+    let (project, target, kind, by) =
+        (target.name.clone(), Arc::clone(target), DeployKind::Deploy, String::new());
+    Command::BeginDeploy { project, kind, target, replace: false, by, deployer_projects: None, watch: None }
+}
+
 /// A cluster whose bounded lists have all been full and have forgotten their oldest.
 fn crowded() -> Cluster {
     let mut cluster = bootstrapped();
     let deploy = |cluster: &mut Cluster| {
         let target = Arc::new(ProjectSpec { name: "shop".parse().unwrap(), services: vec![], tasks: vec![] });
-        let (project, kind, by) = (target.name.clone(), DeployKind::Deploy, String::new());
-        let (replace, deployer_projects) = (false, None);
-        let begin = Command::BeginDeploy { project, kind, target, replace, by, deployer_projects };
-        apply(cluster, 3, begin).unwrap();
+        apply(cluster, 3, begin(&target)).unwrap();
         let deploy = *cluster.deploys.keys().next_back().unwrap();
         apply(cluster, 3, Command::EndDeploy(deploy)).unwrap();
     };
@@ -441,15 +436,7 @@ fn an_entry_above_the_level_halts_applying() {
 fn nothing_is_placed_beyond_what_a_node_has() {
     let mut cluster = bootstrapped();
     let target = target("shop", 3);
-    let begin = Command::BeginDeploy {
-        project: target.name.clone(),
-        kind: DeployKind::Deploy,
-        target: Arc::clone(&target),
-        replace: false,
-        by: String::new(),
-        deployer_projects: None,
-    };
-    apply(&mut cluster, 3, begin).unwrap();
+    apply(&mut cluster, 3, begin(&target)).unwrap();
     let version = Version { hash: service_hash(&target.services[0]), restarts: 0 };
     let workload = Workload { project: target.name.clone(), name: name(0) };
     let place = |count: u32, from: u32| {

@@ -44,6 +44,9 @@ impl Cluster {
         if let Some(provider) = &mut seen.provider {
             provider.sealed = Arc::default();
         }
+        if let Some(shipping) = &mut seen.shipping {
+            shipping.sealed = Arc::default();
+        }
         let without_address =
             |receiver| Receiver { sealed: Arc::default(), announced: Arc::default(), ..receiver };
         seen.receivers = seen.receivers.into_iter().map(|(name, it)| (name, without_address(it))).collect();

@@ -20,6 +20,8 @@ pub struct IngressTable {
     pub acme_thumbprint: Option<String>,
     /// Networks of proxies whose word on who a visitor is counts.
     pub trusted_proxies: Vec<IpNet>,
+    /// Requests of a million for which a trace is begun. 0: no request has a span.
+    pub traced_per_million: u32,
     /// Ports that services publish with `listen`.
     pub ports: BTreeMap<NodePort, Arc<IngressPort>>,
 }

@@ -373,6 +373,18 @@ pub struct Timings {
     pub notify_retry: Duration,
     /// Time between two points of a plot.
     pub load_step: Duration,
+    /// Interval at which the requests of canaries and of a watched deploy are counted: a bad version serves so much longer.
+    pub trial_look: Duration,
+    /// Time before a watched deploy whose requests say which share of errors is usual.
+    pub usual_errors_over: Duration,
+    /// Interval at which new output and spans are fetched and shipped. Each look costs a few system calls for each alloc.
+    pub ship_every: Duration,
+    /// Time limit for shipping one batch.
+    pub ship_deadline: Duration,
+    /// Pause after a batch that wasn't taken. Output waits in its files meanwhile.
+    pub ship_retry: Duration,
+    /// Longest wait for a port that is forwarded. It is on the same machine.
+    pub forward_connect_deadline: Duration,
     /// Pause between two requests of the console for the page that it shows.
     pub console_refresh: Duration,
     /// Shortest time between two frames of the console, so that a flood of output doesn't fill a slow link.

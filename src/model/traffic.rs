@@ -1,7 +1,10 @@
 //! Requests that the ingress has answered for a service.
 
 use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddrV4};
 use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
 
 use crate::names::Workload;
 
@@ -15,6 +18,32 @@ pub struct IngressTraffic {
     pub services: BTreeMap<Workload, Traffic>,
     /// Within the last minute, by the host and path of a route.
     pub routes: BTreeMap<String, Traffic>,
+    /// By the address of a replica, since it is in the table. A request that the replica drops is an error here, even if another
+    /// replica answers it.
+    pub replicas: BTreeMap<SocketAddrV4, Traffic>,
+}
+
+/// The ingress' part in a traced request.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RequestSpan {
+    pub trace: [u8; 16],
+    pub id: [u8; 8],
+    /// The visitor's span, if the trace began there.
+    pub parent: Option<[u8; 8]>,
+    /// Beginning and end, since 1970.
+    pub times: (Duration, Duration),
+    pub service: Workload,
+    /// The path prefix of the route.
+    pub route: String,
+    pub method: String,
+    pub scheme: String,
+    pub host: String,
+    /// Without the query, which may hold secrets.
+    pub path: String,
+    pub client: IpAddr,
+    /// `None`: the visitor left before the response.
+    pub status: Option<u16>,
+    pub request_id: String,
 }
 
 /// Counts of responses.

@@ -1,6 +1,6 @@
 //! Presents deploys in API answers.
 
-use mill_api::deploys::{Action, Deploy, DeployService, DeployState, ServiceOutcome};
+use mill_api::deploys::{Action, Deploy, DeployService, DeployState, ServiceOutcome, Trial};
 use mill_control::leader::in_order;
 use mill_fsm::{Change, Cluster, DeployKind, EventKind, Outcome, Step, StepReason, StepState};
 use mill_model::{DeployId, ProjectSpec, WorkloadName};
@@ -17,6 +17,16 @@ pub fn deploy(cluster: &Cluster, deploy: &mill_fsm::Deploy) -> Deploy {
         services: services(cluster, deploy),
         by: by(&deploy.by),
         warnings: vec![],
+        trials: deploy.trials().map(|it| trial(&it)).collect(),
+    }
+}
+
+pub fn trial(trial: &mill_fsm::trial::Trial<'_>) -> Trial {
+    Trial {
+        service: trial.step.name.clone(),
+        is_canary: trial.is_canary,
+        since: trial.since,
+        until: trial.until,
     }
 }
 

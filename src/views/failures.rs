@@ -66,7 +66,14 @@ pub fn step_hint(cluster: &Cluster, deploy: &Deploy, step: &Step) -> Option<Stri
             let logs = format!("`mill logs {}/{} --all` shows what it wrote", deploy.project, step.name);
             (format!("{logs}; if it only needs longer, `update deadline=…` gives it more time"), true)
         }
-        StepReason::Dependency { .. } | StepReason::StillUsed { .. } | StepReason::Cancelled => return None,
+        StepReason::Regression(_) => (
+            format!("`mill logs {}/{} --all` shows what the new version wrote", deploy.project, step.name),
+            false,
+        ),
+        StepReason::Dependency { .. }
+        | StepReason::StillUsed { .. }
+        | StepReason::TakenBackWith { .. }
+        | StepReason::Cancelled => return None,
     };
     let Some(volume) = fresh_volume(cluster, deploy, step).filter(|_| has_run) else { return Some(todo) };
     Some(format!(

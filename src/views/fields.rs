@@ -93,7 +93,7 @@ fn service(spec: &ServiceSpec) -> Fields {
         );
         fields.maybe(&format!("backup {} before", backup.volume), backup.before.clone());
     }
-    let Update { parallel, order, deadline } = &spec.update;
+    let Update { parallel, order, deadline, canary, promote_after } = &spec.update;
     fields.set("update parallel", parallel.to_string());
     fields.set(
         "update order",
@@ -103,6 +103,8 @@ fn service(spec: &ServiceSpec) -> Fields {
         },
     );
     fields.set("update deadline", time(*deadline));
+    fields.maybe("update canary", (*canary > 0).then(|| canary.to_string()));
+    fields.maybe("update promote-after", promote_after.map(time));
     fields.list("depends-on", spec.depends_on.iter().map(ToString::to_string));
     places(&mut fields, &spec.place);
     fields

@@ -57,7 +57,7 @@ fn service(view: &View<'_>, workload: &Workload) -> Option<Inspected> {
 
 fn spec(runnable: &Runnable) -> WorkloadSpec {
     match runnable {
-        Runnable::Service(spec) => WorkloadSpec::Service(spec.as_ref().clone()),
-        Runnable::Task(spec) => WorkloadSpec::Task(spec.as_ref().clone()),
+        Runnable::Service(spec) => WorkloadSpec::Service(Box::new(spec.as_ref().clone())),
+        Runnable::Task(spec) => WorkloadSpec::Task(Box::new(spec.as_ref().clone())),
     }
 }

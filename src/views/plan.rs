@@ -168,6 +168,12 @@ impl Planner<'_> {
                 .then(|| "`update order=\"start-first\"` leaves no gap".to_owned());
             warnings.push(Warning { message, hint });
         }
+        if step.canary.is_some() && service.update.promote_after.is_none() {
+            let message = "the deploy waits until its canaries are promoted".to_owned();
+            let hint =
+                Some("`mill promote` does that; `update promote-after=\"5m\"` needs no user".to_owned());
+            warnings.push(Warning { message, hint });
+        }
         if let Some(scaled) = self.scaled_by_hand(step, service) {
             let message =
                 format!("`mill scale` had set {scaled} replicas; the file's {} wins", service.replicas);

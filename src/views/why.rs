@@ -51,6 +51,7 @@ pub fn reasons(view: &View<'_>, workload: &Workload) -> Vec<Reason> {
         .chain(unplaced)
         .chain(spawns(view, workload))
         .chain(waits(view, workload))
+        .chain(on_trial(view, workload))
         .chain(images(view, workload))
         .chain(undone(view, workload).or_else(|| last_run(view, workload)))
         .chain(coming)
@@ -189,6 +190,20 @@ fn waits(view: &View<'_>, workload: &Workload) -> Option<Reason> {
     (!on.is_empty()).then(|| Reason { since: Some(step.since), ..reason(what) })
 }
 
+/// Returns the trial for whose end a deploy waits.
+fn on_trial(view: &View<'_>, workload: &Workload) -> Option<Reason> {
+    let deploy = view.cluster.active_deploy(&workload.project)?;
+    let trial = deploy.trials().find(|trial| trial.step.name == workload.name)?;
+    let (id, project) = (deploy.id, &deploy.project);
+    let what = match (trial.is_canary, trial.until) {
+        (true, None) => format!("deploy #{id} waits until its canaries are promoted"),
+        (true, Some(_)) => format!("deploy #{id} compares its canaries with the old replicas"),
+        (false, _) => format!("deploy #{id} watches the new replicas"),
+    };
+    let hint = format!("`mill promote {project}` goes on now, and `mill deploy --cancel {id}` goes back");
+    Some(Reason { since: Some(trial.since), hint: Some(hint), ..reason(what) })
+}
+
 /// Images that a deploy waits for before anything of them is placed.
 fn images(view: &View<'_>, workload: &Workload) -> Vec<Reason> {
     let Some(deploy) = view.cluster.active_deploy(&workload.project) else { return vec![] };
@@ -233,10 +248,13 @@ fn undone(view: &View<'_>, workload: &Workload) -> Option<Reason> {
         _ => None,
     };
     let hint = match said {
-        StepReason::AllocFailed { .. } | StepReason::FetchFailed { .. } | StepReason::Deadline { .. } => {
-            failures::step_hint(view.cluster, last, step)?
-        }
-        StepReason::Dependency { name } | StepReason::StillUsed { name } => {
+        StepReason::AllocFailed { .. }
+        | StepReason::FetchFailed { .. }
+        | StepReason::Deadline { .. }
+        | StepReason::Regression(_) => failures::step_hint(view.cluster, last, step)?,
+        StepReason::Dependency { name }
+        | StepReason::StillUsed { name }
+        | StepReason::TakenBackWith { name } => {
             format!("`mill why {}/{name}` says what is wrong there", workload.project)
         }
         StepReason::Cancelled => "deploy again if it is still wanted".to_owned(),

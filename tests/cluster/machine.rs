@@ -1,6 +1,6 @@
 //! A machine: what outlives the daemon on it, the daemon, and what a test asks of both.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
@@ -316,17 +316,7 @@ impl TestNode {
 
     /// Begins a deploy of this config, or hears why not.
     pub(super) async fn try_begin(&self, config: &str) -> Result<Deploy, ClientError> {
-        let request = DeployRequest {
-            source: config.to_owned(),
-            file: "mill.kdl".to_owned(),
-            default_project: "shop".parse().unwrap(),
-            images: BTreeMap::new(),
-            secrets: Default::default(),
-            keep: Default::default(),
-            replace: false,
-            files: Default::default(),
-        };
-        self.api().deploy(&request).await
+        self.api().deploy(&DeployRequest::new(config, "mill.kdl", "shop".parse().unwrap())).await
     }
 
     /// Begins a deploy of this config, as soon as the daemon takes it.

@@ -79,6 +79,7 @@ fn answer(seen: impl Iterator<Item = Usage>) -> Outcome<Top> {
     let node: NodeName = "node-1".parse()?;
     let workload = Workload { project: "shop".parse()?, name: "web".parse()? };
     let alloc = |(number, usage): (u64, Usage)| TopAlloc {
+        requests: Default::default(),
         id: AllocId::derive(&workload.name, number),
         workload: workload.clone(),
         node: node.clone(),
@@ -99,6 +100,7 @@ fn answer(seen: impl Iterator<Item = Usage>) -> Outcome<Top> {
         at_us: 0,
         problem: None,
         nodes: vec![TopNode {
+            counts_requests: false,
             name: node.clone(),
             state: NodeState::Ready,
             capacity,

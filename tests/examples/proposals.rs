@@ -184,6 +184,7 @@ impl Log {
             replace: false,
             by,
             deployer_projects: None,
+            watch: None,
         })
         .await?;
         for round in 0..ROUNDS_MAX {

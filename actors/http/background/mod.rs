@@ -1,4 +1,5 @@
-//! Runs the work that needs the API's view of all nodes without a request: the record of load, and notifications.
+//! Runs the work that needs the API's view of all nodes without a request: the record of load, notifications, verdicts
+//! on new versions, and the shipping of logs.
 //!
 //! - owns: one piece of endless work
 //! - messages from: its own task
@@ -7,11 +8,14 @@
 
 mod load;
 mod notifications;
+mod shipping;
+mod trials;
 
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 pub(super) use load::LoadHistory;
 use serde_json::Value;
+pub(super) use shipping::ShippingTallies;
 use strum::IntoStaticStr;
 
 use super::backend::Backend;
@@ -26,6 +30,8 @@ pub(super) fn start<B: Backend>(
         ctx.spawn_child::<Background<B>>(name, (server.clone(), work), Restart::Forever).map(drop)
     };
     start("load", |server| load::record(server).boxed())?;
+    start("shipping", |server| shipping::ship(server).boxed())?;
+    start("trials", |server| trials::judge(server).boxed())?;
     start("notifications", |server| notifications::send(server).boxed())
 }
 

@@ -4,17 +4,29 @@ use std::collections::BTreeMap;
 
 use mill_api::load::{self, Load, LoadPoint, LoadQuery};
 use mill_api::{ApiError, Code};
+use mill_fsm::Cluster;
 use mill_model::traffic::DURATIONS_MS;
 use mill_model::{ProjectName, Timestamp, Workload, WorkloadName};
 
 use crate::http::backend::Backend;
+use crate::http::caller::Caller;
 use crate::http::router::{Answer, Call, Router};
+use crate::http::server::Server;
 
 pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {
     router.serve(load::GET, get);
 }
 
 async fn get<B: Backend>(Call { server, caller, cluster, .. }: Call<B>, query: LoadQuery) -> Answer<Load> {
+    sum(&server, &cluster, &caller, query).await
+}
+
+pub(in crate::http) async fn sum<B: Backend>(
+    server: &Server<B>,
+    cluster: &Cluster,
+    caller: &Caller,
+    query: LoadQuery,
+) -> Answer<Load> {
     let projects =
         caller.role.only().map(|only| Vec::from_iter(only.iter().map(ProjectName::as_str)).join(","));
     let query = LoadQuery { of: query.of.or(projects) };
@@ -31,7 +43,7 @@ async fn get<B: Backend>(Call { server, caller, cluster, .. }: Call<B>, query: L
         };
         names.as_ref().is_none_or(|names| names.iter().any(is_it))
     };
-    let others = server.ask_others(&cluster, &caller, |api, _| {
+    let others = server.ask_others(cluster, caller, |api, _| {
         let query = query.clone();
         async move { api.call(load::GET, &(), &query).await }
     });

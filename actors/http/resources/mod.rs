@@ -10,7 +10,7 @@ mod host_certs;
 mod images;
 mod inspect;
 mod join;
-mod load;
+pub(super) mod load;
 mod mesh;
 mod metrics;
 mod nodes;
@@ -27,10 +27,11 @@ mod seal;
 mod secrets;
 mod services;
 mod settings;
+pub(super) mod shipping;
 mod status;
 mod tasks;
 mod tokens;
-mod top;
+pub(super) mod top;
 pub(super) mod transfers;
 mod volumes;
 
@@ -56,6 +57,7 @@ pub(super) fn router<B: Backend>() -> Router<B> {
         metrics::serve,
         nodes::serve,
         notify::serve,
+        shipping::serve,
         problems::serve,
         projects::serve,
         provider::serve,
@@ -76,6 +78,7 @@ pub(super) fn router<B: Backend>() -> Router<B> {
         streams::archives::serve,
         streams::events::serve,
         streams::exec::serve,
+        streams::forward::serve,
         streams::logs::serve,
         streams::progress::serve,
     ];

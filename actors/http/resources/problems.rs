@@ -49,5 +49,10 @@ pub(super) async fn own<B: Backend>(server: &Server<B>, cluster: &Cluster) -> Ve
     let (volumes, disks) =
         tokio::join!(volumes::own_warnings(server, cluster), top::own_disk_warnings(server));
     let node = mill_views::warnings::of_node(&server.view(cluster), &here);
-    node.into_iter().chain(disks).chain(volumes).map(|warning| seen_by(&here, warning)).collect()
+    node.into_iter()
+        .chain(super::shipping::own_warning(server))
+        .chain(disks)
+        .chain(volumes)
+        .map(|warning| seen_by(&here, warning))
+        .collect()
 }

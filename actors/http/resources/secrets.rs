@@ -195,7 +195,7 @@ async fn roll<B: Backend>(Call { server, caller, cluster, .. }: Call<B>, id: Sec
             continue;
         }
         let kind = DeployKind::Roll { secret: id.clone() };
-        let wanted = DeployIntent { kind, target: Arc::new(target), replace: false };
+        let wanted = DeployIntent::new(kind, Arc::new(target));
         match begin(&server, caller, wanted).await {
             Ok(deploy) => rolled.deploys.push(deploy),
             Err(error) => rolled.refused.push(error),

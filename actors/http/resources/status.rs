@@ -15,15 +15,16 @@ pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {
 
 async fn status<B: Backend>(Call { server, caller, cluster, .. }: Call<B>) -> Answer<Status> {
     let cluster = server.with_losses(cluster);
-    let (view, volumes, disks, servers) = tokio::join!(
+    let (view, volumes, disks, servers, shipping) = tokio::join!(
         server.whole_view(&cluster, &caller),
         volumes::warnings(&server, &cluster, &caller),
         top::disk_warnings(&server, &cluster, &caller),
-        file_servers_elsewhere(&server, &cluster, &caller)
+        file_servers_elsewhere(&server, &cluster, &caller),
+        super::shipping::warnings(&server, &cluster, &caller)
     );
     let mut status =
         mill_views::status::status(&view, server.node_name(), &server.about.version, server.now());
-    status.warnings.extend(servers.into_iter().chain(disks).chain(volumes));
+    status.warnings.extend(servers.into_iter().chain(disks).chain(volumes).chain(shipping));
     Ok(status)
 }
 

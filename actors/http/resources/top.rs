@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::sync::Arc;
 
+use mill_api::routes::RouteTraffic;
 use mill_api::status::Alarm;
 use mill_api::top::{self, DiskSpace, Spent, Top, TopAlloc, TopNode};
 use mill_drivers::containers::{Containers as _, Usage};
@@ -34,7 +35,11 @@ async fn look<B: Backend>(Call { server, caller, cluster, .. }: Call<B>) -> Answ
 }
 
 /// The resource use of all nodes that answer. If another node asks, of this one.
-pub(super) async fn whole<B: Backend>(server: &Server<B>, cluster: &Cluster, caller: &Caller) -> Top {
+pub(in crate::http) async fn whole<B: Backend>(
+    server: &Server<B>,
+    cluster: &Cluster,
+    caller: &Caller,
+) -> Top {
     let others = server.ask_others(cluster, caller, |api, _| async move { api.top().await });
     let (others, look) = tokio::join!(others, fresh(server));
     let mut top = own(server, cluster, &look);
@@ -47,8 +52,12 @@ fn add(top: &mut Top, other: &Top) {
     let told = other.nodes.iter().find(|node| node.name == other.node);
     if let Some((node, told)) = top.nodes.iter_mut().find(|node| node.name == other.node).zip(told) {
         (node.at_us, node.disk, node.volume_disk) = (told.at_us, told.disk, told.volume_disk);
+        node.counts_requests = told.counts_requests;
     }
     let told: BTreeMap<_, _> = other.allocs.iter().map(|alloc| (&alloc.id, alloc)).collect();
+    for alloc in &mut top.allocs {
+        alloc.requests.extend(told.get(&alloc.id).into_iter().flat_map(|told| told.requests.clone()));
+    }
     for alloc in top.allocs.iter_mut().filter(|alloc| alloc.node == other.node) {
         let told = told.get(&alloc.id);
         alloc.spent = told.filter(|told| told.restarts == alloc.restarts).and_then(|told| told.spent);
@@ -127,6 +136,7 @@ fn own<B: Backend>(server: &Server<B>, cluster: &Cluster, look: &TimedUsage) -> 
         at_us: (node.facts.name == here && problem.is_none()).then_some(at_us),
         disk: look.disk.space.filter(|_| node.facts.name == here),
         volume_disk: look.disk.volume_space.filter(|_| node.facts.name == here),
+        counts_requests: node.facts.name == here && look.requests.is_some(),
     });
     let mut nodes: Vec<TopNode> = nodes.collect();
     nodes.sort_by(|a, b| a.name.cmp(&b.name));
@@ -134,7 +144,16 @@ fn own<B: Backend>(server: &Server<B>, cluster: &Cluster, look: &TimedUsage) -> 
         .allocs
         .values()
         .filter(|alloc| alloc.is_live())
-        .map(|known| (known.index, alloc(&view, known, &used, &look.disk)))
+        .map(|known| {
+            let requests = requests(cluster, known, look).map(|requests| (here.clone(), requests));
+            (
+                known.index,
+                TopAlloc {
+                    requests: requests.into_iter().collect(),
+                    ..alloc(&view, known, &used, &look.disk)
+                },
+            )
+        })
         .collect();
     allocs.sort_by(|(a_index, a), (b_index, b)| {
         (&a.workload, a_index, &a.id).cmp(&(&b.workload, b_index, &b.id))
@@ -155,9 +174,22 @@ async fn fresh<B: Backend>(server: &Server<B>) -> TimedUsage {
         let used = server.backend.containers().usage().await;
         let used = used.map(Arc::new).map_err(|error| mill_drivers::error_chain(&error));
         let disk = Arc::new(server.backend.disk_use().await);
-        TimedUsage { at: Instant::now(), used, disk }
+        let requests = match server.cluster().routed_hosts().is_empty() {
+            true => Some(Arc::default()),
+            false => server.backend.traffic().await.ok().map(|traffic| Arc::new(traffic.replicas)),
+        };
+        TimedUsage { at: Instant::now(), used, disk, requests }
     };
     server.caches.usage.get(server.timings.usage_shared_for, read).await
+}
+
+/// The requests that this node's ingress has passed to an alloc. `None`: there were none.
+fn requests(cluster: &Cluster, alloc: &mill_fsm::Alloc, look: &TimedUsage) -> Option<RouteTraffic> {
+    let counted = look.requests.as_ref().filter(|counted| !counted.is_empty())?;
+    let addresses = mill_control::ingress::addresses(cluster, alloc)?;
+    let mut all = RouteTraffic::default();
+    addresses.iter().filter_map(|address| counted.get(address)).for_each(|traffic| all.add(&traffic.into()));
+    (all.requests > 0).then_some(all)
 }
 
 fn alloc(
@@ -184,5 +216,6 @@ fn alloc(
             oom_kills: usage.oom.map_or(0, |kills| kills.count),
         }),
         disk: disk.allocs.get(&alloc.id).copied(),
+        requests: BTreeMap::new(),
     }
 }

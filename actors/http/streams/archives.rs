@@ -22,7 +22,7 @@ use mill_model::text::cut;
 use mill_model::{Bytes, ContainerName, VolumeId};
 use tokio::time::timeout;
 
-use super::exec::{accept, alloc, close_with};
+use super::exec::{accept, close_with};
 use crate::http::backend::Backend;
 use crate::http::caller::Caller;
 use crate::http::router::{Answer, Call, Router};
@@ -38,8 +38,10 @@ async fn copy<B: Backend>(
     name: String,
     query: CopyQuery,
 ) -> Answer<Response> {
-    let (request, alloc) =
-        (Request::from_parts(head, axum::body::Body::empty()), alloc(&server, &cluster, &name)?);
+    let (request, alloc) = (
+        Request::from_parts(head, axum::body::Body::empty()),
+        super::replica::only(&server, &cluster, &name)?,
+    );
     caller.may_deploy(&alloc.workload.project)?;
     if server.is_elsewhere(&cluster, alloc) && !caller.is_passed_on {
         return server.pass_on(&caller, alloc.node, request).await;

@@ -18,12 +18,11 @@ use axum::extract::{FromRequest as _, Request};
 use axum::response::Response;
 use bytes::Bytes;
 use mill_api::exec::{self, ERRORS, ExecAsk, ExecTold, INPUT, OUTPUT, PROTOCOL, TerminalSize, message};
-use mill_api::names::{NameIndex, Target};
 use mill_api::{ApiError, Code};
 use mill_drivers::containers::{
     ContainerError, Containers as _, ExecControl, ExecHandle, ExecRequest, ExecSession, Input, Output, Size,
 };
-use mill_fsm::{Alloc, Cluster, Command};
+use mill_fsm::Command;
 use mill_model::limits::{EXEC_CHUNK_BYTES, EXEC_MESSAGE_BYTES_MAX, EXEC_SESSIONS_MAX, EXEC_WINDOW_BYTES};
 use mill_model::{AllocId, ContainerName, ExecErrorKind};
 use serde::Serialize;
@@ -31,28 +30,34 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 use tokio::time::{Instant, interval, sleep_until, timeout};
 
+use super::replica;
 use crate::http::backend::Backend;
 use crate::http::caller::Caller;
 use crate::http::router::{Answer, Call, Router};
 use crate::http::server::Server;
 
 pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {
-    router.serve(exec::OPEN, open);
+    router.serve(exec::OPEN, |call, name| open(call, name, false));
+    router.serve(exec::DEBUG, |call, name| open(call, name, true));
 }
 
 /// Typed on a terminal where the input ends. The first Ctrl-D may only complete a line that has no end yet.
 const TERMINAL_INPUT_END: &[u8] = b"\x04\x04";
 
-async fn open<B: Backend>(Call { server, caller, cluster, head }: Call<B>, name: String) -> Answer<Response> {
+async fn open<B: Backend>(call: Call<B>, name: String, has_tools: bool) -> Answer<Response> {
+    let Call { server, caller, cluster, head } = call;
     let request = Request::from_parts(head, axum::body::Body::empty());
-    let alloc = alloc(&server, &cluster, &name)?;
+    let alloc = match has_tools {
+        true => replica::any(&server, &cluster, &name, caller.is_passed_on)?,
+        false => replica::only(&server, &cluster, &name)?,
+    };
     caller.may_deploy(&alloc.workload.project)?;
     if server.is_elsewhere(&cluster, alloc) && !caller.is_passed_on {
         return server.pass_on(&caller, alloc.node, request).await;
     }
     let container = ContainerName { alloc: alloc.id.clone(), incarnation: alloc.status.incarnation };
     let (upgrade, permit) = accept(&server, request, PROTOCOL).await?;
-    let asked = ExecTarget { caller, container };
+    let asked = ExecTarget { caller, container, has_tools };
     Ok(upgrade.on_upgrade(move |socket| begin(server, asked, socket, permit)))
 }
 
@@ -68,7 +73,7 @@ pub(super) async fn accept<B: Backend>(
             .hint("`mill` speaks it; docs/api.md says what passes")
     })?;
     let permit = Arc::clone(&server.sessions).try_acquire_owned().map_err(|_| {
-        ApiError::new(Code::Overloaded, "too many programs are run in containers, or files are copied")
+        ApiError::new(Code::Overloaded, "too many programs are run, files copied or connections forwarded")
             .because(format!("a node has room for {EXEC_SESSIONS_MAX} at a time"))
             .hint("end some, or try again in a moment")
     })?;
@@ -79,67 +84,17 @@ pub(super) async fn accept<B: Backend>(
     ))
 }
 
-/// Finds the running alloc for a name: an alloc, or the only replica that a service runs.
-pub(super) fn alloc<'a, B: Backend>(
-    server: &Server<B>,
-    cluster: &'a Cluster,
-    name: &str,
-) -> Result<&'a Arc<Alloc>, ApiError> {
-    let view = server.view(cluster);
-    // What can't run a program isn't meant, unless nothing else has the name.
-    let containers = NameIndex { projects: vec![], nodes: vec![], deploys: vec![], ..view.known() };
-    let target = containers.resolve(name).or_else(|_| view.known().resolve(name)).map_err(ApiError::from)?;
-    match &target {
-        Target::Alloc(id) => cluster.allocs.get(id).filter(|alloc| runs(alloc)).ok_or_else(|| {
-            ApiError::new(Code::Conflict, format!("{target} doesn't run"))
-                .because("only a container that runs can be reached")
-                .hint(format!("`mill inspect {name}` shows how it is"))
-        }),
-        Target::Workload(_) => only(cluster, &target),
-        Target::Project(_) | Target::Node(_) | Target::Deploy(_) => {
-            Err(ApiError::new(Code::BadRequest, format!("{target} is no container"))
-                .because("allocs are, and services that run one")
-                .hint("`mill allocs` lists them"))
-        }
-    }
-}
-
-fn runs(alloc: &Alloc) -> bool {
-    use mill_model::Phase::{Healthy, Running, Unhealthy};
-    matches!(alloc.status.phase, Running | Healthy | Unhealthy)
-}
-
-fn only<'a>(cluster: &'a Cluster, target: &Target) -> Result<&'a Arc<Alloc>, ApiError> {
-    let Target::Workload(workload) = target else { return Err(gone()) };
-    let running: Vec<&Arc<Alloc>> = cluster.allocs_of(workload).filter(|alloc| runs(alloc)).collect();
-    match running.as_slice() {
-        [only] => Ok(only),
-        [] => Err(ApiError::new(Code::Conflict, format!("{target} doesn't run"))
-            .because("only a container that runs can be reached")
-            .hint(format!("`mill why {workload}` says why"))),
-        several => {
-            let names: Vec<&str> = several.iter().map(|alloc| alloc.id.as_str()).collect();
-            Err(ApiError::new(Code::Ambiguous, format!("{target} runs {} replicas", names.len()))
-                .because(format!("they are {}", names.join(", ")))
-                .hint("name one of them in its place: `mill exec ALLOC -- COMMAND`"))
-        }
-    }
-}
-
-fn gone() -> ApiError {
-    ApiError::new(Code::NotFound, "it is gone")
-}
-
 /// Caller that wants to run a program, and the container for it.
 struct ExecTarget {
     caller: Caller,
     container: ContainerName,
+    has_tools: bool,
 }
 
 /// Waits for the first word, and has the program run.
 async fn begin<B: Backend>(
     server: Server<B>,
-    ExecTarget { caller, container }: ExecTarget,
+    ExecTarget { caller, container, has_tools }: ExecTarget,
     mut socket: WebSocket,
     _permit: OwnedSemaphorePermit,
 ) {
@@ -160,15 +115,24 @@ async fn begin<B: Backend>(
     if let Err(error) = server.propose(&caller.doing(&done), Command::AuditOnly).await {
         return close_with(&mut socket, ExecTold::Failed { error, code: None }, patience).await;
     }
-    let attach = ExecRequest { argv: command, terminal: terminal.map(size) };
+    let attach = ExecRequest { argv: command, terminal: terminal.map(size), has_tools };
     let attached = server.backend.containers().attach(&container, &attach).await;
     match attached {
-        Ok(attached) => {
-            if tell(&mut socket, &ExecTold::Began { alloc: container.alloc.clone() }).await.is_ok() {
-                Parts::of(socket, attached, attach.terminal.is_some()).run(&server, caller).await;
-            }
-        }
-        Err(error) => close_with(&mut socket, refused(&container.alloc, &error), patience).await,
+        Ok(session) => relay(&server, caller, socket, (container.alloc, session), terminal.is_some()).await,
+        Err(error) => close_with(&mut socket, refused(&container.alloc, &error, has_tools), patience).await,
+    }
+}
+
+/// Passes the streams of a session on, until its end.
+pub(super) async fn relay<B: Backend>(
+    server: &Server<B>,
+    caller: Caller,
+    mut socket: WebSocket,
+    (alloc, session): (AllocId, ExecSession),
+    has_terminal: bool,
+) {
+    if tell(&mut socket, &ExecTold::Began { alloc }).await.is_ok() {
+        Parts::of(socket, session, has_terminal).run(server, caller).await;
     }
 }
 
@@ -177,17 +141,25 @@ fn unexpected(why: &str) -> ExecTold {
     ExecTold::Failed { error: error.hint("docs/api.md says what passes"), code: None }
 }
 
-fn refused(alloc: &AllocId, error: &ContainerError) -> ExecTold {
+fn refused(alloc: &AllocId, error: &ContainerError, has_tools: bool) -> ExecTold {
     let (code, exit, hint) = match error {
         ContainerError::NoSuchCommand { reason, .. } => match reason.kind {
-            ExecErrorKind::NotFound => {
-                (Code::NotFound, Some(127), "an image has its own programs only, and often no shell")
+            ExecErrorKind::NotFound if has_tools => {
+                (Code::NotFound, Some(127), "`busybox --list` there lists the tools")
             }
+            ExecErrorKind::NotFound => (
+                Code::NotFound,
+                Some(127),
+                "an image has its own programs only, and often no shell: `mill debug` brings one",
+            ),
             kind @ (ExecErrorKind::Interpreter | ExecErrorKind::CarriageReturn) => {
                 (Code::NotFound, Some(127), kind.advice().todo)
             }
             kind => (Code::Conflict, Some(126), kind.advice().todo),
         },
+        ContainerError::NoTools => {
+            (Code::Conflict, None, "install it on that node: `apt install busybox-static`")
+        }
         ContainerError::NotFound { .. } => {
             (Code::Conflict, None, "it has just ended: `mill allocs` shows what runs")
         }
@@ -307,6 +279,10 @@ impl Parts {
                 () = &mut leaving => Err(Some(leaves())),
                 error = &mut over => Err(Some(ExecTold::Failed { error, code: None })),
             };
+            // A client that reads slowly still gets the program's last output.
+            if let Some((_, since)) = outcome.as_mut().filter(|_| !has_room) {
+                *since = Instant::now();
+            }
             match step {
                 Ok(()) => {}
                 Err(Some(told)) => break told,

@@ -10,9 +10,11 @@ pub(super) mod archives;
 mod elsewhere;
 pub(super) mod events;
 pub(super) mod exec;
+pub(super) mod forward;
 pub(super) mod logs;
 mod merge;
 pub(super) mod progress;
+mod replica;
 
 use std::convert::Infallible;
 use std::marker::PhantomData;

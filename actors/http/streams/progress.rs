@@ -3,10 +3,12 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use mill_api::deploys::Trial;
 use mill_api::plan::NodeRefusal;
 use mill_api::{Progress, Pulling, Step};
 use mill_control::leader::{ahead, explain};
 use mill_control::prefetch::PrefetchState;
+use mill_fsm::trial::CanaryPhase;
 use mill_fsm::{Alloc, Cluster, Deploy, StepState};
 use mill_model::{
     AllocStatus, DeployId, Ended, Failure, Incarnation, NodeName, Phase, Workload, WorkloadName,
@@ -34,7 +36,8 @@ async fn stream<B: Backend>(
     let last = last_number(&head.headers)?.unwrap_or_default();
     Ok(answer(server.clone(), caller, |out| {
         let (pulls, unplaced) = (BTreeMap::new(), BTreeMap::new());
-        let watch = Watch { server, id, last, pulls, pulls_due: Instant::now(), unplaced, out };
+        let watch =
+            Watch { server, id, last, pulls, pulls_due: Instant::now(), unplaced, trials: vec![], out };
         watch.run()
     }))
 }
@@ -61,6 +64,8 @@ struct Watch<B> {
     pulls_due: Instant,
     /// Last report about services for which no node has enough space.
     unplaced: BTreeMap<WorkloadName, Vec<NodeRefusal>>,
+    /// The trials that the client knows of.
+    trials: Vec<Trial>,
     out: EventSender<Progress>,
 }
 
@@ -75,12 +80,14 @@ impl<B: Backend> Watch<B> {
             };
             let under_way = self.under_way(&cluster, &deploy);
             self.tell_pulled(&cluster, &under_way).await?;
+            self.tell_promoted(&deploy).await?;
             self.tell_events(&cluster, &deploy).await?;
             if deploy.outcome.is_some() {
                 return self.out.end().await;
             }
             self.tell_pulling(under_way).await?;
             self.tell_unplaced(&cluster, &deploy).await?;
+            self.tell_trials(&deploy).await?;
             let pulling = self.expects_images(&cluster, &deploy);
             tokio::select! {
                 changed = published.changed() => changed.map_err(|_| ClientDisconnect)?,
@@ -218,6 +225,32 @@ impl<B: Backend> Watch<B> {
                 self.tell_now(step.name.clone(), Step::Unplaced { nodes }).await?;
             }
         }
+        Ok(())
+    }
+
+    /// Says which canaries were promoted, before the events that follow from it.
+    async fn tell_promoted(&mut self, deploy: &Deploy) -> Result<(), ClientDisconnect> {
+        let is_promoted = |trial: &mut Trial| {
+            let phase = deploy.steps.get(&trial.service).and_then(|step| step.canary);
+            trial.is_canary && matches!(phase, Some(CanaryPhase::Promoted(_)))
+        };
+        for trial in self.trials.extract_if(.., is_promoted).collect::<Vec<_>>() {
+            self.tell_now(trial.service, Step::Promoted).await?;
+        }
+        Ok(())
+    }
+
+    /// Says which trials have begun. Each has the time of its beginning.
+    async fn tell_trials(&mut self, deploy: &Deploy) -> Result<(), ClientDisconnect> {
+        let trials: Vec<Trial> = deploy.trials().map(|trial| mill_views::deploys::trial(&trial)).collect();
+        for trial in trials.iter().filter(|trial| !self.trials.contains(trial)) {
+            let for_ms = trial.until.map(|until| until.0.saturating_sub(trial.since.0));
+            let (step, service) =
+                (Step::OnTrial { is_canary: trial.is_canary, for_ms }, Some(trial.service.clone()));
+            let progress = Progress { id: self.last, at: trial.since, service, alloc: None, step };
+            self.out.item(&self.last.to_string(), &progress).await?;
+        }
+        self.trials = trials;
         Ok(())
     }
 

@@ -21,6 +21,7 @@ fn file(web: &str) -> DeployRequest {
         keep: Default::default(),
         replace: false,
         files: Default::default(),
+        watch: None,
     }
 }
 

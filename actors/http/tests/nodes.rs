@@ -45,6 +45,7 @@ fn placed(place: &str) -> DeployRequest {
         keep: Default::default(),
         replace: false,
         files: Default::default(),
+        watch: None,
     }
 }
 

@@ -27,6 +27,7 @@ async fn deploy(town: &Town, role: &str, project: &str, fields: &str) -> Result<
         keep: Default::default(),
         replace: true,
         files: Default::default(),
+        watch: None,
     };
     let deployed = api(town, role).deploy(&request).await;
     town.room.settle();

@@ -35,7 +35,8 @@ enum About {
 
 fn about(route: &Route) -> About {
     let said = [plan::PLAN.route, deploys::DEPLOY.route, tasks::SPAWN.route];
-    let found = [inspect::GET.route, logs::FOLLOW.route, exec::OPEN.route];
+    let found =
+        [inspect::GET.route, logs::FOLLOW.route, exec::OPEN.route, exec::DEBUG.route, exec::FORWARD.route];
     match route.path {
         path if said.contains(route) || path.contains("{project}") => About::Said,
         path if found.contains(route) || path.contains("{task}") || path.contains("{id}") => About::Found,
@@ -400,6 +401,7 @@ async fn deployer_of_one_project_gets_no_part_of_a_host_of_another() {
             keep: Default::default(),
             replace: true,
             files: Default::default(),
+            watch: None,
         }
     };
     let (site, login) = (r#""blog.test""#, r#""blog.test" path="/login""#);
@@ -433,6 +435,7 @@ async fn deployer_of_one_project_has_no_node_ask_its_own_programs_for_images() {
         keep: Default::default(),
         replace: true,
         files: Default::default(),
+        watch: None,
     };
     let Err(ClientError::Refused(error)) = town.api(&held).deploy(&file("1")).await else {
         panic!("the node asked itself")

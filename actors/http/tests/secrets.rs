@@ -54,6 +54,7 @@ fn file(source: &str) -> DeployRequest {
         keep: Default::default(),
         replace: false,
         files: Default::default(),
+        watch: None,
     }
 }
 

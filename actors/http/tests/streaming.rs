@@ -240,6 +240,7 @@ async fn waiting_in_line_being_replaced_and_having_no_room_are_told() {
             replace: true,
             by,
             deployer_projects: None,
+            watch: None,
         };
         world.apply(begin).unwrap();
         world.settle();

@@ -20,13 +20,14 @@ use mill_drivers::mesh::Peers;
 use mill_drivers::node_directory::{ClusterKeys, Keys, NextCa, Subject};
 use mill_drivers::notify::FakeNotifier;
 use mill_drivers::seal::FakeSeal;
+use mill_drivers::ship::FakeShipper;
 use mill_drivers::sockets::FakeSockets;
 use mill_drivers::store::FakeStores;
 use mill_drivers::volumes::FakeVolumes;
 use mill_drivers::volumes::VolumeStatus;
 use mill_fsm::Command;
 use mill_model::isolation::RefusedAttempts;
-use mill_model::traffic::{IngressTraffic, Traffic};
+use mill_model::traffic::{IngressTraffic, RequestSpan, Traffic};
 use mill_model::{AllocId, Bytes, Digest, Incarnation, Timestamp, Timings, VolumeId, Workload};
 use mill_views::LocalStatus;
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
@@ -50,6 +51,7 @@ pub(super) struct Fake {
     pub(super) sockets: FakeSockets,
     cloud: FakeCloud,
     pub(super) notifier: FakeNotifier,
+    pub(super) shipper: FakeShipper,
     volume_copies: FakeVolumes,
     transfers: Arc<TransferProgress>,
     state: Arc<Mutex<FakeState>>,
@@ -120,9 +122,14 @@ impl Backend for Fake {
     type Stores = FakeStores;
     type Cloud = FakeCloud;
     type Notifier = FakeNotifier;
+    type Shipper = FakeShipper;
 
     fn notifier(&self) -> &FakeNotifier {
         &self.notifier
+    }
+
+    fn shipper(&self) -> &FakeShipper {
+        &self.shipper
     }
 
     fn cloud(&self) -> &FakeCloud {
@@ -204,6 +211,10 @@ impl Backend for Fake {
         Ok(None)
     }
 
+    async fn take_spans(&self) -> Vec<RequestSpan> {
+        vec![]
+    }
+
     async fn plane_metrics(&self) -> Result<String, ApiError> {
         Ok(String::new())
     }
@@ -215,6 +226,7 @@ impl Backend for Fake {
         Ok(IngressTraffic {
             services: [(web, traffic)].into(),
             routes: [("shop.test/".to_owned(), traffic)].into(),
+            ..IngressTraffic::default()
         })
     }
 

@@ -150,6 +150,7 @@ impl Town {
                 fill(path, &[TASKS.iter().find(|(of, _)| *of == about).unwrap().1])
             }
             path if path.contains("{number}") => fill(path, &["7"]),
+            "/v1/forward/{name}" => fill(route.path, &[format!("{about}/web")]) + "?port=80",
             path if path.contains("{anything}") || path.contains("{name}") => {
                 fill(path, &[format!("{about}/web")])
             }
@@ -170,6 +171,7 @@ impl Town {
                 keep: Default::default(),
                 replace: true,
                 files: Default::default(),
+                watch: None,
             })
             .unwrap(),
             "tasks" => format!(r#"{{"project":"{about}","image":"web:2"}}"#),
@@ -178,6 +180,7 @@ impl Town {
             "scale" => r#"{"replicas":0}"#.to_owned(),
             "{secret}" => r#"{"value":{"text":"x"}}"#.to_owned(),
             "rollback" => r#"{"to":null}"#.to_owned(),
+            "promote" => "{}".to_owned(),
             _ => String::new(),
         };
         (path, body)

@@ -13,7 +13,7 @@ use mill_control::prefetch::{PrefetchPlan, PrefetchState, PrefetchStatus, Prefet
 use mill_fsm::{Alloc, Cluster, Command, CommandOutput, DeployKind, Entry, Rejected};
 use mill_model::node::NodeFacts;
 use mill_model::ports::{MappedPort, Port, Protocol};
-use mill_model::spec::{Update, UpdateOrder, defaults};
+use mill_model::spec::Update;
 use mill_model::{
     AllocId, Bytes, ContainerSpec, DeployId, Ended, Failure, ImageRef, Incarnation, Leadership, Millicores,
     Networks, NodeId, Phase, ProjectSpec, Resources, Roles, ServiceSpec, TaskSpec, Timestamp, Timings,
@@ -61,7 +61,7 @@ pub(in crate::http) fn service(name: &str, image: &str, replicas: u32) -> Servic
         routes: vec![],
         listen: vec![],
         allow: vec![],
-        update: Update { parallel: 1, order: UpdateOrder::StartFirst, deadline: defaults::UPDATE_DEADLINE },
+        update: Update::default(),
         depends_on: vec![],
         place: vec![],
         aliases: vec![],
@@ -148,6 +148,7 @@ impl World {
             replace: false,
             by: "test".to_owned(),
             deployer_projects: None,
+            watch: None,
         };
         match self.apply(command).unwrap() {
             CommandOutput::Deploy(id) => id,

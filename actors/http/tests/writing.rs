@@ -38,6 +38,7 @@ fn file(source: &str) -> DeployRequest {
         keep: Default::default(),
         replace: false,
         files: Default::default(),
+        watch: None,
     }
 }
 
@@ -353,6 +354,7 @@ async fn what_makes_no_sense_as_things_stand_is_a_conflict_with_a_way_out() {
         replace: false,
         by: String::new(),
         deployer_projects: None,
+        watch: None,
     };
     assert_eq!(room.act(|world| world.apply(late)), Err(Rejected::DeployUnderWay(third.id)));
     // A second file waits for the first, and a third of them takes their place.

@@ -1,5 +1,9 @@
 //! A program run inside a container: the client's end of the WebSocket.
 
+use std::collections::VecDeque;
+use std::future::poll_fn;
+use std::task::{Context, Poll};
+
 use bytes::Bytes;
 use futures::{SinkExt as _, StreamExt as _};
 use hyper::upgrade::Upgraded;
@@ -32,6 +36,8 @@ pub enum ExecEvent {
 /// A program that runs, or is about to. Dropping it ends the program.
 pub struct Exec {
     socket: Socket,
+    /// Messages that the socket hasn't taken yet. The window limits them.
+    unsent: VecDeque<Message>,
     endpoint: String,
     silence: std::time::Duration,
 }
@@ -43,7 +49,12 @@ impl Exec {
         path: &str,
     ) -> Result<Self, ClientError> {
         let socket = open_socket(transport, timings, path, PROTOCOL).await?;
-        Ok(Self { socket, endpoint: transport.to_string(), silence: timings.api_silence })
+        Ok(Self {
+            socket,
+            unsent: VecDeque::new(),
+            endpoint: transport.to_string(),
+            silence: timings.api_silence,
+        })
     }
 
     /// Says something. That it can't be heard any more is told by [`Self::next`], after all that was said before.
@@ -62,9 +73,22 @@ impl Exec {
         self.send(Message::binary(message(INPUT, bytes))).await;
     }
 
+    /// Never waits for the socket: the server may be waiting to send too, and then neither would read. [`Self::next`] sends the rest.
     async fn send(&mut self, message: Message) {
-        // A server that has closed has said its last word before, and that is still to be read.
-        let _ = self.socket.send(message).await;
+        self.unsent.push_back(message);
+        poll_fn(|context| {
+            self.send_some(context);
+            Poll::Ready(())
+        })
+        .await;
+    }
+
+    /// Errors are ignored. A server that has closed has said its last word before, and that is still to be read.
+    fn send_some(&mut self, context: &mut Context<'_>) {
+        while !self.unsent.is_empty() && self.socket.poll_ready_unpin(context).is_ready() {
+            let _ = self.unsent.pop_front().map(|message| self.socket.start_send_unpin(message));
+        }
+        let _ = self.socket.poll_flush_unpin(context);
     }
 
     /// Returns the next event. The future may be dropped at any time without losing anything.
@@ -73,7 +97,12 @@ impl Exec {
     /// The connection was cut, or the data received isn't Mill's.
     pub async fn next(&mut self) -> Result<ExecEvent, ClientError> {
         loop {
-            let next = timeout(self.silence, self.socket.next()).await;
+            let silence = self.silence;
+            let next = poll_fn(|context| {
+                self.send_some(context);
+                self.socket.poll_next_unpin(context)
+            });
+            let next = timeout(silence, next).await;
             let message = match next {
                 Ok(Some(Ok(message))) => message,
                 Ok(Some(Err(source))) => return Err(self.cut(Disconnect::Socket(Box::new(source)))),

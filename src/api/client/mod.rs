@@ -162,6 +162,17 @@ impl Api {
         Exec::open(&self.transport, &self.timings, &crate::exec::OPEN.target(&name.to_owned(), &())).await
     }
 
+    /// The same with the node's tools, in an alloc or in any that a service has.
+    pub async fn debug(&self, name: &str) -> Result<Exec, ClientError> {
+        Exec::open(&self.transport, &self.timings, &crate::exec::DEBUG.target(&name.to_owned(), &())).await
+    }
+
+    /// Connects to a port of an alloc, or of any that a service has.
+    pub async fn forward(&self, name: &str, port: u16) -> Result<Exec, ClientError> {
+        let path = crate::exec::FORWARD.target(&name.to_owned(), &crate::exec::ForwardQuery { port });
+        Exec::open(&self.transport, &self.timings, &path).await
+    }
+
     /// Opens a route that carries an archive.
     pub async fn archive<P: PathNames, I: Payload>(
         &self,

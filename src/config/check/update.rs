@@ -1,9 +1,9 @@
-//! An update that leaves nothing running in between is pointed out.
+//! An update that leaves nothing running in between is pointed out, and canaries that can't run are refused.
 
 use mill_model::spec::UpdateOrder;
 
 use crate::code::Code;
-use crate::draft::Workload;
+use crate::draft::{Service, VolumeKind, Workload};
 use crate::raw_diagnostic::{DiagnosticSink, RawDiagnostic};
 
 pub(super) fn check(workload: &Workload, out: &mut DiagnosticSink) {
@@ -15,4 +15,28 @@ pub(super) fn check(workload: &Workload, out: &mut DiagnosticSink) {
             RawDiagnostic::new(Code::AllAtOnce, parallel.span, "an update stops all replicas at once");
         out.warning(finding.hint(format!("replace at most {} at a time", replicas - 1)));
     }
+    check_canary(workload, service, out);
+}
+
+fn check_canary(workload: &Workload, service: &Service, out: &mut DiagnosticSink) {
+    let (update, container) = (&service.update, &workload.container);
+    let Some(canary) = update.canary.as_ref().filter(|canary| canary.value > 0) else {
+        if let Some(time) = &update.promote_after {
+            let finding = RawDiagnostic::new(Code::BadCanary, time.span, "there is no canary to promote");
+            out.error(finding.hint("add `canary=1`"));
+        }
+        return;
+    };
+    let has_volume = container.volumes.iter().any(|it| matches!(it.kind, Ok(VolumeKind::Persistent { .. })));
+    let is_exclusive = has_volume || !container.options.cdi_devices.is_empty();
+    let (message, hint) = match update.order.as_ref().map(|order| order.value) {
+        _ if service.per_node => ("a canary of a service that runs once on each node", "remove `canary`"),
+        Some(UpdateOrder::StopFirst) => ("a canary with stop-first", "remove `canary` or `order`"),
+        None if is_exclusive => (
+            "a canary of a service with a persistent volume or a device",
+            "remove `canary`; if two versions can use it at once, write `order=\"start-first\"` and share it",
+        ),
+        Some(UpdateOrder::StartFirst) | None => return,
+    };
+    out.error(RawDiagnostic::new(Code::BadCanary, canary.span, message).hint(hint));
 }

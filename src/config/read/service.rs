@@ -84,6 +84,8 @@ fn default_update(fields: &Fields<'_>) -> Update {
         parallel: Spanned::new(defaults::UPDATE_PARALLEL, fields.span),
         order: None,
         deadline: defaults::UPDATE_DEADLINE,
+        canary: None,
+        promote_after: None,
     }
 }
 
@@ -102,6 +104,9 @@ fn update(field: &Field<'_>, fields: &Fields<'_>, out: &mut DiagnosticSink) -> U
     if let Some(deadline) = inner.one("deadline").and_then(|f| values::duration(f, DEADLINE_MIN, out).ok()) {
         update.deadline = deadline.value;
     }
+    update.canary = inner.one("canary").and_then(|f| values::count(f, 0..=limits::REPLICAS_MAX, out).ok());
+    update.promote_after =
+        inner.one("promote-after").and_then(|f| values::duration(f, DEADLINE_MIN, out).ok());
     update
 }
 

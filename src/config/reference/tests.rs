@@ -49,6 +49,7 @@ fn every_example_of_a_property_is_accepted_as_property_and_as_child() {
         for field in known.fields {
             let needs: Vec<&str> = match field.name {
                 "path" | "tcp" | "exec" | "grpc" | "image" if owner == "health" => vec![],
+                "promote-after" => vec!["canary=1"],
                 "permanent" => vec!["redirect=\"/new\""],
                 "cloud" => vec!["path=\"/v\" size=\"1G\""],
                 "size" | "nfs" | "shared" | "backup" => vec!["path=\"/v\""],

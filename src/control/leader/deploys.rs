@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use mill_fsm::level::APPLICATIONS;
+use mill_fsm::trial::CanaryPhase;
 use mill_fsm::{
-    Change, Command, Deploy, Obstacle, Runnable, Step, StepReason, StepState, StopReason, Target,
+    Change, Command, Deploy, Obstacle, Outcome, Runnable, Step, StepReason, StepState, StopReason, Target,
 };
 use mill_model::limits::SEEN_CHARS_MAX;
 use mill_model::spec::{Update, defaults};
@@ -36,13 +37,13 @@ pub(super) fn advance(
             StepState::RollingBack if step.is_task => work.task_back(step),
             StepState::RollingBack => work.rolling_back(step),
             StepState::Done if must_undo(deploy, step) => {
-                work.advance(step, StepState::RollingBack, Some(StepReason::Cancelled));
+                work.advance(step, StepState::RollingBack, Some(reason_to_undo(deploy)));
             }
             StepState::Done | StepState::RolledBack | StepState::Skipped => {}
         }
     }
     let ended = |step: &Step| step.state.is_ended() && !must_undo(deploy, step);
-    if deploy.steps.values().all(ended) {
+    if deploy.steps.values().all(ended) && !work.watch() {
         work.decision.commands.push(Command::EndDeploy(deploy.id));
     }
 }
@@ -51,6 +52,14 @@ pub(super) fn advance(
 fn must_undo(deploy: &Deploy, step: &Step) -> bool {
     let changed = step.change != Change::Nothing && !step.is_task;
     deploy.cancelled.is_some() && step.state == StepState::Done && changed
+}
+
+fn reason_to_undo(deploy: &Deploy) -> StepReason {
+    let has_failed = |step: &&Step| {
+        matches!(step.reason, Some(StepReason::Regression(_) | StepReason::AllocFailed { .. }))
+    };
+    let failed = deploy.steps.values().find(has_failed).filter(|_| deploy.cancelled == Some(Outcome::Failed));
+    failed.map_or(StepReason::Cancelled, |step| StepReason::TakenBackWith { name: step.name.clone() })
 }
 
 /// A deploy on its way, and what was decided so far.
@@ -62,7 +71,7 @@ pub(super) struct DeployContext<'a, 'b, 'c> {
 }
 
 impl DeployContext<'_, '_, '_> {
-    fn advance(&mut self, step: &Step, state: StepState, reason: Option<StepReason>) {
+    pub(super) fn advance(&mut self, step: &Step, state: StepState, reason: Option<StepReason>) {
         let (deploy, name) = (self.deploy.id, step.name.clone());
         self.decision.commands.push(Command::AdvanceStep { deploy, name, state, reason });
     }
@@ -132,7 +141,7 @@ impl DeployContext<'_, '_, '_> {
         })
     }
 
-    fn workload(&self, step: &Step) -> Workload {
+    pub(super) fn workload(&self, step: &Step) -> Workload {
         Workload { project: self.deploy.project.clone(), name: step.name.clone() }
     }
 
@@ -143,19 +152,14 @@ impl DeployContext<'_, '_, '_> {
         if let Some(rollouts) = NodeRollouts::of(self.facts, &workload, step.to) {
             return self.rolling_on_each_node(step, update, rollouts);
         }
+        if let Some(canaries) = self.deploy.canaries(step) {
+            return self.run_canaries(step, update, canaries);
+        }
         let before = self.deploy.before.get(&step.name);
         let per_node =
             before.and_then(|service| replicas_of(self.facts.cluster, self.facts.down, &service.spec));
         let keep = per_node.or(step.from.map(|from| from.replicas)).unwrap_or_default();
-        let posed = RolloutInput {
-            workload: &workload,
-            cluster: self.facts.cluster,
-            to: step.to,
-            keep,
-            update,
-            moving: vec![],
-            unreached: self.facts.unreached,
-        };
+        let posed = RolloutInput { keep, ..RolloutInput::new(self.facts, &workload, step.to, update) };
         let posed = posed.moving_what_is_stranded(self.facts, self.placing);
         if let Some(reason) = self.must_turn_back(step, update) {
             return self.advance(step, StepState::RollingBack, Some(reason));
@@ -214,11 +218,16 @@ impl DeployContext<'_, '_, '_> {
         StepReason::Deadline { deadline, obstacle }
     }
 
-    fn must_turn_back(&mut self, step: &Step, update: &Update) -> Option<StepReason> {
+    pub(super) fn must_turn_back(&mut self, step: &Step, update: &Update) -> Option<StepReason> {
         if self.deploy.cancelled.is_some() {
             return Some(StepReason::Cancelled);
         }
-        let deadline = step.started_at.unwrap_or(step.since).after(update.deadline);
+        let begun = match step.canary {
+            Some(CanaryPhase::Serving(_)) => return None,
+            Some(CanaryPhase::Promoted(at)) => at,
+            Some(CanaryPhase::Starting) | None => step.started_at.unwrap_or(step.since),
+        };
+        let deadline = begun.after(update.deadline);
         if deadline <= self.facts.now {
             return Some(self.too_late(step, update.deadline));
         }
@@ -232,17 +241,7 @@ impl DeployContext<'_, '_, '_> {
         let before = self.deploy.before.get(&step.name);
         let update = before.map_or(&REMOVAL, |service| &service.spec.update);
         let workload = self.workload(step);
-        let cluster = self.facts.cluster;
-        let posed = RolloutInput {
-            workload: &workload,
-            cluster,
-            to: step.from,
-            keep: 0,
-            update,
-            moving: vec![],
-            unreached: self.facts.unreached,
-        }
-        .keeping_what_serves();
+        let posed = RolloutInput::new(self.facts, &workload, step.from, update).keeping_what_serves();
         let deadline = step.since.after(update.deadline);
         let on_behalf = RolloutCause { deploy: self.deploy.id, old: StopReason::RolledBack };
         if let Some(rollouts) = NodeRollouts::of(self.facts, &workload, step.from) {

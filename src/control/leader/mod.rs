@@ -20,6 +20,7 @@ mod schedules;
 pub mod session;
 mod spawns;
 pub mod transfers;
+mod trials;
 mod volume_sites;
 
 use std::collections::BTreeMap;
@@ -186,7 +187,9 @@ pub fn explain(cluster: &Cluster, down: &DownNodes, workload: &Workload) -> Opti
         alloc.is_live() && alloc.stop.is_some() && alloc.status.phase != Phase::Lost
     };
     let leaving = cluster.allocs_of(workload).any(leaves);
-    if leaving || there >= usize::try_from(target.replicas).unwrap_or(usize::MAX) {
+    let deploy = cluster.active_deploy(&workload.project);
+    let canaries = deploy.and_then(|deploy| deploy.canaries(deploy.steps.get(&workload.name)?));
+    if leaving || there >= usize::try_from(canaries.unwrap_or(target.replicas)).unwrap_or(usize::MAX) {
         return None;
     }
     let runnable = cluster.runnables.get(&target.version.hash)?;

@@ -7,7 +7,6 @@ use std::sync::Arc;
 
 use mill_fsm::{Alloc, Command, Deploy, StepState, StopReason, Target};
 use mill_model::{AllocId, DeployId, ProjectName, Workload, WorkloadName};
-use mill_scheduler::RolloutStatus;
 
 use super::per_node::NodeRollouts;
 use super::placement::{Placer, leaves_node};
@@ -43,23 +42,8 @@ pub(super) fn reconcile_services(facts: &LeaderInput<'_>, placing: &mut Placer<'
             if cluster.is_settled(&workload, target) && stays() || in_work(deploy, name) {
                 continue;
             }
-            let to = Some(target);
-            let update = &service.spec.update;
-            let posed = RolloutInput {
-                workload: &workload,
-                cluster,
-                to,
-                keep: 0,
-                update,
-                moving: vec![],
-                unreached: facts.unreached,
-            };
-            let posed = posed.moving_what_fails(facts, placing, decision);
-            let posed = posed.moving_what_is_stranded(facts, placing).keeping_what_serves();
-            if let RolloutStatus::Going(mut actions) = posed.rollout().next_ignoring_failures() {
-                posed.skip_drains_without_capacity(&mut actions, placing);
-                posed.carry_out(actions, cause(), placing, decision);
-            }
+            let posed = RolloutInput::new(facts, &workload, Some(target), &service.spec.update);
+            posed.keep_count(facts, cause(), placing, decision);
         }
     }
     orphans(facts, &active, decision);

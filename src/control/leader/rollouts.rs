@@ -1,10 +1,10 @@
 //! Poses a service's replicas as a rollout, and turns its answer into commands.
 
 use mill_fsm::level::REBALANCE;
-use mill_fsm::{Alloc, Cluster, Command, StopReason, Target};
+use mill_fsm::{Alloc, Cluster, Command, StopReason, Target, Version};
 use mill_model::spec::{Update, UpdateOrder, defaults};
 use mill_model::{AllocId, DeployId, Failure, Phase, Workload};
-use mill_scheduler::{Action, Health, Replica, ReplicaFailure, Rollout};
+use mill_scheduler::{Action, Health, Replica, ReplicaFailure, Rollout, RolloutStatus};
 
 use super::placement::{
     DownNodes, PlacementRequest, Placer, cant_begin, drains, failing_nodes, keeps_failing, leaves_node,
@@ -24,9 +24,37 @@ pub(super) struct RolloutInput<'a> {
     pub(super) moving: Vec<AllocId>,
     /// Nodes that the leader doesn't reach.
     pub(super) unreached: &'a DownNodes,
+    /// A version that runs beside this one, and whose replicas are left alone.
+    pub(super) beside: Option<Version>,
 }
 
-impl RolloutInput<'_> {
+impl<'a> RolloutInput<'a> {
+    pub(super) const fn new(
+        facts: &LeaderInput<'a>,
+        workload: &'a Workload,
+        to: Option<Target>,
+        update: &'a Update,
+    ) -> Self {
+        let (cluster, unreached) = (facts.cluster, facts.unreached);
+        Self { workload, cluster, to, keep: 0, update, moving: vec![], unreached, beside: None }
+    }
+
+    /// Keeps a version at its count: replaces what is lost, stranded or keeps failing on its node.
+    pub(super) fn keep_count(
+        self,
+        facts: &LeaderInput<'_>,
+        cause: RolloutCause,
+        placing: &mut Placer<'_>,
+        decision: &mut Decision,
+    ) {
+        let posed = self.moving_what_fails(facts, placing, decision);
+        let posed = posed.moving_what_is_stranded(facts, placing).keeping_what_serves();
+        if let RolloutStatus::Going(mut actions) = posed.rollout().next_ignoring_failures() {
+            posed.skip_drains_without_capacity(&mut actions, placing);
+            posed.carry_out(actions, cause, placing, decision);
+        }
+    }
+
     /// Finds the replicas that their nodes can't begin, if others have room: the leader doesn't reach the node, or the node
     /// its container runtime. If that has been silent for long, running replicas are among them, and serve until their
     /// successors do.
@@ -55,7 +83,7 @@ impl RolloutInput<'_> {
     }
 
     /// Finds the replicas that keep failing on their nodes and have another to go to.
-    pub(super) fn moving_what_fails(
+    fn moving_what_fails(
         mut self,
         facts: &LeaderInput<'_>,
         placing: &mut Placer<'_>,
@@ -84,6 +112,7 @@ impl RolloutInput<'_> {
     pub(super) fn rollout(&self) -> Rollout {
         // A task that a user ran under this name, before the service existed, is no replica.
         let live = self.cluster.allocs_of(self.workload).filter(|alloc| alloc.is_live() && !alloc.is_task);
+        let live = live.filter(|alloc| Some(alloc.version) != self.beside);
         // Its node receives the stop order when it is back. Nothing waits for that.
         let there =
             live.filter(|alloc| alloc.stop.is_none() || !(self.is_lost(alloc) || self.is_unreached(alloc)));
@@ -174,7 +203,7 @@ impl RolloutInput<'_> {
 
     /// Takes back stops on nodes that are being emptied of replicas that find no room elsewhere: stop-first they would be
     /// gone before that shows.
-    pub(super) fn skip_drains_without_capacity(&self, actions: &mut Vec<Action>, placing: &mut Placer<'_>) {
+    fn skip_drains_without_capacity(&self, actions: &mut Vec<Action>, placing: &mut Placer<'_>) {
         let Some(wanted) = self.wanted().filter(|_| self.update.order == UpdateOrder::StopFirst) else {
             return;
         };
@@ -229,5 +258,10 @@ pub(super) fn replica(alloc: &std::sync::Arc<Alloc>) -> Replica {
 }
 
 /// Update settings for stopping a removed service's replicas.
-pub(super) const REMOVAL: Update =
-    Update { parallel: u32::MAX, order: UpdateOrder::StartFirst, deadline: defaults::UPDATE_DEADLINE };
+pub(super) const REMOVAL: Update = Update {
+    parallel: u32::MAX,
+    order: UpdateOrder::StartFirst,
+    deadline: defaults::UPDATE_DEADLINE,
+    canary: 0,
+    promote_after: None,
+};

@@ -8,6 +8,7 @@ mod schedules;
 mod spawns;
 mod tasks;
 mod transfers;
+mod trials;
 mod volumes;
 mod world;
 

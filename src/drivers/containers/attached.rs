@@ -1,6 +1,11 @@
 //! Executes a program inside a container, with its streams connected to the caller.
 
+use std::io;
+use std::net::SocketAddr;
+
+use mill_model::limits::EXEC_CHUNK_BYTES;
 use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::TcpStream;
 use tokio::sync::{mpsc, oneshot};
 
 use super::{ContainerError, Signal};
@@ -11,6 +16,8 @@ pub struct ExecRequest {
     pub argv: Vec<String>,
     /// With a terminal of this size; `None`: with pipes.
     pub terminal: Option<Size>,
+    /// True if the node's tools are in its `PATH`.
+    pub has_tools: bool,
 }
 
 /// A terminal's size.
@@ -52,6 +59,30 @@ pub struct ExecSession {
     pub hand: ExecHandle,
     /// Exit code of the program, 128 + n for signal n. It is sent once all output has been read, or can be.
     pub ended: oneshot::Receiver<Result<u8, ContainerError>>,
+}
+
+impl ExecSession {
+    /// Connects to a port. The session is as that of a program which ends when the other side has said everything.
+    pub async fn connect(address: SocketAddr) -> io::Result<Self> {
+        let stream = TcpStream::connect(address).await?;
+        stream.set_nodelay(true)?;
+        let (mut reader, writer) = stream.into_split();
+        let (mut near, far) = tokio::io::duplex(EXEC_CHUNK_BYTES);
+        let ((hand, mut asks), (end, ended)) = (ExecHandle::new(), oneshot::channel());
+        tokio::spawn(async move {
+            tokio::select! {
+                copied = tokio::io::copy(&mut reader, &mut near) => drop(end.send(Ok(u8::from(copied.is_err())))),
+                () = async { while asks.recv().await.is_some() {} } => {}
+            }
+        });
+        Ok(Self {
+            input: Box::new(writer),
+            output: Box::new(far),
+            errors: Box::new(tokio::io::empty()),
+            hand,
+            ended,
+        })
+    }
 }
 
 /// A hand on a program. Let go, it ends.

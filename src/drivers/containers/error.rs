@@ -191,6 +191,10 @@ pub enum ContainerError {
         /// Its own words.
         said: String,
     },
+    #[error("the node has no statically linked busybox")]
+    NoTools,
+    #[error("the node's tools can't be put into the container")]
+    Tools(#[source] Arc<io::Error>),
     /// The executed program was killed at its deadline.
     #[error("`{command}` ran longer than {} s and was killed", after.as_secs_f64())]
     ExecDeadline { command: String, after: Duration },

@@ -3,10 +3,11 @@
 use std::collections::BTreeSet;
 use std::net::SocketAddrV4;
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
 
 use mill_model::ingress::IngressTable;
 use mill_model::ports::Protocol;
-use mill_model::traffic::IngressTraffic;
+use mill_model::traffic::{IngressTraffic, RequestSpan};
 use tokio::sync::watch;
 
 use super::{Ingress, IngressError};
@@ -20,6 +21,7 @@ struct State {
     table: Option<Arc<IngressTable>>,
     taken: Option<u16>,
     open_requests: usize,
+    traffic: IngressTraffic,
     is_crowded: watch::Sender<bool>,
 }
 
@@ -32,6 +34,13 @@ impl FakeIngress {
     /// Has visitors wait for so many answers of each replica.
     pub fn hold_requests(&self, open: usize) {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).open_requests = open;
+    }
+
+    /// Counts responses of a replica.
+    pub fn answer(&self, replica: SocketAddrV4, status: u16, took: Duration, times: u32) {
+        let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let traffic = state.traffic.replicas.entry(replica).or_default();
+        (0..times).for_each(|_| traffic.count(status, took));
     }
 
     /// Has visitors take nearly all places, or leave them.
@@ -53,7 +62,11 @@ impl Ingress for FakeIngress {
     }
 
     fn traffic(&self) -> IngressTraffic {
-        IngressTraffic::default()
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).traffic.clone()
+    }
+
+    fn take_spans(&self) -> Vec<RequestSpan> {
+        vec![]
     }
 
     fn open_requests(&self, _: &BTreeSet<SocketAddrV4>) -> usize {

@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use mill_model::ingress::IngressTable;
 use mill_model::ports::Protocol;
-use mill_model::traffic::IngressTraffic;
+use mill_model::traffic::{IngressTraffic, RequestSpan};
 
 pub use fake::FakeIngress;
 pub use own_certificate::{CheckedCertificate, OwnCertificateError};
@@ -26,6 +26,9 @@ pub trait Ingress: Clone + Send + Sync + 'static {
 
     /// Returns the counts of answered requests.
     fn traffic(&self) -> IngressTraffic;
+
+    /// Returns the spans of the requests that have ended since the last call.
+    fn take_spans(&self) -> Vec<RequestSpan>;
 
     /// Returns the number of requests that replicas have yet to answer. A replica that new requests may still reach counts as one
     /// more. WebSockets and event streams don't count: they end when their program does.

@@ -116,7 +116,7 @@ impl Logs for FileLogs {
         let reader = Reader {
             directory: layout::directory(&self.root, alloc),
             follow: query.follow,
-            poll: self.poll,
+            poll: query.pause.unwrap_or(self.poll),
             complete: complete.clone(),
             sender,
         };

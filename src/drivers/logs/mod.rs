@@ -52,6 +52,7 @@ use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use mill_model::{AllocId, Incarnation, Timestamp};
@@ -152,6 +153,8 @@ pub struct Query {
     pub follow: bool,
     /// True to make the program wait rather than lose output that isn't read yet.
     pub lossless: bool,
+    /// Time between two looks for new output. `None`: so short that a person notices none.
+    pub pause: Option<Duration>,
 }
 
 /// Output in order of time, as it is read. Dropping it ends the reading.

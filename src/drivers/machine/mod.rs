@@ -22,6 +22,7 @@ use crate::process::Starter;
 use crate::random::KernelRandom;
 use crate::records::DiskRecords;
 use crate::seal::ClusterSeal;
+use crate::ship::NetworkShipper;
 use crate::sockets::ProcSockets;
 use crate::store::StoreWorkers;
 use crate::volumes::{self, LocalVolumes, LoopScratch};
@@ -40,6 +41,7 @@ pub struct HostDrivers {
     stores: StoreWorkers,
     cloud: HttpCloud,
     notifier: NetworkNotifier,
+    shipper: NetworkShipper,
     sockets: ProcSockets,
     probes: NetProbes,
     clock: SystemClock,
@@ -69,6 +71,7 @@ impl HostDrivers {
             stores: StoreWorkers { patience: timings.store_stalled_after },
             cloud: HttpCloud::new(Arc::clone(timings)),
             notifier: NetworkNotifier { timings: Arc::clone(timings) },
+            shipper: NetworkShipper::new(Arc::clone(timings)),
             sockets: ProcSockets::with_containers(&runtime.cgroup_parent),
             probes: NetProbes,
             clock: SystemClock,
@@ -86,6 +89,7 @@ impl Drivers for HostDrivers {
     type Stores = StoreWorkers;
     type Cloud = HttpCloud;
     type Notifier = NetworkNotifier;
+    type Shipper = NetworkShipper;
     type Sockets = ProcSockets;
     type Probes = NetProbes;
     type Clock = SystemClock;
@@ -115,6 +119,10 @@ impl Drivers for HostDrivers {
 
     fn notifier(&self) -> &NetworkNotifier {
         &self.notifier
+    }
+
+    fn shipper(&self) -> &NetworkShipper {
+        &self.shipper
     }
 
     fn cloud(&self) -> &HttpCloud {

@@ -283,7 +283,7 @@ fn runs(words: &str) -> bool {
 }
 
 async fn attach(host: &Host, name: &str, script: &str, terminal: Option<Size>) -> ExecSession {
-    let attach = ExecRequest { argv: texts(&["sh", "-c", script]), terminal };
+    let attach = ExecRequest { argv: texts(&["sh", "-c", script]), terminal, has_tools: false };
     host.runtime().attach(&name.parse().unwrap(), &attach).await.unwrap()
 }
 

@@ -1,6 +1,7 @@
 //! Counts requests, on each thread apart.
 
-use std::collections::{BTreeSet, HashMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
+use std::net::SocketAddrV4;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -22,6 +23,7 @@ struct ThreadCounts {
     services: HashMap<Workload, Traffic>,
     /// Slots with their beginnings, oldest first.
     routes: HashMap<String, VecDeque<(Instant, Traffic)>>,
+    replicas: BTreeMap<SocketAddrV4, Traffic>,
 }
 
 impl Counts {
@@ -49,12 +51,21 @@ impl Counts {
         slots.push_back((now, traffic));
     }
 
-    /// Forgets routes that a table doesn't have, and services without one.
+    /// Counts a replica's part in a request.
+    pub(super) fn count_replica(&self, thread: usize, replica: SocketAddrV4, status: u16, took: Duration) {
+        if let Some(place) = self.0.get(thread) {
+            lock(place).replicas.entry(replica).or_default().count(status, took);
+        }
+    }
+
+    /// Forgets routes and replicas that a table doesn't have, and services without a route.
     pub(super) fn keep(&self, table: &IngressTable) {
         let (services, routes): (BTreeSet<_>, BTreeSet<_>) =
             table.paths().map(|path| (&path.service, &path.name)).unzip();
+        let replicas = table.replicas();
         for place in &self.0 {
             let mut counts = lock(place);
+            counts.replicas.retain(|replica, _| replicas.contains(replica));
             counts.services.retain(|service, _| services.contains(service));
             counts.routes.retain(|route, _| routes.contains(route));
         }
@@ -66,6 +77,9 @@ impl Counts {
             let counts = lock(place);
             for (service, traffic) in &counts.services {
                 all.services.entry(service.clone()).or_default().add(traffic);
+            }
+            for (replica, traffic) in &counts.replicas {
+                all.replicas.entry(*replica).or_default().add(traffic);
             }
             for (route, slots) in &counts.routes {
                 for (_, traffic) in slots.iter().filter(|(since, _)| is_recent(*since, now)) {

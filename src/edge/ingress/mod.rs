@@ -28,6 +28,7 @@ mod sockets;
 mod tcp;
 #[cfg(test)]
 mod tests;
+mod traces;
 mod udp;
 mod users;
 mod visit;
@@ -49,7 +50,7 @@ use mill_model::Timings;
 use mill_model::ingress::IngressTable;
 use mill_model::ports::Protocol;
 use mill_model::route::NodePort;
-use mill_model::traffic::IngressTraffic;
+use mill_model::traffic::{IngressTraffic, RequestSpan};
 
 use places::{Places, Use};
 use replicas::Replicas;
@@ -198,6 +199,10 @@ impl Ingress for HttpIngress {
 
     fn traffic(&self) -> IngressTraffic {
         self.0.shared.counts.all(Instant::now())
+    }
+
+    fn take_spans(&self) -> Vec<RequestSpan> {
+        self.0.shared.spans.take()
     }
 
     fn open_requests(&self, replicas: &BTreeSet<SocketAddrV4>) -> usize {

@@ -2,13 +2,14 @@
 
 use std::net::SocketAddrV4;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::Bytes;
 use http::header::{CONTENT_LENGTH, TRANSFER_ENCODING};
 use http::{Method, StatusCode, Version};
 use mill_model::limits::{INGRESS_CONNECT_ROUNDS, INGRESS_STREAMS_PER_CONNECTION_MAX, SEEN_CHARS_MAX};
 use mill_model::text::cut;
+use mill_model::traffic::RequestSpan;
 use pingora_core::modules::http::HttpModules;
 use pingora_core::protocols::TcpKeepalive;
 use pingora_core::upstreams::peer::HttpPeer;
@@ -20,6 +21,7 @@ use tracing::{info, warn};
 use super::answers::{Answer, Refusal};
 use super::compression::Compression;
 use super::replicas::Lease;
+use super::traces::{SpanContext, TRACEPARENT, TRACESTATE};
 use super::visit::Visit;
 use super::visitor::{OpenRequest, Visitor};
 use super::workers::Worker;
@@ -98,6 +100,7 @@ impl Proxy {
     }
 
     fn count(&self, visit: &mut Visit, status: StatusCode) {
+        self.0.count_replica(visit, status);
         if let Some((path, begun)) = visit.path.as_ref().zip(visit.begun)
             && !std::mem::replace(&mut visit.is_counted, true)
         {
@@ -137,6 +140,8 @@ impl ProxyHttp for Proxy {
                 Some(visitor.origin.behind(&session.req_header().headers, &self.0.site.load().table));
         }
         visit.request = OpenRequest::new(&visitor, visit.behind.as_ref(), is_uploading);
+        let traced = self.0.site.load().table.traced_per_million;
+        visit.span = SpanContext::of(&session.req_header().headers, traced, || self.0.random());
         let admitted = match visit.request {
             Some(_) => gate::admit(&self.0, session.req_header(), &visitor, visit),
             None => Err(Refusal::Busy.into()),
@@ -184,6 +189,7 @@ impl ProxyHttp for Proxy {
         let peer = self.peer(replica.address, path.route.h2c, self.timeout(session.req_header(), visit));
         // A body that is sent again is counted again.
         visit.uploaded = 0;
+        visit.uncounted = Some(replica.address);
         visit.lease = Some(Lease::new(replica));
         Ok(Box::new(peer))
     }
@@ -203,6 +209,7 @@ impl ProxyHttp for Proxy {
                 .silent
                 .extend((*error.etype() == ErrorType::ConnectTimedout).then_some(lease.replica.address));
         }
+        self.0.count_replica(visit, StatusCode::BAD_GATEWAY);
         visit.failure.get_or_insert(Refusal::Unreachable);
         error.set_retry(true);
         error
@@ -226,6 +233,9 @@ impl ProxyHttp for Proxy {
             visit.failure = Some(Refusal::Timeout);
             error.set_retry(false);
             return error;
+        }
+        if !is_reused {
+            self.0.count_replica(visit, StatusCode::BAD_GATEWAY);
         }
         // Several unused connections may have been closed since.
         visit.reused += u32::from(is_reused);
@@ -257,6 +267,12 @@ impl ProxyHttp for Proxy {
             visitor.is_proxy,
             &visit.id,
         )?;
+        if let Some(span) = visit.span {
+            request.insert_header(TRACEPARENT, span.header())?;
+            if span.parent.is_none() {
+                request.remove_header(&TRACESTATE);
+            }
+        }
         visit
             .path
             .as_ref()
@@ -336,6 +352,7 @@ impl ProxyHttp for Proxy {
     }
 
     async fn logging(&self, session: &mut Session, _: Option<&Error>, visit: &mut Visit) {
+        span(session, visit).into_iter().for_each(|span| self.0.spans.add(span));
         let Some(path) = visit.path.as_ref().filter(|path| path.route.rules.access_log) else { return };
         let Some(left_out) = self.0.access_log.take() else { return };
         let request = session.req_header();
@@ -394,6 +411,27 @@ impl ProxyHttp for Proxy {
     fn suppress_proxy_warn_log(&self, _: &Session, _: &Visit, _: &Error, _: ProxyWarnLogContext) -> bool {
         true
     }
+}
+
+/// The span of a traced request that has ended.
+fn span(session: &Session, visit: &Visit) -> Option<RequestSpan> {
+    let (context, path, request) = (visit.span?, visit.path.as_ref()?, session.req_header());
+    let (origin, now) = (visit.origin(Visitor::of(session)?), UNIX_EPOCH.elapsed().ok()?);
+    Some(RequestSpan {
+        trace: context.trace.to_be_bytes(),
+        id: context.id.to_be_bytes(),
+        parent: context.parent.map(u64::to_be_bytes),
+        times: (now.saturating_sub(visit.begun?.elapsed()), now),
+        service: path.service.clone(),
+        route: path.route.path.clone(),
+        method: cut(request.method.to_string(), SEEN_CHARS_MAX),
+        scheme: origin.scheme.as_str().to_owned(),
+        host: cut(headers::host(request).unwrap_or_default(), SEEN_CHARS_MAX),
+        path: cut(request.uri.path().to_owned(), SEEN_CHARS_MAX),
+        client: origin.address,
+        status: session.response_written().map(|response| response.status.as_u16()),
+        request_id: visit.id_text().to_owned(),
+    })
 }
 
 /// Returns true if a response is a program's own answer to an ACME challenge. The status doesn't tell, since single-page

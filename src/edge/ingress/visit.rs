@@ -12,6 +12,7 @@ use super::answers::Refusal;
 use super::compression::Compression;
 use super::origin::Origin;
 use super::replicas::Lease;
+use super::traces::SpanContext;
 use super::visitor::{OpenRequest, Visitor};
 
 /// A request on its way.
@@ -25,6 +26,10 @@ pub(super) struct Visit {
     pub(super) path: Option<Arc<IngressPath>>,
     pub(super) begun: Option<Instant>,
     pub(super) is_counted: bool,
+    /// The replica whose part in the request is still to be counted.
+    pub(super) uncounted: Option<SocketAddrV4>,
+    /// `None`: the request isn't traced.
+    pub(super) span: Option<SpanContext>,
     /// The name by which the visitor has logged in.
     pub(super) user: Option<String>,
     /// Bytes of the request's body so far.
@@ -51,6 +56,8 @@ impl Visit {
             path: None,
             begun: None,
             is_counted: false,
+            uncounted: None,
+            span: None,
             user: None,
             uploaded: 0,
             lease: None,

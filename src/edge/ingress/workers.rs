@@ -40,6 +40,8 @@ use super::proxy::Proxy;
 use super::rates::Rates;
 use super::replicas::Replicas;
 use super::site::Site;
+use super::traces::Spans;
+use super::visit::Visit;
 use super::{IngressError, Scheme, certificates, tcp, udp};
 
 /// Failures that each thread logs per second. A site that is down could fill the disk otherwise.
@@ -84,6 +86,7 @@ pub(super) enum Task {
 pub(super) struct SharedState {
     pub(super) site: Arc<ArcSwap<Site>>,
     pub(super) counts: Arc<Counts>,
+    pub(super) spans: Arc<Spans>,
     pub(super) places: Arc<Places>,
     pub(super) timings: Arc<Timings>,
     rates: Arc<Rates>,
@@ -93,10 +96,10 @@ pub(super) struct SharedState {
 
 impl SharedState {
     pub(super) fn new(timings: Arc<Timings>) -> Self {
-        let (site, counts, places, rates) = Default::default();
+        let (site, counts, spans, places, rates) = Default::default();
         let compressions = Arc::new(Semaphore::new(COMPRESSED_RESPONSES_MAX));
         let access_log = Arc::new(LogLimit::new(ACCESS_LOG_LINES_PER_SECOND));
-        Self { site, counts, places, timings, rates, compressions, access_log }
+        Self { site, counts, spans, places, timings, rates, compressions, access_log }
     }
 }
 
@@ -108,6 +111,7 @@ pub(super) struct Worker {
     /// The thread's number.
     pub(super) number: usize,
     counts: Arc<Counts>,
+    pub(super) spans: Arc<Spans>,
     pub(super) timings: Arc<Timings>,
     pub(super) places: Arc<Places>,
     next_id: AtomicU64,
@@ -120,7 +124,7 @@ pub(super) struct Worker {
 
 impl Workers {
     pub(super) fn start(shared: &SharedState) -> Result<Self, IngressError> {
-        let SharedState { site, counts, places, timings, rates, compressions, access_log } = shared;
+        let SharedState { site, counts, spans, places, timings, rates, compressions, access_log } = shared;
         let failed = |source| IngressError::Thread { source };
         let tls = certificates::tls(site).map_err(|source| IngressError::Certificate {
             host: "other hosts".to_owned(),
@@ -143,6 +147,7 @@ impl Workers {
                 replicas: known,
                 number,
                 counts: Arc::clone(counts),
+                spans: Arc::clone(spans),
                 timings: Arc::clone(timings),
                 places: Arc::clone(places),
                 next_id: AtomicU64::new(RandomState::new().hash_one(number)),
@@ -258,13 +263,25 @@ impl Worker {
         self.counts.count(self.number, path, status.as_u16(), (begun, Instant::now()));
     }
 
+    /// Counts how the replica that a request last went to has dealt with it.
+    pub(super) fn count_replica(&self, visit: &mut Visit, status: StatusCode) {
+        if let Some((replica, begun)) = visit.uncounted.take().zip(visit.begun) {
+            self.counts.count_replica(self.number, replica, status.as_u16(), begun.elapsed());
+        }
+    }
+
     /// An id for a request. Its order shows nothing about other requests.
     pub(super) fn request_id(&self) -> HeaderValue {
+        let id = HeaderValue::from_str(&format!("{:016x}", self.random()));
+        id.unwrap_or_else(|_| HeaderValue::from_static("0"))
+    }
+
+    /// A number that is good for an id, and not for a secret.
+    pub(super) fn random(&self) -> u64 {
         let mut id = self.next_id.fetch_add(0x9e37_79b9_7f4a_7c15, Ordering::Relaxed);
         // SplitMix64, the finalizer.
         id = (id ^ (id >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         id = (id ^ (id >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        let id = HeaderValue::from_str(&format!("{:016x}", id ^ (id >> 31)));
-        id.unwrap_or_else(|_| HeaderValue::from_static("0"))
+        id ^ (id >> 31)
     }
 }

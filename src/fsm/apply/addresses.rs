@@ -118,6 +118,7 @@ mod tests {
                 replace: true,
                 by: String::new(),
                 deployer_projects: None,
+                watch: None,
             },
         )
     }

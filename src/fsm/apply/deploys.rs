@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use mill_model::{DeployId, ProjectName, ProjectSpec, Workload, WorkloadName, limits};
 
@@ -19,6 +20,7 @@ pub(super) struct DeployInput {
     pub(super) target: Arc<ProjectSpec>,
     pub(super) by: String,
     pub(super) deployer_projects: Option<BTreeSet<ProjectName>>,
+    pub(super) watch: Option<Duration>,
 }
 
 impl Cluster {
@@ -50,7 +52,7 @@ impl Cluster {
         self.next_deploy = id.next();
         let project = asked.project.clone();
         let deploy = Deploy::asked(id, asked.kind, asked.target, self.time);
-        let deploy = Deploy { by: asked.by, ..deploy };
+        let deploy = Deploy { by: asked.by, watch: asked.watch, ..deploy };
         self.record(changed(&deploy));
         self.deploys.insert(id, Arc::new(deploy));
         if active.is_none() {

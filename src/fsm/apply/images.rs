@@ -112,6 +112,7 @@ mod tests {
             replace: false,
             by: String::new(),
             deployer_projects: None,
+            watch: None,
         };
         apply(&mut cluster, 5, begin).unwrap();
         // All at one time, and against the order of their digests.

@@ -52,6 +52,9 @@ impl Cluster {
         if let Some(provider) = &mut self.provider {
             provider.has_old_key = true;
         }
+        if let Some(shipping) = &mut self.shipping {
+            shipping.has_old_key = true;
+        }
         self.receivers = std::mem::take(&mut self.receivers)
             .into_iter()
             .map(|(name, receiver)| (name, Receiver { has_old_key: true, ..receiver }))
@@ -68,6 +71,7 @@ impl Cluster {
             || self.certificates.external_key.as_ref().is_some_and(|key| key.has_old_key)
             || self.backup_store.as_ref().is_some_and(|store| store.has_old_key)
             || self.provider.as_ref().is_some_and(|provider| provider.has_old_key)
+            || self.shipping.as_ref().is_some_and(|shipping| shipping.has_old_key)
             || self.receivers.values().any(|receiver| receiver.has_old_key)
     }
 
@@ -110,7 +114,9 @@ impl Cluster {
             self.backup_store.as_mut().map(|it| (&mut it.has_old_key, &mut it.sealed)).zip(new.backup_store);
         let provider =
             self.provider.as_mut().map(|it| (&mut it.has_old_key, &mut it.sealed)).zip(new.provider);
-        for ((has_old_key, value), sealed) in store.into_iter().chain(provider) {
+        let shipping =
+            self.shipping.as_mut().map(|it| (&mut it.has_old_key, &mut it.sealed)).zip(new.shipping);
+        for ((has_old_key, value), sealed) in store.into_iter().chain(provider).chain(shipping) {
             if std::mem::take(has_old_key) && !sealed.is_empty() {
                 *value = sealed.into();
             }

@@ -16,6 +16,7 @@ mod secrets;
 mod spawns;
 mod steps;
 mod transfers;
+mod trials;
 mod volumes;
 
 use mill_model::limits;
@@ -85,8 +86,11 @@ impl Cluster {
             Command::DrainNode { node, drains } => self.drain_node(node, drains),
             Command::RemoveNode(node) => self.remove_node(node, touched),
             Command::RaiseLevel(level) => self.raise_level(level),
-            Command::BeginDeploy { project, kind, target, replace, by, deployer_projects } => self
-                .begin_deploy(deploys::DeployInput { project, kind, target, by, deployer_projects }, replace),
+            Command::BeginDeploy { project, kind, target, replace, by, deployer_projects, watch } => {
+                let asked = deploys::DeployInput { project, kind, target, by, deployer_projects, watch };
+                self.begin_deploy(asked, replace)
+            }
+            Command::AdvanceTrial(deploy, change) => self.advance_trial(deploy, change),
             Command::CancelDeploy { deploy, outcome } => self.cancel_deploy(deploy, outcome),
             Command::AdvanceStep { deploy, name, state, reason } => {
                 self.advance_step(deploy, &name, state, reason)
@@ -120,6 +124,7 @@ impl Cluster {
             Command::ResetVolume(volume) => self.reset_volume(&volume),
             Command::AdoptVolume { id, node } => self.adopt_volume(&id, node),
             Command::Data(command) => self.run_data_command(command),
+            Command::SetShipping(new) => self.set_shipping(new),
             Command::Notify(command) => self.run_notify_command(command),
             Command::EndRevocation { host } => self.end_revocation(&host),
             Command::AddImage(new) => self.add_image(new),

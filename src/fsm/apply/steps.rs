@@ -13,6 +13,7 @@ use crate::deploy::{Change, Deploy, DeployKind, Step, StepReason, StepState, Tar
 use crate::event::EventKind;
 use crate::project::{Project, Service, Task};
 use crate::rejected::Rejected;
+use crate::trial::CanaryPhase;
 use crate::wire::hash::{service_hash, task_hash};
 
 impl Cluster {
@@ -24,7 +25,7 @@ impl Cluster {
         }
         let gone = project.services.iter().filter(|(name, _)| !steps.contains_key(*name));
         let removals: Vec<Step> = gone.map(|(name, service)| self.removal(name, service)).collect();
-        let started = steps.values().filter(|step| starts_anew(step.change)).map(|step| &step.name);
+        let started = steps.values().filter(|step| step.starts_anew()).map(|step| &step.name);
         let due = match deploy.kind {
             DeployKind::Deploy => due_tasks(&deploy.target, project, started.collect()),
             _ => BTreeSet::new(),
@@ -65,6 +66,7 @@ impl Cluster {
             reason: None,
             since: self.time,
             started_at: None,
+            canary: None,
         }
     }
 
@@ -81,7 +83,11 @@ impl Cluster {
             Some(service) if *service.spec != *spec => Change::Settings,
             Some(_) => Change::Nothing,
         };
-        self.step(&spec.name, change, from, Some(to))
+        // A rollback or a restart waits for no promotion.
+        let is_update = *kind == DeployKind::Deploy && change == Change::Replace;
+        let has_both = to.replicas > 0 && from.is_some_and(|from| from.replicas > 0);
+        let canary = (is_update && has_both && spec.update.canary > 0).then_some(CanaryPhase::Starting);
+        Step { canary, ..self.step(&spec.name, change, from, Some(to)) }
     }
 
     fn removal(&self, name: &WorkloadName, service: &Service) -> Step {
@@ -204,9 +210,4 @@ fn due_tasks<'a>(
         started.extend(needed.filter(|name| due.insert((*name).clone())));
     }
     due
-}
-
-/// Returns true if the change starts a service's containers from a new spec.
-const fn starts_anew(change: Change) -> bool {
-    matches!(change, Change::Create | Change::Replace)
 }

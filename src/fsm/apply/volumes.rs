@@ -204,6 +204,7 @@ mod tests {
                 replace: true,
                 by: String::new(),
                 deployer_projects: None,
+                watch: None,
             },
         )
     }

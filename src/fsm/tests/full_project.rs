@@ -84,6 +84,14 @@ fn container() -> ContainerSpec {
     }
 }
 
+const UPDATE: Update = Update {
+    parallel: 2,
+    order: UpdateOrder::StopFirst,
+    deadline: Duration::from_secs(60),
+    canary: 1,
+    promote_after: Some(Duration::from_secs(300)),
+};
+
 /// A project with all that one can have: a field that is added is missed here by the compiler.
 pub(super) fn everything() -> Arc<ProjectSpec> {
     let probes = [
@@ -130,7 +138,7 @@ pub(super) fn everything() -> Arc<ProjectSpec> {
             allow_networks: vec!["127.0.0.0/8".parse().unwrap()],
         }],
         allow: ["full/web", "shop/*", "*/*"].map(|callers| callers.parse().unwrap()).into(),
-        update: Update { parallel: 2, order: UpdateOrder::StopFirst, deadline: Duration::from_secs(60) },
+        update: UPDATE,
         depends_on: vec![name(2)],
         place: place.clone(),
         per_node: number == 1,

@@ -7,6 +7,7 @@
 
 mod cloud;
 mod notify;
+mod trials;
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -78,7 +79,15 @@ fn comes_and_goes(author: &mut Author) {
         let (project, by) = (project.clone(), "ann".to_owned());
         author.writes(
             4,
-            Command::BeginDeploy { project, kind, target, replace: false, by, deployer_projects: None },
+            Command::BeginDeploy {
+                project,
+                kind,
+                target,
+                replace: false,
+                by,
+                deployer_projects: None,
+                watch: None,
+            },
         );
         let deploy = *author.cluster.deploys.keys().next_back().unwrap();
         for state in [StepState::Rolling, StepState::Done] {
@@ -112,7 +121,15 @@ fn leaves_volumes(author: &mut Author) {
         let (project, by) = (project.clone(), "ann".to_owned());
         author.writes(
             4,
-            Command::BeginDeploy { project, kind, target, replace: false, by, deployer_projects: None },
+            Command::BeginDeploy {
+                project,
+                kind,
+                target,
+                replace: false,
+                by,
+                deployer_projects: None,
+                watch: None,
+            },
         );
         let deploy = *author.cluster.deploys.keys().next_back().unwrap();
         author.writes(
@@ -244,6 +261,7 @@ fn replaces_keys(author: &mut Author, moment: u64) {
     author.writes(
         moment,
         Command::ResealValues(ResealedValues {
+            shipping: Some(vec![8; 40]),
             key,
             secrets,
             logins,
@@ -342,6 +360,7 @@ fn written() -> String {
     transfers_data(&mut author);
     cloud::moves_a_volume(&mut author);
     notify::announces_problems(&mut author);
+    trials::tries_versions(&mut author);
     let (kind, target) = (DeployKind::Deploy, everything());
     let deployer_projects = Some([target.name.clone()].into());
     let begin = Command::BeginDeploy {
@@ -351,6 +370,7 @@ fn written() -> String {
         replace: false,
         by: "ann".into(),
         deployer_projects,
+        watch: None,
     };
     author.writes(4, begin);
     orders_certificates(&mut author);

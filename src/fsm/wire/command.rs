@@ -12,7 +12,7 @@ use super::access::{author, new_token};
 use super::alloc::{status, stop_reason, version, workload};
 use super::deploy::{deploy_kind, outcome, reason, step_state};
 use super::once::once;
-use super::read::{Malformed, each, required, text, texts, time};
+use super::read::{Malformed, duration, each, millis, required, text, texts, time};
 use super::{certificate, keys, node, rebalance, spec};
 use crate::command::{Command, Entry, NewAlloc};
 use crate::level::LEVEL;
@@ -103,7 +103,7 @@ impl Wire for Command {
             Command::RemoveNode(node) => Kind::RemoveNode(pb::RemoveNode { node: node.0 }),
             Command::RaiseLevel(level) => Kind::RaiseLevel(pb::RaiseLevel { level: *level }),
             Command::RegisterNode(facts) => Kind::RegisterNode(pb::RegisterNode { node: Some(facts.wire()) }),
-            Command::BeginDeploy { project, kind, target, replace, by, deployer_projects } => {
+            Command::BeginDeploy { project, kind, target, replace, by, deployer_projects, watch } => {
                 let (project, by) = (project.to_string(), by.clone());
                 let (kind, target) = (Some(kind.wire()), Some(target.wire()));
                 let deployer_projects = deployer_projects.iter().flatten().map(ToString::to_string).collect();
@@ -114,7 +114,11 @@ impl Wire for Command {
                     replace: *replace,
                     by,
                     deployer_projects,
+                    watch_ms: watch.map(millis),
                 })
+            }
+            Command::AdvanceTrial(deploy, change) => {
+                Kind::AdvanceTrial(super::trial::message(*deploy, change))
             }
             Command::CancelDeploy { deploy, outcome } => {
                 Kind::CancelDeploy(pb::CancelDeploy { deploy: deploy.0, outcome: outcome.wire().into() })
@@ -169,6 +173,9 @@ impl Wire for Command {
                 Kind::AdoptVolume(pb::AdoptVolume { id: id.to_string(), node: node.0 })
             }
             Command::Data(command) => Kind::Data(command.wire()),
+            Command::SetShipping(new) => {
+                Kind::SetShipping(pb::SetShipping { shipping: new.as_ref().map(Wire::wire) })
+            }
             Command::Notify(command) => Kind::Notify(command.wire()),
             Command::EndRevocation { host } => Kind::EndRevocation(pb::EndRevocation { host: host.clone() }),
             Command::AddImage(new) => Kind::AddImage(super::image::addition(new)),
@@ -231,9 +238,8 @@ fn command(kind: Kind, level: u32) -> Result<Command, Malformed> {
         Kind::RemoveNode(message) => Command::RemoveNode(NodeId(message.node)),
         Kind::RaiseLevel(message) => Command::RaiseLevel(message.level),
         Kind::BeginDeploy(message) => begin_deploy(message)?,
-        Kind::CancelDeploy(message) => {
-            Command::CancelDeploy { deploy: DeployId(message.deploy), outcome: outcome(message.outcome())? }
-        }
+        Kind::CancelDeploy(message) => cancel_deploy(message)?,
+        Kind::AdvanceTrial(message) => super::trial::command(message)?,
         Kind::AdvanceStep(message) => advance_step(message)?,
         Kind::EndDeploy(message) => Command::EndDeploy(DeployId(message.deploy)),
         Kind::PlaceAllocs(message) => Command::PlaceAllocs(each(message.allocs, new_alloc)?),
@@ -264,6 +270,7 @@ fn command(kind: Kind, level: u32) -> Result<Command, Malformed> {
         Kind::DeleteVolume(message) => Command::DeleteVolume(text(&message.id, "volume")?),
         Kind::ResetVolume(message) => Command::ResetVolume(text(&message.id, "volume")?),
         Kind::AdoptVolume(message) => super::volume::read_adoption(&message)?,
+        Kind::SetShipping(message) => Command::SetShipping(message.shipping.map(super::shipping::read)),
         Kind::Notify(message) => Command::Notify(super::notify::command(message)?),
         Kind::Data(message) => Command::Data(super::transfer::command(message)?),
         Kind::EndRevocation(message) => Command::EndRevocation { host: message.host },
@@ -303,7 +310,12 @@ fn begin_deploy(message: pb::BeginDeploy) -> Result<Command, Malformed> {
         replace: message.replace,
         by: message.by,
         deployer_projects: (!message.deployer_projects.is_empty()).then_some(deployer_projects),
+        watch: message.watch_ms.map(duration),
     })
+}
+
+fn cancel_deploy(message: pb::CancelDeploy) -> Result<Command, Malformed> {
+    Ok(Command::CancelDeploy { deploy: DeployId(message.deploy), outcome: outcome(message.outcome())? })
 }
 
 fn advance_step(message: pb::AdvanceStep) -> Result<Command, Malformed> {

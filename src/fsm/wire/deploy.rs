@@ -9,7 +9,7 @@ use mill_protos::v1 as pb;
 use super::Wire;
 use super::alloc::{failure, version};
 use super::read::{Malformed, duration, each, hash, millis, required, text, time};
-use super::spec;
+use super::{spec, trial};
 use crate::deploy::{Change, Deploy, DeployKind, Obstacle, Outcome, Step, StepReason, StepState, Target};
 use crate::project::{DeployRecord, Service, Task};
 
@@ -85,6 +85,7 @@ impl Wire for Deploy {
             cancelled: outcome(self.cancelled),
             outcome: outcome(self.outcome),
             before: self.before.values().map(Wire::wire).collect(),
+            watch_ms: self.watch.map(millis),
         }
     }
 }
@@ -108,6 +109,7 @@ pub(super) fn deploy(message: pb::Deploy) -> Result<Deploy, Malformed> {
         steps: by_name(steps, |step| step.name.clone()),
         cancelled,
         outcome: ended,
+        watch: message.watch_ms.map(duration),
     })
 }
 
@@ -130,6 +132,7 @@ impl Wire for Step {
             since_ms: self.since.0,
             started_at_ms: self.started_at.map(|at| at.0),
             is_task: self.is_task,
+            canary: self.canary.as_ref().map(Wire::wire),
         }
     }
 }
@@ -145,6 +148,7 @@ fn step(message: pb::Step) -> Result<Step, Malformed> {
         reason: message.reason.map(reason).transpose()?,
         since: time(message.since_ms),
         started_at: message.started_at_ms.map(time),
+        canary: message.canary.map(trial::canary).transpose()?,
     })
 }
 
@@ -184,6 +188,8 @@ impl Wire for StepReason {
             StepReason::Dependency { name } => Reason::Dependency(name.to_string()),
             StepReason::StillUsed { name } => Reason::StillUsed(name.to_string()),
             StepReason::Cancelled => Reason::Cancelled(pb::Empty {}),
+            StepReason::Regression(regression) => Reason::Regression(regression.wire()),
+            StepReason::TakenBackWith { name } => Reason::TakenBackWith(name.to_string()),
         };
         pb::StepReason { reason: Some(reason) }
     }
@@ -213,6 +219,8 @@ pub(super) fn reason(message: pb::StepReason) -> Result<StepReason, Malformed> {
         Reason::Dependency(name) => StepReason::Dependency { name: text(&name, "dependency")? },
         Reason::StillUsed(name) => StepReason::StillUsed { name: text(&name, "user")? },
         Reason::Cancelled(_) => StepReason::Cancelled,
+        Reason::Regression(message) => StepReason::Regression(trial::regression(&message)),
+        Reason::TakenBackWith(name) => StepReason::TakenBackWith { name: text(&name, "step name")? },
     })
 }
 

@@ -95,6 +95,7 @@ impl Wire for ResealedValues {
             certificates: certificates.collect(),
             backup_store: self.backup_store.clone(),
             provider: self.provider.clone(),
+            shipping: self.shipping.clone(),
             receivers: self
                 .receivers
                 .iter()
@@ -112,6 +113,7 @@ pub(super) fn resealed(message: pb::ResealValues) -> Result<ResealedValues, Malf
         certificates: message.certificates.into_iter().map(|it| (it.host, it.sealed)).collect(),
         backup_store: message.backup_store,
         provider: message.provider,
+        shipping: message.shipping,
         receivers: each(message.receivers.into_iter().collect(), |(name, sealed)| {
             Ok((text(&name, "receiver")?, sealed))
         })?,

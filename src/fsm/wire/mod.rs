@@ -19,11 +19,13 @@ mod read;
 mod rebalance;
 mod route;
 mod secret;
+mod shipping;
 mod spawn;
 mod spec;
 mod state;
 mod template;
 mod transfer;
+mod trial;
 mod volume;
 
 /// A type that is stored and replicated.

@@ -350,7 +350,13 @@ impl Wire for Update {
             UpdateOrder::StartFirst => pb::UpdateOrder::StartFirst,
             UpdateOrder::StopFirst => pb::UpdateOrder::StopFirst,
         };
-        pb::Update { parallel: self.parallel, order: order.into(), deadline_ms: millis(self.deadline) }
+        pb::Update {
+            parallel: self.parallel,
+            order: order.into(),
+            deadline_ms: millis(self.deadline),
+            canary: self.canary,
+            promote_after_ms: self.promote_after.map(millis),
+        }
     }
 }
 
@@ -360,7 +366,13 @@ fn update(message: &pb::Update) -> Result<Update, Malformed> {
         pb::UpdateOrder::StopFirst => UpdateOrder::StopFirst,
         pb::UpdateOrder::Unspecified => return Err("update order"),
     };
-    Ok(Update { parallel: message.parallel, order, deadline: duration(message.deadline_ms) })
+    Ok(Update {
+        parallel: message.parallel,
+        order,
+        deadline: duration(message.deadline_ms),
+        canary: message.canary,
+        promote_after: message.promote_after_ms.map(duration),
+    })
 }
 
 impl Wire for Place {

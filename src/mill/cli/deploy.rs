@@ -1,5 +1,7 @@
 //! Implements the `mill deploy` command.
 
+use std::time::Duration;
+
 use clap::Args;
 use mill_api::Api;
 use mill_api::deploys::Deploy;
@@ -29,6 +31,10 @@ pub(crate) struct DeployArgs {
     /// Take the place of a deploy of the same project that is under way, instead of waiting for it
     #[arg(long)]
     replace: bool,
+
+    /// Watch the new replicas afterwards, and take the whole deploy back if one of them fails or their errors rise; 2m unless a time is given
+    #[arg(long, value_name = "DURATION", num_args = 0..=1, default_missing_value = "2m", value_parser = humantime::parse_duration, conflicts_with_all = ["attach", "cancel"])]
+    watch: Option<Duration>,
 
     /// Return at once; `--attach N` follows it
     #[arg(short, long)]
@@ -67,6 +73,7 @@ pub(crate) async fn run(ui: &mut Ui<'_>, args: &DeployArgs) -> Result<(), CliErr
     let mut deployment = args.file.read(&[], args.reach.is_on_node())?;
     deployment.draw_warnings(ui)?;
     deployment.request.replace = args.replace;
+    deployment.request.watch = args.watch;
     let api = args.reach.api()?;
     let deploy = begin(ui, &api, &mut deployment, &args.build).await?;
     follow::begun(ui, &api, &deploy, args.detach).await

@@ -230,6 +230,7 @@ pub(crate) fn initialized() -> Initialized {
 
 pub(crate) fn deploy(action: Action) -> Deploy {
     Deploy {
+        trials: vec![],
         warnings: vec![],
         id: DeployId(14),
         project: "shop".parse().unwrap(),

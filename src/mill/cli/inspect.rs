@@ -150,7 +150,7 @@ mod tests {
             service "db" { image "db:1"; port 5432; }"#;
         let source = mill_config::Source { file: "f", text, default_project: Some("shop") };
         let mut spec = mill_config::parse(&source).unwrap().spec;
-        let spec = Box::new(WorkloadSpec::Service(spec.services.remove(0)));
+        let spec = Box::new(WorkloadSpec::Service(Box::new(spec.services.remove(0))));
         let service = Box::new(fixtures::services().remove(0));
         let shown = render(&Inspected::Service { service, spec, allocs: vec![] }, &fixtures::terminal());
         golden::check("inspect_service", &shown);

@@ -46,6 +46,8 @@ mod mesh;
 mod nodes;
 mod notify;
 mod overview;
+mod port_forward;
+mod promote;
 mod provider;
 mod ps;
 mod rebalance;
@@ -60,6 +62,7 @@ mod secret;
 mod secret_input;
 mod services;
 mod settings;
+mod ship;
 mod spawn;
 mod status;
 mod stop;
@@ -132,6 +135,7 @@ enum Command {
     #[command(alias = "validate")]
     Plan(Box<plan::PlanArgs>),
     Deploy(Box<deploy::DeployArgs>),
+    Promote(promote::PromoteArgs),
     Rollback(rollback::RollbackArgs),
     History(history::HistoryArgs),
     Scale(scale::ScaleArgs),
@@ -178,10 +182,13 @@ enum Command {
     Logs(logs::LogsArgs),
     Events(events::EventsArgs),
     Exec(exec::ExecArgs),
+    Debug(exec::DebugArgs),
+    PortForward(port_forward::PortForwardArgs),
     Cp(cp::CpArgs),
     Top(top::TopArgs),
     Console(console::ConsoleArgs),
     Notify(Box<notify::NotifyArgs>),
+    Ship(Box<ship::ShipArgs>),
     Actors(actors::ActorsArgs),
     Mesh(mesh::MeshArgs),
 
@@ -383,6 +390,7 @@ async fn run_on(ui: &mut ui::Ui<'_>, command: &Command) -> Result<(), CliError> 
         Command::Login(args) => login::login(ui, args).await,
         Command::Logout(args) => login::logout(ui, args),
         Command::Context(args) => context::run(ui, args),
+        Command::Promote(args) => promote::run(ui, &args.reach.api()?, args).await,
         Command::Rollback(args) => rollback::run(ui, &args.reach.api()?, args).await,
         Command::History(args) => history::run(ui, &args.reach.api()?, args).await,
         Command::Scale(args) => scale::run(ui, &args.reach.api()?, args).await,
@@ -410,10 +418,13 @@ async fn run_on(ui: &mut ui::Ui<'_>, command: &Command) -> Result<(), CliError> 
         Command::Why(args) => why::run(ui, &args.reach.api()?, args).await,
         Command::Logs(args) => logs::run(ui, &args.reach.api()?, args).await,
         Command::Events(args) => events::run(ui, &args.reach.api()?, args).await,
+        Command::Debug(args) => exec::debug(ui, &args.reach.api()?, args).await,
+        Command::PortForward(args) => port_forward::run(ui, &args.reach.api()?, args).await,
         Command::Exec(args) => exec::run(&args.reach.api()?, args).await,
         Command::Cp(args) => cp::run(ui, &args.reach.api()?, args).await,
         Command::Top(args) => top::run(ui, &args.reach.api()?, args).await,
         Command::Console(args) => console::run(ui, &args.reach.api()?, args).await,
+        Command::Ship(args) => ship::run(ui, &args.reach().api()?, args).await,
         Command::Notify(args) => notify::run(ui, &args.reach().api()?, args).await,
         Command::Actors(args) => actors::run(ui, &args.reach().api()?, args).await,
         Command::Mesh(args) => mesh::run(ui, &args.reach.api()?, args).await,

@@ -16,11 +16,11 @@ const USUAL: [(&str, &str); 10] = [
 ];
 
 const GROUPS: [(&str, &str); 7] = [
-    ("Projects", "plan history restart stop start undeploy compose"),
-    ("Tasks, data", "run spawn ps kill secret volume image cp backup"),
-    ("Looking", "services allocs routes dns inspect events top actors notify"),
+    ("Projects", "plan promote history restart stop start undeploy compose"),
+    ("Tasks, data", "run spawn ps kill secret volume image backup cp port-forward"),
+    ("Looking", "services allocs routes dns inspect events top debug actors"),
     ("Nodes", "nodes node drain resume remove rebalance mesh"),
-    ("Cluster", "init join leave settings provider unseal recover"),
+    ("Cluster", "init join leave settings provider unseal recover notify ship"),
     ("Access", "login logout context token registry cert"),
     ("This machine", "dev doctor daemon plane halt clean completions"),
 ];

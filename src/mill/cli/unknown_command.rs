@@ -39,7 +39,7 @@ impl UnknownCommand {
 const LIST: &str = "`mill --help` lists what there is";
 
 /// Commands that later versions have.
-const LATER: [&str; 3] = ["upgrade", "project", "port-forward"];
+const LATER: [&str; 2] = ["upgrade", "project"];
 
 /// docker's, nomad's and kubectl's words, the longer ones first.
 const CALLED: [(&str, &str); 61] = [

@@ -142,6 +142,13 @@ pub struct Update {
     #[serde(with = "human")]
     #[schemars(with = "String")]
     pub deadline: Duration,
+    /// New replicas that serve beside the old ones until they are promoted. 0: none.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub canary: u32,
+    /// Time after which canaries that are no worse than the old replicas are promoted. Absent: a user promotes them.
+    #[serde(default, skip_serializing_if = "Option::is_none", with = "crate::time::optional_human")]
+    #[schemars(with = "Option<String>")]
+    pub promote_after: Option<Duration>,
 }
 
 /// Order of starting the new replica and stopping the old one in an update.
@@ -262,6 +269,8 @@ impl Default for Update {
             parallel: defaults::UPDATE_PARALLEL,
             order: UpdateOrder::default(),
             deadline: defaults::UPDATE_DEADLINE,
+            canary: 0,
+            promote_after: None,
         }
     }
 }

@@ -245,6 +245,7 @@ impl World {
             parallel: u32::try_from(dice.between(1, 3)).unwrap_or(1),
             order: if dice.percent(40) { UpdateOrder::StopFirst } else { UpdateOrder::StartFirst },
             deadline: Duration::from_secs(dice.between(20, 300)),
+            ..Update::default()
         };
         let container = &mut service.container;
         container.stop = Stop {
@@ -371,7 +372,15 @@ fn undeploy(cluster: &Cluster, project: &ProjectName) -> Option<Command> {
 
 pub(super) fn begin(kind: DeployKind, target: ProjectSpec, replace: bool) -> Command {
     let (project, target) = (target.name.clone(), Arc::new(target));
-    Command::BeginDeploy { project, kind, target, replace, by: "user".to_owned(), deployer_projects: None }
+    Command::BeginDeploy {
+        project,
+        kind,
+        target,
+        replace,
+        by: "user".to_owned(),
+        deployer_projects: None,
+        watch: None,
+    }
 }
 
 fn port() -> Option<Port> {

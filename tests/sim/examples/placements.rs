@@ -245,6 +245,7 @@ impl World {
             replace: false,
             by: "bench".to_owned(),
             deployer_projects: None,
+            watch: None,
         })?;
         Ok(())
     }

@@ -1,13 +1,15 @@
-//! Begins deploys, and handles those that need no config file: rollback, scale, restart, undeploy, cancel.
+//! Begins deploys, and handles those that need no config file: rollback, scale, restart, undeploy, cancel, promote.
 
 use std::sync::Arc;
+use std::time::Duration;
 
-use mill_api::deploys::{self, Deploy, RollbackRequest, ScaleRequest};
+use mill_api::deploys::{self, Deploy, PromoteRequest, RollbackRequest, ScaleRequest};
 use mill_api::{ApiError, Code};
 use mill_fsm::level::HOST_OWNERS;
+use mill_fsm::trial::{CanaryPhase, TrialChange};
 use mill_fsm::{Cluster, Command, DeployKind, DeployRecord, Outcome, Project};
 use mill_model::limits::REPLICAS_MAX;
-use mill_model::{DeployId, ProjectName, ProjectSpec, Workload};
+use mill_model::{DeployId, ProjectName, ProjectSpec, Workload, WorkloadName};
 
 use super::privileges;
 use crate::http::backend::Backend;
@@ -24,6 +26,7 @@ pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {
     router
         .serve(deploys::GET, show)
         .serve(deploys::CANCEL, cancel)
+        .serve(deploys::PROMOTE, promote)
         .serve(deploys::ROLLBACK, rollback)
         .serve(deploys::SCALE, scale)
         .serve(deploys::RESTART, restart)
@@ -35,6 +38,14 @@ pub(in crate::http) struct DeployIntent {
     pub(in crate::http) kind: DeployKind,
     pub(in crate::http) target: Arc<ProjectSpec>,
     pub(in crate::http) replace: bool,
+    pub(in crate::http) watch: Option<Duration>,
+}
+
+impl DeployIntent {
+    /// A deploy that waits for its turn, and isn't watched.
+    pub(in crate::http) const fn new(kind: DeployKind, target: Arc<ProjectSpec>) -> Self {
+        Self { kind, target, replace: false, watch: None }
+    }
 }
 
 /// Begins a deploy, unless there would be nothing to do.
@@ -43,7 +54,7 @@ pub(in crate::http) async fn begin<B: Backend>(
     caller: Caller,
     wanted: DeployIntent,
 ) -> Result<Deploy, ApiError> {
-    let DeployIntent { kind, target, replace } = wanted;
+    let DeployIntent { kind, target, replace, watch } = wanted;
     caller.may_deploy(&target.name)?;
     let before = server.cluster();
     privileges::check(&before, &caller.role, &target)?;
@@ -62,7 +73,7 @@ pub(in crate::http) async fn begin<B: Backend>(
     let by = caller.name.clone();
     // Nodes of earlier versions don't know it. Until all are upgraded only this node checks whose the hosts are.
     let deployer_projects = caller.role.only().filter(|_| before.level >= HOST_OWNERS).cloned();
-    let command = Command::BeginDeploy { project, kind, target, replace, by, deployer_projects };
+    let command = Command::BeginDeploy { project, kind, target, replace, by, deployer_projects, watch };
     let (cluster, id) = server.begin(&caller, command).await?;
     let deploy = lookup::deploy(&cluster, id)?;
     Ok(mill_views::deploys::deploy(&cluster, deploy))
@@ -99,7 +110,7 @@ async fn rollback<B: Backend>(
         None => last_good(&cluster, project)?,
     };
     let kind = DeployKind::Rollback { to: past.deploy };
-    let wanted = DeployIntent { kind, target: Arc::clone(&past.target), replace: false };
+    let wanted = DeployIntent::new(kind, Arc::clone(&past.target));
     begin(&server, caller, wanted).await
 }
 
@@ -167,14 +178,14 @@ async fn scale<B: Backend>(
         service.replicas = replicas;
     }
     let kind = DeployKind::Scale { service: workload.name };
-    let wanted = DeployIntent { kind, target: Arc::new(spec), replace: false };
+    let wanted = DeployIntent::new(kind, Arc::new(spec));
     begin(&server, caller, wanted).await
 }
 
 async fn restart<B: Backend>(Call { server, caller, .. }: Call<B>, workload: Workload) -> Answer<Deploy> {
     let spec = spec_with(&server, &caller, &workload)?;
     let kind = DeployKind::Restart { service: workload.name };
-    let wanted = DeployIntent { kind, target: Arc::new(spec), replace: false };
+    let wanted = DeployIntent::new(kind, Arc::new(spec));
     begin(&server, caller, wanted).await
 }
 
@@ -205,7 +216,7 @@ fn spec_with<B: Backend>(
 async fn undeploy<B: Backend>(Call { server, caller, .. }: Call<B>, name: ProjectName) -> Answer<Deploy> {
     lookup::project(&server.cluster().visible_to(&caller.role), &name)?;
     let target = Arc::new(ProjectSpec { name, services: vec![], tasks: vec![] });
-    let wanted = DeployIntent { kind: DeployKind::Undeploy, target, replace: false };
+    let wanted = DeployIntent::new(DeployKind::Undeploy, target);
     begin(&server, caller, wanted).await
 }
 
@@ -219,4 +230,35 @@ async fn cancel<B: Backend>(Call { server, caller, cluster, .. }: Call<B>, id: D
     let cluster = server.reaches(cancelled).await;
     let deploy = lookup::deploy(&cluster, id)?;
     Ok(mill_views::deploys::deploy(&cluster, deploy))
+}
+
+async fn promote<B: Backend>(
+    Call { server, caller, cluster, .. }: Call<B>,
+    id: DeployId,
+    PromoteRequest { service }: PromoteRequest,
+) -> Answer<Deploy> {
+    let deploy = lookup::deploy(&cluster, id)?;
+    caller.may_deploy(&deploy.project)?;
+    let is_meant = |name: &WorkloadName| service.as_ref().is_none_or(|service| service == name);
+    let trials: Vec<_> = deploy.trials().filter(|trial| is_meant(&trial.step.name)).collect();
+    let change = match trials.as_slice() {
+        [] => {
+            let is_starting = deploy.steps.values().any(|step| {
+                is_meant(&step.name) && step.canary == Some(CanaryPhase::Starting) && !step.state.is_ended()
+            });
+            let reason = match &service {
+                _ if is_starting => "its canaries aren't healthy yet".to_owned(),
+                Some(service) => format!("`{service}` has no canaries that wait"),
+                None => "no canaries wait, and it isn't being watched".to_owned(),
+            };
+            return Err(ApiError::new(Code::Conflict, format!("deploy #{id} has nothing to promote"))
+                .because(reason)
+                .hint(format!("`mill deploy --attach {id}` shows how it stands")));
+        }
+        [first, ..] if !first.is_canary => TrialChange::EndWatch,
+        _ => TrialChange::Promote(trials.iter().map(|trial| trial.step.name.clone()).collect()),
+    };
+    server.propose(&caller, Command::AdvanceTrial(id, change)).await?;
+    let cluster = server.cluster();
+    Ok(mill_views::deploys::deploy(&cluster, lookup::deploy(&cluster, id)?))
 }

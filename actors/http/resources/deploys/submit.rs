@@ -10,7 +10,7 @@ use mill_api::{ApiError, Code};
 use mill_config::{ClusterFacts, Diagnostics, HostOwner, Source, ValidConfig, parse};
 use mill_drivers::seal::Seal;
 use mill_fsm::{Cluster, DeployKind, level};
-use mill_model::limits::PATH_BYTES_MAX;
+use mill_model::limits::{DURATION_MAX, PATH_BYTES_MAX};
 use mill_model::{ProjectSpec, Role, Workload, WorkloadName};
 use mill_secrets::SecretIndex;
 use mill_views::plan::Notes;
@@ -43,6 +43,12 @@ async fn plan<B: Backend>(Call { server, caller, .. }: Call<B>, request: DeployR
 }
 
 async fn deploy<B: Backend>(Call { server, caller, .. }: Call<B>, request: DeployRequest) -> Answer<Deploy> {
+    if request.watch.is_some_and(|time| time > DURATION_MAX) {
+        return Err(ApiError::new(Code::BadRequest, "the watch is too long").because(format!(
+            "a deploy is watched for at most {}",
+            humantime::format_duration(DURATION_MAX)
+        )));
+    }
     let PreparedDeploy { mut target, notes, mut warnings, secrets } =
         prepare(&server, &caller, &request, Purpose::Deploy).await?;
     secrets.store(&server, &caller, &mut target, |name| request.keep.contains(name)).await?;
@@ -53,8 +59,12 @@ async fn deploy<B: Backend>(Call { server, caller, .. }: Call<B>, request: Deplo
     let notes =
         notes.into_iter().flat_map(|(name, notes)| notes.into_iter().map(move |note| (name.clone(), note)));
     warnings.extend(notes.map(named));
-    let wanted =
-        DeployIntent { kind: DeployKind::Deploy, target: Arc::new(target), replace: request.replace };
+    let wanted = DeployIntent {
+        kind: DeployKind::Deploy,
+        target: Arc::new(target),
+        replace: request.replace,
+        watch: request.watch,
+    };
     let deploy = begin(&server, caller, wanted).await?;
     Ok(Deploy { warnings, ..deploy })
 }

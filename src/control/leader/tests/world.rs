@@ -150,6 +150,7 @@ impl World {
             replace,
             by: "test".to_owned(),
             deployer_projects: None,
+            watch: None,
         };
         match self.apply(command).unwrap() {
             CommandOutput::Deploy(id) => id,

@@ -283,7 +283,8 @@ impl Containers for Runtime {
         name: &ContainerName,
         wanted: &ExecRequest,
     ) -> Result<ExecSession, ContainerError> {
-        self.shared.attach(name, wanted).await
+        let root = if wanted.has_tools { Some(self.open_root(name).await?) } else { None };
+        self.shared.attach(name, wanted, root).await
     }
 
     async fn usage(&self) -> Result<BTreeMap<ContainerName, Usage>, ContainerError> {

@@ -246,6 +246,39 @@ async fn no_request_is_lost_when_replicas_close_connections_or_are_gone() {
 }
 
 #[tokio::test]
+async fn replica_that_is_gone_has_an_error_though_the_visitor_has_none() {
+    let (node, good, gone) =
+        (Node::new(), Replica::start("good", usize::MAX).await, Replica::start("gone", 1).await);
+    node.serve(&[("shop.test", "/", &[&good, &gone])]).await;
+    let address = gone.address;
+    gone.stop().await;
+    for _ in 0..8 {
+        assert_eq!(node.get("shop.test", "/").await.0, 200);
+    }
+    let counts = node.ingress.traffic().replicas;
+    assert_eq!(counts[&good.address].responses, [0, 8, 0, 0, 0]);
+    assert!(matches!(counts[&address].responses, [0, 0, 0, 0, errors] if errors > 0), "{counts:?}");
+    node.serve(&[("shop.test", "/", &[&good])]).await;
+    assert!(!node.ingress.traffic().replicas.contains_key(&address));
+}
+
+#[tokio::test]
+async fn replica_is_told_the_span_of_the_ingress_as_its_parent() {
+    let (node, web) = (Node::new(), Replica::start("web", usize::MAX).await);
+    let table = IngressTable { traced_per_million: 1_000_000, ..table(&[("shop.test", "/", &[&web])]) };
+    node.ingress.serve(Arc::new(table)).await.unwrap();
+    let (_, seen) = node.get("shop.test", "/head").await;
+    let mut spans = node.ingress.take_spans();
+    while spans.is_empty() {
+        tokio::task::yield_now().await;
+        spans = node.ingress.take_spans();
+    }
+    let (trace, id) = (u128::from_be_bytes(spans[0].trace), u64::from_be_bytes(spans[0].id));
+    assert!(seen.contains(&format!("traceparent: 00-{trace:032x}-{id:016x}-01")), "{seen}");
+    assert_eq!((spans[0].path.as_str(), spans[0].status, spans[0].parent), ("/head", Some(200), None));
+}
+
+#[tokio::test]
 async fn connections_change_their_protocol_where_the_route_lets_them() {
     let (node, web) = (Node::new(), Replica::start("web", 99).await);
     node.serve(&[("shop.test", "/", &[&web]), ("shop.test", "/ws", &[&web])]).await;

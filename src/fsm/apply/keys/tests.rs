@@ -97,6 +97,7 @@ fn values_are_encrypted_again_and_those_that_were_set_since_stay() {
     let again = |key: u64, names: &[&str]| {
         let secrets = names.iter().map(|name| (id(name), 1, sealed(key, "again"))).collect();
         Command::ResealValues(ResealedValues {
+            shipping: None,
             backup_store: None,
             provider: None,
             receivers: vec![],
@@ -114,6 +115,7 @@ fn values_are_encrypted_again_and_those_that_were_set_since_stay() {
     apply(
         &mut cluster,
         Command::ResealValues(ResealedValues {
+            shipping: None,
             backup_store: None,
             provider: None,
             receivers: vec![],
@@ -146,6 +148,7 @@ fn next_keys_wait_until_nothing_is_encrypted_with_the_ones_before_the_last() {
     apply(
         &mut cluster,
         Command::ResealValues(ResealedValues {
+            shipping: None,
             backup_store: None,
             provider: None,
             receivers: vec![],

@@ -37,6 +37,7 @@ fn begin(cluster: &mut Cluster, target: &Arc<ProjectSpec>) -> Result<DeployId, R
         replace: false,
         by: String::new(),
         deployer_projects: None,
+        watch: None,
     };
     match apply(cluster, 5, command)? {
         CommandOutput::Deploy(id) => Ok(id),

@@ -30,7 +30,15 @@ pub(super) fn moves_a_volume(author: &mut Author) {
     let (kind, by) = (DeployKind::Deploy, "ann".to_owned());
     author.writes(
         4,
-        Command::BeginDeploy { project, kind, target, replace: false, by, deployer_projects: None },
+        Command::BeginDeploy {
+            project,
+            kind,
+            target,
+            replace: false,
+            by,
+            deployer_projects: None,
+            watch: None,
+        },
     );
     let deploy = *author.cluster.deploys.keys().next_back().unwrap();
     let new =

@@ -5,8 +5,9 @@ use mill_model::problem::Problem;
 
 use super::*;
 use crate::notify::{Delivery, NotifyCommand, Receiver};
+use crate::shipping::Shipping;
 
-/// A receiver hears of two problems and of the end of one, and gets another address. Prometheus gets a token.
+/// A receiver hears of two problems and of the end of one, and gets another address. A collector is set. Prometheus gets a token.
 pub(super) fn announces_problems(author: &mut Author) {
     let [chat, mail] = ["chat", "mail"].map(|name| name.parse::<mill_model::names::ReceiverName>().unwrap());
     let receiver =
@@ -37,6 +38,16 @@ pub(super) fn announces_problems(author: &mut Author) {
     let announced: Vec<&String> =
         author.cluster.receivers.values().flat_map(|it| it.announced.keys()).collect();
     assert_eq!(announced, ["deploy_failed:b"]);
+
+    let shipping = Shipping {
+        description: "OTLP".to_owned(),
+        sealed: [4; 40].into(),
+        traced_per_million: 100,
+        ..Shipping::default()
+    };
+    [Some(shipping.clone()), None, Some(shipping)]
+        .into_iter()
+        .for_each(|it| author.writes(4, Command::SetShipping(it)));
 
     let (name, role, by) = ("prometheus".parse().unwrap(), Role::Metrics, "ann".to_owned());
     let token = NewToken { name, role, hash: [17; 32], expires_at: None, uses: None, by };

@@ -43,7 +43,7 @@ pub(super) enum Names {
 }
 
 /// The arguments that are names: command, argument, of what. A command of `*` is every one.
-const ARGUMENTS: [(&str, &str, Names); 60] = [
+const ARGUMENTS: [(&str, &str, Names); 63] = [
     ("*", "context", Names::Contexts),
     ("allocs", "name", Names::Services),
     ("allocs", "project", Names::Projects),
@@ -57,7 +57,10 @@ const ARGUMENTS: [(&str, &str, Names); 60] = [
     ("deploy", "cancel", Names::Deploys),
     ("dns", "project", Names::Projects),
     ("drain", "node", Names::Nodes),
+    ("debug", "name", Names::Running),
     ("exec", "name", Names::Running),
+    ("port-forward", "name", Names::Running),
+    ("promote", "name", Names::Projects),
     ("history", "project", Names::Projects),
     ("image delete", "name", Names::Images),
     ("inspect", "name", Names::Anything),

@@ -1,4 +1,4 @@
-//! Implements the `mill exec` command.
+//! Implements the `mill exec` and `mill debug` commands.
 
 pub(super) mod pump;
 mod terminal;
@@ -10,12 +10,14 @@ use clap::Args;
 use mill_api::Api;
 use mill_api::client::{ClientError, Exec, ExecEvent};
 use mill_api::exec::{ExecAsk, ExecTold, TerminalSize};
+use mill_model::AllocId;
 use mill_model::limits::{EXEC_CHUNK_BYTES, EXEC_WINDOW_BYTES};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use super::connection::ConnectionArgs;
 use super::error::CliError;
 use super::exit::Exit;
+use super::ui::Ui;
 use pump::{Input, Output};
 use terminal::RawMode;
 
@@ -56,20 +58,57 @@ pub(crate) struct ExecArgs {
     pub(crate) reach: ConnectionArgs,
 }
 
+/// Open a shell with tools in a container that has none
+///
+/// The node's busybox (sh, ps, netstat, wget, nslookup, vi and some hundred more) is at the end of PATH until the shell ends. It runs
+/// as the container's user, and sees its processes, files, environment and network. The container isn't restarted.
+#[derive(Debug, Args)]
+pub(crate) struct DebugArgs {
+    /// An alloc (`web-7k2f`), or a service (`web`, `shop/web`) for any of its replicas
+    name: String,
+
+    /// A program and its arguments, in place of the shell
+    #[arg(trailing_var_arg = true, allow_hyphen_values = true, default_value = "sh")]
+    command: Vec<String>,
+
+    #[command(flatten)]
+    pub(crate) reach: ConnectionArgs,
+}
+
 pub(crate) async fn run(api: &Api, args: &ExecArgs) -> Result<(), CliError> {
     let terminal = (!args.no_tty && (args.tty || terminal::is_one())).then(terminal::size);
     // Before anything runs: what is told meanwhile isn't lost.
     let signals = Signals::hook()?;
     let mut exec = api.exec(&super::workload::qualified(api, &args.name).await?).await?;
     exec.ask(&ExecAsk::Begin { command: args.command.clone(), terminal }).await?;
-    match exec.next().await? {
-        ExecEvent::Told(ExecTold::Began { .. }) => {}
-        ExecEvent::Told(ExecTold::Failed { error, code }) => return Err(failed(error, code)),
-        ExecEvent::Told(_) | ExecEvent::Output(_) | ExecEvent::Errors(_) => return Err(misunderstood()),
+    began(&mut exec).await?;
+    follow(Following::new(exec, args.no_input, terminal.is_some()), signals).await
+}
+
+pub(crate) async fn debug(ui: &mut Ui<'_>, api: &Api, args: &DebugArgs) -> Result<(), CliError> {
+    let (terminal, signals) = (terminal::is_one().then(terminal::size), Signals::hook()?);
+    let mut exec = api.debug(&super::workload::qualified(api, &args.name).await?).await?;
+    exec.ask(&ExecAsk::Begin { command: args.command.clone(), terminal }).await?;
+    let alloc = began(&mut exec).await?;
+    if alloc.as_str() != args.name {
+        ui.say(&format!("in {alloc}"))?;
     }
+    follow(Following::new(exec, false, terminal.is_some()), signals).await
+}
+
+/// Waits for the server's first message, which names the alloc.
+pub(super) async fn began(exec: &mut Exec) -> Result<AllocId, CliError> {
+    match exec.next().await? {
+        ExecEvent::Told(ExecTold::Began { alloc }) => Ok(alloc),
+        ExecEvent::Told(ExecTold::Failed { error, code }) => Err(failed(error, code)),
+        ExecEvent::Told(_) | ExecEvent::Output(_) | ExecEvent::Errors(_) => Err(misunderstood()),
+    }
+}
+
+async fn follow(following: Following, signals: Signals) -> Result<(), CliError> {
     // From here on every way out goes through its end, which puts the terminal back.
-    let raw = terminal.and_then(|_| RawMode::enter());
-    let code = Following::new(exec, args.no_input, terminal.is_some()).follow(signals).await;
+    let raw = following.has_terminal.then(RawMode::enter);
+    let code = following.follow(signals).await;
     drop(raw);
     match code? {
         0 => Ok(()),
@@ -77,7 +116,7 @@ pub(crate) async fn run(api: &Api, args: &ExecArgs) -> Result<(), CliError> {
     }
 }
 
-fn failed(error: mill_api::ApiError, code: Option<u8>) -> CliError {
+pub(super) fn failed(error: mill_api::ApiError, code: Option<u8>) -> CliError {
     let error = CliError::from(ClientError::Refused(Box::new(error)));
     match code {
         Some(code) => CliError { exit: Exit::Program(code), ..error },

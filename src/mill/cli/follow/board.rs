@@ -53,6 +53,7 @@ enum Key {
     Check(AllocId),
     Stop(AllocId),
     Rollback,
+    Trial,
     /// Written at once, never open.
     News,
 }
@@ -123,7 +124,7 @@ impl Row {
 
     /// Returns true if the row may stay open for long. If nothing can be drawn, such a row is written when it opens.
     pub(crate) fn is_announced(&self) -> bool {
-        matches!(self.key, Key::Queue | Key::Wait)
+        matches!(self.key, Key::Queue | Key::Wait | Key::Trial)
     }
 }
 
@@ -162,6 +163,8 @@ impl Here<'_> {
             | Step::Skipped { .. }
             | Step::RollingBack { .. }
             | Step::RolledBack { .. }
+            | Step::OnTrial { .. }
+            | Step::Promoted
             | Step::Done { .. } => self.of_service(),
             Step::Pulling { .. } | Step::Pulled { .. } => self.of_image(),
             Step::Finished { outcome, took_ms } => {
@@ -199,7 +202,23 @@ impl Here<'_> {
                 self.open(&Key::Wait, "unplaced", format!("no node fits; {}", NodeRefusal::in_short(nodes)))
             }
             Step::Skipped { because } => self.news("skipped", because.clone(), RowStyle::Bad),
-            Step::RollingBack { reason } => self.open(&Key::Rollback, "rollback", reason.clone()),
+            Step::OnTrial { is_canary, for_ms } => {
+                let time = for_ms.map(|ms| humantime::format_duration(Duration::from_millis(ms)));
+                let (verb, subject) = match (is_canary, time) {
+                    (true, Some(time)) => ("canary", format!("compared with the old replicas for {time}")),
+                    (false, Some(time)) => ("watching", format!("for errors, for {time}")),
+                    (_, None) => ("canary", "serves; `mill promote` goes on".to_owned()),
+                };
+                self.open(&Key::Trial, verb, subject)
+            }
+            Step::Promoted => {
+                let row = self.row(Key::Trial, "promoted", String::new());
+                self.end(&Key::Trial, Row { mood: RowStyle::Good, ..row })
+            }
+            Step::RollingBack { reason } => {
+                self.close(&Key::Trial);
+                self.open(&Key::Rollback, "rollback", reason.clone())
+            }
             Step::RolledBack { gap_ms } => {
                 self.note_gap(*gap_ms);
                 let row = self.row(Key::Rollback, "rollback", "all is as before".into());

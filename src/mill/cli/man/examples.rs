@@ -9,7 +9,7 @@ pub(super) fn of(path: &[&str]) -> &'static [Example] {
     EXAMPLES.iter().find(|(command, _)| *command == path).map_or(&[], |(_, examples)| examples)
 }
 
-const EXAMPLES: [(&str, &[Example]); 116] = [
+const EXAMPLES: [(&str, &[Example]); 123] = [
     (
         "",
         &[
@@ -59,6 +59,12 @@ const EXAMPLES: [(&str, &[Example]); 116] = [
             ("mill deploy --attach 14", "Goes back to a deploy that was left."),
             ("mill deploy --cancel 14", "Calls it off: what it changed is brought back."),
         ],
+    ),
+    ("promote", &[("mill promote shop", "Replaces the old replicas, once the canaries have convinced you.")]),
+    ("debug", &[("mill debug web", "A shell with ps, netstat, wget and vi in a container that has none.")]),
+    (
+        "port-forward",
+        &[("mill port-forward db 15432:5432", "The database at 127.0.0.1:15432, until Ctrl-C.")],
     ),
     ("rollback", &[("mill rollback shop --to 12", "Brings the config of deploy 12 back, with its images.")]),
     ("history", &[("mill history shop", "The project's last deploys.")]),
@@ -261,6 +267,16 @@ const EXAMPLES: [(&str, &[Example]); 116] = [
             ),
         ],
     ),
+    ("ship", &[("mill ship set syslog+tls://logs.example.com", "The output of all containers goes there.")]),
+    (
+        "ship set",
+        &[(
+            "mill ship set https://otel.example.com:4318 --headers auth.txt --traces 1%",
+            "Logs and traces by OTLP.",
+        )],
+    ),
+    ("ship show", &[("mill ship show", "Each node's lines and spans, and why the collector takes none.")]),
+    ("ship remove", &[("mill ship remove", "The cluster forgets the address.")]),
     ("notify list", &[("mill notify list", "Each receiver, without the secret part of its address.")]),
     ("notify test", &[("mill notify test", "Fails if any receiver doesn't take the message.")]),
     ("notify remove", &[("mill notify remove slack", "The cluster forgets its address.")]),

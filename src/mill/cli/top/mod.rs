@@ -28,7 +28,9 @@ use screen::{Key, Screen};
 /// that can be dropped, as `docker stats` counts it. DISK is what an alloc wrote outside of its persistent volumes, and of a
 /// node all that is taken.
 ///
-/// Keys: c, m, d, n and r sort by cpu, memory, disk, name and restarts; the arrows, j and k move; q ends. Without a terminal one
+/// REQ/S, 5XX and P99 are of visitors' requests through routes.
+///
+/// Keys: c, m, d, t, n and r sort by cpu, memory, disk, traffic, name and restarts; the arrows, j and k move; q ends. Without a terminal one
 /// table is printed.
 #[derive(Debug, Args)]
 pub(crate) struct TopArgs {
@@ -62,6 +64,8 @@ pub(super) enum Sort {
     Memory,
     /// Most disk space first
     Disk,
+    /// Most requests first
+    Traffic,
     /// By project, service and number
     Name,
     /// Most restarts first
@@ -74,6 +78,7 @@ impl Sort {
             Self::Cpu => "cpu",
             Self::Memory => "memory",
             Self::Disk => "disk",
+            Self::Traffic => "traffic",
             Self::Name => "name",
             Self::Restarts => "restarts",
         }

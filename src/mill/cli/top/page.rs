@@ -79,7 +79,7 @@ fn foot(view: &View, sample: &Sample, shown: usize, terminal: &Terminal) -> Stri
         true => count(all, "alloc"),
         false => format!("{}–{} of {}", view.first + 1, view.first + shown, count(all, "alloc")),
     };
-    let text = format!("{which} by {}   c m d n r sort  j k move  q quit", view.sort.as_str());
+    let text = format!("{which} by {}   c m d t n r sort  j k move  q quit", view.sort.as_str());
     terminal.paint(Colour::Grey, &text).into_owned()
 }
 
@@ -133,10 +133,13 @@ fn allocs_table(rows: &[AllocRow], terminal: &Terminal) -> String {
         ("OF", Align::Right),
         ("MEM%", Align::Right),
         ("DISK", Align::Right),
+        ("REQ/S", Align::Right),
+        ("5XX", Align::Right),
+        ("P99", Align::Right),
         ("RESTARTS", Align::Right),
         ("NODE", Align::Left),
     ])
-    .spare(&["NODE", "OF", "SERVICE", "RESTARTS", "STATE"]);
+    .spare(&["NODE", "OF", "SERVICE", "P99", "RESTARTS", "STATE", "5XX", "REQ/S"]);
     for row in rows {
         table
             .row()
@@ -145,12 +148,23 @@ fn allocs_table(rows: &[AllocRow], terminal: &Terminal) -> String {
             .painted(allocs::colour(row.phase), row.phase.to_string());
         let (cpu, mem) = (row.cpu_percent, row.memory_percent);
         amounts(&mut table, (row.cpu, cpu, row.limit.cpu), (row.memory, mem, row.limit.memory));
-        table
-            .cell(row.disk.map_or("-".to_owned(), memory))
-            .cell(row.restarts.to_string())
-            .cell(row.node.to_string());
+        requests(table.cell(row.disk.map_or("-".to_owned(), memory)), row);
+        table.cell(row.restarts.to_string()).cell(row.node.to_string());
     }
     table.render(terminal)
+}
+
+fn requests(table: &mut Table, row: &AllocRow) {
+    table.cell(row.requests_per_second.map_or("-".to_owned(), |rate| rate.to_string()));
+    let Some(requests) = row.requests.as_ref().filter(|it| it.requests > 0) else {
+        table.cell("-").cell("-");
+        return;
+    };
+    match (requests.errors * 100).div_ceil(requests.requests) {
+        0 => table.cell("0%"),
+        percent => table.painted(Colour::Red, format!("{percent}%")),
+    };
+    table.cell(requests.p99_ms().map_or(">10s".to_owned(), |ms| format!("{ms}ms")));
 }
 
 type Amount<T> = (Option<T>, Option<u32>, T);

@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 use std::collections::HashMap;
 
 use mill_api::nodes::NodeState;
+use mill_api::routes::RouteTraffic;
 use mill_api::top::{DiskSpace, Top, TopAlloc};
 use mill_model::{AllocId, Bytes, Millicores, NodeName, Phase, ProjectName, Resources, Timestamp, Workload};
 use serde::Serialize;
@@ -17,13 +18,19 @@ pub(super) struct PreviousSample {
     looked: HashMap<NodeName, u64>,
     /// Processor time by alloc and restarts: another number of those is another container.
     spent: HashMap<(AllocId, u32), u64>,
+    top: Top,
 }
 
 impl PreviousSample {
     pub(super) fn of(top: &Top) -> Self {
         let spent = |alloc: &TopAlloc| Some(((alloc.id.clone(), alloc.restarts), alloc.spent?.cpu_us));
         let looked = top.nodes.iter().filter_map(|node| Some((node.name.clone(), node.at_us?))).collect();
-        Self { at_us: top.at_us, looked, spent: top.allocs.iter().filter_map(spent).collect() }
+        Self {
+            at_us: top.at_us,
+            looked,
+            spent: top.allocs.iter().filter_map(spent).collect(),
+            top: top.clone(),
+        }
     }
 
     /// Returns the time of the measurement, by the node's own count.
@@ -77,6 +84,11 @@ pub(super) struct AllocRow {
     /// Space on the node's disk; `None`: it isn't known.
     pub(super) disk: Option<Bytes>,
     pub(super) limit: Resources,
+    /// Requests of visitors between the two looks. Absent if it has never had any.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) requests: Option<RouteTraffic>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) requests_per_second: Option<u64>,
 }
 
 /// Returns the resource use since an earlier measurement, according to a later one.
@@ -89,7 +101,14 @@ pub(super) fn sample(since: &PreviousSample, top: &Top, project: Option<&Project
     });
     let over: HashMap<&NodeName, u64> = over.collect();
     let over_of = |node: &NodeName| over.get(node).copied().unwrap_or_default();
-    let all: Vec<AllocRow> = top.allocs.iter().map(|alloc| row(since, over_of(&alloc.node), alloc)).collect();
+    let mut requests = top.requests_since(&since.top);
+    let all = top.allocs.iter().map(|alloc| {
+        let requests = requests.remove(&alloc.id);
+        let rounded = |it: &RouteTraffic| (it.requests * 1_000_000 + over_us / 2).checked_div(over_us);
+        let requests_per_second = requests.as_ref().and_then(rounded);
+        AllocRow { requests, requests_per_second, ..row(since, over_of(&alloc.node), alloc) }
+    });
+    let all: Vec<AllocRow> = all.collect();
     let nodes = top.nodes.iter().map(|node| {
         let on = || all.iter().filter(|row| row.node == node.name);
         let sum = |values: &mut dyn Iterator<Item = u64>| values.fold(0, u64::saturating_add);
@@ -139,6 +158,8 @@ fn row(since: &PreviousSample, over_us: u64, alloc: &TopAlloc) -> AllocRow {
         memory_percent: memory.and_then(|memory| percent(memory.0, alloc.limit.memory.0)),
         disk: alloc.disk,
         limit: alloc.limit,
+        requests: None,
+        requests_per_second: None,
     }
 }
 
@@ -156,6 +177,7 @@ pub(super) fn sort(rows: &mut [AllocRow], by: Sort) {
         Sort::Memory => rows.sort_by_cached_key(|row| (Reverse(row.memory), name(row))),
         Sort::Disk => rows.sort_by_cached_key(|row| (Reverse(row.disk), name(row))),
         Sort::Restarts => rows.sort_by_cached_key(|row| (Reverse(row.restarts), name(row))),
+        Sort::Traffic => rows.sort_by_cached_key(|row| (Reverse(row.requests_per_second), name(row))),
         Sort::Name => rows.sort_by_cached_key(name),
     }
 }
@@ -187,6 +209,20 @@ mod tests {
         let mut restarted = second;
         restarted.nodes[0].at_us = Some(1);
         assert_eq!(rates(&first, &restarted), [None, None, None], "the daemon was restarted in between");
+    }
+
+    #[test]
+    fn requests_count_at_nodes_that_answered_twice_and_from_nothing_after_a_new_plane() {
+        let (first, second) = fixtures::tops();
+        let rate =
+            |first: &Top| sample(&PreviousSample::of(first), &second, None).allocs[1].requests_per_second;
+        assert_eq!(rate(&first), Some(125));
+        let mut higher = first.clone();
+        higher.allocs[1].requests.values_mut().for_each(|it| it.requests = 9000);
+        assert_eq!(rate(&higher), Some(175));
+        let mut silent = first;
+        silent.nodes[0].counts_requests = false;
+        assert_eq!(rate(&silent), None);
     }
 
     #[test]

@@ -163,6 +163,7 @@ const fn plain(byte: u8) -> Key {
         b'c' | b'C' | b'P' => Key::Sort(Sort::Cpu),
         b'm' | b'M' => Key::Sort(Sort::Memory),
         b'd' | b'D' => Key::Sort(Sort::Disk),
+        b't' | b'T' => Key::Sort(Sort::Traffic),
         b'n' | b'N' => Key::Sort(Sort::Name),
         b'r' | b'R' => Key::Sort(Sort::Restarts),
         b'k' => Key::Up,

@@ -1,11 +1,13 @@
 //! Runs a program in a container with its streams attached to a client, for example a shell.
 
+use std::fs::File;
 use std::sync::Arc;
 
 use containerd_client::services::v1 as api;
 use mill_model::ContainerName;
 use tokio::sync::{mpsc, oneshot};
 
+use super::tools::Tools;
 use super::{Exec, Fifos, InitHandoff, RuntimeState, read_from, write_to};
 use crate::containerd::RuntimeError;
 use crate::containers::{ContainerError, ExecControl, ExecHandle, ExecRequest, ExecSession, Output, Size};
@@ -22,8 +24,16 @@ impl RuntimeState {
         self: &Arc<Self>,
         name: &ContainerName,
         wanted: &ExecRequest,
+        root_for_tools: Option<File>,
     ) -> Result<ExecSession, ContainerError> {
         let id = self.exec_id();
+        let tools = match root_for_tools.map(|root| (root, id.clone())) {
+            Some((root, id)) => {
+                let lent = tokio::task::spawn_blocking(move || Tools::lend(root, &id)).await;
+                Some(lent.map_err(|error| ContainerError::Tools(Arc::new(error.into())))??)
+            }
+            None => None,
+        };
         let path = |stream: &str| self.fifos.join(format!("{name}-{id}-{stream}"));
         let (input, writer) = write_to(path("in"))?;
         let (output, reader) = read_from(path("out"))?;
@@ -33,7 +43,7 @@ impl RuntimeState {
             Some(_) => (None, None),
         };
         let fifos = Fifos { input: Some(input), output: Some(output), errors, terminal: wanted.terminal };
-        let exec = Exec { name: name.clone(), argv: wanted.argv.clone(), id, fifos };
+        let exec = Exec { name: name.clone(), argv: wanted.argv.clone(), id, fifos, tools };
         let (hand, mut asks) = ExecHandle::new();
         let ((begun, begins), (ended, ends)) = (oneshot::channel(), oneshot::channel());
         let shared = Arc::clone(self);

@@ -34,6 +34,7 @@ use crate::containers::{ContainerError, Size};
 mod attach;
 mod check;
 mod kill;
+mod tools;
 
 /// Type of a process as containerd's own client names it.
 const PROCESS_TYPE: &str = "types.containerd.io/opencontainers/runtime-spec/1/Process";
@@ -47,6 +48,7 @@ struct Exec {
     argv: Vec<String>,
     id: String,
     fifos: Fifos,
+    tools: Option<tools::Tools>,
 }
 
 /// FIFOs that the shim reads from and writes to.
@@ -99,6 +101,7 @@ impl RuntimeState {
         if exec.fifos.terminal.is_some() && !run.env.iter().any(|variable| variable.starts_with(b"TERM=")) {
             run.env.push(TERMINAL.to_vec());
         }
+        exec.tools.iter().for_each(|tools| tools.add_to(&mut run.env));
         self.memory.lay(&exec.name, &exec.id, &run).map_err(self.in_state())
     }
 

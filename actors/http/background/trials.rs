@@ -1,0 +1,142 @@
+//! Counts the requests of versions that are on trial, and has them promoted or rolled back (see [`mill_control::verdict`]).
+//!
+//! # Why
+//! The counts are only in the leader's memory. A new leader counts from nothing, so it promotes canaries only after it has seen
+//! them for their whole time itself.
+
+use std::collections::BTreeMap;
+
+use mill_api::load::LoadQuery;
+use mill_api::routes::RouteTraffic;
+use mill_api::top::Top;
+use mill_control::verdict::{self, Requests};
+use mill_fsm::trial::{Trial, TrialChange};
+use mill_fsm::{Cluster, Command, Deploy, StepReason};
+use mill_model::{AllocId, DeployId, Timestamp, Workload, WorkloadName};
+use tokio::time::{Instant, sleep};
+use tracing::info;
+
+use crate::http::backend::Backend;
+use crate::http::caller::Caller;
+use crate::http::resources::{load, top};
+use crate::http::server::Server;
+use crate::http::transport::auth;
+use crate::raft;
+
+/// A trial, by its deploy, its service and its beginning.
+type TrialId = (DeployId, WorkloadName, Timestamp);
+
+/// The requests of one trial so far.
+struct Evidence {
+    begun: Instant,
+    new: RouteTraffic,
+    old: RouteTraffic,
+}
+
+struct Judge<B> {
+    server: Server<B>,
+    caller: Caller,
+    earlier: Option<Top>,
+    evidence: BTreeMap<TrialId, Evidence>,
+}
+
+pub(super) async fn judge<B: Backend>(server: Server<B>) {
+    let mut published = server.published.cluster.subscribe();
+    let has_trials = |cluster: &Cluster| timed_trials(cluster).next().is_some();
+    loop {
+        drop(published.wait_for(|cluster| has_trials(cluster)).await);
+        let caller = auth::root("trials".to_owned());
+        let mut judge = Judge { server: server.clone(), caller, earlier: None, evidence: BTreeMap::new() };
+        while server.published.role.borrow().is_leading && has_trials(&server.cluster()) {
+            judge.look().await;
+            sleep(server.timings.trial_look).await;
+        }
+        if judge.earlier.is_none() {
+            sleep(server.timings.trial_look).await;
+        }
+    }
+}
+
+/// The trials that Mill decides. Canaries without a time are a user's to judge.
+fn timed_trials(cluster: &Cluster) -> impl Iterator<Item = (&Deploy, Trial<'_>)> {
+    let active = cluster.deploys.values().filter(|deploy| deploy.is_active());
+    active.flat_map(|deploy| deploy.trials().filter(|it| it.until.is_some()).map(move |it| (&**deploy, it)))
+}
+
+impl<B: Backend> Judge<B> {
+    async fn look(&mut self) {
+        let cluster = self.server.cluster();
+        let now = top::whole(&self.server, &cluster, &self.caller).await;
+        let added = self.earlier.take().map(|earlier| now.requests_since(&earlier)).unwrap_or_default();
+        self.earlier = Some(now);
+        let mut known = std::mem::take(&mut self.evidence);
+        for (deploy, trial) in timed_trials(&cluster).collect::<Vec<_>>() {
+            let id = (deploy.id, trial.step.name.clone(), trial.since);
+            let workload = Workload { project: deploy.project.clone(), name: trial.step.name.clone() };
+            let mut evidence = match known.remove(&id) {
+                Some(evidence) => evidence,
+                None if trial.is_canary => Evidence::new(RouteTraffic::default()),
+                None => Evidence::new(self.requests_before(&cluster, deploy, &workload).await),
+            };
+            evidence.add(&cluster, &workload, &trial, &added);
+            if let Some(change) = evidence.verdict(&trial) {
+                let (new, old) = (evidence.new.requests, evidence.old.requests);
+                info!(service = %workload, deploy = %deploy.id, new, old, ?change, "a trial is decided");
+                self.write(Command::AdvanceTrial(deploy.id, change)).await;
+            }
+            self.evidence.insert(id, evidence);
+        }
+    }
+
+    /// The requests of a service in the time before a deploy.
+    async fn requests_before(&self, cluster: &Cluster, deploy: &Deploy, service: &Workload) -> RouteTraffic {
+        let query = LoadQuery { of: Some(service.to_string()) };
+        let load = load::sum(&self.server, cluster, &self.caller, query).await;
+        let (start, span) =
+            (deploy.started_at.unwrap_or(deploy.created_at), self.server.timings.usual_errors_over);
+        let points = load.into_iter().flat_map(|load| load.points);
+        let mut all = RouteTraffic::default();
+        points
+            .filter(|point| point.at <= start && start < point.at.after(span))
+            .for_each(|it| all.add(&it.traffic));
+        all
+    }
+
+    /// A write that fails is made again at the next look.
+    async fn write(&self, command: Command) {
+        let Some(log) = self.server.raft.borrow().clone() else { return };
+        drop(log.ask(self.server.timings.write_deadline, |reply| raft::Msg::Write { command, reply }).await);
+    }
+}
+
+impl Evidence {
+    fn new(old: RouteTraffic) -> Self {
+        Self { begun: Instant::now(), new: RouteTraffic::default(), old }
+    }
+
+    fn add(
+        &mut self,
+        cluster: &Cluster,
+        service: &Workload,
+        trial: &Trial<'_>,
+        added: &BTreeMap<AllocId, RouteTraffic>,
+    ) {
+        for alloc in cluster.allocs_of(service) {
+            let is_new = trial.step.to.is_some_and(|to| to.version == alloc.version);
+            let side = if is_new { &mut self.new } else { &mut self.old };
+            added.get(&alloc.id).into_iter().for_each(|requests| side.add(requests));
+        }
+    }
+
+    /// Errors end a trial at once. Times count only at its end, since a program is slowest at its start.
+    fn verdict(&self, trial: &Trial<'_>) -> Option<TrialChange> {
+        let [new, old] =
+            [&self.new, &self.old].map(|it| Requests { errors: it.errors, durations: &it.durations });
+        let is_over = trial.is_canary && self.begun.elapsed() >= trial.until?.since(trial.since);
+        let name = trial.step.name.clone();
+        match verdict::more_errors(new, old).or_else(|| verdict::slower(new, old).filter(|_| is_over)) {
+            Some(regression) => Some(TrialChange::Fail(name, StepReason::Regression(regression))),
+            None => is_over.then_some(TrialChange::Promote(vec![name])),
+        }
+    }
+}

@@ -1,0 +1,172 @@
+//! Sets, shows and removes the collector of logs and traces.
+
+use std::sync::Arc;
+
+use mill_api::endpoint::EmptyAnswer;
+use mill_api::secrets::Value;
+use mill_api::shipping::{self, NodeShipping, Shipping, ShippingRequest};
+use mill_api::status::Alarm;
+use mill_api::{ApiError, Code};
+use mill_drivers::error_chain;
+use mill_drivers::logs::{Chunk, Stream};
+use mill_drivers::seal::Seal as _;
+use mill_drivers::ship::{Batch, Collector, ServiceOutput, Shipper as _};
+use mill_fsm::level::SHIPPING;
+use mill_fsm::{Cluster, Command, shipping as stored};
+use mill_model::limits::PATH_BYTES_MAX;
+use mill_model::names::NameError;
+use mill_model::{Incarnation, SecretBox, Workload};
+use mill_views::warnings::Warning;
+
+use crate::http::backend::Backend;
+use crate::http::caller::Caller;
+use crate::http::refusal::not_proposed;
+use crate::http::router::{Answer, Call, Router};
+use crate::http::server::Server;
+use crate::http::transport::auth;
+use crate::raft::ProposeError;
+
+pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {
+    router.serve(shipping::GET, get).serve(shipping::SET, set).serve(shipping::REMOVE, remove);
+}
+
+/// Decrypts the collector's address. The error is the reason for which that fails.
+pub(in crate::http) fn open<B: Backend>(
+    server: &Server<B>,
+    shipping: &stored::Shipping,
+) -> Result<Collector, String> {
+    let plain = server.backend.seal().open(stored::Shipping::LABEL, &shipping.sealed);
+    let plain = plain.map_err(|error| format!("its address can't be decrypted: {}", error_chain(&error)))?;
+    serde_json::from_slice(plain.expose()).map_err(|_| "its address can't be read".to_owned())
+}
+
+/// The warning of this node, if its collector doesn't take what it ships.
+pub(super) fn own_warning<B: Backend>(server: &Server<B>) -> Option<Warning> {
+    warning(&server.caches.shipped.of(server.node_name()))
+}
+
+/// The same of all nodes that answer.
+pub(super) async fn warnings<B: Backend>(
+    server: &Server<B>,
+    cluster: &Cluster,
+    caller: &Caller,
+) -> Vec<String> {
+    if cluster.shipping.is_none() || caller.is_passed_on || caller.role.only().is_some() {
+        return vec![];
+    }
+    let nodes = nodes(server, cluster, &auth::root("status".to_owned())).await;
+    nodes.iter().filter_map(warning).map(|warning| warning.to_string()).collect()
+}
+
+fn warning(NodeShipping { node, trouble, .. }: &NodeShipping) -> Option<Warning> {
+    Some(Warning::new(Alarm::Shipping, node, format!(" from {node}: {}", trouble.as_ref()?)))
+}
+
+async fn nodes<B: Backend>(server: &Server<B>, cluster: &Cluster, caller: &Caller) -> Vec<NodeShipping> {
+    let others =
+        server.ask_others(cluster, caller, |api, _| async move { api.call(shipping::GET, &(), &()).await });
+    let mut nodes: Vec<NodeShipping> = others.await.into_iter().flat_map(|other| other.nodes).collect();
+    nodes.push(server.caches.shipped.of(server.node_name()));
+    nodes.sort_by(|a, b| a.node.cmp(&b.node));
+    nodes
+}
+
+async fn get<B: Backend>(Call { server, caller, cluster, .. }: Call<B>) -> Answer<Shipping> {
+    show(&cluster, nodes(&server, &cluster, &caller).await)
+}
+
+fn show(cluster: &Cluster, nodes: Vec<NodeShipping>) -> Answer<Shipping> {
+    let stored::Shipping { description, since, traced_per_million, .. } =
+        cluster.shipping.clone().ok_or_else(|| {
+            ApiError::new(Code::NotFound, "no logs are shipped").hint("`mill ship set URL` names a collector")
+        })?;
+    Ok(Shipping { description, since, traced_per_million, nodes })
+}
+
+async fn set<B: Backend>(
+    Call { server, caller, cluster, .. }: Call<B>,
+    request: ShippingRequest,
+) -> Answer<Shipping> {
+    if cluster.level < SHIPPING {
+        return Err(not_proposed(ProposeError::Level { needs: SHIPPING, level: cluster.level }));
+    }
+    let (collector, plain) = read(&request)?;
+    if !request.skip_test {
+        test(&server, &collector).await.map_err(|reason| {
+            let hint = match collector {
+                Collector::Otlp { .. } => {
+                    "check the headers, and that this is the port for HTTP (4318) and not for gRPC (4317)"
+                }
+                Collector::Syslog { .. } => {
+                    "check the port, and that the machine trusts the collector's certificate"
+                }
+            };
+            ApiError::new(Code::Conflict, format!("{} takes no test line", collector.description()))
+                .because(format!("from {}: {reason}", server.node_name()))
+                .hint(format!("{hint}; `--no-test` sets it anyway"))
+        })?;
+    }
+    let command = || {
+        let sealed = server.backend.seal().seal(stored::Shipping::LABEL, &plain).map_err(|error| {
+            ApiError::new(Code::Crashed, "the address can't be encrypted").because(error_chain(&error))
+        })?;
+        Ok(Command::SetShipping(Some(stored::Shipping {
+            description: collector.description(),
+            sealed: sealed.into(),
+            traced_per_million: request.traced_per_million,
+            ..Default::default()
+        })))
+    };
+    server.propose_sealed(&caller.doing(&collector.description()), command).await?;
+    show(&server.cluster(), vec![])
+}
+
+async fn remove<B: Backend>(Call { server, caller, cluster, .. }: Call<B>) -> Answer<EmptyAnswer> {
+    show(&cluster, vec![])?;
+    server.propose(&caller, Command::SetShipping(None)).await?;
+    Ok(EmptyAnswer {})
+}
+
+/// Returns the collector, and the form in which it is stored.
+fn read(request: &ShippingRequest) -> Answer<(Collector, SecretBox<Vec<u8>>)> {
+    let wrong = |why: String| {
+        ApiError::new(Code::BadRequest, "the collector can't be used")
+            .because(why)
+            .hint("`mill ship set --help` has examples")
+    };
+    let text = |value: &Value| String::from_utf8_lossy(value.bytes().expose()).into_owned();
+    let collector =
+        Collector::parse(&text(&request.url), &request.headers.as_ref().map(text).unwrap_or_default());
+    let collector = collector.map_err(|error| wrong(error.to_string()))?;
+    let plain = serde_json::to_vec(&collector).map_err(|error| wrong(error.to_string()))?;
+    match (request.traced_per_million, &collector) {
+        _ if plain.len() > PATH_BYTES_MAX => {
+            Err(wrong(format!("address and headers have more than {PATH_BYTES_MAX} bytes")))
+        }
+        (1_000_001.., _) => Err(wrong("no more than all requests can be traced".to_owned())),
+        (1.., Collector::Syslog { .. }) => Err(wrong("syslog takes no traces".to_owned())),
+        _ => Ok((collector, SecretBox::new(plain))),
+    }
+}
+
+async fn test<B: Backend>(server: &Server<B>, collector: &Collector) -> Result<(), String> {
+    let line = || {
+        let chunk = Chunk {
+            at: server.now(),
+            alloc: "test-2222".parse()?,
+            incarnation: Incarnation(1),
+            stream: Stream::Stdout,
+            bytes: "This is a test. The output of containers will come the same way.\n".into(),
+            missing: None,
+        };
+        Ok(ServiceOutput { service: Workload { project: "mill".parse()?, name: "test".parse()? }, chunk })
+    };
+    let batch = Batch::Output(vec![line().map_err(|error: NameError| error.to_string())?]);
+    let node = server.node_name();
+    server
+        .backend
+        .shipper()
+        .ship(collector, &node, Arc::new(batch))
+        .await
+        .map_err(|error| error_chain(&error))
+}

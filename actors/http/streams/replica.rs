@@ -1,0 +1,81 @@
+//! Finds the container that a user means by a name.
+
+use std::sync::Arc;
+
+use mill_api::names::{NameIndex, Target};
+use mill_api::{ApiError, Code};
+use mill_fsm::{Alloc, Cluster};
+use mill_model::Phase;
+
+use crate::http::backend::Backend;
+use crate::http::server::Server;
+
+/// Finds the running alloc for a name: an alloc, or the only replica that a service runs.
+pub(super) fn only<'a, B: Backend>(
+    server: &Server<B>,
+    cluster: &'a Cluster,
+    name: &str,
+) -> Result<&'a Arc<Alloc>, ApiError> {
+    let (target, first, others) = running(server, cluster, name)?;
+    if others.is_empty() {
+        return Ok(first);
+    }
+    let names: Vec<&str> = [first].iter().chain(&others).map(|alloc| alloc.id.as_str()).collect();
+    Err(ApiError::new(Code::Ambiguous, format!("{target} runs {} replicas", names.len()))
+        .because(format!("they are {}", names.join(", ")))
+        .hint("name one of them in its place: `mill exec ALLOC -- COMMAND`"))
+}
+
+/// Finds a running alloc for a name. Of several it takes a healthy one, and one of this node, so that the node to which a request is
+/// passed on chooses its own.
+pub(super) fn any<'a, B: Backend>(
+    server: &Server<B>,
+    cluster: &'a Cluster,
+    name: &str,
+    is_passed_on: bool,
+) -> Result<&'a Arc<Alloc>, ApiError> {
+    let ((_, first, others), down) = (running(server, cluster, name)?, server.down());
+    let rank = |alloc: &Alloc| {
+        let is_elsewhere = server.is_elsewhere(cluster, alloc);
+        let is_fit = alloc.is_wanted() && alloc.status.phase == Phase::Healthy;
+        (is_passed_on && is_elsewhere, down.contains(&alloc.node), !is_fit, is_elsewhere)
+    };
+    Ok(others.into_iter().fold(first, |best, alloc| if rank(alloc) < rank(best) { alloc } else { best }))
+}
+
+/// The meaning of a name, with the first of its allocs that run and all others.
+type Running<'a> = (Target, &'a Arc<Alloc>, Vec<&'a Arc<Alloc>>);
+
+fn running<'a, B: Backend>(
+    server: &Server<B>,
+    cluster: &'a Cluster,
+    name: &str,
+) -> Result<Running<'a>, ApiError> {
+    let view = server.view(cluster);
+    // What can't run a program isn't meant, unless nothing else has the name.
+    let containers = NameIndex { projects: vec![], nodes: vec![], deploys: vec![], ..view.known() };
+    let target = containers.resolve(name).or_else(|_| view.known().resolve(name)).map_err(ApiError::from)?;
+    let (allocs, hint): (Vec<_>, _) = match &target {
+        Target::Alloc(id) => {
+            (cluster.allocs.get(id).into_iter().collect(), format!("`mill inspect {name}` shows how it is"))
+        }
+        Target::Workload(workload) => {
+            (cluster.allocs_of(workload).collect(), format!("`mill why {workload}` says why"))
+        }
+        Target::Project(_) | Target::Node(_) | Target::Deploy(_) => {
+            return Err(ApiError::new(Code::BadRequest, format!("{target} is no container"))
+                .because("allocs are, and services that run one")
+                .hint("`mill allocs` lists them"));
+        }
+    };
+    let runs = |alloc: &&Arc<Alloc>| {
+        matches!(alloc.status.phase, Phase::Running | Phase::Healthy | Phase::Unhealthy)
+    };
+    let mut running = allocs.into_iter().filter(runs);
+    let first = running.next().ok_or_else(|| {
+        ApiError::new(Code::Conflict, format!("{target} doesn't run"))
+            .because("only a container that runs can be reached")
+            .hint(hint)
+    })?;
+    Ok((target, first, running.collect()))
+}

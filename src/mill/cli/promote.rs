@@ -1,0 +1,50 @@
+//! Implements the `mill promote` command.
+
+use clap::Args;
+use mill_api::Api;
+use mill_api::deploys::{PROMOTE, PromoteRequest};
+
+use super::connection::ConnectionArgs;
+use super::error::CliError;
+use super::exit::Exit;
+use super::ui::Ui;
+use super::{follow, workload};
+
+/// Let a deploy go on whose canaries serve
+///
+/// The old replicas are then replaced as in any deploy. `mill top` compares the requests of both versions before, and
+/// `mill deploy --cancel` goes back. For a deploy that is watched, it ends the watch.
+#[derive(Debug, Args)]
+pub(crate) struct PromoteArgs {
+    /// A project, or one of its services (`web`, `shop/web`); by default the project of the config file here, else the only one
+    name: Option<String>,
+
+    /// Return at once; `mill deploy --attach N` follows it
+    #[arg(short, long)]
+    detach: bool,
+
+    #[command(flatten)]
+    pub(crate) reach: ConnectionArgs,
+}
+
+pub(crate) async fn run(ui: &mut Ui<'_>, api: &Api, args: &PromoteArgs) -> Result<(), CliError> {
+    let (project, service) = match (workload::project(api, args.name.as_deref()).await, &args.name) {
+        (Ok(project), _) => (project, None),
+        (Err(_), Some(name)) => {
+            let service = workload::find(api, name).await?;
+            (workload::project(api, Some(service.project.as_str())).await?, Some(service.name))
+        }
+        (Err(error), None) => return Err(error),
+    };
+    let id = project.deploying.ok_or_else(|| {
+        CliError::new(Exit::Refused, format!("no deploy of {} is under way", project.name))
+            .because("only a deploy has canaries")
+            .hint("`update canary=1` in a service has its next deploy wait for a promotion")
+    })?;
+    let deploy = api.call(PROMOTE, &id, &PromoteRequest { service }).await?;
+    // A deploy whose watch has ended may be over already, and its outcome is still to be told.
+    match args.detach && !deploy.state.is_over() {
+        true => follow::begun(ui, api, &deploy, true).await,
+        false => follow::follow(ui, api, &deploy, follow::interrupted()).await,
+    }
+}

@@ -1,0 +1,54 @@
+//! Each line reaches the collector once, through its outage and a restart of the daemon.
+
+use mill_api::secrets::Value;
+use mill_api::shipping::{GET, REMOVE, SET, ShippingRequest};
+use mill_drivers::logs::{Stream, StreamName};
+use mill_drivers::seal::ClusterSeal;
+use mill_model::{Incarnation, SecretBox};
+
+use super::test_cluster::TestCluster;
+use super::{pass, secs};
+
+#[tokio::test(start_paused = true)]
+async fn output_waits_for_the_collector_and_is_shipped_once() {
+    let town = TestCluster::of(2, 93);
+    town.machines.iter().for_each(|it| it.fakes.seal.encrypt_with(ClusterSeal::of_home(&it.data())));
+    let mut town = town.form().await;
+    let here = town.machines[0].cluster().nodes.values().next().unwrap().facts.name.clone();
+    let config = format!(r#"service "web" {{ image "r.test/web:1"; place node="{here}"; }}"#);
+    town.machines[0].deploy(&config).await;
+    let alloc = town.machines[0].cluster().allocs.keys().next().unwrap().clone();
+    let (logs, collector) = (town.machines[0].logs.clone(), town.machines[0].fakes.shipper.clone());
+    let stream = StreamName { alloc, incarnation: Incarnation(1), stream: Stream::Stdout };
+    let url = Value::new(SecretBox::new("https://otel.test".into()));
+    let request = ShippingRequest { url, headers: None, traced_per_million: 0, skip_test: true };
+    town.machines[1].api().call(SET, &(), &request).await.unwrap();
+    logs.set_now(town.machines[1].cluster().time.after(secs(1)));
+    let shipped = async |line: &str| {
+        logs.write(&stream, line);
+        pass(secs(30)).await;
+        collector.take()
+    };
+    assert_eq!(shipped("one\n").await, ["one"]);
+
+    collector.refuse(Some(401));
+    assert_eq!([shipped("two\n").await, shipped("three\n").await].concat(), [""; 0]);
+    let warnings = town.machines[1].api().status().await.unwrap().warnings;
+    assert!(warnings.iter().any(|it| it.contains("shipped") && it.contains("401")), "{warnings:?}");
+    town.machines[0].kill().await;
+    town.machines[0].revive().await;
+    collector.refuse(None);
+    assert_eq!(shipped("four\n").await, ["two", "three", "four"]);
+
+    collector.refuse(Some(400));
+    shipped("wrong\n").await;
+    collector.refuse(None);
+    assert_eq!(shipped("five\n").await, ["five"]);
+    let nodes = town.machines[1].api().call(GET, &(), &()).await.unwrap().nodes;
+    let own = nodes.iter().find(|it| it.node == here).unwrap();
+    assert_eq!((own.lines, own.refused_lines, &own.trouble), (4, 1, &None));
+
+    town.machines[1].api().call(REMOVE, &(), &()).await.unwrap();
+    pass(secs(5)).await;
+    assert_eq!(shipped("six\n").await, [""; 0]);
+}
