@@ -82,8 +82,10 @@ pub(crate) async fn follow(
             let mut next = pin!(stream.next());
             loop {
                 tokio::select! {
-                    heard = &mut next => break heard,
+                    // Ctrl-C comes before the events that wait.
+                    biased;
                     () = &mut interrupted => return Err(view.leave(deploy)),
+                    heard = &mut next => break heard,
                     () = tokio::time::sleep(DRAW_EVERY), if view.live.is_some() => view.redraw(),
                 }
             }
