@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
 use mill_actors::kit::{ActorTree, Introspect, LifecycleState, TreeEnd};
@@ -82,6 +83,8 @@ pub(super) struct Planes {
     pub(super) ingress: FakeIngress,
     running: Arc<Mutex<Option<ActorTree<plane::Msg>>>>,
     ended: Arc<Notify>,
+    /// While it is set, a plane ends as soon as it is started.
+    pub(super) is_broken: Arc<AtomicBool>,
 }
 
 impl Planes {
@@ -94,6 +97,9 @@ impl Planes {
 
 impl Launcher for Planes {
     async fn run(&self) -> Result<process::LaunchEnd, ProcessError> {
+        if self.is_broken.load(Ordering::Relaxed) {
+            return Ok(process::LaunchEnd::Fake);
+        }
         let ended = self.ended.notified();
         let (config, logs, mesh) = (self.config.clone(), self.logs.clone(), self.mesh.clone());
         let ingress = self.ingress.clone();
@@ -144,6 +150,7 @@ impl TestNode {
             ingress: FakeIngress::default(),
             running: Arc::default(),
             ended: Arc::default(),
+            is_broken: Arc::default(),
         };
         let (fakes, programs) = (Fakes::default(), Programs::at(advertise, planes.mesh.clone()));
         Self {

@@ -1,5 +1,6 @@
 //! The leader judges a new version by the requests at all nodes, also after a change of leaders.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use mill_api::deploys::{Deploy, DeployRequest, DeployState, ServiceOutcome};
@@ -74,6 +75,24 @@ async fn canary_is_promoted_unless_it_is_worse_than_the_old_replicas() {
     }
     let (id, outage) = (begin(&town, "v4", update, None).await, (503, secs(1)));
     assert_eq!(visit(&town, follower, id, outage, outage).await.state, DeployState::Succeeded);
+}
+
+#[tokio::test(start_paused = true)]
+async fn canary_waits_while_a_node_reports_no_requests() {
+    let town = running(94).await;
+    let id = begin(&town, "v2", "canary=1 promote-after=\"20s\"", None).await;
+    let is_on_trial = async || {
+        let deploy = town.machines[0].api().deploy_status(id).await.unwrap();
+        if deploy.trials.is_empty() { Err(format!("{deploy:?}")) } else { Ok(()) }
+    };
+    until("the canary is on trial", is_on_trial).await;
+    let planes = &town.machines[(town.leader().await + 1) % 3].planes;
+    planes.is_broken.store(true, Ordering::Relaxed);
+    planes.kill();
+    pass(secs(60)).await;
+    is_on_trial().await.unwrap();
+    planes.is_broken.store(false, Ordering::Relaxed);
+    assert_eq!(visit(&town, 0, id, GOOD, GOOD).await.state, DeployState::Succeeded);
 }
 
 #[tokio::test(start_paused = true)]

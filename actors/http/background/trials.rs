@@ -2,19 +2,21 @@
 //!
 //! # Why
 //! The counts are only in the leader's memory. A new leader counts from nothing, so it promotes canaries only after it has seen
-//! them for their whole time itself.
+//! them for their whole time itself. For the same reason, time doesn't count while a node that is up gives no counts.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use mill_api::load::LoadQuery;
+use mill_api::nodes::NodeState;
 use mill_api::routes::RouteTraffic;
 use mill_api::top::Top;
 use mill_control::verdict::{self, Requests};
 use mill_fsm::trial::{Trial, TrialChange};
 use mill_fsm::{Cluster, Command, Deploy, StepReason};
-use mill_model::{AllocId, DeployId, Timestamp, Workload, WorkloadName};
+use mill_model::{AllocId, DeployId, NodeName, Timestamp, Workload, WorkloadName};
 use tokio::time::{Instant, sleep};
-use tracing::info;
+use tracing::{info, warn};
 
 use crate::http::backend::Backend;
 use crate::http::caller::Caller;
@@ -28,7 +30,8 @@ type TrialId = (DeployId, WorkloadName, Timestamp);
 
 /// The requests of one trial so far.
 struct Evidence {
-    begun: Instant,
+    /// Time for which all requests were counted.
+    observed: Duration,
     new: RouteTraffic,
     old: RouteTraffic,
 }
@@ -36,7 +39,7 @@ struct Evidence {
 struct Judge<B> {
     server: Server<B>,
     caller: Caller,
-    earlier: Option<Top>,
+    earlier: Option<(Instant, Top)>,
     evidence: BTreeMap<TrialId, Evidence>,
 }
 
@@ -63,18 +66,33 @@ fn timed_trials(cluster: &Cluster) -> impl Iterator<Item = (&Deploy, Trial<'_>)>
     active.flat_map(|deploy| deploy.trials().filter(|it| it.until.is_some()).map(move |it| (&**deploy, it)))
 }
 
+/// Returns a node that may have visitors and hasn't reported their requests.
+fn uncounted(top: &Top) -> Option<&NodeName> {
+    let may_serve = |state| !matches!(state, NodeState::Joining | NodeState::Down);
+    top.nodes.iter().find(|node| may_serve(node.state) && !node.counts_requests).map(|node| &node.name)
+}
+
 impl<B: Backend> Judge<B> {
     async fn look(&mut self) {
         let cluster = self.server.cluster();
         let now = top::whole(&self.server, &cluster, &self.caller).await;
-        let added = self.earlier.take().map(|earlier| now.requests_since(&earlier)).unwrap_or_default();
-        self.earlier = Some(now);
+        let earlier = self.earlier.take();
+        let added = earlier.as_ref().map(|(_, earlier)| now.requests_since(earlier)).unwrap_or_default();
+        let was_whole = earlier.as_ref().is_none_or(|(_, earlier)| uncounted(earlier).is_none());
+        let observed = match uncounted(&now).filter(|_| was_whole) {
+            Some(node) => {
+                warn!(%node, "canaries wait, since a node doesn't report its requests");
+                Duration::ZERO
+            }
+            None => earlier.filter(|_| was_whole).map(|(at, _)| at.elapsed()).unwrap_or_default(),
+        };
+        self.earlier = Some((Instant::now(), now));
         let mut known = std::mem::take(&mut self.evidence);
         for (deploy, trial) in timed_trials(&cluster).collect::<Vec<_>>() {
             let id = (deploy.id, trial.step.name.clone(), trial.since);
             let workload = Workload { project: deploy.project.clone(), name: trial.step.name.clone() };
             let mut evidence = match known.remove(&id) {
-                Some(evidence) => evidence,
+                Some(evidence) => Evidence { observed: evidence.observed + observed, ..evidence },
                 None if trial.is_canary => Evidence::new(RouteTraffic::default()),
                 None => Evidence::new(self.requests_before(&cluster, deploy, &workload).await),
             };
@@ -111,7 +129,7 @@ impl<B: Backend> Judge<B> {
 
 impl Evidence {
     fn new(old: RouteTraffic) -> Self {
-        Self { begun: Instant::now(), new: RouteTraffic::default(), old }
+        Self { observed: Duration::ZERO, new: RouteTraffic::default(), old }
     }
 
     fn add(
@@ -132,7 +150,7 @@ impl Evidence {
     fn verdict(&self, trial: &Trial<'_>) -> Option<TrialChange> {
         let [new, old] =
             [&self.new, &self.old].map(|it| Requests { errors: it.errors, durations: &it.durations });
-        let is_over = trial.is_canary && self.begun.elapsed() >= trial.until?.since(trial.since);
+        let is_over = trial.is_canary && self.observed >= trial.until?.since(trial.since);
         let name = trial.step.name.clone();
         match verdict::more_errors(new, old).or_else(|| verdict::slower(new, old).filter(|_| is_over)) {
             Some(regression) => Some(TrialChange::Fail(name, StepReason::Regression(regression))),
