@@ -50,7 +50,7 @@ pub struct NodeShipping {
     pub spans: u64,
     /// Lines that the collector has refused for good.
     pub refused_lines: u64,
-    /// The reason for which the last batch wasn't taken.
+    /// The reason for which the last batch wasn't taken, or a log can't be read.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub trouble: Option<String>,
 }

@@ -48,6 +48,16 @@ async fn output_waits_for_the_collector_and_is_shipped_once() {
     let own = nodes.iter().find(|it| it.node == here).unwrap();
     assert_eq!((own.lines, own.refused_lines, &own.trouble), (4, 1, &None));
 
+    logs.be_unreadable(true);
+    assert_eq!(shipped("late\n").await, [""; 0]);
+    let warnings = town.machines[1].api().status().await.unwrap().warnings;
+    assert!(
+        warnings.iter().any(|it| it.contains("shipped") && it.contains("failed to read")),
+        "{warnings:?}"
+    );
+    logs.be_unreadable(false);
+    assert_eq!(shipped("later\n").await, ["late", "later"]);
+
     town.machines[1].api().call(REMOVE, &(), &()).await.unwrap();
     pass(secs(5)).await;
     assert_eq!(shipped("six\n").await, [""; 0]);

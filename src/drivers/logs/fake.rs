@@ -33,6 +33,7 @@ struct Inner {
     removed: BTreeMap<(AllocId, Stream), Timestamp>,
     now: Timestamp,
     failing: bool,
+    is_unreadable: bool,
     dropping: bool,
     slow: Duration,
 }
@@ -49,6 +50,11 @@ pub struct FakeHeld {
 pub struct FakeCapture {
     logs: FakeLogs,
     name: StreamName,
+}
+
+fn unreadable(alloc: &AllocId) -> LogError {
+    let path = Path::new("/fake").join(alloc.as_str());
+    LogError::Read { path, source: rustix::io::Errno::IO.into() }
 }
 
 impl FakeLogs {
@@ -79,6 +85,11 @@ impl FakeLogs {
     /// Makes every operation fail from now on, or succeed again.
     pub fn fail(&self, failing: bool) {
         self.change(|inner| inner.failing = failing);
+    }
+
+    /// Makes reading fail, also for those who follow, while writing goes on.
+    pub fn be_unreadable(&self, is_unreadable: bool) {
+        self.change(|inner| inner.is_unreadable = is_unreadable);
     }
 
     /// Sets the duration of every operation from now on.
@@ -140,6 +151,9 @@ impl FakeLogs {
     ) {
         loop {
             let changed = self.changed.notified();
+            if self.inner().is_unreadable {
+                return drop(to.send(Err(unreadable(alloc))).await);
+            }
             let (new, is_drained): (Vec<Chunk>, bool) = {
                 let inner = self.inner();
                 let lines = inner.lines.get(next..).unwrap_or_default();
@@ -270,6 +284,9 @@ impl Logs for FakeLogs {
 
     async fn read(&self, alloc: &AllocId, query: Query) -> Result<Output, LogError> {
         self.answer(Path::new("/fake").join(alloc.as_str())).await?;
+        if self.inner().is_unreadable {
+            return Err(unreadable(alloc));
+        }
         let (sender, chunks) = mpsc::channel(64);
         let (of, alloc, runs) = (alloc.clone(), alloc.clone(), query.runs);
         let since = query.since.unwrap_or_default();

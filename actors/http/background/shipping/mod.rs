@@ -13,7 +13,7 @@ use futures::stream::{BoxStream, SelectAll};
 use futures::{StreamExt as _, future};
 use mill_api::shipping::NodeShipping;
 use mill_drivers::error_chain;
-use mill_drivers::logs::{Logs as _, Query};
+use mill_drivers::logs::{LogError, Logs as _, Query};
 use mill_drivers::process::AtomicFile;
 use mill_drivers::ship::{Batch, ServiceOutput, Shipper as _};
 use mill_fsm::Alloc;
@@ -40,13 +40,24 @@ struct Tally {
     taken: u64,
     refused: u64,
     trouble: Option<String>,
+    /// The reason why an alloc's log can't be read.
+    unreadable: Option<String>,
 }
 
 impl ShippingTallies {
     pub(in crate::http) fn of(&self, node: NodeName) -> NodeShipping {
         let [lines, spans] = &*self.tallies();
-        let trouble = lines.trouble.clone().or_else(|| Some(format!("traces: {}", spans.trouble.as_ref()?)));
+        let trouble = lines.trouble.clone().or_else(|| lines.unreadable.clone());
+        let trouble = trouble.or_else(|| Some(format!("traces: {}", spans.trouble.as_ref()?)));
         NodeShipping { node, lines: lines.taken, spans: spans.taken, refused_lines: lines.refused, trouble }
+    }
+
+    fn note_unreadable(&self, reason: Option<String>) {
+        let [lines, _] = &mut *self.tallies();
+        if let Some(reason) = reason.as_ref().filter(|_| lines.unreadable.is_none()) {
+            warn!(reason, "output can't be shipped");
+        }
+        lines.unreadable = reason;
     }
 
     fn tallies(&self) -> MutexGuard<'_, [Tally; 2]> {
@@ -110,6 +121,7 @@ async fn ship_output<B: Backend>(server: &Server<B>, since: Timestamp) {
             }
         }
         let (output, lines) = readers.read_until(next_look).await;
+        server.caches.shipped.note_unreadable(readers.unreadable.clone());
         output.iter().for_each(|output| positions.pass(&output.chunk));
         let batch = Arc::new(Batch::Output(output));
         while lines > 0 && !offer(server, &batch, lines).await {
@@ -150,15 +162,18 @@ async fn offer<B: Backend>(server: &Server<B>, batch: &Arc<Batch>, count: usize)
 /// The output of this node's allocs.
 #[derive(Default)]
 struct Readers {
-    output: SelectAll<BoxStream<'static, ServiceOutput>>,
+    output: SelectAll<BoxStream<'static, Result<ServiceOutput, (AllocId, LogError)>>>,
     /// For each alloc that is or was read, the token that ends the reading once all is read.
     complete: BTreeMap<AllocId, CancellationToken>,
+    /// The reason why a log couldn't be read since the last look. Each look opens such a log anew.
+    unreadable: Option<String>,
 }
 
 impl Readers {
     /// Begins to read new allocs, and forgets those that the cluster has forgotten.
     async fn follow_allocs<B: Backend>(&mut self, server: &Server<B>, positions: &mut Positions) {
         let cluster = server.cluster();
+        self.unreadable = None;
         positions.allocs.retain(|id, _| cluster.allocs.contains_key(id));
         self.complete.retain(|id, complete| {
             if cluster.allocs.get(id).is_none_or(|alloc| !alloc.is_live()) {
@@ -177,22 +192,29 @@ impl Readers {
                 pause: Some(server.timings.ship_every),
                 ..Query::default()
             };
-            // A log that can't be opened is tried again at the next look.
-            let Ok(output) = server.backend.logs().read(&alloc.id, query).await else { continue };
-            self.complete.insert(alloc.id.clone(), output.when_complete());
+            let id = alloc.id.clone();
+            let output = match server.backend.logs().read(&id, query).await {
+                Ok(output) => output,
+                Err(error) => {
+                    self.fail(&id, &error);
+                    continue;
+                }
+            };
+            self.complete.insert(id.clone(), output.when_complete());
             let output = output.filter_map(move |chunk| {
-                let chunk = chunk.inspect_err(
-                    |error| warn!(%service, error = error_chain(error), "output can't be shipped"),
-                );
+                let chunk = chunk.map(&mut unshipped).map_err(|error| (id.clone(), error)).transpose();
                 future::ready(
-                    chunk
-                        .ok()
-                        .and_then(&mut unshipped)
-                        .map(|chunk| ServiceOutput { service: service.clone(), chunk }),
+                    chunk.map(|chunk| Ok(ServiceOutput { service: service.clone(), chunk: chunk? })),
                 )
             });
             self.output.push(output.boxed());
         }
+    }
+
+    /// Notes an error, which is the last item of an alloc's output.
+    fn fail(&mut self, alloc: &AllocId, error: &LogError) {
+        self.complete.remove(alloc);
+        self.unreadable = Some(cut(error_chain(error), PROBLEM_CHARS_MAX));
     }
 
     /// Reads a batch, and counts its lines.
@@ -200,7 +222,8 @@ impl Readers {
         let (mut batch, mut bytes, mut lines) = (vec![], 0, 0);
         while bytes < SHIPPED_BYTES_MAX && lines < SHIPPED_LINES_MAX {
             match timeout_at(deadline, self.output.next()).await {
-                Ok(Some(output)) => {
+                Ok(Some(Err((alloc, error)))) => self.fail(&alloc, &error),
+                Ok(Some(Ok(output))) => {
                     (bytes, lines) = (bytes + output.chunk.bytes.len(), lines + output.lines().count());
                     batch.push(output);
                 }
