@@ -206,7 +206,7 @@ pub fn run_in_vm(
     let (lock, storage) = prepared(setup)?;
     let images = storage.parent().or_fail("a folder of images")?.to_owned();
     let debian = setup.folder.join(format!("debian-{IMAGES_VERSION}"));
-    let kernel = vm::Kernel::fetch(&setup.folder.join("kernel"))?;
+    let kernel = vm::Kernel::fetch(&setup.folder)?;
     drop(lock);
     let (run, kept) = (setup.folder.join(format!("run-{}", std::process::id())), [images, debian]);
     let shared = Mutex::new((Tally::default(), out));

@@ -34,7 +34,8 @@ impl Running {
     pub fn start(mut command: Command) -> Result<Self, Failed> {
         let begun = Instant::now();
         command.stdout(Stdio::piped()).stderr(Stdio::piped());
-        let mut child = command.spawn().or_fail("can't run mill")?;
+        let program = command.get_program().display().to_string();
+        let mut child = command.spawn().or_fail(format_args!("can't run {program}"))?;
         let out = CapturedOutput::read(child.stdout.take().or_fail("its standard output")?);
         let err = CapturedOutput::read(child.stderr.take().or_fail("its standard error")?);
         Ok(Self { child, begun, out, err })

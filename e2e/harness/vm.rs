@@ -16,10 +16,10 @@ use std::time::Duration;
 use super::tool::Tool;
 use super::{Context as _, Failed, PollResult, clock, until};
 
-/// The package that depends on the newest kernel of Debian stable.
+/// The package that depends on the newest kernel of this machine's release.
 const KERNEL: &str = "linux-image-cloud-amd64";
 /// Kernel modules that the machine needs to mount its root.
-const MODULES: [&str; 3] = ["/virtio_pci.ko:", "/virtiofs.ko:", "/overlay.ko:"];
+const MODULES: [&str; 3] = ["/virtio_pci.ko", "/virtiofs.ko", "/overlay.ko"];
 const VIRTIOFSD: &str = "/usr/lib/qemu/virtiofsd";
 /// For it all: what it changes is in it too.
 const MEMORY: &str = "6G";
@@ -65,11 +65,13 @@ pub struct Kernel {
 }
 
 impl Kernel {
-    /// Fetches Debian's into `folder`, unless it is there; this machine gets no package.
+    /// Fetches that of this machine's release into a folder below `parent`, unless it is there; this machine gets no package.
     ///
     /// # Errors
     /// It can't be fetched, or a tool is missing.
-    pub fn fetch(folder: &Path) -> Result<Self, Failed> {
+    pub fn fetch(parent: &Path) -> Result<Self, Failed> {
+        let name = Tool::new("sh").args(["-c", ". /etc/os-release; echo $VERSION_CODENAME"]).run()?;
+        let folder = &parent.join(format!("kernel-{}", name.trim()));
         let root = folder.join("root");
         if !folder.join("done").exists() {
             let _ = fs::remove_dir_all(folder);
@@ -84,6 +86,10 @@ impl Kernel {
                     Tool::new("dpkg-deb").args(["--extract"]).args([&archive.path(), &root]).run()?;
                     fs::remove_file(archive.path()).or_fail("a fetched package")?;
                 }
+            }
+            // From Debian 13 on the modules are below `/usr`.
+            if !root.join("lib").exists() {
+                symlink("usr/lib", root.join("lib")).or_fail("a link to a kernel's modules")?;
             }
             let kernel = Self::unpacked(root.clone())?;
             Tool::new("depmod").args(["--basedir"]).args([&root]).args([&kernel.release]).run()?;
@@ -114,7 +120,13 @@ impl Kernel {
         for module in needed(&modules)? {
             let name = module.rsplit('/').next().or_fail("a module's name")?.to_owned();
             fs::copy(modules.join(&module), files.join("modules").join(&name)).or_fail(&module)?;
-            names.push(name);
+            match name.strip_suffix(".xz") {
+                Some(plain) => {
+                    Tool::new("busybox").args(["unxz", &name]).within(&files.join("modules")).run()?;
+                    names.push(plain.to_owned());
+                }
+                None => names.push(name),
+            }
         }
         let second = second.to_str().or_fail("a path that is text")?;
         let first = FIRST.replace("MODULES", &names.join(" ")).replace("SECOND", second);
@@ -129,8 +141,12 @@ impl Kernel {
 fn needed(modules: &Path) -> Result<Vec<String>, Failed> {
     let text = fs::read_to_string(modules.join("modules.dep")).or_fail("modules.dep")?;
     let mut needed: Vec<String> = vec![];
-    for module in MODULES {
-        let line = text.lines().find(|line| line.contains(module)).or_fail(module)?;
+    let built_in = fs::read_to_string(modules.join("modules.builtin")).or_fail("modules.builtin")?;
+    for module in MODULES.into_iter().filter(|module| !built_in.contains(module)) {
+        let line = text
+            .lines()
+            .find(|line| line.split(':').next().is_some_and(|file| file.contains(module)))
+            .or_fail(module)?;
         let (module, needs) = line.split_once(':').or_fail(module)?;
         for file in needs.split_whitespace().rev().chain([module]) {
             if !needed.iter().any(|known| known == file) {
@@ -195,7 +211,12 @@ pub fn run(kernel: &Kernel, errand: &VmJob<'_>) -> Result<String, Failed> {
     let log = fs::File::create(folder.join("files.log")).or_fail("a log")?;
     let _shown = bound(VIRTIOFSD, |command| {
         let path = format!("--socket-path={}", socket.display());
-        command.arg(path).args(["-o", "source=/", "-o", "cache=always", "-o", "sandbox=chroot"]).stderr(log)
+        // The one that is no longer a part of qemu would show mounts as such, and an overlay doesn't cross those.
+        let options = match Path::new(VIRTIOFSD).is_symlink() {
+            true => "--shared-dir=/ --cache=always --sandbox=chroot --no-announce-submounts",
+            false => "-o source=/ -o cache=always -o sandbox=chroot",
+        };
+        command.arg(path).args(options.split(' ')).stderr(log)
     })?;
     until("files are shown", STARTS_WITHIN, || Ok(PollResult::at(socket.exists(), "no socket")))?;
     let memory = format!("memory-backend-memfd,id=memory,size={MEMORY},share=on");

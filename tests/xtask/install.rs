@@ -9,12 +9,15 @@ use crate::shell::{CommandError, PathContext as _, Shell, say};
 use crate::workspace::Workspace;
 
 /// A program or file, and the Debian package that has it.
-const NEEDED: &[(&str, &str)] = &[
-    // building
+const NEEDED_TO_BUILD: &[(&str, &str)] = &[
     ("cc", "gcc"),
     ("cmake", "cmake"),
     ("protoc", "protobuf-compiler"),
     ("/usr/include/stdlib.h", "libc6-dev"),
+];
+
+/// The same for running Mill and its tests.
+const NEEDED: &[(&str, &str)] = &[
     // running
     ("containerd", "containerd"),
     ("runc", "runc"),
@@ -110,7 +113,13 @@ pub(crate) fn all(house: &Workspace) -> Result<(), CommandError> {
 
 /// Installs what is missing to build Mill and to run it; what only looks at its text takes minutes to build.
 pub(crate) fn packages() -> Result<(), CommandError> {
+    missing_of(NEEDED_TO_BUILD)?;
     missing_of(NEEDED)
+}
+
+/// Returns the packages that scenarios need in a release of Debian after 12, where virtiofsd has its own.
+pub(crate) fn packages_of_scenarios() -> impl Iterator<Item = &'static str> {
+    NEEDED.iter().chain(NEEDED_FOR_MACHINES).map(|(_, package)| *package).chain(["virtiofsd"])
 }
 
 /// Installs what is missing to run scenarios on another kernel.

@@ -7,6 +7,7 @@ use std::process::ExitCode;
 
 mod bpf;
 mod deb;
+mod debian;
 mod demo;
 mod failures;
 mod guard;
@@ -30,7 +31,8 @@ cargo prove                 everything that must pass, and what ran
 cargo xtask install         what a build and the tests need, by apt-get
 cargo xtask check           format, lints, licences, documentation, the rules of the house: no tests of rooms
 cargo xtask e2e [NAME…]     end-to-end scenarios: the core set, `all`, or names that `cargo xtask e2e list` prints;
-                            with --vm on Debian's own kernel, with control groups of version 2 alone
+                            with --vm on Debian's own kernel, with control groups of version 2 alone;
+                            with --debian NAME in another release, such as trixie, with its containerd
 cargo xtask asan            the state machine's tests under AddressSanitizer
 cargo xtask sim [ARGS…]     the simulation; --seeds N, --seed S
 cargo xtask bpf             builds the programs for the kernel; needs clang and llvm

@@ -5,6 +5,7 @@ use std::time::Instant;
 
 use crate::bpf;
 use crate::deb;
+use crate::debian;
 use crate::install;
 use crate::previous_version;
 use crate::room;
@@ -133,6 +134,13 @@ pub(crate) fn scenarios(house: &Workspace, names: &[&str]) -> Result<ExitCode, C
         Shell::new(house.runner()).args(names).run()?;
         return Ok(ExitCode::SUCCESS);
     }
+    let (suite, names) = match names.iter().position(|name| *name == "--debian") {
+        Some(at) => {
+            let others = names.iter().take(at).chain(names.iter().skip(at + 2));
+            (Some(names.get(at + 1).copied().unwrap_or_default()), others.copied().collect())
+        }
+        None => (None, names.to_vec()),
+    };
     install::must_be_root()?;
     install::packages()?;
     house.build(PROFILE)?;
@@ -145,11 +153,14 @@ pub(crate) fn scenarios(house: &Workspace, names: &[&str]) -> Result<ExitCode, C
     if is_named("systemd") || names.is_empty() {
         deb::of_scenarios(house, PROFILE)?;
     }
-    if names.contains(&"--vm") {
+    if names.contains(&"--vm") && suite.is_none() {
         install::for_machines()?;
     }
-    let status = runner(house, PROFILE, "run")?.args(names).status()?;
-    Ok(code(status.success()))
+    let program = match suite {
+        Some(suite) => debian::within(house, suite, &house.runner())?,
+        None => Shell::new(house.runner()),
+    };
+    Ok(code(with_setup(program, house, PROFILE, "run")?.args(names).status()?.success()))
 }
 
 pub(crate) fn bench(house: &Workspace, names: &[&str]) -> Result<ExitCode, CommandError> {
@@ -217,7 +228,12 @@ fn sim(house: &Workspace) -> Shell {
 
 /// The runner of scenarios and benchmarks, for the `mill` of a profile.
 fn runner(house: &Workspace, profile: &str, what: &str) -> Result<Shell, CommandError> {
-    let shell = Shell::new(house.runner())
+    with_setup(Shell::new(house.runner()), house, profile, what)
+}
+
+/// Adds the runner's arguments to a command that starts it.
+fn with_setup(runner: Shell, house: &Workspace, profile: &str, what: &str) -> Result<Shell, CommandError> {
+    let shell = runner
         .args([what, "--mill"])
         .args([house.mill(profile)])
         .args(["--faulty"])
