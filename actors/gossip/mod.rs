@@ -15,6 +15,7 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use mill_drivers::net::{Datagrams as _, ListenAddress, Net};
 use mill_drivers::random::Random;
@@ -112,7 +113,8 @@ pub struct Gossip<N: Net, R> {
     machine: Machine,
     socket: Arc<N::Datagrams>,
     begun: Instant,
-    wake: Option<TimerHandle>,
+    /// The time that the machine has asked for, and the timer for it.
+    wake: Option<(Duration, TimerHandle)>,
     refused: u64,
     /// Facts that this node has reported about itself.
     told: Option<GossipFacts>,
@@ -161,7 +163,10 @@ impl<N: Net, R: Random + Clone> Actor for Gossip<N, R> {
     async fn handle(&mut self, ctx: &ActorContext<Self>, msg: Msg) -> Result<(), Crash> {
         match msg {
             Msg::Heard { from, datagram } => self.heard(ctx, from, datagram).await,
-            Msg::Woken => self.step(ctx, Input::Woken).await,
+            Msg::Woken => {
+                self.wake = None;
+                self.step(ctx, Input::Woken).await
+            }
             Msg::Changed => self.changed(ctx).await,
             Msg::Deaf(error) => Err(Crash::external(error?)),
         }
@@ -252,7 +257,9 @@ impl<N: Net, R: Random + Clone> Gossip<N, R> {
         if !news.is_empty() {
             self.tell(|seen| news.into_iter().for_each(|news| learn(seen, news)));
         }
-        self.wake = wake.map(|wake| ctx.send_after(wake.saturating_sub(now), Msg::Woken));
+        if self.wake.as_ref().map(|(at, _)| *at) != wake {
+            self.wake = wake.map(|at| (at, ctx.send_after(at.saturating_sub(now), Msg::Woken)));
+        }
         Ok(())
     }
 

@@ -51,7 +51,8 @@ pub struct Raft<K: Disk, C> {
     pub(super) snapshot: Option<TaskHandle>,
     /// Until a snapshot that found no room is tried again.
     pub(super) again: Option<TimerHandle>,
-    ticking: Option<TimerHandle>,
+    /// The number of ticks that the timer stands for, and the timer.
+    ticking: Option<(u32, TimerHandle)>,
     pub(super) changed: bool,
     /// The state isn't shown as it is known.
     pub(super) withheld: bool,
@@ -143,8 +144,11 @@ impl<K: Disk, C: Clock> Raft<K, C> {
     }
 
     pub(super) fn tick(&mut self, ctx: &ActorContext<Self>) {
-        self.replica.tick();
-        self.ticking = Some(ctx.send_after(ctx.timings().raft_tick, Msg::Tick));
+        for _ in 0..self.ticking.as_ref().map_or(1, |(ticks, _)| *ticks) {
+            self.replica.tick();
+        }
+        let ticks = u32::try_from(self.replica.ticks_at_once()).unwrap_or(1);
+        self.ticking = Some((ticks, ctx.send_after(ctx.timings().raft_tick * ticks, Msg::Tick)));
         self.writes.forget_abandoned();
         self.reads.forget_abandoned();
         self.ask_others(ctx);

@@ -1,16 +1,19 @@
 //! Measures the resources that daemon and data plane use while idle: on a single node, and on each node of clusters
-//! of three and of twenty.
+//! of three and of twenty, and on a leader with replicas.
 
+use std::fs;
+use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use super::figures::{figure, say};
 use super::{busy, times};
+use crate::harness::failed::expect;
 use crate::harness::hosts::{Host, Hosts};
 use crate::harness::json::Fields as _;
 use crate::harness::node::Node;
 use crate::harness::processes::{Memory, threads_time};
 use crate::harness::until::let_pass;
-use crate::harness::{Failed, Machine};
+use crate::harness::{Context as _, Failed, Machine, http};
 
 /// Duration of each measurement.
 const LOOK: Duration = Duration::from_millis(1_500);
@@ -38,6 +41,49 @@ pub(super) fn nodes(machine: &mut Machine) -> Result<(), Failed> {
     }
     Ok(())
 }
+
+/// Three nodes with ten replicas behind a route, and then with a hundred on each. Before each measurement the leader
+/// has answered a visitor, a DNS query and a request for its metrics.
+pub(super) fn leader(machine: &mut Machine) -> Result<(), Failed> {
+    let hosts = Hosts::start_apart(machine, 3)?;
+    let leader = &hosts.all[0];
+    let token = leader.mill.json(&["init"])?.text("/join_token")?.to_owned();
+    for host in &hosts.all[1..] {
+        host.mill.feed(&["join", "10.77.0.1:4400", "--token", "-"], &token)?;
+    }
+    leader.knows(FEW)?;
+    say(&format!("an idle cluster of three with replicas ({})", busy(machine)))?;
+    for replicas in [10, 300] {
+        let config = SHOP.replace("HELLO", &hosts.image("hello:v1")).replace("COUNT", &replicas.to_string());
+        let config = config.replace("BUSYBOX", &hosts.image("busybox:debian"));
+        fs::write(leader.mill.home().join("mill.kdl"), config).or_fail("a config file")?;
+        leader.mill.ok(&["deploy", "-f", "mill.kdl"])?;
+        leader.mill.ok(&["spawn", "shop/ask"])?;
+        http::get_site(SocketAddr::new(leader.address, 80), "www.example.com", "/")?;
+        leader.run("curl --silent --fail --unix-socket /run/mill/mill.sock http://mill/v1/metrics")?;
+        let status = leader.mill.json(&["status"])?;
+        expect(status.is("/leader", "node-1"), "the first node leads", &status)?;
+        for (role, host) in [("the leader", leader), ("a follower", &hosts.all[1])] {
+            let mut idle = Idle::default();
+            idle.look(machine, &[&host.node])?;
+            idle.report(&format!("{role}, {replicas} replicas"))?;
+        }
+    }
+    Ok(())
+}
+
+const SHOP: &str = r#"project "shop"
+service "web" {
+    image "HELLO"
+    port 8080
+    replicas COUNT
+    cpu 0.01
+    memory "8M"
+    health path="/health"
+    route "www.example.com" https="off"
+}
+task "ask" { image "BUSYBOX"; entrypoint "nslookup" "web.shop.mill"; place node="node-1"; cpu 0.1; }
+"#;
 
 /// Resource use of idle nodes, over several measurements.
 #[derive(Default)]

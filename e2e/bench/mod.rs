@@ -45,6 +45,7 @@ pub const BENCHES: &[Scenario] = &[
     // These take minutes, and need etcd and wireguard-go.
     Scenario { name: "bench_cluster", setup: ScenarioSetup::Machine(cluster::of_three) },
     Scenario { name: "bench_mesh", setup: ScenarioSetup::Machine(mesh::between_two) },
+    Scenario { name: "bench_idle", setup: ScenarioSetup::Machine(idle::leader) },
     Scenario { name: "bench_nodes", setup: ScenarioSetup::Machine(idle::nodes) },
 ];
 

@@ -99,6 +99,19 @@ impl Hosts {
         Self::start_with(machine, count, machine.mill.binary())
     }
 
+    /// The same, but the hosts share no page of their binaries in memory, as machines don't.
+    ///
+    /// # Errors
+    /// Something doesn't come up.
+    pub fn start_apart(machine: &Machine, count: u8) -> Result<Self, Failed> {
+        for number in 1..=count {
+            let folder = machine.folder.join(format!("hosts/host-{number}"));
+            fs::create_dir_all(&folder).or_fail("a host's folder")?;
+            fs::copy(machine.mill.binary(), folder.join(BINARY)).or_fail("a binary")?;
+        }
+        Self::start(machine, count)
+    }
+
     /// The same with another binary, of which each has a copy of its own: [`Host::install`].
     ///
     /// # Errors

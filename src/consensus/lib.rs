@@ -45,7 +45,8 @@ pub struct Settings {
     /// Ticks without a word from the leader after which a node may ask for an election; up to as many again
     /// are added at random.
     pub election_ticks: usize,
-    /// Ticks between heartbeats.
+    /// Ticks between heartbeats while all members have the whole log. Otherwise there is one at each tick, since the
+    /// answer to a heartbeat makes the leader repeat what was lost.
     pub heartbeat_ticks: usize,
     /// Longest data of an entry: longer proposals, and messages with longer ones, are refused.
     pub entry_bytes_max: usize,
@@ -67,7 +68,7 @@ impl Settings {
             id,
             seed,
             election_ticks: 10,
-            heartbeat_ticks: 1,
+            heartbeat_ticks: 3,
             entry_bytes_max: 8 << 20,
             message_bytes_max: 1 << 20,
             inflight_max: 64,

@@ -128,6 +128,27 @@ impl RaftNode {
             return;
         }
         self.with(|raw| raw.tick());
+        let raft = &self.raw.raft;
+        // Each check of the quorum makes raft-rs forget who was heard, and changes of members ask for that.
+        let is_due = raft.election_elapsed == 0 || !self.leads_at_rest();
+        if raft.state == StateRole::Leader && raft.heartbeat_elapsed() > 0 && is_due {
+            self.with(RawNode::ping);
+        }
+    }
+
+    /// Returns the number of ticks that may be taken together, after the time of all of them: a leader at rest has
+    /// nothing to do between two heartbeats.
+    pub fn ticks_at_once(&self) -> usize {
+        if self.leads_at_rest() { self.raw.raft.heartbeat_timeout() } else { 1 }
+    }
+
+    /// Returns true if this node leads, all members have its whole log, and no change of members or leaders is under way.
+    fn leads_at_rest(&self) -> bool {
+        let raft = &self.raw.raft;
+        raft.state == StateRole::Leader
+            && raft.lead_transferee.is_none()
+            && self.members.back().is_none_or(|(_, members)| members.outgoing.is_empty())
+            && raft.prs().iter().all(|(_, progress)| progress.matched == raft.raft_log.last_index())
     }
 
     /// Asks for an election now. Nothing happens on a leader, a learner, or while the log is behind.

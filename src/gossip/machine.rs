@@ -268,7 +268,7 @@ impl Swim {
         }
     }
 
-    /// The neighbour, or the next of all in a random order (SWIM §4.3).
+    /// The neighbour, or the next of all in a random order (SWIM §4.3) unless that one has just answered.
     fn next_target(&mut self) -> Option<NodeId> {
         self.at_neighbour = !self.at_neighbour;
         let mut ring = self.peers.range(self.me.node..).chain(self.peers.range(..self.me.node));
@@ -280,7 +280,11 @@ impl Swim {
         if self.order.is_empty() {
             self.order = self.some(usize::MAX, |peer| !peer.is_down);
         }
-        self.order.pop()
+        // In a larger cluster a node that is passed over would wait long for its next turn.
+        let turns = u32::try_from(2 * self.peers.len()).unwrap_or(u32::MAX);
+        let may_pass = self.slowness == 0 && self.timings.gossip_round * turns < self.timings.gossip_exchange;
+        let is_due = |peer: &Peer| !(may_pass && peer.has_just_answered(&self.timings, self.clock.now));
+        self.order.pop().filter(|node| self.peers.get(node).is_some_and(is_due))
     }
 
     /// Probes a node out of turn, unless that is under way.
@@ -325,9 +329,9 @@ impl Swim {
 
     /// A node has answered by itself: so packets pass in both directions.
     fn reached(&mut self, node: NodeId) {
-        if let Some(peer) = self.peers.get_mut(&node)
-            && take(&mut peer.detours) >= DETOURS_TOLD
-        {
+        let Some(peer) = self.peers.get_mut(&node) else { return };
+        peer.answered_at = Some(self.clock.now);
+        if take(&mut peer.detours) >= DETOURS_TOLD {
             self.output.news.push(PeerEvent::Path { node, is_direct: true });
         }
     }

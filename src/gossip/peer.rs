@@ -25,6 +25,8 @@ pub(crate) struct Peer {
     pub(crate) is_down: bool,
     /// Probes since its last own answer that only helpers could complete.
     pub(crate) detours: u32,
+    /// Time of its last own answer.
+    pub(crate) answered_at: Option<Duration>,
     /// Time when the peer last became a suspect, or denied it.
     since: Duration,
     /// Number of times that the peer's state and its facts were passed on since they changed.
@@ -39,6 +41,7 @@ impl Peer {
             row: PeerRecord::new(node),
             is_down: false,
             detours: 0,
+            answered_at: None,
             since: Duration::ZERO,
             told: [u32::MAX; 2],
         }
@@ -50,6 +53,12 @@ impl Peer {
             (false, true) => Liveness::Alive,
             (false, false) => Liveness::Suspect,
         }
+    }
+
+    /// Returns true if the peer is alive and has answered so lately that only its neighbour needs to probe it.
+    pub(crate) fn has_just_answered(&self, timings: &Timings, now: Duration) -> bool {
+        self.standing() == Liveness::Alive
+            && self.answered_at.is_some_and(|at| now < at + timings.gossip_exchange)
     }
 
     /// Returns true if accusations by this peer count. After the peer itself was away, they don't count until it has

@@ -41,10 +41,11 @@ pub struct Timings {
     pub runtime_backoff: [Duration; 3],
     /// Time limit of an alloc for waiting for its image: 10 GB over a line of 3 MB/s.
     pub pull_deadline: Duration,
-    /// Raft's clock: one tick. Election takes ten to twenty of them, a heartbeat one.
+    /// Raft's clock: one tick. Election takes ten to twenty of them, a heartbeat one, or three while nothing is written.
     pub raft_tick: Duration,
     /// A node looks after one other this often. Every second time it is its neighbour in the ring of ids, so that each
-    /// node is looked after within two rounds, and not only on average.
+    /// node is looked after within two rounds, and not only on average. Among five nodes or fewer, others have their
+    /// turn only if they haven't answered for a `gossip_exchange`.
     pub gossip_round: Duration,
     /// A peer that hasn't answered for this long is pinged once more, and three others are asked to ping it: no round
     /// trip within a region takes that long.
@@ -255,7 +256,7 @@ pub struct Timings {
     /// Interval at which a process returns unused memory to the system. Holding the memory of a burst for a moment
     /// does no harm, and a check costs a millisecond.
     pub memory_given_back_every: Duration,
-    /// Time for which an idle thread for disk work waits for the next task.
+    /// Time for which an idle thread for disk work waits for the next task. One outlasts `usage_every`.
     pub disk_thread_kept: Duration,
     /// Interval at which a service manager without a watchdog receives the node's status: an operator looks now and
     /// then.

@@ -332,3 +332,33 @@ fn a_mark_has_the_members_of_its_index_and_only_what_is_applied_has_one() {
     cluster.machine(1).applied(last + 1);
     assert_eq!(cluster.machine(1).mark_at(last + 1).unwrap().members.learners, ids(&[2]));
 }
+
+#[test]
+fn heartbeats_come_at_each_tick_only_while_a_member_lacks_entries() {
+    fn messages_in_thirty_ticks(cluster: &mut Cluster, leader: u64) -> usize {
+        let count = |_| {
+            cluster.machine(leader).tick();
+            cluster.work(leader);
+            let sent = cluster.wire.len();
+            cluster.settle();
+            sent
+        };
+        (0..30).map(count).sum()
+    }
+    let mut cluster = Cluster::new(11, &[1, 2, 3]);
+    let leader = cluster.elect();
+    assert_eq!(
+        (messages_in_thirty_ticks(&mut cluster, leader), cluster.machine(leader).ticks_at_once()),
+        (24, 3)
+    );
+    cluster.cut.insert(leader % 3 + 1);
+    cluster.propose("missed");
+    assert_eq!(
+        (messages_in_thirty_ticks(&mut cluster, leader), cluster.machine(leader).ticks_at_once()),
+        (60, 1)
+    );
+    cluster.cut.clear();
+    cluster.tick();
+    assert_eq!(cluster.commands(leader % 3 + 1), ["missed"]);
+    assert_eq!(cluster.machine(leader % 3 + 1).ticks_at_once(), 1);
+}

@@ -116,6 +116,11 @@ impl Replica {
         self.process_ready();
     }
 
+    /// Returns the number of ticks that may be taken together, after the time of all of them.
+    pub fn ticks_at_once(&self) -> usize {
+        self.machine.ticks_at_once()
+    }
+
     /// Takes a message from another node in.
     ///
     /// # Errors

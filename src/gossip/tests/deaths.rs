@@ -107,3 +107,13 @@ fn machines_that_always_run_late_still_find_a_death() {
     }
     println!("where all is up to 0.4 s late: down after {}", spread(&mut times));
 }
+
+#[test]
+fn three_nodes_at_rest_probe_little_more_than_their_neighbours() {
+    let mut net = Net::new(3, 1);
+    net.tape = Some(vec![]);
+    net.run(secs(20));
+    // Each node: 50 probes of its neighbour, 10 exchanges, at most 10 other probes, and an answer to each.
+    let sent = net.tape.unwrap().len();
+    assert!((3 * 2 * 58..=3 * 2 * 72).contains(&sent), "{sent}");
+}

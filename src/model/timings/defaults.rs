@@ -119,7 +119,7 @@ impl Default for Timings {
             pull_shown_every: ms(250),
             startup_look: ms(100),
             memory_given_back_every: secs(2),
-            disk_thread_kept: secs(1),
+            disk_thread_kept: secs(3),
             status_told_every: secs(10),
             version_deadline: secs(5),
             unready_after: secs(5),

@@ -177,17 +177,14 @@ impl Carrier {
         Ok(())
     }
 
-    /// Carries what comes from peers.
-    pub(super) fn carry_in(&mut self) {
-        for is_v4 in [true, false] {
-            for _ in 0..BATCH {
-                let socket = self.sockets.as_ref().and_then(|of| if is_v4 { Some(of.v4()) } else { of.v6() });
-                let Some((length, from)) = socket.and_then(|socket| receive(socket, &mut self.incoming))
-                else {
-                    break;
-                };
-                self.open(length, from);
-            }
+    /// Carries what comes from peers at one of the sockets.
+    pub(super) fn carry_in(&mut self, socket: fn(&Sockets) -> Option<&OwnedFd>) {
+        for _ in 0..BATCH {
+            let socket = self.sockets.as_ref().and_then(socket);
+            let Some((length, from)) = socket.and_then(|socket| receive(socket, &mut self.incoming)) else {
+                return;
+            };
+            self.open(length, from);
         }
     }
 

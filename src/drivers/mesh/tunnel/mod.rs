@@ -19,6 +19,7 @@ use super::keys::MeshKeys;
 use super::link::{Links, Owner};
 use super::{Change, Mesh, MeshBackend, MeshError, MeshSpec, PathMtus, Peers, aside, path, refused, routes};
 use carrier::Carrier;
+use sockets::Sockets;
 
 mod carrier;
 mod peers;
@@ -191,11 +192,13 @@ fn run(carrier: &mut Carrier, orders: &mpsc::Receiver<Order>, woken: &OwnedFd) {
     let _quiet = tracing::subscriber::set_default(NoSubscriber::default());
     let mut ticked = Instant::now();
     loop {
-        if wait(carrier, woken, TICK.saturating_sub(ticked.elapsed())).is_err() {
+        let Ok([is_woken, has_outgoing, has_v4, has_v6]) =
+            wait(carrier, woken, TICK.saturating_sub(ticked.elapsed()))
+        else {
             return;
-        }
+        };
         let mut count = [0; 8];
-        if rustix::io::read(woken, &mut count).is_ok() {
+        if is_woken && rustix::io::read(woken, &mut count).is_ok() {
             loop {
                 match orders.try_recv() {
                     Ok(order) => order(carrier),
@@ -204,10 +207,15 @@ fn run(carrier: &mut Carrier, orders: &mpsc::Receiver<Order>, woken: &OwnedFd) {
                 }
             }
         }
-        if carrier.carry_out().is_err() {
+        if has_outgoing && carrier.carry_out().is_err() {
             return;
         }
-        carrier.carry_in();
+        if has_v4 {
+            carrier.carry_in(|sockets| Some(sockets.v4()));
+        }
+        if has_v6 {
+            carrier.carry_in(Sockets::v6);
+        }
         if ticked.elapsed() >= TICK {
             ticked = Instant::now();
             carrier.tick();
@@ -215,8 +223,9 @@ fn run(carrier: &mut Carrier, orders: &mpsc::Receiver<Order>, woken: &OwnedFd) {
     }
 }
 
-/// Waits until there is something to do, at most so long.
-fn wait(carrier: &Carrier, woken: &OwnedFd, longest: Duration) -> Result<(), Errno> {
+/// Waits until there is something to do, at most so long. Returns for the orders, the device and the two sockets
+/// whether they are worth reading.
+fn wait(carrier: &Carrier, woken: &OwnedFd, longest: Duration) -> Result<[bool; 4], Errno> {
     let sockets = carrier.sockets();
     let v4 = sockets.map_or(woken, |sockets| sockets.v4());
     let v6 = sockets.and_then(|sockets| sockets.v6()).unwrap_or(woken);
@@ -225,7 +234,7 @@ fn wait(carrier: &Carrier, woken: &OwnedFd, longest: Duration) -> Result<(), Err
     let mut all = [woken, tun, v4, v6].map(|one| PollFd::from_borrowed_fd(one.as_fd(), PollFlags::IN));
     let longest = Timespec::try_from(longest).map_err(|_| Errno::INVAL)?;
     match poll(&mut all, Some(&longest)) {
-        Ok(_) | Err(Errno::INTR) => Ok(()),
+        Ok(_) | Err(Errno::INTR) => Ok(all.map(|one| !one.revents().is_empty())),
         Err(errno) => Err(errno),
     }
 }
