@@ -7,7 +7,7 @@ use std::process::ExitCode;
 
 use mill_e2e::bench::BENCHES;
 use mill_e2e::harness::runner::{self, Parallelism, Setup};
-use mill_e2e::harness::{Context as _, Failed, images, namespaces};
+use mill_e2e::harness::{Context as _, Failed, containerd, images, namespaces};
 use mill_e2e::scenarios::{CORE, FURTHER, NFS, Scenario, ScenarioSetup};
 
 const USAGE: &str = "\
@@ -78,6 +78,7 @@ fn run(args: &[String], known: &[&'static [Scenario]], parallelism: Parallelism)
     {
         writeln!(io::stdout(), "without --vm there is no NFS").or_fail("stdout")?;
     }
+    writeln!(io::stdout(), "containerd {}", containerd::version()?).or_fail("stdout")?;
     let tally = match options.vm {
         true => runner::run_in_vm(&setup, &scenarios, &mut io::stdout())?,
         false => runner::run(&setup, &scenarios, parallelism, &mut io::stdout())?,

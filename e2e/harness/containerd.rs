@@ -103,6 +103,16 @@ pub fn ready() -> Result<(), Failed> {
     until("containerd answers", READY_WITHIN, || ctr(&["version"]).map(PollResult::Yes)).map(drop)
 }
 
+/// Returns the version of the containerd that scenarios use, the first one in `PATH`.
+///
+/// # Errors
+/// There is none.
+pub fn version() -> Result<String, Failed> {
+    let line = Tool::new("containerd").args(["--version"]).run()?;
+    let version = line.split_whitespace().nth(2).or_fail(format_args!("no version in {line}"))?;
+    Ok(version.trim_start_matches('v').to_owned())
+}
+
 /// The process of one of Mill's containers.
 ///
 /// # Errors

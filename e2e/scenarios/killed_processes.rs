@@ -165,7 +165,12 @@ fn containerd_away(world: &mut World, quiet: &Quiet) -> Result<(), Failed> {
     quiet.client.all_answered()?;
     world.machine.containerd.start_again()?;
     let end = restarted(world, "web", victim)?;
-    let named = end.is("/failure/kind", "signalled") && end.number("/failure/signal")? == 9;
+    // From 1.7 on, a starting containerd deletes tasks without processes, and their exit status with them
+    // (runtime/v2/shim_load.go, "cleaning leaked shim process").
+    let named = match containerd::version()?.starts_with("1.6.") {
+        true => end.is("/failure/kind", "signalled") && end.number("/failure/signal")? == 9,
+        false => end.is("/failure/kind", "vanished"),
+    };
     expect(named, "its end has a name", &end)?;
     let late = late.ended()?;
     expect(late.code == 0, "the deploy goes on with it", &late)?;

@@ -189,7 +189,7 @@ impl FailureKind {
                 "`mill doctor` on its node looks at the container runtime",
             ),
             Self::Vanished => Advice::mend(
-                "the container was removed behind Mill's back",
+                "the container was removed behind Mill's back, or ended while containerd was down",
                 "`mill doctor` on its node looks at the container runtime",
             ),
             Self::NodeRemoved => Advice::mend(

@@ -34,8 +34,7 @@ exec "$@"
 /// Returns a command that runs `program` in the release `suite`, which is fetched first if it isn't there.
 pub(crate) fn within(house: &Workspace, suite: &str, program: &Path) -> Result<Shell, CommandError> {
     let root = root(house, suite)?;
-    let versions = ["dpkg-query", "--show", "containerd", "runc"];
-    say(&format!("Debian {suite}\n{}", Shell::new("chroot").args([&root]).args(versions).read()?.trim_end()));
+    fs::create_dir_all(&house.tools).about(&house.tools)?;
     Ok(Shell::new("unshare")
         .args(["--mount", "sh", "-c", ENTER, "sh"])
         .args([&root])
@@ -63,7 +62,7 @@ fn root(house: &Workspace, suite: &str) -> Result<PathBuf, CommandError> {
     // Its mounts and processes go with it, however it ends. The lists of packages stay, to find the kernel's.
     Shell::new("unshare")
         .args(["--mount", "--pid", "--fork", "--kill-child", "--mount-proc", "--"])
-        .args(["mmdebstrap", "--variant=minbase", "--quiet", "--skip=cleanup/apt/lists"])
+        .args(["mmdebstrap", "--variant=minbase", "--skip=cleanup/apt/lists"])
         .args([&format!("--include={}", packages.join(",")), suite])
         .args([&partial])
         .run()?;
