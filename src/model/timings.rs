@@ -71,10 +71,11 @@ pub struct Timings {
     pub voter_replaced_after: Duration,
     /// Time limit for connecting to another node and authenticating it: five round trips of half a second.
     pub peer_connect_deadline: Duration,
-    /// A connection to another node that has nothing to say is tried this often.
+    /// A connection on which nothing comes from another node is tried this often. Each second, the pings were a
+    /// quarter of an idle leader's packets. Neither an election nor the verdict of gossip waits for them.
     pub peer_ping: Duration,
-    /// One that doesn't answer that for this long is cut, and what waits for it hears so: with `peer_ping` it takes
-    /// as long as it takes until the node is down.
+    /// One that doesn't answer that for this long is cut, and what waits for it hears so: with `peer_ping`, at most
+    /// a second after the node is down.
     pub peer_silence: Duration,
     /// Pause before a node is called again that couldn't be reached. One that restarts is back within a second.
     pub peer_rest: Duration,
