@@ -170,7 +170,8 @@ async fn a_registry_that_vanishes_in_the_middle_and_comes_back_sends_no_byte_twi
         line.cut();
         let stumbled = told.wait_for(|(now, _)| now.trouble.is_some()).await.unwrap().0.clone();
         let trouble = stumbled.trouble.unwrap();
-        assert!(trouble.contains("can't be reached"), "{trouble}");
+        // The report may come before or after the first attempt to connect again.
+        assert!(trouble.contains("broke off") || trouble.contains("can't be reached"), "{trouble}");
         line.mend().await;
     };
     let (pulled, ()) = tokio::join!(pull, trouble);
