@@ -98,7 +98,7 @@ impl ExecErrorKind {
             ),
             Self::Machine => Advice::mend(
                 "the file is no program for this kind of machine",
-                "build the image for the kind of machine that the node is: `docker build --platform linux/amd64`",
+                "build the image for the kind of machine that the node is: `docker build --platform linux/amd64`, or `linux/arm64`",
             ),
             Self::Capability => Advice::mend(
                 "the program's file has capabilities that the container lacks, so Linux doesn't run it",

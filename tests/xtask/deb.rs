@@ -6,59 +6,103 @@ use std::path::{Path, PathBuf};
 
 use crate::install;
 use crate::shell::{CommandError, PathContext as _, Shell};
-use crate::workspace::Workspace;
+use crate::workspace::{RELEASE, Workspace, host};
 
 /// Shells and where cargo-deb finds what they complete, below the profile's folder.
 const COMPLETIONS: [(&str, &str); 3] = [("bash", "mill.bash"), ("zsh", "_mill"), ("fish", "mill.fish")];
 
-/// Builds the package of a release; cargo-deb says where it is.
+/// The only target that is cross-compiled, and the folder in which Debian has its C library.
+const ARM: &str = "aarch64-unknown-linux-gnu";
+const ARM_LIBRARIES: &str = "/usr/aarch64-linux-gnu";
+
+/// A `mill` that has been built.
+struct Binary {
+    directory: PathBuf,
+    /// True if it is built for arm64 and this machine is another one.
+    is_emulated: bool,
+}
+
+impl Binary {
+    fn command(&self) -> Shell {
+        let mill = self.directory.join("mill");
+        match self.is_emulated {
+            true => Shell::new("qemu-aarch64").args(["-L", ARM_LIBRARIES]).args([mill]),
+            false => Shell::new(mill),
+        }
+    }
+}
+
+/// Builds the package of a release for this machine. cargo-deb prints its path.
 pub(crate) fn release(house: &Workspace) -> Result<(), CommandError> {
-    install::packages()?;
-    let cargo = Shell::new("cargo").within(&house.top);
-    cargo.args(["build", "--locked", "--release", "--package", "mill"]).run()?;
-    of(house, "release", &[]).map(drop)
+    install::to_build()?;
+    build_release(house).run()?;
+    let binary = Binary { directory: house.target.join(RELEASE), is_emulated: false };
+    pack(house, &binary, &house.target.join("debian"), &[])
+}
+
+/// Builds the package of a release for a target, which is this machine's or arm64.
+pub(crate) fn release_for(house: &Workspace, target: &str) -> Result<(), CommandError> {
+    if target == host()? {
+        return release(house);
+    }
+    if target != ARM {
+        return Err(CommandError::Usage(
+            "packages are built for this machine, or with `--target aarch64-unknown-linux-gnu` for arm64",
+        ));
+    }
+    install::to_build()?;
+    install::for_arm()?;
+    Shell::new("rustup").args(["--quiet", "target", "add", ARM]).within(&house.top).run()?;
+    let build = build_release(house).args(["--target", ARM]);
+    build.env("CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_LINKER", "aarch64-linux-gnu-gcc").run()?;
+    let binary = Binary { directory: house.target.join(ARM).join(RELEASE), is_emulated: true };
+    pack(house, &binary, &house.target.join("debian"), &["--target", ARM])
 }
 
 /// Builds the package of a binary that is there, in a hurry: it is installed once, by a scenario.
-pub(crate) fn of_scenarios(house: &Workspace, profile: &str) -> Result<PathBuf, CommandError> {
-    of(house, profile, &["--fast"])
+pub(crate) fn of_scenarios(house: &Workspace, profile: &str) -> Result<(), CommandError> {
+    let binary = Binary { directory: house.target.join(profile), is_emulated: false };
+    pack(house, &binary, &path(house, profile), &["--fast", "--quiet", "--profile", profile])
 }
 
-/// Returns the path of the Debian package with a profile's binary.
+/// Returns the path of the Debian package that scenarios install.
 pub(crate) fn path(house: &Workspace, profile: &str) -> PathBuf {
     house.target.join("debian").join(format!("mill-{profile}.deb"))
 }
 
-fn of(house: &Workspace, profile: &str, options: &[&str]) -> Result<PathBuf, CommandError> {
+fn build_release(house: &Workspace) -> Shell {
+    Shell::new("cargo").within(&house.top).args(["build", "--locked", "--release", "--package", "mill"])
+}
+
+/// Packs a binary. If `output` is a folder, the package gets the name that is usual in Debian.
+fn pack(house: &Workspace, binary: &Binary, output: &Path, options: &[&str]) -> Result<(), CommandError> {
     install::cargo_deb(house)?;
-    let built = house.target.join(profile);
-    let completions = built.join("completions");
+    let completions = binary.directory.join("completions");
     fs::create_dir_all(&completions).about(&completions)?;
     for (shell, file) in COMPLETIONS {
-        let text = Shell::new(built.join("mill")).args(["completions", shell]).read()?;
+        let text = binary.command().args(["completions", shell]).read()?;
         let file = completions.join(file);
         fs::write(&file, text).about(&file)?;
     }
-    manual(&built)?;
-    let package = path(house, profile);
+    manual(binary)?;
     let folder = house.target.join("debian");
     fs::create_dir_all(&folder).about(&folder)?;
+    // The linker has stripped the binary.
     install::deb(house)
         .within(&house.top)
-        .args(["--package", "mill", "--no-build", "--quiet", "--profile", profile, "--output"])
-        .args([&package])
+        .args(["--package", "mill", "--no-build", "--no-strip", "--output"])
+        .args([output])
         .args(options)
-        .run()?;
-    Ok(package)
+        .run()
 }
 
 /// Writes the manual, compressed as Debian's policy has it (12.3), in place of one from before.
-fn manual(built: &Path) -> Result<(), CommandError> {
-    let pages = built.join("man");
+fn manual(binary: &Binary) -> Result<(), CommandError> {
+    let pages = binary.directory.join("man");
     if pages.exists() {
         fs::remove_dir_all(&pages).about(&pages)?;
     }
-    Shell::new(built.join("mill")).args(["man"]).args([&pages]).run()?;
+    binary.command().args(["man"]).args([&pages]).run()?;
     let entries = fs::read_dir(&pages).about(&pages)?;
     let names: Vec<PathBuf> = entries.flatten().map(|entry| entry.path()).collect();
     Shell::new("gzip").args(["--best", "--no-name"]).args(&names).run()

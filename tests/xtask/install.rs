@@ -12,8 +12,18 @@ use crate::workspace::Workspace;
 const NEEDED_TO_BUILD: &[(&str, &str)] = &[
     ("cc", "gcc"),
     ("cmake", "cmake"),
+    ("make", "make"),
+    ("dpkg-shlibdeps", "dpkg-dev"),
     ("protoc", "protobuf-compiler"),
     ("/usr/include/stdlib.h", "libc6-dev"),
+];
+
+/// The same for building for arm64, and for running the result, which writes its own manual.
+const NEEDED_FOR_ARM: &[(&str, &str)] = &[
+    ("aarch64-linux-gnu-gcc", "gcc-aarch64-linux-gnu"),
+    ("aarch64-linux-gnu-g++", "g++-aarch64-linux-gnu"),
+    ("/usr/aarch64-linux-gnu/include/stdlib.h", "libc6-dev-arm64-cross"),
+    ("qemu-aarch64", "qemu-user"),
 ];
 
 /// The same for running Mill and its tests.
@@ -113,8 +123,18 @@ pub(crate) fn all(house: &Workspace) -> Result<(), CommandError> {
 
 /// Installs what is missing to build Mill and to run it; what only looks at its text takes minutes to build.
 pub(crate) fn packages() -> Result<(), CommandError> {
-    missing_of(NEEDED_TO_BUILD)?;
+    to_build()?;
     missing_of(NEEDED)
+}
+
+/// Installs what is missing to build Mill and its package.
+pub(crate) fn to_build() -> Result<(), CommandError> {
+    missing_of(NEEDED_TO_BUILD)
+}
+
+/// Installs what is missing to build the package for arm64.
+pub(crate) fn for_arm() -> Result<(), CommandError> {
+    missing_of(NEEDED_FOR_ARM)
 }
 
 /// Returns the packages that scenarios need in a release of Debian after 12, where virtiofsd has its own.

@@ -36,7 +36,7 @@ cargo xtask e2e [NAME…]     end-to-end scenarios: the core set, `all`, or name
 cargo xtask asan            the state machine's tests under AddressSanitizer
 cargo xtask sim [ARGS…]     the simulation; --seeds N, --seed S
 cargo xtask bpf             builds the programs for the kernel; needs clang and llvm
-cargo xtask deb             Mill's Debian package, of a release build
+cargo xtask deb             Mill's Debian package, of a release build; with --target aarch64-unknown-linux-gnu for arm64
 cargo xtask bench [NAME…]   measurements beside the peers, printed: all, or some such as `ingress`
 cargo xtask prove-long      everything else: all scenarios, Debian's kernel, measurements: two hours
 ";
@@ -65,6 +65,7 @@ fn run(house: &Workspace, words: &[&str]) -> Result<ExitCode, CommandError> {
         ["sim", args @ ..] => prove::simulation(house, args),
         ["bpf"] => bpf::build(house).map(|()| ExitCode::SUCCESS),
         ["deb"] => deb::release(house).map(|()| ExitCode::SUCCESS),
+        ["deb", "--target", target] => deb::release_for(house, target).map(|()| ExitCode::SUCCESS),
         ["bench", names @ ..] => prove::bench(house, names),
         _ => Err(CommandError::Usage(USAGE)),
     }

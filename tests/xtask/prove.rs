@@ -71,7 +71,7 @@ fn build(house: &Workspace, tally: &mut Tally, faulty: fn(&Workspace) -> Result<
         house.build(PROFILE)?;
         faulty(house).map(|()| Outcome::passed())
     });
-    tally.step("package", || deb::of_scenarios(house, PROFILE).map(|_| Outcome::passed()));
+    tally.step("package", || deb::of_scenarios(house, PROFILE).map(|()| Outcome::passed()));
 }
 
 pub(crate) fn check(house: &Workspace) -> Result<ExitCode, CommandError> {

@@ -109,7 +109,7 @@ fn installed(daemon: &Unit, plane: &Unit) -> Finding {
     };
     let missing = named(|unit| !unit.is_there);
     if !missing.is_empty() {
-        let fix = "`apt-get install ./mill_VERSION_amd64.deb`: the package brings both";
+        let fix = "`apt-get install ./mill_VERSION_ARCH.deb`: the package brings both";
         return Finding::warn(check, format!("{missing}: not installed"), fix);
     }
     let stale = named(|unit| unit.is_stale);
