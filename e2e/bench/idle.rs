@@ -11,7 +11,7 @@ use crate::harness::failed::expect;
 use crate::harness::hosts::{Host, Hosts};
 use crate::harness::json::Fields as _;
 use crate::harness::node::Node;
-use crate::harness::processes::{Memory, threads_time};
+use crate::harness::processes::{Memory, processor_time};
 use crate::harness::until::let_pass;
 use crate::harness::{Context as _, Failed, Machine, http};
 
@@ -111,7 +111,7 @@ impl Idle {
         let of = |node: &&Node| Ok((node.daemon(), node.plane()?));
         let processes: Vec<(u32, u32)> = nodes.iter().map(of).collect::<Result<_, Failed>>()?;
         let lasts = if machine.long { LOOK_LONG } else { LOOK };
-        let spent = |(daemon, plane): &(u32, u32)| Ok((threads_time(*daemon)?, threads_time(*plane)?));
+        let spent = |(daemon, plane): &(u32, u32)| Ok((processor_time(*daemon)?, processor_time(*plane)?));
         let_pass(CALM_AFTER);
         for _ in 0..times(machine, 2, 5) {
             let before: Vec<_> = processes.iter().map(spent).collect::<Result<_, Failed>>()?;

@@ -5,12 +5,10 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
+use nix::time::{ClockId, clock_getcpuclockid};
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::{Context as _, Failed};
-
-/// Jiffies a second in `/proc/PID/stat` (proc(5)): 100 on every architecture that Linux shows to programs.
-const JIFFIES_PER_SECOND: u64 = 100;
 
 /// A process and how it was called.
 #[derive(Debug, Clone)]
@@ -154,37 +152,14 @@ impl Memory {
     }
 }
 
-/// Processor time that a process has used so far.
+/// Processor time that a process has used so far, to the nanosecond. Threads that have ended count too
+/// (clock_getcpuclockid(3)).
 ///
 /// # Errors
 /// There is no such process.
 pub fn processor_time(pid: u32) -> Result<Duration, Failed> {
-    // user and system time
-    Ok(stat(pid, 14)? + stat(pid, 15)?)
-}
-
-/// A field of `/proc/PID/stat` that is a time in jiffies (proc(5)), counted from 1 as there.
-fn stat(pid: u32, field: usize) -> Result<Duration, Failed> {
-    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).or_fail(format_args!("process {pid}"))?;
-    // the second field is a name in brackets and may hold blanks
-    let (_, rest) = stat.rsplit_once(')').or_fail("a name in /proc/PID/stat")?;
-    let jiffies = rest.split_whitespace().nth(field.saturating_sub(3)).and_then(|field| field.parse().ok());
-    let jiffies: u64 = jiffies.or_fail(format_args!("field {field} of {stat}"))?;
-    Ok(Duration::from_millis(jiffies * 1000 / JIFFIES_PER_SECOND))
-}
-
-/// Processor time that the threads of a process have used so far which live now, to the nanosecond: for stretches that
-/// are short beside [`processor_time`]'s hundredths of a second.
-///
-/// # Errors
-/// There is no such process.
-pub fn threads_time(pid: u32) -> Result<Duration, Failed> {
-    let threads = fs::read_dir(format!("/proc/{pid}/task")).or_fail(format_args!("process {pid}"))?;
-    // the first field is the time on a processor (the kernel's scheduler/sched-stats.rst); a thread may have just ended
-    let spent = |thread: fs::DirEntry| {
-        fs::read_to_string(thread.path().join("schedstat")).ok()?.split(' ').next()?.parse::<u64>().ok()
-    };
-    Ok(Duration::from_nanos(threads.filter_map(Result::ok).filter_map(spent).sum()))
+    let clock = clock_getcpuclockid(nix::unistd::Pid::from_raw(pid.cast_signed()));
+    clock.and_then(ClockId::now).map(Duration::from).or_fail(format_args!("process {pid}"))
 }
 
 #[cfg(test)]
@@ -210,14 +185,11 @@ mod tests {
     }
 
     #[test]
-    fn processor_time_grows_with_work() {
+    fn processor_time_keeps_the_work_of_a_thread_that_has_ended() {
+        let work = Duration::from_millis(50);
         let before = processor_time(std::process::id()).unwrap();
-        let begun = std::time::Instant::now();
-        let used = || processor_time(std::process::id()).unwrap() - before;
-        let finely_before = threads_time(std::process::id()).unwrap();
-        let finely = || threads_time(std::process::id()).unwrap().saturating_sub(finely_before);
-        while used() < Duration::from_millis(50) || finely() < Duration::from_millis(40) {
-            assert!(begun.elapsed() < Duration::from_secs(30), "{:?} {:?}", used(), finely());
-        }
+        let spin = move || while Duration::from(ClockId::CLOCK_THREAD_CPUTIME_ID.now().unwrap()) < work {};
+        std::thread::spawn(spin).join().unwrap();
+        assert!(processor_time(std::process::id()).unwrap() >= before + work);
     }
 }
