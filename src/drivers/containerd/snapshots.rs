@@ -111,9 +111,11 @@ impl Containerd {
             api::ApplyRequest { diff: Some(layer), mounts, payloads: HashMap::new(), sync_fs: false };
         let answer = self.call_within(self.timings().unpack_deadline, asked, client.apply(request)).await?;
         // Else a loss of power leaves a snapshot that counts as complete, with empty files. containerd 1.6 ignores `sync_fs`.
-        if let Some(directory) = directory.and_then(|path| std::fs::File::open(path).ok()) {
+        if let Some(directory) = directory.as_ref().and_then(|path| std::fs::File::open(path).ok()) {
             let synced = crate::off_thread(move || Ok(rustix::fs::syncfs(directory)?)).await.flatten();
             synced.map_err(|error| RuntimeError::told(asked, tonic::Status::data_loss(error.to_string())))?;
+        } else {
+            tracing::warn!(?directory, "an unpacked layer can't be synced, so a loss of power may damage it");
         }
         Ok(answer.applied.ok_or(RuntimeError::Malformed { asked })?.digest)
     }
