@@ -46,7 +46,8 @@ pub struct Settings {
     /// are added at random.
     pub election_ticks: usize,
     /// Ticks between heartbeats while all members have the whole log. Otherwise there is one at each tick, since the
-    /// answer to a heartbeat makes the leader repeat what was lost.
+    /// answer to a heartbeat makes the leader repeat what was lost. At most half of `election_ticks`, so that a
+    /// heartbeat may be late by a whole interval.
     pub heartbeat_ticks: usize,
     /// Longest data of an entry: longer proposals, and messages with longer ones, are refused.
     pub entry_bytes_max: usize,
@@ -68,7 +69,7 @@ impl Settings {
             id,
             seed,
             election_ticks: 10,
-            heartbeat_ticks: 3,
+            heartbeat_ticks: 5,
             entry_bytes_max: 8 << 20,
             message_bytes_max: 1 << 20,
             inflight_max: 64,

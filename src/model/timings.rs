@@ -41,7 +41,7 @@ pub struct Timings {
     pub runtime_backoff: [Duration; 3],
     /// Time limit of an alloc for waiting for its image: 10 GB over a line of 3 MB/s.
     pub pull_deadline: Duration,
-    /// Raft's clock: one tick. Election takes ten to twenty of them, a heartbeat one, or three while nothing is written.
+    /// Raft's clock: one tick. Election takes ten to twenty of them, a heartbeat one, or five while nothing is written.
     pub raft_tick: Duration,
     /// A node looks after one other this often. Every second time it is its neighbour in the ring of ids, so that each
     /// node is looked after within two rounds, and not only on average. Among five nodes or fewer, others have their

@@ -349,7 +349,7 @@ fn heartbeats_come_at_each_tick_only_while_a_member_lacks_entries() {
     let leader = cluster.elect();
     assert_eq!(
         (messages_in_thirty_ticks(&mut cluster, leader), cluster.machine(leader).ticks_at_once()),
-        (24, 3)
+        (12, 5)
     );
     cluster.cut.insert(leader % 3 + 1);
     cluster.propose("missed");

@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::future::Future;
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use futures::future::BoxFuture;
 use mill_model::{Ipv4Net, NodeId, TlsKeyPin};
@@ -30,6 +30,7 @@ pub use watched::{Stall, WatchedStream};
 mod fake;
 mod pins;
 mod tls;
+mod udp;
 mod watched;
 
 /// Reaches other nodes, and is reached.
@@ -99,6 +100,14 @@ impl ListenAddress {
             (Self::Mesh { .. }, IpAddr::V6(_)) => false,
             (Self::Advertised(_), _) => true,
         }
+    }
+}
+
+/// Returns the same port on all addresses of the same version of IP.
+fn anywhere(at: SocketAddr) -> SocketAddr {
+    match at {
+        SocketAddr::V4(_) => (Ipv4Addr::UNSPECIFIED, at.port()).into(),
+        SocketAddr::V6(_) => (Ipv6Addr::UNSPECIFIED, at.port()).into(),
     }
 }
 

@@ -3,25 +3,25 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, PoisonError, RwLock};
 
 use futures::FutureExt as _;
 use mill_model::{NodeId, TlsKeyPin};
 use rustix::net::sockopt::set_ip_freebind;
-use rustix::net::{AddressFamily, SocketFlags, SocketType, bind, socket_with};
 use rustls::client::{Resumption, WebPkiServerVerifier, verify_server_name};
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::{TcpListener, TcpSocket, TcpStream, UdpSocket};
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 
 use super::pins::{PinnedClient, PinnedServer, Pins};
+use super::udp::UdpDatagrams;
 use super::{
-    Credentials, CredentialsError, Datagrams, Handshake, ListenAddress, Listener, Net, NetError, name_of,
+    Credentials, CredentialsError, Handshake, ListenAddress, Listener, Net, NetError, anywhere, name_of,
 };
 
 /// The network as it is. Clones are the same node.
@@ -50,7 +50,7 @@ impl TlsNet {
 impl Net for TlsNet {
     type Stream = TlsStream<TcpStream>;
     type Listener = TlsListener;
-    type Datagrams = UdpSocket;
+    type Datagrams = UdpDatagrams;
 
     fn set_credentials(&self, credentials: &Credentials) -> Result<(), NetError> {
         let (accepts, connects) = configs(credentials, &self.1)?;
@@ -82,17 +82,8 @@ impl Net for TlsNet {
         Ok(TlsListener { listener, net: self.clone(), place })
     }
 
-    async fn datagrams(&self, place: ListenAddress) -> Result<UdpSocket, NetError> {
-        let socket = match place {
-            ListenAddress::Mesh { at, .. } => bind_early(at),
-            ListenAddress::Advertised(at) => match UdpSocket::bind(at).await {
-                Err(error) if error.kind() == io::ErrorKind::AddrNotAvailable => {
-                    UdpSocket::bind(anywhere(at)).await
-                }
-                socket => socket,
-            },
-        };
-        socket.map_err(NetError::io("listen at", place.at()))
+    async fn datagrams(&self, place: ListenAddress) -> Result<UdpDatagrams, NetError> {
+        UdpDatagrams::bind(place).map_err(NetError::io("listen at", place.at()))
     }
 
     async fn dial(&self, node: NodeId, at: SocketAddr) -> Result<Self::Stream, NetError> {
@@ -108,16 +99,6 @@ impl Net for TlsNet {
     }
 }
 
-impl Datagrams for UdpSocket {
-    async fn send(&self, to: SocketAddr, datagram: &[u8]) -> io::Result<()> {
-        self.send_to(datagram, to).await.map(drop)
-    }
-
-    async fn receive(&self, buffer: &mut [u8]) -> io::Result<(usize, SocketAddr)> {
-        self.recv_from(buffer).await
-    }
-}
-
 /// Callers that may wait: as many as [`TcpListener::bind`] lets.
 const BACKLOG: u32 = 1024;
 
@@ -128,22 +109,6 @@ fn listen_early(at: SocketAddr) -> io::Result<TcpListener> {
     socket.set_reuseaddr(true)?;
     socket.bind(at)?;
     socket.listen(BACKLOG)
-}
-
-/// The same for datagrams.
-fn bind_early(at: SocketAddr) -> io::Result<UdpSocket> {
-    let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
-    let socket = socket_with(AddressFamily::INET, SocketType::DGRAM, flags, None)?;
-    set_ip_freebind(&socket, true)?;
-    bind(&socket, &at)?;
-    UdpSocket::from_std(socket.into())
-}
-
-fn anywhere(at: SocketAddr) -> SocketAddr {
-    match at {
-        SocketAddr::V4(_) => (Ipv4Addr::UNSPECIFIED, at.port()).into(),
-        SocketAddr::V6(_) => (Ipv6Addr::UNSPECIFIED, at.port()).into(),
-    }
 }
 
 /// Returns the reason for a failed handshake: distinguishes the certificate of another node from a broken connection.
@@ -313,7 +278,7 @@ mod tests {
         let mesh = ListenAddress::Mesh { at, prefix: 16 };
         let listener = net.listen(mesh).await.unwrap();
         assert_eq!(listener.listener.local_addr().unwrap(), at);
-        assert_eq!(net.datagrams(mesh).await.unwrap().local_addr().unwrap(), at);
+        assert_eq!(net.datagrams(mesh).await.unwrap().address(), at);
         drop(listener);
         let elsewhere = net.listen(ListenAddress::Advertised(at)).await.unwrap();
         assert!(elsewhere.listener.local_addr().unwrap().ip().is_unspecified());
