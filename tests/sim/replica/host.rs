@@ -75,7 +75,9 @@ impl Host {
     /// Starts the process: recovers what the disk has.
     pub(super) fn start(&mut self) -> Result<(), WalError<DiskError>> {
         self.process = None;
-        self.config.consensus.seed += 1;
+        // Hosts begin with neighbouring seeds, which must never meet: nodes that start together with one seed draw the
+        // same election timeouts and split the vote for ever.
+        self.config.consensus.seed += 1 << 32;
         let directory = self.disk.open(Path::new(HERE)).map_err(|source| WalError::Read { source })?;
         let replica = match mill_wal::recover(&LogFiles(&directory), self.config.log)? {
             Recovery::Log(recovered) => Replica::open(&self.config, *recovered).unwrap(),
