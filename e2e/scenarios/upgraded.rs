@@ -101,38 +101,34 @@ fn level(host: &Host) -> Result<u64, Failed> {
     observed(&host.mill, "daemon/raft")?.number("/level")
 }
 
-/// A task is lost with the last old node, and goes on when that is back. From then on the cluster knows what only this
-/// version does: a task whose node stays away has failed.
+/// A field that the last old node doesn't know is refused. That node is upgraded under a running task, which goes on. From
+/// then on the cluster takes the field.
 fn last(hosts: &mut Hosts, binary: &Path, before: u64) -> Result<(), Failed> {
     let mill = hosts.all[0].mill.clone();
+    let file = hosts.all[0].folder.join("mill.kdl");
+    let newer = config(hosts, "v3").replace("port 3000", "port 3000\n    shm-size \"16M\"");
+    fs::write(&file, newer).or_fail("a config file")?;
+    let deploy = ["deploy", "-f", file.to_str().or_fail("a path that is text")?];
+    let ran = lives(hosts)?;
+    let refused = mill.run(&deploy)?;
+    expect(refused.code != 0, "a field that one node doesn't know is refused", refused.all())?;
+
     let id = mill.json(&["spawn", "shop/batch"])?.text("/id")?.to_owned();
-    let becomes = |state: &str| {
-        until(&format!("the task is {state}"), SETTLES_WITHIN, || {
+    let runs = || {
+        until("the task runs", SETTLES_WITHIN, || {
             let task = mill.json(&["inspect", &id])?;
-            Ok(if task.is("/task/phase", state) {
-                PollResult::Yes(task)
-            } else {
-                PollResult::No(task.to_string())
-            })
+            Ok(PollResult::at(task.is("/task/phase", "running"), task))
         })
     };
-    becomes("running")?;
-    hosts.all[2].node.end_daemon()?;
-    becomes("lost")?;
-    hosts.all[2].install(binary)?;
-    hosts.all[2].node.start_again()?;
-    becomes("running")?;
+    runs()?;
+    upgrade(&mut hosts.all[2], binary).or_fail("the last")?;
     until("the level is raised", SETTLES_WITHIN, || {
         let level = level(&hosts.all[0])?;
         Ok(PollResult::at(level > before, level))
     })?;
-    hosts.all[2].node.end_daemon()?;
-    let task = becomes("failed")?;
-    expect(task.is("/task/reason", "its node went down while it ran"), "with its node", &task)?;
-    hosts.all[2].node.start_again()?;
-    until("what still ran of it is stopped", SETTLES_WITHIN, || {
-        let count = hosts.all[2].containers()?;
-        Ok(PollResult::at(count <= 1, count))
-    })
-    .map(drop)
+    runs()?;
+    expect(lives(hosts)? == ran, "neither the refusal nor the upgrade restarts anything", lives(hosts)?)?;
+    mill.ok(&deploy)?;
+    let replaced = lives(hosts)?;
+    expect(replaced.iter().all(|life| !ran.contains(life)), "the field replaces all replicas", &replaced)
 }
