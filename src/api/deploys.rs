@@ -270,7 +270,7 @@ impl DeployState {
         match self {
             Self::Queued => Advice::mend(
                 "another deploy of the project is at work",
-                "wait for it, or begin this one with `--replace`",
+                "wait for it, or cancel it with `mill deploy --cancel ID`",
             ),
             Self::Running => Advice::mend("it is at work", "`mill deploy --attach ID` follows it"),
             Self::RollingBack => Advice::mend(
@@ -279,8 +279,7 @@ impl DeployState {
             ),
             Self::Succeeded => Advice::fine("everything is as the config says"),
             Self::Failed => Advice::mend(
-                "some service couldn't be brought to what the config says, and was rolled back; users of the old \
-                 version have noticed nothing",
+                "a service or task failed. It was rolled back, and so were the stateless services of the deploy",
                 "`mill inspect '#ID'` says which and why; mend it, and deploy again",
             ),
             Self::Cancelled => Advice::fine("it was cancelled; all is as before"),
@@ -321,7 +320,7 @@ pub enum ServiceOutcome {
     Done,
     /// It left the config and is stopped.
     Removed,
-    /// It failed and has its old version again, at full count.
+    /// It has its old version again. The reason says so if that version isn't healthy either.
     RolledBack {
         /// Reason for the failure.
         reason: String,

@@ -149,8 +149,11 @@ pub enum Step {
         /// Reason in one sentence.
         reason: String,
     },
-    /// (service) It has its old version again, at full count.
+    /// (service) The rollback has ended. Unless it `failed`, the old version runs at full count.
     RolledBack {
+        /// True if the old version isn't healthy either.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        failed: bool,
         /// For a stop-first service: how long no replica was healthy.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         gap_ms: Option<u64>,
@@ -192,6 +195,12 @@ pub enum Outcome {
     Failed {
         /// Failed services with their reasons, in the order of the config.
         services: Vec<FailedService>,
+        /// Services that keep their new version: stateful ones, and those of a first deploy.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        not_rolled_back: Vec<WorkloadName>,
+        /// Tasks that ran successfully. Their effects aren't undone.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        completed_tasks: Vec<WorkloadName>,
     },
     /// A person called it off; what it had changed is as before.
     Cancelled,

@@ -199,8 +199,11 @@ pub enum StepReason {
     Cancelled,
     /// The new version answered worse than the old one.
     Regression(Regression),
-    /// Another service failed while the deploy was watched.
+    /// Another service or task of the deploy failed.
     TakenBackWith { name: WorkloadName },
+    /// The step was rolled back for `cause`, but the previous version isn't healthy either. Without a `failure`, the
+    /// deadline passed.
+    RollbackFailed { cause: Box<Self>, failure: Option<Failure> },
 }
 
 /// Cause for which a step was still waiting at its deadline.
@@ -211,6 +214,23 @@ pub enum Obstacle {
     NoPlace { nodes: String },
     /// A node was still pulling its image.
     Pulling { node: NodeName },
+}
+
+impl StepReason {
+    /// Returns true if the step itself failed, and didn't merely follow another step or a user's request.
+    pub fn is_own_failure(&self) -> bool {
+        match self {
+            Self::AllocFailed { .. }
+            | Self::FetchFailed { .. }
+            | Self::Deadline { .. }
+            | Self::Regression(_) => true,
+            Self::Dependency { .. }
+            | Self::StillUsed { .. }
+            | Self::Cancelled
+            | Self::TakenBackWith { .. } => false,
+            Self::RollbackFailed { cause, .. } => cause.is_own_failure(),
+        }
+    }
 }
 
 impl fmt::Display for StepReason {
@@ -230,7 +250,13 @@ impl fmt::Display for StepReason {
             Self::StillUsed { name } => write!(f, "`{name}` is as before, and may need it"),
             Self::Cancelled => f.write_str("cancelled"),
             Self::Regression(regression) => regression.fmt(f),
-            Self::TakenBackWith { name } => write!(f, "`{name}` failed, and the whole deploy is taken back"),
+            Self::TakenBackWith { name } => write!(f, "`{name}` failed in the same deploy"),
+            Self::RollbackFailed { cause, failure: Some(failure) } => {
+                write!(f, "{cause}; the previous version fails too: {failure}")
+            }
+            Self::RollbackFailed { cause, failure: None } => {
+                write!(f, "{cause}; the previous version isn't healthy again yet")
+            }
         }
     }
 }
@@ -253,6 +279,11 @@ impl Deploy {
             outcome: None,
             watch: None,
         }
+    }
+
+    /// The first step that has failed.
+    pub fn failed_step(&self) -> Option<&Step> {
+        self.steps.values().find(|step| step.reason.as_ref().is_some_and(StepReason::is_own_failure))
     }
 
     /// Returns true if the deploy waits for its turn.

@@ -42,7 +42,8 @@ use crate::wire::options::further;
 /// 16. Volumes of file servers and of clouds; clusters whose secrets need a root key.
 /// 17. Receivers of notifications; tokens for metrics alone.
 /// 18. Canaries; deploys that are watched; a collector of logs and traces.
-pub const LEVEL: u32 = 18;
+/// 19. Rollbacks of whole projects; anonymous volumes and kept writable layers; granted mounts; origins of Compose projects.
+pub const LEVEL: u32 = 19;
 
 /// The first at which a node may say what it is known by in the mesh.
 pub const MESH_KEYS: u32 = 4;
@@ -133,6 +134,9 @@ pub const TRIALS: u32 = 18;
 /// From which on nodes ship output to a collector.
 pub const SHIPPING: u32 = 18;
 
+/// The first level at which a failed deploy also rolls back the services that it has updated already.
+pub const PROJECT_ROLLBACKS: u32 = 19;
+
 /// Levels before this one have no cluster any more: what they know isn't told apart from it.
 const OLDEST: u32 = 2;
 
@@ -140,8 +144,9 @@ impl Command {
     /// The lowest level that understands it. A leader doesn't propose what is above its cluster's.
     pub fn level(&self) -> u32 {
         match self {
-            Self::BeginDeploy { watch: Some(_), .. }
-            | Self::AdvanceTrial(..)
+            Self::AdvanceStep { reason: Some(StepReason::RollbackFailed { .. }), .. } => PROJECT_ROLLBACKS,
+            Self::BeginDeploy { watch: Some(_), target, .. } => project_level(target).max(TRIALS),
+            Self::AdvanceTrial(..)
             | Self::AdvanceStep { reason: Some(StepReason::TakenBackWith { .. }), .. } => TRIALS,
             Self::BeginDeploy { target, deployer_projects, .. } => {
                 project_level(target).max(if deployer_projects.is_some() { HOST_OWNERS } else { OLDEST })

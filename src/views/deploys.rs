@@ -123,10 +123,13 @@ fn outcome(cluster: &Cluster, deploy: &mill_fsm::Deploy, step: &Step) -> Service
     }
 }
 
-/// A step's failure or skip in a sentence, for those that ended so.
+/// The steps that were rolled back or skipped. Those that only followed another step's failure come last.
 pub fn failed(deploy: &mill_fsm::Deploy) -> Vec<&Step> {
     let failed = |step: &&Step| matches!(step.state, StepState::RolledBack | StepState::Skipped);
-    order(deploy).iter().filter_map(|name| deploy.steps.get(name)).filter(failed).collect()
+    let mut steps: Vec<&Step> =
+        order(deploy).iter().filter_map(|name| deploy.steps.get(name)).filter(failed).collect();
+    steps.sort_by_key(|step| matches!(step.reason, Some(StepReason::TakenBackWith { .. })));
+    steps
 }
 
 /// The answer to a deploy that finds everything as it asks for: that which brought it there, with nothing changed.

@@ -66,6 +66,7 @@ pub fn step_hint(cluster: &Cluster, deploy: &Deploy, step: &Step) -> Option<Stri
             let logs = format!("`mill logs {}/{} --all` shows what it wrote", deploy.project, step.name);
             (format!("{logs}; if it only needs longer, `update deadline=…` gives it more time"), true)
         }
+        StepReason::RollbackFailed { .. } => (failed_rollback_hint(deploy, step), false),
         StepReason::Regression(_) => (
             format!("`mill logs {}/{} --all` shows what the new version wrote", deploy.project, step.name),
             false,
@@ -80,6 +81,17 @@ pub fn step_hint(cluster: &Cluster, deploy: &Deploy, step: &Step) -> Option<Stri
         "{todo}. This was its first start with the volume {volume}, which may now hold half-made data: `mill volume delete {volume}` \
          before the next deploy starts again from nothing"
     ))
+}
+
+fn failed_rollback_hint(deploy: &Deploy, step: &Step) -> String {
+    let logs = format!("`mill logs {}/{} --all` shows the logs of both versions", deploy.project, step.name);
+    if deploy.target.service(&step.name).is_some_and(|spec| spec.container.is_stateful()) {
+        format!(
+            "the new version may have changed the data: deploy a version that can read it, or restore a backup. {logs}"
+        )
+    } else {
+        format!("{logs}; deploy again when the cause is fixed")
+    }
 }
 
 /// Returns the remedy for a replica whose volume is on a node that takes no replicas.

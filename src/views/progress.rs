@@ -139,7 +139,9 @@ impl Teller<'_> {
             }
             (StepState::Rolling, _) => return None,
             (StepState::RollingBack, _) => Step::RollingBack { reason: said() },
-            (StepState::RolledBack, _) => Step::RolledBack { gap_ms: self.gap_of(workload) },
+            (StepState::RolledBack, _) => {
+                Step::RolledBack { gap_ms: self.gap_of(workload), failed: rollback_failed(reason) }
+            }
             (StepState::Skipped, _) => Step::Skipped { because: said() },
             (StepState::Done, Change::Nothing) => Step::Unchanged,
             (StepState::Done, Change::Remove) => Step::Removed,
@@ -250,7 +252,11 @@ fn predecessor(cluster: &Cluster, deploy: &Deploy) -> Option<DeployId> {
 fn finished(cluster: &Cluster, deploy: &Deploy, outcome: mill_fsm::Outcome, at: Timestamp) -> Step {
     let outcome = match outcome {
         mill_fsm::Outcome::Succeeded => Outcome::Succeeded,
-        mill_fsm::Outcome::Failed => Outcome::Failed { services: failed(cluster, deploy) },
+        mill_fsm::Outcome::Failed => Outcome::Failed {
+            services: failed(cluster, deploy),
+            not_rolled_back: done(deploy, &[Change::Create, Change::Replace]),
+            completed_tasks: done(deploy, &[Change::Run]),
+        },
         mill_fsm::Outcome::Cancelled => Outcome::Cancelled,
         mill_fsm::Outcome::Replaced => {
             let later = |other: &&DeployId| {
@@ -262,6 +268,16 @@ fn finished(cluster: &Cluster, deploy: &Deploy, outcome: mill_fsm::Outcome, at: 
         }
     };
     Step::Finished { outcome, took_ms: millis(deploy.started_at.unwrap_or(deploy.created_at), at) }
+}
+
+const fn rollback_failed(reason: Option<&StepReason>) -> bool {
+    matches!(reason, Some(StepReason::RollbackFailed { .. }))
+}
+
+/// The names of the completed steps that made one of these changes.
+fn done(deploy: &Deploy, changes: &[Change]) -> Vec<WorkloadName> {
+    let done = deploy.steps.values().filter(|step| step.state == StepState::Done);
+    done.filter(|step| changes.contains(&step.change)).map(|step| step.name.clone()).collect()
 }
 
 fn failed(cluster: &Cluster, deploy: &Deploy) -> Vec<FailedService> {
@@ -295,7 +311,9 @@ pub fn as_it_stands(cluster: &Cluster, deploy: &Deploy) -> Vec<Progress> {
             (StepState::Waiting, _) => Step::Waiting { on: depends_on(deploy, &name) },
             (StepState::Rolling, _) => continue,
             (StepState::RollingBack, _) => Step::RollingBack { reason: said() },
-            (StepState::RolledBack, _) => Step::RolledBack { gap_ms: None },
+            (StepState::RolledBack, _) => {
+                Step::RolledBack { gap_ms: None, failed: rollback_failed(step.reason.as_ref()) }
+            }
             (StepState::Skipped, _) => Step::Skipped { because: said() },
             (StepState::Done, Change::Nothing) => Step::Unchanged,
             (StepState::Done, Change::Remove) => Step::Removed,

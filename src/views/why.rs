@@ -251,6 +251,7 @@ fn undone(view: &View<'_>, workload: &Workload) -> Option<Reason> {
         StepReason::AllocFailed { .. }
         | StepReason::FetchFailed { .. }
         | StepReason::Deadline { .. }
+        | StepReason::RollbackFailed { .. }
         | StepReason::Regression(_) => failures::step_hint(view.cluster, last, step)?,
         StepReason::Dependency { name }
         | StepReason::StillUsed { name }

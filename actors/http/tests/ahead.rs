@@ -111,7 +111,7 @@ async fn a_deploy_that_turned_back_for_its_image_names_the_node_the_reason_and_w
     let turned = Step::RollingBack { reason: reason.to_owned() };
     assert!(told.iter().any(|progress| progress.step == turned), "{told:#?}");
     assert!(!said(&told).iter().any(|word| word.contains("stop")), "nothing was stopped: {told:#?}");
-    let Step::Finished { outcome: Outcome::Failed { services }, .. } = &told.last().unwrap().step else {
+    let Step::Finished { outcome: Outcome::Failed { services, .. }, .. } = &told.last().unwrap().step else {
         panic!("{told:#?}")
     };
     assert_eq!(services[0].reason, reason);

@@ -171,7 +171,7 @@ async fn a_failure_carries_the_last_log_lines_and_the_end_says_why() {
         assert!(words.contains(&word.to_owned()), "{word}: {words:?}");
     }
     assert!(!words.contains(&"web stopping old".to_owned()), "{words:?}");
-    let Step::Finished { outcome: Outcome::Failed { services }, .. } = &seen.last().unwrap().step else {
+    let Step::Finished { outcome: Outcome::Failed { services, .. }, .. } = &seen.last().unwrap().step else {
         panic!("{words:?}")
     };
     let failed: Vec<&str> = services.iter().map(|service| service.name.as_str()).collect();
@@ -205,7 +205,7 @@ async fn stop_first_says_how_long_its_gap_was() {
     });
     let seen = rest(room.api().progress(id).await.unwrap()).await;
     let gap = seen.iter().find_map(|progress| match progress.step {
-        Step::RolledBack { gap_ms } => gap_ms,
+        Step::RolledBack { gap_ms, .. } => gap_ms,
         _ => None,
     });
     assert!(gap.is_some_and(|gap| gap >= 200), "{gap:?}: {:?}", said(&seen));

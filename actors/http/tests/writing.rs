@@ -304,11 +304,15 @@ async fn a_rollback_goes_to_the_last_that_succeeded_and_is_not_what_runs() {
     room.settle();
     assert_eq!(back().await.action, Action::Rollback { to: first });
     room.settle();
-    // It fails for a service that is new, and leaves the others changed.
+    // It fails for a service that is new, and the others go back to what #5 deployed.
     let new = "service \"api\" { image \"r.test/api:bad\"; cpu 0.1; memory \"64M\"; }";
     let failed = deployed(&room, &api, &file(&(SHOP.replace("web:1", "web:3") + new))).await;
     assert_eq!(failed.state, DeployState::Failed);
-    assert_eq!(back().await.action, Action::Rollback { to: DeployId(5) }, "what ran before it");
+    assert_eq!(
+        back().await.action,
+        Action::Rollback { to: DeployId(4) },
+        "the config before the one that runs"
+    );
 }
 
 #[tokio::test]

@@ -5,7 +5,7 @@ use std::time::Duration;
 use mill_fsm::level::APPLICATIONS;
 use mill_fsm::trial::CanaryPhase;
 use mill_fsm::{
-    Change, Command, Deploy, Obstacle, Outcome, Runnable, Step, StepReason, StepState, StopReason, Target,
+    Change, Command, Deploy, Obstacle, Runnable, Step, StepReason, StepState, StopReason, Target,
 };
 use mill_model::limits::SEEN_CHARS_MAX;
 use mill_model::spec::{Update, defaults};
@@ -28,7 +28,7 @@ pub(super) fn advance(
     placing: &mut Placer<'_>,
     decision: &mut Decision,
 ) {
-    let mut work = DeployContext { facts, deploy, placing, decision };
+    let mut work = DeployContext { facts, deploy, failed: deploy.failed_step(), placing, decision };
     for step in deploy.steps.values() {
         match step.state {
             StepState::Waiting => work.waiting(step),
@@ -36,36 +36,26 @@ pub(super) fn advance(
             StepState::Rolling => work.rolling(step),
             StepState::RollingBack if step.is_task => work.task_back(step),
             StepState::RollingBack => work.rolling_back(step),
-            StepState::Done if must_undo(deploy, step) => {
-                work.advance(step, StepState::RollingBack, Some(reason_to_undo(deploy)));
+            StepState::Done if let Some(reason) = work.reason_to_undo(step) => {
+                work.advance(step, StepState::RollingBack, Some(reason));
             }
             StepState::Done | StepState::RolledBack | StepState::Skipped => {}
         }
     }
-    let ended = |step: &Step| step.state.is_ended() && !must_undo(deploy, step);
+    let ended = |step: &Step| match step.state {
+        StepState::Done => work.reason_to_undo(step).is_none(),
+        state => state.is_ended(),
+    };
     if deploy.steps.values().all(ended) && !work.watch() {
         work.decision.commands.push(Command::EndDeploy(deploy.id));
     }
-}
-
-/// A cancelled deploy takes back what it has done; a task that has run can't be.
-fn must_undo(deploy: &Deploy, step: &Step) -> bool {
-    let changed = step.change != Change::Nothing && !step.is_task;
-    deploy.cancelled.is_some() && step.state == StepState::Done && changed
-}
-
-fn reason_to_undo(deploy: &Deploy) -> StepReason {
-    let has_failed = |step: &&Step| {
-        matches!(step.reason, Some(StepReason::Regression(_) | StepReason::AllocFailed { .. }))
-    };
-    let failed = deploy.steps.values().find(has_failed).filter(|_| deploy.cancelled == Some(Outcome::Failed));
-    failed.map_or(StepReason::Cancelled, |step| StepReason::TakenBackWith { name: step.name.clone() })
 }
 
 /// A deploy on its way, and what was decided so far.
 pub(super) struct DeployContext<'a, 'b, 'c> {
     pub(super) facts: &'a LeaderInput<'a>,
     pub(super) deploy: &'a Deploy,
+    pub(super) failed: Option<&'a Step>,
     pub(super) placing: &'b mut Placer<'c>,
     pub(super) decision: &'b mut Decision,
 }
@@ -81,6 +71,9 @@ impl DeployContext<'_, '_, '_> {
             return self.advance(step, StepState::Skipped, Some(StepReason::Cancelled));
         }
         match self.readiness(step) {
+            Readiness::Ready if let Some(reason) = self.reason_to_stop() => {
+                self.advance(step, StepState::Skipped, Some(reason))
+            }
             Readiness::Ready => self.advance(step, StepState::Rolling, None),
             Readiness::Never(name) => {
                 let reason = match step.change {
@@ -94,6 +87,13 @@ impl DeployContext<'_, '_, '_> {
     }
 
     fn readiness(&self, step: &Step) -> Readiness {
+        if self.is_deferred_task(step) {
+            let is_open =
+                |other: &Step| !other.state.is_ended() && other.to.is_some() && !self.is_deferred_task(other);
+            if self.deploy.steps.values().any(is_open) {
+                return Readiness::NotYet;
+            }
+        }
         let waited_for: Vec<&WorkloadName> = match step.change {
             Change::Remove if self.deploy.steps.values().any(|other| self.takes_volume(other, step)) => {
                 vec![]
@@ -127,9 +127,19 @@ impl DeployContext<'_, '_, '_> {
         ready
     }
 
+    /// Returns true if the step only stores a task for later runs. That comes last, so that a schedule doesn't run the
+    /// code of a release that failed.
+    fn is_deferred_task(&self, step: &Step) -> bool {
+        let is_needed = |name| self.deploy.target.depends_on(name).contains(&step.name);
+        step.is_task
+            && step.change == Change::Settings
+            && !self.deploy.before.is_empty()
+            && !self.deploy.steps.keys().any(is_needed)
+    }
+
     /// Returns true if a step takes over a volume of a service that is removed, which must therefore end first. A new sharer
     /// counts too: it may be the same database under another name.
-    fn takes_volume(&self, step: &Step, removed: &Step) -> bool {
+    pub(super) fn takes_volume(&self, step: &Step, removed: &Step) -> bool {
         let before = (removed.change == Change::Remove).then(|| self.deploy.before.get(&removed.name));
         let Some(before) = before.flatten() else { return false };
         before.spec.container.persistent_volumes().any(|old| {
@@ -219,8 +229,8 @@ impl DeployContext<'_, '_, '_> {
     }
 
     pub(super) fn must_turn_back(&mut self, step: &Step, update: &Update) -> Option<StepReason> {
-        if self.deploy.cancelled.is_some() {
-            return Some(StepReason::Cancelled);
+        if let Some(reason) = self.reason_to_undo(step) {
+            return Some(reason);
         }
         let begun = match step.canary {
             Some(CanaryPhase::Serving(_)) => return None,
@@ -233,32 +243,6 @@ impl DeployContext<'_, '_, '_> {
         }
         self.decision.wake_at(deadline);
         None
-    }
-
-    /// The same rollout with the versions changed over: what the new one started goes, healthy replicas of it
-    /// only when old ones stand in for them.
-    fn rolling_back(&mut self, step: &Step) {
-        let before = self.deploy.before.get(&step.name);
-        let update = before.map_or(&REMOVAL, |service| &service.spec.update);
-        let workload = self.workload(step);
-        let posed = RolloutInput::new(self.facts, &workload, step.from, update).keeping_what_serves();
-        let deadline = step.since.after(update.deadline);
-        let on_behalf = RolloutCause { deploy: self.deploy.id, old: StopReason::RolledBack };
-        if let Some(rollouts) = NodeRollouts::of(self.facts, &workload, step.from) {
-            if rollouts.is_done() || deadline <= self.facts.now {
-                return self.advance(step, StepState::RolledBack, None);
-            }
-            self.decision.wake_at(deadline);
-            return rollouts.carry_out(on_behalf, self.placing, self.decision);
-        }
-        match posed.rollout().next_ignoring_failures() {
-            RolloutStatus::Going(actions) if deadline > self.facts.now => {
-                self.decision.wake_at(deadline);
-                posed.carry_out(actions, on_behalf, self.placing, self.decision);
-            }
-            // Past its deadline the deploy ends; the service is kept at its count like any other.
-            _ => self.advance(step, StepState::RolledBack, None),
-        }
     }
 
     fn task(&mut self, step: &Step) {

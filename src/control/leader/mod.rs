@@ -15,6 +15,7 @@ mod placement;
 mod rebalance;
 mod replica_counts;
 mod retention;
+mod rollbacks;
 mod rollouts;
 mod schedules;
 pub mod session;

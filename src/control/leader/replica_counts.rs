@@ -5,11 +5,12 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use mill_fsm::{Alloc, Command, Deploy, StepState, StopReason, Target};
+use mill_fsm::{Alloc, Command, Deploy, DeployKind, StepState, StopReason, Target};
 use mill_model::{AllocId, DeployId, ProjectName, Workload, WorkloadName};
 
 use super::per_node::NodeRollouts;
 use super::placement::{Placer, leaves_node};
+use super::rollbacks::is_going_down;
 use super::rollouts::{RolloutCause, RolloutInput};
 use super::{Decision, LeaderInput};
 
@@ -25,6 +26,11 @@ pub(super) fn reconcile_services(facts: &LeaderInput<'_>, placing: &mut Placer<'
     };
     for project in cluster.projects.values() {
         let deploy = active.get(&project.name).copied();
+        if deploy.is_some_and(|deploy| {
+            deploy.kind == DeployKind::Undeploy || is_going_down(cluster, &project.name)
+        }) {
+            continue;
+        }
         for (name, service) in &project.services {
             let workload = Workload { project: project.name.clone(), name: name.clone() };
             let target = Target { version: service.version, replicas: service.spec.replicas };

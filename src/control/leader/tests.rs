@@ -4,6 +4,7 @@ mod losses;
 mod per_node;
 mod places;
 mod rebalance;
+mod rollbacks;
 mod schedules;
 mod spawns;
 mod tasks;
@@ -263,7 +264,7 @@ fn a_task_that_finds_no_room_fails_its_deploy_in_the_end() {
 }
 
 #[test]
-fn what_serves_after_a_rollback_that_took_too_long_is_kept_until_others_do() {
+fn what_serves_after_a_failed_rollback_is_kept_until_others_do() {
     let mut world = World::new();
     let target = |a, b| project("shop", vec![service("a", a, 2, &[]), service("b", b, 1, &["a"])], vec![]);
     world.begin(&target("a1", "b1"), DeployKind::Deploy);
@@ -275,14 +276,10 @@ fn what_serves_after_a_rollback_that_took_too_long_is_kept_until_others_do() {
         world.work();
     }
     world.apply(Command::CancelDeploy { deploy: id, outcome: Outcome::Cancelled }).unwrap();
-    for past_the_deadline in [false, true] {
-        for _ in 0..20 {
-            world.decide();
-            world.work();
-            assert_eq!(world.images("shop/a"), ["a2"; 2], "the old version doesn't come back");
-        }
-        assert_eq!(world.deploy(id).outcome.is_some(), past_the_deadline);
-        world.now = world.now.after(defaults::UPDATE_DEADLINE);
+    for _ in 0..40 {
+        world.decide();
+        world.work();
+        assert_eq!(world.images("shop/a"), ["a2"; 2], "the old version doesn't come back");
     }
     assert_eq!(world.outcome(id), Outcome::Cancelled);
     // Now the old version gets well.

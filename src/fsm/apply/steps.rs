@@ -11,6 +11,7 @@ use crate::cluster::{Cluster, Runnable};
 use crate::command::{ApplyResult, CommandOutput};
 use crate::deploy::{Change, Deploy, DeployKind, Step, StepReason, StepState, Target};
 use crate::event::EventKind;
+use crate::level::PROJECT_ROLLBACKS;
 use crate::project::{Project, Service, Task};
 use crate::rejected::Rejected;
 use crate::trial::CanaryPhase;
@@ -130,9 +131,11 @@ impl Cluster {
         }
         let mut deploy = known.as_ref().clone();
         let time = self.time;
+        let may_undo =
+            deploy.cancelled.is_some() || self.level >= PROJECT_ROLLBACKS && deploy.failed_step().is_some();
         let step = deploy.steps.get_mut(name).ok_or_else(|| Rejected::NoSuchWorkload(name.clone()))?;
         let undoing = step.state == StepState::Done;
-        if !step.state.leads_to(state) || (undoing && deploy.cancelled.is_none()) {
+        if !step.state.leads_to(state) || (undoing && !may_undo) {
             return Err(Rejected::StepBackwards { from: step.state, to: state });
         }
         step.started_at = step.started_at.or((state == StepState::Rolling).then_some(time));

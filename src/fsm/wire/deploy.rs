@@ -187,6 +187,12 @@ impl Wire for StepReason {
             }
             StepReason::Dependency { name } => Reason::Dependency(name.to_string()),
             StepReason::StillUsed { name } => Reason::StillUsed(name.to_string()),
+            StepReason::RollbackFailed { cause, failure } => {
+                Reason::RollbackFailed(Box::new(pb::RollbackFailed {
+                    cause: Some(Box::new(cause.wire())),
+                    failure: failure.as_ref().map(Wire::wire),
+                }))
+            }
             StepReason::Cancelled => Reason::Cancelled(pb::Empty {}),
             StepReason::Regression(regression) => Reason::Regression(regression.wire()),
             StepReason::TakenBackWith { name } => Reason::TakenBackWith(name.to_string()),
@@ -205,6 +211,10 @@ pub(super) fn reason(message: pb::StepReason) -> Result<StepReason, Malformed> {
         Reason::FetchFailed(failed) => StepReason::FetchFailed {
             node: text(&failed.node, "node name")?,
             failure: failure(required(failed.failure, "failure")?)?,
+        },
+        Reason::RollbackFailed(failed) => StepReason::RollbackFailed {
+            cause: Box::new(reason(*required(failed.cause, "cause")?)?),
+            failure: failed.failure.map(failure).transpose()?,
         },
         Reason::Deadline(passed) => StepReason::Deadline {
             deadline: duration(passed.deadline_ms),

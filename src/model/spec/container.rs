@@ -5,7 +5,7 @@ use std::time::Duration;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{ContainerOptions, VolumeMount, defaults};
+use super::{ContainerOptions, NodeMount, VolumeMount, defaults};
 use crate::image::ImageRef;
 use crate::ports::Port;
 use crate::resources::{Bytes, Ceilings, Resources};
@@ -113,6 +113,18 @@ impl ContainerSpec {
     /// Returns true if it has something that a successor shouldn't have meanwhile: a persistent volume or a device.
     pub fn is_exclusive(&self) -> bool {
         self.persistent_volumes().next().is_some() || !self.options.cdi_devices.is_empty()
+    }
+
+    /// Returns true if the container writes data that outlives it. An earlier version may be unable to read that data.
+    pub fn is_stateful(&self) -> bool {
+        let outlives = |volume: &&VolumeMount| volume.is_persistent() || volume.export().is_some();
+        self.volumes.iter().filter(outlives).any(|volume| !volume.read_only)
+            || self.writable_mounts().next().is_some()
+    }
+
+    /// The bind mounts that aren't read-only.
+    pub fn writable_mounts(&self) -> impl Iterator<Item = &NodeMount> {
+        self.options.mounts.iter().filter(|mount| !mount.read_only)
     }
 
     /// The resources that it can't exceed.

@@ -186,6 +186,16 @@ pub enum Place {
 }
 
 impl ProjectSpec {
+    pub fn service(&self, name: &WorkloadName) -> Option<&ServiceSpec> {
+        self.services.iter().find(|service| service.name == *name)
+    }
+
+    /// The name, container and placement of each service and task.
+    pub fn workloads(&self) -> impl Iterator<Item = (&WorkloadName, &ContainerSpec, &[Place])> {
+        let services = self.services.iter().map(|spec| (&spec.name, &spec.container, &*spec.place));
+        services.chain(self.tasks.iter().map(|spec| (&spec.name, &spec.container, &*spec.place)))
+    }
+
     /// The services whose addresses its containers and health checks name.
     pub fn services_named(&self) -> impl Iterator<Item = &ServiceRef> {
         let probes = self.services.iter().filter_map(|service| service.health.as_ref());

@@ -216,7 +216,12 @@ fn spec_with<B: Backend>(
 async fn undeploy<B: Backend>(Call { server, caller, .. }: Call<B>, name: ProjectName) -> Answer<Deploy> {
     lookup::project(&server.cluster().visible_to(&caller.role), &name)?;
     let target = Arc::new(ProjectSpec { name, services: vec![], tasks: vec![] });
-    let wanted = DeployIntent::new(DeployKind::Undeploy, target);
+    // A second undeploy waits for the first one, so that both succeed.
+    let replace = server.cluster().deploys.values().any(|deploy| {
+        let is_open = deploy.outcome.is_none() && deploy.cancelled.is_none();
+        is_open && deploy.project == target.name && deploy.kind != DeployKind::Undeploy
+    });
+    let wanted = DeployIntent { replace, ..DeployIntent::new(DeployKind::Undeploy, target) };
     begin(&server, caller, wanted).await
 }
 

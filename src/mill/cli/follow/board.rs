@@ -9,6 +9,8 @@ use mill_model::{AllocId, Failure, NodeName, Timestamp, WorkloadName};
 /// Progress of a deploy so far.
 #[derive(Debug, Default)]
 pub(crate) struct Board {
+    /// True if a service's previous version didn't become healthy again.
+    pub(super) rollback_failed: bool,
     open: Vec<Row>,
     service_width: usize,
     /// Of each alloc that isn't healthy since, the latest last.
@@ -183,7 +185,7 @@ impl Here<'_> {
     fn of_service(mut self) -> Vec<Row> {
         match &self.progress.step {
             Step::Queued { behind } => {
-                let subject = format!("for deploy #{behind} to end; `--replace` would call it off");
+                let subject = format!("for deploy #{behind} to end");
                 self.open(&Key::Queue, "waiting", subject)
             }
             Step::Planned { services } => {
@@ -219,9 +221,11 @@ impl Here<'_> {
                 self.close(&Key::Trial);
                 self.open(&Key::Rollback, "rollback", reason.clone())
             }
-            Step::RolledBack { gap_ms } => {
+            Step::RolledBack { gap_ms, failed } => {
                 self.note_gap(*gap_ms);
-                let row = self.row(Key::Rollback, "rollback", "all is as before".into());
+                self.board.rollback_failed |= *failed;
+                let result = if *failed { "the previous version isn't healthy" } else { "all is as before" };
+                let row = self.row(Key::Rollback, "rollback", result.into());
                 self.end(&Key::Rollback, Row { mood: RowStyle::Bad, ..row })
             }
             Step::Done { gap_ms, .. } => {

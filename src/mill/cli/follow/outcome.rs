@@ -23,7 +23,20 @@ pub(crate) fn outcome(deploy: &Deploy, board: &Board) -> Result<String, CliError
     };
     match outcome {
         Outcome::Succeeded => Ok(done(deploy, board, *took)),
-        Outcome::Failed { services } => Err(failed(deploy, board, services)),
+        Outcome::Failed { services, not_rolled_back, completed_tasks } => {
+            let kept = not_rolled_back
+                .iter()
+                .map(|name| format!("{name} was not rolled back, and runs the new version"));
+            let ran =
+                completed_tasks.iter().map(|name| format!("the task {name} has run, which can't be undone"));
+            Err(kept.chain(ran).fold(failed(deploy, board, services), CliError::because))
+        }
+        Outcome::Cancelled if board.rollback_failed => Err(CliError::new(
+            Exit::Failed,
+            format!("deploy {project} #{id} was cancelled, but its rollback failed"),
+        )
+        .because("the previous version isn't healthy")
+        .hint(format!("`mill inspect '#{id}'` shows the service and the reason"))),
         Outcome::Cancelled => {
             let error = CliError::new(Exit::Failed, format!("deploy {project} #{id} was cancelled"))
                 .because("it was cancelled; what it had changed is as before")
@@ -32,7 +45,7 @@ pub(crate) fn outcome(deploy: &Deploy, board: &Board) -> Result<String, CliError
         }
         Outcome::Replaced { by } => {
             Err(CliError::new(Exit::Failed, format!("deploy {project} #{id} was replaced by #{by}"))
-                .because("another deploy used `--replace`")
+                .because("the later deploy cancelled it")
                 .hint(format!("`mill deploy --attach {by}` follows it")))
         }
     }

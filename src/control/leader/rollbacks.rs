@@ -1,0 +1,117 @@
+//! Rolls back the steps of a deploy that failed or was cancelled.
+//!
+//! # Why
+//! - **All stateless services go back together**, because they were released together and may not work with another
+//!   version of each other (docs/guarantees.md P5).
+//! - **A healthy stateful service stays new.** It may have converted its data, which the old version can't read.
+//! - **A first deploy keeps its healthy services.** There is no release to return to.
+
+use mill_fsm::level::PROJECT_ROLLBACKS;
+use mill_fsm::{Change, Cluster, DeployKind, Outcome, Step, StepReason, StepState, StopReason};
+use mill_model::{Failure, ProjectName};
+use mill_scheduler::{Health, RolloutStatus};
+
+use super::deploys::DeployContext;
+use super::per_node::NodeRollouts;
+use super::rollouts::{REMOVAL, RolloutCause, RolloutInput};
+
+/// Returns true if an undeploy has replaced the project's running deploy. Starting the old version would only delay it.
+pub(super) fn is_going_down(cluster: &Cluster, project: &ProjectName) -> bool {
+    cluster.active_deploy(project).is_some_and(|deploy| deploy.cancelled.is_some())
+        && cluster.waiting_deploys(project).next().is_some_and(|next| next.kind == DeployKind::Undeploy)
+}
+
+impl DeployContext<'_, '_, '_> {
+    /// Returns the reason for which the deploy begins no further step.
+    pub(super) fn reason_to_stop(&self) -> Option<StepReason> {
+        let is_update = self.facts.cluster.level >= PROJECT_ROLLBACKS && !self.deploy.before.is_empty();
+        let failed = self.failed.map(|step| StepReason::TakenBackWith { name: step.name.clone() });
+        match self.deploy.cancelled {
+            Some(Outcome::Failed) => failed.or(Some(StepReason::Cancelled)),
+            Some(_) => Some(StepReason::Cancelled),
+            None if is_update => failed,
+            None => None,
+        }
+    }
+
+    /// Returns the reason to roll back a step that hasn't failed itself. A task that has run can't be undone.
+    pub(super) fn reason_to_undo(&self, step: &Step) -> Option<StepReason> {
+        let reason = self.reason_to_stop()?;
+        let stays = step.is_task
+            || step.change == Change::Nothing
+            || self.deploy.cancelled.is_none() && self.outlasts_failure(step);
+        (!stays).then_some(reason)
+    }
+
+    /// Runs the rollout with the versions exchanged. Healthy new replicas stop only when old ones have replaced them.
+    pub(super) fn rolling_back(&mut self, step: &Step) {
+        let workload = self.workload(step);
+        let before = self.deploy.before.get(&step.name);
+        let (target, update) = match before {
+            Some(service) if !is_going_down(self.facts.cluster, &workload.project) => {
+                (step.from, &service.spec.update)
+            }
+            _ => (None, &REMOVAL),
+        };
+        let cause = RolloutCause { deploy: self.deploy.id, old: StopReason::RolledBack };
+        let deadline = step.since.after(update.deadline);
+        let is_late = deadline <= self.facts.now;
+        if let Some(rollouts) = NodeRollouts::of(self.facts, &workload, target) {
+            match rollouts.failure() {
+                _ if rollouts.is_done() => self.advance(step, StepState::RolledBack, None),
+                Some(StepReason::AllocFailed { failure, .. }) => self.give_up(step, Some(failure)),
+                _ if is_late => self.give_up(step, None),
+                _ => {
+                    self.decision.wake_at(deadline);
+                    rollouts.carry_out(cause, self.placing, self.decision);
+                }
+            }
+            return;
+        }
+        let input = RolloutInput::new(self.facts, &workload, target, update).keeping_what_serves();
+        let rollout = input.rollout();
+        let RolloutStatus::Going(actions) = rollout.next_ignoring_failures() else {
+            return self.advance(step, StepState::RolledBack, None);
+        };
+        let is_stuck = actions.is_empty() && rollout.old.iter().all(|old| old.health != Health::Stopping);
+        match rollout.next() {
+            RolloutStatus::Failed { failure, .. } if is_stuck || is_late => self.give_up(step, Some(failure)),
+            _ if is_late => self.give_up(step, None),
+            _ => {
+                self.decision.wake_at(deadline);
+                input.carry_out(actions, cause, self.placing, self.decision);
+            }
+        }
+    }
+
+    /// Ends a rollback that doesn't succeed, so that the next deploy can begin. The service is restarted like any other.
+    fn give_up(&mut self, step: &Step, failure: Option<Failure>) {
+        let reason = match &step.reason {
+            Some(cause) if self.facts.cluster.level >= PROJECT_ROLLBACKS && step.from.is_some() => {
+                Some(StepReason::RollbackFailed { cause: Box::new(cause.clone()), failure })
+            }
+            _ => None,
+        };
+        self.advance(step, StepState::RolledBack, reason);
+    }
+
+    /// Returns true if a step keeps its result when another step fails.
+    fn outlasts_failure(&self, step: &Step) -> bool {
+        let mut stateful = self.deploy.steps.values().filter(|other| self.has_new_data(other));
+        match step.change {
+            Change::Remove => stateful.any(|other| self.takes_volume(other, step)),
+            Change::Create => stateful.any(|other| {
+                other.name == step.name || self.deploy.target.depends_on(&other.name).contains(&step.name)
+            }),
+            _ => self.has_new_data(step),
+        }
+    }
+
+    /// Returns true if the new version of a stateful service runs. Canaries share their data with the old version.
+    fn has_new_data(&self, step: &Step) -> bool {
+        matches!(step.change, Change::Create | Change::Replace)
+            && matches!(step.state, StepState::Rolling | StepState::Done)
+            && !step.awaits_promotion()
+            && self.deploy.target.service(&step.name).is_some_and(|spec| spec.container.is_stateful())
+    }
+}

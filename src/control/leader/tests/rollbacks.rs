@@ -1,0 +1,76 @@
+//! Tests the rollback of a whole project.
+
+use mill_fsm::StepReason;
+use mill_model::ServiceSpec;
+
+use super::volumes::{deploy, mounting};
+use super::*;
+
+const CRASH: Failure = Failure::Exited { code: 1 };
+
+fn database(image: &str) -> ServiceSpec {
+    let mut spec = mounting("db", &["data"], false);
+    spec.container.image = format!("r.test/{image}").parse().unwrap();
+    spec
+}
+
+#[test]
+fn failed_release_rolls_back_stateless_services_and_scheduled_tasks() {
+    let release = |version: &str, web: &str| {
+        let services = vec![
+            database(version),
+            service("worker", version, 2, &[]),
+            service("web", web, 1, &["db", "worker"]),
+        ];
+        project("shop", services, vec![task("report", version)])
+    };
+    let mut world = World::new();
+    world.fails.push(("broken", CRASH));
+    world.begin(&release("v1", "v1"), DeployKind::Deploy);
+    world.settle("shop/worker");
+    let id = world.begin(&release("v2", "broken"), DeployKind::Deploy);
+
+    assert_eq!(world.settle("shop/worker"), 2);
+    assert_eq!(world.outcome(id), Outcome::Failed);
+    assert_eq!(world.images("shop/worker"), ["v1", "v1"]);
+    assert_eq!(world.images("shop/db"), ["v2"]);
+    assert_eq!(world.state(id, "report"), StepState::Skipped);
+}
+
+#[test]
+fn failed_rename_brings_the_removed_service_back() {
+    let mut world = World::new();
+    world.fails.push(("broken", CRASH));
+    deploy(&mut world, vec![database("v1")]);
+    world.begin(&project("shop", vec![mounting("broken", &["data"], false)], vec![]), DeployKind::Deploy);
+    world.settle("shop/db");
+    assert_eq!(world.images("shop/db"), ["v1"]);
+}
+
+#[test]
+fn rollback_to_a_failing_version_ends_and_admits_the_next_deploy() {
+    let mut world = World::new();
+    deploy(&mut world, vec![database("v1")]);
+    world.fails = vec![("v1", CRASH), ("v2", CRASH)];
+    let failed = world.begin(&project("shop", vec![database("v2")], vec![]), DeployKind::Deploy);
+    let fixed = world.begin(&project("shop", vec![database("v3")], vec![]), DeployKind::Deploy);
+    world.settle("shop/db");
+
+    let reason = &world.deploy(failed).failed_step().unwrap().reason;
+    assert!(matches!(reason, Some(StepReason::RollbackFailed { failure: Some(CRASH), .. })), "{reason:?}");
+    assert_eq!(world.outcome(fixed), Outcome::Succeeded);
+}
+
+#[test]
+fn undeploy_during_an_update_does_not_start_the_old_version() {
+    let mut world = World::new();
+    deploy(&mut world, vec![database("v1")]);
+    world.begin(&project("shop", vec![database("v2")], vec![]), DeployKind::Deploy);
+    while world.cluster.allocs.len() < 2 {
+        assert!(world.decide() | world.work());
+    }
+    let down = world.begin_replacing(&project("shop", vec![], vec![]), DeployKind::Undeploy, true);
+    world.settle("shop/db");
+    assert_eq!(world.outcome(down), Outcome::Succeeded);
+    assert_eq!(world.cluster.allocs.values().map(|alloc| alloc.is_live()).collect::<Vec<_>>(), [false; 2]);
+}
