@@ -1,5 +1,6 @@
 //! Presents placed instances in API answers.
 
+use mill_model::spec::VolumeMount;
 use mill_model::{AllocId, AllocStatus, DeployId, NodeId, Resources, SpecHash, Timestamp, Workload};
 use serde::{Deserialize, Serialize};
 
@@ -47,6 +48,14 @@ pub struct Alloc {
     pub resources: Resources,
     /// Devices of its node that it has for itself while it lives, as `KIND=NAME`.
     pub devices: Vec<String>,
+    /// The volumes that it got for the anonymous volumes of its spec.
+    pub anonymous_volumes: Vec<VolumeMount>,
+    /// The earlier alloc in whose directory its writable layer is. `None`: it has its own.
+    pub layer_of: Option<AllocId>,
+    /// The alloc whose files its new anonymous volumes start with.
+    pub seeded_from: Option<AllocId>,
+    /// True if it was told to stop, and its writable layer is kept for a successor.
+    pub is_layer_retained: bool,
     /// Set: it shall stop.
     pub stop: Option<StopReason>,
     /// Last status that the node reported.

@@ -229,6 +229,10 @@ mod tests {
             stop: None,
             status,
             devices: Default::default(),
+            anonymous_volumes: vec![],
+            layer_of: None,
+            seeded_from: None,
+            is_layer_retained: false,
         }
     }
 

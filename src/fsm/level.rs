@@ -137,6 +137,9 @@ pub const SHIPPING: u32 = 18;
 /// The first level at which a failed deploy also rolls back the services that it has updated already.
 pub const PROJECT_ROLLBACKS: u32 = 19;
 
+/// The first level at which replicas pass anonymous volumes and writable layers on. Nodes below it would delete them.
+pub const REPLICA_DATA: u32 = 19;
+
 /// Levels before this one have no cluster any more: what they know isn't told apart from it.
 const OLDEST: u32 = 2;
 
@@ -228,6 +231,7 @@ fn project_level(project: &ProjectSpec) -> u32 {
     let any_container = |needs: fn(&ContainerSpec) -> bool| project.containers().any(needs);
     let any_service = |needs: fn(&ServiceSpec) -> bool| project.services.iter().any(needs);
     highest([
+        (REPLICA_DATA, any_container(ContainerSpec::has_anonymous_volumes)),
         (TRIALS, any_service(|spec| spec.update.canary > 0)),
         (REMOTE_VOLUMES, any_container(has_remote_volume)),
         (TRANSFERS, any_service(|spec| !spec.backups.is_empty())),
@@ -247,6 +251,7 @@ fn project_level(project: &ProjectSpec) -> u32 {
 
 fn task_level(task: &TaskSpec) -> u32 {
     highest([
+        (REPLICA_DATA, task.container.has_anonymous_volumes()),
         (REMOTE_VOLUMES, has_remote_volume(&task.container)),
         (SHARED_VOLUMES, has_new_volume(&task.container)),
         (APPLICATIONS, is_new_task(task)),

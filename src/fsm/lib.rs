@@ -12,6 +12,7 @@
 
 pub mod access;
 pub mod alloc;
+pub mod anonymous;
 pub mod backup;
 pub mod cloud;
 pub mod cluster;
@@ -21,6 +22,7 @@ pub mod event;
 pub mod idempotency;
 pub mod image;
 pub mod keys;
+pub mod layer;
 pub mod level;
 pub mod node;
 pub mod notify;

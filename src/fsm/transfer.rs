@@ -13,7 +13,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use mill_model::names::VolumeName;
-use mill_model::{Bytes, ContainerSpec, NodeId, ProjectName, Timestamp, TransferId, VolumeId};
+use mill_model::{Bytes, NodeId, ProjectName, Timestamp, TransferId, VolumeId};
 
 use crate::alloc::Alloc;
 use crate::cluster::Cluster;
@@ -152,12 +152,8 @@ impl Cluster {
             .allocs
             .values()
             .filter(|alloc| alloc.is_live() && alloc.workload.project == transfer.project);
-        let mounts = |container: &ContainerSpec| {
-            container.persistent_volumes().any(|mount| transfer.volumes.contains_key(&mount.name))
-        };
-        live.map(AsRef::as_ref).filter(move |alloc| {
-            self.runnables.get(&alloc.version.hash).is_some_and(|it| mounts(it.container()))
-        })
+        live.map(AsRef::as_ref)
+            .filter(|alloc| self.mounts_of(alloc).any(|mount| transfer.volumes.contains_key(&mount.name)))
     }
 
     /// The id for a transfer that begins now.
@@ -183,6 +179,7 @@ impl Cluster {
         let containers = present.chain(deploys.flat_map(|deploy| deploy.target.containers())).chain(running);
         let mut groups: Vec<BTreeSet<VolumeName>> = containers
             .map(|container| container.persistent_volumes().map(|mount| mount.name.clone()).collect())
+            .chain(self.slot_groups(&volume.project))
             .filter(|names: &BTreeSet<_>| names.len() > 1)
             .collect();
         let mut tied = BTreeSet::from([volume.name.clone()]);

@@ -16,6 +16,7 @@ use mill_model::{
 };
 
 use crate::alloc::Alloc;
+use crate::anonymous::VolumeOwner;
 use crate::backup::BackupStatus;
 use crate::cloud::CloudDisk;
 use crate::cluster::Cluster;
@@ -41,6 +42,8 @@ pub struct Volume {
     pub backups: BackupStatus,
     /// `None` if it is on its node's own disk.
     pub disk: Option<CloudDisk>,
+    /// `None` for a named volume.
+    pub owner: Option<VolumeOwner>,
 }
 
 impl Volume {
@@ -73,9 +76,14 @@ impl Cluster {
         let live =
             self.allocs.values().filter(|alloc| alloc.is_live() && alloc.workload.project == id.project);
         live.filter_map(|alloc| {
-            let mut mounts = self.runnables.get(&alloc.version.hash)?.container().persistent_volumes();
-            Some((alloc.as_ref(), mounts.find(|mount| mount.name == id.name)?))
+            Some((alloc.as_ref(), self.mounts_of(alloc).find(|mount| mount.name == id.name)?))
         })
+    }
+
+    /// The persistent volumes of an alloc, both named and anonymous.
+    pub fn mounts_of<'a>(&'a self, alloc: &'a Alloc) -> impl Iterator<Item = &'a VolumeMount> {
+        let runnable = self.runnables.get(&alloc.version.hash).into_iter();
+        runnable.flat_map(|it| it.container().persistent_volumes()).chain(&alloc.anonymous_volumes)
     }
 
     /// An alloc that has to end before another can have this mount. Two go together only if both share the volume.
@@ -95,7 +103,8 @@ impl Cluster {
                 |container: &ContainerSpec| container.persistent_volumes().any(|it| it.name == id.name);
             spec.volume_users().find(|user| mounts(user.container)).map(|user| user.name.clone())
         };
-        let name = present.iter().chain(deploys.map(|deploy| deploy.target.as_ref())).find_map(holder)?;
+        let name = present.iter().chain(deploys.map(|deploy| deploy.target.as_ref())).find_map(holder);
+        let name = name.or_else(|| self.waiting_owner(id))?;
         Some(Workload { project: id.project.clone(), name })
     }
 }

@@ -43,7 +43,12 @@ impl Cluster {
             let is_task = matches!(runnable, Runnable::Task(_));
             let runnable = runnable.clone();
             self.mount_volumes(&new, runnable.container())?;
-            self.insert_alloc(Alloc { devices, ..self.placed(new, wanted, is_task) }, touched);
+            let mut alloc = Alloc { devices, ..self.placed(new, wanted, is_task) };
+            if !is_task {
+                self.inherit_layer(&mut alloc);
+                alloc.anonymous_volumes = self.attach_anonymous_volumes(&alloc, runnable.container())?;
+            }
+            self.insert_alloc(alloc, touched);
         }
         for (id, sum) in reserved {
             self.reserve(id, |reserved| reserved.plus(sum));
@@ -76,6 +81,10 @@ impl Cluster {
             placed_at: self.time,
             resources,
             devices: vec![],
+            anonymous_volumes: vec![],
+            layer_of: None,
+            seeded_from: None,
+            is_layer_retained: false,
             stop: None,
             status,
         }
@@ -102,7 +111,9 @@ impl Cluster {
         for id in allocs {
             let Some(alloc) = self.allocs.get(id).filter(|alloc| alloc.is_wanted()) else { continue };
             let (deploy, workload) = (alloc.deploy, alloc.workload.clone());
-            let stopping = Alloc { stop: Some(reason), ..alloc.as_ref().clone() };
+            let is_layer_retained = self.has_heir(alloc, reason);
+            let stopping = Alloc { stop: Some(reason), is_layer_retained, ..alloc.as_ref().clone() };
+            self.note_last_use(&stopping);
             self.put_alloc(stopping);
             self.record(EventKind::AllocStopping { deploy, workload, alloc: id.clone(), reason });
         }

@@ -130,6 +130,7 @@ impl Cluster {
         self.record(changed(&deploy));
         let project = deploy.project.clone();
         self.deploys.insert(id, Arc::new(deploy));
+        self.release_layers(&project);
         self.forget_old_deploys(&project);
         self.start_next(&project);
         self.prune_runnables();

@@ -126,6 +126,7 @@ impl Cluster {
             if let Some(old) = self.volumes.get(&id).cloned() {
                 self.leave_over(Leftover { volume: id.clone(), node: old.node, stamp: old.stamp() });
                 new.size = if old.disk.is_some() { old.size } else { new.size };
+                new.owner = old.owner;
                 (new.created_at, new.backups, new.disk) = (old.created_at, old.backups, old.disk);
             }
             self.volumes.insert(id, new);

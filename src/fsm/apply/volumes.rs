@@ -93,7 +93,7 @@ impl Cluster {
         Ok(())
     }
 
-    pub(super) fn created(&self, node: NodeId, size: Option<Bytes>) -> Result<Volume, Rejected> {
+    pub(crate) fn created(&self, node: NodeId, size: Option<Bytes>) -> Result<Volume, Rejected> {
         let (node_name, is_stamped) = (self.name_of(node)?, self.level >= SHARED_VOLUMES);
         Ok(Volume {
             node,
@@ -103,6 +103,7 @@ impl Cluster {
             is_deleted: false,
             is_stamped,
             copied_at: None,
+            owner: None,
             backups: BackupStatus::default(),
             disk: None,
         })

@@ -204,6 +204,7 @@ fn options() -> ContainerOptions {
         privileged: true,
         metadata: true,
         keep_writes: true,
+        anonymous_volumes: vec![mill_model::spec::AnonymousVolume { path: "/cache".to_owned(), copy: true }],
         files: vec![ConfigFile {
             path: "/etc/app".to_owned(),
             from: Some("conf".to_owned()),

@@ -8,7 +8,7 @@ use mill_protos::v1 as pb;
 
 use super::Wire;
 use super::read::{Malformed, each, hash, port, required, text, time};
-use super::spec::{declared_port, pin};
+use super::spec::{declared_port, pin, volume};
 use crate::alloc::{Alloc, StopReason, Version};
 use crate::cluster::Runnable;
 
@@ -80,6 +80,10 @@ impl Wire for Alloc {
             placed_at_ms: self.placed_at.0,
             is_task: self.is_task,
             devices: self.devices.clone(),
+            anonymous_volumes: self.anonymous_volumes.iter().map(Wire::wire).collect(),
+            layer_of: self.layer_of.as_ref().map(ToString::to_string),
+            seeded_from: self.seeded_from.as_ref().map(ToString::to_string),
+            is_layer_retained: self.is_layer_retained,
             stop: self.stop.map(|reason| reason.wire().into()),
             status: Some(self.status.wire()),
         }
@@ -105,6 +109,10 @@ pub(super) fn alloc(
         placed_at: time(message.placed_at_ms),
         resources: runnable.container().resources,
         devices: message.devices,
+        anonymous_volumes: each(message.anonymous_volumes, volume)?,
+        layer_of: message.layer_of.map(|id| text(&id, "alloc id")).transpose()?,
+        seeded_from: message.seeded_from.map(|id| text(&id, "alloc id")).transpose()?,
+        is_layer_retained: message.is_layer_retained,
         stop,
         status: status(required(message.status, "alloc status")?)?,
     })

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use mill_model::spec::{
-    ConfigFile, ContainerOptions, DeviceRequest, FileContent, FileEntry, NodeMount, Ulimit,
+    AnonymousVolume, ConfigFile, ContainerOptions, DeviceRequest, FileContent, FileEntry, NodeMount, Ulimit,
 };
 use mill_protos::v1 as pb;
 
@@ -25,6 +25,7 @@ pub(crate) fn further(options: &ContainerOptions) -> Option<pb::FurtherOptions> 
     };
     let mount = |NodeMount { source, path, read_only }| pb::NodeMount { source, path, read_only };
     let device = |DeviceRequest { kind, count }| pb::DeviceRequest { kind, count };
+    let anonymous = |AnonymousVolume { path, copy }| pb::AnonymousVolume { path, copy };
     let message = pb::FurtherOptions {
         hostname: options.hostname.clone(),
         extra_hosts: values(&options.extra_hosts),
@@ -37,6 +38,7 @@ pub(crate) fn further(options: &ContainerOptions) -> Option<pb::FurtherOptions> 
         privileged: options.privileged,
         metadata: options.metadata,
         keep_writes: options.keep_writes,
+        anonymous_volumes: options.anonymous_volumes.iter().cloned().map(anonymous).collect(),
         files: options.files.iter().cloned().map(file).collect(),
         mounts: options.mounts.iter().cloned().map(mount).collect(),
         cdi_devices: options.cdi_devices.iter().cloned().map(device).collect(),
@@ -59,6 +61,7 @@ pub(super) fn with_further(message: pb::FurtherOptions) -> ContainerOptions {
         entries: entries.into_iter().map(entry).collect(),
     };
     let mount = |pb::NodeMount { source, path, read_only }| NodeMount { source, path, read_only };
+    let anonymous = |pb::AnonymousVolume { path, copy }| AnonymousVolume { path, copy };
     let device = |pb::DeviceRequest { kind, count }| DeviceRequest { kind, count };
     ContainerOptions {
         hostname: message.hostname,
@@ -72,6 +75,7 @@ pub(super) fn with_further(message: pb::FurtherOptions) -> ContainerOptions {
         privileged: message.privileged,
         metadata: message.metadata,
         keep_writes: message.keep_writes,
+        anonymous_volumes: message.anonymous_volumes.into_iter().map(anonymous).collect(),
         files: message.files.into_iter().map(file).collect(),
         mounts: message.mounts.into_iter().map(mount).collect(),
         cdi_devices: message.cdi_devices.into_iter().map(device).collect(),

@@ -274,7 +274,7 @@ impl Wire for VolumeMount {
     }
 }
 
-fn volume(message: pb::VolumeMount) -> Result<VolumeMount, Malformed> {
+pub(super) fn volume(message: pb::VolumeMount) -> Result<VolumeMount, Malformed> {
     use pb::volume_mount::Kind;
     let kind = match required(message.kind, "volume kind")? {
         Kind::PersistentBytes(size) => VolumeKind::Persistent { size: Bytes(size).nonzero() },

@@ -6,6 +6,7 @@ use mill_protos::v1 as pb;
 
 use super::read::{Malformed, text, time};
 use super::{Wire, cloud, transfer};
+use crate::anonymous::VolumeOwner;
 use crate::command::Command;
 use crate::volume::Volume;
 
@@ -21,6 +22,12 @@ pub(super) fn to_message((id, volume): (&VolumeId, &Volume)) -> pb::Volume {
         copied_at_ms: volume.copied_at.map(|at| at.0),
         backups: volume.backups.wire(),
         disk: volume.disk.as_ref().map(Wire::wire),
+        owner: volume.owner.as_ref().map(|owner| pb::VolumeOwner {
+            service: owner.service.to_string(),
+            slot: owner.slot,
+            path: owner.path.clone(),
+            used_at_ms: owner.used_at.0,
+        }),
     }
 }
 
@@ -35,8 +42,18 @@ pub(super) fn read(message: &pb::Volume) -> Result<(VolumeId, Volume), Malformed
         copied_at: message.copied_at_ms.map(time),
         backups: transfer::status(message.backups.clone()),
         disk: message.disk.clone().map(cloud::disk).transpose()?,
+        owner: message.owner.as_ref().map(owner).transpose()?,
     };
     Ok((text(&message.id, "volume")?, volume))
+}
+
+fn owner(message: &pb::VolumeOwner) -> Result<VolumeOwner, Malformed> {
+    Ok(VolumeOwner {
+        service: text(&message.service, "service name")?,
+        slot: message.slot,
+        path: message.path.clone(),
+        used_at: time(message.used_at_ms),
+    })
 }
 
 pub(super) fn read_adoption(message: &pb::AdoptVolume) -> Result<Command, Malformed> {

@@ -120,6 +120,22 @@ impl ContainerSpec {
         let outlives = |volume: &&VolumeMount| volume.is_persistent() || volume.export().is_some();
         self.volumes.iter().filter(outlives).any(|volume| !volume.read_only)
             || self.writable_mounts().next().is_some()
+            || self.has_anonymous_volumes()
+    }
+
+    pub const fn has_anonymous_volumes(&self) -> bool {
+        !self.options.anonymous_volumes.is_empty()
+    }
+
+    /// The paths in the container at which it has a volume, a bind mount or a file of its deploy.
+    pub fn mount_paths(&self) -> impl Iterator<Item = &str> {
+        let options = &self.options;
+        self.volumes
+            .iter()
+            .map(|volume| volume.path.as_str())
+            .chain(options.anonymous_volumes.iter().map(|volume| volume.path.as_str()))
+            .chain(options.mounts.iter().map(|mount| mount.path.as_str()))
+            .chain(options.files.iter().map(|file| file.path.as_str()))
     }
 
     /// The bind mounts that aren't read-only.

@@ -19,7 +19,7 @@ pub use self::container::{ContainerSpec, EnvVar, SecretFile, Stop};
 pub use self::files::{ConfigFile, FileContent, FileEntry};
 pub use self::health::{HealthCheck, OnFailure, Probe};
 pub use self::options::{ContainerOptions, DeviceRequest, HOST_GATEWAY, NodeMount, ULIMITS, Ulimit};
-pub use self::volumes::{BackupPolicy, VolumeKind, VolumeMount, VolumeUser};
+pub use self::volumes::{AnonymousVolume, BackupPolicy, VolumeKind, VolumeMount, VolumeUser};
 use crate::image::ImageRef;
 use crate::isolation::Callers;
 use crate::names::{NodeName, ProjectName, WorkloadName};

@@ -7,7 +7,7 @@ use std::path::Path;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::ConfigFile;
+use super::{AnonymousVolume, ConfigFile};
 use crate::resources::Bytes;
 
 /// Settings of a container that reach its runtime unchanged. `src/config/options.rs` has a row for each.
@@ -64,6 +64,9 @@ pub struct ContainerOptions {
     /// True if what it writes outside of its volumes outlives its restarts.
     #[serde(default, skip_serializing_if = "super::is_default")]
     pub keep_writes: bool,
+    /// Volumes that each replica passes on to its successor.
+    #[serde(default, skip_serializing_if = "super::is_default")]
+    pub anonymous_volumes: Vec<AnonymousVolume>,
     /// Files and directories that came with the deploy.
     #[serde(default, skip_serializing_if = "super::is_default")]
     pub files: Vec<ConfigFile>,

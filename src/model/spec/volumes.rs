@@ -31,6 +31,15 @@ pub struct VolumeMount {
     pub cloud: bool,
 }
 
+/// A path at which each replica has a persistent volume of its own. A task gets a temporary directory there.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct AnonymousVolume {
+    /// Absolute path in the container.
+    pub path: String,
+    /// True if the empty volume gets the image's files at its path.
+    pub copy: bool,
+}
+
 /// Kinds of volumes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(tag = "kind", rename_all = "snake_case")]

@@ -1,0 +1,199 @@
+//! Gives replicas their anonymous volumes.
+//!
+//! The anonymous volumes of one replica form a *slot*. A new replica gets the free slot of its node that was used last, or
+//! a new one. The leader chooses the node. Otherwise they are volumes like any other, and only a user deletes them.
+//!
+//! # Why
+//! A slot doesn't belong to a replica's number. After a failover two slots have served the same number, and the one that
+//! was used last has the current data.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+use mill_model::limits::{NAME_LENGTH_MAX, VOLUMES_MAX};
+use mill_model::names::VolumeName;
+use mill_model::spec::{VolumeKind, VolumeMount};
+use mill_model::{ContainerSpec, NodeId, ProjectName, Timestamp, VolumeId, Workload, WorkloadName};
+
+use crate::volume::Volume;
+use crate::{Alloc, Cluster, DataRefusal, Rejected};
+
+/// The use of an anonymous volume.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct VolumeOwner {
+    pub service: WorkloadName,
+    pub slot: u32,
+    /// Absolute path in the container. Empty for an outdated copy, which no replica gets again.
+    pub path: String,
+    /// The last time at which a replica got it, or was told to stop with it.
+    pub used_at: Timestamp,
+}
+
+/// The anonymous volumes of one replica.
+#[derive(Debug, Default)]
+pub struct Slot<'a> {
+    number: u32,
+    used_at: Timestamp,
+    /// By their paths in the container.
+    pub volumes: BTreeMap<&'a str, (&'a VolumeId, &'a Volume)>,
+    /// An alloc that may still write to them.
+    pub user: Option<&'a Alloc>,
+}
+
+impl Slot<'_> {
+    /// Returns true if a replica has the slot and isn't stopping.
+    pub fn is_taken(&self) -> bool {
+        self.user.is_some_and(Alloc::is_wanted)
+    }
+
+    fn is_free_on(&self, node: NodeId) -> bool {
+        self.user.is_none() && self.volumes.values().all(|(_, volume)| volume.node == node)
+    }
+}
+
+impl Cluster {
+    /// The slots of a service that have a volume for this container: first the taken ones, then the most recently used.
+    pub fn slots<'a>(&'a self, service: &Workload, container: &ContainerSpec) -> Vec<Slot<'a>> {
+        if !container.has_anonymous_volumes() {
+            return vec![];
+        }
+        let live =
+            self.allocs.values().filter(|alloc| alloc.is_live() && alloc.workload.project == service.project);
+        let users: BTreeMap<&VolumeName, &Alloc> =
+            live.flat_map(|alloc| self.mounts_of(alloc).map(|mount| (&mount.name, alloc.as_ref()))).collect();
+        let mut slots: BTreeMap<u32, Slot<'a>> = BTreeMap::new();
+        for (id, volume, owner) in self.anonymous_volumes(&service.project) {
+            let is_wanted = container.options.anonymous_volumes.iter().any(|it| it.path == owner.path);
+            if owner.service == service.name && is_wanted {
+                let slot = slots.entry(owner.slot).or_default();
+                slot.number = owner.slot;
+                slot.used_at = slot.used_at.max(owner.used_at);
+                slot.user = slot.user.or(users.get(&id.name).copied());
+                slot.volumes.insert(&owner.path, (id, volume));
+            }
+        }
+        let mut slots: Vec<Slot<'a>> = slots.into_values().collect();
+        slots.sort_by_key(|slot| Reverse((slot.is_taken(), slot.used_at)));
+        slots
+    }
+
+    /// The anonymous volumes of a project, without those that are being deleted.
+    pub fn anonymous_volumes<'a>(
+        &'a self,
+        project: &ProjectName,
+    ) -> impl Iterator<Item = (&'a VolumeId, &'a Volume, &'a VolumeOwner)> {
+        let own =
+            self.volumes.iter().filter(move |(id, volume)| id.project == *project && !volume.is_deleted);
+        own.filter_map(|(id, volume)| Some((id, volume, volume.owner.as_ref()?)))
+    }
+
+    /// The service that may mount an anonymous volume when it starts its missing replicas.
+    pub(crate) fn waiting_owner(&self, id: &VolumeId) -> Option<WorkloadName> {
+        let owner = self.volumes.get(id)?.owner.as_ref()?;
+        let spec = &self.projects.get(&id.project)?.services.get(&owner.service)?.spec;
+        let service = Workload { project: id.project.clone(), name: owner.service.clone() };
+        let is_wanted = spec.container.options.anonymous_volumes.iter().any(|it| it.path == owner.path);
+        (is_wanted && self.lacks_replicas(&service)).then_some(service.name)
+    }
+
+    /// The volumes of each slot, with the named volumes that its service has on the same disk. They move together.
+    pub(crate) fn slot_groups(&self, project: &ProjectName) -> Vec<BTreeSet<VolumeName>> {
+        let mut groups: BTreeMap<_, BTreeSet<VolumeName>> = BTreeMap::new();
+        for (id, volume, owner) in self.anonymous_volumes(project) {
+            let service = self.projects.get(project).and_then(|it| it.services.get(&owner.service));
+            let named = service.into_iter().flat_map(|it| self.volumes_of(project, &it.spec.container));
+            let beside = named.filter(|(_, other)| other.node == volume.node && other.disk.is_none());
+            let group = groups.entry((&owner.service, owner.slot)).or_default();
+            group.insert(id.name.clone());
+            group.extend(beside.map(|(id, _)| id.name));
+        }
+        groups.into_values().collect()
+    }
+
+    /// Finds or creates the anonymous volumes of a new replica.
+    pub(crate) fn attach_anonymous_volumes(
+        &mut self,
+        alloc: &Alloc,
+        container: &ContainerSpec,
+    ) -> Result<Vec<VolumeMount>, Rejected> {
+        if !container.has_anonymous_volumes() {
+            return Ok(vec![]);
+        }
+        let before = self.clone();
+        let slot = before.slot_for(alloc, container);
+        let seed = alloc.seeded_from.as_ref().and_then(|id| before.allocs.get(id));
+        let mut mounts = vec![];
+        for wanted in &container.options.anonymous_volumes {
+            let is_seeded = seed.is_some_and(|old| !old.has_anonymous_volume(&wanted.path));
+            let (id, volume) = match slot.volumes.get(wanted.path.as_str()).copied() {
+                Some((id, _)) if self.blocking_transfer(id).is_some() => {
+                    return Err(DataRefusal::InTransfer(id.clone()).into());
+                }
+                Some((id, volume)) if !is_seeded => (id.clone(), volume.clone()),
+                outdated => {
+                    // An update that was rolled back made this copy, and the old replica has run since.
+                    if let Some((id, volume)) = outdated {
+                        let owner =
+                            volume.owner.clone().map(|owner| VolumeOwner { path: String::new(), ..owner });
+                        self.volumes.insert(id.clone(), Volume { owner, ..volume.clone() });
+                    }
+                    (self.unused_volume_id(&alloc.workload, &wanted.path)?, self.created(alloc.node, None)?)
+                }
+            };
+            let mount =
+                VolumeMount::new(id.name.clone(), &wanted.path, VolumeKind::Persistent { size: volume.size });
+            mounts.push(VolumeMount { copy: Some(wanted.copy), ..mount });
+            let owner = VolumeOwner {
+                service: alloc.workload.name.clone(),
+                slot: slot.number,
+                path: wanted.path.clone(),
+                used_at: self.time,
+            };
+            self.volumes.insert(id, Volume { owner: Some(owner), ..volume });
+        }
+        Ok(mounts)
+    }
+
+    /// Records that a stopping replica's volumes have the newest data.
+    pub(crate) fn note_last_use(&mut self, alloc: &Alloc) {
+        for mount in &alloc.anonymous_volumes {
+            let volume = self.volumes.get_mut(&VolumeId::new(&alloc.workload.project, &mount.name));
+            if let Some(owner) = volume.and_then(|volume| volume.owner.as_mut()) {
+                owner.used_at = self.time;
+            }
+        }
+    }
+
+    fn slot_for(&self, alloc: &Alloc, container: &ContainerSpec) -> Slot<'_> {
+        let free =
+            self.slots(&alloc.workload, container).into_iter().find(|slot| slot.is_free_on(alloc.node));
+        free.unwrap_or_else(|| {
+            let highest = self.anonymous_volumes(&alloc.workload.project).map(|(.., owner)| owner.slot).max();
+            Slot { number: highest.map_or(0, |number| number.saturating_add(1)), ..Slot::default() }
+        })
+    }
+
+    /// Returns a name such as `anon-db-data-1`, from the service and the last part of the path.
+    fn unused_volume_id(&self, service: &Workload, path: &str) -> Result<VolumeId, Rejected> {
+        if self.volumes.len() >= VOLUMES_MAX {
+            return Err(Rejected::TooManyVolumes);
+        }
+        let directory = path.rsplit('/').next().unwrap_or_default().to_ascii_lowercase();
+        let directory = directory.replace(|c: char| !c.is_ascii_alphanumeric(), "");
+        let id = |number: usize| {
+            let suffix = format!("-{number}");
+            let mut stem = format!("anon-{}-{directory}", service.name);
+            stem.truncate(NAME_LENGTH_MAX - suffix.len());
+            let name = format!("{}{suffix}", stem.trim_end_matches('-')).parse().ok()?;
+            Some(VolumeId::new(&service.project, &name))
+        };
+        let is_unused = |id: &VolumeId| !self.volumes.contains_key(id) && self.transfer_of(id).is_none();
+        (1..=VOLUMES_MAX).filter_map(id).find(is_unused).ok_or(Rejected::TooManyVolumes)
+    }
+}
+
+impl Alloc {
+    pub(crate) fn has_anonymous_volume(&self, path: &str) -> bool {
+        self.anonymous_volumes.iter().any(|mount| mount.path == path)
+    }
+}
