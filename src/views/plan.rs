@@ -7,7 +7,6 @@ use mill_api::allocs::WorkloadKind;
 use mill_api::plan::{Change, FieldChange, Placement, Plan, PlannedService, Refusal, Warning};
 use mill_control::leader::{DownNodes, Forecast, forecast, in_order, replicas_of};
 use mill_fsm::{Change as FsmChange, Cluster, DeployKind, Outcome, Project, Step};
-use mill_model::spec::UpdateOrder;
 use mill_model::{ProjectName, ProjectSpec, ServiceSpec, WorkloadName};
 
 use super::{fields, node_name, node_refusals, projects};
@@ -128,7 +127,12 @@ impl Planner<'_> {
                 ),
             )
         });
-        routes.chain(ports).chain(volumes).collect()
+        let anonymous = service.container.options.anonymous_volumes.iter();
+        routes
+            .chain(ports)
+            .chain(volumes)
+            .chain(anonymous.map(|volume| gain("anonymous-volume".to_owned(), volume.path.clone())))
+            .collect()
     }
 
     fn fields(&self, name: &WorkloadName) -> Vec<FieldChange> {
@@ -155,7 +159,7 @@ impl Planner<'_> {
             .unwrap_or_default();
         let replaced = step.change == FsmChange::Replace;
         let mut warnings = vec![];
-        if replaced && service.update.order == UpdateOrder::StopFirst && running > 0 {
+        if replaced && service.stops_first() && running > 0 {
             let parallel = service.update.parallel;
             let all = running <= parallel;
             let message = match all {
@@ -164,7 +168,7 @@ impl Planner<'_> {
                 }
                 false => format!("with stop-first up to {parallel} of its replicas are missing at a time"),
             };
-            let hint = (all && !service.container.is_exclusive())
+            let hint = (all && !service.container.is_exclusive() && !service.container.is_stateful())
                 .then(|| "`update order=\"start-first\"` leaves no gap".to_owned());
             warnings.push(Warning { message, hint });
         }

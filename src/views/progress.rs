@@ -3,7 +3,6 @@
 
 use mill_api::progress::{FailedService, Outcome, Progress, Step};
 use mill_fsm::{Change, Cluster, Deploy, Event, EventKind, StepReason, StepState, StopReason};
-use mill_model::spec::UpdateOrder;
 use mill_model::{AllocId, DeployId, NodeName, Phase, Timestamp, Workload, WorkloadName};
 
 use super::{deploys, failures, gap, millis, node_name};
@@ -160,7 +159,9 @@ impl Teller<'_> {
     fn gap_of(&self, workload: &Workload) -> Option<u64> {
         let step = self.deploy.steps.get(&workload.name)?;
         let stops_first = |spec: &mill_model::ServiceSpec| {
-            spec.name == workload.name && spec.update.order == UpdateOrder::StopFirst
+            let is_restart = matches!(self.deploy.kind, mill_fsm::DeployKind::Restart { .. });
+            spec.name == workload.name
+                && (spec.stops_first() || is_restart && spec.container.options.keep_writes)
         };
         let stop_first = self.deploy.target.services.iter().any(stops_first);
         (stop_first && step.change == Change::Replace).then(|| self.gap(workload)).flatten()

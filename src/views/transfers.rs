@@ -66,7 +66,13 @@ fn recovery(
         .flat_map(|project| project.services.values());
     let (mut starting, mut healthy_at) = (vec![], None);
     for spec in services.map(|service| &service.spec) {
-        if !spec.container.persistent_volumes().any(|mount| transfer.volumes.contains_key(&mount.name)) {
+        let has_anonymous = view
+            .cluster
+            .anonymous_volumes(&transfer.project)
+            .any(|(id, _, owner)| transfer.has(id) && owner.service == spec.name);
+        if !has_anonymous
+            && !spec.container.persistent_volumes().any(|mount| transfer.volumes.contains_key(&mount.name))
+        {
             continue;
         }
         let workload = Workload { project: transfer.project.clone(), name: spec.name.clone() };

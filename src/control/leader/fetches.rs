@@ -82,7 +82,7 @@ fn foresee(facts: &LeaderInput<'_>, deploy: &Deploy, wanted: &mut BTreeMap<NodeI
 
 fn is_stop_first(deploy: &Deploy, step: &Step) -> bool {
     let service = deploy.target.services.iter().find(|service| service.name == step.name);
-    service.is_some_and(|service| service.update.order == UpdateOrder::StopFirst)
+    service.is_some_and(|service| service.stops_first())
 }
 
 /// Adds an image to what a node shall fetch.
@@ -107,7 +107,8 @@ impl DeployContext<'_, '_, '_> {
         posed: &RolloutInput<'_>,
         actions: Vec<Action>,
     ) -> Result<Vec<Action>, StepReason> {
-        let needs_room = posed.update.order == UpdateOrder::StopFirst && posed.rollout().misses_some();
+        let rollout = posed.rollout();
+        let needs_room = rollout.order == UpdateOrder::StopFirst && rollout.misses_some();
         let Some(wanted) = posed.wanted().filter(|_| needs_room) else { return Ok(actions) };
         let (cluster, image) = (self.facts.cluster, &wanted.runnable.container().image);
         let is_old = |action: &Action| matches!(action, Action::Stop { id } if !posed.is_new(id));

@@ -8,13 +8,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use mill_fsm::{Alloc, Change, Cluster, Step};
-use mill_model::spec::{Place, Update, UpdateOrder};
+use mill_model::spec::{Place, UpdateOrder};
 use mill_model::{ContainerSpec, NodeId, ProjectSpec, Workload, WorkloadName};
-use mill_scheduler::{CandidateNodes, Request, Unplaceable};
+use mill_scheduler::{CandidateNodes, Request, Unplaceable, VolumeSite};
 
 use super::placement::{DownNodes, give_back, replicas, views};
-use super::replicas_of;
 use super::volume_sites::VolumeSites;
+use super::{handover, replicas_of};
 
 /// Forecast for the new replicas of one service or task.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
@@ -137,8 +137,16 @@ fn asked<'a>(
         Change::Scale => service.replicas.saturating_sub(before.max(there)),
         Change::Settings | Change::Remove | Change::Run | Change::Nothing => 0,
     };
-    let Update { parallel, order, .. } = service.update;
-    let (container, request) = (&service.container, request(&service.container, &service.place));
+    let parallel = service.update.parallel;
+    let order = if service.stops_first() { UpdateOrder::StopFirst } else { UpdateOrder::StartFirst };
+    let container = &service.container;
+    let mut request = request(container, &service.place);
+    if request.volume.is_none() && service.replicas == 1 && !service.per_node {
+        let workload = Workload { project: target.name.clone(), name: service.name.clone() };
+        let slots = volumes.cluster().slots(&workload, container);
+        let site = slots.first().and_then(|slot| handover::site_of(volumes.cluster(), slot));
+        request.volume = site.map(|site| VolumeSite { user: None, ..site });
+    }
     (replicas > 0).then_some(ForecastInput { replicas, container, request, parallel: parallel.max(1), order })
 }
 

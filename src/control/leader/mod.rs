@@ -9,6 +9,7 @@ mod deploys;
 pub mod disks;
 mod fetches;
 mod forecast;
+mod handover;
 mod losses;
 mod per_node;
 mod placement;

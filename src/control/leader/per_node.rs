@@ -11,6 +11,7 @@ use mill_model::spec::UpdateOrder;
 use mill_model::{AllocId, NodeId, ServiceSpec, Workload};
 use mill_scheduler::{Action, CandidateNodes, Health, Request, Rollout, RolloutStatus};
 
+use super::handover::must_stop_first;
 use super::placement::{DownNodes, PlacementRequest, Placer, views};
 use super::rollouts::{RolloutCause, replica};
 use super::{Decision, LeaderInput};
@@ -42,7 +43,13 @@ impl<'a> NodeRollouts<'a> {
         if !spec.per_node {
             return None;
         }
-        let (away, order) = (facts.down | facts.unreached, spec.update.order);
+        let away = facts.down | facts.unreached;
+        let hands_over = facts
+            .cluster
+            .allocs_of(workload)
+            .any(|old| old.is_live() && must_stop_first(facts.cluster, old, version));
+        let order =
+            if hands_over || spec.stops_first() { UpdateOrder::StopFirst } else { UpdateOrder::StartFirst };
         let empty = || Rollout { new: vec![], want: 1, old: vec![], keep: 1, parallel: 1, order };
         let mut rollouts: BTreeMap<_, _> =
             nodes_of(facts.cluster, &away, spec).into_iter().map(|node| (node, empty())).collect();
@@ -78,10 +85,15 @@ impl<'a> NodeRollouts<'a> {
     /// Leaves out the stop-first nodes that don't have the new image yet, so that their replicas go on until then.
     pub(super) fn awaiting_images(mut self, facts: &LeaderInput<'_>, cause: RolloutCause) -> Self {
         let image = &self.wanted.runnable.container().image;
+        let is_restart = facts
+            .cluster
+            .allocs_of(self.wanted.workload)
+            .all(|alloc| !alloc.is_live() || alloc.version.hash == self.wanted.version.hash);
         self.rollouts.retain(|node, rollout| {
             let state = || facts.fetching.heard(*node, image, cause.deploy);
             rollout.order == UpdateOrder::StartFirst
                 || !is_untouched(rollout)
+                || is_restart
                 || state() == Some(&PrefetchState::Here)
         });
         self

@@ -15,6 +15,7 @@ use mill_model::spec::DeviceRequest;
 use mill_model::{AllocId, DeployId, NodeId, Phase, ProjectName, ProjectSpec, Workload};
 use mill_scheduler::{CandidateNodes, NodeUnavailable, NodeView, Request, Unplaceable, VolumeSite};
 
+use super::handover::{self, Handover};
 use super::volume_sites::VolumeSites;
 
 /// Nodes that were given up: they get nothing, and what ran there may be started elsewhere.
@@ -54,18 +55,18 @@ impl<'a> PlacementRequest<'a> {
             nodes,
             volumes,
             placed,
-            volumes.site(&self.workload.project, self.runnable.container()),
+            volumes
+                .site(&self.workload.project, self.runnable.container())
+                .or_else(|| handover::only_site(volumes.cluster(), *self)),
         )
     }
 
     /// The same for when the replicas of today have ended.
     fn later_candidates(&self, nodes: &[NodeView<'_>], volumes: &VolumeSites<'a>) -> CandidateNodes<'a> {
-        self.candidates_with(
-            nodes,
-            volumes,
-            &[],
-            volumes.later_site(&self.workload.project, self.runnable.container()),
-        )
+        let anonymous =
+            || handover::only_site(volumes.cluster(), *self).map(|site| VolumeSite { user: None, ..site });
+        let site = volumes.later_site(&self.workload.project, self.runnable.container()).or_else(anonymous);
+        self.candidates_with(nodes, volumes, &[], site)
     }
 
     fn candidates_with(
@@ -117,7 +118,7 @@ impl<'a> Placer<'a> {
         indexes: &[u32],
         deploy: DeployId,
     ) -> Vec<NewAlloc> {
-        let placed = self.reserve(wanted, indexes.len());
+        let placed = self.reserve_with_data(wanted, indexes.len());
         let alloc = |(index, node): (&u32, NodeId)| {
             let id = self.fresh_id(wanted.workload);
             let PlacementRequest { workload, version, .. } = wanted;
@@ -159,6 +160,38 @@ impl<'a> Placer<'a> {
         Some(NewAlloc { id, workload: workload.clone(), index: 0, version, node, deploy })
     }
 
+    /// Reserves room for replicas, first on the nodes that have the data of their predecessors.
+    fn reserve_with_data(&mut self, wanted: PlacementRequest<'_>, replicas: usize) -> Vec<NodeId> {
+        if replicas == 0 || matches!(wanted.runnable, Runnable::Task(_)) {
+            return self.reserve(wanted, replicas);
+        }
+        let mut placed = vec![];
+        for handover in handover::pending(self.cluster, self.down, wanted) {
+            if placed.len() == replicas || !handover.is_ready {
+                return placed;
+            }
+            match self.reserve_for(wanted, &handover) {
+                Some(node) => placed.push(node),
+                None if handover.is_required => return placed,
+                None => {}
+            }
+        }
+        placed.extend(self.reserve(wanted, replicas - placed.len()));
+        placed
+    }
+
+    fn reserve_for(&mut self, wanted: PlacementRequest<'_>, handover: &Handover<'_>) -> Option<NodeId> {
+        let project = &wanted.workload.project;
+        let container = wanted.runnable.container();
+        let nodes = self.nodes.get_or_insert_with(|| views(self.cluster, self.down));
+        let only = std::slice::from_mut(nodes.iter_mut().find(|view| view.id == handover.node)?);
+        let site = self.volumes.site(project, container).or(handover.volume);
+        let node = wanted.candidates_with(only, &self.volumes, &[], site).place(only).ok()?;
+        self.placed.entry((wanted.workload.clone(), wanted.version)).or_default().push(node);
+        self.volumes.note(project, container, node);
+        Some(node)
+    }
+
     /// Room for so many replicas, or as many as there is room for.
     fn reserve(&mut self, wanted: PlacementRequest<'_>, replicas: usize) -> Vec<NodeId> {
         if replicas == 0 {
@@ -187,6 +220,11 @@ impl<'a> Placer<'a> {
         let mut sites = wanted.later_candidates(&nodes, &self.volumes);
         let successor = |alloc: &&Arc<Alloc>| {
             give_back(&mut nodes, alloc);
+            if handover::must_stop_first(self.cluster, alloc, wanted.version)
+                && sites.waits_at(&nodes, alloc.node) == Some(alloc.node)
+            {
+                return Some(alloc.node);
+            }
             sites.place(&mut nodes).ok().or_else(|| sites.waits_at(&nodes, alloc.node))
         };
         leaving.iter().map(successor).collect()
@@ -282,11 +320,7 @@ pub(super) fn drains(cluster: &Cluster, node: NodeId) -> bool {
 /// Returns true if the alloc is replaced by one on another node, because its node is being drained or the other one suits it
 /// better. One with a persistent volume goes when that is moved.
 pub(super) fn leaves_node(cluster: &Cluster, alloc: &Alloc) -> bool {
-    let has_volume = || {
-        let runnable = cluster.runnables.get(&alloc.version.hash);
-        runnable.is_some_and(|runnable| runnable.container().persistent_volumes().next().is_some())
-    };
-    drains(cluster, alloc.node) && !has_volume() || moves(cluster, alloc)
+    drains(cluster, alloc.node) && cluster.mounts_of(alloc).next().is_none() || moves(cluster, alloc)
 }
 
 fn moves(cluster: &Cluster, alloc: &Alloc) -> bool {

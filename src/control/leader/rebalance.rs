@@ -6,7 +6,6 @@
 use std::sync::Arc;
 
 use mill_fsm::{Alloc, Cluster, Command, MovingReplica, RebalanceEnd, Target};
-use mill_model::spec::UpdateOrder;
 use mill_model::{AllocId, NodeId, Phase, Workload};
 use mill_scheduler::{Balancer, MovableService, NodeView};
 
@@ -80,8 +79,7 @@ pub fn moves<'a>(cluster: &'a Cluster, down: &DownNodes) -> Balancer<'a, 'a> {
         let service = cluster.projects.get(&workload.project)?.services.get(&workload.name)?;
         let is_exclusive = service.spec.container.is_exclusive();
         let target = Target { version: service.version, replicas: service.spec.replicas };
-        let may_move =
-            service.spec.update.order == UpdateOrder::StartFirst && !is_exclusive && !service.spec.per_node;
+        let may_move = !service.spec.stops_first() && !is_exclusive && !service.spec.per_node;
         let is_quiet = !active.contains_key(&workload.project) && cluster.is_settled(workload, target);
         (may_move && is_quiet).then(|| movable(cluster, down, &nodes, workload, target))?
     };

@@ -6,6 +6,7 @@ use mill_model::spec::{Update, UpdateOrder, defaults};
 use mill_model::{AllocId, DeployId, Failure, Phase, Workload};
 use mill_scheduler::{Action, Health, Replica, ReplicaFailure, Rollout, RolloutStatus};
 
+use super::handover::must_stop_first;
 use super::placement::{
     DownNodes, PlacementRequest, Placer, cant_begin, drains, failing_nodes, keeps_failing, leaves_node,
 };
@@ -117,6 +118,9 @@ impl<'a> RolloutInput<'a> {
         let there =
             live.filter(|alloc| alloc.stop.is_none() || !(self.is_lost(alloc) || self.is_unreached(alloc)));
         let (new, old): (Vec<_>, Vec<_>) = there.partition(|alloc| self.stays(alloc));
+        let hands_over = self
+            .to
+            .is_some_and(|to| old.iter().any(|alloc| must_stop_first(self.cluster, alloc, to.version)));
         let replicas = |allocs: Vec<_>| allocs.into_iter().map(replica).collect();
         Rollout {
             new: replicas(new),
@@ -124,7 +128,7 @@ impl<'a> RolloutInput<'a> {
             old: replicas(old),
             keep: self.keep,
             parallel: self.update.parallel,
-            order: self.update.order,
+            order: if hands_over { UpdateOrder::StopFirst } else { self.update.order },
         }
     }
 

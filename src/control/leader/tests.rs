@@ -1,5 +1,6 @@
 //! Tests the leader's decisions in a small simulated cluster.
 
+mod handover;
 mod losses;
 mod per_node;
 mod places;

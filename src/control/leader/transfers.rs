@@ -12,8 +12,9 @@ use mill_fsm::transfer::{Transfer, TransferKind, TransferState, TransferStep};
 use mill_fsm::{Cluster, DataCommand};
 use mill_model::limits::{DRAIN_MOVES_MAX, TRANSFERS_MAX, VOLUME_REASON_CHARS_MAX};
 use mill_model::names::VolumeName;
+use mill_model::spec::VolumeUser;
 use mill_model::text::cut;
-use mill_model::{Bytes, NodeId, ProjectName, Timestamp, Timings, TransferId, VolumeId};
+use mill_model::{Bytes, ContainerSpec, NodeId, ProjectName, Timestamp, Timings, TransferId, VolumeId};
 use mill_scheduler::{CandidateNodes, NodeView, Request};
 
 use super::fetches::want;
@@ -96,10 +97,15 @@ fn reserve_users(
     }
     let Some(spec) = coming_spec(cluster, project) else { return Ok(()) };
     let only = std::slice::from_mut(node);
-    for user in spec
-        .volume_users()
-        .filter(|user| user.container.persistent_volumes().any(|it| volumes.contains_key(&it.name)))
-    {
+    let has_named =
+        |container: &ContainerSpec| container.persistent_volumes().any(|it| volumes.contains_key(&it.name));
+    let moved = cluster.anonymous_volumes(project).filter(|(id, ..)| volumes.contains_key(&id.name));
+    let owners: BTreeSet<_> = moved.map(|(.., owner)| &owner.service).collect();
+    let of_anonymous = spec
+        .workloads()
+        .filter(|(name, container, _)| owners.contains(name) && !has_named(container))
+        .map(|(name, container, place)| VolumeUser { name, container, place, replicas: 1 });
+    for user in spec.volume_users().filter(|user| has_named(user.container)).chain(of_anonymous) {
         let mut candidates = CandidateNodes::new(only, Request::new(user.container, user.place, None), []);
         for _ in 0..user.replicas.max(1) {
             candidates.place(only).map_err(|refused| {

@@ -234,6 +234,11 @@ impl ProjectSpec {
 }
 
 impl ServiceSpec {
+    /// Returns true if an update stops a replica before it starts the successor.
+    pub fn stops_first(&self) -> bool {
+        self.update.order == UpdateOrder::StopFirst || self.container.has_anonymous_volumes()
+    }
+
     /// A service of one replica of `image`, everything else by default.
     pub fn new(name: WorkloadName, image: ImageRef) -> Self {
         Self {

@@ -1,0 +1,95 @@
+//! Finds the nodes on which anonymous volumes and writable layers wait for new replicas.
+//!
+//! # Why
+//! - **A service's only replica waits for its volumes**, as it does for named ones. It may be a database, which must not
+//!   start empty because its node was unreachable for a few seconds.
+//! - **One of several replicas fails over** with other volumes. Its old ones stay on their node.
+
+use mill_fsm::anonymous::Slot;
+use mill_fsm::{Alloc, Cluster, Runnable, Version};
+use mill_model::NodeId;
+use mill_scheduler::VolumeSite;
+
+use super::placement::{DownNodes, PlacementRequest};
+use super::stored_target;
+
+/// A node that has data for one new replica.
+pub(super) struct Handover<'a> {
+    pub(super) node: NodeId,
+    pub(super) volume: Option<VolumeSite<'a>>,
+    /// False while the previous replica is stopping, or the data is being moved.
+    pub(super) is_ready: bool,
+    /// True if the replica waits for this node instead of starting without the data.
+    pub(super) is_required: bool,
+}
+
+/// Returns true if a replica must end before its successor of version `next` starts, whatever the update's order is.
+pub(super) fn must_stop_first(cluster: &Cluster, old: &Alloc, next: Version) -> bool {
+    let has_volumes =
+        cluster.runnables.get(&next.hash).is_some_and(|it| it.container().has_anonymous_volumes());
+    old.version != next && (has_volumes || cluster.inherits_layer(old, next.hash))
+}
+
+/// Returns the data for the next replicas of a service, in the order in which they get it.
+pub(super) fn pending<'a>(
+    cluster: &'a Cluster,
+    down: &DownNodes,
+    wanted: PlacementRequest<'_>,
+) -> Vec<Handover<'a>> {
+    let is_up = |node: NodeId| cluster.nodes.contains_key(&node) && !down.contains(&node);
+    let is_seed = |old: &Alloc| old.version.hash != wanted.version.hash;
+    let container = wanted.runnable.container();
+    let layers = cluster.retained_layers(wanted.workload, wanted.version.hash);
+    let is_single = is_single(cluster, wanted);
+    if !container.has_anonymous_volumes() || layers.iter().any(|old| is_seed(old)) {
+        let usable = layers.into_iter().filter(|old| {
+            is_up(old.node) || is_single && is_seed(old) && cluster.nodes.contains_key(&old.node)
+        });
+        let handover = |old: &Alloc| Handover {
+            node: old.node,
+            volume: None,
+            is_ready: !old.is_live(),
+            is_required: is_seed(old),
+        };
+        return usable.map(handover).collect();
+    }
+    let slots = cluster.slots(wanted.workload, container);
+    let sites = slots.iter().filter(|slot| !slot.is_taken()).filter_map(|slot| site_of(cluster, slot));
+    let handover = |site: VolumeSite<'a>| Handover {
+        node: site.node,
+        volume: Some(site),
+        is_ready: site.user.is_none() && !site.is_in_transfer,
+        is_required: false,
+    };
+    // A single replica doesn't choose among slots: see `only_site`.
+    let choices = if is_single { 1 } else { usize::MAX };
+    let is_busy = is_single && slots.first().is_some_and(Slot::is_taken);
+    sites.take(choices).filter(|site| !is_busy && is_up(site.node)).map(handover).collect()
+}
+
+/// Returns the anonymous volume that ties a service's only replica to its node.
+pub(super) fn only_site<'a>(cluster: &'a Cluster, wanted: PlacementRequest<'_>) -> Option<VolumeSite<'a>> {
+    let container = wanted.runnable.container();
+    if !container.has_anonymous_volumes() || !is_single(cluster, wanted) {
+        return None;
+    }
+    site_of(cluster, cluster.slots(wanted.workload, container).first()?)
+}
+
+/// Returns a volume of the slot, preferably one that keeps a replica from starting.
+pub(super) fn site_of<'a>(cluster: &'a Cluster, slot: &Slot<'a>) -> Option<VolumeSite<'a>> {
+    let sites = slot.volumes.values().map(|(id, volume)| VolumeSite {
+        volume: &id.name,
+        node: volume.node,
+        node_name: &volume.node_name,
+        is_removed: !cluster.nodes.contains_key(&volume.node),
+        user: slot.user.map(|alloc| &alloc.id),
+        is_in_transfer: cluster.blocking_transfer(id).is_some(),
+    });
+    sites.max_by_key(|site| (site.is_in_transfer, site.is_removed))
+}
+
+fn is_single(cluster: &Cluster, wanted: PlacementRequest<'_>) -> bool {
+    matches!(wanted.runnable, Runnable::Service(spec) if !spec.per_node)
+        && stored_target(cluster, wanted.workload).is_some_and(|target| target.replicas <= 1)
+}

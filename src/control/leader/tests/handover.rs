@@ -1,0 +1,114 @@
+//! Tests that replicas pass their anonymous volumes and writable layers on.
+
+use std::collections::BTreeSet;
+
+use mill_fsm::Alloc;
+use mill_model::ServiceSpec;
+use mill_model::spec::AnonymousVolume;
+
+use super::volumes::three_nodes;
+use super::*;
+
+fn with_layer(image: &str, replicas: u32) -> ServiceSpec {
+    let mut spec = service("db", image, replicas, &[]);
+    spec.container.options.keep_writes = true;
+    spec
+}
+
+fn with_volume(image: &str, replicas: u32) -> ServiceSpec {
+    let mut spec = with_layer(image, replicas);
+    spec.container.options.anonymous_volumes = vec![AnonymousVolume { path: "/data".to_owned(), copy: true }];
+    spec
+}
+
+/// Returns the lowest number of healthy replicas during the deploy.
+fn deploy(world: &mut World, spec: ServiceSpec) -> usize {
+    world.begin(&project("shop", vec![spec], vec![]), DeployKind::Deploy);
+    world.settle("shop/db")
+}
+
+fn replicas(world: &World) -> Vec<Alloc> {
+    world.healthy("shop/db").iter().map(|id| world.cluster.allocs[id].as_ref().clone()).collect()
+}
+
+fn volumes(world: &World) -> BTreeSet<String> {
+    replicas(world).iter().map(|alloc| alloc.anonymous_volumes[0].name.to_string()).collect()
+}
+
+#[test]
+fn replicas_keep_their_volumes_through_updates_rollbacks_and_stops() {
+    for count in [1, 2, 4] {
+        let mut world = three_nodes();
+        world.fails.push(("broken", Failure::Exited { code: 1 }));
+        deploy(&mut world, with_volume("v1", count));
+        let first = volumes(&world);
+        assert_eq!(first.len(), count as usize);
+        for image in ["v2", "broken"] {
+            assert_eq!(deploy(&mut world, with_volume(image, count)), first.len() - 1);
+            assert_eq!(volumes(&world), first, "{count} of {image}");
+        }
+        deploy(&mut world, with_volume("v2", 0));
+        assert!(world.apply(Command::DeleteVolume("shop/anon-db-data-1".parse().unwrap())).is_err());
+        deploy(&mut world, with_volume("v3", count));
+        assert_eq!(volumes(&world), first);
+        assert_eq!(world.cluster.volumes.len(), first.len());
+    }
+}
+
+#[test]
+fn one_of_several_replicas_fails_over_and_a_single_one_waits() {
+    for (count, healthy, stored) in [(1, 0, 1), (2, 2, 3)] {
+        let mut world = three_nodes();
+        deploy(&mut world, with_volume("v1", count));
+        world.down.insert(replicas(&world)[0].node);
+        world.settle("shop/db");
+        assert_eq!(replicas(&world).len(), healthy);
+
+        world.down.clear();
+        world.settle("shop/db");
+        let current = volumes(&world);
+        deploy(&mut world, with_volume("v2", count));
+        assert_eq!(volumes(&world), current, "an update doesn't return to outdated data");
+        assert_eq!(world.cluster.volumes.len(), stored);
+    }
+}
+
+#[test]
+fn layer_outlives_restarts_and_a_long_stop_but_no_update() {
+    let layers = |world: &World| -> BTreeSet<_> {
+        replicas(world).iter().map(|alloc| (alloc.node, alloc.layer_owner().clone())).collect()
+    };
+    let mut world = three_nodes();
+    deploy(&mut world, with_layer("v1", 2));
+    let first = layers(&world);
+    for _ in 0..4 {
+        let restart = DeployKind::Restart { service: "db".parse().unwrap() };
+        world.begin(&project("shop", vec![with_layer("v1", 2)], vec![]), restart);
+        assert_eq!(world.settle("shop/db"), 1);
+    }
+    deploy(&mut world, with_layer("v1", 0));
+    world.pass(Timings::default().ended_kept * 2);
+    world.settle("shop/db");
+    deploy(&mut world, with_layer("v1", 2));
+    assert_eq!(layers(&world), first);
+    assert!(first.iter().all(|(_, owner)| world.cluster.needs_layer(&world.cluster.allocs[owner])));
+
+    assert_eq!(deploy(&mut world, with_layer("v2", 2)), 2);
+    assert!(layers(&world).is_disjoint(&first));
+    assert!(world.cluster.ended_allocs().all(|alloc| !world.cluster.needs_layer(alloc)));
+}
+
+#[test]
+fn new_volume_is_seeded_again_after_a_failed_update() {
+    let mut world = three_nodes();
+    world.fails.push(("broken", Failure::Exited { code: 1 }));
+    deploy(&mut world, with_layer("v1", 1));
+    let first = replicas(&world).remove(0);
+    deploy(&mut world, with_volume("broken", 1));
+    let restored = replicas(&world).remove(0);
+    assert_eq!(restored.layer_of, Some(first.id));
+
+    deploy(&mut world, with_volume("v2", 1));
+    assert_eq!(replicas(&world)[0].seeded_from, Some(restored.id));
+    assert_eq!(volumes(&world), ["anon-db-data-2".to_owned()].into());
+}
