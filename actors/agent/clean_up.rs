@@ -7,7 +7,7 @@ use mill_drivers::containers::Containers as _;
 use mill_drivers::node_drivers::Drivers;
 use mill_drivers::records::Records as _;
 use mill_drivers::volumes::EphemeralVolumes as _;
-use mill_model::{AllocId, ContainerName, Incarnation};
+use mill_model::{AllocId, ContainerName, Incarnation, Phase};
 use tracing::{debug, info, warn};
 
 use super::{Agent, Msg};
@@ -58,6 +58,18 @@ impl<D: Drivers> Agent<D> {
         self.sweep_later(ctx);
     }
 
+    /// Selects the allocs whose ephemeral volumes and writable layer no replica uses or waits for.
+    fn unused_volumes(&self, mut allocs: Vec<AllocId>) -> Vec<AllocId> {
+        let unknown = self.node.unknown(allocs.clone());
+        let cluster = self.home.cluster.borrow();
+        allocs.retain(|id| match cluster.allocs.get(id) {
+            Some(alloc) if cluster.needs_layer(alloc) => false,
+            Some(alloc) if alloc.status.phase == Phase::Stopped => true,
+            _ => unknown.contains(id),
+        });
+        allocs
+    }
+
     pub(super) fn swept(&mut self, ctx: &ActorContext<Self>, found: LocalAllocs) {
         let containers = match found.containers {
             Some(containers) => {
@@ -74,7 +86,7 @@ impl<D: Drivers> Agent<D> {
             }
         };
         let records: Vec<AllocId> = self.node.unknown(found.records);
-        let volumes = self.node.unknown(found.volumes);
+        let volumes = self.unused_volumes(found.volumes);
         let nothing = containers.is_empty() && records.is_empty() && volumes.is_empty();
         // What can't be removed takes its time, and must not keep the rest waiting: the last removal goes on.
         if nothing || self.removing.as_ref().is_some_and(|removing| !removing.is_finished()) {

@@ -5,12 +5,11 @@ use std::time::Duration;
 
 use mill_alloc::{Check, CheckFailure, Effect, EffectQueue, Exit, Input, Record};
 use mill_drivers::clock::Clock as _;
-use mill_drivers::containers::{Containers as _, Oom, OomKills, Signal};
+use mill_drivers::containers::{Containers as _, Oom, OomKills, SEED_DEADLINE, Signal};
 use mill_drivers::datapath::{Datapath as _, Mapping, Pair};
 use mill_drivers::error_chain;
 use mill_drivers::node_drivers::Drivers;
 use mill_drivers::records::Records as _;
-use mill_drivers::volumes::EphemeralVolumes as _;
 use mill_model::ports::MappedPort;
 use mill_model::{ContainerName, Failure, Incarnation, Phase, Timings};
 use tokio::sync::watch;
@@ -19,9 +18,9 @@ use tracing::{debug, info, warn};
 
 use super::check::Checker;
 use super::launch::{LaunchInputs, covered, launch};
-use super::mounts::{layer, mounts, until_ready};
+use super::mounts::{mounts, until_ready};
 use super::streams::{OutputEvent, OutputPipes};
-use super::{Alloc, Msg};
+use super::{Alloc, Msg, layer};
 use crate::kit::{ActorContext, Address, Crash, Reply};
 use crate::metrics::ContainerOomKills;
 use crate::{agent, images};
@@ -150,6 +149,8 @@ impl<D: Drivers> Alloc<D> {
         let may = self.may(ctx, incarnation);
         self.stopping = CancellationToken::new();
         let stopping = self.stopping.clone();
+        let deadline =
+            if assignment.seeded_from.is_some() { SEED_DEADLINE } else { timings.runtime_deadline };
         let start = async move {
             if stopping.run_until_cancelled(until_ready(&home, &assignment, &timings)).await.is_none() {
                 return Input::StartFailed { incarnation, failure: unwanted() };
@@ -161,7 +162,7 @@ impl<D: Drivers> Alloc<D> {
                 let pins = &assignment.container.pins;
                 let secrets = home.secrets.open(home.drivers.seal(), pins, timings.ask_deadline).await?;
                 let (mounts, _kept_mounted) = mounts(&home.drivers, &assignment, &timings).await?;
-                let layer = layer(&home.drivers, &assignment).await?;
+                let layer = layer::make(&home.drivers, &assignment).await?;
                 let pipes = open(&home.streams, &name, &timings).await?;
                 // Where the kernel doesn't lead to service addresses, the node's name servers are all that there is.
                 let project = &assignment.workload.project;
@@ -169,6 +170,7 @@ impl<D: Drivers> Alloc<D> {
                 let outside = LaunchInputs {
                     pipes,
                     mounts,
+                    seeds: layer::seeds(&home.drivers, &assignment).await?,
                     layer,
                     mount_roots: &home.mounts,
                     address: home.address,
@@ -182,7 +184,7 @@ impl<D: Drivers> Alloc<D> {
             };
             // Its time begins with its turn.
             let turn = home.starts.take().await;
-            let failure = match tokio::time::timeout(timings.runtime_deadline, make).await {
+            let failure = match tokio::time::timeout(deadline, make).await {
                 Ok(Ok(running)) => {
                     debug!(container = %name, pid = running.pid, "container runs");
                     turn.was_in_time();
@@ -191,7 +193,7 @@ impl<D: Drivers> Alloc<D> {
                 Ok(Err(failure)) => failure,
                 Err(_) => {
                     turn.was_too_long();
-                    let seconds = timings.runtime_deadline.as_secs();
+                    let seconds = deadline.as_secs();
                     Failure::Runtime { detail: format!("it wasn't started within {seconds} s") }
                 }
             };
@@ -341,10 +343,12 @@ impl<D: Drivers> Alloc<D> {
     }
 
     fn clear(&mut self, ctx: &ActorContext<Self>) {
-        let (alloc, drivers, deadline) =
-            (self.alloc().clone(), self.home.drivers.clone(), removal_deadline(ctx.timings()));
+        let home = self.home.clone();
+        let assignment = self.life.assignment().clone();
+        let deadline = removal_deadline(ctx.timings());
         let clear = async move {
-            match tokio::time::timeout(deadline, drivers.scratch().remove(&alloc)).await {
+            let alloc = &assignment.alloc;
+            match tokio::time::timeout(deadline, layer::clear(&home, &assignment)).await {
                 Ok(Ok(())) => return Input::Cleared,
                 Ok(Err(error)) => {
                     let error = error_chain(&error);
@@ -361,10 +365,12 @@ impl<D: Drivers> Alloc<D> {
 
     /// Only the image says whether there are any, so the alloc's end doesn't wait for this. The agent's sweep finds what stays.
     fn remove_image_volumes(&self) {
-        let (alloc, scratch) = (self.alloc().clone(), self.home.drivers.scratch().clone());
-        if !self.life.assignment().has_scratch() {
+        let home = self.home.clone();
+        let assignment = self.life.assignment().clone();
+        if !assignment.has_scratch() {
             tokio::spawn(async move {
-                if let Err(error) = scratch.remove(&alloc).await {
+                let alloc = &assignment.alloc;
+                if let Err(error) = layer::clear(&home, &assignment).await {
                     warn!(%alloc, error = error_chain(&error), "the volumes of an image stay until the next sweep");
                 }
             });

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 use mill_alloc::Assignment;
 use mill_alloc::env::{PortView, TemplateContext, TemplateError};
-use mill_drivers::containers::{Launch, Mount, PrivateFile};
+use mill_drivers::containers::{Launch, Mount, PrivateFile, Seed};
 use mill_drivers::datapath::Mapping;
 use mill_drivers::error_chain;
 use mill_drivers::host::resolvers::Resolver;
@@ -75,6 +75,7 @@ pub(super) fn covered(failure: Failure, secrets: &DecryptedSecrets) -> Failure {
 pub(super) struct LaunchInputs<'a> {
     pub(super) pipes: OutputPipes,
     pub(super) mounts: Vec<Mount>,
+    pub(super) seeds: BTreeMap<String, Seed>,
     /// Directory for what it writes outside of them; `None`: the node's disk has room for it.
     pub(super) layer: Option<PathBuf>,
     /// Paths of the node that it may mount.
@@ -136,6 +137,7 @@ pub(super) fn launch(
         layer: outside.layer,
         options: spec.options.clone(),
         mounts: outside.mounts,
+        seeds: outside.seeds,
         mount_roots: outside.mount_roots.to_vec(),
         cdi_devices: assignment.devices.clone(),
         stop_signal: spec.stop.signal.clone(),

@@ -9,6 +9,7 @@
 mod check;
 mod effects;
 mod launch;
+mod layer;
 mod mounts;
 mod start_limiter;
 mod streams;

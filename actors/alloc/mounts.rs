@@ -1,12 +1,10 @@
 //! Makes the directories that a container sees, or finds them as an earlier run left them.
 
 use std::io;
-use std::path::PathBuf;
 use std::sync::Arc;
 
 use mill_alloc::Assignment;
 use mill_drivers::containers::{Mount, MountOwner};
-use mill_drivers::images::Images as _;
 use mill_drivers::node_drivers::Drivers;
 use mill_drivers::seal::Seal as _;
 use mill_drivers::volumes::{EphemeralVolumes, MountedVolume, VolumeError, Volumes as _};
@@ -17,6 +15,7 @@ use tokio::time::{sleep, timeout};
 
 use super::AllocContext;
 use super::launch::LaunchError;
+use super::layer::{is_part_of_layer, temporary_volumes};
 
 /// Waits until the node has the alloc's cloud volumes, and can open its secrets. After a reboot that takes a while, and is
 /// no failure of the alloc.
@@ -45,13 +44,17 @@ pub(super) async fn mounts<D: Drivers>(
     assignment: &Assignment,
     timings: &Timings,
 ) -> Result<(Vec<Mount>, Vec<MountedVolume>), LaunchError> {
-    let (mut mounts, mut persistent) = (image_volumes(drivers, assignment).await?, vec![]);
+    let container = &assignment.container;
+    let mut mounts =
+        temporary_volumes(drivers, assignment.layer_owner(), container, assignment.is_task()).await?;
+    let mut persistent = vec![];
     for volume in &assignment.container.volumes {
         let failed = |source| LaunchError::Volume { name: volume.name.to_string(), source };
         let (alloc, scratch) = (&assignment.alloc, drivers.scratch());
         let source = match &volume.kind {
             VolumeKind::Ephemeral { size } => {
-                scratch.make(alloc, &volume.name, *size).await.map_err(failed)?
+                let owner = if is_part_of_layer(volume) { assignment.layer_owner() } else { alloc };
+                scratch.make(owner, &volume.name, *size).await.map_err(failed)?
             }
             VolumeKind::Persistent { size } => {
                 let id = VolumeId::new(&assignment.workload.project, &volume.name);
@@ -97,40 +100,4 @@ pub(crate) async fn ping(
         source: Arc::new(io::ErrorKind::TimedOut.into()),
     };
     timeout(timings.file_server_look, scratch.ping(server)).await.unwrap_or_else(|_| Err(silent()))
-}
-
-/// Makes the place for what a container writes outside of its volumes, if that is limited or kept.
-pub(super) async fn layer<D: Drivers>(
-    drivers: &D,
-    assignment: &Assignment,
-) -> Result<Option<PathBuf>, LaunchError> {
-    let container = &assignment.container;
-    if container.disk.is_none() && !container.options.keep_writes {
-        return Ok(None);
-    }
-    drivers
-        .scratch()
-        .make_layer(&assignment.alloc, container.disk)
-        .await
-        .map(Some)
-        .map_err(LaunchError::Layer)
-}
-
-/// Gives the `VOLUME`s of the image directories that can be written and outlive a restart, unless its own are so.
-async fn image_volumes<D: Drivers>(drivers: &D, assignment: &Assignment) -> Result<Vec<Mount>, LaunchError> {
-    let (container, mut mounts) = (&assignment.container, vec![]);
-    if (container.options.keep_writes || assignment.is_task()) && !container.options.read_only_root {
-        return Ok(mounts);
-    }
-    let image = drivers
-        .images()
-        .config(&container.image)
-        .await
-        .map_err(|error| LaunchError::Image(Box::new(error)))?;
-    for (number, path) in image.unmounted_volumes(container).into_iter().enumerate() {
-        let made = drivers.scratch().make_for_image(&assignment.alloc, container.disk, number).await;
-        let source = made.map_err(LaunchError::Layer)?;
-        mounts.push(Mount { source, path, read_only: false, owner: MountOwner::Image, copies_image: true });
-    }
-    Ok(mounts)
 }

@@ -34,6 +34,12 @@ pub struct Assignment {
     /// Stamps of its persistent volumes. Those of earlier versions have none.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub stamps: BTreeMap<VolumeName, Timestamp>,
+    /// The earlier alloc in whose directory its writable layer is. `None`: it has its own.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub layer_of: Option<AllocId>,
+    /// The replica whose files its empty anonymous volumes start with.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub seeded_from: Option<Box<Predecessor>>,
     /// The deploy that placed it.
     pub deploy: DeployId,
     /// True if no two replicas may run at the same time: they would write to one place.
@@ -45,6 +51,14 @@ pub struct Assignment {
     /// Failures in a row of the alloc that this one succeeds: the backoff goes with it, so that a bad image
     /// doesn't race around the cluster.
     pub failures: u32,
+}
+
+/// A stopped replica whose files are still on the node.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Predecessor {
+    /// The alloc in whose directory the files are.
+    pub layer_owner: AllocId,
+    pub container: ContainerSpec,
 }
 
 /// Kinds of workload, with what only one of them has.
@@ -85,8 +99,24 @@ impl Assignment {
     /// The host name of its containers. Programs such as RabbitMQ find their data by it, so it stays with a volume.
     pub fn hostname(&self) -> String {
         let has_data = self.container.persistent_volumes().next().is_some();
-        let by_default = || if has_data { self.workload.name.to_string() } else { self.alloc.to_string() };
+        let has_named = self.container.persistent_volumes().any(|volume| {
+            self.container.options.anonymous_volumes.iter().all(|anonymous| anonymous.path != volume.path)
+        });
+        let by_default = || {
+            if has_named || has_data && self.index == 0 {
+                self.workload.name.to_string()
+            } else if has_data {
+                format!("{}-{}", self.workload.name, self.index)
+            } else {
+                self.layer_owner().to_string()
+            }
+        };
         self.container.options.hostname.clone().unwrap_or_else(by_default)
+    }
+
+    /// The alloc in whose directory its writable layer is.
+    pub fn layer_owner(&self) -> &AllocId {
+        self.layer_of.as_ref().unwrap_or(&self.alloc)
     }
 
     /// Returns true if the alloc has directories or mounts by its config that go when it ends.

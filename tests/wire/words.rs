@@ -57,6 +57,8 @@ fn assignments() -> [Arc<Assignment>; 2] {
             devices: Default::default(),
             may_end: false,
             stamps: [("uploads".parse().unwrap(), Timestamp(5))].into(),
+            layer_of: None,
+            seeded_from: None,
         })
     };
     [

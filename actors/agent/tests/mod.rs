@@ -99,6 +99,8 @@ fn assignment(kind: Kind) -> Assignment {
         devices: Default::default(),
         may_end: false,
         stamps: Default::default(),
+        layer_of: None,
+        seeded_from: None,
     }
 }
 

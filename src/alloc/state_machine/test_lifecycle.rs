@@ -34,6 +34,8 @@ pub(super) fn assignment(kind: Kind, port: Option<u16>) -> Assignment {
         devices: Default::default(),
         may_end: false,
         stamps: Default::default(),
+        layer_of: None,
+        seeded_from: None,
     }
 }
 

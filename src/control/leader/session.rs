@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use mill_alloc::{Assignment, Kind, LastReported};
+use mill_alloc::{Assignment, Kind, LastReported, Predecessor};
 use mill_fsm::{Alloc, Cluster, Command, Runnable};
 use mill_model::limits::REPORTS_PER_BATCH_MAX;
 use mill_model::spec::UpdateOrder;
@@ -269,6 +269,7 @@ fn assignment(cluster: &Cluster, alloc: &Alloc) -> Option<Assignment> {
     let runnable = cluster.runnables.get(&alloc.version.hash)?;
     let project = &alloc.workload.project;
     let mut container = runnable.container().clone();
+    container.volumes.extend(alloc.anonymous_volumes.iter().cloned());
     fill_container(cluster, project, &mut container);
     let kind = match runnable {
         Runnable::Service(spec) => {
@@ -278,7 +279,8 @@ fn assignment(cluster: &Cluster, alloc: &Alloc) -> Option<Assignment> {
         }
         Runnable::Task(spec) => Kind::Task { timeout: spec.timeout },
     };
-    let volumes = cluster.volumes_of(project, runnable.container());
+    let volumes = cluster.volumes_of(project, &container);
+    let stamps = volumes.filter_map(|(id, volume)| Some((id.name, volume.stamp()?))).collect();
     Some(Assignment {
         alloc: alloc.id.clone(),
         workload: alloc.workload.clone(),
@@ -288,12 +290,21 @@ fn assignment(cluster: &Cluster, alloc: &Alloc) -> Option<Assignment> {
         container,
         address: cluster.addresses.get(&alloc.workload).copied().filter(|_| !alloc.is_task),
         devices: alloc.devices.clone(),
-        stamps: volumes.filter_map(|(id, volume)| Some((id.name, volume.stamp()?))).collect(),
+        stamps,
+        layer_of: alloc.layer_of.clone(),
+        seeded_from: predecessor(cluster, alloc).map(Box::new),
         deploy: alloc.deploy,
         is_alone: matches!(runnable, Runnable::Service(spec) if spec.update.order == UpdateOrder::StopFirst),
         may_end: matches!(runnable, Runnable::Service(spec) if spec.may_end),
         failures: 0,
     })
+}
+
+fn predecessor(cluster: &Cluster, alloc: &Alloc) -> Option<Predecessor> {
+    let old = cluster.allocs.get(alloc.seeded_from.as_ref()?).filter(|old| old.is_layer_retained)?;
+    let mut container = cluster.runnables.get(&old.version.hash)?.container().clone();
+    container.volumes.extend(old.anonymous_volumes.iter().cloned());
+    Some(Predecessor { layer_owner: old.layer_owner().clone(), container })
 }
 
 /// The end of an alloc that its node never began.

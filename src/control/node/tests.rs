@@ -37,6 +37,8 @@ fn assignment(name: &str, hash: u8) -> Arc<Assignment> {
         devices: Default::default(),
         may_end: false,
         stamps: Default::default(),
+        layer_of: None,
+        seeded_from: None,
     })
 }
 

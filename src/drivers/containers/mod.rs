@@ -25,7 +25,7 @@ use crate::host::resolvers::Resolver;
 pub use attached::{ExecControl, ExecHandle, ExecRequest, ExecSession, Input, Output, Size};
 pub use error::{ContainerError, StartError, TargetError};
 pub use fake::{FakeContainers, Script};
-pub use rootfs::Identity;
+pub use rootfs::{Identity, SEED_DEADLINE, Seed};
 pub(crate) use runtime::LEASE_PREFIX as START_LEASE_PREFIX;
 pub use runtime::{Runtime, RuntimeConfig};
 pub use signal::{Signal, UnknownSignal};
@@ -173,6 +173,8 @@ pub struct Launch {
     pub options: ContainerOptions,
     /// Directories and files of the node that it sees.
     pub mounts: Vec<Mount>,
+    /// Files for empty volumes in place of the image's, by the volumes' paths in the container.
+    pub seeds: BTreeMap<String, Seed>,
     /// Paths of the node within which the mounts of its options must lie.
     pub mount_roots: Vec<String>,
     /// Devices by the Container Device Interface, as `KIND=NAME`.
@@ -220,6 +222,7 @@ impl Launch {
             layer: None,
             options: ContainerOptions::default(),
             mounts: vec![],
+            seeds: BTreeMap::new(),
             mount_roots: vec![],
             cdi_devices: vec![],
             stop_signal: None,

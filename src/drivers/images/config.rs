@@ -101,11 +101,7 @@ impl ImageConfig {
 
     /// Returns the paths of its `VOLUME`s at or above which the container mounts nothing, the outermost ones only.
     pub fn unmounted_volumes(&self, container: &ContainerSpec) -> Vec<String> {
-        let options = &container.options;
-        let mounts =
-            container.volumes.iter().map(|it| &it.path).chain(options.mounts.iter().map(|it| &it.path));
-        let mut taken: Vec<PathBuf> =
-            mounts.chain(options.files.iter().map(|it| &it.path)).map(PathBuf::from).collect();
+        let mut taken: Vec<PathBuf> = container.mount_paths().map(PathBuf::from).collect();
         taken.extend(["/dev", "/proc", "/sys", "/etc/hosts", "/etc/resolv.conf"].map(PathBuf::from));
         let declared = self.volumes.iter().flat_map(BTreeMap::keys).map(|path| Path::new("/").join(path));
         let declared: BTreeSet<PathBuf> = declared.map(|path| path.components().collect()).collect();

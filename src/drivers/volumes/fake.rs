@@ -105,6 +105,13 @@ impl EphemeralVolumes for FakeScratch {
         Ok(())
     }
 
+    async fn remove_one(&self, alloc: &AllocId, volume: &VolumeName) -> Result<(), VolumeError> {
+        if let Some(volumes) = self.ready()?.volumes.get_mut(alloc) {
+            volumes.remove(volume);
+        }
+        Ok(())
+    }
+
     async fn leftovers(&self, known: &BTreeSet<AllocId>) -> Result<BTreeSet<AllocId>, VolumeError> {
         Ok(self.ready()?.volumes.keys().filter(|alloc| !known.contains(alloc)).cloned().collect())
     }

@@ -161,6 +161,19 @@ impl EphemeralVolumes for LoopScratch {
         .map_err(interrupted)?
     }
 
+    async fn remove_one(&self, alloc: &AllocId, volume: &VolumeName) -> Result<(), VolumeError> {
+        let directory = self.directory.join(alloc.as_str());
+        let paths = self.paths(alloc, volume.as_str());
+        let work = move || {
+            if directory.exists() {
+                nfs::unmount_all(&directory)?;
+            }
+            unmount_and_delete(&paths.point)?;
+            files::unless_gone(std::fs::remove_file(&paths.image)).map_err(system("remove", &paths.image))
+        };
+        files::off_thread(work).await.map_err(system("reach", &self.directory))?
+    }
+
     async fn leftovers(&self, known: &BTreeSet<AllocId>) -> Result<BTreeSet<AllocId>, VolumeError> {
         let entries = match std::fs::read_dir(&self.directory) {
             Ok(entries) => entries,
@@ -178,6 +191,10 @@ fn remove(directory: &Path) -> Result<(), VolumeError> {
         return Ok(());
     }
     nfs::unmount_all(directory)?;
+    unmount_and_delete(directory)
+}
+
+fn unmount_and_delete(directory: &Path) -> Result<(), VolumeError> {
     for point in mount_points(directory)? {
         match rustix::mount::unmount(&point, UnmountFlags::empty()) {
             Ok(()) | Err(rustix::io::Errno::INVAL | rustix::io::Errno::NOENT) => {}

@@ -84,6 +84,13 @@ pub trait EphemeralVolumes: Clone + Send + Sync + 'static {
     /// Removes all volumes of an alloc, whose containers are gone. None there is as good.
     fn remove(&self, alloc: &AllocId) -> impl Future<Output = Result<(), VolumeError>> + Send;
 
+    /// Removes one volume of an alloc whose containers are gone. Succeeds if there is none.
+    fn remove_one(
+        &self,
+        alloc: &AllocId,
+        volume: &VolumeName,
+    ) -> impl Future<Output = Result<(), VolumeError>> + Send;
+
     /// Allocs other than `known` that have volumes here.
     fn leftovers(
         &self,

@@ -23,11 +23,14 @@ use crate::files::NamedLocks;
 use crate::images::ImageConfig;
 use files::Files;
 
+pub(super) use seed::seed_volumes;
+pub use seed::{SEED_DEADLINE, Seed};
 pub use users::Identity;
 
 pub(super) mod etc;
 mod files;
 mod program;
+mod seed;
 mod targets;
 mod users;
 mod view;
@@ -134,7 +137,7 @@ pub(super) async fn look(
         drop(turns);
         Ok(found)
     };
-    view::with(mounts, work).await
+    view::with(mounts, None, work).await
 }
 
 /// Returns the device and the inode at a path within the root of a process.

@@ -4,7 +4,7 @@
 //! else, and none outlives a kill -9.
 
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use containerd_client::types::Mount;
@@ -17,14 +17,15 @@ use super::files::Files;
 use super::{StartError, failed};
 
 /// Runs `look` where the files of the mounts' lower directories are visible. The upper one, which a new container's
-/// snapshot has, is empty.
+/// snapshot has, is empty. `changes` is the upper directory of another container, to be seen on top of them.
 pub(super) async fn with<T: Send + 'static>(
     mounts: Vec<Mount>,
+    changes: Option<PathBuf>,
     look: impl FnOnce(&Files) -> Result<T, StartError> + Send + 'static,
 ) -> Result<T, StartError> {
     let (answer, answered) = oneshot::channel();
     let body = move || {
-        let result = visible(&mounts).and_then(|files| look(&files));
+        let result = visible(&mounts, changes.as_deref()).and_then(|files| look(&files));
         // The caller may have stopped waiting.
         let _ = answer.send(result);
     };
@@ -34,7 +35,7 @@ pub(super) async fn with<T: Send + 'static>(
     answered.await.map_err(|_| lost(io::Error::from(io::ErrorKind::BrokenPipe)))?
 }
 
-fn visible(mounts: &[Mount]) -> Result<Files, StartError> {
+fn visible(mounts: &[Mount], changes: Option<&Path>) -> Result<Files, StartError> {
     let Some(mount) = mounts.first() else { return Err(failed("find the mount")(Errno::INVAL)) };
     let layers: Vec<&Path> = match mount.r#type.as_str() {
         "overlay" => lower_directories(mount),
@@ -43,8 +44,8 @@ fn visible(mounts: &[Mount]) -> Result<Files, StartError> {
     };
     match layers.as_slice() {
         [] => Err(failed("find the layers")(Errno::INVAL)),
-        [only] => Files::below(only).map_err(failed("open the layer")),
-        several => overlay(several),
+        [only] if changes.is_none() => Files::below(only).map_err(failed("open the layer")),
+        several => overlay(several, changes),
     }
 }
 
@@ -53,7 +54,7 @@ fn lower_directories(mount: &Mount) -> Vec<&Path> {
     lower.map(|list| list.split(':').map(Path::new).collect()).unwrap_or_default()
 }
 
-fn overlay(layers: &[&Path]) -> Result<Files, StartError> {
+fn overlay(layers: &[&Path], changes: Option<&Path>) -> Result<Files, StartError> {
     // SAFETY: this thread was started for this purpose and ends after it; it shares no file descriptors table state
     // that changes here (FILES isn't among the flags), and what it unshares, its mounts and its current directory, no
     // other thread looks at through it.
@@ -70,7 +71,8 @@ fn overlay(layers: &[&Path]) -> Result<Files, StartError> {
     let names: Vec<String> =
         layers.iter().map(|layer| layer.strip_prefix(base).unwrap_or(layer).display().to_string()).collect();
     let top = names.first().map(String::as_str).unwrap_or_default();
-    let options = format!("lowerdir={}", names.join(":"));
+    let changes = changes.map(|path| format!("{}:", path.display())).unwrap_or_default();
+    let options = format!("lowerdir={changes}{}", names.join(":"));
     let options = std::ffi::CString::new(options).map_err(|_| failed("name the layers")(Errno::INVAL))?;
     mount("overlay", top, "overlay", MountFlags::RDONLY, Some(options.as_c_str()))
         .map_err(failed("mount the layers"))?;

@@ -50,6 +50,18 @@ pub(super) fn prepare(
     prepare().map_err(|source| StartError::Volume { path: mount.path.clone(), source: Arc::new(source) })
 }
 
+/// Makes an empty volume a copy of `original`. One with files stays as it is.
+pub(super) fn seed(original: &File, path: &Path, is_wanted: &dyn Fn() -> bool) -> io::Result<()> {
+    let volume = File::open(path)?;
+    recover(&volume, path)?;
+    if tree::names(&volume)?.next().is_some() {
+        return Ok(());
+    }
+    let its = original.metadata()?;
+    Ownership { uid: its.uid(), gid: its.gid(), mode: Some(its.mode() & 0o7777) }.set(path)?;
+    fill(original, &volume, is_wanted).and(recover(&volume, path))
+}
+
 /// Returns the owner and mode that an empty volume gets. `None` if it keeps its own.
 fn ownership(
     mount: &Mount,

@@ -16,6 +16,11 @@ use super::text;
 /// Name of the directory that all runs of an alloc share if it keeps its writes.
 pub(super) const KEPT: &str = "kept";
 
+/// Returns the upper directory of the layer that is kept in `place`.
+pub(in crate::containers) fn kept_files(place: &Path) -> PathBuf {
+    place.join(KEPT).join("fs")
+}
+
 /// Moves the upper layer of a prepared snapshot to the directory `name` in `place`, and removes those of earlier runs.
 pub(super) fn relocate(mut mounts: Vec<Mount>, place: &Path, name: &str) -> io::Result<Vec<Mount>> {
     for entry in fs::read_dir(place)? {

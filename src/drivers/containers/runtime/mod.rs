@@ -44,7 +44,7 @@ mod end;
 mod exec;
 mod host;
 mod init_handoff;
-mod layer;
+pub(super) mod layer;
 mod names;
 mod resolv_conf;
 mod shims;

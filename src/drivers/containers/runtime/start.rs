@@ -75,7 +75,10 @@ impl RuntimeState {
 
         let name = launch.name.to_string();
         let lease_id = format!("{LEASE_PREFIX}{name}");
-        let expires = self.containerd.timings().runtime_deadline * 2;
+        let mut expires = self.containerd.timings().runtime_deadline * 2;
+        if !launch.seeds.is_empty() {
+            expires += rootfs::SEED_DEADLINE;
+        }
         let lease = self.containerd.lease(lease_id.clone(), expires).await?;
         let leased = self.containerd.leased(&lease);
         let mounts = leased.prepare_snapshot(&name, &image.chain, HashMap::new()).await;
@@ -92,6 +95,7 @@ impl RuntimeState {
             None => mounts,
         };
         let command = question.program.clone();
+        rootfs::seed_volumes(launch, &mounts, &self.volume_locks).await?;
         let found = rootfs::look(mounts.clone(), question, &self.volume_locks).await?;
         rootfs::etc::write(&mounts, &found.etc, &names::files(launch))?;
         let (spec, laid) = self.describe(launch, &image.config, found, &node_paths)?;
