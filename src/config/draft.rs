@@ -50,6 +50,7 @@ pub(crate) struct Service {
     pub(crate) replicas: Spanned<u32>,
     pub(crate) per_node: bool,
     pub(crate) may_end: bool,
+    pub(crate) keeps_image_volumes: bool,
     pub(crate) health: Option<Health>,
     pub(crate) routes: Vec<Route>,
     pub(crate) listen: Vec<Spanned<PublishedPort>>,

@@ -226,6 +226,16 @@ impl ValidConfig {
         found.map(|(_, container)| container.image = image.clone()).is_some()
     }
 
+    /// Services that get an anonymous volume for each `VOLUME` of their image.
+    pub fn services_with_image_volumes(&self) -> impl Iterator<Item = &WorkloadName> {
+        let workloads = self
+            .draft
+            .workloads
+            .iter()
+            .filter(|workload| workload.service().is_some_and(|it| it.keeps_image_volumes));
+        workloads.filter_map(|workload| Some(&workload.name.as_ref().ok()?.value))
+    }
+
     /// Services whose main port is their image's. It is 80 until [`Self::set_image_ports`] names another.
     pub fn services_with_image_port(&self) -> impl Iterator<Item = &WorkloadName> {
         let workloads =

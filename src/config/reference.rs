@@ -116,6 +116,7 @@ const SERVICE_OWN: &[Field] = &[
     .with(PORT),
     field("replicas", "a whole number or \"per-node\"", "How many run. With `per-node`, one on each node that its `place` and its mounts allow, as nodes come and go.", "replicas 2").default("1"),
     field("restart", "\"always\" or \"on-failure\"", "With `on-failure` a replica that exits with 0 is completed: it counts as healthy in a deploy, and runs again only when it is replaced or its node is drained.", "restart \"on-failure\"").default("always"),
+    field("keep-image-volumes", FLAG, "Whether each `VOLUME` of the image that has no mount becomes an `anonymous-volume`.", "keep-image-volumes #true").default("`#false`"),
     CPU,
     MEMORY,
     DISK,

@@ -147,3 +147,23 @@ async fn service_without_a_port_line_gets_the_ports_that_its_fields_lead_to() {
         assert_eq!(spec.routes.first().map(|route| route.port.get()), ports.first().copied());
     }
 }
+
+#[tokio::test]
+async fn volume_of_the_image_is_kept_on_request_and_stays_in_a_rollback() {
+    let room = TestApi::new(World::new()).await;
+    let config = serde_json::from_str(r#"{"Volumes": {"/data": {}, "/logs": {}}}"#).unwrap();
+    room.fake.images.set_config(&"r.test/web:1".parse().unwrap(), config);
+    let volumes = async || {
+        room.settle();
+        let all = room.api().volumes().await.unwrap().into_iter();
+        all.filter(|volume| volume.used_by.is_some())
+            .map(|volume| volume.name.to_string())
+            .collect::<Vec<_>>()
+    };
+    room.api().deploy(&file("keep-writes #true")).await.unwrap();
+    assert!(volumes().await.is_empty());
+    room.api().deploy(&file("keep-image-volumes #true; volume \"logs\" path=\"/logs\"")).await.unwrap();
+    assert_eq!(volumes().await, ["anon-web-data-1", "logs"]);
+    room.api().rollback(&"shop".parse().unwrap(), None).await.unwrap();
+    assert_eq!(volumes().await, ["anon-web-data-1"]);
+}

@@ -14,7 +14,7 @@ use mill_model::Bytes;
 use mill_model::limits::{NAME_LENGTH_MAX, SCRATCH_BYTES_MIN};
 
 use super::page::{FALSE, Line, TRUE};
-use super::{Converter, Workload, differs, names, unsupported};
+use super::{Converter, Workload, differs, names, service, unsupported};
 use crate::normalize::RELATIVE;
 use crate::tree::Node;
 use crate::{Model, PathKind, paths, units};
@@ -169,13 +169,18 @@ impl<'a> Converter<'a> {
         )
     }
 
-    /// A volume without a name is the container's own directory, which has the image's files, unless that can't be written.
+    /// A container that can't pass the volume on uses its own directory instead, unless that can't be written.
     fn anonymous(&mut self, mount: Mount<'_>, needs_volume: bool, workload: &Workload<'_>) -> Option<Line> {
+        if service::passes_volumes_on(workload) {
+            let line = Line::new("anonymous-volume", mount.origin).text(mount.target);
+            return Some(line.maybe("copy", mount.is_left_empty.then_some(FALSE)));
+        }
         let message = match needs_volume {
             true => "a volume without a name holds 1G, and is lost when its container is replaced",
             false => "a volume without a name is lost when its container is replaced",
         };
-        let problem = differs(mount.origin, message).because("Mill keeps volumes by their names");
+        let problem = differs(mount.origin, message)
+            .because("a task, a canary and a start-first update have no stopped predecessor to take it from");
         self.warning(problem.hint(format!("name it to keep it: `data:{}`", mount.target)));
         needs_volume
             .then(|| ephemeral(mount, "", workload).maybe("copy", (!mount.is_left_empty).then_some(TRUE)))

@@ -124,6 +124,9 @@ impl<'a> Converter<'a> {
             stop.map(|node| Line::new("stop", node.span).maybe("signal", signal).maybe("grace", grace)),
         );
         workload.lines.extend(update(workload));
+        if passes_volumes_on(workload) {
+            workload.add(Line::new("keep-image-volumes", service.key).value(TRUE));
+        }
         // Docker keeps them until the container is replaced.
         workload.lines.extend(
             (!service.is_set("read_only")).then(|| Line::new("keep-writes", service.key).value(TRUE)),
@@ -154,6 +157,15 @@ impl<'a> Converter<'a> {
             );
         }
     }
+}
+
+/// Returns false for a task, and for a service whose file asks that two versions run at once.
+pub(super) fn passes_volumes_on(workload: &Workload<'_>) -> bool {
+    let service = workload.service;
+    let order = service.get("x-mill.update.order").or(service.get("deploy.update_config.order"));
+    !workload.is_task
+        && order.is_none_or(|order| order.text() != "start-first")
+        && matches!(service.text_at("x-mill.update.canary"), "" | "0")
 }
 
 fn update(workload: &Workload<'_>) -> Option<Line> {

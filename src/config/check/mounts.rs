@@ -22,7 +22,10 @@ pub(super) fn check(workload: &Workload, out: &mut DiagnosticSink) {
     }
     let mut paths: BTreeMap<String, Span> = BTreeMap::new();
     let secrets = container.secrets.iter().map(|secret| &secret.path);
-    let options = ["file", "mount"].into_iter().filter_map(|name| container.lists.get(name)).flatten();
+    let options = ["file", "mount", "anonymous-volume"]
+        .into_iter()
+        .filter_map(|name| container.lists.get(name))
+        .flatten();
     for path in container.volumes.iter().map(|volume| &volume.path).chain(secrets).chain(options) {
         let key = tidy(&path.value);
         if let Some(first) = paths.get(&key) {

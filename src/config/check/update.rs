@@ -16,6 +16,24 @@ pub(super) fn check(workload: &Workload, out: &mut DiagnosticSink) {
         out.warning(finding.hint(format!("replace at most {} at a time", replicas - 1)));
     }
     check_canary(workload, service, out);
+    check_overlap(workload, service, out);
+}
+
+/// A replica that starts beside its predecessor can't have that one's anonymous volumes.
+fn check_overlap(workload: &Workload, service: &Service, out: &mut DiagnosticSink) {
+    if workload.container.options.anonymous_volumes.is_empty() && !service.keeps_image_volumes {
+        return;
+    }
+    let order = service.update.order.as_ref().filter(|order| order.value == UpdateOrder::StartFirst);
+    let canary = service.update.canary.as_ref().filter(|canary| canary.value > 0);
+    if let Some(span) = order.map(|order| order.span).or(canary.map(|canary| canary.span)) {
+        let finding = RawDiagnostic::new(
+            Code::VolumeStartFirst,
+            span,
+            "two versions can't use an anonymous volume at once",
+        );
+        out.error(finding.hint("remove this, or remove `anonymous-volume` and `keep-image-volumes`"));
+    }
 }
 
 fn check_canary(workload: &Workload, service: &Service, out: &mut DiagnosticSink) {

@@ -1,6 +1,7 @@
 //! Lists the options of a container. One row gives an option's documentation, its reader, its printer and its line in a
 //! plan.
 
+mod anonymous_volumes;
 mod devices;
 pub(crate) mod files;
 mod mounts;
@@ -128,9 +129,16 @@ pub(crate) const OPTIONS: &[OptionRow] = &[
         value: |options| Value::Flag(options.init),
     },
     OptionRow {
-        field: field("keep-writes", FLAG, "Whether what it writes outside of its volumes outlives its restarts, until the replica is replaced. With `disk`, a reboot empties it.", "keep-writes #true").default("`#false`"),
+        field: field("keep-writes", FLAG, "Whether the writable layer outlives crashes, `mill restart` and `mill stop`, until the service changes or the replica leaves its node. Restarts are then stop-first. With `disk`, a reboot empties it.", "keep-writes #true").default("`#false`"),
         read: |reader, options| options.keep_writes = reader.flag() == Some(true),
         value: |options| Value::Flag(options.keep_writes),
+    },
+    OptionRow {
+        field: field("anonymous-volume", "a path", "A persistent volume that each replica has for itself and passes on to its successor, so updates are stop-first. A task gets a temporary directory.", "anonymous-volume \"/cache\"")
+            .repeats()
+            .with(anonymous_volumes::FIELDS),
+        read: |reader, options| options.anonymous_volumes = reader.each(anonymous_volumes::read),
+        value: |options| Value::Lines(options.anonymous_volumes.iter().map(anonymous_volumes::print).collect()),
     },
     OptionRow {
         field: field("privileged", FLAG, "Whether it has all capabilities and devices of its node, and no filter for system calls. An admin has to deploy it first.", "privileged #true").default("`#false`"),

@@ -39,6 +39,9 @@ pub(super) fn read(
     let service = Service {
         replicas,
         per_node,
+        keeps_image_volumes: fields
+            .one("keep-image-volumes")
+            .is_some_and(|field| values::flag(field, out).is_ok_and(|flag| flag.value)),
         may_end: restart.is_some_and(|restart| restart.value),
         health: fields
             .one("health")

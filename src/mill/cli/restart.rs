@@ -10,7 +10,8 @@ use super::{follow, workload};
 
 /// Replace a service's replicas by new ones of the same version
 ///
-/// As a deploy does it: one after the other, the new one healthy before the old one stops.
+/// As a deploy does it: one after the other, the new one healthy before the old one stops. A replica of a Compose service stops
+/// first, and its successor gets its writable layer and anonymous volumes.
 #[derive(Debug, Args)]
 pub(crate) struct RestartArgs {
     /// The services, `web` or `shop/web`; by default all of the file here

@@ -11,7 +11,7 @@ use mill_fsm::{Cluster, Command, DeployKind, DeployRecord, Outcome, Project};
 use mill_model::limits::REPLICAS_MAX;
 use mill_model::{DeployId, ProjectName, ProjectSpec, Workload, WorkloadName};
 
-use super::privileges;
+use super::{anonymous_volumes, privileges};
 use crate::http::backend::Backend;
 use crate::http::caller::Caller;
 use crate::http::lookup;
@@ -110,7 +110,7 @@ async fn rollback<B: Backend>(
         None => last_good(&cluster, project)?,
     };
     let kind = DeployKind::Rollback { to: past.deploy };
-    let wanted = DeployIntent::new(kind, Arc::clone(&past.target));
+    let wanted = DeployIntent::new(kind, Arc::new(anonymous_volumes::for_rollback(project, &past.target)));
     begin(&server, caller, wanted).await
 }
 

@@ -123,14 +123,18 @@ fn unused_by(service: &ServiceSpec, settings: &ImageConfig) -> Vec<Warning> {
 }
 
 /// The service as it is deployed, if it has the same image.
-fn unchanged<'a>(cluster: &'a Cluster, target: &ProjectSpec, name: &WorkloadName) -> Option<&'a ServiceSpec> {
+pub(super) fn unchanged<'a>(
+    cluster: &'a Cluster,
+    target: &ProjectSpec,
+    name: &WorkloadName,
+) -> Option<&'a ServiceSpec> {
     let image = |service: &ServiceSpec| service.container.image.digest.clone();
     let wanted = target.services.iter().find(|service| service.name == *name).map(image)?;
     let deployed = &*cluster.projects.get(&target.name)?.services.get(name)?.spec;
     (image(deployed) == wanted).then_some(deployed)
 }
 
-async fn settings<B: Backend>(
+pub(super) async fn settings<B: Backend>(
     server: &Server<B>,
     services: impl Iterator<Item = &ServiceSpec>,
 ) -> Vec<(WorkloadName, Result<ImageConfig, Failure>)> {

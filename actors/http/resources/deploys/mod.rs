@@ -1,6 +1,7 @@
 //! Checks, plans and begins deploys.
 
 mod abstract_sockets;
+mod anonymous_volumes;
 pub(super) mod begin;
 mod image_settings;
 pub(super) mod images;

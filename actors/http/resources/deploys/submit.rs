@@ -18,7 +18,9 @@ use mill_views::plan::Notes;
 use super::begin::{DeployIntent, begin};
 use super::images::{UnresolvedImage, check_registries, pin};
 use super::sent_secrets::NewSecrets;
-use super::{abstract_sockets, image_settings, mounts, privileges, pushed_images, volume_sizes};
+use super::{
+    abstract_sockets, anonymous_volumes, image_settings, mounts, privileges, pushed_images, volume_sizes,
+};
 use crate::http::backend::Backend;
 use crate::http::caller::Caller;
 use crate::http::resources::routes;
@@ -125,6 +127,8 @@ async fn prepare<B: Backend>(
     mounts::choose_nodes(&cluster, &server.node_name(), &mut parsed, &mut notes)?;
     note_tasks_of_earlier_levels(&cluster, &parsed.spec, &mut notes);
     pin_secrets(&mut parsed, request, &secrets.index(&cluster))?;
+    let added = anonymous_volumes::add_from_images(server, &cluster, &mut parsed).await;
+    added.map_err(|unread| bad_config(request, &parsed.images_without_digest(&unread).into()))?;
     let mut target = parsed.spec;
     volume_sizes::check(server, caller, &target, &mut notes).await?;
     // Asking the registries took time.

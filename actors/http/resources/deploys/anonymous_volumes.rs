@@ -1,0 +1,84 @@
+//! Adds anonymous volumes to a deploy's services: for the `VOLUME`s of their images, and to the target of a rollback.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use mill_config::ValidConfig;
+use mill_fsm::level::REPLICA_DATA;
+use mill_fsm::{Cluster, Project, service_hash};
+use mill_model::spec::AnonymousVolume;
+use mill_model::{ContainerSpec, ProjectSpec, WorkloadName};
+
+use super::image_settings::{settings, unchanged};
+use crate::http::backend::Backend;
+use crate::http::server::Server;
+
+/// Gives each service with `keep-image-volumes` the volumes of its image. The specs must be complete otherwise.
+///
+/// # Errors
+/// Returns the reason for each image that can't be read.
+pub(super) async fn add_from_images<B: Backend>(
+    server: &Server<B>,
+    cluster: &Cluster,
+    parsed: &mut ValidConfig,
+) -> Result<(), BTreeMap<WorkloadName, String>> {
+    let project = cluster.projects.get(&parsed.spec.name);
+    let mut services: Vec<_> =
+        parsed.services_with_image_volumes().filter_map(|name| parsed.spec.service(name)).collect();
+    if cluster.level < REPLICA_DATA {
+        // During an upgrade, only an update that would delete data is refused for its level.
+        services.retain(|spec| {
+            let deployed = project.and_then(|project| project.services.get(&spec.name));
+            deployed.is_some_and(|deployed| deployed.version.hash != service_hash(spec))
+        });
+    }
+    let mut unread = BTreeMap::new();
+    for (name, image) in settings(server, services.into_iter()).await {
+        let deployed = unchanged(cluster, &parsed.spec, &name);
+        let Some(service) = parsed.spec.services.iter_mut().find(|spec| spec.name == name) else { continue };
+        match (image, deployed) {
+            (Ok(image), _) => {
+                let paths = image.unmounted_volumes(&service.container).into_iter();
+                service
+                    .container
+                    .options
+                    .anonymous_volumes
+                    .extend(paths.map(|path| AnonymousVolume { path, copy: true }));
+            }
+            // A registry that is down must not stop a deploy that doesn't change the image.
+            (Err(_), Some(deployed)) => carry_over(&deployed.container, &mut service.container),
+            (Err(failure), None) => _ = unread.insert(name, failure.to_string()),
+        }
+    }
+    if unread.is_empty() { Ok(()) } else { Err(unread) }
+}
+
+/// Returns an earlier spec with the anonymous volumes that its services have today. Their data may have been in the
+/// writable layer then, and the service would start empty without them.
+pub(super) fn for_rollback(project: &Project, earlier: &ProjectSpec) -> ProjectSpec {
+    let mut target = earlier.clone();
+    for service in &mut target.services {
+        if let Some(deployed) = project.services.get(&service.name) {
+            let current = &deployed.spec.container;
+            service.container.volumes.retain(|old| {
+                let is_replaced = current.options.anonymous_volumes.iter().any(|new| new.path == old.path);
+                old.is_persistent() || !old.copies_image() || !is_replaced
+            });
+            carry_over(current, &mut service.container);
+        }
+    }
+    target
+}
+
+fn carry_over(from: &ContainerSpec, to: &mut ContainerSpec) {
+    for volume in &from.options.anonymous_volumes {
+        let path = Path::new(&volume.path);
+        // The volume must not hide a part of a mount that only `to` has.
+        let is_mounted = to.mount_paths().any(|mount| {
+            Path::new(mount) == path || path.starts_with(mount) && !from.mount_paths().any(|old| old == mount)
+        });
+        if !is_mounted {
+            to.options.anonymous_volumes.push(volume.clone());
+        }
+    }
+}
