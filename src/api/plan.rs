@@ -1,5 +1,6 @@
 //! `POST /v1/plan`: what a deploy would do. Nothing is changed.
 
+use mill_config::Diagnostic;
 use mill_model::{DeployId, ImageRef, NodeName, ProjectName, WorkloadName};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -142,11 +143,83 @@ pub struct Placement {
 /// Warning to read before a deploy.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Warning {
+    /// Kind of the warning.
+    #[serde(default)]
+    pub code: WarningCode,
     /// Description of the consequence.
     pub message: String,
     /// Advice for avoiding the consequence.
     #[serde(default)]
     pub hint: Option<String>,
+    /// The position and the details of a warning about a line of the config file.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub diagnostic: Option<Box<Diagnostic>>,
+}
+
+/// Kind of a warning. Later versions may add kinds.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum WarningCode {
+    /// A line of the config file; see `diagnostic`.
+    Config,
+    /// Replicas on one node would bind the same abstract socket.
+    AbstractSocket,
+    /// A service doesn't see the addresses of the clients of a published port.
+    ClientAddress,
+    /// A path that has data would get another volume or directory, or none.
+    DataDetached,
+    /// Replicas stop before their successors start.
+    Downtime,
+    /// The image's `HEALTHCHECK` isn't used.
+    ImageHealthCheck,
+    /// The image's port isn't used, or it has none.
+    ImagePort,
+    /// The image can't be resolved at present.
+    ImageUnavailable,
+    /// The image's `VOLUME` isn't kept.
+    ImageVolume,
+    /// Canaries wait for a user.
+    ManualPromotion,
+    /// A backup is scheduled, but the cluster has no store.
+    NoBackupStore,
+    /// A container can reconfigure its node's network.
+    NodeNetwork,
+    /// A bind mount ties a service to one node.
+    PinnedToNode,
+    /// The file overrides the number of replicas that was set by hand.
+    ScaleOverridden,
+    /// A stored secret would get another value.
+    SecretChanged,
+    /// A secret's value has a trailing newline or a byte order mark.
+    SecretValue,
+    /// A task runs in deploys from now on.
+    TaskRunsOnDeploy,
+    /// A task lacks a volume of its service.
+    VolumeNotMounted,
+    /// A volume keeps its size, or may not fit.
+    VolumeSize,
+    /// A kind that this version doesn't know.
+    #[default]
+    #[serde(other)]
+    Other,
+}
+
+impl Warning {
+    pub fn new(code: WarningCode, message: impl Into<String>, hint: impl Into<String>) -> Self {
+        Self { code, message: message.into(), hint: Some(hint.into()), diagnostic: None }
+    }
+}
+
+impl From<Diagnostic> for Warning {
+    fn from(diagnostic: Diagnostic) -> Self {
+        let Diagnostic { file, place, message, hint, .. } = &diagnostic;
+        Self {
+            code: WarningCode::Config,
+            message: format!("{file}:{}:{}: {message}", place.line, place.column),
+            hint: hint.clone(),
+            diagnostic: Some(Box::new(diagnostic)),
+        }
+    }
 }
 
 /// Reason why something can't be placed or done.

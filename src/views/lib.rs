@@ -15,6 +15,7 @@ pub mod plan;
 pub mod problems;
 pub mod progress;
 pub mod projects;
+pub mod risks;
 pub mod services;
 pub mod status;
 pub mod tasks;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use mill_api::allocs::WorkloadKind;
-use mill_api::plan::{Change, FieldChange, Placement, Plan, PlannedService, Refusal, Warning};
+use mill_api::plan::{Change, FieldChange, Placement, Plan, PlannedService, Refusal, Warning, WarningCode};
 use mill_control::leader::{DownNodes, Forecast, forecast, in_order, replicas_of};
 use mill_fsm::{Change as FsmChange, Cluster, DeployKind, Outcome, Project, Step};
 use mill_model::{ProjectName, ProjectSpec, ServiceSpec, WorkloadName};
@@ -170,19 +170,19 @@ impl Planner<'_> {
             };
             let hint = (all && !service.container.is_exclusive() && !service.container.is_stateful())
                 .then(|| "`update order=\"start-first\"` leaves no gap".to_owned());
-            warnings.push(Warning { message, hint });
+            warnings.push(Warning { code: WarningCode::Downtime, diagnostic: None, message, hint });
         }
         if step.canary.is_some() && service.update.promote_after.is_none() {
             let message = "the deploy waits until its canaries are promoted".to_owned();
             let hint =
                 Some("`mill promote` does that; `update promote-after=\"5m\"` needs no user".to_owned());
-            warnings.push(Warning { message, hint });
+            warnings.push(Warning { code: WarningCode::ManualPromotion, diagnostic: None, message, hint });
         }
         if let Some(scaled) = self.scaled_by_hand(step, service) {
             let message =
                 format!("`mill scale` had set {scaled} replicas; the file's {} wins", service.replicas);
             let hint = Some(format!("write `replicas {scaled}` into the file to keep them"));
-            warnings.push(Warning { message, hint });
+            warnings.push(Warning { code: WarningCode::ScaleOverridden, diagnostic: None, message, hint });
         }
         warnings
     }

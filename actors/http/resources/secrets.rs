@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use mill_api::deploys::Deploy;
-use mill_api::plan::Warning;
+use mill_api::plan::{Warning, WarningCode};
 use mill_api::secrets::{
     self, Rolled, Secret, SecretHistory, SecretSet, SecretUse, SetRequest, Value, ValueQuery, Version,
 };
@@ -280,6 +280,8 @@ fn brings(project: &Project, pin: &Pin) -> Vec<mill_model::DeployId> {
 fn newline(value: &[u8]) -> Option<Warning> {
     let (last, rest) = value.split_last()?;
     (*last == b'\n' && !rest.is_empty() && !rest.contains(&b'\n')).then(|| Warning {
+        code: WarningCode::SecretValue,
+        diagnostic: None,
         message: "the value ends with a newline, which is part of it now".to_owned(),
         hint: Some("`printf %s … | mill secret set NAME -` writes none".to_owned()),
     })
@@ -293,7 +295,12 @@ fn encoding(value: &[u8]) -> Option<Warning> {
         _ => return None,
     };
     let hint = "if it is text: save the file as UTF-8 without a mark, and set it again";
-    Some(Warning { message: what.to_owned(), hint: Some(hint.to_owned()) })
+    Some(Warning {
+        code: WarningCode::SecretValue,
+        diagnostic: None,
+        message: what.to_owned(),
+        hint: Some(hint.to_owned()),
+    })
 }
 
 fn none(cluster: &Cluster, id: &SecretId) -> ApiError {

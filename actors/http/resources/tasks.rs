@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use mill_api::names::{NameIndex, Target};
-use mill_api::plan::Warning;
+use mill_api::plan::{Warning, WarningCode};
 use mill_api::tasks::{self, DEFAULT_PROJECT, SignalRequest, SpawnRequest, Task, TaskQuery};
 use mill_api::{ApiError, Code};
 use mill_config::{AdHocTask, Diagnostics};
@@ -283,6 +283,8 @@ fn missing_volumes(cluster: &Cluster, project: &ProjectName, request: &SpawnRequ
     let service = request.service.as_ref().and_then(|name| cluster.projects.get(project)?.services.get(name));
     let volumes = service.into_iter().flat_map(|service| service.spec.container.persistent_volumes());
     let warning = |VolumeMount { name, .. }: &VolumeMount| Warning {
+        code: WarningCode::VolumeNotMounted,
+        diagnostic: None,
         message: format!(
             "it doesn't have the volume `{name}`, which belongs to the service; `mill exec` has it"
         ),

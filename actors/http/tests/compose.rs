@@ -1,7 +1,7 @@
 //! Tests the parts of a deploy that Compose files need: secrets that come with it, and services that stay.
 
 use mill_api::deploys::DeployRequest;
-use mill_api::plan::Change;
+use mill_api::plan::{Change, WarningCode};
 use mill_api::secrets::Value;
 use mill_api::tasks::SpawnRequest;
 use mill_api::{ClientError, Code};
@@ -118,4 +118,27 @@ async fn task_beside_a_service_has_its_variables_but_not_its_volume() {
         (container.env.len(), container.pins.len(), container.volumes.len(), container.ports.len()),
         (1, 1, 0, 0)
     );
+}
+
+#[tokio::test]
+async fn deploy_warns_of_changed_secrets_detached_data_and_the_shared_network() {
+    let room = TestApi::new(World::new()).await;
+    for (fields, password, expected) in [
+        ("volume \"a\" path=\"/data\"", "one", &[][..]),
+        ("volume \"a\" path=\"/data\"", "two", &[WarningCode::SecretChanged]),
+        ("volume \"b\" path=\"/data\"", "two", &[WarningCode::DataDetached]),
+        ("volume \"a\" path=\"/data\"", "two", &[]),
+        ("anonymous-volume \"/data\"", "two", &[WarningCode::DataDetached]),
+        ("", "two", &[WarningCode::DataDetached]),
+        (
+            "cap-add \"NET_ADMIN\"; listen 2525",
+            "two",
+            &[WarningCode::NodeNetwork, WarningCode::ClientAddress],
+        ),
+    ] {
+        let warnings = room.api().deploy(&request(&["web"], fields, password)).await.unwrap().warnings;
+        let codes = warnings.iter().map(|warning| warning.code).filter(|code| *code != WarningCode::Config);
+        assert_eq!(codes.collect::<Vec<_>>(), expected, "{fields}");
+        room.settle();
+    }
 }

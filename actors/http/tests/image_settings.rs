@@ -135,7 +135,7 @@ async fn service_without_a_port_line_gets_the_ports_that_its_fields_lead_to() {
             &[8080, 81],
             0,
         ),
-        (has_variable, "route \"a.test\"; listen 3000; listen 53 protocol=\"udp\"", &[3000, 53], 0),
+        (has_variable, "route \"a.test\"; listen 3000; listen 53 protocol=\"udp\"", &[3000, 53], 1),
         (exposes(&["8080"]), "", &[], 0),
     ] {
         room.fake.images.set_config(&"r.test/web:1".parse().unwrap(), image);

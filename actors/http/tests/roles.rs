@@ -417,7 +417,7 @@ async fn deployer_of_one_project_gets_no_part_of_a_host_of_another() {
     // What was shared with the project once is its own.
     let again =
         api("some").deploy(&file("shop", &[login, r#""blog.test" path="/login/new""#])).await.unwrap();
-    assert!(again.warnings.is_empty(), "{again:?}");
+    assert!(again.warnings.iter().all(|warning| warning.diagnostic.is_none()), "{again:?}");
     assert!(api("some").deploy(&file("shop", &[login, r#""blog.test" path="/new""#])).await.is_err());
 }
 

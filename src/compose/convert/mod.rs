@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use mill_config::authoring::{RawDiagnostic, Span, likeness, quote, text};
-use mill_config::{Code, Diagnostic, Severity, Source};
+use mill_config::{Code, Diagnostic, Source};
 use mill_model::limits::{COMPOSE_ITEMS_MAX, FILES_BYTES_MAX, WORKLOADS_PER_PROJECT_MAX};
 use mill_model::{SecretName, WorkloadName};
 
@@ -121,14 +121,6 @@ impl Conversion {
     /// Moves a complaint about [`Self::source`] to the place in the Compose file that it comes from.
     pub fn locate(&self, complaint: &Diagnostic) -> Diagnostic {
         self.report.place(self.translate(complaint), complaint.severity)
-    }
-
-    /// The file and line that a line of [`Self::source`] comes from: `compose.yaml:12`.
-    pub fn origin_of(&self, line: usize) -> String {
-        let placed = self
-            .report
-            .place(RawDiagnostic::new(Code::ComposeDiffers, self.origin(line), ""), Severity::Warning);
-        format!("{}:{}", placed.file, placed.place.line)
     }
 
     /// Holds the text against the rules of config files. After an error they would mostly repeat it.

@@ -15,7 +15,9 @@ use mill_api::events::Event;
 use mill_api::inspect::Inspected;
 use mill_api::logs::{LogLine, LogStream};
 use mill_api::nodes::{Node, NodeState, Usage};
-use mill_api::plan::{Change, FieldChange, NodeRefusal, Placement, Plan, PlannedService, Refusal, Warning};
+use mill_api::plan::{
+    Change, FieldChange, NodeRefusal, Placement, Plan, PlannedService, Refusal, Warning, WarningCode,
+};
 use mill_api::projects::{HistoryEntry, Project};
 use mill_api::services::{Endpoint, Service, ServiceState};
 use mill_api::status::Status;
@@ -345,6 +347,8 @@ pub(crate) fn plan() -> Plan {
     let gains =
         vec![field("route", None, Some("shop.example.com")), field("volume uploads", None, Some("5G"))];
     let gap = Warning {
+        code: WarningCode::Downtime,
+        diagnostic: None,
         message: "db has no replica while it is replaced (stop-first: its volume has one writer)".into(),
         hint: Some("deploy it when that hurts least".into()),
     };

@@ -35,6 +35,9 @@ pub(crate) async fn run(ui: &mut Ui<'_>, args: &PlanArgs) -> Result<(), CliError
     let mut plan = api.plan(&deployment.request).await.map_err(|error| deployment.refused(error))?;
     builds.explain(&mut plan);
     deployment.locate_warnings(&mut plan.warnings);
+    let drawn = &deployment.warnings.diagnostics.list;
+    let new = plan.warnings.iter().filter(|it| it.diagnostic.as_ref().is_none_or(|it| !drawn.contains(it)));
+    super::follow::say_warnings(ui, &new.cloned().collect::<Vec<_>>())?;
     ui.answer(&plan, render)?;
     match plan.is_refused() {
         false => Ok(()),

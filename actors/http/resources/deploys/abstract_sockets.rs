@@ -5,7 +5,7 @@
 //! rename them where a program connects, and not where it binds (`cgroup/connect_unix` has no counterpart). An image
 //! doesn't say what it binds, so only containers that run on this node are known.
 
-use mill_api::plan::Warning;
+use mill_api::plan::{Warning, WarningCode};
 use mill_drivers::sockets::Sockets as _;
 use mill_fsm::Cluster;
 use mill_model::spec::UpdateOrder;
@@ -55,6 +55,8 @@ fn may_be_beside_itself(service: &ServiceSpec) -> bool {
 
 fn warning(alloc: &AllocId, socket: &str) -> Warning {
     Warning {
+        code: WarningCode::AbstractSocket,
+        diagnostic: None,
         message: format!(
             "{alloc} binds the abstract Unix socket `{socket}`, which no second one on its node can"
         ),

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use futures::StreamExt as _;
-use mill_api::plan::Warning;
+use mill_api::plan::{Warning, WarningCode};
 use mill_config::{ImagePorts, ValidConfig};
 use mill_drivers::images::{ImageConfig, Images as _};
 use mill_fsm::Cluster;
@@ -76,6 +76,8 @@ pub(in crate::http) async fn main_ports<B: Backend>(
             (Ok(Some(port)), _) => _ = ports.insert(name, port),
             (Ok(None), Some(_)) => {}
             (Ok(None), None) => notes.entry(name).or_default().push(Warning {
+                code: WarningCode::ImagePort,
+                diagnostic: None,
                 message: format!("the image exposes no port, so Mill takes {}", defaults::PORT),
                 hint: Some("`port 8080` names another".to_owned()),
             }),
@@ -107,15 +109,19 @@ pub(in crate::http) async fn unused<B: Backend>(
 
 fn unused_by(service: &ServiceSpec, settings: &ImageConfig) -> Vec<Warning> {
     let health = settings.health().filter(|_| service.health.is_none()).map(|_| Warning {
+        code: WarningCode::ImageHealthCheck,
+        diagnostic: None,
         message: "the image has a `HEALTHCHECK`, which isn't used".to_owned(),
         hint: Some("`health image=#true` uses it".to_owned()),
     });
     let port = settings.replaced_port(&service.container).zip(service.container.ports.first());
     let port = port.map(|(own, first)| Warning {
+        code: WarningCode::ImagePort,
+        diagnostic: None,
         message: format!("the image sets PORT to {own}, Mill to {}, its first port", first.number),
         hint: Some(format!("`port {own}` as the first one keeps the image's")),
     });
-    let volumes = settings.unmounted_volumes(&service.container).into_iter().map(|path| Warning {
+    let volumes = settings.unmounted_volumes(&service.container).into_iter().map(|path| Warning { code: WarningCode::ImageVolume, diagnostic: None,
         message: format!("the image's `VOLUME` {path} outlives restarts, but each new replica begins with the image's files"),
         hint: Some(format!("`volume \"data\" path={path:?}` keeps it")),
     });

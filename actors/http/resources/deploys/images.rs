@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures::StreamExt as _;
-use mill_api::plan::Warning;
+use mill_api::plan::{Warning, WarningCode};
 use mill_api::{ApiError, Code};
 use mill_drivers::images::{Images, PullError, is_of_node};
 use mill_fsm::Cluster;
@@ -116,7 +116,10 @@ pub(in crate::http) async fn pin_task<B: Backend>(
             "what {} means now isn't known ({}): {name} runs what it meant last",
             missing.image, missing.failure
         );
-        notes.insert(name.clone(), vec![Warning { message, hint: None }]);
+        notes.insert(
+            name.clone(),
+            vec![Warning { code: WarningCode::ImageUnavailable, diagnostic: None, message, hint: None }],
+        );
         container.image = image;
     }
     Ok(notes)
@@ -137,6 +140,8 @@ fn last_run(cluster: &Cluster, tag: &ImageRef) -> Option<ImageRef> {
 
 fn kept(image: &ImageRef, failure: &Failure) -> Warning {
     Warning {
+        code: WarningCode::ImageUnavailable,
+        diagnostic: None,
         message: format!("what {image} means now isn't known ({failure}): it keeps the digest that runs"),
         hint: Some("deploy again when its registry answers, if a newer one is wanted".to_owned()),
     }

@@ -4,7 +4,7 @@
 //! The node becomes part of the spec, like an image's digest. So the workload stays with its data when all its allocs are forgotten,
 //! and it never starts on another node's directory of the same name.
 
-use mill_api::plan::Warning;
+use mill_api::plan::{Warning, WarningCode};
 use mill_api::{ApiError, Code};
 use mill_config::ValidConfig;
 use mill_fsm::level::APPLICATIONS;
@@ -56,6 +56,8 @@ pub(super) fn choose_nodes(
         };
         if nodes.len() > 1 {
             notes.entry(name.clone()).or_default().push(Warning {
+                code: WarningCode::PinnedToNode,
+                diagnostic: None,
                 message: format!("it mounts paths of {}, and stays there", chosen.facts.name),
                 hint: Some("`place node=\"NAME\"` chooses another node".to_owned()),
             });

@@ -1,6 +1,6 @@
 //! Pins the images that were pushed to the cluster. Their tags are in the state, so no registry is asked.
 
-use mill_api::plan::Warning;
+use mill_api::plan::{Warning, WarningCode};
 use mill_api::{ApiError, Code};
 use mill_control::leader::DownNodes;
 use mill_fsm::Cluster;
@@ -55,6 +55,11 @@ pub(in crate::http) const HINT: &str =
 /// The warnings of a plan about such images.
 pub(super) fn note(unavailable: Vec<(WorkloadName, String)>, notes: &mut Notes) {
     for (name, message) in unavailable {
-        notes.entry(name).or_default().push(Warning { message, hint: Some(HINT.to_owned()) });
+        notes.entry(name).or_default().push(Warning {
+            code: WarningCode::ImageUnavailable,
+            diagnostic: None,
+            message,
+            hint: Some(HINT.to_owned()),
+        });
     }
 }

@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 
 use mill_api::deploys::DeployRequest;
+use mill_api::plan::{Warning, WarningCode};
 use mill_api::secrets::Value;
 use mill_api::{ApiError, Code};
 use mill_config::ClusterFacts;
@@ -48,6 +49,14 @@ impl NewSecrets {
             }
         }
         Ok(Self(new))
+    }
+
+    /// Names the stored secrets that get another value.
+    pub(super) fn warnings(&self) -> impl Iterator<Item = Warning> {
+        self.0.iter().filter(|(_, (version, _))| *version > 1).map(|(id, _)| {
+        let hint = format!("a database keeps the password that it was created with; `mill secret history {id}` lists the versions");
+        Warning::new(WarningCode::SecretChanged, format!("the secret {id} gets a new value"), hint)
+    })
     }
 
     /// Makes the facts those of a cluster that has them.

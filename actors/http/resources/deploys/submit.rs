@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use mill_api::deploys::{self, Deploy, DeployRequest};
 use mill_api::names::closest;
-use mill_api::plan::{self, Plan, Warning};
+use mill_api::plan::{self, Plan, Warning, WarningCode};
 use mill_api::{ApiError, Code};
 use mill_config::{ClusterFacts, Diagnostics, HostOwner, Source, ValidConfig, parse};
 use mill_drivers::seal::Seal;
@@ -33,12 +33,7 @@ pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {
 }
 
 async fn plan<B: Backend>(Call { server, caller, .. }: Call<B>, request: DeployRequest) -> Answer<Plan> {
-    let mut ready = prepare(&server, &caller, &request, Purpose::Plan).await?;
-    let unused = image_settings::unused(&server, &server.cluster(), &ready.target).await;
-    let conflicts = abstract_sockets::conflicts(&server, &server.cluster(), &ready.target).await;
-    for (name, warnings) in unused.into_iter().chain(conflicts) {
-        ready.notes.entry(name).or_default().extend(warnings);
-    }
+    let ready = prepare(&server, &caller, &request, Purpose::Plan).await?;
     let plan =
         mill_views::plan::plan(&server.cluster(), &server.down(), &Arc::new(ready.target), &ready.notes);
     Ok(Plan { warnings: ready.warnings, ..plan })
@@ -99,14 +94,7 @@ async fn prepare<B: Backend>(
     let (mut parsed, secrets) = read(caller, request, &cluster, server.backend.seal())?;
     override_images(&mut parsed, request)?;
     level::apply_defaults(&mut parsed.spec, cluster.level);
-    let warnings = parsed.warnings.iter().map(|complaint| Warning {
-        message: format!(
-            "{}:{}:{}: {}",
-            complaint.file, complaint.place.line, complaint.place.column, complaint.message
-        ),
-        hint: complaint.hint.clone(),
-    });
-    let warnings = warnings.collect();
+    let warnings = parsed.warnings.iter().cloned().map(Warning::from).chain(secrets.warnings()).collect();
     check_registries(&cluster, &caller.role, &parsed.spec)?;
     let unavailable = pushed_images::pin(&cluster, &server.down(), &caller.role, &mut parsed.spec)?;
     if purpose == Purpose::Deploy && !unavailable.is_empty() {
@@ -131,6 +119,13 @@ async fn prepare<B: Backend>(
     added.map_err(|unread| bad_config(request, &parsed.images_without_digest(&unread).into()))?;
     let mut target = parsed.spec;
     volume_sizes::check(server, caller, &target, &mut notes).await?;
+    let unused = image_settings::unused(server, &cluster, &target).await;
+    let conflicts = abstract_sockets::conflicts(server, &cluster, &target).await;
+    for (name, warnings) in
+        unused.into_iter().chain(conflicts).chain(mill_views::risks::of(&cluster, &target))
+    {
+        notes.entry(name).or_default().extend(warnings);
+    }
     // Asking the registries took time.
     let cluster = server.cluster();
     add_kept(&mut target, request, &cluster)?;
@@ -206,6 +201,8 @@ fn note_tasks_of_earlier_levels(cluster: &Cluster, spec: &ProjectSpec, notes: &m
         if !is_waited_for && spec.tasks.iter().any(|task| task.name == *name && task.on_deploy == Some(true))
         {
             notes.entry(name.clone()).or_default().push(Warning {
+                code: WarningCode::TaskRunsOnDeploy,
+                diagnostic: None,
                 message: "after this deploy it runs at each one that changes it".to_owned(),
                 hint: Some("`on-deploy #false` leaves it to `mill run`".to_owned()),
             });

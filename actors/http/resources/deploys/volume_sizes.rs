@@ -7,7 +7,7 @@
 
 use std::collections::BTreeMap;
 
-use mill_api::plan::Warning;
+use mill_api::plan::{Warning, WarningCode};
 use mill_api::volumes::Volume;
 use mill_api::{ApiError, Code};
 use mill_fsm::{Cluster, Project};
@@ -38,7 +38,12 @@ pub(super) async fn check<B: Backend>(
     {
         let message = "it isn't backed up until the cluster has a store".to_owned();
         let hint = Some("an admin sets one: `mill backup store set LOCATION`".to_owned());
-        notes.entry(service.name.clone()).or_default().push(Warning { message, hint });
+        notes.entry(service.name.clone()).or_default().push(Warning {
+            code: WarningCode::NoBackupStore,
+            diagnostic: None,
+            message,
+            hint,
+        });
     }
     cluster.check_disks(target).map_err(|refusal| transfers::refused(&refusal))?;
     note_cloud_sizes(&cluster, target, notes);
@@ -85,7 +90,12 @@ fn note_cloud_sizes(cluster: &Cluster, target: &ProjectSpec, notes: &mut Notes) 
             }
             _ => continue,
         };
-        notes.entry(user.name.clone()).or_default().push(Warning { message, hint: None });
+        notes.entry(user.name.clone()).or_default().push(Warning {
+            code: WarningCode::VolumeSize,
+            diagnostic: None,
+            message,
+            hint: None,
+        });
     }
 }
 
@@ -110,9 +120,12 @@ fn check_change(
     );
     match (has.nonzero(), size) {
         (None, None) => Ok(None),
-        (Some(_), None) => {
-            Ok(Some(Warning { message: format!("the volume {id} keeps its size of {has}"), hint: None }))
-        }
+        (Some(_), None) => Ok(Some(Warning {
+            code: WarningCode::VolumeSize,
+            diagnostic: None,
+            message: format!("the volume {id} keeps its size of {has}"),
+            hint: None,
+        })),
         (None, Some(size)) => {
             Err(ApiError::new(Code::BadConfig, format!("the volume {id} can't get a size of {size}"))
                 .because("it was created without one, as a directory of its node's disk")
@@ -159,6 +172,8 @@ fn check_new(
     let short: Vec<&str> =
         nodes.iter().filter(|(_, room)| *room < Some(size)).map(|(name, _)| name.as_str()).collect();
     Ok((!short.is_empty()).then(|| Warning {
+        code: WarningCode::VolumeSize,
+        diagnostic: None,
         message: format!("it may be placed on {}, without room for the volume {id}", short.join(" or ")),
         hint: Some(format!("`place node=\"{best}\"` chooses a node with room")),
     }))

@@ -3,7 +3,6 @@
 use std::path::{Path, PathBuf};
 
 use mill_api::deploys::DeployRequest;
-use mill_api::plan::Warning;
 use mill_api::secrets::Value;
 use mill_compose::{Conversion, ConvertOptions, Findings, Model, Request};
 use mill_config::{Diagnostics, Source, ValidConfig};
@@ -106,22 +105,5 @@ impl ComposeProject {
             diagnostics: Diagnostics { list, omitted: complaints.omitted },
             ..self.conversion.findings()
         }
-    }
-
-    /// The same for the cluster's warnings, which begin with `FILE:LINE:COLUMN: `. Those that the CLI has found too are dropped.
-    pub(crate) fn locate_warnings(&self, file: &str, warnings: &mut Vec<Warning>) {
-        let known = self.conversion.findings().diagnostics.list;
-        warnings.retain_mut(|warning| {
-            let placed =
-                warning.message.strip_prefix(file).and_then(|rest| rest.strip_prefix(':')?.split_once(": "));
-            let Some((line, message)) =
-                placed.and_then(|(place, message)| Some((place.split(':').next()?.parse().ok()?, message)))
-            else {
-                return true;
-            };
-            let is_new = !known.iter().any(|known| known.message == message);
-            warning.message = format!("{}: {message}", self.conversion.origin_of(line));
-            is_new
-        });
     }
 }

@@ -232,11 +232,18 @@ impl Deployment {
         }
     }
 
-    /// Makes the cluster's warnings point into the files that the user wrote.
+    /// Makes the cluster's warnings point into the files that the user wrote, and drops those that the CLI has found too.
     pub(crate) fn locate_warnings(&self, warnings: &mut Vec<Warning>) {
-        if let Some(project) = &self.compose {
-            project.locate_warnings(&self.request.file, warnings);
-        }
+        let Some(project) = &self.compose else { return };
+        warnings.retain_mut(|warning| {
+            let Some(diagnostic) = &warning.diagnostic else { return true };
+            let located = project.conversion.locate(diagnostic);
+            let is_known = self.warnings.diagnostics.list.iter().any(|known| {
+                known.code == located.code && known.file == located.file && known.place == located.place
+            });
+            *warning = located.into();
+            !is_known
+        });
     }
 }
 

@@ -17,11 +17,17 @@ image "nginx:1"
 "#;
 
 fn of(file: impl Into<PathBuf>) -> FileArgs {
-    FileArgs { source: SourceArgs { files: vec![file.into()], ..SourceArgs::default() }, images: vec![] }
+    FileArgs {
+        source: SourceArgs { files: vec![file.into()], ..SourceArgs::default() },
+        ..FileArgs::default()
+    }
 }
 
 fn named(args: &FileArgs, project: &str) -> FileArgs {
-    FileArgs { source: SourceArgs { project: project.parse().ok(), ..args.source.clone() }, images: vec![] }
+    FileArgs {
+        source: SourceArgs { project: project.parse().ok(), ..args.source.clone() },
+        ..FileArgs::default()
+    }
 }
 
 fn in_directory(name: &str, text: &str) -> (tempfile::TempDir, FileArgs) {
@@ -122,15 +128,18 @@ fn compose_file_is_known_by_name_or_content_and_its_errors_point_into_it() {
         let deployment = args.read(&[], false).unwrap();
         let DeployRequest { source, secrets, files, .. } = &deployment.request;
         assert!(!source.contains("hunter2") && secrets.len() == 1 && files.contains_key("a.env"), "{source}");
-        let mut warnings =
-            vec![Warning { message: format!("{}:4:5: old", deployment.request.file), hint: None }];
+        let source = mill_config::Source { file: "", text: "\n\n\nwrong", default_project: Some("shop") };
+        let mut found = mill_config::parse(&source).unwrap_err().list.into_iter();
+        let mut warnings = vec![Warning::from(found.find(|it| it.place.line == 4).unwrap())];
         deployment.locate_warnings(&mut warnings);
-        assert!(warnings[0].message.ends_with(":3: old"), "{warnings:?}");
+        assert_eq!(warnings[0].diagnostic.as_ref().unwrap().place.line, 3);
     }
     let over = usual.with_file_name("over.yml");
     std::fs::write(&over, "services:\n  web: {pid: host}").unwrap();
-    let both =
-        FileArgs { source: SourceArgs { files: vec![usual, over], ..SourceArgs::default() }, images: vec![] };
+    let both = FileArgs {
+        source: SourceArgs { files: vec![usual, over], ..SourceArgs::default() },
+        ..FileArgs::default()
+    };
     let drawn = both.read(&[], false).unwrap_err().render(&fixtures::terminal());
     assert!(drawn.contains("over.yml:2:9") && drawn.contains("2 |   web: {pid: host}"), "{drawn}");
     let (_holder, config) = in_directory("shop", GOOD);

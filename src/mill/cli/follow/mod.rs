@@ -16,6 +16,7 @@ use std::time::Duration;
 use mill_api::Api;
 use mill_api::client::StreamEvent;
 use mill_api::deploys::Deploy;
+use mill_api::plan::Warning;
 use mill_api::progress::{Progress, Step};
 use mill_model::Timestamp;
 use tokio::time::Instant;
@@ -37,9 +38,7 @@ const PULL_LINE_EVERY: Duration = Duration::from_secs(3);
 ///
 /// One that is over already was never begun: nothing would have changed.
 pub(crate) async fn begun(ui: &mut Ui<'_>, api: &Api, deploy: &Deploy, detach: bool) -> Result<(), CliError> {
-    for warning in &deploy.warnings {
-        ui.say(&format!("warning: {}", warning.message))?;
-    }
+    say_warnings(ui, &deploy.warnings)?;
     if deploy.state.is_over() {
         return ui.answer(deploy, |deploy, _| unchanged(deploy));
     }
@@ -50,6 +49,16 @@ pub(crate) async fn begun(ui: &mut Ui<'_>, api: &Api, deploy: &Deploy, detach: b
         let (project, id) = (&deploy.project, deploy.id);
         format!("{project} #{id} is under way; `mill deploy --attach {id}` follows it\n")
     })
+}
+
+pub(crate) fn say_warnings(ui: &mut Ui<'_>, warnings: &[Warning]) -> Result<(), CliError> {
+    for warning in warnings {
+        ui.say(&format!("warning: {}", warning.message))?;
+        if let Some(hint) = &warning.hint {
+            ui.say(&format!("   hint: {hint}"))?;
+        }
+    }
+    Ok(())
 }
 
 /// `web  unchanged`, and that this was all.

@@ -1,0 +1,146 @@
+//! Warns of a deploy's effects on stored data and on the nodes' network.
+
+use std::fmt;
+use std::path::Path;
+
+use mill_api::plan::{Warning, WarningCode};
+use mill_fsm::{Cluster, DeployKind, Outcome};
+use mill_model::{ContainerSpec, ProjectName, ProjectSpec, ServiceSpec, VolumeId};
+
+use crate::plan::Notes;
+
+/// The storage behind a path of a container.
+#[derive(PartialEq)]
+enum Storage<'a> {
+    Volume(VolumeId),
+    Anonymous,
+    Directory(&'a str),
+}
+
+/// Returns the warnings for the services and tasks that `target` adds or changes.
+pub fn of(cluster: &Cluster, target: &ProjectSpec) -> Notes {
+    let last = last_spec(cluster, &target.name);
+    let mut notes = Notes::new();
+    for (name, container, _) in target.workloads() {
+        let before = last.iter().flat_map(ProjectSpec::workloads).find(|(old, ..)| *old == name);
+        let before = before.map(|(_, container, _)| container);
+        let mut warnings = vec![];
+        if before != Some(container) {
+            warnings.extend(node_network(container));
+        }
+        let old_ports = last.as_ref().and_then(|spec| spec.service(name)).map(|spec| &spec.listen);
+        warnings.extend(
+            target.service(name).filter(|spec| Some(&spec.listen) != old_ports).and_then(client_address),
+        );
+        // A service that was renamed is recognized by its image.
+        let renamed = || {
+            last.iter()
+                .flat_map(|spec| &spec.services)
+                .filter(|old| target.service(&old.name).is_none())
+                .map(|old| &old.container)
+                .find(|old| old.image.repository == container.image.repository)
+        };
+        if let Some(old) = before.or_else(renamed) {
+            warnings.extend(detached_data(cluster, target, old, container, before.is_none()));
+        }
+        notes.insert(name.clone(), warnings);
+    }
+    notes
+}
+
+/// The project as it runs, or as it ran before it was undeployed.
+pub fn last_spec(cluster: &Cluster, name: &ProjectName) -> Option<ProjectSpec> {
+    let project = cluster.projects.get(name)?;
+    if !project.services.is_empty() {
+        return Some(project.spec());
+    }
+    let mut history = project.history.iter().rev();
+    let last =
+        history.find(|past| past.outcome == Outcome::Succeeded && past.kind != DeployKind::Undeploy)?;
+    Some(last.target.as_ref().clone())
+}
+
+fn node_network(container: &ContainerSpec) -> Option<Warning> {
+    let options = &container.options;
+    let is_admin =
+        options.privileged || options.cap_add.iter().any(|name| name == "NET_ADMIN" || name == "ALL");
+    is_admin.then(|| Warning::new(
+        WarningCode::NodeNetwork,
+        "NET_ADMIN acts on the node's network, so the container's routes and firewall rules can disconnect the node",
+        "remove the capability, unless the container is meant to configure the node",
+    ))
+}
+
+fn client_address(service: &ServiceSpec) -> Option<Warning> {
+    service.listen.iter().any(|port| !port.loopback).then(|| Warning::new(
+        WarningCode::ClientAddress,
+        "clients of its published ports appear with a node's address, so don't trust or block them by address",
+        "`allow-networks` of `listen` checks the real address, and a `route` passes it in X-Forwarded-For",
+    ))
+}
+
+fn detached_data(
+    cluster: &Cluster,
+    target: &ProjectSpec,
+    old: &ContainerSpec,
+    new: &ContainerSpec,
+    is_renamed: bool,
+) -> Vec<Warning> {
+    let exists = |id: &VolumeId| cluster.volumes.get(id).is_some_and(|volume| !volume.is_deleted);
+    let after = storage(target, new);
+    let mut warnings = vec![];
+    for (path, had) in storage(target, old) {
+        let has_data = match &had {
+            Storage::Volume(id) => exists(id),
+            Storage::Anonymous => {
+                cluster.anonymous_volumes(&target.name).any(|(.., owner)| Path::new(&owner.path) == path)
+            }
+            Storage::Directory(source) => old.writable_mounts().any(|mount| mount.source == *source),
+        };
+        let gets = match after.iter().find(|(other, _)| *other == path).map(|(_, storage)| storage) {
+            _ if !has_data => continue,
+            Some(Storage::Anonymous) if is_renamed || had != Storage::Anonymous => {
+                "a new anonymous volume".to_owned()
+            }
+            Some(same) if *same == had => continue,
+            Some(Storage::Volume(id)) if exists(id) => continue,
+            Some(Storage::Volume(id)) => format!("the new, empty volume {id}"),
+            Some(other) => other.to_string(),
+            None if had != Storage::Anonymous && after.iter().any(|(_, moved)| *moved == had) => continue,
+            None => "no volume".to_owned(),
+        };
+        warnings.push(Warning::new(
+            WarningCode::DataDetached,
+            format!("{} has its data in {had}, and gets {gets} instead", path.display()),
+            "the data isn't deleted: undo the change to mount it again. `mill volume list` shows the volumes",
+        ));
+    }
+    warnings
+}
+
+fn storage<'a>(project: &ProjectSpec, container: &'a ContainerSpec) -> Vec<(&'a Path, Storage<'a>)> {
+    let options = &container.options;
+    let named = container
+        .persistent_volumes()
+        .map(|it| (&it.path, Storage::Volume(VolumeId::new(&project.name, &it.name))));
+    let anonymous = options.anonymous_volumes.iter().map(|it| (&it.path, Storage::Anonymous));
+    let mounts = options.mounts.iter().map(|it| (&it.path, Storage::Directory(&it.source)));
+    let exports =
+        container.volumes.iter().filter_map(|it| Some((&it.path, Storage::Directory(it.export()?))));
+    named
+        .chain(anonymous)
+        .chain(mounts)
+        .chain(exports)
+        .map(|(path, storage)| (Path::new(path), storage))
+        .collect()
+}
+
+impl fmt::Display for Storage<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Volume(id) => write!(f, "the volume {id}"),
+            Self::Anonymous => f.write_str("an anonymous volume"),
+            Self::Directory(source) => f.write_str(source),
+        }
+    }
+}
