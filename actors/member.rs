@@ -46,6 +46,8 @@ pub struct Settings {
     /// Privileges that every deployer may use on this node, beyond those that all containers have.
     pub allowed: Privileges,
     pub offer: NodeOffer,
+    /// Directories and sockets of Mill and containerd, which project-scoped tokens can't mount.
+    pub private_paths: Vec<PathBuf>,
     /// Version of this binary.
     pub version: String,
 }

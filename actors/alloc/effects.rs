@@ -173,6 +173,7 @@ impl<D: Drivers> Alloc<D> {
                     seeds: layer::seeds(&home.drivers, &assignment).await?,
                     layer,
                     mount_roots: &home.mounts,
+                    private_paths: &home.private_paths,
                     address: home.address,
                     mapping,
                     resolver,

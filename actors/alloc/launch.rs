@@ -80,6 +80,7 @@ pub(super) struct LaunchInputs<'a> {
     pub(super) layer: Option<PathBuf>,
     /// Paths of the node that it may mount.
     pub(super) mount_roots: &'a [String],
+    pub(super) private_paths: &'a [PathBuf],
     /// Address at which the container's mapped ports are reached.
     pub(super) address: IpAddr,
     /// Port mapping of the kernel, if the kernel maps the ports.
@@ -139,6 +140,7 @@ pub(super) fn launch(
         mounts: outside.mounts,
         seeds: outside.seeds,
         mount_roots: outside.mount_roots.to_vec(),
+        private_paths: outside.private_paths.to_vec(),
         cdi_devices: assignment.devices.clone(),
         stop_signal: spec.stop.signal.clone(),
         labels: labels(assignment),

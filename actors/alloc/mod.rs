@@ -92,6 +92,8 @@ pub struct AllocContext<D> {
     pub resolvers: Resolvers,
     /// Paths that containers may mount.
     pub mounts: Vec<String>,
+    /// Paths that restricted mounts must not expose.
+    pub private_paths: Vec<std::path::PathBuf>,
     /// Limiter of simultaneous container starts.
     pub starts: StartLimiter,
     /// Processes of running containers that were killed because memory ran out.

@@ -88,6 +88,7 @@ impl<O: NodeDrivers> Node<O> {
             starts: alloc::StartLimiter::new(self.args.settings.capacity.cpu),
             oom_kills: oom_kills.subscribe(),
             mounts: self.args.settings.offer.mounts.clone(),
+            private_paths: self.args.settings.private_paths.clone(),
         };
         self.map_ports(ctx, identity)?;
         let open_requests = OpenRequests::at(&self.args.plane_socket, Arc::clone(ctx.timings()))?;

@@ -99,6 +99,9 @@ pub struct DeployRequest {
     /// Services and tasks that the file doesn't have and that stay as they are, if the project has them.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub keep: BTreeSet<WorkloadName>,
+    /// Bind mounts that the nodes' `allow-mounts` needn't cover. Only for admins. Later deploys keep them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub grants: Vec<MountGrant>,
     /// Take the place of a running deploy of the project instead of waiting for it. A plan ignores it.
     #[serde(default)]
     pub replace: bool,
@@ -106,6 +109,21 @@ pub struct DeployRequest {
     #[serde(default, skip_serializing_if = "Option::is_none", with = "mill_model::time::optional_human")]
     #[schemars(with = "Option<String>")]
     pub watch: Option<Duration>,
+}
+
+/// Permission for one service or task to mount a path of its node.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct MountGrant {
+    /// Name of the service or task.
+    pub service: WorkloadName,
+    /// The path as the config has it.
+    pub source: String,
+    /// The path with its symbolic links resolved.
+    pub resolved: String,
+    /// True if the grant is only for the node that receives the request.
+    #[serde(default)]
+    pub local: bool,
 }
 
 impl DeployRequest {
@@ -119,6 +137,7 @@ impl DeployRequest {
             files: BTreeMap::new(),
             secrets: BTreeMap::new(),
             keep: BTreeSet::new(),
+            grants: vec![],
             replace: false,
             watch: None,
         }

@@ -6,7 +6,7 @@
 
 use mill_model::route::{ANY_HOST, Route};
 use mill_model::spec::defaults::{FIXED_RESOURCES, RESERVATION};
-use mill_model::spec::{OnFailure, Place, Probe, VolumeMount};
+use mill_model::spec::{MountAccess, OnFailure, Place, Probe, VolumeMount};
 use mill_model::{AllocStatus, ContainerSpec, Failure, ProjectSpec, Role, Roles, ServiceSpec, TaskSpec};
 
 use crate::DataCommand;
@@ -140,6 +140,9 @@ pub const PROJECT_ROLLBACKS: u32 = 19;
 /// The first level at which replicas pass anonymous volumes and writable layers on. Nodes below it would delete them.
 pub const REPLICA_DATA: u32 = 19;
 
+/// The first level at which a bind mount can be granted or restricted.
+pub const MOUNT_ACCESS: u32 = 19;
+
 /// Levels before this one have no cluster any more: what they know isn't told apart from it.
 const OLDEST: u32 = 2;
 
@@ -232,6 +235,7 @@ fn project_level(project: &ProjectSpec) -> u32 {
     let any_service = |needs: fn(&ServiceSpec) -> bool| project.services.iter().any(needs);
     highest([
         (REPLICA_DATA, any_container(ContainerSpec::has_anonymous_volumes)),
+        (MOUNT_ACCESS, any_container(has_mount_access)),
         (TRIALS, any_service(|spec| spec.update.canary > 0)),
         (REMOTE_VOLUMES, any_container(has_remote_volume)),
         (TRANSFERS, any_service(|spec| !spec.backups.is_empty())),
@@ -252,6 +256,7 @@ fn project_level(project: &ProjectSpec) -> u32 {
 fn task_level(task: &TaskSpec) -> u32 {
     highest([
         (REPLICA_DATA, task.container.has_anonymous_volumes()),
+        (MOUNT_ACCESS, has_mount_access(&task.container)),
         (REMOTE_VOLUMES, has_remote_volume(&task.container)),
         (SHARED_VOLUMES, has_new_volume(&task.container)),
         (APPLICATIONS, is_new_task(task)),
@@ -264,6 +269,10 @@ fn task_level(task: &TaskSpec) -> u32 {
 /// Returns the highest of the levels that are needed.
 fn highest(levels: impl IntoIterator<Item = (u32, bool)>) -> u32 {
     levels.into_iter().filter_map(|(level, is_needed)| is_needed.then_some(level)).max().unwrap_or(OLDEST)
+}
+
+fn has_mount_access(container: &ContainerSpec) -> bool {
+    container.options.mounts.iter().any(|mount| mount.access != MountAccess::Allowed)
 }
 
 fn needs_applications(project: &ProjectSpec) -> bool {

@@ -353,7 +353,9 @@ fn never(node: &NodeView<'_>, request: &Request<'_>) -> Option<NodeMismatch> {
     if let Some(mismatch) = excluded((node.name, node.labels), request.place) {
         return Some(mismatch);
     }
-    if let Some(mount) = request.mounts.iter().find(|mount| !mount.is_within(node.mounts)) {
+    if let Some(mount) =
+        request.mounts.iter().find(|mount| !mount.is_granted() && !mount.is_within(node.mounts))
+    {
         return Some(NodeMismatch::Mount { source: mount.source.clone() });
     }
     if let Some(wanted) =

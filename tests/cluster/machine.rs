@@ -199,6 +199,7 @@ impl TestNode {
                 allowed: Default::default(),
                 version: self.version.to_owned(),
                 offer: Default::default(),
+                private_paths: vec![],
             },
             home: Arc::new(home.await),
             outside: NodeDriverSet {

@@ -168,6 +168,7 @@ impl TestAgent {
             starts: alloc::StartLimiter::new(ONE_CORE),
             oom_kills: watch::channel(Arc::default()).1,
             mounts: Default::default(),
+            private_paths: vec![],
         };
         let withdraw: Withdraw = Arc::new(|_| Box::pin(async {}));
         let args = Args { home, pulls: PullProgress::default(), withdraw };

@@ -27,6 +27,7 @@ fn request(web: &str, entries: &[(&str, &[u8])]) -> DeployRequest {
         files: [("conf".to_owned(), entries.iter().map(entry).collect())].into(),
         secrets: Default::default(),
         keep: Default::default(),
+        grants: vec![],
         replace: false,
         watch: None,
     }
@@ -66,7 +67,7 @@ async fn service_with_a_mount_needs_a_node_that_allows_it_and_is_held_to_that() 
     let (room, mount) = (TestApi::new(World::new()).await, request("mount \"/srv/data\"", &[]));
     let Err(ClientError::Refused(refusal)) = room.api().deploy(&mount).await else { panic!("it is taken") };
     assert_eq!(refusal.complaints[0].code, mill_config::Code::ClosedMount);
-    assert!(refusal.hint.unwrap().contains("`allow-mounts \"/srv/data\"`"));
+    assert!(refusal.hint.unwrap().contains("`mill up --allow-mount web=/srv/data`"));
     let name = room.act(|world| {
         let facts = world.cluster.nodes.values().next().unwrap().facts.clone();
         let offer = NodeOffer { mounts: vec!["/srv".to_owned()], devices: vec![] };

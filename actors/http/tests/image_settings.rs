@@ -19,6 +19,7 @@ fn file(web: &str) -> DeployRequest {
         images: BTreeMap::new(),
         secrets: Default::default(),
         keep: Default::default(),
+        grants: vec![],
         replace: false,
         files: Default::default(),
         watch: None,

@@ -14,6 +14,7 @@ mod files;
 mod image_settings;
 mod metrics;
 mod monitoring;
+mod mounts;
 mod nodes;
 mod once;
 mod pulls;

@@ -43,6 +43,7 @@ fn placed(place: &str) -> DeployRequest {
         images: [].into(),
         secrets: Default::default(),
         keep: Default::default(),
+        grants: vec![],
         replace: false,
         files: Default::default(),
         watch: None,

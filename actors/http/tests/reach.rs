@@ -25,6 +25,7 @@ async fn deploy(town: &Town, role: &str, project: &str, fields: &str) -> Result<
         images: [].into(),
         secrets: Default::default(),
         keep: Default::default(),
+        grants: vec![],
         replace: true,
         files: Default::default(),
         watch: None,

@@ -52,6 +52,7 @@ fn file(source: &str) -> DeployRequest {
         images: BTreeMap::new(),
         secrets: Default::default(),
         keep: Default::default(),
+        grants: vec![],
         replace: false,
         files: Default::default(),
         watch: None,

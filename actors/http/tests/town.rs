@@ -169,6 +169,7 @@ impl Town {
                 images: [].into(),
                 secrets: Default::default(),
                 keep: Default::default(),
+                grants: vec![],
                 replace: true,
                 files: Default::default(),
                 watch: None,

@@ -75,7 +75,7 @@ pub(crate) const OPTIONS: &[OptionRow] = &[
         value: |options| Value::Files(options.files.clone()),
     },
     OptionRow {
-        field: field("mount", "a path of the node", "A file or directory of the node, within its setting `allow-mounts`. The service stays on the node that it gets first, unless `place node` names another.", "mount \"/srv/data\" path=\"/data\"")
+        field: field("mount", "a path of the node", "A file or directory of the node, within its setting `allow-mounts` or granted with `--allow-mount`. The service stays on the node that it gets first, unless `place node` names another.", "mount \"/srv/data\" path=\"/data\"")
             .repeats()
             .with(mounts::FIELDS),
         read: |reader, options| options.mounts = reader.each(mounts::read),

@@ -22,7 +22,7 @@ pub(super) fn read(field: &Field<'_>, owner: &str, out: &mut DiagnosticSink) -> 
     let source = path::read(values::text(&field.without_fields(), out)?, out)?;
     let target = inner.one("path").map_or(Ok(source.clone()), |field| values::text(field, out))?;
     let target = path::read_mount(target, out)?;
-    let mount = NodeMount { source: source.value, path: target.value.clone(), read_only };
+    let mount = NodeMount::new(source.value, &target.value, read_only);
     Ok((target, mount))
 }
 

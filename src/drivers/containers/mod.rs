@@ -177,6 +177,8 @@ pub struct Launch {
     pub seeds: BTreeMap<String, Seed>,
     /// Paths of the node within which the mounts of its options must lie.
     pub mount_roots: Vec<String>,
+    /// Directories and sockets of this node's Mill and containerd, which no restricted mount may expose.
+    pub private_paths: Vec<PathBuf>,
     /// Devices by the Container Device Interface, as `KIND=NAME`.
     pub cdi_devices: Vec<String>,
     /// Signal that asks the container to stop, such as `SIGQUIT`. `None` for the image's, else SIGTERM.
@@ -224,6 +226,7 @@ impl Launch {
             mounts: vec![],
             seeds: BTreeMap::new(),
             mount_roots: vec![],
+            private_paths: vec![],
             cdi_devices: vec![],
             stop_signal: None,
             labels: BTreeMap::new(),

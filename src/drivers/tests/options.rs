@@ -26,7 +26,7 @@ async fn options_reach_the_program() {
     let pair = |name: &str, value: &str| [(name.to_owned(), value.to_owned())].into();
     let default = ContainerOptions::default;
     let mount = |read_only| ContainerOptions {
-        mounts: vec![NodeMount { source: source.clone(), path: "/data".to_owned(), read_only }],
+        mounts: vec![NodeMount::new(&source, "/data", read_only)],
         ..default()
     };
     let files =

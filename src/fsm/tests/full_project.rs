@@ -5,9 +5,9 @@ use std::time::Duration;
 use mill_model::names::PortName;
 use mill_model::route::{HeaderRule, NodePort, PublishedPort, RateLimit, Redirect, RouteRules};
 use mill_model::spec::{
-    ConfigFile, ContainerOptions, DeviceRequest, EnvVar, FileContent, FileEntry, HealthCheck, NodeMount,
-    OnFailure, Overlap, Place, Probe, Route, SecretFile, Stop, Ulimit, Update, UpdateOrder, VolumeKind,
-    VolumeMount,
+    AnonymousVolume, ConfigFile, ContainerOptions, DeviceRequest, EnvVar, FileContent, FileEntry,
+    HealthCheck, MountAccess, NodeMount, OnFailure, Overlap, Place, Probe, Route, SecretFile, Stop, Ulimit,
+    Update, UpdateOrder, VolumeKind, VolumeMount,
 };
 use mill_model::template::{Part, ServiceField, ServiceRef, Template};
 use mill_model::{Ceilings, ContainerSpec};
@@ -204,13 +204,19 @@ fn options() -> ContainerOptions {
         privileged: true,
         metadata: true,
         keep_writes: true,
-        anonymous_volumes: vec![mill_model::spec::AnonymousVolume { path: "/cache".to_owned(), copy: true }],
+        anonymous_volumes: vec![AnonymousVolume { path: "/cache".to_owned(), copy: true }],
         files: vec![ConfigFile {
             path: "/etc/app".to_owned(),
             from: Some("conf".to_owned()),
             entries: vec![entry],
         }],
-        mounts: vec![NodeMount { source: "/srv".to_owned(), path: "/mnt".to_owned(), read_only: true }],
+        mounts: [
+            MountAccess::Allowed,
+            MountAccess::Restricted,
+            MountAccess::Granted { resolved: "/disk".to_owned() },
+        ]
+        .map(|access| NodeMount { access, ..NodeMount::new("/srv", "/mnt", true) })
+        .into(),
         cdi_devices: vec![DeviceRequest { kind: "example.com/card".to_owned(), count: 1 }],
     }
 }

@@ -3,9 +3,11 @@
 use std::collections::BTreeMap;
 
 use mill_model::spec::{
-    AnonymousVolume, ConfigFile, ContainerOptions, DeviceRequest, FileContent, FileEntry, NodeMount, Ulimit,
+    AnonymousVolume, ConfigFile, ContainerOptions, DeviceRequest, FileContent, FileEntry, MountAccess,
+    NodeMount, Ulimit,
 };
 use mill_protos::v1 as pb;
+use mill_protos::v1::node_mount::Access;
 
 /// `None` if all are as by default, so that the spec has the encoding and the hash of earlier levels.
 pub(crate) fn further(options: &ContainerOptions) -> Option<pb::FurtherOptions> {
@@ -23,7 +25,14 @@ pub(crate) fn further(options: &ContainerOptions) -> Option<pb::FurtherOptions> 
         from,
         entries: entries.into_iter().map(entry).collect(),
     };
-    let mount = |NodeMount { source, path, read_only }| pb::NodeMount { source, path, read_only };
+    let mount = |NodeMount { source, path, read_only, access }| {
+        let access = match access {
+            MountAccess::Allowed => None,
+            MountAccess::Restricted => Some(Access::Restricted(pb::Empty {})),
+            MountAccess::Granted { resolved } => Some(Access::Granted(resolved)),
+        };
+        pb::NodeMount { source, path, read_only, access }
+    };
     let device = |DeviceRequest { kind, count }| pb::DeviceRequest { kind, count };
     let anonymous = |AnonymousVolume { path, copy }| pb::AnonymousVolume { path, copy };
     let message = pb::FurtherOptions {
@@ -60,7 +69,14 @@ pub(super) fn with_further(message: pb::FurtherOptions) -> ContainerOptions {
         from,
         entries: entries.into_iter().map(entry).collect(),
     };
-    let mount = |pb::NodeMount { source, path, read_only }| NodeMount { source, path, read_only };
+    let mount = |pb::NodeMount { source, path, read_only, access }| {
+        let access = match access {
+            None => MountAccess::Allowed,
+            Some(Access::Restricted(_)) => MountAccess::Restricted,
+            Some(Access::Granted(resolved)) => MountAccess::Granted { resolved },
+        };
+        NodeMount { source, path, read_only, access }
+    };
     let anonymous = |pb::AnonymousVolume { path, copy }| AnonymousVolume { path, copy };
     let device = |pb::DeviceRequest { kind, count }| DeviceRequest { kind, count };
     ContainerOptions {

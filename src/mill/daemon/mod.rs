@@ -211,6 +211,12 @@ fn arguments(
         socket: config.socket.clone(),
         capacity,
         allowed: config.allowed.clone(),
+        private_paths: vec![
+            config.data_dir.clone(),
+            state_dir(config),
+            config.socket.clone(),
+            socket.clone(),
+        ],
         offer: NodeOffer { mounts: config.mounts.clone(), devices: cdi::Registry::of_node().devices() },
         version: env!("CARGO_PKG_VERSION").to_owned(),
     };

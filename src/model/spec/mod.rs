@@ -18,7 +18,10 @@ use serde::{Deserialize, Serialize};
 pub use self::container::{ContainerSpec, EnvVar, SecretFile, Stop};
 pub use self::files::{ConfigFile, FileContent, FileEntry};
 pub use self::health::{HealthCheck, OnFailure, Probe};
-pub use self::options::{ContainerOptions, DeviceRequest, HOST_GATEWAY, NodeMount, ULIMITS, Ulimit};
+pub use self::options::{
+    ContainerOptions, DeviceRequest, HOST_GATEWAY, MountAccess, NodeMount, PRIVATE_PATHS, ULIMITS, Ulimit,
+    paths_overlap,
+};
 pub use self::volumes::{AnonymousVolume, BackupPolicy, VolumeKind, VolumeMount, VolumeUser};
 use crate::image::ImageRef;
 use crate::isolation::Callers;

@@ -127,9 +127,45 @@ pub struct NodeMount {
     /// Absolute path in the container.
     pub path: String,
     pub read_only: bool,
+    /// Set by the deploy, not by the config.
+    #[serde(default, skip_serializing_if = "super::is_default")]
+    pub access: MountAccess,
+}
+
+/// The permission by which a container has a bind mount.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(tag = "kind", rename_all = "snake_case")]
+pub enum MountAccess {
+    /// The node's setting `allow-mounts`.
+    #[default]
+    Allowed,
+    /// The same, for a project-scoped token: through no symbolic link, and without the node's private directories.
+    Restricted,
+    /// An admin's grant to this service.
+    Granted {
+        /// The source with its symbolic links resolved. The mount is refused if it leads elsewhere later.
+        resolved: String,
+    },
+}
+
+/// Default directories of Mill and containerd, and `/proc`, which leads into every container. They hold all projects' data.
+pub const PRIVATE_PATHS: [&str; 6] =
+    ["/etc/mill", "/proc", "/run/containerd", "/run/mill", "/var/lib/containerd", "/var/lib/mill"];
+
+/// Returns true if one of two paths is the other, or is below it.
+pub fn paths_overlap(first: impl AsRef<Path>, second: impl AsRef<Path>) -> bool {
+    first.as_ref().starts_with(&second) || second.as_ref().starts_with(&first)
 }
 
 impl NodeMount {
+    pub fn new(source: impl Into<String>, path: impl Into<String>, read_only: bool) -> Self {
+        Self { source: source.into(), path: path.into(), read_only, access: MountAccess::Allowed }
+    }
+
+    pub const fn is_granted(&self) -> bool {
+        matches!(self.access, MountAccess::Granted { .. })
+    }
+
     /// Returns true if its source is one of these paths, or lies below one.
     pub fn is_within(&self, roots: &[String]) -> bool {
         roots.iter().any(|root| Path::new(&self.source).starts_with(root))

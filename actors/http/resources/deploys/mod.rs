@@ -5,6 +5,7 @@ mod anonymous_volumes;
 pub(super) mod begin;
 mod image_settings;
 pub(super) mod images;
+mod mount_access;
 mod mounts;
 pub(super) mod privileges;
 pub(super) mod pushed_images;

@@ -9,65 +9,105 @@ use mill_api::{ApiError, Code};
 use mill_config::ValidConfig;
 use mill_fsm::level::APPLICATIONS;
 use mill_fsm::{Cluster, Node, Outcome};
-use mill_model::spec::Place;
+use mill_model::spec::{NodeMount, Place, paths_overlap};
 use mill_model::{ContainerSpec, NodeName, ProjectSpec, Workload};
 use mill_views::plan::Notes;
 
+use super::mount_access::{MountPolicy, grant_hint};
 use super::privileges::may_run;
 
-/// Adds `place node` to each workload with a `mount` and without that. `here` is the node that was asked.
-pub(super) fn choose_nodes(
-    cluster: &Cluster,
-    here: &NodeName,
+/// Adds `place node` to each workload with a `mount` and without that, and gives each mount its permission.
+pub(super) fn resolve(
+    policy: &MountPolicy<'_>,
     config: &mut ValidConfig,
     notes: &mut Notes,
 ) -> Result<(), ApiError> {
-    let project = &mut config.spec;
-    let services = project
-        .services
-        .iter_mut()
-        .filter(|spec| !spec.per_node)
-        .map(|spec| (&spec.name, &spec.container, &mut spec.place));
-    let tasks = project.tasks.iter_mut().map(|spec| (&spec.name, &spec.container, &mut spec.place));
-    for (name, container, place) in services.chain(tasks) {
-        // Below that level nodes don't say what they allow, and the deploy is refused for its level.
-        if container.options.mounts.is_empty() || node_in(place).is_some() || cluster.level < APPLICATIONS {
-            continue;
-        }
-        let workload = Workload { project: project.name.clone(), name: name.clone() };
-        if let Some(name) = earlier_node(cluster, &workload, container) {
-            place.push(Place::Node { name });
-            continue;
-        }
-        let allows = |node: &&Node| {
-            container.options.mounts.iter().all(|mount| mount.is_within(&node.facts.offer.mounts))
+    // Below that level nodes don't say what they allow, and the deploy is refused for its level.
+    if policy.cluster.level < APPLICATIONS {
+        return Ok(());
+    }
+    let written = config.spec.clone();
+    for (name, container, place) in written.workloads().filter(|(_, it, _)| !it.options.mounts.is_empty()) {
+        let workload = Workload { project: written.name.clone(), name: name.clone() };
+        let refuse = |error: ApiError| {
+            let complaints = config.mounts_without_node(name, error.hint.as_deref());
+            error.complaints(complaints)
         };
-        let nodes: Vec<&Node> =
-            cluster.nodes.values().filter(|node| may_run(node, place)).filter(allows).collect();
-        let Some(chosen) = nodes.iter().min_by_key(|node| node.facts.name != *here) else {
-            let error = match cluster.nodes.values().any(|node| may_run(node, place)) {
-                true => not_allowed(&workload, container),
-                false => ApiError::new(Code::Unplaceable, format!("no node may run {workload}"))
-                    .because("none has the labels that it asks for")
-                    .hint("`mill node label NODE NAME=VALUE` gives one to the node that has its files"),
-            };
-            let complaints = config.mounts_without_node(&workload.name, error.hint.as_deref());
-            return Err(error.complaints(complaints));
-        };
-        if nodes.len() > 1 {
-            notes.entry(name.clone()).or_default().push(Warning {
-                code: WarningCode::PinnedToNode,
-                diagnostic: None,
-                message: format!("it mounts paths of {}, and stays there", chosen.facts.name),
-                hint: Some("`place node=\"NAME\"` chooses another node".to_owned()),
-            });
+        let mut place = place.to_vec();
+        if node_in(&place).is_none() && !written.service(name).is_some_and(|spec| spec.per_node) {
+            let known = earlier_node(policy.cluster, &workload, container)
+                .or_else(|| sharers_node(policy.cluster, &config.spec, container));
+            let node = known.map_or_else(|| choose_node(policy, &workload, container, &place, notes), Ok);
+            place.push(Place::Node { name: node.map_err(refuse)? });
         }
-        place.push(Place::Node { name: chosen.facts.name.clone() });
+        let mut permitted = vec![];
+        let mut refused = vec![];
+        for mount in &container.options.mounts {
+            match policy.access(name, mount, &place) {
+                Some(access) => permitted.push(NodeMount { access, ..mount.clone() }),
+                None => refused.push(mount),
+            }
+        }
+        if !refused.is_empty() {
+            return Err(refuse(not_allowed(&workload, &place, &refused)));
+        }
+        if let Some(service) = config.spec.services.iter_mut().find(|spec| spec.name == *name) {
+            service.container.options.mounts = permitted;
+            service.place = place;
+        } else if let Some(task) = config.spec.tasks.iter_mut().find(|spec| spec.name == *name) {
+            task.container.options.mounts = permitted;
+            task.place = place;
+        }
     }
     Ok(())
 }
 
-fn node_in(place: &[Place]) -> Option<&NodeName> {
+/// Chooses a node that permits all mounts if there is one, preferably the one that was asked.
+fn choose_node(
+    policy: &MountPolicy<'_>,
+    workload: &Workload,
+    container: &ContainerSpec,
+    place: &[Place],
+    notes: &mut Notes,
+) -> Result<NodeName, ApiError> {
+    let permits = |node: &Node| {
+        let place = [Place::Node { name: node.facts.name.clone() }];
+        container.options.mounts.iter().all(|mount| policy.access(&workload.name, mount, &place).is_some())
+    };
+    let nodes: Vec<&Node> = policy.cluster.nodes.values().filter(|node| may_run(node, place)).collect();
+    let Some(chosen) = nodes.iter().min_by_key(|node| (!permits(node), node.facts.name != *policy.here))
+    else {
+        return Err(ApiError::new(Code::Unplaceable, format!("no node may run {workload}"))
+            .because("none has the labels that it asks for")
+            .hint("`mill node label NODE NAME=VALUE` gives one to the node that has its files"));
+    };
+    if nodes.iter().filter(|node| permits(node)).count() > 1 {
+        notes.entry(workload.name.clone()).or_default().push(Warning::new(
+            WarningCode::PinnedToNode,
+            format!("it mounts paths of {}, and stays there", chosen.facts.name),
+            "`place node=\"NAME\"` chooses another node",
+        ));
+    }
+    Ok(chosen.facts.name.clone())
+}
+
+/// The node of a workload that writes to a path which this container mounts, or reads a path which it writes.
+fn sharers_node(cluster: &Cluster, spec: &ProjectSpec, container: &ContainerSpec) -> Option<NodeName> {
+    let shares = |other: &NodeMount| {
+        container
+            .options
+            .mounts
+            .iter()
+            .any(|own| !(own.read_only && other.read_only) && paths_overlap(&own.source, &other.source))
+    };
+    let mut sharers = spec.workloads().filter(|(_, other, _)| other.options.mounts.iter().any(shares));
+    sharers.find_map(|(name, other, place)| {
+        let workload = Workload { project: spec.name.clone(), name: name.clone() };
+        node_in(place).cloned().or_else(|| earlier_node(cluster, &workload, other))
+    })
+}
+
+pub(super) fn node_in(place: &[Place]) -> Option<&NodeName> {
     place.iter().find_map(|place| match place {
         Place::Node { name } => Some(name),
         Place::Label { .. } | Place::Spread { .. } => None,
@@ -78,10 +118,7 @@ fn node_in(place: &[Place]) -> Option<&NodeName> {
 fn earlier_node(cluster: &Cluster, workload: &Workload, container: &ContainerSpec) -> Option<NodeName> {
     let volume = cluster.volumes_of(&workload.project, container).map(|(_, volume)| volume).next();
     let mounted = |spec: &ProjectSpec| {
-        let services = spec.services.iter().map(|spec| (&spec.name, &spec.container, &spec.place));
-        let mut all =
-            services.chain(spec.tasks.iter().map(|spec| (&spec.name, &spec.container, &spec.place)));
-        let (_, container, place) = all.find(|(name, ..)| **name == workload.name)?;
+        let (_, container, place) = spec.workloads().find(|(name, ..)| **name == workload.name)?;
         node_in(place).filter(|_| !container.options.mounts.is_empty()).cloned()
     };
     volume.map(|volume| volume.node_name.clone()).or_else(|| {
@@ -92,12 +129,10 @@ fn earlier_node(cluster: &Cluster, workload: &Workload, container: &ContainerSpe
     })
 }
 
-fn not_allowed(workload: &Workload, container: &ContainerSpec) -> ApiError {
-    let paths: Vec<&str> = container.options.mounts.iter().map(|mount| mount.source.as_str()).collect();
-    ApiError::new(Code::BadConfig, format!("no node lets {workload} mount {}", paths.join(", ")))
-        .because("a node's files are closed to containers unless its settings say otherwise")
-        .hint(format!(
-            "write `allow-mounts \"{}\"` into /etc/mill/node.kdl of its node, and restart the daemon there",
-            paths.join(",")
-        ))
+fn not_allowed(workload: &Workload, place: &[Place], mounts: &[&NodeMount]) -> ApiError {
+    let paths: Vec<&str> = mounts.iter().map(|mount| mount.source.as_str()).collect();
+    let node = node_in(place).map_or("any node", NodeName::as_str);
+    ApiError::new(Code::BadConfig, format!("{workload} may not mount {} on {node}", paths.join(", ")))
+        .because("a bind mount needs a grant, or a path within the node's setting `allow-mounts`")
+        .hint(grant_hint(&workload.name, mounts))
 }

@@ -19,6 +19,7 @@ pub(in crate::http) fn check(cluster: &Cluster, role: &Role, target: &ProjectSpe
     if *role == Role::Admin {
         return Ok(());
     }
+    super::mount_access::check(cluster, role, target)?;
     check_exports(cluster.projects.get(&target.name).map(mill_fsm::Project::spec).as_ref(), target)?;
     let services = target.services.iter().map(|spec| (&spec.name, &spec.container, &spec.place));
     let tasks = target.tasks.iter().map(|spec| (&spec.name, &spec.container, &spec.place));

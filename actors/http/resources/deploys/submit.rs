@@ -17,6 +17,7 @@ use mill_views::plan::Notes;
 
 use super::begin::{DeployIntent, begin};
 use super::images::{UnresolvedImage, check_registries, pin};
+use super::mount_access::{MountPolicy, deployed_specs};
 use super::sent_secrets::NewSecrets;
 use super::{
     abstract_sockets, anonymous_volumes, image_settings, mounts, privileges, pushed_images, volume_sizes,
@@ -112,7 +113,14 @@ async fn prepare<B: Backend>(
     }
     let adopted = image_settings::adopt_health_checks(server, &cluster, &mut parsed).await;
     adopted.map_err(|missing| bad_config(request, &parsed.images_without_health(&missing).into()))?;
-    mounts::choose_nodes(&cluster, &server.node_name(), &mut parsed, &mut notes)?;
+    let policy = MountPolicy {
+        cluster: &cluster,
+        here: &server.node_name(),
+        role: &caller.role,
+        grants: &request.grants,
+        deployed: deployed_specs(&cluster, &parsed.spec.name),
+    };
+    mounts::resolve(&policy, &mut parsed, &mut notes)?;
     note_tasks_of_earlier_levels(&cluster, &parsed.spec, &mut notes);
     pin_secrets(&mut parsed, request, &secrets.index(&cluster))?;
     let added = anonymous_volumes::add_from_images(server, &cluster, &mut parsed).await;
@@ -151,6 +159,10 @@ fn read(
     let mut parsed = parse(&text).map_err(wrong)?;
     // Before anything is said of other projects, or a registry asked.
     caller.may_deploy(&parsed.spec.name)?;
+    if !request.grants.is_empty() && caller.role != Role::Admin {
+        return Err(ApiError::new(Code::Forbidden, "only an admin may grant a mount")
+            .hint("have an admin deploy it once, and leave the grant out: later deploys keep the mount"));
+    }
     parsed.attach(&request.files, &BTreeMap::new()).map_err(wrong)?;
     let secrets = NewSecrets::of(request, &parsed.spec.name, cluster, seal)?;
     let mut facts = ClusterFacts {

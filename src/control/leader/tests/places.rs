@@ -190,8 +190,7 @@ fn replicas_with_a_mount_run_where_a_node_allows_it() {
     offers(&mut world, 2, &["/srv/dat"], &[]);
     offers(&mut world, 4, &["/srv"], &[]);
     let mut service = placed("w1", 2, vec![]);
-    service.container.options.mounts =
-        vec![NodeMount { source: "/srv/data".into(), path: "/data".into(), read_only: false }];
+    service.container.options.mounts = vec![NodeMount::new("/srv/data", "/data", false)];
     begin(&mut world, service);
     world.settle("shop/web");
     assert_eq!(world.spread("shop/web"), [(4, 2)].into());

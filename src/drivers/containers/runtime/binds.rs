@@ -10,7 +10,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use mill_model::spec::{ConfigFile, NodeMount};
+use mill_model::spec::{ConfigFile, MountAccess, NodeMount, PRIVATE_PATHS, paths_overlap};
 use rustix::fs::{CWD, Mode, OFlags, ResolveFlags, fstat, openat2};
 
 use crate::containers::{Launch, Mount, MountOwner, StartError, rootfs};
@@ -34,8 +34,9 @@ impl NodePath {
 }
 
 pub(super) fn node_paths(launch: &Launch) -> Result<Vec<NodePath>, StartError> {
-    let resolve =
-        |mount: &NodeMount| node_path(mount, &launch.mount_roots).map_err(failed(mount.source.clone()));
+    let resolve = |mount: &NodeMount| {
+        node_path(mount, &launch.mount_roots, &launch.private_paths).map_err(failed(mount.source.clone()))
+    };
     launch.options.mounts.iter().map(resolve).collect()
 }
 
@@ -56,15 +57,35 @@ pub(super) fn config_files(folder: &Path, files: &[ConfigFile]) -> io::Result<Ve
     Ok(mounts)
 }
 
-fn node_path(mount: &NodeMount, roots: &[String]) -> io::Result<NodePath> {
-    let source = fs::canonicalize(&mount.source)?;
+/// Checks the permission for a mount whose source resolves to `real`.
+fn check_access(mount: &NodeMount, real: &Path, roots: &[String], private: &[PathBuf]) -> io::Result<()> {
+    let refuse = |reason: &str| Err(io::Error::other(format!("it is {}, {reason}", real.display())));
     // A root may itself be a link: /etc/localtime.
-    if !roots.iter().filter_map(|root| fs::canonicalize(root).ok()).any(|root| source.starts_with(root)) {
-        return Err(io::Error::other(format!(
-            "it is {}, which the node's `allow-mounts` doesn't have",
-            source.display()
-        )));
+    let mut roots = roots.iter().filter_map(|root| Some((root, fs::canonicalize(root).ok()?)));
+    match &mount.access {
+        MountAccess::Granted { resolved } if real == Path::new(resolved) => Ok(()),
+        MountAccess::Granted { resolved } => refuse(&format!("but the grant is for {resolved}")),
+        MountAccess::Allowed if roots.any(|(_, root)| real.starts_with(root)) => Ok(()),
+        MountAccess::Allowed => refuse("which the node's `allow-mounts` doesn't have"),
+        MountAccess::Restricted => {
+            // The deploy has compared the path with other projects' mounts as it is written.
+            let is_direct = roots.any(|(written, root)| {
+                Path::new(&mount.source).strip_prefix(written).is_ok_and(|rest| root.join(rest) == real)
+            });
+            let private = PRIVATE_PATHS.iter().map(Path::new).chain(private.iter().map(PathBuf::as_path));
+            let is_private =
+                private.filter_map(|path| fs::canonicalize(path).ok()).any(|path| paths_overlap(path, real));
+            if is_direct && !is_private {
+                return Ok(());
+            }
+            refuse("which a project-scoped token can't mount; an admin can grant it with `--allow-mount`")
+        }
     }
+}
+
+fn node_path(mount: &NodeMount, roots: &[String], private: &[PathBuf]) -> io::Result<NodePath> {
+    let source = fs::canonicalize(&mount.source)?;
+    check_access(mount, &source, roots, private)?;
     let stat = fstat(openat2(
         CWD,
         &source,
@@ -111,16 +132,34 @@ mod tests {
         for (source, is_allowed) in
             [("srv", true), ("srv/inner", true), ("srv/outer", false), ("srv2", false), ("srv/no", false)]
         {
-            let mount = NodeMount { source: at(source), path: "/data".to_owned(), read_only: false };
-            assert_eq!(node_path(&mount, &[at("srv")]).is_ok(), is_allowed, "{source}");
+            let mount = NodeMount::new(at(source), "/data", false);
+            assert_eq!(node_path(&mount, &[at("srv")], &[]).is_ok(), is_allowed, "{source}");
+        }
+
+        fs::create_dir_all(at("srv/mill/volumes")).unwrap();
+        let granted = |path| MountAccess::Granted { resolved: at(path) };
+        for (source, access, is_allowed) in [
+            ("srv2", granted("srv2"), true),
+            ("srv/outer", granted("srv/outer"), false),
+            ("srv/data", MountAccess::Restricted, true),
+            ("srv/inner", MountAccess::Restricted, false),
+            ("srv", MountAccess::Restricted, false),
+            ("srv/mill/volumes", MountAccess::Restricted, false),
+        ] {
+            let mount = NodeMount { access, ..NodeMount::new(at(source), "/data", true) };
+            assert_eq!(
+                node_path(&mount, &[at("srv")], &[at("srv/mill").into()]).is_ok(),
+                is_allowed,
+                "{mount:?}"
+            );
         }
     }
 
     #[test]
     fn mount_of_another_file_than_the_resolved_one_is_refused() {
         let resolved = |source: &str| {
-            let mount = NodeMount { source: source.to_owned(), path: "/etc".to_owned(), read_only: false };
-            node_path(&mount, &["/".to_owned()]).unwrap().confirm(std::process::id())
+            let mount = NodeMount::new(source, "/etc", false);
+            node_path(&mount, &["/".to_owned()], &[]).unwrap().confirm(std::process::id())
         };
         assert!(resolved("/etc").is_ok() && resolved("/usr").is_err());
     }

@@ -2,6 +2,7 @@
 //!
 //! The cluster checks the request again, and by more rules: it knows its nodes and its other projects.
 
+mod grants;
 mod kdl;
 #[cfg(test)]
 mod tests;
@@ -55,6 +56,10 @@ pub(crate) struct FileArgs {
     /// Run this image instead of the file's: `--image web=registry.example.com/web:v2`
     #[arg(long = "image", value_name = "SERVICE=IMAGE", value_parser = parse_image)]
     images: Vec<(WorkloadName, ImageRef)>,
+
+    /// Let a service mount this path of its node: `--allow-mount exporter=/`. Needs an admin; later deploys keep the grant
+    #[arg(long = "allow-mount", value_name = "SERVICE=PATH")]
+    allowed_mounts: Vec<String>,
 }
 
 /// A project that was read and checked. No request was sent yet.
@@ -166,6 +171,10 @@ impl FileArgs {
             }
         };
         request.images = self.images(&request.file, &mut parsed)?;
+        request.grants = grants::explicit(&parsed.spec, &self.allowed_mounts, is_on_node)?;
+        if is_on_node && let Some(project) = &compose {
+            request.grants.extend(grants::below(&parsed.spec, project.model.directory()));
+        }
         let of_config = || Findings {
             diagnostics: parsed.warnings.clone().into(),
             texts: [(request.file.clone(), request.source.clone())].into(),
