@@ -155,15 +155,21 @@ pub(crate) fn with_given(health: &draft::Health, check: HealthCheck) -> HealthCh
     }
 }
 
-/// A successor couldn't start beside a replica that has its volume or its device.
+/// A successor couldn't start beside a replica that has its volume or its device, and must not write to its bind mount.
 fn update(container: &ContainerSpec, service: &Service) -> Update {
-    let implied = if container.is_exclusive() { UpdateOrder::StopFirst } else { UpdateOrder::default() };
+    let canary = service.update.canary.as_ref().map_or(0, |canary| canary.value);
+    let is_sole_writer = canary == 0 && container.writable_mounts().next().is_some();
+    let implied = if container.is_exclusive() || is_sole_writer {
+        UpdateOrder::StopFirst
+    } else {
+        UpdateOrder::default()
+    };
     let order = service.update.order.as_ref().map_or(implied, |order| order.value);
     Update {
         parallel: service.update.parallel.value,
         order,
         deadline: service.update.deadline,
-        canary: service.update.canary.as_ref().map_or(0, |canary| canary.value),
+        canary,
         promote_after: service.update.promote_after.as_ref().map(|time| time.value),
     }
 }

@@ -373,7 +373,9 @@ impl Page {
         let order = match update.order {
             UpdateOrder::StopFirst => Some("order=\"stop-first\"".to_owned()),
             UpdateOrder::StartFirst => {
-                service.container.is_exclusive().then(|| "order=\"start-first\"".to_owned())
+                let has_writable_mount = service.container.writable_mounts().next().is_some();
+                (service.container.is_exclusive() || has_writable_mount)
+                    .then(|| "order=\"start-first\"".to_owned())
             }
         };
         let deadline = unless_default(update.deadline, &defaults::UPDATE_DEADLINE, |d| {

@@ -1,5 +1,6 @@
 //! Converts a model into the text of a config file.
 
+mod binds;
 mod build;
 mod extension;
 mod health;
@@ -65,6 +66,7 @@ struct Converter<'a> {
     /// The names of volumes in the file, by their names in Mill.
     volume_spellings: BTreeMap<String, &'a str>,
     shared_volumes: BTreeSet<&'a str>,
+    written_directories: BTreeSet<&'a str>,
     file_bytes_left: usize,
     builds: Vec<Build>,
     missing_directories: Vec<String>,
@@ -91,6 +93,7 @@ impl Model {
             host_names: names::of_services(self),
             volume_spellings: BTreeMap::new(),
             shared_volumes: mounts::shared_volumes(self),
+            written_directories: binds::written_directories(self, options.files),
             file_bytes_left: FILES_BYTES_MAX,
             missing_directories: vec![],
             builds: vec![],

@@ -1,8 +1,4 @@
 //! Converts `volumes`, `volumes_from` and `tmpfs`.
-//!
-//! # Why
-//! A directory travels with the deploy only if the file says `ro`. A guess from its content would change its answer
-//! once the program has written there, and a database would then start on a copy that it can't write.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv6Addr;
@@ -17,19 +13,16 @@ use super::page::{FALSE, Line, TRUE};
 use super::{Converter, Workload, differs, names, service, unsupported};
 use crate::normalize::RELATIVE;
 use crate::tree::Node;
-use crate::{Model, PathKind, paths, units};
-
-/// Files that give a container the time zone of the machine.
-const TIME_ZONE: [&str; 2] = ["/etc/localtime", "/etc/timezone"];
+use crate::{Model, paths, units};
 
 #[derive(Clone, Copy)]
-struct Mount<'a> {
-    source: &'a str,
-    target: &'a str,
-    is_read_only: bool,
+pub(super) struct Mount<'a> {
+    pub(super) source: &'a str,
+    pub(super) target: &'a str,
+    pub(super) is_read_only: bool,
     /// True if the volume stays without the image's files.
     is_left_empty: bool,
-    origin: Span,
+    pub(super) origin: Span,
 }
 
 impl<'a> Converter<'a> {
@@ -96,77 +89,6 @@ impl<'a> Converter<'a> {
                 workload,
             ));
         }
-    }
-
-    /// Returns the line for a file or directory that travels with the deploy. `None` if it can't.
-    pub(super) fn portable(&mut self, source: &str, target: &str, origin: Span) -> Option<Line> {
-        let size = self.options.files.portable_size(Path::new(source))?;
-        self.file_bytes_left = self.file_bytes_left.checked_sub(size)?;
-        let from = match TIME_ZONE.contains(&source) {
-            true => source.into(),
-            false => paths::relative(Path::new(source), self.options.directory),
-        };
-        Some(Line::new("file", origin).text(target).field("from", text(&from.display().to_string())))
-    }
-
-    fn bind(&mut self, mount: Mount<'_>, is_relative: bool) -> Option<Line> {
-        let Mount { source, target, is_read_only, origin, .. } = mount;
-        if source.ends_with("/docker.sock") {
-            let hint = "leave the service out: Mill itself routes websites (`x-mill: {route: …}`), updates and monitors";
-            self.error(
-                unsupported(origin, "Docker's socket can't be mounted")
-                    .because("there is no Docker to talk to")
-                    .hint(hint),
-            );
-            return None;
-        }
-        if TIME_ZONE.contains(&source) {
-            let line = self.portable(source, target, origin);
-            if line.is_none() {
-                self.warning(
-                    differs(origin, format!("{source} isn't mounted"))
-                        .because("this machine has none")
-                        .hint("set `TZ` in `environment`"),
-                );
-            }
-            return line;
-        }
-        let kind = self.options.files.kind(Path::new(source));
-        let may_travel =
-            is_relative && (kind == PathKind::File || kind == PathKind::Directory && is_read_only);
-        if let Some(line) = may_travel.then(|| self.portable(source, target, origin)).flatten() {
-            if !is_read_only {
-                let problem = differs(origin, "a file beside the project is copied, and can't be written");
-                self.warning(
-                    problem
-                        .because("it travels with the deploy")
-                        .hint("add `:ro`; if the program writes it, mount its directory"),
-                );
-            }
-            return Some(line);
-        }
-        if is_relative && !self.options.is_on_node {
-            let hint = match may_travel {
-                true => "put it into the image: the files that travel with a deploy have at most 1 MiB",
-                false => {
-                    "add `:ro`, and it travels with the deploy; data belongs into a named volume: `data:/path`"
-                }
-            };
-            let problem = unsupported(
-                origin,
-                format!("{} can't be mounted from here", quote(&self.report.name_of(Path::new(source)))),
-            );
-            self.error(problem.because("this machine isn't the node that runs the service").hint(hint));
-        }
-        if kind == PathKind::Missing && self.options.is_on_node {
-            self.missing_directories.push(source.to_owned());
-        }
-        Some(
-            Line::new("mount", origin)
-                .text(source)
-                .field("path", text(target))
-                .maybe("read-only", is_read_only.then_some(TRUE)),
-        )
     }
 
     /// A container that can't pass the volume on uses its own directory instead, unless that can't be written.

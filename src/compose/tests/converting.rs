@@ -206,3 +206,13 @@ fn volume_of_a_file_server_or_a_cloud_keeps_its_kind() {
         assert!(source.contains(expected), "{source}");
     }
 }
+
+#[test]
+fn reader_of_a_directory_that_another_service_writes_gets_no_copy() {
+    for source in ["uploads", "uploads/a"] {
+        let writer = "services: {writer: {image: b, profiles: [later], volumes: ['./uploads:/data']}}";
+        let project = Project::web(&format!("volumes: ['./{source}:/data:ro']"));
+        let config = project.file("compose.override.yaml", writer).file("uploads/a", "x").config().source;
+        assert!(config.contains(&format!("mount \"/srv/shop/{source}\"")), "{config}");
+    }
+}

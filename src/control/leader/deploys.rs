@@ -10,7 +10,7 @@ use mill_fsm::{
 use mill_model::limits::SEEN_CHARS_MAX;
 use mill_model::spec::{Update, defaults};
 use mill_model::text::cut;
-use mill_model::{AllocId, Failure, NodeId, Phase, Workload, WorkloadName};
+use mill_model::{AllocId, ContainerSpec, Failure, NodeId, Phase, Workload, WorkloadName};
 use mill_scheduler::RolloutStatus;
 
 use super::per_node::NodeRollouts;
@@ -72,7 +72,7 @@ impl DeployContext<'_, '_, '_> {
         }
         match self.readiness(step) {
             Readiness::Ready if let Some(reason) = self.reason_to_stop() => {
-                self.advance(step, StepState::Skipped, Some(reason))
+                self.advance(step, StepState::Skipped, Some(reason));
             }
             Readiness::Ready => self.advance(step, StepState::Rolling, None),
             Readiness::Never(name) => {
@@ -137,13 +137,18 @@ impl DeployContext<'_, '_, '_> {
             && !self.deploy.steps.keys().any(is_needed)
     }
 
-    /// Returns true if a step takes over a volume of a service that is removed, which must therefore end first. A new sharer
+    /// Returns true if a step takes over a volume or a bind mount of a service that is removed, which must therefore end first. A new sharer
     /// counts too: it may be the same database under another name.
     pub(super) fn takes_volume(&self, step: &Step, removed: &Step) -> bool {
         let before = (removed.change == Change::Remove).then(|| self.deploy.before.get(&removed.name));
         let Some(before) = before.flatten() else { return false };
+        let runnable = step.to.and_then(|to| self.facts.cluster.runnables.get(&to.version.hash));
+        let writes = |container: &ContainerSpec| container.writes_mount_of(&before.spec.container);
+        let wrote = self.deploy.before.get(&step.name).is_some_and(|old| writes(&old.spec.container));
+        if !step.is_task && !wrote && runnable.is_some_and(|it| writes(it.container())) {
+            return true;
+        }
         before.spec.container.persistent_volumes().any(|old| {
-            let runnable = step.to.and_then(|to| self.facts.cluster.runnables.get(&to.version.hash));
             let mut mounts = runnable.into_iter().flat_map(|it| it.container().persistent_volumes());
             mounts.any(|new| {
                 new.name == old.name && (step.change == Change::Create || !(new.shared && old.shared))

@@ -7,7 +7,7 @@
 
 use mill_fsm::anonymous::Slot;
 use mill_fsm::{Alloc, Cluster, Runnable, Version};
-use mill_model::NodeId;
+use mill_model::{ContainerSpec, NodeId};
 use mill_scheduler::VolumeSite;
 
 use super::placement::{DownNodes, PlacementRequest};
@@ -28,6 +28,28 @@ pub(super) fn must_stop_first(cluster: &Cluster, old: &Alloc, next: Version) -> 
     let has_volumes =
         cluster.runnables.get(&next.hash).is_some_and(|it| it.container().has_anonymous_volumes());
     old.version != next && (has_volumes || cluster.inherits_layer(old, next.hash))
+}
+
+/// Returns true while another service writes to a bind mount that a deploy, or its rollback, passes to this one. Two
+/// services write at once only if one version of the project lets both (docs/guarantees.md P7).
+pub(super) fn waits_for_writer(cluster: &Cluster, wanted: PlacementRequest<'_>) -> bool {
+    let container = wanted.runnable.container();
+    let own = wanted.workload;
+    let Some(deploy) = container.writable_mounts().next().and_then(|_| cluster.active_deploy(&own.project))
+    else {
+        return false;
+    };
+    let share =
+        |pair: [Option<&ContainerSpec>; 2]| matches!(pair, [Some(a), Some(b)] if a.writes_mount_of(b));
+    let is_rival = |other: &Alloc| {
+        let names = [&own.name, &other.workload.name];
+        cluster.runnables.get(&other.version.hash).is_some_and(|it| it.container().writes_mount_of(container))
+            && !share(names.map(|name| Some(&deploy.before.get(name)?.spec.container)))
+            && !share(names.map(|name| Some(&deploy.target.service(name)?.container)))
+    };
+    let live = cluster.allocs.values().filter(|alloc| alloc.is_live() && !alloc.is_task);
+    live.filter(|alloc| alloc.workload.project == own.project && alloc.workload != *own)
+        .any(|alloc| is_rival(alloc))
 }
 
 /// Returns the data for the next replicas of a service, in the order in which they get it.

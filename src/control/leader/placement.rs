@@ -165,6 +165,9 @@ impl<'a> Placer<'a> {
         if replicas == 0 || matches!(wanted.runnable, Runnable::Task(_)) {
             return self.reserve(wanted, replicas);
         }
+        if handover::waits_for_writer(self.cluster, wanted) {
+            return vec![];
+        }
         let mut placed = vec![];
         for handover in handover::pending(self.cluster, self.down, wanted) {
             if placed.len() == replicas || !handover.is_ready {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{ContainerOptions, NodeMount, VolumeMount, defaults};
+use super::{ContainerOptions, NodeMount, VolumeMount, defaults, paths_overlap};
 use crate::image::ImageRef;
 use crate::ports::Port;
 use crate::resources::{Bytes, Ceilings, Resources};
@@ -136,6 +136,12 @@ impl ContainerSpec {
             .chain(options.anonymous_volumes.iter().map(|volume| volume.path.as_str()))
             .chain(options.mounts.iter().map(|mount| mount.path.as_str()))
             .chain(options.files.iter().map(|file| file.path.as_str()))
+    }
+
+    /// Returns true if both containers write to the same directory of their node.
+    pub fn writes_mount_of(&self, other: &Self) -> bool {
+        self.writable_mounts()
+            .any(|own| other.writable_mounts().any(|its| paths_overlap(&own.source, &its.source)))
     }
 
     /// The bind mounts that aren't read-only.

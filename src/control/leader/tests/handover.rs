@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use mill_fsm::Alloc;
 use mill_model::ServiceSpec;
-use mill_model::spec::AnonymousVolume;
+use mill_model::spec::{AnonymousVolume, MountAccess, NodeMount, UpdateOrder};
 
 use super::volumes::three_nodes;
 use super::*;
@@ -111,4 +111,33 @@ fn new_volume_is_seeded_again_after_a_failed_update() {
     deploy(&mut world, with_volume("v2", 1));
     assert_eq!(replicas(&world)[0].seeded_from, Some(restored.id));
     assert_eq!(volumes(&world), ["anon-db-data-2".to_owned()].into());
+}
+
+#[test]
+fn bind_mount_has_one_writer_when_it_passes_to_another_service() {
+    let writer = |name: &str| {
+        let mut spec = service(name, name, 1, &[]);
+        let access = MountAccess::Granted { resolved: "/srv/db".to_owned() };
+        spec.container.options.mounts =
+            vec![NodeMount { access, ..NodeMount::new("/srv/db", "/data", false) }];
+        spec.update.order = UpdateOrder::StopFirst;
+        spec
+    };
+    let mut world = World::new();
+    world.fails.push(("broken", Failure::Exited { code: 1 }));
+    for (services, last) in [
+        (vec![writer("a")], "shop/a"),
+        (vec![writer("b")], "shop/b"),
+        (vec![writer("broken")], "shop/b"),
+        (vec![service("b", "b", 1, &[]), writer("c")], "shop/c"),
+    ] {
+        world.begin(&project("shop", services, vec![]), DeployKind::Deploy);
+        while world.decide() || world.work() {
+            let live = world.cluster.allocs.values().filter(|alloc| alloc.is_live());
+            let writers =
+                live.filter(|alloc| world.cluster.runnables[&alloc.version.hash].container().is_stateful());
+            assert!(writers.count() <= 1, "{last}");
+        }
+        assert_eq!(world.healthy(last).len(), 1, "{last}");
+    }
 }

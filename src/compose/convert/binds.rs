@@ -1,0 +1,109 @@
+//! Converts bind mounts into files that travel with the deploy, or into paths of a node.
+//!
+//! # Why
+//! A directory travels with the deploy only if the file says `ro`. A guess from its content would change its answer
+//! once the program has written there, and a database would then start on a copy that it can't write.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use mill_config::authoring::{Span, quote, text};
+use mill_model::spec::paths_overlap;
+
+use super::mounts::Mount;
+use super::page::{Line, TRUE};
+use super::{Converter, differs, unsupported};
+use crate::normalize::RELATIVE;
+use crate::{Files, Model, PathKind, paths};
+
+/// Files that give a container the time zone of the machine.
+const TIME_ZONE: [&str; 2] = ["/etc/localtime", "/etc/timezone"];
+
+impl Converter<'_> {
+    /// Returns the line for a file or directory that travels with the deploy. `None` if it can't.
+    pub(super) fn portable(&mut self, source: &str, target: &str, origin: Span) -> Option<Line> {
+        let size = self.options.files.portable_size(Path::new(source))?;
+        self.file_bytes_left = self.file_bytes_left.checked_sub(size)?;
+        let from = match TIME_ZONE.contains(&source) {
+            true => source.into(),
+            false => paths::relative(Path::new(source), self.options.directory),
+        };
+        Some(Line::new("file", origin).text(target).field("from", text(&from.display().to_string())))
+    }
+
+    pub(super) fn bind(&mut self, mount: Mount<'_>, is_relative: bool) -> Option<Line> {
+        let Mount { source, target, is_read_only, origin, .. } = mount;
+        if source.ends_with("/docker.sock") {
+            let hint = "leave the service out: Mill itself routes websites (`x-mill: {route: …}`), updates and monitors";
+            self.error(
+                unsupported(origin, "Docker's socket can't be mounted")
+                    .because("there is no Docker to talk to")
+                    .hint(hint),
+            );
+            return None;
+        }
+        if TIME_ZONE.contains(&source) {
+            let line = self.portable(source, target, origin);
+            if line.is_none() {
+                self.warning(
+                    differs(origin, format!("{source} isn't mounted"))
+                        .because("this machine has none")
+                        .hint("set `TZ` in `environment`"),
+                );
+            }
+            return line;
+        }
+        let kind = self.options.files.kind(Path::new(source));
+        let is_written = self.written_directories.iter().any(|written| paths_overlap(written, source));
+        let may_travel = is_relative
+            && !is_written
+            && (kind == PathKind::File || kind == PathKind::Directory && is_read_only);
+        if let Some(line) = may_travel.then(|| self.portable(source, target, origin)).flatten() {
+            if !is_read_only {
+                let problem = differs(origin, "a file beside the project is copied, and can't be written");
+                self.warning(
+                    problem
+                        .because("it travels with the deploy")
+                        .hint("add `:ro`; if the program writes it, mount its directory"),
+                );
+            }
+            return Some(line);
+        }
+        if is_relative && !self.options.is_on_node {
+            let hint = match may_travel {
+                true => "put it into the image: the files that travel with a deploy have at most 1 MiB",
+                false => {
+                    "add `:ro`, and it travels with the deploy; data belongs into a named volume: `data:/path`"
+                }
+            };
+            let problem = unsupported(
+                origin,
+                format!("{} can't be mounted from here", quote(&self.report.name_of(Path::new(source)))),
+            );
+            self.error(problem.because("this machine isn't the node that runs the service").hint(hint));
+        }
+        if kind == PathKind::Missing && self.options.is_on_node {
+            self.missing_directories.push(source.to_owned());
+        }
+        Some(
+            Line::new("mount", origin)
+                .text(source)
+                .field("path", text(target))
+                .maybe("read-only", is_read_only.then_some(TRUE)),
+        )
+    }
+}
+
+/// The project's directories that some service writes. A copy of their files would never see its changes.
+pub(super) fn written_directories<'a>(model: &'a Model, files: &dyn Files) -> BTreeSet<&'a str> {
+    let services = model.tree.entries("services").map(|(_, service)| service).chain(model.left_out.values());
+    services
+        .flat_map(|service| service.items("volumes"))
+        .filter(|node| node.text_at("type") == "bind" && !node.is_set("read_only"))
+        .filter(|node| {
+            node.is_set(RELATIVE) || Path::new(node.text_at("source")).starts_with(&model.directory)
+        })
+        .map(|node| node.text_at("source"))
+        .filter(|source| files.kind(Path::new(source)) != PathKind::File)
+        .collect()
+}
