@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use mill_model::compose::ProjectOrigin;
 use mill_model::spec::FileEntry;
 use mill_model::{
     Advice, DeployId, ImageRef, ProjectName, SecretId, SecretName, Timestamp, Workload, WorkloadName,
@@ -102,6 +103,9 @@ pub struct DeployRequest {
     /// Bind mounts that the nodes' `allow-mounts` needn't cover. Only for admins. Later deploys keep them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub grants: Vec<MountGrant>,
+    /// The Compose project that the config was converted from. A deploy records it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub origin: Option<ProjectOrigin>,
     /// Take the place of a running deploy of the project instead of waiting for it. A plan ignores it.
     #[serde(default)]
     pub replace: bool,
@@ -138,6 +142,7 @@ impl DeployRequest {
             secrets: BTreeMap::new(),
             keep: BTreeSet::new(),
             grants: vec![],
+            origin: None,
             replace: false,
             watch: None,
         }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use mill_model::compose::DeployedProject;
 use mill_model::{DeployId, ImageRef, ProjectName, Timestamp, WorkloadName};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -17,9 +18,18 @@ pub const HISTORY: Endpoint<ProjectName, (), Vec<HistoryEntry>> =
 pub const LATEST: Endpoint<(), (), Vec<ProjectDeploy>> =
     Endpoint::get("/v1/history", "List the latest deploys of all projects, newest first");
 
-pub(crate) const ROUTES: &[Route] = &[LIST.route, HISTORY.route, LATEST.route];
+pub const STATE: Endpoint<ProjectName, (), DeployedProject> = Endpoint::get(
+    "/v1/projects/{project}/state",
+    "Show a project's origin, and the names of its volumes, mounts and secrets",
+);
+
+pub(crate) const ROUTES: &[Route] = &[LIST.route, HISTORY.route, LATEST.route, STATE.route];
 
 impl Api {
+    pub async fn project_state(&self, project: &ProjectName) -> Result<DeployedProject, ClientError> {
+        self.call(STATE, project, &()).await
+    }
+
     pub async fn projects(&self) -> Result<Vec<Project>, ClientError> {
         self.call(LIST, &(), &()).await
     }

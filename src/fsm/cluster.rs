@@ -5,6 +5,7 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 use imbl::{OrdMap, OrdSet, Vector};
+use mill_model::compose::ProjectOrigin;
 use mill_model::names::ReceiverName;
 use mill_model::spec::Place;
 use mill_model::{
@@ -86,6 +87,8 @@ pub struct Cluster {
     pub receivers: OrdMap<ReceiverName, Receiver>,
     /// `None`: no output is shipped.
     pub shipping: Option<Shipping>,
+    /// Origins of Compose projects. One is kept while its project or a volume of that project exists.
+    pub origins: OrdMap<ProjectName, ProjectOrigin>,
     /// Images that were pushed to the cluster.
     pub images: OrdMap<ImageId, PushedImage>,
     /// Certificates of the hosts that routes name.
@@ -166,6 +169,7 @@ impl Default for Cluster {
             provider: None,
             receivers: OrdMap::new(),
             shipping: None,
+            origins: OrdMap::new(),
             images: OrdMap::new(),
             certificates: Arc::default(),
             settings: ClusterSettings::default(),

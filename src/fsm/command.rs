@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use mill_model::compose::ProjectOrigin;
 use mill_model::node::NodeFacts;
 use mill_model::{
     AllocId, AllocStatus, DeployId, ImageId, Issuer, LabelName, Labels, Networks, NodeId, ProjectName,
@@ -196,6 +197,8 @@ pub enum Command {
     Notify(NotifyCommand),
     /// Sets the collector of logs, or removes it.
     SetShipping(Option<Shipping>),
+    /// Records the Compose project from which a project is deployed.
+    SetOrigin(ProjectName, ProjectOrigin),
     /// Records an image that a node has received, and forgets old versions of it.
     AddImage(NewImage),
     /// Records that a node has a copy of an image, or has lost it.

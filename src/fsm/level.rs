@@ -143,6 +143,9 @@ pub const REPLICA_DATA: u32 = 19;
 /// The first level at which a bind mount can be granted or restricted.
 pub const MOUNT_ACCESS: u32 = 19;
 
+/// The first level at which the state has the origins of Compose projects.
+pub const ORIGINS: u32 = 19;
+
 /// Levels before this one have no cluster any more: what they know isn't told apart from it.
 const OLDEST: u32 = 2;
 
@@ -158,6 +161,7 @@ impl Command {
                 project_level(target).max(if deployer_projects.is_some() { HOST_OWNERS } else { OLDEST })
             }
             Self::SpawnTask { spec, .. } => task_level(spec),
+            Self::SetOrigin(..) => ORIGINS,
             Self::SetShipping(_) => SHIPPING,
             Self::ResealValues(new) if new.shipping.is_some() => SHIPPING,
             Self::Notify(_) => MONITORING,

@@ -8,6 +8,7 @@ pub mod advice;
 pub mod alloc;
 pub mod basic_auth;
 pub mod cloud;
+pub mod compose;
 pub mod container_name;
 pub mod decrypted_secrets;
 pub mod dns;

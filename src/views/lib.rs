@@ -14,6 +14,7 @@ pub mod nodes;
 pub mod plan;
 pub mod problems;
 pub mod progress;
+pub mod project_state;
 pub mod projects;
 pub mod risks;
 pub mod services;

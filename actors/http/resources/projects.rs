@@ -2,13 +2,22 @@
 
 use mill_api::projects::{self, HistoryEntry, Project, ProjectDeploy};
 use mill_model::ProjectName;
+use mill_model::compose::DeployedProject;
 
 use crate::http::backend::Backend;
 use crate::http::lookup;
 use crate::http::router::{Answer, Call, Router};
 
 pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {
-    router.serve(projects::LIST, list).serve(projects::HISTORY, history).serve(projects::LATEST, latest);
+    router
+        .serve(projects::LIST, list)
+        .serve(projects::HISTORY, history)
+        .serve(projects::LATEST, latest)
+        .serve(projects::STATE, state);
+}
+
+async fn state<B: Backend>(Call { cluster, .. }: Call<B>, name: ProjectName) -> Answer<DeployedProject> {
+    Ok(mill_views::project_state::of(&cluster, &name))
 }
 
 async fn list<B: Backend>(Call { cluster, .. }: Call<B>) -> Answer<Vec<Project>> {

@@ -28,6 +28,7 @@ fn request(web: &str, entries: &[(&str, &[u8])]) -> DeployRequest {
         secrets: Default::default(),
         keep: Default::default(),
         grants: vec![],
+        origin: None,
         replace: false,
         watch: None,
     }

@@ -20,6 +20,7 @@ fn file(web: &str) -> DeployRequest {
         secrets: Default::default(),
         keep: Default::default(),
         grants: vec![],
+        origin: None,
         replace: false,
         files: Default::default(),
         watch: None,

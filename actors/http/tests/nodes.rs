@@ -44,6 +44,7 @@ fn placed(place: &str) -> DeployRequest {
         secrets: Default::default(),
         keep: Default::default(),
         grants: vec![],
+        origin: None,
         replace: false,
         files: Default::default(),
         watch: None,

@@ -26,6 +26,7 @@ async fn deploy(town: &Town, role: &str, project: &str, fields: &str) -> Result<
         secrets: Default::default(),
         keep: Default::default(),
         grants: vec![],
+        origin: None,
         replace: true,
         files: Default::default(),
         watch: None,

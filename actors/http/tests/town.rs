@@ -170,6 +170,7 @@ impl Town {
                 secrets: Default::default(),
                 keep: Default::default(),
                 grants: vec![],
+                origin: None,
                 replace: true,
                 files: Default::default(),
                 watch: None,

@@ -37,6 +37,7 @@ fn file(source: &str) -> DeployRequest {
         secrets: Default::default(),
         keep: Default::default(),
         grants: vec![],
+        origin: None,
         replace: false,
         files: Default::default(),
         watch: None,

@@ -185,6 +185,7 @@ impl Cluster {
         }
         self.projects.remove(name);
         self.forget_addresses(name);
+        self.forget_unused_origin(name);
         self.deploys =
             self.deploys.iter().filter(|(_, deploy)| deploy.project != *name).map(clone_pair).collect();
         self.prune_runnables();

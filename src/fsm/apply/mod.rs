@@ -11,6 +11,7 @@ mod images;
 mod join_uses;
 mod keys;
 mod nodes;
+mod origins;
 mod rebalance;
 mod secrets;
 mod spawns;
@@ -124,6 +125,7 @@ impl Cluster {
             Command::ResetVolume(volume) => self.reset_volume(&volume),
             Command::AdoptVolume { id, node } => self.adopt_volume(&id, node),
             Command::Data(command) => self.run_data_command(command),
+            Command::SetOrigin(project, origin) => self.set_origin(project, origin),
             Command::SetShipping(new) => self.set_shipping(new),
             Command::Notify(command) => self.run_notify_command(command),
             Command::EndRevocation { host } => self.end_revocation(&host),

@@ -138,6 +138,7 @@ impl Cluster {
             true => self.volumes.insert(id.clone(), Volume { is_deleted: true, disk, ..known }),
             false => self.volumes.remove(id),
         };
+        self.forget_unused_origin(&id.project);
         Ok(CommandOutput::Plain)
     }
 
@@ -162,6 +163,7 @@ impl Cluster {
     pub(super) fn forget_volume(&mut self, id: &VolumeId) -> ApplyResult {
         if self.volumes.get(id).is_some_and(|volume| volume.is_deleted) {
             self.volumes.remove(id);
+            self.forget_unused_origin(&id.project);
         }
         Ok(CommandOutput::Plain)
     }

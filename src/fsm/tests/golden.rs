@@ -6,6 +6,7 @@
 //! versions would disagree during a rolling upgrade, and a node would misread its own disk after it.
 
 mod cloud;
+mod compose;
 mod notify;
 mod trials;
 
@@ -361,6 +362,7 @@ fn written() -> String {
     cloud::moves_a_volume(&mut author);
     notify::announces_problems(&mut author);
     trials::tries_versions(&mut author);
+    compose::passes_data_on(&mut author);
     let (kind, target) = (DeployKind::Deploy, everything());
     let deployer_projects = Some([target.name.clone()].into());
     let begin = Command::BeginDeploy {

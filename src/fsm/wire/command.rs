@@ -173,6 +173,9 @@ impl Wire for Command {
                 Kind::AdoptVolume(pb::AdoptVolume { id: id.to_string(), node: node.0 })
             }
             Command::Data(command) => Kind::Data(command.wire()),
+            Command::SetOrigin(project, origin) => {
+                Kind::SetOrigin(pb::SetOrigin { origin: Some(super::origin::to_message((project, origin))) })
+            }
             Command::SetShipping(new) => {
                 Kind::SetShipping(pb::SetShipping { shipping: new.as_ref().map(Wire::wire) })
             }
@@ -270,6 +273,7 @@ fn command(kind: Kind, level: u32) -> Result<Command, Malformed> {
         Kind::DeleteVolume(message) => Command::DeleteVolume(text(&message.id, "volume")?),
         Kind::ResetVolume(message) => Command::ResetVolume(text(&message.id, "volume")?),
         Kind::AdoptVolume(message) => super::volume::read_adoption(&message)?,
+        Kind::SetOrigin(message) => super::origin::read_command(message)?,
         Kind::SetShipping(message) => Command::SetShipping(message.shipping.map(super::shipping::read)),
         Kind::Notify(message) => Command::Notify(super::notify::command(message)?),
         Kind::Data(message) => Command::Data(super::transfer::command(message)?),

@@ -15,6 +15,7 @@ mod node;
 mod notify;
 mod once;
 pub(crate) mod options;
+mod origin;
 mod read;
 mod rebalance;
 mod route;

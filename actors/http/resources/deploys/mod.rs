@@ -7,6 +7,7 @@ mod image_settings;
 pub(super) mod images;
 mod mount_access;
 mod mounts;
+mod origin;
 pub(super) mod privileges;
 pub(super) mod pushed_images;
 mod sent_secrets;

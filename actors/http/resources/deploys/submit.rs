@@ -20,7 +20,8 @@ use super::images::{UnresolvedImage, check_registries, pin};
 use super::mount_access::{MountPolicy, deployed_specs};
 use super::sent_secrets::NewSecrets;
 use super::{
-    abstract_sockets, anonymous_volumes, image_settings, mounts, privileges, pushed_images, volume_sizes,
+    abstract_sockets, anonymous_volumes, image_settings, mounts, origin, privileges, pushed_images,
+    volume_sizes,
 };
 use crate::http::backend::Backend;
 use crate::http::caller::Caller;
@@ -63,7 +64,8 @@ async fn deploy<B: Backend>(Call { server, caller, .. }: Call<B>, request: Deplo
         replace: request.replace,
         watch: request.watch,
     };
-    let deploy = begin(&server, caller, wanted).await?;
+    let deploy = begin(&server, caller.clone(), wanted).await?;
+    origin::record(&server, &caller, &deploy.project, request).await;
     Ok(Deploy { warnings, ..deploy })
 }
 
@@ -154,6 +156,7 @@ fn read(
         return Err(ApiError::new(Code::BadRequest, "the file's name is too long")
             .because(format!("a path has at most {PATH_BYTES_MAX} bytes")));
     }
+    origin::check(request)?;
     let wrong = |complaints: Diagnostics| bad_config(request, &complaints);
     let text = Source { file, text: source, default_project: Some(default_project.as_str()) };
     let mut parsed = parse(&text).map_err(wrong)?;

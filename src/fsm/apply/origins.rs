@@ -1,0 +1,30 @@
+//! Records and forgets the origins of Compose projects.
+
+use mill_model::compose::ProjectOrigin;
+use mill_model::{ProjectName, VolumeId};
+
+use crate::{ApplyResult, Cluster, CommandOutput, Rejected};
+
+impl Cluster {
+    pub(super) fn set_origin(&mut self, project: ProjectName, mut origin: ProjectOrigin) -> ApplyResult {
+        if !self.projects.contains_key(&project) {
+            return Err(Rejected::NoSuchProject(project));
+        }
+        // A volume that has left the file keeps its name, because it may come back.
+        for (name, volume) in self.origins.get(&project).into_iter().flat_map(|old| &old.volumes) {
+            if self.volumes.contains_key(&VolumeId::new(&project, volume))
+                && !origin.volumes.values().any(|new| new == volume)
+            {
+                origin.volumes.entry(name.clone()).or_insert_with(|| volume.clone());
+            }
+        }
+        self.origins.insert(project, origin);
+        Ok(CommandOutput::Plain)
+    }
+
+    pub(super) fn forget_unused_origin(&mut self, project: &ProjectName) {
+        if !self.projects.contains_key(project) && !self.volumes.keys().any(|id| id.project == *project) {
+            self.origins.remove(project);
+        }
+    }
+}

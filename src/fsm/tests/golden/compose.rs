@@ -1,0 +1,79 @@
+//! Writes the part of a golden log that has kept layers, anonymous volumes and an origin.
+
+use mill_model::compose::ProjectOrigin;
+use mill_model::spec::AnonymousVolume;
+
+use super::*;
+
+/// A service is restarted with its layer. Then an update gives it an anonymous volume, and neither it nor its rollback succeeds.
+pub(super) fn passes_data_on(author: &mut Author) {
+    let project: ProjectName = "my-app".parse().unwrap();
+    let workload = Workload { project: project.clone(), name: name(0) };
+    let mut plain = ServiceSpec::new(name(0), "r.test/app:v1".parse().unwrap());
+    plain.container.resources = Resources::default();
+    plain.container.options.keep_writes = true;
+    let mut with_volume = plain.clone();
+    with_volume.container.options.anonymous_volumes =
+        vec![AnonymousVolume { path: "/data".to_owned(), copy: true }];
+    for (id, spec, kind) in [
+        ("kept-2222", plain.clone(), DeployKind::Deploy),
+        ("kept-3333", plain, DeployKind::Restart { service: name(0) }),
+        ("kept-4444", with_volume, DeployKind::Deploy),
+    ] {
+        let fails = spec.container.has_anonymous_volumes();
+        let deploy = author.cluster.next_deploy;
+        let advance = |state, reason| Command::AdvanceStep { deploy, name: name(0), state, reason };
+        let target = Arc::new(ProjectSpec { name: project.clone(), services: vec![spec], tasks: vec![] });
+        author.writes(
+            4,
+            Command::BeginDeploy {
+                project: project.clone(),
+                kind,
+                target,
+                replace: false,
+                by: "ann".to_owned(),
+                deployer_projects: None,
+                watch: None,
+            },
+        );
+        author.writes(4, advance(StepState::Rolling, None));
+        stop_replica(author, &workload);
+        let version = author.cluster.deploys[&deploy].steps[&name(0)].to.unwrap().version;
+        let new = NewAlloc {
+            id: id.parse().unwrap(),
+            workload: workload.clone(),
+            index: 0,
+            version,
+            node: NodeId(1),
+            deploy,
+        };
+        author.writes(4, Command::PlaceAllocs(vec![new]));
+        if fails {
+            let reason = StepReason::RollbackFailed {
+                cause: Box::new(StepReason::Cancelled),
+                failure: Some(Failure::Vanished),
+            };
+            author.writes(4, advance(StepState::RollingBack, None));
+            author.writes(4, advance(StepState::RolledBack, Some(reason)));
+        } else {
+            author.writes(4, advance(StepState::Done, None));
+        }
+        author.writes(4, Command::EndDeploy(deploy));
+    }
+    let last = author.cluster.allocs_of(&workload).last().unwrap();
+    assert_eq!(last.seeded_from, "kept-3333".parse().ok());
+    let origin = ProjectOrigin {
+        name: "my_app".to_owned(),
+        directory: "/srv/my_app".to_owned(),
+        services: [name(0)].into(),
+        volumes: [("Keep_Me".to_owned(), "data".parse().unwrap())].into(),
+    };
+    author.writes(4, Command::SetOrigin(project, origin));
+}
+
+fn stop_replica(author: &mut Author, workload: &Workload) {
+    let Some(id) = author.cluster.allocs_of(workload).last().map(|alloc| alloc.id.clone()) else { return };
+    author.writes(4, Command::StopAllocs { allocs: vec![id.clone()], reason: StopReason::Replaced });
+    let ended = AllocStatus { id, revision: 1, phase: Phase::Stopped, ports: vec![], ..status(0) };
+    author.writes(4, Command::ReportAllocs { node: NodeId(1), statuses: vec![ended] });
+}

@@ -1,0 +1,39 @@
+//! Encodes and decodes the origins of Compose projects.
+
+use mill_model::ProjectName;
+use mill_model::compose::ProjectOrigin;
+use mill_protos::v1 as pb;
+
+use super::read::{Malformed, required, text};
+use crate::Command;
+
+pub(super) fn to_message((project, origin): (&ProjectName, &ProjectOrigin)) -> pb::ProjectOrigin {
+    let volumes = origin
+        .volumes
+        .iter()
+        .map(|(name, volume)| pb::NamedValue { name: name.clone(), value: volume.to_string() });
+    pb::ProjectOrigin {
+        project: project.to_string(),
+        name: origin.name.clone(),
+        directory: origin.directory.clone(),
+        services: origin.services.iter().map(ToString::to_string).collect(),
+        volumes: volumes.collect(),
+    }
+}
+
+pub(super) fn read(message: pb::ProjectOrigin) -> Result<(ProjectName, ProjectOrigin), Malformed> {
+    let services = message.services.iter().map(|name| text(name, "service name"));
+    let volumes = message.volumes.into_iter().map(|it| Ok((it.name, text(&it.value, "volume name")?)));
+    let origin = ProjectOrigin {
+        name: message.name,
+        directory: message.directory,
+        services: services.collect::<Result<_, _>>()?,
+        volumes: volumes.collect::<Result<_, Malformed>>()?,
+    };
+    Ok((text(&message.project, "project name")?, origin))
+}
+
+pub(super) fn read_command(message: pb::SetOrigin) -> Result<Command, Malformed> {
+    let (project, origin) = read(required(message.origin, "origin")?)?;
+    Ok(Command::SetOrigin(project, origin))
+}

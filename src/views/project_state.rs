@@ -1,0 +1,52 @@
+//! Shows the facts about a project that a client needs to convert its Compose file.
+
+use mill_fsm::Cluster;
+use mill_model::compose::{DeployedProject, DeployedService};
+use mill_model::template::Part;
+use mill_model::{ContainerSpec, ProjectName, ProjectSpec};
+
+use crate::risks::last_spec;
+
+pub fn of(cluster: &Cluster, project: &ProjectName) -> DeployedProject {
+    let spec = last_spec(cluster, project);
+    let workloads = spec.iter().flat_map(ProjectSpec::workloads);
+    let named = cluster
+        .volumes
+        .iter()
+        .filter(|(id, volume)| id.project == *project && !volume.is_deleted && volume.owner.is_none());
+    let secrets = cluster.secrets().filter(|(id, _)| id.scope.project() == Some(project));
+    let mut state = DeployedProject {
+        origin: cluster.origins.get(project).cloned(),
+        services: workloads.map(|(name, container, _)| (name.clone(), service(container))).collect(),
+        volumes: named.map(|(id, _)| id.name.clone()).collect(),
+        anonymous_volumes: cluster
+            .anonymous_volumes(project)
+            .map(|(id, _, owner)| (id.name.clone(), owner.service.clone()))
+            .collect(),
+        secrets: secrets.map(|(id, _)| id.name.clone()).collect(),
+    };
+    let is_deployed =
+        cluster.projects.get(project).is_some_and(|it| !it.services.is_empty() || !it.tasks.is_empty());
+    let has_data = !state.volumes.is_empty()
+        || !state.anonymous_volumes.is_empty()
+        || state.services.values().any(|it| !it.mounts.is_empty());
+    if !is_deployed && !has_data && cluster.active_deploy(project).is_none() {
+        // The name is free for another project.
+        state.origin = None;
+        state.services.clear();
+    }
+    state
+}
+
+fn service(container: &ContainerSpec) -> DeployedService {
+    let secret_variables =
+        container.env.iter().filter_map(|variable| match variable.value.parts.as_slice() {
+            [Part::Secret(name)] => Some((variable.name.clone(), name.clone())),
+            _ => None,
+        });
+    DeployedService {
+        volumes: container.persistent_volumes().map(|it| (it.path.clone(), it.name.clone())).collect(),
+        mounts: container.options.mounts.iter().map(|it| (it.path.clone(), it.source.clone())).collect(),
+        secret_variables: secret_variables.collect(),
+    }
+}
