@@ -208,6 +208,12 @@ impl Warning {
     pub fn new(code: WarningCode, message: impl Into<String>, hint: impl Into<String>) -> Self {
         Self { code, message: message.into(), hint: Some(hint.into()), diagnostic: None }
     }
+
+    /// Puts the name of a service or task before the message.
+    #[must_use]
+    pub fn about(self, name: &WorkloadName) -> Self {
+        Self { message: format!("{name}: {}", self.message), ..self }
+    }
 }
 
 impl From<Diagnostic> for Warning {

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::client::{Api, ClientError};
 use crate::deploys::{Action, DeployState};
 use crate::endpoint::{Endpoint, Route};
+use crate::error::Code;
 
 pub const LIST: Endpoint<(), (), Vec<Project>> = Endpoint::get("/v1/projects", "List the projects");
 pub const HISTORY: Endpoint<ProjectName, (), Vec<HistoryEntry>> =
@@ -26,8 +27,12 @@ pub const STATE: Endpoint<ProjectName, (), DeployedProject> = Endpoint::get(
 pub(crate) const ROUTES: &[Route] = &[LIST.route, HISTORY.route, LATEST.route, STATE.route];
 
 impl Api {
-    pub async fn project_state(&self, project: &ProjectName) -> Result<DeployedProject, ClientError> {
-        self.call(STATE, project, &()).await
+    /// `None` if the node's version doesn't have this route.
+    pub async fn project_state(&self, project: &ProjectName) -> Result<Option<DeployedProject>, ClientError> {
+        match self.call(STATE, project, &()).await {
+            Err(ClientError::Refused(refusal)) if refusal.code == Code::NotFound => Ok(None),
+            answer => answer.map(Some),
+        }
     }
 
     pub async fn projects(&self) -> Result<Vec<Project>, ClientError> {

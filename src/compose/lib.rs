@@ -23,6 +23,7 @@ mod short_forms;
 mod substitute;
 mod tree;
 mod units;
+mod volume_names;
 mod words;
 mod yaml;
 
@@ -32,6 +33,8 @@ mod tests;
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
+
+use mill_model::compose::DeployedProject;
 
 pub use convert::{Build, Conversion, ConvertOptions, Secret, SecretOrigin};
 pub use locate::{FILE_NAMES, is_compose};
@@ -79,6 +82,8 @@ pub struct Request {
     pub profiles: Vec<String>,
     /// Only these services and their dependencies. If there is none, all of the active profiles.
     pub services: Vec<String>,
+    /// The project's state in the cluster. Its volumes, mounts and secrets stay attached.
+    pub deployed: DeployedProject,
 }
 
 /// Reads a project's files.

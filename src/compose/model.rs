@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use mill_config::Code;
 use mill_config::authoring::{RawDiagnostic, Span, did_you_mean, likeness, listed, quote};
 use mill_model::ProjectName;
+use mill_model::compose::{DeployedProject, DeployedService, ProjectOrigin};
 
 use crate::dotenv::{Assignments, EnvFile};
 use crate::load::Project;
@@ -25,13 +26,22 @@ pub struct Model {
     pub(crate) variables: Variables,
     /// The services that the files define and that aren't meant now.
     pub(crate) left_out: Map,
+    pub(crate) deployed: DeployedProject,
     pub(crate) report: Report,
 }
 
 impl Model {
     pub(crate) fn new(project: Project, request: &Request, files: &dyn Files, report: Report) -> Self {
         let Project { name, directory, tree, variables, mut unset } = project;
-        let mut model = Self { name, directory, tree, variables, left_out: Map::new(), report };
+        let mut model = Self {
+            name,
+            directory,
+            tree,
+            variables,
+            left_out: Map::new(),
+            deployed: request.deployed.clone(),
+            report,
+        };
         model.select(request);
         for service in model.tree.child_mut("services").into_iter().flat_map(Node::children_mut) {
             // Its reason is in the report, and the other services are still checked.
@@ -61,6 +71,21 @@ impl Model {
         likeness(&self.name)?.parse().ok()
     }
 
+    /// The identity of this project, which a deploy records.
+    pub fn origin(&self) -> ProjectOrigin {
+        ProjectOrigin {
+            name: self.name.clone(),
+            directory: self.directory.display().to_string(),
+            services: self.all_services().filter_map(|(name, _)| likeness(name)?.parse().ok()).collect(),
+            volumes: self.explicit_volume_names(),
+        }
+    }
+
+    /// The project's state in the cluster, as the request gave it.
+    pub const fn deployed(&self) -> &DeployedProject {
+        &self.deployed
+    }
+
     /// The directory of its first file.
     pub fn directory(&self) -> &Path {
         &self.directory
@@ -81,6 +106,13 @@ impl Model {
         let mut tree = self.tree.clone();
         tree.insert("name", tree.with_text(&self.name));
         json(&tree)
+    }
+
+    /// All services of the files, including those that aren't meant now.
+    pub(crate) fn all_services(&self) -> impl Iterator<Item = (&str, &Node)> {
+        self.tree
+            .entries("services")
+            .chain(self.left_out.iter().map(|(name, service)| (name.as_str(), service)))
     }
 
     /// The services that are meant, in the order of the files.
@@ -160,6 +192,11 @@ impl Model {
         let hint = "set it in `.env` or in the shell; a dollar that the program should see is doubled: `$$`";
         self.report.warning(RawDiagnostic::new(Code::UnsetVariable, *first, message).hint(hint));
     }
+}
+
+/// Finds a deployed service by its name in the file.
+pub(crate) fn deployed_service<'a>(deployed: &'a DeployedProject, name: &str) -> Option<&'a DeployedService> {
+    deployed.services.get::<mill_model::WorkloadName>(&likeness(name)?.parse().ok()?)
 }
 
 /// The services that one needs, each with the value that says so.

@@ -5,7 +5,7 @@
 //! once the program has written there, and a database would then start on a copy that it can't write.
 
 use std::collections::BTreeSet;
-use std::path::Path;
+use std::path::{Component, Path, PathBuf};
 
 use mill_config::authoring::{Span, quote, text};
 use mill_model::spec::paths_overlap;
@@ -19,7 +19,7 @@ use crate::{Files, Model, PathKind, paths};
 /// Files that give a container the time zone of the machine.
 const TIME_ZONE: [&str; 2] = ["/etc/localtime", "/etc/timezone"];
 
-impl Converter<'_> {
+impl<'a> Converter<'a> {
     /// Returns the line for a file or directory that travels with the deploy. `None` if it can't.
     pub(super) fn portable(&mut self, source: &str, target: &str, origin: Span) -> Option<Line> {
         let size = self.options.files.portable_size(Path::new(source))?;
@@ -69,19 +69,8 @@ impl Converter<'_> {
             }
             return Some(line);
         }
-        if is_relative && !self.options.is_on_node {
-            let hint = match may_travel {
-                true => "put it into the image: the files that travel with a deploy have at most 1 MiB",
-                false => {
-                    "add `:ro`, and it travels with the deploy; data belongs into a named volume: `data:/path`"
-                }
-            };
-            let problem = unsupported(
-                origin,
-                format!("{} can't be mounted from here", quote(&self.report.name_of(Path::new(source)))),
-            );
-            self.error(problem.because("this machine isn't the node that runs the service").hint(hint));
-        }
+        let is_remote = is_relative && !self.options.is_on_node;
+        let source = if is_remote { self.on_node(mount, may_travel).unwrap_or(source) } else { source };
         if kind == PathKind::Missing && self.options.is_on_node {
             self.missing_directories.push(source.to_owned());
         }
@@ -92,13 +81,43 @@ impl Converter<'_> {
                 .maybe("read-only", is_read_only.then_some(TRUE)),
         )
     }
+
+    /// Returns the path that an earlier deploy from the node gave a relative source. Reports an error if there is none.
+    fn on_node(&mut self, mount: Mount<'_>, is_too_large: bool) -> Option<&'a str> {
+        let shown = quote(&self.report.name_of(Path::new(mount.source)));
+        let relative = paths::relative(Path::new(mount.source), &self.model.directory);
+        let tail: PathBuf =
+            relative.components().filter(|part| matches!(part, Component::Normal(_))).collect();
+        let deployed =
+            self.model.deployed.services.values().filter_map(|service| service.mounts.get(mount.target));
+        // If `./a/data` and `./data` both match, the shorter one is meant.
+        if let Some(source) =
+            deployed.filter(|source| Path::new(source).ends_with(&tail)).min_by_key(|it| it.len())
+        {
+            let problem = differs(mount.origin, format!("{shown} stays the node's directory {source}"));
+            self.warning(
+                problem
+                    .because("files of this machine aren't sent there")
+                    .hint("`mill cp` copies files into it"),
+            );
+            return Some(source);
+        }
+        let hint = if is_too_large {
+            "put it into the image: the files that travel with a deploy have at most 1 MiB"
+        } else {
+            "deploy it on the node once, or use a named volume: `data:/path`. With `:ro` everywhere, it travels with the deploy"
+        };
+        let problem = unsupported(mount.origin, format!("{shown} can't be mounted from here"));
+        self.error(problem.because("this machine isn't the node that runs the service").hint(hint));
+        None
+    }
 }
 
 /// The project's directories that some service writes. A copy of their files would never see its changes.
 pub(super) fn written_directories<'a>(model: &'a Model, files: &dyn Files) -> BTreeSet<&'a str> {
-    let services = model.tree.entries("services").map(|(_, service)| service).chain(model.left_out.values());
-    services
-        .flat_map(|service| service.items("volumes"))
+    model
+        .all_services()
+        .flat_map(|(_, service)| service.items("volumes"))
         .filter(|node| node.text_at("type") == "bind" && !node.is_set("read_only"))
         .filter(|node| {
             node.is_set(RELATIVE) || Path::new(node.text_at("source")).starts_with(&model.directory)

@@ -19,7 +19,7 @@ use std::path::Path;
 use mill_config::authoring::{RawDiagnostic, Span, likeness, quote, text};
 use mill_config::{Code, Diagnostic, Source};
 use mill_model::limits::{COMPOSE_ITEMS_MAX, FILES_BYTES_MAX, WORKLOADS_PER_PROJECT_MAX};
-use mill_model::{SecretName, WorkloadName};
+use mill_model::{SecretName, VolumeName, WorkloadName};
 
 pub use self::build::Build;
 use self::page::{Line, Page};
@@ -65,6 +65,8 @@ struct Converter<'a> {
     host_names: BTreeMap<String, &'a str>,
     /// The names of volumes in the file, by their names in Mill.
     volume_spellings: BTreeMap<String, &'a str>,
+    /// The names of volumes in Mill, by their keys.
+    volume_names: BTreeMap<&'a str, VolumeName>,
     shared_volumes: BTreeSet<&'a str>,
     written_directories: BTreeSet<&'a str>,
     file_bytes_left: usize,
@@ -92,6 +94,7 @@ impl Model {
             secrets: BTreeMap::new(),
             host_names: names::of_services(self),
             volume_spellings: BTreeMap::new(),
+            volume_names: self.volume_names(),
             shared_volumes: mounts::shared_volumes(self),
             written_directories: binds::written_directories(self, options.files),
             file_bytes_left: FILES_BYTES_MAX,

@@ -114,10 +114,12 @@ impl<'a> Converter<'a> {
         if let Some(options) = definition.get("driver_opts").filter(|options| options.count() > 0) {
             return self.with_driver_options(mount, options, workload);
         }
-        let name = names::of(mount.source);
-        let spelling = *self.volume_spellings.entry(name.clone()).or_insert(mount.source);
-        if spelling != mount.source {
-            let message = format!("the volumes {} and {} would be one", quote(spelling), quote(mount.source));
+        let name =
+            self.volume_names.get(mount.source).map_or_else(|| mount.source.to_owned(), ToString::to_string);
+        let identity = identity(self.model, mount.source);
+        let spelling = *self.volume_spellings.entry(name.clone()).or_insert(identity);
+        if spelling != identity {
+            let message = format!("the volumes {} and {} would be one", quote(spelling), quote(identity));
             self.error(
                 RawDiagnostic::new(Code::DuplicateName, mount.origin, message)
                     .because(format!("both are `{name}` in Mill"))
@@ -130,7 +132,7 @@ impl<'a> Converter<'a> {
             line.maybe("size", size)
                 .maybe("cloud", definition.is_set("x-mill.cloud").then_some(TRUE))
                 .maybe("read-only", mount.is_read_only.then_some(TRUE))
-                .maybe("shared", self.shared_volumes.contains(mount.source).then_some(TRUE))
+                .maybe("shared", self.shared_volumes.contains(identity).then_some(TRUE))
                 .maybe("copy", mount.is_left_empty.then_some(FALSE)),
         )
     }
@@ -192,8 +194,7 @@ impl<'a> Converter<'a> {
 /// The named volumes that several containers may have at a time. Services that aren't meant now count too, so that the
 /// others are the same whichever are meant.
 pub(super) fn shared_volumes(model: &Model) -> BTreeSet<&str> {
-    let left_out = model.left_out.iter().map(|(name, service)| (name.as_str(), service));
-    let services: BTreeMap<&str, &Node> = model.tree.entries("services").chain(left_out).collect();
+    let services: BTreeMap<&str, &Node> = model.all_services().collect();
     let lenders = services.values().flat_map(|service| service.items("volumes_from"));
     let lenders: BTreeSet<&str> = lenders.filter_map(|from| from.text().split(':').next()).collect();
     let (mut seen, mut shared) = (BTreeSet::new(), BTreeSet::new());
@@ -203,10 +204,16 @@ pub(super) fn shared_volumes(model: &Model) -> BTreeSet<&str> {
             || service.text_at("deploy.update_config.order") == "start-first"
             || lenders.contains(name);
         let sources: BTreeSet<&str> =
-            service.items("volumes").iter().map(|node| node.text_at("source")).collect();
+            service.items("volumes").iter().map(|node| identity(model, node.text_at("source"))).collect();
         shared.extend(sources.into_iter().filter(|source| !seen.insert(*source) || has_company));
     }
     shared
+}
+
+/// The `name` of a volume, else its key. Two keys with one `name` are one volume.
+fn identity<'a>(model: &'a Model, key: &'a str) -> &'a str {
+    let name = model.tree.get("volumes").and_then(|all| all.child(key)).map(|it| it.text_at("name"));
+    name.filter(|name| !name.is_empty()).unwrap_or(key)
 }
 
 /// An empty directory, named after its path.

@@ -53,7 +53,7 @@ pub(crate) const KEYS: &[Key] = keys! {
         "attachable enable_ipv4 enable_ipv6" Flag, Ignored;
     }
     "volumes" {
-        "name" Text, Honoured("A volume belongs to its project, and is called by its key.");
+        "name" Text, Honoured("It identifies the volume within its project, so the key can be renamed.");
         "external" Any, Error("a volume belongs to its project, and Docker's aren't Mill's", "remove it, and copy the data by `mill volume import PROJECT/NAME --docker VOLUME`");
         "driver" Text, Error("Mill has no plugins of Docker", "remove it to keep the data on the node"), unless ["local"];
         "driver_opts" Pairs, Honoured("`o: bind` is a path of the node, `type: tmpfs` an ephemeral volume, and `type: nfs` a file server's. Others are errors.");

@@ -2,6 +2,7 @@
 
 mod complaints;
 mod converting;
+mod deployed;
 mod document;
 mod properties;
 mod reading;
@@ -59,6 +60,14 @@ impl Project {
 
     fn variable(mut self, name: &str, value: &str) -> Self {
         self.request.variables.insert(name.to_owned(), value.to_owned());
+        self
+    }
+
+    /// Sets fields of the project's state in the cluster.
+    fn deployed(mut self, fields: &Value) -> Self {
+        let mut state = serde_json::to_value(&self.request.deployed).unwrap();
+        state.as_object_mut().unwrap().extend(fields.as_object().unwrap().clone());
+        self.request.deployed = serde_json::from_value(state).unwrap();
         self
     }
 

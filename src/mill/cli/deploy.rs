@@ -5,8 +5,10 @@ use std::time::Duration;
 use clap::Args;
 use mill_api::Api;
 use mill_api::deploys::Deploy;
+use mill_api::plan::{Plan, Warning, WarningCode};
 use mill_model::DeployId;
 
+use super::compose::identity;
 use super::config_file::{Deployment, FileArgs};
 use super::connection::ConnectionArgs;
 use super::error::CliError;
@@ -31,6 +33,10 @@ pub(crate) struct DeployArgs {
     /// Take the place of a deploy of the same project that is under way, instead of waiting for it
     #[arg(long)]
     replace: bool,
+
+    /// Don't ask before changing a secret, detaching data, or changing a project from another directory
+    #[arg(short, long)]
+    yes: bool,
 
     /// Watch the new replicas afterwards, and take the whole deploy back if one of them fails or their errors rise; 2m unless a time is given
     #[arg(long, value_name = "DURATION", num_args = 0..=1, default_missing_value = "2m", value_parser = humantime::parse_duration, conflicts_with_all = ["attach", "cancel"])]
@@ -68,14 +74,13 @@ pub(crate) async fn run(ui: &mut Ui<'_>, args: &DeployArgs) -> Result<(), CliErr
         let api = args.reach.api()?;
         return call_off(ui, &api, args, cancel).await;
     }
-    // Before any connection: a bad file is refused whole, and needs no cluster for that.
     args.file.note_choice(ui)?;
-    let mut deployment = args.file.read(&[], args.reach.is_on_node())?;
+    let mut deployment = args.file.read_for(&[], &args.reach).await?;
     deployment.draw_warnings(ui)?;
     deployment.request.replace = args.replace;
     deployment.request.watch = args.watch;
     let api = args.reach.api()?;
-    let deploy = begin(ui, &api, &mut deployment, &args.build).await?;
+    let deploy = begin(ui, &api, &mut deployment, &args.build, args.yes).await?;
     follow::begun(ui, &api, &deploy, args.detach).await
 }
 
@@ -85,16 +90,26 @@ pub(super) async fn begin(
     api: &Api,
     deployment: &mut Deployment,
     args: &BuildArgs,
+    yes: bool,
 ) -> Result<Deploy, CliError> {
+    deployment.require_state()?;
+    if let Some(project) = &deployment.compose {
+        identity::confirm(ui, &deployment.spec.name, &project.model, yes)?;
+    }
     let builds = PendingBuilds::find(api, deployment, args).await?;
     let missing = deployment
         .compose
         .as_ref()
         .map(|project| project.conversion.missing_directories.clone())
         .unwrap_or_default();
-    if !missing.is_empty() || !builds.is_empty() {
+    let asks = ui.asks.is_some() && !yes;
+    let mut confirmed = vec![];
+    if asks || !missing.is_empty() || !builds.is_empty() {
         // A refusal comes before any work, and leaves nothing behind.
-        api.plan(&deployment.request).await.map_err(|error| deployment.refused(error))?;
+        let plan = api.plan(&deployment.request).await.map_err(|error| deployment.refused(error))?;
+        if asks {
+            confirmed = confirm_risks(ui, plan)?;
+        }
     }
     builds.run(ui, api, deployment).await?;
     for path in &missing {
@@ -105,7 +120,22 @@ pub(super) async fn begin(
     }
     let mut deploy = api.deploy(&deployment.request).await.map_err(|error| deployment.refused(error))?;
     deployment.locate_warnings(&mut deploy.warnings);
+    deploy.warnings.retain(|warning| !confirmed.contains(warning));
     Ok(deploy)
+}
+
+/// Asks before a deploy changes a secret or detaches data. Returns the warnings that the user has seen.
+fn confirm_risks(ui: &mut Ui<'_>, plan: Plan) -> Result<Vec<Warning>, CliError> {
+    let mut risks = plan.warnings;
+    for service in plan.services {
+        risks.extend(service.warnings.into_iter().map(|warning| warning.about(&service.name)));
+    }
+    risks.retain(|warning| matches!(warning.code, WarningCode::SecretChanged | WarningCode::DataDetached));
+    if !risks.is_empty() {
+        follow::say_warnings(ui, &risks)?;
+        ui.confirm("Deploy anyway?", false)?;
+    }
+    Ok(risks)
 }
 
 async fn call_off(

@@ -4,6 +4,7 @@ use clap::Args;
 use mill_api::Api;
 use mill_model::{ProjectName, VolumeId};
 
+use super::compose::identity;
 use super::config_file::SourceArgs;
 use super::connection::ConnectionArgs;
 use super::error::CliError;
@@ -12,17 +13,17 @@ use super::ui::Ui;
 
 /// Stop and remove the project of the file here
 ///
-/// Its volumes and secrets are kept, and the next `mill up` finds them.
+/// A running deploy is cancelled. Volumes and secrets are kept, and the next `mill up` finds them.
 #[derive(Debug, Args)]
 pub(crate) struct DownArgs {
     #[command(flatten)]
     source: SourceArgs,
 
-    /// Delete its volumes too, after listing them and asking
+    /// Also delete the file's volumes, after listing them and asking. With `-p` and no `-f`: all volumes of the project
     #[arg(short, long)]
     volumes: bool,
 
-    /// Skip that question
+    /// Don't ask for confirmation
     #[arg(short, long)]
     yes: bool,
 
@@ -39,16 +40,22 @@ pub(crate) struct DownArgs {
 }
 
 pub(crate) async fn run(ui: &mut Ui<'_>, args: &DownArgs) -> Result<(), CliError> {
-    let project = args.source.whose()?.ok_or_else(|| {
+    let files = args.source.project_files(&args.reach, args.volumes).await?.ok_or_else(|| {
         CliError::usage("which project?")
             .because("there is no config file and no Compose file here")
             .hint("`-p NAME` names one")
     })?;
     let api = args.reach.api()?;
-    let volumes = volumes_of(&api, &project).await?;
-    let listed = volumes.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
-    if args.volumes && !volumes.is_empty() {
-        ui.confirm(&format!("Stop {project}, and delete all data in {listed}?"), args.yes)?;
+    let project = files.name;
+    if let Some(model) = &files.compose {
+        identity::confirm(ui, &project, model, args.yes)?;
+    }
+    let is_deleted =
+        |id: &VolumeId| args.volumes && files.volumes.as_ref().is_none_or(|own| own.contains(&id.name));
+    let (volumes, kept): (Vec<_>, Vec<_>) =
+        volumes_of(&api, &project).await?.into_iter().partition(is_deleted);
+    if !volumes.is_empty() {
+        ui.confirm(&format!("Stop {project}, and delete all data in {}?", listed(&volumes)), args.yes)?;
     }
     let is_deployed =
         |known: &mill_api::projects::Project| known.services + known.tasks > 0 || known.deploying.is_some();
@@ -56,14 +63,22 @@ pub(crate) async fn run(ui: &mut Ui<'_>, args: &DownArgs) -> Result<(), CliError
         true => follow::begun(ui, &api, &api.undeploy(&project).await?, false).await?,
         false => ui.say(&format!("{project} isn't deployed"))?,
     }
-    if !args.volumes && !volumes.is_empty() {
-        return ui.say(&format!("kept: {listed}; `mill down --volumes` deletes the data"));
-    }
     for volume in &volumes {
         let deleted = api.delete_volume(volume).await?;
         ui.say(&format!("{} removes the data of {volume}", deleted.node))?;
     }
-    Ok(())
+    match kept.first() {
+        None => Ok(()),
+        Some(first) if args.volumes => ui.say(&format!(
+            "kept, because this file doesn't define them: {}; `mill volume delete {first}` deletes one",
+            listed(&kept)
+        )),
+        Some(_) => ui.say(&format!("kept: {}; `mill down --volumes` deletes the data", listed(&kept))),
+    }
+}
+
+fn listed(volumes: &[VolumeId]) -> String {
+    volumes.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
 }
 
 async fn volumes_of(api: &Api, project: &ProjectName) -> Result<Vec<VolumeId>, CliError> {

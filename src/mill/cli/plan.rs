@@ -26,10 +26,10 @@ pub(crate) struct PlanArgs {
 }
 
 pub(crate) async fn run(ui: &mut Ui<'_>, args: &PlanArgs) -> Result<(), CliError> {
-    // Before any connection: a bad file is refused whole, and needs no cluster for that.
     args.file.note_choice(ui)?;
-    let mut deployment = args.file.read(&[], args.reach.is_on_node())?;
+    let mut deployment = args.file.read_for(&[], &args.reach).await?;
     deployment.draw_warnings(ui)?;
+    deployment.require_state()?;
     let api = args.reach.api()?;
     let builds = PendingBuilds::find(&api, &mut deployment, &BuildArgs::default()).await?;
     let mut plan = api.plan(&deployment.request).await.map_err(|error| deployment.refused(error))?;

@@ -11,7 +11,7 @@ use mill_config::{ClusterFacts, Diagnostics, HostOwner, Source, ValidConfig, par
 use mill_drivers::seal::Seal;
 use mill_fsm::{Cluster, DeployKind, level};
 use mill_model::limits::{DURATION_MAX, PATH_BYTES_MAX};
-use mill_model::{ProjectSpec, Role, Workload, WorkloadName};
+use mill_model::{ProjectSpec, Role, Workload};
 use mill_secrets::SecretIndex;
 use mill_views::plan::Notes;
 
@@ -51,13 +51,9 @@ async fn deploy<B: Backend>(Call { server, caller, .. }: Call<B>, request: Deplo
     let PreparedDeploy { mut target, notes, mut warnings, secrets } =
         prepare(&server, &caller, &request, Purpose::Deploy).await?;
     secrets.store(&server, &caller, &mut target, |name| request.keep.contains(name)).await?;
-    let named = |(name, warning): (WorkloadName, Warning)| Warning {
-        message: format!("{name}: {}", warning.message),
-        ..warning
-    };
-    let notes =
-        notes.into_iter().flat_map(|(name, notes)| notes.into_iter().map(move |note| (name.clone(), note)));
-    warnings.extend(notes.map(named));
+    for (name, notes) in notes {
+        warnings.extend(notes.into_iter().map(|note| note.about(&name)));
+    }
     let wanted = DeployIntent {
         kind: DeployKind::Deploy,
         target: Arc::new(target),

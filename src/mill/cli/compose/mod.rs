@@ -1,6 +1,7 @@
 //! Implements the `mill compose` commands, and reads Compose files for the others.
 
 mod disk;
+pub(super) mod identity;
 mod project;
 
 use std::fs::File;

@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
+use mill_api::daemon::DaemonState;
 use mill_api::deploys::DeployRequest;
 use mill_api::secrets::Value;
 use mill_compose::{Conversion, ConvertOptions, Findings, Model, Request};
@@ -9,6 +10,7 @@ use mill_config::{Diagnostics, Source, ValidConfig};
 
 use super::Disk;
 use crate::cli::attachments;
+use crate::cli::connection::ConnectionArgs;
 use crate::cli::error::CliError;
 
 /// The files of a project, before they are read.
@@ -46,6 +48,18 @@ impl ComposeFiles {
         mill_compose::read(&self.request, &self.disk).map_err(|findings| self.wrong(findings))
     }
 
+    /// Asks the cluster for the project's state, which later reads take into account. Returns false if the node is too old to tell.
+    pub(crate) async fn look_up(&mut self, reach: &ConnectionArgs) -> Result<bool, CliError> {
+        let Some(project) = self.read()?.project() else { return Ok(true) };
+        let api = reach.api()?;
+        if reach.is_on_node() && api.daemon().await?.state == DaemonState::Idle {
+            return Ok(true);
+        }
+        let Some(state) = api.project_state(&project).await? else { return Ok(false) };
+        self.request.deployed = state;
+        Ok(true)
+    }
+
     /// Converts it into a config whose paths are relative to `directory`.
     pub(crate) fn convert(&self, model: &Model, directory: &Path, is_on_node: bool) -> Conversion {
         model.convert(ConvertOptions { files: &self.disk, directory, is_on_node })
@@ -78,6 +92,7 @@ impl ComposeFiles {
             files,
             secrets: secrets.collect(),
             keep: project.conversion.kept.clone(),
+            origin: Some(project.model.origin()),
             ..DeployRequest::new(text, file, parsed.spec.name.clone())
         };
         Ok((request, parsed, project))

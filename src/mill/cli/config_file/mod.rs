@@ -7,20 +7,23 @@ mod kdl;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use clap::Args;
 use mill_api::client::ClientError;
 use mill_api::deploys::DeployRequest;
 use mill_api::plan::Warning;
-use mill_compose::{FILE_NAMES, Findings, is_compose};
+use mill_compose::{FILE_NAMES, Findings, Model, is_compose};
 use mill_config::ValidConfig;
+use mill_model::names::VolumeName;
 use mill_model::{ImageRef, ProjectName, ProjectSpec, WorkloadName};
 
 use self::kdl::ConfigText;
 use super::compose::{ComposeFiles, ComposeProject};
+use super::connection::ConnectionArgs;
 use super::error::{CliError, draw};
+use super::exit::Exit;
 use super::ui::Ui;
 
 /// Default name of a config file.
@@ -69,11 +72,21 @@ pub(crate) struct Deployment {
     pub(crate) spec: ProjectSpec,
     pub(crate) warnings: Findings,
     pub(crate) compose: Option<ComposeProject>,
+    /// The reason for which the project's state is unknown. It is reported after the file's own errors and warnings.
+    lookup_error: Option<CliError>,
+}
+
+/// The part of a project that its files define.
+pub(crate) struct ProjectFiles {
+    pub(crate) name: ProjectName,
+    /// `None` if the project was named without a file, which means all of its volumes.
+    pub(crate) volumes: Option<BTreeSet<VolumeName>>,
+    pub(crate) compose: Option<Model>,
 }
 
 enum Format {
     Config(ConfigText),
-    Compose(ComposeFiles),
+    Compose(Box<ComposeFiles>),
 }
 
 impl SourceArgs {
@@ -89,6 +102,46 @@ impl SourceArgs {
         }
     }
 
+    /// Reads the project's name, and its volumes if they are wanted. `None`: no file was named, and none is here.
+    pub(crate) async fn project_files(
+        &self,
+        reach: &ConnectionArgs,
+        wants_volumes: bool,
+    ) -> Result<Option<ProjectFiles>, CliError> {
+        let whole = |name| ProjectFiles { name, volumes: None, compose: None };
+        if self.files.is_empty() && (self.project.is_some() || !self.has_file()) {
+            return Ok(self.project.clone().map(whole));
+        }
+        match self.format()? {
+            Format::Config(config) if wants_volumes => {
+                let spec = config.prepare(self.project.as_ref())?.1.spec;
+                let name = self.project.clone().unwrap_or_else(|| spec.name.clone());
+                let named =
+                    spec.containers().flat_map(|it| it.persistent_volumes()).map(|it| it.name.clone());
+                let anonymous = reach
+                    .api()?
+                    .project_state(&name)
+                    .await?
+                    .unwrap_or_default()
+                    .anonymous_volumes
+                    .into_iter();
+                let own = anonymous
+                    .filter(|(_, service)| spec.service(service).is_some())
+                    .map(|(volume, _)| volume);
+                Ok(Some(ProjectFiles { volumes: Some(named.chain(own).collect()), ..whole(name) }))
+            }
+            Format::Config(config) => {
+                Ok(Some(whole(self.project.clone().map_or_else(|| config.project(), Ok)?)))
+            }
+            Format::Compose(mut files) => {
+                files.look_up(reach).await?;
+                let model = files.read()?;
+                let volumes = Some(model.own_volumes());
+                Ok(model.project().map(|name| ProjectFiles { name, volumes, compose: Some(model) }))
+            }
+        }
+    }
+
     /// The Compose files that are meant, also beside a mill.kdl.
     pub(crate) fn compose_files(&self) -> Result<ComposeFiles, CliError> {
         let files = self.compose();
@@ -96,7 +149,7 @@ impl SourceArgs {
             (true, Some(_)) => Ok(files),
             (true, None) => Err(no_file("there is no Compose file here or above")),
             (false, _) => match self.format()? {
-                Format::Compose(files) => Ok(files),
+                Format::Compose(files) => Ok(*files),
                 Format::Config(config) => Err(CliError::usage(format!("{} is no Compose file", config.file))
                     .hint("`mill plan` checks a config file")),
             },
@@ -110,7 +163,7 @@ impl SourceArgs {
     fn format(&self) -> Result<Format, CliError> {
         let is_yaml =
             |path: &Path| path.extension().is_some_and(|ending| ending == "yaml" || ending == "yml");
-        let mut compose = self.compose();
+        let mut compose = Box::new(self.compose());
         let unknown = match self.files.as_slice() {
             [] if Path::new(FILE).exists() => return ConfigText::read(Path::new(FILE)).map(Format::Config),
             [] if compose.first().is_none() => {
@@ -151,8 +204,30 @@ impl SourceArgs {
 impl FileArgs {
     /// Reads the project, or only `services` of it. The error contains everything that is wrong.
     pub(crate) fn read(&self, services: &[String], is_on_node: bool) -> Result<Deployment, CliError> {
+        self.prepare(self.source.format()?, services, is_on_node)
+    }
+
+    /// Reads the project for a deploy to a cluster, whose volumes, mounts and secrets a Compose file keeps.
+    pub(crate) async fn read_for(
+        &self,
+        services: &[String],
+        reach: &ConnectionArgs,
+    ) -> Result<Deployment, CliError> {
+        let mut format = self.source.format()?;
+        let lookup_error = match &mut format {
+            Format::Compose(files) => match files.look_up(reach).await {
+                Ok(true) => None,
+                Ok(false) => Some(node_too_old()),
+                Err(error) => Some(error),
+            },
+            Format::Config(_) => None,
+        };
+        Ok(Deployment { lookup_error, ..self.prepare(format, services, reach.is_on_node())? })
+    }
+
+    fn prepare(&self, format: Format, services: &[String], is_on_node: bool) -> Result<Deployment, CliError> {
         let SourceArgs { project, env_files, profiles, .. } = &self.source;
-        let (mut request, mut parsed, compose) = match self.source.format()? {
+        let (mut request, mut parsed, compose) = match format {
             Format::Config(config)
                 if !services.is_empty() || !env_files.is_empty() || !profiles.is_empty() =>
             {
@@ -180,7 +255,7 @@ impl FileArgs {
             texts: [(request.file.clone(), request.source.clone())].into(),
         };
         let warnings = compose.as_ref().map_or_else(of_config, |project| project.conversion.findings());
-        Ok(Deployment { request, spec: parsed.spec, warnings, compose })
+        Ok(Deployment { request, spec: parsed.spec, warnings, compose, lookup_error: None })
     }
 
     /// Says so if a Compose file is passed over for mill.kdl.
@@ -220,6 +295,11 @@ impl FileArgs {
 }
 
 impl Deployment {
+    /// Fails if the file was converted without the project's state. Such a request could detach data.
+    pub(crate) fn require_state(&mut self) -> Result<(), CliError> {
+        self.lookup_error.take().map_or(Ok(()), Err)
+    }
+
     pub(crate) fn draw_warnings(&self, ui: &mut Ui<'_>) -> Result<(), CliError> {
         match self.warnings.diagnostics.list.is_empty() {
             true => Ok(()),
@@ -298,6 +378,12 @@ fn parse_image(text: &str) -> Result<(WorkloadName, ImageRef), String> {
     let service = service.parse().map_err(|wrong| format!("`{service}`: {wrong}"))?;
     let image = image.parse().map_err(|wrong| format!("`{image}`: {wrong}"))?;
     Ok((service, image))
+}
+
+fn node_too_old() -> CliError {
+    CliError::new(Exit::Refused, "the node runs an older version of Mill than this client")
+        .because("it can't keep the anonymous volumes and stored secrets of a Compose project")
+        .hint("upgrade the node, or use a client of its version")
 }
 
 fn no_file(message: &str) -> CliError {

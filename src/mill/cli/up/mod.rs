@@ -43,7 +43,8 @@ pub(crate) struct UpArgs {
     #[arg(long)]
     attach: bool,
 
-    /// Make a cluster of this machine without asking, if it has none
+    /// Don't ask before making a cluster of this machine, changing a secret, detaching data, or changing a project from
+    /// another directory
     #[arg(short, long)]
     yes: bool,
 
@@ -68,12 +69,12 @@ struct ComposeFlags {
 pub(crate) async fn run(ui: &mut Ui<'_>, args: &UpArgs) -> Result<(), CliError> {
     let begun = Instant::now();
     args.file.note_choice(ui)?;
-    let mut deployment = args.file.read(&args.services, args.reach.is_on_node())?;
+    let mut deployment = args.file.read_for(&args.services, &args.reach).await?;
     ui.say(&heading(&deployment))?;
     let known = KnownWarnings::of(&deployment);
     known.say_new(ui)?;
     let api = connect(ui, args).await?;
-    let deploy = deploy::begin(ui, &api, &mut deployment, &args.build).await?;
+    let deploy = deploy::begin(ui, &api, &mut deployment, &args.build, args.yes).await?;
     follow::begun(ui, &api, &deploy, false).await?;
     known.remember();
     if !ui.json {
