@@ -8,8 +8,9 @@ use mill_config::Code;
 use mill_config::authoring::{RawDiagnostic, Span};
 
 use crate::Variables;
+use crate::passwords::VariableNotes;
 use crate::report::{FatalError, Report};
-use crate::substitute::{Substitution, Unset};
+use crate::substitute::Substitution;
 
 /// Values by name, each with the place of its name.
 pub(crate) type Assignments = BTreeMap<String, (String, Span)>;
@@ -28,7 +29,7 @@ impl EnvFile<'_> {
         &self,
         outer: &Variables,
         found: &mut Assignments,
-        unset: &mut Unset,
+        notes: &mut VariableNotes,
         report: &mut Report,
     ) -> Result<(), FatalError> {
         let mut rest = self.text.trim_start();
@@ -53,7 +54,7 @@ impl EnvFile<'_> {
                     );
                     None
                 }
-                None => outer.get(name).cloned(),
+                None => outer.get(name).cloned().or_else(|| notes.fallback(name).map(str::to_owned)),
                 Some(_) if self.is_raw => line.get(head.len() + 1..).map(str::to_owned),
                 Some(behind) => {
                     let Some((template, tail)) = value(behind) else {
@@ -64,7 +65,8 @@ impl EnvFile<'_> {
                     };
                     rest = tail;
                     let lookup = |name: &str| outer.get(name).or_else(|| Some(&found.get(name)?.0)).cloned();
-                    Some(Substitution { lookup: &lookup, unset, report }.text(&template, span)?.text)
+                    let value = Substitution { lookup: &lookup, notes, report }.text(&template, span)?;
+                    Some(notes.define(name, value))
                 }
             };
             found.extend(value.map(|value| (name.to_owned(), (value, span))));

@@ -17,6 +17,7 @@ mod locate;
 mod merge;
 mod model;
 mod normalize;
+mod passwords;
 mod paths;
 mod report;
 mod short_forms;

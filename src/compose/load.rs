@@ -11,8 +11,9 @@ use mill_model::limits::COMPOSE_DEPTH_MAX;
 use crate::dotenv::{Assignments, EnvFile};
 use crate::merge::{merge, remove_repeats, remove_reset};
 use crate::normalize::Normalizer;
+use crate::passwords::VariableNotes;
 use crate::report::{FatalError, FileKind, Report};
-use crate::substitute::{Substitution, Unset};
+use crate::substitute::Substitution;
 use crate::tree::{Map, Node, Value};
 use crate::{Files, PathKind, Request, Variables, paths, yaml};
 
@@ -24,7 +25,7 @@ pub(crate) struct Project {
     pub(crate) directory: PathBuf,
     pub(crate) tree: Node,
     pub(crate) variables: Variables,
-    pub(crate) unset: Unset,
+    pub(crate) notes: VariableNotes,
 }
 
 pub(crate) fn project(
@@ -38,7 +39,7 @@ pub(crate) fn project(
         paths.push(here.join(crate::FILE_NAMES[0]));
     }
     let directory = paths.first().map_or_else(|| here.clone(), |first| paths::parent(first));
-    let mut loader = Loader::new(files, report);
+    let mut loader = Loader { notes: VariableNotes::new(&request.deployed), ..Loader::new(files, report) };
     let documents = loader.parse_all(&paths, None)?;
     // A `.env` in the working directory counts too if no file was named, since it may name them.
     let outer = match request.files.is_empty() && request.env_files.is_empty() && *here != directory {
@@ -50,13 +51,13 @@ pub(crate) fn project(
     variables.insert(PROJECT_NAME.to_owned(), name.clone());
     let mut tree = loader.merge_all(documents, &Scope { directory: &directory, variables: &variables })?;
     tree.child_mut("services").into_iter().flat_map(Node::children_mut).for_each(remove_repeats);
-    Ok(Project { name, directory, tree, variables, unset: loader.unset })
+    Ok(Project { name, directory, tree, variables, notes: loader.notes })
 }
 
 pub(crate) struct Loader<'a> {
     files: &'a dyn Files,
     report: &'a mut Report,
-    pub(crate) unset: Unset,
+    pub(crate) notes: VariableNotes,
     /// The files and services that are being included or extended.
     trail: Vec<(PathBuf, String)>,
 }
@@ -72,7 +73,7 @@ type Bases = BTreeMap<PathBuf, Rc<Node>>;
 
 impl<'a> Loader<'a> {
     pub(crate) fn new(files: &'a dyn Files, report: &'a mut Report) -> Self {
-        Self { files, report, unset: Unset::new(), trail: vec![] }
+        Self { files, report, notes: VariableNotes::default(), trail: vec![] }
     }
 
     /// Returns `outer` over the variables of the named files, or of the directory's `.env`.
@@ -90,7 +91,7 @@ impl<'a> Loader<'a> {
             EnvFile { text: &text, start, is_raw: false }.read(
                 outer,
                 &mut found,
-                &mut self.unset,
+                &mut self.notes,
                 self.report,
             )?;
         }
@@ -106,7 +107,7 @@ impl<'a> Loader<'a> {
     ) -> Result<String, FatalError> {
         let written = documents.iter().rev().find_map(|(_, document)| document.get("name"));
         let lookup = |name: &str| variables.get(name).cloned();
-        let mut substitution = Substitution { lookup: &lookup, unset: &mut self.unset, report: self.report };
+        let mut substitution = Substitution { lookup: &lookup, notes: &mut self.notes, report: self.report };
         let written =
             written.map(|name| substitution.text(name.text(), name.span)).transpose()?.map(|name| name.text);
         let of_directory = directory.file_name().map(|name| name.to_string_lossy().into_owned());
@@ -158,7 +159,7 @@ impl<'a> Loader<'a> {
     /// Replaces a document's variables and brings it into its long form.
     fn prepare(&mut self, mut document: Node, scope: &Scope<'_>) -> Result<Node, FatalError> {
         let lookup = |name: &str| scope.variables.get(name).cloned();
-        Substitution { lookup: &lookup, unset: &mut self.unset, report: self.report }.tree(&mut document)?;
+        Substitution { lookup: &lookup, notes: &mut self.notes, report: self.report }.tree(&mut document)?;
         let home = scope.variables.get("HOME").map_or("/root", String::as_str);
         Normalizer { directory: scope.directory, home, report: self.report }
             .document(document)

@@ -11,8 +11,8 @@ use mill_model::compose::{DeployedProject, DeployedService, ProjectOrigin};
 use crate::dotenv::{Assignments, EnvFile};
 use crate::load::Project;
 use crate::normalize::RELATIVE;
+use crate::passwords::{STORED, VariableNotes, ends_sensitive};
 use crate::report::{FatalError, FileKind, Findings, Report};
-use crate::substitute::Unset;
 use crate::tree::{Map, Node, Scalar, Value};
 use crate::{Files, PathKind, Request, Variables};
 
@@ -26,27 +26,38 @@ pub struct Model {
     pub(crate) variables: Variables,
     /// The services that the files define and that aren't meant now.
     pub(crate) left_out: Map,
+    pub(crate) notes: VariableNotes,
     pub(crate) deployed: DeployedProject,
     pub(crate) report: Report,
 }
 
 impl Model {
     pub(crate) fn new(project: Project, request: &Request, files: &dyn Files, report: Report) -> Self {
-        let Project { name, directory, tree, variables, mut unset } = project;
+        let Project { name, directory, tree, variables, notes } = project;
         let mut model = Self {
             name,
             directory,
             tree,
             variables,
             left_out: Map::new(),
+            notes,
             deployed: request.deployed.clone(),
             report,
         };
         model.select(request);
-        for service in model.tree.child_mut("services").into_iter().flat_map(Node::children_mut) {
+        for (name, service) in model.tree.child_mut("services").and_then(Node::map_mut).into_iter().flatten()
+        {
+            let deployed = deployed_service(&model.deployed, name);
             // Its reason is in the report, and the other services are still checked.
-            let _ = gather_environment(service, (files, &model.variables), &mut unset, &mut model.report);
+            let _ = gather_environment(
+                service,
+                deployed,
+                (files, &model.variables),
+                &mut model.notes,
+                &mut model.report,
+            );
         }
+        model.note_passwords();
         let builds = model
             .tree
             .child_mut("services")
@@ -62,7 +73,7 @@ impl Model {
                 }
             }
         }
-        model.warn_of(&unset);
+        model.warn_of_unset();
         model
     }
 
@@ -184,7 +195,19 @@ impl Model {
         found
     }
 
-    fn warn_of(&mut self, unset: &Unset) {
+    /// Marks each variable that is given to a password variable, so that it is a secret in its other uses too.
+    fn note_passwords(&mut self) {
+        let environment = self.all_services().flat_map(|(_, service)| service.entries("environment"));
+        let values =
+            environment.filter(|(name, _)| ends_sensitive(name)).filter_map(|(_, node)| node.scalar());
+        let whole = values
+            .filter_map(|value| value.variables.first().filter(|(range, _)| range.len() == value.text.len()));
+        let names: Vec<String> = whole.map(|(_, name)| name.clone()).collect();
+        self.notes.passwords.extend(names);
+    }
+
+    fn warn_of_unset(&mut self) {
+        let unset = &self.notes.unset;
         let Some(first) = unset.values().min() else { return };
         let names: Vec<&String> = unset.keys().collect();
         let message =
@@ -223,8 +246,9 @@ fn missing_dependency(name: &str, span: Span, inactive: Option<&Node>, all: &Map
 /// Puts the variables of `env_file` below those of `environment`, and gives bare names their values.
 fn gather_environment(
     service: &mut Node,
+    deployed: Option<&DeployedService>,
     (files, variables): (&dyn Files, &Variables),
-    unset: &mut Unset,
+    notes: &mut VariableNotes,
     report: &mut Report,
 ) -> Result<(), FatalError> {
     let from_outside = |name: &str, value: &str| {
@@ -238,7 +262,17 @@ fn gather_environment(
         if file.text_at("required") != "false" || files.kind(path) != PathKind::Missing {
             let (text, start) = report.open(files, (path, FileKind::Variables), Some(file.span))?;
             EnvFile { text: &text, start, is_raw: file.text_at("format") == "raw" }
-                .read(variables, &mut found, unset, report)?;
+                .read(variables, &mut found, notes, report)?;
+        } else {
+            // The missing file may have defined any of the variables that are secrets.
+            for name in deployed
+                .into_iter()
+                .flat_map(|it| it.secret_variables.iter())
+                .filter(|(name, secret)| secret.rsplit('.').next() == Some(name))
+                .map(|(name, _)| name)
+            {
+                found.entry(name.clone()).or_insert_with(|| (STORED.to_owned(), file.span));
+            }
         }
     }
     let mut all: Map = found
@@ -246,8 +280,11 @@ fn gather_environment(
         .map(|(name, (value, span))| (name.clone(), Node::new(from_outside(name, value), *span)))
         .collect();
     for (name, node) in service.entries("environment") {
-        let outside = variables.get(name).filter(|_| node.scalar().is_none());
-        report.spend(outside.map_or(0, String::len), node.span)?;
+        let outside = match node.scalar() {
+            Some(_) => None,
+            None => variables.get(name).map(String::as_str).or_else(|| notes.fallback(name)),
+        };
+        report.spend(outside.map_or(0, str::len), node.span)?;
         all.insert(
             name.to_owned(),
             outside.map_or_else(|| node.clone(), |value| node.with(from_outside(name, value))),

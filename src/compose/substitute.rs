@@ -1,20 +1,16 @@
 //! Replaces `$NAME` and `${NAME…}` by the values of variables.
 
-use std::collections::BTreeMap;
-
 use mill_config::Code;
 use mill_config::authoring::{RawDiagnostic, Span, quote};
 use mill_model::limits::COMPOSE_DEPTH_MAX;
 
+use crate::passwords::{VariableNotes, is_sensitive};
 use crate::report::{FatalError, Report};
 use crate::tree::{Node, Scalar, Value};
 
-/// The variables that had no value, each with its first use.
-pub(crate) type Unset = BTreeMap<String, Span>;
-
 pub(crate) struct Substitution<'a> {
     pub(crate) lookup: &'a dyn Fn(&str) -> Option<String>,
-    pub(crate) unset: &'a mut Unset,
+    pub(crate) notes: &'a mut VariableNotes,
     pub(crate) report: &'a mut Report,
 }
 
@@ -64,7 +60,7 @@ impl Substitution<'_> {
         result: &mut Scalar,
     ) -> Result<(), FatalError> {
         let (name, rule) = split_name(inner);
-        let value = (self.lookup)(name);
+        let value = (self.lookup)(name).or_else(|| self.notes.fallback(name).map(str::to_owned));
         self.report.spend(value.as_ref().map_or(0, String::len), span)?;
         // With a colon, an empty value counts as none.
         let value = value.filter(|value| !rule.starts_with(':') || !value.is_empty());
@@ -77,7 +73,10 @@ impl Substitution<'_> {
             (None | Some('-' | '?'), Some(value)) => result.push(&value, Some(name)),
             (Some('-'), None) | (Some('+'), Some(_)) => self.append(argument, below, result)?,
             (Some('+'), None) => {}
-            (None, None) => _ = self.unset.entry(name.to_owned()).or_insert(span),
+            (None, None) => {
+                self.notes.unset.entry(name.to_owned()).or_insert(span);
+                result.lacks_password |= is_sensitive(name);
+            }
             (Some('?'), None) => {
                 let problem = RawDiagnostic::new(
                     Code::UnsetVariable,

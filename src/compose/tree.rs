@@ -43,6 +43,8 @@ pub(crate) struct Scalar {
     pub(crate) is_typed: bool,
     /// The parts that variables gave, in order. Passwords are known by them.
     pub(crate) variables: Vec<(Range<usize>, String)>,
+    /// True if it names a password variable that is unset.
+    pub(crate) lacks_password: bool,
 }
 
 impl Scalar {

@@ -5,6 +5,8 @@ use std::path::Path;
 
 use mill_api::plan::{Warning, WarningCode};
 use mill_fsm::{Cluster, DeployKind, Outcome};
+use mill_model::spec::EnvVar;
+use mill_model::template::Part;
 use mill_model::{ContainerSpec, ProjectName, ProjectSpec, ServiceSpec, VolumeId};
 
 use crate::plan::Notes;
@@ -26,6 +28,7 @@ pub fn of(cluster: &Cluster, target: &ProjectSpec) -> Notes {
         let before = before.map(|(_, container, _)| container);
         let mut warnings = vec![];
         if before != Some(container) {
+            warnings.extend(before.into_iter().flat_map(|old| dropped_secrets(old, container)));
             warnings.extend(node_network(container));
         }
         let old_ports = last.as_ref().and_then(|spec| spec.service(name)).map(|spec| &spec.listen);
@@ -58,6 +61,23 @@ pub fn last_spec(cluster: &Cluster, name: &ProjectName) -> Option<ProjectSpec> {
     let last =
         history.find(|past| past.outcome == Outcome::Succeeded && past.kind != DeployKind::Undeploy)?;
     Some(last.target.as_ref().clone())
+}
+
+/// Finds variables that had a secret and are now plain text, as after `PASSWORD=` in a copy of `.env.example`.
+fn dropped_secrets(old: &ContainerSpec, new: &ContainerSpec) -> Vec<Warning> {
+    let has_secret =
+        |variable: &&EnvVar| variable.value.parts.iter().any(|part| matches!(part, Part::Secret(_)));
+    let plain = new.env.iter().filter(|variable| !has_secret(variable));
+    let dropped =
+        plain.filter(|variable| old.env.iter().filter(has_secret).any(|it| it.name == variable.name));
+    let warning = |variable: &EnvVar| {
+        Warning::new(
+            WarningCode::SecretChanged,
+            format!("{} no longer gets its stored secret", variable.name),
+            "an empty variable replaces the secret; an unset one keeps it",
+        )
+    };
+    dropped.map(warning).collect()
 }
 
 fn node_network(container: &ContainerSpec) -> Option<Warning> {

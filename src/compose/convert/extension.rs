@@ -3,14 +3,19 @@
 use mill_config::Code;
 use mill_config::authoring::{RawDiagnostic, did_you_mean, quote, text};
 use mill_config::reference::{Field, SERVICE, TASK};
+use mill_model::template::Part;
 
 use super::page::{Line, TRUE};
-use super::{Converter, Workload};
+use super::{Converter, Workload, unsupported};
 use crate::normalize::flag;
+use crate::passwords::{ends_sensitive, has_login, is_sensitive};
 use crate::tree::{Node, Value};
 
 /// The fields of `health` of which it has one.
 const PROBES: [&str; 5] = ["path", "tcp", "exec", "grpc", "image"];
+
+/// The fields whose values can refer to secrets.
+const TEMPLATES: [&str; 4] = ["command", "entrypoint", "env", "exec"];
 
 impl Converter<'_> {
     pub(super) fn extension(&mut self, workload: &mut Workload<'_>) {
@@ -28,7 +33,10 @@ impl Converter<'_> {
                 ("task", _) if flag(node.text()).is_some() => {}
                 ("node", _) => workload.add(Line::new("place", node.span).field("node", text(node.text()))),
                 (_, Some(field)) => {
-                    lines(field, node).into_iter().for_each(|line| put(workload, line, field));
+                    let mut writer = FieldWriter { converter: self, workload };
+                    for line in writer.lines(field, node) {
+                        put(workload, line, field);
+                    }
                 }
                 (_, None) => {
                     let kind = if workload.is_task { "task" } else { "service" };
@@ -71,45 +79,101 @@ fn put(workload: &mut Workload<'_>, mut line: Line, field: &Field) {
     }
 }
 
-/// Returns the lines of a field. In a map, a key that isn't one of its fields is its value: `route: {a.com: {path: /api}}`.
-fn lines(field: &Field, node: &Node) -> Vec<Line> {
-    let line = Line::new(field.name, node.span);
-    match &node.value {
-        Value::Null => vec![line],
-        Value::Scalar(scalar) => vec![line.value(value(field, &scalar.text))],
-        Value::List(items)
-            if field.repeats && !field.fields.is_empty()
-                || items.iter().any(|item| item.scalar().is_none()) =>
-        {
-            items.iter().flat_map(|item| lines(field, item)).collect()
-        }
-        Value::List(items) => {
-            vec![Line { values: items.iter().map(|item| value(field, item.text())).collect(), ..line }]
-        }
-        Value::Map(map) => {
-            let is_value = |(name, node): (&String, &Node)| {
-                node.scalar().is_none() && !field.fields.iter().any(|known| known.name == name)
-            };
-            match map.iter().all(is_value) && !field.fields.is_empty() {
-                true => map
-                    .iter()
-                    .map(|(name, node)| Line {
-                        fields: fields(field, node),
-                        ..Line::new(field.name, node.key).value(value(field, name))
-                    })
-                    .collect(),
-                false => vec![Line { fields: fields(field, node), ..line }],
-            }
-        }
-    }
+/// Writes the fields of one service's `x-mill`, without the passwords that variables put there.
+struct FieldWriter<'w, 'a> {
+    converter: &'w mut Converter<'a>,
+    workload: &'w Workload<'w>,
 }
 
-fn fields(field: &Field, node: &Node) -> Vec<Line> {
-    let one = |(name, node): (&String, &Node)| match field.fields.iter().find(|known| known.name == name) {
-        Some(known) => lines(known, node),
-        None => vec![Line::new(name, node.key).text(node.text())],
-    };
-    node.map().into_iter().flatten().flat_map(one).collect()
+impl FieldWriter<'_, '_> {
+    /// Returns the lines of a field. In a map, a key that isn't one of its fields is its value: `route: {a.com: {path: /api}}`.
+    fn lines(&mut self, field: &Field, node: &Node) -> Vec<Line> {
+        let line = Line::new(field.name, node.span);
+        let is_value = |(name, node): (&String, &Node)| {
+            node.scalar().is_none() && !field.fields.iter().any(|known| known.name == name)
+        };
+        match &node.value {
+            Value::Null => vec![line],
+            Value::Scalar(_) => vec![line.value(self.scalar(field, node))],
+            Value::List(items)
+                if field.repeats && !field.fields.is_empty()
+                    || items.iter().any(|item| item.scalar().is_none()) =>
+            {
+                items.iter().flat_map(|item| self.lines(field, item)).collect()
+            }
+            Value::List(items) => {
+                vec![Line { values: items.iter().map(|item| self.scalar(field, item)).collect(), ..line }]
+            }
+            Value::Map(map) if map.iter().all(is_value) && !field.fields.is_empty() => map
+                .iter()
+                .map(|(name, node)| Line {
+                    fields: self.fields(field, node),
+                    ..Line::new(field.name, node.key).value(value(field, name))
+                })
+                .collect(),
+            Value::Map(_) => vec![Line { fields: self.fields(field, node), ..line }],
+        }
+    }
+
+    fn fields(&mut self, field: &Field, node: &Node) -> Vec<Line> {
+        let one = |(name, node): (&String, &Node)| match field.fields.iter().find(|known| known.name == name)
+        {
+            Some(known) => self.lines(known, node),
+            None => {
+                let hidden = self.hide(field, node, is_sensitive(name));
+                vec![Line::new(name, node.key).value(hidden.unwrap_or_else(|| text(node.text())))]
+            }
+        };
+        node.map().into_iter().flatten().flat_map(one).collect()
+    }
+
+    fn scalar(&mut self, field: &Field, node: &Node) -> String {
+        self.hide(field, node, false).unwrap_or_else(|| value(field, node.text()))
+    }
+
+    /// Returns a replacement for a value with a password, and reports an error if the field can't name a secret.
+    fn hide(&mut self, field: &Field, node: &Node, is_secret: bool) -> Option<String> {
+        let scalar = node.scalar().filter(|scalar| !scalar.variables.is_empty())?;
+        let notes = &self.converter.model.notes;
+        if TEMPLATES.contains(&field.name) {
+            let hidden = self.converter.template(self.workload, scalar, is_secret);
+            if hidden.parts.iter().all(|part| matches!(part, Part::Text(_))) {
+                return None;
+            }
+            // The rest may have references of its own, written as `$${…}`.
+            let written = hidden.parts.into_iter().filter_map(|part| match part {
+                Part::Text(text) => Some(text),
+                Part::Secret(name) => Some(format!("${{secret({name})}}")),
+                _ => None,
+            });
+            return Some(text(&written.collect::<String>()));
+        }
+        // `TOKEN_SERVICE_HOST` is no reason to refuse a file.
+        let is_password = |name: &str, text: &str| {
+            ends_sensitive(name)
+                || name.ends_with("_PWD")
+                || notes.passwords.contains(name)
+                || has_login(text)
+        };
+        let mut pieces = scalar.pieces().into_iter();
+        let variable =
+            pieces.find_map(|(text, name)| name.filter(|name| is_secret || is_password(name, text)))?;
+        let hint = match field.name {
+            "before" => format!(
+                "pass it in `environment`, and write `$${variable}` here: the container's shell expands it"
+            ),
+            "basic-auth" => {
+                "store `NAME:PASSWORD` with `mill secret set`, and write the secret's name here".to_owned()
+            }
+            _ => "remove it, or rename the variable if it isn't a password".to_owned(),
+        };
+        let problem = unsupported(
+            node.span,
+            format!("`{}` can't keep the password {} secret", field.name, quote(variable)),
+        );
+        self.converter.error(problem.because("every viewer of the project can read this field").hint(hint));
+        Some(text(""))
+    }
 }
 
 /// Writes a value in the kind that its field takes: after `${N}`, YAML no longer says which it is.

@@ -12,6 +12,7 @@ mod resources;
 mod rules;
 mod secrets;
 mod service;
+mod stored_secrets;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -61,6 +62,8 @@ struct Converter<'a> {
     options: ConvertOptions<'a>,
     report: Report,
     secrets: BTreeMap<SecretName, Secret>,
+    /// The stored secrets that stand in for unset variables.
+    kept_secrets: BTreeSet<String>,
     /// The services by the names that lead to them.
     host_names: BTreeMap<String, &'a str>,
     /// The names of volumes in the file, by their names in Mill.
@@ -92,6 +95,7 @@ impl Model {
             options,
             report: self.report.clone(),
             secrets: BTreeMap::new(),
+            kept_secrets: BTreeSet::new(),
             host_names: names::of_services(self),
             volume_spellings: BTreeMap::new(),
             volume_names: self.volume_names(),
@@ -103,6 +107,7 @@ impl Model {
             comments: vec![],
         };
         let page = converter.project();
+        converter.report_stored_secrets(&page);
         let Converter { report, secrets, builds, missing_directories, .. } = converter;
         let kept = self.left_out.keys().filter_map(|name| likeness(name)?.parse().ok()).collect();
         let mut conversion = Conversion {

@@ -10,6 +10,7 @@ use mill_model::{SecretBox, SecretName};
 
 use super::page::{Line, TRUE};
 use super::{Converter, Workload, differs, names};
+use crate::passwords::{STORED, has_login, is_sensitive};
 use crate::tree::{Node, Scalar};
 
 /// A value that goes to the cluster beside the config.
@@ -51,7 +52,7 @@ impl<'a> Converter<'a> {
                         .hint("put it into quotes"),
                 );
             }
-            let value = self.template(workload, scalar, is_sensitive(name) || has_login(&scalar.text));
+            let value = self.template(workload, scalar, is_sensitive(name));
             block.fields.push(Line::new(name, node.key).value(template(&value)));
         }
         workload.lines.extend((!block.fields.is_empty()).then_some(block));
@@ -62,13 +63,18 @@ impl<'a> Converter<'a> {
     }
 
     /// Replaces the passwords that variables gave by references. With `is_secret`, some variable in it is one.
-    fn template(&mut self, workload: &Workload<'_>, scalar: &Scalar, is_secret: bool) -> Template {
-        let hides_all = is_secret && !has_password(scalar);
+    pub(super) fn template(&mut self, workload: &Workload<'_>, scalar: &Scalar, is_secret: bool) -> Template {
+        let notes = &self.model.notes;
+        let names_password = scalar.variables.iter().any(|(_, name)| is_sensitive(name));
+        let hides_all = (is_secret || has_login(&scalar.text)) && !names_password;
         let part = |(text, variable): (&str, Option<&str>)| {
             let variable = variable.filter(|name| {
-                (hides_all || is_sensitive(name) || has_login(text)) && text.len() <= SECRET_BYTES_MAX
+                (hides_all || notes.is_password(name, text)) && text.len() <= SECRET_BYTES_MAX
             });
             let secret = variable.and_then(|variable| {
+                if text.contains(STORED) {
+                    return self.stored_variable(workload, variable);
+                }
                 // The name mustn't depend on which other services are deployed with this one.
                 let is_shared = self.model.variables.get(variable).is_some_and(|value| value == text);
                 let is_taken =
@@ -88,7 +94,7 @@ impl<'a> Converter<'a> {
     }
 
     /// Adds a secret, and returns its name: this one, or one like it that is free.
-    fn keep(&mut self, name: &str, value: &[u8], origin: &SecretOrigin) -> Option<String> {
+    pub(super) fn keep(&mut self, name: &str, value: &[u8], origin: &SecretOrigin) -> Option<String> {
         let name = secret_name(name);
         let candidates = [name.clone()].into_iter().chain((2..).map(|number| format!("{name}.{number}")));
         let is_free =
@@ -114,21 +120,35 @@ impl<'a> Converter<'a> {
                     "secrets" => {
                         self.secret(name, definition).map(|secret| secret_line(&secret, &path, used))
                     }
-                    _ if let Some(content) = content.filter(|content| has_password(content)) => {
-                        let secret = self.keep(
-                            &format!("config.{name}"),
-                            content.text.as_bytes(),
-                            &SecretOrigin::Config(name.to_owned()),
-                        );
-                        secret.map(|secret| secret_line(&secret, &path, used))
+                    _ if let Some(secret) =
+                        content.and_then(|content| self.secret_content(name, content)) =>
+                    {
+                        Some(secret_line(&secret, &path, used))
                     }
-                    _ if is_sensitive(definition.text_at("environment")) => {
+                    _ if self.is_password_variable(definition.text_at("environment")) => {
                         self.secret(name, definition).map(|secret| secret_line(&secret, &path, used))
                     }
                     _ => self.config(definition, &path, used),
                 });
             }
         }
+    }
+
+    /// Returns the secret for a config whose `content` has a password.
+    fn secret_content(&mut self, config: &str, content: &Scalar) -> Option<String> {
+        let name = secret_name(&format!("config.{config}"));
+        let needs_stored = content.text.contains(STORED);
+        if needs_stored || content.lacks_password && self.model.deployed.has_secret(&name) {
+            self.stored_secret(&name)
+        } else if self.model.notes.has_password(content) {
+            self.keep(&name, content.text.as_bytes(), &SecretOrigin::Config(config.to_owned()))
+        } else {
+            None
+        }
+    }
+
+    fn is_password_variable(&self, name: &str) -> bool {
+        self.model.notes.is_password(name, self.model.variables.get(name).map_or("", String::as_str))
     }
 
     /// Returns the name in Mill of a secret of the project.
@@ -148,6 +168,12 @@ impl<'a> Converter<'a> {
                 (read.map_err(|error| error.to_string()), SecretOrigin::File(file.text().into()), file.span)
             }
             None => {
+                let value = self.model.variables.get(definition.text_at("environment"));
+                if value.is_none_or(|value| value.contains(STORED))
+                    && let Some(stored) = self.stored_secret(&secret_name(name))
+                {
+                    return Some(stored);
+                }
                 let (variable, value) = self.variable_of(definition)?;
                 (Ok(value.into()), SecretOrigin::Variable(variable.text().to_owned()), variable.span)
             }
@@ -214,7 +240,7 @@ impl<'a> Converter<'a> {
             );
             return None;
         };
-        let value = self.model.variables.get(variable.text());
+        let value = self.model.variables.get(variable.text()).filter(|value| !value.contains(STORED));
         if value.is_none() {
             let problem = RawDiagnostic::new(
                 Code::UnsetVariable,
@@ -241,22 +267,4 @@ fn is_external(definition: &Node) -> bool {
 fn secret_name(name: &str) -> String {
     name.trim_start_matches(['.', '-'])
         .replace(|c: char| !c.is_ascii_alphanumeric() && !"._-".contains(c), "_")
-}
-
-/// Returns true if a variable's name says that its value is a password.
-fn is_sensitive(name: &str) -> bool {
-    let name = name.to_uppercase();
-    let is_last = |word: &str| ["KEY", "KEYS", "PASS", "SALT"].iter().any(|end| word.ends_with(end));
-    ["PASSW", "PASSPHRASE", "SECRET", "TOKEN", "_PWD"].iter().any(|part| name.contains(part))
-        || name.split(['_', '.', '-']).any(is_last)
-}
-
-/// Returns true for an address with a password: `postgres://app:hunter2@db`.
-fn has_login(value: &str) -> bool {
-    let authority = value.split_once("://").and_then(|(_, rest)| rest.rsplit_once('@'));
-    authority.is_some_and(|(login, _)| login.contains(':'))
-}
-
-fn has_password(scalar: &Scalar) -> bool {
-    scalar.variables.iter().any(|(_, name)| is_sensitive(name))
 }

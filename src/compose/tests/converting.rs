@@ -41,6 +41,18 @@ fn printed_model_reads_back_as_the_same_model() {
 fn passwords_from_outside_the_file_stay_out_of_the_config() {
     for (keys, expected) in [
         ("environment: [A=$DB_PASSWORD]", &["DB_PASSWORD=hunter2"][..]),
+        ("environment: {A: $DERIVED}", &["DERIVED=-phunter2"]),
+        ("environment: {A: $JDBC}", &["JDBC=jdbc:mysql://db/a?user=a&password=hunter7"]),
+        ("environment: {A: $GO}", &["GO=a:hunter8@tcp(db)/a"]),
+        ("environment: {A: 'Server=db;Pwd = $PLAIN'}", &["PLAIN=hunter5"]),
+        ("environment: {API_KEY: $PLAIN, A: x$PLAIN}", &["PLAIN=hunter5"]),
+        ("command: serve db://app:$PLAIN@db", &["PLAIN=hunter5"]),
+        (
+            "x-mill: {env: {A: $DB_PASSWORD}, health: {exec: [ping, $DERIVED]}}",
+            &["DB_PASSWORD=hunter2", "DERIVED=-phunter2"],
+        ),
+        ("configs: [a]\n}configs: {a: {content: $URL}}", &["config.a=db://app:hunter6@db"]),
+        ("configs: [a]\n}configs: {a: {environment: DERIVED}}", &["a=-phunter2"]),
         ("environment: [DB_PASSWORD]", &["DB_PASSWORD=hunter2"]),
         ("environment: {API_KEY: $PLAIN}", &["PLAIN=hunter5"]),
         ("environment: {A: $URL}", &["URL=db://app:hunter6@db"]),
@@ -55,7 +67,9 @@ fn passwords_from_outside_the_file_stay_out_of_the_config() {
     ] {
         let (keys, top) = keys.split_once("\n}").unwrap_or((keys, ""));
         let project = Project::web(keys).file("compose.override.yaml", top).variable("USER", "ann");
-        let project = project.file(".env", "DB_PASSWORD=hunter2\nPLAIN=hunter5\nURL=db://app:hunter6@db");
+        let variables = "DB_PASSWORD=hunter2\nPLAIN=hunter5\nURL=db://app:hunter6@db\nDERIVED=-p$DB_PASSWORD\n\
+                         JDBC=jdbc:mysql://db/a?user=a&password=hunter7\nGO=a:hunter8@tcp(db)/a";
+        let project = project.file(".env", variables);
         assert_eq!(secrets(&project), expected, "{keys}");
         assert!(!project.config().source.contains("hunter"), "{keys}");
     }
@@ -215,4 +229,13 @@ fn reader_of_a_directory_that_another_service_writes_gets_no_copy() {
         let config = project.file("compose.override.yaml", writer).file("uploads/a", "x").config().source;
         assert!(config.contains(&format!("mount \"/srv/shop/{source}\"")), "{config}");
     }
+}
+
+#[test]
+fn password_is_refused_in_a_field_that_viewers_read() {
+    let keys = "x-mill: {volume: {a: {path: /a, backup: {before: 'dump -p$DB_PASSWORD'}}}}";
+    let conversion = Project::web(keys).variable("DB_PASSWORD", "hunter2").convert(true).unwrap();
+    let errors = conversion.findings().diagnostics.list;
+    assert!(errors[0].message.contains("DB_PASSWORD"), "{errors:?}");
+    assert!(!conversion.source.contains("hunter2"), "{}", conversion.source);
 }

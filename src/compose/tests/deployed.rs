@@ -1,4 +1,4 @@
-//! Tests that a conversion keeps the volumes and mounts of a deployed project.
+//! Tests that a conversion keeps the volumes, mounts and secrets of a deployed project.
 
 use serde_json::json;
 
@@ -43,4 +43,31 @@ fn remote_client_keeps_the_directory_that_was_mounted_from_the_node() {
         kept.source
     );
     assert!(Project::web("volumes: ['./other:/data']").deployed(&state).findings().has_errors());
+}
+
+#[test]
+fn clone_without_env_file_gives_the_same_config_and_changes_no_secret() {
+    for (keys, top) in [
+        ("environment: [DB_PASSWORD]", ""),
+        (
+            "environment: {A: '${DB_PASSWORD:?}', B: '${DB_PASSWORD:-default}', C: 'db://a:$DB_PASSWORD@db'}",
+            "",
+        ),
+        ("command: serve -p$DB_PASSWORD", ""),
+        ("env_file: app.env", ""),
+        ("env_file: [{path: .env, required: false}]", ""),
+        ("secrets: [a]", "secrets: {a: {environment: DB_PASSWORD}}"),
+        ("configs: [a]", "configs: {a: {content: 'x $DB_PASSWORD'}}"),
+    ] {
+        let clone =
+            || Project::web(keys).file("compose.override.yaml", top).file("app.env", "A=-p$DB_PASSWORD");
+        let first = clone().file(".env", "DB_PASSWORD=hunter2").config();
+        let web = json!({"volumes": {}, "mounts": {}, "secret_variables": {"DB_PASSWORD": "DB_PASSWORD"}});
+        let state = json!({"secrets": first.secrets.keys().collect::<Vec<_>>(), "services": {"web": web}});
+        let second = clone().deployed(&state).config();
+        assert_eq!(second.source, first.source, "{keys}");
+        assert!(second.secrets.is_empty(), "{keys}");
+    }
+    let misplaced = Project::web("user: $DB_PASSWORD").deployed(&json!({"secrets": ["DB_PASSWORD"]}));
+    assert!(misplaced.findings().has_errors());
 }
