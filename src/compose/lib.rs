@@ -57,6 +57,21 @@ pub trait Files {
 
     /// Returns the size of a file or directory if it can travel with a deploy.
     fn portable_size(&self, path: &Path) -> Option<usize>;
+
+    /// Lists the files of a path that can travel with a deploy: the file itself, or those below a directory.
+    fn list(&self, path: &Path) -> Vec<LocalFile>;
+}
+
+/// A file of the project's machine.
+#[derive(Debug, Clone)]
+pub struct LocalFile {
+    /// Its path below the listed directory. Empty if the file itself was listed.
+    pub name: String,
+    pub content: Vec<u8>,
+    /// Permission bits.
+    pub mode: u32,
+    pub uid: u32,
+    pub gid: u32,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

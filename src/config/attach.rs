@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use mill_model::ContainerSpec;
 use mill_model::limits::{FILES_BYTES_MAX, FILES_MAX};
 use mill_model::spec::{ConfigFile, FileEntry};
 
@@ -9,6 +10,7 @@ use crate::code::Code;
 use crate::options::files::are_tree;
 use crate::raw_diagnostic::{RawDiagnostic, quote};
 use crate::span::Span;
+use crate::value::path::tidy;
 use crate::{Diagnostics, ValidConfig};
 
 /// The entries of files and directories, by the `from` that names them.
@@ -58,6 +60,7 @@ impl ValidConfig {
                 file.entries.sort_by(|a, b| a.name.cmp(&b.name));
             }
         }
+        self.spec.containers_mut().for_each(drop_hidden_content);
         Ok(())
     }
 
@@ -66,6 +69,20 @@ impl ValidConfig {
             let paths = workload.container.lists.get("file").into_iter().flatten();
             workload.container.options.files.iter().zip(paths.map(|path| path.span))
         })
+    }
+}
+
+/// Empties each file at whose path a secret is mounted. Only the mount point is needed, and the file may be the secret.
+fn drop_hidden_content(container: &mut ContainerSpec) {
+    for file in &mut container.options.files {
+        for entry in &mut file.entries {
+            let path = tidy(&format!("{}/{}", file.path, entry.name));
+            if container.secrets.iter().any(|secret| tidy(&secret.path) == path) {
+                entry.content = Default::default();
+            }
+            // Only answers have one.
+            entry.summary = None;
+        }
     }
 }
 

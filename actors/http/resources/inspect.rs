@@ -5,11 +5,13 @@
 
 use mill_api::access::Access;
 use mill_api::actors::{Actor, Actors};
-use mill_api::inspect::{self, Inspected};
+use mill_api::inspect::{self, Inspected, WorkloadSpec};
 use mill_api::names::NameIndex;
 use mill_api::objects::{ObjectIndex, ObjectRef};
 use mill_api::{ApiError, Code};
+use mill_model::spec::{FileContent, FileSummary};
 use mill_views::View;
+use sha2::{Digest as _, Sha256};
 
 use super::actors::both;
 use super::{registries, secrets, tokens};
@@ -49,7 +51,35 @@ async fn one<B: Backend>(Call { server, caller, cluster, .. }: Call<B>, name: St
             add_tail(&server, progress).await;
         }
     }
+    if !Access::Deploy.admits(&caller.role, None) {
+        hide_files(&mut inspected);
+    }
     Ok(inspected)
+}
+
+/// Replaces the content of a spec's files by their size and digest. A deployer can read them in the container anyway.
+fn hide_files(inspected: &mut Inspected) {
+    let containers = match inspected {
+        Inspected::Alloc { spec, .. } | Inspected::Service { spec, .. } | Inspected::Task { spec, .. } => {
+            match spec.as_mut() {
+                WorkloadSpec::Service(service) => vec![&mut service.container],
+                WorkloadSpec::Task(task) => vec![&mut task.container],
+            }
+        }
+        Inspected::Project { spec, .. } => spec.containers_mut().collect(),
+        Inspected::Node { .. }
+        | Inspected::Deploy { .. }
+        | Inspected::Secret(_)
+        | Inspected::Token { .. }
+        | Inspected::Registry { .. }
+        | Inspected::Actor { .. } => vec![],
+    };
+    let files = containers.into_iter().flat_map(|container| &mut container.options.files);
+    for entry in files.flat_map(|file| &mut file.entries) {
+        let FileContent(bytes) = std::mem::take(&mut entry.content);
+        entry.summary =
+            Some(FileSummary { size: bytes.len(), digest: format!("sha256:{:x}", Sha256::digest(&bytes)) });
+    }
 }
 
 fn is_unknown(found: &Result<ObjectRef, ApiError>) -> bool {

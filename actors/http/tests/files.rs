@@ -18,6 +18,7 @@ fn request(web: &str, entries: &[(&str, &[u8])]) -> DeployRequest {
         name: (*name).to_owned(),
         content: FileContent((*bytes).into()),
         executable: false,
+        summary: None,
     };
     DeployRequest {
         source: format!("service \"web\" {{ image \"r.test/web:1\"; {web} }}"),
@@ -81,4 +82,28 @@ async fn service_with_a_mount_needs_a_node_that_allows_it_and_is_held_to_that() 
     let place = room.act(|world| world.cluster.projects[&web.project].services[&web.name].spec.place.clone());
     assert_eq!(place, [Place::Node { name }]);
     assert_eq!(room.api().plan(&mount).await.unwrap().services[0].change, Change::Unchanged);
+}
+
+#[tokio::test]
+async fn viewer_gets_size_and_digest_and_a_file_below_a_secret_is_not_stored() {
+    let room = TestApi::new(World::new()).await;
+    let fields = "file \"/etc/web\" from=\"conf\"; secret \"key\" path=\"/etc/web/key\"";
+    let mut request = request(fields, &[("a", b"abc"), ("key", b"key")]);
+    request.secrets.insert(
+        "key".parse().unwrap(),
+        mill_api::secrets::Value::new(mill_model::SecretBox::new("key".into())),
+    );
+    room.api().deploy(&request).await.unwrap();
+    room.settle();
+    let token = serde_json::from_str(r#"{"name": "viewer", "role": "viewer"}"#).unwrap();
+    let viewer = room.remote(room.api().create_token(&token).await.unwrap().token).await;
+    for name in ["shop/web", "project:shop"] {
+        let stored = serde_json::to_string(&room.api().inspect(name).await.unwrap()).unwrap();
+        assert!(stored.contains("\"YWJj\"") && !stored.contains("\"a2V5\""), "{stored}");
+        let shown = serde_json::to_string(&viewer.inspect(name).await.unwrap()).unwrap();
+        assert!(
+            !shown.contains("YWJj") && shown.contains(r#""size":3,"digest":"sha256:ba7816bf"#),
+            "{shown}"
+        );
+    }
 }

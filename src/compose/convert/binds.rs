@@ -24,6 +24,7 @@ impl<'a> Converter<'a> {
     pub(super) fn portable(&mut self, source: &str, target: &str, origin: Span) -> Option<Line> {
         let size = self.options.files.portable_size(Path::new(source))?;
         self.file_bytes_left = self.file_bytes_left.checked_sub(size)?;
+        self.travelling.insert(target.to_owned(), source.to_owned());
         let from = match TIME_ZONE.contains(&source) {
             true => source.into(),
             false => paths::relative(Path::new(source), self.options.directory),

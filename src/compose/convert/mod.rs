@@ -8,6 +8,7 @@ mod mounts;
 mod names;
 mod page;
 mod ports;
+mod private_files;
 mod resources;
 mod rules;
 mod secrets;
@@ -20,7 +21,8 @@ use std::path::Path;
 use mill_config::authoring::{RawDiagnostic, Span, likeness, quote, text};
 use mill_config::{Code, Diagnostic, Source};
 use mill_model::limits::{COMPOSE_ITEMS_MAX, FILES_BYTES_MAX, WORKLOADS_PER_PROJECT_MAX};
-use mill_model::{SecretName, VolumeName, WorkloadName};
+use mill_model::names::VolumeName;
+use mill_model::{SecretName, WorkloadName};
 
 pub use self::build::Build;
 use self::page::{Line, Page};
@@ -73,6 +75,8 @@ struct Converter<'a> {
     shared_volumes: BTreeSet<&'a str>,
     written_directories: BTreeSet<&'a str>,
     file_bytes_left: usize,
+    /// The files and directories that travel with the current service: their sources, by their paths in the container.
+    travelling: BTreeMap<String, String>,
     builds: Vec<Build>,
     missing_directories: Vec<String>,
     /// Complaints since the last service was written.
@@ -102,6 +106,7 @@ impl Model {
             shared_volumes: mounts::shared_volumes(self),
             written_directories: binds::written_directories(self, options.files),
             file_bytes_left: FILES_BYTES_MAX,
+            travelling: BTreeMap::new(),
             missing_directories: vec![],
             builds: vec![],
             comments: vec![],
@@ -245,6 +250,7 @@ impl<'a> Converter<'a> {
         self.resources(&mut workload);
         self.mounts(&mut workload);
         self.secrets_and_configs(&mut workload);
+        self.private_files(&mut workload);
         self.lifecycle(&mut workload);
         self.placement(&mut workload);
         self.options(&mut workload);

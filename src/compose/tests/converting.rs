@@ -239,3 +239,27 @@ fn password_is_refused_in_a_field_that_viewers_read() {
     assert!(errors[0].message.contains("DB_PASSWORD"), "{errors:?}");
     assert!(!conversion.source.contains("hunter2"), "{}", conversion.source);
 }
+
+#[test]
+fn private_files_become_secrets_and_keep_their_permissions() {
+    let project = Project::web("volumes: ['./.env:/app/.env:ro', './private:/p:ro', './tls:/tls:ro']")
+        .file(".env", "A=1")
+        .file("private", "x")
+        .file("tls/cert.pem", "public")
+        .file("tls/key.pem", "-----BEGIN EC PRIVATE KEY-----");
+    let source = project.config().source;
+    let lines: Vec<&str> = source
+        .lines()
+        .map(str::trim)
+        .filter(|line| line.starts_with("file") || line.starts_with("secret"))
+        .collect();
+    assert_eq!(
+        lines,
+        [
+            r#"file "/tls" from="tls""#,
+            r#"secret "file.env" path="/app/.env" mode="0644""#,
+            r#"secret "file.private" path="/p" mode="0600""#,
+            r#"secret "file.tls_key.pem" path="/tls/key.pem" mode="0644""#,
+        ]
+    );
+}

@@ -36,6 +36,15 @@ impl Files for Project {
         }
     }
 
+    fn list(&self, path: &Path) -> Vec<crate::LocalFile> {
+        let file = |(file, content): (&PathBuf, &Vec<u8>)| {
+            let mode = if file.ends_with("private") { 0o600 } else { 0o644 };
+            let name = file.strip_prefix(path).ok()?.display().to_string();
+            Some(crate::LocalFile { name, content: content.clone(), mode, uid: 0, gid: 0 })
+        };
+        self.files.iter().filter_map(file).collect()
+    }
+
     fn portable_size(&self, path: &Path) -> Option<usize> {
         let below = self.files.iter().filter(|(file, _)| file.starts_with(path));
         below.map(|(_, bytes)| bytes.len()).reduce(|a, b| a + b)

@@ -46,7 +46,7 @@ pub(super) fn read(field: &Field<'_>, owner: &str, out: &mut DiagnosticSink) -> 
             let text = values::single(&text, out).and_then(|entry| values::entry_text(field, entry, out))?;
             let (content, executable) =
                 (FileContent(text.value.as_bytes().into()), executable.is_some_and(|flag| flag.value));
-            (None, vec![FileEntry { name: String::new(), content, executable }])
+            (None, vec![FileEntry { name: String::new(), content, executable, summary: None }])
         }
         _ => {
             let finding = RawDiagnostic::new(Code::BadFile, field.whole, "this file has no content, or two");

@@ -12,7 +12,12 @@ use mill_model::spec::{ConfigFile, FileContent, FileEntry, NodeMount, Ulimit};
 use mill_model::{Bytes, ContainerOptions, Millicores, Resources};
 
 fn file(path: &str, name: &str, text: &str, executable: bool) -> ConfigFile {
-    let entry = FileEntry { name: name.to_owned(), content: FileContent(text.as_bytes().into()), executable };
+    let entry = FileEntry {
+        name: name.to_owned(),
+        content: FileContent(text.as_bytes().into()),
+        executable,
+        summary: None,
+    };
     ConfigFile { path: path.to_owned(), from: None, entries: vec![entry] }
 }
 

@@ -183,7 +183,12 @@ fn route_rules() -> RouteRules {
 
 fn options() -> ContainerOptions {
     let pair = |name: &str, value: &str| [(name.to_owned(), value.to_owned())].into();
-    let entry = FileEntry { name: "a/b".to_owned(), content: FileContent([0, 255].into()), executable: true };
+    let entry = FileEntry {
+        name: "a/b".to_owned(),
+        content: FileContent([0, 255].into()),
+        executable: true,
+        summary: None,
+    };
     ContainerOptions {
         user: Some("web:www-data".to_owned()),
         workdir: Some("/srv".to_owned()),

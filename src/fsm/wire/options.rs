@@ -15,7 +15,7 @@ pub(crate) fn further(options: &ContainerOptions) -> Option<pb::FurtherOptions> 
         all.clone().into_iter().map(|(name, value)| pb::NamedValue { name, value }).collect()
     };
     let ulimit = |(name, Ulimit { soft, hard })| pb::Ulimit { name, soft, hard };
-    let entry = |FileEntry { name, content, executable }| pb::FileEntry {
+    let entry = |FileEntry { name, content, executable, summary: _ }| pb::FileEntry {
         name,
         content: content.0.to_vec(),
         executable,
@@ -62,6 +62,7 @@ pub(super) fn with_further(message: pb::FurtherOptions) -> ContainerOptions {
     let entry = |pb::FileEntry { name, content, executable }| FileEntry {
         name,
         content: FileContent(content.into()),
+        summary: None,
         executable,
     };
     let file = |pb::ConfigFile { path, from, entries }| ConfigFile {

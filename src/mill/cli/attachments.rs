@@ -65,6 +65,7 @@ impl Walk {
             name: name.to_owned(),
             content: FileContent(bytes.into()),
             executable,
+            summary: None,
         });
         Ok(())
     }
@@ -93,6 +94,7 @@ mod tests {
             name: name.to_owned(),
             content: FileContent([0xff, 0].into()),
             executable: true,
+            summary: None,
         };
         assert_eq!(
             read,

@@ -28,10 +28,22 @@ pub struct FileEntry {
     #[schemars(with = "String")]
     pub content: FileContent,
     pub executable: bool,
+    /// Only in answers to viewers, for whom `content` is empty.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub summary: Option<FileSummary>,
+}
+
+/// A description of a file's content.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct FileSummary {
+    /// Size in bytes.
+    pub size: usize,
+    /// SHA-256 of the content, as `sha256:HEX`.
+    pub digest: String,
 }
 
 /// Bytes that all copies of a spec share.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct FileContent(pub Arc<[u8]>);
 

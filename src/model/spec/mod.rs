@@ -16,7 +16,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 pub use self::container::{ContainerSpec, EnvVar, SecretFile, Stop};
-pub use self::files::{ConfigFile, FileContent, FileEntry};
+pub use self::files::{ConfigFile, FileContent, FileEntry, FileSummary};
 pub use self::health::{HealthCheck, OnFailure, Probe};
 pub use self::options::{
     ContainerOptions, DeviceRequest, HOST_GATEWAY, MountAccess, NodeMount, PRIVATE_PATHS, ULIMITS, Ulimit,

@@ -2,9 +2,11 @@
 
 use std::fs::{self, File};
 use std::io::{self, Read as _};
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use mill_compose::{Files, PathKind};
+use mill_compose::{Files, LocalFile, PathKind};
+use mill_model::spec::FileEntry;
 
 use crate::cli::attachments;
 
@@ -31,6 +33,21 @@ impl Files for Disk {
             Err(error) if error.kind() == io::ErrorKind::NotFound => PathKind::Missing,
             _ => PathKind::Other,
         }
+    }
+
+    fn list(&self, path: &Path) -> Vec<LocalFile> {
+        let file = |FileEntry { name, content, .. }| {
+            let metadata =
+                if name.is_empty() { fs::metadata(path) } else { fs::metadata(path.join(&name)) }.ok()?;
+            Some(LocalFile {
+                name,
+                content: content.0.to_vec(),
+                mode: metadata.mode() & 0o777,
+                uid: metadata.uid(),
+                gid: metadata.gid(),
+            })
+        };
+        attachments::read_one(path).into_iter().flatten().filter_map(file).collect()
     }
 
     fn portable_size(&self, path: &Path) -> Option<usize> {

@@ -127,7 +127,7 @@ fn compose_file_is_known_by_name_or_content_and_its_errors_point_into_it() {
     for args in [&args, &of(&usual)] {
         let deployment = args.read(&[], false).unwrap();
         let DeployRequest { source, secrets, files, .. } = &deployment.request;
-        assert!(!source.contains("hunter2") && secrets.len() == 1 && files.contains_key("a.env"), "{source}");
+        assert!(!source.contains("hunter2") && secrets.len() == 2 && files.is_empty(), "{source}");
         let source = mill_config::Source { file: "", text: "\n\n\nwrong", default_project: Some("shop") };
         let mut found = mill_config::parse(&source).unwrap_err().list.into_iter();
         let mut warnings = vec![Warning::from(found.find(|it| it.place.line == 4).unwrap())];
