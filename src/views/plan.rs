@@ -174,8 +174,10 @@ impl Planner<'_> {
         }
         if step.canary.is_some() && service.update.promote_after.is_none() {
             let message = "the deploy waits until its canaries are promoted".to_owned();
-            let hint =
-                Some("`mill promote` does that; `update promote-after=\"5m\"` needs no user".to_owned());
+            let hint = Some(format!(
+                "`mill promote {}` does that; `update promote-after=\"5m\"` needs no user",
+                self.target.name
+            ));
             warnings.push(Warning { code: WarningCode::ManualPromotion, diagnostic: None, message, hint });
         }
         if let Some(scaled) = self.scaled_by_hand(step, service) {

@@ -111,7 +111,12 @@ impl CliError {
             }
         }
         if let Some(hint) = &self.hint {
-            let _ = writeln!(text, "{} {}", terminal.paint(Colour::Cyan, "hint:"), printable(hint));
+            let _ = writeln!(
+                text,
+                "{} {}",
+                terminal.paint(Colour::Cyan, "hint:"),
+                printable(&super::hints::qualify(hint))
+            );
         }
         text
     }
@@ -125,7 +130,11 @@ impl CliError {
             error: &'a CliError,
         }
         let shown = ErrorObject { exit_code: self.exit.code(), error: self };
-        serde_json::json!({ "error": shown }).to_string()
+        let mut object = serde_json::json!({ "error": shown });
+        if let Some(serde_json::Value::String(hint)) = object.pointer_mut("/error/hint") {
+            *hint = super::hints::qualify(hint);
+        }
+        object.to_string()
     }
 
     /// Says what is wrong with a config file.

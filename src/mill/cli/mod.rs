@@ -31,6 +31,7 @@ mod events;
 mod exec;
 mod exit;
 mod follow;
+mod hints;
 mod history;
 mod image;
 mod init;
@@ -244,6 +245,7 @@ pub(crate) enum Invocation {
 pub(crate) struct Client {
     command: Box<Command>,
     json: bool,
+    scope: hints::Scope,
 }
 
 /// Reads the command line. What is wrong with it is said here.
@@ -262,7 +264,8 @@ fn parse(args: impl IntoIterator<Item: Into<OsString>>) -> Result<Client, clap::
     let matches = command.try_get_matches_from(args)?;
     let innermost = std::iter::successors(Some(&matches), |outer| Some(outer.subcommand()?.1)).last();
     let json = innermost.is_some_and(|matches| matches!(matches.try_get_one("json"), Ok(Some(true))));
-    Ok(Client { command: Box::new(Cli::from_arg_matches(&matches)?.command), json })
+    let scope = innermost.map(hints::Scope::of).unwrap_or_default();
+    Ok(Client { command: Box::new(Cli::from_arg_matches(&matches)?.command), json, scope })
 }
 
 /// Says what is wrong with a line, or the help that it asks for.
@@ -363,6 +366,7 @@ fn is_option(arg: &OsString) -> bool {
 
 /// Runs a command to its end.
 pub(crate) async fn run(client: &Client) -> Exit {
+    client.scope.install();
     let (command, json) = (&client.command, client.json);
     let mut process = ui::Process::new(json);
     match Box::pin(run_on(&mut process.ui(), command)).await {

@@ -109,15 +109,16 @@ pub(crate) async fn run(ui: &mut Ui<'_>, api: &Api, args: &NotifyArgs) -> Result
     match &args.command {
         NotifyCommand::Add(args) => {
             let added = api.call(ADD, &(), &request(ui, args)?).await?;
-            ui.answer(&added, |Receiver { name, description, .. }, _| {
+            ui.answer_with_hints(&added, |Receiver { name, description, .. }, _| {
                 format!("{name}: {description}\n`mill notify test {name}` sends a test message\n")
             })
         }
         NotifyCommand::List(_) => ui.list(&api.call(LIST, &(), &()).await?, NONE, list),
         NotifyCommand::Test(args) => test(ui, api, args.receiver.clone()).await,
-        NotifyCommand::Remove(RemoveArgs { receiver, .. }) => {
-            ui.answer(&api.call(REMOVE, receiver, &()).await?, |_, _| format!("{receiver} is removed\n"))
-        }
+        NotifyCommand::Remove(RemoveArgs { receiver, .. }) => ui
+            .answer_with_hints(&api.call(REMOVE, receiver, &()).await?, |_, _| {
+                format!("{receiver} is removed\n")
+            }),
     }
 }
 
@@ -155,7 +156,7 @@ async fn test(ui: &mut Ui<'_>, api: &Api, name: Option<ReceiverName>) -> Result<
     let failed: Vec<String> =
         tested.iter().filter_map(|it| Some(format!("{}: {}", it.name, it.trouble.as_ref()?))).collect();
     if failed.is_empty() || !ui.json {
-        ui.answer(&tested, |all, _| {
+        ui.answer_with_hints(&tested, |all, _| {
             all.iter()
                 .filter(|it| it.trouble.is_none())
                 .map(|it| it.name.to_string() + ": delivered\n")

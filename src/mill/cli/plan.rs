@@ -38,7 +38,7 @@ pub(crate) async fn run(ui: &mut Ui<'_>, args: &PlanArgs) -> Result<(), CliError
     let drawn = &deployment.warnings.diagnostics.list;
     let new = plan.warnings.iter().filter(|it| it.diagnostic.as_ref().is_none_or(|it| !drawn.contains(it)));
     super::follow::say_warnings(ui, &new.cloned().collect::<Vec<_>>())?;
-    ui.answer(&plan, render)?;
+    ui.answer_with_hints(&plan, render)?;
     match plan.is_refused() {
         false => Ok(()),
         true => {

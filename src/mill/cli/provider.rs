@@ -68,13 +68,13 @@ pub(crate) async fn run(ui: &mut Ui<'_>, api: &Api, args: &ProviderArgs) -> Resu
     match &args.command {
         ProviderCommand::Set(args) => {
             let token = token(ui, args.token_file.as_deref(), "--token-file")?;
-            ui.answer(
+            ui.answer_with_hints(
                 &api.call(SET, &(), &request(args.provider, token, args.endpoint.clone())).await?,
                 render,
             )
         }
-        ProviderCommand::Show(_) => ui.answer(&api.call(GET, &(), &()).await?, render),
-        ProviderCommand::Remove(_) => ui.answer(&api.call(REMOVE, &(), &()).await?, |_, _| {
+        ProviderCommand::Show(_) => ui.answer_with_hints(&api.call(GET, &(), &()).await?, render),
+        ProviderCommand::Remove(_) => ui.answer_with_hints(&api.call(REMOVE, &(), &()).await?, |_, _| {
             "the cluster has no provider from now on\n".to_owned()
         }),
     }

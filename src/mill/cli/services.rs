@@ -28,7 +28,7 @@ pub(crate) async fn run(ui: &mut Ui<'_>, api: &Api, args: &ServicesArgs) -> Resu
     if services.is_empty() {
         ui.say("no services; `mill deploy -f FILE` deploys some")?;
     }
-    ui.answer(&services, |services, terminal| render(services, terminal))
+    ui.answer_with_hints(&services, |services, terminal| render(services, terminal))
 }
 
 pub(crate) fn colour(state: ServiceState) -> Colour {

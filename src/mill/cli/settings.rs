@@ -79,7 +79,7 @@ pub(crate) async fn run(ui: &mut Ui<'_>, api: &Api, args: &SettingsArgs) -> Resu
         true => api.settings().await?,
         false => api.change_settings(&args.changes.iter().fold(SettingsChange::default(), merge)).await?,
     };
-    ui.answer(&settings, table)
+    ui.answer_with_hints(&settings, table)
 }
 
 fn table(settings: &ClusterSettings, terminal: &Terminal) -> String {

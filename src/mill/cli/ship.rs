@@ -83,12 +83,14 @@ pub(crate) async fn run(ui: &mut Ui<'_>, api: &Api, args: &ShipArgs) -> Result<(
     match &args.command {
         ShipCommand::Set(args) => {
             let set = api.call(SET, &(), &request(ui, args)?).await?;
-            ui.answer(&set, |set, _| format!("{}\n`mill ship show` says how it goes\n", headline(set)))
+            ui.answer_with_hints(&set, |set, _| {
+                format!("{}\n`mill ship show` says how it goes\n", headline(set))
+            })
         }
-        ShipCommand::Show(_) => ui.answer(&api.call(GET, &(), &()).await?, show),
-        ShipCommand::Remove(_) => {
-            ui.answer(&api.call(REMOVE, &(), &()).await?, |_, _| "nothing is shipped any more\n".to_owned())
-        }
+        ShipCommand::Show(_) => ui.answer_with_hints(&api.call(GET, &(), &()).await?, show),
+        ShipCommand::Remove(_) => ui.answer_with_hints(&api.call(REMOVE, &(), &()).await?, |_, _| {
+            "nothing is shipped any more\n".to_owned()
+        }),
     }
 }
 

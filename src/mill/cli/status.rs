@@ -25,7 +25,7 @@ pub(crate) struct StatusArgs {
 pub(crate) async fn run(ui: &mut Ui<'_>, api: &Api, args: &StatusArgs) -> Result<(), CliError> {
     let status = api.status().await?;
     args.reach.learn(&status.nodes);
-    ui.answer(&status, render)
+    ui.answer_with_hints(&status, render)
 }
 
 fn render(status: &Status, terminal: &Terminal) -> String {

@@ -26,7 +26,7 @@ pub(crate) struct WhyArgs {
 pub(crate) async fn run(ui: &mut Ui<'_>, api: &Api, args: &WhyArgs) -> Result<(), CliError> {
     let workload = super::workload::find(api, &args.name).await?;
     let why = api.why(&workload).await?;
-    ui.answer(&why, render)
+    ui.answer_with_hints(&why, render)
 }
 
 pub(super) fn render(why: &Why, terminal: &Terminal) -> String {

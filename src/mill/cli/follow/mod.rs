@@ -45,7 +45,7 @@ pub(crate) async fn begun(ui: &mut Ui<'_>, api: &Api, deploy: &Deploy, detach: b
     if !detach {
         return follow(ui, api, deploy, interrupted()).await;
     }
-    ui.answer(deploy, |deploy, _| {
+    ui.answer_with_hints(deploy, |deploy, _| {
         let (project, id) = (&deploy.project, deploy.id);
         format!("{project} #{id} is under way; `mill deploy --attach {id}` follows it\n")
     })

@@ -154,6 +154,15 @@ impl Ui<'_> {
         Ok(())
     }
 
+    /// As [`Self::answer`], for a text that suggests commands.
+    pub(crate) fn answer_with_hints<T: Serialize>(
+        &mut self,
+        value: &T,
+        render: impl FnOnce(&T, &Terminal) -> String,
+    ) -> Result<(), CliError> {
+        self.answer(value, |value, terminal| super::hints::qualify(&render(value, terminal)))
+    }
+
     /// The answer is a list. If it is empty, `nothing` says so: a table without rows would look like a failure.
     pub(crate) fn list<T: Serialize>(
         &mut self,
@@ -187,6 +196,7 @@ impl Ui<'_> {
 
     /// Says something that isn't an answer.
     pub(crate) fn say(&mut self, text: &str) -> Result<(), CliError> {
+        let text = super::hints::qualify(text);
         writeln!(self.talk, "{text}")?;
         Ok(())
     }

@@ -44,7 +44,7 @@ pub(super) async fn show(
             writeln!(ui.data, "  {:width$}  {address}", if index == 0 { service.name.as_str() } else { "" })?;
         }
     }
-    ui.say("`mill logs -f` follows it, `mill down` stops it")?;
+    ui.say(&format!("`mill logs -f project:{}` follows it, `mill down` stops it", spec.name))?;
     let has_name =
         spec.services.iter().flat_map(|service| &service.routes).any(|route| route.host != ANY_HOST);
     let is_website =
