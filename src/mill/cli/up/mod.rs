@@ -1,9 +1,10 @@
 //! Implements the `mill up` command.
 
 mod addresses;
+mod readiness;
 mod warnings;
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use clap::Args;
 use mill_api::Api;
@@ -43,6 +44,10 @@ pub(crate) struct UpArgs {
     #[arg(long)]
     attach: bool,
 
+    /// How long to wait for services that are unchanged but not healthy
+    #[arg(long, value_name = "SECONDS", default_value_t = readiness::WAIT_SECONDS)]
+    wait_timeout: u32,
+
     /// Don't ask before making a cluster of this machine, changing a secret, detaching data, or changing a project from
     /// another directory
     #[arg(short, long)]
@@ -76,6 +81,7 @@ pub(crate) async fn run(ui: &mut Ui<'_>, args: &UpArgs) -> Result<(), CliError> 
     let api = connect(ui, args).await?;
     let deploy = deploy::begin(ui, &api, &mut deployment, &args.build, args.yes).await?;
     follow::begun(ui, &api, &deploy, false).await?;
+    readiness::wait(ui, &api, &deployment.spec, Duration::from_secs(args.wait_timeout.into())).await?;
     known.remember();
     if !ui.json {
         addresses::show(ui, &api, &deployment, begun.elapsed()).await?;
