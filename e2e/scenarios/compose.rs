@@ -65,12 +65,7 @@ impl<'a> Checkout<'a> {
         write(&web.join("Dockerfile"), DOCKERFILE)?;
         write(&host.folder.join("compose.yaml"), FILE)?;
         write(&host.folder.join(".env"), format!("REGISTRY={registry}\nDB_PASSWORD={PASSWORD}\n"))?;
-        // The builder's store ends with the host.
-        host.run("mount --mkdir -t tmpfs tmpfs /var/lib/containers")?;
-        let settings =
-            [("MILL_BUILDER", "buildah"), ("STORAGE_DRIVER", "vfs"), ("BUILDAH_ISOLATION", "chroot")];
-        let mill =
-            settings.into_iter().fold(host.mill.clone(), |mill, (name, value)| mill.with_env(name, value));
+        let mill = with_builder(host)?;
         let checkout = Self { host, mill, pages };
         checkout.set_page("first").map(|()| checkout)
     }
@@ -117,7 +112,15 @@ impl<'a> Checkout<'a> {
     }
 }
 
-fn write(path: &Path, content: impl AsRef<[u8]>) -> Result<(), Failed> {
+/// Returns the host's client, set up to build images.
+pub(super) fn with_builder(host: &Host) -> Result<Mill, Failed> {
+    // The builder's store ends with the host.
+    host.run("mount --mkdir -t tmpfs tmpfs /var/lib/containers")?;
+    let settings = [("MILL_BUILDER", "buildah"), ("STORAGE_DRIVER", "vfs"), ("BUILDAH_ISOLATION", "chroot")];
+    Ok(settings.into_iter().fold(host.mill.clone(), |mill, (name, value)| mill.with_env(name, value)))
+}
+
+pub(super) fn write(path: &Path, content: impl AsRef<[u8]>) -> Result<(), Failed> {
     fs::write(path, content).or_fail(path.display())
 }
 

@@ -16,6 +16,7 @@ mod checks;
 mod clean;
 mod cloud;
 mod compose;
+mod compose_data;
 mod daemon_down;
 mod disks;
 mod endurance;
@@ -96,6 +97,7 @@ pub const CORE: &[Scenario] = &[
     volumes::POSTGRES,
     volumes::SHARED,
     compose::UP,
+    compose_data::KEEPS,
     applications::OFFICE,
     secrets::SECRETS,
     disks::FAILS,
@@ -159,6 +161,7 @@ pub const FURTHER: &[Scenario] = &[
     cloud::CLOUD,
     NFS,
     compose::THREE,
+    compose_data::ON_THREE,
     rolling::ROLLING,
     membership::REFUSALS,
     membership::AT_ONCE,

@@ -6,7 +6,9 @@ use std::time::Duration;
 use mill_alloc::Exit;
 use mill_fsm::{Cluster, Command, DeployKind, Outcome, RebalanceEnd};
 use mill_model::ports::{Port, Protocol};
-use mill_model::spec::{HealthCheck, Probe, Route, Stop, Update, UpdateOrder, VolumeKind, VolumeMount};
+use mill_model::spec::{
+    AnonymousVolume, HealthCheck, Probe, Route, Stop, Update, UpdateOrder, VolumeKind, VolumeMount,
+};
 use mill_model::{
     Bytes, ContainerSpec, DeployId, Digest, ImageRef, Millicores, NodeId, PlacementPolicy, ProjectName,
     ProjectSpec, Resources, ServiceSpec, SettingsChange, TaskSpec, WorkloadName,
@@ -274,6 +276,13 @@ impl World {
         {
             let kind = VolumeKind::Ephemeral { size: None };
             container.volumes.push(VolumeMount::new(name, "/tmp", kind));
+        }
+        // The rules expect start-first services to keep their replicas, which one that passes data on can't.
+        let passes_data_on = service.update.order == UpdateOrder::StopFirst;
+        container.options.keep_writes = passes_data_on && dice.percent(50);
+        container.options.anonymous_volumes.clear();
+        if passes_data_on && dice.percent(40) {
+            container.options.anonymous_volumes.push(AnonymousVolume { path: "/own".to_owned(), copy: true });
         }
         // A replica alone may have data that outlives it.
         if service.replicas == 1
