@@ -5,8 +5,9 @@ use std::time::Instant;
 
 use http::header::CONTENT_LENGTH;
 use mill_drivers::clock::{Clock as _, SystemClock};
-use mill_model::ingress::IngressPath;
+use mill_model::ingress::{IngressHost, IngressPath};
 use mill_model::route::admits;
+use percent_encoding::percent_decode_str;
 use pingora_http::RequestHeader;
 
 use super::answers::{Answer, Refusal};
@@ -34,7 +35,7 @@ pub(super) fn admit(
     };
     let path = request.uri.path();
     let found = host.find(path);
-    let evades_guard = found.is_some_and(|found| host.evades_guard(path, found));
+    let evades_guard = found.is_some_and(|found| is_ambiguous(host, path, found));
     if let Some((token, thumbprint)) = path.strip_prefix(CHALLENGE).zip(site.table.acme_thumbprint.as_ref()) {
         let proof = format!("{token}.{thumbprint}");
         let is_open = |found: &&Arc<IngressPath>| {
@@ -65,6 +66,31 @@ pub(super) fn admit(
         visit.user = Some(check_user(&site, found, request)?);
     }
     check_request(found, request)
+}
+
+/// Returns true if the host has a guarded route, and a server might read the path as that of another route than `found`.
+fn is_ambiguous(host: &IngressHost, path: &str, found: &IngressPath) -> bool {
+    if !host.paths.values().any(|other| other.route.rules.is_guarded()) {
+        return false;
+    }
+    has_parent_segment(path)
+        || host.evades_guard(path, found)
+        || (path.contains(';') && host.evades_guard(&without_parameters(path), found))
+}
+
+/// Servers disagree on whether `\`, `%2f` and `//` separate segments, so the target of a `..` can't be predicted.
+fn has_parent_segment(path: &str) -> bool {
+    let decoded = percent_decode_str(path).decode_utf8_lossy();
+    decoded.split(['/', '\\']).any(|segment| segment_name(segment) == "..")
+}
+
+/// A server that drops `;parameters` before it decodes the path also drops the encoded slashes in them.
+fn without_parameters(path: &str) -> String {
+    path.split('/').map(segment_name).collect::<Vec<_>>().join("/")
+}
+
+fn segment_name(segment: &str) -> &str {
+    segment.split_once(';').map_or(segment, |(name, _)| name)
 }
 
 /// Guesses of passwords count against the rate, too.

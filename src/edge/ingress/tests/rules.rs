@@ -117,6 +117,27 @@ async fn only_users_get_in_by_whichever_spelling_of_the_path() {
 }
 
 #[tokio::test]
+async fn ambiguous_paths_are_refused_only_on_a_host_with_a_guarded_route() {
+    let allow_networks = vec!["192.0.2.0/24".parse().unwrap()];
+    let (guarded, _web) = site(RouteRules { allow_networks, ..RouteRules::default() }).await;
+    let (open, _open_web) = site(RouteRules::default()).await;
+    for path in [
+        "/a%5cb/../app/page",
+        "/a%2fb/%2e%2E/app",
+        "/a%5cb/..;x/app",
+        "/a%5c..%5cb",
+        "/app/../x",
+        "/;a%2fb/app",
+    ] {
+        assert_eq!(get(&guarded, path, "").await.0, 400, "{path}");
+        assert_eq!(get(&open, path, "").await.0, 200, "{path}");
+    }
+    for path in ["/v1..v2", "/.../x", "/a?next=/../app", "/a;b/app"] {
+        assert_eq!(get(&guarded, path, "").await.0, 200, "{path}");
+    }
+}
+
+#[tokio::test]
 async fn clients_are_held_to_networks_and_rates_also_behind_a_proxy() {
     let rate_limit = Some(RateLimit { requests: 2.try_into().unwrap(), per: Duration::from_secs(3600) });
     let (node, _web) = site(RouteRules {
