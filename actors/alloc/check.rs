@@ -25,7 +25,7 @@ use mill_model::{ContainerName, DecryptedSecrets, Failure, NodeName};
 use tokio::time::Instant;
 
 use super::launch::facts;
-use crate::secrets::SealedSecrets;
+use crate::secrets::{Redactor, SealedSecrets};
 
 /// All that a check needs to know.
 #[derive(Debug, Clone)]
@@ -68,10 +68,11 @@ impl<D: Drivers> Checker<D> {
 
     /// Returns what a check saw in one line and without secrets.
     async fn masked(&self, seen: &str, assignment: &Assignment) -> String {
-        match self.open(assignment).await {
-            Ok(secrets) => secrets.redact(seen).split_whitespace().collect::<Vec<_>>().join(" "),
-            Err(_) => "what it said may hold a secret that can't be opened now".to_owned(),
-        }
+        self.redactor(assignment).await.redact(seen).split_whitespace().collect::<Vec<_>>().join(" ")
+    }
+
+    async fn redactor(&self, assignment: &Assignment) -> Redactor {
+        self.secrets.redactor(self.drivers.seal(), &assignment.container.pins, self.patience).await
     }
 
     async fn open(&self, assignment: &Assignment) -> Result<DecryptedSecrets, Failure> {
@@ -90,7 +91,7 @@ impl<D: Drivers> Checker<D> {
         let (question, port) = match check.what {
             ProbeTarget::Probe(Probe::Exec { command }) => {
                 let argv = facts.fill_all(&command).map_err(plain)?;
-                return self.exec(&argv, check.timeout).await.map(|()| None);
+                return self.exec(&argv, check.timeout, assignment).await.map(|()| None);
             }
             ProbeTarget::Probe(Probe::Http { path, port, host, status }) => {
                 let path = facts.fill(&path).map_err(plain)?;
@@ -113,13 +114,18 @@ impl<D: Drivers> Checker<D> {
         }
     }
 
-    async fn exec(&self, argv: &[String], timeout: Duration) -> Result<(), CheckFailure> {
+    async fn exec(
+        &self,
+        argv: &[String],
+        timeout: Duration,
+        assignment: &Assignment,
+    ) -> Result<(), CheckFailure> {
         let outcome = self.drivers.containers().exec(&self.name, argv, timeout).await.map_err(plain)?;
         if outcome.code == 0 {
             return Ok(());
         }
         let program = argv.first().map_or("", String::as_str);
-        let last = outcome.output.lines().rev().find(|line| !line.trim().is_empty()).unwrap_or("no output");
+        let last = self.redactor(assignment).await.last_line(&outcome);
         Err(CheckFailure {
             seen: format!("`{program}` exited with code {}: {last}", outcome.code),
             clash: None,

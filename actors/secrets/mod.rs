@@ -7,6 +7,8 @@
 //! A node has the whole state, including the encrypted secrets. So a container that restarts while the leader is away
 //! starts with the secrets that it had (docs/guarantees.md P12), and no secret travels over the network for that.
 
+mod redactor;
+
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,8 +16,10 @@ use std::time::Duration;
 use mill_drivers::error_chain;
 use mill_drivers::seal::Seal;
 use mill_fsm::Cluster;
-use mill_model::{DecryptedSecrets, Failure, Pin};
+use mill_model::{AllocId, DecryptedSecrets, Failure, Pin, SecretBox};
 use tokio::sync::watch;
+
+pub use redactor::Redactor;
 
 /// The sealed secrets that this node knows.
 #[derive(Clone)]
@@ -44,23 +48,36 @@ impl SealedSecrets {
         pins: &[Pin],
         patience: Duration,
     ) -> Result<DecryptedSecrets, Failure> {
-        if pins.is_empty() {
-            return Ok(DecryptedSecrets::default());
-        }
+        let cluster = self.state_with(pins, patience).await;
+        pins.iter().map(|pin| Ok((pin.clone(), open_one(&cluster, seal, pin)?))).collect()
+    }
+
+    /// Returns the redactor for a container with these secrets. Waits like [`Self::open`].
+    pub async fn redactor(&self, seal: &impl Seal, pins: &[Pin], patience: Duration) -> Redactor {
+        let cluster = self.state_with(pins, patience).await;
+        Redactor { values: open_all(&cluster, seal, pins) }
+    }
+
+    async fn state_with(&self, pins: &[Pin], patience: Duration) -> Arc<Cluster> {
         let mut state = self.0.clone();
         let known = |cluster: &Arc<Cluster>| pins.iter().all(|pin| cluster.sealed(pin).is_some());
         // If the publisher is gone, the last published state counts.
         let _ = tokio::time::timeout(patience, state.wait_for(known)).await;
-        let cluster = Arc::clone(&self.0.borrow());
-        pins.iter().map(|pin| Ok((pin.clone(), open_one(&cluster, seal, pin)?))).collect()
+        Arc::clone(&self.0.borrow())
     }
 }
 
-fn open_one(
-    cluster: &Cluster,
-    seal: &impl Seal,
-    pin: &Pin,
-) -> Result<mill_model::SecretBox<Vec<u8>>, Failure> {
+/// Returns the redactor for the containers of an alloc.
+pub fn redactor_of(cluster: &Cluster, seal: &impl Seal, alloc: &AllocId) -> Redactor {
+    let runnable = cluster.allocs.get(alloc).and_then(|alloc| cluster.runnables.get(&alloc.version.hash));
+    Redactor { values: runnable.and_then(|runnable| open_all(cluster, seal, &runnable.container().pins)) }
+}
+
+fn open_all(cluster: &Cluster, seal: &impl Seal, pins: &[Pin]) -> Option<Vec<SecretBox<Vec<u8>>>> {
+    pins.iter().map(|pin| open_one(cluster, seal, pin).ok()).collect()
+}
+
+fn open_one(cluster: &Cluster, seal: &impl Seal, pin: &Pin) -> Result<SecretBox<Vec<u8>>, Failure> {
     let failed = |detail: String| Failure::SecretUnavailable { secret: Box::new(pin.clone()), detail };
     let version = cluster.sealed(pin).ok_or_else(|| failed("this node doesn't know it".to_owned()))?;
     seal.open(&pin.secret.to_string(), &version.sealed).map_err(|error| failed(error_chain(&error)))

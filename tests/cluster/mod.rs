@@ -8,6 +8,7 @@
 
 mod anywhere;
 mod audit;
+mod backups;
 mod certificates;
 mod cloud;
 mod disks;

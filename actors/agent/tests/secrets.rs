@@ -148,3 +148,16 @@ async fn what_a_failed_check_saw_repeats_no_value() {
     until("it was told", async || shown(&world).contains("is it (secret)?")).await;
     assert!(!shown(&world).contains("hunter2"), "{}", shown(&world));
 }
+
+#[tokio::test(start_paused = true)]
+async fn check_output_is_redacted_before_its_last_line_is_taken() {
+    let world = world().await;
+    set(&world, "lines", b"first-line\nlast-line");
+    let output = "bad key first-line\nlast-line\n".to_owned();
+    world.script(Script { exec: ExecOutcome { code: 1, output }, ..Script::default() });
+    let mut assignment = with_secrets(checked(Probe::Exec { command: vec![Template::text("probe")] }));
+    assignment.container.pins.push(Pin { secret: "lines".parse().unwrap(), version: 1 });
+    world.run(assignment).await;
+    until("the failure is reported", async || shown(&world).contains("exited with code 1")).await;
+    assert!(shown(&world).contains("code 1: bad key (secret)"), "{}", shown(&world));
+}

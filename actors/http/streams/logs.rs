@@ -25,12 +25,13 @@ use crate::http::backend::Backend;
 use crate::http::caller::Caller;
 use crate::http::router::{Answer, Call, Router};
 use crate::http::server::Server;
+use crate::secrets::redactor_of;
 
 pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {
     router.serve(logs::FOLLOW, stream);
 }
 
-/// The last lines that a run of an alloc wrote, cut for a terminal. Nothing if they can't be had: they only add to what
+/// The last lines that a run of an alloc wrote, redacted and cut for a terminal. Nothing if they can't be had: they only add to what
 /// is told.
 pub(in crate::http) async fn tail<B: Backend>(
     server: &Server<B>,
@@ -59,9 +60,11 @@ pub(in crate::http) async fn tail<B: Backend>(
     };
     let read = tokio::time::timeout(server.timings.log_tail_deadline, read).await;
     let output = read.ok().and_then(Result::ok).unwrap_or_default().concat();
-    let lines: Vec<&[u8]> = output.split_inclusive(|byte| *byte == b'\n').collect();
+    let output =
+        redactor_of(&cluster, server.backend.seal(), alloc).redact(&String::from_utf8_lossy(&output));
+    let lines: Vec<&str> = output.split_terminator('\n').collect();
     let last = lines.get(lines.len().saturating_sub(LOG_TAIL_LINES)..).unwrap_or_default();
-    last.iter().map(|line| cut(&String::from_utf8_lossy(line.strip_suffix(b"\n").unwrap_or(line)))).collect()
+    last.iter().copied().map(cut).collect()
 }
 
 fn cut(line: &str) -> String {

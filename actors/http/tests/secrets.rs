@@ -325,3 +325,29 @@ async fn a_project_without_secrets_is_none_of_their_business() {
     let rolled = api.roll_secret(&id("key")).await.unwrap();
     assert!(rolled.deploys.is_empty() && rolled.refused.is_empty());
 }
+
+#[tokio::test]
+async fn log_tail_of_a_failure_is_redacted_before_it_is_cut() {
+    let room = TestApi::new(World::new()).await;
+    let value = "k".repeat(limits::LOG_TAIL_CHARS_MAX);
+    set(&room.api(), "shop/key", &value).await;
+    set(&room.api(), "shop/cert", "pem").await;
+    deploy(&room, SHOP).await;
+    let alloc = room.act(|world| world.allocs(&workload("shop/web"))[0].id.clone());
+    room.fake.write(&alloc, 7, &format!("bad key {value}"));
+    room.act(|world| {
+        world.report(&alloc, |status| {
+            status.phase = mill_model::Phase::Waiting;
+            status.failures = 1;
+            status.last_end = Some(mill_model::Ended {
+                incarnation: status.incarnation,
+                failure: Some(mill_model::Failure::OutOfMemory),
+                at: status.since,
+                code: Some(137),
+                overdue: false,
+            });
+        });
+    });
+    let why = room.api().why(&workload("shop/web")).await.unwrap();
+    assert_eq!(why.reasons[0].log_tail, ["bad key (secret)"]);
+}

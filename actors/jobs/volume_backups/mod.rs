@@ -20,6 +20,7 @@ use tracing::{info, warn};
 use super::{Log, Work, wait_until};
 use crate::backups::store::{OpenStore, outcome};
 use crate::member::MemberContext;
+use crate::secrets::redactor_of;
 
 #[derive(Debug, Error)]
 enum BackupError {
@@ -151,14 +152,12 @@ async fn run_before<O: NodeDrivers>(
         .exec(&container, &argv, deadline)
         .await
         .map_err(BackupError::Command)?;
+    if ended.code == 0 {
+        return Ok(());
+    }
     // Every viewer sees the reason. The last line mostly has the cause, and no more is kept.
-    let output = ended
-        .output
-        .lines()
-        .rfind(|line| !line.trim().is_empty())
-        .unwrap_or_default()
-        .replace(char::is_control, " ");
-    if ended.code == 0 { Ok(()) } else { Err(BackupError::CommandFailed { code: ended.code, output }) }
+    let output = redactor_of(cluster, node.outside.drivers().seal(), &container.alloc).last_line(&ended);
+    Err(BackupError::CommandFailed { code: ended.code, output })
 }
 
 /// The allocs that may write to a volume.
