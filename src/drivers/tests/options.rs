@@ -4,12 +4,14 @@
 mod host;
 
 use std::fs;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use host::{Build, Host, is_v2_alone, output_of, shell, until};
 use mill_drivers::containers::{Containers as _, Launch};
 use mill_model::spec::{ConfigFile, FileContent, FileEntry, NodeMount, Ulimit};
 use mill_model::{Bytes, ContainerOptions, Millicores, Resources};
+use rustix::mount::{MountFlags, UnmountFlags, unmount};
 
 fn file(path: &str, name: &str, text: &str, executable: bool) -> ConfigFile {
     let entry = FileEntry {
@@ -78,6 +80,47 @@ async fn options_reach_the_program() {
         assert_eq!(output_of(&host, launch).await.0, wanted, "{script}");
     }
     assert!(data.path().join("new").exists(), "the node's files outlive the container");
+}
+
+/// A tmpfs that is unmounted when the test ends.
+struct Tmpfs(PathBuf);
+
+impl Tmpfs {
+    fn mount(path: PathBuf) -> std::io::Result<Self> {
+        fs::create_dir(&path)?;
+        rustix::mount::mount("tmpfs", &path, "tmpfs", MountFlags::empty(), None)?;
+        Ok(Self(path))
+    }
+}
+
+impl Drop for Tmpfs {
+    fn drop(&mut self) {
+        let _ = unmount(&self.0, UnmountFlags::DETACH);
+    }
+}
+
+#[tokio::test]
+async fn read_only_mount_covers_submounts_but_not_the_containers_other_mounts() {
+    let data = tempfile::tempdir().unwrap();
+    let disk = Tmpfs::mount(data.path().join("disk")).unwrap();
+    fs::create_dir(disk.0.join("cache")).unwrap();
+    let host = Host::start().await;
+    let image = host.image(&Build { name: "web", ..Build::default() }).await;
+    let source = data.path().display().to_string();
+    let mounts = vec![
+        NodeMount::new(source.clone(), "/data", true),
+        NodeMount {
+            access: Default::default(),
+            source: format!("{source}/disk/cache"),
+            path: "/data/disk/cache".to_owned(),
+            read_only: false,
+        },
+    ];
+    let options = ContainerOptions { mounts, ..ContainerOptions::default() };
+    let script = "cd /data/disk; touch new cache/new 2>&-; find . -type f";
+    let launch = Launch { options, mount_roots: vec![source], ..shell("web-2222.1", &image, script) };
+    assert_eq!(output_of(&host, launch).await.0, "./cache/new\n");
+    fs::write(disk.0.join("new"), "the node can still write").unwrap();
 }
 
 #[tokio::test]

@@ -46,6 +46,8 @@ pub struct HostFacts {
     pub cgroup_parent: String,
     /// True if containers get a cgroup namespace.
     pub has_cgroup_namespace: bool,
+    /// True if the kernel can make a mount recursively read-only.
+    pub has_mount_setattr: bool,
 }
 
 /// A device of the node.
@@ -190,7 +192,7 @@ pub fn spec(
         },
         "root": { "path": "rootfs", "readonly": launch.options.read_only_root },
         "hostname": launch.hostname,
-        "mounts": mounts::all(launch, found),
+        "mounts": mounts::all(launch, found, host),
         "hooks": found.edits.hooks(),
         "linux": {
             "cgroupsPath": format!("{}/{}", host.cgroup_parent, launch.name),

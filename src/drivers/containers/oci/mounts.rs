@@ -7,7 +7,7 @@ use mill_model::ContainerOptions;
 use mill_model::spec::defaults;
 use serde_json::{Value, json};
 
-use super::ResolvedLaunch;
+use super::{HostFacts, ResolvedLaunch};
 use crate::containers::Launch;
 
 /// Paths that show or change the node; nothing is seen there. Docker's list.
@@ -33,16 +33,16 @@ pub(super) const READ_ONLY: [&str; 5] =
 const RESOLV_CONF: &str = "/etc/resolv.conf";
 
 /// All mounts, in the order in which they are made.
-pub(super) fn all(launch: &Launch, found: &ResolvedLaunch) -> Vec<Value> {
+pub(super) fn all(launch: &Launch, found: &ResolvedLaunch, host: &HostFacts) -> Vec<Value> {
     let mut mounts = system(&launch.options);
     let mut volumes: Vec<_> = launch.mounts.iter().chain(&found.binds).collect();
     let is_overridden = volumes.iter().any(|mount| mount.path == RESOLV_CONF);
     mounts.extend(
-        found.resolv_conf.iter().filter(|_| !is_overridden).map(|node| bind(node, RESOLV_CONF, true)),
+        found.resolv_conf.iter().filter(|_| !is_overridden).map(|node| bind(node, RESOLV_CONF, true, host)),
     );
     // Outer ones first, so that none hides another.
     volumes.sort_by_key(|mount| Path::new(&mount.path).components().count());
-    mounts.extend(volumes.into_iter().map(|mount| bind(&mount.source, &mount.path, mount.read_only)));
+    mounts.extend(volumes.into_iter().map(|mount| bind(&mount.source, &mount.path, mount.read_only, host)));
     mounts.extend(found.edits.mounts());
     // A file may be mounted into a volume. The first process comes last: nothing hides it.
     mounts.extend(
@@ -94,8 +94,13 @@ fn system(options: &ContainerOptions) -> Vec<Value> {
     ]
 }
 
-fn bind(source: &Path, path: &str, read_only: bool) -> Value {
+fn bind(source: &Path, path: &str, read_only: bool, host: &HostFacts) -> Value {
     let mode = if read_only { "ro" } else { "rw" };
     // Private: what is mounted later on either side isn't seen on the other.
-    json!({ "destination": path, "type": "bind", "source": source, "options": ["rbind", "rprivate", mode] })
+    let mut options = vec!["rbind", "rprivate", mode];
+    // `ro` leaves submounts writable. runc knows `rro` since 1.1, and fails on it if the kernel lacks the system call.
+    if read_only && host.has_mount_setattr {
+        options.push("rro");
+    }
+    json!({ "destination": path, "type": "bind", "source": source, "options": options })
 }

@@ -27,6 +27,7 @@ fn host() -> HostFacts {
         limits_swap: true,
         cgroup_parent: "/mill".to_owned(),
         has_cgroup_namespace: false,
+        has_mount_setattr: true,
     }
 }
 
@@ -357,4 +358,14 @@ fn open_files_have_a_low_soft_limit_and_none_above_the_nodes() {
         { "type": "RLIMIT_NOFILE", "soft": 1024, "hard": 500_000 },
     ]);
     assert_eq!(limits(&[("nofile", open), ("memlock", open)]), wanted);
+}
+
+#[test]
+fn recursive_read_only_is_requested_only_if_the_kernel_supports_it() {
+    let launch = Launch { command: Some(texts("sh")), ..web() };
+    for has_mount_setattr in [false, true] {
+        let host = HostFacts { has_mount_setattr, ..host() };
+        let spec = spec(&launch, &ImageConfig::default(), &found(), &host).unwrap().0;
+        assert_eq!(spec["mounts"].to_string().contains(r#""rro""#), has_mount_setattr);
+    }
 }

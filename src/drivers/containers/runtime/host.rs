@@ -27,13 +27,29 @@ pub(super) fn facts(cgroups: &Cgroups) -> Result<HostFacts, CgroupError> {
         }
         false => getrlimit(Resource::Nofile).maximum,
     };
+    let has_mount_setattr = has_mount_setattr();
+    if !has_mount_setattr {
+        tracing::warn!(
+            "submounts of read-only mounts stay writable: mount_setattr needs Linux 5.12 or later"
+        );
+    }
     Ok(HostFacts {
         capabilities,
         open_files_max: ceiling.unwrap_or(NR_OPEN_DEFAULT),
         limits_swap: cgroups.limits_swap(),
         cgroup_parent: cgroups.parent().to_owned(),
         has_cgroup_namespace: cgroups.is_unified_alone(),
+        has_mount_setattr,
     })
+}
+
+/// Probes for mount_setattr(2). The kernel's version doesn't show backports and seccomp filters.
+fn has_mount_setattr() -> bool {
+    let null = std::ptr::null::<u8>();
+    // SAFETY: the call gets no memory and no valid descriptor. The kernel refuses its size of 0.
+    #[expect(unsafe_code, reason = "rustix has no wrapper for this system call")]
+    let result = unsafe { libc::syscall(libc::SYS_mount_setattr, -1, null, 0, null, 0_usize) };
+    result == -1 && std::io::Error::last_os_error().raw_os_error() == Some(libc::EINVAL)
 }
 
 /// Capabilities that this process could ever give.
