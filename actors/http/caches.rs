@@ -30,6 +30,8 @@ pub(super) struct Caches {
     pub(super) moves: Mutex<Option<KnownMoves>>,
     /// Each listing of the backup store is a process, so one request at a time makes it.
     pub(super) store_turn: Mutex<()>,
+    /// Held while a project-scoped token begins a transfer, so that concurrent requests can't exceed its quota.
+    pub(super) transfer_quota: Mutex<()>,
 }
 
 /// A value with the time at which it was read.

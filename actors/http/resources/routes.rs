@@ -1,6 +1,6 @@
 //! Hosts, paths and ports at which services are reached from outside.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use mill_api::routes::{self, HostCertificate, HostRoute, OrderFailure, RouteTraffic, ServedPort};
 use mill_api::{ApiError, Code};
@@ -8,7 +8,7 @@ use mill_control::certificates::{exemption, renewed_at};
 use mill_control::ingress;
 use mill_drivers::seal::Seal;
 use mill_fsm::Cluster;
-use mill_model::route::PublishedPort;
+use mill_model::route::{ANY_HOST, PublishedPort, wildcard_above};
 use mill_model::{ProjectSpec, Role, basic_auth};
 use mill_views::count;
 
@@ -18,6 +18,8 @@ use crate::http::refusal::not_proposed;
 use crate::http::router::{Answer, Call, Router};
 use crate::http::server::Server;
 use crate::raft::ProposeError;
+
+const DEPLOY_UNSCOPED: &str = "have it deployed once with a token for all projects: later deploys keep it";
 
 pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {
     router.serve(routes::LIST, list).serve(routes::PORTS, ports);
@@ -99,14 +101,17 @@ async fn ports<B: Backend>(Call { server, cluster, .. }: Call<B>) -> Answer<Vec<
     Ok(served.collect())
 }
 
-/// Refuses a config whose ports aren't free or not the deployer's to open, or whose lists of users can't be read.
+/// Refuses a config whose ports or hosts aren't free or not the deployer's to take, or whose lists of users can't be read.
 pub(super) fn check(
     cluster: &Cluster,
     role: &Role,
     target: &ProjectSpec,
     seal: &impl Seal,
 ) -> Result<(), ApiError> {
-    check_new_ports(cluster, role, target)?;
+    if role.only().is_some() {
+        check_new_ports(cluster, target)?;
+        check_new_hosts(cluster, role, target)?;
+    }
     cluster.check_published_ports(target).map_err(|taken| not_proposed(ProposeError::Rejected(taken)))?;
     let routes = target.services.iter().flat_map(|spec| spec.routes.iter().map(move |route| (spec, route)));
     let lists: BTreeMap<String, _> = routes
@@ -130,23 +135,63 @@ pub(super) fn check(
 
 /// The ports of the nodes belong to no project: programs of a node trust what answers at its loopback address, and a service that
 /// is restarted may find its port taken.
-fn check_new_ports(cluster: &Cluster, role: &Role, target: &ProjectSpec) -> Result<(), ApiError> {
-    if role.only().is_none() {
-        return Ok(());
-    }
+fn check_new_ports(cluster: &Cluster, target: &ProjectSpec) -> Result<(), ApiError> {
     let services =
         cluster.projects.get(&target.name).into_iter().flat_map(|project| project.services.values());
     let deployed: Vec<&PublishedPort> = services.flat_map(|service| &service.spec.listen).collect();
-    let is_new = |wanted: &&PublishedPort| {
-        !deployed.iter().any(|had| (had.at, had.loopback) == (wanted.at, wanted.loopback))
-    };
-    match target.services.iter().flat_map(|service| &service.listen).find(is_new) {
-        None => Ok(()),
-        Some(new) => Err(ApiError::new(
-            Code::Forbidden,
-            format!("this token may not open port {} on the nodes", new.at),
-        )
-        .because("it is held to some projects, and the ports of the nodes are there for all")
-        .hint("have it deployed once with a token for all projects: later deploys keep it")),
+    for wanted in target.services.iter().flat_map(|service| &service.listen) {
+        let port = wanted.at;
+        let Some(had) = deployed.iter().find(|had| had.at == port && had.loopback == wanted.loopback) else {
+            return Err(ApiError::new(
+                Code::Forbidden,
+                format!("this token may not open port {port} on the nodes"),
+            )
+            .because("it is held to some projects, and the ports of the nodes are there for all")
+            .hint(DEPLOY_UNSCOPED));
+        };
+        if admits_more(wanted, had) {
+            let networks: Vec<String> = had.allow_networks.iter().map(ToString::to_string).collect();
+            return Err(ApiError::new(
+                Code::Forbidden,
+                format!("this token may not open port {port} to more networks"),
+            )
+            .because(format!(
+                "a project-scoped token can only narrow its `allow-networks`: {}",
+                networks.join(", ")
+            ))
+            .hint(DEPLOY_UNSCOPED));
+        }
     }
+    Ok(())
+}
+
+/// An empty list admits every client.
+fn admits_more(wanted: &PublishedPort, had: &PublishedPort) -> bool {
+    if had.allow_networks.is_empty() {
+        return false;
+    }
+    wanted.allow_networks.is_empty()
+        || wanted.allow_networks.iter().any(|new| !had.allow_networks.iter().any(|old| old.contains(new)))
+}
+
+/// Refuses a host whose requests go to another project's `route "*"`. [`Cluster::check_hosts`] covers hosts that have a route.
+/// This rule isn't in the state machine, which must still accept the deploys in existing Raft logs.
+fn check_new_hosts(cluster: &Cluster, role: &Role, target: &ProjectSpec) -> Result<(), ApiError> {
+    let elsewhere = cluster.routes_elsewhere(&target.name);
+    if !elsewhere.iter().any(|((host, _), service)| host == ANY_HOST && !role.deploys(&service.project)) {
+        return Ok(());
+    }
+    let open = cluster.deploys.values().filter(|deploy| deploy.outcome.is_none());
+    let coming = open.flat_map(|deploy| &deploy.target.services).flat_map(|service| &service.routes);
+    let routes = cluster.routes().into_iter().map(|(_, route)| route).chain(coming);
+    let known: BTreeSet<&String> = routes.map(|route| &route.host).collect();
+    for route in target.services.iter().flat_map(|service| &service.routes) {
+        let host = &route.host;
+        if !known.contains(host) && !wildcard_above(host).is_some_and(|above| known.contains(&above)) {
+            return Err(ApiError::new(Code::Forbidden, format!("this token may not add the host `{host}`"))
+                .because("requests for that host go to the `route \"*\"` of a project that the token may not deploy")
+                .hint(DEPLOY_UNSCOPED));
+        }
+    }
+    Ok(())
 }

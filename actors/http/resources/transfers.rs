@@ -6,8 +6,8 @@ use mill_control::leader::coming_spec;
 use mill_control::leader::transfers::{VolumeGroup, choose_node, group_of, new_transfer, pass_over};
 use mill_fsm::transfer::{self as stored, TransferKind as Kind, TransferStep};
 use mill_fsm::{Cluster, DataCommand, DataRefusal, Rejected};
-use mill_model::limits::SCRATCH_BYTES_MIN;
-use mill_model::{Bytes, NodeId, VolumeId};
+use mill_model::limits::{SCRATCH_BYTES_MIN, TRANSFERS_MAX};
+use mill_model::{Bytes, NodeId, Role, VolumeId};
 use tokio::time::timeout;
 
 use super::backups;
@@ -15,6 +15,12 @@ use crate::http::backend::Backend;
 use crate::http::lookup;
 use crate::http::refusal::rejected_write;
 use crate::http::router::{Answer, Call, Router};
+
+/// Active transfers in the projects of one project-scoped token. It leaves room for other projects.
+const SCOPED_TRANSFERS_MAX: usize = TRANSFERS_MAX / 4;
+
+/// Slots that no project-scoped token gets, so that drains and an admin's restores can always begin.
+const RESERVED_TRANSFERS: usize = TRANSFERS_MAX / 4;
 
 pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {
     router.serve(transfers::BEGIN, begin).serve(transfers::GET, get).serve(transfers::CANCEL, cancel);
@@ -61,6 +67,10 @@ async fn begin<B: Backend>(call: Call<B>, id: VolumeId, request: TransferRequest
         }
         TransferKind::Move | TransferKind::Import => None,
     };
+    let _quota = match caller.role.only() {
+        Some(_) => Some(server.caches.transfer_quota.lock().await),
+        None => None,
+    };
     let cluster = server.cluster();
     let asked =
         request.node.as_ref().map(|name| lookup::node(&cluster, name)).transpose()?.map(|node| node.facts.id);
@@ -92,6 +102,7 @@ async fn begin<B: Backend>(call: Call<B>, id: VolumeId, request: TransferRequest
             Err(refused(&DataRefusal::InTransfer(id)))
         };
     }
+    check_quota(&cluster, &caller.role)?;
     let to = target(&call, &cluster, (&id, &volumes), &kind, asked)?;
     let transfer = new_transfer(cluster.next_transfer(server.now()), (id.project.clone(), volumes), to, kind);
     let doing = caller
@@ -102,6 +113,23 @@ async fn begin<B: Backend>(call: Call<B>, id: VolumeId, request: TransferRequest
         })
         .await?;
     Ok(show(&call, &transfer).await)
+}
+
+fn check_quota(cluster: &Cluster, role: &Role) -> Answer<()> {
+    let Some(projects) = role.only() else { return Ok(()) };
+    let own = cluster.active_transfers().filter(|transfer| projects.contains(&transfer.project)).count();
+    let reason = if own >= SCOPED_TRANSFERS_MAX {
+        format!(
+            "its projects have {own} active transfers, and a project-scoped token may have {SCOPED_TRANSFERS_MAX}"
+        )
+    } else if cluster.active_transfers().count() >= TRANSFERS_MAX - RESERVED_TRANSFERS {
+        "the cluster's remaining transfer slots are reserved for tokens for all projects".to_owned()
+    } else {
+        return Ok(());
+    };
+    Err(ApiError::new(Code::Overloaded, "this token can't begin another volume transfer now")
+        .because(reason)
+        .hint("wait until a transfer ends; `mill volume list` shows them"))
 }
 
 /// A cloud volume takes new data only on its own disk.

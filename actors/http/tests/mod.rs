@@ -24,6 +24,7 @@ mod rebalance;
 mod registries;
 mod reset;
 mod roles;
+mod scoped_tokens;
 mod secrets;
 mod streaming;
 mod table;

@@ -9,14 +9,28 @@ use mill_model::{SecretBox, SettingsChange};
 use super::town::{Town, roles};
 use super::world::workload;
 
-fn api(town: &Town, role: &str) -> Api {
+pub(super) fn api(town: &Town, role: &str) -> Api {
     let (.., token) = roles().into_iter().find(|(known, ..)| *known == role).unwrap();
     town.api(&token)
 }
 
 /// Deploys `web` with these fields. Returns the code of a refusal, and its words.
-async fn deploy(town: &Town, role: &str, project: &str, fields: &str) -> Result<(), (Code, String)> {
-    let source = format!("service \"web\" {{ image \"web:1\"; port 80; {fields} }}");
+pub(super) async fn deploy(
+    town: &Town,
+    role: &str,
+    project: &str,
+    fields: &str,
+) -> Result<(), (Code, String)> {
+    deploy_source(town, role, project, format!("service \"web\" {{ image \"web:1\"; port 80; {fields} }}"))
+        .await
+}
+
+pub(super) async fn deploy_source(
+    town: &Town,
+    role: &str,
+    project: &str,
+    source: String,
+) -> Result<(), (Code, String)> {
     let (file, default_project) = ("mill.kdl".to_owned(), project.parse().unwrap());
     let request = DeployRequest {
         source,
@@ -36,7 +50,7 @@ async fn deploy(town: &Town, role: &str, project: &str, fields: &str) -> Result<
     deployed.map(drop).map_err(refusal)
 }
 
-fn refusal(error: ClientError) -> (Code, String) {
+pub(super) fn refusal(error: ClientError) -> (Code, String) {
     let ClientError::Refused(error) = error else { panic!("{error}") };
     (error.code, format!("{}: {}", error.message, error.reason.as_deref().unwrap_or_default()))
 }

@@ -118,6 +118,24 @@ async fn one_image_is_pulled_under_several_names_at_once() {
 }
 
 #[tokio::test]
+async fn digest_of_a_pushed_image_is_not_pulled_from_a_registry_that_lacks_it() {
+    let host = Host::start().await;
+    let image = host.image(&LAYERED).await.untagged();
+    let digest = image.digest.as_ref().unwrap();
+    let tagged = std::process::Command::new("ctr")
+        .arg("--address")
+        .arg(host.socket())
+        .args(["--namespace", "mill", "images", "tag"])
+        .args([image.to_string(), format!("mill.local/shop/web@{digest}")])
+        .output()
+        .unwrap();
+    assert!(tagged.status.success(), "{tagged:?}");
+    let absent = ImageRef { repository: "absent".to_owned(), ..image.clone() };
+    store(&host).pull(&absent, |_| {}).await.unwrap_err();
+    assert_eq!(store(&host).list().await.unwrap().len(), 2);
+}
+
+#[tokio::test]
 async fn a_broken_download_goes_on_where_it_stopped() {
     let host = Host::start().await;
     for no_ranges in [false, true] {

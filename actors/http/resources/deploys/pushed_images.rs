@@ -3,7 +3,7 @@
 use mill_api::plan::{Warning, WarningCode};
 use mill_api::{ApiError, Code};
 use mill_control::leader::DownNodes;
-use mill_fsm::Cluster;
+use mill_fsm::{Cluster, Project};
 use mill_model::{Digest, ProjectSpec, Role, WorkloadName};
 use mill_views::images::why_unavailable;
 use mill_views::plan::Notes;
@@ -20,6 +20,7 @@ pub(in crate::http) fn pin(
     role: &Role,
     spec: &mut ProjectSpec,
 ) -> Result<Vec<(WorkloadName, String)>, ApiError> {
+    check_digests(cluster, role, spec)?;
     let deployed = cluster.projects.get(&spec.name);
     let mut unavailable = vec![];
     for (name, container) in containers_mut(spec) {
@@ -62,4 +63,24 @@ pub(super) fn note(unavailable: Vec<(WorkloadName, String)>, notes: &mut Notes) 
             hint: Some(HINT.to_owned()),
         });
     }
+}
+
+/// Refuses the digest of another project's pushed image under any name, unless the project already uses that reference.
+fn check_digests(cluster: &Cluster, role: &Role, spec: &ProjectSpec) -> Result<(), ApiError> {
+    if role.only().is_none() {
+        return Ok(());
+    }
+    let deployed = cluster.projects.get(&spec.name).map(Project::spec);
+    for image in spec.containers().map(|container| &container.image) {
+        let pushed = cluster.images.keys().filter(|id| image.digest.as_ref() == Some(&id.digest));
+        let owners: Vec<_> = pushed.map(|id| &id.repository.project).collect();
+        let is_foreign = !owners.is_empty() && !owners.iter().any(|owner| role.sees(owner));
+        let is_deployed = deployed.iter().flat_map(ProjectSpec::containers).any(|old| old.image == *image);
+        if is_foreign && !is_deployed {
+            return Err(ApiError::new(Code::Forbidden, format!("this token can't use the image {image}"))
+                .because("the digest belongs to an image that was pushed to another project")
+                .hint("push the image to this project"));
+        }
+    }
+    Ok(())
 }

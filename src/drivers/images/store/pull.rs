@@ -10,7 +10,7 @@ use mill_model::{Digest, ImageRef, limits};
 use tokio::sync::{mpsc, watch};
 
 use super::fetch::BlobFetch;
-use super::{BYTES_LABEL, CHAIN_LABEL, CONFIG_LABEL, SharedStore, labels, record_name, unusable};
+use super::{BYTES_LABEL, CHAIN_LABEL, CONFIG_LABEL, SharedStore, labels, record_name, stored, unusable};
 use crate::containerd::{Commit, Containerd, RuntimeError, SNAPSHOTTER};
 use crate::images::config::{self, chain_ids};
 use crate::images::manifest::{Descriptor, Document, Manifest, Platform, choose, read};
@@ -103,9 +103,20 @@ impl SharedStore {
     async fn document(&self, pull: &Pull<'_>, digest: &Digest) -> Result<RawManifest, PullError> {
         let here = self.containerd.read_blob(digest, limits::MANIFEST_BYTES_MAX).await;
         match RuntimeError::unless_not_found(here)? {
-            Some(body) => Ok(RawManifest { digest: digest.clone(), media_type: None, body }),
-            None => self.remote_manifest(pull.image, digest).await,
+            Some(body) if !self.is_of_other_pushed_image(pull.image, digest).await? => {
+                Ok(RawManifest { digest: digest.clone(), media_type: None, body })
+            }
+            _ => self.remote_manifest(pull.image, digest).await,
         }
+    }
+
+    /// A pushed image is private to its project, and its digest is no proof of access: any registry can name it in a tag or
+    /// an index. So the origin of an image with another name must have the manifest itself.
+    async fn is_of_other_pushed_image(&self, image: &ImageRef, digest: &Digest) -> Result<bool, PullError> {
+        let records = self.records().await?;
+        let same = records.iter().filter_map(stored).filter(|other| other.digest == *digest);
+        let mut owners = same.filter_map(|other| other.image.pushed_repository());
+        Ok(owners.any(|owner| Some(owner) != image.pushed_repository()))
     }
 
     /// Gets and unpacks what isn't unpacked yet; answers the name of the topmost snapshot.
