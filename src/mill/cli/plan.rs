@@ -12,6 +12,7 @@ use super::error::CliError;
 use super::exit::Exit;
 use super::image::{BuildArgs, PendingBuilds};
 use super::ui::{Colour, Terminal, Ui, count, image};
+use crate::escape;
 
 /// Show what a deploy would do, where, and what stands in its way
 ///
@@ -84,7 +85,8 @@ fn write_service(text: &mut String, service: &PlannedService, width: usize, term
     }
     if let Change::Create { fields, .. } = &service.change {
         for field in fields {
-            let _ = writeln!(text, "      {}  {}", field.field, field.to.as_deref().unwrap_or_default());
+            let value = escape::line(field.to.as_deref().unwrap_or_default());
+            let _ = writeln!(text, "      {}  {value}", escape::line(&field.field));
         }
     }
     for warning in &service.warnings {
@@ -141,9 +143,9 @@ fn write_field(text: &mut String, field: &FieldChange, terminal: &Terminal) {
     let _ = writeln!(
         text,
         "      {}  {} → {}",
-        field.field,
-        terminal.paint(Colour::Red, &from),
-        terminal.paint(Colour::Green, &to)
+        escape::line(&field.field),
+        terminal.paint(Colour::Red, &escape::line(&from)),
+        terminal.paint(Colour::Green, &escape::line(&to))
     );
 }
 
@@ -159,5 +161,14 @@ mod tests {
         nothing.services.retain(|service| service.change == Change::Unchanged);
         assert!(nothing.is_empty());
         assert!(render(&nothing, &fixtures::terminal()).starts_with("shop (now #13): up to date"));
+    }
+
+    #[test]
+    fn value_with_a_line_break_stays_on_its_line() {
+        let field =
+            FieldChange { field: "env A".to_owned(), from: None, to: Some("a\n\x1b[32mb".to_owned()) };
+        let mut text = String::new();
+        write_field(&mut text, &field, &Terminal::plain());
+        assert_eq!(text, "      env A  (not set) → a\\n\\u{1b}[32mb\n");
     }
 }

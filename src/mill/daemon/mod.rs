@@ -41,6 +41,7 @@ use tokio::task::spawn_blocking;
 
 use crate::cli::node::{BackupSettings, Log, PlaneStarter};
 use crate::cli::{self, CliError, Exit, NodeConfig};
+use crate::escape::LogFields;
 use crate::faults;
 use crate::service_notify;
 
@@ -387,7 +388,7 @@ pub(crate) fn start_logging(log: &Log) {
     // Refused only if logging was started before.
     let _ = match log.json {
         true => to_stderr.json().try_init(),
-        false => to_stderr.with_ansi(std::io::stderr().is_terminal()).try_init(),
+        false => to_stderr.with_ansi(std::io::stderr().is_terminal()).fmt_fields(LogFields).try_init(),
     };
 }
 

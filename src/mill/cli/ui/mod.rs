@@ -13,6 +13,7 @@ use rustix::event::{PollFd, PollFlags, poll};
 use serde::Serialize;
 
 use super::error::CliError;
+use crate::escape;
 pub(crate) use table::{Align, Table};
 pub(crate) use units::{age, ahead, cores, count, duration, image, memory, micros, percent_of, transfer};
 
@@ -70,6 +71,10 @@ impl Terminal {
             return Cow::Borrowed(text);
         }
         Cow::Owned(format!("\x1b[{}m{text}\x1b[0m", colour.code()))
+    }
+
+    fn escape(&self, text: &str) -> String {
+        escape::output(text, self.colour)
     }
 }
 
@@ -148,7 +153,7 @@ impl Ui<'_> {
                 serde_json::to_writer_pretty(&mut *self.data, value)?;
                 writeln!(self.data)?;
             }
-            false => write!(self.data, "{}", render(value, &self.data_terminal))?,
+            false => write!(self.data, "{}", self.data_terminal.escape(&render(value, &self.data_terminal)))?,
         }
         self.data.flush()?;
         Ok(())
@@ -188,7 +193,9 @@ impl Ui<'_> {
                 serde_json::to_writer(&mut *self.data, value)?;
                 writeln!(self.data)?;
             }
-            false => writeln!(self.data, "{}", render(value, &self.data_terminal))?,
+            false => {
+                writeln!(self.data, "{}", self.data_terminal.escape(&render(value, &self.data_terminal)))?;
+            }
         }
         self.data.flush()?;
         Ok(())
@@ -196,8 +203,7 @@ impl Ui<'_> {
 
     /// Says something that isn't an answer.
     pub(crate) fn say(&mut self, text: &str) -> Result<(), CliError> {
-        let text = super::hints::qualify(text);
-        writeln!(self.talk, "{text}")?;
+        writeln!(self.talk, "{}", self.talk_terminal.escape(&super::hints::qualify(text)))?;
         Ok(())
     }
 
@@ -211,7 +217,7 @@ impl Ui<'_> {
                 .because(format!("\"{question}\" needs an answer, and there is no terminal here"))
                 .hint("add `--yes` if you mean it"));
         };
-        write!(self.talk, "{question} [y/N] ")?;
+        write!(self.talk, "{} [y/N] ", self.talk_terminal.escape(question))?;
         self.talk.flush()?;
         let mut answer = String::new();
         input.read_line(&mut answer)?;
@@ -347,5 +353,18 @@ mod tests {
             ui.asks = None;
             assert_eq!(ui.confirm("Remove it?", yes).is_ok(), yes, "there is no terminal");
         }
+    }
+
+    #[test]
+    fn answers_and_messages_are_escaped() {
+        let mut data = vec![];
+        let mut talk = vec![];
+        let mut process = Process::new(false);
+        let mut ui = Ui { data: &mut data, talk: &mut talk, ..process.ui() };
+        ui.answer(&(), |(), _| "\x1b[2J".to_owned()).unwrap();
+        ui.line(&(), |(), _| "\r".to_owned()).unwrap();
+        ui.say("\x07").unwrap();
+        assert_eq!(data, b"\\u{1b}[2J\\r\n");
+        assert_eq!(talk, b"\\u{7}\n");
     }
 }
