@@ -4,12 +4,12 @@
 //! [`PROBLEM_CLEAR_LOOKS`] looks in a row haven't found it. So a restart causes no message, and a replica that keeps crashing one.
 
 use std::collections::{BTreeSet, VecDeque};
-use std::fmt::Write as _;
 
 use mill_fsm::notify::{Delivery, ProblemMap};
 use mill_model::NodeName;
 use mill_model::limits::{ANNOUNCED_PROBLEMS_MAX, PROBLEM_CLEAR_LOOKS, PROBLEMS_PER_MESSAGE_MAX};
 use mill_model::problem::Problem;
+use mill_model::text::cut;
 
 /// The latest looks for problems, newest first.
 #[derive(Debug, Default)]
@@ -77,18 +77,30 @@ impl News {
         }
     }
 
-    /// Returns each problem with its hint, for people.
-    pub fn text(&self) -> String {
-        let begun = self.begun.iter().map(|problem| {
+    /// Returns each problem with its hint, in at most `bytes_max` bytes. Hints are left out before problems are.
+    pub fn text(&self, bytes_max: usize) -> String {
+        let listed = (self.begun.len() + self.over.len()).min(PROBLEMS_PER_MESSAGE_MAX);
+        let fewer_hints = (1..=listed).rev().map(|hints| self.list(listed, hints));
+        let fewer_problems = (1..listed).rev().map(|problems| self.list(problems, 1));
+        fewer_hints.chain(fewer_problems).find(|text| text.len() <= bytes_max).unwrap_or_else(|| {
+            // A character has up to four bytes.
+            cut(self.list(1, 0), bytes_max / 4)
+        })
+    }
+
+    /// Lists the first `problems` problems, the first `hints` of them with their hint.
+    fn list(&self, problems: usize, hints: usize) -> String {
+        let begun = self.begun.iter().enumerate().map(|(index, problem)| {
             let word = if problem.is_urgent { "URGENT" } else { "WARNING" };
-            format!("{word}: {}\nhint: {}\n", problem.what, problem.hint)
+            let hint = if index < hints { format!("hint: {}\n", problem.hint) } else { String::new() };
+            format!("{word}: {}\n{hint}", problem.what)
         });
         let mut all = begun.chain(self.over.iter().map(|problem| format!("OVER: {}\n", problem.what)));
-        let mut text = all.by_ref().take(PROBLEMS_PER_MESSAGE_MAX).collect::<Vec<_>>().join("\n");
+        let mut entries: Vec<String> = all.by_ref().take(problems).collect();
         if let more @ 1.. = all.count() {
-            let _ = writeln!(text, "\n… and {more} more; `mill console` shows the open ones");
+            entries.push(format!("… and {more} more; `mill console` shows the open ones\n"));
         }
-        text
+        entries.join("\n")
     }
 
     /// Adds these news to the record of earlier ones.
@@ -168,7 +180,20 @@ mod tests {
         all.push(Problem { is_urgent: true, ..problem("zero room") });
         let mut scene = Scene::default();
         assert_eq!(scene.looks(9, &all, &[]), ["zero room (and 99 more)"]);
-        let text = News { begun: scene.1.begun, over: vec![] }.text();
+        let text = News { begun: scene.1.begun, over: vec![] }.text(2000);
         assert!(text.starts_with("URGENT: zero room\nhint: ") && text.contains("and 80 more"), "{text}");
+    }
+
+    #[test]
+    fn long_text_loses_hints_first_and_then_problems() {
+        let text = |what: &str| {
+            let failed = Problem { hint: "h".repeat(200), ..problem(what) };
+            let text = News { begun: vec![failed; 16], over: vec![] }.text(2000);
+            assert!(text.len() <= 2000, "{text}");
+            text
+        };
+        assert_eq!(text("web is down").matches("web is down").count(), 16);
+        assert!(text(&"界".repeat(200)).contains("and 14 more"));
+        assert!(text(&"界".repeat(900)).starts_with("WARNING: 界"));
     }
 }

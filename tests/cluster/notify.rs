@@ -131,3 +131,25 @@ async fn receivers_are_reached_after_the_keys_were_replaced() {
     assert!(sealed(&scene).iter().all(|now| !before.contains(now)));
     assert_eq!(api.call(TEST, &"slack".parse().unwrap(), &()).await.unwrap().trouble, None);
 }
+
+#[tokio::test(start_paused = true)]
+async fn refused_message_is_sent_again_without_its_lists() {
+    let mut scene = Scene::new(65).await;
+    let name = scene.name(2);
+    scene.receivers.refuse("is_urgent");
+    scene.town.machines[2].kill().await;
+    assert_eq!(scene.heard("webhook").await, [format!("URGENT {name} is down")]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn message_that_is_always_refused_does_not_block_later_ones() {
+    let mut scene = Scene::new(66).await;
+    let later = format!("URGENT {} is down", scene.name(1));
+    scene.receivers.refuse(&format!("{} is down", scene.name(2)));
+    scene.town.machines[2].kill().await;
+    let heard = scene.heard("webhook").await;
+    assert!(!heard.iter().any(|line| line.contains("is down")), "{heard:?}");
+    scene.town.machines[1].kill().await;
+    let heard = scene.heard("webhook").await;
+    assert!(heard.contains(&later), "{heard:?}");
+}

@@ -16,7 +16,8 @@ use tokio::time::{Instant, sleep};
 use tracing::{info, warn};
 
 use crate::http::backend::Backend;
-use crate::http::resources::{notify, problems};
+use crate::http::resources::notify::{self, DeliveryFailure};
+use crate::http::resources::problems;
 use crate::http::server::Server;
 use crate::http::transport::auth;
 use crate::raft;
@@ -57,17 +58,22 @@ impl<B: Backend> Sender<B> {
         let server = &self.server;
         let due = cluster.receivers.iter().filter_map(|(name, it)| Some((name, it, self.news(name, it)?)));
         let sent = due.map(|(name, receiver, news)| async move {
-            (name, notify::deliver(server, receiver, Some(&news)).await.map(|()| news))
+            (name, notify::deliver(server, receiver, Some(&news)).await, news)
         });
-        for (name, result) in join_all(sent.collect::<Vec<_>>()).await {
+        for (name, result, news) in join_all(sent.collect::<Vec<_>>()).await {
             let delivery = self.unrecorded.entry(name.clone()).or_default();
-            delivery.trouble = result.as_ref().err().cloned();
+            delivery.trouble = result.as_ref().err().map(|failure| failure.reason.clone());
             match result {
-                Ok(news) => {
+                Ok(()) => {
                     info!(receiver = %name, begun = news.begun.len(), over = news.over.len(), "a notification is delivered");
                     news.add_to(delivery);
                 }
-                Err(reason) => {
+                Err(DeliveryFailure { reason, is_final: true }) => {
+                    warn!(receiver = %name, reason, "a notification was refused and is dropped");
+                    // Otherwise these news would be part of every later message.
+                    news.add_to(delivery);
+                }
+                Err(DeliveryFailure { reason, is_final: false }) => {
                     warn!(receiver = %name, reason, "a notification can't be delivered; another attempt follows");
                     self.retry_at.insert(name.clone(), Instant::now() + self.server.timings.notify_retry);
                 }

@@ -6,7 +6,7 @@ use mill_api::secrets::Value;
 use mill_api::{ApiError, Code};
 use mill_control::notify::News;
 use mill_drivers::error_chain;
-use mill_drivers::notify::{Destination, MailServer, Message, Notifier as _};
+use mill_drivers::notify::{Destination, MailServer, Message, Notifier as _, NotifyError};
 use mill_drivers::seal::Seal as _;
 use mill_fsm::level::MONITORING;
 use mill_fsm::notify::{self as stored, Delivery, NotifyCommand};
@@ -24,6 +24,19 @@ use crate::http::server::Server;
 use crate::raft::ProposeError;
 use crate::recorder::outcome;
 
+/// Text of a message. Discord accepts 2,000 characters, and ntfy 4,096 bytes.
+const TEXT_BYTES_MAX: usize = 2000;
+
+/// Text of the message that follows a refused one. It leaves room for escaping.
+const SHORT_TEXT_BYTES_MAX: usize = 1000;
+
+/// A message that didn't arrive.
+pub(in crate::http) struct DeliveryFailure {
+    pub(in crate::http) reason: String,
+    /// True if another attempt with the same news would fail too.
+    pub(in crate::http) is_final: bool,
+}
+
 pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {
     router
         .serve(notify::LIST, list)
@@ -32,37 +45,53 @@ pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {
         .serve(notify::TEST, test);
 }
 
-/// Sends news to a receiver, or a test message if there are none. The error is the reason for which it didn't arrive.
+/// Sends news to a receiver, or a test message if there are none. A refused message is sent again in a short form.
 pub(in crate::http) async fn deliver<B: Backend>(
     server: &Server<B>,
     receiver: &stored::Receiver,
     news: Option<&News>,
-) -> Result<(), String> {
-    let (node, cluster, none) = (server.node_name(), server.cluster().id.clone(), News::default());
-    let (summary, text) = news.map_or_else(
-        || {
-            (
-                "a test".to_owned(),
-                "This is a test. Problems of the cluster will come the same way.\n".to_owned(),
-            )
-        },
-        |news| (news.summary(), news.text()),
-    );
-    let text = format!("{text}\nSent by Mill on {node}.\n");
-    let News { begun, over } = news.unwrap_or(&none);
-    let document = json!({ "cluster": cluster, "node": node, "at": server.now(), "text": text, "begun": begun, "over": over });
-    let message = Message { summary: format!("[mill] {summary}"), text, document };
+) -> Result<(), DeliveryFailure> {
+    let failure = |reason: String, is_final| DeliveryFailure {
+        reason: cut(format!("from {}: {reason}", server.node_name()), PROBLEM_CHARS_MAX),
+        is_final,
+    };
     let send = async {
-        server
-            .backend
-            .notifier()
-            .send(&open(server, receiver)?, &message)
-            .await
-            .map_err(|it| error_chain(&it))
+        let destination = open(server, receiver).map_err(|reason| failure(reason, false))?;
+        let notifier = server.backend.notifier();
+        let mut result = notifier.send(&destination, &message(server, news, TEXT_BYTES_MAX)).await;
+        if let Some(news) = news
+            && result.as_ref().is_err_and(NotifyError::is_bad_message)
+        {
+            result = notifier.send(&destination, &short_message(server, news)).await;
+        }
+        result.map_err(|error| failure(error_chain(&error), error.is_bad_message()))
     };
     let result = send.await;
     metrics::counter!("mill_notifications_total", "outcome" => outcome(result.is_ok())).increment(1);
-    result.map_err(|reason| cut(format!("from {node}: {reason}"), PROBLEM_CHARS_MAX))
+    result
+}
+
+fn message<B: Backend>(server: &Server<B>, news: Option<&News>, text_bytes_max: usize) -> Message {
+    let node = server.node_name();
+    let footer = format!("\nSent by Mill on {node}.\n");
+    let summary = news.map_or_else(|| "a test".to_owned(), News::summary);
+    let text = match news {
+        Some(news) => news.text(text_bytes_max.saturating_sub(footer.len())) + &footer,
+        None => format!("This is a test. Problems of the cluster will come the same way.\n{footer}"),
+    };
+    let News { begun, over } = news.cloned().unwrap_or_default();
+    let cluster = server.cluster().id.clone();
+    let document = json!({ "cluster": cluster, "node": node, "at": server.now(), "text": text, "begun": begun, "over": over });
+    Message { summary: format!("[mill] {summary}"), text, document }
+}
+
+/// Leaves out the lists of problems, which take most of the room.
+fn short_message<B: Backend>(server: &Server<B>, news: &News) -> Message {
+    let mut message = message(server, Some(news), SHORT_TEXT_BYTES_MAX);
+    message.document["begun"] = json!([]);
+    message.document["over"] = json!([]);
+    message.document["omitted"] = json!(news.begun.len() + news.over.len());
+    message
 }
 
 async fn list<B: Backend>(Call { cluster, .. }: Call<B>) -> Answer<Vec<Receiver>> {
@@ -113,7 +142,7 @@ async fn test<B: Backend>(
     name: ReceiverName,
 ) -> Answer<Receiver> {
     let receiver = find(&cluster, &name)?;
-    let trouble = deliver(&server, receiver, None).await.err();
+    let trouble = deliver(&server, receiver, None).await.err().map(|failure| failure.reason);
     if trouble != receiver.trouble {
         let delivery = Delivery { trouble: trouble.clone(), ..Delivery::default() };
         server.propose(&caller, NotifyCommand::RecordDelivery(name.clone(), delivery).into()).await?;

@@ -5,6 +5,7 @@ mod fake;
 mod network;
 #[cfg(test)]
 mod tests;
+mod webhook;
 
 use std::time::Duration;
 
@@ -38,6 +39,16 @@ pub enum NotifyError {
     Address(#[from] DestinationError),
     #[error("it didn't answer within {} s", .0.as_secs())]
     Deadline(Duration),
+}
+
+impl NotifyError {
+    /// Returns true if the receiver objects to the size or content of the message, so that the same message would fail again.
+    pub fn is_bad_message(&self) -> bool {
+        match self {
+            Self::Refused(status) => matches!(status.as_u16(), 400 | 413 | 422),
+            _ => false,
+        }
+    }
 }
 
 pub trait Notifier: Clone + Send + Sync + 'static {

@@ -8,10 +8,11 @@ use lettre::transport::smtp::extension::ClientId;
 use lettre::{AsyncSmtpTransport, AsyncTransport as _, Tokio1Executor};
 use mill_model::Timings;
 use reqwest::Client;
+use reqwest::header::HeaderMap;
 use serde_json::{Value, json};
 
 use super::destination::{Encryption, mailbox, mailboxes};
-use super::{Destination, DestinationError, MailServer, Message, Notifier, NotifyError};
+use super::{Destination, DestinationError, MailServer, Message, Notifier, NotifyError, webhook};
 use crate::images::machine_tls;
 
 /// Characters of a subject. Mail programs show fewer.
@@ -27,9 +28,12 @@ impl Notifier for NetworkNotifier {
     async fn send(&self, to: &Destination, message: &Message) -> Result<(), NotifyError> {
         let send = async {
             match to {
-                Destination::Webhook { url } => post(url, &message.document).await,
+                Destination::Webhook { url } => {
+                    let parsed = url.parse().map_err(|_| DestinationError::Url)?;
+                    post(url, webhook::headers(&parsed), &webhook::body(&parsed, message)).await
+                }
                 Destination::Slack { url } => {
-                    post(url, &json!({ "text": escape_for_slack(&message.text) })).await
+                    post(url, HeaderMap::new(), &json!({ "text": escape_for_slack(&message.text) })).await
                 }
                 Destination::Email { to, smtp } => mail(to, smtp, message).await,
             }
@@ -44,7 +48,7 @@ fn escape_for_slack(text: &str) -> String {
     text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;")
 }
 
-async fn post(url: &str, body: &Value) -> Result<(), NotifyError> {
+async fn post(url: &str, headers: HeaderMap, body: &Value) -> Result<(), NotifyError> {
     let client = Client::builder()
         .user_agent(concat!("mill/", env!("CARGO_PKG_VERSION")))
         // A redirected POST becomes a GET, which would succeed without the message.
@@ -53,8 +57,15 @@ async fn post(url: &str, body: &Value) -> Result<(), NotifyError> {
     // A proxy would read the secret in the path.
     let client = if url.starts_with("https:") { client } else { client.no_proxy() };
     let unreachable = |error: reqwest::Error| NotifyError::Unreachable(error.without_url());
-    let answer =
-        client.build().map_err(unreachable)?.post(url).json(body).send().await.map_err(unreachable)?;
+    let answer = client
+        .build()
+        .map_err(unreachable)?
+        .post(url)
+        .headers(headers)
+        .json(body)
+        .send()
+        .await
+        .map_err(unreachable)?;
     if answer.status().is_success() { Ok(()) } else { Err(NotifyError::Refused(answer.status())) }
 }
 

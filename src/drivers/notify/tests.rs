@@ -57,6 +57,32 @@ async fn webhook_gets_the_document_and_slack_an_escaped_text() {
 }
 
 #[tokio::test]
+async fn discord_gets_its_own_format_and_ntfy_a_template() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let document = json!({ "over": [] });
+    let discord = json!({ "content": "<!channel> & web\n.\nexits", "allowed_mentions": { "parse": [] } });
+    for (path, wanted, has_template) in [
+        ("/api/webhooks/123456789012345678/token", &discord, false),
+        ("/api/v10/webhooks/123456789012345678/token?thread_id=1", &discord, false),
+        ("/api/webhooks/7/token", &document, false),
+        ("/alerts?priority=5", &document, true),
+        ("/alerts?tpl=yes&m=mine", &document, false),
+    ] {
+        let to = Destination::parse(&format!("http://{}{path}", listener.local_addr().unwrap()), false, None)
+            .unwrap();
+        let (sent, request) = tokio::join!(send(&to), webhook(&listener, "204 No Content"));
+        sent.unwrap();
+        let (head, body) = request.split_once("\r\n\r\n").unwrap();
+        assert_eq!(serde_json::from_str::<Value>(body).unwrap(), *wanted, "{path}");
+        assert_eq!(
+            head.contains("x-template: yes") && head.contains("x-message: {{.text}}"),
+            has_template,
+            "{head}"
+        );
+    }
+}
+
+#[tokio::test]
 async fn mail_is_sent_with_a_login_and_its_text_stays_text() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let smtp = server(&format!("smtp://{}", listener.local_addr().unwrap()));
