@@ -14,6 +14,7 @@ use mill_api::top::DiskSpace;
 use mill_drivers::cloud::Cloud;
 use mill_drivers::containers::Containers;
 use mill_drivers::images::{self, Images, Progress};
+use mill_drivers::ingress::PortOutcome;
 use mill_drivers::logs::Logs;
 use mill_drivers::mesh::Peers;
 use mill_drivers::node_directory::ClusterKeys;
@@ -113,6 +114,9 @@ pub trait Backend: Clone + Send + Sync + 'static {
 
     /// Returns the traffic that the node's ingress has answered.
     fn traffic(&self) -> impl Future<Output = Result<IngressTraffic, ApiError>> + Send;
+
+    /// Returns the ports that the node's ingress has opened or failed to open.
+    fn ports(&self) -> impl Future<Output = Result<Vec<PortOutcome>, ApiError>> + Send;
 
     /// Takes the spans that the ingress has. A plane that is away has none.
     fn take_spans(&self) -> impl Future<Output = Vec<RequestSpan>> + Send;

@@ -17,6 +17,7 @@ use mill_drivers::clock::Clock as _;
 use mill_drivers::containers::Containers as _;
 use mill_drivers::datapath::{Datapath as _, Mode};
 use mill_drivers::host;
+use mill_drivers::ingress::PortOutcome;
 use mill_drivers::mesh::Peers;
 use mill_drivers::node_directory::{ClusterKeys, NodeDirectory};
 use mill_drivers::node_drivers::{Drivers, NodeDrivers};
@@ -39,7 +40,7 @@ use crate::http::{Backend, DiskUse, pulling};
 use crate::introspect;
 use crate::kit::{ActorInfo, Address, AskError, Introspect};
 use crate::member::Channels;
-use crate::plane::{read_peers, read_traffic};
+use crate::plane::{read_peers, read_port, read_traffic};
 use crate::transfers::TransferProgress;
 use crate::{keys, mesh};
 
@@ -215,6 +216,19 @@ impl<O: NodeDrivers> Backend for NodeBackend<O> {
         request.set_timeout(self.timings.ask_deadline);
         let answer = PlaneClient::new(self.plane_channel()?).traffic(request).await;
         Ok(read_traffic(&answer.map_err(|status| away(&status))?.into_inner()))
+    }
+
+    async fn ports(&self) -> Result<Vec<PortOutcome>, ApiError> {
+        let mut request = tonic::Request::new(v1::PortsRequest {});
+        request.set_timeout(self.timings.ask_deadline);
+        let answer = PlaneClient::new(self.plane_channel()?).ports(request).await;
+        Ok(answer
+            .map_err(|status| away(&status))?
+            .into_inner()
+            .ports
+            .into_iter()
+            .filter_map(read_port)
+            .collect())
     }
 
     async fn take_spans(&self) -> Vec<RequestSpan> {

@@ -30,6 +30,7 @@ use std::marker::PhantomData;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use futures::FutureExt as _;
 use mill_drivers::dns;
 use mill_drivers::ingress::Ingress;
 use mill_drivers::logs::Logs;
@@ -51,7 +52,7 @@ use name_server::NameServer;
 use tunnel::Tunnel;
 
 pub(crate) use carry::read_peers;
-pub(crate) use routes::read_traffic;
+pub(crate) use routes::{read_port, read_traffic};
 pub use wire::UnreadableTables;
 pub(crate) use wire::{LogStream, Tables, stream_name};
 
@@ -153,6 +154,11 @@ impl<L: Logs, M: Mesh, I: Ingress> kit::Actor for Plane<L, M, I> {
         let take_spans = Arc::new(move || ingress.take_spans());
         let ingress = args.ingress.clone();
         let open_requests = Arc::new(move |replicas: &_| ingress.open_requests(replicas));
+        let ingress = args.ingress.clone();
+        let ports = Arc::new(move || {
+            let ingress = ingress.clone();
+            async move { ingress.ports().await }.boxed()
+        });
         let args_of_ingress = ingress::Args { ingress: args.ingress, tables: tables_seen.clone(), trouble };
         ctx.spawn_child::<ingress::Ingress<I>>("ingress", args_of_ingress, Restart::Forever)?;
         let (address, name_server) = watch::channel(None);
@@ -171,6 +177,7 @@ impl<L: Logs, M: Mesh, I: Ingress> kit::Actor for Plane<L, M, I> {
             traffic,
             take_spans,
             open_requests,
+            ports,
             timings: Arc::clone(ctx.timings()),
         };
         let tree = ctx.introspect();

@@ -7,11 +7,13 @@ use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use mill_drivers::ingress::PortOutcome;
 use mill_model::Workload;
 use mill_model::ingress::{
     IngressHost, IngressPath, IngressPort, IngressTable, SealedCertificate, SealedSecret,
 };
-use mill_model::route::{PublishedPort, Route, RouteRules};
+use mill_model::ports::Protocol;
+use mill_model::route::{NodePort, PublishedPort, Route, RouteRules};
 use mill_model::traffic::{IngressTraffic, Traffic};
 use mill_rpc::v1;
 use serde::de::DeserializeOwned;
@@ -175,6 +177,16 @@ pub(crate) fn read_traffic(message: &v1::TrafficResponse) -> IngressTraffic {
         services: message.services.iter().filter_map(of_service).collect(),
         routes: message.routes.iter().filter_map(of_route).collect(),
     }
+}
+
+pub(super) fn write_port(PortOutcome { port, failure }: PortOutcome) -> v1::PortOutcome {
+    v1::PortOutcome { number: port.number.get().into(), is_udp: port.protocol == Protocol::Udp, failure }
+}
+
+pub(crate) fn read_port(message: v1::PortOutcome) -> Option<PortOutcome> {
+    let number = NonZeroU16::new(message.number.try_into().ok()?)?;
+    let protocol = if message.is_udp { Protocol::Udp } else { Protocol::Tcp };
+    Some(PortOutcome { port: NodePort { number, protocol }, failure: message.failure })
 }
 
 #[cfg(test)]

@@ -5,8 +5,10 @@ use std::net::SocketAddrV4;
 use std::pin::Pin;
 use std::sync::Arc;
 
+use futures::future::BoxFuture;
 use futures::stream::select;
 use futures::{Stream, StreamExt as _};
+use mill_drivers::ingress::PortOutcome;
 use mill_model::Timings;
 use mill_model::traffic::{IngressTraffic, RequestSpan};
 use mill_rpc::v1;
@@ -18,7 +20,7 @@ use tonic::{Request, Response, Status};
 
 use super::carry::write_peers;
 use super::logs::Progress;
-use super::routes::write_traffic;
+use super::routes::{write_port, write_traffic};
 use super::tables::{self, SetError};
 use super::tunnel;
 use super::wire::stream_id;
@@ -37,6 +39,7 @@ pub(super) struct Rpc {
     pub(super) traffic: Arc<dyn Fn() -> IngressTraffic + Send + Sync>,
     pub(super) take_spans: Arc<dyn Fn() -> Vec<RequestSpan> + Send + Sync>,
     pub(super) open_requests: CountRequests,
+    pub(super) ports: Arc<dyn Fn() -> BoxFuture<'static, Vec<PortOutcome>> + Send + Sync>,
     pub(super) timings: Arc<Timings>,
 }
 
@@ -105,6 +108,14 @@ impl Conversation for Rpc {
         _request: Request<v1::TrafficRequest>,
     ) -> Result<Response<v1::TrafficResponse>, Status> {
         Ok(Response::new(write_traffic((self.traffic)())))
+    }
+
+    async fn ports(
+        &self,
+        _request: Request<v1::PortsRequest>,
+    ) -> Result<Response<v1::PortsResponse>, Status> {
+        let ports = (self.ports)().await.into_iter().map(write_port).collect();
+        Ok(Response::new(v1::PortsResponse { ports }))
     }
 
     async fn take_spans(

@@ -3,9 +3,9 @@
 
 use std::fmt;
 
-use mill_model::route::PublishedPort;
+use mill_model::route::{NodePort, PublishedPort};
 use mill_model::traffic::{DURATIONS_MS, Traffic};
-use mill_model::{Issuer, Timestamp, Workload};
+use mill_model::{Issuer, NodeName, ProjectName, Timestamp, Workload};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -17,6 +17,8 @@ pub const LIST: Endpoint<(), (), Vec<HostRoute>> =
     Endpoint::get("/v1/routes", "List the hosts of websites, with their certificates");
 pub const PORTS: Endpoint<(), (), Vec<ServedPort>> =
     Endpoint::get("/v1/ports", "List the ports that all nodes open for services");
+pub const PROJECT_PORTS: Endpoint<ProjectName, (), Vec<PortStatus>> =
+    Endpoint::get("/v1/projects/{project}/ports", "Show whether each node has opened a project's ports");
 pub const CERTIFICATES: Endpoint<(), (), Vec<OwnCertificate>> =
     Endpoint::get("/v1/host-certs", "List the hosts that have a certificate of your own");
 pub const ADD_CERTIFICATE: Endpoint<(), AddCertificate, Vec<OwnCertificate>> =
@@ -38,6 +40,7 @@ pub const SET_ISSUER: Endpoint<(), SetIssuer, Issuer> =
 pub(crate) const ROUTES: &[Route] = &[
     LIST.route,
     PORTS.route,
+    PROJECT_PORTS.route,
     CERTIFICATES.route,
     ADD_CERTIFICATE.route,
     REMOVE_CERTIFICATE.route,
@@ -52,6 +55,10 @@ impl Api {
 
     pub async fn ports(&self) -> Result<Vec<ServedPort>, ClientError> {
         self.call(PORTS, &(), &()).await
+    }
+
+    pub async fn project_ports(&self, project: &ProjectName) -> Result<Vec<PortStatus>, ClientError> {
+        self.call(PROJECT_PORTS, project, &()).await
     }
 
     pub async fn own_certificates(&self) -> Result<Vec<OwnCertificate>, ClientError> {
@@ -155,6 +162,29 @@ pub struct ServedPort {
     pub service: Workload,
     /// Replicas that get connections.
     pub healthy: u32,
+}
+
+/// The state of a published port, or of port 80 or 443 of a route, on one node.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct PortStatus {
+    pub node: NodeName,
+    pub port: NodePort,
+    pub state: PortState,
+    /// The cause of a failure, such as the process that holds the port.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reason: Option<String>,
+}
+
+/// The result of opening a port on a node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum PortState {
+    /// The node listens on the port.
+    Open,
+    /// The node can't open the port, and keeps trying.
+    Failed,
+    /// The node is down, didn't answer in time, or runs an older version.
+    Unknown,
 }
 
 /// A certificate of your own, for all hosts that it names.

@@ -21,6 +21,7 @@ mod machine;
 mod mesh;
 mod notify;
 mod panics;
+mod ports;
 mod programs;
 mod random_faults;
 mod recovery;

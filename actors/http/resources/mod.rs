@@ -15,6 +15,7 @@ mod mesh;
 mod metrics;
 mod nodes;
 pub(super) mod notify;
+mod ports;
 pub(super) mod problems;
 mod projects;
 mod provider;
@@ -58,6 +59,7 @@ pub(super) fn router<B: Backend>() -> Router<B> {
         nodes::serve,
         notify::serve,
         shipping::serve,
+        ports::serve,
         problems::serve,
         projects::serve,
         provider::serve,

@@ -15,6 +15,7 @@ use mill_api::{Api, ApiError, Code};
 use mill_drivers::cloud::FakeCloud;
 use mill_drivers::containers::FakeContainers;
 use mill_drivers::images::FakeImages;
+use mill_drivers::ingress::PortOutcome;
 use mill_drivers::logs::{Chunk, FakeLogs, Stream};
 use mill_drivers::mesh::Peers;
 use mill_drivers::node_directory::{ClusterKeys, Keys, NextCa, Subject};
@@ -209,6 +210,10 @@ impl Backend for Fake {
 
     async fn mesh(&self) -> Result<Option<(crate::mesh::MeshStatus, Peers)>, ApiError> {
         Ok(None)
+    }
+
+    async fn ports(&self) -> Result<Vec<PortOutcome>, ApiError> {
+        Err(ApiError::new(Code::Unavailable, "no plane"))
     }
 
     async fn take_spans(&self) -> Vec<RequestSpan> {

@@ -2,15 +2,17 @@
 
 use std::collections::BTreeSet;
 use std::net::SocketAddrV4;
+use std::num::NonZeroU16;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use mill_model::ingress::IngressTable;
 use mill_model::ports::Protocol;
+use mill_model::route::NodePort;
 use mill_model::traffic::{IngressTraffic, RequestSpan};
 use tokio::sync::watch;
 
-use super::{Ingress, IngressError};
+use super::{Ingress, IngressError, PortOutcome};
 
 /// The fake. Clones share their state.
 #[derive(Debug, Clone, Default)]
@@ -55,6 +57,21 @@ impl FakeIngress {
 }
 
 impl Ingress for FakeIngress {
+    async fn ports(&self) -> Vec<PortOutcome> {
+        let state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let Some(table) = &state.table else { return vec![] };
+        let mut ports: Vec<NodePort> = table.ports.keys().copied().collect();
+        if !table.hosts.is_empty() {
+            let web = [80, 443].into_iter().filter_map(NonZeroU16::new);
+            ports.extend(web.map(|number| NodePort { number, protocol: Protocol::Tcp }));
+        }
+        let outcome = |port: NodePort| {
+            let is_taken = state.taken == Some(port.number.get());
+            PortOutcome { port, failure: is_taken.then(|| format!("port {} is held by nginx", port.number)) }
+        };
+        ports.into_iter().map(outcome).collect()
+    }
+
     async fn until_crowded(&self) {
         let mut is_crowded = self.0.lock().unwrap_or_else(PoisonError::into_inner).is_crowded.subscribe();
         // This fake has the sender.

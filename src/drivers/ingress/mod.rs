@@ -11,6 +11,7 @@ use std::sync::Arc;
 
 use mill_model::ingress::IngressTable;
 use mill_model::ports::Protocol;
+use mill_model::route::NodePort;
 use mill_model::traffic::{IngressTraffic, RequestSpan};
 
 pub use fake::FakeIngress;
@@ -20,6 +21,9 @@ pub use own_certificate::{CheckedCertificate, OwnCertificateError};
 pub trait Ingress: Clone + Send + Sync + 'static {
     /// Serves a table in place of the one before. What is wrong with one host or port doesn't affect the others.
     fn serve(&self, table: Arc<IngressTable>) -> impl Future<Output = Result<(), IngressError>> + Send;
+
+    /// Tries to open the ports of the current table that aren't open, and returns the outcome for all of its ports.
+    fn ports(&self) -> impl Future<Output = Vec<PortOutcome>> + Send;
 
     /// Returns when places for visitors have become scarce. [`Self::serve`] fails as long as they are.
     fn until_crowded(&self) -> impl Future<Output = ()> + Send;
@@ -33,6 +37,14 @@ pub trait Ingress: Clone + Send + Sync + 'static {
     /// Returns the number of requests that replicas have yet to answer. A replica that new requests may still reach counts as one
     /// more. WebSockets and event streams don't count: they end when their program does.
     fn open_requests(&self, replicas: &BTreeSet<SocketAddrV4>) -> usize;
+}
+
+/// The result of opening one port.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PortOutcome {
+    pub port: NodePort,
+    /// The reason, for people. `None` if the port is open.
+    pub failure: Option<String>,
 }
 
 /// Reason why routes aren't served as configured.

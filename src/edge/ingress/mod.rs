@@ -42,8 +42,9 @@ use std::os::fd::OwnedFd;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Instant;
 
+use mill_drivers::error_chain;
 use mill_drivers::handover::{SocketName, SocketStore};
-use mill_drivers::ingress::{Ingress, IngressError};
+use mill_drivers::ingress::{Ingress, IngressError, PortOutcome};
 use mill_drivers::seal::ClusterSeal;
 use mill_drivers::sockets::{PortFilter, ProcSockets, Sockets as _};
 use mill_model::Timings;
@@ -103,6 +104,15 @@ enum Entrance {
 }
 
 impl Entrance {
+    fn port(self) -> Option<NodePort> {
+        match self {
+            Self::Web { port, .. } => {
+                Some(NodePort { number: port.try_into().ok()?, protocol: Protocol::Tcp })
+            }
+            Self::Published { port, .. } => Some(port),
+        }
+    }
+
     const fn socket(self) -> SocketName {
         match self {
             Self::Web { scheme: Scheme::Http, .. } => SocketName::Http,
@@ -111,6 +121,8 @@ impl Entrance {
         }
     }
 }
+
+type PortResults = BTreeMap<Entrance, Result<(), IngressError>>;
 
 /// Ports that are open, and the threads that serve them.
 #[derive(Default)]
@@ -181,12 +193,22 @@ impl Ingress for HttpIngress {
         let shared = Arc::clone(&self.0);
         // Private keys are decrypted and checked, which takes a millisecond for each new one.
         let served = tokio::task::spawn_blocking(move || shared.serve(table)).await;
-        match served.unwrap_or(Err(IngressError::ShuttingDown)) {
-            Err(IngressError::PortTaken { port, protocol, .. }) => {
-                Err(IngressError::PortTaken { port, protocol, holder: holder(port, protocol).await })
-            }
-            served => served,
-        }
+        let mut served = served.unwrap_or(Err(IngressError::ShuttingDown));
+        name_holders(served.as_mut().err().into_iter().collect()).await;
+        served
+    }
+
+    async fn ports(&self) -> Vec<PortOutcome> {
+        let shared = Arc::clone(&self.0);
+        let mut results = tokio::task::spawn_blocking(move || shared.retry_ports()).await.unwrap_or_default();
+        name_holders(results.values_mut().filter_map(|result| result.as_mut().err()).collect()).await;
+        let outcomes = results.into_iter().filter_map(|(entrance, result)| {
+            Some(PortOutcome {
+                port: entrance.port()?,
+                failure: result.err().map(|error| error_chain(&error)),
+            })
+        });
+        outcomes.collect()
     }
 
     async fn until_crowded(&self) {
@@ -213,11 +235,23 @@ impl Ingress for HttpIngress {
     }
 }
 
-/// The program that listens on a port, for people.
-async fn holder(port: u16, protocol: Protocol) -> String {
-    let listeners = ProcSockets::default().listeners(&PortFilter::Ports([port].into())).await;
-    let found = listeners.ok().and_then(|found| found.into_iter().find(|it| it.protocol == protocol));
-    found.map_or_else(|| "another program".to_owned(), |listener| listener.to_string())
+/// Fills in the programs that hold taken ports, with one search of the node's processes.
+async fn name_holders(errors: Vec<&mut IngressError>) {
+    let taken = errors.iter().filter_map(|error| match error {
+        IngressError::PortTaken { port, .. } => Some(*port),
+        _ => None,
+    });
+    let taken: BTreeSet<u16> = taken.collect();
+    if taken.is_empty() {
+        return;
+    }
+    let listeners = ProcSockets::default().listeners(&PortFilter::Ports(taken)).await.unwrap_or_default();
+    for error in errors {
+        if let IngressError::PortTaken { port, protocol, holder } = error {
+            let found = listeners.iter().find(|it| it.port == *port && it.protocol == *protocol);
+            *holder = found.map_or_else(|| "another program".to_owned(), ToString::to_string);
+        }
+    }
 }
 
 impl IngressState {
@@ -245,8 +279,18 @@ impl IngressState {
             open.workers = None;
             return Ok(());
         }
-        self.open_ports(open, &wanted)?;
+        self.open_ports(open, &wanted)?.into_values().collect::<Result<(), _>>()?;
         unusable.or_else(|| crowded(places)).map_or(Ok(()), Err)
+    }
+
+    /// Returns no results if the ingress has retired or has no threads.
+    fn retry_ports(&self) -> PortResults {
+        let mut open = self.open();
+        let wanted = self.entrances(&self.shared.site.load().table);
+        match &mut *open {
+            Some(open) if !wanted.is_empty() => self.open_ports(open, &wanted).unwrap_or_default(),
+            _ => PortResults::new(),
+        }
     }
 
     fn entrances(&self, table: &IngressTable) -> BTreeSet<Entrance> {
@@ -267,8 +311,8 @@ impl IngressState {
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Opens the ports that aren't open yet. Returns the first error after it has tried all.
-    fn open_ports(&self, open: &mut Open, wanted: &BTreeSet<Entrance>) -> Result<(), IngressError> {
+    /// Opens the ports that aren't open yet.
+    fn open_ports(&self, open: &mut Open, wanted: &BTreeSet<Entrance>) -> Result<PortResults, IngressError> {
         let workers = match &open.workers {
             Some(workers) => workers,
             None => {
@@ -280,17 +324,15 @@ impl IngressState {
                 open.workers.insert(workers)
             }
         };
-        let mut result = Ok(());
-        for entrance in wanted {
-            if open.doors.contains_key(entrance) {
-                continue;
-            }
-            match self.open_port(workers, *entrance) {
-                Ok(door) => drop(open.doors.insert(*entrance, door)),
-                Err(error) => result = result.and(Err(error)),
-            }
-        }
-        result
+        let open_one = |entrance: &Entrance| {
+            let result = if open.doors.contains_key(entrance) {
+                Ok(())
+            } else {
+                self.open_port(workers, *entrance).map(|door| drop(open.doors.insert(*entrance, door)))
+            };
+            (*entrance, result)
+        };
+        Ok(wanted.iter().map(open_one).collect())
     }
 
     fn open_port(&self, workers: &Workers, entrance: Entrance) -> Result<Door, IngressError> {

@@ -96,3 +96,24 @@ async fn datagrams_stay_with_one_replica_and_answers_come_from_the_address_that_
     publish(&node, &published, &[replicas[1 - first]]).await;
     assert_eq!(replica_of(&one, 9).await, 1 - first);
 }
+
+#[tokio::test]
+async fn every_taken_port_is_reported_until_it_is_free() {
+    let node = Node::new();
+    let mut table = IngressTable::default();
+    let mut holders = vec![];
+    for protocol in [Protocol::Tcp, Protocol::Udp] {
+        let published = free(protocol);
+        holders.push(sockets::open(published.at.number.get(), protocol, true, &Timings::default()).unwrap());
+        let service = Workload { project: "shop".parse().unwrap(), name: "db".parse().unwrap() };
+        table.ports.insert(published.at, Arc::new(IngressPort { service, published, replicas: [].into() }));
+    }
+    node.ingress.serve(Arc::new(table)).await.unwrap_err();
+    let failures =
+        async || node.ingress.ports().await.into_iter().map(|port| port.failure).collect::<Vec<_>>();
+    let holder = format!("(pid {})", std::process::id());
+    let taken = failures().await;
+    assert_eq!(taken.iter().flatten().filter(|reason| reason.ends_with(&holder)).count(), 2, "{taken:?}");
+    drop(holders);
+    assert_eq!(failures().await, [None, None]);
+}
