@@ -11,6 +11,7 @@ mod applications;
 mod bad_day;
 mod bad_registries;
 mod bad_versions;
+mod base_images;
 mod canaries;
 mod checks;
 mod clean;
@@ -160,6 +161,7 @@ pub const FURTHER: &[Scenario] = &[
     transfers::CRASHES,
     cloud::CLOUD,
     NFS,
+    base_images::REVERTED,
     compose::THREE,
     compose_data::ON_THREE,
     rolling::ROLLING,

@@ -17,9 +17,11 @@ use crate::tree::Node;
 pub struct Build {
     /// The service whose `build` it is. The image has its name.
     pub name: WorkloadName,
-    /// The services and tasks that run it.
+    /// The services and tasks that run it. Empty if its service isn't selected: it may still be the base of another image.
     pub users: Vec<WorkloadName>,
     pub spec: BuildSpec,
+    /// The name that Docker Compose gives the image of a service without `image`.
+    pub default_image: String,
 }
 
 /// Keys that are flags of the builder, each with that flag.
@@ -88,7 +90,22 @@ impl<'a> Converter<'a> {
         }
     }
 
+    /// Adds the builds of the services that aren't selected. Their errors aren't reported, because most are never built.
+    pub(super) fn add_unselected_builds(&mut self) {
+        let report = self.report.clone();
+        for (name, service) in &self.model.left_out {
+            let known = self.builds.len();
+            let is_new = self.builds.iter().all(|build| build.name.as_str() != names::of(name));
+            if is_new && let Some(build) = built(service) {
+                self.add_build((name, service), build, name);
+                self.builds.iter_mut().skip(known).for_each(|build| build.users.clear());
+            }
+        }
+        self.report = report;
+    }
+
     fn add_build(&mut self, (name, service): (&str, &Node), build: &Node, user: &str) {
+        let default_image = format!("{}-{name}", self.model.name);
         // A name that can't be one is refused with the config.
         let Some((name, user)) =
             names::of(name).parse::<WorkloadName>().ok().zip(names::of(user).parse().ok())
@@ -117,7 +134,7 @@ impl<'a> Converter<'a> {
         };
         self.check_dockerfile(&spec, build);
         self.further_flags(build, &mut spec);
-        self.builds.push(Build { name, users: vec![user], spec });
+        self.builds.push(Build { name, users: vec![user], spec, default_image });
     }
 
     fn check_dockerfile(&mut self, spec: &BuildSpec, build: &Node) {
@@ -149,10 +166,7 @@ impl<'a> Converter<'a> {
             if node.text().starts_with("service:") {
                 let problem = unsupported(node.span, "a service can't be a context")
                     .because("Mill builds one image after the other");
-                self.error(
-                    problem
-                        .hint("give that service an `image`, put it first, and write `FROM` with that name"),
-                );
+                self.error(problem.hint("give that service an `image`, and write `FROM` with that name"));
             }
             let local = || paths::absolute(node.text(), &self.model.directory).display().to_string();
             add(

@@ -113,6 +113,7 @@ impl Model {
         };
         let page = converter.project();
         converter.report_stored_secrets(&page);
+        converter.add_unselected_builds();
         let Converter { report, secrets, builds, missing_directories, .. } = converter;
         let kept = self.left_out.keys().filter_map(|name| likeness(name)?.parse().ok()).collect();
         let mut conversion = Conversion {

@@ -1,6 +1,7 @@
 //! Builds images with the Docker, Podman, Buildah or BuildKit of this machine. Only the command line uses it.
 
 mod arguments;
+mod bases;
 mod ignore;
 mod source;
 
@@ -17,6 +18,7 @@ use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, BufReader};
 use tokio::net::unix::pipe;
 use tokio::process::Command;
 
+pub use self::bases::base_images;
 pub use self::source::source_digest;
 use crate::images::{ArchiveError, temporary_file};
 
@@ -100,6 +102,18 @@ impl Builder {
         self.run_build(build, &[format!("--output=type=docker,name={}", build.name)], Some(&archive), heard)
             .await?;
         Ok(archive)
+    }
+
+    /// Builds an image into the builder's own store, so that later builds can use it as their base.
+    ///
+    /// # Errors
+    /// The build fails.
+    pub async fn build_locally(
+        self,
+        build: Build<'_>,
+        heard: &mut dyn FnMut(&str),
+    ) -> Result<(), BuildError> {
+        self.run_build(build, &[], None, heard).await
     }
 
     /// Builds an image, and pushes it to the registry that its name has.

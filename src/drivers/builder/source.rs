@@ -14,8 +14,8 @@ use crate::images::Blob;
 /// Flags with which the files don't decide the result.
 const UNREPEATABLE: [&str; 6] = ["no-cache", "no-cache-filter", "pull", "build-context", "secret", "ssh"];
 
-/// Returns `None` if only a build can tell. `earlier` has the project's images that it may be built on, with their digests.
-pub fn source_digest(spec: &BuildSpec, earlier: &[(&str, Option<&Digest>)]) -> Option<Digest> {
+/// Returns `None` if only a build can tell. `bases` has the digests of the project's images that it is built on.
+pub fn source_digest(spec: &BuildSpec, bases: &[Option<&Digest>]) -> Option<Digest> {
     let context = Path::new(&spec.context);
     if !context.is_absolute() || spec.flags.iter().any(|(flag, _)| UNREPEATABLE.contains(flag)) {
         return None;
@@ -23,12 +23,11 @@ pub fn source_digest(spec: &BuildSpec, earlier: &[(&str, Option<&Digest>)]) -> O
     let file = context.join(&spec.dockerfile);
     let dockerfile = spec.inline.clone().or_else(|| fs::read_to_string(&file).ok())?;
     let recipe = format!("{dockerfile:?} {:?}", spec.flags);
-    let bases = earlier.iter().filter(|(name, _)| recipe.contains(name.trim_end_matches(":latest")));
     let mut hasher = Sha256::new();
     writeln!(
         hasher,
         "{recipe} {:?}",
-        bases.map(|(_, digest)| digest.map(Digest::as_str)).collect::<Option<Vec<_>>>()?
+        bases.iter().map(|digest| digest.map(Digest::as_str)).collect::<Option<Vec<_>>>()?
     )
     .ok()?;
     // Builders differ in which of these they read.
@@ -84,7 +83,7 @@ mod tests {
         let first = source_digest(&spec, &[]).unwrap();
         write("a", "1");
         write("b.log", "1");
-        assert_eq!(source_digest(&spec, &[("other", None)]).as_ref(), Some(&first));
+        assert_eq!(source_digest(&spec, &[]).as_ref(), Some(&first));
         let mut seen = BTreeSet::from([first.clone()]);
         let changes: [&dyn Fn(); 5] = [
             &|| write("a", "2"),
@@ -97,8 +96,8 @@ mod tests {
             change();
             assert!(seen.insert(source_digest(&spec, &[]).unwrap()));
         }
-        assert!(seen.insert(source_digest(&spec, &[("base:latest", Some(&first))]).unwrap()));
-        assert_eq!(source_digest(&spec, &[("base", None)]), None);
+        assert!(seen.insert(source_digest(&spec, &[Some(&first)]).unwrap()));
+        assert_eq!(source_digest(&spec, &[None]), None);
         spec.flags.push(("build-arg", Some("A=1".to_owned())));
         assert!(seen.insert(source_digest(&spec, &[]).unwrap()));
         spec.flags.push(("pull", None));

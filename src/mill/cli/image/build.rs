@@ -6,12 +6,13 @@ use clap::Args;
 use mill_api::Api;
 use mill_api::images::Images;
 use mill_api::plan::{Change, Plan};
-use mill_drivers::builder::{Build, BuildError, Builder, CHOICE, source_digest};
+use mill_drivers::builder::{Build, BuildError, Builder, CHOICE};
 use mill_drivers::images::LocalImage;
 use mill_model::image::DEFAULT_TAG;
 use mill_model::pushed_image::CLUSTER_REGISTRY;
 use mill_model::{Digest, ImageRef, Workload};
 
+use super::order::{self, PlannedBuild};
 use super::push::{Upload, await_copies};
 use super::steps::Steps;
 use crate::cli::config_file::Deployment;
@@ -35,8 +36,7 @@ pub(crate) struct BuildArgs {
 
 /// The images that have to be built.
 pub(crate) struct PendingBuilds {
-    /// Each with the digest of its files.
-    builds: Vec<(mill_compose::Build, Option<Digest>)>,
+    builds: Vec<PlannedBuild>,
     known: Option<Images>,
     to_registry: bool,
 }
@@ -58,11 +58,8 @@ impl PendingBuilds {
             return Ok(pending);
         }
         let known = pending.known.insert(api.images().await?);
-        let mut sources: Vec<(&str, Option<Digest>)> = vec![];
-        for build in all.iter().filter(|build| !build.users.is_empty()) {
-            let earlier: Vec<_> = sources.iter().map(|(name, digest)| (*name, digest.as_ref())).collect();
-            let source = source_digest(&build.spec, &earlier);
-            sources.extend(build.spec.image.as_deref().map(|name| (name, source.clone())));
+        pending.builds = order::bases_first(&deployment.spec.name, &all);
+        for PlannedBuild { build, source, is_sent, .. } in &mut pending.builds {
             let latest = ImageRef::pushed(&Workload {
                 project: deployment.spec.name.clone(),
                 name: build.name.clone(),
@@ -74,11 +71,9 @@ impl PendingBuilds {
                 .iter()
                 .filter(|known| known.image.repository == latest.repository && !known.nodes.is_empty());
             let same = versions
-                .find(|known| may_reuse && source.is_some() && known.source == source)
+                .find(|known| may_reuse && source.is_some() && known.source == *source)
                 .and_then(|known| known.image.digest.clone());
-            if same.is_none() {
-                pending.builds.push((build.clone(), source));
-            }
+            *is_sent = same.is_none() && !build.users.is_empty();
             let is_first = known.images.iter().all(|known| known.image.repository != latest.repository);
             let unbuilt = ImageRef {
                 tag: Some(if is_first { DEFAULT_TAG } else { UNBUILT_TAG }.to_owned()),
@@ -86,6 +81,7 @@ impl PendingBuilds {
             };
             deployment.set_image(&build.users, &same.map_or(unbuilt, |digest| latest.pinned(digest)));
         }
+        order::retain_needed(&mut pending.builds);
         Ok(pending)
     }
 
@@ -95,7 +91,7 @@ impl PendingBuilds {
 
     /// Replaces the placeholders in a plan, and the warnings that the cluster lacks their images.
     pub(crate) fn explain(&self, plan: &mut Plan) {
-        let is_built = |name: &_| self.builds.iter().any(|(build, _)| build.users.contains(name));
+        let is_built = |name: &_| self.builds.iter().any(|it| it.is_sent && it.build.users.contains(name));
         for service in plan.services.iter_mut().filter(|service| is_built(&service.name)) {
             service.warnings.retain(|warning| !warning.message.starts_with(CLUSTER_REGISTRY));
             if let Change::Change { fields } | Change::Run { fields } = &mut service.change {
@@ -114,19 +110,11 @@ impl PendingBuilds {
     ) -> Result<(), CliError> {
         let Some(mut known) = self.known.filter(|_| !self.builds.is_empty()) else { return Ok(()) };
         let builder = Builder::find().await.ok_or_else(no_builder)?;
-        let mut steps = Steps::new(
-            ui,
-            deployment
-                .spec
-                .services
-                .iter()
-                .map(|service| service.name.as_str().len())
-                .max()
-                .unwrap_or_default(),
-        );
+        let widths = deployment.spec.services.iter().map(|service| service.name.as_str().len());
+        let mut steps = Steps::new(ui, widths.max().unwrap_or_default());
         // Services often share one build.
         let (mut built, mut pushed) = (BTreeMap::<Option<Digest>, LocalImage>::new(), vec![]);
-        for (build, source) in &self.builds {
+        for PlannedBuild { build, source, is_sent, is_base, .. } in &self.builds {
             let repository = Workload { project: deployment.spec.name.clone(), name: build.name.clone() };
             let published = build.spec.image.as_ref().filter(|_| self.to_registry);
             let name = published.cloned().unwrap_or_else(|| ImageRef::pushed(&repository).to_string());
@@ -134,6 +122,12 @@ impl PendingBuilds {
                 (Build { spec: &build.spec, name: &name, platform: &known.platform }, |error| {
                     build_failed(&repository, error)
                 });
+            if !is_sent {
+                steps.begin(ui, build.name.as_str(), "building")?;
+                builder.build_locally(wanted, &mut |line| steps.update(line)).await.map_err(failed)?;
+                steps.end(ui, "built", "as a base image")?;
+                continue;
+            }
             if published.is_some() {
                 steps.begin(ui, build.name.as_str(), "building")?;
                 builder.publish(wanted, &mut |line| steps.update(line)).await.map_err(failed)?;
@@ -146,7 +140,7 @@ impl PendingBuilds {
                 );
                 continue;
             }
-            let image = match built.remove(source).filter(|_| source.is_some()) {
+            let image = match built.remove(source).filter(|_| source.is_some() && !is_base) {
                 Some(image) => image,
                 None => {
                     steps.begin(ui, build.name.as_str(), "building")?;

@@ -1,6 +1,7 @@
 //! Implements the `mill image` commands.
 
 mod build;
+mod order;
 mod push;
 mod steps;
 
