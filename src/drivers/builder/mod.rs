@@ -4,6 +4,8 @@ mod arguments;
 mod bases;
 mod ignore;
 mod source;
+#[cfg(test)]
+mod tests;
 
 use std::collections::VecDeque;
 use std::fs::File;
@@ -171,6 +173,8 @@ impl Builder {
             ))
             .args(more);
         command.envs(build.spec.environment.iter().map(|(name, value)| (name, value.expose())));
+        // `docker` may be a wrapper of Podman, whose default format has no HEALTHCHECK. Docker would refuse `--format`.
+        command.env("BUILDAH_FORMAT", "docker");
         // An attestation has the time of the build, so the same files would give another image.
         self.run(command.env("BUILDX_NO_DEFAULT_ATTESTATIONS", "1"), output, heard).await
     }

@@ -1,0 +1,57 @@
+//! Tests builds with Buildah, which is also Podman's builder.
+
+use std::fs;
+use std::process::Command;
+
+use mill_model::{BuildSpec, SecretBox};
+use tempfile::TempDir;
+
+use super::{Build, Builder};
+use crate::images::platform;
+
+/// Stands for Podman's `docker` wrapper, and saves the configuration of the image.
+const WRAPPER: &str = r#"own="--root $PWD/store --runroot $PWD/run --storage-driver vfs"
+buildah $own "$@" && buildah $own inspect --type image --format '{{.Config}}' localhost/web > config"#;
+
+/// Builds with a script in place of the builder. Returns the script's directory, whose file `calls` has its arguments.
+async fn build(builder: Builder, script: &str, dockerfile: &str, arguments: &[&str]) -> TempDir {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path();
+    fs::create_dir(path.join("context")).unwrap();
+    fs::write(
+        path.join("script"),
+        format!("#!/bin/sh\ncd {}\necho \"$@\" >> calls\n{script}\n", path.display()),
+    )
+    .unwrap();
+    // A file that this process has written may still be open in the child of another test, and then can't be executed.
+    assert!(
+        Command::new("install")
+            .args(["script", builder.program()])
+            .current_dir(path)
+            .status()
+            .unwrap()
+            .success()
+    );
+    let spec = BuildSpec {
+        context: path.join("context").display().to_string(),
+        dockerfile: "Dockerfile".into(),
+        inline: Some(format!("FROM scratch\n{dockerfile}")),
+        flags: arguments.iter().map(|argument| ("build-arg", Some(argument.to_string()))).collect(),
+        environment: vec![("PATH".to_owned(), SecretBox::new(format!("{}:/usr/bin:/bin", path.display())))],
+        image: None,
+    };
+    let build = Build { spec: &spec, name: "localhost/web", platform: &platform() };
+    builder.build_locally(build, &mut |_| {}).await.expect("this test needs root and buildah");
+    directory
+}
+
+fn read(directory: &TempDir, name: &str) -> String {
+    fs::read_to_string(directory.path().join(name)).unwrap()
+}
+
+#[tokio::test]
+async fn health_check_is_kept_when_docker_is_a_wrapper_of_podman() {
+    let directory = build(Builder::Docker, WRAPPER, "HEALTHCHECK CMD [\"/check\"]", &[]).await;
+    let config: serde_json::Value = serde_json::from_str(&read(&directory, "config")).unwrap();
+    assert_eq!(config["config"]["Healthcheck"]["Test"][1], "/check");
+}
