@@ -2,6 +2,7 @@
 
 mod arguments;
 mod bases;
+mod environment;
 mod ignore;
 mod source;
 #[cfg(test)]
@@ -33,6 +34,9 @@ const ANSWERS_WITHIN: Duration = Duration::from_secs(20);
 /// Last lines of a builder that an error shows: a compiler's message fits. Longer lines are split.
 const LINES_KEPT: usize = 25;
 const LINE_BYTES_MAX: u64 = 1000;
+
+/// The error of a `buildctl` that is too old to read build arguments from its environment.
+const VALUE_REQUIRED: &str = "invalid value build-arg:";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Builder {
@@ -152,6 +156,24 @@ impl Builder {
     }
 
     async fn run_build(
+        self,
+        build: Build<'_>,
+        more: &[String],
+        output: Option<&File>,
+        heard: &mut dyn FnMut(&str),
+    ) -> Result<(), BuildError> {
+        let spec = environment::hide_arguments(build.spec);
+        match self.run_build_command(Build { spec: &spec, ..build }, more, output, heard).await {
+            Err(BuildError::Failed { lines, .. })
+                if self == Self::Buildctl && lines.iter().any(|line| line.contains(VALUE_REQUIRED)) =>
+            {
+                self.run_build_command(build, more, output, heard).await
+            }
+            result => result,
+        }
+    }
+
+    async fn run_build_command(
         self,
         build: Build<'_>,
         more: &[String],

@@ -55,3 +55,22 @@ async fn health_check_is_kept_when_docker_is_a_wrapper_of_podman() {
     let config: serde_json::Value = serde_json::from_str(&read(&directory, "config")).unwrap();
     assert_eq!(config["config"]["Healthcheck"]["Test"][1], "/check");
 }
+
+#[tokio::test]
+async fn build_arguments_arrive_in_the_environment_unless_they_would_configure_the_builder() {
+    let dockerfile = "ARG NPM_TOKEN\nARG EMPTY=default\nARG TMPDIR\nLABEL seen=$NPM_TOKEN,$EMPTY,$TMPDIR";
+    let arguments = ["NPM_TOKEN=hunter=2", "EMPTY=", "TMPDIR=/in/image"];
+    let directory = build(Builder::Docker, WRAPPER, dockerfile, &arguments).await;
+    let config: serde_json::Value = serde_json::from_str(&read(&directory, "config")).unwrap();
+    assert_eq!(config["config"]["Labels"]["seen"], "hunter=2,,/in/image");
+    let calls = read(&directory, "calls");
+    assert!(!calls.contains("hunter") && calls.contains("TMPDIR=/in/image"), "{calls}");
+}
+
+#[tokio::test]
+async fn old_buildctl_gets_the_values_only_after_it_has_refused_the_names() {
+    let script =
+        r#"case "$*" in *A=1*) ;; *) echo 'error: invalid opt: invalid value build-arg:A'; exit 1;; esac"#;
+    let calls = read(&build(Builder::Buildctl, script, "", &["A=1"]).await, "calls");
+    assert_eq!(calls.lines().map(|call| call.contains("A=1")).collect::<Vec<_>>(), [false, true]);
+}
