@@ -55,7 +55,7 @@ fn write_with(
 ) -> Result<(), BackupFileError> {
     let failed = |source| BackupFileError::Io { doing: "write", path: path.to_owned(), source };
     let sealed = encrypt(work, passphrase, content).map_err(failed)?;
-    files::replace(path, &[&sealed]).map_err(failed)
+    files::write_atomically(path, &sealed, 0o600).map_err(failed)
 }
 
 /// Reads a file of at most `max` bytes.
@@ -223,6 +223,19 @@ mod tests {
             StateKey::read(directory.path(), &wrong, 1 << 20),
             Err(BackupFileError::Passphrase { .. })
         ));
+    }
+
+    #[test]
+    fn backup_touches_no_other_file_and_leaves_none_after_a_failure() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = |name| directory.path().join(name);
+        let passphrase = SecretBox::new("secret".to_owned());
+        fs::write(path("state.new"), "another backup").unwrap();
+        fs::create_dir(path("taken")).unwrap();
+        write_with(2, &path("state.old"), &passphrase, b"state").unwrap();
+        write_with(2, &path("taken"), &passphrase, b"state").unwrap_err();
+        assert_eq!(fs::read(path("state.new")).unwrap(), b"another backup");
+        assert_eq!(fs::read_dir(&directory).unwrap().count(), 3);
     }
 
     #[test]

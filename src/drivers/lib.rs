@@ -43,4 +43,4 @@ pub mod tree;
 pub mod volumes;
 
 pub use error_chain::error_chain;
-pub use files::off_thread;
+pub use files::{off_thread, write_atomically};

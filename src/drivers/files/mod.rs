@@ -33,6 +33,18 @@ pub(crate) fn replace(path: &Path, parts: &[&[u8]]) -> io::Result<()> {
     directories.filter(|directory| !directory.as_os_str().is_empty()).try_for_each(sync)
 }
 
+/// Replaces a file in a user's directory. A failure leaves the old file, and no other file is touched.
+pub fn write_atomically(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
+    let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    let permissions = fs::Permissions::from_mode(mode);
+    let mut draft =
+        tempfile::Builder::new().prefix(".mill-").permissions(permissions).tempfile_in(directory)?;
+    draft.as_file_mut().write_all(content)?;
+    draft.as_file().sync_data()?;
+    draft.persist(path)?;
+    sync(directory)
+}
+
 /// Makes a directory that only its owner can enter, with its parents. One that exists is closed to others: earlier
 /// versions left some to the umask.
 pub(crate) fn create_private_directory(path: &Path) -> io::Result<()> {

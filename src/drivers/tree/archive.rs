@@ -143,10 +143,7 @@ pub(super) fn read_archive(
         let entry = entry_of(&mut packed, rename)?;
         allowed.set(u64::MAX);
         if let Some(entry) = entry {
-            writer.create(&entry)?;
-            if matches!(entry.kind, Kind::File { .. }) {
-                writer.fill(&mut packed)?;
-            }
+            writer.replace(&entry, &mut packed)?;
         }
         io::copy(&mut packed, &mut io::sink())?;
         allowed.set(ARCHIVE_HEADER_BYTES_MAX);

@@ -167,6 +167,19 @@ fn archive_keeps_all_but_fractions_of_seconds_and_counts_only_when_it_is_whole()
 }
 
 #[test]
+fn archive_that_is_cut_within_a_file_leaves_the_old_file() {
+    let [from, to] = directories();
+    fs::write(from.path().join("dump"), vec![7; 100_000]).unwrap();
+    fs::write(to.path().join("dump"), "old").unwrap();
+    let mut archive = vec![];
+    write_archive(walk(&from), &mut archive).unwrap();
+    let mut writer = TreeWriter::new(File::open(&to).unwrap(), Ownership::Own);
+    read_archive(&archive[..50_000], &mut writer, None).unwrap_err();
+    assert_eq!(fs::read(to.path().join("dump")).unwrap(), b"old");
+    assert_eq!(fs::read_dir(&to).unwrap().count(), 1);
+}
+
+#[test]
 fn nothing_is_written_outside_of_the_tree() {
     let [root, outside] = directories();
     fs::write(outside.path().join("file"), "kept").unwrap();

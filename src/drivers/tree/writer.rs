@@ -6,6 +6,7 @@ use std::io::{self, Read};
 use std::os::unix::fs::FileExt as _;
 use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use mill_model::Bytes;
 use mill_model::limits::{MIRROR_BLOCK_BYTES, VOLUME_COPY_DEPTH_MAX};
@@ -21,6 +22,9 @@ const PAGE_BYTES: usize = 4096;
 
 /// Bytes between two looks at the disk's free room.
 const ROOM_CHECK_BYTES: usize = 4 << 20;
+
+/// Counts the temporary files of this process, to give each its own name.
+static DRAFTS: AtomicU64 = AtomicU64::new(0);
 
 /// The owner that written entries get.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -79,6 +83,33 @@ impl TreeWriter {
     pub fn create(&mut self, entry: &Entry) -> io::Result<()> {
         self.close_file()?;
         self.create_at(entry).map_err(at(&entry.path))
+    }
+
+    /// Writes an entry with its content under a temporary name, and then renames it. A failure leaves the old file intact.
+    pub fn replace(&mut self, entry: &Entry, content: impl Read) -> io::Result<()> {
+        let path = relative(&entry.path).map_err(at(&entry.path))?;
+        let (parent, name) = match path.parent().zip(path.file_name()) {
+            Some(place) if entry.kind != Kind::Directory => place,
+            _ => return self.create(entry),
+        };
+        self.close_file()?;
+        let directory = self.parent(parent).map_err(at(&path))?;
+        let draft = format!(".mill-{}-{}", std::process::id(), DRAFTS.fetch_add(1, Ordering::Relaxed));
+        let write = || {
+            self.create_at(&Entry { path: parent.join(&draft), ..entry.clone() }).map_err(at(&path))?;
+            if let Some((_, open)) = &mut self.file {
+                // Errors name the real file.
+                open.path.clone_from(&path);
+                self.fill(content)?;
+                self.close_file()?;
+            }
+            rustix::fs::renameat(&directory, &draft, &directory, name)
+                .map_err(|errno| at(&path)(errno.into()))
+        };
+        let written = write();
+        // The draft also remains if both names are links to one file (rename(2)).
+        let _ = rustix::fs::unlinkat(&directory, &draft, AtFlags::empty());
+        written
     }
 
     /// Gives a file that is there another size and other attributes.

@@ -110,5 +110,9 @@ fn local<T>(path: &str, find: impl FnOnce(&File, &Path) -> io::Result<T>) -> io:
 
 fn failed(path: &str, doing: &str) -> impl FnOnce(io::Error) -> CliError {
     let message = format!("{path} can't be {doing}");
-    |error| CliError::new(Exit::Failed, message).source(&error).hint("files that were copied until then stay")
+    |error| {
+        CliError::new(Exit::Failed, message)
+            .source(&error)
+            .hint("files that were copied completely stay; all others are unchanged")
+    }
 }
