@@ -105,7 +105,7 @@ pub fn volume_hint(project: &ProjectName, unplaceable: &Unplaceable) -> Option<S
             "it runs again when the machine that was {node} joins with its disk. If that is lost, {reset}"
         )),
         Some(NodeMismatch::Unready(NodeUnavailable::Down)) => Some(format!(
-            "it runs again when {node} is back. If that is gone for good: `mill remove {node}`, then {reset}"
+            "it runs again when {node} is back, which has the only copy of the volume. If its disk is lost: `mill remove {node}`, then {reset}"
         )),
         Some(_) => None,
     }

@@ -7,7 +7,7 @@ use mill_fsm::{Cluster, Outcome, Project};
 use mill_model::limits::PROBLEM_CHARS_MAX;
 use mill_model::problem::Problem;
 use mill_model::text::cut;
-use mill_model::{NodeName, Timestamp};
+use mill_model::{NodeId, NodeName, Timestamp};
 
 use super::warnings::{self, Warning};
 use super::{View, deploys, failures, nodes, services, why};
@@ -20,7 +20,7 @@ pub fn of_cluster(view: &View<'_>, now: Timestamp) -> Vec<Problem> {
             subject: node.name.to_string(),
             is_urgent: true,
             what: format!("{} is down", node.name),
-            hint: format!("start it again; if it is gone for good, `mill remove {}`", node.name),
+            hint: down_node_hint(view.cluster, node.id, &node.name),
             ..Problem::default()
         });
     let services = services::services(view).into_iter().filter_map(|service| of_service(view, service));
@@ -37,6 +37,19 @@ pub fn seen_by(node: &NodeName, warning: Warning) -> Problem {
     let what =
         if problem.what.contains(node.as_str()) { problem.what } else { format!("{node}: {}", problem.what) };
     Problem { what, seen_by: Some(node.clone()), ..problem }
+}
+
+/// Doesn't recommend the removal of a node that has data. The hint names no volume, because all projects see it.
+fn down_node_hint(cluster: &Cluster, node: NodeId, name: &NodeName) -> String {
+    if cluster
+        .volumes
+        .values()
+        .any(|volume| volume.node == node && volume.disk.is_none() && !volume.is_deleted)
+    {
+        "start it again: it has the only copy of a volume. Check the backups in `mill volume list` before you remove the node".to_owned()
+    } else {
+        format!("start it again; if it is gone for good, `mill remove {name}`")
+    }
 }
 
 fn of_warning(warning: Warning) -> Problem {

@@ -64,6 +64,9 @@ async fn each_refusal_leads_on_until_a_service_whose_node_is_lost_runs_again() {
     assert!(hint(api.call(RESET, &id(), &()).await).contains("`mill stop shop/db`"));
     town.machines[home].lose_power().await;
     advises(&town, by, &format!("`mill remove {node}`, then `mill volume restore shop/data`")).await;
+    let problems = api.call(mill_api::status::PROBLEMS, &(), &()).await.unwrap().problems;
+    let down = problems.iter().find(|problem| problem.kind == "node_down").unwrap();
+    assert!(down.hint.contains("only copy") && !down.hint.contains("mill remove"), "{down:?}");
     assert!(hint(api.call(RESET, &id(), &()).await).contains(&format!("`mill remove {node}`")));
     api.remove_node(&node.parse().unwrap(), RemoveQuery::default()).await.unwrap();
     advises(&town, by, "or `mill volume reset shop/data`").await;

@@ -18,7 +18,7 @@ use super::error::CliError;
 use super::exit::Exit;
 use super::follow::interrupted;
 use super::init::unanswered;
-use super::ui::Ui;
+use super::ui::{Ui, age};
 
 /// Interval for checking which allocs are left. It is short because a person waits.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
@@ -67,6 +67,8 @@ pub(crate) struct ResumeArgs {
 /// For a node that is empty, after `mill drain`, or down for good. It belongs to no cluster then: if it is up, or
 /// comes back, it ends what it still runs, and may join again as a new node. The cluster replaces the keys that the
 /// node has, and this command lists the secrets that the node could read.
+///
+/// If the node has the only copy of a volume, the command names the volume and its last backup, and asks on a terminal.
 #[derive(Debug, Args)]
 pub(crate) struct RemoveArgs {
     /// Name of the node
@@ -75,6 +77,10 @@ pub(crate) struct RemoveArgs {
     /// Remove the node even if it isn't empty: services get successors elsewhere, tasks count as failed
     #[arg(long)]
     force: bool,
+
+    /// Skip the confirmation for volumes that exist only on this node
+    #[arg(short, long)]
+    yes: bool,
 
     #[command(flatten)]
     pub(crate) reach: ConnectionArgs,
@@ -90,6 +96,10 @@ pub(crate) struct LeaveArgs {
     /// Leave when it isn't empty after so long, such as 10m: what still runs then ends
     #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
     deadline: Option<Duration>,
+
+    /// Skip the confirmation for volumes that exist only on this node
+    #[arg(short, long)]
+    yes: bool,
 
     #[command(flatten)]
     pub(crate) reach: ConnectionArgs,
@@ -115,6 +125,7 @@ pub(crate) async fn resume(ui: &mut Ui<'_>, api: &Api, args: &ResumeArgs) -> Res
 }
 
 pub(crate) async fn remove(ui: &mut Ui<'_>, api: &Api, args: &RemoveArgs) -> Result<(), CliError> {
+    confirm_volume_loss(ui, &api.volumes().await?, &args.node, args.yes)?;
     let node = api.remove_node(&args.node, RemoveQuery { force: args.force }).await?;
     tell_removed(ui, &node, "is removed from the cluster")
 }
@@ -131,12 +142,43 @@ pub(crate) async fn leave(ui: &mut Ui<'_>, api: &Api, args: &LeaveArgs) -> Resul
         DrainOutcome::Nothing(_) | DrainOutcome::Some => {}
         DrainOutcome::Interrupted => return Err(left_to_itself(&name).because("it is a member still")),
     }
+    confirm_volume_loss(ui, &api.volumes().await?, &name, args.yes).map_err(|error| CliError {
+        hint: Some(format!(
+            "{name} is still a member, and drained; `mill resume {name}` lets it take work again"
+        )),
+        ..error
+    })?;
     let node = api.remove_node(&name, RemoveQuery { force: true }).await?;
     // The daemon ends what is left and starts anew, so it doesn't answer for a moment.
     while !matches!(api.daemon().await, Ok(daemon) if daemon.state == DaemonState::Idle) {
         sleep(LOOK_EVERY).await;
     }
     tell_removed(ui, &node, "has left the cluster")
+}
+
+/// Names the volumes that the cluster loses with a node. Asks only on a terminal, so that scripts need no flag.
+fn confirm_volume_loss(
+    ui: &mut Ui<'_>,
+    volumes: &[Volume],
+    node: &NodeName,
+    yes: bool,
+) -> Result<(), CliError> {
+    let is_lost = |it: &&Volume| it.node == *node && !it.node_removed && !it.deleted && it.cloud.is_none();
+    let describe = |volume: &Volume| match volume.backup.as_ref().and_then(|backup| backup.last_at) {
+        Some(at) => format!("  {} (last backup: {})", volume.id(), age(at, ui.talk_terminal.now)),
+        None => format!("  {} (no backup)", volume.id()),
+    };
+    let lost: Vec<String> = volumes.iter().filter(is_lost).map(describe).collect();
+    if lost.is_empty() {
+        return Ok(());
+    }
+    ui.say(&format!("warning: {node} has the only copy of these volumes:"))?;
+    lost.iter().try_for_each(|line| ui.say(line))?;
+    ui.say(
+        "Their data stays on its disk. After the removal, their services can't start until the machine joins again \
+         or you restore or reset the volumes.",
+    )?;
+    ui.confirm(&format!("Remove {node} from the cluster?"), yes || ui.asks.is_none())
 }
 
 /// Returns the error for a node that isn't empty yet. It must be an error, so that `mill drain node-2 && reboot`
@@ -294,7 +336,32 @@ fn list(names: &[String]) -> String {
 
 #[cfg(test)]
 mod tests {
+    use mill_api::backups::BackupStatus;
+
     use super::*;
+    use crate::cli::fixtures::{self, Screen};
+
+    #[test]
+    fn removal_names_the_only_copies_and_asks_only_on_a_terminal() {
+        let mut volumes = fixtures::volumes();
+        volumes[2].backup =
+            Some(BackupStatus { last_at: Some(fixtures::ago(7200)), ..BackupStatus::default() });
+        let listed = "volumes:\n  shop/queue (last backup: 2h ago)\n  shop/cache (no backup)\nTheir";
+        for (node, answer, yes, proceeds) in [
+            ("node-2", None, false, true),
+            ("node-2", Some("\n"), false, false),
+            ("node-2", Some("y\n"), false, true),
+            ("node-2", Some("\n"), true, true),
+            ("node-3", Some("\n"), false, true),
+        ] {
+            let mut screen = Screen::default();
+            let mut keys = answer.map(str::as_bytes);
+            let mut ui = Ui { asks: keys.as_mut().map(|keys| keys as _), ..screen.ui() };
+            let result = confirm_volume_loss(&mut ui, &volumes, &node.parse().unwrap(), yes);
+            assert_eq!(result.is_ok(), proceeds, "{node} {answer:?}");
+            assert_eq!(screen.talk().contains(listed), node == "node-2", "{}", screen.talk());
+        }
+    }
 
     #[test]
     fn removed_node_is_told_with_what_it_knows_and_what_to_do() {
