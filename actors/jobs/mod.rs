@@ -71,6 +71,7 @@ pub(crate) fn start<O: NodeDrivers>(
     start("unseal", unseal::plan)?;
     start("volume-adoption", volume_adoption::plan)?;
     start("volume-backups", volume_backups::plan)?;
+    start("volume-expiry", volume_removal::plan_expiry)?;
     start("volume-removal", volume_removal::plan)?;
     start("volume-transfers", volume_transfers::plan)?;
     start("volume-watch", volume_watch::plan)?;

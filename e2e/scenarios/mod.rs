@@ -26,6 +26,7 @@ mod exec;
 mod false_positives;
 mod formation;
 mod hello;
+mod imports;
 mod init;
 mod killed_processes;
 mod linearizable;
@@ -157,6 +158,7 @@ pub const FURTHER: &[Scenario] = &[
     random_kills::CONTAINERD,
     endurance::HUNDRED,
     endurance::LIVES,
+    imports::REVERTED,
     transfers::UNDER_LOAD,
     transfers::CRASHES,
     cloud::CLOUD,

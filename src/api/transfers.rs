@@ -31,7 +31,27 @@ pub const UPLOAD: Endpoint<VolumeId, UploadQuery, Messages<ArchiveAsk, ArchiveTo
 .effect(Effect::Write)
 .details("Binary messages are the parts of a tar archive.");
 
-pub(crate) const ROUTES: &[Route] = &[BEGIN.route, GET.route, CANCEL.route, UPLOAD.route];
+const REPLACED_PATH: &str = "/v1/projects/{project}/volumes/{volume}/replaced";
+
+pub const REPLACED: Endpoint<VolumeId, (), Vec<ReplacedData>> =
+    Endpoint::get(REPLACED_PATH, "List the data that imports and restores have replaced, the oldest first");
+pub const DELETE_REPLACED: Endpoint<VolumeId, (), Vec<ReplacedData>> =
+    Endpoint::delete(REPLACED_PATH, "Delete a volume's replaced data before it expires")
+        .effect(Effect::Write);
+pub const REVERT: Endpoint<VolumeId, RevertRequest, Transfer> =
+    Endpoint::post("/v1/projects/{project}/volumes/{volume}/revert", "Begin to bring replaced data back")
+        .details("The transfer is an import that needs no upload. The current data is kept as replaced data.")
+        .effect(Effect::Write);
+
+pub(crate) const ROUTES: &[Route] = &[
+    BEGIN.route,
+    GET.route,
+    CANCEL.route,
+    UPLOAD.route,
+    REPLACED.route,
+    DELETE_REPLACED.route,
+    REVERT.route,
+];
 
 /// Source of a volume's new data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -132,4 +152,21 @@ pub struct Transfer {
     /// Milliseconds from the order to stop its services until all were healthy again.
     #[serde(default)]
     pub gap_ms: Option<u64>,
+}
+
+/// Former data of a volume, which its node keeps after an import, a restore or a revert.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct ReplacedData {
+    /// Identifies the copy among those of its volume.
+    pub id: u64,
+    pub replaced_at: Timestamp,
+    pub expires_at: Timestamp,
+}
+
+/// Selects the data that a volume gets back.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct RevertRequest {
+    /// The id of the replaced data.
+    pub to: u64,
 }

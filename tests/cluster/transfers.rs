@@ -8,10 +8,12 @@ use mill_api::backups::{LIST, REQUEST, SET_STORE, StoreRequest};
 use mill_api::nodes::RemoveQuery;
 use mill_api::tokens::CreateToken;
 use mill_api::transfers::{
-    BEGIN, GET, Transfer, TransferKind, TransferQuery, TransferRequest, TransferState, UPLOAD, UploadQuery,
+    BEGIN, GET, REPLACED, REVERT, RevertRequest, Transfer, TransferKind, TransferQuery, TransferRequest,
+    TransferState, UPLOAD, UploadQuery,
 };
 use mill_api::{Api, volumes};
 use mill_drivers::tree::{Walk, archive};
+use mill_drivers::volumes::{REPLACED_KEPT_FOR, Volumes as _};
 use mill_model::{NodeName, RoleName};
 
 use super::certificates::{listens, remote};
@@ -114,6 +116,49 @@ async fn import_replaces_the_files_only_if_all_of_them_arrive() {
         .unwrap();
     assert_eq!(ended(&api, &whole).await.state, TransferState::Done);
     has_rows(&town, home, "imported").await;
+}
+
+async fn import(api: &Api, parts: archive::Parts) -> Transfer {
+    let begun = begin(api, TransferKind::Import, None).await;
+    drop(api.archive(UPLOAD, &id(), &UploadQuery::default()).await.unwrap().send(parts).await);
+    ended(api, &begun).await
+}
+
+#[tokio::test(start_paused = true)]
+async fn import_refuses_an_empty_source_and_can_be_reverted_for_a_day() {
+    let (mut town, home, by) = with_database(46).await;
+    let api = town.machines[by].api();
+    let source = tempfile::tempdir().unwrap();
+    let pack = || archive::pack(Walk::new(File::open(&source).unwrap(), PathBuf::new()));
+    fs::write(only_copy(&town).await.1, "old").unwrap();
+    fs::create_dir(source.path().join("lost+found")).unwrap();
+    tokio::time::resume();
+    for empty in [archive::read(&[0_u8; 10_240][..]), pack()] {
+        assert!(import(&api, empty).await.reason.unwrap().contains("has no files"));
+    }
+    fs::write(source.path().join("rows"), "wrong").unwrap();
+    import(&api, pack()).await;
+    import(&api, pack()).await;
+    tokio::time::pause();
+    let kept = api.call(REPLACED, &id(), &()).await.unwrap();
+    assert_eq!(kept.len(), 2);
+    ended(&api, &api.call(REVERT, &id(), &RevertRequest { to: kept[0].id }).await.unwrap()).await;
+    has_rows(&town, home, "old").await;
+
+    // A daemon removes expired data when it starts.
+    let machine = &mut town.machines[home];
+    let hour = Duration::from_secs(3600);
+    for (passed, expected) in [(REPLACED_KEPT_FOR.saturating_sub(hour), 2), (hour, 0)] {
+        machine.kill().await;
+        machine.fakes.clock.jump_forward(passed);
+        machine.start().await;
+        until("only expired data is removed", async || {
+            machine.api().call(REPLACED, &id(), &()).await.map_err(|error| error.to_string())?;
+            let left = machine.fakes.volumes.replaced().await.unwrap();
+            (left.len() == expected).then_some(()).ok_or_else(|| format!("{left:?}"))
+        })
+        .await;
+    }
 }
 
 #[tokio::test(start_paused = true)]

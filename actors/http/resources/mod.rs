@@ -23,6 +23,7 @@ mod rebalance;
 mod recovery;
 mod refused_calls;
 mod registries;
+mod replaced_data;
 mod routes;
 mod seal;
 mod secrets;
@@ -75,6 +76,7 @@ pub(super) fn router<B: Backend>() -> Router<B> {
         tasks::serve,
         tokens::serve,
         top::serve,
+        replaced_data::serve,
         transfers::serve,
         volumes::serve,
         streams::archives::serve,

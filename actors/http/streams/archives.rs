@@ -181,7 +181,18 @@ async fn stage<B: Backend>(
     };
     writer.create(&Entry { path: Default::default(), kind: Kind::Directory, attributes })?;
     let writer = receive(server, socket, (writer, None), done).await?;
-    off_thread(move || writer.sync()).await?
+    off_thread(move || check_not_empty(&directory, copy.replaces.is_some()).and_then(|()| writer.sync()))
+        .await?
+}
+
+/// A `tar` that fails still writes a valid, empty archive. Directories alone may start a new volume, but don't replace data.
+fn check_not_empty(directory: &Path, replaces_data: bool) -> io::Result<()> {
+    for found in tree::Walk::new(std::fs::File::open(directory)?, Default::default()).skip(1) {
+        if found?.entry.kind != Kind::Directory || !replaces_data {
+            return Ok(());
+        }
+    }
+    Err(io::Error::other("the source has no files: check its path, or the command that wrote the archive"))
 }
 
 /// Unpacks what the client sends. A client that leaves, or is silent, cuts the archive off.

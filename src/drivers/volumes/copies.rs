@@ -2,6 +2,7 @@
 //!
 //! - `VOLUME.incoming-STAMP` is filled by a transfer.
 //! - `VOLUME.retired-STAMP` was the volume until one.
+//! - `VOLUME.replaced-TIME` is a retired copy that is kept for a day ([`replaced`]).
 //! - `VOLUME.snapshot-…` is read by a backup, and has the files directly.
 //!
 //! # Why
@@ -16,7 +17,7 @@ use mill_model::volume::reservable;
 use tracing::warn;
 
 use super::image::{Image, sync_parent};
-use super::{NewCopy, VolumeError, stamp, system};
+use super::{NewCopy, VolumeError, replaced, stamp, system};
 use crate::{files, host, mounts};
 
 /// The file in an incoming copy that has the stamp of the data that it replaces.
@@ -71,14 +72,16 @@ pub(super) fn claim(point: &Path, stamp: Option<Timestamp>) -> Result<(), Volume
         return stamp::claim(point, stamp);
     }
     let directory = beside(point, "incoming", stamp);
+    let source = replaced::source_of(point, &directory)?;
     if let Ok(old) = std::fs::read_to_string(directory.join(REPLACES)) {
         retire(point, old.parse().ok().map(Timestamp))?;
     }
     stamp::claim(point, stamp)?;
     if !Image::at(point).exists()? && !stamp::has_files(point)? {
-        rename(&directory.join("data"), point)?;
+        rename(&source.join("data"), point)?;
         sync_parent(point)?;
     }
+    remove_all(&source)?;
     remove_all(&directory)
 }
 
@@ -132,11 +135,11 @@ fn rename(from: &Path, to: &Path) -> Result<(), VolumeError> {
     std::fs::rename(&image.file, Image::at(to).file).map_err(system("rename", &image.file))
 }
 
-fn remove_all(directory: &Path) -> Result<(), VolumeError> {
+pub(super) fn remove_all(directory: &Path) -> Result<(), VolumeError> {
     mounts::remove_dir_all(directory).map_err(system("remove", directory))
 }
 
-fn beside(point: &Path, kind: &str, stamp: Option<Timestamp>) -> PathBuf {
+pub(super) fn beside(point: &Path, kind: &str, stamp: Option<Timestamp>) -> PathBuf {
     point.with_extension(format!("{kind}-{}", text(stamp)))
 }
 

@@ -9,8 +9,8 @@ use mill_model::{AllocId, Bytes, Timestamp, VolumeId};
 use tempfile::TempDir;
 
 use super::{
-    Disk, EphemeralVolumes, LAYER, MountedVolume, NewCopy, SnapshotDirectory, VolumeError, VolumeStatus,
-    Volumes, system,
+    Disk, EphemeralVolumes, LAYER, MountedVolume, NewCopy, ReplacedCopy, SnapshotDirectory, VolumeError,
+    VolumeStatus, Volumes, system,
 };
 use crate::cloud::FakeCloud;
 
@@ -121,6 +121,7 @@ impl EphemeralVolumes for FakeScratch {
 #[derive(Debug, Clone, Default)]
 pub struct FakeVolumes {
     copies: Arc<Mutex<Copies>>,
+    replaced: Arc<Mutex<BTreeMap<ReplacedCopy, Arc<TempDir>>>>,
     disks: Arc<Mutex<Disks>>,
 }
 
@@ -135,7 +136,8 @@ type Copies = BTreeMap<(VolumeId, Option<Timestamp>), FakeCopy>;
 
 #[derive(Debug)]
 struct FakeCopy {
-    directory: TempDir,
+    directory: Arc<TempDir>,
+    was_mounted: bool,
     size: Option<Bytes>,
 }
 
@@ -162,6 +164,10 @@ impl FakeVolumes {
         self.copies.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    fn replaced_copies(&self) -> MutexGuard<'_, BTreeMap<ReplacedCopy, Arc<TempDir>>> {
+        self.replaced.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     fn directory(
         &self,
         id: &VolumeId,
@@ -169,7 +175,11 @@ impl FakeVolumes {
         size: Option<Bytes>,
     ) -> Result<PathBuf, VolumeError> {
         let (mut copies, directory) = (self.copies(), temporary()?);
-        let copy = copies.entry((id.clone(), stamp)).or_insert(FakeCopy { directory, size });
+        let copy = copies.entry((id.clone(), stamp)).or_insert(FakeCopy {
+            directory: Arc::new(directory),
+            was_mounted: false,
+            size,
+        });
         copy.size = copy.size.and(copy.size.max(size));
         Ok(copy.directory.path().to_owned())
     }
@@ -186,7 +196,10 @@ impl Volumes for FakeVolumes {
         stamp: Option<Timestamp>,
         size: Option<Bytes>,
     ) -> Result<MountedVolume, VolumeError> {
-        Ok(MountedVolume { path: self.directory(id, stamp, size)?, _start: Arc::default() })
+        let path = self.directory(id, stamp, size)?;
+        self.copies().entry((id.clone(), stamp)).and_modify(|copy| copy.was_mounted = true);
+        self.replaced_copies().retain(|_, directory| directory.path() != path);
+        Ok(MountedVolume { path, _start: Arc::default() })
     }
 
     async fn mount_disk(
@@ -240,6 +253,36 @@ impl Volumes for FakeVolumes {
         Ok(())
     }
 
+    async fn keep_replaced(
+        &self,
+        id: &VolumeId,
+        stamp: Option<Timestamp>,
+        at: Timestamp,
+    ) -> Result<(), VolumeError> {
+        let old = self.copies().remove(&(id.clone(), stamp));
+        if let Some(FakeCopy { directory, size, was_mounted: true }) = old {
+            self.replaced_copies()
+                .insert(ReplacedCopy { replaced_at: at, volume: id.clone(), size }, directory);
+        }
+        Ok(())
+    }
+
+    async fn replaced(&self) -> Result<Vec<ReplacedCopy>, VolumeError> {
+        Ok(self.replaced_copies().keys().cloned().collect())
+    }
+
+    async fn stage_replaced(&self, source: &ReplacedCopy, copy: NewCopy) -> Result<(), VolumeError> {
+        let directory = self.replaced_copies().get(source).cloned().ok_or(VolumeError::NoData)?;
+        let staged = FakeCopy { directory, was_mounted: false, size: source.size };
+        self.copies().insert((source.volume.clone(), Some(copy.stamp)), staged);
+        Ok(())
+    }
+
+    async fn remove_replaced(&self, copy: &ReplacedCopy) -> Result<(), VolumeError> {
+        self.replaced_copies().remove(copy);
+        Ok(())
+    }
+
     async fn snapshot_directory(&self, _: &VolumeId) -> Result<SnapshotDirectory, VolumeError> {
         Ok(SnapshotDirectory(temporary()?.keep()))
     }
@@ -259,6 +302,7 @@ impl Volumes for FakeVolumes {
     }
 
     async fn remove(&self, id: &VolumeId, stamp: Option<Timestamp>) -> Result<(), VolumeError> {
+        self.replaced_copies().retain(|copy, _| copy.volume != *id);
         self.discard(id, stamp).await
     }
 }

@@ -20,6 +20,7 @@ pub use copies::SnapshotDirectory;
 pub use fake::{FakeScratch, FakeVolumes};
 pub use loopback::LoopScratch;
 pub use persistent::LocalVolumes;
+pub use replaced::{REPLACED_KEPT_FOR, ReplacedCopy};
 
 mod copies;
 mod disk;
@@ -29,6 +30,7 @@ mod loopback;
 mod nfs;
 mod persistent;
 mod programs;
+mod replaced;
 mod stamp;
 
 /// Name of the directory of persistent volumes, within a node's data directory.
@@ -150,6 +152,27 @@ pub trait Volumes: Clone + Send + Sync + 'static {
         stamp: Option<Timestamp>,
     ) -> impl Future<Output = Result<(), VolumeError>> + Send;
 
+    /// Keeps the former data with this stamp as a [`ReplacedCopy`] of the time `at`. Ignores a copy that never was the volume.
+    fn keep_replaced(
+        &self,
+        volume: &VolumeId,
+        stamp: Option<Timestamp>,
+        at: Timestamp,
+    ) -> impl Future<Output = Result<(), VolumeError>> + Send;
+
+    /// Lists the replaced copies of all volumes, the oldest first.
+    fn replaced(&self) -> impl Future<Output = Result<Vec<ReplacedCopy>, VolumeError>> + Send;
+
+    /// As [`Self::stage`], with the data of a replaced copy. Discarding the new copy leaves the replaced one.
+    fn stage_replaced(
+        &self,
+        source: &ReplacedCopy,
+        copy: NewCopy,
+    ) -> impl Future<Output = Result<(), VolumeError>> + Send;
+
+    /// Removes a replaced copy. Fails if it is staged.
+    fn remove_replaced(&self, copy: &ReplacedCopy) -> impl Future<Output = Result<(), VolumeError>> + Send;
+
     /// Makes an empty directory on a disk that has room for the volume's files.
     fn snapshot_directory(
         &self,
@@ -169,7 +192,7 @@ pub trait Volumes: Clone + Send + Sync + 'static {
         stamp: Option<Timestamp>,
     ) -> impl Future<Output = Result<bool, VolumeError>> + Send;
 
-    /// Removes a volume with its data. Succeeds if there is none.
+    /// Removes a volume with its data and its replaced copies. Succeeds if there is none.
     fn remove(
         &self,
         volume: &VolumeId,
@@ -277,6 +300,8 @@ pub enum VolumeError {
     NoData,
     #[error("the copy has become the volume already")]
     InPlace,
+    #[error("the volume is being reverted to this copy")]
+    Reverting,
     #[error(
         "the node's disk has no room for a copy of its {used}: it can give {room}. `pause=#false` needs none"
     )]

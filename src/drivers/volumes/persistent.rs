@@ -19,8 +19,8 @@ use mill_model::{Bytes, Timestamp, Timings, VolumeId};
 use super::disk::{self, DiskPoint};
 use super::image::{Image, sync_parent};
 use super::{
-    Disk, MountedVolume, NewCopy, SnapshotDirectory, VolumeError, VolumeStatus, Volumes, copies, stamp,
-    system,
+    Disk, MountedVolume, NewCopy, ReplacedCopy, SnapshotDirectory, VolumeError, VolumeStatus, Volumes,
+    copies, replaced, stamp, system,
 };
 use crate::files::{self, Measurement};
 use crate::mounts;
@@ -192,6 +192,39 @@ impl Volumes for LocalVolumes {
             .await
     }
 
+    async fn keep_replaced(
+        &self,
+        id: &VolumeId,
+        stamp: Option<Timestamp>,
+        at: Timestamp,
+    ) -> Result<(), VolumeError> {
+        let volume = self.volume(id);
+        let _turn = volume.turn.lock().await;
+        volume.off_thread(move |point| replaced::keep(point, stamp, at)).await
+    }
+
+    async fn replaced(&self) -> Result<Vec<ReplacedCopy>, VolumeError> {
+        let directory = self.directory.clone();
+        files::off_thread(move || replaced::list(&directory)).await.map_err(system("read", &self.directory))
+    }
+
+    async fn stage_replaced(&self, source: &ReplacedCopy, copy: NewCopy) -> Result<(), VolumeError> {
+        let volume = self.volume(&source.volume);
+        let at = source.replaced_at;
+        let _turn = volume.turn.lock().await;
+        volume.off_thread(move |point| replaced::stage(point, at, copy)).await
+    }
+
+    async fn remove_replaced(&self, copy: &ReplacedCopy) -> Result<(), VolumeError> {
+        let volume = self.volume(&copy.volume);
+        let at = copy.replaced_at;
+        let turn = volume.turn.lock().await;
+        let expired = volume.off_thread(move |point| replaced::expire(point, at)).await?;
+        // The volume may be mounted while the files are removed.
+        drop(turn);
+        volume.off_thread(move |_| copies::remove_all(&expired)).await
+    }
+
     async fn snapshot_directory(&self, id: &VolumeId) -> Result<SnapshotDirectory, VolumeError> {
         let volume = self.volume(id);
         let own = volume.point.clone();
@@ -246,6 +279,7 @@ impl Volumes for LocalVolumes {
             files::remove(&image.file).map_err(system("remove", &image.file))?;
             files::unless_gone(mounts::remove_dir_all(point)).map_err(system("remove", point))?;
             copies::remove_snapshots(point)?;
+            replaced::remove_all(point)?;
             stamp::remove(point)
         };
         volume.off_thread(remove).await?;

@@ -301,3 +301,34 @@ async fn copy_that_is_given_up_goes_and_the_volume_stays() {
     assert!(disk.point.join("old").exists());
     assert_eq!(disk.names(), ["data", "data.stamp"]);
 }
+
+#[tokio::test]
+async fn replaced_data_survives_a_cancelled_revert_and_returns_with_the_next() {
+    for (old, new) in [(0, 16), (16, 0)] {
+        let disk = Disk::new();
+        let Disk { volumes, id, point, .. } = &disk;
+        disk.mount(old).await;
+        disk.write("old", 1).unwrap();
+        let imported = stage(&disk, new).await;
+        volumes.keep_replaced(id, STAMP, Timestamp(100)).await.unwrap();
+        volumes.discard(id, STAMP).await.unwrap();
+        volumes.mount(id, imported, None).await.unwrap();
+        let kept = volumes.replaced().await.unwrap().remove(0);
+        assert_eq!(kept.size, Bytes(old << 20).nonzero());
+
+        let revert = NewCopy { stamp: Timestamp(9), size: kept.size, replaces: Some(imported) };
+        volumes.stage_replaced(&kept, revert).await.unwrap();
+        assert!(matches!(volumes.remove_replaced(&kept).await, Err(VolumeError::Reverting)));
+        volumes.keep_replaced(id, Some(revert.stamp), Timestamp(101)).await.unwrap();
+        volumes.discard(id, Some(revert.stamp)).await.unwrap();
+
+        volumes.stage_replaced(&kept, revert).await.unwrap();
+        volumes.mount(id, Some(revert.stamp), None).await.unwrap();
+        assert!(point.join("old").exists() && !point.join("new").exists());
+        volumes.keep_replaced(id, imported, Timestamp(102)).await.unwrap();
+        let times: Vec<_> = volumes.replaced().await.unwrap().iter().map(|copy| copy.replaced_at).collect();
+        assert_eq!(times, [Timestamp(102)]);
+        volumes.remove(id, Some(revert.stamp)).await.unwrap();
+        assert_eq!(disk.names(), [""; 0]);
+    }
+}

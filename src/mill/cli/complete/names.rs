@@ -43,7 +43,7 @@ pub(super) enum Names {
 }
 
 /// The arguments that are names: command, argument, of what. A command of `*` is every one.
-const ARGUMENTS: [(&str, &str, Names); 63] = [
+const ARGUMENTS: [(&str, &str, Names); 65] = [
     ("*", "context", Names::Contexts),
     ("allocs", "name", Names::Services),
     ("allocs", "project", Names::Projects),
@@ -97,6 +97,8 @@ const ARGUMENTS: [(&str, &str, Names); 63] = [
     ("volume backup", "volume", Names::Volumes),
     ("volume backups", "volume", Names::Volumes),
     ("volume restore", "volume", Names::Volumes),
+    ("volume revert", "volume", Names::Volumes),
+    ("volume replaced", "volume", Names::Volumes),
     ("volume cancel", "volume", Names::Volumes),
     ("backup list", "volume", Names::Volumes),
     ("backup verify", "volume", Names::Volumes),

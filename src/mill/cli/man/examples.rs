@@ -9,7 +9,7 @@ pub(super) fn of(path: &[&str]) -> &'static [Example] {
     EXAMPLES.iter().find(|(command, _)| *command == path).map_or(&[], |(_, examples)| examples)
 }
 
-const EXAMPLES: [(&str, &[Example]); 123] = [
+const EXAMPLES: [(&str, &[Example]); 125] = [
     (
         "",
         &[
@@ -294,6 +294,8 @@ const EXAMPLES: [(&str, &[Example]); 123] = [
     ("volume backup", &[("mill volume backup shop/db-data", "Saves it in the store now.")]),
     ("volume backups", &[("mill volume backups shop/db-data", "Its backups, the oldest first.")]),
     ("volume restore", &[("mill volume restore shop/db-data", "Brings its latest backup back.")]),
+    ("volume revert", &[("mill volume revert shop/db-data", "Undoes the last import or restore.")]),
+    ("volume replaced", &[("mill volume replaced shop/db-data", "Lists the data that can be brought back.")]),
     ("volume cancel", &[("mill volume cancel shop/db-data", "Leaves it where and as it is.")]),
     (
         "backup store",

@@ -28,7 +28,7 @@ pub(in crate::cli) struct ListArgs {
 /// Give a volume the files of a backup
 ///
 /// They go into a new volume first, while its services run. Then these are stopped, and start with the new one; the old one is
-/// removed. The volume needn't exist, and the backup may be one of another volume or cluster.
+/// kept for a day, for `mill volume revert`. The volume needn't exist, and the backup may be one of another volume or cluster.
 #[derive(Debug, Args)]
 pub(super) struct RestoreArgs {
     /// The volume, as `PROJECT/NAME`

@@ -21,6 +21,7 @@ use crate::cli::ui::Ui;
 ///
 /// The volume needn't exist, nor its project: import it before the first `mill up`. One that exists keeps its files and its
 /// services until all has arrived; then they are stopped, and start with the new files alone.
+/// The old files are kept for a day, for `mill volume revert`. An empty source is refused.
 #[derive(Debug, Args)]
 pub(super) struct ImportArgs {
     /// The volume, as `PROJECT/NAME`

@@ -3,6 +3,7 @@
 pub(super) mod backups;
 mod import;
 mod release;
+mod replaced;
 mod transfer;
 
 use clap::{Args, Subcommand};
@@ -39,6 +40,8 @@ enum VolumeCommand {
     Backup(OneArgs),
     Backups(backups::ListArgs),
     Restore(backups::RestoreArgs),
+    Revert(replaced::RevertArgs),
+    Replaced(replaced::ReplacedArgs),
     /// Call off a move, restore or import
     ///
     /// The volume keeps the data and the node that it has.
@@ -104,6 +107,8 @@ impl VolumeArgs {
             VolumeCommand::Backup(args) | VolumeCommand::Cancel(args) => &args.reach,
             VolumeCommand::Backups(args) => &args.reach,
             VolumeCommand::Restore(args) => &args.reach,
+            VolumeCommand::Revert(args) => &args.reach,
+            VolumeCommand::Replaced(args) => &args.reach,
             VolumeCommand::Delete(args) | VolumeCommand::Reset(ResetArgs { target: args, .. }) => &args.reach,
         }
     }
@@ -131,6 +136,8 @@ pub(crate) async fn run(ui: &mut Ui<'_>, api: &Api, args: &VolumeArgs) -> Result
         VolumeCommand::Restore(args) => {
             backups::restore(ui, api, &args.volume, args.request(), args.yes).await
         }
+        VolumeCommand::Revert(args) => replaced::revert(ui, api, args).await,
+        VolumeCommand::Replaced(args) => replaced::run(ui, api, args).await,
         VolumeCommand::Cancel(args) => {
             // A volume that is being imported may not exist yet.
             let volume = api.call(GET, &args.volume, &()).await.ok();

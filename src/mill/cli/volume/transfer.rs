@@ -114,7 +114,13 @@ pub(super) async fn follow(
 ) -> Result<Transfer, CliError> {
     let mut interrupted = std::pin::pin!(interrupted());
     let (mut said, mut said_at) = (None, Instant::now());
+    let mut was_done = false;
     loop {
+        // This comes before the wait for the services, which may never become healthy with the new data.
+        if transfer.state == TransferState::Done && !was_done {
+            was_done = true;
+            super::replaced::explain_undo(ui, api, id, &transfer).await?;
+        }
         let stage = match transfer.state {
             TransferState::Failed | TransferState::Cancelled => return Err(failure(&transfer)),
             TransferState::Done if transfer.starting.is_empty() => return Ok(transfer),
