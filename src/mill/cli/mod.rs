@@ -58,6 +58,7 @@ mod restart;
 mod rollback;
 mod routes;
 mod run;
+mod run_target;
 mod scale;
 mod secret;
 mod secret_input;

@@ -4,16 +4,16 @@ use clap::Args;
 use mill_api::Api;
 use mill_api::allocs::WorkloadKind;
 use mill_api::tasks::SpawnRequest;
-use mill_config::authoring::likeness;
 use mill_model::image::ImageError;
 use mill_model::{ImageRef, ProjectName, WorkloadName};
 
 use super::attach;
+use super::compose::ComposeFiles;
 use super::connection::ConnectionArgs;
 use super::error::CliError;
+use super::run_target::{self, LocalProject};
 use super::spawn::{ChangeArgs, begin, spawned};
 use super::ui::Ui;
-use super::workload;
 
 /// Run an image once, with its output here
 ///
@@ -25,8 +25,8 @@ use super::workload;
     after_help = "Examples:\n  mill run alpine -- echo hello\n  mill run -p shop -e TOKEN='${secret(api.token)}' example.com/report:v2 > report.csv\n  mill run --detach --timeout 6h registry.example.com/import:v3"
 )]
 pub(crate) struct RunArgs {
-    /// Image to run, or a deployed service of the Compose file here: then it has all of the service but its ports and named
-    /// volumes
+    /// Image or deployed service to run. The task gets the service's settings, without its ports and unshared volumes. For an
+    /// image with the name of a service, add a tag: `redis:latest`
     #[arg(value_name = "IMAGE", value_parser = parse_target)]
     image: (String, ImageRef),
 
@@ -73,11 +73,9 @@ async fn request(api: &Api, args: &RunArgs) -> Result<SpawnRequest, CliError> {
         name: args.name.clone(),
         ..args.changes.request(&args.command)
     };
-    let is_name = args.project.is_none() && !typed.contains(['/', ':']);
-    let services = if is_name { workload::of_compose_file(api).await? } else { None };
-    let name = likeness(typed).unwrap_or_default();
-    let Some(service) = services.into_iter().flatten().find(|service| service.workload.name.as_str() == name)
-    else {
+    let here = LocalProject::read(ComposeFiles::here(), typed);
+    let deployed = if typed.contains(':') { vec![] } else { api.services().await? };
+    let Some(service) = run_target::find_service(typed, args.project.as_ref(), &here, deployed)? else {
         return Ok(SpawnRequest { image: Some(image.clone()), ..request });
     };
     let (project, name) = (Some(service.workload.project), Some(service.workload.name));

@@ -132,6 +132,7 @@ async fn each_command_about_tasks_asks_what_it_should() {
         (
             "run -d --name x -p shop -e A=${secret(b)} alpine",
             vec![
+                "GET /v1/services",
                 r#"POST /v1/tasks {"project":"shop","name":"x","image":"docker.io/library/alpine:latest","env":{"A":"${secret(b)}"}}"#,
             ],
         ),
