@@ -52,6 +52,7 @@ mod shipping;
 mod shop;
 mod stolen;
 mod systemd;
+mod task_input;
 mod tasks;
 mod time_jumps;
 mod transfers;
@@ -109,6 +110,7 @@ pub const CORE: &[Scenario] = &[
     operator_workflow::DAY,
     exec::EXEC,
     tasks::TASKS,
+    task_input::INPUT,
     init::INIT,
     access::ROLES,
     registries::LOGIN,

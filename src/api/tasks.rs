@@ -9,9 +9,11 @@ use mill_model::{
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::access::Access;
 use crate::client::{Api, ClientError};
-use crate::endpoint::{Effect, Endpoint, Route};
+use crate::endpoint::{Effect, Endpoint, Messages, Route};
 use crate::error::Code;
+use crate::exec::{ExecAsk, ExecTold};
 use crate::plan::{NodeRefusal, Warning};
 use crate::pulling::Pulling;
 
@@ -32,8 +34,18 @@ pub const SIGNAL: Endpoint<String, SignalRequest, Task> =
     Endpoint::post("/v1/tasks/{task}/signal", "Send a signal to a task's program")
         .effect(Effect::Write)
         .refusals(&[Code::Ambiguous]);
+pub const INPUT: Endpoint<String, (), Messages<ExecAsk, ExecTold>> =
+    Endpoint::get("/v1/tasks/{task}/input", "Write to a task's standard input, over a WebSocket")
+        .access(Access::Deploy)
+        .effect(Effect::Write)
+        .refusals(&[Code::Ambiguous])
+        .details(
+            "As `/v1/exec/{name}` without `begin` and without output, which is in the task's log. \
+             A lost connection leaves the input open.",
+        );
 
-pub(crate) const ROUTES: &[Route] = &[LIST.route, SPAWN.route, GET.route, KILL.route, SIGNAL.route];
+pub(crate) const ROUTES: &[Route] =
+    &[LIST.route, SPAWN.route, GET.route, KILL.route, SIGNAL.route, INPUT.route];
 
 impl Api {
     pub async fn tasks(&self, query: &TaskQuery) -> Result<Vec<Task>, ClientError> {
@@ -120,6 +132,12 @@ pub struct SpawnRequest {
     /// Capabilities beyond those of the task, such as `NET_RAW`. An admin has to ask for them, or each node allow them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub cap_add: Vec<String>,
+    /// Keep the program's standard input open for `/v1/tasks/{task}/input`. The answer says whether the cluster supports that.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub stdin: bool,
+    /// With `stdin`: give the program a terminal instead of pipes.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub tty: bool,
 }
 
 /// Signal to send to a task's program.
@@ -182,6 +200,9 @@ pub struct Task {
     /// In the answer to the request that ran it: what to know about it, such as an image that couldn't be looked up.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<Warning>,
+    /// In the answer to the request that ran it: true if its standard input is open.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub stdin: bool,
 }
 
 /// State of a task.

@@ -43,6 +43,7 @@ use crate::wire::options::further;
 /// 17. Receivers of notifications; tokens for metrics alone.
 /// 18. Canaries; deploys that are watched; a collector of logs and traces.
 /// 19. Rollbacks of whole projects; anonymous volumes and kept writable layers; granted mounts; origins of Compose projects.
+///     Standard input of tasks.
 pub const LEVEL: u32 = 19;
 
 /// The first at which a node may say what it is known by in the mesh.
@@ -127,6 +128,9 @@ pub const REMOTE_VOLUMES: u32 = 16;
 
 /// From which on the cluster sends notifications, and has tokens for metrics alone.
 pub const MONITORING: u32 = 17;
+
+/// The first level at which a task can read a client's input. Nodes below it would give it none.
+pub const TASK_INPUT: u32 = 19;
 
 /// From which on a new version can be on trial. A leader below it would replace all replicas without waiting.
 pub const TRIALS: u32 = 18;
@@ -267,6 +271,7 @@ fn task_level(task: &TaskSpec) -> u32 {
         (SHM_SIZES, has_shm_size(&task.container)),
         (VOLUMES, has_volume(&task.container)),
         (DISK_LIMITS, task.container.disk.is_some()),
+        (TASK_INPUT, task.container.options.stdin),
     ])
 }
 

@@ -129,6 +129,7 @@ fn bare(view: &View<'_>, id: &AllocId, workload: &Workload, hash: SpecHash) -> T
         nodes: vec![],
         pulling: None,
         warnings: vec![],
+        stdin: false,
     }
 }
 

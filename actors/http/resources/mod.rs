@@ -31,7 +31,7 @@ mod services;
 mod settings;
 pub(super) mod shipping;
 mod status;
-mod tasks;
+pub(super) mod tasks;
 mod tokens;
 pub(super) mod top;
 pub(super) mod transfers;
@@ -83,6 +83,7 @@ pub(super) fn router<B: Backend>() -> Router<B> {
         streams::events::serve,
         streams::exec::serve,
         streams::forward::serve,
+        streams::task_input::serve,
         streams::logs::serve,
         streams::progress::serve,
     ];

@@ -56,8 +56,15 @@ async fn spawn<B: Backend>(Call { server, caller, .. }: Call<B>, request: SpawnR
     let cluster = server.cluster();
     // An answer names only objects that the caller may see.
     let base = base(&server, &cluster.visible_to(&caller.role), &project, &request)?;
-    let (spec, mut warnings) = prepare(&server, &cluster, (&project, base), &request, &caller.role).await?;
+    let (mut spec, mut warnings) =
+        prepare(&server, &cluster, (&project, base), &request, &caller.role).await?;
     warnings.extend(missing_volumes(&cluster, &project, &request));
+    // Scripts often have a pipe as their input without using it, so this isn't refused during an upgrade.
+    let stdin = request.stdin && cluster.level >= level::TASK_INPUT;
+    if stdin {
+        spec.container.options.stdin = true;
+        spec.container.options.tty = request.tty;
+    }
     let id = draw(&server, &cluster, &spec.name)?;
     let (spec, by) = (Arc::new(spec), caller.name.clone());
     let command = Command::SpawnTask { id, project, spec, by };
@@ -71,7 +78,7 @@ async fn spawn<B: Backend>(Call { server, caller, .. }: Call<B>, request: SpawnR
         return Err(ApiError::new(Code::Crashed, "the task was taken and has no id")
             .hint("`mill ps` shows it; this is a defect of Mill: please report it"));
     };
-    Ok(Task { warnings, ..lookup::task(&server.view(&cluster), &id)? })
+    Ok(Task { warnings, stdin, ..lookup::task(&server.view(&cluster), &id)? })
 }
 
 async fn kill<B: Backend>(Call { server, caller, cluster, .. }: Call<B>, name: String) -> Answer<Task> {
@@ -146,7 +153,11 @@ fn replica(cluster: &Cluster, name: &str) -> Option<ApiError> {
     Some(not_proposed(crate::raft::ProposeError::Rejected(rejected)))
 }
 
-fn find<B: Backend>(server: &Server<B>, cluster: &Cluster, name: &str) -> Result<AllocId, ApiError> {
+pub(in crate::http) fn find<B: Backend>(
+    server: &Server<B>,
+    cluster: &Cluster,
+    name: &str,
+) -> Result<AllocId, ApiError> {
     let allocs = mill_views::tasks::ids(&server.view(cluster)).into_iter().collect();
     match (NameIndex { allocs, ..NameIndex::default() }).resolve(name) {
         Ok(Target::Alloc(id)) => Ok(id),

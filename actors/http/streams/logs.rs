@@ -312,7 +312,13 @@ impl<B: Backend> Reading<B> {
         let tail = n.map(|n| usize::try_from(n).unwrap_or(usize::MAX));
         // An alloc that appears while the client watches is read from its first line.
         let tail = tail.filter(|_| is_first && self.from.is_none());
-        Query { tail, since, runs, follow: *follow, lossless: self.query.lossless, pause: None }
+        let pause = match &self.whose {
+            Whose::Alloc(id) if self.query.lossless => {
+                super::task_input::log_poll(&self.server.cluster(), id)
+            }
+            _ => None,
+        };
+        Query { tail, since, runs, follow: *follow, lossless: self.query.lossless, pause }
     }
 
     /// The allocs whose lines are asked for: those that live; if none does, the last one; with `all` every one that is

@@ -15,6 +15,7 @@ pub(super) mod logs;
 mod merge;
 pub(super) mod progress;
 mod replica;
+pub(super) mod task_input;
 
 use std::convert::Infallible;
 use std::marker::PhantomData;

@@ -167,6 +167,11 @@ impl Api {
         Exec::open(&self.transport, &self.timings, &crate::exec::DEBUG.target(&name.to_owned(), &())).await
     }
 
+    /// Connects to the standard input of a running task.
+    pub async fn task_input(&self, id: &str) -> Result<Exec, ClientError> {
+        Exec::open(&self.transport, &self.timings, &crate::tasks::INPUT.target(&id.to_owned(), &())).await
+    }
+
     /// Connects to a port of an alloc, or of any that a service has.
     pub async fn forward(&self, name: &str, port: u16) -> Result<Exec, ClientError> {
         let path = crate::exec::FORWARD.target(&name.to_owned(), &crate::exec::ForwardQuery { port });

@@ -433,6 +433,12 @@ impl Containers for FakeContainers {
         })
     }
 
+    async fn open_input(&self, name: &ContainerName) -> Result<ExecSession, ContainerError> {
+        let session =
+            self.attach(name, &ExecRequest { argv: vec![], terminal: None, has_tools: false }).await?;
+        Ok(ExecSession { output: Box::new(tokio::io::empty()), ..session })
+    }
+
     async fn usage(&self) -> Result<BTreeMap<ContainerName, Usage>, ContainerError> {
         self.ask("tell what containers use").await?;
         let state = self.state();

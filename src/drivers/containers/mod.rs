@@ -121,6 +121,13 @@ pub trait Containers: Clone + Send + Sync + 'static {
         wanted: &ExecRequest,
     ) -> impl Future<Output = Result<ExecSession, ContainerError>> + Send;
 
+    /// Opens the standard input of a container with the option `stdin`. The session has no output, and ends with 0 when the input is
+    /// closed or the container ends. Dropping the session leaves the input open.
+    fn open_input(
+        &self,
+        name: &ContainerName,
+    ) -> impl Future<Output = Result<ExecSession, ContainerError>> + Send;
+
     /// Returns the current resource use of each container, including ended ones that weren't removed. One query
     /// covers all containers and is cheap enough to run every few seconds.
     fn usage(&self) -> impl Future<Output = Result<BTreeMap<ContainerName, Usage>, ContainerError>> + Send;

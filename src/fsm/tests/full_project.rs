@@ -205,6 +205,7 @@ fn options() -> ContainerOptions {
         groups: vec!["video".to_owned()],
         pids: Some(100),
         tty: true,
+        stdin: false,
         init: true,
         privileged: true,
         metadata: true,

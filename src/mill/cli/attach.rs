@@ -17,6 +17,7 @@ use tokio::time::Instant;
 
 use super::error::CliError;
 use super::exec::pump::Output;
+use super::exec::task_input::{self, InputMode};
 use super::exit::Exit;
 use super::ui::{Ui, memory};
 
@@ -47,7 +48,32 @@ pub(crate) fn of_mill(error: CliError) -> CliError {
 }
 
 /// Follows a task to its end. The first Ctrl-C kills it, the second leaves it to itself.
-pub(crate) async fn to_the_end(ui: &mut Ui<'_>, api: &Api, task: Task) -> Result<(), CliError> {
+pub(crate) async fn to_the_end(
+    ui: &mut Ui<'_>,
+    api: &Api,
+    task: Task,
+    input: InputMode,
+) -> Result<(), CliError> {
+    if input == InputMode::Pipe && !task.stdin {
+        ui.say("warning: tasks get no input until all nodes are upgraded")?;
+    }
+    let error = tokio::select! {
+        result = Box::pin(follow(ui, api, task.clone())) => return result,
+        Err(error) = Box::pin(task_input::forward(api, &task, input)) => error,
+        Some(()) = hangup(), if input == InputMode::Terminal => CliError::new(Exit::Interrupted, "the terminal was closed"),
+    };
+    // The program would wait for the rest of its input until its timeout.
+    Err(match api.kill(task.id.as_str()).await {
+        Ok(_) => error,
+        Err(_) => error.because(format!("the task may still run: `mill kill {}` stops it", task.id)),
+    })
+}
+
+async fn hangup() -> Option<()> {
+    signal(SignalKind::hangup()).ok()?.recv().await
+}
+
+async fn follow(ui: &mut Ui<'_>, api: &Api, task: Task) -> Result<(), CliError> {
     let mut following = Following {
         api,
         id: task.id.clone(),

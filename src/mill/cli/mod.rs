@@ -262,6 +262,7 @@ fn parse(args: impl IntoIterator<Item: Into<OsString>>) -> Result<Client, clap::
     let args: Vec<OsString> = args.into_iter().map(Into::into).collect();
     let wants_all = args.get(1).is_some_and(|arg| arg == "--help-all");
     let command = if wants_all { Cli::command() } else { Cli::command().override_help(overview::text()) };
+    let args = run::separate_program_flags(args, &command);
     let matches = command.try_get_matches_from(args)?;
     let innermost = std::iter::successors(Some(&matches), |outer| Some(outer.subcommand()?.1)).last();
     let json = innermost.is_some_and(|matches| matches!(matches.try_get_one("json"), Ok(Some(true))));

@@ -1,6 +1,8 @@
 //! Implements the `mill run` command.
 
-use clap::Args;
+use std::ffi::OsString;
+
+use clap::{Args, Command};
 use mill_api::Api;
 use mill_api::allocs::WorkloadKind;
 use mill_api::tasks::SpawnRequest;
@@ -11,6 +13,7 @@ use super::attach;
 use super::compose::ComposeFiles;
 use super::connection::ConnectionArgs;
 use super::error::CliError;
+use super::exec::task_input::InputMode;
 use super::run_target::{self, LocalProject};
 use super::spawn::{ChangeArgs, begin, spawned};
 use super::ui::Ui;
@@ -18,8 +21,8 @@ use super::ui::Ui;
 /// Run an image once, with its output here
 ///
 /// What it writes to stdout and stderr is written there, byte by byte, and it waits for a slow reader; its exit code is
-/// this command's, Mill's own failures being 125. Ctrl-C stops it, a second one leaves it to itself. It has no terminal and reads nothing:
-/// `mill exec` gives a program both. It is listed as any task by `mill ps`, and never started again.
+/// this command's, Mill's own failures being 125. Ctrl-C stops it, a second one leaves it to itself.
+/// Input from a pipe or a file is passed to the program, and `-it` gives it a terminal. It is listed as any task by `mill ps`, and never started again.
 #[derive(Debug, Args)]
 #[command(
     after_help = "Examples:\n  mill run alpine -- echo hello\n  mill run -p shop -e TOKEN='${secret(api.token)}' example.com/report:v2 > report.csv\n  mill run --detach --timeout 6h registry.example.com/import:v3"
@@ -37,6 +40,14 @@ pub(crate) struct RunArgs {
     /// Return at once with its id
     #[arg(short, long)]
     detach: bool,
+
+    /// Pass standard input on even if it is a terminal
+    #[arg(short, long, conflicts_with = "detach")]
+    interactive: bool,
+
+    /// Give the program a terminal, and pass standard input on. Like `-i`, this must come before the image
+    #[arg(short, long, conflicts_with = "detach")]
+    tty: bool,
 
     /// Project of the task: secrets are this project's, and those who may deploy it may run the task [default:
     /// default]
@@ -59,11 +70,38 @@ pub(crate) async fn run(ui: &mut Ui<'_>, api: &Api, args: &RunArgs) -> Result<()
         let task = begin(ui, api, &request(api, args).await?).await?;
         return spawned(ui, &task);
     }
+    let input = if args.tty {
+        InputMode::Terminal
+    } else if args.interactive {
+        InputMode::Pipe
+    } else {
+        InputMode::detect()
+    };
     let attached = async {
-        let task = begin(ui, api, &request(api, args).await?).await?;
-        attach::to_the_end(ui, api, task).await
+        let task = begin(ui, api, &input.apply(request(api, args).await?)).await?;
+        attach::to_the_end(ui, api, task, input).await
     };
     attached.await.map_err(attach::of_mill)
+}
+
+/// Inserts `--` before an `-i` or `-t` that follows the image, because `mill run nginx -t` means the flag of nginx.
+pub(super) fn separate_program_flags(mut words: Vec<OsString>, program: &Command) -> Vec<OsString> {
+    if words.get(1).is_none_or(|command| command != "run") {
+        return words;
+    }
+    let is_input_flag =
+        |word: &str| ["-i", "-t", "--interactive", "--tty"].iter().any(|flag| word.starts_with(flag));
+    let begins_command = |at: usize| {
+        let matches = program.clone().try_get_matches_from(words.iter().take(at));
+        matches.is_ok_and(|all| all.subcommand().is_some_and(|(_, run)| !run.contains_id("command")))
+    };
+    let mut options = words.iter().take_while(|word| *word != "--").enumerate();
+    if let Some((at, _)) =
+        options.find(|(at, word)| word.to_str().is_some_and(is_input_flag) && begins_command(*at))
+    {
+        words.insert(at, "--".into());
+    }
+    words
 }
 
 async fn request(api: &Api, args: &RunArgs) -> Result<SpawnRequest, CliError> {
@@ -88,4 +126,22 @@ async fn request(api: &Api, args: &RunArgs) -> Result<SpawnRequest, CliError> {
 /// Keeps the text: `redis` may be a service, `redis:latest` isn't.
 fn parse_target(text: &str) -> Result<(String, ImageRef), ImageError> {
     Ok((text.to_owned(), text.parse()?))
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::cli::{Command, parse};
+
+    #[test]
+    fn input_flags_after_the_image_belong_to_the_program() {
+        for (line, tty, command) in [
+            ("mill run -it db sh -i", true, "sh -i"),
+            ("mill run nginx -t", false, "-t"),
+            ("mill run -t ffmpeg -m 1G -i in", true, "-i in"),
+            ("mill run nginx -- -t", false, "-t"),
+        ] {
+            let Command::Run(args) = *parse(line.split(' ')).unwrap().command else { panic!("{line}") };
+            assert_eq!((args.tty, args.command.join(" ").as_str()), (tty, command), "{line}");
+        }
+    }
 }

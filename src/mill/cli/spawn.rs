@@ -12,11 +12,12 @@ use mill_model::{ImageRef, Workload};
 use super::attach;
 use super::connection::ConnectionArgs;
 use super::error::CliError;
+use super::exec::task_input::InputMode;
 use super::ui::Ui;
 
 /// Run a task of a deployed project once
 ///
-/// As it was deployed, save what is given here. Its id is the answer; with `--wait` its output is passed on and its exit
+/// As it was deployed, save what is given here. Its id is the answer; with `--wait` piped input and its output are passed on and its exit
 /// code is this command's, Mill's own failures being 125. It is never started again.
 #[derive(Debug, Args)]
 #[command(
@@ -120,9 +121,10 @@ async fn spawn(ui: &mut Ui<'_>, api: &Api, args: &SpawnArgs) -> Result<(), CliEr
         image: args.image.clone(),
         ..args.changes.request(&args.command)
     };
-    let task = begin(ui, api, &request).await?;
+    let input = if args.wait { InputMode::detect() } else { InputMode::Closed };
+    let task = begin(ui, api, &input.apply(request)).await?;
     match args.wait {
-        true => attach::to_the_end(ui, api, task).await,
+        true => attach::to_the_end(ui, api, task, input).await,
         false => spawned(ui, &task),
     }
 }

@@ -427,7 +427,7 @@ fn words_that_are_not_ours_are_answered_with_ours() {
 fn an_option_of_another_tool_is_answered_with_ours() {
     for (line, exit, hint) in [
         ("deploy shop.kdl", 2, "`mill deploy -f shop.kdl`"),
-        ("run -it alpine sh", 125, "`mill exec NAME -- sh`"),
+        ("spawn -w -it migrate", 125, "`mill run -it PROJECT/TASK`"),
         ("run --rm alpine true", 125, "leave it out"),
         ("run -d --rm alpine true", 2, "leave it out"),
         ("kill -9 web-7k2f", 2, "`mill kill --signal 9 TASK`"),

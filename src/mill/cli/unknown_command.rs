@@ -131,10 +131,9 @@ pub(crate) fn untaken(command: &str, typed: &str) -> Option<(&'static str, Strin
         ("deploy" | "plan", file) if !file.starts_with('-') => {
             ("a config file is named by an option", format!("`mill {command} -f {file}`"))
         }
-        ("run" | "spawn", "-i" | "-t" | "--interactive" | "--tty") => (
-            "it has no terminal, and reads nothing",
-            "`mill exec NAME -- sh` is a shell in what runs; `mill run -d IMAGE -- sleep 1h` makes something run".into(),
-        ),
+        ("spawn", "-i" | "-t" | "--interactive" | "--tty") => {
+            ("it gives a task no terminal", "`mill run -it PROJECT/TASK` does".into())
+        }
         ("run" | "spawn", "--rm") => {
             ("its container is removed by itself, and its output kept for a day", "leave it out".into())
         }

@@ -52,6 +52,9 @@ pub struct ContainerOptions {
     /// True if its program has a terminal.
     #[serde(default, skip_serializing_if = "super::is_default")]
     pub tty: bool,
+    /// True if a client supplies its standard input. Only a request to run a task sets this, never a config.
+    #[serde(default, skip_serializing_if = "super::is_default")]
+    pub stdin: bool,
     /// True if its first process is Mill's, which passes signals on and reaps orphans.
     #[serde(default, skip_serializing_if = "super::is_default")]
     pub init: bool,

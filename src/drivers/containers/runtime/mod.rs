@@ -287,6 +287,10 @@ impl Containers for Runtime {
         self.shared.attach(name, wanted, root).await
     }
 
+    async fn open_input(&self, name: &ContainerName) -> Result<ExecSession, ContainerError> {
+        self.shared.open_input(name).await
+    }
+
     async fn usage(&self) -> Result<BTreeMap<ContainerName, Usage>, ContainerError> {
         let shared = Arc::clone(&self.shared);
         // The kernel computes what is read, under locks of its own.

@@ -206,6 +206,12 @@ impl RuntimeState {
             options: Some(self.shim_options()),
             rootfs: mounts,
             terminal: launch.options.tty,
+            stdin: self
+                .create_input(launch)
+                .map_err(self.in_memory())?
+                .as_deref()
+                .map(text)
+                .unwrap_or_default(),
             stdout: text(&launch.stdout),
             stderr: text(stderr(launch)),
             ..Default::default()

@@ -1,6 +1,7 @@
 //! Implements the `mill exec` and `mill debug` commands.
 
 pub(super) mod pump;
+pub(super) mod task_input;
 mod terminal;
 
 use std::io;

@@ -109,41 +109,41 @@ impl RuntimeState {
     async fn obey(&self, exec: &Exec, asks: &mut mpsc::Receiver<ExecControl>) {
         while let Some(ask) = asks.recv().await {
             match ask {
-                ExecControl::Resize(size) => self.resize(exec, size).await,
+                ExecControl::Resize(size) => self.resize(&exec.name, &exec.id, size).await,
                 ExecControl::Signal(signal) => {
                     self.signal_exec(&exec.name, &exec.id, signal).await;
                 }
-                ExecControl::CloseInput => self.close_input(exec).await,
+                ExecControl::CloseInput => {
+                    if let Err(error) = self.close_input(&exec.name, &exec.id).await {
+                        tracing::debug!(container = %exec.name, exec = %exec.id, %error, "input not closed");
+                    }
+                }
             }
         }
     }
 
     /// A size that isn't set is a pity and no more.
-    async fn resize(&self, exec: &Exec, size: Size) {
+    pub(super) async fn resize(&self, name: &ContainerName, id: &str, size: Size) {
         let request = api::ResizePtyRequest {
-            container_id: exec.name.to_string(),
-            exec_id: exec.id.clone(),
+            container_id: name.to_string(),
+            exec_id: id.to_owned(),
             width: u32::from(size.columns),
             height: u32::from(size.rows),
         };
         let resized =
             self.containerd.call("resize a terminal", self.containerd.tasks().resize_pty(request)).await;
         if let Err(error) = resized {
-            tracing::debug!(container = %exec.name, exec = %exec.id, %error, "terminal not resized");
+            tracing::debug!(container = %name, exec = %id, %error, "terminal not resized");
         }
     }
 
     /// The shim holds a writing end of its own, so that the program sees no end before it is told of one.
-    async fn close_input(&self, exec: &Exec) {
-        let request = api::CloseIoRequest {
-            container_id: exec.name.to_string(),
-            exec_id: exec.id.clone(),
-            stdin: true,
-        };
-        let closed =
-            self.containerd.call("close a program's input", self.containerd.tasks().close_io(request)).await;
-        if let Err(error) = closed {
-            tracing::debug!(container = %exec.name, exec = %exec.id, %error, "input not closed");
-        }
+    pub(super) async fn close_input(&self, name: &ContainerName, id: &str) -> Result<(), RuntimeError> {
+        let request =
+            api::CloseIoRequest { container_id: name.to_string(), exec_id: id.to_owned(), stdin: true };
+        self.containerd
+            .call("close a program's input", self.containerd.tasks().close_io(request))
+            .await
+            .map(drop)
     }
 }

@@ -33,6 +33,7 @@ use crate::containers::{ContainerError, Size};
 
 mod attach;
 mod check;
+mod input;
 mod kill;
 mod tools;
 
