@@ -9,7 +9,7 @@ use mill_fsm::{Alloc, Cluster, Command, MovingReplica, RebalanceEnd, Target};
 use mill_model::{AllocId, NodeId, Phase, Workload};
 use mill_scheduler::{Balancer, MovableService, NodeView};
 
-use super::placement::{DownNodes, PlacementRequest, keeps_failing, views};
+use super::placement::{DownNodes, PlacementRequest, keeps_failing, leaves_node, views};
 use super::volume_sites::VolumeSites;
 use super::{Decision, LeaderInput, desired_target};
 
@@ -103,7 +103,8 @@ fn movable<'a>(
         alloc.version == target.version && !alloc.is_live() && has_failed
     };
     let failing: Vec<NodeId> = allocs.iter().copied().filter(failed).map(|alloc| alloc.node).collect();
-    allocs.retain(|alloc| alloc.is_wanted() && !down.contains(&alloc.node));
+    // The candidates don't count a replica that is leaving its node anyway.
+    allocs.retain(|alloc| alloc.is_wanted() && !down.contains(&alloc.node) && !leaves_node(cluster, alloc));
     // The youngest has the least to lose, such as a warm cache.
     allocs.sort_by_key(|alloc| std::cmp::Reverse((alloc.placed_at, alloc.id.clone())));
     let replicas = allocs.into_iter().map(|alloc| (alloc.id.clone(), alloc.node)).collect();
