@@ -129,8 +129,18 @@ fn keeps_data(machine: &mut Machine) -> Result<(), Failed> {
         has_all_data(&mill, new).or_fail("after an update")?;
     }
     let mill = mill.with_env("RELEASE", "3");
+    reports_a_taken_port(host, &mill, &file)?;
     reports_a_service_that_is_down(host, &mill)?;
     other_files_leave_the_data_alone(host, &mill, &hosts.image("apps:1"))
+}
+
+fn reports_a_taken_port(host: &Host, mill: &Mill, file: &str) -> Result<(), Failed> {
+    // It goes into the background once it listens, and ends with the scenario.
+    let holder = host.command("busybox").args(["httpd", "-p", "8081"]).status().or_fail("httpd")?;
+    expect(holder.success(), "another program has the port", holder)?;
+    write(&host.folder.join("taken.yaml"), file.replace("8080:80", "8081:80"))?;
+    let up = mill.run(&["up", "-f", "taken.yaml"])?;
+    expect(up.code == 1 && up.err.contains("can't open port 8081"), "a taken port is reported", &up)
 }
 
 fn reports_a_service_that_is_down(host: &Host, mill: &Mill) -> Result<(), Failed> {
@@ -185,6 +195,7 @@ fn replicas_keep_data(machine: &mut Machine) -> Result<(), Failed> {
         expect(found == written, &format!("the data outlives {command:?}"), &found)?;
     }
     let store = hosts.all[0].folder.join("store");
+    fs::create_dir(&store).or_fail("the store")?;
     mill.feed(
         &["backup", "store", "set", &store.to_string_lossy(), "--passphrase-file", "-"],
         "correct horse battery",

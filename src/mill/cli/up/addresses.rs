@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use mill_api::Api;
 use mill_api::nodes::NodeState;
+use mill_api::routes::PortStatus;
 use mill_model::ServiceSpec;
 use mill_model::ports::Protocol;
 use mill_model::route::{ANY_HOST, PublishedPort};
@@ -23,14 +24,19 @@ pub(super) async fn show(
     ui: &mut Ui<'_>,
     api: &Api,
     deployment: &Deployment,
+    closed: &[PortStatus],
     took: Duration,
 ) -> Result<(), CliError> {
     let spec = &deployment.spec;
     let nodes = api.nodes().await?;
-    let node = nodes
-        .iter()
-        .min_by_key(|node| (node.state == NodeState::Down, node.id))
-        .map_or(Ipv4Addr::LOCALHOST.into(), |node| node.advertise);
+    let node = |port: u16| {
+        let is_closed = |name: &mill_model::NodeName| {
+            closed.iter().any(|status| status.node == *name && status.port.number.get() == port)
+        };
+        let best =
+            nodes.iter().min_by_key(|node| (node.state == NodeState::Down, is_closed(&node.name), node.id));
+        best.map_or(Ipv4Addr::LOCALHOST.into(), |node| node.advertise)
+    };
     let deployed = api.services().await?;
     let width = spec.services.iter().map(|service| service.name.as_str().len()).max().unwrap_or_default();
     writeln!(ui.data, "\n{} runs, after {}", spec.name, duration(took))?;
@@ -57,13 +63,13 @@ pub(super) async fn show(
     }
 }
 
-/// `bound` is a port that the program listens on.
-fn of(service: &ServiceSpec, node: IpAddr, bound: Option<&str>) -> Vec<String> {
+/// `bound` is a port that the program listens on. `node` gives the address of a node that has opened a port.
+fn of(service: &ServiceSpec, node: impl Fn(u16) -> IpAddr, bound: Option<&str>) -> Vec<String> {
     let routes = service.routes.iter().map(|route| {
         let path = route.path.trim_end_matches('/');
         match route.host.as_str() {
             ANY_HOST => {
-                format!("http://{}{path}", SocketAddr::new(node, 80).to_string().trim_end_matches(":80"))
+                format!("http://{}{path}", SocketAddr::new(node(80), 80).to_string().trim_end_matches(":80"))
             }
             host if route.https_off || host.ends_with("localhost") || host.parse::<IpAddr>().is_ok() => {
                 format!("http://{host}{path}")
@@ -73,7 +79,7 @@ fn of(service: &ServiceSpec, node: IpAddr, bound: Option<&str>) -> Vec<String> {
     });
     let published = service.listen.iter().map(|port| {
         let address = SocketAddr::new(
-            if port.loopback { Ipv4Addr::LOCALHOST.into() } else { node },
+            if port.loopback { Ipv4Addr::LOCALHOST.into() } else { node(port.at.number.get()) },
             port.at.number.get(),
         );
         match port.at.protocol {
@@ -126,7 +132,7 @@ mod tests {
             let spec = mill_config::parse(&Source { file: "", text: &text, default_project: Some("shop") })
                 .unwrap()
                 .spec;
-            assert_eq!(of(&spec.services[0], [10, 0, 0, 1].into(), Some("6379")).join(" "), addresses);
+            assert_eq!(of(&spec.services[0], |_| [10, 0, 0, 1].into(), Some("6379")).join(" "), addresses);
         }
     }
 }

@@ -1,6 +1,7 @@
 //! Implements the `mill up` command.
 
 mod addresses;
+mod ports;
 mod readiness;
 mod warnings;
 
@@ -82,9 +83,10 @@ pub(crate) async fn run(ui: &mut Ui<'_>, args: &UpArgs) -> Result<(), CliError> 
     let deploy = deploy::begin(ui, &api, &mut deployment, &args.build, args.yes).await?;
     follow::begun(ui, &api, &deploy, false).await?;
     readiness::wait(ui, &api, &deployment.spec, Duration::from_secs(args.wait_timeout.into())).await?;
+    let closed = ports::check(ui, &api, &deployment.spec).await?;
     known.remember();
     if !ui.json {
-        addresses::show(ui, &api, &deployment, begun.elapsed()).await?;
+        addresses::show(ui, &api, &deployment, &closed, begun.elapsed()).await?;
     }
     match args.attach {
         true => logs::run(ui, &api, &LogsArgs::following(&deployment.spec.name, ATTACH_LINES)).await,

@@ -1,0 +1,54 @@
+//! Reports the published ports that nodes can't open.
+
+use mill_api::routes::{PortState, PortStatus};
+use mill_api::{Api, ClientError, Code};
+use mill_model::ProjectSpec;
+use mill_model::route::ANY_HOST;
+
+use crate::cli::error::CliError;
+use crate::cli::exit::Exit;
+use crate::cli::ui::Ui;
+
+const HTTPS_PORT: u16 = 443;
+
+/// Fails if no node has opened a port. Otherwise warns of each node that couldn't, and returns those failures.
+pub(super) async fn check(
+    ui: &mut Ui<'_>,
+    api: &Api,
+    spec: &ProjectSpec,
+) -> Result<Vec<PortStatus>, CliError> {
+    let mut all = match api.project_ports(&spec.name).await {
+        // Older nodes don't have this route.
+        Err(ClientError::Refused(refusal)) if refusal.code == Code::NotFound => vec![],
+        answer => answer?,
+    };
+    // A route without a host name has no certificate, and is served on port 80.
+    if spec.services.iter().flat_map(|service| &service.routes).all(|route| route.host == ANY_HOST) {
+        all.retain(|status| status.port.number.get() != HTTPS_PORT);
+    }
+    let (failed, others): (Vec<_>, Vec<_>) =
+        all.into_iter().partition(|status| status.state == PortState::Failed);
+    let reasons = failed.iter().map(|status| {
+        format!(
+            "{} can't open port {}: {}",
+            status.node,
+            status.port,
+            status.reason.as_deref().unwrap_or("no reason given")
+        )
+    });
+    let is_open = |status: &PortStatus| {
+        others.iter().any(|other| other.port == status.port && other.state == PortState::Open)
+    };
+    if let Some(closed) = failed.iter().find(|status| !is_open(status)) {
+        let error = CliError::new(
+            Exit::Failed,
+            format!("{} is deployed, but port {} isn't open", spec.name, closed.port),
+        )
+        .hint("stop the program that has the port, and the node opens it; or publish another port");
+        return Err(reasons.fold(error, CliError::because));
+    }
+    for reason in reasons {
+        ui.say(&format!("warning: {reason}"))?;
+    }
+    Ok(failed)
+}
