@@ -164,8 +164,13 @@ async fn volume_of_the_image_is_kept_on_request_and_stays_in_a_rollback() {
     };
     room.api().deploy(&file("keep-writes #true")).await.unwrap();
     assert!(volumes().await.is_empty());
-    room.api().deploy(&file("keep-image-volumes #true; volume \"logs\" path=\"/logs\"")).await.unwrap();
-    assert_eq!(volumes().await, ["anon-web-data-1", "logs"]);
+    let hiding = room.api().deploy(&file("keep-image-volumes #true; volume \"logs\" path=\"/logs\"")).await;
+    assert!(matches!(hiding, Err(ClientError::Refused(refusal)) if refusal.code == Code::Conflict));
+    room.api()
+        .deploy(&file("keep-image-volumes #true; volume \"tmp\" path=\"/logs\" ephemeral=#true"))
+        .await
+        .unwrap();
+    assert_eq!(volumes().await, ["anon-web-data-1"]);
     room.api().rollback(&"shop".parse().unwrap(), None).await.unwrap();
     assert_eq!(volumes().await, ["anon-web-data-1"]);
 }

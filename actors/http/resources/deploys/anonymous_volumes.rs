@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use mill_api::{ApiError, Code};
 use mill_config::ValidConfig;
 use mill_fsm::level::REPLICA_DATA;
 use mill_fsm::{Cluster, Project, service_hash};
@@ -51,6 +52,37 @@ pub(super) async fn add_from_images<B: Backend>(
         }
     }
     if unread.is_empty() { Ok(()) } else { Err(unread) }
+}
+
+/// Refuses a new mount at a `VOLUME` whose data is still in a container's writable layer. The update would delete that data.
+pub(super) async fn check_unsaved_data<B: Backend>(
+    server: &Server<B>,
+    cluster: &Cluster,
+    parsed: &ValidConfig,
+) -> Result<(), ApiError> {
+    let Some(project) = cluster.projects.get(&parsed.spec.name) else { return Ok(()) };
+    for name in parsed.services_with_image_volumes() {
+        let Some((old, new)) = project.services.get(name).zip(parsed.spec.service(name)) else { continue };
+        let volumes = new.container.persistent_volumes().map(|volume| &volume.path);
+        let added: Vec<&String> = volumes
+            .chain(new.container.writable_mounts().map(|mount| &mount.path))
+            .filter(|path| !old.spec.container.mount_paths().any(|had| had == *path))
+            .collect();
+        if added.is_empty() {
+            continue;
+        }
+        let Some((_, Ok(image))) = settings(server, [old.spec.as_ref()].into_iter()).await.pop() else {
+            continue;
+        };
+        let mut unsaved = image.unmounted_volumes(&old.spec.container).into_iter();
+        if let Some(path) = unsaved.find(|path| added.iter().any(|mount| Path::new(path).starts_with(mount)))
+        {
+            return Err(ApiError::new(Code::Conflict, format!("the new mount of `{name}` would delete its data in {path}"))
+                .because("that data is in the container's writable layer, and in no volume yet")
+                .hint("deploy once without the new mount, which copies the data into a volume; or turn `keep-image-volumes` off to discard it"));
+        }
+    }
+    Ok(())
 }
 
 /// Returns an earlier spec with the anonymous volumes that its services have today. Their data may have been in the

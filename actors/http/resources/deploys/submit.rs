@@ -121,6 +121,7 @@ async fn prepare<B: Backend>(
     mounts::resolve(&policy, &mut parsed, &mut notes)?;
     note_tasks_of_earlier_levels(&cluster, &parsed.spec, &mut notes);
     pin_secrets(&mut parsed, request, &secrets.index(&cluster))?;
+    anonymous_volumes::check_unsaved_data(server, &cluster, &parsed).await?;
     let added = anonymous_volumes::add_from_images(server, &cluster, &mut parsed).await;
     added.map_err(|unread| bad_config(request, &parsed.images_without_digest(&unread).into()))?;
     let mut target = parsed.spec;
