@@ -1,4 +1,4 @@
-//! Turns private files that would travel with a deploy into secrets, which are encrypted and keep their permissions.
+//! Turns private files that would be uploaded with a deploy into secrets, which are encrypted and keep their permissions.
 
 use std::path::{Path, PathBuf};
 
