@@ -220,6 +220,12 @@ impl World {
             return kept_up(loss);
         };
         let rolling = step.state == StepState::Rolling;
+        // An undeploy that has replaced the deploy stops all replicas without restoring the old version first.
+        let next = cluster.waiting_deploys(&loss.workload.project).next();
+        let is_cancelled = deploy.is_some_and(|deploy| deploy.cancelled.is_some());
+        if !rolling && is_cancelled && next.is_some_and(|next| next.kind == mill_fsm::DeployKind::Undeploy) {
+            return None;
+        }
         let wanted = if rolling { step.to } else { step.from };
         let update = wanted.and_then(|target| update_of(cluster, target));
         let (Some(update), Some(to), Some(from)) = (update, step.to, step.from) else { return None };
