@@ -54,10 +54,9 @@ pub(super) fn not_proposed(error: ProposeError) -> ApiError {
             (Code::Unavailable, "the cluster has no leader at the moment: try again in a few seconds")
         }
         ProposeError::Lost => (Code::Unavailable, "another leader was elected meanwhile: try again"),
-        ProposeError::Level { .. } => (
-            Code::Conflict,
-            "`mill nodes` shows the versions: when all nodes run the newest, the cluster takes it",
-        ),
+        ProposeError::Level { .. } => {
+            (Code::Conflict, "upgrade the older nodes and try again; `mill nodes` shows their versions")
+        }
         ProposeError::Overloaded => (Code::Overloaded, "nothing was written: try again in a moment"),
         ProposeError::TooLong { .. } => {
             (Code::TooLarge, "cut the project in two: each has a config of its own")

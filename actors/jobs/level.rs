@@ -21,7 +21,7 @@ pub(super) fn plan<O: NodeDrivers>(node: Arc<MemberContext<O>>, log: Log) -> Opt
     // An unknown level, `None`, is the least.
     let level = cluster.nodes.keys().map(level).min().flatten();
     let level = level.filter(|level| *level > cluster.level && node.is_leading())?;
-    info!(from = cluster.level, to = level, "every node knows a higher level of the log");
+    info!(from = cluster.level, to = level, "all nodes are upgraded, enabling the new version's features");
     Some(Box::pin(async move {
         if log.propose(Command::RaiseLevel(level)).await.is_err() {
             sleep(node.timings.leader_round).await;

@@ -258,7 +258,7 @@ pub enum DataRefusal {
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum Halt {
     /// The entry needs a newer binary.
-    #[error("a log entry needs level {needs}, this binary knows {}", crate::level::LEVEL)]
+    #[error("the Raft log was written by a later version than this build of Mill {}", env!("CARGO_PKG_VERSION"))]
     Level { needs: u32 },
     /// The entry's bytes are no entry of this level.
     #[error("a log entry can't be read: {0}")]

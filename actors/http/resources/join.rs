@@ -143,8 +143,8 @@ fn check(
             "this machine's version of mill is too old for the cluster",
         )
         .because(format!(
-            "version {} knows level {} of the log, and the cluster is at level {}",
-            request.version, request.level, cluster.level
+            "it runs Mill {}, and the cluster has been upgraded to a later version",
+            request.version
         ))
         .hint("install the version that the other nodes run: `mill nodes` shows it"));
     }
@@ -210,7 +210,7 @@ mod tests {
         }
         let hour = Duration::from_hours(1);
         let refused = [
-            (JoinRequest { level: cluster.level - 1, ..fits.clone() }, "version 0.0.9 knows level"),
+            (JoinRequest { level: cluster.level - 1, ..fits.clone() }, "it runs Mill 0.0.9"),
             (JoinRequest { clock: NOW.after(hour), ..fits.clone() }, "1h ahead of the cluster's"),
             (JoinRequest { clock: Timestamp(NOW.0 - 3_600_000), ..fits.clone() }, "1h behind the cluster's"),
             (JoinRequest { networks: vec!["10.99.7.0/24".parse().unwrap()], ..fits.clone() }, "10.99.7.0/24"),

@@ -138,9 +138,7 @@ fn check_uses(uses: Option<u32>, is_join: bool, level: u32) -> Result<(), ApiErr
         Some(0) => Err(refused(Code::BadRequest, "with 0 uses it would admit no machine".to_owned())
             .hint("say how many machines may join with it")),
         Some(_) if level < JOIN_USES => {
-            let why = format!(
-                "some nodes run a version of mill that doesn't count them: the cluster is at level {level}, and this needs {JOIN_USES}"
-            );
+            let why = "some nodes run a version of Mill that doesn't count a token's uses".to_owned();
             Err(refused(Code::Conflict, why).hint(
                 "`mill nodes` shows the versions: upgrade the older ones, or make a token that admits any number of machines",
             ))

@@ -315,7 +315,8 @@ async fn a_clock_that_was_set_and_a_log_that_stands_still_are_told() {
     }
     let warnings = api.status().await.unwrap().warnings;
     assert!(
-        warnings[0].starts_with("this node applies the log no more: a log entry needs level 9"),
+        warnings[0]
+            .starts_with("this node applies the log no more: the Raft log was written by a later version"),
         "{warnings:?}"
     );
     assert!(warnings[1].starts_with("this node's clock was set back by 1h at "), "{warnings:?}");
