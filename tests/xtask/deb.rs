@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use crate::install;
 use crate::shell::{CommandError, PathContext as _, Shell};
-use crate::workspace::{RELEASE, Workspace, host};
+use crate::workspace::{Profile, Workspace, host};
 
 /// Shells and where cargo-deb finds what they complete, below the profile's folder.
 const COMPLETIONS: [(&str, &str); 3] = [("bash", "mill.bash"), ("zsh", "_mill"), ("fish", "mill.fish")];
@@ -35,8 +35,8 @@ impl Binary {
 /// Builds the package of a release for this machine. cargo-deb prints its path.
 pub(crate) fn release(house: &Workspace) -> Result<(), CommandError> {
     install::to_build()?;
-    build_release(house).run()?;
-    let binary = Binary { directory: house.target.join(RELEASE), is_emulated: false };
+    house.release_build().run()?;
+    let binary = Binary { directory: house.target.join(Profile::Release.directory()), is_emulated: false };
     pack(house, &binary, &house.target.join("debian"), &[])
 }
 
@@ -53,25 +53,22 @@ pub(crate) fn release_for(house: &Workspace, target: &str) -> Result<(), Command
     install::to_build()?;
     install::for_arm()?;
     Shell::new("rustup").args(["--quiet", "target", "add", ARM]).within(&house.top).run()?;
-    let build = build_release(house).args(["--target", ARM]);
+    let build = house.release_build().args(["--target", ARM]);
     build.env("CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_LINKER", "aarch64-linux-gnu-gcc").run()?;
-    let binary = Binary { directory: house.target.join(ARM).join(RELEASE), is_emulated: true };
+    let binary =
+        Binary { directory: house.target.join(ARM).join(Profile::Release.directory()), is_emulated: true };
     pack(house, &binary, &house.target.join("debian"), &["--target", ARM])
 }
 
 /// Builds the package of a binary that is there, in a hurry: it is installed once, by a scenario.
-pub(crate) fn of_scenarios(house: &Workspace, profile: &str) -> Result<(), CommandError> {
-    let binary = Binary { directory: house.target.join(profile), is_emulated: false };
-    pack(house, &binary, &path(house, profile), &["--fast", "--quiet", "--profile", profile])
+pub(crate) fn of_scenarios(house: &Workspace, profile: Profile) -> Result<(), CommandError> {
+    let binary = Binary { directory: house.target.join(profile.directory()), is_emulated: false };
+    pack(house, &binary, &path(house, profile), &["--fast", "--quiet", "--profile", profile.name()])
 }
 
 /// Returns the path of the Debian package that scenarios install.
-pub(crate) fn path(house: &Workspace, profile: &str) -> PathBuf {
-    house.target.join("debian").join(format!("mill-{profile}.deb"))
-}
-
-fn build_release(house: &Workspace) -> Shell {
-    Shell::new("cargo").within(&house.top).args(["build", "--locked", "--release", "--package", "mill"])
+pub(crate) fn path(house: &Workspace, profile: Profile) -> PathBuf {
+    house.target.join("debian").join(format!("mill-{}.deb", profile.name()))
 }
 
 /// Packs a binary. If `output` is a folder, the package gets the name that is usual in Debian.

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use crate::guard::Guard;
 use crate::install;
 use crate::shell::{CommandError, PathContext as _, Shell, say};
-use crate::workspace::{PROFILE, Workspace};
+use crate::workspace::{Profile, Workspace};
 
 /// Config that the demo deploys. Its image is in the registry at the usual port. Another port is set by `--image`.
 const CONFIG: &str = "config-examples/hello.kdl";
@@ -37,7 +37,7 @@ impl DemoPaths {
     fn of(house: &Workspace) -> Self {
         let folder =
             std::env::var_os("MILL_DEMO_DIR").map_or_else(|| house.target.join("demo"), PathBuf::from);
-        Self { folder, mill: house.mill(PROFILE) }
+        Self { folder, mill: house.mill(Profile::Dev) }
     }
 
     fn mill(&self, args: &[&str]) -> Shell {
@@ -63,7 +63,7 @@ pub(crate) fn run(house: &Workspace) -> Result<(), CommandError> {
     install::must_be_root()?;
     say("── what this machine lacks is installed, and Mill is built");
     install::packages()?;
-    house.build(PROFILE)?;
+    house.build_for_scenarios()?;
     let place = DemoPaths::of(house);
     if place.folder.exists() {
         say("── an earlier demo is taken down first");

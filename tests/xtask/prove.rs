@@ -11,7 +11,7 @@ use crate::previous_version;
 use crate::room;
 use crate::shell::{CommandError, Shell};
 use crate::tally::{Outcome, Tally, counted, whole};
-use crate::workspace::{PROFILE, RELEASE, Workspace, host};
+use crate::workspace::{Profile, SELECTION, Workspace, host};
 
 /// Seeds of the simulation with one node. A change that breaks something shows within the first hundreds.
 const SEEDS: &str = "500";
@@ -33,15 +33,17 @@ pub(crate) fn prove(house: &Workspace) -> Result<ExitCode, CommandError> {
     install::must_be_root()?;
     let begun = Instant::now();
     let mut tally = Tally::default();
-    build(house, &mut tally, Workspace::build_faulty_and_tests);
-    tally.step("build simulation", || build_sim(house).map(|()| Outcome::passed()));
+    room::make(house);
+    tally.step("install", || install::all(house).map(|()| Outcome::passed()));
+    tally.step("build", || {
+        house.build(&["--bins", "--tests"])?;
+        house.build_for_scenarios().map(|()| Outcome::passed())
+    });
+    tally.step("package", || deb::of_scenarios(house, Profile::Dev).map(|()| Outcome::passed()));
     static_checks(house, &mut tally);
     tally.step("tests", || tests(house));
-    tally.step("doc tests", || {
-        whole(cargo(house).args(["test", "--doc", "--workspace", "--locked", "--quiet"]))
-    });
     tally.step("simulation", || counted(sim(house).args(["--seeds", SEEDS, "--clusters", CLUSTERS])));
-    tally.step("scenarios", || counted(runner(house, PROFILE, "run")?));
+    tally.step("scenarios", || counted(runner(house, Profile::Dev, "run")?));
     tally.step("demo", || whole(demo(house)));
     Ok(code(tally.close(begun)))
 }
@@ -51,27 +53,26 @@ pub(crate) fn prove_long(house: &Workspace) -> Result<ExitCode, CommandError> {
     install::must_be_root()?;
     let begun = Instant::now();
     let mut tally = Tally::default();
-    build(house, &mut tally, Workspace::build_faulty);
-    tally.step("previous version", || previous_version::build(house).map(|_| Outcome::passed()));
-    tally.step("address sanitizer", || sanitized(house));
-    tally.step("scenarios", || counted(runner(house, PROFILE, "run")?.args(["--long", "all"])));
-    tally.step("scenarios on Debian's kernel", || {
-        install::for_machines()?;
-        counted(runner(house, PROFILE, "run")?.args(["--vm"]).args(ON_DEBIANS_KERNEL))
-    });
-    tally.step("bench", || benches(house));
-    Ok(code(tally.close(begun)))
-}
-
-/// Builds everything that scenarios need.
-fn build(house: &Workspace, tally: &mut Tally, faulty: fn(&Workspace) -> Result<(), CommandError>) {
     room::make(house);
     tally.step("install", || install::all(house).map(|()| Outcome::passed()));
     tally.step("build", || {
-        house.build(PROFILE)?;
-        faulty(house).map(|()| Outcome::passed())
+        house.build_for_scenarios()?;
+        house.release_build().run().map(|()| Outcome::passed())
     });
-    tally.step("package", || deb::of_scenarios(house, PROFILE).map(|()| Outcome::passed()));
+    tally.step("package", || deb::of_scenarios(house, Profile::Release).map(|()| Outcome::passed()));
+    tally.step("rustdoc", || {
+        let doc = house.cargo().args(["doc", "--no-deps", "--quiet"]).args(SELECTION);
+        whole(doc.env("RUSTDOCFLAGS", "-D warnings"))
+    });
+    tally.step("previous version", || previous_version::build(house).map(|_| Outcome::passed()));
+    tally.step("address sanitizer", || sanitized(house));
+    tally.step("scenarios", || counted(runner(house, Profile::Release, "run")?.args(["--long", "all"])));
+    tally.step("scenarios on Debian's kernel", || {
+        install::for_machines()?;
+        counted(runner(house, Profile::Release, "run")?.args(["--vm"]).args(ON_DEBIANS_KERNEL))
+    });
+    tally.step("bench", || benches(house));
+    Ok(code(tally.close(begun)))
 }
 
 pub(crate) fn check(house: &Workspace) -> Result<ExitCode, CommandError> {
@@ -79,8 +80,7 @@ pub(crate) fn check(house: &Workspace) -> Result<ExitCode, CommandError> {
     let mut tally = Tally::default();
     tally.step("install", || install::all(house).map(|()| Outcome::passed()));
     static_checks(house, &mut tally);
-    tally
-        .step("tidy", || counted(cargo(house).args(["test", "--package", "mill-tests", "--locked", "tidy"])));
+    tally.step("tidy", || counted(house.cargo().args(["test", "--test", "all", "tidy"]).args(SELECTION)));
     Ok(code(tally.close(begun)))
 }
 
@@ -99,21 +99,16 @@ fn demo(house: &Workspace) -> Shell {
 
 /// Checks that run nothing of Mill.
 fn static_checks(house: &Workspace, tally: &mut Tally) {
-    tally.step("format", || whole(cargo(house).args(["fmt", "--all", "--check"])));
+    tally.step("format", || whole(house.cargo().args(["fmt", "--all", "--check"])));
     tally.step("clippy", || {
-        let all =
-            ["clippy", "--workspace", "--all-targets", "--features", "mill/faults", "--locked", "--quiet"];
-        whole(cargo(house).args(all).args(["--", "-D", "warnings"]))
+        let clippy = house.cargo().args(["clippy", "--all-targets", "--quiet"]).args(SELECTION);
+        whole(clippy.args(["--", "-D", "warnings"]))
     });
     tally.step("deny", || {
         let shell = install::deny(house).within(&house.top);
         whole(shell.args(["--locked", "check", "--hide-inclusion-graph", "bans", "licenses", "sources"]))
     });
     tally.step("bpf", || bpf::check(house).map(Outcome::all_of));
-    tally.step("docs", || {
-        let docs = ["doc", "--workspace", "--no-deps", "--locked", "--quiet"];
-        whole(cargo(house).args(docs).env("RUSTDOCFLAGS", "-D warnings"))
-    });
 }
 
 /// Unit, golden, cluster and tidy tests: by cargo-nextest where there is one, which runs and bounds each by itself.
@@ -123,14 +118,12 @@ fn tests(house: &Workspace) -> Result<Outcome, CommandError> {
         true => (&["nextest", "run"], &["--no-fail-fast", "--no-tests=fail"]),
         false => (&["test", "--bins", "--lib", "--tests"], &["--no-fail-fast"]),
     };
-    counted(
-        cargo(house).args(program).args(["--workspace", "--locked", "--features", "mill/faults"]).args(rest),
-    )
+    counted(house.cargo().args(program).args(SELECTION).args(rest))
 }
 
 pub(crate) fn scenarios(house: &Workspace, names: &[&str]) -> Result<ExitCode, CommandError> {
     if names == ["list"] {
-        cargo(house).args(["build", "--locked", "--quiet", "--package", "mill-e2e"]).run()?;
+        house.build(&["--quiet", "--bin", "mill-e2e"])?;
         Shell::new(house.runner()).args(names).run()?;
         return Ok(ExitCode::SUCCESS);
     }
@@ -143,16 +136,20 @@ pub(crate) fn scenarios(house: &Workspace, names: &[&str]) -> Result<ExitCode, C
     };
     install::must_be_root()?;
     install::packages()?;
-    house.build(PROFILE)?;
-    house.build_faulty()?;
-    // Only one scenario needs each of these, and they take minutes.
+    house.build_for_scenarios()?;
+    // An emulated CPU is too slow for the partly optimized build.
+    let profile = if names.contains(&"--vm") {
+        house.release_build().run()?;
+        Profile::Release
+    } else {
+        Profile::Dev
+    };
+
     let is_named = |scenario: &str| names.iter().any(|name| [scenario, "all"].contains(name));
     if is_named("rolling_upgrade") {
         previous_version::build(house)?;
     }
-    if is_named("systemd") || names.is_empty() {
-        deb::of_scenarios(house, PROFILE)?;
-    }
+    deb::of_scenarios(house, profile)?;
     if names.contains(&"--vm") && suite.is_none() {
         install::for_machines()?;
     }
@@ -160,7 +157,7 @@ pub(crate) fn scenarios(house: &Workspace, names: &[&str]) -> Result<ExitCode, C
         Some(suite) => debian::within(house, suite, &house.runner())?,
         None => Shell::new(house.runner()),
     };
-    Ok(code(with_setup(program, house, PROFILE, "run")?.args(names).status()?.success()))
+    Ok(code(with_setup(program, house, profile, "run")?.args(names).status()?.success()))
 }
 
 pub(crate) fn bench(house: &Workspace, names: &[&str]) -> Result<ExitCode, CommandError> {
@@ -170,18 +167,20 @@ pub(crate) fn bench(house: &Workspace, names: &[&str]) -> Result<ExitCode, Comma
         return benches(house).map(|_| ExitCode::SUCCESS);
     }
     install::for_peers()?;
-    house.build(RELEASE)?;
+    house.build_for_scenarios()?;
+    house.release_build().run()?;
     let names = names.iter().map(|name| format!("bench_{}", name.trim_start_matches("bench_")));
-    Ok(code(runner(house, RELEASE, "bench")?.args(["--long"]).args(names).status()?.success()))
+    Ok(code(runner(house, Profile::Release, "bench")?.args(["--long"]).args(names).status()?.success()))
 }
 
 /// Measures the release build beside its peers, then single parts of Mill by the examples of their crates.
 fn benches(house: &Workspace) -> Result<Outcome, CommandError> {
     install::for_peers()?;
-    house.build(RELEASE)?;
-    runner(house, RELEASE, "bench")?.args(["--long"]).run()?;
+    house.build_for_scenarios()?;
+    house.release_build().run()?;
+    runner(house, Profile::Release, "bench")?.args(["--long"]).run()?;
     let example = |package: &str, name: &str| {
-        let cargo = cargo(house).args(["run", "--locked", "--quiet", "--profile", RELEASE, "--package"]);
+        let cargo = house.cargo().args(["run", "--locked", "--quiet", "--release", "--package"]);
         cargo.args([package, "--example", name, "--", "--long"])
     };
     let disk = house.target.join("bench");
@@ -206,50 +205,40 @@ pub(crate) fn asan(house: &Workspace) -> Result<ExitCode, CommandError> {
 fn sanitized(house: &Workspace) -> Result<Outcome, CommandError> {
     let target = house.target.join("asan");
     let tests = ["test", "--locked", "--lib", "--package", "mill-fsm", "--target", &host()?, "--target-dir"];
-    let cargo = cargo(house).args(tests).args([target]);
+    let cargo = house.cargo().args(tests).args([target]);
     counted(cargo.env("RUSTC_BOOTSTRAP", "1").env("RUSTFLAGS", "-Zsanitizer=address"))
 }
 
 pub(crate) fn simulation(house: &Workspace, args: &[&str]) -> Result<ExitCode, CommandError> {
     install::packages()?;
-    build_sim(house)?;
+    house.build(&["--quiet", "--bin", "mill-sim"])?;
     Ok(code(sim(house).args(args).status()?.success()))
 }
 
-/// Builds it together with Mill: alone it wants fewer features of what both depend on, and cargo builds all of that again.
-fn build_sim(house: &Workspace) -> Result<(), CommandError> {
-    let packages = ["--package", "mill", "--package", "mill-sim"];
-    cargo(house).args(["build", "--locked", "--quiet", "--profile", PROFILE]).args(packages).run()
-}
-
 fn sim(house: &Workspace) -> Shell {
-    Shell::new(house.target.join(PROFILE).join("mill-sim")).within(&house.top)
+    Shell::new(house.target.join("debug/mill-sim")).within(&house.top)
 }
 
 /// The runner of scenarios and benchmarks, for the `mill` of a profile.
-fn runner(house: &Workspace, profile: &str, what: &str) -> Result<Shell, CommandError> {
+fn runner(house: &Workspace, profile: Profile, what: &str) -> Result<Shell, CommandError> {
     with_setup(Shell::new(house.runner()), house, profile, what)
 }
 
 /// Adds the runner's arguments to a command that starts it.
-fn with_setup(runner: Shell, house: &Workspace, profile: &str, what: &str) -> Result<Shell, CommandError> {
+fn with_setup(runner: Shell, house: &Workspace, profile: Profile, what: &str) -> Result<Shell, CommandError> {
     let shell = runner
         .args([what, "--mill"])
         .args([house.mill(profile)])
         .args(["--faulty"])
-        .args([house.faulty()])
+        .args([house.mill(Profile::Dev)])
         .args(previous_version::built(house).into_iter().flat_map(|older| ["--older".into(), older]))
         .args(["--apps"])
         .args([house.apps()?])
         .args(["--folder"])
         .args([house.target.join("e2e")])
         .args(["--deb"])
-        .args([deb::path(house, PROFILE)]);
+        .args([deb::path(house, profile)]);
     Ok(shell)
-}
-
-fn cargo(house: &Workspace) -> Shell {
-    Shell::new("cargo").within(&house.top)
 }
 
 fn code(good: bool) -> ExitCode {

@@ -4,11 +4,34 @@ use std::path::{Path, PathBuf};
 
 use crate::shell::{CommandError, Shell};
 
-/// The profile that scenarios and demo build Mill with: optimized, and incremental, so that a change takes seconds.
-pub(crate) const PROFILE: &str = "proof";
+/// Selects the packages and features of every development build. Cargo compiles dependencies again for each other selection.
+pub(crate) const SELECTION: [&str; 4] = ["--locked", "--workspace", "--features", "mill/faults"];
 
-/// The profile of packages and benchmarks.
-pub(crate) const RELEASE: &str = "release";
+/// A Cargo profile.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Profile {
+    /// For tests, the simulation, scenarios and the demo.
+    Dev,
+    /// For packages, benchmarks and `prove-long`.
+    Release,
+}
+
+impl Profile {
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::Dev => "dev",
+            Self::Release => "release",
+        }
+    }
+
+    /// Its output directory below the target directory.
+    pub(crate) fn directory(self) -> &'static str {
+        match self {
+            Self::Dev => "debug",
+            Self::Release => "release",
+        }
+    }
+}
 
 /// Directories of the project on this machine.
 #[derive(Debug)]
@@ -35,13 +58,8 @@ impl Workspace {
     }
 
     /// The `mill` of a profile.
-    pub(crate) fn mill(&self, profile: &str) -> PathBuf {
-        self.target.join(profile).join("mill")
-    }
-
-    /// The same, whose actors panic to order.
-    pub(crate) fn faulty(&self) -> PathBuf {
-        self.target.join("debug/mill")
+    pub(crate) fn mill(&self, profile: Profile) -> PathBuf {
+        self.target.join(profile.directory()).join("mill")
     }
 
     /// The runner of scenarios.
@@ -51,45 +69,51 @@ impl Workspace {
 
     /// The programs of test containers, which are built for a target by name and so have a folder of their own.
     pub(crate) fn apps(&self) -> Result<PathBuf, CommandError> {
-        Ok(self.target.join(host()?).join(PROFILE).join("apps"))
+        Ok(self.target.join(host()?).join("debug/apps"))
     }
 
-    /// Builds Mill with a profile, the runner of scenarios, and the static programs for test containers.
-    pub(crate) fn build(&self, profile: &str) -> Result<(), CommandError> {
+    pub(crate) fn cargo(&self) -> Shell {
+        Shell::new("cargo").within(&self.top)
+    }
+
+    pub(crate) fn git(&self) -> Shell {
+        Shell::new("git").within(&self.top)
+    }
+
+    /// Formats the checked-out commit as `git log` does. Returns `None` outside a Git checkout.
+    pub(crate) fn commit(&self, format: &str) -> Option<String> {
+        if !self.top.join(".git").exists() {
+            return None;
+        }
+        let log = self.git().args([
+            "log",
+            "-1",
+            "--no-show-signature",
+            "--abbrev=7",
+            &format!("--format={format}"),
+        ]);
+        Some(log.read().ok()?.trim().to_owned())
+    }
+
+    /// Builds targets of the workspace, such as `--bins`.
+    pub(crate) fn build(&self, targets: &[&str]) -> Result<(), CommandError> {
+        self.cargo().args(["build"]).args(SELECTION).args(targets).run()
+    }
+
+    /// Builds Mill, the runner of scenarios, and the static programs for test containers.
+    pub(crate) fn build_for_scenarios(&self) -> Result<(), CommandError> {
+        self.build(&["--bin", "mill", "--bin", "mill-e2e"])?;
         let host = host()?;
-        let cargo = || Shell::new("cargo").within(&self.top);
-        cargo().args(["build", "--locked", "--profile", profile, "--package", "mill"]).run()?;
-        cargo().args(["build", "--locked", "--package", "mill-e2e"]).run()?;
         let flags = format!("CARGO_TARGET_{}_RUSTFLAGS", host.to_uppercase().replace('-', "_"));
-        cargo()
-            .args([
-                "build",
-                "--locked",
-                "--profile",
-                PROFILE,
-                "--package",
-                "mill-e2e-apps",
-                "--target",
-                &host,
-            ])
+        self.cargo()
+            .args(["build", "--locked", "--package", "mill-e2e-apps", "--target", &host])
             .env(&flags, "-C target-feature=+crt-static")
             .run()
     }
 
-    /// Builds the Mill whose actors panic to order, which scenarios alone ask for.
-    pub(crate) fn build_faulty(&self) -> Result<(), CommandError> {
-        self.faults(&["--package", "mill"])
-    }
-
-    /// The same and all tests at once: tests want other features of what Mill depends on, and what builds one after the
-    /// other builds all of it twice.
-    pub(crate) fn build_faulty_and_tests(&self) -> Result<(), CommandError> {
-        self.faults(&["--workspace", "--bins", "--tests"])
-    }
-
-    fn faults(&self, what: &[&str]) -> Result<(), CommandError> {
-        let cargo = Shell::new("cargo").within(&self.top);
-        cargo.args(["build", "--locked", "--features", "mill/faults"]).args(what).run()
+    /// Returns the command that builds the release binary, which has no fault injection.
+    pub(crate) fn release_build(&self) -> Shell {
+        self.cargo().args(["build", "--locked", "--release", "--package", "mill"])
     }
 }
 
