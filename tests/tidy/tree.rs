@@ -217,7 +217,8 @@ impl<'a> Manifest<'a> {
         let Some(inside) = inside else { return false };
         let named = |(key, path): (&str, &str)| key == "path" && path.trim_matches('"') == inside;
         let found = matches!(file.folder().strip_prefix(own), Some("/tests" | "/benches" | "/examples"));
-        inside == "build.rs" || found || self.entries(targets).any(named)
+        let is_disabled = inside.starts_with("tests/") && self.says("package", "autotests", "false");
+        inside == "build.rs" || found && !is_disabled || self.entries(targets).any(named)
     }
 
     /// Returns true if the manifest contains `key = value` (or `key.… = value`) in `section`.

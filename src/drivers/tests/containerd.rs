@@ -1,9 +1,5 @@
 //! Images and containers on a real containerd.
 
-#[expect(dead_code, reason = "each test binary uses its part of the host")]
-mod host;
-
-use host::{Build, Host, output_of, shell, until};
 use mill_model::ContainerName;
 use std::collections::BTreeSet;
 
@@ -11,6 +7,8 @@ use containerd_client::services::v1 as api;
 use containerd_client::tonic::Request;
 use mill_drivers::containers::{Containers as _, Signal, State};
 use mill_drivers::images::Images as _;
+
+use crate::host::{Build, Host, output_of, shell, until};
 
 #[tokio::test]
 async fn an_image_is_pulled_a_container_runs_and_nothing_is_left() {

@@ -1,18 +1,16 @@
 //! Tests what a container may do and see, from inside a real one.
 
-#[expect(dead_code, reason = "each test binary uses its part of the host")]
-mod host;
-
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use host::{Build, Host, LINK, as_user, is_v2_alone, output_of, shell, until};
 use mill_drivers::cgroups::Oom;
 use mill_drivers::containers::managed_containerd::{ManagedContainerd, OwnConfig, OwnError};
 use mill_drivers::containers::{
     ContainerError, Containers as _, Launch, Mount, MountOwner, Signal, StartError, TargetError,
 };
 use mill_model::{Bytes, ContainerOptions, ExecErrorKind, ImageRef, Millicores, Resources, Timings};
+
+use crate::host::{Build, Host, LINK, as_user, is_v2_alone, output_of, shell, until};
 
 const PASSWD: &str = "root:x:0:0::/root:/bin/sh\napp:x:1000:1001::/home/app:/bin/sh\n";
 const GROUP: &str = "root:x:0:\nextra:x:2000:app\n";

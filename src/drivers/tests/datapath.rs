@@ -7,17 +7,17 @@
     reason = "what can't be asked of the machine fails the test"
 )]
 
-mod inside;
-
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use aya::programs::links::PinnedLink;
-use inside::{HERE, METADATA, Machine, container, mapping, net, on_a_machine};
 use mill_drivers::datapath::{Datapath as _, DatapathRepair, NodeNet};
 use mill_drivers::sockets::{PortFilter, ProcSockets, Sockets as _};
+
+use crate::inside;
+use crate::inside::{HERE, METADATA, Machine, container, mapping, net, on_a_machine};
 
 /// Returns the addresses at which a port is reached on this machine, according to the kernel's tables.
 async fn listens(port: u16) -> BTreeSet<IpAddr> {

@@ -1,10 +1,9 @@
 //! Tests the kernel's restrictions on containers and on other machines in the node's network. Each is tested by
 //! programs on a machine with a network of its own.
 
-mod inside;
-
-use inside::{METADATA, Machine, container, mapping, net, on_a_machine, run};
 use mill_drivers::datapath::{Datapath as _, DatapathRepair, Mapping, MeshNet, NodeNet};
+
+use crate::inside::{METADATA, Machine, container, mapping, net, on_a_machine, run};
 
 #[test]
 fn metadata_service_answers_containers_only_dns() {

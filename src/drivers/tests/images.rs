@@ -1,19 +1,17 @@
 //! Pulling into a real containerd, from a real registry and from one that misbehaves.
 
-#[expect(dead_code, reason = "each test binary uses its part of the host")]
-mod host;
-
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use host::faulty::{Faults, Faulty, manifest_digest};
-use host::slow::SlowLine;
-use host::{Build, Host, output_of, shell, until};
 use mill_drivers::containers::Containers as _;
 use mill_drivers::images::{Images as _, Progress, PullError, RegistrySettings, Store};
 use mill_model::{Digest, ImageRef, Timings, limits};
+
+use crate::host::faulty::{Faults, Faulty, manifest_digest};
+use crate::host::slow::SlowLine;
+use crate::host::{Build, Host, output_of, shell, until};
 
 /// Pauses short enough for tests that wait for real sockets.
 fn hasty() -> Arc<Timings> {

@@ -3,9 +3,6 @@
 
 #![expect(clippy::unwrap_used, reason = "a test that can't set up its host fails")]
 
-#[expect(dead_code, reason = "each test binary uses its part of the host")]
-mod host;
-
 use std::collections::BTreeMap;
 use std::os::fd::{FromRawFd as _, OwnedFd};
 use std::os::linux::net::SocketAddrExt as _;
@@ -13,13 +10,14 @@ use std::os::unix::net::{SocketAddr, UnixListener};
 use std::path::Path;
 use std::time::Duration;
 
-use host::{Build, Host, as_user, output_of, shell, until};
 use mill_drivers::containers::{
     Containers as _, ExecControl, ExecRequest, ExecSession, Launch, Mount, MountOwner, PrivateFile, Size,
     keeps_from_abstract_sockets,
 };
 use mill_model::{ContainerOptions, ImageRef};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
+use crate::host::{Build, Host, as_user, output_of, shell, until};
 
 const PASSWD: &str = "root:x:0:0::/root:/bin/sh\napp:x:1000:1001::/home/app:/bin/sh\n";
 const GROUP: &str = "root:x:0:\nextra:x:2000:app\nmore:x:2001:app\n";

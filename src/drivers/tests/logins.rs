@@ -3,20 +3,16 @@
 
 #![expect(clippy::unwrap_used, reason = "a test that can't set up its registries fails")]
 
-#[expect(dead_code, reason = "each test binary uses its part of the machine")]
-mod inside;
-#[expect(dead_code, reason = "there is no TLS here")]
-mod servers;
-
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use inside::{Machine, on_a_machine, run};
 use mill_drivers::images::{Images as _, Login, Logins, PullError, RegistrySettings, Store};
 use mill_model::{ImageRef, Timings};
-use servers::docker_registry::{DockerRegistry, PASSWORD};
-use servers::web::Web;
+
+use crate::inside::{Machine, on_a_machine, run};
+use crate::servers::docker_registry::{DockerRegistry, PASSWORD};
+use crate::servers::web::Web;
 
 /// `ann:hunter2-5000` in base64.
 const BASIC: &str = "Basic YW5uOmh1bnRlcjItNTAwMA==";

@@ -3,23 +3,19 @@
 
 #![expect(clippy::unwrap_used, reason = "what can't be asked of the machine fails the test")]
 
-#[expect(dead_code, reason = "each test binary uses its part of the host")]
-mod host;
-#[expect(dead_code, reason = "each test binary uses its part of the machine")]
-mod inside;
-
 use std::collections::BTreeSet;
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 use std::sync::Arc;
 use std::time::Duration;
 
-use host::{Build, Host, shell, until};
-use inside::{HERE, Machine, mapping, net, on_a_machine, run};
 use mill_drivers::clean_up::{CleanUp as _, CleanUpScope, LeftoverKind, MachineSweep};
 use mill_drivers::containers::{Containers as _, Launch, Runtime};
 use mill_drivers::datapath::{Datapath as _, Mode};
 use mill_model::{ImageRef, Timings};
+
+use crate::host::{Build, Host, shell, until};
+use crate::inside::{HERE, Machine, mapping, net, on_a_machine, run};
 
 async fn image(host: &Host) -> ImageRef {
     let page = &[("www/index.html", "hello\n", 0o644)][..];

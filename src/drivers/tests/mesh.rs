@@ -1,16 +1,7 @@
 //! Tests two nodes with an encrypted network between them. The kernel carries it if this machine's kernel can, else
 //! the nodes' processes do.
 
-#![expect(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    clippy::panic,
-    reason = "what can't be asked of the machine fails the test"
-)]
-
-mod nodes;
-
-use nodes::{Node, with_two_nodes};
+use crate::nodes::{Node, with_two_nodes};
 
 /// Both running, and known to each other.
 fn meet([one, two]: &mut [Node; 2]) {

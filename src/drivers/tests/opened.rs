@@ -2,16 +2,14 @@
 
 #![expect(clippy::unwrap_used, reason = "what can't be asked of the machine fails the test")]
 
-#[expect(dead_code, reason = "each test binary uses its part of the machine")]
-mod inside;
-
 use std::collections::BTreeSet;
 use std::net::SocketAddrV4;
 
-use inside::{HERE, Machine, container, mapping, on_a_machine};
 use mill_drivers::datapath::{Datapath as _, KernelDatapath, Mapping, Pair};
 use mill_model::limits::{OPENED_PORTS, PORTS_MAX};
 use mill_model::ports::{Protocol, ServicePort, ServiceTable};
+
+use crate::inside::{HERE, Machine, container, mapping, on_a_machine};
 
 const DB: &str = "db-2222.1";
 const SERVICE: &str = "10.98.0.7";

@@ -1,17 +1,15 @@
 //! Tests the options and ceilings of containers with containerd and runc.
 
-#[expect(dead_code, reason = "each test binary uses its part of the host")]
-mod host;
-
 use std::fs;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use host::{Build, Host, is_v2_alone, output_of, shell, until};
 use mill_drivers::containers::{Containers as _, Launch};
 use mill_model::spec::{ConfigFile, FileContent, FileEntry, NodeMount, Ulimit};
 use mill_model::{Bytes, ContainerOptions, Millicores, Resources};
 use rustix::mount::{MountFlags, UnmountFlags, unmount};
+
+use crate::host::{Build, Host, is_v2_alone, output_of, shell, until};
 
 fn file(path: &str, name: &str, text: &str, executable: bool) -> ConfigFile {
     let entry = FileEntry {

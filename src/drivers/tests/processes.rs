@@ -2,16 +2,14 @@
 
 #![expect(clippy::unwrap_used, reason = "a test that can't set up its host fails")]
 
-#[expect(dead_code, reason = "each test binary uses its part of the host")]
-mod host;
-
 use std::os::unix::fs::PermissionsExt as _;
 use std::time::Duration;
 
-use host::{Build, Host, output_of, shell, until};
 use mill_drivers::containers::{Containers as _, ExecRequest, Launch, Mount, MountOwner, Runtime, Size};
 use mill_drivers::volumes::{EphemeralVolumes as _, LoopScratch};
 use mill_model::{Bytes, ContainerOptions, ImageRef, limits};
+
+use crate::host::{Build, Host, output_of, shell, until};
 
 async fn image(host: &Host) -> ImageRef {
     let layers = &[&[("bin/plain", "text", 0o644)][..]][..];

@@ -3,19 +3,16 @@
 
 #![expect(clippy::unwrap_used, reason = "a test that can't set up its registries fails")]
 
-#[expect(dead_code, reason = "each test binary uses its part of the machine")]
-mod inside;
-mod servers;
-
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use inside::{HERE, Machine, on_a_machine, run};
 use mill_drivers::images::{Images as _, Login, PullError, RegistrySettings, Store};
 use mill_model::{ImageRef, Timings};
-use servers::docker_registry::{DockerRegistry, PASSWORD};
-use servers::web::{Certificate, Web};
+
+use crate::inside::{HERE, Machine, on_a_machine, run};
+use crate::servers::docker_registry::{DockerRegistry, PASSWORD};
+use crate::servers::web::{Certificate, Web};
 
 const DIGEST: &str = "sha256:aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa";
 const LOOPBACK: &str = "127.0.0.1";

@@ -3,15 +3,14 @@
 
 #![expect(clippy::unwrap_used, reason = "what can't be asked of the machine fails the test")]
 
-mod inside;
-
 use std::net::SocketAddrV4;
 
-use inside::{HERE, Machine, net, on_a_machine, run};
 use mill_drivers::datapath::{Datapath as _, MeshNet, NodeNet};
 use mill_model::Workload;
 use mill_model::isolation::IsolationTable;
 use mill_model::ports::{Protocol, ServicePort, ServiceTable};
+
+use crate::inside::{HERE, Machine, net, on_a_machine, run};
 
 fn table(port: u16, protocol: Protocol, replicas: &[u16]) -> ServiceTable {
     let service = ServicePort { address: "10.98.0.7".parse().unwrap(), port: port.try_into().ok(), protocol };

@@ -2,16 +2,12 @@
 
 #![expect(clippy::unwrap_used, reason = "a test that can't set up its host fails")]
 
-#[expect(dead_code, reason = "each test binary uses its part of the host")]
-mod host;
-
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
 
-use host::{Build, Host, shell, until};
 use mill_drivers::cgroups::Cgroups;
 use mill_drivers::clean_up::{
     CleanUp as _, CleanUpScope, Leftover, LeftoverKind, Leftovers, MachineSweep, SweepError,
@@ -23,6 +19,8 @@ use mill_drivers::node_directory::NodeDirectory;
 use mill_drivers::volumes::{EphemeralVolumes as _, LoopScratch};
 use mill_model::names::VolumeName;
 use mill_model::{AllocId, Bytes, Timings};
+
+use crate::host::{Build, Host, shell, until};
 
 fn place(host: &Host) -> CleanUpScope {
     CleanUpScope {

@@ -58,7 +58,7 @@ pub(crate) fn on_a_machine(name: &str, test: impl AsyncFnOnce(Machine)) {
 /// This very test, run by `command`.
 fn again<'a>(command: &'a mut Command, name: &str) -> &'a mut Command {
     let this = std::env::current_exe().unwrap();
-    command.arg(this).args([name, "--exact", "--nocapture", "--test-threads=1"])
+    command.arg(this).args([&format!("::{name}"), "--nocapture", "--test-threads=1"])
 }
 
 /// The cgroups of a machine that is gone.

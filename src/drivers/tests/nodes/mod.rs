@@ -4,6 +4,13 @@
 //! A test is run again and again, by itself: the first asks `unshare` for the second, which is the test proper, and that
 //! one starts others as the processes. All of them die with the second, and so do the networks.
 
+#![expect(
+    clippy::unwrap_used,
+    clippy::expect_used,
+    clippy::panic,
+    reason = "what can't be asked of the machine fails the test"
+)]
+
 use std::fmt::Write as _;
 use std::io::{BufRead, BufReader, Write as _};
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
@@ -52,7 +59,7 @@ pub(crate) fn with_two_nodes(name: &str, test: impl FnOnce([Node; 2])) {
 /// This very test, run by `command`.
 fn again<'a>(command: &'a mut Command, name: &str) -> &'a mut Command {
     let this = std::env::current_exe().unwrap();
-    command.arg(this).args([name, "--exact", "--nocapture", "--test-threads=1"])
+    command.arg(this).args([&format!("::{name}"), "--nocapture", "--test-threads=1"])
 }
 
 pub(crate) fn run(line: &str) {
