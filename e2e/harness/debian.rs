@@ -213,7 +213,7 @@ fn finish_redis(root: &Path) -> Result<(), Failed> {
 }
 
 fn finish_rabbitmq(root: &Path) -> Result<(), Failed> {
-    for folder in ["var/lib/rabbitmq", "var/log/rabbitmq"] {
+    for folder in ["var/lib/rabbitmq", "var/lib/rabbitmq/mnesia", "var/log/rabbitmq"] {
         let folder = root.join(folder);
         fs::create_dir_all(&folder).or_fail("RabbitMQ's directories")?;
         chown(&folder, Some(RABBITMQ), Some(RABBITMQ)).or_fail("RabbitMQ's directories")?;

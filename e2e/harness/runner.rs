@@ -22,7 +22,7 @@ use crate::scenarios::{CORE, FURTHER, Scenario, ScenarioSetup};
 const LINES_SHOWN: usize = 40;
 
 /// Version of the image build. It changes when images are built differently, so that earlier ones aren't used.
-const IMAGES_VERSION: u32 = 7;
+const IMAGES_VERSION: u32 = 8;
 
 /// Settings with which scenarios are run.
 #[derive(Debug, Clone)]
