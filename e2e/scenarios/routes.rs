@@ -13,7 +13,7 @@ use crate::harness::http::{self, Answer};
 use crate::harness::json::Fields as _;
 use crate::harness::steady_client::SteadyClient;
 use crate::harness::visitors::Site;
-use crate::harness::world::{SETTLES_WITHIN, settled};
+use crate::harness::world::{SETTLES_WITHIN, endpoint, settled};
 use crate::harness::{Context as _, Failed, Machine, PollResult, processes, until};
 
 pub(super) const ROUTES: Scenario = Scenario { name: "routes", setup: ScenarioSetup::Machine(routes) };
@@ -201,9 +201,6 @@ fn killed_processes_cost_no_later_request(hosts: &Hosts) -> Result<(), Failed> {
     all_answer()
 }
 
-/// Visitors who wait: three for each of the eight threads that an ingress has at most. A thread takes one replica after the other.
-const WAITING: usize = 24;
-
 /// Replicas that take a minute for an answer, one on each node.
 const SLOW: &str = r#"project "slow"
 service "slow" {
@@ -225,11 +222,14 @@ fn lost_node_is_waited_for_by_nobody(hosts: &Hosts) -> Result<(), Failed> {
     std::fs::write(&file, SLOW.replace("REGISTRY", &hosts.registry().to_string()))
         .or_fail("a config file")?;
     mill.ok(&["deploy", "-f", file.to_str().or_fail("a path that is text")?])?;
-    settled(mill, "slow", "slow", 3)?;
+    let replicas = settled(mill, "slow", "slow", 3)?;
+    let lost =
+        endpoint(replicas.iter().find(|alloc| alloc.is("/node", "node-3")).or_fail("a replica on node-3")?)?;
     let at = SocketAddr::new(hosts.all[0].address, 80);
     let (answered, answers) = mpsc::channel();
     let mut waiting = vec![];
-    for _ in 0..WAITING {
+    // A request that hasn't been sent yet would be retried on another replica.
+    until("a request waits at the replica on node-3", SETTLES_WITHIN, || {
         let mut visitor = TcpStream::connect(at).or_fail("the ingress")?;
         write!(visitor, "POST / HTTP/1.1\r\nHost: slow.test\r\nContent-Length: 0\r\n\r\n")
             .or_fail("a request")?;
@@ -240,7 +240,9 @@ fn lost_node_is_waited_for_by_nobody(hosts: &Hosts) -> Result<(), Failed> {
             // The scenario reads only the first answer.
             let _ = visitor.read_exact(&mut answer).map(|()| answered.send(answer));
         });
-    }
+        let connections = hosts.all[0].run(&format!("ss --tcp --info --numeric dst {lost}"))?;
+        Ok(PollResult::at(connections.contains("bytes_sent"), connections))
+    })?;
     hosts.all[2].ip("link set eth0 down")?;
     let answer = answers.recv_timeout(LOST_WITHIN).or_fail("an answer to a visitor of the lost node")?;
     for visitor in waiting {
