@@ -13,7 +13,7 @@ use mill_e2e::scenarios::{CORE, FURTHER, NFS, Scenario, ScenarioSetup};
 const USAGE: &str = "\
 mill-e2e list
     the names of all scenarios
-mill-e2e run --mill FILE --apps FILE --folder DIR [--faulty FILE] [--older FILE] [--deb FILE] [--long] [--vm]
+mill-e2e run --mill FILE --apps FILE --folder DIR [--faulty FILE] [--older DIR] [--deb FILE] [--long] [--vm]
              [NAME… | all]
     runs the scenarios of these names, some at a time; without a name the core set;
     one that fails is run once more, alone;
@@ -65,18 +65,16 @@ fn run(args: &[String], known: &[&'static [Scenario]], parallelism: Parallelism)
         long: options.long,
     };
     let mut scenarios = chosen(&options.names, known)?;
-    if setup.older.is_none() && options.names == ["all"] {
-        let before = scenarios.len();
-        scenarios.retain(|scenario| !matches!(scenario.setup, ScenarioSetup::Older(_)));
-        if scenarios.len() < before {
-            writeln!(io::stdout(), "without --older FILE there is no rolling upgrade").or_fail("stdout")?;
+    if options.names.is_empty() || options.names == ["all"] {
+        let lacks_requirement = |scenario: &mut &Scenario| match scenario.setup {
+            ScenarioSetup::Older(commit, _) => setup.release(commit).is_none(),
+            _ => scenario.name == NFS.name && !options.vm,
+        };
+        for Scenario { name, .. } in scenarios.extract_if(.., lacks_requirement) {
+            let flag = if *name == NFS.name { " --vm" } else { "" };
+            writeln!(io::stdout(), "skipped: run it with `cargo xtask e2e{flag} {name}`")
+                .or_fail("stdout")?;
         }
-    }
-    if !options.vm
-        && options.names == ["all"]
-        && scenarios.extract_if(.., |it| it.name == NFS.name).count() > 0
-    {
-        writeln!(io::stdout(), "without --vm there is no NFS").or_fail("stdout")?;
     }
     writeln!(io::stdout(), "containerd {}", containerd::version()?).or_fail("stdout")?;
     let tally = match options.vm {

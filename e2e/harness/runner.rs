@@ -33,13 +33,20 @@ pub struct Setup {
     pub apps: PathBuf,
     /// The same built with the feature `faults`, for the scenarios that need one.
     pub faulty: Option<PathBuf>,
-    /// The binary of the version before, for the scenarios of a rolling upgrade.
+    /// The directory with the binaries of released commits, for the scenarios of a rolling upgrade.
     pub older: Option<PathBuf>,
     /// Mill's Debian package; only scenarios of whole machines need it.
     pub deb: Option<PathBuf>,
     /// Directory in which images are kept from run to run, and scenarios have their files.
     pub folder: PathBuf,
     pub long: bool,
+}
+
+impl Setup {
+    /// Returns the binary of a released commit, if it has been built.
+    pub fn release(&self, commit: &str) -> Option<PathBuf> {
+        Some(self.older.as_ref()?.join(format!("mill-{commit}"))).filter(|binary| binary.exists())
+    }
 }
 
 /// Scenarios that are run once more after they failed. With more of them it isn't a matter of luck.
@@ -269,11 +276,11 @@ fn run_one(setup: &Setup, scenario: &Scenario, folder: &Path, materials: &Materi
         }
         _ => &setup.mill,
     };
-    let older = match (&scenario.setup, &setup.older) {
-        (ScenarioSetup::Older(_), None) => {
-            return Err(Failed::because("a scenario of a rolling upgrade wants --older FILE"));
+    let older = match scenario.setup {
+        ScenarioSetup::Older(commit, _) => {
+            setup.release(commit).or_fail(format_args!("--older DIR has no mill-{commit}"))?
         }
-        (_, older) => older.clone().unwrap_or_default(),
+        _ => PathBuf::new(),
     };
     let args = [
         scenario.name.to_owned(),
@@ -314,7 +321,7 @@ pub fn play(args: &[String]) -> Result<(), Failed> {
         Machine::start(Path::new(folder), Path::new(storage), Path::new(mill), length == "long")?;
     match scenario.setup {
         ScenarioSetup::Machine(play) => play(&mut machine),
-        ScenarioSetup::Older(play) => play(&machine, Path::new(older)),
+        ScenarioSetup::Older(_, play) => play(&machine, Path::new(older)),
         ScenarioSetup::Node(play) | ScenarioSetup::Faulty(play) => play(&mut World::start(machine)?),
         ScenarioSetup::Addressed(play) => play(&mut World::start_addressed(machine)?),
         ScenarioSetup::Unmapped(play) => play(&mut World::start_unmapped(machine)?),

@@ -77,8 +77,8 @@ pub struct Scenario {
 pub enum ScenarioSetup {
     /// A machine alone: it is about the harness itself.
     Machine(fn(&mut Machine) -> Result<(), Failed>),
-    /// The same, and the binary of the version before.
-    Older(fn(&Machine, &Path) -> Result<(), Failed>),
+    /// The same, and the binary of a released commit.
+    Older(&'static str, fn(&Machine, &Path) -> Result<(), Failed>),
     /// A machine with a node on it.
     Node(fn(&mut World) -> Result<(), Failed>),
     /// The same, its address one of the network's and not of the loopback device's.
@@ -95,6 +95,8 @@ pub enum ScenarioSetup {
 pub const CORE: &[Scenario] = &[
     systemd::SYSTEMD,
     bad_day::BAD_DAY,
+    upgraded::FROM_071FAA5,
+    upgraded::FROM_570E751,
     recovery::RECOVERY,
     shop::SHOP,
     volumes::POSTGRES,
@@ -180,7 +182,6 @@ pub const FURTHER: &[Scenario] = &[
     paths::PATHS,
     false_positives::DOUBTS,
     linearizable::LINEARIZABLE,
-    upgraded::UPGRADED,
 ];
 
 #[cfg(test)]

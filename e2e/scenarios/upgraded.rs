@@ -11,8 +11,10 @@ use crate::harness::json::Fields as _;
 use crate::harness::world::{SETTLES_WITHIN, endpoint, observed, settled};
 use crate::harness::{Context as _, Failed, Machine, PollResult, until};
 
-pub(super) const UPGRADED: Scenario =
-    Scenario { name: "rolling_upgrade", setup: ScenarioSetup::Older(upgraded) };
+pub(super) const FROM_071FAA5: Scenario =
+    Scenario { name: "rolling_upgrade", setup: ScenarioSetup::Older("071faa5", with_compose_project) };
+pub(super) const FROM_570E751: Scenario =
+    Scenario { name: "rolling_upgrade_570e751", setup: ScenarioSetup::Older("570e751", with_config_file) };
 
 const NODES: usize = 3;
 
@@ -30,38 +32,63 @@ service "web" {{
     env {{ VERSION "{version}" }}
     health path="/health" interval="1s"
 }}
-task "batch" {{
-    image "{image}"
-    command "hello"
-    cpu 0.1
-    memory "32M"
-    place label="for" is="batch"
-}}
 "#
     )
 }
 
-fn upgraded(machine: &Machine, older: &Path) -> Result<(), Failed> {
-    let mut hosts = Hosts::start_with(machine, 3, older)?;
+fn with_config_file(machine: &Machine, older: &Path) -> Result<(), Failed> {
+    upgraded(&mut old_cluster(machine, older, "")?, machine.mill.binary())
+}
+
+/// The release had no anonymous volumes. The first update after the upgrade must save their data.
+fn with_compose_project(machine: &Machine, older: &Path) -> Result<(), Failed> {
+    let mut hosts = old_cluster(machine, older, "on-deploy #false")?;
+    let mill = hosts.all[0].mill.clone();
+    let image = hosts.image("apps:1");
+    let file =
+        format!("name: blog\nservices: {{db: {{image: '{image}', command: sleeper, volumes: [/data]}}}}");
+    fs::write(mill.home().join("blog.yaml"), file).or_fail("a Compose file")?;
+    mill.ok(&["up", "-f", "blog.yaml"])?;
+    mill.ok(&["exec", "blog/db", "--", "/bin/sh", "-c", "mkdir -p /data; echo kept > /data/note"])?;
+    upgraded(&mut hosts, machine.mill.binary())?;
+    for command in ["up", "down", "up"] {
+        mill.ok(&[command, "-f", "blog.yaml"])?;
+    }
+    let note = mill.ok(&["exec", "blog/db", "--", "/bin/sh", "-c", "cat /data/note"])?;
+    expect(note.out == "kept\n", "the old container's data is kept", note)
+}
+
+/// Starts a cluster of a release, with a task for node-3. `task_fields` keep that release from running it at the deploy.
+fn old_cluster(machine: &Machine, older: &Path, task_fields: &str) -> Result<Hosts, Failed> {
+    let hosts = Hosts::start_with(machine, 3, older)?;
     let token = hosts.all[0].mill.json(&["init"])?.text("/join_token")?.to_owned();
     for host in hosts.all.iter().skip(1) {
         host.mill.feed(&["join", "10.77.0.1:4400", "--token", "-"], &token)?;
     }
     hosts.all[0].mill.ok(&["node", "label", "node-3", "for=batch"])?;
-    deploys(&hosts, 1, "v0").or_fail("by the version before alone")?;
-    let ran = lives(&hosts)?;
-    let new = machine.mill.binary();
+    let image = hosts.image("apps:1");
+    let task = format!(r#"image "{image}"; command "hello"; place label="for" is="batch"; {task_fields}"#);
+    fs::write(hosts.all[0].folder.join("jobs.kdl"), format!("project \"jobs\"\ntask \"batch\" {{ {task} }}"))
+        .or_fail("a config file")?;
+    hosts.all[0].mill.ok(&["deploy", "-f", "jobs.kdl"])?;
+    Ok(hosts)
+}
+
+fn upgraded(hosts: &mut Hosts, new: &Path) -> Result<(), Failed> {
+    deploys(hosts, 1, "v0").or_fail("by the version before alone")?;
+    let ran = lives(hosts)?;
+
     upgrade(&mut hosts.all[0], new).or_fail("the first")?;
-    expect(lives(&hosts)? == ran, "an upgrade restarts nothing", lives(&hosts)?)?;
+    expect(lives(hosts)? == ran, "an upgrade restarts nothing", lives(hosts)?)?;
     let before = level(&hosts.all[0])?;
-    deploys(&hosts, 0, "v1").or_fail("by way of the new one")?;
-    deploys(&hosts, 1, "v2").or_fail("by way of an old one")?;
+    deploys(hosts, 0, "v1").or_fail("by way of the new one")?;
+    deploys(hosts, 1, "v2").or_fail("by way of an old one")?;
     upgrade(&mut hosts.all[1], new).or_fail("the second")?;
     // The previous leader has been upgraded: by now nodes of both versions have led, or have followed a node of the
     // other version.
-    deploys(&hosts, 2, "v3").or_fail("by way of the last old one")?;
+    deploys(hosts, 2, "v3").or_fail("by way of the last old one")?;
     expect(level(&hosts.all[0])? == before, "the log stays what the old one reads", level(&hosts.all[0])?)?;
-    last(&mut hosts, new, before)
+    last(hosts, new, before)
 }
 
 /// A new daemon takes over from the old one.
@@ -106,14 +133,18 @@ fn level(host: &Host) -> Result<u64, Failed> {
 fn last(hosts: &mut Hosts, binary: &Path, before: u64) -> Result<(), Failed> {
     let mill = hosts.all[0].mill.clone();
     let file = hosts.all[0].folder.join("mill.kdl");
-    let newer = config(hosts, "v3").replace("port 3000", "port 3000\n    shm-size \"16M\"");
+    let newer = config(hosts, "v3").replace("port 3000", "port 3000\n    anonymous-volume \"/data\"");
     fs::write(&file, newer).or_fail("a config file")?;
     let deploy = ["deploy", "-f", file.to_str().or_fail("a path that is text")?];
     let ran = lives(hosts)?;
     let refused = mill.run(&deploy)?;
-    expect(refused.code != 0, "a field that one node doesn't know is refused", refused.all())?;
+    expect(
+        refused.code != 0 && refused.err.contains("requires Mill"),
+        "a field that one node doesn't know is refused",
+        refused.all(),
+    )?;
 
-    let id = mill.json(&["spawn", "shop/batch"])?.text("/id")?.to_owned();
+    let id = mill.json(&["spawn", "jobs/batch"])?.text("/id")?.to_owned();
     let runs = || {
         until("the task runs", SETTLES_WITHIN, || {
             let task = mill.json(&["inspect", &id])?;

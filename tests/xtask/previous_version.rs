@@ -1,50 +1,61 @@
-//! The released version, as nodes of a cluster still run it that is upgraded one by one.
+//! Builds released versions for the rolling upgrade scenarios.
 
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use crate::shell::{CommandError, PathContext as _, Shell, say};
 use crate::workspace::Workspace;
 
-/// The released version: its nodes work together with those of this one during an upgrade.
-const COMMIT: &str = "570e751c763c9fda541451db2aa8869606b1ea51";
+/// Released commits whose nodes work together with this version's during an upgrade.
+const RELEASES: [&str; 2] = ["071faa5", "570e751"];
 
-fn binary(house: &Workspace) -> PathBuf {
-    house.target.join("older").join(format!("mill-{COMMIT}"))
+/// The log level with which the upgrade scenarios last passed. With any other level, `cargo prove` builds the releases and
+/// runs the scenarios. Update it afterwards, which saves a new machine those builds.
+const TESTED_LEVEL: u32 = 19;
+
+/// Returns the directory that holds a binary `mill-COMMIT` for each release that has been built.
+pub(crate) fn directory(house: &Workspace) -> PathBuf {
+    house.target.join("older")
 }
 
-/// Its binary, if it was built before.
-pub(crate) fn built(house: &Workspace) -> Option<PathBuf> {
-    Some(binary(house)).filter(|binary| binary.exists())
+pub(crate) fn has_level_changed(house: &Workspace) -> Result<bool, CommandError> {
+    let path = house.top.join("src/fsm/level.rs");
+    let source = fs::read_to_string(&path).about(&path)?;
+    Ok(!source.contains(&format!("pub const LEVEL: u32 = {TESTED_LEVEL};")))
 }
 
-/// Builds its binary, once.
+/// Builds the binaries that are missing.
 pub(crate) fn build(house: &Workspace) -> Result<(), CommandError> {
-    let (folder, git) = (house.target.join("older"), || Shell::new("git").within(&house.top));
-    let binary = binary(house);
-    if binary.exists() {
-        return Ok(());
+    let scratch = directory(house).join("build");
+    for commit in RELEASES {
+        let binary = directory(house).join(format!("mill-{commit}"));
+        if !binary.exists() {
+            say(&format!("building release {commit} from the Git history"));
+            fs::rename(compile(house, commit, &scratch)?, &binary).about(&binary)?;
+        }
     }
-    if !git().args(["cat-file", "-e", &format!("{COMMIT}^{{commit}}")]).succeeds() {
-        say("this clone lacks the commit of the version before: there is no rolling upgrade");
-        return Ok(());
+    if scratch.exists() {
+        fs::remove_dir_all(&scratch).about(&scratch)?;
     }
-    let source = folder.join("source");
-    let _ = fs::remove_dir_all(&folder);
+    Ok(())
+}
+
+fn compile(house: &Workspace, commit: &str, scratch: &Path) -> Result<PathBuf, CommandError> {
+    let source = scratch.join(commit);
     fs::create_dir_all(&source).about(&source)?;
-    let archive = folder.join("source.tar");
-    git().args(["archive", "--output"]).args([&archive]).args([COMMIT]).run()?;
-    Shell::new("tar").args(["--extract", "--file"]).args([&archive]).within(&source).run()?;
+    let archive = scratch.join("source.tar");
+    house.git().args(["archive", "--output"]).args([&archive]).args([commit]).run()?;
+    // The releases share compiled dependencies. With the commit's old file times, Cargo would reuse Mill's crates too.
+    Shell::new("tar").args(["--extract", "--touch", "--file"]).args([&archive]).within(&source).run()?;
     // Without debug information the build is small and quick. The binary is never debugged.
-    let built = folder.join("target");
+    let target = scratch.join("target");
     Shell::new("cargo")
         .within(&source)
         .args(["build", "--locked", "--quiet", "--package", "mill", "--target-dir"])
-        .args([&built])
+        .args([&target])
+        .env("CARGO_INCREMENTAL", "0")
         .env("CARGO_PROFILE_DEV_DEBUG", "0")
         .env("CARGO_PROFILE_DEV_STRIP", "true")
         .run()?;
-    fs::rename(built.join("debug/mill"), &binary).about(&binary)?;
-    fs::remove_file(&archive).about(&archive)?;
-    [&source, &built].into_iter().try_for_each(|folder| fs::remove_dir_all(folder).about(folder))
+    Ok(target.join("debug/mill"))
 }

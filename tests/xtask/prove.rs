@@ -43,6 +43,9 @@ pub(crate) fn prove(house: &Workspace) -> Result<ExitCode, CommandError> {
     static_checks(house, &mut tally);
     tally.step("tests", || tests(house));
     tally.step("simulation", || counted(sim(house).args(["--seeds", SEEDS, "--clusters", CLUSTERS])));
+    if previous_version::has_level_changed(house)? {
+        tally.step("old releases", || previous_version::build(house).map(|()| Outcome::passed()));
+    }
     tally.step("scenarios", || counted(runner(house, Profile::Dev, "run")?));
     tally.step("demo", || whole(demo(house)));
     Ok(code(tally.close(begun)))
@@ -64,7 +67,7 @@ pub(crate) fn prove_long(house: &Workspace) -> Result<ExitCode, CommandError> {
         let doc = house.cargo().args(["doc", "--no-deps", "--quiet"]).args(SELECTION);
         whole(doc.env("RUSTDOCFLAGS", "-D warnings"))
     });
-    tally.step("previous version", || previous_version::build(house).map(|_| Outcome::passed()));
+    tally.step("old releases", || previous_version::build(house).map(|()| Outcome::passed()));
     tally.step("address sanitizer", || sanitized(house));
     tally.step("scenarios", || counted(runner(house, Profile::Release, "run")?.args(["--long", "all"])));
     tally.step("scenarios on Debian's kernel", || {
@@ -145,8 +148,7 @@ pub(crate) fn scenarios(house: &Workspace, names: &[&str]) -> Result<ExitCode, C
         Profile::Dev
     };
 
-    let is_named = |scenario: &str| names.iter().any(|name| [scenario, "all"].contains(name));
-    if is_named("rolling_upgrade") {
+    if names.iter().any(|name| *name == "all" || name.starts_with("rolling_upgrade")) {
         previous_version::build(house)?;
     }
     deb::of_scenarios(house, profile)?;
@@ -231,7 +233,8 @@ fn with_setup(runner: Shell, house: &Workspace, profile: Profile, what: &str) ->
         .args([house.mill(profile)])
         .args(["--faulty"])
         .args([house.mill(Profile::Dev)])
-        .args(previous_version::built(house).into_iter().flat_map(|older| ["--older".into(), older]))
+        .args(["--older"])
+        .args([previous_version::directory(house)])
         .args(["--apps"])
         .args([house.apps()?])
         .args(["--folder"])
