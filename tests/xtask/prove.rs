@@ -9,7 +9,7 @@ use crate::debian;
 use crate::install;
 use crate::previous_version;
 use crate::room;
-use crate::shell::{CommandError, Shell};
+use crate::shell::{CommandError, Shell, say};
 use crate::tally::{Outcome, Tally, counted, whole};
 use crate::workspace::{Profile, SELECTION, Workspace, host};
 
@@ -67,6 +67,7 @@ pub(crate) fn prove_long(house: &Workspace) -> Result<ExitCode, CommandError> {
         let doc = house.cargo().args(["doc", "--no-deps", "--quiet"]).args(SELECTION);
         whole(doc.env("RUSTDOCFLAGS", "-D warnings"))
     });
+    tally.step("advisories", || advisories(house));
     tally.step("old releases", || previous_version::build(house).map(|()| Outcome::passed()));
     tally.step("address sanitizer", || sanitized(house));
     tally.step("scenarios", || counted(runner(house, Profile::Release, "run")?.args(["--long", "all"])));
@@ -112,6 +113,16 @@ fn static_checks(house: &Workspace, tally: &mut Tally) {
         whole(shell.args(["--locked", "check", "--hide-inclusion-graph", "bans", "licenses", "sources"]))
     });
     tally.step("bpf", || bpf::check(house).map(Outcome::all_of));
+}
+
+/// Checks the dependencies against the RustSec database. An offline machine can't, and counts no check as passed.
+fn advisories(house: &Workspace) -> Result<Outcome, CommandError> {
+    let deny = || install::deny(house).within(&house.top);
+    if !deny().args(["fetch", "db"]).status()?.success() {
+        say("skipped: the RustSec database can't be fetched");
+        return Ok(Outcome::all_of(0));
+    }
+    whole(deny().args(["--locked", "check", "advisories"]))
 }
 
 /// Unit, golden, cluster and tidy tests: by cargo-nextest where there is one, which runs and bounds each by itself.
