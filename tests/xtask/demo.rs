@@ -14,8 +14,8 @@ use crate::install;
 use crate::shell::{CommandError, PathContext as _, Shell, say};
 use crate::workspace::{Profile, Workspace};
 
-/// Config that the demo deploys. Its image is in the registry at the usual port. Another port is set by `--image`.
-const CONFIG: &str = "config-examples/hello.kdl";
+/// Compose file that the demo deploys. Its image is in the registry at the usual port. Another port is set by `--image`.
+const CONFIG: &str = "config-examples/hello/compose.yaml";
 const PROJECT: &str = "hello";
 const SERVICE: &str = "web";
 /// Host name of the demo. Browsers and curl resolve it to this machine without a query.
@@ -61,12 +61,12 @@ impl DemoPaths {
 
 pub(crate) fn run(house: &Workspace) -> Result<(), CommandError> {
     install::must_be_root()?;
-    say("── what this machine lacks is installed, and Mill is built");
-    install::packages()?;
+    say("── install missing packages and build Mill");
+    install::for_demo()?;
     house.build_for_scenarios()?;
     let place = DemoPaths::of(house);
     if place.folder.exists() {
-        say("── an earlier demo is taken down first");
+        say("── remove the previous demo");
         stop(house)?;
     }
     fs::create_dir_all(&place.folder).about(&place.folder)?;
@@ -80,7 +80,7 @@ pub(crate) fn run(house: &Workspace) -> Result<(), CommandError> {
 }
 
 fn start_registry(house: &Workspace, place: &DemoPaths) -> Result<SocketAddr, CommandError> {
-    say("\n── a registry on the loopback, and a small image in it");
+    say("\n── start a local registry with a small image");
     let usual = TcpListener::bind((Ipv4Addr::LOCALHOST, REGISTRY_PORT));
     let listener = match usual {
         Ok(listener) => listener,
@@ -107,7 +107,7 @@ fn start_registry(house: &Workspace, place: &DemoPaths) -> Result<SocketAddr, Co
 }
 
 fn start_node(place: &DemoPaths) -> Result<(), CommandError> {
-    say("\n── a node: daemon and cluster in one command");
+    say("\n── start a single-node cluster");
     let data = place.folder.join("mill");
     let shell = place.mill(&["dev", "--data-dir"]).args([&data]);
     say(&format!("$ {} &", shell.shown()));
@@ -119,18 +119,18 @@ fn tour(house: &Workspace, place: &DemoPaths, registry: SocketAddr) -> Result<()
     let image = |tag: &str| format!("{SERVICE}={registry}/hello:{tag}");
     let config = house.top.join(CONFIG);
     let config = config.to_string_lossy();
-    let deploy = |tag: &str| show(place, &["deploy", "-f", &config, "--image", &image(tag)]);
+    let deploy = |tag: &str| show(place, &["up", "-f", &config, "--image", &image(tag)]);
 
-    say("\n── a deploy");
+    say("\n── deploy a Compose file");
     succeed(deploy("v1")?)?;
     succeed(show(place, &["status"])?)?;
     curl(place, "v1")?;
 
-    say("\n── an update: each new replica is healthy before an old one goes");
+    say("\n── rolling update: each new replica is healthy before an old one stops");
     succeed(deploy("v2")?)?;
     curl(place, "v2")?;
 
-    say("\n── a bad update: it crashes, and the old version stays");
+    say("\n── broken release: Mill rolls it back, and the old version keeps serving");
     let failed = deploy("broken")?;
     if failed {
         return Err(CommandError::Unexpected {
@@ -141,9 +141,8 @@ fn tour(house: &Workspace, place: &DemoPaths, registry: SocketAddr) -> Result<()
     curl(place, "v2")?;
     succeed(show(place, &["history", PROJECT])?)?;
 
-    say("\n── what it wrote, and what Mill is made of");
-    succeed(show(place, &["logs", SERVICE, "-n", "5"])?)?;
-    succeed(show(place, &["actors"])?)
+    say("\n── container logs");
+    succeed(show(place, &["logs", SERVICE, "-n", "5"])?)
 }
 
 /// Shows a command and what it prints; whether it succeeded.
@@ -219,7 +218,7 @@ fn farewell(place: &DemoPaths) {
     let mill = place.mill.display();
     say(&format!(
         "
-── it keeps running. What to try next:
+── the node keeps running. Try:
   alias mill={mill}
   mill status
   mill routes
@@ -228,7 +227,7 @@ fn farewell(place: &DemoPaths) {
   mill rollback {PROJECT}
   mill events
   mill inspect {SERVICE}
-  cargo demo stop        ends it and removes all that it made"
+  cargo demo stop        stops the demo and deletes its data"
     ));
 }
 

@@ -26,19 +26,22 @@ const NEEDED_FOR_ARM: &[(&str, &str)] = &[
     ("qemu-aarch64", "qemu-user"),
 ];
 
-/// The same for running Mill and its tests.
-const NEEDED: &[(&str, &str)] = &[
-    // running
+/// The same for the demo: a node, and a registry with images.
+const NEEDED_FOR_DEMO: &[(&str, &str)] = &[
     ("containerd", "containerd"),
     ("runc", "runc"),
-    ("ip", "iproute2"),
-    ("nft", "nftables"),
-    // images, a registry, machines for scenarios
     ("docker-registry", "docker-registry"),
-    ("buildah", "buildah"),
     ("skopeo", "skopeo"),
     ("umoci", "umoci"),
     ("busybox", "busybox-static"),
+];
+
+/// The tests need these in addition.
+const NEEDED: &[(&str, &str)] = &[
+    // images and machines for scenarios
+    ("ip", "iproute2"),
+    ("nft", "nftables"),
+    ("buildah", "buildah"),
     ("python3", "python3-venv"),
     ("curl", "curl"),
     ("openssl", "openssl"),
@@ -123,8 +126,14 @@ pub(crate) fn all(house: &Workspace) -> Result<(), CommandError> {
 
 /// Installs what is missing to build Mill and to run it; what only looks at its text takes minutes to build.
 pub(crate) fn packages() -> Result<(), CommandError> {
-    to_build()?;
+    for_demo()?;
     missing_of(NEEDED)
+}
+
+/// Installs what is missing to build Mill and run the demo.
+pub(crate) fn for_demo() -> Result<(), CommandError> {
+    to_build()?;
+    missing_of(NEEDED_FOR_DEMO)
 }
 
 /// Installs what is missing to build Mill and its package.
@@ -139,7 +148,12 @@ pub(crate) fn for_arm() -> Result<(), CommandError> {
 
 /// Returns the packages that scenarios need in a release of Debian after 12, where virtiofsd has its own.
 pub(crate) fn packages_of_scenarios() -> impl Iterator<Item = &'static str> {
-    NEEDED.iter().chain(NEEDED_FOR_MACHINES).map(|(_, package)| *package).chain(["virtiofsd"])
+    NEEDED_FOR_DEMO
+        .iter()
+        .chain(NEEDED)
+        .chain(NEEDED_FOR_MACHINES)
+        .map(|(_, package)| *package)
+        .chain(["virtiofsd"])
 }
 
 /// Installs what is missing to run scenarios on another kernel.
