@@ -94,7 +94,7 @@ fn missing(from: &str, span: Span, unread: Option<&String>, was_sent: bool) -> R
             finding.because("its entries are neither one file nor distinct paths below a directory")
         }
         None => finding
-            .because("the request doesn't have it")
+            .because("the request doesn't include the file")
             .hint("`mill deploy` sends it; other clients put it into `files`"),
     }
 }
@@ -104,7 +104,11 @@ fn too_large(span: Span) -> RawDiagnostic {
         "a project has at most {FILES_MAX} of them and {} KiB, counted for each use",
         FILES_BYTES_MAX >> 10
     );
-    RawDiagnostic::new(Code::TooLarge, span, "with this one the project's files are too many or too large")
-        .because(reason)
-        .hint("put them into the image, or onto the node for `mount`")
+    RawDiagnostic::new(
+        Code::TooLarge,
+        span,
+        "this file exceeds the project's limit on the number or size of files",
+    )
+    .because(reason)
+    .hint("put them into the image, or onto the node for `mount`")
 }

@@ -192,14 +192,14 @@ impl BadReference {
             }
             ReferenceError::Name(why) => why.to_string(),
             ReferenceError::ServiceField => {
-                "of a service one can ask `address` (host and port), `host`, `port` and `port(PORTNAME)`".to_owned()
+                "a service reference ends in `address` (host and port), `host`, `port` or `port(PORTNAME)`".to_owned()
             }
         }
     }
 
     pub(crate) fn hint(&self) -> String {
         let inner = &self.inner;
-        let escaped = "a dollar that the program should see is doubled: `$$";
+        let escaped = "escape a literal dollar sign by doubling it: `$$";
         match &self.error {
             ReferenceError::Unclosed => format!("add `}}`; {escaped}{{`"),
             ReferenceError::Unknown if inner.len() > 60 => format!("{escaped}{{…}}`"),

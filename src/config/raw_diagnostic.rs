@@ -169,7 +169,7 @@ fn tame(text: &str) -> String {
 pub fn quote(text: &str) -> String {
     const SHOWN_MAX: usize = 60;
     if text.is_empty() {
-        return "an empty text".to_owned();
+        return "an empty string".to_owned();
     }
     let mut shown = String::from("`");
     for character in text.chars().take(SHOWN_MAX) {

@@ -53,32 +53,42 @@ impl Field {
     pub fn is_required(&self) -> bool {
         self.default == REQUIRED
     }
+
+    /// Returns true if the field accepts `#true` and `#false`.
+    pub fn takes_boolean(&self) -> bool {
+        self.takes.contains(FLAG)
+    }
+
+    /// Returns true if the field accepts an unquoted number.
+    pub fn takes_number(&self) -> bool {
+        self.takes.contains(COUNT) || self.takes.contains("number")
+    }
 }
 
 const REQUIRED: &str = "required";
-pub(crate) const TEXT: &str = "text";
-const TEXTS: &str = "texts";
-pub(crate) const COUNT: &str = "a whole number";
+pub(crate) const TEXT: &str = "a string";
+pub(crate) const TEXTS: &str = "a list of strings";
+pub(crate) const COUNT: &str = "an integer";
 const DURATION: &str = "a duration";
 pub(crate) const SIZE: &str = "a size";
-pub(crate) const FLAG: &str = "`#true` or `#false`";
+pub(crate) const FLAG: &str = "a boolean";
 
 /// Fields at the top level of a file.
 pub const FILE: &[Field] = &[
-    field("project", TEXT, "The project's name. One file is one project.", "project \"shop\"")
-        .default("the name of the directory that holds the file"),
+    field("project", TEXT, "Project name. One file describes one project.", "project \"shop\"")
+        .default("the name of the file's directory"),
     field(
         "service",
-        "its name",
-        "A long-running program, in any number of replicas.",
+        "a name",
+        "Long-running container with any number of replicas.",
         "service \"web\" { image \"nginx\" }",
     )
     .repeats()
     .with(SERVICE),
     field(
         "task",
-        "its name",
-        "A program that runs to its end.",
+        "a name",
+        "Container that runs to completion, such as a migration or a cron job.",
         "task \"migrate\" { image \"shop/web:v1\" }",
     )
     .repeats()
@@ -108,42 +118,43 @@ const SERVICE_OWN: &[Field] = &[
     ENTRYPOINT,
     field(
         "port",
-        "the number of a port, or a name and a number",
-        "A port of the program. The first is *the* port, where no other is named. Other services reach every TCP port that the program binds on all addresses, and the UDP ports that its image exposes, without this.",
+        "a port number, or a name and a port number",
+        "Port that the container listens on. The first port is the default wherever no port is named. Even without `port`, other services can reach every TCP port that the program binds on all addresses, and the UDP ports that its image exposes.",
         "port \"metrics\" 9090",
     )
     .repeats()
     .with(PORT),
-    field("replicas", "a whole number or \"per-node\"", "How many run. With `per-node`, one on each node that its `place` and its mounts allow, as nodes come and go.", "replicas 2").default("1"),
-    field("restart", "\"always\" or \"on-failure\"", "With `on-failure` a replica that exits with 0 is completed: it counts as healthy in a deploy, and runs again only when it is replaced or its node is drained.", "restart \"on-failure\"").default("always"),
-    field("keep-image-volumes", FLAG, "Whether each `VOLUME` of the image that has no mount becomes an `anonymous-volume`.", "keep-image-volumes #true").default("`#false`"),
+    field("replicas", "an integer or \"per-node\"", "Number of replicas. `per-node` runs one on every node that `place` and the mounts allow, as nodes join and leave.", "replicas 2").default("1"),
+    field("restart", "\"always\" or \"on-failure\"", "Restart policy. With `on-failure`, a replica that exits with 0 is completed: it counts as healthy in a deploy, and runs again only when it is replaced or its node is drained.", "restart \"on-failure\"").default("always"),
+    field("keep-image-volumes", FLAG, "Turn each `VOLUME` of the image that has no mount into an `anonymous-volume`.", "keep-image-volumes #true").default("`#false`"),
     CPU,
     MEMORY,
     DISK,
     ENV,
     field(
         "health",
-        "fields",
-        "How its health is asked for: one of `path`, `tcp`, `exec`, `grpc`, `image`. Without it a service is healthy when its \
-         first port accepts, or, without a port, when it has run for 1s.",
+        "nested fields",
+        "Health check, with exactly one of `path`, `tcp`, `exec`, `grpc` and `image`. Without `health`, a \
+         replica is healthy once its first TCP port accepts a connection, or after running for 1s if it has \
+         no TCP port, and isn't checked again.",
         "health path=\"/health\" interval=\"10s\"",
     )
     .with(HEALTH),
-    field("route", "a host name", "Requests for this host come here. The longest host and path win. `*.example.com` stands for one label; `*` or no name stands for every name and address that no other route has.", "route \"shop.example.com\" path=\"/\"")
+    field("route", "a host name", "HTTP ingress: the reverse proxy sends requests for this host to the service. The longest matching host and path win. `*.example.com` matches one label. `*`, or no host, matches every name and address that has no other route.", "route \"shop.example.com\" path=\"/\"")
         .repeats()
         .with(ROUTE),
-    field("listen", "the number of a port", "Every node opens this port, and forwards TCP or UDP to a healthy replica. A token that is held to projects can keep such a port, but not add one.", "listen 5432")
+    field("listen", "a port number", "Published port. Every node opens the port and forwards TCP or UDP to a healthy replica. A project-scoped token can keep a published port, but can't add one.", "listen 5432")
         .repeats()
         .with(LISTEN),
-    field("allow", "fields", "Only these services and tasks, and its own replicas, reach it from within containers. Routes, `listen` and programs of the nodes aren't affected.", "allow from=\"web\"")
-        .default("all; its own project after `mill settings isolate=on`")
+    field("allow", "nested fields", "Network policy: among containers, only the listed services and tasks and the service's own replicas can connect. Routes, `listen` and processes on the nodes aren't affected.", "allow from=\"web\"")
+        .default("all; only the same project after `mill settings isolate=on`")
         .repeats()
         .with(ALLOW),
-    field("alias", "names", "Further names by which the project's containers find it: letters, digits, `-` and `_`.", "alias \"app_db\"").repeats(),
+    field("alias", "a list of names", "Additional DNS names of the service within its project. They may contain letters, digits, `-` and `_`.", "alias \"app_db\"").repeats(),
     VOLUME,
     SECRET,
-    field("stop", "fields", "How its container is asked to end.", "stop signal=\"SIGQUIT\" grace=\"30s\"").with(STOP),
-    field("update", "fields", "How a new version replaces an old one.", "update parallel=2 deadline=\"5m\"").with(UPDATE),
+    field("stop", "nested fields", "Graceful shutdown settings.", "stop signal=\"SIGQUIT\" grace=\"30s\"").with(STOP),
+    field("update", "nested fields", "Rolling update and canary settings.", "update parallel=2 deadline=\"5m\"").with(UPDATE),
     DEPENDS_ON,
     PLACE,
 ];
@@ -156,206 +167,217 @@ const TASK_OWN: &[Field] = &[
     CPU,
     MEMORY,
     DISK,
-    field("timeout", DURATION, "After this it is stopped and has failed.", "timeout \"10m\"").default("1h"),
+    field("timeout", DURATION, "Maximum run time. A task that exceeds it is stopped and fails.", "timeout \"10m\"").default("1h"),
     VOLUME,
     SECRET,
     PLACE,
     DEPENDS_ON,
-    field("on-deploy", FLAG, "Whether it runs at each deploy that changes it. A task that others wait for also runs when they start anew. A rollback runs none.", "on-deploy #false")
-        .default("`#true`; with a `schedule` `#false`"),
-    field("schedule", "a cron expression", "When it starts by itself. Times at which the cluster had no leader are made up for by one late start. `mill ps` shows the last and the next run.", "schedule \"30 4 * * *\"").with(SCHEDULE),
+    field("on-deploy", FLAG, "Run the task in each deploy that changes it. A task that others depend on also runs when the deploy starts them again. A rollback runs no tasks.", "on-deploy #false")
+        .default("`#true`; `#false` with `schedule`"),
+    field("schedule", "a cron expression", "Cron schedule. Runs that were missed while the cluster had no leader result in one late run. `mill ps` shows the last and the next run.", "schedule \"30 4 * * *\"").with(SCHEDULE),
 ];
 
 const DEPENDS_ON: Field = field(
     "depends-on",
-    "names of services and tasks",
-    "Within a deploy: started after these services are healthy and these tasks have succeeded.",
+    "a list of service and task names",
+    "Start order within a deploy: wait until these services are healthy and these tasks have succeeded.",
     "depends-on \"db\" \"migrate\"",
 )
 .repeats();
 const IMAGE: Field = field(
     "image",
-    "the name of an image",
-    "`name:tag` or `name@sha256:…`. A tag is resolved to its digest once per deploy.",
+    "an image reference",
+    "Container image, as `name:tag` or `name@sha256:…`. A tag is resolved to a digest once per deploy.",
     "image \"registry.example.com/web:v1\"",
 )
 .default(REQUIRED);
-const COMMAND: Field =
-    field("command", TEXTS, "Replaces the image's command.", "command \"migrate\" \"--to\" \"latest\"")
-        .default("the image's");
+const COMMAND: Field = field(
+    "command",
+    TEXTS,
+    "Command and arguments. Overrides the image's `CMD`.",
+    "command \"migrate\" \"--to\" \"latest\"",
+)
+.default("from the image");
 const ENTRYPOINT: Field =
-    field("entrypoint", TEXTS, "Replaces the image's entrypoint.", "entrypoint \"/bin/app\"")
-        .default("the image's");
+    field("entrypoint", TEXTS, "Entrypoint. Overrides the image's `ENTRYPOINT`.", "entrypoint \"/bin/app\"")
+        .default("from the image");
 const CPU: Field = field(
     "cpu",
     "a number of cores",
-    "Processor time: its ceiling, and its reservation unless `reserve` names a smaller one. Until a container has started, it may use a whole idle core.",
+    "CPU limit in cores. Also the reservation, unless `reserve` is set. During startup, a container may use a whole idle core.",
     "cpu 0.5",
 )
-.default("no ceiling")
-.with(&[field("reserve", "a number of cores", "Its room on a node, and its share of a busy processor. May stand without a ceiling.", "reserve=0.1")
-    .default("the ceiling; without one 0.01")]);
-const MEMORY: Field = field("memory", SIZE, "Memory: its ceiling, and its reservation unless `reserve` names a smaller one.", "memory \"512M\"")
-    .default("no ceiling")
-    .with(&[field("reserve", SIZE, "Its room on a node. A node that runs out of memory ends the container that is furthest over this. May stand without a ceiling.", "reserve=\"128M\"")
-        .default("the ceiling; without one 16M")]);
+.default("no limit")
+.with(&[field("reserve", "a number of cores", "CPU reservation, at most the limit. It is used for placement, and sets the container's CPU share on a busy node. Can be set without a limit.", "reserve=0.1")
+    .default("the limit; 0.01 without a limit")]);
+const MEMORY: Field = field("memory", SIZE, "Memory limit. Also the reservation, unless `reserve` is set.", "memory \"512M\"")
+    .default("no limit")
+    .with(&[field("reserve", SIZE, "Memory reservation, at most the limit. It is used for placement. A node that runs out of memory kills the container that is furthest over its reservation. Can be set without a limit.", "reserve=\"128M\"")
+        .default("the limit; 16M without a limit")]);
 const DISK: Field = field(
     "disk",
     SIZE,
-    "What it may write outside of its volumes. Beyond it, its writes fail, and nothing else is affected. The files lie in a file system of their own, as those of an ephemeral volume.",
+    "Size limit of the writable layer, which excludes volumes. Writes beyond the limit fail without affecting other containers. The layer gets its own file system, like an ephemeral volume.",
     "disk \"10G\"",
 )
-.default("the node's disk");
-const ENV: Field =
-    field("env", "variables", "Environment variables, over the image's.", "env { LOG_LEVEL \"info\" }");
+.default("shares the node's disk");
+const ENV: Field = field(
+    "env",
+    "a map of names to strings",
+    "Environment variables. They override those of the image.",
+    "env { LOG_LEVEL \"info\" }",
+);
 const VOLUME: Field = field(
     "volume",
-    "its name",
-    "A directory that isn't the image's: persistent, `ephemeral`, or from a file server (`nfs`). A persistent one is on the node where its first user ran, or at a `cloud`.",
+    "a name",
+    "Volume to mount: persistent, `ephemeral` or `nfs`. A persistent volume is stored on the node where it was first used, or at the cloud provider with `cloud`.",
     "volume \"scratch\" path=\"/tmp\" ephemeral=#true",
 )
 .repeats()
 .with(VOLUMES);
 const SECRET: Field =
-    field("secret", "its name", "A secret as a file, in memory only. `mill secret set` sets it; `${secret(NAME)}` in `env` is the other way.", "secret \"tls.key\" path=\"/run/secrets/tls.key\"")
+    field("secret", "a name", "Secret to mount as an in-memory file. Create it with `mill secret set`. For an environment variable, use `${secret(NAME)}` in `env` instead.", "secret \"tls.key\" path=\"/run/secrets/tls.key\"")
         .repeats()
         .with(SECRETS);
 const PLACE: Field =
-    field("place", "fields", "Which nodes it may and should run on, by the labels that `mill node label` gives them. What runs stays where it is when those change.", "place label=\"zone\" is=\"a\"")
+    field("place", "nested fields", "Placement constraint or preference. Set node labels with `mill node label`. Changing labels doesn't move running containers.", "place label=\"zone\" is=\"a\"")
         .repeats()
         .with(PLACES);
 
 const SCHEDULE: &[Field] = &[
     field(
         "time-zone",
-        "the name of a time zone",
-        "Whose clock is meant, by the rules that this version of Mill knows.",
+        "a time zone name",
+        "IANA time zone of the schedule. The time zone rules are built into Mill.",
         "time-zone=\"Europe/Berlin\"",
     )
     .default("UTC"),
     field(
         "overlap",
         "\"skip\", \"wait\" or \"allow\"",
-        "If the last run goes on: this one is left out, follows it, or runs beside it.",
+        "Policy if the previous run hasn't finished: skip the new run, wait for the previous one, or run both.",
         "overlap=\"wait\"",
     )
     .default("skip"),
 ];
 
 const PORT: &[Field] =
-    &[field("protocol", "\"tcp\" or \"udp\"", "What is spoken there.", "protocol=\"udp\"").default("tcp")];
+    &[field("protocol", "\"tcp\" or \"udp\"", "Transport protocol.", "protocol=\"udp\"").default("tcp")];
 
 const HEALTH: &[Field] = &[
-    field("path", "a path", "Ask by HTTP GET. Redirects aren't followed.", "path=\"/health\""),
-    field("host", "a host name", "With `path`: the `Host` that is asked for.", "host=\"shop.example.com\"")
-        .default("the address that is asked"),
+    field("path", "a path", "HTTP check: send a GET request for this path. Redirects aren't followed.", "path=\"/health\""),
+    field("host", "a host name", "`Host` header of an HTTP check.", "host=\"shop.example.com\"")
+        .default("the checked address"),
     field(
         "status",
         "a status code or a range",
-        "With `path`: the answers that are healthy.",
+        "Status codes that pass an HTTP check.",
         "status=\"200-299\"",
     )
     .default("200-399"),
-    field("tcp", FLAG, "Ask whether the port accepts.", "tcp=#true"),
+    field("tcp", FLAG, "TCP check: passes if the port accepts a connection.", "tcp=#true"),
     field(
         "exec",
         "a command",
-        "Run a program in the container; 0 is healthy.",
+        "Command check: runs in the container, and passes on exit code 0.",
         "exec=\"pg_isready -U postgres\"",
     ),
-    field("grpc", FLAG, "Ask `grpc.health.v1.Health/Check`.", "grpc=#true"),
+    field("grpc", FLAG, "gRPC check: call `grpc.health.v1.Health/Check`.", "grpc=#true"),
     field(
         "image",
-        "`#true`, `#false` or \"if-any\"",
-        "Ask as the image's `HEALTHCHECK` says. Its times hold as well, unless they are given here. With `if-any` an image may have none.",
+        "a boolean or \"if-any\"",
+        "Use the image's `HEALTHCHECK`, including its timings unless they are set here. `if-any` also accepts an image without one.",
         "image=#true",
     ),
-    field("interval", DURATION, "From the start of a check to the next.", "interval=\"10s\"").default("10s"),
-    field("timeout", DURATION, "After this a check has failed.", "timeout=\"2s\"").default("2s"),
-    field("retries", COUNT, "Failed checks in a row that make it unhealthy. Until its first success it is asked more often, and one failure counts in each `interval`.", "retries=3").default("3"),
+    field("interval", DURATION, "Time from the start of one check to the start of the next.", "interval=\"10s\"").default("10s"),
+    field("timeout", DURATION, "Time after which a check fails.", "timeout=\"2s\"").default("2s"),
+    field("retries", COUNT, "Consecutive failures that make a replica unhealthy. Until the first success, checks run more often, but only one failure counts per `interval`.", "retries=3").default("3"),
     field(
         "start-period",
         DURATION,
-        "Failures this long after the start don't count.",
+        "Time after the container starts during which failures don't count.",
         "start-period=\"30s\"",
     )
     .default("30s"),
-    field("on-failure", "\"restart\" or \"no-traffic\"", "With `no-traffic` an unhealthy replica keeps running, and gets its traffic back when a check succeeds.", "on-failure=\"no-traffic\"")
+    field("on-failure", "\"restart\" or \"no-traffic\"", "Action for an unhealthy replica. With `no-traffic`, the replica keeps running, and receives traffic again once a check passes.", "on-failure=\"no-traffic\"")
         .default("restart"),
     PORT_OF,
 ];
 
-const PORT_OF: Field = field("port", "the name or number of a port", "Which of its ports.", "port=\"http\"")
-    .default("the first; without a `port` line the image's `PORT`, else the lowest that it exposes, else 80");
+const PORT_OF: Field =
+    field("port", "a port name or number", "Container port to connect to.", "port=\"http\"").default(
+        "the first port; without `port` lines, the image's `PORT`, then its lowest exposed port, then 80",
+    );
 
 const VOLUMES: &[Field] = &[
-    field("path", "a path", "Where it is mounted.", "path=\"/data\"").default(REQUIRED),
+    field("path", "a path", "Mount point in the container.", "path=\"/data\"").default(REQUIRED),
     field(
         "size",
         SIZE,
-        "The most that it holds. A persistent volume reserves this room at once, and can grow later.",
+        "Size limit. A persistent volume reserves the disk space immediately, and can grow later.",
         "size=\"5Gi\"",
     )
-    .default("a persistent volume shares the node's disk; an ephemeral one holds 1G"),
-    field("ephemeral", FLAG, "Made empty for an alloc and removed with it.", "ephemeral=#true")
+    .default("persistent: shares the node's disk; ephemeral: 1G"),
+    field("ephemeral", FLAG, "Create an empty volume for each alloc, and delete it with the alloc.", "ephemeral=#true")
         .default("`#false`"),
-    field("nfs", "HOST:/EXPORT", "A directory of an NFS server, which all replicas share on any nodes.", "nfs=\"10.0.0.9:/export\""),
-    field("cloud", FLAG, "Whether it is a block volume of the cluster's provider (`mill provider set`), which follows its service to another node. It needs a `size`.", "cloud=#true").default("`#false`"),
-    field("read-only", FLAG, "Whether it can't be written.", "read-only=#true").default("`#false`"),
+    field("nfs", "HOST:/EXPORT", "NFS export to mount. All replicas share it, on any node.", "nfs=\"10.0.0.9:/export\""),
+    field("cloud", FLAG, "Use a block volume of the cluster's cloud provider (`mill provider set`), which follows its service to another node. Requires `size`.", "cloud=#true").default("`#false`"),
+    field("read-only", FLAG, "Mount the volume read-only.", "read-only=#true").default("`#false`"),
     field(
         "shared",
         FLAG,
-        "Whether other replicas, services and tasks of the project may have it at the same time. Each of them says so, and all run on its node.",
+        "Let other replicas, services and tasks of the project mount the volume at the same time. All of them must set `shared`, and all run on the volume's node.",
         "shared=#true",
     )
     .default("`#false`"),
-    field("copy", FLAG, "Whether it gets the image's files at `path` while it is empty.", "copy=#false")
-        .default("`#true`; with `ephemeral` `#false`"),
-    field("backup", "fields", "Backs a persistent volume of a service up to the cluster's store (`mill backup store set`). Changing it restarts nothing.", "backup schedule=\"0 3 * * *\" keep=14").with(BACKUP),
+    field("copy", FLAG, "Copy the image's files at `path` into the volume while it is empty.", "copy=#false")
+        .default("`#true`; `#false` with `ephemeral`"),
+    field("backup", "nested fields", "Scheduled backups of a service's persistent volume to the cluster's backup store (`mill backup store set`). Changing these settings restarts nothing.", "backup schedule=\"0 3 * * *\" keep=14").with(BACKUP),
 ];
 
 const BACKUP: &[Field] = &[
-    field("schedule", "a cron expression", "When it is backed up. Missed times are made up for by one late backup.", "schedule=\"0 3 * * *\"").default(REQUIRED),
+    field("schedule", "a cron expression", "Cron schedule. Missed backups result in one late backup.", "schedule=\"0 3 * * *\"").default(REQUIRED),
     SCHEDULE[0],
-    field("keep", COUNT, "How many backups are kept, the newest ones.", "keep=30").default("14"),
-    field("before", "a command for `/bin/sh`", "Runs in the container first. If it fails, the backup fails.", "before=\"pg_dumpall -U postgres > /var/lib/postgresql/data/dump.sql\""),
-    field("pause", FLAG, "Whether all files are of one instant, as a database needs them. For that they are copied on the node's disk first, and the containers are paused for the last changes. Else they are read while they change.", "pause=#false").default("`#true`"),
+    field("keep", COUNT, "Number of most recent backups to keep.", "keep=30").default("14"),
+    field("before", "a command for `/bin/sh`", "Command to run in the container before the backup. If the command fails, the backup fails.", "before=\"pg_dumpall -U postgres > /var/lib/postgresql/data/dump.sql\""),
+    field("pause", FLAG, "Take a point-in-time copy, as a database needs. Mill first copies the files on the node's disk, then pauses the containers to copy the last changes. With `#false`, files are read while they change.", "pause=#false").default("`#true`"),
 ];
 
 const SECRETS: &[Field] = &[
-    field("path", "a path", "Where the file is.", "path=\"/run/secrets/tls.key\"").default(REQUIRED),
-    field("owner", "a user, with `:` and a group if need be", "Whose it is.", "owner=\"app\"")
-        .default("the user that the program runs as"),
-    field("mode", "octal digits", "Who may read it.", "mode=\"0440\"").default("0400"),
+    field("path", "a path", "Path of the file in the container.", "path=\"/run/secrets/tls.key\"")
+        .default(REQUIRED),
+    field("owner", "a user, or `USER:GROUP`", "Owner of the file.", "owner=\"app\"")
+        .default("the container's user"),
+    field("mode", "an octal string", "File permissions.", "mode=\"0440\"").default("0400"),
 ];
 
 const STOP: &[Field] = &[
-    field("signal", "the name of a signal", "What it is sent.", "signal=\"SIGQUIT\"")
-        .default("the image's, else SIGTERM"),
-    field("grace", DURATION, "From the signal to SIGKILL.", "grace=\"10s\"").default("10s"),
-    field("drain", DURATION, "Longest wait for open requests of visitors before the stop signal. WebSockets and event streams aren't waited for. An unhealthy replica has this long to recover.", "drain=\"10s\"")
+    field("signal", "a signal name", "Signal that stops the container.", "signal=\"SIGQUIT\"")
+        .default("from the image, otherwise SIGTERM"),
+    field("grace", DURATION, "Time between the stop signal and SIGKILL.", "grace=\"10s\"").default("10s"),
+    field("drain", DURATION, "Maximum wait for in-flight HTTP requests before the stop signal. Mill doesn't wait for WebSockets and event streams. An unhealthy replica also has this long to recover.", "drain=\"10s\"")
         .default("10s"),
 ];
 
 const UPDATE: &[Field] = &[
-    field("parallel", COUNT, "Replicas replaced at a time.", "parallel=1").default("1"),
-    field("order", "\"start-first\" or \"stop-first\"", "Which goes first.", "order=\"stop-first\"")
-        .default("start-first; with a persistent volume or a `device` stop-first"),
-    field("deadline", DURATION, "After this the deploy of the service has failed.", "deadline=\"10m\"")
+    field("parallel", COUNT, "Number of replicas to replace at a time.", "parallel=1").default("1"),
+    field("order", "\"start-first\" or \"stop-first\"", "Start the new replica first, or stop the old replica first.", "order=\"stop-first\"")
+        .default("start-first; stop-first with a persistent volume or a `device`"),
+    field("deadline", DURATION, "Time after which an unfinished update of the service fails.", "deadline=\"10m\"")
         .default("10m"),
-    field("canary", COUNT, "New replicas that serve beside the old ones until `mill promote`. The deadline rests meanwhile.", "canary=1").default("0"),
-    field("promote-after", DURATION, "Canaries are promoted after this time, unless they fail more requests or are slower than the old replicas.", "promote-after=\"5m\"")
+    field("canary", COUNT, "Number of new replicas that serve beside the old ones until `mill promote`. The deadline is paused meanwhile.", "canary=1").default("0"),
+    field("promote-after", DURATION, "Promote the canaries automatically after this time, unless they fail more requests or are slower than the old replicas.", "promote-after=\"5m\"")
         .default("never"),
 ];
 
 const PLACES: &[Field] = &[
-    field("node", "the name of a node", "Only this node.", "node=\"node-2\""),
-    field("label", TEXT, "Only nodes with this label …", "label=\"zone\""),
-    field("is", TEXT, "… of this value.", "is=\"a\""),
+    field("node", "a node name", "Run only on this node.", "node=\"node-2\""),
+    field("label", TEXT, "Run only on nodes where this label has the value of `is`.", "label=\"zone\""),
+    field("is", TEXT, "Required value of `label`.", "is=\"a\""),
     field(
         "spread",
         TEXT,
-        "Spread over the values of this label, within each over those of the next `spread`, then over nodes.",
+        "Spread replicas across the values of this label, then across those of the next `spread`, then across nodes.",
         "spread=\"zone\"",
     ),
 ];
@@ -367,40 +389,64 @@ pub(crate) fn names(known: &'static [Field]) -> Vec<&'static str> {
 
 /// The grammar as Markdown.
 pub fn reference() -> String {
-    let mut text = String::from("## The file\n\n");
+    let mut text = String::from("## Top-level fields\n\n");
     table(&mut text, FILE);
     let options: Vec<Field> = OPTIONS.iter().map(|option| option.field).collect();
-    for (title, fields) in
-        [("`service`", SERVICE_OWN), ("`task`", TASK_OWN), ("Options of services and tasks", &options)]
-    {
+    for (title, fields) in [
+        ("`service`", SERVICE_OWN),
+        ("`task`", TASK_OWN),
+        ("Container options of services and tasks", &options),
+    ] {
         let _ = write!(text, "\n## {title}\n\n");
         table(&mut text, fields);
     }
     let of_tasks = TASK_OWN.iter().filter(|field| !SERVICE_OWN.contains(field));
-    for field in SERVICE.iter().chain(of_tasks).filter(|field| !field.fields.is_empty()) {
-        let _ = write!(text, "\n### `{}`\n\n{}\n\n", field.name, escape(field.doc));
-        table(&mut text, field.fields);
+    text.push_str("\n## Nested fields\n");
+    for field in SERVICE.iter().chain(of_tasks) {
+        write_nested(&mut text, field, "");
     }
     text
 }
 
+/// Writes a section for the nested fields of `field`, and for theirs at any depth.
+fn write_nested(text: &mut String, field: &Field, location: &str) {
+    if field.fields.is_empty() {
+        return;
+    }
+    let _ = write!(text, "\n### `{}`\n\n{}{location}\n\n", field.name, field.doc);
+    table(text, field.fields);
+    let inside = format!(" Write it in the block of a `{}`.", field.name);
+    for nested in field.fields {
+        write_nested(text, nested, &inside);
+    }
+}
+
 fn table(text: &mut String, fields: &[Field]) {
-    text.push_str("| field | takes | default | meaning | example |\n|---|---|---|---|---|\n");
+    text.push_str("| Field | Type | Default | Description | Example |\n|---|---|---|---|---|\n");
     for field in fields {
         let mut meaning = field.doc.to_owned();
         if field.repeats {
             meaning.push_str(" May be repeated.");
         }
+        let name = if field.fields.is_empty() {
+            format!("`{}`", field.name)
+        } else {
+            format!("[`{0}`](#{0})", field.name)
+        };
         let cells = [
-            &format!("`{}`", field.name),
-            field.takes,
+            name.as_str(),
+            without_article(field.takes),
             field.default,
-            &meaning,
+            meaning.as_str(),
             &format!("`{}`", field.example),
         ];
         let cells: Vec<String> = cells.iter().map(|cell| escape(cell)).collect();
         let _ = writeln!(text, "| {} |", cells.join(" | "));
     }
+}
+
+fn without_article(takes: &str) -> &str {
+    takes.strip_prefix("a ").or_else(|| takes.strip_prefix("an ")).unwrap_or(takes)
 }
 
 fn escape(text: &str) -> String {

@@ -24,7 +24,7 @@ impl Converter<'_> {
             let problem = RawDiagnostic::new(
                 Code::WrongType,
                 node.span,
-                format!("`x-mill` takes keys with values, not {}", node.kind()),
+                format!("`x-mill` takes a mapping, not {}", node.kind()),
             );
             self.error(problem.hint("write `x-mill: {route: shop.example.com}`"));
         }
@@ -181,10 +181,8 @@ fn value(field: &Field, written: &str) -> String {
     let is_number =
         written.parse::<f64>().is_ok() && written.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.');
     match flag(written) {
-        Some(flag) if field.takes.contains(TRUE) => format!("#{flag}"),
-        _ if is_number && field.takes.contains("number") && !field.takes.contains("texts") => {
-            written.to_owned()
-        }
+        Some(flag) if field.takes_boolean() => format!("#{flag}"),
+        _ if is_number && field.takes_number() => written.to_owned(),
         _ => text(written),
     }
 }

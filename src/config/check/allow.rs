@@ -25,10 +25,11 @@ pub(super) fn check(project: &Project, out: &mut DiagnosticSink) {
             {
                 let message = format!("there is no service or task `{}`", caller.name);
                 let meant = did_you_mean(caller.name.as_str(), workloads.keys().map(|name| name.as_str()));
-                let hint =
-                    meant.unwrap_or_else(|| "one of another project is written `PROJECT/NAME`".to_owned());
+                let hint = meant.unwrap_or_else(|| {
+                    "write `PROJECT/NAME` for a service or task of another project".to_owned()
+                });
                 let finding = RawDiagnostic::new(Code::UnknownService, callers.span, message);
-                out.error(finding.because("`allow` would keep out the one that is meant").hint(hint));
+                out.error(finding.because("`allow` would block the intended service or task").hint(hint));
             }
         }
         let caller = WorkloadId { project: own.clone(), name: (*name).clone() };

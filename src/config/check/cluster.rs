@@ -38,8 +38,7 @@ pub struct ClusterFacts {
 }
 
 /// Advice for a route on a host whose project the deployer may not deploy.
-pub const HOST_TAKEN: &str =
-    "use a host of your own, or have somebody deploy it who may deploy both projects";
+pub const HOST_TAKEN: &str = "use a different host, or deploy with a token that may deploy both projects";
 
 /// Another project's claim to a host.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -120,9 +119,7 @@ fn check_host(route: &Route, HostOwner { host, service, may_share }: &HostOwner,
     let message = format!("the host {} belongs to `{service}`", quote(host));
     let finding = RawDiagnostic::new(Code::SharedHost, route.span, message);
     if *may_share {
-        out.warning(
-            finding.hint("if both trust each other all is well; else give this one a host of its own"),
-        );
+        out.warning(finding.hint("use a separate host unless the two projects trust each other"));
     } else {
         out.error(finding.hint(HOST_TAKEN));
     }
@@ -154,7 +151,7 @@ fn check_resources(workload: &Workload, nodes: &[Resources], out: &mut Diagnosti
         ),
     };
     let finding = RawDiagnostic::new(Code::TooLarge, span, format!("no node has {message}"));
-    out.error(finding.because(reason).hint("ask for less, or add a larger node"));
+    out.error(finding.because(reason).hint("request less, or add a larger node"));
 }
 
 /// Warns of a label that no node has at present: one may get it at any time, but a slip would wait for ever.
@@ -172,13 +169,11 @@ fn check_place(place: &Place, span: Span, nodes: &[Labels], out: &mut Diagnostic
     let finding = RawDiagnostic::new(Code::UnknownLabel, span, message);
     let finding = match place {
         Place::Label { .. } => finding,
-        _ => finding.because("without it replicas are spread over nodes alone"),
+        _ => finding.because("without the label, replicas are only spread across nodes"),
     };
     let names = nodes.iter().flat_map(|labels| labels.keys().map(LabelName::as_str));
     let meant = if values.is_empty() { did_you_mean(label, names) } else { did_you_mean(value, values) };
-    let way = || {
-        format!("`mill nodes` shows what they have; `mill node label NODE {label}={value}` gives it to one")
-    };
+    let way = || format!("`mill nodes` lists the labels; `mill node label NODE {label}={value}` adds one");
     out.warning(finding.hint(meant.unwrap_or_else(way)));
 }
 

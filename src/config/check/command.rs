@@ -14,7 +14,7 @@ pub(crate) fn one_word(command: Option<&Argv>, out: &mut DiagnosticSink) {
     let hint = if plain {
         format!("did you mean `command {}`?", apart.join(" "))
     } else {
-        "write each word as a text".to_owned()
+        "write each argument as a separate string".to_owned()
     };
     out.warning(finding.hint(hint));
 }

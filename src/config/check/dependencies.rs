@@ -21,7 +21,7 @@ pub(super) fn check(project: &Project, out: &mut DiagnosticSink) {
             let message = format!("there is no service or task `{}`", wanted.value);
             let hint = did_you_mean(wanted.value.as_str(), names.iter().map(WorkloadName::as_str));
             let hint = hint.unwrap_or_else(|| {
-                "what another project runs is found by its address at run time".to_owned()
+                "`depends-on` can't refer to another project; connect to its services by address at run time".to_owned()
             });
             out.error(RawDiagnostic::new(Code::UnknownDependency, wanted.span, message).hint(hint));
         }
@@ -92,8 +92,7 @@ fn report_cycle_from<'a>(start: &'a WorkloadName, graph: &mut Graph<'a>, out: &m
         _ => format!("`{}` waits for itself: {} → {shown}", last.value, last.value),
     };
     let finding = RawDiagnostic::new(Code::DependencyCycle, first.span, message);
-    out.error(
-        finding
-            .hint("remove one of these `depends-on`, and let the program try again until the other is there"),
-    );
+    out.error(finding.hint(
+        "remove one of these `depends-on`, and let the program retry until its dependency is available",
+    ));
 }

@@ -56,11 +56,10 @@ pub(super) fn check_strings(
             };
             let finding =
                 RawDiagnostic::new(Code::TooMany, value.span, format!("{what} has {bytes} bytes{with}"));
-            let finding = finding.because(format!(
-                "Linux starts no program with a variable or an argument of more than {most} bytes"
-            ));
+            let finding = finding.because(format!("Linux limits each variable and argument to {most} bytes"));
             out.error(
-                finding.hint("put large values into files: `secret NAME path=\"…\"` makes one of a secret"),
+                finding
+                    .hint("put large values into files: `secret NAME path=\"…\"` mounts a secret as a file"),
             );
         }
     };
@@ -91,7 +90,7 @@ fn check_size(workload: &Workload, out: &mut DiagnosticSink) {
         );
         let most = Bytes(u64::try_from(most).unwrap_or(u64::MAX));
         let finding = finding.because(format!(
-            "arguments and variables have at most {most} together: the kernel takes little more"
+            "arguments and variables are limited to {most} in total, just below the kernel's limit"
         ));
         out.error(finding.hint("put large values into files of the image"));
     }

@@ -51,7 +51,7 @@ fn check_one(
     };
     if target.service().is_none() {
         let finding = RawDiagnostic::new(Code::UnknownService, span, format!("`{}` is a task", service.name));
-        out.error(finding.because("a task ends, and has no address").see(target.span, "the task"));
+        out.error(finding.because("a task has no address").see(target.span, "the task"));
         return;
     }
     if target.container.ports_broken.is_some() {

@@ -25,6 +25,6 @@ fn point_out(word: &TemplateText, out: &mut DiagnosticSink) {
         let Part::Secret(name) = &reference.value else { continue };
         let message = format!("the secret `{name}` on a command line");
         let finding = RawDiagnostic::new(Code::SecretOnCommandLine, reference.span, message);
-        out.warning(finding.hint("hand it over in `env`, or as a file: `secret \"NAME\" path=\"…\"`"));
+        out.warning(finding.hint("pass it in `env`, or as a file: `secret \"NAME\" path=\"…\"`"));
     }
 }

@@ -32,22 +32,22 @@ fn check_kinds(workload: &Workload, out: &mut DiagnosticSink) {
         let finding = match (&volume.kind, cloud) {
             (Ok(VolumeKind::Persistent { size: None }), _) if volume.cloud => {
                 refuse(format!("the cloud volume `{name}` has no size"))
-                    .because("the provider sells it by its size")
+                    .because("the provider needs a size to create the volume")
                     .hint("add one: `size=\"10G\"`")
             }
             (Ok(VolumeKind::Persistent { .. }), Some(other)) if !volume.cloud => {
                 refuse(format!("the volume `{name}` would keep a cloud volume on its node"))
                     .because("a cloud volume moves when its node fails, and this one can't follow")
-                    .hint("write `cloud=#true` or `ephemeral=#true` at it")
+                    .hint("add `cloud=#true` or `ephemeral=#true` to this volume")
                     .see(other.name.span, "the cloud volume")
             }
             (Ok(VolumeKind::Ephemeral { .. } | VolumeKind::Nfs { .. }), _) if volume.cloud => {
-                refuse(format!("the volume `{name}` is of two kinds"))
+                refuse(format!("the volume `{name}` has conflicting types"))
                     .hint("keep one of `cloud`, `ephemeral` and `nfs`")
             }
             (Ok(VolumeKind::Nfs { .. }), _) if volume.copy == Some(true) => {
                 refuse(format!("the volume `{name}` can't get the image's files"))
-                    .because("its files are the server's")
+                    .because("the NFS server provides the volume's files")
                     .hint("remove `copy`")
             }
             _ => continue,
@@ -70,7 +70,7 @@ fn check_backups(project: &Project, out: &mut DiagnosticSink) {
                     "remove `backup`",
                 ));
             } else if workload.service().is_none() {
-                let hint = "write it at a service that shares the volume, or call `mill volume backup`";
+                let hint = "move `backup` to a service that shares the volume, or run `mill volume backup`";
                 out.error(refuse(format!("a backup of the volume `{name}` in a task"), hint));
             } else if let Some(other) = first.insert(name, backup.span) {
                 let finding = refuse(
@@ -111,14 +111,14 @@ fn check_second_user(volume: &Volume, (holder, first): (&Workload, &Volume), out
     let finding = if !(volume.shared && first.shared) {
         let message = format!("the volume `{name}` belongs to another {} already", holder.what());
         RawDiagnostic::new(Code::VolumeShared, at, message)
-            .hint("write `shared=#true` at both, and they run on one node; or give each a volume of its own")
+            .hint("set `shared=#true` on both mounts to run them on one node, or use separate volumes")
     } else if volume.cloud != first.cloud {
-        RawDiagnostic::new(Code::VolumeKind, at, format!("the volume `{name}` is of two kinds"))
-            .hint("write `cloud=#true` at both, or at neither")
+        RawDiagnostic::new(Code::VolumeKind, at, format!("the volume `{name}` has conflicting types"))
+            .hint("set `cloud=#true` on both mounts, or on neither")
     } else if size(volume) != size(first) {
         RawDiagnostic::new(Code::VolumeKind, at, format!("the volume `{name}` has two sizes"))
-            .because("its first user creates it, and that may be either")
-            .hint("write the same `size` at both, or at neither")
+            .because("the workload that starts first creates the volume")
+            .hint("set the same `size` on both mounts, or on neither")
     } else {
         return;
     };

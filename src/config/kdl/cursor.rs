@@ -113,8 +113,7 @@ impl<'a> Cursor<'a> {
             } else if self.bump().is_none() {
                 let span = Span::new(start, start + 2);
                 out.error(
-                    RawDiagnostic::new(Code::UnclosedComment, span, "this comment doesn't end")
-                        .hint("add `*/`"),
+                    RawDiagnostic::new(Code::UnclosedComment, span, "unclosed comment").hint("add `*/`"),
                 );
                 return;
             }
@@ -135,7 +134,7 @@ impl<'a> Cursor<'a> {
         }
         out.error(
             RawDiagnostic::new(Code::BadContinuation, span, "`\\` in the middle of a line")
-                .hint("put text that contains `\\` into quotes, doubled: \"C:\\\\temp\""),
+                .hint("quote the string and double each `\\`: \"C:\\\\temp\""),
         );
     }
 
@@ -149,10 +148,8 @@ impl<'a> Cursor<'a> {
                 self.since(start),
                 format!("the character `{shown}`"),
             )
-            .because(
-                "control characters and those that turn the direction of writing can hide what a file says",
-            )
-            .hint("remove it; in quoted text it can be written as an escape, `\\u{…}`"),
+            .because("control characters and bidirectional overrides can hide a file's real content")
+            .hint("remove it, or write it as `\\u{…}` in a quoted string"),
         );
     }
 }

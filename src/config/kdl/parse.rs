@@ -49,8 +49,7 @@ impl Parser<'_, '_> {
                 (None, Some(_)) if self.abandoned || self.swallowed() => return nodes,
                 (None, Some(brace)) => {
                     self.complain(
-                        RawDiagnostic::new(Code::UnclosedBlock, brace, "this block doesn't end")
-                            .hint("add `}`"),
+                        RawDiagnostic::new(Code::UnclosedBlock, brace, "unclosed block").hint("add `}`"),
                     );
                     return nodes;
                 }
@@ -93,7 +92,7 @@ impl Parser<'_, '_> {
         self.cursor.bump();
         let span = self.cursor.since(start);
         self.complain(
-            RawDiagnostic::new(Code::StrayBrace, span, "a `}` too many")
+            RawDiagnostic::new(Code::StrayBrace, span, "unmatched `}`")
                 .hint("remove it, or look above for a `{` that is missing or closed too early"),
         );
     }
@@ -106,8 +105,7 @@ impl Parser<'_, '_> {
         self.cursor.line_space(self.out);
         if matches!(self.cursor.peek(), None | Some('}')) {
             self.complain(
-                RawDiagnostic::new(Code::DanglingSlashdash, span, "`/-` with nothing behind it")
-                    .hint("remove it"),
+                RawDiagnostic::new(Code::DanglingSlashdash, span, "nothing follows `/-`").hint("remove it"),
             );
         }
     }
@@ -193,12 +191,8 @@ impl Parser<'_, '_> {
                 Some(_) if after_block => {
                     let span = Span::new(self.cursor.at(), self.cursor.at() + 1);
                     self.complain(
-                        RawDiagnostic::new(
-                            Code::AfterBlock,
-                            span,
-                            "something behind a block, on the same line",
-                        )
-                        .hint("begin a new line after `}`"),
+                        RawDiagnostic::new(Code::AfterBlock, span, "unexpected content after a block")
+                            .hint("begin a new line after `}`"),
                     );
                     return;
                 }
@@ -212,7 +206,7 @@ impl Parser<'_, '_> {
                                 Span::new(at, at + 1),
                                 "a space is missing before this",
                             )
-                            .hint("add a space; a `\"` within text is written `\\\"`"),
+                            .hint("add a space; write `\\\"` for a `\"` inside a string"),
                         );
                     }
                     let (entry, trailing) = self.entry();
@@ -270,7 +264,7 @@ impl Parser<'_, '_> {
             0..60 => format!("write `{name} {value}`"),
             _ => "write the name and its value with a space between".to_owned(),
         };
-        self.complain(RawDiagnostic::new(Code::EqualsSign, span, "`=` behind a field's name").hint(hint));
+        self.complain(RawDiagnostic::new(Code::EqualsSign, span, "`=` after a field's name").hint(hint));
     }
 
     fn block(&mut self) -> Block {
@@ -279,7 +273,7 @@ impl Parser<'_, '_> {
         let span = self.cursor.since(start);
         if self.depth >= limits::CONFIG_DEPTH_MAX {
             self.complain(
-                RawDiagnostic::new(Code::TooDeep, span, "blocks within blocks, too many")
+                RawDiagnostic::new(Code::TooDeep, span, "blocks are nested too deeply")
                     .hint("look for `{` that were meant to be closed"),
             );
             self.cursor.skip_to_end();
@@ -333,7 +327,7 @@ impl Parser<'_, '_> {
             let message = format!("{} has no value", quote(&key.value));
             let bad = self.complain(
                 RawDiagnostic::new(Code::NoPropertyValue, equals, message)
-                    .hint("write its value behind `=`, or remove it"),
+                    .hint("write a value after `=`, or remove the property"),
             );
             return Entry { span: key.span, key: Some(key), annotation, value: Value::Bad(bad) };
         }

@@ -53,7 +53,7 @@ pub(super) fn quoted(cursor: &mut Cursor<'_>, out: &mut DiagnosticSink) -> Text 
 fn unclosed(span: Span, out: &mut DiagnosticSink) {
     out.error(
         RawDiagnostic::new(Code::UnclosedString, span, "the closing `\"` is missing")
-            .hint("add `\"`; text of several lines begins and ends with `\"\"\"` on lines of their own"),
+            .hint("add `\"`; a multi-line string starts and ends with `\"\"\"` on separate lines"),
     );
 }
 
@@ -61,9 +61,13 @@ fn check_allowed(character: char, span: Span, out: &mut DiagnosticSink) {
     if is_forbidden(character) {
         let shown: String = visible(character).collect();
         out.error(
-            RawDiagnostic::new(Code::ForbiddenCharacter, span, format!("the character `{shown}` in text"))
-                .because("control characters and those that turn the direction of writing can hide what a file says")
-                .hint(format!("write it as an escape: `\\u{{{:x}}}`", u32::from(character))),
+            RawDiagnostic::new(
+                Code::ForbiddenCharacter,
+                span,
+                format!("the character `{shown}` in a string"),
+            )
+            .because("control characters and bidirectional overrides can hide a file's real content")
+            .hint(format!("write it as an escape: `\\u{{{:x}}}`", u32::from(character))),
         );
     }
 }
@@ -101,8 +105,12 @@ fn escape(cursor: &mut Cursor<'_>, out: &mut DiagnosticSink) -> Option<char> {
     }
     let written = cursor.slice(start);
     out.error(
-        RawDiagnostic::new(Code::BadEscape, cursor.since(start), format!("{} is no escape", quote(written)))
-            .hint(format!("a single backslash is written twice: {}", quote(&format!("\\{written}")))),
+        RawDiagnostic::new(
+            Code::BadEscape,
+            cursor.since(start),
+            format!("{} isn't a valid escape sequence", quote(written)),
+        )
+        .hint(format!("a single backslash is written twice: {}", quote(&format!("\\{written}")))),
     );
     next
 }
@@ -114,7 +122,7 @@ fn unicode_escape(cursor: &mut Cursor<'_>, out: &mut DiagnosticSink, start: usiz
     let number = u32::from_str_radix(digits, 16).ok().filter(|_| open && closed && digits.len() <= 6);
     let character = number.and_then(char::from_u32);
     if character.is_none() {
-        let message = format!("{} names no character", quote(cursor.slice(start)));
+        let message = format!("{} isn't a Unicode character", quote(cursor.slice(start)));
         out.error(
             RawDiagnostic::new(Code::BadEscape, cursor.since(start), message)
                 .because("`\\u` is followed by one to six hexadecimal digits in braces, the number of a Unicode character")
@@ -151,9 +159,9 @@ pub(super) fn raw(cursor: &mut Cursor<'_>, out: &mut DiagnosticSink) -> Text {
                     RawDiagnostic::new(
                         Code::UnclosedString,
                         cursor.since(start),
-                        "this raw text doesn't end",
+                        "unclosed raw string",
                     )
-                    .because("raw text ends with quotes and as many `#` as it began with, on the same line")
+                    .because("a raw string ends on the same line, with a quote and as many `#` as it started with")
                     .hint(format!("add `{end}`")),
                 );
                 break;
@@ -199,8 +207,8 @@ fn several_lines(
     let opening = cursor.since(start);
     if !cursor.newline() {
         out.error(
-            RawDiagnostic::new(Code::BadMultiline, opening, "text behind the opening `\"\"\"`")
-                .hint("begin the text on the next line, or use single quotes `\"`"),
+            RawDiagnostic::new(Code::BadMultiline, opening, "content after the opening `\"\"\"`")
+                .hint("start the string on the next line, or use a single `\"`"),
         );
     }
     let mut pieces = Vec::new();
@@ -226,12 +234,8 @@ fn several_lines(
             }
             None => {
                 out.error(
-                    RawDiagnostic::new(
-                        Code::UnclosedString,
-                        opening,
-                        "this text of several lines doesn't end",
-                    )
-                    .hint("close it with the same quotes on a line of their own"),
+                    RawDiagnostic::new(Code::UnclosedString, opening, "unclosed multi-line string")
+                        .hint("close it with the same quotes on a line of their own"),
                 );
                 return Text { value: String::new(), span: opening, verbatim: None };
             }
@@ -251,7 +255,7 @@ fn dedent(pieces: &[Piece], opening: Span, out: &mut DiagnosticSink) -> String {
             RawDiagnostic::new(
                 Code::BadMultiline,
                 opening,
-                "the closing quotes of this text share their line with text",
+                "content before the closing quotes of a multi-line string",
             )
             .hint("put the closing quotes on a line of their own"),
         );
@@ -268,10 +272,11 @@ fn dedent(pieces: &[Piece], opening: Span, out: &mut DiagnosticSink) -> String {
         match line.strip_prefix(last) {
             Some(line) => value.extend(line.iter().map(|(Piece::Literal(c) | Piece::Escaped(c))| *c)),
             None => {
-                let message = format!("line {} of this text is indented otherwise than its end", index + 1);
+                let message =
+                    format!("line {} of this string isn't indented like the closing quotes", index + 1);
                 out.error(
                     RawDiagnostic::new(Code::BadMultiline, opening, message)
-                        .hint("indent each line with the same blanks as the closing quotes, or more"),
+                        .hint("start each line with the same whitespace as the closing quotes"),
                 );
             }
         }

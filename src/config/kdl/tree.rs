@@ -72,14 +72,14 @@ impl Value {
     /// Returns the kind of the value, for complaints.
     pub(crate) fn kind(&self) -> &'static str {
         match self {
-            Self::Text(_) => "text",
+            Self::Text(_) => "a string",
             Self::Number(number) if integer(number).is_none() => "a number with a fraction or an exponent",
             Self::Number(_) => "a number",
             Self::NotFinite => "infinity",
             Self::Bool(true) => "`#true`",
             Self::Bool(false) => "`#false`",
             Self::Null => "`#null`",
-            Self::Bad(_) => "something unreadable",
+            Self::Bad(_) => "an invalid value",
         }
     }
 }

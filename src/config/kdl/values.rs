@@ -33,7 +33,7 @@ impl Parser<'_, '_> {
         self.cursor.eat(")");
         let finding =
             RawDiagnostic::new(Code::BadAnnotation, self.cursor.since(start), "not a type annotation");
-        Err(self.complain(finding.hint("remove it, or put the text into quotes")))
+        Err(self.complain(finding.hint("remove it, or quote the string")))
     }
 
     /// A value; always moves on.
@@ -64,17 +64,19 @@ impl Parser<'_, '_> {
                 "a list is written without brackets and commas: `command \"migrate\" \"--to\" \"latest\"`"
                     .to_owned()
             }
-            Some(_) if written.contains('\\') => {
-                "text with a `\\` needs quotes, and the `\\` is doubled".to_owned()
-            }
+            Some(_) if written.contains('\\') => "quote the string and double each `\\`".to_owned(),
             Some(_) if written.len() > 1 && written.len() < 60 => {
-                format!("text with such signs needs quotes: \"{written}\"")
+                format!("a string with these characters needs quotes: \"{written}\"")
             }
-            _ => "remove it, or put the text into quotes".to_owned(),
+            _ => "remove it, or quote the string".to_owned(),
         };
         self.complain(
-            RawDiagnostic::new(Code::ForbiddenCharacter, span, format!("{} outside of text", quote(written)))
-                .hint(hint),
+            RawDiagnostic::new(
+                Code::ForbiddenCharacter,
+                span,
+                format!("{} outside a string", quote(written)),
+            )
+            .hint(hint),
         )
     }
 
@@ -89,7 +91,7 @@ impl Parser<'_, '_> {
             // A comment as shells write it: nothing behind it is meant as KDL.
             self.cursor.take_while(|c| !is_newline(c));
             let finding =
-                RawDiagnostic::new(Code::BadKeyword, self.cursor.since(start), "`#` begins no comment");
+                RawDiagnostic::new(Code::BadKeyword, self.cursor.since(start), "`#` doesn't start a comment");
             return Value::Bad(self.complain(finding.hint("a comment begins with `//`")));
         }
         let written = self.cursor.slice(start);
@@ -109,7 +111,7 @@ impl Parser<'_, '_> {
         let finding = RawDiagnostic::new(
             Code::BadKeyword,
             self.cursor.since(start),
-            format!("{} is no word", quote(written)),
+            format!("{} isn't a keyword", quote(written)),
         );
         Value::Bad(self.complain(finding.hint(hint)))
     }
@@ -133,7 +135,7 @@ impl Parser<'_, '_> {
         if is_keyword(written) {
             let finding =
                 RawDiagnostic::new(Code::BareKeyword, span, format!("{} without `#`", quote(written)));
-            let hint = format!("write `#{written}`, or \"{written}\" if the text is meant");
+            let hint = format!("write `#{written}`, or \"{written}\" for a string");
             return Value::Bad(self.complain(finding.hint(hint)));
         }
         Value::Text(Text { value: written.to_owned(), span, verbatim: Some(start) })
@@ -154,16 +156,17 @@ impl Parser<'_, '_> {
     fn bad_number(&mut self, written: &str, span: Span) -> ErrorGuaranteed {
         let number = written.trim_end_matches([',', ':']);
         let hint = if number != written && is_number(number) {
-            "values are set apart by spaces alone".to_owned()
+            "values are separated by spaces only".to_owned()
         } else if written.starts_with(['.', '+', '-']) || written.ends_with('.') {
             "a fraction has digits on both sides of the point: `0.5`".to_owned()
         } else if written.len() > 40 {
-            "text needs quotes".to_owned()
+            "a string needs quotes".to_owned()
         } else {
-            format!("text needs quotes: \"{written}\"")
+            format!("a string needs quotes: \"{written}\"")
         };
         self.complain(
-            RawDiagnostic::new(Code::BadNumber, span, format!("{} is no number", quote(written))).hint(hint),
+            RawDiagnostic::new(Code::BadNumber, span, format!("{} isn't a valid number", quote(written)))
+                .hint(hint),
         )
     }
 
@@ -184,7 +187,9 @@ impl Parser<'_, '_> {
         let span = Span::new(start, text.span.end);
         let hint = if hashed { "remove the `r`" } else { "write #\"…\"#" };
         Value::Bad(
-            self.complain(RawDiagnostic::new(Code::OldRawString, span, "raw text of KDL 1").hint(hint)),
+            self.complain(
+                RawDiagnostic::new(Code::OldRawString, span, "raw string in KDL 1 syntax").hint(hint),
+            ),
         )
     }
 }

@@ -10,7 +10,7 @@ use crate::reference::{self, FLAG, field};
 use crate::value::path;
 
 pub(super) const FIELDS: &[reference::Field] =
-    &[field("copy", FLAG, "Whether the empty volume gets the image's files.", "copy=#false")
+    &[field("copy", FLAG, "Copy the image's files into the volume while it is empty.", "copy=#false")
         .default("`#true`")];
 
 pub(super) fn read(field: &Field<'_>, owner: &str, out: &mut DiagnosticSink) -> Item<AnonymousVolume> {

@@ -25,10 +25,10 @@ pub(super) fn read(field: &Field<'_>, _: &str, out: &mut DiagnosticSink) -> Item
         let finding = RawDiagnostic::new(
             Code::BadDevice,
             kind.span,
-            format!("{} is no kind of device", quote(&kind.value)),
+            format!("{} isn't a valid device kind", quote(&kind.value)),
         );
         let hint = if kind.value.starts_with("/dev/") {
-            "a path belongs into `devices`".to_owned()
+            "use `devices` for a device path".to_owned()
         } else {
             field.example()
         };
@@ -49,7 +49,7 @@ pub(super) fn refuse_repeats(kinds: &[Spanned<String>], out: &mut DiagnosticSink
                 kind.span,
                 format!("`{}` is given twice", kind.value),
             );
-            out.error(finding.hint("write their number behind the kind").see(first, "first given here"));
+            out.error(finding.hint("write the count after the kind").see(first, "first given here"));
         }
     }
 }

@@ -21,13 +21,13 @@ pub(super) const FIELDS: &[reference::Field] = &[
     field(
         "from",
         "a path",
-        "A file or directory on the machine that deploys, relative to the config file. Files that can be executed stay so.",
+        "Local file or directory to upload, relative to the config file. The executable bit is preserved.",
         "from=\"conf.d\"",
     ),
     field(
         "executable",
         FLAG,
-        "With a text: whether it is a program. A text is taken as it stands, without references.",
+        "Make a file with inline content executable. References in inline content aren't expanded.",
         "executable=#true",
     )
     .default("`#false`"),
@@ -49,9 +49,13 @@ pub(super) fn read(field: &Field<'_>, owner: &str, out: &mut DiagnosticSink) -> 
             (None, vec![FileEntry { name: String::new(), content, executable, summary: None }])
         }
         _ => {
-            let finding = RawDiagnostic::new(Code::BadFile, field.whole, "this file has no content, or two");
-            let hint = "write its text behind its path, with `executable` if need be; or write `from=\"FILE\"` alone";
-            return Err(out.error(finding.because("a file has a text, or comes from a file").hint(hint)));
+            let finding = RawDiagnostic::new(
+                Code::BadFile,
+                field.whole,
+                "this file needs exactly one source of content",
+            );
+            let hint = "write the content after the path, optionally with `executable`; or write only `from=\"FILE\"`";
+            return Err(out.error(finding.because("a file has either inline content or `from`").hint(hint)));
         }
     };
     let file = ConfigFile { path: target.value.clone(), from, entries };

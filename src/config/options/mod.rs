@@ -18,135 +18,135 @@ use crate::print;
 use crate::raw_diagnostic::{DiagnosticSink, ErrorGuaranteed};
 use crate::read::values::{self, Read};
 use crate::read::{self, Fields};
-use crate::reference::{COUNT, FLAG, Field, SIZE, TEXT, field};
+use crate::reference::{COUNT, FLAG, Field, SIZE, TEXT, TEXTS, field};
 use crate::span::Spanned;
 use crate::value::{capability, device, path, user};
 
 pub(crate) const OPTIONS: &[OptionRow] = &[
     OptionRow {
-        field: field("user", TEXT, "Who runs it: a name or number, with `:` and a group if need be.", "user \"app:app\"")
-        .default("the image's"),
+        field: field("user", TEXT, "User that the container runs as: a name or UID, optionally followed by `:` and a group.", "user \"app:app\"")
+        .default("from the image"),
         read: |reader, options| options.user = reader.one(user::read),
         value: |options| Value::Text(options.user.clone()),
     },
     OptionRow {
-        field: field("workdir", "a path", "Where it starts.", "workdir \"/srv\"").default("the image's"),
+        field: field("workdir", "a path", "Working directory.", "workdir \"/srv\"").default("from the image"),
         read: |reader, options| options.workdir = reader.one(|field, out| Ok(path::read(values::text(field, out)?, out)?.value)),
         value: |options| Value::Text(options.workdir.clone()),
     },
     OptionRow {
-        field: field("read-only-root", FLAG, "Whether its root file system can't be written.", "read-only-root #true")
+        field: field("read-only-root", FLAG, "Mount the root file system read-only.", "read-only-root #true")
         .default("`#false`"),
         read: |reader, options| options.read_only_root = reader.flag() == Some(true),
         value: |options| Value::Flag(options.read_only_root),
     },
     OptionRow {
-        field: field("no-new-privileges", FLAG, "Whether its programs can't gain privileges by executing others. `sudo` and `su` need `#false`.", "no-new-privileges #false")
+        field: field("no-new-privileges", FLAG, "Prevent processes from gaining privileges, for example through setuid programs. `sudo` and `su` need `#false`. Has no effect with `privileged`. Compose services default to `#false`.", "no-new-privileges #false")
         .default("`#true`"),
         read: |reader, options| options.new_privileges = reader.flag() == Some(false),
         value: |options| Value::Flag(!options.new_privileges),
     },
     OptionRow {
-        field: field("cap-add", "names of capabilities", "Capabilities beyond the defaults (Docker's less NET_RAW). An admin has to deploy them first, or each node allow them: `allow-capabilities`.", "cap-add \"NET_ADMIN\"")
+        field: field("cap-add", "a list of capabilities", "Linux capabilities to add. The default set is Docker's without NET_RAW. An admin must deploy them first, or each node must allow them with `allow-capabilities`.", "cap-add \"NET_ADMIN\"")
         .repeats(),
         read: |reader, options| options.cap_add = reader.list(|text, out| capability::read(&text, false, out)),
         value: |options| Value::Texts(options.cap_add.clone()),
     },
     OptionRow {
-        field: field("cap-drop", "names of capabilities", "Capabilities taken away; `ALL` takes all.", "cap-drop \"ALL\"").repeats(),
+        field: field("cap-drop", "a list of capabilities", "Linux capabilities to drop. `ALL` drops every capability.", "cap-drop \"ALL\"").repeats(),
         read: |reader, options| options.cap_drop = reader.list(|text, out| capability::read(&text, true, out)),
         value: |options| Value::Texts(options.cap_drop.clone()),
     },
     OptionRow {
-        field: field("devices", "paths", "Devices of the node that it may use. An admin has to deploy them first, or each node allow them: `allow-devices`.", "devices \"/dev/fuse\"").repeats(),
+        field: field("devices", "a list of paths", "Node devices that the container may use. An admin must deploy them first, or each node must allow them with `allow-devices`.", "devices \"/dev/fuse\"").repeats(),
         read: |reader, options| options.devices = reader.list(device::read),
         value: |options| Value::Texts(options.devices.clone()),
     },
     OptionRow {
-        field: field("device", "a kind and a number", "Devices that it gets for itself, of those that the node's CDI specifications name. It is placed where so many are free, and its updates are stop-first.", "device \"nvidia.com/gpu\" 1").repeats(),
+        field: field("device", "a CDI kind and an integer", "CDI devices, such as GPUs, for the container's exclusive use. The container is placed on a node that has this many free. Updates are stop-first.", "device \"nvidia.com/gpu\" 1").repeats(),
         read: |reader, options| options.cdi_devices = reader.each(devices::read),
         value: |options| Value::Lines(options.cdi_devices.iter().map(devices::print).collect()),
     },
     OptionRow {
-        field: field("file", "a path, and a text or `from`", "A file or directory that travels with the deploy and can't be written. A change replaces the replicas. All files of a project have at most 1 MiB; they aren't secret.", "file \"/etc/nginx/nginx.conf\" from=\"nginx.conf\"")
+        field: field("file", "a path, then a string or `from`", "Read-only file or directory that is uploaded with the deploy. A change replaces the replicas. A project's files are limited to 1 MiB in total, and aren't secret.", "file \"/etc/nginx/nginx.conf\" from=\"nginx.conf\"")
             .repeats()
             .with(files::FIELDS),
         read: |reader, options| options.files = reader.each(files::read),
         value: |options| Value::Files(options.files.clone()),
     },
     OptionRow {
-        field: field("mount", "a path of the node", "A file or directory of the node, within its setting `allow-mounts` or granted with `--allow-mount`. The service stays on the node that it gets first, unless `place node` names another.", "mount \"/srv/data\" path=\"/data\"")
+        field: field("mount", "a path on the node", "Bind mount of a file or directory on the node. The path must be within the node's `allow-mounts`, or be granted with `--allow-mount`. The service stays on the node where it is first placed, unless `place node` names another.", "mount \"/srv/data\" path=\"/data\"")
             .repeats()
             .with(mounts::FIELDS),
         read: |reader, options| options.mounts = reader.each(mounts::read),
         value: |options| Value::Lines(options.mounts.iter().map(mounts::print).collect()),
     },
     OptionRow {
-        field: field("shm-size", SIZE, "Size of `/dev/shm`. What is stored there counts towards its `memory`.", "shm-size \"256M\"").default("64M"),
+        field: field("shm-size", SIZE, "Size of `/dev/shm`. Its content counts towards `memory`.", "shm-size \"256M\"").default("64M"),
         read: |reader, options| options.shm_size = reader.one(|field, out| Ok(values::size(field, 1, out)?.value)),
         value: |options| Value::Text(options.shm_size.map(|size| size.to_string())),
     },
     OptionRow {
-        field: field("hostname", "a host name", "Its own host name. Other containers find it by `alias`.", "hostname \"rabbit\"")
-            .default("with a persistent volume the service's name, else the alloc's"),
+        field: field("hostname", "a host name", "Host name inside the container. Use `alias` for a name that other containers can resolve.", "hostname \"rabbit\"")
+            .default("the service name with a persistent volume, otherwise the alloc ID"),
         read: |reader, options| options.hostname = reader.one(|field, out| settings::host_name(&values::text(field, out)?, out)),
         value: |options| Value::Text(options.hostname.clone()),
     },
     OptionRow {
-        field: field("extra-hosts", "names and addresses", "Further lines of its `/etc/hosts`. `host-gateway` stands for the node's address.", "extra-hosts { legacy \"10.0.0.9\" }"),
+        field: field("extra-hosts", "a map of names to addresses", "Additional `/etc/hosts` entries. `host-gateway` means the node's address.", "extra-hosts { legacy \"10.0.0.9\" }"),
         read: |reader, options| options.extra_hosts = reader.pairs(settings::extra_host),
         value: |options| Value::pairs(&options.extra_hosts),
     },
     OptionRow {
-        field: field("ulimits", "names and limits", "Limits of its processes, named as in getrlimit(2): a number, `unlimited`, or `SOFT:HARD`. `nice` and `rtprio` count as the capability SYS_NICE.", "ulimits nofile=\"4096:8192\" memlock=\"unlimited\"")
+        field: field("ulimits", "a map of names to limits", "Resource limits, named as in getrlimit(2). Each is an integer, `unlimited` or `SOFT:HARD`. `nice` and `rtprio` need the same permission as the capability SYS_NICE.", "ulimits nofile=\"4096:8192\" memlock=\"unlimited\"")
             .default("`nofile=\"65536:1048576\"`"),
         read: |reader, options| options.ulimits = reader.pairs(settings::ulimit),
         value: |options| Value::pairs(&options.ulimits),
     },
     OptionRow {
-        field: field("sysctls", "names and values", "Kernel settings that belong to the container: `kernel.shm…`, `kernel.msg…`, `kernel.sem`, `fs.mqueue.…`.", "sysctls kernel.shmmax=1073741824"),
+        field: field("sysctls", "a map of names to values", "Namespaced kernel parameters: `kernel.shm…`, `kernel.msg…`, `kernel.sem` and `fs.mqueue.…`.", "sysctls kernel.shmmax=1073741824"),
         read: |reader, options| options.sysctls = reader.pairs(settings::sysctl),
         value: |options| Value::pairs(&options.sysctls),
     },
     OptionRow {
-        field: field("groups", "names or numbers, as texts", "Further groups of its program.", "groups \"video\" \"999\"").repeats(),
+        field: field("groups", TEXTS, "Supplementary groups, by name or GID.", "groups \"video\" \"999\"").repeats(),
         read: |reader, options| options.groups = reader.list(settings::group),
         value: |options| Value::Texts(options.groups.clone()),
     },
     OptionRow {
-        field: field("pids", COUNT, "Most processes and threads.", "pids 20000").default("4096"),
+        field: field("pids", COUNT, "Maximum number of processes and threads.", "pids 20000").default("4096"),
         read: |reader, options| options.pids = reader.one(|field, out| Ok(values::count(field, 1..=PIDS_LIMIT_MAX, out)?.value)),
         value: |options| Value::Lines(options.pids.iter().map(u32::to_string).collect()),
     },
     OptionRow {
-        field: field("tty", FLAG, "Whether its program has a terminal. Both of its outputs are then stdout.", "tty #true").default("`#false`"),
+        field: field("tty", FLAG, "Allocate a terminal. This merges stderr into stdout.", "tty #true").default("`#false`"),
         read: |reader, options| options.tty = reader.flag() == Some(true),
         value: |options| Value::Flag(options.tty),
     },
     OptionRow {
-        field: field("init", FLAG, "Whether a small first process passes signals on to its program and reaps orphans.", "init #true").default("`#false`"),
+        field: field("init", FLAG, "Run a small init process that forwards signals and reaps orphaned processes.", "init #true").default("`#false`"),
         read: |reader, options| options.init = reader.flag() == Some(true),
         value: |options| Value::Flag(options.init),
     },
     OptionRow {
-        field: field("keep-writes", FLAG, "Whether the writable layer outlives crashes, `mill restart` and `mill stop`, until the service changes or the replica leaves its node. Restarts are then stop-first. With `disk`, a reboot empties it.", "keep-writes #true").default("`#false`"),
+        field: field("keep-writes", FLAG, "Keep the writable layer across crashes, `mill restart` and `mill stop`, until the service changes or the replica leaves its node. Restarts are then stop-first. With `disk`, a reboot empties the layer.", "keep-writes #true").default("`#false`"),
         read: |reader, options| options.keep_writes = reader.flag() == Some(true),
         value: |options| Value::Flag(options.keep_writes),
     },
     OptionRow {
-        field: field("anonymous-volume", "a path", "A persistent volume that each replica has for itself and passes on to its successor, so updates are stop-first. A task gets a temporary directory.", "anonymous-volume \"/cache\"")
+        field: field("anonymous-volume", "a path", "Persistent volume for each replica. A replica's replacement inherits the volume, so updates are stop-first. A task gets a temporary directory instead.", "anonymous-volume \"/cache\"")
             .repeats()
             .with(anonymous_volumes::FIELDS),
         read: |reader, options| options.anonymous_volumes = reader.each(anonymous_volumes::read),
         value: |options| Value::Lines(options.anonymous_volumes.iter().map(anonymous_volumes::print).collect()),
     },
     OptionRow {
-        field: field("privileged", FLAG, "Whether it has all capabilities and devices of its node, and no filter for system calls. An admin has to deploy it first.", "privileged #true").default("`#false`"),
+        field: field("privileged", FLAG, "Grant all capabilities and all devices of the node, and disable the seccomp filter. An admin must deploy it first.", "privileged #true").default("`#false`"),
         read: |reader, options| options.privileged = reader.flag() == Some(true),
         value: |options| Value::Flag(options.privileged),
     },
     OptionRow {
-        field: field("metadata", FLAG, "Whether it may ask the cloud's metadata service. An admin has to deploy it first. The node's kernel must map ports.", "metadata #true").default("`#false`"),
+        field: field("metadata", FLAG, "Allow access to the cloud's metadata service. An admin must deploy it first. The node's kernel must support port mapping.", "metadata #true").default("`#false`"),
         read: |reader, options| options.metadata = reader.flag() == Some(true),
         value: |options| Value::Flag(options.metadata),
     },

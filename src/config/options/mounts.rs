@@ -10,8 +10,9 @@ use crate::reference::{self, FLAG, field};
 use crate::value::path;
 
 pub(super) const FIELDS: &[reference::Field] = &[
-    field("path", "a path", "Where it is mounted.", "path=\"/data\"").default("the same as on the node"),
-    field("read-only", FLAG, "Whether it can't be written.", "read-only=#true").default("`#false`"),
+    field("path", "a path", "Mount point in the container.", "path=\"/data\"")
+        .default("the same as on the node"),
+    field("read-only", FLAG, "Mount the path read-only.", "read-only=#true").default("`#false`"),
 ];
 
 pub(super) fn read(field: &Field<'_>, owner: &str, out: &mut DiagnosticSink) -> Item<NodeMount> {

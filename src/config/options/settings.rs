@@ -85,9 +85,9 @@ pub(super) fn extra_host(
         let finding = RawDiagnostic::new(
             Code::BadNetwork,
             address.span,
-            format!("{} is no address", quote(&address.value)),
+            format!("{} isn't a valid address", quote(&address.value)),
         );
-        let finding = finding.because("`/etc/hosts` leads from names to addresses");
+        let finding = finding.because("`/etc/hosts` maps names to IP addresses");
         return Err(out.error(finding.hint("for example \"10.0.0.9\", or \"host-gateway\" for the node")));
     }
     Ok(address.value.clone())
@@ -113,8 +113,11 @@ pub(super) fn ulimit(name: &Text, value: &Text, out: &mut DiagnosticSink) -> Res
         .zip(limit(hard))
         .filter(|(soft, hard)| soft.unwrap_or(u64::MAX) <= hard.unwrap_or(u64::MAX));
     read.map(|(soft, hard)| Ulimit { soft, hard }).ok_or_else(|| {
-        let finding =
-            RawDiagnostic::new(Code::OutOfRange, value.span, format!("{} is no limit", quote(&value.value)));
+        let finding = RawDiagnostic::new(
+            Code::OutOfRange,
+            value.span,
+            format!("{} isn't a valid limit", quote(&value.value)),
+        );
         let finding =
             finding.because("a limit is a number or `unlimited`, and a soft one is at most the hard one");
         out.error(finding.hint("for example 65536, or \"4096:8192\""))
@@ -129,10 +132,10 @@ pub(super) fn sysctl(name: &Text, value: &Text, out: &mut DiagnosticSink) -> Res
     let finding = RawDiagnostic::new(
         Code::BadChoice,
         name.span,
-        format!("{} isn't the container's own", quote(&name.value)),
+        format!("{} can't be set for a single container", quote(&name.value)),
     );
     let reason = format!(
-        "containers share their node's network and kernel; their own are `fs.mqueue.…`, {}",
+        "containers share their node's network and kernel; the namespaced parameters are `fs.mqueue.…`, {}",
         listed(&SYSCTLS)
     );
     Err(out.error(finding.because(reason).hint("set it on the nodes, by a file in /etc/sysctl.d")))
@@ -140,8 +143,11 @@ pub(super) fn sysctl(name: &Text, value: &Text, out: &mut DiagnosticSink) -> Res
 
 pub(super) fn group(name: Text, out: &mut DiagnosticSink) -> Read<String> {
     if name.value.contains(|c: char| c == ':' || c.is_whitespace() || c.is_control()) {
-        let finding =
-            RawDiagnostic::new(Code::BadUser, name.span, format!("{} is no group", quote(&name.value)));
+        let finding = RawDiagnostic::new(
+            Code::BadUser,
+            name.span,
+            format!("{} isn't a valid group", quote(&name.value)),
+        );
         return Err(out.error(
             finding.because("a group is one name or number").hint("for example `groups \"video\" \"999\"`"),
         ));
@@ -154,8 +160,11 @@ fn check_name(name: &Text, most: usize, out: &mut DiagnosticSink) -> Result<(), 
     if (1..=most).contains(&name.value.len()) && name.value.bytes().all(is_fit) {
         return Ok(());
     }
-    let finding =
-        RawDiagnostic::new(Code::BadHost, name.span, format!("{} is no host name", quote(&name.value)));
+    let finding = RawDiagnostic::new(
+        Code::BadHost,
+        name.span,
+        format!("{} isn't a valid host name", quote(&name.value)),
+    );
     Err(out.error(
         finding
             .because(format!("it has at most {most} letters, digits, `.`, `-` and `_`"))

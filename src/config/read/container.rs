@@ -57,8 +57,11 @@ fn image(field: &Field<'_>, out: &mut DiagnosticSink) -> Result<Spanned<ImageRef
     let text = text(field, out)?;
     let image = text.value.parse().map(|image| Spanned::new(image, text.span));
     image.map_err(|error: ImageError| {
-        let finding =
-            RawDiagnostic::new(Code::BadImage, text.span, format!("{} names no image", quote(&text.value)));
+        let finding = RawDiagnostic::new(
+            Code::BadImage,
+            text.span,
+            format!("{} isn't a valid image reference", quote(&text.value)),
+        );
         let lower = text.value.to_lowercase();
         let lower = lower.split_once("://").map_or(lower.as_str(), |(_, name)| name);
         let meant = (lower.len() < 60 && lower.parse::<ImageRef>().is_ok())
@@ -89,9 +92,9 @@ pub(super) fn refuse_no_program(field: &Field<'_>, words: &[TemplateText], out: 
     let finding = RawDiagnostic::new(
         Code::EmptyText,
         first.span,
-        format!("`{}` begins with an empty text", field.known.name),
+        format!("`{}` starts with an empty string", field.known.name),
     );
-    out.error(finding.because("its first text is the program").hint(field.example()));
+    out.error(finding.because("the first string is the program to run").hint(field.example()));
 }
 
 fn env(field: &Field<'_>, out: &mut DiagnosticSink) -> Vec<Variable> {
@@ -126,7 +129,7 @@ fn refuse_property(child: &Node, out: &mut DiagnosticSink) -> Option<ErrorGuaran
         _ => "give each variable a line of its own".to_owned(),
     };
     let finding = RawDiagnostic::new(Code::UnexpectedProperty, key.span, message);
-    Some(out.error(finding.because("a variable has one text as its value").hint(hint)))
+    Some(out.error(finding.because("a variable's value is a single string").hint(hint)))
 }
 
 fn variable_value(
@@ -136,7 +139,7 @@ fn variable_value(
 ) -> Result<TemplateText, ErrorGuaranteed> {
     let name = &child.name.value;
     let finding = |code, span, message: String| {
-        RawDiagnostic::new(code, span, message).because("a variable has one text as its value")
+        RawDiagnostic::new(code, span, message).because("a variable's value is a single string")
     };
     if let Some(block) = &child.block {
         let message = format!("the variable {} has a block", quote(name));
@@ -150,7 +153,7 @@ fn variable_value(
         [entry] => match &entry.value {
             Value::Text(_) | Value::Bad(_) => word(field, entry, out),
             other => {
-                let message = format!("the variable {} is {}, not text", quote(name), other.kind());
+                let message = format!("the variable {} is {}, not a string", quote(name), other.kind());
                 let hint = match other {
                     Value::Number(number) if number.len() < 40 => format!("put it into quotes: \"{number}\""),
                     Value::Bool(value) => format!("put it into quotes: \"{value}\""),
@@ -211,8 +214,11 @@ fn port_name(field: &Field<'_>, entry: &Entry, out: &mut DiagnosticSink) -> Read
     let text = plain(field, entry, out)?;
     let name: Spanned<PortName> = name::read("port", &text.value, text.span, out)?;
     if text.value.bytes().all(|b| b.is_ascii_digit()) {
-        let finding =
-            RawDiagnostic::new(Code::BadName, text.span, format!("{} can't name a port", quote(&text.value)));
+        let finding = RawDiagnostic::new(
+            Code::BadName,
+            text.span,
+            format!("{} isn't a valid port name", quote(&text.value)),
+        );
         let finding =
             finding.because("a port without a name is called by its number, so a name needs a letter");
         return Err(out.error(finding.hint("for example `port \"metrics\" 9090`")));
@@ -273,18 +279,17 @@ fn volume_kind(
     match (size.map(|size| size.value), ephemeral, source) {
         (size, false, None) => Ok(VolumeKind::Persistent { size }),
         (_, true, None) if shared => Err(out.error(refuse(
-            "a volume both ephemeral and shared",
+            "a volume can't be both ephemeral and shared",
             "remove `ephemeral` to share it, or `shared` to give each replica its own",
         ))),
         (size, true, None) => Ok(VolumeKind::Ephemeral { size }),
         (None, false, Some(source)) => Ok(VolumeKind::Nfs { source }),
         (_, true, Some(_)) => {
-            Err(out.error(refuse("a volume both ephemeral and of a file server", "remove one of them")))
+            Err(out.error(refuse("an NFS volume can't be ephemeral", "remove one of them")))
         }
-        (Some(_), false, Some(_)) => Err(out.error(refuse(
-            "a volume with a size and of a file server",
-            "remove `size`: the server decides it",
-        ))),
+        (Some(_), false, Some(_)) => {
+            Err(out.error(refuse("an NFS volume can't have a size", "remove `size`: the server decides it")))
+        }
     }
 }
 
@@ -298,7 +303,7 @@ pub(super) fn secret_name(
     }
     // It may be a password, so it isn't repeated.
     let message = match field.known.name {
-        "secret" => format!("{} names no secret", quote(&text.value)),
+        "secret" => format!("{} isn't a valid secret name", quote(&text.value)),
         name => format!("`{name}` takes {}", field.known.takes),
     };
     Err(out.error(RawDiagnostic::new(Code::BadSecretName, text.span, message).hint(field.example())))
@@ -354,8 +359,7 @@ fn one_place(
         (None, None, Some(label), None) => Place::Spread { label },
         (None, None, None, Some(name)) => Place::Node { name: name.value },
         _ => {
-            let finding =
-                RawDiagnostic::new(Code::PlaceKind, field.whole, "this place is of no kind, or of two");
+            let finding = RawDiagnostic::new(Code::PlaceKind, field.whole, "`place` needs exactly one rule");
             return Err(
                 out.error(finding.hint("write `place label=\"zone\" is=\"a\"` or `place spread=\"zone\"`"))
             );

@@ -60,7 +60,7 @@ fn refuse_argument(field: &Field<'_>, out: &mut DiagnosticSink) -> Option<ErrorG
         _ => field.example(),
     };
     let finding = RawDiagnostic::new(Code::ExtraValue, value.span, "`health` takes no value of its own");
-    Some(out.error(finding.because("it must say how health is asked for").hint(written)))
+    Some(out.error(finding.because("a health check needs a type, such as `path` or `tcp`").hint(written)))
 }
 
 fn probe(
@@ -85,8 +85,7 @@ fn probe(
     }
     match asked.as_slice() {
         [] => {
-            let finding =
-                RawDiagnostic::new(Code::HealthKind, fields.span, "this check doesn't say what to ask");
+            let finding = RawDiagnostic::new(Code::HealthKind, fields.span, "this health check has no type");
             Err(out.error(finding.hint("for example `health path=\"/health\"`, or `health tcp=#true`")))
         }
         [field] => one_probe(field, fields, container, out),
@@ -94,7 +93,7 @@ fn probe(
             let names: Vec<&str> = asked.iter().map(|field| field.known.name).collect();
             let finding =
                 RawDiagnostic::new(Code::HealthKind, second.span, format!("{} in one check", listed(&names)));
-            Err(out.error(finding.hint("keep one of them").see(first.span, "first asked here")))
+            Err(out.error(finding.hint("keep one of them").see(first.span, "first given here")))
         }
     }
 }
@@ -112,8 +111,7 @@ fn one_probe(
                 port.span,
                 "a port for a check that runs a program",
             );
-            let finding =
-                finding.because("the program runs inside the container and finds the port by itself");
+            let finding = finding.because("the command runs inside the container and doesn't use `port`");
             out.error(finding.hint("remove `port`"));
         }
         return match field.known.name {
@@ -141,10 +139,10 @@ fn is_optional(image: &Field<'_>) -> bool {
 /// Complains about fields that only a check by HTTP has.
 fn refuse_http_fields(fields: &Fields<'_>, out: &mut DiagnosticSink) {
     for field in ["host", "status"].into_iter().filter_map(|name| fields.one(name)) {
-        let message = format!("`{}` for a check that doesn't ask by HTTP", field.known.name);
+        let message = format!("`{}` requires an HTTP check", field.known.name);
         let finding = RawDiagnostic::new(Code::UnexpectedProperty, field.span, message);
-        let finding = finding.because("only an answer by HTTP has a host and a status");
-        out.error(finding.hint("ask by HTTP: `health path=\"/health\"`, or remove it"));
+        let finding = finding.because("only an HTTP check has a host and a status code");
+        out.error(finding.hint("use an HTTP check, such as `health path=\"/health\"`, or remove the field"));
     }
 }
 
@@ -160,7 +158,7 @@ fn status(field: &Field<'_>, out: &mut DiagnosticSink) -> Result<StatusCodes, Er
         _ => &entry_text(field, entry, out)?.value,
     };
     written.parse().map_err(|error: StatusCodesError| {
-        let message = format!("{} is no status of an answer", quote(written));
+        let message = format!("{} isn't a valid HTTP status code", quote(written));
         let finding = RawDiagnostic::new(Code::BadStatus, entry.span, message);
         out.error(finding.because(error.to_string()).hint(field.example()))
     })
@@ -176,9 +174,7 @@ fn path(field: &Field<'_>, out: &mut DiagnosticSink) -> Result<TemplateText, Err
             format!("{} doesn't begin with `/`", quote(&text.value)),
         );
         let hint = match text.value.as_str() {
-            url if url.contains("://") => {
-                "write the path alone; who is asked is settled by `port`".to_owned()
-            }
+            url if url.contains("://") => "write only the path; `port` selects the port to check".to_owned(),
             path if path.len() < 60 => format!("did you mean \"/{path}\"?"),
             _ => field.example(),
         };

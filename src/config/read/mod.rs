@@ -70,7 +70,7 @@ fn project_name(
     if found.as_str() != directory {
         let message = format!("the project is called `{found}`, after the directory {}", quote(directory));
         let finding = RawDiagnostic::new(Code::ProjectRenamed, fields.span, message);
-        out.warning(finding.hint(format!("say it in the file: `project \"{found}\"`")));
+        out.warning(finding.hint(format!("set the name in the file: `project \"{found}\"`")));
     }
     Ok(found)
 }

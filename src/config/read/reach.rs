@@ -24,8 +24,8 @@ const OWN_PORTS: [(u16, Protocol, &str); 8] = [
     (4400, Protocol::Tcp, "its API"),
     (4401, Protocol::Tcp, "other nodes"),
     (4402, Protocol::Udp, "other nodes"),
-    (4403, Protocol::Tcp, "its name server"),
-    (4403, Protocol::Udp, "its name server"),
+    (4403, Protocol::Tcp, "its DNS server"),
+    (4403, Protocol::Udp, "its DNS server"),
     (mill_model::mesh::PORT, Protocol::Udp, "the mesh"),
 ];
 const WEBSITES: &str = "websites";
@@ -68,10 +68,10 @@ fn check_own_port(
         OWN_PORTS.iter().find(|(number, protocol, _)| (*number, *protocol) == (at.number.get(), at.protocol));
     let Some((.., purpose)) = own else { return Ok(()) };
     let finding =
-        RawDiagnostic::new(Code::ListenClash, field.whole, format!("Mill has port {at} for {purpose}"));
+        RawDiagnostic::new(Code::ListenClash, field.whole, format!("Mill uses port {at} for {purpose}"));
     Err(out.error(finding.hint(match *purpose {
         WEBSITES => format!("`route \"*\" port={port}` serves every host name there"),
-        _ => "take another number".to_owned(),
+        _ => "choose another port".to_owned(),
     })))
 }
 
@@ -104,7 +104,7 @@ fn callers(
     let whole =
         if text.value.contains('/') { text.value.clone() } else { format!("{project}/{}", text.value) };
     whole.parse().map(|callers| Spanned::new(callers, text.span)).map_err(|_| {
-        let message = format!("{} names no service or task", quote(&text.value));
+        let message = format!("{} isn't a valid service or task name", quote(&text.value));
         let finding = RawDiagnostic::new(Code::BadName, text.span, message);
         let finding = finding
             .because("it takes `NAME`, `*` for the whole project, `PROJECT/NAME`, `PROJECT/*` or `*/*`");

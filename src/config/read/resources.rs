@@ -37,9 +37,9 @@ fn amount<T: Copy + Ord + Display>(
     if let Some((ceiling, reserve)) =
         ceiling.as_ref().zip(reserve.as_ref()).filter(|(most, own)| own.value > most.value)
     {
-        let message = format!("`{name}` reserves more than its ceiling of {}", ceiling.value);
+        let message = format!("`{name}` reserves more than its limit of {}", ceiling.value);
         let finding = RawDiagnostic::new(Code::OutOfRange, reserve.span, message);
-        out.error(finding.because("the rest could never be used").hint("reserve less, or raise the ceiling"));
+        out.error(finding.because("the rest could never be used").hint("reserve less, or raise the limit"));
     }
     Amount { ceiling, reserve }
 }
@@ -58,7 +58,7 @@ fn cores(field: &Field<'_>, out: &mut DiagnosticSink) -> Read<Millicores> {
             entry.span,
             format!("`{}` is finer than a thousandth of a core", field.known.name),
         );
-        let finding = finding.because("processor time is given out in thousandths of a core");
+        let finding = finding.because("CPU is allocated in thousandths of a core");
         return Err(out.error(finding.hint(field.example())));
     }
     #[expect(

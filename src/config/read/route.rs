@@ -89,7 +89,7 @@ fn check_rules(route: &model::Route, fields: &Fields<'_>, out: &mut DiagnosticSi
         refuse("compress", "`compress` with `protocol=\"h2c\"`", "remove it: gRPC has its own compression");
     }
     if redirect::leads_to_itself(route) {
-        let hint = "name another host or path; HTTP is redirected to HTTPS without being asked for";
+        let hint = "name another host or path; HTTP is redirected to HTTPS automatically";
         refuse("redirect", "the redirect leads to itself", hint);
     }
 }

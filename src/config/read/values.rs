@@ -14,6 +14,7 @@ use crate::draft::TemplateText;
 use crate::interpolate::{self, ReferenceError};
 use crate::kdl::{Entry, Text, Value, integer};
 use crate::raw_diagnostic::{DiagnosticSink, ErrorGuaranteed, RawDiagnostic, quote};
+use crate::reference::{TEXT, TEXTS};
 use crate::span::Spanned;
 
 /// The result of reading a value: with its place, or proof that a complaint was made.
@@ -44,7 +45,7 @@ pub(crate) fn wrong_type(field: &Field<'_>, entry: &Entry, out: &mut DiagnosticS
     }
     let message = format!("`{}` takes {}, not {}", field.known.name, field.known.takes, entry.value.kind());
     let hint = match (&entry.value, field.known.takes) {
-        (Value::Number(number), "text" | "texts") if number.len() < 40 => {
+        (Value::Number(number), TEXT | TEXTS) if number.len() < 40 => {
             format!("put it into quotes: \"{number}\"")
         }
         _ => field.example(),
@@ -67,7 +68,7 @@ pub(crate) fn check_nul(text: &Text, out: &mut DiagnosticSink) -> Result<(), Err
     match text.value.contains('\0') {
         false => Ok(()),
         true => Err(out.error(
-            RawDiagnostic::new(Code::NulCharacter, text.span, "NUL in a text")
+            RawDiagnostic::new(Code::NulCharacter, text.span, "NUL in a string")
                 .hint("remove `\\u{0}`, or encode the value"),
         )),
     }
@@ -129,7 +130,7 @@ pub(crate) fn templated(text: &Text, out: &mut DiagnosticSink) -> Result<Templat
                 let written = quote(&format!("${{{}}}", bad.inner));
                 let message = match bad.error {
                     ReferenceError::Unclosed => "`${` without `}`".to_owned(),
-                    _ => format!("{written} means nothing"),
+                    _ => format!("{written} isn't a valid reference"),
                 };
                 let finding = RawDiagnostic::new(Code::BadReference, span, message);
                 broken = Some(out.error(finding.because(bad.reason()).hint(bad.hint())));
@@ -195,7 +196,7 @@ pub(crate) fn duration_in(
     let read = humantime::parse_duration(&text.value);
     let Ok(duration) = read else {
         let unitless = text.value.parse::<u64>().is_ok();
-        let message = format!("{} is no duration", quote(&text.value));
+        let message = format!("{} isn't a valid duration", quote(&text.value));
         let hint = if unitless {
             "write the unit: \"10s\", \"5m\""
         } else {
@@ -224,8 +225,11 @@ pub(crate) fn size(field: &Field<'_>, least: u64, out: &mut DiagnosticSink) -> R
     }
     let text = plain(field, entry, out)?;
     let bytes: Bytes = text.value.parse().map_err(|error: SizeError| {
-        let finding =
-            RawDiagnostic::new(Code::BadSize, entry.span, format!("{} is no size", quote(&text.value)));
+        let finding = RawDiagnostic::new(
+            Code::BadSize,
+            entry.span,
+            format!("{} isn't a valid size", quote(&text.value)),
+        );
         out.error(finding.because(error.to_string()).hint(field.example()).maybe_hint(size_hint(&text.value)))
     })?;
     match bytes.0 >= least {

@@ -3,10 +3,10 @@
 use super::{DURATION, FLAG, Field, PORT_OF, REQUIRED, SIZE, field};
 
 pub(super) const ROUTE: &[Field] = &[
-    field("path", "a path", "Prefix of the path, on `/` borders.", "path=\"/api\"").default("/"),
-    field("websocket", FLAG, "Whether connections may become WebSockets.", "websocket=#true")
+    field("path", "a path", "Path prefix. It matches whole path segments.", "path=\"/api\"").default("/"),
+    field("websocket", FLAG, "Allow WebSocket upgrades.", "websocket=#true")
         .default("`#false`"),
-    field("protocol", "\"http\" or \"h2c\"", "What the service speaks: `h2c` for gRPC.", "protocol=\"h2c\"")
+    field("protocol", "\"http\" or \"h2c\"", "Protocol between the proxy and the service. Use `h2c` for gRPC.", "protocol=\"h2c\"")
         .default("http"),
     field(
         "https",
@@ -16,32 +16,37 @@ pub(super) const ROUTE: &[Field] = &[
     )
     .default("on"),
     PORT_OF,
-    field("redirect", "an address or a path", "Visitors are sent there, and the service isn't asked. An address without a path gets the request's path and query; `https://example.com/` doesn't.", "redirect=\"https://example.com\""),
-    flag("permanent", "With `redirect`: status 308, which browsers remember, in place of 307.", "permanent=#true"),
-    flag("strip-prefix", "The service gets the path without the route's, which is in `X-Forwarded-Prefix`.", "strip-prefix=#true"),
-    field("timeout", DURATION, "Longest wait for an answer, and for each further part of it. Visitors then get 504. WebSockets and requests for event streams have none.", "timeout=\"30s\"")
+    field("redirect", "a URL or a path", "Redirect requests instead of forwarding them to the service. A URL without a path keeps the request's path and query; `https://example.com/` doesn't.", "redirect=\"https://example.com\""),
+    flag("permanent", "Redirect with status 308, which browsers cache, instead of 307. Requires `redirect`.", "permanent=#true"),
+    flag("strip-prefix", "Remove the route's path prefix before forwarding, and pass it in `X-Forwarded-Prefix`.", "strip-prefix=#true"),
+    field("timeout", DURATION, "Maximum wait for a response, and for each further part of it. The client then gets 504. Doesn't apply to WebSockets and requests for event streams.", "timeout=\"30s\"")
         .default("none"),
-    field("max-body", SIZE, "Larger uploads get 413.", "max-body=\"10M\"").default("none"),
-    field("basic-auth", "the name of a secret", "Visitors need a name and password. The secret has `NAME:PASSWORD` on each line. The service gets the name in `X-Forwarded-User`, and no `Authorization`.", "basic-auth=\"staff\""),
+    field("max-body", SIZE, "Maximum size of a request body. Larger requests get 413.", "max-body=\"10M\"").default("none"),
+    field("basic-auth", "a secret name", "Require HTTP basic authentication. The secret has one `NAME:PASSWORD` per line. The service receives the name in `X-Forwarded-User`, and no `Authorization` header.", "basic-auth=\"staff\""),
     NETWORKS,
-    field("rate-limit", "requests, `/` and a time", "Each node takes so many requests of one client, also all at once. Further ones get 429. Of IPv6 a whole /64 is one client.", "rate-limit=\"600/m\""),
-    flag("sticky", "A cookie keeps each visitor with one replica for as long as that is healthy.", "sticky=#true"),
-    flag("compress", "Text, JSON and the like go out with gzip from 1 KB on, unless the service has compressed them.", "compress=#true"),
-    field("hsts", DURATION, "Browsers refuse plain HTTP at this host for so long, at most two years. `0s` takes that back.", "hsts=\"365d\""),
-    flag("access-log", "Requests are written to the log of the node's plane, without their query: at most 100 a second.", "access-log=#true"),
-    field("request-header", HEADER, "In the route's block: the service gets this header in place of the visitor's. `\"\"` removes it.", "request-header \"X-Stage\" \"test\"")
+    field("rate-limit", "a rate, as `REQUESTS/PERIOD`", "Rate limit per client and node. The whole allowance may be used in one burst. Further requests get 429. An IPv6 /64 counts as one client.", "rate-limit=\"600/m\""),
+    flag("sticky", "Sticky sessions: a cookie keeps each client on one replica while that replica is healthy.", "sticky=#true"),
+    flag("compress", "Compress text, JSON and similar responses of 1 KB or more with gzip, unless they are already compressed.", "compress=#true"),
+    field("hsts", DURATION, "HSTS: browsers refuse plain HTTP for this host for this long, at most two years. `0s` clears the policy.", "hsts=\"365d\""),
+    flag("access-log", "Write requests to the log of the node's data plane, without query strings. At most 100 requests per second are logged.", "access-log=#true"),
+    field("request-header", HEADER, "Set a request header, replacing the client's value. `\"\"` removes the header. Only valid in the route's block.", "request-header \"X-Stage\" \"test\"")
         .repeats(),
-    field("response-header", HEADER, "The same for responses, also for Mill's own.", "response-header \"Server\" \"\"").repeats(),
+    field("response-header", HEADER, "Set or remove a response header, like `request-header`. Also applies to responses that Mill generates.", "response-header \"Server\" \"\"").repeats(),
 ];
 
 pub(super) const LISTEN: &[Field] = &[
-    PORT_OF.default("the one of the same number, else the first"),
-    field("protocol", "\"tcp\" or \"udp\"", "Which of two ports with one number.", "protocol=\"tcp\"")
-        .default("that of the port"),
+    PORT_OF.default("the port with the same number, otherwise the first"),
+    field(
+        "protocol",
+        "\"tcp\" or \"udp\"",
+        "Transport protocol, if a TCP port and a UDP port have the same number.",
+        "protocol=\"tcp\"",
+    )
+    .default("the port's protocol"),
     field(
         "address",
         "\"all\" or \"127.0.0.1\"",
-        "With `127.0.0.1`, only programs of the nodes themselves reach it.",
+        "Listen address. With `127.0.0.1`, only processes on the nodes can connect.",
         "address=\"127.0.0.1\"",
     )
     .default("all"),
@@ -50,8 +55,8 @@ pub(super) const LISTEN: &[Field] = &[
 
 pub(super) const ALLOW: &[Field] = &[field(
     "from",
-    "names",
-    "`web` or `*` in the same project; `shop/web` or `shop/*` in another; `*/*` for all.",
+    "a list of names",
+    "Allowed services and tasks: `web` or `*` in the same project, `shop/web` or `shop/*` in another, `*/*` for all.",
     "from=\"shop/*\"",
 )
 .default(REQUIRED)
@@ -61,8 +66,8 @@ const HEADER: &str = "a name and a value";
 
 const NETWORKS: Field = field(
     "allow-networks",
-    "networks and addresses",
-    "Clients from elsewhere are refused.",
+    "a list of CIDR ranges and IP addresses",
+    "IP allowlist. All other clients are refused.",
     "allow-networks=\"10.0.0.0/8\"",
 )
 .default("all")

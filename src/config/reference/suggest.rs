@@ -50,13 +50,13 @@ pub(crate) fn suggest(name: &str, known: &'static [Field]) -> Option<String> {
         return Some(format!("did you mean `{meant}`?"));
     }
     if FILE.iter().any(|field| field.name == written) {
-        return Some(format!("`{written}` belongs to the top of the file: is a `}}` missing above?"));
+        return Some(format!("`{written}` is a top-level field: is a `}}` missing above?"));
     }
     let homes = homes_of(&written);
     if homes.is_empty() {
         return None;
     }
-    Some(format!("`{written}` belongs into {}", homes.join(" or ")))
+    Some(format!("`{written}` belongs in {}", homes.join(" or ")))
 }
 
 /// Returns the places in which a field is allowed: "a service", "`health`".

@@ -75,9 +75,9 @@ fn a_foreign_or_misplaced_name_is_explained() {
         ("environment", SERVICE, "did you mean `env`?"),
         ("image:", SERVICE, "write `image` without the colon"),
         ("Replica", SERVICE, "did you mean `replicas`?"),
-        ("interval", SERVICE, "`interval` belongs into `health`"),
-        ("replicas", TASK, "`replicas` belongs into a service"),
-        ("timeout", SERVICE, "`timeout` belongs into a task or `health` or `route`"),
+        ("interval", SERVICE, "`interval` belongs in `health`"),
+        ("replicas", TASK, "`replicas` belongs in a service"),
+        ("timeout", SERVICE, "`timeout` belongs in a task or `health` or `route`"),
         ("services", FILE, "did you mean `service`?"),
         ("mem_limit", SERVICE, "did you mean `memory`?"),
         ("restart_policy", SERVICE, "did you mean `restart`?"),
@@ -87,11 +87,49 @@ fn a_foreign_or_misplaced_name_is_explained() {
     assert_eq!(suggest("quux", SERVICE), None);
 }
 
-#[test]
-fn the_reference_shows_every_field() {
-    let text = reference();
-    for field in FILE.iter().chain(SERVICE).chain(TASK).chain(HEALTH).chain(ROUTE).chain(VOLUMES) {
-        assert!(text.contains(&format!("| `{}` |", field.name)), "{}", field.name);
+/// Returns every field at any depth, with the name of the field that contains it.
+fn all_fields() -> Vec<(Option<&'static str>, &'static Field)> {
+    let mut all = vec![];
+    let mut rest: Vec<(Option<&'static str>, &'static Field)> =
+        FILE.iter().map(|field| (None, field)).collect();
+    while let Some((parent, field)) = rest.pop() {
+        rest.extend(field.fields.iter().map(|nested| (Some(field.name), nested)));
+        all.push((parent, field));
     }
+    all
+}
+
+#[test]
+fn every_field_at_any_depth_is_in_the_section_of_its_parent() {
+    let text = reference();
+    for (parent, field) in all_fields() {
+        let title = match parent {
+            None => "Top-level fields".to_owned(),
+            Some(_) if OPTIONS.iter().any(|option| option.field == *field) => {
+                "Container options of services and tasks".to_owned()
+            }
+            Some(name) => format!("`{name}`"),
+        };
+        let below = text.split(&format!("# {title}\n")).nth(1).unwrap_or_default();
+        let section = below.lines().take_while(|line| !line.starts_with('#'));
+        let mut first_cells = section.filter_map(|line| line.split('|').nth(1));
+        let name = format!("`{}`", field.name);
+        assert!(first_cells.any(|cell| cell.contains(&name)), "{name} is missing under {title}");
+    }
+}
+
+/// `x-mill` in a Compose file converts its values by these types.
+#[test]
+fn the_type_of_a_field_accepts_its_example() {
+    for (_, field) in all_fields() {
+        let value = field.example.split([' ', '=']).nth(1).unwrap();
+        assert_eq!(field.takes_boolean(), value.starts_with('#'), "{}", field.example);
+        assert!(field.takes_number() || value.parse::<f64>().is_err(), "{}", field.example);
+    }
+}
+
+#[test]
+fn every_table_row_has_five_cells() {
+    let text = reference();
     assert!(text.lines().all(|line| !line.starts_with("| ") || line.matches(" | ").count() == 4), "{text}");
 }

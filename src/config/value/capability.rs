@@ -20,10 +20,10 @@ pub(crate) fn read(text: &Spanned<String>, dropped: bool, out: &mut DiagnosticSi
     if bare == ALL {
         let finding =
             RawDiagnostic::new(Code::BadCapability, text.span, "all capabilities can't be added at once");
-        let finding = finding.because("a program with all of them owns the node");
+        let finding = finding.because("a container with all capabilities can take over the node");
         return Err(out.error(finding.hint("name those that it needs: `cap-add \"NET_ADMIN\" \"SYS_NICE\"`")));
     }
-    let message = format!("{} is no capability", quote(&text.value));
+    let message = format!("{} isn't a valid capability", quote(&text.value));
     let finding = RawDiagnostic::new(Code::BadCapability, text.span, message);
     if out.is_full() {
         return Err(out.error(finding));

@@ -14,6 +14,6 @@ pub(crate) fn read(text: Spanned<String>, out: &mut DiagnosticSink) -> Read<Stri
     if below && straight {
         return Ok(text);
     }
-    let message = format!("{} is no device", quote(&text.value));
+    let message = format!("{} isn't a valid device", quote(&text.value));
     Err(out.error(RawDiagnostic::new(Code::BadDevice, text.span, message).hint("for example \"/dev/fuse\"")))
 }

@@ -20,14 +20,14 @@ pub(crate) fn read_name(text: &Text, out: &mut DiagnosticSink) -> Result<String,
         name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(&byte));
     let refuse = |message| RawDiagnostic::new(Code::BadHeader, text.span, message);
     if !is_token || name.len() > NAME_BYTES_MAX {
-        let finding = refuse(format!("{} is no name of a header", quote(&text.value)));
-        return Err(
-            out.error(finding.hint("name and value are two texts, without a colon: `\"X-Stage\" \"test\"`"))
-        );
+        let finding = refuse(format!("{} isn't a valid header name", quote(&text.value)));
+        return Err(out.error(
+            finding.hint("the name and the value are two strings, without a colon: `\"X-Stage\" \"test\"`"),
+        ));
     }
     if FRAMING.contains(&name.as_str()) {
-        let finding = refuse(format!("the header {} is Mill's to set", quote(&text.value)));
-        let finding = finding.because("it says where a message ends, or what becomes of its connection");
+        let finding = refuse(format!("the header {} is reserved for Mill", quote(&text.value)));
+        let finding = finding.because("the header controls message framing or the connection");
         return Err(
             out.error(finding.hint("remove the line; WebSockets need `websocket=#true` and nothing else"))
         );
@@ -40,8 +40,11 @@ pub(crate) fn read_value(text: &Text, out: &mut DiagnosticSink) -> Result<String
     if value.len() <= HEADER_VALUE_BYTES_MAX && value.bytes().all(|byte| matches!(byte, b' '..=b'~')) {
         return Ok(value.to_owned());
     }
-    let finding =
-        RawDiagnostic::new(Code::BadHeader, text.span, format!("{} is no value of a header", quote(value)));
+    let finding = RawDiagnostic::new(
+        Code::BadHeader,
+        text.span,
+        format!("{} isn't a valid header value", quote(value)),
+    );
     let finding = finding
         .because(format!("a value is one line of at most {HEADER_VALUE_BYTES_MAX} characters of ASCII"));
     Err(out.error(finding.hint("write it on one line, and encode other characters")))

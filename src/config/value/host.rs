@@ -13,22 +13,29 @@ pub(crate) fn read(text: &Spanned<String>, out: &mut DiagnosticSink) -> Result<S
     if is_host(&host) || host == ANY_HOST {
         return Ok(host);
     }
-    let finding =
-        RawDiagnostic::new(Code::BadHost, text.span, format!("{} is no host name", quote(&text.value)));
+    let finding = RawDiagnostic::new(
+        Code::BadHost,
+        text.span,
+        format!("{} isn't a valid host name", quote(&text.value)),
+    );
     let finding = match host.split_once("://") {
         Some((_, rest)) => finding
-            .because("a route takes the host alone; Mill serves http and https by itself")
+            .because("a route takes only the host; Mill serves HTTP and HTTPS automatically")
             .maybe_hint(just_host(rest)),
-        None if host.contains('/') => finding.because("the path is a field of its own").maybe_hint(just_host(&host)),
+        None if host.contains('/') => {
+            finding.because("the path is a field of its own").maybe_hint(just_host(&host))
+        }
         None if host.contains(':') => {
             finding.because("routes are served on ports 80 and 443").maybe_hint(just_host(&host))
         }
-        None if !host.is_ascii() => finding.hint("write it as DNS carries it: `xn--…`"),
-        None if host.contains('*') => {
-            finding.because("`*` stands for the whole first label, and only there").hint("for example `*.example.com`")
-        }
+        None if !host.is_ascii() => finding.hint("write it in Punycode: `xn--…`"),
+        None if host.contains('*') => finding
+            .because("`*` stands for the whole first label, and only there")
+            .hint("for example `*.example.com`"),
         None => finding
-            .because("a host name has labels of letters, digits and `-`, at most 63 of them each, set apart by dots")
+            .because(
+                "a host name consists of dot-separated labels, each with at most 63 letters, digits and `-`",
+            )
             .hint("for example `shop.example.com`"),
     };
     Err(out.error(finding))
@@ -43,7 +50,7 @@ pub(crate) fn read_single(
     if is_host(&host) && !host.starts_with('*') {
         return Ok(host);
     }
-    let message = format!("{} is no host name", quote(&text.value));
+    let message = format!("{} isn't a valid host name", quote(&text.value));
     let finding = RawDiagnostic::new(Code::BadHost, text.span, message);
     let finding =
         finding.because("it is sent as the request's `Host`: a name, without scheme, port and path");
@@ -58,7 +65,7 @@ pub(crate) fn read_alias(text: &Spanned<String>, out: &mut DiagnosticSink) -> Re
     }
     let finding =
         RawDiagnostic::new(Code::BadName, text.span, format!("{} can't be an alias", quote(&text.value)));
-    let finding = finding.because("an alias has at most 63 letters, digits, `-` and `_`; a name with a dot would be asked of the internet first");
+    let finding = finding.because("an alias has at most 63 letters, digits, `-` and `_`; a name with a dot would be looked up in public DNS first");
     Err(out.error(finding.hint("for example `alias \"app_db\"`")))
 }
 
@@ -103,7 +110,7 @@ pub(crate) fn read_prefix(
             && !matches!(c, '?' | '#' | '*' | '"' | '<' | '>' | '\\' | '^' | '`' | '{' | '|' | '}')
     };
     if !path.chars().all(good) || !path.split('/').all(part_good) || path.contains("//") {
-        let finding = refuse(format!("{} is no path prefix", quote(path)));
+        let finding = refuse(format!("{} isn't a valid path prefix", quote(path)));
         let finding = finding.because("a prefix is compared with the path of a request: no query, no pattern, no `..`, no `//`, and other characters as `%XX`");
         return Err(out.error(finding.hint("for example \"/api\", which serves /api and all below it")));
     }

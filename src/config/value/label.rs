@@ -12,6 +12,6 @@ pub(crate) fn read(field: &Field<'_>, out: &mut DiagnosticSink) -> Result<String
     if text.value.parse::<LabelName>().is_ok() {
         return Ok(text.value);
     }
-    let message = format!("{} is no label", quote(&text.value));
+    let message = format!("{} isn't a valid label", quote(&text.value));
     Err(out.error(RawDiagnostic::new(Code::BadLabel, text.span, message).hint(field.example())))
 }

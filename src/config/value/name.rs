@@ -18,7 +18,8 @@ where
     T: std::str::FromStr<Err = NameError>,
 {
     text.parse().map(|name| Spanned::new(name, span)).map_err(|error: NameError| {
-        let finding = RawDiagnostic::new(Code::BadName, span, format!("{} can't name a {what}", quote(text)));
+        let finding =
+            RawDiagnostic::new(Code::BadName, span, format!("{} isn't a valid {what} name", quote(text)));
         let finding = finding.because(error.to_string());
         out.error(finding.maybe_hint(likeness(text).map(|name| format!("did you mean `{name}`?"))))
     })

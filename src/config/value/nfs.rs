@@ -16,7 +16,7 @@ pub(crate) fn read(text: Spanned<String>, out: &mut DiagnosticSink) -> Read<Stri
     if host_good && !export.contains(odd) && !export.split('/').any(|part| part == "..") {
         return Ok(text);
     }
-    let message = format!("{} is no export", quote(&text.value));
+    let message = format!("{} isn't a valid NFS export", quote(&text.value));
     Err(out.error(
         RawDiagnostic::new(Code::BadExport, text.span, message).hint("for example \"10.0.0.9:/export\""),
     ))

@@ -12,13 +12,13 @@ pub(crate) fn read(text: Spanned<String>, out: &mut DiagnosticSink) -> Read<Stri
     let path = &text.value;
     let refuse = |message: String| RawDiagnostic::new(Code::BadPath, text.span, message);
     if !path.starts_with('/') {
-        let finding = refuse(format!("{} is no absolute path", quote(path)));
+        let finding = refuse(format!("{} isn't an absolute path", quote(path)));
         let hint = format!("did you mean \"/{}\"?", path.trim_start_matches("./"));
         return Err(out.error(if path.len() < 60 { finding.hint(hint) } else { finding }));
     }
     if path.split('/').any(|part| part == "..") {
         return Err(
-            out.error(refuse(format!("{} goes up by `..`", quote(path))).hint("write where it leads to"))
+            out.error(refuse(format!("{} contains `..`", quote(path))).hint("write the path without `..`"))
         );
     }
     if path.len() > limits::PATH_BYTES_MAX {

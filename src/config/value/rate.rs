@@ -13,8 +13,11 @@ const TIMES: std::ops::RangeInclusive<Duration> = Duration::from_secs(1)..=Durat
 
 pub(crate) fn read(text: &Spanned<String>, out: &mut DiagnosticSink) -> Result<RateLimit, ErrorGuaranteed> {
     rate(&text.value).ok_or_else(|| {
-        let finding =
-            RawDiagnostic::new(Code::BadRate, text.span, format!("{} is no rate", quote(&text.value)));
+        let finding = RawDiagnostic::new(
+            Code::BadRate,
+            text.span,
+            format!("{} isn't a valid rate", quote(&text.value)),
+        );
         out.error(finding.hint("for example \"50/s\", \"600/m\" or \"10/15m\""))
     })
 }

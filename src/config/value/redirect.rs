@@ -21,7 +21,7 @@ pub(crate) fn read(text: Spanned<String>, out: &mut DiagnosticSink) -> Result<St
             "for example \"https://example.com\" or \"/new\"; other characters than ASCII as `%XX`".to_owned()
         }
     };
-    let message = format!("{} is no address to redirect to", quote(to));
+    let message = format!("{} isn't a valid redirect target", quote(to));
     Err(out.error(RawDiagnostic::new(Code::BadRedirect, text.span, message).hint(hint)))
 }
 

@@ -36,7 +36,7 @@ pub(crate) fn read(text: Spanned<String>, out: &mut DiagnosticSink) -> Read<Stri
     }
     for (part, (name, range, names)) in parts.iter().zip(&PARTS) {
         if !part.split(',').all(|item| is_item(item, range, names)) {
-            let finding = refuse(format!("{} is no {name}", quote(part)));
+            let finding = refuse(format!("{} isn't a valid {name}", quote(part)));
             let words =
                 if names.is_empty() { String::new() } else { format!(" (or names: {})", names.join(", ")) };
             let (first, last) = (range.start(), range.end());
@@ -50,7 +50,7 @@ pub(crate) fn read(text: Spanned<String>, out: &mut DiagnosticSink) -> Read<Stri
     }
     let first = text.value.parse::<Schedule>().ok().zip(time_zone(None));
     if first.and_then(|(schedule, zone)| schedule.next_after(Timestamp(0), zone)).is_none() {
-        let finding = refuse(format!("{} never comes", quote(&text.value)));
+        let finding = refuse(format!("{} never matches a date", quote(&text.value)));
         return Err(
             out.error(finding.because("no year has such a day").hint("is the day or the month wrong?"))
         );
@@ -62,8 +62,11 @@ pub(crate) fn read_zone(name: Spanned<String>, out: &mut DiagnosticSink) -> Read
     if time_zone(Some(&name.value)).is_some() {
         return Ok(name);
     }
-    let finding =
-        RawDiagnostic::new(Code::BadSchedule, name.span, format!("{} is no time zone", quote(&name.value)));
+    let finding = RawDiagnostic::new(
+        Code::BadSchedule,
+        name.span,
+        format!("{} isn't a valid time zone", quote(&name.value)),
+    );
     let finding = finding.because("a time zone has its name in the IANA database");
     Err(out.error(finding.hint("for example \"Europe/Berlin\"; `timedatectl list-timezones` lists them")))
 }

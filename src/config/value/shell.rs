@@ -19,10 +19,10 @@ pub(crate) fn read(text: &Text, out: &mut DiagnosticSink) -> Result<Vec<Text>, E
     }
     let Some(words) = shlex::split(&text.value) else {
         let finding =
-            RawDiagnostic::new(Code::ShellSyntax, text.span, "a quote or backslash without its end");
-        let finding = finding.because("the command is cut into words as a shell would do it");
+            RawDiagnostic::new(Code::ShellSyntax, text.span, "an unclosed quote or a trailing backslash");
+        let finding = finding.because("the command is split into arguments by shell rules");
         return Err(out.error(
-            finding.hint("close the quote, or write the words apart: `exec \"program\" \"argument\"`"),
+            finding.hint("close the quote, or write separate arguments: `exec \"program\" \"argument\"`"),
         ));
     };
     // A word that stands in the command unchanged can be underlined by itself. Not looked for in monstrous ones.

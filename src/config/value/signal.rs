@@ -27,7 +27,7 @@ pub(crate) fn read(field: &Field<'_>, out: &mut DiagnosticSink) -> Result<String
         _ => return Err(wrong_type(field, entry, out)),
     };
     signal.ok_or_else(|| {
-        let message = format!("{} is no signal", quote(&written));
+        let message = format!("{} isn't a valid signal", quote(&written));
         let finding = RawDiagnostic::new(Code::BadSignal, entry.span, message);
         out.error(finding.hint("for example `SIGTERM`, `SIGQUIT`, `SIGINT`, `SIGRTMIN+3`"))
     })

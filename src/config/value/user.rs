@@ -20,7 +20,7 @@ pub(crate) fn read(field: &Field<'_>, out: &mut DiagnosticSink) -> Result<String
     if is_account(user) && group.is_none_or(is_account) {
         return Ok(written);
     }
-    let message = format!("{} is no user", quote(&written));
+    let message = format!("{} isn't a valid user", quote(&written));
     Err(out.error(
         RawDiagnostic::new(Code::BadUser, entry.span, message)
             .hint("for example \"app\", \"app:www\", \"1000:1000\""),

@@ -10,7 +10,7 @@ use crate::span::Spanned;
 pub(crate) fn read(text: &Text, out: &mut DiagnosticSink) -> Result<Spanned<String>, ErrorGuaranteed> {
     check_nul(text, out)?;
     if text.value.is_empty() || text.value.contains('=') {
-        let message = format!("{} can't name a variable", quote(&text.value));
+        let message = format!("{} isn't a valid variable name", quote(&text.value));
         let finding = RawDiagnostic::new(Code::BadVariable, text.span, message);
         let hint = match text.value.split_once('=') {
             Some((name, value)) if !name.is_empty() && text.value.len() < 60 => {
