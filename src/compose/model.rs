@@ -212,7 +212,7 @@ impl Model {
         let names: Vec<&String> = unset.keys().collect();
         let message =
             format!("{} {} unset, and so empty", listed(&names), if names.len() == 1 { "is" } else { "are" });
-        let hint = "set it in `.env` or in the shell; a dollar that the program should see is doubled: `$$`";
+        let hint = "set it in `.env` or in the shell; write `$$` for a literal dollar sign";
         self.report.warning(RawDiagnostic::new(Code::UnsetVariable, *first, message).hint(hint));
     }
 }

@@ -133,7 +133,7 @@ impl Normalizer<'_> {
             return Some(node);
         }
         if node.scalar().is_some() {
-            return self.refuse_kind(&node, "a list, or keys with values", path);
+            return self.refuse_kind(&node, "a list or a mapping", path);
         }
         let pair = |item: Node| match item.scalar().zip(item.text().split_once('=')) {
             Some((scalar, (name, _))) => {
@@ -170,7 +170,7 @@ impl Normalizer<'_> {
                 let names = take_items(&mut self.texts(node.with(list), path)?);
                 names.iter().map(|name| (name.text().to_owned(), name.with(Value::Null))).collect()
             }
-            other => return self.refuse_kind(&node.with(other), "keys with values", path),
+            other => return self.refuse_kind(&node.with(other), "a mapping", path),
         };
         let entries = entries.into_iter().filter_map(|(name, mut value)| {
             if matches!(value.value, Value::Null) {
@@ -202,7 +202,7 @@ impl Normalizer<'_> {
 
     fn map(&mut self, mut node: Node, path: &str) -> Option<Node> {
         let (Some(given), Some(known)) = (node.map_mut().map(take), keys::of(path)) else {
-            return self.refuse_kind(&node, "keys with values", path);
+            return self.refuse_kind(&node, "a mapping", path);
         };
         let missing = required_key(path)
             .filter(|key| given.get(*key).is_none_or(|value| matches!(value.value, Value::Null)));
@@ -270,7 +270,7 @@ impl Normalizer<'_> {
         self.report.error(
             problem
                 .because("it takes single values")
-                .hint("write `- NAME=VALUE` or `NAME: VALUE`, and put a text with `: ` into quotes"),
+                .hint("write `- NAME=VALUE` or `NAME: VALUE`, and quote a string that contains `: `"),
         );
         false
     }
@@ -312,7 +312,7 @@ fn unknown_key(name: &str, value: &Node, path: &str) -> RawDiagnostic {
         .map(|hint| hint.replace('-', "_").replace("x_mill", "x-mill"));
     let is_of = |parent| keys::of(parent).is_some_and(|keys| keys.contains_key(name));
     let hint = match path {
-        "" if value.get("image").or(value.get("build")).is_some() => "services stand below `services:`",
+        "" if value.get("image").or(value.get("build")).is_some() => "define services under `services:`",
         _ if is_of("services") => "it is a key of a service: check its indentation",
         _ => "remove it, or begin its name with `x-`",
     };

@@ -214,6 +214,6 @@ fn hint_for(error: &io::Error, kind: FileKind) -> &'static str {
             "create it; projects often have an example of it to copy"
         }
         (io::ErrorKind::NotFound, FileKind::Compose) => "correct its path",
-        _ => "is it a file, and whose is it?",
+        _ => "check that it is a file, and that you may read it",
     }
 }

@@ -24,7 +24,7 @@ pub(crate) fn port(node: &Node) -> Result<Vec<Node>, &'static str> {
         return Err(FORM);
     }
     if targets.len() > COMPOSE_ITEMS_MAX {
-        return Err("Mill publishes single ports, not thousands; a relay for calls needs a narrow range");
+        return Err("the range has too many ports; configure a narrower range, for example in a TURN server");
     }
     let published: Vec<String> = match outer {
         Some(outer) if outer.len() == targets.len() => outer.map(|number| number.to_string()).collect(),

@@ -97,7 +97,7 @@ impl Substitution<'_> {
 
     fn refuse(&mut self, message: &str, span: Span) {
         let problem = RawDiagnostic::new(Code::BadSubstitution, span, message);
-        self.report.error(problem.hint("a dollar that the program should see is doubled: `$$`"));
+        self.report.error(problem.hint("write `$$` for a literal dollar sign"));
     }
 }
 

@@ -202,7 +202,7 @@ impl Node {
             Value::Null => "nothing",
             Value::Scalar(_) => "a single value",
             Value::List(_) => "a list",
-            Value::Map(_) => "keys with values",
+            Value::Map(_) => "a mapping",
         }
     }
 }

@@ -76,7 +76,7 @@ impl Builder<'_> {
         }
         for other in merged {
             let (Some(map), Value::Map(other)) = (node.map_mut(), other.value) else {
-                let problem = RawDiagnostic::new(Code::BadYaml, other.span, "`<<` takes keys with values");
+                let problem = RawDiagnostic::new(Code::BadYaml, other.span, "`<<` takes a mapping");
                 return Err(self.report.abort(problem.hint("give it the alias of a map, or a list of such")));
             };
             // Its own keys win, then those of earlier maps (yaml.org/type/merge.html).

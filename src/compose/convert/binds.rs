@@ -35,10 +35,10 @@ impl<'a> Converter<'a> {
     pub(super) fn bind(&mut self, mount: Mount<'_>, is_relative: bool) -> Option<Line> {
         let Mount { source, target, is_read_only, origin, .. } = mount;
         if source.ends_with("/docker.sock") {
-            let hint = "leave the service out: Mill itself routes websites (`x-mill: {route: …}`), updates and monitors";
+            let hint = "leave the service out: Mill has its own reverse proxy (`x-mill: {route: …}`), updates and monitoring";
             self.error(
                 unsupported(origin, "Docker's socket can't be mounted")
-                    .because("there is no Docker to talk to")
+                    .because("Mill doesn't provide the Docker API")
                     .hint(hint),
             );
             return None;
@@ -48,7 +48,7 @@ impl<'a> Converter<'a> {
             if line.is_none() {
                 self.warning(
                     differs(origin, format!("{source} isn't mounted"))
-                        .because("this machine has none")
+                        .because("the file doesn't exist on this machine")
                         .hint("set `TZ` in `environment`"),
                 );
             }
@@ -64,7 +64,7 @@ impl<'a> Converter<'a> {
                 let problem = differs(origin, "a file beside the project is copied, and can't be written");
                 self.warning(
                     problem
-                        .because("it travels with the deploy")
+                        .because("the file is uploaded with the deploy")
                         .hint("add `:ro`; if the program writes it, mount its directory"),
                 );
             }
@@ -98,15 +98,15 @@ impl<'a> Converter<'a> {
             let problem = differs(mount.origin, format!("{shown} stays the node's directory {source}"));
             self.warning(
                 problem
-                    .because("files of this machine aren't sent there")
+                    .because("local files aren't uploaded to that directory")
                     .hint("`mill cp` copies files into it"),
             );
             return Some(source);
         }
         let hint = if is_too_large {
-            "put it into the image: the files that travel with a deploy have at most 1 MiB"
+            "put it into the image: the files uploaded with a deploy are limited to 1 MiB"
         } else {
-            "deploy it on the node once, or use a named volume: `data:/path`. With `:ro` everywhere, it travels with the deploy"
+            "deploy it on the node once, or use a named volume: `data:/path`. With `:ro` on every mount, it is uploaded with the deploy"
         };
         let problem = unsupported(mount.origin, format!("{shown} can't be mounted from here"));
         self.error(problem.because("this machine isn't the node that runs the service").hint(hint));

@@ -38,7 +38,8 @@ impl Converter<'_> {
                     "`test` is a list without its kind or its command",
                 );
                 return self.error(
-                    problem.hint("write `[\"CMD\", \"program\", \"argument\"]`, or the command as one text"),
+                    problem
+                        .hint("write `[\"CMD\", \"program\", \"argument\"]`, or the command as one string"),
                 );
             }
         };
@@ -51,11 +52,11 @@ impl Converter<'_> {
                 words => words.iter().map(mill_config::authoring::template).collect(),
             };
             line.fields.push(Line { values, ..Line::new("exec", origin) });
-            let problem = differs(origin, "an unhealthy container is started again; Docker only marks it");
+            let problem = differs(origin, "an unhealthy container is restarted; Docker only marks it");
             self.warning(
                 problem
-                    .because("it gets no traffic either")
-                    .hint("`x-mill: {health: {on-failure: no-traffic}}` lets it run"),
+                    .because("an unhealthy container also receives no traffic")
+                    .hint("`x-mill: {health: {on-failure: no-traffic}}` keeps it running"),
             );
         }
         // Zero stands for the default.

@@ -291,15 +291,15 @@ fn hint_for(code: Code) -> Option<&'static str> {
         Code::VolumeReplicas => "write a number as `deploy.replicas`, or mount no named volume",
         Code::VolumeStartFirst => "remove `update_config.order`",
         Code::DependencyCycle => {
-            "remove one `depends_on`, and let the program try again until the other is there"
+            "remove one `depends_on`, and let the program retry until its dependency is available"
         }
         Code::ListenClash | Code::RouteClash => {
-            "publish another port, or give each website a name: `x-mill: {route: shop.example.com}`"
+            "publish another port, or give each service a host name: `x-mill: {route: shop.example.com}`"
         }
         Code::DuplicateName => "rename one of them: `_`, `.` and capitals make no difference in Mill",
         Code::BadImage => "write it as `registry.example.com/name:tag`, and check its variables",
         Code::BadPath => "write an absolute path without `..`",
-        Code::OneWord => "write each word as an item of its own, or the command as one text without `[ ]`",
+        Code::OneWord => "write each argument as a separate item, or the command as one string without `[ ]`",
         Code::SecretOnCommandLine => "pass it in `environment`, if the program reads it there",
         _ => return None,
     })

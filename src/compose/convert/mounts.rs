@@ -37,7 +37,7 @@ impl<'a> Converter<'a> {
             if name == "container" {
                 self.error(
                     unsupported(from.span, "there is no such container")
-                        .because("Mill knows services")
+                        .because("Mill refers to services, not to container names")
                         .hint("name a service"),
                 );
             }
@@ -98,8 +98,8 @@ impl<'a> Converter<'a> {
             return Some(line.maybe("copy", mount.is_left_empty.then_some(FALSE)));
         }
         let message = match needs_volume {
-            true => "a volume without a name holds 1G, and is lost when its container is replaced",
-            false => "a volume without a name is lost when its container is replaced",
+            true => "this anonymous volume holds 1G, and is lost when its container is replaced",
+            false => "this anonymous volume is lost when its container is replaced",
         };
         let problem = differs(mount.origin, message)
             .because("a task, a canary and a start-first update have no stopped predecessor to take it from");
@@ -161,7 +161,7 @@ impl<'a> Converter<'a> {
                 .bind(Mount { source: &source, ..mount }, !options.text_at("device").starts_with('/'));
         }
         let problem = unsupported(options.key, "these `driver_opts` aren't supported")
-            .because("Mill mounts no devices, and of file servers only NFS");
+            .because("Mill doesn't mount block devices, or network file systems other than NFS");
         self.error(problem.hint("mount it on the node, and name that path: `/mnt/share:/path`"));
         None
     }

@@ -46,7 +46,7 @@ impl<'a> Converter<'a> {
                     "such a name has letters, digits, `-` and `_`, and no dot".to_owned()
                 }
                 None if line.values.len() == ALIASES_MAX => {
-                    format!("a service has at most {ALIASES_MAX} further names")
+                    format!("a service has at most {ALIASES_MAX} aliases")
                 }
                 None => {
                     self.host_names.insert(alias.to_lowercase(), name);
@@ -54,7 +54,7 @@ impl<'a> Converter<'a> {
                     continue;
                 }
             };
-            let problem = differs(span, format!("{} doesn't lead to {}", quote(alias), quote(name)));
+            let problem = differs(span, format!("{} doesn't resolve to {}", quote(alias), quote(name)));
             self.warning(problem.because(reason).hint(format!("other services reach it as `{}`", of(name))));
         }
         workload.lines.extend((!line.values.is_empty()).then_some(line));

@@ -140,8 +140,8 @@ impl Converter<'_> {
                 let problem = differs(origin, "port 443 isn't published: Mill answers HTTPS there itself");
                 self.warning(
                     problem
-                        .because("all websites of the nodes share it")
-                        .hint(format!("{NAME_IT}; `8443:{target}` passes TLS on")),
+                        .because("all routes share this port")
+                        .hint(format!("{NAME_IT}; `8443:{target}` passes TLS through")),
                 );
                 None
             }
@@ -168,7 +168,7 @@ impl Converter<'_> {
                 differs(span, format!("{} isn't served: this name is for another proxy", quote(host)));
             self.warning(
                 problem
-                    .because("Mill has its own")
+                    .because("Mill has its own reverse proxy")
                     .hint(format!("`x-mill: {{route: {host}}}` serves it, with HTTPS")),
             );
         }
@@ -182,5 +182,6 @@ impl Port<'_> {
 }
 
 fn bad_port(node: &Node) -> RawDiagnostic {
-    RawDiagnostic::new(Code::BadValue, node.span, "this is no port").hint("write a number from 1 to 65535")
+    RawDiagnostic::new(Code::BadValue, node.span, "this isn't a valid port")
+        .hint("write a number from 1 to 65535")
 }

@@ -72,7 +72,7 @@ impl Converter<'_> {
                 Some(bytes) => workload.add(Line::new("disk", node.span).text(&Bytes(bytes).to_string())),
                 None => self.warning(
                     differs(node.key, "this `storage_opt` has no effect")
-                        .because("Mill knows `size`")
+                        .because("Mill supports only `size`")
                         .hint("write `size: 10G`"),
                 ),
             }
@@ -99,7 +99,7 @@ impl Converter<'_> {
                     unsupported(device.span, "a device can't have another path or fewer permissions");
                 self.error(
                     problem
-                        .because("a container has it as its node does")
+                        .because("a device is passed to the container unchanged")
                         .hint(format!("write {}", quote(source))),
                 );
             }
@@ -121,7 +121,7 @@ impl Converter<'_> {
                 ),
                 _ => self.error(
                     unsupported(request.span, "this driver isn't supported")
-                        .because("Mill gives out devices by CDI")
+                        .because("Mill allocates devices through CDI")
                         .hint("name its kind in `devices`: `vendor.com/class=0`"),
                 ),
             }
@@ -130,9 +130,13 @@ impl Converter<'_> {
         for (kind, _, node) in counted.iter().filter(|(kind, ..)| kinds.insert(*kind)) {
             let counts = || counted.iter().filter(|other| other.0 == *kind).map(|other| other.1);
             if counts().any(|count| count.is_none()) {
-                let problem =
-                    differs(node.span, "a service that asks for all devices of a kind gets one, for itself");
-                self.warning(problem.because("Mill counts them").hint("write their number: `count: 2`"));
+                let problem = differs(
+                    node.span,
+                    "a service that requests all devices of a kind gets one, for its exclusive use",
+                );
+                self.warning(
+                    problem.because("Mill allocates devices by count").hint("write their number: `count: 2`"),
+                );
             }
             let count = counts().fold(0_usize, |sum, count| sum.saturating_add(count.unwrap_or(1)));
             workload.add(Line::new("device", node.span).text(kind).value(count.to_string()));
@@ -191,8 +195,8 @@ impl Converter<'_> {
                         differs(option.span, format!("{} in `security_opt` has no effect", quote(name)));
                     self.warning(
                         problem
-                            .because("all containers have Mill's filter for system calls")
-                            .hint("`cap_add` opens the calls of a capability"),
+                            .because("containers use Mill's seccomp profile")
+                            .hint("`cap_add` allows the system calls of a capability"),
                     );
                 }
             }

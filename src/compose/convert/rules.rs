@@ -56,11 +56,11 @@ impl Converter<'_> {
         }
         let is_apart = sets.iter().any(|one| sets.iter().any(|other| one.is_disjoint(other)));
         if let Some(networks) = tree.get("networks").filter(|_| is_apart) {
-            let problem = differs(networks.key, "`networks` doesn't separate: all services reach each other");
+            let problem = differs(networks.key, "`networks` doesn't isolate: all services reach each other");
             self.warning(
                 problem
                     .because("a project has one network")
-                    .hint("`x-mill: {allow: {from: web}}` closes a service to all but `web`"),
+                    .hint("`x-mill: {allow: {from: web}}` lets only `web` connect to a service"),
             );
         }
     }

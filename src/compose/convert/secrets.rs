@@ -48,7 +48,7 @@ impl<'a> Converter<'a> {
                 );
                 self.warning(
                     differs(node.span, message)
-                        .because("YAML reads it as a number or a flag")
+                        .because("YAML reads it as a number or a boolean")
                         .hint("put it into quotes"),
                 );
             }
@@ -204,7 +204,7 @@ impl<'a> Converter<'a> {
                 let problem = RawDiagnostic::new(
                     Code::UnreadableFile,
                     file.span,
-                    "this file can't travel with the deploy",
+                    "this file can't be uploaded with the deploy",
                 );
                 self.error(
                     problem

@@ -54,7 +54,7 @@ impl<'a> Converter<'a> {
                 let problem = unsupported(empty.key, "an empty `entrypoint` needs a `command`");
                 self.error(
                     problem
-                        .because("the image's command goes with its entrypoint")
+                        .because("clearing the entrypoint also clears the image's command")
                         .hint("write the program into `command`"),
                 );
             }
@@ -80,7 +80,7 @@ impl<'a> Converter<'a> {
             let problem = RawDiagnostic::new(
                 Code::BadValue,
                 node.span,
-                format!("{} is no rule for restarts", quote(node.text())),
+                format!("{} isn't a valid restart policy", quote(node.text())),
             );
             self.error(problem.hint("write `\"no\"`, `always`, `unless-stopped` or `on-failure`"));
         }
@@ -103,7 +103,9 @@ impl<'a> Converter<'a> {
                 let problem =
                     differs(ports.key, format!("{} is a task, and publishes no ports", quote(workload.name)));
                 self.warning(
-                    problem.because("it runs to its end").hint("`x-mill: {task: false}` makes it a service"),
+                    problem
+                        .because("a task runs to completion")
+                        .hint("`x-mill: {task: false}` makes it a service"),
                 );
             }
             return;

@@ -1,4 +1,4 @@
-//! Lists every key of the Compose specification with its shape and its rule. docs/compose.md is written from it.
+//! Lists every key of the Compose specification with its shape and its rule. docs/reference/compose.md is written from it.
 
 use super::Rule::{Error, Honoured, Ignored, Warning};
 use super::Shape::{
@@ -27,15 +27,15 @@ macro_rules! keys {
 const SAME: Rule = Honoured("");
 const REMOVE: &str = "remove it";
 const NO_ADDRESSES: Rule =
-    Error("containers have no addresses of their own", "remove it, and use the service's name");
-const NO_PLUGINS: Rule = Error("Mill has no plugins of Docker", "use `file` or `environment`");
+    Error("containers don't have their own IP addresses", "remove it, and use the service's name");
+const NO_PLUGINS: Rule = Error("Mill doesn't support Docker plugins", "use `file` or `environment`");
 
 pub(crate) const KEYS: &[Key] = keys! {
     "" {
         "services volumes secrets configs" Named(No), SAME;
-        "name" Text, Honoured("Characters that a host name can't have become `-`.");
+        "name" Text, Honoured("Characters that aren't valid in a host name become `-`.");
         "include" Maps(Keys(&["path"])), Honoured("Local files only.");
-        "networks" Named(No), Honoured("They don't separate, and a warning says so: all services reach each other. `allow` of `x-mill` closes a service.");
+        "networks" Named(No), Honoured("Accepted, but networks don't isolate services: all services reach each other, and Mill warns about it. Restrict access with `allow` in `x-mill`.");
         "version" Text, Ignored;
         "models" Any, Ignored;
     }
@@ -45,7 +45,7 @@ pub(crate) const KEYS: &[Key] = keys! {
     }
     "networks" {
         "driver" Text, Error("containers share their node's network", "remove it, and publish ports"), unless ["bridge", "overlay", "default", "host"];
-        "internal" Flag, Warning("its services reach the internet all the same", "the node's firewall can prevent that");
+        "internal" Flag, Warning("services on this network can still reach the internet", "block outgoing traffic in the node's firewall");
         "external" Any, Warning("services of other projects are reached as `NAME.PROJECT`", "use these names");
         "name" Text, Ignored;
         "ipam" Any, Ignored;
@@ -53,16 +53,16 @@ pub(crate) const KEYS: &[Key] = keys! {
         "attachable enable_ipv4 enable_ipv6" Flag, Ignored;
     }
     "volumes" {
-        "name" Text, Honoured("It identifies the volume within its project, so the key can be renamed.");
-        "external" Any, Error("a volume belongs to its project, and Docker's aren't Mill's", "remove it, and copy the data by `mill volume import PROJECT/NAME --docker VOLUME`");
-        "driver" Text, Error("Mill has no plugins of Docker", "remove it to keep the data on the node"), unless ["local"];
-        "driver_opts" Pairs, Honoured("`o: bind` is a path of the node, `type: tmpfs` an ephemeral volume, and `type: nfs` a file server's. Others are errors.");
+        "name" Text, Honoured("Identifies the volume within its project, so the key can be renamed.");
+        "external" Any, Error("a volume belongs to one project, and Mill doesn't use Docker's volumes", "remove it, and copy the data with `mill volume import PROJECT/NAME --docker VOLUME`");
+        "driver" Text, Error("Mill doesn't support Docker plugins", "remove it to keep the data on the node"), unless ["local"];
+        "driver_opts" Pairs, Honoured("`o: bind` mounts a path on the node, `type: tmpfs` an ephemeral volume, and `type: nfs` an NFS export. Anything else is an error, also if the values are empty.");
         "x-mill" Map(No), SAME;
         "labels" Pairs, Ignored;
     }
     "volumes.x-mill" {
-        "size" Size, Honoured("Without it the volume shares the node's disk.");
-        "cloud" Flag, Honoured("A block volume of the cluster's provider. It needs a `size`.");
+        "size" Size, Honoured("Size limit. By default the volume shares the node's disk.");
+        "cloud" Flag, Honoured("Uses a block volume of the cluster's cloud provider. Requires `size`.");
     }
     "secrets configs" {
         "file" Path, SAME;
@@ -71,78 +71,79 @@ pub(crate) const KEYS: &[Key] = keys! {
         "labels" Pairs, Ignored;
     }
     "secrets" {
-        "external" Any, Honoured("A secret of the project, or a shared one, that `mill secret set` has made.");
+        "external" Any, Honoured("Uses a project secret or a shared secret that was created with `mill secret set`.");
         "driver" Text, NO_PLUGINS;
         "driver_opts" Pairs, NO_PLUGINS;
     }
     "configs" {
         "content" Text, SAME;
-        "external" Any, Error("Mill keeps no configs apart from projects", "use `file` or `content`");
+        "external" Any, Error("Mill stores configs only as part of a project", "use `file` or `content`");
     }
     "services" {
         "image user working_dir stop_signal hostname" Text, SAME;
         "read_only init tty" Flag, SAME;
-        "group_add profiles" Texts, SAME;
+        "group_add" Texts, SAME;
+        "profiles" Texts, Honoured("Unlike in Docker, an empty profile name doesn't enable the service by default.");
         "stop_grace_period" Duration, SAME;
         "extends" Map(Keys(&["service"])), SAME;
-        "healthcheck" Map(No), Honoured("An unhealthy container is started again; Docker only marks it. Without one the image's holds, else the first port.");
+        "healthcheck" Map(No), Honoured("An unhealthy container is restarted; Docker only marks it. See [Health checks](#health-checks).");
         "deploy" Map(No), SAME;
-        "build" Map(Keys(&["context"])), Honoured("See *Images*.");
+        "build" Map(Keys(&["context"])), Honoured("See [Images](#images).");
         "command entrypoint" Words, Honoured("An empty `entrypoint` needs a `command`.");
-        "environment" Pairs, Honoured("`PORT` is the first port unless it is set. Dates stay as they are written.");
+        "environment" Pairs, Honoured("Mill sets `PORT` to the first port, unless the file sets it. Dates are passed as written.");
         "env_file" Maps(Keys(&["path"])), SAME;
-        "restart" Text, Honoured("See *Services and tasks*.");
+        "restart" Text, Honoured("See [Services and tasks](#services-and-tasks).");
         "scale" Number, SAME;
-        "container_name" Text, Honoured("A further name by which the project's containers find it.");
-        "depends_on" Named(No), Honoured("`service_started` waits until it is healthy as well.");
+        "container_name" Text, Honoured("An additional DNS name of the service within its project.");
+        "depends_on" Named(No), Honoured("Unlike in Docker, `service_started` also waits until the dependency is healthy.");
         "links" Texts, SAME;
-        "ports" Maps(Form(port)), Honoured("See *Ports*.");
+        "ports" Maps(Form(port)), Honoured("See [Ports](#ports).");
         "expose" Texts, SAME;
-        "networks" Named(No), SAME;
+        "networks" Named(No), Honoured("Used for aliases. Networks don't isolate services.");
         "network_mode" Text, Honoured("With `host`, the ports of `ports` and `expose` are published. `none`, `service:` and `container:` are errors.");
-        "extra_hosts" Hosts, Honoured("A name has one address. Programs that listen on the node's loopback alone aren't reached at `host-gateway`.");
-        "volumes" Maps(Form(volume)), Honoured("See *Volumes and files*.");
-        "volumes_from" Texts, Honoured("As if these volumes were written out. `container:` is an error.");
-        "tmpfs" Texts, Honoured("An ephemeral volume, which is on disk. Of its options only `size` counts.");
+        "extra_hosts" Hosts, Honoured("One address per name. `host-gateway` doesn't reach programs that listen only on the node's loopback address.");
+        "volumes" Maps(Form(volume)), Honoured("See [Volumes and files](#volumes-and-files).");
+        "volumes_from" Texts, Honoured("Copies the other service's mounts. `container:` is an error.");
+        "tmpfs" Texts, Honoured("Becomes an ephemeral volume on disk, not in memory. Only the `size` option is used.");
         "secrets configs" Maps(Keys(&["source"])), SAME;
         "storage_opt" Pairs, Honoured("Only `size`.");
         "shm_size mem_limit mem_reservation" Size, SAME;
         "cpus cpu_period cpu_quota pids_limit" Number, SAME;
         "ulimits" Named(Keys(&["soft", "hard"])), SAME;
-        "sysctls" Pairs, Honoured("`net.…` is the node's, and gets a warning.");
-        "cap_add cap_drop" Texts, Honoured("An admin has to deploy further capabilities first. NET_RAW isn't among the defaults.");
-        "privileged" Flag, Honoured("An admin has to deploy it first.");
-        "security_opt" Texts, Honoured("`no-new-privileges`. Labels and AppArmor aren't used, and `seccomp` gets a warning.");
-        "devices" Maps(Form(device)), Honoured("At the same path, with all permissions; or by their CDI kind. An admin has to deploy them first.");
-        "gpus" Maps(Form(gpus)), Honoured("NVIDIA's, by CDI. The service has them for itself, and `all` is one.");
-        "platform" Text, Honoured("Each node takes the image for its own processor. Other systems than Linux are errors.");
-        "pull_policy" Text, Honoured("A tag is resolved at each deploy. Any other than `build` and `never` pulls an `image` instead of building it.");
-        "labels" Pairs, Honoured("Host names for Traefik and Caddy get a warning with the line that does the same. Others aren't used.");
+        "sysctls" Pairs, Honoured("`net.…` parameters aren't set and cause a warning, because containers share the node's network.");
+        "cap_add cap_drop" Texts, Honoured("An admin must deploy added capabilities first. NET_RAW isn't a default. NET_ADMIN acts on the node's network.");
+        "privileged" Flag, Honoured("An admin must deploy it first.");
+        "security_opt" Texts, Honoured("Only `no-new-privileges`. SELinux labels and AppArmor profiles aren't applied, and `seccomp` causes a warning.");
+        "devices" Maps(Form(device)), Honoured("Either a device at the same path with all permissions, or a CDI kind. An admin must deploy devices first.");
+        "gpus" Maps(Form(gpus)), Honoured("NVIDIA GPUs through CDI, for the service's exclusive use. `all` means one GPU.");
+        "platform" Text, Honoured("Each node pulls the image for its own CPU architecture. Operating systems other than Linux are errors.");
+        "pull_policy" Text, Honoured("Tags are resolved on every deploy, even with `missing`. Any policy except `build` and `never` pulls `image` instead of building it.");
+        "labels" Pairs, Honoured("Traefik and Caddy host labels cause a warning that shows the equivalent route. Other labels are ignored.");
         "logging" Map(No), SAME;
-        "x-mill" Any, Honoured("See *Mill's own fields*.");
+        "x-mill" Any, Honoured("See [The `x-mill` extension](#the-x-mill-extension).");
         "develop annotations" Any, Ignored;
         "attach stdin_open" Flag, Ignored;
         "label_file" Texts, Ignored;
         "pull_refresh_after" Text, Ignored;
-        "dns dns_search dns_opt" Texts, Warning("the node's name servers are asked", "set them on the nodes");
-        "domainname" Text, Warning("a container has one host name", "write all of it into `hostname`");
+        "dns dns_search dns_opt" Texts, Warning("DNS queries are forwarded to the node's DNS servers", "set them on the nodes");
+        "domainname" Text, Warning("a container has one host name", "write the full name in `hostname`");
         "mac_address" Text, Warning("containers share their node's network", REMOVE);
         "external_links" Texts, Warning("services of other projects are reached as `NAME.PROJECT`", "use these names");
         "cpu_shares cpu_count cpu_percent cpu_rt_period cpu_rt_runtime cpuset cgroup_parent" Text,
-            Warning("Mill shares processors by ceilings and reservations", "use `cpus` and `deploy.resources.reservations`");
+            Warning("Mill allocates CPU by limits and reservations", "use `cpus` and `deploy.resources.reservations`");
         "mem_swappiness memswap_limit oom_kill_disable oom_score_adj" Text,
-            Warning("Mill shares memory by ceilings and reservations", "use `mem_limit` and `mem_reservation`");
-        "blkio_config" Any, Warning("Mill doesn't limit the speed of disks", REMOVE);
-        "pre_start" Any, Error("Mill has no hooks", "make it a service, and wait for it with `condition: service_completed_successfully`");
-        "post_start pre_stop" Any, Error("Mill has no hooks", "run it in the service's `command`");
+            Warning("Mill allocates memory by limits and reservations", "use `mem_limit` and `mem_reservation`");
+        "blkio_config" Any, Warning("Mill doesn't limit disk I/O", REMOVE);
+        "pre_start" Any, Error("Mill has no lifecycle hooks", "make it a service, and wait for it with `condition: service_completed_successfully`");
+        "post_start pre_stop" Any, Error("Mill has no lifecycle hooks", "run it in the service's `command`");
         "pid ipc uts userns_mode cgroup" Text,
-            Error("containers have namespaces of their own", "remove it, or run the program on the node itself"), unless ["private", "shareable"];
-        "runtime" Text, Error("containers run on runc", "remove it; `gpus` gives a service a graphics card"), unless ["runc", "io.containerd.runc.v2"];
+            Error("these namespace modes can't be changed", "remove it, or run the program on the node itself"), unless ["private", "shareable"];
+        "runtime" Text, Error("containers run on runc", "remove it; use `gpus` to give a service a GPU"), unless ["runc", "io.containerd.runc.v2"];
         "isolation" Text, Error("nodes run Linux", REMOVE), unless ["default"];
         "credential_spec" Any, Error("nodes run Linux", REMOVE);
-        "provider use_api_socket" Any, Error("there is no Docker to talk to", "leave the service out");
-        "device_cgroup_rules" Texts, Error("Mill grants single devices", "name them in `devices`");
-        "models" Any, Error("Mill runs no models by itself", "run a server for the model as a service");
+        "provider use_api_socket" Any, Error("Mill doesn't provide the Docker API", "leave the service out");
+        "device_cgroup_rules" Texts, Error("Mill grants access to individual devices only", "name them in `devices`");
+        "models" Any, Error("Mill has no model runner", "run a server for the model as a service");
     }
     "services.extends" {
         "service" Text, SAME;
@@ -151,7 +152,7 @@ pub(crate) const KEYS: &[Key] = keys! {
     "services.build" {
         "context dockerfile dockerfile_inline target network" Text, SAME;
         "isolation provenance sbom" Text, Ignored;
-        "platforms" Texts, Honoured("It is built for the nodes.");
+        "platforms" Texts, Honoured("The image is built for the architecture of the node that receives the deploy.");
         "args labels ssh" Pairs, SAME;
         "additional_contexts" Pairs, Honoured("`service:` is an error.");
         "cache_from cache_to tags entitlements no_cache_filter" Texts, SAME;
@@ -167,9 +168,9 @@ pub(crate) const KEYS: &[Key] = keys! {
         "format" Choice(&["raw"]), SAME;
     }
     "services.depends_on" {
-        "condition" Choice(&["service_started", "service_healthy", "service_completed_successfully"]), SAME;
+        "condition" Choice(&["service_started", "service_healthy", "service_completed_successfully"]), Honoured("`service_started` behaves like `service_healthy`.");
         "required" Flag, SAME;
-        "restart" Flag, Warning("a service isn't started again with its dependency", "`mill restart` does it");
+        "restart" Flag, Warning("a service isn't restarted with its dependency", "restart it with `mill restart`");
     }
     "services.healthcheck" {
         "test" Test, SAME;
@@ -186,7 +187,7 @@ pub(crate) const KEYS: &[Key] = keys! {
         "name mode app_protocol" Text, Ignored;
     }
     "services.networks" {
-        "aliases" Texts, Honoured("Names with a dot get a warning.");
+        "aliases" Texts, Honoured("An alias with a dot doesn't resolve, and causes a warning.");
         "ipv4_address ipv6_address" Text, NO_ADDRESSES;
         "link_local_ips" Texts, NO_ADDRESSES;
         "mac_address interface_name priority gw_priority" Text, Ignored;
@@ -200,17 +201,17 @@ pub(crate) const KEYS: &[Key] = keys! {
         "bind image consistency" Any, Ignored;
     }
     "services.volumes.volume" {
-        "subpath" Text, Error("a volume is mounted whole", "give each directory a volume of its own");
+        "subpath" Text, Error("only a whole volume can be mounted", "give each directory a volume of its own");
         "nocopy" Flag, SAME;
         "labels" Pairs, Ignored;
     }
     "services.volumes.tmpfs" {
         "size" Size, SAME;
-        "mode" Any, Warning("it belongs to the container's user", REMOVE);
+        "mode" Any, Warning("the directory is owned by the container's user", REMOVE);
     }
     "services.secrets services.configs services.build.secrets" {
         "source target" Text, SAME;
-        "uid gid" Text, Honoured("Of secrets. Every user can read a config.");
+        "uid gid" Text, Honoured("Secrets only. Configs are readable by every user.");
         "mode" Mode, SAME;
     }
     "services.ulimits services.build.ulimits" {
@@ -222,17 +223,17 @@ pub(crate) const KEYS: &[Key] = keys! {
     "services.gpus services.deploy.resources.reservations.devices" {
         "driver count" Text, SAME;
         "capabilities" Texts, SAME;
-        "device_ids" Texts, Honoured("Only their number counts.");
+        "device_ids" Texts, Honoured("Only the number of IDs is used.");
         "options" Pairs, Ignored;
     }
     "services.logging" {
-        "driver" Text, Warning("output stays on the node", "`mill logs` shows it"), unless ["json-file", "local", "journald", "none"];
+        "driver" Text, Warning("container logs are stored on the node", "read them with `mill logs`"), unless ["json-file", "local", "journald", "none"];
         "options" Pairs, Ignored;
     }
     "services.deploy" {
         "mode" Choice(&["replicated", "global", "replicated-job", "global-job"]), Honoured("A job runs once. `global-job` is an error.");
         "replicas" Number, SAME;
-        "labels" Pairs, Honoured("As the service's.");
+        "labels" Pairs, Honoured("Same as the service's `labels`.");
         "resources placement update_config restart_policy" Map(No), SAME;
         "rollback_config" Any, Ignored;
         "endpoint_mode" Text, Warning("a service has one address", REMOVE), unless ["vip"];
@@ -247,8 +248,8 @@ pub(crate) const KEYS: &[Key] = keys! {
     "services.deploy.resources.reservations" {
         "cpus" Number, SAME;
         "memory" Size, SAME;
-        "devices" Maps(No), Honoured("As `gpus`.");
-        "generic_resources" Any, Error("nodes count processors, memory and CDI devices", "use `devices`");
+        "devices" Maps(No), Honoured("Same as `gpus`.");
+        "generic_resources" Any, Error("the scheduler tracks only CPU, memory and CDI devices", "use `devices`");
     }
     "services.deploy.placement" {
         "constraints" Texts, Honoured("`node.labels.NAME == VALUE`, `node.hostname == NAME` and `node.platform.os == linux`. Others are errors.");
@@ -260,12 +261,12 @@ pub(crate) const KEYS: &[Key] = keys! {
     }
     "services.deploy.update_config" {
         "parallelism" Number, SAME;
-        "order" Choice(&["start-first", "stop-first"]), Honoured("Without it start-first, unless the service has a volume, a device or a path that it writes to.");
+        "order" Choice(&["start-first", "stop-first"]), Honoured("Defaults to start-first, or to stop-first if the service has a volume, a device or a writable bind mount.");
         "failure_action" Text, Warning("a failed update is always rolled back", REMOVE), unless ["rollback", "pause"];
         "delay monitor max_failure_ratio" Text, Ignored;
     }
     "services.deploy.restart_policy" {
-        "condition" Text, Honoured("As `restart`.");
+        "condition" Text, Honoured("Same as `restart`.");
         "delay max_attempts window" Text, Ignored;
     }
 };
