@@ -30,6 +30,9 @@ pub use routes::{answer_in_words, input_in_words};
 /// A value of each shape, as a server sends it or takes it.
 pub const EXAMPLES: &str = include_str!("examples.json");
 
+/// Example of a binary body. It isn't in [`EXAMPLES`], whose entries are documented as JSON.
+const OCTETS_EXAMPLE: &str = "raw bytes";
+
 /// Version of this API: the version of the program that serves it.
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 
@@ -63,7 +66,7 @@ pub fn document() -> Value {
                 "token": {
                     "type": "http",
                     "scheme": "bearer",
-                    "description": "`mill token create` makes one. The node's root-only socket asks for none.",
+                    "description": "Create a token with `mill token create`. The node's root-only socket needs no token.",
                 },
             },
             "schemas": writer.definitions(),
@@ -73,20 +76,21 @@ pub fn document() -> Value {
     document
 }
 
-const INTRODUCTION: &str = "Mill's HTTP API. JSON throughout; moments are RFC 3339, durations are milliseconds and \
-    say so in their name. Fields are only ever added: ignore those that you don't know. A stream is server-sent events, \
-    one JSON document in each `data`; it goes on where it was cut when asked with `Last-Event-ID`, and ends with an \
-    event `end`: a body that just stops was cut. An event `reset` (its data: `Reset`) says that what came after that id is \
-    forgotten in part, and from where the stream goes on. A path that is asked with a method that it hasn't answers 405, \
-    `bad_method`, and says in `Allow` which it has.";
+const INTRODUCTION: &str = "Mill's HTTP API. Bodies are JSON. Timestamps are RFC 3339, and durations are milliseconds, with the \
+    unit in the field name. Later versions only add fields, so ignore unknown ones. Streams are \
+    server-sent events with one JSON document in each `data`. Resume a stream with `Last-Event-ID`. A \
+    complete stream ends with an `end` event; otherwise it was interrupted. A `reset` event (data: \
+    `Reset`) means that some events after that ID are no longer available, and says where the stream \
+    continues. An unsupported method gets 405 with the code `bad_method` and an `Allow` header.";
 
-const KEY: &str = "A random text that stands for this request. The same request with the same key is done once within 24 \
-    hours, over restarts of the daemon too, and answered as the first time, with `Idempotency-Replayed: true` where no \
-    handler looked again; another request with it is a conflict. The cluster remembers the last 2,000.";
+const KEY: &str = "A random string that identifies this request. A request with the same key is executed only once \
+    within 24 hours, even across daemon restarts. A retry gets the original response, with \
+    `Idempotency-Replayed: true` if no handler ran again. Reusing the key for a different request is a \
+    conflict. The cluster keeps the last 2,000 keys.";
 
-const CONSISTENT: &str = "Whether the answer has to contain all earlier answers: the leader is asked how far \
-    that is, which needs a token on every route. Without it a node answers from its own state, which follows within \
-    milliseconds, and also without a leader.";
+const CONSISTENT: &str = "Require a response that reflects all earlier responses. The node checks with the leader, which needs \
+    a token on every endpoint. By default a node responds from its local state, which lags by \
+    milliseconds and is available without a leader.";
 
 struct Writer {
     /// Of what comes in.
@@ -127,8 +131,8 @@ impl Writer {
             fields.insert("parameters".to_owned(), parameters.into());
         }
         if route.input.is::<Octets>() {
-            let content =
-                json!({ Octets::MEDIA_TYPE: { "schema": { "type": "string", "format": "binary" } } });
+            let schema = json!({ "type": "string", "format": "binary" });
+            let content = json!({ Octets::MEDIA_TYPE: { "schema": schema, "example": OCTETS_EXAMPLE } });
             fields.insert("requestBody".to_owned(), json!({ "required": true, "content": content }));
         } else if route.takes_body() {
             let (shape, schema) = (&route.input, (route.input.reference)(&mut self.taken));
@@ -172,7 +176,7 @@ impl Writer {
                 "name": "Last-Event-ID",
                 "in": "header",
                 "required": false,
-                "description": "Where to go on: the `id` of the last event that came. Empty or absent: from the beginning.",
+                "description": "The `id` of the last event received, to resume a stream. If empty or absent, the stream starts from the beginning.",
                 "schema": { "type": "string" },
             }));
         }
@@ -208,7 +212,7 @@ impl Writer {
                 // They are no body; their shape is among the components all the same.
                 let (asked, told) = ((asked.reference)(&mut self.taken), (told.reference)(&mut self.sent));
                 let switched = json!({
-                    "description": "The connection is a WebSocket from here on: subprotocol `mill.exec.v1`.",
+                    "description": "The connection is upgraded to a WebSocket with the subprotocol `mill.exec.v1`.",
                     "x-mill-messages": { "told": told, "asked": asked },
                 });
                 return ("101", switched);
@@ -250,8 +254,8 @@ impl Writer {
         let events = [
             event("An item.", &["message"], &["id", "data"], &item),
             event("The stream is complete.", &[sse::END], &["event"], &json!({ "type": "object" })),
-            event("Something is missing.", &[sse::RESET], &["event", "data"], &reset),
-            event("The stream ends, since it failed.", &[sse::ERROR], &["event", "data"], &refusal),
+            event("Some events are no longer available.", &[sse::RESET], &["event", "data"], &reset),
+            event("The stream ended with an error.", &[sse::ERROR], &["event", "data"], &refusal),
         ];
         json!({
             "schema": { "description": "One server-sent event.", "anyOf": events },
@@ -285,7 +289,7 @@ impl Writer {
             && let Value::Object(fields) = &mut refusal
         {
             let wait = json!({ "Retry-After": {
-                "description": "When to ask again, in seconds; absent: in a moment.",
+                "description": "Seconds to wait before retrying. If absent, retry shortly.",
                 "schema": { "type": "integer", "minimum": 1 },
             } });
             fields.insert("headers".to_owned(), wait);
@@ -355,7 +359,7 @@ fn without_null(mut schema: Value) -> Value {
 }
 
 fn description(route: &'static Route) -> String {
-    format!("Who may: {}. {}", route.access.who(), route.details).trim_end().to_owned()
+    format!("Access: {}. {}", route.access.who(), route.details).trim_end().to_owned()
 }
 
 fn operation_id(route: &Route) -> String {

@@ -26,19 +26,19 @@ pub(super) fn segment(name: &str, generator: &mut SchemaGenerator) -> (&'static 
         "volume" => ("The volume's name.", text),
         "image" => ("The image's name within its project.", generator.subschema_for::<WorkloadName>()),
         "digest" => ("`sha256:` and 64 hexadecimal digits.", generator.subschema_for::<mill_model::Digest>()),
-        "offset" => ("The number of bytes before these.", generator.subschema_for::<u64>()),
+        "offset" => ("The chunk's offset in bytes.", generator.subschema_for::<u64>()),
         "node" => ("The node's name.", generator.subschema_for::<NodeName>()),
         "number" => ("The node's number.", generator.subschema_for::<NodeId>()),
         "id" => ("The deploy's number.", generator.subschema_for::<DeployId>()),
         "token" => ("The token's name or number.", text),
-        "task" => ("The task's id, or as much of its beginning as means one.", text),
-        "host" => ("The registry's host, with a port if need be.", generator.subschema_for::<RegistryHost>()),
+        "task" => ("The task's ID, or a unique prefix of it.", text),
+        "host" => ("The registry's host, optionally with a port.", generator.subschema_for::<RegistryHost>()),
         "site" => ("The host or wildcard, as its certificate names it.", text),
         "anything" => (
-            "A node, project, service, task, alloc or deploy, by any name that means one: `shop/web`, `web-7k2f`, `#14`.",
+            "Any unambiguous name of a node, project, service, task, alloc or deploy: `shop/web`, `web-7k2f`, `#14`.",
             text,
         ),
-        "name" => ("An alloc, or a service with one replica, by any name that means one.", text),
+        "name" => ("Any unambiguous name of an alloc, or of a service with one replica.", text),
         _ => ("", text),
     }
 }
@@ -80,14 +80,14 @@ pub fn answer_in_words(route: &Route) -> String {
         AnswerShape::Events(item) => format!("stream of {}", (item.name)()),
         AnswerShape::ListOrEvents(item) => format!("list of {}; with follow a stream of them", (item.name)()),
         AnswerShape::Messages { told, .. } => format!("messages {}", (told.name)()),
-        AnswerShape::Text => "a text".to_owned(),
+        AnswerShape::Text => "plain text".to_owned(),
     }
 }
 
 /// Returns the description of a route's answer, in a sentence.
 pub(super) fn answer(route: &Route) -> String {
     match route.answer {
-        AnswerShape::Json(shape) if shape.is::<EmptyAnswer>() => "It was done.".to_owned(),
+        AnswerShape::Json(shape) if shape.is::<EmptyAnswer>() => "The request succeeded.".to_owned(),
         _ => format!("{}.", answer_in_words(route)),
     }
 }

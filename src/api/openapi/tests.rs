@@ -23,14 +23,14 @@ fn every_route_is_described_with_an_example_and_its_refusals() {
     let mut ids: Vec<&str> = vec![];
     for (name, operation) in operations(&document) {
         let text = |field: &str| operation[field].as_str().unwrap_or_default();
-        assert!(!text("summary").is_empty() && text("description").starts_with("Who may: "), "{name}");
+        assert!(!text("summary").is_empty() && text("description").starts_with("Access: "), "{name}");
         ids.push(text("operationId"));
         for parameter in operation.get("parameters").and_then(Value::as_array).into_iter().flatten() {
             let says = parameter["description"].as_str().unwrap_or_default();
             assert!(!says.is_empty(), "{name}: {}", parameter["name"]);
         }
         let responses = operation["responses"].as_object().unwrap();
-        let is_public = text("description").starts_with("Who may: any client");
+        let is_public = text("description").starts_with("Access: any client");
         for status in ["401", "403", "429", "500", "503"] {
             // Without a token `consistent` is refused there too; with one, whatever its role, nothing is.
             let is_missing = status == "403" && is_public;
@@ -43,16 +43,22 @@ fn every_route_is_described_with_an_example_and_its_refusals() {
             assert!(content.get("schema").is_some(), "{name}");
             assert!(content.get("example").is_some_and(|example| !example.is_null()), "{name}");
         }
-        if let Some(body) =
-            operation.get("requestBody").and_then(|body| body["content"].get("application/json"))
-        {
-            assert!(!body["example"].is_null(), "{name}");
-        }
     }
     ids.sort_unstable();
     let all = ids.len();
     ids.dedup();
     assert_eq!(ids.len(), all, "no two operations have one id");
+}
+
+#[test]
+fn every_request_body_has_an_example_for_each_media_type() {
+    let document = document();
+    for route in table::routes().filter(|route| route.takes_body()) {
+        let operation = &document["paths"][route.path][route.method.to_lowercase()];
+        for (media_type, content) in operation["requestBody"]["content"].as_object().unwrap() {
+            assert!(!content["example"].is_null(), "{} {}: {media_type}", route.method, route.path);
+        }
+    }
 }
 
 /// Returns true if `whole` has every field of `part`, with the same value.
