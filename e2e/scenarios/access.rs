@@ -103,7 +103,7 @@ fn held_to_its_role(ann: &Mill, pipeline: &Mill) -> Result<(), Failed> {
         (pipeline, &["node", "label", "alpha", "zone=a"], "is for admins"),
         (pipeline, &["events", "--audit"], "is for admins"),
         (pipeline, &["logs", "blog/web"], "blog"),
-        (pipeline, &["actors"], "that isn't held to some projects"),
+        (pipeline, &["actors"], "that aren't project-scoped"),
     ] {
         said(&mill.run(args)?, 4, words, &format!("`mill {}` is refused", args.join(" ")))?;
     }

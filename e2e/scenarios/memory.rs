@@ -110,7 +110,7 @@ fn over_its_ceiling(world: &World) -> Result<(), Failed> {
         Ok(PollResult::at(ends.iter().any(|end| by_its_ceiling(end)), allocs.to_string()))
     })?;
     let why = world.mill.ok(&["why", "one/hog"])?;
-    let told = why.out.contains("out of memory") && why.all().contains("more `memory`");
+    let told = why.out.contains("out of memory") && why.all().contains("increase `memory`");
     expect(told, "why says so, and what to do", &why)?;
     let events = world.mill.ok(&["events"])?;
     let told = events.out.lines().any(|line| line.contains("hog") && line.contains("out of memory"));

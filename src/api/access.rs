@@ -57,14 +57,14 @@ impl Access {
     pub const fn who(self) -> &'static str {
         match self {
             Self::See => "viewers, deployers and admins",
-            Self::SeeAll => "viewers, admins, and a deployer that isn't held to some projects",
-            Self::Metrics => "tokens for metrics, and those that see all",
-            Self::Deploy => "deployers of its project, and admins",
+            Self::SeeAll => "viewers, admins, and deployers that aren't project-scoped",
+            Self::Metrics => "metrics tokens, and tokens that can view all projects",
+            Self::Deploy => "deployers of the project, and admins",
             Self::DeployAll => "deployers of all projects, and admins",
             Self::Admin => "admins",
-            Self::Join => "machines that join, by a token that is made for that",
+            Self::Join => "joining machines, with a join token",
             Self::Public => "any client, without a token",
-            Self::Local => "no token over the network: it is answered over the node's local socket only",
+            Self::Local => "clients of the node's local socket only",
         }
     }
 

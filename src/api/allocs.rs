@@ -16,7 +16,7 @@ use crate::nodes::Usage;
 use crate::pulling::Pulling;
 
 pub const LIST: Endpoint<(), AllocQuery, Vec<Alloc>> =
-    Endpoint::get("/v1/allocs", "List the instances of services and tasks");
+    Endpoint::get("/v1/allocs", "List allocs: the instances of services and tasks");
 
 impl Api {
     pub async fn allocs(&self, query: &AllocQuery) -> Result<Vec<Alloc>, ClientError> {

@@ -15,7 +15,7 @@ pub const COPY: Endpoint<String, CopyQuery, Messages<ArchiveAsk, ArchiveTold>> =
         .access(Access::Deploy)
         .effect(Effect::Write)
         .refusals(&[Code::Ambiguous])
-        .details("Binary messages are the parts of a tar archive.");
+        .details("Binary messages carry the chunks of a tar archive.");
 
 /// The WebSocket's subprotocol.
 pub const PROTOCOL: &str = "mill.archive.v1";

@@ -9,11 +9,15 @@ use crate::client::{Api, ClientError, EventStream};
 use crate::endpoint::{Endpoint, ListOrEvents};
 use crate::events::EventQuery;
 
-pub const LIST: Endpoint<(), EventQuery, ListOrEvents<AuditRecord>> =
-    Endpoint::get("/v1/audit", "List or follow the audit log").access(Access::Admin).details(
-        "With `follow` a stream whose event ids are the records' numbers. They are counted by the \
-         replicated state, and mean the same after a restart and at every node.",
-    );
+pub const LIST: Endpoint<(), EventQuery, ListOrEvents<AuditRecord>> = Endpoint::get(
+    "/v1/audit",
+    "List or follow the audit log",
+)
+.access(Access::Admin)
+.details(
+    "With `follow`, the response is a stream whose event IDs are the record numbers. They are the same on \
+         every node and after a restart.",
+);
 
 impl Api {
     pub async fn audit(&self, since_id: Option<u64>) -> Result<Vec<AuditRecord>, ClientError> {

@@ -11,27 +11,25 @@ use crate::secrets::Value;
 pub const LIST: Endpoint<(), (), Vec<StoredBackup>> =
     Endpoint::get("/v1/backups", "List the backups in the store");
 pub const REQUEST: Endpoint<VolumeId, (), EmptyAnswer> =
-    Endpoint::post("/v1/projects/{project}/volumes/{volume}/backup", "Have a volume backed up now")
+    Endpoint::post("/v1/projects/{project}/volumes/{volume}/backup", "Back up a volume now")
         .details("The volume's `backup` shows the outcome once `requested` is false again.");
 pub const STORE: Endpoint<(), (), Store> =
-    Endpoint::get("/v1/backup-store", "Show the store for backups").access(Access::SeeAll);
-pub const SET_STORE: Endpoint<(), StoreRequest, Store> = Endpoint::put(
-    "/v1/backup-store",
-    "Set the store for backups, and create its repository if there is none",
-)
-.access(Access::Admin)
-.effect(Effect::Write)
-.secret();
+    Endpoint::get("/v1/backup-store", "Show the backup store").access(Access::SeeAll);
+pub const SET_STORE: Endpoint<(), StoreRequest, Store> =
+    Endpoint::put("/v1/backup-store", "Set the backup store, and create its repository if needed")
+        .access(Access::Admin)
+        .effect(Effect::Write)
+        .secret();
 pub const REMOVE_STORE: Endpoint<(), (), EmptyAnswer> =
-    Endpoint::delete("/v1/backup-store", "Stop using the store, which keeps its backups")
+    Endpoint::delete("/v1/backup-store", "Stop using the backup store, without deleting its backups")
         .access(Access::Admin);
 
 pub(crate) const ROUTES: &[Route] =
     &[LIST.route, REQUEST.route, STORE.route, SET_STORE.route, REMOVE_STORE.route];
 
 pub(crate) const BACKUP_MISSING: Advice = Advice::mend(
-    "the backups from before are still there; one that has failed is tried again every ten minutes",
-    "mend the cause that it names, then try it with `mill volume backup VOLUME`",
+    "earlier backups are intact; a failed backup is retried every ten minutes",
+    "fix the reported cause, then retry with `mill volume backup VOLUME`",
 );
 
 /// The place where a cluster keeps its backups.

@@ -9,9 +9,9 @@ use crate::client::{Api, ClientError};
 use crate::endpoint::{Answerer, Endpoint, Route};
 
 pub const LIST: Endpoint<(), (), Vec<Certificate>> =
-    Endpoint::get("/v1/certs", "List the certificates that a node shows").answerer(Answerer::Named);
+    Endpoint::get("/v1/certs", "List the certificates that a node presents").answerer(Answerer::Named);
 pub const ROTATE_CA: Endpoint<(), RotateCa, RotatedCa> =
-    Endpoint::post("/v1/certs/rotate-ca", "Replace the cluster's CA; the old one is trusted for a while")
+    Endpoint::post("/v1/certs/rotate-ca", "Rotate the cluster's CA; the old CA stays trusted temporarily")
         .access(Access::Admin)
         .answerer(Answerer::Primary);
 

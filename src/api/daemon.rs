@@ -14,9 +14,11 @@ use crate::endpoint::{Effect, Endpoint, Route};
 use crate::token::Token;
 
 pub const GET: Endpoint<(), (), Daemon> =
-    Endpoint::get("/v1/daemon", "Show the daemon, also outside of a cluster").access(Access::Local);
+    Endpoint::get("/v1/daemon", "Show the daemon's status, even outside a cluster").access(Access::Local);
 pub const INIT: Endpoint<(), InitRequest, Initialized> =
-    Endpoint::post("/v1/init", "Make a cluster of this machine").access(Access::Local).effect(Effect::Write);
+    Endpoint::post("/v1/init", "Create a cluster on this machine")
+        .access(Access::Local)
+        .effect(Effect::Write);
 
 pub(crate) const ROUTES: &[Route] = &[GET.route, INIT.route];
 

@@ -17,25 +17,27 @@ use crate::error::Code;
 use crate::plan::Warning;
 use crate::secrets::Value;
 
-pub const DEPLOY: Endpoint<(), DeployRequest, Deploy> = Endpoint::post("/v1/deploys", "Deploy a config file").refusals(&[Code::BadConfig, Code::NoImage, Code::NotYet]).details("A request that finds everything as it asks for begins no deploy: its answer is over already and has the \
-         number of the deploy that brought the project there.");
+pub const DEPLOY: Endpoint<(), DeployRequest, Deploy> = Endpoint::post("/v1/deploys", "Deploy a config file")
+    .refusals(&[Code::BadConfig, Code::NoImage, Code::NotYet])
+    .details(
+        "A request that changes nothing starts no deploy. The response is already finished, and has the \
+         number of the deploy that produced the current state.",
+    );
 pub const GET: Endpoint<DeployId, (), Deploy> = Endpoint::get("/v1/deploys/{id}", "Show a deploy");
 pub const CANCEL: Endpoint<DeployId, (), Deploy> =
-    Endpoint::post("/v1/deploys/{id}/cancel", "Cancel a deploy and go back to the config before it");
+    Endpoint::post("/v1/deploys/{id}/cancel", "Cancel a deploy and roll back to the previous config");
 pub const PROMOTE: Endpoint<DeployId, PromoteRequest, Deploy> =
-    Endpoint::post("/v1/deploys/{id}/promote", "Promote a deploy's canaries, or end its watch");
+    Endpoint::post("/v1/deploys/{id}/promote", "Promote a deploy's canaries, or end its watch period");
 pub const ROLLBACK: Endpoint<ProjectName, RollbackRequest, Deploy> =
-    Endpoint::post("/v1/projects/{project}/rollback", "Deploy an earlier config of a project");
-pub const SCALE: Endpoint<Workload, ScaleRequest, Deploy> = Endpoint::post(
-    "/v1/projects/{project}/services/{service}/scale",
-    "Change the number of a service's replicas",
-);
+    Endpoint::post("/v1/projects/{project}/rollback", "Roll back a project to an earlier config");
+pub const SCALE: Endpoint<Workload, ScaleRequest, Deploy> =
+    Endpoint::post("/v1/projects/{project}/services/{service}/scale", "Scale a service");
 pub const RESTART: Endpoint<Workload, (), Deploy> = Endpoint::post(
     "/v1/projects/{project}/services/{service}/restart",
-    "Replace a service's replicas by new ones of the same version",
+    "Restart a service by replacing its replicas",
 );
 pub const UNDEPLOY: Endpoint<ProjectName, (), Deploy> =
-    Endpoint::delete("/v1/projects/{project}", "Stop and forget everything of a project");
+    Endpoint::delete("/v1/projects/{project}", "Stop and remove a project");
 
 pub(crate) const ROUTES: &[Route] = &[
     DEPLOY.route,
@@ -293,21 +295,23 @@ impl DeployState {
     pub const fn advice(self) -> Advice {
         match self {
             Self::Queued => Advice::mend(
-                "another deploy of the project is at work",
+                "another deploy of the project is in progress",
                 "wait for it, or cancel it with `mill deploy --cancel ID`",
             ),
-            Self::Running => Advice::mend("it is at work", "`mill deploy --attach ID` follows it"),
+            Self::Running => {
+                Advice::mend("the deploy is in progress", "follow it with `mill deploy --attach ID`")
+            }
             Self::RollingBack => Advice::mend(
-                "it has failed or was called off, and what it changed is brought back",
-                "`mill deploy --attach ID` follows it; what it ran stays until what was before runs again",
+                "the deploy failed or was cancelled, and its changes are being rolled back",
+                "follow it with `mill deploy --attach ID`; the new replicas stay until the previous version runs again",
             ),
-            Self::Succeeded => Advice::fine("everything is as the config says"),
+            Self::Succeeded => Advice::fine("the project matches the deployed config"),
             Self::Failed => Advice::mend(
                 "a service or task failed. It was rolled back, and so were the stateless services of the deploy",
-                "`mill inspect '#ID'` says which and why; mend it, and deploy again",
+                "`mill inspect '#ID'` shows what failed and why; fix it, and deploy again",
             ),
-            Self::Cancelled => Advice::fine("it was cancelled; all is as before"),
-            Self::Replaced => Advice::fine("a later deploy took its place"),
+            Self::Cancelled => Advice::fine("the deploy was cancelled, and its changes were rolled back"),
+            Self::Replaced => Advice::fine("a later deploy superseded this one"),
         }
     }
 

@@ -9,7 +9,7 @@ use crate::endpoint::Endpoint;
 use crate::error::Code;
 
 pub const EXPLAIN: Endpoint<(), DnsQuery, DnsAnswer> =
-    Endpoint::get("/v1/dns", "Explain what the name server answers a container")
+    Endpoint::get("/v1/dns", "Explain how a DNS query from a container is resolved")
         .refusals(&[Code::NotFound, Code::Ambiguous]);
 
 impl Api {

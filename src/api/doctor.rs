@@ -8,7 +8,7 @@ use crate::access::Access;
 use crate::client::{Api, ClientError};
 use crate::endpoint::{Answerer, Endpoint};
 
-pub const GET: Endpoint<(), (), Report> = Endpoint::get("/v1/doctor", "Check a node's machine")
+pub const GET: Endpoint<(), (), Report> = Endpoint::get("/v1/doctor", "Run diagnostic checks on a node")
     .access(Access::SeeAll)
     .answerer(Answerer::Named)
     .without_cluster();
@@ -182,105 +182,111 @@ impl Check {
 
     const fn why(self) -> &'static str {
         match self {
-            Self::Settings => "a daemon doesn't start with settings that it can't use",
-            Self::Root => "only root makes cgroups, mounts and BPF programs",
-            Self::Kernel => "older kernels lack what containers and mapped ports are made of",
-            Self::Containerd => "it keeps images and runs containers",
-            Self::Runc => "it makes the containers",
-            Self::Cgroups => "they hold a container to its `cpu` and `memory`, and count what it uses",
-            Self::Overlayfs => "a container's files are an image's with its own over them",
-            Self::Volumes => "volumes are file systems of their own, so that one can't fill the disk",
+            Self::Settings => "the daemon doesn't start with invalid settings",
+            Self::Root => "creating cgroups, mounts and BPF programs requires root",
+            Self::Kernel => "older kernels lack features that containers and port mapping need",
+            Self::Containerd => "containerd stores images and runs containers",
+            Self::Runc => "runc creates the containers",
+            Self::Cgroups => "cgroups enforce `cpu` and `memory` limits, and measure resource usage",
+            Self::Overlayfs => "overlayfs puts a container's writable layer on top of its image",
+            Self::Volumes => "a volume with a size has its own file system, so that it can't fill the disk",
             Self::Disk => {
-                "images, logs and the cluster's state are on it: when it is full, writes are refused"
+                "the disk holds images, logs and the cluster state; when it is full, writes are refused"
             }
-            Self::ContainerdSocket => "the daemon speaks to containerd there",
-            Self::ApiPort => "the API is reached there, from other machines too",
-            Self::MappedPorts => "by the kernel any image works as it is; else programs must listen on $PORT",
+            Self::ContainerdSocket => "the daemon connects to containerd through this socket",
+            Self::ApiPort => "clients reach the API on this port, including those on other machines",
+            Self::MappedPorts => {
+                "with kernel port mapping, images run unchanged; without it, programs must listen on $PORT"
+            }
             Self::PortPool => {
-                "a declared port is reached at a port of the pool, and one that another program holds is no use"
+                "each declared port is mapped to a port from the pool; ports that other programs hold are unavailable"
             }
-            Self::Units => "systemd starts Mill again after a crash and a reboot, and watches it",
-            Self::PlaneUnit => "it reads what containers print: one that prints much waits for it",
-            Self::Watchdog => "a daemon that hangs is found and started again",
+            Self::Units => "systemd monitors Mill, and restarts it after a crash or a reboot",
+            Self::PlaneUnit => {
+                "the data plane reads container output; without it, a container that logs a lot blocks"
+            }
+            Self::Watchdog => "the watchdog detects and restarts a hung daemon",
             Self::OpenFiles => {
-                "each container takes some of the daemon's and the plane's, and is given the daemon's own limit"
+                "each container uses file descriptors of the daemon and the data plane, and inherits the daemon's limit"
             }
-            Self::Swap => {
-                "memory that is swapped is on the disk, secrets too, and a container outgrows its `memory` in it"
-            }
-            Self::Clock => "certificates, tokens and the times of logs and events go by it",
-            Self::MeshPort => "other nodes reach this one there, by WireGuard over UDP",
+            Self::Swap => "swap can write secrets to disk, and lets a container exceed its `memory` limit",
+            Self::Clock => "certificates, tokens and the timestamps of logs and events depend on the clock",
+            Self::MeshPort => "other nodes connect to this UDP port with WireGuard",
             Self::Firewall => {
-                "what nodes send each other comes in decrypted by mill0: a firewall that drops it there keeps a node from joining"
+                "traffic between nodes arrives decrypted on mill0; a firewall that drops it prevents nodes from joining"
             }
             Self::Nodes => {
-                "what one node asks of the other waits or fails, though others reach both and neither is down"
+                "requests between two nodes hang or fail, although neither is down and other nodes reach both"
             }
             Self::Quorum => {
-                "no deploy, scaling or move happens without most of the voters; what runs goes on"
+                "deploys, scaling and rescheduling need a majority of the voters; containers keep running"
             }
             Self::Certificates => {
-                "without a valid one visitors come by HTTP, and browsers warn of the HTTPS address"
+                "without a valid certificate, clients are served over HTTP, and browsers show a warning for HTTPS"
             }
-            Self::WebPorts => {
-                "visitors of all routes come to ports 80 and 443; other nodes serve them meanwhile"
-            }
+            Self::WebPorts => "all routes are served on ports 80 and 443; other nodes still serve them",
             Self::AbstractSockets => {
-                "containers share the node's network and these sockets with it: a program that listens at one can take \
-                 root in a container for the node's root"
+                "containers share the node's abstract sockets; a program that listens on one can mistake a \
+                 container's root for the node's root"
             }
-            Self::Daemon => "without one nothing is decided and the API doesn't answer; what runs goes on",
+            Self::Daemon => {
+                "without the daemon, nothing is scheduled and the API is unavailable; containers keep running"
+            }
         }
     }
 
     const fn fix(self) -> &'static str {
         match self {
             Self::Settings => {
-                "put /etc/mill/node.kdl, flags and environment right; `mill daemon --help` has them all"
+                "fix /etc/mill/node.kdl, the flags or the environment; `mill daemon --help` lists all settings"
             }
             Self::Root => "run it with sudo",
-            Self::Kernel => "upgrade to Linux 5.10 or later; mapped ports want 5.12",
+            Self::Kernel => "upgrade to Linux 5.10 or later; port mapping needs 5.12",
             Self::Containerd => "`apt-get install containerd`",
             Self::Runc => "`apt-get install runc`",
             Self::Cgroups => "boot with systemd's defaults, or mount cgroup2 at /sys/fs/cgroup",
-            Self::Overlayfs => "`modprobe overlay`, and /etc/modules to keep it",
+            Self::Overlayfs => "run `modprobe overlay`, and add the module to /etc/modules",
             Self::Volumes => "`apt-get install e2fsprogs`, `modprobe loop`",
-            Self::Disk => "make room, or put the data elsewhere with `--data-dir`",
+            Self::Disk => "free disk space, or use another disk with `--data-dir`",
             Self::ContainerdSocket => "`systemctl start containerd`, or `--containerd own`",
-            Self::ApiPort => "stop what holds it, or give the API another port with `--listen`",
-            Self::MappedPorts => {
-                "Linux 5.12 or later with BPF and cgroup v2, and a daemon that runs as root and may use both"
+            Self::ApiPort => {
+                "stop the program that uses the port, or choose another API port with `--listen`"
             }
-            Self::PortPool => "let those programs listen elsewhere than at 20000–29999",
+            Self::MappedPorts => {
+                "use Linux 5.12 or later with BPF and cgroup v2, and run the daemon as root with access to both"
+            }
+            Self::PortPool => "move those programs to ports outside 20000–29999",
             Self::Units => {
-                "`apt-get install --reinstall mill`; changes of your own belong into `systemctl edit mill`"
+                "`apt-get install --reinstall mill`; make your own changes with `systemctl edit mill`"
             }
             Self::PlaneUnit => "`systemctl enable --now mill-plane`",
-            Self::Watchdog => "take `WatchdogSec=0` out of the drop-ins: `systemctl edit mill`",
+            Self::Watchdog => "remove `WatchdogSec=0` from the drop-ins: `systemctl edit mill`",
             Self::OpenFiles => "`LimitNOFILE=65536` in `systemctl edit mill`",
-            Self::Swap => "`swapoff -a`, and take it out of /etc/fstab; or boot with `swapaccount=1`",
+            Self::Swap => "run `swapoff -a` and remove swap from /etc/fstab, or boot with `swapaccount=1`",
             Self::Clock => "`timedatectl set-ntp true`, or install chrony",
             Self::MeshPort => {
-                "let what holds it, another WireGuard perhaps, listen elsewhere, or do without a mesh: `--mesh none`"
+                "move the other program, possibly another WireGuard, to a different port, or disable the mesh: `--mesh none`"
             }
             Self::Firewall => {
-                "let in all that comes by mill0, before a node joins: `ufw allow in on mill0`, \
-                 `firewall-cmd --permanent --zone=trusted --add-interface=mill0`, or in nftables `iifname \"mill0\" accept`"
+                "allow all incoming traffic on mill0 before a node joins: `ufw allow in on mill0`, `firewall-cmd \
+                 --permanent --zone=trusted --add-interface=mill0`, or in nftables `iifname \"mill0\" accept`"
             }
             Self::Nodes => {
-                "let UDP port 51820 through in both directions between them, and all that comes by mill0; without a mesh \
-                 TCP 4401, UDP 4402 and 20000–29999"
+                "allow UDP port 51820 in both directions between the nodes, and all traffic on mill0; without a mesh, \
+                 allow TCP 4401, UDP 4402 and 20000–29999"
             }
             Self::Quorum => {
-                "start the nodes that are down; if they are lost for good, `mill recover` on one that is left"
+                "start the nodes that are down; if they are permanently lost, run `mill recover` on a surviving node"
             }
             Self::Certificates => {
-                "most often the host's DNS record doesn't lead to a node, or port 80 is closed; `mill cert list` shows when it is \
-                 tried again"
+                "check that the host's DNS record points to a node and that port 80 is open; `mill cert list` shows \
+                 the next retry"
             }
-            Self::WebPorts => "stop what holds them, or let it listen elsewhere and give it a route",
+            Self::WebPorts => {
+                "stop the program that uses the ports, or move it to another port and give it a route"
+            }
             Self::AbstractSockets => {
-                "Linux 6.12 or later with Landlock keeps containers from them; else let the program listen at a path"
+                "use Linux 6.12 or later with Landlock, which blocks this access, or make the program listen on a socket file"
             }
             Self::Daemon => "`systemctl start mill`, or `mill dev` to try Mill out",
         }

@@ -1,5 +1,5 @@
 //! Declares a route with its types. The server's router, the access check, the client's call, the OpenAPI document and
-//! docs/api.md all follow from that one constant, so client and server can't disagree.
+//! docs/reference/api.md all follow from that one constant, so client and server can't disagree.
 
 use std::any::TypeId;
 use std::borrow::Cow;

@@ -134,27 +134,29 @@ impl Code {
     /// Returns the meaning of the code, for people who write programs.
     pub const fn meaning(self) -> &'static str {
         match self {
-            Self::BadRequest => "the request makes no sense",
+            Self::BadRequest => "the request is invalid",
             Self::BadMethod => {
-                "the path is there and doesn't take this method; the answer's `Allow` says which it takes"
+                "the path doesn't support this method; the `Allow` header lists the supported methods"
             }
-            Self::BadConfig => "the config file is wrong; `complaints` says where",
+            Self::BadConfig => "the config file is invalid; `complaints` lists the errors",
             Self::NoImage => {
-                "a registry doesn't have, or doesn't give, an image that the config file names; `complaints` says which"
+                "an image in the config file doesn't exist or can't be fetched; `complaints` names it"
             }
             Self::Unauthorized => "the token is missing, unknown, revoked or expired",
-            Self::Forbidden => "the token may not do this, or it is for the machine itself",
-            Self::NotFound => "there is no such thing",
-            Self::Ambiguous => "a name means several things; the reason lists them",
-            Self::Conflict => "it can't be done as things stand",
+            Self::Forbidden => {
+                "the token lacks permission, or the endpoint is available only on the local socket"
+            }
+            Self::NotFound => "the object doesn't exist",
+            Self::Ambiguous => "the name matches several objects; the error lists them",
+            Self::Conflict => "the request conflicts with the current state",
             Self::TooLarge => "the request is too large",
-            Self::Unplaceable => "as things stand no node can hold it",
-            Self::NotYet => "valid, but only a later version does it",
-            Self::Overloaded => "the queue for this is full, or it was asked too often",
-            Self::Unavailable => "the daemon belongs to no cluster yet, has no leader, or is stopping",
-            Self::Deadline => "it took too long; whether it was done isn't known",
-            Self::Crashed => "a part of the daemon crashed over it, and was started again",
-            Self::Unknown => "a code of a later version",
+            Self::Unplaceable => "no node can currently run the workload",
+            Self::NotYet => "the request is valid, but needs a later version of Mill",
+            Self::Overloaded => "the request queue is full, or a rate limit was exceeded",
+            Self::Unavailable => "the daemon isn't in a cluster yet, has no leader, or is stopping",
+            Self::Deadline => "the request timed out, and may or may not have taken effect",
+            Self::Crashed => "a component of the daemon crashed during the request, and was restarted",
+            Self::Unknown => "the error code is from a later version of Mill",
         }
     }
 
@@ -162,34 +164,36 @@ impl Code {
     pub const fn advice(self) -> Advice {
         let todo = match self {
             Self::BadRequest => {
-                "docs/api.md has the routes with what they take; is `mill` of the server's version?"
+                "see docs/reference/api.md for each endpoint's input, and check that `mill` matches the server's version"
             }
-            Self::BadMethod => "docs/api.md has the methods that each path takes",
+            Self::BadMethod => "see docs/reference/api.md for the methods of each path",
             Self::BadConfig => {
-                "each complaint has its place and a hint; `mill plan` shows them without changing anything"
+                "fix the reported errors; `mill plan` shows them with locations and hints, and changes nothing"
             }
             Self::NoImage => {
-                "was it pushed, under that name? `mill registry login HOST` gives the cluster credentials"
+                "check that the image was pushed under that name; `mill registry login HOST` gives the cluster credentials"
             }
             Self::Unauthorized => {
-                "`mill login URL` with a token that is good; an admin makes one: `mill token create`"
+                "run `mill login URL` with a valid token; an admin can create one with `mill token create`"
             }
             Self::Forbidden => "ask an admin for a token with that role: `mill token create --role ROLE`",
-            Self::NotFound => "is it spelt so? `mill inspect NAME` suggests what is called alike",
-            Self::Ambiguous => "say the whole name, or `KIND:NAME` to `mill inspect`",
-            Self::Conflict => "the reason says what is in the way; wait for it, or end it",
-            Self::TooLarge => "the reason says how much it may be",
+            Self::NotFound => "check the spelling; `mill inspect NAME` suggests similar names",
+            Self::Ambiguous => "use the full name, or `KIND:NAME` with `mill inspect`",
+            Self::Conflict => "wait for the conflicting operation that the error names, or stop it",
+            Self::TooLarge => "reduce the request to the limit that the error states",
             Self::Unplaceable => {
-                "ask for less `cpu` or `memory`, or make room: `mill nodes` shows what is reserved"
+                "request less `cpu` or `memory`, or free capacity; `mill nodes` shows the reservations"
             }
-            Self::NotYet => "take it out of the config, or wait for the version that does it",
-            Self::Overloaded => "ask less often; `Retry-After` says when again",
+            Self::NotYet => "remove the feature from the config, or upgrade to a version that supports it",
+            Self::Overloaded => "send fewer requests, and retry after the time in `Retry-After`",
             Self::Unavailable => {
-                "`mill status` and `mill doctor` on the node say what it waits for; before `mill init` there is no cluster"
+                "run `mill status` and `mill doctor` on the node to find the cause; there is no cluster before `mill init`"
             }
-            Self::Deadline => "look whether it was done before asking again; `mill actors` shows who is busy",
-            Self::Crashed => "`journalctl -u mill` on the node has the crash; please report it",
-            Self::Unknown => "use a `mill` of the server's version",
+            Self::Deadline => {
+                "check whether it was done before you retry; `mill actors` shows which component is busy"
+            }
+            Self::Crashed => "`journalctl -u mill` on the node shows the crash; please report it",
+            Self::Unknown => "use the same version of `mill` as the server",
         };
         Advice::mend(self.meaning(), todo)
     }

@@ -9,8 +9,8 @@ use crate::endpoint::{Endpoint, ListOrEvents};
 
 pub const LIST: Endpoint<(), EventQuery, ListOrEvents<Event>> =
     Endpoint::get("/v1/events", "List or follow the cluster's events").details(
-        "With `follow` a stream whose event ids are the events' numbers. They are counted by the \
-         replicated state, and mean the same after a restart and at every node.",
+        "With `follow`, the response is a stream whose event IDs are the event numbers. They are the same on \
+         every node and after a restart.",
     );
 
 impl Api {
@@ -196,70 +196,71 @@ impl Kind {
     pub const fn advice(self) -> Advice {
         match self {
             Self::NodeAdmitted => Advice::mend(
-                "a machine was let in with a join token, and isn't a member yet",
-                "if `node_registered` doesn't follow: the daemon's log on that machine says why, and `mill join` there \
-                 may be tried again",
+                "a machine was admitted with a join token, and isn't a member yet",
+                "if `node_registered` doesn't follow, check the daemon's log on that machine, and retry `mill join`",
             ),
-            Self::NodeRegistered => Advice::fine("a node became a member, or said anew what it has"),
-            Self::NodeDraining => Advice::fine("a node is being emptied: it gets no work"),
-            Self::NodeResumed => Advice::fine("a node takes work again"),
-            Self::NodeRemoved => Advice::fine("a node left or was removed; what ran on it counts as ended"),
+            Self::NodeRegistered => Advice::fine("a node became a member, or registered its resources again"),
+            Self::NodeDraining => Advice::fine("a node is being drained, and accepts no new allocs"),
+            Self::NodeResumed => Advice::fine("a node accepts allocs again"),
+            Self::NodeRemoved => Advice::fine("a node left or was removed; its allocs count as ended"),
             Self::SecretSet => Advice::mend(
                 "a secret has a new version",
-                "what uses it gets it with its next deploy, or by `mill secret roll`",
+                "services get the new version with their next deploy, or with `mill secret roll`",
             ),
             Self::SecretDeleted => Advice::fine("a secret was deleted"),
-            Self::CertificateIssued => Advice::fine("a website has a new certificate"),
+            Self::CertificateIssued => Advice::fine("a certificate was issued for a host"),
             Self::CertificateFailed => Advice::mend(
-                "a website got no certificate; it is tried again, after a longer pause each time",
-                "the message says why: most often the host's DNS record doesn't lead to a node, or port 80 is closed",
+                "a certificate couldn't be issued; Mill retries with increasing delays",
+                "see the event's message; usually the host's DNS record doesn't point to a node, or port 80 is closed",
             ),
-            Self::DeployQueued => Advice::fine("a deploy was asked for"),
-            Self::DeployStarted => Advice::fine("a deploy began"),
-            Self::DeploySucceeded => Advice::fine("everything is as its config says"),
+            Self::DeployQueued => Advice::fine("a deploy was requested"),
+            Self::DeployStarted => Advice::fine("a deploy started"),
+            Self::DeploySucceeded => Advice::fine("the project matches the deployed config"),
             Self::DeployFailed => Advice::mend(
-                "some service couldn't be brought to what the config says, and was rolled back",
-                "`mill inspect '#ID'` says which and why",
+                "a service couldn't be updated, and was rolled back",
+                "`mill inspect '#ID'` shows what failed and why",
             ),
-            Self::DeployCancelled => Advice::fine("a deploy was cancelled; all is as before"),
-            Self::DeployReplaced => Advice::fine("a later deploy took its place"),
-            Self::ServiceWaiting => Advice::fine("a service is changed when what it depends on is done"),
-            Self::ServiceRolling => Advice::fine("a deploy begins with a service"),
-            Self::ServiceRollingBack => Advice::mend("a service is rolled back", "`mill why NAME` says why"),
-            Self::ServiceUnchanged => Advice::fine("a deploy found nothing to do for a service"),
-            Self::ServiceRemoved => Advice::fine("a service left the config, and was stopped"),
-            Self::ServiceDone => Advice::fine("a service is as the config says"),
-            Self::ServiceRolledBack => Advice::mend(
-                "a service is as before the deploy",
-                "`mill why NAME` says what kept it from changing",
-            ),
-            Self::ServiceSkipped => Advice::mend(
-                "a deploy didn't begin with a service, since what that depends on failed",
-                "`mill why NAME` says what",
-            ),
+            Self::DeployCancelled => Advice::fine("a deploy was cancelled and rolled back"),
+            Self::DeployReplaced => Advice::fine("a later deploy superseded this one"),
+            Self::ServiceWaiting => Advice::fine("a service's update is waiting for its dependencies"),
+            Self::ServiceRolling => Advice::fine("a service's update started"),
+            Self::ServiceRollingBack => {
+                Advice::mend("a service is being rolled back", "`mill why NAME` shows the cause")
+            }
+            Self::ServiceUnchanged => Advice::fine("a service needed no changes"),
+            Self::ServiceRemoved => Advice::fine("a service was removed from the config, and was stopped"),
+            Self::ServiceDone => Advice::fine("a service matches its config"),
+            Self::ServiceRolledBack => {
+                Advice::mend("a service was rolled back", "`mill why NAME` shows why the update failed")
+            }
+            Self::ServiceSkipped => {
+                Advice::mend("a dependency failed, so a service was skipped", "`mill why NAME` names it")
+            }
             Self::TaskSpawned => Advice::fine("a task was requested"),
-            Self::TaskCalledOff => Advice::fine("a task was killed before it had a place"),
-            Self::AllocPlaced => Advice::fine("a replica or task has a place"),
-            Self::AllocStopping => Advice::fine("a replica or task is wanted no more"),
-            Self::AllocPending => Advice::fine("it is placed, and its node hasn't begun with it"),
-            Self::AllocPulling => Advice::fine("its image is on the way"),
-            Self::AllocStarting => Advice::fine("its container is being made"),
-            Self::AllocRunning => Advice::fine("its program runs, and no check has succeeded yet"),
-            Self::AllocHealthy => Advice::fine("its check succeeds: it gets traffic"),
+            Self::TaskCalledOff => Advice::fine("a task was killed before it was placed on a node"),
+            Self::AllocPlaced => Advice::fine("a replica or task was placed on a node"),
+            Self::AllocStopping => Advice::fine("a replica or task is no longer needed"),
+            Self::AllocPending => Advice::fine("the alloc is placed, but its node hasn't started it yet"),
+            Self::AllocPulling => Advice::fine("the node is pulling the image"),
+            Self::AllocStarting => Advice::fine("the container is being created"),
+            Self::AllocRunning => Advice::fine("the container is running, but isn't healthy yet"),
+            Self::AllocHealthy => Advice::fine("the replica is healthy, and receives traffic"),
             Self::AllocUnhealthy => Advice::mend(
-                "its check fails: it gets no traffic",
-                "`mill why NAME` shows what the check sees",
+                "the replica is unhealthy, and receives no traffic",
+                "`mill why NAME` shows the result of the health check",
             ),
-            Self::AllocSignalled => Advice::fine("it was told to stop"),
+            Self::AllocSignalled => Advice::fine("the container was sent its stop signal"),
             Self::AllocWaiting => Advice::mend(
-                "its run has ended, and it is started again after a pause",
-                "`mill why NAME` shows how it ended",
+                "the container exited, and will be restarted after a delay",
+                "`mill why NAME` shows why the container exited",
             ),
-            Self::AllocStopped => Advice::fine("it has ended as wanted"),
-            Self::AllocFailed => Advice::mend("it has failed for good", "`mill why NAME` shows why"),
+            Self::AllocStopped => Advice::fine("the alloc ended normally"),
+            Self::AllocFailed => {
+                Advice::mend("the alloc failed permanently", "`mill why NAME` shows the cause")
+            }
             Self::AllocLost => Advice::mend(
-                "its node is down: whether it runs isn't known",
-                "`mill nodes` shows which nodes are",
+                "the node is down, so the container's state is unknown",
+                "`mill nodes` shows which nodes are down",
             ),
         }
     }

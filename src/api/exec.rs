@@ -22,12 +22,25 @@ use crate::access::Access;
 use crate::endpoint::{Effect, Endpoint, Messages};
 use crate::error::{ApiError, Code};
 
-pub const OPEN: Endpoint<String, (), Messages<ExecAsk, ExecTold>> = Endpoint::get("/v1/exec/{name}", "Run a program in a container, over a WebSocket").access(Access::Deploy).effect(Effect::Write).refusals(&[Code::Ambiguous]).details("Text messages are JSON, binary ones carry a stream: their first byte is 0 for input, 1 for output, 2 for \
-         errors. Neither side sends more than it was told to have been read.");
+pub const OPEN: Endpoint<String, (), Messages<ExecAsk, ExecTold>> =
+    Endpoint::get("/v1/exec/{name}", "Run a command in a container, over a WebSocket")
+        .access(Access::Deploy)
+        .effect(Effect::Write)
+        .refusals(&[Code::Ambiguous])
+        .details(
+            "Text messages are JSON. Binary messages carry stream data: the first byte is 0 for stdin, 1 for \
+         stdout and 2 for stderr. Each side limits its sending by the other side's read acknowledgements.",
+        );
 
-pub const DEBUG: Endpoint<String, (), Messages<ExecAsk, ExecTold>> = Endpoint::get("/v1/debug/{name}", "Run a program in a container with the node's tools, over a WebSocket").access(Access::Deploy).effect(Effect::Write).details("As `/v1/exec/{name}`, with the node's busybox at the end of `PATH`. Of a service's replicas it takes any.");
-pub const FORWARD: Endpoint<String, ForwardQuery, Messages<ExecAsk, ExecTold>> = Endpoint::get("/v1/forward/{name}", "Connect to a container's TCP port, over a WebSocket").access(Access::Deploy).effect(Effect::Write).details("As `/v1/exec/{name}` without `begin`: input goes to the port, and output comes from it. Of a service's replicas it \
-         takes a healthy one.");
+pub const DEBUG: Endpoint<String, (), Messages<ExecAsk, ExecTold>> = Endpoint::get("/v1/debug/{name}", "Run a command in a container with the node's debugging tools, over a WebSocket").access(Access::Deploy).effect(Effect::Write).details("Like `/v1/exec/{name}`, with the node's busybox at the end of `PATH`. For a service, any replica is used.");
+pub const FORWARD: Endpoint<String, ForwardQuery, Messages<ExecAsk, ExecTold>> =
+    Endpoint::get("/v1/forward/{name}", "Connect to a container's TCP port, over a WebSocket")
+        .access(Access::Deploy)
+        .effect(Effect::Write)
+        .details(
+            "Like `/v1/exec/{name}` without `begin`: input goes to the port, and output comes from it. For a \
+         service, a healthy replica is used.",
+        );
 
 /// The port to connect to.
 #[derive(Debug, Default, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

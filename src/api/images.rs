@@ -12,20 +12,20 @@ pub const LIST: Endpoint<(), (), Images> =
     Endpoint::get("/v1/images", "List the images that were pushed to the cluster");
 pub const PUSH: Endpoint<Workload, PushRequest, Push> = Endpoint::post(
     "/v1/projects/{project}/images/{image}",
-    "Add an image, or learn which of its blobs are missing",
+    "Add an image, or list its missing blobs",
 )
-.details("Send the missing blobs to the node of the answer, and ask that node again until none is missing.")
+.details("Upload the missing blobs to the node named in the response, and repeat the request there until none is missing.")
 .effect(Effect::Write)
 .answerer(Answerer::Named)
 .refusals(&[Code::NotYet]);
 pub const APPEND: Endpoint<BlobPosition, Octets, BlobEnd> =
-    Endpoint::put("/v1/projects/{project}/blobs/{digest}/{offset}", "Send the next bytes of a blob")
-        .details("Bytes for another offset than the blob's end are dropped.")
+    Endpoint::put("/v1/projects/{project}/blobs/{digest}/{offset}", "Upload the next chunk of a blob")
+        .details("A chunk is dropped unless its offset is the current end of the blob.")
         .effect(Effect::Write)
         .answerer(Answerer::Named);
 pub const DELETE: Endpoint<ImageId, (), Image> = Endpoint::delete(
     "/v1/projects/{project}/images/{image}/{digest}",
-    "Delete a version of an image that nothing uses",
+    "Delete an unused version of an image",
 );
 
 pub(crate) const ROUTES: &[Route] = &[LIST.route, PUSH.route, APPEND.route, DELETE.route];

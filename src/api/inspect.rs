@@ -20,7 +20,7 @@ use crate::tasks::Task;
 use crate::tokens::TokenInfo;
 
 pub const GET: Endpoint<String, (), Inspected> =
-    Endpoint::get("/v1/inspect/{anything}", "Show all about one object, by its name or as `KIND:NAME`")
+    Endpoint::get("/v1/inspect/{anything}", "Inspect an object, by name or as `KIND:NAME`")
         .refusals(&[Code::Ambiguous]);
 
 impl Api {

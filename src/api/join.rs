@@ -20,7 +20,7 @@ pub const ADMIT: Endpoint<(), JoinRequest, Admitted> =
         .effect(Effect::Write)
         .answerer(Answerer::Primary);
 pub const JOIN: Endpoint<(), JoinCluster, JoinedCluster> =
-    Endpoint::post("/v1/daemon/join", "Have this machine join a cluster")
+    Endpoint::post("/v1/daemon/join", "Join this machine to a cluster")
         .access(Access::Local)
         .effect(Effect::Write);
 

@@ -7,9 +7,13 @@ use serde::{Deserialize, Serialize};
 use crate::endpoint::Endpoint;
 use crate::routes::RouteTraffic;
 
-pub const GET: Endpoint<(), LoadQuery, Load> =
-    Endpoint::get("/v1/load", "Read the resource use and the requests of the last four hours")
-        .details("Each node keeps its part in memory, since the start of its daemon. The parts of nodes that don't answer are missing.");
+pub const GET: Endpoint<(), LoadQuery, Load> = Endpoint::get(
+    "/v1/load",
+    "Get resource usage and request statistics for the last four hours",
+)
+.details(
+    "Each node keeps its own data in memory, since its daemon started. Data of unreachable nodes is missing.",
+);
 
 /// Selects what is added up.
 #[derive(Debug, Default, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

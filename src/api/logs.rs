@@ -18,11 +18,18 @@ use serde::{Deserialize, Serialize};
 use crate::endpoint::{Endpoint, Events};
 use crate::error::Code;
 
-pub const FOLLOW: Endpoint<(), LogQuery, Events<LogLine>> = Endpoint::get("/v1/logs", "Read the output of programs").refusals(&[Code::NotFound, Code::Ambiguous]).details("Event ids are opaque: the moment up to which everything was sent, and how many lines of each alloc were sent \
-         at that moment. Both are kept with the lines, so an id is valid after a restart of the daemon. Where \
-         lines after it were removed since, to make room or with their alloc, it is said. With `Accept: \
-         application/vnd.mill.event-stream` an event has a field `bytes`, and so many bytes of output follow it: whole \
-         lines with their line feeds, as they were written.");
+pub const FOLLOW: Endpoint<(), LogQuery, Events<LogLine>> = Endpoint::get(
+    "/v1/logs",
+    "Read or follow container logs",
+)
+.refusals(&[Code::NotFound, Code::Ambiguous])
+.details(
+    "Event IDs are opaque. They encode the time up to which all lines were sent, and each alloc's line \
+         count at that time, and stay valid after a daemon restart. The stream reports if later lines were \
+         deleted, to free disk space or with their alloc. With `Accept: application/vnd.mill.event-stream`, \
+         an event has a field `bytes`, and that many bytes of raw output follow it: whole lines, including \
+         line feeds.",
+);
 
 /// Filter for the log lines to send.
 #[derive(Debug, Default, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

@@ -10,10 +10,9 @@ use crate::access::Access;
 use crate::client::{Api, ClientError};
 use crate::endpoint::{Answerer, Endpoint};
 
-pub const GET: Endpoint<(), (), Mesh> =
-    Endpoint::get("/v1/mesh", "Show the encrypted network as a node sees it")
-        .access(Access::SeeAll)
-        .answerer(Answerer::Named);
+pub const GET: Endpoint<(), (), Mesh> = Endpoint::get("/v1/mesh", "Show a node's view of the WireGuard mesh")
+    .access(Access::SeeAll)
+    .answerer(Answerer::Named);
 
 impl Api {
     pub async fn mesh(&self) -> Result<Mesh, ClientError> {

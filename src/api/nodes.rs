@@ -15,16 +15,16 @@ use crate::endpoint::{Endpoint, Route};
 
 pub const LIST: Endpoint<(), (), Vec<Node>> = Endpoint::get("/v1/nodes", "List the nodes");
 pub const LABEL: Endpoint<NodeName, LabelRequest, Node> =
-    Endpoint::post("/v1/nodes/{node}/labels", "Set and remove a node's labels; nothing is moved")
+    Endpoint::post("/v1/nodes/{node}/labels", "Set or remove a node's labels, without moving containers")
         .access(Access::Admin);
 pub const DRAIN: Endpoint<NodeName, (), Node> =
     Endpoint::post("/v1/nodes/{node}/drain", "Drain a node").access(Access::Admin);
 pub const RESUME: Endpoint<NodeName, (), Node> =
-    Endpoint::post("/v1/nodes/{node}/resume", "Give a drained node work again").access(Access::Admin);
+    Endpoint::post("/v1/nodes/{node}/resume", "Resume scheduling on a drained node").access(Access::Admin);
 pub const REMOVE: Endpoint<NodeName, RemoveQuery, RemovedNode> =
     Endpoint::delete("/v1/nodes/{node}", "Remove a node that is empty or down").access(Access::Admin);
 pub const MEMBER: Endpoint<NodeId, (), Member> =
-    Endpoint::get("/v1/members/{number}", "Tell whether the cluster has removed a node")
+    Endpoint::get("/v1/members/{number}", "Check whether a node was removed from the cluster")
         .access(Access::Public);
 
 pub(crate) const ROUTES: &[Route] =
@@ -176,19 +176,19 @@ impl NodeState {
     /// Returns the meaning of the state, and advice for the user.
     pub const fn advice(self) -> Advice {
         match self {
-            Self::Ready => Advice::fine("it takes work"),
+            Self::Ready => Advice::fine("the node accepts allocs"),
             Self::Joining => Advice::mend(
-                "it was taken in, and doesn't have the cluster's state yet",
-                "for longer than some seconds: can the other nodes reach it at port 4401?",
+                "the node was admitted, and hasn't received the cluster state yet",
+                "if this lasts more than a few seconds, check that the other nodes can reach its port 4401",
             ),
-            Self::Draining => Advice::fine("it is being emptied, and takes no work"),
+            Self::Draining => Advice::fine("the node is being drained, and accepts no new allocs"),
             Self::Suspect => Advice::mend(
-                "its peers hear nothing from it: it gets no new traffic, and isn't given up yet",
-                "is the machine up, and does `systemctl status mill` on it say so?",
+                "the node is unreachable and receives no new traffic, but isn't marked down yet",
+                "check that the machine is up, and run `systemctl status mill` on it",
             ),
             Self::Down => Advice::mend(
-                "it was given up: its work is placed elsewhere",
-                "bring it back, or remove it from the cluster",
+                "the node is marked down, and its replicas are rescheduled on other nodes",
+                "bring the node back, or remove it from the cluster",
             ),
         }
     }

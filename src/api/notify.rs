@@ -10,17 +10,17 @@ use crate::endpoint::{Effect, EmptyAnswer, Endpoint, Route};
 use crate::secrets::Value;
 
 pub const LIST: Endpoint<(), (), Vec<Receiver>> =
-    Endpoint::get("/v1/receivers", "List the receivers of notifications").access(Access::Admin);
+    Endpoint::get("/v1/receivers", "List notification receivers").access(Access::Admin);
 pub const ADD: Endpoint<(), ReceiverRequest, Receiver> =
-    Endpoint::post("/v1/receivers", "Add a receiver of notifications, or give it another address")
+    Endpoint::post("/v1/receivers", "Add a notification receiver, or change its address")
         .access(Access::Admin)
         .effect(Effect::Write)
         .secret();
 pub const REMOVE: Endpoint<ReceiverName, (), EmptyAnswer> =
-    Endpoint::delete("/v1/receivers/{receiver}", "Remove a receiver of notifications").access(Access::Admin);
+    Endpoint::delete("/v1/receivers/{receiver}", "Remove a notification receiver").access(Access::Admin);
 pub const TEST: Endpoint<ReceiverName, (), Receiver> = Endpoint::post(
     "/v1/receivers/{receiver}/test",
-    "Send a test message; `trouble` in the answer says why it failed",
+    "Send a test notification; `trouble` in the response explains a failure",
 )
 .access(Access::Admin)
 .effect(Effect::Write);
@@ -28,8 +28,8 @@ pub const TEST: Endpoint<ReceiverName, (), Receiver> = Endpoint::post(
 pub(crate) const ROUTES: &[Route] = &[LIST.route, ADD.route, REMOVE.route, TEST.route];
 
 pub(crate) const UNDELIVERED: Advice = Advice::mend(
-    "other receivers get it; this one is tried again every minute while it has missed something",
-    "`mill notify test` tries it now; `mill notify add --name NAME` gives it another address",
+    "other receivers aren't affected; missed notifications are retried every minute",
+    "`mill notify test` tests the receiver now; `mill notify add --name NAME` changes its address",
 );
 
 /// A receiver of notifications.

@@ -12,7 +12,7 @@ use crate::endpoint::{Effect, Endpoint};
 use crate::error::Code;
 
 pub const PLAN: Endpoint<(), DeployRequest, Plan> =
-    Endpoint::post("/v1/plan", "Show what a deploy would do; nothing is changed")
+    Endpoint::post("/v1/plan", "Preview a deploy without changing anything")
         .effect(Effect::Read)
         .refusals(&[Code::BadConfig, Code::NoImage, Code::NotYet, Code::TooLarge]);
 

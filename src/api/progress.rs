@@ -19,8 +19,14 @@ use crate::endpoint::{Endpoint, Events};
 use crate::plan::NodeRefusal;
 use crate::pulling::Pulling;
 
-pub const FOLLOW: Endpoint<DeployId, (), Events<Progress>> = Endpoint::get("/v1/deploys/{id}/progress", "Follow a deploy from its beginning to its end").details("Event ids are the numbers of the cluster's events that tell the same, valid after a restart and at every \
-         node. Where some of them were forgotten since, it is told how each service stands instead.");
+pub const FOLLOW: Endpoint<DeployId, (), Events<Progress>> = Endpoint::get(
+    "/v1/deploys/{id}/progress",
+    "Follow a deploy's progress from start to finish",
+)
+.details(
+    "Event IDs are the numbers of the corresponding cluster events, and are valid on every node and after \
+         a restart. If some events have expired, the stream reports each service's current state instead.",
+);
 
 impl Api {
     pub async fn progress(&self, id: DeployId) -> Result<EventStream<Progress>, ClientError> {

@@ -10,20 +10,20 @@ use crate::endpoint::{Effect, EmptyAnswer, Endpoint, Route};
 use crate::secrets::Value;
 
 pub const GET: Endpoint<(), (), Provider> =
-    Endpoint::get("/v1/provider", "Show the provider of cloud volumes").access(Access::Admin);
+    Endpoint::get("/v1/provider", "Show the cloud volume provider").access(Access::Admin);
 pub const SET: Endpoint<(), ProviderRequest, Provider> =
-    Endpoint::put("/v1/provider", "Set the provider of cloud volumes, or replace its token")
+    Endpoint::put("/v1/provider", "Set the cloud volume provider, or replace its token")
         .access(Access::Admin)
         .effect(Effect::Write)
         .secret();
 pub const REMOVE: Endpoint<(), (), EmptyAnswer> =
-    Endpoint::delete("/v1/provider", "Forget the provider and its token").access(Access::Admin);
+    Endpoint::delete("/v1/provider", "Remove the cloud volume provider and its token").access(Access::Admin);
 
 pub(crate) const ROUTES: &[Route] = &[GET.route, SET.route, REMOVE.route];
 
 pub(crate) const VOLUME_WAITS: Advice = Advice::mend(
-    "its services don't start until their node has it; no data is lost, and it is tried again all the time",
-    "`mill why SERVICE` names the next step; `mill provider show` tries the token",
+    "services that use the volume can't start until it is attached to their node; no data is lost, and Mill keeps retrying",
+    "`mill why SERVICE` shows the next step; `mill provider show` tests the token",
 );
 
 /// The cluster's account at a cloud.

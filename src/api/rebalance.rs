@@ -11,8 +11,7 @@ use crate::endpoint::{Endpoint, Route};
 pub const GET: Endpoint<(), (), Rebalance> =
     Endpoint::get("/v1/rebalance", "Show the moves that would balance the nodes, and the last rebalance");
 pub const BEGIN: Endpoint<(), (), Rebalance> =
-    Endpoint::post("/v1/rebalance", "Move replicas to nodes that suit them better, one by one")
-        .access(Access::Admin);
+    Endpoint::post("/v1/rebalance", "Rebalance replicas across nodes, one at a time").access(Access::Admin);
 pub const STOP: Endpoint<(), (), Rebalance> =
     Endpoint::delete("/v1/rebalance", "Stop a rebalance; moved replicas stay").access(Access::Admin);
 

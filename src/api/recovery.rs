@@ -12,21 +12,20 @@ use crate::client::{Api, ClientError};
 use crate::endpoint::{Answerer, Effect, Endpoint, Route};
 use crate::secrets::Value;
 
-pub const QUORUM: Endpoint<(), (), Quorum> =
-    Endpoint::get("/v1/quorum", "Show whether the cluster can change anything, as a node sees it")
-        .access(Access::SeeAll)
-        .answerer(Answerer::Named)
-        .without_cluster();
+pub const QUORUM: Endpoint<(), (), Quorum> = Endpoint::get("/v1/quorum", "Show a node's view of the quorum")
+    .access(Access::SeeAll)
+    .answerer(Answerer::Named)
+    .without_cluster();
 pub const RECOVER: Endpoint<(), (), Recovery> =
-    Endpoint::post("/v1/recover", "Make this node lead alone, after most voters were lost")
+    Endpoint::post("/v1/recover", "Make this node the only voter after quorum was lost")
         .access(Access::Local)
         .effect(Effect::Write);
 pub const BACKUP: Endpoint<(), (), Backup> =
-    Endpoint::get("/v1/backup", "Read the cluster's state and keys, unencrypted")
+    Endpoint::get("/v1/backup", "Export the cluster's state and keys, unencrypted")
         .access(Access::Local)
         .secret();
 pub const RESTORE: Endpoint<(), RestoreRequest, Restoration> =
-    Endpoint::post("/v1/restore", "Make a cluster of this machine, with the state of a backup")
+    Endpoint::post("/v1/restore", "Restore a cluster from a backup on this machine")
         .access(Access::Local)
         .effect(Effect::Write)
         .secret()

@@ -14,28 +14,25 @@ use crate::client::{Api, ClientError};
 use crate::endpoint::{EmptyAnswer, Endpoint, Route};
 
 pub const LIST: Endpoint<(), (), Vec<HostRoute>> =
-    Endpoint::get("/v1/routes", "List the hosts of websites, with their certificates");
-pub const PORTS: Endpoint<(), (), Vec<ServedPort>> =
-    Endpoint::get("/v1/ports", "List the ports that all nodes open for services");
+    Endpoint::get("/v1/routes", "List ingress routes and their certificates");
+pub const PORTS: Endpoint<(), (), Vec<ServedPort>> = Endpoint::get("/v1/ports", "List published ports");
 pub const PROJECT_PORTS: Endpoint<ProjectName, (), Vec<PortStatus>> =
     Endpoint::get("/v1/projects/{project}/ports", "Show whether each node has opened a project's ports");
 pub const CERTIFICATES: Endpoint<(), (), Vec<OwnCertificate>> =
-    Endpoint::get("/v1/host-certs", "List the hosts that have a certificate of your own");
+    Endpoint::get("/v1/host-certs", "List the hosts that have a custom certificate");
 pub const ADD_CERTIFICATE: Endpoint<(), AddCertificate, Vec<OwnCertificate>> =
-    Endpoint::post("/v1/host-certs", "Add a certificate for the hosts that it names")
+    Endpoint::post("/v1/host-certs", "Add a custom certificate for the hosts that it covers")
         .access(Access::Admin)
         .secret();
 pub const REMOVE_CERTIFICATE: Endpoint<String, (), EmptyAnswer> = Endpoint::delete(
     "/v1/host-certs/{site}",
-    "Remove a host's own certificate; it gets one from the issuer again",
+    "Remove a host's custom certificate, and use the ACME issuer again",
 )
 .access(Access::Admin);
 pub const ISSUER: Endpoint<(), (), Issuer> =
     Endpoint::get("/v1/issuer", "Show the ACME server that issues certificates for hosts");
 pub const SET_ISSUER: Endpoint<(), SetIssuer, Issuer> =
-    Endpoint::put("/v1/issuer", "Have all certificates issued by another ACME server")
-        .access(Access::Admin)
-        .secret();
+    Endpoint::put("/v1/issuer", "Change the ACME server for all certificates").access(Access::Admin).secret();
 
 pub(crate) const ROUTES: &[Route] = &[
     LIST.route,

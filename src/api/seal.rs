@@ -13,18 +13,18 @@ use crate::secrets::Value;
 pub const GET: Endpoint<(), (), SealStatus> =
     Endpoint::get("/v1/seal", "Show whether the node is sealed").access(Access::SeeAll);
 pub const UNSEAL: Endpoint<(), UnsealRequest, SealStatus> =
-    Endpoint::post("/v1/unseal", "Give the node a share of the root key")
+    Endpoint::post("/v1/unseal", "Submit a share of the root key to unseal the node")
         .details("The node keeps shares in memory until it has enough. Then it unseals the other nodes.")
         .access(Access::Admin)
         .secret();
 pub const SPLIT: Endpoint<(), SplitRequest, Shares> =
-    Endpoint::post("/v1/daemon/shares", "Split the root key once more").access(Access::Local).secret();
+    Endpoint::post("/v1/daemon/shares", "Split the root key into new shares").access(Access::Local).secret();
 
 pub(crate) const ROUTES: &[Route] = &[GET.route, UNSEAL.route, SPLIT.route];
 
 pub(crate) const SEALED: Advice = Advice::mend(
-    "it has no root key since it booted: containers with secrets wait, and websites lack their certificates",
-    "`mill unseal` on any one node, with enough shares; a node that is unsealed does it for the others",
+    "the node hasn't had the root key since it booted: containers with secrets wait, and routes have no certificates",
+    "run `mill unseal` with enough shares on any node; that node then unseals the others",
 );
 
 /// State of a node's root key.

@@ -19,26 +19,25 @@ pub const LIST: Endpoint<(), (), Vec<Secret>> =
     Endpoint::get("/v1/secrets", "List the secrets, without their values");
 pub const SET: Endpoint<SecretId, SetRequest, SecretSet> = Endpoint::put(
     "/v1/projects/{project}/secrets/{secret}",
-    "Give a project's secret a new version; nothing is restarted",
+    "Set a new version of a project secret, without restarting containers",
 )
 .secret();
-pub const SET_SHARED: Endpoint<SecretId, SetRequest, SecretSet> =
-    Endpoint::put("/v1/secrets/{secret}", "Give a shared secret a new version; nothing is restarted")
-        .secret()
-        .access(Access::DeployAll);
+pub const SET_SHARED: Endpoint<SecretId, SetRequest, SecretSet> = Endpoint::put(
+    "/v1/secrets/{secret}",
+    "Set a new version of a shared secret, without restarting containers",
+)
+.secret()
+.access(Access::DeployAll);
 pub const HISTORY: Endpoint<SecretId, (), SecretHistory> = Endpoint::get(
     "/v1/projects/{project}/secrets/{secret}",
-    "List the versions and users of a project's secret",
+    "List a project secret's versions and the workloads that use it",
 );
 pub const HISTORY_SHARED: Endpoint<SecretId, (), SecretHistory> =
-    Endpoint::get("/v1/secrets/{secret}", "List the versions and users of a shared secret");
-pub const DELETE: Endpoint<SecretId, (), Secret> = Endpoint::delete(
-    "/v1/projects/{project}/secrets/{secret}",
-    "Delete a project's secret that nothing uses",
-);
+    Endpoint::get("/v1/secrets/{secret}", "List a shared secret's versions and the workloads that use it");
+pub const DELETE: Endpoint<SecretId, (), Secret> =
+    Endpoint::delete("/v1/projects/{project}/secrets/{secret}", "Delete an unused project secret");
 pub const DELETE_SHARED: Endpoint<SecretId, (), Secret> =
-    Endpoint::delete("/v1/secrets/{secret}", "Delete a shared secret that nothing uses")
-        .access(Access::DeployAll);
+    Endpoint::delete("/v1/secrets/{secret}", "Delete an unused shared secret").access(Access::DeployAll);
 pub const VALUE: Endpoint<SecretId, ValueQuery, Value> = Endpoint::get(
     "/v1/projects/{project}/secrets/{secret}/value",
     "Read the value of a project's secret; the audit log records it",
@@ -53,10 +52,10 @@ pub const VALUE_SHARED: Endpoint<SecretId, ValueQuery, Value> = Endpoint::get(
 .access(Access::DeployAll);
 pub const ROLL: Endpoint<SecretId, (), Rolled> = Endpoint::post(
     "/v1/projects/{project}/secrets/{secret}/roll",
-    "Bring the users of a project's secret to its newest version",
+    "Roll out the latest version of a project secret",
 );
 pub const ROLL_SHARED: Endpoint<SecretId, (), Rolled> =
-    Endpoint::post("/v1/secrets/{secret}/roll", "Bring the users of a shared secret to its newest version")
+    Endpoint::post("/v1/secrets/{secret}/roll", "Roll out the latest version of a shared secret")
         .access(Access::DeployAll);
 
 pub(crate) const ROUTES: &[Route] = &[
@@ -267,7 +266,7 @@ impl JsonSchema for Value {
         };
         json_schema!({
             "description": "A secret's value.",
-            "oneOf": [of("text", "It is text."), of("base64", "It is other bytes: RFC 4648, with padding.")]
+            "oneOf": [of("text", "The value as a UTF-8 string."), of("base64", "The value in base64 (RFC 4648, with padding).")]
         })
     }
 }

@@ -117,24 +117,24 @@ mill_model::every!(ServiceState: Healthy, Deploying, Degraded, Down, Stopped, Wa
 impl ServiceState {
     /// Returns the meaning of the state, and advice for the user.
     pub const fn advice(self) -> Advice {
-        const WHY: &str = "`mill why NAME` says what is wrong, and what to do";
+        const WHY: &str = "`mill why NAME` shows the cause and how to fix it";
         match self {
-            Self::Healthy => Advice::fine("as many replicas are healthy as are wanted"),
+            Self::Healthy => Advice::fine("all desired replicas are healthy"),
             Self::Deploying => {
-                Advice::fine("a deploy is changing it; the old replicas have the traffic meanwhile")
+                Advice::fine("a deploy is updating the service; the old replicas serve traffic meanwhile")
             }
-            Self::Degraded => {
-                Advice::mend("fewer replicas are healthy than are wanted, and at least one is", WHY)
+            Self::Degraded => Advice::mend("at least one replica is healthy, but fewer than desired", WHY),
+            Self::Down => Advice::mend("the service should be running, but no replica is healthy", WHY),
+            Self::Stopped => {
+                Advice::mend("the service has zero desired replicas", "`mill scale NAME 1` starts a replica")
             }
-            Self::Down => Advice::mend("no replica is healthy, and some are wanted", WHY),
-            Self::Stopped => Advice::mend("no replica is wanted", "`mill scale NAME 1` starts one"),
             Self::Waiting => Advice::mend(
-                "a requested task that waits for a place",
-                "`mill why NAME` says what each node lacks",
+                "the task is waiting to be placed on a node",
+                "`mill why NAME` shows why no node fits",
             ),
-            Self::Running => Advice::fine("a task that runs"),
-            Self::Done => Advice::fine("a task whose last run succeeded, or that hasn't run yet"),
-            Self::Failed => Advice::mend("a task whose last run failed", WHY),
+            Self::Running => Advice::fine("the task is running"),
+            Self::Done => Advice::fine("the task's last run succeeded, or the task hasn't run yet"),
+            Self::Failed => Advice::mend("the task's last run failed", WHY),
         }
     }
 

@@ -9,7 +9,7 @@ use crate::endpoint::{Endpoint, Route};
 pub const GET: Endpoint<(), (), ClusterSettings> =
     Endpoint::get("/v1/settings", "Show the cluster's settings");
 pub const CHANGE: Endpoint<(), SettingsChange, ClusterSettings> =
-    Endpoint::post("/v1/settings", "Change the settings that the request names").access(Access::Admin);
+    Endpoint::post("/v1/settings", "Update the given cluster settings").access(Access::Admin);
 
 pub(crate) const ROUTES: &[Route] = &[GET.route, CHANGE.route];
 

@@ -9,21 +9,21 @@ use crate::endpoint::{Effect, EmptyAnswer, Endpoint, Route};
 use crate::secrets::Value;
 
 pub const GET: Endpoint<(), (), Shipping> =
-    Endpoint::get("/v1/shipping", "Show the collector of logs, and what each node has shipped")
+    Endpoint::get("/v1/shipping", "Show the log collector and each node's shipping status")
         .access(Access::Admin);
 pub const SET: Endpoint<(), ShippingRequest, Shipping> =
-    Endpoint::put("/v1/shipping", "Ship the output of all containers to a collector")
+    Endpoint::put("/v1/shipping", "Ship all container logs to a collector")
         .access(Access::Admin)
         .effect(Effect::Write)
         .secret();
 pub const REMOVE: Endpoint<(), (), EmptyAnswer> =
-    Endpoint::delete("/v1/shipping", "Ship nothing any more").access(Access::Admin);
+    Endpoint::delete("/v1/shipping", "Stop shipping to the collector").access(Access::Admin);
 
 pub(crate) const ROUTES: &[Route] = &[GET.route, SET.route, REMOVE.route];
 
 pub(crate) const UNSHIPPED: Advice = Advice::mend(
-    "output waits in its files and follows later, unless the collector refuses it as wrong; traces are lost",
-    "`mill ship show` has each node's reason; `mill ship set` gives the collector another address",
+    "logs stay on disk and are shipped later, unless the collector rejects them as invalid; traces are lost",
+    "`mill ship show` shows each node's error; `mill ship set` changes the collector's address",
 );
 
 /// The collector of logs and traces.

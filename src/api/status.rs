@@ -15,13 +15,13 @@ use crate::nodes::Node;
 use crate::services::Service;
 use crate::{backups, notify, provider, seal, volumes};
 
-pub const GET: Endpoint<(), (), Status> = Endpoint::get("/v1/status", "Show the cluster on one page");
+pub const GET: Endpoint<(), (), Status> = Endpoint::get("/v1/status", "Show the cluster's status");
 pub const OPENAPI: Endpoint<(), (), serde_json::Value> =
-    Endpoint::get("/v1/openapi.json", "Describe every route, shape and refusal as OpenAPI 3.1");
+    Endpoint::get("/v1/openapi.json", "Get the OpenAPI 3.1 description of this API");
 pub const METRICS: Endpoint<(), (), Text> =
-    Endpoint::get("/v1/metrics", "Read the node's metrics for Prometheus").access(Access::Metrics);
+    Endpoint::get("/v1/metrics", "Get the node's Prometheus metrics").access(Access::Metrics);
 pub const PROBLEMS: Endpoint<(), (), Problems> =
-    Endpoint::get("/v1/problems", "List all that is wrong in the cluster, with remedies");
+    Endpoint::get("/v1/problems", "List the cluster's problems, with suggested fixes");
 
 pub(crate) const ROUTES: &[Route] = &[GET.route, PROBLEMS.route, OPENAPI.route, METRICS.route];
 
@@ -190,45 +190,45 @@ impl Alarm {
     pub const fn advice(self) -> Advice {
         match self {
             Self::LogTrouble => Advice::mend(
-                "the disk under the data directory is full, read-only, or fails: what runs goes on, writes are refused",
-                "make room, mount it writable, or see `dmesg`; the node goes on by itself when it can write again",
+                "the data directory's disk is full, read-only or failing: containers keep running, but writes are refused",
+                "free disk space, remount the disk writable, or check `dmesg`; the node recovers automatically once it can write",
             ),
             Self::NoLeader => Advice::mend(
-                "what runs goes on, writes are refused",
-                "for longer than some seconds: `mill doctor`, and `journalctl -u mill` on the node",
+                "containers keep running, but writes are refused",
+                "if this lasts more than a few seconds, run `mill doctor` and `journalctl -u mill` on the node",
             ),
             Self::Halted => Advice::mend(
-                "it met an entry that it can't apply, of a newer version or damaged: it takes no part until that is mended",
+                "a Raft log entry is damaged or from a newer version; the node doesn't participate in the cluster until this is fixed",
                 "install the version of Mill that the other nodes run; on a single node, the one that ran before",
             ),
             Self::Unmapped => Advice::mend(
-                "programs must listen on $PORT, and service addresses aren't served",
-                "`mill doctor` says what the kernel lacks",
+                "programs must listen on $PORT, and service addresses don't work",
+                "`mill doctor` shows which kernel feature is missing",
             ),
             Self::Ingress => Advice::mend(
-                "visitors who come to this node don't reach every site, or see a certificate that browsers don't trust",
-                "if another program has port 80, 443 or one of `listen`, the warning names it: stop it, and the node goes on by itself. If \
-                 places for visitors run out, let the hosts point to more nodes",
+                "clients of this node can't reach every route, or get a certificate that browsers don't trust",
+                "if the warning names a program that uses port 80, 443 or a published port, stop it; the node \
+                 recovers automatically. If the node is at its connection limit, point the DNS records to more nodes",
             ),
             Self::Certificate => Advice::mend(
-                "it is tried again, after a longer pause each time; without a valid certificate visitors come by HTTP, and \
-                 browsers warn of the HTTPS address",
-                "`mill cert list` says why: most often the host's DNS record doesn't lead to a node, or port 80 is closed. A \
-                 certificate of your own is replaced by `mill cert add`",
+                "Mill retries with increasing delays; without a valid certificate, clients are served over HTTP, and \
+                 browsers show a warning for HTTPS",
+                "`mill cert list` shows the cause: usually the host's DNS record doesn't point to a node, or port 80 \
+                 is closed. Replace a custom certificate with `mill cert add`",
             ),
             Self::Backup => Advice::mend(
-                "the backups from before are still there; it is tried again every ten minutes",
-                "make room, mount the directory, or mend the `backup-…` settings in `/etc/mill/node.kdl`",
+                "earlier backups are intact; the backup is retried every ten minutes",
+                "free disk space, mount the directory, or fix the `backup-…` settings in `/etc/mill/node.kdl`",
             ),
             Self::Apart => Advice::mend(
-                "others reach both, so neither is down; but what one of them asks of the other waits or fails: the leader's \
-                 orders, visitors' requests, connections between services",
-                "let UDP port 51820 through in both directions between them, and all that comes by mill0; without a mesh \
-                 TCP 4401, UDP 4402 and 20000–29999; `mill mesh --node NODE` shows each one's view",
+                "other nodes reach both, so neither is marked down, but traffic between the two hangs or fails: the \
+                 leader's commands, client requests and connections between services",
+                "allow UDP port 51820 in both directions between the nodes, and all traffic on mill0; without a mesh, \
+                 allow TCP 4401, UDP 4402 and 20000–29999; `mill mesh --node NODE` shows each node's view",
             ),
             Self::Runtime => Advice::mend(
-                "what runs there goes on; the node gets no replicas, and after half a minute its replicas are replaced on others",
-                "`systemctl restart containerd` on the node: containers outlive that; `mill doctor` there says more",
+                "containers keep running, but the node gets no new replicas, and after 30 seconds its replicas are replaced on other nodes",
+                "run `systemctl restart containerd` on the node, which keeps containers running; `mill doctor` there shows details",
             ),
             Self::VolumeFull | Self::VolumeCritical => volumes::VOLUME_FULL,
             Self::StoreBackup => backups::BACKUP_MISSING,
@@ -240,21 +240,21 @@ impl Alarm {
             Self::Notification => notify::UNDELIVERED,
             Self::Shipping => crate::shipping::UNSHIPPED,
             Self::DiskFilling => Advice::mend(
-                "nothing is refused yet; containers share the disk, and one alone can fill it",
-                "`mill top --sort disk` shows who takes it; `disk \"10G\"` in a service limits it",
+                "nothing is failing yet, but containers share the disk, and a single one can fill it",
+                "`mill top --sort disk` shows disk usage; `disk \"10G\"` limits a service",
             ),
             Self::DiskFull => Advice::mend(
-                "once it is full, programs on the node can't write, their output is dropped, and it starts no containers",
-                "stop or restart who takes most, which removes what it wrote outside of its volumes, and give it a `disk` limit",
+                "once the disk is full, programs on the node can't write, their logs are dropped, and no containers start",
+                "stop or restart the service that uses the most space, which deletes its writable layer unless `keep-writes` is on, and give it a `disk` limit",
             ),
             Self::PasswordExpires => Advice::mend(
-                "from then on no node gets images of that registry that it doesn't have, say to replace a replica",
-                "`mill registry login HOST` with a new one. With `credential-helpers` in /etc/mill/node.kdl each node gets \
-                 its own in time; then `mill registry logout HOST`",
+                "after the password expires, nodes can't pull images from that registry, for example to replace a replica",
+                "run `mill registry login HOST` with a new password. Or set `credential-helpers` in \
+                 /etc/mill/node.kdl so that each node renews its credentials, then run `mill registry logout HOST`",
             ),
             Self::ClockSet => Advice::mend(
-                "deadlines and failure detection don't mind; expiry and retention go by the new time, never backwards",
-                "is a time service running (`timedatectl`)? The warning goes away after a day",
+                "deadlines and failure detection aren't affected; expiry and retention use the new time, but never move backwards",
+                "check with `timedatectl` that time synchronization is on; the warning clears after a day",
             ),
         }
     }

@@ -8,7 +8,7 @@ use crate::{
     volumes, why,
 };
 
-/// The routes of each resource, in the order of docs/api.md.
+/// The routes of each resource, in the order of docs/reference/api.md.
 static RESOURCES: &[&[Route]] = &[
     status::ROUTES,
     nodes::ROUTES,

@@ -18,9 +18,9 @@ use crate::plan::{NodeRefusal, Warning};
 use crate::pulling::Pulling;
 
 pub const LIST: Endpoint<(), TaskQuery, Vec<Task>> =
-    Endpoint::get("/v1/tasks", "List the tasks that wait or run");
+    Endpoint::get("/v1/tasks", "List waiting and running tasks");
 pub const SPAWN: Endpoint<(), SpawnRequest, Task> =
-    Endpoint::post("/v1/tasks", "Run a task once; the answer comes before it starts").refusals(&[
+    Endpoint::post("/v1/tasks", "Run a task once; returns before the task starts").refusals(&[
         Code::NotFound,
         Code::BadConfig,
         Code::NoImage,
@@ -31,18 +31,20 @@ pub const KILL: Endpoint<String, (), Task> =
     Endpoint::post("/v1/tasks/{task}/kill", "Stop a task: stop signal, grace period, SIGKILL")
         .refusals(&[Code::Ambiguous]);
 pub const SIGNAL: Endpoint<String, SignalRequest, Task> =
-    Endpoint::post("/v1/tasks/{task}/signal", "Send a signal to a task's program")
+    Endpoint::post("/v1/tasks/{task}/signal", "Send a signal to a task")
         .effect(Effect::Write)
         .refusals(&[Code::Ambiguous]);
-pub const INPUT: Endpoint<String, (), Messages<ExecAsk, ExecTold>> =
-    Endpoint::get("/v1/tasks/{task}/input", "Write to a task's standard input, over a WebSocket")
-        .access(Access::Deploy)
-        .effect(Effect::Write)
-        .refusals(&[Code::Ambiguous])
-        .details(
-            "As `/v1/exec/{name}` without `begin` and without output, which is in the task's log. \
-             A lost connection leaves the input open.",
-        );
+pub const INPUT: Endpoint<String, (), Messages<ExecAsk, ExecTold>> = Endpoint::get(
+    "/v1/tasks/{task}/input",
+    "Write to a task's standard input, over a WebSocket",
+)
+.access(Access::Deploy)
+.effect(Effect::Write)
+.refusals(&[Code::Ambiguous])
+.details(
+    "Like `/v1/exec/{name}` without `begin` and without output, which goes to the task's log. Standard \
+             input stays open if the connection is lost.",
+);
 
 pub(crate) const ROUTES: &[Route] =
     &[LIST.route, SPAWN.route, GET.route, KILL.route, SIGNAL.route, INPUT.route];
@@ -233,20 +235,22 @@ impl TaskState {
     pub const fn advice(self) -> Advice {
         match self {
             Self::Waiting => Advice::mend(
-                "it waits for a place, its image, or its start",
-                "`mill inspect ID` says for what; `mill kill ID` calls it off",
+                "the task is waiting for a node, for its image, or for its container to start",
+                "`mill inspect ID` shows the reason; `mill kill ID` cancels the task",
             ),
-            Self::Running => Advice::fine("its program runs"),
-            Self::Stopping => Advice::fine("it was told to stop, and has its grace until SIGKILL"),
-            Self::Succeeded => Advice::fine("its program ended with 0"),
+            Self::Running => Advice::fine("the task is running"),
+            Self::Stopping => Advice::fine(
+                "the container was sent its stop signal, and gets SIGKILL after the grace period",
+            ),
+            Self::Succeeded => Advice::fine("the task exited with code 0"),
             Self::Failed => Advice::mend(
-                "its program ended otherwise, or never ran",
-                "`mill ps` shows the reason, `mill logs ID` what it wrote; a task isn't run again by itself",
+                "the task didn't exit with code 0, or never started",
+                "`mill ps` shows the reason, and `mill logs ID` the logs; tasks aren't retried automatically",
             ),
             Self::TimedOut => {
-                Advice::mend("it ran longer than its timeout, and was stopped", "give it a longer `timeout`")
+                Advice::mend("the task exceeded its timeout, and was stopped", "increase `timeout`")
             }
-            Self::Killed => Advice::fine("it was ended on request"),
+            Self::Killed => Advice::fine("the task was stopped on request"),
         }
     }
 

@@ -15,13 +15,13 @@ use crate::token::Token;
 use crate::trust::Fingerprint;
 
 pub const WHOAMI: Endpoint<(), (), Whoami> =
-    Endpoint::get("/v1/whoami", "Show the caller as the cluster sees it");
+    Endpoint::get("/v1/whoami", "Show the caller's identity and role");
 pub const LIST: Endpoint<(), (), Vec<TokenInfo>> =
     Endpoint::get("/v1/tokens", "List the tokens, without their secrets").access(Access::Admin);
 pub const CREATE: Endpoint<(), CreateToken, CreatedToken> =
-    Endpoint::post("/v1/tokens", "Create a token, which is shown only this once").access(Access::Admin);
+    Endpoint::post("/v1/tokens", "Create a token; its secret is returned only once").access(Access::Admin);
 pub const REVOKE: Endpoint<String, (), TokenInfo> =
-    Endpoint::delete("/v1/tokens/{token}", "Revoke a token, by its name or number").access(Access::Admin);
+    Endpoint::delete("/v1/tokens/{token}", "Revoke a token by name or number").access(Access::Admin);
 
 pub(crate) const ROUTES: &[Route] = &[WHOAMI.route, LIST.route, CREATE.route, REVOKE.route];
 

@@ -15,7 +15,7 @@ use crate::endpoint::Endpoint;
 use crate::nodes::NodeState;
 use crate::routes::RouteTraffic;
 
-pub const GET: Endpoint<(), (), Top> = Endpoint::get("/v1/top", "Read the resource use of nodes and allocs");
+pub const GET: Endpoint<(), (), Top> = Endpoint::get("/v1/top", "Get the resource usage of nodes and allocs");
 
 impl Api {
     pub async fn top(&self) -> Result<Top, ClientError> {

@@ -13,35 +13,36 @@ use crate::error::Code;
 const PATH: &str = "/v1/projects/{project}/volumes/{volume}/transfer";
 
 pub const BEGIN: Endpoint<VolumeId, TransferRequest, Transfer> =
-    Endpoint::post(PATH, "Begin to move, restore or import a volume, or to verify its backup")
+    Endpoint::post(PATH, "Start moving, restoring or importing a volume, or verifying its backup")
         .details(
-            "Its users run until the new data is complete. A move takes all volumes along that they need.",
+            "Containers that use the volume keep running until the new data is complete. A move includes all other volumes that they need.",
         )
         .effect(Effect::Write)
         .refusals(&[Code::Unplaceable]);
-pub const GET: Endpoint<VolumeId, TransferQuery, Transfer> =
-    Endpoint::get(PATH, "Show a transfer of a volume");
+pub const GET: Endpoint<VolumeId, TransferQuery, Transfer> = Endpoint::get(PATH, "Show a volume transfer");
 pub const CANCEL: Endpoint<VolumeId, (), Transfer> =
-    Endpoint::delete(PATH, "Cancel the transfer of a volume, which keeps the data that it has");
+    Endpoint::delete(PATH, "Cancel a volume transfer; the volume keeps its current data");
 pub const UPLOAD: Endpoint<VolumeId, UploadQuery, Messages<ArchiveAsk, ArchiveTold>> = Endpoint::get(
     "/v1/projects/{project}/volumes/{volume}/transfer/archive",
-    "Send the files of an import, over a WebSocket",
+    "Upload the files of an import, over a WebSocket",
 )
 .access(Access::Deploy)
 .effect(Effect::Write)
-.details("Binary messages are the parts of a tar archive.");
+.details("Binary messages carry the chunks of a tar archive.");
 
 const REPLACED_PATH: &str = "/v1/projects/{project}/volumes/{volume}/replaced";
 
 pub const REPLACED: Endpoint<VolumeId, (), Vec<ReplacedData>> =
-    Endpoint::get(REPLACED_PATH, "List the data that imports and restores have replaced, the oldest first");
+    Endpoint::get(REPLACED_PATH, "List the data that imports and restores replaced, oldest first");
 pub const DELETE_REPLACED: Endpoint<VolumeId, (), Vec<ReplacedData>> =
     Endpoint::delete(REPLACED_PATH, "Delete a volume's replaced data before it expires")
         .effect(Effect::Write);
-pub const REVERT: Endpoint<VolumeId, RevertRequest, Transfer> =
-    Endpoint::post("/v1/projects/{project}/volumes/{volume}/revert", "Begin to bring replaced data back")
-        .details("The transfer is an import that needs no upload. The current data is kept as replaced data.")
-        .effect(Effect::Write);
+pub const REVERT: Endpoint<VolumeId, RevertRequest, Transfer> = Endpoint::post(
+    "/v1/projects/{project}/volumes/{volume}/revert",
+    "Start reverting a volume to its replaced data",
+)
+.details("The transfer is an import that needs no upload. The current data is kept as replaced data.")
+.effect(Effect::Write);
 
 pub(crate) const ROUTES: &[Route] = &[
     BEGIN.route,

@@ -20,35 +20,35 @@ pub const DELETE: Endpoint<VolumeId, (), Volume> =
     Endpoint::delete("/v1/projects/{project}/volumes/{volume}", "Delete an unused volume and its data");
 pub const RESET: Endpoint<VolumeId, (), Volume> = Endpoint::post(
     "/v1/projects/{project}/volumes/{volume}/reset",
-    "Give up a volume's data, so that its users begin with an empty one",
+    "Abandon a volume's data, so that its containers start with an empty volume",
 );
 
 pub const RELEASE: Endpoint<VolumeId, ReleaseRequest, Volume> =
-    Endpoint::post("/v1/projects/{project}/volumes/{volume}/release", "Give a cloud volume to another node")
-        .details("Its users are stopped, and other volumes that they need go along. It is there when `moving_to` is absent again.")
+    Endpoint::post("/v1/projects/{project}/volumes/{volume}/release", "Move a cloud volume to another node")
+        .details("Containers that use the volume are stopped, and their other volumes move too. The move is complete when `moving_to` is absent again.")
         .effect(Effect::Write)
         .refusals(&[Code::Unplaceable]);
 
 pub(crate) const ROUTES: &[Route] = &[LIST.route, GET.route, DELETE.route, RESET.route, RELEASE.route];
 
 pub(crate) const FILE_SERVER: Advice = Advice::mend(
-    "programs that read or write its files wait, and go on when it is back; containers that mount it don't start",
+    "reads and writes block until the NFS server is back; containers that mount the volume don't start",
     "start the NFS server, and let the nodes reach its TCP port 2049",
 );
 
 pub(crate) const VOLUME_FULL: Advice = Advice::mend(
-    "its service is told that no space is left once it is full; the node and other services aren't affected",
-    "remove what the service doesn't need, or give the volume a larger `size` and deploy",
+    "once the volume is full, the service's writes fail; the node and other services aren't affected",
+    "delete unneeded files, or increase the volume's `size` and deploy",
 );
 
 pub(crate) const VOLUME_DAMAGED: Advice = Advice::mend(
-    "the kernel met an error in its file system, and lets it only be read; `dmesg` on its node says more",
-    "`mill restart SERVICE` repairs it; stop all users of a shared one first. If it happens again, replace the disk",
+    "the kernel found a file system error and made the volume read-only; `dmesg` on its node shows details",
+    "`mill restart SERVICE` repairs the volume; if it is shared, first stop all services that use it. If the error recurs, replace the disk",
 );
 
 pub(crate) const VOLUME_SET_ASIDE: Advice = Advice::mend(
-    "the machine had it from another cluster, or from a volume that was given up while it was away",
-    "copy what you need of it, then remove it or move it elsewhere",
+    "the data is from another cluster, or from a volume that was abandoned while the node was down",
+    "copy any data that you need, then delete it or move it elsewhere",
 );
 
 impl Api {

@@ -12,7 +12,7 @@ use crate::services::Service;
 
 pub const EXPLAIN: Endpoint<Workload, (), Why> = Endpoint::get(
     "/v1/projects/{project}/services/{service}/why",
-    "Explain why a service isn't as its config asks",
+    "Explain why a service doesn't match its config",
 );
 
 impl Api {

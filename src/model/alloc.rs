@@ -68,39 +68,43 @@ impl Phase {
     pub const fn advice(self) -> Advice {
         match self {
             Self::Pending => Advice::mend(
-                "it is placed, and its node hasn't begun with it",
-                "for longer than some seconds: `mill nodes` shows whether its node is there",
+                "the alloc is placed, but its node hasn't started it yet",
+                "if this lasts more than a few seconds, check the node with `mill nodes`",
             ),
             Self::Pulling => Advice::mend(
-                "its image is on the way to its node",
-                "`mill why NAME` shows how far it is, and what keeps it",
+                "the node is pulling the image",
+                "`mill why NAME` shows the progress and any errors",
             ),
-            Self::Starting => Advice::fine("its container is being made"),
+            Self::Starting => Advice::fine("the container is being created"),
             Self::Running => Advice::mend(
-                "its program runs, and no check has succeeded yet: it gets no traffic",
-                "for long: `mill why NAME` shows what the check sees",
+                "the container is running, and receives no traffic until a health check passes",
+                "if this persists, `mill why NAME` shows the result of the health check",
             ),
-            Self::Healthy => Advice::fine("its check succeeds: it gets traffic"),
+            Self::Healthy => Advice::fine("the replica is healthy, and receives traffic"),
             Self::Unhealthy => Advice::mend(
-                "its check fails: it gets no traffic, and is started again unless `on-failure` is `no-traffic`",
-                "`mill why NAME` shows what the check sees",
+                "the health check is failing: the replica receives no traffic, and is restarted unless `on-failure` is `no-traffic`",
+                "`mill why NAME` shows the result of the health check",
             ),
-            Self::Stopping => Advice::fine("it was told to stop, and has its grace until SIGKILL"),
+            Self::Stopping => Advice::fine(
+                "the container was sent its stop signal, and gets SIGKILL after the grace period",
+            ),
             Self::Waiting => Advice::mend(
-                "its run has ended, and it is started again after a pause that grows to a minute",
-                "`mill why NAME` shows how it ended and what it wrote last",
+                "the container exited, and will be restarted after a delay that grows to one minute",
+                "`mill why NAME` shows the exit reason and the last log lines",
             ),
-            Self::Stopped => Advice::fine("it has ended as wanted, for good; a task has ended with 0"),
+            Self::Stopped => Advice::fine(
+                "the alloc was stopped as requested, or the task exited with code 0; it won't be restarted",
+            ),
             Self::Failed => Advice::mend(
-                "it has ended otherwise, for good",
-                "`mill why NAME` shows the reason, `mill logs NAME --all` what it wrote",
+                "the alloc failed, and won't be restarted",
+                "`mill why NAME` shows the reason, and `mill logs NAME --all` the logs",
             ),
             Self::Completed => Advice::fine(
-                "its program has exited with 0, and `restart` is `on-failure`: it isn't started again",
+                "the container exited with code 0 and `restart` is `on-failure`, so it isn't restarted",
             ),
             Self::Lost => Advice::mend(
-                "its node is down: whether it runs isn't known",
-                "bring the node back: it tells what runs on it",
+                "the node is down, so the container's state is unknown",
+                "bring the node back, so that it can report the state of its containers",
             ),
         }
     }

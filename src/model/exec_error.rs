@@ -72,41 +72,41 @@ impl ExecErrorKind {
         match self {
             Self::Unnamed => Advice::mend(
                 "neither the config nor the image names a program to run",
-                "name one with `command`, or in the image with CMD or ENTRYPOINT",
+                "set `command`, or set CMD or ENTRYPOINT in the image",
             ),
             Self::NotFound => Advice::mend(
                 "the image has no such program",
                 "check `command` and `entrypoint` against the image",
             ),
             Self::NotExecutable => Advice::mend(
-                "the file may not be executed by the container's user, or it is a directory",
-                "make it executable where the image is built: `chmod +x`",
+                "the file isn't executable by the container's user, or is a directory",
+                "make the file executable when you build the image: `chmod +x`",
             ),
             Self::Interpreter => Advice::mend(
                 "a script's interpreter or a binary's loader is missing",
-                "add it to the image, or build the program for what the image has: another `#!` line, another C \
-                 library, a static binary",
+                "add the interpreter or loader to the image, or change the program: another `#!` line, another C \
+                 library, or a static binary",
             ),
             Self::CarriageReturn => Advice::mend(
-                "the first line of a script ends in a carriage return, which belongs to the interpreter's name for \
-                 Linux",
-                "save the file with the line ends of Unix (`dos2unix`), and build the image again",
+                "the script's first line ends in a carriage return, which Linux reads as part of the interpreter's \
+                 name",
+                "save the file with Unix line endings (`dos2unix`), and rebuild the image",
             ),
             Self::NoInterpreter => Advice::mend(
-                "the file is a text that doesn't say which program interprets it",
-                "begin it with `#!/bin/sh`, or name the shell before it in `command`",
+                "the script has no `#!` line",
+                "start the script with `#!/bin/sh`, or run it through a shell in `command`",
             ),
             Self::Machine => Advice::mend(
-                "the file is no program for this kind of machine",
-                "build the image for the kind of machine that the node is: `docker build --platform linux/amd64`, or `linux/arm64`",
+                "the file isn't an executable for the node's CPU architecture",
+                "build the image for the node's architecture: `docker build --platform linux/amd64`, or `linux/arm64`",
             ),
             Self::Capability => Advice::mend(
-                "the program's file has capabilities that the container lacks, so Linux doesn't run it",
-                "give them to the container: `cap-add` in the config, `--cap-add` with `mill run`; or take them from the \
-                 file: `setcap -r`",
+                "the executable has file capabilities that the container lacks, so Linux refuses to run it",
+                "add the capabilities with `cap-add` in the config or `--cap-add` with `mill run`, or remove them \
+                 from the file: `setcap -r`",
             ),
             Self::TooLarge => Advice::mend(
-                "an argument or a variable is larger than Linux allows, or all of them together are",
+                "the arguments or environment variables exceed Linux's size limits",
                 "put large values into files",
             ),
         }

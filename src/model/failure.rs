@@ -136,37 +136,36 @@ impl FailureKind {
 
     /// Returns the meaning of the state, and advice for the user.
     pub const fn advice(self) -> Advice {
-        const LOGS: &str = "`mill logs NAME --all` shows what it wrote";
+        const LOGS: &str = "`mill logs NAME --all` shows the logs";
         match self {
-            Self::Exited => Advice::mend("the program ended by itself, with that exit code", LOGS),
-            Self::Signalled => Advice::mend("a signal that Mill didn't send ended the program", LOGS),
+            Self::Exited => Advice::mend("the program exited with the given code", LOGS),
+            Self::Signalled => Advice::mend("the program was killed by a signal that Mill didn't send", LOGS),
             Self::OutOfMemory => Advice::mend(
-                "the kernel killed it when it reached its `memory`",
-                "give it more `memory`, or make it use less",
+                "the kernel killed the container when it reached its `memory` limit",
+                "increase `memory`, or reduce the program's memory usage",
             ),
             Self::NodeOutOfMemory => Advice::mend(
-                "its node had no memory left, and it was the container furthest over its reservation",
-                "`memory reserve=…` keeps room for what it needs; `mill top` shows how much containers use, `free` on \
-                 the node the rest",
+                "the node ran out of memory, and this container was furthest over its reservation",
+                "reserve enough with `memory reserve=…`; `mill top` shows the usage of containers, and `free` on the \
+                 node shows the rest",
             ),
             Self::Unhealthy => Advice::mend(
-                "its checks failed too often",
-                "is `health` right (port, path, start-period)? `mill logs NAME --all` shows what the program wrote \
-                 meanwhile",
+                "too many consecutive health checks failed",
+                "check the port, path and start-period of `health`; `mill logs NAME --all` shows the logs",
             ),
             Self::TimedOut => Advice::mend(
-                "a task ran longer than its timeout",
-                "give it a longer `timeout`; `mill logs NAME --all` shows what it wrote",
+                "the task exceeded its timeout",
+                "increase `timeout`; `mill logs NAME --all` shows the logs",
             ),
             Self::NoSuchImage => Advice::mend(
-                "the registry has no such image, or none that its node can run",
-                "check the image's name and tag, and that it was pushed; one that is damaged, or made for another kind \
-                 of machine, has to be built again",
+                "the registry has no such image, or none that the node can run",
+                "check the image's name and tag, and that it was pushed; rebuild an image that is damaged or for \
+                 another architecture",
             ),
             Self::PullFailed => Advice::mend(
-                "the registry didn't give the image; it is asked again",
-                "can the node reach the registry, and may it read the image? `mill registry login HOST` gives it \
-                 credentials; one without TLS belongs into `insecure-registries` in /etc/mill/node.kdl",
+                "the image pull failed, and will be retried",
+                "check that the node can reach the registry and may pull the image; `mill registry login HOST` stores \
+                 credentials; add a registry without TLS to `insecure-registries` in /etc/mill/node.kdl",
             ),
             Self::NoSuchCommand => Advice::mend(
                 "the image has no such program, or it can't be run",
@@ -174,32 +173,32 @@ impl FailureKind {
             ),
             Self::NoSuchUser => Advice::mend(
                 "the image has no such user or group",
-                "check `user` and `groups` against the image, or give a number",
+                "check `user` and `groups` against the image, or use a numeric ID",
             ),
             Self::PortTaken => Advice::mend(
-                "another process holds a port that the program binds itself",
-                "let the program listen on $PORT, or stop what holds the port",
+                "another process uses a port that the program binds",
+                "make the program listen on $PORT, or stop the process that uses the port",
             ),
             Self::SecretUnavailable => Advice::mend(
-                "a secret that it runs with can't be had on its node, or can't be what it is used for",
-                "the daemon's log on its node says more; `mill secret set NAME --roll` gives it another value",
+                "a secret is unavailable on the node, or its value is invalid for this use",
+                "see the daemon's log on the node; `mill secret set NAME --roll` sets a new value",
             ),
             Self::Runtime => Advice::mend(
-                "containerd or runc couldn't make or start the container",
-                "`mill doctor` on its node looks at the container runtime",
+                "containerd or runc couldn't create or start the container",
+                "run `mill doctor` on the node to check the container runtime",
             ),
             Self::Vanished => Advice::mend(
-                "the container was removed behind Mill's back, or ended while containerd was down",
-                "`mill doctor` on its node looks at the container runtime",
+                "the container was removed outside of Mill, or exited while containerd was down",
+                "run `mill doctor` on the node to check the container runtime",
             ),
             Self::NodeRemoved => Advice::mend(
-                "its node was removed from the cluster while it ran",
-                "a service's replica is placed elsewhere by itself; a task is its caller's to run again",
+                "the node was removed from the cluster while the container was running",
+                "replicas are rescheduled automatically; a task must be run again manually",
             ),
             Self::NodeDown => Advice::mend(
-                "its node went down while it ran: whether a task came to its end there isn't known",
-                "a service needs nothing. Run a task again, if it may run twice; should the node come back, what still \
-                 runs of it there is stopped",
+                "the node went down while the container was running; a task may or may not have finished",
+                "services need no action. Run a task again if it is safe to run twice; if the node returns, the old \
+                 container is stopped",
             ),
         }
     }

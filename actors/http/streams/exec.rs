@@ -70,7 +70,7 @@ pub(super) async fn accept<B: Backend>(
     let upgrade = WebSocketUpgrade::from_request(request, &()).await.map_err(|rejected| {
         ApiError::new(Code::BadRequest, "this route is for WebSockets")
             .because(rejected.body_text())
-            .hint("`mill` speaks it; docs/api.md says what passes")
+            .hint("`mill` speaks it; docs/reference/api.md describes the messages")
     })?;
     let permit = Arc::clone(&server.sessions).try_acquire_owned().map_err(|_| {
         ApiError::new(Code::Overloaded, "too many programs are run, files copied or connections forwarded")
@@ -138,7 +138,7 @@ pub(super) async fn relay<B: Backend>(
 
 fn unexpected(why: &str) -> ExecTold {
     let error = ApiError::new(Code::BadRequest, "that isn't what this route takes").because(why);
-    ExecTold::Failed { error: error.hint("docs/api.md says what passes"), code: None }
+    ExecTold::Failed { error: error.hint("docs/reference/api.md describes the messages"), code: None }
 }
 
 fn refused(alloc: &AllocId, error: &ContainerError, has_tools: bool) -> ExecTold {

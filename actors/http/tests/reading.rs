@@ -252,7 +252,7 @@ async fn advice_comes_from_the_cause() {
     };
     let (what, hint) = why(&|status| status.ailment = Some(Failure::OutOfMemory)).await;
     assert_eq!(what, format!("{alloc} lost a process: out of memory: it reached its ceiling"));
-    assert!(hint.contains("more `memory`"), "{hint}");
+    assert!(hint.contains("increase `memory`"), "{hint}");
     let events = api.events(None).await.unwrap();
     assert!(events.iter().any(|event| event.message.contains("lost a process")), "{events:#?}");
     let (what, hint) = why(&|status| {
