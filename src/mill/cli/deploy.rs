@@ -17,11 +17,11 @@ use super::follow;
 use super::image::{BuildArgs, PendingBuilds};
 use super::ui::Ui;
 
-/// Bring a project to what its config file or Compose file says
+/// Deploy a project from a mill.kdl or Compose file
 ///
-/// Services that are so already aren't touched; those that left the file are stopped. What fails is rolled back: the
-/// old version runs on at full count, the reason and the last log lines are printed, and the exit code is 1.
-/// Ctrl-C leaves the deploy running; `--attach` returns to it.
+/// Unchanged services keep running, and services removed from the file are stopped. A failed deploy is rolled back: the
+/// old version runs at its full replica count, and the command prints the cause and the last log lines and exits with
+/// 1. Ctrl-C leaves the deploy running; use `--attach` to follow it again.
 #[derive(Debug, Args)]
 pub(crate) struct DeployArgs {
     #[command(flatten)]
@@ -30,27 +30,28 @@ pub(crate) struct DeployArgs {
     #[command(flatten)]
     build: BuildArgs,
 
-    /// Take the place of a deploy of the same project that is under way, instead of waiting for it
+    /// Replace the project's running deploy instead of waiting for it
     #[arg(long)]
     replace: bool,
 
-    /// Don't ask before changing a secret, detaching data, or changing a project from another directory
+    /// Don't prompt before changing a secret, detaching data, or changing a project deployed from another directory
     #[arg(short, long)]
     yes: bool,
 
-    /// Watch the new replicas afterwards, and take the whole deploy back if one of them fails or their errors rise; 2m unless a time is given
+    /// Monitor the new replicas after the rollout, and roll back the whole deploy if one fails or their error rate
+    /// rises (2m if no duration is given)
     #[arg(long, value_name = "DURATION", num_args = 0..=1, default_missing_value = "2m", value_parser = humantime::parse_duration, conflicts_with_all = ["attach", "cancel"])]
     watch: Option<Duration>,
 
-    /// Return at once; `--attach N` follows it
+    /// Don't wait for the deploy. Follow it later with `--attach N`
     #[arg(short, long)]
     detach: bool,
 
-    /// Follow deploy N, from its beginning
+    /// Show the progress of deploy N from the start, and follow it
     #[arg(long, value_name = "N", value_parser = super::parse_deploy, conflicts_with_all = ["replace", "detach", "images", "cancel"])]
     attach: Option<DeployId>,
 
-    /// Call deploy N off, or the one of this project that is under way: everything is as before
+    /// Cancel deploy N, or the project's running deploy, and roll back its changes
     #[arg(
         long,
         value_name = "N",

@@ -11,27 +11,28 @@ use super::error::CliError;
 use super::follow;
 use super::ui::Ui;
 
-/// Stop and remove the project of the file here
+/// Stop and remove the current directory's project
 ///
-/// A running deploy is cancelled. Volumes and secrets are kept, and the next `mill up` finds them.
+/// Cancels any running deploy of the project. Volumes and secrets are kept for the next `mill up`.
 #[derive(Debug, Args)]
 pub(crate) struct DownArgs {
     #[command(flatten)]
     source: SourceArgs,
 
-    /// Also delete the file's volumes, after listing them and asking. With `-p` and no `-f`: all volumes of the project
+    /// Also delete the volumes declared in the file, after confirmation. With `-p` and no `-f`, delete all of the
+    /// project's volumes
     #[arg(short, long)]
     volumes: bool,
 
-    /// Don't ask for confirmation
+    /// Skip the confirmation prompt
     #[arg(short, long)]
     yes: bool,
 
-    /// Taken for scripts of Compose: every service of the project is removed
+    /// Ignored, for Compose compatibility: all of the project's services are always removed
     #[arg(long, hide = true)]
     remove_orphans: bool,
 
-    /// Taken for scripts of Compose: `mill image delete` deletes images
+    /// Ignored, for Compose compatibility: use `mill image delete` to delete images
     #[arg(long, hide = true)]
     rmi: Option<String>,
 

@@ -11,12 +11,12 @@ use super::connection::ConnectionArgs;
 use super::error::CliError;
 use super::ui::{Align, Colour, Table, Terminal, Ui, age, duration, image};
 
-/// List the deploys of a project, newest first
+/// List a project's deploys, newest first
 ///
-/// `mill rollback --to N` brings the config of one of them back.
+/// Use `mill rollback --to N` to roll back to one of them.
 #[derive(Debug, Args)]
 pub(crate) struct HistoryArgs {
-    /// Project to show; by default that of the config file here, else the only one
+    /// Project name (default: the current directory's project, or the cluster's only project)
     project: Option<String>,
 
     #[command(flatten)]

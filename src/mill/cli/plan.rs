@@ -14,9 +14,9 @@ use super::image::{BuildArgs, PendingBuilds};
 use super::ui::{Colour, Terminal, Ui, count, image};
 use crate::escape;
 
-/// Show what a deploy would do, where, and what stands in its way
+/// Preview a deploy without changing anything
 ///
-/// Nothing is changed.
+/// Shows the changes, the placement of replicas, and any problems that would block the deploy.
 #[derive(Debug, Args)]
 pub(crate) struct PlanArgs {
     #[command(flatten)]

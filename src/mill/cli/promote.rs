@@ -10,16 +10,17 @@ use super::exit::Exit;
 use super::ui::Ui;
 use super::{follow, workload};
 
-/// Let a deploy go on whose canaries serve
+/// Promote the canaries and finish the rollout
 ///
-/// The old replicas are then replaced as in any deploy. `mill top` compares the requests of both versions before, and
-/// `mill deploy --cancel` goes back. For a deploy that is watched, it ends the watch.
+/// Replaces the remaining old replicas. Before promoting, compare both versions' request metrics with `mill top`. To
+/// roll back instead, run `mill deploy --cancel`. If the deploy is in its watch period, promoting ends the watch.
 #[derive(Debug, Args)]
 pub(crate) struct PromoteArgs {
-    /// A project, or one of its services (`web`, `shop/web`); by default the project of the config file here, else the only one
+    /// Project, or one of its services: `web`, `shop/web` (default: the current directory's project, or the cluster's
+    /// only project)
     name: Option<String>,
 
-    /// Return at once; `mill deploy --attach N` follows it
+    /// Don't wait for the deploy. Follow it later with `mill deploy --attach N`
     #[arg(short, long)]
     detach: bool,
 

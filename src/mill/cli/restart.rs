@@ -8,17 +8,18 @@ use super::error::CliError;
 use super::ui::Ui;
 use super::{follow, workload};
 
-/// Replace a service's replicas by new ones of the same version
+/// Restart services, one replica at a time
 ///
-/// As a deploy does it: one after the other, the new one healthy before the old one stops. A replica of a Compose service stops
-/// first, and its successor gets its writable layer and anonymous volumes.
+/// Replaces each replica with a new one of the same version. As in a deploy, the old replica stops when the new one is
+/// healthy. For a Compose service, the old replica stops first, and the new one inherits its writable layer and
+/// anonymous volumes.
 #[derive(Debug, Args)]
 pub(crate) struct RestartArgs {
-    /// The services, `web` or `shop/web`; by default all of the file here
+    /// Service names: `web` or `shop/web` (default: all services in the current directory's config file)
     #[arg(value_name = "SERVICE")]
     names: Vec<String>,
 
-    /// Return once the last has begun; `mill deploy --attach N` follows it
+    /// Return when the last restart has started. Follow it with `mill deploy --attach N`
     #[arg(short, long)]
     detach: bool,
 

@@ -9,19 +9,19 @@ use super::error::CliError;
 use super::follow;
 use super::ui::Ui;
 
-/// Bring an earlier config of a project back
+/// Roll back a project to an earlier deploy
 ///
-/// A deploy like any other, of the config and the very images that an earlier deploy ran. Tasks aren't run again.
+/// Starts a new deploy with the config and the exact images of the earlier one. Tasks aren't run again.
 #[derive(Debug, Args)]
 pub(crate) struct RollbackArgs {
-    /// The project; by default that of the config file here, else the only one
+    /// Project name (default: the current directory's project, or the cluster's only project)
     project: Option<String>,
 
-    /// To this deploy of `mill history`; by default the last one before the current that succeeded
+    /// Deploy number from `mill history` (default: the last successful deploy before the current one)
     #[arg(long, value_name = "N", value_parser = super::parse_deploy)]
     to: Option<DeployId>,
 
-    /// Return at once; `mill deploy --attach N` follows it
+    /// Don't wait for the deploy. Follow it later with `mill deploy --attach N`
     #[arg(short, long)]
     detach: bool,
 

@@ -9,19 +9,19 @@ use super::error::CliError;
 use super::follow;
 use super::ui::Ui;
 
-/// Change how many replicas a service has
+/// Set the number of replicas of a service
 ///
-/// Until the next deploy: the file wins, and `mill plan` shows it.
+/// The next deploy restores the count in the config file. `mill plan` shows the difference.
 #[derive(Debug, Args)]
 pub(crate) struct ScaleArgs {
-    /// The service, `web` or `shop/web`; `web=3` says the number too
+    /// Service name: `web` or `shop/web`. `web=3` also sets the replica count
     #[arg(value_name = "SERVICE")]
     name: String,
 
     /// Number of replicas
     replicas: Option<u32>,
 
-    /// Return at once; `mill deploy --attach N` follows it
+    /// Don't wait for the deploy. Follow it later with `mill deploy --attach N`
     #[arg(short, long)]
     detach: bool,
 

@@ -9,12 +9,12 @@ use super::error::CliError;
 use super::ui::Ui;
 use super::{follow, workload};
 
-/// Stop services, and keep their config and volumes
+/// Stop services, keeping their config and volumes
 ///
-/// They are scaled to 0, each before those that it depends on. `mill start` or the next deploy brings them back.
+/// Scales the services to 0 in reverse dependency order. `mill start` or the next deploy starts them again.
 #[derive(Debug, Args)]
 pub(crate) struct StopArgs {
-    /// The services, `web` or `shop/web`; by default all of the file here
+    /// Service names: `web` or `shop/web` (default: all services in the current directory's config file)
     #[arg(value_name = "SERVICE")]
     names: Vec<String>,
 
@@ -22,12 +22,13 @@ pub(crate) struct StopArgs {
     pub(crate) reach: ConnectionArgs,
 }
 
-/// Start services that were stopped
+/// Start stopped services
 ///
-/// Each gets as many replicas as the file here says, else one. Nothing else of the file is deployed.
+/// Uses the replica count from the current directory's config file, or 1 without one. Other changes in the file aren't
+/// deployed.
 #[derive(Debug, Args)]
 pub(crate) struct StartArgs {
-    /// The services, `web` or `shop/web`; by default all of the file here
+    /// Service names: `web` or `shop/web` (default: all services in the current directory's config file)
     #[arg(value_name = "SERVICE")]
     names: Vec<String>,
 

@@ -8,19 +8,19 @@ use super::error::CliError;
 use super::follow;
 use super::ui::{Ui, count};
 
-/// Stop everything of a project and forget it
+/// Stop and remove a project
 ///
-/// Its history is forgotten a day later; persistent volumes are kept.
+/// The deploy history is deleted a day later. Persistent volumes are kept.
 #[derive(Debug, Args)]
 pub(crate) struct UndeployArgs {
-    /// The project; by default that of the config file here, else the only one
+    /// Project name (default: the current directory's project, or the cluster's only project)
     project: Option<String>,
 
-    /// Skip the confirmation
+    /// Skip the confirmation prompt
     #[arg(short, long)]
     yes: bool,
 
-    /// Return at once; `mill deploy --attach N` follows it
+    /// Don't wait for the deploy. Follow it later with `mill deploy --attach N`
     #[arg(short, long)]
     detach: bool,
 

@@ -18,7 +18,7 @@ use super::error::{CliError, draw};
 use super::exit::Exit;
 use super::ui::Ui;
 
-/// Show a Compose file as Mill reads it, or convert it into a config file
+/// Inspect a Compose file or convert it to mill.kdl
 #[derive(Debug, Args)]
 pub(crate) struct ComposeArgs {
     #[command(subcommand)]
@@ -27,14 +27,15 @@ pub(crate) struct ComposeArgs {
 
 #[derive(Debug, Subcommand)]
 enum ComposeCommand {
-    /// Write the config file that `mill up` would deploy
+    /// Convert a Compose file to mill.kdl
     ///
-    /// The result needs no Compose file. Warnings and errors are comments in it; after an error the exit code is 2. It
-    /// has no passwords: the commands that set them as secrets go to stderr.
+    /// Prints the config that `mill up` would deploy, which works without the Compose file. Warnings and errors appear
+    /// as comments, and errors set the exit code to 2. The output contains no passwords: the commands that store them
+    /// as secrets are printed to stderr.
     Convert(ConvertArgs),
-    /// Print the project as one Compose file in JSON
+    /// Print the resolved Compose file as JSON
     ///
-    /// Its files are merged, its variables replaced and its values in their long form. Passwords are in it.
+    /// Merges the files, interpolates variables and expands values to their long syntax. The output includes passwords.
     Config(SourceArgs),
 }
 
@@ -43,7 +44,7 @@ struct ConvertArgs {
     #[command(flatten)]
     source: SourceArgs,
 
-    /// Write it to this new file instead of stdout
+    /// Write to a new file instead of stdout
     #[arg(short, long, value_name = "FILE")]
     output: Option<PathBuf>,
 }

@@ -32,20 +32,20 @@ pub(crate) const FILE: &str = "mill.kdl";
 /// Options that name a project's files.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Args)]
 pub(crate) struct SourceArgs {
-    /// Config file or Compose file; `-` reads stdin. Further Compose files are merged over it [default: mill.kdl, else
-    /// compose.yaml here or above]
+    /// KDL or Compose file; `-` reads stdin. Repeat to merge Compose files in order (default: mill.kdl, or compose.yaml
+    /// in the current or a parent directory)
     #[arg(short, long = "file", value_name = "FILE")]
     files: Vec<PathBuf>,
 
-    /// The project's name; by default the file's, else that of its directory. The name in a mill.kdl wins
+    /// Project name (default: the name in the file, or its directory's name). A name in mill.kdl takes precedence
     #[arg(short, long, value_name = "NAME", alias = "project-name")]
     project: Option<ProjectName>,
 
-    /// Variables of a Compose file come from this file instead of `.env`
+    /// Read Compose variables from this file instead of `.env`
     #[arg(long = "env-file", value_name = "FILE")]
     env_files: Vec<PathBuf>,
 
-    /// Include the services of this profile of a Compose file
+    /// Enable a Compose profile
     #[arg(long = "profile", value_name = "NAME")]
     profiles: Vec<String>,
 }
@@ -56,11 +56,12 @@ pub(crate) struct FileArgs {
     #[command(flatten)]
     pub(crate) source: SourceArgs,
 
-    /// Run this image instead of the file's: `--image web=registry.example.com/web:v2`
+    /// Override a service's image: `--image web=registry.example.com/web:v2`
     #[arg(long = "image", value_name = "SERVICE=IMAGE", value_parser = parse_image)]
     images: Vec<(WorkloadName, ImageRef)>,
 
-    /// Let a service mount this path of its node: `--allow-mount exporter=/`. Needs an admin; later deploys keep the grant
+    /// Allow a service to bind-mount a host path: `--allow-mount exporter=/`. Requires the admin role; later deploys
+    /// keep the grant
     #[arg(long = "allow-mount", value_name = "SERVICE=PATH")]
     allowed_mounts: Vec<String>,
 }

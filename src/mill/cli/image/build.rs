@@ -25,11 +25,11 @@ const UNBUILT_TAG: &str = "to-be-built";
 
 #[derive(Debug, Default, Args)]
 pub(crate) struct BuildArgs {
-    /// Build the images of a Compose file even if their files haven't changed
+    /// Rebuild Compose images even if their source files are unchanged
     #[arg(long)]
     build: bool,
 
-    /// Push those that have an `image` to its registry instead of the cluster
+    /// Push built images that have an `image` name to their registry instead of the cluster
     #[arg(long)]
     registry: bool,
 }

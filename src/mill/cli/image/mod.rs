@@ -31,9 +31,10 @@ use super::ui::{Align, Colour, Table, Terminal, Ui, age, transfer};
 /// Digits of a digest that are shown.
 const DIGITS: usize = 12;
 
-/// Keep images in the cluster, without a registry
+/// Manage images stored in the cluster
 ///
-/// Two nodes keep each image. The last five versions of a name stay, and those that are used or that a rollback may need.
+/// The cluster stores each image on two nodes, so no registry is needed. It keeps the last five versions of each name,
+/// and any version that is in use or that a rollback may need.
 #[derive(Debug, Args)]
 pub(crate) struct ImageArgs {
     #[command(subcommand)]
@@ -42,24 +43,26 @@ pub(crate) struct ImageArgs {
 
 #[derive(Debug, Subcommand)]
 enum ImageCommand {
-    /// Send an image to the cluster, and print the name that configs use
+    /// Upload an image to the cluster
     ///
-    /// Only layers that the cluster lacks are sent. After an interruption the next push goes on where it stopped.
+    /// Prints the image name to use in config files. Only missing layers are uploaded. The next push resumes an
+    /// interrupted upload.
     Push(PushArgs),
-    /// List the images, with the nodes that have them
+    /// List images and the nodes that store them
     #[command(alias = "ls")]
     List(ConnectionArgs),
-    /// Delete images that nothing uses
+    /// Delete unused images
     #[command(alias = "rm")]
     Delete(DeleteArgs),
 }
 
 #[derive(Debug, Args)]
 struct PushArgs {
-    /// A tar file of `docker save`, an OCI layout, `-` for stdin, or an image of the Docker, Podman or Buildah here
+    /// A `docker save` archive, an OCI layout, `-` for stdin, or a local Docker, Podman or Buildah image
     source: String,
 
-    /// Its name in the cluster: `web`, `web:v2` or `shop/web:v2`; by default its own, in the project of the file here
+    /// Name in the cluster: `web`, `web:v2` or `shop/web:v2` (default: the image's name, in the current directory's
+    /// project)
     name: Option<String>,
 
     #[command(flatten)]
@@ -68,10 +71,10 @@ struct PushArgs {
 
 #[derive(Debug, Args)]
 struct DeleteArgs {
-    /// `shop/web` for all its versions, `shop/web:v2`, or `shop/web@4f2a` with the beginning of a digest
+    /// Image to delete: `shop/web` (all versions), `shop/web:v2`, or `shop/web@4f2a` (digest prefix)
     name: String,
 
-    /// Skip the confirmation
+    /// Skip the confirmation prompt
     #[arg(short, long)]
     yes: bool,
 

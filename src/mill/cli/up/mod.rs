@@ -24,14 +24,16 @@ use super::{deploy, follow, init};
 /// Lines of each replica that `--attach` begins with: enough for the start of a server.
 const ATTACH_LINES: u64 = 100;
 
-/// Run the Compose file here
+/// Build and deploy a Compose project
 ///
-/// Reads it, builds and deploys what has changed, waits until that is healthy, and prints the addresses. Services that left the file are
-/// stopped. Passwords from `.env` become secrets. Ctrl-C leaves the deploy running, and the next `mill up` waits for it. On a
-/// machine without a cluster it offers to make one.
+/// Reads the Compose file, builds and deploys the changed services, waits until they are healthy, and prints their
+/// addresses. Services removed from the file are stopped. Passwords from `.env` are stored as secrets.
+///
+/// Ctrl-C leaves the deploy running, and the next `mill up` waits for it. On a machine without a cluster, the command
+/// offers to create one.
 #[derive(Debug, Args)]
 pub(crate) struct UpArgs {
-    /// Only these services and those that they depend on; the others stay as they are
+    /// Deploy only these services and their dependencies, leaving the others unchanged
     #[arg(value_name = "SERVICE")]
     services: Vec<String>,
 
@@ -41,7 +43,7 @@ pub(crate) struct UpArgs {
     #[command(flatten)]
     build: BuildArgs,
 
-    /// Follow the project's output afterwards
+    /// Follow the project's logs after the deploy
     #[arg(long)]
     attach: bool,
 
@@ -49,7 +51,7 @@ pub(crate) struct UpArgs {
     #[arg(long, value_name = "SECONDS", default_value_t = readiness::WAIT_SECONDS)]
     wait_timeout: u32,
 
-    /// Don't ask before making a cluster of this machine, changing a secret, detaching data, or changing a project from
+    /// Don't prompt before creating a cluster, changing a secret, detaching data, or changing a project deployed from
     /// another directory
     #[arg(short, long)]
     yes: bool,
@@ -64,7 +66,7 @@ pub(crate) struct UpArgs {
 /// Flags of `docker compose up` that ask for what `mill up` does anyway.
 #[derive(Debug, Args)]
 struct ComposeFlags {
-    /// Changes nothing: `mill up` returns when the project is healthy
+    /// Ignored, for Compose compatibility: `mill up` returns when the project is healthy
     #[arg(short, long, conflicts_with = "attach")]
     detach: bool,
 
