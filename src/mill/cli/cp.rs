@@ -15,20 +15,21 @@ use super::error::CliError;
 use super::exit::Exit;
 use super::ui::Ui;
 
-/// Copy files into a container that runs, or out of it
+/// Copy files between a running container and this machine
 ///
-/// One side is `SERVICE:PATH` or `ALLOC:PATH`, which may lead into a volume. The other is a path on this machine, or `-` for a
-/// tar archive on stdin or stdout. A directory that exists gets the copy inside; a source that ends with `/.` gives only its
-/// contents. The image needs no programs for it.
+/// One argument is `SERVICE:PATH` or `ALLOC:PATH`; the path may be inside a volume. The other is a local path, or `-`
+/// for a tar archive on stdin or stdout. If the destination is an existing directory, the source is copied into it. End
+/// the source with `/.` to copy only its contents. No tools are required in the image.
 #[derive(Debug, Args)]
 pub(crate) struct CpArgs {
-    /// A file or directory
+    /// File or directory to copy
     source: String,
 
-    /// Its new name, or a directory
+    /// Destination file or directory
     destination: String,
 
-    /// Keep owners, set-ID bits and extended attributes. Else files belong to you, or in a container to their directory's owner
+    /// Preserve ownership, set-ID bits and extended attributes. Otherwise you own local copies, and the destination
+    /// directory's owner owns copies in a container
     #[arg(short, long)]
     archive: bool,
 

@@ -9,13 +9,13 @@ use super::error::CliError;
 use super::exit::Exit;
 use super::ui::Ui;
 
-/// Stop tasks
+/// Stop tasks or send them a signal
 ///
-/// Each gets its stop signal, and SIGKILL if it hasn't ended after its grace. One that waits for a place never gets one.
-/// With `--signal` each is sent that and nothing else: what comes of it is the program's.
+/// Sends each task its stop signal, then SIGKILL after its grace period. A task that isn't scheduled yet is cancelled.
+/// With `--signal`, only that signal is sent, and the task may keep running.
 #[derive(Debug, Args)]
 pub(crate) struct KillArgs {
-    /// The tasks, as `mill ps` lists them: `migrate-7k2f`, or as much of it as means one
+    /// Task IDs from `mill ps`, such as `migrate-7k2f`, or unique prefixes
     #[arg(required = true, value_name = "TASK")]
     names: Vec<String>,
 

@@ -25,20 +25,20 @@ use super::exit::Exit;
 use super::follow::interrupted;
 use super::ui::Ui;
 
-/// Reach a service's port at this machine
+/// Forward local ports to a service
 ///
-/// Connections go through the API, so the port needn't be published. Each goes to a replica that is healthy then, also after a
-/// deploy. It runs until Ctrl-C.
+/// Connections are tunnelled through the API, so the port doesn't have to be published. Each new connection goes to a
+/// healthy replica, even after a deploy. Press Ctrl-C to stop.
 #[derive(Debug, Args)]
 pub(crate) struct PortForwardArgs {
     /// A service (`db`, `shop/db`), or an alloc (`db-7k2f`)
     name: String,
 
-    /// `5432`; `15432:5432` for another port here; `:5432` for any free one
+    /// Ports to forward: `5432`, `15432:5432` for a different local port, or `:5432` for any free local port
     #[arg(required = true, value_name = "[LOCAL:]PORT")]
     ports: Vec<PortPair>,
 
-    /// Listen at this address. Anyone who reaches it reaches the service
+    /// Local address to listen on. Anyone who can connect to it can access the service
     #[arg(long, value_name = "IP", default_value_t = Ipv4Addr::LOCALHOST.into())]
     address: IpAddr,
 

@@ -16,18 +16,20 @@ use super::{services, workload};
 /// Number of ended tasks that are shown unless all are requested. It covers those that a user is likely to look for.
 const ENDED_SHOWN: usize = 20;
 
-/// List tasks: those that wait, run, and have ended lately
+/// List pending, running and recently finished tasks
 ///
-/// A task that has ended is kept with its exit code and its output for a day, the last 1,000 of them. Tasks with a
-/// schedule follow, with their last and next run; in JSON `mill services` has them. `mill allocs` lists
-/// the replicas of services. Beside a Compose file that is deployed, it lists the services and tasks of that project.
+/// The last 1,000 finished tasks are kept for a day with their exit codes and logs. Cron jobs are listed below them
+/// with their last and next run; for JSON, use `mill services --json`.
+///
+/// In the directory of a deployed Compose file, lists that project's services and tasks. To list service replicas, use
+/// `mill allocs`.
 #[derive(Debug, Args)]
 pub(crate) struct PsArgs {
-    /// Only of this project
+    /// Filter by project
     #[arg(short, long, value_name = "PROJECT")]
     project: Option<ProjectName>,
 
-    /// All that have ended, not only the last 20
+    /// Show all finished tasks instead of the last 20
     #[arg(short, long)]
     all: bool,
 

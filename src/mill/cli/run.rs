@@ -18,43 +18,46 @@ use super::run_target::{self, LocalProject};
 use super::spawn::{ChangeArgs, begin, spawned};
 use super::ui::Ui;
 
-/// Run an image once, with its output here
+/// Run a one-off task in a new container
 ///
-/// What it writes to stdout and stderr is written there, byte by byte, and it waits for a slow reader; its exit code is
-/// this command's, Mill's own failures being 125. Ctrl-C stops it, a second one leaves it to itself.
-/// Input from a pipe or a file is passed to the program, and `-it` gives it a terminal. It is listed as any task by `mill ps`, and never started again.
+/// Streams the container's stdout and stderr unchanged; a slow reader blocks the container instead of losing output.
+/// Returns the container's exit code, or 125 if Mill itself fails. Piped or redirected stdin is forwarded, and `-it`
+/// allocates a TTY.
+///
+/// Ctrl-C stops the task, and a second Ctrl-C exits without waiting. The task appears in `mill ps` and is never
+/// restarted.
 #[derive(Debug, Args)]
 #[command(
     after_help = "Examples:\n  mill run alpine -- echo hello\n  mill run -p shop -e TOKEN='${secret(api.token)}' example.com/report:v2 > report.csv\n  mill run --detach --timeout 6h registry.example.com/import:v3"
 )]
 pub(crate) struct RunArgs {
-    /// Image or deployed service to run. The task gets the service's settings, without its ports and unshared volumes. For an
-    /// image with the name of a service, add a tag: `redis:latest`
+    /// Image or deployed service to run. The task inherits a service's settings, except its ports and unshared volumes.
+    /// If an image has the same name as a service, add a tag: `redis:latest`
     #[arg(value_name = "IMAGE", value_parser = parse_target)]
     image: (String, ImageRef),
 
-    /// Its arguments instead of the image's
+    /// Override the image's command
     #[arg(trailing_var_arg = true, allow_hyphen_values = true, value_name = "ARGS")]
     command: Vec<String>,
 
-    /// Return at once with its id
+    /// Run in the background and print the task ID
     #[arg(short, long)]
     detach: bool,
 
-    /// Pass standard input on even if it is a terminal
+    /// Forward stdin even if it is a terminal
     #[arg(short, long, conflicts_with = "detach")]
     interactive: bool,
 
-    /// Give the program a terminal, and pass standard input on. Like `-i`, this must come before the image
+    /// Allocate a TTY and forward stdin. Like `-i`, this must come before the image
     #[arg(short, long, conflicts_with = "detach")]
     tty: bool,
 
-    /// Project of the task: secrets are this project's, and those who may deploy it may run the task [default:
-    /// default]
+    /// Project to run the task in. The task uses this project's secrets, and you need permission to deploy the project
+    /// [default: default]
     #[arg(short, long, value_name = "PROJECT")]
     project: Option<ProjectName>,
 
-    /// Name of the task; by default that of its image
+    /// Task name (default: the image's name)
     #[arg(long, value_name = "NAME")]
     name: Option<WorkloadName>,
 

@@ -15,28 +15,29 @@ use super::error::CliError;
 use super::exec::task_input::InputMode;
 use super::ui::Ui;
 
-/// Run a task of a deployed project once
+/// Run a task defined in a deployed project
 ///
-/// As it was deployed, save what is given here. Its id is the answer; with `--wait` piped input and its output are passed on and its exit
-/// code is this command's, Mill's own failures being 125. It is never started again.
+/// Runs the task once with its deployed settings and any overrides, and prints its ID. The task is never restarted.
+/// With `--wait`, forwards piped stdin, streams the output, and returns the task's exit code, or 125 if Mill itself
+/// fails.
 #[derive(Debug, Args)]
 #[command(
     after_help = "Examples:\n  mill spawn migrate\n  mill spawn shop/migrate --wait -- --to v2\n  mill spawn report -e DAY=2026-11-22 --memory 1G --timeout 2h"
 )]
 pub(crate) struct SpawnArgs {
-    /// The task, `migrate` or `shop/migrate`
+    /// Task name: `migrate` or `shop/migrate`
     #[arg(value_name = "TASK")]
     name: String,
 
-    /// Its arguments instead of those that it was deployed with
+    /// Override the task's command
     #[arg(trailing_var_arg = true, allow_hyphen_values = true, value_name = "ARGS")]
     command: Vec<String>,
 
-    /// Follow it to its end
+    /// Stream the task's output and wait for it to finish
     #[arg(short, long)]
     wait: bool,
 
-    /// Image to use instead
+    /// Override the task's image
     #[arg(long, value_name = "IMAGE")]
     image: Option<ImageRef>,
 
@@ -50,35 +51,35 @@ pub(crate) struct SpawnArgs {
 /// Options that `spawn` and `run` share.
 #[derive(Debug, Default, Args)]
 pub(crate) struct ChangeArgs {
-    /// A variable; `${secret(NAME)}` in it is filled in, `$$` is a dollar
+    /// Set an environment variable. `${secret(NAME)}` inserts a secret, and `$$` is a literal dollar sign
     #[arg(short, long, value_name = "NAME=VALUE", value_parser = variable)]
     env: Vec<(String, String)>,
 
-    /// Cores that it reserves and can't exceed
+    /// CPU limit and reservation, in cores
     #[arg(long, value_name = "CORES")]
     cpu: Option<f64>,
 
-    /// Memory that it reserves and can't exceed, such as 512M
+    /// Memory limit and reservation, such as 512M
     #[arg(short, long, value_name = "SIZE")]
     memory: Option<String>,
 
-    /// After this it is stopped and has failed, such as 10m; 1h unless it is said
+    /// Stop the task and mark it failed after this duration, such as 10m (1h if no timeout is set)
     #[arg(long, value_name = "TIME")]
     timeout: Option<String>,
 
-    /// The program instead of the image's
+    /// Override the image's entrypoint
     #[arg(long, value_name = "PROGRAM")]
     entrypoint: Option<String>,
 
-    /// User to run as: `user`, `user:group`, by name or number
+    /// User to run as: `user` or `user:group`, by name or ID
     #[arg(short, long, value_name = "USER")]
     user: Option<String>,
 
-    /// Working directory of the program
+    /// Working directory inside the container
     #[arg(long, value_name = "PATH")]
     workdir: Option<String>,
 
-    /// A capability beyond the default ones, such as NET_RAW
+    /// Add a Linux capability, such as NET_RAW
     #[arg(long, value_name = "CAPABILITY")]
     cap_add: Vec<String>,
 }

@@ -22,11 +22,11 @@ use super::ui::Ui;
 use pump::{Input, Output};
 use terminal::RawMode;
 
-/// Run a program in a container
+/// Run a command in a running container
 ///
-/// As the container's user and with its environment, beside its own program. On a terminal the program has one too, and
-/// Ctrl-C is the program's to hear; elsewhere its input and both outputs are passed on as they are. Its exit code is
-/// this command's; it ends when this command does.
+/// The command runs with the container's user and environment. On a terminal, it gets a TTY and receives Ctrl-C.
+/// Otherwise stdin, stdout and stderr are passed through unchanged. `mill exec` returns the command's exit code. If
+/// `mill exec` is terminated, so is the command.
 #[derive(Debug, Args)]
 #[command(
     after_help = "Examples:\n  mill exec web-7k2f -- sh\n  mill exec db -- pg_dump -U postgres shop > shop.sql\n  tar c conf | mill exec web -- tar x -C /etc"
@@ -35,23 +35,23 @@ pub(crate) struct ExecArgs {
     /// An alloc (`web-7k2f`), or a service that runs one replica (`web`, `shop/web`)
     name: String,
 
-    /// The program, a path or a name to be found in the image's PATH, and its arguments
+    /// Command and arguments. The command is a path, or a name in the image's PATH
     #[arg(required = true, trailing_var_arg = true, allow_hyphen_values = true)]
     command: Vec<String>,
 
-    /// With a terminal, though this is none
+    /// Allocate a TTY even when not run from a terminal
     #[arg(short, long, conflicts_with = "no_tty")]
     tty: bool,
 
-    /// With pipes, though this is a terminal
+    /// Don't allocate a TTY
     #[arg(short = 'T', long)]
     no_tty: bool,
 
-    /// Pass this command's input on, as it does without being told
+    /// Forward stdin (the default)
     #[arg(short, long, conflicts_with = "no_input")]
     interactive: bool,
 
-    /// Let the program read nothing
+    /// Don't forward stdin
     #[arg(short = 'n', long)]
     no_input: bool,
 
@@ -59,16 +59,17 @@ pub(crate) struct ExecArgs {
     pub(crate) reach: ConnectionArgs,
 }
 
-/// Open a shell with tools in a container that has none
+/// Open a debug shell in a container, even if its image has no shell
 ///
-/// The node's busybox (sh, ps, netstat, wget, nslookup, vi and some hundred more) is at the end of PATH until the shell ends. It runs
-/// as the container's user, and sees its processes, files, environment and network. The container isn't restarted.
+/// Appends the node's BusyBox tools (sh, ps, netstat, wget, nslookup, vi and many more) to PATH until the shell exits.
+/// The shell runs as the container's user and shares its processes, files, environment and network. The container isn't
+/// restarted.
 #[derive(Debug, Args)]
 pub(crate) struct DebugArgs {
     /// An alloc (`web-7k2f`), or a service (`web`, `shop/web`) for any of its replicas
     name: String,
 
-    /// A program and its arguments, in place of the shell
+    /// Command and arguments to run instead of the shell
     #[arg(trailing_var_arg = true, allow_hyphen_values = true, default_value = "sh")]
     command: Vec<String>,
 
