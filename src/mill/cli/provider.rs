@@ -15,7 +15,7 @@ use super::error::CliError;
 use super::secret_input::SecretSource;
 use super::ui::{Align, Table, Terminal, Ui};
 
-/// Set the cloud that has the volumes with `cloud=#true`
+/// Manage the cloud provider for volumes with `cloud=#true`
 #[derive(Debug, Args)]
 pub(crate) struct ProviderArgs {
     #[command(subcommand)]
@@ -24,16 +24,17 @@ pub(crate) struct ProviderArgs {
 
 #[derive(Debug, Subcommand)]
 enum ProviderCommand {
-    /// Use a provider, or replace its token
+    /// Set the cloud provider or replace its API token
     ///
-    /// The token is tried, and kept as a secret of the cluster. It must be allowed to read servers, and to read and change volumes.
-    /// A node is the server that has its advertised address; `mill node label NODE server=ID` names another.
+    /// The token is verified and stored as a cluster secret. It needs read access to servers, and read and write access
+    /// to volumes. Nodes are matched to servers by their advertised address; override this with
+    /// `mill node label NODE server=ID`.
     Set(SetArgs),
-    /// Show the provider and each node's server, and try the token
+    /// Show the provider and each node's server, and verify the token
     Show(ConnectionArgs),
-    /// Forget the provider and its token
+    /// Remove the provider and its token
     ///
-    /// Refused while the cluster has volumes there.
+    /// Fails while the cluster has volumes at the provider.
     #[command(alias = "rm", alias = "delete")]
     Remove(ConnectionArgs),
 }
@@ -43,11 +44,11 @@ struct SetArgs {
     /// `digitalocean` or `hetzner`
     provider: ProviderName,
 
-    /// File with the API token; `-` for stdin. By default it is asked for [env: MILL_PROVIDER_TOKEN]
+    /// Read the API token from a file instead of prompting; `-` reads stdin [env: MILL_PROVIDER_TOKEN]
     #[arg(long, value_name = "FILE")]
     token_file: Option<PathBuf>,
 
-    /// Address of the API, if it isn't the provider's own
+    /// Override the provider's API URL
     #[arg(long, value_name = "URL")]
     endpoint: Option<String>,
 

@@ -11,14 +11,14 @@ use super::exit::Exit;
 use super::init::{no_daemon, unanswered};
 use super::ui::{Terminal, Ui};
 
-/// Let this node lead alone, after most of the nodes that vote were lost
+/// Recover from a permanent loss of quorum
 ///
-/// A cluster changes nothing unless more than half of its voters are up; what runs goes on. If the others never come back,
-/// run this as root on a node that is left. It keeps all that it knows: projects, secrets, tokens, history. Nodes that do
-/// come back are given its state.
+/// A cluster accepts changes only while more than half of its voters are up. Containers keep running without a quorum.
+/// If the lost nodes won't return, run this command as root on a surviving node to make it the only voter. It keeps its
+/// copy of the projects, secrets, tokens and history. Nodes that do return receive its state.
 #[derive(Debug, Args)]
 pub(crate) struct RecoverArgs {
-    /// Don't ask for confirmation
+    /// Skip the confirmation prompt
     #[arg(long)]
     yes: bool,
 

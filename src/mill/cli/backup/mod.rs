@@ -34,11 +34,11 @@ const BYTES_MAX: u64 = BACKUP_BYTES_MAX as u64;
 /// Time that a restored node has to lead its cluster.
 const LEADS_WITHIN: Duration = Duration::from_secs(30);
 
-/// Save all that the cluster knows, bring it back, and manage the store for backups
+/// Back up and restore the cluster state, and manage the backup store
 ///
-/// `create` writes projects, secrets, tokens, certificates and history to a file, encrypted with a passphrase. Run it and
-/// `restore` as root on a node. A cluster that has a store saves the same there every hour, and the data of volumes too:
-/// see `mill volume backup`.
+/// `create` writes projects, secrets, tokens, certificates and history to a file encrypted with a passphrase. Run
+/// `create` and `restore` as root on a node. If a backup store is configured, the cluster saves its state there every
+/// hour. The store also holds volume backups: see `mill volume backup`.
 #[derive(Debug, Args)]
 pub(crate) struct BackupArgs {
     #[command(subcommand)]
@@ -47,16 +47,19 @@ pub(crate) struct BackupArgs {
 
 #[derive(Debug, Subcommand)]
 enum BackupCommand {
-    /// Write a backup
+    /// Back up the cluster state to a file
     ///
-    /// The file is age-encrypted: `age --decrypt` opens it too. Keep the passphrase elsewhere, since without it the backup
-    /// is worthless.
+    /// The file is encrypted with age, so `age --decrypt` can also open it. Store the passphrase separately: the backup
+    /// can't be restored without it.
     Create(CreateArgs),
-    /// Make a cluster of this machine, with the state of a backup
+    /// Restore a cluster from a backup onto this machine
     ///
-    /// For when no node is left, or the log of the only one is damaged. This machine's daemon must belong to no cluster.
-    /// What ran in the cluster is started here, and other machines join as to any cluster. The nodes of the backup are removed:
-    /// one that comes back after all needs `mill clean --data` and joins anew. While a node is left, use `mill recover` there.
+    /// Use this when all nodes are lost, or when the Raft log of the only node is damaged. If a node survives, run
+    /// `mill recover` on that node instead.
+    ///
+    /// The local daemon must not belong to a cluster. The cluster's services start on this machine, and other machines
+    /// can then join as usual. The nodes recorded in the backup are removed. If one of them returns, run
+    /// `mill clean --data` on it and join it again.
     Restore(RestoreArgs),
     Store(store::StoreArgs),
     #[command(alias = "ls")]
@@ -66,14 +69,14 @@ enum BackupCommand {
 
 #[derive(Debug, Args)]
 struct CreateArgs {
-    /// A file, or a directory in which the backup is named by its cluster and its time
+    /// Output file or directory. In a directory, the file is named after the cluster and the time
     file: PathBuf,
 
-    /// Keep only so many backups of this cluster in the directory, the newest ones
+    /// Keep only this many of the cluster's newest backups in the directory
     #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u16).range(1..))]
     keep: Option<u16>,
 
-    /// File with the passphrase; `-` for stdin. By default it is asked for [env: MILL_PASSPHRASE]
+    /// Read the passphrase from a file instead of prompting; `-` reads stdin [env: MILL_PASSPHRASE]
     #[arg(long, value_name = "FILE")]
     passphrase_file: Option<PathBuf>,
 
@@ -83,31 +86,31 @@ struct CreateArgs {
 
 #[derive(Debug, Args)]
 struct RestoreArgs {
-    /// File that `mill backup create` wrote
+    /// Backup file written by `mill backup create`
     #[arg(required_unless_present = "store")]
     file: Option<PathBuf>,
 
-    /// Read it from this store instead, as `mill backup store set` has named it
+    /// Restore from a backup store instead of a file. Use the location given to `mill backup store set`
     #[arg(long, value_name = "LOCATION", conflicts_with = "file")]
     store: Option<String>,
 
-    /// A backup in the store; by default the newest
+    /// Backup to restore from the store (default: the latest)
     #[arg(long, value_name = "BACKUP", requires = "store")]
     from: Option<String>,
 
-    /// Name of this node; by default the one given to the daemon, else its host name
+    /// Node name (default: the daemon's `name` setting, or the hostname)
     #[arg(long)]
     name: Option<NodeName>,
 
-    /// Address at which other machines and published ports are reached
+    /// Address of this node for other nodes and for published ports
     #[arg(long, value_name = "ADDRESS")]
     advertise: Option<std::net::IpAddr>,
 
-    /// File with the passphrase; `-` for stdin. By default it is asked for [env: MILL_PASSPHRASE]
+    /// Read the passphrase from a file instead of prompting; `-` reads stdin [env: MILL_PASSPHRASE]
     #[arg(long, value_name = "FILE")]
     passphrase_file: Option<PathBuf>,
 
-    /// Don't ask for confirmation
+    /// Skip the confirmation prompt
     #[arg(long)]
     yes: bool,
 

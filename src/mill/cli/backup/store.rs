@@ -22,7 +22,7 @@ use crate::cli::exit::Exit;
 use crate::cli::secret_input::SecretSource;
 use crate::cli::ui::{Terminal, Ui, age};
 
-/// Say where the backups of volumes and of the cluster's state go
+/// Configure where backups of volumes and cluster state are stored
 #[derive(Debug, Args)]
 pub(super) struct StoreArgs {
     #[command(subcommand)]
@@ -31,15 +31,17 @@ pub(super) struct StoreArgs {
 
 #[derive(Debug, Subcommand)]
 enum StoreCommand {
-    /// Use a store, and create a repository there if it has none
+    /// Set the backup store, creating a repository if needed
     ///
-    /// The repository has restic's format, and plain `restic` opens it with the passphrase. Keep that elsewhere: the cluster
-    /// doesn't, and without it the backups are worthless once the cluster is lost. Every node must reach the store. For SFTP each
-    /// uses root's `ssh`. For S3 this command reads AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_DEFAULT_REGION.
+    /// The repository uses restic's format, so `restic` can open it with the passphrase. Keep the passphrase safe: the
+    /// cluster doesn't store it, and you need it to restore backups after the cluster is lost.
+    ///
+    /// Every node must be able to reach the store. For SFTP, nodes run `ssh` as root. For S3, this command reads
+    /// AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_DEFAULT_REGION.
     Set(SetArgs),
-    /// Show the store, and the last backup of the cluster's state
+    /// Show the backup store and the last backup of the cluster state
     Show(ConnectionArgs),
-    /// Stop using the store, which keeps its backups
+    /// Stop using the backup store, without deleting its backups
     #[command(alias = "rm", alias = "delete")]
     Remove(ConnectionArgs),
 }
@@ -49,7 +51,7 @@ struct SetArgs {
     /// `/DIRECTORY`, `sftp:USER@HOST:/DIRECTORY` or `s3:https://HOST/BUCKET/PREFIX`
     location: String,
 
-    /// File with the passphrase; `-` for stdin. By default it is asked for [env: MILL_PASSPHRASE]
+    /// Read the passphrase from a file instead of prompting; `-` reads stdin [env: MILL_PASSPHRASE]
     #[arg(long, value_name = "FILE")]
     passphrase_file: Option<PathBuf>,
 

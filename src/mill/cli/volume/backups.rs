@@ -18,35 +18,36 @@ use crate::cli::ui::{Align, Table, Terminal, Ui, age, duration};
 /// List the backups in the store
 #[derive(Debug, Args)]
 pub(in crate::cli) struct ListArgs {
-    /// Only those of this volume, as `PROJECT/NAME`
+    /// Filter by volume, as `PROJECT/NAME`
     volume: Option<VolumeId>,
 
     #[command(flatten)]
     pub(in crate::cli) reach: ConnectionArgs,
 }
 
-/// Give a volume the files of a backup
+/// Restore a volume from a backup
 ///
-/// They go into a new volume first, while its services run. Then these are stopped, and start with the new one; the old one is
-/// kept for a day, for `mill volume revert`. The volume needn't exist, and the backup may be one of another volume or cluster.
+/// Restores into a new volume while the services keep running, then restarts them with the restored data. The old data
+/// is kept for a day, for `mill volume revert`. The volume doesn't have to exist, and the backup can come from another
+/// volume or cluster.
 #[derive(Debug, Args)]
 pub(super) struct RestoreArgs {
     /// The volume, as `PROJECT/NAME`
     pub(super) volume: VolumeId,
 
-    /// A backup, as `mill volume backups` lists it; by default the volume's latest
+    /// Backup ID from `mill volume backups` (default: the volume's latest)
     #[arg(long, value_name = "BACKUP")]
     from: Option<String>,
 
-    /// Size of the volume, such as 10G; by default the one that it, its config or its backup has
+    /// Volume size, such as 10G (default: taken from the existing volume, its config or the backup)
     #[arg(long)]
     size: Option<Bytes>,
 
-    /// Node of a volume that has none; by default the one with the most free memory that can run its services
+    /// Node for a volume that has none yet (default: the eligible node with the most free memory)
     #[arg(long)]
     node: Option<NodeName>,
 
-    /// Skip the confirmation
+    /// Skip the confirmation prompt
     #[arg(short, long)]
     pub(super) yes: bool,
 
@@ -54,13 +55,13 @@ pub(super) struct RestoreArgs {
     pub(super) reach: ConnectionArgs,
 }
 
-/// Read backups as a restore would, into nothing, and say how long that takes
+/// Verify backups by reading them in full, and report the time taken
 #[derive(Debug, Args)]
 pub(in crate::cli) struct VerifyArgs {
-    /// The volume, as `PROJECT/NAME`; by default each that has a backup
+    /// Volume to verify, as `PROJECT/NAME` (default: all volumes with a backup)
     volume: Option<VolumeId>,
 
-    /// A backup, as `mill volume backups` lists it; by default the volume's latest
+    /// Backup ID from `mill volume backups` (default: the volume's latest)
     #[arg(long, value_name = "BACKUP", requires = "volume")]
     from: Option<String>,
 

@@ -17,37 +17,37 @@ use crate::cli::exit::Exit;
 use crate::cli::follow::interrupted;
 use crate::cli::ui::Ui;
 
-/// Fill a volume from a directory, a tar file or a Docker volume
+/// Import a directory, tar archive or Docker volume into a volume
 ///
-/// The volume needn't exist, nor its project: import it before the first `mill up`. One that exists keeps its files and its
-/// services until all has arrived; then they are stopped, and start with the new files alone.
-/// The old files are kept for a day, for `mill volume revert`. An empty source is refused.
+/// Neither the volume nor its project has to exist, so you can import before the first `mill up`. An existing volume
+/// stays in use until the upload is complete. Its contents are then replaced and its services restart. The old data is
+/// kept for a day, for `mill volume revert`. An empty source is rejected.
 #[derive(Debug, Args)]
 pub(super) struct ImportArgs {
     /// The volume, as `PROJECT/NAME`
     volume: VolumeId,
 
-    /// A directory, a tar file (also with gzip), or `-` for a tar file on stdin
+    /// A directory, a tar archive (optionally gzipped), or `-` for a tar archive on stdin
     #[arg(required_unless_present = "docker")]
     source: Option<PathBuf>,
 
-    /// Read this volume of Docker on this machine, which needs root
+    /// Import this local Docker volume. Requires root
     #[arg(long, value_name = "VOLUME", conflicts_with = "source")]
     docker: Option<String>,
 
-    /// Give all files this owner; by default they keep their numbers
+    /// Set the owner of all files (default: keep their numeric IDs)
     #[arg(long, value_name = "UID[:GID]", value_parser = owner)]
     owner: Option<UploadQuery>,
 
-    /// Size of the volume, such as 10G; by default the one that it or its config has
+    /// Volume size, such as 10G (default: taken from the existing volume or its config)
     #[arg(long)]
     size: Option<Bytes>,
 
-    /// Node of a new volume; by default the one with the most free memory that can run its services
+    /// Node for a volume that has none yet (default: the eligible node with the most free memory)
     #[arg(long)]
     node: Option<NodeName>,
 
-    /// Skip the confirmation
+    /// Skip the confirmation prompt
     #[arg(short, long)]
     yes: bool,
 

@@ -18,7 +18,7 @@ use super::connection::ConnectionArgs;
 use super::error::CliError;
 use super::ui::{Align, Colour, Table, Terminal, Ui, age};
 
-/// List, move, back up, restore and delete persistent volumes
+/// Manage persistent volumes
 #[derive(Debug, Args)]
 pub(crate) struct VolumeArgs {
     #[command(subcommand)]
@@ -27,34 +27,34 @@ pub(crate) struct VolumeArgs {
 
 #[derive(Debug, Subcommand)]
 enum VolumeCommand {
-    /// List the persistent volumes
+    /// List persistent volumes
     #[command(alias = "ls")]
     List(ListArgs),
     Move(transfer::MoveArgs),
     Release(release::ReleaseArgs),
     Import(import::ImportArgs),
-    /// Back a volume up now
+    /// Back up a volume now
     ///
-    /// The `backup` of its config applies, with `keep`. Without one its containers are paused for a moment, and no earlier backup
-    /// is removed. Interrupting this doesn't stop the backup.
+    /// Uses the volume's `backup` settings, including `keep`. Without these settings, its containers are paused briefly
+    /// and no earlier backups are deleted. Ctrl-C leaves the backup running.
     Backup(OneArgs),
     Backups(backups::ListArgs),
     Restore(backups::RestoreArgs),
     Revert(replaced::RevertArgs),
     Replaced(replaced::ReplacedArgs),
-    /// Call off a move, restore or import
+    /// Cancel a move, restore or import
     ///
-    /// The volume keeps the data and the node that it has.
+    /// The volume keeps its current data and node.
     Cancel(OneArgs),
-    /// Delete a persistent volume with its data
+    /// Delete a persistent volume and its data
     ///
-    /// Refused while a service has it in its config.
+    /// Fails while a service's config references the volume.
     #[command(alias = "rm", alias = "remove")]
     Delete(DeleteArgs),
-    /// Give up a volume's data, so that its services begin with an empty one
+    /// Discard a volume's data so that its services start with an empty volume
     ///
-    /// This is the way out when its node is gone for good: `mill remove NODE` comes first. On a node that is there, stop its services
-    /// first.
+    /// Use this after `mill remove NODE` when the volume's node is permanently lost. If the node is still available,
+    /// stop the volume's services first.
     Reset(ResetArgs),
 }
 
@@ -69,7 +69,7 @@ struct DeleteArgs {
     /// The volume, as `PROJECT/NAME`
     volume: VolumeId,
 
-    /// Skip the confirmation
+    /// Skip the confirmation prompt
     #[arg(short, long)]
     yes: bool,
 
@@ -91,7 +91,7 @@ struct ResetArgs {
     #[command(flatten)]
     target: DeleteArgs,
 
-    /// Begin with the files of this backup instead, as `mill volume restore` does
+    /// Restore this backup instead of starting empty, like `mill volume restore`
     #[arg(long, value_name = "BACKUP")]
     from: Option<String>,
 }

@@ -13,18 +13,19 @@ use crate::cli::exit::Exit;
 use crate::cli::follow::interrupted;
 use crate::cli::ui::{Ui, duration};
 
-/// Take a cloud volume from its node now, and give it to another
+/// Detach a cloud volume now and attach it to another node
 ///
-/// A volume leaves a node that is down by itself after half a minute, once the provider confirms the detach.
+/// Without this command, a volume fails over automatically when its node has been down for 30 seconds and the provider
+/// confirms the detach.
 #[derive(Debug, Args)]
 pub(super) struct ReleaseArgs {
     /// The volume, as `PROJECT/NAME`
     volume: VolumeId,
 
-    /// Its new node; by default the one with the most free memory that can run its services
+    /// Destination node (default: the eligible node with the most free memory)
     node: Option<NodeName>,
 
-    /// Don't wait for the provider to confirm the detach. Only if you know that its node is off
+    /// Don't wait for the provider to confirm the detach. Use only if you are sure that the old node is powered off
     #[arg(long)]
     force: bool,
 
@@ -32,7 +33,7 @@ pub(super) struct ReleaseArgs {
     #[arg(short, long)]
     yes: bool,
 
-    /// Return at once
+    /// Don't wait for the operation to finish
     #[arg(short, long)]
     detach: bool,
 

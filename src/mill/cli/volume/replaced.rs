@@ -13,9 +13,9 @@ use crate::cli::error::CliError;
 use crate::cli::exit::Exit;
 use crate::cli::ui::{Align, Table, Terminal, Ui, age, ahead};
 
-/// List or delete the data that imports and restores have replaced
+/// List or delete data replaced by imports and restores
 ///
-/// The volume's node keeps replaced data for a day. `mill volume revert` brings it back.
+/// The volume's node keeps replaced data for a day. Use `mill volume revert` to restore it.
 #[derive(Debug, Args)]
 pub(super) struct ReplacedArgs {
     /// The volume, as `PROJECT/NAME`
@@ -25,7 +25,7 @@ pub(super) struct ReplacedArgs {
     #[arg(long)]
     delete: bool,
 
-    /// Skip the confirmation
+    /// Skip the confirmation prompt
     #[arg(short, long, requires = "delete")]
     yes: bool,
 
@@ -33,19 +33,19 @@ pub(super) struct ReplacedArgs {
     pub(super) reach: ConnectionArgs,
 }
 
-/// Undo an import or a restore of the last 24 hours
+/// Undo an import or restore from the last 24 hours
 ///
-/// The volume's services are stopped, and start with the replaced data. The current data is kept for a day in turn.
+/// Restarts the volume's services with the previous data. The current data is then kept for a day.
 #[derive(Debug, Args)]
 pub(super) struct RevertArgs {
     /// The volume, as `PROJECT/NAME`
     volume: VolumeId,
 
-    /// An id from `mill volume replaced`; by default the data that was replaced last
+    /// ID from `mill volume replaced` (default: the most recently replaced data)
     #[arg(long, value_name = "ID")]
     to: Option<u64>,
 
-    /// Skip the confirmation
+    /// Skip the confirmation prompt
     #[arg(short, long)]
     yes: bool,
 

@@ -26,23 +26,24 @@ const PROGRESS_EVERY: Duration = Duration::from_secs(5);
 /// Time that services have to become healthy with their new data, as a deploy gives them by default.
 const HEALTHY_WITHIN: Duration = mill_model::spec::defaults::UPDATE_DEADLINE;
 
-/// Move a volume to another node, with its services
+/// Move a volume and its services to another node
 ///
-/// The files are copied while the services run. Then these are stopped, the last changes are copied, and they start on the new
-/// node. A cloud volume is attached there without a copy. Other volumes that they need go along. Interrupting this doesn't stop the move: `mill volume cancel` does.
+/// Copies the files while the services run, stops the services, copies the last changes, and starts them on the new
+/// node. A cloud volume is reattached instead of copied. Other volumes that the services need move too. Ctrl-C leaves
+/// the move running; use `mill volume cancel` to cancel it.
 #[derive(Debug, Args)]
 pub(super) struct MoveArgs {
     /// The volume, as `PROJECT/NAME`
     volume: VolumeId,
 
-    /// Its new node; by default the one with the most free memory that can run its services
+    /// Destination node (default: the eligible node with the most free memory)
     node: Option<NodeName>,
 
-    /// Give it this size there, such as 10G
+    /// Volume size on the new node, such as 10G
     #[arg(long)]
     size: Option<Bytes>,
 
-    /// Return at once
+    /// Don't wait for the operation to finish
     #[arg(short, long)]
     detach: bool,
 
