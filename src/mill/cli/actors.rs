@@ -13,25 +13,25 @@ use super::console;
 use super::error::CliError;
 use super::ui::{Align, Colour, Table, Terminal, Ui, age, micros};
 
-/// Show both trees of actors of a node, live
+/// Show the live actor trees of a node
 ///
-/// The daemon's and the plane's: each actor's state, messages that wait, messages per second, how long all but one
-/// in a hundred take, restarts and last error. On a terminal it opens that page of `mill console`.
+/// Lists the actors of the daemon and the data plane with their state, queued messages, messages per second, p99
+/// latency, restarts and last error. On a terminal, opens the actors page of `mill console`.
 #[derive(Debug, Args)]
 #[command(args_conflicts_with_subcommands = true)]
 pub(crate) struct ActorsArgs {
     #[command(subcommand)]
     action: Option<Action>,
 
-    /// Print the trees once and end
+    /// Print the trees once and exit
     #[arg(short = 'n', long)]
     once: bool,
 
-    /// Print them once, with the state that each actor reports
+    /// Print the trees once, with the state that each actor reports
     #[arg(short, long)]
     observed: bool,
 
-    /// Of this node; by default of the one that is asked
+    /// Target node (default: the connected node)
     #[arg(long, value_name = "NODE")]
     node: Option<NodeName>,
 
@@ -44,15 +44,15 @@ enum Action {
     Restart(RestartArgs),
 }
 
-/// Have an actor started again by its supervisor
+/// Restart an actor
 ///
-/// Harmless: it finds its work again, as after a crash.
+/// This is safe: the supervisor starts the actor again, and the actor resumes its work as it does after a crash.
 #[derive(Debug, Args)]
 struct RestartArgs {
     /// Path of the actor as `mill actors` shows it, such as daemon/agent/images
     path: String,
 
-    /// On this node; by default on the one that is asked
+    /// Target node (default: the connected node)
     #[arg(long, value_name = "NODE")]
     node: Option<NodeName>,
 

@@ -9,18 +9,18 @@ use super::connection::ConnectionArgs;
 use super::error::CliError;
 use super::ui::{Align, Colour, Table, Terminal, Ui, age, cores, memory};
 
-/// List the placed instances of services and tasks
+/// List allocs: the service replicas and task runs assigned to nodes
 #[derive(Debug, Args)]
 pub(crate) struct AllocsArgs {
-    /// Only of this service or task: `web` or `shop/web`
+    /// Filter by service or task: `web` or `shop/web`
     #[arg(value_name = "SERVICE")]
     name: Option<String>,
 
-    /// Only of this project
+    /// Filter by project
     #[arg(short, long, value_name = "PROJECT")]
     project: Option<ProjectName>,
 
-    /// Ended ones too
+    /// Include allocs that have ended
     #[arg(short, long)]
     all: bool,
 

@@ -11,13 +11,13 @@ use super::connection::ConnectionArgs;
 use super::error::CliError;
 use super::ui::{Colour, Terminal, Ui};
 
-/// Say what a container gets when it asks for a name, and why
+/// Explain how a DNS name resolves inside a container
 #[derive(Debug, Args)]
 pub(crate) struct DnsArgs {
-    /// A name as a program has it, such as `db` or `db.shop`; or an IPv4 address
+    /// Name to resolve, such as `db` or `db.shop`, or an IPv4 address
     name: String,
 
-    /// The project of the container that asks; needed if several have a service of that name
+    /// Project to resolve the name from. Required if several projects have a service with this name
     #[arg(short, long, value_name = "NAME")]
     project: Option<ProjectName>,
 

@@ -13,25 +13,25 @@ use super::error::CliError;
 use super::follow::interrupted;
 use super::ui::{Colour, Terminal, Ui, printable, reader_gone};
 
-/// Show what happened in the cluster, and with `-f` what happens
+/// Show cluster events
 #[derive(Debug, Args)]
 pub(crate) struct EventsArgs {
-    /// Go on with new events as they come
+    /// Follow new events
     #[arg(short, long)]
     follow: bool,
 
-    /// Only the last ones, so many of them; with `-f` before the new ones
+    /// Number of recent events to show. With `-f`, new events follow them
     #[arg(short = 'n', long, value_name = "LINES")]
     lines: Option<usize>,
 
-    /// Only those after this one
+    /// Show only events after this ID
     #[arg(long, value_name = "ID")]
     since_id: Option<u64>,
 
-    /// Show the audit log: each action with its token and origin; the last 2,000 records
+    /// Show the audit log: the last 2,000 actions with their token and origin
     ///
-    /// The log of the node that carried the request out has each record too, for longer: `journalctl -u mill`.
-    /// Refused writes are only there.
+    /// The node that handled a request also records it in its journal, which keeps records longer:
+    /// `journalctl -u mill`. Rejected writes appear only in the journal.
     #[arg(long)]
     audit: bool,
 

@@ -15,14 +15,14 @@ use super::connection::ConnectionArgs;
 use super::error::CliError;
 use super::ui::{Colour, Terminal, Ui, memory, printable, transfer};
 
-/// Show all that is known about one thing
+/// Show detailed information about an object
 ///
-/// A service or task (`web`, `shop/web`), one of its allocs or runs (`web-7k2f`), a project, a deploy (`#14`), a node, a
-/// secret without its value, a token, a registry or an actor (`daemon/http`), by its name or the start of it.
-/// `secret:web` says which kind is meant, where several things are called so.
+/// Accepts the name or name prefix of a service or task (`web`, `shop/web`), an alloc or task run (`web-7k2f`), a
+/// project, a deploy (`#14`), a node, a secret, a token, a registry or an actor (`daemon/http`). Secret values aren't
+/// shown. If a name is ambiguous, add the object's kind: `secret:web`.
 #[derive(Debug, Args)]
 pub(crate) struct InspectArgs {
-    /// Name of the thing to show
+    /// Name of the object
     name: String,
 
     #[command(flatten)]

@@ -16,42 +16,42 @@ use super::follow::interrupted;
 use super::ui::{Colour, Terminal, Ui, reader_gone};
 use super::workload;
 
-/// Show what programs wrote
+/// Show container logs
 ///
-/// All replicas of a service on all nodes, in the order of time; also of a run that has crashed, and while the daemon
-/// was down.
+/// Merges the logs of a service's replicas on all nodes in chronological order. Logs are also kept for crashed
+/// containers, and while the daemon is down.
 #[derive(Debug, Default, Args)]
 pub(crate) struct LogsArgs {
-    /// A service or task (`web`, `shop/web`), an alloc (`web-7k2f`), or a whole project (`shop`, `project:shop`); by default the
-    /// project of the config file here, else the only one. Several names are services of one project
+    /// A service or task (`web`, `shop/web`), an alloc (`web-7k2f`), a project (`shop`, `project:shop`), or several
+    /// services of one project (default: the current directory's project, or the cluster's only project)
     #[arg(value_name = "NAME")]
     names: Vec<String>,
 
-    /// Go on with new lines as they come
+    /// Follow log output
     #[arg(short, long)]
     follow: bool,
 
-    /// At most so many last lines of each replica
+    /// Number of lines to show from the end of each replica's log
     #[arg(short = 'n', long, value_name = "N", alias = "tail")]
     lines: Option<u64>,
 
-    /// Only of this last stretch of time, such as 10m or 2h
+    /// Show only logs newer than this duration, such as 10m or 2h
     #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
     since: Option<Duration>,
 
-    /// Of the run before the current one
+    /// Show logs of the previous run
     #[arg(short, long, conflicts_with = "all")]
     previous: bool,
 
-    /// Of every run that is kept, of ended replicas too
+    /// Show logs of all retained runs, including replicas that have ended
     #[arg(short, long)]
     all: bool,
 
-    /// Only what was written there
+    /// Show only one output stream
     #[arg(long, value_name = "WHERE")]
     stream: Option<OutputFilter>,
 
-    /// With the time of each line
+    /// Show timestamps
     #[arg(short, long)]
     timestamps: bool,
 

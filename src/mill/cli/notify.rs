@@ -17,9 +17,9 @@ use super::ui::{Align, Colour, Table, Terminal, Ui};
 
 const NONE: &str = "no receivers; `mill notify add https://…` adds one";
 
-/// Send problems to a webhook, to Slack or by e-mail
+/// Send alerts to a webhook, Slack or email
 ///
-/// Each problem that `mill console` lists is sent once, with a hint, and once more when it is over.
+/// Each problem shown by `mill console` is sent once with a hint, and again when it is resolved.
 #[derive(Debug, Args)]
 pub(crate) struct NotifyArgs {
     #[command(subcommand)]
@@ -28,17 +28,17 @@ pub(crate) struct NotifyArgs {
 
 #[derive(Debug, Subcommand)]
 enum NotifyCommand {
-    /// Add a receiver, or give it another address
+    /// Add an alert receiver or change its address
     ///
-    /// The address and the password are kept as secrets of the cluster. For a chat: `mill notify add https://hooks.slack.com/…`. For
-    /// e-mail: `mill notify add mailto:ops@example.com --smtp smtp://mail.example.com --smtp-user mill`.
+    /// The address and password are stored as cluster secrets. For Slack: `mill notify add https://hooks.slack.com/…`.
+    /// For email: `mill notify add mailto:ops@example.com --smtp smtp://mail.example.com --smtp-user mill`.
     Add(Box<AddArgs>),
-    /// List the receivers, and why deliveries fail
+    /// List alert receivers and delivery errors
     #[command(alias = "ls")]
     List(ConnectionArgs),
     /// Send a test message
     Test(TestArgs),
-    /// Send a receiver nothing any more
+    /// Remove an alert receiver
     #[command(alias = "rm", alias = "delete")]
     Remove(RemoveArgs),
 }
@@ -48,11 +48,11 @@ struct AddArgs {
     /// URL of a webhook, or `mailto:` with one or more addresses; `-` reads it from stdin
     url: String,
 
-    /// Name of the receiver; by default its kind
+    /// Name of the receiver (default: its kind)
     #[arg(long)]
     name: Option<ReceiverName>,
 
-    /// Send Slack's format, also to another host than Slack's
+    /// Use Slack's message format even if the URL isn't a Slack URL
     #[arg(long, conflicts_with = "smtp")]
     slack: bool,
 
@@ -60,15 +60,15 @@ struct AddArgs {
     #[arg(long, value_name = "URL")]
     smtp: Option<String>,
 
-    /// Sender of the e-mail; by default its first addressee
+    /// Sender address (default: the first recipient)
     #[arg(long, value_name = "ADDRESS", requires = "smtp")]
     from: Option<String>,
 
-    /// User at the mail server
+    /// SMTP username
     #[arg(long, value_name = "USER", requires = "smtp")]
     smtp_user: Option<String>,
 
-    /// File with that user's password; `-` for stdin. By default it is asked for [env: MILL_SMTP_PASSWORD]
+    /// Read the SMTP password from a file instead of prompting; `-` reads stdin [env: MILL_SMTP_PASSWORD]
     #[arg(long, value_name = "FILE", requires = "smtp_user")]
     password_file: Option<PathBuf>,
 
@@ -78,7 +78,7 @@ struct AddArgs {
 
 #[derive(Debug, Args)]
 struct TestArgs {
-    /// Name of the receiver; by default all
+    /// Receiver to test (default: all)
     receiver: Option<ReceiverName>,
 
     #[command(flatten)]

@@ -10,10 +10,10 @@ use super::connection::ConnectionArgs;
 use super::error::CliError;
 use super::ui::{Align, Colour, Table, Terminal, Ui, ahead};
 
-/// List the hosts and ports at which services are reached from outside
+/// List ingress routes and published ports
 ///
-/// Requests, errors (status 500 and above) and the time within which 99 % got the head of their answer are those of the last
-/// minute, at all nodes. `--json` has the routes alone.
+/// Requests, errors (status 500 and above) and p99 time to response headers cover the last minute on all nodes.
+/// `--json` prints only the routes.
 #[derive(Debug, Args)]
 pub(crate) struct RoutesArgs {
     #[command(flatten)]

@@ -10,10 +10,10 @@ use super::connection::ConnectionArgs;
 use super::error::CliError;
 use super::ui::{Align, Colour, Table, Terminal, Ui, age, cores, image, memory};
 
-/// List services and tasks with their replicas and where they are reached
+/// List services and tasks with their replicas and addresses
 #[derive(Debug, Args)]
 pub(crate) struct ServicesArgs {
-    /// Only of this project
+    /// Filter by project
     #[arg(short, long, value_name = "PROJECT")]
     project: Option<ProjectName>,
 

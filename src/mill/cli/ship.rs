@@ -13,9 +13,10 @@ use super::error::CliError;
 use super::secret_input::SecretSource;
 use super::ui::{Align, Colour, Table, Terminal, Ui};
 
-/// Ship logs and traces to a collector, by OTLP or syslog
+/// Ship logs and traces to a collector over OTLP or syslog
 ///
-/// Each node sends the output of its containers. While the collector is away, output waits in its files.
+/// Each node sends its own containers' logs. While the collector is unreachable, logs are buffered in the node's log
+/// files.
 #[derive(Debug, Args)]
 pub(crate) struct ShipArgs {
     #[command(subcommand)]
@@ -24,15 +25,15 @@ pub(crate) struct ShipArgs {
 
 #[derive(Debug, Subcommand)]
 enum ShipCommand {
-    /// Name the collector, in place of the one before
+    /// Set or replace the collector
     ///
-    /// A test line is sent first. The address and the headers are kept as secrets of the cluster. For OTLP over HTTP:
+    /// Sends a test line first. The address and headers are stored as cluster secrets. For OTLP over HTTP:
     /// `mill ship set https://otel.example.com:4318`. For syslog: `mill ship set syslog+tls://logs.example.com:6514`.
     Set(SetArgs),
-    /// Show the collector, and what each node has shipped
+    /// Show the collector and each node's delivery status
     #[command(alias = "status")]
     Show(ConnectionArgs),
-    /// Ship nothing any more
+    /// Stop shipping logs and traces
     #[command(alias = "rm", alias = "delete")]
     Remove(ConnectionArgs),
 }
@@ -42,15 +43,15 @@ struct SetArgs {
     /// `https://…` or `http://…` for OTLP; `syslog+tls://…`, `syslog+tcp://…` or `syslog+udp://…`; `-` reads it from stdin
     url: String,
 
-    /// File with headers for OTLP, a line of `NAME: VALUE` for each; `-` for stdin
+    /// File with OTLP headers, one `NAME: VALUE` per line; `-` reads stdin
     #[arg(long, value_name = "FILE")]
     headers: Option<PathBuf>,
 
-    /// Trace this share of the requests to websites, such as `1%`, and those that a visitor traces
+    /// Percentage of ingress requests to trace, such as `1%`. Requests that the client traces are also included
     #[arg(long, value_name = "PERCENT", value_parser = per_million)]
     traces: Option<u32>,
 
-    /// Set it even if it doesn't answer now
+    /// Set the collector even if it is unreachable
     #[arg(long)]
     no_test: bool,
 

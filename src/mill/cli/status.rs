@@ -15,7 +15,7 @@ use super::{nodes, services};
 
 const SMALL_TERMINAL_ROWS: usize = 24;
 
-/// Show the cluster on one page: nodes, services, what is under way and what is wrong
+/// Show a cluster overview: nodes, services, running operations and problems
 #[derive(Debug, Args)]
 pub(crate) struct StatusArgs {
     #[command(flatten)]

@@ -12,7 +12,7 @@ use super::error::CliError;
 use super::ui::{Colour, Terminal, Ui, age, count, duration, printable};
 use super::{allocs, services};
 
-/// Say why a service isn't as wanted, and what to do about it
+/// Diagnose a service or task and suggest a fix
 #[derive(Debug, Args)]
 pub(crate) struct WhyArgs {
     /// The service or task: `web` or `shop/web`

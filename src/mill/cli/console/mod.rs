@@ -31,17 +31,18 @@ use super::error::CliError;
 use super::top::screen::told_to_end;
 use super::ui::{Terminal, Ui};
 
-/// Look into the cluster, live: problems, services, deploys, logs, nodes, volumes, routes, events, actors
+/// Open the interactive terminal dashboard
 ///
-/// The digits choose a page, Enter opens a row, `/` searches, `?` lists all keys and `q` ends. It asks before it scales, restarts or
-/// rolls back. A browser shows the same at `https://NODE:4400/ui`.
+/// Shows problems, services, deploys, logs, nodes, volumes, routes, events and actors. Number keys switch pages, Enter
+/// opens a row, `/` searches, `?` lists all keys and `q` quits. Scaling, restarting and rolling back require
+/// confirmation. The web dashboard at `https://NODE:4400/ui` shows the same information.
 #[derive(Debug, Args)]
 pub(crate) struct ConsoleArgs {
-    /// The page to begin with
+    /// Page to open
     #[arg(value_enum, default_value_t)]
     page: Tab,
 
-    /// Show the actors of this node; by default those of the one that is asked
+    /// Node whose actors to show (default: the connected node)
     #[arg(long, value_name = "NODE")]
     node: Option<NodeName>,
 

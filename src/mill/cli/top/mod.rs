@@ -22,19 +22,19 @@ use page::View;
 use rates::{PreviousSample, Sample};
 use screen::{Key, Screen};
 
-/// Show what nodes and allocs use, live: processor, memory, disk, restarts
+/// Show live resource usage of nodes and allocs
 ///
-/// CPU is in cores, and in per cent of the alloc's ceiling, or of its node if it has none. Memory is without page cache
-/// that can be dropped, as `docker stats` counts it. DISK is what an alloc wrote outside of its persistent volumes, and of a
-/// node all that is taken.
+/// CPU is shown in cores and as a percentage of the alloc's limit, or of the node if there is no limit. Memory excludes
+/// reclaimable page cache, as in `docker stats`. DISK is the data that an alloc wrote outside its persistent volumes,
+/// or a node's total used space.
 ///
-/// REQ/S, 5XX and P99 are of visitors' requests through routes.
+/// REQ/S, 5XX and P99 cover requests through ingress routes.
 ///
-/// Keys: c, m, d, t, n and r sort by cpu, memory, disk, traffic, name and restarts; the arrows, j and k move; q ends. Without a terminal one
-/// table is printed.
+/// Keys: c, m, d, t, n and r sort by CPU, memory, disk, traffic, name and restarts; the arrow keys, j and k scroll; q
+/// quits. Without a terminal, prints one table.
 #[derive(Debug, Args)]
 pub(crate) struct TopArgs {
-    /// Only of this project
+    /// Filter by project
     #[arg(short, long, value_name = "PROJECT")]
     project: Option<ProjectName>,
 
@@ -42,11 +42,11 @@ pub(crate) struct TopArgs {
     #[arg(short, long, value_enum, default_value_t, value_name = "BY")]
     sort: Sort,
 
-    /// Print one table and end
+    /// Print one table and exit
     #[arg(short = 'n', long)]
     once: bool,
 
-    /// Time between two looks, 500ms at least; numbers are the mean over it
+    /// Refresh interval, at least 500ms. Values are averaged over the interval
     #[arg(short, long, value_name = "DURATION", default_value = "1s", value_parser = every)]
     every: Duration,
 
@@ -57,7 +57,7 @@ pub(crate) struct TopArgs {
 /// Sort order of the list.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(super) enum Sort {
-    /// Most processor time first
+    /// Highest CPU usage first
     #[default]
     Cpu,
     /// Most memory first
