@@ -18,7 +18,7 @@ use super::secret_input::SecretSource;
 use super::text_file::read_text;
 use super::ui::{Align, Colour, Table, Terminal, Ui, ahead};
 
-/// Show the certificates of hosts, and those with which a node proves that it is the cluster's
+/// Manage TLS certificates and the cluster CA
 #[derive(Debug, Args)]
 pub(crate) struct CertArgs {
     #[command(subcommand)]
@@ -27,39 +27,41 @@ pub(crate) struct CertArgs {
 
 #[derive(Debug, Subcommand)]
 enum CertCommand {
-    /// List them, with their ends; Mill renews them by itself
+    /// List certificates and their expiry dates
     ///
-    /// With `--json` only those of the node: `mill routes --json` has those of hosts.
+    /// Mill renews certificates automatically, except those added with `mill cert add`. `--json` prints only the node's
+    /// certificates; use `mill routes --json` for those of ingress hosts.
     #[command(alias = "ls")]
     List(ListArgs),
-    /// Have a certificate of your own shown for the hosts that it names
+    /// Add a custom TLS certificate
     ///
-    /// Mill orders none for these hosts, and warns 30 days before it ends. Add the next one in the same way.
+    /// Mill serves the certificate for the hosts that it covers, and requests no ACME certificates for them. Mill warns
+    /// 30 days before it expires. To renew it, run this command with the new certificate.
     Add(AddArgs),
-    /// Forget a host's certificate of your own; the host gets one from the ACME server again
+    /// Remove a host's custom certificate and use ACME again
     #[command(alias = "rm", alias = "delete")]
     Remove(RemoveArgs),
-    /// Show or change the ACME server that issues certificates for hosts
+    /// Show or change the ACME server that issues TLS certificates
     ///
-    /// The default is Let's Encrypt. By deploying a route you accept the server's terms of service. When the server
-    /// changes, all certificates are ordered anew, and the present ones are used until then. Failed orders are
-    /// retried at once, also if you name the same server. Options that you leave out are reset.
+    /// The default is Let's Encrypt. By deploying a route, you accept the server's terms of service. Changing the
+    /// server reissues all certificates; the current ones are served until then. Setting a server, even the same one,
+    /// retries failed orders immediately. Omitted options are reset.
     Issuer(IssuerArgs),
-    /// Give the cluster another CA; the one before is trusted for a while
+    /// Rotate the cluster CA
     ///
-    /// A token carries the fingerprint of the CA under which it was made. Those that were made before open as long as the
-    /// CA before is trusted: `mill login`, with the same token, keeps it with the new fingerprint. In a pipeline's settings
-    /// replace what follows its last `_` by the new fingerprint.
+    /// Each token contains the fingerprint of the CA under which it was created. Existing tokens work as long as the
+    /// previous CA is trusted (see `--keep`). To update a saved token, run `mill login` with the same token. In CI
+    /// settings, replace the part after the token's last `_` with the new fingerprint.
     RotateCa(RotateCaArgs),
 }
 
 #[derive(Debug, Args)]
 struct AddArgs {
-    /// A file with the certificate and those of its CAs, PEM
+    /// PEM file with the certificate chain
     #[arg(value_name = "FILE")]
     chain: PathBuf,
 
-    /// A file with its private key, PEM; without it the key is in the first file
+    /// PEM file with the private key (default: the certificate file)
     #[arg(long, value_name = "FILE")]
     key: Option<PathBuf>,
 
@@ -78,11 +80,11 @@ struct RemoveArgs {
 
 #[derive(Debug, Args)]
 struct RotateCaArgs {
-    /// Time for which earlier CAs are still trusted; `0s`: not at all, if its key may be known to others
+    /// How long to keep trusting previous CAs. Use `0s` if a CA key may be compromised
     #[arg(long, value_name = "TIME", default_value = "30d", value_parser = humantime::parse_duration)]
     keep: std::time::Duration,
 
-    /// Don't ask for confirmation
+    /// Skip the confirmation prompt
     #[arg(long)]
     yes: bool,
 
@@ -92,29 +94,29 @@ struct RotateCaArgs {
 
 #[derive(Debug, Args)]
 struct IssuerArgs {
-    /// Address of the server's directory, or `letsencrypt`; without it the present one is shown
+    /// ACME directory URL, or `letsencrypt`. Omit to show the current issuer
     directory: Option<String>,
 
-    /// A file with the CAs by which the server itself is checked, PEM; without it those that the nodes trust
+    /// PEM file with the CAs that verify the ACME server (default: the CAs that the nodes trust)
     #[arg(long, value_name = "FILE", requires = "directory")]
     ca: Option<PathBuf>,
 
-    /// An e-mail address to which the server may write
+    /// Contact email address for the ACME account
     #[arg(long, value_name = "ADDRESS", requires = "directory")]
     contact: Option<String>,
 
-    /// Key id for external account binding, as ZeroSSL and Google ask for; its key is asked for
+    /// Key ID for external account binding (EAB), required by ZeroSSL and Google. Prompts for the key
     #[arg(long, value_name = "ID", requires = "directory")]
     eab_key_id: Option<String>,
 
-    /// A file with that key; `-`: stdin [env: MILL_EAB_KEY]
+    /// Read the EAB key from a file; `-` reads stdin [env: MILL_EAB_KEY]
     #[arg(long, value_name = "FILE", requires = "eab_key_id")]
     eab_key_file: Option<PathBuf>,
 
-    /// A program on all primaries that sets DNS records, so that wildcards get certificates
+    /// Program that sets DNS records for wildcard certificates (DNS-01). Must exist on every primary node
     ///
-    /// The leader runs `PATH present NAME VALUE` and `PATH cleanup NAME VALUE` as root. The first must end when all name servers of
-    /// the domain have that TXT record, within five minutes.
+    /// The leader runs `PATH present NAME VALUE` and `PATH cleanup NAME VALUE` as root. `present` must wait until all
+    /// name servers of the domain serve the TXT record, and exit within five minutes.
     #[arg(long, value_name = "PATH", requires = "directory")]
     dns_hook: Option<String>,
 

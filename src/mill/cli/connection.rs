@@ -18,19 +18,19 @@ use super::text_file::read_text;
 /// Options for the answer's format and the connection.
 #[derive(Debug, Default, Clone, Args)]
 pub(crate) struct ConnectionArgs {
-    /// Answer in JSON
+    /// Print output as JSON
     #[arg(long, help_heading = "Output and connection")]
     pub(crate) json: bool,
 
-    /// Talk to the cluster of this context [env: MILL_CONTEXT]
+    /// Context to use [env: MILL_CONTEXT]
     #[arg(long, value_name = "NAME", help_heading = "Output and connection")]
     pub(crate) context: Option<String>,
 
-    /// Talk to the API at this address, with the token in MILL_TOKEN [env: MILL_ADDR]
+    /// API address to connect to, using the token in MILL_TOKEN [env: MILL_ADDR]
     #[arg(long, value_name = "URL", help_heading = "Output and connection", conflicts_with = "context")]
     pub(crate) addr: Option<String>,
 
-    /// Talk to this machine's daemon at this socket [env: MILL_SOCKET]
+    /// Local daemon socket to connect to [env: MILL_SOCKET]
     #[arg(
         long,
         value_name = "PATH",

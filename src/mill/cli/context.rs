@@ -11,34 +11,34 @@ use super::error::CliError;
 use super::login;
 use super::ui::{Align, Colour, Table, Terminal, Ui};
 
-/// Choose among the clusters that were logged in to
+/// Manage contexts (saved cluster connections)
 #[derive(Debug, Args)]
 pub(crate) struct ContextArgs {
     #[command(subcommand)]
     command: Option<ContextCommand>,
 
-    /// Answer in JSON
+    /// Print output as JSON
     #[arg(long, global = true, help_heading = "Output and connection")]
     pub(crate) json: bool,
 }
 
 #[derive(Debug, Subcommand)]
 enum ContextCommand {
-    /// List the clusters that were logged in to
+    /// List contexts
     #[command(alias = "ls")]
     List,
-    /// Use this one from now on
+    /// Set the current context
     #[command(alias = "switch")]
     Use {
         /// Name of the context
         name: String,
     },
-    /// Show the address of a context's cluster and the CA that it trusts
+    /// Show a context's cluster address and trusted CA
     Show {
-        /// Name of the context; the one in use by default
+        /// Name of the context (default: the current context)
         name: Option<String>,
     },
-    /// Forget one, and the token for it
+    /// Remove a context and its saved token
     #[command(alias = "rm", alias = "delete")]
     Remove {
         /// Name of the context

@@ -18,36 +18,36 @@ use super::exit::Exit;
 use super::secret_input::SecretSource;
 use super::ui::{Terminal, Ui};
 
-/// Remember a cluster and the token for it, and use it from now on
+/// Log in to a cluster and make it the current context
 ///
-/// The token is asked for and never shown. It carries the fingerprint of the cluster's CA, so that no other server
-/// can pretend to be the cluster. It is kept in a file that only its owner can read. The addresses of the other nodes
-/// are remembered too: any of them is asked when the one at URL doesn't answer.
+/// Prompts for a token without echoing it. The token contains the fingerprint of the cluster CA, which verifies the
+/// server's identity. It is saved in a file that only you can read. The other nodes' addresses are saved too, as
+/// fallbacks for when URL is unreachable.
 #[derive(Debug, Args)]
 pub(crate) struct LoginArgs {
     /// Address of the cluster's API: `https://10.0.0.1:4400`
     url: String,
 
-    /// Name of the context; its node's name by default
+    /// Name of the context (default: the node's name)
     #[arg(long, value_name = "CONTEXT")]
     name: Option<String>,
 
-    /// Take the token from this file, or with `-` from stdin [env: MILL_TOKEN]
+    /// Read the token from a file; `-` reads stdin [env: MILL_TOKEN]
     #[arg(long, value_name = "FILE")]
     token_file: Option<PathBuf>,
 
-    /// Answer in JSON
+    /// Print output as JSON
     #[arg(long, help_heading = "Output and connection")]
     pub(crate) json: bool,
 }
 
-/// Forget a cluster and the token for it
+/// Log out of a cluster, removing its context and saved token
 #[derive(Debug, Args)]
 pub(crate) struct LogoutArgs {
-    /// Name of the context; the one in use by default
+    /// Name of the context (default: the current context)
     name: Option<String>,
 
-    /// Answer in JSON
+    /// Print output as JSON
     #[arg(long, help_heading = "Output and connection")]
     pub(crate) json: bool,
 }

@@ -14,7 +14,7 @@ use super::node::CONFIG_FILE;
 use super::secret_input::SecretSource;
 use super::ui::{Align, Table, Terminal, Ui, age, ahead};
 
-/// Give the cluster credentials for the registries that images come from
+/// Manage credentials for image registries
 #[derive(Debug, Args)]
 pub(crate) struct RegistryArgs {
     #[command(subcommand)]
@@ -23,33 +23,33 @@ pub(crate) struct RegistryArgs {
 
 #[derive(Debug, Subcommand)]
 enum RegistryCommand {
-    /// Give credentials for a registry
+    /// Log the cluster in to a registry
     ///
-    /// They are kept sealed to the cluster's key, and used for every image of that registry by every node. The
-    /// password is asked for and never shown.
+    /// Prompts for the password without echoing it. The credentials are encrypted with the cluster's key. Every node
+    /// uses them for all images from that registry.
     Login(LoginArgs),
-    /// Forget the credentials for a registry
+    /// Remove the credentials for a registry
     #[command(alias = "rm", alias = "remove", alias = "delete")]
     Logout(LogoutArgs),
-    /// List the registries that there are credentials for, without the passwords
+    /// List registries with stored credentials, without passwords
     #[command(alias = "ls")]
     List(ListArgs),
 }
 
 #[derive(Debug, Args)]
 struct LoginArgs {
-    /// The registry as images name it: `ghcr.io`, `registry.example.com:5000`, `docker.io`
+    /// Registry host, as written in image names: `ghcr.io`, `registry.example.com:5000`, `docker.io`
     host: RegistryHost,
 
-    /// User name at the registry; asked for by default
+    /// Registry username. Omit to be prompted
     #[arg(short, long)]
     user: Option<String>,
 
-    /// Take the password from stdin [env: MILL_REGISTRY_PASSWORD]
+    /// Read the password from stdin [env: MILL_REGISTRY_PASSWORD]
     #[arg(long)]
     password_stdin: bool,
 
-    /// Take the password from this file
+    /// Read the password from a file
     #[arg(long, value_name = "FILE", conflicts_with = "password_stdin")]
     password_file: Option<PathBuf>,
 

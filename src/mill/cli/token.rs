@@ -12,7 +12,7 @@ use super::connection::ConnectionArgs;
 use super::error::CliError;
 use super::ui::{Align, Colour, Table, Terminal, Ui, age, ahead};
 
-/// Make, list and revoke the tokens that open the API
+/// Manage API tokens and join tokens
 #[derive(Debug, Args)]
 pub(crate) struct TokenArgs {
     #[command(subcommand)]
@@ -21,20 +21,20 @@ pub(crate) struct TokenArgs {
 
 #[derive(Debug, Subcommand)]
 enum TokenCommand {
-    /// Make a token, which is shown this once
+    /// Create a token and print it once
     ///
-    /// A viewer sees everything but secrets' values and who may do what. A deployer also changes projects, sets and gets
-    /// their secrets and runs programs in their containers: all projects, or those that are named, and then sees no
-    /// others. An admin may everything. A token for metrics opens `/v1/metrics` alone.
+    /// A viewer can read everything except secret values and access control data. A deployer can also change projects,
+    /// read and write their secrets, and run commands in their containers. A project-scoped deployer can't see other
+    /// projects. An admin has full access. A metrics token can only read `/v1/metrics`.
     ///
-    /// As root on a node no token is needed to make one: that is the way back in when the last admin token is lost.
+    /// Root on a node needs no token to run this command. Use that to regain access if the last admin token is lost.
     Create(CreateArgs),
-    /// List the tokens, without what proves them
+    /// List tokens, without their secret values
     #[command(alias = "ls")]
     List(ListArgs),
-    /// Revoke a token: from then on it is good for nothing
+    /// Revoke a token immediately
     ///
-    /// The last admin token can only be revoked as root on a node.
+    /// Only root on a node can revoke the last admin token.
     #[command(alias = "rm", alias = "remove", alias = "delete")]
     Revoke(RevokeArgs),
 }
@@ -45,28 +45,28 @@ struct CreateArgs {
     #[arg(long, value_parser = parse_role, required_unless_present = "join")]
     role: Option<RoleName>,
 
-    /// Make a join token, and say what to type on the machines that join
+    /// Create a join token and print the command to run on new nodes
     ///
-    /// Treat it like a root password: a machine that joins becomes a full member. It gets the cluster's keys, and can read
-    /// every secret. The token lives for a day by default.
+    /// Treat the token like a root password: a machine that joins becomes a full member, receives the cluster's keys
+    /// and can read every secret. By default, the token expires after a day.
     #[arg(long, conflicts_with_all = ["role", "projects"])]
     join: bool,
 
-    /// Number of machines that may join with it; any number by default
+    /// Number of machines that can join with the token (default: unlimited)
     ///
-    /// A machine that joins again after an interruption is counted once.
+    /// A machine that retries an interrupted join counts once.
     #[arg(long, value_name = "N", requires = "join", conflicts_with = "role", value_parser = clap::value_parser!(u32).range(1..))]
     uses: Option<u32>,
 
-    /// Hold a deployer to this project; give it again for more
+    /// Restrict a deployer token to this project. Can be repeated
     #[arg(long = "project", value_name = "PROJECT")]
     projects: Vec<ProjectName>,
 
-    /// Lifetime: `30d`, `12h`; until it is revoked by default, a day for a join token
+    /// Token lifetime, such as `30d` or `12h` (default: no expiry, or one day for a join token)
     #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
     expires: Option<Duration>,
 
-    /// Name of the token in lists and in the audit log; its role and a number by default
+    /// Token name for lists and the audit log (default: the role and a number)
     #[arg(long)]
     name: Option<TokenName>,
 
@@ -82,7 +82,7 @@ struct ListArgs {
 
 #[derive(Debug, Args)]
 struct RevokeArgs {
-    /// Its name or number, as `mill token list` shows them
+    /// Token name or number from `mill token list`
     token: String,
 
     #[command(flatten)]

@@ -18,17 +18,19 @@ use super::ui::{Ui, hidden};
 /// Beginning of a share, in either case.
 const PREFIX: &str = "mill-share1";
 
-/// Give shares of the root key to a sealed node
+/// Unseal a node with shares of the root key
 ///
-/// A cluster that was made with `mill init --seal` is sealed after all of its nodes were off. The node remembers shares until it
-/// has enough, so several people may each give one. Then it unseals the others. Exits with 1 while the node is still sealed.
+/// A cluster created with `mill init --seal` is sealed after all of its nodes have been off at the same time. The node
+/// collects shares until it has enough, so several people can each enter one. It then unseals the other nodes. Exits
+/// with 1 if the node is still sealed.
 #[derive(Debug, Args)]
 pub(crate) struct UnsealArgs {
-    /// File with shares; `-` for stdin. By default they are asked for [env: MILL_SHARES]
+    /// Read shares from a file instead of prompting; `-` reads stdin [env: MILL_SHARES]
     #[arg(long, value_name = "FILE")]
     shares_file: Option<PathBuf>,
 
-    /// Print further shares instead, as root on an unsealed node: 3/5 makes five, of which three are needed. Earlier shares stay valid
+    /// Generate new shares instead: 3/5 prints five, of which three are needed. Requires root on an unsealed node.
+    /// Earlier shares stay valid
     #[arg(long, value_name = "NEEDED/SHARES", conflicts_with = "shares_file")]
     split: Option<ShareScheme>,
 

@@ -17,11 +17,11 @@ use super::follow;
 use super::ui::{Align, Colour, Table, Terminal, Ui, age};
 use which::WhichArgs;
 
-/// Set, list, roll and delete secrets
+/// Manage secrets
 ///
-/// A config names one as `${secret(db.password)}` in `env`, or as a file: `secret "tls.key" path="/run/tls.key"`. Each
-/// service runs with the version that its deploy found; setting another one touches nothing that runs until the next
-/// deploy, or `--roll`. A project's own secret goes before a shared one of the same name.
+/// Reference a secret in `env` as `${secret(db.password)}`, or mount it as a file with
+/// `secret "tls.key" path="/run/tls.key"`. A service keeps the version that it was deployed with until the next deploy
+/// or `mill secret roll`. A project's secret takes precedence over a shared secret with the same name.
 #[derive(Debug, Args)]
 pub(crate) struct SecretArgs {
     #[command(subcommand)]
@@ -44,27 +44,28 @@ enum What {
     Delete(DeleteArgs),
 }
 
-/// Set a secret: its first version, or a new one
+/// Create or update a secret
 ///
-/// The value is asked for on a terminal. Says which services use it; none of them is touched without `--roll`.
+/// Prompts for the value on a terminal, and lists the services that use the secret. Running services are updated only
+/// with `--roll`.
 #[derive(Debug, Args)]
 struct SetArgs {
     #[command(flatten)]
     which: WhichArgs,
 
-    /// The value; `-` reads it from stdin, as it comes. Written here, others on this machine can read it
+    /// Secret value; `-` reads stdin verbatim. Other local users can see a value given on the command line
     #[arg(value_name = "VALUE")]
     value: Option<String>,
 
-    /// Read the value from a file, as it is
+    /// Read the value verbatim from a file
     #[arg(short, long, value_name = "FILE", conflicts_with = "value")]
     file: Option<PathBuf>,
 
-    /// Bring it to what uses it, as a deploy does: the new replica healthy before the old one stops
+    /// Start a rolling update of the services that use the secret
     #[arg(long)]
     roll: bool,
 
-    /// With `--roll`: return at once; `mill deploy --attach N` follows it
+    /// With `--roll`, don't wait for the deploy. Follow it later with `mill deploy --attach N`
     #[arg(short, long, requires = "roll")]
     detach: bool,
 
@@ -72,15 +73,15 @@ struct SetArgs {
     reach: ConnectionArgs,
 }
 
-/// Print a secret's value, and nothing else
+/// Print a secret's value
 ///
-/// The audit log records who reads it: `mill events --audit`.
+/// Each read is recorded in the audit log: `mill events --audit`.
 #[derive(Debug, Args)]
 struct GetArgs {
     #[command(flatten)]
     which: WhichArgs,
 
-    /// This version of `mill secret history`; by default the newest
+    /// Version from `mill secret history` (default: the latest)
     #[arg(long = "version", value_name = "N")]
     number: Option<u32>,
 
@@ -88,14 +89,14 @@ struct GetArgs {
     reach: ConnectionArgs,
 }
 
-/// List the secrets with who uses them; no values
+/// List secrets and the services that use them, without values
 #[derive(Debug, Args)]
 struct ListArgs {
     #[command(flatten)]
     reach: ConnectionArgs,
 }
 
-/// List the versions of a secret that are kept, newest first; no values
+/// List a secret's stored versions, newest first, without values
 #[derive(Debug, Args)]
 struct OneArgs {
     #[command(flatten)]
@@ -105,16 +106,16 @@ struct OneArgs {
     reach: ConnectionArgs,
 }
 
-/// Bring the newest version of a secret to everything that uses it
+/// Roll out a secret's latest version to the services that use it
 ///
-/// A deploy for each project: the new replica healthy before the old one stops, and all as before if that fails. Tasks
-/// get it with their next run.
+/// Starts one deploy per project. Each old replica stops when its replacement is healthy, and a failed deploy is rolled
+/// back. Tasks get the new version on their next run.
 #[derive(Debug, Args)]
 struct RollArgs {
     #[command(flatten)]
     which: WhichArgs,
 
-    /// Return at once; `mill deploy --attach N` follows it
+    /// Don't wait for the deploy. Follow it later with `mill deploy --attach N`
     #[arg(short, long)]
     detach: bool,
 
@@ -122,16 +123,16 @@ struct RollArgs {
     reach: ConnectionArgs,
 }
 
-/// Delete a secret that nothing uses
+/// Delete an unused secret
 ///
-/// Take it out of the config and deploy first; a version that only the history names is deleted with it, and can't be
-/// rolled back to then.
+/// Remove the secret from the config and deploy first. Versions used only by earlier deploys are deleted too, so you
+/// can no longer roll back to those deploys.
 #[derive(Debug, Args)]
 struct DeleteArgs {
     #[command(flatten)]
     which: WhichArgs,
 
-    /// Skip the confirmation
+    /// Skip the confirmation prompt
     #[arg(short, long)]
     yes: bool,
 

@@ -12,15 +12,15 @@ use super::super::exit::Exit;
 /// A secret by its name.
 #[derive(Debug, Args)]
 pub(super) struct WhichArgs {
-    /// The secret: `db.password`, or `shop/db.password` of a project
+    /// Secret name: `db.password`, or `shop/db.password` to include the project
     #[arg(value_name = "NAME")]
     name: SecretId,
 
-    /// Of this project; by default that of the config file here, else the one that there is
+    /// Project of the secret (default: the current directory's project, or that of the existing secret)
     #[arg(short, long, value_name = "PROJECT", conflicts_with = "shared")]
     project: Option<ProjectName>,
 
-    /// For every project
+    /// Select a secret shared by all projects
     #[arg(long)]
     shared: bool,
 }
