@@ -19,54 +19,55 @@ use super::exit::Exit;
 use super::node::{CONTAINERD_SOCKET, Containerd, DATA_DIR, DEV_DATA_DIR, NodeArgs, NodeConfig};
 use super::ui::{Align, Colour, Table, Terminal, Ui, count};
 
-/// Remove what Mill left on this machine: containers, images, mounts, logs
+/// Remove Mill's containers, images, mounts and logs from this machine
 ///
-/// For a machine that leaves for good, or whose daemon can't start any more: end the daemon and the plane first, it is
-/// refused while one lives. Everything that would be removed is listed, then you are asked; without a terminal nothing
-/// is removed unless `--yes` says so. What isn't Mill's stays, also beside it. The node itself, who it is with its keys
-/// and its log, stays too unless `--data` says otherwise: a daemon that starts again would run its services again.
-/// Killed in the middle, or run twice, it does no harm.
+/// Use this to decommission a machine, or when its daemon can no longer start. Stop the daemon and the data plane
+/// first: the command fails while either is running. It lists everything to be removed and asks for confirmation.
+/// Without a terminal, `--yes` is required. Only Mill's own resources are removed.
+///
+/// Without `--data`, the node keeps its identity, keys and Raft log, so a restarted daemon runs its services again. The
+/// command is safe to interrupt and to repeat.
 #[derive(Debug, Default, Args)]
 pub(crate) struct CleanArgs {
-    /// Skip the confirmation
+    /// Skip the confirmation prompt
     #[arg(short, long)]
     yes: bool,
 
-    /// Remove the node itself too: who it is, its keys, its log, and a containerd of its own. What its cluster knows is
-    /// lost if no other node has it
+    /// Also remove the node's identity, keys, Raft log and Mill-managed containerd. The cluster state is lost unless
+    /// another node has a copy
     #[arg(long)]
     data: bool,
 
-    /// End a containerd of Mill's own too, and remove what it keeps
+    /// Also stop the Mill-managed containerd and remove its data
     #[arg(long)]
     own_containerd: bool,
 
-    /// Directory of the node's data; by default /var/lib/mill, or if it doesn't exist /var/lib/mill-dev, the
-    /// directory of `mill dev` [env: MILL_DATA_DIR]
+    /// Data directory (default: /var/lib/mill if it exists, otherwise /var/lib/mill-dev, which `mill dev` uses)
+    /// [env: MILL_DATA_DIR]
     #[arg(long, value_name = "DIR")]
     data_dir: Option<String>,
 
-    /// The daemon's control socket [env: MILL_SOCKET]
+    /// Control socket of the daemon [env: MILL_SOCKET]
     #[arg(long, value_name = "PATH")]
     socket: Option<String>,
 
-    /// The plane's control socket [env: MILL_PLANE_SOCKET]
+    /// Control socket of the data plane [env: MILL_PLANE_SOCKET]
     #[arg(long, value_name = "PATH")]
     plane_socket: Option<String>,
 
-    /// Socket of the containerd that the node used; by default the system's, if there is one [env: MILL_CONTAINERD]
+    /// containerd socket that the node used (default: the system's, if present) [env: MILL_CONTAINERD]
     #[arg(long, value_name = "PATH")]
     containerd: Option<String>,
 
-    /// Cgroup of all the node's containers; by default /mill [env: MILL_CGROUP_PARENT]
+    /// Parent cgroup of the node's containers (default: /mill) [env: MILL_CGROUP_PARENT]
     #[arg(long, value_name = "PATH")]
     cgroup_parent: Option<String>,
 
-    /// The daemon's settings file, if it had another than /etc/mill/node.kdl [env: MILL_NODE_CONFIG]
+    /// Node config file (default: /etc/mill/node.kdl, if present) [env: MILL_NODE_CONFIG]
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
 
-    /// Answer in JSON
+    /// Print output as JSON
     #[arg(long)]
     pub(crate) json: bool,
 }

@@ -8,13 +8,13 @@ use super::error::CliError;
 use super::node::{self, CONFIG_FILE, NodeArgs, NodeConfig, RunMode};
 use super::text_file::read_text;
 
-/// Run a node's daemon in the foreground, as systemd does
+/// Run the node daemon in the foreground
 ///
-/// Settings come from flags, then the environment, then the settings file. A node that belongs to no cluster yet
-/// waits for `mill init`. SIGTERM ends the daemon; containers run on.
+/// systemd normally runs this command. Flags override environment variables, which override the node config file. A
+/// node without a cluster waits for `mill init` or `mill join`. SIGTERM stops the daemon and leaves containers running.
 #[derive(Debug, Args)]
 pub(crate) struct DaemonArgs {
-    /// Settings file; /etc/mill/node.kdl by default, if it is there [env: MILL_NODE_CONFIG]
+    /// Node config file (default: /etc/mill/node.kdl, if present) [env: MILL_NODE_CONFIG]
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
 

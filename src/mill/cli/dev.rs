@@ -5,10 +5,10 @@ use clap::Args;
 use super::error::CliError;
 use super::node::{self, NodeArgs, NodeConfig, RunMode};
 
-/// Try Mill out: daemon and a cluster of one, in the foreground
+/// Run a single-node development cluster in the foreground
 ///
-/// Keeps its state in /var/lib/mill-dev, listens on loopback only, and runs a containerd of its own if the system
-/// has none. Ctrl-C ends it and leaves the containers running; `mill undeploy` before that removes them.
+/// Stores its state in /var/lib/mill-dev, listens only on loopback, and starts its own containerd if the system has
+/// none. Ctrl-C stops the daemon and leaves containers running. To remove them, run `mill undeploy` first.
 #[derive(Debug, Args)]
 pub(crate) struct DevArgs {
     #[command(flatten)]

@@ -29,20 +29,21 @@ const EXPLAINED_AFTER: Duration = Duration::from_secs(3);
 /// Names of what is left that are said before the rest is only counted.
 const NAMES_SHOWN: usize = 5;
 
-/// Move everything off a node, then stop using it
+/// Move all workloads off a node and stop scheduling on it
 ///
-/// Services get a successor elsewhere first, as in an update; tasks run to their end. Volumes are moved with their
-/// services, as by `mill volume move`. Returns when nothing runs on the node any more. Interrupting it doesn't undo it: `mill resume` does.
+/// Replacement replicas start on other nodes first, as in a rolling update. Tasks run to completion. Volumes move with
+/// their services, as with `mill volume move`. The command returns when the node is empty. Ctrl-C leaves the drain
+/// running; use `mill resume` to cancel it.
 #[derive(Debug, Args)]
 pub(crate) struct DrainArgs {
     /// Name of the node
     node: NodeName,
 
-    /// Fail when it isn't empty after so long, such as 10m; it goes on being emptied
+    /// Fail if the node isn't empty after this duration, such as 10m. The drain continues
     #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
     deadline: Option<Duration>,
 
-    /// Return at once
+    /// Don't wait for the operation to finish
     #[arg(short, long, conflicts_with = "deadline")]
     detach: bool,
 
@@ -50,9 +51,9 @@ pub(crate) struct DrainArgs {
     pub(crate) reach: ConnectionArgs,
 }
 
-/// Let a node that was emptied have work again
+/// Allow scheduling on a drained node again
 ///
-/// Half a minute later replicas move to it, unless `mill settings rebalance=off` was said.
+/// Replicas are rebalanced onto the node after 30 seconds, unless you disabled this with `mill settings rebalance=off`.
 #[derive(Debug, Args)]
 pub(crate) struct ResumeArgs {
     /// Name of the node
@@ -64,17 +65,18 @@ pub(crate) struct ResumeArgs {
 
 /// Remove a node from the cluster
 ///
-/// For a node that is empty, after `mill drain`, or down for good. It belongs to no cluster then: if it is up, or
-/// comes back, it ends what it still runs, and may join again as a new node. The cluster replaces the keys that the
-/// node has, and this command lists the secrets that the node could read.
+/// Use this for a node that is drained or permanently down. If the node is up or returns later, it stops its remaining
+/// containers and can join again as a new node. The cluster rotates the keys that the node held, and the command lists
+/// the secrets that the node could read.
 ///
-/// If the node has the only copy of a volume, the command names the volume and its last backup, and asks on a terminal.
+/// If the node has the only copy of a volume, the command shows the volume and its last backup, and asks for
+/// confirmation on a terminal.
 #[derive(Debug, Args)]
 pub(crate) struct RemoveArgs {
     /// Name of the node
     node: NodeName,
 
-    /// Remove the node even if it isn't empty: services get successors elsewhere, tasks count as failed
+    /// Remove the node even if it isn't empty. Its replicas are rescheduled and its tasks are marked failed
     #[arg(long)]
     force: bool,
 
@@ -86,14 +88,13 @@ pub(crate) struct RemoveArgs {
     pub(crate) reach: ConnectionArgs,
 }
 
-/// Take this machine out of its cluster
+/// Drain this node and leave the cluster
 ///
-/// Moves everything off the machine, removes it from the cluster, and leaves a daemon that belongs to no cluster and
-/// is ready for `mill join`. On a cluster's last machine there is nothing to leave: `mill clean` removes everything
-/// there.
+/// The daemon keeps running, ready for `mill join`. The last node of a cluster can't leave: use `mill clean` there
+/// instead.
 #[derive(Debug, Args)]
 pub(crate) struct LeaveArgs {
-    /// Leave when it isn't empty after so long, such as 10m: what still runs then ends
+    /// Leave after this duration, such as 10m, even if the node isn't empty. Remaining containers are stopped
     #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
     deadline: Option<Duration>,
 

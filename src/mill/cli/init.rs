@@ -18,47 +18,49 @@ use super::exit::Exit;
 use super::ui::{Terminal, Ui};
 use super::{provider, unseal};
 
-/// Make a new cluster of this machine's daemon
+/// Create a cluster with this machine as its first node
 ///
-/// Speaks to the daemon over its root-only socket and returns when the node is ready. The admin token is printed
-/// once, and kept in the CLI's contexts on this machine.
+/// Connects to the local daemon's socket, which requires root, and returns when the node is ready. The admin token is
+/// printed once and saved in a context on this machine.
 #[derive(Debug, Args)]
 pub(crate) struct InitArgs {
-    /// Name of this node; by default the one given to the daemon, else its host name
+    /// Node name (default: the daemon's `name` setting, or the hostname)
     #[arg(long)]
     name: Option<NodeName>,
 
-    /// Address at which other machines and published ports are reached
+    /// Address of this node for other nodes and for published ports
     #[arg(long, value_name = "ADDRESS")]
     advertise: Option<IpAddr>,
 
-    /// Network between the cluster's nodes: an encrypted one of their own, or, with `none`, their advertised
-    /// addresses. By default `wireguard`, unless this node is advertised on its loopback
+    /// Network between nodes: `wireguard` for an encrypted mesh, or `none` to use the advertised addresses (default:
+    /// `wireguard`, unless this node advertises a loopback address)
     #[arg(long, value_name = "KIND", value_parser = mesh_kind)]
     mesh: Option<MeshKind>,
 
-    /// Network of the nodes' mesh addresses; by default 10.99.0.0/16, or another that this machine doesn't use
+    /// Subnet for the nodes' mesh addresses (default: 10.99.0.0/16, or another if this machine already uses it)
     #[arg(long, value_name = "CIDR")]
     mesh_cidr: Option<Ipv4Net>,
 
-    /// Network of the services' addresses; by default 10.98.0.0/16, or another that this machine doesn't use
+    /// Subnet for service addresses (default: 10.98.0.0/16, or another if this machine already uses it)
     #[arg(long, value_name = "CIDR")]
     service_cidr: Option<Ipv4Net>,
 
-    /// Keep the key of all secrets on no disk, but in shares: 3/5 prints five, of which `mill unseal` needs three
+    /// Split the root key that protects secrets into shares instead of storing it on disk. 3/5 prints five shares, of
+    /// which `mill unseal` needs three
     #[arg(long, value_name = "NEEDED/SHARES")]
     seal: Option<ShareScheme>,
 
-    /// The cloud that has the volumes with `cloud=#true`: `digitalocean` or `hetzner`; `mill provider set` does this later
+    /// Cloud provider for volumes with `cloud=#true`: `digitalocean` or `hetzner`. You can also set it later with
+    /// `mill provider set`
     #[arg(long, value_name = "NAME")]
     provider: Option<ProviderName>,
 
-    /// Its API token; `-` reads it from stdin. Every user of this machine can read a token that is typed here: leave this
-    /// away, and it is asked for [env: MILL_PROVIDER_TOKEN]
+    /// Provider API token; `-` reads stdin. Omit to be prompted, since other local users can see command-line arguments
+    /// [env: MILL_PROVIDER_TOKEN]
     #[arg(long, value_name = "TOKEN", requires = "provider")]
     provider_token: Option<String>,
 
-    /// Address of its API, if it isn't the provider's own
+    /// Override the provider's API URL
     #[arg(long, value_name = "URL", requires = "provider")]
     provider_endpoint: Option<String>,
 

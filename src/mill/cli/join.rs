@@ -19,35 +19,35 @@ use super::init::{no_daemon, unanswered, warn_of};
 use super::secret_input::SecretSource;
 use super::ui::{Terminal, Ui};
 
-/// Have this machine join a cluster
+/// Join this machine to a cluster
 ///
-/// Speaks to the daemon of this machine over its root-only socket, and returns when the node is a member. It asks for a join
-/// token: `mill init` prints one, and `mill token create --join` makes more.
+/// Connects to the local daemon's socket, which requires root, and returns when the node has joined. Prompts for a join
+/// token: `mill init` prints one, and `mill token create --join` creates more.
 ///
-/// Treat a join token like a root password: the machine becomes a full member. It gets the cluster's keys, and can read every
-/// secret.
+/// Treat a join token like a root password: the machine becomes a full member, receives the cluster's keys and can read
+/// every secret.
 #[derive(Debug, Args)]
 pub(crate) struct JoinArgs {
-    /// Any node of the cluster: `10.0.0.1:4400`
+    /// Address of any node in the cluster: `10.0.0.1:4400`
     #[arg(value_name = "NODE")]
     at: Address,
-    /// The join token; `-` reads it from stdin. Every user of this machine can read a token that is typed here: leave this
-    /// away, and it is asked for [env: MILL_JOIN_TOKEN]
+    /// Join token; `-` reads stdin. Omit to be prompted, since other local users can see command-line arguments
+    /// [env: MILL_JOIN_TOKEN]
     #[arg(long, value_name = "TOKEN")]
     token: Option<String>,
-    /// Take the join token from this file
+    /// Read the join token from a file
     #[arg(long, value_name = "FILE", conflicts_with = "token")]
     token_file: Option<PathBuf>,
-    /// Name of this node; by default the one given to the daemon, else its host name
+    /// Node name (default: the daemon's `name` setting, or the hostname)
     #[arg(long)]
     name: Option<NodeName>,
-    /// Address at which other machines and published ports are reached
+    /// Address of this node for other nodes and for published ports
     #[arg(long, value_name = "ADDRESS")]
     advertise: Option<IpAddr>,
-    /// Role of the node: `primary` takes part in consensus, `secondary` runs containers; both by default
+    /// Node roles: `primary` takes part in Raft consensus, `secondary` runs containers
     #[arg(long, value_name = "ROLE,…", default_value = "primary,secondary")]
     role: Roles,
-    /// Label of the node: `zone=a`; give it again for more
+    /// Set a node label, such as `zone=a`. Can be repeated
     #[arg(long = "label", value_name = "NAME=VALUE", value_parser = parse_label)]
     labels: Vec<(LabelName, LabelValue)>,
     #[command(flatten)]

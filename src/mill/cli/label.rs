@@ -13,7 +13,7 @@ use super::error::CliError;
 use super::nodes::labels;
 use super::ui::Ui;
 
-/// Manage the labels of nodes
+/// Manage node labels
 #[derive(Debug, Args)]
 pub(crate) struct NodeArgs {
     #[command(subcommand)]
@@ -22,10 +22,10 @@ pub(crate) struct NodeArgs {
 
 #[derive(Debug, Subcommand)]
 enum NodeCommand {
-    /// Give a node labels, or take some away
+    /// Add, change or remove node labels
     ///
-    /// `place` in a config chooses nodes by their labels. What runs already stays where it is; a replica that waits for a
-    /// node with such a label is placed at once.
+    /// The `place` setting selects nodes by label. Running replicas aren't moved. Replicas waiting for a matching node
+    /// are scheduled immediately.
     #[command(alias = "labels")]
     Label(LabelArgs),
 }
@@ -35,7 +35,7 @@ struct LabelArgs {
     /// Name of the node
     node: NodeName,
 
-    /// `zone=a` gives it a label, whatever that was; `zone-` takes it away
+    /// `zone=a` sets or overwrites a label; `zone-` removes it
     #[arg(value_name = "NAME=VALUE|NAME-", required = true, value_parser = parse)]
     labels: Vec<LabelChange>,
 

@@ -14,13 +14,13 @@ use super::ui::{Align, Colour, Table, Terminal, Ui, age, transfer};
 /// Nodes that hear each other agree on new keys about every two minutes (WireGuard's own limits): after this long they don't.
 const SILENT_MS: u64 = 180_000;
 
-/// Show the encrypted network between nodes, as one of them sees it
+/// Show a node's WireGuard mesh connections
 ///
-/// For each other node: where it is reached, when both last agreed on keys, and what went to and fro. Nodes that hear each other
-/// do so at least every three minutes.
+/// Lists each peer's endpoint, last handshake, and bytes sent and received. Connected peers complete a handshake at
+/// least every three minutes.
 #[derive(Debug, Args)]
 pub(crate) struct MeshArgs {
-    /// As this node sees it; by default the one that is asked
+    /// Target node (default: the connected node)
     #[arg(long, value_name = "NODE")]
     node: Option<NodeName>,
 

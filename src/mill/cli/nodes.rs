@@ -8,7 +8,7 @@ use super::connection::ConnectionArgs;
 use super::error::CliError;
 use super::ui::{Align, Colour, Table, Terminal, Ui, age, cores, memory};
 
-/// List the nodes with what they have, hold and use
+/// List nodes with their capacity, reservations and usage
 #[derive(Debug, Args)]
 pub(crate) struct NodesArgs {
     #[command(flatten)]

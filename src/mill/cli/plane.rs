@@ -8,25 +8,25 @@ use super::daemon;
 use super::error::CliError;
 use super::node::{self, Log, NodeArgs, RunMode};
 
-/// Run the process that running containers depend on, as systemd or the daemon does
+/// Run the data plane: ingress, DNS and log collection
 ///
-/// Serves websites and names and reads the containers' logs, also while the daemon is down. You don't need to start it by hand. Settings come from
-/// flags, then the environment, then the daemon's settings file.
+/// The data plane keeps working while the daemon is down. systemd or the daemon starts it automatically. Flags override
+/// environment variables, which override the node config file.
 #[derive(Debug, Args)]
 pub(crate) struct PlaneArgs {
-    /// Take the place of the running plane without cutting a connection, and go on in the background
+    /// Replace the running data plane without dropping connections, then run in the background
     #[arg(long)]
     replace: bool,
 
-    /// The daemon's settings file; /etc/mill/node.kdl by default, if it is there [env: MILL_NODE_CONFIG]
+    /// Node config file (default: /etc/mill/node.kdl, if present) [env: MILL_NODE_CONFIG]
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
 
-    /// Directory for the logs [env: MILL_DATA_DIR]
+    /// Data directory, where container logs are stored [env: MILL_DATA_DIR]
     #[arg(long, value_name = "DIR")]
     data_dir: Option<String>,
 
-    /// Control socket, root's only [env: MILL_PLANE_SOCKET]
+    /// Control socket of the data plane (root only) [env: MILL_PLANE_SOCKET]
     #[arg(long, value_name = "PATH")]
     plane_socket: Option<String>,
 

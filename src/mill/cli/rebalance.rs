@@ -16,22 +16,22 @@ use super::ui::{Align, Table, Terminal, Ui};
 /// Interval for asking how far it is. A small container moves within a fifth of a second.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 
-/// Move replicas to nodes that suit them better
+/// Rebalance replicas across nodes
 ///
-/// A replica leaves its node when its successor on another node is healthy. One moves at a time. Services with a persistent
-/// volume or with `order="stop-first"` stay. The cluster does the same by itself half a minute after a node has joined or
-/// returned, unless `mill settings rebalance=off` was said.
+/// Replicas move one at a time, and each stops only when its replacement is healthy. Services with a persistent volume
+/// or `order="stop-first"` aren't moved. The cluster rebalances automatically 30 seconds after a node joins or returns,
+/// unless you disabled this with `mill settings rebalance=off`.
 #[derive(Debug, Args)]
 pub(crate) struct RebalanceArgs {
-    /// Only list the moves
+    /// List the planned moves without making them
     #[arg(long, conflicts_with_all = ["stop", "detach"])]
     plan: bool,
 
-    /// Move no more replicas; those that were moved stay
+    /// Stop rebalancing. Completed moves aren't undone
     #[arg(long, conflicts_with = "detach")]
     stop: bool,
 
-    /// Return at once
+    /// Don't wait for the operation to finish
     #[arg(short, long)]
     detach: bool,
 

@@ -10,9 +10,9 @@ use super::connection::ConnectionArgs;
 use super::error::CliError;
 use super::ui::{Align, Table, Terminal, Ui};
 
-/// Show or change the cluster's settings
+/// Show or change cluster settings
 ///
-/// They are the same for all nodes. Settings of one node are in its `/etc/mill/node.kdl`.
+/// These settings apply to all nodes. Per-node settings are in `/etc/mill/node.kdl`.
 #[derive(Debug, Args)]
 pub(crate) struct SettingsArgs {
     /// New values, such as `placement=pack rebalance=off isolate=on trusted-proxies=10.0.1.0/24,10.0.2.7`

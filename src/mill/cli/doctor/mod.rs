@@ -23,12 +23,13 @@ use super::node::{
 };
 use super::ui::{Colour, Terminal, Ui, count, printable};
 
-/// Look at this machine, and at its daemon if one runs: can Mill work here, and if not, what to do
+/// Check this machine and its daemon for problems
 ///
-/// Every finding comes with why it matters and its fix. With `--addr` or `--context` another node is asked to look at its own.
+/// Each finding explains its impact and how to fix it. The daemon doesn't have to be running. Use `--addr` or
+/// `--context` to check a remote node.
 #[derive(Debug, Args)]
 pub(crate) struct DoctorArgs {
-    /// Directory where the node keeps, or would keep, its data [env: MILL_DATA_DIR]
+    /// Data directory to check [env: MILL_DATA_DIR]
     #[arg(long, value_name = "DIR")]
     data_dir: Option<String>,
 

@@ -42,7 +42,7 @@ pub(crate) const CONTAINERD_SOCKET: &str = "/run/containerd/containerd.sock";
 /// Settings of a node, as typed. Each can also be set in the environment and, for `mill daemon`, in the file.
 #[derive(Debug, Default, Clone, Args)]
 pub(crate) struct NodeArgs {
-    /// Name of this machine; its host name by default [env: MILL_NODE_NAME]
+    /// Node name (default: the hostname) [env: MILL_NODE_NAME]
     #[arg(long, value_name = "NAME")]
     pub(crate) name: Option<String>,
 
@@ -50,16 +50,16 @@ pub(crate) struct NodeArgs {
     #[arg(long, value_name = "DIR")]
     pub(crate) data_dir: Option<String>,
 
-    /// Control socket, root's only [env: MILL_SOCKET]
+    /// Control socket of the daemon (root only) [env: MILL_SOCKET]
     #[arg(long, value_name = "PATH")]
     pub(crate) socket: Option<String>,
 
-    /// Control socket of the plane, root's only [env: MILL_PLANE_SOCKET]
+    /// Control socket of the data plane (root only) [env: MILL_PLANE_SOCKET]
     #[arg(long, value_name = "PATH")]
     pub(crate) plane_socket: Option<String>,
 
-    /// Starter of the plane: `own`: the daemon, if it finds none; `unit`: systemd, as mill-plane.service [env:
-    /// MILL_PLANE]
+    /// How the data plane is started: `own` (by the daemon, if none is running) or `unit` (by systemd, as
+    /// mill-plane.service) [env: MILL_PLANE]
     #[arg(long, value_name = "own|unit")]
     pub(crate) plane: Option<String>,
 
@@ -67,61 +67,62 @@ pub(crate) struct NodeArgs {
     #[arg(long, value_name = "ADDRESS:PORT")]
     pub(crate) listen: Option<String>,
 
-    /// Address at which other machines and published ports are reached [env: MILL_ADVERTISE]
+    /// Address of this node for other nodes and for published ports [env: MILL_ADVERTISE]
     #[arg(long, value_name = "ADDRESS")]
     pub(crate) advertise: Option<String>,
 
-    /// containerd's socket; `own`: Mill runs one of its own; `auto`: the system's if there is one, else its own
+    /// containerd to use: a socket path, `own` (managed by Mill) or `auto` (the system's if present, otherwise `own`)
     /// [env: MILL_CONTAINERD]
     #[arg(long, value_name = "PATH|own|auto")]
     pub(crate) containerd: Option<String>,
 
-    /// Registries that speak no TLS, as images name them: `10.0.0.5:5000,reg.lan` [env: MILL_INSECURE_REGISTRIES]
+    /// Registries to access without TLS, as written in image names: `10.0.0.5:5000,reg.lan`
+    /// [env: MILL_INSECURE_REGISTRIES]
     #[arg(long, value_name = "HOST,…", alias = "insecure-registry")]
     pub(crate) insecure_registries: Option<String>,
 
-    /// Programs of this machine that know the logins of registries, such as `docker-credential-ecr-login`, for passwords
-    /// that expire: `REGISTRY=ecr-login` [env: MILL_CREDENTIAL_HELPERS]
+    /// Docker credential helpers for registries with expiring passwords: `REGISTRY=ecr-login` runs
+    /// `docker-credential-ecr-login` on this node [env: MILL_CREDENTIAL_HELPERS]
     #[arg(long, value_name = "HOST=NAME,…")]
     pub(crate) credential_helpers: Option<String>,
 
-    /// Registries that are asked first: `mirror.example.com` for Docker Hub, `ghcr.io=cache.lan/ghcr` for another
-    /// [env: MILL_REGISTRY_MIRRORS]
+    /// Registry mirrors to try first: `mirror.example.com` for Docker Hub, `ghcr.io=cache.lan/ghcr` for another
+    /// registry [env: MILL_REGISTRY_MIRRORS]
     #[arg(long, value_name = "[HOST=]MIRROR,…", alias = "registry-mirror")]
     pub(crate) registry_mirrors: Option<String>,
 
-    /// Devices of this machine that deployers may give to containers; others need an admin: `/dev/fuse,/dev/net/tun`
+    /// Host devices that deployers may add to containers: `/dev/fuse,/dev/net/tun`. Other devices require an admin
     /// [env: MILL_ALLOW_DEVICES]
     #[arg(long, value_name = "PATH,…")]
     pub(crate) allow_devices: Option<String>,
 
-    /// Capabilities that deployers may add to containers here; others need an admin: `NET_RAW,SYS_NICE` [env:
-    /// MILL_ALLOW_CAPABILITIES]
+    /// Capabilities that deployers may add to containers on this node: `NET_RAW,SYS_NICE`. Others require an admin
+    /// [env: MILL_ALLOW_CAPABILITIES]
     #[arg(long, value_name = "NAME,…")]
     pub(crate) allow_capabilities: Option<String>,
 
-    /// Paths of this machine that containers may mount, with all below them: `/srv,/var/log` [env: MILL_ALLOW_MOUNTS]
+    /// Host paths that containers may bind-mount, including subdirectories: `/srv,/var/log` [env: MILL_ALLOW_MOUNTS]
     #[arg(long, value_name = "PATH,…")]
     pub(crate) allow_mounts: Option<String>,
 
-    /// Directory in which the node writes backups of the cluster by itself: `mill backup` [env: MILL_BACKUP_DIR]
+    /// Directory for scheduled backups of the cluster state; see `mill backup` [env: MILL_BACKUP_DIR]
     #[arg(long, value_name = "DIR")]
     pub(crate) backup_dir: Option<String>,
 
-    /// Times of the backups, as a cron expression in the machine's time zone; every night by default [env:
-    /// MILL_BACKUP_SCHEDULE]
+    /// Backup schedule, as a cron expression in the machine's time zone (default: nightly) [env: MILL_BACKUP_SCHEDULE]
     #[arg(long, value_name = "CRON")]
     pub(crate) backup_schedule: Option<String>,
 
-    /// Number of backups that stay in the directory; 14 by default [env: MILL_BACKUP_KEEP]
+    /// Number of scheduled backups to keep (default: 14) [env: MILL_BACKUP_KEEP]
     #[arg(long, value_name = "NUMBER")]
     pub(crate) backup_keep: Option<String>,
 
-    /// File with the passphrase of the backups [env: MILL_BACKUP_PASSPHRASE_FILE]
+    /// File with the passphrase for scheduled backups [env: MILL_BACKUP_PASSPHRASE_FILE]
     #[arg(long, value_name = "FILE")]
     pub(crate) backup_passphrase_file: Option<String>,
 
-    /// Cgroup of all containers, from a hierarchy's root: two Mills on one machine need two [env: MILL_CGROUP_PARENT]
+    /// Parent cgroup of all containers, from the hierarchy's root. Each daemon on a machine needs its own
+    /// [env: MILL_CGROUP_PARENT]
     #[arg(long, value_name = "PATH")]
     pub(crate) cgroup_parent: Option<String>,
 
