@@ -1,4 +1,4 @@
-//! Exit codes: one enum, documented in `--help-all` and docs/cli.md.
+//! Exit codes: one enum, documented in `--help-all` and docs/reference/cli.md.
 
 use std::process::ExitCode;
 
@@ -24,17 +24,17 @@ pub(crate) enum Exit {
 
 pub(crate) const HELP: &str = "\
 Exit codes:
-  0    done
-  1    tried and failed: a deploy was rolled back, a check failed
-  2    the command line or a config file is wrong; nothing was tried
-  3    no daemon or cluster could be reached
-  4    the cluster refused: token, conflict, no such thing
-  130  interrupted; what was begun goes on
+  0    success
+  1    the operation failed, for example a deploy was rolled back or a check failed
+  2    invalid command line or config file; nothing was attempted
+  3    the daemon or cluster is unreachable
+  4    the cluster rejected the request: access denied, conflict or not found
+  130  interrupted; operations already started continue
 
-`mill exec`, `mill run` and `mill spawn --wait` end as their program did: 126 and 127 as in a
-shell, 128 + n for signal n. The latter two end with 124 when it ran out of time, 137 when it
-ran out of memory, 143 when it was killed, and with 125 whatever else fails, so that the
-program's codes are its own.";
+`mill exec`, `mill run` and `mill spawn --wait` return the exit code of the container's
+command: 126 and 127 as in a shell, and 128 + n for signal n. `mill run` and
+`mill spawn --wait` also return 124 on a timeout, 137 when out of memory, 143 when the task
+was killed, and 125 for any failure of Mill itself.";
 
 impl Exit {
     /// The number that the process ends with.

@@ -15,7 +15,7 @@ use super::error::CliError;
 use super::exit::{self, Exit};
 use super::{Cli, PROGRAM};
 
-/// Write the manual into a directory: a page for `mill` and one for each command
+/// Generate man pages for `mill` and each command
 #[derive(Debug, Args)]
 pub(crate) struct ManArgs {
     /// Directory to write to; created if it doesn't exist
@@ -26,7 +26,7 @@ pub(crate) fn run(args: &ManArgs) -> Result<(), CliError> {
     let failed = |path: &Path, error: io::Error| {
         CliError::new(Exit::Failed, format!("{} can't be written", path.display()))
             .source(&error)
-            .hint("is it writable, and is there room?")
+            .hint("check the permissions and the free disk space")
     };
     fs::create_dir_all(&args.directory).map_err(|error| failed(&args.directory, error))?;
     for (name, page) in pages()? {
@@ -154,6 +154,7 @@ mod tests {
         assert!(groff.status.success() && said.is_empty(), "{said}");
         let text = String::from_utf8_lossy(&groff.stdout);
         assert!(text.contains("mill exec web-7k2f -- sh"), "{text}");
-        assert!(text.contains("126 and 127 as in a shell"), "{text}");
+        let words: Vec<&str> = text.split_whitespace().collect();
+        assert!(words.join(" ").contains("126 and 127 as in a shell"), "{text}");
     }
 }

@@ -125,7 +125,7 @@ pub(crate) struct Cli {
     #[command(subcommand)]
     command: Command,
 
-    /// Print a line about each command, and the exit codes
+    /// List all commands with descriptions, and the exit codes
     #[arg(long, action = clap::ArgAction::Help)]
     help_all: (),
 }
@@ -216,10 +216,10 @@ enum Command {
     Dev(Box<dev::DevArgs>),
     Daemon(Box<daemon::DaemonArgs>),
     Plane(plane::PlaneArgs),
-    /// End this machine's containers and unmount its volumes, as systemd has it done at shutdown
+    /// Stop this machine's containers and unmount its volumes
     ///
-    /// Each container gets its stop signal and its grace, all at once. The daemon must be stopped first, and starts the
-    /// services again when it is back. It takes the daemon's settings.
+    /// systemd runs this command at shutdown. Containers stop in parallel, each with its stop signal and grace period.
+    /// Stop the daemon first; it restarts the services when it next starts. Accepts the same settings as `mill daemon`.
     Halt(Box<daemon::DaemonArgs>),
     Doctor(doctor::DoctorArgs),
     Clean(CleanArgs),

@@ -3,22 +3,22 @@
 use std::fmt::Write as _;
 
 const USUAL: [(&str, &str); 10] = [
-    ("up", "Run the Compose file here"),
-    ("deploy", "Bring a project to what its config file says"),
-    ("status", "Show the cluster on one page"),
-    ("console", "Look into the cluster, live"),
-    ("logs", "Show what programs wrote"),
-    ("why", "Say why a service isn't as wanted, and what to do"),
-    ("exec", "Run a program in a container"),
-    ("scale", "Change how many replicas a service has"),
-    ("rollback", "Bring an earlier config of a project back"),
-    ("down", "Stop and remove the project of the file here"),
+    ("up", "Build and deploy a Compose project"),
+    ("deploy", "Deploy a project from a mill.kdl or Compose file"),
+    ("status", "Show a cluster overview"),
+    ("console", "Open the interactive terminal dashboard"),
+    ("logs", "Show container logs"),
+    ("why", "Diagnose a service or task and suggest a fix"),
+    ("exec", "Run a command in a running container"),
+    ("scale", "Set the number of replicas of a service"),
+    ("rollback", "Roll back a project to an earlier deploy"),
+    ("down", "Stop and remove the current directory's project"),
 ];
 
 const GROUPS: [(&str, &str); 7] = [
     ("Projects", "plan promote history restart stop start undeploy compose"),
     ("Tasks, data", "run spawn ps kill secret volume image backup cp port-forward"),
-    ("Looking", "services allocs routes dns inspect events top debug actors"),
+    ("Inspection", "services allocs routes dns inspect events top debug actors"),
     ("Nodes", "nodes node drain resume remove rebalance mesh"),
     ("Cluster", "init join leave settings provider unseal recover notify ship"),
     ("Access", "login logout context token registry cert"),
@@ -33,7 +33,7 @@ pub(super) fn text() -> String {
         }
         text.push('\n');
     }
-    text + "`mill help COMMAND` explains one; `mill --help-all` has all, and the exit codes.\n"
+    text + "See `mill help COMMAND`, or `mill --help-all` for all commands and exit codes.\n"
 }
 
 #[cfg(test)]

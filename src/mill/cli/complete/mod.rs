@@ -26,13 +26,15 @@ const ASKED_BY: &str = "MILL_COMPLETE";
 /// zsh reads the script as the function `_mill` at the first completion of a session, which is to be answered too.
 const ZSH_FIRST: &str = "if [[ ${funcstack[1]} == _mill ]]; then _clap_dynamic_completer_mill \"$@\"; fi\n";
 
-/// Print completions for a shell
+/// Generate a shell completion script
 ///
-/// They complete commands, options, and the names of what there is: services, allocs, tasks, secrets and the like, for
-/// which the cluster is asked.
+/// The script completes commands and options, and queries the cluster for the names of services, allocs, tasks, secrets
+/// and other objects.
 ///
-/// bash: `mill completions bash > /etc/bash_completion.d/mill`;
-/// zsh: `mill completions zsh > "${fpath[1]}/_mill"`;
+/// bash: `mill completions bash > /etc/bash_completion.d/mill`
+///
+/// zsh: `mill completions zsh > "${fpath[1]}/_mill"`
+///
 /// fish: `mill completions fish > ~/.config/fish/completions/mill.fish`
 #[derive(Debug, Args)]
 pub(crate) struct CompletionsArgs {
