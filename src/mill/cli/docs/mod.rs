@@ -1,7 +1,7 @@
-//! The references in docs/: cli.md, written from the same definitions that read the command line, and api.md, from the
-//! table of routes, the codes, and values of each shape.
+//! Generates pages of docs/reference: cli.md from the argument parser's definitions, and api.md from the route table,
+//! the error codes and an example of each type.
 
-mod operations;
+mod states;
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -14,44 +14,123 @@ use mill_api::{ApiError, Code, openapi, table};
 use mill_model::{Projects, Role};
 use serde_json::Value;
 
-use super::exit::Exit;
+use super::exit::{self, Exit};
 use super::{Cli, golden};
 
 /// Help texts are wrapped here, whatever the terminal of the test.
 const COLUMNS: usize = 100;
 
+const CLI_INTRODUCTION: &str = "\
+# CLI reference
+
+<!-- Generated from the CLI's help: UPDATE_GOLDEN=1 cargo test -p mill docs. -->
+
+This page contains the help of every command, which `mill help COMMAND` also prints. See also
+[global options](#global-options), [output](#output) and [exit codes](#exit-codes).
+
+## Commands
+
+| Command | Description |
+|---|---|
+";
+
+const GLOBAL_OPTIONS: &str = "
+## Global options
+
+Every command accepts `-h` for a summary and `--help` for the full help. `mill --help-all` lists all commands and the exit
+codes, and `mill --version` (`-V`) prints the version.
+
+Commands that connect to a cluster also accept these options:
+";
+
+const CONNECTION_AND_OUTPUT: &str = "\
+Mill selects the cluster from the first of these that applies:
+
+1. `--socket`, `--addr` or `--context`.
+2. `MILL_SOCKET`, `MILL_ADDR` or `MILL_CONTEXT`, in this order.
+3. The local daemon's socket, if it exists and you are root.
+4. The current context, set by `mill login` or `mill context use`.
+
+## Output
+
+Results go to stdout, and all other messages to stderr. With `--json`, results are JSON. An error is then an object with
+`error.message`, `error.because`, `error.hint`, `error.exit_code` and, for an invalid config file, `error.complaints`.
+Streams (`mill logs`, `mill events -f`, deploy progress) print one object per line.
+";
+
 fn reference() -> String {
     let mut cli = Cli::command().term_width(COLUMNS);
     cli.build();
-    let mut text = String::from(
-        "# The command line\n\n<!-- Written by a test from the program's own help: UPDATE_GOLDEN=1 cargo test -p mill. -->\n\n\
-         Answers go to stdout, all else to stderr. `--json` makes answers JSON; an error is then an object with\n\
-         `error.message`, `error.because`, `error.hint`, `error.exit_code` and, for a bad config file,\n\
-         `error.complaints`. Streams (`logs`, `events -f`, a deploy's progress) are an object a line.\n\n",
-    );
-    write_command(&mut text, &mut cli, "mill", 2);
+    let mut text = CLI_INTRODUCTION.to_owned();
+    write_index(&mut text, &cli, "mill");
+    let global = global_options(&cli);
+    let _ = writeln!(text, "{GLOBAL_OPTIONS}\n```text\n{}\n```\n\n{CONNECTION_AND_OUTPUT}", global.trim());
+    let _ = writeln!(text, "## Exit codes\n\n```text\n{}\n```", exit::HELP);
+    for command in visible_subcommands(&cli) {
+        write_command(&mut text, command, "mill", &global);
+    }
     text
 }
 
-fn write_command(text: &mut String, command: &mut Command, name: &str, depth: usize) {
-    let help = command.render_long_help().to_string();
-    let help: Vec<&str> = help.lines().map(str::trim_end).collect();
-    let _ = writeln!(text, "{} {name}\n\n```text\n{}\n```\n", "#".repeat(depth), help.join("\n").trim_end());
-    let visible: Vec<String> = command
-        .get_subcommands()
-        .filter(|sub| !sub.is_hide_set() && sub.get_name() != "help")
-        .map(|sub| sub.get_name().to_owned())
+fn visible_subcommands(command: &Command) -> impl Iterator<Item = &Command> {
+    command.get_subcommands().filter(|sub| !sub.is_hide_set() && sub.get_name() != "help")
+}
+
+fn write_index(text: &mut String, parent: &Command, parent_name: &str) {
+    for command in visible_subcommands(parent) {
+        let name = format!("{parent_name} {}", command.get_name());
+        let about = command.get_about().unwrap();
+        let _ = writeln!(text, "| [`{name}`](#{}) | {about} |", anchor(&name));
+        write_index(text, command, &name);
+    }
+}
+
+/// Returns the link anchor of a heading whose only punctuation is backticks and hyphens.
+fn anchor(heading: &str) -> String {
+    heading.to_lowercase().replace('`', "").replace(' ', "-")
+}
+
+/// Returns a command's long help without the entry for `--help`.
+fn long_help(command: &Command) -> String {
+    let help = command.clone().render_long_help().to_string();
+    let lines: Vec<&str> = help.lines().map(str::trim_end).collect();
+    let help = lines.join("\n");
+    let paragraphs: Vec<&str> = help
+        .trim_end()
+        .split("\n\n")
+        .filter(|paragraph| !paragraph.trim_start_matches("Options:\n").starts_with("  -h, --help"))
         .collect();
-    for sub in visible {
-        if let Some(sub_command) = command.find_subcommand_mut(&sub) {
-            write_command(text, sub_command, &format!("{name} {sub}"), (depth + 1).min(4));
-        }
+    paragraphs.join("\n\n")
+}
+
+/// Returns the help section of the global options, which is the last one of `mill status`.
+fn global_options(cli: &Command) -> String {
+    let mut help = long_help(cli.find_subcommand("status").unwrap());
+    let start = help.find("\n\nOutput and connection:").unwrap();
+    help.split_off(start)
+}
+
+fn write_command(text: &mut String, command: &Command, parent_name: &str, global: &str) {
+    let name = format!("{parent_name} {}", command.get_name());
+    let level = "#".repeat(name.split(' ').count());
+    let help = long_help(command);
+    let _ = writeln!(text, "\n{level} {name}\n\n```text\n{}\n```", help.replace(global, ""));
+    if help.contains(global) {
+        text.push_str("\nAccepts the [global options](#global-options).\n");
+    }
+    for sub in visible_subcommands(command) {
+        write_command(text, sub, &name, global);
     }
 }
 
 #[test]
+fn cli_reference_describes_global_options_once() {
+    assert_eq!(reference().matches("--context <NAME>").count(), 1);
+}
+
+#[test]
 fn the_reference_is_what_the_help_says() {
-    let path = Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/cli.md"));
+    let path = Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/cli.md"));
     golden::check_file(path, &reference());
 }
 
@@ -67,26 +146,57 @@ fn linked(text: &str) -> String {
     }
 }
 
-const API_INTRODUCTION: &str = "# The HTTP API\n\n<!-- Written by a test from the table of routes: UPDATE_GOLDEN=1 cargo test -p mill docs. -->\n\n\
-         A node serves it on its root-only socket `/run/mill/mill.sock`, without a token, and with TLS on port 4400, where\n\
-         each request carries `Authorization: Bearer TOKEN`. The certificate is the cluster's own: the token carries the\n\
-         fingerprint of the CA that signed it.\n\n\
-         JSON throughout. Moments are RFC 3339, durations are milliseconds and say so in their name. Fields are only ever\n\
-         added: ignore those that you don't know. A stream is server-sent events, one JSON document in each `data`; it goes\n\
-         on where it was cut when asked with `Last-Event-ID`, over restarts of the daemon too, and ends with an event `end`: a\n\
-         body that just stops was cut. An event `reset` says that what came after that id is forgotten in part, and from\n\
-         where the stream goes on.\n\n\
-         `/v1/logs` has the output of programs as text. With `Accept: application/vnd.mill.event-stream` it has their bytes: an\n\
-         event then has a field `bytes`, and so many bytes follow the blank line that ends the event. They may hold many lines.\n\n\
-         All of this as OpenAPI 3.1, with schemas and the refusals of each route: `GET /v1/openapi.json`.\n\n\
-         A write with the header `Idempotency-Key: RANDOM` is done once: the same request with the same key gets the same\n\
-         answer within 24 hours, over restarts of the daemon too; another request with it is a `conflict`. A refused write\n\
-         may be asked for again. The cluster remembers the last 2,000. `mill` sends one with each write. Starting an actor\n\
-         again, running programs in containers, sending them signals and making a cluster aren't remembered.\n\n\
-         ```console\n\
-         $ curl --unix-socket /run/mill/mill.sock http://mill/v1/services\n\
-         $ curl --unix-socket /run/mill/mill.sock -N 'http://mill/v1/logs?name=web&follow=true'\n\
-         ```\n\n## Routes\n\n| | | what it does | body or query | answer | who may |\n|---|---|---|---|---|---|\n";
+const API_INTRODUCTION: &str = "\
+# HTTP API reference
+
+<!-- Generated from the route table: UPDATE_GOLDEN=1 cargo test -p mill docs. -->
+
+Every node serves the HTTP API that the CLI uses. This page lists its [endpoints](#endpoints), [roles](#roles),
+[errors](#errors) and [types](#types). `GET /v1/openapi.json` returns an OpenAPI 3.1 description with the schemas and
+errors of each endpoint.
+
+```console
+$ sudo curl --unix-socket /run/mill/mill.sock http://mill/v1/services
+$ sudo curl --unix-socket /run/mill/mill.sock -N 'http://mill/v1/logs?name=web&follow=true'
+```
+
+## Authentication
+
+- **Unix socket `/run/mill/mill.sock`:** only root can connect, and no token is needed.
+- **HTTPS on port 4400:** send `Authorization: Bearer TOKEN` with each request. The server certificate is signed by the
+  cluster's own CA, whose fingerprint is part of the token.
+
+## Data formats
+
+Requests and responses are JSON. Timestamps use RFC 3339. Durations are in milliseconds, with the unit in the field name.
+New versions only add fields, so clients must ignore unknown fields.
+
+## Streaming
+
+Streams use server-sent events, with one JSON document in each `data` field.
+
+- A complete stream finishes with an `end` event. A response without one was interrupted.
+- To resume a stream, send the `Last-Event-ID` header. This also works across daemon restarts.
+- A `reset` event means that some events after that ID are no longer available. It gives the position where the stream
+  resumes.
+
+`/v1/logs` returns container logs as text. For raw bytes, send `Accept: application/vnd.mill.event-stream`. An event then
+has a `bytes` field, and that number of bytes follows the blank line that ends the event. They can contain several lines.
+
+## Idempotent requests
+
+To retry a write safely, send the header `Idempotency-Key` with a random value. The CLI does this for every write.
+
+- Repeating a request with the same key within 24 hours returns the original response, even after a daemon restart.
+- Reusing a key for a different request fails with `conflict`. A rejected write can be retried.
+- The cluster stores the last 2,000 keys.
+- Keys have no effect on restarting an actor, running a command in a container, sending a signal or creating a cluster.
+
+## Endpoints
+
+| Method | Path | Description | Body or query | Response | [Permission](#roles) |
+|---|---|---|---|---|---|
+";
 
 fn api_reference() -> String {
     let mut text = API_INTRODUCTION.to_owned();
@@ -103,8 +213,8 @@ fn api_reference() -> String {
         );
     }
     text.push_str(
-        "\n## Roles\n\nWho comes over the socket is root on the node, and may do everything. Tokens of the role \
-         `join` are for machines that join.\n\n| who may | that is | join | metrics | viewer | deployer | deployer of some projects | \
+        "\n## Roles\n\nRequests over the Unix socket come from root and have full access. Tokens with the `join` role \
+         are for adding nodes.\n\n| Permission | Granted to | join | metrics | viewer | deployer | project-scoped deployer | \
          admin |\n|---|---|---|---|---|---|---|---|\n",
     );
     for access in Access::ALL {
@@ -112,8 +222,8 @@ fn api_reference() -> String {
         let may = |role: &Role| match (access, access.admits(role, None), role == &held) {
             (_, false, _) => "no",
             (_, true, false) | (Access::Public, ..) => "yes",
-            (Access::See, true, true) => "sees its projects and the nodes",
-            (_, true, true) => "its projects",
+            (Access::See, true, true) => "own projects, and nodes",
+            (_, true, true) => "own projects",
         };
         let all = Role::Deployer(Projects::All);
         let [join, metrics, viewer, deployer, some, admin] =
@@ -125,19 +235,20 @@ fn api_reference() -> String {
         );
     }
     text.push_str(
-        "\n## Refusals\n\nEvery answer that isn't a success has this body: what, and as far as they are known why and what \
-         to do.\n\n",
+        "\n## Errors\n\nEvery error response has this body. `message` says what failed. Where known, `reason` gives the \
+         cause and `hint` suggests a fix.\n\n",
     );
-    let refusal = ApiError::new(Code::Conflict, "shop is being deployed").because("#13 is at work");
-    write_json(&mut text, &serde_json::to_value(refusal.hint("wait for it, or `--replace` it")).unwrap());
+    let refusal = ApiError::new(Code::Conflict, "shop is being deployed").because("#13 is in progress");
+    write_json(&mut text, &serde_json::to_value(refusal.hint("wait, or use `--replace`")).unwrap());
     text.push_str(
-        "\nThe last column is how `mill` ends that was refused so.\n\n| `code` | status | | try again | exit code |\n\
+        "\nThe last column is the CLI's exit code. [States and errors](states.md#errors) suggests fixes.\n\n\
+         | `code` | HTTP status | Meaning | Retry | Exit code |\n\
          |---|---|---|---|---|\n",
     );
     for code in Code::ALL {
         let exit = Exit::of(&ClientError::Refused(Box::new(ApiError::new(code, ""))));
         let name = serde_json::to_value(code).unwrap();
-        let again = if code.is_transient() { "a little later" } else { "" };
+        let again = if code.is_transient() { "after a short delay" } else { "" };
         let _ = writeln!(
             text,
             "| `{}` | {} | {} | {again} | {} |",
@@ -147,7 +258,7 @@ fn api_reference() -> String {
             exit.code()
         );
     }
-    text.push_str("\n## Shapes\n\nBy example: each is a value as a server sends it.\n");
+    text.push_str("\n## Types\n\nEach request and response type is shown as an example value.\n");
     for (name, value) in serde_json::from_str::<BTreeMap<String, Value>>(openapi::EXAMPLES).unwrap() {
         let _ = write!(text, "\n### {name}\n\n");
         write_json(&mut text, &value);
@@ -161,7 +272,7 @@ fn write_json(text: &mut String, value: &Value) {
 
 #[test]
 fn the_api_reference_is_what_is_served() {
-    let path = Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/api.md"));
+    let path = Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/api.md"));
     golden::check_file(path, &api_reference());
 }
 

@@ -1,5 +1,4 @@
-//! docs/operations.md: how a node is run, written by hand (`operations.md` beside this), and what every state, error,
-//! warning, finding and event means, from where each is defined.
+//! Generates docs/reference/states.md from the definitions of all states, errors, warnings, findings and events.
 
 use std::fmt::Write as _;
 use std::path::Path;
@@ -16,10 +15,19 @@ use mill_api::status::Alarm;
 use mill_api::tasks::TaskState;
 use mill_model::{Advice, ExecErrorKind, FailureKind, Phase};
 
+use super::anchor;
 use crate::cli::exit::{self, Exit};
 use crate::cli::golden;
 
-const BY_HAND: &str = include_str!("operations.md");
+const INTRODUCTION: &str = "\
+# States and errors
+
+<!-- Generated from the definition of each term: UPDATE_GOLDEN=1 cargo test -p mill docs. -->
+
+This page explains the states, warnings, events and error codes that Mill reports. To start from a symptom, see
+[Troubleshooting](../operate/troubleshooting.md).
+
+";
 
 type Line = (String, Advice);
 
@@ -36,68 +44,68 @@ struct Section {
 }
 
 fn sections() -> Vec<Section> {
-    let heads = ["state", "what it means", "what to do"];
+    let heads = ["State", "Meaning", "Action"];
     vec![
         Section {
             title: "Allocs",
-            about: "A replica of a service or a task that has a place, as `mill allocs` and `mill inspect` show it.",
+            about: "An alloc is a service replica or task run assigned to a node. Shown by `mill allocs` and `mill inspect`.",
             lines: states(Phase::EVERY, |one| one.to_string(), Phase::advice),
             heads,
         },
         Section {
-            title: "Why an alloc ended",
-            about: "`mill why`, `mill allocs` and `last_end.failure.kind` in JSON.",
+            title: "Alloc failure reasons",
+            about: "Shown by `mill why` and `mill allocs`, and as `last_end.failure.kind` in JSON.",
             lines: states(FailureKind::EVERY, |one| one.as_str().to_owned(), FailureKind::advice),
-            heads: ["reason", "what it means", "what to do"],
+            heads: ["Reason", "Meaning", "Action"],
         },
         Section {
-            title: "Why a program can't be run",
-            about: "`last_end.failure.reason.kind` in JSON, if the reason is `no_such_command`.",
+            title: "Command start failures",
+            about: "Shown as `last_end.failure.reason.kind` in JSON, if the reason is `no_such_command`.",
             lines: states(ExecErrorKind::EVERY, |one| one.as_str().to_owned(), ExecErrorKind::advice),
-            heads: ["reason", "what it means", "what to do"],
+            heads: ["Reason", "Meaning", "Action"],
         },
         Section {
             title: "Services",
-            about: "`mill services` and `mill status`.",
+            about: "Shown by `mill services` and `mill status`.",
             lines: states(ServiceState::EVERY, |one| one.as_str().to_owned(), ServiceState::advice),
             heads,
         },
         Section {
             title: "Tasks",
-            about: "`mill ps`.",
+            about: "Shown by `mill ps`.",
             lines: states(TaskState::EVERY, |one| one.as_str().to_owned(), TaskState::advice),
             heads,
         },
         Section {
             title: "Deploys",
-            about: "`mill history`, `mill inspect '#14'`.",
+            about: "Shown by `mill history` and `mill inspect '#14'`.",
             lines: states(DeployState::EVERY, |one| one.as_str().to_owned(), DeployState::advice),
             heads,
         },
         Section {
             title: "Nodes",
-            about: "`mill nodes`.",
+            about: "Shown by `mill nodes`.",
             lines: states(NodeState::EVERY, |one| one.as_str().to_owned(), NodeState::advice),
             heads,
         },
         Section {
-            title: "Warnings of `mill status`",
-            about: "What each begins with; the rest of it is the detail.",
+            title: "Status warnings",
+            about: "Each warning of `mill status` starts with one of these phrases, followed by details.",
             lines: states(Alarm::EVERY, |one| one.as_str().to_owned(), Alarm::advice),
-            heads: ["warning", "what it means", "what to do"],
+            heads: ["Warning", "Meaning", "Action"],
         },
         Section {
-            title: "Findings of `mill doctor`",
-            about: "A finding that isn't `ok` says what was seen, why it matters and what to do about it: a finding's own \
-                    fix is more exact than the general one here. `FAIL`: Mill can't work like this.",
+            title: "Doctor checks",
+            about: "Each `mill doctor` finding other than `ok` shows the problem, its impact and a fix that is more specific than the one \
+                    below. `FAIL` means that Mill can't run until the problem is fixed.",
             lines: states(Check::EVERY, |one| one.as_str().to_owned(), Check::advice),
-            heads: ["check", "why it matters", "what to do"],
+            heads: ["Check", "Impact", "Action"],
         },
         Section {
             title: "Events",
-            about: "`mill events` and `kind` in JSON.",
+            about: "Shown by `mill events`, and as `kind` in JSON.",
             lines: states(Kind::EVERY, |one| format!("`{}`", one.as_str()), Kind::advice),
-            heads: ["event", "what it means", "what to do"],
+            heads: ["Event", "Meaning", "Action"],
         },
     ]
 }
@@ -121,8 +129,8 @@ fn cell(text: &str) -> String {
 
 fn write_errors(text: &mut String) {
     text.push_str(
-        "\n## Errors\n\nEvery refusal says what, why and what to do; `code` in JSON is the word below. What is wrong with a \
-         config file has codes of its own: [config](config.md).\n\n| code | what it means | what to do | exit code |\n\
+        "\n## Errors\n\nAPI errors include a message, a cause and a hint. In JSON, `code` has one of the values below. Config \
+         file errors have their own codes: see the [mill.kdl reference](config.md).\n\n| Code | Meaning | Action | Exit code |\n\
          |---|---|---|---|\n",
     );
     for code in Code::ALL {
@@ -138,19 +146,21 @@ fn write_errors(text: &mut String) {
 }
 
 fn page() -> String {
-    let note = "<!-- Written by a test from src/mill/cli/docs/operations.md and from where each word is defined: \
-                UPDATE_GOLDEN=1 cargo test -p mill docs. -->\n";
-    let (title, rest) = BY_HAND.split_once('\n').unwrap();
-    let mut text = format!("{title}\n\n{note}{rest}");
-    text.push_str("\n# What it says, and what to do\n");
+    let mut text = INTRODUCTION.to_owned();
+    for title in sections().iter().map(|section| section.title).chain(["Errors", "Exit codes"]) {
+        let _ = writeln!(text, "- [{title}](#{})", anchor(title));
+    }
     sections().iter().for_each(|section| write_section(&mut text, section));
     write_errors(&mut text);
     text
 }
 
 #[test]
-fn the_operations_page_is_what_the_program_says() {
-    golden::check_file(Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/operations.md")), &page());
+fn states_page_is_up_to_date() {
+    golden::check_file(
+        Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/states.md")),
+        &page(),
+    );
 }
 
 #[test]
