@@ -109,13 +109,13 @@ pub(crate) struct LeaveArgs {
 pub(crate) async fn drain(ui: &mut Ui<'_>, api: &Api, args: &DrainArgs) -> Result<(), CliError> {
     let node = api.drain_node(&args.node).await?;
     if args.detach {
-        return tell(ui, &node, "is being emptied");
+        return tell(ui, &node, "is draining");
     }
     match empty(ui, api, &args.node, args.deadline).await? {
         DrainOutcome::Nothing(node) => tell(ui, &node, "is empty"),
         DrainOutcome::Some => Err(CliError::new(Exit::Failed, format!("{} isn't empty yet", args.node))
-            .because("the deadline is over; it goes on being emptied")
-            .hint("`mill why NAME` says why something finds no other place; `mill resume` calls it off")),
+            .because("the deadline has passed; the drain continues")
+            .hint("`mill why NAME` explains why a workload can't be moved; `mill resume` cancels the drain")),
         DrainOutcome::Interrupted => Err(left_to_itself(&args.node)),
     }
 }
@@ -135,13 +135,13 @@ pub(crate) async fn leave(ui: &mut Ui<'_>, api: &Api, args: &LeaveArgs) -> Resul
     let name = api.daemon().await.map_err(unanswered)?.node;
     if api.nodes().await?.len() < 2 {
         return Err(CliError::new(Exit::Failed, "this is the cluster's only machine")
-            .because("with it the cluster would be gone, and all that it knows")
-            .hint("`mill clean` removes everything of Mill from this machine"));
+            .because("leaving would destroy the cluster and its state")
+            .hint("use `mill clean` to remove Mill's resources from this machine"));
     }
     api.drain_node(&name).await?;
     match empty(ui, api, &name, args.deadline).await? {
         DrainOutcome::Nothing(_) | DrainOutcome::Some => {}
-        DrainOutcome::Interrupted => return Err(left_to_itself(&name).because("it is a member still")),
+        DrainOutcome::Interrupted => return Err(left_to_itself(&name).because("the node is still a member")),
     }
     confirm_volume_loss(ui, &api.volumes().await?, &name, args.yes).map_err(|error| CliError {
         hint: Some(format!(
@@ -185,8 +185,8 @@ fn confirm_volume_loss(
 /// Returns the error for a node that isn't empty yet. It must be an error, so that `mill drain node-2 && reboot`
 /// doesn't reboot the node too early.
 fn left_to_itself(node: &NodeName) -> CliError {
-    CliError::new(Exit::Interrupted, format!("{node} isn't empty yet; it goes on being emptied"))
-        .hint(format!("`mill resume {node}` calls it off"))
+    CliError::new(Exit::Interrupted, format!("{node} isn't empty yet; the drain continues"))
+        .hint(format!("to cancel the drain, run `mill resume {node}`"))
 }
 
 fn tell(ui: &mut Ui<'_>, node: &Node, what: &str) -> Result<(), CliError> {
@@ -207,11 +207,12 @@ fn tell_removed(ui: &mut Ui<'_>, removed: &RemovedNode, what: &str) -> Result<()
 /// Describes the secrets that a node could read, the cluster's reaction, and what is left to do.
 fn describe(knows: &NodeKnowledge) -> String {
     let mut keys = match knows.replaces_keys {
-        true => "The cluster replaces its keys now: the node can't read what is set from now on.".to_owned(),
+        true => "The cluster is rotating its keys: the node can't read secrets that are set from now on."
+            .to_owned(),
         false => "The cluster keeps its keys until all nodes run this version of mill.".to_owned(),
     };
     if let Some(until) = knows.tokens_until {
-        keys += &format!("\nTokens that pipelines have are good until {until}: make new ones by then.");
+        keys += &format!("\nTokens stored in CI pipelines are valid until {until}: replace them by then.");
     }
     let secrets = match knows.secrets {
         0 => return keys,
@@ -293,7 +294,7 @@ async fn why(api: &Api, left: &[Alloc]) -> Vec<String> {
     let mut reasons = vec![];
     for (workload, kind) in workloads.into_iter().take(NAMES_SHOWN) {
         if kind == WorkloadKind::Task {
-            reasons.push(format!("  {workload} runs to its end; `mill kill` ends it sooner"));
+            reasons.push(format!("  waiting for {workload} to finish; stop it with `mill kill`"));
             continue;
         }
         let Ok(why) = api.why(workload).await else { continue };

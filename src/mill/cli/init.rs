@@ -73,7 +73,7 @@ fn mesh_kind(text: &str) -> Result<MeshKind, &'static str> {
     match text {
         "wireguard" => Ok(MeshKind::Wireguard),
         "none" => Ok(MeshKind::None),
-        _ => Err("it is `wireguard` or `none`"),
+        _ => Err("expected `wireguard` or `none`"),
     }
 }
 
@@ -85,14 +85,17 @@ pub(crate) async fn run(ui: &mut Ui<'_>, args: &InitArgs) -> Result<(), CliError
     let (answer, path) = create(&api, &request).await?;
     ui.answer(&answer, render)?;
     if let Some(needed) = seal.map(ShareScheme::needed) {
-        ui.say(&format!("keep the shares apart, and not on the nodes: without {needed} of them all secrets are lost at the next reboot of all nodes"))?;
+        ui.say(&format!(
+            "store the shares separately, and not on the nodes: without {needed} of them, all secrets \
+         are lost when all nodes reboot together"
+        ))?;
     }
     warn_of(ui, advertise)?;
     keep_token(ui, &path, &answer)?;
     let Some(account) = account else { return Ok(()) };
     let set = api.call(SET, &(), &account).await.map_err(|error| {
         CliError::from(error).hint(format!(
-            "the cluster is made, but has no provider: `mill provider set {}` tries again",
+            "the cluster was created without a provider; retry with `mill provider set {}`",
             account.name
         ))
     })?;
@@ -122,7 +125,8 @@ pub(super) async fn create(api: &Api, request: &InitRequest) -> Result<(Initiali
 pub(super) fn warn_of(ui: &mut Ui<'_>, advertise: Option<IpAddr>) -> Result<(), CliError> {
     match advertise.filter(|address| !mill_drivers::host::has_address(*address)) {
         Some(address) => ui.say(&format!(
-            "warning: this machine doesn't have the address {address}: right only if it is translated to one that it has"
+            "warning: this machine doesn't have the address {address}; it works only if NAT \
+             forwards it to this machine"
         )),
         None => Ok(()),
     }

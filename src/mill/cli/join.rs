@@ -96,7 +96,7 @@ fn token(ui: &mut Ui<'_>, args: &JoinArgs) -> Result<Token, CliError> {
     text.parse().map_err(|wrong: TokenError| {
         CliError::usage("the token can't be used")
             .source(&wrong)
-            .hint("`mill token create --join`, on a node of the cluster, makes another")
+            .hint("create a new token with `mill token create --join` on a node of the cluster")
     })
 }
 

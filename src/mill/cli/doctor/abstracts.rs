@@ -31,9 +31,11 @@ pub(super) async fn look(cgroup_parent: &str) -> ReachableSockets {
 pub(super) fn judge(reached: &ReachableSockets) -> Finding {
     let check = Check::AbstractSockets;
     match reached {
-        ReachableSockets::Kept => Finding::ok(check, "the kernel keeps containers from the node's"),
+        ReachableSockets::Kept => {
+            Finding::ok(check, "the kernel isolates the host's sockets from containers")
+        }
         ReachableSockets::Listeners(Ok(none)) if none.is_empty() => {
-            Finding::ok(check, "no program of the node listens at one")
+            Finding::ok(check, "no host process listens on one")
         }
         ReachableSockets::Listeners(Ok(some)) => {
             let named: Vec<String> = some.iter().take(NAMED_MAX).map(ToString::to_string).collect();

@@ -59,7 +59,7 @@ fn root(is_root: bool) -> Finding {
         true => Finding::ok(Check::Root, "yes"),
         false => Finding::warn(
             Check::Root,
-            "not root: the daemon needs it, and not everything can be seen",
+            "not root: the daemon requires root, and some checks are incomplete",
             "run it with sudo",
         ),
     }
@@ -124,7 +124,7 @@ fn cgroups(cgroups: &Cgroups) -> Finding {
         missing if missing.is_empty() => Finding::ok(Check::Cgroups, layout),
         missing => Finding::fail(
             Check::Cgroups,
-            format!("{layout}, without {missing}: no ceilings for containers"),
+            format!("{layout}, without {missing}: container limits can't be enforced"),
             "boot without `cgroup_disable`, and with `cgroup_enable=memory` where the kernel asks for it",
         ),
     }
@@ -132,11 +132,11 @@ fn cgroups(cgroups: &Cgroups) -> Finding {
 
 fn overlay(known: bool) -> Finding {
     match known {
-        true => Finding::ok(Check::Overlayfs, "known to the kernel"),
+        true => Finding::ok(Check::Overlayfs, "supported by the kernel"),
         false => Finding::fail(
             Check::Overlayfs,
-            "unknown to the kernel",
-            "`modprobe overlay`, and /etc/modules to keep it",
+            "not available in the kernel",
+            "run `modprobe overlay`, and add the module to /etc/modules",
         ),
     }
 }
@@ -155,7 +155,7 @@ fn disk(disk: Option<&Disk>) -> Finding {
         free if free < DISK_MIN => Finding::fail(Check::Disk, what, fix),
         free if free < DISK_GOOD => Finding::warn(Check::Disk, what, fix),
         _ if disk.inodes_free > 0 && disk.inodes_free < INODES_GOOD => {
-            Finding::warn(Check::Disk, format!("{what}, but only {} files more", disk.inodes_free), fix)
+            Finding::warn(Check::Disk, format!("{what}, but only {} free inodes", disk.inodes_free), fix)
         }
         _ => Finding::ok(Check::Disk, what),
     }
@@ -164,7 +164,7 @@ fn disk(disk: Option<&Disk>) -> Finding {
 /// Checks the tools that volumes are made with (drivers::volumes).
 fn volumes(mkfs: bool, loops: bool) -> Finding {
     match (mkfs, loops) {
-        (true, true) => Finding::ok(Check::Volumes, "they can be made"),
+        (true, true) => Finding::ok(Check::Volumes, "can be created"),
         (false, _) => Finding::warn(
             Check::Volumes,
             "mkfs.ext4 not found: services with volumes can't start",
@@ -173,7 +173,7 @@ fn volumes(mkfs: bool, loops: bool) -> Finding {
         (true, false) => Finding::warn(
             Check::Volumes,
             "no loop devices: services with volumes can't start",
-            "`modprobe loop`, and /etc/modules to keep it",
+            "run `modprobe loop`, and add the module to /etc/modules",
         ),
     }
 }
@@ -184,24 +184,27 @@ fn socket(path: &Path, answers: Answers, is_used: bool) -> Finding {
         Answers::Yes => Finding::ok(check, format!("{path} answers")),
         Answers::No if is_used => Finding::fail(
             check,
-            format!("{path} isn't answered: what runs goes on, nothing is started or stopped"),
-            "`systemctl start containerd`, unless it is Mill's own, which is started again by itself",
+            format!("{path} is unreachable: containers keep running, but none can be started or stopped"),
+            "run `systemctl start containerd`; a Mill-managed containerd restarts automatically",
         ),
         Answers::Silent => Finding::fail(
             check,
             format!(
-                "{path} takes connections and doesn't answer: what runs goes on, nothing is started or stopped"
+                "{path} accepts connections but doesn't answer: containers keep running, but none \
+                 can be started or stopped"
             ),
-            "`systemctl restart containerd`: containers outlive that",
+            "run `systemctl restart containerd`; containers keep running",
         ),
         Answers::No => Finding::warn(
             check,
-            format!("{path} isn't answered"),
-            "`systemctl start containerd`; `mill dev`, or a daemon with `--containerd own`, brings its own",
+            format!("{path} is unreachable"),
+            "run `systemctl start containerd`; `mill dev` and `--containerd own` start their own containerd",
         ),
-        Answers::Forbidden => {
-            Finding::warn(check, format!("{path} is there, and is root's"), "run this with sudo to know more")
-        }
+        Answers::Forbidden => Finding::warn(
+            check,
+            format!("{path} exists, but requires root"),
+            "run this command with sudo to check it",
+        ),
     }
 }
 
@@ -260,7 +263,7 @@ fn is_mill(holder: &Listener) -> bool {
 fn mapping(mode: &Mode) -> Finding {
     let check = Check::MappedPorts;
     match mode {
-        Mode::Kernel => Finding::ok(check, "by the kernel: programs bind what they always bind"),
+        Mode::Kernel => Finding::ok(check, "by the kernel: containers can listen on their usual ports"),
         Mode::Fallback { reason } => Finding::warn(
             check,
             format!("not by the kernel ({reason}): programs must listen on $PORT"),

@@ -92,13 +92,14 @@ pub(super) fn judge(firewall: Firewall, does_without_mesh: bool) -> Finding {
     let check = Check::Firewall;
     match firewall {
         Firewall::Unknown => Finding::ok(check, "its rules can't be read: only root can, with `nft`"),
-        Firewall::DropsMesh if does_without_mesh => Finding::ok(check, "drops what no rule lets in"),
-        Firewall::Open => Finding::ok(check, "lets in what no rule forbids"),
-        Firewall::KnowsMesh => {
-            Finding::ok(check, format!("drops what no rule lets in, and has one for {}", mesh::INTERFACE))
-        }
+        Firewall::DropsMesh if does_without_mesh => Finding::ok(check, "denies incoming traffic by default"),
+        Firewall::Open => Finding::ok(check, "allows incoming traffic by default"),
+        Firewall::KnowsMesh => Finding::ok(
+            check,
+            format!("denies incoming traffic by default, with a rule for {}", mesh::INTERFACE),
+        ),
         Firewall::DropsMesh => {
-            let what = format!("drops what no rule lets in, and has none for {}", mesh::INTERFACE);
+            let what = format!("denies incoming traffic by default, with no rule for {}", mesh::INTERFACE);
             Finding::warn(check, what, check.advice().todo)
         }
     }

@@ -52,9 +52,9 @@ pub(crate) async fn run(ui: &mut Ui<'_>, args: &DoctorArgs) -> Result<(), CliErr
         false => Ok(()),
         // The report says it, and an error would be a second document.
         true if ui.json => Err(CliError::new(Exit::Failed, "")),
-        true => Err(CliError::new(Exit::Failed, "Mill can't work here as things stand")
+        true => Err(CliError::new(Exit::Failed, "Mill can't run on this machine yet")
             .because(failures(&report))
-            .hint("each finding above says what to do")),
+            .hint("fix the failed checks above")),
     }
 }
 
@@ -113,7 +113,7 @@ async fn here(args: &DoctorArgs) -> Report {
 fn settings(error: &CliError) -> Finding {
     let why = error.because.iter().map(|because| because.reason.as_str());
     let what: Vec<&str> = std::iter::once(error.message.as_str()).chain(why).collect();
-    let fix = error.hint.clone().unwrap_or_else(|| format!("put {CONFIG_FILE} right"));
+    let fix = error.hint.clone().unwrap_or_else(|| format!("fix the errors in {CONFIG_FILE}"));
     Finding::fail(Check::Settings, what.join(": "), fix)
 }
 
@@ -122,7 +122,7 @@ fn with_daemon(mut report: Report, daemon: Result<Report, CliError>) -> Report {
     match daemon {
         Ok(of_daemon) => {
             report.node = of_daemon.node;
-            report.findings.push(Finding::ok(Check::Daemon, "it runs and answers"));
+            report.findings.push(Finding::ok(Check::Daemon, "running and responding"));
             for finding in of_daemon.findings {
                 match report.findings.iter_mut().find(|ours| ours.check == finding.check) {
                     // It knows how it is set up.
@@ -134,7 +134,7 @@ fn with_daemon(mut report: Report, daemon: Result<Report, CliError>) -> Report {
         Err(error) => {
             let why = error.because.first().map_or(error.message.as_str(), |because| &because.reason);
             let fix = Check::Daemon.advice().todo;
-            report.findings.push(Finding::warn(Check::Daemon, format!("none answers here: {why}"), fix));
+            report.findings.push(Finding::warn(Check::Daemon, format!("not reachable: {why}"), fix));
         }
     }
     report

@@ -70,17 +70,15 @@ pub(super) fn judge(units: Option<&Units>) -> Vec<Finding> {
     let mut findings = vec![installed(daemon, plane)];
     let running = match (plane.is_there, plane.is_active, daemon.is_active) {
         (true, true, _) => Finding::ok(Check::PlaneUnit, "it runs"),
-        (true, false, false) => {
-            Finding::ok(Check::PlaneUnit, "it doesn't run, and neither does the daemon's")
-        }
+        (true, false, false) => Finding::ok(Check::PlaneUnit, "inactive, as is mill.service"),
         (true, false, true) => Finding::warn(
             Check::PlaneUnit,
-            "it doesn't run, and the daemon's does",
+            "inactive, although mill.service is running",
             Check::PlaneUnit.advice().todo,
         ),
         (false, ..) => Finding::warn(
             Check::PlaneUnit,
-            "not installed: a daemon started by hand brings a plane of its own",
+            "not installed: a manually started daemon starts its own data plane",
             Check::Units.advice().todo,
         ),
     };
@@ -91,7 +89,7 @@ pub(super) fn judge(units: Option<&Units>) -> Vec<Finding> {
         .map(|(name, _)| name)
         .collect();
     findings.push(match unwatched.as_slice() {
-        [] => Finding::ok(Check::Watchdog, "both units are watched"),
+        [] => Finding::ok(Check::Watchdog, "enabled for both units"),
         unwatched => Finding::warn(
             Check::Watchdog,
             format!("off for {}", unwatched.join(" and ")),
@@ -109,7 +107,7 @@ fn installed(daemon: &Unit, plane: &Unit) -> Finding {
     };
     let missing = named(|unit| !unit.is_there);
     if !missing.is_empty() {
-        let fix = "`apt-get install ./mill_VERSION_ARCH.deb`: the package brings both";
+        let fix = "`apt-get install ./mill_VERSION_ARCH.deb` installs both units";
         return Finding::warn(check, format!("{missing}: not installed"), fix);
     }
     let stale = named(|unit| unit.is_stale);
@@ -121,7 +119,7 @@ fn installed(daemon: &Unit, plane: &Unit) -> Finding {
     if !foreign.is_empty() {
         return Finding::warn(
             check,
-            format!("{foreign}: not as this version's package has it"),
+            format!("{foreign}: different from this version's package"),
             check.advice().todo,
         );
     }
@@ -130,7 +128,7 @@ fn installed(daemon: &Unit, plane: &Unit) -> Finding {
         let what = format!("{disabled}: not enabled, so not started after a reboot");
         return Finding::warn(check, what, "`systemctl enable mill mill-plane`");
     }
-    Finding::ok(check, "both as the package has them, and enabled")
+    Finding::ok(check, "both enabled and unmodified")
 }
 
 #[cfg(test)]

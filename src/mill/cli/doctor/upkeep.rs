@@ -58,7 +58,7 @@ pub(super) async fn is_clock_kept() -> Option<bool> {
 pub(super) fn open_files(allowed: u64) -> Finding {
     let check = Check::OpenFiles;
     match allowed {
-        u64::MAX => Finding::ok(check, "as many as there are"),
+        u64::MAX => Finding::ok(check, "unlimited"),
         OPEN_FILES_GOOD.. => Finding::ok(check, format!("{allowed} at most")),
         _ => Finding::warn(check, format!("{allowed} at most"), check.advice().todo),
     }
@@ -68,10 +68,10 @@ pub(super) fn swap(swap: Swap) -> Finding {
     let check = Check::Swap;
     match swap {
         Swap::None => Finding::ok(check, "none"),
-        Swap::Limited => Finding::ok(check, "there is some, and containers are held to none of it"),
+        Swap::Limited => Finding::ok(check, "enabled, but containers can't use it"),
         Swap::Unlimited => Finding::warn(
             check,
-            "there is some, and the kernel can't keep containers from it",
+            "enabled, and the kernel can't stop containers from using it",
             check.advice().todo,
         ),
     }
@@ -80,12 +80,9 @@ pub(super) fn swap(swap: Swap) -> Finding {
 pub(super) fn clock(kept: Option<bool>) -> Finding {
     let check = Check::Clock;
     match kept {
-        Some(true) => Finding::ok(check, "kept by a time service"),
-        Some(false) => Finding::warn(check, "no time service keeps it", check.advice().todo),
-        None => Finding::ok(
-            check,
-            "whether a time service keeps it isn't known here: there is no timedatectl to ask",
-        ),
+        Some(true) => Finding::ok(check, "synchronized"),
+        Some(false) => Finding::warn(check, "not synchronized by a time service", check.advice().todo),
+        None => Finding::ok(check, "synchronization unknown: timedatectl isn't available"),
     }
 }
 
