@@ -151,11 +151,8 @@ async fn call_off(
             let project = super::workload::project_of(api, &args.file.source).await?;
             project.deploying.ok_or_else(|| {
                 CliError::new(Exit::Refused, format!("no deploy of {} is under way", project.name))
-                    .because("there is nothing to call off")
-                    .hint(format!(
-                        "`mill rollback {}` brings the config before the current one back",
-                        project.name
-                    ))
+                    .because("there is nothing to cancel")
+                    .hint(format!("to return to the previous deploy, run `mill rollback {}`", project.name))
             })?
         }
     };

@@ -44,7 +44,7 @@ pub(crate) async fn run(ui: &mut Ui<'_>, args: &DownArgs) -> Result<(), CliError
     let files = args.source.project_files(&args.reach, args.volumes).await?.ok_or_else(|| {
         CliError::usage("which project?")
             .because("there is no config file and no Compose file here")
-            .hint("`-p NAME` names one")
+            .hint("specify the project with `-p NAME`")
     })?;
     let api = args.reach.api()?;
     let project = files.name;

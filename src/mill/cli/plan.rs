@@ -42,11 +42,9 @@ pub(crate) async fn run(ui: &mut Ui<'_>, args: &PlanArgs) -> Result<(), CliError
     ui.answer_with_hints(&plan, render)?;
     match plan.is_refused() {
         false => Ok(()),
-        true => {
-            Err(CliError::new(Exit::Refused, format!("{} can't be deployed as things stand", plan.project))
-                .because("some of it has no place, as shown above")
-                .hint("change the file, or make room; nothing was changed"))
-        }
+        true => Err(CliError::new(Exit::Refused, format!("{} can't be deployed right now", plan.project))
+            .because("some replicas can't be scheduled, as shown above")
+            .hint("change the file or add capacity; nothing was changed")),
     }
 }
 

@@ -39,8 +39,8 @@ pub(crate) async fn run(ui: &mut Ui<'_>, api: &Api, args: &PromoteArgs) -> Resul
     };
     let id = project.deploying.ok_or_else(|| {
         CliError::new(Exit::Refused, format!("no deploy of {} is under way", project.name))
-            .because("only a deploy has canaries")
-            .hint("`update canary=1` in a service has its next deploy wait for a promotion")
+            .because("canaries exist only during a deploy")
+            .hint("add `update canary=1` to a service to make its next deploy wait for promotion")
     })?;
     let deploy = api.call(PROMOTE, &id, &PromoteRequest { service }).await?;
     // A deploy whose watch has ended may be over already, and its outcome is still to be told.

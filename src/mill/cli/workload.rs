@@ -127,7 +127,7 @@ fn choose(
     };
     let Some(wanted) = wanted else {
         return Err(CliError::usage("which project?")
-            .because(format!("none was named, there is no {FILE} here, and the cluster has not exactly one"))
+            .because(format!("no project was specified, there is no {FILE} here, and the cluster doesn't have exactly one project"))
             .hint(listed));
     };
     projects.into_iter().find(|project| project.name == wanted).ok_or_else(|| {

@@ -232,7 +232,7 @@ impl FileArgs {
             Format::Config(config)
                 if !services.is_empty() || !env_files.is_empty() || !profiles.is_empty() =>
             {
-                return Err(CliError::usage(format!("{} is deployed whole, as it stands", config.file))
+                return Err(CliError::usage(format!("{} can only be deployed as a whole", config.file))
                     .because("services, `--profile` and `--env-file` are for Compose files")
                     .hint("leave them out; services that haven't changed aren't touched"));
             }
@@ -265,7 +265,7 @@ impl FileArgs {
             .iter()
             .find(|name| self.source.files.is_empty() && Path::new(FILE).exists() && Path::new(name).exists())
         {
-            Some(name) => ui.say(&format!("note: {FILE} is taken; `-f {name}` takes the Compose file")),
+            Some(name) => ui.say(&format!("note: using {FILE}; pass `-f {name}` to use the Compose file")),
             None => Ok(()),
         }
     }
@@ -289,7 +289,7 @@ impl FileArgs {
         if images.len() < self.images.len() {
             return Err(CliError::usage("`--image` names a service twice")
                 .because("a service runs one image")
-                .hint("leave one of the two away"));
+                .hint("remove one of the two options"));
         }
         Ok(images)
     }
@@ -375,7 +375,7 @@ pub(crate) fn spec_here() -> Result<ProjectSpec, CliError> {
 }
 
 fn parse_image(text: &str) -> Result<(WorkloadName, ImageRef), String> {
-    let (service, image) = text.split_once('=').ok_or("it is SERVICE=IMAGE, such as web=nginx:1.27")?;
+    let (service, image) = text.split_once('=').ok_or("expected SERVICE=IMAGE, such as web=nginx:1.27")?;
     let service = service.parse().map_err(|wrong| format!("`{service}`: {wrong}"))?;
     let image = image.parse().map_err(|wrong| format!("`{image}`: {wrong}"))?;
     Ok((service, image))

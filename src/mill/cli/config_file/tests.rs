@@ -78,7 +78,7 @@ fn options_that_do_not_fit_the_file_are_refused() {
     let twice = [image("web=a"), image("web=b")].concat();
     for (args, hint) in [
         (FileArgs { images: image("wbe=nginx:2"), ..args.clone() }, "it has: web, migrate"),
-        (FileArgs { images: twice, ..args.clone() }, "leave one"),
+        (FileArgs { images: twice, ..args.clone() }, "remove one"),
         (named(&args, "blog"), "leave `--project` away"),
         (of("/nonexistent/mill.kdl"), "`-f FILE`"),
         (of("/"), "is it a file"),

@@ -209,7 +209,7 @@ impl Here<'_> {
                 let (verb, subject) = match (is_canary, time) {
                     (true, Some(time)) => ("canary", format!("compared with the old replicas for {time}")),
                     (false, Some(time)) => ("watching", format!("for errors, for {time}")),
-                    (_, None) => ("canary", "serves; `mill promote` goes on".to_owned()),
+                    (_, None) => ("canary", "serving; continue with `mill promote`".to_owned()),
                 };
                 self.open(&Key::Trial, verb, subject)
             }
@@ -224,7 +224,8 @@ impl Here<'_> {
             Step::RolledBack { gap_ms, failed } => {
                 self.note_gap(*gap_ms);
                 self.board.rollback_failed |= *failed;
-                let result = if *failed { "the previous version isn't healthy" } else { "all is as before" };
+                let result =
+                    if *failed { "the previous version isn't healthy" } else { "previous state restored" };
                 let row = self.row(Key::Rollback, "rollback", result.into());
                 self.end(&Key::Rollback, Row { mood: RowStyle::Bad, ..row })
             }

@@ -101,16 +101,15 @@ pub(crate) async fn follow(
         };
         match heard {
             Ok(StreamEvent::Item(progress)) => view.show(ui, &progress)?,
-            Ok(StreamEvent::Lost { .. }) => view.write(ui, "  connection lost; trying to get it back")?,
+            Ok(StreamEvent::Lost { .. }) => view.write(ui, "  connection lost; reconnecting")?,
             Ok(StreamEvent::Reset(reset)) => view.write(ui, &format!("  {}", reset.message))?,
             Ok(StreamEvent::End) => break,
             Err(error) => {
                 view.clear();
                 let id = deploy.id;
                 let mut error = CliError::from(error);
-                error.hint = Some(format!(
-                    "the deploy goes on without you: `mill deploy --attach {id}` returns to it"
-                ));
+                error.hint =
+                    Some(format!("the deploy continues; follow it with `mill deploy --attach {id}`"));
                 return Err(error);
             }
         }
@@ -216,8 +215,12 @@ impl View {
     fn leave(&mut self, deploy: &Deploy) -> CliError {
         self.clear();
         let (project, id) = (&deploy.project, deploy.id);
-        CliError::new(Exit::Interrupted, format!("left deploy {project} #{id}; it goes on")).hint(format!(
-            "`mill deploy --attach {id}` returns to it, `mill deploy --cancel {id}` calls it off"
+        CliError::new(
+            Exit::Interrupted,
+            format!("detached from deploy {project} #{id}, which is still running"),
+        )
+        .hint(format!(
+            "follow it with `mill deploy --attach {id}`, or cancel it with `mill deploy --cancel {id}`"
         ))
     }
 }

@@ -14,12 +14,9 @@ use crate::cli::ui::duration;
 pub(crate) fn outcome(deploy: &Deploy, board: &Board) -> Result<String, CliError> {
     let (project, id) = (&deploy.project, deploy.id);
     let Some((outcome, took)) = board.finished() else {
-        return Err(CliError::new(
-            Exit::Failed,
-            format!("what became of deploy {project} #{id} isn't known"),
-        )
-        .because("its progress ended without an outcome")
-        .hint(format!("`mill inspect '#{id}'` shows how it stands")));
+        return Err(CliError::new(Exit::Failed, format!("the result of deploy {project} #{id} is unknown"))
+            .because("its progress ended without an outcome")
+            .hint(format!("`mill inspect '#{id}'` shows its status")));
     };
     match outcome {
         Outcome::Succeeded => Ok(done(deploy, board, *took)),
@@ -39,8 +36,10 @@ pub(crate) fn outcome(deploy: &Deploy, board: &Board) -> Result<String, CliError
         .hint(format!("`mill inspect '#{id}'` shows the service and the reason"))),
         Outcome::Cancelled => {
             let error = CliError::new(Exit::Failed, format!("deploy {project} #{id} was cancelled"))
-                .because("it was cancelled; what it had changed is as before")
-                .hint(format!("`mill events` shows who; `mill history {project}` what runs now"));
+                .because("it was cancelled, and its changes were rolled back")
+                .hint(format!(
+                    "`mill events` shows who cancelled it; `mill history {project}` shows the current deploy"
+                ));
             Err(CliError { cancelled: true, ..error })
         }
         Outcome::Replaced { by } => {
@@ -105,9 +104,7 @@ fn failed(deploy: &Deploy, board: &Board, services: &[FailedService]) -> CliErro
     }
     let hint = services.iter().find_map(|service| service.hint.clone()).unwrap_or_else(|| {
         let first = services.first().map_or_else(String::new, |service| format!("/{}", service.name));
-        format!(
-            "`mill logs {project}{first} --all` shows all that it wrote; deploy again when it is put right"
-        )
+        format!("check the logs with `mill logs {project}{first} --all`, fix the cause and deploy again")
     });
     error.hint(hint)
 }

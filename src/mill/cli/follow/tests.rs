@@ -298,7 +298,7 @@ async fn a_deploy_that_someone_else_ended_says_so() {
         assert!(error.hint.is_some());
     }
     let error = Server::that_tells(&[]).follow(&mut Screen::default(), Action::Deploy).await.unwrap_err();
-    assert!(error.message.contains("isn't known"), "{error:?}");
+    assert!(error.message.contains("is unknown"), "{error:?}");
 }
 
 #[tokio::test]
@@ -318,7 +318,7 @@ async fn a_lost_connection_costs_a_line_and_no_event() {
     server.follow(&mut screen, Action::Deploy).await.unwrap();
     let mut whole = Screen::default();
     Server::that_tells(&rollout()).follow(&mut whole, Action::Deploy).await.unwrap();
-    assert_eq!(screen.talk().replace("  connection lost; trying to get it back\n", ""), whole.talk());
+    assert_eq!(screen.talk().replace("  connection lost; reconnecting\n", ""), whole.talk());
     assert_ne!(screen.talk(), whole.talk());
     assert_eq!(screen.data(), whole.data());
 }

@@ -39,7 +39,7 @@ pub(super) async fn show(
     };
     let deployed = api.services().await?;
     let width = spec.services.iter().map(|service| service.name.as_str().len()).max().unwrap_or_default();
-    writeln!(ui.data, "\n{} runs, after {}", spec.name, duration(took))?;
+    writeln!(ui.data, "\n{} is running (took {})", spec.name, duration(took))?;
     for service in &spec.services {
         let running = deployed
             .iter()
@@ -50,15 +50,19 @@ pub(super) async fn show(
             writeln!(ui.data, "  {:width$}  {address}", if index == 0 { service.name.as_str() } else { "" })?;
         }
     }
-    ui.say(&format!("`mill logs -f project:{}` follows it, `mill down` stops it", spec.name))?;
+    ui.say(&format!(
+        "follow the logs with `mill logs -f project:{}`; stop the project with `mill down`",
+        spec.name
+    ))?;
     let has_name =
         spec.services.iter().flat_map(|service| &service.routes).any(|route| route.host != ANY_HOST);
     let is_website =
         |service: &&ServiceSpec| !service.routes.is_empty() || service.listen.iter().any(is_http);
     match spec.services.iter().find(is_website).filter(|_| !has_name && deployment.compose.is_some()) {
-        Some(service) => {
-            ui.say(&format!("a name with HTTPS: `x-mill: {{route: shop.example.com}}` at `{}`", service.name))
-        }
+        Some(service) => ui.say(&format!(
+            "for a domain with HTTPS, add `x-mill: {{route: shop.example.com}}` to `{}`",
+            service.name
+        )),
         None => Ok(()),
     }
 }

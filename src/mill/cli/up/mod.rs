@@ -115,22 +115,26 @@ fn heading(deployment: &Deployment) -> String {
 
 /// Connects to the cluster, and makes one if this machine's daemon has none.
 async fn connect(ui: &mut Ui<'_>, args: &UpArgs) -> Result<Api, CliError> {
-    let no_cluster = |error: CliError| {
-        match error.exit {
-        Exit::Unreachable => error.hint("`systemctl start mill` or `mill dev &` starts a daemon here; `mill login https://HOST:4400` uses another machine's"),
+    let no_cluster = |error: CliError| match error.exit {
+        Exit::Unreachable => error.hint(
+            "start a daemon with `systemctl start mill` or `mill dev &`, or connect to a remote cluster \
+         with `mill login https://HOST:4400`",
+        ),
         _ => error,
-    }
     };
     let api = args.reach.api().map_err(no_cluster)?;
     let is_local = matches!(args.reach.way()?, ConnectionTarget::Socket(_));
     if is_local && api.daemon().await.map_err(init::unanswered)?.state == DaemonState::Idle {
-        ui.confirm("This machine belongs to no cluster. Make it a cluster of one?", args.yes).map_err(
+        ui.confirm("This machine belongs to no cluster. Create a single-node cluster?", args.yes).map_err(
             |error| {
-                error.hint("`mill up --yes` or `mill init` makes one; `mill join HOST:4400` joins another")
+                error.hint("create a cluster with `mill up --yes` or `mill init`, or join one with `mill join HOST:4400`")
             },
         )?;
         let (answer, contexts) = init::create(&api, &InitRequest::default()).await?;
-        ui.say(&format!("{} is a cluster now; `mill token create --join` lets others in", answer.node))?;
+        ui.say(&format!(
+            "created a cluster on {}; to add nodes, run `mill token create --join`",
+            answer.node
+        ))?;
         init::keep_token(ui, &contexts, &answer)?;
     }
     Ok(api)

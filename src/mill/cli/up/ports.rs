@@ -44,7 +44,7 @@ pub(super) async fn check(
             Exit::Failed,
             format!("{} is deployed, but port {} isn't open", spec.name, closed.port),
         )
-        .hint("stop the program that has the port, and the node opens it; or publish another port");
+        .hint("publish another port, or stop the process that uses this one; the node then opens it automatically");
         return Err(reasons.fold(error, CliError::because));
     }
     for reason in reasons {

@@ -36,7 +36,7 @@ impl KnownWarnings {
         new.iter().try_for_each(|warning| ui.say(&render(warning, &ui.talk_terminal)))?;
         match (new.len(), old.len()) {
             (0, 0) => Ok(()),
-            (_, 0) => ui.say("`mill plan` explains each warning, with a way out"),
+            (_, 0) => ui.say("`mill plan` explains each warning and how to fix it"),
             (_, old) => ui.say(&format!("`mill plan` shows {} of earlier runs", count(old, "warning"))),
         }
     }
