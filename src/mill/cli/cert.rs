@@ -167,7 +167,7 @@ pub(crate) async fn run(ui: &mut Ui<'_>, api: &Api, args: &CertArgs) -> Result<(
         CertCommand::Remove(args) => {
             api.remove_certificate(&args.host).await?;
             ui.answer(&json!({ "removed": args.host }), |_, _| {
-                format!("{} has no certificate of your own any more\n", args.host)
+                format!("removed the custom certificate of {}\n", args.host)
             })
         }
         CertCommand::Issuer(args) => issuer(ui, api, args).await,
@@ -219,13 +219,13 @@ fn read_pem(path: &Path) -> Result<String, CliError> {
     read_text(path).map_err(|error| {
         CliError::usage(format!("{} can't be read", path.display()))
             .source(&error)
-            .hint("is it a file in PEM, and whose is it? `openssl` converts DER and PKCS #12")
+            .hint("check that the file is readable and in PEM format; `openssl` converts DER and PKCS #12")
     })
 }
 
 async fn rotate(ui: &mut Ui<'_>, api: &Api, args: &RotateCaArgs) -> Result<(), CliError> {
     let keep = humantime::format_duration(args.keep);
-    ui.confirm(&format!("Give the cluster another CA, and trust the one before for {keep}?"), args.yes)?;
+    ui.confirm(&format!("Rotate the cluster CA, and keep trusting the old one for {keep}?"), args.yes)?;
     let keep_ms = Some(u64::try_from(args.keep.as_millis()).unwrap_or(u64::MAX));
     let rotated = api.rotate_ca(&RotateCa { keep_ms }).await?;
     ui.answer(&rotated, |rotated, _| {
@@ -281,7 +281,7 @@ fn hosts(routes: &[HostRoute], terminal: &Terminal) -> String {
             (Some(exemption), _) => row.cell(format!("none: {exemption}")),
             (None, Some(failure)) => {
                 let again = ahead(failure.retry_at, terminal.now);
-                row.painted(Colour::Red, format!("failed: {}; tried again {again}", failure.reason))
+                row.painted(Colour::Red, format!("failed: {}; next attempt {again}", failure.reason))
             }
             (None, None) if certificate.until.is_none() => row.cell("under way"),
             (None, None) => row.cell(""),

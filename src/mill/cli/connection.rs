@@ -133,8 +133,8 @@ impl ConnectionArgs {
         }
         of_context(None, env).map_err(|error| match error.exit {
             Exit::Unreachable if (around.exists)(socket) => {
-                CliError::new(Exit::Unreachable, "the daemon of this machine is root's to ask")
-                    .because(format!("{SOCKET} is there, you aren't root, and no context says another way"))
+                CliError::new(Exit::Unreachable, "permission denied: the local daemon accepts only root")
+                    .because(format!("{SOCKET} exists, but you aren't root and have no current context"))
                     .hint("try again with sudo, or `mill login https://HOST:4400`")
             }
             _ => error,
@@ -150,8 +150,8 @@ pub(crate) fn unheeded(context: &str) -> Option<String> {
 fn told_of(context: &str, way: ConnectionTarget) -> Option<String> {
     let ConnectionTarget::Socket(socket) = way else { return None };
     Some(format!(
-        "here commands go to this machine's daemon all the same, at {}: `--context {context}`, or MILL_CONTEXT={context}, \
-         sends them there",
+        "commands still use the local daemon at {}; to use the context, pass `--context {context}` \
+         or set MILL_CONTEXT={context}",
         socket.display()
     ))
 }
@@ -166,7 +166,7 @@ fn remote(addr: &str, env: &dyn Fn(&str) -> Option<String>) -> Result<Connection
         read_text(Path::new(&path)).map_err(|error| {
             CliError::usage(format!("MILL_TOKEN_FILE names {path}, which can't be read"))
                 .source(&error)
-                .hint("whose is it?")
+                .hint("check the file's path and permissions")
         })
     };
     let token = match (env("MILL_TOKEN"), env("MILL_TOKEN_FILE")) {
@@ -179,7 +179,9 @@ fn remote(addr: &str, env: &dyn Fn(&str) -> Option<String>) -> Result<Connection
         }
     };
     let token = token.parse().map_err(|wrong: mill_api::token::TokenError| {
-        CliError::usage("the token can't be used").source(&wrong).hint("copy it again, all of it")
+        CliError::usage("the token can't be used")
+            .source(&wrong)
+            .hint("check that you copied the whole token")
     })?;
     Ok(ConnectionTarget::Remote { address, others: vec![], token })
 }
@@ -191,14 +193,14 @@ fn of_context(
     let path = contexts::path(env)?;
     let contexts = Contexts::load(&path)?;
     let Some(name) = name.or(contexts.current.as_ref()) else {
-        return Err(CliError::new(Exit::Unreachable, "no cluster is known here")
-            .because(format!("there is no daemon's socket at {SOCKET} and no context in {}", path.display()))
-            .hint("`mill dev` starts one here; `mill login https://HOST:4400` uses another machine's"));
+        return Err(CliError::new(Exit::Unreachable, "no cluster is configured")
+            .because(format!("there is no daemon socket at {SOCKET} and no context in {}", path.display()))
+            .hint("start a local cluster with `mill dev`, or connect to a remote one with `mill login https://HOST:4400`"));
     };
     let Some(context) = contexts.contexts.get(name) else {
         let known: Vec<&str> = contexts.contexts.keys().map(String::as_str).collect();
         let hint = match known.as_slice() {
-            [] => "there is none yet: `mill login URL` makes one, and `mill init` its cluster's".to_owned(),
+            [] => "no contexts exist yet: `mill login URL` or `mill init` creates one".to_owned(),
             _ => format!("there are: {}", known.join(", ")),
         };
         return Err(CliError::usage(format!("there is no context `{name}`"))
@@ -208,7 +210,7 @@ fn of_context(
     let address = context.url.parse().map_err(|wrong: mill_api::client::AddressError| {
         CliError::usage(format!("context `{name}` can't be used"))
             .source(&wrong)
-            .hint(format!("put its `url` right in {}", path.display()))
+            .hint(format!("fix its `url` in {}", path.display()))
     })?;
     let others = context.others.iter().filter_map(|url| url.parse().ok()).collect();
     Ok(ConnectionTarget::Remote { address, others, token: context.token.clone() })
@@ -327,7 +329,7 @@ mod tests {
                 World::new(true, true).with("MILL_ADDR", "a").with("MILL_TOKEN", "x"),
                 none(),
                 Exit::Usage,
-                "copy it again",
+                "the whole token",
             ),
             (World::new(true, true).with("MILL_ADDR", "http://a"), none(), Exit::Usage, "https://"),
         ] {

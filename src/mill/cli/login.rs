@@ -72,9 +72,9 @@ pub(crate) async fn login(ui: &mut Ui<'_>, args: &LoginArgs) -> Result<(), CliEr
     if let Some(name) = &args.name {
         context::check_name(name)?;
         if contexts.contexts.get(name).is_some_and(|other| !other.is_at(&url)) {
-            return Err(CliError::usage(format!("context `{name}` is another cluster's"))
-                .because("its address is another one")
-                .hint(format!("take another name, or forget that one: `mill logout {name}`")));
+            return Err(CliError::usage(format!("context `{name}` belongs to another cluster"))
+                .because("the context has a different address")
+                .hint(format!("choose another name, or remove the context with `mill logout {name}`")));
         }
     }
     let (option, variable) = ("--token-file", "MILL_TOKEN");
@@ -101,13 +101,15 @@ pub(crate) async fn login(ui: &mut Ui<'_>, args: &LoginArgs) -> Result<(), CliEr
 /// A token as it was typed.
 fn token(text: &str) -> Result<Token, CliError> {
     let token: Token = text.parse().map_err(|wrong: mill_api::token::TokenError| {
-        CliError::usage("the token can't be used").source(&wrong).hint("copy it again, all of it")
+        CliError::usage("the token can't be used")
+            .source(&wrong)
+            .hint("check that you copied the whole token")
     })?;
     match token.kind {
         TokenKind::Api => Ok(token),
         TokenKind::Join => Err(CliError::usage("the token can't be used")
-            .because("it is one for machines that join the cluster")
-            .hint("`mill token create`, as root on a node, makes one for people")),
+            .because("it is a join token, which can only add nodes")
+            .hint("create an API token with `mill token create`, as root on a node")),
     }
 }
 
@@ -139,7 +141,7 @@ pub(crate) fn forget(ui: &mut Ui<'_>, path: &Path, name: Option<&str>) -> Result
     let Some(name) = name.map(str::to_owned).or_else(|| contexts.current.clone()) else {
         return Err(CliError::usage("no context is in use")
             .because(format!("{} names none", path.display()))
-            .hint("`mill context list` shows those that there are; name one"));
+            .hint("specify a context from `mill context list`"));
     };
     let removed = Contexts::change(path, |contexts| {
         contexts.current.take_if(|current| *current == name);
@@ -148,9 +150,7 @@ pub(crate) fn forget(ui: &mut Ui<'_>, path: &Path, name: Option<&str>) -> Result
     if removed.is_none() {
         return Err(context::no_such(&contexts, &name));
     }
-    ui.say(&format!(
-        "context `{name}` is forgotten; its token still opens, until it is revoked: `mill token revoke`"
-    ))
+    ui.say(&format!("context `{name}` is removed; its token stays valid until you run `mill token revoke`"))
 }
 
 #[cfg(test)]
@@ -188,7 +188,7 @@ mod tests {
         forget(&mut screen.ui(), &path, None).unwrap();
         let left = Contexts::load(&path).unwrap();
         assert_eq!((left.current, left.contexts.len()), (None, 1));
-        assert!(screen.talk().contains("`b` is forgotten"));
+        assert!(screen.talk().contains("`b` is removed"));
         assert_eq!(forget(&mut screen.ui(), &path, None).unwrap_err().exit, Exit::Usage);
         let error = forget(&mut screen.ui(), &path, Some("c")).unwrap_err();
         assert!(error.hint.unwrap().contains("there are: a"));

@@ -24,7 +24,7 @@ pub(crate) async fn run(ui: &mut Ui<'_>, api: &Api) -> Result<(), CliError> {
     let routes = api.routes().await?;
     let ports = if ui.json { vec![] } else { or_none(api.ports().await)? };
     if ports.is_empty() {
-        return ui.list(&routes, "no routes; `route \"HOST\"` in a service's config makes one", list);
+        return ui.list(&routes, "no routes; add `route \"HOST\"` to a service's config", list);
     }
     ui.answer(&routes, |routes, terminal| match routes.is_empty() {
         true => list_ports(&ports, terminal),

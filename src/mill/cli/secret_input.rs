@@ -34,10 +34,8 @@ impl SecretSource<'_> {
             (None, None) if ui.asks.is_some() => typed(ui, what)?,
             (None, None) => {
                 return Err(CliError::usage(format!("there is no {what}"))
-                    .because("it would be asked for, and there is no terminal here")
-                    .hint(format!(
-                        "`{option}` takes it from a file or from stdin, {variable} from the environment"
-                    )));
+                    .because("there is no terminal to prompt for it")
+                    .hint(format!("use `{option}` to read it from a file or stdin, or set {variable}")));
             }
         };
         self.without_line_end(&text)
@@ -79,7 +77,7 @@ impl SecretSource<'_> {
     fn unreadable(&self, name: &str, error: &io::Error) -> CliError {
         CliError::usage(format!("the {} can't be read from {name}", self.what))
             .source(error)
-            .hint("whose is it?")
+            .hint("check the file's path and permissions")
     }
 }
 

@@ -102,7 +102,7 @@ impl TokenArgs {
 fn parse_role(text: &str) -> Result<RoleName, String> {
     let found = RoleName::ALL.into_iter().find(|role| role.as_str() == text);
     match found {
-        Some(RoleName::Join) => Err("`--join` makes a token for machines".to_owned()),
+        Some(RoleName::Join) => Err("use `--join` to create a join token".to_owned()),
         Some(role) => Ok(role),
         None => Err("a role is viewer, deployer, admin or metrics".to_owned()),
     }
@@ -126,9 +126,9 @@ async fn create(ui: &mut Ui<'_>, api: &Api, args: &CreateArgs) -> Result<(), Cli
     // Without a role it is one for machines: clap asks for one of both.
     let role = args.role.unwrap_or(RoleName::Join);
     if role != RoleName::Deployer && !args.projects.is_empty() {
-        return Err(CliError::usage(format!("a {role} can't be held to projects"))
-            .because("only deployers are")
-            .hint("leave `--project` away, or make it `--role deployer`"));
+        return Err(CliError::usage(format!("the {role} role can't be restricted to projects"))
+            .because("only deployer tokens can be project-scoped")
+            .hint("omit `--project`, or use `--role deployer`"));
     }
     let request = CreateToken {
         role,
@@ -142,9 +142,10 @@ async fn create(ui: &mut Ui<'_>, api: &Api, args: &CreateArgs) -> Result<(), Cli
     match (ui.json, args.join) {
         (true, _) => Ok(()),
         (false, true) => ui.say(
-            "it isn't shown again; type the last line on the other machine, as root: it asks for the token",
+            "the token isn't shown again; run the join command as root on the new machine, and \
+             enter the token at the prompt",
         ),
-        (false, false) => ui.say("it isn't shown again; `mill login URL` takes it"),
+        (false, false) => ui.say("the token isn't shown again; use it with `mill login URL`"),
     }
 }
 

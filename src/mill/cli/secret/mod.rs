@@ -178,7 +178,10 @@ async fn set(ui: &mut Ui<'_>, api: &Api, args: &SetArgs) -> Result<(), CliError>
     let value = match (&args.value, &args.file) {
         (Some(text), _) if text == "-" => value::from_stdin()?,
         (Some(text), _) => {
-            ui.say("warning: a value on the command line can be read by others on this machine; `-`, `--file` or no value at all (it is asked for) keep it")?;
+            ui.say(
+                "warning: other local users can see a value on the command line; use `-` or `--file`, \
+             or omit the value to be prompted",
+            )?;
             value::of_text(text)?
         }
         (None, Some(file)) => value::from_file(file)?,
@@ -225,7 +228,7 @@ async fn list(ui: &mut Ui<'_>, api: &Api) -> Result<(), CliError> {
 
 async fn delete(ui: &mut Ui<'_>, api: &Api, args: &DeleteArgs) -> Result<(), CliError> {
     let secret = args.which.known(&api.secrets().await?)?;
-    ui.confirm(&format!("Delete the secret {secret} in all its versions?"), args.yes)?;
+    ui.confirm(&format!("Delete all versions of the secret {secret}?"), args.yes)?;
     let deleted = api.delete_secret(&secret).await?;
     ui.answer(&deleted, |deleted, _| format!("deleted {}\n", deleted.secret))
 }
@@ -246,7 +249,8 @@ async fn roll(
         result = result.and(follow::begun(ui, api, deploy, detach).await);
     }
     for refused in rolled.refused {
-        let mut error = CliError::new(Exit::Refused, format!("{secret} is set, and not everywhere in use"));
+        let mut error =
+            CliError::new(Exit::Refused, format!("{secret} is set, but its rollout is incomplete"));
         error = error.because(refused.message);
         if let Some(hint) = refused.hint {
             error = error.because(hint);
@@ -274,7 +278,7 @@ fn render_set(done: &SecretSet, roll: bool) -> String {
     if !roll && used_by.iter().any(|user| user.version != Some(*version)) {
         let _ = writeln!(
             text,
-            "what runs is as before: the next deploy brings it, or `mill secret roll {secret}`"
+            "running services are unchanged until the next deploy or `mill secret roll {secret}`"
         );
     }
     text

@@ -35,10 +35,10 @@ pub(super) fn asked_for(ui: &mut Ui<'_>, secret: &SecretId) -> Result<Value, Cli
             .hint("`-` reads it from stdin, `--file FILE` from a file"));
     }
     let first = hidden::ask(ui, &format!("Value of {secret}: "))?;
-    let second = hidden::ask(ui, "Once more: ")?;
+    let second = hidden::ask(ui, "Repeat the value: ")?;
     match first == second {
-        true => fit(first, "what was typed"),
-        false => Err(CliError::usage("the two differ").because("nothing was set").hint("try again")),
+        true => fit(first, "the input"),
+        false => Err(CliError::usage("the two values differ").because("nothing was set").hint("try again")),
     }
 }
 
@@ -57,10 +57,10 @@ fn fit(value: Value, from: &str) -> Result<Value, CliError> {
         Err(CliError::usage(format!("{from} can't be a secret's value")).because(why).hint(hint))
     };
     match value.expose().len() {
-        0 => refused("it is empty".to_owned(), "did the pipe or the file have anything in it?"),
+        0 => refused("it is empty".to_owned(), "check that the pipe or file isn't empty"),
         length if length > SECRET_BYTES_MAX => refused(
             format!("a secret has at most {} KiB", SECRET_BYTES_MAX >> 10),
-            "a larger file belongs into an image or a volume",
+            "put larger files in an image or a volume",
         ),
         _ => Ok(value),
     }
@@ -69,7 +69,7 @@ fn fit(value: Value, from: &str) -> Result<Value, CliError> {
 fn unreadable(name: &str, error: &io::Error) -> CliError {
     CliError::usage(format!("{name} can't be read"))
         .source(error)
-        .hint("is it the right file, and whose is it?")
+        .hint("check the file's path and permissions")
 }
 
 #[cfg(test)]

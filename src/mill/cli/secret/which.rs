@@ -63,12 +63,14 @@ impl WhichArgs {
             (Some(first), Some(second)) => {
                 let others = known.map(|known| format!(", `{known}`")).collect::<String>();
                 Err(CliError::usage(format!("which `{name}`?"))
-                    .because(format!("there is `{first}`, `{second}`{others}"))
-                    .hint("say `PROJECT/NAME`, `--project PROJECT` or `--shared`"))
+                    .because(format!("it matches `{first}`, `{second}`{others}"))
+                    .hint("specify `PROJECT/NAME`, `--project PROJECT` or `--shared`"))
             }
-            (None, _) if new => Err(CliError::usage(format!("whose is `{name}`?"))
-                .because(format!("there is no secret of that name yet, and no {FILE} here says a project"))
-                .hint("`--project PROJECT` keeps it for one, `--shared` gives it to all")),
+            (None, _) if new => Err(CliError::usage(format!("secret `{name}` needs a scope"))
+                .because(format!(
+                    "the secret doesn't exist yet, and no {FILE} in this directory names a project"
+                ))
+                .hint("use `--project PROJECT` for one project, or `--shared` for all projects")),
             (None, _) => Err(none(name.as_str(), secrets)),
         }
     }
@@ -82,9 +84,9 @@ impl WhichArgs {
             (None, None, true) => Ok(Some(SecretId::shared(name()))),
             (Some(_), None, false) => Ok(Some(self.name.clone())),
             (Some(own), Some(project), _) if own == project => Ok(Some(self.name.clone())),
-            (Some(own), ..) => Err(CliError::usage(format!("`{}` is of project {own}", self.name))
-                .because("the command line says something else too")
-                .hint("say it once: `PROJECT/NAME`, `--project PROJECT` or `--shared`")),
+            (Some(own), ..) => Err(CliError::usage(format!("`{}` belongs to project {own}", self.name))
+                .because("an option specifies a different scope")
+                .hint("use only one of `PROJECT/NAME`, `--project PROJECT` and `--shared`")),
         }
     }
 }
@@ -151,8 +153,8 @@ mod tests {
             ("key", &[], None, true, "--project PROJECT"),
             ("key", &["kex"], None, false, "did you mean `kex`?"),
             ("shop/key", &["key"], None, false, "mill secret list"),
-            ("shop/key -p blog", &[], None, true, "say it once"),
-            ("shop/key --shared", &[], None, true, "say it once"),
+            ("shop/key -p blog", &[], None, true, "use only one"),
+            ("shop/key --shared", &[], None, true, "use only one"),
         ] {
             let error = which(typed).choose(&secrets(known), || Ok(here.cloned()), new).unwrap_err();
             assert!(error.hint.as_ref().unwrap().contains(hint), "{typed} {known:?}: {error:?}");

@@ -215,7 +215,7 @@ impl Ui<'_> {
         let Some(input) = &mut self.asks else {
             return Err(CliError::usage("nothing was done")
                 .because(format!("\"{question}\" needs an answer, and there is no terminal here"))
-                .hint("add `--yes` if you mean it"));
+                .hint("add `--yes` to confirm"));
         };
         write!(self.talk, "{} [y/N] ", self.talk_terminal.escape(question))?;
         self.talk.flush()?;
