@@ -104,7 +104,7 @@ fn missed(task: &Task, bytes: u64) -> CliError {
     CliError::new(Exit::Program(NOT_RUN), format!("{amount} of the output of {id} is missing"))
         .because("its node couldn't write it, or removed it before it was passed on")
         .because(format!("{id} {}{code}", task.state.as_str()))
-        .hint("let it write much into a volume or over the network; `mill exec` passes on all of a program's output")
+        .hint("write large output to a volume or over the network, or use `mill exec`, which never drops output")
 }
 
 fn outcome(task: &Task) -> Result<(), CliError> {
@@ -119,7 +119,7 @@ fn outcome(task: &Task) -> Result<(), CliError> {
             let error = task.reason.iter().fold(error, |error, reason| error.because(reason.clone()));
             let hint = task.hint.clone();
             Err(error.hint(hint.unwrap_or_else(|| {
-                format!("`mill logs {id}` has what it wrote, `mill inspect {id}` all else")
+                format!("see `mill logs {id}` for its output and `mill inspect {id}` for details")
             })))
         }
     }
@@ -204,7 +204,7 @@ impl Following<'_> {
                         unwritten += bytes.len();
                         output.write(bytes, is_error);
                     }
-                    StreamEvent::Lost { .. } => ui.say("connection lost; trying to get it back")?,
+                    StreamEvent::Lost { .. } => ui.say("connection lost; reconnecting")?,
                     StreamEvent::Reset(reset) => {
                         self.missed.get_or_insert_default();
                         ui.say(&reset.message)?;
@@ -253,7 +253,9 @@ impl Following<'_> {
     fn lost(&self, error: ClientError) -> CliError {
         let id = &self.id;
         CliError {
-            hint: Some(format!("it goes on without you: `mill logs -f {id}`, `mill kill {id}`")),
+            hint: Some(format!(
+                "the task continues; follow it with `mill logs -f {id}`, or stop it with `mill kill {id}`"
+            )),
             ..error.into()
         }
     }
@@ -262,12 +264,14 @@ impl Following<'_> {
     async fn interrupted(&mut self, ui: &mut Ui<'_>) -> Result<(), CliError> {
         let id = self.id.clone();
         if self.killed {
-            return Err(CliError::new(Exit::Interrupted, format!("{id} is left to itself"))
-                .because("it was told to stop, and hasn't ended yet")
-                .hint(format!("`mill ps` shows it, `mill logs -f {id}` what it writes")));
+            return Err(CliError::new(Exit::Interrupted, format!("detached from {id}"))
+                .because("the task is still stopping")
+                .hint(format!(
+                    "check its state with `mill ps`, or follow its output with `mill logs -f {id}`"
+                )));
         }
         self.killed = true;
-        ui.say(&format!("stopping {id}; Ctrl-C again leaves it to itself"))?;
+        ui.say(&format!("stopping {id}; press Ctrl-C again to detach"))?;
         match self.api.kill(id.as_str()).await {
             Ok(_) => Ok(()),
             Err(error) => Err(self.lost(error)),

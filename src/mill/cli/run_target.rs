@@ -77,7 +77,7 @@ pub(super) fn find_service(
     }
     let refuse = |message: String, remedy: &str| {
         Err(CliError::new(Exit::Refused, message)
-            .because("the name of a service never means an image")
+            .because("service names take precedence over image names")
             .hint(format!("{remedy}; for the image, write `{typed}:latest`")))
     };
     if here.has_service {

@@ -151,8 +151,8 @@ pub(crate) async fn run(ui: &mut Ui<'_>, args: &BackupArgs) -> Result<(), CliErr
 async fn create(ui: &mut Ui<'_>, api: &Api, args: &CreateArgs) -> Result<(), CliError> {
     let is_directory = args.file.is_dir();
     if args.keep.is_some() && !is_directory {
-        return Err(CliError::usage(format!("{} is no directory", args.file.display()))
-            .because("`--keep` removes older backups from one")
+        return Err(CliError::usage(format!("{} isn't a directory", args.file.display()))
+            .because("`--keep` needs a directory to remove older backups from")
             .hint("name a directory that exists, or leave out `--keep`"));
     }
     let passphrase = passphrase(ui, args.passphrase_file.as_deref())?;
@@ -192,7 +192,7 @@ pub(crate) async fn write_scheduled(socket: &Path, settings: &BackupSettings) ->
     // One that is missing may be a file system that isn't mounted. A new directory would fill the disk below it.
     if !directory.is_dir() {
         let missing = format!("there is no directory {}", directory.display());
-        return Err(CliError::new(Exit::Failed, missing).hint("make it, or mount it"));
+        return Err(CliError::new(Exit::Failed, missing).hint("create or mount the directory"));
     }
     let passphrase = SecretBox::new(passphrase_source(None).read_file(passphrase_file)?);
     write(&Api::local(socket), directory, &passphrase, Some(*keep)).await.map(drop)
@@ -203,7 +203,10 @@ async fn restore(ui: &mut Ui<'_>, api: &Api, args: &RestoreArgs) -> Result<(), C
     if daemon.state != DaemonState::Idle {
         return Err(CliError::new(Exit::Failed, "this machine belongs to a cluster already")
             .because(format!("its data is in {}", daemon.data_dir.display()))
-            .hint("if that is lost or damaged: end the daemon, `mill clean --data`, and start it again"));
+            .hint(
+                "if that cluster is lost or damaged, stop the daemon, run `mill clean --data`, and \
+             start the daemon again",
+            ));
     }
     let passphrase = passphrase(ui, args.passphrase_file.as_deref())?;
     let backup = match (&args.store, &args.file) {
@@ -213,7 +216,8 @@ async fn restore(ui: &mut Ui<'_>, api: &Api, args: &RestoreArgs) -> Result<(), C
         (None, file) => read(file.as_deref().unwrap_or(Path::new("")), &passphrase)?,
     };
     let question = format!(
-        "Make a cluster of this machine, as {} knew it at {}? If nodes of it still run, there are two.",
+        "Restore the cluster on this machine from the backup taken on {} at {}? If any old nodes \
+         are still running, you will have two clusters.",
         backup.node, backup.made_at
     );
     ui.confirm(&question, args.yes)?;
@@ -234,10 +238,10 @@ async fn leads(api: &Api) -> Result<(), CliError> {
             _ if begun.elapsed() >= LEADS_WITHIN => {
                 return Err(CliError::new(
                     Exit::Failed,
-                    "the backup is restored, and the node doesn't lead yet",
+                    "the backup is restored, but the node isn't the leader yet",
                 )
-                .because(format!("it had {} s", LEADS_WITHIN.as_secs()))
-                .hint("`mill doctor` and the daemon's log say more"));
+                .because(format!("timed out after {} s", LEADS_WITHIN.as_secs()))
+                .hint("check `mill doctor` and the daemon's log"));
             }
             _ => sleep(Duration::from_millis(200)).await,
         }
@@ -248,7 +252,7 @@ fn render(restored: &Restoration, _: &Terminal) -> String {
     let removed: Vec<&str> = restored.removed.iter().map(NodeName::as_str).collect();
     let tokens: Vec<String> = restored.tokens.iter().map(ToString::to_string).collect();
     format!(
-        "{} is the cluster's only node, at {}\nremoved: {}\ntokens that are good, for the new address: {}\n\
+        "{} is the cluster's only node, at {}\nremoved: {}\ntokens valid at the new address: {}\n\
          If one of them was revoked after the backup, `mill token revoke` it again. Join tokens are revoked: \
          `mill token create --join` lets other machines join.\n`mill volume list` shows the volumes that wait for their machines, \
          or for `mill volume restore`.\n",
@@ -275,8 +279,8 @@ fn read(file: &Path, passphrase: &SecretBox<String>) -> Result<Backup, CliError>
 fn unopened(error: &BackupFileError) -> CliError {
     let hint = match error {
         BackupFileError::Passphrase { .. } => "type it again",
-        BackupFileError::Damaged { .. } => "take an earlier backup",
-        BackupFileError::Io { .. } => "is it there, and yours to read?",
+        BackupFileError::Damaged { .. } => "use an earlier backup",
+        BackupFileError::Io { .. } => "check the file's path and permissions",
         BackupFileError::NoBackup { .. } | BackupFileError::TooLarge { .. } => {
             "`mill backup create` makes one"
         }
@@ -295,7 +299,7 @@ fn decode(content: &SecretBox<Vec<u8>>) -> Result<Backup, CliError> {
 fn unwritten(error: &BackupFileError) -> CliError {
     CliError::new(Exit::Failed, "the backup wasn't written")
         .because(error_chain(error))
-        .hint("is there room, and may you write there?")
+        .hint("check the free disk space and the directory's permissions")
 }
 
 /// Name of a backup in a directory, such as `mill-c0ffee12-2026-11-21T11-59-48.backup`.

@@ -91,7 +91,11 @@ async fn set(ui: &mut Ui<'_>, api: &Api, args: &SetArgs) -> Result<(), CliError>
     let request = StoreRequest { location: args.location.clone(), passphrase: value(typed.expose()), s3 };
     ui.answer(&api.call(SET_STORE, &(), &request).await?, |store, _| {
         let what = if store.created { "a new repository" } else { "the repository" };
-        format!("backups go to {what} at {}\nKeep the passphrase outside of the cluster: nothing else opens them.\n", store.location)
+        format!(
+            "backups go to {what} at {}\nKeep the passphrase outside the cluster: you need it to \
+         restore them if the cluster is lost.\n",
+            store.location
+        )
     })
 }
 
@@ -109,7 +113,9 @@ fn render(store: &Store, terminal: &Terminal) -> String {
 /// The access key for a bucket. `None` for other stores.
 fn login(ui: &mut Ui<'_>, location: &str) -> Result<Option<S3Login>, CliError> {
     let location = location.parse().map_err(|error| {
-        CliError::usage("this is no store").source(&error).hint("a directory is a path from `/`")
+        CliError::usage("invalid backup store location")
+            .source(&error)
+            .hint("a directory must be an absolute path")
     })?;
     if !matches!(location, Location::S3 { .. }) {
         return Ok(None);
@@ -158,7 +164,7 @@ pub(super) async fn read_state(
             newest.iter().map(|(series, it)| format!("{} ({series}, {})", short_id(&it.id), it.at)).collect();
         match choices.is_empty() {
             true => CliError::new(Exit::Failed, "the store has no backup of a cluster's state")
-                .hint("is it the right place?"),
+                .hint("check the store's location"),
             false => CliError::usage("it isn't clear which backup is meant")
                 .because(format!("the newest of each series are {}", choices.join(", ")))
                 .hint("name one with `--from`"),
@@ -175,8 +181,11 @@ pub(super) async fn read_state(
 async fn ask(access: &StoreAccess, task: StoreTask) -> Result<store::StoreAnswer, CliError> {
     let workers = StoreWorkers { patience: Timings::default().store_stalled_after };
     workers.run(store::StoreRequest { access: access.clone(), task }, Arc::default()).await.map_err(|error| {
-        let hint =
-            if error == StoreError::Passphrase { "type it again" } else { "does this machine reach it?" };
+        let hint = if error == StoreError::Passphrase {
+            "type it again"
+        } else {
+            "check that this machine can reach the store"
+        };
         CliError::new(Exit::Failed, "the store can't be read").source(&error).hint(hint)
     })
 }

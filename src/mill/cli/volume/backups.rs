@@ -96,13 +96,13 @@ pub(super) async fn back_up(ui: &mut Ui<'_>, api: &Api, id: &VolumeId) -> Result
     let status = tokio::select! {
         status = outcome => status?,
         () = interrupted() => {
-            return Err(CliError::new(Exit::Interrupted, "the backup goes on without this command").hint("`mill volume list` shows its outcome"));
+            return Err(CliError::new(Exit::Interrupted, "the backup continues in the background").hint("`mill volume list` shows its outcome"));
         }
     };
     match (&status.failure, &status.last) {
         (None, Some(last)) => ui.answer(&status, |_, _| format!("{id} is backed up as {}\n", short_id(last))),
         (failure, _) => Err(CliError::new(Exit::Failed, format!("{id} wasn't backed up"))
-            .because(failure.as_deref().unwrap_or("the cluster has another store by now"))
+            .because(failure.as_deref().unwrap_or("the cluster's backup store has changed"))
             .hint("its earlier backups are still there")),
     }
 }
@@ -111,7 +111,7 @@ pub(in crate::cli) async fn list(ui: &mut Ui<'_>, api: &Api, args: &ListArgs) ->
     let mut all = api.call(LIST, &(), &()).await?;
     all.retain(|backup| args.volume.is_none() || backup.volume == args.volume);
     all.sort_by(|one, other| one.volume.cmp(&other.volume));
-    ui.list(&all, "no backups; `mill volume backup VOLUME` makes one, and `backup` at a volume in its config does so by a schedule", render)
+    ui.list(&all, "no backups; create one with `mill volume backup VOLUME`, or schedule them with `backup` in the volume's config", render)
 }
 
 fn render(all: &[StoredBackup], terminal: &Terminal) -> String {
@@ -190,7 +190,7 @@ pub(in crate::cli) async fn verify(ui: &mut Ui<'_>, api: &Api, args: &VerifyArgs
                 done.ended_at.unwrap_or_default().since(done.begun_at),
             );
             format!(
-                "{id}: the backup {} is whole; {} read its {} in {}",
+                "{id}: the backup {} is intact; {} read {} in {}",
                 short_id(backup),
                 done.to,
                 space(done.bytes.0),

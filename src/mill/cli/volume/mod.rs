@@ -117,7 +117,7 @@ impl VolumeArgs {
 pub(crate) async fn run(ui: &mut Ui<'_>, api: &Api, args: &VolumeArgs) -> Result<(), CliError> {
     match &args.command {
         VolumeCommand::List(_) => {
-            ui.list(&api.volumes().await?, "no volumes; `volume` in a service's config makes one", list)
+            ui.list(&api.volumes().await?, "no volumes; add `volume` to a service's config", list)
         }
         VolumeCommand::Delete(DeleteArgs { volume, yes, .. }) => {
             ui.confirm(&format!("Delete the volume {volume} and all data in it?"), *yes)?;
@@ -155,7 +155,7 @@ pub(crate) async fn run(ui: &mut Ui<'_>, api: &Api, args: &VolumeArgs) -> Result
             backups::restore(ui, api, &target.volume, request, target.yes).await
         }
         VolumeCommand::Reset(ResetArgs { target: DeleteArgs { volume, yes, .. }, .. }) => {
-            ui.confirm(&format!("Give up all data in the volume {volume}?"), *yes)?;
+            ui.confirm(&format!("Discard all data in the volume {volume}?"), *yes)?;
             let reset = api.call(RESET, volume, &()).await?;
             let fate = match (&reset.cloud, reset.node_removed) {
                 (Some(_), _) => "the provider destroys the data".to_owned(),
@@ -164,7 +164,7 @@ pub(crate) async fn run(ui: &mut Ui<'_>, api: &Api, args: &VolumeArgs) -> Result
             };
             match ui.json {
                 true => ui.answer(&reset, |_, _| String::new()),
-                false => ui.say(&format!("{volume} begins empty with its next user; {fate}")),
+                false => ui.say(&format!("{volume} will be empty when it is next mounted; {fate}")),
             }
         }
     }

@@ -94,7 +94,7 @@ pub(super) async fn finish(
     ui.answer(&done, |done, _| {
         let gap = done
             .gap_ms
-            .map(|gap| format!("; its services were away for {}", duration(Duration::from_millis(gap))));
+            .map(|gap| format!("; its services were down for {}", duration(Duration::from_millis(gap))));
         let what = if done.kind == TransferKind::Move { "is on" } else { "has its new files on" };
         format!(
             "{} {what} {} ({} copied){}\n",
@@ -129,7 +129,7 @@ pub(super) async fn follow(
             _ if transfer.reason.is_some() => {
                 transfer.reason.as_ref().map(|reason| format!("waiting: {reason}"))
             }
-            TransferState::Paused => Some("stopping its users".to_owned()),
+            TransferState::Paused => Some("stopping the services that use the volume".to_owned()),
             TransferState::Copying | TransferState::Copied => None,
         };
         if stage != said || stage.is_none() && said_at.elapsed() >= PROGRESS_EVERY {
@@ -154,8 +154,8 @@ pub(super) async fn follow(
                 Err(error) => return Err(error.into()),
             },
             () = &mut interrupted => {
-                return Err(CliError::new(Exit::Interrupted, "it goes on without this command")
-                    .hint(format!("`mill volume list` shows where {id} is; `mill volume cancel {id}` calls it off")));
+                return Err(CliError::new(Exit::Interrupted, "the operation continues in the background")
+                    .hint(format!("`mill volume list` shows where {id} is; to cancel, run `mill volume cancel {id}`")));
             }
         }
     }
@@ -163,9 +163,11 @@ pub(super) async fn follow(
 
 fn failure(transfer: &Transfer) -> CliError {
     let (what, hint) = match transfer.kind {
-        TransferKind::Move => ("wasn't moved", "it is where it was, with all of its data"),
-        TransferKind::Restore => ("wasn't restored", "it has the data that it had"),
-        TransferKind::Import => ("wasn't imported", "it has the data that it had"),
+        TransferKind::Move => {
+            ("wasn't moved", "the volume is still on its original node, with all of its data")
+        }
+        TransferKind::Restore => ("wasn't restored", "the volume's data is unchanged"),
+        TransferKind::Import => ("wasn't imported", "the volume's data is unchanged"),
         TransferKind::Verify => {
             ("can't be restored from this backup", "`restic check --read-data` examines the whole store")
         }
