@@ -85,7 +85,7 @@ fn canaries(machine: &mut Machine) -> Result<(), Failed> {
 
 fn by_hand(shop: &Shop) -> Result<(), Failed> {
     let deploy = shop.begin("VERSION \"v2\";", "canary=1", &[])?;
-    deploy.says("`mill promote` goes on")?;
+    deploy.says("continue with `mill promote`")?;
     shop.serves(&["v1", "v2"])?;
     let why = shop.mill.run(&["why", "web"])?;
     expect(why.all().contains("mill promote shop"), "a hint at the promotion", &why)?;

@@ -122,8 +122,8 @@ fn slow_deploys(world: &World) -> Result<(), Failed> {
     left.says("starting")?;
     left.interrupt()?;
     let left = left.ended()?;
-    expect(left.code == 130 && left.err.contains("it goes on"), "Ctrl-C leaves", &left)?;
-    expect(left.err.contains("`mill deploy --attach 11` returns to it"), "and says how to return", &left)?;
+    expect(left.code == 130 && left.err.contains("still running"), "Ctrl-C leaves", &left)?;
+    expect(left.err.contains("with `mill deploy --attach 11`"), "and says how to return", &left)?;
     let ran = mill.ok(&["deploy", "--attach", "#11"])?;
     expect(ran.out.contains("deployed shop #11"), "the deploy went on without its client", &ran)?;
     runs(world, "v1", "4", 2)
@@ -219,7 +219,7 @@ fn looking(world: &World) -> Result<(), Failed> {
         (&["inspect", "#1"], "kind: deploy"),
         (&["events"], "deploy_succeeded"),
         (&["actors"], "plane"),
-        (&["doctor"], "it runs and answers"),
+        (&["doctor"], "running and responding"),
     ] {
         let ran = mill.ok(args)?;
         expect(ran.out.contains(says), &format!("`mill {}` says `{says}`", args.join(" ")), &ran)?;

@@ -30,7 +30,7 @@ fn recovery(machine: &mut Machine) -> Result<(), Failed> {
     let last = hosts.all[2].mill.clone();
     until("the question is asked", SETTLES_WITHIN, || {
         let asked = last.run(&["recover"])?;
-        let says = ["2 of 3 voters are needed, and up are node-3", "add `--yes` if you mean it"];
+        let says = ["2 of 3 voters are needed, and up are node-3", "add `--yes` to confirm"];
         Ok(PollResult::at(says.iter().all(|says| asked.err.contains(says)), asked))
     })?;
     let refused = deploy(&hosts.all[2], "\"v2\"")?;

@@ -83,7 +83,7 @@ fn shop(machine: &mut Machine) -> Result<(), Failed> {
     first.mill.ok(&["deploy", "-f", file.to_str().or_fail("a path that is text")?])?;
     until("the failed order shows", SETTLES_WITHIN, || {
         let list = first.mill.ok(&["cert", "list"])?;
-        Ok(PollResult::at(list.out.contains("can't be reached") && list.out.contains("tried again in"), list))
+        Ok(PollResult::at(list.out.contains("can't be reached") && list.out.contains("next attempt"), list))
     })?;
     expect(browse(first, &acme.root, "/").is_err(), "a self-signed certificate isn't trusted", ())?;
 

@@ -56,7 +56,7 @@ fn under_load(machine: &mut Machine) -> Result<(), Failed> {
     survives(&mill, "a move", || {
         let moved = mill.ok(&["volume", "move", VOLUME, &other])?;
         expect(
-            moved.out.contains(&format!("is on {other}")) && moved.out.contains("were away for"),
+            moved.out.contains(&format!("is on {other}")) && moved.out.contains("were down for"),
             "it names the gap",
             &moved,
         )

@@ -31,7 +31,7 @@ pub fn hint(failure: &Failure, alloc: Option<&AllocId>) -> String {
     };
     match failure {
         Failure::Exited { code: 126 | 127 } => {
-            format!("126 and 127 are a shell's word for a command that it can't run; {todo}")
+            format!("a shell exits with 126 or 127 when it can't run a command; {todo}")
         }
         _ => todo,
     }
@@ -52,23 +52,25 @@ pub fn step_hint(cluster: &Cluster, deploy: &Deploy, step: &Step) -> Option<Stri
         }
         StepReason::FetchFailed { failure, .. } => (hint(failure, None), false),
         StepReason::Deadline { obstacle: Some(Obstacle::NoPlace { .. }), .. } => (
-            "ask for less, or make room: `mill nodes` shows what is free, `mill plan` whether it fits"
+            "reserve fewer resources or add capacity: `mill nodes` shows the free capacity, and \
+             `mill plan` checks whether the project fits"
                 .to_owned(),
             false,
         ),
         StepReason::Deadline { obstacle: Some(Obstacle::Pulling { node }), .. } => (
             format!(
-                "is the way from {node} to the registry slow? Only a very large image needs a longer `update deadline=…`"
+                "check the connection from {node} to the registry. Only a very large image needs a \
+                 longer `update deadline=…`"
             ),
             false,
         ),
         StepReason::Deadline { obstacle: None, .. } => {
-            let logs = format!("`mill logs {}/{} --all` shows what it wrote", deploy.project, step.name);
-            (format!("{logs}; if it only needs longer, `update deadline=…` gives it more time"), true)
+            let logs = format!("`mill logs {}/{} --all` shows its logs", deploy.project, step.name);
+            (format!("{logs}; if it needs more time to start, raise `update deadline=…`"), true)
         }
         StepReason::RollbackFailed { .. } => (failed_rollback_hint(deploy, step), false),
         StepReason::Regression(_) => (
-            format!("`mill logs {}/{} --all` shows what the new version wrote", deploy.project, step.name),
+            format!("`mill logs {}/{} --all` shows the logs of the new version", deploy.project, step.name),
             false,
         ),
         StepReason::Dependency { .. }
@@ -78,8 +80,9 @@ pub fn step_hint(cluster: &Cluster, deploy: &Deploy, step: &Step) -> Option<Stri
     };
     let Some(volume) = fresh_volume(cluster, deploy, step).filter(|_| has_run) else { return Some(todo) };
     Some(format!(
-        "{todo}. This was its first start with the volume {volume}, which may now hold half-made data: `mill volume delete {volume}` \
-         before the next deploy starts again from nothing"
+        "{todo}. This was its first start with the volume {volume}, which may now hold partially \
+         initialized data: to start with an empty volume, run `mill volume delete {volume}` before \
+         the next deploy"
     ))
 }
 
@@ -98,7 +101,8 @@ fn failed_rollback_hint(deploy: &Deploy, step: &Step) -> String {
 pub fn volume_hint(project: &ProjectName, unplaceable: &Unplaceable) -> Option<String> {
     let (volume, node, reason) = unplaceable.waits_for_volume()?;
     let reset = format!(
-        "`mill volume restore {project}/{volume}` brings its last backup, or `mill volume reset {project}/{volume}` begins with an empty volume"
+        "`mill volume restore {project}/{volume}` restores its last backup, or \
+         `mill volume reset {project}/{volume}` starts with an empty volume"
     );
     match reason {
         None => Some(format!(

@@ -163,19 +163,17 @@ impl Planner<'_> {
             let parallel = service.update.parallel;
             let all = running <= parallel;
             let message = match all {
-                true => {
-                    "the old replicas stop before the new ones start: nothing serves in between".to_owned()
-                }
+                true => "the old replicas stop before the new ones start, which causes downtime".to_owned(),
                 false => format!("with stop-first up to {parallel} of its replicas are missing at a time"),
             };
             let hint = (all && !service.container.is_exclusive() && !service.container.is_stateful())
-                .then(|| "`update order=\"start-first\"` leaves no gap".to_owned());
+                .then(|| "`update order=\"start-first\"` avoids the gap".to_owned());
             warnings.push(Warning { code: WarningCode::Downtime, diagnostic: None, message, hint });
         }
         if step.canary.is_some() && service.update.promote_after.is_none() {
             let message = "the deploy waits until its canaries are promoted".to_owned();
             let hint = Some(format!(
-                "`mill promote {}` does that; `update promote-after=\"5m\"` needs no user",
+                "run `mill promote {}`, or set `update promote-after=\"5m\"` to promote automatically",
                 self.target.name
             ));
             warnings.push(Warning { code: WarningCode::ManualPromotion, diagnostic: None, message, hint });
@@ -210,18 +208,18 @@ fn refusal(project: &ProjectName, forecast: &Forecast) -> Option<Refusal> {
     let placed: u32 = forecast.placed.values().sum();
     Some(Refusal {
         reason: match placed {
-            0 => "no node can take a replica as things stand".to_owned(),
-            placed => format!("after {placed} no node can take another replica as things stand"),
+            0 => "no node can take a replica right now".to_owned(),
+            placed => format!("after {placed} no node can take another replica right now"),
         },
         nodes: node_refusals(unplaceable),
         hint: Some(match unplaceable.wants_label() {
             Some(label) => {
                 format!(
-                    "a deploy would wait until its deadline for a node that is it: `mill node label NODE {label}`"
+                    "a deploy would wait until its deadline for a matching node: `mill node label NODE {label}`"
                 )
             }
             None => super::failures::volume_hint(project, unplaceable).unwrap_or_else(|| {
-                "a deploy would wait for room until its deadline; ask for less, or make room".to_owned()
+                "a deploy would wait for capacity until its deadline; reserve fewer resources or add capacity".to_owned()
             }),
         }),
     })

@@ -12,7 +12,7 @@ use mill_model::{ClockJump, NodeName, ProjectName, Timestamp};
 
 use super::View;
 
-const WRITES_WAIT: &str = "what runs goes on, writes are refused";
+const WRITES_WAIT: &str = "containers keep running, but writes are refused";
 
 /// An alarm about one subject.
 #[derive(Debug, Clone)]
@@ -48,7 +48,7 @@ pub fn of_node(view: &View<'_>, node: &NodeName) -> Vec<Warning> {
     let jump = |ClockJump { at, by_ms }| {
         let by = humantime::format_duration(Duration::from_millis(i64::unsigned_abs(by_ms) / 1000 * 1000));
         let whither = if by_ms < 0 { "back" } else { "forward" };
-        format!(" {whither} by {by} at {at}; deadlines don't mind")
+        format!(" {whither} by {by} at {at}; deadlines aren't affected")
     };
     let details = [
         (Alarm::LogTrouble, view.trouble.as_ref().map(|trouble| format!(": {WRITES_WAIT}: {trouble}"))),
@@ -120,9 +120,10 @@ pub(crate) fn certificate_problem(problem: &CertificateProblem<'_>, now: Timesta
     let why = match cause {
         ProblemCause::Order(None) => String::new(),
         ProblemCause::Order(Some(reason)) => format!("; the last order failed: {reason}"),
-        ProblemCause::Own => "; it is your own: `mill cert add` replaces it".to_owned(),
+        ProblemCause::Own => "; it is a custom certificate: replace it with `mill cert add`".to_owned(),
         ProblemCause::OwnKeyKnown => {
-            "; it is your own, and a removed node knows its key: `mill cert add` replaces it".to_owned()
+            "; it is a custom certificate, and a removed node knows its key: replace it with `mill cert add`"
+                .to_owned()
         }
     };
     format!("{host} {state}{why}")

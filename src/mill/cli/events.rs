@@ -102,7 +102,7 @@ async fn followed<T: Serialize + DeserializeOwned>(
         };
         match heard {
             StreamEvent::Item(one) => ui.line(&one, render)?,
-            StreamEvent::Lost { .. } => ui.say("connection lost; trying to get it back")?,
+            StreamEvent::Lost { .. } => ui.say("connection lost; reconnecting")?,
             StreamEvent::Reset(reset) => ui.say(&reset.message)?,
             StreamEvent::End => return Ok(()),
         }

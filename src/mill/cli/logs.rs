@@ -127,7 +127,7 @@ pub(crate) async fn run(ui: &mut Ui<'_>, api: &Api, args: &LogsArgs) -> Result<(
                 is_empty = false;
                 begun.complete(chunk).iter().try_for_each(|chunk| shown.write(ui, chunk))?;
             }
-            StreamEvent::Lost { .. } => ui.say("connection lost; trying to get it back")?,
+            StreamEvent::Lost { .. } => ui.say("connection lost; reconnecting")?,
             StreamEvent::Reset(reset) => ui.say(&reset.message)?,
             // Silence could be taken for a command that didn't look.
             StreamEvent::End if is_empty => return ui.say(&nothing(&name, args)),

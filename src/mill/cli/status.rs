@@ -42,7 +42,7 @@ fn render(status: &Status, terminal: &Terminal) -> String {
         let _ = writeln!(text, "{}", terminal.paint(Colour::Cyan, &line));
     }
     let services = match status.services.is_empty() {
-        true => "no services yet: `mill deploy -f FILE` deploys some\n".to_owned(),
+        true => "no services yet: deploy a project with `mill up` or `mill deploy -f FILE`\n".to_owned(),
         false => services::render(&status.services, terminal),
     };
     let tables = format!("{}\n{services}", nodes::render(&status.nodes, terminal));

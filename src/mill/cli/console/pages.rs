@@ -225,7 +225,7 @@ fn follow<'a, T: StreamItem + 'a>(
         Ok(StreamEvent::Item(item)) => Update::Line(render(&item)),
         Ok(StreamEvent::Reset(reset)) => Update::Line(reset.message),
         Ok(StreamEvent::Lost { .. } | StreamEvent::End) => {
-            Update::Line("connection lost; trying to get it back".to_owned())
+            Update::Line("connection lost; reconnecting".to_owned())
         }
         Err(error) => Update::Page(Err(describe(error))),
     };
