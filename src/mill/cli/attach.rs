@@ -171,11 +171,7 @@ impl Following<'_> {
 
     /// Says what it waits for, if that is news.
     fn tell_wait(&mut self, ui: &mut Ui<'_>, task: &Task) -> Result<(), CliError> {
-        let about = match (&task.pulling, &task.reason) {
-            (Some(pulling), _) => format!("{}: pulling {pulling}", self.id),
-            (None, Some(reason)) => format!("{} waits: {reason}", self.id),
-            (None, None) => return Ok(()),
-        };
+        let Some(about) = waiting_line(task) else { return Ok(()) };
         let is_news = |(at, said): &(Instant, String)| *said != about && at.elapsed() >= SAY_EVERY;
         if self.said.as_ref().is_none_or(is_news) {
             ui.say(&about)?;
@@ -279,6 +275,17 @@ impl Following<'_> {
     }
 }
 
+/// Describes why a task hasn't started. Once it has ended, its reason describes the end instead.
+fn waiting_line(task: &Task) -> Option<String> {
+    if task.state != TaskState::Waiting {
+        return None;
+    }
+    match &task.pulling {
+        Some(pulling) => Some(format!("{}: pulling {pulling}", task.id)),
+        None => task.reason.as_ref().map(|reason| format!("{} waits: {reason}", task.id)),
+    }
+}
+
 /// The next event, or after a pause if there is no room for it.
 async fn take(
     stream: &mut EventStream<LogChunk>,
@@ -311,6 +318,14 @@ mod tests {
 
     use super::*;
     use crate::cli::fixtures;
+
+    #[test]
+    fn task_that_ended_between_two_polls_is_not_reported_as_waiting() {
+        let task = Task { reason: Some("reason".to_owned()), pulling: None, ..fixtures::tasks().remove(0) };
+        let line = |state| waiting_line(&Task { state, ..task.clone() });
+        assert_eq!(line(TaskState::Waiting), Some(format!("{} waits: reason", task.id)));
+        assert_eq!(line(TaskState::Failed), None);
+    }
 
     #[test]
     fn the_command_ends_as_its_program_did_and_says_what_that_did_not_say() {
