@@ -80,6 +80,11 @@ fn upgraded(hosts: &mut Hosts, new: &Path) -> Result<(), Failed> {
 
     upgrade(&mut hosts.all[0], new).or_fail("the first")?;
     expect(lives(hosts)? == ran, "an upgrade restarts nothing", lives(hosts)?)?;
+    let version = hosts.all[0].mill.json(&["version"])?.text("/client")?.to_owned();
+    until("an old node lists both versions", SETTLES_WITHIN, || {
+        let nodes = hosts.all[1].mill.json(&["nodes"])?;
+        Ok(PollResult::at(nodes.is("/0/version", &version) && nodes.is("/1/version", "0.1.0"), nodes))
+    })?;
     let before = level(&hosts.all[0])?;
     deploys(hosts, 0, "v1").or_fail("by way of the new one")?;
     deploys(hosts, 1, "v2").or_fail("by way of an old one")?;

@@ -14,6 +14,9 @@ use std::process::ExitCode;
 
 use cli::{CliError, Exit, Invocation};
 
+/// The version, with the commit as SemVer build metadata.
+const VERSION: &str = env!("MILL_BUILD_VERSION");
+
 fn main() -> ExitCode {
     if std::env::args_os().skip(1).eq([mill_drivers::store::WORKER_COMMAND]) {
         mill_drivers::host::work_in_background();

@@ -84,11 +84,15 @@ fn pack(house: &Workspace, binary: &Binary, output: &Path, options: &[&str]) -> 
     manual(binary)?;
     let folder = house.target.join("debian");
     fs::create_dir_all(&folder).about(&folder)?;
+    // dpkg orders versions by their text, so the commit's time comes before its hash.
+    let commit = house.commit("+git%ct.%h").unwrap_or_default();
+    let version = format!("{}{commit}-1", env!("CARGO_PKG_VERSION"));
     // The linker has stripped the binary.
     install::deb(house)
         .within(&house.top)
         .args(["--package", "mill", "--no-build", "--no-strip", "--output"])
         .args([output])
+        .args(["--deb-version", &version])
         .args(options)
         .run()
 }

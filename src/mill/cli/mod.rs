@@ -75,6 +75,7 @@ mod undeploy;
 mod unknown_command;
 mod unseal;
 mod up;
+mod version;
 mod volume;
 mod why;
 mod workload;
@@ -115,7 +116,7 @@ const PROGRAM: &str = "mill";
 #[derive(Debug, Parser)]
 #[command(
     name = PROGRAM,
-    version,
+    version = crate::VERSION,
     max_term_width = 100,
     after_help = exit::HELP,
     subcommand_required = true,
@@ -223,6 +224,7 @@ enum Command {
     Halt(Box<daemon::DaemonArgs>),
     Doctor(doctor::DoctorArgs),
     Clean(CleanArgs),
+    Version(version::VersionArgs),
     #[command(alias = "completion")]
     Completions(complete::CompletionsArgs),
     #[command(hide = true)]
@@ -388,6 +390,7 @@ async fn run_on(ui: &mut ui::Ui<'_>, command: &Command) -> Result<(), CliError> 
         Command::Doctor(args) => doctor::run(ui, args).await,
         Command::Clean(args) => clean::clean(ui, args).await,
         Command::Completions(args) => complete::run(ui, args),
+        Command::Version(args) => version::run(ui, args).await,
         Command::Man(args) => man::run(args),
         Command::Init(args) => init::run(ui, args).await,
         Command::Join(args) => join::run(ui, args).await,

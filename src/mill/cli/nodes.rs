@@ -36,7 +36,7 @@ pub(crate) fn render(nodes: &[Node], terminal: &Terminal) -> String {
         ("SINCE", Align::Left),
         ("LABELS", Align::Left),
     ])
-    .spare(&["VERSION", "USED", "ROLES", "ADDRESS", "ALLOCS"]);
+    .spare(&["USED", "ROLES", "ADDRESS", "ALLOCS", "SINCE", "VERSION"]);
     for node in nodes {
         let colour = match node.state {
             NodeState::Ready => Colour::Green,

@@ -22,7 +22,7 @@ const GROUPS: [(&str, &str); 7] = [
     ("Nodes", "nodes node drain resume remove rebalance mesh"),
     ("Cluster", "init join leave settings provider unseal recover notify ship"),
     ("Access", "login logout context token registry cert"),
-    ("This machine", "dev doctor daemon plane halt clean completions"),
+    ("This machine", "dev doctor daemon plane halt clean completions version"),
 ];
 
 pub(super) fn text() -> String {

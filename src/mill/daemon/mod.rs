@@ -219,7 +219,7 @@ fn arguments(
             socket.clone(),
         ],
         offer: NodeOffer { mounts: config.mounts.clone(), devices: cdi::Registry::of_node().devices() },
-        version: env!("CARGO_PKG_VERSION").to_owned(),
+        version: crate::VERSION.to_owned(),
     };
     let now = Arc::new(|| SystemClock.now());
     let logs = FileLogs::new(config.data_dir.join("allocs"), now, timings.log_poll);

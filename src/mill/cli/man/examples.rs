@@ -9,7 +9,7 @@ pub(super) fn of(path: &[&str]) -> &'static [Example] {
     EXAMPLES.iter().find(|(command, _)| *command == path).map_or(&[], |(_, examples)| examples)
 }
 
-const EXAMPLES: [(&str, &[Example]); 125] = [
+const EXAMPLES: [(&str, &[Example]); 126] = [
     (
         "",
         &[
@@ -382,6 +382,7 @@ const EXAMPLES: [(&str, &[Example]); 125] = [
     ("plane", &[("mill plane", "Run the data plane, as mill-plane.service does.")]),
     ("doctor", &[("mill doctor", "Check this machine for problems.")]),
     ("clean", &[("mill clean --data", "Remove Mill's containers and data after stopping the node.")]),
+    ("version", &[("mill version", "Show the versions of the client and the server.")]),
     (
         "completions",
         &[("mill completions bash > /etc/bash_completion.d/mill", "Install Bash completions for all users.")],
