@@ -8,14 +8,15 @@ use std::process::ExitCode;
 use mill_e2e::bench::BENCHES;
 use mill_e2e::harness::runner::{self, Parallelism, Setup};
 use mill_e2e::harness::{Context as _, Failed, containerd, images, namespaces};
-use mill_e2e::scenarios::{CORE, FURTHER, NFS, Scenario, ScenarioSetup};
+use mill_e2e::scenarios::{CORE, FURTHER, NFS, Scenario, ScenarioSetup, shard};
 
 const USAGE: &str = "\
 mill-e2e list
     the names of all scenarios
 mill-e2e run --mill FILE --apps FILE --folder DIR [--faulty FILE] [--older DIR] [--deb FILE] [--long] [--vm]
-             [NAME… | all]
+             [--shard NUMBER | NAME… | all]
     runs the scenarios of these names, some at a time; without a name the core set;
+    --shard adds one shard of the other scenarios;
     one that fails is run once more, alone;
     with --vm in a virtual machine: Debian's own kernel, control groups of version 2 alone
 mill-e2e bench …
@@ -43,7 +44,7 @@ fn main() -> ExitCode {
 }
 
 fn list() -> Result<ExitCode, Failed> {
-    for (heading, scenarios) in [("core set:", CORE), ("by name:", FURTHER)] {
+    for (heading, scenarios) in [("core set:", CORE), ("in shards:", FURTHER)] {
         writeln!(io::stdout(), "{heading}").or_fail("stdout")?;
         for scenario in scenarios {
             writeln!(io::stdout(), "  {}", scenario.name).or_fail("stdout")?;
@@ -64,7 +65,8 @@ fn run(args: &[String], known: &[&'static [Scenario]], parallelism: Parallelism)
         folder: options.folder.or_fail("--folder DIR is missing")?,
         long: options.long,
     };
-    let mut scenarios = chosen(&options.names, known)?;
+    let mut scenarios: Vec<_> = options.shard.into_iter().flat_map(shard).collect();
+    scenarios.extend(chosen(&options.names, known)?);
     if options.names.is_empty() || options.names == ["all"] {
         let lacks_requirement = |scenario: &mut &Scenario| match scenario.setup {
             ScenarioSetup::Older(commit, _) => setup.release(commit).is_none(),
@@ -121,6 +123,7 @@ struct Options {
     deb: Option<PathBuf>,
     folder: Option<PathBuf>,
     registry: Option<SocketAddr>,
+    shard: Option<usize>,
     long: bool,
     vm: bool,
     names: Vec<String>,
@@ -142,11 +145,15 @@ impl Options {
                 "--deb" => options.deb = Some(absolute(value()?)?),
                 "--folder" => options.folder = Some(absolute(value()?)?),
                 "--registry" => options.registry = Some(value()?.parse().or_fail("--registry")?),
+                "--shard" => options.shard = Some(value()?.parse().or_fail("--shard")?),
                 "--long" => options.long = true,
                 "--vm" => options.vm = true,
                 name if !name.starts_with('-') => options.names.push(name.to_owned()),
                 unknown => return Err(Failed::because(format!("no option {unknown}; usage:\n{USAGE}"))),
             }
+        }
+        if options.shard.is_some() && !options.names.is_empty() {
+            return Err(Failed::because("give either --shard or scenario names"));
         }
         Ok(options)
     }

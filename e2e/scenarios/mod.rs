@@ -95,6 +95,9 @@ pub enum ScenarioSetup {
 pub const CORE: &[Scenario] = &[
     systemd::SYSTEMD,
     bad_day::BAD_DAY,
+    compose::THREE,
+    transfers::UNDER_LOAD,
+    bad_versions::ROLL_BACK,
     upgraded::FROM_071FAA5,
     upgraded::FROM_570E751,
     recovery::RECOVERY,
@@ -132,8 +135,20 @@ pub const CORE: &[Scenario] = &[
     neighbours::NEIGHBOURS,
 ];
 
-/// Scenarios that are run by name, after a change to their subsystem.
+/// Scenarios that take turns in CI: see [`shard`]. The longest ones come first, which spreads them over the shards.
 pub const FURTHER: &[Scenario] = &[
+    random_kills::CONTAINERD,
+    endurance::HUNDRED,
+    endurance::LIVES,
+    applications::STOCK,
+    bad_registries::FAULTS,
+    rolling::ROLLING,
+    random_kills::DAEMON,
+    random_kills::PLANE,
+    mapped::PORTS,
+    every_actor::ACTORS,
+    transfers::CRASHES,
+    cloud::CLOUD,
     machine::ITSELF,
     hello::UNCHANGED,
     hello::ROLLS,
@@ -143,34 +158,19 @@ pub const FURTHER: &[Scenario] = &[
     stolen::STOLEN,
     api::DESCRIBED,
     refusals::REQUESTS,
-    mapped::PORTS,
-    applications::STOCK,
     unmodified::NGINX_REDIS,
     unmodified::CLASH,
     progress::SLOW_REGISTRY,
-    every_actor::ACTORS,
     killed_processes::OWN,
     disks::FULL,
     disks::SLOW,
     time_jumps::TIME,
-    bad_registries::FAULTS,
-    bad_versions::ROLL_BACK,
     canaries::CANARIES,
     shipping::SHIPPING,
-    random_kills::DAEMON,
-    random_kills::PLANE,
-    random_kills::CONTAINERD,
-    endurance::HUNDRED,
-    endurance::LIVES,
     imports::REVERTED,
-    transfers::UNDER_LOAD,
-    transfers::CRASHES,
-    cloud::CLOUD,
     NFS,
     base_images::REVERTED,
-    compose::THREE,
     compose_data::ON_THREE,
-    rolling::ROLLING,
     membership::REFUSALS,
     membership::AT_ONCE,
     membership::ALL_KILLED,
@@ -184,11 +184,26 @@ pub const FURTHER: &[Scenario] = &[
     linearizable::LINEARIZABLE,
 ];
 
+/// Number of shards. One of them adds about two minutes to a run on two cores.
+const SHARDS: usize = 6;
+
+/// Returns one shard of [`FURTHER`]. Any number selects one.
+pub fn shard(number: usize) -> impl Iterator<Item = &'static Scenario> {
+    FURTHER.iter().skip(number % SHARDS).step_by(SHARDS)
+}
+
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeSet;
 
     use super::*;
+
+    #[test]
+    fn consecutive_shards_contain_each_scenario_once() {
+        let names: Vec<&str> = (100..100 + SHARDS).flat_map(shard).map(|scenario| scenario.name).collect();
+        assert_eq!(names.len(), FURTHER.len());
+        assert!(FURTHER.iter().all(|scenario| names.contains(&scenario.name)));
+    }
 
     #[test]
     fn each_scenario_has_a_name_of_its_own() {

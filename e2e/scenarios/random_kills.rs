@@ -28,7 +28,7 @@ const fn scenario(name: &'static str, play: fn(&mut World) -> Result<(), Failed>
 }
 
 /// Kills of each.
-const ROUNDS: usize = 30;
+const ROUNDS: usize = 15;
 const ROUNDS_LONG: usize = 300;
 /// The moment of a kill is drawn from this long after the deploy or crash began: a deploy takes about a second.
 const MOMENT_MAX_MS: u64 = 1_500;

@@ -73,7 +73,8 @@ fn under_load(machine: &mut Machine) -> Result<(), Failed> {
         .map(drop)
     })?;
     survives(&mill, "a drain", || mill.ok(&["drain", &home]).map(drop))?;
-    for update in 1..=20 {
+    let updates = if machine.long { 20 } else { 2 };
+    for update in 1..=updates {
         survives(&mill, "an update", || deploy(&mill, &format!("v{update}")))?;
     }
 

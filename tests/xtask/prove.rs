@@ -46,7 +46,9 @@ pub(crate) fn prove(house: &Workspace) -> Result<ExitCode, CommandError> {
     if previous_version::has_level_changed(house)? {
         tally.step("old releases", || previous_version::build(house).map(|()| Outcome::passed()));
     }
-    tally.step("scenarios", || counted(runner(house, Profile::Dev, "run")?));
+    tally.step("scenarios", || {
+        counted(runner(house, Profile::Dev, "run")?.args(["--shard", &shard(house).to_string()]))
+    });
     tally.step("demo", || whole(demo(house)));
     Ok(code(tally.close(begun)))
 }
@@ -86,6 +88,11 @@ pub(crate) fn check(house: &Workspace) -> Result<ExitCode, CommandError> {
     static_checks(house, &mut tally);
     tally.step("tidy", || counted(house.cargo().args(["test", "--test", "all", "tidy"]).args(SELECTION)));
     Ok(code(tally.close(begun)))
+}
+
+/// Chooses a shard of scenarios by the commit's hash, so that a run can be repeated.
+fn shard(house: &Workspace) -> usize {
+    house.commit("%h").and_then(|hash| usize::from_str_radix(&hash, 16).ok()).unwrap_or_default()
 }
 
 /// The tour, once more while it runs, and its end: with a network, a `/run` and a BPF file system of its own, so that it
