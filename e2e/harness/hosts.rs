@@ -192,6 +192,7 @@ impl Host {
             .with_env("MILL_ADVERTISE", &address.to_string())
             .with_env("MILL_NODE_NAME", &format!("node-{number}"))
             .with_env("MILL_INSECURE_REGISTRIES", &registry.to_string())
+            .with_env("MILL_REGISTRY_MIRRORS", &registry.to_string())
             .with_env("MILL_CGROUP_PARENT", &format!("{}/host-{number}", namespaces::cgroup_parent()?));
         let node = Node::start_idle(&mill, folder, "mill")?;
         let (address, folder) = (address.into(), folder.to_owned());

@@ -33,6 +33,7 @@ pub mod systemd_machine;
 pub mod terminal;
 pub mod tmux;
 pub mod tool;
+pub mod tutorial;
 pub mod until;
 pub mod visitors;
 pub mod vm;

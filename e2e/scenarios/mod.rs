@@ -25,6 +25,7 @@ mod every_actor;
 mod exec;
 mod false_positives;
 mod formation;
+mod getting_started;
 mod hello;
 mod imports;
 mod init;
@@ -100,6 +101,7 @@ pub const CORE: &[Scenario] = &[
     bad_versions::ROLL_BACK,
     upgraded::FROM_071FAA5,
     upgraded::FROM_570E751,
+    getting_started::TUTORIALS,
     recovery::RECOVERY,
     shop::SHOP,
     volumes::POSTGRES,
@@ -109,6 +111,7 @@ pub const CORE: &[Scenario] = &[
     applications::OFFICE,
     secrets::SECRETS,
     disks::FAILS,
+    getting_started::INSTALL,
     hello::DEPLOYS,
     order::DEPENDENCIES,
     checks::CHECKS,
