@@ -1,4 +1,4 @@
-//! Refusals: what went wrong inside, in the words of the API (docs/guarantees.md P10).
+//! Refusals: what went wrong inside, in the words of the API (docs/reference/guarantees.md P10).
 
 use axum::response::{IntoResponse as _, Response};
 use http::header::{RETRY_AFTER, WWW_AUTHENTICATE};

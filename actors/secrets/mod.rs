@@ -5,7 +5,7 @@
 //!
 //! # Why
 //! A node has the whole state, including the encrypted secrets. So a container that restarts while the leader is away
-//! starts with the secrets that it had (docs/guarantees.md P12), and no secret travels over the network for that.
+//! starts with the secrets that it had (docs/reference/guarantees.md P12), and no secret travels over the network for that.
 
 mod redactor;
 

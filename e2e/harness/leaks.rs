@@ -1,4 +1,4 @@
-//! Counts the machine's resources that a node holds (docs/guarantees.md P9).
+//! Counts the machine's resources that a node holds (docs/reference/guarantees.md P9).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;

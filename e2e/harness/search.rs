@@ -1,4 +1,4 @@
-//! Looks for a secret in every place where it must not be (docs/guarantees.md P8).
+//! Looks for a secret in every place where it must not be (docs/reference/guarantees.md P8).
 
 use std::collections::BTreeSet;
 use std::fs;

@@ -1,4 +1,4 @@
-//! Existing applications run as they are: the example of docs/config.md, and servers from Debian's packages.
+//! Existing applications run as they are: the example of docs/reference/config.md, and servers from Debian's packages.
 
 use std::fs;
 use std::time::Duration;

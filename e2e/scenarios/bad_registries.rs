@@ -1,6 +1,6 @@
 //! Registries that break off, lie, are busy, stall, crawl, forbid, send people away, and vanish: each failure has its
 //! name, what passes is waited out, nothing half done is taken for whole, and the version before goes on
-//! (docs/guarantees.md P5, P10).
+//! (docs/reference/guarantees.md P5, P10).
 
 use std::collections::BTreeSet;
 use std::fs;

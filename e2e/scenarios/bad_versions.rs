@@ -1,4 +1,4 @@
-//! A bad new version changes nothing for the users of the old one (docs/guarantees.md P5).
+//! A bad new version changes nothing for the users of the old one (docs/reference/guarantees.md P5).
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};

@@ -1,4 +1,4 @@
-//! `mill clean` on a machine whose Mill is dead: all of Mill's goes, nothing else does (docs/guarantees.md P9).
+//! `mill clean` on a machine whose Mill is dead: all of Mill's goes, nothing else does (docs/reference/guarantees.md P9).
 
 use std::collections::BTreeSet;
 use std::path::Path;

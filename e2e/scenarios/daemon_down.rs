@@ -1,5 +1,5 @@
 //! While no daemon runs: containers answer, their logs are read, and the next daemon finds all as it was
-//! (docs/guarantees.md P2).
+//! (docs/reference/guarantees.md P2).
 
 use std::collections::BTreeSet;
 use std::time::Duration;

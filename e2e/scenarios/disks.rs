@@ -1,5 +1,5 @@
 //! The node's disk is full, fails, or is slow: what runs goes on, writes are refused with the disk's word, nothing is
-//! half done, and when the disk is well so is the node (docs/guarantees.md P10, P13).
+//! half done, and when the disk is well so is the node (docs/reference/guarantees.md P10, P13).
 
 use std::collections::BTreeSet;
 use std::process::{Child, Command, Stdio};

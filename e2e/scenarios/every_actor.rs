@@ -1,6 +1,6 @@
 //! Tests that restarts of actors go unnoticed from outside. Every actor of both trees, found by inspection, is
 //! restarted by hand and panics, each in turn, while services receive requests and a deploy waits for its task
-//! (docs/guarantees.md P2, P13; docs/architecture.md).
+//! (docs/reference/guarantees.md P2, P13; docs/architecture.md).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;

@@ -1,6 +1,6 @@
 //! Kills the processes on which containers depend: a shim, all processes of a cgroup, containerd, a shim while
 //! containerd is away. Each end has a name, the affected containers are restarted, no others are, and nothing is left
-//! behind (docs/guarantees.md P9).
+//! behind (docs/reference/guarantees.md P9).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;

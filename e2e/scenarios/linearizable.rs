@@ -1,5 +1,5 @@
 //! Five clients write and read through five nodes while daemons are killed, paused and cut off. All answers together must be
-//! those of registers that one machine keeps (docs/guarantees.md P1).
+//! those of registers that one machine keeps (docs/reference/guarantees.md P1).
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;

@@ -1,5 +1,5 @@
 //! Memory runs out: a container's own, and the node's. The kernel ends containers, never daemon or plane; each end
-//! has its name, and a deploy that finds no room says so (docs/guarantees.md P2, P10).
+//! has its name, and a deploy that finds no room says so (docs/reference/guarantees.md P2, P10).
 
 use std::collections::BTreeSet;
 use std::fs;

@@ -1,4 +1,4 @@
-//! `kill -9` of daemon, plane and containerd at random moments of deploys and crashes (docs/guarantees.md P2, P6, P9,
+//! `kill -9` of daemon, plane and containerd at random moments of deploys and crashes (docs/reference/guarantees.md P2, P6, P9,
 //! P13).
 
 use std::collections::BTreeSet;

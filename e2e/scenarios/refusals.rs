@@ -1,5 +1,5 @@
 //! Tests that Mill refuses an invalid request as a whole, gives the reason, and isn't affected by it
-//! (docs/guarantees.md P10, P11).
+//! (docs/reference/guarantees.md P10, P11).
 
 use std::fs;
 use std::io::{self, Read as _, Write as _};

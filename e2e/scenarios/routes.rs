@@ -1,5 +1,5 @@
 //! Visitors reach a service by its host name on every node, and miss nothing while replicas, nodes and Mill's own processes
-//! are replaced (docs/guarantees.md P3).
+//! are replaced (docs/reference/guarantees.md P3).
 
 use std::io::{Read as _, Write as _};
 use std::net::{Shutdown, SocketAddr, TcpStream};

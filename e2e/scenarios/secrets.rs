@@ -1,4 +1,4 @@
-//! Secrets from `set` to a program, and nowhere else (docs/guarantees.md P8).
+//! Secrets from `set` to a program, and nowhere else (docs/reference/guarantees.md P8).
 
 use std::collections::BTreeSet;
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! Files of a node in wrong hands: a copy without its keys, and keys that others could have read (docs/guarantees.md P8).
+//! Files of a node in wrong hands: a copy without its keys, and keys that others could have read (docs/reference/guarantees.md P8).
 
 use std::fs;
 use std::os::unix::fs::{PermissionsExt as _, chown};

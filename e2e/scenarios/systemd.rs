@@ -1,5 +1,5 @@
 //! Mill as a package on a machine with systemd: installed, upgraded under load, hung, killed, rebooted, removed
-//! (docs/guarantees.md P2, P3).
+//! (docs/reference/guarantees.md P2, P3).
 
 use std::collections::BTreeSet;
 use std::fs;

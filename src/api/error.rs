@@ -1,4 +1,4 @@
-//! Defines the form of every refusal (docs/guarantees.md P10): the error, its reason and the fix.
+//! Defines the form of every refusal (docs/reference/guarantees.md P10): the error, its reason and the fix.
 
 use std::time::Duration;
 

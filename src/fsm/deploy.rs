@@ -1,5 +1,5 @@
 //! Deploys: attempts to bring a project to a new config. All of one is state, so that it outlives its
-//! leader (docs/guarantees.md P6); `src/control` moves it on.
+//! leader (docs/reference/guarantees.md P6); `src/control` moves it on.
 
 use std::fmt;
 use std::sync::Arc;

@@ -19,7 +19,7 @@ use crate::{Datagram, DatagramError, Facts, Input, Liveness, Member, Output, Pee
 const HELPERS: usize = 3;
 
 /// Maximum slowdown of a node in trouble: its deadlines are then five times as long. Lifeguard allows nine times, but
-/// a node that is cut off should find out within seconds which nodes it can't reach (docs/guarantees.md P12).
+/// a node that is cut off should find out within seconds which nodes it can't reach (docs/reference/guarantees.md P12).
 const SLOWNESS_MAX: u32 = 4;
 
 /// A change is passed on this often for each doubling of the cluster (SWIM §4.1: a small multiple of the logarithm

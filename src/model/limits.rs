@@ -1,4 +1,4 @@
-//! Bounds, each with its reason (docs/guarantees.md P11).
+//! Bounds, each with its reason (docs/reference/guarantees.md P11).
 
 mod monitoring;
 mod volumes;

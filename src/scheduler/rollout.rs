@@ -3,7 +3,7 @@
 //! A rollout has no memory: it derives the next step from the existing replicas. So it continues after any crash, and
 //! a rollback is the same process with the versions exchanged.
 //!
-//! Rules that hold at every step (docs/guarantees.md P3, P5):
+//! Rules that hold at every step (docs/reference/guarantees.md P3, P5):
 //! - start-first: an old replica is stopped only for a new one that is healthy, so the number of serving replicas
 //!   never drops below the smaller of the two counts;
 //! - stop-first: at most `parallel` of the wanted replicas are missing at a time, and a number is reused only when

@@ -1,5 +1,5 @@
 //! Troubles in any order and at any time, all from one seed; then they end, and what runs is what is wanted
-//! (docs/guarantees.md P13).
+//! (docs/reference/guarantees.md P13).
 //!
 //! `SEED=7 SEEDS=1 cargo test --package mill-tests troubles` plays the seventh once more.
 

@@ -1,4 +1,4 @@
-//! Checks that docs/guarantees.md names the tests of each promise, as tests/promises.txt lists them.
+//! Checks that docs/reference/guarantees.md names the tests of each promise, as tests/promises.txt lists them.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -11,7 +11,7 @@ fn links(promises: &str) -> BTreeMap<&str, Vec<String>> {
     let mut links: BTreeMap<&str, Vec<String>> = BTreeMap::new();
     for line in promises.lines().filter(|line| !line.starts_with('#')) {
         if let [promise, path, _] = line.split_whitespace().collect::<Vec<_>>().as_slice() {
-            let link = format!("[{path}](../{path})");
+            let link = format!("[{path}](../../{path})");
             let known = links.entry(promise).or_default();
             if !known.contains(&link) {
                 known.push(link);
@@ -42,14 +42,17 @@ fn with_tests(page: &str, promises: &str) -> String {
 #[test]
 fn guarantees_name_the_tests_that_hold_them() {
     let top = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
-    let page = top.join("docs/guarantees.md");
+    let page = top.join("docs/reference/guarantees.md");
     let (text, promises) =
         (fs::read_to_string(&page).unwrap(), fs::read_to_string(top.join("tests/promises.txt")).unwrap());
     let wanted = with_tests(&text, &promises);
     if std::env::var_os("UPDATE_GOLDEN").is_some() {
         fs::write(&page, &wanted).unwrap();
     } else {
-        assert!(text == wanted, "UPDATE_GOLDEN=1 writes the tests of each promise into docs/guarantees.md");
+        assert!(
+            text == wanted,
+            "UPDATE_GOLDEN=1 writes the tests of each promise into docs/reference/guarantees.md"
+        );
     }
     assert!((1..=13).all(|number| wanted.contains(&format!("(P{number})"))), "a promise is missing");
     assert!(!wanted.lines().any(|line| line.trim_end() == LABEL), "a promise has no test");

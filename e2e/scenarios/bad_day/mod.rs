@@ -1,7 +1,7 @@
 //! A node is down, a volume is full, a replica keeps failing, a certificate has expired and a deploy has failed. An operator finds
 //! each on the first screen of the console, of the dashboard and of Prometheus' alerts, and is notified.
 //!
-//! With `UPDATE_GOLDEN=1` it writes the pictures of docs/monitoring.md.
+//! With `UPDATE_GOLDEN=1` it writes the pictures of docs/operate/monitoring.md.
 
 mod console;
 mod dashboard;
@@ -144,5 +144,5 @@ fn is_notified(webhook: &Receiver<Value>) -> Result<(), Failed> {
 /// Returns the path of a file in `docs` if pictures are to be written.
 fn picture_file(name: &str) -> Option<PathBuf> {
     std::env::var_os("UPDATE_GOLDEN")
-        .map(|_| Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs").join(name))
+        .map(|_| Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/operate").join(name))
 }

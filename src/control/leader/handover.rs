@@ -31,7 +31,7 @@ pub(super) fn must_stop_first(cluster: &Cluster, old: &Alloc, next: Version) -> 
 }
 
 /// Returns true while another service writes to a bind mount that a deploy, or its rollback, passes to this one. Two
-/// services write at once only if one version of the project lets both (docs/guarantees.md P7).
+/// services write at once only if one version of the project lets both (docs/reference/guarantees.md P7).
 pub(super) fn waits_for_writer(cluster: &Cluster, wanted: PlacementRequest<'_>) -> bool {
     let container = wanted.runnable.container();
     let own = wanted.workload;

@@ -2,7 +2,7 @@
 //!
 //! # Why
 //! - **All stateless services go back together**, because they were released together and may not work with another
-//!   version of each other (docs/guarantees.md P5).
+//!   version of each other (docs/reference/guarantees.md P5).
 //! - **A healthy stateful service stays new.** It may have converted its data, which the old version can't read.
 //! - **A first deploy keeps its healthy services.** There is no release to return to.
 

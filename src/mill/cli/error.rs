@@ -1,4 +1,4 @@
-//! Reports the failure of a command: what failed, why, and what to do (docs/guarantees.md P10).
+//! Reports the failure of a command: what failed, why, and what to do (docs/reference/guarantees.md P10).
 
 use std::error::Error;
 use std::fmt::Write as _;

@@ -1,7 +1,7 @@
 //! Adds the current command's cluster and project options to the commands that its output suggests.
 //!
 //! # Why
-//! After `mill up -p staging`, a pasted `mill down` would remove production (docs/guarantees.md P16). Most hints are written
+//! After `mill up -p staging`, a pasted `mill down` would remove production (docs/reference/guarantees.md P16). Most hints are written
 //! by the cluster, which doesn't know the client's options. So they are added here, to each command between backticks.
 
 use std::sync::OnceLock;

@@ -1,4 +1,4 @@
-//! Explains why a daemon doesn't start, or gave up, to the person who has to fix it (docs/guarantees.md P10): what,
+//! Explains why a daemon doesn't start, or gave up, to the person who has to fix it (docs/reference/guarantees.md P10): what,
 //! where, why, and what to do.
 
 use std::io;

@@ -70,7 +70,7 @@ fn done(deploy: &Deploy, board: &Board, took: Duration) -> String {
     text
 }
 
-/// Returns the gaps without a healthy replica that stop-first has caused (docs/guarantees.md P3).
+/// Returns the gaps without a healthy replica that stop-first has caused (docs/reference/guarantees.md P3).
 fn gaps(board: &Board) -> impl Iterator<Item = String> {
     let said =
         |(service, gap): &(_, Duration)| format!("{service} had no healthy replica for {}", duration(*gap));
