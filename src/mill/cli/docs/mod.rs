@@ -1,6 +1,7 @@
 //! Generates pages of docs/reference: cli.md from the argument parser's definitions, and api.md from the route table,
 //! the error codes and an example of each type.
 
+mod pages;
 mod states;
 
 use std::collections::BTreeMap;
@@ -85,9 +86,9 @@ fn write_index(text: &mut String, parent: &Command, parent_name: &str) {
     }
 }
 
-/// Returns the link anchor of a heading whose only punctuation is backticks and hyphens.
+/// Returns the link anchor of a heading by GitHub's rules.
 fn anchor(heading: &str) -> String {
-    heading.to_lowercase().replace('`', "").replace(' ', "-")
+    heading.to_lowercase().replace(|c: char| !c.is_alphanumeric() && !" -_".contains(c), "").replace(' ', "-")
 }
 
 /// Returns a command's long help without the entry for `--help`.

@@ -132,6 +132,14 @@ mod tests {
     use super::*;
 
     #[test]
+    fn reference_page_describes_every_setting() {
+        let page = include_str!("../../../../docs/reference/node.md");
+        for setting in SETTINGS {
+            assert!(page.contains(&format!("\n| `{setting}` |")), "{setting}");
+        }
+    }
+
+    #[test]
     fn list_is_written_as_in_a_config_file_or_with_commas() {
         let read =
             |text: &str| Some(NodeFile::parse(text, Path::new("node.kdl")).ok()?.settings.pop_first()?.1.0);
