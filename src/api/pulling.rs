@@ -59,7 +59,7 @@ impl Pulling {
 impl fmt::Display for Pulling {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.bytes_total {
-            0 => f.write_str("it is asked for")?,
+            0 => f.write_str("manifest")?,
             total => write!(f, "{} of {}", transfer(self.bytes_done), transfer(total))?,
         }
         self.beside_bytes().map_or(Ok(()), |more| write!(f, ", {more}"))
@@ -84,8 +84,8 @@ mod tests {
             trouble: trouble.map(str::to_owned),
         };
         let table = [
-            (pulling(&[], None), None, "it is asked for"),
-            (pulling(&[], Some("refused")), None, "it is asked for, trying again: refused"),
+            (pulling(&[], None), None, "manifest"),
+            (pulling(&[], Some("refused")), None, "manifest, trying again: refused"),
             (
                 pulling(&[layer(5_000_000, 5_000_000, true), layer(1_500_000, 8_000_000, false)], None),
                 Some(50),

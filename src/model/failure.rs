@@ -245,7 +245,7 @@ impl fmt::Display for Failure {
         match self {
             Self::Exited { code } => write!(f, "exited with code {code}"),
             Self::Signalled { signal } => write!(f, "killed by signal {signal}"),
-            Self::OutOfMemory => f.write_str("out of memory: it reached its ceiling"),
+            Self::OutOfMemory => f.write_str("out of memory: it reached its memory limit"),
             Self::NodeOutOfMemory => f.write_str(
                 "out of memory: the node had none left, and this container was furthest over its reservation",
             ),

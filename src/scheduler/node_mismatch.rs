@@ -71,7 +71,7 @@ impl fmt::Display for NodeMismatch {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Unready(NodeUnavailable::Joining) => f.write_str("is still joining"),
-            Self::Unready(NodeUnavailable::Draining) => f.write_str("is being emptied"),
+            Self::Unready(NodeUnavailable::Draining) => f.write_str("is draining"),
             Self::Unready(NodeUnavailable::Down) => f.write_str("is down"),
             Self::Unready(NodeUnavailable::Primary) => {
                 f.write_str("is a primary only, and runs no containers")

@@ -84,7 +84,7 @@ fn of_node(cluster: &Cluster, empty: Event, what: &EventKind) -> Event {
         EventKind::NodeRegistered { node } => (node_name(cluster, *node), Kind::NodeRegistered, "registered"),
         EventKind::NodeAdmitted { node } => (node_name(cluster, *node), Kind::NodeAdmitted, "may join"),
         EventKind::NodeDraining { node, drains: true } => {
-            (node_name(cluster, *node), Kind::NodeDraining, "is being emptied")
+            (node_name(cluster, *node), Kind::NodeDraining, "is draining")
         }
         EventKind::NodeDraining { node, .. } => {
             (node_name(cluster, *node), Kind::NodeResumed, "takes work again")

@@ -176,7 +176,7 @@ fn amount<T: Copy + PartialEq + Display>(reserved: T, ceiling: Option<T>) -> Str
     match ceiling {
         Some(ceiling) if ceiling == reserved => ceiling.to_string(),
         Some(ceiling) => format!("{ceiling} ({reserved} reserved)"),
-        None => format!("no ceiling ({reserved} reserved)"),
+        None => format!("no limit ({reserved} reserved)"),
     }
 }
 

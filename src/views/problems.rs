@@ -48,7 +48,7 @@ fn down_node_hint(cluster: &Cluster, node: NodeId, name: &NodeName) -> String {
     {
         "start it again: it has the only copy of a volume. Check the backups in `mill volume list` before you remove the node".to_owned()
     } else {
-        format!("start it again; if it is gone for good, `mill remove {name}`")
+        format!("start it again; if it is permanently gone, `mill remove {name}`")
     }
 }
 

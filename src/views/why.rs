@@ -109,7 +109,7 @@ fn failing(view: &View<'_>, alloc: &Alloc) -> Option<Reason> {
         ),
         Phase::Lost => status.phase.advice().todo.to_owned(),
         Phase::Healthy if !status.ailment.as_ref().is_some_and(is_for_memory) => {
-            "`health host=…` asks for the host that visitors ask for; `status=\"200\"` takes no redirect"
+            "`health host=…` sends the Host header that clients use; `status=\"200\"` takes no redirect"
                 .to_owned()
         }
         _ => hint(status, id),

@@ -146,7 +146,7 @@ fn check_new_ports(cluster: &Cluster, target: &ProjectSpec) -> Result<(), ApiErr
                 Code::Forbidden,
                 format!("this token may not open port {port} on the nodes"),
             )
-            .because("it is held to some projects, and the ports of the nodes are there for all")
+            .because("the token is project-scoped, and all projects share the nodes' ports")
             .hint(DEPLOY_UNSCOPED));
         };
         if admits_more(wanted, had) {

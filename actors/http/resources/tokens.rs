@@ -75,7 +75,7 @@ async fn create<B: Backend>(
     let role = role(request.role, request.projects.as_ref()).ok_or_else(|| no_such_role(&request))?;
     if role.only().is_some_and(|only| only.len() > TOKEN_PROJECTS_MAX) {
         return Err(ApiError::new(Code::BadRequest, "the token names too many projects")
-            .because(format!("a token is held to at most {TOKEN_PROJECTS_MAX}"))
+            .because(format!("a token can be scoped to at most {TOKEN_PROJECTS_MAX}"))
             .hint("a deployer without projects has all of them"));
     }
     let is_join = role == Role::Join;
@@ -121,7 +121,7 @@ fn no_such_role(request: &CreateToken) -> ApiError {
         .because(match role {
             RoleName::Deployer => "an empty list of projects would allow no project",
             RoleName::Join | RoleName::Metrics | RoleName::Viewer | RoleName::Admin => {
-                "only deployers are held to projects"
+                "only deployer tokens can be project-scoped"
             }
         })
         .hint("leave the projects away, or make it a deployer's")
@@ -134,7 +134,7 @@ fn check_uses(uses: Option<u32>, is_join: bool, level: u32) -> Result<(), ApiErr
     match uses {
         None => Ok(()),
         Some(_) if !is_join => Err(refused(Code::BadRequest, "only a join token has one".to_owned())
-            .hint("leave it away; a token for the API can be given an end")),
+            .hint("omit it; an API token can have an expiry instead")),
         Some(0) => Err(refused(Code::BadRequest, "with 0 uses it would admit no machine".to_owned())
             .hint("say how many machines may join with it")),
         Some(_) if level < JOIN_USES => {

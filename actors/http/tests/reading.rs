@@ -218,7 +218,7 @@ async fn why_names_what_fails_what_finds_no_room_and_what_was_rolled_back() {
     let why = api.why(&workload("blog/web")).await.unwrap();
     assert_eq!(why.service.state, ServiceState::Down);
     let reason = &why.reasons[0];
-    assert_eq!(reason.what, format!("{alloc} out of memory: it reached its ceiling, 2 times in a row"));
+    assert_eq!(reason.what, format!("{alloc} out of memory: it reached its memory limit, 2 times in a row"));
     assert_eq!(reason.log_tail, ["panic: no database"]);
     assert_eq!(reason.next_try.unwrap().since(reason.since.unwrap()).as_secs(), 5);
     assert!(reason.hint.as_ref().unwrap().contains("memory"));
@@ -251,7 +251,7 @@ async fn advice_comes_from_the_cause() {
         (reason.what, reason.hint.unwrap())
     };
     let (what, hint) = why(&|status| status.ailment = Some(Failure::OutOfMemory)).await;
-    assert_eq!(what, format!("{alloc} lost a process: out of memory: it reached its ceiling"));
+    assert_eq!(what, format!("{alloc} lost a process: out of memory: it reached its memory limit"));
     assert!(hint.contains("increase `memory`"), "{hint}");
     let events = api.events(None).await.unwrap();
     assert!(events.iter().any(|event| event.message.contains("lost a process")), "{events:#?}");

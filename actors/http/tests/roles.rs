@@ -252,8 +252,8 @@ async fn requests_for_tokens_that_make_no_sense_are_refused_in_words() {
     let request = CreateToken::new(RoleName::Viewer);
     let shop = || Some(["shop".parse().unwrap()].into());
     for (bad, why) in [
-        (CreateToken { projects: shop(), ..request.clone() }, "only deployers"),
-        (CreateToken { role: RoleName::Admin, projects: shop(), ..request.clone() }, "only deployers"),
+        (CreateToken { projects: shop(), ..request.clone() }, "only deployer tokens"),
+        (CreateToken { role: RoleName::Admin, projects: shop(), ..request.clone() }, "only deployer tokens"),
         (
             CreateToken { role: RoleName::Deployer, projects: Some([].into()), ..request.clone() },
             "no project",

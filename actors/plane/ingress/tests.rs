@@ -42,7 +42,13 @@ async fn newest_table_is_served_also_while_a_port_is_taken() {
 
     ingress.crowd(true);
     moment().await;
-    assert!(trouble_seen.borrow().as_ref().unwrap().starts_with("places for visitors run out"));
+    assert!(
+        trouble_seen
+            .borrow()
+            .as_ref()
+            .unwrap()
+            .starts_with("the ingress is near its connection or request limit")
+    );
     ingress.crowd(false);
     tokio::time::sleep(timings.ingress_retry * 2).await;
     assert_eq!(*trouble_seen.borrow(), None);

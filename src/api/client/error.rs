@@ -126,11 +126,13 @@ impl ClientError {
     pub fn hint(&self) -> Option<String> {
         let text = match self {
             Self::Socket { source, .. } => match source.kind() {
-                io::ErrorKind::PermissionDenied => "the socket is root's: try again with sudo",
-                _ => "`mill daemon` is one, or `mill dev` to try Mill out; `mill doctor` looks for more",
+                io::ErrorKind::PermissionDenied => "only root can use the socket: try again with sudo",
+                _ => {
+                    "start it with `systemctl start mill`, `mill daemon` or `mill dev`; `mill doctor` checks for other causes"
+                }
             },
             Self::Connect { .. } => {
-                "is the daemon up there, and is the port open? `mill doctor` on the node looks for more"
+                "check that the daemon runs and the port is open; run `mill doctor` on the node"
             }
             Self::Untrusted { .. } => {
                 "the address or the token belongs to another cluster, or the connection is intercepted: don't send the token elsewhere before this is clear"
@@ -176,7 +178,7 @@ const fn default_hint(code: Code) -> &'static str {
         Code::NoImage => "check the image's name and tag, and that it was pushed",
         Code::Conflict | Code::Unplaceable => "`mill status` shows how things stand",
         Code::NotYet => "a later version of Mill does this",
-        Code::BadConfig => "put it right; nothing was changed",
+        Code::BadConfig => "fix the errors above; nothing was changed",
         Code::BadRequest | Code::TooLarge => "`--help` shows what the command takes",
         // What this client asks, a server of its version takes.
         Code::BadMethod | Code::Unknown => {

@@ -58,9 +58,11 @@ pub enum IngressError {
     Thread { source: io::Error },
     #[error("the certificate of {host} can't be used")]
     Certificate { host: String, source: Box<dyn Error + Send + Sync> },
-    #[error("{route} lets no visitor in, since its users aren't known")]
+    #[error("{route} refuses all requests, because its users aren't known")]
     Users { route: String, source: Box<dyn Error + Send + Sync> },
-    #[error("places for visitors run out: {connections} connections and {requests} requests are open")]
+    #[error(
+        "the ingress is near its connection or request limit: {connections} connections and {requests} requests are open"
+    )]
     Crowded { connections: usize, requests: usize },
     #[error("the process is shutting down")]
     ShuttingDown,

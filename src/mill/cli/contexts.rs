@@ -64,12 +64,12 @@ impl From<ContextsError> for CliError {
             ContextsError::Open { path } => format!("`chmod 600 {}`", path.display()),
             ContextsError::Garbled { path, .. } => {
                 format!(
-                    "put it right, or remove it: `rm {}` forgets the clusters, not their tokens",
+                    "fix the file, or remove it: `rm {}` forgets the clusters, not their tokens",
                     path.display()
                 )
             }
             ContextsError::Read { .. } | ContextsError::Write { .. } => {
-                "whose is it, and is the disk full?".to_owned()
+                "check its permissions and the free disk space".to_owned()
             }
         };
         Self::new(Exit::Usage, "the contexts can't be used").source(&error).hint(hint)

@@ -31,7 +31,7 @@ pub(crate) async fn run(ui: &mut Ui<'_>, api: &Api, args: &DnsArgs) -> Result<()
 
 fn render(answer: &DnsAnswer, terminal: &Terminal) -> String {
     let source = match answer.source {
-        DnsSource::Cluster => terminal.paint(Colour::Green, "a name of the cluster"),
+        DnsSource::Cluster => terminal.paint(Colour::Green, "a cluster DNS name"),
         DnsSource::Missing => terminal.paint(Colour::Red, "doesn't exist"),
         DnsSource::Forwarded => "no name of the cluster".into(),
     };

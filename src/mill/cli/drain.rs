@@ -122,7 +122,7 @@ pub(crate) async fn drain(ui: &mut Ui<'_>, api: &Api, args: &DrainArgs) -> Resul
 
 pub(crate) async fn resume(ui: &mut Ui<'_>, api: &Api, args: &ResumeArgs) -> Result<(), CliError> {
     let node = api.resume_node(&args.node).await?;
-    tell(ui, &node, "takes work")
+    tell(ui, &node, "is schedulable")
 }
 
 pub(crate) async fn remove(ui: &mut Ui<'_>, api: &Api, args: &RemoveArgs) -> Result<(), CliError> {

@@ -59,7 +59,7 @@ fn describe(quorum: &Quorum) -> String {
 }
 
 fn render(recovered: &Recovery, _: &Terminal) -> String {
-    let mut text = format!("{} leads, and the cluster takes changes again\n", recovered.node);
+    let mut text = format!("{} leads, and the cluster accepts changes again\n", recovered.node);
     if !recovered.away.is_empty() {
         let away: Vec<&str> = recovered.away.iter().map(|node| node.as_str()).collect();
         let _ = writeln!(

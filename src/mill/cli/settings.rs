@@ -101,8 +101,8 @@ fn table(settings: &ClusterSettings, terminal: &Terminal) -> String {
     table.row().cell(ISOLATE).cell(isolate).cell(reached);
     let networks: Vec<String> = settings.trusted_proxies.iter().map(ToString::to_string).collect();
     let (proxies, visitor) = match networks.is_empty() {
-        true => ("none".to_owned(), "each connection comes from the visitor itself"),
-        false => (networks.join(","), "proxies there say who their visitors are"),
+        true => ("none".to_owned(), "clients connect directly"),
+        false => (networks.join(","), "proxies in these networks report the client's address"),
     };
     table.row().cell(TRUSTED_PROXIES).cell(proxies).cell(visitor);
     table.render(terminal)

@@ -81,7 +81,9 @@ fn hint_for(kind: io::ErrorKind) -> String {
         io::ErrorKind::NotADirectory | io::ErrorKind::AlreadyExists => {
             "a file is in the way: move it, or put the data elsewhere: `--data-dir DIR`"
         }
-        io::ErrorKind::PermissionDenied => "whose is it? root must be able to write it; or `--data-dir DIR`",
+        io::ErrorKind::PermissionDenied => {
+            "check its permissions: root must be able to write it; or use `--data-dir DIR`"
+        }
         _ => "`mill doctor` looks for the cause; `--data-dir DIR` puts the data elsewhere",
     };
     hint.to_owned()
@@ -309,7 +311,7 @@ mod tests {
             source: kind.into(),
         };
         for (error, hint) in [
-            (io("create", io::ErrorKind::PermissionDenied), "whose is it?"),
+            (io("create", io::ErrorKind::PermissionDenied), "check its permissions"),
             (io("create", io::ErrorKind::ReadOnlyFilesystem), "mount it writable"),
             (io("create", io::ErrorKind::NotADirectory), "a file is in the way"),
             (io("write", io::ErrorKind::StorageFull), "make room"),

@@ -144,7 +144,7 @@ fn who_has_nowhere_to_go_serves_on_until_there_is_room() {
         assert_eq!(world.settle("shop/web"), 3);
         let refusal = explain(&world.cluster, &world.down, &workload()).unwrap();
         let why: Vec<String> = refusal.misfits.values().map(ToString::to_string).collect();
-        assert_eq!(why, ["is being emptied"]);
+        assert_eq!(why, ["is draining"]);
         world.join(2, 1024, &[]);
         world.settle("shop/web");
         assert_eq!((numbers(&world), world.spread("shop/web")), (vec![0, 1, 2], [(2, 3)].into()));

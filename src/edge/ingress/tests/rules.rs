@@ -112,7 +112,7 @@ async fn only_users_get_in_by_whichever_spelling_of_the_path() {
     assert_eq!(get(&node, "/.well-known/acme-challenge/../../app", "").await.2, "../../app.thumb");
 
     let error = serve_with(&node, &[&web], rules, "no list").await.unwrap_err();
-    assert_eq!(error.to_string(), "shop.test/app lets no visitor in, since its users aren't known");
+    assert_eq!(error.to_string(), "shop.test/app refuses all requests, because its users aren't known");
     assert_eq!((get(&node, "/app", ANN).await.0, get(&node, "/", "").await.0), (503, 200));
 }
 

@@ -101,7 +101,7 @@ impl ComposeFiles {
     pub(crate) fn wrong(&self, findings: Findings) -> CliError {
         CliError::usage(format!("{} can't be deployed", self.name()))
             .findings(findings)
-            .hint("put it right, or name the services that can run: `mill up SERVICE…`; nothing was changed")
+            .hint("fix the errors above, or name the services that can run: `mill up SERVICE…`; nothing was changed")
     }
 
     /// Its name in messages.

@@ -70,7 +70,7 @@ impl ConfigText {
             CliError::usage(format!("{} doesn't say which project is meant", self.file))
                 .complaints(complaints, &self.text)
                 .because("it can't be read")
-                .hint("put it right, or name the project")
+                .hint("fix the errors above, or name the project")
         })
     }
 
@@ -87,13 +87,13 @@ fn wrong(file: &str, text: &str, complaints: Diagnostics) -> CliError {
     CliError::usage(format!("{file} can't be deployed"))
         .complaints(complaints, text)
         .because("it has the errors shown above")
-        .hint("put it right; nothing was changed")
+        .hint("fix the errors above; nothing was changed")
 }
 
 fn unreadable(name: &str, error: &io::Error) -> CliError {
     let hint = match error.kind() {
         io::ErrorKind::NotFound => "`-f FILE` names a config file or a Compose file, `-f -` reads stdin",
-        _ => "is it a file, and whose is it?",
+        _ => "check that it is a file, and check its permissions",
     };
     CliError::usage(format!("{name} can't be read")).source(error).hint(hint)
 }

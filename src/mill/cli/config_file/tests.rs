@@ -81,7 +81,7 @@ fn options_that_do_not_fit_the_file_are_refused() {
         (FileArgs { images: twice, ..args.clone() }, "remove one"),
         (named(&args, "blog"), "leave `--project` away"),
         (of("/nonexistent/mill.kdl"), "`-f FILE`"),
-        (of("/"), "is it a file"),
+        (of("/"), "check that it is a file"),
     ] {
         let error = args.read(&[], true).unwrap_err();
         assert_eq!(error.exit, Exit::Usage);

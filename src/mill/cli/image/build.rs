@@ -175,7 +175,7 @@ fn no_builder() -> CliError {
 
 fn build_failed(repository: &Workload, error: BuildError) -> CliError {
     let failed = CliError::new(Exit::Failed, format!("the image of {} can't be built", repository.name))
-        .hint("put it right; nothing was deployed");
+        .hint("fix the errors above; nothing was deployed");
     with_cause(failed, error)
 }
 

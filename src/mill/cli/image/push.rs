@@ -77,11 +77,7 @@ impl Upload<'_> {
                         steps.end(
                             ui,
                             "sent",
-                            &format!(
-                                "{} to {}; {there} were there already",
-                                transfer(progress.sent),
-                                push.node
-                            ),
+                            &format!("{} to {}; {there} already present", transfer(progress.sent), push.node),
                         )?;
                         return Ok(push.image);
                     };

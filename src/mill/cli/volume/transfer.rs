@@ -95,7 +95,7 @@ pub(super) async fn finish(
         let gap = done
             .gap_ms
             .map(|gap| format!("; its services were down for {}", duration(Duration::from_millis(gap))));
-        let what = if done.kind == TransferKind::Move { "is on" } else { "has its new files on" };
+        let what = if done.kind == TransferKind::Move { "is on" } else { "has its new data on" };
         format!(
             "{} {what} {} ({} copied){}\n",
             names(done),
