@@ -1,5 +1,7 @@
 //! `mill drain`, `resume`, `remove`, `leave`: nodes that are to do less.
 
+mod replacements;
+
 use std::time::Duration;
 
 use clap::Args;
@@ -32,8 +34,8 @@ const NAMES_SHOWN: usize = 5;
 /// Move all workloads off a node and stop scheduling on it
 ///
 /// Replacement replicas start on other nodes first, as in a rolling update. Tasks run to completion. Volumes move with
-/// their services, as with `mill volume move`. The command returns when the node is empty. Ctrl-C leaves the drain
-/// running; use `mill resume` to cancel it.
+/// their services, as with `mill volume move`. Once the node is empty, the command waits up to 90 seconds for the moved
+/// services to be healthy. Ctrl-C leaves the drain running; use `mill resume` to cancel it.
 #[derive(Debug, Args)]
 pub(crate) struct DrainArgs {
     /// Name of the node
@@ -107,12 +109,18 @@ pub(crate) struct LeaveArgs {
 }
 
 pub(crate) async fn drain(ui: &mut Ui<'_>, api: &Api, args: &DrainArgs) -> Result<(), CliError> {
+    let begun = Instant::now();
+    let services = replacements::healthy_on(api, &args.node).await?;
     let node = api.drain_node(&args.node).await?;
     if args.detach {
         return tell(ui, &node, "is draining");
     }
     match empty(ui, api, &args.node, args.deadline).await? {
-        DrainOutcome::Nothing(node) => tell(ui, &node, "is empty"),
+        DrainOutcome::Nothing(node) => {
+            let time_left = args.deadline.map(|deadline| deadline.saturating_sub(begun.elapsed()));
+            replacements::wait(ui, api, services, time_left).await?;
+            tell(ui, &node, "is empty")
+        }
         DrainOutcome::Some => Err(CliError::new(Exit::Failed, format!("{} isn't empty yet", args.node))
             .because("the deadline has passed; the drain continues")
             .hint("`mill why NAME` explains why a workload can't be moved; `mill resume` cancels the drain")),
