@@ -6,15 +6,17 @@ use serde::{Deserialize, Serialize};
 
 use crate::access::Access;
 use crate::endpoint::{Effect, EmptyAnswer, Endpoint, Route};
+use crate::error::Code;
 use crate::secrets::Value;
 
 pub const LIST: Endpoint<(), (), Vec<StoredBackup>> =
-    Endpoint::get("/v1/backups", "List the backups in the store");
+    Endpoint::get("/v1/backups", "List the backups in the store").refusals(&[Code::Conflict]);
 pub const REQUEST: Endpoint<VolumeId, (), EmptyAnswer> =
     Endpoint::post("/v1/projects/{project}/volumes/{volume}/backup", "Back up a volume now")
         .details("The volume's `backup` shows the outcome once `requested` is false again.");
-pub const STORE: Endpoint<(), (), Store> =
-    Endpoint::get("/v1/backup-store", "Show the backup store").access(Access::SeeAll);
+pub const STORE: Endpoint<(), (), Store> = Endpoint::get("/v1/backup-store", "Show the backup store")
+    .refusals(&[Code::NotFound])
+    .access(Access::SeeAll);
 pub const SET_STORE: Endpoint<(), StoreRequest, Store> =
     Endpoint::put("/v1/backup-store", "Set the backup store, and create its repository if needed")
         .access(Access::Admin)

@@ -7,10 +7,12 @@ use serde::{Deserialize, Serialize};
 
 use crate::access::Access;
 use crate::endpoint::{Effect, EmptyAnswer, Endpoint, Route};
+use crate::error::Code;
 use crate::secrets::Value;
 
-pub const GET: Endpoint<(), (), Provider> =
-    Endpoint::get("/v1/provider", "Show the cloud volume provider").access(Access::Admin);
+pub const GET: Endpoint<(), (), Provider> = Endpoint::get("/v1/provider", "Show the cloud volume provider")
+    .refusals(&[Code::NotFound])
+    .access(Access::Admin);
 pub const SET: Endpoint<(), ProviderRequest, Provider> =
     Endpoint::put("/v1/provider", "Set the cloud volume provider, or replace its token")
         .access(Access::Admin)

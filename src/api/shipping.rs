@@ -6,10 +6,12 @@ use serde::{Deserialize, Serialize};
 
 use crate::access::Access;
 use crate::endpoint::{Effect, EmptyAnswer, Endpoint, Route};
+use crate::error::Code;
 use crate::secrets::Value;
 
 pub const GET: Endpoint<(), (), Shipping> =
     Endpoint::get("/v1/shipping", "Show the log collector and each node's shipping status")
+        .refusals(&[Code::NotFound])
         .access(Access::Admin);
 pub const SET: Endpoint<(), ShippingRequest, Shipping> =
     Endpoint::put("/v1/shipping", "Ship all container logs to a collector")
@@ -17,7 +19,9 @@ pub const SET: Endpoint<(), ShippingRequest, Shipping> =
         .effect(Effect::Write)
         .secret();
 pub const REMOVE: Endpoint<(), (), EmptyAnswer> =
-    Endpoint::delete("/v1/shipping", "Stop shipping to the collector").access(Access::Admin);
+    Endpoint::delete("/v1/shipping", "Stop shipping to the collector")
+        .refusals(&[Code::NotFound])
+        .access(Access::Admin);
 
 pub(crate) const ROUTES: &[Route] = &[GET.route, SET.route, REMOVE.route];
 
