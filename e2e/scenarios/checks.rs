@@ -54,7 +54,7 @@ fn config() -> String {
 fn checks(world: &mut World) -> Result<(), Failed> {
     let held = world.held()?;
     world.deploy_ok(&config())?;
-    let full = world.held()?;
+    let full = world.held()?.counts();
     echo(world)?;
     for checked in CHECKED {
         fall_ill(&only(world, checked.name)?)?;
@@ -62,7 +62,11 @@ fn checks(world: &mut World) -> Result<(), Failed> {
     for checked in CHECKED {
         seen(world, checked).or_fail(checked.name)?;
     }
-    world.holds_again(&full)?;
+    // Either count may include the pipes of a check that was running, so they needn't be equal.
+    until("the restarts leave nothing behind", SETTLES_WITHIN, || {
+        let now = world.held()?.counts();
+        Ok(PollResult::at(now.iter().all(|(kind, count)| Some(count) <= full.get(kind)), [&now, &full]))
+    })?;
     world.mill.ok(&["undeploy", "shop", "--yes"])?;
     world.holds_again(&held)
 }
