@@ -8,10 +8,11 @@ use std::num::NonZero;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 use std::thread::{self, ScopedJoinHandle};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use super::registry::Registry;
 use super::tool::Tool;
+use super::until::let_pass;
 use super::{
     Context as _, Failed, Machine, SystemdMachine, World, debian, images, namespaces, systemd_machine, vm,
 };
@@ -20,6 +21,9 @@ use crate::scenarios::{CORE, FURTHER, Scenario, ScenarioSetup};
 
 /// Lines of each log that are shown of a scenario that failed.
 const LINES_SHOWN: usize = 40;
+
+/// Ends a scenario in which a command hangs. The slowest one takes under three minutes. Long forms have no limit.
+const SCENARIO_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Version of the image build. It changes when images are built differently, so that earlier ones aren't used.
 const IMAGES_VERSION: u32 = 8;
@@ -319,6 +323,13 @@ pub fn play(args: &[String]) -> Result<(), Failed> {
         known.find(|scenario| scenario.name == name).or_fail(format_args!("no scenario `{name}`"))?;
     let mut machine =
         Machine::start(Path::new(folder), Path::new(storage), Path::new(mill), length == "long")?;
+    if !machine.long {
+        thread::spawn(|| {
+            let_pass(SCENARIO_TIMEOUT);
+            let _ = writeln!(std::io::stderr(), "the scenario didn't finish within {SCENARIO_TIMEOUT:?}");
+            std::process::exit(1);
+        });
+    }
     match scenario.setup {
         ScenarioSetup::Machine(play) => play(&mut machine),
         ScenarioSetup::Older(_, play) => play(&machine, Path::new(older)),
