@@ -1,5 +1,7 @@
 //! The machine: looks after others, answers them, and draws conclusions.
 
+mod dissemination;
+
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem::take;
@@ -10,9 +12,9 @@ use std::time::Duration;
 use mill_model::{NodeId, SplitMix64, Timings};
 
 use crate::clock::Clock;
-use crate::peer::{Peer, Topic};
-use crate::wire::{DatagramWriter, Kind, Message, PeerRecord};
-use crate::{Datagram, DatagramError, Facts, Input, Liveness, Member, Output, PeerEvent};
+use crate::peer::Peer;
+use crate::wire::{Kind, Message, PeerRecord};
+use crate::{DatagramError, Facts, Input, Liveness, Member, Output, PeerEvent};
 
 /// Others that are asked to ping who doesn't answer. With three, and a tenth of all datagrams lost, one probe in a
 /// thousand fails without cause.
@@ -21,10 +23,6 @@ const HELPERS: usize = 3;
 /// Maximum slowdown of a node in trouble: its deadlines are then five times as long. Lifeguard allows nine times, but
 /// a node that is cut off should find out within seconds which nodes it can't reach (docs/reference/guarantees.md P12).
 const SLOWNESS_MAX: u32 = 4;
-
-/// A change is passed on this often for each doubling of the cluster (SWIM §4.1: a small multiple of the logarithm
-/// reaches all with near certainty).
-const TOLD_PER_DOUBLING: u32 = 3;
 
 /// Maximum number of probes under way. Beyond it, no probes are started for other nodes. It allows ten probes for
 /// each of a hundred nodes. No honest node requests more.
@@ -434,49 +432,6 @@ impl Swim {
             peer.is_down = true;
             let node = peer.row.node;
             self.announce(node);
-        }
-    }
-
-    /// Tells everybody at once what began here: a suspicion, or that we deny one.
-    fn tell_all(&mut self) {
-        let urgent = take(&mut self.urgent);
-        if urgent.is_empty() {
-            return;
-        }
-        let rows = urgent.iter().filter_map(|node| self.peers.get(node));
-        let rows: Vec<PeerRecord> = rows.map(|peer| peer.row.brief()).collect();
-        for node in self.peers.keys().copied().collect::<Vec<_>>() {
-            self.send(node, Kind::Tell, 0, &rows);
-        }
-    }
-
-    /// Sends a datagram: what we think of the recipient, who we are, `rows`, and what else is new.
-    fn send(&mut self, to: NodeId, kind: Kind, nonce: u64, rows: &[PeerRecord]) {
-        let Some(recipient) = self.peers.get(&to) else { return };
-        let address = recipient.address;
-        let mut letter = DatagramWriter::new(self.me.node, to, kind, nonce);
-        letter.add(&recipient.row.brief());
-        letter.add(&self.me);
-        let has_room = rows.iter().all(|row| letter.add(row));
-        if has_room && kind != Kind::Tell {
-            self.pass_on(&mut letter, to);
-        }
-        self.output.datagrams.push(Datagram { to: address, bytes: letter.into_bytes() });
-    }
-
-    /// Adds what hasn't been told often enough, what was told least first. States go before facts: traffic hangs on them.
-    fn pass_on(&mut self, letter: &mut DatagramWriter, to: NodeId) {
-        let often = TOLD_PER_DOUBLING * (1 + (self.peers.len() + 1).ilog2());
-        for topic in [Topic::State, Topic::Facts] {
-            let others = self.peers.values_mut().filter(|peer| peer.row.node != to);
-            let mut fresh: Vec<&mut Peer> = others.filter(|peer| peer.told(topic) < often).collect();
-            fresh.sort_by_key(|peer| peer.told(topic));
-            for peer in fresh {
-                if !letter.add(&peer.about(topic)) {
-                    return;
-                }
-                peer.tell(topic);
-            }
         }
     }
 
