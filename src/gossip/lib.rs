@@ -32,10 +32,12 @@
 //!   long; a hundred small datagrams cost nothing. The rows on every datagram make up for lost ones.
 //! - **Every second check is of the neighbour** in the ring of ids. With purely random checks, one node in a hundred
 //!   isn't checked for five rounds. A paused node needs that time.
+//! - **Timeouts adapt.** Late answers and refuted suspicions extend them, up to eight times.
 //! - **A pause doesn't count.** Deadlines are in the time that this process has run. A process that wakes after an
 //!   hour finds the answers of that time in its socket before any deadline has passed.
 
 mod clock;
+mod congestion;
 mod machine;
 mod peer;
 mod wire;

@@ -12,6 +12,7 @@ use std::time::Duration;
 use mill_model::{NodeId, SplitMix64, Timings};
 
 use crate::clock::Clock;
+use crate::congestion::Congestion;
 use crate::peer::Peer;
 use crate::wire::{Kind, Message, PeerRecord};
 use crate::{DatagramError, Facts, Input, Liveness, Member, Output, PeerEvent};
@@ -62,6 +63,7 @@ pub struct Swim {
     probes: BTreeMap<u64, Probe>,
     /// Estimate of this node's own trouble: Lifeguard's local health.
     slowness: u32,
+    congestion: Congestion,
     /// Nodes to probe next, from the end.
     order: Vec<NodeId>,
     /// True if the last probe went to the neighbour.
@@ -87,6 +89,7 @@ impl Swim {
             peers: BTreeMap::new(),
             probes: BTreeMap::new(),
             slowness: 0,
+            congestion: Congestion::default(),
             order: vec![],
             at_neighbour: false,
             look_at: Duration::ZERO,
@@ -104,6 +107,7 @@ impl Swim {
     pub fn step(&mut self, now: Duration, input: Input<'_>) -> Output {
         if let Some(away) = self.clock.advance(now, self.timings.gossip_late) {
             self.slow_down();
+            self.congestion.record_late();
             if away >= self.timings.gossip_probe {
                 // Others may have begun to wonder. That we know it first saves them a question.
                 self.deny(self.me.incarnation);
@@ -136,6 +140,19 @@ impl Swim {
     /// run.
     pub const fn local_health(&self) -> u32 {
         self.slowness
+    }
+
+    /// Returns the current time from a node's first unanswered probe until the node is down.
+    pub fn node_timeout(&self) -> Duration {
+        self.probe_timeout() + self.suspicion_timeout()
+    }
+
+    pub(crate) fn probe_timeout(&self) -> Duration {
+        self.congestion.extend(self.timings.gossip_probe)
+    }
+
+    pub(crate) fn suspicion_timeout(&self) -> Duration {
+        self.congestion.extend(self.timings.gossip_suspicion)
     }
 
     fn set_cluster(&mut self, nodes: &BTreeMap<NodeId, SocketAddr>) {
@@ -217,6 +234,9 @@ impl Swim {
         let (correction, standing) = (peer.correction(row), peer.standing());
         if standing != before {
             self.announce(row.node);
+        }
+        if standing != before && standing == Liveness::Alive {
+            self.congestion.record_late();
         }
         if standing == Liveness::Suspect && before != standing || is_doubtful && trusted {
             // Everybody looks for himself: so the suspect hears of it from many, and many can bear witness.
@@ -308,8 +328,9 @@ impl Swim {
         }
         let Some(peer) = self.peers.get(&target) else { return };
         let incarnation = peer.row.incarnation;
-        let help_at = self.clock.now + self.timings.indirect_ping_after * (1 + self.slowness);
-        let until = self.clock.now + self.timings.gossip_probe * (1 + self.slowness);
+        let extend = |timeout| self.congestion.extend(timeout).max(timeout * (1 + self.slowness));
+        let help_at = self.clock.now + extend(self.timings.indirect_ping_after);
+        let until = self.clock.now + extend(self.timings.gossip_probe);
         let (help_at, until) = if errand.is_some() { (None, help_at) } else { (Some(help_at), until) };
         let probe = Probe {
             target,
@@ -357,6 +378,13 @@ impl Swim {
             return;
         }
         self.slowness = self.slowness.saturating_sub(1);
+        // A path that is known to be broken says nothing about congestion.
+        let is_direct = self.peers.get(&probe.target).is_some_and(|peer| peer.detours < DETOURS_TOLD);
+        if probe.help_at.is_some() {
+            self.congestion.record_punctual();
+        } else if is_direct {
+            self.congestion.record_late();
+        }
         self.probes.retain(|_, other| other.target != probe.target || other.errand.is_some());
         if probe.target != from {
             self.reached_by_others(probe.target);
@@ -427,7 +455,9 @@ impl Swim {
         loop {
             // With each that is down there are fewer who could say anything about the others.
             let (now, possible) = (self.clock.now, self.possible_witnesses());
-            let is_over = |peer: &Peer| peer.down_at(&self.timings, possible).is_some_and(|at| at <= now);
+            let timeout = self.suspicion_timeout();
+            let is_over =
+                |peer: &Peer| peer.down_at(&self.timings, timeout, possible).is_some_and(|at| at <= now);
             let Some(peer) = self.peers.values_mut().find(|peer| is_over(peer)) else { return };
             peer.is_down = true;
             let node = peer.row.node;
@@ -442,7 +472,9 @@ impl Swim {
         }
         let possible = self.possible_witnesses();
         let probes = self.probes.values().map(|probe| probe.help_at.unwrap_or(probe.until));
-        let suspicions = self.peers.values().filter_map(|peer| peer.down_at(&self.timings, possible));
+        let timeout = self.suspicion_timeout();
+        let suspicions =
+            self.peers.values().filter_map(|peer| peer.down_at(&self.timings, timeout, possible));
         probes.chain(suspicions).chain([self.look_at, self.exchange_at]).min()
     }
 }

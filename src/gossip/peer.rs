@@ -123,10 +123,10 @@ impl Peer {
     }
 
     /// Returns the time at which the peer is down if nothing changes, given the number of possible witnesses.
-    pub(crate) fn down_at(&self, timings: &Timings, possible: usize) -> Option<Duration> {
+    pub(crate) fn down_at(&self, timings: &Timings, timeout: Duration, possible: usize) -> Option<Duration> {
         let missing = possible.min(WITNESSES).saturating_sub(self.row.witnesses.len());
         let doubt = timings.suspicion_extension * u32::try_from(missing).unwrap_or_default();
-        (self.standing() == Liveness::Suspect).then(|| self.since + timings.gossip_suspicion + doubt)
+        (self.standing() == Liveness::Suspect).then(|| self.since + timeout + doubt)
     }
 
     /// Returns how often a topic was passed on since it changed.

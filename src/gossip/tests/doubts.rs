@@ -106,3 +106,21 @@ fn two_that_do_not_reach_each_other_are_vouched_for_by_the_rest() {
         assert_eq!(net.since(start, Liveness::Suspect), []);
     }
 }
+
+#[test]
+fn timeouts_grow_under_load_and_recover_afterwards() {
+    for seed in 0..5 {
+        let mut net = Net::new(20, seed);
+        let start = net.now;
+        net.delay = ms(1500);
+        net.run(secs(10));
+        net.pause(NodeId(7));
+        net.run(secs(10));
+        net.wake(NodeId(7));
+        net.delay = ms(2);
+        net.run(secs(60));
+        assert_eq!(net.since(start, Liveness::Down), [], "seed {seed}");
+        net.kill(NodeId(7));
+        net.until("a dead node is down", secs(3), Net::agrees);
+    }
+}

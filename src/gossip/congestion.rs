@@ -1,0 +1,40 @@
+//! Estimates packet loss and load, so that failure detection can allow for them.
+//!
+//! # Why
+//! Lifeguard's local health returns to zero after a few answered probes, and doesn't extend suspicions. That suits one
+//! slow node, but not a cluster in which every node is slow. Only answers that do arrive count here, so a dead node
+//! doesn't delay its own detection.
+
+use std::time::Duration;
+
+/// Fixed-point value of 1.
+const ONE: u32 = 1 << 12;
+
+/// Weight of a late answer, as a divisor. At five probes per second, sudden load doubles the timeouts before the first
+/// suspicion expires.
+const RISE: u32 = 12;
+
+/// Weight of a punctual answer, as a divisor. Load comes in bursts, so the estimate halves only after about ten seconds.
+const DECAY: u32 = 64;
+
+/// Largest multiple of the normal timeouts. A dead node is then detected after 20 s.
+const FACTOR_MAX: u32 = 8;
+
+/// Moving average of the share of late answers.
+#[derive(Debug, Default)]
+pub(crate) struct Congestion(u32);
+
+impl Congestion {
+    pub(crate) const fn record_late(&mut self) {
+        self.0 += (ONE - self.0).div_ceil(RISE);
+    }
+
+    pub(crate) const fn record_punctual(&mut self) {
+        self.0 -= self.0.div_ceil(DECAY);
+    }
+
+    /// Extends a timeout. The growth is quadratic, so that a single late answer changes little.
+    pub(crate) fn extend(&self, timeout: Duration) -> Duration {
+        timeout + timeout * (FACTOR_MAX - 1) * self.0.pow(2) / ONE.pow(2)
+    }
+}
