@@ -205,6 +205,8 @@ impl<N: Net, R: Random + Clone> Gossip<N, R> {
         let published = self.args.published.known.subscribe();
         let nodes: BTreeMap<NodeId, SocketAddr> = {
             let cluster = published.borrow();
+            self.machine
+                .set_min_node_timeout(Duration::from_secs(cluster.settings.node_timeout_seconds.into()));
             let at = |node: &mill_fsm::Node| SocketAddr::new(node.address(), PORT);
             cluster.nodes.iter().map(|(id, node)| (*id, at(node))).collect()
         };

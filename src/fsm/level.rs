@@ -43,7 +43,7 @@ use crate::wire::options::further;
 /// 17. Receivers of notifications; tokens for metrics alone.
 /// 18. Canaries; deploys that are watched; a collector of logs and traces.
 /// 19. Rollbacks of whole projects; anonymous volumes and kept writable layers; granted mounts; origins of Compose projects.
-///     Standard input of tasks.
+///     Standard input of tasks. The node timeout.
 pub const LEVEL: u32 = 19;
 
 /// The first at which a node may say what it is known by in the mesh.
@@ -150,6 +150,9 @@ pub const MOUNT_ACCESS: u32 = 19;
 /// The first level at which the state has the origins of Compose projects.
 pub const ORIGINS: u32 = 19;
 
+/// The first level at which the node timeout is a setting.
+const NODE_TIMEOUT: u32 = 19;
+
 /// Levels before this one have no cluster any more: what they know isn't told apart from it.
 const OLDEST: u32 = 2;
 
@@ -182,6 +185,7 @@ impl Command {
                 APPLICATIONS
             }
             Self::RegisterNode(facts) if !facts.offer.is_empty() => APPLICATIONS,
+            Self::ChangeSettings(change) if change.node_timeout_seconds.is_some() => NODE_TIMEOUT,
             Self::ChangeSettings(change) if change.isolate.is_some() => ACCESS_RULES,
             Self::SetIssuer(issuer, key) if key.is_some() || issuer.dns_hook.is_some() => CERTIFICATE_SOURCES,
             Self::AddCertificate(_) | Self::RemoveCertificate { .. } | Self::ScheduleRenewal { .. } => {

@@ -64,6 +64,8 @@ pub struct Swim {
     /// Estimate of this node's own trouble: Lifeguard's local health.
     slowness: u32,
     congestion: Congestion,
+    /// The cluster's setting, or zero.
+    min_node_timeout: Duration,
     /// Nodes to probe next, from the end.
     order: Vec<NodeId>,
     /// True if the last probe went to the neighbour.
@@ -90,6 +92,7 @@ impl Swim {
             probes: BTreeMap::new(),
             slowness: 0,
             congestion: Congestion::default(),
+            min_node_timeout: Duration::ZERO,
             order: vec![],
             at_neighbour: false,
             look_at: Duration::ZERO,
@@ -142,6 +145,11 @@ impl Swim {
         self.slowness
     }
 
+    /// Sets the least time for which a node must be silent before it is down.
+    pub const fn set_min_node_timeout(&mut self, timeout: Duration) {
+        self.min_node_timeout = timeout;
+    }
+
     /// Returns the current time from a node's first unanswered probe until the node is down.
     pub fn node_timeout(&self) -> Duration {
         self.probe_timeout() + self.suspicion_timeout()
@@ -152,7 +160,8 @@ impl Swim {
     }
 
     pub(crate) fn suspicion_timeout(&self) -> Duration {
-        self.congestion.extend(self.timings.gossip_suspicion)
+        let configured = self.min_node_timeout.saturating_sub(self.timings.gossip_probe);
+        self.congestion.extend(self.timings.gossip_suspicion).max(configured)
     }
 
     fn set_cluster(&mut self, nodes: &BTreeMap<NodeId, SocketAddr>) {

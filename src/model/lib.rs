@@ -69,7 +69,7 @@ pub use random::SplitMix64;
 pub use resources::{Bytes, Ceilings, Millicores, Resources};
 pub use secret::{Pin, Scope, SecretId, SecretName};
 pub use secret_box::SecretBox;
-pub use settings::{ClusterSettings, PlacementPolicy, SettingsChange};
+pub use settings::{ClusterSettings, NODE_TIMEOUT_SECONDS, PlacementPolicy, SettingsChange};
 pub use spec::{ContainerOptions, ContainerSpec, ProjectSpec, ServiceSpec, TaskSpec};
 pub use status_codes::StatusCodes;
 pub use template::Template;

@@ -1,8 +1,13 @@
 //! Defines the settings of the cluster, which are the same on all nodes.
 
+use std::ops::RangeInclusive;
+
 use ipnet::IpNet;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+
+/// Valid node timeouts in seconds. Failure detection needs the minimum anyway. The maximum catches a wrong unit.
+pub const NODE_TIMEOUT_SECONDS: RangeInclusive<u32> = 3..=600;
 
 /// Settings of the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -18,6 +23,9 @@ pub struct ClusterSettings {
     /// True if a service without `allow` is reached only from its own project.
     #[serde(default)]
     pub isolate: bool,
+    /// Seconds without an answer after which a node is down. 0: automatic, which is under 3 s on a good network.
+    #[serde(default)]
+    pub node_timeout_seconds: u32,
 }
 
 impl Default for ClusterSettings {
@@ -27,6 +35,7 @@ impl Default for ClusterSettings {
             rebalance: true,
             trusted_proxies: vec![],
             isolate: false,
+            node_timeout_seconds: 0,
         }
     }
 }
@@ -40,6 +49,7 @@ impl ClusterSettings {
             rebalance: change.rebalance.unwrap_or(self.rebalance),
             trusted_proxies: change.trusted_proxies.as_ref().unwrap_or(&self.trusted_proxies).clone(),
             isolate: change.isolate.unwrap_or(self.isolate),
+            node_timeout_seconds: change.node_timeout_seconds.unwrap_or(self.node_timeout_seconds),
         }
     }
 }
@@ -69,4 +79,7 @@ pub struct SettingsChange {
     pub trusted_proxies: Option<Vec<IpNet>>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub isolate: Option<bool>,
+    /// From 3 to 600, or 0 for automatic.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub node_timeout_seconds: Option<u32>,
 }

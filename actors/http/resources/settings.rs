@@ -3,7 +3,7 @@
 use mill_api::{ApiError, Code, settings};
 use mill_fsm::Command;
 use mill_model::limits::TRUSTED_PROXIES_MAX;
-use mill_model::{ClusterSettings, SettingsChange};
+use mill_model::{ClusterSettings, NODE_TIMEOUT_SECONDS, SettingsChange};
 
 use crate::http::backend::Backend;
 use crate::http::router::{Answer, Call, Router};
@@ -24,6 +24,14 @@ async fn change<B: Backend>(
         return Err(ApiError::new(Code::BadRequest, "the trusted proxies can't be set")
             .because(format!("they are more than {TRUSTED_PROXIES_MAX} networks"))
             .hint("name fewer and larger networks"));
+    }
+    if let Some(seconds @ 1..) = change.node_timeout_seconds
+        && !NODE_TIMEOUT_SECONDS.contains(&seconds)
+    {
+        let (min, max) = NODE_TIMEOUT_SECONDS.into_inner();
+        return Err(ApiError::new(Code::BadRequest, "the node timeout can't be set")
+            .because(format!("{seconds} s is out of range"))
+            .hint(format!("choose a timeout from {min} to {max} s")));
     }
     let settings = server.cluster().settings.changed(&change);
     let caller = caller.answering(&settings);

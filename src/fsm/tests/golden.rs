@@ -224,6 +224,7 @@ fn moves_a_replica(author: &mut Author) {
         rebalance: Some(false),
         trusted_proxies,
         isolate: Some(true),
+        node_timeout_seconds: Some(10),
     };
     let id: AllocId = "store-2222".parse().unwrap();
     for command in [

@@ -10,12 +10,13 @@ use crate::rebalance::{MovingReplica, Rebalance, RebalanceEnd};
 
 /// `None` for the defaults: binaries below level 7 don't know the message.
 pub(super) fn settings_to_message(settings: &ClusterSettings) -> Option<pb::ClusterSettings> {
-    let ClusterSettings { placement, rebalance, trusted_proxies, isolate } = settings;
+    let ClusterSettings { placement, rebalance, trusted_proxies, isolate, node_timeout_seconds } = settings;
     (*settings != ClusterSettings::default()).then(|| pb::ClusterSettings {
         placement: placement.wire().into(),
         keeps_replicas: !rebalance,
         trusted_proxies: networks(trusted_proxies),
         isolate: *isolate,
+        node_timeout_seconds: *node_timeout_seconds,
     })
 }
 
@@ -25,6 +26,7 @@ pub(super) fn settings(message: &pb::ClusterSettings) -> Result<ClusterSettings,
         rebalance: !message.keeps_replicas,
         trusted_proxies: texts(&message.trusted_proxies, "network")?,
         isolate: message.isolate,
+        node_timeout_seconds: message.node_timeout_seconds,
     })
 }
 
@@ -57,14 +59,26 @@ impl Wire for SettingsChange {
         let placement = self.placement.map(|placement| placement.wire().into());
         let trusted_proxies =
             self.trusted_proxies.as_ref().map(|all| pb::TrustedProxies { networks: networks(all) });
-        pb::ChangeSettings { placement, rebalance: self.rebalance, trusted_proxies, isolate: self.isolate }
+        pb::ChangeSettings {
+            placement,
+            rebalance: self.rebalance,
+            trusted_proxies,
+            isolate: self.isolate,
+            node_timeout_seconds: self.node_timeout_seconds,
+        }
     }
 }
 
 pub(super) fn settings_change(message: pb::ChangeSettings) -> Result<SettingsChange, Malformed> {
     let placement = message.placement.map(|_| placement(message.placement()));
     let trusted_proxies = message.trusted_proxies.map(|all| texts(&all.networks, "network")).transpose()?;
-    Ok(SettingsChange { placement, rebalance: message.rebalance, trusted_proxies, isolate: message.isolate })
+    Ok(SettingsChange {
+        placement,
+        rebalance: message.rebalance,
+        trusted_proxies,
+        isolate: message.isolate,
+        node_timeout_seconds: message.node_timeout_seconds,
+    })
 }
 
 impl Wire for Rebalance {

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use clap::Args;
 use mill_api::Api;
-use mill_model::{ClusterSettings, IpNet, PlacementPolicy, SettingsChange};
+use mill_model::{ClusterSettings, IpNet, NODE_TIMEOUT_SECONDS, PlacementPolicy, SettingsChange};
 
 use super::connection::ConnectionArgs;
 use super::error::CliError;
@@ -15,7 +15,7 @@ use super::ui::{Align, Table, Terminal, Ui};
 /// These settings apply to all nodes. Per-node settings are in `/etc/mill/node.kdl`.
 #[derive(Debug, Args)]
 pub(crate) struct SettingsArgs {
-    /// New values, such as `placement=pack rebalance=off isolate=on trusted-proxies=10.0.1.0/24,10.0.2.7`
+    /// New values, such as `placement=pack rebalance=off isolate=on node-timeout=10s trusted-proxies=10.0.1.0/24,10.0.2.7`
     #[arg(value_name = "NAME=VALUE", value_parser = parse)]
     changes: Vec<SettingsChange>,
 
@@ -26,6 +26,7 @@ pub(crate) struct SettingsArgs {
 const PLACEMENT: &str = "placement";
 const REBALANCE: &str = "rebalance";
 const ISOLATE: &str = "isolate";
+const NODE_TIMEOUT: &str = "node-timeout";
 const TRUSTED_PROXIES: &str = "trusted-proxies";
 
 /// Reads a change such as `placement=pack`.
@@ -42,12 +43,27 @@ fn parse(text: &str) -> Result<SettingsChange, String> {
         (ISOLATE, "on" | "true" | "yes") => Ok(SettingsChange { isolate: Some(true), ..change }),
         (ISOLATE, "off" | "false" | "no") => Ok(SettingsChange { isolate: Some(false), ..change }),
         (REBALANCE | ISOLATE, _) => wrong("on or off"),
+        (NODE_TIMEOUT, value) => {
+            Ok(SettingsChange { node_timeout_seconds: Some(timeout_seconds(value)?), ..change })
+        }
         (TRUSTED_PROXIES, "none" | "off") => Ok(SettingsChange { trusted_proxies: Some(vec![]), ..change }),
         (TRUSTED_PROXIES, list) => Ok(SettingsChange { trusted_proxies: Some(networks(list)?), ..change }),
         _ => Err(format!(
-            "there is no setting `{name}`: the settings are {PLACEMENT}, {REBALANCE}, {ISOLATE} and {TRUSTED_PROXIES}"
+            "there is no setting `{name}`: the settings are {PLACEMENT}, {REBALANCE}, {ISOLATE}, {NODE_TIMEOUT} and {TRUSTED_PROXIES}"
         )),
     }
+}
+
+/// Reads the node timeout. The API writes `auto` as 0.
+fn timeout_seconds(value: &str) -> Result<u32, String> {
+    if value == "auto" {
+        return Ok(0);
+    }
+    let timeout = humantime::parse_duration(value).ok();
+    timeout
+        .filter(|timeout| !timeout.is_zero() && timeout.subsec_nanos() == 0)
+        .and_then(|timeout| timeout.as_secs().try_into().ok())
+        .ok_or_else(|| format!("{NODE_TIMEOUT} is `auto` or whole seconds, such as `10s` or `2m`"))
 }
 
 /// Reads networks and single addresses. Providers publish theirs one on each line.
@@ -73,6 +89,7 @@ pub(crate) async fn run(ui: &mut Ui<'_>, api: &Api, args: &SettingsArgs) -> Resu
         placement: next.placement.or(all.placement),
         rebalance: next.rebalance.or(all.rebalance),
         isolate: next.isolate.or(all.isolate),
+        node_timeout_seconds: next.node_timeout_seconds.or(all.node_timeout_seconds),
         trusted_proxies: next.trusted_proxies.clone().or(all.trusted_proxies),
     };
     let settings = match args.changes.is_empty() {
@@ -99,6 +116,12 @@ fn table(settings: &ClusterSettings, terminal: &Terminal) -> String {
         false => ("off", "a service without `allow` is reached from all projects"),
     };
     table.row().cell(ISOLATE).cell(isolate).cell(reached);
+    let (timeout, seconds) = match settings.node_timeout_seconds {
+        0 => ("auto".to_owned(), *NODE_TIMEOUT_SECONDS.start()),
+        seconds => (format!("{seconds}s"), seconds),
+    };
+    let meaning = format!("a node is down after {seconds} s of silence, or later under load");
+    table.row().cell(NODE_TIMEOUT).cell(timeout).cell(meaning);
     let networks: Vec<String> = settings.trusted_proxies.iter().map(ToString::to_string).collect();
     let (proxies, visitor) = match networks.is_empty() {
         true => ("none".to_owned(), "clients connect directly"),
@@ -122,6 +145,7 @@ mod tests {
             rebalance: false,
             trusted_proxies,
             isolate: true,
+            node_timeout_seconds: 90,
         };
         let shown = table(&settings, &fixtures::terminal());
         let words: Vec<Vec<&str>> =
@@ -137,7 +161,9 @@ mod tests {
             ("rebalance=maybe", "rebalance is on or off"),
             ("trusted-proxies=10.0.0.0/8,lb.internal", "`lb.internal` is no address"),
             ("trusted-proxies=", "or `none`"),
-            ("color=red", "the settings are placement, rebalance, isolate and trusted-proxies"),
+            ("node-timeout=10", "such as `10s`"),
+            ("node-timeout=500ms", "whole seconds"),
+            ("color=red", "the settings are placement, rebalance, isolate, node-timeout and trusted-proxies"),
         ] {
             let refusal = parse(typed).unwrap_err();
             assert!(refusal.contains(expected), "{refusal}");
