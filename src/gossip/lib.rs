@@ -39,6 +39,7 @@
 mod clock;
 mod congestion;
 mod machine;
+pub mod machine_probes;
 mod peer;
 mod wire;
 

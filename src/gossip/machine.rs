@@ -155,6 +155,11 @@ impl Swim {
         self.probe_timeout() + self.suspicion_timeout()
     }
 
+    /// Returns the time for which this process has run, as of the last step.
+    pub(crate) const fn running_time(&self) -> Duration {
+        self.clock.now
+    }
+
     pub(crate) fn probe_timeout(&self) -> Duration {
         self.congestion.extend(self.timings.gossip_probe)
     }

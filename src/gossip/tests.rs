@@ -13,6 +13,7 @@ mod deaths;
 mod doubts;
 mod facts;
 mod hostile;
+mod machines;
 mod splits;
 
 const fn ms(ms: u64) -> Duration {

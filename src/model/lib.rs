@@ -24,6 +24,7 @@ pub mod mesh;
 pub mod names;
 pub mod networks;
 pub mod node;
+pub mod outage;
 pub mod ports;
 pub mod privileges;
 pub mod problem;
