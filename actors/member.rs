@@ -48,6 +48,8 @@ pub struct Settings {
     pub offer: NodeOffer,
     /// Directories and sockets of Mill and containerd, which project-scoped tokens can't mount.
     pub private_paths: Vec<PathBuf>,
+    /// Parent cgroup of the containers.
+    pub cgroup_parent: String,
     /// Version of this binary.
     pub version: String,
 }

@@ -10,6 +10,7 @@ use mill_drivers::mesh::{MeshError, MeshKeys, PlaneMesh};
 use mill_drivers::node_directory::{self, Identity, TlsPublicKey};
 use mill_drivers::node_drivers::{Drivers, NodeDrivers};
 use mill_drivers::random::Random as _;
+use mill_gossip::machine_probes;
 use mill_model::networks::{is_reachable, unique_local};
 use mill_model::{MeshPublicKey, NodeId, mesh};
 use mill_rpc::v1::blobs_server::BlobsServer;
@@ -32,6 +33,7 @@ use crate::kit::{ActorContext, Address, Crash, Restart};
 use crate::leader::{self, Leader};
 use crate::member::MemberContext;
 use crate::metrics::{self, Metrics};
+use crate::plane::ProbeTable;
 use crate::plane_link::OpenRequests;
 use crate::raft::{self, Raft};
 use crate::recipient::Recipient;
@@ -183,15 +185,17 @@ impl<O: NodeDrivers> Node<O> {
         drivers.datapath().settle(NodeNet { address: identity.address(), mesh, own: own.collect() });
         let args = datapath::Args { drivers: drivers.clone() };
         ctx.spawn_child::<Datapath<O::Drivers>>("datapath", args, Restart::Forever)?;
-        let (link, too) = (self.link.clone(), self.link.clone());
-        let ingress = Recipient::new(move |table| link.tell(plane_link::Msg::Ingress(table)));
-        let names = Recipient::new(move |table| too.tell(plane_link::Msg::Dns(table)));
+        let probes = ProbeTable {
+            node: identity.node,
+            listen: is_reachable(&identity.address()).then(|| identity.place(machine_probes::PORT)),
+            cgroup_parent: self.args.settings.cgroup_parent.clone(),
+        };
         let args = services::Args {
             node: identity.node,
             drivers: drivers.clone(),
             published: self.args.published.clone(),
-            ingress,
-            names,
+            plane: self.link.clone(),
+            probes,
             served: self.channels.served.subscribe(),
             installed: self.channels.installed.clone(),
         };

@@ -48,6 +48,7 @@ use crate::kit::{
 };
 use crate::member::Channels;
 pub use crate::member::Settings;
+use crate::plane::ProbeTable;
 use crate::plane_link::{self, PlaneLink, ServedIngress};
 use crate::raft::{self, PublishedState};
 use backend::Doctor;
@@ -206,6 +207,7 @@ impl<O: NodeDrivers> Actor for Node<O> {
                 state.link.tell(plane_link::Msg::Mesh(PlaneMesh::Nothing))?;
                 state.link.tell(plane_link::Msg::Ingress(Arc::default()))?;
                 state.link.tell(plane_link::Msg::Dns(Arc::default()))?;
+                state.link.tell(plane_link::Msg::Probes(ProbeTable::default()))?;
             }
         }
         state.open_api(ctx)?;

@@ -15,6 +15,7 @@ mod ingress;
 mod logs;
 mod name_server;
 mod names;
+mod probes;
 #[cfg(test)]
 mod process_tests;
 mod routes;
@@ -52,6 +53,7 @@ use name_server::NameServer;
 use tunnel::Tunnel;
 
 pub(crate) use carry::read_peers;
+pub use probes::{ProbeServer, ProbeTable};
 pub(crate) use routes::{read_port, read_traffic};
 pub use wire::UnreadableTables;
 pub(crate) use wire::{LogStream, Tables, stream_name};
@@ -66,6 +68,7 @@ pub struct Config {
     /// Its socket, `/run/mill/plane.sock`.
     pub socket: PathBuf,
     pub name_server: Arc<dyn dns::NameServer>,
+    pub probes: ProbeServer,
 }
 
 /// Error of starting a data plane.
@@ -165,6 +168,8 @@ impl<L: Logs, M: Mesh, I: Ingress> kit::Actor for Plane<L, M, I> {
         let server = Arc::clone(&args.config.name_server);
         let args_of_name_server = name_server::Args { tables: tables_seen.clone(), address, server };
         ctx.spawn_child::<NameServer>("name-server", args_of_name_server, Restart::Forever)?;
+        let probes = probes::Args { tables: tables_seen.clone(), server: args.config.probes.clone() };
+        ctx.spawn_child::<probes::Probes>("probes", probes, Restart::Forever)?;
         let readers = logs::Args { logs: args.logs, tables: tables_seen, progress };
         ctx.spawn_child::<Readers<L>>("logs", readers, Restart::OnCrash)?;
         let listener = listen(&args.config.socket)?;

@@ -11,6 +11,7 @@ use mill_drivers::dns::FakeNameServer;
 use mill_drivers::ingress::FakeIngress;
 use mill_drivers::logs::{FileLogs, Logs as _, Query, Stream, StreamName};
 use mill_drivers::mesh::FakeMesh;
+use mill_drivers::net::FakeNet;
 use mill_model::{AllocId, Incarnation, Timestamp};
 use mill_rpc::v1;
 use mill_rpc::v1::plane_client::PlaneClient;
@@ -33,6 +34,7 @@ fn be_a_plane_if_told() {
         data: node.join("plane"),
         socket: node.join("plane.sock"),
         name_server: Arc::new(FakeNameServer),
+        probes: ProbeServer::new(FakeNet::default(), |_| None),
     };
     runtime(&Timings::default()).unwrap().block_on(async {
         let plane = start(

@@ -9,6 +9,7 @@ use mill_drivers::dns::FakeNameServer;
 use mill_drivers::ingress::FakeIngress;
 use mill_drivers::logs::{FileLogs, HeldPipe, Logs as _, Query, Stream, StreamName};
 use mill_drivers::mesh::FakeMesh;
+use mill_drivers::net::FakeNet;
 use mill_model::{Incarnation, Timestamp};
 use mill_rpc::v1;
 use mill_rpc::v1::plane_client::PlaneClient;
@@ -41,6 +42,7 @@ impl Node {
             data: self.path().join("plane"),
             socket: self.path().join("plane.sock"),
             name_server: Arc::new(FakeNameServer),
+            probes: ProbeServer::new(FakeNet::default(), |_| None),
         }
     }
 

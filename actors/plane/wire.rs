@@ -12,7 +12,7 @@ use mill_model::names::NameError;
 use mill_rpc::v1;
 use thiserror::Error;
 
-use super::{carry, names, routes};
+use super::{ProbeTable, carry, names, routes};
 
 /// All that a plane is fed.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -27,6 +27,8 @@ pub(crate) struct Tables {
     pub(crate) ingress: Option<Arc<IngressTable>>,
     /// Names to be answered; `None`: the same.
     pub(crate) dns: Option<Arc<DnsTable>>,
+    /// Settings for machine probes; `None`: the same.
+    pub(crate) probes: Option<ProbeTable>,
 }
 
 /// A stream to be captured.
@@ -63,6 +65,8 @@ pub enum UnreadableTables {
     /// Names that can't be.
     #[error("the names have a field `{field}` that makes no sense")]
     Names { field: &'static str },
+    #[error("the address for machine probes is invalid")]
+    ProbeAddress,
     /// A stream that is neither of the two.
     #[error("there is no stream number {stream}")]
     Stream { stream: i32 },
@@ -98,7 +102,8 @@ impl From<&Tables> for v1::Tables {
         let streams = tables.streams.iter().map(stream).collect();
         let ingress = tables.ingress.as_deref().map(routes::write);
         let dns = tables.dns.as_deref().map(names::write);
-        Self { revision: tables.revision, streams, mesh: carry::write(&tables.mesh), ingress, dns }
+        let probes = tables.probes.as_ref().map(v1::Probes::from);
+        Self { revision: tables.revision, streams, mesh: carry::write(&tables.mesh), ingress, dns, probes }
     }
 }
 
@@ -114,7 +119,8 @@ impl TryFrom<&v1::Tables> for Tables {
         let (streams, mesh) = (streams.collect::<Result<_, _>>()?, carry::read(tables.mesh.as_ref())?);
         let ingress = tables.ingress.as_ref().map(routes::read).transpose()?.map(Arc::new);
         let dns = tables.dns.as_ref().map(names::read).transpose()?;
-        Ok(Self { revision: tables.revision, streams, mesh, ingress, dns })
+        let probes = tables.probes.as_ref().map(ProbeTable::try_from).transpose()?;
+        Ok(Self { revision: tables.revision, streams, mesh, ingress, dns, probes })
     }
 }
 
@@ -128,7 +134,7 @@ mod tests {
             |stream| StreamName { alloc: "web-7k2f".parse().unwrap(), incarnation: Incarnation(3), stream };
         let stream = |stream, ended| LogStream { name: name(stream), fifo: "/x/y.fifo".into(), ended };
         let streams = vec![stream(Stream::Stdout, false), stream(Stream::Stderr, true)];
-        let tables = Tables { revision: 7, streams, mesh: PlaneMesh::Nothing, ingress: None, dns: None };
+        let tables = Tables { revision: 7, streams, mesh: PlaneMesh::Nothing, ..Tables::default() };
         let wire = v1::Tables::from(&tables);
         assert_eq!(Tables::try_from(&wire).unwrap(), tables);
         let told = |change: fn(&mut v1::LogStream)| {

@@ -36,7 +36,7 @@ use tracing::{info, warn};
 
 use crate::alloc;
 use crate::kit::{self, ActorContext, Crash, TaskHandle, TaskPanicked, TimerHandle};
-use crate::plane::Tables;
+use crate::plane::{ProbeTable, Tables};
 use link::{LinkError, NewConnection, PlaneConnection, StatusSubscription};
 pub use open_requests::OpenRequests;
 use streams::Streams;
@@ -52,6 +52,8 @@ pub enum Msg {
     Ingress(Arc<IngressTable>),
     /// The names of services and nodes have changed.
     Dns(Arc<DnsTable>),
+    /// Settings with which the data plane answers machine probes.
+    Probes(ProbeTable),
     /// The attempt to reach the plane has ended.
     Connected(Result<Result<NewConnection, LinkError>, TaskPanicked>),
     /// The plane says how it is, or nothing any more.
@@ -99,6 +101,7 @@ pub struct PlaneLink<L: Logs, O> {
     ingress: Option<Arc<IngressTable>>,
     /// The same for names.
     dns: Option<Arc<DnsTable>>,
+    probes: Option<ProbeTable>,
     /// The routes of the tables that were sent last.
     sent_ingress: Option<Arc<IngressTable>>,
     /// The last revision that was given to tables; the plane may know a higher one from an earlier daemon.
@@ -220,6 +223,7 @@ impl<L: Logs, O: Launcher> PlaneLink<L, O> {
             mesh: self.mesh.clone(),
             ingress: self.ingress.clone(),
             dns: self.dns.clone(),
+            probes: self.probes.clone(),
         });
         let send = plane.clone().set(tables, ctx.timings().ask_deadline * 2);
         self.sending = Some(ctx.spawn_task("send", send, Msg::Sent));
@@ -297,6 +301,7 @@ impl<L: Logs, O: Launcher> kit::Actor for PlaneLink<L, O> {
             mesh: PlaneMesh::Unknown,
             ingress: None,
             dns: None,
+            probes: None,
             sent_ingress: None,
             revision: 0,
             acknowledged: 0,
@@ -330,6 +335,11 @@ impl<L: Logs, O: Launcher> kit::Actor for PlaneLink<L, O> {
             Msg::Dns(table) => {
                 self.changed |= self.dns.as_ref() != Some(&table);
                 self.dns = Some(table);
+                self.send(ctx);
+            }
+            Msg::Probes(table) => {
+                self.changed |= self.probes.as_ref() != Some(&table);
+                self.probes = Some(table);
                 self.send(ctx);
             }
             Msg::Connected(result) => self.connected(ctx, result?).await?,

@@ -12,6 +12,7 @@ use mill_drivers::dns::FakeNameServer;
 use mill_drivers::ingress::FakeIngress;
 use mill_drivers::logs::{FileLogs, Query};
 use mill_drivers::mesh::FakeMesh;
+use mill_drivers::net::FakeNet;
 use mill_model::{AllocId, ContainerName, Incarnation, Timestamp, Timings};
 
 use super::*;
@@ -59,6 +60,7 @@ impl Planes {
             data: self.path().join("plane"),
             socket: self.socket(),
             name_server: Arc::new(FakeNameServer),
+            probes: plane::ProbeServer::new(FakeNet::default(), |_| None),
         };
         let tree = plane::start(
             config,

@@ -33,10 +33,10 @@ use tracing::{info, warn};
 
 pub use resolvers::Resolvers;
 
-use crate::kit::{Actor, ActorContext, Crash, TaskHandle, TaskPanicked, TimerHandle};
-use crate::plane_link::ServedIngress;
+use crate::kit::{Actor, ActorContext, Address, Crash, TaskHandle, TaskPanicked, TimerHandle};
+use crate::plane::ProbeTable;
+use crate::plane_link::{self, ServedIngress};
 use crate::raft::PublishedState;
-use crate::recipient::Recipient;
 
 #[derive(Debug, IntoStaticStr)]
 #[strum(serialize_all = "snake_case")]
@@ -56,10 +56,8 @@ pub struct Args<D> {
     pub node: NodeId,
     /// The state, and which nodes are down.
     pub published: PublishedState,
-    /// The plane, which has the ingress.
-    pub ingress: Recipient<Arc<IngressTable>>,
-    /// The plane, which has the name server.
-    pub names: Recipient<Arc<DnsTable>>,
+    pub plane: Address<plane_link::Msg>,
+    pub probes: ProbeTable,
     /// The table that the plane serves.
     pub served: watch::Receiver<ServedIngress>,
     /// Told the index of the log up to which both tables are written.
@@ -170,14 +168,20 @@ impl<D: Drivers> Services<D> {
         if !cluster.is_bootstrapped() {
             return;
         }
+        if self.routes.is_none() {
+            // If this fails, so does sending the routes, and both are repeated.
+            let _ = self.args.plane.tell(plane_link::Msg::Probes(self.args.probes.clone()));
+        }
         let down = self.args.published.down_nodes(ctx.timings());
         let routes = Arc::new(ingress::table(&cluster, &down));
         if self.routes.as_ref() != Some(&routes) {
-            self.routes = self.args.ingress.tell(Arc::clone(&routes)).is_ok().then_some(routes);
+            self.routes =
+                self.args.plane.tell(plane_link::Msg::Ingress(Arc::clone(&routes))).is_ok().then_some(routes);
         }
         let names = Arc::new(dns::table(&cluster, &down, self.args.drivers.datapath().address()));
         if self.names.as_ref() != Some(&names) {
-            self.names = self.args.names.tell(Arc::clone(&names)).is_ok().then_some(names);
+            self.names =
+                self.args.plane.tell(plane_link::Msg::Dns(Arc::clone(&names))).is_ok().then_some(names);
         }
         if self.writing.is_some() {
             self.is_stale = true;

@@ -138,10 +138,13 @@ impl TestNode {
         let directory = tempfile::tempdir().unwrap();
         let logs = FakeLogs::default();
         let path = directory.path();
+        let fakes = Fakes::default();
+        let containers = fakes.containers.clone();
         let config = plane::Config {
             data: path.join("data/plane"),
             socket: path.join("plane.sock"),
             name_server: Arc::new(FakeNameServer),
+            probes: plane::ProbeServer::new(net.clone(), move |_| Some(containers.running())),
         };
         let planes = Planes {
             config,
@@ -152,7 +155,7 @@ impl TestNode {
             ended: Arc::default(),
             is_broken: Arc::default(),
         };
-        let (fakes, programs) = (Fakes::default(), Programs::at(advertise, planes.mesh.clone()));
+        let programs = Programs::at(advertise, planes.mesh.clone());
         Self {
             _beat: Beat::start(fakes.clone(), programs.clone()),
             programs,
@@ -200,6 +203,7 @@ impl TestNode {
                 version: self.version.to_owned(),
                 offer: Default::default(),
                 private_paths: vec![],
+                cgroup_parent: "/mill".to_owned(),
             },
             home: Arc::new(home.await),
             outside: NodeDriverSet {

@@ -67,6 +67,7 @@ impl Keeper {
         // A daemon that has just started doesn't know routes and names yet.
         tables.ingress = tables.ingress.or_else(|| before.ingress.clone());
         tables.dns = tables.dns.or_else(|| before.dns.clone());
+        tables.probes = tables.probes.or_else(|| before.probes.clone());
         let bytes = v1::Tables::from(&tables).encode_to_vec();
         // Containers that have started meanwhile mustn't wait for room on a disk.
         self.args.published.send_replace(Arc::new(tables));

@@ -212,6 +212,7 @@ fn arguments(
         socket: config.socket.clone(),
         capacity,
         allowed: config.allowed.clone(),
+        cgroup_parent: config.cgroup_parent.clone(),
         private_paths: vec![
             config.data_dir.clone(),
             state_dir(config),

@@ -6,11 +6,13 @@ use std::sync::Arc;
 
 use mill_actors::kit::{ActorTree, TreeEnd};
 use mill_actors::plane;
+use mill_drivers::cgroups::Cgroups;
 use mill_drivers::clock::{Clock as _, SystemClock};
 use mill_drivers::handover::{self, Inheritance, Launch, Replacement, SocketStore};
 use mill_drivers::logs::FileLogs;
 use mill_drivers::memory;
 use mill_drivers::mesh::TunnelMesh;
+use mill_drivers::net::TlsNet;
 use mill_drivers::process::{Lock, allow_all_files};
 use mill_drivers::seal::ClusterSeal;
 use mill_drivers::systemd::{FdStore, NotifyState, ServiceManager};
@@ -113,8 +115,14 @@ impl Process<'_> {
         let logs = FileLogs::new(data.join("allocs"), now, self.timings.log_poll).kept_in(self.pipes.clone());
         let name_server =
             Arc::new(DnsServer { store: self.sockets.clone(), timings: Arc::clone(&self.timings) });
-        let place =
-            plane::Config { data: data.join("plane"), socket: self.config.socket.clone(), name_server };
+        let probes =
+            plane::ProbeServer::new(TlsNet::default(), |parent| Cgroups::detect(parent).ok()?.running().ok());
+        let place = plane::Config {
+            data: data.join("plane"),
+            socket: self.config.socket.clone(),
+            name_server,
+            probes,
+        };
         let started =
             plane::start(place, logs, TunnelMesh::new(data), self.ingress.clone(), Arc::clone(&self.timings));
         started.await.map_err(|error| {
