@@ -9,6 +9,7 @@
 //! [`mill_gossip`] makes the decisions. Datagrams are sealed with the cluster's key. A sender without the key can
 //! neither read them nor be accepted.
 
+mod machines;
 #[cfg(test)]
 mod tests;
 
@@ -21,6 +22,7 @@ use mill_drivers::net::{Datagrams as _, ListenAddress, Net};
 use mill_drivers::random::Random;
 use mill_drivers::seal::{DatagramSeal, SEALING_BYTES};
 use mill_fsm::level::LEVEL;
+use mill_gossip::machine_probes::{self, MachineProbes};
 use mill_gossip::{DATAGRAM_BYTES_MAX, Facts, Input, Liveness, Output, PeerEvent, Swim as Machine};
 use mill_model::NodeId;
 use serde::{Deserialize, Serialize};
@@ -111,6 +113,7 @@ pub fn pairs_apart(seen: &PeerMap) -> BTreeSet<(NodeId, NodeId)> {
 pub struct Gossip<N: Net, R> {
     args: Args<N, R>,
     machine: Machine,
+    probes: MachineProbes,
     socket: Arc<N::Datagrams>,
     begun: Instant,
     /// The time that the machine has asked for, and the timer for it.
@@ -148,6 +151,7 @@ impl<N: Net, R: Random + Clone> Actor for Gossip<N, R> {
         ctx.watch(args.published.is_runtime_silent.subscribe(), || Msg::Changed);
         let mut state = Self {
             machine: Machine::new(args.node, Arc::clone(ctx.timings()), args.random.number()?),
+            probes: MachineProbes::new(args.random.number()?),
             socket,
             begun: Instant::now(),
             wake: None,
@@ -180,6 +184,7 @@ impl<N: Net, R: Random + Clone> Actor for Gossip<N, R> {
             "suspect": count(Liveness::Suspect),
             "down": count(Liveness::Down),
             "slowness": self.machine.local_health(),
+            "node_timeout_ms": self.machine.node_timeout().as_millis(),
             "refused": self.refused,
         })
     }
@@ -192,6 +197,11 @@ impl<N: Net, R: Random + Clone> Gossip<N, R> {
         from: SocketAddr,
         datagram: Vec<u8>,
     ) -> Result<(), Crash> {
+        if from.port() == machine_probes::PORT {
+            self.probes.receive(&self.machine, &datagram);
+            self.publish_outages();
+            return Ok(());
+        }
         let opened = self.args.seal.borrow().open(datagram);
         let Some(bytes) = opened else {
             self.refused += 1;
@@ -256,6 +266,7 @@ impl<N: Net, R: Random + Clone> Gossip<N, R> {
                 debug!(to = %datagram.to, %error, "gossip can't be sent");
             }
         }
+        self.probe_machines().await;
         if !news.is_empty() {
             self.tell(|seen| news.into_iter().for_each(|news| learn(seen, news)));
         }
@@ -308,7 +319,7 @@ fn learn(seen: &mut BTreeMap<NodeId, PeerHealth>, news: PeerEvent) {
             match standing {
                 Liveness::Alive => info!(%node, "a node answers"),
                 Liveness::Suspect => info!(%node, "a node doesn't answer"),
-                Liveness::Down => warn!(%node, "a node is down"),
+                Liveness::Down => warn!(%node, "a node's daemon is down"),
             }
         }
         PeerEvent::Path { node, is_direct } => {

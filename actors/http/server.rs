@@ -78,9 +78,10 @@ impl<B: Backend> Inner<B> {
     /// The state as a leader would have it, while there is none: replicas on nodes that are down aren't healthy.
     pub(super) fn with_losses(&self, cluster: Arc<Cluster>) -> Arc<Cluster> {
         let down = self.down();
+        let outages = self.published.outages.borrow().clone();
         match self.published.role.borrow().leader.is_some() || down.is_empty() {
             true => cluster,
-            false => Arc::new(with_losses(&cluster, &down, self.now(), &self.timings)),
+            false => Arc::new(with_losses(&cluster, &down, &outages, self.now(), &self.timings)),
         }
     }
 

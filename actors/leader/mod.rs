@@ -21,6 +21,7 @@ use mill_drivers::clock::Clock;
 use mill_drivers::random::Random;
 use mill_fsm::level::REBALANCE;
 use mill_fsm::{Cluster, Command};
+use mill_model::outage::Reachability;
 use mill_model::{NodeId, Term, Timestamp};
 use serde_json::json;
 use strum::IntoStaticStr;
@@ -97,6 +98,7 @@ pub struct Leader<C, R> {
     open: watch::Sender<BTreeSet<NodeId>>,
     without_session: Absences,
     without_runtime: Absences,
+    without_daemon: Absences,
     /// Nodes whose replicas moved because their container runtime was silent.
     given_up: DownNodes,
 }
@@ -125,6 +127,7 @@ where
         ctx.spawn_child::<dispatch::Dispatch>("dispatch", dispatch, Restart::OnCrash)?;
         ctx.watch(args.published.cluster.subscribe(), || Msg::Changed);
         ctx.watch(args.published.down.subscribe(), || Msg::Changed);
+        ctx.watch(args.published.outages.subscribe(), || Msg::Changed);
         ctx.watch(open.subscribe(), || Msg::Changed);
         ctx.watch(args.published.is_runtime_silent.subscribe(), || Msg::Changed);
         ctx.watch(args.published.silent_runtimes.subscribe(), || Msg::Changed);
@@ -141,6 +144,7 @@ where
             open,
             without_session: Absences::default(),
             without_runtime: Absences::default(),
+            without_daemon: Absences::default(),
             given_up: DownNodes::new(),
         };
         state.decide(ctx)?;
@@ -195,17 +199,24 @@ where
             differs
         });
         self.look_for_absences(&cluster);
-        let mut unreached = self.without_session.longer_than(ctx.timings().session_grace);
+        let outages = self.args.published.outages.borrow().clone();
+        let is_up =
+            |node: &&NodeId| outages.get(node).is_some_and(|it| it.machine != Reachability::Unreachable);
+        self.without_daemon.update(down.iter().filter(is_up).copied());
+        let grace = ctx.timings().session_grace.max(*self.args.published.node_timeout.borrow());
+        let mut unreached = self.without_session.longer_than(grace);
         // Nothing tells when a node has been without a session for long.
         let round = match self.without_session.0.len() > unreached.len() {
             true => ctx.timings().session_grace.min(ctx.timings().leader_round),
             false => ctx.timings().leader_round,
         };
         unreached.extend(self.without_runtime.longer_than(Duration::ZERO));
-        let without_runtime = self.without_runtime.longer_than(ctx.timings().runtime_given_up_after);
+        let mut without_runtime = self.without_runtime.longer_than(ctx.timings().runtime_given_up_after);
+        without_runtime.extend(self.without_daemon.longer_than(ctx.timings().unsupervised_deadline));
         let facts = LeaderInput {
             cluster: &cluster,
             down: &down,
+            outages: &outages,
             unreached: &unreached,
             without_runtime: &without_runtime,
             fetching: &self.fetching,

@@ -3,9 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
+use std::time::Duration;
 
 use bytes::Bytes;
 use mill_fsm::{Cluster, Command, CommandOutput, Halt, Rejected};
+use mill_model::outage::Outages;
 use mill_model::{Leadership, NodeId, Term, Timings};
 use strum::IntoStaticStr;
 use thiserror::Error;
@@ -166,6 +168,10 @@ pub struct PublishedState {
     pub removed: watch::Sender<bool>,
     /// The log doesn't publish this one but goes by it: who should vote follows from it.
     pub down: watch::Sender<UnreachableNodes>,
+    /// Status of the machines whose daemon is silent. Published by gossip.
+    pub outages: watch::Sender<Outages>,
+    /// Time after which gossip would now declare a silent node down. It grows with packet loss and load.
+    pub node_timeout: watch::Sender<Duration>,
     /// True if this node's container runtime doesn't answer. The log publishes neither this nor the next.
     pub is_runtime_silent: watch::Sender<bool>,
     /// Other nodes that say so of theirs.
@@ -187,6 +193,8 @@ impl Default for PublishedState {
             trouble: watch::Sender::new(None),
             removed: watch::Sender::new(false),
             down: watch::Sender::new(Arc::default()),
+            outages: watch::Sender::default(),
+            node_timeout: watch::Sender::default(),
             is_runtime_silent: watch::Sender::new(false),
             silent_runtimes: watch::Sender::new(Arc::default()),
             stamps: LogClock::default(),
@@ -212,6 +220,7 @@ impl PublishedState {
         self.halted.send_replace(None);
         self.trouble.send_replace(None);
         self.down.send_replace(Arc::default());
+        self.outages.send_replace(Outages::new());
         self.silent_runtimes.send_replace(Arc::default());
     }
 

@@ -230,6 +230,9 @@ pub struct Timings {
     /// Time for which the ingress avoids a replica that refused a connection. By then the cluster has noticed the
     /// failure as well.
     pub replica_avoided: Duration,
+    /// Longest time for which the ingress holds a request while no replica is reachable. It covers a restart, a failover
+    /// or a short stop-first update, and is well below the timeouts of browsers and load balancers.
+    pub request_hold: Duration,
     /// Time for which an unused connection to a replica is kept. Gunicorn closes idle connections after 2 s and
     /// Node.js after 5 s. A request that crosses with the close is lost.
     pub replica_idle: Duration,
@@ -321,6 +324,14 @@ pub struct Timings {
     /// Time for which a node that is up may be without a session of the leader before it gets no more work. A connection
     /// that was lost, or a daemon that was restarted, is back sooner.
     pub session_grace: Duration,
+    /// Time for which a replica that isn't healthy may wait for its node's silent daemon. An overloaded or restarted
+    /// daemon is back sooner, and a deploy still ends within its deadline.
+    pub unsupervised_start_deadline: Duration,
+    /// Time after which healthy stateless replicas move away from a silent daemon. They get no health checks there, and
+    /// their routes to other services go stale.
+    pub unsupervised_deadline: Duration,
+    /// Interval in which only a few unreachable nodes have their replicas replaced. Kubernetes uses the same one.
+    pub replacement_interval: Duration,
     /// Time that a replica has on each node before it moves because it keeps failing, for each node that it has failed on.
     /// What fails everywhere shouldn't keep all nodes busy.
     pub failing_moves_after: Duration,

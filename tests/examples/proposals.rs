@@ -201,6 +201,7 @@ impl Log {
             let facts = LeaderInput {
                 cluster: &cluster,
                 down: &DownNodes::new(),
+                outages: &Default::default(),
                 unreached: &Default::default(),
                 without_runtime: &Default::default(),
                 fetching: &fetching,

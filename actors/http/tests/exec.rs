@@ -19,7 +19,7 @@ async fn shop(replicas: u32, script: Script) -> (TestApi, Vec<AllocId>) {
     world.deploy(&project("shop", vec![service("web", "web:v1", replicas)], vec![]));
     let allocs: Vec<AllocId> =
         world.allocs(&workload("shop/web")).iter().map(|alloc| alloc.id.clone()).collect();
-    let room = TestApi::with(world, Timings::default()).await;
+    let room = Box::pin(TestApi::with(world, Timings::default())).await;
     room.fake.containers.script("library/web", script);
     for alloc in &allocs {
         room.fake.containers.start(&launch(&format!("{alloc}.1"))).await.unwrap();

@@ -173,6 +173,7 @@ impl World {
         let facts = LeaderInput {
             cluster: &self.cluster.clone(),
             down: &DownNodes::new(),
+            outages: &Default::default(),
             unreached: &Default::default(),
             without_runtime: &Default::default(),
             fetching: &self.fetching.clone(),

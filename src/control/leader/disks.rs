@@ -5,7 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use mill_fsm::cloud::{DiskPhase, DiskStep};
 use mill_fsm::{Cluster, Node};
 use mill_model::cloud::{SERVER_LABEL, Server, ServerListing};
-use mill_model::{NodeId, Phase, ProjectName, Timestamp, Timings, VolumeId};
+use mill_model::outage::Reachability;
+use mill_model::{NodeId, Phase, ProjectName, Timestamp, VolumeId};
 use mill_scheduler::NodeMismatch;
 
 use super::fetches::want;
@@ -49,16 +50,22 @@ pub fn next_node(
     (ids_of(group).collect(), choose_node(cluster, down, group, veto))
 }
 
-/// Returns the time from which on a volume is taken from its node, which is away. `None` while a user isn't marked as lost.
-pub fn failover_at(cluster: &Cluster, id: &VolumeId, timings: &Timings) -> Option<Timestamp> {
-    let volumes = group_of(cluster, id);
-    let ids: Vec<VolumeId> = ids_of((&id.project, &volumes)).collect();
-    let mut statuses = ids.iter().flat_map(|id| cluster.volume_users(id)).map(|(user, _)| &user.status);
-    statuses.try_fold(Timestamp(0), |latest, status| match status.phase {
-        Phase::Lost => Some(latest.max(status.since.after(timings.disk_failover_after))),
-        Phase::Completed => Some(latest),
-        _ => None,
-    })
+/// Returns the time from which a volume is taken from its node, which is away. `None` while a user may still run.
+fn failover_at(facts: &LeaderInput<'_>, group: &[VolumeId], node: NodeId) -> Option<Timestamp> {
+    let outage = facts.outages.get(&node);
+    let is_gone = !facts.cluster.nodes.contains_key(&node) || outage?.machine == Reachability::Unreachable;
+    // A machine that is up keeps an unused volume, because it has the file system mounted.
+    let mut latest = is_gone.then_some(Timestamp(0));
+    for (user, _) in group.iter().flat_map(|id| facts.cluster.volume_users(id)) {
+        match user.status.phase {
+            Phase::Lost if is_gone || outage?.has_lost(&user.id) => {
+                latest = latest.max(Some(user.status.since.after(facts.timings.disk_failover_after)));
+            }
+            Phase::Completed => {}
+            _ => return None,
+        }
+    }
+    latest
 }
 
 /// Returns the reason for which a node can't have these volumes, if they are cloud volumes.
@@ -99,7 +106,7 @@ pub(super) fn advance(facts: &LeaderInput<'_>, idle: &DownNodes, decision: &mut 
         }
         let (group, to) = next_node(cluster, idle, id, None);
         seen.extend(group.iter().cloned());
-        let step = match (has_gone, to, failover_at(cluster, id, facts.timings)) {
+        let step = match (has_gone, to, failover_at(facts, &group, volume.node)) {
             (false, ..) => DiskStep::Stay,
             (true, Ok(to), Some(at)) if at <= facts.now => DiskStep::Fence(to),
             (true, Ok(_), Some(at)) => {

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use mill_fsm::{Change, Cluster, Deploy, Step, StepReason, StepState};
 use mill_model::spec::UpdateOrder;
-use mill_model::{DeployId, ImageRef, NodeId, Workload, WorkloadName};
+use mill_model::{AllocId, DeployId, ImageRef, NodeId, Phase, Workload, WorkloadName};
 use mill_scheduler::Action;
 
 use super::LeaderInput;
@@ -112,7 +112,15 @@ impl DeployContext<'_, '_, '_> {
         let Some(wanted) = posed.wanted().filter(|_| needs_room) else { return Ok(actions) };
         let (cluster, image) = (self.facts.cluster, &wanted.runnable.container().image);
         let is_old = |action: &Action| matches!(action, Action::Stop { id } if !posed.is_new(id));
-        let (stops, mut admitted): (Vec<Action>, Vec<Action>) = actions.into_iter().partition(is_old);
+        let (mut stops, mut admitted): (Vec<Action>, Vec<Action>) = actions.into_iter().partition(is_old);
+        // A silent daemon can't stop its replica, which would only lose its traffic.
+        let is_unsupervised = |id: &AllocId| {
+            let alloc = cluster.allocs.get(id);
+            alloc.is_some_and(|alloc| {
+                alloc.status.phase == Phase::Healthy && self.facts.down.contains(&alloc.node)
+            })
+        };
+        stops.retain(|stop| !matches!(stop, Action::Stop { id } if is_unsupervised(id)));
         let leaving = stops.iter().filter_map(|stop| match stop {
             Action::Stop { id } => cluster.allocs.get(id),
             Action::Start { .. } => None,

@@ -28,12 +28,14 @@ mod volume_sites;
 use std::collections::BTreeMap;
 
 use mill_fsm::{Cluster, Command, Entry, Runnable, StepState, Target};
+use mill_model::outage::Outages;
 use mill_model::{NodeId, Phase, ServiceSpec, Timestamp, Timings, Workload};
 use mill_scheduler::Unplaceable;
 pub use mill_scheduler::excluded;
 
 pub use fetches::ahead;
 pub use forecast::{Forecast, forecast, in_order};
+pub use losses::probed_allocs;
 use per_node::nodes_of;
 pub use placement::{DownNodes, coming_spec};
 use placement::{PlacementRequest, Placer};
@@ -93,11 +95,13 @@ impl DecisionTurn {
 /// Input of a leader's decision.
 pub struct LeaderInput<'a> {
     pub cluster: &'a Cluster,
+    /// Nodes whose daemon is down. Their containers may still run: see `outages`.
     pub down: &'a DownNodes,
+    pub outages: &'a Outages,
     /// Nodes that are up, but can't carry out orders: the leader doesn't reach them, or their container runtime is silent. They
     /// get nothing, and what hasn't begun there goes elsewhere.
     pub unreached: &'a DownNodes,
-    /// Nodes whose container runtime has been silent for long. Their replicas are replaced elsewhere.
+    /// Nodes whose container runtime or daemon has been silent for long. Their replicas are replaced elsewhere.
     pub without_runtime: &'a DownNodes,
     /// Fetches that the nodes were ordered to do, and their reports.
     pub fetching: &'a PrefetchTracker,
@@ -108,19 +112,26 @@ pub struct LeaderInput<'a> {
 
 /// Returns the state as a leader would have it, who marks what is lost on nodes that are down. For nodes that hear of no
 /// leader: what the state says of the others is old there.
-pub fn with_losses(cluster: &Cluster, down: &DownNodes, now: Timestamp, timings: &Timings) -> Cluster {
+pub fn with_losses(
+    cluster: &Cluster,
+    down: &DownNodes,
+    outages: &Outages,
+    now: Timestamp,
+    timings: &Timings,
+) -> Cluster {
     let (fetching, mut decision) = (PrefetchTracker::default(), Decision::default());
     let unreached = &DownNodes::new();
     let facts = LeaderInput {
         cluster,
         down,
+        outages,
         unreached,
         without_runtime: unreached,
         fetching: &fetching,
         now,
         timings,
     };
-    losses::mark_lost(&facts, &mut decision);
+    losses::mark_lost(&facts, down, &mut decision);
     let mut cluster = cluster.clone();
     for command in decision.commands {
         // What is refused would be refused to a leader too.
@@ -135,7 +146,7 @@ pub fn decide(facts: &LeaderInput<'_>, random: &mut dyn FnMut() -> u64) -> Decis
     if !facts.cluster.is_bootstrapped() {
         return decision;
     }
-    losses::mark_lost(facts, &mut decision);
+    losses::mark_lost(facts, facts.down, &mut decision);
     decision.fetches = fetches::wanted(facts);
     let idle = facts.down | facts.unreached;
     let mut placing = Placer::new(facts.cluster, &idle, random);

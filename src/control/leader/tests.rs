@@ -2,6 +2,7 @@
 
 mod handover;
 mod losses;
+mod outages;
 mod per_node;
 mod places;
 mod rebalance;

@@ -218,8 +218,11 @@ impl World {
         let (here, wall, up, timer) = (self.here.id, self.wall(), self.up(), self.number());
         let timings = std::sync::Arc::clone(&self.timings);
         let (down, mut unreached) = (self.given_up(), self.unreached());
+        let outages = self.probe_machines(&down);
         unreached.extend(self.without_runtime(timings.runtime_silence));
-        let without_runtime = self.without_runtime(timings.runtime_silence + timings.runtime_given_up_after);
+        let mut without_runtime =
+            self.without_runtime(timings.runtime_silence + timings.runtime_given_up_after);
+        without_runtime.extend(down.iter().filter(|node| self.is_unsupervised_for_long(**node)));
         let daemon = self.daemon()?;
         let cluster = daemon.raft.cluster.clone();
         let Some(leader) = &mut daemon.leader else { return Ok(()) };
@@ -232,6 +235,7 @@ impl World {
         let facts = LeaderInput {
             cluster: &cluster,
             down: &down,
+            outages: &outages,
             unreached: &unreached,
             without_runtime: &without_runtime,
             fetching: &fetching,
@@ -243,6 +247,7 @@ impl World {
         let round = wake.map_or(timings.leader_round, |wake| wake.since(now).min(timings.leader_round));
         self.due_in(u64::try_from(round.as_millis()).unwrap_or(1000), Due::Round(timer));
         self.judge_decision(&cluster, &commands)?;
+        self.judge_losses(&cluster, &commands)?;
         for command in &commands {
             self.tally.moved += u64::from(matches!(command, Command::MoveReplica(_)));
             let Command::ReportAllocs { statuses, .. } = command else { continue };

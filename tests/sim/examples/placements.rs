@@ -263,6 +263,7 @@ impl World {
         let facts = LeaderInput {
             cluster: &self.cluster,
             down: &DownNodes::new(),
+            outages: &Default::default(),
             unreached: &Default::default(),
             without_runtime: &Default::default(),
             fetching: &self.fetching,

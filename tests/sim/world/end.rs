@@ -225,6 +225,12 @@ impl World {
             .or_else(|| self.misled(cluster, &down))
     }
 
+    /// Returns true once replicas should have left a dead daemon. Those with nowhere to go keep serving there.
+    fn has_had_time_to_move(&self, node: NodeId) -> bool {
+        let since = self.machine(node).and_then(|machine| machine.dead_since);
+        since.is_some_and(|since| self.now.since(since) > self.timings.unsupervised_deadline * 2)
+    }
+
     /// A service that doesn't run as wanted.
     fn missing(&self, cluster: &Cluster, down: &DownNodes) -> Option<String> {
         for project in cluster.projects.values() {
@@ -235,7 +241,7 @@ impl World {
                     let name = (alloc.id.clone(), alloc.status.incarnation);
                     let container = machine.and_then(|machine| machine.runtime.containers.get(&name));
                     alloc.is_wanted()
-                        && !down.contains(&alloc.node)
+                        && (!down.contains(&alloc.node) || self.has_had_time_to_move(alloc.node))
                         && alloc.status.phase == Phase::Healthy
                         && container.is_some_and(|container| container.is_running())
                 };

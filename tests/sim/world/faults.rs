@@ -94,6 +94,7 @@ impl World {
             94..99 => self.lose_space(),
             99..106 => self.damage_record(),
             106..112 => self.clock_jumps(),
+            112.. if self.is_cluster() => self.stall_daemon(),
             _ => {}
         }
         Ok(())
@@ -165,6 +166,7 @@ impl World {
             world.here.runtime.away_until = Timestamp::default();
             world.find_space();
             world.reconnect();
+            world.resume_daemon();
             world.here.records.values_mut().for_each(|kept| kept.damaged = false);
             for container in world.here.runtime.containers.values_mut() {
                 container.program.ill = None;

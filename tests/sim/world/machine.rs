@@ -6,6 +6,7 @@ use mill_drivers::disk::FakeDisk;
 use mill_model::{AllocId, NodeId, Timestamp};
 
 use super::faults::Rot;
+use super::outages::Stall;
 use super::{Event, World};
 use crate::daemon::Daemon;
 use crate::environment::{Container, FakeRecord, Name, Runtime, Space};
@@ -32,6 +33,9 @@ pub(crate) struct Machine {
     pub(crate) rot: Option<Rot>,
     /// Since when no daemon runs on it.
     pub(crate) dead_since: Option<Timestamp>,
+    pub(crate) stall: Option<Stall>,
+    /// True from a power loss until the next boot.
+    pub(crate) is_off: bool,
 }
 
 impl Machine {
@@ -48,11 +52,13 @@ impl Machine {
             fuse: None,
             rot: None,
             dead_since: None,
+            stall: None,
+            is_off: false,
         }
     }
 
     fn has_mail(&self) -> bool {
-        self.daemon.as_ref().is_some_and(Daemon::has_mail)
+        self.stall.is_none() && self.daemon.as_ref().is_some_and(Daemon::has_mail)
     }
 }
 
@@ -143,13 +149,16 @@ impl World {
     pub(crate) fn silent_since(&self, node: NodeId) -> Option<Timestamp> {
         let other = self.machine(node).filter(|_| node != self.here.id)?;
         let cut = self.wires.cut_since(self.here.id, node);
-        [other.dead_since, cut].into_iter().flatten().min()
+        let stalled = other.stall.as_ref().map(|stall| stall.since);
+        [other.dead_since, stalled, cut].into_iter().flatten().min()
     }
 
     /// Returns the time since which no node reachable from here has heard the given node. Such a node counts as down.
     pub(crate) fn down_since(&self, node: NodeId) -> Option<Timestamp> {
         let since = self.silent_since(node)?;
-        let lives = |node: &NodeId| self.machine(*node).is_some_and(|machine| machine.dead_since.is_none());
+        let lives = |node: &NodeId| {
+            self.machine(*node).is_some_and(|machine| machine.dead_since.is_none() && machine.stall.is_none())
+        };
         let (mut reached, mut next) = (BTreeSet::new(), vec![self.here.id]);
         while let Some(one) = next.pop() {
             if reached.insert(one) {

@@ -5,6 +5,7 @@ pub(crate) mod end;
 pub(crate) mod faults;
 pub(crate) mod log;
 pub(crate) mod machine;
+mod outages;
 pub(crate) mod rules;
 pub(crate) mod tally;
 pub(crate) mod wire;
@@ -52,6 +53,8 @@ pub(crate) fn broken<T>(what: impl Into<String>) -> SimResult<T> {
 pub(crate) enum Event {
     /// The daemon is started.
     Boot,
+    /// A stalled daemon runs again.
+    Resume,
     /// The user does something.
     User,
     /// Something goes wrong.
@@ -257,9 +260,17 @@ impl World {
     }
 
     fn happen(&mut self, event: Event) -> SimResult {
+        let Some(event) = self.unless_stalled(event) else { return Ok(()) };
         match event {
             Event::Boot if self.is_gone() => Ok(()),
-            Event::Boot => self.boot(),
+            Event::Boot => {
+                self.here.is_off = false;
+                self.boot()
+            }
+            Event::Resume => {
+                self.resume_daemon();
+                Ok(())
+            }
             Event::User => self.user_acts(),
             Event::Fault => self.trouble(),
             Event::Calm => {
@@ -321,7 +332,9 @@ impl World {
         self.here.dead_since = self.here.dead_since.or(Some(self.now));
         self.here.fuse = None;
         self.here.life += 1;
+        self.resume_daemon();
         let power_is_lost = crash != Crash::Process;
+        self.here.is_off |= power_is_lost;
         match power_is_lost {
             true => self.tally.power_losses += 1,
             false => self.tally.crashes += 1,

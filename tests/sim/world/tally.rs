@@ -38,6 +38,7 @@ tally! {
     timed_out: "tasks timed out",
     containers: "containers run",
     crashes: "crashes of the daemon",
+    stalls: "stalled daemons",
     power_losses: "power losses",
     actor_crashes: "crashes of actors",
     session_losses: "sessions lost",

@@ -13,7 +13,7 @@ use crate::dispatch::Outcome::Accepted;
 use crate::node::AgentCore;
 
 /// Three nodes with a replica of web on each.
-fn three(order: UpdateOrder) -> World {
+pub(super) fn three(order: UpdateOrder) -> World {
     let mut world = World::new();
     world.join(2, 1024, &[]);
     world.join(3, 1024, &[]);
@@ -22,13 +22,13 @@ fn three(order: UpdateOrder) -> World {
     world
 }
 
-fn begin(world: &mut World, image: &str, order: UpdateOrder) -> DeployId {
+pub(super) fn begin(world: &mut World, image: &str, order: UpdateOrder) -> DeployId {
     let mut web = service("web", image, 3, &[]);
     web.update.order = order;
     world.begin(&project("shop", vec![web], vec![]), DeployKind::Deploy)
 }
 
-fn deploy(world: &mut World, image: &str, order: UpdateOrder) -> Outcome {
+pub(super) fn deploy(world: &mut World, image: &str, order: UpdateOrder) -> Outcome {
     let id = begin(world, image, order);
     world.settle("shop/web");
     world.outcome(id)

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use mill_fsm::{Admission, CommandOutput, Deploy, DeployKind, Entry, Outcome, Rejected, StepState};
 use mill_model::node::NodeFacts;
+use mill_model::outage::{Outages, Reachability};
 use mill_model::ports::MappedPort;
 use mill_model::{
     AllocId, Bytes, DeployId, Ended, Failure, Incarnation, Labels, Millicores, Networks, NodeId, NodeName,
@@ -27,6 +28,7 @@ pub(crate) struct World {
     pub(crate) fetched: Vec<(&'static str, PrefetchState)>,
     /// Nodes that don't answer and whose actions stay unseen.
     pub(crate) down: DownNodes,
+    pub(crate) probed: Outages,
     /// Nodes that only the leader doesn't reach.
     pub(super) unreached: DownNodes,
     pub(super) without_runtime: DownNodes,
@@ -82,6 +84,7 @@ impl World {
             fetching: PrefetchTracker::default(),
             fetched: vec![],
             down: DownNodes::new(),
+            probed: Outages::new(),
             unreached: DownNodes::new(),
             without_runtime: DownNodes::new(),
         };
@@ -158,6 +161,12 @@ impl World {
         }
     }
 
+    /// Nodes that are down are unreachable, unless `probed` says otherwise.
+    pub(crate) fn outages(&self) -> Outages {
+        let unreachable = self.down.iter().map(|node| (*node, Reachability::Unreachable.into()));
+        unreachable.chain(self.probed.clone()).collect()
+    }
+
     /// Time goes on.
     pub(crate) fn pass(&mut self, time: Duration) {
         self.now = self.now.after(time);
@@ -174,6 +183,7 @@ impl World {
         let facts = LeaderInput {
             cluster: &self.cluster.clone(),
             down: &self.down,
+            outages: &self.outages(),
             unreached: &self.unreached,
             without_runtime: &self.without_runtime,
             fetching: &self.fetching.clone(),

@@ -1,0 +1,56 @@
+//! Tests silent daemons, and outages of many nodes at once.
+
+use mill_model::outage::Reachability;
+use mill_model::spec::UpdateOrder;
+
+use super::losses::{begin, deploy, three};
+use super::*;
+
+const SILENT: NodeId = NodeId(3);
+
+fn silence_daemon(world: &mut World) {
+    world.down.insert(SILENT);
+    world.probed.insert(SILENT, Reachability::Up.into());
+}
+
+#[test]
+fn replica_of_a_silent_daemon_is_replaced_only_when_it_exits() {
+    let mut world = three(UpdateOrder::StartFirst);
+    let before = world.healthy("shop/web");
+    silence_daemon(&mut world);
+    world.pass(Duration::from_secs(60));
+    world.settle("shop/web");
+    assert_eq!(world.healthy("shop/web"), before);
+    world.probed.get_mut(&SILENT).unwrap().exited.extend(probed_allocs(&world.cluster, SILENT));
+    world.settle("shop/web");
+    assert_eq!(world.healthy("shop/web").len(), 3);
+    assert_eq!(world.spread("shop/web").get(&3), None);
+}
+
+#[test]
+fn deploy_succeeds_whenever_a_daemon_falls_silent() {
+    for rounds in 0..12 {
+        let mut world = three(UpdateOrder::StartFirst);
+        let id = begin(&mut world, "web2", UpdateOrder::StartFirst);
+        for _ in 0..rounds {
+            world.decide();
+            world.work();
+        }
+        silence_daemon(&mut world);
+        assert!(world.settle("shop/web") >= 3, "{rounds}");
+        world.pass(Timings::default().unsupervised_start_deadline);
+        world.settle("shop/web");
+        assert_eq!(world.outcome(id), Outcome::Succeeded, "{rounds}");
+    }
+}
+
+#[test]
+fn stop_first_update_waits_for_a_silent_daemon_with_all_replicas_serving() {
+    let mut world = three(UpdateOrder::StopFirst);
+    silence_daemon(&mut world);
+    begin(&mut world, "web2", UpdateOrder::StopFirst);
+    world.settle("shop/web");
+    assert_eq!(world.healthy("shop/web").len(), 3);
+    world.down.clear();
+    assert_eq!(deploy(&mut world, "web2", UpdateOrder::StopFirst), Outcome::Succeeded);
+}
