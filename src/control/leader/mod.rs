@@ -14,6 +14,7 @@ mod losses;
 mod per_node;
 mod placement;
 mod rebalance;
+mod replacement_rate;
 mod replica_counts;
 mod retention;
 mod rollbacks;
@@ -146,7 +147,8 @@ pub fn decide(facts: &LeaderInput<'_>, random: &mut dyn FnMut() -> u64) -> Decis
     if !facts.cluster.is_bootstrapped() {
         return decision;
     }
-    losses::mark_lost(facts, facts.down, &mut decision);
+    let admitted = replacement_rate::admitted_nodes(facts, &mut decision);
+    losses::mark_lost(facts, &admitted, &mut decision);
     decision.fetches = fetches::wanted(facts);
     let idle = facts.down | facts.unreached;
     let mut placing = Placer::new(facts.cluster, &idle, random);

@@ -1,5 +1,7 @@
 //! Tests silent daemons, and outages of many nodes at once.
 
+use std::time::Duration;
+
 use mill_model::outage::Reachability;
 use mill_model::spec::UpdateOrder;
 
@@ -53,4 +55,18 @@ fn stop_first_update_waits_for_a_silent_daemon_with_all_replicas_serving() {
     assert_eq!(world.healthy("shop/web").len(), 3);
     world.down.clear();
     assert_eq!(deploy(&mut world, "web2", UpdateOrder::StopFirst), Outcome::Succeeded);
+}
+
+#[test]
+fn many_unreachable_nodes_are_replaced_two_at_a_time() {
+    let mut world = World::new();
+    (2..=9).for_each(|node| world.join(node, 4096, &[]));
+    world.begin(&project("shop", vec![service("web", "web1", 9, &[])], vec![]), DeployKind::Deploy);
+    world.settle("shop/web");
+    world.down.extend((5..=9).map(NodeId));
+    for remaining in [3, 1, 0] {
+        world.settle("shop/web");
+        assert_eq!(world.spread("shop/web").range(5..).count(), remaining);
+        world.pass(Timings::default().replacement_interval);
+    }
 }
