@@ -7,6 +7,7 @@ use std::sync::atomic::AtomicUsize;
 
 use mill_api::{ApiError, Code};
 use mill_control::leader::{DownNodes, with_losses};
+use mill_control::rotation::Rotation;
 use mill_fsm::{Alloc, Cluster, Command, CommandOutput, Rejected};
 use mill_model::{DeployId, NodeId, NodeName, Timestamp, Timings};
 use mill_views::View;
@@ -108,6 +109,11 @@ impl<B: Backend> Inner<B> {
     /// Returns the nodes that are considered down, as far as this node knows.
     pub(super) fn down(&self) -> DownNodes {
         self.published.down_nodes(&self.timings)
+    }
+
+    /// Returns the choice of healthy replicas, as far as this node knows.
+    pub(super) fn healthy_rotation(&self) -> Rotation {
+        Rotation::healthy_only(self.published.outages.borrow().clone())
     }
 
     /// Wall time, never before the state's.

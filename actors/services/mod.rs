@@ -12,19 +12,19 @@
 mod resolvers;
 
 use std::collections::BTreeSet;
-use std::net::IpAddr;
+use std::net::SocketAddrV4;
 use std::sync::Arc;
 
+use mill_control::rotation::{ConnectionTracker, Rotation};
 use mill_control::{dns, ingress, isolation, services};
 use mill_drivers::containers::Containers as _;
 use mill_drivers::datapath::{Datapath as _, DatapathError};
 use mill_drivers::node_drivers::Drivers;
-use mill_drivers::sockets::{PortFilter, Sockets as _};
+use mill_drivers::sockets::Sockets as _;
 use mill_model::NodeId;
 use mill_model::dns::DnsTable;
 use mill_model::ingress::IngressTable;
 use mill_model::isolation::IsolationTable;
-use mill_model::limits::MAPPED_PORTS;
 use mill_model::ports::ServiceTable;
 use serde_json::{Value, json};
 use strum::IntoStaticStr;
@@ -73,8 +73,7 @@ pub struct Services<D> {
     is_stale: bool,
     /// The tables that the kernel has, as far as is known.
     table: Option<(ServiceTable, IsolationTable)>,
-    /// Nodes that were down at the last write, which ended connections to them.
-    lost: BTreeSet<NodeId>,
+    connections: ConnectionTracker,
     /// The tables that the plane was sent last.
     routes: Option<Arc<IngressTable>>,
     names: Option<Arc<DnsTable>>,
@@ -90,7 +89,7 @@ impl<D: Drivers> Actor for Services<D> {
         // Another cluster's log counts anew.
         args.installed.send_replace(0);
         ctx.watch(args.published.cluster.subscribe(), || Msg::Changed);
-        ctx.watch(args.published.down.subscribe(), || Msg::Changed);
+        ctx.watch(args.published.outages.subscribe(), || Msg::Changed);
         ctx.watch(args.served.clone(), || Msg::Changed);
         let mut state = Self {
             args,
@@ -98,7 +97,7 @@ impl<D: Drivers> Actor for Services<D> {
             writing: None,
             is_stale: false,
             table: None,
-            lost: BTreeSet::new(),
+            connections: ConnectionTracker::default(),
             routes: None,
             names: None,
             due: None,
@@ -131,16 +130,15 @@ impl<D: Drivers> Actor for Services<D> {
     }
 }
 
-/// Ends connections to mapped ports of lost nodes. A client would wait for its answer for ever.
-async fn disconnect(drivers: &impl Drivers, lost: &BTreeSet<IpAddr>) {
+/// Closes this node's connections to lost replicas.
+async fn disconnect(drivers: &impl Drivers, lost: &BTreeSet<SocketAddrV4>) {
     if lost.is_empty() {
         return;
     }
-    let ports = PortFilter::Range(*MAPPED_PORTS.start(), *MAPPED_PORTS.end());
-    match drivers.sockets().disconnect(lost, &ports).await {
-        Ok(connections) => info!(?lost, connections, "connections to lost nodes are ended"),
+    match drivers.sockets().disconnect(lost).await {
+        Ok(connections) => info!(?lost, connections, "closed connections to lost replicas"),
         Err(error) => {
-            warn!(?lost, error = mill_drivers::error_chain(&error), "connections to lost nodes may hang");
+            warn!(?lost, error = mill_drivers::error_chain(&error), "connections to lost replicas may hang");
         }
     }
 }
@@ -172,13 +170,13 @@ impl<D: Drivers> Services<D> {
             // If this fails, so does sending the routes, and both are repeated.
             let _ = self.args.plane.tell(plane_link::Msg::Probes(self.args.probes.clone()));
         }
-        let down = self.args.published.down_nodes(ctx.timings());
-        let routes = Arc::new(ingress::table(&cluster, &down));
+        let rotation = Rotation::new(self.args.published.outages.borrow().clone());
+        let routes = Arc::new(ingress::table(&cluster, &rotation));
         if self.routes.as_ref() != Some(&routes) {
             self.routes =
                 self.args.plane.tell(plane_link::Msg::Ingress(Arc::clone(&routes))).is_ok().then_some(routes);
         }
-        let names = Arc::new(dns::table(&cluster, &down, self.args.drivers.datapath().address()));
+        let names = Arc::new(dns::table(&cluster, &rotation, self.args.drivers.datapath().address()));
         if self.names.as_ref() != Some(&names) {
             self.names =
                 self.args.plane.tell(plane_link::Msg::Dns(Arc::clone(&names))).is_ok().then_some(names);
@@ -188,18 +186,15 @@ impl<D: Drivers> Services<D> {
             return;
         }
         self.index = index;
-        let mut table = services::table(&cluster, &down);
+        let mut table = services::table(&cluster, &rotation);
         table.extend(dns::entries(&cluster, self.args.served.borrow().name_server));
         let table = (table, isolation::table(&cluster, self.args.node));
-        let lost = down.difference(&self.lost).filter_map(|node| Some(cluster.nodes.get(node)?.address()));
-        let lost: BTreeSet<IpAddr> = lost.collect();
+        let lost = self.connections.update(&cluster, &rotation);
         // Most changes of the state concern no replica that serves.
         if lost.is_empty() && self.table.as_ref() == Some(&table) {
-            self.lost = down;
             return;
         }
         self.table = Some(table.clone());
-        self.lost = down;
         let drivers = self.args.drivers.clone();
         let write = async move {
             if let Err(error) = drivers.containers().follow_resolvers().await {
@@ -224,7 +219,7 @@ impl<D: Drivers> Services<D> {
             }
             Err(error) => {
                 let error = mill_drivers::error_chain(&error);
-                (self.table, self.lost) = (None, BTreeSet::new());
+                self.table = None;
                 warn!(error, "service addresses can't be written; another attempt follows");
                 self.trouble = Some(error);
                 ctx.timings().leader_round

@@ -14,8 +14,8 @@ use mill_model::dns::{DOMAIN, DnsRecord, DnsTable, Lookup};
 use mill_model::ports::{MappedPort, Protocol, ServicePort, ServiceTable};
 use mill_model::{ProjectName, Workload};
 
-use crate::leader::DownNodes;
-use crate::services::{is_serving, port_address};
+use crate::rotation::Rotation;
+use crate::services::port_address;
 
 /// The port of name servers.
 const PORT: NonZeroU16 = NonZeroU16::new(53).unwrap();
@@ -31,7 +31,7 @@ pub fn entries(cluster: &Cluster, name_server: Option<SocketAddrV4>) -> ServiceT
 }
 
 /// The table of a node whose containers reach the name server at `listen`.
-pub fn table(cluster: &Cluster, down: &DownNodes, listen: Option<Ipv4Addr>) -> DnsTable {
+pub fn table(cluster: &Cluster, rotation: &Rotation, listen: Option<Ipv4Addr>) -> DnsTable {
     let mut table =
         DnsTable { listen, service_address: cluster.networks.name_server(), ..DnsTable::default() };
     let routes = cluster.routes();
@@ -41,7 +41,7 @@ pub fn table(cluster: &Cluster, down: &DownNodes, listen: Option<Ipv4Addr>) -> D
         table.insert(&reverse_name(*address), DnsRecord::Name(name.clone()));
         for name in [Some(name), short_name(service, &websites)].into_iter().flatten() {
             table.insert(&name, DnsRecord::Address(*address));
-            for alloc in cluster.allocs_of(service).filter(|alloc| is_serving(alloc, down)) {
+            for alloc in rotation.replicas(cluster, service) {
                 insert_replica(&mut table, cluster, &name, alloc);
             }
         }
@@ -135,23 +135,19 @@ mod tests {
         };
         db.container.ports = vec![port(None, 5432, Protocol::Tcp), port(Some("stats"), 9187, Protocol::Udp)];
         world.begin(&project("shop", vec![db], vec![]), DeployKind::Deploy);
-        let count = |world: &World, down: &DownNodes, name: &str| match table(&world.cluster, down, None)
-            .find(name)
-        {
-            Lookup::Found(records) => Some(records.len()),
-            Lookup::Missing | Lookup::Foreign => None,
-        };
-        let none = DownNodes::new();
+        let count =
+            |world: &World, rotation: &Rotation, name: &str| match table(&world.cluster, rotation, None)
+                .find(name)
+            {
+                Lookup::Found(records) => Some(records.len()),
+                Lookup::Missing | Lookup::Foreign => None,
+            };
+        let none = Rotation::default();
         assert_eq!(count(&world, &none, "db.shop.mill"), Some(1));
         assert_eq!(count(&world, &none, "_stats._udp.db.shop.mill"), None);
         world.settle("shop/db");
         assert_eq!(count(&world, &none, "db.shop.mill"), Some(3));
         assert_eq!(count(&world, &none, "_stats._udp.db.shop.mill"), Some(2));
-        assert_eq!(
-            count(&world, &[mill_model::NodeId(1)].into(), "db.shop.mill"),
-            Some(1),
-            "its node is down"
-        );
 
         let node = world.cluster.nodes.values().next().unwrap();
         assert_eq!(count(&world, &none, &node_name(node)), Some(1));
@@ -173,7 +169,7 @@ mod tests {
         let services = vec![with_port("db", None), with_port("www", Some("www.shop"))];
         world.begin(&project("shop", services, vec![]), DeployKind::Deploy);
         world.settle("shop/db");
-        let table = table(&world.cluster, &DownNodes::new(), None);
+        let table = table(&world.cluster, &Rotation::default(), None);
         assert_eq!(table.find("db.shop"), table.find("db.shop.mill"));
         assert!(matches!(table.find("db.shop"), Lookup::Found(records) if records.len() == 2));
         assert!(matches!(table.find("www.shop.mill"), Lookup::Found(_)));
@@ -185,7 +181,7 @@ mod tests {
         world.begin(&project("shop", vec![with_port("new", None)], vec![]), DeployKind::Deploy);
         world.settle("shop/new");
         world.begin(&project("shop", vec![with_port("new", None)], vec![]), DeployKind::Deploy);
-        let table = super::table(&world.cluster, &DownNodes::new(), None);
+        let table = super::table(&world.cluster, &Rotation::default(), None);
         assert!(
             matches!(table.find("db.shop"), Lookup::Found(records) if records.is_empty()),
             "it was removed"
@@ -197,7 +193,7 @@ mod tests {
         let mut world = World::new();
         let db = ServiceSpec { aliases: vec!["app_db".to_owned()], ..service("db", "db1", 1, &[]) };
         world.begin(&project("shop", vec![db], vec![]), DeployKind::Deploy);
-        let table = table(&world.cluster, &DownNodes::new(), None);
+        let table = table(&world.cluster, &Rotation::default(), None);
         assert_eq!(table.find("app_db.shop.mill"), table.find("db.shop.mill"));
     }
 }

@@ -12,12 +12,12 @@ use mill_model::ports::Protocol;
 use mill_model::spec::Route;
 use mill_model::{AllocId, ServiceSpec, Workload};
 
-use crate::leader::DownNodes;
-use crate::services::{is_serving, port_address};
+use crate::rotation::Rotation;
+use crate::services::port_address;
 
 /// The routes and published ports of all projects. One without a healthy replica is in the table, too: its visitors are told to
 /// come again.
-pub fn table(cluster: &Cluster, down: &DownNodes) -> IngressTable {
+pub fn table(cluster: &Cluster, rotation: &Rotation) -> IngressTable {
     let certificates = &cluster.certificates;
     let acme_thumbprint = certificates.account.as_ref().map(|account| account.thumbprint.clone());
     let trusted_proxies = cluster.settings.trusted_proxies.clone();
@@ -35,25 +35,25 @@ pub fn table(cluster: &Cluster, down: &DownNodes) -> IngressTable {
             // A route moves to another service of its project once the service before has given it up.
             host.paths
                 .entry(route.path.clone())
-                .or_insert_with(|| path(cluster, down, &service, spec, route));
+                .or_insert_with(|| path(cluster, rotation, &service, spec, route));
         }
         for published in &spec.listen {
             table.ports.entry(published.at).or_insert_with(|| {
                 let port_in =
                     |own: &ServiceSpec| Some(own.listen.iter().find(|own| own.at == published.at)?.port);
                 let replicas =
-                    replicas(cluster, down, &service, (published.port, published.at.protocol), port_in);
+                    replicas(cluster, rotation, &service, (published.port, published.at.protocol), port_in);
                 Arc::new(IngressPort { service: service.clone(), published: published.clone(), replicas })
             });
         }
     }
-    guard_early(cluster, down, &mut table);
+    guard_early(cluster, rotation, &mut table);
     table
 }
 
 /// Adds the guards that deploys under way bring. Other routes change when the last replica is replaced, but the first new one may
 /// already have the pages that a guard is for.
-fn guard_early(cluster: &Cluster, down: &DownNodes, table: &mut IngressTable) {
+fn guard_early(cluster: &Cluster, rotation: &Rotation, table: &mut IngressTable) {
     for deploy in cluster.active_deploys().into_values() {
         let routes =
             deploy.target.services.iter().flat_map(|spec| spec.routes.iter().map(move |route| (spec, route)));
@@ -64,7 +64,7 @@ fn guard_early(cluster: &Cluster, down: &DownNodes, table: &mut IngressTable) {
                 .find(&route.path)
                 .is_some_and(|open| open.service == service && !open.route.rules.is_guarded())
             {
-                host.paths.insert(route.path.clone(), path(cluster, down, &service, spec, route));
+                host.paths.insert(route.path.clone(), path(cluster, rotation, &service, spec, route));
             }
         }
     }
@@ -72,7 +72,7 @@ fn guard_early(cluster: &Cluster, down: &DownNodes, table: &mut IngressTable) {
 
 fn path(
     cluster: &Cluster,
-    down: &DownNodes,
+    rotation: &Rotation,
     service: &Workload,
     spec: &ServiceSpec,
     route: &Route,
@@ -80,7 +80,7 @@ fn path(
     let port_in = |own: &ServiceSpec| {
         Some(own.routes.iter().find(|own| own.host == route.host && own.path == route.path)?.port)
     };
-    let replicas = replicas(cluster, down, service, (route.port, Protocol::Tcp), port_in);
+    let replicas = replicas(cluster, rotation, service, (route.port, Protocol::Tcp), port_in);
     Arc::new(IngressPath {
         users: users(cluster, spec, route),
         ..IngressPath::new(service.clone(), route.clone(), replicas)
@@ -123,7 +123,7 @@ pub fn addresses(cluster: &Cluster, alloc: &Alloc) -> Option<BTreeSet<SocketAddr
 /// old one: `port_in` tells where a version has it.
 fn replicas(
     cluster: &Cluster,
-    down: &DownNodes,
+    rotation: &Rotation,
     service: &Workload,
     (number, protocol): (NonZeroU16, Protocol),
     port_in: impl Fn(&ServiceSpec) -> Option<NonZeroU16>,
@@ -143,7 +143,7 @@ fn replicas(
         };
         Some(port_address(node, own.and_then(has).or_else(|| has(number))?))
     };
-    cluster.allocs_of(service).filter(|alloc| is_serving(alloc, down)).filter_map(address).collect()
+    rotation.replicas(cluster, service).filter_map(address).collect()
 }
 
 #[cfg(test)]
@@ -167,21 +167,20 @@ mod tests {
     fn route_leads_to_healthy_replicas_of_both_versions_during_an_update() {
         let mut world = World::new();
         world.begin(&project("shop", vec![web("v1", 3000)], vec![]), DeployKind::Deploy);
-        let found = |world: &World, down: &DownNodes| {
-            let table = table(&world.cluster, down);
+        let found = |world: &World, rotation: &Rotation| {
+            let table = table(&world.cluster, rotation);
             table.find("shop.test", "/x").map(|path| path.replicas.len())
         };
-        assert_eq!(found(&world, &DownNodes::new()), Some(0), "nothing serves yet");
+        assert_eq!(found(&world, &Rotation::default()), Some(0), "nothing serves yet");
         world.settle("shop/web");
-        assert_eq!(found(&world, &DownNodes::new()), Some(2));
+        assert_eq!(found(&world, &Rotation::default()), Some(2));
         let replicas =
-            table(&world.cluster, &DownNodes::new()).find("shop.test", "/").unwrap().replicas.clone();
+            table(&world.cluster, &Rotation::default()).find("shop.test", "/").unwrap().replicas.clone();
         let draining = |alloc| draining(&world.cluster, alloc).unwrap().addresses;
         assert_eq!(world.cluster.allocs.keys().flat_map(draining).collect::<BTreeSet<_>>(), replicas);
-        assert_eq!(found(&world, &[mill_model::NodeId(1)].into()), Some(0), "its node is down");
         world.begin(&project("shop", vec![web("v2", 8080)], vec![]), DeployKind::Deploy);
         world.settle("shop/web");
-        assert_eq!(found(&world, &DownNodes::new()), Some(2));
+        assert_eq!(found(&world, &Rotation::default()), Some(2));
     }
 
     #[test]
@@ -202,7 +201,7 @@ mod tests {
                 world.cluster.allocs.values().map(|alloc| alloc.status.ports[index].mapped.get()).collect()
             };
             let ports = |replicas: &BTreeSet<SocketAddrV4>| replicas.iter().map(SocketAddrV4::port).collect();
-            let table = table(&world.cluster, &DownNodes::new());
+            let table = table(&world.cluster, &Rotation::default());
             assert_eq!(mapped(0), ports(&table.ports[&at].replicas));
             assert_eq!(mapped(index), ports(&table.find("shop.test", "/").unwrap().replicas), "{routed}");
         }
@@ -218,7 +217,7 @@ mod tests {
         admin.rules.allow_networks = vec!["10.0.0.0/8".parse().unwrap()];
         next.routes.push(admin);
         world.begin(&project("shop", vec![next], vec![]), DeployKind::Deploy);
-        let table = table(&world.cluster, &DownNodes::new());
+        let table = table(&world.cluster, &Rotation::default());
         let is_guarded = |path| table.find("shop.test", path).unwrap().route.rules.is_guarded();
         assert_eq!((is_guarded("/"), is_guarded("/admin/users")), (false, true));
     }

@@ -16,6 +16,7 @@ pub mod notify;
 pub mod prefetch;
 pub mod replica;
 pub mod restore;
+pub mod rotation;
 pub mod services;
 pub mod steady_clock;
 pub mod takeover;

@@ -2,16 +2,16 @@
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddrV4};
 
-use mill_fsm::{Alloc, Cluster};
+use mill_fsm::Cluster;
 use mill_model::ports::{MappedPort, Port, Protocol, ServicePort, ServiceTable};
 use mill_model::spec::HealthCheck;
 use mill_model::template::{Part, ServiceField, ServiceRef, Template};
-use mill_model::{ContainerSpec, Phase, ProjectName, Workload};
+use mill_model::{ContainerSpec, ProjectName, Workload};
 
-use crate::leader::DownNodes;
+use crate::rotation::Rotation;
 
-/// The healthy replicas behind every port of every service. Connections to a port without any are refused at once.
-pub fn table(cluster: &Cluster, down: &DownNodes) -> ServiceTable {
+/// The replicas behind every port of every service. Connections to a port without any are refused at once.
+pub fn table(cluster: &Cluster, rotation: &Rotation) -> ServiceTable {
     let mut table = ServiceTable::new();
     for (service, address) in &cluster.addresses {
         let key =
@@ -22,7 +22,7 @@ pub fn table(cluster: &Cluster, down: &DownNodes) -> ServiceTable {
         for port in declared(cluster, service) {
             table.entry(key(port)).or_default();
         }
-        for alloc in cluster.allocs_of(service).filter(|alloc| is_serving(alloc, down)) {
+        for alloc in rotation.replicas(cluster, service) {
             let Some(IpAddr::V4(node)) = cluster.nodes.get(&alloc.node).map(mill_fsm::Node::address) else {
                 continue;
             };
@@ -32,11 +32,6 @@ pub fn table(cluster: &Cluster, down: &DownNodes) -> ServiceTable {
         }
     }
     table
-}
-
-/// Returns true if a replica gets new connections.
-pub(crate) fn is_serving(alloc: &Alloc, down: &DownNodes) -> bool {
-    alloc.is_wanted() && alloc.status.phase == Phase::Healthy && !down.contains(&alloc.node)
 }
 
 /// The address at which a replica's port is reached on its node.
@@ -122,13 +117,11 @@ mod tests {
             vec![Port { name: None, number: 5432.try_into().unwrap(), protocol: Protocol::Tcp }];
         let target = project("shop", vec![db], vec![]);
         world.begin(&target, DeployKind::Deploy);
-        let (key, replicas) = table(&world.cluster, &DownNodes::new()).pop_last().unwrap();
+        let (key, replicas) = table(&world.cluster, &Rotation::default()).pop_last().unwrap();
         assert_eq!((key.port.map(u16::from), replicas.len()), (Some(5432), 0), "nothing serves yet");
         world.settle("shop/db");
-        assert_eq!(table(&world.cluster, &DownNodes::new())[&key].len(), 2);
-        assert!(table(&world.cluster, &DownNodes::new())[&ServicePort { port: None, ..key }].is_empty());
-        let down = [mill_model::NodeId(1)].into();
-        assert!(table(&world.cluster, &down)[&key].is_empty(), "its node is down");
+        assert_eq!(table(&world.cluster, &Rotation::default())[&key].len(), 2);
+        assert!(table(&world.cluster, &Rotation::default())[&ServicePort { port: None, ..key }].is_empty());
 
         let mut container = target.services[0].container.clone();
         let parts = vec![

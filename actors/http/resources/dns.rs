@@ -6,7 +6,7 @@ use mill_api::dns::{DnsAnswer, DnsQuery, DnsRecord, DnsSource};
 use mill_api::names::closest;
 use mill_api::{ApiError, Code};
 use mill_control::isolation::closed_services;
-use mill_control::leader::DownNodes;
+use mill_control::rotation::Rotation;
 use mill_control::{dns, services};
 use mill_fsm::Cluster;
 use mill_model::dns::{self as model, DOMAIN, DnsTable, Lookup};
@@ -28,11 +28,11 @@ async fn explain<B: Backend>(Call { server, cluster, .. }: Call<B>, query: DnsQu
     if let Some(name) = &query.project {
         lookup::project(&cluster, name)?;
     }
-    answer(&cluster, &server.down(), &query)
+    answer(&cluster, &server.healthy_rotation(), &query)
 }
 
-fn answer(cluster: &Cluster, down: &DownNodes, query: &DnsQuery) -> Result<DnsAnswer, ApiError> {
-    let (asked, table) = (read_name(&query.name)?, dns::table(cluster, down, None));
+fn answer(cluster: &Cluster, rotation: &Rotation, query: &DnsQuery) -> Result<DnsAnswer, ApiError> {
+    let (asked, table) = (read_name(&query.name)?, dns::table(cluster, rotation, None));
     let mut notes = vec![];
     let name = match completed(cluster, &table, &asked, query)? {
         Some((name, of)) => {
@@ -52,7 +52,7 @@ fn answer(cluster: &Cluster, down: &DownNodes, query: &DnsQuery) -> Result<DnsAn
     };
     let is_called = |service: &&Workload| dns::names(service).contains(&name);
     match (source, cluster.addresses.keys().find(is_called)) {
-        (DnsSource::Cluster, Some(service)) => notes.extend(about_service(cluster, down, service)),
+        (DnsSource::Cluster, Some(service)) => notes.extend(about_service(cluster, rotation, service)),
         (DnsSource::Cluster, None) if records.is_empty() => {
             notes.push("it has no address: other names are below it, or its service was removed".to_owned());
         }
@@ -126,9 +126,10 @@ fn completed<'a>(
     Ok(found.pop().or_else(|| (has(&in_domain) && !is_website).then_some((in_domain, None))))
 }
 
-fn about_service(cluster: &Cluster, down: &DownNodes, service: &Workload) -> Vec<String> {
+fn about_service(cluster: &Cluster, rotation: &Rotation, service: &Workload) -> Vec<String> {
     let address = cluster.addresses.get(service);
-    let ports = services::table(cluster, down).into_iter().filter(|(port, _)| Some(&port.address) == address);
+    let ports =
+        services::table(cluster, rotation).into_iter().filter(|(port, _)| Some(&port.address) == address);
     let mut notes: Vec<String> = ports
         .filter_map(|(port, replicas)| {
             let at = format!("port {}/{} of `{service}`", port.port?, port.protocol);

@@ -26,7 +26,7 @@ pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {
 }
 
 async fn list<B: Backend>(Call { server, caller, cluster, .. }: Call<B>) -> Answer<Vec<HostRoute>> {
-    let table = ingress::table(&cluster, &server.view(&cluster).down);
+    let table = ingress::table(&cluster, &server.healthy_rotation());
     let mut traffic =
         if table.hosts.is_empty() { BTreeMap::new() } else { traffic(&server, &cluster, &caller).await };
     let mut routes = vec![];
@@ -92,7 +92,7 @@ fn certificate(cluster: &Cluster, host: &str) -> HostCertificate {
 }
 
 async fn ports<B: Backend>(Call { server, cluster, .. }: Call<B>) -> Answer<Vec<ServedPort>> {
-    let ports = ingress::table(&cluster, &server.view(&cluster).down).ports.into_values();
+    let ports = ingress::table(&cluster, &server.healthy_rotation()).ports.into_values();
     let served = ports.map(|port| ServedPort {
         listen: port.published.clone(),
         service: port.service.clone(),

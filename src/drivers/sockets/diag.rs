@@ -5,13 +5,12 @@
 //! 24 GB. This walks through the small one of listeners: some microseconds.
 
 use std::collections::BTreeSet;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddrV4};
 
 use mill_model::ports::Protocol;
 use rustix::io::Errno;
 use rustix::net::{AddressFamily, ipproto, netlink};
 
-use super::PortFilter;
 use super::tables::Row;
 use crate::netlink::{ACKNOWLEDGED, DUMP, Request};
 
@@ -59,14 +58,14 @@ pub(super) fn rows() -> Result<Vec<Row>, Errno> {
 ///
 /// # Errors
 /// The kernel's: [`Errno::OPNOTSUPP`], if it can't do this.
-pub(super) fn disconnect(peers: &BTreeSet<IpAddr>, ports: &PortFilter) -> Result<usize, Errno> {
+pub(super) fn disconnect(peers: &BTreeSet<SocketAddrV4>) -> Result<usize, Errno> {
     let (mut ended, mut refused) = (0, None);
     for family in [AddressFamily::INET, AddressFamily::INET6] {
         let all = Request::new(BY_FAMILY, DUMP, &sockets(family, Protocol::Tcp, CONNECTED, &ANY));
         for answer in all.ask(Some(netlink::SOCK_DIAG))? {
             let Some(connection) = answer.get(4..52).and_then(|id| id.first_chunk::<48>()) else { continue };
-            let Some((peer, port)) = peer(connection, family) else { continue };
-            if !peers.contains(&peer) || !ports.has(port) {
+            let Some((IpAddr::V4(peer), port)) = peer(connection, family) else { continue };
+            if !peers.contains(&SocketAddrV4::new(peer, port)) {
                 continue;
             }
             let this = sockets(family, Protocol::Tcp, CONNECTED, connection);
@@ -128,15 +127,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn connections_to_a_lost_machine_end_and_others_go_on() {
-        let listeners = ["127.0.0.2:0", "127.0.0.3:0"].map(|address| TcpListener::bind(address).unwrap());
+    fn connections_to_a_lost_replica_end_and_others_go_on() {
+        let listeners = ["127.0.0.2:0", "127.0.0.2:0"].map(|address| TcpListener::bind(address).unwrap());
         let [lost, other] = listeners.each_ref().map(|listener| listener.local_addr().unwrap());
         let (mut cut, kept) = (TcpStream::connect(lost).unwrap(), TcpStream::connect(other).unwrap());
-        let ports = PortFilter::Ports([lost.port(), other.port()].into());
-        let ended = disconnect(&[lost.ip()].into(), &ports);
+        let ended = disconnect(&[lost.to_string().parse().unwrap()].into());
         assert_eq!(ended, Ok(1), "this needs root, and a kernel with CONFIG_INET_DIAG_DESTROY");
         assert_eq!(cut.read(&mut [0]).unwrap_err().kind(), std::io::ErrorKind::ConnectionAborted);
         assert!(kept.peer_addr().is_ok());
-        assert_eq!(disconnect(&[lost.ip()].into(), &PortFilter::Range(0, 0)).unwrap(), 0);
     }
 }

@@ -1,7 +1,7 @@
 //! Listeners made up by a test.
 
 use std::collections::BTreeSet;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddrV4};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use mill_model::ContainerName;
@@ -79,8 +79,8 @@ impl Sockets for FakeSockets {
         Ok(self.lock().abstracts.clone())
     }
 
-    async fn disconnect(&self, machines: &BTreeSet<IpAddr>, _: &PortFilter) -> Result<usize, SocketsError> {
-        self.lock().lost.extend(machines);
+    async fn disconnect(&self, peers: &BTreeSet<SocketAddrV4>) -> Result<usize, SocketsError> {
+        self.lock().lost.extend(peers.iter().map(|peer| IpAddr::V4(*peer.ip())));
         Ok(0)
     }
 }

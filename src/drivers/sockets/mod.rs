@@ -15,7 +15,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::future::Future;
 use std::io;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddrV4};
 
 use mill_model::ContainerName;
 use mill_model::ports::Protocol;
@@ -40,11 +40,10 @@ pub trait Sockets: Clone + Send + Sync + 'static {
     /// Lists the programs that can be reached at an abstract name in this network namespace.
     fn abstract_listeners(&self) -> impl Future<Output = Result<Vec<AbstractListener>, SocketsError>> + Send;
 
-    /// Ends the machine's connections to these ports of other machines, and counts them.
+    /// Closes the machine's TCP connections to these addresses, and counts them.
     fn disconnect(
         &self,
-        machines: &BTreeSet<IpAddr>,
-        ports: &PortFilter,
+        peers: &BTreeSet<SocketAddrV4>,
     ) -> impl Future<Output = Result<usize, SocketsError>> + Send;
 }
 

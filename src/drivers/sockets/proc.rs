@@ -10,7 +10,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io;
-use std::net::IpAddr;
+use std::net::SocketAddrV4;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -62,14 +62,10 @@ impl Sockets for ProcSockets {
         self.read_abstract_listeners().await
     }
 
-    async fn disconnect(
-        &self,
-        machines: &BTreeSet<IpAddr>,
-        ports: &PortFilter,
-    ) -> Result<usize, SocketsError> {
-        let (machines, ports) = (machines.clone(), ports.clone());
+    async fn disconnect(&self, peers: &BTreeSet<SocketAddrV4>) -> Result<usize, SocketsError> {
+        let peers = peers.clone();
         let refused = |error: Errno| SocketsError::Disconnect { source: error.into() };
-        off_thread(move || diag::disconnect(&machines, &ports).map_err(refused)).await
+        off_thread(move || diag::disconnect(&peers).map_err(refused)).await
     }
 }
 

@@ -4,8 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddrV4};
 
 use mill_control::leader::DownNodes;
+use mill_control::rotation::Rotation;
 use mill_control::{ingress, services};
 use mill_fsm::Cluster;
+use mill_model::outage::Reachability;
 use mill_model::{Phase, Workload};
 
 use super::World;
@@ -20,13 +22,15 @@ impl World {
             let right = healthy.get(service).cloned().unwrap_or_default();
             (*places != right).then(|| format!("{what} of {service} lead to {places:?} and not to {right:?}"))
         };
-        let by_address = services::table(cluster, down);
+        let outages = down.iter().map(|node| (*node, Reachability::Unreachable.into())).collect();
+        let rotation = if down.is_empty() { Rotation::default() } else { Rotation::healthy_only(outages) };
+        let by_address = services::table(cluster, &rotation);
         let by_address =
             by_address.iter().filter(|(port, _)| port.port.is_some()).find_map(|(port, places)| {
                 let (service, _) = cluster.addresses.iter().find(|(_, address)| **address == port.address)?;
                 differs("addresses", service, places)
             });
-        let routes = ingress::table(cluster, down);
+        let routes = ingress::table(cluster, &rotation);
         let mut paths = routes.hosts.values().flat_map(|host| host.paths.values());
         by_address.or_else(|| paths.find_map(|path| differs("routes", &path.service, &path.replicas)))
     }
