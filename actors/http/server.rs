@@ -95,7 +95,20 @@ impl<B: Backend> Inner<B> {
         let (moment, down) = (self.backend.moment(), self.down());
         let elsewhere = Arc::default();
         let (silent_runtimes, timings) = (self.silent_runtimes(cluster), &*self.timings);
-        View { cluster, down, role, halted, trouble, jump, moment, silent_runtimes, elsewhere, timings }
+        let outages = self.published.outages.borrow().clone();
+        View {
+            cluster,
+            down,
+            outages,
+            role,
+            halted,
+            trouble,
+            jump,
+            moment,
+            silent_runtimes,
+            elsewhere,
+            timings,
+        }
     }
 
     /// Nodes whose container runtime doesn't answer.

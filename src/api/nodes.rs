@@ -69,6 +69,9 @@ pub struct Node {
     pub state: NodeState,
     /// Since when it is in that state.
     pub since: Timestamp,
+    /// True if only the daemon of a node in state `down` is silent: its containers still run and get traffic.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub machine_up: bool,
     /// True if the node leads the cluster.
     pub leader: bool,
     /// Roles of the node in the cluster.

@@ -56,7 +56,7 @@ fn step(view: &View<'_>, id: &VolumeId, volume: &Volume, disk: &CloudDisk) -> Op
             "the provider to destroy it".to_owned()
         }
         DiskPhase::Detaching(_) | DiskPhase::Fencing(_) => format!("the provider to detach it from {node}"),
-        _ if is_away(view.cluster, &view.down, volume.node) => {
+        _ if is_away(view.cluster, &view.down, volume.node) && !is_in_use(view, id) => {
             format!("a node in place of {node}, which is away")
         }
         DiskPhase::Leaving(_) => format!("its users to end, and {node} to unmount it"),
@@ -65,6 +65,12 @@ fn step(view: &View<'_>, id: &VolumeId, volume: &Volume, disk: &CloudDisk) -> Op
         DiskPhase::Mounted if disk.usable < Some(needed) => format!("its enlargement to {needed}"),
         DiskPhase::Mounted => disk.trouble.as_ref().map(|_| format!("{node} to mount it again"))?,
     })
+}
+
+/// Returns true if a container still uses the volume although its daemon is silent.
+fn is_in_use(view: &View<'_>, id: &VolumeId) -> bool {
+    let mut users = view.cluster.volume_users(id);
+    users.any(|(user, _)| view.outages.get(&user.node).is_some_and(|outage| !outage.has_lost(&user.id)))
 }
 
 fn hint(view: &View<'_>, id: &VolumeId, volume: &Volume, disk: &CloudDisk) -> String {

@@ -35,6 +35,7 @@ use mill_api::pulling::Pulling;
 use mill_control::leader::{DownNodes, ahead};
 use mill_control::prefetch::{PrefetchReport, PrefetchState, PrefetchStatus};
 use mill_fsm::{Cluster, Deploy, Halt};
+use mill_model::outage::Outages;
 use mill_model::{
     AllocId, ClockJump, ContainerName, Leadership, NodeId, NodeName, Phase, Timestamp, Timings, Workload,
     WorkloadName,
@@ -51,6 +52,8 @@ pub struct View<'a> {
     pub cluster: &'a Cluster,
     /// Nodes that were given up.
     pub down: DownNodes,
+    /// Status of the machines whose daemon is silent.
+    pub outages: Outages,
     /// Role of this node in Raft.
     pub role: Leadership,
     /// Reason why this node no longer applies the log. `None` if it does.

@@ -3,6 +3,7 @@
 use mill_api::nodes::{Node, NodeState};
 use mill_gossip::Liveness;
 use mill_model::Timestamp;
+use mill_model::outage::Reachability;
 
 use super::{View, count, total};
 
@@ -16,6 +17,8 @@ pub fn nodes(view: &View<'_>) -> Vec<Node> {
 pub fn node(view: &View<'_>, node: &mill_fsm::Node) -> Node {
     let facts = &node.facts;
     let (state, since) = state(view, node);
+    let answers_probes =
+        view.outages.get(&facts.id).is_some_and(|it| it.machine != Reachability::Unreachable);
     let on: Vec<_> = view.cluster.allocs_on(facts.id).filter(|alloc| alloc.is_live()).collect();
     Node {
         id: facts.id,
@@ -23,6 +26,7 @@ pub fn node(view: &View<'_>, node: &mill_fsm::Node) -> Node {
         advertise: facts.advertise,
         state,
         since,
+        machine_up: state == NodeState::Down && answers_probes,
         leader: view.role.leader == Some(facts.id),
         roles: facts.roles,
         labels: node.labels.clone(),

@@ -1,6 +1,6 @@
 //! Lists all that an operator should mend. The console, the dashboard, the metrics and notifications show this one list.
 
-use mill_api::nodes::NodeState;
+use mill_api::nodes::{Node, NodeState};
 use mill_api::plan::NodeRefusal;
 use mill_api::services::{Service, ServiceState};
 use mill_fsm::{Cluster, Outcome, Project};
@@ -14,15 +14,8 @@ use super::{View, deploys, failures, nodes, services, why};
 
 /// The problems that every node knows of.
 pub fn of_cluster(view: &View<'_>, now: Timestamp) -> Vec<Problem> {
-    let down =
-        nodes::nodes(view).into_iter().filter(|node| node.state == NodeState::Down).map(|node| Problem {
-            kind: "node_down".to_owned(),
-            subject: node.name.to_string(),
-            is_urgent: true,
-            what: format!("{} is down", node.name),
-            hint: down_node_hint(view.cluster, node.id, &node.name),
-            ..Problem::default()
-        });
+    let down = nodes::nodes(view).into_iter().filter(|node| node.state == NodeState::Down);
+    let down = down.map(|node| of_down_node(view.cluster, &node));
     let services = services::services(view).into_iter().filter_map(|service| of_service(view, service));
     let deploys = view.cluster.projects.values().filter_map(|project| of_last_deploy(view.cluster, project));
     down.chain(warnings::of_cluster(view, now).into_iter().map(of_warning))
@@ -37,6 +30,25 @@ pub fn seen_by(node: &NodeName, warning: Warning) -> Problem {
     let what =
         if problem.what.contains(node.as_str()) { problem.what } else { format!("{node}: {}", problem.what) };
     Problem { what, seen_by: Some(node.clone()), ..problem }
+}
+
+fn of_down_node(cluster: &Cluster, node: &Node) -> Problem {
+    let name = &node.name;
+    let problem = Problem { subject: name.to_string(), is_urgent: true, ..Problem::default() };
+    if node.machine_up {
+        return Problem {
+            kind: "daemon_down".to_owned(),
+            what: format!("the daemon of {name} is down; its containers run without supervision"),
+            hint: format!("on {name}, check `journalctl -u mill` and run `systemctl restart mill`"),
+            ..problem
+        };
+    }
+    Problem {
+        kind: "node_down".to_owned(),
+        what: format!("{name} is down"),
+        hint: down_node_hint(cluster, node.id, name),
+        ..problem
+    }
 }
 
 /// Doesn't recommend the removal of a node that has data. The hint names no volume, because all projects see it.

@@ -104,6 +104,7 @@ pub(crate) fn nodes() -> Vec<Node> {
         name: "node-1".parse().unwrap(),
         advertise: "10.0.0.1".parse().unwrap(),
         state: NodeState::Ready,
+        machine_up: false,
         since: ago(3 * 86_400),
         leader: true,
         roles: Roles::Both,

@@ -43,12 +43,13 @@ pub(crate) fn render(nodes: &[Node], terminal: &Terminal) -> String {
             NodeState::Joining | NodeState::Draining | NodeState::Suspect => Colour::Yellow,
             NodeState::Down => Colour::Red,
         };
+        let state = if node.machine_up { "daemon down" } else { node.state.as_str() };
         let leader = if node.leader { ", leader" } else { "" };
         let (has, holds) = (&node.capacity, &node.reserved);
         table
             .row()
             .cell(node.name.to_string())
-            .painted(colour, format!("{}{leader}", node.state.as_str()))
+            .painted(colour, format!("{state}{leader}"))
             .cell(node.roles.to_string())
             .cell(node.advertise.to_string())
             .cell(node.allocs.to_string())
