@@ -160,8 +160,9 @@ pub const PROXY_HEADER_BYTES_MAX: usize = 4096;
 /// Replicas that the ingress tries for one request.
 pub const INGRESS_ATTEMPTS_MAX: usize = 16;
 
-/// Rounds over replicas that didn't answer an attempt to connect. One packet may be lost, as while a node's plane is replaced.
-pub const INGRESS_CONNECT_ROUNDS: u32 = 3;
+/// Requests and connections that a node's ingress holds for one service without a reachable replica. A busy service that
+/// is down must leave room for the others.
+pub const INGRESS_HELD_PER_SERVICE_MAX: usize = INGRESS_REQUESTS_MAX / 10;
 
 /// Unused connections that each thread of the ingress keeps open to replicas.
 pub const INGRESS_IDLE_MAX: usize = 1024;

@@ -68,6 +68,14 @@ pub(super) fn admit(
     check_request(found, request)
 }
 
+/// Returns true if a held request still belongs to its route. An update may have added a guarded route below it.
+pub(super) fn still_takes(site: &Site, request: &RequestHeader, route: &IngressPath) -> bool {
+    let path = request.uri.path();
+    site.table.host(&headers::host(request).unwrap_or_default()).is_some_and(|(_, host)| {
+        host.find(path).is_some_and(|found| found.name == route.name && !is_ambiguous(host, path, found))
+    })
+}
+
 /// Returns true if the host has a guarded route, and a server might read the path as that of another route than `found`.
 fn is_ambiguous(host: &IngressHost, path: &str, found: &IngressPath) -> bool {
     if !host.paths.values().any(|other| other.route.rules.is_guarded()) {

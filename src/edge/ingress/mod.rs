@@ -10,12 +10,14 @@
 //! - **Ports are open only while there are routes.** So a node can run another web server as long as Mill needs no ports.
 
 mod answers;
+mod attempts;
 mod certificates;
 mod compression;
 mod connection;
 mod counts;
 mod gate;
 mod headers;
+mod holds;
 mod log_limit;
 mod origin;
 mod places;

@@ -7,7 +7,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use bytes::Bytes;
 use http::header::{CONTENT_LENGTH, TRANSFER_ENCODING};
 use http::{Method, StatusCode, Version};
-use mill_model::limits::{INGRESS_CONNECT_ROUNDS, INGRESS_STREAMS_PER_CONNECTION_MAX, SEEN_CHARS_MAX};
+use mill_model::limits::{INGRESS_STREAMS_PER_CONNECTION_MAX, SEEN_CHARS_MAX};
 use mill_model::text::cut;
 use mill_model::traffic::RequestSpan;
 use pingora_core::modules::http::HttpModules;
@@ -20,7 +20,7 @@ use tracing::{info, warn};
 
 use super::answers::{Answer, Refusal};
 use super::compression::Compression;
-use super::replicas::Lease;
+use super::replicas::{Lease, Replica};
 use super::traces::{SpanContext, TRACEPARENT, TRACESTATE};
 use super::visit::Visit;
 use super::visitor::{OpenRequest, Visitor};
@@ -55,6 +55,14 @@ impl Proxy {
             // No pings: gRPC's servers end connections that have many without data between them.
         }
         peer
+    }
+
+    /// Waits until the service of a request has a replica to try.
+    async fn hold(&self, request: &RequestHeader, visit: &mut Visit) -> Option<Arc<Replica>> {
+        let path = visit.path.as_mut()?;
+        let limit = self.0.timings.request_hold.min(path.route.rules.timeout.unwrap_or(Duration::MAX));
+        let replica = visit.attempts.hold(&self.0, path, visit.begun?, limit).await?;
+        gate::still_takes(&self.0.site.load(), request, path).then_some(replica)
     }
 
     /// The longest silence of the replica that has a request.
@@ -174,15 +182,13 @@ impl ProxyHttp for Proxy {
         };
         let sticky =
             path.route.rules.sticky.then(|| rules::sticky_replica(path, session.req_header())).flatten();
-        let sticky = sticky.and_then(|replica| self.0.replicas.choose(&[replica].into(), &visit.tried));
-        let mut replica = sticky.or_else(|| self.0.replicas.choose(&path.replicas, &visit.tried));
-        if replica.is_none() && visit.rounds < INGRESS_CONNECT_ROUNDS && visit.proof.is_none() {
-            visit.rounds += 1;
-            let silent = std::mem::take(&mut visit.silent);
-            visit.tried.retain(|tried| !silent.contains(tried));
-            replica = self.0.replicas.choose(&path.replicas, &visit.tried);
+        let sticky =
+            sticky.and_then(|replica| self.0.replicas.choose(&[replica].into(), visit.attempts.tried()));
+        let mut replica = sticky.or_else(|| visit.attempts.next(&self.0, &**path));
+        if replica.is_none() && visit.proof.is_none() {
+            replica = Box::pin(self.hold(session.req_header(), visit)).await;
         }
-        let Some(replica) = replica else {
+        let Some((replica, path)) = replica.zip(visit.path.as_ref()) else {
             visit.failure.get_or_insert(Refusal::NoReplica);
             return Error::e_explain(ErrorType::ConnectNoRoute, "no replica is left");
         };
@@ -204,10 +210,7 @@ impl ProxyHttp for Proxy {
     ) -> Box<Error> {
         if let Some(lease) = visit.lease.take() {
             lease.replica.avoid(self.0.timings.replica_avoided);
-            visit.tried.push(lease.replica.address);
-            visit
-                .silent
-                .extend((*error.etype() == ErrorType::ConnectTimedout).then_some(lease.replica.address));
+            visit.attempts.failed_to_connect(lease.replica.address);
         }
         self.0.count_replica(visit, StatusCode::BAD_GATEWAY);
         visit.failure.get_or_insert(Refusal::Unreachable);
@@ -242,7 +245,7 @@ impl ProxyHttp for Proxy {
         if let Some(lease) = visit.lease.take()
             && (!is_reused || visit.reused > REUSED_MAX)
         {
-            visit.tried.push(lease.replica.address);
+            visit.attempts.failed_to_respond(lease.replica.address);
         }
         visit.failure = Some(Refusal::BrokenOff(error.to_string()));
         let is_safe = matches!(session.req_header().method, Method::GET | Method::HEAD | Method::OPTIONS);

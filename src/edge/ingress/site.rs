@@ -12,6 +12,7 @@ use tracing::warn;
 
 use super::IngressError;
 use super::certificates::{self, CertificateError};
+use super::holds::Holds;
 use super::users::Users;
 
 /// A host's certificate.
@@ -28,6 +29,7 @@ struct ShownCertificate {
 #[derive(Default)]
 pub(super) struct Site {
     pub(super) table: Arc<IngressTable>,
+    pub(super) holds: Holds,
     certificates: HashMap<String, ShownCertificate>,
     users: HashMap<SealedSecret, Arc<Users>>,
 }
@@ -75,7 +77,8 @@ impl Site {
                 }
             }
         }
-        (Self { table, certificates, users }, unusable)
+        let holds = Holds::new(&table, &before.holds);
+        (Self { table, holds, certificates, users }, unusable)
     }
 
     /// The users that a secret lists. `None`: it can't be read.

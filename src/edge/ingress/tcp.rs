@@ -1,11 +1,11 @@
 //! Forwards the connections of a published TCP port.
 
 use std::io;
-use std::net::{SocketAddr, SocketAddrV4};
+use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Instant;
 
 use mill_model::ingress::IngressPort;
-use mill_model::limits::{INGRESS_ATTEMPTS_MAX, INGRESS_CONNECT_ROUNDS};
 use mill_model::route::{NodePort, admits};
 use rustix::net::sockopt;
 use tokio::io::copy_bidirectional;
@@ -14,6 +14,7 @@ use tokio::time::{sleep, timeout};
 use tokio_util::task::TaskTracker;
 use tracing::{debug, warn};
 
+use super::attempts::Attempts;
 use super::places::Use;
 use super::replicas::Lease;
 use super::workers::Worker;
@@ -48,7 +49,7 @@ async fn forward(worker: Arc<Worker>, port: NodePort, mut stream: TcpStream, cli
         return;
     }
     let Some(_place) = worker.places.client(address).take(Use::Connection, false) else { return };
-    let Some((mut replica, _lease)) = connect(&worker, &found).await else {
+    let Some((mut replica, _lease)) = connect(&worker, Arc::clone(&found)).await else {
         if worker.failure_log.take().is_some() {
             warn!(service = %found.service, %port, "no replica takes a connection");
         }
@@ -63,30 +64,27 @@ async fn forward(worker: Arc<Worker>, port: NodePort, mut stream: TcpStream, cli
     }
 }
 
-/// Tries one replica after the other, and again those that didn't answer.
-async fn connect(worker: &Worker, found: &IngressPort) -> Option<(TcpStream, Lease)> {
-    let mut tried: Vec<SocketAddrV4> = vec![];
-    for _ in 0..INGRESS_CONNECT_ROUNDS {
-        let mut silent = vec![];
-        while let Some(replica) =
-            worker.replicas.choose(&found.replicas, &tried).filter(|_| tried.len() < INGRESS_ATTEMPTS_MAX)
+/// Tries one replica after the other, and waits for a while if none accepts.
+async fn connect(worker: &Worker, mut port: Arc<IngressPort>) -> Option<(TcpStream, Lease)> {
+    let begun = Instant::now();
+    let mut attempts = Attempts::default();
+    loop {
+        let replica = match attempts.next(worker, &*port) {
+            Some(replica) => replica,
+            None => attempts.hold(worker, &mut port, begun, worker.timings.request_hold).await?,
+        };
+        let mut lease = Lease::new(replica);
+        let connecting = TcpStream::connect(lease.replica.address);
+        if let Ok(Ok(stream)) = timeout(worker.timings.replica_connect_deadline, connecting).await
+            && tune(&stream, worker).is_ok()
         {
-            let (address, mut lease) = (replica.address, Lease::new(replica));
-            match timeout(worker.timings.replica_connect_deadline, TcpStream::connect(address)).await {
-                Ok(Ok(stream)) if tune(&stream, worker).is_ok() => {
-                    // A pool keeps its connections for ever, so a replica that stops doesn't wait for them.
-                    lease.mark_as_stream();
-                    return Some((stream, lease));
-                }
-                Ok(_) => {}
-                Err(_) => silent.push(address),
-            }
-            lease.replica.avoid(worker.timings.replica_avoided);
-            tried.push(address);
+            // A pool keeps its connections for ever, so a replica that stops doesn't wait for them.
+            lease.mark_as_stream();
+            return Some((stream, lease));
         }
-        tried.retain(|address| !silent.contains(address));
+        lease.replica.avoid(worker.timings.replica_avoided);
+        attempts.failed_to_connect(lease.replica.address);
     }
-    None
 }
 
 fn tune(stream: &TcpStream, worker: &Worker) -> io::Result<()> {

@@ -9,6 +9,7 @@ use mill_model::ingress::IngressPath;
 use mill_model::route::RouteRules;
 
 use super::answers::Refusal;
+use super::attempts::Attempts;
 use super::compression::Compression;
 use super::origin::Origin;
 use super::replicas::Lease;
@@ -35,10 +36,7 @@ pub(super) struct Visit {
     /// Bytes of the request's body so far.
     pub(super) uploaded: u64,
     pub(super) lease: Option<Lease>,
-    pub(super) tried: Vec<SocketAddrV4>,
-    /// Those of them that didn't answer an attempt to connect, and the rounds over such replicas so far.
-    pub(super) silent: Vec<SocketAddrV4>,
-    pub(super) rounds: u32,
+    pub(super) attempts: Attempts,
     pub(super) reused: u32,
     /// The reason why the last replica didn't answer.
     pub(super) failure: Option<Refusal>,
@@ -48,7 +46,7 @@ pub(super) struct Visit {
 }
 
 impl Visit {
-    pub(super) const fn new(id: HeaderValue) -> Self {
+    pub(super) fn new(id: HeaderValue) -> Self {
         Self {
             id,
             request: None,
@@ -61,9 +59,7 @@ impl Visit {
             user: None,
             uploaded: 0,
             lease: None,
-            tried: vec![],
-            silent: vec![],
-            rounds: 1,
+            attempts: Attempts::default(),
             reused: 0,
             failure: None,
             proof: None,

@@ -239,7 +239,8 @@ async fn publish(worker: Arc<Worker>, port: NodePort, socket: OwnedFd, connectio
 fn proxy(worker: &Arc<Worker>) -> Arc<HttpProxy<Proxy>> {
     let conf = ServerConf {
         threads: 1,
-        max_retries: INGRESS_ATTEMPTS_MAX,
+        // `Attempts` ends a request long before: this allows for its rounds.
+        max_retries: INGRESS_ATTEMPTS_MAX * INGRESS_ATTEMPTS_MAX,
         upstream_keepalive_pool_size: INGRESS_IDLE_MAX,
         ..ServerConf::default()
     };

@@ -1,5 +1,6 @@
 //! The ingress between real clients and real replicas, on the loopback device.
 
+mod holding;
 mod odd_peers;
 mod proxies;
 mod published;
@@ -37,7 +38,7 @@ struct Node {
 
 impl Node {
     fn new() -> Self {
-        Self::with(Timings::default())
+        Self::with(Timings { request_hold: Duration::from_millis(100), ..Timings::default() })
     }
 
     fn with(timings: Timings) -> Self {

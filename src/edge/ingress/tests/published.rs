@@ -7,14 +7,14 @@ use tokio::net::UdpSocket;
 use super::*;
 
 /// A port that is free.
-fn free(protocol: Protocol) -> PublishedPort {
+pub(super) fn free(protocol: Protocol) -> PublishedPort {
     let socket = sockets::open(0, protocol, false, &Timings::default()).unwrap();
     let number =
         SocketAddr::try_from(rustix::net::getsockname(&socket).unwrap()).unwrap().port().try_into().unwrap();
     PublishedPort { at: NodePort { number, protocol }, port: number, loopback: false, allow_networks: vec![] }
 }
 
-async fn publish(node: &Node, published: &PublishedPort, replicas: &[SocketAddrV4]) {
+pub(super) async fn publish(node: &Node, published: &PublishedPort, replicas: &[SocketAddrV4]) {
     let service = Workload { project: "shop".parse().unwrap(), name: "db".parse().unwrap() };
     let port =
         IngressPort { service, published: published.clone(), replicas: replicas.iter().copied().collect() };
