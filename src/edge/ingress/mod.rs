@@ -24,6 +24,7 @@ mod places;
 mod proxy;
 mod rates;
 mod replicas;
+mod request_line;
 mod rules;
 mod site;
 mod sockets;

@@ -25,6 +25,7 @@ use tokio::time::{Instant, Sleep, sleep};
 use super::Scheme;
 use super::origin::Origin;
 use super::places::{Place, Use};
+use super::request_line::RequestLine;
 
 /// First bytes of HTTP/2 on a connection without TLS (RFC 9113 §3.4).
 const HTTP2_PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
@@ -130,6 +131,7 @@ pub(super) struct VisitorStream<S> {
     timings: Arc<Timings>,
     /// Bytes that were looked at and are still to be read.
     peeked: Vec<u8>,
+    request_line: RequestLine,
     /// Bytes that wait for more, or for the end of the answer.
     unsent: Vec<u8>,
     is_http2: bool,
@@ -164,6 +166,7 @@ impl<S> VisitorStream<S> {
             digest: Arc::new(digest),
             timings: Arc::clone(timings),
             peeked: vec![],
+            request_line: RequestLine::Method,
             unsent: vec![],
             active: now,
             head_begun: now,
@@ -210,21 +213,23 @@ impl<S> VisitorStream<S> {
         Poll::Pending
     }
 
-    /// Takes note of bytes that came. Fails if a request's head is too long.
-    fn hear(&mut self, count: usize) -> io::Result<()> {
+    /// Takes note of bytes that came, and returns their replacement if they need one. Fails if a request's head is too long.
+    fn hear(&mut self, bytes: &[u8]) -> io::Result<Option<Vec<u8>>> {
+        let count = bytes.len();
         self.active = Instant::now();
         if self.is_http2 || self.visitor.open.load(Ordering::Relaxed) > 0 {
-            return Ok(());
+            return Ok(None);
         }
         let before = self.visitor.head_bytes.fetch_add(count, Ordering::Relaxed);
         if before == 0 && self.visitor.has_spoken() {
             self.head_begun = self.active;
+            self.request_line = RequestLine::Method;
         }
         if before + count > INGRESS_HEAD_BYTES_MAX {
             self.unsent.extend_from_slice(HEAD_TOO_LONG);
             return Err(io::ErrorKind::InvalidData.into());
         }
-        Ok(())
+        Ok(self.request_line.escape(bytes))
     }
 }
 
@@ -242,7 +247,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for VisitorStream<S> {
         }
         let before = buffer.filled().len();
         if Pin::new(&mut self.stream).poll_read(context, buffer)?.is_ready() {
-            return Poll::Ready(self.hear(buffer.filled().len() - before));
+            let Some(escaped) = self.hear(buffer.filled().get(before..).unwrap_or_default())? else {
+                return Poll::Ready(Ok(()));
+            };
+            buffer.set_filled(before);
+            self.peeked = escaped;
+            return self.poll_read(context, buffer);
         }
         // The rest of an answer may take a while.
         if let Poll::Ready(sent) = self.poll_send(context) {
@@ -309,6 +319,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send> Peek for VisitorStream<S> {
         }
         wanted.iter_mut().zip(&seen).for_each(|(wanted, seen)| *wanted = *seen);
         self.is_http2 = seen.starts_with(HTTP2_PREFACE);
+        seen.append(&mut self.peeked);
         self.peeked = seen;
         Ok(true)
     }

@@ -186,3 +186,15 @@ async fn download_that_an_http2_visitor_does_not_take_ends() {
     let _unread = requests.send_request(request.unwrap()).await.unwrap();
     replica.serving.await.unwrap();
 }
+
+#[tokio::test]
+async fn raw_quotes_and_brackets_are_escaped_in_the_query_but_not_in_a_body() {
+    let node = Node::new();
+    let web = Replica::start("web", 99).await;
+    node.serve(&[("shop.test", "/", &[&web])]).await;
+    let mut stream = BufReader::new(node.connect(Scheme::Http).await);
+    let post = "POST /?q=\"<a>\" HTTP/1.1\r\nHost: shop.test\r\nContent-Length: 7\r\n\r\nGET /?<";
+    for _ in 0..200 {
+        assert_eq!(ask(&mut stream, post).await.2, "web: POST /?q=%22%3Ca%3E%22 HTTP/1.1 GET /?<");
+    }
+}
