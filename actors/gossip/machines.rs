@@ -21,6 +21,7 @@ impl<N: Net, R> Gossip<N, R> {
             }
         }
         self.args.published.node_timeout.send_replace(self.machine.node_timeout());
+        self.args.published.congestion_factor.send_replace(self.machine.congestion_factor());
         self.publish_outages();
     }
 

@@ -42,7 +42,7 @@ use crate::runtime_probe::{self, RuntimeProbe};
 use crate::secrets::SealedSecrets;
 use crate::services::{self, Resolvers, Services};
 use crate::transfers::VolumeSender;
-use crate::withdrawal::Withdrawal;
+use crate::withdrawal::{Batches, Withdrawal};
 use crate::{alloc, jobs, plane_link, remote_agent};
 
 /// Actors of a node that has an identity.
@@ -50,7 +50,7 @@ pub(super) struct MemberActors<O> {
     pub(super) node: Arc<MemberContext<O>>,
     pub(super) raft: Address<raft::Msg>,
     pub(super) agent: Address<agent::Msg>,
-    open_requests: OpenRequests,
+    withdrawal: Withdrawal,
 }
 
 impl<O: NodeDrivers> Node<O> {
@@ -94,7 +94,8 @@ impl<O: NodeDrivers> Node<O> {
         };
         self.map_ports(ctx, identity)?;
         let open_requests = OpenRequests::at(&self.args.plane_socket, Arc::clone(ctx.timings()))?;
-        let withdraw = self.withdrawal(identity.node, peers.clone(), open_requests.clone()).into_function();
+        let withdrawal = self.withdrawal(identity.node, peers.clone(), open_requests);
+        let withdraw = withdrawal.clone().into_function();
         let args = agent::Args { home, pulls: self.channels.pulls.clone(), withdraw };
         let agent = ctx.spawn_child::<Agent<O::Drivers>>("agent", args, Restart::OnCrash)?;
         let (drivers, used) = (self.args.outside.drivers().clone(), self.channels.used.clone());
@@ -112,7 +113,7 @@ impl<O: NodeDrivers> Node<O> {
         self.channels.peers.send_replace(Some(peers.clone()));
         jobs::start(ctx, &node, &raft)?;
         self.channels.log.send_replace(Some(raft.clone()));
-        let member = MemberActors { node, raft, agent, open_requests };
+        let member = MemberActors { node, raft, agent, withdrawal };
         self.answer_nodes(ctx, &member)?;
         self.member = Some(member);
         Ok(())
@@ -167,6 +168,7 @@ impl<O: NodeDrivers> Node<O> {
             peers,
             published: self.args.published.clone(),
             installed: self.channels.installed.subscribe(),
+            batches: Batches::default(),
             timings: Arc::clone(&open_requests.timings),
             open_requests,
         }
@@ -236,12 +238,7 @@ impl<O: NodeDrivers> Node<O> {
             published.known.subscribe(),
             Arc::clone(timings),
         );
-        let agent = remote_agent::Service::server(
-            member.agent.clone(),
-            published.clone(),
-            self.channels.installed.subscribe(),
-            member.open_requests.clone(),
-        );
+        let agent = remote_agent::Service::server(member.agent.clone(), member.withdrawal.clone());
         let actors = introspect::Service::server(move || Some(tree.clone()));
         let api = self.entrance.clone().server();
         let routes = Routes::new(log).add_service(agent).add_service(actors).add_service(api);

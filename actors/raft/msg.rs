@@ -172,6 +172,8 @@ pub struct PublishedState {
     pub outages: watch::Sender<Outages>,
     /// Time after which gossip would now declare a silent node down. It grows with packet loss and load.
     pub node_timeout: watch::Sender<Duration>,
+    /// Factor by which timeouts between nodes allow for packet loss and load. It is 1 on a good network.
+    pub congestion_factor: watch::Sender<u32>,
     /// True if this node's container runtime doesn't answer. The log publishes neither this nor the next.
     pub is_runtime_silent: watch::Sender<bool>,
     /// Other nodes that say so of theirs.
@@ -195,6 +197,7 @@ impl Default for PublishedState {
             down: watch::Sender::new(Arc::default()),
             outages: watch::Sender::default(),
             node_timeout: watch::Sender::default(),
+            congestion_factor: watch::Sender::new(1),
             is_runtime_silent: watch::Sender::new(false),
             silent_runtimes: watch::Sender::new(Arc::default()),
             stamps: LogClock::default(),

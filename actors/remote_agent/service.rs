@@ -9,17 +9,17 @@ use mill_model::{Term, Timings};
 use mill_rpc::v1;
 use mill_rpc::v1::agent_server::{Agent, AgentServer};
 use serde::Serialize;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
 use super::{SessionRequest, write};
 use crate::agent;
 use crate::kit::{ActorUnavailable, Address, AskError};
-use crate::plane_link::OpenRequests;
 use crate::raft::PublishedState;
 use crate::recipient::Recipient;
 use crate::rpc::MESSAGE_BYTES_MAX;
+use crate::withdrawal::Withdrawal;
 
 /// News that may wait for the leader's line: one batch is under way at a time, and images change rarely.
 const NEWS_MAX: usize = 64;
@@ -28,22 +28,16 @@ const NEWS_MAX: usize = 64;
 pub struct Service {
     agent: Address<agent::Msg>,
     published: PublishedState,
-    /// The index of the log up to which the node's tables are written.
-    installed: watch::Receiver<u64>,
-    open_requests: OpenRequests,
+    withdrawal: Withdrawal,
     timings: Arc<Timings>,
 }
 
 impl Service {
     /// A service for [`crate::rpc`].
-    pub fn server(
-        agent: Address<agent::Msg>,
-        published: PublishedState,
-        installed: watch::Receiver<u64>,
-        open_requests: OpenRequests,
-    ) -> AgentServer<Self> {
-        let timings = Arc::clone(&open_requests.timings);
-        AgentServer::new(Self { agent, published, installed, open_requests, timings })
+    pub fn server(agent: Address<agent::Msg>, withdrawal: Withdrawal) -> AgentServer<Self> {
+        let published = withdrawal.published.clone();
+        let timings = Arc::clone(&withdrawal.timings);
+        AgentServer::new(Self { agent, published, withdrawal, timings })
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
     }
 
@@ -106,7 +100,7 @@ impl Agent for Service {
         request: Request<v1::InstalledRequest>,
     ) -> Result<Response<v1::InstalledResponse>, Status> {
         let index = request.into_inner().index;
-        let mut installed = self.installed.clone();
+        let mut installed = self.withdrawal.installed.clone();
         let there = installed.wait_for(|installed| *installed >= index);
         match tokio::time::timeout(self.timings.withdrawal_deadline, there).await {
             Ok(Ok(_)) => Ok(Response::new(v1::InstalledResponse {})),
@@ -118,8 +112,19 @@ impl Agent for Service {
         &self,
         request: Request<v1::OpenRequestsRequest>,
     ) -> Result<Response<v1::OpenRequestsResponse>, Status> {
-        let open = self.open_requests.count(request.into_inner().replicas).await?;
+        let open = self.withdrawal.open_requests.count(request.into_inner().replicas).await?;
         Ok(Response::new(v1::OpenRequestsResponse { open }))
+    }
+
+    async fn withdraw(
+        &self,
+        request: Request<v1::WithdrawRequest>,
+    ) -> Result<Response<v1::WithdrawResponse>, Status> {
+        let v1::WithdrawRequest { alloc, index } = request.into_inner();
+        let alloc = alloc.parse().map_err(|_| Status::invalid_argument("invalid alloc id"))?;
+        self.reach(index).await?;
+        self.withdrawal.coordinate(&alloc, index).await;
+        Ok(Response::new(v1::WithdrawResponse {}))
     }
 }
 

@@ -33,6 +33,11 @@ impl Congestion {
         self.0 -= self.0.div_ceil(DECAY);
     }
 
+    /// Returns the whole number of times by which timeouts are extended.
+    pub(crate) const fn factor(&self) -> u32 {
+        1 + (FACTOR_MAX - 1) * self.0.pow(2) / ONE.pow(2)
+    }
+
     /// Extends a timeout. The growth is quadratic, so that a single late answer changes little.
     pub(crate) fn extend(&self, timeout: Duration) -> Duration {
         timeout + timeout * (FACTOR_MAX - 1) * self.0.pow(2) / ONE.pow(2)

@@ -155,6 +155,11 @@ impl Swim {
         self.probe_timeout() + self.suspicion_timeout()
     }
 
+    /// Returns the factor, from 1 to 8, by which other timeouts should allow for packet loss and load.
+    pub const fn congestion_factor(&self) -> u32 {
+        self.congestion.factor()
+    }
+
     /// Returns the time for which this process has run, as of the last step.
     pub(crate) const fn running_time(&self) -> Duration {
         self.clock.now
