@@ -39,6 +39,7 @@ mod neighbours;
 mod nfs;
 mod operator_workflow;
 mod order;
+mod outages;
 mod paths;
 mod prefetch;
 mod progress;
@@ -96,6 +97,7 @@ pub enum ScenarioSetup {
 pub const CORE: &[Scenario] = &[
     systemd::SYSTEMD,
     bad_day::BAD_DAY,
+    outages::OUTAGES,
     compose::THREE,
     transfers::UNDER_LOAD,
     bad_versions::ROLL_BACK,
