@@ -46,7 +46,11 @@ impl Containerd {
     /// Names of all whose program was started, whether or not it has ended.
     pub(crate) async fn started(&self) -> Result<BTreeSet<String>, RuntimeError> {
         let tasks = self.list_tasks().await?.into_iter();
-        Ok(tasks.filter(|task| task.status() != Status::Created).map(name).collect())
+        // containerd reports `Unknown` if a shim doesn't answer in time, as while it creates its task on a busy machine.
+        Ok(tasks
+            .filter(|task| !matches!(task.status(), Status::Created | Status::Unknown))
+            .map(name)
+            .collect())
     }
 
     /// A task is small: one answer holds some ten thousand.
