@@ -50,6 +50,8 @@ struct DatapathState {
     node: Mutex<Option<NodeNet>>,
     /// The last table, which knows containers that have yet to start. `None`: this process has written none.
     isolation: Mutex<Option<IsolationTable>>,
+    /// The map of services as it was last written. Each reconciliation clears this, so that the map is read again.
+    services: Mutex<Option<maps::ServiceEntries>>,
     opened: watch::Sender<OpenedPorts>,
     /// Held while something is put right, or an entry changes.
     turn: Mutex<()>,
@@ -84,6 +86,7 @@ impl KernelDatapath {
             metadata,
             node: Mutex::new(None),
             isolation: Mutex::default(),
+            services: Mutex::default(),
             opened: watch::Sender::default(),
             turn: Mutex::new(()),
             queue: Arc::default(),
@@ -223,7 +226,7 @@ impl Datapath for KernelDatapath {
             return Ok(());
         }
         let table = table.clone();
-        self.off_thread(move |shared| maps::write_services(&shared.pins, &table)).await
+        self.off_thread(move |shared| shared.serve(&table)).await
     }
 
     async fn isolate(&self, table: &IsolationTable) -> Result<(), DatapathError> {

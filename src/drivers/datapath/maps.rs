@@ -22,6 +22,9 @@ use super::{DatapathError, Entry, Mapping, OpenedPorts, Pair};
 type Entries = HashMap<MapData, u64, EntryBytes>;
 type Ports = HashMap<MapData, PortBytes, NumberBytes>;
 
+/// Contents of the map of services.
+pub(super) type ServiceEntries = BTreeMap<ReplicaKeyBytes, ReplicaBytes>;
+
 /// Returns true if the maps of entries exist, which the programs need.
 pub(super) fn are_there(pins: &Pins) -> bool {
     pins.map(ENTRIES).exists() && pins.map(PROFILES).exists()
@@ -93,11 +96,20 @@ pub(super) fn write_mesh(pins: &Pins, mesh: &MeshBytes) -> Result<bool, Datapath
 ///
 /// A connection that begins meanwhile finds a replica of the old or of the new table: entries of replicas are written before
 /// counts that include them, and removed after counts that don't.
-pub(super) fn write_services(pins: &Pins, table: &ServiceTable) -> Result<(), DatapathError> {
+///
+/// `known` is the result of the last write. It saves reading the map, which scans all its buckets.
+pub(super) fn write_services(
+    pins: &Pins,
+    table: &ServiceTable,
+    known: Option<ServiceEntries>,
+) -> Result<ServiceEntries, DatapathError> {
     let failed = failed(SERVICES);
     let mut map: HashMap<MapData, ReplicaKeyBytes, ReplicaBytes> =
         opened(&pins.map(SERVICES)).map_err(failed)?;
-    let known: BTreeSet<ReplicaKeyBytes> = map.keys().collect::<Result<_, _>>().map_err(failed)?;
+    let known = match known {
+        Some(known) => known,
+        None => map.iter().collect::<Result<_, _>>().map_err(failed)?,
+    };
     let (mut replicas, mut counts) = (vec![], vec![]);
     for (service, places) in table {
         for (number, place) in (1..).zip(places) {
@@ -108,15 +120,15 @@ pub(super) fn write_services(pins: &Pins, table: &ServiceTable) -> Result<(), Da
     }
     let wanted: Vec<_> = replicas.into_iter().chain(counts).collect();
     for (key, value) in &wanted {
-        if map.get(key, 0).ok().as_ref() != Some(value) {
+        if known.get(key) != Some(value) {
             map.insert(key, value, 0).map_err(failed)?;
         }
     }
-    let wanted: BTreeSet<_> = wanted.iter().map(|(key, _)| *key).collect();
-    for key in known.difference(&wanted) {
+    let wanted: ServiceEntries = wanted.into_iter().collect();
+    for key in known.keys().filter(|key| !wanted.contains_key(*key)) {
         unless_gone(map.remove(key)).map_err(failed)?;
     }
-    Ok(())
+    Ok(wanted)
 }
 
 /// Writes the only value of a map; whether it was something else.

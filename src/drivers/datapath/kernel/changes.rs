@@ -11,6 +11,7 @@ use aya::{Ebpf, EbpfLoader};
 use mill_model::ContainerName;
 use mill_model::isolation::IsolationTable;
 use mill_model::limits::MAPPED_PORTS;
+use mill_model::ports::ServiceTable;
 use rustix::net::netdevice::name_to_index;
 use rustix::net::{AddressFamily, SocketFlags, SocketType, socket_with};
 use rustix::process::{Resource, Rlimit, setrlimit};
@@ -38,6 +39,7 @@ impl DatapathState {
         // Before Linux 5.11 the memory of maps counts against this.
         let unlimited = Rlimit { current: None, maximum: None };
         let _ = setrlimit(Resource::Memlock, unlimited);
+        self.forget_services();
         let mut object = self.load()?;
         maps::write_metadata(&self.pins, &self.metadata)?;
         let root = self.root.as_deref().unwrap_or(parent);
@@ -108,7 +110,18 @@ impl DatapathState {
         })
     }
 
+    pub(super) fn serve(&self, table: &ServiceTable) -> Result<(), DatapathError> {
+        let mut known = self.services.lock().unwrap_or_else(PoisonError::into_inner);
+        *known = Some(maps::write_services(&self.pins, table, known.take())?);
+        Ok(())
+    }
+
+    fn forget_services(&self) {
+        *self.services.lock().unwrap_or_else(PoisonError::into_inner) = None;
+    }
+
     pub(super) fn keep(&self) -> Result<Vec<DatapathRepair>, DatapathError> {
+        self.forget_services();
         if self.choice.get().is_some_and(|choice| !choice.mode.is_kernel()) {
             return self.guard();
         }
