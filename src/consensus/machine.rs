@@ -1,6 +1,7 @@
 //! Implements the Raft state machine around raft-rs.
 
 mod changes;
+mod pacing;
 
 use std::collections::VecDeque;
 
@@ -33,6 +34,9 @@ pub struct RaftNode {
     timeout: usize,
     /// Members, each as of an index; the first is as of the last applied one or before.
     members: VecDeque<(u64, Membership)>,
+    /// Ticks since the start.
+    ticks: u64,
+    held_acks: pacing::HeldAcks,
 }
 
 /// A proposal on its way.
@@ -113,6 +117,8 @@ impl RaftNode {
             election_ticks: settings.election_ticks,
             entry_bytes_max: settings.entry_bytes_max,
             timeout: 0,
+            ticks: 0,
+            held_acks: pacing::HeldAcks::new(),
             members: VecDeque::from([(applied, members)]),
         };
         machine.draw_timeout();
@@ -121,6 +127,8 @@ impl RaftNode {
 
     /// Time goes on by a tick.
     pub fn tick(&mut self) {
+        self.ticks += 1;
+        self.tick_pacing();
         let raft = &self.raw.raft;
         if raft.state == StateRole::Leader {
             self.leave_joint();
@@ -129,10 +137,14 @@ impl RaftNode {
         }
         self.with(|raw| raw.tick());
         let raft = &self.raw.raft;
+        if raft.state != StateRole::Leader || raft.heartbeat_elapsed() == 0 {
+            return;
+        }
         // Each check of the quorum makes raft-rs forget who was heard, and changes of members ask for that.
-        let is_due = raft.election_elapsed == 0 || !self.leads_at_rest();
-        if raft.state == StateRole::Leader && raft.heartbeat_elapsed() > 0 && is_due {
+        if raft.election_elapsed == 0 {
             self.with(RawNode::ping);
+        } else if !self.leads_at_rest() {
+            self.ping_unpaced();
         }
     }
 
@@ -175,6 +187,7 @@ impl RaftNode {
             MessageType::MsgAppendResponse if message.reject && !self.fresh(&mut message) => return Ok(()),
             _ => {}
         }
+        let Some(message) = self.pace(message) else { return Ok(()) };
         match self.with(|raw| raw.step(message)) {
             Err(Error::StepPeerNotFound) => Err(StepError::Stranger { from }),
             // What remains are words on proposals, which don't come this way.

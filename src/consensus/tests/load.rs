@@ -1,0 +1,22 @@
+//! Tests large and overloaded clusters.
+
+use super::*;
+
+#[test]
+fn many_learners_get_a_single_write_at_once_and_a_burst_in_one_batch() {
+    let mut cluster = Cluster::new(1, &[]);
+    let members = Membership { learners: (4..=10).collect(), ..voters(&[1, 2, 3]) };
+    for id in 1..=10 {
+        let hard_state = HardState { term: 1, vote: 0, commit: 1 };
+        cluster.add(id, 1, InitialState { hard_state, mark: Some(first_mark(&members)), entries: vec![] });
+    }
+    cluster.elect();
+    (0..20).for_each(|_| cluster.tick());
+    for _ in 0..50 {
+        assert!(cluster.propose("write"));
+        cluster.settle();
+    }
+    assert_eq!([1, 2, 3, 10].map(|id| cluster.commands(id).len()), [50, 50, 50, 1]);
+    (0..3).for_each(|_| cluster.tick());
+    assert_eq!(cluster.commands(10).len(), 50);
+}
