@@ -144,6 +144,8 @@ impl<K: Disk, C: Clock> Raft<K, C> {
     }
 
     pub(super) fn tick(&mut self, ctx: &ActorContext<Self>) {
+        let factor = *self.args.published.congestion_factor.borrow();
+        self.replica.extend_election_timeout(factor);
         for _ in 0..self.ticking.as_ref().map_or(1, |(ticks, _)| *ticks) {
             self.replica.tick();
         }
@@ -154,7 +156,8 @@ impl<K: Disk, C: Clock> Raft<K, C> {
         self.ask_others(ctx);
         // A node with a hanging disk keeps all clients waiting: it applies committed entries only after it has
         // written them.
-        let hangs = |(_, since): &(TaskHandle, Instant)| since.elapsed() >= ctx.timings().disk_stall_timeout;
+        let hangs =
+            |(_, since): &(TaskHandle, Instant)| since.elapsed() >= ctx.timings().disk_stall_timeout * factor;
         if self.writing.as_ref().is_some_and(hangs) {
             self.hand_over();
         }
@@ -168,7 +171,12 @@ impl<K: Disk, C: Clock> Raft<K, C> {
         }
         let since = *self.leaderless.get_or_insert_with(Instant::now);
         if since.elapsed() >= ctx.timings().peer_silence {
-            let others = self.cluster.nodes.keys().copied().filter(|node| *node != self.args.node);
+            // If all nodes connected to each other in every slow election, an overloaded cluster would never recover.
+            let voters = self.replica.members().voters;
+            let is_asked =
+                |node: &NodeId| voters.contains(&node.0) || since.elapsed() >= ctx.timings().boot_grace;
+            let others =
+                self.cluster.nodes.keys().copied().filter(|node| *node != self.args.node && is_asked(node));
             others.for_each(|node| self.others.meet(ctx, node));
         }
     }

@@ -20,3 +20,14 @@ fn many_learners_get_a_single_write_at_once_and_a_burst_in_one_batch() {
     (0..3).for_each(|_| cluster.tick());
     assert_eq!(cluster.commands(10).len(), 50);
 }
+
+#[test]
+fn extended_election_timeout_delays_an_election_but_does_not_prevent_it() {
+    let mut cluster = Cluster::new(1, &[1, 2, 3]);
+    let leader = cluster.elect();
+    (1..=3).for_each(|id| cluster.machine(id).extend_election_timeout(8));
+    cluster.cut.insert(leader);
+    (0..50).for_each(|_| cluster.tick());
+    assert!((1..=3).all(|id| cluster.machine(id).leader() == Some(leader)));
+    assert_ne!(cluster.elect(), leader);
+}

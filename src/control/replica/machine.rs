@@ -116,6 +116,11 @@ impl Replica {
         self.process_ready();
     }
 
+    /// Multiplies the election timeout.
+    pub fn extend_election_timeout(&mut self, factor: u32) {
+        self.machine.extend_election_timeout(factor);
+    }
+
     /// Returns the number of ticks that may be taken together, after the time of all of them.
     pub fn ticks_at_once(&self) -> usize {
         self.machine.ticks_at_once()
