@@ -42,10 +42,15 @@ mod tests;
 /// Bits of the network that all nodes of a mesh share in IPv6 (RFC 4193: 40 random bits and a subnet).
 const PREFIX_V6: u8 = 64;
 
+/// Paths that a node measures per `mesh_paths_every`, on average. Otherwise 50 nodes send 1,000 packets a second for it.
+const PATHS_PER_INTERVAL: usize = 8;
+
 #[derive(Debug, IntoStaticStr)]
 #[strum(serialize_all = "snake_case")]
 pub enum Msg {
-    /// The state has changed, or it is time to look again.
+    /// The state has changed.
+    Changed,
+    /// The node's keys have changed, or it is time to look again.
     Look,
     /// The kernel's interface was made as it should be, or wasn't.
     Applied(Result<Result<Vec<Change>, MeshError>, TaskPanicked>),
@@ -89,6 +94,8 @@ pub struct Mesh<M> {
     kind: MeshBackend,
     wanted: Arc<MeshSpec>,
     upkeep: Reconciler,
+    /// False while the first attempt waits for the state.
+    is_applied: bool,
     begun: Instant,
     look: Option<TimerHandle>,
     mtus: PathMtus,
@@ -104,7 +111,7 @@ impl<M: Driver> Actor for Mesh<M> {
     async fn start(ctx: &ActorContext<Self>, args: Args<M>) -> Result<Self, Crash> {
         let kind = args.mesh.kind().await?;
         info!(%kind, "the mesh is carried");
-        ctx.watch(args.published.known.subscribe(), || Msg::Look);
+        ctx.watch(args.published.known.subscribe(), || Msg::Changed);
         ctx.watch(args.keys.clone(), || Msg::Look);
         let wanted = Arc::new(wanted(&args, ctx.timings())?);
         let (upkeep, begun) = (Reconciler::default(), Instant::now());
@@ -115,6 +122,7 @@ impl<M: Driver> Actor for Mesh<M> {
             upkeep,
             begun,
             look: None,
+            is_applied: false,
             mtus: PathMtus::new(),
             measuring: None,
             // The interface is there by then.
@@ -127,7 +135,9 @@ impl<M: Driver> Actor for Mesh<M> {
 
     async fn handle(&mut self, ctx: &ActorContext<Self>, msg: Msg) -> Result<(), Crash> {
         match msg {
-            Msg::Look => {
+            // Most changes concern no peer.
+            Msg::Changed if self.is_applied && wanted(&self.args, ctx.timings())? == *self.wanted => {}
+            Msg::Changed | Msg::Look => {
                 self.wanted = Arc::new(wanted(&self.args, ctx.timings())?);
                 self.apply(ctx)?;
             }
@@ -144,7 +154,8 @@ impl<M: Driver> Actor for Mesh<M> {
             }
             Msg::Measured(paths) => {
                 self.measured(paths?);
-                self.measure = ctx.send_after(ctx.timings().mesh_paths_every, Msg::Measure);
+                let rounds = u32::try_from(1 + self.wanted.peers.len() / PATHS_PER_INTERVAL).unwrap_or(1);
+                self.measure = ctx.send_after(ctx.timings().mesh_paths_every * rounds, Msg::Measure);
             }
             Msg::Tell(reply) => self.tell(ctx, reply),
             Msg::Done(done) => done?,
@@ -170,6 +181,7 @@ impl<M: Driver> Mesh<M> {
             return Ok(());
         }
         self.look = None;
+        self.is_applied = true;
         if self.kind == MeshBackend::Userspace {
             self.args.plane.tell(PlaneMesh::Mesh(Arc::clone(&self.wanted)))?;
             // The link to the plane may have been started again, and have forgotten it.
