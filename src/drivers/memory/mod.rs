@@ -7,6 +7,8 @@
 //! - **Given back after bursts.** What is freed in the middle of an arena stays with the process for good unless it is
 //!   asked for: after a deploy of a hundred containers that was two thirds of what a daemon held. To ask costs a
 //!   millisecond for some ten megabytes.
+//! - **The data plane keeps more.** Each large response takes buffers of 64 KiB. With the daemon's settings they went back
+//!   to the kernel after every request, and the page faults took most of the ingress' time.
 //!
 //! Another C library than glibc (`target_env = "gnu"`) has neither: there both do nothing.
 
@@ -23,18 +25,38 @@ const ARENAS_MAX: libc::c_int = 2;
 #[cfg(target_env = "gnu")]
 const BY_ITSELF: libc::c_int = 128 << 10;
 
+/// Size above which the data plane maps an allocation separately: more than any buffer of a request.
+#[cfg(target_env = "gnu")]
+const PLANE_MMAP_THRESHOLD: libc::c_int = 4 << 20;
+
+/// Free memory that the data plane keeps at the end of an arena: the buffers of a hundred large responses.
+#[cfg(target_env = "gnu")]
+const PLANE_TRIM_THRESHOLD: libc::c_int = 16 << 20;
+
 /// Bounds what the allocator keeps. It has to be called before the process has a second thread; later it bounds those that
 /// are made from then on.
 pub fn bound() {
     #[cfg(target_env = "gnu")]
-    {
-        for (setting, value) in [(libc::M_ARENA_MAX, ARENAS_MAX), (libc::M_MMAP_THRESHOLD, BY_ITSELF)] {
-            // SAFETY: takes two numbers and changes the allocator's own settings, under its own lock.
-            #[expect(unsafe_code, reason = "the allocator's settings have no safe form")]
-            let is_done = unsafe { libc::mallopt(setting, value) } == 1;
-            if !is_done {
-                tracing::warn!(setting, value, "the allocator can't be bounded");
-            }
+    configure(&[(libc::M_ARENA_MAX, ARENAS_MAX), (libc::M_MMAP_THRESHOLD, BY_ITSELF)]);
+}
+
+/// Tunes the allocator for the data plane. It has few threads, so each can have an arena of its own.
+pub fn tune_for_traffic() {
+    #[cfg(target_env = "gnu")]
+    configure(&[
+        (libc::M_MMAP_THRESHOLD, PLANE_MMAP_THRESHOLD),
+        (libc::M_TRIM_THRESHOLD, PLANE_TRIM_THRESHOLD),
+    ]);
+}
+
+#[cfg(target_env = "gnu")]
+fn configure(settings: &[(libc::c_int, libc::c_int)]) {
+    for &(setting, value) in settings {
+        // SAFETY: takes two numbers and changes the allocator's own settings, under its own lock.
+        #[expect(unsafe_code, reason = "the allocator's settings have no safe form")]
+        let is_done = unsafe { libc::mallopt(setting, value) } == 1;
+        if !is_done {
+            tracing::warn!(setting, value, "failed to configure the allocator");
         }
     }
 }

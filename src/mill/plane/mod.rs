@@ -46,7 +46,7 @@ pub(crate) fn run(config: &PlaneConfig) -> Result<Exit, CliError> {
         return replace::run(config);
     }
     start_logging(&config.log);
-    memory::bound();
+    memory::tune_for_traffic();
     mill_actors::recorder::install_in_plane();
     allow_all_files();
     let manager = ServiceManager::found();
