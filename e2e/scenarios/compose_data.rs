@@ -203,6 +203,7 @@ fn replicas_keep_data(machine: &mut Machine) -> Result<(), Failed> {
     mill.ok(&["volume", "backup", "shop/anon-web-own-1"])?;
 
     hosts.all[2].node.end()?;
+    hosts.all[2].node.end_plane()?;
     until("three replicas run on the other nodes", SETTLES_WITHIN, || {
         let allocs = mill.json(&["allocs"])?;
         let healthy = allocs

@@ -90,7 +90,7 @@ fn stands_still(hosts: &Hosts) -> Result<(), Failed> {
 /// The numbers of all nodes that a host's daemon has ever called down.
 fn blamed(host: &Host) -> Result<BTreeSet<String>, Failed> {
     let log = fs::read_to_string(host.folder.join("mill.log")).or_fail("a daemon's log")?;
-    let lines = log.lines().filter(|line| line.contains("a node is down"));
+    let lines = log.lines().filter(|line| line.contains("a node's daemon is down"));
     Ok(lines.filter_map(|line| Some(line.rsplit_once("node=")?.1.trim().to_owned())).collect())
 }
 

@@ -129,9 +129,10 @@ fn keys_change(hosts: &Hosts) -> Result<(), Failed> {
     hosts.all.iter().try_for_each(heard)
 }
 
-/// The first machine leads. Without its daemon the others go on, with what ran there too, until it is back.
+/// The first machine leads. Without its daemon and plane the others go on, with what ran there too, until it is back.
 fn goes_on(hosts: &mut Hosts) -> Result<(), Failed> {
     hosts.all[0].node.end_daemon()?;
+    hosts.all[0].node.end_plane()?;
     until("another leads", SETTLES_WITHIN, || {
         let status = hosts.all[1].mill.json(&["status"])?;
         let leader = status.pointer("/leader").and_then(Value::as_str).unwrap_or_default().to_owned();

@@ -72,8 +72,15 @@ impl Scene {
 #[tokio::test(start_paused = true)]
 async fn volumes_leave_a_node_that_is_down_only_when_the_provider_lists_them_as_detached() {
     let mut scene = Scene::new(41).await;
-    scene.cloud.ignore_detaches(true);
     scene.town.machines[0].kill().await;
+    pass(secs(60)).await;
+    assert_eq!(
+        scene.town.machines[1].fakes.containers.started().len(),
+        0,
+        "a silent daemon keeps its volumes"
+    );
+    scene.cloud.ignore_detaches(true);
+    scene.town.machines[0].planes.kill();
     advises(&scene.town, 2, "`mill volume release shop/data --force`").await;
     pass(secs(60)).await;
     assert_eq!(scene.town.machines[1].fakes.containers.started().len(), 0);
@@ -93,7 +100,7 @@ async fn volumes_leave_a_node_that_is_down_only_when_the_provider_lists_them_as_
 async fn container_goes_on_if_its_node_is_back_before_the_provider() {
     let mut scene = Scene::new(42).await;
     scene.cloud.go_down(true);
-    scene.town.machines[0].kill().await;
+    scene.town.machines[0].disappear().await;
     advises(&scene.town, 2, "--force").await;
     scene.town.machines[0].start().await;
     scene.town.settles().await;

@@ -258,6 +258,12 @@ impl TestNode {
         .await;
     }
 
+    /// Kills the daemon and the data plane. Other nodes take the machine for dead, but its containers keep running.
+    pub(super) async fn disappear(&mut self) {
+        self.kill().await;
+        self.planes.kill();
+    }
+
     /// The machine is without power for a moment: nothing that ran on it is left, and of its disk what was synced.
     pub(super) async fn lose_power(&mut self) {
         self.disk.crash(Crash::Torn);

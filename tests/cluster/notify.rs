@@ -65,12 +65,12 @@ async fn new_leader_repeats_nothing_and_says_what_is_over() {
     let leader = scene.town.leader().await;
     let other = (leader + 1) % 3;
     let [leader_name, other_name] = [leader, other].map(|number| scene.name(number));
-    scene.town.machines[other].kill().await;
+    scene.town.machines[other].disappear().await;
     assert_eq!(scene.heard("webhook").await, [format!("URGENT {other_name} is down")]);
 
     scene.town.machines[other].revive().await;
     scene.town.agrees().await;
-    scene.town.machines[leader].kill().await;
+    scene.town.machines[leader].disappear().await;
     assert_eq!(
         scene.heard("webhook").await,
         [format!("OVER {other_name} is down"), format!("URGENT {leader_name} is down")]
@@ -88,7 +88,7 @@ async fn last_node_says_that_the_cluster_has_no_leader() {
         all
     };
     for machine in &mut scene.town.machines[..2] {
-        machine.kill().await;
+        machine.disappear().await;
     }
     assert_eq!(scene.heard("webhook").await, news("URGENT"));
     for machine in &mut scene.town.machines[..2] {
@@ -102,7 +102,7 @@ async fn receiver_that_was_down_gets_what_it_missed_and_the_others_are_told() {
     let mut scene = Scene::new(63).await;
     let (name, api) = (scene.name(2), scene.town.machines[0].api());
     scene.receivers.go_down(Some("slack"));
-    scene.town.machines[2].kill().await;
+    scene.town.machines[2].disappear().await;
     let (down, failing) = (format!("URGENT {name} is down"), "a notification can't be delivered to slack");
     assert_eq!(scene.heard("webhook").await, [down.clone(), format!("WARNING {failing}")]);
     assert!(
@@ -122,7 +122,7 @@ async fn receivers_are_reached_after_the_keys_were_replaced() {
         scene.town.machines[0].cluster().receivers.values().map(|it| it.sealed.clone()).collect::<Vec<_>>()
     };
     let before = sealed(&scene);
-    scene.town.machines[2].kill().await;
+    scene.town.machines[2].disappear().await;
     until("the node is removed", async || {
         api.remove_node(&name, Default::default()).await.map_err(|error| error.to_string())
     })
@@ -137,7 +137,7 @@ async fn refused_message_is_sent_again_without_its_lists() {
     let mut scene = Scene::new(65).await;
     let name = scene.name(2);
     scene.receivers.refuse("is_urgent");
-    scene.town.machines[2].kill().await;
+    scene.town.machines[2].disappear().await;
     assert_eq!(scene.heard("webhook").await, [format!("URGENT {name} is down")]);
 }
 
@@ -146,10 +146,10 @@ async fn message_that_is_always_refused_does_not_block_later_ones() {
     let mut scene = Scene::new(66).await;
     let later = format!("URGENT {} is down", scene.name(1));
     scene.receivers.refuse(&format!("{} is down", scene.name(2)));
-    scene.town.machines[2].kill().await;
+    scene.town.machines[2].disappear().await;
     let heard = scene.heard("webhook").await;
     assert!(!heard.iter().any(|line| line.contains("is down")), "{heard:?}");
-    scene.town.machines[1].kill().await;
+    scene.town.machines[1].disappear().await;
     let heard = scene.heard("webhook").await;
     assert!(heard.contains(&later), "{heard:?}");
 }

@@ -33,8 +33,8 @@ async fn last_voter_leads_alone_with_all_that_was_written_and_gives_it_to_those_
     let (code, said) = refusal(town.machines[2].api().recover().await);
     assert!(code == Code::Conflict && said.contains("it has a leader"), "{said}");
 
-    town.machines[0].kill().await;
-    town.machines[1].kill().await;
+    town.machines[0].disappear().await;
+    town.machines[1].disappear().await;
     has_no_leader(&town, 2).await;
     let api = town.machines[2].api();
     until("the others count as down", async || {

@@ -84,6 +84,9 @@ async fn connections_to_a_lost_node_end_on_the_others() {
     let id = NodeId(u64::try_from(lost).unwrap() + 1);
     let address = town.machines[lost].cluster().nodes[&id].address();
     town.machines[lost].kill().await;
+    pass(secs(10)).await;
+    assert!(town.machines.iter().all(|machine| machine.fakes.sockets.lost().is_empty()), "its machine is up");
+    town.machines[lost].planes.kill();
     for other in (0..3).filter(|other| *other != lost) {
         let ended = || town.machines[other].fakes.sockets.lost();
         until("connections to the lost node end", async || {

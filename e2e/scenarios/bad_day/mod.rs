@@ -82,6 +82,7 @@ fn bad_day(machine: &mut Machine) -> Result<(), Failed> {
     mill.ok(&["exec", "shop/db", "--", "sh", "-c", "! cat /dev/zero > /data/all && sync"])?;
     mill.run(&["exec", "shop/worker", "--", "touch", "/state/ill"])?;
     hosts.all[2].node.end()?;
+    hosts.all[2].node.end_plane()?;
     let front = SocketAddr::new(hosts.all[0].address, 80);
     let visit = || http::get_site(front, "www.example.com", "/");
 
