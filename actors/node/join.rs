@@ -220,7 +220,7 @@ impl<O: NodeDrivers> Node<O> {
             .because(format!("the other nodes haven't reached it{at}, port {}", crate::rpc::PORT))
             .hint(
                 "with a mesh, let nodes reach each other at UDP port 51820, and firewalls let in what comes by mill0 (`mill \
-                 doctor` on each node looks at them); without one, open TCP port 4401 and UDP port 4402. It goes on by itself, and `mill join` \
+                 doctor` on each node looks at them); without one, open TCP port 4401 and UDP ports 4401–4402. It goes on by itself, and `mill join` \
                  again waits for it",
             )));
     }

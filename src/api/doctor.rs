@@ -273,7 +273,7 @@ impl Check {
             }
             Self::Nodes => {
                 "allow UDP port 51820 in both directions between the nodes, and all traffic on mill0; without a mesh, \
-                 allow TCP 4401, UDP 4402 and 20000–29999"
+                 allow TCP 4401, UDP 4401–4402 and 20000–29999"
             }
             Self::Quorum => {
                 "start the nodes that are down; if they are permanently lost, run `mill recover` on a surviving node"

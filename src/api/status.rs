@@ -224,7 +224,7 @@ impl Alarm {
                 "other nodes reach both, so neither is marked down, but traffic between the two hangs or fails: the \
                  leader's commands, client requests and connections between services",
                 "allow UDP port 51820 in both directions between the nodes, and all traffic on mill0; without a mesh, \
-                 allow TCP 4401, UDP 4402 and 20000–29999; `mill mesh --node NODE` shows each node's view",
+                 allow TCP 4401, UDP 4401–4402 and 20000–29999; `mill mesh --node NODE` shows each node's view",
             ),
             Self::Runtime => Advice::mend(
                 "containers keep running, but the node gets no new replicas, and after 30 seconds its replicas are replaced on other nodes",
