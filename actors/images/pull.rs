@@ -101,8 +101,10 @@ impl<D: Drivers> Pull<D> {
             Ok(()) => Ok(()),
             Err(error) => {
                 self.failed = self.failed.saturating_add(1);
-                if !error.is_permanent() && self.failed < limits::PULL_ATTEMPTS_MAX {
-                    let pause = ctx.timings().pull_delay(self.failed);
+                if !error.is_permanent()
+                    && self.failed < limits::PULL_ATTEMPTS_MAX
+                    && let Some(pause) = error.retry_delay(ctx.timings().pull_delay(self.failed))
+                {
                     warn!(image = %self.args.image, %error, ?pause, "pull failed, another attempt follows");
                     let shown = |progress: &mut Option<Progress>| {
                         progress.get_or_insert_default().trouble = Some(error.in_short());

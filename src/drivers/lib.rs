@@ -34,6 +34,7 @@ pub mod probes;
 pub mod process;
 pub mod random;
 pub mod records;
+mod retry_after;
 pub mod seal;
 pub mod ship;
 pub mod sockets;

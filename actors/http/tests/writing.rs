@@ -238,7 +238,8 @@ async fn a_registry_that_is_busy_for_a_moment_is_asked_again_and_one_that_stays_
     let timings = Timings { blob_backoff: [Duration::from_millis(2); 3], ..Timings::default() };
     let room = TestApi::with(World::new(), timings).await;
     let api = room.api();
-    let busy = || PullError::Registry { url: "http://r.test/v2/web/manifests/1".to_owned(), status: 429 };
+    let busy =
+        || PullError::RateLimited { registry: "r.test".to_owned(), has_login: false, retry_after: None };
     (0..3).for_each(|_| room.fake.images.fail_next(busy()));
     deployed(&room, &api, &file(SHOP)).await;
     (0..100).for_each(|_| room.fake.images.fail_next(busy()));

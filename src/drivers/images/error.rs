@@ -2,6 +2,7 @@
 
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
 use mill_model::text::cut;
 use mill_model::{Digest, Failure, ImageRef, limits};
@@ -11,6 +12,9 @@ use thiserror::Error;
 
 use crate::containerd::RuntimeError;
 use crate::error_chain;
+
+/// The longest `Retry-After` that a pull waits for. A quota that resets in hours should be reported at once.
+const RETRY_AFTER_MAX: Duration = Duration::from_secs(30);
 
 /// Error of pulling an image. It is cheap to clone, because callers that share a pull share its result.
 #[derive(Debug, Clone, Error)]
@@ -95,6 +99,9 @@ pub enum PullError {
         /// Digest that was expected.
         wanted: Digest,
     },
+    /// The registry or its token service responded with status 429.
+    #[error("the rate limit of {registry} is exceeded (status 429): {}", rate_limit_remedy(registry, *has_login, *retry_after))]
+    RateLimited { registry: String, has_login: bool, retry_after: Option<Duration> },
     /// Any other status.
     #[error("the registry answered status {status} to {url}")]
     Registry { url: String, status: u16 },
@@ -126,6 +133,17 @@ fn known_as(user: Option<&str>) -> String {
         // Docker's own registry answers so to both.
         None => "without credentials, or has no such image".to_owned(),
     }
+}
+
+fn rate_limit_remedy(registry: &str, has_login: bool, retry_after: Option<Duration>) -> String {
+    let when = retry_after
+        .map_or_else(|| "later".to_owned(), |delay| format!("in {}", humantime::format_duration(delay)));
+    let account = if has_login {
+        "use an account with a higher limit".to_owned()
+    } else {
+        format!("run `mill registry login {registry}`")
+    };
+    format!("retry {when}, {account}, or set `registry-mirrors`")
 }
 
 /// Says what is wrong with a server's certificate, and what to do.
@@ -214,6 +232,7 @@ impl PullError {
             | Self::NotPinned { .. } => true,
             Self::Registry { status, .. } => matches!(status, 400..=407 | 410..=417),
             Self::Unreachable { .. }
+            | Self::RateLimited { .. }
             | Self::NoCopy { .. }
             | Self::BrokenOff { .. }
             | Self::Stalled { .. }
@@ -229,7 +248,23 @@ impl PullError {
 
     /// Returns true if the registry responds, but reports that it is temporarily unable to serve the request.
     pub fn is_busy(&self) -> bool {
-        matches!(self, Self::Registry { status: 408 | 429 | 500..=599, .. })
+        matches!(self, Self::RateLimited { .. } | Self::Registry { status: 408 | 500..=599, .. })
+    }
+
+    /// Returns the delay before a retry: `backoff`, or the registry's `Retry-After` if that is longer. `None` if the
+    /// registry requests a delay that is too long to wait for.
+    pub fn retry_delay(&self, backoff: Duration) -> Option<Duration> {
+        match self {
+            Self::RateLimited { retry_after: Some(delay), .. } => {
+                (*delay <= RETRY_AFTER_MAX).then(|| backoff.max(*delay))
+            }
+            _ => Some(backoff),
+        }
+    }
+
+    /// Returns true if the server sent no response.
+    pub(super) const fn is_unanswered(&self) -> bool {
+        matches!(self, Self::Unreachable { .. } | Self::Stalled { .. })
     }
 
     /// Returns true if the registry may have refused only the method of a request, as some do with HEAD.

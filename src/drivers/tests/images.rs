@@ -264,7 +264,7 @@ async fn each_way_a_pull_can_fail_has_its_own_error() {
         (status(403), true, |e| matches!(e, PullError::Unauthorized { status: 403, .. })),
         (status(401), true, |e| matches!(e, PullError::Unauthorized { status: 401, .. })),
         (status(500), false, |e| matches!(e, PullError::Registry { status: 500, .. })),
-        (status(429), false, |e| matches!(e, PullError::Registry { status: 429, .. })),
+        (status(429), false, |e| matches!(e, PullError::RateLimited { .. })),
         (Faults { corrupt: true, ..Faults::default() }, false, |e| {
             matches!(e, PullError::DigestMismatch { .. })
         }),

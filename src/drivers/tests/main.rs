@@ -20,5 +20,6 @@ mod opened;
 mod options;
 mod processes;
 mod registries;
+mod registry_limits;
 mod services;
 mod sweep;

@@ -178,7 +178,8 @@ async fn patiently<I: Images>(
         attempts += 1;
         match images.resolve(image).await {
             Err(error) if error.is_busy() && attempts < BLOB_ATTEMPTS_MAX => {
-                let again = Instant::now() + timings.blob_delay(attempts);
+                let Some(delay) = error.retry_delay(timings.blob_delay(attempts)) else { return Err(error) };
+                let again = Instant::now() + delay;
                 // What the registry said is worth more than that time ran out.
                 if again >= until {
                     return Err(error);

@@ -15,6 +15,7 @@ use reqwest::{Client, Method, Response, Url};
 use rustls::CertificateError;
 
 use super::credentials::RegistryAuth;
+use super::fallback::MirrorHealth;
 use super::is_loopback;
 use super::trust::machine_tls;
 use crate::images::error::{PullError, RedirectProblem};
@@ -70,7 +71,7 @@ impl Http {
 
     /// The answer's bytes as they come, without the first `skip`.
     pub(super) fn body(&self, image: &ImageRef, answer: Response, skip: u64) -> Body {
-        Body { answer, skip, image: image.clone(), stalled_after: self.stalled_after }
+        Body { answer, skip, image: image.clone(), stalled_after: self.stalled_after, mirror: None }
     }
 
     fn client(&self, url: &Url) -> Result<Client, PullError> {
@@ -161,6 +162,8 @@ pub(in crate::images) struct Body {
     skip: u64,
     image: ImageRef,
     stalled_after: Duration,
+    /// The mirror that sends the bytes. It is demoted if they stop, so that the download resumes at the upstream.
+    pub(super) mirror: Option<MirrorHealth>,
 }
 
 impl Body {
@@ -176,6 +179,10 @@ impl Body {
 
     /// The next bytes, `None` at the end.
     pub(in crate::images) async fn next(&mut self) -> Result<Option<Bytes>, PullError> {
+        self.read().await.inspect_err(|_| self.mirror.iter().for_each(MirrorHealth::demote))
+    }
+
+    async fn read(&mut self) -> Result<Option<Bytes>, PullError> {
         loop {
             let chunk = tokio::time::timeout(self.stalled_after, self.answer.chunk()).await;
             let chunk = chunk.map_err(|_| stalled(&self.image, self.answer.url(), self.stalled_after))?;

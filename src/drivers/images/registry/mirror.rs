@@ -13,6 +13,10 @@ pub struct Mirror {
 }
 
 impl Mirror {
+    pub(super) fn host(&self) -> &str {
+        self.host.as_str()
+    }
+
     /// The name that an image with this path has at the mirror.
     pub(super) fn name_of(&self, image: &ImageRef, repository: &str) -> ImageRef {
         ImageRef {

@@ -13,6 +13,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use futures::FutureExt as _;
+use futures::future::BoxFuture;
 use mill_model::image::{DEFAULT_REGISTRY, canonical_registry};
 use mill_model::{Digest, ImageRef, Timings, limits};
 use reqwest::header::{ACCEPT, CONTENT_TYPE, HeaderMap, RANGE, WWW_AUTHENTICATE};
@@ -22,14 +24,20 @@ use super::config::{self, ImageConfig, sha256};
 use super::error::{InvalidImage, PullError};
 use super::logins::{CredentialHelper, Login, Logins};
 use super::manifest::{self, Descriptor, Document, Manifest, Platform};
+use crate::files::NamedLocks;
+use crate::retry_after::retry_after;
+use cache::ManifestCache;
 use challenge::Challenge;
 use credentials::{CredentialCache, RegistryAuth};
+use fallback::{Content, MirrorHealth};
 pub(super) use http::Body;
 use http::{Http, Request, check_hop, is_same_server};
 pub use mirror::Mirror;
 
+mod cache;
 mod challenge;
 mod credentials;
+mod fallback;
 mod helper;
 mod http;
 mod mirror;
@@ -61,9 +69,15 @@ pub(super) struct Registry {
     with_tls: Mutex<BTreeSet<String>>,
     /// Credentials that registries ask for.
     proofs: CredentialCache,
+    /// By host, since one host may mirror several registries.
+    mirror_health: BTreeMap<String, MirrorHealth>,
+    manifests: ManifestCache,
+    /// Lets concurrent requests for one manifest share a download.
+    manifest_downloads: NamedLocks,
 }
 
 /// A manifest or index as a registry gave it.
+#[derive(Debug, Clone)]
 pub(super) struct RawManifest {
     pub(super) digest: Digest,
     pub(super) media_type: Option<String>,
@@ -82,7 +96,11 @@ impl Registry {
     pub(super) fn new(settings: RegistrySettings, timings: Arc<Timings>) -> Self {
         let canonical = |(host, helper): (String, _)| (canonical_registry(&host).to_owned(), helper);
         let helpers = settings.helpers.into_iter().map(canonical).collect();
+        let hosts = settings.mirrors.values().map(Mirror::host);
         Self {
+            mirror_health: hosts.map(|host| (host.to_owned(), MirrorHealth::new(host))).collect(),
+            manifests: ManifestCache::default(),
+            manifest_downloads: NamedLocks::default(),
             settings: RegistrySettings { helpers, ..settings },
             http: Http::new(timings.pull_stalled_after),
             timings,
@@ -98,7 +116,10 @@ impl Registry {
 
     /// The digest that the reference's tag means now.
     pub(super) async fn resolve(&self, image: &ImageRef) -> Result<Digest, PullError> {
-        let told = match self.send(&manifest_of(image, Method::HEAD, image.reference())).await {
+        let head = |source: ImageRef| {
+            async move { self.send(&manifest_of(&source, Method::HEAD, image.reference())).await }.boxed()
+        };
+        let told = match self.with_mirror(image, Content::Manifest, head).await {
             Ok(answer) => answer.headers().get("docker-content-digest").cloned(),
             Err(error) if error.may_be_of_method() => None,
             Err(error) => return Err(error),
@@ -112,6 +133,27 @@ impl Registry {
 
     /// A manifest or index by tag or digest. A digest asked for is checked.
     pub(super) async fn manifest(&self, image: &ImageRef, reference: &str) -> Result<RawManifest, PullError> {
+        let get = |source| async move { self.cached_manifest(&source, reference).await }.boxed();
+        self.with_mirror(image, Content::Manifest, get).await
+    }
+
+    async fn cached_manifest(&self, image: &ImageRef, reference: &str) -> Result<RawManifest, PullError> {
+        let key = cache::key(image, reference);
+        let download = self.manifest_downloads.take(&key).await;
+        if let Some(manifest) = self.manifests.get(&key) {
+            drop(download);
+            match self.send(&manifest_of(image, Method::HEAD, reference)).await {
+                Ok(_) => return Ok(manifest),
+                Err(error) if error.may_be_of_method() => {}
+                Err(error) => return Err(error),
+            }
+        }
+        let manifest = self.download_manifest(image, reference).await?;
+        self.manifests.insert(cache::key(image, manifest.digest.as_str()), manifest.clone());
+        Ok(manifest)
+    }
+
+    async fn download_manifest(&self, image: &ImageRef, reference: &str) -> Result<RawManifest, PullError> {
         let answer = self.send(&manifest_of(image, Method::GET, reference)).await?;
         let media_type = answer.headers().get(CONTENT_TYPE).and_then(|value| value.to_str().ok());
         let media_type = media_type.map(|text| text.split(';').next().unwrap_or(text).trim().to_owned());
@@ -140,15 +182,21 @@ impl Registry {
             let reason = InvalidImage::MediaType { found: given.media_type.unwrap_or_default() };
             return Err(PullError::Unusable { image: image.clone().into(), subject: "the manifest", reason });
         };
+        let digest = &digest;
+        let get = |source| async move { self.download_config(&source, digest).await }.boxed();
+        self.with_mirror(image, Content::Blob, get).await
+    }
+
+    async fn download_config(&self, image: &ImageRef, digest: &Digest) -> Result<ImageConfig, PullError> {
         let ask =
             Ask { image, method: Method::GET, path: format!("/blobs/{digest}"), headers: HeaderMap::new() };
         let answer = self.send(&ask).await?;
         let url = http::shown(answer.url());
         let blob = self.small_body(image, answer, ("the config", limits::IMAGE_CONFIG_BYTES_MAX)).await?;
-        match sha256(&blob) == digest.as_str() {
-            true => Ok(config::read(image, &blob)?.config.unwrap_or_default()),
-            false => Err(PullError::DigestMismatch { url, wanted: digest }),
+        if sha256(&blob) != digest.as_str() {
+            return Err(PullError::DigestMismatch { url, wanted: digest.clone() });
         }
+        Ok(config::read(image, &blob)?.config.unwrap_or_default())
     }
 
     /// A blob from byte `offset` on.
@@ -158,6 +206,11 @@ impl Registry {
         digest: &Digest,
         offset: u64,
     ) -> Result<Body, PullError> {
+        let get = |source| async move { self.open_blob(&source, digest, offset).await }.boxed();
+        self.with_mirror(image, Content::Blob, get).await
+    }
+
+    async fn open_blob(&self, image: &ImageRef, digest: &Digest, offset: u64) -> Result<Body, PullError> {
         let mut ask =
             Ask { image, method: Method::GET, path: format!("/blobs/{digest}"), headers: HeaderMap::new() };
         if offset > 0 {
@@ -167,7 +220,9 @@ impl Registry {
         let answer = self.send(&ask).await?;
         // A server that ignores the range sends all of it: what is here already is skipped.
         let skip = if answer.status() == StatusCode::PARTIAL_CONTENT { 0 } else { offset };
-        Ok(self.http.body(image, answer, skip))
+        let mut body = self.http.body(image, answer, skip);
+        body.mirror = self.mirror_health.get(&image.registry).cloned();
+        Ok(body)
     }
 
     fn url(&self, ask: &Ask<'_>, is_plain: bool) -> Result<Url, PullError> {
@@ -188,29 +243,28 @@ impl Registry {
         self.with_tls.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Asks the registry's mirror, and the registry itself if that fails. Each gets its own login only.
-    async fn send(&self, ask: &Ask<'_>) -> Result<Response, PullError> {
-        let Some(mirror) = self.settings.mirrors.get(canonical_registry(&ask.image.registry)) else {
-            return self.send_to_registry(ask).await;
-        };
-        let image = &mirror.name_of(ask.image, &repository(ask.image));
-        let (method, path, headers) = (ask.method.clone(), ask.path.clone(), ask.headers.clone());
-        let of_mirror = match self.send_to_registry(&Ask { image, method, path, headers }).await {
-            Ok(answer) => return Ok(answer),
-            Err(error) => error,
-        };
-        tracing::info!(%image, error = crate::error_chain(&of_mirror), "the mirror fails; the registry itself is asked");
-        match self.send_to_registry(ask).await {
-            // A node that reaches only its mirror is helped by what that says.
-            Err(PullError::Unreachable { .. }) => Err(of_mirror),
-            answer => answer,
+    /// Runs a request with the image's name at its mirror, and falls back to the registry. Each gets only its own login.
+    async fn with_mirror<'a, T>(
+        &self,
+        image: &ImageRef,
+        content: Content,
+        request: impl Fn(ImageRef) -> BoxFuture<'a, Result<T, PullError>>,
+    ) -> Result<T, PullError> {
+        let upstream = request(image.clone());
+        if let Some(mirror) = self.settings.mirrors.get(canonical_registry(&image.registry))
+            && let Some(health) = self.mirror_health.get(mirror.host())
+        {
+            let mirror = request(mirror.name_of(image, &repository(image)));
+            return health.fetch(content, mirror, upstream).await;
         }
+        upstream.await
     }
 
     /// Sends, answers a challenge once, and judges the status.
-    async fn send_to_registry(&self, ask: &Ask<'_>) -> Result<Response, PullError> {
+    async fn send(&self, ask: &Ask<'_>) -> Result<Response, PullError> {
         let key = (canonical_registry(&ask.image.registry).to_owned(), ask.image.repository.clone());
         let known = self.proofs.of(&key);
+        let has_helper = self.settings.helpers.contains_key(&key.0);
         let mut login = known.login.clone();
         let mut answer = self.send_once(ask, known.proof.as_ref()).await?;
         if answer.status() == StatusCode::UNAUTHORIZED {
@@ -227,6 +281,7 @@ impl Registry {
         match answer.status().as_u16() {
             200..=299 => Ok(answer),
             404 => Err(PullError::NoSuchImage { image: ask.image.clone().into() }),
+            429 => Err(rate_limited(ask, &answer, login.is_some() || has_helper)),
             code @ (401 | 403) => Err(unauthorized(ask, code, login.as_ref())),
             code => Err(PullError::Registry { url: http::shown(answer.url()), status: code }),
         }
@@ -302,7 +357,8 @@ impl Registry {
         let answer = self.http.send(Request { image, method, url, headers, auth: auth.as_ref() }).await?;
         match answer.status().as_u16() {
             200..=299 => {}
-            status @ 400..=499 => return Err(unauthorized(ask, status, login)),
+            429 => return Err(rate_limited(ask, &answer, login.is_some())),
+            status @ 400..=499 if status != 408 => return Err(unauthorized(ask, status, login)),
             status => return Err(PullError::Registry { url: http::shown(answer.url()), status }),
         }
         let body = self.small_body(ask.image, answer, ("the token", TOKEN_BYTES_MAX)).await?;
@@ -375,6 +431,11 @@ fn manifest_of<'a>(image: &'a ImageRef, method: Method, reference: &str) -> Ask<
         path: format!("/manifests/{reference}"),
         headers: [(ACCEPT, accepted)].into_iter().collect(),
     }
+}
+
+fn rate_limited(ask: &Ask<'_>, answer: &Response, has_login: bool) -> PullError {
+    let registry = canonical_registry(&ask.image.registry).to_owned();
+    PullError::RateLimited { registry, has_login, retry_after: retry_after(answer.headers()) }
 }
 
 fn unauthorized(ask: &Ask<'_>, status: u16, login: Option<&Login>) -> PullError {

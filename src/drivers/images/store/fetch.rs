@@ -120,9 +120,12 @@ impl SharedStore {
             if !error.is_worth_another_attempt() || attempts >= limits::BLOB_ATTEMPTS_MAX {
                 return Err(error);
             }
+            let Some(delay) = error.retry_delay(containerd.timings().blob_delay(attempts)) else {
+                return Err(error);
+            };
             tracing::info!(image = %wanted.image, %digest, attempts, %error, "blob attempt failed");
             getting.stumbled(writer.offset(), &error);
-            tokio::time::sleep(containerd.timings().blob_delay(attempts)).await;
+            tokio::time::sleep(delay).await;
         }
         let url = format!("blob {digest} of {}", wanted.image);
         match writer.commit(HashMap::new()).await {
