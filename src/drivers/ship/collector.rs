@@ -1,5 +1,6 @@
 //! Reads and checks the address of a collector.
 
+use percent_encoding::percent_decode_str;
 use reqwest::Url;
 use reqwest::header::{HeaderName, HeaderValue};
 use serde::{Deserialize, Serialize};
@@ -35,19 +36,19 @@ pub enum CollectorError {
         "an address begins with `https://` or `http://` for OTLP, and with `syslog+tls://`, `syslog+tcp://` or `syslog+udp://`"
     )]
     Url,
-    #[error("header {0} isn't `NAME: VALUE`")]
+    #[error("header {0} isn't `NAME: VALUE` or `NAME=VALUE,NAME=VALUE`")]
     Header(usize),
     #[error("syslog takes a host and a port, and no user, path or header")]
     Syslog,
 }
 
 impl Collector {
-    /// Reads an address, and lines with a header each. Docker's names for syslog's transports are understood too.
+    /// Reads an address, and lines of headers. Docker's names for syslog's transports are understood too.
     pub fn parse(url: &str, headers: &str) -> Result<Self, CollectorError> {
         let mut url = Url::parse(url.trim()).map_err(|_| CollectorError::Url)?;
         let lines = headers.lines().map(str::trim).filter(|line| !line.is_empty()).zip(1..);
-        let headers = lines.map(|(line, number)| header(line).ok_or(CollectorError::Header(number)));
-        let headers: Vec<_> = headers.collect::<Result<_, _>>()?;
+        let headers = lines.map(|(line, number)| header_line(line).ok_or(CollectorError::Header(number)));
+        let headers = headers.collect::<Result<Vec<_>, _>>()?.concat();
         let (transport, port) = match url.scheme().trim_start_matches("syslog+") {
             "https" | "http" => {
                 let path = url.path().trim_end_matches('/').trim_end_matches("/v1/logs").to_owned();
@@ -84,10 +85,21 @@ impl Collector {
     }
 }
 
-/// Reads `NAME: VALUE`, or `NAME=VALUE` as OpenTelemetry's settings have it.
-fn header(line: &str) -> Option<(String, String)> {
-    let (name, value) = line.split_once([':', '='])?;
-    let (name, value) = (name.trim(), value.trim());
+/// Parses a literal `NAME: VALUE`, or the format of `OTEL_EXPORTER_OTLP_HEADERS`: `a=b%20c,d=e`.
+fn header_line(line: &str) -> Option<Vec<(String, String)>> {
+    if let Some((name, value)) = line.split_once(':').filter(|(name, _)| !name.contains('=')) {
+        return Some(vec![header(name, value)?]);
+    }
+    let decode = |pair: &str| {
+        let (name, value) = pair.split_once('=')?;
+        header(name, &percent_decode_str(value).decode_utf8().ok()?)
+    };
+    line.split_terminator(',').map(decode).collect()
+}
+
+fn header(name: &str, value: &str) -> Option<(String, String)> {
+    let name = name.trim();
+    let value = value.trim();
     let is_valid = name.parse::<HeaderName>().is_ok() && value.parse::<HeaderValue>().is_ok();
     is_valid.then(|| (name.to_owned(), value.to_owned()))
 }

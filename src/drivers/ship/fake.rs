@@ -14,12 +14,18 @@ pub struct FakeShipper(Arc<Mutex<State>>);
 struct State {
     lines: Vec<String>,
     refusal: Option<u16>,
+    next_error: Option<ShipError>,
 }
 
 impl FakeShipper {
     /// From now on it refuses batches with this status, or takes them.
     pub fn refuse(&self, status: Option<u16>) {
         self.state().refusal = status;
+    }
+
+    /// Fails the next batch with this error.
+    pub fn fail_next(&self, error: ShipError) {
+        self.state().next_error = Some(error);
     }
 
     /// Returns the lines that it has taken since the last call.
@@ -35,8 +41,11 @@ impl FakeShipper {
 impl Shipper for FakeShipper {
     async fn ship(&self, _: &Collector, _: &NodeName, batch: Arc<Batch>) -> Result<(), ShipError> {
         let mut state = self.state();
+        if let Some(error) = state.next_error.take() {
+            return Err(error);
+        }
         if let Some(status) = state.refusal.and_then(|status| status.try_into().ok()) {
-            return Err(ShipError::Refused(status));
+            return Err(ShipError::Refused { status, retry_after: None });
         }
         if let Batch::Output(output) = &*batch {
             state.lines.extend(output.iter().flat_map(ServiceOutput::lines));

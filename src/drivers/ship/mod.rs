@@ -8,7 +8,7 @@ mod syslog;
 mod tests;
 
 use std::io;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
 pub use collector::{Collector, CollectorError, Transport};
@@ -17,8 +17,14 @@ use mill_model::traffic::RequestSpan;
 use mill_model::{NodeName, Timings, Workload};
 use reqwest::StatusCode;
 use thiserror::Error;
+use tokio::time::{Instant, timeout};
 
 use crate::logs::Chunk;
+
+/// The longest `Retry-After` that is honoured. Log files rotate meanwhile, so a wrong value must not stop shipping for days.
+const RETRY_AFTER_MAX: Duration = Duration::from_mins(15);
+/// Minimum time between two logged warnings of a collector, which may attach one to every response.
+const WARNING_INTERVAL: Duration = Duration::from_mins(10);
 
 /// Whole lines of an alloc.
 #[derive(Debug, Clone)]
@@ -49,8 +55,11 @@ pub enum Batch {
 pub enum ShipError {
     #[error("the request failed")]
     Request(#[source] reqwest::Error),
-    #[error("it answered with the status {0}")]
-    Refused(StatusCode),
+    #[error("it answered with the status {status}")]
+    Refused { status: StatusCode, retry_after: Option<Duration> },
+    /// OTLP's partial success. The collector has accepted the other records, so the batch must not be sent again.
+    #[error("it rejected {rejected} of the records in a batch: {}", reason.as_deref().unwrap_or("no reason given"))]
+    PartlyRejected { rejected: u64, reason: Option<String> },
     #[error("the connection failed")]
     Connection(#[from] io::Error),
     #[error("it didn't answer within {} s", .0.as_secs())]
@@ -61,7 +70,19 @@ impl ShipError {
     /// Returns true if the batch itself is at fault. OTLP has nearly every refusal be final, but output shouldn't be lost for a wrong
     /// address or an expired token, which an operator can mend.
     pub const fn is_final(&self) -> bool {
-        matches!(self, Self::Refused(status) if matches!(status.as_u16(), 400 | 413 | 422 | 500))
+        match self {
+            Self::Refused { status, .. } => matches!(status.as_u16(), 400 | 413 | 422 | 500),
+            Self::PartlyRejected { .. } => true,
+            Self::Request(_) | Self::Connection(_) | Self::Deadline(_) => false,
+        }
+    }
+
+    /// Returns the delay that the collector requests before the next attempt.
+    pub fn retry_after(&self) -> Option<Duration> {
+        match self {
+            Self::Refused { retry_after: Some(delay), .. } => Some(RETRY_AFTER_MAX.min(*delay)),
+            _ => None,
+        }
     }
 }
 
@@ -81,11 +102,20 @@ pub struct NetworkShipper {
     timings: Arc<Timings>,
     /// For HTTP and for HTTPS.
     clients: Arc<[OnceLock<reqwest::Client>; 2]>,
+    warned_at: Arc<Mutex<Option<Instant>>>,
 }
 
 impl NetworkShipper {
     pub fn new(timings: Arc<Timings>) -> Self {
-        Self { timings, clients: Arc::default() }
+        Self { timings, clients: Arc::default(), warned_at: Arc::default() }
+    }
+
+    fn log_warning(&self, warning: &str) {
+        let mut warned_at = self.warned_at.lock().unwrap_or_else(PoisonError::into_inner);
+        if warned_at.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) {
+            *warned_at = Some(Instant::now());
+            tracing::warn!(warning, "the collector accepted a batch with a warning");
+        }
     }
 
     fn client(&self, is_secure: bool) -> Result<&reqwest::Client, ShipError> {
@@ -100,24 +130,34 @@ impl NetworkShipper {
 
 impl Shipper for NetworkShipper {
     async fn ship(&self, to: &Collector, node: &NodeName, batch: Arc<Batch>) -> Result<(), ShipError> {
-        let ship = async {
-            match (to, &*batch) {
-                (Collector::Otlp { url, headers }, _) => {
-                    otlp::post(
-                        self.client(url.starts_with("https:"))?,
-                        (url, headers),
-                        node.clone(),
-                        Arc::clone(&batch),
-                    )
-                    .await
-                }
-                (Collector::Syslog { transport, host, port }, Batch::Output(output)) => {
-                    Ok(syslog::send(*transport, (host, *port), node, output).await?)
-                }
-                (Collector::Syslog { .. }, Batch::Spans(_)) => Ok(()),
-            }
-        };
         let deadline = self.timings.ship_deadline;
-        tokio::time::timeout(deadline, Box::pin(ship)).await.map_err(|_| ShipError::Deadline(deadline))?
+        match (to, &*batch) {
+            (Collector::Otlp { url, headers }, _) => {
+                let client = self.client(url.starts_with("https:"))?;
+                let post = otlp::post(client, (url, headers), node.clone(), Arc::clone(&batch));
+                let response = within(deadline, Box::pin(post)).await?;
+                // The status says that the batch has arrived. A retry after an unreadable body would duplicate it.
+                let partial = timeout(deadline, otlp::partial_success(response, &batch)).await;
+                match partial.ok().flatten() {
+                    Some(otlp::PartialSuccess { rejected: rejected @ 1.., reason }) => {
+                        return Err(ShipError::PartlyRejected { rejected, reason });
+                    }
+                    Some(otlp::PartialSuccess { reason: Some(warning), .. }) => self.log_warning(&warning),
+                    _ => {}
+                }
+                Ok(())
+            }
+            (Collector::Syslog { transport, host, port }, Batch::Output(output)) => {
+                Box::pin(syslog::send(*transport, (host, *port), node, output, deadline)).await
+            }
+            (Collector::Syslog { .. }, Batch::Spans(_)) => Ok(()),
+        }
     }
+}
+
+async fn within<T, E: Into<ShipError>>(
+    deadline: Duration,
+    work: impl Future<Output = Result<T, E>>,
+) -> Result<T, ShipError> {
+    timeout(deadline, work).await.map_err(|_| ShipError::Deadline(deadline))?.map_err(Into::into)
 }

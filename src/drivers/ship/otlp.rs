@@ -9,9 +9,13 @@ use std::time::Duration;
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use mill_model::NodeName;
+use mill_model::limits::PROBLEM_CHARS_MAX;
+use mill_model::text::cut;
 use mill_model::traffic::RequestSpan;
-use opentelemetry_proto::tonic::collector::logs::v1::ExportLogsServiceRequest;
-use opentelemetry_proto::tonic::collector::trace::v1::ExportTraceServiceRequest;
+use opentelemetry_proto::tonic::collector::logs::v1::{ExportLogsServiceRequest, ExportLogsServiceResponse};
+use opentelemetry_proto::tonic::collector::trace::v1::{
+    ExportTraceServiceRequest, ExportTraceServiceResponse,
+};
 use opentelemetry_proto::tonic::common::v1::any_value::Value;
 use opentelemetry_proto::tonic::common::v1::{AnyValue, KeyValue};
 use opentelemetry_proto::tonic::logs::v1::{LogRecord, ResourceLogs, ScopeLogs};
@@ -21,11 +25,28 @@ use opentelemetry_proto::tonic::trace::v1::status::StatusCode;
 use opentelemetry_proto::tonic::trace::v1::{ResourceSpans, ScopeSpans, Span, Status};
 use prost::Message as _;
 use reqwest::header::{CONTENT_ENCODING, CONTENT_TYPE};
-use reqwest::{Client, Url};
+use reqwest::{Client, Response, Url};
 
 use super::{Batch, ServiceOutput, ShipError};
 use crate::files::off_thread;
 use crate::images::machine_tls;
+use crate::retry_after::retry_after;
+
+/// A response holds a count and a message, which may have a sentence for each record of the batch.
+const RESPONSE_BYTES_MAX: usize = 4 << 20;
+
+/// The field `partial_success` of a response. Without rejected records, the reason is a warning.
+pub(super) struct PartialSuccess {
+    pub(super) rejected: u64,
+    pub(super) reason: Option<String>,
+}
+
+impl PartialSuccess {
+    fn new(rejected: i64, message: &str) -> Self {
+        let message = cut(message.replace(char::is_control, " "), PROBLEM_CHARS_MAX);
+        Self { rejected: rejected.try_into().unwrap_or(0), reason: (!message.is_empty()).then_some(message) }
+    }
+}
 
 pub(super) fn client(is_secure: bool) -> Result<Client, ShipError> {
     let client = Client::builder()
@@ -43,7 +64,7 @@ pub(super) async fn post(
     (url, headers): (&str, &[(String, String)]),
     node: NodeName,
     batch: Arc<Batch>,
-) -> Result<(), ShipError> {
+) -> Result<Response, ShipError> {
     let mut url = Url::parse(url).map_err(io::Error::other)?;
     let signal = if matches!(*batch, Batch::Output(_)) { "logs" } else { "traces" };
     url.set_path(&format!("{}/v1/{signal}", url.path().trim_end_matches('/')));
@@ -59,7 +80,34 @@ pub(super) async fn post(
     let request = request.header(CONTENT_TYPE, "application/x-protobuf").header(CONTENT_ENCODING, "gzip");
     let answer =
         request.body(body.await??).send().await.map_err(|error| ShipError::Request(error.without_url()))?;
-    if answer.status().is_success() { Ok(()) } else { Err(ShipError::Refused(answer.status())) }
+    if !answer.status().is_success() {
+        return Err(ShipError::Refused {
+            status: answer.status(),
+            retry_after: retry_after(answer.headers()),
+        });
+    }
+    Ok(answer)
+}
+
+/// Reads the body of a successful response. `None` if it has no such field or can't be decoded.
+pub(super) async fn partial_success(mut response: Response, batch: &Batch) -> Option<PartialSuccess> {
+    let mut body = vec![];
+    while let Some(chunk) = response.chunk().await.ok()? {
+        if body.len() + chunk.len() > RESPONSE_BYTES_MAX {
+            return None;
+        }
+        body.extend_from_slice(&chunk);
+    }
+    Some(match batch {
+        Batch::Output(_) => {
+            let partial = ExportLogsServiceResponse::decode(body.as_slice()).ok()?.partial_success?;
+            PartialSuccess::new(partial.rejected_log_records, &partial.error_message)
+        }
+        Batch::Spans(_) => {
+            let partial = ExportTraceServiceResponse::decode(body.as_slice()).ok()?.partial_success?;
+            PartialSuccess::new(partial.rejected_spans, &partial.error_message)
+        }
+    })
 }
 
 fn logs(node: &NodeName, output: &[ServiceOutput]) -> ExportLogsServiceRequest {

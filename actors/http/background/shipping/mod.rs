@@ -8,6 +8,7 @@ mod positions;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use futures::stream::{BoxStream, SelectAll};
 use futures::{StreamExt as _, future};
@@ -15,13 +16,13 @@ use mill_api::shipping::NodeShipping;
 use mill_drivers::error_chain;
 use mill_drivers::logs::{LogError, Logs as _, Query};
 use mill_drivers::process::AtomicFile;
-use mill_drivers::ship::{Batch, ServiceOutput, Shipper as _};
+use mill_drivers::ship::{Batch, ServiceOutput, ShipError, Shipper as _};
 use mill_fsm::Alloc;
 use mill_model::limits::{PROBLEM_CHARS_MAX, SHIPPED_BYTES_MAX, SHIPPED_LINES_MAX};
 use mill_model::text::cut;
 use mill_model::{AllocId, NodeName, Timestamp};
 use positions::Positions;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
@@ -98,7 +99,7 @@ async fn ship_spans<B: Backend>(server: &Server<B>) {
         }
         let spans = server.backend.take_spans().await;
         if let count @ 1.. = spans.len() {
-            offer(server, &Arc::new(Batch::Spans(spans)), count).await;
+            deliver(server, Batch::Spans(spans), count).await;
         }
     }
 }
@@ -123,24 +124,63 @@ async fn ship_output<B: Backend>(server: &Server<B>, since: Timestamp) {
         let (output, lines) = readers.read_until(next_look).await;
         server.caches.shipped.note_unreadable(readers.unreadable.clone());
         output.iter().for_each(|output| positions.pass(&output.chunk));
-        let batch = Arc::new(Batch::Output(output));
-        while lines > 0 && !offer(server, &batch, lines).await {
-            sleep(server.timings.ship_retry).await;
+        if lines > 0 {
+            deliver(server, Batch::Output(output), lines).await;
         }
         is_saved &= lines == 0;
     }
 }
 
-/// Offers a batch of so many items to the collector. Returns false if it is worth another attempt.
-async fn offer<B: Backend>(server: &Server<B>, batch: &Arc<Batch>, count: usize) -> bool {
-    let (cluster, node) = (server.cluster(), server.node_name());
-    let Some(shipping) = &cluster.shipping else { return false };
-    let (trouble, is_over) = match open(server, shipping) {
+/// The result of one attempt to ship a batch.
+enum Delivery {
+    /// The batch must not be sent again.
+    Done {
+        rejected: u64,
+    },
+    /// The collector has sent `Retry-After`.
+    Throttled(Duration),
+    Failed,
+}
+
+impl Delivery {
+    fn of_error(error: &ShipError, count: u64) -> Self {
+        match error {
+            ShipError::PartlyRejected { rejected, .. } => Self::Done { rejected: count.min(*rejected) },
+            _ if error.is_final() => Self::Done { rejected: count },
+            _ => error.retry_after().map_or(Self::Failed, Self::Throttled),
+        }
+    }
+}
+
+/// Ships a batch of `count` records, with retries. Spans are retried only if the collector requests it.
+async fn deliver<B: Backend>(server: &Server<B>, batch: Batch, count: usize) {
+    let batch = Arc::new(batch);
+    let mut published = server.published.cluster.subscribe();
+    loop {
+        let shipping = server.cluster().shipping.clone();
+        let delay = match offer(server, &batch, count as u64).await {
+            Delivery::Throttled(delay) => delay.max(server.timings.ship_every),
+            Delivery::Failed if matches!(*batch, Batch::Output(_)) => server.timings.ship_retry,
+            Delivery::Failed | Delivery::Done { .. } => return,
+        };
+        // The delay doesn't apply to a new collector.
+        drop(timeout(delay, published.wait_for(|cluster| cluster.shipping != shipping)).await);
+    }
+}
+
+/// Sends a batch once, and records the result.
+async fn offer<B: Backend>(server: &Server<B>, batch: &Arc<Batch>, count: u64) -> Delivery {
+    let cluster = server.cluster();
+    let node = server.node_name();
+    let Some(shipping) = &cluster.shipping else { return Delivery::Failed };
+    let (trouble, delivery) = match open(server, shipping) {
         Ok(collector) => match server.backend.shipper().ship(&collector, &node, Arc::clone(batch)).await {
-            Ok(()) => (None, true),
-            Err(error) => (Some(cut(error_chain(&error), PROBLEM_CHARS_MAX)), error.is_final()),
+            Ok(()) => (None, Delivery::Done { rejected: 0 }),
+            Err(error) => {
+                (Some(cut(error_chain(&error), PROBLEM_CHARS_MAX)), Delivery::of_error(&error, count))
+            }
         },
-        Err(reason) => (Some(reason), false),
+        Err(reason) => (Some(reason), Delivery::Failed),
     };
     metrics::counter!("mill_shipped_batches_total", "outcome" => outcome(trouble.is_none())).increment(1);
     let [lines, spans] = &mut *server.caches.shipped.tallies();
@@ -150,13 +190,12 @@ async fn offer<B: Backend>(server: &Server<B>, batch: &Arc<Batch>, count: usize)
         (Some(_), None) => info!("the collector takes batches again"),
         _ => {}
     }
-    match trouble {
-        None => tally.taken += count as u64,
-        Some(_) if is_over => tally.refused += count as u64,
-        Some(_) => {}
+    if let Delivery::Done { rejected } = delivery {
+        tally.taken += count - rejected;
+        tally.refused += rejected;
     }
     tally.trouble = trouble;
-    is_over
+    delivery
 }
 
 /// The output of this node's allocs.
