@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use mill_drivers::cdi::Devices as _;
 use mill_drivers::clock::Clock as _;
 use mill_drivers::node_directory::{Identity, NodeDirectory};
 use mill_drivers::node_drivers::{Drivers as _, NodeDrivers};
@@ -45,6 +46,7 @@ pub struct Settings {
     pub capacity: Resources,
     /// Privileges that every deployer may use on this node, beyond those that all containers have.
     pub allowed: Privileges,
+    /// The paths that containers may mount. The devices come from the CDI driver instead.
     pub offer: NodeOffer,
     /// Directories and sockets of Mill and containerd, which project-scoped tokens can't mount.
     pub private_paths: Vec<PathBuf>,
@@ -168,7 +170,14 @@ impl<O: NodeDrivers> MemberContext<O> {
             } else {
                 Privileges::default()
             },
-            offer: if cluster.level >= APPLICATIONS { settings.offer.clone() } else { NodeOffer::default() },
+            offer: if cluster.level >= APPLICATIONS {
+                NodeOffer {
+                    mounts: settings.offer.mounts.clone(),
+                    devices: self.outside.drivers().devices().list(),
+                }
+            } else {
+                NodeOffer::default()
+            },
             tls_key: (cluster.level >= ROTATED_KEYS).then_some(self.tls_key),
         }
     }

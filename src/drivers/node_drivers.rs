@@ -4,6 +4,7 @@
 use mill_model::Timestamp;
 
 use crate::acme::Acme;
+use crate::cdi::{Devices, FakeDevices};
 use crate::clock::{Clock, FakeClock};
 use crate::cloud::{Cloud, FakeCloud};
 use crate::containers::{Containers, FakeContainers};
@@ -134,6 +135,7 @@ where
 /// Everything foreign that a node's allocs touch: one set in production, one of fakes in tests.
 pub trait Drivers: Clone + Send + Sync + 'static {
     type Containers: Containers;
+    type Devices: Devices;
     type Images: Images;
     type Scratch: EphemeralVolumes;
     type Volumes: Volumes;
@@ -152,6 +154,7 @@ pub trait Drivers: Clone + Send + Sync + 'static {
     type Seal: Seal;
 
     fn containers(&self) -> &Self::Containers;
+    fn devices(&self) -> &Self::Devices;
     fn images(&self) -> &Self::Images;
     fn scratch(&self) -> &Self::Scratch;
     fn volumes(&self) -> &Self::Volumes;
@@ -175,6 +178,7 @@ pub trait Drivers: Clone + Send + Sync + 'static {
 #[derive(Debug, Clone)]
 pub struct Fakes {
     pub containers: FakeContainers,
+    pub devices: FakeDevices,
     pub images: FakeImages,
     pub scratch: FakeScratch,
     pub volumes: FakeVolumes,
@@ -197,6 +201,7 @@ impl Default for Fakes {
     fn default() -> Self {
         Self {
             containers: FakeContainers::default(),
+            devices: FakeDevices::default(),
             images: FakeImages::default(),
             scratch: FakeScratch::default(),
             volumes: FakeVolumes::default(),
@@ -215,6 +220,7 @@ impl Default for Fakes {
 
 impl Drivers for Fakes {
     type Containers = FakeContainers;
+    type Devices = FakeDevices;
     type Images = FakeImages;
     type Scratch = FakeScratch;
     type Volumes = FakeVolumes;
@@ -231,6 +237,10 @@ impl Drivers for Fakes {
 
     fn containers(&self) -> &FakeContainers {
         &self.containers
+    }
+
+    fn devices(&self) -> &FakeDevices {
+        &self.devices
     }
 
     fn images(&self) -> &FakeImages {

@@ -11,6 +11,7 @@ mod audit;
 mod backups;
 mod certificates;
 mod cloud;
+mod devices;
 mod disks;
 mod formation;
 mod images;

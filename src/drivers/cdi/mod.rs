@@ -2,10 +2,15 @@
 //!
 //! The format is that of `SPEC.md` in cncf-tags/container-device-interface. Its `intelRdt` and `netDevices` aren't applied.
 
+mod devices;
+mod fake;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
+pub use devices::{Devices, HostDevices};
+pub use fake::FakeDevices;
 use mill_model::node::device_kind;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -52,7 +57,7 @@ pub struct UnknownDevice(String);
 impl Registry {
     /// Reads the node's specifications. One that can't be read is logged and passed over.
     pub fn of_node() -> Self {
-        Self::read(&FOLDERS.map(Path::new))
+        Self::read(&FOLDERS)
     }
 
     /// The devices that can be given to one container each. NVIDIA's specifications also name each card by its UUID, and all
@@ -80,9 +85,9 @@ impl Registry {
         Ok(all)
     }
 
-    fn read(folders: &[&Path]) -> Self {
+    fn read(folders: &[impl AsRef<Path>]) -> Self {
         let mut registry = Self::default();
-        for folder in folders {
+        for folder in folders.iter().map(AsRef::as_ref) {
             let entries = fs::read_dir(folder).inspect_err(|error| {
                 if error.kind() != std::io::ErrorKind::NotFound {
                     tracing::warn!(folder = %folder.display(), %error, "CDI specifications can't be listed");

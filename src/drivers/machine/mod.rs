@@ -6,6 +6,7 @@ use std::sync::Arc;
 use mill_model::Timings;
 
 use crate::acme::AcmeClient;
+use crate::cdi::HostDevices;
 use crate::clock::SystemClock;
 use crate::cloud::HttpCloud;
 use crate::containers::{ContainerError, Runtime, RuntimeConfig};
@@ -35,6 +36,7 @@ pub type HostNodeDrivers =
 #[derive(Debug, Clone)]
 pub struct HostDrivers {
     containers: Runtime,
+    devices: HostDevices,
     images: Store,
     scratch: LoopScratch,
     volumes: LocalVolumes,
@@ -65,6 +67,7 @@ impl HostDrivers {
         containers.prepare()?;
         Ok(Self {
             containers,
+            devices: HostDevices::of_node(),
             images: Store::new(&runtime.socket, registries, Arc::clone(timings)),
             scratch: LoopScratch::new(data.join("scratch")),
             volumes: LocalVolumes::new(data.join(volumes::DIRECTORY), Arc::clone(timings)),
@@ -83,6 +86,7 @@ impl HostDrivers {
 
 impl Drivers for HostDrivers {
     type Containers = Runtime;
+    type Devices = HostDevices;
     type Images = Store;
     type Scratch = LoopScratch;
     type Volumes = LocalVolumes;
@@ -99,6 +103,10 @@ impl Drivers for HostDrivers {
 
     fn containers(&self) -> &Runtime {
         &self.containers
+    }
+
+    fn devices(&self) -> &HostDevices {
+        &self.devices
     }
 
     fn images(&self) -> &Store {

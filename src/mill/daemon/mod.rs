@@ -16,6 +16,7 @@ use mill_actors::raft::PublishedState;
 use mill_api::client::ClientError;
 use mill_api::daemon::{InitRequest, MeshKind};
 use mill_drivers::acme::AcmeClient;
+use mill_drivers::backup_file;
 use mill_drivers::clock::{Clock as _, SystemClock};
 use mill_drivers::containers::RuntimeConfig;
 use mill_drivers::datapath::{Datapath as _, KernelDatapath, Mode};
@@ -32,7 +33,6 @@ use mill_drivers::process::{DetachedProcess, Starter};
 use mill_drivers::random::KernelRandom;
 use mill_drivers::seal::ClusterSeal;
 use mill_drivers::systemd::{NotifyState, ServiceManager};
-use mill_drivers::{backup_file, cdi};
 use mill_model::Timings;
 use mill_model::node::NodeOffer;
 use tokio::runtime::Handle;
@@ -219,7 +219,7 @@ fn arguments(
             config.socket.clone(),
             socket.clone(),
         ],
-        offer: NodeOffer { mounts: config.mounts.clone(), devices: cdi::Registry::of_node().devices() },
+        offer: NodeOffer { mounts: config.mounts.clone(), ..NodeOffer::default() },
         version: crate::VERSION.to_owned(),
     };
     let now = Arc::new(|| SystemClock.now());
