@@ -48,6 +48,9 @@ pub struct Host {
     pub node: Node,
     pub folder: PathBuf,
     pub containerd: Containerd,
+    number: u8,
+    /// Identifies the host's network namespace.
+    network: PathBuf,
     keeper: NamespaceHolder,
 }
 
@@ -118,7 +121,8 @@ impl Hosts {
     /// Something doesn't come up.
     pub fn start_with(machine: &Machine, count: u8, binary: &Path) -> Result<Self, Failed> {
         let ip = |args: &str| Tool::new("ip").args(args.split(' ')).run();
-        ip(&format!("link add {WIRE} type bridge"))?;
+        // Without its own MAC address, a bridge borrows one from a port, and changes it as hosts come and go.
+        ip(&format!("link add {WIRE} address {} type bridge", mac_address(BRIDGE.octets()[3])))?;
         ip(&format!("address add {BRIDGE}/24 dev {WIRE}"))?;
         ip(&format!("link set {WIRE} up"))?;
         let folder = machine.folder.join("hosts");
@@ -134,22 +138,83 @@ impl Hosts {
     /// # Errors
     /// It doesn't come up.
     pub fn lose_power(&mut self, disk: &SmallDisk) -> Result<(), Failed> {
-        let (number, host) =
-            (u8::try_from(self.all.len()).or_fail("a number")?, self.all.pop().or_fail("a host")?);
-        let network = |pid: i64| fs::read_link(format!("/proc/{pid}/ns/net")).ok();
-        let (folder, own) = (host.folder.clone(), network(host.keeper.0.id().into()));
+        let host = self.all.pop().or_fail("a host")?;
+        let number = host.number;
+        let folder = host.folder.clone();
         shut_down(&folder)?;
-        Tool::new("ip").args(["link", "delete", &format!("host{number}")]).run()?;
-        until("nothing runs there", READY_WITHIN, || {
-            let left: Vec<Process> =
-                processes::all().into_iter().filter(|it| network(it.pid.into()) == own).collect();
-            left.iter().for_each(|process| drop(processes::kill_9(process.pid)));
-            Ok(PollResult::at(left.is_empty(), left))
-        })?;
+        host.kill()?;
         drop(host);
         until("its disk is free", READY_WITHIN, || disk.remount().map(PollResult::Yes))?;
         self.all.push(Host::start(&folder.join(BINARY), &folder, number, self.registry.address())?);
         Ok(())
+    }
+
+    /// Boots the host at `index` again after [`Host::kill`].
+    ///
+    /// # Errors
+    /// The host doesn't come up.
+    pub fn boot(&mut self, index: usize) -> Result<(), Failed> {
+        let host = self.all.get_mut(index).or_fail("a host")?;
+        *host = Host::start(&host.folder.join(BINARY), &host.folder, host.number, self.registry.address())?;
+        Ok(())
+    }
+
+    /// Gives each host permanent ARP entries for the other hosts.
+    ///
+    /// All network namespaces share one neighbour table, by default of 1,024 entries, and 50 hosts need 2,450.
+    /// Permanent entries don't count towards that limit.
+    ///
+    /// # Errors
+    /// The kernel refuses an entry.
+    pub fn pin_neighbours(&self) -> Result<(), Failed> {
+        let entry = |peer: &Host| {
+            let mac = mac_address(peer.number);
+            format!("neighbour replace {} lladdr {mac} dev eth0 nud permanent\n", peer.address)
+        };
+        for host in &self.all {
+            let entries: String =
+                self.all.iter().filter(|peer| peer.number != host.number).map(entry).collect();
+            let file = host.folder.join("neighbours");
+            fs::write(&file, entries).or_fail(file.display())?;
+            host.ip(&format!("-batch {}", file.display()))?;
+        }
+        Ok(())
+    }
+
+    /// Moves each host's daemon, plane and containerd into one CPU cgroup, like systemd's `system.slice`.
+    ///
+    /// Otherwise the kernel's autogroups divide the CPU by session (sched(7)). Each plane has its own session, so one
+    /// plane would weigh as much as all daemons and containerds together.
+    ///
+    /// # Errors
+    /// The kernel refuses.
+    pub fn share_cpu_equally(&self) -> Result<(), Failed> {
+        for host in &self.all {
+            let cgroup = namespaces::create_cpu_cgroup(&format!("{}-system", host.cgroup_parent()?))?;
+            // A process may end between the listing and its move.
+            until("a host's processes are in its cgroup", READY_WITHIN, || {
+                host.node.plane()?;
+                for process in processes::all().iter().filter(|process| host.has_process(process.pid)) {
+                    fs::write(cgroup.join("cgroup.procs"), process.pid.to_string())
+                        .or_fail(cgroup.display())?;
+                }
+                Ok(PollResult::Yes(()))
+            })?;
+        }
+        Ok(())
+    }
+
+    /// Removes the hosts with their files, cgroups and bridge, so that the scenario can start new ones.
+    ///
+    /// # Errors
+    /// A process or a file can't be removed.
+    pub fn remove(self) -> Result<(), Failed> {
+        self.all.iter().try_for_each(Host::kill)?;
+        for host in &self.all {
+            namespaces::sweep_cgroups(&host.cgroup_parent()?);
+            fs::remove_dir_all(&host.folder).or_fail(host.folder.display())?;
+        }
+        Tool::new("ip").args(["link", "delete", WIRE]).run().map(drop)
     }
 
     /// Returns the address at which all hosts reach the registry.
@@ -193,10 +258,38 @@ impl Host {
             .with_env("MILL_NODE_NAME", &format!("node-{number}"))
             .with_env("MILL_INSECURE_REGISTRIES", &registry.to_string())
             .with_env("MILL_REGISTRY_MIRRORS", &registry.to_string())
-            .with_env("MILL_CGROUP_PARENT", &format!("{}/host-{number}", namespaces::cgroup_parent()?));
+            .with_env("MILL_CGROUP_PARENT", &cgroup_parent(number)?);
         let node = Node::start_idle(&mill, folder, "mill")?;
         let (address, folder) = (address.into(), folder.to_owned());
-        Ok(Self { address, mill, node, folder, containerd, keeper })
+        let network = network_of(keeper.0.id().cast_signed()).or_fail("a network namespace")?;
+        Ok(Self { address, mill, node, folder, containerd, number, network, keeper })
+    }
+
+    /// Returns the parent cgroup of the host's containers.
+    ///
+    /// # Errors
+    /// The caller isn't a scenario.
+    pub fn cgroup_parent(&self) -> Result<String, Failed> {
+        cgroup_parent(self.number)
+    }
+
+    /// Returns true if the process is in this host's network namespace.
+    pub fn has_process(&self, pid: i32) -> bool {
+        network_of(pid).is_some_and(|network| network == self.network)
+    }
+
+    /// Kills the machine. Its link is removed first, so that no peer sees a connection close.
+    ///
+    /// # Errors
+    /// The host is already dead, or a process survives.
+    pub fn kill(&self) -> Result<(), Failed> {
+        Tool::new("ip").args(["link", "delete", &format!("host{}", self.number)]).run()?;
+        until("nothing runs there", READY_WITHIN, || {
+            let mut left = processes::all();
+            left.retain(|process| self.has_process(process.pid));
+            left.iter().for_each(|process| drop(processes::kill_9(process.pid)));
+            Ok(PollResult::at(left.is_empty(), left))
+        })
     }
 
     /// Has another address when its daemon, which is killed, is back.
@@ -304,7 +397,10 @@ fn plug_in(inside: &Inside, keeper: u32, number: u8, address: Ipv4Addr) -> Resul
         Ok(PollResult::at(own(&keeper.to_string())? != own("self")?, keeper))
     })?;
     let ip = |args: String| Tool::new("ip").args(args.split(' ')).run().map(drop);
-    ip(format!("link add host{number} type veth peer name eth0 netns {keeper}"))?;
+    ip(format!(
+        "link add host{number} type veth peer name eth0 address {} netns {keeper}",
+        mac_address(number)
+    ))?;
     ip(format!("link set host{number} master {WIRE} up"))?;
     for command in [
         "mount -t tmpfs -o mode=755 tmpfs /run",
@@ -315,6 +411,19 @@ fn plug_in(inside: &Inside, keeper: u32, number: u8, address: Ipv4Addr) -> Resul
         run(inside, command)?;
     }
     Ok(())
+}
+
+/// Returns a locally administered MAC address, which a host keeps across reboots.
+fn mac_address(number: u8) -> String {
+    format!("02:00:0a:4d:00:{number:02x}")
+}
+
+fn cgroup_parent(number: u8) -> Result<String, Failed> {
+    Ok(format!("{}/host-{number}", namespaces::cgroup_parent()?))
+}
+
+fn network_of(pid: i32) -> Option<PathBuf> {
+    fs::read_link(format!("/proc/{pid}/ns/net")).ok()
 }
 
 fn run(inside: &Inside, command: &str) -> Result<String, Failed> {

@@ -86,6 +86,18 @@ pub fn cgroup_parent() -> Result<String, Failed> {
     std::env::var(CGROUP_PARENT).or_fail(CGROUP_PARENT)
 }
 
+/// Creates a cgroup in the hierarchy of the CPU controller, and returns its directory.
+///
+/// # Errors
+/// The kernel refuses.
+pub fn create_cpu_cgroup(name: &str) -> Result<PathBuf, Failed> {
+    let v1 = Path::new(CGROUPS).join("cpu");
+    let hierarchy = if v1.is_dir() { v1 } else { PathBuf::from(CGROUPS) };
+    let directory = hierarchy.join(name.trim_start_matches('/'));
+    fs::create_dir_all(&directory).or_fail(directory.display())?;
+    Ok(directory)
+}
+
 /// Every cgroup below `parent`, in every hierarchy.
 pub fn cgroups(parent: &str) -> BTreeSet<PathBuf> {
     let mut found = BTreeSet::new();

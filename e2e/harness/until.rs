@@ -55,6 +55,19 @@ pub fn closely<T>(
     look_every(|_| LOOK_CLOSELY_EVERY, what, deadline, look)
 }
 
+/// Polls at a fixed interval: for a measured wait whose check is too expensive for [`closely`].
+///
+/// # Errors
+/// As [`until`].
+pub fn poll<T>(
+    interval: Duration,
+    what: &str,
+    deadline: Duration,
+    look: impl FnMut() -> Result<PollResult<T>, Failed>,
+) -> Result<T, Failed> {
+    look_every(|_| interval, what, deadline, look)
+}
+
 fn look_every<T>(
     pause: impl Fn(Duration) -> Duration,
     what: &str,
