@@ -20,7 +20,10 @@ mill-e2e run --mill FILE --apps FILE --folder DIR [--faulty FILE] [--older DIR] 
     one that fails is run once more, alone;
     with --vm in a virtual machine: Debian's own kernel, control groups of version 2 alone
 mill-e2e bench …
-    measures in the same way, one after the other, and prints the results
+    measures in the same way, one after the other, and prints the results;
+    MILL_BENCH_NODES=3,20    bench_cluster measures only deploys, on clusters of these sizes
+    MILL_BENCH_JOURNALS=DIR  bench_cluster saves the journals and events of N nodes in DIR/journals-N
+    MILL_BENCH_ROWS=1kb,h2   bench_ingress measures only these rows
 mill-e2e images --apps FILE --folder DIR --registry HOST:PORT
     builds the images of the test programs and pushes them
 ";

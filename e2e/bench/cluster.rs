@@ -1,5 +1,5 @@
 //! Three machines: how long a join takes, replicated writes beside etcd on the same disks, and how soon a node that lacks more
-//! than is kept of the log has the state.
+//! than is kept of the log has the state. Then [`scale`] measures deploys on clusters of several sizes.
 
 use std::fs;
 use std::time::{Duration, Instant};
@@ -7,12 +7,12 @@ use std::time::{Duration, Instant};
 use super::etcd::Etcd;
 use super::figures::{beside, latencies, rates_beside, report, say};
 use super::load::Load;
-use super::{busy, times};
+use super::{busy, scale, selection, times};
 use crate::harness::hosts::{Host, Hosts};
 use crate::harness::json::Fields as _;
 use crate::harness::until::closely;
 use crate::harness::world::{SETTLES_WITHIN, observed};
-use crate::harness::{Context as _, Failed, Machine, PollResult};
+use crate::harness::{Context as _, Failed, Machine, PollResult, until};
 
 /// Users who write at the same time.
 const OUTSTANDING: [usize; 3] = [1, 16, 256];
@@ -23,13 +23,47 @@ const RECORD: usize = 64;
 /// The largest secret that there may be, nearly.
 const SECRET_BYTES: usize = 60_000;
 
-pub(super) fn of_three(machine: &mut Machine) -> Result<(), Failed> {
+/// Environment variable that limits the benchmark to deploys on clusters of these sizes: `3,20`.
+const SIZES_VARIABLE: &str = "MILL_BENCH_NODES";
+/// From the smallest highly available cluster to the largest that Mill is designed for.
+const SIZES: &[u8] = &[3, 20, 50];
+/// On two cores, 50 nodes may exceed the runner's timeout for short forms.
+const SIZES_SHORT: &[u8] = &[3, 20];
+
+pub(super) fn run(machine: &mut Machine) -> Result<(), Failed> {
+    if let Some(sizes) = selection(SIZES_VARIABLE) {
+        let sizes: Result<Vec<u8>, _> = sizes.iter().map(|size| size.parse()).collect();
+        return scale::deploys(machine, &sizes.or_fail(SIZES_VARIABLE)?);
+    }
+    of_three(machine)?;
+    scale::deploys(machine, if machine.long { SIZES } else { SIZES_SHORT })
+}
+
+/// Creates a cluster of these hosts, and waits until all nodes are ready.
+pub(super) fn form(hosts: &[Host]) -> Result<(), Failed> {
+    let first = hosts.first().or_fail("a host")?;
+    let token = first.mill.json(&["init"])?.text("/join_token")?.to_owned();
+    for host in &hosts[1..] {
+        let join = || host.mill.feed(&["join", &format!("{}:4400", first.address), "--token", "-"], &token);
+        // On an overloaded machine the command times out while the join continues. A second call waits for it.
+        if let Err(error) = join() {
+            say(&format!("    repeating the join of {}: {error}", host.address))?;
+            until("the node has joined", SETTLES_WITHIN, || {
+                host.mill.ok(&["nodes"]).or_else(|_| join()).map(PollResult::Yes)
+            })?;
+        }
+    }
+    first.knows(hosts.len())
+}
+
+fn of_three(machine: &Machine) -> Result<(), Failed> {
     let mut hosts = Hosts::start(machine, 3)?;
     let token = hosts.all[0].mill.json(&["init"])?.text("/join_token")?.to_owned();
     say(&format!("a cluster of three ({})", busy(machine)))?;
     joins(&hosts, &token, times(machine, 2, 10)).or_fail("joins")?;
     writes(&hosts, times(machine, 4, 20)).or_fail("writes")?;
-    catches_up(&mut hosts, times(machine, 50, 250)).or_fail("a state that is sent")
+    catches_up(&mut hosts, times(machine, 50, 250)).or_fail("a state that is sent")?;
+    hosts.remove()
 }
 
 /// Two join, one after the other, and leave again; they stay the last time.
@@ -74,7 +108,7 @@ fn writes(hosts: &Hosts, rounds: usize) -> Result<(), Failed> {
     Ok(())
 }
 
-fn leader(hosts: &Hosts) -> Result<&Host, Failed> {
+pub(super) fn leader(hosts: &Hosts) -> Result<&Host, Failed> {
     let status = hosts.all[0].mill.json(&["status"])?;
     let leader = status.text("/leader")?;
     let number = leader.strip_prefix("node-").and_then(|number| number.parse::<usize>().ok());

@@ -1,4 +1,6 @@
 //! Requests through the ingress, beside nginx, HAProxy and Caddy as proxies before the same replica.
+//!
+//! Published TCP ports carry the same HTTP requests, beside nginx's stream module and HAProxy's TCP mode.
 
 use std::fs;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -6,37 +8,100 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use super::figures::{rates_beside, say};
-use super::{busy, times};
-use crate::harness::failed::expect;
+use super::figures::{figure, rates_beside, say};
+use super::http_load::{self, CONNECTIONS, H2_CONNECTIONS, H2_STREAMS, HOST, Request, Sample};
+use super::{busy, selection, times};
 use crate::harness::tool::Tool;
 use crate::harness::world::{endpoint, settled};
 use crate::harness::{Context as _, Failed, PollResult, Running, World, http, until};
 
-const HOST: &str = "bench.localhost";
-/// Seconds of each measurement.
-const LASTS: &str = "3";
+/// Environment variable that selects rows by name: `1kb,h2`.
+const ROWS_VARIABLE: &str = "MILL_BENCH_ROWS";
 const UP_WITHIN: Duration = Duration::from_secs(60);
 
-/// A replica that answers at once.
+const SMALL: u32 = 1_000;
+const MEDIUM: u32 = 100_000;
+const LARGE: u32 = 10_000_000;
+
+const GET: Request = Request { download: SMALL, upload: 0, keep_alive: true };
+
+const ROWS: [Row; 9] = [
+    Row { name: "1kb", protocol: Protocol::Http, request: GET },
+    Row { name: "100kb", protocol: Protocol::Http, request: Request { download: MEDIUM, ..GET } },
+    Row { name: "10mb", protocol: Protocol::Http, request: Request { download: LARGE, ..GET } },
+    Row { name: "upload", protocol: Protocol::Http, request: Request { upload: MEDIUM, ..GET } },
+    Row { name: "connect", protocol: Protocol::Http, request: Request { keep_alive: false, ..GET } },
+    Row { name: "h2", protocol: Protocol::Http2, request: GET },
+    Row { name: "tcp-1kb", protocol: Protocol::Tcp, request: GET },
+    Row { name: "tcp-10mb", protocol: Protocol::Tcp, request: Request { download: LARGE, ..GET } },
+    Row { name: "tcp-connect", protocol: Protocol::Tcp, request: Request { keep_alive: false, ..GET } },
+];
+
+/// The replica has no CPU limit, because throttling would dominate the p99 latency.
 const CONFIG: &str = r#"project "bench"
 service "web" {
     image IMAGE(nginx-light:debian)
+    command "-c" "/site/nginx.conf"
+    mount "SITE" path="/site" read-only=#true
     port 80
-    cpu 1.5
-    memory "128M"
     route "bench.localhost"
+    listen 18000
 }
 "#;
 
+const MILL_PORTS: Ports = Ports { http: 80, https: 443, tcp: Some(18_000) };
+
+/// Serves files that are named by their size. `mirror` makes nginx read a whole upload before it responds, and
+/// `error_page` lets it answer a POST with a file.
+const REPLICA_CONFIG: &str = "daemon off; user root; worker_processes auto;
+events { worker_connections 4096; }
+http {
+  access_log off; keepalive_requests 100000000; keepalive_timeout 1h; sendfile on; tcp_nopush on;
+  client_body_buffer_size 128k;
+  server {
+    listen 80 backlog=4096; root /site;
+    location ~ ^/upload(/.*) { alias /site$1; mirror /discard; error_page 405 =200 $1; }
+    location = /discard { return 204; }
+  }
+}
+";
+
+struct Row {
+    name: &'static str,
+    protocol: Protocol,
+    request: Request,
+}
+
+#[derive(Clone, Copy)]
+enum Protocol {
+    Http,
+    Http2,
+    Tcp,
+}
+
+#[derive(Clone, Copy)]
+struct Ports {
+    http: u16,
+    https: u16,
+    tcp: Option<u16>,
+}
+
+/// The measurements of one proxy in one row.
+struct Series {
+    proxy: &'static str,
+    port: u16,
+    rates: Vec<f64>,
+    p99_millis: Vec<f64>,
+}
+
 /// Another proxy. Each keeps its connections to the replica, tells it who the visitor is, and logs no requests.
+/// Each streams bodies without temporary files, and can pool a connection for every concurrent request.
 struct Peer {
     name: &'static str,
     /// The path of its config file is added.
     command: &'static [&'static str],
     config: &'static str,
-    /// For HTTP, and for HTTPS.
-    ports: [u16; 2],
+    ports: Ports,
 }
 
 const PEERS: [Peer; 3] = [
@@ -44,10 +109,13 @@ const PEERS: [Peer; 3] = [
         name: "nginx",
         command: &["nginx", "-e", "stderr", "-c"],
         config: "daemon off; worker_processes auto; pid FOLDER/nginx.pid;
-events { worker_connections 1024; }
+load_module /usr/lib/nginx/modules/ngx_stream_module.so;
+events { worker_connections 4096; }
+stream { server { listen 127.0.0.1:18001; proxy_pass WEB; } }
 http {
   access_log off; keepalive_requests 1000000;
-  upstream web { server WEB; keepalive 64; }
+  upstream web { server WEB; keepalive 320; keepalive_requests 1000000; }
+  proxy_max_temp_file_size 0; proxy_request_buffering off;
   server {
     listen 127.0.0.1:18080; listen 127.0.0.1:18443 ssl http2;
     ssl_certificate FOLDER/both.pem; ssl_certificate_key FOLDER/both.pem;
@@ -58,25 +126,30 @@ http {
   }
 }
 ",
-        ports: [18_080, 18_443],
+        ports: Ports { http: 18_080, https: 18_443, tcp: Some(18_001) },
     },
     Peer {
         name: "HAProxy",
         command: &["haproxy", "-db", "-f"],
         config: "global
   maxconn 1024
+defaults
+  timeout connect 5s
+  timeout client 1m
+  timeout server 1m
+listen published
+  mode tcp
+  bind 127.0.0.1:18002
+  server web WEB
 listen web
   mode http
   option forwardfor
   http-reuse always
-  timeout connect 5s
-  timeout client 1m
-  timeout server 1m
   bind 127.0.0.1:18081
   bind 127.0.0.1:18444 ssl crt FOLDER/both.pem alpn h2,http/1.1
   server web WEB
 ",
-        ports: [18_081, 18_444],
+        ports: Ports { http: 18_081, https: 18_444, tcp: Some(18_002) },
     },
     Peer {
         name: "Caddy",
@@ -86,54 +159,131 @@ listen web
   auto_https off
   default_bind 127.0.0.1
 }
+(proxy) {
+  reverse_proxy WEB {
+    transport http {
+      keepalive_idle_conns_per_host 320
+    }
+  }
+}
 http://:18082 {
-  reverse_proxy WEB
+  import proxy
 }
 https://:18445 {
   tls FOLDER/both.pem FOLDER/both.pem
-  reverse_proxy WEB
+  import proxy
 }
 ",
-        ports: [18_082, 18_445],
+        ports: Ports { http: 18_082, https: 18_445, tcp: None },
     },
 ];
 
-/// A way to ask: returns the requests per second at a proxy's ports.
-type Visitors = fn([u16; 2]) -> Result<f64, Failed>;
-
-const VISITORS: [(&str, Visitors); 3] = [
-    ("HTTP/1.1, 64 connections kept open", |[port, _]| wrk(port, "Accept: */*")),
-    ("HTTP/1.1, a connection for each request, 64 at a time", |[port, _]| wrk(port, "Connection: close")),
-    ("HTTP/2 over TLS, 16 connections with 4 requests each", |[_, port]| h2load(port)),
-];
-
 pub(super) fn beside_others(world: &mut World) -> Result<(), Failed> {
-    world.deploy_ok(CONFIG)?;
+    let rows = selected_rows()?;
+    deploy_replica(world)?;
     let replica = endpoint(settled(&world.mill, "bench", "web", 1)?.first().or_fail("a replica")?)?;
     let folder = &world.machine.folder;
     make_certificate(folder)?;
     let _running = PEERS.iter().map(|peer| peer.start(folder, replica)).collect::<Result<Vec<_>, _>>()?;
-    let all: Vec<[u16; 2]> = [[80, 443]].into_iter().chain(PEERS.iter().map(|peer| peer.ports)).collect();
-    for [port, _] in &all {
+    for port in proxies().flat_map(|(_, ports)| [Some(ports.http), ports.tcp]).flatten() {
         until(&format!("the site answers at port {port}"), UP_WITHIN, || {
-            let answer = http::get_site((Ipv4Addr::LOCALHOST, *port).into(), HOST, "/");
+            let answer = http::get_site((Ipv4Addr::LOCALHOST, port).into(), HOST, &GET.path());
             Ok(PollResult::at(answer.as_ref().is_ok_and(|answer| answer.status == 200), answer))
         })?;
     }
-    for (what, visitors) in VISITORS {
-        let mut rates = vec![vec![]; all.len()];
-        for _ in 0..times(&world.machine, 3, 9) {
-            for (rates, ports) in rates.iter_mut().zip(&all) {
-                rates.push(visitors(*ports)?);
-            }
-        }
-        say(&format!("{what} ({})", busy(&world.machine)))?;
-        let (ours, others) = rates.split_first().or_fail("rates")?;
-        for (peer, theirs) in PEERS.iter().zip(others) {
-            rates_beside(("    through the ingress", ours), (peer.name, theirs))?;
-        }
+    for row in rows {
+        let series = row.measure(folder, times(&world.machine, 1, 5))?;
+        say(&format!(
+            "{}: {}, {} ({})",
+            row.name,
+            row.protocol.describe(),
+            row.request,
+            busy(&world.machine)
+        ))?;
+        report(&series)?;
     }
     Ok(())
+}
+
+fn selected_rows() -> Result<Vec<&'static Row>, Failed> {
+    let Some(names) = selection(ROWS_VARIABLE) else { return Ok(ROWS.iter().collect()) };
+    let known = ROWS.map(|row| row.name).join(", ");
+    let find = |name: &String| {
+        let row = ROWS.iter().find(|row| row.name == name);
+        row.or_fail(format_args!("unknown row `{name}` in {ROWS_VARIABLE}; the rows are {known}"))
+    };
+    names.iter().map(find).collect()
+}
+
+fn deploy_replica(world: &World) -> Result<(), Failed> {
+    let site = world.machine.folder.join("site");
+    fs::create_dir_all(&site).or_fail(site.display())?;
+    fs::write(site.join("nginx.conf"), REPLICA_CONFIG).or_fail("the replica's config")?;
+    for size in [SMALL, MEDIUM, LARGE] {
+        fs::write(site.join(size.to_string()), "x".repeat(size as usize)).or_fail("a response body")?;
+    }
+    let file = world.write("mill.kdl", &CONFIG.replace("SITE", &site.to_string_lossy()))?;
+    world.mill.ok(&["deploy", "-f", &file, "--allow-mount", &format!("web={}", site.display())]).map(drop)
+}
+
+/// Returns the name and ports of each proxy, Mill first.
+fn proxies() -> impl Iterator<Item = (&'static str, Ports)> {
+    [("Mill", MILL_PORTS)].into_iter().chain(PEERS.iter().map(|peer| (peer.name, peer.ports)))
+}
+
+fn report(series: &[Series]) -> Result<(), Failed> {
+    let mill = series.first().or_fail("Mill's figures")?;
+    for peer in &series[1..] {
+        rates_beside(("    through the ingress", &mill.rates), (peer.proxy, &peer.rates))?;
+    }
+    let latency = |series: &Series| Ok(format!("{} {}", series.proxy, figure(&series.p99_millis, "ms")?));
+    let latencies: Vec<String> = series.iter().map(latency).collect::<Result<_, Failed>>()?;
+    say(&format!("    p99 latency: {}", latencies.join("; ")))
+}
+
+impl Row {
+    fn measure(&self, folder: &Path, rounds: usize) -> Result<Vec<Series>, Failed> {
+        let empty = |(proxy, ports)| {
+            Some(Series { proxy, port: self.protocol.port(ports)?, rates: vec![], p99_millis: vec![] })
+        };
+        let mut all: Vec<Series> = proxies().filter_map(empty).collect();
+        for _ in 0..rounds {
+            for series in &mut all {
+                let sample = self.sample(folder, series.port);
+                let sample = sample.or_fail(format_args!("{} through {}", self.name, series.proxy))?;
+                series.rates.push(sample.rate);
+                series.p99_millis.push(sample.p99.as_secs_f64() * 1e3);
+            }
+        }
+        Ok(all)
+    }
+
+    fn sample(&self, folder: &Path, port: u16) -> Result<Sample, Failed> {
+        match self.protocol {
+            Protocol::Http | Protocol::Tcp => http_load::http1(folder, port, self.request),
+            Protocol::Http2 => http_load::http2(folder, port, &self.request.path()),
+        }
+    }
+}
+
+impl Protocol {
+    const fn port(self, ports: Ports) -> Option<u16> {
+        match self {
+            Self::Http => Some(ports.http),
+            Self::Http2 => Some(ports.https),
+            Self::Tcp => ports.tcp,
+        }
+    }
+
+    fn describe(self) -> String {
+        match self {
+            Self::Http => format!("HTTP/1.1, {CONNECTIONS} connections"),
+            Self::Http2 => {
+                format!("HTTP/2 over TLS, {H2_CONNECTIONS} connections with {H2_STREAMS} streams each")
+            }
+            Self::Tcp => format!("published TCP port, {CONNECTIONS} connections"),
+        }
+    }
 }
 
 impl Peer {
@@ -155,24 +305,4 @@ fn make_certificate(folder: &Path) -> Result<(), Failed> {
     let names = ["-subj", "/CN=bench", "-addext", &format!("subjectAltName=DNS:{HOST}")];
     let both = Tool::new("openssl").args(["req", "-x509"]).args(key).args(names).run()?;
     fs::write(folder.join("both.pem"), both).or_fail("a certificate")
-}
-
-fn wrk(port: u16, header: &str) -> Result<f64, Failed> {
-    let wrk = Tool::new("wrk").args(["-t", "1", "-c", "64", "-d", LASTS, "-H", header]);
-    let said = wrk.args(["-H", &format!("Host: {HOST}"), &format!("http://127.0.0.1:{port}/")]).run()?;
-    expect(!said.contains("Non-2xx"), "each request is answered", &said)?;
-    let rate = said.lines().find_map(|line| line.trim().strip_prefix("Requests/sec:"));
-    rate.and_then(|rate| rate.trim().parse().ok()).or_fail(&said)
-}
-
-fn h2load(port: u16) -> Result<f64, Failed> {
-    let h2load = Tool::new("h2load").args(["-c", "16", "-m", "4", "-D", LASTS, "--connect-to"]);
-    let said = h2load.args([format!("127.0.0.1:{port}"), format!("https://{HOST}:{port}/")]).run()?;
-    expect(
-        said.contains("protocol: h2") && said.contains(" 0 3xx, 0 4xx, 0 5xx"),
-        "each is answered",
-        &said,
-    )?;
-    let rate = said.lines().find_map(|line| line.strip_prefix("finished in ")?.split(", ").nth(1));
-    rate.and_then(|rate| rate.strip_suffix(" req/s")?.parse().ok()).or_fail(&said)
 }

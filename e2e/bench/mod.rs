@@ -11,19 +11,23 @@
 
 mod cluster;
 mod deploy;
+mod docker;
 mod etcd;
 mod exec;
 mod figures;
 mod footprint;
+mod http_load;
 mod idle;
 mod ingress;
 mod load;
 mod mesh;
 mod peers;
 mod requests;
+mod scale;
 mod services;
 mod sockets;
 mod start;
+mod swarm;
 mod tasks;
 mod writes;
 
@@ -42,8 +46,9 @@ pub const BENCHES: &[Scenario] = &[
     Scenario { name: "bench_sockets", setup: ScenarioSetup::Node(sockets::bind_and_connect) },
     Scenario { name: "bench_tasks", setup: ScenarioSetup::Node(tasks::spawned) },
     Scenario { name: "bench_start", setup: ScenarioSetup::Node(start::to_ready) },
-    // These take minutes, and need etcd and wireguard-go.
-    Scenario { name: "bench_cluster", setup: ScenarioSetup::Machine(cluster::of_three) },
+    // These take minutes, and need etcd, Docker and wireguard-go.
+    Scenario { name: "bench_cluster", setup: ScenarioSetup::Machine(cluster::run) },
+    Scenario { name: "bench_swarm", setup: ScenarioSetup::Machine(swarm::compare) },
     Scenario { name: "bench_mesh", setup: ScenarioSetup::Machine(mesh::between_two) },
     Scenario { name: "bench_idle", setup: ScenarioSetup::Machine(idle::leader) },
     Scenario { name: "bench_nodes", setup: ScenarioSetup::Machine(idle::nodes) },
@@ -52,6 +57,12 @@ pub const BENCHES: &[Scenario] = &[
 /// Returns the number of repetitions of a measurement: `short`, or `long` if full counts are requested.
 fn times(machine: &Machine, short: usize, long: usize) -> usize {
     if machine.long { long } else { short }
+}
+
+/// Returns the comma-separated items of an environment variable, or `None` if it is unset or empty.
+fn selection(variable: &str) -> Option<Vec<String>> {
+    let list = std::env::var(variable).ok().filter(|list| !list.is_empty())?;
+    Some(list.split(',').map(|item| item.trim().to_owned()).collect())
 }
 
 /// Returns the machine's other load, as the kernel reports it. Figures from a busy machine are worth little.

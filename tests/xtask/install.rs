@@ -92,10 +92,12 @@ const NEEDED_FOR_PEERS: &[(&str, &str)] = &[
     ("wrk", "wrk"),
     ("h2load", "nghttp2-client"),
     ("nginx", "nginx-light"),
+    ("/usr/lib/nginx/modules/ngx_stream_module.so", "libnginx-mod-stream"),
     ("haproxy", "haproxy"),
     ("caddy", "caddy"),
     ("knotd", "knot"),
     ("dnsperf", "dnsperf"),
+    ("dockerd", "docker.io"),
 ];
 
 /// Pinned version of cargo-deny. A newer one may add complaints that were not reviewed yet.

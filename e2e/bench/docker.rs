@@ -1,0 +1,48 @@
+//! Runs Docker's daemon in a test host, on that host's containerd.
+
+use std::fs;
+use std::net::SocketAddr;
+
+use serde_json::json;
+
+use crate::harness::containerd;
+use crate::harness::hosts::Host;
+use crate::harness::world::SETTLES_WITHIN;
+use crate::harness::{Context as _, Failed, PollResult, Running, until};
+
+/// Each test host has its own `/run`.
+const SOCKET: &str = "unix:///run/docker.sock";
+
+/// Starts dockerd and waits until it responds. `registry` also stands in for Docker Hub.
+pub(super) fn start(host: &Host, registry: SocketAddr) -> Result<Running, Failed> {
+    let config = json!({
+        "hosts": [SOCKET],
+        "containerd": containerd::SOCKET,
+        "data-root": host.folder.join("docker"),
+        "exec-root": "/run/docker",
+        "pidfile": "/run/docker.pid",
+        // Docker 20.10 would write this key to the machine's /etc/docker.
+        "deprecated-key-path": host.folder.join("docker-key.json"),
+        "cgroup-parent": format!("{}/docker", host.cgroup_parent()?),
+        "exec-opts": ["native.cgroupdriver=cgroupfs"],
+        "insecure-registries": [registry.to_string()],
+        "registry-mirrors": [format!("http://{registry}")],
+        "bridge": "none",
+        "iptables": false,
+    });
+    let file = host.folder.join("docker.json");
+    fs::write(&file, config.to_string()).or_fail(file.display())?;
+    let mut command = host.command("dockerd");
+    command.arg("--config-file").arg(file);
+    let daemon = Running::start(command)?;
+    until("dockerd responds", SETTLES_WITHIN, || {
+        Ok(PollResult::at(run(host, "version").is_ok(), daemon.said()))
+    })?;
+    Ok(daemon)
+}
+
+/// Runs `docker` with space-separated arguments and without the user's contexts. Returns its trimmed output.
+pub(super) fn run(host: &Host, arguments: &str) -> Result<String, Failed> {
+    let output = host.run(&format!("docker --config /run/docker-client --host {SOCKET} {arguments}"))?;
+    Ok(output.trim().to_owned())
+}
