@@ -139,14 +139,21 @@ impl Peers {
 
 /// Calls a node, and again after each pause while the calls before go on: the first answer counts. The kernel repeats a first
 /// packet that was lost only after a second (RFC 6298 §2.1), and the first to a node that joins mostly is: its end of the mesh
-/// isn't up yet. RFC 8305 §5 does the same for several addresses.
-async fn dial<N: Net>(net: &N, node: NodeId, at: SocketAddr, pause: Duration) -> Result<N::Stream, NetError> {
+/// isn't up yet. RFC 8305 §5 does the same for several addresses. The pause doubles, so that an overloaded node
+/// gets few extra TLS handshakes.
+async fn dial<N: Net>(
+    net: &N,
+    node: NodeId,
+    at: SocketAddr,
+    mut pause: Duration,
+) -> Result<N::Stream, NetError> {
     let mut calls = FuturesUnordered::from_iter([net.dial(node, at)]);
     loop {
         tokio::select! {
             Some(answer) = calls.next() => return answer,
             () = sleep(pause) => calls.push(net.dial(node, at)),
         }
+        pause *= 2;
     }
 }
 
