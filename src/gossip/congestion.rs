@@ -20,26 +20,41 @@ const DECAY: u32 = 64;
 /// Largest multiple of the normal timeouts. A dead node is then detected after 20 s.
 const FACTOR_MAX: u32 = 8;
 
-/// Moving average of the share of late answers.
+/// Least time between refutations that count. Every node hears of each one, so their number grows with the cluster, and
+/// the end of a partition brings many at once.
+const REFUTATION_INTERVAL: Duration = Duration::from_secs(1);
+
 #[derive(Debug, Default)]
-pub(crate) struct Congestion(u32);
+pub(crate) struct Congestion {
+    /// Moving average of the share of late answers.
+    late: u32,
+    next_refutation_at: Duration,
+}
 
 impl Congestion {
+    /// Records that a suspected node turned out to be alive.
+    pub(crate) fn record_refutation(&mut self, now: Duration) {
+        if now >= self.next_refutation_at {
+            self.next_refutation_at = now + REFUTATION_INTERVAL;
+            self.record_late();
+        }
+    }
+
     pub(crate) const fn record_late(&mut self) {
-        self.0 += (ONE - self.0).div_ceil(RISE);
+        self.late += (ONE - self.late).div_ceil(RISE);
     }
 
     pub(crate) const fn record_punctual(&mut self) {
-        self.0 -= self.0.div_ceil(DECAY);
+        self.late -= self.late.div_ceil(DECAY);
     }
 
     /// Returns the whole number of times by which timeouts are extended.
     pub(crate) const fn factor(&self) -> u32 {
-        1 + (FACTOR_MAX - 1) * self.0.pow(2) / ONE.pow(2)
+        1 + (FACTOR_MAX - 1) * self.late.pow(2) / ONE.pow(2)
     }
 
     /// Extends a timeout. The growth is quadratic, so that a single late answer changes little.
     pub(crate) fn extend(&self, timeout: Duration) -> Duration {
-        timeout + timeout * (FACTOR_MAX - 1) * self.0.pow(2) / ONE.pow(2)
+        timeout + timeout * (FACTOR_MAX - 1) * self.late.pow(2) / ONE.pow(2)
     }
 }

@@ -255,7 +255,7 @@ impl Swim {
             self.announce(row.node);
         }
         if standing != before && standing == Liveness::Alive {
-            self.congestion.record_late();
+            self.congestion.record_refutation(self.clock.now);
         }
         if standing == Liveness::Suspect && before != standing || is_doubtful && trusted {
             // Everybody looks for himself: so the suspect hears of it from many, and many can bear witness.

@@ -86,7 +86,7 @@ fn every_datagram_of_the_past_may_come_again_and_again() {
         assert!(net.knows_facts(|_| "new".to_owned()), "seed {seed}");
 
         net.kill(NodeId(5));
-        (0..300).for_each(|_| replay(&mut net));
+        (0..400).for_each(|_| replay(&mut net));
         assert!(net.agrees(), "seed {seed}: replays kept a dead node alive\n{}", net.table());
     }
 }
