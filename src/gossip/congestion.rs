@@ -24,11 +24,18 @@ const FACTOR_MAX: u32 = 8;
 /// the end of a partition brings many at once.
 const REFUTATION_INTERVAL: Duration = Duration::from_secs(1);
 
+/// Factor from which on the cluster counts as overloaded. Losing a tenth of all datagrams leads to about 3.
+const OVERLOAD_FACTOR: u32 = 5;
+
+/// Time for which an overdue answer counts as an overload. A real one brings the next within this time.
+const OVERLOAD_LASTS: Duration = Duration::from_secs(3);
+
 #[derive(Debug, Default)]
 pub(crate) struct Congestion {
     /// Moving average of the share of late answers.
     late: u32,
     next_refutation_at: Duration,
+    overloaded_until: Duration,
 }
 
 impl Congestion {
@@ -38,6 +45,12 @@ impl Congestion {
             self.next_refutation_at = now + REFUTATION_INTERVAL;
             self.record_late();
         }
+    }
+
+    /// Records an answer to a probe that had timed out. It must have waited in a queue.
+    pub(crate) fn record_overdue(&mut self, now: Duration) {
+        self.overloaded_until = now + OVERLOAD_LASTS;
+        self.record_late();
     }
 
     pub(crate) const fn record_late(&mut self) {
@@ -51,6 +64,11 @@ impl Congestion {
     /// Returns the whole number of times by which timeouts are extended.
     pub(crate) const fn factor(&self) -> u32 {
         1 + (FACTOR_MAX - 1) * self.late.pow(2) / ONE.pow(2)
+    }
+
+    /// Returns true if more datagrams would do harm. Packet loss alone is no overload: there, more datagrams help.
+    pub(crate) fn is_overloaded(&self, now: Duration) -> bool {
+        now < self.overloaded_until || self.factor() >= OVERLOAD_FACTOR
     }
 
     /// Extends a timeout. The growth is quadratic, so that a single late answer changes little.

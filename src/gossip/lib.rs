@@ -33,6 +33,8 @@
 //! - **Every second check is of the neighbour** in the ring of ids. With purely random checks, one node in a hundred
 //!   isn't checked for five rounds. A paused node needs that time.
 //! - **Timeouts adapt.** Late answers and refuted suspicions extend them, up to eight times.
+//! - **An overload reduces the traffic.** Probes become rarer and have one helper, and there are no broadcasts and no
+//!   probes out of turn. Otherwise false suspicions add load, which causes more of them, and the cluster never recovers.
 //! - **A pause doesn't count.** Deadlines are in the time that this process has run. A process that wakes after an
 //!   hour finds the answers of that time in its socket before any deadline has passed.
 

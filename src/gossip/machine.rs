@@ -3,7 +3,7 @@
 mod dissemination;
 mod probing;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::mem::take;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use self::probing::Probe;
 use crate::clock::Clock;
 use crate::congestion::Congestion;
 use crate::peer::Peer;
-use crate::wire::{Kind, Message, PeerRecord};
+use crate::wire::{Kind, Message, PeerRecord, WITNESSES};
 use crate::{DatagramError, Facts, Input, Liveness, Member, Output, PeerEvent};
 
 /// One node's part in the gossip.
@@ -30,6 +30,8 @@ pub struct Swim {
     peers: BTreeMap<NodeId, Peer>,
     /// By their nonce.
     probes: BTreeMap<u64, Probe>,
+    /// Nonces of the latest probes that timed out, newest first.
+    expired: VecDeque<u64>,
     /// Estimate of this node's own trouble: Lifeguard's local health.
     slowness: u32,
     congestion: Congestion,
@@ -59,6 +61,7 @@ impl Swim {
             clock: Clock::new(),
             peers: BTreeMap::new(),
             probes: BTreeMap::new(),
+            expired: VecDeque::new(),
             slowness: 0,
             congestion: Congestion::default(),
             min_node_timeout: Duration::ZERO,
@@ -143,6 +146,10 @@ impl Swim {
         self.congestion.extend(self.timings.gossip_suspicion).max(configured)
     }
 
+    fn is_overloaded(&self) -> bool {
+        self.congestion.is_overloaded(self.clock.now)
+    }
+
     fn set_cluster(&mut self, nodes: &BTreeMap<NodeId, SocketAddr>) {
         self.is_member = nodes.contains_key(&self.me.node);
         self.peers.retain(|node, _| nodes.contains_key(node));
@@ -178,7 +185,7 @@ impl Swim {
             Kind::Ack => {
                 self.reached(from);
                 self.answered(nonce, from);
-                if !corrections.is_empty() {
+                if !corrections.is_empty() && !self.is_overloaded() {
                     self.send(from, Kind::Tell, 0, &corrections);
                 }
             }
@@ -226,8 +233,8 @@ impl Swim {
         if standing != before && standing == Liveness::Alive {
             self.congestion.record_refutation(self.clock.now);
         }
-        if standing == Liveness::Suspect && before != standing || is_doubtful && trusted {
-            // Everybody looks for himself: so the suspect hears of it from many, and many can bear witness.
+        let is_new = standing == Liveness::Suspect && before != standing || is_doubtful && trusted;
+        if is_new && row.witnesses.len() < WITNESSES && self.is_asked_to_witness() {
             self.look_into(row.node);
         }
         correction

@@ -26,6 +26,7 @@ pub const PORT: u16 = 4401;
 const ALLOCS_PER_PROBE: usize = 256;
 
 /// Least time between probes. It is below `gossip_round`, so that every round sends one: nine before a verdict.
+/// Congestion extends it like the timeouts, which keeps that number.
 const INTERVAL: Duration = Duration::from_millis(150);
 
 /// Time between probes of an unreachable machine, which may stay so for weeks.
@@ -79,6 +80,8 @@ impl MachineProbes {
                 known.remove(&node).unwrap_or_else(|| Target { silent_since: now, ..Target::default() });
             target.check_timeouts(swim, member.standing);
             if now >= target.next_probe_at {
+                let interval = if target.is_unreachable() { UNREACHABLE_INTERVAL } else { interval(swim) };
+                target.next_probe_at = now + interval;
                 let datagrams = target.probe(node, &allocs_on(node), now, &mut self.random);
                 probes.extend(datagrams.into_iter().map(|bytes| (node, bytes)));
             }
@@ -93,7 +96,7 @@ impl MachineProbes {
         for target in self.targets.values_mut() {
             let Some(probe) = target.open.remove(&reply.nonce) else { continue };
             target.silent_since = swim.running_time();
-            target.next_probe_at = target.next_probe_at.min(target.silent_since + INTERVAL);
+            target.next_probe_at = target.next_probe_at.min(target.silent_since + interval(swim));
             let outage = target.outage.get_or_insert_with(|| Reachability::Up.into());
             outage.machine = Reachability::Up;
             for alloc in probe.allocs {
@@ -145,7 +148,6 @@ impl Target {
         now: Duration,
         random: &mut SplitMix64,
     ) -> Vec<Vec<u8>> {
-        self.next_probe_at = now + if self.is_unreachable() { UNREACHABLE_INTERVAL } else { INTERVAL };
         self.open.retain(|_, probe| now < probe.sent_at + REPLY_DEADLINE);
         let mut encode = |allocs: &[AllocId]| {
             let nonce = random.number();
@@ -159,6 +161,10 @@ impl Target {
             allocs.chunks(ALLOCS_PER_PROBE).map(encode).collect()
         }
     }
+}
+
+fn interval(swim: &Swim) -> Duration {
+    INTERVAL * swim.congestion_factor()
 }
 
 fn checksum(alloc: &AllocId) -> u32 {

@@ -14,7 +14,11 @@ mod doubts;
 mod facts;
 mod hostile;
 mod machines;
+mod overload;
 mod splits;
+
+/// Wait for the shared resource beyond which a datagram is dropped.
+const QUEUE_MAX: Duration = secs(10);
 
 const fn ms(ms: u64) -> Duration {
     Duration::from_millis(ms)
@@ -73,6 +77,10 @@ struct Net {
     doubling: u64,
     /// Longest way; the shortest is a tenth of it.
     delay: Duration,
+    /// Time that each datagram takes on a resource that all nodes share, such as a CPU or an uplink.
+    cost: Duration,
+    /// Time at which that resource has handled its queue.
+    busy_until: Duration,
     /// Nodes that don't reach the others.
     island: BTreeSet<NodeId>,
     /// Two that don't reach each other.
@@ -98,6 +106,8 @@ impl Net {
             loss: 0,
             doubling: 0,
             delay: ms(2),
+            cost: Duration::ZERO,
+            busy_until: Duration::ZERO,
             island: BTreeSet::new(),
             broken: None,
             heard: vec![],
@@ -196,7 +206,11 @@ impl Net {
         }
         let lag = self.nodes.get(&packet.to).map_or(Duration::ZERO, |node| node.lag);
         let way = self.delay / 10 + self.up_to(self.delay * 9 / 10) + self.up_to(lag);
-        self.plan(self.now + way, Event::Arrives(packet));
+        if self.busy_until > self.now + QUEUE_MAX {
+            return;
+        }
+        self.busy_until = self.busy_until.max(self.now) + self.cost;
+        self.plan(self.busy_until + way, Event::Arrives(packet));
     }
 
     fn plan(&mut self, at: Duration, event: Event) {

@@ -14,7 +14,7 @@ use crate::wire::{DatagramWriter, Kind, PeerRecord};
 const TOLD_PER_DOUBLING: u32 = 3;
 
 impl Swim {
-    /// Tells everybody at once what began here: a suspicion, or that we deny one.
+    /// Broadcasts this node's new suspicions and refutations. Under overload only the suspects get a datagram.
     pub(super) fn tell_all(&mut self) {
         let urgent = take(&mut self.urgent);
         if urgent.is_empty() {
@@ -22,7 +22,8 @@ impl Swim {
         }
         let rows = urgent.iter().filter_map(|node| self.peers.get(node));
         let rows: Vec<PeerRecord> = rows.map(|peer| peer.row.brief()).collect();
-        for node in self.peers.keys().copied().collect::<Vec<_>>() {
+        let is_recipient = |node: &NodeId| !self.is_overloaded() || urgent.contains(node);
+        for node in self.peers.keys().copied().filter(is_recipient).collect::<Vec<_>>() {
             self.send(node, Kind::Tell, 0, &rows);
         }
     }

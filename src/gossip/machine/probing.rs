@@ -28,6 +28,17 @@ const PROBES_MAX: usize = 1000;
 /// datagrams is lost, that happens by chance in one of ten million probes.
 const DETOURS_TOLD: u32 = 5;
 
+/// Nodes that probe a suspect at once if it lacks witnesses, on average. If all did, a false suspicion would cost a
+/// cluster of fifty as much as a second of its usual gossip.
+const VOLUNTEERS: usize = 6;
+
+/// Peers for each step by which an overload may slow the probes. Those of a small cluster burden no shared CPU or
+/// uplink, so it keeps finding dead nodes quickly.
+const PEERS_PER_SLOWDOWN: usize = 10;
+
+/// Expired probes whose late answers are still recognized: those of about ten seconds.
+const EXPIRED_MAX: usize = 64;
+
 /// A question whether a node lives, under way.
 #[derive(Debug)]
 pub(super) struct Probe {
@@ -47,8 +58,9 @@ pub(super) struct Probe {
 impl Swim {
     /// Looks after one node, and compares notes with another, when it is time.
     pub(super) fn look_around(&mut self) {
+        let round = self.round();
         if self.clock.now >= self.look_at {
-            self.look_at = self.clock.now + self.timings.gossip_round;
+            self.look_at = self.clock.now + round;
             if let Some(target) = self.next_target() {
                 self.probe(target, None);
             }
@@ -56,7 +68,7 @@ impl Swim {
         if self.clock.now >= self.exchange_at {
             // Repeated until a node answers. Nodes that are down are asked too: otherwise no node would notice that a
             // partition has healed.
-            self.exchange_at = self.clock.now + self.timings.gossip_round;
+            self.exchange_at = self.clock.now + round;
             if let Some(&partner) = self.some(1, |_| true).first() {
                 let mut rows: Vec<PeerRecord> = self.peers.values().map(|peer| peer.row.brief()).collect();
                 // if they don't all fit, others do next time
@@ -65,6 +77,15 @@ impl Swim {
                 self.send(partner, Kind::Ping, self.exchange, &rows);
             }
         }
+    }
+
+    /// Returns the time between two probes.
+    fn round(&self) -> Duration {
+        if !self.is_overloaded() {
+            return self.timings.gossip_round;
+        }
+        let slowdown_max = u32::try_from(1 + self.peers.len() / PEERS_PER_SLOWDOWN).unwrap_or(u32::MAX);
+        self.timings.gossip_round * self.congestion.factor().min(slowdown_max)
     }
 
     /// The neighbour, or the next of all in a random order (SWIM §4.3) unless that one has just answered.
@@ -86,9 +107,15 @@ impl Swim {
         self.order.pop().filter(|node| self.peers.get(node).is_some_and(is_due))
     }
 
-    /// Probes a node out of turn, unless that is under way.
+    /// Decides at random whether this node is one of the [`VOLUNTEERS`].
+    pub(super) fn is_asked_to_witness(&mut self) -> bool {
+        self.random.below(self.possible_witnesses().max(1)) < VOLUNTEERS
+    }
+
+    /// Probes a node out of turn, unless that is under way or would add to an overload.
     pub(super) fn look_into(&mut self, target: NodeId) {
-        if !self.probes.values().any(|probe| probe.target == target && probe.errand.is_none()) {
+        let is_under_way = self.probes.values().any(|probe| probe.target == target && probe.errand.is_none());
+        if !is_under_way && !self.is_overloaded() {
             self.probe(target, None);
         }
     }
@@ -151,6 +178,10 @@ impl Swim {
         if nonce == self.exchange {
             self.exchange_at = self.clock.now + self.timings.gossip_exchange;
         }
+        if let Some(index) = self.expired.iter().position(|expired| *expired == nonce) {
+            self.expired.remove(index);
+            self.congestion.record_overdue(self.clock.now);
+        }
         let Some(probe) = self.probes.remove(&nonce) else { return };
         if let Some((asker, nonce)) = probe.errand {
             // with the target's own word, which may deny what the asker believes
@@ -159,8 +190,9 @@ impl Swim {
             return;
         }
         self.slowness = self.slowness.saturating_sub(1);
-        // A path that is known to be broken says nothing about congestion.
-        let is_direct = self.peers.get(&probe.target).is_some_and(|peer| peer.detours < DETOURS_TOLD);
+        // A path that keeps failing is broken, and says nothing about congestion.
+        let is_direct =
+            self.peers.get(&probe.target).is_some_and(|peer| peer.detours == 0 || probe.target == from);
         if probe.help_at.is_some() {
             self.congestion.record_punctual();
         } else if is_direct {
@@ -182,8 +214,9 @@ impl Swim {
         let due = self.probes.iter().filter(|(_, probe)| probe.help_at.is_some_and(|at| at <= now));
         let due: Vec<(u64, NodeId)> = due.map(|(nonce, probe)| (*nonce, probe.target)).collect();
         for (nonce, target) in due {
+            let count = if self.is_overloaded() { 1 } else { HELPERS };
             let helpers =
-                self.some(HELPERS, |peer| peer.row.node != target && peer.standing() == Liveness::Alive);
+                self.some(count, |peer| peer.row.node != target && peer.standing() == Liveness::Alive);
             if let Some(probe) = self.probes.get_mut(&nonce) {
                 probe.help_at = None;
                 probe.helpers.clone_from(&helpers);
@@ -195,7 +228,12 @@ impl Swim {
         }
         let over: Vec<u64> =
             self.probes.iter().filter(|(_, probe)| probe.until <= now).map(|(nonce, _)| *nonce).collect();
-        for probe in over.iter().filter_map(|nonce| self.probes.remove(nonce)).collect::<Vec<_>>() {
+        for nonce in over {
+            let Some(probe) = self.probes.remove(&nonce) else { continue };
+            if probe.errand.is_none() {
+                self.expired.truncate(EXPIRED_MAX - 1);
+                self.expired.push_front(nonce);
+            }
             self.unanswered(probe);
         }
     }
@@ -205,7 +243,8 @@ impl Swim {
             self.send(asker, Kind::Nack, nonce, &[]);
             return;
         }
-        if !probe.helpers.is_empty() && probe.witnesses.is_empty() {
+        let is_alone = !probe.helpers.is_empty() && probe.witnesses.is_empty();
+        if is_alone {
             // No helper answered, so the trouble may well be on this node.
             self.slow_down();
         }
@@ -218,7 +257,9 @@ impl Swim {
         let Some(peer) = self.peers.get_mut(&probe.target) else { return };
         let before = peer.standing();
         probe.witnesses.insert(self.me.node);
-        if peer.row.incarnation == probe.incarnation && peer.accuse(probe.witnesses, self.clock.now) {
+        let is_news =
+            peer.row.incarnation == probe.incarnation && peer.accuse(probe.witnesses, self.clock.now);
+        if is_news && !is_alone {
             self.urgent.insert(probe.target);
         }
         if peer.standing() != before {
