@@ -57,14 +57,15 @@ impl<K: Disk, C: Clock> Raft<K, C> {
         if !self.role.is_leading || self.removing > self.applied {
             return Err(ProposeError::NotLeader { leader: None });
         }
-        let Err(QuorumAtRisk { voters, left, is_passing }) =
-            self.ask_about_members(timings, |facts| may_remove(facts, node))
-        else {
-            return Ok(());
-        };
-        self.leaving = is_passing.then(|| (node, self.begun.elapsed()));
-        self.members_due = true;
-        Err(ProposeError::Needed { voters, left, is_passing })
+        if let Err(risk) = self.ask_about_members(timings, |facts| may_remove(facts, node)) {
+            self.leaving = risk.is_passing.then(|| (node, self.begun.elapsed()));
+            self.members_due = true;
+            return Err(vote_needed(risk));
+        }
+        let mut check = std::mem::take(&mut self.removal_quorum);
+        let confirmed = self.ask_about_members(timings, |facts| check.confirm(facts, node));
+        self.removal_quorum = check;
+        confirmed.map_err(vote_needed)
     }
 
     /// Returns the node to which this one may hand leadership: the node that has most of the log.
@@ -75,4 +76,8 @@ impl<K: Disk, C: Clock> Raft<K, C> {
         let others = matched.into_iter().filter(|(id, _)| votes(*id) && !down.contains_key(&NodeId(*id)));
         others.max_by_key(|(_, matched)| *matched).map(|(id, _)| NodeId(id))
     }
+}
+
+const fn vote_needed(QuorumAtRisk { voters, left, is_passing }: QuorumAtRisk) -> ProposeError {
+    ProposeError::Needed { voters, left, is_passing }
 }

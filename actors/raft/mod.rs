@@ -142,7 +142,7 @@ impl<K: Disk, C: Clock> Actor for Raft<K, C> {
             Msg::Sent { request, answer } => self.sent(request, answer),
             Msg::Read(reply) => self.read(reply),
             Msg::HandOver => self.hand_over(),
-            Msg::Heard { message } => self.step(&message),
+            Msg::Heard { from, message } => self.step(from, &message),
             Msg::HeardState { message, state: whole, reply } => {
                 self.step_with_snapshot(&message, whole, reply);
             }

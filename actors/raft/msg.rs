@@ -45,7 +45,7 @@ pub enum Msg {
     /// Hand over leadership, if this node has it and another node can take it.
     HandOver,
     /// Another node's log says something to this one's.
-    Heard { message: Bytes },
+    Heard { from: NodeId, message: Bytes },
     /// The same, with the state that it announces.
     HeardState {
         message: Bytes,

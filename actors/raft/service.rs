@@ -65,7 +65,7 @@ impl Log for Service {
                 self.peers.heard(caller.0, address);
             }
             // One that is lost, since the log has too much to do or is between two lives, is sent again.
-            let _ = self.log.try_tell(Msg::Heard { message });
+            let _ = self.log.try_tell(Msg::Heard { from: caller.0, message });
             // It may be removed while it speaks.
             caller.belongs_to(&self.cluster.borrow())?;
         }

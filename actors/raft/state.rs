@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use mill_consensus::{Committed, Payload, ProposalPosition, ProposeError as NotTaken, Role as RaftRole};
+use mill_control::members::RemovalQuorum;
 use mill_control::replica::{Config, Effects, Replica, Snapshot};
 use mill_control::takeover::state_of_log;
 use mill_drivers::clock::Clock;
@@ -68,6 +69,7 @@ pub struct Raft<K: Disk, C> {
     pub(super) removing: u64,
     /// Node to remove once the others can do without its vote, and the time of that request since [`Self::begun`].
     pub(super) leaving: Option<(NodeId, Duration)>,
+    pub(super) removal_quorum: RemovalQuorum,
     /// Request to lead alone, until nothing is being written.
     pub(super) takeover: Option<Reply<bool>>,
 }
@@ -135,6 +137,7 @@ impl<K: Disk, C: Clock> Raft<K, C> {
             leaderless: None,
             removing: 0,
             leaving: None,
+            removal_quorum: RemovalQuorum::default(),
             takeover: None,
             args,
         };
@@ -278,7 +281,8 @@ impl<K: Disk, C: Clock> Raft<K, C> {
         }
     }
 
-    pub(super) fn step(&mut self, message: &Bytes) {
+    pub(super) fn step(&mut self, from: NodeId, message: &Bytes) {
+        self.removal_quorum.record_message(from);
         if let Err(error) = self.replica.message(message) {
             debug!(%error, "a message of another node's log is passed over");
         }

@@ -116,6 +116,20 @@ async fn one_that_was_removed_while_it_was_away_is_told_so_when_it_is_back() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn removal_is_refused_if_another_voter_has_just_died() {
+    let mut town = running(3, 34).await;
+    let leader = town.leader().await;
+    let dead = (leader + 1) % 3;
+    let living = (leader + 2) % 3;
+    town.machines[dead].kill().await;
+    let api = town.machines[leader].api();
+    let refused = api.remove_node(&name(living), FORCE).await;
+    assert!(matches!(&refused, Err(ClientError::Refused(why)) if why.code == Code::Conflict), "{refused:?}");
+    api.remove_node(&name(dead), FORCE).await.unwrap();
+    assert_eq!(town.machines[leader].cluster().nodes.len(), 2);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_node_killed_while_it_leaves_is_nobody_all_the_same() {
     for steps in (0..60).step_by(6) {
         let mut town = running(3, 40 + steps).await;

@@ -14,7 +14,8 @@
 //! - No change reduces the number of voters that may fail.
 //! - The seat of a removed voter waits for a primary that is about to catch up, such as a wiped machine that comes
 //!   back under another id. Without any, the fourth or the second voter gives up its seat too.
-//! - A node isn't removed if the voters that are up would be no majority without it: see [`may_remove`].
+//! - A node isn't removed if the voters that are up would be no majority without it: see [`may_remove`] and
+//!   [`RemovalQuorum`].
 //!
 //! # Why
 //! - **Odd**: four voters survive no more failures than three, and each commit waits for more disks.
@@ -23,6 +24,7 @@
 //!   become the three that are up, since these survive another failure.
 //! - **Learners first, in separate changes**: adding them can't fail, while changes of voters may have to wait.
 
+mod removal_quorum;
 #[cfg(test)]
 mod tests;
 
@@ -32,6 +34,8 @@ use std::time::Duration;
 use mill_consensus::{CAUGHT_UP_WITHIN, Change, Membership, VOTERS_MAX};
 use mill_fsm::{Cluster, Node};
 use mill_model::{NodeId, Timings};
+
+pub use removal_quorum::RemovalQuorum;
 
 /// Input of a leader's decision.
 #[derive(Debug, Clone, Copy)]
