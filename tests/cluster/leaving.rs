@@ -3,11 +3,11 @@
 use mill_api::daemon::DaemonState;
 use mill_api::nodes::RemoveQuery;
 use mill_api::{ClientError, Code};
-use mill_model::NodeName;
+use mill_model::{NodeName, Timings};
 
 use super::machine::{TestNode, WEB};
 use super::test_cluster::TestCluster;
-use super::until;
+use super::{pass, secs, until};
 
 const FORCE: RemoveQuery = RemoveQuery { force: true };
 
@@ -60,6 +60,22 @@ async fn a_deploy_succeeds_while_one_of_three_is_away_and_nothing_is_doubled_whe
 }
 
 #[tokio::test(start_paused = true)]
+async fn replicas_stay_behind_a_silent_daemon_for_minutes_and_then_move() {
+    let mut town = running(3, 35).await;
+    let leader = town.leader().await;
+    let silent = (leader + 1) % 3;
+    let node = town.machines[leader].cluster().node_named(&name(silent)).unwrap().facts.id;
+    town.machines[silent].kill().await;
+    let wanted_there =
+        || town.machines[leader].cluster().allocs_on(node).filter(|alloc| alloc.is_wanted()).count();
+    pass(Timings::default().unsupervised_deadline.saturating_sub(secs(10))).await;
+    assert_eq!(wanted_there(), 1);
+    pass(secs(60)).await;
+    assert_eq!(wanted_there(), 0);
+    assert_eq!(town.machines.iter().flat_map(TestNode::tags).count(), 4, "the old replica still runs");
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_node_is_emptied_removed_and_joins_again_as_a_new_one() {
     let town = running(3, 31).await;
     let first = town.leader().await;
@@ -90,6 +106,20 @@ async fn a_node_is_emptied_removed_and_joins_again_as_a_new_one() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn removal_is_refused_if_another_voter_has_just_died() {
+    let mut town = running(3, 34).await;
+    let leader = town.leader().await;
+    let dead = (leader + 1) % 3;
+    let living = (leader + 2) % 3;
+    town.machines[dead].kill().await;
+    let api = town.machines[leader].api();
+    let refused = api.remove_node(&name(living), FORCE).await;
+    assert!(matches!(&refused, Err(ClientError::Refused(why)) if why.code == Code::Conflict), "{refused:?}");
+    api.remove_node(&name(dead), FORCE).await.unwrap();
+    assert_eq!(town.machines[leader].cluster().nodes.len(), 2);
+}
+
+#[tokio::test(start_paused = true)]
 async fn one_that_was_removed_while_it_was_away_is_told_so_when_it_is_back() {
     for seed in [32, 33] {
         let mut town = running(3, seed).await;
@@ -116,20 +146,6 @@ async fn one_that_was_removed_while_it_was_away_is_told_so_when_it_is_back() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn removal_is_refused_if_another_voter_has_just_died() {
-    let mut town = running(3, 34).await;
-    let leader = town.leader().await;
-    let dead = (leader + 1) % 3;
-    let living = (leader + 2) % 3;
-    town.machines[dead].kill().await;
-    let api = town.machines[leader].api();
-    let refused = api.remove_node(&name(living), FORCE).await;
-    assert!(matches!(&refused, Err(ClientError::Refused(why)) if why.code == Code::Conflict), "{refused:?}");
-    api.remove_node(&name(dead), FORCE).await.unwrap();
-    assert_eq!(town.machines[leader].cluster().nodes.len(), 2);
-}
-
-#[tokio::test(start_paused = true)]
 async fn a_node_killed_while_it_leaves_is_nobody_all_the_same() {
     for steps in (0..60).step_by(6) {
         let mut town = running(3, 40 + steps).await;
@@ -137,7 +153,7 @@ async fn a_node_killed_while_it_leaves_is_nobody_all_the_same() {
         let by = (leaves + 1) % 3;
         town.machines[by].api().remove_node(&name(leaves), FORCE).await.unwrap();
         for _ in 0..steps {
-            super::pass(super::ms(10)).await;
+            pass(super::ms(10)).await;
         }
         town.machines[leaves].kill().await;
         town.machines[leaves].start().await;
