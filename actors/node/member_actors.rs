@@ -137,6 +137,7 @@ impl<O: NodeDrivers> Node<O> {
                 outside.net().clone(),
                 identity.address(),
                 published.known.subscribe(),
+                published.congestion_factor.subscribe(),
                 Arc::clone(&timings),
             ),
             channels: Arc::clone(&self.channels),
@@ -250,6 +251,7 @@ impl<O: NodeDrivers> Node<O> {
             at: identity.place(rpc::PORT),
             routes,
             cluster: published.known.subscribe(),
+            congestion_factor: published.congestion_factor.subscribe(),
         };
         ctx.spawn_child::<Rpc<O::Net>>("rpc", args, Restart::Forever)?;
         let args = gossip::Args {

@@ -211,6 +211,11 @@ impl PublishedState {
         self.index.load(std::sync::atomic::Ordering::Acquire)
     }
 
+    /// Extends a timeout between nodes, to allow for the current packet loss and load.
+    pub fn extend_timeout(&self, timeout: Duration) -> Duration {
+        timeout * *self.congestion_factor.borrow()
+    }
+
     /// The node belongs to no cluster any more: what was published of it is forgotten.
     pub fn forget(&self) {
         self.index.store(0, std::sync::atomic::Ordering::Release);

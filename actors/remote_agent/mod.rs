@@ -5,6 +5,7 @@
 mod service;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::StreamExt as _;
@@ -83,7 +84,7 @@ impl AgentHandle {
                 Ok((inventory, UnboundedReceiverStream::new(events).boxed()))
             }
             Self::Remote(remote) => {
-                let opened = tokio::time::timeout(remote.timings.ask_deadline, remote.open(term)).await;
+                let opened = tokio::time::timeout(remote.deadline(), remote.open(term)).await;
                 let opened = opened.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer in time")));
                 let (inventory, said) = opened.map_err(|status| remote.error(&status))?;
                 let events = stream::unfold(said, async |mut said| {
@@ -126,6 +127,10 @@ impl AgentHandle {
 }
 
 impl RemoteAgent {
+    fn deadline(&self) -> Duration {
+        self.published.extend_timeout(self.timings.ask_deadline)
+    }
+
     fn client(&self) -> Result<AgentClient<tonic::transport::Channel>, Status> {
         let channel = self.peers.to(self.node);
         let channel = channel.map_err(|unknown| Status::unavailable(unknown.to_string()))?;
@@ -143,7 +148,7 @@ impl RemoteAgent {
             // Whatever the session has seen is published, so the node waits until its state is as new.
             let index = self.published.index();
             let mut request = Request::new(v1::TellRequest { json: write(request)?, index });
-            request.set_timeout(self.timings.ask_deadline);
+            request.set_timeout(self.deadline());
             read(&self.client()?.tell(request).await?.into_inner())
         };
         ask.await.map_err(|status: Status| self.error(&status))

@@ -45,7 +45,7 @@ impl Service {
     async fn reach(&self, index: u64) -> Result<(), Status> {
         let mut cluster = self.published.cluster.subscribe();
         let there = cluster.wait_for(|_| self.published.index() >= index);
-        match tokio::time::timeout(self.timings.ask_deadline, there).await {
+        match tokio::time::timeout(self.published.extend_timeout(self.timings.ask_deadline), there).await {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(_)) | Err(_) => Err(Status::unavailable("the node's state is behind")),
         }
@@ -102,7 +102,9 @@ impl Agent for Service {
         let index = request.into_inner().index;
         let mut installed = self.withdrawal.installed.clone();
         let there = installed.wait_for(|installed| *installed >= index);
-        match tokio::time::timeout(self.timings.withdrawal_deadline, there).await {
+        match tokio::time::timeout(self.published.extend_timeout(self.timings.withdrawal_deadline), there)
+            .await
+        {
             Ok(Ok(_)) => Ok(Response::new(v1::InstalledResponse {})),
             Ok(Err(_)) | Err(_) => Err(Status::unavailable("the node's tables are behind")),
         }

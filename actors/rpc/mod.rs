@@ -10,6 +10,7 @@
 mod peers;
 #[cfg(test)]
 mod tests;
+mod watchdog;
 
 use std::io;
 use std::marker::PhantomData;
@@ -36,6 +37,7 @@ use tonic::{Request, Status};
 use tracing::{debug, warn};
 
 pub use peers::{Peers, Unknown};
+use watchdog::{HTTP2_PING_TIMEOUT, Watchdog};
 
 use crate::kit::{Actor, ActorContext, Crash, TaskHandle, TaskPanicked};
 
@@ -67,6 +69,8 @@ pub struct Args<N> {
     pub routes: Routes,
     /// The state: who was removed from the cluster is told so, whatever it asks.
     pub cluster: watch::Receiver<Arc<Cluster>>,
+    /// Multiplies the timeouts of connections.
+    pub congestion_factor: watch::Receiver<u32>,
 }
 
 /// Answers other nodes.
@@ -81,7 +85,7 @@ impl<N: Net> Actor for Rpc<N> {
     type Args = Args<N>;
 
     async fn start(ctx: &ActorContext<Self>, args: Args<N>) -> Result<Self, Crash> {
-        let Args { net, at, routes, cluster } = args;
+        let Args { net, at, routes, cluster, congestion_factor } = args;
         let listener = net.listen(at).await.map_err(Crash::external)?;
         let (met, callers) = mpsc::channel(GREETINGS_MAX);
         let timings = Arc::clone(ctx.timings());
@@ -91,7 +95,7 @@ impl<N: Net> Actor for Rpc<N> {
             let _ends = over.clone().drop_guard();
             let server = Server::builder()
                 .http2_keepalive_interval(Some(timings.peer_ping))
-                .http2_keepalive_timeout(Some(timings.peer_silence))
+                .http2_keepalive_timeout(Some(HTTP2_PING_TIMEOUT))
                 .initial_stream_window_size(WINDOW_BYTES)
                 .layer(InterceptorLayer::new(move |request: Request<()>| {
                     Caller::of(&request)?.belongs_to(&cluster.borrow())?;
@@ -101,7 +105,7 @@ impl<N: Net> Actor for Rpc<N> {
                 .serve_with_incoming(ReceiverStream::new(callers).map(Ok::<_, NetError>));
             // The first never ends by itself.
             tokio::select! {
-                () = take_in(listener, &timings, &over, met) => Ok(()),
+                () = take_in(listener, &timings, &congestion_factor, &over, met) => Ok(()),
                 ended = server => ended,
             }
         };
@@ -127,6 +131,7 @@ impl<N: Net> Actor for Rpc<N> {
 async fn take_in<L: Listener>(
     mut listener: L,
     timings: &Timings,
+    congestion_factor: &watch::Receiver<u32>,
     over: &CancellationToken,
     met: mpsc::Sender<NodeConnection<L::Stream>>,
 ) {
@@ -134,7 +139,10 @@ async fn take_in<L: Listener>(
     loop {
         tokio::select! {
             taken = listener.accept(), if greetings.len() < GREETINGS_MAX => match taken {
-                Ok(greeting) => greetings.push(tokio::time::timeout(timings.peer_connect_deadline, greeting)),
+                Ok(greeting) => {
+                    let deadline = timings.peer_connect_deadline * *congestion_factor.borrow();
+                    greetings.push(tokio::time::timeout(deadline, greeting));
+                }
                 Err(error) => {
                     warn!(%error, "no node is taken in");
                     tokio::time::sleep(timings.accept_rest).await;
@@ -143,6 +151,8 @@ async fn take_in<L: Listener>(
             Some(greeted) = greetings.next() => match greeted {
                 // Refused only when the server has ended.
                 Ok(Ok((node, stream))) => {
+                    let silence = timings.peer_ping + timings.peer_silence;
+                    let stream = Watchdog::new(stream, silence, congestion_factor.clone());
                     let over = Box::pin(over.clone().cancelled_owned());
                     drop(met.send(NodeConnection { node, stream, over }).await);
                 }
@@ -182,7 +192,7 @@ impl Caller {
 /// A connection of a node, for as long as the room lives.
 struct NodeConnection<S> {
     node: NodeId,
-    stream: S,
+    stream: Watchdog<S>,
     over: Pin<Box<WaitForCancellationFutureOwned>>,
 }
 

@@ -23,6 +23,7 @@ use tonic::codegen::http::Uri;
 use tonic::transport::{Channel, Endpoint};
 
 use super::PORT;
+use super::watchdog::{HTTP2_PING_TIMEOUT, Watchdog};
 
 /// Ways to other nodes. Clones are the same.
 #[derive(Clone)]
@@ -33,6 +34,7 @@ struct Inner {
     /// Address at which other nodes reach this node.
     here: IpAddr,
     cluster: watch::Receiver<Arc<Cluster>>,
+    congestion_factor: watch::Receiver<u32>,
     timings: Arc<Timings>,
     known: Mutex<BTreeMap<NodeId, PeerConnection>>,
 }
@@ -65,13 +67,16 @@ impl Peers {
         net: N,
         here: IpAddr,
         cluster: watch::Receiver<Arc<Cluster>>,
+        congestion_factor: watch::Receiver<u32>,
         timings: Arc<Timings>,
     ) -> Self {
         let (deadline, again) = (timings.peer_connect_deadline, timings.peer_rest);
+        let congestion = congestion_factor.clone();
         let dial = move |node, at| {
             let net = net.clone();
+            let factor = *congestion.borrow();
             async move {
-                match timeout(deadline, dial(&net, node, at, again)).await {
+                match timeout(deadline * factor, dial(&net, node, at, again * factor)).await {
                     Ok(dialled) => dialled.map(|stream| Box::new(stream) as Box<dyn Stream>),
                     Err(_) => {
                         Err(NetError::Io { doing: "reach", at, source: io::ErrorKind::TimedOut.into() })
@@ -80,7 +85,14 @@ impl Peers {
             }
             .boxed()
         };
-        Self(Arc::new(Inner { dial: Arc::new(dial), here, cluster, timings, known: Mutex::default() }))
+        Self(Arc::new(Inner {
+            dial: Arc::new(dial),
+            here,
+            cluster,
+            congestion_factor,
+            timings,
+            known: Mutex::default(),
+        }))
     }
 
     /// Address at which other nodes reach this node.
@@ -128,10 +140,16 @@ impl Peers {
     }
 
     fn connect_with(&self, node: NodeId, at: IpAddr, silence: Duration) -> Channel {
-        let connector = Connector { dial: Arc::clone(&self.0.dial), node, at: SocketAddr::new(at, PORT) };
+        let connector = Connector {
+            dial: Arc::clone(&self.0.dial),
+            node,
+            at: SocketAddr::new(at, PORT),
+            silence: self.0.timings.peer_ping + silence,
+            congestion_factor: self.0.congestion_factor.clone(),
+        };
         Endpoint::from_static("http://node.mill.internal")
             .http2_keep_alive_interval(self.0.timings.peer_ping)
-            .keep_alive_timeout(silence)
+            .keep_alive_timeout(HTTP2_PING_TIMEOUT)
             .keep_alive_while_idle(true)
             .connect_with_connector_lazy(connector)
     }
@@ -161,10 +179,12 @@ struct Connector {
     dial: Arc<Dial>,
     node: NodeId,
     at: SocketAddr,
+    silence: Duration,
+    congestion_factor: watch::Receiver<u32>,
 }
 
 impl Service<Uri> for Connector {
-    type Response = TokioIo<Box<dyn Stream>>;
+    type Response = TokioIo<Watchdog<Box<dyn Stream>>>;
     type Error = NetError;
     type Future = BoxFuture<'static, Result<Self::Response, NetError>>;
 
@@ -174,6 +194,8 @@ impl Service<Uri> for Connector {
 
     fn call(&mut self, _: Uri) -> Self::Future {
         let dialling = (self.dial)(self.node, self.at);
-        async move { dialling.await.map(TokioIo::new) }.boxed()
+        let silence = self.silence;
+        let congestion_factor = self.congestion_factor.clone();
+        async move { Ok(TokioIo::new(Watchdog::new(dialling.await?, silence, congestion_factor))) }.boxed()
     }
 }

@@ -108,7 +108,7 @@ impl Withdrawal {
     }
 
     fn deadline(&self) -> Duration {
-        self.timings.withdrawal_deadline * *self.published.congestion_factor.borrow()
+        self.published.extend_timeout(self.timings.withdrawal_deadline)
     }
 
     async fn check(&self, node: NodeId, query: Query) -> Progress {

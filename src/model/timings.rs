@@ -75,7 +75,7 @@ pub struct Timings {
     /// quarter of an idle leader's packets. Neither an election nor the verdict of gossip waits for them.
     pub peer_ping: Duration,
     /// One that doesn't answer that for this long is cut, and what waits for it hears so: with `peer_ping`, at most
-    /// a second after the node is down.
+    /// a second after the node is down. Congestion extends both.
     pub peer_silence: Duration,
     /// Pause before a node is called again that couldn't be reached. One that restarts is back within a second.
     pub peer_rest: Duration,

@@ -133,6 +133,7 @@ impl Log {
                 FakeNet::default(),
                 Ipv4Addr::LOCALHOST.into(),
                 published.cluster.subscribe(),
+                published.congestion_factor.subscribe(),
                 Arc::default(),
             ),
             seed: 1,
