@@ -148,7 +148,7 @@ impl<K: Disk, C: Clock> Raft<K, C> {
 
     pub(super) fn tick(&mut self, ctx: &ActorContext<Self>) {
         let factor = *self.args.published.congestion_factor.borrow();
-        self.replica.extend_election_timeout(factor);
+        self.replica.set_congestion_factor(factor);
         for _ in 0..self.ticking.as_ref().map_or(1, |(ticks, _)| *ticks) {
             self.replica.tick();
         }

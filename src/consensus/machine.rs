@@ -36,8 +36,8 @@ pub struct RaftNode {
     members: VecDeque<(u64, Membership)>,
     /// Ticks since the start.
     ticks: u64,
-    /// Only one in so many ticks counts towards elections.
-    election_factor: u64,
+    /// Only one in so many ticks counts towards elections. It also slows the batches for learners.
+    congestion_factor: u64,
     held_acks: pacing::HeldAcks,
 }
 
@@ -120,7 +120,7 @@ impl RaftNode {
             entry_bytes_max: settings.entry_bytes_max,
             timeout: 0,
             ticks: 0,
-            election_factor: 1,
+            congestion_factor: 1,
             held_acks: pacing::HeldAcks::new(),
             members: VecDeque::from([(applied, members)]),
         };
@@ -128,17 +128,17 @@ impl RaftNode {
         Ok(machine)
     }
 
-    /// Multiplies the election timeout, and the interval of the leader's quorum check. Heartbeats keep their interval, so
-    /// members needn't agree on the factor.
-    pub fn extend_election_timeout(&mut self, factor: u32) {
-        self.election_factor = factor.max(1).into();
+    /// Multiplies the election timeout, and the intervals of the leader's quorum check and of batches. Heartbeats keep
+    /// their interval, so members needn't agree on the factor.
+    pub fn set_congestion_factor(&mut self, factor: u32) {
+        self.congestion_factor = factor.max(1).into();
     }
 
     /// Time goes on by a tick.
     pub fn tick(&mut self) {
         self.ticks += 1;
         self.tick_pacing();
-        if !self.ticks.is_multiple_of(self.election_factor) {
+        if !self.ticks.is_multiple_of(self.congestion_factor) {
             self.raw.raft.election_elapsed = self.raw.raft.election_elapsed.saturating_sub(1);
         }
         let raft = &self.raw.raft;

@@ -18,12 +18,20 @@ const UNPACED_LEARNERS_MAX: usize = 4;
 /// Ticks between batches. A learner gets a new replica this much later at most, which is less than its start takes.
 const BATCH_TICKS: u64 = 3;
 
+/// The same under the worst congestion. Each order to a learner waits for a batch, so a longer interval slows deploys.
+const BATCH_TICKS_MAX: u64 = 9;
+
 /// Learners that have acknowledged in this interval, each with its next acknowledgement.
 pub(super) type HeldAcks = BTreeMap<u64, Option<Message>>;
 
 impl RaftNode {
-    /// Returns the message unless it has to wait for the next interval.
+    /// Returns the message unless it has to wait for the next interval, or is of no use in this one.
     pub(super) fn pace(&mut self, message: Message) -> Option<Message> {
+        // raft-rs would answer it with an append, ahead of the interval.
+        let is_heartbeat = message.get_msg_type() == MessageType::MsgHeartbeatResponse;
+        if is_heartbeat && self.held_acks.contains_key(&message.from) && self.is_paced(message.from) {
+            return None;
+        }
         let is_ack = message.get_msg_type() == MessageType::MsgAppendResponse && !message.reject;
         if !is_ack || message.term != self.term() || !self.is_paced(message.from) {
             return Some(message);
@@ -40,7 +48,7 @@ impl RaftNode {
 
     /// Begins the next interval if it is due.
     pub(super) fn tick_pacing(&mut self) {
-        if !self.ticks.is_multiple_of(BATCH_TICKS) {
+        if !self.ticks.is_multiple_of(BATCH_TICKS_MAX.min(BATCH_TICKS * self.congestion_factor)) {
             return;
         }
         for (id, _) in self.matched() {

@@ -116,9 +116,9 @@ impl Replica {
         self.process_ready();
     }
 
-    /// Multiplies the election timeout.
-    pub fn extend_election_timeout(&mut self, factor: u32) {
-        self.machine.extend_election_timeout(factor);
+    /// Extends the election timeout and the interval of batches for learners.
+    pub fn set_congestion_factor(&mut self, factor: u32) {
+        self.machine.set_congestion_factor(factor);
     }
 
     /// Returns the number of ticks that may be taken together, after the time of all of them.
