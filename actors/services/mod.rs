@@ -41,8 +41,12 @@ use crate::raft::PublishedState;
 #[derive(Debug, IntoStaticStr)]
 #[strum(serialize_all = "snake_case")]
 pub enum Msg {
-    /// The state, the nodes that are down, or the table that the plane serves has changed.
+    /// The state or the nodes that are down have changed.
     Changed,
+    /// The plane has confirmed a table, or its status has changed.
+    Served,
+    /// The pause between two updates is over.
+    Rested,
     /// It is time to compare.
     Compare,
     /// The table is written, or can't be.
@@ -69,8 +73,12 @@ pub struct Services<D> {
     /// The index of the log as of which the tables are.
     index: u64,
     writing: Option<TaskHandle>,
-    /// True if something has changed since the present write began.
+    /// Runs during the pause between two updates under load.
+    resting: Option<TimerHandle>,
+    /// True if a change waits for the end of the present write or pause.
     is_stale: bool,
+    /// The address of the name server in the last table.
+    name_server: Option<SocketAddrV4>,
     /// The tables that the kernel has, as far as is known.
     table: Option<(ServiceTable, IsolationTable)>,
     connections: ConnectionTracker,
@@ -90,12 +98,14 @@ impl<D: Drivers> Actor for Services<D> {
         args.installed.send_replace(0);
         ctx.watch(args.published.cluster.subscribe(), || Msg::Changed);
         ctx.watch(args.published.outages.subscribe(), || Msg::Changed);
-        ctx.watch(args.served.clone(), || Msg::Changed);
+        ctx.watch(args.served.clone(), || Msg::Served);
         let mut state = Self {
             args,
             index: 0,
             writing: None,
+            resting: None,
             is_stale: false,
+            name_server: None,
             table: None,
             connections: ConnectionTracker::default(),
             routes: None,
@@ -109,7 +119,12 @@ impl<D: Drivers> Actor for Services<D> {
 
     async fn handle(&mut self, ctx: &ActorContext<Self>, msg: Msg) -> Result<(), Crash> {
         match msg {
-            Msg::Changed => self.compare(ctx),
+            Msg::Served if self.args.served.borrow().name_server == self.name_server => {}
+            Msg::Changed | Msg::Served => self.update(ctx),
+            Msg::Rested => {
+                self.resting = None;
+                self.update_if_stale(ctx);
+            }
             Msg::Compare => {
                 (self.table, self.routes, self.names) = (None, None, None);
                 self.compare(ctx);
@@ -159,6 +174,23 @@ impl<D: Drivers> Services<D> {
         }
     }
 
+    /// Updates the tables. Building them is a node's largest cost per change, so under load it pauses in between.
+    fn update(&mut self, ctx: &ActorContext<Self>) {
+        if self.resting.is_some() {
+            self.is_stale = true;
+            return;
+        }
+        self.compare(ctx);
+        let excess = self.args.published.congestion_factor.borrow().saturating_sub(1);
+        self.resting = (excess > 0).then(|| ctx.send_after(ctx.timings().tables_rest * excess, Msg::Rested));
+    }
+
+    fn update_if_stale(&mut self, ctx: &ActorContext<Self>) {
+        if std::mem::take(&mut self.is_stale) {
+            self.update(ctx);
+        }
+    }
+
     fn compare(&mut self, ctx: &ActorContext<Self>) {
         let index = self.args.published.index();
         let cluster = Arc::clone(&self.args.published.cluster.borrow());
@@ -187,7 +219,8 @@ impl<D: Drivers> Services<D> {
         }
         self.index = index;
         let mut table = services::table(&cluster, &rotation);
-        table.extend(dns::entries(&cluster, self.args.served.borrow().name_server));
+        self.name_server = self.args.served.borrow().name_server;
+        table.extend(dns::entries(&cluster, self.name_server));
         let table = (table, isolation::table(&cluster, self.args.node));
         let lost = self.connections.update(&cluster, &rotation);
         // Most changes of the state concern no replica that serves.
@@ -226,8 +259,6 @@ impl<D: Drivers> Services<D> {
             }
         };
         self.due = Some(ctx.send_after(rest, Msg::Compare));
-        if std::mem::take(&mut self.is_stale) {
-            self.compare(ctx);
-        }
+        self.update_if_stale(ctx);
     }
 }

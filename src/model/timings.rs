@@ -125,6 +125,9 @@ pub struct Timings {
     /// Interval at which the port mappings are checked. A manual `rm` is rare, and it only affects programs that bind
     /// a port afterwards, not running ones.
     pub datapath_every: Duration,
+    /// Pause between two updates of a node's routes and names, for each step of congestion. The longest pause is small
+    /// beside the timeouts of failure detection then.
+    pub tables_rest: Duration,
     /// Interval at which the mesh configuration is checked. A manual `ip link delete` cuts a node off until the next
     /// check, and a check costs a millisecond.
     pub mesh_every: Duration,

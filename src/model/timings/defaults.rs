@@ -63,6 +63,7 @@ impl Default for Timings {
             image_copy_patience: secs(15),
             collect_every: secs(60),
             datapath_every: secs(30),
+            tables_rest: ms(150),
             mesh_every: secs(10),
             mesh_paths_every: secs(10),
             mesh_path_patience: secs(1),
