@@ -10,6 +10,7 @@
 //! compared now and then, even if nothing has changed.
 
 mod resolvers;
+mod sent_routes;
 
 use std::collections::BTreeSet;
 use std::net::SocketAddrV4;
@@ -32,6 +33,7 @@ use tokio::sync::watch;
 use tracing::{info, warn};
 
 pub use resolvers::Resolvers;
+use sent_routes::SentRoutes;
 
 use crate::kit::{Actor, ActorContext, Address, Crash, TaskHandle, TaskPanicked, TimerHandle};
 use crate::plane::ProbeTable;
@@ -70,9 +72,11 @@ pub struct Args<D> {
 
 pub struct Services<D> {
     args: Args<D>,
-    /// The index of the log as of which the tables are.
-    index: u64,
-    writing: Option<TaskHandle>,
+    /// The log index up to which the kernel's tables are current.
+    kernel_index: u64,
+    /// The present write, with the index of its tables.
+    writing: Option<(TaskHandle, u64)>,
+    sent_routes: SentRoutes,
     /// Runs during the pause between two updates under load.
     resting: Option<TimerHandle>,
     /// True if a change waits for the end of the present write or pause.
@@ -101,8 +105,9 @@ impl<D: Drivers> Actor for Services<D> {
         ctx.watch(args.served.clone(), || Msg::Served);
         let mut state = Self {
             args,
-            index: 0,
+            kernel_index: 0,
             writing: None,
+            sent_routes: SentRoutes::default(),
             resting: None,
             is_stale: false,
             name_server: None,
@@ -160,18 +165,11 @@ async fn disconnect(drivers: &impl Drivers, lost: &BTreeSet<SocketAddrV4>) {
 
 impl<D: Drivers> Services<D> {
     /// Says how new the tables are, once connections are led by them.
-    fn tell_if_installed(&self) {
-        let is_served = {
-            let served = self.args.served.borrow();
-            served.table.is_none() || served.table == self.routes
-        };
-        if is_served && self.writing.is_none() && self.table.is_some() {
-            self.args.installed.send_if_modified(|installed| {
-                let differs = *installed != self.index;
-                *installed = self.index;
-                differs
-            });
-        }
+    fn tell_if_installed(&mut self) {
+        let served = self.args.served.borrow().table.clone();
+        let Some(plane_index) = self.sent_routes.confirm(served.as_ref()) else { return };
+        let index = plane_index.min(self.kernel_index);
+        self.args.installed.send_if_modified(|installed| std::mem::replace(installed, index) != index);
     }
 
     /// Updates the tables. Building them is a node's largest cost per change, so under load it pauses in between.
@@ -208,6 +206,9 @@ impl<D: Drivers> Services<D> {
             self.routes =
                 self.args.plane.tell(plane_link::Msg::Ingress(Arc::clone(&routes))).is_ok().then_some(routes);
         }
+        if let Some(routes) = &self.routes {
+            self.sent_routes.record(routes, index);
+        }
         let names = Arc::new(dns::table(&cluster, &rotation, self.args.drivers.datapath().address()));
         if self.names.as_ref() != Some(&names) {
             self.names =
@@ -217,7 +218,6 @@ impl<D: Drivers> Services<D> {
             self.is_stale = true;
             return;
         }
-        self.index = index;
         let mut table = services::table(&cluster, &rotation);
         self.name_server = self.args.served.borrow().name_server;
         table.extend(dns::entries(&cluster, self.name_server));
@@ -225,6 +225,7 @@ impl<D: Drivers> Services<D> {
         let lost = self.connections.update(&cluster, &rotation);
         // Most changes of the state concern no replica that serves.
         if lost.is_empty() && self.table.as_ref() == Some(&table) {
+            self.kernel_index = index;
             return;
         }
         self.table = Some(table.clone());
@@ -240,13 +241,14 @@ impl<D: Drivers> Services<D> {
             disconnect(&drivers, &lost).await;
             served
         };
-        self.writing = Some(ctx.spawn_task("write", write, Msg::Written));
+        self.writing = Some((ctx.spawn_task("write", write, Msg::Written), index));
     }
 
     fn written(&mut self, ctx: &ActorContext<Self>, result: Result<(), DatapathError>) {
-        self.writing = None;
+        let written = self.writing.take();
         let rest = match result {
             Ok(()) => {
+                self.kernel_index = written.map_or(self.kernel_index, |(_, index)| index);
                 self.trouble = None;
                 ctx.timings().datapath_every
             }
