@@ -45,7 +45,7 @@ pub struct Timings {
     pub raft_tick: Duration,
     /// A node looks after one other this often. Every second time it is its neighbour in the ring of ids, so that each
     /// node is looked after within two rounds, and not only on average. Among five nodes or fewer, others have their
-    /// turn only if they haven't answered for a `gossip_exchange`.
+    /// turn only if they haven't answered for a `gossip_exchange`. An overload of a large cluster extends it.
     pub gossip_round: Duration,
     /// A peer that hasn't answered for this long is pinged once more, and three others are asked to ping it: no round
     /// trip within a region takes that long.

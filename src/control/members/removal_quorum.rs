@@ -2,7 +2,7 @@
 //!
 //! # Why
 //! Gossip needs 3 to 20 s to declare a node down. Removing a second voter within that time would cost the cluster its
-//! quorum for good. So a voter counts only if the leader has had a Raft message from it since the request.
+//! quorum permanently. So a voter counts only if the leader has had a Raft message from it since the request.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
