@@ -87,7 +87,7 @@ fn postgres(world: &mut World) -> Result<(), Failed> {
     world.mill.ok(&["volume", "restore", "shop/db-data", "--yes"])?;
     has_orders(world, "1000").or_fail("after a restore")?;
     let version = world.mill.ok(&["cp", "shop/db:/var/lib/postgresql/data/PG_VERSION", "-"])?;
-    expect(version.out.starts_with("PG_VERSION"), "a file is copied out as an archive", &version)?;
+    expect(version.out.contains("PG_VERSION\0"), "a file is copied out as an archive", &version)?;
 
     world.mill.ok(&["undeploy", "shop", "--yes"])?;
     let left = world.mill.ok(&["volume", "list"])?;

@@ -134,7 +134,7 @@ fn only_changed_blocks_are_sent_and_holes_take_no_room() {
 }
 
 #[test]
-fn archive_keeps_all_but_fractions_of_seconds_and_counts_only_when_it_is_whole() {
+fn archive_keeps_all_metadata_and_counts_only_when_it_is_whole() {
     let [from, to, cut] = directories();
     let long = from.path().join("d".repeat(200));
     fs::create_dir(&long).unwrap();
@@ -143,6 +143,9 @@ fn archive_keeps_all_but_fractions_of_seconds_and_counts_only_when_it_is_whole()
     lchown(&tool, Some(3_000_000), Some(5)).unwrap();
     fs::set_permissions(&tool, fs::Permissions::from_mode(0o4750)).unwrap();
     rustix::fs::setxattr(&tool, "user.x", b"\x00\xff", XattrFlags::empty()).unwrap();
+    rustix::fs::setxattr(&tool, "user.a=b", b"two\n\nlines", XattrFlags::empty()).unwrap();
+    File::open(&tool).unwrap().set_modified(SystemTime::UNIX_EPOCH - Duration::from_millis(1500)).unwrap();
+    symlink("a//./b", from.path().join("odd")).unwrap();
     fs::hard_link(&tool, from.path().join("same")).unwrap();
     symlink(Path::new("/..").join("t".repeat(200)), from.path().join("link")).unwrap();
     rustix::fs::mknodat(CWD, from.path().join("pipe"), FileType::Fifo, Mode::RUSR, 0).unwrap();
@@ -152,9 +155,8 @@ fn archive_keeps_all_but_fractions_of_seconds_and_counts_only_when_it_is_whole()
         read_archive(bytes, &mut TreeWriter::new(File::open(to).unwrap(), Ownership::Exact), None)
     };
     unpack(&archive, &to).unwrap();
-    let mut expected = listing(&from);
-    expected.iter_mut().for_each(|(entry, _)| entry.attributes.modified.1 = 0);
-    assert_eq!(listing(&to), expected);
+    assert_eq!(listing(&to), listing(&from));
+    assert_eq!(fs::read_link(to.path().join("odd")).unwrap().as_os_str(), "a//./b");
     assert_eq!(rustix::fs::getxattr(to.path().join("same"), "user.x", &mut [0; 8][..]), Ok(2));
     for length in (0..archive.len() - 512).step_by(256) {
         assert_eq!(
@@ -164,6 +166,52 @@ fn archive_keeps_all_but_fractions_of_seconds_and_counts_only_when_it_is_whole()
         );
     }
     assert!(unpack(&[b'x'; 600], &cut).unwrap_err().to_string().contains("isn't a tar archive"));
+}
+
+#[test]
+fn archive_of_gnu_tar_keeps_its_acls_and_exact_times() {
+    let [from] = directories();
+    let file = from.path().join("file");
+    fs::write(&file, "x").unwrap();
+    // The user 65546 has no name, and the first byte of that ID is a line break.
+    let entries: [(u16, u16, u32); 5] = [
+        (0x01, 6, u32::MAX),
+        (0x02, 4, 65_546),
+        (0x04, 0, u32::MAX),
+        (0x10, 4, u32::MAX),
+        (0x20, 0, u32::MAX),
+    ];
+    let entries = entries
+        .map(|(tag, bits, id)| [&tag.to_le_bytes()[..], &bits.to_le_bytes(), &id.to_le_bytes()].concat());
+    let acl = [2_u32.to_le_bytes().to_vec(), entries.concat()].concat();
+    rustix::fs::setxattr(&file, "system.posix_acl_access", &acl, XattrFlags::empty()).unwrap();
+    for options in [&["--acls"][..], &["--xattrs", "--xattrs-include=*"]] {
+        let mut tar = std::process::Command::new("tar");
+        let archive = tar.args(options).arg("-C").arg(from.path()).args(["-c", "."]).output().unwrap().stdout;
+        let [to] = directories();
+        let mut writer = TreeWriter::new(File::open(&to).unwrap(), Ownership::Exact);
+        read_archive(archive.as_slice(), &mut writer, None).unwrap();
+        assert_eq!(listing(&to), listing(&from), "{options:?}");
+    }
+}
+
+#[test]
+fn gnu_tar_and_busybox_list_an_archive_with_pax_headers() {
+    let [from, to] = directories();
+    fs::write(from.path().join("file"), "x").unwrap();
+    // The lengths of these records cross from two digits to three.
+    for length in 70..80 {
+        let name = format!("user.{length}");
+        rustix::fs::setxattr(from.path().join("file"), name, &vec![b'v'; length], XattrFlags::empty())
+            .unwrap();
+    }
+    let archive = to.path().join("archive");
+    write_archive(walk(&from), &mut File::create(&archive).unwrap()).unwrap();
+    for command in [&["tar"][..], &["busybox", "tar"]] {
+        let mut tar = std::process::Command::new(command[0]);
+        let listed = tar.args(&command[1..]).arg("-tf").arg(&archive).output().unwrap();
+        assert!(listed.status.success() && listed.stdout.ends_with(b"\nfile\n"), "{listed:?}");
+    }
 }
 
 #[test]

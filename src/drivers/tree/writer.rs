@@ -18,7 +18,7 @@ use super::{Attributes, Entry, Kind, at, attribute_names, is_own_attribute, open
 use crate::host;
 
 /// The smallest hole of common file systems.
-const PAGE_BYTES: usize = 4096;
+pub const PAGE_BYTES: usize = 4096;
 
 /// Bytes between two looks at the disk's free room.
 const ROOM_CHECK_BYTES: usize = 4 << 20;
@@ -71,6 +71,11 @@ impl TreeWriter {
     pub fn for_volume(directory: &Path, size: Option<Bytes>, ownership: Ownership) -> io::Result<Self> {
         let unchecked = size.is_none().then_some(ROOM_CHECK_BYTES);
         Ok(Self { unchecked, ..Self::new(File::open(directory)?, ownership) })
+    }
+
+    /// Returns true if entries get their extended attributes.
+    pub fn keeps_attributes(&self) -> bool {
+        self.ownership == Ownership::Exact
     }
 
     /// Leaves the attributes of the root as they are.

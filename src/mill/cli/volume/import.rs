@@ -35,7 +35,7 @@ pub(super) struct ImportArgs {
     #[arg(long, value_name = "VOLUME", conflicts_with = "source")]
     docker: Option<String>,
 
-    /// Set the owner of all files (default: keep their numeric IDs)
+    /// Set the owner of all files, and drop their set-ID bits, ACLs and extended attributes (default: keep all of these)
     #[arg(long, value_name = "UID[:GID]", value_parser = owner)]
     owner: Option<UploadQuery>,
 

@@ -3,7 +3,9 @@
 //! An archive counts only with its end mark, and one whose tree can't be read never gets that. So half of a tree isn't taken
 //! for the whole.
 
-use std::cell::Cell;
+mod pax;
+
+use std::cell::{Cell, RefCell};
 use std::ffi::OsStr;
 use std::io::{self, BufWriter, Read, Write};
 use std::os::unix::ffi::OsStrExt as _;
@@ -17,9 +19,7 @@ use tokio::sync::mpsc;
 
 use super::{Attributes, Entry, Kind, OpenEntry, TreeWriter, Walk, at};
 use crate::files;
-
-/// Prefix of the records in which GNU tar and Docker keep extended attributes.
-const ATTRIBUTE_RECORD: &str = "SCHILY.xattr.";
+use pax::Records;
 
 /// Parts that wait between the disk and the connection.
 const PARTS_WAITING: usize = 16;
@@ -96,12 +96,15 @@ fn append(
     builder: &mut Builder<&mut dyn Write>,
     OpenEntry { entry, file, .. }: &OpenEntry,
 ) -> io::Result<()> {
-    let Attributes { mode, uid, gid, modified, extended } = &entry.attributes;
-    let records = extended.iter().filter_map(|(name, value)| {
-        Some((format!("{ATTRIBUTE_RECORD}{}", str::from_utf8(name).ok()?), value))
-    });
-    let records: Vec<_> = records.collect();
-    builder.append_pax_extensions(records.iter().map(|(name, value)| (name.as_str(), value.as_slice())))?;
+    let Attributes { mode, uid, gid, modified, .. } = &entry.attributes;
+    let mut records = pax::records_of(&entry.attributes);
+    // The `tar` crate would drop `./` and `//` from it.
+    if let Kind::Symlink { target } = &entry.kind
+        && target.components().collect::<PathBuf>().as_os_str() != target.as_os_str()
+    {
+        records.push(("linkpath".to_owned(), target.as_os_str().as_bytes().to_vec()));
+    }
+    pax::append(builder, &records)?;
     let mut header = Header::new_gnu();
     header.set_mode(*mode);
     header.set_uid((*uid).into());
@@ -131,7 +134,8 @@ pub(super) fn read_archive(
     rename: Option<&Path>,
 ) -> io::Result<()> {
     let allowed = Cell::new(ARCHIVE_HEADER_BYTES_MAX);
-    let mut archive = Archive::new(BoundedReader { input, allowed: &allowed });
+    let headers = RefCell::new(vec![]);
+    let mut archive = Archive::new(BoundedReader { input, allowed: &allowed, headers: &headers });
     for packed in archive.entries()? {
         // Its words may quote any bytes of the input.
         let mut packed = packed.map_err(|error| match error.kind() {
@@ -140,7 +144,10 @@ pub(super) fn read_archive(
             }
             _ => error,
         })?;
-        let entry = entry_of(&mut packed, rename)?;
+        let read = headers.take();
+        // They are whole blocks, and follow the padding of the previous entry.
+        let records = Records::in_headers(&read[read.len() % size_of::<Header>()..])?;
+        let entry = entry_of(&packed, &records, rename, writer.keeps_attributes())?;
         allowed.set(u64::MAX);
         if let Some(entry) = entry {
             writer.replace(&entry, &mut packed)?;
@@ -152,16 +159,26 @@ pub(super) fn read_archive(
 }
 
 /// `None` for devices, and for records about the whole archive.
-fn entry_of(packed: &mut tar::Entry<'_, impl Read>, rename: Option<&Path>) -> io::Result<Option<Entry>> {
+fn entry_of(
+    packed: &tar::Entry<'_, impl Read>,
+    records: &Records<'_>,
+    rename: Option<&Path>,
+    keeps_attributes: bool,
+) -> io::Result<Option<Entry>> {
     let path = |bytes: &[u8]| PathBuf::from(OsStr::from_bytes(bytes));
     let renamed = |path: PathBuf| {
         rename.map_or_else(|| path.clone(), |top| top.iter().chain(path.iter().skip(1)).collect())
     };
-    let link = packed.link_name_bytes().map(|bytes| path(&bytes)).unwrap_or_default();
+    let name = records.get("path").map_or_else(|| path(&packed.path_bytes()), path);
+    let link = records
+        .get("linkpath")
+        .map(path)
+        .or_else(|| Some(path(&packed.link_name_bytes()?)))
+        .unwrap_or_default();
     let kind = match packed.header().entry_type() {
         EntryType::Directory => Kind::Directory,
         // Before POSIX a slash marked a directory.
-        EntryType::Regular if packed.path_bytes().ends_with(b"/") => Kind::Directory,
+        EntryType::Regular if name.as_os_str().as_bytes().ends_with(b"/") => Kind::Directory,
         EntryType::Regular | EntryType::Continuous | EntryType::GNUSparse => {
             Kind::File { size: packed.size() }
         }
@@ -170,34 +187,35 @@ fn entry_of(packed: &mut tar::Entry<'_, impl Read>, rename: Option<&Path>) -> io
         EntryType::Fifo => Kind::Pipe,
         _ => return Ok(None),
     };
-    let mut extended = vec![];
-    for record in packed.pax_extensions()?.into_iter().flatten().flatten() {
-        if record.key_bytes().starts_with(b"GNU.sparse.") {
-            return Err(io::Error::new(
-                io::ErrorKind::Unsupported,
-                "it has sparse files in the POSIX format: pack it with `--format=gnu`",
-            ));
-        }
-        let name = record.key_bytes().strip_prefix(ATTRIBUTE_RECORD.as_bytes());
-        extended.extend(name.map(|name| (name.to_vec(), record.value_bytes().to_vec())));
+    let unsupported = |what: &str| {
+        at(&name)(io::Error::new(io::ErrorKind::Unsupported, format!("{what}: pack it with `--format=gnu`")))
+    };
+    if records.is_sparse() {
+        return Err(unsupported("it has sparse files in the POSIX format"));
+    }
+    if records.number("size").is_some_and(|size| size != packed.size()) {
+        return Err(unsupported("its size follows an attribute with a line break"));
     }
     let header = packed.header();
-    let id = |id: io::Result<u64>| id.ok().and_then(|id| u32::try_from(id).ok()).unwrap_or_default();
-    let modified = (header.mtime().ok().and_then(|time| time.try_into().ok()).unwrap_or_default(), 0);
+    let id = |key, plain: io::Result<u64>| u32::try_from(records.number(key).or(plain.ok())?).ok();
     let attributes = Attributes {
         mode: header.mode()? & 0o7777,
-        uid: id(header.uid()),
-        gid: id(header.gid()),
-        modified,
-        extended,
+        uid: id("uid", header.uid()).unwrap_or_default(),
+        gid: id("gid", header.gid()).unwrap_or_default(),
+        // GNU tar writes times before 1970 in two's complement.
+        modified: records.modified().unwrap_or((header.mtime().unwrap_or_default().cast_signed(), 0)),
+        extended: if keeps_attributes { records.extended_attributes().map_err(at(&name))? } else { vec![] },
     };
-    Ok(Some(Entry { path: renamed(path(&packed.path_bytes())), kind, attributes }))
+    Ok(Some(Entry { path: renamed(name), kind, attributes }))
 }
 
 /// Bounds the headers, which the `tar` crate keeps in memory. That crate stops at the end mark, so the input never ends for it.
 struct BoundedReader<'a, R> {
     input: R,
+    /// `u64::MAX` while an entry's content is read.
     allowed: &'a Cell<u64>,
+    /// The bytes since the last entry's content.
+    headers: &'a RefCell<Vec<u8>>,
 }
 
 impl<R: Read> Read for BoundedReader<'_, R> {
@@ -215,7 +233,10 @@ impl<R: Read> Read for BoundedReader<'_, R> {
                 format!("an entry's headers have more than {ARCHIVE_HEADER_BYTES_MAX} bytes"),
             )
         };
-        self.allowed.set(self.allowed.get().checked_sub(count as u64).ok_or_else(too_long)?);
+        if self.allowed.get() != u64::MAX {
+            self.allowed.set(self.allowed.get().checked_sub(count as u64).ok_or_else(too_long)?);
+            self.headers.borrow_mut().extend(&buffer[..count]);
+        }
         Ok(count)
     }
 }
