@@ -152,8 +152,10 @@ impl State {
         });
         Ok(match (method, parts.as_slice(), at) {
             ("GET", ["v1", kind @ "servers"] | ["v2", kind @ "droplets"], _) => {
-                let all =
-                    self.servers.iter().zip(1..).map(|((address, _), id)| server(is_hetzner, id, address));
+                // DigitalOcean lists GPU Droplets only on request. The second server is one.
+                let is_listed = |id| is_hetzner || (id == 2) == (parameter("type") == Some("gpus"));
+                let all = self.servers.iter().zip(1..).filter(|(_, id)| is_listed(*id));
+                let all = all.map(|((address, _), id)| server(is_hetzner, id, address));
                 paged(is_hetzner, kind, &all.collect::<Vec<_>>(), page)
             }
             ("GET", [_, "volumes"], _) => {

@@ -48,6 +48,14 @@ impl ProviderName {
         }
     }
 
+    /// Volumes that one server can have attached, by the provider's API documentation.
+    pub const fn volumes_per_server(self) -> usize {
+        match self {
+            Self::DigitalOcean => 15,
+            Self::Hetzner => 16,
+        }
+    }
+
     /// Returns the smallest size that the provider sells and that holds so much: whole GiB, at Hetzner ten or more.
     pub fn size_for(self, wanted: Bytes) -> Bytes {
         let least = if self == Self::Hetzner { 10 } else { 1 };

@@ -54,6 +54,8 @@ pub enum NodeMismatch {
     VolumeInTransfer { volume: VolumeName },
     /// It is no server of the cluster's provider, and can't have a cloud volume.
     NoServer,
+    /// Its provider attaches no further volumes to it.
+    CloudVolumes { max: usize },
     /// A workload that shares a volume with the replica can't run on it.
     Sharer { name: WorkloadName, mismatch: Box<Self> },
     /// Too little processor time is left.
@@ -85,6 +87,9 @@ impl fmt::Display for NodeMismatch {
                 write!(f, "the volume {volume} was on {node}, which left the cluster")
             }
             Self::NoServer => f.write_str("isn't known as a server of the provider"),
+            Self::CloudVolumes { max } => {
+                write!(f, "would have more than the {max} cloud volumes that a server takes")
+            }
             Self::OtherNode { wanted } => write!(f, "it belongs on {wanted}"),
             Self::Mount { source } => write!(f, "its `allow-mounts` doesn't have {source}"),
             Self::NoDevice { kind } => write!(f, "has no {kind}"),

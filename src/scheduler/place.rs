@@ -194,10 +194,14 @@ impl<'a> CandidateNodes<'a> {
         self
     }
 
-    /// Leaves the nodes that can have a cloud volume.
+    /// Leaves the nodes for which the provider has no reason against new cloud volumes.
     #[must_use]
-    pub fn among_servers(mut self, nodes: &[NodeView<'_>], is_server: impl Fn(NodeId) -> bool) -> Self {
-        self.close(|at| (!is_server(nodes[at].id)).then_some(NodeMismatch::NoServer));
+    pub fn among_servers(
+        mut self,
+        nodes: &[NodeView<'_>],
+        reason: impl Fn(NodeId) -> Option<NodeMismatch>,
+    ) -> Self {
+        self.close(|at| reason(nodes[at].id));
         self
     }
 

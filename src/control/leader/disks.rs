@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use mill_fsm::cloud::{DiskPhase, DiskStep};
+use mill_fsm::volume::Volume;
 use mill_fsm::{Cluster, Node};
 use mill_model::cloud::{SERVER_LABEL, Server, ServerListing};
 use mill_model::outage::Reachability;
@@ -74,11 +75,30 @@ pub(super) fn veto(cluster: &Cluster, group: (&ProjectName, &VolumeGroup), node:
     let Some(Server { region, .. }) = cluster.server(node) else {
         return Some(NodeMismatch::NoServer.to_string());
     };
-    (*region != disk.server.region).then(|| format!("is in {region}, the volume in {}", disk.server.region))
+    if *region != disk.server.region {
+        return Some(format!("is in {region}, the volume in {}", disk.server.region));
+    }
+    let is_new = |id: &VolumeId| cluster.disk(id).is_some_and(|(volume, _)| !takes_slot(volume, node));
+    mismatch(cluster, node, ids_of(group).filter(is_new).count()).map(|reason| reason.to_string())
+}
+
+/// Returns the reason for which a node can't get so many further cloud volumes. Volumes that aren't Mill's aren't counted.
+pub(super) fn mismatch(cluster: &Cluster, node: NodeId, further: usize) -> Option<NodeMismatch> {
+    let Some(provider) = cluster.provider.as_ref().filter(|it| it.servers.contains_key(&node)) else {
+        return Some(NodeMismatch::NoServer);
+    };
+    let max = provider.name.volumes_per_server();
+    let taken = cluster.disks().filter(|(_, volume, _)| takes_slot(volume, node)).count();
+    (further > 0 && taken + further > max).then_some(NodeMismatch::CloudVolumes { max })
+}
+
+fn takes_slot(volume: &Volume, node: NodeId) -> bool {
+    volume.node == node || volume.next_node() == Some(node)
 }
 
 pub(super) fn advance(facts: &LeaderInput<'_>, idle: &DownNodes, decision: &mut Decision) {
     let (cluster, mut seen) = (facts.cluster, BTreeSet::new());
+    let mut arriving: BTreeMap<NodeId, usize> = BTreeMap::new();
     for (id, volume, disk) in cluster.disks() {
         let is_fenced = matches!(disk.phase, DiskPhase::Fencing(_));
         let has_gone = is_away(cluster, facts.down, volume.node);
@@ -108,7 +128,15 @@ pub(super) fn advance(facts: &LeaderInput<'_>, idle: &DownNodes, decision: &mut 
         seen.extend(group.iter().cloned());
         let step = match (has_gone, to, failover_at(facts, &group, volume.node)) {
             (false, ..) => DiskStep::Stay,
-            (true, Ok(to), Some(at)) if at <= facts.now => DiskStep::Fence(to),
+            (true, Ok(to), Some(at)) if at <= facts.now => {
+                let count = arriving.entry(to).or_default();
+                // The next decision sees the volumes that this one has sent there, and chooses another node.
+                if *count > 0 && mismatch(cluster, to, *count + group.len()).is_some() {
+                    continue;
+                }
+                *count += group.len();
+                DiskStep::Fence(to)
+            }
             (true, Ok(_), Some(at)) => {
                 decision.wake_at(at);
                 continue;

@@ -15,6 +15,7 @@ use mill_model::spec::DeviceRequest;
 use mill_model::{AllocId, DeployId, NodeId, Phase, ProjectName, ProjectSpec, Workload};
 use mill_scheduler::{CandidateNodes, NodeUnavailable, NodeView, Request, Unplaceable, VolumeSite};
 
+use super::disks;
 use super::handover::{self, Handover};
 use super::volume_sites::VolumeSites;
 
@@ -86,11 +87,12 @@ impl<'a> PlacementRequest<'a> {
         let candidates = CandidateNodes::new(nodes, request, known)
             .last(nodes, &avoided)
             .with_policy(cluster.settings.placement);
-        let candidates = match volume.is_none() && container.cloud_volumes().next().is_some() {
-            true => candidates.among_servers(nodes, |node| cluster.server(node).is_some()),
-            false => candidates,
-        };
         let Workload { project, name } = self.workload;
+        let candidates = match volumes.missing_disks(project, container).count() {
+            0 => candidates,
+            count => candidates
+                .among_servers(nodes, |node| disks::mismatch(cluster, node, count + volumes.new_disks(node))),
+        };
         match volumes.chooses_for_others(project, container).then(|| coming_spec(cluster, project)).flatten()
         {
             Some(spec) => volumes.narrow(candidates, nodes, &spec, (name, container)),

@@ -15,11 +15,13 @@ use mill_scheduler::{CandidateNodes, NodeView, Request, VolumeSite};
 pub(super) struct VolumeSites<'a> {
     cluster: &'a Cluster,
     new: BTreeMap<VolumeId, NodeId>,
+    /// The number of cloud volumes that were added to each node.
+    new_disks: BTreeMap<NodeId, usize>,
 }
 
 impl<'a> VolumeSites<'a> {
     pub(super) const fn new(cluster: &'a Cluster) -> Self {
-        Self { cluster, new: BTreeMap::new() }
+        Self { cluster, new: BTreeMap::new(), new_disks: BTreeMap::new() }
     }
 
     pub(super) const fn cluster(&self) -> &'a Cluster {
@@ -28,8 +30,24 @@ impl<'a> VolumeSites<'a> {
 
     /// Notes that a container was placed, and its new volumes with it.
     pub(super) fn note(&mut self, project: &ProjectName, container: &ContainerSpec, node: NodeId) {
+        let disks = self.missing_disks(project, container).count();
+        *self.new_disks.entry(node).or_default() += disks;
         self.new
             .extend(container.persistent_volumes().map(|mount| (VolumeId::new(project, &mount.name), node)));
+    }
+
+    /// The cloud volumes that placing a container would create.
+    pub(super) fn missing_disks(
+        &self,
+        project: &ProjectName,
+        container: &ContainerSpec,
+    ) -> impl Iterator<Item = VolumeId> {
+        let all = container.cloud_volumes().map(|mount| VolumeId::new(project, &mount.name));
+        all.filter(|id| !self.cluster.volumes.contains_key(id) && !self.new.contains_key(id))
+    }
+
+    pub(super) fn new_disks(&self, node: NodeId) -> usize {
+        self.new_disks.get(&node).copied().unwrap_or_default()
     }
 
     /// A persistent volume of a container that has its node already. All of them are on one node.

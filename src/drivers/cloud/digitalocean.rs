@@ -10,6 +10,8 @@ use super::{Change, VolumeListing};
 pub(super) const DIALECT: Dialect = Dialect {
     endpoint: "https://api.digitalocean.com/v2",
     servers: "droplets",
+    // The default list leaves GPU Droplets out.
+    server_filters: &["", "&type=gpus"],
     page_size: 200,
     next_page: "/links/pages/next",
     message: "/message",

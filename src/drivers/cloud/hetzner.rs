@@ -9,6 +9,7 @@ use super::{Change, VolumeListing};
 pub(super) const DIALECT: Dialect = Dialect {
     endpoint: "https://api.hetzner.cloud/v1",
     servers: "servers",
+    server_filters: &[""],
     page_size: 50,
     next_page: "/meta/pagination/next_page",
     message: "/error/message",

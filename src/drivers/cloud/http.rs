@@ -22,6 +22,8 @@ pub(super) struct Dialect {
     pub(super) endpoint: &'static str,
     /// Its word for servers, in paths and in lists.
     pub(super) servers: &'static str,
+    /// The queries that together list all servers.
+    pub(super) server_filters: &'static [&'static str],
     pub(super) page_size: u32,
     /// JSON pointer to a value that isn't null if another page follows.
     pub(super) next_page: &'static str,
@@ -147,7 +149,13 @@ impl HttpCloud {
 
 impl Cloud for HttpCloud {
     async fn servers(&self, account: &Account) -> Result<Vec<ServerListing>, CloudError> {
-        let all = self.list(account, dialect(account).servers, "").await?;
+        let mut all = vec![];
+        for filter in dialect(account).server_filters {
+            all.extend(self.list(account, dialect(account).servers, filter).await?);
+        }
+        // A server that two lists have would match its node twice, which counts as no match.
+        all.sort_by_key(|server| server["id"].as_u64());
+        all.dedup_by_key(|server| server["id"].as_u64());
         all.iter().map(|server| (dialect(account).server)(server).ok_or(CloudError::Malformed)).collect()
     }
 

@@ -1,6 +1,8 @@
 //! Tests the placement of services that share volumes, and the handover of a volume to another service.
 
+use mill_fsm::cloud::{CloudCommand, Provider};
 use mill_model::ServiceSpec;
+use mill_model::cloud::{ProviderName, Server};
 use mill_model::spec::{Place, UpdateOrder, VolumeKind, VolumeMount};
 
 use super::*;
@@ -54,6 +56,36 @@ fn first_sharer_goes_where_a_later_one_may_run() {
     late.depends_on = vec!["a".parse().unwrap()];
     late.place = vec![Place::Label { label: "disk".into(), is: "ssd".into() }];
     assert_eq!(deploy(&mut three_nodes(), vec![mounting("a", &["x"], true), late]), vec![[(3, 1)].into(); 2]);
+}
+
+#[test]
+fn server_gets_no_more_cloud_volumes_than_its_provider_attaches() {
+    let mut world = World::new();
+    world.join(2, 1024, &[]);
+    let servers = [1, 2].map(|id| (NodeId(id), Server { id, region: "near".to_owned() })).into();
+    let provider = Provider {
+        name: ProviderName::DigitalOcean,
+        endpoint: None,
+        sealed: [1].into(),
+        has_old_key: false,
+        servers,
+    };
+    world.apply(CloudCommand::SetProvider(Some(provider)).into()).unwrap();
+    let with_eight = |name: &str| {
+        let names: Vec<String> = (0..8).map(|number| format!("{name}-{number}")).collect();
+        let mut spec = mounting(name, &names.iter().map(String::as_str).collect::<Vec<_>>(), false);
+        for mount in &mut spec.container.volumes {
+            mount.cloud = true;
+            mount.kind = VolumeKind::Persistent { size: Some(Bytes(1 << 30)) };
+        }
+        spec
+    };
+    world.begin(&project("shop", ["a", "b", "c"].map(with_eight).into(), vec![]), DeployKind::Deploy);
+    while world.decide() {}
+    let on = |node| world.cluster.disks().filter(|(_, volume, _)| volume.node == NodeId(node)).count();
+    assert_eq!([on(1), on(2)], [8, 8], "the third service waits");
+    let (_, next) = disks::next_node(&world.cluster, &world.down, &"shop/a-0".parse().unwrap(), None);
+    assert!(next.unwrap_err().contains("15 cloud volumes"));
 }
 
 #[test]
