@@ -57,6 +57,13 @@ impl Converter<'_> {
             }
         }
     }
+
+    /// Converts the `backup` in the `x-mill` of a top-level volume.
+    pub(super) fn backup(&mut self, workload: &Workload<'_>, node: &Node) -> Vec<Line> {
+        let of_volume = SERVICE.iter().filter(|field| field.name == "volume").flat_map(|field| field.fields);
+        let mut writer = FieldWriter { converter: self, workload };
+        of_volume.filter(|field| field.name == "backup").flat_map(|field| writer.lines(field, node)).collect()
+    }
 }
 
 /// Adds a line. If its field can be there once, it goes over the converted one.

@@ -112,6 +112,11 @@ impl<'a> Converter<'a> {
         let definition = self.definition("volumes", mount.source, mount.origin)?;
         self.apply_rules(definition, "volumes");
         if let Some(options) = definition.get("driver_opts").filter(|options| options.count() > 0) {
+            if let Some(backup) = definition.get("x-mill").and_then(|extension| extension.child("backup")) {
+                let problem = unsupported(backup.key, "a volume with `driver_opts` can't have a `backup`")
+                    .because("Mill backs up only its own persistent volumes");
+                self.error(problem.hint("remove one of them"));
+            }
             return self.with_driver_options(mount, options, workload);
         }
         let name =
@@ -127,14 +132,20 @@ impl<'a> Converter<'a> {
             );
         }
         let size = units::bytes(definition.text_at("x-mill.size")).map(|size| text(&Bytes(size).to_string()));
-        let line = Line::new("volume", mount.origin).text(&name).field("path", text(mount.target));
-        Some(
-            line.maybe("size", size)
-                .maybe("cloud", definition.is_set("x-mill.cloud").then_some(TRUE))
-                .maybe("read-only", mount.is_read_only.then_some(TRUE))
-                .maybe("shared", self.shared_volumes.contains(identity).then_some(TRUE))
-                .maybe("copy", mount.is_left_empty.then_some(FALSE)),
-        )
+        let mut line = Line::new("volume", mount.origin)
+            .text(&name)
+            .field("path", text(mount.target))
+            .maybe("size", size)
+            .maybe("cloud", definition.is_set("x-mill.cloud").then_some(TRUE))
+            .maybe("read-only", mount.is_read_only.then_some(TRUE))
+            .maybe("shared", self.shared_volumes.contains(identity).then_some(TRUE))
+            .maybe("copy", mount.is_left_empty.then_some(FALSE));
+        if let Some(backup) = definition.get("x-mill").and_then(|extension| extension.child("backup"))
+            && backup_owner(self.model, mount.source) == Some(workload.name)
+        {
+            line.fields.extend(self.backup(workload, backup));
+        }
+        Some(line)
     }
 
     fn with_driver_options(
@@ -208,6 +219,18 @@ pub(super) fn shared_volumes(model: &Model) -> BTreeSet<&str> {
         shared.extend(sources.into_iter().filter(|source| !seen.insert(*source) || has_company));
     }
     shared
+}
+
+/// The service whose config gets a volume's backup: the first that writes to it, else the first that reads it. A task comes last,
+/// and gets an error. Services that aren't meant now count too, so that the choice doesn't depend on them.
+fn backup_owner<'a>(model: &'a Model, volume: &str) -> Option<&'a str> {
+    let meant = model.services();
+    let users = model.all_services().filter_map(|(name, service)| {
+        let mount = service.items("volumes").iter().find(|node| node.text_at("source") == volume)?;
+        let is_inactive = service.get("profiles").is_some() && meant.iter().all(|(other, _)| *other != name);
+        Some(((service::is_task(model, name, service), is_inactive, mount.is_set("read_only")), name))
+    });
+    users.min_by_key(|(rank, _)| *rank).map(|(_, name)| name)
 }
 
 /// The `name` of a volume, else its key. Two keys with one `name` are one volume.

@@ -63,6 +63,7 @@ pub(crate) const KEYS: &[Key] = keys! {
     "volumes.x-mill" {
         "size" Size, Honoured("Size limit. By default the volume shares the node's disk.");
         "cloud" Flag, Honoured("Uses a block volume of the cluster's cloud provider. Requires `size`.");
+        "backup" Any, Honoured("Backup schedule, with the fields of `backup` in a config file. `before` runs in the first service that writes to the volume.");
     }
     "secrets configs" {
         "file" Path, SAME;

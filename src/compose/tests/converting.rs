@@ -222,6 +222,24 @@ fn volume_of_a_file_server_or_a_cloud_keeps_its_kind() {
 }
 
 #[test]
+fn backup_of_a_top_level_volume_goes_to_the_service_that_writes_it() {
+    let text = "
+services:
+  a-reader: {image: x, volumes: ['data:/data:ro']}
+  db: {image: x, volumes: ['data:/data']}
+  worker: {image: x, volumes: ['data:/data']}
+volumes:
+  data: {x-mill: {backup: {schedule: '0 3 * * *', keep: 7, before: dump, pause: false}}}";
+    let source = Project::new(text).config().source;
+    let parsed = mill_config::parse(&Source { file: "", text: &source, default_project: None });
+    let services = parsed.unwrap().spec.services;
+    let policies = services
+        .iter()
+        .flat_map(|it| it.backups.iter().map(|policy| (it.name.as_str(), policy.keep, policy.pause)));
+    assert_eq!(policies.collect::<Vec<_>>(), [("db", 7, false)]);
+}
+
+#[test]
 fn reader_of_a_directory_that_another_service_writes_gets_no_copy() {
     for source in ["uploads", "uploads/a"] {
         let writer = "services: {writer: {image: b, profiles: [later], volumes: ['./uploads:/data']}}";
