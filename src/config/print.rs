@@ -72,6 +72,7 @@ fn backup_line(backup: &BackupPolicy) -> String {
         unless_default(backup.keep, &defaults::BACKUPS_KEPT, |keep| format!("keep={keep}")),
         backup.before.as_ref().map(|command| format!("before={}", text(command))),
         (!backup.pause).then(|| "pause=#false".to_owned()),
+        (!backup.all_volumes).then(|| "all-volumes=#false".to_owned()),
     ];
     parts.into_iter().flatten().collect::<Vec<_>>().join(" ")
 }

@@ -87,9 +87,10 @@ fn service(spec: &ServiceSpec) -> Fields {
     for backup in &spec.backups {
         let zone = backup.time_zone.as_deref().unwrap_or("UTC");
         let pause = if backup.pause { "" } else { ", without a pause" };
+        let volumes = if backup.all_volumes { "" } else { ", scheduled volumes only" };
         fields.set(
             format!("backup {}", backup.volume),
-            format!("{} ({zone}, keep {}{pause})", backup.schedule, backup.keep),
+            format!("{} ({zone}, keep {}{pause}{volumes})", backup.schedule, backup.keep),
         );
         fields.maybe(&format!("backup {} before", backup.volume), backup.before.clone());
     }

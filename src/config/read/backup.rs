@@ -29,6 +29,7 @@ pub(super) fn read(
     let keep = inner.one("keep").and_then(|field| values::count(field, 1..=BACKUPS_KEPT_MAX, out).ok());
     let before = inner.one("before").and_then(|field| text(field, out).ok());
     let pause = inner.one("pause").and_then(|field| flag(field, out).ok());
+    let all_volumes = inner.one("all-volumes").and_then(|field| flag(field, out).ok());
     let policy = BackupPolicy {
         volume: volume.clone(),
         schedule: times?.value,
@@ -36,6 +37,7 @@ pub(super) fn read(
         keep: keep.map_or(defaults::BACKUPS_KEPT, |keep| keep.value),
         before: before.map(|command| command.value),
         pause: pause.is_none_or(|pause| pause.value),
+        all_volumes: all_volumes.is_none_or(|all| all.value),
     };
     Ok(Spanned::new(policy, field.span))
 }

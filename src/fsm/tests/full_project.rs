@@ -235,5 +235,6 @@ fn backup() -> mill_model::spec::BackupPolicy {
         keep: 3,
         before: Some("dump".to_owned()),
         pause: true,
+        all_volumes: true,
     }
 }

@@ -80,6 +80,9 @@ pub struct BackupPolicy {
     pub before: Option<String>,
     /// True if the volume's containers are paused for a moment, so that all files are of the same instant.
     pub pause: bool,
+    /// True if the service's volumes that have no schedule are saved too.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub all_volumes: bool,
 }
 
 /// A service or task that mounts a persistent volume.
