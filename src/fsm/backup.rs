@@ -1,7 +1,9 @@
 //! The store for backups, and the outcome of the latest ones. The store itself knows which backups there are.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use mill_model::names::VolumeName;
 use mill_model::spec::BackupPolicy;
 use mill_model::{Bytes, Timestamp, VolumeId};
 
@@ -19,6 +21,36 @@ pub struct BackupStore {
     pub has_old_key: bool,
     /// Backups of the cluster's own state.
     pub state_backups: BackupStatus,
+    /// The series of the clusters that this one was restored from, the most recent first.
+    pub former_series: Vec<String>,
+    pub status: StoreStatus,
+}
+
+/// The leader's work on the store. It is empty below [`crate::level::BACKUP_SETS`].
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct StoreStatus {
+    /// Counts the changes of the state that a restore must not miss.
+    pub changes: u64,
+    pub saved: StateSaved,
+    pub pruned: StorePruned,
+}
+
+/// The findings of a successful backup of the state.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct StateSaved {
+    /// The number of changes that it includes.
+    pub changes: u64,
+    /// Describes the files of the store that are missing or damaged.
+    pub damage: Option<String>,
+    /// The reason why a pushed image isn't in the store.
+    pub image_failure: Option<String>,
+}
+
+/// The latest attempt to prune the store.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct StorePruned {
+    pub at: Timestamp,
+    pub failure: Option<String>,
 }
 
 impl BackupStore {
@@ -33,6 +65,8 @@ pub struct BackupStatus {
     pub last: Option<SavedBackup>,
     /// `None` if the latest attempt succeeded.
     pub failure: Option<BackupFailure>,
+    /// Time of the latest cancellation. It stops a running backup, and skips the scheduled times before it.
+    pub cancelled_at: Option<Timestamp>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -55,5 +89,24 @@ impl Cluster {
         self.projects.get(&volume.project)?.services.values().find_map(|service| {
             Some((service, service.spec.backups.iter().find(|policy| policy.volume == volume.name)?))
         })
+    }
+
+    /// Returns a volume and all others that its services write to. Their data is only consistent at one instant.
+    pub fn volumes_written_with(&self, volume: &VolumeId) -> BTreeSet<VolumeName> {
+        let services = self.projects.get(&volume.project).into_iter().flat_map(|it| it.services.values());
+        let mut groups: Vec<BTreeSet<VolumeName>> = vec![];
+        for Service { spec, .. } in services {
+            let named = spec.container.persistent_volumes().filter(|mount| !mount.read_only);
+            let anonymous = self
+                .anonymous_volumes(&volume.project)
+                .filter(|(_, _, owner)| owner.service == spec.name && !owner.path.is_empty());
+            let names = named.map(|mount| &mount.name).chain(anonymous.map(|(id, ..)| &id.name));
+            groups.push(names.cloned().collect());
+        }
+        let mut names = BTreeSet::from([volume.name.clone()]);
+        while let Some(at) = groups.iter().position(|group| !group.is_disjoint(&names)) {
+            names.extend(groups.swap_remove(at));
+        }
+        names
     }
 }

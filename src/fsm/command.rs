@@ -14,7 +14,7 @@ use mill_model::{
 
 use crate::access::Author;
 use crate::alloc::{StopReason, Version};
-use crate::backup::{BackupFailure, BackupStore, SavedBackup};
+use crate::backup::{BackupFailure, BackupStore, SavedBackup, StateSaved, StorePruned};
 use crate::certificate::{AcmeAccount, ExternalKey, FinishedOrder, OwnCertificate};
 use crate::cloud::CloudCommand;
 use crate::deploy::{DeployKind, Outcome, StepReason, StepState};
@@ -284,6 +284,10 @@ pub enum DataCommand {
         result: Result<SavedBackup, BackupFailure>,
     },
     Cloud(CloudCommand),
+    /// Stops a volume's backup that is running or due.
+    CancelBackup(VolumeId),
+    StateSaved(StateSaved),
+    StorePruned(StorePruned),
 }
 
 impl From<DataCommand> for Command {

@@ -43,7 +43,7 @@ use crate::wire::options::further;
 /// 17. Receivers of notifications; tokens for metrics alone.
 /// 18. Canaries; deploys that are watched; a collector of logs and traces.
 /// 19. Rollbacks of whole projects; anonymous volumes and kept writable layers; granted mounts; origins of Compose projects.
-///     Standard input of tasks. The node timeout.
+///     Standard input of tasks. The node timeout. Sets of backups, their cancellation, and the status of the store.
 pub const LEVEL: u32 = 19;
 
 /// The first at which a node may say what it is known by in the mesh.
@@ -150,6 +150,9 @@ pub const MOUNT_ACCESS: u32 = 19;
 /// The first level at which the state has the origins of Compose projects.
 pub const ORIGINS: u32 = 19;
 
+/// The first level at which volumes are restored together, backups are cancelled, and the state is saved after each change.
+pub const BACKUP_SETS: u32 = 19;
+
 /// The first level at which the node timeout is a setting.
 const NODE_TIMEOUT: u32 = 19;
 
@@ -174,6 +177,12 @@ impl Command {
             Self::Notify(_) => MONITORING,
             Self::ResealValues(new) if !new.receivers.is_empty() => MONITORING,
             Self::CreateToken(new) if new.role == Role::Metrics => MONITORING,
+            Self::Data(
+                DataCommand::CancelBackup(_) | DataCommand::StateSaved(_) | DataCommand::StorePruned(_),
+            ) => BACKUP_SETS,
+            Self::Data(DataCommand::BeginTransfer(new)) if new.from().is_none() && new.volumes.len() > 1 => {
+                BACKUP_SETS
+            }
             Self::Data(DataCommand::Cloud(_)) => REMOTE_VOLUMES,
             Self::ResealValues(new) if new.provider.is_some() => REMOTE_VOLUMES,
             Self::Data(_) => TRANSFERS,
@@ -226,6 +235,10 @@ impl Command {
 
 /// Gives a project the defaults of its cluster's level, so that a config that uses nothing new can be deployed during an upgrade.
 pub fn apply_defaults(project: &mut ProjectSpec, level: u32) {
+    if level < BACKUP_SETS {
+        let policies = project.services.iter_mut().flat_map(|service| &mut service.backups);
+        policies.for_each(|policy| policy.all_volumes = false);
+    }
     if level >= APPLICATIONS {
         return;
     }
@@ -248,6 +261,7 @@ fn project_level(project: &ProjectSpec) -> u32 {
     highest([
         (REPLICA_DATA, any_container(ContainerSpec::has_anonymous_volumes)),
         (MOUNT_ACCESS, any_container(has_mount_access)),
+        (BACKUP_SETS, any_service(|spec| spec.backups.iter().any(|policy| policy.all_volumes))),
         (TRIALS, any_service(|spec| spec.update.canary > 0)),
         (REMOTE_VOLUMES, any_container(has_remote_volume)),
         (TRANSFERS, any_service(|spec| !spec.backups.is_empty())),

@@ -40,6 +40,8 @@ impl Cluster {
         seen.leftovers.clear();
         if let Some(store) = &mut seen.backup_store {
             store.sealed = Arc::default();
+            // They may name other projects' volumes and images.
+            store.status.saved = Default::default();
         }
         if let Some(provider) = &mut seen.provider {
             provider.sealed = Arc::default();

@@ -122,6 +122,7 @@ impl Cluster {
         let record = AuditRecord { id: self.next_audit, at: self.time, author, made: cut(made) };
         self.audit.push_back(record);
         self.next_audit += 1;
+        self.note_change_to_save();
         while self.audit.len() > limits::AUDIT_KEPT {
             self.audit.pop_front();
         }

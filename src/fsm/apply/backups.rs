@@ -2,9 +2,10 @@
 
 use mill_model::{ClusterKeyId, VolumeId};
 
-use crate::backup::{BackupFailure, BackupStatus, BackupStore, SavedBackup};
+use crate::backup::{BackupFailure, BackupStatus, BackupStore, SavedBackup, StateSaved, StorePruned};
 use crate::cluster::Cluster;
 use crate::command::{ApplyResult, CommandOutput};
+use crate::level::BACKUP_SETS;
 use crate::rejected::{DataRefusal, Rejected};
 
 impl Cluster {
@@ -14,6 +15,10 @@ impl Cluster {
             self.check_cluster_key(ClusterKeyId::of_sealed(&store.sealed))?;
         }
         let before = std::mem::replace(&mut self.backup_store, store);
+        // A backup of the state that is still running must not count for later changes.
+        if let Some((old, new)) = before.as_ref().zip(self.backup_store.as_mut()) {
+            new.status.changes = old.status.changes;
+        }
         let is_same =
             before.zip(self.backup_store.as_ref()).is_some_and(|(old, new)| old.location == new.location);
         for id in self.volumes.keys().cloned().collect::<Vec<_>>() {
@@ -32,11 +37,46 @@ impl Cluster {
         Ok(CommandOutput::Plain)
     }
 
+    pub(super) fn cancel_backup(&mut self, id: &VolumeId) -> ApplyResult {
+        let volume = self.volumes.get_mut(id).ok_or_else(|| Rejected::NoSuchVolume(id.clone()))?;
+        volume.backups.requested_at = None;
+        volume.backups.cancelled_at = Some(self.time);
+        Ok(CommandOutput::Plain)
+    }
+
+    /// Makes a backup of the state due.
+    pub(super) fn note_change_to_save(&mut self) {
+        if self.level >= BACKUP_SETS
+            && let Some(store) = &mut self.backup_store
+        {
+            store.status.changes += 1;
+        }
+    }
+
+    pub(super) fn state_saved(&mut self, saved: StateSaved) -> ApplyResult {
+        let status = &mut self.backup_store.as_mut().ok_or(DataRefusal::NoStore)?.status;
+        if saved.changes > status.changes {
+            return Err(DataRefusal::Overtaken.into());
+        }
+        status.saved = saved;
+        Ok(CommandOutput::Plain)
+    }
+
+    pub(super) fn store_pruned(&mut self, pruned: StorePruned) -> ApplyResult {
+        self.backup_store.as_mut().ok_or(DataRefusal::NoStore)?.status.pruned = pruned;
+        // The next backup of the state reports the damage that the prune has found or repaired.
+        self.note_change_to_save();
+        Ok(CommandOutput::Plain)
+    }
+
     pub(super) fn report_backup(
         &mut self,
         volume: Option<&VolumeId>,
         result: Result<SavedBackup, BackupFailure>,
     ) -> ApplyResult {
+        if volume.is_some() && result.is_ok() {
+            self.note_change_to_save();
+        }
         let status = match volume {
             Some(id) => self.volumes.get_mut(id).map(|volume| &mut volume.backups),
             None => self.backup_store.as_mut().map(|store| &mut store.state_backups),

@@ -118,6 +118,7 @@ impl Cluster {
             return Err(Rejected::DeployUnfinished(id));
         }
         let mut deploy = known.as_ref().clone();
+        self.note_change_to_save();
         let all_done = deploy.steps.values().all(|step| step.state == StepState::Done);
         let outcome = match (deploy.cancelled, all_done) {
             (_, true) => Outcome::Succeeded,

@@ -22,6 +22,9 @@ impl Cluster {
             DataCommand::SetStore(store) => self.set_store(store),
             DataCommand::RequestBackup(volume) => self.request_backup(&volume),
             DataCommand::ReportBackup { volume, result } => self.report_backup(volume.as_ref(), result),
+            DataCommand::CancelBackup(volume) => self.cancel_backup(&volume),
+            DataCommand::StateSaved(saved) => self.state_saved(saved),
+            DataCommand::StorePruned(pruned) => self.store_pruned(pruned),
         }
     }
 
@@ -170,6 +173,9 @@ impl Cluster {
             matches!(transfer.state, TransferState::Failed { .. } | TransferState::Cancelled { .. });
         for volume in transfer.volume_ids().filter(|_| is_given_up && transfer.makes_copies()) {
             self.leave_over(Leftover { volume, node: transfer.to, stamp: Some(transfer.id.stamp()) });
+        }
+        if !transfer.is_active() {
+            self.note_change_to_save();
         }
         self.transfers.insert(transfer.id, transfer);
         let ended = self.transfers.values().filter_map(|it| Some((it.ended_at()?, it.id)));

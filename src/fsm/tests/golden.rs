@@ -23,7 +23,7 @@ use mill_model::{
 use super::full_project::everything;
 use super::*;
 use crate::DataCommand;
-use crate::backup::{BackupFailure, BackupStore, SavedBackup};
+use crate::backup::{BackupFailure, BackupStore, SavedBackup, StateSaved, StorePruned};
 use crate::certificate::{
     AcmeAccount, ExternalKey, FinishedOrder, IssuedCertificate, OrderFailure, OwnCertificate,
 };
@@ -285,6 +285,8 @@ fn transfers_data(author: &mut Author) {
         sealed: [4; 40].into(),
         has_old_key: false,
         state_backups: Default::default(),
+        former_series: vec!["c-0".to_owned()],
+        status: Default::default(),
     };
     let (backup, bytes, at) = ("ab".repeat(32), Bytes(9), Timestamp(4));
     let (copied, pause) = (TransferStep::Copied(bytes), TransferStep::Pause);
@@ -321,6 +323,7 @@ fn transfers_data(author: &mut Author) {
         steps.into_iter().for_each(|step| author.writes(4, DataCommand::AdvanceTransfer(id, step).into()));
     }
     assert_eq!((author.cluster.volumes[&volume].node, author.cluster.leftovers.len()), (NodeId(2), 3));
+    let trouble = || Some("a file is missing".to_owned());
     let failure = BackupFailure { begun_at: at, ended_at: at, reason: "no room".to_owned() };
     for command in [
         DataCommand::ForgetLeftover(author.cluster.leftovers.get_min().unwrap().clone()),
@@ -331,7 +334,10 @@ fn transfers_data(author: &mut Author) {
             result: Ok(SavedBackup { id: backup, begun_at: at, bytes }),
         },
         DataCommand::ReportBackup { volume: None, result: Err(failure) },
+        DataCommand::CancelBackup(volume.clone()),
         DataCommand::RequestBackup(volume),
+        DataCommand::StateSaved(StateSaved { changes: 1, damage: trouble(), image_failure: trouble() }),
+        DataCommand::StorePruned(StorePruned { at, failure: trouble() }),
     ] {
         author.writes(4, command.into());
     }

@@ -3,6 +3,7 @@
 
 mod access;
 mod alloc;
+mod backup;
 mod certificate;
 mod cloud;
 mod command;

@@ -1,4 +1,4 @@
-//! Encodes and decodes transfers and backups of volumes.
+//! Encodes and decodes transfers of volumes, and the commands for transfers and backups.
 
 use mill_model::{Bytes, NodeId, TransferId};
 use mill_protos::v1 as pb;
@@ -9,8 +9,8 @@ use pb::transfer::Kind as Source;
 use pb::transfer_state::Kind as State;
 
 use super::Wire;
+use super::backup::{failure, saved, state_saved, store, store_pruned};
 use super::read::{Malformed, required, text, time};
-use crate::backup::{BackupFailure, BackupStatus, BackupStore, SavedBackup};
 use crate::command::DataCommand;
 use crate::transfer::{Leftover, Transfer, TransferKind, TransferState, TransferStep};
 
@@ -28,6 +28,9 @@ impl Wire for DataCommand {
             Self::Cloud(command) => Kind::Cloud(command.wire()),
             Self::SetStore(None) => Kind::RemoveStore(true),
             Self::RequestBackup(volume) => Kind::RequestBackup(volume.to_string()),
+            Self::CancelBackup(volume) => Kind::CancelBackup(volume.to_string()),
+            Self::StateSaved(saved) => Kind::StateSaved(saved.wire()),
+            Self::StorePruned(pruned) => Kind::StorePruned(pruned.wire()),
             Self::ReportBackup { volume, result } => Kind::ReportBackup(pb::ReportBackup {
                 volume: volume.as_ref().map(ToString::to_string),
                 result: Some(match result {
@@ -51,6 +54,9 @@ pub(super) fn command(message: pb::DataCommand) -> Result<DataCommand, Malformed
         Kind::Cloud(message) => DataCommand::Cloud(super::cloud::command(message)?),
         Kind::RemoveStore(_) => DataCommand::SetStore(None),
         Kind::RequestBackup(volume) => DataCommand::RequestBackup(text(&volume, "volume")?),
+        Kind::CancelBackup(volume) => DataCommand::CancelBackup(text(&volume, "volume")?),
+        Kind::StateSaved(message) => DataCommand::StateSaved(state_saved(message)),
+        Kind::StorePruned(message) => DataCommand::StorePruned(store_pruned(message)),
         Kind::ReportBackup(message) => DataCommand::ReportBackup {
             volume: message.volume.map(|volume| text(&volume, "volume")).transpose()?,
             result: match required(message.result, "result of a backup")? {
@@ -178,77 +184,4 @@ pub(super) fn leftover(message: &pb::Leftover) -> Result<Leftover, Malformed> {
         node: NodeId(message.node),
         stamp: message.stamp_ms.map(time),
     })
-}
-
-impl Wire for BackupStore {
-    type Message = pb::BackupStore;
-
-    fn wire(&self) -> pb::BackupStore {
-        pb::BackupStore {
-            location: self.location.clone(),
-            series: self.series.clone(),
-            sealed: self.sealed.to_vec(),
-            has_old_key: self.has_old_key,
-            state_backups: self.state_backups.wire(),
-        }
-    }
-}
-
-pub(super) fn store(message: pb::BackupStore) -> BackupStore {
-    let pb::BackupStore { location, series, sealed, has_old_key, state_backups } = message;
-    BackupStore { location, series, sealed: sealed.into(), has_old_key, state_backups: status(state_backups) }
-}
-
-impl Wire for BackupStatus {
-    /// `None` as long as there was no backup: binaries below level 15 don't know the message.
-    type Message = Option<pb::BackupStatus>;
-
-    fn wire(&self) -> Option<pb::BackupStatus> {
-        (*self != Self::default()).then(|| pb::BackupStatus {
-            requested_at_ms: self.requested_at.map(|at| at.0),
-            last: self.last.as_ref().map(Wire::wire),
-            failure: self.failure.as_ref().map(Wire::wire),
-        })
-    }
-}
-
-pub(super) fn status(message: Option<pb::BackupStatus>) -> BackupStatus {
-    let message = message.unwrap_or_default();
-    BackupStatus {
-        requested_at: message.requested_at_ms.map(time),
-        last: message.last.map(saved),
-        failure: message.failure.map(failure),
-    }
-}
-
-impl Wire for SavedBackup {
-    type Message = pb::SavedBackup;
-
-    fn wire(&self) -> pb::SavedBackup {
-        pb::SavedBackup { id: self.id.clone(), begun_at_ms: self.begun_at.0, bytes: self.bytes.0 }
-    }
-}
-
-fn saved(message: pb::SavedBackup) -> SavedBackup {
-    SavedBackup { id: message.id, begun_at: time(message.begun_at_ms), bytes: Bytes(message.bytes) }
-}
-
-impl Wire for BackupFailure {
-    type Message = pb::BackupFailure;
-
-    fn wire(&self) -> pb::BackupFailure {
-        pb::BackupFailure {
-            begun_at_ms: self.begun_at.0,
-            ended_at_ms: self.ended_at.0,
-            reason: self.reason.clone(),
-        }
-    }
-}
-
-fn failure(message: pb::BackupFailure) -> BackupFailure {
-    BackupFailure {
-        begun_at: time(message.begun_at_ms),
-        ended_at: time(message.ended_at_ms),
-        reason: message.reason,
-    }
 }

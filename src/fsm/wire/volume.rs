@@ -5,7 +5,7 @@ use mill_model::{Bytes, NodeId, VolumeId};
 use mill_protos::v1 as pb;
 
 use super::read::{Malformed, text, time};
-use super::{Wire, cloud, transfer};
+use super::{Wire, backup, cloud};
 use crate::anonymous::VolumeOwner;
 use crate::command::Command;
 use crate::volume::Volume;
@@ -40,7 +40,7 @@ pub(super) fn read(message: &pb::Volume) -> Result<(VolumeId, Volume), Malformed
         is_deleted: message.is_deleted,
         is_stamped: message.is_stamped,
         copied_at: message.copied_at_ms.map(time),
-        backups: transfer::status(message.backups.clone()),
+        backups: backup::status(message.backups.clone()),
         disk: message.disk.clone().map(cloud::disk).transpose()?,
         owner: message.owner.as_ref().map(owner).transpose()?,
     };
@@ -64,12 +64,20 @@ impl Wire for BackupPolicy {
     type Message = pb::BackupPolicy;
 
     fn wire(&self) -> pb::BackupPolicy {
-        let Self { volume, schedule, time_zone, keep, before, pause } = self.clone();
-        pb::BackupPolicy { volume: volume.to_string(), schedule, time_zone, keep, before, pause }
+        let Self { volume, schedule, time_zone, keep, before, pause, all_volumes } = self.clone();
+        pb::BackupPolicy { volume: volume.to_string(), schedule, time_zone, keep, before, pause, all_volumes }
     }
 }
 
 pub(super) fn read_policy(message: pb::BackupPolicy) -> Result<BackupPolicy, Malformed> {
-    let pb::BackupPolicy { volume, schedule, time_zone, keep, before, pause } = message;
-    Ok(BackupPolicy { volume: text(&volume, "volume")?, schedule, time_zone, keep, before, pause })
+    let pb::BackupPolicy { volume, schedule, time_zone, keep, before, pause, all_volumes } = message;
+    Ok(BackupPolicy {
+        volume: text(&volume, "volume")?,
+        schedule,
+        time_zone,
+        keep,
+        before,
+        pause,
+        all_volumes,
+    })
 }

@@ -1,0 +1,138 @@
+//! Encodes and decodes the backup store and the outcomes of backups.
+
+use mill_model::Bytes;
+use mill_protos::v1 as pb;
+
+use super::Wire;
+use super::read::time;
+use crate::backup::{
+    BackupFailure, BackupStatus, BackupStore, SavedBackup, StateSaved, StorePruned, StoreStatus,
+};
+
+impl Wire for BackupStore {
+    type Message = pb::BackupStore;
+
+    fn wire(&self) -> pb::BackupStore {
+        pb::BackupStore {
+            location: self.location.clone(),
+            series: self.series.clone(),
+            sealed: self.sealed.to_vec(),
+            has_old_key: self.has_old_key,
+            state_backups: self.state_backups.wire(),
+            former_series: self.former_series.clone(),
+            status: self.status.wire(),
+        }
+    }
+}
+
+pub(super) fn store(message: pb::BackupStore) -> BackupStore {
+    let progress = message.status.unwrap_or_default();
+    BackupStore {
+        location: message.location,
+        series: message.series,
+        sealed: message.sealed.into(),
+        has_old_key: message.has_old_key,
+        state_backups: status(message.state_backups),
+        former_series: message.former_series,
+        status: StoreStatus {
+            changes: progress.changes,
+            saved: state_saved(progress.saved.unwrap_or_default()),
+            pruned: store_pruned(progress.pruned.unwrap_or_default()),
+        },
+    }
+}
+
+impl Wire for StoreStatus {
+    /// `None` while it is empty: binaries below level 19 don't know the message.
+    type Message = Option<pb::StoreStatus>;
+
+    fn wire(&self) -> Option<pb::StoreStatus> {
+        (*self != Self::default()).then(|| pb::StoreStatus {
+            changes: self.changes,
+            saved: Some(self.saved.wire()),
+            pruned: Some(self.pruned.wire()),
+        })
+    }
+}
+
+impl Wire for StateSaved {
+    type Message = pb::StateSaved;
+
+    fn wire(&self) -> pb::StateSaved {
+        let Self { changes, damage, image_failure } = self.clone();
+        pb::StateSaved { changes, damage, image_failure }
+    }
+}
+
+pub(super) fn state_saved(message: pb::StateSaved) -> StateSaved {
+    let pb::StateSaved { changes, damage, image_failure } = message;
+    StateSaved { changes, damage, image_failure }
+}
+
+impl Wire for StorePruned {
+    type Message = pb::StorePruned;
+
+    fn wire(&self) -> pb::StorePruned {
+        pb::StorePruned { at_ms: self.at.0, failure: self.failure.clone() }
+    }
+}
+
+pub(super) fn store_pruned(message: pb::StorePruned) -> StorePruned {
+    StorePruned { at: time(message.at_ms), failure: message.failure }
+}
+
+impl Wire for BackupStatus {
+    /// `None` as long as there was no backup: binaries below level 15 don't know the message.
+    type Message = Option<pb::BackupStatus>;
+
+    fn wire(&self) -> Option<pb::BackupStatus> {
+        (*self != Self::default()).then(|| pb::BackupStatus {
+            requested_at_ms: self.requested_at.map(|at| at.0),
+            last: self.last.as_ref().map(Wire::wire),
+            failure: self.failure.as_ref().map(Wire::wire),
+            cancelled_at_ms: self.cancelled_at.map(|at| at.0),
+        })
+    }
+}
+
+pub(super) fn status(message: Option<pb::BackupStatus>) -> BackupStatus {
+    let message = message.unwrap_or_default();
+    BackupStatus {
+        requested_at: message.requested_at_ms.map(time),
+        last: message.last.map(saved),
+        failure: message.failure.map(failure),
+        cancelled_at: message.cancelled_at_ms.map(time),
+    }
+}
+
+impl Wire for SavedBackup {
+    type Message = pb::SavedBackup;
+
+    fn wire(&self) -> pb::SavedBackup {
+        pb::SavedBackup { id: self.id.clone(), begun_at_ms: self.begun_at.0, bytes: self.bytes.0 }
+    }
+}
+
+pub(super) fn saved(message: pb::SavedBackup) -> SavedBackup {
+    SavedBackup { id: message.id, begun_at: time(message.begun_at_ms), bytes: Bytes(message.bytes) }
+}
+
+impl Wire for BackupFailure {
+    type Message = pb::BackupFailure;
+
+    fn wire(&self) -> pb::BackupFailure {
+        pb::BackupFailure {
+            begun_at_ms: self.begun_at.0,
+            ended_at_ms: self.ended_at.0,
+            reason: self.reason.clone(),
+        }
+    }
+}
+
+pub(super) fn failure(message: pb::BackupFailure) -> BackupFailure {
+    BackupFailure {
+        begun_at: time(message.begun_at_ms),
+        ended_at: time(message.ended_at_ms),
+        reason: message.reason,
+    }
+}
