@@ -17,6 +17,9 @@ use crate::backups;
 const MEANWHILE: [(&str, Ipv4Addr); 2] =
     [("restored", Ipv4Addr::new(192, 0, 2, 1)), ("restored-too", Ipv4Addr::new(192, 0, 2, 2))];
 
+/// Restores in a row whose series a cluster remembers. The backups of older ones count as foreign.
+const FORMER_SERIES_MAX: usize = 16;
+
 /// Error of moving a state.
 #[derive(Debug, Error)]
 pub enum MoveError {
@@ -63,7 +66,11 @@ pub fn move_to(mut cluster: Cluster, new: Admission, now: Timestamp) -> Result<(
     // The original may still run, and this cluster would take its cloud volumes away.
     cluster.provider = None;
     if let Some(store) = &mut cluster.backup_store {
-        store.series = backups::series(&cluster.id, now);
+        let former = std::mem::replace(&mut store.series, backups::series(&cluster.id, now));
+        store.former_series.insert(0, former);
+        store.former_series.truncate(FORMER_SERIES_MAX);
+        // Two prunes must not run at once, and the original may be at one.
+        store.status.pruned.at = now;
     }
     Ok((cluster, id))
 }

@@ -6,6 +6,7 @@
 pub mod access;
 pub mod advice;
 pub mod alloc;
+pub mod backup;
 pub mod basic_auth;
 pub mod cloud;
 pub mod compose;

@@ -363,8 +363,6 @@ pub struct Timings {
     pub store_stalled_after: Duration,
     /// Time for an answer of the backup store for which a client waits. The client's own deadline is longer.
     pub store_question_deadline: Duration,
-    /// Pauses before a request to the backup store is repeated.
-    pub store_retries: [Duration; 3],
     /// Duration of a pass after which a copy counts as close to its original.
     pub quick_pass: Duration,
     /// Pause between passes of a copy that waits for its writers to stop, and before a broken transfer goes on.

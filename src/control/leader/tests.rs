@@ -1,5 +1,6 @@
 //! Tests the leader's decisions in a small simulated cluster.
 
+mod backups;
 mod handover;
 mod losses;
 mod outages;

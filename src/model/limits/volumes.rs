@@ -39,9 +39,6 @@ pub const ARCHIVE_HEADER_BYTES_MAX: u64 = 1 << 20;
 /// Backups that a schedule may keep: hourly ones of a year.
 pub const BACKUPS_KEPT_MAX: u32 = 10_000;
 
-/// Backups of the cluster's state in the store: those of two days.
-pub const STATE_BACKUPS_KEPT: u32 = 48;
-
 /// Characters of the reason for a failed transfer or backup in the state: a few lines of a program's output.
 pub const VOLUME_REASON_CHARS_MAX: usize = 600;
 

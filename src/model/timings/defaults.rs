@@ -159,7 +159,6 @@ impl Default for Timings {
             prune_every: secs(24 * 3600),
             store_stalled_after: secs(600),
             store_question_deadline: secs(14),
-            store_retries: [1, 2, 4].map(secs),
             quick_pass: secs(1),
             transfer_rest: secs(5),
             disk_failover_after: secs(30),

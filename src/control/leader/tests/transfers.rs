@@ -1,17 +1,15 @@
-//! Tests the moves of volumes off drained nodes, the pauses of transfers, and the times of backups.
+//! Tests the moves of volumes off drained nodes, and the pauses of transfers.
 
 use std::time::Duration;
 
-use mill_fsm::backup::{BackupFailure, BackupStore, SavedBackup};
 use mill_fsm::transfer::{Transfer, TransferKind, TransferState, TransferStep};
 use mill_fsm::{DataCommand, DataRefusal, Rejected};
 use mill_model::VolumeId;
-use mill_model::spec::{BackupPolicy, Place};
+use mill_model::spec::Place;
 
 use super::super::transfers::{due_moves, new_transfer};
 use super::volumes::{deploy, mounting, three_nodes};
 use super::*;
-use crate::backups::{due, troubles};
 use crate::prefetch::PrefetchState;
 
 fn id() -> VolumeId {
@@ -129,59 +127,4 @@ fn restore_for_a_lost_node_fails_if_the_machine_returns_with_the_data() {
     assert_eq!(world.apply(Command::ResetVolume(id())), Err(DataRefusal::InTransfer(id()).into()));
     world.apply(Command::AdoptVolume { id: id(), node: NodeId(3) }).unwrap();
     assert!(matches!(world.cluster.transfers[&restore.id].state, TransferState::Failed { .. }));
-}
-
-#[test]
-fn backup_is_due_by_its_last_success_and_reported_when_it_fails_or_is_late() {
-    let (mut world, timings, hour) =
-        (three_nodes(), Timings::default(), |hour: u64| Timestamp(hour * 3_600_000));
-    let plain = mounting("a", &["x"], false);
-    deploy(&mut world, vec![plain.clone()]);
-    let (before, schedule) = (world.healthy("shop/a"), "0 3 * * *".to_owned());
-    let backups = vec![BackupPolicy {
-        volume: id().name,
-        schedule,
-        time_zone: None,
-        keep: 2,
-        before: None,
-        pause: true,
-    }];
-    let deployed =
-        world.begin(&project("shop", vec![ServiceSpec { backups, ..plain }], vec![]), DeployKind::Deploy);
-    world.settle("shop/a");
-    assert_eq!(
-        (world.outcome(deployed), world.healthy("shop/a")),
-        (Outcome::Succeeded, before),
-        "nothing is restarted for it"
-    );
-    let look = |world: &World, at| {
-        (
-            due(&world.cluster, &id(), &world.cluster.volumes[&id()], &timings),
-            troubles(&world.cluster, hour(at), &timings)
-                .into_iter()
-                .map(|(_, text)| text)
-                .collect::<String>(),
-        )
-    };
-    assert!(matches!(look(&world, 1), (None, trouble) if trouble.contains("has no store")));
-    let store = BackupStore {
-        location: "/b".into(),
-        series: "c".into(),
-        sealed: [1].into(),
-        has_old_key: false,
-        state_backups: Default::default(),
-    };
-    world.apply(DataCommand::SetStore(Some(store)).into()).unwrap();
-    assert_eq!(look(&world, 4), (Some(hour(3)), String::new()));
-    assert!(look(&world, 5).1.contains("node-1 hasn't saved it yet"));
-    let report = |world: &mut World, result| {
-        world.apply(DataCommand::ReportBackup { volume: Some(id()), result }.into()).unwrap();
-    };
-    report(
-        &mut world,
-        Err(BackupFailure { begun_at: hour(3), ended_at: hour(4), reason: "no room".to_owned() }),
-    );
-    assert_eq!(look(&world, 4), (Some(hour(4).after(timings.backup_retry)), "shop/x: no room".to_owned()));
-    report(&mut world, Ok(SavedBackup { id: "ab".to_owned(), begun_at: hour(80), bytes: Bytes(1) }));
-    assert_eq!(look(&world, 80), (Some(hour(99)), String::new()));
 }

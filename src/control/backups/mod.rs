@@ -1,0 +1,163 @@
+//! Says when backups are due, and which have failed or are missing.
+//!
+//! The next time follows from the last backup that succeeded. So a node that was off makes up for many missed times with one
+//! backup, and a volume that gets a schedule gets its first backup at once if it is older than one period.
+
+mod history;
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use mill_fsm::Cluster;
+use mill_fsm::backup::{BackupFailure, BackupStatus, BackupStore};
+use mill_fsm::level::BACKUP_SETS;
+use mill_fsm::volume::Volume;
+use mill_model::schedule::{Schedule, time_zone};
+use mill_model::text::short_id;
+use mill_model::{Timestamp, Timings, VolumeId};
+
+pub use history::History;
+
+use crate::leader::DownNodes;
+
+/// Minimum time between two backups of the state, so that a burst of changes is saved once.
+const STATE_INTERVAL_MIN: Duration = Duration::from_secs(2);
+
+/// Bytes of state that extend that time by a millisecond. A cluster that never stops changing then writes under 9 GB a day.
+const STATE_BYTES_PER_MILLISECOND: u64 = 100;
+
+/// Time for which a prune leaves new and newly unused data alone. It is an hour less than the interval between prunes, so
+/// the next prune deletes what the last one has marked.
+const PRUNE_GRACE: Duration = Duration::from_secs(23 * 60 * 60);
+
+/// The subject of a problem with backups.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Trouble {
+    Volume(VolumeId),
+    State,
+    Images,
+    Damage,
+    Prune,
+}
+
+/// A name under which a cluster saves in a store. A restored cluster gets a new one: its original may still run, and neither
+/// must remove the other's backups.
+pub fn series(cluster: &str, now: Timestamp) -> String {
+    format!("{}-{}", short_id(cluster), now.0 / 1000)
+}
+
+/// The first scheduled time of a volume that has had no backup. It is past if the backup is late.
+pub fn scheduled(cluster: &Cluster, id: &VolumeId, volume: &Volume) -> Option<Timestamp> {
+    let (_, policy) = cluster.backup_policy(id).filter(|_| !volume.is_deleted)?;
+    let since = volume.backups.last.as_ref().map_or(volume.created_at, |last| last.begun_at);
+    let since = since.max(volume.backups.cancelled_at.unwrap_or_default());
+    policy.schedule.parse::<Schedule>().ok()?.next_after(since, time_zone(policy.time_zone.as_deref())?)
+}
+
+/// The time at which a volume's node should begin its next backup.
+pub fn due(cluster: &Cluster, id: &VolumeId, volume: &Volume, timings: &Timings) -> Option<Timestamp> {
+    cluster
+        .backup_store
+        .as_ref()
+        .filter(|_| !volume.is_deleted && cluster.blocking_transfer(id).is_none())?;
+    volume
+        .backups
+        .requested_at
+        .or_else(|| Some(after_rest(scheduled(cluster, id, volume)?, &volume.backups, timings)))
+}
+
+/// Returns true if a volume's backup was requested, if its scheduled time has come, or if a failed one will be repeated.
+pub fn is_wanted(cluster: &Cluster, id: &VolumeId, now: Timestamp) -> bool {
+    let Some(volume) = cluster.volumes.get(id) else { return false };
+    let is_due = |at| at <= now || open_failure(&volume.backups).is_some();
+    volume.backups.requested_at.is_some() || scheduled(cluster, id, volume).is_some_and(is_due)
+}
+
+/// Returns the volumes that are saved at the same instant as this one, which is among them.
+pub fn set_of(cluster: &Cluster, id: &VolumeId) -> BTreeSet<VolumeId> {
+    let policy = |id: &VolumeId| cluster.backup_policy(id).map(|(_, policy)| policy);
+    let pauses = |id: &VolumeId| policy(id).is_none_or(|policy| policy.pause);
+    let Some(node) = cluster.volumes.get(id).map(|volume| volume.node).filter(|_| pauses(id)) else {
+        return [id.clone()].into();
+    };
+    let is_beside =
+        |id: &VolumeId| cluster.volumes.get(id).is_some_and(|it| it.node == node && !it.is_deleted);
+    let mut set: BTreeSet<VolumeId> =
+        cluster.volumes_written_with(id).iter().map(|name| VolumeId::new(&id.project, name)).collect();
+    set.retain(|other| other == id || is_beside(other) && pauses(other));
+    if policy(id).is_some() && !set.iter().filter_map(policy).any(|policy| policy.all_volumes) {
+        set.retain(|other| policy(other).is_some());
+    }
+    set
+}
+
+/// The time at which the leader should save the cluster's state. Backups of volumes wait for that, so a clock that was set back
+/// makes it due at once.
+pub fn state_due(cluster: &Cluster, now: Timestamp, timings: &Timings) -> Option<Timestamp> {
+    let BackupStore { state_backups, status, .. } = cluster.backup_store.as_ref()?;
+    let next = state_backups.last.as_ref().filter(|last| last.begun_at <= now).map_or(Timestamp(0), |last| {
+        let interval = if status.changes > status.saved.changes {
+            STATE_INTERVAL_MIN + Duration::from_millis(last.bytes.0 / STATE_BYTES_PER_MILLISECOND)
+        } else if status.saved.image_failure.is_some() {
+            timings.backup_retry
+        } else {
+            timings.state_backup_every
+        };
+        last.begun_at.after(interval.min(timings.state_backup_every))
+    });
+    Some(after_rest(next, state_backups, timings))
+}
+
+/// The time at which the leader should prune the store. It doesn't during an upgrade, because older nodes don't check their backups.
+pub fn prune_due(cluster: &Cluster, timings: &Timings) -> Option<Timestamp> {
+    let store = cluster.backup_store.as_ref().filter(|_| cluster.level >= BACKUP_SETS)?;
+    Some(store.status.pruned.at.after(timings.prune_every))
+}
+
+/// Returns the time for which a prune must keep unused data. It covers every backup that may be running.
+pub fn prune_grace(cluster: &Cluster, down: &DownNodes, now: Timestamp, timings: &Timings) -> Duration {
+    let is_up = |volume: &Volume| cluster.nodes.contains_key(&volume.node) && !down.contains(&volume.node);
+    let earliest_start = |(id, volume): (&VolumeId, &Volume)| {
+        due(cluster, id, volume, timings).filter(|_| is_up(volume))?;
+        let status = &volume.backups;
+        let first = scheduled(cluster, id, volume).into_iter().chain(status.requested_at).min();
+        open_failure(status).map(|failure| failure.ended_at).or(first)
+    };
+    PRUNE_GRACE + now.since(cluster.volumes.iter().filter_map(earliest_start).min().unwrap_or(now))
+}
+
+/// A failed backup is repeated after a pause, whatever its schedule says.
+fn after_rest(due: Timestamp, status: &BackupStatus, timings: &Timings) -> Timestamp {
+    open_failure(status).map_or(due, |failure| failure.ended_at.after(timings.backup_retry))
+}
+
+/// The latest failure, unless its retry was cancelled.
+fn open_failure(status: &BackupStatus) -> Option<&BackupFailure> {
+    status.failure.as_ref().filter(|failure| Some(failure.ended_at) > status.cancelled_at)
+}
+
+/// Describes each scheduled backup that has failed or is late, and each problem with the store.
+pub fn troubles(cluster: &Cluster, now: Timestamp, timings: &Timings) -> Vec<(Trouble, String)> {
+    let of_volume = |(id, volume): (&VolumeId, &Volume)| {
+        let due = scheduled(cluster, id, volume)?;
+        let trouble = match &volume.backups.failure {
+            _ if cluster.backup_store.is_none() => {
+                Some(format!("{id} has a schedule, but the cluster has no store: `mill backup store set`"))
+            }
+            Some(failure) => Some(format!("{id}: {}", failure.reason)),
+            None => (due.after(timings.backup_overdue_after) <= now)
+                .then(|| format!("{id} was due at {due}, and {} hasn't saved it yet", volume.node_name)),
+        };
+        Some((Trouble::Volume(id.clone()), trouble?))
+    };
+    let mut all: Vec<(Trouble, String)> = cluster.volumes.iter().filter_map(of_volume).collect();
+    if let Some(BackupStore { state_backups, status, .. }) = &cluster.backup_store {
+        let state = state_backups.failure.as_ref().map(|it| format!("the cluster's state: {}", it.reason));
+        all.extend(state.map(|text| (Trouble::State, text)));
+        all.extend(status.saved.image_failure.clone().map(|text| (Trouble::Images, text)));
+        all.extend(status.saved.damage.clone().map(|text| (Trouble::Damage, text)));
+        let prune = status.pruned.failure.as_ref().map(|reason| format!("it can't be pruned: {reason}"));
+        all.extend(prune.map(|text| (Trouble::Prune, text)));
+    }
+    all
+}

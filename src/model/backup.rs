@@ -1,0 +1,66 @@
+//! Describes the snapshots in a backup store.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use crate::names::VolumeName;
+use crate::{Bytes, Digest, Timestamp, VolumeId, Workload};
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Snapshot {
+    /// 64 hexadecimal digits.
+    pub id: String,
+    /// The name under which its cluster saves.
+    pub series: String,
+    pub subject: Subject,
+    pub at: Timestamp,
+    /// Sum of the sizes of its files.
+    pub bytes: Bytes,
+}
+
+/// The data that a snapshot holds.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Subject {
+    /// The cluster state, with the digests of the pushed images that its projects run.
+    State {
+        images: BTreeSet<Digest>,
+    },
+    Volume(SavedVolume),
+    /// The blobs of a pushed image.
+    Image {
+        repository: Workload,
+        digest: Digest,
+    },
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SavedVolume {
+    pub id: VolumeId,
+    pub size: Option<Bytes>,
+    /// Distinguishes volumes that had the same name. `None` in snapshots of version 0.1.
+    pub created_at: Option<Timestamp>,
+    /// The project's other volumes that were saved at the same instant. Their snapshots and this one form a *set*.
+    pub with: BTreeSet<VolumeName>,
+    /// True if it was saved only because another volume of the set was due.
+    pub is_companion: bool,
+}
+
+impl Snapshot {
+    pub const fn volume(&self) -> Option<&SavedVolume> {
+        match &self.subject {
+            Subject::Volume(volume) => Some(volume),
+            Subject::State { .. } | Subject::Image { .. } => None,
+        }
+    }
+
+    pub const fn is_state(&self) -> bool {
+        matches!(self.subject, Subject::State { .. })
+    }
+}
+
+/// Finds a snapshot by the beginning of its id. `None` if none or several have it.
+pub fn find<'a>(all: &'a [Snapshot], id: &str) -> Option<&'a Snapshot> {
+    let mut found = all.iter().filter(|snapshot| !id.is_empty() && snapshot.id.starts_with(id));
+    found.next().filter(|_| found.next().is_none())
+}
