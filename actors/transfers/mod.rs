@@ -40,5 +40,10 @@ impl TransferProgress {
 pub(crate) fn new_copy(cluster: &Cluster, transfer: &Transfer, id: &VolumeId) -> NewCopy {
     let present = cluster.volumes.get(id).filter(|volume| volume.node == transfer.to);
     let size = transfer.volumes.get(&id.name).copied().flatten();
-    NewCopy { stamp: transfer.id.stamp(), size, replaces: present.map(mill_fsm::volume::Volume::stamp) }
+    NewCopy {
+        stamp: transfer.id.stamp(),
+        size,
+        replaces: present.map(mill_fsm::volume::Volume::stamp),
+        is_dense: false,
+    }
 }

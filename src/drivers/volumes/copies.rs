@@ -3,7 +3,7 @@
 //! - `VOLUME.incoming-STAMP` is filled by a transfer.
 //! - `VOLUME.retired-STAMP` was the volume until one.
 //! - `VOLUME.replaced-TIME` is a retired copy that is kept for a day ([`replaced`]).
-//! - `VOLUME.snapshot-…` is read by a backup, and has the files directly.
+//! - `VOLUME.snapshot-…` is read by a backup.
 //!
 //! # Why
 //! An incoming copy takes the volume's place by three steps, each of which may be repeated: the old data leaves, the stamp is
@@ -30,8 +30,14 @@ const SNAPSHOT: &str = "snapshot-";
 pub struct SnapshotDirectory(pub(super) PathBuf);
 
 impl SnapshotDirectory {
-    pub fn path(&self) -> &Path {
-        &self.0
+    /// The place for the copy of the files. It doesn't exist yet.
+    pub fn files(&self) -> PathBuf {
+        self.0.join("data")
+    }
+
+    /// The place for their [`crate::tree::ChangeTimes`].
+    pub fn change_times(&self) -> PathBuf {
+        self.0.join("change-times")
     }
 }
 

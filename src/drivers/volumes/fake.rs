@@ -248,6 +248,10 @@ impl Volumes for FakeVolumes {
         self.directory(id, Some(copy.stamp), copy.size)
     }
 
+    async fn check_room_for_copy(&self, _: &VolumeId, _: Option<Bytes>, _: Bytes) -> Result<(), VolumeError> {
+        Ok(())
+    }
+
     async fn discard(&self, id: &VolumeId, stamp: Option<Timestamp>) -> Result<(), VolumeError> {
         self.copies().remove(&(id.clone(), stamp));
         Ok(())

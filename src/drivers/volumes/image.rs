@@ -30,6 +30,9 @@ use crate::{error_chain, files, host};
 /// After an error the kernel stops writing, so that the damage doesn't spread.
 const MOUNT_OPTIONS: &str = "loop,nodev,nosuid,errors=remount-ro";
 
+/// The layout that mke2fs gives to file systems below 512 MB, with the smallest of their journals.
+const DENSE_OPTIONS: [&str; 6] = ["-b", "1024", "-i", "4096", "-J", "size=1"];
+
 /// The image that is mounted at a directory, and lies beside it.
 #[derive(Debug, Clone)]
 pub(super) struct Image {
@@ -51,7 +54,7 @@ impl Image {
         self.file.try_exists().map_err(system("look at", &self.file))
     }
 
-    pub(super) async fn create(&self, size: Bytes) -> Result<(), VolumeError> {
+    pub(super) async fn create(&self, size: Bytes, is_dense: bool) -> Result<(), VolumeError> {
         let least = Bytes(limits::SCRATCH_BYTES_MIN);
         if size < least {
             return Err(VolumeError::TooSmall { size, least });
@@ -66,7 +69,9 @@ impl Image {
         let made = async {
             reserve(&fresh, size)?;
             // No blocks are kept for root. Discarding would give the reserved room back.
-            run("mkfs.ext4", &["-q", "-F", "-m", "0", "-E", "nodiscard"], &[&fresh]).await
+            let mut options = vec!["-q", "-F", "-m", "0", "-E", "nodiscard"];
+            options.extend(DENSE_OPTIONS.iter().filter(|_| is_dense));
+            run("mkfs.ext4", &options, &[&fresh]).await
         };
         made.await.inspect_err(|_| drop(std::fs::remove_file(&fresh)))?;
         file.sync_all().map_err(system("write", &fresh))?;
@@ -154,6 +159,24 @@ impl Image {
             Ok(file) if files::disk_bytes(&file) < file.len() => reserve(&self.file, Bytes(file.len())),
             _ => Ok(()),
         }
+    }
+
+    /// Gives the free blocks of the mounted file system back to the node's disk.
+    pub(super) async fn trim(&self) -> Result<(), VolumeError> {
+        // Blocks of deleted files are free once the journal is committed.
+        run("sync", &["--file-system"], &[&self.point]).await?;
+        // ext4 skips the groups that it has trimmed before, unless the minimum has fallen since (`ext4_trim_all_free`).
+        for minimum in ["1M", "0"] {
+            run("fstrim", &["--minimum", minimum], &[&self.point]).await?;
+        }
+        Ok(())
+    }
+
+    /// The space that [`Self::trim`] would give back. If it isn't mounted, that may be all of it.
+    pub(super) fn spare_bytes(&self) -> u64 {
+        let Ok(file) = std::fs::metadata(&self.file) else { return 0 };
+        let used = self.usage(None).free.map_or(0, |free| file.len().saturating_sub(free.0));
+        files::disk_bytes(&file).saturating_sub(used)
     }
 
     fn length(&self) -> Result<Bytes, VolumeError> {

@@ -13,6 +13,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use mill_model::names::VolumeName;
+use mill_model::text::space;
 use mill_model::{AllocId, Bytes, Timestamp, VolumeId};
 use thiserror::Error;
 
@@ -145,6 +146,14 @@ pub trait Volumes: Clone + Send + Sync + 'static {
         copy: NewCopy,
     ) -> impl Future<Output = Result<PathBuf, VolumeError>> + Send;
 
+    /// Checks that [`Self::stage`] would find room for a copy of this size with so much data, beside the present data.
+    fn check_room_for_copy(
+        &self,
+        volume: &VolumeId,
+        size: Option<Bytes>,
+        data: Bytes,
+    ) -> impl Future<Output = Result<(), VolumeError>> + Send;
+
     /// Removes the copy of a volume that has this stamp. Succeeds if there is none.
     fn discard(
         &self,
@@ -221,6 +230,9 @@ pub struct NewCopy {
     pub size: Option<Bytes>,
     /// The stamp of the volume's present data, if that is on this node. Other data in its place is foreign.
     pub replaces: Option<Option<Timestamp>>,
+    /// True if its file system gets the small blocks and many inodes of a small volume. One that was enlarged still has them, and
+    /// holds more files than a new one of its size.
+    pub is_dense: bool,
 }
 
 /// A volume that stays mounted while this value lives. The caller keeps it until its container has a mount of its own.
@@ -306,6 +318,11 @@ pub enum VolumeError {
         "the node's disk has no room for a copy of its {used}: it can give {room}. `pause=#false` needs none"
     )]
     NoRoomForSnapshot { used: String, room: String },
+    #[error(
+        "the disk has too little space for the new data beside the present data: it needs {}, and can give {}. Free some space, or stop the volume's services and discard its data with `mill volume reset {volume}` first",
+        space(.needed.0), space(.room.0)
+    )]
+    NoRoomForCopy { volume: VolumeId, needed: Bytes, room: Bytes },
     /// The size asked for can't hold a file system.
     #[error("a volume of {size} is too small: at least {least}")]
     TooSmall {

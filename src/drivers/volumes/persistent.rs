@@ -14,7 +14,9 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use mill_model::volume::reservable;
 use mill_model::{Bytes, Timestamp, Timings, VolumeId};
+use tracing::warn;
 
 use super::disk::{self, DiskPoint};
 use super::image::{Image, sync_parent};
@@ -23,7 +25,7 @@ use super::{
     copies, replaced, stamp, system,
 };
 use crate::files::{self, Measurement};
-use crate::mounts;
+use crate::{error_chain, host, mounts};
 
 /// Persistent volumes below one directory, which nothing else uses.
 #[derive(Debug, Clone)]
@@ -163,19 +165,48 @@ impl Volumes for LocalVolumes {
 
     async fn stage(&self, id: &VolumeId, copy: NewCopy) -> Result<PathBuf, VolumeError> {
         let volume = self.volume(id);
+        let id = id.clone();
         let stage = async move {
-            let _turn = volume.turn.lock().await;
+            let turn = volume.turn.lock().await;
             let data = volume.off_thread(move |point| copies::stage(point, copy)).await?;
             let image = Image::at(&data);
-            if let Some(size) = copy.size.filter(|_| !volume.is_on_disk()) {
-                if !image.exists()? {
-                    image.create(size).await?;
-                }
-                image.mount(None, false, &volume.timings).await?;
+            let Some(size) = copy.size.filter(|_| !volume.is_on_disk()) else { return Ok(data) };
+            let mut created = if image.exists()? { Ok(()) } else { image.create(size, copy.is_dense).await };
+            if let (Err(VolumeError::NoRoom { .. }), Some(stamp)) = (&created, copy.replaces) {
+                volume.give_back_free_space(&turn, stamp).await;
+                created = image.create(size, copy.is_dense).await.map_err(|error| match error {
+                    VolumeError::NoRoom { size, room } => {
+                        VolumeError::NoRoomForCopy { volume: id, needed: size, room }
+                    }
+                    other => other,
+                });
             }
+            created?;
+            image.mount(None, false, &volume.timings).await?;
             Ok(data)
         };
         self.detached(stage).await
+    }
+
+    async fn check_room_for_copy(
+        &self,
+        id: &VolumeId,
+        size: Option<Bytes>,
+        data: Bytes,
+    ) -> Result<(), VolumeError> {
+        let volume = self.volume(id);
+        let needed = size.filter(|_| !volume.is_on_disk()).unwrap_or(data);
+        let measure = move |point: &Path| {
+            let disk = point.parent().and_then(host::disk);
+            let spare = if size.is_some() { Image::at(point).spare_bytes() } else { 0 };
+            Ok(disk.map(|disk| Bytes(reservable(disk.free, disk.size).0 + spare)))
+        };
+        match volume.off_thread(measure).await? {
+            Some(room) if room < needed => {
+                Err(VolumeError::NoRoomForCopy { volume: id.clone(), needed, room })
+            }
+            _ => Ok(()),
+        }
     }
 
     async fn discard(&self, id: &VolumeId, stamp: Option<Timestamp>) -> Result<(), VolumeError> {
@@ -349,12 +380,27 @@ impl LocalVolume {
             && !image.exists()?
         {
             // Without its empty directory it doesn't pass for a volume without a size.
-            image.create(size).await.inspect_err(|_| drop(std::fs::remove_dir(&point)))?;
+            image.create(size, false).await.inspect_err(|_| drop(std::fs::remove_dir(&point)))?;
         }
         if image.exists()? {
             image.mount(size, self.is_awaited(), &self.timings).await?;
         }
         Ok(MountedVolume { path: point, _start: Arc::clone(&self.starts) })
+    }
+
+    /// Lets a new copy have the reserved space that the present data doesn't use. [`Volumes::keep_room`] reserves it again if the
+    /// copy is discarded.
+    async fn give_back_free_space(&self, turn: &tokio::sync::MutexGuard<'_, ()>, stamp: Option<Timestamp>) {
+        let trim = async {
+            if self.off_thread(move |point| Ok(has(point, stamp)? && Image::at(point).exists()?)).await? {
+                let mounted = self.mount(turn, stamp, None).await?;
+                Image::at(&mounted.path).trim().await?;
+            }
+            Ok::<_, VolumeError>(())
+        };
+        if let Err(error) = trim.await {
+            warn!(error = error_chain(&error), "a volume's free space can't be given to its new copy");
+        }
     }
 
     /// Works with its directory on another thread: to unmount is to write what isn't on disk yet.
