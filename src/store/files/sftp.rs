@@ -5,18 +5,22 @@ use std::ops::Range;
 use std::process::Stdio;
 
 use bytes::Bytes;
+use futures::{StreamExt as _, TryStreamExt as _};
 use mill_model::Timings;
 use russh_sftp::client::error::Error;
 use russh_sftp::client::{Config, SftpSession};
-use russh_sftp::protocol::StatusCode;
+use russh_sftp::protocol::{FileAttributes, OpenFlags, StatusCode};
 use tokio::io::{AsyncReadExt as _, AsyncSeekExt as _, AsyncWriteExt as _};
 use tokio::process::{Child, Command};
 use tokio::runtime::Runtime;
 
-use crate::backend::{DIRECTORIES, Files};
+use super::{DIRECTORIES, Files, unless_gone};
 
 /// Bytes of what ssh says that go into an error.
 const COMPLAINT_BYTES_MAX: u64 = 2000;
+
+/// Directories that are read at a time. A repository has 256 for its packs, and each takes four round trips.
+const LISTINGS: usize = 32;
 
 pub(crate) struct Sftp {
     session: SftpSession,
@@ -41,7 +45,7 @@ pub(crate) fn ssh(destination: &str, port: Option<u16>, timings: &Timings) -> Co
 impl Sftp {
     /// Speaks to a program that serves SFTP on its standard streams.
     pub(crate) fn over(mut command: Command, root: String, timings: &Timings) -> io::Result<Self> {
-        let runtime = crate::runtime()?;
+        let runtime = super::runtime()?;
         let (session, server) = runtime.block_on(async {
             command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
             let mut server = command.spawn().map_err(|error| {
@@ -71,27 +75,48 @@ impl Sftp {
         format!("{}/{path}", self.root.trim_end_matches('/'))
     }
 
-    /// Version 3 of the protocol has no code for "it exists".
+    /// Creates a directory and those above it, for their owner alone. Version 3 of the protocol has no code for "it exists".
     async fn make_directory(&self, path: &str) -> io::Result<()> {
-        match self.session.create_dir(path).await {
-            Err(error) if !self.session.try_exists(path).await.map_err(to_io)? => Err(to_io(error)),
-            _ => Ok(()),
+        let mut missing = vec![];
+        let mut rest = Some(path.trim_end_matches('/'));
+        while let Some(directory) = rest.filter(|directory| !directory.is_empty()) {
+            if self.session.try_exists(directory).await.map_err(to_io)? {
+                break;
+            }
+            missing.push(directory);
+            rest = directory.rsplit_once('/').map(|(above, _)| above);
         }
+        for directory in missing.into_iter().rev() {
+            match self.session.create_dir(directory).await {
+                // Some servers have no modes.
+                Ok(()) => drop(self.session.set_metadata(directory, with_mode(0o700)).await),
+                Err(error) if !self.session.try_exists(directory).await.map_err(to_io)? => {
+                    return Err(to_io(error));
+                }
+                Err(_) => {}
+            }
+        }
+        Ok(())
     }
 }
 
 impl Files for Sftp {
     fn list(&self, directory: &str) -> io::Result<Vec<(String, u64)>> {
-        let (mut found, mut open) = (vec![], vec![self.path(directory)]);
-        while let Some(directory) = open.pop() {
-            let entries = match self.runtime.block_on(self.session.read_dir(&directory)).map_err(to_io) {
-                Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
-                entries => entries?,
+        let mut found = vec![];
+        let mut level = vec![self.path(directory)];
+        while !level.is_empty() {
+            let read = async |directory: String| {
+                let entries = unless_gone(self.session.read_dir(&directory).await.map_err(to_io))?;
+                Ok::<_, io::Error>((directory, entries))
             };
-            for entry in entries {
-                match entry.file_type().is_dir() {
-                    true => open.push(format!("{directory}/{}", entry.file_name())),
-                    false => found.push((entry.file_name(), entry.metadata().len())),
+            let listings = futures::stream::iter(std::mem::take(&mut level)).map(read).buffered(LISTINGS);
+            for (directory, entries) in self.runtime.block_on(listings.try_collect::<Vec<_>>())? {
+                for entry in entries.into_iter().flatten() {
+                    if entry.file_type().is_dir() {
+                        level.push(format!("{directory}/{}", entry.file_name()));
+                    } else {
+                        found.push((entry.file_name(), entry.metadata().len()));
+                    }
                 }
             }
         }
@@ -117,12 +142,21 @@ impl Files for Sftp {
             }
             let path = self.path(path);
             let fresh = format!("{path}.new");
-            let mut file = self.session.create(&fresh).await.map_err(to_io)?;
+            let flags = OpenFlags::CREATE | OpenFlags::TRUNCATE | OpenFlags::WRITE;
+            let opened = self.session.open_with_flags_and_attributes(&fresh, flags, with_mode(0o600));
+            let mut file = opened.await.map_err(to_io)?;
             file.write_all(&content).await?;
             file.flush().await?;
             file.sync_all().await.map_err(to_io)?;
             file.close().await?;
-            self.session.rename(fresh, path).await.map_err(to_io)
+            match self.session.rename(&fresh, &path).await {
+                // A rename replaces no file in this protocol.
+                Err(_) if self.session.remove_file(&path).await.is_ok() => {
+                    self.session.rename(fresh, path).await
+                }
+                renamed => renamed,
+            }
+            .map_err(to_io)
         })
     }
 
@@ -136,10 +170,17 @@ impl Files for Sftp {
     }
 }
 
+fn with_mode(mode: u32) -> FileAttributes {
+    FileAttributes { permissions: Some(mode), ..FileAttributes::empty() }
+}
+
 fn to_io(error: Error) -> io::Error {
     match &error {
         Error::Status(status) if status.status_code == StatusCode::NoSuchFile => {
             io::ErrorKind::NotFound.into()
+        }
+        Error::Status(status) if status.status_code == StatusCode::PermissionDenied => {
+            io::ErrorKind::PermissionDenied.into()
         }
         _ => io::Error::other(error),
     }

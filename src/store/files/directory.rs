@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 
-use crate::backend::{DIRECTORIES, Files};
+use super::{DIRECTORIES, Files, unless_gone};
 
 pub(crate) struct Directory(pub(crate) PathBuf);
 
@@ -40,7 +40,9 @@ impl Files for Directory {
     fn write(&self, path: &str, content: Bytes) -> io::Result<()> {
         let path = self.0.join(path);
         let directory = path.parent().unwrap_or(&self.0);
-        create(directory)?;
+        // Git and some archives drop empty directories, so `data` itself may be missing.
+        let below_root: Vec<&Path> = directory.ancestors().take_while(|above| *above != self.0).collect();
+        below_root.into_iter().rev().try_for_each(create)?;
         let mut file = tempfile::NamedTempFile::new_in(directory)?;
         file.write_all(&content)?;
         file.as_file().sync_all()?;
@@ -69,12 +71,5 @@ fn create(directory: &Path) -> io::Result<()> {
         Ok(()) => File::open(directory.join(".."))?.sync_all(),
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
         Err(error) => Err(error),
-    }
-}
-
-fn unless_gone<T>(found: io::Result<T>) -> io::Result<Option<T>> {
-    match found {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        found => found.map(Some),
     }
 }
