@@ -1,58 +1,184 @@
-//! Lays a repository out on anything that keeps files, as restic does, and repeats requests that fail for a moment.
+//! Presents the store to `rustic_core`: in restic's layout, through the cache, and with the index that Mill has chosen.
+//!
+//! Mill keeps two things beside restic's files, which restic ignores: a copy of the config, and an empty file in `damaged/` for
+//! each pack whose content doesn't match its name. So every node stops relying on such a pack, also if it can't be deleted.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::ops::Range;
-use std::sync::Arc;
-use std::time::Duration;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
+use mill_drivers::store::Damage;
 use rustic_core::{BytesList, ErrorKind, FileType, Id, ReadBackend, RusticError, RusticResult, WriteBackend};
 
 use crate::Watch;
+use crate::cache::Cache;
+use crate::files::{Files as _, RetryingFiles, unless_gone};
+use crate::format::id_of;
 
-/// Files below the root of a repository. An error of the kind `Interrupted` is worth another attempt.
-pub(crate) trait Files: Send + Sync + 'static {
-    /// The names and sizes of all files below a directory. One that is missing has none.
-    fn list(&self, directory: &str) -> io::Result<Vec<(String, u64)>>;
+pub(crate) const CONFIG: &str = "config";
+pub(crate) const CONFIG_COPY: &str = "config.copy";
+pub(crate) const DAMAGED_PACKS: &str = "damaged";
 
-    fn read(&self, path: &str, range: Option<Range<u64>>) -> io::Result<Bytes>;
-
-    /// The file has its name only once it is complete and durable. Its directories are created, but not the root.
-    fn write(&self, path: &str, content: Bytes) -> io::Result<()>;
-
-    fn remove(&self, path: &str) -> io::Result<()>;
-
-    /// Prepares the root for a new repository.
-    fn create(&self) -> io::Result<()>;
-}
-
-/// The directories that restic expects.
-pub(crate) const DIRECTORIES: [&str; 5] = ["data", "index", "keys", "locks", "snapshots"];
+/// The index files that the library sees. Those with a content exist only in this process.
+pub(crate) type IndexView = BTreeMap<Id, Option<Bytes>>;
 
 pub(crate) struct Backend {
-    pub(crate) files: Box<dyn Files>,
+    pub(crate) files: RetryingFiles,
     pub(crate) watch: Arc<Watch>,
-    pub(crate) retries: [Duration; 3],
+    cache: Cache,
+    /// True if the task's progress is the snapshot files that it fetches.
+    counts_snapshots: bool,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    config: Option<Bytes>,
+    index: IndexView,
+    damage: BTreeSet<Damage>,
+    /// Files that were listed, but had been removed when they were read.
+    vanished: BTreeSet<Id>,
+    /// Tree packs that are read in parts, because they are damaged or the cache doesn't take them.
+    uncached: BTreeSet<Id>,
+    spans: Vec<Arc<Span>>,
+}
+
+/// A part of a pack with several blobs.
+struct Span {
+    pack: Id,
+    offset: u32,
+    content: Bytes,
+}
+
+/// Serves reads within a span from memory, until it is dropped.
+pub(crate) struct PrefetchGuard<'a>(&'a Backend, Arc<Span>);
+
+impl Drop for PrefetchGuard<'_> {
+    fn drop(&mut self) {
+        self.0.state().spans.retain(|span| !Arc::ptr_eq(span, &self.1));
+    }
 }
 
 impl Backend {
-    fn attempt<T>(&self, doing: &str, path: &str, work: impl Fn() -> io::Result<T>) -> RusticResult<T> {
-        let mut pauses = self.retries.into_iter();
-        loop {
-            let result = work();
-            self.watch.advance(0);
-            match (result, pauses.next()) {
-                (Ok(done), _) => return Ok(done),
-                (Err(error), Some(pause)) if error.kind() == io::ErrorKind::Interrupted => {
-                    std::thread::sleep(pause);
-                }
-                (Err(error), _) => {
-                    return Err(failure(
-                        self.watch.fail(io::Error::other(format!("the store can't {doing} {path}: {error}"))),
-                    ));
-                }
+    pub(crate) fn new(files: RetryingFiles, cache: Cache, counts_snapshots: bool) -> Self {
+        Self { watch: Arc::clone(&files.watch), files, cache, counts_snapshots, state: Mutex::default() }
+    }
+
+    pub(crate) fn use_config(&self, config: Bytes) {
+        self.state().config = Some(config);
+    }
+
+    pub(crate) fn use_index(&self, index: IndexView) {
+        self.state().index = index;
+    }
+
+    pub(crate) fn note(&self, damage: Damage) {
+        self.state().damage.insert(damage);
+    }
+
+    pub(crate) fn damage(&self) -> Vec<Damage> {
+        self.state().damage.iter().cloned().collect()
+    }
+
+    pub(crate) fn has_vanished(&self, id: &Id) -> bool {
+        self.state().vanished.contains(id)
+    }
+
+    /// Lists the files that are really in the store.
+    pub(crate) fn stored(&self, kind: FileType) -> io::Result<Vec<(Id, u32)>> {
+        let all = self.files.list(kind.dirname())?.into_iter();
+        let all: Vec<(Id, u32)> = all
+            .filter_map(|(name, bytes)| Some((name.parse().ok()?, u32::try_from(bytes).unwrap_or(u32::MAX))))
+            .collect();
+        self.cache.retain(kind, &all);
+        Ok(all)
+    }
+
+    pub(crate) fn damaged_packs(&self) -> io::Result<BTreeSet<Id>> {
+        Ok(self.files.list(DAMAGED_PACKS)?.iter().filter_map(|(name, _)| name.parse().ok()).collect())
+    }
+
+    /// Reads a whole file from the store and checks it. `None` if it is gone or damaged.
+    pub(crate) fn fetch(&self, kind: FileType, id: &Id) -> io::Result<Option<Bytes>> {
+        let path = path(kind, id);
+        // A proxy may have garbled the first answer.
+        for _ in 0..2 {
+            let Some(content) = unless_gone(self.files.read(&path, None))? else {
+                self.state().vanished.insert(*id);
+                return Ok(None);
+            };
+            if id_of(&content) == *id {
+                return Ok(Some(content));
             }
         }
+        self.cache.remove(kind, id);
+        self.note(Damage::Corrupt { path });
+        if kind == FileType::Pack {
+            // A restore may have no right to write.
+            let _ = self.files.write(&marker(id), Bytes::new());
+        }
+        Ok(None)
+    }
+
+    /// Writes a file under its hash, and returns that.
+    pub(crate) fn put(&self, kind: FileType, content: &Bytes) -> io::Result<Id> {
+        let id = id_of(content);
+        self.files.write(&path(kind, &id), content.clone())?;
+        self.cache.write(kind, &id, content);
+        Ok(id)
+    }
+
+    pub(crate) fn prefetch(&self, pack: Id, range: Range<u32>) -> io::Result<PrefetchGuard<'_>> {
+        let content = self.read_range(&pack, range.start, range.end - range.start)?;
+        let span = Arc::new(Span { pack, offset: range.start, content });
+        self.state().spans.push(Arc::clone(&span));
+        Ok(PrefetchGuard(self, span))
+    }
+
+    pub(crate) fn read_range(&self, pack: &Id, offset: u32, length: u32) -> io::Result<Bytes> {
+        let path = path(FileType::Pack, pack);
+        let start = u64::from(offset);
+        let part = self.files.read(&path, Some(start..start + u64::from(length)))?;
+        if part.len() as u64 == u64::from(length) {
+            Ok(part)
+        } else {
+            Err(io::Error::other(format!("the store's {path} is too short")))
+        }
+    }
+
+    /// Reads a tree from the cached copy of its pack. `None` if there can't be one.
+    fn read_tree(&self, pack: &Id, offset: u32, length: u32) -> io::Result<Option<Bytes>> {
+        let cached = self.cache.read_part(pack, offset, length);
+        if cached.is_some() || self.state().uncached.contains(pack) {
+            return Ok(cached);
+        }
+        let is_cached = self.cache.read(FileType::Pack, pack).is_some()
+            || self
+                .fetch(FileType::Pack, pack)?
+                .is_some_and(|it| self.cache.write(FileType::Pack, pack, &it));
+        if !is_cached {
+            self.state().uncached.insert(*pack);
+        }
+        Ok(self.cache.read_part(pack, offset, length))
+    }
+
+    fn read_prefetched(&self, pack: &Id, offset: u32, length: u32) -> Option<Bytes> {
+        self.state().spans.iter().filter(|span| span.pack == *pack).find_map(|span| {
+            let start = usize::try_from(offset.checked_sub(span.offset)?).ok()?;
+            let end = start + usize::try_from(length).ok()?;
+            (end <= span.content.len()).then(|| span.content.slice(start..end))
+        })
+    }
+
+    /// Fails the whole task, because the library ignores some errors.
+    pub(crate) fn fatal(&self, error: io::Error) -> Box<RusticError> {
+        failure(self.watch.fail(error))
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -60,13 +186,17 @@ pub(crate) fn failure(error: io::Error) -> Box<RusticError> {
     RusticError::with_source(ErrorKind::InputOutput, "A file can't be used.", error)
 }
 
-fn path(kind: FileType, id: &Id) -> String {
+pub(crate) fn path(kind: FileType, id: &Id) -> String {
     let name = id.to_hex();
     match kind {
-        FileType::Config => "config".to_owned(),
+        FileType::Config => CONFIG.to_owned(),
         FileType::Pack => format!("data/{:.2}/{}", name.as_str(), name.as_str()),
         _ => format!("{}/{}", kind.dirname(), name.as_str()),
     }
+}
+
+pub(crate) fn marker(pack: &Id) -> String {
+    format!("{DAMAGED_PACKS}/{}", pack.to_hex().as_str())
 }
 
 impl ReadBackend for Backend {
@@ -75,39 +205,62 @@ impl ReadBackend for Backend {
     }
 
     fn list_with_size(&self, kind: FileType) -> RusticResult<Vec<(Id, u32)>> {
-        let size = |size: u64| u32::try_from(size).unwrap_or(u32::MAX);
-        if kind == FileType::Config {
-            return self.attempt("read", "config", || match self.files.read("config", None) {
-                Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(vec![]),
-                read => Ok(vec![(Id::default(), size(read?.len() as u64))]),
-            });
-        }
-        let all = self.attempt("list", kind.dirname(), || self.files.list(kind.dirname()))?;
-        Ok(all.into_iter().filter_map(|(name, bytes)| Some((name.parse().ok()?, size(bytes)))).collect())
+        let list = || match kind {
+            FileType::Config => Ok(self.state().config.iter().map(|_| (Id::default(), 0)).collect()),
+            FileType::Index => Ok(self.state().index.keys().map(|id| (*id, 0)).collect()),
+            // The library gives up at a damaged key, although another may fit.
+            FileType::Key => {
+                let mut intact = vec![];
+                for (id, size) in self.stored(kind)? {
+                    intact.extend(self.fetch(kind, &id)?.map(|_| (id, size)));
+                }
+                Ok(intact)
+            }
+            FileType::Snapshot | FileType::Pack => self.stored(kind),
+        };
+        list().map_err(|error| self.fatal(error))
     }
 
     fn read_full(&self, kind: FileType, id: &Id) -> RusticResult<Bytes> {
-        let path = path(kind, id);
-        self.attempt("read", &path, || self.files.read(&path, None))
+        let own = match kind {
+            FileType::Config => self.state().config.clone(),
+            FileType::Index => self.state().index.get(id).cloned().flatten(),
+            _ => None,
+        };
+        if let Some(content) = own.or_else(|| self.cache.read(kind, id)) {
+            self.watch.advance(0);
+            return Ok(content);
+        }
+        let content = self.fetch(kind, id).map_err(|error| self.fatal(error))?;
+        let content = content
+            .ok_or_else(|| failure(io::Error::other(format!("{} is missing or damaged", path(kind, id)))))?;
+        if matches!(kind, FileType::Snapshot | FileType::Index) {
+            self.cache.write(kind, id, &content);
+        }
+        if kind == FileType::Snapshot && self.counts_snapshots {
+            self.watch.advance(content.len() as u64);
+        }
+        Ok(content)
     }
 
     fn read_partial(
         &self,
-        kind: FileType,
+        _: FileType,
         id: &Id,
-        _: bool,
+        is_tree: bool,
         offset: u32,
         length: u32,
     ) -> RusticResult<Bytes> {
-        let (path, start) = (path(kind, id), u64::from(offset));
-        self.attempt("read", &path, || {
-            let bytes = self.files.read(&path, Some(start..start + u64::from(length)))?;
-            if bytes.len() as u64 == u64::from(length) {
-                Ok(bytes)
+        self.watch.advance(0);
+        let read = || {
+            let near = if is_tree {
+                self.read_tree(id, offset, length)?
             } else {
-                Err(io::ErrorKind::UnexpectedEof.into())
-            }
-        })
+                self.read_prefetched(id, offset, length)
+            };
+            near.map_or_else(|| self.read_range(id, offset, length), Ok)
+        };
+        read().map_err(|error| self.fatal(error))
     }
 
     fn warmup_path(&self, kind: FileType, id: &Id) -> String {
@@ -117,22 +270,32 @@ impl ReadBackend for Backend {
 
 impl WriteBackend for Backend {
     fn create(&self) -> RusticResult<()> {
-        self.attempt("create", "a repository", || self.files.create())
+        self.files.create().map_err(|error| self.fatal(error))
     }
 
-    fn write_bytes(&self, kind: FileType, id: &Id, _: bool, content: BytesList) -> RusticResult<()> {
-        if let Some(reason) = self.watch.failure.get().filter(|_| kind == FileType::Snapshot) {
-            return Err(failure(io::Error::other(reason.clone())));
+    fn write_bytes(
+        &self,
+        kind: FileType,
+        id: &Id,
+        is_cacheable: bool,
+        content: BytesList,
+    ) -> RusticResult<()> {
+        // `save` writes the snapshot once it has checked its data.
+        if kind == FileType::Snapshot {
+            return Ok(());
         }
-        let (path, content) = (path(kind, id), Bytes::from(content.into_vec().concat()));
-        self.attempt("write", &path, || self.files.write(&path, content.clone()))
+        let content = Bytes::from(content.into_vec().concat());
+        self.files.write(&path(kind, id), content.clone()).map_err(|error| self.fatal(error))?;
+        match kind {
+            FileType::Config => self.use_config(content),
+            FileType::Index => _ = self.cache.write(kind, id, &content),
+            FileType::Pack if is_cacheable => _ = self.cache.write(kind, id, &content),
+            _ => {}
+        }
+        Ok(())
     }
 
     fn remove(&self, kind: FileType, id: &Id, _: bool) -> RusticResult<()> {
-        let path = path(kind, id);
-        self.attempt("remove", &path, || match self.files.remove(&path) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-            removed => removed,
-        })
+        self.files.remove(&path(kind, id)).map_err(|error| self.fatal(error))
     }
 }

@@ -3,13 +3,14 @@
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, Read};
-use std::os::unix::fs::MetadataExt as _;
+use std::ops::Range;
+use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use mill_drivers::tree::{Attributes, Entry, Kind, OpenEntry, Walk};
+use mill_drivers::tree::{Attributes, ChangeTimes, Entry, Kind, OpenEntry, Walk};
 use rustic_core::jiff::Timestamp;
 use rustic_core::repofile::{Metadata, Node, NodeType};
 use rustic_core::{ReadSource, ReadSourceEntry, RusticResult};
@@ -17,20 +18,26 @@ use serde_json::json;
 
 use crate::Watch;
 use crate::backend::failure;
+use crate::sparse::{self, SparseFiles, ZERO_BLOB_BYTES};
 
 /// The set-user-ID, set-group-ID and sticky bits, and their places in Go's `FileMode`, which snapshots have.
 const SPECIAL_BITS: [(u32, u32); 3] = [(0o4000, 1 << 23), (0o2000, 1 << 22), (0o1000, 1 << 20)];
 
 /// A directory as the source of a snapshot, in which it has the path `name`.
+#[derive(Clone)]
 pub(crate) struct Source {
     pub(crate) directory: PathBuf,
     pub(crate) name: PathBuf,
+    pub(crate) change_times: Option<PathBuf>,
+    pub(crate) sparse_files: SparseFiles,
     pub(crate) watch: Arc<Watch>,
 }
 
-/// A file's content. Errors fail the task.
+/// A range of a file. Errors fail the task.
 pub(crate) struct Content {
-    file: io::Take<io::Chain<File, io::Repeat>>,
+    /// `None`: it is all zeros.
+    file: Option<Arc<File>>,
+    range: Range<u64>,
     path: PathBuf,
     watch: Arc<Watch>,
 }
@@ -41,8 +48,23 @@ impl Read for Content {
         if self.watch.failure.get().is_some() {
             return Err(io::ErrorKind::ConnectionAborted.into());
         }
+        let rest = usize::try_from(self.range.end - self.range.start).unwrap_or(usize::MAX);
+        let length = buffer.len().min(rest);
+        let buffer = &mut buffer[..length];
         let named = |error| self.watch.fail(io::Error::other(format!("{}: {error}", self.path.display())));
-        self.file.read(buffer).map_err(named).inspect(|count| self.watch.advance(*count as u64))
+        let read =
+            self.file.as_ref().filter(|_| length > 0).map(|file| file.read_at(buffer, self.range.start));
+        let count = match read.transpose().map_err(named)? {
+            Some(count @ 1..) => count,
+            // The node has promised its size, also if the file has shrunk since.
+            _ => {
+                buffer.fill(0);
+                length
+            }
+        };
+        self.range.start += count as u64;
+        self.watch.advance(count as u64);
+        Ok(count)
     }
 }
 
@@ -55,26 +77,56 @@ impl ReadSource for Source {
     }
 
     fn entries(&self) -> Self::Iter {
-        let watch = Arc::clone(&self.watch);
+        let source = self.clone();
         let walk = File::open(&self.directory).map(|root| Walk::new(root, self.name.clone()));
-        let walk = walk.map_err(|error| watch.fail(error)).into_iter().flatten();
-        Box::new(walk.map(move |found| {
-            watch.advance(0);
-            let node = found.and_then(|found| Ok((node(&found)?, found)));
-            let (node, OpenEntry { entry, metadata, file }) =
-                node.map_err(|error| failure(watch.fail(error)))?;
-            // The node has promised this size, whatever happens to the file meanwhile.
-            let content = |file: File| Content {
-                file: file.chain(io::repeat(0)).take(metadata.len()),
-                path: entry.path.clone(),
-                watch: Arc::clone(&watch),
-            };
-            Ok(ReadSourceEntry { open: file.map(content), path: entry.path, node })
+        let walk = walk.map_err(|error| self.watch.fail(error)).into_iter().flatten();
+        let mut times = self.change_times.as_deref().and_then(|file| ChangeTimes::open(file).ok());
+        Box::new(walk.flat_map(move |found| {
+            source.watch.advance(0);
+            match found.and_then(|found| source.convert(found, times.as_mut())) {
+                Ok(entries) => entries.into_iter().map(Ok).collect(),
+                Err(error) => vec![Err(failure(source.watch.fail(error)))],
+            }
         }))
     }
 }
 
-fn node(OpenEntry { entry, metadata, .. }: &OpenEntry) -> io::Result<Node> {
+impl Source {
+    /// Returns one entry, or for a sparse file a directory and its parts.
+    fn convert(
+        &self,
+        found: OpenEntry,
+        times: Option<&mut ChangeTimes>,
+    ) -> io::Result<Vec<ReadSourceEntry<Content>>> {
+        let original = times.and_then(|times| times.of(found.entry.path.strip_prefix(&self.name).ok()?));
+        let node = node(&found, original.unwrap_or((found.metadata.ctime(), found.metadata.ctime_nsec())))?;
+        let path = found.entry.path;
+        let Some(file) = found.file.map(Arc::new) else {
+            return Ok(vec![ReadSourceEntry { path, node, open: None }]);
+        };
+        let content =
+            |file, range| Some(Content { file, range, path: path.clone(), watch: Arc::clone(&self.watch) });
+        let Some(ranges) = sparse::data_ranges(&file, node.meta.size) else {
+            return Ok(vec![ReadSourceEntry { open: content(Some(file), 0..node.meta.size), path, node }]);
+        };
+        let directory = Node::new_node(&node.name(), NodeType::Dir, Metadata::default());
+        let mut entries = vec![ReadSourceEntry { path: path.clone(), node: directory, open: None }];
+        let data = ranges.iter().map(|range| (Some(Arc::clone(&file)), range.clone()));
+        for (number, (file, range)) in [(None, 0..ZERO_BLOB_BYTES)].into_iter().chain(data).enumerate() {
+            let name = format!("{number:016x}");
+            // The time keeps it from matching a file of a real directory that had this path.
+            let meta =
+                Metadata { size: range.end - range.start, mtime: node.meta.ctime, ..Metadata::default() };
+            let node = Node::new_node(name.as_ref(), NodeType::File, meta);
+            entries.push(ReadSourceEntry { path: path.join(name), node, open: content(file, range) });
+        }
+        self.sparse_files.insert(path, node, ranges);
+        Ok(entries)
+    }
+}
+
+/// Leaves out what differs between two copies of a tree and isn't needed, so that unchanged directories aren't saved again.
+fn node(OpenEntry { entry, metadata, .. }: &OpenEntry, changed: (i64, i64)) -> io::Result<Node> {
     let Attributes { mode, uid, gid, modified, extended } = &entry.attributes;
     let (kind, kind_bit) = match &entry.kind {
         Kind::Directory => (NodeType::Dir, 1 << 31),
@@ -89,15 +141,16 @@ fn node(OpenEntry { entry, metadata, .. }: &OpenEntry) -> io::Result<Node> {
     let extended = extended
         .iter()
         .map(|(name, value)| json!({ "name": String::from_utf8_lossy(name), "value": BASE64.encode(value) }));
+    let has_other_names = metadata.is_file() && metadata.nlink() > 1;
     let meta = Metadata {
         mode: Some(mode & 0o777 | special | kind_bit),
         mtime: time(*modified),
         atime: time(*modified),
-        ctime: time((metadata.ctime(), metadata.ctime_nsec())),
+        ctime: time(if metadata.is_file() { changed } else { *modified }),
         uid: Some(*uid),
         gid: Some(*gid),
-        inode: metadata.ino(),
-        device_id: metadata.dev(),
+        inode: if has_other_names { metadata.ino() } else { 0 },
+        device_id: if has_other_names { metadata.dev() } else { 0 },
         size: if metadata.is_file() { metadata.len() } else { 0 },
         links: metadata.nlink(),
         extended_attributes: serde_json::from_value(extended.collect())?,

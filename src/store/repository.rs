@@ -1,195 +1,226 @@
-//! The tasks, on a repository.
+//! Opens or creates a repository, and runs a task on it.
 
-use std::path::{Path, PathBuf};
+use std::io;
 use std::sync::Arc;
 
-use bytes::Bytes as Blob;
-use mill_drivers::store::{Label, Snapshot, StoreAnswer, StoreError, StoreRequest, StoreTask};
-use mill_drivers::tree::{Entry, Kind, Ownership, TreeWriter};
-use mill_model::{Bytes, Timestamp, Timings};
+use bytes::Bytes;
+use mill_drivers::store::{
+    Damage, StoreAccess, StoreAnswer, StoreError, StoreRequest, StoreTask, WorkerInput,
+};
 use pariter::IteratorExt as _;
-use rustic_core::repofile::{BlobType, KeyId, SnapshotFile, SnapshotId};
+use rustic_core::repofile::{KeyId, RepoFile};
 use rustic_core::{
-    BackupOptions, BlobId, ConfigOptions, Credentials, KeyOptions, LsOptions, OpenStatus, PruneOptions,
-    Repository, RepositoryBackends, RepositoryOptions, RusticError, RusticResult,
+    ConfigOptions, Credentials, FileType, Id, KeyOptions, OpenStatus, ReadBackend as _, Repository,
+    RepositoryBackends, RepositoryOptions, RusticError, RusticResult,
 };
 
-use crate::Watch;
-use crate::backend::{Backend, Files, failure};
-use crate::nodes::{Links, Source};
+use crate::backend::{Backend, CONFIG, CONFIG_COPY, failure, path};
+use crate::cache::Cache;
+use crate::files::{Files, RetryingFiles, unless_gone};
+use crate::format::Cipher;
+use crate::{Watch, prune, restore, save, snapshots};
 
-/// The tag of Mill's snapshots. Others in the repository are left alone.
-const TAG: &str = "mill";
+/// An open repository.
+pub(crate) struct Store {
+    pub(crate) repository: Repository<OpenStatus>,
+    pub(crate) backend: Arc<Backend>,
+    pub(crate) cipher: Cipher,
+}
 
-/// The tag with a volume's size in bytes begins so.
-const SIZE_TAG: &str = "size=";
-
-/// The path of the cluster's state. No project has a dot in its name.
-const STATE_PATH: &str = "/cluster.state";
-
-/// Blobs that a restore fetches at a time. Each small file is one, and each takes a round trip.
-const FETCHES: usize = 16;
-
-type Open = Repository<OpenStatus>;
+/// The result of reading a snapshot file or an index file.
+pub(crate) enum ReadOutcome<F> {
+    Intact(F),
+    Damaged,
+    /// Another node has removed it since it was listed.
+    Vanished,
+}
 
 pub(crate) fn run(
     files: Box<dyn Files>,
-    request: StoreRequest,
+    WorkerInput { request, cache }: WorkerInput,
     watch: &Arc<Watch>,
-    timings: &Timings,
 ) -> Result<StoreAnswer, StoreError> {
-    let StoreRequest { access, task } = request;
-    let explain = |error: Box<RusticError>| match watch.failure.get() {
-        _ if error.is_incorrect_password() => StoreError::Passphrase,
-        Some(reason) => StoreError::failed(reason),
-        None => StoreError::failed(error.display_log().split_whitespace().collect::<Vec<_>>().join(" ")),
+    let StoreRequest { access, task, retry_time } = request;
+    // A verification and the daily prune are the tasks that find damage behind the cache.
+    let trusts_cache = !matches!(task, StoreTask::Restore { directory: None, .. } | StoreTask::Prune { .. });
+    let files = RetryingFiles { files, retry_time, watch: Arc::clone(watch) };
+    let backend =
+        Arc::new(Backend::new(files, Cache::new(cache, trusts_cache), matches!(task, StoreTask::List)));
+    let explain = |error: Box<RusticError>| explain(&error, watch);
+    let open = || {
+        let config = read_config(&backend, &access)?;
+        Store::open(&backend, &master_key(&access)?, config)
     };
-    let backend = Arc::new(Backend { files, watch: Arc::clone(watch), retries: timings.store_retries });
-    let options = RepositoryOptions::default().no_cache(true);
-    let closed = Repository::new(&options, &RepositoryBackends::new(backend, None)).map_err(explain)?;
-    let is_new = closed.config_id().map_err(explain)?.is_none();
-    if is_new && !matches!(task, StoreTask::Open { may_create: true, .. }) {
-        return Err(StoreError::Missing { location: access.location });
-    }
-    let credentials = match &task {
-        StoreTask::Open { passphrase, .. } => Credentials::password(passphrase),
-        _ => Credentials::Masterkey(
-            serde_json::from_str(&access.key)
-                .map_err(|_| StoreError::failed("the store's key is damaged"))?,
-        ),
-    };
-    if is_new && closed.list::<KeyId>().map_err(explain)?.next().is_some() {
-        return Err(StoreError::failed("the place has the keys of a repository, but not its file `config`"));
-    }
-    let repository = match is_new {
-        true => closed.init(&credentials, &KeyOptions::default(), &ConfigOptions::default()),
-        false => closed.open(&credentials),
-    };
-    let repository = repository.map_err(explain)?;
-    let key = serde_json::to_string(&repository.key()).map_err(StoreError::failed)?;
     let snapshots = match task {
-        StoreTask::Open { .. } => return Ok(StoreAnswer { key, is_new, snapshots: vec![] }),
-        StoreTask::List => {
-            list(&repository).map(|all| all.into_iter().map(|(_, snapshot)| snapshot).collect())
+        StoreTask::Open { passphrase, may_create } => {
+            return open_with_passphrase(&backend, &access, &passphrase, may_create);
         }
-        StoreTask::Save { directory, label, keep } => save(repository, (directory, &label), keep, watch),
+        StoreTask::List => snapshots::list(&open()?).map_err(explain)?,
+        StoreTask::Save { series, at, sources } => {
+            let store = open()?;
+            if !has_key_file(&backend)? {
+                return Err(StoreError::NoKeyFile);
+            }
+            save::run(&store, &series, at, &sources).map_err(explain)?
+        }
+        StoreTask::Forget { ids } => snapshots::forget(&open()?, &ids).map(|()| vec![])?,
         StoreTask::Restore { id, directory, size } => {
-            let writer =
-                directory.map(|directory| TreeWriter::for_volume(&directory, size, Ownership::Exact));
-            restore(repository, &id, writer.transpose().map_err(StoreError::failed)?, watch).map(|()| vec![])
+            let data_bytes = restore::run(&open()?, &id, directory.as_deref(), size).map_err(explain)?;
+            return Ok(StoreAnswer { data_bytes, damage: backend.damage(), ..StoreAnswer::default() });
         }
-        StoreTask::Prune => {
-            let options = PruneOptions::default();
-            repository.prune_plan(&options).and_then(|plan| repository.prune(&options, plan)).map(|()| vec![])
+        StoreTask::Prune { grace } => {
+            let store = open()?;
+            prune::check_removal(&store)?;
+            prune::run(&store, grace).map(|()| vec![]).map_err(explain)?
         }
     };
-    Ok(StoreAnswer { snapshots: snapshots.map_err(explain)?, ..StoreAnswer::default() })
+    Ok(StoreAnswer { snapshots, damage: backend.damage(), ..StoreAnswer::default() })
 }
 
-/// Another node may forget a snapshot between the listing and the reading, so that is tried twice.
-fn list(repository: &Open) -> RusticResult<Vec<(SnapshotId, Snapshot)>> {
-    let mut all = repository.get_all_snapshots().or_else(|_| repository.get_all_snapshots())?;
-    all.sort_by_key(|file| file.time.timestamp());
-    Ok(all.iter().filter_map(|file| Some((file.id, describe(file)?))).collect())
-}
+impl Store {
+    /// Falls back on the copy of the config.
+    fn open(backend: &Arc<Backend>, credentials: &Credentials, config: Bytes) -> Result<Self, StoreError> {
+        backend.use_config(config);
+        let open = || closed(backend)?.open(credentials);
+        let mut opened = open();
+        if opened.as_ref().is_err_and(|_| backend.watch.failure.get().is_none())
+            && let Some(copy) = read(backend, CONFIG_COPY)?
+        {
+            backend.use_config(copy);
+            opened = open();
+            backend.note(Damage::Corrupt { path: CONFIG.to_owned() });
+        }
+        Self::new(backend, opened.map_err(|error| explain(&error, &backend.watch))?)
+    }
 
-/// `None` if it isn't Mill's.
-fn describe(file: &SnapshotFile) -> Option<Snapshot> {
-    let path = file.paths.iter().next().filter(|_| file.tags.contains(TAG))?;
-    let volume = if path == STATE_PATH { None } else { Some(path.strip_prefix('/')?.parse().ok()?) };
-    let size = file.tags.iter().find_map(|tag| tag.strip_prefix(SIZE_TAG)?.parse().ok()).map(Bytes);
-    Some(Snapshot {
-        id: file.id.to_hex().to_string(),
-        label: Label { series: file.hostname.clone(), volume, size },
-        at: Timestamp(file.time.timestamp().as_millisecond().try_into().ok()?),
-        bytes: Bytes(file.summary.as_ref().map_or(0, |summary| summary.total_bytes_processed)),
-    })
-}
+    fn new(backend: &Arc<Backend>, repository: Repository<OpenStatus>) -> Result<Self, StoreError> {
+        let cipher = Cipher::new(&repository.key()).map_err(StoreError::failed)?;
+        Ok(Self { repository, backend: Arc::clone(backend), cipher })
+    }
 
-fn save(
-    repository: Open,
-    (directory, label): (PathBuf, &Label),
-    keep: u32,
-    watch: &Arc<Watch>,
-) -> RusticResult<Vec<Snapshot>> {
-    let is_same = |snapshot: &Snapshot| {
-        (&snapshot.label.series, &snapshot.label.volume) == (&label.series, &label.volume)
-    };
-    let earlier: Vec<SnapshotId> =
-        list(&repository)?.into_iter().filter(|(_, it)| is_same(it)).map(|(id, _)| id).collect();
-    let name = PathBuf::from(
-        label.volume.as_ref().map_or_else(|| STATE_PATH.to_owned(), |volume| format!("/{volume}")),
-    );
-    let mut file = SnapshotFile { hostname: label.series.clone(), ..SnapshotFile::default() };
-    file.tags.add(TAG.to_owned());
-    label.size.into_iter().for_each(|size| file.tags.add(format!("{SIZE_TAG}{}", size.0)));
-    let mut options = BackupOptions::default();
-    options.parent_opts.parents = earlier.last().map(|id| id.to_hex().to_string()).into_iter().collect();
-    options.parent_opts.force = earlier.is_empty();
-    let (repository, source) =
-        (repository.to_indexed_ids()?, Source { directory, name: name.clone(), watch: Arc::clone(watch) });
-    let saved = repository.archive(&options, &source, file, &[name])?;
-    // The new one is never among them, whatever the node's clock says.
-    let old = (earlier.len() + 1).saturating_sub(usize::try_from(keep.max(1)).unwrap_or(usize::MAX));
-    repository.delete_snapshots(earlier.get(..old).unwrap_or_default())?;
-    Ok(describe(&saved).into_iter().collect())
-}
+    /// Returns a handle that the library may consume to load an index. It makes no request.
+    pub(crate) fn reopen(&self) -> RusticResult<Repository<OpenStatus>> {
+        closed(&self.backend)?.open(&Credentials::Masterkey(self.repository.key()))
+    }
 
-/// A step of a restore. Its blob is named first, and fetched later.
-enum Step<B> {
-    Create(Entry),
-    Append(B),
-}
-
-fn restore(repository: Open, id: &str, mut writer: Option<TreeWriter>, watch: &Watch) -> RusticResult<()> {
-    let file = repository.get_snapshot_from_str(id, |_| true)?;
-    let repository = repository.to_indexed()?;
-    let root =
-        repository.node_from_snapshot_and_path(&file, file.paths.iter().next().map_or("", String::as_str))?;
-    let nodes = std::iter::once(Ok((PathBuf::new(), root.clone())))
-        .chain(repository.ls(&root, &LsOptions::default())?);
-    let mut links = Links::default();
-    let steps = nodes.flat_map(|node| match node {
-        Ok((path, node)) => steps(&mut links, &path, &node).map(Ok).collect(),
-        Err(error) => vec![Err(error)],
-    });
-    let fetch = |step: RusticResult<Step<BlobId>>| -> RusticResult<Step<Blob>> {
-        Ok(match step? {
-            Step::Create(entry) => Step::Create(entry),
-            Step::Append(id) => Step::Append(repository.get_blob_cached(&id, BlobType::Data)?),
+    /// Reads files with several requests at a time. Damaged ones are noted.
+    pub(crate) fn read_each<F: RepoFile>(
+        &self,
+        ids: Vec<Id>,
+        requests: usize,
+        mut take: impl FnMut(Id, ReadOutcome<F>) -> RusticResult<()>,
+    ) -> RusticResult<()> {
+        let read = |id: Id| match self.repository.get_file::<F>(&id.into()) {
+            Ok(file) => Ok((id, ReadOutcome::Intact(file))),
+            Err(error) if self.backend.watch.failure.get().is_some() => Err(error),
+            Err(_) if self.backend.has_vanished(&id) => Ok((id, ReadOutcome::Vanished)),
+            Err(_) => {
+                self.backend.note(Damage::Corrupt { path: path(F::TYPE, &id) });
+                Ok((id, ReadOutcome::Damaged))
+            }
+        };
+        let threads = requests.min(ids.len()).max(1);
+        std::thread::scope(|scope| {
+            ids.into_iter()
+                .parallel_map_scoped_custom(scope, |options| options.threads(threads), read)
+                .try_for_each(|found| found.and_then(|(id, file)| take(id, file)))
         })
-    };
-    let (mut offset, failed) = (0, |error| failure(watch.fail(error)));
-    std::thread::scope(|scope| {
-        steps.parallel_map_scoped_custom(scope, |options| options.threads(FETCHES), fetch).try_for_each(
-            |step| {
-                let written = match step? {
-                    Step::Create(entry) => {
-                        offset = 0;
-                        watch.advance(0);
-                        writer.as_mut().map(|writer| writer.create(&entry))
-                    }
-                    Step::Append(blob) => {
-                        let (start, length) = (offset, blob.len() as u64);
-                        offset += length;
-                        watch.advance(length);
-                        writer.as_mut().map(|writer| writer.write(start, &blob, true))
-                    }
-                };
-                written.unwrap_or(Ok(())).map_err(failed)
-            },
-        )
-    })?;
-    writer.map_or(Ok(()), |mut writer| writer.finish().and_then(|()| writer.sync())).map_err(failed)
+    }
+
+    pub(crate) fn encrypt<F: RepoFile>(&self, file: &F) -> RusticResult<Bytes> {
+        let json = serde_json::to_vec(file).map_err(io::Error::from);
+        json.and_then(|json| self.cipher.encrypt(&json)).map_err(failure)
+    }
+
+    /// Writes a snapshot file or an index file, and returns its id.
+    pub(crate) fn write<F: RepoFile>(&self, file: &F) -> RusticResult<Id> {
+        self.backend.put(F::TYPE, &self.encrypt(file)?).map_err(|error| self.backend.fatal(error))
+    }
+
+    /// Makes the config and its copy equal to the one that has opened the repository.
+    pub(crate) fn repair_config(&self) -> RusticResult<()> {
+        let config = self.backend.read_full(FileType::Config, &Id::default())?;
+        let repair = |name: &str| match unless_gone(self.backend.files.read(name, None))? {
+            Some(stored) if stored == config => Ok(()),
+            _ => self.backend.files.write(name, config.clone()),
+        };
+        [CONFIG, CONFIG_COPY].into_iter().try_for_each(repair).map_err(|error| self.backend.fatal(error))
+    }
 }
 
-fn steps(
-    links: &mut Links,
-    path: &Path,
-    node: &rustic_core::repofile::Node,
-) -> impl Iterator<Item = Step<BlobId>> {
-    let entry = links.entry(path, node);
-    let has_content = entry.as_ref().is_some_and(|entry| matches!(entry.kind, Kind::File { .. }));
-    let blobs = node.content.iter().flatten().filter(move |_| has_content);
-    entry.map(Step::Create).into_iter().chain(blobs.map(|id| Step::Append(BlobId::from(**id))))
+fn open_with_passphrase(
+    backend: &Arc<Backend>,
+    access: &StoreAccess,
+    passphrase: &str,
+    may_create: bool,
+) -> Result<StoreAnswer, StoreError> {
+    let explain = |error: Box<RusticError>| explain(&error, &backend.watch);
+    let credentials = Credentials::password(passphrase);
+    let config = read_config(backend, access);
+    let is_new = may_create && matches!(config, Err(StoreError::Missing { .. }));
+    let has_key_file = has_key_file(backend)?;
+    let store = if is_new {
+        if has_key_file {
+            return Err(StoreError::failed(
+                "the place has the keys of a repository, but not its file `config`",
+            ));
+        }
+        let created = closed(backend).map_err(explain)?.init(
+            &credentials,
+            &KeyOptions::default(),
+            &ConfigOptions::default(),
+        );
+        Store::new(backend, created.map_err(explain)?)?
+    } else if has_key_file {
+        Store::open(backend, &credentials, config?)?
+    } else {
+        let config = config?;
+        let store = master_key(access).and_then(|key| Store::open(backend, &key, config));
+        let store = store.map_err(|_| StoreError::NoKeyFile)?;
+        store.repository.add_key(passphrase, &KeyOptions::default()).map_err(explain)?;
+        store
+    };
+    if may_create {
+        store.repair_config().map_err(explain)?;
+    }
+    let key = serde_json::to_string(&store.repository.key()).map_err(StoreError::failed)?;
+    Ok(StoreAnswer { key, is_new, ..StoreAnswer::default() })
+}
+
+fn read_config(backend: &Backend, access: &StoreAccess) -> Result<Bytes, StoreError> {
+    if let Some(config) = read(backend, CONFIG)? {
+        return Ok(config);
+    }
+    let copy = read(backend, CONFIG_COPY)?
+        .ok_or_else(|| StoreError::Missing { location: access.location.clone() })?;
+    backend.note(Damage::Missing { path: CONFIG.to_owned() });
+    Ok(copy)
+}
+
+fn read(backend: &Backend, name: &str) -> Result<Option<Bytes>, StoreError> {
+    unless_gone(backend.files.read(name, None)).map_err(StoreError::failed)
+}
+
+fn has_key_file(backend: &Arc<Backend>) -> Result<bool, StoreError> {
+    let first = closed(backend).and_then(|closed| Ok(closed.list::<KeyId>()?.next()));
+    Ok(first.map_err(|error| explain(&error, &backend.watch))?.is_some())
+}
+
+fn master_key(access: &StoreAccess) -> Result<Credentials, StoreError> {
+    let key =
+        serde_json::from_str(&access.key).map_err(|_| StoreError::failed("the store's key is damaged"))?;
+    Ok(Credentials::Masterkey(key))
+}
+
+fn closed(backend: &Arc<Backend>) -> RusticResult<Repository<()>> {
+    let backends = RepositoryBackends::new(Arc::<Backend>::clone(backend), None);
+    Repository::new(&RepositoryOptions::default().no_cache(true), &backends)
+}
+
+fn explain(error: &RusticError, watch: &Watch) -> StoreError {
+    match watch.failure.get() {
+        Some(failure) => failure.clone(),
+        None if error.is_incorrect_password() => StoreError::Passphrase,
+        None => StoreError::failed(error.display_log().split_whitespace().collect::<Vec<_>>().join(" ")),
+    }
 }

@@ -13,10 +13,11 @@ use crate::mounts;
 
 /// Files of a node in its data directory, kept until it leaves its cluster. They are removed in this order: the
 /// node's identity comes last, and after it the lock.
-const HOME: [&str; 13] = [
+const HOME: [&str; 14] = [
     "allocs",
     "scratch",
     "images",
+    crate::store::DIRECTORY,
     "raft",
     "plane",
     "plane.log",

@@ -85,6 +85,10 @@ impl BlobStore {
         Self { root: data.join("images") }
     }
 
+    pub fn directory_of(&self, project: &ProjectName) -> PathBuf {
+        self.root.join(project.as_str())
+    }
+
     /// Returns true if no blob was ever stored.
     pub fn is_unused(&self) -> bool {
         !self.root.exists()
@@ -244,7 +248,7 @@ impl BlobStore {
         project: &ProjectName,
         work: impl FnOnce(&Path) -> Result<T, BlobError> + Send + 'static,
     ) -> Result<T, BlobError> {
-        let directory = self.root.join(project.as_str());
+        let directory = self.directory_of(project);
         files::off_thread(move || work(&directory)).await.map_err(failed(&self.root))?
     }
 }

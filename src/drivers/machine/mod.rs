@@ -25,7 +25,7 @@ use crate::records::DiskRecords;
 use crate::seal::ClusterSeal;
 use crate::ship::NetworkShipper;
 use crate::sockets::ProcSockets;
-use crate::store::StoreWorkers;
+use crate::store::{self, StoreWorkers};
 use crate::volumes::{self, LocalVolumes, LoopScratch};
 
 /// All real drivers of a node.
@@ -71,7 +71,10 @@ impl HostDrivers {
             images: Store::new(&runtime.socket, registries, Arc::clone(timings)),
             scratch: LoopScratch::new(data.join("scratch")),
             volumes: LocalVolumes::new(data.join(volumes::DIRECTORY), Arc::clone(timings)),
-            stores: StoreWorkers { patience: timings.store_stalled_after },
+            stores: StoreWorkers {
+                patience: timings.store_stalled_after,
+                cache: data.join(store::DIRECTORY).join("files"),
+            },
             cloud: HttpCloud::new(Arc::clone(timings)),
             notifier: NetworkNotifier { timings: Arc::clone(timings) },
             shipper: NetworkShipper::new(Arc::clone(timings)),

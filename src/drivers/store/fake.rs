@@ -6,9 +6,10 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
-use mill_model::{Bytes, Timestamp};
+use mill_model::Bytes;
+use mill_model::backup::Snapshot;
 
-use super::{Snapshot, StoreAnswer, StoreError, StoreRequest, StoreTask, Stores};
+use super::{SaveSource, StoreAnswer, StoreError, StoreRequest, StoreTask, Stores};
 use crate::tree;
 
 #[derive(Debug, Clone, Default)]
@@ -17,7 +18,7 @@ pub struct FakeStores;
 impl Stores for FakeStores {
     async fn run(
         &self,
-        StoreRequest { access, task }: StoreRequest,
+        StoreRequest { access, task, .. }: StoreRequest,
         _: Arc<AtomicU64>,
     ) -> Result<StoreAnswer, StoreError> {
         let store = Path::new(&access.location);
@@ -31,16 +32,31 @@ impl Stores for FakeStores {
             fs::create_dir_all(to)?;
             tree::copy(&File::open(from)?, &File::open(to)?, &|| true)
         };
+        let write = |all: &[Snapshot]| fs::write(&index, serde_json::to_vec(all)?);
         let snapshots = match task {
-            StoreTask::Open { .. } | StoreTask::Prune | StoreTask::Restore { directory: None, .. } => vec![],
-            StoreTask::List => all,
-            StoreTask::Save { directory, label, .. } => {
-                let id = format!("{:08x}", all.len() + 1).repeat(8);
-                copy(&directory, &store.join(&id)).map_err(StoreError::failed)?;
-                all.push(Snapshot { id, label, at: Timestamp(all.len() as u64), bytes: Bytes(0) });
-                fs::write(index, serde_json::to_vec(&all).map_err(StoreError::failed)?)
-                    .map_err(StoreError::failed)?;
-                all.split_off(all.len() - 1)
+            StoreTask::Open { .. } | StoreTask::Prune { .. } | StoreTask::Restore { directory: None, .. } => {
+                vec![]
+            }
+            StoreTask::List => {
+                all.sort_by_key(|snapshot| snapshot.at);
+                all
+            }
+            StoreTask::Save { series, at, sources } => {
+                let first = all.len();
+                for SaveSource { directory, subject, .. } in sources {
+                    // The directories of forgotten snapshots stay, so no id is used twice.
+                    let number = fs::read_dir(store).map_err(StoreError::failed)?.count();
+                    let id = format!("{number:08x}").repeat(8);
+                    copy(&directory, &store.join(&id)).map_err(StoreError::failed)?;
+                    all.push(Snapshot { id, series: series.clone(), subject, at, bytes: Bytes(0) });
+                }
+                write(&all).map_err(StoreError::failed)?;
+                all.split_off(first)
+            }
+            StoreTask::Forget { ids } => {
+                all.retain(|snapshot| !ids.contains(&snapshot.id));
+                write(&all).map_err(StoreError::failed)?;
+                vec![]
             }
             StoreTask::Restore { id, directory: Some(directory), .. } => {
                 copy(&store.join(id), &directory).map_err(StoreError::failed)?;

@@ -2,6 +2,7 @@
 //!
 //! The process reads the request as one line of JSON, and ends when its input does, so it doesn't outlive the daemon.
 
+use std::path::PathBuf;
 use std::process::Stdio;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -18,6 +19,12 @@ use super::{StoreAnswer, StoreError, StoreRequest, Stores};
 /// The only argument of a worker.
 pub const WORKER_COMMAND: &str = "store-worker";
 
+#[derive(Serialize, Deserialize)]
+pub struct WorkerInput {
+    pub request: StoreRequest,
+    pub cache: PathBuf,
+}
+
 /// A line of a worker's output.
 #[derive(Serialize, Deserialize)]
 pub enum WorkerLine {
@@ -30,6 +37,8 @@ pub enum WorkerLine {
 pub struct StoreWorkers {
     /// Time without progress after which a worker is killed.
     pub patience: Duration,
+    /// Directory for copies of the repository's snapshot, index and tree files. They stay encrypted there.
+    pub cache: PathBuf,
 }
 
 impl Stores for StoreWorkers {
@@ -51,9 +60,11 @@ impl Stores for StoreWorkers {
             .take()
             .zip(child.stdout.take())
             .ok_or_else(|| failed(std::io::ErrorKind::BrokenPipe.into()))?;
+        let request = WorkerInput { request, cache: self.cache.clone() };
         let line = Zeroizing::new(serde_json::to_string(&request).map_err(StoreError::failed)? + "\n");
         input.write_all(line.as_bytes()).await.map_err(failed)?;
         let mut lines = BufReader::new(output).lines();
+        let before = done.load(Ordering::Relaxed);
         loop {
             let stalled = StoreError::Stalled { seconds: self.patience.as_secs() };
             let Some(line) =
@@ -65,7 +76,7 @@ impl Stores for StoreWorkers {
                 )));
             };
             match serde_json::from_str(&line).map_err(StoreError::failed)? {
-                WorkerLine::Progress(bytes) => done.store(bytes, Ordering::Relaxed),
+                WorkerLine::Progress(bytes) => done.store(before + bytes, Ordering::Relaxed),
                 WorkerLine::Done(answer) => return answer,
             }
         }

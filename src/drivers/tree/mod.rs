@@ -6,6 +6,7 @@
 //! - **Devices and sockets are left out.** They have no content, and a container's devices shouldn't appear on a node's disk.
 
 pub mod archive;
+mod change_times;
 pub mod mirror;
 mod walk;
 mod writer;
@@ -23,8 +24,9 @@ use std::path::{Path, PathBuf};
 use rustix::fs::{Dir, Mode, OFlags, ResolveFlags};
 use rustix::io::Errno;
 
+pub use change_times::ChangeTimes;
 pub use walk::{OpenEntry, Walk};
-pub use writer::{Ownership, TreeWriter};
+pub use writer::{Ownership, PAGE_BYTES, TreeWriter};
 
 /// Extended attributes that belong to a file. Others are those of an overlay, or labels of the node's security module.
 const ATTRIBUTES: [&[u8]; 3] = [b"user.", b"security.capability", b"system.posix_acl_"];

@@ -41,7 +41,7 @@ pub(crate) trait Files: Send + Sync + 'static {
 }
 
 /// Repeats requests, and names the file in errors. Removing a missing file succeeds.
-pub(crate) struct Retrying {
+pub(crate) struct RetryingFiles {
     pub(crate) files: Box<dyn Files>,
     pub(crate) retry_time: Duration,
     pub(crate) watch: Arc<Watch>,
@@ -61,7 +61,7 @@ pub(crate) fn connect(access: &StoreAccess, timings: &Timings) -> io::Result<Box
     })
 }
 
-impl Retrying {
+impl RetryingFiles {
     fn attempt<T>(&self, action: &str, path: &str, work: impl Fn() -> io::Result<T>) -> io::Result<T> {
         let mut pause = FIRST_PAUSE;
         let mut failing_since = None;
@@ -85,7 +85,7 @@ impl Retrying {
     }
 }
 
-impl Files for Retrying {
+impl Files for RetryingFiles {
     fn list(&self, directory: &str) -> io::Result<Vec<(String, u64)>> {
         self.attempt("list", directory, || self.files.list(directory))
     }

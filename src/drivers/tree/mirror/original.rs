@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::fs::{File, Metadata};
 use std::io;
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use mill_model::Timestamp;
 use mill_model::limits::{MIRROR_BATCH_BYTES, MIRROR_BLOCK_BYTES};
@@ -16,7 +16,7 @@ use rustix::io::Errno;
 use sha2::{Digest as _, Sha256};
 
 use super::{Batch, wire};
-use crate::tree::{Kind, OpenEntry, Walk, at};
+use crate::tree::{ChangeTimes, Kind, OpenEntry, Walk, at};
 
 const BLOCK: u64 = MIRROR_BLOCK_BYTES as u64;
 
@@ -35,6 +35,8 @@ pub struct Original {
     /// The copy's entries that this pass has dealt with, or all of them between passes.
     known: Vec<CopiedEntry>,
     pass: Option<Pass>,
+    /// Files that last changed before this second had no dirty pages at the latest `syncfs`.
+    synced: i64,
 }
 
 /// An entry as the copy has it.
@@ -73,14 +75,15 @@ struct OpenFile {
 
 impl Original {
     pub(super) const fn new(root: File) -> Self {
-        Self { root, known: vec![], pass: None }
+        Self { root, known: vec![], pass: None, synced: 0 }
     }
 
     pub fn begin_pass(&mut self, now: Timestamp, is_last: bool) -> io::Result<()> {
+        let settled = i64::try_from((now.0 / 1000).saturating_sub(SETTLED_SECONDS)).unwrap_or_default();
         if !is_last {
             rustix::fs::syncfs(&self.root)?;
+            self.synced = settled;
         }
-        let settled = i64::try_from((now.0 / 1000).saturating_sub(SETTLED_SECONDS)).unwrap_or_default();
         let (walk, ahead) =
             (Walk::new(self.root.try_clone()?, PathBuf::new()), std::mem::take(&mut self.known).into());
         self.pass = Some(Pass { walk, ahead, found: None, file: None, settled });
@@ -101,6 +104,16 @@ impl Original {
         }
         batch.ends_pass = self.pass.is_none();
         Ok(Batch { ends_pass: batch.ends_pass, changes: batch.encode_to_vec() })
+    }
+
+    /// Writes the change times of the copied files, as far as the next write will change them. A write to a mapped page that is
+    /// still dirty wouldn't.
+    pub fn write_change_times(&self, file: &Path) -> io::Result<()> {
+        let times = self.known.iter().filter_map(|entry| {
+            let (_, seconds, nanoseconds) = entry.version?;
+            (seconds < self.synced).then_some((entry.path.as_path(), (seconds, nanoseconds)))
+        });
+        ChangeTimes::write(file, times)
     }
 
     /// Returns what a pass has found, for the [`Self::learn`] of another tree whose copy this one is.
