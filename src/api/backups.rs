@@ -1,5 +1,6 @@
 //! Defines the routes and types of the backup store and its backups.
 
+use mill_model::names::VolumeName;
 use mill_model::{Advice, Bytes, Timestamp, VolumeId};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -10,10 +11,17 @@ use crate::error::Code;
 use crate::secrets::Value;
 
 pub const LIST: Endpoint<(), (), Vec<StoredBackup>> =
-    Endpoint::get("/v1/backups", "List the backups in the store").refusals(&[Code::Conflict]);
+    Endpoint::get("/v1/backups", "List the backups in the store")
+        .details("A node's first listing of a large store may time out. It continues in the background, so repeat the request.")
+        .refusals(&[Code::Conflict, Code::Deadline]);
 pub const REQUEST: Endpoint<VolumeId, (), EmptyAnswer> =
     Endpoint::post("/v1/projects/{project}/volumes/{volume}/backup", "Back up a volume now")
-        .details("The volume's `backup` shows the outcome once `requested` is false again.");
+        .details("The volume's `backup` shows the outcome once `requested` is false again. The other volumes that its services write to are saved at the same instant.");
+pub const CANCEL: Endpoint<VolumeId, (), EmptyAnswer> = Endpoint::delete(
+    "/v1/projects/{project}/volumes/{volume}/backup",
+    "Cancel a volume's backup that is running or due",
+)
+.details("A schedule continues at its next time.");
 pub const STORE: Endpoint<(), (), Store> = Endpoint::get("/v1/backup-store", "Show the backup store")
     .refusals(&[Code::NotFound])
     .access(Access::SeeAll);
@@ -27,11 +35,16 @@ pub const REMOVE_STORE: Endpoint<(), (), EmptyAnswer> =
         .access(Access::Admin);
 
 pub(crate) const ROUTES: &[Route] =
-    &[LIST.route, REQUEST.route, STORE.route, SET_STORE.route, REMOVE_STORE.route];
+    &[LIST.route, REQUEST.route, CANCEL.route, STORE.route, SET_STORE.route, REMOVE_STORE.route];
 
 pub(crate) const BACKUP_MISSING: Advice = Advice::mend(
     "earlier backups are intact; a failed backup is retried every ten minutes",
     "fix the reported cause, then retry with `mill volume backup VOLUME`",
+);
+
+pub(crate) const STORE_DAMAGED: Advice = Advice::mend(
+    "backups that need a missing or damaged file can't be restored, and the store isn't pruned while there are any; new backups send the lost data again",
+    "run `mill volume backup VOLUME` for each volume, then `mill backup verify`; check the store's disk",
 );
 
 /// The place where a cluster keeps its backups.
@@ -45,6 +58,9 @@ pub struct Store {
     pub created: bool,
     /// Backups of the cluster's own state.
     pub state: BackupStatus,
+    /// Missing or damaged files, images that aren't saved, and a failed prune.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub problems: Vec<String>,
 }
 
 /// A store that the cluster should use.
@@ -82,6 +98,41 @@ pub struct BackupStatus {
     pub next_at: Option<Timestamp>,
     /// True if a user's request has had no outcome yet.
     pub requested: bool,
+    /// True if the latest attempt was cancelled. `failure` says so too.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub cancelled: bool,
+    /// `None` if no backup is running, or its node doesn't answer.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub running: Option<RunningBackup>,
+    /// True if the store lacks the cluster's current state or a pushed image, which a restore on a new machine needs too.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub state_failed: bool,
+}
+
+/// The progress of a volume's backup.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct RunningBackup {
+    pub phase: BackupPhase,
+    pub begun_at: Timestamp,
+    /// Bytes of changed files that were read for the upload so far.
+    pub bytes: Bytes,
+}
+
+/// Stage of a volume's backup.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum BackupPhase {
+    /// The node lists the store's backups.
+    Connecting,
+    /// The `before` command runs.
+    Command,
+    /// Other backups of the node have just started.
+    Queued,
+    /// The files are copied on the node's disk.
+    Copying,
+    Uploading,
+    /// The volume is saved. The cluster's state and images are being saved, and old backups are removed.
+    Finishing,
 }
 
 /// A snapshot in the store.
@@ -97,6 +148,10 @@ pub struct StoredBackup {
     pub at: Timestamp,
     /// Sum of the sizes of its files.
     pub bytes: Bytes,
-    /// True if a restore takes it by default: the newest of its volume that this cluster has saved, else that any has.
+    /// True if a restore takes it by default: the newest of this very volume that this cluster has saved. If there is none, the
+    /// clusters that it was restored from come first, then earlier volumes with its name, then other clusters.
     pub latest: bool,
+    /// The project's other volumes that were saved at the same instant.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub with: Vec<VolumeName>,
 }

@@ -78,6 +78,8 @@ pub enum Alarm {
     Backup,
     /// A backup to the store has failed or is late.
     StoreBackup,
+    /// The backup store lacks files, or can't be pruned.
+    Store,
     /// Two living nodes don't reach each other.
     Apart,
     /// The container runtime of a node doesn't answer.
@@ -110,7 +112,7 @@ pub enum Alarm {
     Shipping,
 }
 
-mill_model::every!(Alarm: LogTrouble, NoLeader, Halted, Unmapped, Ingress, Certificate, Backup, StoreBackup, Apart, Runtime, VolumeFull, VolumeCritical, VolumeDamaged, VolumeSetAside, VolumeWaits, FileServer, Sealed, DiskFilling, DiskFull, PasswordExpires, ClockSet, Notification, Shipping);
+mill_model::every!(Alarm: LogTrouble, NoLeader, Halted, Unmapped, Ingress, Certificate, Backup, StoreBackup, Store, Apart, Runtime, VolumeFull, VolumeCritical, VolumeDamaged, VolumeSetAside, VolumeWaits, FileServer, Sealed, DiskFilling, DiskFull, PasswordExpires, ClockSet, Notification, Shipping);
 
 impl Alarm {
     pub const fn as_str(self) -> &'static str {
@@ -123,6 +125,7 @@ impl Alarm {
             Self::Certificate => "a website's certificate is missing or isn't renewed",
             Self::Backup => "this node's last backup failed",
             Self::StoreBackup => "a backup is missing",
+            Self::Store => "the backup store has a problem",
             Self::Apart => "two nodes don't reach each other",
             Self::Runtime => "a node's containerd doesn't answer",
             Self::VolumeFull => "a volume is nearly full",
@@ -152,6 +155,7 @@ impl Alarm {
             Self::Certificate => "certificate",
             Self::Backup => "node_backup",
             Self::StoreBackup => "backup",
+            Self::Store => "backup_store",
             Self::Apart => "nodes_apart",
             Self::Runtime => "runtime",
             Self::VolumeFull | Self::VolumeCritical => "volume_full",
@@ -232,6 +236,7 @@ impl Alarm {
             ),
             Self::VolumeFull | Self::VolumeCritical => volumes::VOLUME_FULL,
             Self::StoreBackup => backups::BACKUP_MISSING,
+            Self::Store => backups::STORE_DAMAGED,
             Self::VolumeDamaged => volumes::VOLUME_DAMAGED,
             Self::VolumeSetAside => volumes::VOLUME_SET_ASIDE,
             Self::VolumeWaits => provider::VOLUME_WAITS,

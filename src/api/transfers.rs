@@ -41,7 +41,7 @@ pub const REVERT: Endpoint<VolumeId, RevertRequest, Transfer> = Endpoint::post(
     "/v1/projects/{project}/volumes/{volume}/revert",
     "Start reverting a volume to its replaced data",
 )
-.details("The transfer is an import that needs no upload. The current data is kept as replaced data.")
+.details("The transfer is an import that needs no upload. The current data is kept as replaced data. Volumes that were restored together are reverted together.")
 .effect(Effect::Write);
 
 pub(crate) const ROUTES: &[Route] = &[
@@ -82,6 +82,9 @@ pub struct TransferRequest {
     /// The beginning of a backup's id. `None`: the volume's latest.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup: Option<String>,
+    /// True if a restore also replaces the volumes that were saved at the same instant. A database on several volumes needs that.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub together: bool,
 }
 
 /// Selects one of a volume's transfers.

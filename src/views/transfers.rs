@@ -89,11 +89,19 @@ fn recovery(
 }
 
 pub fn backup_status(status: &mill_fsm::backup::BackupStatus, next_at: Option<Timestamp>) -> BackupStatus {
+    let attempts =
+        status.last.iter().map(|it| it.begun_at).chain(status.failure.iter().map(|it| it.begun_at));
+    let cancelled = status.cancelled_at > attempts.max();
+    let failure = status.failure.as_ref().map(|failure| failure.reason.clone());
     BackupStatus {
         last: status.last.as_ref().map(|last| last.id.clone()),
         last_at: status.last.as_ref().map(|last| last.begun_at),
-        failure: status.failure.as_ref().map(|failure| failure.reason.clone()),
+        // Without it, a client of version 0.1 would take the previous backup for the one that it has requested.
+        failure: if cancelled { Some("it was cancelled".to_owned()) } else { failure },
         next_at,
         requested: status.requested_at.is_some(),
+        cancelled,
+        running: None,
+        state_failed: false,
     }
 }

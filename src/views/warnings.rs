@@ -5,6 +5,7 @@ use std::fmt;
 use std::time::Duration;
 
 use mill_api::status::Alarm;
+use mill_control::backups::{Trouble, troubles};
 use mill_control::certificates::{CertificateProblem, ProblemCause, problems};
 use mill_fsm::Runnable;
 use mill_model::volume::file_server;
@@ -84,10 +85,14 @@ pub fn of_cluster(view: &View<'_>, now: Timestamp) -> Vec<Warning> {
         let is_urgent = problem.until.is_none_or(|until| now >= until);
         all.push(Warning { is_urgent, ..Warning::new(Alarm::Certificate, &problem.host, detail) });
     }
-    for (volume, trouble) in mill_control::backups::troubles(view.cluster, now, view.timings) {
-        all.push(match volume {
-            Some(id) => Warning::new(Alarm::StoreBackup, &id, format!(": {trouble}")).in_project(&id.project),
-            None => Warning::new(Alarm::StoreBackup, &"cluster", format!(": {trouble}")),
+    for (subject, trouble) in troubles(view.cluster, now, view.timings) {
+        let detail = format!(": {trouble}");
+        all.push(match subject {
+            Trouble::Volume(id) => Warning::new(Alarm::StoreBackup, &id, detail).in_project(&id.project),
+            Trouble::State => Warning::new(Alarm::StoreBackup, &"cluster", detail),
+            Trouble::Images => Warning::new(Alarm::StoreBackup, &"images", detail),
+            Trouble::Damage => Warning::new(Alarm::Store, &"files", detail),
+            Trouble::Prune => Warning::new(Alarm::Store, &"prune", detail),
         });
     }
     for [one, other] in view.pairs_apart() {
