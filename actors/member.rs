@@ -19,6 +19,7 @@ use mill_model::{
 };
 use tokio::sync::watch;
 
+use crate::backups::progress::BackupProgress;
 use crate::gossip::PeerMap;
 use crate::http::Member;
 use crate::images::PullProgress;
@@ -84,6 +85,7 @@ pub(crate) struct Channels {
     /// Index of the log up to which this node's tables lead connections.
     pub installed: watch::Sender<u64>,
     pub transfers: TransferProgress,
+    pub backups: BackupProgress,
     /// File servers of this node's containers that don't answer.
     pub silent_servers: watch::Sender<BTreeSet<String>>,
 }

@@ -2,48 +2,75 @@
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
+use std::time::Duration;
 
 use mill_api::recovery::Backup;
 use mill_api::secrets::Value;
 use mill_drivers::error_chain;
 use mill_drivers::node_directory::ClusterKeys;
 use mill_drivers::seal::Seal;
-use mill_drivers::store::{Snapshot, StoreAccess, StoreAnswer, StoreError, StoreRequest, StoreTask, Stores};
+use mill_drivers::store::{
+    JOB_RETRY_TIME, SaveSource, StoreAccess, StoreAnswer, StoreError, StoreRequest, StoreTask, Stores,
+};
 use mill_fsm::backup::{BackupFailure, BackupStore, SavedBackup};
 use mill_fsm::{Cluster, DataRefusal};
+use mill_model::backup::Snapshot;
 use mill_model::limits::VOLUME_REASON_CHARS_MAX;
 use mill_model::text::cut;
 use mill_model::{NodeName, SecretBox, Timestamp};
+use tracing::warn;
 
-pub(crate) struct OpenStore<'a, S> {
-    driver: &'a S,
+pub(crate) struct OpenStore<S> {
+    driver: S,
     pub(crate) access: StoreAccess,
-    pub(crate) series: String,
+    pub(crate) retry_time: Duration,
+    series: String,
 }
 
-impl<'a, S: Stores> OpenStore<'a, S> {
-    pub(crate) fn of(cluster: &Cluster, driver: &'a S, seal: &impl Seal) -> Result<Self, StoreError> {
+impl<S: Stores> OpenStore<S> {
+    pub(crate) fn of(cluster: &Cluster, driver: &S, seal: &impl Seal) -> Result<Self, StoreError> {
         let store = cluster.backup_store.as_ref().ok_or_else(|| StoreError::failed(DataRefusal::NoStore))?;
         let unusable = |why: String| StoreError::failed(format_args!("the store's key can't be used: {why}"));
         let json =
             seal.open(BackupStore::LABEL, &store.sealed).map_err(|error| unusable(error_chain(&error)))?;
         let access =
             serde_json::from_slice(json.expose()).map_err(|_| unusable("it is damaged".to_owned()))?;
-        Ok(Self { driver, access, series: store.series.clone() })
+        Ok(Self { driver: driver.clone(), access, retry_time: JOB_RETRY_TIME, series: store.series.clone() })
     }
 
     pub(crate) async fn run(&self, task: StoreTask, done: Arc<AtomicU64>) -> Result<StoreAnswer, StoreError> {
-        self.driver.run(StoreRequest { access: self.access.clone(), task }, done).await
+        let request = StoreRequest { access: self.access.clone(), task, retry_time: self.retry_time };
+        self.driver.run(request, done).await
     }
 
-    /// Runs a task that saves, and returns its snapshot.
-    pub(crate) async fn save(&self, task: StoreTask) -> Result<Snapshot, StoreError> {
-        self.run(task, Arc::default())
-            .await?
-            .snapshots
-            .pop()
-            .ok_or_else(|| StoreError::failed("the store names no snapshot"))
+    pub(crate) async fn list(&self) -> Result<StoreAnswer, StoreError> {
+        self.run(StoreTask::List, Arc::default()).await
     }
+
+    pub(crate) async fn save(
+        &self,
+        at: Timestamp,
+        sources: Vec<SaveSource>,
+        done: Arc<AtomicU64>,
+    ) -> Result<StoreAnswer, StoreError> {
+        self.run(StoreTask::Save { series: self.series.clone(), at, sources }, done).await
+    }
+
+    /// Removes expired snapshots. A failure takes nothing from the new backup, and the next one tries again.
+    pub(crate) async fn forget(&self, ids: Vec<String>) {
+        if ids.is_empty() {
+            return;
+        }
+        match self.run(StoreTask::Forget { ids }, Arc::default()).await {
+            Ok(_) | Err(StoreError::AppendOnly) => {}
+            Err(error) => warn!(%error, "expired backups can't be removed"),
+        }
+    }
+}
+
+/// Work with the store ends when this value changes.
+pub(crate) fn location(cluster: &Cluster) -> Option<String> {
+    cluster.backup_store.as_ref().map(|store| store.location.clone())
 }
 
 /// The outcome of a backup as the state keeps it.

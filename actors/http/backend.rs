@@ -30,6 +30,7 @@ use mill_model::traffic::{IngressTraffic, RequestSpan};
 use mill_model::{AllocId, Bytes, Timestamp, VolumeId, Workload};
 use mill_views::LocalStatus;
 
+use crate::backups::progress::BackupProgress;
 use crate::kit::{ActorInfo, Introspect};
 use crate::mesh;
 use crate::transfers::TransferProgress;
@@ -102,6 +103,8 @@ pub trait Backend: Clone + Send + Sync + 'static {
     fn shipper(&self) -> &Self::Shipper;
 
     fn transfers(&self) -> &TransferProgress;
+
+    fn backups(&self) -> &BackupProgress;
 
     /// Fills `bytes` with unpredictable random data.
     ///

@@ -29,7 +29,7 @@ pub(super) struct Caches {
     /// For a thousand services they take a part of a second to compute, so one request at a time does it.
     pub(super) moves: Mutex<Option<KnownMoves>>,
     /// Each listing of the backup store is a process, so one request at a time makes it.
-    pub(super) store_turn: Mutex<()>,
+    pub(super) store_turn: Arc<Mutex<()>>,
     /// Held while a project-scoped token begins a transfer, so that concurrent requests can't exceed its quota.
     pub(super) transfer_quota: Mutex<()>,
 }

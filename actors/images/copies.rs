@@ -7,15 +7,16 @@ use bytes::Bytes;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use mill_drivers::error_chain;
-use mill_drivers::images::{BlobStore, ClusterImages, PullError};
+use mill_drivers::images::{Blob, BlobStore, ClusterImages, PullError, read_document};
 use mill_drivers::node_drivers::NodeDrivers;
-use mill_model::{Digest, ImageRef, NodeId, ProjectName, Timings};
+use mill_model::{Digest, ImageId, ImageRef, NodeId, ProjectName, Timings};
 use mill_rpc::v1::blobs_client::BlobsClient;
 use mill_rpc::v1::{self, ReadBlobRequest, ReadBlobResponse};
 use mill_views::images::why_unavailable;
 use tokio::time::timeout;
 use tonic::{Request, Response, Status};
 
+use crate::kit::Crash;
 use crate::member::MemberContext;
 use crate::raft::PublishedState;
 use crate::rpc::Peers;
@@ -41,6 +42,36 @@ impl ImageCopies {
             published: published.clone(),
             timings: Arc::clone(timings),
         }
+    }
+
+    /// Looks in `store` first, instead of this node's own.
+    pub(crate) fn reading_from(&self, store: BlobStore) -> Self {
+        Self { store, ..self.clone() }
+    }
+
+    /// Copies the blobs of an image that `store` lacks.
+    pub(crate) async fn copy_to(&self, id: &ImageId, store: &BlobStore) -> Result<(), Crash> {
+        let project = &id.repository.project;
+        let image = ImageRef::pushed(&id.repository).pinned(id.digest.clone()).untagged();
+        let manifest = read_document(self, &image, &id.digest).await?;
+        let (config, mut blobs) = Blob::of_manifest(&image, &manifest)?;
+        blobs.push(config);
+        for (blob, mut offset) in store.missing(project, blobs.clone()).await? {
+            while offset < blob.size {
+                let part = self.read(&image, &blob.digest, offset).await?;
+                if part.is_empty() {
+                    break;
+                }
+                offset = store.append(project, &blob.digest, offset, part).await?;
+            }
+        }
+        if let Some((blob, _)) = store.missing(project, blobs).await?.pop() {
+            return Err(
+                PullError::DigestMismatch { url: format!("a blob of {image}"), wanted: blob.digest }.into()
+            );
+        }
+        store.put(project, manifest.into()).await?;
+        Ok(())
     }
 
     /// The error says why no node has given them.

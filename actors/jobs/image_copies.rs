@@ -1,19 +1,23 @@
-//! Keeps this node's copies of pushed images: fetches those that too few nodes have, reports the ones that it has, and
+//! Keeps this node's copies of pushed images: fetches those that too few nodes have, also from the backup store, reports the ones that it has, and
 //! removes the blobs that no image names any more.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use mill_drivers::images::{Blob, BlobFile, ClusterImages as _, PullError, read_document};
-use mill_drivers::node_drivers::NodeDrivers;
+use mill_control::backups::History;
+use mill_drivers::images::BlobFile;
+use mill_drivers::node_drivers::{Drivers as _, NodeDrivers};
+use mill_drivers::seal::Seal as _;
 use mill_fsm::image::PushedImage;
 use mill_fsm::{Cluster, Command};
-use mill_model::{ImageId, ImageRef, NodeId};
+use mill_model::{Digest, ImageId, NodeId};
 use tokio::time::{Instant, sleep};
 use tracing::{info, warn};
 
 use super::{Log, Work};
+use crate::backups::images;
+use crate::backups::store::{OpenStore, location};
 use crate::images::ImageCopies;
 use crate::kit::Crash;
 use crate::member::MemberContext;
@@ -21,7 +25,7 @@ use crate::member::MemberContext;
 pub(super) fn plan<O: NodeDrivers>(node: Arc<MemberContext<O>>, log: Log) -> Option<Work> {
     let copies = ImageCopies::of(&node);
     let (lacking_since, used, removals) = Default::default();
-    Some(Box::pin(CopyJob { node, log, copies, lacking_since, used, removals }.run()))
+    Some(Box::pin(CopyJob { node, log, copies, lacking_since, used, removals, restore_rest: None }.run()))
 }
 
 struct CopyJob<O> {
@@ -34,6 +38,8 @@ struct CopyJob<O> {
     used: BTreeSet<PathBuf>,
     /// Unused files, each with the time of its removal.
     removals: BTreeMap<BlobFile, Instant>,
+    /// The store that was last searched for images, and the earliest time for another search.
+    restore_rest: Option<(Option<String>, Instant)>,
 }
 
 /// The state at one look, and the nodes whose copies counted.
@@ -93,34 +99,44 @@ impl<O: NodeDrivers> CopyJob<O> {
         let mut images: Vec<(&ImageId, &PushedImage)> = cluster.images.iter().collect();
         // A deploy waits for the newest.
         images.sort_by_key(|(_, image)| std::cmp::Reverse(image.pushed_at));
+        let down = self.node.published.down_nodes(&self.node.timings);
+        let mut lost = vec![];
+        for &(id, image) in &images {
+            let Some(turn) = image.turn_to_copy(id, here, &keepers) else { continue };
+            let since = lacking_since.remove(id).unwrap_or_else(Instant::now);
+            self.lacking_since.insert(id.clone(), since);
+            let patience = self.node.timings.image_copy_patience;
+            if since.elapsed() < patience.saturating_mul(u32::try_from(turn).unwrap_or(u32::MAX)) {
+                continue;
+            }
+            if cluster.live_holders(image, &down).next().is_none() {
+                lost.push(id);
+                continue;
+            }
+            match self.copies.copy_to(id, &self.copies.store).await {
+                Ok(()) => info!(image = %id, "copied an image"),
+                Err(error) => warn!(image = %id, %error, "an image can't be copied; another attempt follows"),
+            }
+            self.report(id, image).await?;
+        }
+        self.restore(&cluster, &lost).await;
+        let cluster = self.node.cluster();
         let mut used = BTreeSet::new();
-        for (id, image) in images {
-            if let Some(turn) = image.turn_to_copy(id, here, &keepers) {
-                let since = lacking_since.remove(id).unwrap_or_else(Instant::now);
-                self.lacking_since.insert(id.clone(), since);
-                let wait = self
-                    .node
-                    .timings
-                    .image_copy_patience
-                    .saturating_mul(u32::try_from(turn).unwrap_or(u32::MAX));
-                if since.elapsed() >= wait
-                    && image.holders.iter().any(|holder| cluster.nodes.contains_key(holder))
-                {
-                    match self.copy(id).await {
-                        Ok(()) => info!(image = %id, "copied an image"),
-                        Err(error) => {
-                            warn!(image = %id, %error, "an image can't be copied; another attempt follows");
-                        }
-                    }
-                }
-            }
-            let (blobs, is_held) = self.copies.store.parts(id).await?;
+        for (id, image) in &cluster.images {
+            let blobs = self.report(id, image).await?;
             used.extend(blobs.iter().map(|blob| Path::new(id.repository.project.as_str()).join(blob.hex())));
-            if is_held != image.holders.contains(&here) {
-                self.log.write(Command::HoldImage { id: id.clone(), node: here, is_held }).await?;
-            }
         }
         self.sweep(used).await
+    }
+
+    /// Tells the cluster if it is wrong about this node's copy of an image. Returns the image's blobs.
+    async fn report(&self, id: &ImageId, image: &PushedImage) -> Result<Vec<Digest>, Crash> {
+        let here = self.node.identity.node;
+        let (blobs, is_held) = self.copies.store.parts(id).await?;
+        if is_held != image.holders.contains(&here) {
+            self.log.write(Command::HoldImage { id: id.clone(), node: here, is_held }).await?;
+        }
+        Ok(blobs)
     }
 
     /// Removes the files that have been unused and untouched for long enough. Returns true if others wait for that.
@@ -138,27 +154,42 @@ impl<O: NodeDrivers> CopyJob<O> {
         Ok(!self.removals.is_empty())
     }
 
-    async fn copy(&self, id: &ImageId) -> Result<(), Crash> {
-        let (store, project) = (&self.copies.store, &id.repository.project);
-        let image = ImageRef::pushed(&id.repository).pinned(id.digest.clone()).untagged();
-        let manifest = read_document(&self.copies, &image, &id.digest).await?;
-        let (config, mut blobs) = Blob::of_manifest(&image, &manifest)?;
-        blobs.push(config);
-        for (blob, mut offset) in store.missing(project, blobs.clone()).await? {
-            while offset < blob.size {
-                let part = self.copies.read(&image, &blob.digest, offset).await?;
-                if part.is_empty() {
-                    break;
-                }
-                offset = store.append(project, &blob.digest, offset, part).await?;
+    /// Fetches images that no running node has from the backup store.
+    async fn restore(&mut self, cluster: &Cluster, lost: &[&ImageId]) {
+        let drivers = self.node.outside.drivers();
+        let location = location(cluster);
+        let is_resting = self
+            .restore_rest
+            .as_ref()
+            .is_some_and(|(tried, until)| *tried == location && Instant::now() < *until);
+        if lost.is_empty() || location.is_none() || is_resting || drivers.seal().is_sealed() {
+            return;
+        }
+        let restore = async {
+            let store = OpenStore::of(cluster, drivers.stores(), drivers.seal())?;
+            let snapshots = store.list().await?.snapshots;
+            let history = History::new(cluster, &snapshots);
+            let mut outcome = Ok::<_, Crash>(());
+            for id in lost {
+                let Some(snapshot) = history.image(id) else { continue };
+                let restored = images::restore(&self.node, &store, id, snapshot).await;
+                outcome = outcome.and(
+                    restored.inspect(|()| info!(image = %id, "restored an image from the backup store")),
+                );
             }
-        }
-        if let Some((blob, _)) = store.missing(project, blobs).await?.pop() {
-            return Err(
-                PullError::DigestMismatch { url: format!("a blob of {image}"), wanted: blob.digest }.into()
-            );
-        }
-        store.put(project, manifest.into()).await?;
-        Ok(())
+            outcome
+        };
+        let outcome = tokio::select! {
+            outcome = restore => outcome,
+            () = self.node.until(|cluster| self::location(cluster) != location) => return,
+        };
+        let rest = match outcome {
+            Ok(()) => self.node.timings.backup_retry,
+            Err(error) => {
+                warn!(%error, "an image can't be restored from the backup store; another attempt follows");
+                self.node.timings.backup_look
+            }
+        };
+        self.restore_rest = Some((location, Instant::now() + rest));
     }
 }

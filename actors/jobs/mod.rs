@@ -21,6 +21,7 @@ mod registration;
 mod removal_check;
 mod revocation;
 mod state_backups;
+mod store_prune;
 mod unseal;
 mod volume_adoption;
 mod volume_backups;
@@ -68,6 +69,7 @@ pub(crate) fn start<O: NodeDrivers>(
     start("removal-check", removal_check::plan)?;
     start("revocation", revocation::plan)?;
     start("state-backups", state_backups::plan)?;
+    start("store-prune", store_prune::plan)?;
     start("unseal", unseal::plan)?;
     start("volume-adoption", volume_adoption::plan)?;
     start("volume-backups", volume_backups::plan)?;

@@ -1,39 +1,52 @@
-//! Saves the cluster's state in the backup store, and has the store pruned, where this node leads.
-//!
-//! Two prunes mustn't run at once, so the work ends when the node stops leading.
+//! Saves the cluster's state and its pushed images in the backup store, where this node leads.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use mill_control::backups::state_due;
+use mill_control::backups::{History, state_due};
 use mill_drivers::node_drivers::{Drivers as _, NodeDrivers};
-use mill_drivers::store::{Label, Snapshot, StoreTask};
+use mill_drivers::store::{SaveSource, StoreAnswer, StoreError, Stores, summarize};
 use mill_drivers::{error_chain, off_thread};
+use mill_fsm::backup::StateSaved;
+use mill_fsm::level::BACKUP_SETS;
 use mill_fsm::{Cluster, DataCommand};
-use mill_model::limits::STATE_BACKUPS_KEPT;
-use mill_model::{SecretBox, Timestamp};
+use mill_model::backup::{Snapshot, Subject};
+use mill_model::limits::VOLUME_REASON_CHARS_MAX;
+use mill_model::text::cut;
+use mill_model::{ImageId, SecretBox, Timestamp};
 use tokio::time::sleep;
 use tracing::warn;
 
 use super::{Log, Work, wait_until};
-use crate::backups::store::{OpenStore, outcome, state_backup};
+use crate::backups::images;
+use crate::backups::store::{OpenStore, location, outcome, state_backup};
 use crate::member::MemberContext;
 
 pub(super) fn plan<O: NodeDrivers>(node: Arc<MemberContext<O>>, log: Log) -> Option<Work> {
     let cluster = node.cluster();
-    let due =
-        state_due(&cluster, &node.timings).filter(|_| node.is_leading() && node.follows_keys(&cluster))?;
     let begun_at = node.now();
+    let due = state_due(&cluster, begun_at, &node.timings)
+        .filter(|_| node.is_leading() && node.follows_keys(&cluster))?;
     if due > begun_at {
         return Some(wait_until(&node, cluster, due));
     }
     Some(Box::pin(async move {
-        let mut role = node.published.role.subscribe();
-        let result = tokio::select! {
-            result = save(&node, cluster, begun_at) => result,
-            () = async { drop(role.wait_for(|role| !role.is_leading).await) } => return,
+        let Some(result) = while_responsible(&node, &cluster, save(&node, &cluster, begun_at)).await else {
+            return;
         };
-        let result =
-            result.inspect_err(|reason| warn!(reason, "the cluster's state isn't saved in the backup store"));
+        let result = match result {
+            Ok((snapshot, saved)) => {
+                if cluster.level >= BACKUP_SETS {
+                    drop(log.propose(DataCommand::StateSaved(saved).into()).await);
+                }
+                Ok(snapshot)
+            }
+            Err(error) => {
+                let reason = format!("{}: {}", node.identity.name, error_chain(&error));
+                warn!(reason, "the cluster's state isn't saved in the backup store");
+                Err(reason)
+            }
+        };
         let report =
             DataCommand::ReportBackup { volume: None, result: outcome(result, begun_at, node.now()) };
         drop(log.propose(report.into()).await);
@@ -41,38 +54,100 @@ pub(super) fn plan<O: NodeDrivers>(node: Arc<MemberContext<O>>, log: Log) -> Opt
     }))
 }
 
+/// `None` if the node stops leading first, or the cluster gets another store.
+pub(super) async fn while_responsible<O: NodeDrivers, T>(
+    node: &MemberContext<O>,
+    cluster: &Cluster,
+    work: impl Future<Output = T>,
+) -> Option<T> {
+    let before = location(cluster);
+    tokio::select! {
+        done = work => Some(done),
+        () = node.until_deposed() => None,
+        () = node.until(|cluster| location(cluster) != before) => None,
+    }
+}
+
+/// Saves the images first, so that a saved state never names one that is still on its way.
 async fn save<O: NodeDrivers>(
     node: &MemberContext<O>,
-    cluster: Arc<Cluster>,
-    now: Timestamp,
-) -> Result<Snapshot, String> {
+    cluster: &Arc<Cluster>,
+    at: Timestamp,
+) -> Result<(Snapshot, StateSaved), StoreError> {
     let drivers = node.outside.drivers();
-    let store =
-        OpenStore::of(&cluster, drivers.stores(), drivers.seal()).map_err(|error| error.to_string())?;
-    let period = |at: Timestamp| u128::from(at.0) / node.timings.prune_every.as_millis().max(1);
-    let last = cluster.backup_store.as_ref().and_then(|store| store.state_backups.last.as_ref());
-    let prunes = last.is_some_and(|last| period(last.begun_at) != period(now));
-    let (keys, name, key) = (
-        node.home.keys().map_err(|error| error_chain(&error))?.shared(),
-        node.identity.name.clone(),
-        store.access.state_key.clone(),
-    );
+    let store = OpenStore::of(cluster, drivers.stores(), drivers.seal())?;
+    let status = cluster.backup_store.as_ref().map(|store| store.status.clone()).unwrap_or_default();
+    let listed = store.list().await?;
+    let history = History::new(cluster, &listed.snapshots);
+    let is_saved = |id: &ImageId| history.image(id).is_some_and(|snapshot| history.is_own(snapshot));
+    let mut image_failure = save_images(node, cluster, &store, &history, is_saved).await;
+    // It must sort after the last one, also if the clock was set back.
+    let last = history.latest_state().filter(|last| history.is_own(last));
+    let at = last.map_or(at, |last| at.max(Timestamp(last.at.0 + 1)));
+    let mut saved = save_state(node, cluster, &store, at).await?;
+    let snapshot = saved.snapshots.pop().ok_or_else(|| StoreError::failed("the store names no snapshot"))?;
+    let files: BTreeSet<_> = listed.damage.iter().chain(&saved.damage).collect();
+    let damage = summarize(files.iter().map(ToString::to_string).chain(history.lost_backups()));
+    if damage.is_some() && damage != status.saved.damage {
+        // An image is saved once, so nothing else would send its lost data again.
+        image_failure = save_images(node, cluster, &store, &history, |_| false).await;
+    }
+    let mut all = listed.snapshots.clone();
+    all.push(snapshot.clone());
+    store.forget(History::new(cluster, &all).expired_states()).await;
+    Ok((snapshot, StateSaved { changes: status.changes, damage, image_failure }))
+}
+
+/// Returns the reason for the first image that the store lacks afterwards.
+async fn save_images<O: NodeDrivers>(
+    node: &MemberContext<O>,
+    cluster: &Cluster,
+    store: &OpenStore<impl Stores>,
+    history: &History<'_>,
+    is_saved: impl Fn(&ImageId) -> bool,
+) -> Option<String> {
+    let down = node.published.down_nodes(&node.timings);
+    let mut failure = None;
+    for (id, image) in cluster.images.iter().filter(|(id, _)| !is_saved(id)) {
+        // No node has the images of a restored cluster at first.
+        let is_unavailable = cluster.live_holders(image, &down).next().is_none();
+        if is_unavailable && (history.image(id).is_some() || cluster.image_users(id).is_empty()) {
+            continue;
+        }
+        if let Err(error) = images::save(node, store, id).await {
+            warn!(image = %id, %error, "an image isn't saved in the backup store");
+            failure.get_or_insert_with(|| {
+                cut(format!("the image {}: {error}", id.repository), VOLUME_REASON_CHARS_MAX)
+            });
+        }
+    }
+    failure
+}
+
+async fn save_state<O: NodeDrivers>(
+    node: &MemberContext<O>,
+    cluster: &Arc<Cluster>,
+    store: &OpenStore<impl Stores>,
+    at: Timestamp,
+) -> Result<StoreAnswer, StoreError> {
+    let keys = node.home.keys().map_err(|error| StoreError::failed(error_chain(&error)))?.shared();
+    let name = node.identity.name.clone();
+    let key = store.access.state_key.clone();
+    let state = Arc::clone(cluster);
     let write = move || {
-        let (backup, key) = state_backup(&cluster, keys, name, now)
+        let (backup, key) = state_backup(&state, keys, name, at)
             .zip(key)
             .ok_or_else(|| std::io::Error::other("a key is missing"))?;
         key.write(SecretBox::new(serde_json::to_vec(&backup)?).expose())
     };
+    let directory = off_thread(write).await.flatten();
     let directory =
-        off_thread(write).await.flatten().map_err(|error| format!("it can't be encrypted: {error}"))?;
-    let label = Label { series: store.series.clone(), volume: None, size: None };
-    let task = StoreTask::Save { directory: directory.path().to_owned(), label, keep: STATE_BACKUPS_KEPT };
-    let saved = store.save(task).await.map_err(|error| format!("{}: {error}", node.identity.name))?;
-    if prunes {
-        store
-            .run(StoreTask::Prune, Arc::default())
-            .await
-            .map_err(|error| format!("it is saved, but the store can't be pruned: {error}"))?;
-    }
-    Ok(saved)
+        directory.map_err(|error| StoreError::failed(format_args!("it can't be encrypted: {error}")))?;
+    let source = SaveSource {
+        directory: directory.path().to_owned(),
+        subject: Subject::State { images: cluster.image_uses().map(|(id, _)| id.digest).collect() },
+        parent: None,
+        change_times: None,
+    };
+    store.save(at, vec![source], Arc::default()).await
 }

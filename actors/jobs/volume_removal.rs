@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use mill_drivers::node_drivers::{Drivers as _, NodeDrivers};
 use mill_drivers::volumes::Volumes as _;
+use mill_fsm::transfer::Transfer;
 use mill_fsm::{Command, DataCommand};
+use mill_model::TransferId;
 use tokio::time::sleep;
 use tracing::{info, warn};
 
@@ -41,8 +43,13 @@ pub(super) fn plan<O: NodeDrivers>(node: Arc<MemberContext<O>>, log: Log) -> Opt
                 if let Some(volume) =
                     cluster.volumes.get(&leftover.volume).filter(|it| it.node == leftover.node)
                 {
+                    let stamp = volume.copied_at.unwrap_or_default();
+                    // Volumes that were restored together get one time, by which a revert finds them all.
+                    let transfer =
+                        cluster.transfers.get(&TransferId(stamp.0)).filter(|it| it.volumes.len() > 1);
+                    let at = transfer.and_then(Transfer::ended_at).unwrap_or_else(|| node.now());
                     // The clock of the node that began the transfer may be ahead.
-                    let at = node.now().max(volume.copied_at.unwrap_or_default());
+                    let at = at.max(stamp);
                     volumes.keep_replaced(&leftover.volume, leftover.stamp, at).await?;
                 }
                 volumes.discard(&leftover.volume, leftover.stamp).await?;

@@ -35,6 +35,7 @@ use mill_views::LocalStatus;
 use tonic::transport::{Channel, Endpoint};
 
 use super::Msg;
+use crate::backups::progress::BackupProgress;
 use crate::gossip::{PeerHealth, pairs_apart};
 use crate::http::{Backend, DiskUse, pulling};
 use crate::introspect;
@@ -112,6 +113,10 @@ impl<O: NodeDrivers> Backend for NodeBackend<O> {
 
     fn shipper(&self) -> &Self::Shipper {
         self.outside.drivers().shipper()
+    }
+
+    fn backups(&self) -> &BackupProgress {
+        &self.channels.backups
     }
 
     fn transfers(&self) -> &TransferProgress {

@@ -1,39 +1,125 @@
-//! Tests the reports of failed volume backups.
+//! Tests backups of volumes: their sets, their cancellation, their reports, and the state that is saved with them.
 
-use mill_api::backups::{REQUEST, SET_STORE, StoreRequest};
+use std::fs;
+use std::path::PathBuf;
+
+use mill_api::backups::{BackupPhase, BackupStatus, CANCEL, LIST, REQUEST, SET_STORE, StoreRequest};
 use mill_api::secrets::Value;
-use mill_api::volumes;
+use mill_api::transfers::{BEGIN, REPLACED, REVERT, RevertRequest, TransferKind, TransferRequest};
+use mill_api::{Api, volumes};
 use mill_drivers::containers::{ExecOutcome, Script};
+use mill_model::VolumeId;
+use tempfile::TempDir;
 
+use super::machine::TestNode;
 use super::test_cluster::TestCluster;
-use super::until;
+use super::transfers::ended;
 use super::volumes::id;
+use super::{secs, until};
 
 const DB: &str = r#"project "shop"
 service "db" {
     image "db:1"
     env { PASSWORD "${secret(password)}"; }
-    volume "data" path="/data" { backup schedule="0 3 * * *" before="dump"; }
+    volume "data" path="/data" { backup schedule="0 3 * * *" keep=2 before="dump"; }
+    volume "wal" path="/wal"
 }"#;
 
-#[tokio::test(start_paused = true)]
-async fn output_of_a_failed_before_command_is_redacted() {
-    let cluster = TestCluster::with_cluster(1, 46).await;
-    let machine = &cluster.machines[0];
+const BLOG: &str = r#"project "blog"; service "web" { image "web:1"; volume "posts" path="/posts"; }"#;
+
+/// Deploys the database, whose `before` behaves as the script says, and sets a store.
+async fn deploy(machine: &TestNode, script: Script) -> TempDir {
     let api = machine.api();
-    let exec = ExecOutcome { code: 1, output: "login with hunter2 failed\n".to_owned() };
-    machine.fakes.containers.script("library/db", Script { exec, ..Script::default() });
+    machine.fakes.containers.script("library/db", script);
     api.set_secret(&"shop/password".parse().unwrap(), b"hunter2".to_vec().into()).await.unwrap();
     machine.end_of(machine.begin(DB).await.id).await;
     let store = tempfile::tempdir().unwrap();
     let passphrase = Value::new(b"secret".to_vec().into());
     let request = StoreRequest { location: store.path().display().to_string(), passphrase, s3: None };
     api.call(SET_STORE, &(), &request).await.unwrap();
-    api.call(REQUEST, &id(), &()).await.unwrap();
-    let status = until("the backup fails", async || {
-        let status = format!("{:?}", api.call(volumes::GET, &id(), &()).await.unwrap().backup);
-        if status.contains("`before` has ended") { Ok(status) } else { Err(status) }
+    store
+}
+
+async fn status_until(api: &Api, id: &VolumeId, is_so: impl Fn(&BackupStatus) -> bool) -> BackupStatus {
+    until("the backup has that status", async || {
+        let status = api.call(volumes::GET, id, &()).await.unwrap().backup.unwrap_or_default();
+        if is_so(&status) { Ok(status) } else { Err(format!("{status:?}")) }
     })
-    .await;
-    assert!(status.contains("login with (secret) failed"), "{status}");
+    .await
+}
+
+async fn back_up(api: &Api, id: &VolumeId) -> BackupStatus {
+    api.call(REQUEST, id, &()).await.unwrap();
+    status_until(api, id, |status| !status.requested).await
+}
+
+#[tokio::test(start_paused = true)]
+async fn output_of_a_failed_before_command_is_redacted() {
+    let cluster = TestCluster::with_cluster(1, 46).await;
+    let exec = ExecOutcome { code: 1, output: "login with hunter2 failed\n".to_owned() };
+    let _store = deploy(&cluster.machines[0], Script { exec, ..Script::default() }).await;
+    let failure = back_up(&cluster.machines[0].api(), &id()).await.failure.unwrap();
+    assert!(failure.ends_with("`before` has ended with 1: login with (secret) failed"), "{failure}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn slow_backup_is_visible_blocks_no_other_project_and_can_be_cancelled() {
+    let cluster = TestCluster::with_cluster(1, 47).await;
+    let machine = &cluster.machines[0];
+    let _store = deploy(machine, Script { exec_takes: secs(900), ..Script::default() }).await;
+    machine.end_of(machine.begin(BLOG).await.id).await;
+    let api = machine.api();
+    api.call(CANCEL, &id(), &()).await.unwrap_err();
+    api.call(REQUEST, &id(), &()).await.unwrap();
+    let is_dumping =
+        |status: &BackupStatus| status.running.is_some_and(|it| it.phase == BackupPhase::Command);
+    status_until(&api, &id(), is_dumping).await;
+    assert!(back_up(&api, &"blog/posts".parse().unwrap()).await.last.is_some());
+    status_until(&api, &id(), is_dumping).await;
+
+    api.call(CANCEL, &"shop/wal".parse().unwrap(), &()).await.unwrap();
+    let status = status_until(&api, &id(), |status| status.running.is_none()).await;
+    assert!(status.cancelled && !status.requested && status.last.is_none(), "{status:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn volumes_of_a_service_are_saved_with_the_state_and_expired_restored_and_reverted_together() {
+    let cluster = TestCluster::with_cluster(1, 48).await;
+    let machine = &cluster.machines[0];
+    let _store = deploy(machine, Script::default()).await;
+    let api = machine.api();
+    let files = || -> Vec<PathBuf> {
+        let ids = [id(), "shop/wal".parse().unwrap()];
+        ids.iter()
+            .flat_map(|id| machine.fakes.volumes.directories(id))
+            .map(|path| path.join("rows"))
+            .collect()
+    };
+    let write = |text: &str| files().iter().for_each(|file| fs::write(file, text).unwrap());
+    let have = async |text: &str| {
+        until("both volumes have the text", async || {
+            let found: Vec<String> =
+                files().iter().filter_map(|file| fs::read_to_string(file).ok()).collect();
+            if found == [text; 2] { Ok(()) } else { Err(format!("{found:?}")) }
+        })
+        .await;
+    };
+    for text in ["first", "second", "third"] {
+        write(text);
+        api.set_secret(&"shop/other".parse().unwrap(), text.as_bytes().to_vec().into()).await.unwrap();
+        let changes = machine.cluster().backup_store.as_ref().unwrap().status.changes;
+        assert_eq!(back_up(&api, &id()).await.failure, None);
+        assert!(machine.cluster().backup_store.as_ref().unwrap().status.saved.changes >= changes);
+    }
+    let all = api.call(LIST, &(), &()).await.unwrap();
+    assert_eq!(all.iter().filter(|backup| backup.with.len() == 1).count(), 4, "two sets are kept: {all:?}");
+
+    write("unsaved");
+    let request =
+        TransferRequest { kind: TransferKind::Restore, node: None, size: None, backup: None, together: true };
+    ended(&api, &api.call(BEGIN, &id(), &request).await.unwrap()).await;
+    have("third").await;
+    let to = api.call(REPLACED, &id(), &()).await.unwrap()[0].id;
+    ended(&api, &api.call(REVERT, &id(), &RevertRequest { to }).await.unwrap()).await;
+    have("unsaved").await;
 }

@@ -26,12 +26,16 @@ fn name(machine: usize) -> NodeName {
 }
 
 async fn begin(api: &Api, kind: TransferKind, node: Option<usize>) -> Transfer {
-    api.call(BEGIN, &id(), &TransferRequest { kind, node: node.map(name), size: None, backup: None })
-        .await
-        .unwrap()
+    api.call(
+        BEGIN,
+        &id(),
+        &TransferRequest { kind, node: node.map(name), size: None, backup: None, together: false },
+    )
+    .await
+    .unwrap()
 }
 
-async fn ended(api: &Api, transfer: &Transfer) -> Transfer {
+pub(super) async fn ended(api: &Api, transfer: &Transfer) -> Transfer {
     until("the transfer ends", async || {
         let now = api
             .call(GET, &id(), &TransferQuery { id: Some(transfer.id) })
@@ -176,9 +180,10 @@ async fn volume_of_a_lost_node_comes_back_from_the_store_after_the_keys_were_rep
     until("volume and state are saved", async || {
         let status = api.call(volumes::GET, &id(), &()).await.unwrap().backup;
         let all = api.call(LIST, &(), &()).await.unwrap();
-        (all.len() == 2 && status.as_ref().is_some_and(|it| it.last.is_some()))
-            .then_some(())
-            .ok_or_else(|| format!("{status:?} {all:?}"))
+        (all.iter().filter(|backup| backup.latest).count() == 2
+            && status.as_ref().is_some_and(|it| it.last.is_some()))
+        .then_some(())
+        .ok_or_else(|| format!("{status:?} {all:?}"))
     })
     .await;
     let request = CreateToken {

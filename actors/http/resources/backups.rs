@@ -1,23 +1,27 @@
 //! Sets and shows the backup store, lists its backups, and takes requests for new ones.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
+use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use mill_api::backups::{self, Store, StoreRequest, StoredBackup};
 use mill_api::endpoint::EmptyAnswer;
 use mill_api::secrets::Value;
 use mill_api::{ApiError, Code};
-use mill_control::backups::{series, state_due};
+use mill_control::backups::{History, Trouble, is_wanted, series, set_of, state_due, troubles};
 use mill_drivers::backup_file::StateKey;
 use mill_drivers::seal::Seal as _;
 use mill_drivers::store::{
-    self, Location, S3Login, Snapshot, StoreAccess, StoreError, StoreTask, Stores as _,
+    self, CLIENT_RETRY_TIME, Location, S3Login, StoreAccess, StoreError, StoreTask, Stores as _,
 };
 use mill_drivers::{error_chain, off_thread};
-use mill_fsm::backup::BackupStore;
-use mill_fsm::level::TRANSFERS;
+use mill_fsm::backup::{BackupStore, StoreStatus};
+use mill_fsm::level::{BACKUP_SETS, TRANSFERS};
 use mill_fsm::{Cluster, DataCommand, DataRefusal};
-use mill_model::{SecretBox, VolumeId};
+use mill_model::backup::{Snapshot, Subject, find};
+use mill_model::text::short_id;
+use mill_model::{SecretBox, Timestamp, VolumeId};
 use mill_views::transfers::backup_status;
 use tokio::time::timeout;
 
@@ -33,70 +37,102 @@ pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {
     router
         .serve(backups::LIST, list)
         .serve(backups::REQUEST, request)
+        .serve(backups::CANCEL, cancel)
         .serve(backups::STORE, show)
         .serve(backups::SET_STORE, set)
         .serve(backups::REMOVE_STORE, remove);
 }
 
 async fn list<B: Backend>(call: Call<B>) -> Answer<Vec<StoredBackup>> {
-    let (all, own) = visible(&call).await?;
-    let latest = latest(&all, &own);
+    let all = visible(&call).await?;
+    let cluster = call.server.cluster();
+    let latest: BTreeSet<&str> = History::new(&cluster, &all).all_latest().map(|it| it.id.as_str()).collect();
     let describe = |it: &Snapshot| StoredBackup {
         id: it.id.clone(),
-        volume: it.label.volume.clone(),
-        series: it.label.series.clone(),
+        volume: it.volume().map(|volume| volume.id.clone()),
+        series: it.series.clone(),
         at: it.at,
         bytes: it.bytes,
-        latest: latest.get(&it.label.volume.as_ref()) == Some(&it),
+        latest: latest.contains(it.id.as_str()),
+        with: it.volume().into_iter().flat_map(|volume| volume.with.clone()).collect(),
     };
     Ok(all.iter().map(describe).collect())
 }
 
-/// The backup that a restore of a volume reads: the one that is named, which may be another volume's, or its latest.
+/// Returns the backup that a restore of a volume reads: the one that is named, which may be another volume's, or its latest. If
+/// `together` is set, the others of its instant follow.
 pub(super) async fn choose<B: Backend>(
     call: &Call<B>,
     id: &VolumeId,
     named: Option<&str>,
-) -> Answer<Snapshot> {
-    let (all, own) = visible(call).await?;
-    let found =
-        named.map_or_else(|| latest(&all, &own).get(&Some(id)).copied(), |named| store::find(&all, named));
-    let Some((found, volume)) = found.and_then(|found| Some((found, found.label.volume.as_ref()?))) else {
+    together: bool,
+) -> Answer<Vec<Snapshot>> {
+    let all = visible(call).await?;
+    let cluster = call.server.cluster();
+    let history = History::new(&cluster, &all);
+    let found = named.map_or_else(|| history.latest(id), |named| find(&all, named));
+    let Some((found, volume)) = found.and_then(|found| Some((found, found.volume()?))) else {
         let what = named
             .map_or_else(|| format!("of `{id}`"), |named| format!("of a volume that `{named:.64}` names"));
         return Err(ApiError::new(Code::NotFound, format!("the store has no backup {what}"))
             .hint("`mill volume backups` lists them"));
     };
-    call.caller.may_deploy(&volume.project)?;
-    Ok(found.clone())
+    call.caller.may_deploy(&volume.id.project)?;
+    if !together || volume.id != *id {
+        return Ok(vec![found.clone()]);
+    }
+    let set = history.set(found).ok_or_else(|| {
+        let backup = short_id(&found.id);
+        ApiError::new(
+            Code::NotFound,
+            format!("the store lacks a volume that was saved with the backup {backup}"),
+        )
+        .hint(format!("choose another backup, or run `mill volume restore {id} --from {backup} --only`"))
+    })?;
+    Ok(set.into_iter().cloned().collect())
 }
 
-/// The newest backup of each subject. The cluster's own come first: others may be those of a rehearsal.
-fn latest<'a>(all: &'a [Snapshot], own: &str) -> BTreeMap<Option<&'a VolumeId>, &'a Snapshot> {
-    let ours = all.iter().filter(|it| it.label.series == own);
-    let mut latest = BTreeMap::new();
-    latest.extend(all.iter().chain(ours).map(|it| (it.label.volume.as_ref(), it)));
-    latest
+/// The snapshots of volumes and of the state that the caller may see.
+async fn visible<B: Backend>(Call { server, caller, .. }: &Call<B>) -> Answer<Vec<Snapshot>> {
+    let listing = timeout(server.timings.store_question_deadline, list_store(server)).await;
+    let mut all = listing.map_err(|_| {
+        ApiError::new(Code::Deadline, format!("{} is still reading the list of backups", server.node_name()))
+            .because("a node's first listing fetches a file for each backup")
+            .hint("try again; the listing continues in the background")
+    })??;
+    all.retain(|snapshot| match &snapshot.subject {
+        Subject::Volume(volume) => caller.role.sees(&volume.id.project),
+        Subject::State { .. } => caller.role.only().is_none(),
+        Subject::Image { .. } => false,
+    });
+    Ok(all)
 }
 
-/// The snapshots that the caller may see, and the cluster's series.
-async fn visible<B: Backend>(Call { server, caller, .. }: &Call<B>) -> Answer<(Vec<Snapshot>, String)> {
+/// Lists the store in a task that outlives the request for as long as it fills the node's cache.
+async fn list_store<B: Backend>(server: &Server<B>) -> Answer<Vec<Snapshot>> {
     let cluster = server.cluster();
     cluster.backup_store.as_ref().ok_or_else(|| refused(&DataRefusal::NoStore))?;
-    let store = OpenStore::of(&cluster, server.backend.stores(), server.backend.seal())
+    let mut store = OpenStore::of(&cluster, server.backend.stores(), server.backend.seal())
         .map_err(|error| unusable(server, &error))?;
-    let list = async {
-        let _turn = server.caches.store_turn.lock().await;
-        store.run(StoreTask::List, Arc::default()).await
-    };
-    let mut all = in_time(server, server.timings.store_question_deadline, list).await?.snapshots;
-    all.retain(|it| {
-        it.label
-            .volume
-            .as_ref()
-            .map_or(caller.role.only().is_none(), |volume| caller.role.sees(&volume.project))
+    store.retry_time = CLIENT_RETRY_TIME;
+    let turn = Arc::clone(&server.caches.store_turn).lock_owned().await;
+    // It ends before the request's deadline, so that a client gets the cause.
+    let patience = server.timings.store_question_deadline * 9 / 10;
+    let listing = tokio::spawn(async move {
+        let _turn = turn;
+        let fetched = Arc::new(AtomicU64::new(0));
+        let mut list = pin!(store.run(StoreTask::List, Arc::clone(&fetched)));
+        loop {
+            let before = fetched.load(Ordering::Relaxed);
+            match timeout(patience, &mut list).await {
+                Ok(listed) => return listed,
+                Err(_) if fetched.load(Ordering::Relaxed) > before => {}
+                Err(_) => return Err(StoreError::Stalled { seconds: patience.as_secs() }),
+            }
+        }
     });
-    Ok((all, store.series))
+    let listed = listing.await.map_err(StoreError::failed).flatten();
+    Ok(listed.map_err(|error| unusable(server, &error))?.snapshots)
 }
 
 async fn request<B: Backend>(
@@ -117,6 +153,30 @@ async fn request<B: Backend>(
     Ok(EmptyAnswer {})
 }
 
+async fn cancel<B: Backend>(
+    Call { server, caller, cluster, .. }: Call<B>,
+    id: VolumeId,
+) -> Answer<EmptyAnswer> {
+    // The volume may be a companion of one that is due.
+    let own = cluster.volumes.keys().filter(|other| other.project == id.project);
+    let mut wanted: Vec<&VolumeId> = own
+        .filter(|other| is_wanted(&cluster, other, server.now()) && set_of(&cluster, other).contains(&id))
+        .collect();
+    let last = wanted.pop().filter(|_| cluster.backup_store.is_some()).ok_or_else(|| {
+        ApiError::new(Code::NotFound, format!("no backup of `{id}` is running or due"))
+            .hint("`mill volume list` shows the running ones")
+    })?;
+    for other in wanted {
+        server
+            .propose(&caller.for_part(other.name.as_str()), DataCommand::CancelBackup(other.clone()).into())
+            .await?;
+    }
+    server
+        .propose(&caller.answering(&EmptyAnswer {}), DataCommand::CancelBackup(last.clone()).into())
+        .await?;
+    Ok(EmptyAnswer {})
+}
+
 async fn show<B: Backend>(Call { server, cluster, .. }: Call<B>) -> Answer<Store> {
     describe(&server, &cluster, false)
 }
@@ -126,8 +186,11 @@ fn describe<B: Backend>(server: &Server<B>, cluster: &Cluster, created: bool) ->
         .backup_store
         .as_ref()
         .ok_or_else(|| ApiError { code: Code::NotFound, ..refused(&DataRefusal::NoStore) })?;
-    let next_at = state_due(cluster, &server.timings).map(|due| due.max(server.now()));
+    let next_at = state_due(cluster, server.now(), &server.timings).map(|due| due.max(server.now()));
+    let mut problems = troubles(cluster, server.now(), &server.timings);
+    problems.retain(|(subject, _)| matches!(subject, Trouble::Images | Trouble::Damage | Trouble::Prune));
     Ok(Store {
+        problems: problems.into_iter().map(|(_, problem)| problem).collect(),
         location: store.location.clone(),
         series: store.series.clone(),
         created,
@@ -143,9 +206,12 @@ async fn set<B: Backend>(
         return Err(not_proposed(ProposeError::Level { needs: TRANSFERS, level: cluster.level }));
     }
     let (mut access, passphrase) = read(request)?;
+    // With it, a repository that has lost its key files gets a new one.
+    let present = OpenStore::of(&cluster, server.backend.stores(), server.backend.seal());
+    access.key = present.map(|store| store.access.key).unwrap_or_default();
     let task = StoreTask::Open { passphrase: passphrase.expose().clone(), may_create: true };
-    let open =
-        server.backend.stores().run(store::StoreRequest { access: access.clone(), task }, Arc::default());
+    let request = store::StoreRequest { access: access.clone(), task, retry_time: CLIENT_RETRY_TIME };
+    let open = server.backend.stores().run(request, Arc::default());
     let opened = in_time(&server, server.timings.api_write_deadline / 2, open).await?;
     let crashed = |error: &dyn std::error::Error| {
         ApiError::new(Code::Crashed, "the store's key can't be encrypted").because(error_chain(error))
@@ -154,28 +220,39 @@ async fn set<B: Backend>(
         off_thread(move || StateKey::new(&passphrase)).await.flatten().map_err(|error| crashed(&error))?;
     (access.key, access.state_key) = (opened.key, Some(state_key));
     let json = SecretBox::new(serde_json::to_vec(&access).map_err(|error| crashed(&error))?);
-    let series = cluster
-        .backup_store
-        .as_ref()
-        .map_or_else(|| series(&cluster.id, server.now()), |store| store.series.clone());
+    let store = successor(&cluster, &access.location, server.now());
     let command = || {
         let sealed =
             server.backend.seal().seal(BackupStore::LABEL, &json).map_err(|error| crashed(&error))?.into();
-        let (location, series) = (access.location.clone(), series.clone());
-        Ok(DataCommand::SetStore(Some(BackupStore {
-            location,
-            series,
-            sealed,
-            has_old_key: false,
-            state_backups: Default::default(),
-        }))
-        .into())
+        Ok(DataCommand::SetStore(Some(BackupStore { sealed, ..store.clone() })).into())
     };
     server.propose_sealed(&caller.doing(&access.location), command).await?;
     let cluster = server
         .readable(|cluster| cluster.backup_store.as_ref().is_some_and(|it| it.location == access.location))
         .await?;
     describe(&server, &cluster, opened.is_new)
+}
+
+/// Returns the cluster's store at this location, without its credentials. Setting a troubled store again has it pruned at once.
+fn successor(cluster: &Cluster, location: &str, now: Timestamp) -> BackupStore {
+    let present = cluster.backup_store.as_ref();
+    let is_troubled = |status: &StoreStatus| status.saved.damage.is_some() || status.pruned.failure.is_some();
+    let mut status = StoreStatus::default();
+    status.pruned.at = match present.filter(|store| store.location == location) {
+        Some(store) if is_troubled(&store.status) => Timestamp(0),
+        Some(store) => store.status.pruned.at,
+        None if cluster.level >= BACKUP_SETS => now,
+        None => Timestamp(0),
+    };
+    BackupStore {
+        location: location.to_owned(),
+        series: present.map_or_else(|| series(&cluster.id, now), |store| store.series.clone()),
+        sealed: Arc::default(),
+        has_old_key: false,
+        state_backups: Default::default(),
+        former_series: present.map(|store| store.former_series.clone()).unwrap_or_default(),
+        status,
+    }
 }
 
 fn read(StoreRequest { location, passphrase, s3 }: StoreRequest) -> Answer<(StoreAccess, SecretBox<String>)> {
@@ -226,9 +303,11 @@ fn unusable<B: Backend>(server: &Server<B>, error: &StoreError) -> ApiError {
     let hint = match error {
         StoreError::Passphrase => "type it again, or name a place that has no repository yet",
         StoreError::Missing { .. } => "a directory must be mounted on every node",
-        StoreError::Stalled { .. } | StoreError::Failed { .. } => {
-            "every node must reach it: `mill backup store set --help` says how"
-        }
+        StoreError::NoKeyFile => "copy the repository's directory `keys` back, or name another place",
+        StoreError::AppendOnly
+        | StoreError::Full { .. }
+        | StoreError::Stalled { .. }
+        | StoreError::Failed { .. } => "every node must reach it: `mill backup store set --help` says how",
     };
     ApiError::new(Code::Conflict, format!("{} can't use the backup store", server.node_name()))
         .because(error.to_string())

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use futures::future::try_join_all;
 use mill_api::transfers::{DELETE_REPLACED, REPLACED, REVERT, ReplacedData, RevertRequest, Transfer};
 use mill_api::{ApiError, Code};
 use mill_control::leader::transfers::new_transfer;
@@ -65,14 +66,22 @@ async fn revert<B: Backend>(call: Call<B>, id: VolumeId, request: RevertRequest)
         ApiError::new(Code::NotFound, format!("`{id}` has no replaced data with the id {}", request.to))
             .hint(format!("`mill volume replaced {id}` lists the ids"))
     })?;
+    let mut sources = vec![source];
     let cluster = server.cluster();
+    for name in cluster.volumes_written_with(&id).iter().filter(|name| **name != id.name) {
+        let others = copies(server, &VolumeId::new(&id.project, name)).await?;
+        sources.extend(others.into_iter().find(|copy| copy.replaced_at.0 == request.to));
+    }
     let here = lookup::node(&cluster, &server.node_name())?.facts.id;
-    let group = (id.project.clone(), [(id.name.clone(), source.size)].into());
+    let group = (id.project.clone(), sources.iter().map(|it| (it.volume.name.clone(), it.size)).collect());
     let transfer = new_transfer(cluster.next_transfer(server.now()), group, here, TransferKind::Import);
     let begin = DataCommand::BeginTransfer(transfer.clone()).into();
     let (cluster, _) =
         server.write(caller, begin, |cluster, _| cluster.transfers.contains_key(&transfer.id)).await?;
-    let staged = server.backend.volumes().stage_replaced(&source, new_copy(&cluster, &transfer, &id)).await;
+    let stage = |source| {
+        server.backend.volumes().stage_replaced(source, new_copy(&cluster, &transfer, &source.volume))
+    };
+    let staged = try_join_all(sources.iter().map(stage)).await.map(drop);
     let step = match &staged {
         Ok(()) => TransferStep::Copied(Bytes(0)),
         Err(error) => TransferStep::Fail(cut(error_chain(error), VOLUME_REASON_CHARS_MAX)),

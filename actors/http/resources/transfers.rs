@@ -6,6 +6,7 @@ use mill_control::leader::coming_spec;
 use mill_control::leader::transfers::{VolumeGroup, choose_node, group_of, new_transfer, pass_over};
 use mill_fsm::transfer::{self as stored, TransferKind as Kind, TransferStep};
 use mill_fsm::{Cluster, DataCommand, DataRefusal, Rejected};
+use mill_model::backup::{SavedVolume, Snapshot};
 use mill_model::limits::{SCRATCH_BYTES_MIN, TRANSFERS_MAX};
 use mill_model::{Bytes, NodeId, Role, VolumeId};
 use tokio::time::timeout;
@@ -61,11 +62,11 @@ async fn begin<B: Backend>(call: Call<B>, id: VolumeId, request: TransferRequest
             .hint(format!("give it at least {least}")));
     }
     check_cloud(&call, &id, &request)?;
-    let backup = match request.kind {
-        TransferKind::Restore | TransferKind::Verify => {
-            Some(backups::choose(&call, &id, request.backup.as_deref()).await?)
-        }
-        TransferKind::Move | TransferKind::Import => None,
+    let named = request.backup.as_deref();
+    let set = match request.kind {
+        TransferKind::Restore => backups::choose(&call, &id, named, request.together).await?,
+        TransferKind::Verify => backups::choose(&call, &id, named, false).await?,
+        TransferKind::Move | TransferKind::Import => vec![],
     };
     let _quota = match caller.role.only() {
         Some(_) => Some(server.caches.transfer_quota.lock().await),
@@ -75,19 +76,20 @@ async fn begin<B: Backend>(call: Call<B>, id: VolumeId, request: TransferRequest
     let asked =
         request.node.as_ref().map(|name| lookup::node(&cluster, name)).transpose()?.map(|node| node.facts.id);
     let known = cluster.volumes.get(&id);
-    let (mut volumes, kind) = match (request.kind, backup) {
+    let (mut volumes, kind) = match (request.kind, set.split_first()) {
         (TransferKind::Move, _) => {
             let known = known.ok_or_else(|| rejected_write(&Rejected::NoSuchVolume(id.clone())))?;
             (group_of(&cluster, &id), Kind::Move { from: known.node, is_for_drain: false })
         }
-        (kind, Some(backup)) => {
-            let size = size_of(&cluster, &id).unwrap_or(backup.label.size);
-            let kind = if kind == TransferKind::Verify {
-                Kind::Verify { backup: backup.id }
-            } else {
-                Kind::Restore { backup: backup.id }
-            };
-            ([(id.name.clone(), size)].into(), kind)
+        (kind, Some((backup, others))) => {
+            let mut volumes = companions(&cluster, &id, others);
+            let saved_size = backup.volume().and_then(|saved| saved.size);
+            volumes.insert(id.name.clone(), size_of(&cluster, &id).unwrap_or(saved_size));
+            let backup = backup.id.clone();
+            (
+                volumes,
+                if kind == TransferKind::Verify { Kind::Verify { backup } } else { Kind::Restore { backup } },
+            )
         }
         (_, None) => ([(id.name.clone(), size_of(&cluster, &id).flatten())].into(), Kind::Import),
     };
@@ -113,6 +115,16 @@ async fn begin<B: Backend>(call: Call<B>, id: VolumeId, request: TransferRequest
         })
         .await?;
     Ok(show(&call, &transfer).await)
+}
+
+/// Returns the volumes of these backups with their sizes. One that was deleted stays so, unless the restored volume was too.
+fn companions(cluster: &Cluster, restored: &VolumeId, backups: &[Snapshot]) -> VolumeGroup {
+    let is_gone = size_of(cluster, restored).is_none();
+    let with_size = |saved: &SavedVolume| {
+        let size = size_of(cluster, &saved.id).or_else(|| is_gone.then_some(saved.size))?;
+        Some((saved.id.name.clone(), size))
+    };
+    backups.iter().filter_map(Snapshot::volume).filter_map(with_size).collect()
 }
 
 fn check_quota(cluster: &Cluster, role: &Role) -> Answer<()> {

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures::future::join_all;
+use mill_api::backups::{BackupStatus, RunningBackup};
 use mill_api::status::Alarm;
 use mill_api::volumes::{self, Volume, alarm};
 use mill_api::{ApiError, Code};
@@ -68,8 +69,9 @@ pub(super) async fn all<B: Backend>(
     for (node, volumes) in others {
         for told in volumes.into_iter().filter(|volume| volume.node == node) {
             let Some(known) = all.get_mut(&told.id()).filter(|known| !known.node_removed) else { continue };
-            let Volume { size, used, free, damaged, set_aside, .. } = told;
+            let Volume { size, used, free, damaged, set_aside, backup, .. } = told;
             *known = Volume { size, used, free, damaged, set_aside, ..known.clone() };
+            show_running(known, backup.and_then(|backup| backup.running));
         }
     }
     let own = all.values_mut().filter(|volume| volume.node == here && !volume.node_removed);
@@ -79,11 +81,18 @@ pub(super) async fn all<B: Backend>(
 
 /// Adds what only this node knows of one of its volumes.
 async fn measure<B: Backend>(server: &Server<B>, volume: &mut Volume) {
+    show_running(volume, server.backend.backups().of(&volume.id()));
     let Some(status) = server.backend.volume_status(&volume.id()).await else { return };
     let size = if volume.cloud.is_some() { volume.size } else { status.size.unwrap_or_default() };
     (volume.size, volume.used, volume.free) = (size, status.used, status.free);
     volume.damaged = status.is_damaged;
     volume.set_aside = status.set_aside.iter().map(|path| path.display().to_string()).collect();
+}
+
+fn show_running(volume: &mut Volume, running: Option<RunningBackup>) {
+    if running.is_some() {
+        volume.backup.get_or_insert_default().running = running;
+    }
 }
 
 /// A warning for each volume that has little room left or is damaged, and for foreign data that was found in its place.
@@ -131,6 +140,10 @@ pub(super) fn describe(view: &View<'_>, id: &VolumeId) -> Answer<Volume> {
         cluster.volumes.get(id).ok_or_else(|| rejected_write(&Rejected::NoSuchVolume(id.clone())))?;
     let users: BTreeSet<_> = cluster.volume_users(id).map(|(alloc, _)| alloc.workload.name.clone()).collect();
     let mut users = users.into_iter();
+    let state_failed = cluster.backup_store.as_ref().is_some_and(|store| {
+        store.state_backups.failure.is_some() || store.status.saved.image_failure.is_some()
+    });
+    let backup = Some(backup_status(&volume.backups, scheduled(cluster, id, volume)));
     Ok(Volume {
         project: id.project.clone(),
         name: id.name.clone(),
@@ -153,8 +166,9 @@ pub(super) fn describe(view: &View<'_>, id: &VolumeId) -> Answer<Volume> {
             .and_then(|to| node_name(cluster, to)),
         cloud: cloud_volume(view, id),
         stays_because: None,
-        backup: Some(backup_status(&volume.backups, scheduled(cluster, id, volume)))
-            .filter(|it| *it != Default::default()),
+        backup: backup
+            .filter(|it| *it != BackupStatus::default())
+            .map(|it| BackupStatus { state_failed, ..it }),
     })
 }
 

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::Duration;
 
+use crate::backups::progress::BackupProgress;
 use crate::transfers::TransferProgress;
 use mill_api::daemon::{InitRequest, Initialized};
 use mill_api::doctor::{Check, Finding};
@@ -55,6 +56,7 @@ pub(super) struct Fake {
     pub(super) shipper: FakeShipper,
     volume_copies: FakeVolumes,
     transfers: Arc<TransferProgress>,
+    backups: Arc<BackupProgress>,
     state: Arc<Mutex<FakeState>>,
     actors: Arc<OnceLock<Introspect>>,
 }
@@ -163,6 +165,10 @@ impl Backend for Fake {
 
     fn stores(&self) -> &FakeStores {
         &FakeStores
+    }
+
+    fn backups(&self) -> &BackupProgress {
+        &self.backups
     }
 
     fn transfers(&self) -> &TransferProgress {

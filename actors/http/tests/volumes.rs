@@ -29,7 +29,7 @@ fn request(volumes: &str) -> DeployRequest {
 
 /// A node whose second disk can give 8G to volumes, with these deployed. It says of each that it has 1G.
 async fn node_with(volumes: &str) -> TestApi {
-    let room = TestApi::new(World::new()).await;
+    let room = Box::pin(TestApi::new(World::new())).await;
     room.member.send_replace(Some(Arc::new(member(&ca(), 0))));
     let [space, volume_space] = [(1, 4), (90, 100)]
         .map(|(used, size)| Some(DiskSpace { used: Bytes(used << 30), size: Bytes(size << 30) }));

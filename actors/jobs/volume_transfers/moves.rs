@@ -20,10 +20,11 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status, Streaming};
 
 use super::{Receiver, Setback};
-use crate::transfers::{LivePasses, new_copy};
+use crate::transfers::LivePasses;
 
 /// The conversation about one volume with its old node.
 struct Session {
+    volume: VolumeId,
     requests: mpsc::Sender<MirrorRequest>,
     changes: Streaming<MirrorResponse>,
     mirror: Mirror,
@@ -86,7 +87,7 @@ async fn open<O: NodeDrivers>(
     id: &VolumeId,
     from: NodeId,
 ) -> Result<Session, Setback> {
-    let copy = new_copy(&job.node.cluster(), transfer, id);
+    let copy = job.new_copy(transfer, id);
     let directory =
         job.node.outside.drivers().volumes().stage(id, copy).await.map_err(|error| job.failed(&error))?;
     let channel = job.node.peers.bulk_to(from).map_err(|error| Setback::Passing(error.to_string()))?;
@@ -97,6 +98,7 @@ async fn open<O: NodeDrivers>(
         .map_err(|status| broken(&status))?
         .into_inner();
     let session = Session {
+        volume: id.clone(),
         requests,
         changes,
         mirror: Mirror::new(&directory, copy.size).map_err(|error| job.failed(&error))?,
@@ -138,7 +140,10 @@ async fn pass<O: NodeDrivers>(
                 }
                 Ok((progress, mirror))
             };
-            let (progress, back) = off_thread(apply).await.flatten().map_err(|error| job.failed(&error))?;
+            let (progress, back) = off_thread(apply).await.flatten().map_err(|error| match error.kind() {
+                std::io::ErrorKind::StorageFull => job.full(&session.volume, &error),
+                _ => job.failed(&error),
+            })?;
             session.mirror = back;
             done.fetch_add(progress.bytes, Ordering::Relaxed);
             if progress.ends_pass {
