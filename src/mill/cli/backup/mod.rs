@@ -37,8 +37,8 @@ const LEADS_WITHIN: Duration = Duration::from_secs(30);
 /// Back up and restore the cluster state, and manage the backup store
 ///
 /// `create` writes projects, secrets, tokens, certificates and history to a file encrypted with a passphrase. Run
-/// `create` and `restore` as root on a node. If a backup store is configured, the cluster saves its state there every
-/// hour. The store also holds volume backups: see `mill volume backup`.
+/// `create` and `restore` as root on a node. If a backup store is configured, the cluster saves its state there after
+/// each change, with the images that were pushed to it. The store also holds volume backups: see `mill volume backup`.
 #[derive(Debug, Args)]
 pub(crate) struct BackupArgs {
     #[command(subcommand)]
@@ -209,10 +209,12 @@ async fn restore(ui: &mut Ui<'_>, api: &Api, args: &RestoreArgs) -> Result<(), C
             ));
     }
     let passphrase = passphrase(ui, args.passphrase_file.as_deref())?;
-    let backup = match (&args.store, &args.file) {
-        (Some(location), _) => {
-            decode(&store::read_state(ui, location, args.from.as_deref(), &passphrase).await?)?
-        }
+    let access = match &args.store {
+        Some(location) => Some(store::open(ui, location, &passphrase).await?),
+        None => None,
+    };
+    let backup = match (&access, &args.file) {
+        (Some(access), _) => decode(&store::read_state(access, args.from.as_deref(), &passphrase).await?)?,
         (None, file) => read(file.as_deref().unwrap_or(Path::new("")), &passphrase)?,
     };
     let question = format!(
@@ -225,6 +227,14 @@ async fn restore(ui: &mut Ui<'_>, api: &Api, args: &RestoreArgs) -> Result<(), C
     let restored = api.restore(&request).await.map_err(unanswered)?;
     warn_of(ui, args.advertise)?;
     leads(api).await?;
+    if let Some(access) = access
+        && let Err(error) = store::adopt(api, access, &passphrase).await
+    {
+        ui.say(&format!(
+            "warning: {}; the cluster keeps the store's former location until `mill backup store set`",
+            error.message
+        ))?;
+    }
     ui.answer(&restored, render)
 }
 

@@ -1,5 +1,6 @@
 //! Implements `mill backup store`, and reads the cluster's state from a store.
 
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -10,10 +11,12 @@ use mill_api::backups::{REMOVE_STORE, S3Key, SET_STORE, STORE, Store, StoreReque
 use mill_api::secrets::Value;
 use mill_drivers::backup_file::StateKey;
 use mill_drivers::store::{
-    self, Location, S3Login, StoreAccess, StoreError, StoreTask, StoreWorkers, Stores as _,
+    self, CLIENT_RETRY_TIME, Location, S3Login, StoreAccess, StoreError, StoreTask, StoreWorkers, Stores as _,
 };
+use mill_model::backup::{Snapshot, find};
 use mill_model::text::short_id;
 use mill_model::{SecretBox, Timings};
+use tempfile::TempDir;
 
 use super::{BYTES_MAX, passphrase, unopened};
 use crate::cli::connection::ConnectionArgs;
@@ -85,10 +88,7 @@ async fn set(ui: &mut Ui<'_>, api: &Api, args: &SetArgs) -> Result<(), CliError>
     if file.is_none() && passphrase(ui, None)?.expose() != typed.expose() {
         return Err(CliError::usage("the two passphrases differ").hint("try again"));
     }
-    let value = |text: &str| Value::new(SecretBox::new(text.as_bytes().to_vec()));
-    let s3 =
-        login.map(|login| S3Key { secret: value(&login.secret), id: login.key_id, region: login.region });
-    let request = StoreRequest { location: args.location.clone(), passphrase: value(typed.expose()), s3 };
+    let request = request(&args.location, login, &typed);
     ui.answer(&api.call(SET_STORE, &(), &request).await?, |store, _| {
         let what = if store.created { "a new repository" } else { "the repository" };
         format!(
@@ -99,6 +99,23 @@ async fn set(ui: &mut Ui<'_>, api: &Api, args: &SetArgs) -> Result<(), CliError>
     })
 }
 
+fn request(location: &str, login: Option<S3Login>, passphrase: &SecretBox<String>) -> StoreRequest {
+    let value = |text: &str| Value::new(SecretBox::new(text.as_bytes().to_vec()));
+    let s3 =
+        login.map(|login| S3Key { secret: value(&login.secret), id: login.key_id, region: login.region });
+    StoreRequest { location: location.to_owned(), passphrase: value(passphrase.expose()), s3 }
+}
+
+/// Points a restored cluster to the store that it came from. The store may have moved, or have new credentials.
+pub(super) async fn adopt(
+    api: &Api,
+    access: StoreAccess,
+    passphrase: &SecretBox<String>,
+) -> Result<(), CliError> {
+    let request = request(&access.location, access.s3, passphrase);
+    api.call(SET_STORE, &(), &request).await.map(drop).map_err(CliError::from)
+}
+
 fn render(store: &Store, terminal: &Terminal) -> String {
     let mut text = format!("store:   {}\nseries:  {}\n", store.location, store.series);
     let last = store.state.last.as_ref().zip(store.state.last_at);
@@ -107,7 +124,12 @@ fn render(store: &Store, terminal: &Terminal) -> String {
         |(id, at)| format!("{}, saved {}", short_id(id), age(at, terminal.now)),
     );
     let _ = writeln!(text, "state:   {last}");
-    store.state.failure.iter().fold(text, |text, failure| format!("{text}failure: {failure}\n"))
+    store
+        .state
+        .failure
+        .iter()
+        .chain(&store.problems)
+        .fold(text, |text, failure| format!("{text}failure: {failure}\n"))
 }
 
 /// The access key for a bucket. `None` for other stores.
@@ -136,29 +158,30 @@ fn login(ui: &mut Ui<'_>, location: &str) -> Result<Option<S3Login>, CliError> {
     Ok(Some(S3Login { key_id, secret, region }))
 }
 
-/// Returns the content of a backup of the cluster's state: the one that is named, or the newest if all are of one series.
-pub(super) async fn read_state(
+/// Opens a store without a cluster.
+pub(super) async fn open(
     ui: &mut Ui<'_>,
     location: &str,
+    passphrase: &SecretBox<String>,
+) -> Result<StoreAccess, CliError> {
+    let mut access =
+        StoreAccess { location: location.to_owned(), s3: login(ui, location)?, ..StoreAccess::default() };
+    let task = StoreTask::Open { passphrase: passphrase.expose().clone(), may_create: false };
+    access.key = ask(&access, task).await?.key;
+    Ok(access)
+}
+
+/// Returns the content of a backup of the cluster's state: the one that is named, or the newest if all are of one series.
+pub(super) async fn read_state(
+    access: &StoreAccess,
     named: Option<&str>,
     passphrase: &SecretBox<String>,
 ) -> Result<SecretBox<Vec<u8>>, CliError> {
-    let mut access =
-        StoreAccess { location: location.to_owned(), s3: login(ui, location)?, ..StoreAccess::default() };
-    access.key = ask(&access, StoreTask::Open { passphrase: passphrase.expose().clone(), may_create: false })
-        .await?
-        .key;
-    let mut states = ask(&access, StoreTask::List).await?.snapshots;
-    states.retain(|snapshot| snapshot.label.volume.is_none());
-    let newest = states.iter().map(|it| (&it.label.series, it)).fold(
-        std::collections::BTreeMap::new(),
-        |mut all, (series, it)| {
-            all.insert(series, it);
-            all
-        },
-    );
-    let chosen = named
-        .map_or_else(|| states.last().filter(|_| newest.len() == 1), |named| store::find(&states, named));
+    let mut states = ask(access, StoreTask::List).await?.snapshots;
+    states.retain(Snapshot::is_state);
+    let newest: BTreeMap<&str, &Snapshot> = states.iter().map(|it| (it.series.as_str(), it)).collect();
+    let chosen =
+        named.map_or_else(|| states.last().filter(|_| newest.len() == 1), |named| find(&states, named));
     let chosen = chosen.ok_or_else(|| {
         let choices: Vec<String> =
             newest.iter().map(|(series, it)| format!("{} ({series}, {})", short_id(&it.id), it.at)).collect();
@@ -170,17 +193,31 @@ pub(super) async fn read_state(
                 .hint("name one with `--from`"),
         }
     })?;
-    let directory = tempfile::tempdir()
-        .map_err(|error| CliError::new(Exit::Failed, "there is no room for the backup").source(&error))?;
+    let directory = temporary()?;
     let path: &Path = directory.path();
-    ask(&access, StoreTask::Restore { id: chosen.id.clone(), directory: Some(path.to_owned()), size: None })
-        .await?;
+    let task = StoreTask::Restore { id: chosen.id.clone(), directory: Some(path.to_owned()), size: None };
+    ask(access, task).await.map_err(|error| {
+        match states.iter().rfind(|it| it.at < chosen.at && it.series == chosen.series) {
+            Some(earlier) => {
+                error.hint(format!("`--from {}` restores the state of {}", short_id(&earlier.id), earlier.at))
+            }
+            None => error,
+        }
+    })?;
     StateKey::read(path, passphrase, BYTES_MAX).map_err(|error| unopened(&error))
 }
 
+fn temporary() -> Result<TempDir, CliError> {
+    tempfile::tempdir()
+        .map_err(|error| CliError::new(Exit::Failed, "a temporary directory can't be created").source(&error))
+}
+
 async fn ask(access: &StoreAccess, task: StoreTask) -> Result<store::StoreAnswer, CliError> {
-    let workers = StoreWorkers { patience: Timings::default().store_stalled_after };
-    workers.run(store::StoreRequest { access: access.clone(), task }, Arc::default()).await.map_err(|error| {
+    let cache = temporary()?;
+    let workers =
+        StoreWorkers { patience: Timings::default().store_stalled_after, cache: cache.path().to_owned() };
+    let request = store::StoreRequest { access: access.clone(), task, retry_time: CLIENT_RETRY_TIME };
+    workers.run(request, Arc::default()).await.map_err(|error| {
         let hint = if error == StoreError::Passphrase {
             "type it again"
         } else {

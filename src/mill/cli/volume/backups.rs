@@ -1,14 +1,14 @@
 //! Implements `mill volume backup`, `backups` and `restore`, and `mill backup verify`.
 
 use clap::Args;
-use mill_api::backups::{LIST, REQUEST, StoredBackup};
+use mill_api::backups::{BackupPhase, LIST, REQUEST, RunningBackup, StoredBackup};
 use mill_api::transfers::{BEGIN, TransferKind, TransferRequest};
-use mill_api::{Api, volumes};
+use mill_api::{Api, ClientError, Code, volumes};
 use mill_model::text::{short_id, space};
 use mill_model::{Bytes, NodeName, VolumeId};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
-use super::transfer::{LOOK_EVERY, finish, follow, request};
+use super::transfer::{LOOK_EVERY, PROGRESS_EVERY, finish, follow, request};
 use crate::cli::connection::ConnectionArgs;
 use crate::cli::error::CliError;
 use crate::cli::exit::Exit;
@@ -30,6 +30,8 @@ pub(in crate::cli) struct ListArgs {
 /// Restores into a new volume while the services keep running, then restarts them with the restored data. The old data
 /// is kept for a day, for `mill volume revert`. The volume doesn't have to exist, and the backup can come from another
 /// volume or cluster.
+///
+/// The other volumes that were saved at the same instant are restored too, because a database needs all of its volumes.
 #[derive(Debug, Args)]
 pub(super) struct RestoreArgs {
     /// The volume, as `PROJECT/NAME`
@@ -47,6 +49,10 @@ pub(super) struct RestoreArgs {
     #[arg(long)]
     node: Option<NodeName>,
 
+    /// Restore only this volume, without the others that were saved at the same instant
+    #[arg(long)]
+    only: bool,
+
     /// Skip the confirmation prompt
     #[arg(short, long)]
     pub(super) yes: bool,
@@ -56,6 +62,8 @@ pub(super) struct RestoreArgs {
 }
 
 /// Verify backups by reading them in full, and report the time taken
+///
+/// Also checks that the data fits into its volume, and that the volume's node has the disk space for a restore.
 #[derive(Debug, Args)]
 pub(in crate::cli) struct VerifyArgs {
     /// Volume to verify, as `PROJECT/NAME` (default: all volumes with a backup)
@@ -76,6 +84,7 @@ impl RestoreArgs {
             node: self.node.clone(),
             size: self.size,
             backup: self.from.clone(),
+            together: !self.only,
         }
     }
 }
@@ -85,10 +94,19 @@ pub(super) async fn back_up(ui: &mut Ui<'_>, api: &Api, id: &VolumeId) -> Result
     ui.say(&format!("backing up {id}"))?;
     let api = api.clone().consistent();
     let outcome = async {
+        let mut said_at = Instant::now();
         loop {
             match api.call(volumes::GET, id, &()).await.map(|volume| volume.backup.unwrap_or_default()) {
-                Ok(status) if !status.requested => return Ok(status),
-                Err(error) if !error.is_transient() => return Err(error),
+                Ok(status) if !status.requested => return Ok::<_, CliError>(status),
+                Ok(status) if said_at.elapsed() >= PROGRESS_EVERY => {
+                    ui.say(
+                        &status
+                            .running
+                            .map_or_else(|| "waiting for another backup of the project".to_owned(), progress),
+                    )?;
+                    said_at = Instant::now();
+                }
+                Err(error) if !error.is_transient() => return Err(error.into()),
                 _ => sleep(2 * LOOK_EVERY).await,
             }
         }
@@ -96,19 +114,53 @@ pub(super) async fn back_up(ui: &mut Ui<'_>, api: &Api, id: &VolumeId) -> Result
     let status = tokio::select! {
         status = outcome => status?,
         () = interrupted() => {
-            return Err(CliError::new(Exit::Interrupted, "the backup continues in the background").hint("`mill volume list` shows its outcome"));
+            return Err(CliError::new(Exit::Interrupted, "the backup continues in the background")
+                .hint(format!("`mill volume list` shows its progress; to cancel, run `mill volume cancel {id}`")));
         }
     };
-    match (&status.failure, &status.last) {
-        (None, Some(last)) => ui.answer(&status, |_, _| format!("{id} is backed up as {}\n", short_id(last))),
-        (failure, _) => Err(CliError::new(Exit::Failed, format!("{id} wasn't backed up"))
-            .because(failure.as_deref().unwrap_or("the cluster's backup store has changed"))
-            .hint("its earlier backups are still there")),
+    let (None, Some(last)) = (&status.failure, &status.last) else {
+        return Err(CliError::new(Exit::Failed, format!("{id} wasn't backed up"))
+            .because(status.failure.as_deref().unwrap_or("the cluster's backup store has changed"))
+            .hint("its earlier backups are still there"));
+    };
+    if status.state_failed {
+        ui.say("warning: the store lacks the cluster's current state or an image; `mill status` shows why")?;
+    }
+    let volumes = api.volumes().await.unwrap_or_default();
+    let others = volumes.iter().filter(|other| {
+        other.project == id.project
+            && other.name != id.name
+            && other.backup.as_ref().is_some_and(|it| it.last_at == status.last_at)
+    });
+    let others: String = others.map(|other| format!(", with {}", other.id())).collect();
+    ui.answer(&status, |_, _| format!("{id} is backed up as {}{others}\n", short_id(last)))
+}
+
+pub(super) fn progress(running: RunningBackup) -> String {
+    match running.phase {
+        BackupPhase::Connecting => "connecting".to_owned(),
+        BackupPhase::Command => "running `before`".to_owned(),
+        BackupPhase::Queued => "queued".to_owned(),
+        BackupPhase::Copying => "copying".to_owned(),
+        BackupPhase::Uploading => format!("uploading ({})", space(running.bytes.0)),
+        BackupPhase::Finishing => "finishing".to_owned(),
+    }
+}
+
+/// Lists the store. The node refuses with `Deadline` for as long as its first listing makes progress.
+async fn stored(ui: &mut Ui<'_>, api: &Api) -> Result<Vec<StoredBackup>, CliError> {
+    loop {
+        match api.call(LIST, &(), &()).await {
+            Err(ClientError::Refused(refused)) if refused.code == Code::Deadline => {
+                ui.say(&refused.message)?;
+            }
+            listed => return Ok(listed?),
+        }
     }
 }
 
 pub(in crate::cli) async fn list(ui: &mut Ui<'_>, api: &Api, args: &ListArgs) -> Result<(), CliError> {
-    let mut all = api.call(LIST, &(), &()).await?;
+    let mut all = stored(ui, api).await?;
     all.retain(|backup| args.volume.is_none() || backup.volume == args.volume);
     all.sort_by(|one, other| one.volume.cmp(&other.volume));
     ui.list(&all, "no backups; create one with `mill volume backup VOLUME`, or schedule them with `backup` in the volume's config", render)
@@ -140,12 +192,12 @@ pub(super) async fn restore(
     mut request: TransferRequest,
     yes: bool,
 ) -> Result<(), CliError> {
-    let all = api.call(LIST, &(), &()).await?;
+    let all = stored(ui, api).await?;
     let is_meant = |backup: &&StoredBackup| match &request.backup {
         Some(named) => backup.volume.is_some() && backup.id.starts_with(named),
         None => backup.latest && backup.volume.as_ref() == Some(id),
     };
-    let [StoredBackup { id: backup, volume: Some(volume), at, .. }] =
+    let [StoredBackup { id: backup, volume: Some(volume), at, with, .. }] =
         all.iter().filter(is_meant).collect::<Vec<_>>()[..]
     else {
         let what = request
@@ -155,8 +207,20 @@ pub(super) async fn restore(
             .hint("`mill volume backups` lists them"));
     };
     let source = format!("the backup {} of {volume} from {at}", short_id(backup));
-    if api.volumes().await?.iter().any(|volume| volume.id() == *id) {
-        ui.confirm(&format!("Replace all files in the volume {id} by {source}?"), yes)?;
+    request.together &= volume == id && !with.is_empty();
+    let mut replaced = vec![id.clone()];
+    if request.together {
+        replaced.extend(with.iter().map(|name| VolumeId::new(&id.project, name)));
+    }
+    let existing = api.volumes().await?;
+    replaced.retain(|id| existing.iter().any(|volume| volume.id() == *id));
+    if !replaced.is_empty() {
+        let names: Vec<String> = replaced.iter().map(ToString::to_string).collect();
+        let others = if request.together { ", and the others of that instant" } else { "" };
+        ui.confirm(
+            &format!("Replace all files in the volume {} by {source}{others}?", names.join(" and ")),
+            yes,
+        )?;
     }
     request.backup = Some(backup.clone());
     let begun = api.call(BEGIN, id, &request).await?;
@@ -165,25 +229,32 @@ pub(super) async fn restore(
 }
 
 pub(in crate::cli) async fn verify(ui: &mut Ui<'_>, api: &Api, args: &VerifyArgs) -> Result<(), CliError> {
+    let all = stored(ui, api).await?;
     let volumes: Vec<VolumeId> = match &args.volume {
         Some(volume) => vec![volume.clone()],
-        None => api
-            .call(LIST, &(), &())
-            .await?
-            .into_iter()
-            .filter(|backup| backup.latest)
-            .filter_map(|backup| backup.volume)
-            .collect(),
+        None => all.into_iter().filter(|backup| backup.latest).filter_map(|backup| backup.volume).collect(),
     };
     if volumes.is_empty() {
         return Err(CliError::new(Exit::Failed, "the store has no backup of a volume")
             .hint("`mill volume backup VOLUME` makes one"));
     }
+    let mut failure = None;
     for id in &volumes {
         let begun = api
             .call(BEGIN, id, &TransferRequest { backup: args.from.clone(), ..request(TransferKind::Verify) })
             .await?;
-        let done = follow(ui, api, id, begun).await?;
+        let done = match follow(ui, api, id, begun).await {
+            Ok(done) => done,
+            // One damaged backup says nothing about the others.
+            Err(error) if error.exit == Exit::Failed => {
+                if let Some(earlier) = failure.replace(error) {
+                    let cause = earlier.because.first().map(|because| format!(": {}", because.reason));
+                    ui.say(&format!("{}{}", earlier.message, cause.unwrap_or_default()))?;
+                }
+                continue;
+            }
+            Err(error) => return Err(error),
+        };
         ui.line(&done, |done, _| {
             let (backup, took) = (
                 done.backup.as_deref().unwrap_or_default(),
@@ -198,5 +269,5 @@ pub(in crate::cli) async fn verify(ui: &mut Ui<'_>, api: &Api, args: &VerifyArgs
             )
         })?;
     }
-    Ok(())
+    failure.map_or(Ok(()), Err)
 }

@@ -7,9 +7,9 @@ mod replaced;
 mod transfer;
 
 use clap::{Args, Subcommand};
-use mill_api::Api;
 use mill_api::transfers::{CANCEL, TransferKind, TransferRequest};
 use mill_api::volumes::{GET, RELEASE, RESET, ReleaseRequest, Volume};
+use mill_api::{Api, ClientError, Code};
 use mill_model::VolumeId;
 use mill_model::limits::VOLUME_NEARLY_FULL_PERCENT;
 use mill_model::text::space;
@@ -36,15 +36,16 @@ enum VolumeCommand {
     /// Back up a volume now
     ///
     /// Uses the volume's `backup` settings, including `keep`. Without these settings, its containers are paused briefly
-    /// and no earlier backups are deleted. Ctrl-C leaves the backup running.
+    /// and no earlier backups are deleted. The other volumes that its services write to are saved at the same instant.
+    /// Ctrl-C leaves the backup running; use `mill volume cancel` to cancel it.
     Backup(OneArgs),
     Backups(backups::ListArgs),
     Restore(backups::RestoreArgs),
     Revert(replaced::RevertArgs),
     Replaced(replaced::ReplacedArgs),
-    /// Cancel a move, restore or import
+    /// Cancel a move, restore, import or backup
     ///
-    /// The volume keeps its current data and node.
+    /// The volume keeps its current data and node. A backup schedule continues at its next time.
     Cancel(OneArgs),
     /// Delete a persistent volume and its data
     ///
@@ -138,20 +139,13 @@ pub(crate) async fn run(ui: &mut Ui<'_>, api: &Api, args: &VolumeArgs) -> Result
         }
         VolumeCommand::Revert(args) => replaced::revert(ui, api, args).await,
         VolumeCommand::Replaced(args) => replaced::run(ui, api, args).await,
-        VolumeCommand::Cancel(args) => {
-            // A volume that is being imported may not exist yet.
-            let volume = api.call(GET, &args.volume, &()).await.ok();
-            if let Some(volume) = volume.filter(|it| it.cloud.is_some() && it.moving_to.is_some()) {
-                let request = ReleaseRequest { node: Some(volume.node), force: false };
-                let stays = api.call(RELEASE, &args.volume, &request).await?;
-                return ui.answer(&stays, |_, _| format!("{} stays on {}\n", args.volume, stays.node));
-            }
-            let cancelled = api.call(CANCEL, &args.volume, &()).await?;
-            ui.answer(&cancelled, |_, _| format!("{} stays as it was\n", args.volume))
-        }
+        VolumeCommand::Cancel(args) => cancel(ui, api, &args.volume).await,
         VolumeCommand::Reset(ResetArgs { target, from: backup @ Some(_) }) => {
-            let request =
-                TransferRequest { backup: backup.clone(), ..transfer::request(TransferKind::Restore) };
+            let request = TransferRequest {
+                backup: backup.clone(),
+                together: true,
+                ..transfer::request(TransferKind::Restore)
+            };
             backups::restore(ui, api, &target.volume, request, target.yes).await
         }
         VolumeCommand::Reset(ResetArgs { target: DeleteArgs { volume, yes, .. }, .. }) => {
@@ -167,6 +161,24 @@ pub(crate) async fn run(ui: &mut Ui<'_>, api: &Api, args: &VolumeArgs) -> Result
                 false => ui.say(&format!("{volume} will be empty when it is next mounted; {fate}")),
             }
         }
+    }
+}
+
+async fn cancel(ui: &mut Ui<'_>, api: &Api, id: &VolumeId) -> Result<(), CliError> {
+    // A volume that is being imported may not exist yet.
+    let volume = api.call(GET, id, &()).await.ok();
+    if let Some(volume) = volume.as_ref().filter(|it| it.cloud.is_some() && it.moving_to.is_some()) {
+        let request = ReleaseRequest { node: Some(volume.node.clone()), force: false };
+        let stays = api.call(RELEASE, id, &request).await?;
+        return ui.answer(&stays, |_, _| format!("{id} stays on {}\n", stays.node));
+    }
+    let has_backup = volume.and_then(|it| it.backup).is_some_and(|it| it.requested || it.running.is_some());
+    match api.call(CANCEL, id, &()).await {
+        Err(ClientError::Refused(refused)) if refused.code == Code::NotFound && has_backup => {
+            let cancelled = api.call(mill_api::backups::CANCEL, id, &()).await?;
+            ui.answer(&cancelled, |_, _| format!("the backup of {id} is cancelled\n"))
+        }
+        cancelled => ui.answer(&cancelled?, |_, _| format!("{id} stays as it was\n")),
     }
 }
 
@@ -208,10 +220,12 @@ pub(super) fn list(all: &[Volume], terminal: &Terminal) -> String {
         };
         row.cell(user).cell(age(volume.created_at, terminal.now));
         row.cell(volume.used.map_or_else(|| "-".to_owned(), |used| space(used.0)));
-        match volume.backup.as_ref().map(|backup| (backup.last_at, &backup.failure)) {
-            Some((_, Some(_))) => row.painted(Colour::Red, "failed"),
-            Some((Some(at), None)) => row.cell(age(at, terminal.now)),
-            _ => row.cell("-"),
+        let backup = volume.backup.clone().unwrap_or_default();
+        match (backup.running, backup.last_at) {
+            (Some(running), _) => row.cell(backups::progress(running)),
+            _ if backup.failure.is_some() && !backup.cancelled => row.painted(Colour::Red, "failed"),
+            (None, Some(at)) => row.cell(age(at, terminal.now)),
+            (None, None) => row.cell("-"),
         };
     }
     table.render(terminal)

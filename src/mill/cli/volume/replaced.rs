@@ -7,7 +7,7 @@ use mill_api::transfers::{
 };
 use mill_model::VolumeId;
 
-use super::transfer::follow;
+use super::transfer::{follow, names};
 use crate::cli::connection::ConnectionArgs;
 use crate::cli::error::CliError;
 use crate::cli::exit::Exit;
@@ -35,7 +35,8 @@ pub(super) struct ReplacedArgs {
 
 /// Undo an import or restore from the last 24 hours
 ///
-/// Restarts the volume's services with the previous data. The current data is then kept for a day.
+/// Restarts the volume's services with the previous data. The current data is then kept for a day. Volumes that were
+/// restored together are reverted together.
 #[derive(Debug, Args)]
 pub(super) struct RevertArgs {
     /// The volume, as `PROJECT/NAME`
@@ -76,7 +77,10 @@ pub(super) async fn revert(ui: &mut Ui<'_>, api: &Api, args: &RevertArgs) -> Res
     ui.confirm(&format!("Revert the volume {id} to its data of {}?", data.replaced_at), args.yes)?;
     let begun = api.call(REVERT, id, &RevertRequest { to: data.id }).await?;
     let done = follow(ui, api, id, begun).await?;
-    ui.answer(&done, |_, _| format!("{id} is reverted to its data of {}\n", data.replaced_at))
+    ui.answer(&done, |done, _| {
+        let what = if done.volumes.len() == 1 { "is reverted to its" } else { "are reverted to their" };
+        format!("{} {what} data of {}\n", names(done), data.replaced_at)
+    })
 }
 
 /// Says how to undo a completed transfer, if its node has kept the previous data. Nodes of earlier versions keep none.

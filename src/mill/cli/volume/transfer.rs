@@ -21,7 +21,7 @@ use crate::cli::ui::{Ui, duration};
 pub(super) const LOOK_EVERY: Duration = Duration::from_millis(250);
 
 /// Interval for saying how much is copied.
-const PROGRESS_EVERY: Duration = Duration::from_secs(5);
+pub(super) const PROGRESS_EVERY: Duration = Duration::from_secs(5);
 
 /// Time that services have to become healthy with their new data, as a deploy gives them by default.
 const HEALTHY_WITHIN: Duration = mill_model::spec::defaults::UPDATE_DEADLINE;
@@ -52,7 +52,7 @@ pub(super) struct MoveArgs {
 }
 
 pub(super) const fn request(kind: TransferKind) -> TransferRequest {
-    TransferRequest { kind, node: None, size: None, backup: None }
+    TransferRequest { kind, node: None, size: None, backup: None, together: false }
 }
 
 pub(super) async fn move_volume(ui: &mut Ui<'_>, api: &Api, args: &MoveArgs) -> Result<(), CliError> {
@@ -95,7 +95,11 @@ pub(super) async fn finish(
         let gap = done
             .gap_ms
             .map(|gap| format!("; its services were down for {}", duration(Duration::from_millis(gap))));
-        let what = if done.kind == TransferKind::Move { "is on" } else { "has its new data on" };
+        let what = match (done.kind, done.volumes.len()) {
+            (TransferKind::Move, _) => "is on",
+            (_, 1) => "has its new data on",
+            _ => "have their new data on",
+        };
         format!(
             "{} {what} {} ({} copied){}\n",
             names(done),
@@ -168,16 +172,17 @@ fn failure(transfer: &Transfer) -> CliError {
         }
         TransferKind::Restore => ("wasn't restored", "the volume's data is unchanged"),
         TransferKind::Import => ("wasn't imported", "the volume's data is unchanged"),
-        TransferKind::Verify => {
-            ("can't be restored from this backup", "`restic check --read-data` examines the whole store")
-        }
+        TransferKind::Verify => (
+            "can't be restored from this backup",
+            "fix the cause, and take a new backup with `mill volume backup VOLUME`: it sends lost data again",
+        ),
     };
     CliError::new(Exit::Failed, format!("{} {what}", names(transfer)))
         .because(transfer.reason.as_deref().unwrap_or("it was cancelled"))
         .hint(hint)
 }
 
-fn names(transfer: &Transfer) -> String {
+pub(super) fn names(transfer: &Transfer) -> String {
     list(&transfer.volumes.iter().map(|name| VolumeId::new(&transfer.project, name)).collect::<Vec<_>>())
 }
 
