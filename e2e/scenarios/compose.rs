@@ -40,7 +40,7 @@ volumes:
   data:
 "#;
 
-const DOCKERFILE: &str = r#"FROM scratch
+pub(super) const DOCKERFILE: &str = r#"FROM scratch
 COPY busybox /bin/
 RUN ["/bin/busybox", "--install", "/bin"]
 COPY pages /pages

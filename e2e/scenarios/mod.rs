@@ -8,6 +8,7 @@ mod access;
 mod addresses;
 mod api;
 mod applications;
+mod backups;
 mod bad_day;
 mod bad_registries;
 mod bad_versions;
@@ -100,6 +101,7 @@ pub const CORE: &[Scenario] = &[
     outages::OUTAGES,
     compose::THREE,
     transfers::UNDER_LOAD,
+    backups::SHOP_RETURNS,
     bad_versions::ROLL_BACK,
     upgraded::FROM_071FAA5,
     upgraded::FROM_570E751,
@@ -153,6 +155,7 @@ pub const FURTHER: &[Scenario] = &[
     mapped::PORTS,
     every_actor::ACTORS,
     transfers::CRASHES,
+    backups::ENLARGED,
     cloud::CLOUD,
     machine::ITSELF,
     hello::UNCHANGED,

@@ -1,5 +1,5 @@
-//! Tests that PostgreSQL under pgbench loses nothing that it has confirmed: in moves, crashes, losses of power, updates, and a restore on another
-//! cluster (product promise P7).
+//! Tests that PostgreSQL under pgbench loses nothing that it has confirmed: in moves, crashes, losses of power and updates (product
+//! promise P7).
 
 use std::path::Path;
 
@@ -22,7 +22,6 @@ pub(super) const CRASHES: Scenario =
     Scenario { name: "sealed_postgres_survives_crashes", setup: ScenarioSetup::Machine(crashes) };
 
 const VOLUME: &str = "shop/db-data";
-const PASSPHRASE: &str = "correct horse";
 
 /// Each transaction of pgbench adds the same amount to four tables.
 const BALANCED: &str = "SELECT count(DISTINCT total) FROM (SELECT sum(abalance) FROM pgbench_accounts UNION ALL SELECT sum(tbalance) \
@@ -30,7 +29,7 @@ const BALANCED: &str = "SELECT count(DISTINCT total) FROM (SELECT sum(abalance) 
                         coalesce(sum(delta), 0) FROM pgbench_history) AS sums (total)";
 
 fn under_load(machine: &mut Machine) -> Result<(), Failed> {
-    let mut hosts = Hosts::start(machine, 4)?;
+    let mut hosts = Hosts::start(machine, 3)?;
     let token = hosts.all[0].mill.json(&["init"])?.text("/join_token")?.to_owned();
     for host in &hosts.all[1..3] {
         host.mill.feed(&["join", "10.77.0.1:4400", "--token", "-"], &token)?;
@@ -77,24 +76,7 @@ fn under_load(machine: &mut Machine) -> Result<(), Failed> {
     for update in 1..=updates {
         survives(&mill, "an update", || deploy(&mill, &format!("v{update}")))?;
     }
-
-    let store = machine.folder.join("store");
-    std::fs::create_dir(&store).or_fail("the store's directory")?;
-    mill.feed(&["backup", "store", "set", text(&store)?, "--passphrase-file", "-"], PASSPHRASE)?;
-    let saved = survives(&mill, "a backup", || mill.ok(&["volume", "backup", VOLUME]).map(drop))?;
-    mill.ok(&["backup", "verify"])?;
-    let password = format!("--password-command=echo {PASSPHRASE}");
-    Tool::new("restic").args(["--no-cache", &password, "-r", text(&store)?, "check", "--read-data"]).run()?;
-
-    let spare = &hosts.all[3].mill;
-    spare.feed(
-        &["backup", "restore", "--store", text(&store)?, "--passphrase-file", "-", "--yes"],
-        PASSPHRASE,
-    )?;
-    until("the volume is restored", SETTLES_WITHIN, || {
-        spare.run(&["volume", "restore", VOLUME, "--yes"]).map(|run| PollResult::at(run.code == 0, run))
-    })?;
-    has_all(spare, saved).or_fail("after a restore on another cluster")
+    Ok(())
 }
 
 /// One host, whose cluster has a root key. Only a second service needs a secret.
@@ -144,7 +126,7 @@ fn crashes(machine: &mut Machine) -> Result<(), Failed> {
 }
 
 /// Starts pgbench. Returns the transactions that it has had confirmed after a while.
-fn load(mill: &Mill) -> Result<(u64, Running), Failed> {
+pub(super) fn load(mill: &Mill) -> Result<(u64, Running), Failed> {
     let idle = transactions(mill)?;
     let load =
         mill.begin(&in_database("pgbench", &["--no-vacuum", "--client", "2", "--time", "120", "postgres"]))?;
@@ -155,8 +137,8 @@ fn load(mill: &Mill) -> Result<(u64, Running), Failed> {
     Ok((confirmed, load))
 }
 
-/// Does something while pgbench runs. Returns the transactions that were confirmed before.
-fn survives(mill: &Mill, what: &str, action: impl FnOnce() -> Result<(), Failed>) -> Result<u64, Failed> {
+/// Does something while pgbench runs.
+fn survives(mill: &Mill, what: &str, action: impl FnOnce() -> Result<(), Failed>) -> Result<(), Failed> {
     let idle = transactions(mill)?;
     let (confirmed, mut load) = load(mill)?;
     action().or_fail(what)?;
@@ -168,11 +150,10 @@ fn survives(mill: &Mill, what: &str, action: impl FnOnce() -> Result<(), Failed>
     let counted = report.lines().find_map(|line| {
         line.strip_prefix("number of transactions actually processed: ")?.parse::<u64>().ok()
     });
-    has_all(mill, confirmed.max(idle + counted.unwrap_or_default())).or_fail(format!("after {what}"))?;
-    Ok(confirmed)
+    has_all(mill, confirmed.max(idle + counted.unwrap_or_default())).or_fail(format!("after {what}"))
 }
 
-fn has_all(mill: &Mill, confirmed: u64) -> Result<(), Failed> {
+pub(super) fn has_all(mill: &Mill, confirmed: u64) -> Result<(), Failed> {
     settled(mill, "shop", "db", 1)?;
     let found =
         (sql(mill, BALANCED)?, sql(mill, "SELECT count(*) FROM pgbench_accounts")?, transactions(mill)?);
@@ -191,12 +172,12 @@ fn sql(mill: &Mill, query: &str) -> Result<u64, Failed> {
     mill.ok(&in_database("psql", &["-At", "-c", query, "postgres"]))?.out.trim().parse().or_fail(query)
 }
 
-fn in_database<'a>(program: &'a str, arguments: &[&'a str]) -> Vec<&'a str> {
+pub(super) fn in_database<'a>(program: &'a str, arguments: &[&'a str]) -> Vec<&'a str> {
     let run =
         ["exec", "shop/db", "--", "sh", "-c", r#"exec "/usr/local/pgsql/bin/$0" -h localhost "$@""#, program];
     [&run[..], arguments].concat()
 }
 
-fn text(path: &Path) -> Result<&str, Failed> {
+pub(super) fn text(path: &Path) -> Result<&str, Failed> {
     path.to_str().or_fail("a path that is text")
 }

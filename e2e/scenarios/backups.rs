@@ -1,0 +1,130 @@
+//! Tests that a Compose project comes back from its backup store after all of its nodes are lost, and that a volume's files fit into
+//! its copies (product promise P15).
+
+use std::fs;
+
+use super::compose::{DOCKERFILE, with_builder, write};
+use super::transfers::{has_all, in_database, load, text};
+use super::{Scenario, ScenarioSetup};
+use crate::harness::failed::expect;
+use crate::harness::hosts::{Host, Hosts};
+use crate::harness::json::Fields as _;
+use crate::harness::tool::Tool;
+use crate::harness::world::{SETTLES_WITHIN, settled};
+use crate::harness::{Context as _, Failed, Machine, PollResult, until};
+
+pub(super) const SHOP_RETURNS: Scenario =
+    Scenario { name: "shop_returns_from_its_store", setup: ScenarioSetup::Machine(shop_returns) };
+
+pub(super) const ENLARGED: Scenario =
+    Scenario { name: "enlarged_volume_is_restored_and_moved", setup: ScenarioSetup::Machine(enlarged) };
+
+const PASSPHRASE: &str = "correct horse";
+const PASSWORD: &str = "only-in-the-cluster";
+
+/// The image of `web` is built. The database has its write-ahead log on a volume without a schedule.
+const FILE: &str = r#"name: shop
+services:
+  web:
+    build: web
+    ports: ["8080:80"]
+    environment: [DB_PASSWORD]
+  db:
+    image: ${REGISTRY}/postgresql:debian
+    command:
+      - -c
+      - >-
+        set -e; cd /var/lib/postgresql;
+        [ -s data/PG_VERSION ] || /usr/local/pgsql/bin/initdb -D data -X /wal/log -A trust --locale=C.UTF-8;
+        exec /usr/local/pgsql/bin/postgres -D data
+    volumes: [data:/var/lib/postgresql, wal:/wal]
+    stop_signal: SIGINT
+    healthcheck:
+      test: /usr/local/pgsql/bin/pg_isready -h localhost
+      interval: 1s
+      start_period: 2m
+volumes:
+  data:
+    x-mill:
+      backup: {schedule: "0 3 * * *", keep: 2}
+  wal:
+"#;
+
+fn shop_returns(machine: &mut Machine) -> Result<(), Failed> {
+    let hosts = Hosts::start(machine, 4)?;
+    let (first, spare) = (&hosts.all[0], &hosts.all[3]);
+    let token = first.mill.json(&["init"])?.text("/join_token")?.to_owned();
+    for host in &hosts.all[1..3] {
+        host.mill.feed(&["join", "10.77.0.1:4400", "--token", "-"], &token)?;
+    }
+    first.knows(3)?;
+    let store = machine.folder.join("store");
+    fs::create_dir(&store).or_fail("the store's directory")?;
+    first.mill.feed(&["backup", "store", "set", text(&store)?, "--passphrase-file", "-"], PASSPHRASE)?;
+    up(first, &hosts.registry().to_string())?;
+    first.mill.ok(&in_database("pgbench", &["--initialize", "--scale", "2", "postgres"]))?;
+
+    let (confirmed, _load) = load(&first.mill)?;
+    let saved = hosts.all[1].mill.ok(&["volume", "backup", "shop/data"])?;
+    expect(saved.out.contains("with shop/wal"), "both volumes are saved", &saved)?;
+    hosts.all[..3].iter().try_for_each(Host::kill)?;
+
+    let moved = machine.folder.join("moved-store");
+    fs::rename(&store, &moved).or_fail("the store is moved")?;
+    let password = format!("--password-command=echo {PASSPHRASE}");
+    Tool::new("restic").args(["--no-cache", &password, "-r", text(&moved)?, "check", "--read-data"]).run()?;
+    let mill = &spare.mill;
+    mill.feed(
+        &["backup", "restore", "--store", text(&moved)?, "--passphrase-file", "-", "--yes"],
+        PASSPHRASE,
+    )?;
+    mill.ok(&["volume", "restore", "shop/data", "--yes"])?;
+    has_all(mill, confirmed)?;
+    settled(mill, "shop", "web", 1)?;
+    until("the built image serves its page", SETTLES_WITHIN, || {
+        let page = spare.fetch(&format!("http://{}:8080", spare.address))?;
+        Ok(PollResult::at(page == "built", page))
+    })?;
+    let secret = mill.ok(&["exec", "shop/web", "--", "sh", "-c", "echo $DB_PASSWORD"])?;
+    expect(secret.out.trim() == PASSWORD, "the secret is back", &secret)
+}
+
+/// A new file system of 512M has 32,768 inodes. One that was enlarged to that size has four times as many.
+fn enlarged(machine: &mut Machine) -> Result<(), Failed> {
+    let hosts = Hosts::start(machine, 2)?;
+    let mill = &hosts.all[0].mill;
+    let token = mill.json(&["init"])?.text("/join_token")?.to_owned();
+    let file = machine.folder.join("mill.kdl");
+    for size in ["32M", "512M"] {
+        let image = hosts.image("busybox:debian");
+        let program = r#"entrypoint "sleep" "9999"; stop signal="SIGKILL" drain="0s""#;
+        let service = format!(r#"image "{image}"; {program}; volume "mail" path="/mail" size="{size}""#);
+        write(&file, format!(r#"project "shop"; service "app" {{ {service}; }}"#))?;
+        mill.ok(&["deploy", "-f", text(&file)?])?;
+    }
+    hosts.all[1].mill.feed(&["join", "10.77.0.1:4400", "--token", "-"], &token)?;
+    hosts.all[0].knows(2)?;
+    let shell = |script| mill.ok(&["exec", "shop/app", "--", "sh", "-c", script]);
+    shell("cd /mail; seq 33000 | xargs touch")?;
+    let store = machine.folder.join("store");
+    fs::create_dir(&store).or_fail("the store's directory")?;
+    mill.feed(&["backup", "store", "set", text(&store)?, "--passphrase-file", "-"], PASSPHRASE)?;
+    mill.ok(&["volume", "backup", "shop/mail"])?;
+    for command in [["restore", "shop/mail", "--yes"], ["move", "shop/mail", "node-2"]] {
+        mill.ok(&[&["volume"][..], &command].concat())?;
+        let count = shell("ls /mail | wc -l")?;
+        expect(count.out.trim() == "33000", "all files are there", &count)?;
+    }
+    Ok(())
+}
+
+fn up(host: &Host, registry: &str) -> Result<(), Failed> {
+    let web = host.folder.join("web");
+    fs::create_dir_all(web.join("pages")).or_fail("the context")?;
+    fs::copy("/bin/busybox", web.join("busybox")).or_fail("the context")?;
+    write(&web.join("Dockerfile"), DOCKERFILE)?;
+    write(&web.join("pages/index.html"), "built")?;
+    write(&host.folder.join("compose.yaml"), FILE)?;
+    write(&host.folder.join(".env"), format!("REGISTRY={registry}\nDB_PASSWORD={PASSWORD}\n"))?;
+    with_builder(host)?.ok(&["up", "--yes"]).map(drop)
+}
