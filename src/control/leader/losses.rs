@@ -6,7 +6,7 @@
 //! reports again. A task that has failed but still runs there is stopped.
 
 use mill_fsm::level::LOST_TASKS;
-use mill_fsm::{Alloc, Cluster, Command};
+use mill_fsm::{Alloc, Cluster, Command, Runnable};
 use mill_model::limits::REPORTS_PER_BATCH_MAX;
 use mill_model::outage::{Outage, Reachability};
 use mill_model::{AllocId, AllocStatus, Ended, Failure, NodeId, Phase, Timestamp};
@@ -25,6 +25,14 @@ pub(super) fn mark_lost(facts: &LeaderInput<'_>, nodes: &DownNodes, decision: &m
         let mut statuses = vec![];
         for alloc in facts.cluster.allocs_on(*node).filter(|alloc| alloc.is_live()) {
             let ends = alloc.status.since.after(facts.timings.task_lost_after);
+            match overdue_at(facts, alloc) {
+                Some(at) if at <= facts.now => {
+                    statuses.push(failed(facts, alloc));
+                    continue;
+                }
+                Some(at) => decision.wake_at(at),
+                None => {}
+            }
             match alloc.status.phase {
                 // It doesn't run, so there is nothing to replace.
                 Phase::Completed if alloc.stop.is_none() => {}
@@ -46,6 +54,15 @@ pub(super) fn mark_lost(facts: &LeaderInput<'_>, nodes: &DownNodes, decision: &m
             decision.commands.push(Command::ReportAllocs { node: *node, statuses });
         }
     }
+}
+
+/// Returns the time at which a task has certainly run past its timeout. Only its node's daemon would stop it, so without this a
+/// deploy would wait for it for ever.
+fn overdue_at(facts: &LeaderInput<'_>, alloc: &Alloc) -> Option<Timestamp> {
+    let Some(Runnable::Task(task)) = facts.cluster.runnables.get(&alloc.version.hash) else { return None };
+    let may_run =
+        matches!(alloc.status.phase, Phase::Running | Phase::Lost) && facts.cluster.level >= LOST_TASKS;
+    may_run.then(|| alloc.status.since.after(task.timeout).after(facts.timings.task_lost_after))
 }
 
 /// Returns the time from which an alloc counts as lost, or `None` while it works without its daemon.

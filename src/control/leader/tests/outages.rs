@@ -47,6 +47,33 @@ fn deploy_succeeds_whenever_a_daemon_falls_silent() {
 }
 
 #[test]
+fn task_of_a_silent_daemon_fails_after_its_timeout() {
+    let mut world = World::new();
+    let migrate = task("migrate", "m1");
+    let timeout = migrate.timeout;
+    let id = world.begin(
+        &project("shop", vec![service("web", "web1", 1, &["migrate"])], vec![migrate]),
+        DeployKind::Deploy,
+    );
+    while world.cluster.allocs.values().all(|alloc| alloc.status.phase != Phase::Starting) {
+        world.decide();
+        world.work();
+        assert!(world.deploy(id).is_active());
+    }
+    let alloc = world.cluster.allocs.values().next().unwrap().clone();
+    let running = AllocStatus { phase: Phase::Running, revision: 9, ..alloc.status.clone() };
+    world.apply(Command::ReportAllocs { node: alloc.node, statuses: vec![running] }).unwrap();
+    world.down.insert(alloc.node);
+    world.probed.insert(alloc.node, Reachability::Up.into());
+    world.pass(timeout);
+    world.settle("shop/migrate");
+    assert!(world.deploy(id).is_active());
+    world.pass(Timings::default().task_lost_after);
+    world.settle("shop/migrate");
+    assert!(!world.deploy(id).is_active());
+}
+
+#[test]
 fn stop_first_update_waits_for_a_silent_daemon_with_all_replicas_serving() {
     let mut world = three(UpdateOrder::StopFirst);
     silence_daemon(&mut world);
