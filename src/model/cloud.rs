@@ -77,3 +77,25 @@ impl FromStr for ProviderName {
         [Self::DigitalOcean, Self::Hetzner].into_iter().find(is_meant).ok_or(UnknownProvider)
     }
 }
+
+/// A volume as its provider lists it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct VolumeListing {
+    pub id: String,
+    pub name: String,
+    pub size: Bytes,
+    pub region: String,
+    /// The server that it is attached to.
+    pub server: Option<u64>,
+    /// Its path there.
+    pub device: String,
+}
+
+/// An action of a provider on a volume. The numbers are those of servers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Change {
+    Attach(u64),
+    Detach(u64),
+    Resize(Bytes),
+    Destroy,
+}

@@ -1,6 +1,7 @@
 //! The names of persistent volumes across projects, and the measures of their room.
 
 use std::fmt;
+use std::path::PathBuf;
 use std::str::FromStr;
 
 use schemars::JsonSchema;
@@ -74,6 +75,32 @@ pub fn reservable(free: Bytes, size: Bytes) -> Bytes {
 /// Returns how full a file system is, as df(1) does: its own tables count for neither part, and it is rounded up.
 pub fn percent_full(used: Bytes, free: Bytes) -> u64 {
     used.0.saturating_mul(100).div_ceil(used.0.saturating_add(free.0).max(1))
+}
+
+/// The device of a cloud volume, and what may be done with it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Disk {
+    pub device: PathBuf,
+    /// It is refused if a node has mounted it with a later epoch.
+    pub epoch: Timestamp,
+    /// True if no container has had it. Only then is it formatted, if it is blank.
+    pub is_new: bool,
+    /// True if the mount of an earlier device may be dropped, because its users are being stopped.
+    pub may_replace: bool,
+    /// The size that its file system has to grow to.
+    pub grows_to: Option<Bytes>,
+}
+
+/// A copy that is to take a volume's place.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct NewCopy {
+    pub stamp: Timestamp,
+    pub size: Option<Bytes>,
+    /// The stamp of the volume's present data, if that is on this node. Other data in its place is foreign.
+    pub replaces: Option<Option<Timestamp>>,
+    /// True if its file system gets the small blocks and many inodes of a small volume. One that was enlarged still has them, and
+    /// holds more files than a new one of its size.
+    pub is_dense: bool,
 }
 
 #[cfg(test)]

@@ -18,6 +18,7 @@ use thiserror::Error;
 
 pub use self::http::HttpCloud;
 pub use fake::FakeCloud;
+pub use mill_model::cloud::{Change, VolumeListing};
 
 /// The API of a provider.
 pub trait Cloud: Clone + Send + Sync + 'static {
@@ -63,27 +64,6 @@ pub struct Account {
     /// `None`: the provider's own.
     pub endpoint: Option<String>,
     pub token: SecretBox<String>,
-}
-
-/// A volume as its provider lists it.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct VolumeListing {
-    pub id: String,
-    pub name: String,
-    pub size: Bytes,
-    pub region: String,
-    /// The server that it is attached to.
-    pub server: Option<u64>,
-    /// Its path there.
-    pub device: String,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Change {
-    Attach(u64),
-    Detach(u64),
-    Resize(Bytes),
-    Destroy,
 }
 
 #[derive(Debug, Error)]

@@ -8,6 +8,7 @@ use mill_model::names::VolumeName;
 use mill_model::{AllocId, Bytes, Timestamp, VolumeId};
 use tempfile::TempDir;
 
+use super::starts::StartCounter;
 use super::{
     Disk, EphemeralVolumes, LAYER, MountedVolume, NewCopy, ReplacedCopy, SnapshotDirectory, VolumeError,
     VolumeStatus, Volumes, system,
@@ -123,6 +124,9 @@ pub struct FakeVolumes {
     copies: Arc<Mutex<Copies>>,
     replaced: Arc<Mutex<BTreeMap<ReplacedCopy, Arc<TempDir>>>>,
     disks: Arc<Mutex<Disks>>,
+    starts: Arc<Mutex<BTreeMap<VolumeId, StartCounter>>>,
+    /// The volume whose data can't be removed.
+    unremovable: Arc<Mutex<Option<VolumeId>>>,
 }
 
 #[derive(Debug, Default)]
@@ -154,6 +158,27 @@ impl FakeVolumes {
     /// From now on the node has the devices of the volumes that are attached to this server.
     pub fn be_server(&self, cloud: FakeCloud, server: u64) {
         self.devices().server = Some((cloud, server));
+    }
+
+    /// From now on the data of this volume can't be removed.
+    pub fn refuse_removal(&self, id: Option<VolumeId>) {
+        *self.unremovable.lock().unwrap_or_else(PoisonError::into_inner) = id;
+    }
+
+    fn put_in_place(
+        &self,
+        id: &VolumeId,
+        stamp: Option<Timestamp>,
+        size: Option<Bytes>,
+    ) -> Result<MountedVolume, VolumeError> {
+        let path = self.directory(id, stamp, size)?;
+        self.copies().entry((id.clone(), stamp)).and_modify(|copy| copy.was_mounted = true);
+        self.replaced_copies().retain(|_, directory| directory.path() != path);
+        Ok(MountedVolume { path, _start: Arc::default(), _container_start: None })
+    }
+
+    fn starts(&self) -> MutexGuard<'_, BTreeMap<VolumeId, StartCounter>> {
+        self.starts.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn devices(&self) -> MutexGuard<'_, Disks> {
@@ -196,10 +221,8 @@ impl Volumes for FakeVolumes {
         stamp: Option<Timestamp>,
         size: Option<Bytes>,
     ) -> Result<MountedVolume, VolumeError> {
-        let path = self.directory(id, stamp, size)?;
-        self.copies().entry((id.clone(), stamp)).and_modify(|copy| copy.was_mounted = true);
-        self.replaced_copies().retain(|_, directory| directory.path() != path);
-        Ok(MountedVolume { path, _start: Arc::default() })
+        let start = self.starts().entry(id.clone()).or_default().begin();
+        Ok(self.put_in_place(id, stamp, size)?.for_container(start))
     }
 
     async fn mount_disk(
@@ -241,7 +264,11 @@ impl Volumes for FakeVolumes {
     }
 
     async fn open(&self, id: &VolumeId, stamp: Option<Timestamp>) -> Result<MountedVolume, VolumeError> {
-        if self.has(id, stamp).await? { self.mount(id, stamp, None).await } else { Err(VolumeError::NoData) }
+        if self.has(id, stamp).await? { self.put_in_place(id, stamp, None) } else { Err(VolumeError::NoData) }
+    }
+
+    fn container_starts(&self, id: &VolumeId) -> Option<u64> {
+        self.starts().entry(id.clone()).or_default().settled()
     }
 
     async fn stage(&self, id: &VolumeId, copy: NewCopy) -> Result<PathBuf, VolumeError> {
@@ -254,6 +281,11 @@ impl Volumes for FakeVolumes {
 
     async fn discard(&self, id: &VolumeId, stamp: Option<Timestamp>) -> Result<(), VolumeError> {
         self.copies().remove(&(id.clone(), stamp));
+        Ok(())
+    }
+
+    async fn discard_incoming(&self, id: &VolumeId, stamp: Timestamp) -> Result<(), VolumeError> {
+        self.copies().retain(|(known, its), copy| (known, *its) != (id, Some(stamp)) || copy.was_mounted);
         Ok(())
     }
 
@@ -306,6 +338,11 @@ impl Volumes for FakeVolumes {
     }
 
     async fn remove(&self, id: &VolumeId, stamp: Option<Timestamp>) -> Result<(), VolumeError> {
+        if self.unremovable.lock().unwrap_or_else(PoisonError::into_inner).as_ref() == Some(id) {
+            return Err(system("remove", id.to_string().as_ref())(
+                std::io::ErrorKind::ReadOnlyFilesystem.into(),
+            ));
+        }
         self.replaced_copies().retain(|copy, _| copy.volume != *id);
         self.discard(id, stamp).await
     }

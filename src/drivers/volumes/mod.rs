@@ -20,6 +20,7 @@ use thiserror::Error;
 pub use copies::SnapshotDirectory;
 pub use fake::{FakeScratch, FakeVolumes};
 pub use loopback::LoopScratch;
+pub use mill_model::volume::{Disk, NewCopy};
 pub use persistent::LocalVolumes;
 pub use replaced::{REPLACED_KEPT_FOR, ReplacedCopy};
 
@@ -33,6 +34,7 @@ mod persistent;
 mod programs;
 mod replaced;
 mod stamp;
+mod starts;
 
 /// Name of the directory of persistent volumes, within a node's data directory.
 pub const DIRECTORY: &str = "volumes";
@@ -131,6 +133,10 @@ pub trait Volumes: Clone + Send + Sync + 'static {
         stamp: Option<Timestamp>,
     ) -> impl Future<Output = Result<MountedVolume, VolumeError>> + Send;
 
+    /// Returns the number of calls of [`Self::mount`] and [`Self::mount_on_disk`], each of which starts a container. `None` while a
+    /// caller keeps the result of one.
+    fn container_starts(&self, volume: &VolumeId) -> Option<u64>;
+
     /// Mounts a volume to read it. Unlike [`Self::mount`] it creates nothing and sets nothing aside.
     fn open(
         &self,
@@ -159,6 +165,13 @@ pub trait Volumes: Clone + Send + Sync + 'static {
         &self,
         volume: &VolumeId,
         stamp: Option<Timestamp>,
+    ) -> impl Future<Output = Result<(), VolumeError>> + Send;
+
+    /// As [`Self::discard`], but leaves a copy alone that has been the volume.
+    fn discard_incoming(
+        &self,
+        volume: &VolumeId,
+        stamp: Timestamp,
     ) -> impl Future<Output = Result<(), VolumeError>> + Send;
 
     /// Keeps the former data with this stamp as a [`ReplacedCopy`] of the time `at`. Ignores a copy that never was the volume.
@@ -209,37 +222,18 @@ pub trait Volumes: Clone + Send + Sync + 'static {
     ) -> impl Future<Output = Result<(), VolumeError>> + Send;
 }
 
-/// The device of a cloud volume, and what may be done with it.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Disk {
-    pub device: PathBuf,
-    /// It is refused if a node has mounted it with a later epoch.
-    pub epoch: Timestamp,
-    /// True if no container has had it. Only then is it formatted, if it is blank.
-    pub is_new: bool,
-    /// True if the mount of an earlier device may be dropped, because its users are being stopped.
-    pub may_replace: bool,
-    /// The size that its file system has to grow to.
-    pub grows_to: Option<Bytes>,
-}
-
-/// A copy that is to take a volume's place.
-#[derive(Debug, Clone, Copy)]
-pub struct NewCopy {
-    pub stamp: Timestamp,
-    pub size: Option<Bytes>,
-    /// The stamp of the volume's present data, if that is on this node. Other data in its place is foreign.
-    pub replaces: Option<Option<Timestamp>>,
-    /// True if its file system gets the small blocks and many inodes of a small volume. One that was enlarged still has them, and
-    /// holds more files than a new one of its size.
-    pub is_dense: bool,
-}
-
 /// A volume that stays mounted while this value lives. The caller keeps it until its container has a mount of its own.
 #[derive(Debug)]
 pub struct MountedVolume {
     pub path: PathBuf,
     _start: Arc<()>,
+    _container_start: Option<Arc<()>>,
+}
+
+impl MountedVolume {
+    fn for_container(self, start: Arc<()>) -> Self {
+        Self { _container_start: Some(start), ..self }
+    }
 }
 
 /// A persistent volume as its node finds it.

@@ -82,6 +82,19 @@ impl Drop for Disk {
 }
 
 #[tokio::test]
+async fn starts_of_containers_are_counted_and_reads_are_not() {
+    let directory = tempfile::tempdir().unwrap();
+    let volumes = LocalVolumes::new(directory.path().join("volumes"), Arc::default());
+    let id: VolumeId = "shop/data".parse().unwrap();
+    let stamp = Some(Timestamp(1));
+    let starting = volumes.mount(&id, stamp, None).await.unwrap();
+    assert_eq!(volumes.container_starts(&id), None);
+    drop(starting);
+    let _reading = volumes.open(&id, stamp).await.unwrap();
+    assert_eq!(volumes.container_starts(&id), Some(1));
+}
+
+#[tokio::test]
 async fn volume_keeps_its_data_when_it_is_mounted_again_and_enlarged() {
     let disk = Disk::new();
     disk.mount(8).await;
