@@ -18,6 +18,7 @@ const ROWS: &[&[&str]] = &[
         "mill-wal",
     ],
     &["mill-control", "mill-compose"],
+    &["mill-volume"],
     &["mill-init"],
     &["mill-api", "mill-drivers", "mill-rpc"],
     &["mill-edge", "mill-store", "mill-views"],
@@ -30,7 +31,7 @@ const ROWS: &[&[&str]] = &[
 const OUTSIDE: &[&str] = &["xtask", "mill-e2e-apps"];
 
 /// Number of rows in [`ROWS`] that contain deciders.
-const DECIDING_ROWS: usize = 3;
+const DECIDING_ROWS: usize = 4;
 
 /// Crates that deciders may link: data structures, formats and hashes. Before you add one, check that it opens no
 /// file or socket, reads no clock, and draws no random number that a decision could depend on.

@@ -4,8 +4,19 @@ use super::Rule;
 use super::tree::{File, Line, Tree};
 
 /// Rooms that decide.
-const ROOMS: &[&str] =
-    &["config", "fsm", "scheduler", "alloc", "gossip", "secrets", "consensus", "wal", "control", "compose"];
+const ROOMS: &[&str] = &[
+    "config",
+    "fsm",
+    "scheduler",
+    "alloc",
+    "gossip",
+    "secrets",
+    "consensus",
+    "wal",
+    "control",
+    "compose",
+    "volume",
+];
 
 /// Names that a decider can't use, each with the reason.
 const FOREIGN: &[(&str, &str)] = &[

@@ -1,0 +1,110 @@
+//! Removes what a node must no longer have: the data of a deleted volume, a copy that a transfer has left over, or the mount of a
+//! cloud volume that has gone to another node.
+
+use std::collections::VecDeque;
+
+use mill_fsm::transfer::{Leftover, Transfer, TransferState};
+use mill_fsm::{Command, DataCommand};
+use mill_model::{Timestamp, TransferId, VolumeId};
+
+use crate::context::Context;
+use crate::operation::{Operation, OperationError, Reply, StorageOperation};
+use crate::runner::{Next, Procedure, Recovery};
+
+pub(crate) struct Removal {
+    target: Target,
+    /// `None` until the node has caught up. An old state may name data that is in use again.
+    remaining: Option<VecDeque<Operation>>,
+}
+
+enum Target {
+    Volume(VolumeId, Option<Timestamp>),
+    Leftover(Leftover),
+    Mount(VolumeId),
+}
+
+/// Returns the next copy of a volume that this node can remove. Those of a cloud volume are on its disk.
+pub(crate) fn due_leftover<'a>(context: &Context<'a>, id: &VolumeId) -> Option<&'a Leftover> {
+    let leftover = context.cluster.leftovers.iter().find(|it| it.node == context.node && it.volume == *id)?;
+    let is_reachable = context
+        .cluster
+        .disk(id)
+        .is_none_or(|(volume, _)| volume.is_in_place() && context.disks.contains_key(id));
+    is_reachable.then_some(leftover)
+}
+
+impl Removal {
+    pub(crate) const fn of_volume(id: VolumeId, stamp: Option<Timestamp>) -> Self {
+        Self { target: Target::Volume(id, stamp), remaining: None }
+    }
+
+    pub(crate) const fn of_leftover(leftover: Leftover) -> Self {
+        Self { target: Target::Leftover(leftover), remaining: None }
+    }
+
+    pub(crate) const fn of_mount(id: VolumeId) -> Self {
+        Self { target: Target::Mount(id), remaining: None }
+    }
+
+    fn operations(&self, context: &Context<'_>) -> VecDeque<Operation> {
+        match &self.target {
+            Target::Volume(id, stamp) => [
+                Operation::Storage(id.clone(), StorageOperation::Remove(*stamp)),
+                Operation::write(Command::ForgetVolume(id.clone())),
+            ]
+            .into(),
+            Target::Leftover(leftover) => leftover_operations(context, leftover)
+                .into_iter()
+                .map(|operation| Operation::Storage(leftover.volume.clone(), operation))
+                .chain([Operation::write(DataCommand::ForgetLeftover(leftover.clone()))])
+                .collect(),
+            Target::Mount(id) => [Operation::Storage(id.clone(), StorageOperation::UnmountDisk)].into(),
+        }
+    }
+}
+
+impl Procedure for Removal {
+    fn next(&mut self, _: &Context<'_>) -> Result<Next, OperationError> {
+        Ok(match &mut self.remaining {
+            None => Next::Run(Operation::CatchUp),
+            Some(remaining) => remaining.pop_front().map_or(Next::Done, Next::Run),
+        })
+    }
+
+    fn finish(&mut self, context: &Context<'_>, _: Reply) -> Result<(), OperationError> {
+        if self.remaining.is_none() {
+            self.remaining = Some(self.operations(context));
+        }
+        Ok(())
+    }
+
+    fn fail(&mut self, _: &Context<'_>, _: &OperationError) -> Recovery {
+        self.remaining = None;
+        Recovery::Backoff
+    }
+}
+
+fn leftover_operations(context: &Context<'_>, leftover: &Leftover) -> Vec<StorageOperation> {
+    let transfer_of = |stamp: Timestamp| context.cluster.transfers.get(&TransferId(stamp.0));
+    let is_abandoned = |stamp: &Timestamp| {
+        transfer_of(*stamp).is_some_and(|it| {
+            matches!(it.state, TransferState::Failed { .. } | TransferState::Cancelled { .. })
+        })
+    };
+    // After `mill recover` the state may lack the entry that made this copy the volume. Then it is the only one.
+    if let Some(stamp) = leftover.stamp.filter(is_abandoned) {
+        return vec![StorageOperation::DiscardIncoming(stamp)];
+    }
+    let discard = StorageOperation::Discard(leftover.stamp);
+    // After a move, the same data is on the volume's new node.
+    let Some(volume) = context.cluster.volumes.get(&leftover.volume).filter(|it| it.node == leftover.node)
+    else {
+        return vec![discard];
+    };
+    let successor = volume.copied_at.unwrap_or_default();
+    // Volumes that were restored together get one time, by which a revert finds them all.
+    let shared_time = transfer_of(successor).filter(|it| it.volumes.len() > 1).and_then(Transfer::ended_at);
+    // The clock of the node that began the transfer may be ahead.
+    let at = shared_time.unwrap_or(context.now).max(successor);
+    vec![StorageOperation::KeepReplaced { stamp: leftover.stamp, at }, discard]
+}

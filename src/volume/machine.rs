@@ -1,0 +1,188 @@
+//! Decides which activities one volume needs on this node.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use mill_fsm::Cluster;
+use mill_fsm::transfer::{Leftover, TransferKind};
+use mill_model::{NodeId, Timestamp, TransferId, VolumeId};
+
+use crate::adoption::{Adoption, may_be_here};
+use crate::backup::{self, Backup};
+use crate::cleanup::{Removal, due_leftover};
+use crate::context::Context;
+use crate::disk::{DiskMount, own_disk};
+use crate::receive;
+use crate::runner::{ActivityStatus, Effect, Input, Procedure, Runner};
+use crate::send::Sender;
+
+/// Work on a volume. An activity starts again when its value changes.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Activity {
+    /// Looks for the data with this stamp, whose node was removed.
+    Adopt(Option<Timestamp>),
+    /// Keeps a cloud volume mounted, and unmounts it for a move.
+    Mount,
+    /// Unmounts a cloud volume that this node has lost.
+    Unmount,
+    /// Makes the copies of a transfer. Its first volume does that for all of them.
+    Receive(TransferId),
+    /// Puts the copy of a complete transfer in place, even if no container is about to use it.
+    Install(Timestamp),
+    /// Sends the data to the node that it moves to.
+    Send(NodeId),
+    /// Backs up the volumes that share a writer. The first of them does that for all.
+    BackUp,
+    CleanUp(Leftover),
+    /// Removes the data of a deleted volume.
+    Remove(Option<Timestamp>),
+}
+
+/// The state machine of one volume on one node.
+pub struct VolumeStateMachine {
+    id: VolumeId,
+    runner: Runner<Activity>,
+    /// The nodes that are connected to fetch the data.
+    receivers: BTreeSet<NodeId>,
+    /// The stamp of the copy that this node receives, until the copy is installed.
+    incoming: Option<Timestamp>,
+}
+
+/// Returns the volumes for which a node needs a state machine. `disks` is [`Context::disks`].
+pub fn volumes_of_node(
+    cluster: &Cluster,
+    node: NodeId,
+    disks: &BTreeMap<VolumeId, bool>,
+) -> BTreeSet<VolumeId> {
+    let own = cluster.volumes.iter().filter(|(_, it)| it.node == node || may_be_here(cluster, node, it));
+    let incoming = cluster.active_transfers().filter(|it| it.to == node).flat_map(|it| it.volume_ids());
+    let leftovers = cluster.leftovers.iter().filter(|it| it.node == node).map(|it| &it.volume);
+    own.map(|(id, _)| id).chain(leftovers).chain(disks.keys()).cloned().chain(incoming).collect()
+}
+
+impl VolumeStateMachine {
+    pub const fn new(id: VolumeId) -> Self {
+        Self { id, runner: Runner::new(), receivers: BTreeSet::new(), incoming: None }
+    }
+
+    #[must_use = "an effect that isn't executed leaves the volume stuck"]
+    pub fn step(&mut self, context: &Context<'_>, input: Input<Activity>) -> Vec<Effect<Activity>> {
+        let mut effects = vec![];
+        if let Input::Finished(activity, result) = input {
+            self.runner.finish(context, &activity, result, &mut effects);
+        }
+        if let Some(transfer) = context.cluster.transfer_of(&self.id).filter(|it| it.to == context.node) {
+            self.incoming = Some(transfer.id.stamp());
+        }
+        let due = self.due_activities(context);
+        let begin = |activity: &Activity| procedure(context, &self.id, activity);
+        for complete in self.runner.advance(context, &due, begin, &mut effects) {
+            match complete {
+                Activity::Send(node) => _ = self.receivers.remove(&node),
+                Activity::Install(_) => self.incoming = None,
+                _ => {}
+            }
+        }
+        effects
+    }
+
+    /// Notes that a node has connected to fetch the data. The caller releases the activity of an earlier connection, and the
+    /// next step serves the new one.
+    pub fn connect(&mut self, receiver: NodeId) {
+        self.runner.remove(&Activity::Send(receiver));
+        self.receivers.insert(receiver);
+    }
+
+    /// Describes the volume's state for `mill actors`.
+    pub fn phase(&self, context: &Context<'_>) -> String {
+        let cluster = context.cluster;
+        let volume = cluster.volumes.get(&self.id);
+        let moving_to = cluster.transfer_of(&self.id).filter(|it| it.from().is_some()).map(|it| it.to);
+        match (volume, moving_to.or_else(|| volume?.next_node())) {
+            (None, _) if cluster.transfer_of(&self.id).is_some() => "new".to_owned(),
+            (None, _) => "deleted".to_owned(),
+            (Some(volume), _) if volume.is_deleted => "deleted".to_owned(),
+            (_, Some(to)) if to == context.node => "arriving".to_owned(),
+            (Some(volume), _) if volume.node != context.node => format!("on {}", volume.node_name),
+            (_, Some(to)) => format!("leaving for {}", context.name_of(to)),
+            _ if cluster.volume_users(&self.id).next().is_some() => "in use".to_owned(),
+            _ => "unused".to_owned(),
+        }
+    }
+
+    pub fn activities(&self) -> impl Iterator<Item = ActivityStatus<'_, Activity>> {
+        self.runner.statuses()
+    }
+
+    fn due_activities(&self, context: &Context<'_>) -> BTreeSet<Activity> {
+        let Context { cluster, node, .. } = *context;
+        let volume = cluster.volumes.get(&self.id);
+        let own = volume.filter(|volume| volume.node == node);
+        let mut due: BTreeSet<Activity> = self.receivers.iter().copied().map(Activity::Send).collect();
+        if let Some(volume) = volume.filter(|volume| may_be_here(cluster, node, volume)) {
+            due.insert(Activity::Adopt(volume.stamp()));
+        }
+        if own_disk(context, &self.id).is_some() {
+            due.insert(Activity::Mount);
+        } else if context.disks.contains_key(&self.id) {
+            due.insert(Activity::Unmount);
+        }
+        for transfer in cluster.active_transfers().filter(|transfer| transfer.to == node) {
+            if transfer.volume_ids().next().as_ref() == Some(&self.id) {
+                due.insert(Activity::Receive(transfer.id));
+            }
+        }
+        let is_complete =
+            |stamp: &Timestamp| own.is_some_and(|it| !it.is_deleted && it.stamp() == Some(*stamp));
+        due.extend(self.incoming.filter(is_complete).map(Activity::Install));
+        if backup::is_due(context, &self.id) {
+            due.insert(Activity::BackUp);
+        }
+        if let Some(leftover) = due_leftover(context, &self.id) {
+            due.insert(Activity::CleanUp(leftover.clone()));
+        } else if let Some(volume) = own.filter(|volume| volume.is_deleted && volume.disk.is_none()) {
+            due.insert(Activity::Remove(volume.stamp()));
+        }
+        due
+    }
+}
+
+impl Activity {
+    /// Names the activity for `mill actors` and for logs.
+    pub fn describe(&self, context: &Context<'_>) -> String {
+        let name = match self {
+            Self::Adopt(_) => "adoption",
+            Self::Mount => "cloud disk",
+            Self::Unmount => "former cloud disk",
+            Self::Receive(id) => match context.cluster.transfers.get(id).map(|transfer| &transfer.kind) {
+                Some(TransferKind::Move { from, .. }) => {
+                    return format!("move from {}", context.name_of(*from));
+                }
+                Some(TransferKind::Restore { .. }) => "restore",
+                Some(TransferKind::Verify { .. }) => "verification",
+                Some(TransferKind::Import) => "import",
+                None => "transfer",
+            },
+            Self::Install(_) => "transfer",
+            Self::Send(to) => return format!("move to {}", context.name_of(*to)),
+            Self::BackUp => "backup",
+            Self::CleanUp(_) => "cleanup",
+            Self::Remove(_) => "deletion",
+        };
+        name.to_owned()
+    }
+}
+
+fn procedure(context: &Context<'_>, id: &VolumeId, activity: &Activity) -> Box<dyn Procedure> {
+    let id = id.clone();
+    match activity {
+        Activity::Adopt(stamp) => Box::new(Adoption::new(id, *stamp)),
+        Activity::Mount => Box::new(DiskMount::new(context, id)),
+        Activity::Unmount => Box::new(Removal::of_mount(id)),
+        Activity::Receive(transfer) => Box::new(receive::Receiver::new(*transfer)),
+        Activity::Install(stamp) => Box::new(receive::Installation::new(id, *stamp)),
+        Activity::Send(to) => Box::new(Sender::new(id, *to)),
+        Activity::BackUp => Box::new(Backup::new(id)),
+        Activity::CleanUp(leftover) => Box::new(Removal::of_leftover(leftover.clone())),
+        Activity::Remove(stamp) => Box::new(Removal::of_volume(id, *stamp)),
+    }
+}
