@@ -176,6 +176,8 @@ fn next_step(
     let is_away = idle.contains(&transfer.to) || transfer.from().is_some_and(|from| idle.contains(&from));
     let images = if transfer.from().is_some() { fetch_images(facts, transfer, decision) } else { Ok(true) };
     match transfer.state {
+        // Nodes of version 0.1 begin such a move of a deleted volume.
+        _ if transfer.volumes.is_empty() => Some(TransferStep::Fail("the volume is deleted".to_owned())),
         TransferState::Paused { .. } if is_away => Some(TransferStep::Resume),
         // The node completes a move, after the last changes.
         TransferState::Paused { at } => (transfer.from().is_none()
