@@ -9,7 +9,7 @@
 //! # What is real
 //! The log (`mill-wal`, `mill-consensus`, `control::replica`) over the disk that tears, who takes part in it
 //! (`control::members`), the state (`mill-fsm`), the leader's decisions and its sessions, the nodes, the lives of allocs,
-//! their records as bytes. What is told here again is what actors do between them, the network, the runtime, the programs,
+//! their records as bytes, and the volumes (`mill-volume`). What is told here again is what actors do between them, the network, the runtime, the programs,
 //! and the user. Who is down is known, not found out: that gossip finds it out is played in its own room.
 
 mod daemon;
@@ -181,6 +181,7 @@ fn take(stories: &[SimRun], next: &AtomicU64) -> Option<SimRun> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::world::data::SkippedStep;
 
     fn printed(print: impl Fn(&mut Vec<u8>) -> std::io::Result<()>) -> String {
         let mut out = vec![];
@@ -220,6 +221,23 @@ mod tests {
             lines.collect::<Vec<_>>()
         };
         assert_eq!(last(&told, 1), last(&story(seed), 2));
+    }
+
+    #[test]
+    fn skipped_step_of_a_volume_is_caught() {
+        for (step, complaint) in [
+            (SkippedStep::LastPass, "P14"),
+            (SkippedStep::Detach, "P7"),
+            (SkippedStep::KeepReplaced, "P14"),
+            (SkippedStep::Pause, "P15"),
+        ] {
+            let failure = (1..200).step_by(2).find_map(|seed| {
+                let mut world = SimRun::cluster(seed).begin(Log::off());
+                world.volumes.skipped = Some(step);
+                world.play_until(|world| !world.wild).err()
+            });
+            assert!(failure.as_ref().is_some_and(|it| it.starts_with(complaint)), "{step:?}: {failure:?}");
+        }
     }
 
     #[test]

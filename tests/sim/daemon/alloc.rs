@@ -105,8 +105,10 @@ impl World {
             );
             return Ok(());
         }
-        let mine = self.here.runtime.containers.iter().filter(|((of, _), _)| of == alloc);
+        let mine = self.here.runtime.containers.iter_mut().filter(|((of, _), _)| of == alloc);
         let found = mine.map(|((_, incarnation), container)| {
+            // Listing a container resumes it.
+            container.is_paused = false;
             let state = match container.state {
                 State::Created => ContainerState::Created,
                 State::Running => ContainerState::Running,

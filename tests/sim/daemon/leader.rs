@@ -136,6 +136,7 @@ impl World {
         let daemon = self.daemon()?;
         if daemon.leader.as_ref().is_some_and(|leader| leader.timer == generation) {
             daemon.post(MailboxId::Leader, SimMessage::Round);
+            self.run_leader_jobs()?;
         }
         if self.is_cluster() {
             self.admit_nodes()?;

@@ -12,6 +12,7 @@ pub(crate) mod ops;
 mod peers;
 pub(crate) mod raft;
 pub(crate) mod session;
+pub(crate) mod volumes;
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -28,6 +29,7 @@ use leader::Leader;
 use ops::Key;
 use raft::Raft;
 use session::SimSession;
+use volumes::{VolumeActors, VolumeMessage};
 
 /// All that dies with the process.
 pub(crate) struct Daemon {
@@ -36,6 +38,7 @@ pub(crate) struct Daemon {
     /// The leader's sessions, by the node.
     pub(crate) talks: BTreeMap<NodeId, SimSession>,
     pub(crate) agent: Agent,
+    volumes: VolumeActors,
     /// Pulls, and who waits for them.
     pub(crate) pulls: BTreeMap<Digest, Vec<Waiter>>,
     /// The cluster has removed its node while that led.
@@ -61,6 +64,8 @@ pub(crate) enum MailboxId {
     Session(NodeId),
     Agent,
     Alloc(AllocId),
+    /// The volumes' supervisor and all its children.
+    Volumes,
 }
 
 #[derive(Debug)]
@@ -130,6 +135,7 @@ pub(crate) enum SimMessage {
         records: Vec<AllocId>,
         scratch: Vec<AllocId>,
     },
+    Volume(VolumeMessage),
     /// An alloc: an input, of a task if it came from one.
     Input {
         task: Option<(Key, u64)>,
@@ -165,6 +171,13 @@ pub(crate) enum Due {
     SessionAgain(NodeId),
     /// An alloc's actor is begun again.
     ActorAgain(AllocId),
+    /// A start that waits for cloud volumes looks again.
+    AwaitDisks {
+        alloc: AllocId,
+        task: u64,
+        incarnation: Incarnation,
+    },
+    VolumeTimer,
 }
 
 impl Daemon {
@@ -221,6 +234,7 @@ impl World {
             MailboxId::Session(node) => self.session_reads(node, letter),
             MailboxId::Agent => self.agent_reads(letter),
             MailboxId::Alloc(alloc) => self.alloc_reads(&alloc, letter),
+            MailboxId::Volumes => self.volumes_read(letter),
         }
     }
 
@@ -240,6 +254,8 @@ impl World {
             }
             Due::SessionAgain(node) => self.begin_session(node),
             Due::ActorAgain(alloc) => self.begin_actor(&alloc),
+            Due::AwaitDisks { alloc, task, incarnation } => self.await_disks(&alloc, task, incarnation),
+            Due::VolumeTimer => self.wake_volumes(),
         }
     }
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use mill_alloc::{Assignment, Exit, Input, TimerKind};
 use mill_model::spec::VolumeKind;
-use mill_model::{AllocId, Failure, Incarnation};
+use mill_model::{AllocId, Failure, Incarnation, Phase};
 
 use super::{Due, MailboxId, SimMessage};
 use crate::environment::program::Program;
@@ -81,7 +81,8 @@ impl World {
             Op::Run { name } => self.run(&name),
             Op::Signal { name } => {
                 self.signalled(&name);
-                Ok(())
+                // A database writes when it shuts down.
+                self.container_writes(&name)
             }
             Op::Kill { name } => {
                 self.end_container(&name, Exit::Signal(9));
@@ -101,6 +102,15 @@ impl World {
     pub(super) fn start(&mut self, alloc: &AllocId, incarnation: Incarnation) -> SimResult {
         let task = (Key::Start, self.task(alloc, Key::Start)?);
         let assignment = self.assigned(alloc)?;
+        if !self.has_disks_for(&assignment) {
+            self.due_in(250, Due::AwaitDisks { alloc: alloc.clone(), task: task.1, incarnation });
+            return Ok(());
+        }
+        if !self.mount_volumes(&assignment)? {
+            let failure = Failure::Runtime { detail: "a volume can't be mounted".to_owned() };
+            self.input_in(5, task, alloc, Input::StartFailed { incarnation, failure });
+            return Ok(());
+        }
         let actor = self.daemon()?.agent.actors.get(alloc);
         let ports =
             actor.map(|actor| actor.life.status().ports.iter().map(|port| port.mapped.get()).collect());
@@ -149,6 +159,20 @@ impl World {
         Ok(())
     }
 
+    /// Continues a start that waits for cloud volumes, unless the alloc is to stop.
+    pub(super) fn await_disks(&mut self, alloc: &AllocId, task: u64, incarnation: Incarnation) -> SimResult {
+        if !self.is_wanted(alloc, Key::Start, task) {
+            return Ok(());
+        }
+        let actor = self.daemon()?.agent.actors.get(alloc);
+        if actor.is_some_and(|actor| actor.life.status().phase != Phase::Stopping) {
+            return self.start(alloc, incarnation);
+        }
+        let failure = Failure::Runtime { detail: "it isn't wanted any more".to_owned() };
+        self.input_in(1, (Key::Start, task), alloc, Input::StartFailed { incarnation, failure });
+        Ok(())
+    }
+
     /// Starts the created container, unless the record of its possible start couldn't be written.
     pub(super) fn launch(
         &mut self,
@@ -184,6 +208,8 @@ impl World {
         note!(self, "container {}.{} is made", name.0, name.1);
         let container = Container {
             kind: self.kind_of(&assignment),
+            bindings: self.bindings(&assignment),
+            is_paused: false,
             assignment,
             ports,
             state: State::Created,
@@ -223,7 +249,7 @@ impl World {
         if let Some((at, exit)) = ends {
             self.at(at.0 - now.0, Event::Exit { name: name.clone(), exit, told: false });
         }
-        Ok(())
+        self.container_writes(name)
     }
 
     fn has_secrets(&self, name: &Name) -> bool {

@@ -4,6 +4,7 @@
 use mill_consensus::{OutgoingMessage, Role};
 use mill_fsm::{Entry, request_of};
 use mill_model::NodeId;
+use mill_volume::OperationError;
 
 use super::raft::{Proposer, Raft};
 use super::{MailboxId, SimMessage};
@@ -116,6 +117,9 @@ impl World {
                 self.daemon()?.post(MailboxId::Leader, SimMessage::Decided { applied: false });
             }
             Proposer::Session { node, .. } => self.session_ends(*node),
+            Proposer::Volume(number) => {
+                self.finish_operation(*number, Err(OperationError::unavailable("there is no leader")));
+            }
             Proposer::Node | Proposer::User => {}
         }
         Ok(())
@@ -130,6 +134,6 @@ impl World {
             nodes.for_each(|node| daemon.burn(&MailboxId::Session(node)));
             note!(self, "it leads no more");
         }
-        Ok(())
+        self.wake_volumes()
     }
 }

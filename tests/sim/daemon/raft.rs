@@ -12,6 +12,7 @@ use mill_drivers::disk::{Directory, Disk, FakeDirectory, LogFiles};
 use mill_drivers::error_chain;
 use mill_fsm::{Cluster, Command, CommandOutput, DeployKind, Entry, Rejected, request_of};
 use mill_model::{NodeId, Term};
+use mill_volume::{ErrorKind, OperationError, Reply};
 use mill_wal::{Batch, Op, Recovery, recover};
 
 use super::agent::Agent;
@@ -30,6 +31,8 @@ pub(crate) enum Proposer {
     Node,
     User,
     Leader,
+    /// The operation of a volume with this number.
+    Volume(u64),
     Session {
         node: NodeId,
         serial: u64,
@@ -119,6 +122,7 @@ impl World {
             leader: None,
             talks: BTreeMap::new(),
             agent: Agent::new(AgentCore::new(first_port)),
+            volumes: Default::default(),
             pulls: BTreeMap::new(),
             hands_over: false,
             leaves: false,
@@ -330,8 +334,11 @@ impl World {
         let is_news = |before: u64| before < applied || (before == applied && !self.is_cluster());
         if self.truth.as_ref().is_none_or(|(before, _)| is_news(*before)) {
             self.judge_state(&cluster)?;
+            self.follow_volumes(&cluster)?;
             self.truth = Some((applied, cluster));
+            self.judge_data()?;
         }
+        self.wake_volumes()?;
         if !leads || self.daemon()?.leaves {
             return Ok(());
         }
@@ -352,6 +359,12 @@ impl World {
         }
         match by {
             Proposer::Node => {}
+            Proposer::Volume(number) => {
+                let result = result
+                    .map(|_| Reply::Done)
+                    .map_err(|error| OperationError::new(ErrorKind::Refused, error));
+                self.finish_operation(*number, result);
+            }
             Proposer::User => {
                 self.tally.secrets += u64::from(matches!(result, Ok(CommandOutput::SecretVersion(_))));
                 if let Ok(CommandOutput::Deploy(id)) = result {

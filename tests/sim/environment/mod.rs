@@ -1,11 +1,13 @@
 //! Simulates the parts outside of the daemon that continue without it: containers and their programs, records on the
 //! disk, and the user.
 
+pub(crate) mod database;
 pub(crate) mod keeper;
 pub(crate) mod program;
 pub(crate) mod records;
 pub(crate) mod runtime;
 mod spawner;
+pub(crate) mod storage;
 pub(crate) mod user;
 
 pub(crate) use program::Kind;

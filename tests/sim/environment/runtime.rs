@@ -8,6 +8,7 @@ use mill_alloc::{Assignment, Exit, Kind as Purpose};
 use mill_model::{AllocId, Digest, Incarnation, Timestamp};
 
 use super::program::{Kind, Program};
+use crate::world::data::Binding;
 
 /// A container's name.
 pub(crate) type Name = (AllocId, Incarnation);
@@ -38,6 +39,9 @@ pub(crate) struct Container {
     pub(crate) unrecorded: bool,
     /// True if Mill had a reason to end the container, and has begun to.
     pub(crate) condemned: bool,
+    pub(crate) bindings: Vec<Binding>,
+    /// True while a backup keeps it from writing.
+    pub(crate) is_paused: bool,
 }
 
 /// All of them, and what else lies about.

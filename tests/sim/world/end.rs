@@ -157,6 +157,7 @@ impl World {
     pub(crate) fn forget_lost_writes(&mut self, state: &[u8]) -> SimResult {
         let Ok(known) = Cluster::from_snapshot(state) else { return broken("the state can't be read") };
         self.acked.retain(|id, project| is_remembered(&known, *id, project));
+        self.note_recovery(&known);
         self.seen.clear();
         self.truth = None;
         Ok(())
@@ -219,7 +220,8 @@ impl World {
         if let Some(task) = cluster.waiting_spawns().find(fits) {
             return Some(format!("task {} waits, and fits", task.id));
         }
-        self.missing(cluster, &down)
+        self.unfinished_volume_work(cluster, &down)
+            .or_else(|| self.missing(cluster, &down))
             .or_else(|| there().find_map(|machine| extra(machine, cluster, &down)))
             .or_else(|| there().find_map(|machine| disagreement(machine, cluster)))
             .or_else(|| self.misled(cluster, &down))

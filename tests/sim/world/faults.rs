@@ -89,7 +89,8 @@ impl World {
                 self.here.runtime.away_until = Timestamp(self.now.0 + ms);
             }
             60..66 => self.vanish(),
-            66..82 => self.actor_crashes(),
+            66..78 => self.actor_crashes(),
+            78..82 => return self.volume_actor_crashes(),
             82..94 => self.session_crashes(),
             94..99 => self.lose_space(),
             99..106 => self.damage_record(),

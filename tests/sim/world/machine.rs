@@ -3,12 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use mill_drivers::disk::FakeDisk;
-use mill_model::{AllocId, NodeId, Timestamp};
+use mill_model::{AllocId, NodeId, Timestamp, VolumeId};
 
 use super::faults::Rot;
 use super::outages::Stall;
 use super::{Event, World};
 use crate::daemon::Daemon;
+use crate::environment::storage::{DiskMount, VolumeFiles};
 use crate::environment::{Container, FakeRecord, Name, Runtime, Space};
 use crate::rng::SeededRng;
 
@@ -23,6 +24,12 @@ pub(crate) struct Machine {
     pub(crate) disk: FakeDisk,
     pub(crate) records: BTreeMap<AllocId, FakeRecord>,
     pub(crate) space: Space,
+    pub(crate) volumes: BTreeMap<VolumeId, VolumeFiles>,
+    pub(crate) disk_mounts: BTreeMap<VolumeId, DiskMount>,
+    /// The containers that were started with each volume.
+    pub(crate) container_starts: BTreeMap<VolumeId, u64>,
+    /// True if it was another node before.
+    pub(crate) has_rejoined: bool,
     pub(crate) runtime: Runtime,
     pub(crate) daemon: Option<Daemon>,
     /// Counts its daemons.
@@ -46,6 +53,10 @@ impl Machine {
             disk: FakeDisk::new(dice.draw()),
             records: BTreeMap::new(),
             space: Space::default(),
+            volumes: BTreeMap::new(),
+            disk_mounts: BTreeMap::new(),
+            container_starts: BTreeMap::new(),
+            has_rejoined: false,
             runtime: Runtime::default(),
             daemon: None,
             life: 0,
@@ -99,7 +110,7 @@ impl World {
     }
 
     /// Resets the current machine, which belongs to no cluster any more. It often joins again as another node. Of its
-    /// earlier state only the running containers are left.
+    /// earlier state only the running containers and the volumes are left.
     pub(crate) fn starts_anew(&mut self) {
         self.tally.left += 1;
         self.abandon(|_| true, false);
@@ -108,10 +119,11 @@ impl World {
         self.visit(stays);
         let machine = self.others.remove(&gone);
         self.wires.forget(gone);
-        if let Some(Machine { runtime, .. }) = machine.filter(|_| self.dice.percent(70)) {
+        if let Some(Machine { runtime, volumes, .. }) = machine.filter(|_| self.dice.percent(70)) {
             self.born += 1;
             let id = NodeId(self.born);
-            let machine = Machine { runtime, ..Machine::new(id, &mut self.dice) };
+            let machine =
+                Machine { runtime, volumes, has_rejoined: true, ..Machine::new(id, &mut self.dice) };
             self.others.insert(id, machine);
             let pause = self.dice.below(20_000);
             self.at_on(id, pause, Event::Boot);

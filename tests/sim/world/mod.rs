@@ -1,6 +1,7 @@
 //! A user, a clock, and one machine or a cluster of them.
 
 mod clients;
+pub(crate) mod data;
 pub(crate) mod end;
 pub(crate) mod faults;
 pub(crate) mod log;
@@ -20,10 +21,13 @@ use mill_fsm::Cluster;
 use mill_model::{AllocId, DeployId, Digest, Incarnation, NodeId, ProjectName, Timestamp, Timings};
 
 use crate::daemon::ops::{Op, OpEvent};
+use crate::daemon::volumes::CloudRequest;
 use crate::daemon::{Due, MailboxId, SimMessage};
+use crate::environment::database::has_database;
 use crate::environment::user::User;
 use crate::environment::{Kind, Name, Space, State};
 use crate::rng::SeededRng;
+use data::VolumeWorld;
 use end::Calmness;
 use log::{Log, note};
 use machine::{FIRST, Machine};
@@ -57,6 +61,12 @@ pub(crate) enum Event {
     Resume,
     /// The user does something.
     User,
+    /// The user does something with the volumes of a database.
+    DatabaseUser,
+    /// The containers write to their volumes.
+    Write,
+    /// A request reaches the provider.
+    Cloud(CloudRequest),
     /// Something goes wrong.
     Fault,
     /// From now on nothing goes wrong any more.
@@ -123,6 +133,7 @@ pub(crate) struct World {
     born: u64,
     pub(crate) wires: Wires,
     pub(crate) user: User,
+    pub(crate) volumes: VolumeWorld,
     /// Kind of the program in each image.
     pub(crate) kinds: BTreeMap<Digest, Kind>,
     /// The state that was published last, and its index.
@@ -164,6 +175,7 @@ impl World {
             born: machines,
             wires: Wires::default(),
             user,
+            volumes: VolumeWorld::default(),
             kinds: BTreeMap::new(),
             truth: None,
             history: BTreeMap::new(),
@@ -177,6 +189,11 @@ impl World {
         };
         world.at(0, Event::Boot);
         world.at(1, Event::User);
+        if has_database(seed, machines) {
+            world.weather.wild_for += Duration::from_secs(60);
+            world.at(1, Event::DatabaseUser);
+            world.at(1, Event::Write);
+        }
         let trouble = world.dice.below(world.weather.trouble_every);
         world.at(trouble, Event::Fault);
         let wild_for = u64::try_from(world.weather.wild_for.as_millis()).unwrap_or_default();
@@ -231,7 +248,11 @@ impl World {
 
     /// Plays to the end.
     pub(crate) fn play(&mut self) -> Result<(), String> {
-        while !self.done {
+        self.play_until(|world| world.done)
+    }
+
+    pub(crate) fn play_until(&mut self, is_over: impl Fn(&Self) -> bool) -> Result<(), String> {
+        while !is_over(self) {
             let step = match self.step() {
                 Err(Halt::Died) => self.die(Crash::Process),
                 other => other,
@@ -255,7 +276,10 @@ impl World {
         self.now = self.now.max(at);
         self.visit(node);
         // What was to happen on a machine that has left the cluster doesn't; what happens to all of them does.
-        let is_everybodys = matches!(event, Event::User | Event::Fault | Event::Calm | Event::Look);
+        let is_everybodys = matches!(
+            event,
+            Event::User | Event::DatabaseUser | Event::Write | Event::Fault | Event::Calm | Event::Look
+        );
         if self.here.id == node || is_everybodys { self.happen(event) } else { Ok(()) }
     }
 
@@ -272,6 +296,9 @@ impl World {
                 Ok(())
             }
             Event::User => self.user_acts(),
+            Event::DatabaseUser => self.database_user_acts(),
+            Event::Write => self.all_write(),
+            Event::Cloud(request) => self.provider_answers(request),
             Event::Fault => self.trouble(),
             Event::Calm => {
                 self.calm();
@@ -335,6 +362,10 @@ impl World {
         self.resume_daemon();
         let power_is_lost = crash != Crash::Process;
         self.here.is_off |= power_is_lost;
+        for mount in self.here.disk_mounts.values_mut() {
+            mount.epoch = None;
+            mount.device.take_if(|_| power_is_lost);
+        }
         match power_is_lost {
             true => self.tally.power_losses += 1,
             false => self.tally.crashes += 1,

@@ -8,17 +8,11 @@ use std::sync::Arc;
 use mill_consensus::Payload;
 use mill_fsm::command::NewAlloc;
 use mill_fsm::{Alloc, Cluster, Command, Runnable, StepState, Target};
-use mill_model::spec::{Update, UpdateOrder, VolumeMount};
-use mill_model::{AllocId, Phase, ProjectName, Workload};
+use mill_model::spec::{Update, UpdateOrder};
+use mill_model::{AllocId, Phase, Workload};
 
 use super::{SimResult, World, broken};
 use crate::environment::{Container, Name};
-
-/// The persistent volumes of a container, by their projects.
-fn volumes_of(container: &Container) -> impl Iterator<Item = (&ProjectName, &VolumeMount)> {
-    let assignment = &container.assignment;
-    assignment.container.persistent_volumes().map(|mount| (&assignment.workload.project, mount))
-}
 
 impl World {
     /// An entry is applied: on every machine, in every life, the same at its place.
@@ -94,31 +88,6 @@ impl World {
             }
             None => self.judge_secrets_of(name),
         }
-    }
-
-    /// A container starts with persistent volumes. No other one writes to them, unless both share them on one machine.
-    pub(crate) fn judge_writers_of(&mut self, name: &Name) -> SimResult {
-        let Some(container) = self.here.runtime.containers.get(name) else { return Ok(()) };
-        if volumes_of(container).next().is_none() {
-            return Ok(());
-        }
-        let clashes = |other: &Container, is_here: bool| {
-            let mut pairs =
-                volumes_of(container).flat_map(|own| volumes_of(other).map(move |its| (own, its)));
-            other.is_running()
-                && pairs.any(|((project, own), (its_project, its))| {
-                    (project, &own.name) == (its_project, &its.name) && !(is_here && own.shared && its.shared)
-                })
-        };
-        let is_here = |other: &Name| self.here.runtime.containers.contains_key(other);
-        if let Some((node, other, _)) = self
-            .containers()
-            .find(|(_, other, container)| *other != name && clashes(container, is_here(other)))
-        {
-            return broken(format!("{name:?} starts with a volume that {other:?} writes to on {node}"));
-        }
-        self.tally.writers += 1;
-        Ok(())
     }
 
     /// A container starts with the versions that its alloc was placed with, whatever was set, rolled and deleted since.
@@ -198,6 +167,7 @@ impl World {
         }
         let in_slot = |name: &Name, container: &Container| {
             container.is_running()
+                && !self.is_fenced(container)
                 && container.assignment.workload == new.workload
                 && container.assignment.index == new.index
                 && !cluster.allocs.get(&name.0).is_some_and(|alloc| is_lost(alloc))

@@ -1,0 +1,177 @@
+//! Models the data of persistent volumes: the copies on a disk, with the rules of the real driver, and the provider's volumes.
+
+use std::collections::BTreeMap;
+
+use mill_model::Timestamp;
+use mill_model::cloud::{Change, VolumeListing};
+use mill_model::volume::NewCopy;
+
+pub(crate) type Stamp = Option<Timestamp>;
+
+/// The files of one copy.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Content {
+    /// A mix of states, from a copy that was interrupted or whose original was written meanwhile.
+    Torn,
+    #[default]
+    Empty,
+    /// The state after the write with this number.
+    Written(u64),
+}
+
+/// All that one disk has under the name of one volume.
+#[derive(Debug, Default)]
+pub(crate) struct VolumeFiles {
+    in_place: Option<(Stamp, Content)>,
+    incoming: BTreeMap<Stamp, (NewCopy, Content)>,
+    retired: BTreeMap<Stamp, Content>,
+}
+
+impl VolumeFiles {
+    /// Returns the data that a mount with this stamp would find.
+    pub(crate) fn content(&self, stamp: Stamp) -> Option<Content> {
+        let in_place = self.in_place.filter(|(own, _)| *own == stamp).map(|(_, content)| content);
+        self.incoming.get(&stamp).map(|(_, content)| *content).or(in_place)
+    }
+
+    /// Puts the data with this stamp in place. Other data is retired if the copy replaces it, else set aside and forgotten here.
+    pub(crate) fn mount(&mut self, stamp: Stamp) {
+        let content = self.content(stamp).unwrap_or_default();
+        if let Some((NewCopy { replaces: Some(old), .. }, _)) = self.incoming.remove(&stamp) {
+            self.retire(old);
+        }
+        self.in_place = Some((stamp, content));
+    }
+
+    /// As [`Self::mount`], but creates nothing. Returns false if there is no such data.
+    pub(crate) fn open(&mut self, stamp: Stamp) -> bool {
+        let exists = self.content(stamp).is_some();
+        if exists {
+            self.mount(stamp);
+        }
+        exists
+    }
+
+    pub(crate) fn write(&mut self, stamp: Stamp, content: Content) {
+        if let Some((_, data)) = self.in_place.as_mut().filter(|(own, _)| *own == stamp) {
+            *data = content;
+        }
+    }
+
+    /// Returns false if the copy has become the volume already.
+    pub(crate) fn stage(&mut self, copy: NewCopy) -> bool {
+        let stamp = Some(copy.stamp);
+        if self.in_place.is_some_and(|(own, _)| own == stamp) {
+            return false;
+        }
+        self.incoming.entry(stamp).or_insert((copy, Content::Empty)).0 = copy;
+        true
+    }
+
+    /// Returns false if there is no such copy.
+    pub(crate) fn fill(&mut self, stamp: Timestamp, content: Content) -> bool {
+        self.incoming.get_mut(&Some(stamp)).map(|(_, data)| *data = content).is_some()
+    }
+
+    /// Takes the former data with this stamp out of the volume's copies.
+    pub(crate) fn take_former(&mut self, stamp: Stamp) -> Option<Content> {
+        self.retire(stamp);
+        self.retired.remove(&stamp)
+    }
+
+    pub(crate) fn discard_incoming(&mut self, stamp: Stamp) {
+        self.incoming.remove(&stamp);
+    }
+
+    /// Removes the data in place. Data with another stamp is set aside, which takes it from its volume as well.
+    pub(crate) fn remove(&mut self, stamp: Stamp) {
+        self.mount(stamp);
+        self.in_place = None;
+    }
+
+    /// Returns true if there are temporary copies other than the one with this stamp.
+    pub(crate) fn has_other_copies(&self, stamp: Stamp) -> bool {
+        self.incoming.keys().chain(self.retired.keys()).any(|other| *other != stamp)
+    }
+
+    fn retire(&mut self, stamp: Stamp) {
+        self.retired.extend(self.in_place.take_if(|(own, _)| *own == stamp));
+    }
+}
+
+/// The mount point of a cloud volume on a machine.
+#[derive(Debug, Default, Clone)]
+pub(crate) struct DiskMount {
+    /// The device that is mounted.
+    pub(crate) device: Option<Device>,
+    /// The epoch with which the running daemon has mounted it.
+    pub(crate) epoch: Option<Timestamp>,
+}
+
+/// A provider's volume during one attachment. The device fails when that ends.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Device {
+    pub(crate) block: String,
+    attachment: u64,
+}
+
+/// The provider. Each machine is the server with its node's number.
+#[derive(Debug, Default)]
+pub(crate) struct Cloud(BTreeMap<String, BlockVolume>);
+
+#[derive(Debug)]
+pub(crate) struct BlockVolume {
+    pub(crate) listing: VolumeListing,
+    attachments: u64,
+    /// The fencing token on the disk.
+    pub(crate) epoch: Timestamp,
+    pub(crate) files: VolumeFiles,
+}
+
+impl Cloud {
+    pub(crate) fn volume(&self, id: &str) -> Option<&BlockVolume> {
+        self.0.get(id)
+    }
+
+    /// Returns the device that a server has under this path.
+    pub(crate) fn device(&self, path: &str, server: u64) -> Option<Device> {
+        let volume = self.0.get(path).filter(|volume| volume.listing.server == Some(server))?;
+        Some(Device { block: path.to_owned(), attachment: volume.attachments })
+    }
+
+    pub(crate) fn is_attached(&self, device: &Device) -> bool {
+        self.0
+            .get(&device.block)
+            .is_some_and(|it| it.listing.server.is_some() && it.attachments == device.attachment)
+    }
+
+    /// `None` if the device has failed.
+    pub(crate) fn through(&mut self, device: &Device) -> Option<&mut BlockVolume> {
+        self.is_attached(device).then(|| self.0.get_mut(&device.block))?
+    }
+
+    /// Returns false if the name is taken.
+    pub(crate) fn create(&mut self, listing: VolumeListing) -> bool {
+        let is_new = !self.0.contains_key(&listing.id);
+        let volume =
+            BlockVolume { listing, attachments: 0, epoch: Timestamp(0), files: VolumeFiles::default() };
+        self.0.entry(volume.listing.id.clone()).or_insert(volume);
+        is_new
+    }
+
+    /// Returns false if the provider refuses.
+    pub(crate) fn change(&mut self, id: &str, change: Change) -> bool {
+        let Some(volume) = self.0.get_mut(id) else { return false };
+        match (change, volume.listing.server) {
+            (Change::Attach(server), None) => {
+                volume.listing.server = Some(server);
+                volume.attachments += 1;
+            }
+            (Change::Detach(server), Some(holder)) if server == holder => volume.listing.server = None,
+            (Change::Resize(size), _) if size > volume.listing.size => volume.listing.size = size,
+            (Change::Destroy, None) => _ = self.0.remove(id),
+            _ => return false,
+        }
+        true
+    }
+}
