@@ -68,6 +68,11 @@ impl<A: Actor> ActorContext<A> {
         Introspect::new(Arc::clone(&self.life().node), Arc::clone(self.timings()))
     }
 
+    /// Shows a failure that the actor survives as its last error in `mill actors`.
+    pub fn record_error(&self, text: String) {
+        self.life().node.stats.failed(text);
+    }
+
     /// Tells itself `msg` after `delay`, unless the timer is dropped or this life ends before.
     pub fn send_after(&self, delay: Duration, msg: A::Msg) -> TimerHandle {
         tasks::after(&self.mailbox, delay, msg)

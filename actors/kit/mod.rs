@@ -31,6 +31,7 @@ mod actor;
 mod address;
 mod context;
 mod introspect;
+mod job;
 #[cfg(test)]
 pub(crate) mod probe;
 mod ractor_adapter;
@@ -47,6 +48,7 @@ pub use actor::{Actor, Crash, Message};
 pub use address::{ActorUnavailable, Address, AskError, Reply, TryTellError};
 pub use context::{ActorContext, ChildError};
 pub use introspect::{ActorInfo, Introspect, RestartError};
+pub(crate) use job::{Job, JobError, JobResult};
 pub use stats::{Busy, LastError, LifecycleState};
 pub use supervisor::Restart;
 pub use tasks::{TaskHandle, TaskPanicked, TimerHandle};

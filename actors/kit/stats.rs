@@ -34,7 +34,7 @@ pub enum LifecycleState {
     Stopped,
 }
 
-/// The last reason for a restart.
+/// The last crash of an actor, or the last failure of its work.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LastError {
     /// Error message, with the error's sources.
@@ -141,7 +141,10 @@ impl Stats {
     }
 
     pub(super) fn crashed(&self, crash: &Crash) {
-        let mut text = crash.to_string();
+        self.failed(crash.to_string());
+    }
+
+    pub(super) fn failed(&self, mut text: String) {
         let mut end = text.len().min(ERROR_BYTES_MAX);
         while !text.is_char_boundary(end) {
             end -= 1;

@@ -19,6 +19,7 @@
 //!   from the leader.
 
 mod audit;
+mod client;
 mod disk;
 mod forward;
 mod log_clock;
@@ -32,6 +33,7 @@ mod state;
 mod takeover;
 mod transport;
 
+pub(crate) use client::{CommitError, LogClient};
 pub use log_clock::LogClock;
 pub use msg::{LogEnd, Msg, ProposeError, PublishedState, Unreachable, UnreachableNodes};
 pub use service::Service;
