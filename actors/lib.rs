@@ -37,5 +37,5 @@ pub mod rpc;
 pub mod runtime_probe;
 pub mod secrets;
 pub mod services;
-pub mod transfers;
+pub mod volumes;
 pub mod withdrawal;

@@ -6,6 +6,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::FutureExt as _;
+use futures::future::{BoxFuture, select_all};
 use mill_drivers::cdi::Devices as _;
 use mill_drivers::clock::Clock as _;
 use mill_drivers::node_directory::{Identity, NodeDirectory};
@@ -19,16 +21,15 @@ use mill_model::{
 };
 use tokio::sync::watch;
 
-use crate::backups::progress::BackupProgress;
 use crate::gossip::PeerMap;
 use crate::http::Member;
 use crate::images::PullProgress;
-use crate::kit::Address;
+use crate::kit::{Actor, ActorContext, Address, ChildError, Job};
 use crate::metrics::ContainerUsage;
 use crate::plane_link::ServedIngress;
-use crate::raft::PublishedState;
+use crate::raft::{LogClient, PublishedState};
 use crate::rpc::Peers;
-use crate::transfers::TransferProgress;
+use crate::volumes::VolumeProgress;
 use crate::{keys, mesh, raft};
 
 /// Settings of a node, given by its operator.
@@ -84,8 +85,7 @@ pub(crate) struct Channels {
     pub backup_trouble: watch::Sender<Option<String>>,
     /// Index of the log up to which this node's tables lead connections.
     pub installed: watch::Sender<u64>,
-    pub transfers: TransferProgress,
-    pub backups: BackupProgress,
+    pub volumes: VolumeProgress,
     /// File servers of this node's containers that don't answer.
     pub silent_servers: watch::Sender<BTreeSet<String>>,
 }
@@ -114,26 +114,77 @@ pub(crate) struct MemberContext<O> {
     pub timings: Arc<Timings>,
 }
 
+/// A member with its replicated log.
+#[derive(Clone)]
+pub(crate) struct JobContext<O> {
+    pub node: Arc<MemberContext<O>>,
+    pub log: LogClient,
+}
+
+impl<O: NodeDrivers> JobContext<O> {
+    /// Starts a job as a child of `parent`.
+    pub(crate) fn spawn<J: Job>(
+        &self,
+        parent: &ActorContext<impl Actor>,
+        name: &str,
+        create: fn(Self) -> J,
+    ) -> Result<(), ChildError> {
+        let context = self.clone();
+        parent.spawn_job(name, move || create(context.clone()))
+    }
+}
+
 impl<O: NodeDrivers> MemberContext<O> {
     pub(crate) fn cluster(&self) -> Arc<Cluster> {
         Arc::clone(&self.published.cluster.borrow())
-    }
-
-    /// Returns the state once it is so. `None` if it isn't within this time.
-    pub(crate) async fn reaches(
-        &self,
-        is_so: impl FnMut(&Arc<Cluster>) -> bool,
-        within: Duration,
-    ) -> Option<Arc<Cluster>> {
-        let mut published = self.published.cluster.subscribe();
-        let cluster = tokio::time::timeout(within, published.wait_for(is_so)).await.ok()?.ok()?;
-        Some(Arc::clone(&cluster))
     }
 
     /// Waits until the state is so.
     pub(crate) async fn until(&self, is_so: impl FnMut(&Arc<Cluster>) -> bool) {
         // The sender lives as long as this value.
         drop(self.published.cluster.subscribe().wait_for(is_so).await);
+    }
+
+    /// Waits until `find` returns a value. It is called after each change of the state, the role, the keys or the other nodes.
+    pub(crate) async fn until_some<T>(&self, mut find: impl FnMut() -> Option<T>) -> T {
+        loop {
+            let changed = self.next_change();
+            if let Some(found) = find() {
+                return found;
+            }
+            changed.await;
+        }
+    }
+
+    /// Waits until the time that `due` returns has come. It is called as in [`Self::until_some`].
+    pub(crate) async fn until_due(&self, mut due: impl FnMut() -> Option<Timestamp>) {
+        loop {
+            let changed = self.next_change();
+            match due().map(|due| due.since(self.now())) {
+                Some(Duration::ZERO) => return,
+                // The machine's clock may be set meanwhile.
+                Some(left) => _ = tokio::time::timeout(left.min(self.timings.backup_look), changed).await,
+                None => changed.await,
+            }
+        }
+    }
+
+    /// Returns a future that is ready after the first change since this call.
+    fn next_change(&self) -> impl Future<Output = ()> + use<O> {
+        fn changed<T: Send + Sync + 'static>(channel: &watch::Sender<T>) -> BoxFuture<'static, ()> {
+            let mut receiver = channel.subscribe();
+            Box::pin(async move { _ = receiver.changed().await })
+        }
+        let Self { published, channels, .. } = self;
+        let changes = [
+            changed(&published.cluster),
+            changed(&published.role),
+            changed(&channels.seen),
+            changed(&channels.mesh_keys),
+            changed(&channels.keys_in_use),
+            changed(&channels.is_unsealed),
+        ];
+        select_all(changes).map(drop)
     }
 
     /// Waits until this node doesn't lead.

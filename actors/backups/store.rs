@@ -12,11 +12,8 @@ use mill_drivers::seal::Seal;
 use mill_drivers::store::{
     JOB_RETRY_TIME, SaveSource, StoreAccess, StoreAnswer, StoreError, StoreRequest, StoreTask, Stores,
 };
-use mill_fsm::backup::{BackupFailure, BackupStore, SavedBackup};
+use mill_fsm::backup::BackupStore;
 use mill_fsm::{Cluster, DataRefusal};
-use mill_model::backup::Snapshot;
-use mill_model::limits::VOLUME_REASON_CHARS_MAX;
-use mill_model::text::cut;
 use mill_model::{NodeName, SecretBox, Timestamp};
 use tracing::warn;
 
@@ -73,21 +70,9 @@ pub(crate) fn location(cluster: &Cluster) -> Option<String> {
     cluster.backup_store.as_ref().map(|store| store.location.clone())
 }
 
-/// The outcome of a backup as the state keeps it.
-pub(crate) fn outcome(
-    result: Result<Snapshot, String>,
-    begun_at: Timestamp,
-    ended_at: Timestamp,
-) -> Result<SavedBackup, BackupFailure> {
-    let outcome = crate::recorder::outcome(result.is_ok());
-    metrics::histogram!("mill_backup_duration_seconds", "outcome" => outcome)
-        .record(ended_at.since(begun_at));
-    match result {
-        Ok(Snapshot { id, bytes, .. }) => Ok(SavedBackup { id, begun_at, bytes }),
-        Err(reason) => {
-            Err(BackupFailure { begun_at, ended_at, reason: cut(reason, VOLUME_REASON_CHARS_MAX) })
-        }
-    }
+pub(crate) fn record_duration(is_success: bool, duration: Duration) {
+    metrics::histogram!("mill_backup_duration_seconds", "outcome" => crate::recorder::outcome(is_success))
+        .record(duration);
 }
 
 /// All that a cluster knows. `None` if the node lacks the CA's key. A large state takes a while.

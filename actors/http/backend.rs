@@ -30,10 +30,9 @@ use mill_model::traffic::{IngressTraffic, RequestSpan};
 use mill_model::{AllocId, Bytes, Timestamp, VolumeId, Workload};
 use mill_views::LocalStatus;
 
-use crate::backups::progress::BackupProgress;
 use crate::kit::{ActorInfo, Introspect};
 use crate::mesh;
-use crate::transfers::TransferProgress;
+use crate::volumes::VolumeProgress;
 
 /// Returns a pull in the shape of the API.
 pub(crate) fn pulling(progress: &Progress) -> Pulling {
@@ -102,9 +101,7 @@ pub trait Backend: Clone + Send + Sync + 'static {
 
     fn shipper(&self) -> &Self::Shipper;
 
-    fn transfers(&self) -> &TransferProgress;
-
-    fn backups(&self) -> &BackupProgress;
+    fn volume_progress(&self) -> &VolumeProgress;
 
     /// Fills `bytes` with unpredictable random data.
     ///

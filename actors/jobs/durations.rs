@@ -7,33 +7,46 @@ use mill_drivers::node_drivers::NodeDrivers;
 use mill_fsm::{Cluster, Event, EventKind, NO_DEPLOY, Project};
 use mill_model::Phase;
 
-use super::{Log, Work};
-use crate::member::MemberContext;
+use crate::kit::{Job, JobResult};
+use crate::member::{JobContext, MemberContext};
 use crate::recorder::outcome;
 
-pub(super) fn plan<O: NodeDrivers>(node: Arc<MemberContext<O>>, _: Log) -> Option<Work> {
-    if !node.is_leading() {
-        return None;
+pub(super) struct Durations<O> {
+    node: Arc<MemberContext<O>>,
+    /// The last event that is recorded. `None` while this node doesn't lead.
+    recorded: Option<u64>,
+}
+
+impl<O> Durations<O> {
+    pub(super) fn new(context: JobContext<O>) -> Self {
+        Self { node: context.node, recorded: None }
     }
-    Some(Box::pin(async move {
-        let newest = |cluster: &Cluster| cluster.events.back().map(|event| event.id);
-        let mut published = node.published.cluster.subscribe();
-        let mut seen = newest(&published.borrow_and_update());
-        loop {
-            tokio::select! {
-                _ = published.changed() => {}
-                () = node.until_deposed() => return,
-            }
-            let cluster = Arc::clone(&published.borrow_and_update());
-            cluster
-                .events
-                .iter()
-                .rev()
-                .take_while(|event| Some(event.id) > seen)
-                .for_each(|event| record(&cluster, event));
-            seen = newest(&cluster);
-        }
-    }))
+}
+
+impl<O: NodeDrivers> Job for Durations<O> {
+    type Work = Arc<Cluster>;
+
+    async fn next(&mut self) -> Arc<Cluster> {
+        let Self { node, recorded } = self;
+        node.until_some(|| {
+            let cluster = node.cluster();
+            let newest = newest_event(&cluster);
+            *recorded = node.is_leading().then(|| recorded.unwrap_or(newest));
+            recorded.is_some_and(|recorded| recorded < newest).then_some(cluster)
+        })
+        .await
+    }
+
+    async fn run(&mut self, cluster: Arc<Cluster>) -> JobResult {
+        let seen = self.recorded.replace(newest_event(&cluster));
+        let events = cluster.events.iter().rev().take_while(|event| Some(event.id) > seen);
+        events.for_each(|event| record(&cluster, event));
+        Ok("up to date".to_owned())
+    }
+}
+
+fn newest_event(cluster: &Cluster) -> u64 {
+    cluster.events.back().map_or(0, |event| event.id)
 }
 
 fn record(cluster: &Cluster, event: &Event) {

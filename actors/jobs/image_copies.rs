@@ -15,22 +15,16 @@ use mill_model::{Digest, ImageId, NodeId};
 use tokio::time::{Instant, sleep};
 use tracing::{info, warn};
 
-use super::{Log, Work};
 use crate::backups::images;
 use crate::backups::store::{OpenStore, location};
 use crate::images::ImageCopies;
-use crate::kit::Crash;
-use crate::member::MemberContext;
+use crate::kit::{Crash, Job, JobError, JobResult};
+use crate::member::{JobContext, MemberContext};
+use crate::raft::LogClient;
 
-pub(super) fn plan<O: NodeDrivers>(node: Arc<MemberContext<O>>, log: Log) -> Option<Work> {
-    let copies = ImageCopies::of(&node);
-    let (lacking_since, used, removals) = Default::default();
-    Some(Box::pin(CopyJob { node, log, copies, lacking_since, used, removals, restore_rest: None }.run()))
-}
-
-struct CopyJob<O> {
+pub(super) struct CopyJob<O> {
     node: Arc<MemberContext<O>>,
-    log: Log,
+    log: LogClient,
     copies: ImageCopies,
     /// Images that have too few copies, and that this node could copy.
     lacking_since: BTreeMap<ImageId, Instant>,
@@ -40,47 +34,70 @@ struct CopyJob<O> {
     removals: BTreeMap<BlobFile, Instant>,
     /// The store that was last searched for images, and the earliest time for another search.
     restore_rest: Option<(Option<String>, Instant)>,
+    /// The situation of the last run. `None` if that failed.
+    handled: Option<Situation>,
 }
 
 /// The state at one look, and the nodes whose copies counted.
-struct Situation(Arc<Cluster>, BTreeSet<NodeId>);
+pub(super) struct Situation(Arc<Cluster>, BTreeSet<NodeId>);
 
-impl<O: NodeDrivers> CopyJob<O> {
-    async fn run(mut self) {
-        let timings = Arc::clone(&self.node.timings);
-        let (mut state, mut down) =
-            (self.node.published.cluster.subscribe(), self.node.published.down.subscribe());
+impl<O: NodeDrivers> Job for CopyJob<O> {
+    type Work = Situation;
+
+    async fn next(&mut self) -> Situation {
+        let mut state = self.node.published.cluster.subscribe();
+        let mut down = self.node.published.down.subscribe();
+        let Some(Situation(cluster, keepers)) = self.handled.take() else { return self.situation() };
+        let timings = &self.node.timings;
+        let pause =
+            if self.lacking_since.is_empty() { timings.collect_every } else { timings.image_copy_patience };
+        // A push may have begun while there is no image.
+        let is_due = !self.removals.is_empty() || !self.lacking_since.is_empty() || cluster.images.is_empty();
+        let mut timer = Box::pin(sleep(pause));
         loop {
-            let Situation(cluster, keepers) = self.situation();
-            let is_idle = cluster.images.is_empty() && self.copies.store.is_unused();
-            let has_leftovers = !is_idle
-                && self.look().await.unwrap_or_else(|error| {
-                    warn!(%error, "the copies of images can't be looked after; another attempt follows");
-                    true
-                });
-            let pause = if self.lacking_since.is_empty() {
-                timings.collect_every
-            } else {
-                timings.image_copy_patience
-            };
-            let is_due = has_leftovers || !self.lacking_since.is_empty();
-            let mut timer = Box::pin(sleep(pause));
-            loop {
-                tokio::select! {
-                    // The node holds their senders.
-                    _ = state.changed() => {}
-                    _ = down.changed() => {}
-                    // A node that was never heard of counts as down after a while, and a push may have begun.
-                    () = &mut timer => match is_due || cluster.images.is_empty() {
-                        true => break,
-                        false => timer = Box::pin(sleep(pause)),
-                    },
-                }
-                let Situation(now, keepers_now) = self.situation();
-                if now.images != cluster.images || !now.images.is_empty() && keepers_now != keepers {
-                    break;
+            let now = self.situation();
+            if now.0.images != cluster.images || !now.0.images.is_empty() && now.1 != keepers {
+                return now;
+            }
+            tokio::select! {
+                // The node holds their senders.
+                _ = state.changed() => {}
+                _ = down.changed() => {}
+                // A node that was never heard of counts as down after a while.
+                () = &mut timer => {
+                    if is_due {
+                        return self.situation();
+                    }
+                    timer = Box::pin(sleep(pause));
                 }
             }
+        }
+    }
+
+    async fn run(&mut self, situation: Situation) -> JobResult {
+        let here = self.node.identity.node;
+        if !situation.0.images.is_empty() || !self.copies.store.is_unused() {
+            let failed =
+                |error| JobError::new(format_args!("the copies of images can't be updated: {error}"));
+            self.look().await.map_err(failed)?;
+        }
+        self.handled = Some(situation);
+        let held = self.node.cluster().images.values().filter(|image| image.holders.contains(&here)).count();
+        Ok(format!("images on this node: {held}"))
+    }
+}
+
+impl<O: NodeDrivers> CopyJob<O> {
+    pub(super) fn new(JobContext { node, log }: JobContext<O>) -> Self {
+        Self {
+            copies: ImageCopies::of(&node),
+            node,
+            log,
+            lacking_since: BTreeMap::new(),
+            used: BTreeSet::new(),
+            removals: BTreeMap::new(),
+            restore_rest: None,
+            handled: None,
         }
     }
 
@@ -90,8 +107,7 @@ impl<O: NodeDrivers> CopyJob<O> {
         Situation(cluster, keepers)
     }
 
-    /// Returns true if some files wait for their removal.
-    async fn look(&mut self) -> Result<bool, Crash> {
+    async fn look(&mut self) -> Result<(), Crash> {
         // An old state lacks new images, and their blobs would be removed.
         self.log.catch_up().await?;
         let (Situation(cluster, keepers), here) = (self.situation(), self.node.identity.node);
@@ -139,8 +155,8 @@ impl<O: NodeDrivers> CopyJob<O> {
         Ok(blobs)
     }
 
-    /// Removes the files that have been unused and untouched for long enough. Returns true if others wait for that.
-    async fn sweep(&mut self, used: BTreeSet<PathBuf>) -> Result<bool, Crash> {
+    /// Removes the files that have been unused and untouched for long enough.
+    async fn sweep(&mut self, used: BTreeSet<PathBuf>) -> Result<(), Crash> {
         let (mut removals, timings) = (BTreeMap::new(), &self.node.timings);
         for file in self.copies.store.files().await?.into_iter().filter(|file| !used.contains(&file.name)) {
             // The blobs of an unfinished push wait for the next one.
@@ -151,7 +167,7 @@ impl<O: NodeDrivers> CopyJob<O> {
             }
         }
         (self.used, self.removals) = (used, removals);
-        Ok(!self.removals.is_empty())
+        Ok(())
     }
 
     /// Fetches images that no running node has from the backup store.

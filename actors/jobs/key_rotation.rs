@@ -15,38 +15,42 @@ use mill_fsm::notify::Receiver;
 use mill_fsm::shipping::Shipping;
 use mill_fsm::{Cluster, Command, ResealedValues};
 use mill_model::limits;
-use tokio::time::sleep;
-use tracing::{error, warn};
+use tracing::error;
 
-use super::{Log, Work};
 use crate::keys::{Due, RenewalError, newest, rotation};
+use crate::kit::{Job, JobError, JobResult};
 use crate::logins;
-use crate::member::MemberContext;
+use crate::member::{JobContext, MemberContext};
 
-pub(super) fn plan<O: NodeDrivers>(node: Arc<MemberContext<O>>, log: Log) -> Option<Work> {
-    let cluster = node.cluster();
-    let is_due = cluster.needs_new_keys() || cluster.keys.reseals;
-    if !is_due
-        || !node.is_leading()
-        || !node.follows_keys(&cluster)
-        || cluster.keys.reseals && node.outside.drivers().seal().is_sealed()
-    {
-        return None;
+pub(super) struct KeyRotation<O>(pub(super) JobContext<O>);
+
+impl<O: NodeDrivers> Job for KeyRotation<O> {
+    type Work = Arc<Cluster>;
+
+    async fn next(&mut self) -> Arc<Cluster> {
+        let node = &self.0.node;
+        node.until_some(|| Some(node.cluster()).filter(|cluster| is_due(node, cluster))).await
     }
-    Some(Box::pin(async move {
-        match next_step(&node, &cluster) {
-            Ok(command) => {
-                if log.propose(command).await.is_err() {
-                    sleep(node.timings.leader_round).await;
-                }
-            }
-            Err(error) => {
-                let why = std::error::Error::source(&error).map(ToString::to_string);
-                warn!(%error, why, "the keys that a removed node knows are still in use; another attempt follows");
-                sleep(node.timings.key_rotation_rest).await;
-            }
-        }
-    }))
+
+    async fn run(&mut self, cluster: Arc<Cluster>) -> JobResult {
+        let JobContext { node, log } = &self.0;
+        let command = next_step(node, &cluster).map_err(|error| {
+            JobError::because("the keys that a removed node knows are still in use", &error)
+                .retry_after(node.timings.key_rotation_rest)
+        })?;
+        log.propose(command).await?;
+        Ok(if cluster.keys.reseals { "encrypted values with the new key" } else { "replaced the keys" }
+            .to_owned())
+    }
+}
+
+fn is_due<O: NodeDrivers>(node: &MemberContext<O>, cluster: &Cluster) -> bool {
+    let has_work = if cluster.keys.reseals {
+        !node.outside.drivers().seal().is_sealed()
+    } else {
+        cluster.needs_new_keys()
+    };
+    has_work && node.is_leading() && node.follows_keys(cluster)
 }
 
 fn next_step<O: NodeDrivers>(node: &MemberContext<O>, cluster: &Cluster) -> Result<Command, RenewalError> {

@@ -6,25 +6,43 @@ use mill_drivers::node_drivers::NodeDrivers;
 use mill_fsm::Command;
 use mill_fsm::level::LEVEL;
 use mill_model::NodeId;
-use tokio::time::sleep;
 use tracing::info;
 
-use super::{Log, Work};
-use crate::member::MemberContext;
+use crate::kit::{Job, JobResult};
+use crate::member::{JobContext, MemberContext};
 
-pub(super) fn plan<O: NodeDrivers>(node: Arc<MemberContext<O>>, log: Log) -> Option<Work> {
-    let (cluster, seen) = (node.cluster(), Arc::clone(&node.channels.seen.borrow()));
-    let level = |id: &NodeId| match *id == node.identity.node {
-        true => Some(LEVEL),
-        false => seen.get(id)?.told.as_ref().map(|told| told.level),
+pub(super) struct LevelUpgrade<O>(pub(super) JobContext<O>);
+
+impl<O: NodeDrivers> Job for LevelUpgrade<O> {
+    type Work = u32;
+
+    async fn next(&mut self) -> u32 {
+        self.0.node.until_some(|| higher_level(&self.0.node)).await
+    }
+
+    async fn run(&mut self, level: u32) -> JobResult {
+        let JobContext { node, log } = &self.0;
+        info!(
+            from = node.cluster().level,
+            to = level,
+            "all nodes are upgraded, enabling the new version's features"
+        );
+        log.propose(Command::RaiseLevel(level)).await?;
+        Ok(format!("raised the log format to {level}"))
+    }
+}
+
+fn higher_level<O: NodeDrivers>(node: &MemberContext<O>) -> Option<u32> {
+    let cluster = node.cluster();
+    let seen = Arc::clone(&node.channels.seen.borrow());
+    let level = |id: &NodeId| {
+        if *id == node.identity.node {
+            Some(LEVEL)
+        } else {
+            seen.get(id)?.told.as_ref().map(|told| told.level)
+        }
     };
     // An unknown level, `None`, is the least.
     let level = cluster.nodes.keys().map(level).min().flatten();
-    let level = level.filter(|level| *level > cluster.level && node.is_leading())?;
-    info!(from = cluster.level, to = level, "all nodes are upgraded, enabling the new version's features");
-    Some(Box::pin(async move {
-        if log.propose(Command::RaiseLevel(level)).await.is_err() {
-            sleep(node.timings.leader_round).await;
-        }
-    }))
+    level.filter(|level| *level > cluster.level && node.is_leading())
 }

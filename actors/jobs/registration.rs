@@ -1,36 +1,35 @@
 //! Writes this node's facts when the state has others: a new version, another size, another address, other devices.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use mill_drivers::cdi::Devices as _;
 use mill_drivers::node_drivers::{Drivers as _, NodeDrivers};
 use mill_fsm::{Cluster, Command};
-use tokio::time::sleep;
-use tracing::{info, warn};
 
-use super::{Log, Work, WriteError};
-use crate::kit::Crash;
-use crate::member::MemberContext;
-use crate::raft::ProposeError;
+use crate::kit::{Job, JobError, JobResult};
+use crate::member::{JobContext, MemberContext};
 
-pub(super) fn plan<O: NodeDrivers>(node: Arc<MemberContext<O>>, log: Log) -> Option<Work> {
-    node.cluster().nodes.get(&node.identity.node)?;
-    Some(Box::pin(async move {
-        until_outdated(&node).await;
-        let facts = node.facts(&node.cluster());
-        match log.write(Command::RegisterNode(facts)).await {
-            Ok(_) => {}
-            Err(error @ WriteError::Refused(ProposeError::Rejected(_))) => {
-                warn!(error = %Crash::from(error), "this node could not say what it is");
-                // It would be refused again, until the state changes.
-                let _ = node.published.cluster.subscribe().changed().await;
-            }
-            Err(error) => {
-                info!(why = %error, "this node could not say what it is; another attempt follows");
-                sleep(node.timings.leader_round).await;
-            }
+/// Pause after the state has refused the facts. Each attempt adds an entry to the log, and only an operator can remove the cause.
+const REJECTED_PAUSE: Duration = Duration::from_secs(30);
+
+pub(super) struct Registration<O>(pub(super) JobContext<O>);
+
+impl<O: NodeDrivers> Job for Registration<O> {
+    type Work = ();
+
+    async fn next(&mut self) {
+        until_outdated(&self.0.node).await;
+    }
+
+    async fn run(&mut self, (): ()) -> JobResult {
+        let JobContext { node, log } = &self.0;
+        match log.write(Command::RegisterNode(node.facts(&node.cluster()))).await {
+            Ok(_) => Ok("registered this node".to_owned()),
+            Err(error) if error.is_rejection() => Err(JobError::from(error).retry_after(REJECTED_PAUSE)),
+            Err(error) => Err(error.into()),
         }
-    }))
+    }
 }
 
 /// Waits until the replicated facts differ from the node's own.

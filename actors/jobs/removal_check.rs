@@ -10,48 +10,64 @@ use mill_api::{Api, client::Address};
 use mill_drivers::node_directory::Identity;
 use mill_drivers::node_drivers::NodeDrivers;
 use mill_fsm::Cluster;
-use tokio::time::{sleep, timeout};
-use tracing::warn;
+use tokio::time::timeout;
 
-use super::{Log, Work};
-use crate::member::MemberContext;
+use crate::kit::{Job, JobError, JobResult};
+use crate::member::{JobContext, MemberContext};
 
-/// Asks for as long as this node hears of no leader.
-pub(super) fn plan<O: NodeDrivers>(node: Arc<MemberContext<O>>, _: Log) -> Option<Work> {
-    let mut role = node.published.role.subscribe();
-    if role.borrow().leader.is_some() || *node.published.removed.borrow() {
-        return None;
-    }
-    let trust = node.home.keys().ok().and_then(|keys| Trust::from_pem(&keys.ca_certificate).ok());
-    let Some(trust) = trust else {
-        warn!("the cluster's CA can't be read: others can't be asked whether they removed this node");
-        return None;
-    };
-    Some(Box::pin(async move {
-        tokio::select! {
-            () = ask(&node, &trust) => {}
-            _ = role.wait_for(|role| role.leader.is_some()) => {}
-        }
-    }))
+pub(super) struct RemovalCheck<O> {
+    node: Arc<MemberContext<O>>,
+    /// The number of nodes that were asked so far.
+    asked: usize,
 }
 
-/// Returns when one of the others has said that this node was removed.
-async fn ask<O>(node: &MemberContext<O>, trust: &Trust) {
-    let MemberContext { identity, published, timings, settings, .. } = node;
-    for round in 0_usize.. {
-        sleep(timings.peer_silence).await;
-        // Looked up each time: at first this node may know only the nodes that it was given when it joined, and those
-        // may be gone.
-        let others = others(identity, &published.known.borrow());
-        let next = round.checked_rem(others.len()).and_then(|next| others.get(next));
-        let Some(host) = next.map(ToString::to_string) else { continue };
-        let address = Address { host, port: settings.listen.port() };
-        let Ok(api) = Api::remote_without_token(address, trust) else { continue };
-        let answer = timeout(timings.ask_deadline, api.member(identity.node)).await;
-        if answer.is_ok_and(|answer| answer.is_ok_and(|member| member.removed)) {
-            published.removed.send_replace(true);
-            return;
+impl<O> RemovalCheck<O> {
+    pub(super) fn new(context: JobContext<O>) -> Self {
+        Self { node: context.node, asked: 0 }
+    }
+}
+
+impl<O: NodeDrivers> Job for RemovalCheck<O> {
+    /// The node to ask.
+    type Work = IpAddr;
+
+    async fn next(&mut self) -> IpAddr {
+        let MemberContext { identity, published, timings, .. } = &*self.node;
+        let mut role = published.role.subscribe();
+        loop {
+            drop(role.wait_for(|role| role.leader.is_none()).await);
+            let has_leader =
+                timeout(timings.peer_silence, role.wait_for(|role| role.leader.is_some())).await.is_ok();
+            if has_leader || *published.removed.borrow() {
+                continue;
+            }
+            // Looked up each time: at first this node may know only the nodes that it was given when it joined, and those
+            // may be gone.
+            let others = others(identity, &published.known.borrow());
+            if let Some(next) = self.asked.checked_rem(others.len()).and_then(|next| others.get(next)) {
+                self.asked += 1;
+                return *next;
+            }
         }
+    }
+
+    async fn run(&mut self, host: IpAddr) -> JobResult {
+        let MemberContext { identity, published, timings, settings, home, .. } = &*self.node;
+        let unreadable =
+            |error: &dyn std::error::Error| JobError::because("the cluster's CA can't be read", error);
+        let keys = home.keys().map_err(|error| unreadable(&error))?;
+        let trust = Trust::from_pem(&keys.ca_certificate).map_err(|error| unreadable(&error))?;
+        let address = Address { host: host.to_string(), port: settings.listen.port() };
+        let api = Api::remote_without_token(address, &trust).map_err(|error| unreadable(&error))?;
+        // Silence is no failure. A pause would only delay the question to the next node.
+        let Ok(Ok(member)) = timeout(timings.ask_deadline, api.member(identity.node)).await else {
+            return Ok(format!("{host} didn't answer"));
+        };
+        if !member.removed {
+            return Ok("this node is still a member".to_owned());
+        }
+        published.removed.send_replace(true);
+        Ok("this node was removed".to_owned())
     }
 }
 

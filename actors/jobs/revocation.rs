@@ -6,47 +6,57 @@ use mill_drivers::acme::{Acme as _, AcmeError};
 use mill_drivers::node_drivers::{Drivers as _, NodeDrivers};
 use mill_drivers::seal::Seal as _;
 use mill_drivers::{error_chain, ingress};
-use mill_fsm::Command;
+use mill_fsm::{Cluster, Command};
 use tokio::time::sleep;
-use tracing::{error, info, warn};
+use tracing::{error, info};
 
-use super::{Log, Work};
-use crate::member::MemberContext;
+use crate::kit::{Job, JobError, JobResult};
+use crate::member::JobContext;
 
-pub(super) fn plan<O: NodeDrivers>(node: Arc<MemberContext<O>>, log: Log) -> Option<Work> {
-    let cluster = node.cluster();
-    let (host, issued) = cluster
-        .certificates
-        .revocations
-        .first()
-        .filter(|_| {
-            node.is_leading() && node.follows_keys(&cluster) && !node.outside.drivers().seal().is_sealed()
-        })?
-        .clone();
-    let issuer = cluster.certificates.issuer.clone();
-    Some(Box::pin(async move {
+pub(super) struct Revocation<O>(pub(super) JobContext<O>);
+
+impl<O: NodeDrivers> Job for Revocation<O> {
+    type Work = Arc<Cluster>;
+
+    async fn next(&mut self) -> Arc<Cluster> {
+        let node = &self.0.node;
+        let is_due = |cluster: &Arc<Cluster>| {
+            !cluster.certificates.revocations.is_empty()
+                && node.is_leading()
+                && node.follows_keys(cluster)
+                && !node.outside.drivers().seal().is_sealed()
+        };
+        let cluster = node.until_some(|| Some(node.cluster()).filter(is_due)).await;
         // All nodes show its successor by then.
         sleep(node.timings.certificate_rest).await;
-        let revoked = match node.outside.drivers().seal().open(&ingress::label(&host), &issued.sealed_key) {
-            Ok(key) => node.outside.acme().revoke(&issuer, &issued.chain, &key).await,
+        cluster
+    }
+
+    async fn run(&mut self, cluster: Arc<Cluster>) -> JobResult {
+        let JobContext { node, log } = &self.0;
+        let Some((host, issued)) = cluster.certificates.revocations.first() else {
+            return Ok("nothing to revoke".to_owned());
+        };
+        let revoked = match node.outside.drivers().seal().open(&ingress::label(host), &issued.sealed_key) {
+            Ok(key) => node.outside.acme().revoke(&cluster.certificates.issuer, &issued.chain, &key).await,
             Err(error) => Err(AcmeError::Refused(format!("the request can't be signed: {error}"))),
         };
-        match revoked {
-            Ok(()) => info!(host, "a certificate whose key a removed node knows is revoked"),
+        let result = match revoked {
+            Ok(()) => {
+                info!(host, "a certificate whose key a removed node knows is revoked");
+                format!("revoked a certificate of {host}")
+            }
             Err(error) if matches!(error, AcmeError::Refused(_)) || issued.until <= node.now() => {
                 error!(host, until = %issued.until, error = error_chain(&error), "a certificate whose key a removed node knows stays valid");
+                format!("gave up revoking a certificate of {host}")
             }
             Err(error) => {
-                warn!(
-                    host,
-                    error = error_chain(&error),
-                    "a certificate isn't revoked yet; another attempt follows"
-                );
-                return sleep(node.timings.key_rotation_rest).await;
+                let failure =
+                    JobError::because(format_args!("a certificate of {host} isn't revoked yet"), &error);
+                return Err(failure.retry_after(node.timings.key_rotation_rest));
             }
-        }
-        if log.propose(Command::EndRevocation { host }).await.is_err() {
-            sleep(node.timings.leader_round).await;
-        }
-    }))
+        };
+        log.propose(Command::EndRevocation { host: host.clone() }).await?;
+        Ok(result)
+    }
 }

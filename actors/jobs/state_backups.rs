@@ -7,51 +7,61 @@ use mill_control::backups::{History, state_due};
 use mill_drivers::node_drivers::{Drivers as _, NodeDrivers};
 use mill_drivers::store::{SaveSource, StoreAnswer, StoreError, Stores, summarize};
 use mill_drivers::{error_chain, off_thread};
-use mill_fsm::backup::StateSaved;
+use mill_fsm::backup::{BackupFailure, SavedBackup, StateSaved};
 use mill_fsm::level::BACKUP_SETS;
 use mill_fsm::{Cluster, DataCommand};
 use mill_model::backup::{Snapshot, Subject};
 use mill_model::limits::VOLUME_REASON_CHARS_MAX;
-use mill_model::text::cut;
+use mill_model::text::{cut, short_id};
 use mill_model::{ImageId, SecretBox, Timestamp};
-use tokio::time::sleep;
 use tracing::warn;
 
-use super::{Log, Work, wait_until};
 use crate::backups::images;
-use crate::backups::store::{OpenStore, location, outcome, state_backup};
-use crate::member::MemberContext;
+use crate::backups::store::{OpenStore, location, record_duration, state_backup};
+use crate::kit::{Job, JobError, JobResult};
+use crate::member::{JobContext, MemberContext};
 
-pub(super) fn plan<O: NodeDrivers>(node: Arc<MemberContext<O>>, log: Log) -> Option<Work> {
-    let cluster = node.cluster();
-    let begun_at = node.now();
-    let due = state_due(&cluster, begun_at, &node.timings)
-        .filter(|_| node.is_leading() && node.follows_keys(&cluster))?;
-    if due > begun_at {
-        return Some(wait_until(&node, cluster, due));
+pub(super) struct StateBackups<O>(pub(super) JobContext<O>);
+
+impl<O: NodeDrivers> Job for StateBackups<O> {
+    type Work = ();
+
+    async fn next(&mut self) {
+        let node = &self.0.node;
+        node.until_due(|| {
+            let cluster = node.cluster();
+            let is_able = node.is_leading() && node.follows_keys(&cluster);
+            is_able.then(|| state_due(&cluster, node.now(), &node.timings))?
+        })
+        .await;
     }
-    Some(Box::pin(async move {
-        let Some(result) = while_responsible(&node, &cluster, save(&node, &cluster, begun_at)).await else {
-            return;
+
+    async fn run(&mut self, (): ()) -> JobResult {
+        let JobContext { node, log } = &self.0;
+        let cluster = node.cluster();
+        let begun_at = node.now();
+        let Some(result) = while_responsible(node, &cluster, save(node, &cluster, begun_at)).await else {
+            return Ok("cancelled".to_owned());
         };
-        let result = match result {
-            Ok((snapshot, saved)) => {
+        record_duration(result.is_ok(), node.now().since(begun_at));
+        let report = |result| DataCommand::ReportBackup { volume: None, result }.into();
+        match result {
+            Ok((Snapshot { id, bytes, .. }, saved)) => {
                 if cluster.level >= BACKUP_SETS {
-                    drop(log.propose(DataCommand::StateSaved(saved).into()).await);
+                    log.propose(DataCommand::StateSaved(saved).into()).await?;
                 }
-                Ok(snapshot)
+                let summary = format!("saved the state as {}", short_id(&id));
+                log.propose(report(Ok(SavedBackup { id, begun_at, bytes }))).await?;
+                Ok(summary)
             }
             Err(error) => {
-                let reason = format!("{}: {}", node.identity.name, error_chain(&error));
-                warn!(reason, "the cluster's state isn't saved in the backup store");
-                Err(reason)
+                let reason =
+                    cut(format!("{}: {}", node.identity.name, error_chain(&error)), VOLUME_REASON_CHARS_MAX);
+                log.propose(report(Err(BackupFailure { begun_at, ended_at: node.now(), reason }))).await?;
+                Err(JobError::because("the cluster's state isn't saved in the backup store", &error))
             }
-        };
-        let report =
-            DataCommand::ReportBackup { volume: None, result: outcome(result, begun_at, node.now()) };
-        drop(log.propose(report.into()).await);
-        sleep(node.timings.leader_round).await;
-    }))
+        }
+    }
 }
 
 /// `None` if the node stops leading first, or the cluster gets another store.

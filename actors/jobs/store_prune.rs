@@ -12,39 +12,49 @@ use mill_fsm::DataCommand;
 use mill_fsm::backup::StorePruned;
 use mill_model::limits::VOLUME_REASON_CHARS_MAX;
 use mill_model::text::cut;
-use tokio::time::sleep;
-use tracing::warn;
 
 use super::state_backups::while_responsible;
-use super::{Log, Work, wait_until};
 use crate::backups::store::OpenStore;
-use crate::member::MemberContext;
+use crate::kit::{Job, JobError, JobResult};
+use crate::member::JobContext;
 
-pub(super) fn plan<O: NodeDrivers>(node: Arc<MemberContext<O>>, log: Log) -> Option<Work> {
-    let cluster = node.cluster();
-    let is_able =
-        node.is_leading() && node.follows_keys(&cluster) && !node.outside.drivers().seal().is_sealed();
-    let due = prune_due(&cluster, &node.timings).filter(|_| is_able)?;
-    let at = node.now();
-    if due > at {
-        return Some(wait_until(&node, cluster, due));
+pub(super) struct StorePrune<O>(pub(super) JobContext<O>);
+
+impl<O: NodeDrivers> Job for StorePrune<O> {
+    type Work = ();
+
+    async fn next(&mut self) {
+        let node = &self.0.node;
+        node.until_due(|| {
+            let cluster = node.cluster();
+            let is_able = node.is_leading()
+                && node.follows_keys(&cluster)
+                && !node.outside.drivers().seal().is_sealed();
+            is_able.then(|| prune_due(&cluster, &node.timings))?
+        })
+        .await;
     }
-    Some(Box::pin(async move {
+
+    async fn run(&mut self, (): ()) -> JobResult {
+        let JobContext { node, log } = &self.0;
+        let cluster = node.cluster();
+        let at = node.now();
         let drivers = node.outside.drivers();
         let grace = prune_grace(&cluster, &node.published.down_nodes(&node.timings), at, &node.timings);
         let prune = async {
             let store = OpenStore::of(&cluster, drivers.stores(), drivers.seal())?;
             store.run(StoreTask::Prune { grace }, Arc::default()).await
         };
-        let failure = match while_responsible(&node, &cluster, prune).await {
-            None => return,
-            Some(Ok(_) | Err(StoreError::AppendOnly)) => None,
-            Some(Err(error)) => {
-                warn!(%error, "the backup store can't be pruned");
-                Some(cut(error.to_string(), VOLUME_REASON_CHARS_MAX))
-            }
+        let result = match while_responsible(node, &cluster, prune).await {
+            None => return Ok("cancelled".to_owned()),
+            Some(Ok(_)) => Ok("pruned the store"),
+            Some(Err(StoreError::AppendOnly)) => Ok("the store is append-only"),
+            Some(Err(error)) => Err(error),
         };
-        drop(log.propose(DataCommand::StorePruned(StorePruned { at, failure }).into()).await);
-        sleep(node.timings.leader_round).await;
-    }))
+        let failure = result.as_ref().err().map(|error| cut(error.to_string(), VOLUME_REASON_CHARS_MAX));
+        log.propose(DataCommand::StorePruned(StorePruned { at, failure }).into()).await?;
+        result
+            .map(str::to_owned)
+            .map_err(|error| JobError::because("the backup store can't be pruned", &error))
+    }
 }

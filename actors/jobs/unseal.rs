@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
-use mill_drivers::error_chain;
 use mill_drivers::node_drivers::{Drivers as _, NodeDrivers};
 use mill_drivers::seal::Seal as _;
 use mill_model::{NodeId, SecretBox};
@@ -13,26 +12,48 @@ use mill_rpc::v1::certificates_client::CertificatesClient;
 use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 
-use super::{Log, Work};
-use crate::member::MemberContext;
+use crate::kit::{Job, JobError, JobResult};
+use crate::member::{JobContext, MemberContext};
 
-pub(super) fn plan<O: NodeDrivers>(node: Arc<MemberContext<O>>, _: Log) -> Option<Work> {
-    let root = node.outside.drivers().seal().root().filter(|root| root.is_sealed())?;
-    Some(Box::pin(async move {
+pub(super) struct Unseal<O> {
+    node: Arc<MemberContext<O>>,
+    /// True once this node was found to be sealed.
+    is_waiting: bool,
+}
+
+impl<O> Unseal<O> {
+    pub(super) fn new(context: JobContext<O>) -> Self {
+        Self { node: context.node, is_waiting: false }
+    }
+}
+
+impl<O: NodeDrivers> Job for Unseal<O> {
+    type Work = ();
+
+    async fn next(&mut self) {
+        let node = &self.node;
+        if self.is_waiting {
+            return sleep(node.timings.leader_round).await;
+        }
+        node.until_some(|| node.outside.drivers().seal().root().filter(|root| root.is_sealed()).map(drop))
+            .await;
         warn!("this node is sealed: it waits for `mill unseal`, or for a node that is unsealed");
-        while root.is_sealed() {
-            match key_of_others(&node).await.map(|key| root.unseal(&key)) {
-                Some(Ok(())) => break,
-                Some(Err(error)) => {
-                    warn!(error = error_chain(&error), "the root key of another node can't be used");
-                }
-                None => {}
-            }
-            sleep(node.timings.leader_round).await;
+        self.is_waiting = true;
+    }
+
+    async fn run(&mut self, (): ()) -> JobResult {
+        if let Some(root) = self.node.outside.drivers().seal().root().filter(|root| root.is_sealed()) {
+            let Some(key) = key_of_others(&self.node).await else {
+                return Ok("waiting for `mill unseal`".to_owned());
+            };
+            root.unseal(&key)
+                .map_err(|error| JobError::because("the root key of another node can't be used", &error))?;
         }
         info!("this node is unsealed");
-        node.channels.is_unsealed.send_replace(true);
-    }))
+        self.is_waiting = false;
+        self.node.channels.is_unsealed.send_replace(true);
+        Ok("unsealed".to_owned())
+    }
 }
 
 async fn key_of_others<O: NodeDrivers>(node: &MemberContext<O>) -> Option<SecretBox<String>> {

@@ -35,14 +35,13 @@ use mill_views::LocalStatus;
 use tonic::transport::{Channel, Endpoint};
 
 use super::Msg;
-use crate::backups::progress::BackupProgress;
 use crate::gossip::{PeerHealth, pairs_apart};
 use crate::http::{Backend, DiskUse, pulling};
 use crate::introspect;
 use crate::kit::{ActorInfo, Address, AskError, Introspect};
 use crate::member::Channels;
 use crate::plane::{read_peers, read_port, read_traffic};
-use crate::transfers::TransferProgress;
+use crate::volumes::VolumeProgress;
 use crate::{keys, mesh};
 
 /// Looks at the machine.
@@ -115,12 +114,8 @@ impl<O: NodeDrivers> Backend for NodeBackend<O> {
         self.outside.drivers().shipper()
     }
 
-    fn backups(&self) -> &BackupProgress {
-        &self.channels.backups
-    }
-
-    fn transfers(&self) -> &TransferProgress {
-        &self.channels.transfers
+    fn volume_progress(&self) -> &VolumeProgress {
+        &self.channels.volumes
     }
 
     fn draw(&self, bytes: &mut [u8]) -> Result<(), ApiError> {

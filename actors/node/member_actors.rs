@@ -31,17 +31,17 @@ use crate::introspect;
 use crate::keys::{self, NodeKeys, SigningService};
 use crate::kit::{ActorContext, Address, Crash, Restart};
 use crate::leader::{self, Leader};
-use crate::member::MemberContext;
+use crate::member::{JobContext, MemberContext};
 use crate::metrics::{self, Metrics};
 use crate::plane::ProbeTable;
 use crate::plane_link::OpenRequests;
-use crate::raft::{self, Raft};
+use crate::raft::{self, LogClient, Raft};
 use crate::recipient::Recipient;
 use crate::rpc::{self, Peers, Rpc};
 use crate::runtime_probe::{self, RuntimeProbe};
 use crate::secrets::SealedSecrets;
 use crate::services::{self, Resolvers, Services};
-use crate::transfers::VolumeSender;
+use crate::volumes::{self, TransferService, Volumes};
 use crate::withdrawal::{Batches, Withdrawal};
 use crate::{alloc, jobs, plane_link, remote_agent};
 
@@ -50,6 +50,7 @@ pub(super) struct MemberActors<O> {
     pub(super) node: Arc<MemberContext<O>>,
     pub(super) raft: Address<raft::Msg>,
     pub(super) agent: Address<agent::Msg>,
+    volumes: Address<volumes::Msg>,
     withdrawal: Withdrawal,
 }
 
@@ -111,9 +112,12 @@ impl<O: NodeDrivers> Node<O> {
             ctx.spawn_child::<Backups<_>>("backups", args, Restart::Forever)?;
         }
         self.channels.peers.send_replace(Some(peers.clone()));
-        jobs::start(ctx, &node, &raft)?;
+        let log = LogClient::new(raft.clone(), node.timings.write_deadline);
+        let context = JobContext { node: Arc::clone(&node), log };
+        jobs::start(ctx, &context)?;
+        let volumes = ctx.spawn_child::<Volumes<O>>("volumes", context, Restart::Forever)?;
         self.channels.log.send_replace(Some(raft.clone()));
-        let member = MemberActors { node, raft, agent, withdrawal };
+        let member = MemberActors { node, raft, agent, volumes, withdrawal };
         self.answer_nodes(ctx, &member)?;
         self.member = Some(member);
         Ok(())
@@ -245,7 +249,7 @@ impl<O: NodeDrivers> Node<O> {
         let routes = Routes::new(log).add_service(agent).add_service(actors).add_service(api);
         let routes = routes.add_service(CertificatesServer::new(SigningService(Arc::clone(&member.node))));
         let routes = routes.add_service(BlobsServer::new(ImageCopies::of(&member.node)));
-        let routes = routes.add_service(TransfersServer::new(VolumeSender(Arc::clone(&member.node))));
+        let routes = routes.add_service(TransfersServer::new(TransferService(member.volumes.clone())));
         let args = rpc::Args {
             net: self.args.outside.net().clone(),
             at: identity.place(rpc::PORT),

@@ -13,13 +13,13 @@ use mill_fsm::{Cluster, Command, DataCommand, Rejected};
 use mill_model::limits::VOLUME_REASON_CHARS_MAX;
 use mill_model::text::cut;
 use mill_model::{Bytes, NodeId, VolumeId};
+use mill_volume::new_copy;
 
 use crate::http::backend::Backend;
 use crate::http::lookup;
 use crate::http::refusal::rejected_write;
 use crate::http::router::{Answer, Call, Router};
 use crate::http::server::Server;
-use crate::transfers::new_copy;
 
 pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {
     router.serve(REPLACED, list).serve(DELETE_REPLACED, delete).serve(REVERT, revert);

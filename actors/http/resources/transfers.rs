@@ -78,6 +78,7 @@ async fn begin<B: Backend>(call: Call<B>, id: VolumeId, request: TransferRequest
     let known = cluster.volumes.get(&id);
     let (mut volumes, kind) = match (request.kind, set.split_first()) {
         (TransferKind::Move, _) => {
+            let known = known.filter(|volume| !volume.is_deleted);
             let known = known.ok_or_else(|| rejected_write(&Rejected::NoSuchVolume(id.clone())))?;
             (group_of(&cluster, &id), Kind::Move { from: known.node, is_for_drain: false })
         }
@@ -252,20 +253,28 @@ fn none(id: &VolumeId) -> ApiError {
         .hint("`mill volume list` shows where each volume is")
 }
 
-/// A transfer with the progress that only its node knows.
+/// A transfer with the progress and the failures that only its node knows.
 async fn show<B: Backend>(Call { server, caller, .. }: &Call<B>, transfer: &stored::Transfer) -> Transfer {
     let mut told = mill_views::transfers::transfer(&server.view(&server.cluster()), transfer);
-    let elsewhere = async {
-        let (api, id) = (server.api_of(transfer.to).ok()?, transfer.volume_ids().next()?);
-        let asked = api.call(transfers::GET, &id, &TransferQuery { id: Some(transfer.id) }).await;
-        asked.ok().map(|there| there.bytes)
+    if !transfer.is_active() {
+        return told;
+    }
+    if told.to == server.node_name() || caller.is_passed_on {
+        let progress = server.backend.volume_progress();
+        let trouble =
+            progress.transfer_trouble(transfer.id).map(|it| format!("{} retries: {}", told.to, it.error));
+        told.bytes = progress.transfer_bytes(transfer.id).unwrap_or(told.bytes);
+        told.reason = told.reason.or(trouble);
+        return told;
+    }
+    let ask = async {
+        let api = server.api_of(transfer.to).ok()?;
+        let query = TransferQuery { id: Some(transfer.id) };
+        api.call(transfers::GET, &transfer.volume_ids().next()?, &query).await.ok()
     };
-    if transfer.is_active() {
-        let bytes = match told.to == server.node_name() || caller.is_passed_on {
-            true => server.backend.transfers().bytes(transfer.id),
-            false => timeout(server.timings.remote_query_timeout, elsewhere).await.ok().flatten(),
-        };
-        told.bytes = bytes.unwrap_or(told.bytes);
+    if let Ok(Some(there)) = timeout(server.timings.remote_query_timeout, ask).await {
+        told.bytes = there.bytes;
+        told.reason = told.reason.or(there.reason);
     }
     told
 }

@@ -81,7 +81,7 @@ pub(super) async fn all<B: Backend>(
 
 /// Adds what only this node knows of one of its volumes.
 async fn measure<B: Backend>(server: &Server<B>, volume: &mut Volume) {
-    show_running(volume, server.backend.backups().of(&volume.id()));
+    show_running(volume, server.backend.volume_progress().backup(&volume.id()));
     let Some(status) = server.backend.volume_status(&volume.id()).await else { return };
     let size = if volume.cloud.is_some() { volume.size } else { status.size.unwrap_or_default() };
     (volume.size, volume.used, volume.free) = (size, status.used, status.free);

@@ -20,6 +20,7 @@ use mill_fsm::{Cluster, Command, DataCommand};
 use mill_model::limits::VOLUME_REASON_CHARS_MAX;
 use mill_model::text::cut;
 use mill_model::{Bytes, ContainerName, VolumeId};
+use mill_volume::new_copy;
 use tokio::time::timeout;
 
 use super::exec::{accept, close_with};
@@ -27,7 +28,6 @@ use crate::http::backend::Backend;
 use crate::http::caller::Caller;
 use crate::http::router::{Answer, Call, Router};
 use crate::http::server::Server;
-use crate::transfers::new_copy;
 
 pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {
     router.serve(archives::COPY, copy).serve(transfers::UPLOAD, upload);
@@ -124,7 +124,7 @@ async fn upload<B: Backend>(
         return server.pass_on(&caller, transfer.to, request).await;
     }
     let (upgrade, permit) = accept(&server, request, PROTOCOL).await?;
-    let done = server.backend.transfers().begin(transfer.id).ok_or_else(unawaited)?;
+    let done = server.backend.volume_progress().begin_transfer(transfer.id).ok_or_else(unawaited)?;
     let ownership =
         query.uid.map_or(Ownership::Exact, |uid| Ownership::Given { uid, gid: query.gid.unwrap_or(uid) });
     Ok(upgrade.on_upgrade(async move |mut socket| {

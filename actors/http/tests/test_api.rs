@@ -5,8 +5,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::Duration;
 
-use crate::backups::progress::BackupProgress;
-use crate::transfers::TransferProgress;
+use crate::volumes::VolumeProgress;
 use mill_api::daemon::{InitRequest, Initialized};
 use mill_api::doctor::{Check, Finding};
 use mill_api::join::{JoinCluster, JoinedCluster};
@@ -55,8 +54,7 @@ pub(super) struct Fake {
     pub(super) notifier: FakeNotifier,
     pub(super) shipper: FakeShipper,
     volume_copies: FakeVolumes,
-    transfers: Arc<TransferProgress>,
-    backups: Arc<BackupProgress>,
+    progress: Arc<VolumeProgress>,
     state: Arc<Mutex<FakeState>>,
     actors: Arc<OnceLock<Introspect>>,
 }
@@ -167,12 +165,8 @@ impl Backend for Fake {
         &FakeStores
     }
 
-    fn backups(&self) -> &BackupProgress {
-        &self.backups
-    }
-
-    fn transfers(&self) -> &TransferProgress {
-        &self.transfers
+    fn volume_progress(&self) -> &VolumeProgress {
+        &self.progress
     }
 
     fn draw(&self, bytes: &mut [u8]) -> Result<(), ApiError> {

@@ -1,0 +1,58 @@
+//! Removes the data that an import or a restore has replaced, once it has expired.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use mill_drivers::node_drivers::{Drivers as _, NodeDrivers};
+use mill_drivers::volumes::Volumes as _;
+use tokio::time::{Instant, sleep_until};
+use tracing::info;
+
+use crate::kit::{Job, JobError, JobResult};
+use crate::member::{JobContext, MemberContext};
+
+/// Interval for removing expired copies. It is short beside the day for which they are kept, and rarely wakes an idle node.
+const EXPIRE_EVERY: Duration = Duration::from_secs(10 * 60);
+
+pub(super) struct Expiry<O> {
+    node: Arc<MemberContext<O>>,
+    due: Instant,
+}
+
+impl<O> Expiry<O> {
+    pub(super) fn new(context: JobContext<O>) -> Self {
+        Self { node: context.node, due: Instant::now() }
+    }
+}
+
+impl<O: NodeDrivers> Job for Expiry<O> {
+    type Work = ();
+
+    async fn next(&mut self) {
+        sleep_until(self.due).await;
+        self.due = Instant::now() + EXPIRE_EVERY;
+    }
+
+    async fn run(&mut self, (): ()) -> JobResult {
+        let volumes = self.node.outside.drivers().volumes();
+        let copies = volumes
+            .replaced()
+            .await
+            .map_err(|error| JobError::because("replaced data can't be listed", &error))?;
+        let (expired, kept): (Vec<_>, Vec<_>) =
+            copies.iter().partition(|copy| copy.expires_at() <= self.node.now());
+        let mut result = Ok(format!("replaced copies on this node: {}", kept.len()));
+        for copy in expired {
+            match volumes.remove_replaced(copy).await {
+                Ok(()) => info!(volume = %copy.volume, "removed replaced data that has expired"),
+                Err(error) => {
+                    result = Err(JobError::because(
+                        format_args!("expired data of {} can't be removed", copy.volume),
+                        &error,
+                    ));
+                }
+            }
+        }
+        result
+    }
+}

@@ -1,0 +1,256 @@
+//! Executes the steps of one backup: of a volume, and of the others that are saved at the same instant.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use futures::future::try_join_all;
+use mill_api::backups::BackupPhase;
+use mill_control::backups::History;
+use mill_drivers::containers::{ContainerError, Containers as _};
+use mill_drivers::error_chain;
+use mill_drivers::node_drivers::{Drivers, NodeDrivers};
+use mill_drivers::store::{SaveSource, StoreError};
+use mill_drivers::volumes::{MountedVolume, VolumeError, Volumes as _};
+use mill_fsm::Cluster;
+use mill_fsm::backup::SavedBackup;
+use mill_model::backup::{SavedVolume, Snapshot, Subject};
+use mill_model::{ContainerName, Timestamp, VolumeId};
+use mill_volume::{BackupOperation, OperationError, Reply};
+use thiserror::Error;
+use tokio::time::{Instant, timeout};
+use tracing::info;
+
+use super::slots::{BackupSlots, Slot};
+use super::snapshot::{Frozen, LocalCopy, list_running};
+use crate::backups::store::OpenStore;
+use crate::member::MemberContext;
+use crate::secrets::redactor_of;
+use crate::volumes::progress::BackupProgress;
+
+/// The resources of one backup.
+pub(super) struct Backup<O: NodeDrivers> {
+    progress: Option<Arc<BackupProgress>>,
+    mounts: BTreeMap<VolumeId, MountedVolume>,
+    /// The volumes that are due. The others are companions.
+    wanted: BTreeSet<VolumeId>,
+    /// The snapshots in the store.
+    snapshots: Vec<Snapshot>,
+    slot: Option<Slot>,
+    /// In the order of the volumes.
+    copies: Vec<LocalCopy>,
+    /// The paused containers, and the beginning of the pause.
+    frozen: Option<(Frozen<<O::Drivers as Drivers>::Containers>, Instant)>,
+}
+
+#[derive(Debug, Error)]
+pub(super) enum BackupError {
+    #[error(transparent)]
+    Store(#[from] StoreError),
+    #[error("{id}")]
+    Volume { id: VolumeId, source: VolumeError },
+    #[error("`before` can't run")]
+    Command(#[source] ContainerError),
+    #[error("`before` has ended with {code}: {output}")]
+    CommandFailed { code: u8, output: String },
+    #[error("its files can't be copied on the node's disk")]
+    Copy(#[from] std::io::Error),
+    #[error("its containers can't be paused")]
+    Pause(#[from] ContainerError),
+    #[error(
+        "its last changes take longer than {0} s to copy, for which its containers are paused. `pause=#false` with a dump by `before` needs no pause"
+    )]
+    PauseTooLong(u64),
+}
+
+impl From<BackupError> for OperationError {
+    fn from(error: BackupError) -> Self {
+        Self::failed(error_chain(&error))
+    }
+}
+
+impl<O: NodeDrivers> Default for Backup<O> {
+    fn default() -> Self {
+        Self {
+            progress: None,
+            mounts: BTreeMap::new(),
+            wanted: BTreeSet::new(),
+            snapshots: vec![],
+            slot: None,
+            copies: vec![],
+            frozen: None,
+        }
+    }
+}
+
+impl<O: NodeDrivers> Backup<O> {
+    pub(super) async fn execute(
+        &mut self,
+        node: &MemberContext<O>,
+        slots: &BackupSlots,
+        operation: BackupOperation,
+    ) -> Result<Reply, BackupError> {
+        let containers = node.outside.drivers().containers();
+        match operation {
+            BackupOperation::Prepare { volumes, wanted, begun_at } => {
+                self.progress = Some(node.channels.volumes.begin_backup(volumes.keys(), begun_at));
+                self.wanted = wanted;
+                return self.prepare(node, volumes).await;
+            }
+            BackupOperation::RunCommand { container, command } => {
+                self.enter(BackupPhase::Command);
+                run_command(node, &container, command).await?;
+            }
+            BackupOperation::AwaitTurn => {
+                self.enter(BackupPhase::Queued);
+                self.slot = Some(slots.acquire().await);
+            }
+            BackupOperation::CreateCopies => self.create_copies(node).await?,
+            BackupOperation::Pass { is_last } => self.pass(node, is_last).await?,
+            BackupOperation::CountStarts => {
+                let starts =
+                    self.mounts.keys().map(|id| node.outside.drivers().volumes().container_starts(id));
+                return Ok(Reply::Starts(starts.sum()));
+            }
+            BackupOperation::ListRunning(allocs) => {
+                return Ok(Reply::Containers(list_running(containers, &allocs).await?));
+            }
+            BackupOperation::Freeze(names) => {
+                let begun = Instant::now();
+                self.frozen = Some((
+                    Frozen::freeze(containers.clone(), names, node.timings.leader_round).await??,
+                    begun,
+                ));
+            }
+            BackupOperation::Thaw => return Ok(Reply::Found(self.thaw().await)),
+            BackupOperation::Upload => return self.upload(node).await,
+            BackupOperation::Retract(ids) => forget(node, ids).await?,
+            BackupOperation::Expire => {
+                self.mounts.clear();
+                let cluster = node.cluster();
+                let expired = self
+                    .wanted
+                    .first()
+                    .map(|id| History::new(&cluster, &self.snapshots).expired_volumes(&id.project));
+                forget(node, expired.unwrap_or_default()).await?;
+            }
+        }
+        Ok(Reply::Done)
+    }
+
+    fn enter(&self, phase: BackupPhase) {
+        self.progress.iter().for_each(|progress| progress.enter(phase));
+    }
+
+    async fn prepare(
+        &mut self,
+        node: &MemberContext<O>,
+        volumes: BTreeMap<VolumeId, Option<Timestamp>>,
+    ) -> Result<Reply, BackupError> {
+        let drivers = node.outside.drivers();
+        let store = OpenStore::of(&node.cluster(), drivers.stores(), drivers.seal())?;
+        for (id, stamp) in volumes {
+            match drivers.volumes().open(&id, stamp).await {
+                Ok(mounted) => _ = self.mounts.insert(id, mounted),
+                // No container has run with it yet.
+                Err(VolumeError::NoData) if !self.wanted.contains(&id) => {}
+                Err(source) => return Err(BackupError::Volume { id, source }),
+            }
+        }
+        self.snapshots = store.list().await?.snapshots;
+        Ok(Reply::Mounted(self.mounts.keys().cloned().collect()))
+    }
+
+    async fn create_copies(&mut self, node: &MemberContext<O>) -> Result<(), BackupError> {
+        self.enter(BackupPhase::Copying);
+        for (id, mounted) in &self.mounts {
+            let directory = node.outside.drivers().volumes().snapshot_directory(id).await;
+            let directory = directory.map_err(|source| BackupError::Volume { id: id.clone(), source })?;
+            self.copies.push(LocalCopy::create(mounted, directory).await?);
+        }
+        Ok(())
+    }
+
+    async fn pass(&mut self, node: &MemberContext<O>, is_last: bool) -> Result<(), BackupError> {
+        let passes = try_join_all(self.copies.drain(..).map(|copy| copy.pass(node.now(), is_last)));
+        let limit = node.timings.backup_pause_max;
+        self.copies = if is_last {
+            timeout(limit, passes).await.map_err(|_| BackupError::PauseTooLong(limit.as_secs()))??
+        } else {
+            passes.await?
+        };
+        Ok(())
+    }
+
+    async fn thaw(&mut self) -> bool {
+        let Some((frozen, begun)) = self.frozen.take() else { return false };
+        let was_frozen = frozen.thaw().await;
+        let volumes: Vec<String> = self.mounts.keys().map(ToString::to_string).collect();
+        info!(volumes = volumes.join(","), pause = ?begun.elapsed(), "a volume's containers were paused for a backup");
+        was_frozen
+    }
+
+    async fn upload(&mut self, node: &MemberContext<O>) -> Result<Reply, BackupError> {
+        self.enter(BackupPhase::Uploading);
+        let drivers = node.outside.drivers();
+        let cluster = node.cluster();
+        let store = OpenStore::of(&cluster, drivers.stores(), drivers.seal())?;
+        let copies = try_join_all(self.copies.drain(..).map(LocalCopy::finish)).await?;
+        let history = History::new(&cluster, &self.snapshots);
+        let source_of = |(index, (id, mounted)): (usize, (&VolumeId, &MountedVolume))| SaveSource {
+            directory: copies.get(index).map_or_else(|| mounted.path.clone(), |copy| copy.files()),
+            subject: Subject::Volume(self.describe(&cluster, id)),
+            parent: history.latest(id).filter(|it| history.is_own(it)).map(|parent| parent.id.clone()),
+            change_times: copies.get(index).map(|copy| copy.change_times()),
+        };
+        let sources = self.mounts.iter().enumerate().map(source_of).collect();
+        let at = history.next_time(&self.mounts.keys().cloned().collect(), node.now());
+        let bytes = self.progress.as_ref().map(|progress| Arc::clone(&progress.bytes)).unwrap_or_default();
+        let snapshots = store.save(at, sources, bytes).await?.snapshots;
+        self.slot = None;
+        self.enter(BackupPhase::Finishing);
+        let saved = snapshots.iter().filter_map(|it| {
+            Some((
+                it.volume()?.id.clone(),
+                SavedBackup { id: it.id.clone(), begun_at: it.at, bytes: it.bytes },
+            ))
+        });
+        let reply = Reply::Saved(saved.collect());
+        self.snapshots.extend(snapshots);
+        Ok(reply)
+    }
+
+    fn describe(&self, cluster: &Cluster, id: &VolumeId) -> SavedVolume {
+        let volume = cluster.volumes.get(id);
+        SavedVolume {
+            id: id.clone(),
+            size: volume.and_then(|volume| volume.size),
+            created_at: volume.map(|volume| volume.created_at),
+            with: self.mounts.keys().filter(|other| *other != id).map(|other| other.name.clone()).collect(),
+            is_companion: !self.wanted.contains(id),
+        }
+    }
+}
+
+async fn forget<O: NodeDrivers>(node: &MemberContext<O>, ids: Vec<String>) -> Result<(), StoreError> {
+    let drivers = node.outside.drivers();
+    OpenStore::of(&node.cluster(), drivers.stores(), drivers.seal())?.forget(ids).await;
+    Ok(())
+}
+
+async fn run_command<O: NodeDrivers>(
+    node: &MemberContext<O>,
+    container: &ContainerName,
+    command: String,
+) -> Result<(), BackupError> {
+    let drivers = node.outside.drivers();
+    let cluster = node.cluster();
+    let argv = ["/bin/sh".to_owned(), "-c".to_owned(), command];
+    let ended = drivers.containers().exec(container, &argv, node.timings.backup_command_deadline).await;
+    let ended = ended.map_err(BackupError::Command)?;
+    if ended.code == 0 {
+        return Ok(());
+    }
+    // Every viewer sees the reason. The last line mostly has the cause, and no more is kept.
+    let output = redactor_of(&cluster, drivers.seal(), &container.alloc).last_line(&ended);
+    Err(BackupError::CommandFailed { code: ended.code, output })
+}

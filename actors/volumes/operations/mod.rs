@@ -1,0 +1,71 @@
+//! Executes the operations of `mill-volume` with the node's drivers.
+
+mod backup;
+mod cloud;
+mod receive;
+mod send;
+mod slots;
+mod snapshot;
+mod storage;
+
+use mill_drivers::error_chain;
+use mill_drivers::node_drivers::NodeDrivers;
+use mill_volume::{ErrorKind, Operation, OperationError, OperationResult, Reply};
+
+pub(super) use slots::BackupSlots;
+
+use super::Connection;
+use crate::member::JobContext;
+use crate::raft::CommitError;
+
+/// The values that an activity keeps from one operation to the next. Dropping them closes connections, removes temporary copies and
+/// resumes containers.
+pub(in crate::volumes) struct Resources<O: NodeDrivers> {
+    connection: Option<Box<Connection>>,
+    reception: receive::Reception,
+    backup: backup::Backup<O>,
+}
+
+impl<O: NodeDrivers> Resources<O> {
+    pub(super) fn new(connection: Option<Box<Connection>>) -> Box<Self> {
+        Box::new(Self {
+            connection,
+            reception: receive::Reception::default(),
+            backup: backup::Backup::default(),
+        })
+    }
+}
+
+pub(super) async fn execute<O: NodeDrivers>(
+    JobContext { node, log }: &JobContext<O>,
+    slots: &BackupSlots,
+    resources: &mut Resources<O>,
+    operation: Operation,
+) -> OperationResult {
+    match operation {
+        Operation::CatchUp => {}
+        Operation::Write(command) => _ = log.write(*command).await?,
+        Operation::Propose(command) => _ = log.propose(*command).await?,
+        Operation::Storage(id, operation) => return storage::execute(node, &id, operation).await,
+        Operation::Receive(id, operation) => return resources.reception.execute(node, id, operation).await,
+        Operation::Send(id, stamp) => {
+            return send::execute(node, &id, stamp, resources.connection.take()).await;
+        }
+        Operation::Backup(operation) => return Ok(resources.backup.execute(node, slots, operation).await?),
+        Operation::Cloud(operation) => return cloud::execute(node, operation).await,
+    }
+    log.catch_up().await?;
+    Ok(Reply::Done)
+}
+
+impl From<CommitError> for OperationError {
+    fn from(error: CommitError) -> Self {
+        let kind = if error.is_rejection() { ErrorKind::Refused } else { ErrorKind::Unavailable };
+        Self::new(kind, format_args!("the cluster state can't be reached: {}", error_chain(&error)))
+    }
+}
+
+/// Converts an error of this node, the store or the provider.
+fn failed(error: impl std::error::Error) -> OperationError {
+    OperationError::failed(error_chain(&error))
+}

@@ -1,0 +1,72 @@
+//! Sends the data of a volume to the node that it moves to.
+
+use mill_drivers::node_drivers::{Drivers as _, NodeDrivers};
+use mill_drivers::tree::mirror::Original;
+use mill_drivers::volumes::Volumes as _;
+use mill_drivers::{error_chain, off_thread};
+use mill_model::{Timestamp, VolumeId};
+use mill_rpc::v1::MirrorResponse;
+use mill_rpc::v1::mirror_request::Kind;
+use mill_volume::{OperationError, OperationResult, Reply};
+use tonic::{Code, Status};
+
+use crate::member::MemberContext;
+use crate::volumes::Connection;
+
+pub(super) async fn execute<O: NodeDrivers>(
+    node: &MemberContext<O>,
+    id: &VolumeId,
+    stamp: Option<Timestamp>,
+    connection: Option<Box<Connection>>,
+) -> OperationResult {
+    let Some(mut connection) = connection else { return Ok(Reply::Done) };
+    let Err(status) = serve(node, id, stamp, &mut connection).await else { return Ok(Reply::Done) };
+    drop(connection.answers.send(Err(status.clone())).await);
+    // The receiver reports a broken connection, and hangs up when a move is cancelled.
+    if status.code() == Code::FailedPrecondition {
+        Err(OperationError::failed(status.message()))
+    } else {
+        Ok(Reply::Done)
+    }
+}
+
+async fn serve<O: NodeDrivers>(
+    node: &MemberContext<O>,
+    id: &VolumeId,
+    stamp: Option<Timestamp>,
+    Connection { requests, answers, .. }: &mut Connection,
+) -> Result<(), Status> {
+    let failed = |error: &dyn std::error::Error| {
+        Status::failed_precondition(format!("{} can't read {id}: {}", node.identity.name, error_chain(error)))
+    };
+    let mounted = node.outside.drivers().volumes().open(id, stamp).await.map_err(|error| failed(&error))?;
+    let mut original = Original::at(&mounted.path).map_err(|error| failed(&error))?;
+    while let Some(request) = requests.message().await? {
+        let is_last = match request.kind {
+            Some(Kind::Inventory(part)) => {
+                original.learn(&part).map_err(|error| failed(&error))?;
+                continue;
+            }
+            Some(Kind::Pass(is_last)) => is_last,
+            _ => return Err(Status::invalid_argument("this is neither an inventory nor a pass")),
+        };
+        let mut begins = Some(node.now());
+        loop {
+            let now = begins.take();
+            let step = move || {
+                now.map_or(Ok(()), |now| original.begin_pass(now, is_last))?;
+                Ok((original.next_batch()?, original))
+            };
+            let (batch, back) = off_thread(step).await.flatten().map_err(|error| failed(&error))?;
+            original = back;
+            answers
+                .send(Ok(MirrorResponse { changes: batch.changes.into() }))
+                .await
+                .map_err(|_| Status::cancelled("the caller has left"))?;
+            if batch.ends_pass {
+                break;
+            }
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,47 @@
+//! Keeps the space of a volume with a size reserved, and logs once when it fills up, is damaged, or recovers.
+
+use std::sync::Arc;
+
+use mill_api::volumes::alarm;
+use mill_drivers::error_chain;
+use mill_drivers::node_drivers::{Drivers as _, NodeDrivers};
+use mill_drivers::volumes::Volumes as _;
+use mill_model::VolumeId;
+use mill_model::volume::percent_full;
+use tracing::{info, warn};
+
+use crate::member::MemberContext;
+
+/// Checks the volume whenever the node has measured its containers.
+pub(super) async fn watch<O: NodeDrivers>(node: Arc<MemberContext<O>>, id: VolumeId) {
+    let volumes = node.outside.drivers().volumes();
+    let mut measured = node.channels.used.subscribe();
+    let mut last_alarm = None;
+    let mut is_reserved = true;
+    while measured.changed().await.is_ok() {
+        if !node
+            .cluster()
+            .volumes
+            .get(&id)
+            .is_some_and(|it| it.node == node.identity.node && it.size.is_some())
+        {
+            continue;
+        }
+        let reserved = volumes.keep_room(&id).await;
+        if let (Err(error), true) = (&reserved, is_reserved) {
+            warn!(volume = %id, error = error_chain(error), "a volume's space can't be reserved again");
+        }
+        is_reserved = reserved.is_ok();
+        let Some(status) = volumes.status(&id).await else { continue };
+        let Some(percent) = status.used.zip(status.free).map(|(used, free)| percent_full(used, free)) else {
+            continue;
+        };
+        let alarm = alarm(Some(percent), status.is_damaged);
+        match alarm {
+            _ if alarm == last_alarm => {}
+            Some(alarm) => warn!(volume = %id, percent, "{}", alarm.as_str()),
+            None => info!(volume = %id, percent, "a volume is well again"),
+        }
+        last_alarm = alarm;
+    }
+}
