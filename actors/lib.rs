@@ -6,6 +6,7 @@
 mod account;
 pub mod agent;
 pub mod alloc;
+pub mod backend;
 pub mod backups;
 pub mod certificates;
 pub mod containerd;

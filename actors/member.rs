@@ -21,8 +21,8 @@ use mill_model::{
 };
 use tokio::sync::watch;
 
+use crate::backend::Member;
 use crate::gossip::PeerMap;
-use crate::http::Member;
 use crate::images::PullProgress;
 use crate::kit::{Actor, ActorContext, Address, ChildError, Job};
 use crate::metrics::ContainerUsage;

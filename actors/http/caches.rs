@@ -15,8 +15,8 @@ use mill_views::RemoteAllocs;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
-use super::backend::DiskUse;
 use super::background::{LoadHistory, ShippingTallies};
+use crate::backend::DiskUse;
 
 #[derive(Default)]
 pub(super) struct Caches {

@@ -15,13 +15,11 @@
 //! - **The member's certificate comes later.** A daemon starts idle, and listens on TLS once it belongs to a cluster:
 //!   `Args::member` is watched. New connections use a new certificate. A new address requires a restart.
 
-mod backend;
 mod background;
 mod caches;
 mod caller;
 mod dashboard;
 mod lookup;
-mod member;
 mod other_nodes;
 mod rate_limit;
 mod refusal;
@@ -47,9 +45,7 @@ use tokio::sync::{Semaphore, watch};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-pub(crate) use backend::pulling;
-pub use backend::{Backend, DiskUse};
-pub use member::{DaemonInfo, Member};
+use crate::backend::{Backend, DaemonInfo, Member};
 pub use transport::internode::{InternodeListener, Service};
 pub use transport::listen::ListenError;
 

@@ -16,9 +16,9 @@ use mill_model::NodeName;
 use mill_views::View;
 use tokio::time::timeout;
 
-use super::backend::Backend;
 use super::caller::Caller;
 use super::server::Server;
+use crate::backend::Backend;
 
 impl<B: Backend> Server<B> {
     /// Returns the view for answers that show the resource use of allocs. If another node asks, the view has only

@@ -15,12 +15,12 @@ use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
-use super::backend::Backend;
 use super::caches::Caches;
 use super::caller::Caller;
-use super::member::{DaemonInfo, Member};
 use super::rate_limit::RateLimiter;
 use super::refusal::{in_trouble, not_proposed, rejected_write, unanswered};
+use crate::backend::Backend;
+use crate::backend::{DaemonInfo, Member};
 use crate::kit::{ActorPath, Address, AskError};
 use crate::raft::{self, ProposeError};
 use crate::rpc::Peers;

@@ -15,7 +15,7 @@ impl<O: NodeDrivers> Node<O> {
     pub(super) fn open_api(&self, ctx: &ActorContext<Self>) -> Result<(), Crash> {
         let settings = &self.args.settings;
         let name = self.identity().map_or(&settings.name, |identity| &identity.name);
-        let about = http::DaemonInfo {
+        let about = crate::backend::DaemonInfo {
             node: name.clone(),
             version: settings.version.clone(),
             since: Clock::now(self.args.outside.drivers().clock()),

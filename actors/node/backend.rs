@@ -35,8 +35,8 @@ use mill_views::LocalStatus;
 use tonic::transport::{Channel, Endpoint};
 
 use super::Msg;
+use crate::backend::{Backend, DiskUse, pulling};
 use crate::gossip::{PeerHealth, pairs_apart};
-use crate::http::{Backend, DiskUse, pulling};
 use crate::introspect;
 use crate::kit::{ActorInfo, Address, AskError, Introspect};
 use crate::member::Channels;

@@ -15,7 +15,7 @@ use mill_model::traffic::{DURATIONS_MS, Traffic};
 use mill_model::{Bytes, ContainerName, Millicores, Timestamp, Workload};
 use tokio::time::{Instant, sleep};
 
-use crate::http::backend::Backend;
+use crate::backend::Backend;
 use crate::http::server::Server;
 
 /// The latest points of each service and task.

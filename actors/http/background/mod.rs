@@ -18,8 +18,8 @@ use serde_json::Value;
 pub(super) use shipping::ShippingTallies;
 use strum::IntoStaticStr;
 
-use super::backend::Backend;
 use super::server::Server;
+use crate::backend::Backend;
 use crate::kit::{Actor, ActorContext, ChildError, Crash, Restart, TaskHandle, TaskPanicked};
 
 pub(super) fn start<B: Backend>(

@@ -15,7 +15,7 @@ use mill_model::names::ReceiverName;
 use tokio::time::{Instant, sleep};
 use tracing::{info, warn};
 
-use crate::http::backend::Backend;
+use crate::backend::Backend;
 use crate::http::resources::notify::{self, DeliveryFailure};
 use crate::http::resources::problems;
 use crate::http::server::Server;

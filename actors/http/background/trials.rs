@@ -18,7 +18,7 @@ use mill_model::{AllocId, DeployId, NodeName, Timestamp, Workload, WorkloadName}
 use tokio::time::{Instant, sleep};
 use tracing::{info, warn};
 
-use crate::http::backend::Backend;
+use crate::backend::Backend;
 use crate::http::caller::Caller;
 use crate::http::resources::{load, top};
 use crate::http::server::Server;

@@ -4,7 +4,7 @@ use mill_api::actors::{self, Actor, ActorError, ActorStatus, Actors, Busy, Resta
 use mill_api::endpoint::EmptyAnswer;
 use mill_api::{ApiError, Code};
 
-use crate::http::backend::Backend;
+use crate::backend::Backend;
 use crate::http::router::{Answer, Call, Router};
 use crate::http::server::Server;
 use crate::kit::{ActorInfo, LifecycleState, RestartError};

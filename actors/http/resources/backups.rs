@@ -26,8 +26,8 @@ use mill_views::transfers::backup_status;
 use tokio::time::timeout;
 
 use super::transfers::refused;
+use crate::backend::Backend;
 use crate::backups::store::OpenStore;
-use crate::http::backend::Backend;
 use crate::http::refusal::not_proposed;
 use crate::http::router::{Answer, Call, Router};
 use crate::http::server::Server;

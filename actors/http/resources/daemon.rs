@@ -10,7 +10,7 @@ use mill_fsm::certificate::HostCertificate;
 use mill_model::{NodeName, Timestamp, Timings};
 use mill_views::status::certificate_problems;
 
-use crate::http::backend::Backend;
+use crate::backend::Backend;
 use crate::http::router::{Answer, Call, Router};
 use crate::http::server::Server;
 

@@ -13,7 +13,7 @@ use mill_model::dns::{self as model, DOMAIN, DnsTable, Lookup};
 use mill_model::isolation::Callers;
 use mill_model::{ProjectName, Workload};
 
-use crate::http::backend::Backend;
+use crate::backend::Backend;
 use crate::http::lookup;
 use crate::http::router::{Answer, Call, Router};
 

@@ -11,7 +11,7 @@ use mill_fsm::{Command, Rejected};
 use mill_model::limits::{IMAGE_COPIES, MANIFEST_BYTES_MAX};
 use mill_model::{Bytes, ImageId, ImageRef, Workload};
 
-use crate::http::backend::Backend;
+use crate::backend::Backend;
 use crate::http::lookup;
 use crate::http::refusal::{not_proposed, rejected_write};
 use crate::http::router::{Answer, Call, Router};

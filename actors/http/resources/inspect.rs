@@ -15,7 +15,7 @@ use sha2::{Digest as _, Sha256};
 
 use super::actors::both;
 use super::{registries, secrets, tokens};
-use crate::http::backend::Backend;
+use crate::backend::Backend;
 use crate::http::caller::Caller;
 use crate::http::router::{Answer, Call, Router};
 use crate::http::server::Server;

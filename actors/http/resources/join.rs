@@ -14,7 +14,7 @@ use mill_model::{NodeId, SecretBox, TokenId};
 use sha2::{Digest as _, Sha256};
 use tokio::time::{Instant, sleep};
 
-use crate::http::backend::Backend;
+use crate::backend::Backend;
 use crate::http::caller::Caller;
 use crate::http::refusal::key_replaced;
 use crate::http::router::{Answer, Call, Router};

@@ -8,7 +8,7 @@ use mill_fsm::Cluster;
 use mill_model::traffic::DURATIONS_MS;
 use mill_model::{ProjectName, Timestamp, Workload, WorkloadName};
 
-use crate::http::backend::Backend;
+use crate::backend::Backend;
 use crate::http::caller::Caller;
 use crate::http::router::{Answer, Call, Router};
 use crate::http::server::Server;

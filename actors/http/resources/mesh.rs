@@ -7,7 +7,7 @@ use mill_api::mesh::{self, Carrier, Mesh, MeshLink};
 use mill_drivers::mesh::{MeshBackend, PeerState};
 use mill_model::MeshPeer;
 
-use crate::http::backend::Backend;
+use crate::backend::Backend;
 use crate::http::router::{Answer, Call, Router};
 
 pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {

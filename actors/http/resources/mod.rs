@@ -37,9 +37,9 @@ pub(super) mod top;
 pub(super) mod transfers;
 mod volumes;
 
-use super::backend::Backend;
 use super::router::Router;
 use super::streams;
+use crate::backend::Backend;
 
 pub(super) fn router<B: Backend>() -> Router<B> {
     let resources = [

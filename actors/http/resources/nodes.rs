@@ -9,7 +9,7 @@ use mill_fsm::level::ROTATED_KEYS;
 use mill_fsm::{Cluster, Command};
 use mill_model::{NodeId, NodeName};
 
-use crate::http::backend::Backend;
+use crate::backend::Backend;
 use crate::http::caller::Caller;
 use crate::http::lookup;
 use crate::http::router::{Answer, Call, Router};

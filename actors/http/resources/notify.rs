@@ -17,7 +17,7 @@ use mill_model::names::ReceiverName;
 use mill_model::text::cut;
 use serde_json::json;
 
-use crate::http::backend::Backend;
+use crate::backend::Backend;
 use crate::http::refusal::{not_proposed, rejected_write};
 use crate::http::router::{Answer, Call, Router};
 use crate::http::server::Server;

@@ -17,7 +17,7 @@ use mill_model::ports::Protocol;
 use mill_model::route::NodePort;
 use tokio::time::{sleep, timeout};
 
-use crate::http::backend::Backend;
+use crate::backend::Backend;
 use crate::http::lookup;
 use crate::http::router::{Answer, Call, Router};
 use crate::http::server::Server;

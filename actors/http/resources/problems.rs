@@ -6,7 +6,7 @@ use mill_model::problem::Problem;
 use mill_views::problems::{of_cluster, seen_by};
 
 use super::{top, volumes};
-use crate::http::backend::Backend;
+use crate::backend::Backend;
 use crate::http::caller::Caller;
 use crate::http::router::{Answer, Call, Router};
 use crate::http::server::Server;

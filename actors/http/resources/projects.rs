@@ -4,7 +4,7 @@ use mill_api::projects::{self, HistoryEntry, Project, ProjectDeploy};
 use mill_model::ProjectName;
 use mill_model::compose::DeployedProject;
 
-use crate::http::backend::Backend;
+use crate::backend::Backend;
 use crate::http::lookup;
 use crate::http::router::{Answer, Call, Router};
 

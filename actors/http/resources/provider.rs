@@ -20,7 +20,7 @@ use tokio::time::timeout;
 use super::transfers::refused;
 use super::volumes::describe;
 use crate::account::account;
-use crate::http::backend::Backend;
+use crate::backend::Backend;
 use crate::http::lookup;
 use crate::http::refusal::not_proposed;
 use crate::http::router::{Answer, Call, Router};

@@ -10,7 +10,7 @@ use mill_model::limits::MOVES_SHOWN_MAX;
 use mill_model::{AllocId, NodeId, NodeName};
 use tokio::task::JoinError;
 
-use crate::http::backend::Backend;
+use crate::backend::Backend;
 use crate::http::caches::KnownMoves;
 use crate::http::caller::Caller;
 use crate::http::router::{Answer, Call, Router};

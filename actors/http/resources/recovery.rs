@@ -8,8 +8,8 @@ use tokio::time::timeout;
 
 use super::daemon::{is_free, to_its_end};
 use super::join::{are_newest, newest_keys};
+use crate::backend::Backend;
 use crate::backups::store::state_backup;
-use crate::http::backend::Backend;
 use crate::http::refusal::{key_replaced, unanswered};
 use crate::http::router::{Answer, Call, Router};
 use crate::http::server::Server;

@@ -8,7 +8,7 @@ use mill_fsm::Cluster;
 use mill_model::isolation::Callers;
 use mill_model::{Timestamp, Workload};
 
-use crate::http::backend::Backend;
+use crate::backend::Backend;
 use crate::http::caller::Caller;
 use crate::http::server::Server;
 

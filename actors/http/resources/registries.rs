@@ -10,7 +10,7 @@ use mill_model::image::password_life;
 use mill_model::limits::{NAME_LENGTH_MAX, REGISTRY_PASSWORD_BYTES_MAX};
 use mill_model::{RegistryHost, SecretBox};
 
-use crate::http::backend::Backend;
+use crate::backend::Backend;
 use crate::http::router::{Answer, Call, Router};
 use crate::logins;
 

@@ -15,7 +15,7 @@ use mill_model::text::cut;
 use mill_model::{Bytes, NodeId, VolumeId};
 use mill_volume::new_copy;
 
-use crate::http::backend::Backend;
+use crate::backend::Backend;
 use crate::http::lookup;
 use crate::http::refusal::rejected_write;
 use crate::http::router::{Answer, Call, Router};

@@ -12,7 +12,7 @@ use mill_model::route::{ANY_HOST, PublishedPort, wildcard_above};
 use mill_model::{ProjectSpec, Role, basic_auth};
 use mill_views::count;
 
-use crate::http::backend::Backend;
+use crate::backend::Backend;
 use crate::http::caller::Caller;
 use crate::http::refusal::not_proposed;
 use crate::http::router::{Answer, Call, Router};

@@ -6,7 +6,7 @@ use mill_drivers::error_chain;
 use mill_drivers::seal::{RootKeyStore, Seal as _, UnsealError};
 use tracing::info;
 
-use crate::http::backend::Backend;
+use crate::backend::Backend;
 use crate::http::router::{Answer, Call, Router};
 use crate::http::server::Server;
 

@@ -20,7 +20,7 @@ use mill_secrets::{SecretIndex, ValueError};
 use mill_views::deploys::by;
 
 use super::deploys::begin::{DeployIntent, begin};
-use crate::http::backend::Backend;
+use crate::backend::Backend;
 use crate::http::caller::Caller;
 use crate::http::refusal::not_proposed;
 use crate::http::router::{Answer, Call, Router};

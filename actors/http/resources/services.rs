@@ -6,7 +6,7 @@ use mill_api::why::{self, Why};
 use mill_model::Workload;
 
 use super::refused_calls;
-use crate::http::backend::Backend;
+use crate::backend::Backend;
 use crate::http::lookup::no_such_workload;
 use crate::http::router::{Answer, Call, Router};
 use crate::http::streams::logs::tail;

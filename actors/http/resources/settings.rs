@@ -5,7 +5,7 @@ use mill_fsm::Command;
 use mill_model::limits::TRUSTED_PROXIES_MAX;
 use mill_model::{ClusterSettings, NODE_TIMEOUT_SECONDS, SettingsChange};
 
-use crate::http::backend::Backend;
+use crate::backend::Backend;
 use crate::http::router::{Answer, Call, Router};
 
 pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {

@@ -18,7 +18,7 @@ use mill_model::names::NameError;
 use mill_model::{Incarnation, SecretBox, Workload};
 use mill_views::warnings::Warning;
 
-use crate::http::backend::Backend;
+use crate::backend::Backend;
 use crate::http::caller::Caller;
 use crate::http::refusal::not_proposed;
 use crate::http::router::{Answer, Call, Router};

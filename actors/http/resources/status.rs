@@ -4,7 +4,7 @@ use mill_api::status::{self, Alarm, Status};
 use mill_fsm::Cluster;
 
 use super::{top, volumes};
-use crate::http::backend::Backend;
+use crate::backend::Backend;
 use crate::http::caller::Caller;
 use crate::http::router::{Answer, Call, Router};
 use crate::http::server::Server;

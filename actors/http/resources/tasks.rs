@@ -22,7 +22,7 @@ use super::deploys::images::{UnresolvedImage, check_registries, pin_task};
 use super::deploys::submit::facts;
 use super::deploys::{privileges, pushed_images};
 use super::secrets::shelf;
-use crate::http::backend::Backend;
+use crate::backend::Backend;
 use crate::http::lookup;
 use crate::http::lookup::{no_such_task, no_such_workload};
 use crate::http::refusal::not_proposed;

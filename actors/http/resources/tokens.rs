@@ -13,7 +13,7 @@ use mill_fsm::{Cluster, Command, CommandOutput, NewToken};
 use mill_model::limits::{DURATION_MAX, TOKEN_PROJECTS_MAX};
 use mill_model::{Role, RoleName, Timestamp, TokenId, TokenName};
 
-use crate::http::backend::Backend;
+use crate::backend::Backend;
 use crate::http::router::{Answer, Call, Router};
 use crate::http::server::Server;
 

@@ -20,7 +20,7 @@ use mill_views::View;
 use mill_views::warnings::Warning;
 use tokio::time::Instant;
 
-use crate::http::backend::{Backend, DiskUse};
+use crate::backend::{Backend, DiskUse};
 use crate::http::caches::TimedUsage;
 use crate::http::caller::Caller;
 use crate::http::router::{Answer, Call, Router};

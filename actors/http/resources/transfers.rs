@@ -12,7 +12,7 @@ use mill_model::{Bytes, NodeId, Role, VolumeId};
 use tokio::time::timeout;
 
 use super::backups;
-use crate::http::backend::Backend;
+use crate::backend::Backend;
 use crate::http::lookup;
 use crate::http::refusal::rejected_write;
 use crate::http::router::{Answer, Call, Router};

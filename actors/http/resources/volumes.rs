@@ -16,7 +16,7 @@ use mill_views::disks::cloud_volume;
 use mill_views::transfers::backup_status;
 use mill_views::warnings::Warning;
 
-use crate::http::backend::Backend;
+use crate::backend::Backend;
 use crate::http::caller::Caller;
 use crate::http::refusal::rejected_write;
 use crate::http::router::{Answer, Call, Router};

@@ -24,7 +24,7 @@ use mill_volume::new_copy;
 use tokio::time::timeout;
 
 use super::exec::{accept, close_with};
-use crate::http::backend::Backend;
+use crate::backend::Backend;
 use crate::http::caller::Caller;
 use crate::http::router::{Answer, Call, Router};
 use crate::http::server::Server;

@@ -10,7 +10,7 @@ use mill_api::events::{self, Event, EventQuery};
 use mill_fsm::Cluster;
 
 use super::{ClientDisconnect, EventResponse, answer, last_number};
-use crate::http::backend::Backend;
+use crate::backend::Backend;
 use crate::http::router::{Answer, Call, Reply, Router};
 
 pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {

@@ -31,7 +31,7 @@ use tokio::sync::{OwnedSemaphorePermit, oneshot};
 use tokio::time::{Instant, interval, sleep_until, timeout};
 
 use super::replica;
-use crate::http::backend::Backend;
+use crate::backend::Backend;
 use crate::http::caller::Caller;
 use crate::http::router::{Answer, Call, Router};
 use crate::http::server::Server;

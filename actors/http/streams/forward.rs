@@ -13,7 +13,7 @@ use tokio::time::timeout;
 
 use super::exec::{accept, relay};
 use super::replica;
-use crate::http::backend::Backend;
+use crate::backend::Backend;
 use crate::http::router::{Answer, Call, Router};
 
 pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {

@@ -21,7 +21,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::merge::{Cursor, Merge};
 use super::{ClientDisconnect, EventResponse, EventSender, answer, elsewhere, last_event_id};
-use crate::http::backend::Backend;
+use crate::backend::Backend;
 use crate::http::caller::Caller;
 use crate::http::router::{Answer, Call, Router};
 use crate::http::server::Server;

@@ -36,10 +36,10 @@ use serde::Serialize;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
-use super::backend::Backend;
 use super::caller::Caller;
 use super::router::Reply;
 use super::server::Server;
+use crate::backend::Backend;
 
 /// Items that wait for a client: enough to fill a packet, few enough that a slow client costs nothing.
 const WAITING_MAX: usize = 16;

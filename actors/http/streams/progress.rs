@@ -18,7 +18,7 @@ use tokio::time::Instant;
 
 use super::logs::tail;
 use super::{ClientDisconnect, EventResponse, EventSender, answer, last_number};
-use crate::http::backend::Backend;
+use crate::backend::Backend;
 use crate::http::lookup;
 use crate::http::refusal::no_such_deploy;
 use crate::http::router::{Answer, Call, Router};

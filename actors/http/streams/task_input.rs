@@ -13,7 +13,7 @@ use mill_model::spec::ContainerOptions;
 use mill_model::{AllocId, ContainerName};
 
 use super::exec::{accept, relay};
-use crate::http::backend::Backend;
+use crate::backend::Backend;
 use crate::http::lookup;
 use crate::http::resources::tasks::find;
 use crate::http::router::{Answer, Call, Router};

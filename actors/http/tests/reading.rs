@@ -14,7 +14,7 @@ use mill_model::{Bytes, DeployId, Failure, Role, Timestamp, Timings};
 
 use super::test_api::TestApi;
 use super::world::{World, after, project, service, task, workload};
-use crate::http::DiskUse;
+use crate::backend::DiskUse;
 
 fn shop() -> World {
     let mut world = World::new();

@@ -37,8 +37,8 @@ use tempfile::TempDir;
 use tokio::sync::watch;
 
 use super::world::{World, leading, token};
-use crate::http::backend::{Backend, DiskUse};
-use crate::http::{Args, DaemonInfo, Http, InternodeListener, Member, Msg};
+use crate::backend::{Backend, DaemonInfo, DiskUse, Member};
+use crate::http::{Args, Http, InternodeListener, Msg};
 use crate::kit::{Actor, ActorContext, ActorInfo, ActorTree, Crash, Introspect};
 use crate::raft;
 

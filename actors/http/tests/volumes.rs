@@ -9,7 +9,7 @@ use mill_model::Bytes;
 
 use super::test_api::{TestApi, ca, member};
 use super::world::World;
-use crate::http::backend::DiskUse;
+use crate::backend::DiskUse;
 
 /// A service with volumes, each written `NAME` or `NAME=SIZE`.
 fn request(volumes: &str) -> DeployRequest {

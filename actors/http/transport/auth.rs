@@ -18,7 +18,7 @@ use mill_model::{ProjectName, Role, Timestamp, TokenId};
 use mill_rpc::v1::introspect_server;
 use tokio::time::Instant;
 
-use crate::http::backend::Backend;
+use crate::backend::Backend;
 use crate::http::caller::{CALLER, Caller, Origin, cut, forbidden};
 use crate::http::rate_limit::Source;
 use crate::http::server::Inner;

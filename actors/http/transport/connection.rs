@@ -13,7 +13,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_util::sync::CancellationToken;
 
 use super::request;
-use crate::http::backend::Backend;
+use crate::backend::Backend;
 use crate::http::caller::Origin;
 use crate::http::router::Router;
 use crate::http::server::Server;

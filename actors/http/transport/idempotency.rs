@@ -18,7 +18,7 @@ use mill_fsm::{CommandOutput, IdempotencyKey, IdempotencyRecord};
 use mill_model::TokenId;
 use mill_model::limits::IDEMPOTENCY_KEY_CHARS_MAX;
 
-use crate::http::backend::Backend;
+use crate::backend::Backend;
 use crate::http::caller::{Caller, digest};
 use crate::http::lookup;
 use crate::http::refusal::rejected_write;

@@ -37,7 +37,7 @@ use tokio_util::io::StreamReader;
 use tokio_util::sync::PollSender;
 use tonic::{Status, Streaming};
 
-use crate::http::backend::Backend;
+use crate::backend::Backend;
 use crate::http::caller::{CALLER, Caller};
 use crate::http::server::Server;
 use crate::rpc::Peers;

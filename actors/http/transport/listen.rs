@@ -23,9 +23,9 @@ use tokio_util::task::TaskTracker;
 
 use super::connection;
 use super::internode::GrpcStream;
-use crate::http::backend::Backend;
+use crate::backend::Backend;
+use crate::backend::Member;
 use crate::http::caller::Origin;
-use crate::http::member::Member;
 use crate::http::rate_limit::Source;
 use crate::http::router::Router;
 use crate::http::server::Server;

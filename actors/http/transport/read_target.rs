@@ -7,7 +7,7 @@ use mill_api::endpoint::{Answerer, Effect, Route};
 use mill_api::{ApiError, Code};
 use mill_model::{NodeId, NodeName};
 
-use crate::http::backend::Backend;
+use crate::backend::Backend;
 use crate::http::caller::Caller;
 use crate::http::lookup;
 use crate::http::server::{Inner, Server};

@@ -18,7 +18,7 @@ use mill_model::Timings;
 
 use super::read_target::ReadTarget;
 use super::{auth, idempotency};
-use crate::http::backend::Backend;
+use crate::backend::Backend;
 use crate::http::caller::Origin;
 use crate::http::router::{Call, Router};
 use crate::http::server::Server;

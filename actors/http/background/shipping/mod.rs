@@ -26,7 +26,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
-use crate::http::backend::Backend;
+use crate::backend::Backend;
 use crate::http::resources::shipping::open;
 use crate::http::server::Server;
 use crate::recorder::outcome;

@@ -12,7 +12,7 @@ use mill_model::spec::UpdateOrder;
 use mill_model::{AllocId, ProjectSpec, ServiceSpec, Workload};
 use mill_views::plan::Notes;
 
-use crate::http::backend::Backend;
+use crate::backend::Backend;
 use crate::http::server::Server;
 
 /// Returns warnings about services whose change would start a container beside one with such a socket.

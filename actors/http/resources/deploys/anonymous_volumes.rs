@@ -11,7 +11,7 @@ use mill_model::spec::AnonymousVolume;
 use mill_model::{ContainerSpec, ProjectSpec, WorkloadName};
 
 use super::image_settings::{settings, unchanged};
-use crate::http::backend::Backend;
+use crate::backend::Backend;
 use crate::http::server::Server;
 
 /// Gives each service with `keep-image-volumes` the volumes of its image. The specs must be complete otherwise.

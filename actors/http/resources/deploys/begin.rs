@@ -12,7 +12,7 @@ use mill_model::limits::REPLICAS_MAX;
 use mill_model::{DeployId, ProjectName, ProjectSpec, Workload, WorkloadName};
 
 use super::{anonymous_volumes, privileges};
-use crate::http::backend::Backend;
+use crate::backend::Backend;
 use crate::http::caller::Caller;
 use crate::http::lookup;
 use crate::http::lookup::no_such_workload;

@@ -18,7 +18,7 @@ use mill_views::images::why_unavailable;
 use mill_views::plan::Notes;
 use tokio::time::timeout;
 
-use crate::http::backend::Backend;
+use crate::backend::Backend;
 use crate::http::server::Server;
 
 /// Gives each service with `health image=#true` the health check of its image.

@@ -17,7 +17,7 @@ use mill_model::{ContainerSpec, Digest, Failure, ImageRef, ProjectSpec, Role, Ti
 use mill_views::plan::Notes;
 use tokio::time::{Instant, timeout_at};
 
-use crate::http::backend::Backend;
+use crate::backend::Backend;
 
 /// An image that can't be resolved.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -6,7 +6,7 @@ use mill_fsm::Command;
 use mill_fsm::level::ORIGINS;
 use mill_model::ProjectName;
 
-use crate::http::backend::Backend;
+use crate::backend::Backend;
 use crate::http::caller::Caller;
 use crate::http::server::Server;
 

@@ -17,7 +17,7 @@ use mill_model::limits::SECRETS_MAX;
 use mill_model::{ProjectName, ProjectSpec, SecretId, WorkloadName};
 use mill_secrets::SecretIndex;
 
-use crate::http::backend::Backend;
+use crate::backend::Backend;
 use crate::http::caller::Caller;
 use crate::http::resources::secrets::{store, unfit};
 use crate::http::server::Server;

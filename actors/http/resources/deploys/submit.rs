@@ -23,7 +23,7 @@ use super::{
     abstract_sockets, anonymous_volumes, image_settings, mounts, origin, privileges, pushed_images,
     volume_sizes,
 };
-use crate::http::backend::Backend;
+use crate::backend::Backend;
 use crate::http::caller::Caller;
 use crate::http::resources::routes;
 use crate::http::resources::secrets::{shelf, sizes};

@@ -17,7 +17,7 @@ use mill_model::{Bytes, NodeName, ProjectSpec, VolumeId};
 use mill_views::plan::Notes;
 
 use super::privileges::may_run;
-use crate::http::backend::Backend;
+use crate::backend::Backend;
 use crate::http::caller::Caller;
 use crate::http::resources::top::{self, human};
 use crate::http::resources::{transfers, volumes};

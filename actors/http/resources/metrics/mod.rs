@@ -24,7 +24,7 @@ use tracing::debug;
 
 use self::exposition::{Exposition, Kind, Labels};
 use super::top;
-use crate::http::backend::Backend;
+use crate::backend::Backend;
 use crate::http::router::{Answer, Call, Router};
 use crate::kit::ActorInfo;
 use crate::recorder;

@@ -1,5 +1,7 @@
 //! Defines the functions that the API needs from its node beyond the replicated state. They form one small trait, so
-//! that the API actor depends on no process.
+//! that the API and the monitor depend on no process.
+
+mod member;
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -29,6 +31,8 @@ use mill_model::isolation::RefusedAttempts;
 use mill_model::traffic::{IngressTraffic, RequestSpan};
 use mill_model::{AllocId, Bytes, Timestamp, VolumeId, Workload};
 use mill_views::LocalStatus;
+
+pub use member::{DaemonInfo, Member};
 
 use crate::kit::{ActorInfo, Introspect};
 use crate::mesh;
