@@ -26,6 +26,7 @@ mod logins;
 mod member;
 pub mod mesh;
 pub mod metrics;
+pub mod monitor;
 pub mod node;
 pub mod plane;
 pub mod plane_link;

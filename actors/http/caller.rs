@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use http::{HeaderName, HeaderValue};
+use http::HeaderValue;
 use mill_api::access::Access;
 use mill_api::{ApiError, Code};
 use mill_fsm::{Author, Command, IdempotencyKey};
@@ -10,9 +10,6 @@ use mill_model::limits::ONCE_ANSWER_BYTES_MAX;
 use mill_model::{ProjectName, Role, Timestamp, TokenId};
 use serde::Serialize;
 use sha2::{Digest as _, Sha256};
-
-/// Header that names the original caller of a request. It is accepted only from nodes.
-pub(super) const CALLER: HeaderName = HeaderName::from_static("mill-caller");
 
 /// Entry point through which a connection came.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -68,7 +65,7 @@ impl Caller {
         }
     }
 
-    /// Returns the caller in the form that is sent to another node. It is the value of [`CALLER`].
+    /// Returns the caller in the form that is sent to another node. It is the value of [`crate::monitor::CALLER`].
     pub(super) fn passed_on(&self) -> HeaderValue {
         let told = match (self.token, self.address()) {
             (Some(token), Some(address)) => format!("{token} {address}"),

@@ -1,7 +1,7 @@
 //! Serves the HTTP API of a node: reads from its own state, writes through the log, streams.
 //!
 //! - owns: the local socket, the TLS port, their connections
-//! - messages from: its own tasks; the task that makes the node a member, through `Args::member`
+//! - messages from: its own tasks; the task that makes the node a member, through `Observer::member`
 //! - fails when: it can't listen on a required address, or a listener ends by itself
 //! - restarted by: its supervisor; clients lose their connections and reconnect
 //!
@@ -13,9 +13,8 @@
 //!   socket is root on the machine and needs no token. The socket works before there is a cluster. It has its own
 //!   connections, so that a flood from outside can't lock an operator out.
 //! - **The member's certificate comes later.** A daemon starts idle, and listens on TLS once it belongs to a cluster:
-//!   `Args::member` is watched. New connections use a new certificate. A new address requires a restart.
+//!   `Observer::member` is watched. New connections use a new certificate. A new address requires a restart.
 
-mod background;
 mod caches;
 mod caller;
 mod dashboard;
@@ -45,13 +44,12 @@ use tokio::sync::{Semaphore, watch};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use crate::backend::{Backend, DaemonInfo, Member};
 pub use transport::internode::{InternodeListener, Service};
 pub use transport::listen::ListenError;
 
-use crate::kit::{Actor, ActorContext, Address, Crash, TaskHandle, TaskPanicked};
-use crate::raft;
-use crate::rpc::Peers;
+use crate::backend::{Backend, Member};
+use crate::kit::{Actor, ActorContext, Crash, TaskHandle, TaskPanicked};
+use crate::monitor::Observer;
 use server::{Inner, Server};
 use transport::listen::{self, ConnectionServer};
 
@@ -68,23 +66,13 @@ pub enum Msg {
 /// Arguments with which the API starts.
 #[derive(Clone)]
 pub struct Args<B> {
-    /// This process and its machine.
-    pub about: DaemonInfo,
+    pub observer: Arc<Observer<B>>,
     /// Path of the local socket.
     pub socket: PathBuf,
-    /// Membership of the node in its cluster. `None` while it belongs to none.
-    pub member: watch::Receiver<Option<Arc<Member>>>,
     /// Channel that publishes the address on which TLS is currently listened for.
     pub bound: watch::Sender<Option<SocketAddr>>,
-    pub published: raft::PublishedState,
-    /// Address of the log, to which writes go. `None` if this node has no log yet.
-    pub raft: watch::Receiver<Option<Address<raft::Msg>>>,
-    /// The ways to other nodes; `None`: this one knows none yet.
-    pub peers: watch::Receiver<Option<Peers>>,
     /// Entry point for requests of other nodes.
     pub entrance: InternodeListener,
-    /// The node beyond the state.
-    pub backend: B,
 }
 
 /// The API over a node that `B` stands for.
@@ -109,16 +97,10 @@ impl<B: Backend> Actor for Http<B> {
     async fn start(ctx: &ActorContext<Self>, args: Args<B>) -> Result<Self, Crash> {
         args.bound.send_replace(None);
         let listener = listen::local(&args.socket).await?;
-        let member = args.member.clone();
+        let member = args.observer.member.clone();
         let server = Server::new(Inner {
-            about: args.about,
-            member: args.member,
+            observer: args.observer,
             bound: args.bound,
-            published: args.published,
-            raft: args.raft,
-            peers: args.peers,
-            backend: args.backend,
-            timings: Arc::clone(ctx.timings()),
             path: ctx.path().clone(),
             leaving: CancellationToken::new(),
             guard: rate_limit::RateLimiter::default(),
@@ -126,7 +108,6 @@ impl<B: Backend> Actor for Http<B> {
             sessions: Arc::new(Semaphore::new(EXEC_SESSIONS_MAX)),
             caches: caches::Caches::default(),
         });
-        background::start(ctx, &server)?;
         let open = TaskTracker::new();
         let (socket, entrance) = (args.socket, args.entrance);
         let mut state = Self { server, socket, entrance, open, tls: None, tasks: vec![] };

@@ -8,13 +8,11 @@
 use std::future::Future;
 use std::sync::Arc;
 
-use futures::future::join_all;
 use mill_api::allocs::AllocQuery;
 use mill_api::{Api, ClientError};
 use mill_fsm::Cluster;
 use mill_model::NodeName;
 use mill_views::View;
-use tokio::time::timeout;
 
 use super::caller::Caller;
 use super::server::Server;
@@ -51,12 +49,6 @@ impl<B: Backend> Server<B> {
         if caller.is_passed_on {
             return vec![];
         }
-        let here = self.node_name();
-        let others = cluster.nodes.values().filter(|node| node.is_member && node.facts.name != here);
-        let asked = others.filter_map(|node| {
-            let api = self.api_of(node.facts.id).ok()?;
-            Some(timeout(self.timings.remote_query_timeout, ask(api, node.facts.name.clone())))
-        });
-        join_all(asked).await.into_iter().flatten().flatten().collect()
+        self.ask_other_nodes(cluster, ask).await
     }
 }

@@ -1,16 +1,11 @@
 //! Holds the data that every handler needs.
 
-use std::collections::BTreeSet;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 
 use mill_api::{ApiError, Code};
-use mill_control::leader::{DownNodes, with_losses};
-use mill_control::rotation::Rotation;
-use mill_fsm::{Alloc, Cluster, Command, CommandOutput, Rejected};
-use mill_model::{DeployId, NodeId, NodeName, Timestamp, Timings};
-use mill_views::View;
+use mill_fsm::{Cluster, Command, CommandOutput, Rejected};
+use mill_model::{DeployId, NodeId};
 use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
@@ -20,10 +15,9 @@ use super::caller::Caller;
 use super::rate_limit::RateLimiter;
 use super::refusal::{in_trouble, not_proposed, rejected_write, unanswered};
 use crate::backend::Backend;
-use crate::backend::{DaemonInfo, Member};
-use crate::kit::{ActorPath, Address, AskError};
+use crate::kit::{ActorPath, AskError};
+use crate::monitor::Observer;
 use crate::raft::{self, ProposeError};
-use crate::rpc::Peers;
 
 /// Shared data of all handlers. Cheap to clone.
 pub(super) struct Server<B> {
@@ -31,14 +25,8 @@ pub(super) struct Server<B> {
 }
 
 pub(super) struct Inner<B> {
-    pub(super) about: DaemonInfo,
-    pub(super) member: watch::Receiver<Option<Arc<Member>>>,
+    pub(super) observer: Arc<Observer<B>>,
     pub(super) bound: watch::Sender<Option<std::net::SocketAddr>>,
-    pub(super) published: raft::PublishedState,
-    pub(super) raft: watch::Receiver<Option<Address<raft::Msg>>>,
-    pub(super) peers: watch::Receiver<Option<Peers>>,
-    pub(super) backend: B,
-    pub(super) timings: Arc<Timings>,
     /// Path of this actor in its tree.
     pub(super) path: ActorPath,
     /// Fired when the actor is about to end: streams end too.
@@ -64,6 +52,13 @@ impl<B> std::ops::Deref for Server<B> {
     }
 }
 
+impl<B> std::ops::Deref for Inner<B> {
+    type Target = Observer<B>;
+    fn deref(&self) -> &Observer<B> {
+        &self.observer
+    }
+}
+
 impl<B: Backend> Server<B> {
     pub(super) fn new(inner: Inner<B>) -> Self {
         Self { inner: Arc::new(inner) }
@@ -71,84 +66,6 @@ impl<B: Backend> Server<B> {
 }
 
 impl<B: Backend> Inner<B> {
-    /// The state as it is now.
-    pub(super) fn cluster(&self) -> Arc<Cluster> {
-        Arc::clone(&self.published.cluster.borrow())
-    }
-
-    /// The state as a leader would have it, while there is none: replicas on nodes that are down aren't healthy.
-    pub(super) fn with_losses(&self, cluster: Arc<Cluster>) -> Arc<Cluster> {
-        let down = self.down();
-        let outages = self.published.outages.borrow().clone();
-        match self.published.role.borrow().leader.is_some() || down.is_empty() {
-            true => cluster,
-            false => Arc::new(with_losses(&cluster, &down, &outages, self.now(), &self.timings)),
-        }
-    }
-
-    /// Data from which an answer is made.
-    pub(super) fn view<'a>(&'a self, cluster: &'a Cluster) -> View<'a> {
-        let role = *self.published.role.borrow();
-        let halted = self.published.halted.borrow().clone();
-        let jump = self.published.stamps.jump(self.timings.jump_told_for);
-        let trouble = self.published.trouble.borrow().clone();
-        let (moment, down) = (self.backend.moment(), self.down());
-        let elsewhere = Arc::default();
-        let (silent_runtimes, timings) = (self.silent_runtimes(cluster), &*self.timings);
-        let outages = self.published.outages.borrow().clone();
-        View {
-            cluster,
-            down,
-            outages,
-            role,
-            halted,
-            trouble,
-            jump,
-            moment,
-            silent_runtimes,
-            elsewhere,
-            timings,
-        }
-    }
-
-    /// Nodes whose container runtime doesn't answer.
-    fn silent_runtimes(&self, cluster: &Cluster) -> BTreeSet<NodeName> {
-        let others = Arc::clone(&self.published.silent_runtimes.borrow());
-        let name = |node| cluster.nodes.get(node).map(|node| node.facts.name.clone());
-        let own = self.published.is_runtime_silent.borrow().then(|| self.node_name());
-        others.iter().filter_map(name).chain(own).collect()
-    }
-
-    /// Returns the nodes that are considered down, as far as this node knows.
-    pub(super) fn down(&self) -> DownNodes {
-        self.published.down_nodes(&self.timings)
-    }
-
-    /// Returns the choice of healthy replicas, as far as this node knows.
-    pub(super) fn healthy_rotation(&self) -> Rotation {
-        Rotation::healthy_only(self.published.outages.borrow().clone())
-    }
-
-    /// Wall time, never before the state's.
-    pub(super) fn now(&self) -> Timestamp {
-        self.backend.now().max(self.published.cluster.borrow().time)
-    }
-
-    /// Returns true if an alloc belongs to another node.
-    pub(super) fn is_elsewhere(&self, cluster: &Cluster, alloc: &Alloc) -> bool {
-        cluster.node_named(&self.node_name()).is_some_and(|here| here.facts.id != alloc.node)
-    }
-
-    /// Returns the name that this node has, or would get.
-    pub(super) fn node_name(&self) -> NodeName {
-        let member = self.member.borrow().clone();
-        member.map_or_else(|| self.about.node.clone(), |member| member.name.clone())
-    }
-
-    pub(super) fn data_dir(&self) -> PathBuf {
-        self.about.data_dir.clone()
-    }
-
     /// Writes a command to the log on behalf of the caller, and waits until it is applied on this node.
     ///
     /// If there is no leader for a moment, or the log is restarting, the command had no effect and is proposed again.

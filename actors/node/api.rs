@@ -1,4 +1,4 @@
-//! Starts the API server of a node.
+//! Starts the monitor and the API server of a node.
 
 use std::sync::Arc;
 
@@ -8,14 +8,16 @@ use tokio::sync::watch;
 
 use super::Node;
 use super::backend::NodeBackend;
+use crate::backend::DaemonInfo;
 use crate::http::{self, Http};
 use crate::kit::{ActorContext, Crash, Restart};
+use crate::monitor::{Monitor, Observer, Records};
 
 impl<O: NodeDrivers> Node<O> {
     pub(super) fn open_api(&self, ctx: &ActorContext<Self>) -> Result<(), Crash> {
         let settings = &self.args.settings;
         let name = self.identity().map_or(&settings.name, |identity| &identity.name);
-        let about = crate::backend::DaemonInfo {
+        let about = DaemonInfo {
             node: name.clone(),
             version: settings.version.clone(),
             since: Clock::now(self.args.outside.drivers().clock()),
@@ -32,16 +34,22 @@ impl<O: NodeDrivers> Node<O> {
             channels: Arc::clone(&self.channels),
             timings: Arc::clone(ctx.timings()),
         };
-        let args = http::Args {
+        let observer = Arc::new(Observer {
             about,
-            socket: settings.socket.clone(),
             member: self.channels.member.subscribe(),
-            bound: watch::Sender::new(None),
             published: self.args.published.clone(),
             raft: self.channels.log.subscribe(),
             peers: self.channels.peers.subscribe(),
-            entrance: self.entrance.clone(),
             backend,
+            timings: Arc::clone(ctx.timings()),
+            records: Records::default(),
+        });
+        ctx.spawn_child::<Monitor<NodeBackend<O>>>("monitor", Arc::clone(&observer), Restart::Forever)?;
+        let args = http::Args {
+            observer,
+            socket: settings.socket.clone(),
+            bound: watch::Sender::new(None),
+            entrance: self.entrance.clone(),
         };
         ctx.spawn_child::<Http<NodeBackend<O>>>("http", args, Restart::OnCrash)?;
         Ok(())

@@ -8,6 +8,7 @@
 //! The services belong to the other actors. [`Peers`] makes the calls to other nodes.
 
 mod peers;
+mod stream;
 #[cfg(test)]
 mod tests;
 mod watchdog;
@@ -37,6 +38,7 @@ use tonic::{Request, Status};
 use tracing::{debug, warn};
 
 pub use peers::{Peers, Unknown};
+pub(crate) use stream::{GrpcStream, PARTS_WAITING};
 use watchdog::{HTTP2_PING_TIMEOUT, Watchdog};
 
 use crate::kit::{Actor, ActorContext, Crash, TaskHandle, TaskPanicked};

@@ -61,6 +61,16 @@ pub struct Problems {
     pub silent_nodes: BTreeSet<NodeName>,
 }
 
+const DISK_FILLING: Advice = Advice::mend(
+    "nothing is failing yet, but containers share the disk, and a single one can fill it",
+    "`mill top --sort disk` shows disk usage; `disk \"10G\"` limits a service",
+);
+
+const DISK_FULL: Advice = Advice::mend(
+    "once the disk is full, programs on the node can't write, their logs are dropped, and no containers start",
+    "stop or restart the service that uses the most space, which deletes its writable layer unless `keep-writes` is on, and give it a `disk` limit",
+);
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Alarm {
     /// The log can't be read or written.
@@ -94,6 +104,8 @@ pub enum Alarm {
     VolumeSetAside,
     /// A cloud volume doesn't get to its node.
     VolumeWaits,
+    /// Work on a volume keeps failing.
+    VolumeStuck,
     /// An NFS server doesn't answer a node.
     FileServer,
     /// The node lacks the root key.
@@ -112,7 +124,7 @@ pub enum Alarm {
     Shipping,
 }
 
-mill_model::every!(Alarm: LogTrouble, NoLeader, Halted, Unmapped, Ingress, Certificate, Backup, StoreBackup, Store, Apart, Runtime, VolumeFull, VolumeCritical, VolumeDamaged, VolumeSetAside, VolumeWaits, FileServer, Sealed, DiskFilling, DiskFull, PasswordExpires, ClockSet, Notification, Shipping);
+mill_model::every!(Alarm: LogTrouble, NoLeader, Halted, Unmapped, Ingress, Certificate, Backup, StoreBackup, Store, Apart, Runtime, VolumeFull, VolumeCritical, VolumeDamaged, VolumeSetAside, VolumeWaits, VolumeStuck, FileServer, Sealed, DiskFilling, DiskFull, PasswordExpires, ClockSet, Notification, Shipping);
 
 impl Alarm {
     pub const fn as_str(self) -> &'static str {
@@ -133,6 +145,7 @@ impl Alarm {
             Self::VolumeDamaged => "a volume is damaged",
             Self::VolumeSetAside => "foreign data had a volume's name",
             Self::VolumeWaits => "a cloud volume waits",
+            Self::VolumeStuck => "a volume is stuck",
             Self::FileServer => "a file server doesn't answer",
             Self::Sealed => "this node is sealed",
             Self::DiskFilling => "a node's disk is filling up",
@@ -162,6 +175,7 @@ impl Alarm {
             Self::VolumeDamaged => "volume_damaged",
             Self::VolumeSetAside => "volume_set_aside",
             Self::VolumeWaits => "volume_waits",
+            Self::VolumeStuck => "volume_stuck",
             Self::FileServer => "file_server",
             Self::Sealed => "sealed",
             Self::DiskFilling | Self::DiskFull => "disk_full",
@@ -240,18 +254,13 @@ impl Alarm {
             Self::VolumeDamaged => volumes::VOLUME_DAMAGED,
             Self::VolumeSetAside => volumes::VOLUME_SET_ASIDE,
             Self::VolumeWaits => provider::VOLUME_WAITS,
+            Self::VolumeStuck => volumes::VOLUME_STUCK,
             Self::FileServer => volumes::FILE_SERVER,
             Self::Sealed => seal::SEALED,
             Self::Notification => notify::UNDELIVERED,
             Self::Shipping => crate::shipping::UNSHIPPED,
-            Self::DiskFilling => Advice::mend(
-                "nothing is failing yet, but containers share the disk, and a single one can fill it",
-                "`mill top --sort disk` shows disk usage; `disk \"10G\"` limits a service",
-            ),
-            Self::DiskFull => Advice::mend(
-                "once the disk is full, programs on the node can't write, their logs are dropped, and no containers start",
-                "stop or restart the service that uses the most space, which deletes its writable layer unless `keep-writes` is on, and give it a `disk` limit",
-            ),
+            Self::DiskFilling => DISK_FILLING,
+            Self::DiskFull => DISK_FULL,
             Self::PasswordExpires => Advice::mend(
                 "after the password expires, nodes can't pull images from that registry, for example to replace a replica",
                 "run `mill registry login HOST` with a new password. Or set `credential-helpers` in \

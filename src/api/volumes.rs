@@ -36,6 +36,11 @@ pub(crate) const FILE_SERVER: Advice = Advice::mend(
     "start the NFS server, and let the nodes reach its TCP port 2049",
 );
 
+pub(crate) const VOLUME_STUCK: Advice = Advice::mend(
+    "a move, a restore or a removal fails again and again; the volume keeps its data, and other volumes aren't affected",
+    "fix the cause that the warning names; Mill retries every few seconds, and `mill volume cancel VOLUME` cancels a move or a restore",
+);
+
 pub(crate) const VOLUME_FULL: Advice = Advice::mend(
     "once the volume is full, the service's writes fail; the node and other services aren't affected",
     "delete unneeded files, or increase the volume's `size` and deploy",
@@ -104,6 +109,9 @@ pub struct Volume {
     /// Reason for which it stays on a drained node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stays_because: Option<String>,
+    /// Describes a move, a restore or a removal that keeps failing. It is retried.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stuck: Option<String>,
     /// `None` if it has had no backup and has no schedule.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup: Option<BackupStatus>,

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use mill_api::backups::{LIST, REQUEST, SET_STORE, StoreRequest};
 use mill_api::nodes::RemoveQuery;
+use mill_api::status::PROBLEMS;
 use mill_api::tokens::CreateToken;
 use mill_api::transfers::{
     BEGIN, GET, REPLACED, REVERT, RevertRequest, Transfer, TransferKind, TransferQuery, TransferRequest,
@@ -93,6 +94,45 @@ async fn move_ends_with_the_last_writes_on_the_new_node_though_either_node_is_ki
         assert_eq!(ended(&api, &begun).await.state, TransferState::Done);
         has_rows(&town, to, "during").await;
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn move_that_keeps_failing_says_why_and_ends_when_the_cause_is_gone() {
+    let (town, home, other) = with_database(49).await;
+    // The leader reaches both nodes, so it has no reason to hold the move back.
+    let leader = town.leader().await;
+    let [from, to] = [1, 2].map(|step| (leader + step) % 3);
+    let api = town.machines[other].api();
+    if home != from {
+        ended(&api, &begin(&api, TransferKind::Move, Some(from)).await).await;
+    }
+    fs::write(only_copy(&town).await.1, "rows").unwrap();
+    let [sender, receiver] =
+        [from, to].map(|it| town.machines[it].cluster().node_named(&name(it)).unwrap().facts.id);
+    town.network.cut_link(sender, receiver);
+    let api = town.machines[leader].api();
+    let begun = begin(&api, TransferKind::Move, Some(to)).await;
+    let complaint = format!("shop/data: its move from {} keeps failing on {}", name(from), name(to));
+    until("the transfer, the status and the problems have the cause", async || {
+        let reason =
+            api.call(GET, &id(), &TransferQuery::default()).await.unwrap().reason.unwrap_or_default();
+        let warnings = api.status().await.unwrap().warnings;
+        let problems = api.call(PROBLEMS, &(), &()).await.unwrap().problems;
+        let is_shown = reason.contains("the connection to the old node has failed")
+            && warnings.iter().any(|warning| warning.contains(&complaint))
+            && problems.iter().any(|problem| problem.kind == "volume_stuck");
+        is_shown.then_some(()).ok_or_else(|| format!("{reason} {warnings:?} {problems:?}"))
+    })
+    .await;
+    let actors = town.machines[to].actors().tree().await;
+    let actor = actors.find("daemon/volumes/shop.data").unwrap();
+    assert_eq!(actor.observed["phase"], "arriving");
+    assert!(actor.last_error.as_ref().unwrap().text.starts_with("move from"), "{actor:?}");
+
+    town.network.heal();
+    assert_eq!(ended(&api, &begun).await.state, TransferState::Done);
+    has_rows(&town, to, "rows").await;
+    assert_eq!(api.call(volumes::GET, &id(), &()).await.unwrap().stuck, None);
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,6 +1,7 @@
 //! A volume is seen from each node, and its service finds a way on when the volume's node is lost.
 
 use mill_api::nodes::RemoveQuery;
+use mill_api::transfers::{BEGIN, TransferKind, TransferRequest};
 use mill_api::volumes::{DELETE, GET, RESET};
 use mill_api::{ClientError, Code};
 use mill_model::{VolumeId, Workload};
@@ -106,4 +107,32 @@ async fn each_node_says_which_nodes_wait_for_a_file_server_until_it_is_back() {
             assert_eq!(warnings, expected);
         }
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn volume_that_cannot_be_removed_blocks_no_other_and_names_the_cause() {
+    let cluster = TestCluster::with_cluster(1, 34).await;
+    let machine = &cluster.machines[0];
+    let config = r#"project "shop"; service "db" { image "db:1"; volume "data" path="/data"; volume "wal" path="/wal"; }"#;
+    machine.end_of(machine.begin(config).await.id).await;
+    machine.undeploy().await;
+    machine.fakes.volumes.refuse_removal(Some(id()));
+    let api = machine.api();
+    for volume in api.volumes().await.unwrap() {
+        api.delete_volume(&volume.id()).await.unwrap();
+    }
+    until("only the broken volume is left", async || match &api.volumes().await.unwrap()[..] {
+        [only] if only.stuck.as_ref().is_some_and(|reason| reason.contains("read-only")) => Ok(()),
+        all => Err(format!("{all:?}")),
+    })
+    .await;
+    let request =
+        TransferRequest { kind: TransferKind::Move, node: None, size: None, backup: None, together: false };
+    let moved = api.call(BEGIN, &id(), &request).await;
+    assert!(matches!(moved, Err(ClientError::Refused(error)) if error.code == Code::NotFound));
+    machine.fakes.volumes.refuse_removal(None);
+    until("it is gone", async || {
+        api.volumes().await.unwrap().pop().map_or(Ok(()), |it| Err(format!("{it:?}")))
+    })
+    .await;
 }

@@ -1,32 +1,19 @@
 //! Adds up the resource use and the requests that all nodes have recorded.
 
-use std::collections::BTreeMap;
-
 use mill_api::load::{self, Load, LoadPoint, LoadQuery};
 use mill_api::{ApiError, Code};
-use mill_fsm::Cluster;
 use mill_model::traffic::DURATIONS_MS;
-use mill_model::{ProjectName, Timestamp, Workload, WorkloadName};
+use mill_model::{ProjectName, Workload, WorkloadName};
 
 use crate::backend::Backend;
-use crate::http::caller::Caller;
 use crate::http::router::{Answer, Call, Router};
-use crate::http::server::Server;
+use crate::monitor::sum_load;
 
 pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {
     router.serve(load::GET, get);
 }
 
 async fn get<B: Backend>(Call { server, caller, cluster, .. }: Call<B>, query: LoadQuery) -> Answer<Load> {
-    sum(&server, &cluster, &caller, query).await
-}
-
-pub(in crate::http) async fn sum<B: Backend>(
-    server: &Server<B>,
-    cluster: &Cluster,
-    caller: &Caller,
-    query: LoadQuery,
-) -> Answer<Load> {
     let projects =
         caller.role.only().map(|only| Vec::from_iter(only.iter().map(ProjectName::as_str)).join(","));
     let query = LoadQuery { of: query.of.or(projects) };
@@ -43,17 +30,11 @@ pub(in crate::http) async fn sum<B: Backend>(
         };
         names.as_ref().is_none_or(|names| names.iter().any(is_it))
     };
-    let others = server.ask_others(cluster, caller, |api, _| {
+    let others = server.ask_others(&cluster, &caller, |api, _| {
         let query = query.clone();
         async move { api.call(load::GET, &(), &query).await }
     });
-    let others = others.await.into_iter().flat_map(|load| load.points);
-    let mut sums = BTreeMap::<Timestamp, LoadPoint>::new();
-    let mut add = |point: LoadPoint| {
-        sums.entry(point.at).or_insert(LoadPoint { at: point.at, ..LoadPoint::default() }).add(&point);
-    };
-    others.for_each(&mut add);
-    server.caches.load.for_each(is_named, add);
+    let points = sum_load(&server, others.await, is_named);
     // Not all nodes have measured the newest step yet.
     let is_complete = |point: &LoadPoint| {
         caller.is_passed_on || point.at.after(server.timings.remote_query_timeout) <= server.now()
@@ -61,7 +42,7 @@ pub(in crate::http) async fn sum<B: Backend>(
     Ok(Load {
         step_ms: u64::try_from(server.timings.load_step.as_millis()).unwrap_or(u64::MAX),
         classes_ms: DURATIONS_MS.to_vec(),
-        points: sums.into_values().filter(is_complete).collect(),
+        points: points.into_iter().filter(is_complete).collect(),
     })
 }
 

@@ -4,38 +4,22 @@ use mill_api::endpoint::EmptyAnswer;
 use mill_api::notify::{self, Receiver, ReceiverRequest, SmtpRequest};
 use mill_api::secrets::Value;
 use mill_api::{ApiError, Code};
-use mill_control::notify::News;
 use mill_drivers::error_chain;
-use mill_drivers::notify::{Destination, MailServer, Message, Notifier as _, NotifyError};
+use mill_drivers::notify::{Destination, MailServer};
 use mill_drivers::seal::Seal as _;
 use mill_fsm::level::MONITORING;
 use mill_fsm::notify::{self as stored, Delivery, NotifyCommand};
 use mill_fsm::{Cluster, Rejected};
 use mill_model::SecretBox;
-use mill_model::limits::{PATH_BYTES_MAX, PROBLEM_CHARS_MAX};
+use mill_model::limits::PATH_BYTES_MAX;
 use mill_model::names::ReceiverName;
-use mill_model::text::cut;
-use serde_json::json;
 
 use crate::backend::Backend;
 use crate::http::refusal::{not_proposed, rejected_write};
 use crate::http::router::{Answer, Call, Router};
 use crate::http::server::Server;
+use crate::monitor::{deliver, open_receiver};
 use crate::raft::ProposeError;
-use crate::recorder::outcome;
-
-/// Text of a message. Discord accepts 2,000 characters, and ntfy 4,096 bytes.
-const TEXT_BYTES_MAX: usize = 2000;
-
-/// Text of the message that follows a refused one. It leaves room for escaping.
-const SHORT_TEXT_BYTES_MAX: usize = 1000;
-
-/// A message that didn't arrive.
-pub(in crate::http) struct DeliveryFailure {
-    pub(in crate::http) reason: String,
-    /// True if another attempt with the same news would fail too.
-    pub(in crate::http) is_final: bool,
-}
 
 pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {
     router
@@ -43,55 +27,6 @@ pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {
         .serve(notify::ADD, add)
         .serve(notify::REMOVE, remove)
         .serve(notify::TEST, test);
-}
-
-/// Sends news to a receiver, or a test message if there are none. A refused message is sent again in a short form.
-pub(in crate::http) async fn deliver<B: Backend>(
-    server: &Server<B>,
-    receiver: &stored::Receiver,
-    news: Option<&News>,
-) -> Result<(), DeliveryFailure> {
-    let failure = |reason: String, is_final| DeliveryFailure {
-        reason: cut(format!("from {}: {reason}", server.node_name()), PROBLEM_CHARS_MAX),
-        is_final,
-    };
-    let send = async {
-        let destination = open(server, receiver).map_err(|reason| failure(reason, false))?;
-        let notifier = server.backend.notifier();
-        let mut result = notifier.send(&destination, &message(server, news, TEXT_BYTES_MAX)).await;
-        if let Some(news) = news
-            && result.as_ref().is_err_and(NotifyError::is_bad_message)
-        {
-            result = notifier.send(&destination, &short_message(server, news)).await;
-        }
-        result.map_err(|error| failure(error_chain(&error), error.is_bad_message()))
-    };
-    let result = send.await;
-    metrics::counter!("mill_notifications_total", "outcome" => outcome(result.is_ok())).increment(1);
-    result
-}
-
-fn message<B: Backend>(server: &Server<B>, news: Option<&News>, text_bytes_max: usize) -> Message {
-    let node = server.node_name();
-    let footer = format!("\nSent by Mill on {node}.\n");
-    let summary = news.map_or_else(|| "a test".to_owned(), News::summary);
-    let text = match news {
-        Some(news) => news.text(text_bytes_max.saturating_sub(footer.len())) + &footer,
-        None => format!("This is a test. Problems of the cluster will come the same way.\n{footer}"),
-    };
-    let News { begun, over } = news.cloned().unwrap_or_default();
-    let cluster = server.cluster().id.clone();
-    let document = json!({ "cluster": cluster, "node": node, "at": server.now(), "text": text, "begun": begun, "over": over });
-    Message { summary: format!("[mill] {summary}"), text, document }
-}
-
-/// Leaves out the lists of problems, which take most of the room.
-fn short_message<B: Backend>(server: &Server<B>, news: &News) -> Message {
-    let mut message = message(server, Some(news), SHORT_TEXT_BYTES_MAX);
-    message.document["begun"] = json!([]);
-    message.document["over"] = json!([]);
-    message.document["omitted"] = json!(news.begun.len() + news.over.len());
-    message
 }
 
 async fn list<B: Backend>(Call { cluster, .. }: Call<B>) -> Answer<Vec<Receiver>> {
@@ -163,12 +98,6 @@ fn show(name: &ReceiverName, receiver: &stored::Receiver) -> Receiver {
     }
 }
 
-fn open<B: Backend>(server: &Server<B>, receiver: &stored::Receiver) -> Result<Destination, String> {
-    let plain = server.backend.seal().open(stored::Receiver::LABEL, &receiver.sealed);
-    let plain = plain.map_err(|error| format!("its address can't be decrypted: {}", error_chain(&error)))?;
-    serde_json::from_slice(plain.expose()).map_err(|_| "its address can't be read".to_owned())
-}
-
 fn read(ReceiverRequest { url, is_slack, smtp, .. }: &ReceiverRequest) -> Answer<Destination> {
     let wrong = |why: String| {
         ApiError::new(Code::BadRequest, "the receiver can't be used")
@@ -195,8 +124,10 @@ fn default_name<B: Backend>(
     cluster: &Cluster,
     destination: &Destination,
 ) -> Answer<ReceiverName> {
-    let same =
-        cluster.receivers.iter().find(|(_, it)| open(server, it).is_ok_and(|known| known == *destination));
+    let same = cluster
+        .receivers
+        .iter()
+        .find(|(_, it)| open_receiver(server, it).is_ok_and(|known| known == *destination));
     let kind = destination.kind();
     let numbered = std::iter::once(kind.to_owned())
         .chain((2..=cluster.receivers.len() + 1).map(|it| format!("{kind}-{it}")));

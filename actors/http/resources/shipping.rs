@@ -5,7 +5,6 @@ use std::sync::Arc;
 use mill_api::endpoint::EmptyAnswer;
 use mill_api::secrets::Value;
 use mill_api::shipping::{self, NodeShipping, Shipping, ShippingRequest};
-use mill_api::status::Alarm;
 use mill_api::{ApiError, Code};
 use mill_drivers::error_chain;
 use mill_drivers::logs::{Chunk, Stream};
@@ -16,7 +15,6 @@ use mill_fsm::{Cluster, Command, shipping as stored};
 use mill_model::limits::PATH_BYTES_MAX;
 use mill_model::names::NameError;
 use mill_model::{Incarnation, SecretBox, Workload};
-use mill_views::warnings::Warning;
 
 use crate::backend::Backend;
 use crate::http::caller::Caller;
@@ -24,28 +22,14 @@ use crate::http::refusal::not_proposed;
 use crate::http::router::{Answer, Call, Router};
 use crate::http::server::Server;
 use crate::http::transport::auth;
+use crate::monitor::shipping_warning;
 use crate::raft::ProposeError;
 
 pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {
     router.serve(shipping::GET, get).serve(shipping::SET, set).serve(shipping::REMOVE, remove);
 }
 
-/// Decrypts the collector's address. The error is the reason for which that fails.
-pub(in crate::http) fn open<B: Backend>(
-    server: &Server<B>,
-    shipping: &stored::Shipping,
-) -> Result<Collector, String> {
-    let plain = server.backend.seal().open(stored::Shipping::LABEL, &shipping.sealed);
-    let plain = plain.map_err(|error| format!("its address can't be decrypted: {}", error_chain(&error)))?;
-    serde_json::from_slice(plain.expose()).map_err(|_| "its address can't be read".to_owned())
-}
-
-/// The warning of this node, if its collector doesn't take what it ships.
-pub(super) fn own_warning<B: Backend>(server: &Server<B>) -> Option<Warning> {
-    warning(&server.caches.shipped.of(server.node_name()))
-}
-
-/// The same of all nodes that answer.
+/// Returns a warning for each node whose logs the collector doesn't take.
 pub(super) async fn warnings<B: Backend>(
     server: &Server<B>,
     cluster: &Cluster,
@@ -55,18 +39,14 @@ pub(super) async fn warnings<B: Backend>(
         return vec![];
     }
     let nodes = nodes(server, cluster, &auth::root("status".to_owned())).await;
-    nodes.iter().filter_map(warning).map(|warning| warning.to_string()).collect()
-}
-
-fn warning(NodeShipping { node, trouble, .. }: &NodeShipping) -> Option<Warning> {
-    Some(Warning::new(Alarm::Shipping, node, format!(" from {node}: {}", trouble.as_ref()?)))
+    nodes.iter().filter_map(shipping_warning).map(|warning| warning.to_string()).collect()
 }
 
 async fn nodes<B: Backend>(server: &Server<B>, cluster: &Cluster, caller: &Caller) -> Vec<NodeShipping> {
     let others =
         server.ask_others(cluster, caller, |api, _| async move { api.call(shipping::GET, &(), &()).await });
     let mut nodes: Vec<NodeShipping> = others.await.into_iter().flat_map(|other| other.nodes).collect();
-    nodes.push(server.caches.shipped.of(server.node_name()));
+    nodes.push(server.records.shipped.of(server.node_name()));
     nodes.sort_by(|a, b| a.node.cmp(&b.node));
     nodes
 }

@@ -40,6 +40,7 @@ use super::world::{World, leading, token};
 use crate::backend::{Backend, DaemonInfo, DiskUse, Member};
 use crate::http::{Args, Http, InternodeListener, Msg};
 use crate::kit::{Actor, ActorContext, ActorInfo, ActorTree, Crash, Introspect};
+use crate::monitor::{Observer, Records};
 use crate::raft;
 
 /// A node that does what a test says.
@@ -347,7 +348,7 @@ impl TestApi {
         let log = ActorTree::start::<Log>("raft", args, Arc::clone(&shared)).await.unwrap();
         let fake = Fake::default();
         let (member, bound) = (watch::Sender::new(None), watch::Sender::new(None));
-        let args = Args {
+        let observer = Observer {
             about: DaemonInfo {
                 node: "host".parse().unwrap(),
                 version: "0.1.0".to_owned(),
@@ -355,14 +356,19 @@ impl TestApi {
                 data_dir: PathBuf::from("/var/lib/mill"),
                 was: None,
             },
-            socket: directory.path().join("mill.sock"),
             member: member.subscribe(),
-            bound: bound.clone(),
             published: published.clone(),
             raft: watch::Sender::new(Some(log.root())).subscribe(),
             peers: watch::Sender::new(None).subscribe(),
-            entrance: InternodeListener::default(),
             backend: fake.clone(),
+            timings: Arc::clone(&shared),
+            records: Records::default(),
+        };
+        let args = Args {
+            observer: Arc::new(observer),
+            socket: directory.path().join("mill.sock"),
+            bound: bound.clone(),
+            entrance: InternodeListener::default(),
         };
         let tree = ActorTree::start::<Http<Fake>>("http", args, shared).await.unwrap();
         let _ = fake.actors.set(tree.introspect());

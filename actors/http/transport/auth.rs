@@ -19,9 +19,10 @@ use mill_rpc::v1::introspect_server;
 use tokio::time::Instant;
 
 use crate::backend::Backend;
-use crate::http::caller::{CALLER, Caller, Origin, cut, forbidden};
+use crate::http::caller::{Caller, Origin, cut, forbidden};
 use crate::http::rate_limit::Source;
 use crate::http::server::Inner;
+use crate::monitor::CALLER;
 
 /// Lets a request in, or says why not. One that `is_consistent` needs a token on every route: the leader works for it.
 pub(super) fn authorize<B: Backend>(

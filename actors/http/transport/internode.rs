@@ -7,46 +7,33 @@
 //! - **One connection, not one call for each purpose.** Streams, uploads and WebSockets pass through unchanged. No
 //!   user request needs a second form for nodes.
 
-use std::io;
-use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll, ready};
 
 use axum::body::Body;
 use axum::response::Response;
-use bytes::Bytes;
+use futures::StreamExt as _;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
-use futures::{FutureExt as _, StreamExt as _};
 use http::header::{AUTHORIZATION, HOST};
 use http::{HeaderValue, Request, StatusCode, Uri, Version};
 use http_body_util::BodyExt as _;
 use hyper::client::conn::http1;
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
-use mill_api::client::Dial;
-use mill_api::{Api, ApiError, ClientError, Code};
-use mill_model::{NodeId, Timings};
+use mill_api::ApiError;
+use mill_model::NodeId;
 use mill_rpc::v1;
-use mill_rpc::v1::api_client::ApiClient;
 use mill_rpc::v1::api_server::ApiServer;
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf, copy_bidirectional};
+use tokio::io::copy_bidirectional;
 use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
-use tokio_util::io::StreamReader;
-use tokio_util::sync::PollSender;
 use tonic::{Status, Streaming};
 
 use crate::backend::Backend;
-use crate::http::caller::{CALLER, Caller};
+use crate::http::caller::Caller;
 use crate::http::server::Server;
-use crate::rpc::Peers;
-
-/// Bytes in one part: a few of them are on their way at a time, of which a terminal and a log want little.
-const PART_BYTES_MAX: usize = 64 << 10;
-
-/// Parts that wait for the line.
-const PARTS_WAITING: usize = 4;
+use crate::monitor::CALLER;
+use crate::rpc::{GrpcStream, PARTS_WAITING};
 
 type Way = dyn Fn(GrpcStream) -> BoxFuture<'static, ()> + Send + Sync;
 
@@ -94,104 +81,7 @@ impl v1::api_server::Api for Service {
     }
 }
 
-/// Bytes both ways, over a call between nodes.
-pub(in crate::http) struct GrpcStream {
-    heard: StreamReader<BoxStream<'static, io::Result<Bytes>>, Bytes>,
-    said: PollSender<Bytes>,
-}
-
-impl GrpcStream {
-    fn new(
-        heard: impl futures::Stream<Item = Result<Bytes, Status>> + Send + 'static,
-        said: mpsc::Sender<Bytes>,
-    ) -> Self {
-        let heard = heard.map(|part| part.map_err(io::Error::other)).boxed();
-        Self { heard: StreamReader::new(heard), said: PollSender::new(said) }
-    }
-
-    async fn dial(peers: Peers, node: NodeId) -> io::Result<Self> {
-        let channel = peers.to(node).map_err(io::Error::other)?;
-        let (said, out) = mpsc::channel(PARTS_WAITING);
-        let out = ReceiverStream::new(out).map(|part| v1::ConverseRequest { part });
-        let heard = ApiClient::new(channel).converse(out).await.map_err(io::Error::other)?.into_inner();
-        Ok(Self::new(heard.map(|heard| heard.map(|v1::ConverseResponse { part }| part)), said))
-    }
-}
-
-impl AsyncRead for GrpcStream {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        buffer: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.heard).poll_read(context, buffer)
-    }
-}
-
-impl AsyncWrite for GrpcStream {
-    fn poll_write(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        bytes: &[u8],
-    ) -> Poll<io::Result<usize>> {
-        let gone = |_| io::Error::from(io::ErrorKind::BrokenPipe);
-        ready!(self.said.poll_reserve(context)).map_err(gone)?;
-        let part = bytes.get(..PART_BYTES_MAX).unwrap_or(bytes);
-        self.said.send_item(Bytes::copy_from_slice(part)).map_err(gone)?;
-        Poll::Ready(Ok(part.len()))
-    }
-
-    fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Poll::Ready(Ok(()))
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.said.close();
-        Poll::Ready(Ok(()))
-    }
-}
-
 impl<B: Backend> Server<B> {
-    /// The API of another node, asked in this one's own name.
-    ///
-    /// # Errors
-    /// It was given up, or this node knows no others.
-    pub(in crate::http) fn api_of(&self, node: NodeId) -> Result<Api, ApiError> {
-        self.api_for(node, HeaderValue::from_static("local"))
-    }
-
-    /// The same in the name of a caller, as [`Caller::passed_on`] gives it.
-    pub(in crate::http) fn api_for(&self, node: NodeId, caller: HeaderValue) -> Result<Api, ApiError> {
-        let peers = self.peers_to(node)?;
-        let dial: Dial = Arc::new(move || {
-            let peers = peers.clone();
-            async move { GrpcStream::dial(peers, node).await.map(|line| Box::new(line) as _) }.boxed()
-        });
-        let name = self.view(&self.cluster()).node_name(node);
-        Ok(Api::inside(name.to_string(), dial, (CALLER, caller)).with_tempo(Timings::clone(&self.timings)))
-    }
-
-    fn peers_to(&self, node: NodeId) -> Result<Peers, ApiError> {
-        let known = self.peers.borrow().clone().filter(|_| !self.down().contains(&node));
-        known.ok_or_else(|| self.silent(node, "it doesn't answer the others either"))
-    }
-
-    /// Returns what to tell the caller when a call to another node has failed.
-    pub(in crate::http) fn refusal_of(&self, node: NodeId, error: ClientError) -> ApiError {
-        match error {
-            ClientError::Refused(refused) => *refused,
-            other => self.silent(node, &other.to_string()),
-        }
-    }
-
-    /// Another node gives no answer.
-    fn silent(&self, node: NodeId, why: &str) -> ApiError {
-        let name = self.view(&self.cluster()).node_name(node);
-        ApiError::new(Code::Unavailable, format!("{name} doesn't answer"))
-            .because(why)
-            .hint("only that node can tell; `mill nodes` shows whether it is there")
-    }
-
     /// Passes a request on to another node, and its answer back: whole, as a stream, or as a connection of another protocol.
     ///
     /// # Errors

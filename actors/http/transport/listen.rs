@@ -22,13 +22,13 @@ use tokio_rustls::TlsAcceptor;
 use tokio_util::task::TaskTracker;
 
 use super::connection;
-use super::internode::GrpcStream;
 use crate::backend::Backend;
 use crate::backend::Member;
 use crate::http::caller::Origin;
 use crate::http::rate_limit::Source;
 use crate::http::router::Router;
 use crate::http::server::Server;
+use crate::rpc::GrpcStream;
 
 /// Error of listening for API connections.
 #[derive(Debug, Error)]

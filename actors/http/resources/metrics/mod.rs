@@ -23,10 +23,10 @@ use mill_views::View;
 use tracing::debug;
 
 use self::exposition::{Exposition, Kind, Labels};
-use super::top;
 use crate::backend::Backend;
 use crate::http::router::{Answer, Call, Router};
 use crate::kit::ActorInfo;
+use crate::monitor::{problems, usage};
 use crate::recorder;
 
 pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {
@@ -35,7 +35,7 @@ pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {
 
 async fn page<B: Backend>(Call { server, cluster, .. }: Call<B>) -> Answer<Response> {
     let (here, traffic, daemon, plane, counted_by_plane, mut found) = tokio::join!(
-        top::here(&server, &cluster),
+        usage::of_node(&server, &cluster),
         server.backend.traffic(),
         async {
             match server.backend.daemon_actors() {
@@ -45,7 +45,7 @@ async fn page<B: Backend>(Call { server, cluster, .. }: Call<B>) -> Answer<Respo
         },
         server.backend.plane_actors(),
         server.backend.plane_metrics(),
-        super::problems::own(&server, &cluster),
+        problems::of_node(&server, &cluster),
     );
     let traffic = traffic.map(|traffic| traffic.services).unwrap_or_else(|error| {
         debug!(%error, "the plane doesn't say what it has answered");

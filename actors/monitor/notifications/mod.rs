@@ -4,7 +4,10 @@
 //! The leader sends them. A cluster without a leader needs them most, so then the first node that is up does. It can't write, and
 //! keeps its deliveries in memory until it can.
 
+mod delivery;
+
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use futures::future::join_all;
 use mill_control::notify::{News, ProblemWatch};
@@ -13,17 +16,18 @@ use mill_fsm::notify::{Delivery, NotifyCommand, ProblemMap, Receiver};
 use mill_model::limits::LEADERLESS_LOOKS;
 use mill_model::names::ReceiverName;
 use tokio::time::{Instant, sleep};
-use tracing::{info, warn};
+use tracing::info;
 
+use delivery::DeliveryFailure;
+pub(crate) use delivery::{deliver, open_receiver};
+
+use super::observer::Observer;
+use super::problems;
 use crate::backend::Backend;
-use crate::http::resources::notify::{self, DeliveryFailure};
-use crate::http::resources::problems;
-use crate::http::server::Server;
-use crate::http::transport::auth;
-use crate::raft;
+use crate::kit::{Job, JobError, JobResult};
 
-struct Sender<B> {
-    server: Server<B>,
+pub(super) struct Sender<B> {
+    observer: Arc<Observer<B>>,
     watch: ProblemWatch,
     leaderless_looks: u32,
     /// Deliveries that the state doesn't have yet.
@@ -31,34 +35,45 @@ struct Sender<B> {
     retry_at: BTreeMap<ReceiverName, Instant>,
 }
 
-pub(super) async fn send<B: Backend>(server: Server<B>) {
-    let mut published = server.published.cluster.subscribe();
-    loop {
-        drop(published.wait_for(|cluster| !cluster.receivers.is_empty()).await);
-        let (watch, unrecorded, retry_at) = Default::default();
-        let mut sender = Sender { server: server.clone(), watch, leaderless_looks: 0, unrecorded, retry_at };
-        while !server.cluster().receivers.is_empty() {
-            sleep(server.timings.notify_look).await;
-            sender.look().await;
-            sender.record().await;
+impl<B: Backend> Job for Sender<B> {
+    type Work = ();
+
+    async fn next(&mut self) {
+        if self.observer.cluster().receivers.is_empty() {
+            *self = Self::new(Arc::clone(&self.observer));
+            let mut published = self.observer.published.cluster.subscribe();
+            drop(published.wait_for(|cluster| !cluster.receivers.is_empty()).await);
         }
+        sleep(self.observer.timings.notify_look).await;
+    }
+
+    async fn run(&mut self, (): ()) -> JobResult {
+        let result = self.look().await;
+        self.record().await;
+        result
     }
 }
 
 impl<B: Backend> Sender<B> {
-    async fn look(&mut self) {
-        let cluster = self.server.with_losses(self.server.cluster());
+    pub(super) fn new(observer: Arc<Observer<B>>) -> Self {
+        let watch = ProblemWatch::default();
+        Self { observer, watch, leaderless_looks: 0, unrecorded: BTreeMap::new(), retry_at: BTreeMap::new() }
+    }
+
+    async fn look(&mut self) -> JobResult {
+        let cluster = self.observer.with_losses(self.observer.cluster());
         if !self.has_turn(&cluster) {
             self.watch = ProblemWatch::default();
-            return;
+            return Ok("another node sends them".to_owned());
         }
-        let found = problems::all(&self.server, &cluster, &auth::root("notifications".to_owned())).await;
+        let found = problems::of_cluster(&self.observer, &cluster).await;
+        let mut outcome = Ok(format!("problems: {}", found.problems.len()));
         self.watch.observe(found.problems, found.silent_nodes);
         self.retry_at.retain(|_, at| *at > Instant::now());
-        let server = &self.server;
+        let observer = &self.observer;
         let due = cluster.receivers.iter().filter_map(|(name, it)| Some((name, it, self.news(name, it)?)));
         let sent = due.map(|(name, receiver, news)| async move {
-            (name, notify::deliver(server, receiver, Some(&news)).await, news)
+            (name, deliver(observer, receiver, Some(&news)).await, news)
         });
         for (name, result, news) in join_all(sent.collect::<Vec<_>>()).await {
             let delivery = self.unrecorded.entry(name.clone()).or_default();
@@ -69,24 +84,29 @@ impl<B: Backend> Sender<B> {
                     news.add_to(delivery);
                 }
                 Err(DeliveryFailure { reason, is_final: true }) => {
-                    warn!(receiver = %name, reason, "a notification was refused and is dropped");
+                    outcome = Err(JobError::new(format_args!(
+                        "{name} has refused a notification, which is dropped: {reason}"
+                    )));
                     // Otherwise these news would be part of every later message.
                     news.add_to(delivery);
                 }
                 Err(DeliveryFailure { reason, is_final: false }) => {
-                    warn!(receiver = %name, reason, "a notification can't be delivered; another attempt follows");
-                    self.retry_at.insert(name.clone(), Instant::now() + self.server.timings.notify_retry);
+                    outcome = Err(JobError::new(format_args!(
+                        "a notification can't be delivered to {name}: {reason}"
+                    )));
+                    self.retry_at.insert(name.clone(), Instant::now() + self.observer.timings.notify_retry);
                 }
             }
         }
+        outcome
     }
 
     fn has_turn(&mut self, cluster: &Cluster) -> bool {
-        let (role, down) = (*self.server.published.role.borrow(), self.server.down());
+        let (role, down) = (*self.observer.published.role.borrow(), self.observer.down());
         self.leaderless_looks =
             if role.leader.is_some() { 0 } else { self.leaderless_looks.saturating_add(1) };
         let first = cluster.nodes.values().find(|node| node.is_member && !down.contains(&node.facts.id));
-        let is_first = first.is_some_and(|node| node.facts.name == self.server.node_name());
+        let is_first = first.is_some_and(|node| node.facts.name == self.observer.node_name());
         role.is_leading || self.leaderless_looks >= LEADERLESS_LOOKS && is_first
     }
 
@@ -105,7 +125,7 @@ impl<B: Backend> Sender<B> {
     }
 
     async fn record(&mut self) {
-        let (log, cluster) = (self.server.raft.borrow().clone(), self.server.cluster());
+        let (log, cluster) = (self.observer.log(), self.observer.cluster());
         self.unrecorded.retain(|name, delivery| {
             let is_known =
                 |it: &Receiver| *delivery == Delivery { trouble: it.trouble.clone(), ..Delivery::default() };
@@ -114,9 +134,7 @@ impl<B: Backend> Sender<B> {
         let Some(log) = log else { return };
         for (name, delivery) in self.unrecorded.clone() {
             let command = NotifyCommand::RecordDelivery(name.clone(), delivery).into();
-            let write =
-                log.ask(self.server.timings.write_deadline, |reply| raft::Msg::Write { command, reply });
-            if !matches!(write.await, Ok(Ok(_))) {
+            if log.write(command).await.is_err() {
                 return;
             }
             self.unrecorded.remove(&name);

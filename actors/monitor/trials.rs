@@ -5,9 +5,11 @@
 //! them for their whole time itself. For the same reason, time doesn't count while a node that is up gives no counts.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
-use mill_api::load::LoadQuery;
+use futures::future::join_all;
+use mill_api::load::{self, LoadQuery};
 use mill_api::nodes::NodeState;
 use mill_api::routes::RouteTraffic;
 use mill_api::top::Top;
@@ -18,12 +20,10 @@ use mill_model::{AllocId, DeployId, NodeName, Timestamp, Workload, WorkloadName}
 use tokio::time::{Instant, sleep};
 use tracing::{info, warn};
 
+use super::observer::Observer;
+use super::{sum_load, usage};
 use crate::backend::Backend;
-use crate::http::caller::Caller;
-use crate::http::resources::{load, top};
-use crate::http::server::Server;
-use crate::http::transport::auth;
-use crate::raft;
+use crate::kit::{Job, JobResult};
 
 /// A trial, by its deploy, its service and its beginning.
 type TrialId = (DeployId, WorkloadName, Timestamp);
@@ -36,27 +36,41 @@ struct Evidence {
     old: RouteTraffic,
 }
 
-struct Judge<B> {
-    server: Server<B>,
-    caller: Caller,
+pub(super) struct Judge<B> {
+    observer: Arc<Observer<B>>,
     earlier: Option<(Instant, Top)>,
     evidence: BTreeMap<TrialId, Evidence>,
 }
 
-pub(super) async fn judge<B: Backend>(server: Server<B>) {
-    let mut published = server.published.cluster.subscribe();
-    let has_trials = |cluster: &Cluster| timed_trials(cluster).next().is_some();
-    loop {
-        drop(published.wait_for(|cluster| has_trials(cluster)).await);
-        let caller = auth::root("trials".to_owned());
-        let mut judge = Judge { server: server.clone(), caller, earlier: None, evidence: BTreeMap::new() };
-        while server.published.role.borrow().is_leading && has_trials(&server.cluster()) {
-            judge.look().await;
-            sleep(server.timings.trial_look).await;
+impl<B: Backend> Job for Judge<B> {
+    type Work = ();
+
+    async fn next(&mut self) {
+        let has_trials = |cluster: &Arc<Cluster>| timed_trials(cluster).next().is_some();
+        let Self { observer, earlier, evidence } = self;
+        if earlier.is_some() {
+            sleep(observer.timings.trial_look).await;
         }
-        if judge.earlier.is_none() {
-            sleep(server.timings.trial_look).await;
+        let mut state = observer.published.cluster.subscribe();
+        let mut role = observer.published.role.subscribe();
+        while !(has_trials(&observer.cluster()) && observer.published.role.borrow().is_leading) {
+            *earlier = None;
+            evidence.clear();
+            drop(state.wait_for(has_trials).await);
+            drop(role.wait_for(|role| role.is_leading).await);
         }
+    }
+
+    /// A verdict that isn't written is reached again in the next run.
+    async fn run(&mut self, (): ()) -> JobResult {
+        let verdicts = self.look().await;
+        let undecided = self.evidence.len().saturating_sub(verdicts.len());
+        if let Some(log) = self.observer.log() {
+            for written in join_all(verdicts.into_iter().map(|verdict| log.write(verdict))).await {
+                written?;
+            }
+        }
+        Ok(format!("versions on trial: {undecided}"))
     }
 }
 
@@ -73,9 +87,15 @@ fn uncounted(top: &Top) -> Option<&NodeName> {
 }
 
 impl<B: Backend> Judge<B> {
-    async fn look(&mut self) {
-        let cluster = self.server.cluster();
-        let now = top::whole(&self.server, &cluster, &self.caller).await;
+    pub(super) const fn new(observer: Arc<Observer<B>>) -> Self {
+        Self { observer, earlier: None, evidence: BTreeMap::new() }
+    }
+
+    /// Counts the requests since the last look, and returns the verdicts.
+    async fn look(&mut self) -> Vec<Command> {
+        let mut verdicts = vec![];
+        let cluster = self.observer.cluster();
+        let now = usage::of_cluster(&self.observer, &cluster).await;
         let earlier = self.earlier.take();
         let added = earlier.as_ref().map(|(_, earlier)| now.requests_since(earlier)).unwrap_or_default();
         let was_whole = earlier.as_ref().is_none_or(|(_, earlier)| uncounted(earlier).is_none());
@@ -100,30 +120,28 @@ impl<B: Backend> Judge<B> {
             if let Some(change) = evidence.verdict(&trial) {
                 let (new, old) = (evidence.new.requests, evidence.old.requests);
                 info!(service = %workload, deploy = %deploy.id, new, old, ?change, "a trial is decided");
-                self.write(Command::AdvanceTrial(deploy.id, change)).await;
+                verdicts.push(Command::AdvanceTrial(deploy.id, change));
             }
             self.evidence.insert(id, evidence);
         }
+        verdicts
     }
 
     /// The requests of a service in the time before a deploy.
     async fn requests_before(&self, cluster: &Cluster, deploy: &Deploy, service: &Workload) -> RouteTraffic {
         let query = LoadQuery { of: Some(service.to_string()) };
-        let load = load::sum(&self.server, cluster, &self.caller, query).await;
+        let others = self.observer.ask_other_nodes(cluster, |api, _| {
+            let query = query.clone();
+            async move { api.call(load::GET, &(), &query).await }
+        });
+        let points = sum_load(&self.observer, others.await, |workload| workload == service).into_iter();
         let (start, span) =
-            (deploy.started_at.unwrap_or(deploy.created_at), self.server.timings.usual_errors_over);
-        let points = load.into_iter().flat_map(|load| load.points);
+            (deploy.started_at.unwrap_or(deploy.created_at), self.observer.timings.usual_errors_over);
         let mut all = RouteTraffic::default();
         points
             .filter(|point| point.at <= start && start < point.at.after(span))
             .for_each(|it| all.add(&it.traffic));
         all
-    }
-
-    /// A write that fails is made again at the next look.
-    async fn write(&self, command: Command) {
-        let Some(log) = self.server.raft.borrow().clone() else { return };
-        drop(log.ask(self.server.timings.write_deadline, |reply| raft::Msg::Write { command, reply }).await);
     }
 }
 

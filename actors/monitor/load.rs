@@ -2,33 +2,25 @@
 //!
 //! All nodes measure when their clocks show a multiple of the step, so their points can be added up.
 
-use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
-use mill_api::load::LoadPoint;
-use mill_api::routes::RouteTraffic;
+use mill_api::load::{Load, LoadPoint};
 use mill_drivers::containers::{Containers as _, Usage};
 use mill_fsm::Cluster;
-use mill_model::limits::{LOAD_POINTS_MAX, LOAD_WORKLOADS_MAX};
-use mill_model::traffic::{DURATIONS_MS, Traffic};
-use mill_model::{Bytes, ContainerName, Millicores, Timestamp, Workload};
+use mill_model::traffic::Traffic;
+use mill_model::{ContainerName, Timestamp, Workload};
 use tokio::time::{Instant, sleep};
 
+use super::load_history::Point;
+use super::observer::Observer;
 use crate::backend::Backend;
-use crate::http::server::Server;
+use crate::kit::{Job, JobResult};
 
-/// The latest points of each service and task.
-#[derive(Default)]
-pub(in crate::http) struct LoadHistory(Mutex<BTreeMap<Workload, VecDeque<(Timestamp, Point)>>>);
-
-/// A [`LoadPoint`] that needs no allocation.
-#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
-struct Point {
-    cpu: u32,
-    memory: u64,
-    errors: u32,
-    durations: [u32; DURATIONS_MS.len() + 1],
+pub(super) struct LoadRecorder<B> {
+    observer: Arc<Observer<B>>,
+    before: Reading,
 }
 
 /// Counters at one moment. `None`: they couldn't be read.
@@ -38,34 +30,67 @@ struct Reading {
     traffic: Option<BTreeMap<Workload, Traffic>>,
 }
 
-pub(super) async fn record<B: Backend>(server: Server<B>) {
-    let step = u64::try_from(server.timings.load_step.as_millis()).unwrap_or(u64::MAX).max(1);
-    // After a restart, the counters have their values from long before.
-    let mut before = Reading { at: Instant::now(), containers: None, traffic: None };
-    loop {
-        let now = server.backend.now().0;
+/// Adds this node's points of some workloads to the points of other nodes.
+pub(crate) fn sum_load<B: Backend>(
+    observer: &Observer<B>,
+    others: Vec<Load>,
+    is_wanted: impl Fn(&Workload) -> bool,
+) -> Vec<LoadPoint> {
+    let mut sums = BTreeMap::<Timestamp, LoadPoint>::new();
+    let mut add = |point: LoadPoint| {
+        sums.entry(point.at).or_insert(LoadPoint { at: point.at, ..LoadPoint::default() }).add(&point);
+    };
+    others.into_iter().flat_map(|load| load.points).for_each(&mut add);
+    observer.records.load.for_each(is_wanted, add);
+    sums.into_values().collect()
+}
+
+impl<B: Backend> LoadRecorder<B> {
+    pub(super) fn new(observer: Arc<Observer<B>>) -> Self {
+        // After a restart, the counters have their values from long before.
+        Self { observer, before: Reading { at: Instant::now(), containers: None, traffic: None } }
+    }
+
+    fn step_ms(&self) -> u64 {
+        u64::try_from(self.observer.timings.load_step.as_millis()).unwrap_or(u64::MAX).max(1)
+    }
+}
+
+impl<B: Backend> Job for LoadRecorder<B> {
+    type Work = Timestamp;
+
+    async fn next(&mut self) -> Timestamp {
+        let step = self.step_ms();
+        let now = self.observer.backend.now().0;
         let mut pause = step - now % step;
         // The timer may fire a little before the clock shows its time.
         if pause < step / 10 {
             pause += step;
         }
         sleep(Duration::from_millis(pause)).await;
+        Timestamp(now + pause)
+    }
+
+    async fn run(&mut self, at: Timestamp) -> JobResult {
         crate::recorder::run_upkeep();
-        let (cluster, at) = (server.cluster(), Timestamp(now + pause));
-        let reading = read(&server, &cluster).await;
-        server.caches.load.add(at, points(&cluster, &before, &reading), step);
-        before = reading;
+        let cluster = self.observer.cluster();
+        let reading = read(&self.observer, &cluster).await;
+        let points = points(&cluster, &self.before, &reading);
+        let summary = format!("workloads measured: {}", points.len());
+        self.observer.records.load.add(at, points, self.step_ms());
+        self.before = reading;
+        Ok(summary)
     }
 }
 
-async fn read<B: Backend>(server: &Server<B>, cluster: &Cluster) -> Reading {
+async fn read<B: Backend>(observer: &Observer<B>, cluster: &Cluster) -> Reading {
     let containers = match cluster.allocs.is_empty() {
         true => Some(BTreeMap::new()),
-        false => server.backend.containers().usage().await.ok(),
+        false => observer.backend.containers().usage().await.ok(),
     };
     let traffic = match cluster.routed_hosts().is_empty() {
         true => Some(BTreeMap::new()),
-        false => server.backend.traffic().await.ok().map(|traffic| traffic.services),
+        false => observer.backend.traffic().await.ok().map(|traffic| traffic.services),
     };
     Reading { at: Instant::now(), containers, traffic }
 }
@@ -109,63 +134,12 @@ fn points(cluster: &Cluster, before: &Reading, now: &Reading) -> BTreeMap<Worklo
     points
 }
 
-impl LoadHistory {
-    pub(in crate::http) fn for_each(
-        &self,
-        is_wanted: impl Fn(&Workload) -> bool,
-        mut take: impl FnMut(LoadPoint),
-    ) {
-        for (at, point) in
-            self.series().iter().filter(|(workload, _)| is_wanted(workload)).flat_map(|(_, points)| points)
-        {
-            let durations: Vec<u64> = point.durations.iter().copied().map(u64::from).collect();
-            let traffic =
-                RouteTraffic { requests: durations.iter().sum(), errors: point.errors.into(), durations };
-            take(LoadPoint { at: *at, cpu: Millicores(point.cpu), memory: Bytes(point.memory), traffic });
-        }
-    }
-
-    fn add(&self, at: Timestamp, points: BTreeMap<Workload, Point>, step_ms: u64) {
-        let (mut series, span) = (self.series(), step_ms * LOAD_POINTS_MAX as u64);
-        // Points of the future are from before the clock was set back.
-        series.values_mut().for_each(|points| points.retain(|(then, _)| *then < at && at.0 - then.0 < span));
-        series.retain(|_, points| !points.is_empty());
-        for (workload, point) in points {
-            if series.len() < LOAD_WORKLOADS_MAX || series.contains_key(&workload) {
-                series.entry(workload).or_default().push_back((at, point));
-            }
-        }
-    }
-
-    fn series(&self) -> MutexGuard<'_, BTreeMap<Workload, VecDeque<(Timestamp, Point)>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     fn workload(number: usize) -> Workload {
         Workload { project: "shop".parse().unwrap(), name: format!("web-{number}").parse().unwrap() }
-    }
-
-    #[test]
-    fn history_is_bounded_and_follows_a_clock_that_is_set_back() {
-        let history = LoadHistory::default();
-        let add = |at, workloads| {
-            history.add(
-                Timestamp(at),
-                (0..workloads).map(|it| (workload(it), Point::default())).collect(),
-                10,
-            );
-        };
-        add(0, LOAD_WORKLOADS_MAX + 5);
-        assert_eq!(history.series().len(), LOAD_WORKLOADS_MAX);
-        (1..1000).for_each(|step| add(step * 10, 1));
-        assert_eq!(history.series().values().map(VecDeque::len).collect::<Vec<_>>(), [LOAD_POINTS_MAX]);
-        add(50, 1);
-        assert_eq!(history.series()[&workload(0)].len(), 1);
     }
 
     #[test]

@@ -1,0 +1,77 @@
+//! Watches the cluster without a request: records load, judges canaries, sends notifications, and ships logs and traces.
+//!
+//! - owns: one job for each of these
+//! - messages from: none
+//! - fails when: a job's name is taken
+//! - restarted by: the daemon's root, without limit
+//!
+//! The jobs and the API read the same [`Observer`]. The functions here know no caller: the API decides who may see their results.
+
+mod load;
+mod load_history;
+mod notifications;
+mod observer;
+mod other_nodes;
+pub(crate) mod problems;
+mod records;
+mod shipping;
+mod shipping_tallies;
+mod trials;
+pub(crate) mod usage;
+pub(crate) mod volumes;
+
+use std::sync::Arc;
+
+use serde_json::{Value, json};
+
+pub(crate) use load::sum_load;
+pub(crate) use notifications::{deliver, open_receiver};
+pub use observer::Observer;
+pub(crate) use other_nodes::CALLER;
+pub(crate) use records::{Recent, Records};
+pub(crate) use shipping_tallies::shipping_warning;
+
+use crate::backend::Backend;
+use crate::kit::{Actor, ActorContext, ChildError, Crash, Job, Message};
+
+pub(crate) enum Msg {}
+
+impl Message for Msg {
+    fn name(&self) -> &'static str {
+        match *self {}
+    }
+}
+
+pub(crate) struct Monitor<B>(Arc<Observer<B>>);
+
+impl<B: Backend> Actor for Monitor<B> {
+    type Msg = Msg;
+    type Args = Arc<Observer<B>>;
+
+    async fn start(ctx: &ActorContext<Self>, observer: Arc<Observer<B>>) -> Result<Self, Crash> {
+        spawn(ctx, &observer, "load", load::LoadRecorder::new)?;
+        spawn(ctx, &observer, "log-shipping", shipping::LogShipping::new)?;
+        spawn(ctx, &observer, "notifications", notifications::Sender::new)?;
+        spawn(ctx, &observer, "trace-shipping", shipping::TraceShipping::new)?;
+        spawn(ctx, &observer, "trials", trials::Judge::new)?;
+        Ok(Self(observer))
+    }
+
+    async fn handle(&mut self, _: &ActorContext<Self>, msg: Msg) -> Result<(), Crash> {
+        match msg {}
+    }
+
+    fn observe(&self) -> Value {
+        json!({ "receivers": self.0.cluster().receivers.len(), "ships_logs": self.0.cluster().shipping.is_some() })
+    }
+}
+
+fn spawn<B: Backend, J: Job>(
+    ctx: &ActorContext<Monitor<B>>,
+    observer: &Arc<Observer<B>>,
+    name: &str,
+    create: fn(Arc<Observer<B>>) -> J,
+) -> Result<(), ChildError> {
+    let observer = Arc::clone(observer);
+    ctx.spawn_job(name, move || create(Arc::clone(&observer)))
+}

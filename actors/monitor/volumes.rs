@@ -1,0 +1,150 @@
+//! Describes persistent volumes, and finds their problems.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use futures::future::join_all;
+use mill_api::backups::{BackupStatus, RunningBackup};
+use mill_api::status::Alarm;
+use mill_api::volumes::{Volume, alarm};
+use mill_control::backups::scheduled;
+use mill_fsm::Cluster;
+use mill_model::{NodeId, NodeName, VolumeId};
+use mill_views::View;
+use mill_views::disks::cloud_volume;
+use mill_views::transfers::backup_status;
+use mill_views::warnings::Warning;
+
+use super::observer::Observer;
+use crate::backend::Backend;
+
+/// Adds what only this node knows of one of its volumes.
+pub(crate) async fn measure<B: Backend>(observer: &Observer<B>, volume: &mut Volume) {
+    show_running(volume, observer.backend.volume_progress().backup(&volume.id()));
+    let Some(status) = observer.backend.volume_status(&volume.id()).await else { return };
+    let size = if volume.cloud.is_some() { volume.size } else { status.size.unwrap_or_default() };
+    (volume.size, volume.used, volume.free) = (size, status.used, status.free);
+    volume.damaged = status.is_damaged;
+    volume.set_aside = status.set_aside.iter().map(|path| path.display().to_string()).collect();
+}
+
+pub(crate) fn show_running(volume: &mut Volume, running: Option<RunningBackup>) {
+    if running.is_some() {
+        volume.backup.get_or_insert_default().running = running;
+    }
+}
+
+/// Returns the warnings about volumes that only this node can give.
+pub(crate) async fn own_warnings<B: Backend>(observer: &Observer<B>, cluster: &Cluster) -> Vec<Warning> {
+    let (view, here) = (observer.view(cluster), observer.node_name());
+    let own = cluster.volumes.iter().filter(|(_, volume)| volume.node_name == here);
+    let mut own: Vec<Volume> =
+        own.filter_map(|(id, _)| describe(&view, id).filter(|it| !it.node_removed)).collect();
+    join_all(own.iter_mut().map(|volume| measure(observer, volume))).await;
+    let stuck = stuck(observer).into_iter().map(|(id, reason)| stuck_warning(&id, &reason));
+    own.iter().flat_map(warnings_of).chain(stuck).collect()
+}
+
+/// Describes the work on volumes that keeps failing on this node.
+pub(crate) fn stuck<B: Backend>(observer: &Observer<B>) -> BTreeMap<VolumeId, String> {
+    let here = observer.node_name();
+    let stuck = observer.backend.volume_progress().stuck().into_iter();
+    stuck
+        .map(|(id, trouble)| {
+            (id, format!("its {} keeps failing on {here}: {}", trouble.activity, trouble.error))
+        })
+        .collect()
+}
+
+fn stuck_warning(id: &VolumeId, reason: &str) -> Warning {
+    Warning::new(Alarm::VolumeStuck, id, format!(": {id}: {reason}")).in_project(&id.project)
+}
+
+pub(crate) fn warnings_of(volume: &Volume) -> Vec<Warning> {
+    let (id, Volume { node, size, .. }) = (volume.id(), volume);
+    let warning =
+        |alarm, detail| Warning::new(alarm, &id, format!(": {id} {detail}")).in_project(&id.project);
+    let trouble = alarm(volume.percent(), volume.damaged).map(|alarm| match volume.percent() {
+        Some(percent) if !volume.damaged => warning(alarm, format!("has used {percent} % of {size}")),
+        _ => warning(alarm, format!("on {node}")),
+    });
+    let aside =
+        |path| warning(Alarm::VolumeSetAside, format!("began empty; the other data is at {node}:{path}"));
+    let waits = volume.cloud.clone().and_then(|cloud| cloud.waits_for.zip(cloud.trouble));
+    let waits = waits.map(|(step, trouble)| warning(Alarm::VolumeWaits, format!("for {step}: {trouble}")));
+    let stuck = volume.stuck.as_ref().map(|reason| stuck_warning(&id, reason));
+    trouble.into_iter().chain(waits).chain(stuck).chain(volume.set_aside.iter().map(aside)).collect()
+}
+
+pub(crate) fn describe(view: &View<'_>, id: &VolumeId) -> Option<Volume> {
+    let cluster = view.cluster;
+    let volume = cluster.volumes.get(id)?;
+    let users: BTreeSet<_> = cluster.volume_users(id).map(|(alloc, _)| alloc.workload.name.clone()).collect();
+    let mut users = users.into_iter();
+    let state_failed = cluster.backup_store.as_ref().is_some_and(|store| {
+        store.state_backups.failure.is_some() || store.status.saved.image_failure.is_some()
+    });
+    let backup = Some(backup_status(&volume.backups, scheduled(cluster, id, volume)));
+    Some(Volume {
+        project: id.project.clone(),
+        name: id.name.clone(),
+        node: volume.node_name.clone(),
+        node_removed: !cluster.nodes.contains_key(&volume.node),
+        size: volume.size.unwrap_or_default(),
+        used: None,
+        free: None,
+        used_by: users.next().or_else(|| cluster.volume_holder(id).map(|workload| workload.name)),
+        shared_with: users.collect(),
+        created_at: volume.created_at,
+        deleted: volume.is_deleted,
+        damaged: false,
+        set_aside: vec![],
+        moving_to: cluster
+            .transfer_of(id)
+            .filter(|it| it.from().is_some())
+            .map(|it| it.to)
+            .or(volume.next_node().filter(|_| !volume.is_deleted))
+            .and_then(|to| node_name(cluster, to)),
+        cloud: cloud_volume(view, id),
+        stays_because: None,
+        stuck: None,
+        backup: backup
+            .filter(|it| *it != BackupStatus::default())
+            .map(|it| BackupStatus { state_failed, ..it }),
+    })
+}
+
+pub(crate) fn node_name(cluster: &Cluster, node: NodeId) -> Option<NodeName> {
+    cluster.nodes.get(&node).map(|node| node.facts.name.clone())
+}
+
+#[cfg(test)]
+mod tests {
+    use mill_model::{Bytes, Timestamp};
+
+    use super::*;
+
+    #[test]
+    fn warnings_name_the_volume_and_its_trouble() {
+        let volume = r#"{"project": "shop", "name": "data", "node": "node-1", "size": 1073741824, "created_at": "TIME"}"#;
+        let volume: Volume =
+            serde_json::from_str(&volume.replace("\"TIME\"", &serde_json::to_string(&Timestamp(0)).unwrap()))
+                .unwrap();
+        let filled =
+            |used| Volume { used: Some(Bytes(used)), free: Some(Bytes(100 - used)), ..volume.clone() };
+        let hurt = Volume { damaged: true, set_aside: vec!["/v/data.aside-1".into()], ..filled(99) };
+        let all: Vec<String> = [filled(84), filled(85), filled(95), hurt]
+            .iter()
+            .flat_map(warnings_of)
+            .map(|it| it.to_string())
+            .collect();
+        assert_eq!(
+            all,
+            [
+                "a volume is nearly full: shop/data has used 85 % of 1G",
+                "a volume is nearly full, and its writes are about to fail: shop/data has used 95 % of 1G",
+                "a volume is damaged: shop/data on node-1",
+                "foreign data had a volume's name: shop/data began empty; the other data is at node-1:/v/data.aside-1",
+            ]
+        );
+    }
+}
