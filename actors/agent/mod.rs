@@ -207,6 +207,7 @@ impl<D: Drivers> Actor for Agent<D> {
             "term": self.node.term(),
             "allocs": self.node.statuses().count(),
             "running": self.node.statuses().filter(|status| status.phase.may_run()).count(),
+            "summary": format!("port pool: {} in use", self.node.ports_held()),
             "ports_held": self.node.ports_held(),
             "fetches": self.errands.len(),
             "session": self.leader.is_some(),

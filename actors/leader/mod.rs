@@ -162,6 +162,7 @@ where
 
     fn observe(&self) -> serde_json::Value {
         json!({
+            "summary": format!("scheduler: {} decisions, {} commands refused", self.decided, self.refused),
             "term": self.args.term,
             "decided": self.decided,
             "refused": self.refused,

@@ -16,7 +16,7 @@ use super::ui::{Align, Colour, Table, Terminal, Ui, age, micros};
 /// Show the live actor trees of a node
 ///
 /// Lists the actors of the daemon and the data plane with their state, queued messages, messages per second, p99
-/// latency, restarts and last error. On a terminal, opens the actors page of `mill console`.
+/// latency, restarts, activity and last error. On a terminal, opens the actors page of `mill console`.
 #[derive(Debug, Args)]
 #[command(args_conflicts_with_subcommands = true)]
 pub(crate) struct ActorsArgs {
@@ -133,6 +133,7 @@ pub(super) fn render(actors: &Actors, observed: bool, terminal: &Terminal) -> St
         ("RATE", Align::Right),
         ("P99", Align::Right),
         ("RESTARTS", Align::Right),
+        ("ACTIVITY", Align::Left),
         ("LAST ERROR", Align::Left),
         ("OBSERVED", Align::Left),
     ]);
@@ -174,6 +175,7 @@ fn write_actor(table: &mut Table, actor: &Actor, branch: &Branch, observed: bool
         .cell(format!("{:.1}/s", actor.rate))
         .cell(if actor.handled == 0 { "-".to_owned() } else { micros(actor.p99_us) })
         .cell(actor.restarts.to_string())
+        .cell(actor.observed["summary"].as_str().unwrap_or_default())
         .cell(error.unwrap_or_default())
         .cell(told);
     let last = actor.children.len().saturating_sub(1);

@@ -265,7 +265,8 @@ async fn empty(
             }
             Ok((_, left, volumes)) => {
                 let moving = volumes.iter().filter_map(|it| {
-                    Some(format!("the volume {} (moves to {})", it.id(), it.moving_to.as_ref()?))
+                    let trouble = it.stuck.as_ref().map(|reason| format!("; {reason}")).unwrap_or_default();
+                    Some(format!("the volume {} (moves to {}{trouble})", it.id(), it.moving_to.as_ref()?))
                 });
                 let names =
                     list(&left.iter().map(|alloc| alloc.id.to_string()).chain(moving).collect::<Vec<_>>());
