@@ -6,7 +6,7 @@ use mill_fsm::backup::SavedBackup;
 use mill_model::{AllocId, Bytes, ContainerName, Timestamp, VolumeId};
 use mill_volume::{BackupOperation, ErrorKind, Reply};
 
-use super::{Progress, Running};
+use super::{Progress, RunningOperation};
 use crate::daemon::ops::Key;
 use crate::environment::storage::{Content, Stamp};
 use crate::environment::{Name, Runtime};
@@ -37,7 +37,7 @@ impl Backup {
 impl World {
     pub(super) fn back_up(
         &mut self,
-        running: &mut Running,
+        running: &mut RunningOperation,
         operation: BackupOperation,
     ) -> SimResult<Progress> {
         let mut backup = std::mem::take(&mut self.resources(&running.worker)?.backup);
@@ -106,7 +106,11 @@ impl World {
         Progress::reply(Reply::Mounted(backup.mounts.keys().cloned().collect()))
     }
 
-    fn read_volumes(&mut self, running: &mut Running, backup: &Backup) -> Result<Vec<Content>, Progress> {
+    fn read_volumes(
+        &mut self,
+        running: &mut RunningOperation,
+        backup: &Backup,
+    ) -> Result<Vec<Content>, Progress> {
         let now: Option<Vec<Content>> =
             backup.mounts.iter().map(|(id, (stamp, _))| self.files(id)?.content(*stamp)).collect();
         self.read_slowly(

@@ -29,7 +29,7 @@ pub(crate) struct VolumeActors {
     machines: BTreeMap<VolumeId, VolumeStateMachine>,
     provider: Option<ProviderStateMachine>,
     /// The running operations, by their number.
-    running: BTreeMap<u64, Running>,
+    running: BTreeMap<u64, RunningOperation>,
     resources: BTreeMap<Worker, Resources>,
 }
 
@@ -41,7 +41,7 @@ enum Worker {
 }
 
 #[derive(Clone)]
-struct Running {
+struct RunningOperation {
     worker: Worker,
     operation: Operation,
     begun_at: Duration,
@@ -211,7 +211,8 @@ impl World {
                     let worker = worker_of(activity);
                     note!(self, "{worker:?} runs {operation:?}");
                     let committed = self.truth.as_ref().map(|(index, _)| *index);
-                    let running = Running { worker, operation, begun_at: self.up(), committed, read: None };
+                    let running =
+                        RunningOperation { worker, operation, begun_at: self.up(), committed, read: None };
                     let number = self.number();
                     self.daemon()?.volumes.running.insert(number, running);
                     self.continue_operation(number)?;
@@ -257,7 +258,7 @@ impl World {
         self.judge_data()
     }
 
-    fn catch_up(&mut self, running: &Running) -> SimResult<Progress> {
+    fn catch_up(&mut self, running: &RunningOperation) -> SimResult<Progress> {
         let is_late = self.up() >= running.begun_at + self.timings.write_deadline;
         let raft = &self.daemon()?.raft;
         let has_all =
@@ -300,7 +301,11 @@ impl World {
     }
 
     /// Lets an operation read for a while. Then it returns the data, which is torn if it was written meanwhile.
-    fn read_slowly(&mut self, running: &mut Running, now: Vec<Content>) -> Result<Vec<Content>, Progress> {
+    fn read_slowly(
+        &mut self,
+        running: &mut RunningOperation,
+        now: Vec<Content>,
+    ) -> Result<Vec<Content>, Progress> {
         let Some(before) = &running.read else {
             running.read = Some(now);
             let longest = if self.dice.percent(20) { 3000 } else { 400 };

@@ -4,7 +4,7 @@ use mill_model::volume::NewCopy;
 use mill_model::{Bytes, NodeId, TransferId, VolumeId};
 use mill_volume::{ErrorKind, Reply, TransferOperation};
 
-use super::{Progress, Running, VolumeMessage, Worker};
+use super::{Progress, RunningOperation, VolumeMessage, Worker};
 use crate::environment::storage::{Content, Stamp};
 use crate::world::data::SkippedStep;
 use crate::world::{SimResult, World};
@@ -29,7 +29,7 @@ enum LinkState {
 impl World {
     pub(super) fn receive(
         &mut self,
-        running: &mut Running,
+        running: &mut RunningOperation,
         id: TransferId,
         operation: TransferOperation,
     ) -> SimResult<Progress> {
@@ -90,7 +90,12 @@ impl World {
         Ok(Progress::reply(Reply::Done))
     }
 
-    fn fetch_changes(&mut self, running: &mut Running, id: TransferId, is_last: bool) -> SimResult<Progress> {
+    fn fetch_changes(
+        &mut self,
+        running: &mut RunningOperation,
+        id: TransferId,
+        is_last: bool,
+    ) -> SimResult<Progress> {
         if is_last && self.volumes.skipped == Some(SkippedStep::LastPass) {
             return Ok(Progress::reply(Reply::Copied(Bytes(1))));
         }
@@ -135,7 +140,13 @@ impl World {
         self.wires.cut_since(self.here.id, node).is_none().then_some(machine.life)
     }
 
-    fn restore(&mut self, running: &mut Running, id: &VolumeId, backup: &str, copy: NewCopy) -> Progress {
+    fn restore(
+        &mut self,
+        running: &mut RunningOperation,
+        id: &VolumeId,
+        backup: &str,
+        copy: NewCopy,
+    ) -> Progress {
         let saved = self.volumes.backups.get(backup).and_then(|backup| backup.volumes.get(id));
         let is_first = running.read.is_none();
         let read = self.read_slowly(running, saved.into_iter().copied().collect());
