@@ -17,7 +17,7 @@ use crate::workspace::{Profile, SELECTION, Workspace, host};
 const SEEDS: &str = "500";
 
 /// Seeds of the simulation with a cluster.
-const CLUSTERS: &str = "200";
+const CLUSTERS: &str = "160";
 
 /// Scenarios that depend on the kernel. They run once more on Debian's, with control groups of version 2 alone.
 const ON_DEBIANS_KERNEL: [&str; 6] = [

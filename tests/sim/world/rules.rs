@@ -9,7 +9,7 @@ use mill_consensus::Payload;
 use mill_fsm::command::NewAlloc;
 use mill_fsm::{Alloc, Cluster, Command, Runnable, StepState, Target};
 use mill_model::spec::{Update, UpdateOrder};
-use mill_model::{AllocId, Phase, Workload};
+use mill_model::{AllocId, Failure, Phase, Workload};
 
 use super::{SimResult, World, broken};
 use crate::environment::{Container, Name};
@@ -49,7 +49,7 @@ impl World {
                 let late = status.last_end.as_ref().and_then(|end| end.failure.as_ref());
                 self.tally.spawned += u64::from(before.is_none() && alloc.deploy == mill_fsm::NO_DEPLOY);
                 self.tally.killed += u64::from(ends && alloc.stop == Some(mill_fsm::StopReason::Killed));
-                self.tally.timed_out += u64::from(ends && late == Some(&mill_model::Failure::TimedOut));
+                self.tally.timed_out += u64::from(ends && late == Some(&Failure::TimedOut));
             }
             let Some((incarnation, was_over)) = before else { continue };
             if status.incarnation < incarnation || (was_over && !over) {
@@ -83,6 +83,16 @@ impl World {
             return Ok(());
         }
         match cluster.allocs.get(&name.0).filter(|alloc| !alloc.is_live()) {
+            // The leader has ended it while its node was away. The node stops it when it learns that.
+            Some(alloc)
+                if alloc
+                    .status
+                    .last_end
+                    .as_ref()
+                    .is_some_and(|end| end.failure == Some(Failure::NodeDown)) =>
+            {
+                Ok(())
+            }
             Some(alloc) => {
                 broken(format!("{} is {} and {}.{} starts", name.0, alloc.status.phase, name.0, name.1))
             }
