@@ -114,11 +114,13 @@ impl Backend {
             }
         }
         self.cache.remove(kind, id);
-        self.note(Damage::Corrupt { path });
-        if kind == FileType::Pack {
-            // A restore may have no right to write.
-            let _ = self.files.write(&marker(id), Bytes::new());
-        }
+        // A restore may have no right to write, and can still use other packs.
+        let marked =
+            if kind == FileType::Pack { self.files.write(&marker(id), Bytes::new()) } else { Ok(()) };
+        self.note(match marked {
+            Ok(()) => Damage::Corrupt { path },
+            Err(error) => Damage::Unmarked { path, reason: error.to_string() },
+        });
         Ok(None)
     }
 

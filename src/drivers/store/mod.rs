@@ -132,6 +132,8 @@ pub enum Damage {
     Missing { path: String },
     #[error("{path} is damaged")]
     Corrupt { path: String },
+    #[error("{path} is damaged, and new backups will still rely on it, because it can't be marked: {reason}")]
+    Unmarked { path: String, reason: String },
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Error, Serialize, Deserialize)]

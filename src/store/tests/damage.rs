@@ -56,6 +56,19 @@ fn next_backup_sends_the_data_of_a_lost_or_damaged_pack_again() {
 }
 
 #[test]
+fn verification_says_if_a_damaged_pack_cannot_be_marked() {
+    let (scene, store) = Scene::in_directory();
+    let saved = scene.save(None);
+    for pack in files_in(&store, "data") {
+        flip_a_bit(&pack);
+        // A directory in the marker's place makes its write fail, also for root.
+        std::fs::create_dir_all(store.path().join("damaged").join(pack.file_name().unwrap())).unwrap();
+    }
+    let error = scene.verify(&saved).err().unwrap().to_string();
+    assert!(error.contains("new backups will still rely on it"), "{error}");
+}
+
+#[test]
 fn lost_or_damaged_index_is_rebuilt_from_the_packs() {
     let (scene, store) = Scene::in_directory();
     let saved = scene.save(None);
