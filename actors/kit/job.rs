@@ -197,9 +197,9 @@ mod tests {
     use crate::kit::ActorTree;
 
     /// Returns these results, the last one first, and reports the time of each run.
-    struct Scripted(Vec<JobResult>, mpsc::UnboundedSender<Instant>);
+    struct ScriptedJob(Vec<JobResult>, mpsc::UnboundedSender<Instant>);
 
-    impl Job for Scripted {
+    impl Job for ScriptedJob {
         type Work = JobResult;
 
         async fn next(&mut self) -> JobResult {
@@ -223,18 +223,20 @@ mod tests {
             let slow = failure().retry_after(Duration::from_secs(60));
             let saved = || Ok("saved".to_owned());
             let results = [Err(failure()), Err(failure()), Err(slow), saved(), Err(failure()), saved()];
-            Scripted(results.into_iter().rev().collect(), runs.clone())
+            ScriptedJob(results.into_iter().rev().collect(), runs.clone())
         };
         let timings = Arc::new(Timings::default());
-        let tree = ActorTree::start::<JobActor<Scripted>>("job", Arc::new(script), timings).await.unwrap();
+        let tree = ActorTree::start::<JobActor<ScriptedJob>>("job", Arc::new(script), timings).await.unwrap();
         let mut previous = times.recv().await.unwrap();
         for expected in [1, 2, 60, 0, 1] {
             let now = times.recv().await.unwrap();
             assert_eq!(now.duration_since(previous).as_secs(), expected);
             previous = now;
         }
-        tokio::time::sleep(Duration::from_secs(1)).await;
-        let shown = tree.introspect().tree().await;
+        let mut shown = tree.introspect().tree().await;
+        while shown.observed["runs"] != 6 {
+            shown = tree.introspect().tree().await;
+        }
         assert_eq!(shown.observed["summary"], "saved");
         assert_eq!(shown.last_error.unwrap().text, "the store is away");
         assert_eq!(shown.restarts, 0);
