@@ -7,7 +7,7 @@ use mill_alloc::Assignment;
 use mill_drivers::containers::{Mount, MountOwner};
 use mill_drivers::node_drivers::Drivers;
 use mill_drivers::seal::Seal as _;
-use mill_drivers::volumes::{EphemeralVolumes, MountedVolume, VolumeError, Volumes as _};
+use mill_drivers::volumes::{EphemeralVolumes, MountedVolume, VolumeError, Volumes as _, WriterStart};
 use mill_model::spec::{VolumeKind, VolumeMount};
 use mill_model::volume::file_server;
 use mill_model::{Timings, VolumeId};
@@ -43,7 +43,7 @@ pub(super) async fn mounts<D: Drivers>(
     drivers: &D,
     assignment: &Assignment,
     timings: &Timings,
-) -> Result<(Vec<Mount>, Vec<MountedVolume>), LaunchError> {
+) -> Result<(Vec<Mount>, Vec<(MountedVolume, Option<WriterStart>)>), LaunchError> {
     let container = &assignment.container;
     let mut mounts =
         temporary_volumes(drivers, assignment.layer_owner(), container, assignment.is_task()).await?;
@@ -59,11 +59,12 @@ pub(super) async fn mounts<D: Drivers>(
             VolumeKind::Persistent { size } => {
                 let id = VolumeId::new(&assignment.workload.project, &volume.name);
                 let stamp = assignment.stamps.get(&volume.name).copied();
+                let start = (!volume.read_only).then(|| drivers.volumes().begin_writer_start(&id));
                 let mounted = match volume.cloud {
                     true => drivers.volumes().mount_on_disk(&id, stamp).await,
                     false => drivers.volumes().mount(&id, stamp, *size).await,
                 };
-                persistent.push_mut(mounted.map_err(failed)?).path.clone()
+                persistent.push_mut((mounted.map_err(failed)?, start)).0.path.clone()
             }
             VolumeKind::Nfs { source } => {
                 // The runtime would wait for a server that is away, even if it is mounted already.

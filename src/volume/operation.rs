@@ -136,7 +136,7 @@ pub enum Reply {
     Copied(Bytes),
     Backups(BTreeMap<VolumeId, String>),
     Mounted(BTreeSet<VolumeId>),
-    /// The containers that were started with the volumes so far. `None` while one is being started.
+    /// The writers that were started with the volumes so far. `None` while one is being started.
     Starts(Option<u64>),
     Containers(Vec<ContainerName>),
     Saved(BTreeMap<VolumeId, SavedBackup>),

@@ -8,6 +8,7 @@ use mill_api::secrets::Value;
 use mill_api::transfers::{BEGIN, REPLACED, REVERT, RevertRequest, TransferKind, TransferRequest};
 use mill_api::{Api, volumes};
 use mill_drivers::containers::{ExecOutcome, Script};
+use mill_drivers::volumes::Volumes as _;
 use mill_model::VolumeId;
 use tempfile::TempDir;
 
@@ -122,4 +123,15 @@ async fn volumes_of_a_service_are_saved_with_the_state_and_expired_restored_and_
     let to = api.call(REPLACED, &id(), &()).await.unwrap()[0].id;
     ended(&api, &api.call(REVERT, &id(), &RevertRequest { to }).await.unwrap()).await;
     have("unsaved").await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_the_start_of_a_writer_can_disturb_a_backup() {
+    let cluster = TestCluster::with_cluster(1, 50).await;
+    let machine = &cluster.machines[0];
+    let config = r#"project "shop"
+        service "db" { image "db:1"; volume "data" path="/data" read-only=#true; volume "wal" path="/wal"; }"#;
+    machine.end_of(machine.begin(config).await.id).await;
+    let starts = [id(), "shop/wal".parse().unwrap()].map(|id| machine.fakes.volumes.writer_starts(&id));
+    assert_eq!(starts, [Some(0), Some(1)]);
 }

@@ -107,8 +107,7 @@ impl<O: NodeDrivers> Backup<O> {
             BackupOperation::CreateCopies => self.create_copies(node).await?,
             BackupOperation::Pass { is_last } => self.pass(node, is_last).await?,
             BackupOperation::CountStarts => {
-                let starts =
-                    self.mounts.keys().map(|id| node.outside.drivers().volumes().container_starts(id));
+                let starts = self.mounts.keys().map(|id| node.outside.drivers().volumes().writer_starts(id));
                 return Ok(Reply::Starts(starts.sum()));
             }
             BackupOperation::ListRunning(allocs) => {

@@ -8,7 +8,7 @@ use mill_model::names::VolumeName;
 use mill_model::{AllocId, Bytes, Timestamp, VolumeId};
 use tempfile::TempDir;
 
-use super::starts::StartCounter;
+use super::starts::{StartCounter, WriterStart};
 use super::{
     Disk, EphemeralVolumes, LAYER, MountedVolume, NewCopy, ReplacedCopy, SnapshotDirectory, VolumeError,
     VolumeStatus, Volumes, system,
@@ -165,18 +165,6 @@ impl FakeVolumes {
         *self.unremovable.lock().unwrap_or_else(PoisonError::into_inner) = id;
     }
 
-    fn put_in_place(
-        &self,
-        id: &VolumeId,
-        stamp: Option<Timestamp>,
-        size: Option<Bytes>,
-    ) -> Result<MountedVolume, VolumeError> {
-        let path = self.directory(id, stamp, size)?;
-        self.copies().entry((id.clone(), stamp)).and_modify(|copy| copy.was_mounted = true);
-        self.replaced_copies().retain(|_, directory| directory.path() != path);
-        Ok(MountedVolume { path, _start: Arc::default(), _container_start: None })
-    }
-
     fn starts(&self) -> MutexGuard<'_, BTreeMap<VolumeId, StartCounter>> {
         self.starts.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -221,8 +209,10 @@ impl Volumes for FakeVolumes {
         stamp: Option<Timestamp>,
         size: Option<Bytes>,
     ) -> Result<MountedVolume, VolumeError> {
-        let start = self.starts().entry(id.clone()).or_default().begin();
-        Ok(self.put_in_place(id, stamp, size)?.for_container(start))
+        let path = self.directory(id, stamp, size)?;
+        self.copies().entry((id.clone(), stamp)).and_modify(|copy| copy.was_mounted = true);
+        self.replaced_copies().retain(|_, directory| directory.path() != path);
+        Ok(MountedVolume { path, _start: Arc::default() })
     }
 
     async fn mount_disk(
@@ -264,10 +254,14 @@ impl Volumes for FakeVolumes {
     }
 
     async fn open(&self, id: &VolumeId, stamp: Option<Timestamp>) -> Result<MountedVolume, VolumeError> {
-        if self.has(id, stamp).await? { self.put_in_place(id, stamp, None) } else { Err(VolumeError::NoData) }
+        if self.has(id, stamp).await? { self.mount(id, stamp, None).await } else { Err(VolumeError::NoData) }
     }
 
-    fn container_starts(&self, id: &VolumeId) -> Option<u64> {
+    fn begin_writer_start(&self, id: &VolumeId) -> WriterStart {
+        self.starts().entry(id.clone()).or_default().begin()
+    }
+
+    fn writer_starts(&self, id: &VolumeId) -> Option<u64> {
         self.starts().entry(id.clone()).or_default().settled()
     }
 

@@ -23,6 +23,7 @@ pub use loopback::LoopScratch;
 pub use mill_model::volume::{Disk, NewCopy};
 pub use persistent::LocalVolumes;
 pub use replaced::{REPLACED_KEPT_FOR, ReplacedCopy};
+pub use starts::WriterStart;
 
 mod copies;
 mod disk;
@@ -133,9 +134,11 @@ pub trait Volumes: Clone + Send + Sync + 'static {
         stamp: Option<Timestamp>,
     ) -> impl Future<Output = Result<MountedVolume, VolumeError>> + Send;
 
-    /// Returns the number of calls of [`Self::mount`] and [`Self::mount_on_disk`], each of which starts a container. `None` while a
-    /// caller keeps the result of one.
-    fn container_starts(&self, volume: &VolumeId) -> Option<u64>;
+    /// Counts the start of a container that may write to a volume. The caller keeps the result until the container runs.
+    fn begin_writer_start(&self, volume: &VolumeId) -> WriterStart;
+
+    /// Returns the number of those starts so far. `None` during one.
+    fn writer_starts(&self, volume: &VolumeId) -> Option<u64>;
 
     /// Mounts a volume to read it. Unlike [`Self::mount`] it creates nothing and sets nothing aside.
     fn open(
@@ -227,13 +230,6 @@ pub trait Volumes: Clone + Send + Sync + 'static {
 pub struct MountedVolume {
     pub path: PathBuf,
     _start: Arc<()>,
-    _container_start: Option<Arc<()>>,
-}
-
-impl MountedVolume {
-    fn for_container(self, start: Arc<()>) -> Self {
-        Self { _container_start: Some(start), ..self }
-    }
 }
 
 /// A persistent volume as its node finds it.

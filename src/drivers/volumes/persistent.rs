@@ -20,7 +20,7 @@ use tracing::warn;
 
 use super::disk::{self, DiskPoint};
 use super::image::{Image, sync_parent};
-use super::starts::StartCounter;
+use super::starts::{StartCounter, WriterStart};
 use super::{
     Disk, MountedVolume, NewCopy, ReplacedCopy, SnapshotDirectory, VolumeError, VolumeStatus, Volumes,
     copies, replaced, stamp, system,
@@ -46,7 +46,7 @@ struct LocalVolume {
     turn: tokio::sync::Mutex<()>,
     /// Cloned for each container that is being started with it.
     starts: Arc<()>,
-    container_starts: StartCounter,
+    writer_starts: StartCounter,
     /// True once the snapshots of an earlier daemon are removed. Each backup opens its volume before it takes one.
     is_swept: AtomicBool,
     used: Measurement<Option<Bytes>>,
@@ -97,10 +97,7 @@ impl Volumes for LocalVolumes {
         size: Option<Bytes>,
     ) -> Result<MountedVolume, VolumeError> {
         let volume = self.volume(id);
-        let start = volume.container_starts.begin();
-        let mounted =
-            self.detached(async move { volume.mount(&volume.turn.lock().await, stamp, size).await }).await?;
-        Ok(mounted.for_container(start))
+        self.detached(async move { volume.mount(&volume.turn.lock().await, stamp, size).await }).await
     }
 
     async fn mount_disk(&self, id: &VolumeId, disk: Disk) -> Result<(), VolumeError> {
@@ -144,18 +141,21 @@ impl Volumes for LocalVolumes {
         stamp: Option<Timestamp>,
     ) -> Result<MountedVolume, VolumeError> {
         let (volume, all, id) = (self.volume(id), self.clone(), id.clone());
-        let start = volume.container_starts.begin();
         let mount = async move {
             let turn = volume.turn.lock().await;
             let disk = all.devices().get(&id).cloned().flatten().ok_or(VolumeError::NotMounted)?;
             DiskPoint::beside(&volume.point).mount(&disk, true, volume.is_awaited()).await?;
             volume.mount(&turn, stamp, None).await
         };
-        Ok(self.detached(mount).await?.for_container(start))
+        self.detached(mount).await
     }
 
-    fn container_starts(&self, id: &VolumeId) -> Option<u64> {
-        self.volume(id).container_starts.settled()
+    fn begin_writer_start(&self, id: &VolumeId) -> WriterStart {
+        self.volume(id).writer_starts.begin()
+    }
+
+    fn writer_starts(&self, id: &VolumeId) -> Option<u64> {
+        self.volume(id).writer_starts.settled()
     }
 
     async fn open(&self, id: &VolumeId, stamp: Option<Timestamp>) -> Result<MountedVolume, VolumeError> {
@@ -404,7 +404,7 @@ impl LocalVolume {
         if image.exists()? {
             image.mount(size, self.is_awaited(), &self.timings).await?;
         }
-        Ok(MountedVolume { path: point, _start: Arc::clone(&self.starts), _container_start: None })
+        Ok(MountedVolume { path: point, _start: Arc::clone(&self.starts) })
     }
 
     /// Lets a new copy have the reserved space that the present data doesn't use. [`Volumes::keep_room`] reserves it again if the

@@ -1,4 +1,4 @@
-//! Counts the containers that are started with a volume. A backup learns from it whether one has started while it read the files.
+//! Counts the containers that are started with a writable mount of a volume. A backup learns from it whether one has started while it read the files.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -10,10 +10,15 @@ pub(super) struct StartCounter {
     pending: Arc<()>,
 }
 
+/// A start that lasts until this value is dropped.
+#[derive(Debug)]
+pub struct WriterStart {
+    _pending: Arc<()>,
+}
+
 impl StartCounter {
-    /// Counts a start, which lasts until the returned value is dropped.
-    pub(super) fn begin(&self) -> Arc<()> {
-        let start = Arc::clone(&self.pending);
+    pub(super) fn begin(&self) -> WriterStart {
+        let start = WriterStart { _pending: Arc::clone(&self.pending) };
         self.count.fetch_add(1, Ordering::SeqCst);
         start
     }

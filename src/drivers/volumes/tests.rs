@@ -81,17 +81,15 @@ impl Drop for Disk {
     }
 }
 
-#[tokio::test]
-async fn starts_of_containers_are_counted_and_reads_are_not() {
+#[test]
+fn start_of_a_writer_counts_once_it_is_over() {
     let directory = tempfile::tempdir().unwrap();
     let volumes = LocalVolumes::new(directory.path().join("volumes"), Arc::default());
     let id: VolumeId = "shop/data".parse().unwrap();
-    let stamp = Some(Timestamp(1));
-    let starting = volumes.mount(&id, stamp, None).await.unwrap();
-    assert_eq!(volumes.container_starts(&id), None);
-    drop(starting);
-    let _reading = volumes.open(&id, stamp).await.unwrap();
-    assert_eq!(volumes.container_starts(&id), Some(1));
+    let start = volumes.begin_writer_start(&id);
+    assert_eq!(volumes.writer_starts(&id), None);
+    drop(start);
+    assert_eq!(volumes.writer_starts(&id), Some(1));
 }
 
 #[tokio::test]

@@ -4,7 +4,7 @@
 //! their writers paused. A database opens such a copy as it does its files after a power loss.
 //!
 //! # Why
-//! The state doesn't show a container at once, and one may start and end between two listings. So the node counts the containers
+//! The state doesn't show a container at once, and one may start and end between two listings. So the node counts the writers
 //! that it starts with the volumes, and data counts only if that number hasn't changed while it was read.
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -88,7 +88,7 @@ impl World {
                 .is_some_and(|it| Some(it.epoch) > epoch);
             let Some(files) = self.files(&id).filter(|_| !is_fenced) else { return Ok(false) };
             files.mount(stamp);
-            *self.here.container_starts.entry(id).or_default() += 1;
+            *self.here.writer_starts.entry(id).or_default() += 1;
         }
         self.judge_data().map(|()| true)
     }

@@ -27,7 +27,7 @@ pub(crate) struct Machine {
     pub(crate) volumes: BTreeMap<VolumeId, VolumeFiles>,
     pub(crate) disk_mounts: BTreeMap<VolumeId, DiskMount>,
     /// The containers that were started with each volume.
-    pub(crate) container_starts: BTreeMap<VolumeId, u64>,
+    pub(crate) writer_starts: BTreeMap<VolumeId, u64>,
     /// True if it was another node before.
     pub(crate) has_rejoined: bool,
     pub(crate) runtime: Runtime,
@@ -55,7 +55,7 @@ impl Machine {
             space: Space::default(),
             volumes: BTreeMap::new(),
             disk_mounts: BTreeMap::new(),
-            container_starts: BTreeMap::new(),
+            writer_starts: BTreeMap::new(),
             has_rejoined: false,
             runtime: Runtime::default(),
             daemon: None,

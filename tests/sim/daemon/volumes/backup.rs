@@ -60,7 +60,7 @@ impl World {
                 Err(progress) => progress,
             },
             BackupOperation::CountStarts => {
-                Progress::reply(Reply::Starts(backup.mounts.keys().map(|id| self.container_starts(id)).sum()))
+                Progress::reply(Reply::Starts(backup.mounts.keys().map(|id| self.writer_starts(id)).sum()))
             }
             BackupOperation::ListRunning(allocs) => {
                 Progress::reply(Reply::Containers(self.list_running(&allocs)))
@@ -131,12 +131,12 @@ impl World {
         running
     }
 
-    fn container_starts(&self, id: &VolumeId) -> Option<u64> {
+    fn writer_starts(&self, id: &VolumeId) -> Option<u64> {
         let mut starting =
             self.here.daemon.as_ref()?.agent.actors.values().filter(|it| it.tasks.contains_key(&Key::Start));
         let is_pending =
             starting.any(|actor| self.bindings(actor.life.assignment()).iter().any(|it| it.id == *id));
-        (!is_pending).then(|| self.here.container_starts.get(id).copied().unwrap_or_default())
+        (!is_pending).then(|| self.here.writer_starts.get(id).copied().unwrap_or_default())
     }
 
     fn store_backup(&mut self, backup: &Backup, read: Vec<Content>) -> Reply {
