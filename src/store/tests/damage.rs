@@ -62,7 +62,7 @@ fn verification_says_if_a_damaged_pack_cannot_be_marked() {
     for pack in files_in(&store, "data") {
         flip_a_bit(&pack);
         // A directory in the marker's place makes its write fail, also for root.
-        std::fs::create_dir_all(store.path().join("damaged").join(pack.file_name().unwrap())).unwrap();
+        fs::create_dir_all(store.path().join("damaged").join(pack.file_name().unwrap())).unwrap();
     }
     let error = scene.verify(&saved).err().unwrap().to_string();
     assert!(error.contains("new backups will still rely on it"), "{error}");
