@@ -58,6 +58,8 @@ impl AcmeServer {
                 .args(args)
                 // Otherwise it sleeps for up to 15 s before it asks a host.
                 .env("PEBBLE_VA_NOSLEEP", "1")
+                // Otherwise it refuses valid nonces at random, and an order that fails waits longer than a scenario.
+                .env("PEBBLE_WFE_NONCEREJECT", "0")
                 .stdin(Stdio::null())
                 .stdout(log.try_clone().or_fail("a log")?)
                 .stderr(log)
