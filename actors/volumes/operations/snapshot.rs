@@ -35,8 +35,8 @@ impl LocalCopy {
         self = off_thread(move || self.original.begin_pass(now, is_last).map(|()| self)).await??;
         loop {
             let step = move || {
-                let batch = self.original.next_batch()?;
-                self.mirror.apply(&batch.changes).map(|progress| (self, progress.ends_pass))
+                let progress = self.original.copy_batch(&mut self.mirror)?;
+                Ok::<_, io::Error>((self, progress.ends_pass))
             };
             match off_thread(step).await?? {
                 (done, true) => return Ok(done),

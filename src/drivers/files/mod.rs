@@ -16,6 +16,12 @@ mod named_locks;
 /// Permission bits of a directory with users' data.
 const PRIVATE_DIRECTORY: u32 = 0o700;
 
+/// Returns true if files in this directory can share blocks, as on XFS and Btrfs.
+pub(crate) fn has_reflinks(directory: &Path) -> bool {
+    let empty = || tempfile::tempfile_in(directory).ok();
+    empty().zip(empty()).is_some_and(|(clone, source)| rustix::fs::ioctl_ficlone(clone, source).is_ok())
+}
+
 /// Writes a file for its owner alone: a crash, of the machine too, leaves the old one or the new one. One at a time for
 /// each path: what is written lies beside it meanwhile, under the extension `new`.
 pub(crate) fn replace(path: &Path, parts: &[&[u8]]) -> io::Result<()> {

@@ -2,11 +2,13 @@
 
 use std::fs;
 use std::os::unix::fs::{FileExt as _, MetadataExt as _, PermissionsExt as _, lchown, symlink};
+use std::process::Command;
 use std::time::{Duration, SystemTime};
 
 use mill_model::limits::MIRROR_BLOCK_BYTES;
 use mill_model::{SplitMix64, Timestamp};
 use rustix::fs::{CWD, FileType, XattrFlags};
+use rustix::mount::UnmountFlags;
 use tempfile::TempDir;
 
 use super::archive::{read_archive, write_archive};
@@ -85,6 +87,59 @@ fn resume(from: &TempDir, to: &TempDir) -> (Original, Mirror) {
     while !copy.next_batch().unwrap().ends_pass {}
     copy.into_inventory().iter().for_each(|part| original.learn(part).unwrap());
     (original, Mirror::new(to.path(), None).unwrap())
+}
+
+/// A mounted XFS, which has reflinks.
+struct Xfs(TempDir);
+
+impl Xfs {
+    fn mount() -> Self {
+        let [parent] = directories();
+        let (image, point) = (parent.path().join("image"), parent.path().join("mount"));
+        // This is the smallest size that mkfs.xfs accepts.
+        File::create(&image).unwrap().set_len(300 << 20).unwrap();
+        fs::create_dir(&point).unwrap();
+        assert!(Command::new("mkfs.xfs").arg("-q").arg(&image).status().unwrap().success());
+        assert!(Command::new("mount").arg("-oloop").args([image, point]).status().unwrap().success());
+        Self(parent)
+    }
+
+    fn directory(&self) -> TempDir {
+        tempfile::tempdir_in(self.0.path().join("mount")).unwrap()
+    }
+}
+
+impl Drop for Xfs {
+    fn drop(&mut self) {
+        let _ = rustix::mount::unmount(self.0.path().join("mount"), UnmountFlags::DETACH);
+    }
+}
+
+#[test]
+fn local_copy_is_equal_and_copies_no_bytes_where_it_can_clone() {
+    let xfs = Xfs::mount();
+    for seed in 0..4 {
+        let [plain] = directories();
+        for (from, can_clone) in [(xfs.directory(), true), (plain, false)] {
+            let to = xfs.directory();
+            let mut random = SplitMix64(seed);
+            let (mut original, mut mirror) = resume(&from, &to);
+            let mut bytes = 0;
+            for round in 0..8 {
+                (0..30).for_each(|_| change(from.path(), &mut random));
+                original.begin_pass(Timestamp(0), true).unwrap();
+                loop {
+                    let progress = original.copy_batch(&mut mirror).unwrap();
+                    bytes += progress.bytes;
+                    if progress.ends_pass {
+                        break;
+                    }
+                }
+                assert_equal(&from, &to, &format!("seed {seed}, round {round}"));
+            }
+            assert_eq!(bytes == 0, can_clone, "seed {seed}");
+        }
+    }
 }
 
 #[test]
@@ -186,7 +241,7 @@ fn archive_of_gnu_tar_keeps_its_acls_and_exact_times() {
     let acl = [2_u32.to_le_bytes().to_vec(), entries.concat()].concat();
     rustix::fs::setxattr(&file, "system.posix_acl_access", &acl, XattrFlags::empty()).unwrap();
     for options in [&["--acls"][..], &["--xattrs", "--xattrs-include=*"]] {
-        let mut tar = std::process::Command::new("tar");
+        let mut tar = Command::new("tar");
         let archive = tar.args(options).arg("-C").arg(from.path()).args(["-c", "."]).output().unwrap().stdout;
         let [to] = directories();
         let mut writer = TreeWriter::new(File::open(&to).unwrap(), Ownership::Exact);
@@ -208,7 +263,7 @@ fn gnu_tar_and_busybox_list_an_archive_with_pax_headers() {
     let archive = to.path().join("archive");
     write_archive(walk(&from), &mut File::create(&archive).unwrap()).unwrap();
     for command in [&["tar"][..], &["busybox", "tar"]] {
-        let mut tar = std::process::Command::new(command[0]);
+        let mut tar = Command::new(command[0]);
         let listed = tar.args(&command[1..]).arg("-tf").arg(&archive).output().unwrap();
         assert!(listed.status.success() && listed.stdout.ends_with(b"\nfile\n"), "{listed:?}");
     }

@@ -15,6 +15,7 @@ use rustix::fs::{AtFlags, FileType, Gid, Mode, OFlags, Timespec, Timestamps, Uid
 use rustix::io::Errno;
 
 use super::{Attributes, Entry, Kind, at, attribute_names, is_own_attribute, open, path_of};
+use crate::files::has_reflinks;
 use crate::host;
 
 /// The smallest hole of common file systems.
@@ -44,6 +45,8 @@ pub struct TreeWriter {
     root: File,
     ownership: Ownership,
     keeps_root: bool,
+    /// True if the file system has reflinks. `None` until that is needed.
+    has_reflinks: Option<bool>,
     /// Bytes since the last look at the disk. `None` if the disk may be filled.
     unchecked: Option<usize>,
     /// The directory of the last entry, which is mostly that of the next.
@@ -60,6 +63,7 @@ impl TreeWriter {
             root,
             ownership,
             keeps_root: false,
+            has_reflinks: None,
             unchecked: None,
             parent: None,
             file: None,
@@ -140,6 +144,21 @@ impl TreeWriter {
             end += length;
         }
         Ok(())
+    }
+
+    /// Makes the last file share the blocks of `source` (ioctl_ficlone(2)). Returns false if that isn't possible. What
+    /// an earlier clone has put into the file is then gone.
+    pub fn clone_content(&mut self, source: &File) -> io::Result<bool> {
+        let may_clone = *self.has_reflinks.get_or_insert_with(|| has_reflinks(&path_of(&self.root)));
+        let Some((file, entry)) = self.file.as_ref().filter(|_| may_clone) else { return Ok(false) };
+        let Kind::File { size } = entry.kind else { return Ok(false) };
+        // The kernel doesn't shorten the file, and can't clone a partial block into the middle of it.
+        file.set_len(0).map_err(at(&entry.path))?;
+        if rustix::fs::ioctl_ficlone(file, source).is_ok() {
+            return Ok(true);
+        }
+        file.set_len(size).map_err(at(&entry.path))?;
+        Ok(false)
     }
 
     /// Writes the whole content of the file that was just created. Returns its length.

@@ -9,6 +9,7 @@
 //! An incoming copy takes the volume's place by three steps, each of which may be repeated: the old data leaves, the stamp is
 //! written, the copy is renamed. Each mount ends what a crash has left of them, so no container sees the steps.
 
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use mill_model::Timestamp;
@@ -111,10 +112,13 @@ pub(super) fn discard(point: &Path, stamp: Option<Timestamp>) -> Result<(), Volu
     ["incoming", "retired"].into_iter().try_for_each(|kind| remove_all(&beside(point, kind, stamp)))
 }
 
-/// Makes a directory beside `point` that has room for the files at `data`.
+/// Makes a directory beside `point` that has space for the files at `data`. Clones need none.
 pub(super) fn snapshot_directory(point: &Path, data: &Path) -> Result<SnapshotDirectory, VolumeError> {
     remove_snapshots(point)?;
-    let (project, used) = (point.parent().unwrap_or(point), files::tree_bytes(data));
+    let project = point.parent().unwrap_or(point);
+    let device = |path: &Path| path.metadata().ok().map(|metadata| metadata.dev());
+    let is_cloned = device(project) == device(data) && files::has_reflinks(project);
+    let used = if is_cloned { 0 } else { files::tree_bytes(data) };
     if let Some(room) =
         host::disk(project).map(|disk| reservable(disk.free, disk.size).0).filter(|room| *room < used)
     {

@@ -7,6 +7,7 @@
 //! - **A file is skipped by its inode and change time**, which no program can set. That time counts only if it was some
 //!   seconds old when the file was read: a write within the same tick of the kernel's clock leaves it as it is.
 //! - **A pass begins with `syncfs`.** A write through `mmap` changes the time only if it is the first to a clean page.
+//! - **A local copy clones files** where the file system has reflinks. A changed file is then neither read nor hashed.
 
 mod original;
 mod wire;
@@ -53,20 +54,26 @@ impl Mirror {
         let pb::MirrorChanges { changes, ends_pass } = pb::MirrorChanges::decode(changes)?;
         let mut bytes = 0;
         for change in changes {
-            match change.kind.ok_or_else(wire::unknown)? {
-                Change::Create(entry) => self.0.create(&wire::read_entry(entry)?)?,
-                Change::Update(entry) => self.0.update(&wire::read_entry(entry)?)?,
-                Change::Remove(path) => self.0.remove(&wire::read_path(path))?,
-                Change::Block(block) => {
-                    self.0.write(block.offset, &block.content, block.is_new)?;
-                    bytes += block.content.len() as u64;
-                }
-            }
+            bytes += self.apply_change(change.kind.ok_or_else(wire::unknown)?)?;
         }
         if ends_pass {
             self.0.finish()?;
         }
         Ok(Progress { bytes, ends_pass })
+    }
+
+    /// Returns the bytes of content that it has written.
+    fn apply_change(&mut self, change: Change) -> io::Result<u64> {
+        match change {
+            Change::Create(entry) => self.0.create(&wire::read_entry(entry)?)?,
+            Change::Update(entry) => self.0.update(&wire::read_entry(entry)?)?,
+            Change::Remove(path) => self.0.remove(&wire::read_path(path))?,
+            Change::Block(block) => {
+                self.0.write(block.offset, &block.content, block.is_new)?;
+                return Ok(block.content.len() as u64);
+            }
+        }
+        Ok(0)
     }
 
     /// Waits until all is on disk.

@@ -15,7 +15,7 @@ use rustix::fs::SeekFrom;
 use rustix::io::Errno;
 use sha2::{Digest as _, Sha256};
 
-use super::{Batch, wire};
+use super::{Batch, Mirror, Progress, wire};
 use crate::tree::{ChangeTimes, Kind, OpenEntry, Walk, at};
 
 const BLOCK: u64 = MIRROR_BLOCK_BYTES as u64;
@@ -104,6 +104,30 @@ impl Original {
         }
         batch.ends_pass = self.pass.is_none();
         Ok(Batch { ends_pass: batch.ends_pass, changes: batch.encode_to_vec() })
+    }
+
+    /// Applies the next changes to a copy on this machine. Bytes of cloned files aren't counted.
+    pub fn copy_batch(&mut self, mirror: &mut Mirror) -> io::Result<Progress> {
+        let mut bytes = 0;
+        for _ in 0..STEPS_PER_BATCH {
+            let Some(pass) = self.pass.as_mut() else { break };
+            let mut changes = vec![];
+            let has_more = pass.step(&mut self.known, &mut changes)?;
+            for change in changes {
+                bytes += mirror.apply_change(change)?;
+            }
+            // A cloned file has no known blocks. One that has some couldn't be cloned before.
+            if let Some(open) = pass.file.as_ref().filter(|open| open.next == 0 && open.ahead.is_empty())
+                && mirror.0.clone_content(&open.file)?
+            {
+                self.known.extend(pass.file.take().map(|open| open.known));
+            }
+            if !has_more {
+                self.pass = None;
+                mirror.0.finish()?;
+            }
+        }
+        Ok(Progress { bytes, ends_pass: self.pass.is_none() })
     }
 
     /// Writes the change times of the copied files, as far as the next write will change them. A write to a mapped page that is
