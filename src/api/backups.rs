@@ -34,8 +34,26 @@ pub const REMOVE_STORE: Endpoint<(), (), EmptyAnswer> =
     Endpoint::delete("/v1/backup-store", "Stop using the backup store, without deleting its backups")
         .access(Access::Admin);
 
-pub(crate) const ROUTES: &[Route] =
-    &[LIST.route, REQUEST.route, CANCEL.route, STORE.route, SET_STORE.route, REMOVE_STORE.route];
+pub const SET_SCHEDULE: Endpoint<(), ScheduleChange, Store> =
+    Endpoint::put("/v1/backup-store/schedule", "Change the default backup schedule, or that of verification")
+        .access(Access::Admin)
+        .effect(Effect::Write);
+
+pub(crate) const ROUTES: &[Route] = &[
+    LIST.route,
+    REQUEST.route,
+    CANCEL.route,
+    STORE.route,
+    SET_STORE.route,
+    REMOVE_STORE.route,
+    SET_SCHEDULE.route,
+];
+
+/// The schedule that `mill backup store set` offers.
+pub const NIGHTLY: &str = "0 3 * * *";
+
+/// The verification schedule of a new store. Each run downloads all data once.
+pub const WEEKLY: &str = "0 5 * * sun";
 
 pub(crate) const BACKUP_MISSING: Advice = Advice::mend(
     "earlier backups are intact; a failed backup is retried every ten minutes",
@@ -61,6 +79,36 @@ pub struct Store {
     /// Missing or damaged files, images that aren't saved, and a failed prune.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub problems: Vec<String>,
+    /// `None` until all nodes run Mill 0.2.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub schedule: Option<StoreSchedule>,
+}
+
+/// The cluster's own schedules for its store.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct StoreSchedule {
+    /// Cron expression or `never`, for the volumes that have no schedule in their config.
+    pub backups: String,
+    /// Number of backups that it keeps of each volume.
+    pub keep: u32,
+    /// Cron expression or `never`, for reading the latest backups in full.
+    pub verification: String,
+    /// IANA name.
+    pub time_zone: String,
+}
+
+/// A change of the store's schedules. Absent fields stay as they are.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct ScheduleChange {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub backups: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub keep: Option<u32>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub verification: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub time_zone: Option<String>,
 }
 
 /// A store that the cluster should use.

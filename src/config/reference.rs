@@ -336,7 +336,7 @@ const VOLUMES: &[Field] = &[
 ];
 
 const BACKUP: &[Field] = &[
-    field("schedule", "a cron expression", "Cron schedule. Missed backups result in one late backup.", "schedule=\"0 3 * * *\"").default(REQUIRED),
+    field("schedule", "a cron expression", "Cron schedule. Missed backups result in one late backup. `never` excludes the volume from the default schedule.", "schedule=\"0 3 * * *\"").default(REQUIRED),
     SCHEDULE[0],
     field("keep", COUNT, "Number of most recent backups to keep.", "keep=30").default("14"),
     field("before", "a command for `/bin/sh`", "Command to run in the container before the backup. If the command fails, the backup fails.", "before=\"pg_dumpall -U postgres > /var/lib/postgresql/data/dump.sql\""),

@@ -24,6 +24,21 @@ pub struct BackupStore {
     /// The series of the clusters that this one was restored from, the most recent first.
     pub former_series: Vec<String>,
     pub status: StoreStatus,
+    pub schedule: StoreSchedule,
+}
+
+/// The cluster's own schedules. They are empty below [`crate::level::BACKUP_SETS`].
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct StoreSchedule {
+    /// Cron expression for the volumes that have no schedule in their config.
+    pub backups: Option<String>,
+    /// Cron expression for reading the latest backups in full.
+    pub verification: Option<String>,
+    /// IANA name. `None`: UTC.
+    pub time_zone: Option<String>,
+    /// Number of backups that `backups` keeps of each volume.
+    pub keep: u32,
+    pub set_at: Timestamp,
 }
 
 /// The leader's work on the store. It is empty below [`crate::level::BACKUP_SETS`].

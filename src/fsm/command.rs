@@ -14,7 +14,7 @@ use mill_model::{
 
 use crate::access::Author;
 use crate::alloc::{StopReason, Version};
-use crate::backup::{BackupFailure, BackupStore, SavedBackup, StateSaved, StorePruned};
+use crate::backup::{BackupFailure, BackupStore, SavedBackup, StateSaved, StorePruned, StoreSchedule};
 use crate::certificate::{AcmeAccount, ExternalKey, FinishedOrder, OwnCertificate};
 use crate::cloud::CloudCommand;
 use crate::deploy::{DeployKind, Outcome, StepReason, StepState};
@@ -276,7 +276,7 @@ pub enum DataCommand {
     /// Forgets a copy that its node has removed.
     ForgetLeftover(Leftover),
     /// `None`: the cluster has no store from now on.
-    SetStore(Option<BackupStore>),
+    SetStore(Option<Box<BackupStore>>),
     RequestBackup(VolumeId),
     ReportBackup {
         /// `None`: the cluster's state.
@@ -288,6 +288,7 @@ pub enum DataCommand {
     CancelBackup(VolumeId),
     StateSaved(StateSaved),
     StorePruned(StorePruned),
+    SetSchedule(StoreSchedule),
 }
 
 impl From<DataCommand> for Command {

@@ -177,15 +177,8 @@ impl Command {
             Self::Notify(_) => MONITORING,
             Self::ResealValues(new) if !new.receivers.is_empty() => MONITORING,
             Self::CreateToken(new) if new.role == Role::Metrics => MONITORING,
-            Self::Data(
-                DataCommand::CancelBackup(_) | DataCommand::StateSaved(_) | DataCommand::StorePruned(_),
-            ) => BACKUP_SETS,
-            Self::Data(DataCommand::BeginTransfer(new)) if new.from().is_none() && new.volumes.len() > 1 => {
-                BACKUP_SETS
-            }
-            Self::Data(DataCommand::Cloud(_)) => REMOTE_VOLUMES,
+            Self::Data(command) => command.level(),
             Self::ResealValues(new) if new.provider.is_some() => REMOTE_VOLUMES,
-            Self::Data(_) => TRANSFERS,
             Self::ResealValues(new) if new.backup_store.is_some() => TRANSFERS,
             Self::EndRevocation { .. } => REVOCATIONS,
             Self::ResetVolume(_) | Self::AdoptVolume { .. } => SHARED_VOLUMES,
@@ -229,6 +222,19 @@ impl Command {
             Self::RotateCa { sealed_key: Some(_), .. } => SEALED_CA_KEY,
             Self::Audited { command, .. } => command.level(),
             _ => OLDEST,
+        }
+    }
+}
+
+impl DataCommand {
+    fn level(&self) -> u32 {
+        match self {
+            Self::CancelBackup(_) | Self::StateSaved(_) | Self::StorePruned(_) | Self::SetSchedule(_) => {
+                BACKUP_SETS
+            }
+            Self::BeginTransfer(new) if new.from().is_none() && new.volumes.len() > 1 => BACKUP_SETS,
+            Self::Cloud(_) => REMOTE_VOLUMES,
+            _ => TRANSFERS,
         }
     }
 }

@@ -9,6 +9,9 @@ use thiserror::Error;
 
 use crate::Timestamp;
 
+/// Stands in the place of a cron expression for something that has no schedule on purpose.
+pub const NEVER: &str = "never";
+
 /// A cron expression of five parts, as crontab(5) has them.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Schedule(Cron);
@@ -36,6 +39,11 @@ impl fmt::Display for Schedule {
 /// The time zone of an IANA name; UTC without one. Its rules are part of the binary, so every node has the same.
 pub fn time_zone(name: Option<&str>) -> Option<TimeZone> {
     name.map_or(Some(TimeZone::UTC), |name| TimeZoneDatabase::bundled().get(name).ok())
+}
+
+/// Returns the first time of a cron expression after `moment`. `None` also for [`NEVER`].
+pub fn next_time(expression: &str, zone: Option<&str>, moment: Timestamp) -> Option<Timestamp> {
+    expression.parse::<Schedule>().ok()?.next_after(moment, time_zone(zone)?)
 }
 
 impl Schedule {

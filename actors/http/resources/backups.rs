@@ -25,6 +25,7 @@ use mill_model::{SecretBox, Timestamp, VolumeId};
 use mill_views::transfers::backup_status;
 use tokio::time::timeout;
 
+use super::backup_schedule;
 use super::transfers::refused;
 use crate::backend::Backend;
 use crate::backups::store::OpenStore;
@@ -181,7 +182,7 @@ async fn show<B: Backend>(Call { server, cluster, .. }: Call<B>) -> Answer<Store
     describe(&server, &cluster, false)
 }
 
-fn describe<B: Backend>(server: &Server<B>, cluster: &Cluster, created: bool) -> Answer<Store> {
+pub(super) fn describe<B: Backend>(server: &Server<B>, cluster: &Cluster, created: bool) -> Answer<Store> {
     let store = cluster
         .backup_store
         .as_ref()
@@ -194,6 +195,7 @@ fn describe<B: Backend>(server: &Server<B>, cluster: &Cluster, created: bool) ->
         location: store.location.clone(),
         series: store.series.clone(),
         created,
+        schedule: (cluster.level >= BACKUP_SETS).then(|| backup_schedule::describe(&store.schedule)),
         state: backup_status(&store.state_backups, next_at),
     })
 }
@@ -224,7 +226,7 @@ async fn set<B: Backend>(
     let command = || {
         let sealed =
             server.backend.seal().seal(BackupStore::LABEL, &json).map_err(|error| crashed(&error))?.into();
-        Ok(DataCommand::SetStore(Some(BackupStore { sealed, ..store.clone() })).into())
+        Ok(DataCommand::SetStore(Some(Box::new(BackupStore { sealed, ..store.clone() }))).into())
     };
     server.propose_sealed(&caller.doing(&access.location), command).await?;
     let cluster = server
@@ -252,6 +254,8 @@ fn successor(cluster: &Cluster, location: &str, now: Timestamp) -> BackupStore {
         state_backups: Default::default(),
         former_series: present.map(|store| store.former_series.clone()).unwrap_or_default(),
         status,
+        schedule: present
+            .map_or_else(|| backup_schedule::initial(cluster, now), |store| store.schedule.clone()),
     }
 }
 

@@ -1,6 +1,7 @@
 //! Holds the handlers of the API, one file for each resource. `serve` in each connects them with their routes.
 
 mod actors;
+mod backup_schedule;
 mod backups;
 mod certs;
 mod daemon;
@@ -44,6 +45,7 @@ use crate::backend::Backend;
 pub(super) fn router<B: Backend>() -> Router<B> {
     let resources = [
         actors::serve,
+        backup_schedule::serve,
         backups::serve,
         certs::serve,
         daemon::serve,

@@ -2,6 +2,7 @@
 
 use mill_model::limits::BACKUPS_KEPT_MAX;
 use mill_model::names::VolumeName;
+use mill_model::schedule::NEVER;
 use mill_model::spec::{BackupPolicy, defaults};
 
 use super::fields::{Field, Fields};
@@ -22,7 +23,7 @@ pub(super) fn read(
     let times = inner
         .required("schedule", out)
         .and_then(|field| text(field, out))
-        .and_then(|text| schedule::read(text, out));
+        .and_then(|text| if text.value == NEVER { Ok(text) } else { schedule::read(text, out) });
     let zone = inner
         .one("time-zone")
         .and_then(|field| text(field, out).and_then(|text| schedule::read_zone(text, out)).ok());

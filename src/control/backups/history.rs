@@ -16,6 +16,8 @@ use mill_model::backup::{Snapshot, Subject};
 use mill_model::text::short_id;
 use mill_model::{Digest, ImageId, ProjectName, Timestamp, VolumeId};
 
+use super::schedule::schedule_of;
+
 /// The most recent backups of the state that are kept, whatever their times: those of a few deploys.
 const RECENT_STATES_KEPT: usize = 20;
 
@@ -75,13 +77,13 @@ impl<'a> History<'a> {
     pub fn expired_volumes(&self, project: &ProjectName) -> Vec<String> {
         let mut beyond: BTreeMap<&str, &Snapshot> = BTreeMap::new();
         for (id, volume) in self.cluster.volumes.iter().filter(|(id, _)| id.project == *project) {
-            let Some((_, policy)) = self.cluster.backup_policy(id) else { continue };
+            let Some(schedule) = schedule_of(self.cluster, id) else { continue };
             let mut kept = 0;
             for snapshot in self.of_name(id).rev() {
                 if !self.is_own(snapshot) || !belongs(snapshot, volume) || is_companion(snapshot) {
                     continue;
                 }
-                if kept >= policy.keep.max(1) {
+                if kept >= schedule.keep.max(1) {
                     beyond.insert(&snapshot.id, snapshot);
                 } else if self.set(snapshot).is_some() {
                     kept += 1;

@@ -4,6 +4,7 @@
 //! backup, and a volume that gets a schedule gets its first backup at once if it is older than one period.
 
 mod history;
+mod schedule;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -12,11 +13,13 @@ use mill_fsm::Cluster;
 use mill_fsm::backup::{BackupFailure, BackupStatus, BackupStore};
 use mill_fsm::level::BACKUP_SETS;
 use mill_fsm::volume::Volume;
-use mill_model::schedule::{Schedule, time_zone};
+use mill_model::schedule::{NEVER, next_time};
 use mill_model::text::short_id;
 use mill_model::{Timestamp, Timings, VolumeId};
 
 pub use history::History;
+use schedule::schedule_of;
+pub use schedule::unprotected;
 
 use crate::leader::DownNodes;
 
@@ -48,10 +51,10 @@ pub fn series(cluster: &str, now: Timestamp) -> String {
 
 /// The first scheduled time of a volume that has had no backup. It is past if the backup is late.
 pub fn scheduled(cluster: &Cluster, id: &VolumeId, volume: &Volume) -> Option<Timestamp> {
-    let (_, policy) = cluster.backup_policy(id).filter(|_| !volume.is_deleted)?;
+    let schedule = schedule_of(cluster, id).filter(|_| !volume.is_deleted)?;
     let since = volume.backups.last.as_ref().map_or(volume.created_at, |last| last.begun_at);
     let since = since.max(volume.backups.cancelled_at.unwrap_or_default());
-    policy.schedule.parse::<Schedule>().ok()?.next_after(since, time_zone(policy.time_zone.as_deref())?)
+    next_time(schedule.expression, schedule.time_zone, since)
 }
 
 /// The time at which a volume's node should begin its next backup.
@@ -84,7 +87,8 @@ pub fn set_of(cluster: &Cluster, id: &VolumeId) -> BTreeSet<VolumeId> {
         |id: &VolumeId| cluster.volumes.get(id).is_some_and(|it| it.node == node && !it.is_deleted);
     let mut set: BTreeSet<VolumeId> =
         cluster.volumes_written_with(id).iter().map(|name| VolumeId::new(&id.project, name)).collect();
-    set.retain(|other| other == id || is_beside(other) && pauses(other));
+    let is_excluded = |id: &VolumeId| policy(id).is_some_and(|policy| policy.schedule == NEVER);
+    set.retain(|other| other == id || is_beside(other) && pauses(other) && !is_excluded(other));
     if policy(id).is_some() && !set.iter().filter_map(policy).any(|policy| policy.all_volumes) {
         set.retain(|other| policy(other).is_some());
     }
@@ -138,6 +142,8 @@ fn open_failure(status: &BackupStatus) -> Option<&BackupFailure> {
 
 /// Describes each scheduled backup that has failed or is late, and each problem with the store.
 pub fn troubles(cluster: &Cluster, now: Timestamp, timings: &Timings) -> Vec<(Trouble, String)> {
+    // A new default schedule makes old volumes due at once.
+    let set_at = cluster.backup_store.as_ref().map(|store| store.schedule.set_at).unwrap_or_default();
     let of_volume = |(id, volume): (&VolumeId, &Volume)| {
         let due = scheduled(cluster, id, volume)?;
         let trouble = match &volume.backups.failure {
@@ -145,7 +151,7 @@ pub fn troubles(cluster: &Cluster, now: Timestamp, timings: &Timings) -> Vec<(Tr
                 Some(format!("{id} has a schedule, but the cluster has no store: `mill backup store set`"))
             }
             Some(failure) => Some(format!("{id}: {}", failure.reason)),
-            None => (due.after(timings.backup_overdue_after) <= now)
+            None => (due.max(set_at).after(timings.backup_overdue_after) <= now)
                 .then(|| format!("{id} was due at {due}, and {} hasn't saved it yet", volume.node_name)),
         };
         Some((Trouble::Volume(id.clone()), trouble?))

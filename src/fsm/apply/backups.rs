@@ -2,7 +2,9 @@
 
 use mill_model::{ClusterKeyId, VolumeId};
 
-use crate::backup::{BackupFailure, BackupStatus, BackupStore, SavedBackup, StateSaved, StorePruned};
+use crate::backup::{
+    BackupFailure, BackupStatus, BackupStore, SavedBackup, StateSaved, StorePruned, StoreSchedule,
+};
 use crate::cluster::Cluster;
 use crate::command::{ApplyResult, CommandOutput};
 use crate::level::BACKUP_SETS;
@@ -27,6 +29,12 @@ impl Cluster {
                 volume.backups = BackupStatus { last, ..BackupStatus::default() };
             }
         }
+        Ok(CommandOutput::Plain)
+    }
+
+    pub(super) fn set_schedule(&mut self, schedule: StoreSchedule) -> ApplyResult {
+        self.backup_store.as_mut().ok_or(DataRefusal::NoStore)?.schedule = schedule;
+        self.note_change_to_save();
         Ok(CommandOutput::Plain)
     }
 

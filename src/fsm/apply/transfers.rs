@@ -19,12 +19,13 @@ impl Cluster {
                 Ok(CommandOutput::Plain)
             }
             DataCommand::Cloud(command) => self.run_cloud_command(command),
-            DataCommand::SetStore(store) => self.set_store(store),
+            DataCommand::SetStore(store) => self.set_store(store.map(|store| *store)),
             DataCommand::RequestBackup(volume) => self.request_backup(&volume),
             DataCommand::ReportBackup { volume, result } => self.report_backup(volume.as_ref(), result),
             DataCommand::CancelBackup(volume) => self.cancel_backup(&volume),
             DataCommand::StateSaved(saved) => self.state_saved(saved),
             DataCommand::StorePruned(pruned) => self.store_pruned(pruned),
+            DataCommand::SetSchedule(schedule) => self.set_schedule(schedule),
         }
     }
 

@@ -287,6 +287,7 @@ fn transfers_data(author: &mut Author) {
         state_backups: Default::default(),
         former_series: vec!["c-0".to_owned()],
         status: Default::default(),
+        schedule: Default::default(),
     };
     let (backup, bytes, at) = ("ab".repeat(32), Bytes(9), Timestamp(4));
     let (copied, pause) = (TransferStep::Copied(bytes), TransferStep::Pause);
@@ -328,7 +329,7 @@ fn transfers_data(author: &mut Author) {
     for command in [
         DataCommand::ForgetLeftover(author.cluster.leftovers.get_min().unwrap().clone()),
         DataCommand::SetStore(None),
-        DataCommand::SetStore(Some(store)),
+        DataCommand::SetStore(Some(Box::new(store))),
         DataCommand::ReportBackup {
             volume: Some(volume.clone()),
             result: Ok(SavedBackup { id: backup, begun_at: at, bytes }),

@@ -6,7 +6,8 @@ use mill_protos::v1 as pb;
 use super::Wire;
 use super::read::time;
 use crate::backup::{
-    BackupFailure, BackupStatus, BackupStore, SavedBackup, StateSaved, StorePruned, StoreStatus,
+    BackupFailure, BackupStatus, BackupStore, SavedBackup, StateSaved, StorePruned, StoreSchedule,
+    StoreStatus,
 };
 
 impl Wire for BackupStore {
@@ -21,6 +22,7 @@ impl Wire for BackupStore {
             state_backups: self.state_backups.wire(),
             former_series: self.former_series.clone(),
             status: self.status.wire(),
+            schedule: (self.schedule != StoreSchedule::default()).then(|| self.schedule.wire()),
         }
     }
 }
@@ -39,7 +41,22 @@ pub(super) fn store(message: pb::BackupStore) -> BackupStore {
             saved: state_saved(progress.saved.unwrap_or_default()),
             pruned: store_pruned(progress.pruned.unwrap_or_default()),
         },
+        schedule: schedule(message.schedule.unwrap_or_default()),
     }
+}
+
+impl Wire for StoreSchedule {
+    type Message = pb::StoreSchedule;
+
+    fn wire(&self) -> pb::StoreSchedule {
+        let Self { backups, verification, time_zone, keep, set_at } = self.clone();
+        pb::StoreSchedule { backups, verification, time_zone, keep, set_at_ms: set_at.0 }
+    }
+}
+
+pub(super) fn schedule(message: pb::StoreSchedule) -> StoreSchedule {
+    let pb::StoreSchedule { backups, verification, time_zone, keep, set_at_ms } = message;
+    StoreSchedule { backups, verification, time_zone, keep, set_at: time(set_at_ms) }
 }
 
 impl Wire for StoreStatus {

@@ -68,7 +68,7 @@ pub enum VolumeKind {
 pub struct BackupPolicy {
     /// A persistent volume of the service.
     pub volume: VolumeName,
-    /// A cron expression.
+    /// A cron expression, or `never`.
     pub schedule: String,
     /// IANA name of the schedule's time zone. `None`: UTC.
     #[serde(default, skip_serializing_if = "is_default")]

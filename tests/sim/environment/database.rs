@@ -76,8 +76,9 @@ impl World {
                 state_backups: BackupStatus::default(),
                 former_series: vec![],
                 status: StoreStatus::default(),
+                schedule: Default::default(),
             };
-            return Some(DataCommand::SetStore(Some(store)).into());
+            return Some(DataCommand::SetStore(Some(Box::new(store))).into());
         }
         if cluster.provider.is_none() {
             let name = ProviderName::Hetzner;

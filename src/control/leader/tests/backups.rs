@@ -3,14 +3,14 @@
 use std::time::Duration;
 
 use mill_fsm::DataCommand;
-use mill_fsm::backup::{BackupFailure, BackupStore, SavedBackup, StateSaved};
+use mill_fsm::backup::{BackupFailure, BackupStore, SavedBackup, StateSaved, StoreSchedule};
 use mill_model::backup::{SavedVolume, Snapshot, Subject};
 use mill_model::spec::BackupPolicy;
 use mill_model::{Digest, VolumeId};
 
 use super::volumes::{deploy, mounting, three_nodes};
 use super::*;
-use crate::backups::{History, due, prune_grace, set_of, state_due, troubles};
+use crate::backups::{History, due, prune_grace, set_of, state_due, troubles, unprotected};
 
 fn id(name: &str) -> VolumeId {
     format!("shop/{name}").parse().unwrap()
@@ -42,8 +42,9 @@ fn set_store(world: &mut World) {
         state_backups: Default::default(),
         former_series: vec!["parent".to_owned()],
         status: Default::default(),
+        schedule: Default::default(),
     };
-    world.apply(DataCommand::SetStore(Some(store)).into()).unwrap();
+    world.apply(DataCommand::SetStore(Some(Box::new(store))).into()).unwrap();
 }
 
 /// One service writes to `x` and `y`.
@@ -97,6 +98,39 @@ fn backup_is_due_by_its_last_success_and_reported_when_it_fails_or_is_late() {
     assert_eq!(look(&world, 4), (Some(hour(4).after(timings.backup_retry)), "shop/x: disk full".to_owned()));
     report(&mut world, Ok(SavedBackup { id: "ab".to_owned(), begun_at: hour(80), bytes: Bytes(1) }));
     assert_eq!(look(&world, 80), (Some(hour(99)), String::new()));
+}
+
+#[test]
+fn default_schedule_covers_the_volumes_whose_config_has_none() {
+    let own = |schedule: &str| vec![BackupPolicy { schedule: schedule.to_owned(), ..nightly("y", 9) }];
+    let cases = [
+        (vec![], vec!["x", "y"], Some(hour(2)), 2),
+        (own("0 5 * * *"), vec!["x"], Some(hour(5)), 2),
+        (own("never"), vec!["x"], None, 1),
+    ];
+    for (policies, named, due_of_y, saved_with_x) in cases {
+        let mut world = with_policies(policies);
+        let named: Vec<VolumeId> = named.into_iter().map(id).collect();
+        assert_eq!(unprotected(&world.cluster, hour(1)), Vec::from_iter(&named));
+        let backups = Some("0 2 * * *".to_owned());
+        let schedule = StoreSchedule { backups, keep: 1, ..StoreSchedule::default() };
+        world.apply(DataCommand::SetSchedule(schedule).into()).unwrap();
+        let cluster = &world.cluster;
+        assert!(unprotected(cluster, hour(1)).is_empty());
+        let next = |name| due(cluster, &id(name), &cluster.volumes[&id(name)], &Timings::default());
+        assert_eq!([next("x"), next("y")], [Some(hour(2)), due_of_y]);
+        assert_eq!(set_of(cluster, &id("x")).len(), saved_with_x);
+        let all = [1, 2].map(|at| of_volume("own", at, saved(&world, "x")));
+        assert_eq!(History::new(cluster, &all).expired_volumes(&id("x").project), ["x1"]);
+    }
+}
+
+#[test]
+fn requested_backup_protects_a_volume_for_about_a_week() {
+    let mut world = with_policies(vec![]);
+    let last = SavedBackup { id: "ab".to_owned(), begun_at: hour(1), bytes: Bytes(1) };
+    world.apply(DataCommand::ReportBackup { volume: Some(id("x")), result: Ok(last) }.into()).unwrap();
+    assert_eq!([7, 9].map(|days| unprotected(&world.cluster, hour(24 * days)).len()), [1, 2]);
 }
 
 #[test]

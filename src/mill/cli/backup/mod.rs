@@ -1,5 +1,6 @@
 //! Implements the `mill backup` command.
 
+mod schedule;
 mod store;
 
 use std::path::{Path, PathBuf};
@@ -62,6 +63,7 @@ enum BackupCommand {
     /// `mill clean --data` on it and join it again.
     Restore(RestoreArgs),
     Store(store::StoreArgs),
+    Schedule(schedule::ScheduleArgs),
     #[command(alias = "ls")]
     List(backups::ListArgs),
     Verify(backups::VerifyArgs),
@@ -131,6 +133,7 @@ impl BackupArgs {
             BackupCommand::Create(args) => &args.reach,
             BackupCommand::Restore(args) => &args.reach,
             BackupCommand::Store(args) => args.reach(),
+            BackupCommand::Schedule(args) => &args.reach,
             BackupCommand::List(args) => &args.reach,
             BackupCommand::Verify(args) => &args.reach,
         }
@@ -143,6 +146,7 @@ pub(crate) async fn run(ui: &mut Ui<'_>, args: &BackupArgs) -> Result<(), CliErr
         BackupCommand::Create(args) => create(ui, &api.map_err(no_daemon)?, args).await,
         BackupCommand::Restore(args) => restore(ui, &api.map_err(no_daemon)?, args).await,
         BackupCommand::Store(args) => store::run(ui, &api?, args).await,
+        BackupCommand::Schedule(args) => schedule::run(ui, &api?, args).await,
         BackupCommand::List(args) => backups::list(ui, &api?, args).await,
         BackupCommand::Verify(args) => backups::verify(ui, &api?, args).await,
     }

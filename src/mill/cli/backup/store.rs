@@ -18,7 +18,7 @@ use mill_model::text::short_id;
 use mill_model::{SecretBox, Timings};
 use tempfile::TempDir;
 
-use super::{BYTES_MAX, passphrase, unopened};
+use super::{BYTES_MAX, passphrase, schedule, unopened};
 use crate::cli::connection::ConnectionArgs;
 use crate::cli::error::CliError;
 use crate::cli::exit::Exit;
@@ -41,6 +41,8 @@ enum StoreCommand {
     ///
     /// Every node must be able to reach the store. For SFTP, nodes run `ssh` as root. For S3, this command reads
     /// AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_DEFAULT_REGION.
+    ///
+    /// On a terminal, the command offers a nightly schedule for all volumes and written project directories.
     Set(SetArgs),
     /// Show the backup store and the last backup of the cluster state
     Show(ConnectionArgs),
@@ -53,6 +55,10 @@ enum StoreCommand {
 struct SetArgs {
     /// `/DIRECTORY`, `sftp:USER@HOST:/DIRECTORY` or `s3:https://HOST/BUCKET/PREFIX`
     location: String,
+
+    /// Set the default backup schedule without asking: `nightly`, `never`, or a cron expression
+    #[arg(long)]
+    schedule: Option<String>,
 
     /// Read the passphrase from a file instead of prompting; `-` reads stdin [env: MILL_PASSPHRASE]
     #[arg(long, value_name = "FILE")]
@@ -89,12 +95,15 @@ async fn set(ui: &mut Ui<'_>, api: &Api, args: &SetArgs) -> Result<(), CliError>
         return Err(CliError::usage("the two passphrases differ").hint("try again"));
     }
     let request = request(&args.location, login, &typed);
-    ui.answer(&api.call(SET_STORE, &(), &request).await?, |store, _| {
+    let store = api.call(SET_STORE, &(), &request).await?;
+    let store = schedule::offer(ui, api, store, args.schedule.as_deref()).await?;
+    ui.answer(&store, |store, _| {
         let what = if store.created { "a new repository" } else { "the repository" };
         format!(
-            "backups go to {what} at {}\nKeep the passphrase outside the cluster: you need it to \
+            "backups go to {what} at {}\n{}Keep the passphrase outside the cluster: you need it to \
          restore them if the cluster is lost.\n",
-            store.location
+            store.location,
+            store.schedule.as_ref().map(schedule::render).unwrap_or_default()
         )
     })
 }
@@ -124,6 +133,7 @@ fn render(store: &Store, terminal: &Terminal) -> String {
         |(id, at)| format!("{}, saved {}", short_id(id), age(at, terminal.now)),
     );
     let _ = writeln!(text, "state:   {last}");
+    text.extend(store.schedule.as_ref().map(schedule::render));
     store
         .state
         .failure

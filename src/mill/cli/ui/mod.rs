@@ -228,6 +228,16 @@ impl Ui<'_> {
                 .hint("nothing was changed")),
         }
     }
+
+    /// Asks a question whose default answer is yes. Returns false without a terminal, and at the end of the input.
+    pub(crate) fn offer(&mut self, question: &str) -> Result<bool, CliError> {
+        let Some(input) = &mut self.asks else { return Ok(false) };
+        write!(self.talk, "{} [Y/n] ", self.talk_terminal.escape(question))?;
+        self.talk.flush()?;
+        let mut answer = String::new();
+        let has_answer = input.read_line(&mut answer)? > 0;
+        Ok(has_answer && matches!(answer.trim().to_ascii_lowercase().as_str(), "" | "y" | "yes"))
+    }
 }
 
 /// Returns when the reader of the output has gone (`mill logs -f | head`). A stream would only notice at its next

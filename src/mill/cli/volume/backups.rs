@@ -163,7 +163,7 @@ pub(in crate::cli) async fn list(ui: &mut Ui<'_>, api: &Api, args: &ListArgs) ->
     let mut all = stored(ui, api).await?;
     all.retain(|backup| args.volume.is_none() || backup.volume == args.volume);
     all.sort_by(|one, other| one.volume.cmp(&other.volume));
-    ui.list(&all, "no backups; create one with `mill volume backup VOLUME`, or schedule them with `backup` in the volume's config", render)
+    ui.list(&all, "no backups; create one with `mill volume backup VOLUME`, or schedule them with `mill backup schedule nightly`", render)
 }
 
 fn render(all: &[StoredBackup], terminal: &Terminal) -> String {

@@ -35,8 +35,8 @@ enum VolumeCommand {
     Import(import::ImportArgs),
     /// Back up a volume now
     ///
-    /// Uses the volume's `backup` settings, including `keep`. Without these settings, its containers are paused briefly
-    /// and no earlier backups are deleted. The other volumes that its services write to are saved at the same instant.
+    /// Uses the volume's `backup` settings, including `keep`. Without these settings, its containers are paused briefly,
+    /// and only the default schedule deletes earlier backups. The other volumes that its services write to are saved at the same instant.
     /// Ctrl-C leaves the backup running; use `mill volume cancel` to cancel it.
     Backup(OneArgs),
     Backups(backups::ListArgs),

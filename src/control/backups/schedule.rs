@@ -1,0 +1,53 @@
+//! Finds the schedule that applies to a volume, and the volumes that nothing backs up.
+
+use std::time::Duration;
+
+use mill_fsm::Cluster;
+use mill_fsm::volume::Volume;
+use mill_model::schedule::NEVER;
+use mill_model::{Timestamp, VolumeId};
+
+/// Age up to which a backup protects a volume without a schedule. A script outside of Mill may request one each week.
+const UNSCHEDULED_BACKUP_AGE_MAX: Duration = Duration::from_secs(8 * 24 * 60 * 60);
+
+/// The schedule of one volume: that of its config, else the cluster's default.
+pub(super) struct VolumeSchedule<'a> {
+    pub(super) expression: &'a str,
+    pub(super) time_zone: Option<&'a str>,
+    pub(super) keep: u32,
+}
+
+pub(super) fn schedule_of<'a>(cluster: &'a Cluster, id: &VolumeId) -> Option<VolumeSchedule<'a>> {
+    if let Some((_, own)) = cluster.backup_policy(id) {
+        let time_zone = own.time_zone.as_deref();
+        return (own.schedule != NEVER).then_some(VolumeSchedule {
+            expression: &own.schedule,
+            time_zone,
+            keep: own.keep,
+        });
+    }
+    cluster.volumes.get(id).filter(|volume| needs_backup(volume))?;
+    let default = &cluster.backup_store.as_ref()?.schedule;
+    Some(VolumeSchedule {
+        expression: default.backups.as_deref()?,
+        time_zone: default.time_zone.as_deref(),
+        keep: default.keep,
+    })
+}
+
+/// Returns the volumes that have neither a schedule nor a recent backup. Those whose config says `never` are left out.
+pub fn unprotected(cluster: &Cluster, now: Timestamp) -> Vec<&VolumeId> {
+    let is_unprotected = |(id, volume): &(&VolumeId, &Volume)| {
+        let last = volume.backups.last.as_ref();
+        needs_backup(volume)
+            && cluster.backup_policy(id).is_none()
+            && schedule_of(cluster, id).is_none()
+            && last.is_none_or(|last| now.since(last.begun_at) > UNSCHEDULED_BACKUP_AGE_MAX)
+    };
+    cluster.volumes.iter().filter(is_unprotected).map(|(id, _)| id).collect()
+}
+
+/// No replica gets an outdated copy of an anonymous volume again.
+fn needs_backup(volume: &Volume) -> bool {
+    !volume.is_deleted && volume.owner.as_ref().is_none_or(|owner| !owner.path.is_empty())
+}
