@@ -130,6 +130,8 @@ pub enum Check {
     Quorum,
     /// Certificates of websites.
     Certificates,
+    /// Data that nothing backs up.
+    Backups,
     /// Processes that hold the ports of websites.
     WebPorts,
     /// Programs of the node that are reachable at abstract Unix sockets.
@@ -138,7 +140,7 @@ pub enum Check {
 }
 
 mill_model::every!(
-    Check: Settings, Root, Kernel, Containerd, Runc, Cgroups, Overlayfs, Volumes, Disk, ContainerdSocket, ApiPort, MappedPorts, PortPool, Units, PlaneUnit, Watchdog, OpenFiles, Swap, Clock, MeshPort, Firewall, Nodes, Quorum, Certificates, WebPorts, AbstractSockets, Daemon
+    Check: Settings, Root, Kernel, Containerd, Runc, Cgroups, Overlayfs, Volumes, Disk, ContainerdSocket, ApiPort, MappedPorts, PortPool, Units, PlaneUnit, Watchdog, OpenFiles, Swap, Clock, MeshPort, Firewall, Nodes, Quorum, Certificates, Backups, WebPorts, AbstractSockets, Daemon
 );
 
 impl Check {
@@ -169,6 +171,7 @@ impl Check {
             Self::Firewall => "firewall",
             Self::Quorum => "quorum",
             Self::Certificates => "certificates",
+            Self::Backups => "backups",
             Self::WebPorts => "web ports",
             Self::AbstractSockets => "abstract sockets",
             Self::Daemon => "daemon",
@@ -224,6 +227,7 @@ impl Check {
             Self::Certificates => {
                 "without a valid certificate, clients are served over HTTP, and browsers show a warning for HTTPS"
             }
+            Self::Backups => "data without a backup is lost with its node's disk",
             Self::WebPorts => "all routes are served on ports 80 and 443; other nodes still serve them",
             Self::AbstractSockets => {
                 "containers share the node's abstract sockets; a program that listens on one can mistake a \
@@ -282,6 +286,7 @@ impl Check {
                 "check that the host's DNS record points to a node and that port 80 is open; `mill cert list` shows \
                  the next retry"
             }
+            Self::Backups => "`mill backup store set LOCATION`, then `mill backup schedule nightly`",
             Self::WebPorts => {
                 "stop the program that uses the ports, or move it to another port and give it a route"
             }

@@ -50,6 +50,9 @@ pub struct Status {
     /// Problems that an operator should know of, such as an almost full disk or a clock that jumped.
     #[serde(default)]
     pub warnings: Vec<String>,
+    /// Facts that aren't failures but may need a decision, such as volumes without a backup.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub notes: Vec<String>,
 }
 
 /// All that is wrong in the cluster.

@@ -1,6 +1,7 @@
 //! Shows the replicated state in the shapes of the API: pure functions, one file per shape.
 
 pub mod allocs;
+pub mod backups;
 pub mod deploys;
 pub mod disks;
 pub mod events;

@@ -6,7 +6,7 @@ use mill_fsm::Cluster;
 use mill_model::{NodeName, Timestamp, Timings};
 
 use super::warnings::{self, certificate_problem};
-use super::{View, deploys, nodes, services};
+use super::{View, backups, deploys, nodes, services};
 
 /// Websites that are named one by one. With more of them the cause is probably the same.
 const WEBSITES_NAMED: usize = 3;
@@ -28,6 +28,7 @@ pub fn status(view: &View<'_>, node: NodeName, version: &str, now: Timestamp) ->
         services: services::services(view),
         deploys: open.map(|deploy| deploys::deploy(view.cluster, deploy)).collect(),
         warnings,
+        notes: backups::unprotected_note(view.cluster, now).into_iter().collect(),
     }
 }
 

@@ -256,6 +256,7 @@ pub(crate) fn status() -> Status {
         services: services(),
         deploys: vec![deploy(Action::Deploy)],
         warnings: vec!["the clock jumped by 3s at 11:58".into()],
+        notes: vec![],
     }
 }
 

@@ -33,6 +33,9 @@ fn render(status: &Status, terminal: &Terminal) -> String {
     for warning in &status.warnings {
         let _ = writeln!(text, "{} {warning}", terminal.paint(Colour::Yellow, "warning:"));
     }
+    for note in &status.notes {
+        let _ = writeln!(text, "{} {note}", terminal.paint(Colour::Yellow, "note:"));
+    }
     for deploy in &status.deploys {
         let (project, id) = (&deploy.project, deploy.id);
         let since = age(deploy.started_at, terminal.now);

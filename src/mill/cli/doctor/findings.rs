@@ -382,7 +382,7 @@ pub(super) mod tests {
             assert!(finding.fix.is_some() && finding.why.is_some(), "{finding:?} has no fix");
         }
         let words: Vec<&str> = Check::EVERY.iter().map(|check| check.as_str()).collect();
-        let elsewhere = ["settings", "nodes", "quorum", "certificates", "daemon"];
+        let elsewhere = ["settings", "nodes", "quorum", "certificates", "backups", "daemon"];
         for word in &words {
             let found = judge(&well()).iter().any(|finding| finding.check == *word);
             assert_eq!(found, !elsewhere.contains(word), "{word}");
