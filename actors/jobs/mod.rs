@@ -9,6 +9,7 @@ mod removal_check;
 mod revocation;
 mod state_backups;
 mod store_prune;
+mod store_verification;
 mod unseal;
 
 use mill_drivers::node_drivers::NodeDrivers;
@@ -30,5 +31,6 @@ pub(crate) fn start<O: NodeDrivers>(
     context.spawn(ctx, "revocation", revocation::Revocation)?;
     context.spawn(ctx, "state-backups", state_backups::StateBackups)?;
     context.spawn(ctx, "store-prune", store_prune::StorePrune)?;
+    context.spawn(ctx, "store-verification", store_verification::StoreVerification)?;
     context.spawn(ctx, "unseal", unseal::Unseal::new)
 }

@@ -65,6 +65,16 @@ pub(crate) const STORE_DAMAGED: Advice = Advice::mend(
     "run `mill volume backup VOLUME` for each volume, then `mill backup verify`; check the store's disk",
 );
 
+pub(crate) const VERIFICATION_FAILED: Advice = Advice::mend(
+    "a restore from this backup would fail; it is verified again after the next backup, or after a day",
+    "fix the reported cause, run `mill volume backup VOLUME`, which sends lost data again, and then `mill backup verify`",
+);
+
+pub(crate) const FILE_NOT_WRITTEN: Advice = Advice::mend(
+    "earlier backups are intact; the backup is retried every ten minutes",
+    "free disk space, mount the directory, or fix the `backup-…` settings in `/etc/mill/node.kdl`",
+);
+
 /// The place where a cluster keeps its backups.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Store {
@@ -76,12 +86,15 @@ pub struct Store {
     pub created: bool,
     /// Backups of the cluster's own state.
     pub state: BackupStatus,
-    /// Missing or damaged files, images that aren't saved, and a failed prune.
+    /// Missing or damaged files, images that aren't saved, a failed prune, and failed verifications.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub problems: Vec<String>,
     /// `None` until all nodes run Mill 0.2.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub schedule: Option<StoreSchedule>,
+    /// Beginning of the last scheduled verification.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub verified_at: Option<Timestamp>,
 }
 
 /// The cluster's own schedules for its store.

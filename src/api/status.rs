@@ -93,6 +93,8 @@ pub enum Alarm {
     StoreBackup,
     /// The backup store lacks files, or can't be pruned.
     Store,
+    /// The scheduled verification couldn't read a backup.
+    Verification,
     /// Two living nodes don't reach each other.
     Apart,
     /// The container runtime of a node doesn't answer.
@@ -127,7 +129,7 @@ pub enum Alarm {
     Shipping,
 }
 
-mill_model::every!(Alarm: LogTrouble, NoLeader, Halted, Unmapped, Ingress, Certificate, Backup, StoreBackup, Store, Apart, Runtime, VolumeFull, VolumeCritical, VolumeDamaged, VolumeSetAside, VolumeWaits, VolumeStuck, FileServer, Sealed, DiskFilling, DiskFull, PasswordExpires, ClockSet, Notification, Shipping);
+mill_model::every!(Alarm: LogTrouble, NoLeader, Halted, Unmapped, Ingress, Certificate, Backup, StoreBackup, Store, Verification, Apart, Runtime, VolumeFull, VolumeCritical, VolumeDamaged, VolumeSetAside, VolumeWaits, VolumeStuck, FileServer, Sealed, DiskFilling, DiskFull, PasswordExpires, ClockSet, Notification, Shipping);
 
 impl Alarm {
     pub const fn as_str(self) -> &'static str {
@@ -141,6 +143,7 @@ impl Alarm {
             Self::Backup => "this node's last backup failed",
             Self::StoreBackup => "a backup is missing",
             Self::Store => "the backup store has a problem",
+            Self::Verification => "a backup has failed its verification",
             Self::Apart => "two nodes don't reach each other",
             Self::Runtime => "a node's containerd doesn't answer",
             Self::VolumeFull => "a volume is nearly full",
@@ -172,6 +175,7 @@ impl Alarm {
             Self::Backup => "node_backup",
             Self::StoreBackup => "backup",
             Self::Store => "backup_store",
+            Self::Verification => "backup_verification",
             Self::Apart => "nodes_apart",
             Self::Runtime => "runtime",
             Self::VolumeFull | Self::VolumeCritical => "volume_full",
@@ -237,10 +241,7 @@ impl Alarm {
                 "`mill cert list` shows the cause: usually the host's DNS record doesn't point to a node, or port 80 \
                  is closed. Replace a custom certificate with `mill cert add`",
             ),
-            Self::Backup => Advice::mend(
-                "earlier backups are intact; the backup is retried every ten minutes",
-                "free disk space, mount the directory, or fix the `backup-…` settings in `/etc/mill/node.kdl`",
-            ),
+            Self::Backup => backups::FILE_NOT_WRITTEN,
             Self::Apart => Advice::mend(
                 "other nodes reach both, so neither is marked down, but traffic between the two hangs or fails: the \
                  leader's commands, client requests and connections between services",
@@ -254,6 +255,7 @@ impl Alarm {
             Self::VolumeFull | Self::VolumeCritical => volumes::VOLUME_FULL,
             Self::StoreBackup => backups::BACKUP_MISSING,
             Self::Store => backups::STORE_DAMAGED,
+            Self::Verification => backups::VERIFICATION_FAILED,
             Self::VolumeDamaged => volumes::VOLUME_DAMAGED,
             Self::VolumeSetAside => volumes::VOLUME_SET_ASIDE,
             Self::VolumeWaits => provider::VOLUME_WAITS,

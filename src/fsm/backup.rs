@@ -48,6 +48,25 @@ pub struct StoreStatus {
     pub changes: u64,
     pub saved: StateSaved,
     pub pruned: StorePruned,
+    pub verified: StoreVerified,
+}
+
+/// The outcome of the scheduled verification.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct StoreVerified {
+    /// Beginning of the last run that read all latest backups. 0 if there was none.
+    pub at: Timestamp,
+    /// Beginning of the last run, which may have repeated only the failures.
+    pub retried_at: Timestamp,
+    pub failures: Vec<FailedVerification>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct FailedVerification {
+    /// `None`: the cluster's state or an image.
+    pub volume: Option<VolumeId>,
+    pub backup: String,
+    pub reason: String,
 }
 
 /// The findings of a successful backup of the state.

@@ -14,7 +14,9 @@ use mill_model::{
 
 use crate::access::Author;
 use crate::alloc::{StopReason, Version};
-use crate::backup::{BackupFailure, BackupStore, SavedBackup, StateSaved, StorePruned, StoreSchedule};
+use crate::backup::{
+    BackupFailure, BackupStore, SavedBackup, StateSaved, StorePruned, StoreSchedule, StoreVerified,
+};
 use crate::certificate::{AcmeAccount, ExternalKey, FinishedOrder, OwnCertificate};
 use crate::cloud::CloudCommand;
 use crate::deploy::{DeployKind, Outcome, StepReason, StepState};
@@ -289,6 +291,7 @@ pub enum DataCommand {
     StateSaved(StateSaved),
     StorePruned(StorePruned),
     SetSchedule(StoreSchedule),
+    StoreVerified(StoreVerified),
 }
 
 impl From<DataCommand> for Command {

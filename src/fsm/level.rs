@@ -229,9 +229,11 @@ impl Command {
 impl DataCommand {
     fn level(&self) -> u32 {
         match self {
-            Self::CancelBackup(_) | Self::StateSaved(_) | Self::StorePruned(_) | Self::SetSchedule(_) => {
-                BACKUP_SETS
-            }
+            Self::CancelBackup(_)
+            | Self::StateSaved(_)
+            | Self::StorePruned(_)
+            | Self::SetSchedule(_)
+            | Self::StoreVerified(_) => BACKUP_SETS,
             Self::BeginTransfer(new) if new.from().is_none() && new.volumes.len() > 1 => BACKUP_SETS,
             Self::Cloud(_) => REMOTE_VOLUMES,
             _ => TRANSFERS,

@@ -42,6 +42,9 @@ impl Cluster {
             store.sealed = Arc::default();
             // They may name other projects' volumes and images.
             store.status.saved = Default::default();
+            store.status.verified.failures.retain(|failure| {
+                failure.volume.as_ref().map_or(role.only().is_none(), |id| role.sees(&id.project))
+            });
         }
         if let Some(provider) = &mut seen.provider {
             provider.sealed = Arc::default();

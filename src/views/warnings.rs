@@ -93,6 +93,10 @@ pub fn of_cluster(view: &View<'_>, now: Timestamp) -> Vec<Warning> {
             Trouble::Images => Warning::new(Alarm::StoreBackup, &"images", detail),
             Trouble::Damage => Warning::new(Alarm::Store, &"files", detail),
             Trouble::Prune => Warning::new(Alarm::Store, &"prune", detail),
+            Trouble::Verification(Some(id)) => {
+                Warning::new(Alarm::Verification, &id, detail).in_project(&id.project)
+            }
+            Trouble::Verification(None) => Warning::new(Alarm::Verification, &"cluster", detail),
         });
     }
     for [one, other] in view.pairs_apart() {

@@ -3,7 +3,10 @@
 use std::fs;
 use std::path::PathBuf;
 
-use mill_api::backups::{BackupPhase, BackupStatus, CANCEL, LIST, REQUEST, SET_STORE, StoreRequest};
+use mill_api::backups::{
+    BackupPhase, BackupStatus, CANCEL, LIST, REQUEST, SET_SCHEDULE, SET_STORE, STORE, ScheduleChange, Store,
+    StoreRequest,
+};
 use mill_api::secrets::Value;
 use mill_api::transfers::{BEGIN, REPLACED, REVERT, RevertRequest, TransferKind, TransferRequest};
 use mill_api::{Api, volumes};
@@ -11,6 +14,7 @@ use mill_drivers::containers::{ExecOutcome, Script};
 use mill_drivers::volumes::Volumes as _;
 use mill_model::VolumeId;
 use tempfile::TempDir;
+use tokio::time::sleep;
 
 use super::machine::TestNode;
 use super::test_cluster::TestCluster;
@@ -123,6 +127,30 @@ async fn volumes_of_a_service_are_saved_with_the_state_and_expired_restored_and_
     let to = api.call(REPLACED, &id(), &()).await.unwrap()[0].id;
     ended(&api, &api.call(REVERT, &id(), &RevertRequest { to }).await.unwrap()).await;
     have("unsaved").await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn scheduled_verification_reports_a_lost_backup_until_a_new_one_is_intact() {
+    let cluster = TestCluster::with_cluster(1, 51).await;
+    let machine = &cluster.machines[0];
+    let store = deploy(machine, Script::default()).await;
+    let api = machine.api();
+    let lost = back_up(&api, &id()).await.last.unwrap();
+    fs::rename(store.path().join(&lost), store.path().join("elsewhere")).unwrap();
+    let store_until = async |is_so: &dyn Fn(&Store) -> bool| {
+        until("the store has that status", async || {
+            let store = api.call(STORE, &(), &()).await.unwrap();
+            if is_so(&store) { Ok(()) } else { Err(format!("{store:?}")) }
+        })
+        .await;
+    };
+    let change = ScheduleChange { verification: Some("* * * * *".to_owned()), ..ScheduleChange::default() };
+    api.call(SET_SCHEDULE, &(), &change).await.unwrap();
+    sleep(secs(60)).await;
+    store_until(&|store| matches!(&store.problems[..], [problem] if problem.contains("of shop/data"))).await;
+    back_up(&api, &id()).await;
+    sleep(secs(60)).await;
+    store_until(&|store| store.problems.is_empty() && store.verified_at.is_some()).await;
 }
 
 #[tokio::test(start_paused = true)]

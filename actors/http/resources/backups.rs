@@ -189,12 +189,13 @@ pub(super) fn describe<B: Backend>(server: &Server<B>, cluster: &Cluster, create
         .ok_or_else(|| ApiError { code: Code::NotFound, ..refused(&DataRefusal::NoStore) })?;
     let next_at = state_due(cluster, server.now(), &server.timings).map(|due| due.max(server.now()));
     let mut problems = troubles(cluster, server.now(), &server.timings);
-    problems.retain(|(subject, _)| matches!(subject, Trouble::Images | Trouble::Damage | Trouble::Prune));
+    problems.retain(|(subject, _)| !matches!(subject, Trouble::Volume(_) | Trouble::State));
     Ok(Store {
         problems: problems.into_iter().map(|(_, problem)| problem).collect(),
         location: store.location.clone(),
         series: store.series.clone(),
         created,
+        verified_at: Some(store.status.verified.at).filter(|at| *at > Timestamp(0)),
         schedule: (cluster.level >= BACKUP_SETS).then(|| backup_schedule::describe(&store.schedule)),
         state: backup_status(&store.state_backups, next_at),
     })
@@ -246,6 +247,9 @@ fn successor(cluster: &Cluster, location: &str, now: Timestamp) -> BackupStore {
         None if cluster.level >= BACKUP_SETS => now,
         None => Timestamp(0),
     };
+    if let Some(store) = present.filter(|store| store.location == location) {
+        status.verified = store.status.verified.clone();
+    }
     BackupStore {
         location: location.to_owned(),
         series: present.map_or_else(|| series(&cluster.id, now), |store| store.series.clone()),

@@ -58,6 +58,12 @@ impl<'a> History<'a> {
         })
     }
 
+    /// As [`Self::latest`], but only a backup of this very volume, from this cluster or one that it was restored from.
+    pub fn latest_own(&self, id: &VolumeId) -> Option<&'a Snapshot> {
+        let volume = self.cluster.volumes.get(id)?;
+        self.latest(id).filter(|snapshot| self.kinship(snapshot) > 0 && belongs(snapshot, volume))
+    }
+
     /// The latest backup of each volume and of the state.
     pub fn all_latest(&self) -> impl Iterator<Item = &'a Snapshot> {
         self.by_volume.keys().filter_map(|id| self.latest(id)).chain(self.latest_state())

@@ -5,6 +5,7 @@
 
 mod history;
 mod schedule;
+pub mod verification;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -41,6 +42,8 @@ pub enum Trouble {
     Images,
     Damage,
     Prune,
+    /// Holds the volume. `None`: the state or an image.
+    Verification(Option<VolumeId>),
 }
 
 /// A name under which a cluster saves in a store. A restored cluster gets a new one: its original may still run, and neither
@@ -164,6 +167,9 @@ pub fn troubles(cluster: &Cluster, now: Timestamp, timings: &Timings) -> Vec<(Tr
         all.extend(status.saved.damage.clone().map(|text| (Trouble::Damage, text)));
         let prune = status.pruned.failure.as_ref().map(|reason| format!("it can't be pruned: {reason}"));
         all.extend(prune.map(|text| (Trouble::Prune, text)));
+        let exists = |id: &VolumeId| cluster.volumes.contains_key(id);
+        let failures = status.verified.failures.iter().filter(|it| it.volume.as_ref().is_none_or(exists));
+        all.extend(failures.map(|it| (Trouble::Verification(it.volume.clone()), it.reason.clone())));
     }
     all
 }

@@ -34,8 +34,9 @@ impl Stores for FakeStores {
         };
         let write = |all: &[Snapshot]| fs::write(&index, serde_json::to_vec(all)?);
         let snapshots = match task {
-            StoreTask::Open { .. } | StoreTask::Prune { .. } | StoreTask::Restore { directory: None, .. } => {
-                vec![]
+            StoreTask::Open { .. } | StoreTask::Prune { .. } => vec![],
+            StoreTask::Restore { id, directory: None, .. } => {
+                fs::read_dir(store.join(id)).map(|_| vec![]).map_err(StoreError::failed)?
             }
             StoreTask::List => {
                 all.sort_by_key(|snapshot| snapshot.at);

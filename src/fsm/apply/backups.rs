@@ -4,6 +4,7 @@ use mill_model::{ClusterKeyId, VolumeId};
 
 use crate::backup::{
     BackupFailure, BackupStatus, BackupStore, SavedBackup, StateSaved, StorePruned, StoreSchedule,
+    StoreVerified,
 };
 use crate::cluster::Cluster;
 use crate::command::{ApplyResult, CommandOutput};
@@ -75,6 +76,18 @@ impl Cluster {
         // The next backup of the state reports the damage that the prune has found or repaired.
         self.note_change_to_save();
         Ok(CommandOutput::Plain)
+    }
+
+    pub(super) fn store_verified(&mut self, verified: StoreVerified) -> ApplyResult {
+        self.backup_store.as_mut().ok_or(DataRefusal::NoStore)?.status.verified = verified;
+        Ok(CommandOutput::Plain)
+    }
+
+    /// A user's verification has read this backup, so an earlier failure was temporary.
+    pub(super) fn note_intact(&mut self, backup: &str) {
+        if let Some(store) = &mut self.backup_store {
+            store.status.verified.failures.retain(|failure| failure.backup != backup);
+        }
     }
 
     pub(super) fn report_backup(

@@ -26,6 +26,7 @@ impl Cluster {
             DataCommand::StateSaved(saved) => self.state_saved(saved),
             DataCommand::StorePruned(pruned) => self.store_pruned(pruned),
             DataCommand::SetSchedule(schedule) => self.set_schedule(schedule),
+            DataCommand::StoreVerified(verified) => self.store_verified(verified),
         }
     }
 
@@ -86,6 +87,9 @@ impl Cluster {
             (TransferStep::Resume, _) if transfer.from().is_some() => TransferState::Copying,
             (TransferStep::Resume, TransferState::Paused { .. }) => TransferState::Copied,
             (TransferStep::Complete { bytes, .. }, _) if !transfer.makes_copies() => {
+                if let TransferKind::Verify { backup } = &transfer.kind {
+                    self.note_intact(backup);
+                }
                 transfer.bytes = bytes;
                 TransferState::Done { paused_at: None, at }
             }

@@ -4,10 +4,10 @@ use mill_model::Bytes;
 use mill_protos::v1 as pb;
 
 use super::Wire;
-use super::read::time;
+use super::read::{Malformed, each, text, time};
 use crate::backup::{
-    BackupFailure, BackupStatus, BackupStore, SavedBackup, StateSaved, StorePruned, StoreSchedule,
-    StoreStatus,
+    BackupFailure, BackupStatus, BackupStore, FailedVerification, SavedBackup, StateSaved, StorePruned,
+    StoreSchedule, StoreStatus, StoreVerified,
 };
 
 impl Wire for BackupStore {
@@ -27,9 +27,9 @@ impl Wire for BackupStore {
     }
 }
 
-pub(super) fn store(message: pb::BackupStore) -> BackupStore {
+pub(super) fn store(message: pb::BackupStore) -> Result<BackupStore, Malformed> {
     let progress = message.status.unwrap_or_default();
-    BackupStore {
+    Ok(BackupStore {
         location: message.location,
         series: message.series,
         sealed: message.sealed.into(),
@@ -40,9 +40,10 @@ pub(super) fn store(message: pb::BackupStore) -> BackupStore {
             changes: progress.changes,
             saved: state_saved(progress.saved.unwrap_or_default()),
             pruned: store_pruned(progress.pruned.unwrap_or_default()),
+            verified: store_verified(progress.verified.unwrap_or_default())?,
         },
         schedule: schedule(message.schedule.unwrap_or_default()),
-    }
+    })
 }
 
 impl Wire for StoreSchedule {
@@ -68,6 +69,7 @@ impl Wire for StoreStatus {
             changes: self.changes,
             saved: Some(self.saved.wire()),
             pruned: Some(self.pruned.wire()),
+            verified: Some(self.verified.wire()),
         })
     }
 }
@@ -96,6 +98,34 @@ impl Wire for StorePruned {
 
 pub(super) fn store_pruned(message: pb::StorePruned) -> StorePruned {
     StorePruned { at: time(message.at_ms), failure: message.failure }
+}
+
+impl Wire for StoreVerified {
+    type Message = pb::StoreVerified;
+
+    fn wire(&self) -> pb::StoreVerified {
+        let failure = |FailedVerification { volume, backup, reason }| pb::FailedVerification {
+            volume: volume.map(|id| id.to_string()),
+            backup,
+            reason,
+        };
+        pb::StoreVerified {
+            at_ms: self.at.0,
+            retried_at_ms: self.retried_at.0,
+            failures: self.failures.iter().cloned().map(failure).collect(),
+        }
+    }
+}
+
+pub(super) fn store_verified(message: pb::StoreVerified) -> Result<StoreVerified, Malformed> {
+    let failure = |pb::FailedVerification { volume, backup, reason }| {
+        Ok(FailedVerification { volume: volume.map(|id| text(&id, "volume")).transpose()?, backup, reason })
+    };
+    Ok(StoreVerified {
+        at: time(message.at_ms),
+        retried_at: time(message.retried_at_ms),
+        failures: each(message.failures, failure)?,
+    })
 }
 
 impl Wire for BackupStatus {

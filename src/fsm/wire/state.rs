@@ -113,7 +113,7 @@ pub(crate) fn from_snapshot(message: pb::Snapshot) -> Result<Cluster, Malformed>
         receivers: each(message.receivers, notify::receiver)?.into_iter().collect(),
         origins: each(message.origins, super::origin::read)?.into(),
         shipping: message.shipping.map(super::shipping::read),
-        backup_store: message.backup_store.map(super::backup::store),
+        backup_store: message.backup_store.map(super::backup::store).transpose()?,
         certificates: Arc::new(message.certificates.map(certificate::read).transpose()?.unwrap_or_default()),
         settings: message.settings.as_ref().map(rebalance::settings).transpose()?.unwrap_or_default(),
         rebalance: message.rebalance.map(rebalance::rebalance).transpose()?,

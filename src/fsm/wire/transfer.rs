@@ -9,7 +9,7 @@ use pb::transfer::Kind as Source;
 use pb::transfer_state::Kind as State;
 
 use super::Wire;
-use super::backup::{failure, saved, schedule, state_saved, store, store_pruned};
+use super::backup::{failure, saved, schedule, state_saved, store, store_pruned, store_verified};
 use super::read::{Malformed, required, text, time};
 use crate::command::DataCommand;
 use crate::transfer::{Leftover, Transfer, TransferKind, TransferState, TransferStep};
@@ -32,6 +32,7 @@ impl Wire for DataCommand {
             Self::StateSaved(saved) => Kind::StateSaved(saved.wire()),
             Self::StorePruned(pruned) => Kind::StorePruned(pruned.wire()),
             Self::SetSchedule(schedule) => Kind::SetSchedule(schedule.wire()),
+            Self::StoreVerified(verified) => Kind::StoreVerified(verified.wire()),
             Self::ReportBackup { volume, result } => Kind::ReportBackup(pb::ReportBackup {
                 volume: volume.as_ref().map(ToString::to_string),
                 result: Some(match result {
@@ -51,7 +52,7 @@ pub(super) fn command(message: pb::DataCommand) -> Result<DataCommand, Malformed
             DataCommand::AdvanceTransfer(TransferId(message.id), step(required(message.step, "step")?))
         }
         Kind::ForgetLeftover(message) => DataCommand::ForgetLeftover(leftover(&message)?),
-        Kind::SetStore(message) => DataCommand::SetStore(Some(Box::new(store(message)))),
+        Kind::SetStore(message) => DataCommand::SetStore(Some(Box::new(store(message)?))),
         Kind::Cloud(message) => DataCommand::Cloud(super::cloud::command(message)?),
         Kind::RemoveStore(_) => DataCommand::SetStore(None),
         Kind::RequestBackup(volume) => DataCommand::RequestBackup(text(&volume, "volume")?),
@@ -59,6 +60,7 @@ pub(super) fn command(message: pb::DataCommand) -> Result<DataCommand, Malformed
         Kind::StateSaved(message) => DataCommand::StateSaved(state_saved(message)),
         Kind::StorePruned(message) => DataCommand::StorePruned(store_pruned(message)),
         Kind::SetSchedule(message) => DataCommand::SetSchedule(schedule(message)),
+        Kind::StoreVerified(message) => DataCommand::StoreVerified(store_verified(message)?),
         Kind::ReportBackup(message) => DataCommand::ReportBackup {
             volume: message.volume.map(|volume| text(&volume, "volume")).transpose()?,
             result: match required(message.result, "result of a backup")? {

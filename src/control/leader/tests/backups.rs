@@ -3,14 +3,16 @@
 use std::time::Duration;
 
 use mill_fsm::DataCommand;
-use mill_fsm::backup::{BackupFailure, BackupStore, SavedBackup, StateSaved, StoreSchedule};
+use mill_fsm::backup::{
+    BackupFailure, BackupStore, FailedVerification, SavedBackup, StateSaved, StoreSchedule, StoreVerified,
+};
 use mill_model::backup::{SavedVolume, Snapshot, Subject};
 use mill_model::spec::BackupPolicy;
 use mill_model::{Digest, VolumeId};
 
 use super::volumes::{deploy, mounting, three_nodes};
 use super::*;
-use crate::backups::{History, due, prune_grace, set_of, state_due, troubles, unprotected};
+use crate::backups::{History, due, prune_grace, set_of, state_due, troubles, unprotected, verification};
 
 fn id(name: &str) -> VolumeId {
     format!("shop/{name}").parse().unwrap()
@@ -131,6 +133,32 @@ fn requested_backup_protects_a_volume_for_about_a_week() {
     let last = SavedBackup { id: "ab".to_owned(), begun_at: hour(1), bytes: Bytes(1) };
     world.apply(DataCommand::ReportBackup { volume: Some(id("x")), result: Ok(last) }.into()).unwrap();
     assert_eq!([7, 9].map(|days| unprotected(&world.cluster, hour(24 * days)).len()), [1, 2]);
+}
+
+#[test]
+fn failed_verification_is_repeated_alone_after_a_new_backup_or_a_day() {
+    let mut world = with_policies(vec![]);
+    let timings = Timings::default();
+    let report = |world: &mut World, at| {
+        let last = SavedBackup { id: "ab".to_owned(), begun_at: hour(at), bytes: Bytes(1) };
+        world.apply(DataCommand::ReportBackup { volume: Some(id("x")), result: Ok(last) }.into()).unwrap();
+    };
+    assert_eq!(verification::due(&world.cluster, &timings), None);
+    // The first of January 1970 was a Thursday.
+    let schedule = StoreSchedule { verification: Some("0 5 * * sun".to_owned()), ..StoreSchedule::default() };
+    world.apply(DataCommand::SetSchedule(schedule).into()).unwrap();
+    assert_eq!(verification::due(&world.cluster, &timings), Some(hour(77)));
+    report(&mut world, 1);
+    let failure =
+        FailedVerification { volume: Some(id("x")), backup: "ab".to_owned(), reason: String::new() };
+    let verified = StoreVerified { at: hour(77), retried_at: hour(77), failures: vec![failure] };
+    world.apply(DataCommand::StoreVerified(verified).into()).unwrap();
+    assert_eq!(verification::due(&world.cluster, &timings), Some(hour(101)));
+    report(&mut world, 80);
+    assert_eq!(verification::due(&world.cluster, &timings), Some(hour(77).after(timings.backup_retry)));
+    let store = world.cluster.backup_store.as_ref().unwrap();
+    assert_eq!(verification::subjects(&world.cluster, store, false), [Some(id("x"))]);
+    assert_eq!(verification::subjects(&world.cluster, store, true).len(), 3);
 }
 
 #[test]

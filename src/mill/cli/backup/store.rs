@@ -134,6 +134,7 @@ fn render(store: &Store, terminal: &Terminal) -> String {
     );
     let _ = writeln!(text, "state:   {last}");
     text.extend(store.schedule.as_ref().map(schedule::render));
+    text.extend(store.verified_at.map(|at| format!("         last run {}\n", age(at, terminal.now))));
     store
         .state
         .failure

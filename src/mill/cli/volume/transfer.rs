@@ -174,7 +174,7 @@ fn failure(transfer: &Transfer) -> CliError {
         TransferKind::Import => ("wasn't imported", "the volume's data is unchanged"),
         TransferKind::Verify => (
             "can't be restored from this backup",
-            "fix the cause, and take a new backup with `mill volume backup VOLUME`: it sends lost data again",
+            "fix the cause; if data is missing or damaged, `mill volume backup VOLUME` sends it again",
         ),
     };
     CliError::new(Exit::Failed, format!("{} {what}", names(transfer)))
