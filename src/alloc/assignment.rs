@@ -31,7 +31,7 @@ pub struct Assignment {
     /// Devices of the node that it has for itself, as `KIND=NAME`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub devices: Vec<String>,
-    /// Stamps of its persistent volumes. Those of earlier versions have none.
+    /// Stamps of its persistent volumes, and of its directories that were restored. Volumes of earlier versions have none.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub stamps: BTreeMap<VolumeName, Timestamp>,
     /// The earlier alloc in whose directory its writable layer is. `None`: it has its own.

@@ -135,7 +135,9 @@ impl Cluster {
                 .anonymous_volumes(&volume.project)
                 .filter(|(_, _, owner)| owner.service == spec.name && !owner.path.is_empty());
             let names = named.map(|mount| &mount.name).chain(anonymous.map(|(id, ..)| &id.name));
-            groups.push(names.cloned().collect());
+            let directories = self.directories_of(&volume.project, &spec.container, &spec.place).into_iter();
+            let written = directories.filter_map(|(id, _, may_write)| may_write.then_some(&id.name));
+            groups.push(names.chain(written).cloned().collect());
         }
         let mut names = BTreeSet::from([volume.name.clone()]);
         while let Some(at) = groups.iter().position(|group| !group.is_disjoint(&names)) {

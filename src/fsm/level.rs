@@ -150,7 +150,8 @@ pub const MOUNT_ACCESS: u32 = 19;
 /// The first level at which the state has the origins of Compose projects.
 pub const ORIGINS: u32 = 19;
 
-/// The first level at which volumes are restored together, backups are cancelled, and the state is saved after each change.
+/// The first level at which volumes are restored together, backups are cancelled, the state is saved after each change, directories
+/// are backed up, and the store has schedules.
 pub const BACKUP_SETS: u32 = 19;
 
 /// The first level at which the node timeout is a setting.
@@ -246,6 +247,12 @@ pub fn apply_defaults(project: &mut ProjectSpec, level: u32) {
     if level < BACKUP_SETS {
         let policies = project.services.iter_mut().flat_map(|service| &mut service.backups);
         policies.for_each(|policy| policy.all_volumes = false);
+        // A directory with a schedule of its own makes the deploy wait for the upgrade instead.
+        let scheduled: Vec<_> =
+            project.services.iter().flat_map(|it| &it.backups).map(|it| it.volume.clone()).collect();
+        for mount in project.containers_mut().flat_map(|container| &mut container.options.mounts) {
+            mount.volume.take_if(|name| !scheduled.contains(name));
+        }
     }
     if level >= APPLICATIONS {
         return;
@@ -270,6 +277,7 @@ fn project_level(project: &ProjectSpec) -> u32 {
         (REPLICA_DATA, any_container(ContainerSpec::has_anonymous_volumes)),
         (MOUNT_ACCESS, any_container(has_mount_access)),
         (BACKUP_SETS, any_service(|spec| spec.backups.iter().any(|policy| policy.all_volumes))),
+        (BACKUP_SETS, any_container(has_named_directory)),
         (TRIALS, any_service(|spec| spec.update.canary > 0)),
         (REMOTE_VOLUMES, any_container(has_remote_volume)),
         (TRANSFERS, any_service(|spec| !spec.backups.is_empty())),
@@ -291,6 +299,7 @@ fn task_level(task: &TaskSpec) -> u32 {
     highest([
         (REPLICA_DATA, task.container.has_anonymous_volumes()),
         (MOUNT_ACCESS, has_mount_access(&task.container)),
+        (BACKUP_SETS, has_named_directory(&task.container)),
         (REMOTE_VOLUMES, has_remote_volume(&task.container)),
         (SHARED_VOLUMES, has_new_volume(&task.container)),
         (APPLICATIONS, is_new_task(task)),
@@ -308,6 +317,10 @@ fn highest(levels: impl IntoIterator<Item = (u32, bool)>) -> u32 {
 
 fn has_mount_access(container: &ContainerSpec) -> bool {
     container.options.mounts.iter().any(|mount| mount.access != MountAccess::Allowed)
+}
+
+fn has_named_directory(container: &ContainerSpec) -> bool {
+    container.options.mounts.iter().any(|mount| mount.volume.is_some())
 }
 
 fn needs_applications(project: &ProjectSpec) -> bool {

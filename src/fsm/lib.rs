@@ -18,6 +18,7 @@ pub mod cloud;
 pub mod cluster;
 pub mod command;
 pub mod deploy;
+mod directory;
 pub mod event;
 pub mod idempotency;
 pub mod image;

@@ -252,6 +252,12 @@ pub enum DataRefusal {
     ProviderUsed(VolumeId),
     #[error("the volume `{volume}` is {}, and can't change that", if *is_cloud { "a cloud volume" } else { "on its node's own disk" })]
     OtherKind { volume: VolumeId, is_cloud: bool },
+    #[error("`{0}` can't be the name of a bind mount's directory and of another volume")]
+    NameTaken(VolumeId),
+    #[error("`{0}` is the directory of a bind mount, so it can't be moved or get a size")]
+    FixedDirectory(VolumeId),
+    #[error("`{0}` is a directory that the project doesn't mount now")]
+    FormerDirectory(VolumeId),
 }
 
 /// Reason for a permanent stop of applying entries on this node, until it is upgraded or repaired.

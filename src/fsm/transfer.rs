@@ -13,7 +13,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use mill_model::names::VolumeName;
-use mill_model::{Bytes, NodeId, ProjectName, Timestamp, TransferId, VolumeId};
+use mill_model::{AllocId, Bytes, NodeId, ProjectName, Timestamp, TransferId, VolumeId};
 
 use crate::alloc::Alloc;
 use crate::cluster::Cluster;
@@ -152,8 +152,15 @@ impl Cluster {
             .allocs
             .values()
             .filter(|alloc| alloc.is_live() && alloc.workload.project == transfer.project);
-        live.map(AsRef::as_ref)
-            .filter(|alloc| self.mounts_of(alloc).any(|mount| transfer.volumes.contains_key(&mount.name)))
+        let of_directories: BTreeSet<&AllocId> = transfer
+            .volume_ids()
+            .flat_map(|id| self.directory_users(&id))
+            .map(|(alloc, _)| &alloc.id)
+            .collect();
+        live.map(AsRef::as_ref).filter(move |alloc| {
+            of_directories.contains(&alloc.id)
+                || self.mounts_of(alloc).any(|mount| transfer.volumes.contains_key(&mount.name))
+        })
     }
 
     /// The id for a transfer that begins now.
@@ -180,6 +187,7 @@ impl Cluster {
         let mut groups: Vec<BTreeSet<VolumeName>> = containers
             .map(|container| container.persistent_volumes().map(|mount| mount.name.clone()).collect())
             .chain(self.slot_groups(&volume.project))
+            .chain(self.directory_groups(&volume.project))
             .filter(|names: &BTreeSet<_>| names.len() > 1)
             .collect();
         let mut tied = BTreeSet::from([volume.name.clone()]);

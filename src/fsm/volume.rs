@@ -44,6 +44,8 @@ pub struct Volume {
     pub disk: Option<CloudDisk>,
     /// `None` for a named volume.
     pub owner: Option<VolumeOwner>,
+    /// The path on its node, if it stands for the source of a bind mount. Mill never moves or deletes those files.
+    pub directory: Option<String>,
 }
 
 impl Volume {
@@ -80,6 +82,11 @@ impl Cluster {
         })
     }
 
+    /// As [`Self::volume_users`], also for a directory. Each comes with a flag that is true if it may write.
+    pub fn data_users<'a>(&'a self, id: &VolumeId) -> impl Iterator<Item = (&'a Alloc, bool)> {
+        self.volume_users(id).map(|(alloc, mount)| (alloc, !mount.read_only)).chain(self.directory_users(id))
+    }
+
     /// The persistent volumes of an alloc, both named and anonymous.
     pub fn mounts_of<'a>(&'a self, alloc: &'a Alloc) -> impl Iterator<Item = &'a VolumeMount> {
         let runnable = self.runnables.get(&alloc.version.hash).into_iter();
@@ -104,7 +111,8 @@ impl Cluster {
             spec.volume_users().find(|user| mounts(user.container)).map(|user| user.name.clone())
         };
         let name = present.iter().chain(deploys.map(|deploy| deploy.target.as_ref())).find_map(holder);
-        let name = name.or_else(|| self.waiting_owner(id))?;
+        let name =
+            name.or_else(|| self.waiting_owner(id)).or_else(|| Some(self.directory_owner(id)?.0.clone()))?;
         Some(Workload { project: id.project.clone(), name })
     }
 }

@@ -106,5 +106,10 @@ fn leftover_operations(context: &Context<'_>, leftover: &Leftover) -> Vec<Storag
     let shared_time = transfer_of(successor).filter(|it| it.volumes.len() > 1).and_then(Transfer::ended_at);
     // The clock of the node that began the transfer may be ahead.
     let at = shared_time.unwrap_or(context.now).max(successor);
-    vec![StorageOperation::KeepReplaced { stamp: leftover.stamp, at }, discard]
+    // A directory's old files become a copy only when the new ones are installed.
+    let install = volume.directory.as_ref().map(|_| StorageOperation::Install(successor));
+    install
+        .into_iter()
+        .chain([StorageOperation::KeepReplaced { stamp: leftover.stamp, at }, discard])
+        .collect()
 }

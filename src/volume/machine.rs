@@ -104,7 +104,7 @@ impl VolumeStateMachine {
             (_, Some(to)) if to == context.node => "arriving".to_owned(),
             (Some(volume), _) if volume.node != context.node => format!("on {}", volume.node_name),
             (_, Some(to)) => format!("leaving for {}", context.name_of(to)),
-            _ if cluster.volume_users(&self.id).next().is_some() => "in use".to_owned(),
+            _ if cluster.data_users(&self.id).next().is_some() => "in use".to_owned(),
             _ => "unused".to_owned(),
         }
     }

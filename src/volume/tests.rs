@@ -31,6 +31,7 @@ fn volume(created_at: u64) -> Volume {
         backups: BackupStatus::default(),
         disk: None,
         owner: None,
+        directory: None,
     }
 }
 

@@ -47,6 +47,20 @@ pub(in crate::http) fn refused(refusal: &DataRefusal) -> ApiError {
                 "give the new one another name. `mill volume backup {volume}` and `mill volume restore NEW --from BACKUP` bring the data"
             ),
         ),
+        DataRefusal::NameTaken(id) => (
+            Code::Conflict,
+            format!("choose another name, or delete the old one with `mill volume delete {id}`"),
+        ),
+        DataRefusal::FixedDirectory(_) => {
+            (Code::Conflict, "copy the directory yourself, and set `place node` for its services".to_owned())
+        }
+        DataRefusal::FormerDirectory(id) => (
+            Code::Conflict,
+            format!(
+                "deploy the project first. `mill volume restore {}/NEW --from BACKUP` restores into a new volume, and `--only` leaves other volumes out",
+                id.project
+            ),
+        ),
         DataRefusal::NoStore => {
             (Code::Conflict, "an admin sets one: `mill backup store set LOCATION`".to_owned())
         }
@@ -56,12 +70,7 @@ pub(in crate::http) fn refused(refusal: &DataRefusal) -> ApiError {
 
 async fn begin<B: Backend>(call: Call<B>, id: VolumeId, request: TransferRequest) -> Answer<Transfer> {
     let Call { server, caller, .. } = &call;
-    if let Some(size) = request.size.filter(|size| size.0 < SCRATCH_BYTES_MIN) {
-        let least = Bytes(SCRATCH_BYTES_MIN);
-        return Err(ApiError::new(Code::BadRequest, format!("a volume of {size} is too small"))
-            .hint(format!("give it at least {least}")));
-    }
-    check_cloud(&call, &id, &request)?;
+    check_request(&call, &id, &request)?;
     let named = request.backup.as_deref();
     let set = match request.kind {
         TransferKind::Restore => backups::choose(&call, &id, named, request.together).await?,
@@ -143,6 +152,20 @@ fn check_quota(cluster: &Cluster, role: &Role) -> Answer<()> {
     Err(ApiError::new(Code::Overloaded, "this token can't begin another volume transfer now")
         .because(reason)
         .hint("wait until a transfer ends; `mill volume list` shows them"))
+}
+
+fn check_request<B: Backend>(call: &Call<B>, id: &VolumeId, request: &TransferRequest) -> Answer<()> {
+    if let Some(size) = request.size.filter(|size| size.0 < SCRATCH_BYTES_MIN) {
+        let least = Bytes(SCRATCH_BYTES_MIN);
+        return Err(ApiError::new(Code::BadRequest, format!("a volume of {size} is too small"))
+            .hint(format!("give it at least {least}")));
+    }
+    if request.kind == TransferKind::Move
+        && call.cluster.volumes.get(id).is_some_and(|it| it.directory.is_some())
+    {
+        return Err(refused(&DataRefusal::FixedDirectory(id.clone())));
+    }
+    check_cloud(call, id, request)
 }
 
 /// A cloud volume takes new data only on its own disk.

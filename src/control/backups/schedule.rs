@@ -18,6 +18,9 @@ pub(super) struct VolumeSchedule<'a> {
 }
 
 pub(super) fn schedule_of<'a>(cluster: &'a Cluster, id: &VolumeId) -> Option<VolumeSchedule<'a>> {
+    if cluster.is_former_directory(id) {
+        return None;
+    }
     if let Some((_, own)) = cluster.backup_policy(id) {
         let time_zone = own.time_zone.as_deref();
         return (own.schedule != NEVER).then_some(VolumeSchedule {
@@ -40,6 +43,7 @@ pub fn unprotected(cluster: &Cluster, now: Timestamp) -> Vec<&VolumeId> {
     let is_unprotected = |(id, volume): &(&VolumeId, &Volume)| {
         let last = volume.backups.last.as_ref();
         needs_backup(volume)
+            && !cluster.is_former_directory(id)
             && cluster.backup_policy(id).is_none()
             && schedule_of(cluster, id).is_none()
             && last.is_none_or(|last| now.since(last.begun_at) > UNSCHEDULED_BACKUP_AGE_MAX)

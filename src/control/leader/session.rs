@@ -280,7 +280,10 @@ fn assignment(cluster: &Cluster, alloc: &Alloc) -> Option<Assignment> {
         Runnable::Task(spec) => Kind::Task { timeout: spec.timeout },
     };
     let volumes = cluster.volumes_of(project, &container);
-    let stamps = volumes.filter_map(|(id, volume)| Some((id.name, volume.stamp()?))).collect();
+    let directories = cluster.directories_of(project, &container, runnable.place()).into_iter();
+    let restored = directories.filter_map(|(id, volume, _)| Some((id.name.clone(), volume.copied_at?)));
+    let stamps =
+        volumes.filter_map(|(id, volume)| Some((id.name, volume.stamp()?))).chain(restored).collect();
     Some(Assignment {
         alloc: alloc.id.clone(),
         workload: alloc.workload.clone(),

@@ -1,6 +1,7 @@
 //! Tests the leader's decisions in a small simulated cluster.
 
 mod backups;
+mod directories;
 mod handover;
 mod losses;
 mod outages;

@@ -12,7 +12,7 @@ use mill_fsm::transfer::{Transfer, TransferKind, TransferState, TransferStep};
 use mill_fsm::{Cluster, DataCommand};
 use mill_model::limits::{DRAIN_MOVES_MAX, TRANSFERS_MAX, VOLUME_REASON_CHARS_MAX};
 use mill_model::names::VolumeName;
-use mill_model::spec::VolumeUser;
+use mill_model::spec::{Place, VolumeUser};
 use mill_model::text::cut;
 use mill_model::{Bytes, ContainerSpec, NodeId, ProjectName, Timestamp, Timings, TransferId, VolumeId};
 use mill_scheduler::{CandidateNodes, NodeView, Request};
@@ -40,7 +40,8 @@ pub fn group_of(cluster: &Cluster, volume: &VolumeId) -> VolumeGroup {
     let home = cluster.volumes.get(volume).map(|known| known.node);
     let size = |name: VolumeName| {
         let known = cluster.volumes.get(&VolumeId::new(&volume.project, &name))?;
-        (Some(known.node) == home && !known.is_deleted).then_some((name, known.size))
+        let is_movable = known.directory.is_none() || name == volume.name;
+        (Some(known.node) == home && !known.is_deleted && is_movable).then_some((name, known.size))
     };
     cluster.tied_volumes(volume).into_iter().filter_map(size).collect()
 }
@@ -101,12 +102,21 @@ fn reserve_users(
         |container: &ContainerSpec| container.persistent_volumes().any(|it| volumes.contains_key(&it.name));
     let moved = cluster.anonymous_volumes(project).filter(|(id, ..)| volumes.contains_key(&id.name));
     let owners: BTreeSet<_> = moved.map(|(.., owner)| &owner.service).collect();
-    let of_anonymous = spec
+    let has_directory = |container, place| {
+        cluster
+            .directories_of(project, container, place)
+            .iter()
+            .any(|(id, ..)| volumes.contains_key(&id.name))
+    };
+    let others = spec
         .workloads()
-        .filter(|(name, container, _)| owners.contains(name) && !has_named(container))
+        .filter(|(name, container, place)| {
+            (owners.contains(name) || has_directory(container, place)) && !has_named(container)
+        })
         .map(|(name, container, place)| VolumeUser { name, container, place, replicas: 1 });
-    for user in spec.volume_users().filter(|user| has_named(user.container)).chain(of_anonymous) {
-        let mut candidates = CandidateNodes::new(only, Request::new(user.container, user.place, None), []);
+    for user in spec.volume_users().filter(|user| has_named(user.container)).chain(others) {
+        let place = place_after_restore(cluster, project, user);
+        let mut candidates = CandidateNodes::new(only, Request::new(user.container, &place, None), []);
         for _ in 0..user.replicas.max(1) {
             candidates.place(only).map_err(|refused| {
                 let reasons: Vec<String> = refused.misfits.values().map(ToString::to_string).collect();
@@ -117,13 +127,22 @@ fn reserve_users(
     Ok(())
 }
 
+/// A workload whose directory has lost its node will be pinned to the node that restores it.
+fn place_after_restore(cluster: &Cluster, project: &ProjectName, user: VolumeUser<'_>) -> Vec<Place> {
+    let directories = cluster.directories_of(project, user.container, user.place);
+    let is_lost = directories.iter().any(|(_, volume, _)| !cluster.nodes.contains_key(&volume.node));
+    user.place.iter().filter(|place| !is_lost || !matches!(place, Place::Node { .. })).cloned().collect()
+}
+
 /// Returns the volumes on drained nodes that aren't being moved yet.
 pub fn due_moves(cluster: &Cluster, down: &DownNodes, now: Timestamp, timings: &Timings) -> Vec<DueMove> {
     let is_emptied =
         |node: NodeId| !down.contains(&node) && cluster.nodes.get(&node).is_some_and(|node| node.drains);
     let (mut due, mut seen) = (vec![], BTreeSet::new());
-    for (id, volume) in
-        cluster.volumes.iter().filter(|(_, volume)| is_emptied(volume.node) && !volume.is_deleted)
+    for (id, volume) in cluster
+        .volumes
+        .iter()
+        .filter(|(_, volume)| is_emptied(volume.node) && !volume.is_deleted && volume.directory.is_none())
     {
         if seen.contains(id) {
             continue;

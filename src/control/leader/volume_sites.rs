@@ -6,7 +6,8 @@
 
 use std::collections::BTreeMap;
 
-use mill_fsm::Cluster;
+use mill_fsm::volume::Volume;
+use mill_fsm::{Cluster, Runnable};
 use mill_model::spec::{VolumeMount, VolumeUser};
 use mill_model::{ContainerSpec, NodeId, ProjectName, ProjectSpec, Resources, VolumeId, WorkloadName};
 use mill_scheduler::{CandidateNodes, NodeView, Request, VolumeSite};
@@ -63,7 +64,25 @@ impl<'a> VolumeSites<'a> {
             .max_by_key(|site| (site.is_in_transfer, site.user.is_some()))
     }
 
-    /// The same for when the users of today have ended.
+    /// A directory for which a workload must wait, because it is being replaced or its node was removed.
+    pub(super) fn missing_directory(
+        &self,
+        project: &ProjectName,
+        runnable: &Runnable,
+    ) -> Option<VolumeSite<'a>> {
+        let directories = self.cluster.directories_of(project, runnable.container(), runnable.place());
+        let site = |(id, volume, _): (&'a VolumeId, &'a Volume, bool)| VolumeSite {
+            volume: &id.name,
+            node: volume.node,
+            node_name: &volume.node_name,
+            is_removed: !self.cluster.nodes.contains_key(&volume.node),
+            user: None,
+            is_in_transfer: self.cluster.blocking_transfer(id).is_some(),
+        };
+        directories.into_iter().map(site).find(|site| site.is_removed || site.is_in_transfer)
+    }
+
+    /// As [`Self::site`], for when the users of today have ended.
     pub(super) fn later_site(
         &self,
         project: &ProjectName,

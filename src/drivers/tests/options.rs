@@ -107,12 +107,7 @@ async fn read_only_mount_covers_submounts_but_not_the_containers_other_mounts() 
     let source = data.path().display().to_string();
     let mounts = vec![
         NodeMount::new(source.clone(), "/data", true),
-        NodeMount {
-            access: Default::default(),
-            source: format!("{source}/disk/cache"),
-            path: "/data/disk/cache".to_owned(),
-            read_only: false,
-        },
+        NodeMount::new(format!("{source}/disk/cache"), "/data/disk/cache", false),
     ];
     let options = ContainerOptions { mounts, ..ContainerOptions::default() };
     let script = "cd /data/disk; touch new cache/new 2>&-; find . -type f";

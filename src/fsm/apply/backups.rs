@@ -41,6 +41,9 @@ impl Cluster {
 
     pub(super) fn request_backup(&mut self, id: &VolumeId) -> ApplyResult {
         self.backup_store.as_ref().ok_or(DataRefusal::NoStore)?;
+        if self.is_former_directory(id) {
+            return Err(DataRefusal::FormerDirectory(id.clone()).into());
+        }
         let volume = self.volumes.get_mut(id).filter(|volume| !volume.is_deleted);
         volume.ok_or_else(|| Rejected::NoSuchVolume(id.clone()))?.backups.requested_at = Some(self.time);
         Ok(CommandOutput::Plain)

@@ -33,6 +33,7 @@ impl Cluster {
         }
         self.check_pins(&asked.target)?;
         self.check_volumes(&asked.target)?;
+        self.check_directory_names(&asked.target)?;
         self.check_routes(&asked.target, asked.deployer_projects.as_ref())?;
         self.check_published_ports(&asked.target)?;
         self.give_addresses(&asked.target)?;
@@ -131,6 +132,8 @@ impl Cluster {
         self.record(changed(&deploy));
         let project = deploy.project.clone();
         self.deploys.insert(id, Arc::new(deploy));
+        self.follow_restored_directories(&project);
+        self.track_directories(&project);
         self.release_layers(&project);
         self.forget_old_deploys(&project);
         self.start_next(&project);

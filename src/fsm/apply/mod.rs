@@ -7,6 +7,7 @@ mod backups;
 mod certificates;
 mod cloud;
 mod deploys;
+mod directories;
 mod images;
 mod join_uses;
 mod keys;

@@ -98,11 +98,12 @@ impl Cluster {
 
     fn task_step(&self, spec: &TaskSpec, project: &Project, is_due: bool) -> Step {
         let hash = task_hash(spec);
-        let known = project.tasks.get(&spec.name).map(|task| task.hash);
+        let known =
+            project.tasks.get(&spec.name).map(|task| (task.hash, &task.spec.container.options.mounts));
         let to = Target { version: Version { hash, restarts: 0 }, replicas: 1 };
         let change = match is_due {
             true => Change::Run,
-            false if known != Some(hash) => Change::Settings,
+            false if known != Some((hash, &spec.container.options.mounts)) => Change::Settings,
             false => Change::Nothing,
         };
         Step { is_task: true, ..self.step(&spec.name, change, None, Some(to)) }

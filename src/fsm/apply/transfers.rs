@@ -40,6 +40,7 @@ impl Cluster {
         }
         for id in transfer.volume_ids().filter(|_| transfer.makes_copies()) {
             self.check_no_transfer(&id)?;
+            self.check_directory_transfer(&id, &transfer)?;
             self.check_replaceable(&id, &transfer)?;
         }
         self.transfers.insert(transfer.id, Transfer { state: TransferState::Copying, ..transfer });
@@ -134,7 +135,10 @@ impl Cluster {
             if let Some(old) = self.volumes.get(&id).cloned() {
                 self.leave_over(Leftover { volume: id.clone(), node: old.node, stamp: old.stamp() });
                 new.size = if old.disk.is_some() { old.size } else { new.size };
-                new.owner = old.owner;
+                if let Some(source) = old.directory.as_ref().filter(|_| old.node_name != new.node_name) {
+                    self.follow_directory(&id.project, source, &old.node_name, &new.node_name);
+                }
+                (new.owner, new.directory) = (old.owner, old.directory);
                 (new.created_at, new.backups, new.disk) = (old.created_at, old.backups, old.disk);
             }
             self.volumes.insert(id, new);

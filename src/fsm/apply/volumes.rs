@@ -64,6 +64,7 @@ impl Cluster {
         if self.level < VOLUMES {
             return Ok(());
         }
+        self.mount_directories(new, container)?;
         for (id, mount) in mounted(&new.workload.project, container) {
             if self.blocking_transfer(&id).is_some()
                 || self.volumes.get(&id).and_then(Volume::next_node).is_some()
@@ -93,6 +94,20 @@ impl Cluster {
         Ok(())
     }
 
+    /// Refuses a directory that is being replaced. Renews the record of a directory that was reset or deleted since the last deploy.
+    fn mount_directories(&mut self, new: &NewAlloc, container: &ContainerSpec) -> Result<(), Rejected> {
+        if container.options.mounts.is_empty() {
+            return Ok(());
+        }
+        let project = &new.workload.project;
+        self.track_directories(project);
+        let directories = self.directories_on(project, container, Some(&self.name_of(new.node)?));
+        match directories.into_iter().find(|(id, ..)| self.blocking_transfer(id).is_some()) {
+            Some((id, ..)) => Err(DataRefusal::InTransfer(id.clone()).into()),
+            None => Ok(()),
+        }
+    }
+
     pub(crate) fn created(&self, node: NodeId, size: Option<Bytes>) -> Result<Volume, Rejected> {
         let (node_name, is_stamped) = (self.name_of(node)?, self.level >= SHARED_VOLUMES);
         Ok(Volume {
@@ -104,6 +119,7 @@ impl Cluster {
             is_stamped,
             copied_at: None,
             owner: None,
+            directory: None,
             backups: BackupStatus::default(),
             disk: None,
         })
@@ -130,7 +146,7 @@ impl Cluster {
     pub(super) fn reset_volume(&mut self, id: &VolumeId) -> ApplyResult {
         let known = self.known_volume(id)?;
         self.check_no_transfer(id)?;
-        if let Some((user, _)) = self.volume_users(id).next() {
+        if let Some((user, _)) = self.data_users(id).next().filter(|_| !self.is_former_directory(id)) {
             return Err(Rejected::VolumeUsed { volume: id.clone(), by: user.workload.clone() });
         }
         let disk = known.disk.clone().map(|disk| self.in_phase(disk, DiskPhase::Leaving(known.node)));
@@ -155,6 +171,9 @@ impl Cluster {
             at: self.time,
         };
         self.end_transfers(|transfer| (transfer.makes_copies() && transfer.has(id)).then(|| failed.clone()));
+        if let Some(source) = &known.directory {
+            self.follow_directory(&id.project, source, &known.node_name, &node_name);
+        }
         self.volumes.insert(id.clone(), Volume { node, node_name, ..known });
         Ok(CommandOutput::Plain)
     }

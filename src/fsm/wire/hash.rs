@@ -1,6 +1,6 @@
 //! Hashes of specs: equal ones need no restart.
 
-use mill_model::{ServiceSpec, SpecHash, TaskSpec};
+use mill_model::{ContainerSpec, ServiceSpec, SpecHash, TaskSpec};
 use mill_protos::v1 as pb;
 use prost::Message as _;
 
@@ -10,6 +10,7 @@ use sha2::{Digest as _, Sha256};
 /// Hash of all that a service's containers depend on: not of the number of replicas, the order of updates,
 /// what it waits for in a deploy, or the ways by which it is reached.
 pub fn service_hash(spec: &ServiceSpec) -> SpecHash {
+    let spec = ServiceSpec { container: without_directory_names(&spec.container), ..spec.clone() };
     let message = pb::ServiceSpec {
         replicas: 0,
         update: None,
@@ -26,7 +27,15 @@ pub fn service_hash(spec: &ServiceSpec) -> SpecHash {
 
 /// Hash of a task.
 pub fn task_hash(spec: &TaskSpec) -> SpecHash {
+    let spec = TaskSpec { container: without_directory_names(&spec.container), ..spec.clone() };
     digest("task", &spec.wire().encode_to_vec())
+}
+
+/// Naming a directory changes nothing in a container, so it replaces no replica and repeats no task.
+fn without_directory_names(container: &ContainerSpec) -> ContainerSpec {
+    let mut container = container.clone();
+    container.options.mounts.iter_mut().for_each(|mount| mount.volume = None);
+    container
 }
 
 fn digest(kind: &str, bytes: &[u8]) -> SpecHash {

@@ -9,6 +9,8 @@ use mill_model::spec::{
 use mill_protos::v1 as pb;
 use mill_protos::v1::node_mount::Access;
 
+use super::read::{Malformed, each, text};
+
 /// `None` if all are as by default, so that the spec has the encoding and the hash of earlier levels.
 pub(crate) fn further(options: &ContainerOptions) -> Option<pb::FurtherOptions> {
     let values = |all: &BTreeMap<String, String>| {
@@ -25,13 +27,13 @@ pub(crate) fn further(options: &ContainerOptions) -> Option<pb::FurtherOptions> 
         from,
         entries: entries.into_iter().map(entry).collect(),
     };
-    let mount = |NodeMount { source, path, read_only, access }| {
+    let mount = |NodeMount { source, path, read_only, access, volume }| {
         let access = match access {
             MountAccess::Allowed => None,
             MountAccess::Restricted => Some(Access::Restricted(pb::Empty {})),
             MountAccess::Granted { resolved } => Some(Access::Granted(resolved)),
         };
-        pb::NodeMount { source, path, read_only, access }
+        pb::NodeMount { source, path, read_only, access, volume: volume.map(|name| name.to_string()) }
     };
     let device = |DeviceRequest { kind, count }| pb::DeviceRequest { kind, count };
     let anonymous = |AnonymousVolume { path, copy }| pb::AnonymousVolume { path, copy };
@@ -57,7 +59,7 @@ pub(crate) fn further(options: &ContainerOptions) -> Option<pb::FurtherOptions> 
 }
 
 /// Returns these options, and all others as by default.
-pub(super) fn with_further(message: pb::FurtherOptions) -> ContainerOptions {
+pub(super) fn with_further(message: pb::FurtherOptions) -> Result<ContainerOptions, Malformed> {
     let values = |all: Vec<pb::NamedValue>| all.into_iter().map(|one| (one.name, one.value)).collect();
     let ulimit = |pb::Ulimit { name, soft, hard }| (name, Ulimit { soft, hard });
     let entry = |pb::FileEntry { name, content, executable }| FileEntry {
@@ -71,17 +73,18 @@ pub(super) fn with_further(message: pb::FurtherOptions) -> ContainerOptions {
         from,
         entries: entries.into_iter().map(entry).collect(),
     };
-    let mount = |pb::NodeMount { source, path, read_only, access }| {
+    let mount = |pb::NodeMount { source, path, read_only, access, volume }| {
         let access = match access {
             None => MountAccess::Allowed,
             Some(Access::Restricted(_)) => MountAccess::Restricted,
             Some(Access::Granted(resolved)) => MountAccess::Granted { resolved },
         };
-        NodeMount { source, path, read_only, access }
+        let volume = volume.map(|name| text(&name, "volume")).transpose()?;
+        Ok(NodeMount { source, path, read_only, access, volume })
     };
     let anonymous = |pb::AnonymousVolume { path, copy }| AnonymousVolume { path, copy };
     let device = |pb::DeviceRequest { kind, count }| DeviceRequest { kind, count };
-    ContainerOptions {
+    Ok(ContainerOptions {
         hostname: message.hostname,
         extra_hosts: values(message.extra_hosts),
         ulimits: message.ulimits.into_iter().map(ulimit).collect(),
@@ -96,8 +99,8 @@ pub(super) fn with_further(message: pb::FurtherOptions) -> ContainerOptions {
         keep_writes: message.keep_writes,
         anonymous_volumes: message.anonymous_volumes.into_iter().map(anonymous).collect(),
         files: message.files.into_iter().map(file).collect(),
-        mounts: message.mounts.into_iter().map(mount).collect(),
+        mounts: each(message.mounts, mount)?,
         cdi_devices: message.cdi_devices.into_iter().map(device).collect(),
         ..ContainerOptions::default()
-    }
+    })
 }

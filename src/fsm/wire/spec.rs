@@ -194,7 +194,7 @@ fn container(message: pb::ContainerSpec) -> Result<ContainerSpec, Malformed> {
             cap_drop: message.cap_drop,
             devices: message.devices,
             shm_size: message.shm_bytes.map(Bytes),
-            ..with_further(message.further.unwrap_or_default())
+            ..with_further(message.further.unwrap_or_default())?
         },
         pins: message.pins.iter().map(pin).collect::<Result<_, _>>()?,
     })

@@ -22,6 +22,7 @@ pub(super) fn to_message((id, volume): (&VolumeId, &Volume)) -> pb::Volume {
         copied_at_ms: volume.copied_at.map(|at| at.0),
         backups: volume.backups.wire(),
         disk: volume.disk.as_ref().map(Wire::wire),
+        directory: volume.directory.clone(),
         owner: volume.owner.as_ref().map(|owner| pb::VolumeOwner {
             service: owner.service.to_string(),
             slot: owner.slot,
@@ -43,6 +44,7 @@ pub(super) fn read(message: &pb::Volume) -> Result<(VolumeId, Volume), Malformed
         backups: backup::status(message.backups.clone()),
         disk: message.disk.clone().map(cloud::disk).transpose()?,
         owner: message.owner.as_ref().map(owner).transpose()?,
+        directory: message.directory.clone(),
     };
     Ok((text(&message.id, "volume")?, volume))
 }

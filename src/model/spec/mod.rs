@@ -188,6 +188,14 @@ pub enum Place {
     },
 }
 
+/// Returns the only node that these rules allow, if they name one.
+pub fn pinned_node(place: &[Place]) -> Option<&NodeName> {
+    place.iter().find_map(|place| match place {
+        Place::Node { name } => Some(name),
+        Place::Label { .. } | Place::Spread { .. } => None,
+    })
+}
+
 impl ProjectSpec {
     pub fn service(&self, name: &WorkloadName) -> Option<&ServiceSpec> {
         self.services.iter().find(|service| service.name == *name)

@@ -8,6 +8,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{AnonymousVolume, ConfigFile};
+use crate::names::VolumeName;
 use crate::resources::Bytes;
 
 /// Settings of a container that reach its runtime unchanged. `src/config/options.rs` has a row for each.
@@ -133,6 +134,9 @@ pub struct NodeMount {
     /// Set by the deploy, not by the config.
     #[serde(default, skip_serializing_if = "super::is_default")]
     pub access: MountAccess,
+    /// The name under which the directory is backed up and restored, like a volume.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub volume: Option<VolumeName>,
 }
 
 /// The permission by which a container has a bind mount.
@@ -162,11 +166,23 @@ pub fn paths_overlap(first: impl AsRef<Path>, second: impl AsRef<Path>) -> bool 
 
 impl NodeMount {
     pub fn new(source: impl Into<String>, path: impl Into<String>, read_only: bool) -> Self {
-        Self { source: source.into(), path: path.into(), read_only, access: MountAccess::Allowed }
+        Self {
+            source: source.into(),
+            path: path.into(),
+            read_only,
+            access: MountAccess::Allowed,
+            volume: None,
+        }
     }
 
     pub const fn is_granted(&self) -> bool {
         matches!(self.access, MountAccess::Granted { .. })
+    }
+
+    /// Returns true if it shows a part of this directory, or can change it from above.
+    pub fn uses(&self, directory: &str) -> bool {
+        Path::new(&self.source).starts_with(directory)
+            || !self.read_only && paths_overlap(&self.source, directory)
     }
 
     /// Returns true if its source is one of these paths, or lies below one.

@@ -66,7 +66,7 @@ pub enum VolumeKind {
 /// Says when a persistent volume is backed up, and how.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct BackupPolicy {
-    /// A persistent volume of the service.
+    /// A persistent volume of the service, or the `volume` of one of its bind mounts.
     pub volume: VolumeName,
     /// A cron expression, or `never`.
     pub schedule: String,

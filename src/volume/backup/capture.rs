@@ -141,6 +141,6 @@ impl Capture {
 
 /// Returns the allocs that may write to one of the volumes.
 fn writers(cluster: &Cluster, volumes: &BTreeSet<VolumeId>) -> BTreeSet<AllocId> {
-    let users = volumes.iter().flat_map(|id| cluster.volume_users(id));
-    users.filter(|(_, mount)| !mount.read_only).map(|(alloc, _)| alloc.id.clone()).collect()
+    let users = volumes.iter().flat_map(|id| cluster.data_users(id));
+    users.filter(|(_, may_write)| *may_write).map(|(alloc, _)| alloc.id.clone()).collect()
 }

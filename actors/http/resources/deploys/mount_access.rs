@@ -11,10 +11,9 @@ use mill_api::deploys::MountGrant;
 use mill_api::{ApiError, Code};
 use mill_fsm::level::MOUNT_ACCESS;
 use mill_fsm::{Cluster, Node, Outcome, Project};
-use mill_model::spec::{MountAccess, NodeMount, PRIVATE_PATHS, Place, paths_overlap};
+use mill_model::spec::{MountAccess, NodeMount, PRIVATE_PATHS, Place, paths_overlap, pinned_node};
 use mill_model::{NodeName, ProjectName, ProjectSpec, Role, WorkloadName};
 
-use super::mounts::node_in;
 use super::privileges::may_run;
 
 /// The permissions of one deploy.
@@ -39,7 +38,7 @@ impl MountPolicy<'_> {
         let grant = self.grants.iter().find(|grant| {
             grant.service == *name
                 && Path::new(&grant.source) == Path::new(&mount.source)
-                && (!grant.local || node_in(place) == Some(self.here))
+                && (!grant.local || pinned_node(place) == Some(self.here))
         });
         let granted = grant.map(|grant| MountAccess::Granted { resolved: grant.resolved.clone() });
         let held =
@@ -116,8 +115,9 @@ fn held_mounts<'a>(
     place: &'a [Place],
 ) -> impl Iterator<Item = (&'a WorkloadName, &'a NodeMount)> {
     let workloads = deployed.iter().flat_map(ProjectSpec::workloads);
-    let here = workloads
-        .filter(move |(.., old)| *old == place || node_in(place).is_some() && node_in(old) == node_in(place));
+    let here = workloads.filter(move |(.., old)| {
+        *old == place || pinned_node(place).is_some() && pinned_node(old) == pinned_node(place)
+    });
     here.flat_map(|(name, container, _)| container.options.mounts.iter().map(move |old| (name, old))).filter(
         |(_, old)| Path::new(&old.source) == Path::new(&mount.source) && (mount.read_only || !old.read_only),
     )
@@ -128,7 +128,7 @@ fn is_foreign(cluster: &Cluster, role: &Role, mount: &NodeMount, place: &[Place]
     let overlaps = |spec: &ProjectSpec| {
         let near = spec
             .workloads()
-            .filter(|(.., other)| node_in(other).zip(node_in(place)).is_none_or(|(a, b)| a == b));
+            .filter(|(.., other)| pinned_node(other).zip(pinned_node(place)).is_none_or(|(a, b)| a == b));
         // A monitoring agent that reads all of `/` doesn't own it.
         near.flat_map(|(_, container, _)| &container.options.mounts)
             .any(|other| !is_private(other) && paths_overlap(&other.source, &mount.source))

@@ -9,7 +9,7 @@ use mill_api::{ApiError, Code};
 use mill_config::ValidConfig;
 use mill_fsm::level::APPLICATIONS;
 use mill_fsm::{Cluster, Node, Outcome};
-use mill_model::spec::{NodeMount, Place, paths_overlap};
+use mill_model::spec::{NodeMount, Place, paths_overlap, pinned_node};
 use mill_model::{ContainerSpec, NodeName, ProjectSpec, Workload};
 use mill_views::plan::Notes;
 
@@ -34,7 +34,7 @@ pub(super) fn resolve(
             error.complaints(complaints)
         };
         let mut place = place.to_vec();
-        if node_in(&place).is_none() && !written.service(name).is_some_and(|spec| spec.per_node) {
+        if pinned_node(&place).is_none() && !written.service(name).is_some_and(|spec| spec.per_node) {
             let known = earlier_node(policy.cluster, &workload, container)
                 .or_else(|| sharers_node(policy.cluster, &config.spec, container));
             let node = known.map_or_else(|| choose_node(policy, &workload, container, &place, notes), Ok);
@@ -103,14 +103,7 @@ fn sharers_node(cluster: &Cluster, spec: &ProjectSpec, container: &ContainerSpec
     let mut sharers = spec.workloads().filter(|(_, other, _)| other.options.mounts.iter().any(shares));
     sharers.find_map(|(name, other, place)| {
         let workload = Workload { project: spec.name.clone(), name: name.clone() };
-        node_in(place).cloned().or_else(|| earlier_node(cluster, &workload, other))
-    })
-}
-
-pub(super) fn node_in(place: &[Place]) -> Option<&NodeName> {
-    place.iter().find_map(|place| match place {
-        Place::Node { name } => Some(name),
-        Place::Label { .. } | Place::Spread { .. } => None,
+        pinned_node(place).cloned().or_else(|| earlier_node(cluster, &workload, other))
     })
 }
 
@@ -119,7 +112,11 @@ fn earlier_node(cluster: &Cluster, workload: &Workload, container: &ContainerSpe
     let volume = cluster.volumes_of(&workload.project, container).map(|(_, volume)| volume).next();
     let mounted = |spec: &ProjectSpec| {
         let (_, container, place) = spec.workloads().find(|(name, ..)| **name == workload.name)?;
-        node_in(place).filter(|_| !container.options.mounts.is_empty()).cloned()
+        // A workload that only reads has left no data on a removed node.
+        let is_kept = |node: &&NodeName| {
+            cluster.node_named(node).is_some() || container.writable_mounts().next().is_some()
+        };
+        pinned_node(place).filter(|_| !container.options.mounts.is_empty()).filter(is_kept).cloned()
     };
     volume.map(|volume| volume.node_name.clone()).or_else(|| {
         let project = cluster.projects.get(&workload.project)?;
@@ -131,7 +128,7 @@ fn earlier_node(cluster: &Cluster, workload: &Workload, container: &ContainerSpe
 
 fn not_allowed(workload: &Workload, place: &[Place], mounts: &[&NodeMount]) -> ApiError {
     let paths: Vec<&str> = mounts.iter().map(|mount| mount.source.as_str()).collect();
-    let node = node_in(place).map_or("any node", NodeName::as_str);
+    let node = pinned_node(place).map_or("any node", NodeName::as_str);
     ApiError::new(Code::BadConfig, format!("{workload} may not mount {} on {node}", paths.join(", ")))
         .because("a bind mount needs a grant, or a path within the node's setting `allow-mounts`")
         .hint(grant_hint(&workload.name, mounts))

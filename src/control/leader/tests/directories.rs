@@ -1,0 +1,85 @@
+//! Tests directories of bind mounts as volumes: their records, their users, and the pins after a restore.
+
+use mill_fsm::DataCommand;
+use mill_fsm::transfer::{TransferKind, TransferStep};
+use mill_model::VolumeId;
+use mill_model::spec::{MountAccess, NodeMount, Place, pinned_node};
+
+use super::volumes::{deploy, three_nodes};
+use super::*;
+use crate::leader::transfers::{choose_node, due_moves, new_transfer, pass_over};
+
+pub(super) fn id() -> VolumeId {
+    "shop/uploads".parse().unwrap()
+}
+
+fn with_mount(name: &str, source: &str, read_only: bool) -> ServiceSpec {
+    let mut spec = service(name, "v1", 1, &[]);
+    let access = MountAccess::Granted { resolved: source.to_owned() };
+    spec.container.options.mounts = vec![NodeMount { access, ..NodeMount::new(source, "/data", read_only) }];
+    spec.place = vec![Place::Node { name: "node-2".parse().unwrap() }];
+    spec
+}
+
+/// `web` writes the directory, and `cdn` reads a part of it.
+pub(super) fn services(is_named: bool) -> Vec<ServiceSpec> {
+    let mut web = with_mount("web", "/srv/uploads", false);
+    web.container.options.mounts[0].volume = is_named.then(|| id().name);
+    vec![with_mount("cdn", "/srv/uploads/public", true), web]
+}
+
+fn begin_restore(world: &mut World, to: NodeId) -> Result<mill_model::TransferId, mill_fsm::Rejected> {
+    let group = (id().project, [(id().name, None)].into());
+    let kind = TransferKind::Restore { backup: "ab".to_owned() };
+    let transfer = new_transfer(world.cluster.next_transfer(world.now), group, to, kind);
+    world.apply(DataCommand::BeginTransfer(transfer.clone()).into()).map(|_| transfer.id)
+}
+
+fn restore(world: &mut World, to: NodeId) {
+    let transfer = begin_restore(world, to).unwrap();
+    world.apply(DataCommand::AdvanceTransfer(transfer, TransferStep::Copied(Bytes(1))).into()).unwrap();
+    world.settle("shop/web");
+    assert!(!world.cluster.transfers[&transfer].is_active());
+}
+
+#[test]
+fn naming_a_directory_restarts_nothing_and_a_restore_restarts_all_of_its_users() {
+    let mut world = three_nodes();
+    deploy(&mut world, services(false));
+    let replicas = |world: &World| [world.healthy("shop/cdn"), world.healthy("shop/web")];
+    let before = replicas(&world);
+    deploy(&mut world, services(true));
+    assert_eq!((replicas(&world), world.cluster.volumes[&id()].node), (before.clone(), NodeId(2)));
+    let writes: Vec<bool> = world.cluster.data_users(&id()).map(|(_, may_write)| may_write).collect();
+    assert_eq!(writes, [false, true]);
+    restore(&mut world, NodeId(2));
+    assert!(replicas(&world).iter().zip(&before).all(|(new, old)| new.len() == 1 && new != old));
+
+    world.apply(Command::DrainNode { node: NodeId(2), drains: true }).unwrap();
+    assert_eq!(due_moves(&world.cluster, &DownNodes::new(), world.now, &Timings::default()), []);
+    world.apply(Command::DrainNode { node: NodeId(2), drains: false }).unwrap();
+    deploy(&mut world, services(false));
+    begin_restore(&mut world, NodeId(2)).unwrap_err();
+}
+
+#[test]
+fn users_of_a_lost_directory_follow_its_restore_also_in_a_rollback() {
+    let mut world = three_nodes();
+    deploy(&mut world, services(true));
+    world.apply(Command::RemoveNode(NodeId(2))).unwrap();
+    world.settle("shop/web");
+    let web = Workload { project: id().project, name: "web".parse().unwrap() };
+    let refusal = explain(&world.cluster, &DownNodes::new(), &web).unwrap();
+    assert_eq!(refusal.waits_for_volume().map(|(volume, ..)| volume), Some(&id().name));
+    let group = (&id().project, &[(id().name, None)].into());
+    let to =
+        choose_node(&world.cluster, &DownNodes::new(), group, |node| pass_over(node != NodeId(3))).unwrap();
+    restore(&mut world, to);
+    for service in ["shop/cdn", "shop/web"] {
+        let nodes: Vec<NodeId> =
+            world.healthy(service).iter().map(|alloc| world.cluster.allocs[alloc].node).collect();
+        assert_eq!(nodes, [NodeId(3)], "{service}");
+    }
+    let past = &world.cluster.projects[&id().project].history[0].target;
+    assert!(past.services.iter().all(|spec| pinned_node(&spec.place).unwrap().as_str() == "node-3"));
+}
