@@ -18,7 +18,7 @@ use tracing::{debug, info, warn};
 
 use super::check::Checker;
 use super::launch::{LaunchInputs, covered, launch};
-use super::mounts::{mounts, until_ready};
+use super::mounts::{mounts, prepare_directories, until_ready};
 use super::streams::{OutputEvent, OutputPipes};
 use super::{Alloc, Msg, layer};
 use crate::kit::{ActorContext, Address, Crash, Reply};
@@ -162,6 +162,7 @@ impl<D: Drivers> Alloc<D> {
                 let pins = &assignment.container.pins;
                 let secrets = home.secrets.open(home.drivers.seal(), pins, timings.ask_deadline).await?;
                 let (mounts, _kept_mounted) = mounts(&home.drivers, &assignment, &timings).await?;
+                let _writer_starts = prepare_directories(&home, &assignment).await?;
                 let layer = layer::make(&home.drivers, &assignment).await?;
                 let pipes = open(&home.streams, &name, &timings).await?;
                 // Where the kernel doesn't lead to service addresses, the node's name servers are all that there is.

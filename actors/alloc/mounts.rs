@@ -4,6 +4,7 @@ use std::io;
 use std::sync::Arc;
 
 use mill_alloc::Assignment;
+use mill_drivers::bind_source::BindSource;
 use mill_drivers::containers::{Mount, MountOwner};
 use mill_drivers::node_drivers::Drivers;
 use mill_drivers::seal::Seal as _;
@@ -31,11 +32,39 @@ pub(super) async fn until_ready<D: Drivers>(
             && home.cluster.borrow().allocs.get(&assignment.alloc).is_some_and(|alloc| alloc.is_live())
     };
     let container = &assignment.container;
+    // The restore of a directory is found in this node's state, which may be behind the leader's order.
+    let has_restored_directory =
+        assignment.stamps.keys().any(|name| container.volumes.iter().all(|it| it.name != *name));
     while !container.pins.is_empty() && home.drivers.seal().is_sealed()
+        || has_restored_directory && !home.cluster.borrow().allocs.contains_key(&assignment.alloc)
         || !container.cloud_volumes().all(has_disk)
     {
         sleep(timings.readiness_look).await;
     }
+}
+
+/// Installs the restored data of the alloc's directories. The caller keeps the result until the container runs.
+pub(super) async fn prepare_directories<D: Drivers>(
+    home: &AllocContext<D>,
+    assignment: &Assignment,
+) -> Result<Vec<WriterStart>, LaunchError> {
+    let cluster = Arc::clone(&home.cluster.borrow());
+    let volumes = home.drivers.volumes();
+    let mut starts = vec![];
+    for (id, volume, may_write) in
+        cluster.directories_on(&assignment.workload.project, &assignment.container, Some(&home.node))
+    {
+        starts.extend(may_write.then(|| volumes.begin_writer_start(id)));
+        let Some((_, mount)) = cluster.directory_owner(id) else { continue };
+        let source = BindSource {
+            mount: mount.clone(),
+            roots: home.mounts.clone(),
+            private_paths: home.private_paths.clone(),
+        };
+        let installed = volumes.install_directory(id, volume.stamp(), source).await;
+        installed.map_err(|source| LaunchError::Volume { name: id.name.to_string(), source })?;
+    }
+    Ok(starts)
 }
 
 /// Returns the mounts, and the persistent volumes among them, which are to be kept until the container runs.

@@ -3,6 +3,7 @@
 
 pub mod acme;
 pub mod backup_file;
+pub mod bind_source;
 pub mod builder;
 pub mod cdi;
 pub mod cgroups;

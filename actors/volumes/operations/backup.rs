@@ -22,6 +22,7 @@ use tracing::info;
 
 use super::slots::{BackupSlots, Slot};
 use super::snapshot::{Frozen, LocalCopy, list_running};
+use super::storage;
 use crate::backups::store::OpenStore;
 use crate::member::MemberContext;
 use crate::secrets::redactor_of;
@@ -148,7 +149,7 @@ impl<O: NodeDrivers> Backup<O> {
         let drivers = node.outside.drivers();
         let store = OpenStore::of(&node.cluster(), drivers.stores(), drivers.seal())?;
         for (id, stamp) in volumes {
-            match drivers.volumes().open(&id, stamp).await {
+            match storage::open(node, &id, stamp).await {
                 Ok(mounted) => _ = self.mounts.insert(id, mounted),
                 // No container has run with it yet.
                 Err(VolumeError::NoData) if !self.wanted.contains(&id) => {}
@@ -162,7 +163,7 @@ impl<O: NodeDrivers> Backup<O> {
     async fn create_copies(&mut self, node: &MemberContext<O>) -> Result<(), BackupError> {
         self.enter(BackupPhase::Copying);
         for (id, mounted) in &self.mounts {
-            let directory = node.outside.drivers().volumes().snapshot_directory(id).await;
+            let directory = node.outside.drivers().volumes().snapshot_directory(id, &mounted.path).await;
             let directory = directory.map_err(|source| BackupError::Volume { id: id.clone(), source })?;
             self.copies.push(LocalCopy::create(mounted, directory).await?);
         }

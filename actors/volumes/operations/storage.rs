@@ -1,8 +1,10 @@
 //! Executes operations on this node's data of a volume.
 
+use mill_drivers::bind_source::BindSource;
 use mill_drivers::node_drivers::{Drivers as _, NodeDrivers};
-use mill_drivers::volumes::{VolumeError, Volumes as _};
-use mill_model::VolumeId;
+use mill_drivers::volumes::{MountedVolume, VolumeError, Volumes as _};
+use mill_fsm::Cluster;
+use mill_model::{Timestamp, VolumeId};
 use mill_volume::{OperationResult, Reply, StorageOperation};
 use tracing::info;
 
@@ -27,7 +29,7 @@ pub(super) async fn execute<O: NodeDrivers>(
                 Err(error) => Err(failed(error)),
             };
         }
-        StorageOperation::Install(stamp) => volumes.open(id, Some(stamp)).await.map(drop),
+        StorageOperation::Install(stamp) => install(node, id, Some(stamp)).await,
         StorageOperation::UnmountDisk => volumes.unmount_disk(id).await,
         StorageOperation::KeepReplaced { stamp, at } => volumes.keep_replaced(id, stamp, at).await,
         StorageOperation::Discard(stamp) => volumes.discard(id, stamp).await,
@@ -37,4 +39,42 @@ pub(super) async fn execute<O: NodeDrivers>(
     changed.map_err(failed)?;
     info!(volume = %id, step = phase, "a volume's data has changed on this node");
     Ok(Reply::Done)
+}
+
+/// Opens a volume or a directory to read it.
+pub(super) async fn open<O: NodeDrivers>(
+    node: &MemberContext<O>,
+    id: &VolumeId,
+    stamp: Option<Timestamp>,
+) -> Result<MountedVolume, VolumeError> {
+    let volumes = node.outside.drivers().volumes();
+    let cluster = node.cluster();
+    match bind_source(node, &cluster, id) {
+        Some(source) => volumes.open_directory(id, stamp, source).await,
+        None if cluster.is_former_directory(id) => Err(VolumeError::NoData),
+        None => volumes.open(id, stamp).await,
+    }
+}
+
+/// The copy for a directory that the project has stopped mounting waits for the next container that uses it.
+async fn install<O: NodeDrivers>(
+    node: &MemberContext<O>,
+    id: &VolumeId,
+    stamp: Option<Timestamp>,
+) -> Result<(), VolumeError> {
+    let volumes = node.outside.drivers().volumes();
+    let cluster = node.cluster();
+    match bind_source(node, &cluster, id) {
+        Some(source) => volumes.install_directory(id, stamp, source).await,
+        None if cluster.is_former_directory(id) => Ok(()),
+        None => volumes.open(id, stamp).await.map(drop),
+    }
+}
+
+fn bind_source<O>(node: &MemberContext<O>, cluster: &Cluster, id: &VolumeId) -> Option<BindSource> {
+    Some(BindSource {
+        mount: cluster.directory_owner(id)?.1.clone(),
+        roots: node.settings.offer.mounts.clone(),
+        private_paths: node.settings.private_paths.clone(),
+    })
 }

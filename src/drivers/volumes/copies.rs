@@ -73,6 +73,13 @@ pub(super) fn is_incoming(point: &Path, stamp: Option<Timestamp>) -> Result<bool
     directory.try_exists().map_err(system("look at", &directory))
 }
 
+/// Returns the stamp of the data that an incoming copy replaces. `None` if the node had no data of the volume.
+#[expect(clippy::option_option, reason = "data of early versions has no stamp")]
+pub(super) fn replaced_stamp(point: &Path, stamp: Option<Timestamp>) -> Option<Option<Timestamp>> {
+    let text = std::fs::read_to_string(beside(point, "incoming", stamp).join(REPLACES)).ok()?;
+    Some(text.parse().ok().map(Timestamp))
+}
+
 /// Makes the data at a volume's directory that of this stamp: an incoming copy, if there is one.
 pub(super) fn claim(point: &Path, stamp: Option<Timestamp>) -> Result<(), VolumeError> {
     if !is_incoming(point, stamp)? {
@@ -80,8 +87,8 @@ pub(super) fn claim(point: &Path, stamp: Option<Timestamp>) -> Result<(), Volume
     }
     let directory = beside(point, "incoming", stamp);
     let source = replaced::source_of(point, &directory)?;
-    if let Ok(old) = std::fs::read_to_string(directory.join(REPLACES)) {
-        retire(point, old.parse().ok().map(Timestamp))?;
+    if let Some(old) = replaced_stamp(point, stamp) {
+        retire(point, old)?;
     }
     stamp::claim(point, stamp)?;
     if !Image::at(point).exists()? && !stamp::has_files(point)? {

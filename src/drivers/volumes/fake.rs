@@ -1,7 +1,7 @@
 //! Volumes without mounts.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use mill_model::names::VolumeName;
@@ -13,7 +13,9 @@ use super::{
     Disk, EphemeralVolumes, LAYER, MountedVolume, NewCopy, ReplacedCopy, SnapshotDirectory, VolumeError,
     VolumeStatus, Volumes, system,
 };
+use crate::bind_source::BindSource;
 use crate::cloud::FakeCloud;
+use crate::tree::mirror::synchronize;
 
 /// Ephemeral volumes of a node in a test. Clones share state.
 #[derive(Debug, Clone, Default)]
@@ -212,7 +214,7 @@ impl Volumes for FakeVolumes {
         let path = self.directory(id, stamp, size)?;
         self.copies().entry((id.clone(), stamp)).and_modify(|copy| copy.was_mounted = true);
         self.replaced_copies().retain(|_, directory| directory.path() != path);
-        Ok(MountedVolume { path, _start: Arc::default() })
+        Ok(MountedVolume { path, _start: Arc::default(), _directory: None })
     }
 
     async fn mount_disk(
@@ -255,6 +257,30 @@ impl Volumes for FakeVolumes {
 
     async fn open(&self, id: &VolumeId, stamp: Option<Timestamp>) -> Result<MountedVolume, VolumeError> {
         if self.has(id, stamp).await? { self.mount(id, stamp, None).await } else { Err(VolumeError::NoData) }
+    }
+
+    async fn install_directory(
+        &self,
+        id: &VolumeId,
+        stamp: Option<Timestamp>,
+        source: BindSource,
+    ) -> Result<(), VolumeError> {
+        let target = Path::new(&source.mount.source);
+        let Some(copy) = self.copies().remove(&(id.clone(), stamp)) else { return Ok(()) };
+        std::fs::create_dir_all(target)
+            .and_then(|()| synchronize(copy.directory.path(), target))
+            .map_err(system("replace the files of", target))
+    }
+
+    async fn open_directory(
+        &self,
+        id: &VolumeId,
+        stamp: Option<Timestamp>,
+        source: BindSource,
+    ) -> Result<MountedVolume, VolumeError> {
+        let path = PathBuf::from(&source.mount.source);
+        self.install_directory(id, stamp, source).await?;
+        Ok(MountedVolume { path, _start: Arc::default(), _directory: None })
     }
 
     fn begin_writer_start(&self, id: &VolumeId) -> WriterStart {
@@ -313,7 +339,7 @@ impl Volumes for FakeVolumes {
         Ok(())
     }
 
-    async fn snapshot_directory(&self, _: &VolumeId) -> Result<SnapshotDirectory, VolumeError> {
+    async fn snapshot_directory(&self, _: &VolumeId, _: &Path) -> Result<SnapshotDirectory, VolumeError> {
         Ok(SnapshotDirectory(temporary()?.keep()))
     }
 

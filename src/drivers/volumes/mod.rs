@@ -17,6 +17,8 @@ use mill_model::text::space;
 use mill_model::{AllocId, Bytes, Timestamp, VolumeId};
 use thiserror::Error;
 
+use crate::bind_source::BindSource;
+
 pub use copies::SnapshotDirectory;
 pub use fake::{FakeScratch, FakeVolumes};
 pub use loopback::LoopScratch;
@@ -26,6 +28,7 @@ pub use replaced::{REPLACED_KEPT_FOR, ReplacedCopy};
 pub use starts::WriterStart;
 
 mod copies;
+mod directory;
 mod disk;
 mod fake;
 mod image;
@@ -147,6 +150,22 @@ pub trait Volumes: Clone + Send + Sync + 'static {
         stamp: Option<Timestamp>,
     ) -> impl Future<Output = Result<MountedVolume, VolumeError>> + Send;
 
+    /// Gives the directory of a bind mount the data of the copy with this stamp, unless it has that already.
+    fn install_directory(
+        &self,
+        volume: &VolumeId,
+        stamp: Option<Timestamp>,
+        source: BindSource,
+    ) -> impl Future<Output = Result<(), VolumeError>> + Send;
+
+    /// As [`Self::install_directory`], and opens the directory to read it.
+    fn open_directory(
+        &self,
+        volume: &VolumeId,
+        stamp: Option<Timestamp>,
+        source: BindSource,
+    ) -> impl Future<Output = Result<MountedVolume, VolumeError>> + Send;
+
     /// Makes the directory for a new copy of a volume, or finds it as it was left. The first mount with its stamp makes it
     /// the volume.
     fn stage(
@@ -198,10 +217,11 @@ pub trait Volumes: Clone + Send + Sync + 'static {
     /// Removes a replaced copy. Fails if it is staged.
     fn remove_replaced(&self, copy: &ReplacedCopy) -> impl Future<Output = Result<(), VolumeError>> + Send;
 
-    /// Makes an empty directory on a disk that has room for the volume's files.
+    /// Makes an empty directory on a disk that has room for the volume's files, which are at `data`.
     fn snapshot_directory(
         &self,
         volume: &VolumeId,
+        data: &Path,
     ) -> impl Future<Output = Result<SnapshotDirectory, VolumeError>> + Send;
 
     /// Returns the size and use of a volume. `None` if the node has no data of it.
@@ -230,6 +250,8 @@ pub trait Volumes: Clone + Send + Sync + 'static {
 pub struct MountedVolume {
     pub path: PathBuf,
     _start: Arc<()>,
+    /// The open directory of a bind mount, to which `path` leads.
+    _directory: Option<std::fs::File>,
 }
 
 /// A persistent volume as its node finds it.

@@ -23,8 +23,9 @@ use super::image::{Image, sync_parent};
 use super::starts::{StartCounter, WriterStart};
 use super::{
     Disk, MountedVolume, NewCopy, ReplacedCopy, SnapshotDirectory, VolumeError, VolumeStatus, Volumes,
-    copies, replaced, stamp, system,
+    copies, directory, replaced, stamp, system,
 };
+use crate::bind_source::BindSource;
 use crate::files::{self, Measurement};
 use crate::{error_chain, host, mounts};
 
@@ -161,9 +162,7 @@ impl Volumes for LocalVolumes {
     async fn open(&self, id: &VolumeId, stamp: Option<Timestamp>) -> Result<MountedVolume, VolumeError> {
         let volume = self.volume(id);
         let open = async move {
-            if !volume.is_swept.swap(true, Ordering::Relaxed) {
-                volume.off_thread(copies::remove_snapshots).await?;
-            }
+            volume.sweep().await?;
             let turn = volume.turn.lock().await;
             match volume.off_thread(move |point| has(point, stamp)).await? {
                 true => volume.mount(&turn, stamp, None).await,
@@ -171,6 +170,37 @@ impl Volumes for LocalVolumes {
             }
         };
         self.detached(open).await
+    }
+
+    async fn install_directory(
+        &self,
+        id: &VolumeId,
+        stamp: Option<Timestamp>,
+        source: BindSource,
+    ) -> Result<(), VolumeError> {
+        let volume = self.volume(id);
+        let install = async move {
+            let _turn = volume.turn.lock().await;
+            volume.off_thread(move |point| directory::install(point, stamp, &source)).await
+        };
+        self.detached(install).await
+    }
+
+    async fn open_directory(
+        &self,
+        id: &VolumeId,
+        stamp: Option<Timestamp>,
+        source: BindSource,
+    ) -> Result<MountedVolume, VolumeError> {
+        let volume = self.volume(id);
+        volume.sweep().await?;
+        self.install_directory(id, stamp, source.clone()).await?;
+        let opened = volume.off_thread(move |point| directory::open(point, &source)).await?;
+        Ok(MountedVolume {
+            path: directory::path_of(&opened),
+            _start: Arc::default(),
+            _directory: Some(opened),
+        })
     }
 
     async fn stage(&self, id: &VolumeId, copy: NewCopy) -> Result<PathBuf, VolumeError> {
@@ -275,14 +305,14 @@ impl Volumes for LocalVolumes {
         volume.off_thread(move |_| copies::remove_all(&expired)).await
     }
 
-    async fn snapshot_directory(&self, id: &VolumeId) -> Result<SnapshotDirectory, VolumeError> {
+    async fn snapshot_directory(&self, id: &VolumeId, data: &Path) -> Result<SnapshotDirectory, VolumeError> {
         let volume = self.volume(id);
-        let own = volume.point.clone();
+        let (own, data) = (volume.point.clone(), data.to_owned());
         // A cloud volume may have more room than its node.
-        let make = move |data: &Path| {
-            copies::remove_snapshots(data)?;
-            copies::snapshot_directory(&own, data).or_else(|error| {
-                if own == data { Err(error) } else { copies::snapshot_directory(data, data) }
+        let make = move |place: &Path| {
+            copies::remove_snapshots(place)?;
+            copies::snapshot_directory(&own, &data).or_else(|error| {
+                if own == place { Err(error) } else { copies::snapshot_directory(place, &data) }
             })
         };
         volume.off_thread(make).await
@@ -330,6 +360,7 @@ impl Volumes for LocalVolumes {
             files::unless_gone(mounts::remove_dir_all(point)).map_err(system("remove", point))?;
             copies::remove_snapshots(point)?;
             replaced::remove_all(point)?;
+            directory::remove_marker(point)?;
             stamp::remove(point)
         };
         volume.off_thread(remove).await?;
@@ -371,6 +402,13 @@ impl LocalVolume {
             .map_or_else(|error| error.kind() != io::ErrorKind::NotFound, |_| true)
     }
 
+    async fn sweep(&self) -> Result<(), VolumeError> {
+        if self.is_swept.swap(true, Ordering::Relaxed) {
+            return Ok(());
+        }
+        self.off_thread(copies::remove_snapshots).await
+    }
+
     /// The directory of its files.
     fn place(&self) -> Result<PathBuf, VolumeError> {
         if self.is_on_disk() { DiskPoint::beside(&self.point).data() } else { Ok(self.point.clone()) }
@@ -404,7 +442,7 @@ impl LocalVolume {
         if image.exists()? {
             image.mount(size, self.is_awaited(), &self.timings).await?;
         }
-        Ok(MountedVolume { path: point, _start: Arc::clone(&self.starts) })
+        Ok(MountedVolume { path: point, _start: Arc::clone(&self.starts), _directory: None })
     }
 
     /// Lets a new copy have the reserved space that the present data doesn't use. [`Volumes::keep_room`] reserves it again if the

@@ -38,6 +38,11 @@ pub(super) fn claim(point: &Path, stamp: Option<Timestamp>) -> Result<(), Volume
     if has_files(point)? {
         set_aside(point, point, "")?;
     }
+    write(point, stamp)
+}
+
+/// Gives the data at this directory a stamp, whatever it had.
+pub(super) fn write(point: &Path, stamp: Option<Timestamp>) -> Result<(), VolumeError> {
     match stamp {
         Some(stamp) => files::replace(&file(point), &[format!("{}\n", stamp.0).as_bytes()])
             .map_err(system("write", &file(point))),

@@ -311,7 +311,7 @@ async fn copy_that_is_given_up_goes_and_the_volume_stays() {
     let stamp = stage(&disk, 16).await;
     disk.volumes.discard(&disk.id, stamp).await.unwrap();
     assert!(matches!(
-        disk.volumes.snapshot_directory(&disk.id).await,
+        disk.volumes.snapshot_directory(&disk.id, &disk.point).await,
         Err(VolumeError::NoRoomForSnapshot { .. })
     ));
     assert!(disk.point.join("old").exists());

@@ -10,9 +10,10 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use mill_model::spec::{ConfigFile, MountAccess, NodeMount, PRIVATE_PATHS, paths_overlap};
+use mill_model::spec::{ConfigFile, NodeMount};
 use rustix::fs::{CWD, Mode, OFlags, ResolveFlags, fstat, openat2};
 
+use crate::bind_source::check_access;
 use crate::containers::{Launch, Mount, MountOwner, StartError, rootfs};
 
 /// A path of the node that may be mounted.
@@ -57,32 +58,6 @@ pub(super) fn config_files(folder: &Path, files: &[ConfigFile]) -> io::Result<Ve
     Ok(mounts)
 }
 
-/// Checks the permission for a mount whose source resolves to `real`.
-fn check_access(mount: &NodeMount, real: &Path, roots: &[String], private: &[PathBuf]) -> io::Result<()> {
-    let refuse = |reason: &str| Err(io::Error::other(format!("it is {}, {reason}", real.display())));
-    // A root may itself be a link: /etc/localtime.
-    let mut roots = roots.iter().filter_map(|root| Some((root, fs::canonicalize(root).ok()?)));
-    match &mount.access {
-        MountAccess::Granted { resolved } if real == Path::new(resolved) => Ok(()),
-        MountAccess::Granted { resolved } => refuse(&format!("but the grant is for {resolved}")),
-        MountAccess::Allowed if roots.any(|(_, root)| real.starts_with(root)) => Ok(()),
-        MountAccess::Allowed => refuse("which the node's `allow-mounts` doesn't have"),
-        MountAccess::Restricted => {
-            // The deploy has compared the path with other projects' mounts as it is written.
-            let is_direct = roots.any(|(written, root)| {
-                Path::new(&mount.source).strip_prefix(written).is_ok_and(|rest| root.join(rest) == real)
-            });
-            let private = PRIVATE_PATHS.iter().map(Path::new).chain(private.iter().map(PathBuf::as_path));
-            let is_private =
-                private.filter_map(|path| fs::canonicalize(path).ok()).any(|path| paths_overlap(path, real));
-            if is_direct && !is_private {
-                return Ok(());
-            }
-            refuse("which a project-scoped token can't mount; an admin can grant it with `--allow-mount`")
-        }
-    }
-}
-
 fn node_path(mount: &NodeMount, roots: &[String], private: &[PathBuf]) -> io::Result<NodePath> {
     let source = fs::canonicalize(&mount.source)?;
     check_access(mount, &source, roots, private)?;
@@ -117,6 +92,8 @@ fn failed(path: String) -> impl FnOnce(io::Error) -> StartError {
 #[cfg(test)]
 mod tests {
     use std::os::unix::fs::symlink;
+
+    use mill_model::spec::MountAccess;
 
     use super::*;
 

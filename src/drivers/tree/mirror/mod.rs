@@ -16,7 +16,7 @@ use std::fs::File;
 use std::io;
 use std::path::Path;
 
-use mill_model::Bytes;
+use mill_model::{Bytes, Timestamp};
 use mill_protos::v1 as pb;
 use pb::mirror_change::Kind as Change;
 use prost::Message as _;
@@ -80,6 +80,19 @@ impl Mirror {
     pub fn sync(&self) -> io::Result<()> {
         self.0.sync()
     }
+}
+
+/// Makes a directory equal to another one on this machine, and waits until that is on disk. Neither may be in use.
+pub(crate) fn synchronize(from: &Path, to: &Path) -> io::Result<()> {
+    let mut present = Original::at(to)?;
+    present.begin_pass(Timestamp(0), true)?;
+    while !present.next_batch()?.ends_pass {}
+    let mut original = Original::at(from)?;
+    present.into_inventory().iter().try_for_each(|part| original.learn(part))?;
+    let mut mirror = Mirror::new(to, None)?;
+    original.begin_pass(Timestamp(0), true)?;
+    while !original.copy_batch(&mut mirror)?.ends_pass {}
+    mirror.sync()
 }
 
 impl Original {
