@@ -22,7 +22,9 @@ pub(crate) async fn measure<B: Backend>(observer: &Observer<B>, volume: &mut Vol
     show_running(volume, observer.backend.volume_progress().backup(&volume.id()));
     let Some(status) = observer.backend.volume_status(&volume.id()).await else { return };
     let size = if volume.cloud.is_some() { volume.size } else { status.size.unwrap_or_default() };
-    (volume.size, volume.used, volume.free) = (size, status.used, status.free);
+    // The node measures its own place for a directory, which is empty.
+    let used = status.used.filter(|_| volume.directory.is_none());
+    (volume.size, volume.used, volume.free) = (size, used, status.free);
     volume.damaged = status.is_damaged;
     volume.set_aside = status.set_aside.iter().map(|path| path.display().to_string()).collect();
 }
@@ -67,8 +69,8 @@ pub(crate) fn warnings_of(volume: &Volume) -> Vec<Warning> {
         Some(percent) if !volume.damaged => warning(alarm, format!("has used {percent} % of {size}")),
         _ => warning(alarm, format!("on {node}")),
     });
-    let aside =
-        |path| warning(Alarm::VolumeSetAside, format!("began empty; the other data is at {node}:{path}"));
+    let start = if volume.directory.is_some() { "was restored over other files" } else { "began empty" };
+    let aside = |path| warning(Alarm::VolumeSetAside, format!("{start}; the other data is at {node}:{path}"));
     let waits = volume.cloud.clone().and_then(|cloud| cloud.waits_for.zip(cloud.trouble));
     let waits = waits.map(|(step, trouble)| warning(Alarm::VolumeWaits, format!("for {step}: {trouble}")));
     let stuck = volume.stuck.as_ref().map(|reason| stuck_warning(&id, reason));
@@ -78,7 +80,7 @@ pub(crate) fn warnings_of(volume: &Volume) -> Vec<Warning> {
 pub(crate) fn describe(view: &View<'_>, id: &VolumeId) -> Option<Volume> {
     let cluster = view.cluster;
     let volume = cluster.volumes.get(id)?;
-    let users: BTreeSet<_> = cluster.volume_users(id).map(|(alloc, _)| alloc.workload.name.clone()).collect();
+    let users: BTreeSet<_> = cluster.data_users(id).map(|(alloc, _)| alloc.workload.name.clone()).collect();
     let mut users = users.into_iter();
     let state_failed = cluster.backup_store.as_ref().is_some_and(|store| {
         store.state_backups.failure.is_some() || store.status.saved.image_failure.is_some()
@@ -105,6 +107,7 @@ pub(crate) fn describe(view: &View<'_>, id: &VolumeId) -> Option<Volume> {
             .or(volume.next_node().filter(|_| !volume.is_deleted))
             .and_then(|to| node_name(cluster, to)),
         cloud: cloud_volume(view, id),
+        directory: volume.directory.clone(),
         stays_because: None,
         stuck: None,
         backup: backup

@@ -118,6 +118,9 @@ pub struct Volume {
     /// `None` if it is on its node's own disk.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cloud: Option<CloudVolume>,
+    /// The path on its node, if it is the source of a bind mount. Mill never moves or deletes those files.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub directory: Option<String>,
 }
 
 /// A volume at the cluster's provider.

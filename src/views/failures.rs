@@ -98,12 +98,17 @@ fn failed_rollback_hint(deploy: &Deploy, step: &Step) -> String {
 }
 
 /// Returns the remedy for a replica whose volume is on a node that takes no replicas.
-pub fn volume_hint(project: &ProjectName, unplaceable: &Unplaceable) -> Option<String> {
+pub fn volume_hint(cluster: &Cluster, project: &ProjectName, unplaceable: &Unplaceable) -> Option<String> {
     let (volume, node, reason) = unplaceable.waits_for_volume()?;
-    let reset = format!(
-        "`mill volume restore {project}/{volume}` restores its last backup, or \
-         `mill volume reset {project}/{volume}` starts with an empty volume"
-    );
+    let id = VolumeId::new(project, volume);
+    let other = if cluster.volumes.get(&id).is_some_and(|volume| volume.directory.is_some()) {
+        format!(
+            "copy the directory to a node yourself, run `mill volume reset {id}`, and deploy with `place node`"
+        )
+    } else {
+        format!("`mill volume reset {id}` starts with an empty volume")
+    };
+    let reset = format!("`mill volume restore {id}` restores its last backup, or {other}");
     match reason {
         None => Some(format!(
             "it runs again when the machine that was {node} joins with its disk. If that is lost, {reset}"

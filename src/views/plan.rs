@@ -76,7 +76,7 @@ impl Planner<'_> {
             image: container.map(|container| container.image.clone()),
             placements: forecast.map(|forecast| self.placements(forecast)).unwrap_or_default(),
             warnings: warnings.collect(),
-            refusal: forecast.and_then(|forecast| refusal(&self.target.name, forecast)),
+            refusal: forecast.and_then(|forecast| refusal(self.cluster, &self.target.name, forecast)),
         }
     }
 
@@ -203,7 +203,7 @@ impl Planner<'_> {
     }
 }
 
-fn refusal(project: &ProjectName, forecast: &Forecast) -> Option<Refusal> {
+fn refusal(cluster: &Cluster, project: &ProjectName, forecast: &Forecast) -> Option<Refusal> {
     let unplaceable = forecast.unplaceable.as_ref()?;
     let placed: u32 = forecast.placed.values().sum();
     Some(Refusal {
@@ -218,7 +218,7 @@ fn refusal(project: &ProjectName, forecast: &Forecast) -> Option<Refusal> {
                     "a deploy would wait until its deadline for a matching node: `mill node label NODE {label}`"
                 )
             }
-            None => super::failures::volume_hint(project, unplaceable).unwrap_or_else(|| {
+            None => super::failures::volume_hint(cluster, project, unplaceable).unwrap_or_else(|| {
                 "a deploy would wait for capacity until its deadline; reserve fewer resources or add capacity".to_owned()
             }),
         }),

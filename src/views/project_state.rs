@@ -10,10 +10,9 @@ use crate::risks::last_spec;
 pub fn of(cluster: &Cluster, project: &ProjectName) -> DeployedProject {
     let spec = last_spec(cluster, project);
     let workloads = spec.iter().flat_map(ProjectSpec::workloads);
-    let named = cluster
-        .volumes
-        .iter()
-        .filter(|(id, volume)| id.project == *project && !volume.is_deleted && volume.owner.is_none());
+    let named = cluster.volumes.iter().filter(|(id, volume)| {
+        id.project == *project && !volume.is_deleted && volume.owner.is_none() && volume.directory.is_none()
+    });
     let secrets = cluster.secrets().filter(|(id, _)| id.scope.project() == Some(project));
     let mut state = DeployedProject {
         origin: cluster.origins.get(project).cloned(),

@@ -70,7 +70,9 @@ fn recovery(
             .cluster
             .anonymous_volumes(&transfer.project)
             .any(|(id, _, owner)| transfer.has(id) && owner.service == spec.name);
+        let directories = view.cluster.directories_of(&transfer.project, &spec.container, &spec.place);
         if !has_anonymous
+            && !directories.iter().any(|(id, ..)| transfer.has(id))
             && !spec.container.persistent_volumes().any(|mount| transfer.volumes.contains_key(&mount.name))
         {
             continue;

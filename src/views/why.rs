@@ -33,17 +33,18 @@ pub fn reasons(view: &View<'_>, workload: &Workload) -> Vec<Reason> {
     let mut failing: Vec<Reason> =
         live.iter().filter_map(|alloc| sealed(view, alloc).or_else(|| failing(view, alloc))).collect();
     failing.sort_by_key(|reason| reason.since);
-    let unplaced = explain(view.cluster, &view.down, workload).map(|unplaceable| Reason {
-        what: "no node can take its next replica".to_owned(),
-        nodes: node_refusals(&unplaceable),
-        hint: Some(match unplaceable.wants_label() {
-            Some(label) => format!("`mill node label NODE {label}` has it placed on that node"),
-            None => failures::volume_hint(&workload.project, &unplaceable).unwrap_or_else(|| {
-                "it is placed as soon as it fits; `mill nodes` shows what is free".to_owned()
+    let unplaced =
+        explain(view.cluster, &view.down, workload).map(|unplaceable| Reason {
+            what: "no node can take its next replica".to_owned(),
+            nodes: node_refusals(&unplaceable),
+            hint: Some(match unplaceable.wants_label() {
+                Some(label) => format!("`mill node label NODE {label}` has it placed on that node"),
+                None => failures::volume_hint(view.cluster, &workload.project, &unplaceable).unwrap_or_else(
+                    || "it is placed as soon as it fits; `mill nodes` shows what is free".to_owned(),
+                ),
             }),
-        }),
-        ..reason(String::new())
-    });
+            ..reason(String::new())
+        });
     let coming = live.iter().filter_map(|alloc| coming(view, alloc));
     failing
         .into_iter()

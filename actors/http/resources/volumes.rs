@@ -113,6 +113,11 @@ async fn delete<B: Backend>(call: Call<B>, id: VolumeId) -> Answer<Volume> {
 async fn reset<B: Backend>(call: Call<B>, id: VolumeId) -> Answer<Volume> {
     let told = describe(&call.server.view(&call.cluster), &id)?;
     let node = &told.node;
+    if let Some(directory) = told.directory.as_ref().filter(|_| !told.node_removed) {
+        return Err(ApiError::new(Code::Conflict, format!("`{id}` is the directory {directory} of {node}"))
+            .because("Mill doesn't delete the files of a bind mount")
+            .hint("stop its services, and empty the directory yourself"));
+    }
     if call.cluster.volumes.get(&id).is_some_and(|volume| call.server.down().contains(&volume.node)) {
         return Err(ApiError::new(Code::Conflict, format!("the volume `{id}` is on {node}, which is down"))
             .because("its users may still run there, and write to it")

@@ -2,6 +2,7 @@
 
 use clap::Args;
 use mill_api::Api;
+use mill_api::volumes::Volume;
 use mill_model::{ProjectName, VolumeId};
 
 use super::compose::identity;
@@ -53,8 +54,8 @@ pub(crate) async fn run(ui: &mut Ui<'_>, args: &DownArgs) -> Result<(), CliError
     }
     let is_deleted =
         |id: &VolumeId| args.volumes && files.volumes.as_ref().is_none_or(|own| own.contains(&id.name));
-    let (volumes, kept): (Vec<_>, Vec<_>) =
-        volumes_of(&api, &project).await?.into_iter().partition(is_deleted);
+    let (directories, own) = volumes_of(&api, &project).await?;
+    let (volumes, kept): (Vec<_>, Vec<_>) = own.into_iter().partition(is_deleted);
     if !volumes.is_empty() {
         ui.confirm(&format!("Stop {project}, and delete all data in {}?", listed(&volumes)), args.yes)?;
     }
@@ -67,6 +68,10 @@ pub(crate) async fn run(ui: &mut Ui<'_>, args: &DownArgs) -> Result<(), CliError
     for volume in &volumes {
         let deleted = api.delete_volume(volume).await?;
         ui.say(&format!("{} removes the data of {volume}", deleted.node))?;
+    }
+    // This removes only their records. As with Docker, the files stay.
+    for directory in directories.iter().filter(|_| args.volumes) {
+        api.delete_volume(directory).await?;
     }
     match kept.first() {
         None => Ok(()),
@@ -82,7 +87,12 @@ fn listed(volumes: &[VolumeId]) -> String {
     volumes.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
 }
 
-async fn volumes_of(api: &Api, project: &ProjectName) -> Result<Vec<VolumeId>, CliError> {
-    let own = api.volumes().await?.into_iter().filter(|volume| volume.project == *project && !volume.deleted);
-    Ok(own.map(|volume| volume.id()).collect())
+/// Returns the project's directories, and its other volumes.
+async fn volumes_of(api: &Api, project: &ProjectName) -> Result<(Vec<VolumeId>, Vec<VolumeId>), CliError> {
+    let mut all = api.volumes().await?;
+    all.retain(|volume| volume.project == *project && !volume.deleted);
+    let ids = |are_directories| {
+        all.iter().filter(|it| it.directory.is_some() == are_directories).map(Volume::id).collect()
+    };
+    Ok((ids(true), ids(false)))
 }

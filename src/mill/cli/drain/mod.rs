@@ -333,7 +333,7 @@ async fn look(api: &Api, name: &NodeName) -> Result<(Node, Vec<Alloc>, Vec<Volum
     mine.retain(|alloc| alloc.node == *name && !alloc.phase.is_terminal());
     mine.sort_by(|a, b| (&a.workload, &a.id).cmp(&(&b.workload, &b.id)));
     let mut volumes = api.volumes().await?;
-    volumes.retain(|volume| volume.node == *name && !volume.node_removed);
+    volumes.retain(|volume| volume.node == *name && !volume.node_removed && volume.directory.is_none());
     Ok((node, mine, volumes))
 }
 

@@ -213,9 +213,15 @@ pub(super) async fn restore(
         replaced.extend(with.iter().map(|name| VolumeId::new(&id.project, name)));
     }
     let existing = api.volumes().await?;
-    replaced.retain(|id| existing.iter().any(|volume| volume.id() == *id));
-    if !replaced.is_empty() {
-        let names: Vec<String> = replaced.iter().map(ToString::to_string).collect();
+    let name_of = |volume: &volumes::Volume| {
+        volume
+            .directory
+            .as_ref()
+            .map_or_else(|| volume.id().to_string(), |path| format!("{} ({path})", volume.id()))
+    };
+    let names: Vec<String> =
+        existing.iter().filter(|volume| replaced.contains(&volume.id())).map(name_of).collect();
+    if !names.is_empty() {
         let others = if request.together { ", and the others of that instant" } else { "" };
         ui.confirm(
             &format!("Replace all files in the volume {} by {source}{others}?", names.join(" and ")),

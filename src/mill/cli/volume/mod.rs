@@ -121,10 +121,17 @@ pub(crate) async fn run(ui: &mut Ui<'_>, api: &Api, args: &VolumeArgs) -> Result
             ui.list(&api.volumes().await?, "no volumes; add `volume` to a service's config", list)
         }
         VolumeCommand::Delete(DeleteArgs { volume, yes, .. }) => {
-            ui.confirm(&format!("Delete the volume {volume} and all data in it?"), *yes)?;
+            let question = match directory_of(api, volume).await {
+                Some(directory) => format!("Forget {volume}? The files in {directory} stay."),
+                None => format!("Delete the volume {volume} and all data in it?"),
+            };
+            ui.confirm(&question, *yes)?;
             let deleted = api.delete_volume(volume).await?;
             match ui.json {
                 true => ui.answer(&deleted, |_, _| String::new()),
+                false if deleted.directory.is_some() => {
+                    ui.say(&format!("{volume} is forgotten; its files stay"))
+                }
                 false if deleted.cloud.is_some() => ui.say(&format!("the provider destroys {volume}")),
                 false => ui.say(&format!("{} removes the data of {volume}", deleted.node)),
             }
@@ -149,19 +156,35 @@ pub(crate) async fn run(ui: &mut Ui<'_>, api: &Api, args: &VolumeArgs) -> Result
             backups::restore(ui, api, &target.volume, request, target.yes).await
         }
         VolumeCommand::Reset(ResetArgs { target: DeleteArgs { volume, yes, .. }, .. }) => {
-            ui.confirm(&format!("Discard all data in the volume {volume}?"), *yes)?;
-            let reset = api.call(RESET, volume, &()).await?;
-            let fate = match (&reset.cloud, reset.node_removed) {
-                (Some(_), _) => "the provider destroys the data".to_owned(),
-                (None, true) => format!("{} keeps its files, should it come back", reset.node),
-                (None, false) => format!("{} removes the data", reset.node),
-            };
-            match ui.json {
-                true => ui.answer(&reset, |_, _| String::new()),
-                false => ui.say(&format!("{volume} will be empty when it is next mounted; {fate}")),
-            }
+            reset(ui, api, volume, *yes).await
         }
     }
+}
+
+async fn reset(ui: &mut Ui<'_>, api: &Api, id: &VolumeId, yes: bool) -> Result<(), CliError> {
+    let question = match directory_of(api, id).await {
+        Some(directory) => {
+            format!("Start the services of {id} with whatever {directory} holds on their node?")
+        }
+        None => format!("Discard all data in the volume {id}?"),
+    };
+    ui.confirm(&question, yes)?;
+    let reset = api.call(RESET, id, &()).await?;
+    if ui.json {
+        return ui.answer(&reset, |_, _| String::new());
+    }
+    let fate = match (&reset.cloud, reset.node_removed) {
+        _ if reset.directory.is_some() => return ui.say(&format!("no service waits for {id} any more")),
+        (Some(_), _) => "the provider destroys the data".to_owned(),
+        (None, true) => format!("{} keeps its files, should it come back", reset.node),
+        (None, false) => format!("{} removes the data", reset.node),
+    };
+    ui.say(&format!("{id} will be empty when it is next mounted; {fate}"))
+}
+
+/// The path of a volume that is the source of a bind mount. The command's own request reports any error.
+async fn directory_of(api: &Api, id: &VolumeId) -> Option<String> {
+    api.call(GET, id, &()).await.ok()?.directory
 }
 
 async fn cancel(ui: &mut Ui<'_>, api: &Api, id: &VolumeId) -> Result<(), CliError> {
@@ -199,7 +222,10 @@ pub(super) fn list(all: &[Volume], terminal: &Terminal) -> String {
             _ if volume.node_removed => format!("{} (removed)", volume.node),
             Some(next) => format!("{} (moves to {next})", volume.node),
             None if volume.cloud.is_some() => format!("{} (cloud)", volume.node),
-            None => volume.node.to_string(),
+            None => volume
+                .directory
+                .as_ref()
+                .map_or_else(|| volume.node.to_string(), |path| format!("{}:{path}", volume.node)),
         };
         let user = match &volume.used_by {
             _ if volume.deleted => "being deleted".to_owned(),
