@@ -87,6 +87,23 @@ pub(crate) struct Container {
     pub(crate) stop: Stop,
     pub(crate) options: ContainerOptions,
     pub(crate) lists: Lists,
+    pub(crate) directories: Vec<Directory>,
+}
+
+impl Container {
+    /// The backups of its volumes and directories.
+    pub(crate) fn backups(&self) -> impl Iterator<Item = &Spanned<BackupPolicy>> {
+        let of_directories = self.directories.iter().map(|directory| &directory.backup);
+        self.volumes.iter().map(|volume| &volume.backup).chain(of_directories).flatten()
+    }
+}
+
+/// A `mount` that has a `volume`.
+#[derive(Debug, Clone)]
+pub(crate) struct Directory {
+    pub(crate) name: Spanned<VolumeName>,
+    pub(crate) source: String,
+    pub(crate) backup: Option<Spanned<BackupPolicy>>,
 }
 
 /// A resource as the file names it.

@@ -32,12 +32,7 @@ pub(crate) fn project(project: &Project) -> Result<ProjectSpec, ErrorGuaranteed>
                 listen: values(&service.listen),
                 allow: values(&service.allow),
                 aliases: values(&service.aliases),
-                backups: workload
-                    .container
-                    .volumes
-                    .iter()
-                    .filter_map(|volume| Some(volume.backup.as_ref()?.value.clone()))
-                    .collect(),
+                backups: workload.container.backups().map(|backup| backup.value.clone()).collect(),
                 depends_on: values(&workload.depends_on),
                 place,
             }),

@@ -196,7 +196,7 @@ impl Page {
         self.update(service);
         self.depends_on(&service.depends_on);
         self.places(&service.place);
-        options::lines(&container.options).for_each(|(name, value)| self.line(name, &value));
+        self.options(container, &service.backups);
         self.text.push_str("}\n");
     }
 
@@ -217,8 +217,18 @@ impl Page {
         self.depends_on(&task.depends_on);
         self.mounts(&task.container, &[]);
         self.places(&task.place);
-        options::lines(&task.container.options).for_each(|(name, value)| self.line(name, &value));
+        self.options(&task.container, &[]);
         self.text.push_str("}\n");
+    }
+
+    fn options(&mut self, container: &ContainerSpec, backups: &[BackupPolicy]) {
+        let mut mounts = container.options.mounts.iter();
+        let mut backups: Vec<&BackupPolicy> = backups.iter().collect();
+        for (name, value) in options::lines(&container.options) {
+            let volume = if name == "mount" { mounts.next().and_then(|it| it.volume.as_ref()) } else { None };
+            let backup = backups.extract_if(.., |backup| Some(&backup.volume) == volume).next();
+            self.properties(name, Some(value), [block(backup.map(backup_line).as_slice())]);
+        }
     }
 
     fn depends_on(&mut self, names: &[WorkloadName]) {

@@ -332,8 +332,10 @@ const VOLUMES: &[Field] = &[
     .default("`#false`"),
     field("copy", FLAG, "Copy the image's files at `path` into the volume while it is empty.", "copy=#false")
         .default("`#true`; `#false` with `ephemeral`"),
-    field("backup", "nested fields", "Scheduled backups of a service's persistent volume to the cluster's backup store (`mill backup store set`). Changing these settings restarts nothing.", "backup schedule=\"0 3 * * *\" keep=14").with(BACKUP),
+    VOLUME_BACKUP,
 ];
+
+pub(crate) const VOLUME_BACKUP: Field = field("backup", "nested fields", "Scheduled backups of a service's volume to the cluster's backup store (`mill backup store set`). Changing these settings restarts nothing.", "backup schedule=\"0 3 * * *\" keep=14").with(BACKUP);
 
 const BACKUP: &[Field] = &[
     field("schedule", "a cron expression", "Cron schedule. Missed backups result in one late backup. `never` excludes the volume from the default schedule.", "schedule=\"0 3 * * *\"").default(REQUIRED),

@@ -58,7 +58,7 @@ impl Converter<'_> {
         }
     }
 
-    /// Converts the `backup` in the `x-mill` of a top-level volume.
+    /// Converts the `backup` in the `x-mill` of a top-level volume or of a bind mount.
     pub(super) fn backup(&mut self, workload: &Workload<'_>, node: &Node) -> Vec<Line> {
         let of_volume = SERVICE.iter().filter(|field| field.name == "volume").flat_map(|field| field.fields);
         let mut writer = FieldWriter { converter: self, workload };

@@ -2,6 +2,7 @@
 
 mod binds;
 mod build;
+mod directories;
 mod extension;
 mod health;
 mod mounts;
@@ -74,6 +75,8 @@ struct Converter<'a> {
     volume_names: BTreeMap<&'a str, VolumeName>,
     shared_volumes: BTreeSet<&'a str>,
     written_directories: BTreeSet<&'a str>,
+    /// The names of the directories that are backed up, by their sources.
+    directory_names: BTreeMap<&'a str, String>,
     file_bytes_left: usize,
     /// The files and directories that travel with the current service: their sources, by their paths in the container.
     travelling: BTreeMap<String, String>,
@@ -94,6 +97,7 @@ struct Workload<'a> {
 impl Model {
     /// Writes the project as a config file. Its findings say whether it can be deployed.
     pub fn convert(&self, options: ConvertOptions<'_>) -> Conversion {
+        let written_directories = binds::written_directories(self, options.files);
         let mut converter = Converter {
             model: self,
             options,
@@ -104,7 +108,8 @@ impl Model {
             volume_spellings: BTreeMap::new(),
             volume_names: self.volume_names(),
             shared_volumes: mounts::shared_volumes(self),
-            written_directories: binds::written_directories(self, options.files),
+            directory_names: directories::names(self, options.files, &written_directories),
+            written_directories,
             file_bytes_left: FILES_BYTES_MAX,
             travelling: BTreeMap::new(),
             missing_directories: vec![],

@@ -78,6 +78,7 @@ impl<'a> Converter<'a> {
                     None
                 }
             };
+            let line = line.map(|line| self.name_directory(workload, node, line));
             workload.lines.extend(line);
         }
         for node in service.items("tmpfs") {

@@ -200,6 +200,10 @@ pub(crate) const KEYS: &[Key] = keys! {
         "read_only" Flag, SAME;
         "volume tmpfs" Map(No), SAME;
         "bind image consistency" Any, Ignored;
+        "x-mill" Map(No), SAME;
+    }
+    "services.volumes.x-mill" {
+        "backup" Any, Honoured("Backup schedule of a writable bind mount, with the fields of `backup` in a config file. With it, a directory outside of the project's is backed up too.");
     }
     "services.volumes.volume" {
         "subpath" Text, Error("only a whole volume can be mounted", "give each directory a volume of its own");

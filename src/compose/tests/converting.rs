@@ -240,6 +240,33 @@ volumes:
 }
 
 #[test]
+fn written_directories_of_the_project_and_scheduled_ones_become_volumes() {
+    let text = "
+services:
+  web:
+    image: x
+    volumes:
+      - ./uploads:/a
+      - ./uploads/cache:/b
+      - ../data:/c
+      - ..:/d
+      - /var/log:/e
+      - {type: bind, source: /mnt/mail, target: /f, x-mill: {backup: {schedule: '0 4 * * *'}}}
+      - dir-data:/g
+  agent: {image: x, deploy: {mode: global}, volumes: ['./spool:/spool']}
+volumes: {dir-data: {}}";
+    let source = Project::new(text).config().source;
+    let spec = mill_config::parse(&Source { file: "", text: &source, default_project: None }).unwrap().spec;
+    let mounts = spec.containers().flat_map(|container| &container.options.mounts);
+    let named: Vec<_> =
+        mounts.filter_map(|it| Some((it.path.as_str(), it.volume.as_ref()?.as_str()))).collect();
+    assert_eq!(named, [("/a", "dir-uploads"), ("/c", "dir-data-2"), ("/f", "dir-mnt-mail")]);
+    let scheduled: Vec<_> =
+        spec.services.iter().flat_map(|it| &it.backups).map(|it| it.volume.as_str()).collect();
+    assert_eq!(scheduled, ["dir-mnt-mail"]);
+}
+
+#[test]
 fn reader_of_a_directory_that_another_service_writes_gets_no_copy() {
     for source in ["uploads", "uploads/a"] {
         let writer = "services: {writer: {image: b, profiles: [later], volumes: ['./uploads:/data']}}";

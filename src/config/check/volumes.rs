@@ -6,11 +6,12 @@ use mill_model::Bytes;
 use mill_model::spec::UpdateOrder;
 
 use crate::code::Code;
-use crate::draft::{Project, Volume, VolumeKind, Workload};
+use crate::draft::{Directory, Project, Volume, VolumeKind, Workload};
 use crate::raw_diagnostic::{DiagnosticSink, RawDiagnostic};
 
 pub(super) fn check(project: &Project, out: &mut DiagnosticSink) {
     check_backups(project, out);
+    check_directories(project, out);
     let mut holders: BTreeMap<&str, (&Workload, &Volume)> = BTreeMap::new();
     for workload in &project.workloads {
         check_kinds(workload, out);
@@ -59,12 +60,15 @@ fn check_kinds(workload: &Workload, out: &mut DiagnosticSink) {
 fn check_backups(project: &Project, out: &mut DiagnosticSink) {
     let mut first = BTreeMap::new();
     for workload in &project.workloads {
-        for volume in &workload.container.volumes {
-            let (name, Some(backup)) = (&volume.name.value, &volume.backup) else { continue };
+        for backup in workload.container.backups() {
+            let name = &backup.value.volume;
+            let volume = workload.container.volumes.iter().find(|volume| volume.name.value == *name);
             let refuse = |message: String, hint: &str| {
                 RawDiagnostic::new(Code::VolumeKind, backup.span, message).hint(hint)
             };
-            if matches!(volume.kind, Ok(VolumeKind::Ephemeral { .. } | VolumeKind::Nfs { .. })) {
+            if volume.is_some_and(|it| {
+                matches!(it.kind, Ok(VolumeKind::Ephemeral { .. } | VolumeKind::Nfs { .. }))
+            }) {
                 out.error(refuse(
                     format!("a backup of the volume `{name}`, which isn't persistent"),
                     "remove `backup`",
@@ -78,6 +82,27 @@ fn check_backups(project: &Project, out: &mut DiagnosticSink) {
                     "keep the one at the service in which `before` runs",
                 );
                 out.error(finding.see(other, "first given here"));
+            }
+        }
+    }
+}
+
+/// The `volume` of a mount names one directory of one node, and no other volume.
+fn check_directories(project: &Project, out: &mut DiagnosticSink) {
+    let volumes = project.workloads.iter().flat_map(|workload| &workload.container.volumes);
+    let mut first: BTreeMap<_, _> =
+        volumes.map(|volume| (&volume.name.value, (None, volume.name.span))).collect();
+    for workload in &project.workloads {
+        for Directory { name, source, .. } in &workload.container.directories {
+            let refuse = |message: String| RawDiagnostic::new(Code::VolumeKind, name.span, message);
+            let (first_source, first_span) = *first.entry(&name.value).or_insert((Some(source), name.span));
+            if first_source != Some(source) {
+                let finding = refuse(format!("the name `{}` stands for two volumes", name.value));
+                out.error(finding.hint("rename one of them").see(first_span, "the other one"));
+            } else if workload.service().is_some_and(|service| service.per_node) {
+                let finding =
+                    refuse(format!("the volume `{}` would be a directory on every node", name.value));
+                out.error(finding.hint("remove `volume`, or run the service on one node"));
             }
         }
     }

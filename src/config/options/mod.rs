@@ -14,6 +14,7 @@ use mill_model::limits::PIDS_LIMIT_MAX;
 use mill_model::spec::ConfigFile;
 
 use crate::check::lists::without_duplicates;
+use crate::draft::Directory;
 use crate::print;
 use crate::raw_diagnostic::{DiagnosticSink, ErrorGuaranteed};
 use crate::read::values::{self, Read};
@@ -78,7 +79,7 @@ pub(crate) const OPTIONS: &[OptionRow] = &[
         field: field("mount", "a path on the node", "Bind mount of a file or directory on the node. The path must be within the node's `allow-mounts`, or be granted with `--allow-mount`. The service stays on the node where it is first placed, unless `place node` names another.", "mount \"/srv/data\" path=\"/data\"")
             .repeats()
             .with(mounts::FIELDS),
-        read: |reader, options| options.mounts = reader.each(mounts::read),
+        read: |reader, options| (options.mounts, reader.directories) = reader.each(mounts::read).into_iter().unzip(),
         value: |options| Value::Lines(options.mounts.iter().map(mounts::print).collect()),
     },
     OptionRow {
@@ -188,6 +189,8 @@ struct Reader<'a> {
     name: &'static str,
     fields: &'a Fields<'a>,
     lists: Lists,
+    /// One for each `mount`.
+    directories: Vec<Option<Directory>>,
     out: &'a mut DiagnosticSink,
 }
 
@@ -225,9 +228,14 @@ impl Reader<'_> {
     }
 }
 
-pub(crate) fn read(fields: &Fields<'_>, out: &mut DiagnosticSink) -> (ContainerOptions, Lists) {
-    let (mut options, mut reader) =
-        (ContainerOptions::default(), Reader { name: "", fields, lists: Lists::new(), out });
+pub(crate) fn read(
+    fields: &Fields<'_>,
+    out: &mut DiagnosticSink,
+) -> (ContainerOptions, Lists, Vec<Directory>) {
+    let (mut options, mut reader) = (
+        ContainerOptions::default(),
+        Reader { name: "", fields, lists: Lists::new(), directories: vec![], out },
+    );
     for row in OPTIONS {
         reader.name = row.field.name;
         (row.read)(&mut reader, &mut options);
@@ -235,7 +243,7 @@ pub(crate) fn read(fields: &Fields<'_>, out: &mut DiagnosticSink) -> (ContainerO
     if let Some(kinds) = reader.lists.get("device") {
         devices::refuse_repeats(kinds, reader.out);
     }
-    (options, reader.lists)
+    (options, reader.lists, reader.directories.into_iter().flatten().collect())
 }
 
 /// Returns the name and the KDL value of each option that isn't as by default.

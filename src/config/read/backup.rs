@@ -11,7 +11,7 @@ use crate::raw_diagnostic::DiagnosticSink;
 use crate::span::Spanned;
 use crate::value::schedule;
 
-pub(super) fn read(
+pub(crate) fn read(
     field: &Field<'_>,
     volume: &VolumeName,
     owner: &str,

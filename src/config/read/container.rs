@@ -33,7 +33,7 @@ pub(super) fn read(fields: &Fields<'_>, out: &mut DiagnosticSink) -> Container {
     if entrypoint.is_none() {
         check::command::one_word(command.as_ref(), out);
     }
-    let (options, lists) = options::read(fields, out);
+    let (options, lists, directories) = options::read(fields, out);
     Container {
         image: fields.required("image", out).and_then(|field| image(field, out)),
         entrypoint,
@@ -50,6 +50,7 @@ pub(super) fn read(fields: &Fields<'_>, out: &mut DiagnosticSink) -> Container {
         stop: fields.one("stop").map_or_else(Stop::default, |field| stop(field, &fields.owner, out)),
         options,
         lists,
+        directories,
     }
 }
 

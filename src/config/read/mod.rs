@@ -1,6 +1,6 @@
 //! From the tree of nodes to a draft: one short function per field.
 
-mod backup;
+pub(crate) mod backup;
 mod container;
 mod fields;
 mod health;
