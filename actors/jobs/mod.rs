@@ -11,6 +11,7 @@ mod state_backups;
 mod store_prune;
 mod store_verification;
 mod unseal;
+mod volume_recovery;
 
 use mill_drivers::node_drivers::NodeDrivers;
 
@@ -32,5 +33,6 @@ pub(crate) fn start<O: NodeDrivers>(
     context.spawn(ctx, "state-backups", state_backups::StateBackups)?;
     context.spawn(ctx, "store-prune", store_prune::StorePrune)?;
     context.spawn(ctx, "store-verification", store_verification::StoreVerification)?;
-    context.spawn(ctx, "unseal", unseal::Unseal::new)
+    context.spawn(ctx, "unseal", unseal::Unseal::new)?;
+    context.spawn(ctx, "volume-recovery", volume_recovery::VolumeRecovery)
 }

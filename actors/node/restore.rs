@@ -8,6 +8,7 @@ use std::net::SocketAddr;
 use mill_api::join::Admitted;
 use mill_api::recovery::{Backup, Restoration, RestoreRequest};
 use mill_api::{ApiError, Code};
+use mill_control::backups::recovery;
 use mill_control::replica::{Config, Replica};
 use mill_control::restore::move_to;
 use mill_drivers::clock::Clock as _;
@@ -120,7 +121,10 @@ impl<O: NodeDrivers> Node<O> {
         self.args.outside.random().fill(&mut key).map_err(|error| unusable(error.to_string()))?;
         let new = Admission { key, facts, labels: Labels::new(), replaces: None, token: None };
         let now = self.args.outside.drivers().clock().now();
-        let (state, id) = move_to(state, new, now).map_err(|error| unusable(error.to_string()))?;
+        let (mut state, id) = move_to(state, new, now).map_err(|error| unusable(error.to_string()))?;
+        if let Some(volumes) = request.volumes {
+            recovery::begin(&mut state, volumes.as_of);
+        }
         let node = state.nodes.get(&id).cloned().ok_or_else(|| unusable("it has no nodes".to_owned()))?;
         let address = SocketAddr::new(node.facts.advertise, settings.listen.port());
         let mut tokens: Vec<_> = state

@@ -95,6 +95,24 @@ pub struct Store {
     /// Beginning of the last scheduled verification.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub verified_at: Option<Timestamp>,
+    /// `None` unless a restore of all volumes is running, or has left some out.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub recovery: Option<VolumeRecovery>,
+}
+
+/// The restore of all volumes after the loss of a cluster.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct VolumeRecovery {
+    /// The volumes whose restore hasn't ended. Their projects wait.
+    pub pending: Vec<VolumeId>,
+    pub failures: Vec<RecoveryFailure>,
+}
+
+/// A volume that wasn't restored.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct RecoveryFailure {
+    pub volume: VolumeId,
+    pub reason: String,
 }
 
 /// The cluster's own schedules for its store.

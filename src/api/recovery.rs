@@ -134,6 +134,17 @@ pub struct RestoreRequest {
     /// Address at which other machines and mapped ports are reached; `None`: as its daemon was told.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub advertise: Option<IpAddr>,
+    /// Restores all volumes too, as soon as the backup store is set. Projects start when they have their volumes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub volumes: Option<RestoreVolumes>,
+}
+
+/// Selects the backups from which a restored cluster takes its volumes.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct RestoreVolumes {
+    /// Later backups are ignored. `None`: the latest are restored.
+    pub as_of: Option<Timestamp>,
 }
 
 /// A machine that has taken over a cluster.

@@ -5,6 +5,8 @@
 
 use std::net::Ipv4Addr;
 
+use mill_fsm::backup::StorePruned;
+use mill_fsm::recovery::VolumeRecovery;
 use mill_fsm::{Admission, Cluster, Command, CommandOutput, Entry, Halt, Node, Rejected};
 use mill_model::node::NodeFacts;
 use mill_model::{NodeId, NodeName, Role, Timestamp};
@@ -70,8 +72,12 @@ pub fn move_to(mut cluster: Cluster, new: Admission, now: Timestamp) -> Result<(
         store.former_series.insert(0, former);
         store.former_series.truncate(FORMER_SERIES_MAX);
         // Two prunes must not run at once, and the original may be at one.
-        store.status.pruned.at = now;
+        store.status.pruned = StorePruned { at: now, failure: None };
+        // Setting a troubled store starts a prune too. The next backup of the state finds the damage again.
+        store.status.saved.damage = None;
     }
+    // The backup may be from the middle of another restore.
+    cluster.recovery = VolumeRecovery::default();
     Ok((cluster, id))
 }
 

@@ -29,6 +29,7 @@ use crate::node::Node;
 use crate::notify::Receiver;
 use crate::project::Project;
 use crate::rebalance::Rebalance;
+use crate::recovery::VolumeRecovery;
 use crate::secret::Secret;
 use crate::shipping::Shipping;
 use crate::spawn::Spawn;
@@ -82,6 +83,7 @@ pub struct Cluster {
     pub transfers: OrdMap<TransferId, Transfer>,
     pub leftovers: OrdSet<Leftover>,
     pub backup_store: Option<BackupStore>,
+    pub recovery: VolumeRecovery,
     pub provider: Option<Provider>,
     /// Receivers of notifications.
     pub receivers: OrdMap<ReceiverName, Receiver>,
@@ -166,6 +168,7 @@ impl Default for Cluster {
             transfers: OrdMap::new(),
             leftovers: OrdSet::new(),
             backup_store: None,
+            recovery: VolumeRecovery::default(),
             provider: None,
             receivers: OrdMap::new(),
             shipping: None,

@@ -292,6 +292,8 @@ pub enum DataCommand {
     StorePruned(StorePruned),
     SetSchedule(StoreSchedule),
     StoreVerified(StoreVerified),
+    /// Ends the wait for a volume whose restore can't begin, for this reason.
+    FailRecovery(VolumeId, String),
 }
 
 impl From<DataCommand> for Command {

@@ -234,7 +234,8 @@ impl DataCommand {
             | Self::StateSaved(_)
             | Self::StorePruned(_)
             | Self::SetSchedule(_)
-            | Self::StoreVerified(_) => BACKUP_SETS,
+            | Self::StoreVerified(_)
+            | Self::FailRecovery(..) => BACKUP_SETS,
             Self::BeginTransfer(new) if new.from().is_none() && new.volumes.len() > 1 => BACKUP_SETS,
             Self::Cloud(_) => REMOTE_VOLUMES,
             _ => TRANSFERS,

@@ -29,6 +29,7 @@ pub mod node;
 pub mod notify;
 pub mod project;
 pub mod rebalance;
+pub mod recovery;
 pub mod rejected;
 mod route;
 pub mod secret;

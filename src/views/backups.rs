@@ -1,20 +1,47 @@
-//! Describes the data that nothing backs up.
+//! Describes the data that nothing backs up, and the restore of a lost cluster.
 
+use mill_api::backups::{RecoveryFailure, VolumeRecovery};
 use mill_control::backups::unprotected;
 use mill_fsm::Cluster;
-use mill_model::Timestamp;
+use mill_model::{Timestamp, VolumeId};
 
 /// Volumes that `mill status` names. More wouldn't fit on a line.
 const VOLUMES_NAMED: usize = 3;
 
-/// The note of `mill status`. `None` if all volumes are protected.
-pub(crate) fn unprotected_note(cluster: &Cluster, now: Timestamp) -> Option<String> {
+/// The notes of `mill status`.
+pub(crate) fn notes(cluster: &Cluster, now: Timestamp) -> Vec<String> {
+    let recovery = &cluster.recovery;
+    let pending = (!recovery.pending.is_empty()).then(|| {
+        let wait = if recovery.awaits_store { "; run `mill backup restore` again to continue" } else { "" };
+        format!("projects wait for the restore of {}{wait}", some_of(recovery.pending.iter()))
+    });
+    let failures = recovery.failures.iter().take(VOLUMES_NAMED);
+    let failures = failures.map(|(id, reason)| format!("{id} wasn't restored: {reason}"));
+    pending.into_iter().chain(failures).chain(unprotected_note(cluster, now)).collect()
+}
+
+pub fn recovery(cluster: &Cluster) -> Option<VolumeRecovery> {
+    let failure = |(volume, reason): (&VolumeId, &String)| RecoveryFailure {
+        volume: volume.clone(),
+        reason: reason.clone(),
+    };
+    let recovery = VolumeRecovery {
+        pending: cluster.recovery.pending.iter().cloned().collect(),
+        failures: cluster.recovery.failures.iter().map(failure).collect(),
+    };
+    (recovery != VolumeRecovery::default()).then_some(recovery)
+}
+
+fn some_of<'a>(volumes: impl ExactSizeIterator<Item = &'a VolumeId>) -> String {
+    let others = volumes.len().saturating_sub(VOLUMES_NAMED);
+    let names: Vec<String> = volumes.take(VOLUMES_NAMED).map(ToString::to_string).collect();
+    if others == 0 { names.join(", ") } else { format!("{} and {others} more", names.join(", ")) }
+}
+
+fn unprotected_note(cluster: &Cluster, now: Timestamp) -> Option<String> {
     let all = unprotected(cluster, now);
-    let mut names: Vec<String> = all.iter().take(VOLUMES_NAMED).map(ToString::to_string).collect();
-    if all.len() > VOLUMES_NAMED {
-        names.push(format!("and {} more", all.len() - VOLUMES_NAMED));
-    }
-    (!all.is_empty()).then(|| format!("not backed up: {}; {}", names.join(", "), unprotected_hint(cluster)))
+    (!all.is_empty())
+        .then(|| format!("not backed up: {}; {}", some_of(all.into_iter()), unprotected_hint(cluster)))
 }
 
 pub const fn unprotected_hint(cluster: &Cluster) -> &'static str {

@@ -28,7 +28,7 @@ pub fn status(view: &View<'_>, node: NodeName, version: &str, now: Timestamp) ->
         services: services::services(view),
         deploys: open.map(|deploy| deploys::deploy(view.cluster, deploy)).collect(),
         warnings,
-        notes: backups::unprotected_note(view.cluster, now).into_iter().collect(),
+        notes: backups::notes(view.cluster, now),
     }
 }
 

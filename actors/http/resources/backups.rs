@@ -195,6 +195,7 @@ pub(super) fn describe<B: Backend>(server: &Server<B>, cluster: &Cluster, create
         location: store.location.clone(),
         series: store.series.clone(),
         created,
+        recovery: mill_views::backups::recovery(cluster),
         verified_at: Some(store.status.verified.at).filter(|at| *at > Timestamp(0)),
         schedule: (cluster.level >= BACKUP_SETS).then(|| backup_schedule::describe(&store.schedule)),
         state: backup_status(&store.state_backups, next_at),

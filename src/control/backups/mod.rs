@@ -4,6 +4,7 @@
 //! backup, and a volume that gets a schedule gets its first backup at once if it is older than one period.
 
 mod history;
+pub mod recovery;
 mod schedule;
 pub mod verification;
 

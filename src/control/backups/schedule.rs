@@ -52,6 +52,6 @@ pub fn unprotected(cluster: &Cluster, now: Timestamp) -> Vec<&VolumeId> {
 }
 
 /// No replica gets an outdated copy of an anonymous volume again.
-fn needs_backup(volume: &Volume) -> bool {
+pub(super) fn needs_backup(volume: &Volume) -> bool {
     !volume.is_deleted && volume.owner.as_ref().is_none_or(|owner| !owner.path.is_empty())
 }

@@ -83,7 +83,10 @@ impl<'a> PlacementRequest<'a> {
         avoided.extend(
             cluster.allocs_of(self.workload).filter(|alloc| moves(cluster, alloc)).map(|alloc| alloc.node),
         );
-        let volume = volumes.missing_directory(&self.workload.project, self.runnable).or(volume);
+        let volume = volumes
+            .awaited_volume(&self.workload.project)
+            .or_else(|| volumes.missing_directory(&self.workload.project, self.runnable))
+            .or(volume);
         let request = Request::new(container, self.runnable.place(), volume);
         let candidates = CandidateNodes::new(nodes, request, known)
             .last(nodes, &avoided)

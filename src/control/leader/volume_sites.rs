@@ -64,6 +64,20 @@ impl<'a> VolumeSites<'a> {
             .max_by_key(|site| (site.is_in_transfer, site.user.is_some()))
     }
 
+    /// A volume for which a whole project waits, while a lost cluster is restored.
+    pub(super) fn awaited_volume(&self, project: &ProjectName) -> Option<VolumeSite<'a>> {
+        let id = self.cluster.awaited_volume(project)?;
+        let Volume { node, node_name, .. } = self.cluster.volumes.get(id)?;
+        Some(VolumeSite {
+            volume: &id.name,
+            node: *node,
+            node_name,
+            is_removed: true,
+            user: None,
+            is_in_transfer: true,
+        })
+    }
+
     /// A directory for which a workload must wait, because it is being replaced or its node was removed.
     pub(super) fn missing_directory(
         &self,

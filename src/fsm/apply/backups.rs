@@ -17,6 +17,12 @@ impl Cluster {
         if let Some(store) = &store {
             self.check_cluster_key(ClusterKeyId::of_sealed(&store.sealed))?;
         }
+        self.recovery.awaits_store = false;
+        if store.is_none() {
+            for id in self.recovery.pending.clone() {
+                self.fail_recovery_of(id, "the backup store was removed".to_owned());
+            }
+        }
         let before = std::mem::replace(&mut self.backup_store, store);
         // A backup of the state that is still running must not count for later changes.
         if let Some((old, new)) = before.as_ref().zip(self.backup_store.as_mut()) {

@@ -27,6 +27,10 @@ impl Cluster {
             DataCommand::StorePruned(pruned) => self.store_pruned(pruned),
             DataCommand::SetSchedule(schedule) => self.set_schedule(schedule),
             DataCommand::StoreVerified(verified) => self.store_verified(verified),
+            DataCommand::FailRecovery(id, reason) => {
+                self.fail_recovery_of(id, reason);
+                Ok(CommandOutput::Plain)
+            }
         }
     }
 
@@ -182,6 +186,14 @@ impl Cluster {
             matches!(transfer.state, TransferState::Failed { .. } | TransferState::Cancelled { .. });
         for volume in transfer.volume_ids().filter(|_| is_given_up && transfer.makes_copies()) {
             self.leave_over(Leftover { volume, node: transfer.to, stamp: Some(transfer.id.stamp()) });
+        }
+        for id in transfer.volume_ids().filter(|_| transfer.makes_copies()) {
+            match &transfer.state {
+                TransferState::Done { .. } => self.end_recovery_of(&id),
+                TransferState::Failed { reason, .. } => self.fail_recovery_of(id, reason.clone()),
+                TransferState::Cancelled { .. } => self.fail_recovery_of(id, "it was cancelled".to_owned()),
+                TransferState::Copying | TransferState::Copied | TransferState::Paused { .. } => {}
+            }
         }
         if !transfer.is_active() {
             self.note_change_to_save();

@@ -154,6 +154,7 @@ impl Cluster {
             true => self.volumes.insert(id.clone(), Volume { is_deleted: true, disk, ..known }),
             false => self.volumes.remove(id),
         };
+        self.end_recovery_of(id);
         self.forget_unused_origin(&id.project);
         Ok(CommandOutput::Plain)
     }
@@ -171,6 +172,7 @@ impl Cluster {
             at: self.time,
         };
         self.end_transfers(|transfer| (transfer.makes_copies() && transfer.has(id)).then(|| failed.clone()));
+        self.end_recovery_of(id);
         if let Some(source) = &known.directory {
             self.follow_directory(&id.project, source, &known.node_name, &node_name);
         }

@@ -19,6 +19,7 @@ pub(crate) mod options;
 mod origin;
 mod read;
 mod rebalance;
+mod recovery;
 mod route;
 mod secret;
 mod shipping;

@@ -8,9 +8,9 @@ use pb::report_backup::Result as Report;
 use pb::transfer::Kind as Source;
 use pb::transfer_state::Kind as State;
 
-use super::Wire;
 use super::backup::{failure, saved, schedule, state_saved, store, store_pruned, store_verified};
 use super::read::{Malformed, required, text, time};
+use super::{Wire, recovery};
 use crate::command::DataCommand;
 use crate::transfer::{Leftover, Transfer, TransferKind, TransferState, TransferStep};
 
@@ -33,6 +33,7 @@ impl Wire for DataCommand {
             Self::StorePruned(pruned) => Kind::StorePruned(pruned.wire()),
             Self::SetSchedule(schedule) => Kind::SetSchedule(schedule.wire()),
             Self::StoreVerified(verified) => Kind::StoreVerified(verified.wire()),
+            Self::FailRecovery(id, reason) => Kind::FailRecovery(recovery::failure_to_message(id, reason)),
             Self::ReportBackup { volume, result } => Kind::ReportBackup(pb::ReportBackup {
                 volume: volume.as_ref().map(ToString::to_string),
                 result: Some(match result {
@@ -61,6 +62,9 @@ pub(super) fn command(message: pb::DataCommand) -> Result<DataCommand, Malformed
         Kind::StorePruned(message) => DataCommand::StorePruned(store_pruned(message)),
         Kind::SetSchedule(message) => DataCommand::SetSchedule(schedule(message)),
         Kind::StoreVerified(message) => DataCommand::StoreVerified(store_verified(message)?),
+        Kind::FailRecovery(message) => {
+            recovery::failure(message).map(|(id, reason)| DataCommand::FailRecovery(id, reason))?
+        }
         Kind::ReportBackup(message) => DataCommand::ReportBackup {
             volume: message.volume.map(|volume| text(&volume, "volume")).transpose()?,
             result: match required(message.result, "result of a backup")? {

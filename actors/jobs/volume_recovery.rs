@@ -1,0 +1,53 @@
+//! Begins the restores of all volumes after `mill backup restore --all`, where this node leads.
+
+use mill_control::backups::recovery;
+use mill_drivers::node_drivers::{Drivers as _, NodeDrivers};
+use mill_drivers::seal::Seal as _;
+use mill_drivers::store::StoreError;
+use mill_model::backup::Snapshot;
+
+use super::state_backups::while_responsible;
+use crate::backups::store::OpenStore;
+use crate::kit::{Job, JobError, JobResult};
+use crate::member::{JobContext, MemberContext};
+
+pub(super) struct VolumeRecovery<O>(pub(super) JobContext<O>);
+
+impl<O: NodeDrivers> Job for VolumeRecovery<O> {
+    type Work = ();
+
+    async fn next(&mut self) {
+        let node = &self.0.node;
+        node.until_some(|| {
+            let cluster = node.cluster();
+            let is_able = node.is_leading()
+                && node.follows_keys(&cluster)
+                && !node.outside.drivers().seal().is_sealed();
+            (is_able && recovery::next_volume(&cluster).is_some()).then_some(())
+        })
+        .await;
+    }
+
+    async fn run(&mut self, (): ()) -> JobResult {
+        let JobContext { node, log } = &self.0;
+        let Some(listed) = while_responsible(node, &node.cluster(), list(node)).await else {
+            return Ok("cancelled".to_owned());
+        };
+        let all =
+            listed.map_err(|error| JobError::because("the backups to restore can't be listed", &error))?;
+        loop {
+            let cluster = node.cluster();
+            let Some(id) = recovery::next_volume(&cluster) else {
+                return Ok(format!("volumes to restore: {}", cluster.recovery.pending.len()));
+            };
+            let down = node.published.down_nodes(&node.timings);
+            log.propose(recovery::restore(&cluster, &all, id, &down, node.now()).into()).await?;
+            log.catch_up().await?;
+        }
+    }
+}
+
+async fn list<O: NodeDrivers>(node: &MemberContext<O>) -> Result<Vec<Snapshot>, StoreError> {
+    let drivers = node.outside.drivers();
+    Ok(OpenStore::of(&node.cluster(), drivers.stores(), drivers.seal())?.list().await?.snapshots)
+}

@@ -1,0 +1,84 @@
+//! Chooses the backups and nodes for the restore of all volumes (see [`mill_fsm::recovery`]).
+
+use mill_fsm::level::BACKUP_SETS;
+use mill_fsm::recovery::VolumeRecovery;
+use mill_fsm::transfer::TransferKind;
+use mill_fsm::{Cluster, DataCommand};
+use mill_model::backup::Snapshot;
+use mill_model::{NodeId, Timestamp, VolumeId};
+
+use super::History;
+use super::schedule::needs_backup;
+use crate::leader::DownNodes;
+use crate::leader::transfers::{VolumeGroup, choose_node, new_transfer};
+
+/// Restores that run at once. Each has a process with the store's index in memory, and all share one disk.
+const CONCURRENT_RESTORES_MAX: usize = 4;
+
+/// Makes a restored cluster wait for all volumes that were on its nodes' own disks.
+pub fn begin(cluster: &mut Cluster, as_of: Option<Timestamp>) {
+    let lost = cluster.volumes.iter().filter(|(id, volume)| {
+        volume.disk.is_none() && needs_backup(volume) && !cluster.is_former_directory(id)
+    });
+    let pending = lost.map(|(id, _)| id.clone()).collect();
+    cluster.recovery = VolumeRecovery { pending, as_of, awaits_store: true, ..VolumeRecovery::default() };
+}
+
+/// Returns the volume whose restore should begin now.
+pub fn next_volume(cluster: &Cluster) -> Option<&VolumeId> {
+    let recovery = &cluster.recovery;
+    let may_begin = cluster.level >= BACKUP_SETS
+        && !recovery.awaits_store
+        && cluster.active_transfers().count() < CONCURRENT_RESTORES_MAX;
+    recovery.pending.iter().filter(|_| may_begin).find(|id| cluster.transfer_of(id).is_none())
+}
+
+/// Returns the command that begins a volume's restore, or that says why there is none.
+pub fn restore(
+    cluster: &Cluster,
+    all: &[Snapshot],
+    id: &VolumeId,
+    down: &DownNodes,
+    now: Timestamp,
+) -> DataCommand {
+    let as_of = cluster.recovery.as_of;
+    let all =
+        all.get(..all.partition_point(|it| as_of.is_none_or(|limit| it.at <= limit))).unwrap_or_default();
+    let history = History::new(cluster, all);
+    let fail = |reason: &str| DataCommand::FailRecovery(id.clone(), reason.to_owned());
+    let Some(backup) = history.latest_own(id) else { return fail("the store has no backup of it") };
+    // A volume of the same instant that has a later backup is independent of this one.
+    let member = |snapshot: &Snapshot| {
+        let id = &snapshot.volume()?.id;
+        let is_waiting = cluster.recovery.pending.contains(id) && cluster.transfer_of(id).is_none();
+        let is_latest = history.latest_own(id).is_some_and(|latest| latest.id == snapshot.id);
+        (is_waiting && is_latest).then_some((id.name.clone(), cluster.volumes.get(id)?.size))
+    };
+    let volumes: VolumeGroup = history.set(backup).into_iter().flatten().filter_map(member).collect();
+    if volumes.keys().any(|name| cluster.is_former_directory(&VolumeId::new(&id.project, name))) {
+        return fail("the project doesn't mount its directory any more");
+    }
+    let Some(to) = target(cluster, id, &volumes, down) else { return fail("no node runs containers") };
+    let kind = TransferKind::Restore { backup: backup.id.clone() };
+    DataCommand::BeginTransfer(new_transfer(
+        cluster.next_transfer(now),
+        (id.project.clone(), volumes),
+        to,
+        kind,
+    ))
+}
+
+/// The data is restored even if no node can run its users now. A label or a smaller reservation may be all that they lack.
+fn target(cluster: &Cluster, id: &VolumeId, volumes: &VolumeGroup, down: &DownNodes) -> Option<NodeId> {
+    let home = |id: VolumeId| {
+        let node = cluster.transfer_of(&id).map(|it| it.to).or_else(|| Some(cluster.volumes.get(&id)?.node));
+        node.filter(|node| cluster.nodes.contains_key(node))
+    };
+    let any = || cluster.nodes.values().find(|node| node.takes_work() && !down.contains(&node.facts.id));
+    cluster
+        .tied_volumes(id)
+        .iter()
+        .find_map(|name| home(VolumeId::new(&id.project, name)))
+        .or_else(|| choose_node(cluster, down, (&id.project, volumes), |_| None).ok())
+        .or_else(|| any().map(|node| node.facts.id))
+}
