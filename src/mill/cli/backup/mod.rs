@@ -1,39 +1,35 @@
 //! Implements the `mill backup` command.
 
+mod recovery;
+mod restore;
 mod schedule;
 mod store;
 
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use mill_api::daemon::DaemonState;
-use mill_api::recovery::{Backup, Restoration, RestoreRequest};
-use mill_api::{Api, ClientError};
+use mill_api::Api;
+use mill_api::recovery::Backup;
 use mill_drivers::backup_file::{self, BackupFileError};
 use mill_drivers::error_chain;
 use mill_model::limits::BACKUP_BYTES_MAX;
 use mill_model::text::short_id;
-use mill_model::{NodeName, SecretBox, Timestamp};
+use mill_model::{SecretBox, Timestamp};
 use serde::Serialize;
-use tokio::time::{Instant, sleep};
 
 use super::connection::ConnectionArgs;
 use super::error::CliError;
 use super::exit::Exit;
-use super::init::{no_daemon, unanswered, warn_of};
+use super::init::{no_daemon, unanswered};
 use super::node::BackupSettings;
 use super::secret_input::SecretSource;
-use super::ui::{Terminal, Ui};
+use super::ui::Ui;
 use super::volume::backups;
 
 /// Beginning and end of the names that backups in a directory get, with the cluster and the time between them.
 const NAME: (&str, &str) = ("mill-", ".backup");
 
 const BYTES_MAX: u64 = BACKUP_BYTES_MAX as u64;
-
-/// Time that a restored node has to lead its cluster.
-const LEADS_WITHIN: Duration = Duration::from_secs(30);
 
 /// Back up and restore the cluster state, and manage the backup store
 ///
@@ -61,7 +57,9 @@ enum BackupCommand {
     /// The local daemon must not belong to a cluster. The cluster's services start on this machine, and other machines
     /// can then join as usual. The nodes recorded in the backup are removed. If one of them returns, run
     /// `mill clean --data` on it and join it again.
-    Restore(RestoreArgs),
+    ///
+    /// With `--all`, the restore continues if the command is interrupted. Run the command again to follow it.
+    Restore(restore::RestoreArgs),
     Store(store::StoreArgs),
     Schedule(schedule::ScheduleArgs),
     #[command(alias = "ls")]
@@ -81,40 +79,6 @@ struct CreateArgs {
     /// Read the passphrase from a file instead of prompting; `-` reads stdin [env: MILL_PASSPHRASE]
     #[arg(long, value_name = "FILE")]
     passphrase_file: Option<PathBuf>,
-
-    #[command(flatten)]
-    reach: ConnectionArgs,
-}
-
-#[derive(Debug, Args)]
-struct RestoreArgs {
-    /// Backup file written by `mill backup create`
-    #[arg(required_unless_present = "store")]
-    file: Option<PathBuf>,
-
-    /// Restore from a backup store instead of a file. Use the location given to `mill backup store set`
-    #[arg(long, value_name = "LOCATION", conflicts_with = "file")]
-    store: Option<String>,
-
-    /// Backup to restore from the store (default: the latest)
-    #[arg(long, value_name = "BACKUP", requires = "store")]
-    from: Option<String>,
-
-    /// Node name (default: the daemon's `name` setting, or the hostname)
-    #[arg(long)]
-    name: Option<NodeName>,
-
-    /// Address of this node for other nodes and for published ports
-    #[arg(long, value_name = "ADDRESS")]
-    advertise: Option<std::net::IpAddr>,
-
-    /// Read the passphrase from a file instead of prompting; `-` reads stdin [env: MILL_PASSPHRASE]
-    #[arg(long, value_name = "FILE")]
-    passphrase_file: Option<PathBuf>,
-
-    /// Skip the confirmation prompt
-    #[arg(long)]
-    yes: bool,
 
     #[command(flatten)]
     reach: ConnectionArgs,
@@ -144,7 +108,7 @@ pub(crate) async fn run(ui: &mut Ui<'_>, args: &BackupArgs) -> Result<(), CliErr
     let api = args.reach().api();
     match &args.command {
         BackupCommand::Create(args) => create(ui, &api.map_err(no_daemon)?, args).await,
-        BackupCommand::Restore(args) => restore(ui, &api.map_err(no_daemon)?, args).await,
+        BackupCommand::Restore(args) => restore::run(ui, &api.map_err(no_daemon)?, args).await,
         BackupCommand::Store(args) => store::run(ui, &api?, args).await,
         BackupCommand::Schedule(args) => schedule::run(ui, &api?, args).await,
         BackupCommand::List(args) => backups::list(ui, &api?, args).await,
@@ -200,81 +164,6 @@ pub(crate) async fn write_scheduled(socket: &Path, settings: &BackupSettings) ->
     }
     let passphrase = SecretBox::new(passphrase_source(None).read_file(passphrase_file)?);
     write(&Api::local(socket), directory, &passphrase, Some(*keep)).await.map(drop)
-}
-
-async fn restore(ui: &mut Ui<'_>, api: &Api, args: &RestoreArgs) -> Result<(), CliError> {
-    let daemon = api.daemon().await.map_err(unanswered)?;
-    if daemon.state != DaemonState::Idle {
-        return Err(CliError::new(Exit::Failed, "this machine belongs to a cluster already")
-            .because(format!("its data is in {}", daemon.data_dir.display()))
-            .hint(
-                "if that cluster is lost or damaged, stop the daemon, run `mill clean --data`, and \
-             start the daemon again",
-            ));
-    }
-    let passphrase = passphrase(ui, args.passphrase_file.as_deref())?;
-    let access = match &args.store {
-        Some(location) => Some(store::open(ui, location, &passphrase).await?),
-        None => None,
-    };
-    let backup = match (&access, &args.file) {
-        (Some(access), _) => decode(&store::read_state(access, args.from.as_deref(), &passphrase).await?)?,
-        (None, file) => read(file.as_deref().unwrap_or(Path::new("")), &passphrase)?,
-    };
-    let question = format!(
-        "Restore the cluster on this machine from the backup taken on {} at {}? If any old nodes \
-         are still running, you will have two clusters.",
-        backup.node, backup.made_at
-    );
-    ui.confirm(&question, args.yes)?;
-    let request = RestoreRequest { backup, name: args.name.clone(), advertise: args.advertise };
-    let restored = api.restore(&request).await.map_err(unanswered)?;
-    warn_of(ui, args.advertise)?;
-    leads(api).await?;
-    if let Some(access) = access
-        && let Err(error) = store::adopt(api, access, &passphrase).await
-    {
-        ui.say(&format!(
-            "warning: {}; the cluster keeps the store's former location until `mill backup store set`",
-            error.message
-        ))?;
-    }
-    ui.answer(&restored, render)
-}
-
-/// Waits until the node leads.
-async fn leads(api: &Api) -> Result<(), CliError> {
-    let begun = Instant::now();
-    loop {
-        match api.daemon().await {
-            Ok(daemon) if daemon.state == DaemonState::Member => return Ok(()),
-            Err(ClientError::Refused(refused)) => return Err(ClientError::Refused(refused).into()),
-            _ if begun.elapsed() >= LEADS_WITHIN => {
-                return Err(CliError::new(
-                    Exit::Failed,
-                    "the backup is restored, but the node isn't the leader yet",
-                )
-                .because(format!("timed out after {} s", LEADS_WITHIN.as_secs()))
-                .hint("check `mill doctor` and the daemon's log"));
-            }
-            _ => sleep(Duration::from_millis(200)).await,
-        }
-    }
-}
-
-fn render(restored: &Restoration, _: &Terminal) -> String {
-    let removed: Vec<&str> = restored.removed.iter().map(NodeName::as_str).collect();
-    let tokens: Vec<String> = restored.tokens.iter().map(ToString::to_string).collect();
-    format!(
-        "{} is the cluster's only node, at {}\nremoved: {}\ntokens valid at the new address: {}\n\
-         If one of them was revoked after the backup, `mill token revoke` it again. Join tokens are revoked: \
-         `mill token create --join` lets other machines join.\n`mill volume list` shows the volumes that wait for their machines, \
-         or for `mill volume restore`.\n",
-        restored.node,
-        restored.url,
-        removed.join(", "),
-        tokens.join(", ")
-    )
 }
 
 fn passphrase(ui: &mut Ui<'_>, file: Option<&Path>) -> Result<SecretBox<String>, CliError> {

@@ -15,7 +15,7 @@ use mill_drivers::store::{
 };
 use mill_model::backup::{Snapshot, find};
 use mill_model::text::short_id;
-use mill_model::{SecretBox, Timings};
+use mill_model::{SecretBox, Timestamp, Timings};
 use tempfile::TempDir;
 
 use super::{BYTES_MAX, passphrase, schedule, unopened};
@@ -182,17 +182,23 @@ pub(super) async fn open(
     Ok(access)
 }
 
-/// Returns the content of a backup of the cluster's state: the one that is named, or the newest if all are of one series.
+/// A backup of the cluster's state.
+pub(super) struct SavedState {
+    pub(super) content: SecretBox<Vec<u8>>,
+    /// Its time, if its cluster has saved a later state.
+    pub(super) as_of: Option<Timestamp>,
+}
+
+/// Reads the state that is named, or the newest if that is beyond doubt.
 pub(super) async fn read_state(
     access: &StoreAccess,
     named: Option<&str>,
     passphrase: &SecretBox<String>,
-) -> Result<SecretBox<Vec<u8>>, CliError> {
+) -> Result<SavedState, CliError> {
     let mut states = ask(access, StoreTask::List).await?.snapshots;
     states.retain(Snapshot::is_state);
     let newest: BTreeMap<&str, &Snapshot> = states.iter().map(|it| (it.series.as_str(), it)).collect();
-    let chosen =
-        named.map_or_else(|| states.last().filter(|_| newest.len() == 1), |named| find(&states, named));
+    let chosen = named.map_or_else(|| latest(&states), |named| find(&states, named));
     let chosen = chosen.ok_or_else(|| {
         let choices: Vec<String> =
             newest.iter().map(|(series, it)| format!("{} ({series}, {})", short_id(&it.id), it.at)).collect();
@@ -215,7 +221,28 @@ pub(super) async fn read_state(
             None => error,
         }
     })?;
-    StateKey::read(path, passphrase, BYTES_MAX).map_err(|error| unopened(&error))
+    Ok(SavedState {
+        content: StateKey::read(path, passphrase, BYTES_MAX).map_err(|error| unopened(&error))?,
+        as_of: newest.get(chosen.series.as_str()).filter(|newest| newest.id != chosen.id).map(|_| chosen.at),
+    })
+}
+
+/// Returns the newest state, if each other series is of the same cluster and had ended before its series began. Else one of
+/// them may be another cluster's, or a test beside a running original.
+fn latest(states: &[Snapshot]) -> Option<&Snapshot> {
+    let newest = states.last()?;
+    let (cluster, begun) = series_parts(&newest.series).unzip();
+    let is_predecessor = |other: &Snapshot| {
+        series_parts(&other.series)
+            .is_some_and(|(other_cluster, _)| Some(other_cluster) == cluster && Some(other.at) < begun)
+    };
+    states.iter().all(|other| other.series == newest.series || is_predecessor(other)).then_some(newest)
+}
+
+/// A series is named after its cluster and the second in which it began.
+fn series_parts(series: &str) -> Option<(&str, Timestamp)> {
+    let (cluster, second) = series.rsplit_once('-')?;
+    Some((cluster, Timestamp(second.parse::<u64>().ok()?.checked_mul(1000)?)))
 }
 
 fn temporary() -> Result<TempDir, CliError> {
@@ -236,4 +263,32 @@ async fn ask(access: &StoreAccess, task: StoreTask) -> Result<store::StoreAnswer
         };
         CliError::new(Exit::Failed, "the store can't be read").source(&error).hint(hint)
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use mill_model::Bytes;
+    use mill_model::backup::Subject;
+
+    use super::*;
+
+    #[test]
+    fn newest_state_is_the_default_only_if_its_series_has_succeeded_the_others() {
+        let state = |(series, second): (&str, u64)| Snapshot {
+            id: String::new(),
+            series: series.to_owned(),
+            subject: Subject::State { images: [].into() },
+            at: Timestamp(second * 1000),
+            bytes: Bytes(0),
+        };
+        for (states, is_chosen) in [
+            ([("a-1", 5), ("a-1", 20)], true),
+            ([("a-1", 5), ("a-10", 20)], true),
+            ([("a-1", 15), ("a-10", 20)], false),
+            ([("a-10", 15), ("a-1", 20)], false),
+            ([("b-1", 5), ("a-10", 20)], false),
+        ] {
+            assert_eq!(latest(&states.map(state)).is_some(), is_chosen, "{states:?}");
+        }
+    }
 }

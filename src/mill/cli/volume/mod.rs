@@ -4,7 +4,7 @@ pub(super) mod backups;
 mod import;
 mod release;
 mod replaced;
-mod transfer;
+pub(super) mod transfer;
 
 use clap::{Args, Subcommand};
 use mill_api::transfers::{CANCEL, TransferKind, TransferRequest};

@@ -18,10 +18,10 @@ use crate::cli::follow::interrupted;
 use crate::cli::ui::{Ui, duration};
 
 /// Interval for looking at the cluster. It is short because a person waits.
-pub(super) const LOOK_EVERY: Duration = Duration::from_millis(250);
+pub(in crate::cli) const LOOK_EVERY: Duration = Duration::from_millis(250);
 
 /// Interval for saying how much is copied.
-pub(super) const PROGRESS_EVERY: Duration = Duration::from_secs(5);
+pub(in crate::cli) const PROGRESS_EVERY: Duration = Duration::from_secs(5);
 
 /// Time that services have to become healthy with their new data, as a deploy gives them by default.
 const HEALTHY_WITHIN: Duration = mill_model::spec::defaults::UPDATE_DEADLINE;
