@@ -30,8 +30,9 @@ impl<S: Stores> OpenStore<S> {
         let unusable = |why: String| StoreError::failed(format_args!("the store's key can't be used: {why}"));
         let json =
             seal.open(BackupStore::LABEL, &store.sealed).map_err(|error| unusable(error_chain(&error)))?;
-        let access =
+        let access: StoreAccess =
             serde_json::from_slice(json.expose()).map_err(|_| unusable("it is damaged".to_owned()))?;
+        let access = StoreAccess { is_read_only: cluster.is_rehearsal, ..access };
         Ok(Self { driver: driver.clone(), access, retry_time: JOB_RETRY_TIME, series: store.series.clone() })
     }
 

@@ -22,6 +22,7 @@ impl<O: NodeDrivers> Job for Revocation<O> {
         let node = &self.0.node;
         let is_due = |cluster: &Arc<Cluster>| {
             !cluster.certificates.revocations.is_empty()
+                && !cluster.is_rehearsal
                 && node.is_leading()
                 && node.follows_keys(cluster)
                 && !node.outside.drivers().seal().is_sealed()

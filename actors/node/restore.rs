@@ -10,7 +10,7 @@ use mill_api::recovery::{Backup, Restoration, RestoreRequest};
 use mill_api::{ApiError, Code};
 use mill_control::backups::recovery;
 use mill_control::replica::{Config, Replica};
-use mill_control::restore::move_to;
+use mill_control::restore::{MoveError, move_to, rehearse};
 use mill_drivers::clock::Clock as _;
 use mill_drivers::disk::{Directory as _, Disk as _, DiskError};
 use mill_drivers::mesh::Mesh as _;
@@ -19,7 +19,7 @@ use mill_drivers::node_drivers::{Drivers as _, NodeDrivers};
 use mill_drivers::random::Random as _;
 use mill_fsm::{Admission, Cluster};
 use mill_model::node::NodeFacts;
-use mill_model::{Labels, NodeId, Roles};
+use mill_model::{Labels, NodeId, Roles, Timestamp};
 use tracing::info;
 
 use super::init::{log_id, on_its_way};
@@ -121,10 +121,8 @@ impl<O: NodeDrivers> Node<O> {
         self.args.outside.random().fill(&mut key).map_err(|error| unusable(error.to_string()))?;
         let new = Admission { key, facts, labels: Labels::new(), replaces: None, token: None };
         let now = self.args.outside.drivers().clock().now();
-        let (mut state, id) = move_to(state, new, now).map_err(|error| unusable(error.to_string()))?;
-        if let Some(volumes) = request.volumes {
-            recovery::begin(&mut state, volumes.as_of);
-        }
+        let (state, id) =
+            moved_state(state, new, request, now).map_err(|error| unusable(error.to_string()))?;
         let node = state.nodes.get(&id).cloned().ok_or_else(|| unusable("it has no nodes".to_owned()))?;
         let address = SocketAddr::new(node.facts.advertise, settings.listen.port());
         let mut tokens: Vec<_> = state
@@ -170,6 +168,22 @@ impl<O: NodeDrivers> Node<O> {
         };
         tokio::task::spawn_blocking(write).await?.map_err(Crash::external)
     }
+}
+
+fn moved_state(
+    state: Cluster,
+    new: Admission,
+    request: &RestoreRequest,
+    now: Timestamp,
+) -> Result<(Cluster, NodeId), MoveError> {
+    let (mut state, id) = move_to(state, new, now)?;
+    if request.rehearse {
+        rehearse(&mut state)?;
+    }
+    if let Some(volumes) = request.volumes {
+        recovery::begin(&mut state, volumes.as_of);
+    }
+    Ok((state, id))
 }
 
 /// Returns the answer that this machine would have had to a join.

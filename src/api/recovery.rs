@@ -137,6 +137,9 @@ pub struct RestoreRequest {
     /// Restores all volumes too, as soon as the backup store is set. Projects start when they have their volumes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub volumes: Option<RestoreVolumes>,
+    /// True for a test. The cluster then never writes to the store, runs schedules, notifies, or orders certificates.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub rehearse: bool,
 }
 
 /// Selects the backups from which a restored cluster takes its volumes.

@@ -46,7 +46,7 @@ pub fn next(cluster: &Cluster) -> Option<(Timestamp, &str)> {
 
 /// The hosts for which certificates are ordered.
 fn ordered_hosts(cluster: &Cluster) -> BTreeSet<&str> {
-    let routes = cluster.routes().into_iter().filter(|(_, route)| !route.https_off);
+    let routes = cluster.routes().into_iter().filter(|(_, route)| !route.https_off && !cluster.is_rehearsal);
     let hosts = routes.map(|(_, route)| route.host.as_str());
     let certificates = &cluster.certificates;
     let has_own = |host: &str| certificates.shown(host).is_some_and(|(_, issued)| issued.is_own);

@@ -9,7 +9,7 @@ use mill_fsm::backup::StorePruned;
 use mill_fsm::recovery::VolumeRecovery;
 use mill_fsm::{Admission, Cluster, Command, CommandOutput, Entry, Halt, Node, Rejected};
 use mill_model::node::NodeFacts;
-use mill_model::{NodeId, NodeName, Role, Timestamp};
+use mill_model::{AllocId, NodeId, NodeName, Role, Timestamp};
 use thiserror::Error;
 
 use crate::backups;
@@ -78,7 +78,23 @@ pub fn move_to(mut cluster: Cluster, new: Admission, now: Timestamp) -> Result<(
     }
     // The backup may be from the middle of another restore.
     cluster.recovery = VolumeRecovery::default();
+    cluster.is_rehearsal = false;
     Ok((cluster, id))
+}
+
+/// Makes a moved state a rehearsal. It then tells nobody about itself, and runs no task that was waiting in the original.
+///
+/// # Errors
+/// The state can't apply a command.
+pub fn rehearse(cluster: &mut Cluster) -> Result<(), MoveError> {
+    cluster.is_rehearsal = true;
+    cluster.receivers.clear();
+    cluster.shipping = None;
+    let waiting: Vec<AllocId> = cluster.waiting_spawns().map(|spawn| spawn.id.clone()).collect();
+    for id in waiting {
+        cluster.apply(&Entry { now: cluster.time, command: Command::KillTask(id) }.encode())??;
+    }
+    Ok(())
 }
 
 #[cfg(test)]

@@ -118,6 +118,11 @@ pub struct BackupFailure {
 }
 
 impl Cluster {
+    /// The backup store, unless this cluster only reads it.
+    pub fn writable_store(&self) -> Option<&BackupStore> {
+        self.backup_store.as_ref().filter(|_| !self.is_rehearsal)
+    }
+
     /// The service whose config has a volume backed up, and its policy.
     pub fn backup_policy(&self, volume: &VolumeId) -> Option<(&Service, &BackupPolicy)> {
         self.projects.get(&volume.project)?.services.values().find_map(|service| {

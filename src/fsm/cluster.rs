@@ -84,6 +84,8 @@ pub struct Cluster {
     pub leftovers: OrdSet<Leftover>,
     pub backup_store: Option<BackupStore>,
     pub recovery: VolumeRecovery,
+    /// True for a test restore, which must not affect its original or what that uses.
+    pub is_rehearsal: bool,
     pub provider: Option<Provider>,
     /// Receivers of notifications.
     pub receivers: OrdMap<ReceiverName, Receiver>,
@@ -169,6 +171,7 @@ impl Default for Cluster {
             leftovers: OrdSet::new(),
             backup_store: None,
             recovery: VolumeRecovery::default(),
+            is_rehearsal: false,
             provider: None,
             receivers: OrdMap::new(),
             shipping: None,

@@ -258,6 +258,8 @@ pub enum DataRefusal {
     FixedDirectory(VolumeId),
     #[error("`{0}` is a directory that the project doesn't mount now")]
     FormerDirectory(VolumeId),
+    #[error("this cluster is a rehearsal, so it doesn't write to the backup store or use cloud volumes")]
+    Rehearsal,
 }
 
 /// Reason for a permanent stop of applying entries on this node, until it is upgraded or repaired.

@@ -43,7 +43,8 @@ pub(crate) fn run(
     let StoreRequest { access, task, retry_time } = request;
     // A verification and the daily prune are the tasks that find damage behind the cache.
     let trusts_cache = !matches!(task, StoreTask::Restore { directory: None, .. } | StoreTask::Prune { .. });
-    let files = RetryingFiles { files, retry_time, watch: Arc::clone(watch) };
+    let files =
+        RetryingFiles { files, retry_time, is_read_only: access.is_read_only, watch: Arc::clone(watch) };
     let backend =
         Arc::new(Backend::new(files, Cache::new(cache, trusts_cache), matches!(task, StoreTask::List)));
     let explain = |error: Box<RusticError>| explain(&error, watch);

@@ -8,6 +8,9 @@ use mill_model::{Timestamp, VolumeId};
 /// Volumes that `mill status` names. More wouldn't fit on a line.
 const VOLUMES_NAMED: usize = 3;
 
+const REHEARSAL: &str =
+    "this cluster is a rehearsal: it makes no backups, runs no schedules and orders no certificates";
+
 /// The notes of `mill status`.
 pub(crate) fn notes(cluster: &Cluster, now: Timestamp) -> Vec<String> {
     let recovery = &cluster.recovery;
@@ -17,7 +20,8 @@ pub(crate) fn notes(cluster: &Cluster, now: Timestamp) -> Vec<String> {
     });
     let failures = recovery.failures.iter().take(VOLUMES_NAMED);
     let failures = failures.map(|(id, reason)| format!("{id} wasn't restored: {reason}"));
-    pending.into_iter().chain(failures).chain(unprotected_note(cluster, now)).collect()
+    let rehearsal = cluster.is_rehearsal.then(|| REHEARSAL.to_owned());
+    rehearsal.into_iter().chain(pending).chain(failures).chain(unprotected_note(cluster, now)).collect()
 }
 
 pub fn recovery(cluster: &Cluster) -> Option<VolumeRecovery> {

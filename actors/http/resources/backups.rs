@@ -213,8 +213,9 @@ async fn set<B: Backend>(
     // With it, a repository that has lost its key files gets a new one.
     let present = OpenStore::of(&cluster, server.backend.stores(), server.backend.seal());
     access.key = present.map(|store| store.access.key).unwrap_or_default();
-    let task = StoreTask::Open { passphrase: passphrase.expose().clone(), may_create: true };
-    let request = store::StoreRequest { access: access.clone(), task, retry_time: CLIENT_RETRY_TIME };
+    let task = StoreTask::Open { passphrase: passphrase.expose().clone(), may_create: !cluster.is_rehearsal };
+    let opening = StoreAccess { is_read_only: cluster.is_rehearsal, ..access.clone() };
+    let request = store::StoreRequest { access: opening, task, retry_time: CLIENT_RETRY_TIME };
     let open = server.backend.stores().run(request, Arc::default());
     let opened = in_time(&server, server.timings.api_write_deadline / 2, open).await?;
     let crashed = |error: &dyn std::error::Error| {

@@ -91,7 +91,7 @@ fn backups(cluster: &Cluster, now: Timestamp) -> Option<Finding> {
         return Some(Finding::warn(Check::Backups, format!("not backed up: {}", names.join(", ")), fix));
     }
     let what = "each volume has a schedule or a recent backup, or is excluded";
-    (!cluster.volumes.is_empty()).then(|| Finding::ok(Check::Backups, what))
+    (!cluster.volumes.is_empty() && !cluster.is_rehearsal).then(|| Finding::ok(Check::Backups, what))
 }
 
 /// Judges whether the cluster can change anything.

@@ -61,6 +61,11 @@ pub(in crate::http) fn refused(refusal: &DataRefusal) -> ApiError {
                 id.project
             ),
         ),
+        DataRefusal::Rehearsal => (
+            Code::Conflict,
+            "for a real restore, stop the daemon, run `mill clean --data`, and restore without `--rehearse`"
+                .to_owned(),
+        ),
         DataRefusal::NoStore => {
             (Code::Conflict, "an admin sets one: `mill backup store set LOCATION`".to_owned())
         }

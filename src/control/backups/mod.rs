@@ -55,7 +55,7 @@ pub fn series(cluster: &str, now: Timestamp) -> String {
 
 /// The first scheduled time of a volume that has had no backup. It is past if the backup is late.
 pub fn scheduled(cluster: &Cluster, id: &VolumeId, volume: &Volume) -> Option<Timestamp> {
-    let schedule = schedule_of(cluster, id).filter(|_| !volume.is_deleted)?;
+    let schedule = schedule_of(cluster, id).filter(|_| !volume.is_deleted && !cluster.is_rehearsal)?;
     let since = volume.backups.last.as_ref().map_or(volume.created_at, |last| last.begun_at);
     let since = since.max(volume.backups.cancelled_at.unwrap_or_default());
     next_time(schedule.expression, schedule.time_zone, since)
@@ -63,10 +63,7 @@ pub fn scheduled(cluster: &Cluster, id: &VolumeId, volume: &Volume) -> Option<Ti
 
 /// The time at which a volume's node should begin its next backup.
 pub fn due(cluster: &Cluster, id: &VolumeId, volume: &Volume, timings: &Timings) -> Option<Timestamp> {
-    cluster
-        .backup_store
-        .as_ref()
-        .filter(|_| !volume.is_deleted && cluster.blocking_transfer(id).is_none())?;
+    cluster.writable_store().filter(|_| !volume.is_deleted && cluster.blocking_transfer(id).is_none())?;
     volume
         .backups
         .requested_at
@@ -102,7 +99,7 @@ pub fn set_of(cluster: &Cluster, id: &VolumeId) -> BTreeSet<VolumeId> {
 /// The time at which the leader should save the cluster's state. Backups of volumes wait for that, so a clock that was set back
 /// makes it due at once.
 pub fn state_due(cluster: &Cluster, now: Timestamp, timings: &Timings) -> Option<Timestamp> {
-    let BackupStore { state_backups, status, .. } = cluster.backup_store.as_ref()?;
+    let BackupStore { state_backups, status, .. } = cluster.writable_store()?;
     let next = state_backups.last.as_ref().filter(|last| last.begun_at <= now).map_or(Timestamp(0), |last| {
         let interval = if status.changes > status.saved.changes {
             STATE_INTERVAL_MIN + Duration::from_millis(last.bytes.0 / STATE_BYTES_PER_MILLISECOND)
@@ -118,7 +115,7 @@ pub fn state_due(cluster: &Cluster, now: Timestamp, timings: &Timings) -> Option
 
 /// The time at which the leader should prune the store. It doesn't during an upgrade, because older nodes don't check their backups.
 pub fn prune_due(cluster: &Cluster, timings: &Timings) -> Option<Timestamp> {
-    let store = cluster.backup_store.as_ref().filter(|_| cluster.level >= BACKUP_SETS)?;
+    let store = cluster.writable_store().filter(|_| cluster.level >= BACKUP_SETS)?;
     Some(store.status.pruned.at.after(timings.prune_every))
 }
 
@@ -161,7 +158,7 @@ pub fn troubles(cluster: &Cluster, now: Timestamp, timings: &Timings) -> Vec<(Tr
         Some((Trouble::Volume(id.clone()), trouble?))
     };
     let mut all: Vec<(Trouble, String)> = cluster.volumes.iter().filter_map(of_volume).collect();
-    if let Some(BackupStore { state_backups, status, .. }) = &cluster.backup_store {
+    if let Some(BackupStore { state_backups, status, .. }) = cluster.writable_store() {
         let state = state_backups.failure.as_ref().map(|it| format!("the cluster's state: {}", it.reason));
         all.extend(state.map(|text| (Trouble::State, text)));
         all.extend(status.saved.image_failure.clone().map(|text| (Trouble::Images, text)));

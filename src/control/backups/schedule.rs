@@ -42,7 +42,8 @@ pub(super) fn schedule_of<'a>(cluster: &'a Cluster, id: &VolumeId) -> Option<Vol
 pub fn unprotected(cluster: &Cluster, now: Timestamp) -> Vec<&VolumeId> {
     let is_unprotected = |(id, volume): &(&VolumeId, &Volume)| {
         let last = volume.backups.last.as_ref();
-        needs_backup(volume)
+        !cluster.is_rehearsal
+            && needs_backup(volume)
             && !cluster.is_former_directory(id)
             && cluster.backup_policy(id).is_none()
             && schedule_of(cluster, id).is_none()

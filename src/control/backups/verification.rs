@@ -26,7 +26,7 @@ pub fn scheduled(store: &BackupStore) -> Option<Timestamp> {
 
 /// The time of the next run, which may only repeat failures.
 pub fn due(cluster: &Cluster, timings: &Timings) -> Option<Timestamp> {
-    let store = cluster.backup_store.as_ref().filter(|_| cluster.level >= BACKUP_SETS)?;
+    let store = cluster.writable_store().filter(|_| cluster.level >= BACKUP_SETS)?;
     let verified = &store.status.verified;
     let retry = |failure: &FailedVerification| {
         let status = match &failure.volume {

@@ -36,7 +36,7 @@ pub fn last_runs(cluster: &Cluster) -> BTreeMap<&Workload, &Arc<Spawn>> {
 
 /// The first scheduled time of a task that has had no start. It is past if the start is late.
 pub fn next_run(cluster: &Cluster, workload: &Workload, last: Option<&Spawn>) -> Option<Timestamp> {
-    let project = cluster.projects.get(&workload.project)?;
+    let project = cluster.projects.get(&workload.project).filter(|_| !cluster.is_rehearsal)?;
     let spec = &project.tasks.get(&workload.name)?.spec;
     let schedule: Schedule = spec.schedule.as_ref()?.parse().ok()?;
     let ends = cluster

@@ -270,6 +270,10 @@ fn assignment(cluster: &Cluster, alloc: &Alloc) -> Option<Assignment> {
     let project = &alloc.workload.project;
     let mut container = runnable.container().clone();
     container.volumes.extend(alloc.anonymous_volumes.iter().cloned());
+    if cluster.is_rehearsal {
+        // The original writes to the same exports.
+        container.volumes.iter_mut().filter(|it| it.export().is_some()).for_each(|it| it.read_only = true);
+    }
     fill_container(cluster, project, &mut container);
     let kind = match runnable {
         Runnable::Service(spec) => {

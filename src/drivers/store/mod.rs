@@ -61,6 +61,9 @@ pub struct StoreAccess {
     pub s3: Option<S3Login>,
     /// The key with which the cluster's state is encrypted besides.
     pub state_key: Option<crate::backup_file::StateKey>,
+    /// True if no file of the store may be changed.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_read_only: bool,
 }
 
 #[derive(Clone, Serialize, Deserialize)]

@@ -47,6 +47,9 @@ impl Cluster {
 
     pub(super) fn request_backup(&mut self, id: &VolumeId) -> ApplyResult {
         self.backup_store.as_ref().ok_or(DataRefusal::NoStore)?;
+        if self.is_rehearsal {
+            return Err(DataRefusal::Rehearsal.into());
+        }
         if self.is_former_directory(id) {
             return Err(DataRefusal::FormerDirectory(id.clone()).into());
         }

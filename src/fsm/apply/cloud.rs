@@ -44,6 +44,9 @@ impl Cluster {
 
     fn set_provider(&mut self, provider: Option<Provider>) -> Result<(), Rejected> {
         if let Some(provider) = &provider {
+            if self.is_rehearsal {
+                return Err(DataRefusal::Rehearsal.into());
+            }
             self.check_cluster_key(ClusterKeyId::of_sealed(&provider.sealed))?;
         }
         let is_other = |old: &Provider| provider.as_ref().is_none_or(|new| new.name != old.name);

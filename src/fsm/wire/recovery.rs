@@ -37,3 +37,27 @@ pub(super) fn failure_to_message(id: &VolumeId, reason: &str) -> pb::RecoveryFai
 pub(super) fn failure(message: pb::RecoveryFailure) -> Result<(VolumeId, String), Malformed> {
     Ok((text(&message.volume, "volume")?, message.reason))
 }
+
+#[cfg(test)]
+mod tests {
+    use prost::Message as _;
+
+    use super::*;
+    use crate::Cluster;
+
+    /// No command sets these fields, so the golden logs lack them.
+    #[test]
+    fn snapshot_of_level_19_keeps_its_recovery_and_rehearsal() {
+        let fields = b"\x9a\x08\x14\x0a\x03a/b\x12\x09\x0a\x03a/c\x12\x02no\x18\x07\x20\x01\xa0\x08\x01";
+        let message = pb::Snapshot::decode(&fields[..]).unwrap();
+        let recovery = VolumeRecovery {
+            pending: ["a/b".parse().unwrap()].into(),
+            failures: [("a/c".parse().unwrap(), "no".to_owned())].into(),
+            as_of: Some(time(7)),
+            awaits_store: true,
+        };
+        assert_eq!((read(message.recovery.unwrap()), message.is_rehearsal), (Ok(recovery.clone()), true));
+        let cluster = Cluster { recovery, is_rehearsal: true, ..Cluster::default() };
+        assert!(super::super::state::to_snapshot(&cluster).encode_to_vec().ends_with(fields));
+    }
+}

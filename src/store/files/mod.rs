@@ -44,6 +44,7 @@ pub(crate) trait Files: Send + Sync + 'static {
 pub(crate) struct RetryingFiles {
     pub(crate) files: Box<dyn Files>,
     pub(crate) retry_time: Duration,
+    pub(crate) is_read_only: bool,
     pub(crate) watch: Arc<Watch>,
 }
 
@@ -62,6 +63,13 @@ pub(crate) fn connect(access: &StoreAccess, timings: &Timings) -> io::Result<Box
 }
 
 impl RetryingFiles {
+    fn change(&self, action: &str, path: &str, work: impl Fn() -> io::Result<()>) -> io::Result<()> {
+        if self.is_read_only {
+            return Err(io::Error::other(format!("a rehearsal doesn't {action} {path}")));
+        }
+        self.attempt(action, path, work)
+    }
+
     fn attempt<T>(&self, action: &str, path: &str, work: impl Fn() -> io::Result<T>) -> io::Result<T> {
         let mut pause = FIRST_PAUSE;
         let mut failing_since = None;
@@ -95,15 +103,15 @@ impl Files for RetryingFiles {
     }
 
     fn write(&self, path: &str, content: Bytes) -> io::Result<()> {
-        self.attempt("write", path, || self.files.write(path, content.clone()))
+        self.change("write", path, || self.files.write(path, content.clone()))
     }
 
     fn remove(&self, path: &str) -> io::Result<()> {
-        unless_gone(self.attempt("remove", path, || self.files.remove(path))).map(drop)
+        unless_gone(self.change("remove", path, || self.files.remove(path))).map(drop)
     }
 
     fn create(&self) -> io::Result<()> {
-        self.attempt("create", "a repository", || self.files.create())
+        self.change("create", "a repository", || self.files.create())
     }
 }
 

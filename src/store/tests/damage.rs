@@ -69,6 +69,19 @@ fn verification_says_if_a_damaged_pack_cannot_be_marked() {
 }
 
 #[test]
+fn read_only_access_changes_no_file_even_to_mark_damage() {
+    let (mut scene, store) = Scene::in_directory();
+    let saved = scene.save(None);
+    files_in(&store, "data").iter().for_each(|pack| flip_a_bit(pack));
+    scene.access.is_read_only = true;
+    scene.hook =
+        Arc::new(|request| assert!(request.starts_with("read") || request.starts_with("list"), "{request}"));
+    assert!(scene.verify(&saved).is_err() && scene.forget(&saved).is_err());
+    assert!(scene.save_all(vec![scene.source(None)]).is_err());
+    assert_eq!(scene.run(StoreTask::List).unwrap().snapshots, [saved]);
+}
+
+#[test]
 fn lost_or_damaged_index_is_rebuilt_from_the_packs() {
     let (scene, store) = Scene::in_directory();
     let saved = scene.save(None);

@@ -6,7 +6,7 @@ use std::time::Duration;
 use clap::Args;
 use mill_api::backups::STORE;
 use mill_api::daemon::DaemonState;
-use mill_api::recovery::{Restoration, RestoreRequest, RestoreVolumes};
+use mill_api::recovery::{Backup, Restoration, RestoreRequest, RestoreVolumes};
 use mill_api::{Api, ClientError};
 use mill_model::NodeName;
 use tokio::time::{Instant, sleep};
@@ -35,6 +35,13 @@ pub(super) struct RestoreArgs {
     #[arg(long, requires = "store")]
     all: bool,
 
+    /// Test the restore beside a running cluster. Implies `--all` with `--store`
+    ///
+    /// The restored cluster never writes to the store, runs scheduled tasks, sends notifications or orders certificates.
+    /// Its containers do run with their real secrets, and can reach outside services.
+    #[arg(long)]
+    rehearse: bool,
+
     /// Backup of the cluster state to restore (default: the latest). With `--all`, volumes get the backups of that time
     #[arg(long, value_name = "BACKUP", requires = "store")]
     from: Option<String>,
@@ -59,6 +66,25 @@ pub(super) struct RestoreArgs {
     pub(super) reach: ConnectionArgs,
 }
 
+impl RestoreArgs {
+    const fn restores_volumes(&self) -> bool {
+        self.all || self.rehearse && self.store.is_some()
+    }
+
+    fn question(&self, backup: &Backup) -> String {
+        let source = format!("from the backup taken on {} at {}", backup.node, backup.made_at);
+        if self.rehearse {
+            format!(
+                "Rehearse a restore on this machine {source}? Its containers will run with their real secrets."
+            )
+        } else {
+            format!(
+                "Restore the cluster on this machine {source}? If any old nodes are still running, you will have two clusters."
+            )
+        }
+    }
+}
+
 pub(super) async fn run(ui: &mut Ui<'_>, api: &Api, args: &RestoreArgs) -> Result<(), CliError> {
     let daemon = api.daemon().await.map_err(unanswered)?;
     if daemon.state != DaemonState::Idle {
@@ -66,7 +92,7 @@ pub(super) async fn run(ui: &mut Ui<'_>, api: &Api, args: &RestoreArgs) -> Resul
     }
     let passphrase = passphrase(ui, args.passphrase_file.as_deref())?;
     let access = match &args.store {
-        Some(location) => Some(store::open(ui, location, &passphrase).await?),
+        Some(location) => Some(store::open(ui, location, &passphrase, args.rehearse).await?),
         None => None,
     };
     let (backup, as_of) = match (&access, &args.file) {
@@ -76,14 +102,14 @@ pub(super) async fn run(ui: &mut Ui<'_>, api: &Api, args: &RestoreArgs) -> Resul
         }
         (None, file) => (read(file.as_deref().unwrap_or(Path::new("")), &passphrase)?, None),
     };
-    let question = format!(
-        "Restore the cluster on this machine from the backup taken on {} at {}? If any old nodes \
-         are still running, you will have two clusters.",
-        backup.node, backup.made_at
-    );
-    ui.confirm(&question, args.yes)?;
-    let volumes = args.all.then_some(RestoreVolumes { as_of });
-    let request = RestoreRequest { backup, name: args.name.clone(), advertise: args.advertise, volumes };
+    ui.confirm(&args.question(&backup), args.yes)?;
+    let request = RestoreRequest {
+        backup,
+        name: args.name.clone(),
+        advertise: args.advertise,
+        volumes: args.restores_volumes().then_some(RestoreVolumes { as_of }),
+        rehearse: args.rehearse,
+    };
     let restored = api.restore(&request).await.map_err(unanswered)?;
     warn_of(ui, args.advertise)?;
     leads(api).await?;
@@ -91,7 +117,7 @@ pub(super) async fn run(ui: &mut Ui<'_>, api: &Api, args: &RestoreArgs) -> Resul
         Some(access) => store::adopt(api, access, &passphrase).await,
         None => Ok(()),
     };
-    if args.all {
+    if args.restores_volumes() {
         // The operator needs these facts also if a volume or a service fails.
         ui.answer(&restored, render)?;
         adopted.map_err(without_store)?;
@@ -116,7 +142,7 @@ async fn resume(ui: &mut Ui<'_>, api: &Api, args: &RestoreArgs, data_dir: &Path)
         recovery.is_some_and(|recovery| !recovery.pending.is_empty())
     };
     let location = match &args.store {
-        Some(location) if args.all && is_running().await => location,
+        Some(location) if args.restores_volumes() && is_running().await => location,
         _ => {
             return Err(CliError::new(Exit::Failed, "this machine belongs to a cluster already")
                 .because(format!("its data is in {}", data_dir.display()))
@@ -127,7 +153,7 @@ async fn resume(ui: &mut Ui<'_>, api: &Api, args: &RestoreArgs, data_dir: &Path)
         }
     };
     let passphrase = passphrase(ui, args.passphrase_file.as_deref())?;
-    let access = store::open(ui, location, &passphrase).await?;
+    let access = store::open(ui, location, &passphrase, args.rehearse).await?;
     store::adopt(api, access, &passphrase).await.map_err(without_store)?;
     recovery::follow(ui, api).await
 }

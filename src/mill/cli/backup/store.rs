@@ -174,9 +174,14 @@ pub(super) async fn open(
     ui: &mut Ui<'_>,
     location: &str,
     passphrase: &SecretBox<String>,
+    is_read_only: bool,
 ) -> Result<StoreAccess, CliError> {
-    let mut access =
-        StoreAccess { location: location.to_owned(), s3: login(ui, location)?, ..StoreAccess::default() };
+    let mut access = StoreAccess {
+        location: location.to_owned(),
+        s3: login(ui, location)?,
+        is_read_only,
+        ..StoreAccess::default()
+    };
     let task = StoreTask::Open { passphrase: passphrase.expose().clone(), may_create: false };
     access.key = ask(&access, task).await?.key;
     Ok(access)

@@ -9,7 +9,7 @@ pub(super) fn of(path: &[&str]) -> &'static [Example] {
     EXAMPLES.iter().find(|(command, _)| *command == path).map_or(&[], |(_, examples)| examples)
 }
 
-const EXAMPLES: [(&str, &[Example]); 126] = [
+const EXAMPLES: [(&str, &[Example]); 127] = [
     (
         "",
         &[
@@ -138,11 +138,16 @@ const EXAMPLES: [(&str, &[Example]); 126] = [
     ),
     (
         "backup restore",
-        &[(
-            "mill backup restore /backups/mill-c0ffee12-2026-11-21T03-00-00.backup",
-            "Restore onto a new machine after losing all nodes.",
-        )],
+        &[
+            ("mill backup restore --store /mnt/backups --all", "Restore everything after losing all nodes."),
+            ("mill backup restore --store /mnt/backups --rehearse", "Test that on a spare machine."),
+            (
+                "mill backup restore /backups/mill-c0ffee12-2026-11-21T03-00-00.backup",
+                "Restore the cluster state from a file.",
+            ),
+        ],
     ),
+    ("backup schedule", &[("mill backup schedule nightly --keep 30", "Keep a month of nightly backups.")]),
     ("recover", &[("mill recover", "Restore quorum on the only surviving node.")]),
     ("node", &[("mill node label node-2 zone=b", "Set a label for use in `place` constraints.")]),
     (
