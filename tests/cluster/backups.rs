@@ -33,16 +33,20 @@ service "db" {
 const BLOG: &str = r#"project "blog"; service "web" { image "web:1"; volume "posts" path="/posts"; }"#;
 
 /// Deploys the database, whose `before` behaves as the script says, and sets a store.
-async fn deploy(machine: &TestNode, script: Script) -> TempDir {
+pub(super) async fn deploy(machine: &TestNode, script: Script) -> TempDir {
     let api = machine.api();
     machine.fakes.containers.script("library/db", script);
     api.set_secret(&"shop/password".parse().unwrap(), b"hunter2".to_vec().into()).await.unwrap();
     machine.end_of(machine.begin(DB).await.id).await;
     let store = tempfile::tempdir().unwrap();
+    set_store(&api, &store).await;
+    store
+}
+
+pub(super) async fn set_store(api: &Api, store: &TempDir) {
     let passphrase = Value::new(b"secret".to_vec().into());
     let request = StoreRequest { location: store.path().display().to_string(), passphrase, s3: None };
     api.call(SET_STORE, &(), &request).await.unwrap();
-    store
 }
 
 async fn status_until(api: &Api, id: &VolumeId, is_so: impl Fn(&BackupStatus) -> bool) -> BackupStatus {
@@ -53,7 +57,7 @@ async fn status_until(api: &Api, id: &VolumeId, is_so: impl Fn(&BackupStatus) ->
     .await
 }
 
-async fn back_up(api: &Api, id: &VolumeId) -> BackupStatus {
+pub(super) async fn back_up(api: &Api, id: &VolumeId) -> BackupStatus {
     api.call(REQUEST, id, &()).await.unwrap();
     status_until(api, id, |status| !status.requested).await
 }

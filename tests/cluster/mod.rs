@@ -14,6 +14,7 @@ mod cloud;
 mod devices;
 mod disks;
 mod formation;
+mod full_restore;
 mod images;
 mod keys;
 mod kills;

@@ -117,7 +117,7 @@ async fn backup_makes_a_new_machine_the_cluster_and_others_join_it() {
 
     town.machines[2].start().await;
     let api = town.machines[2].api();
-    let request = RestoreRequest { backup, name: None, advertise: None, volumes: None };
+    let request = RestoreRequest { backup, name: None, advertise: None, volumes: None, rehearse: false };
     let restored = api.restore(&request).await.unwrap();
     assert_eq!((restored.node.as_str(), restored.removed.len()), ("node-3", 2));
     let tokens = until("it answers", async || api.tokens().await.map_err(|error| error.to_string())).await;

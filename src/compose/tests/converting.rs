@@ -104,7 +104,7 @@ fn directory_travels_only_if_it_is_read_only_and_small() {
     for (volume, line) in [
         ("./small:/a:ro", "file \"/a\" from=\"small\""),
         ("./small/x:/a", "file \"/a\" from=\"small/x\""),
-        ("./small:/a", "mount \"/srv/shop/small\" path=\"/a\"\n"),
+        ("./small:/a", "mount \"/srv/shop/small\" path=\"/a\" volume=\"dir-small\"\n"),
         ("./large:/a:ro", "mount \"/srv/shop/large\" path=\"/a\" read-only=#true"),
         ("/srv/shop/small:/a:ro", "mount \"/srv/shop/small\""),
     ] {

@@ -5,6 +5,7 @@
 //! `UPDATE_GOLDEN=1` writes the file of a new level; existing files are never rewritten. If a log fails, nodes of two
 //! versions would disagree during a rolling upgrade, and a node would misread its own disk after it.
 
+mod backups;
 mod cloud;
 mod compose;
 mod notify;
@@ -371,6 +372,7 @@ fn written() -> String {
     notify::announces_problems(&mut author);
     trials::tries_versions(&mut author);
     compose::passes_data_on(&mut author);
+    backups::restores_a_directory(&mut author);
     let (kind, target) = (DeployKind::Deploy, everything());
     let deployer_projects = Some([target.name.clone()].into());
     let begin = Command::BeginDeploy {

@@ -1,0 +1,73 @@
+//! Writes the part of a golden log that has the store's schedules, and a directory that is restored after its node's removal.
+
+use mill_model::spec::{NodeMount, Place};
+
+use super::*;
+use crate::backup::{FailedVerification, StoreSchedule, StoreVerified};
+
+pub(super) fn restores_a_directory(author: &mut Author) {
+    let id: VolumeId = "files/uploads".parse().unwrap();
+    let at = Timestamp(4);
+    let backups = Some("0 3 * * *".to_owned());
+    let schedule = StoreSchedule {
+        verification: backups.clone(),
+        backups,
+        time_zone: Some("UTC".to_owned()),
+        keep: 3,
+        set_at: at,
+    };
+    let failure =
+        FailedVerification { volume: Some(id.clone()), backup: "ab".to_owned(), reason: "lost".to_owned() };
+    for command in [
+        DataCommand::SetSchedule(schedule),
+        DataCommand::StoreVerified(StoreVerified { at, retried_at: at, failures: vec![failure] }),
+        DataCommand::FailRecovery(id.clone(), "no backup".to_owned()),
+    ] {
+        author.writes(4, command.into());
+    }
+    let facts = NodeFacts { advertise: [10, 9, 9, 9].into(), ..facts(0, "lost", 1000) };
+    let admission = Admission { key: [8; 32], facts, labels: Labels::new(), replaces: None, token: None };
+    author.writes(4, Command::AdmitNode(admission));
+    let lost = author.cluster.node_named(&"lost".parse().unwrap()).unwrap().facts.clone();
+    deploy(author, &id, Place::Node { name: lost.name });
+    author.writes(4, Command::RemoveNode(lost.id));
+    let transfer = Transfer {
+        id: author.cluster.next_transfer(at),
+        project: id.project.clone(),
+        volumes: [(id.name.clone(), None)].into(),
+        to: NodeId(1),
+        kind: TransferKind::Restore { backup: "ab".to_owned() },
+        state: TransferState::Copying,
+        bytes: Bytes(0),
+    };
+    author.writes(4, DataCommand::BeginTransfer(transfer.clone()).into());
+    let complete = TransferStep::Complete { paused_at: Some(author.cluster.time), bytes: Bytes(1) };
+    for step in [TransferStep::Copied(Bytes(1)), TransferStep::Pause, complete] {
+        author.writes(4, DataCommand::AdvanceTransfer(transfer.id, step).into());
+    }
+    assert!(author.cluster.volumes[&id].node == NodeId(1) && author.cluster.directory_owner(&id).is_some());
+}
+
+fn deploy(author: &mut Author, id: &VolumeId, place: Place) {
+    let mut spec = ServiceSpec::new(name(0), "r.test/app:v1".parse().unwrap());
+    spec.container.options.mounts = vec![NodeMount {
+        volume: Some(id.name.clone()),
+        ..NodeMount::new("/srv/uploads", "/uploads", false)
+    }];
+    spec.place = vec![place];
+    let deploy = author.cluster.next_deploy;
+    let begin = Command::BeginDeploy {
+        project: id.project.clone(),
+        kind: DeployKind::Deploy,
+        target: Arc::new(ProjectSpec { name: id.project.clone(), services: vec![spec], tasks: vec![] }),
+        replace: false,
+        by: "ann".to_owned(),
+        deployer_projects: None,
+        watch: None,
+    };
+    author.writes(4, begin);
+    for state in [StepState::Rolling, StepState::Done] {
+        author.writes(4, Command::AdvanceStep { deploy, name: name(0), state, reason: None });
+    }
+    author.writes(4, Command::EndDeploy(deploy));
+}

@@ -1,0 +1,86 @@
+//! Tests the restore of a lost cluster with all of its volumes, and its rehearsal.
+
+use std::fs;
+
+use mill_api::backups::{REQUEST, STORE};
+use mill_api::recovery::{RestoreRequest, RestoreVolumes};
+use mill_drivers::containers::Script;
+use tempfile::TempDir;
+use tokio::time::sleep;
+
+use super::backups::{back_up, deploy, set_store};
+use super::machine::TestNode;
+use super::test_cluster::TestCluster;
+use super::volumes::id;
+use super::{secs, until};
+
+/// Its volume has no backup.
+const BLOG: &str = r#"project "blog"
+service "api" { image "api:1"; }
+service "web" { image "web:1"; volume "posts" path="/posts"; }
+task "mail" { image "mail:1"; schedule "* * * * *"; }"#;
+
+/// Restores the first machine's cluster on the second, whose store isn't set yet.
+async fn lose_and_restore(seed: u64, rehearse: bool) -> (TestCluster, TempDir) {
+    let mut cluster = TestCluster::of(2, seed);
+    cluster.machines[0].start().await;
+    let first = &cluster.machines[0];
+    first.api().init(&Default::default()).await.unwrap();
+    let store = deploy(first, Script::default()).await;
+    fs::write(first.fakes.volumes.directories(&id())[0].join("rows"), "saved").unwrap();
+    assert_eq!(back_up(&first.api(), &id()).await.failure, None);
+    first.end_of(first.begin(BLOG).await.id).await;
+    let backup = first.api().backup().await.unwrap();
+    cluster.machines[0].kill().await;
+    cluster.machines[1].start().await;
+    let volumes = Some(RestoreVolumes::default());
+    let request = RestoreRequest { backup, name: None, advertise: None, volumes, rehearse };
+    cluster.machines[1].api().restore(&request).await.unwrap();
+    (cluster, store)
+}
+
+async fn until_running(machine: &TestNode, expected: &[&str]) {
+    until("these services run", async || {
+        let state = machine.cluster();
+        let live = state.allocs.values().filter(|alloc| alloc.is_live() && !alloc.is_task);
+        let mut running: Vec<String> = live.map(|alloc| alloc.workload.to_string()).collect();
+        running.sort();
+        if running == expected { Ok(()) } else { Err(format!("{running:?}")) }
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn projects_start_after_their_volumes_also_if_the_daemon_restarts_or_a_backup_is_missing() {
+    let (mut cluster, store) = lose_and_restore(63, false).await;
+    sleep(secs(10)).await;
+    until_running(&cluster.machines[1], &[]).await;
+    cluster.machines[1].kill().await;
+    cluster.machines[1].start().await;
+    let machine = &cluster.machines[1];
+    sleep(secs(10)).await;
+    set_store(&machine.api(), &store).await;
+    until_running(machine, &["blog/api", "shop/db"]).await;
+    assert_eq!(
+        fs::read_to_string(machine.fakes.volumes.directories(&id())[0].join("rows")).unwrap(),
+        "saved"
+    );
+    let recovery = machine.api().call(STORE, &(), &()).await.unwrap().recovery.unwrap();
+    let failed: Vec<String> = recovery.failures.iter().map(|it| it.volume.to_string()).collect();
+    assert_eq!((recovery.pending, failed), (vec![], vec!["blog/posts".to_owned()]));
+}
+
+#[tokio::test(start_paused = true)]
+async fn rehearsal_saves_nothing_and_starts_no_scheduled_task() {
+    let (cluster, store) = lose_and_restore(64, true).await;
+    let index = || fs::read(store.path().join("index")).unwrap();
+    let before = index();
+    let machine = &cluster.machines[1];
+    sleep(secs(10)).await;
+    let tasks = machine.cluster().spawns.len();
+    set_store(&machine.api(), &store).await;
+    until_running(machine, &["blog/api", "shop/db"]).await;
+    machine.api().call(REQUEST, &id(), &()).await.unwrap_err();
+    sleep(secs(90)).await;
+    assert!(index() == before && machine.cluster().spawns.len() <= tasks);
+}
