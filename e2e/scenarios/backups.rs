@@ -10,8 +10,7 @@ use crate::harness::failed::expect;
 use crate::harness::hosts::{Host, Hosts};
 use crate::harness::json::Fields as _;
 use crate::harness::tool::Tool;
-use crate::harness::world::{SETTLES_WITHIN, settled};
-use crate::harness::{Context as _, Failed, Machine, PollResult, until};
+use crate::harness::{Context as _, Failed, Machine};
 
 pub(super) const SHOP_RETURNS: Scenario =
     Scenario { name: "shop_returns_from_its_store", setup: ScenarioSetup::Machine(shop_returns) };
@@ -22,13 +21,14 @@ pub(super) const ENLARGED: Scenario =
 const PASSPHRASE: &str = "correct horse";
 const PASSWORD: &str = "only-in-the-cluster";
 
-/// The image of `web` is built. The database has its write-ahead log on a volume without a schedule.
+/// The image of `web` is built, and it writes to a directory of the project. The database has its write-ahead log on a volume without a schedule.
 const FILE: &str = r#"name: shop
 services:
   web:
     build: web
     ports: ["8080:80"]
     environment: [DB_PASSWORD]
+    volumes: ["./uploads:/uploads"]
   db:
     image: ${REGISTRY}/postgresql:debian
     command:
@@ -51,18 +51,23 @@ volumes:
 "#;
 
 fn shop_returns(machine: &mut Machine) -> Result<(), Failed> {
-    let hosts = Hosts::start(machine, 4)?;
-    let (first, spare) = (&hosts.all[0], &hosts.all[3]);
+    let hosts = Hosts::start(machine, 5)?;
+    let (first, spare, rehearsal) = (&hosts.all[0], &hosts.all[3], &hosts.all[4]);
     let token = first.mill.json(&["init"])?.text("/join_token")?.to_owned();
     for host in &hosts.all[1..3] {
         host.mill.feed(&["join", "10.77.0.1:4400", "--token", "-"], &token)?;
     }
     first.knows(3)?;
+    up(first, &hosts.registry().to_string())?;
+    let status = first.mill.ok(&["status"])?;
+    expect(status.out.contains("not backed up: shop/dir-uploads, shop/wal;"), "they are named", &status)?;
     let store = machine.folder.join("store");
     fs::create_dir(&store).or_fail("the store's directory")?;
-    first.mill.feed(&["backup", "store", "set", text(&store)?, "--passphrase-file", "-"], PASSPHRASE)?;
-    up(first, &hosts.registry().to_string())?;
+    let set = ["backup", "store", "set", text(&store)?, "--schedule", "nightly", "--passphrase-file", "-"];
+    first.mill.feed(&set, PASSPHRASE)?;
     first.mill.ok(&in_database("pgbench", &["--initialize", "--scale", "2", "postgres"]))?;
+    in_web(first, "echo photo > /uploads/file")?;
+    first.mill.ok(&["volume", "backup", "shop/dir-uploads"])?;
 
     let (confirmed, _load) = load(&first.mill)?;
     let saved = hosts.all[1].mill.ok(&["volume", "backup", "shop/data"])?;
@@ -73,20 +78,38 @@ fn shop_returns(machine: &mut Machine) -> Result<(), Failed> {
     fs::rename(&store, &moved).or_fail("the store is moved")?;
     let password = format!("--password-command=echo {PASSPHRASE}");
     Tool::new("restic").args(["--no-cache", &password, "-r", text(&moved)?, "check", "--read-data"]).run()?;
-    let mill = &spare.mill;
-    mill.feed(
-        &["backup", "restore", "--store", text(&moved)?, "--passphrase-file", "-", "--yes"],
-        PASSPHRASE,
-    )?;
-    mill.ok(&["volume", "restore", "shop/data", "--yes"])?;
-    has_all(mill, confirmed)?;
-    settled(mill, "shop", "web", 1)?;
-    until("the built image serves its page", SETTLES_WITHIN, || {
-        let page = spare.fetch(&format!("http://{}:8080", spare.address))?;
-        Ok(PollResult::at(page == "built", page))
-    })?;
-    let secret = mill.ok(&["exec", "shop/web", "--", "sh", "-c", "echo $DB_PASSWORD"])?;
-    expect(secret.out.trim() == PASSWORD, "the secret is back", &secret)
+    let files = || Tool::new("find").args([text(&moved)?, "-printf", "%p %T@\\n"]).run();
+    let before = files()?;
+    for (host, flag) in [(rehearsal, "--rehearse"), (spare, "--all")] {
+        // All hosts share a file system.
+        fs::remove_dir_all(first.folder.join("uploads")).or_fail("the directory is lost")?;
+        let restore =
+            ["backup", "restore", "--store", text(&moved)?, flag, "--passphrase-file", "-", "--yes"];
+        host.mill.feed(&restore, PASSPHRASE)?;
+        has_all(&host.mill, confirmed)?;
+        let page = host.fetch(&format!("http://{}:8080", host.address))?;
+        let found = in_web(host, "echo $DB_PASSWORD; cat /uploads/file")?;
+        expect(page == "built" && found == format!("{PASSWORD}\nphoto\n"), "the shop is back", &found)?;
+        if flag == "--rehearse" {
+            expect(files()? == before, "a rehearsal leaves the store as it is", &before)?;
+            host.kill()?;
+        }
+    }
+    reverts_its_directory(spare)
+}
+
+fn reverts_its_directory(host: &Host) -> Result<(), Failed> {
+    in_web(host, "echo later > /uploads/file")?;
+    for (command, expected) in [("restore", "photo\n"), ("revert", "later\n")] {
+        host.mill.ok(&["volume", command, "shop/dir-uploads", "--yes"])?;
+        let found = in_web(host, "cat /uploads/file")?;
+        expect(found == expected, "the directory has those files", &found)?;
+    }
+    Ok(())
+}
+
+fn in_web(host: &Host, script: &str) -> Result<String, Failed> {
+    Ok(host.mill.ok(&["exec", "shop/web", "--", "sh", "-c", script])?.out)
 }
 
 /// A new file system of 512M has 32,768 inodes. One that was enlarged to that size has four times as many.
