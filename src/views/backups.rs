@@ -1,7 +1,8 @@
 //! Describes the data that nothing backs up, and the restore of a lost cluster.
 
 use mill_api::backups::{RecoveryFailure, VolumeRecovery};
-use mill_control::backups::unprotected;
+use mill_api::doctor::{Check, Finding};
+use mill_control::backups::{unprotected, unsaved_mounts};
 use mill_fsm::Cluster;
 use mill_model::{Timestamp, VolumeId};
 
@@ -10,6 +11,8 @@ const VOLUMES_NAMED: usize = 3;
 
 const REHEARSAL: &str =
     "this cluster is a rehearsal: it makes no backups, runs no schedules and orders no certificates";
+
+const MOUNTS_HINT: &str = "`mill up` includes a project's own directories. Give another bind mount `x-mill: {backup: …}`, or `volume=` in mill.kdl";
 
 /// The notes of `mill status`.
 pub(crate) fn notes(cluster: &Cluster, now: Timestamp) -> Vec<String> {
@@ -21,7 +24,13 @@ pub(crate) fn notes(cluster: &Cluster, now: Timestamp) -> Vec<String> {
     let failures = recovery.failures.iter().take(VOLUMES_NAMED);
     let failures = failures.map(|(id, reason)| format!("{id} wasn't restored: {reason}"));
     let rehearsal = cluster.is_rehearsal.then(|| REHEARSAL.to_owned());
-    rehearsal.into_iter().chain(pending).chain(failures).chain(unprotected_note(cluster, now)).collect()
+    rehearsal
+        .into_iter()
+        .chain(pending)
+        .chain(failures)
+        .chain(unprotected_note(cluster, now))
+        .chain(mounts_note(cluster))
+        .collect()
 }
 
 pub fn recovery(cluster: &Cluster) -> Option<VolumeRecovery> {
@@ -36,9 +45,9 @@ pub fn recovery(cluster: &Cluster) -> Option<VolumeRecovery> {
     (recovery != VolumeRecovery::default()).then_some(recovery)
 }
 
-fn some_of<'a>(volumes: impl ExactSizeIterator<Item = &'a VolumeId>) -> String {
+fn some_of(volumes: impl ExactSizeIterator<Item = impl ToString>) -> String {
     let others = volumes.len().saturating_sub(VOLUMES_NAMED);
-    let names: Vec<String> = volumes.take(VOLUMES_NAMED).map(ToString::to_string).collect();
+    let names: Vec<String> = volumes.take(VOLUMES_NAMED).map(|name| name.to_string()).collect();
     if others == 0 { names.join(", ") } else { format!("{} and {others} more", names.join(", ")) }
 }
 
@@ -48,7 +57,33 @@ fn unprotected_note(cluster: &Cluster, now: Timestamp) -> Option<String> {
         .then(|| format!("not backed up: {}; {}", some_of(all.into_iter()), unprotected_hint(cluster)))
 }
 
-pub const fn unprotected_hint(cluster: &Cluster) -> &'static str {
+fn mounts_note(cluster: &Cluster) -> Option<String> {
+    let all = mount_names(cluster);
+    (!all.is_empty())
+        .then(|| format!("bind mounts that aren't backed up: {}; see `mill doctor`", some_of(all.iter())))
+}
+
+fn mount_names(cluster: &Cluster) -> Vec<String> {
+    unsaved_mounts(cluster).iter().map(|(project, source)| format!("{source} of {project}")).collect()
+}
+
+/// The finding of `mill doctor`. `None` if the cluster has no data.
+pub fn finding(cluster: &Cluster, now: Timestamp) -> Option<Finding> {
+    let volumes: Vec<String> = unprotected(cluster, now).iter().map(ToString::to_string).collect();
+    let mounts = mount_names(cluster);
+    let fixes = [(&volumes, unprotected_hint(cluster)), (&mounts, MOUNTS_HINT)];
+    let fixes: Vec<&str> = fixes.iter().filter(|(names, _)| !names.is_empty()).map(|(_, fix)| *fix).collect();
+    if fixes.is_empty() {
+        let what = "each volume has a schedule or a recent backup, or is excluded";
+        return (!cluster.volumes.is_empty() && !cluster.is_rehearsal)
+            .then(|| Finding::ok(Check::Backups, what));
+    }
+    let what = format!("not backed up: {}", [volumes, mounts].concat().join(", "));
+    let fix = format!("{}; `backup schedule=\"never\"` excludes data on purpose", fixes.join("; "));
+    Some(Finding::warn(Check::Backups, what, fix))
+}
+
+const fn unprotected_hint(cluster: &Cluster) -> &'static str {
     if cluster.backup_store.is_some() {
         "run `mill backup schedule nightly`"
     } else {

@@ -5,11 +5,10 @@ use mill_api::doctor::{self, Check, Finding, Report};
 use mill_api::join::{self, JoinCluster, JoinedCluster};
 use mill_api::recovery::Quorum;
 use mill_api::{ApiError, Code};
-use mill_control::backups::unprotected;
 use mill_fsm::Cluster;
 use mill_fsm::certificate::HostCertificate;
 use mill_model::{NodeName, Timestamp, Timings};
-use mill_views::backups::unprotected_hint;
+use mill_views::backups;
 use mill_views::status::certificate_problems;
 
 use crate::backend::Backend;
@@ -53,7 +52,7 @@ async fn doctor<B: Backend>(Call { server, cluster: visible, .. }: Call<B>) -> A
         findings.push(nodes(&server.view(&cluster).pairs_apart()));
     }
     findings.extend(certificates(&visible, server.now(), &server.timings));
-    findings.extend(backups(&visible, server.now()));
+    findings.extend(backups::finding(&visible, server.now()));
     Ok(Report { node: Some(server.node_name()), findings })
 }
 
@@ -81,17 +80,6 @@ fn certificates(cluster: &Cluster, now: Timestamp, timings: &Timings) -> Option<
             Some(Finding::warn(Check::Certificates, problems.join(". "), fix))
         }
     }
-}
-
-/// Names the volumes that nothing backs up. `None` without volumes.
-fn backups(cluster: &Cluster, now: Timestamp) -> Option<Finding> {
-    let names: Vec<String> = unprotected(cluster, now).iter().map(ToString::to_string).collect();
-    if !names.is_empty() {
-        let fix = format!("{}; `backup schedule=\"never\"` excludes a volume", unprotected_hint(cluster));
-        return Some(Finding::warn(Check::Backups, format!("not backed up: {}", names.join(", ")), fix));
-    }
-    let what = "each volume has a schedule or a recent backup, or is excluded";
-    (!cluster.volumes.is_empty() && !cluster.is_rehearsal).then(|| Finding::ok(Check::Backups, what))
 }
 
 /// Judges whether the cluster can change anything.

@@ -1,14 +1,20 @@
 //! Finds the schedule that applies to a volume, and the volumes that nothing backs up.
 
+use std::collections::BTreeSet;
+use std::path::Path;
 use std::time::Duration;
 
 use mill_fsm::Cluster;
 use mill_fsm::volume::Volume;
 use mill_model::schedule::NEVER;
-use mill_model::{Timestamp, VolumeId};
+use mill_model::spec::NodeMount;
+use mill_model::{ProjectName, Timestamp, VolumeId};
 
 /// Age up to which a backup protects a volume without a schedule. A script outside of Mill may request one each week.
 const UNSCHEDULED_BACKUP_AGE_MAX: Duration = Duration::from_secs(8 * 24 * 60 * 60);
+
+/// Bind mounts below these paths hold sockets, devices, logs or temporary files instead of an application's data.
+const SYSTEM_PATHS: [&str; 7] = ["/dev", "/proc", "/run", "/sys", "/tmp", "/var/log", "/var/run"];
 
 /// The schedule of one volume: that of its config, else the cluster's default.
 pub(super) struct VolumeSchedule<'a> {
@@ -50,6 +56,21 @@ pub fn unprotected(cluster: &Cluster, now: Timestamp) -> Vec<&VolumeId> {
             && last.is_none_or(|last| now.since(last.begun_at) > UNSCHEDULED_BACKUP_AGE_MAX)
     };
     cluster.volumes.iter().filter(is_unprotected).map(|(id, _)| id).collect()
+}
+
+/// Returns the writable bind mounts of services that belong to no volume, each with its project.
+pub fn unsaved_mounts(cluster: &Cluster) -> BTreeSet<(&ProjectName, &str)> {
+    let mut unsaved = BTreeSet::new();
+    for project in cluster.projects.values().filter(|_| !cluster.is_rehearsal) {
+        let services = project.services.values().map(|service| &service.spec).filter(|spec| !spec.per_node);
+        let mounts: Vec<&NodeMount> = services.flat_map(|spec| spec.container.writable_mounts()).collect();
+        let named = mounts.iter().filter(|mount| mount.volume.is_some()).map(|mount| mount.source.as_str());
+        let covered: Vec<&str> = named.chain(SYSTEM_PATHS).collect();
+        let is_unsaved = |source: &&str| !covered.iter().any(|root| Path::new(source).starts_with(root));
+        let sources = mounts.into_iter().map(|mount| mount.source.as_str());
+        unsaved.extend(sources.filter(is_unsaved).map(|source| (&project.name, source)));
+    }
+    unsaved
 }
 
 /// No replica gets an outdated copy of an anonymous volume again.

@@ -14,7 +14,7 @@ use mill_model::{Timestamp, Timings, VolumeId};
 
 use super::History;
 
-/// Pause before a backup that has failed its verification is read again. It may be large, and rarely heals by itself.
+/// Pause before a backup that has failed its verification is read again. It may be large, and the result rarely changes.
 const UNCHANGED_RETRY: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// The time of the next scheduled run.

@@ -217,7 +217,7 @@ pub trait Volumes: Clone + Send + Sync + 'static {
     /// Removes a replaced copy. Fails if it is staged.
     fn remove_replaced(&self, copy: &ReplacedCopy) -> impl Future<Output = Result<(), VolumeError>> + Send;
 
-    /// Makes an empty directory on a disk that has room for the volume's files, which are at `data`.
+    /// Makes an empty directory on a disk that has space for the volume's files, which are at `data`.
     fn snapshot_directory(
         &self,
         volume: &VolumeId,
