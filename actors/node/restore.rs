@@ -121,9 +121,11 @@ impl<O: NodeDrivers> Node<O> {
         self.args.outside.random().fill(&mut key).map_err(|error| unusable(error.to_string()))?;
         let new = Admission { key, facts, labels: Labels::new(), replaces: None, token: None };
         let now = self.args.outside.drivers().clock().now();
-        let (state, id) =
+        let (mut state, id) =
             moved_state(state, new, request, now).map_err(|error| unusable(error.to_string()))?;
         let node = state.nodes.get(&id).cloned().ok_or_else(|| unusable("it has no nodes".to_owned()))?;
+        let repinned =
+            if request.volumes.is_some() { state.take_over_pins(&node.facts.name) } else { vec![] };
         let address = SocketAddr::new(node.facts.advertise, settings.listen.port());
         let mut tokens: Vec<_> = state
             .tokens
@@ -132,8 +134,13 @@ impl<O: NodeDrivers> Node<O> {
             .map(|token| token.name.clone())
             .collect();
         tokens.sort();
-        let answer =
-            Restoration { node: node.facts.name.clone(), url: format!("https://{address}"), removed, tokens };
+        let answer = Restoration {
+            node: node.facts.name.clone(),
+            url: format!("https://{address}"),
+            removed,
+            tokens,
+            repinned,
+        };
         Ok(MovedCluster { state, node, answer })
     }
 

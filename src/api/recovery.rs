@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use mill_model::limits::BACKUP_BYTES_MAX;
-use mill_model::{NodeName, Timestamp, TokenName};
+use mill_model::{NodeName, Timestamp, TokenName, Workload};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -162,4 +162,7 @@ pub struct Restoration {
     /// Tokens of the backup. They are good again, also those that were revoked after it. Join tokens aren't.
     #[serde(default)]
     pub tokens: Vec<TokenName>,
+    /// Workloads that were pinned to a removed node, and are pinned to this one now.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub repinned: Vec<Workload>,
 }

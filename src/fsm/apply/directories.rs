@@ -1,17 +1,13 @@
 //! Keeps the records of directories and the pins of their users in agreement (see [`crate::directory`]).
 
-use std::sync::Arc;
-
 use mill_model::limits::VOLUMES_MAX;
-use mill_model::spec::{Place, pinned_node};
-use mill_model::{ContainerSpec, NodeName, ProjectName, ProjectSpec, VolumeId};
+use mill_model::{NodeName, ProjectName, ProjectSpec, VolumeId};
 
-use crate::cluster::{Cluster, Runnable};
+use crate::cluster::Cluster;
 use crate::directory::access;
 use crate::rejected::{DataRefusal, Rejected};
 use crate::transfer::Transfer;
 use crate::volume::Volume;
-use crate::{service_hash, task_hash};
 
 impl Cluster {
     /// Refuses a name that would stand for a directory and for a volume of Mill's own.
@@ -68,7 +64,7 @@ impl Cluster {
         }
     }
 
-    /// Pins the users of a restored directory to its new node. Earlier versions are changed too, so that a rollback finds it.
+    /// Pins the users of a restored directory to its new node.
     pub(super) fn follow_directory(
         &mut self,
         project: &ProjectName,
@@ -76,42 +72,7 @@ impl Cluster {
         from: &NodeName,
         to: &NodeName,
     ) {
-        let moved = |container: &ContainerSpec, place: &[Place]| {
-            let repin = |place: &Place| match place {
-                Place::Node { .. } => Place::Node { name: to.clone() },
-                other => other.clone(),
-            };
-            let is_user = pinned_node(place) == Some(from) && access(container, source).is_some();
-            is_user.then(|| place.iter().map(repin).collect::<Vec<_>>())
-        };
-        let Some(mut config) = self.projects.get(project).cloned() else { return };
-        for (name, mut service) in config.services.clone() {
-            let Some(place) = moved(&service.spec.container, &service.spec.place) else { continue };
-            Arc::make_mut(&mut service.spec).place = place;
-            service.version.hash = service_hash(&service.spec);
-            self.runnables.insert(service.version.hash, Runnable::Service(Arc::clone(&service.spec)));
-            config.services.insert(name, service);
-        }
-        for (name, mut task) in config.tasks.clone() {
-            let Some(place) = moved(&task.spec.container, &task.spec.place) else { continue };
-            Arc::make_mut(&mut task.spec).place = place;
-            task.hash = task_hash(&task.spec);
-            self.runnables.insert(task.hash, Runnable::Task(Arc::clone(&task.spec)));
-            config.tasks.insert(name, task);
-        }
-        for past in config.history.iter_mut() {
-            let ProjectSpec { services, tasks, .. } = Arc::make_mut(&mut past.target);
-            let services = services.iter_mut().map(|it| (&it.container, &mut it.place));
-            for (container, place) in
-                services.chain(tasks.iter_mut().map(|it| (&it.container, &mut it.place)))
-            {
-                if let Some(new) = moved(container, place) {
-                    *place = new;
-                }
-            }
-        }
-        self.projects.insert(project.clone(), config);
-        self.prune_runnables();
+        self.repin(project, from, to, |_, container| access(container, source).is_some());
     }
 
     /// Does the same for workloads that are pinned to a removed node. A deploy that began before the restore may have

@@ -13,6 +13,7 @@ mod join_uses;
 mod keys;
 mod nodes;
 mod origins;
+mod pins;
 mod rebalance;
 mod secrets;
 mod spawns;

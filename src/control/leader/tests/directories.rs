@@ -7,9 +7,10 @@ use mill_model::spec::{MountAccess, NodeMount, Place, pinned_node};
 
 use super::volumes::{deploy, three_nodes};
 use super::*;
+use crate::backups::unsaved_mounts;
 use crate::leader::transfers::{choose_node, due_moves, new_transfer, pass_over};
 
-pub(super) fn id() -> VolumeId {
+fn id() -> VolumeId {
     "shop/uploads".parse().unwrap()
 }
 
@@ -22,7 +23,7 @@ fn with_mount(name: &str, source: &str, read_only: bool) -> ServiceSpec {
 }
 
 /// `web` writes the directory, and `cdn` reads a part of it.
-pub(super) fn services(is_named: bool) -> Vec<ServiceSpec> {
+fn services(is_named: bool) -> Vec<ServiceSpec> {
     let mut web = with_mount("web", "/srv/uploads", false);
     web.container.options.mounts[0].volume = is_named.then(|| id().name);
     vec![with_mount("cdn", "/srv/uploads/public", true), web]
@@ -60,6 +61,20 @@ fn naming_a_directory_restarts_nothing_and_a_restore_restarts_all_of_its_users()
     world.apply(Command::DrainNode { node: NodeId(2), drains: false }).unwrap();
     deploy(&mut world, services(false));
     begin_restore(&mut world, NodeId(2)).unwrap_err();
+}
+
+#[test]
+fn full_restore_takes_over_only_the_pins_of_workloads_without_data_on_the_node() {
+    let mut world = three_nodes();
+    let others = [with_mount("reader", "/etc/app", true), with_mount("writer", "/srv/other", false)];
+    deploy(&mut world, services(true).into_iter().chain(others).collect());
+    let unsaved: Vec<_> = unsaved_mounts(&world.cluster).into_iter().map(|(_, source)| source).collect();
+    assert_eq!(unsaved, ["/srv/other"]);
+    world.apply(Command::RemoveNode(NodeId(2))).unwrap();
+    let moved = world.cluster.take_over_pins(&"node-1".parse().unwrap());
+    assert_eq!(Vec::from_iter(moved.iter().map(ToString::to_string)), ["shop/reader"]);
+    world.settle("shop/reader");
+    assert_eq!(world.spread("shop/reader"), [(1, 1)].into());
 }
 
 #[test]

@@ -66,12 +66,11 @@ async fn follow_volumes(ui: &mut Ui<'_>, api: &Api) -> Result<Vec<RecoveryFailur
     loop {
         let recovery =
             patiently(async || api.call(STORE, &(), &()).await).await?.recovery.unwrap_or_default();
-        for id in waiting.iter().filter(|id| !recovery.pending.contains(id)) {
-            if let Some(transfer) = transfer_of(api, id).await.filter(|it| it.state == TransferState::Done) {
-                let saved_with = if transfer.volumes.len() > 1 { "the set of " } else { "" };
-                let backup = short_id(transfer.backup.as_deref().unwrap_or_default());
-                ui.say(&format!("{id} is restored from {saved_with}{backup}"))?;
-            }
+        let is_done = |id: &&VolumeId| {
+            !recovery.pending.contains(id) && recovery.failures.iter().all(|it| it.volume != **id)
+        };
+        for id in waiting.iter().filter(is_done) {
+            ui.say(&outcome(api, id).await)?;
         }
         waiting = recovery.pending;
         if waiting.is_empty() {
@@ -82,6 +81,18 @@ async fn follow_volumes(ui: &mut Ui<'_>, api: &Api) -> Result<Vec<RecoveryFailur
             said_at = Some(Instant::now());
         }
         sleep(LOOK_EVERY).await;
+    }
+}
+
+async fn outcome(api: &Api, id: &VolumeId) -> String {
+    let Some(transfer) = transfer_of(api, id).await.filter(|it| it.state == TransferState::Done) else {
+        return format!("{id} needs no restore");
+    };
+    let backup = short_id(transfer.backup.as_deref().unwrap_or_default());
+    if transfer.volumes.len() > 1 {
+        format!("{id} is restored from the instant of {backup}")
+    } else {
+        format!("{id} is restored from {backup}")
     }
 }
 

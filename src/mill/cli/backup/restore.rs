@@ -118,10 +118,7 @@ pub(super) async fn run(ui: &mut Ui<'_>, api: &Api, args: &RestoreArgs) -> Resul
         None => Ok(()),
     };
     if args.restores_volumes() {
-        // The operator needs these facts also if a volume or a service fails.
-        ui.answer(&restored, render)?;
-        adopted.map_err(without_store)?;
-        return recovery::follow(ui, api).await;
+        return finish(ui, api, &restored, adopted).await;
     }
     if let Err(error) = adopted {
         ui.say(&format!(
@@ -133,6 +130,25 @@ pub(super) async fn run(ui: &mut Ui<'_>, api: &Api, args: &RestoreArgs) -> Resul
         render(restored, terminal)
             + "`mill volume list` shows the volumes that wait for their machines, or for `mill volume restore`.\n"
     })
+}
+
+/// Follows the restore of all volumes.
+async fn finish(
+    ui: &mut Ui<'_>,
+    api: &Api,
+    restored: &Restoration,
+    adopted: Result<(), CliError>,
+) -> Result<(), CliError> {
+    // A person needs these facts also if a volume or a service fails. A script gets one document: them, or the error.
+    if !ui.json {
+        ui.answer(restored, render)?;
+    }
+    for workload in &restored.repinned {
+        ui.say(&format!("{workload} is pinned to {} instead of its old node", restored.node))?;
+    }
+    adopted.map_err(without_store)?;
+    recovery::follow(ui, api).await?;
+    if ui.json { ui.answer(restored, render) } else { Ok(()) }
 }
 
 /// Continues a restore of all volumes whose command was interrupted.
@@ -155,6 +171,7 @@ async fn resume(ui: &mut Ui<'_>, api: &Api, args: &RestoreArgs, data_dir: &Path)
     let passphrase = passphrase(ui, args.passphrase_file.as_deref())?;
     let access = store::open(ui, location, &passphrase, args.rehearse).await?;
     store::adopt(api, access, &passphrase).await.map_err(without_store)?;
+    ui.say("continuing the restore; `mill token list` shows the tokens that are valid again")?;
     recovery::follow(ui, api).await
 }
 
