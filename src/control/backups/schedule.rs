@@ -8,7 +8,7 @@ use mill_fsm::Cluster;
 use mill_fsm::volume::Volume;
 use mill_model::schedule::NEVER;
 use mill_model::spec::NodeMount;
-use mill_model::{ProjectName, Timestamp, VolumeId};
+use mill_model::{ContainerSpec, ProjectName, Timestamp, VolumeId};
 
 /// Age up to which a backup protects a volume without a schedule. A script outside of Mill may request one each week.
 const UNSCHEDULED_BACKUP_AGE_MAX: Duration = Duration::from_secs(8 * 24 * 60 * 60);
@@ -35,13 +35,25 @@ pub(super) fn schedule_of<'a>(cluster: &'a Cluster, id: &VolumeId) -> Option<Vol
             keep: own.keep,
         });
     }
-    cluster.volumes.get(id).filter(|volume| needs_backup(volume))?;
+    let volume = cluster.volumes.get(id).filter(|volume| needs_backup(volume))?;
     let default = &cluster.backup_store.as_ref()?.schedule;
-    Some(VolumeSchedule {
-        expression: default.backups.as_deref()?,
-        time_zone: default.time_zone.as_deref(),
-        keep: default.keep,
-    })
+    let expression = default.backups.as_deref()?;
+    let time_zone = default.time_zone.as_deref();
+    if is_configured(cluster, id, volume) {
+        return Some(VolumeSchedule { expression, time_zone, keep: default.keep });
+    }
+    // The volume's former config may have kept more backups. Its data no longer changes, so one backup is enough.
+    volume.backups.last.is_none().then_some(VolumeSchedule { expression, time_zone, keep: u32::MAX })
+}
+
+/// Returns true if a service or task of the present config uses the volume.
+fn is_configured(cluster: &Cluster, id: &VolumeId, volume: &Volume) -> bool {
+    let Some(project) = cluster.projects.get(&id.project) else { return false };
+    let services = project.services.values().map(|service| &service.spec.container);
+    let containers = services.chain(project.tasks.values().map(|task| &task.spec.container));
+    volume.directory.is_some()
+        || volume.owner.as_ref().is_some_and(|owner| project.services.contains_key(&owner.service))
+        || containers.flat_map(ContainerSpec::persistent_volumes).any(|mount| mount.name == id.name)
 }
 
 /// Returns the volumes that have neither a schedule nor a recent backup. Those whose config says `never` are left out.
@@ -53,7 +65,9 @@ pub fn unprotected(cluster: &Cluster, now: Timestamp) -> Vec<&VolumeId> {
             && !cluster.is_former_directory(id)
             && cluster.backup_policy(id).is_none()
             && schedule_of(cluster, id).is_none()
-            && last.is_none_or(|last| now.since(last.begun_at) > UNSCHEDULED_BACKUP_AGE_MAX)
+            && last.is_none_or(|last| {
+                is_configured(cluster, id, volume) && now.since(last.begun_at) > UNSCHEDULED_BACKUP_AGE_MAX
+            })
     };
     cluster.volumes.iter().filter(is_unprotected).map(|(id, _)| id).collect()
 }

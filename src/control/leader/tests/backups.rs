@@ -128,6 +128,25 @@ fn default_schedule_covers_the_volumes_whose_config_has_none() {
 }
 
 #[test]
+fn default_schedule_saves_the_volume_of_an_undeployed_project_once_and_expires_nothing() {
+    let mut world = with_policies(vec![nightly("x", 90)]);
+    let schedule =
+        StoreSchedule { backups: Some("0 2 * * *".to_owned()), keep: 1, ..StoreSchedule::default() };
+    world.apply(DataCommand::SetSchedule(schedule).into()).unwrap();
+    let last = SavedBackup { id: "ab".to_owned(), begun_at: hour(1), bytes: Bytes(1) };
+    world.apply(DataCommand::ReportBackup { volume: Some(id("x")), result: Ok(last) }.into()).unwrap();
+    world.begin(&project("shop", vec![], vec![]), DeployKind::Undeploy);
+    world.settle("shop/a");
+    let cluster = &world.cluster;
+    let next = |name| due(cluster, &id(name), &cluster.volumes[&id(name)], &Timings::default());
+    assert_eq!([next("x"), next("y")], [None, Some(hour(2))]);
+    let all =
+        [(1, "x"), (2, "x"), (3, "y"), (4, "y")].map(|(at, name)| of_volume("own", at, saved(&world, name)));
+    assert!(History::new(cluster, &all).expired_volumes(&id("x").project).is_empty());
+    assert!(unprotected(cluster, hour(999)).is_empty());
+}
+
+#[test]
 fn requested_backup_protects_a_volume_for_about_a_week() {
     let mut world = with_policies(vec![]);
     let last = SavedBackup { id: "ab".to_owned(), begun_at: hour(1), bytes: Bytes(1) };
