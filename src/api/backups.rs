@@ -106,6 +106,10 @@ pub struct VolumeRecovery {
     /// The volumes whose restore hasn't ended. Their projects wait.
     pub pending: Vec<VolumeId>,
     pub failures: Vec<RecoveryFailure>,
+    /// True until the backup store is set.
+    pub awaits_store: bool,
+    /// True if the restore is a rehearsal.
+    pub rehearsal: bool,
 }
 
 /// A volume that wasn't restored.

@@ -38,11 +38,13 @@ pub fn recovery(cluster: &Cluster) -> Option<VolumeRecovery> {
         volume: volume.clone(),
         reason: reason.clone(),
     };
-    let recovery = VolumeRecovery {
-        pending: cluster.recovery.pending.iter().cloned().collect(),
-        failures: cluster.recovery.failures.iter().map(failure).collect(),
-    };
-    (recovery != VolumeRecovery::default()).then_some(recovery)
+    let state = &cluster.recovery;
+    (state.awaits_store || !state.pending.is_empty() || !state.failures.is_empty()).then(|| VolumeRecovery {
+        pending: state.pending.iter().cloned().collect(),
+        failures: state.failures.iter().map(failure).collect(),
+        awaits_store: state.awaits_store,
+        rehearsal: cluster.is_rehearsal,
+    })
 }
 
 fn some_of(volumes: impl ExactSizeIterator<Item = impl ToString>) -> String {

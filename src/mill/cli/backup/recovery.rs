@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use mill_api::backups::{RecoveryFailure, STORE};
-use mill_api::plan::NodeRefusal;
 use mill_api::services::{Service, ServiceState};
 use mill_api::transfers::{self, TransferQuery, TransferState};
 use mill_api::volumes::Volume;
@@ -39,8 +38,11 @@ pub(super) async fn follow(ui: &mut Ui<'_>, api: &Api) -> Result<(), CliError> {
     for RecoveryFailure { volume, reason } in &failures {
         ui.say(&format!("{volume} wasn't restored: {reason}"))?;
     }
-    for workload in &down {
-        ui.say(&explain(api, workload).await?)?;
+    for Service { workload, problem, .. } in &down {
+        ui.say(&format!(
+            "{workload} isn't healthy: {}",
+            problem.as_deref().unwrap_or("it is still starting")
+        ))?;
     }
     match (failures.first(), down.first()) {
         (Some(RecoveryFailure { volume, .. }), _) => Err(CliError::new(
@@ -50,7 +52,7 @@ pub(super) async fn follow(ui: &mut Ui<'_>, api: &Api) -> Result<(), CliError> {
         .hint(format!(
             "`mill volume restore {volume} --from BACKUP` tries another backup, and `mill volume reset {volume}` does without the data"
         ))),
-        (None, Some(workload)) => Err(CliError::new(
+        (None, Some(Service { workload, .. })) => Err(CliError::new(
             Exit::Failed,
             format!("the data is restored, but {} can't run yet", count(down.len(), "service")),
         )
@@ -65,7 +67,7 @@ async fn follow_volumes(ui: &mut Ui<'_>, api: &Api) -> Result<Vec<RecoveryFailur
     let mut said_at = None;
     loop {
         let recovery =
-            patiently(async || api.call(STORE, &(), &()).await).await?.recovery.unwrap_or_default();
+            patiently(ui, async || api.call(STORE, &(), &()).await).await?.recovery.unwrap_or_default();
         let is_done = |id: &&VolumeId| {
             !recovery.pending.contains(id) && recovery.failures.iter().all(|it| it.volume != **id)
         };
@@ -111,17 +113,17 @@ async fn transfer_of(api: &Api, id: &VolumeId) -> Option<transfers::Transfer> {
 }
 
 /// Returns the services that aren't healthy when no further one is expected to become so.
-async fn follow_services(ui: &mut Ui<'_>, api: &Api) -> Result<Vec<Workload>, CliError> {
-    let volumes = patiently(async || api.volumes().await).await?;
+async fn follow_services(ui: &mut Ui<'_>, api: &Api) -> Result<Vec<Service>, CliError> {
+    let volumes = patiently(ui, async || api.volumes().await).await?;
     let mut waiting: Vec<Workload> = vec![];
     let mut changed_at = Instant::now();
     loop {
-        let services = patiently(async || api.services().await).await?;
-        let starting: Vec<Workload> =
-            services.into_iter().filter(is_starting).map(|it| it.workload).collect();
-        if starting.is_empty() {
-            return Ok(starting);
+        let mut services = patiently(ui, async || api.services().await).await?;
+        services.retain(is_starting);
+        if services.is_empty() {
+            return Ok(services);
         }
+        let starting: Vec<Workload> = services.iter().map(|service| service.workload.clone()).collect();
         if starting != waiting {
             let names: Vec<String> = starting.iter().map(ToString::to_string).collect();
             ui.say(&format!("starting {}", names.join(", ")))?;
@@ -131,7 +133,7 @@ async fn follow_services(ui: &mut Ui<'_>, api: &Api) -> Result<Vec<Workload>, Cl
         if idle >= UPDATE_DEADLINE
             || idle >= UNPLACED_PATIENCE && are_all_blocked(api, &waiting, &volumes).await
         {
-            return Ok(waiting);
+            return Ok(services);
         }
         sleep(LOOK_EVERY).await;
     }
@@ -159,21 +161,22 @@ async fn are_all_blocked(api: &Api, services: &[Workload], volumes: &[Volume]) -
     true
 }
 
-async fn explain(api: &Api, workload: &Workload) -> Result<String, CliError> {
-    let reason = api.why(workload).await?.reasons.into_iter().next();
-    let cause = reason.map(|reason| match reason.nodes.as_slice() {
-        [] => format!(": {}", reason.what),
-        nodes => format!(": {}: {}", reason.what, NodeRefusal::in_short(nodes)),
-    });
-    Ok(format!("{workload} isn't healthy{}", cause.unwrap_or_default()))
-}
-
-/// Repeats a request while the daemon restarts.
-async fn patiently<T>(request: impl AsyncFn() -> Result<T, ClientError>) -> Result<T, ClientError> {
+/// Repeats a request while the daemon restarts, and says what it waits for.
+async fn patiently<T>(
+    ui: &mut Ui<'_>,
+    request: impl AsyncFn() -> Result<T, ClientError>,
+) -> Result<T, CliError> {
+    let mut said_at = Instant::now();
     loop {
         match request().await {
-            Err(error) if error.is_transient() => sleep(LOOK_EVERY).await,
-            answer => return answer,
+            Err(error) if error.is_transient() => {
+                if said_at.elapsed() >= PROGRESS_EVERY {
+                    ui.say(&format!("waiting for the daemon: {error}"))?;
+                    said_at = Instant::now();
+                }
+                sleep(LOOK_EVERY).await;
+            }
+            answer => return Ok(answer?),
         }
     }
 }

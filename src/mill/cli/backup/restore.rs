@@ -155,7 +155,9 @@ async fn finish(
 async fn resume(ui: &mut Ui<'_>, api: &Api, args: &RestoreArgs, data_dir: &Path) -> Result<(), CliError> {
     let is_running = async || {
         let recovery = api.call(STORE, &(), &()).await.ok().and_then(|store| store.recovery);
-        recovery.is_some_and(|recovery| !recovery.pending.is_empty())
+        // A rehearsal must not pass for a real restore, nor the reverse.
+        recovery
+            .is_some_and(|it| (it.awaits_store || !it.pending.is_empty()) && it.rehearsal == args.rehearse)
     };
     let location = match &args.store {
         Some(location) if args.restores_volumes() && is_running().await => location,
