@@ -13,6 +13,7 @@ use mill_drivers::clock::Clock as _;
 use mill_drivers::node_directory::{Identity, NodeDirectory};
 use mill_drivers::node_drivers::{Drivers as _, NodeDrivers};
 use mill_drivers::seal::DatagramSeal;
+use mill_drivers::seal::Seal as _;
 use mill_fsm::Cluster;
 use mill_fsm::level::{APPLICATIONS, MESH_KEYS, PRIVILEGES, ROTATED_KEYS};
 use mill_model::node::{NodeFacts, NodeOffer};
@@ -204,6 +205,11 @@ impl<O: NodeDrivers> MemberContext<O> {
     pub(crate) fn follows_keys(&self, cluster: &Cluster) -> bool {
         let used = self.channels.keys_in_use.borrow();
         used.ca == cluster.ca_certificate && used.cluster_key == keys::newest(cluster)
+    }
+
+    /// Returns true if this node leads, and can open the cluster's encrypted values.
+    pub(crate) fn leads_with_keys(&self, cluster: &Cluster) -> bool {
+        self.is_leading() && self.follows_keys(cluster) && !self.outside.drivers().seal().is_sealed()
     }
 
     /// Describes this node, without the fields that some node of this state doesn't understand yet.

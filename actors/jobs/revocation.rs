@@ -23,9 +23,7 @@ impl<O: NodeDrivers> Job for Revocation<O> {
         let is_due = |cluster: &Arc<Cluster>| {
             !cluster.certificates.revocations.is_empty()
                 && !cluster.is_rehearsal
-                && node.is_leading()
-                && node.follows_keys(cluster)
-                && !node.outside.drivers().seal().is_sealed()
+                && node.leads_with_keys(cluster)
         };
         let cluster = node.until_some(|| Some(node.cluster()).filter(is_due)).await;
         // All nodes show its successor by then.

@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use mill_control::backups::{History, verification};
 use mill_drivers::node_drivers::{Drivers as _, NodeDrivers};
-use mill_drivers::seal::Seal as _;
 use mill_drivers::store::{StoreError, StoreTask};
 use mill_fsm::DataCommand;
 use mill_fsm::backup::{FailedVerification, StoreVerified};
@@ -27,10 +26,7 @@ impl<O: NodeDrivers> Job for StoreVerification<O> {
         let node = &self.0.node;
         node.until_due(|| {
             let cluster = node.cluster();
-            let is_able = node.is_leading()
-                && node.follows_keys(&cluster)
-                && !node.outside.drivers().seal().is_sealed();
-            is_able.then(|| verification::due(&cluster, &node.timings))?
+            node.leads_with_keys(&cluster).then(|| verification::due(&cluster, &node.timings))?
         })
         .await;
     }

@@ -2,7 +2,6 @@
 
 use mill_control::backups::recovery;
 use mill_drivers::node_drivers::{Drivers as _, NodeDrivers};
-use mill_drivers::seal::Seal as _;
 use mill_drivers::store::StoreError;
 use mill_model::backup::Snapshot;
 
@@ -20,10 +19,7 @@ impl<O: NodeDrivers> Job for VolumeRecovery<O> {
         let node = &self.0.node;
         node.until_some(|| {
             let cluster = node.cluster();
-            let is_able = node.is_leading()
-                && node.follows_keys(&cluster)
-                && !node.outside.drivers().seal().is_sealed();
-            (is_able && recovery::next_volume(&cluster).is_some()).then_some(())
+            (node.leads_with_keys(&cluster) && recovery::next_volume(&cluster).is_some()).then_some(())
         })
         .await;
     }

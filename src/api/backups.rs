@@ -128,7 +128,7 @@ pub struct StoreSchedule {
     pub keep: u32,
     /// Cron expression or `never`, for reading the latest backups in full.
     pub verification: String,
-    /// IANA name.
+    /// The time zone of both schedules, such as `Europe/Berlin`.
     pub time_zone: String,
 }
 

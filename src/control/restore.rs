@@ -82,7 +82,7 @@ pub fn move_to(mut cluster: Cluster, new: Admission, now: Timestamp) -> Result<(
     Ok((cluster, id))
 }
 
-/// Makes a moved state a rehearsal. It then tells nobody about itself, and runs no task that was waiting in the original.
+/// Marks a restored state as a rehearsal. Removes its notification receivers and log collector, and cancels its waiting tasks.
 ///
 /// # Errors
 /// The state can't apply a command.

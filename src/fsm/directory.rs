@@ -6,8 +6,8 @@
 //! # Why
 //! - **The config says where a directory is.** Its record follows when a deploy changes the path or the node, and then counts
 //!   as a new volume. Only a restore after the node's loss works the other way, and changes the pins.
-//! - **Access comes from the present config, not from the record.** So nobody reads or replaces a directory through a backup
-//!   after the project has lost its mount.
+//! - **Access comes from the present config, not from the record.** A project that has lost its mount can no
+//!   longer back up or replace the directory.
 
 use std::collections::BTreeSet;
 

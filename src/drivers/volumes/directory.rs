@@ -28,7 +28,7 @@ use crate::tree::mirror::synchronize;
 const SAVING: &str = "saving";
 const EXPORTED: &str = "exported";
 
-/// No data has this stamp, so that with it is always set aside.
+/// No volume has this stamp, so files that have it are always set aside.
 const FOREIGN: Option<Timestamp> = Some(Timestamp(0));
 
 /// Ends a pending replacement. Without one it doesn't touch the directory.

@@ -1,7 +1,5 @@
 //! Implements `mill backup schedule`, and offers a schedule for a new store.
 
-use std::fmt::Write as _;
-
 use clap::Args;
 use mill_api::Api;
 use mill_api::backups::{NIGHTLY, SET_SCHEDULE, STORE, ScheduleChange, Store, StoreSchedule, WEEKLY};
@@ -26,7 +24,7 @@ pub(super) struct ScheduleArgs {
     #[arg(long, value_name = "NUMBER")]
     keep: Option<u32>,
 
-    /// When to read the latest backups in full: `weekly` (Sundays at 05:00), `never`, or a cron expression
+    /// Schedule for verifying the latest backups: `weekly` (Sundays at 05:00), `never`, or a cron expression
     #[arg(long, value_name = "SCHEDULE")]
     verify: Option<String>,
 
@@ -90,17 +88,16 @@ pub(super) async fn offer(
 
 pub(super) fn render(schedule: &StoreSchedule) -> String {
     let StoreSchedule { backups, keep, verification, time_zone } = schedule;
-    let mut text = if backups == NEVER {
+    let volumes = if backups == NEVER {
         "volumes: no default schedule; `mill backup schedule nightly` adds one\n".to_owned()
     } else {
         format!("volumes: \"{backups}\" ({time_zone}), keeping {keep}, unless their config has a schedule\n")
     };
-    let _ = if verification == NEVER {
-        writeln!(text, "verify:  never; `mill backup schedule --verify weekly` changes that")
+    if verification == NEVER {
+        format!("{volumes}verify:  never; `mill backup schedule --verify weekly` changes that\n")
     } else {
-        writeln!(text, "verify:  \"{verification}\" ({time_zone})")
-    };
-    text
+        format!("{volumes}verify:  \"{verification}\" ({time_zone})\n")
+    }
 }
 
 fn expression(word: &str) -> String {
