@@ -99,10 +99,19 @@ pub fn rehearse(cluster: &mut Cluster) -> Result<(), MoveError> {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
+    use mill_fsm::cloud::{CloudCommand, Provider};
+    use mill_fsm::notify::Receiver;
+    use mill_fsm::shipping::Shipping;
+    use mill_fsm::{DataRefusal, DeployKind};
+    use mill_model::cloud::ProviderName;
+    use mill_model::spec::Route;
     use mill_model::{Labels, Resources, Roles};
 
     use super::*;
-    use crate::leader::tests::World;
+    use crate::certificates;
+    use crate::leader::tests::{World, project, service};
 
     fn admission(name: &str, address: [u8; 4]) -> Admission {
         let facts = NodeFacts {
@@ -118,6 +127,44 @@ mod tests {
             offer: Default::default(),
         };
         Admission { key: [9; 32], facts, labels: Labels::new(), replaces: None, token: None }
+    }
+
+    #[test]
+    fn rehearsal_orders_no_certificate_and_has_no_receiver_collector_or_provider() {
+        let mut world = World::new();
+        let mut web = service("web", "v1", 1, &[]);
+        web.routes = vec![Route::new("a.com", "/", 80.try_into().unwrap())];
+        world.begin(&project("shop", vec![web], vec![]), DeployKind::Deploy);
+        let (description, sealed) = (String::new(), Arc::<[u8]>::from([1]));
+        let receiver = Receiver {
+            description: description.clone(),
+            sealed: Arc::clone(&sealed),
+            has_old_key: false,
+            announced: Arc::default(),
+            trouble: None,
+        };
+        world.cluster.receivers.insert("chat".parse().unwrap(), receiver);
+        let provider = Provider {
+            name: ProviderName::Hetzner,
+            endpoint: None,
+            sealed: Arc::clone(&sealed),
+            has_old_key: false,
+            servers: [].into(),
+        };
+        world.cluster.shipping = Some(Shipping {
+            description,
+            sealed,
+            has_old_key: false,
+            since: Timestamp(0),
+            traced_per_million: 0,
+        });
+        assert!(certificates::next(&world.cluster).is_some());
+
+        rehearse(&mut world.cluster).unwrap();
+        assert_eq!(certificates::next(&world.cluster), None);
+        assert!(world.cluster.receivers.is_empty() && world.cluster.shipping.is_none());
+        let refused = world.apply(CloudCommand::SetProvider(Some(provider)).into());
+        assert_eq!(refused, Err(DataRefusal::Rehearsal.into()));
     }
 
     #[test]

@@ -1,6 +1,7 @@
 use std::collections::BTreeSet;
 
 use mill_fsm::DeployKind;
+use mill_model::spec::{VolumeKind, VolumeMount};
 use mill_model::{DeployId, Timestamp};
 
 use super::super::tests::{World, project, service};
@@ -42,6 +43,21 @@ fn deployed(replicas: u32) -> World {
     world.decide();
     world.decide();
     world
+}
+
+#[test]
+fn rehearsal_mounts_nfs_volumes_read_only() {
+    let mut world = World::new();
+    let mut web = service("web", "web1", 1, &[]);
+    let kind = VolumeKind::Nfs { source: "nas:/data".to_owned() };
+    web.container.volumes = vec![VolumeMount::new("data".parse().unwrap(), "/data", kind)];
+    world.begin(&project("shop", vec![web], vec![]), DeployKind::Deploy);
+    world.settle("shop/web");
+    for is_rehearsal in [false, true] {
+        world.cluster.is_rehearsal = is_rehearsal;
+        let assigned = assignment(&world.cluster, world.cluster.allocs.values().next().unwrap()).unwrap();
+        assert_eq!(assigned.container.volumes[0].read_only, is_rehearsal);
+    }
 }
 
 #[test]
