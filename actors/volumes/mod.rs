@@ -33,7 +33,7 @@ pub(crate) use service::{Connection, TransferService};
 
 use crate::kit::{Actor, ActorContext, Address, Crash, Restart, TaskHandle, TaskPanicked};
 use crate::member::{JobContext, MemberContext};
-use operations::BackupSlots;
+use operations::SharedLimits;
 use provider::Provider;
 use volume::Volume;
 
@@ -51,7 +51,7 @@ pub(crate) enum Msg {
 
 pub(crate) struct Volumes<O: NodeDrivers> {
     context: JobContext<O>,
-    slots: BackupSlots,
+    limits: SharedLimits,
     children: BTreeMap<VolumeId, Address<volume::Msg<O>>>,
     /// Tasks that wait for the first message of a connection, by its number.
     identifying: BTreeMap<u64, TaskHandle>,
@@ -69,7 +69,7 @@ impl<O: NodeDrivers> Actor for Volumes<O> {
         context.spawn(ctx, "provider-servers", servers::ServerMatching::new)?;
         let mut volumes = Self {
             context,
-            slots: BackupSlots::default(),
+            limits: SharedLimits::default(),
             children: BTreeMap::new(),
             identifying: BTreeMap::new(),
         };
@@ -114,8 +114,11 @@ impl<O: NodeDrivers> Volumes<O> {
         }
         for id in wanted {
             if !self.children.contains_key(&id) {
-                let args =
-                    volume::Args { context: self.context.clone(), slots: self.slots.clone(), id: id.clone() };
+                let args = volume::Args {
+                    context: self.context.clone(),
+                    limits: self.limits.clone(),
+                    id: id.clone(),
+                };
                 let child = ctx.spawn_child::<Volume<O>>(child_name(&id), args, Restart::Forever)?;
                 self.children.insert(id, child);
             }

@@ -14,7 +14,7 @@ use strum::IntoStaticStr;
 use tokio::time::Instant;
 use tracing::warn;
 
-use super::operations::{BackupSlots, Resources, execute};
+use super::operations::{Resources, SharedLimits, execute};
 use super::with_context;
 use crate::kit::{Actor, ActorContext, Crash, TaskHandle, TaskPanicked, TimerHandle};
 use crate::member::JobContext;
@@ -75,7 +75,8 @@ impl<O: NodeDrivers> Provider<O> {
                 Effect::Run(task, operation) => {
                     let context = self.context.clone();
                     let work = async move {
-                        execute(&context, &BackupSlots::default(), &mut Resources::new(None), operation).await
+                        execute(&context, &SharedLimits::default(), &mut Resources::new(None), operation)
+                            .await
                     };
                     let name = task.clone();
                     self.running

@@ -18,7 +18,7 @@ use strum::IntoStaticStr;
 use tokio::time::Instant;
 use tracing::{info, warn};
 
-use super::operations::{BackupSlots, Resources, execute};
+use super::operations::{Resources, SharedLimits, execute};
 use super::{Connection, VolumeTrouble, usage, with_context};
 use crate::backups::store::record_duration;
 use crate::kit::{Actor, ActorContext, Crash, TaskHandle, TaskPanicked, TimerHandle};
@@ -37,7 +37,7 @@ pub(super) enum Msg<O: NodeDrivers> {
 #[derive(Clone)]
 pub(super) struct Args<O> {
     pub(super) context: JobContext<O>,
-    pub(super) slots: BackupSlots,
+    pub(super) limits: SharedLimits,
     pub(super) id: VolumeId,
 }
 
@@ -148,9 +148,9 @@ impl<O: NodeDrivers> Volume<O> {
             self.log_backup(command);
         }
         let mut resources = self.resources.remove(&activity).unwrap_or_else(|| Resources::new(None));
-        let Args { context, slots, .. } = self.args.clone();
+        let Args { context, limits, .. } = self.args.clone();
         let work = async move {
-            let result = execute(&context, &slots, &mut resources, operation).await;
+            let result = execute(&context, &limits, &mut resources, operation).await;
             (resources, result)
         };
         let name = activity.clone();

@@ -45,4 +45,4 @@ pub mod tree;
 pub mod volumes;
 
 pub use error_chain::error_chain;
-pub use files::{off_thread, write_atomically};
+pub use files::{NamedLocks, off_thread, write_atomically};

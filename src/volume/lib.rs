@@ -19,6 +19,7 @@ mod disk;
 mod machine;
 mod operation;
 mod passes;
+mod pause;
 mod provider;
 mod receive;
 mod runner;
@@ -30,7 +31,7 @@ pub use context::Context;
 pub use machine::{Activity, VolumeStateMachine, volumes_of_node};
 pub use operation::{
     BackupOperation, CloudOperation, ErrorKind, Operation, OperationError, OperationResult, Reply,
-    StorageOperation, TransferOperation,
+    StorageOperation, TransferOperation, WriterOperation,
 };
 pub use provider::{CloudTask, ProviderStateMachine};
 pub use receive::new_copy;

@@ -26,6 +26,7 @@ pub enum Operation {
     Receive(TransferId, TransferOperation),
     /// Answers the requests of the connected node from the data with this stamp, until that node hangs up.
     Send(VolumeId, Option<Timestamp>),
+    Writers(WriterOperation),
     Backup(BackupOperation),
     Cloud(CloudOperation),
 }
@@ -81,6 +82,19 @@ pub enum TransferOperation {
     FindUpload,
 }
 
+/// An operation on the containers that write to some volumes.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum WriterOperation {
+    /// Replies with [`Reply::Starts`].
+    CountStarts(BTreeSet<VolumeId>),
+    /// Replies with [`Reply::Containers`]: the running containers of these allocs. Listing a container resumes it, so this waits
+    /// until no other activity is between this operation and [`Self::Thaw`] for one of the allocs.
+    ListRunning(BTreeSet<AllocId>),
+    Freeze(Vec<ContainerName>),
+    /// Replies with [`Reply::Found`], which is true if all containers were still paused.
+    Thaw,
+}
+
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum BackupOperation {
     /// Mounts the volumes with these stamps and lists the store. Replies with [`Reply::Mounted`]. A volume without data is left
@@ -102,13 +116,6 @@ pub enum BackupOperation {
     Pass {
         is_last: bool,
     },
-    /// Replies with [`Reply::Starts`].
-    CountStarts,
-    /// Replies with [`Reply::Containers`]: the running containers of these allocs.
-    ListRunning(BTreeSet<AllocId>),
-    Freeze(Vec<ContainerName>),
-    /// Replies with [`Reply::Found`], which is true if all containers were still paused.
-    Thaw,
     /// Saves the local copies if there are any, else the volumes themselves. Replies with [`Reply::Saved`].
     Upload,
     /// Removes the backups with these ids from the store.
@@ -191,15 +198,17 @@ impl Operation {
                 TransferOperation::FindUpload => "checking the upload",
             },
             Self::Send(..) => "sending",
+            Self::Writers(operation) => match operation {
+                WriterOperation::CountStarts(_) | WriterOperation::ListRunning(_) => "listing its containers",
+                WriterOperation::Freeze(_) => "pausing its containers",
+                WriterOperation::Thaw => "resuming its containers",
+            },
             Self::Backup(operation) => match operation {
                 BackupOperation::Prepare { .. } => "listing the store",
                 BackupOperation::RunCommand { .. } => "running `before`",
                 BackupOperation::AwaitTurn => "waiting for other backups",
                 BackupOperation::CreateCopies | BackupOperation::Pass { is_last: false } => "copying",
                 BackupOperation::Pass { is_last: true } => "copying the last changes",
-                BackupOperation::CountStarts | BackupOperation::ListRunning(_) => "listing its containers",
-                BackupOperation::Freeze(_) => "pausing its containers",
-                BackupOperation::Thaw => "resuming its containers",
                 BackupOperation::Upload => "uploading",
                 BackupOperation::Retract(_) => "removing a disturbed backup",
                 BackupOperation::Expire => "removing expired backups",

@@ -8,7 +8,7 @@ use mill_api::backups::BackupPhase;
 use mill_control::backups::History;
 use mill_drivers::containers::{ContainerError, Containers as _};
 use mill_drivers::error_chain;
-use mill_drivers::node_drivers::{Drivers, NodeDrivers};
+use mill_drivers::node_drivers::{Drivers as _, NodeDrivers};
 use mill_drivers::store::{SaveSource, StoreError};
 use mill_drivers::volumes::{MountedVolume, VolumeError, Volumes as _};
 use mill_fsm::Cluster;
@@ -17,11 +17,10 @@ use mill_model::backup::{SavedVolume, Snapshot, Subject};
 use mill_model::{ContainerName, Timestamp, VolumeId};
 use mill_volume::{BackupOperation, OperationError, Reply};
 use thiserror::Error;
-use tokio::time::{Instant, timeout};
-use tracing::info;
+use tokio::time::timeout;
 
 use super::slots::{BackupSlots, Slot};
-use super::snapshot::{Frozen, LocalCopy, list_running};
+use super::snapshot::LocalCopy;
 use super::storage;
 use crate::backups::store::OpenStore;
 use crate::member::MemberContext;
@@ -29,7 +28,8 @@ use crate::secrets::redactor_of;
 use crate::volumes::progress::BackupProgress;
 
 /// The resources of one backup.
-pub(super) struct Backup<O: NodeDrivers> {
+#[derive(Default)]
+pub(super) struct Backup {
     progress: Option<Arc<BackupProgress>>,
     mounts: BTreeMap<VolumeId, MountedVolume>,
     /// The volumes that are due. The others are companions.
@@ -39,8 +39,6 @@ pub(super) struct Backup<O: NodeDrivers> {
     slot: Option<Slot>,
     /// In the order of the volumes.
     copies: Vec<LocalCopy>,
-    /// The paused containers, and the beginning of the pause.
-    frozen: Option<(Frozen<<O::Drivers as Drivers>::Containers>, Instant)>,
 }
 
 #[derive(Debug, Error)]
@@ -55,8 +53,6 @@ pub(super) enum BackupError {
     CommandFailed { code: u8, output: String },
     #[error("its files can't be copied on the node's disk")]
     Copy(#[from] std::io::Error),
-    #[error("its containers can't be paused")]
-    Pause(#[from] ContainerError),
     #[error(
         "its last changes take longer than {0} s to copy, for which its containers are paused. `pause=#false` with a dump by `before` needs no pause"
     )]
@@ -69,28 +65,13 @@ impl From<BackupError> for OperationError {
     }
 }
 
-impl<O: NodeDrivers> Default for Backup<O> {
-    fn default() -> Self {
-        Self {
-            progress: None,
-            mounts: BTreeMap::new(),
-            wanted: BTreeSet::new(),
-            snapshots: vec![],
-            slot: None,
-            copies: vec![],
-            frozen: None,
-        }
-    }
-}
-
-impl<O: NodeDrivers> Backup<O> {
-    pub(super) async fn execute(
+impl Backup {
+    pub(super) async fn execute<O: NodeDrivers>(
         &mut self,
         node: &MemberContext<O>,
         slots: &BackupSlots,
         operation: BackupOperation,
     ) -> Result<Reply, BackupError> {
-        let containers = node.outside.drivers().containers();
         match operation {
             BackupOperation::Prepare { volumes, wanted, begun_at } => {
                 self.progress = Some(node.channels.volumes.begin_backup(volumes.keys(), begun_at));
@@ -107,21 +88,6 @@ impl<O: NodeDrivers> Backup<O> {
             }
             BackupOperation::CreateCopies => self.create_copies(node).await?,
             BackupOperation::Pass { is_last } => self.pass(node, is_last).await?,
-            BackupOperation::CountStarts => {
-                let starts = self.mounts.keys().map(|id| node.outside.drivers().volumes().writer_starts(id));
-                return Ok(Reply::Starts(starts.sum()));
-            }
-            BackupOperation::ListRunning(allocs) => {
-                return Ok(Reply::Containers(list_running(containers, &allocs).await?));
-            }
-            BackupOperation::Freeze(names) => {
-                let begun = Instant::now();
-                self.frozen = Some((
-                    Frozen::freeze(containers.clone(), names, node.timings.leader_round).await??,
-                    begun,
-                ));
-            }
-            BackupOperation::Thaw => return Ok(Reply::Found(self.thaw().await)),
             BackupOperation::Upload => return self.upload(node).await,
             BackupOperation::Retract(ids) => forget(node, ids).await?,
             BackupOperation::Expire => {
@@ -141,7 +107,7 @@ impl<O: NodeDrivers> Backup<O> {
         self.progress.iter().for_each(|progress| progress.enter(phase));
     }
 
-    async fn prepare(
+    async fn prepare<O: NodeDrivers>(
         &mut self,
         node: &MemberContext<O>,
         volumes: BTreeMap<VolumeId, Option<Timestamp>>,
@@ -160,7 +126,7 @@ impl<O: NodeDrivers> Backup<O> {
         Ok(Reply::Mounted(self.mounts.keys().cloned().collect()))
     }
 
-    async fn create_copies(&mut self, node: &MemberContext<O>) -> Result<(), BackupError> {
+    async fn create_copies<O: NodeDrivers>(&mut self, node: &MemberContext<O>) -> Result<(), BackupError> {
         self.enter(BackupPhase::Copying);
         for (id, mounted) in &self.mounts {
             let directory = node.outside.drivers().volumes().snapshot_directory(id, &mounted.path).await;
@@ -170,7 +136,11 @@ impl<O: NodeDrivers> Backup<O> {
         Ok(())
     }
 
-    async fn pass(&mut self, node: &MemberContext<O>, is_last: bool) -> Result<(), BackupError> {
+    async fn pass<O: NodeDrivers>(
+        &mut self,
+        node: &MemberContext<O>,
+        is_last: bool,
+    ) -> Result<(), BackupError> {
         let passes = try_join_all(self.copies.drain(..).map(|copy| copy.pass(node.now(), is_last)));
         let limit = node.timings.backup_pause_max;
         self.copies = if is_last {
@@ -181,15 +151,7 @@ impl<O: NodeDrivers> Backup<O> {
         Ok(())
     }
 
-    async fn thaw(&mut self) -> bool {
-        let Some((frozen, begun)) = self.frozen.take() else { return false };
-        let was_frozen = frozen.thaw().await;
-        let volumes: Vec<String> = self.mounts.keys().map(ToString::to_string).collect();
-        info!(volumes = volumes.join(","), pause = ?begun.elapsed(), "a volume's containers were paused for a backup");
-        was_frozen
-    }
-
-    async fn upload(&mut self, node: &MemberContext<O>) -> Result<Reply, BackupError> {
+    async fn upload<O: NodeDrivers>(&mut self, node: &MemberContext<O>) -> Result<Reply, BackupError> {
         self.enter(BackupPhase::Uploading);
         let drivers = node.outside.drivers();
         let cluster = node.cluster();

@@ -7,23 +7,33 @@ mod send;
 mod slots;
 mod snapshot;
 mod storage;
+mod writers;
 
-use mill_drivers::error_chain;
+use std::sync::Arc;
+
 use mill_drivers::node_drivers::NodeDrivers;
+use mill_drivers::{NamedLocks, error_chain};
 use mill_volume::{ErrorKind, Operation, OperationError, OperationResult, Reply};
-
-pub(super) use slots::BackupSlots;
 
 use super::Connection;
 use crate::member::JobContext;
 use crate::raft::CommitError;
+
+/// The limits that all volumes of a node share.
+#[derive(Clone, Default)]
+pub(in crate::volumes) struct SharedLimits {
+    slots: slots::BackupSlots,
+    /// Lets one activity at a time pause an alloc. If another resumed and paused it in between, the first wouldn't notice.
+    pauses: Arc<NamedLocks>,
+}
 
 /// The values that an activity keeps from one operation to the next. Dropping them closes connections, removes temporary copies and
 /// resumes containers.
 pub(in crate::volumes) struct Resources<O: NodeDrivers> {
     connection: Option<Box<Connection>>,
     reception: receive::Reception,
-    backup: backup::Backup<O>,
+    backup: backup::Backup,
+    writers: writers::Writers<O>,
 }
 
 impl<O: NodeDrivers> Resources<O> {
@@ -32,13 +42,14 @@ impl<O: NodeDrivers> Resources<O> {
             connection,
             reception: receive::Reception::default(),
             backup: backup::Backup::default(),
+            writers: writers::Writers::default(),
         })
     }
 }
 
 pub(super) async fn execute<O: NodeDrivers>(
     JobContext { node, log }: &JobContext<O>,
-    slots: &BackupSlots,
+    SharedLimits { slots, pauses }: &SharedLimits,
     resources: &mut Resources<O>,
     operation: Operation,
 ) -> OperationResult {
@@ -51,6 +62,7 @@ pub(super) async fn execute<O: NodeDrivers>(
         Operation::Send(id, stamp) => {
             return send::execute(node, &id, stamp, resources.connection.take()).await;
         }
+        Operation::Writers(operation) => return resources.writers.execute(node, pauses, operation).await,
         Operation::Backup(operation) => return Ok(resources.backup.execute(node, slots, operation).await?),
         Operation::Cloud(operation) => return cloud::execute(node, operation).await,
     }

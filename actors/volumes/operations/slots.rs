@@ -17,7 +17,7 @@ const POLL_EVERY: Duration = Duration::from_millis(100);
 
 /// The slots that are taken.
 #[derive(Clone, Default)]
-pub(in crate::volumes) struct BackupSlots(Arc<Mutex<Vec<Lease>>>);
+pub(super) struct BackupSlots(Arc<Mutex<Vec<Lease>>>);
 
 struct Lease {
     until: Instant,

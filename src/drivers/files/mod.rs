@@ -8,7 +8,7 @@ use std::path::Path;
 use rustix::io::Errno;
 
 pub(crate) use measurement::{Measurement, tree_bytes};
-pub(crate) use named_locks::NamedLocks;
+pub use named_locks::NamedLocks;
 
 mod measurement;
 mod named_locks;

@@ -7,13 +7,13 @@ use tokio::sync::{Mutex as Turn, OwnedMutexGuard};
 
 /// Locks by name. Names that no caller holds or waits for are forgotten.
 #[derive(Debug, Default)]
-pub(crate) struct NamedLocks {
+pub struct NamedLocks {
     names: Mutex<HashMap<String, Weak<Turn<()>>>>,
 }
 
 impl NamedLocks {
     /// Waits for the lock of this name and takes it.
-    pub(crate) async fn take(&self, name: &str) -> OwnedMutexGuard<()> {
+    pub async fn take(&self, name: &str) -> OwnedMutexGuard<()> {
         self.of(name).lock_owned().await
     }
 

@@ -3,14 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use mill_fsm::backup::SavedBackup;
-use mill_model::{AllocId, Bytes, ContainerName, Timestamp, VolumeId};
+use mill_model::{Bytes, Timestamp, VolumeId};
 use mill_volume::{BackupOperation, ErrorKind, Reply};
 
 use super::{Progress, RunningOperation};
-use crate::daemon::ops::Key;
 use crate::environment::storage::{Content, Stamp};
-use crate::environment::{Name, Runtime};
-use crate::world::data::{SkippedStep, StoredBackup};
+use crate::world::data::StoredBackup;
 use crate::world::{SimResult, World};
 
 /// The resources of one backup.
@@ -19,19 +17,6 @@ pub(super) struct Backup {
     /// The stamp of each volume, and its data when the backup began.
     mounts: BTreeMap<VolumeId, (Stamp, Content)>,
     copies: Option<Vec<Content>>,
-    paused: Vec<Name>,
-}
-
-impl Backup {
-    /// Returns true if all of them were still paused.
-    pub(super) fn resume_containers(&mut self, runtime: &mut Runtime) -> bool {
-        let mut were_paused = true;
-        for name in self.paused.drain(..) {
-            were_paused &=
-                runtime.containers.get_mut(&name).is_some_and(|it| std::mem::take(&mut it.is_paused));
-        }
-        were_paused
-    }
 }
 
 impl World {
@@ -59,24 +44,6 @@ impl World {
                 }
                 Err(progress) => progress,
             },
-            BackupOperation::CountStarts => {
-                Progress::reply(Reply::Starts(backup.mounts.keys().map(|id| self.writer_starts(id)).sum()))
-            }
-            BackupOperation::ListRunning(allocs) => {
-                Progress::reply(Reply::Containers(self.list_running(&allocs)))
-            }
-            BackupOperation::Freeze(_) if self.volumes.skipped == Some(SkippedStep::Pause) => done,
-            BackupOperation::Freeze(names) => {
-                backup.paused = names.into_iter().map(|name| (name.alloc, name.incarnation)).collect();
-                let containers = self.here.runtime.containers.iter_mut();
-                containers
-                    .filter(|(name, _)| backup.paused.contains(name))
-                    .for_each(|(_, it)| it.is_paused = true);
-                done
-            }
-            BackupOperation::Thaw => {
-                Progress::reply(Reply::Found(backup.resume_containers(&mut self.here.runtime)))
-            }
             BackupOperation::Upload => {
                 match backup.copies.clone().map_or_else(|| self.read_volumes(running, &backup), Ok) {
                     Ok(read) => Progress::reply(self.store_backup(&backup, read)),
@@ -117,26 +84,6 @@ impl World {
             running,
             now.ok_or_else(|| Progress::failed(ErrorKind::Failed, "a volume can't be read"))?,
         )
-    }
-
-    /// Listing a container resumes it.
-    fn list_running(&mut self, allocs: &BTreeSet<AllocId>) -> Vec<ContainerName> {
-        let mut running = vec![];
-        for ((alloc, incarnation), container) in &mut self.here.runtime.containers {
-            if allocs.contains(alloc) && container.is_running() {
-                container.is_paused = false;
-                running.push(ContainerName { alloc: alloc.clone(), incarnation: *incarnation });
-            }
-        }
-        running
-    }
-
-    fn writer_starts(&self, id: &VolumeId) -> Option<u64> {
-        let mut starting =
-            self.here.daemon.as_ref()?.agent.actors.values().filter(|it| it.tasks.contains_key(&Key::Start));
-        let is_pending =
-            starting.any(|actor| self.bindings(actor.life.assignment()).iter().any(|it| it.id == *id));
-        (!is_pending).then(|| self.here.writer_starts.get(id).copied().unwrap_or_default())
     }
 
     fn store_backup(&mut self, backup: &Backup, read: Vec<Content>) -> Reply {

@@ -4,6 +4,7 @@ mod backup;
 mod cloud;
 mod storage;
 mod transfer;
+mod writers;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -56,6 +57,7 @@ struct Resources {
     /// The connections of a move, at either end.
     links: Vec<u64>,
     backup: backup::Backup,
+    writers: writers::Writers,
 }
 
 /// The state of an operation after one of its steps.
@@ -231,9 +233,9 @@ impl World {
     fn release(&mut self, worker: &Worker) -> SimResult {
         let actors = &mut self.daemon()?.volumes;
         actors.running.retain(|_, running| running.worker != *worker);
-        let Resources { links, mut backup } = actors.resources.remove(worker).unwrap_or_default();
+        let Resources { links, writers, .. } = actors.resources.remove(worker).unwrap_or_default();
         self.volumes.links.retain(|link, _| !links.contains(link));
-        backup.resume_containers(&mut self.here.runtime);
+        writers.resume(&mut self.here.runtime);
         Ok(())
     }
 
@@ -246,6 +248,7 @@ impl World {
             Operation::Storage(id, operation) => Progress::Done(self.change_storage(&id, operation)?),
             Operation::Receive(id, operation) => self.receive(&mut running, id, operation)?,
             Operation::Send(id, stamp) => self.serve_link(&running.worker, &id, stamp)?,
+            Operation::Writers(operation) => self.control_writers(&running.worker, operation)?,
             Operation::Backup(operation) => self.back_up(&mut running, operation)?,
             Operation::Cloud(operation) => self.ask_provider(number, operation),
         };

@@ -1,0 +1,131 @@
+//! Pauses the containers that write to volumes, while the last changes are copied.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::{join_all, try_join_all};
+use mill_drivers::containers::{ContainerError, Containers, State};
+use mill_drivers::node_drivers::{Drivers, NodeDrivers};
+use mill_drivers::volumes::Volumes as _;
+use mill_drivers::{NamedLocks, error_chain};
+use mill_model::{AllocId, ContainerName};
+use mill_volume::{OperationError, OperationResult, Reply, WriterOperation};
+use tokio::runtime::Handle;
+use tokio::sync::OwnedMutexGuard;
+use tokio::time::Instant;
+use tracing::{info, warn};
+
+use super::failed;
+use crate::member::MemberContext;
+
+/// The resources of one pause.
+pub(super) struct Writers<O: NodeDrivers> {
+    locks: Vec<OwnedMutexGuard<()>>,
+    frozen: Option<Frozen<<O::Drivers as Drivers>::Containers>>,
+}
+
+/// Containers that are resumed when this value is dropped, at the latest.
+struct Frozen<C: Containers> {
+    containers: C,
+    names: Vec<ContainerName>,
+    since: Instant,
+    /// Pause before a runtime that doesn't answer is asked again.
+    retry_after: Duration,
+    locks: Arc<Vec<OwnedMutexGuard<()>>>,
+}
+
+impl<O: NodeDrivers> Default for Writers<O> {
+    fn default() -> Self {
+        Self { locks: vec![], frozen: None }
+    }
+}
+
+impl<O: NodeDrivers> Writers<O> {
+    pub(super) async fn execute(
+        &mut self,
+        node: &MemberContext<O>,
+        locks: &NamedLocks,
+        operation: WriterOperation,
+    ) -> OperationResult {
+        let drivers = node.outside.drivers();
+        match operation {
+            WriterOperation::CountStarts(volumes) => {
+                Ok(Reply::Starts(volumes.iter().map(|id| drivers.volumes().writer_starts(id)).sum()))
+            }
+            WriterOperation::ListRunning(allocs) => {
+                // All activities lock in the same order, so they can't block each other for ever.
+                for alloc in &allocs {
+                    self.locks.push(locks.take(alloc.as_str()).await);
+                }
+                list_running(drivers.containers(), &allocs).await.map(Reply::Containers).map_err(not_paused)
+            }
+            WriterOperation::Freeze(names) => {
+                let frozen = Frozen {
+                    containers: drivers.containers().clone(),
+                    names,
+                    since: Instant::now(),
+                    retry_after: node.timings.leader_round,
+                    locks: Arc::new(std::mem::take(&mut self.locks)),
+                };
+                // It continues if the activity is cancelled. Else a pause might take effect after the containers were resumed.
+                self.frozen = Some(tokio::spawn(frozen.pause()).await.map_err(failed)?.map_err(not_paused)?);
+                Ok(Reply::Done)
+            }
+            WriterOperation::Thaw => match self.frozen.take() {
+                Some(frozen) => Ok(Reply::Found(frozen.thaw().await)),
+                None => Ok(Reply::Found(false)),
+            },
+        }
+    }
+}
+
+impl<C: Containers> Frozen<C> {
+    async fn pause(self) -> Result<Self, ContainerError> {
+        let results = join_all(self.names.iter().map(|name| self.containers.pause(name))).await;
+        results.into_iter().collect::<Result<(), _>>().map(|()| self)
+    }
+
+    /// Returns true if all were paused until now.
+    async fn thaw(mut self) -> bool {
+        let results = join_all(self.names.iter().map(|name| self.containers.resume(name))).await;
+        for ContainerName { alloc, .. } in &self.names {
+            info!(%alloc, pause = ?self.since.elapsed(), "a container was paused to copy its volumes");
+        }
+        let mut failed = results.iter().map(Result::is_err);
+        self.names.retain(|_| failed.next().unwrap_or(true));
+        self.names.is_empty()
+    }
+}
+
+impl<C: Containers> Drop for Frozen<C> {
+    fn drop(&mut self) {
+        // Without a runtime the daemon is ending. The next one resumes them when it lists them.
+        let Ok(runtime) = Handle::try_current() else { return };
+        for ContainerName { alloc, .. } in std::mem::take(&mut self.names) {
+            let containers = self.containers.clone();
+            let retry_after = self.retry_after;
+            let locks = Arc::clone(&self.locks);
+            // The task outlives the volume's actor. Listing a container resumes it, and is no error if it isn't paused.
+            runtime.spawn(async move {
+                while let Err(error) = containers.list(&alloc).await {
+                    warn!(%alloc, %error, "a paused container can't be resumed yet; another attempt follows");
+                    tokio::time::sleep(retry_after).await;
+                }
+                drop(locks);
+            });
+        }
+    }
+}
+
+async fn list_running(
+    containers: &impl Containers,
+    allocs: &BTreeSet<AllocId>,
+) -> Result<Vec<ContainerName>, ContainerError> {
+    let found = try_join_all(allocs.iter().map(|alloc| containers.list(alloc))).await?.into_iter().flatten();
+    Ok(found.filter(|it| matches!(it.state, State::Running { .. })).map(|it| it.name).collect())
+}
+
+fn not_paused(error: impl std::error::Error) -> OperationError {
+    OperationError::failed(format_args!("its containers can't be paused: {}", error_chain(&error)))
+}
