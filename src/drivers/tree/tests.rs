@@ -7,6 +7,8 @@ use std::time::{Duration, SystemTime};
 
 use mill_model::limits::MIRROR_BLOCK_BYTES;
 use mill_model::{SplitMix64, Timestamp};
+use mill_protos::v1 as pb;
+use prost::Message as _;
 use rustix::fs::{CWD, FileType, XattrFlags};
 use rustix::mount::UnmountFlags;
 use tempfile::TempDir;
@@ -158,6 +160,33 @@ fn quiet_pass_makes_the_copy_equal_whatever_changed_before_and_wherever_it_was_i
                 (original, mirror) = resume(&from, &to);
             }
             pass(&mut original, &mut mirror, Timestamp(0), || ());
+            assert_equal(&from, &to, &format!("seed {seed}, round {round}"));
+        }
+    }
+}
+
+/// A standby copy relies on this after a crash.
+#[test]
+fn pass_can_be_applied_again_after_any_part_of_it() {
+    for seed in 0..12 {
+        let ([from, to], mut random) = (directories(), SplitMix64(seed));
+        let (mut original, _) = resume(&from, &to);
+        for round in 0..8 {
+            (0..20).for_each(|_| change(from.path(), &mut random));
+            original.begin_pass(Timestamp(0), true).unwrap();
+            let mut changes = vec![];
+            loop {
+                let batch = original.next_batch().unwrap();
+                changes.extend(pb::MirrorChanges::decode(&batch.changes[..]).unwrap().changes);
+                if batch.ends_pass {
+                    break;
+                }
+            }
+            let part = usize::try_from(random.number()).unwrap() % (changes.len() + 1);
+            for (count, ends_pass) in [(part, false), (changes.len(), true)] {
+                let batch = pb::MirrorChanges { changes: changes[..count].to_vec(), ends_pass };
+                Mirror::new(to.path(), None).unwrap().apply(&batch.encode_to_vec()).unwrap();
+            }
             assert_equal(&from, &to, &format!("seed {seed}, round {round}"));
         }
     }

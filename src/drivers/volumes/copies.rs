@@ -1,6 +1,6 @@
 //! Copies of a volume that aren't the volume. Each is a directory beside it, with the files or the image as `data`:
 //!
-//! - `VOLUME.incoming-STAMP` is filled by a transfer.
+//! - `VOLUME.incoming-STAMP` is filled by a transfer, or is a standby copy ([`super::standby`]).
 //! - `VOLUME.retired-STAMP` was the volume until one.
 //! - `VOLUME.replaced-TIME` is a retired copy that is kept for a day ([`replaced`]).
 //! - `VOLUME.snapshot-…` is read by a backup.

@@ -10,12 +10,13 @@ use tempfile::TempDir;
 
 use super::starts::{StartCounter, WriterStart};
 use super::{
-    Disk, EphemeralVolumes, LAYER, MountedVolume, NewCopy, ReplacedCopy, SnapshotDirectory, VolumeError,
-    VolumeStatus, Volumes, system,
+    Disk, EphemeralVolumes, LAYER, MountedVolume, NewCopy, ReplacedCopy, SnapshotDirectory, StandbyCopies,
+    StandbyCopy, VolumeError, VolumeStatus, Volumes, system,
 };
 use crate::bind_source::BindSource;
 use crate::cloud::FakeCloud;
-use crate::tree::mirror::synchronize;
+use crate::files::NamedLocks;
+use crate::tree::mirror::{ChangeLog, synchronize};
 
 /// Ephemeral volumes of a node in a test. Clones share state.
 #[derive(Debug, Clone, Default)]
@@ -127,6 +128,8 @@ pub struct FakeVolumes {
     replaced: Arc<Mutex<BTreeMap<ReplacedCopy, Arc<TempDir>>>>,
     disks: Arc<Mutex<Disks>>,
     starts: Arc<Mutex<BTreeMap<VolumeId, StartCounter>>>,
+    standby_locks: Arc<NamedLocks>,
+    diverged: Arc<Mutex<Vec<(VolumeId, FakeCopy)>>>,
     /// The volume whose data can't be removed.
     unremovable: Arc<Mutex<Option<VolumeId>>>,
 }
@@ -143,6 +146,8 @@ type Copies = BTreeMap<(VolumeId, Option<Timestamp>), FakeCopy>;
 #[derive(Debug)]
 struct FakeCopy {
     directory: Arc<TempDir>,
+    /// The journals of a standby copy.
+    journals: Option<TempDir>,
     was_mounted: bool,
     size: Option<Bytes>,
 }
@@ -192,6 +197,7 @@ impl FakeVolumes {
         let (mut copies, directory) = (self.copies(), temporary()?);
         let copy = copies.entry((id.clone(), stamp)).or_insert(FakeCopy {
             directory: Arc::new(directory),
+            journals: None,
             was_mounted: false,
             size,
         });
@@ -316,7 +322,7 @@ impl Volumes for FakeVolumes {
         at: Timestamp,
     ) -> Result<(), VolumeError> {
         let old = self.copies().remove(&(id.clone(), stamp));
-        if let Some(FakeCopy { directory, size, was_mounted: true }) = old {
+        if let Some(FakeCopy { directory, size, was_mounted: true, .. }) = old {
             self.replaced_copies()
                 .insert(ReplacedCopy { replaced_at: at, volume: id.clone(), size }, directory);
         }
@@ -329,7 +335,7 @@ impl Volumes for FakeVolumes {
 
     async fn stage_replaced(&self, source: &ReplacedCopy, copy: NewCopy) -> Result<(), VolumeError> {
         let directory = self.replaced_copies().get(source).cloned().ok_or(VolumeError::NoData)?;
-        let staged = FakeCopy { directory, was_mounted: false, size: source.size };
+        let staged = FakeCopy { directory, journals: None, was_mounted: false, size: source.size };
         self.copies().insert((source.volume.clone(), Some(copy.stamp)), staged);
         Ok(())
     }
@@ -365,6 +371,49 @@ impl Volumes for FakeVolumes {
         }
         self.replaced_copies().retain(|copy, _| copy.volume != *id);
         self.discard(id, stamp).await
+    }
+}
+
+impl StandbyCopies for FakeVolumes {
+    async fn open_standby(
+        &self,
+        id: &VolumeId,
+        copy: NewCopy,
+        committed: Option<u64>,
+    ) -> Result<StandbyCopy, VolumeError> {
+        let lock = self.standby_locks.take(&id.to_string()).await;
+        let data = self.stage(id, copy).await?;
+        let mut copies = self.copies();
+        let known = copies.get_mut(&(id.clone(), Some(copy.stamp))).ok_or(VolumeError::NoData)?;
+        let directory = known.journals.get_or_insert(temporary()?).path();
+        let mut standby = StandbyCopy::new(directory.to_owned(), data, false, lock);
+        standby.settle(committed).map_err(system("update", directory))?;
+        Ok(standby)
+    }
+
+    async fn discard_standby(&self, id: &VolumeId, stamp: Timestamp) -> Result<(), VolumeError> {
+        let _lock = self.standby_locks.take(&id.to_string()).await;
+        self.discard_incoming(id, stamp).await
+    }
+
+    fn temporary_log(&self) -> std::io::Result<ChangeLog> {
+        tempfile::tempfile().map(ChangeLog::new)
+    }
+
+    async fn keep_diverged(
+        &self,
+        id: &VolumeId,
+        stamp: Option<Timestamp>,
+        _: Timestamp,
+    ) -> Result<(), VolumeError> {
+        let old = self.copies().remove(&(id.clone(), stamp));
+        self.diverged.lock().unwrap_or_else(PoisonError::into_inner).extend(old.map(|old| (id.clone(), old)));
+        Ok(())
+    }
+
+    async fn diverged(&self) -> Vec<(VolumeId, PathBuf)> {
+        let all = self.diverged.lock().unwrap_or_else(PoisonError::into_inner);
+        all.iter().map(|(id, copy)| (id.clone(), copy.directory.path().to_owned())).collect()
     }
 }
 

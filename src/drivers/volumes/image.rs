@@ -183,8 +183,18 @@ impl Image {
         Ok(Bytes(std::fs::metadata(&self.file).map_err(system("look at", &self.file))?.len()))
     }
 
-    fn grows(&self) -> bool {
+    pub(super) fn grows(&self) -> bool {
         self.growth_mark.exists()
+    }
+
+    /// Enlarges it at its next mount, if the disk has the space.
+    pub(super) fn grow_by_a_quarter(&self) {
+        let grow = || self.begin_growth(Bytes(self.length()?.0 / 4 * 5));
+        if !self.grows()
+            && let Err(error) = grow()
+        {
+            warn!(error = error_chain(&error), "a full copy of a volume can't be enlarged");
+        }
     }
 
     /// Lengthens the file if it is shorter, and leaves the mark that its file system has to follow.

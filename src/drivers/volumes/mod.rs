@@ -25,6 +25,7 @@ pub use loopback::LoopScratch;
 pub use mill_model::volume::{Disk, NewCopy};
 pub use persistent::LocalVolumes;
 pub use replaced::{REPLACED_KEPT_FOR, ReplacedCopy};
+pub use standby::{StandbyCopies, StandbyCopy};
 pub use starts::WriterStart;
 
 mod copies;
@@ -38,6 +39,7 @@ mod persistent;
 mod programs;
 mod replaced;
 mod stamp;
+mod standby;
 mod starts;
 
 /// Name of the directory of persistent volumes, within a node's data directory.
@@ -108,7 +110,7 @@ pub trait EphemeralVolumes: Clone + Send + Sync + 'static {
 }
 
 /// A node's persistent volumes. Data with another stamp than the given one is foreign: it is set aside, never used or removed.
-pub trait Volumes: Clone + Send + Sync + 'static {
+pub trait Volumes: StandbyCopies + Clone + Send + Sync + 'static {
     /// Mounts a volume. Creates it if there is none, repairs a damaged one and enlarges a smaller one.
     fn mount(
         &self,

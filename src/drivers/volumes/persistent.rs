@@ -8,6 +8,8 @@
 //! - **A mount goes on when its caller stops waiting.** The check of a large volume takes longer than a start may, and the
 //!   next start finds it done.
 
+mod standby;
+
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -26,7 +28,7 @@ use super::{
     copies, directory, replaced, stamp, system,
 };
 use crate::bind_source::BindSource;
-use crate::files::{self, Measurement};
+use crate::files::{self, Measurement, NamedLocks};
 use crate::{error_chain, host, mounts};
 
 /// Persistent volumes below one directory, which nothing else uses.
@@ -37,6 +39,7 @@ pub struct LocalVolumes {
     known: Arc<Mutex<BTreeMap<VolumeId, Arc<LocalVolume>>>>,
     /// Cloud volumes that have a mount point, each with its device once this daemon has mounted that.
     disks: Arc<Mutex<BTreeMap<VolumeId, Option<Disk>>>>,
+    standby_locks: Arc<NamedLocks>,
 }
 
 #[derive(Debug, Default)]
@@ -56,8 +59,9 @@ struct LocalVolume {
 impl LocalVolumes {
     /// Volumes below `directory`: `/var/lib/mill/volumes`.
     pub fn new(directory: PathBuf, timings: Arc<Timings>) -> Self {
-        let disks = Arc::new(Mutex::new(disk_points(&directory).map(|id| (id, None)).collect()));
-        Self { directory, timings, known: Arc::default(), disks }
+        let disk_points = with_extension(&directory, |it| it == disk::EXTENSION);
+        let disks = Arc::new(Mutex::new(disk_points.map(|(id, _)| (id, None)).collect()));
+        Self { directory, timings, known: Arc::default(), disks, standby_locks: Arc::default() }
     }
 
     /// Unmounts all volumes, as their machine goes down.
@@ -378,14 +382,16 @@ fn is_disk_point(path: &Path) -> bool {
     path.extension().is_some_and(|kind| kind == disk::EXTENSION)
 }
 
-/// The volumes that have a mount point for a device.
-fn disk_points(directory: &Path) -> impl Iterator<Item = VolumeId> {
+/// Lists the paths that are a volume's with such an extension.
+fn with_extension(
+    directory: &Path,
+    is_wanted: fn(&str) -> bool,
+) -> impl Iterator<Item = (VolumeId, PathBuf)> {
     let entries =
         |directory: &Path| std::fs::read_dir(directory).into_iter().flatten().flatten().map(|it| it.path());
-    let points =
-        entries(directory).flat_map(move |project| entries(&project)).filter(|path| is_disk_point(path));
-    points.filter_map(move |point| {
-        point.strip_prefix(directory).ok()?.with_extension("").to_str()?.parse().ok()
+    entries(directory).flat_map(move |project| entries(&project)).filter_map(move |path| {
+        path.extension()?.to_str().filter(|extension| is_wanted(extension))?;
+        Some((path.strip_prefix(directory).ok()?.with_extension("").to_str()?.parse().ok()?, path))
     })
 }
 

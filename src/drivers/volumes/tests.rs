@@ -1,5 +1,7 @@
 //! Tests persistent volumes with the kernel's loop devices and ext4.
 
+mod standby;
+
 use std::fs::{self, File};
 use std::io::{ErrorKind, Write as _};
 

@@ -9,6 +9,7 @@
 //! - **A pass begins with `syncfs`.** A write through `mmap` changes the time only if it is the first to a clean page.
 //! - **A local copy clones files** where the file system has reflinks. A changed file is then neither read nor hashed.
 
+mod log;
 mod original;
 mod wire;
 
@@ -21,7 +22,8 @@ use mill_protos::v1 as pb;
 use pb::mirror_change::Kind as Change;
 use prost::Message as _;
 
-pub use original::Original;
+pub use log::ChangeLog;
+pub use original::{CopyIndex, Original};
 
 use super::{Ownership, TreeWriter};
 
@@ -48,6 +50,11 @@ impl Mirror {
     /// `size` is that of the volume, if the directory is a file system of its own.
     pub fn new(directory: &Path, size: Option<Bytes>) -> io::Result<Self> {
         TreeWriter::for_volume(directory, size, Ownership::Exact).map(Self)
+    }
+
+    /// As [`Self::new`], but it may use the space that the node keeps for itself.
+    pub(crate) fn without_limit(directory: &Path) -> io::Result<Self> {
+        Ok(Self(TreeWriter::new(File::open(directory)?, Ownership::Exact)))
     }
 
     pub fn apply(&mut self, changes: &[u8]) -> io::Result<Progress> {
@@ -97,6 +104,6 @@ pub(crate) fn synchronize(from: &Path, to: &Path) -> io::Result<()> {
 
 impl Original {
     pub fn at(directory: &Path) -> io::Result<Self> {
-        File::open(directory).map(Self::new)
+        Self::reopen(directory, CopyIndex::default())
     }
 }

@@ -39,6 +39,13 @@ pub struct Original {
     synced: i64,
 }
 
+/// What an [`Original`] knows of its copy. It holds no file open, so the tree can be unmounted meanwhile.
+#[derive(Debug, Default)]
+pub struct CopyIndex {
+    known: Vec<CopiedEntry>,
+    synced: i64,
+}
+
 /// An entry as the copy has it.
 #[derive(Debug, Default)]
 struct CopiedEntry {
@@ -74,8 +81,18 @@ struct OpenFile {
 }
 
 impl Original {
-    pub(super) const fn new(root: File) -> Self {
-        Self { root, known: vec![], pass: None, synced: 0 }
+    pub fn reopen(directory: &Path, CopyIndex { known, synced }: CopyIndex) -> io::Result<Self> {
+        Ok(Self { root: File::open(directory)?, known, pass: None, synced })
+    }
+
+    /// Ends the work after a complete pass. A file that may still have dirty mapped pages is read again next time, because a write to
+    /// those doesn't change its time.
+    pub fn close(self) -> CopyIndex {
+        let Self { mut known, synced, .. } = self;
+        for entry in &mut known {
+            entry.version.take_if(|(_, seconds, _)| *seconds >= synced);
+        }
+        CopyIndex { known, synced }
     }
 
     pub fn begin_pass(&mut self, now: Timestamp, is_last: bool) -> io::Result<()> {
