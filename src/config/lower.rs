@@ -32,6 +32,7 @@ pub(crate) fn project(project: &Project) -> Result<ProjectSpec, ErrorGuaranteed>
                 listen: values(&service.listen),
                 allow: values(&service.allow),
                 aliases: values(&service.aliases),
+                standbys: vec![],
                 backups: workload.container.backups().map(|backup| backup.value.clone()).collect(),
                 depends_on: values(&workload.depends_on),
                 place,

@@ -316,6 +316,7 @@ fn service() -> impl Strategy<Value = ServiceSpec> {
                 container,
                 aliases: vec![],
                 backups: vec![],
+                standbys: vec![],
                 may_end: false,
                 per_node: false,
             }

@@ -28,6 +28,7 @@ use crate::notify::NotifyCommand;
 use crate::rebalance::RebalanceEnd;
 use crate::rejected::Rejected;
 use crate::shipping::Shipping;
+use crate::standby::StandbyStep;
 use crate::transfer::{Leftover, Transfer, TransferStep};
 use crate::trial::TrialChange;
 
@@ -294,6 +295,7 @@ pub enum DataCommand {
     StoreVerified(StoreVerified),
     /// Ends the wait for a volume whose restore can't begin, for this reason.
     FailRecovery(VolumeId, String),
+    Standby(Vec<VolumeId>, StandbyStep),
 }
 
 impl From<DataCommand> for Command {

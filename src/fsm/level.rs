@@ -44,6 +44,7 @@ use crate::wire::options::further;
 /// 18. Canaries; deploys that are watched; a collector of logs and traces.
 /// 19. Rollbacks of whole projects; anonymous volumes and kept writable layers; granted mounts; origins of Compose projects.
 ///     Standard input of tasks. The node timeout. Sets of backups, their cancellation, and the status of the store.
+///     Standby copies of volumes.
 pub const LEVEL: u32 = 19;
 
 /// The first at which a node may say what it is known by in the mesh.
@@ -154,6 +155,9 @@ pub const ORIGINS: u32 = 19;
 /// are backed up, and the store has schedules.
 pub const BACKUP_SETS: u32 = 19;
 
+/// The first level at which volumes have standby copies.
+const STANDBYS: u32 = 19;
+
 /// The first level at which the node timeout is a setting.
 const NODE_TIMEOUT: u32 = 19;
 
@@ -236,6 +240,8 @@ impl DataCommand {
             | Self::SetSchedule(_)
             | Self::StoreVerified(_)
             | Self::FailRecovery(..) => BACKUP_SETS,
+            Self::Standby(..) => STANDBYS,
+            Self::BeginTransfer(new) if new.is_failover() => STANDBYS,
             Self::BeginTransfer(new) if new.from().is_none() && new.volumes.len() > 1 => BACKUP_SETS,
             Self::Cloud(_) => REMOTE_VOLUMES,
             _ => TRANSFERS,
@@ -279,6 +285,7 @@ fn project_level(project: &ProjectSpec) -> u32 {
         (MOUNT_ACCESS, any_container(has_mount_access)),
         (BACKUP_SETS, any_service(|spec| spec.backups.iter().any(|policy| policy.all_volumes))),
         (BACKUP_SETS, any_container(has_named_directory)),
+        (STANDBYS, any_service(|spec| !spec.standbys.is_empty())),
         (TRIALS, any_service(|spec| spec.update.canary > 0)),
         (REMOTE_VOLUMES, any_container(has_remote_volume)),
         (TRANSFERS, any_service(|spec| !spec.backups.is_empty())),

@@ -36,6 +36,7 @@ pub mod secret;
 pub mod shipping;
 pub mod snapshot;
 pub mod spawn;
+pub mod standby;
 pub mod transfer;
 pub mod trial;
 pub mod visibility;

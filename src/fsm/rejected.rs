@@ -260,6 +260,8 @@ pub enum DataRefusal {
     FormerDirectory(VolumeId),
     #[error("this cluster is a rehearsal, so it doesn't write to the backup store or use cloud volumes")]
     Rehearsal,
+    #[error("the node of `{0}` has left the cluster, and its standby copy may have the newest data")]
+    OnlyStandby(VolumeId),
 }
 
 /// Reason for a permanent stop of applying entries on this node, until it is upgraded or repaired.

@@ -30,6 +30,8 @@ pub struct Transfer {
     pub state: TransferState,
     /// Bytes that were copied, as last reported.
     pub bytes: Bytes,
+    /// The stamp of the standby copies that become the volumes. The state sets it when the transfer begins.
+    pub standby: Option<Timestamp>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -46,6 +48,10 @@ pub enum TransferKind {
         backup: String,
     },
     Import,
+    /// Makes the standby copies the volumes, without the node that has the present data.
+    Failover {
+        from: NodeId,
+    },
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -92,6 +98,15 @@ pub struct Leftover {
     pub volume: VolumeId,
     pub node: NodeId,
     pub stamp: Option<Timestamp>,
+    pub kind: LeftoverKind,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum LeftoverKind {
+    Copy,
+    Standby,
+    /// The data from before a failover. It has writes that the volume lacks, so it is only set aside.
+    Diverged,
 }
 
 impl Transfer {
@@ -114,6 +129,15 @@ impl Transfer {
             TransferKind::Move { from, .. } => Some(from),
             _ => None,
         }
+    }
+
+    pub const fn is_failover(&self) -> bool {
+        matches!(self.kind, TransferKind::Failover { .. })
+    }
+
+    /// The stamp that its volumes have once it is done.
+    pub fn stamp(&self) -> Timestamp {
+        self.standby.unwrap_or(self.id.stamp())
     }
 
     pub fn volume_ids(&self) -> impl Iterator<Item = VolumeId> {
@@ -165,8 +189,14 @@ impl Cluster {
 
     /// The id for a transfer that begins now.
     pub fn next_transfer(&self, now: Timestamp) -> TransferId {
-        let after = self.transfers.get_max().map_or(0, |(id, _)| id.0.saturating_add(1));
+        let last = self.transfers.get_max().map(|(id, _)| id.stamp()).max(self.standby_stamps().max());
+        let after = last.map_or(0, |stamp| stamp.0.saturating_add(1));
         TransferId(now.max(self.time).0.saturating_add(1).max(after))
+    }
+
+    /// Transfers and standby copies must differ in their stamps.
+    pub(crate) fn standby_stamps(&self) -> impl Iterator<Item = Timestamp> {
+        self.volumes.values().filter_map(|volume| Some(volume.standby.as_ref()?.stamp))
     }
 
     /// A volume and all others that need the same node: by the present config, a deploy's, or a running container.

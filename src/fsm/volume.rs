@@ -21,6 +21,7 @@ use crate::backup::BackupStatus;
 use crate::cloud::CloudDisk;
 use crate::cluster::Cluster;
 use crate::project::Project;
+use crate::standby::Standby;
 
 /// A persistent volume.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -37,7 +38,7 @@ pub struct Volume {
     pub is_deleted: bool,
     /// False if it was created before nodes kept stamps.
     pub is_stamped: bool,
-    /// Beginning of the transfer that gave it its data.
+    /// The stamp of the copy that a transfer has made its data.
     pub copied_at: Option<Timestamp>,
     pub backups: BackupStatus,
     /// `None` if it is on its node's own disk.
@@ -46,6 +47,7 @@ pub struct Volume {
     pub owner: Option<VolumeOwner>,
     /// The path on its node, if it stands for the source of a bind mount. Mill never moves or deletes those files.
     pub directory: Option<String>,
+    pub standby: Option<Standby>,
 }
 
 impl Volume {

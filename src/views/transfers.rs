@@ -9,7 +9,7 @@ use crate::View;
 
 pub fn transfer(view: &View<'_>, transfer: &stored::Transfer) -> Transfer {
     let (kind, backup) = match &transfer.kind {
-        Kind::Move { .. } => (TransferKind::Move, None),
+        Kind::Move { .. } | Kind::Failover { .. } => (TransferKind::Move, None),
         Kind::Restore { backup } => (TransferKind::Restore, Some(backup.clone())),
         Kind::Verify { backup } => (TransferKind::Verify, Some(backup.clone())),
         Kind::Import => (TransferKind::Import, None),

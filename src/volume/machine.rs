@@ -160,6 +160,7 @@ impl Activity {
                 Some(TransferKind::Restore { .. }) => "restore",
                 Some(TransferKind::Verify { .. }) => "verification",
                 Some(TransferKind::Import) => "import",
+                Some(TransferKind::Failover { .. }) => "failover",
                 None => "transfer",
             },
             Self::Install(_) => "transfer",

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use mill_control::leader::transfers::new_transfer;
 use mill_fsm::backup::BackupStatus;
-use mill_fsm::transfer::{Leftover, Transfer, TransferKind, TransferState, TransferStep};
+use mill_fsm::transfer::{Leftover, LeftoverKind, Transfer, TransferKind, TransferState, TransferStep};
 use mill_fsm::volume::Volume;
 use mill_fsm::{Cluster, DataCommand};
 use mill_model::{Bytes, NodeId, Timestamp, Timings, TransferId, VolumeId};
@@ -32,6 +32,7 @@ fn volume(created_at: u64) -> Volume {
         disk: None,
         owner: None,
         directory: None,
+        standby: None,
     }
 }
 
@@ -114,7 +115,8 @@ fn old_state_of_a_deleted_volume_does_not_touch_its_successor() {
 
 #[test]
 fn copy_of_a_failed_transfer_is_removed_only_if_it_never_was_the_volume() {
-    let leftover = Leftover { volume: id(), node: HERE, stamp: Some(TRANSFER.stamp()) };
+    let leftover =
+        Leftover { volume: id(), node: HERE, stamp: Some(TRANSFER.stamp()), kind: LeftoverKind::Copy };
     let mut test = TestVolume::new(|cluster| {
         let state = TransferState::Cancelled { at: Timestamp(50) };
         cluster.transfers.insert(TRANSFER, Transfer { state, ..transfer(TransferKind::Import) });

@@ -66,6 +66,10 @@ pub(in crate::http) fn refused(refusal: &DataRefusal) -> ApiError {
             "for a real restore, stop the daemon, run `mill clean --data`, and restore without `--rehearse`"
                 .to_owned(),
         ),
+        DataRefusal::OnlyStandby(id) => (
+            Code::Conflict,
+            format!("`mill volume failover {id}` uses the copy, and `mill volume reset {id}` discards it"),
+        ),
         DataRefusal::NoStore => {
             (Code::Conflict, "an admin sets one: `mill backup store set LOCATION`".to_owned())
         }

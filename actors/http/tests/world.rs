@@ -66,6 +66,7 @@ pub(in crate::http) fn service(name: &str, image: &str, replicas: u32) -> Servic
         place: vec![],
         aliases: vec![],
         backups: vec![],
+        standbys: vec![],
         may_end: false,
         per_node: false,
     }

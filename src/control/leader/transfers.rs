@@ -271,5 +271,5 @@ pub fn new_transfer(
     kind: TransferKind,
 ) -> Transfer {
     let (project, volumes) = group;
-    Transfer { id, project, volumes, to, kind, state: TransferState::Copying, bytes: Bytes(0) }
+    Transfer { id, project, volumes, to, kind, state: TransferState::Copying, bytes: Bytes(0), standby: None }
 }

@@ -143,7 +143,7 @@ impl Cluster {
     }
 
     /// The end of an alloc that has lost its volume. Its node stops it when it is back.
-    fn fenced(&self, alloc: &Alloc) -> AllocStatus {
+    pub(super) fn fenced(&self, alloc: &Alloc) -> AllocStatus {
         let (status, at) = (alloc.status.clone(), self.time);
         let failure = Some(Failure::NodeDown);
         AllocStatus {

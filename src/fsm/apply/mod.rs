@@ -17,6 +17,7 @@ mod pins;
 mod rebalance;
 mod secrets;
 mod spawns;
+mod standbys;
 mod steps;
 mod transfers;
 mod trials;

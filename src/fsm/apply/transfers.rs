@@ -2,11 +2,12 @@
 
 use mill_model::{AllocId, NodeId, Timestamp, TransferId, VolumeId, limits};
 
-use crate::alloc::StopReason;
+use crate::alloc::{Alloc, StopReason};
 use crate::cluster::Cluster;
 use crate::command::{ApplyResult, CommandOutput, DataCommand};
+use crate::invariants::ChangedState;
 use crate::rejected::{DataRefusal, Rejected};
-use crate::transfer::{Leftover, Transfer, TransferKind, TransferState, TransferStep};
+use crate::transfer::{Leftover, LeftoverKind, Transfer, TransferKind, TransferState, TransferStep};
 use crate::volume::Volume;
 
 impl Cluster {
@@ -18,6 +19,7 @@ impl Cluster {
                 self.leftovers.remove(&leftover);
                 Ok(CommandOutput::Plain)
             }
+            DataCommand::Standby(volumes, step) => self.advance_standby(&volumes, step),
             DataCommand::Cloud(command) => self.run_cloud_command(command),
             DataCommand::SetStore(store) => self.set_store(store.map(|store| *store)),
             DataCommand::RequestBackup(volume) => self.request_backup(&volume),
@@ -36,10 +38,16 @@ impl Cluster {
 
     fn begin_transfer(&mut self, transfer: Transfer) -> ApplyResult {
         self.name_of(transfer.to)?;
-        if self.active_transfers().count() >= limits::TRANSFERS_MAX {
+        let transfer = Transfer { standby: self.standby_for(&transfer), ..transfer };
+        // A failover copies nothing, and must not wait for other transfers.
+        if transfer.is_failover() {
+            self.prepare_failover(&transfer)?;
+        } else if self.active_transfers().count() >= limits::TRANSFERS_MAX {
             return Err(DataRefusal::TooManyTransfers.into());
         }
-        if self.transfers.contains_key(&transfer.id) {
+        if self.transfers.contains_key(&transfer.id)
+            || self.standby_stamps().any(|it| it == transfer.id.stamp())
+        {
             return Err(DataRefusal::Overtaken.into());
         }
         for id in transfer.volume_ids().filter(|_| transfer.makes_copies()) {
@@ -66,8 +74,15 @@ impl Cluster {
         let is_there = self.nodes.contains_key(&known.node);
         let is_in_place = match transfer.from() {
             Some(from) => is_there && known.node == from && from != transfer.to,
-            None => !is_there || known.node == transfer.to,
+            None => transfer.is_failover() || !is_there || known.node == transfer.to,
         };
+        // The next sync would overwrite the newest data that is left.
+        if !is_there
+            && !transfer.is_failover()
+            && known.standby.as_ref().is_some_and(|it| it.synced.is_some())
+        {
+            return Err(DataRefusal::OnlyStandby(id.clone()).into());
+        }
         // A cloud volume gets its copy on its own disk.
         let is_off_its_disk = known.disk.is_some() && (known.node != transfer.to || !known.is_in_place());
         if is_off_its_disk || known.is_deleted || known.stamp() == Some(transfer.id.stamp()) {
@@ -84,7 +99,8 @@ impl Cluster {
             self.transfers.get(&id).filter(|it| it.is_active()).cloned().ok_or(DataRefusal::Overtaken)?;
         let at = self.time;
         transfer.state = match (step, &transfer.state) {
-            (TransferStep::Copied(bytes), TransferState::Copying) => {
+            (TransferStep::Complete { .. }, _) if transfer.is_failover() => self.fail_over(&transfer)?,
+            (TransferStep::Copied(bytes), TransferState::Copying) if !transfer.is_failover() => {
                 transfer.bytes = bytes;
                 TransferState::Copied
             }
@@ -123,21 +139,38 @@ impl Cluster {
         let users: Vec<AllocId> = self.transfer_users(transfer).map(|user| user.id.clone()).collect();
         let reason = if transfer.from().is_some() { StopReason::Moved } else { StopReason::Replaced };
         self.stop_allocs(&users, reason)?;
+        self.forget_final_sync(transfer);
         Ok(TransferState::Paused { at: self.time })
     }
 
+    /// Counts the users on the old node as ended. That node stops them when it is back.
+    fn fail_over(&mut self, transfer: &Transfer) -> Result<TransferState, Rejected> {
+        if let Some(failed) = self.untied(transfer) {
+            return Ok(failed);
+        }
+        let users: Vec<Alloc> = self.transfer_users(transfer).cloned().collect();
+        self.stop_allocs(&users.iter().map(|user| user.id.clone()).collect::<Vec<_>>(), StopReason::Moved)?;
+        for user in &users {
+            self.report_allocs(user.node, vec![self.fenced(user)], &mut ChangedState::default())?;
+        }
+        self.complete(transfer, transfer.id.stamp())
+    }
+
     fn complete(&mut self, transfer: &Transfer, paused_at: Timestamp) -> Result<TransferState, Rejected> {
-        if self.transfer_users(transfer).next().is_some() {
+        let lacks_last_changes = transfer.standby.is_some() && !self.awaits_standby_node(transfer);
+        if lacks_last_changes || self.transfer_users(transfer).next().is_some() {
             return Err(DataRefusal::Overtaken.into());
         }
         if let Some(failed) = self.untied(transfer) {
             return Ok(failed);
         }
         for (id, size) in transfer.volume_ids().zip(transfer.volumes.values()) {
-            let copied_at = Some(transfer.id.stamp());
+            let copied_at = Some(transfer.stamp());
             let mut new = Volume { copied_at, ..self.created(transfer.to, *size)? };
             if let Some(old) = self.volumes.get(&id).cloned() {
-                self.leave_over(Leftover { volume: id.clone(), node: old.node, stamp: old.stamp() });
+                let kind = if transfer.is_failover() { LeftoverKind::Diverged } else { LeftoverKind::Copy };
+                self.leave_over(Leftover { volume: id.clone(), node: old.node, stamp: old.stamp(), kind });
+                new.standby = self.standby_after(&id, &new);
                 new.size = if old.disk.is_some() { old.size } else { new.size };
                 if let Some(source) = old.directory.as_ref().filter(|_| old.node_name != new.node_name) {
                     self.follow_directory(&id.project, source, &old.node_name, &new.node_name);
@@ -169,10 +202,11 @@ impl Cluster {
         }
     }
 
-    /// Fails the transfers of a node that was removed, and forgets what it was to remove.
+    /// Fails the transfers of a node that was removed, and forgets its standby copies and what it was to remove.
     pub(super) fn end_transfers_of(&mut self, node: NodeId, reason: &str) {
         let failed = TransferState::Failed { reason: reason.to_owned(), at: self.time };
         self.end_transfers(|it| (it.to == node || it.from() == Some(node)).then(|| failed.clone()));
+        self.drop_standbys_on(node);
         self.leftovers = self.leftovers.iter().filter(|leftover| leftover.node != node).cloned().collect();
     }
 
@@ -184,8 +218,12 @@ impl Cluster {
     fn put_transfer(&mut self, transfer: Transfer) {
         let is_given_up =
             matches!(transfer.state, TransferState::Failed { .. } | TransferState::Cancelled { .. });
-        for volume in transfer.volume_ids().filter(|_| is_given_up && transfer.makes_copies()) {
-            self.leave_over(Leftover { volume, node: transfer.to, stamp: Some(transfer.id.stamp()) });
+        for volume in transfer
+            .volume_ids()
+            .filter(|_| is_given_up && transfer.makes_copies() && transfer.standby.is_none())
+        {
+            let stamp = Some(transfer.id.stamp());
+            self.leave_over(Leftover { volume, node: transfer.to, stamp, kind: LeftoverKind::Copy });
         }
         for id in transfer.volume_ids().filter(|_| transfer.makes_copies()) {
             match &transfer.state {
@@ -206,7 +244,7 @@ impl Cluster {
         }
     }
 
-    fn leave_over(&mut self, leftover: Leftover) {
+    pub(super) fn leave_over(&mut self, leftover: Leftover) {
         if self.nodes.contains_key(&leftover.node) {
             self.leftovers.insert(leftover);
         }

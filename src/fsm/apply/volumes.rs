@@ -120,6 +120,7 @@ impl Cluster {
             copied_at: None,
             owner: None,
             directory: None,
+            standby: None,
             backups: BackupStatus::default(),
             disk: None,
         })
@@ -149,9 +150,12 @@ impl Cluster {
         if let Some((user, _)) = self.data_users(id).next().filter(|_| !self.is_former_directory(id)) {
             return Err(Rejected::VolumeUsed { volume: id.clone(), by: user.workload.clone() });
         }
+        self.drop_standby(id);
         let disk = known.disk.clone().map(|disk| self.in_phase(disk, DiskPhase::Leaving(known.node)));
         match self.nodes.contains_key(&known.node) || disk.is_some() {
-            true => self.volumes.insert(id.clone(), Volume { is_deleted: true, disk, ..known }),
+            true => {
+                self.volumes.insert(id.clone(), Volume { is_deleted: true, disk, standby: None, ..known })
+            }
             false => self.volumes.remove(id),
         };
         self.end_recovery_of(id);
@@ -177,6 +181,9 @@ impl Cluster {
             self.follow_directory(&id.project, source, &known.node_name, &node_name);
         }
         self.volumes.insert(id.clone(), Volume { node, node_name, ..known });
+        if self.standby(id).is_some_and(|standby| standby.node == node) {
+            self.drop_standby(id);
+        }
         Ok(CommandOutput::Plain)
     }
 

@@ -145,6 +145,7 @@ pub(super) fn everything() -> Arc<ProjectSpec> {
         may_end: number == 2,
         aliases: vec!["app_db".to_owned()],
         backups: vec![backup()],
+        standbys: vec![standby()],
     };
     let services = probes.into_iter().enumerate().map(service).collect();
     let task = TaskSpec {
@@ -236,5 +237,13 @@ fn backup() -> mill_model::spec::BackupPolicy {
         before: Some("dump".to_owned()),
         pause: true,
         all_volumes: true,
+    }
+}
+
+fn standby() -> mill_model::spec::StandbyPolicy {
+    mill_model::spec::StandbyPolicy {
+        volume: backup().volume,
+        every: Duration::from_secs(300),
+        node: Some("node-2".parse().unwrap()),
     }
 }

@@ -9,6 +9,7 @@ mod backups;
 mod cloud;
 mod compose;
 mod notify;
+mod standbys;
 mod trials;
 
 use std::collections::BTreeSet;
@@ -313,6 +314,7 @@ fn transfers_data(author: &mut Author) {
         let (id, volumes) =
             (author.cluster.next_transfer(at), [(volume.name.clone(), Some(Bytes(1 << 30)))].into());
         let transfer = Transfer {
+            standby: None,
             id,
             project: volume.project.clone(),
             volumes,
@@ -373,6 +375,7 @@ fn written() -> String {
     trials::tries_versions(&mut author);
     compose::passes_data_on(&mut author);
     backups::restores_a_directory(&mut author);
+    standbys::fails_over(&mut author);
     let (kind, target) = (DeployKind::Deploy, everything());
     let deployer_projects = Some([target.name.clone()].into());
     let begin = Command::BeginDeploy {

@@ -20,6 +20,7 @@ pub fn service_hash(spec: &ServiceSpec) -> SpecHash {
         allow: vec![],
         aliases: vec![],
         backups: vec![],
+        standbys: vec![],
         ..spec.wire()
     };
     digest("service", &message.encode_to_vec())

@@ -25,6 +25,7 @@ mod secret;
 mod shipping;
 mod spawn;
 mod spec;
+mod standby;
 mod state;
 mod template;
 mod transfer;

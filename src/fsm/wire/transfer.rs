@@ -10,9 +10,9 @@ use pb::transfer_state::Kind as State;
 
 use super::backup::{failure, saved, schedule, state_saved, store, store_pruned, store_verified};
 use super::read::{Malformed, required, text, time};
-use super::{Wire, recovery};
+use super::{Wire, recovery, standby};
 use crate::command::DataCommand;
-use crate::transfer::{Leftover, Transfer, TransferKind, TransferState, TransferStep};
+use crate::transfer::{Leftover, LeftoverKind, Transfer, TransferKind, TransferState, TransferStep};
 
 impl Wire for DataCommand {
     type Message = pb::DataCommand;
@@ -34,6 +34,7 @@ impl Wire for DataCommand {
             Self::SetSchedule(schedule) => Kind::SetSchedule(schedule.wire()),
             Self::StoreVerified(verified) => Kind::StoreVerified(verified.wire()),
             Self::FailRecovery(id, reason) => Kind::FailRecovery(recovery::failure_to_message(id, reason)),
+            Self::Standby(volumes, step) => Kind::Standby(standby::command_to_message(volumes, step)),
             Self::ReportBackup { volume, result } => Kind::ReportBackup(pb::ReportBackup {
                 volume: volume.as_ref().map(ToString::to_string),
                 result: Some(match result {
@@ -65,6 +66,7 @@ pub(super) fn command(message: pb::DataCommand) -> Result<DataCommand, Malformed
         Kind::FailRecovery(message) => {
             recovery::failure(message).map(|(id, reason)| DataCommand::FailRecovery(id, reason))?
         }
+        Kind::Standby(message) => standby::command(message)?,
         Kind::ReportBackup(message) => DataCommand::ReportBackup {
             volume: message.volume.map(|volume| text(&volume, "volume")).transpose()?,
             result: match required(message.result, "result of a backup")? {
@@ -117,6 +119,7 @@ impl Wire for Transfer {
             TransferKind::Restore { backup } => Source::Restore(backup.clone()),
             TransferKind::Verify { backup } => Source::Verify(backup.clone()),
             TransferKind::Import => Source::Import(true),
+            TransferKind::Failover { from } => Source::Failover(from.0),
         };
         let (state, paused_at, reason) = match &self.state {
             TransferState::Copying => (State::Copying, None, ""),
@@ -143,6 +146,7 @@ impl Wire for Transfer {
                 reason: reason.to_owned(),
             }),
             bytes: self.bytes.0,
+            standby_ms: self.standby.map(|stamp| stamp.0),
         }
     }
 }
@@ -161,6 +165,7 @@ pub(super) fn transfer(message: pb::Transfer) -> Result<Transfer, Malformed> {
             Source::Restore(backup) => TransferKind::Restore { backup },
             Source::Verify(backup) => TransferKind::Verify { backup },
             Source::Import(_) => TransferKind::Import,
+            Source::Failover(from) => TransferKind::Failover { from: NodeId(from) },
         },
         state: match State::try_from(state.kind).map_err(|_| "state of a transfer")? {
             State::Copying => TransferState::Copying,
@@ -171,6 +176,7 @@ pub(super) fn transfer(message: pb::Transfer) -> Result<Transfer, Malformed> {
             State::Cancelled => TransferState::Cancelled { at },
         },
         bytes: Bytes(message.bytes),
+        standby: message.standby_ms.map(time),
     })
 }
 
@@ -178,10 +184,16 @@ impl Wire for Leftover {
     type Message = pb::Leftover;
 
     fn wire(&self) -> pb::Leftover {
+        let kind = match self.kind {
+            LeftoverKind::Copy => pb::leftover::Kind::Copy,
+            LeftoverKind::Standby => pb::leftover::Kind::Standby,
+            LeftoverKind::Diverged => pb::leftover::Kind::Diverged,
+        };
         pb::Leftover {
             volume: self.volume.to_string(),
             node: self.node.0,
             stamp_ms: self.stamp.map(|at| at.0),
+            kind: kind.into(),
         }
     }
 }
@@ -191,5 +203,10 @@ pub(super) fn leftover(message: &pb::Leftover) -> Result<Leftover, Malformed> {
         volume: text(&message.volume, "volume")?,
         node: NodeId(message.node),
         stamp: message.stamp_ms.map(time),
+        kind: match pb::leftover::Kind::try_from(message.kind).map_err(|_| "kind of a leftover")? {
+            pb::leftover::Kind::Copy => LeftoverKind::Copy,
+            pb::leftover::Kind::Standby => LeftoverKind::Standby,
+            pb::leftover::Kind::Diverged => LeftoverKind::Diverged,
+        },
     })
 }

@@ -5,7 +5,7 @@ use mill_model::{Bytes, NodeId, VolumeId};
 use mill_protos::v1 as pb;
 
 use super::read::{Malformed, text, time};
-use super::{Wire, backup, cloud};
+use super::{Wire, backup, cloud, standby};
 use crate::anonymous::VolumeOwner;
 use crate::command::Command;
 use crate::volume::Volume;
@@ -23,6 +23,7 @@ pub(super) fn to_message((id, volume): (&VolumeId, &Volume)) -> pb::Volume {
         backups: volume.backups.wire(),
         disk: volume.disk.as_ref().map(Wire::wire),
         directory: volume.directory.clone(),
+        standby: volume.standby.as_ref().map(Wire::wire),
         owner: volume.owner.as_ref().map(|owner| pb::VolumeOwner {
             service: owner.service.to_string(),
             slot: owner.slot,
@@ -45,6 +46,7 @@ pub(super) fn read(message: &pb::Volume) -> Result<(VolumeId, Volume), Malformed
         disk: message.disk.clone().map(cloud::disk).transpose()?,
         owner: message.owner.as_ref().map(owner).transpose()?,
         directory: message.directory.clone(),
+        standby: message.standby.clone().map(standby::read),
     };
     Ok((text(&message.id, "volume")?, volume))
 }

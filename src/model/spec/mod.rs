@@ -22,7 +22,7 @@ pub use self::options::{
     ContainerOptions, DeviceRequest, HOST_GATEWAY, MountAccess, NodeMount, PRIVATE_PATHS, ULIMITS, Ulimit,
     paths_overlap,
 };
-pub use self::volumes::{AnonymousVolume, BackupPolicy, VolumeKind, VolumeMount, VolumeUser};
+pub use self::volumes::{AnonymousVolume, BackupPolicy, StandbyPolicy, VolumeKind, VolumeMount, VolumeUser};
 use crate::image::ImageRef;
 use crate::isolation::Callers;
 use crate::names::{NodeName, ProjectName, WorkloadName};
@@ -76,6 +76,9 @@ pub struct ServiceSpec {
     /// Backups of its persistent volumes.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub backups: Vec<BackupPolicy>,
+    /// Standby copies of its persistent volumes.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub standbys: Vec<StandbyPolicy>,
     /// Settings for replacing an old version by a new one.
     pub update: Update,
     /// Workloads that must be healthy, or have succeeded, before this one is started in a deploy.
@@ -265,6 +268,7 @@ impl ServiceSpec {
             place: vec![],
             aliases: vec![],
             backups: vec![],
+            standbys: vec![],
             may_end: false,
             per_node: false,
         }

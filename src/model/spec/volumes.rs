@@ -1,13 +1,15 @@
 //! Defines the volumes of a container, and finds the workloads that shared volumes tie to one node.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::{ContainerSpec, Place, ProjectSpec, is_default};
-use crate::names::{VolumeName, WorkloadName};
+use crate::names::{NodeName, VolumeName, WorkloadName};
 use crate::resources::Bytes;
+use crate::time::human;
 
 /// A directory of a container that isn't its image's.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -83,6 +85,20 @@ pub struct BackupPolicy {
     /// True if the service's volumes that have no schedule are saved too.
     #[serde(default, skip_serializing_if = "is_default")]
     pub all_volumes: bool,
+}
+
+/// Asks for a copy of a persistent volume on a second node.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct StandbyPolicy {
+    /// A persistent volume of the service. The volumes that need the same node are copied with it.
+    pub volume: VolumeName,
+    /// Interval between two syncs.
+    #[serde(with = "human")]
+    #[schemars(with = "String")]
+    pub every: Duration,
+    /// The node for the copy, while the volume itself isn't there. `None`: Mill chooses.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub node: Option<NodeName>,
 }
 
 /// A service or task that mounts a persistent volume.

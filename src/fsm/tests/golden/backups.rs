@@ -39,6 +39,7 @@ pub(super) fn restores_a_directory(author: &mut Author) {
         kind: TransferKind::Restore { backup: "ab".to_owned() },
         state: TransferState::Copying,
         bytes: Bytes(0),
+        standby: None,
     };
     author.writes(4, DataCommand::BeginTransfer(transfer.clone()).into());
     let complete = TransferStep::Complete { paused_at: Some(author.cluster.time), bytes: Bytes(1) };

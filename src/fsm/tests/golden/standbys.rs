@@ -1,0 +1,58 @@
+//! Writes the part of a golden log in which a volume gets a standby copy and fails over to it.
+
+use std::time::Duration;
+
+use mill_model::TransferId;
+
+use super::*;
+use crate::standby::StandbyStep;
+
+pub(super) fn fails_over(author: &mut Author) {
+    let id: VolumeId = "mail/data".parse().unwrap();
+    let facts = NodeFacts { advertise: [10, 9, 9, 8].into(), ..facts(0, "second", 1000) };
+    let admission = Admission { key: [11; 32], facts, labels: Labels::new(), replaces: None, token: None };
+    author.writes(4, Command::AdmitNode(admission));
+    let second = author.cluster.node_named(&"second".parse().unwrap()).unwrap().facts.id;
+    let import = begin(author, &id, NodeId(1), TransferKind::Import);
+    let complete = TransferStep::Complete { paused_at: Some(author.cluster.time), bytes: Bytes(1) };
+    for step in [TransferStep::Copied(Bytes(1)), TransferStep::Pause, complete.clone()] {
+        author.writes(4, DataCommand::AdvanceTransfer(import, step).into());
+    }
+    sync(author, &id, second);
+    let failover = begin(author, &id, second, TransferKind::Failover { from: NodeId(1) });
+    author.writes(4, DataCommand::AdvanceTransfer(failover, complete).into());
+    assert_eq!(author.cluster.volumes[&id].node, second);
+    sync(author, &id, NodeId(1));
+    author.writes(4, DataCommand::Standby(vec![id.clone()], StandbyStep::Remove).into());
+    sync(author, &id, NodeId(1));
+}
+
+fn sync(author: &mut Author, id: &VolumeId, node: NodeId) {
+    let command = |step| Command::from(DataCommand::Standby(vec![id.clone()], step));
+    author.writes(4, command(StandbyStep::Assign { node, every: Duration::from_secs(300) }));
+    let stamp = author.cluster.standby(id).unwrap().stamp;
+    let commit = StandbyStep::Commit {
+        stamp,
+        serial: 1,
+        age: Duration::from_millis(1),
+        final_for: Some(TransferId(2)),
+    };
+    for step in [StandbyStep::Connect, commit, StandbyStep::Fail("the disk is full".to_owned())] {
+        author.writes(4, command(step));
+    }
+}
+
+fn begin(author: &mut Author, id: &VolumeId, to: NodeId, kind: TransferKind) -> TransferId {
+    let transfer = Transfer {
+        id: author.cluster.next_transfer(Timestamp(4)),
+        project: id.project.clone(),
+        volumes: [(id.name.clone(), None)].into(),
+        to,
+        kind,
+        state: TransferState::Copying,
+        bytes: Bytes(0),
+        standby: None,
+    };
+    author.writes(4, DataCommand::BeginTransfer(transfer.clone()).into());
+    transfer.id
+}
