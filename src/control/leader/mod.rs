@@ -22,6 +22,7 @@ mod rollouts;
 mod schedules;
 pub mod session;
 mod spawns;
+pub mod standbys;
 pub mod transfers;
 mod trials;
 mod volume_sites;
@@ -160,6 +161,7 @@ pub fn decide(facts: &LeaderInput<'_>, random: &mut dyn FnMut() -> u64) -> Decis
     spawns::place(facts, &mut placing, &mut decision);
     disks::advance(facts, &idle, &mut decision);
     transfers::advance(facts, &idle, &mut decision);
+    standbys::advance(facts, &idle, &mut decision);
     rebalance::advance(facts, &idle, &mut decision);
     retention::ended(facts, &mut decision);
     decision

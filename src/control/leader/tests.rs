@@ -11,6 +11,7 @@ mod rebalance;
 mod rollbacks;
 mod schedules;
 mod spawns;
+mod standbys;
 mod tasks;
 mod transfers;
 mod trials;

@@ -50,8 +50,8 @@ pub fn ids_of((project, volumes): (&ProjectName, &VolumeGroup)) -> impl Iterator
     volumes.keys().map(move |name| VolumeId::new(project, name))
 }
 
-/// Returns the node with the most free memory that can run the users of these volumes, or each node's reason. `veto` gives
-/// further reasons.
+/// Returns a node that can run the users of these volumes, or each node's reason: that of their standby copies, else the one with the
+/// most free memory. `veto` gives further reasons.
 pub fn choose_node(
     cluster: &Cluster,
     down: &DownNodes,
@@ -68,17 +68,18 @@ pub fn choose_node(
             let _ = reserve_users(cluster, node, &other.project, &other.volumes);
         }
     }
+    let standby = ids_of((project, volumes)).find_map(|id| Some(cluster.standby(&id)?.node));
     let (mut fitting, mut reasons) = (vec![], vec![]);
     for node in &mut nodes {
         let veto = veto(node.id).or_else(|| disks::veto(cluster, (project, volumes), node.id));
         match veto.map_or_else(|| reserve_users(cluster, node, project, volumes), Err) {
-            Ok(()) => fitting.push((std::cmp::Reverse(node.free.memory), node.id)),
+            Ok(()) => fitting.push((Some(node.id) != standby, std::cmp::Reverse(node.free.memory), node.id)),
             Err(reason) if reason.is_empty() => {}
             Err(reason) => reasons.push(format!("{}: {reason}", node.name)),
         }
     }
     let none = || if reasons.is_empty() { "there is no other node".to_owned() } else { reasons.join("; ") };
-    fitting.into_iter().min().map(|(_, node)| node).ok_or_else(none)
+    fitting.into_iter().min().map(|(.., node)| node).ok_or_else(none)
 }
 
 /// The veto against a node that isn't worth a word.
