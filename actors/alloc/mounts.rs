@@ -32,11 +32,19 @@ pub(super) async fn until_ready<D: Drivers>(
             && home.cluster.borrow().allocs.get(&assignment.alloc).is_some_and(|alloc| alloc.is_live())
     };
     let container = &assignment.container;
+    // A node that returns after a failover would start the old writer with an empty volume, until the order to stop arrives.
+    let has_lost_volume = || {
+        let cluster = home.cluster.borrow();
+        let mut volumes = cluster.volumes_of(&assignment.workload.project, container);
+        volumes.any(|(id, volume)| volume.stamp() != assignment.stamps.get(&id.name).copied())
+            && !cluster.allocs.get(&assignment.alloc).is_some_and(|alloc| alloc.is_live())
+    };
     // The restore of a directory is found in this node's state, which may be behind the leader's order.
     let has_restored_directory =
         assignment.stamps.keys().any(|name| container.volumes.iter().all(|it| it.name != *name));
     while !container.pins.is_empty() && home.drivers.seal().is_sealed()
         || has_restored_directory && !home.cluster.borrow().allocs.contains_key(&assignment.alloc)
+        || has_lost_volume()
         || !container.cloud_volumes().all(has_disk)
     {
         sleep(timings.readiness_look).await;

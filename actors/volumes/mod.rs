@@ -1,7 +1,7 @@
 //! Supervises one actor for each persistent volume that concerns this node, and the provider's actor while this node leads.
 //!
 //! - owns: its children
-//! - messages from: the published state and role; nodes that fetch a volume
+//! - messages from: the published state and role; nodes that fetch a volume or sync a standby copy
 //! - fails when: a child's name is taken
 //! - restarted by: the daemon's root, without limit
 //!
@@ -43,10 +43,10 @@ const PROVIDER: &str = "provider";
 #[strum(serialize_all = "snake_case")]
 pub(crate) enum Msg {
     Changed,
-    /// A node has connected to fetch a volume.
+    /// A node has connected about a volume.
     Connected(Box<Connection>),
     /// The connection with this number has named its volume. `None` if it ended before that.
-    Identified(u64, Result<Option<(VolumeId, Box<Connection>)>, TaskPanicked>),
+    Identified(u64, Result<Option<service::IdentifiedConnection>, TaskPanicked>),
 }
 
 pub(crate) struct Volumes<O: NodeDrivers> {
@@ -89,10 +89,10 @@ impl<O: NodeDrivers> Actor for Volumes<O> {
             Msg::Identified(number, identified) => {
                 self.identifying.remove(&number);
                 // A node whose connection is dropped connects again.
-                if let Some((id, connection)) = identified?
+                if let Some((id, activity, connection)) = identified?
                     && let Some(child) = self.children.get(&id)
                 {
-                    let _ = child.try_tell(volume::Msg::Connected(connection));
+                    let _ = child.try_tell(volume::Msg::Connected(activity, connection));
                 }
             }
         }

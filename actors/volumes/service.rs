@@ -1,12 +1,14 @@
-//! Accepts the connections of nodes that fetch a volume, and passes them to the volumes' supervisor.
+//! Accepts the connections of nodes that fetch a volume or sync a standby copy, and passes them to the volumes' supervisor.
 
 use std::time::Duration;
 
 use futures::StreamExt as _;
 use futures::stream::BoxStream;
 use mill_model::{NodeId, VolumeId};
-use mill_rpc::v1::mirror_request::Kind;
-use mill_rpc::v1::{self, MirrorRequest, MirrorResponse};
+use mill_rpc::v1::{
+    self, MirrorRequest, MirrorResponse, StandbyRequest, StandbyResponse, mirror_request, standby_request,
+};
+use mill_volume::Activity;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
@@ -24,25 +26,54 @@ const FIRST_MESSAGE_WITHIN: Duration = Duration::from_secs(60);
 
 pub(crate) struct TransferService(pub(crate) Address<Msg>);
 
-/// The sending end of a move.
-pub(crate) struct Connection {
-    pub(super) peer: NodeId,
-    pub(super) requests: Streaming<MirrorRequest>,
-    pub(super) answers: mpsc::Sender<Result<MirrorResponse, Status>>,
+pub(crate) enum Connection {
+    /// The sending end of a move.
+    Mirror(Streams<MirrorRequest, MirrorResponse>),
+    /// The receiving end of syncs.
+    Standby(Streams<StandbyRequest, StandbyResponse>),
 }
+
+pub(crate) struct Streams<Q, A> {
+    peer: NodeId,
+    pub(super) requests: Streaming<Q>,
+    pub(super) answers: mpsc::Sender<Result<A, Status>>,
+}
+
+/// A connection with its volume, and the activity that serves it.
+pub(crate) type IdentifiedConnection = (VolumeId, Activity, Box<Connection>);
+
+type Answers<A> = BoxStream<'static, Result<A, Status>>;
 
 #[tonic::async_trait]
 impl v1::transfers_server::Transfers for TransferService {
-    type MirrorStream = BoxStream<'static, Result<MirrorResponse, Status>>;
+    type MirrorStream = Answers<MirrorResponse>;
+    type StandbyStream = Answers<StandbyResponse>;
 
-    /// The caller names the volume only after this has returned.
     async fn mirror(
         &self,
         request: Request<Streaming<MirrorRequest>>,
     ) -> Result<Response<Self::MirrorStream>, Status> {
+        self.accept(request, Connection::Mirror)
+    }
+
+    async fn standby(
+        &self,
+        request: Request<Streaming<StandbyRequest>>,
+    ) -> Result<Response<Self::StandbyStream>, Status> {
+        self.accept(request, Connection::Standby)
+    }
+}
+
+impl TransferService {
+    /// The caller names the volume only after this has returned.
+    fn accept<Q, A: Send + 'static>(
+        &self,
+        request: Request<Streaming<Q>>,
+        connection: fn(Streams<Q, A>) -> Connection,
+    ) -> Result<Response<Answers<A>>, Status> {
         let Caller(peer) = Caller::of(&request)?;
         let (answers, stream) = mpsc::channel(BATCHES_WAITING);
-        let connection = Box::new(Connection { peer, requests: request.into_inner(), answers });
+        let connection = Box::new(connection(Streams { peer, requests: request.into_inner(), answers }));
         self.0
             .try_tell(Msg::Connected(connection))
             .map_err(|_| Status::unavailable("its volumes aren't ready"))?;
@@ -52,14 +83,40 @@ impl v1::transfers_server::Transfers for TransferService {
 
 impl Connection {
     /// Reads the first message, which names the volume.
-    pub(super) async fn identify(mut self: Box<Self>) -> Option<(VolumeId, Box<Self>)> {
+    pub(super) async fn identify(mut self: Box<Self>) -> Option<IdentifiedConnection> {
+        let (id, activity) = match &mut *self {
+            Self::Mirror(streams) => {
+                streams
+                    .read_first(|first, peer| match first.kind? {
+                        mirror_request::Kind::Volume(name) => {
+                            Some((name.parse().ok()?, Activity::Send(peer)))
+                        }
+                        _ => None,
+                    })
+                    .await?
+            }
+            Self::Standby(streams) => {
+                streams
+                    .read_first(|first, peer| match first.kind? {
+                        standby_request::Kind::Open(open) => {
+                            Some((open.volume.parse().ok()?, Activity::KeepStandby(peer, open.serial)))
+                        }
+                        _ => None,
+                    })
+                    .await?
+            }
+        };
+        Some((id, activity, self))
+    }
+}
+
+impl<Q, A> Streams<Q, A> {
+    async fn read_first<T>(&mut self, read: impl FnOnce(Q, NodeId) -> Option<T>) -> Option<T> {
         let first = timeout(FIRST_MESSAGE_WITHIN, self.requests.message()).await.ok()?.ok()??;
-        if let Some(Kind::Volume(name)) = first.kind
-            && let Ok(id) = name.parse()
-        {
-            return Some((id, self));
+        let found = read(first, self.peer);
+        if found.is_none() {
+            drop(self.answers.send(Err(Status::invalid_argument("the first message names no volume"))).await);
         }
-        drop(self.answers.send(Err(Status::invalid_argument("the first message names no volume"))).await);
-        None
+        found
     }
 }

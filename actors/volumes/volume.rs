@@ -29,7 +29,7 @@ use crate::member::JobContext;
 pub(super) enum Msg<O: NodeDrivers> {
     /// The state has changed, or the timer has fired.
     Changed,
-    Connected(Box<Connection>),
+    Connected(Activity, Box<Connection>),
     Finished(Activity, Result<(Box<Resources<O>>, OperationResult), TaskPanicked>),
     WatchEnded(Result<(), TaskPanicked>),
 }
@@ -81,9 +81,8 @@ impl<O: NodeDrivers> Actor for Volume<O> {
     async fn handle(&mut self, ctx: &ActorContext<Self>, msg: Msg<O>) -> Result<(), Crash> {
         match msg {
             Msg::Changed => self.step(ctx, Input::Changed),
-            Msg::Connected(connection) => {
-                let activity = Activity::Send(connection.peer);
-                self.machine.connect(connection.peer);
+            Msg::Connected(activity, connection) => {
+                self.machine.connect(activity.clone());
                 self.release(&activity);
                 self.resources.insert(activity, Resources::new(Some(connection)));
                 self.step(ctx, Input::Changed);
@@ -185,10 +184,12 @@ impl<O: NodeDrivers> Volume<O> {
         }
     }
 
-    /// Failed backups and mounts are left out, because the replicated state has them.
+    /// Failed backups, syncs and mounts are left out, because the replicated state has them.
     fn publish_troubles(&mut self, context: &Context<'_>) {
-        let unreported =
-            self.machine.activities().filter(|it| !matches!(it.activity, Activity::BackUp | Activity::Mount));
+        let unreported = self
+            .machine
+            .activities()
+            .filter(|it| !matches!(it.activity, Activity::BackUp | Activity::Sync | Activity::Mount));
         let troubles: Vec<VolumeTrouble> = unreported
             .filter_map(|status| {
                 let trouble = status.trouble?;

@@ -3,7 +3,7 @@
 
 use std::collections::VecDeque;
 
-use mill_fsm::transfer::{Leftover, Transfer, TransferState};
+use mill_fsm::transfer::{Leftover, LeftoverKind, Transfer, TransferState};
 use mill_fsm::{Command, DataCommand};
 use mill_model::{Timestamp, TransferId, VolumeId};
 
@@ -85,6 +85,15 @@ impl Procedure for Removal {
 }
 
 fn leftover_operations(context: &Context<'_>, leftover: &Leftover) -> Vec<StorageOperation> {
+    match (leftover.kind, leftover.stamp) {
+        (LeftoverKind::Diverged, stamp) => {
+            return vec![StorageOperation::KeepDiverged { stamp, at: context.now }];
+        }
+        (LeftoverKind::Standby, stamp) => {
+            return stamp.map(StorageOperation::DiscardStandby).into_iter().collect();
+        }
+        (LeftoverKind::Copy, _) => {}
+    }
     let transfer_of = |stamp: Timestamp| context.cluster.transfers.get(&TransferId(stamp.0));
     let is_abandoned = |stamp: &Timestamp| {
         transfer_of(*stamp).is_some_and(|it| {

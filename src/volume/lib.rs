@@ -24,6 +24,7 @@ mod provider;
 mod receive;
 mod runner;
 mod send;
+mod standby;
 #[cfg(test)]
 mod tests;
 
@@ -31,7 +32,7 @@ pub use context::Context;
 pub use machine::{Activity, VolumeStateMachine, volumes_of_node};
 pub use operation::{
     BackupOperation, CloudOperation, ErrorKind, Operation, OperationError, OperationResult, Reply,
-    StorageOperation, TransferOperation, WriterOperation,
+    StandbyTarget, StorageOperation, SyncOperation, TransferOperation, WriterOperation,
 };
 pub use provider::{CloudTask, ProviderStateMachine};
 pub use receive::new_copy;

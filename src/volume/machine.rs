@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use mill_fsm::Cluster;
 use mill_fsm::transfer::{Leftover, TransferKind};
+use mill_fsm::volume::Volume;
 use mill_model::{NodeId, Timestamp, TransferId, VolumeId};
 
 use crate::adoption::{Adoption, may_be_here};
@@ -14,6 +15,7 @@ use crate::disk::{DiskMount, own_disk};
 use crate::receive;
 use crate::runner::{ActivityStatus, Effect, Input, Procedure, Runner};
 use crate::send::Sender;
+use crate::standby::{self, Keeper, Promotion, Syncer};
 
 /// Work on a volume. An activity starts again when its value changes.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -30,6 +32,10 @@ pub enum Activity {
     Install(Timestamp),
     /// Sends the data to the node that it moves to.
     Send(NodeId),
+    /// Sends changes to the standby copies of the volumes that are synced together. The first of them does that for all.
+    Sync,
+    /// Takes the syncs of the volume's node, from this serial on.
+    KeepStandby(NodeId, u64),
     /// Backs up the volumes that share a writer. The first of them does that for all.
     BackUp,
     CleanUp(Leftover),
@@ -41,8 +47,8 @@ pub enum Activity {
 pub struct VolumeStateMachine {
     id: VolumeId,
     runner: Runner<Activity>,
-    /// The nodes that are connected to fetch the data.
-    receivers: BTreeSet<NodeId>,
+    /// The activities that serve a connection of another node.
+    connections: BTreeSet<Activity>,
     /// The stamp of the copy that this node receives, until the copy is installed.
     incoming: Option<Timestamp>,
 }
@@ -53,7 +59,11 @@ pub fn volumes_of_node(
     node: NodeId,
     disks: &BTreeMap<VolumeId, bool>,
 ) -> BTreeSet<VolumeId> {
-    let own = cluster.volumes.iter().filter(|(_, it)| it.node == node || may_be_here(cluster, node, it));
+    let has_standby = |volume: &Volume| volume.standby.as_ref().is_some_and(|it| it.node == node);
+    let own = cluster
+        .volumes
+        .iter()
+        .filter(|(_, it)| it.node == node || has_standby(it) || may_be_here(cluster, node, it));
     let incoming = cluster.active_transfers().filter(|it| it.to == node).flat_map(|it| it.volume_ids());
     let leftovers = cluster.leftovers.iter().filter(|it| it.node == node).map(|it| &it.volume);
     own.map(|(id, _)| id).chain(leftovers).chain(disks.keys()).cloned().chain(incoming).collect()
@@ -61,7 +71,7 @@ pub fn volumes_of_node(
 
 impl VolumeStateMachine {
     pub const fn new(id: VolumeId) -> Self {
-        Self { id, runner: Runner::new(), receivers: BTreeSet::new(), incoming: None }
+        Self { id, runner: Runner::new(), connections: BTreeSet::new(), incoming: None }
     }
 
     #[must_use = "an effect that isn't executed leaves the volume stuck"]
@@ -71,25 +81,26 @@ impl VolumeStateMachine {
             self.runner.finish(context, &activity, result, &mut effects);
         }
         if let Some(transfer) = context.cluster.transfer_of(&self.id).filter(|it| it.to == context.node) {
-            self.incoming = Some(transfer.id.stamp());
+            self.incoming = Some(transfer.stamp());
         }
         let due = self.due_activities(context);
         let begin = |activity: &Activity| procedure(context, &self.id, activity);
         for complete in self.runner.advance(context, &due, begin, &mut effects) {
-            match complete {
-                Activity::Send(node) => _ = self.receivers.remove(&node),
-                Activity::Install(_) => self.incoming = None,
-                _ => {}
+            self.connections.remove(&complete);
+            if matches!(complete, Activity::Install(_)) {
+                self.incoming = None;
             }
         }
         effects
     }
 
-    /// Notes that a node has connected to fetch the data. The caller releases the activity of an earlier connection, and the
-    /// next step serves the new one.
-    pub fn connect(&mut self, receiver: NodeId) {
-        self.runner.remove(&Activity::Send(receiver));
-        self.receivers.insert(receiver);
+    /// Notes a connection of another node, for [`Activity::Send`] or [`Activity::KeepStandby`]. The caller releases that activity
+    /// if it runs already, and the next step serves the new connection.
+    pub fn connect(&mut self, activity: Activity) {
+        let is_standby = |it: &Activity| matches!(it, Activity::KeepStandby(..));
+        self.connections.retain(|earlier| !(is_standby(earlier) && is_standby(&activity)));
+        self.runner.remove(&activity);
+        self.connections.insert(activity);
     }
 
     /// Describes the volume's state for `mill actors`.
@@ -117,7 +128,7 @@ impl VolumeStateMachine {
         let Context { cluster, node, .. } = *context;
         let volume = cluster.volumes.get(&self.id);
         let own = volume.filter(|volume| volume.node == node);
-        let mut due: BTreeSet<Activity> = self.receivers.iter().copied().map(Activity::Send).collect();
+        let mut due = self.connections.clone();
         if let Some(volume) = volume.filter(|volume| may_be_here(cluster, node, volume)) {
             due.insert(Activity::Adopt(volume.stamp()));
         }
@@ -134,6 +145,9 @@ impl VolumeStateMachine {
         let is_complete =
             |stamp: &Timestamp| own.is_some_and(|it| !it.is_deleted && it.stamp() == Some(*stamp));
         due.extend(self.incoming.filter(is_complete).map(Activity::Install));
+        if standby::is_due(context, &self.id) {
+            due.insert(Activity::Sync);
+        }
         if backup::is_due(context, &self.id) {
             due.insert(Activity::BackUp);
         }
@@ -165,6 +179,8 @@ impl Activity {
             },
             Self::Install(_) => "transfer",
             Self::Send(to) => return format!("move to {}", context.name_of(*to)),
+            Self::Sync => "standby sync",
+            Self::KeepStandby(..) => "standby copy",
             Self::BackUp => "backup",
             Self::CleanUp(_) => "cleanup",
             Self::Remove(_) => "deletion",
@@ -179,9 +195,16 @@ fn procedure(context: &Context<'_>, id: &VolumeId, activity: &Activity) -> Box<d
         Activity::Adopt(stamp) => Box::new(Adoption::new(id, *stamp)),
         Activity::Mount => Box::new(DiskMount::new(context, id)),
         Activity::Unmount => Box::new(Removal::of_mount(id)),
+        Activity::Receive(transfer)
+            if context.cluster.transfers.get(transfer).is_some_and(|it| it.standby.is_some()) =>
+        {
+            Box::new(Promotion::new(*transfer))
+        }
         Activity::Receive(transfer) => Box::new(receive::Receiver::new(*transfer)),
         Activity::Install(stamp) => Box::new(receive::Installation::new(id, *stamp)),
         Activity::Send(to) => Box::new(Sender::new(id, *to)),
+        Activity::Sync => Box::new(Syncer::new(context, id)),
+        Activity::KeepStandby(from, serial) => Box::new(Keeper::new(id, *from, *serial)),
         Activity::BackUp => Box::new(Backup::new(id)),
         Activity::CleanUp(leftover) => Box::new(Removal::of_leftover(leftover.clone())),
         Activity::Remove(stamp) => Box::new(Removal::of_volume(id, *stamp)),

@@ -26,6 +26,13 @@ pub enum Operation {
     Receive(TransferId, TransferOperation),
     /// Answers the requests of the connected node from the data with this stamp, until that node hangs up.
     Send(VolumeId, Option<Timestamp>),
+    Sync(SyncOperation),
+    /// Takes the syncs of the connected node, from this serial on, until that node hangs up.
+    KeepStandby {
+        volume: VolumeId,
+        target: StandbyTarget,
+        serial: u64,
+    },
     Writers(WriterOperation),
     Backup(BackupOperation),
     Cloud(CloudOperation),
@@ -50,6 +57,38 @@ pub enum StorageOperation {
     /// Removes a copy unless it has been the volume.
     DiscardIncoming(Timestamp),
     Remove(Option<Timestamp>),
+    /// Brings a standby copy to its committed sync. Replies with [`Reply::Found`], which is false if the disk lacks that.
+    SettleStandby(StandbyTarget),
+    DiscardStandby(Timestamp),
+    /// Sets the data from before a failover aside, under the time `at`.
+    KeepDiverged {
+        stamp: Option<Timestamp>,
+        at: Timestamp,
+    },
+}
+
+/// A standby copy as the replicated state has it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct StandbyTarget {
+    pub copy: NewCopy,
+    /// The serial of its last sync.
+    pub committed: Option<u64>,
+}
+
+/// An operation of the node that sends changes to standby copies.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum SyncOperation {
+    /// Learns what the standby node has of the volumes with these stamps.
+    Connect { to: NodeId, serial: u64, volumes: BTreeMap<VolumeId, Option<Timestamp>> },
+    /// Sends the changes, and counts their bytes for a move. Replies with [`Reply::Copied`]. The last pass only stores them, so
+    /// that paused containers never wait for the other node.
+    Pass { is_last: bool, transfer: Option<TransferId> },
+    /// Sends the stored changes, and closes the volumes' files.
+    Flush,
+    /// Waits until all changes are on the other node's disk.
+    Seal,
+    /// Tells the other node that the sync is committed, and waits until it has applied it.
+    Apply,
 }
 
 /// An operation of the node that receives a transfer. Those that read data reply with [`Reply::Copied`].
@@ -198,6 +237,14 @@ impl Operation {
                 TransferOperation::FindUpload => "checking the upload",
             },
             Self::Send(..) => "sending",
+            Self::Sync(operation) => match operation {
+                SyncOperation::Connect { .. } => "comparing with the copy",
+                SyncOperation::Pass { is_last: false, .. } => "sending changes",
+                SyncOperation::Pass { is_last: true, .. } => "reading the last changes",
+                SyncOperation::Flush => "sending the last changes",
+                SyncOperation::Seal | SyncOperation::Apply => "waiting for the standby node's disk",
+            },
+            Self::KeepStandby { .. } => "connected",
             Self::Writers(operation) => match operation {
                 WriterOperation::CountStarts(_) | WriterOperation::ListRunning(_) => "listing its containers",
                 WriterOperation::Freeze(_) => "pausing its containers",
@@ -233,7 +280,9 @@ impl StorageOperation {
             Self::MountDisk(_) => "mounting",
             Self::UnmountDisk => "unmounting",
             Self::KeepReplaced { .. } => "keeping the replaced data",
-            Self::Discard(_) | Self::DiscardIncoming(_) => "removing a copy",
+            Self::SettleStandby(_) => "applying the last sync",
+            Self::KeepDiverged { .. } => "setting the former data aside",
+            Self::Discard(_) | Self::DiscardIncoming(_) | Self::DiscardStandby(_) => "removing a copy",
             Self::Remove(_) => "removing the data",
         }
     }

@@ -103,6 +103,10 @@ impl PausedPass {
         }))
     }
 
+    pub(crate) const fn is_copying(&self) -> bool {
+        matches!(self.step, Step::Pass)
+    }
+
     pub(crate) fn finish(&mut self, context: &Context<'_>, reply: Reply) -> Option<Outcome> {
         self.step = match (&self.step, reply) {
             (Step::BeginWatch, reply) if self.watch.finish(context, &reply) => Step::ListWriters,

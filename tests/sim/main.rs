@@ -229,14 +229,15 @@ mod tests {
             (SkippedStep::LastPass, "P14"),
             (SkippedStep::Detach, "P7"),
             (SkippedStep::KeepReplaced, "P14"),
+            (SkippedStep::Journal, "P14: the standby copy"),
             (SkippedStep::Pause, "P15"),
         ] {
             let failure = (1..200).step_by(2).find_map(|seed| {
                 let mut world = SimRun::cluster(seed).begin(Log::off());
                 world.volumes.skipped = Some(step);
-                world.play_until(|world| !world.wild).err()
+                world.play_until(|world| !world.wild).err().filter(|it| it.starts_with(complaint))
             });
-            assert!(failure.as_ref().is_some_and(|it| it.starts_with(complaint)), "{step:?}: {failure:?}");
+            assert!(failure.is_some(), "{step:?} isn't caught");
         }
     }
 

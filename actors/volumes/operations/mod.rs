@@ -6,7 +6,9 @@ mod receive;
 mod send;
 mod slots;
 mod snapshot;
+mod standby_copy;
 mod storage;
+mod sync;
 mod writers;
 
 use std::sync::Arc;
@@ -32,6 +34,7 @@ pub(in crate::volumes) struct SharedLimits {
 pub(in crate::volumes) struct Resources<O: NodeDrivers> {
     connection: Option<Box<Connection>>,
     reception: receive::Reception,
+    syncs: sync::Syncs,
     backup: backup::Backup,
     writers: writers::Writers<O>,
 }
@@ -41,6 +44,7 @@ impl<O: NodeDrivers> Resources<O> {
         Box::new(Self {
             connection,
             reception: receive::Reception::default(),
+            syncs: sync::Syncs::default(),
             backup: backup::Backup::default(),
             writers: writers::Writers::default(),
         })
@@ -61,6 +65,12 @@ pub(super) async fn execute<O: NodeDrivers>(
         Operation::Receive(id, operation) => return resources.reception.execute(node, id, operation).await,
         Operation::Send(id, stamp) => {
             return send::execute(node, &id, stamp, resources.connection.take()).await;
+        }
+        Operation::Sync(operation) => {
+            return resources.syncs.execute(node, operation, resources.writers.are_paused()).await;
+        }
+        Operation::KeepStandby { volume, target, serial } => {
+            return standby_copy::keep(node, &volume, (target, serial), resources.connection.take()).await;
         }
         Operation::Writers(operation) => return resources.writers.execute(node, pauses, operation).await,
         Operation::Backup(operation) => return Ok(resources.backup.execute(node, slots, operation).await?),

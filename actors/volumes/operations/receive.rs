@@ -136,7 +136,7 @@ async fn ask(requests: &mpsc::Sender<MirrorRequest>, kind: Kind) {
     drop(requests.send(MirrorRequest { kind: Some(kind) }).await);
 }
 
-async fn inventory(directory: PathBuf) -> io::Result<Vec<Vec<u8>>> {
+pub(super) async fn inventory(directory: PathBuf) -> io::Result<Vec<Vec<u8>>> {
     let mut copy = Original::at(&directory)?;
     copy.begin_pass(Timestamp::default(), true)?;
     loop {

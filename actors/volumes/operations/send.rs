@@ -5,13 +5,14 @@ use mill_drivers::tree::mirror::Original;
 use mill_drivers::volumes::Volumes as _;
 use mill_drivers::{error_chain, off_thread};
 use mill_model::{Timestamp, VolumeId};
-use mill_rpc::v1::MirrorResponse;
 use mill_rpc::v1::mirror_request::Kind;
+use mill_rpc::v1::{MirrorRequest, MirrorResponse};
 use mill_volume::{OperationError, OperationResult, Reply};
 use tonic::{Code, Status};
 
 use crate::member::MemberContext;
 use crate::volumes::Connection;
+use crate::volumes::service::Streams;
 
 pub(super) async fn execute<O: NodeDrivers>(
     node: &MemberContext<O>,
@@ -19,7 +20,9 @@ pub(super) async fn execute<O: NodeDrivers>(
     stamp: Option<Timestamp>,
     connection: Option<Box<Connection>>,
 ) -> OperationResult {
-    let Some(mut connection) = connection else { return Ok(Reply::Done) };
+    let Some(Connection::Mirror(mut connection)) = connection.map(|boxed| *boxed) else {
+        return Ok(Reply::Done);
+    };
     let Err(status) = serve(node, id, stamp, &mut connection).await else { return Ok(Reply::Done) };
     drop(connection.answers.send(Err(status.clone())).await);
     // The receiver reports a broken connection, and hangs up when a move is cancelled.
@@ -34,7 +37,7 @@ async fn serve<O: NodeDrivers>(
     node: &MemberContext<O>,
     id: &VolumeId,
     stamp: Option<Timestamp>,
-    Connection { requests, answers, .. }: &mut Connection,
+    Streams { requests, answers, .. }: &mut Streams<MirrorRequest, MirrorResponse>,
 ) -> Result<(), Status> {
     let failed = |error: &dyn std::error::Error| {
         Status::failed_precondition(format!("{} can't read {id}: {}", node.identity.name, error_chain(error)))

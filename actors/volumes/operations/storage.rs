@@ -2,10 +2,10 @@
 
 use mill_drivers::bind_source::BindSource;
 use mill_drivers::node_drivers::{Drivers as _, NodeDrivers};
-use mill_drivers::volumes::{MountedVolume, VolumeError, Volumes as _};
+use mill_drivers::volumes::{MountedVolume, StandbyCopies as _, VolumeError, Volumes as _};
 use mill_fsm::Cluster;
 use mill_model::{Timestamp, VolumeId};
-use mill_volume::{OperationResult, Reply, StorageOperation};
+use mill_volume::{OperationResult, Reply, StandbyTarget, StorageOperation};
 use tracing::info;
 
 use super::failed;
@@ -29,6 +29,16 @@ pub(super) async fn execute<O: NodeDrivers>(
                 Err(error) => Err(failed(error)),
             };
         }
+        StorageOperation::SettleStandby(StandbyTarget { copy, committed }) => {
+            return match volumes.open_standby(id, copy, committed).await {
+                Ok(standby) => Ok(Reply::Found(standby.synced() >= committed)),
+                // `mill recover` has dropped the entry that completed an earlier failover.
+                Err(VolumeError::InPlace) => Ok(Reply::Found(true)),
+                Err(error) => Err(failed(error)),
+            };
+        }
+        StorageOperation::DiscardStandby(stamp) => volumes.discard_standby(id, stamp).await,
+        StorageOperation::KeepDiverged { stamp, at } => volumes.keep_diverged(id, stamp, at).await,
         StorageOperation::Install(stamp) => install(node, id, Some(stamp)).await,
         StorageOperation::UnmountDisk => volumes.unmount_disk(id).await,
         StorageOperation::KeepReplaced { stamp, at } => volumes.keep_replaced(id, stamp, at).await,

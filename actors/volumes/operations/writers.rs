@@ -42,6 +42,10 @@ impl<O: NodeDrivers> Default for Writers<O> {
 }
 
 impl<O: NodeDrivers> Writers<O> {
+    pub(super) fn are_paused(&self) -> bool {
+        self.frozen.as_ref().is_some_and(|frozen| !frozen.names.is_empty())
+    }
+
     pub(super) async fn execute(
         &mut self,
         node: &MemberContext<O>,

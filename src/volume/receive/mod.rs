@@ -76,6 +76,7 @@ impl Receiver {
         self.copies.bytes = Bytes(0);
         self.step = match &transfer.kind {
             TransferKind::Move { from, .. } => Step::Move(Move::new(*from, transfer)),
+            // `standby::Promotion` completes it.
             TransferKind::Failover { .. } => return Ok(Next::Done),
             _ if transfer.state != TransferState::Copying => {
                 return Ok(Next::Wait("waiting for its containers to stop"));

@@ -9,7 +9,7 @@ use mill_fsm::cloud::{CloudCommand, DiskStep, Provider};
 use mill_fsm::transfer::{TransferKind, TransferStep};
 use mill_fsm::{Cluster, Command, DataCommand, DeployKind};
 use mill_model::cloud::{ProviderName, Server};
-use mill_model::spec::{UpdateOrder, VolumeKind, VolumeMount};
+use mill_model::spec::{StandbyPolicy, UpdateOrder, VolumeKind, VolumeMount};
 use mill_model::{
     Bytes, Digest, ImageRef, Millicores, NodeId, ProjectSpec, Resources, ServiceSpec, VolumeId,
 };
@@ -90,7 +90,7 @@ impl World {
         (!is_deployed).then(|| self.deploy_database(1))?
     }
 
-    /// One service has two volumes on its node's disk, the other two cloud volumes.
+    /// One service has two volumes on its node's disk, mostly with standby copies, the other two cloud volumes.
     fn deploy_database(&mut self, replicas: u32) -> Option<Command> {
         let digest: Digest = format!("sha256:{:064x}", 0).parse().ok()?;
         self.kinds.insert(digest.clone(), Kind::Good);
@@ -112,14 +112,23 @@ impl World {
             }
             Some(service)
         };
-        let services = vec![service("cloud")?, service("local")?];
+        let mut local = service("local")?;
+        if self.dice.percent(70) {
+            let every = Duration::from_secs(self.dice.between(2, 10));
+            local.standbys.push(StandbyPolicy { volume: name("local-data".to_owned())?, every, node: None });
+        }
+        let services = vec![service("cloud")?, local];
         let spec = ProjectSpec { name: name(PROJECT.to_owned())?, services, tasks: vec![] };
         Some(begin(DeployKind::Deploy, spec, false))
     }
 
     fn act_on_volume(&mut self, cluster: &Cluster) -> Option<Command> {
         let ids: Vec<&VolumeId> = cluster.volumes.keys().collect();
-        let id = (*self.dice.pick(&ids)?).clone();
+        // A user acts first on what a failed node has.
+        let is_away =
+            |id: &&VolumeId| cluster.volumes.get(*id).is_some_and(|it| self.down_since(it.node).is_some());
+        let away: Vec<&VolumeId> = ids.iter().copied().filter(is_away).collect();
+        let id = (*self.dice.pick(if away.is_empty() { &ids } else { &away })?).clone();
         let volume = cluster.volumes.get(&id)?;
         let nodes: Vec<NodeId> = cluster.nodes.keys().copied().collect();
         let node = *self.dice.pick(&nodes)?;
@@ -129,7 +138,14 @@ impl World {
             DataCommand::BeginTransfer(new_transfer(transfer_id, (id.project.clone(), volumes), to, kind))
                 .into()
         };
+        let standby = volume.standby.as_ref().map(|standby| standby.node);
         Some(match self.dice.below(100) {
+            // A user may be wrong about a node being down.
+            roll if let Some(to) = standby
+                && (roll % 8 == 0 || self.down_since(volume.node).is_some()) =>
+            {
+                transfer(group_of(cluster, &id), to, TransferKind::Failover { from: volume.node })
+            }
             0..35 if volume.disk.is_some() => {
                 let (group, to) = next_node(cluster, &[].into(), &id, Some(node));
                 let is_away = self.down_since(volume.node).is_some();
@@ -140,7 +156,7 @@ impl World {
             }
             0..35 => transfer(
                 group_of(cluster, &id),
-                node,
+                standby.filter(|_| self.dice.percent(60)).unwrap_or(node),
                 TransferKind::Move { from: volume.node, is_for_drain: false },
             ),
             35..60 => DataCommand::RequestBackup(id).into(),

@@ -25,6 +25,19 @@ pub(crate) struct VolumeFiles {
     in_place: Option<(Stamp, Content)>,
     incoming: BTreeMap<Stamp, (NewCopy, Content)>,
     retired: BTreeMap<Stamp, Content>,
+    /// The sync that each standby copy is from.
+    synced: BTreeMap<Stamp, u64>,
+    journal: Option<Journal>,
+}
+
+/// The changes of a sync that aren't applied yet.
+#[derive(Debug, Clone, Copy)]
+struct Journal {
+    stamp: Stamp,
+    serial: u64,
+    /// The copy with these changes.
+    content: Content,
+    is_sealed: bool,
 }
 
 impl VolumeFiles {
@@ -40,6 +53,7 @@ impl VolumeFiles {
         if let Some((NewCopy { replaces: Some(old), .. }, _)) = self.incoming.remove(&stamp) {
             self.retire(old);
         }
+        self.synced.remove(&stamp);
         self.in_place = Some((stamp, content));
     }
 
@@ -73,6 +87,43 @@ impl VolumeFiles {
         self.incoming.get_mut(&Some(stamp)).map(|(_, data)| *data = content).is_some()
     }
 
+    /// Takes a pass of a sync. It goes to the journal, unless the copy has had no sync or `is_direct`.
+    pub(crate) fn write_sync(&mut self, stamp: Timestamp, serial: u64, content: Content, is_direct: bool) {
+        self.journal = Some(Journal { stamp: Some(stamp), serial, content, is_sealed: false });
+        if is_direct || !self.synced.contains_key(&Some(stamp)) {
+            self.fill(stamp, content);
+        }
+    }
+
+    /// Returns the content that the copy has if the sync is committed.
+    pub(crate) fn seal(&mut self) -> Option<Content> {
+        let journal = self.journal.as_mut()?;
+        journal.is_sealed = true;
+        Some(journal.content)
+    }
+
+    /// Returns the content that a standby copy has once it is settled.
+    pub(crate) fn settled(&self, stamp: Timestamp, committed: Option<u64>) -> Option<Content> {
+        let content = self.content(Some(stamp))?;
+        match self.journal.filter(|it| it.stamp == Some(stamp) && Some(it.serial) == committed) {
+            Some(journal) => Some(if journal.is_sealed { journal.content } else { Content::Torn }),
+            None => {
+                self.synced.get(&Some(stamp)).filter(|serial| Some(**serial) >= committed).map(|_| content)
+            }
+        }
+    }
+
+    /// Applies the journal if it is committed, else drops it. Returns true if the copy has that sync.
+    pub(crate) fn settle(&mut self, stamp: Timestamp, committed: Option<u64>) -> bool {
+        let settled = self.settled(stamp, committed).zip(committed);
+        self.journal = None;
+        if let Some((content, serial)) = settled {
+            self.fill(stamp, content);
+            self.synced.insert(Some(stamp), serial);
+        }
+        settled.is_some()
+    }
+
     /// Takes the former data with this stamp out of the volume's copies.
     pub(crate) fn take_former(&mut self, stamp: Stamp) -> Option<Content> {
         self.retire(stamp);
@@ -81,6 +132,8 @@ impl VolumeFiles {
 
     pub(crate) fn discard_incoming(&mut self, stamp: Stamp) {
         self.incoming.remove(&stamp);
+        self.synced.remove(&stamp);
+        self.journal.take_if(|journal| journal.stamp == stamp);
     }
 
     /// Removes the data in place. Data with another stamp is set aside, which takes it from its volume as well.
@@ -89,9 +142,9 @@ impl VolumeFiles {
         self.in_place = None;
     }
 
-    /// Returns true if there are temporary copies other than the one with this stamp.
-    pub(crate) fn has_other_copies(&self, stamp: Stamp) -> bool {
-        self.incoming.keys().chain(self.retired.keys()).any(|other| *other != stamp)
+    /// Returns true if there are temporary copies other than those with these stamps.
+    pub(crate) fn has_other_copies(&self, stamps: &[Stamp]) -> bool {
+        self.incoming.keys().chain(self.retired.keys()).any(|other| !stamps.contains(other))
     }
 
     fn retire(&mut self, stamp: Stamp) {

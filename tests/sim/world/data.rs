@@ -8,11 +8,11 @@ use mill_fsm::Cluster;
 use mill_fsm::transfer::TransferKind;
 use mill_fsm::volume::Volume;
 use mill_model::spec::VolumeMount;
-use mill_model::{NodeId, TransferId, VolumeId};
+use mill_model::{NodeId, Timestamp, VolumeId};
 
 use super::machine::Machine;
 use super::{Event, SimResult, World, broken};
-use crate::daemon::volumes::Link;
+use crate::daemon::volumes::{Link, StandbyLink};
 use crate::environment::storage::{Cloud, Content, Device, Stamp, VolumeFiles};
 use crate::environment::{Container, Name};
 
@@ -23,6 +23,7 @@ pub(crate) enum SkippedStep {
     Pause,
     Detach,
     KeepReplaced,
+    Journal,
 }
 
 /// Everything about volumes that belongs to no machine.
@@ -30,6 +31,13 @@ pub(crate) enum SkippedStep {
 pub(crate) struct VolumeWorld {
     pub(crate) cloud: Cloud,
     pub(crate) links: BTreeMap<u64, Link>,
+    pub(crate) standby_links: BTreeMap<u64, StandbyLink>,
+    /// The data of each sync that may be committed, by the stamp of its copy and its serial.
+    pub(crate) sealed: BTreeMap<(VolumeId, Timestamp, u64), Content>,
+    /// The data that a failover of each volume would give it.
+    pub(super) standby_contents: BTreeMap<VolumeId, Content>,
+    /// The data that failovers have left behind. Its writers may run until their node hears of that.
+    diverged: BTreeSet<(VolumeId, Stamp)>,
     /// The backup store. The volumes of one instant have one id.
     pub(crate) backups: BTreeMap<String, StoredBackup>,
     pub(crate) skipped: Option<SkippedStep>,
@@ -69,14 +77,19 @@ impl World {
         }
     }
 
-    /// Returns true if the cloud volumes of an alloc are ready, as its actor checks before a start.
+    /// Returns true if the volumes of an alloc are ready, as its actor checks before a start.
     pub(crate) fn has_disks_for(&self, assignment: &Assignment) -> bool {
         let cluster = self.here.daemon.as_ref().map(|daemon| &daemon.raft.cluster);
         let is_live =
             cluster.and_then(|it| it.allocs.get(&assignment.alloc)).is_some_and(|alloc| alloc.is_live());
         let is_ready =
             |id: &VolumeId| self.here.disk_mounts.get(id).is_some_and(|mount| mount.epoch.is_some());
-        self.bindings(assignment).iter().all(|it| !it.mount.cloud || is_live && is_ready(&it.id))
+        let is_lost = |it: &Binding| {
+            cluster.and_then(|all| all.volumes.get(&it.id)).is_some_and(|volume| volume.stamp() != it.stamp)
+        };
+        self.bindings(assignment)
+            .iter()
+            .all(|it| if it.mount.cloud { is_live && is_ready(&it.id) } else { is_live || !is_lost(it) })
     }
 
     /// Mounts the persistent volumes of an alloc. Returns false if a device fails, or another node has had it since.
@@ -182,7 +195,7 @@ impl World {
                 self.tally.adoptions += 1;
             }
         }
-        Ok(())
+        if self.volumes.has_lost_history { Ok(()) } else { self.follow_standbys(cluster) }
     }
 
     /// Each volume has all that was written to it.
@@ -208,11 +221,14 @@ impl World {
                 ));
             }
         }
-        Ok(())
+        self.judge_standbys(cluster)
     }
 
     /// Former data is deleted. That which a restore has just replaced must be kept.
     pub(crate) fn judge_discard(&self, id: &VolumeId, stamp: Stamp) -> SimResult {
+        if self.volumes.diverged.contains(&(id.clone(), stamp)) {
+            return broken(format!("P14: the data of {id} from before a failover is deleted"));
+        }
         let successor = self.volumes.replaced.get(&(id.clone(), stamp));
         let current = self.volumes.current.get(id);
         if successor.is_some_and(|successor| current == Some(&(*successor, self.here.id))) {
@@ -257,6 +273,12 @@ impl World {
         if let Some((id, volume)) = cluster.volumes.iter().find(|(_, it)| has_node(it) && is_busy(it)) {
             return Some(format!("{id} doesn't come to rest: {volume:?}"));
         }
+        let awaits_sync = |it: &Volume| {
+            has_node(it) && it.standby.as_ref().is_some_and(|it| it.synced.is_none() && it.failure.is_none())
+        };
+        if let Some((id, _)) = cluster.volumes.iter().find(|(_, volume)| awaits_sync(volume)) {
+            return Some(format!("{id} has no sync, and no reason for that"));
+        }
         if let Some(leftover) = cluster.leftovers.iter().next() {
             return Some(format!("{leftover:?} isn't removed"));
         }
@@ -264,13 +286,20 @@ impl World {
     }
 
     fn follow_transfer(&mut self, cluster: &Cluster, former: (VolumeId, Stamp), volume: &Volume) {
-        let VolumeWorld { expected, backups, replaced, .. } = &mut self.volumes;
+        let VolumeWorld { expected, backups, replaced, diverged, standby_contents, .. } = &mut self.volumes;
         let id = former.0.clone();
-        let transfer = volume.copied_at.and_then(|stamp| cluster.transfers.get(&TransferId(stamp.0)));
+        let transfer =
+            cluster.transfers.values().rev().find(|it| it.has(&id) && Some(it.stamp()) == volume.copied_at);
         let content = match transfer.map(|transfer| &transfer.kind) {
             Some(TransferKind::Move { .. }) => {
                 self.tally.moves += 1;
+                self.tally.standby_moves += u64::from(transfer.is_some_and(|it| it.standby.is_some()));
                 expected.get(&former).copied()
+            }
+            Some(TransferKind::Failover { .. }) => {
+                self.tally.failovers += 1;
+                diverged.insert(former);
+                standby_contents.get(&id).copied()
             }
             Some(TransferKind::Restore { backup }) => {
                 self.tally.restores += 1;
@@ -292,18 +321,22 @@ impl World {
         Ok(())
     }
 
-    /// Returns true if a container has lost its cloud volumes. It may run until its node hears of that.
+    /// Returns true if a container has lost its cloud volumes, or its volumes have failed over. It may run until its node hears of that.
     pub(super) fn is_fenced(&self, container: &Container) -> bool {
-        container.bindings.iter().any(|it| it.mount.cloud) && self.writable(container).next().is_none()
+        container.bindings.iter().any(|it| it.mount.cloud || self.is_diverged(it))
+            && self.writable(container).next().is_none()
+    }
+
+    fn is_diverged(&self, binding: &Binding) -> bool {
+        self.volumes.diverged.contains(&(binding.id.clone(), binding.stamp))
     }
 
     fn writable<'a>(&'a self, container: &'a Container) -> impl Iterator<Item = &'a Binding> {
         let is_attached =
             |it: &Binding| it.device.as_ref().is_some_and(|device| self.volumes.cloud.is_attached(device));
-        container
-            .bindings
-            .iter()
-            .filter(move |it| !it.mount.read_only && (!it.mount.cloud || is_attached(it)))
+        container.bindings.iter().filter(move |it| {
+            !it.mount.read_only && !self.is_diverged(it) && (!it.mount.cloud || is_attached(it))
+        })
     }
 
     fn is_member(&self, node: NodeId) -> bool {
@@ -320,11 +353,12 @@ fn leftover_of(machine: &Machine, cluster: &Cluster) -> Option<String> {
     if let Some((name, _)) = machine.runtime.containers.iter().find(|(_, container)| container.is_paused) {
         return Some(format!("{name:?} is still paused"));
     }
-    let stamp = |id| cluster.volumes.get(id).and_then(Volume::stamp);
+    let standby = |id| cluster.standby(id).filter(|it| it.node == machine.id).map(|it| it.stamp);
+    let stamps = |id| [cluster.volumes.get(id).and_then(Volume::stamp), standby(id)];
     // The cluster forgets the copies of a node that it removes.
     let (id, _) = machine
         .volumes
         .iter()
-        .find(|(id, files)| files.has_other_copies(stamp(*id)) && !machine.has_rejoined)?;
+        .find(|(id, files)| files.has_other_copies(&stamps(*id)) && !machine.has_rejoined)?;
     Some(format!("a copy of {id} is left on {}", machine.id))
 }

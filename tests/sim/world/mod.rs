@@ -8,6 +8,7 @@ pub(crate) mod log;
 pub(crate) mod machine;
 mod outages;
 pub(crate) mod rules;
+mod standbys;
 pub(crate) mod tally;
 pub(crate) mod wire;
 

@@ -2,6 +2,7 @@
 
 mod backup;
 mod cloud;
+mod standby;
 mod storage;
 mod transfer;
 mod writers;
@@ -10,13 +11,14 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use mill_fsm::{Command, DataCommand};
-use mill_model::{NodeId, VolumeId};
+use mill_model::VolumeId;
 use mill_volume::{
     Activity, CloudTask, Context, Effect, ErrorKind, Input, Operation, OperationError, OperationResult,
     ProviderStateMachine, Reply, VolumeStateMachine, volumes_of_node,
 };
 
 pub(crate) use cloud::CloudRequest;
+pub(crate) use standby::StandbyLink;
 pub(crate) use transfer::Link;
 
 use super::raft::Proposer;
@@ -54,7 +56,7 @@ struct RunningOperation {
 
 #[derive(Default)]
 struct Resources {
-    /// The connections of a move, at either end.
+    /// The connections of a move or of syncs, at either end.
     links: Vec<u64>,
     backup: backup::Backup,
     writers: writers::Writers,
@@ -76,7 +78,7 @@ pub(crate) enum VolumeMessage {
     Finished(u64, OperationResult),
     Connected {
         volume: VolumeId,
-        receiver: NodeId,
+        activity: Activity,
         link: u64,
     },
 }
@@ -104,14 +106,15 @@ impl World {
                     Worker::Provider(task) => self.step_provider(Input::Finished(task, result)),
                 }
             }
-            SimMessage::Volume(VolumeMessage::Connected { volume, receiver, link }) => {
-                let worker = Worker::Volume(volume.clone(), Activity::Send(receiver));
+            SimMessage::Volume(VolumeMessage::Connected { volume, activity, link }) => {
+                let worker = Worker::Volume(volume.clone(), activity.clone());
                 self.release(&worker)?;
                 let Some(machine) = self.daemon()?.volumes.machines.get_mut(&volume) else {
                     self.volumes.links.remove(&link);
+                    self.volumes.standby_links.remove(&link);
                     return Ok(());
                 };
-                machine.connect(receiver);
+                machine.connect(activity);
                 self.resources(&worker)?.links.push(link);
                 self.step_volume(&volume, Input::Changed)
             }
@@ -235,6 +238,7 @@ impl World {
         actors.running.retain(|_, running| running.worker != *worker);
         let Resources { links, writers, .. } = actors.resources.remove(worker).unwrap_or_default();
         self.volumes.links.retain(|link, _| !links.contains(link));
+        self.volumes.standby_links.retain(|link, _| !links.contains(link));
         writers.resume(&mut self.here.runtime);
         Ok(())
     }
@@ -248,6 +252,8 @@ impl World {
             Operation::Storage(id, operation) => Progress::Done(self.change_storage(&id, operation)?),
             Operation::Receive(id, operation) => self.receive(&mut running, id, operation)?,
             Operation::Send(id, stamp) => self.serve_link(&running.worker, &id, stamp)?,
+            Operation::Sync(operation) => self.sync(&mut running, operation)?,
+            Operation::KeepStandby { target, .. } => self.keep_standby(&running.worker, target)?,
             Operation::Writers(operation) => self.control_writers(&running.worker, operation)?,
             Operation::Backup(operation) => self.back_up(&mut running, operation)?,
             Operation::Cloud(operation) => self.ask_provider(number, operation),

@@ -2,7 +2,7 @@
 
 use mill_model::VolumeId;
 use mill_model::volume::Disk;
-use mill_volume::{OperationError, OperationResult, Reply, StorageOperation};
+use mill_volume::{OperationError, OperationResult, Reply, StandbyTarget, StorageOperation};
 
 use crate::world::data::SkippedStep;
 use crate::world::{SimResult, World};
@@ -35,6 +35,14 @@ impl World {
                 if files.take_former(stamp).is_some() {
                     self.judge_discard(id, stamp)?;
                 }
+            }
+            (StorageOperation::SettleStandby(StandbyTarget { copy, committed }), Some(files)) => {
+                return Ok(Ok(Reply::Found(!files.stage(copy) || files.settle(copy.stamp, committed))));
+            }
+            (StorageOperation::DiscardStandby(stamp), Some(files)) => files.discard_incoming(Some(stamp)),
+            (StorageOperation::KeepDiverged { stamp, .. }, Some(files)) => {
+                files.open(stamp);
+                files.take_former(stamp);
             }
             (StorageOperation::Remove(stamp), Some(files)) => {
                 files.remove(stamp);

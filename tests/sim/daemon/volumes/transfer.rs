@@ -2,7 +2,7 @@
 
 use mill_model::volume::NewCopy;
 use mill_model::{Bytes, NodeId, TransferId, VolumeId};
-use mill_volume::{ErrorKind, Reply, TransferOperation};
+use mill_volume::{Activity, ErrorKind, Reply, TransferOperation};
 
 use super::{Progress, RunningOperation, VolumeMessage, Worker};
 use crate::environment::storage::{Content, Stamp};
@@ -85,7 +85,7 @@ impl World {
         self.resources(worker)?.links.push(link);
         let receiver = self.here.id;
         self.visit(sender);
-        self.tell_volumes(5, VolumeMessage::Connected { volume, receiver, link });
+        self.tell_volumes(5, VolumeMessage::Connected { volume, activity: Activity::Send(receiver), link });
         self.visit(receiver);
         Ok(Progress::reply(Reply::Done))
     }
@@ -135,7 +135,7 @@ impl World {
     }
 
     /// Returns the life of another machine's daemon, if that can be reached.
-    fn life_of(&self, node: NodeId) -> Option<u64> {
+    pub(super) fn life_of(&self, node: NodeId) -> Option<u64> {
         let machine = self.machine(node).filter(|machine| machine.daemon.is_some())?;
         self.wires.cut_since(self.here.id, node).is_none().then_some(machine.life)
     }
