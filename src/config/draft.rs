@@ -12,7 +12,7 @@ use mill_model::ports::Protocol;
 use mill_model::resources::{Bytes, Millicores, Resources};
 use mill_model::route::{self, PublishedPort};
 use mill_model::spec::{
-    BackupPolicy, ContainerOptions, OnFailure, Overlap, Place, Stop, UpdateOrder, defaults,
+    BackupPolicy, ContainerOptions, OnFailure, Overlap, Place, StandbyPolicy, Stop, UpdateOrder, defaults,
 };
 use mill_model::status_codes::StatusCodes;
 use mill_model::template::{Part, Template};
@@ -190,6 +190,7 @@ pub(crate) struct Volume {
     pub(crate) copy: Option<bool>,
     pub(crate) cloud: bool,
     pub(crate) backup: Option<Spanned<BackupPolicy>>,
+    pub(crate) standby: Option<Spanned<StandbyPolicy>>,
 }
 
 #[derive(Debug, Clone)]

@@ -32,7 +32,12 @@ pub(crate) fn project(project: &Project) -> Result<ProjectSpec, ErrorGuaranteed>
                 listen: values(&service.listen),
                 allow: values(&service.allow),
                 aliases: values(&service.aliases),
-                standbys: vec![],
+                standbys: workload
+                    .container
+                    .volumes
+                    .iter()
+                    .filter_map(|it| Some(it.standby.clone()?.value))
+                    .collect(),
                 backups: workload.container.backups().map(|backup| backup.value.clone()).collect(),
                 depends_on: values(&workload.depends_on),
                 place,

@@ -7,7 +7,7 @@ use mill_model::ports::{Port, Protocol};
 use mill_model::route::{PublishedPort, RouteRules};
 use mill_model::spec::{
     BackupPolicy, ContainerSpec, HealthCheck, OnFailure, Overlap, Place, Probe, ProjectSpec, Route,
-    SecretFile, ServiceSpec, TaskSpec, UpdateOrder, VolumeKind, VolumeMount, defaults,
+    SecretFile, ServiceSpec, StandbyPolicy, TaskSpec, UpdateOrder, VolumeKind, VolumeMount, defaults,
 };
 use mill_model::status_codes::StatusCodes;
 use mill_model::template::Template;
@@ -75,6 +75,11 @@ fn backup_line(backup: &BackupPolicy) -> String {
         (!backup.all_volumes).then(|| "all-volumes=#false".to_owned()),
     ];
     parts.into_iter().flatten().collect::<Vec<_>>().join(" ")
+}
+
+fn standby_line(standby: &StandbyPolicy) -> String {
+    let node = standby.node.as_ref().map(|node| format!(" node={}", text(node.as_str())));
+    format!("standby every={}{}", duration(standby.every), node.unwrap_or_default())
 }
 
 struct Page {
@@ -191,7 +196,7 @@ impl Page {
             self.line("allow", &format!("from={}", text(&callers.to_string())));
         }
         self.maybe("alias", (!service.aliases.is_empty()).then(|| texts(&service.aliases)));
-        self.mounts(container, &service.backups);
+        self.mounts(container, &service.backups, &service.standbys);
         self.stop(container);
         self.update(service);
         self.depends_on(&service.depends_on);
@@ -215,7 +220,7 @@ impl Page {
             unless_default(on_deploy, &task.schedule.is_none(), |flag| format!("#{flag}")),
         );
         self.depends_on(&task.depends_on);
-        self.mounts(&task.container, &[]);
+        self.mounts(&task.container, &[], &[]);
         self.places(&task.place);
         self.options(&task.container, &[]);
         self.text.push_str("}\n");
@@ -325,9 +330,11 @@ impl Page {
         );
     }
 
-    fn mounts(&mut self, container: &ContainerSpec, backups: &[BackupPolicy]) {
+    fn mounts(&mut self, container: &ContainerSpec, backups: &[BackupPolicy], standbys: &[StandbyPolicy]) {
         for volume in &container.volumes {
-            self.volume(volume, backups.iter().find(|backup| backup.volume == volume.name));
+            let backup = backups.iter().find(|backup| backup.volume == volume.name).map(backup_line);
+            let standby = standbys.iter().find(|standby| standby.volume == volume.name).map(standby_line);
+            self.volume(volume, &backup.into_iter().chain(standby).collect::<Vec<_>>());
         }
         for secret in &container.secrets {
             let SecretFile { name, path, owner, mode } = secret;
@@ -342,7 +349,7 @@ impl Page {
         }
     }
 
-    fn volume(&mut self, volume: &VolumeMount, backup: Option<&BackupPolicy>) {
+    fn volume(&mut self, volume: &VolumeMount, policies: &[String]) {
         let size = |size: &_| Some(format!("size={}", text(&ToString::to_string(size))));
         let (size, ephemeral, nfs) = match &volume.kind {
             VolumeKind::Persistent { size: bytes } => (bytes.as_ref().and_then(size), false, None),
@@ -353,17 +360,7 @@ impl Page {
         let (ephemeral, read_only) = (flag("ephemeral", ephemeral), flag("read-only", volume.read_only));
         let (shared, copy) = (flag("shared", volume.shared), volume.copy.map(|copy| format!("copy=#{copy}")));
         let cloud = flag("cloud", volume.cloud);
-        let properties = [
-            path,
-            size,
-            cloud,
-            ephemeral,
-            nfs,
-            read_only,
-            shared,
-            copy,
-            block(backup.map(backup_line).as_slice()),
-        ];
+        let properties = [path, size, cloud, ephemeral, nfs, read_only, shared, copy, block(policies)];
         self.properties("volume", Some(text(volume.name.as_str())), properties);
     }
 

@@ -333,6 +333,12 @@ const VOLUMES: &[Field] = &[
     field("copy", FLAG, "Copy the image's files at `path` into the volume while it is empty.", "copy=#false")
         .default("`#true`; `#false` with `ephemeral`"),
     VOLUME_BACKUP,
+    field("standby", "nested fields", "Keep a copy of a service's volume on a second node, for `mill volume failover`. The service's other volumes are copied at the same instant. Changing these settings restarts nothing.", "standby every=\"5m\"").with(STANDBY),
+];
+
+const STANDBY: &[Field] = &[
+    field("every", DURATION, "Interval between two syncs, at least 10s. Each sync pauses the volume's containers while it reads the last changes.", "every=\"5m\"").default(REQUIRED),
+    field("node", "a node name", "Node for the copy. While the volume itself is on this node, Mill chooses another.", "node=\"node-3\"").default("the eligible node with the most free memory"),
 ];
 
 pub(crate) const VOLUME_BACKUP: Field = field("backup", "nested fields", "Scheduled backups of a service's volume to the cluster's backup store (`mill backup store set`). Changing these settings restarts nothing.", "backup schedule=\"0 3 * * *\" keep=14").with(BACKUP);

@@ -94,6 +94,10 @@ fn service(spec: &ServiceSpec) -> Fields {
         );
         fields.maybe(&format!("backup {} before", backup.volume), backup.before.clone());
     }
+    for standby in &spec.standbys {
+        let node = standby.node.as_ref().map(|node| format!(" on {node}")).unwrap_or_default();
+        fields.set(format!("standby {}", standby.volume), format!("every {}{node}", time(standby.every)));
+    }
     let Update { parallel, order, deadline, canary, promote_after } = &spec.update;
     fields.set("update parallel", parallel.to_string());
     fields.set(

@@ -80,7 +80,9 @@ impl Converter<'_> {
         match (self.directory_names.get(node.text_at("source")).filter(|_| is_written), backup) {
             (Some(name), _) if !is_per_node || backup.is_some() => {
                 line = line.field("volume", text(name));
-                line.fields.extend(backup.map(|backup| self.backup(workload, backup)).unwrap_or_default());
+                line.fields.extend(
+                    backup.map(|backup| self.volume_policy(workload, "backup", backup)).unwrap_or_default(),
+                );
             }
             (None, Some(backup)) => self.error(
                 unsupported(backup.key, "only the writable bind mount of a directory has its `backup` here")

@@ -58,11 +58,11 @@ impl Converter<'_> {
         }
     }
 
-    /// Converts the `backup` in the `x-mill` of a top-level volume or of a bind mount.
-    pub(super) fn backup(&mut self, workload: &Workload<'_>, node: &Node) -> Vec<Line> {
+    /// Converts the `backup` or `standby` in the `x-mill` of a top-level volume or of a bind mount.
+    pub(super) fn volume_policy(&mut self, workload: &Workload<'_>, name: &str, node: &Node) -> Vec<Line> {
         let of_volume = SERVICE.iter().filter(|field| field.name == "volume").flat_map(|field| field.fields);
         let mut writer = FieldWriter { converter: self, workload };
-        of_volume.filter(|field| field.name == "backup").flat_map(|field| writer.lines(field, node)).collect()
+        of_volume.filter(|field| field.name == name).flat_map(|field| writer.lines(field, node)).collect()
     }
 }
 

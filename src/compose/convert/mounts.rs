@@ -113,9 +113,10 @@ impl<'a> Converter<'a> {
         let definition = self.definition("volumes", mount.source, mount.origin)?;
         self.apply_rules(definition, "volumes");
         if let Some(options) = definition.get("driver_opts").filter(|options| options.count() > 0) {
-            if let Some(backup) = definition.get("x-mill").and_then(|extension| extension.child("backup")) {
-                let problem = unsupported(backup.key, "a volume with `driver_opts` can't have a `backup`")
-                    .because("Mill backs up only its own persistent volumes");
+            for (name, policy) in policies(definition) {
+                let problem =
+                    unsupported(policy.key, format!("a volume with `driver_opts` can't have a `{name}`"))
+                        .because("Mill copies only its own persistent volumes");
                 self.error(problem.hint("remove one of them"));
             }
             return self.with_driver_options(mount, options, workload);
@@ -141,10 +142,10 @@ impl<'a> Converter<'a> {
             .maybe("read-only", mount.is_read_only.then_some(TRUE))
             .maybe("shared", self.shared_volumes.contains(identity).then_some(TRUE))
             .maybe("copy", mount.is_left_empty.then_some(FALSE));
-        if let Some(backup) = definition.get("x-mill").and_then(|extension| extension.child("backup"))
-            && backup_owner(self.model, mount.source) == Some(workload.name)
-        {
-            line.fields.extend(self.backup(workload, backup));
+        for (name, policy) in policies(definition) {
+            if policy_owner(self.model, mount.source) == Some(workload.name) {
+                line.fields.extend(self.volume_policy(workload, name, policy));
+            }
         }
         Some(line)
     }
@@ -222,9 +223,14 @@ pub(super) fn shared_volumes(model: &Model) -> BTreeSet<&str> {
     shared
 }
 
-/// The service whose config gets a volume's backup: the first that writes to it, else the first that reads it. A task comes last,
+/// The `backup` and `standby` of a top-level volume.
+fn policies(definition: &Node) -> impl Iterator<Item = (&'static str, &Node)> {
+    ["backup", "standby"].into_iter().filter_map(|name| Some((name, definition.get("x-mill")?.child(name)?)))
+}
+
+/// The service whose config gets those: the first that writes to it, else the first that reads it. A task comes last,
 /// and gets an error. Services that aren't meant now count too, so that the choice doesn't depend on them.
-fn backup_owner<'a>(model: &'a Model, volume: &str) -> Option<&'a str> {
+fn policy_owner<'a>(model: &'a Model, volume: &str) -> Option<&'a str> {
     let meant = model.services();
     let users = model.all_services().filter_map(|(name, service)| {
         let mount = service.items("volumes").iter().find(|node| node.text_at("source") == volume)?;

@@ -64,6 +64,7 @@ pub(crate) const KEYS: &[Key] = keys! {
         "size" Size, Honoured("Size limit. By default the volume shares the node's disk.");
         "cloud" Flag, Honoured("Uses a block volume of the cluster's cloud provider. Requires `size`.");
         "backup" Any, Honoured("Backup schedule, with the fields of `backup` in a config file. `before` runs in the first service that writes to the volume.");
+        "standby" Any, Honoured("Keeps a copy on a second node, with the fields of `standby` in a config file: `{every: 5m}`.");
     }
     "secrets configs" {
         "file" Path, SAME;

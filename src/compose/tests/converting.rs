@@ -222,14 +222,14 @@ fn volume_of_a_file_server_or_a_cloud_keeps_its_kind() {
 }
 
 #[test]
-fn backup_of_a_top_level_volume_goes_to_the_service_that_writes_it() {
+fn backup_and_standby_of_a_top_level_volume_go_to_the_service_that_writes_it() {
     let text = "
 services:
   a-reader: {image: x, volumes: ['data:/data:ro']}
   db: {image: x, volumes: ['data:/data']}
   worker: {image: x, volumes: ['data:/data']}
 volumes:
-  data: {x-mill: {backup: {schedule: '0 3 * * *', keep: 7, before: dump, pause: false}}}";
+  data: {x-mill: {backup: {schedule: '0 3 * * *', keep: 7, before: dump, pause: false}, standby: {every: 5m}}}";
     let source = Project::new(text).config().source;
     let parsed = mill_config::parse(&Source { file: "", text: &source, default_project: None });
     let services = parsed.unwrap().spec.services;
@@ -237,6 +237,10 @@ volumes:
         .iter()
         .flat_map(|it| it.backups.iter().map(|policy| (it.name.as_str(), policy.keep, policy.pause)));
     assert_eq!(policies.collect::<Vec<_>>(), [("db", 7, false)]);
+    let standbys = services
+        .iter()
+        .flat_map(|it| it.standbys.iter().map(|policy| (it.name.as_str(), policy.every.as_secs())));
+    assert_eq!(standbys.collect::<Vec<_>>(), [("db", 300)]);
 }
 
 #[test]

@@ -15,6 +15,7 @@ pub(super) fn check(project: &Project, out: &mut DiagnosticSink) {
     let mut holders: BTreeMap<&str, (&Workload, &Volume)> = BTreeMap::new();
     for workload in &project.workloads {
         check_kinds(workload, out);
+        check_standbys(workload, out);
         for volume in workload.container.persistent_volumes() {
             check_service(workload, volume, out);
             let (holder, first) = *holders.entry(volume.name.value.as_str()).or_insert((workload, volume));
@@ -54,6 +55,29 @@ fn check_kinds(workload: &Workload, out: &mut DiagnosticSink) {
             _ => continue,
         };
         out.error(finding);
+    }
+}
+
+fn check_standbys(workload: &Workload, out: &mut DiagnosticSink) {
+    for volume in &workload.container.volumes {
+        let Some(standby) = &volume.standby else { continue };
+        let (place, hint) = match volume.kind {
+            Ok(VolumeKind::Ephemeral { .. } | VolumeKind::Nfs { .. }) => {
+                (", which isn't persistent", "remove `standby`")
+            }
+            _ if volume.cloud => {
+                (", which is a cloud volume", "remove `standby`: a cloud volume fails over without a copy")
+            }
+            _ if workload.service().is_none() => {
+                (" in a task", "move `standby` to a service that shares the volume")
+            }
+            _ => continue,
+        };
+        let message = format!("a standby copy of the volume `{}`{place}", volume.name.value);
+        let finding = RawDiagnostic::new(Code::VolumeKind, standby.span, message);
+        out.error(
+            finding.because("only a service's persistent volume on a node's disk can have one").hint(hint),
+        );
     }
 }
 

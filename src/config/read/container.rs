@@ -10,7 +10,7 @@ use mill_model::spec::{Place, Stop, defaults};
 
 use super::fields::{Field, Fields, refuse_annotations};
 use super::values::{self, Read, flag, missing, plain, text, wrong_type};
-use super::{backup, named, resources};
+use super::{backup, named, resources, standby};
 use crate::check;
 use crate::code::Code;
 use crate::draft::{Argv, Container, Port, SecretFile, TemplateText, Variable, Volume, VolumeKind};
@@ -262,7 +262,9 @@ fn volume(field: &Field<'_>, owner: &str, out: &mut DiagnosticSink) -> Result<Vo
     let name = name?;
     let backup =
         inner.one("backup").and_then(|field| backup::read(field, &name.value, &inner.owner, out).ok());
-    Ok(Volume { name, path: path?, kind, read_only, shared, copy, cloud, backup })
+    let standby =
+        inner.one("standby").and_then(|field| standby::read(field, &name.value, &inner.owner, out).ok());
+    Ok(Volume { name, path: path?, kind, read_only, shared, copy, cloud, backup, standby })
 }
 
 fn volume_kind(

@@ -10,6 +10,7 @@ mod reach;
 mod resources;
 mod route;
 mod service;
+mod standby;
 mod task;
 pub(crate) mod values;
 

@@ -52,7 +52,7 @@ fn every_example_of_a_property_is_accepted_as_property_and_as_child() {
                 "promote-after" => vec!["canary=1"],
                 "permanent" => vec!["redirect=\"/new\""],
                 "cloud" => vec!["path=\"/v\" size=\"1G\""],
-                "size" | "nfs" | "shared" | "backup" => vec!["path=\"/v\""],
+                "size" | "nfs" | "shared" | "backup" | "standby" => vec!["path=\"/v\""],
                 _ => needs.split(' ').filter(|need| !need.starts_with(field.name)).collect(),
             };
             let needs = needs.join(" ");

@@ -50,3 +50,6 @@ pub const PROVIDER_PAGES_MAX: u32 = 100;
 
 /// Bytes of a provider's answer. A page of 200 droplets has about one megabyte.
 pub const PROVIDER_ANSWER_BYTES_MAX: usize = 16 << 20;
+
+/// Shortest interval between two syncs of a standby copy. Each walks the whole volume, and pauses its containers.
+pub const STANDBY_EVERY_SECONDS_MIN: u64 = 10;
