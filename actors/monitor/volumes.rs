@@ -7,6 +7,7 @@ use mill_api::backups::{BackupStatus, RunningBackup};
 use mill_api::status::Alarm;
 use mill_api::volumes::{Volume, alarm};
 use mill_control::backups::scheduled;
+use mill_drivers::volumes::StandbyCopies as _;
 use mill_fsm::Cluster;
 use mill_model::{NodeId, NodeName, VolumeId};
 use mill_views::View;
@@ -43,7 +44,20 @@ pub(crate) async fn own_warnings<B: Backend>(observer: &Observer<B>, cluster: &C
         own.filter_map(|(id, _)| describe(&view, id).filter(|it| !it.node_removed)).collect();
     join_all(own.iter_mut().map(|volume| measure(observer, volume))).await;
     let stuck = stuck(observer).into_iter().map(|(id, reason)| stuck_warning(&id, &reason));
-    own.iter().flat_map(warnings_of).chain(stuck).collect()
+    let diverged = diverged(observer).await.into_iter().filter(|(id, _)| cluster.volumes.contains_key(id));
+    let diverged = diverged.map(|(id, place)| diverged_warning(&id, &place));
+    own.iter().flat_map(warnings_of).chain(stuck).chain(diverged).collect()
+}
+
+/// Lists the data that failovers have left on this node, as `NODE:PATH`.
+pub(crate) async fn diverged<B: Backend>(observer: &Observer<B>) -> Vec<(VolumeId, String)> {
+    let all = observer.backend.volumes().diverged().await.into_iter();
+    all.map(|(id, path)| (id, format!("{}:{}", observer.node_name(), path.display()))).collect()
+}
+
+fn diverged_warning(id: &VolumeId, place: &str) -> Warning {
+    let detail = format!(": the former data of {id} is at {place}");
+    Warning::new(Alarm::VolumeDiverged, &place, detail).in_project(&id.project)
 }
 
 /// Describes the work on volumes that keeps failing on this node.
@@ -74,7 +88,14 @@ pub(crate) fn warnings_of(volume: &Volume) -> Vec<Warning> {
     let waits = volume.cloud.clone().and_then(|cloud| cloud.waits_for.zip(cloud.trouble));
     let waits = waits.map(|(step, trouble)| warning(Alarm::VolumeWaits, format!("for {step}: {trouble}")));
     let stuck = volume.stuck.as_ref().map(|reason| stuck_warning(&id, reason));
-    trouble.into_iter().chain(waits).chain(stuck).chain(volume.set_aside.iter().map(aside)).collect()
+    let diverged = volume.diverged.iter().map(|place| diverged_warning(&id, place));
+    trouble
+        .into_iter()
+        .chain(waits)
+        .chain(stuck)
+        .chain(volume.set_aside.iter().map(aside))
+        .chain(diverged)
+        .collect()
 }
 
 pub(crate) fn describe(view: &View<'_>, id: &VolumeId) -> Option<Volume> {
@@ -110,6 +131,8 @@ pub(crate) fn describe(view: &View<'_>, id: &VolumeId) -> Option<Volume> {
         directory: volume.directory.clone(),
         stays_because: None,
         stuck: None,
+        standby: None,
+        diverged: vec![],
         backup: backup
             .filter(|it| *it != BackupStatus::default())
             .map(|it| BackupStatus { state_failed, ..it }),

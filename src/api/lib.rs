@@ -58,6 +58,7 @@ pub mod services;
 pub mod settings;
 pub mod shipping;
 pub mod sse;
+pub mod standbys;
 pub mod status;
 pub mod table;
 pub mod tasks;

@@ -111,6 +111,10 @@ pub enum Alarm {
     VolumeWaits,
     /// Work on a volume keeps failing.
     VolumeStuck,
+    /// A standby copy is stale, missing or unusable.
+    Standby,
+    /// A node has the data of a volume from before a failover.
+    VolumeDiverged,
     /// An NFS server doesn't answer a node.
     FileServer,
     /// The node lacks the root key.
@@ -129,7 +133,7 @@ pub enum Alarm {
     Shipping,
 }
 
-mill_model::every!(Alarm: LogTrouble, NoLeader, Halted, Unmapped, Ingress, Certificate, Backup, StoreBackup, Store, Verification, Apart, Runtime, VolumeFull, VolumeCritical, VolumeDamaged, VolumeSetAside, VolumeWaits, VolumeStuck, FileServer, Sealed, DiskFilling, DiskFull, PasswordExpires, ClockSet, Notification, Shipping);
+mill_model::every!(Alarm: LogTrouble, NoLeader, Halted, Unmapped, Ingress, Certificate, Backup, StoreBackup, Store, Verification, Apart, Runtime, VolumeFull, VolumeCritical, VolumeDamaged, VolumeSetAside, VolumeWaits, VolumeStuck, Standby, VolumeDiverged, FileServer, Sealed, DiskFilling, DiskFull, PasswordExpires, ClockSet, Notification, Shipping);
 
 impl Alarm {
     pub const fn as_str(self) -> &'static str {
@@ -152,6 +156,8 @@ impl Alarm {
             Self::VolumeSetAside => "foreign data had a volume's name",
             Self::VolumeWaits => "a cloud volume waits",
             Self::VolumeStuck => "a volume is stuck",
+            Self::Standby => "a standby copy isn't ready",
+            Self::VolumeDiverged => "a failover has left data behind",
             Self::FileServer => "a file server doesn't answer",
             Self::Sealed => "this node is sealed",
             Self::DiskFilling => "a node's disk is filling up",
@@ -183,6 +189,8 @@ impl Alarm {
             Self::VolumeSetAside => "volume_set_aside",
             Self::VolumeWaits => "volume_waits",
             Self::VolumeStuck => "volume_stuck",
+            Self::Standby => "standby",
+            Self::VolumeDiverged => "volume_diverged",
             Self::FileServer => "file_server",
             Self::Sealed => "sealed",
             Self::DiskFilling | Self::DiskFull => "disk_full",
@@ -260,6 +268,8 @@ impl Alarm {
             Self::VolumeSetAside => volumes::VOLUME_SET_ASIDE,
             Self::VolumeWaits => provider::VOLUME_WAITS,
             Self::VolumeStuck => volumes::VOLUME_STUCK,
+            Self::Standby => crate::standbys::STANDBY_UNUSABLE,
+            Self::VolumeDiverged => crate::standbys::DATA_DIVERGED,
             Self::FileServer => volumes::FILE_SERVER,
             Self::Sealed => seal::SEALED,
             Self::Notification => notify::UNDELIVERED,

@@ -4,8 +4,8 @@ use crate::endpoint::Route;
 use crate::{
     actors, allocs, archives, audit, backups, certs, daemon, deploys, dns, doctor, events, exec, images,
     inspect, join, load, logs, mesh, nodes, notify, plan, progress, projects, provider, rebalance, recovery,
-    registries, routes, seal, secrets, services, settings, shipping, status, tasks, tokens, top, transfers,
-    volumes, why,
+    registries, routes, seal, secrets, services, settings, shipping, standbys, status, tasks, tokens, top,
+    transfers, volumes, why,
 };
 
 /// The routes of each resource, in the order of docs/reference/api.md.
@@ -29,6 +29,7 @@ static RESOURCES: &[&[Route]] = &[
     rebalance::ROUTES,
     volumes::ROUTES,
     transfers::ROUTES,
+    standbys::ROUTES,
     backups::ROUTES,
     provider::ROUTES,
     images::ROUTES,

@@ -156,6 +156,9 @@ pub struct Transfer {
     /// Milliseconds from the order to stop its services until all were healthy again.
     #[serde(default)]
     pub gap_ms: Option<u64>,
+    /// True if this move is a failover: the volumes get the data of their standby copies.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub failover: bool,
 }
 
 /// Former data of a volume, which its node keeps after an import, a restore or a revert.

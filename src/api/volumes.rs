@@ -11,6 +11,7 @@ use crate::backups::BackupStatus;
 use crate::client::{Api, ClientError};
 use crate::endpoint::{Effect, Endpoint, Route};
 use crate::error::Code;
+use crate::standbys::StandbyStatus;
 use crate::status::Alarm;
 
 pub const LIST: Endpoint<(), (), Vec<Volume>> = Endpoint::get("/v1/volumes", "List the persistent volumes");
@@ -121,6 +122,12 @@ pub struct Volume {
     /// The path on its node, if it is the source of a bind mount. Mill never moves or deletes those files.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub directory: Option<String>,
+    /// `None` if it has no standby copy, and its config asks for none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub standby: Option<StandbyStatus>,
+    /// Directories with its data from before a failover, as `NODE:PATH`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub diverged: Vec<String>,
 }
 
 /// A volume at the cluster's provider.

@@ -101,6 +101,11 @@ fn failed_rollback_hint(deploy: &Deploy, step: &Step) -> String {
 pub fn volume_hint(cluster: &Cluster, project: &ProjectName, unplaceable: &Unplaceable) -> Option<String> {
     let (volume, node, reason) = unplaceable.waits_for_volume()?;
     let id = VolumeId::new(project, volume);
+    let is_away = matches!(reason, None | Some(NodeMismatch::Unready(NodeUnavailable::Down)));
+    if let Some(failover) = crate::standbys::failover_hint(cluster, &id).filter(|_| is_away) {
+        let event = if reason.is_some() { "is back" } else { "joins again with its disk" };
+        return Some(format!("it runs again when {node} {event}. Or {failover}"));
+    }
     let other = if cluster.volumes.get(&id).is_some_and(|volume| volume.directory.is_some()) {
         format!(
             "copy the directory to a node yourself, run `mill volume reset {id}`, and deploy with `place node`"

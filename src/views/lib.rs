@@ -19,6 +19,7 @@ pub mod project_state;
 pub mod projects;
 pub mod risks;
 pub mod services;
+pub mod standbys;
 pub mod status;
 pub mod tasks;
 pub mod transfers;

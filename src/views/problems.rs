@@ -53,11 +53,10 @@ fn of_down_node(cluster: &Cluster, node: &Node) -> Problem {
 
 /// Doesn't recommend the removal of a node that has data. The hint names no volume, because all projects see it.
 fn down_node_hint(cluster: &Cluster, node: NodeId, name: &NodeName) -> String {
-    if cluster
-        .volumes
-        .values()
-        .any(|volume| volume.node == node && volume.disk.is_none() && !volume.is_deleted)
-    {
+    let own = || cluster.volumes.values().filter(|it| it.node == node && it.disk.is_none() && !it.is_deleted);
+    if own().any(|volume| volume.standby.as_ref().is_some_and(|standby| standby.synced.is_some())) {
+        "start it again, or run `mill volume failover VOLUME` for the volumes that have a standby copy in `mill volume list`".to_owned()
+    } else if own().next().is_some() {
         "start it again: it has the only copy of a volume. Check the backups in `mill volume list` before you remove the node".to_owned()
     } else {
         format!("start it again; if it is permanently gone, `mill remove {name}`")

@@ -26,12 +26,13 @@ pub fn transfer(view: &View<'_>, transfer: &stored::Transfer) -> Transfer {
         State::Done { paused_at: Some(paused_at), .. } => recovery(view, transfer, paused_at),
         _ => (vec![], None),
     };
+    let from = if let Kind::Failover { from } = transfer.kind { Some(from) } else { transfer.from() };
     Transfer {
         id: transfer.id,
         project: transfer.project.clone(),
         volumes: transfer.volumes.keys().cloned().collect(),
         kind,
-        from: transfer.from().map(|node| view.node_name(node)),
+        from: from.map(|node| view.node_name(node)),
         to: view.node_name(transfer.to),
         backup,
         state,
@@ -41,6 +42,7 @@ pub fn transfer(view: &View<'_>, transfer: &stored::Transfer) -> Transfer {
         ended_at: transfer.ended_at(),
         starting,
         gap_ms,
+        failover: transfer.is_failover(),
     }
 }
 
@@ -48,8 +50,16 @@ fn obstacle(view: &View<'_>, transfer: &stored::Transfer) -> Option<String> {
     let down = transfer.from().into_iter().chain([transfer.to]).find(|node| view.down.contains(node));
     let task =
         || view.cluster.transfer_users(transfer).find(|user| user.is_task && transfer.state == State::Copied);
+    let sync_failure = || {
+        let id = transfer
+            .volume_ids()
+            .next()
+            .filter(|_| transfer.standby.is_some() && transfer.from().is_some())?;
+        view.cluster.standby(&id)?.failure.clone().filter(|_| transfer.state == State::Copying)
+    };
     down.map(|node| format!("{} is down", view.node_name(node)))
         .or_else(|| Some(format!("the task {} uses the volume", task()?.id)))
+        .or_else(sync_failure)
 }
 
 /// The services that aren't healthy again yet. If there are none, the milliseconds for which any was away.

@@ -104,6 +104,9 @@ fn failing(view: &View<'_>, alloc: &Alloc) -> Option<Reason> {
         _ => return None,
     };
     let hint = match status.phase {
+        Phase::Lost if let Some(failover) = failover_hint(view, alloc) => {
+            format!("start {} again, or {failover}", view.node_name(alloc.node))
+        }
         Phase::Lost if is_alone(view, alloc) => format!(
             "start {node} again; if it is off for good, `mill remove {node}` lets a successor begin",
             node = view.node_name(alloc.node)
@@ -129,6 +132,12 @@ fn failing(view: &View<'_>, alloc: &Alloc) -> Option<Reason> {
 fn is_alone(view: &View<'_>, alloc: &Alloc) -> bool {
     let runnable = view.cluster.runnables.get(&alloc.version.hash);
     matches!(runnable, Some(Runnable::Service(spec)) if spec.update.order == UpdateOrder::StopFirst)
+}
+
+fn failover_hint(view: &View<'_>, alloc: &Alloc) -> Option<String> {
+    let mut volumes =
+        view.cluster.mounts_of(alloc).map(|it| mill_model::VolumeId::new(&alloc.workload.project, &it.name));
+    volumes.find_map(|id| crate::standbys::failover_hint(view.cluster, &id))
 }
 
 /// Suggests how to mend what an alloc suffers from.

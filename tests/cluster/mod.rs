@@ -31,6 +31,7 @@ mod restarts;
 mod sealed;
 mod secrets;
 mod shipping;
+mod standbys;
 mod tasks;
 mod test_cluster;
 mod transfers;

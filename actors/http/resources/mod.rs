@@ -7,6 +7,7 @@ mod certs;
 mod daemon;
 mod deploys;
 mod dns;
+mod failover;
 mod host_certs;
 mod images;
 mod inspect;
@@ -47,6 +48,7 @@ pub(super) fn router<B: Backend>() -> Router<B> {
         actors::serve,
         backup_schedule::serve,
         backups::serve,
+        failover::serve,
         certs::serve,
         daemon::serve,
         deploys::begin::serve,

@@ -9,6 +9,7 @@ use mill_fsm::{Cluster, DataCommand, DataRefusal, Rejected};
 use mill_model::backup::{SavedVolume, Snapshot};
 use mill_model::limits::{SCRATCH_BYTES_MIN, TRANSFERS_MAX};
 use mill_model::{Bytes, NodeId, Role, VolumeId};
+use mill_views::standbys::failover_hint;
 use tokio::time::timeout;
 
 use super::backups;
@@ -224,11 +225,16 @@ fn target<B: Backend>(
         }
         (_, Some((node, name))) if down.contains(&node) => conflict(
             format!("`{id}` belongs on {name}, which is down"),
-            format!("if {name} is gone for good: `mill remove {name}`, then `mill volume restore {id}`"),
+            failover_hint(cluster, id).unwrap_or_else(|| {
+                format!(
+                    "if {name} is permanently gone: `mill remove {name}`, then `mill volume restore {id}`"
+                )
+            }),
         ),
         (Kind::Move { from, .. }, _) if !cluster.nodes.contains_key(from) => conflict(
             format!("the node of `{id}` has left the cluster"),
-            format!("`mill volume restore {id}` brings its last backup"),
+            failover_hint(cluster, id)
+                .unwrap_or_else(|| format!("`mill volume restore {id}` brings its last backup")),
         ),
         (Kind::Move { from, .. }, Some((_, name))) if asked == Some(*from) => {
             conflict(format!("`{id}` is on {name} already"), "`mill nodes` lists the others".to_owned())
@@ -291,7 +297,14 @@ async fn show<B: Backend>(Call { server, caller, .. }: &Call<B>, transfer: &stor
     if !transfer.is_active() {
         return told;
     }
-    if told.to == server.node_name() || caller.is_passed_on {
+    // A move to a standby copy is the old node's work.
+    let worker = server
+        .cluster()
+        .transfers
+        .get(&transfer.id)
+        .and_then(|it| it.standby.and(it.from()))
+        .unwrap_or(transfer.to);
+    if server.view(&server.cluster()).node_name(worker) == server.node_name() || caller.is_passed_on {
         let progress = server.backend.volume_progress();
         let trouble =
             progress.transfer_trouble(transfer.id).map(|it| format!("{} retries: {}", told.to, it.error));
@@ -300,7 +313,7 @@ async fn show<B: Backend>(Call { server, caller, .. }: &Call<B>, transfer: &stor
         return told;
     }
     let ask = async {
-        let api = server.api_of(transfer.to).ok()?;
+        let api = server.api_of(worker).ok()?;
         let query = TransferQuery { id: Some(transfer.id) };
         api.call(transfers::GET, &transfer.volume_ids().next()?, &query).await.ok()
     };

@@ -15,7 +15,7 @@ use crate::http::caller::Caller;
 use crate::http::refusal::rejected_write;
 use crate::http::router::{Answer, Call, Router};
 use crate::http::server::Server;
-use crate::monitor::volumes::{measure, node_name, show_running, stuck, warnings_of};
+use crate::monitor::volumes::{diverged, measure, node_name, show_running, stuck, warnings_of};
 
 pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {
     router
@@ -52,19 +52,29 @@ pub(super) async fn all<B: Backend>(
             volume.stays_because = due.to.clone().err();
         }
     }
+    for (id, standby) in mill_views::standbys::statuses(&view, server.now()) {
+        all.entry(id).and_modify(|volume| volume.standby = Some(standby));
+    }
     let here = server.node_name();
     let concerns_others = all.values().any(|volume| volume.node != here || volume.moving_to.is_some())
-        || !cluster.leftovers.is_empty();
+        || !cluster.leftovers.is_empty()
+        || cluster.volumes.values().any(|volume| volume.copied_at.is_some());
     let mut others = vec![];
     if concerns_others {
         others = server
             .ask_others(cluster, caller, |api, node| async move { Ok((node, api.volumes().await?)) })
             .await;
     }
+    let diverged_here = diverged(server).await;
     let stuck_elsewhere =
         others.iter().flat_map(|(_, volumes)| volumes).filter_map(|it| Some((it.id(), it.stuck.clone()?)));
     for (id, reason) in stuck_elsewhere.chain(stuck(server)) {
         all.entry(id).and_modify(|volume| volume.stuck = Some(reason));
+    }
+    let told = others.iter().flat_map(|(_, volumes)| volumes);
+    let diverged_elsewhere = told.flat_map(|it| it.diverged.iter().map(|place| (it.id(), place.clone())));
+    for (id, place) in diverged_here.into_iter().chain(diverged_elsewhere) {
+        all.entry(id).and_modify(|volume| volume.diverged.push(place));
     }
     for (node, volumes) in others {
         for told in volumes.into_iter().filter(|volume| volume.node == node) {

@@ -119,8 +119,13 @@ async fn a_deployer_of_one_project_reads_no_word_of_another() {
     for route in table::routes().filter(tells) {
         let (path, body) = town.request(route, "shop");
         let (status, _, text) = town.ask(Some(&held), route.method, &path, &body).await;
-        // This cluster has had no transfer, and has no store.
-        let is_absent = [mill_api::transfers::GET.route, mill_api::backups::LIST.route].contains(route);
+        // This cluster has had no transfer, and has no store and no standby copy.
+        let is_absent = [
+            mill_api::transfers::GET.route,
+            mill_api::backups::LIST.route,
+            mill_api::standbys::PREVIEW.route,
+        ]
+        .contains(route);
         assert_eq!(status.is_success(), !is_absent, "{path}: {status} {text}");
         assert!(!text.contains("blog"), "{path}: {text}");
     }

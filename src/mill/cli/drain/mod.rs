@@ -172,8 +172,12 @@ fn confirm_volume_loss(
     node: &NodeName,
     yes: bool,
 ) -> Result<(), CliError> {
+    let has_copy = |it: &Volume| it.standby.as_ref().is_some_and(|standby| standby.synced_at.is_some());
     let is_lost = |it: &&Volume| it.node == *node && !it.node_removed && !it.deleted && it.cloud.is_none();
     let describe = |volume: &Volume| match volume.backup.as_ref().and_then(|backup| backup.last_at) {
+        _ if has_copy(volume) => {
+            format!("  {0} (`mill volume failover {0}` uses its older standby copy)", volume.id())
+        }
         Some(at) => format!("  {} (last backup: {})", volume.id(), age(at, ui.talk_terminal.now)),
         None => format!("  {} (no backup)", volume.id()),
     };

@@ -9,7 +9,7 @@ pub(super) fn of(path: &[&str]) -> &'static [Example] {
     EXAMPLES.iter().find(|(command, _)| *command == path).map_or(&[], |(_, examples)| examples)
 }
 
-const EXAMPLES: [(&str, &[Example]); 127] = [
+const EXAMPLES: [(&str, &[Example]); 128] = [
     (
         "",
         &[
@@ -290,6 +290,7 @@ const EXAMPLES: [(&str, &[Example]); 127] = [
     ("provider show", &[("mill provider show", "Show the cloud server of each node.")]),
     ("provider remove", &[("mill provider remove", "Remove the provider and its token.")]),
     ("unseal", &[("mill unseal", "Enter shares until the node is unsealed.")]),
+    ("volume failover", &[("mill volume failover shop/db-data", "Start the database on its standby copy.")]),
     ("volume backup", &[("mill volume backup shop/db-data", "Back up the volume now.")]),
     ("volume backups", &[("mill volume backups shop/db-data", "List the volume's backups, oldest first.")]),
     ("volume restore", &[("mill volume restore shop/db-data", "Restore the latest backup.")]),

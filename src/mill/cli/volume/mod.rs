@@ -1,12 +1,14 @@
 //! Implements the `mill volume` command.
 
 pub(super) mod backups;
+mod failover;
 mod import;
 mod release;
 mod replaced;
 pub(super) mod transfer;
 
 use clap::{Args, Subcommand};
+use mill_api::standbys::StandbyStatus;
 use mill_api::transfers::{CANCEL, TransferKind, TransferRequest};
 use mill_api::volumes::{GET, RELEASE, RESET, ReleaseRequest, Volume};
 use mill_api::{Api, ClientError, Code};
@@ -31,6 +33,7 @@ enum VolumeCommand {
     #[command(alias = "ls")]
     List(ListArgs),
     Move(transfer::MoveArgs),
+    Failover(failover::FailoverArgs),
     Release(release::ReleaseArgs),
     Import(import::ImportArgs),
     /// Back up a volume now
@@ -103,6 +106,7 @@ impl VolumeArgs {
         match &self.command {
             VolumeCommand::List(args) => &args.reach,
             VolumeCommand::Move(args) => &args.reach,
+            VolumeCommand::Failover(args) => &args.reach,
             VolumeCommand::Release(args) => &args.reach,
             VolumeCommand::Import(args) => &args.reach,
             VolumeCommand::Backup(args) | VolumeCommand::Cancel(args) => &args.reach,
@@ -137,6 +141,7 @@ pub(crate) async fn run(ui: &mut Ui<'_>, api: &Api, args: &VolumeArgs) -> Result
             }
         }
         VolumeCommand::Move(args) => transfer::move_volume(ui, api, args).await,
+        VolumeCommand::Failover(args) => failover::run(ui, api, args).await,
         VolumeCommand::Release(args) => release::run(ui, api, args).await,
         VolumeCommand::Import(args) => import::run(ui, api, args).await,
         VolumeCommand::Backup(args) => backups::back_up(ui, api, &args.volume).await,
@@ -207,7 +212,8 @@ async fn cancel(ui: &mut Ui<'_>, api: &Api, id: &VolumeId) -> Result<(), CliErro
 
 pub(super) fn list(all: &[Volume], terminal: &Terminal) -> String {
     let left = |head| (head, Align::Left);
-    let mut table = Table::new([
+    let has_standbys = all.iter().any(|volume| volume.standby.is_some());
+    let heads = [
         left("VOLUME"),
         left("NODE"),
         ("SIZE", Align::Right),
@@ -216,7 +222,8 @@ pub(super) fn list(all: &[Volume], terminal: &Terminal) -> String {
         left("CREATED"),
         ("DATA", Align::Right),
         left("BACKUP"),
-    ]);
+    ];
+    let mut table = Table::new(heads.into_iter().chain(has_standbys.then(|| left("STANDBY"))));
     for volume in all {
         let node = match &volume.moving_to {
             _ if volume.node_removed => format!("{} (removed)", volume.node),
@@ -253,8 +260,25 @@ pub(super) fn list(all: &[Volume], terminal: &Terminal) -> String {
             (None, Some(at)) => row.cell(age(at, terminal.now)),
             (None, None) => row.cell("-"),
         };
+        if has_standbys {
+            standby_cell(row, volume.standby.as_ref(), terminal);
+        }
     }
     table.render(terminal)
+}
+
+fn standby_cell(row: &mut Table, standby: Option<&StandbyStatus>, terminal: &Terminal) {
+    let text = match standby.map(|it| (&it.node, it.synced_at)) {
+        Some((Some(node), Some(at))) => format!("{node}, {}", age(at, terminal.now)),
+        Some((Some(node), None)) => format!("{node}, not synced yet"),
+        Some((None, _)) => "no node".to_owned(),
+        None => "-".to_owned(),
+    };
+    if standby.is_some_and(|it| it.problem.is_some()) {
+        row.painted(Colour::Red, text);
+    } else {
+        row.cell(text);
+    }
 }
 
 #[cfg(test)]

@@ -36,7 +36,7 @@ pub(super) struct MoveArgs {
     /// The volume, as `PROJECT/NAME`
     volume: VolumeId,
 
-    /// Destination node (default: the eligible node with the most free memory)
+    /// Destination node (default: that of its standby copy, else the eligible node with the most free memory)
     node: Option<NodeName>,
 
     /// Volume size on the new node, such as 10G
@@ -96,7 +96,8 @@ pub(super) async fn finish(
             .gap_ms
             .map(|gap| format!("; its services were down for {}", duration(Duration::from_millis(gap))));
         let what = match (done.kind, done.volumes.len()) {
-            (TransferKind::Move, _) => "is on",
+            (TransferKind::Move, 1) => "is on",
+            (TransferKind::Move, _) => "are on",
             (_, 1) => "has its new data on",
             _ => "have their new data on",
         };
@@ -167,6 +168,9 @@ pub(super) async fn follow(
 
 fn failure(transfer: &Transfer) -> CliError {
     let (what, hint) = match transfer.kind {
+        _ if transfer.failover => {
+            ("didn't fail over", "the volume still belongs to its old node; fix the cause and try again")
+        }
         TransferKind::Move => {
             ("wasn't moved", "the volume is still on its original node, with all of its data")
         }

@@ -1,0 +1,120 @@
+//! Previews and begins the failover of volumes to their standby copies.
+
+use mill_api::standbys::{FAIL_OVER, FailoverPreview, PREVIEW};
+use mill_api::transfers::Transfer;
+use mill_api::{ApiError, Code};
+use mill_control::leader::disks::is_away;
+use mill_control::leader::standbys::can_take_over;
+use mill_control::leader::transfers::{VolumeGroup, ids_of, new_transfer};
+use mill_fsm::transfer::TransferKind;
+use mill_fsm::{DataCommand, Rejected};
+use mill_model::outage::Reachability;
+use mill_model::{NodeId, Phase, Timestamp, VolumeId};
+use mill_views::View;
+use mill_views::transfers::transfer as describe;
+
+use crate::backend::Backend;
+use crate::http::refusal::rejected_write;
+use crate::http::router::{Answer, Call, Router};
+
+/// A failover that is possible now.
+struct Failover {
+    volumes: VolumeGroup,
+    from: NodeId,
+    to: NodeId,
+    synced_at: Timestamp,
+}
+
+pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {
+    router.serve(PREVIEW, preview).serve(FAIL_OVER, begin);
+}
+
+async fn preview<B: Backend>(Call { server, .. }: Call<B>, id: VolumeId) -> Answer<FailoverPreview> {
+    let cluster = server.cluster();
+    let view = server.view(&cluster);
+    let Failover { volumes, from, to, synced_at } = check(&view, &id)?;
+    let may_still_run = view.outages.get(&from).is_some_and(|outage| outage.machine == Reachability::Up);
+    let ids: Vec<VolumeId> = ids_of((&id.project, &volumes)).collect();
+    let users = ids.iter().flat_map(|id| cluster.volume_users(id));
+    let lost_at = users
+        .map(|(user, _)| &user.status)
+        .map(|it| if it.phase == Phase::Lost { it.since } else { server.now() })
+        .max();
+    Ok(FailoverPreview {
+        from: cluster
+            .volumes
+            .get(&id)
+            .map_or_else(|| view.node_name(from), |volume| volume.node_name.clone()),
+        to: view.node_name(to),
+        synced_at,
+        lost_ms: lost_at.unwrap_or_else(|| server.now()).0.saturating_sub(synced_at.0),
+        may_still_run,
+        volumes: volumes.into_keys().collect(),
+    })
+}
+
+async fn begin<B: Backend>(Call { server, caller, .. }: Call<B>, id: VolumeId) -> Answer<Transfer> {
+    let cluster = server.cluster();
+    // A client that was interrupted follows it again.
+    if let Some(active) = cluster.transfer_of(&id).filter(|it| it.is_failover()) {
+        return Ok(describe(&server.view(&cluster), active));
+    }
+    let Failover { volumes, from, to, .. } = check(&server.view(&cluster), &id)?;
+    let kind = TransferKind::Failover { from };
+    let transfer = new_transfer(cluster.next_transfer(server.now()), (id.project, volumes), to, kind);
+    let begin = DataCommand::BeginTransfer(transfer.clone()).into();
+    let (cluster, _) =
+        server.write(&caller, begin, |cluster, _| cluster.transfers.contains_key(&transfer.id)).await?;
+    Ok(describe(&server.view(&cluster), &transfer))
+}
+
+fn check(view: &View<'_>, id: &VolumeId) -> Answer<Failover> {
+    let cluster = view.cluster;
+    let volume =
+        cluster.volumes.get(id).ok_or_else(|| rejected_write(&Rejected::NoSuchVolume(id.clone())))?;
+    let home = &volume.node_name;
+    let refuse = |reason: String, hint: String| {
+        Err(ApiError::new(Code::Conflict, format!("`{id}` can't fail over")).because(reason).hint(hint))
+    };
+    if !is_away(cluster, &view.down, volume.node) {
+        let hint =
+            format!("`mill volume move {id}` loses no data. If its disk is broken, shut {home} down first");
+        return refuse(format!("it is on {home}, which is up"), hint);
+    }
+    let restore = format!(
+        "start {home} again. If its disk is lost: `mill remove {home}`, then `mill volume restore {id}`"
+    );
+    let group = cluster.standby_group(id);
+    let Some(standby) = &volume.standby else { return refuse("it has no standby copy".to_owned(), restore) };
+    let node = view.node_name(standby.node);
+    if standby.synced.is_none() {
+        return refuse(format!("its first sync to {node} wasn't complete"), restore);
+    }
+    if view.down.contains(&standby.node) {
+        return refuse(
+            format!("its standby copy is on {node}, which is down too"),
+            "start one of the two nodes".to_owned(),
+        );
+    }
+    let synced = || group.iter().filter_map(|(id, volume, it)| Some((&id.name, volume.size, it.synced?.at)));
+    let volumes: VolumeGroup = synced().map(|(name, size, _)| (name.clone(), size)).collect();
+    let is_left = |other: &VolumeId| {
+        let known = cluster.volumes.get(other).filter(|it| cluster.nodes.contains_key(&it.node));
+        !volumes.contains_key(&other.name) && known.is_some_and(|it| it.node != standby.node)
+    };
+    if let Some(other) =
+        cluster.tied_volumes(id).iter().map(|name| VolumeId::new(&id.project, name)).find(is_left)
+    {
+        let hint = format!(
+            "start {home} again. If its disk is lost: `mill remove {home}`, fail over, then `mill volume restore {other}`"
+        );
+        return refuse(format!("its services also need {other}, which has no copy on {node}"), hint);
+    }
+    can_take_over(cluster, &view.down, (&id.project, &volumes), standby.node).map_err(|reason| {
+        ApiError::new(Code::Unplaceable, format!("`{id}` can't fail over to {node}"))
+            .because(reason)
+            .hint(format!("stop other services on {node}, or `mill resume {node}` if it is drained; `mill nodes` shows what is free"))
+    })?;
+    let synced_at = synced().map(|(.., at)| at).min().unwrap_or_default();
+    Ok(Failover { volumes, from: volume.node, to: standby.node, synced_at })
+}

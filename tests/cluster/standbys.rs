@@ -1,0 +1,119 @@
+//! A volume with a standby copy survives its node, and moves without losing a write.
+
+use std::fs;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use mill_api::standbys::{FAIL_OVER, PREVIEW, StandbyStatus};
+use mill_api::status::PROBLEMS;
+use mill_api::transfers::{BEGIN, TransferKind, TransferRequest, TransferState};
+use mill_api::{Api, ClientError, volumes};
+use mill_model::NodeName;
+
+use super::test_cluster::TestCluster;
+use super::transfers::ended;
+use super::until;
+use super::volumes::{advises, id};
+
+const DB: &str = r#"
+project "shop"
+service "db" {
+    image "db:1"
+    volume "data" path="/data" { standby every="30s"; }
+    volume "wal" path="/wal"
+}
+"#;
+
+/// Returns the machine with the volumes, the one with their copies, and the third.
+async fn with_standby(seed: u64) -> (TestCluster, [usize; 3]) {
+    let town = TestCluster::with_cluster(3, seed).await;
+    let begun = town.machines[0].begin(DB).await;
+    town.machines[0].end_of(begun.id).await;
+    town.settles().await;
+    let home = town.machines.iter().position(|machine| !machine.tags().is_empty()).unwrap();
+    fs::write(rows(&town, home), "synced").unwrap();
+    let api = town.machines[home].api();
+    let first = next_sync(&api, None).await;
+    let standby = index(&next_sync(&api, Some(&first)).await.node.unwrap());
+    (town, [home, standby, 3 - home - standby])
+}
+
+fn index(node: &NodeName) -> usize {
+    node.as_str().trim_start_matches("node-").parse::<usize>().unwrap() - 1
+}
+
+fn rows(town: &TestCluster, machine: usize) -> PathBuf {
+    town.machines[machine].fakes.volumes.directories(&id()).pop().unwrap().join("rows")
+}
+
+async fn next_sync(api: &Api, after: Option<&StandbyStatus>) -> StandbyStatus {
+    until("a sync is committed", async || {
+        let standby = api.call(volumes::GET, &id(), &()).await.map_err(|error| error.to_string())?.standby;
+        let is_new = |it: &StandbyStatus| it.synced_at > after.and_then(|before| before.synced_at);
+        standby.clone().filter(is_new).ok_or_else(|| format!("{standby:?}"))
+    })
+    .await
+}
+
+async fn problem(api: &Api, kind: &str) -> String {
+    until("the problem is reported", async || {
+        let all = api.call(PROBLEMS, &(), &()).await.map_err(|error| error.to_string())?.problems;
+        all.iter().find(|it| it.kind == kind).map(|it| it.what.clone()).ok_or_else(|| format!("{all:?}"))
+    })
+    .await
+}
+
+#[tokio::test(start_paused = true)]
+async fn failover_starts_the_service_on_the_copy_and_the_old_node_keeps_its_data() {
+    let (mut town, [home, standby, third]) = with_standby(61).await;
+    let api = town.machines[third].api();
+    let refused = api.call(FAIL_OVER, &id(), &()).await;
+    assert!(
+        matches!(&refused, Err(ClientError::Refused(it)) if it.hint.as_ref().unwrap().contains("mill volume move")),
+        "{refused:?}"
+    );
+    let old = rows(&town, home);
+    fs::write(&old, "not synced").unwrap();
+    town.machines[home].lose_power().await;
+    advises(&town, third, "`mill volume failover shop/").await;
+    let preview = api.call(PREVIEW, &id(), &()).await.unwrap();
+    assert_eq!((preview.volumes.len(), index(&preview.to), preview.may_still_run), (2, standby, false));
+    assert!((1..60_000).contains(&preview.lost_ms), "{preview:?}");
+    let begun = api.call(FAIL_OVER, &id(), &()).await.unwrap();
+    assert_eq!(ended(&api, &begun).await.state, TransferState::Done);
+    assert_eq!(fs::read_to_string(rows(&town, standby)).unwrap(), "synced");
+    assert_eq!(index(&next_sync(&api, None).await.node.unwrap()), third);
+
+    town.machines[home].revive().await;
+    assert!(problem(&api, "volume_diverged").await.contains(&format!("node-{}:", home + 1)));
+    town.settles().await;
+    assert_eq!([home, standby].map(|machine| town.machines[machine].tags().len()), [0, 1]);
+    assert_eq!(fs::read_to_string(old).unwrap(), "not synced");
+}
+
+#[tokio::test(start_paused = true)]
+async fn move_sends_only_the_changes_to_the_standby_node() {
+    let (town, [home, standby, third]) = with_standby(62).await;
+    let api = town.machines[third].api();
+    fs::write(rows(&town, home).with_file_name("large"), vec![1; 1 << 20]).unwrap();
+    next_sync(&api, Some(&next_sync(&api, None).await)).await;
+    fs::write(rows(&town, home), "latest").unwrap();
+    let request =
+        TransferRequest { kind: TransferKind::Move, node: None, size: None, backup: None, together: false };
+    let done = ended(&api, &api.call(BEGIN, &id(), &request).await.unwrap()).await;
+    assert_eq!((done.state, index(&done.to)), (TransferState::Done, standby));
+    assert!(done.bytes.0 < 10_000, "{done:?}");
+    assert_eq!(fs::read_to_string(rows(&town, standby)).unwrap(), "latest");
+}
+
+#[tokio::test(start_paused = true)]
+async fn stale_copy_is_a_problem_until_its_node_is_back() {
+    let (mut town, [_, standby, third]) = with_standby(63).await;
+    let api = town.machines[third].api();
+    let before = next_sync(&api, None).await;
+    town.machines[standby].lose_power().await;
+    tokio::time::sleep(Duration::from_secs(120)).await;
+    assert!(problem(&api, "standby").await.ends_with(&format!("node-{} is down", standby + 1)));
+    town.machines[standby].revive().await;
+    assert_eq!(next_sync(&api, Some(&before)).await.problem, None);
+}
