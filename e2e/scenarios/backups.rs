@@ -47,18 +47,14 @@ volumes:
   data:
     x-mill:
       backup: {schedule: "0 3 * * *", keep: 2}
+      standby: {every: 10s}
   wal:
 "#;
 
 fn shop_returns(machine: &mut Machine) -> Result<(), Failed> {
     let hosts = Hosts::start(machine, 5)?;
     let (first, spare, rehearsal) = (&hosts.all[0], &hosts.all[3], &hosts.all[4]);
-    let token = first.mill.json(&["init"])?.text("/join_token")?.to_owned();
-    for host in &hosts.all[1..3] {
-        host.mill.feed(&["join", "10.77.0.1:4400", "--token", "-"], &token)?;
-    }
-    first.knows(3)?;
-    up(first, &hosts.registry().to_string())?;
+    up(&hosts)?;
     let status = first.mill.ok(&["status"])?;
     expect(status.out.contains("not backed up: shop/dir-uploads, shop/wal;"), "they are named", &status)?;
     let store = machine.folder.join("store");
@@ -141,7 +137,15 @@ fn enlarged(machine: &mut Machine) -> Result<(), Failed> {
     Ok(())
 }
 
-fn up(host: &Host, registry: &str) -> Result<(), Failed> {
+/// Makes a cluster of the first three hosts, and deploys the shop.
+pub(super) fn up(hosts: &Hosts) -> Result<(), Failed> {
+    let host = &hosts.all[0];
+    let token = host.mill.json(&["init"])?.text("/join_token")?.to_owned();
+    for other in &hosts.all[1..3] {
+        other.mill.feed(&["join", "10.77.0.1:4400", "--token", "-"], &token)?;
+    }
+    host.knows(3)?;
+    let registry = hosts.registry();
     let web = host.folder.join("web");
     fs::create_dir_all(web.join("pages")).or_fail("the context")?;
     fs::copy("/bin/busybox", web.join("busybox")).or_fail("the context")?;

@@ -53,6 +53,7 @@ mod routes;
 mod secrets;
 mod shipping;
 mod shop;
+mod standbys;
 mod stolen;
 mod systemd;
 mod task_input;
@@ -102,6 +103,7 @@ pub const CORE: &[Scenario] = &[
     compose::THREE,
     transfers::UNDER_LOAD,
     backups::SHOP_RETURNS,
+    standbys::SHOP_FAILS_OVER,
     bad_versions::ROLL_BACK,
     upgraded::FROM_071FAA5,
     upgraded::FROM_570E751,

@@ -138,7 +138,11 @@ pub(super) fn load(mill: &Mill) -> Result<(u64, Running), Failed> {
 }
 
 /// Does something while pgbench runs.
-fn survives(mill: &Mill, what: &str, action: impl FnOnce() -> Result<(), Failed>) -> Result<(), Failed> {
+pub(super) fn survives(
+    mill: &Mill,
+    what: &str,
+    action: impl FnOnce() -> Result<(), Failed>,
+) -> Result<(), Failed> {
     let idle = transactions(mill)?;
     let (confirmed, mut load) = load(mill)?;
     action().or_fail(what)?;
