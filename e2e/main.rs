@@ -21,6 +21,7 @@ mill-e2e run --mill FILE --apps FILE --folder DIR [--faulty FILE] [--older DIR] 
     with --vm in a virtual machine: Debian's own kernel, control groups of version 2 alone
 mill-e2e bench …
     measures in the same way, one after the other, and prints the results;
+    MILL_E2E_MINIO=PROGRAM   shop_returns_from_its_store uses this MinIO as its store, not a directory
     MILL_BENCH_NODES=3,20    bench_cluster measures only deploys, on clusters of these sizes
     MILL_BENCH_JOURNALS=DIR  bench_cluster saves the journals and events of N nodes in DIR/journals-N
     MILL_BENCH_ROWS=1kb,h2   bench_ingress measures only these rows

@@ -29,6 +29,7 @@ pub mod runner;
 pub mod running;
 pub mod search;
 pub mod steady_client;
+pub mod store;
 pub mod systemd_machine;
 pub mod terminal;
 pub mod tmux;

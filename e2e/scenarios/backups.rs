@@ -9,7 +9,7 @@ use super::{Scenario, ScenarioSetup};
 use crate::harness::failed::expect;
 use crate::harness::hosts::{Host, Hosts};
 use crate::harness::json::Fields as _;
-use crate::harness::tool::Tool;
+use crate::harness::store::Store;
 use crate::harness::{Context as _, Failed, Machine};
 
 pub(super) const SHOP_RETURNS: Scenario =
@@ -57,10 +57,9 @@ fn shop_returns(machine: &mut Machine) -> Result<(), Failed> {
     up(&hosts)?;
     let status = first.mill.ok(&["status"])?;
     expect(status.out.contains("not backed up: shop/dir-uploads, shop/wal;"), "they are named", &status)?;
-    let store = machine.folder.join("store");
-    fs::create_dir(&store).or_fail("the store's directory")?;
-    let set = ["backup", "store", "set", text(&store)?, "--schedule", "nightly", "--passphrase-file", "-"];
-    first.mill.feed(&set, PASSPHRASE)?;
+    let mut store = Store::start(machine, &hosts)?;
+    let set = ["backup", "store", "set", &store.location, "--schedule", "nightly", "--passphrase-file", "-"];
+    Store::client(&first.mill).feed(&set, PASSPHRASE)?;
     first.mill.ok(&in_database("pgbench", &["--initialize", "--scale", "2", "postgres"]))?;
     in_web(first, "echo photo > /uploads/file")?;
     first.mill.ok(&["volume", "backup", "shop/dir-uploads"])?;
@@ -70,24 +69,21 @@ fn shop_returns(machine: &mut Machine) -> Result<(), Failed> {
     expect(saved.out.contains("with shop/wal"), "both volumes are saved", &saved)?;
     hosts.all[..3].iter().try_for_each(Host::kill)?;
 
-    let moved = machine.folder.join("moved-store");
-    fs::rename(&store, &moved).or_fail("the store is moved")?;
-    let password = format!("--password-command=echo {PASSPHRASE}");
-    Tool::new("restic").args(["--no-cache", &password, "-r", text(&moved)?, "check", "--read-data"]).run()?;
-    let files = || Tool::new("find").args([text(&moved)?, "-printf", "%p %T@\\n"]).run();
-    let before = files()?;
+    store.relocate()?;
+    store.check(PASSPHRASE)?;
+    let before = store.files()?;
     for (host, flag) in [(rehearsal, "--rehearse"), (spare, "--all")] {
         // All hosts share a file system.
         fs::remove_dir_all(first.folder.join("uploads")).or_fail("the directory is lost")?;
         let restore =
-            ["backup", "restore", "--store", text(&moved)?, flag, "--passphrase-file", "-", "--yes"];
-        host.mill.feed(&restore, PASSPHRASE)?;
+            ["backup", "restore", "--store", &store.location, flag, "--passphrase-file", "-", "--yes"];
+        Store::client(&host.mill).feed(&restore, PASSPHRASE)?;
         has_all(&host.mill, confirmed)?;
         let page = host.fetch(&format!("http://{}:8080", host.address))?;
         let found = in_web(host, "echo $DB_PASSWORD; cat /uploads/file")?;
         expect(page == "built" && found == format!("{PASSWORD}\nphoto\n"), "the shop is back", &found)?;
         if flag == "--rehearse" {
-            expect(files()? == before, "a rehearsal leaves the store as it is", &before)?;
+            expect(store.files()? == before, "a rehearsal leaves the store as it is", &before)?;
             host.kill()?;
         }
     }
