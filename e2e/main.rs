@@ -24,6 +24,7 @@ mill-e2e bench …
     MILL_E2E_MINIO=PROGRAM   shop_returns_from_its_store uses this MinIO as its store, not a directory
     MILL_BENCH_NODES=3,20    bench_cluster measures only deploys, on clusters of these sizes
     MILL_BENCH_JOURNALS=DIR  bench_cluster saves the journals and events of N nodes in DIR/journals-N
+    MILL_BENCH_FILES=1000    bench_backups measures only volumes with so many files
     MILL_BENCH_ROWS=1kb,h2   bench_ingress measures only these rows
 mill-e2e images --apps FILE --folder DIR --registry HOST:PORT
     builds the images of the test programs and pushes them

@@ -9,6 +9,7 @@
 //!   right after the other, and the ratio is the median of the rounds' ratios.
 //! - **Counted and spread.** A median without its count and its p10 and p90 says nothing.
 
+mod backups;
 mod cluster;
 mod deploy;
 mod docker;
@@ -46,7 +47,8 @@ pub const BENCHES: &[Scenario] = &[
     Scenario { name: "bench_sockets", setup: ScenarioSetup::Node(sockets::bind_and_connect) },
     Scenario { name: "bench_tasks", setup: ScenarioSetup::Node(tasks::spawned) },
     Scenario { name: "bench_start", setup: ScenarioSetup::Node(start::to_ready) },
-    // These take minutes, and need etcd, Docker and wireguard-go.
+    // These take minutes, and need restic, etcd, Docker and wireguard-go.
+    Scenario { name: "bench_backups", setup: ScenarioSetup::Node(backups::beside_restic) },
     Scenario { name: "bench_cluster", setup: ScenarioSetup::Machine(cluster::run) },
     Scenario { name: "bench_swarm", setup: ScenarioSetup::Machine(swarm::compare) },
     Scenario { name: "bench_mesh", setup: ScenarioSetup::Machine(mesh::between_two) },
