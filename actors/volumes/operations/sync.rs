@@ -1,6 +1,7 @@
 //! Sends the changes of volumes to their standby copies, over one connection for each volume.
 
 use std::io;
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -131,11 +132,15 @@ impl SyncedVolume {
         let (mut original, mounted) = self.take_files(node).await?;
         let log = is_last.then(|| node.outside.drivers().volumes().temporary_log()).transpose();
         let mut log = log.map_err(|error| unreadable(&self.id, &error))?;
-        let mut begins = Some(node.now());
+        let clones = mounted.path.parent().filter(|_| is_last).map(Path::to_owned);
+        let mut begins = Some((node.now(), clones));
         loop {
-            let now = begins.take();
+            let beginning = begins.take();
             let step = move || {
-                now.map_or(Ok(()), |now| original.begin_pass(now, is_last))?;
+                if let Some((now, clones)) = beginning {
+                    clones.iter().for_each(|directory| original.clone_into_directory(directory));
+                    original.begin_pass(now, is_last)?;
+                }
                 let batch = original.next_batch()?;
                 log.as_mut().map_or(Ok(()), |log| log.append(&batch.changes))?;
                 Ok((batch, original, log))
@@ -157,20 +162,25 @@ impl SyncedVolume {
     }
 
     async fn flush(&mut self) -> Result<(), OperationError> {
-        if let Some((original, _mounted)) = self.open.take() {
-            self.index = original.close();
-        }
-        let Some(mut log) = self.stored.take() else { return Ok(()) };
-        log.rewind().map_err(|error| unreadable(&self.id, &error))?;
-        loop {
-            let read = off_thread(move || Ok::<_, io::Error>((log.read_batch()?, log)));
-            let changes;
-            (changes, log) = read.await.flatten().map_err(|error| unreadable(&self.id, &error))?;
-            match changes {
-                Some(changes) => self.link.send(Request::Changes(changes.into())).await?,
-                None => return self.link.send(Request::EndPass(true)).await,
+        let Some((mut original, _mounted)) = self.open.take() else { return Ok(()) };
+        if let Some(mut log) = self.stored.take() {
+            log.rewind().map_err(|error| unreadable(&self.id, &error))?;
+            loop {
+                let read = move || {
+                    let changes =
+                        log.read_batch().transpose().or_else(|| original.next_batch_of_clones().transpose());
+                    Ok::<_, io::Error>((changes.transpose()?, log, original))
+                };
+                let changes;
+                (changes, log, original) =
+                    off_thread(read).await.flatten().map_err(|error| unreadable(&self.id, &error))?;
+                let Some(changes) = changes else { break };
+                self.link.send(Request::Changes(changes.into())).await?;
             }
+            self.link.send(Request::EndPass(true)).await?;
         }
+        self.index = original.close();
+        Ok(())
     }
 }
 

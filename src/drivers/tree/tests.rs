@@ -14,7 +14,7 @@ use rustix::mount::UnmountFlags;
 use tempfile::TempDir;
 
 use super::archive::{read_archive, write_archive};
-use super::mirror::{Mirror, Original};
+use super::mirror::{Mirror, Original, synchronize};
 use super::*;
 
 const BLOCK: u64 = MIRROR_BLOCK_BYTES as u64;
@@ -141,6 +141,26 @@ fn local_copy_is_equal_and_copies_no_bytes_where_it_can_clone() {
             }
             assert_eq!(bytes == 0, can_clone, "seed {seed}");
         }
+    }
+}
+
+#[test]
+fn cloned_files_are_read_later_as_they_were_in_their_pass() {
+    let xfs = Xfs::mount();
+    let (from, [to, expected]) = (xfs.directory(), directories());
+    let table = File::create(from.path().join("table")).unwrap();
+    table.write_all_at(&vec![1; 20 * MIRROR_BLOCK_BYTES], 0).unwrap();
+    fs::hard_link(from.path().join("table"), from.path().join("view")).unwrap();
+    let (mut original, mut mirror) = resume(&from, &to);
+    for blocks in [20, 1] {
+        synchronize(from.path(), expected.path()).unwrap();
+        original.clone_into_directory(xfs.0.path().join("mount").as_path());
+        assert_eq!(pass(&mut original, &mut mirror, Timestamp(0), || ()), 0);
+        table.write_all_at(&[blocks], 7 * BLOCK).unwrap();
+        let batches = std::iter::from_fn(|| original.next_batch_of_clones().unwrap());
+        let bytes: u64 = batches.map(|changes| mirror.apply(&changes).unwrap().bytes).sum();
+        assert_eq!(bytes, u64::from(blocks) * BLOCK);
+        assert_equal(&expected, &to, "after the clones");
     }
 }
 

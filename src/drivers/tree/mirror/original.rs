@@ -1,5 +1,7 @@
 //! The sending side of a mirror.
 
+mod clones;
+
 use std::collections::VecDeque;
 use std::fs::{File, Metadata};
 use std::io;
@@ -15,6 +17,7 @@ use rustix::fs::SeekFrom;
 use rustix::io::Errno;
 use sha2::{Digest as _, Sha256};
 
+use self::clones::Clones;
 use super::{Batch, Mirror, Progress, wire};
 use crate::tree::{ChangeTimes, Kind, OpenEntry, Walk, at};
 
@@ -37,6 +40,7 @@ pub struct Original {
     pass: Option<Pass>,
     /// Files that last changed before this second had no dirty pages at the latest `syncfs`.
     synced: i64,
+    clones: Clones,
 }
 
 /// What an [`Original`] knows of its copy. It holds no file open, so the tree can be unmounted meanwhile.
@@ -82,7 +86,7 @@ struct OpenFile {
 
 impl Original {
     pub fn reopen(directory: &Path, CopyIndex { known, synced }: CopyIndex) -> io::Result<Self> {
-        Ok(Self { root: File::open(directory)?, known, pass: None, synced })
+        Ok(Self { root: File::open(directory)?, known, pass: None, synced, clones: Clones::default() })
     }
 
     /// Ends the work after a complete pass. A file that may still have dirty mapped pages is read again next time, because a write to
@@ -113,7 +117,7 @@ impl Original {
         for _ in 0..STEPS_PER_BATCH {
             let Some(pass) = self.pass.as_mut().filter(|_| bytes < MIRROR_BATCH_BYTES) else { break };
             let mut changes = vec![];
-            if !pass.step(&mut self.known, &mut changes)? {
+            if !pass.step(&mut self.known, &mut self.clones, &mut changes)? {
                 self.pass = None;
             }
             bytes += changes.iter().map(Change::encoded_len).sum::<usize>();
@@ -129,7 +133,7 @@ impl Original {
         for _ in 0..STEPS_PER_BATCH {
             let Some(pass) = self.pass.as_mut() else { break };
             let mut changes = vec![];
-            let has_more = pass.step(&mut self.known, &mut changes)?;
+            let has_more = pass.step(&mut self.known, &mut self.clones, &mut changes)?;
             for change in changes {
                 bytes += mirror.apply_change(change)?;
             }
@@ -204,7 +208,12 @@ impl Original {
 
 impl Pass {
     /// Deals with one block, removal or entry. Returns false at the end.
-    fn step(&mut self, known: &mut Vec<CopiedEntry>, changes: &mut Vec<Change>) -> io::Result<bool> {
+    fn step(
+        &mut self,
+        known: &mut Vec<CopiedEntry>,
+        clones: &mut Clones,
+        changes: &mut Vec<Change>,
+    ) -> io::Result<bool> {
         if let Some(file) = &mut self.file {
             if !file.step(changes).map_err(at(&file.known.path))? {
                 known.extend(self.file.take().map(|file| file.known));
@@ -222,7 +231,11 @@ impl Pass {
         }
         let Some(found) = self.found.take() else { return Ok(false) };
         let old = self.ahead.pop_front_if(|old| old.path == found.entry.path);
-        known.extend(self.compare(found, old, changes));
+        let compared = self.compare(found, old, changes).or_else(|| match changes.last()? {
+            Change::Create(entry) | Change::Update(entry) => clones.take(&mut self.file, entry, known.len()),
+            _ => None,
+        });
+        known.extend(compared);
         Ok(true)
     }
 
