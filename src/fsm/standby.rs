@@ -40,6 +40,8 @@ pub struct CommittedSync {
     pub serial: u64,
     /// The instant that the data is from.
     pub at: Timestamp,
+    /// The stamp that the volume had then.
+    pub source: Option<Timestamp>,
     /// The move in whose present pause it was made, after all users had ended.
     pub final_for: Option<TransferId>,
 }

@@ -78,8 +78,13 @@ pub struct StandbyTarget {
 /// An operation of the node that sends changes to standby copies.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum SyncOperation {
-    /// Learns what the standby node has of the volumes with these stamps.
-    Connect { to: NodeId, serial: u64, volumes: BTreeMap<VolumeId, Option<Timestamp>> },
+    /// Learns what the standby node has of the volumes with these stamps. Those in `synced` have had a sync with their stamp.
+    Connect {
+        to: NodeId,
+        serial: u64,
+        volumes: BTreeMap<VolumeId, Option<Timestamp>>,
+        synced: BTreeSet<VolumeId>,
+    },
     /// Sends the changes, and counts their bytes for a move. Replies with [`Reply::Copied`]. The last pass only stores them, so
     /// that paused containers never wait for the other node.
     Pass { is_last: bool, transfer: Option<TransferId> },

@@ -8,6 +8,7 @@ use mill_api::standbys::{FAIL_OVER, PREVIEW, StandbyStatus};
 use mill_api::status::PROBLEMS;
 use mill_api::transfers::{BEGIN, TransferKind, TransferRequest, TransferState};
 use mill_api::{Api, ClientError, volumes};
+use mill_drivers::volumes::Volumes as _;
 use mill_model::NodeName;
 
 use super::test_cluster::TestCluster;
@@ -116,4 +117,16 @@ async fn stale_copy_is_a_problem_until_its_node_is_back() {
     assert!(problem(&api, "standby").await.ends_with(&format!("node-{} is down", standby + 1)));
     town.machines[standby].revive().await;
     assert_eq!(next_sync(&api, Some(&before)).await.problem, None);
+}
+
+#[tokio::test(start_paused = true)]
+async fn empty_volume_after_the_loss_of_a_disk_does_not_replace_the_copy() {
+    let (mut town, [home, standby, third]) = with_standby(64).await;
+    let stamp = town.machines[third].cluster().volumes[&id()].stamp();
+    town.machines[home].lose_power().await;
+    town.machines[home].fakes.volumes.remove(&id(), stamp).await.unwrap();
+    town.machines[home].revive().await;
+    town.settles().await;
+    assert!(problem(&town.machines[third].api(), "standby").await.contains("has lost the volume's data"));
+    assert_eq!(fs::read_to_string(rows(&town, standby)).unwrap(), "synced");
 }

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use futures::future::try_join_all;
 use mill_drivers::node_drivers::{Drivers as _, NodeDrivers};
 use mill_drivers::tree::mirror::{ChangeLog, CopyIndex, Original};
-use mill_drivers::volumes::{MountedVolume, StandbyCopies as _, Volumes as _};
+use mill_drivers::volumes::{MountedVolume, StandbyCopies as _};
 use mill_drivers::{error_chain, off_thread};
 use mill_model::{Bytes, NodeId, Timestamp, TransferId, VolumeId};
 use mill_rpc::v1::standby_request::Kind as Request;
@@ -35,6 +35,7 @@ pub(super) struct Syncs {
 struct SyncedVolume {
     id: VolumeId,
     stamp: Option<Timestamp>,
+    was_synced: bool,
     link: Link,
     /// Empty while the files are open.
     index: CopyIndex,
@@ -57,8 +58,11 @@ impl Syncs {
         are_paused: bool,
     ) -> OperationResult {
         match operation {
-            SyncOperation::Connect { to, serial, volumes } => {
-                let connect = |volume| SyncedVolume::connect(node, volume, to, serial);
+            SyncOperation::Connect { to, serial, volumes, synced } => {
+                let connect = |(id, stamp)| {
+                    let was_synced = synced.contains(&id);
+                    SyncedVolume::connect(node, (id, stamp), was_synced, to, serial)
+                };
                 self.volumes = try_join_all(volumes.into_iter().map(connect)).await?;
             }
             SyncOperation::Pass { is_last, transfer } => {
@@ -94,6 +98,7 @@ impl SyncedVolume {
     async fn connect<O: NodeDrivers>(
         node: &MemberContext<O>,
         (id, stamp): (VolumeId, Option<Timestamp>),
+        was_synced: bool,
         to: NodeId,
         serial: u64,
     ) -> Result<Self, OperationError> {
@@ -101,13 +106,14 @@ impl SyncedVolume {
         let (requests, stream) = mpsc::channel(1);
         let answer = TransfersClient::new(channel).standby(ReceiverStream::new(stream)).await;
         let link = Link { requests, answers: answer.map_err(|status| link_error(&status))?.into_inner() };
-        let mut volume = Self { id, stamp, link, index: CopyIndex::default(), open: None, stored: None };
+        let mut volume =
+            Self { id, stamp, was_synced, link, index: CopyIndex::default(), open: None, stored: None };
         let (mut original, mounted) = volume.take_files(node).await?;
         volume.link.send(Request::Open(OpenStandby { volume: volume.id.to_string(), serial })).await?;
         while let Answer::Inventory(part) = volume.link.receive().await? {
             original.learn(&part).map_err(|error| unreadable(&volume.id, &error))?;
         }
-        Ok(Self { open: Some((original, mounted)), ..volume })
+        Ok(Self { was_synced: true, open: Some((original, mounted)), ..volume })
     }
 
     async fn take_files<O: NodeDrivers>(
@@ -117,7 +123,8 @@ impl SyncedVolume {
         if let Some(open) = self.open.take() {
             return Ok(open);
         }
-        let mounted = node.outside.drivers().volumes().open(&self.id, self.stamp).await;
+        let mounted =
+            node.outside.drivers().volumes().open_for_sync(&self.id, self.stamp, self.was_synced).await;
         let mounted = mounted.map_err(|error| unreadable(&self.id, &error))?;
         let original = Original::reopen(&mounted.path, std::mem::take(&mut self.index));
         Ok((original.map_err(|error| unreadable(&self.id, &error))?, mounted))
@@ -220,7 +227,7 @@ fn closed() -> OperationError {
 }
 
 fn unreadable(id: &VolumeId, error: &dyn std::error::Error) -> OperationError {
-    OperationError::failed(format_args!("the changes of {id} can't be read: {}", error_chain(error)))
+    OperationError::failed(format_args!("{id} can't be sent: {}", error_chain(error)))
 }
 
 fn pause_too_long(seconds: u64) -> OperationError {

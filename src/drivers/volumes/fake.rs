@@ -149,6 +149,7 @@ struct FakeCopy {
     /// The journals of a standby copy.
     journals: Option<TempDir>,
     was_mounted: bool,
+    was_synced: bool,
     size: Option<Bytes>,
 }
 
@@ -199,6 +200,7 @@ impl FakeVolumes {
             directory: Arc::new(directory),
             journals: None,
             was_mounted: false,
+            was_synced: false,
             size,
         });
         copy.size = copy.size.and(copy.size.max(size));
@@ -335,7 +337,8 @@ impl Volumes for FakeVolumes {
 
     async fn stage_replaced(&self, source: &ReplacedCopy, copy: NewCopy) -> Result<(), VolumeError> {
         let directory = self.replaced_copies().get(source).cloned().ok_or(VolumeError::NoData)?;
-        let staged = FakeCopy { directory, journals: None, was_mounted: false, size: source.size };
+        let staged =
+            FakeCopy { directory, journals: None, was_mounted: false, was_synced: false, size: source.size };
         self.copies().insert((source.volume.clone(), Some(copy.stamp)), staged);
         Ok(())
     }
@@ -394,6 +397,19 @@ impl StandbyCopies for FakeVolumes {
     async fn discard_standby(&self, id: &VolumeId, stamp: Timestamp) -> Result<(), VolumeError> {
         let _lock = self.standby_locks.take(&id.to_string()).await;
         self.discard_incoming(id, stamp).await
+    }
+
+    async fn open_for_sync(
+        &self,
+        id: &VolumeId,
+        stamp: Option<Timestamp>,
+        was_synced: bool,
+    ) -> Result<MountedVolume, VolumeError> {
+        let mounted = self.open(id, stamp).await?;
+        let mut copies = self.copies();
+        let copy = copies.get_mut(&(id.clone(), stamp)).filter(|copy| copy.was_synced || !was_synced);
+        copy.ok_or(VolumeError::Recreated)?.was_synced = true;
+        Ok(mounted)
     }
 
     fn temporary_log(&self) -> std::io::Result<ChangeLog> {

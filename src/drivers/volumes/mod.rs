@@ -324,6 +324,10 @@ pub enum VolumeError {
     Damaged { image: PathBuf },
     #[error("the node has no data of the volume: no container has run with it, or its disk isn't mounted")]
     NoData,
+    #[error(
+        "the node has lost the volume's data and begun a new volume, so the standby copy is left as it is. To use the copy, shut the node down and fail over. To discard it, deploy once without `standby`"
+    )]
+    Recreated,
     #[error("the copy has become the volume already")]
     InPlace,
     #[error("the volume is being reverted to this copy")]

@@ -43,6 +43,7 @@ pub(super) fn claim(point: &Path, stamp: Option<Timestamp>) -> Result<(), Volume
 
 /// Gives the data at this directory a stamp, whatever it had.
 pub(super) fn write(point: &Path, stamp: Option<Timestamp>) -> Result<(), VolumeError> {
+    remove_sync_mark(point)?;
     match stamp {
         Some(stamp) => files::replace(&file(point), &[format!("{}\n", stamp.0).as_bytes()])
             .map_err(system("write", &file(point))),
@@ -51,7 +52,17 @@ pub(super) fn write(point: &Path, stamp: Option<Timestamp>) -> Result<(), Volume
 }
 
 pub(super) fn remove(point: &Path) -> Result<(), VolumeError> {
+    remove_sync_mark(point)?;
     files::remove(&file(point)).map_err(system("remove", &file(point)))
+}
+
+/// Records that the present data has been sent to a standby copy. The empty file `VOLUME.synced` lasts as long as the stamp.
+pub(super) fn mark_as_synced(point: &Path) -> Result<(), VolumeError> {
+    files::replace(&sync_mark(point), &[]).map_err(system("write", &sync_mark(point)))
+}
+
+pub(super) fn is_synced(point: &Path) -> Result<bool, VolumeError> {
+    sync_mark(point).try_exists().map_err(system("look at", &sync_mark(point)))
 }
 
 /// Lists the foreign data that was found in a volume's place.
@@ -96,4 +107,12 @@ fn set_aside(point: &Path, data: &Path, ending: &str) -> Result<(), VolumeError>
 
 fn file(point: &Path) -> PathBuf {
     point.with_extension("stamp")
+}
+
+fn sync_mark(point: &Path) -> PathBuf {
+    point.with_extension("synced")
+}
+
+fn remove_sync_mark(point: &Path) -> Result<(), VolumeError> {
+    files::remove(&sync_mark(point)).map_err(system("remove", &sync_mark(point)))
 }

@@ -20,7 +20,7 @@ use mill_model::{Timestamp, VolumeId};
 use tokio::sync::OwnedMutexGuard;
 
 use super::image::Image;
-use super::{NewCopy, VolumeError};
+use super::{MountedVolume, NewCopy, VolumeError};
 use crate::files;
 use crate::tree::mirror::{ChangeLog, Mirror};
 
@@ -45,6 +45,15 @@ pub trait StandbyCopies {
         volume: &VolumeId,
         stamp: Timestamp,
     ) -> impl Future<Output = Result<(), VolumeError>> + Send;
+
+    /// Opens a volume to send its changes, and marks its data. If it `was_synced`, data without that mark is refused: the node has
+    /// lost the volume and begun an empty one, which must not replace the copy.
+    fn open_for_sync(
+        &self,
+        volume: &VolumeId,
+        stamp: Option<Timestamp>,
+        was_synced: bool,
+    ) -> impl Future<Output = Result<MountedVolume, VolumeError>> + Send;
 
     /// Creates a log that has no name, for changes that are about to be sent.
     fn temporary_log(&self) -> io::Result<ChangeLog>;

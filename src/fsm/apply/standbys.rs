@@ -34,12 +34,13 @@ impl Cluster {
             StandbyStep::Commit { stamp, serial, age, final_for } => {
                 let at = Timestamp(now.0.saturating_sub(u64::try_from(age.as_millis()).unwrap_or(u64::MAX)));
                 for id in ids {
+                    let source = self.volumes.get(id).and_then(Volume::stamp);
                     let standby = self.standby_mut(id)?;
                     if (standby.stamp, standby.serial) != (stamp, serial) {
                         return Err(DataRefusal::Overtaken.into());
                     }
                     standby.serial = serial.saturating_add(1);
-                    standby.synced = Some(CommittedSync { serial, at, final_for });
+                    standby.synced = Some(CommittedSync { serial, at, source, final_for });
                     standby.failure = None;
                 }
             }

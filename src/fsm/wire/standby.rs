@@ -39,9 +39,10 @@ impl Wire for Standby {
             node: self.node.0,
             every_ms: millis(self.every),
             serial: self.serial,
-            synced: self.synced.map(|CommittedSync { serial, at, final_for }| pb::CommittedSync {
+            synced: self.synced.map(|CommittedSync { serial, at, source, final_for }| pb::CommittedSync {
                 serial,
                 at_ms: at.0,
+                source_ms: source.map(|stamp| stamp.0),
                 final_for: final_for.map(|id| id.0),
             }),
             failure: self.failure.clone(),
@@ -58,6 +59,7 @@ pub(super) fn read(message: pb::Standby) -> Standby {
         synced: message.synced.map(|synced| CommittedSync {
             serial: synced.serial,
             at: time(synced.at_ms),
+            source: synced.source_ms.map(time),
             final_for: synced.final_for.map(TransferId),
         }),
         failure: message.failure,

@@ -2,7 +2,7 @@
 //!
 //! The connection stays open between syncs, because a new one has both nodes read all files.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use mill_fsm::standby::StandbyStep;
@@ -98,6 +98,16 @@ impl Basis {
         moves.min_by_key(|it| {
             (!matches!(it.state, TransferState::Paused { .. }), it.state != TransferState::Copying)
         })
+    }
+
+    /// Returns the volumes whose copies are from their present data.
+    fn synced(&self, cluster: &Cluster) -> BTreeSet<VolumeId> {
+        let source_of = |id| Some(cluster.standby(id)?.synced?.source);
+        self.volumes
+            .iter()
+            .filter(|(id, (stamp, _))| source_of(id) == Some(*stamp))
+            .map(|(id, _)| id.clone())
+            .collect()
     }
 
     fn command(&self, step: StandbyStep) -> DataCommand {
@@ -240,6 +250,7 @@ impl Procedure for Syncer {
                 to: basis.to,
                 serial,
                 volumes: basis.volumes.iter().map(|(id, (stamp, _))| (id.clone(), *stamp)).collect(),
+                synced: basis.synced(context.cluster),
             }),
             Step::Copy(_) => self.pass(false),
             Step::LastPass(pass) => return Ok(pass.next(context, self.pass(true))),

@@ -10,7 +10,9 @@ use super::{LocalVolumes, has};
 use crate::files;
 use crate::tree::mirror::ChangeLog;
 use crate::volumes::image::{Image, sync_parent};
-use crate::volumes::{NewCopy, StandbyCopies, StandbyCopy, VolumeError, Volumes as _, copies, system};
+use crate::volumes::{
+    MountedVolume, NewCopy, StandbyCopies, StandbyCopy, VolumeError, Volumes as _, copies, stamp, system,
+};
 
 const DIVERGED: &str = "before-failover";
 
@@ -51,6 +53,21 @@ impl StandbyCopies for LocalVolumes {
     async fn discard_standby(&self, id: &VolumeId, stamp: Timestamp) -> Result<(), VolumeError> {
         let _lock = self.standby_locks.take(&id.to_string()).await;
         self.discard_incoming(id, stamp).await
+    }
+
+    async fn open_for_sync(
+        &self,
+        id: &VolumeId,
+        stamp: Option<Timestamp>,
+        was_synced: bool,
+    ) -> Result<MountedVolume, VolumeError> {
+        let mounted = self.open(id, stamp).await?;
+        let mark = move |point: &Path| match stamp::is_synced(point)? {
+            true => Ok(()),
+            false if was_synced => Err(VolumeError::Recreated),
+            false => stamp::mark_as_synced(point),
+        };
+        self.volume(id).off_thread(mark).await.map(|()| mounted)
     }
 
     fn temporary_log(&self) -> io::Result<ChangeLog> {

@@ -91,6 +91,20 @@ async fn journal_of_version_0_2_is_applied() {
 }
 
 #[tokio::test]
+async fn volume_that_began_empty_after_the_loss_of_its_disk_is_not_sent() {
+    let disk = Disk::new();
+    disk.mount(0).await;
+    for was_synced in [false, true] {
+        disk.volumes.open_for_sync(&disk.id, STAMP, was_synced).await.unwrap();
+        disk.mount(0).await;
+    }
+    fs::remove_dir_all(disk.point.parent().unwrap()).unwrap();
+    disk.mount(0).await;
+    let opened = disk.volumes.open_for_sync(&disk.id, STAMP, true).await;
+    assert!(matches!(opened, Err(VolumeError::Recreated)), "{opened:?}");
+}
+
+#[tokio::test]
 async fn data_from_before_a_failover_outlives_its_volume() {
     for (mebibytes, kept) in [(0, "data/rows"), (16, "data.img")] {
         let disk = Disk::new();

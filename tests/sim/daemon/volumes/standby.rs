@@ -38,7 +38,7 @@ impl World {
             _ if running.read.is_none() && self.fails_by_chance() => {
                 Err(Progress::failed(ErrorKind::Failed, "a disk fails"))
             }
-            SyncOperation::Connect { to, serial, volumes } if numbers.is_empty() => {
+            SyncOperation::Connect { to, serial, volumes, .. } if numbers.is_empty() => {
                 return self.connect_standby(&running.worker, (to, serial), volumes);
             }
             SyncOperation::Connect { .. } => numbers.iter().try_for_each(|it| self.open_link(*it).map(drop)),
