@@ -146,7 +146,10 @@ pub async fn stop(
         let _ =
             tokio::time::timeout(timings.hand_over_deadline, role.wait_for(|role| !role.is_leading)).await;
     }
-    tree.stop(timings.shutdown_deadline).await
+    let stopped = tree.stop(timings.shutdown_deadline).await;
+    // Containers that were paused for a copy would stay so until the next daemon starts.
+    let _ = tokio::time::timeout(timings.shutdown_deadline, published.pauses.closed()).await;
+    stopped
 }
 
 pub struct Node<O> {

@@ -178,6 +178,8 @@ pub struct PublishedState {
     pub is_runtime_silent: watch::Sender<bool>,
     /// Other nodes that say so of theirs.
     pub silent_runtimes: watch::Sender<Arc<BTreeSet<NodeId>>>,
+    /// Has a receiver for each pause of containers, until they are resumed. A daemon that stops waits for that.
+    pub pauses: watch::Sender<()>,
     /// The time of commands and deadlines.
     pub stamps: LogClock,
 }
@@ -200,6 +202,7 @@ impl Default for PublishedState {
             congestion_factor: watch::Sender::new(1),
             is_runtime_silent: watch::Sender::new(false),
             silent_runtimes: watch::Sender::new(Arc::default()),
+            pauses: watch::Sender::default(),
             stamps: LogClock::default(),
         }
     }

@@ -12,7 +12,7 @@ use mill_drivers::{NamedLocks, error_chain};
 use mill_model::{AllocId, ContainerName};
 use mill_volume::{OperationError, OperationResult, Reply, WriterOperation};
 use tokio::runtime::Handle;
-use tokio::sync::OwnedMutexGuard;
+use tokio::sync::{OwnedMutexGuard, watch};
 use tokio::time::Instant;
 use tracing::{info, warn};
 
@@ -32,7 +32,13 @@ struct Frozen<C: Containers> {
     since: Instant,
     /// Pause before a runtime that doesn't answer is asked again.
     retry_after: Duration,
-    locks: Arc<Vec<OwnedMutexGuard<()>>>,
+    guard: Arc<PauseGuard>,
+}
+
+/// Keeps other activities and the daemon's exit waiting until all containers are resumed.
+struct PauseGuard {
+    _locks: Vec<OwnedMutexGuard<()>>,
+    _pause: watch::Receiver<()>,
 }
 
 impl<O: NodeDrivers> Default for Writers<O> {
@@ -70,7 +76,10 @@ impl<O: NodeDrivers> Writers<O> {
                     names,
                     since: Instant::now(),
                     retry_after: node.timings.leader_round,
-                    locks: Arc::new(std::mem::take(&mut self.locks)),
+                    guard: Arc::new(PauseGuard {
+                        _locks: std::mem::take(&mut self.locks),
+                        _pause: node.published.pauses.subscribe(),
+                    }),
                 };
                 // It continues if the activity is cancelled. Else a pause might take effect after the containers were resumed.
                 self.frozen = Some(tokio::spawn(frozen.pause()).await.map_err(failed)?.map_err(not_paused)?);
@@ -109,14 +118,14 @@ impl<C: Containers> Drop for Frozen<C> {
         for ContainerName { alloc, .. } in std::mem::take(&mut self.names) {
             let containers = self.containers.clone();
             let retry_after = self.retry_after;
-            let locks = Arc::clone(&self.locks);
+            let guard = Arc::clone(&self.guard);
             // The task outlives the volume's actor. Listing a container resumes it, and is no error if it isn't paused.
             runtime.spawn(async move {
                 while let Err(error) = containers.list(&alloc).await {
                     warn!(%alloc, %error, "a paused container can't be resumed yet; another attempt follows");
                     tokio::time::sleep(retry_after).await;
                 }
-                drop(locks);
+                drop(guard);
             });
         }
     }
