@@ -189,18 +189,22 @@ async fn ceilings_hold_and_usage_is_told() {
 }
 
 #[tokio::test]
-async fn paused_container_is_thawed_by_a_daemon_that_finds_it() {
+async fn paused_container_delays_programs_and_is_thawed_by_a_daemon_that_finds_it() {
     let host = Host::start().await;
     let image = host.image(&Build { name: "web", ..Build::default() }).await;
     let launch = shell("web-2222.1", &image, "sleep 100");
     let (runtime, name) = (host.runtime(), &launch.name);
     runtime.start(&launch).await.unwrap();
     runtime.pause(name).await.unwrap();
+    let command = ["/bin/sh", "-c", ":"].map(str::to_owned);
+    let mut program = std::pin::pin!(runtime.exec(name, &command, Duration::from_secs(60)));
+    let early = tokio::time::timeout(Duration::from_millis(500), &mut program).await;
+    assert!(early.is_err(), "{early:?}");
     runtime.resume(name).await.unwrap();
+    assert_eq!(program.await.unwrap().code, 0);
     runtime.pause(name).await.unwrap();
     runtime.list(&name.alloc).await.unwrap();
     assert!(runtime.resume(name).await.is_err(), "a backup learns that its pause was cut short");
-    let command = ["/bin/sh", "-c", ":"].map(str::to_owned);
     assert_eq!(runtime.exec(name, &command, Duration::from_secs(60)).await.unwrap().code, 0);
     runtime.remove(name).await.unwrap();
 }

@@ -275,6 +275,7 @@ impl Containers for Runtime {
         argv: &[String],
         deadline: Duration,
     ) -> Result<ExecOutcome, ContainerError> {
+        self.shared.until_resumed(name).await;
         self.shared.exec(name, argv, deadline).await
     }
 
@@ -284,6 +285,7 @@ impl Containers for Runtime {
         wanted: &ExecRequest,
     ) -> Result<ExecSession, ContainerError> {
         let root = if wanted.has_tools { Some(self.open_root(name).await?) } else { None };
+        self.shared.until_resumed(name).await;
         self.shared.attach(name, wanted, root).await
     }
 

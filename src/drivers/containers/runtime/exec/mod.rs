@@ -80,6 +80,15 @@ impl Fifo {
 }
 
 impl RuntimeState {
+    /// Waits for the end of a pause, because runc refuses to start a program in a paused container.
+    pub(super) async fn until_resumed(&self, name: &ContainerName) {
+        let timings = self.containerd.timings();
+        let end = Instant::now() + timings.backup_pause_max;
+        while self.cgroups.is_frozen(&name.to_string()).unwrap_or(false) && Instant::now() < end {
+            tokio::time::sleep(timings.freeze_look).await;
+        }
+    }
+
     /// A name for a program: unique over restarts of Mill too, since the task keeps those of its predecessor.
     fn exec_id(&self) -> String {
         format!("{}{}", self.exec_prefix(), self.execs.fetch_add(1, Ordering::Relaxed))
