@@ -183,6 +183,12 @@ impl World {
 
     /// Learns from a new state which data each volume must have now.
     pub(crate) fn follow_volumes(&mut self, cluster: &Cluster) -> SimResult {
+        for (id, volume) in &cluster.volumes {
+            // A restore creates a volume that was deleted before it began.
+            if volume.copied_at.is_some() && !self.volumes.current.contains_key(id) {
+                self.follow_transfer(cluster, (id.clone(), None), volume);
+            }
+        }
         let now = cluster.volumes.iter().map(|(id, volume)| (id.clone(), (volume.stamp(), volume.node)));
         for (id, (stamp, node)) in std::mem::replace(&mut self.volumes.current, now.collect()) {
             let Some(volume) = cluster.volumes.get(&id) else { continue };
