@@ -148,7 +148,9 @@ pub async fn stop(
     }
     let stopped = tree.stop(timings.shutdown_deadline).await;
     // Containers that were paused for a copy would stay so until the next daemon starts.
-    let _ = tokio::time::timeout(timings.shutdown_deadline, published.pauses.closed()).await;
+    if tokio::time::timeout(timings.shutdown_deadline, published.pauses.closed()).await.is_err() {
+        tracing::warn!("some containers stay paused until the daemon starts again");
+    }
     stopped
 }
 

@@ -43,7 +43,7 @@ pub struct Original {
     clones: Clones,
 }
 
-/// What an [`Original`] knows of its copy. It holds no file open, so the tree can be unmounted meanwhile.
+/// An [`Original`]'s index of its copy. It holds no file open, so the tree can be unmounted meanwhile.
 #[derive(Debug, Default)]
 pub struct CopyIndex {
     known: Vec<CopiedEntry>,

@@ -20,7 +20,7 @@ const CLONES_MAX: usize = 256;
 
 #[derive(Debug, Default)]
 pub(super) struct Clones {
-    /// Where they are created, without names. `None`: this pass reads all files.
+    /// The directory in which they are created, without names. `None`: this pass reads all files.
     directory: Option<PathBuf>,
     unread: VecDeque<ClonedFile>,
 }
