@@ -33,6 +33,8 @@ pub struct Standby {
     pub synced: Option<CommittedSync>,
     /// The cause of the latest failure since the last sync.
     pub failure: Option<String>,
+    /// The last time at which the volume's node had the data that this is a copy of. `None` if it has found that data missing.
+    pub source_checked_at: Option<Timestamp>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -55,7 +57,7 @@ pub enum StandbyStep {
         every: Duration,
     },
     Remove,
-    /// Precedes a new connection.
+    /// Precedes a new connection, and follows a check of the volumes.
     Connect,
     Commit {
         stamp: Timestamp,
@@ -65,19 +67,35 @@ pub enum StandbyStep {
         final_for: Option<TransferId>,
     },
     Fail(String),
+    /// The check of the volumes has failed, so the copies may be the only data.
+    FailCheck(String),
 }
 
 impl Standby {
     /// The time after which the copy is older than its interval explains.
     pub fn stale_at(&self) -> Timestamp {
-        let since = self.synced.map_or(self.stamp, |synced| synced.at);
-        since.after(self.every.saturating_mul(2).saturating_add(STALE_MARGIN))
+        self.synced.map_or(self.stamp, |synced| synced.at).after(self.validity())
+    }
+
+    /// Returns true if removing the copy loses nothing: it is still empty, or the volume's node has lately had the data.
+    pub fn is_replaceable(&self, now: Timestamp) -> bool {
+        self.synced.is_none() || self.source_checked_at.is_some_and(|at| now <= at.after(self.validity()))
+    }
+
+    fn validity(&self) -> Duration {
+        self.every.saturating_mul(2).saturating_add(STALE_MARGIN)
     }
 }
 
 impl Cluster {
     pub fn standby(&self, id: &VolumeId) -> Option<&Standby> {
         self.volumes.get(id)?.standby.as_ref()
+    }
+
+    /// Returns true if the standby copy was made from the volume's present data, which has the mark of a sync then.
+    pub fn was_synced(&self, id: &VolumeId) -> bool {
+        let source = self.standby(id).and_then(|standby| standby.synced).map(|synced| synced.source);
+        self.volumes.get(id).is_some_and(|volume| source == Some(volume.stamp()))
     }
 
     /// The volumes that are synced together with this one, in order. Empty if it has no standby copy.

@@ -25,7 +25,12 @@ pub enum Operation {
     Storage(VolumeId, StorageOperation),
     Receive(TransferId, TransferOperation),
     /// Answers the requests of the connected node from the data with this stamp, until that node hangs up.
-    Send(VolumeId, Option<Timestamp>),
+    Send {
+        volume: VolumeId,
+        stamp: Option<Timestamp>,
+        /// The data must have the mark of a sync. Without it, it is an empty replacement that would overwrite the standby copy.
+        was_synced: bool,
+    },
     Sync(SyncOperation),
     /// Takes the syncs of the connected node, from this serial on, until that node hangs up.
     KeepStandby {
@@ -78,6 +83,8 @@ pub struct StandbyTarget {
 /// An operation of the node that sends changes to standby copies.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum SyncOperation {
+    /// Fails if this node lacks the data of one of these volumes, which have had a sync with these stamps.
+    Check(BTreeMap<VolumeId, Option<Timestamp>>),
     /// Learns what the standby node has of the volumes with these stamps. Those in `synced` have had a sync with their stamp.
     Connect {
         to: NodeId,
@@ -241,8 +248,9 @@ impl Operation {
                 TransferOperation::Restore { .. } | TransferOperation::Verify { .. } => "reading the backup",
                 TransferOperation::FindUpload => "checking the upload",
             },
-            Self::Send(..) => "sending",
+            Self::Send { .. } => "sending",
             Self::Sync(operation) => match operation {
+                SyncOperation::Check(_) => "checking the volumes",
                 SyncOperation::Connect { .. } => "comparing with the copy",
                 SyncOperation::Pass { is_last: false, .. } => "sending changes",
                 SyncOperation::Pass { is_last: true, .. } => "reading the last changes",

@@ -36,7 +36,11 @@ impl Procedure for Sender {
         let volume = context.cluster.volumes.get(&self.id);
         Ok(match (&self.step, volume) {
             (Step::CatchUp, _) => Next::Run(Operation::CatchUp),
-            (Step::Send, Some(volume)) => Next::Run(Operation::Send(self.id.clone(), volume.stamp())),
+            (Step::Send, Some(volume)) => Next::Run(Operation::Send {
+                volume: self.id.clone(),
+                stamp: volume.stamp(),
+                was_synced: context.cluster.was_synced(&self.id),
+            }),
             _ => Next::Done,
         })
     }

@@ -127,6 +127,13 @@ async fn empty_volume_after_the_loss_of_a_disk_does_not_replace_the_copy() {
     town.machines[home].fakes.volumes.remove(&id(), stamp).await.unwrap();
     town.machines[home].revive().await;
     town.settles().await;
-    assert!(problem(&town.machines[third].api(), "standby").await.contains("has lost the volume's data"));
+    let api = town.machines[third].api();
+    assert!(problem(&api, "standby").await.contains("has lost the volume's data"));
+    assert_eq!(town.machines[third].cluster().standby(&id()).unwrap().source_checked_at, None);
+    let node = Some(format!("node-{}", third + 1).parse().unwrap());
+    let request =
+        TransferRequest { kind: TransferKind::Move, node, size: None, backup: None, together: false };
+    let moved = ended(&api, &api.call(BEGIN, &id(), &request).await.unwrap()).await;
+    assert!(format!("{moved:?}").contains("has lost the volume's data"), "{moved:?}");
     assert_eq!(fs::read_to_string(rows(&town, standby)).unwrap(), "synced");
 }

@@ -63,8 +63,8 @@ pub(super) async fn execute<O: NodeDrivers>(
         Operation::Propose(command) => _ = log.propose(*command).await?,
         Operation::Storage(id, operation) => return storage::execute(node, &id, operation).await,
         Operation::Receive(id, operation) => return resources.reception.execute(node, id, operation).await,
-        Operation::Send(id, stamp) => {
-            return send::execute(node, &id, stamp, resources.connection.take()).await;
+        Operation::Send { volume, stamp, was_synced } => {
+            return send::execute(node, &volume, stamp, was_synced, resources.connection.take()).await;
         }
         Operation::Sync(operation) => {
             return resources.syncs.execute(node, operation, resources.writers.are_paused()).await;

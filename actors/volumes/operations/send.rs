@@ -2,7 +2,7 @@
 
 use mill_drivers::node_drivers::{Drivers as _, NodeDrivers};
 use mill_drivers::tree::mirror::Original;
-use mill_drivers::volumes::Volumes as _;
+use mill_drivers::volumes::{StandbyCopies as _, Volumes as _};
 use mill_drivers::{error_chain, off_thread};
 use mill_model::{Timestamp, VolumeId};
 use mill_rpc::v1::mirror_request::Kind;
@@ -18,12 +18,15 @@ pub(super) async fn execute<O: NodeDrivers>(
     node: &MemberContext<O>,
     id: &VolumeId,
     stamp: Option<Timestamp>,
+    was_synced: bool,
     connection: Option<Box<Connection>>,
 ) -> OperationResult {
     let Some(Connection::Mirror(mut connection)) = connection.map(|boxed| *boxed) else {
         return Ok(Reply::Done);
     };
-    let Err(status) = serve(node, id, stamp, &mut connection).await else { return Ok(Reply::Done) };
+    let Err(status) = serve(node, id, stamp, was_synced, &mut connection).await else {
+        return Ok(Reply::Done);
+    };
     drop(connection.answers.send(Err(status.clone())).await);
     // The receiver reports a broken connection, and hangs up when a move is cancelled.
     if status.code() == Code::FailedPrecondition {
@@ -37,12 +40,16 @@ async fn serve<O: NodeDrivers>(
     node: &MemberContext<O>,
     id: &VolumeId,
     stamp: Option<Timestamp>,
+    was_synced: bool,
     Streams { requests, answers, .. }: &mut Streams<MirrorRequest, MirrorResponse>,
 ) -> Result<(), Status> {
     let failed = |error: &dyn std::error::Error| {
         Status::failed_precondition(format!("{} can't read {id}: {}", node.identity.name, error_chain(error)))
     };
-    let mounted = node.outside.drivers().volumes().open(id, stamp).await.map_err(|error| failed(&error))?;
+    let volumes = node.outside.drivers().volumes();
+    let opened =
+        if was_synced { volumes.open_for_sync(id, stamp, true).await } else { volumes.open(id, stamp).await };
+    let mounted = opened.map_err(|error| failed(&error))?;
     let mut original = Original::at(&mounted.path).map_err(|error| failed(&error))?;
     while let Some(request) = requests.message().await? {
         let is_last = match request.kind {

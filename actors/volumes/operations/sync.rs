@@ -58,6 +58,12 @@ impl Syncs {
         are_paused: bool,
     ) -> OperationResult {
         match operation {
+            SyncOperation::Check(volumes) => {
+                for (id, stamp) in volumes {
+                    let opened = node.outside.drivers().volumes().open_for_sync(&id, stamp, true).await;
+                    opened.map_err(|error| unreadable(&id, &error))?;
+                }
+            }
             SyncOperation::Connect { to, serial, volumes, synced } => {
                 let connect = |(id, stamp)| {
                     let was_synced = synced.contains(&id);

@@ -2,6 +2,7 @@
 //!
 //! # Why
 //! A copy is removed or placed elsewhere only while its volume's node is up. Otherwise it may be the only data that is left.
+//! A node that is up may have lost its disk, so it must also have found the data lately before the copy is placed elsewhere.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -146,5 +147,12 @@ fn assignment(
     let wanted = oldest.map(|standby| (standby.stamp, node, request.every));
     let is_assigned =
         |copy: &Option<&Standby>| copy.is_some_and(|it| Some((it.stamp, it.node, it.every)) == wanted);
+    let is_lost = |copy: &&Standby| {
+        let stays = oldest.is_some_and(|oldest| (copy.stamp, copy.node) == (oldest.stamp, node));
+        !stays && !copy.is_replaceable(facts.now)
+    };
+    if copies.iter().flatten().any(is_lost) {
+        return None;
+    }
     (!copies.iter().all(is_assigned)).then_some(StandbyStep::Assign { node, every: request.every })
 }

@@ -23,12 +23,9 @@ impl Cluster {
                 }
             }
             StandbyStep::Connect => {
-                if ids.iter().any(|id| self.transfer_of(id).is_some_and(Transfer::is_failover)) {
-                    return Err(DataRefusal::Overtaken.into());
-                }
-                let last = ids.iter().filter_map(|id| self.standby(id)).map(|it| it.serial).max();
+                self.skip_serial(ids)?;
                 for id in ids {
-                    self.standby_mut(id)?.serial = last.unwrap_or_default().saturating_add(1);
+                    self.standby_mut(id)?.source_checked_at = Some(now);
                 }
             }
             StandbyStep::Commit { stamp, serial, age, final_for } => {
@@ -42,11 +39,19 @@ impl Cluster {
                     standby.serial = serial.saturating_add(1);
                     standby.synced = Some(CommittedSync { serial, at, source, final_for });
                     standby.failure = None;
+                    standby.source_checked_at = Some(now);
                 }
             }
             StandbyStep::Fail(reason) => {
                 for id in ids {
                     self.standby_mut(id)?.failure = Some(reason.clone());
+                }
+            }
+            StandbyStep::FailCheck(reason) => {
+                for id in ids {
+                    let standby = self.standby_mut(id)?;
+                    standby.failure = Some(reason.clone());
+                    standby.source_checked_at = None;
                 }
             }
         }
@@ -92,7 +97,7 @@ impl Cluster {
     pub(super) fn prepare_failover(&mut self, failover: &Transfer) -> Result<(), Rejected> {
         failover.standby.ok_or(DataRefusal::Overtaken)?;
         let ids: Vec<VolumeId> = failover.volume_ids().collect();
-        self.advance_standby(&ids, StandbyStep::Connect)?;
+        self.skip_serial(&ids)?;
         let cancelled = TransferState::Cancelled { at: self.time };
         self.end_transfers(|it| {
             (it.makes_copies() && ids.iter().any(|id| it.has(id))).then(|| cancelled.clone())
@@ -121,6 +126,18 @@ impl Cluster {
         Some(Standby { serial: standby.serial.saturating_add(1), ..standby })
     }
 
+    /// Ensures that no sync that has begun can be committed.
+    fn skip_serial(&mut self, ids: &[VolumeId]) -> Result<(), DataRefusal> {
+        if ids.iter().any(|id| self.transfer_of(id).is_some_and(Transfer::is_failover)) {
+            return Err(DataRefusal::Overtaken);
+        }
+        let last = ids.iter().filter_map(|id| self.standby(id)).map(|it| it.serial).max();
+        for id in ids {
+            self.standby_mut(id)?.serial = last.unwrap_or_default().saturating_add(1);
+        }
+        Ok(())
+    }
+
     fn assign_standby(&mut self, ids: &[VolumeId], node: NodeId, every: Duration) -> Result<(), Rejected> {
         self.name_of(node)?;
         let mut stamps = vec![];
@@ -139,7 +156,15 @@ impl Cluster {
             if self.standby(id).is_some_and(|standby| standby.stamp != stamp) {
                 self.drop_standby(id);
             }
-            let new = Standby { stamp, node, every, serial: 0, synced: None, failure: None };
+            let new = Standby {
+                stamp,
+                node,
+                every,
+                serial: 0,
+                synced: None,
+                failure: None,
+                source_checked_at: None,
+            };
             if let Some(volume) = self.volumes.get_mut(id) {
                 volume.standby.get_or_insert(new).every = every;
             }

@@ -46,6 +46,7 @@ impl Wire for Standby {
                 final_for: final_for.map(|id| id.0),
             }),
             failure: self.failure.clone(),
+            source_checked_at_ms: self.source_checked_at.map(|at| at.0),
         }
     }
 }
@@ -63,6 +64,7 @@ pub(super) fn read(message: pb::Standby) -> Standby {
             final_for: synced.final_for.map(TransferId),
         }),
         failure: message.failure,
+        source_checked_at: message.source_checked_at_ms.map(time),
     }
 }
 
@@ -80,6 +82,7 @@ pub(super) fn command_to_message(volumes: &[VolumeId], step: &StandbyStep) -> pb
             final_for: final_for.map(|id| id.0),
         }),
         StandbyStep::Fail(reason) => Step::Fail(reason.clone()),
+        StandbyStep::FailCheck(reason) => Step::FailCheck(reason.clone()),
     };
     pb::StandbyCommand { volumes: volumes.iter().map(ToString::to_string).collect(), step: Some(step) }
 }
@@ -96,6 +99,7 @@ pub(super) fn command(message: pb::StandbyCommand) -> Result<DataCommand, Malfor
             final_for: it.final_for.map(TransferId),
         },
         Step::Fail(reason) => StandbyStep::Fail(reason),
+        Step::FailCheck(reason) => StandbyStep::FailCheck(reason),
     };
     let volumes = message.volumes.iter().map(|id| text(id, "volume")).collect::<Result<_, _>>()?;
     Ok(DataCommand::Standby(volumes, step))

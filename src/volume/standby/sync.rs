@@ -2,7 +2,7 @@
 //!
 //! The connection stays open between syncs, because a new one has both nodes read all files.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use mill_fsm::standby::StandbyStep;
@@ -56,6 +56,8 @@ enum Goal {
 
 enum Step {
     Idle,
+    /// Needs no other node, so the state learns of lost data also while the standby node is down.
+    Check,
     Announce,
     Connect,
     Copy(LivePasses),
@@ -101,13 +103,9 @@ impl Basis {
     }
 
     /// Returns the volumes whose copies are from their present data.
-    fn synced(&self, cluster: &Cluster) -> BTreeSet<VolumeId> {
-        let source_of = |id| Some(cluster.standby(id)?.synced?.source);
-        self.volumes
-            .iter()
-            .filter(|(id, (stamp, _))| source_of(id) == Some(*stamp))
-            .map(|(id, _)| id.clone())
-            .collect()
+    fn synced(&self, cluster: &Cluster) -> BTreeMap<VolumeId, Option<Timestamp>> {
+        let synced = self.volumes.iter().filter(|(id, _)| cluster.was_synced(id));
+        synced.map(|(id, (stamp, _))| (id.clone(), *stamp)).collect()
     }
 
     fn command(&self, step: StandbyStep) -> DataCommand {
@@ -168,7 +166,7 @@ impl Syncer {
             _ => Goal::Scheduled,
         };
         self.step = match self.goal {
-            _ if self.serial.is_none() => Step::Announce,
+            _ if self.serial.is_none() => Step::Check,
             Goal::FinishMove(_) => self.last_pass(context),
             Goal::Scheduled | Goal::PrepareMove(_) => Step::Copy(LivePasses::default()),
         };
@@ -221,9 +219,15 @@ impl Syncer {
             let is_needed = !error.is_transient() || it.state != TransferState::Copying;
             is_needed.then_some(DataCommand::AdvanceTransfer(it.id, step))
         });
-        let known = context.cluster.standby(&self.id).and_then(|standby| standby.failure.as_ref());
-        let is_news = error.kind != ErrorKind::Refused && known != Some(&reason);
-        let of_copy = self.basis.as_ref().filter(|_| is_news).map(|it| it.command(StandbyStep::Fail(reason)));
+        let standby = context.cluster.standby(&self.id);
+        let is_known = standby.is_some_and(|standby| standby.failure.as_ref() == Some(&reason));
+        let step = if matches!(self.step, Step::Check) {
+            let is_trusted = standby.is_some_and(|standby| standby.source_checked_at.is_some());
+            (is_trusted || !is_known).then_some(StandbyStep::FailCheck(reason))
+        } else {
+            (error.kind != ErrorKind::Refused && !is_known).then_some(StandbyStep::Fail(reason))
+        };
+        let of_copy = self.basis.as_ref().zip(step).map(|(basis, step)| basis.command(step));
         of_move.into_iter().chain(of_copy).collect()
     }
 }
@@ -245,12 +249,13 @@ impl Procedure for Syncer {
         let Some(basis) = &self.basis else { return Ok(Next::Wait("waiting for the volume")) };
         let serial = self.serial.unwrap_or_default();
         Ok(Next::Run(match &self.step {
+            Step::Check => Operation::Sync(SyncOperation::Check(basis.synced(context.cluster))),
             Step::Announce => Operation::write(basis.command(StandbyStep::Connect)),
             Step::Connect => Operation::Sync(SyncOperation::Connect {
                 to: basis.to,
                 serial,
                 volumes: basis.volumes.iter().map(|(id, (stamp, _))| (id.clone(), *stamp)).collect(),
-                synced: basis.synced(context.cluster),
+                synced: basis.synced(context.cluster).into_keys().collect(),
             }),
             Step::Copy(_) => self.pass(false),
             Step::LastPass(pass) => return Ok(pass.next(context, self.pass(true))),
@@ -278,6 +283,7 @@ impl Procedure for Syncer {
             self.bytes = bytes;
         }
         self.step = match std::mem::replace(&mut self.step, Step::Idle) {
+            Step::Check => Step::Announce,
             Step::Announce => {
                 self.serial = context.cluster.standby(&self.id).map(|standby| standby.serial);
                 Step::Connect

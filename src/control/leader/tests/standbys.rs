@@ -94,14 +94,34 @@ fn copy_outlives_its_project() {
 #[test]
 fn copy_leaves_a_node_that_stays_down_but_only_while_its_volume_is_available() {
     let mut world = synced();
-    world.down.insert(NodeId(2));
-    for (minutes, is_home_down, node) in [(15, false, 2), (15, true, 2), (0, false, 3)] {
-        world.down.retain(|node| *node != NodeId(1));
-        world.down.extend(is_home_down.then_some(NodeId(1)));
-        world.pass(Duration::from_secs(minutes * 60));
+    let after = |world: &mut World, step: Option<StandbyStep>| {
+        if let Some(step) = step {
+            world.apply(DataCommand::Standby(ids().into(), step).into()).unwrap();
+        }
         world.decide();
-        assert_eq!(standby(&world).node, NodeId(node));
-    }
+        standby(world).node
+    };
+    world.down.insert(NodeId(2));
+    world.pass(Duration::from_secs(15 * 60));
+    assert_eq!(after(&mut world, Some(StandbyStep::Connect)), NodeId(2));
+    world.down.insert(NodeId(1));
+    world.pass(Duration::from_secs(15 * 60));
+    assert_eq!(after(&mut world, None), NodeId(2));
+    // The node may have returned without its disk.
+    world.down.remove(&NodeId(1));
+    assert_eq!(after(&mut world, None), NodeId(2));
+    assert_eq!(after(&mut world, Some(StandbyStep::Connect)), NodeId(3));
+}
+
+#[test]
+fn copy_of_lost_data_stays_on_a_drained_node() {
+    let mut world = synced();
+    world
+        .apply(DataCommand::Standby(ids().into(), StandbyStep::FailCheck("lost".to_owned())).into())
+        .unwrap();
+    world.apply(Command::DrainNode { node: NodeId(2), drains: true }).unwrap();
+    rest(&mut world);
+    assert_eq!(standby(&world).node, NodeId(2));
 }
 
 #[test]

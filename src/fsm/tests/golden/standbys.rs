@@ -37,7 +37,9 @@ fn sync(author: &mut Author, id: &VolumeId, node: NodeId) {
         age: Duration::from_millis(1),
         final_for: Some(TransferId(2)),
     };
-    for step in [StandbyStep::Connect, commit, StandbyStep::Fail("the disk is full".to_owned())] {
+    let failed_check = StandbyStep::FailCheck("the data is lost".to_owned());
+    for step in [failed_check, StandbyStep::Connect, commit, StandbyStep::Fail("the disk is full".to_owned())]
+    {
         author.writes(4, command(step));
     }
 }

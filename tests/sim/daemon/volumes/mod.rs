@@ -251,7 +251,7 @@ impl World {
             Operation::Propose(command) => self.write_for_volume(number, *command, false)?,
             Operation::Storage(id, operation) => Progress::Done(self.change_storage(&id, operation)?),
             Operation::Receive(id, operation) => self.receive(&mut running, id, operation)?,
-            Operation::Send(id, stamp) => self.serve_link(&running.worker, &id, stamp)?,
+            Operation::Send { volume, stamp, .. } => self.serve_link(&running.worker, &volume, stamp)?,
             Operation::Sync(operation) => self.sync(&mut running, operation)?,
             Operation::KeepStandby { target, .. } => self.keep_standby(&running.worker, target)?,
             Operation::Writers(operation) => self.control_writers(&running.worker, operation)?,

@@ -38,6 +38,12 @@ impl World {
             _ if running.read.is_none() && self.fails_by_chance() => {
                 Err(Progress::failed(ErrorKind::Failed, "a disk fails"))
             }
+            SyncOperation::Check(volumes) => volumes.into_iter().try_for_each(|(id, stamp)| {
+                let has_data = self.files(&id).is_some_and(|files| files.open(stamp));
+                has_data
+                    .then_some(())
+                    .ok_or_else(|| Progress::failed(ErrorKind::Failed, "the node has no data"))
+            }),
             SyncOperation::Connect { to, serial, volumes, .. } if numbers.is_empty() => {
                 return self.connect_standby(&running.worker, (to, serial), volumes);
             }
