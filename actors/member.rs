@@ -15,10 +15,11 @@ use mill_drivers::node_drivers::{Drivers as _, NodeDrivers};
 use mill_drivers::seal::DatagramSeal;
 use mill_drivers::seal::Seal as _;
 use mill_fsm::Cluster;
-use mill_fsm::level::{APPLICATIONS, MESH_KEYS, PRIVILEGES, ROTATED_KEYS};
+use mill_fsm::level::{APPLICATIONS, CONTAINER_NETWORK, MESH_KEYS, PRIVILEGES, ROTATED_KEYS};
 use mill_model::node::{NodeFacts, NodeOffer};
 use mill_model::{
-    ClusterKeyId, MeshPublicKey, NodeName, Privileges, Resources, Roles, Timestamp, Timings, TlsKeyPin,
+    ClusterKeyId, Ipv4Net, MeshPublicKey, NodeName, Privileges, Resources, Roles, Timestamp, Timings,
+    TlsKeyPin,
 };
 use tokio::sync::watch;
 
@@ -233,11 +234,22 @@ impl<O: NodeDrivers> MemberContext<O> {
                 NodeOffer {
                     mounts: settings.offer.mounts.clone(),
                     devices: self.outside.drivers().devices().list(),
+                    used_networks: self.used_networks(cluster),
                 }
             } else {
                 NodeOffer::default()
             },
             tls_key: (cluster.level >= ROTATED_KEYS).then_some(self.tls_key),
         }
+    }
+
+    /// Returns the node's routes without those to containers.
+    fn used_networks(&self, cluster: &Cluster) -> Vec<Ipv4Net> {
+        if cluster.level < CONTAINER_NETWORK {
+            return vec![];
+        }
+        let is_own =
+            |network: &Ipv4Net| cluster.settings.container_network.is_some_and(|it| it.contains(network));
+        self.settings.offer.used_networks.iter().copied().filter(|network| !is_own(network)).collect()
     }
 }

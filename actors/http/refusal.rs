@@ -5,7 +5,7 @@ use http::header::{RETRY_AFTER, WWW_AUTHENTICATE};
 use http::{HeaderValue, StatusCode};
 use mill_api::{ApiError, Code};
 use mill_config::HOST_TAKEN;
-use mill_fsm::{Rejected, SecretUser};
+use mill_fsm::{NetworkRefusal, Rejected, SecretUser};
 use mill_model::DeployId;
 
 use crate::kit::AskError;
@@ -134,6 +134,7 @@ pub(super) fn rejected_write(rejected: &Rejected) -> ApiError {
         | Rejected::VolumesApart { .. }
         | Rejected::TooManyVolumes
         | Rejected::ServicesFull { .. }
+        | Rejected::Network(_)
         | Rejected::PortTaken { .. }
         | Rejected::TooManyPorts
         | Rejected::TooManyCertificates
@@ -280,6 +281,12 @@ fn about_place(rejected: &Rejected) -> ApiError {
         ),
         Rejected::ServicesFull { .. } => {
             plain(Code::Conflict, "remove unused services: `mill services` lists them")
+        }
+        Rejected::Network(NetworkRefusal::InUse(_)) => {
+            plain(Code::Conflict, "stop the services in private mode with `mill stop`, and start them afterwards")
+        }
+        Rejected::Network(_) => {
+            plain(Code::Conflict, "choose a free range, for example `mill settings container-network=10.200.0.0/16`")
         }
         Rejected::RouteTaken { .. } => plain(
             Code::Conflict,

@@ -1,5 +1,7 @@
 //! Presents placed instances in API answers.
 
+use std::net::Ipv4Addr;
+
 use mill_model::spec::VolumeMount;
 use mill_model::{AllocId, AllocStatus, DeployId, NodeId, Resources, SpecHash, Timestamp, Workload};
 use serde::{Deserialize, Serialize};
@@ -48,6 +50,8 @@ pub struct Alloc {
     pub resources: Resources,
     /// Devices of its node that it has for itself while it lives, as `KIND=NAME`.
     pub devices: Vec<String>,
+    /// Its address in the container network, which it holds while it lives. `None` in other modes, or if its node had no free one.
+    pub address: Option<Ipv4Addr>,
     /// The volumes that it got for the anonymous volumes of its spec.
     pub anonymous_volumes: Vec<VolumeMount>,
     /// The earlier alloc in whose directory its writable layer is. `None`: it has its own.

@@ -217,6 +217,7 @@ mod tests {
             ailment: None,
         };
         Alloc {
+            address: None,
             id,
             workload: workload(),
             is_task: false,

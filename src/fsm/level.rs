@@ -6,7 +6,7 @@
 
 use mill_model::route::{ANY_HOST, Route};
 use mill_model::spec::defaults::{FIXED_RESOURCES, RESERVATION};
-use mill_model::spec::{MountAccess, OnFailure, Place, Probe, VolumeMount};
+use mill_model::spec::{MountAccess, NetworkOptions, OnFailure, Place, Probe, VolumeMount};
 use mill_model::{AllocStatus, ContainerSpec, Failure, ProjectSpec, Role, Roles, ServiceSpec, TaskSpec};
 
 use crate::DataCommand;
@@ -44,7 +44,7 @@ use crate::wire::options::further;
 /// 18. Canaries; deploys that are watched; a collector of logs and traces.
 /// 19. Rollbacks of whole projects; anonymous volumes and kept writable layers; granted mounts; origins of Compose projects.
 ///     Standard input of tasks. The node timeout. Sets of backups, their cancellation, and the status of the store.
-///     Standby copies of volumes.
+///     Standby copies of volumes. Containers with their own network.
 pub const LEVEL: u32 = 19;
 
 /// The first at which a node may say what it is known by in the mesh.
@@ -158,6 +158,9 @@ pub const BACKUP_SETS: u32 = 19;
 /// The first level at which volumes have standby copies.
 const STANDBYS: u32 = 19;
 
+/// The first level at which containers can have their own network. Nodes below it would start them in the node's.
+pub const CONTAINER_NETWORK: u32 = 19;
+
 /// The first level at which the node timeout is a setting.
 const NODE_TIMEOUT: u32 = 19;
 
@@ -191,6 +194,8 @@ impl Command {
             Self::AdvanceStep { reason: Some(StepReason::Deadline { obstacle: Some(_), .. }), .. } => {
                 APPLICATIONS
             }
+            Self::RegisterNode(facts) if !facts.offer.used_networks.is_empty() => CONTAINER_NETWORK,
+            Self::ChangeSettings(change) if change.container_network.is_some() => CONTAINER_NETWORK,
             Self::RegisterNode(facts) if !facts.offer.is_empty() => APPLICATIONS,
             Self::ChangeSettings(change) if change.node_timeout_seconds.is_some() => NODE_TIMEOUT,
             Self::ChangeSettings(change) if change.isolate.is_some() => ACCESS_RULES,
@@ -283,6 +288,7 @@ fn project_level(project: &ProjectSpec) -> u32 {
     highest([
         (REPLICA_DATA, any_container(ContainerSpec::has_anonymous_volumes)),
         (MOUNT_ACCESS, any_container(has_mount_access)),
+        (CONTAINER_NETWORK, any_container(has_network_options)),
         (BACKUP_SETS, any_service(|spec| spec.backups.iter().any(|policy| policy.all_volumes))),
         (BACKUP_SETS, any_container(has_named_directory)),
         (STANDBYS, any_service(|spec| !spec.standbys.is_empty())),
@@ -307,6 +313,7 @@ fn task_level(task: &TaskSpec) -> u32 {
     highest([
         (REPLICA_DATA, task.container.has_anonymous_volumes()),
         (MOUNT_ACCESS, has_mount_access(&task.container)),
+        (CONTAINER_NETWORK, has_network_options(&task.container)),
         (BACKUP_SETS, has_named_directory(&task.container)),
         (REMOTE_VOLUMES, has_remote_volume(&task.container)),
         (SHARED_VOLUMES, has_new_volume(&task.container)),
@@ -325,6 +332,10 @@ fn highest(levels: impl IntoIterator<Item = (u32, bool)>) -> u32 {
 
 fn has_mount_access(container: &ContainerSpec) -> bool {
     container.options.mounts.iter().any(|mount| mount.access != MountAccess::Allowed)
+}
+
+fn has_network_options(container: &ContainerSpec) -> bool {
+    container.options.network != NetworkOptions::default()
 }
 
 fn has_named_directory(container: &ContainerSpec) -> bool {
@@ -391,74 +402,4 @@ fn ended_with_its_node(status: &AllocStatus) -> bool {
 }
 
 #[cfg(test)]
-mod tests {
-    use std::sync::Arc;
-
-    use mill_model::spec::VolumeKind;
-    use mill_model::{Bytes, Ceilings};
-
-    use super::*;
-    use crate::DeployKind;
-
-    #[test]
-    fn size_of_shared_memory_needs_its_level_in_deploys_and_tasks() {
-        for (size, level) in [(None, OLDEST), (Some(Bytes(1 << 28)), SHM_SIZES)] {
-            let mut task = TaskSpec::new("job".parse().unwrap(), "job:1".parse().unwrap());
-            task.container.options.shm_size = size;
-            let (project, by) = ("shop".parse::<mill_model::ProjectName>().unwrap(), String::new());
-            let target = ProjectSpec { name: project.clone(), services: vec![], tasks: vec![task.clone()] };
-            let deploy = Command::BeginDeploy {
-                project: project.clone(),
-                kind: DeployKind::Deploy,
-                target: Arc::new(target),
-                replace: false,
-                by: by.clone(),
-                deployer_projects: None,
-                watch: None,
-            };
-            let spawn =
-                Command::SpawnTask { id: "job-2222".parse().unwrap(), project, spec: Arc::new(task), by };
-            assert_eq!([deploy.level(), spawn.level()], [level; 2]);
-        }
-    }
-
-    #[test]
-    fn volume_needs_the_newer_level_only_for_what_earlier_nodes_would_misread() {
-        let mount =
-            |size| VolumeMount::new("data".parse().unwrap(), "/data", VolumeKind::Persistent { size });
-        let sized = mount(Some(Bytes(1 << 30)));
-        let (shared, empty) = (
-            VolumeMount { shared: true, ..sized.clone() },
-            VolumeMount { copy: Some(false), ..sized.clone() },
-        );
-        for (volume, level) in [
-            (VolumeMount { cloud: true, ..sized.clone() }, REMOTE_VOLUMES),
-            (
-                VolumeMount { kind: VolumeKind::Nfs { source: "nas:/data".to_owned() }, ..sized.clone() },
-                REMOTE_VOLUMES,
-            ),
-            (sized, VOLUMES),
-            (mount(None), SHARED_VOLUMES),
-            (shared, SHARED_VOLUMES),
-            (empty, SHARED_VOLUMES),
-        ] {
-            let mut task = TaskSpec::new("job".parse().unwrap(), "job:1".parse().unwrap());
-            task.container.volumes.push(volume);
-            let project = ProjectSpec { name: "shop".parse().unwrap(), services: vec![], tasks: vec![task] };
-            assert_eq!([project_level(&project), task_level(&project.tasks[0])], [level; 2]);
-        }
-    }
-
-    #[test]
-    fn resources_that_no_config_names_are_fixed_until_all_nodes_do_without_ceilings() {
-        let mut task = TaskSpec::new("job".parse().unwrap(), "job:1".parse().unwrap());
-        task.container.set_resources(RESERVATION, Ceilings::default());
-        let asked = ProjectSpec { name: "shop".parse().unwrap(), services: vec![], tasks: vec![task] };
-        for (level, reserved) in [(SHM_SIZES, FIXED_RESOURCES), (APPLICATIONS, RESERVATION)] {
-            let mut project = asked.clone();
-            apply_defaults(&mut project, level);
-            assert_eq!(project.tasks[0].container.resources, reserved);
-            assert_eq!(needs_applications(&project), level == APPLICATIONS);
-        }
-    }
-}
+mod tests;

@@ -60,7 +60,7 @@ pub use keys::{CaRotation, KeyRotation, ResealedValues, SealedClusterKey, Shared
 pub use node::{Admission, Node};
 pub use project::{DeployRecord, Project, Service, Task};
 pub use rebalance::{MovingReplica, Rebalance, RebalanceEnd};
-pub use rejected::{DataRefusal, Halt, Rejected};
+pub use rejected::{DataRefusal, Halt, NetworkRefusal, Rejected};
 pub use secret::{Secret, SecretUser, SecretVersion};
 pub use spawn::{NO_DEPLOY, Spawn};
 pub use wire::hash::{service_hash, task_hash};

@@ -37,6 +37,10 @@ pub struct Node {
     pub is_member: bool,
     /// True if the node is being drained: it gets no new work, and its allocs move to other nodes.
     pub drains: bool,
+    /// Its part of the container network. `None` if the cluster has no such network, or that has no subnet left.
+    pub subnet: Option<ipnet::Ipv4Net>,
+    /// The container address that was assigned last. The search for the next one begins after it.
+    pub last_address: Option<Ipv4Addr>,
 }
 
 impl Node {

@@ -184,6 +184,8 @@ pub enum Rejected {
     /// Every address of services is taken.
     #[error("the services' network {network} has no address left")]
     ServicesFull { network: ipnet::Ipv4Net },
+    #[error(transparent)]
+    Network(#[from] NetworkRefusal),
     /// An account or a certificate comes from an ACME server that the cluster doesn't use any more.
     #[error("the cluster has another issuer of certificates by now")]
     IssuerReplaced,
@@ -276,4 +278,15 @@ pub enum Halt {
     /// The entry's bytes are no protobuf.
     #[error("a log entry can't be decoded")]
     Undecodable(#[source] prost::DecodeError),
+}
+
+/// Reason why the container network can't have a range.
+#[derive(Debug, Clone, PartialEq, Eq, Error)]
+pub enum NetworkRefusal {
+    #[error("the nodes use all of the usual address ranges for containers")]
+    NoFreeRange,
+    #[error("{range} overlaps with {used}, a network of {by}")]
+    Overlap { range: ipnet::Ipv4Net, used: ipnet::Ipv4Net, by: String },
+    #[error("containers of {0} have addresses in the present range")]
+    InUse(Workload),
 }

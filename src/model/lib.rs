@@ -11,6 +11,7 @@ pub mod basic_auth;
 pub mod cloud;
 pub mod compose;
 pub mod container_name;
+pub mod container_network;
 pub mod decrypted_secrets;
 pub mod dns;
 pub mod exec_error;

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
 
+use ipnet::Ipv4Net;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
@@ -48,18 +49,22 @@ pub struct NodeFacts {
     pub offer: NodeOffer,
 }
 
-/// Paths and devices that a node has for containers.
+/// Paths, devices and addresses that a node has for containers.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct NodeOffer {
     /// Paths that containers may mount, with all below them.
     pub mounts: Vec<String>,
     /// Devices by the Container Device Interface, as `KIND=NAME`: `nvidia.com/gpu=0`.
     pub devices: Vec<String>,
+    /// Networks that the node had routes to when its daemon started, and that containers therefore can't use. Empty below level 19.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(with = "Vec<String>")]
+    pub used_networks: Vec<Ipv4Net>,
 }
 
 impl NodeOffer {
     pub const fn is_empty(&self) -> bool {
-        self.mounts.is_empty() && self.devices.is_empty()
+        self.mounts.is_empty() && self.devices.is_empty() && self.used_networks.is_empty()
     }
 }
 

@@ -75,6 +75,11 @@ pub const DEFAULT_CAPABILITIES: [&str; 13] = [
     "SYS_CHROOT",
 ];
 
+/// Lists the capabilities that a container has unless it drops them. In its own network namespace, those are Docker's.
+pub fn default_capabilities(options: &ContainerOptions) -> impl Iterator<Item = &'static str> + use<> {
+    DEFAULT_CAPABILITIES.into_iter().chain(options.network.mode.has_own_namespace().then_some("NET_RAW"))
+}
+
 /// A set of privileges.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Privileges {
@@ -92,7 +97,7 @@ pub struct Privileges {
 impl Privileges {
     /// The privileges that a container asks for.
     pub fn of(container: &ContainerSpec) -> Self {
-        let is_extra = |name: &&String| !DEFAULT_CAPABILITIES.contains(&name.as_str());
+        let is_extra = |name: &&String| !default_capabilities(&container.options).any(|own| own == *name);
         let ContainerOptions { devices, cap_add, ulimits, privileged, metadata, .. } = &container.options;
         // These limits let a program take the processor from all others, as the capability does.
         let is_urgent = ["nice", "rtprio"].iter().any(|name| ulimits.contains_key(*name));

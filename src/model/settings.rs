@@ -2,7 +2,7 @@
 
 use std::ops::RangeInclusive;
 
-use ipnet::IpNet;
+use ipnet::{IpNet, Ipv4Net};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -26,6 +26,10 @@ pub struct ClusterSettings {
     /// Seconds without an answer after which a node is down. 0: automatic, which is under 3 s on a good network.
     #[serde(default)]
     pub node_timeout_seconds: u32,
+    /// The range of the addresses of containers in private mode. Absent until it is set, or a deploy needs it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Option<String>")]
+    pub container_network: Option<Ipv4Net>,
 }
 
 impl Default for ClusterSettings {
@@ -36,6 +40,7 @@ impl Default for ClusterSettings {
             trusted_proxies: vec![],
             isolate: false,
             node_timeout_seconds: 0,
+            container_network: None,
         }
     }
 }
@@ -50,6 +55,7 @@ impl ClusterSettings {
             trusted_proxies: change.trusted_proxies.as_ref().unwrap_or(&self.trusted_proxies).clone(),
             isolate: change.isolate.unwrap_or(self.isolate),
             node_timeout_seconds: change.node_timeout_seconds.unwrap_or(self.node_timeout_seconds),
+            container_network: change.container_network.or(self.container_network),
         }
     }
 }
@@ -82,4 +88,8 @@ pub struct SettingsChange {
     /// From 3 to 600, or 0 for automatic.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node_timeout_seconds: Option<u32>,
+    /// A network from /8 to /20, such as `172.16.0.0/16`. It can change only while no container has an address.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Option<String>")]
+    pub container_network: Option<Ipv4Net>,
 }

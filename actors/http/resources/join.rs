@@ -9,6 +9,8 @@ use mill_api::{ApiError, Code};
 use mill_drivers::node_directory::{ClusterKeys, Subject, TlsPublicKey};
 use mill_fsm::level::{MESH_KEYS, ROTATED_KEYS};
 use mill_fsm::{Admission, Cluster, Command, CommandOutput};
+use mill_model::container_network::RANGE_PREFIXES;
+use mill_model::networks::overlap;
 use mill_model::node::NodeFacts;
 use mill_model::{NodeId, SecretBox, TokenId};
 use sha2::{Digest as _, Sha256};
@@ -160,6 +162,16 @@ fn check(
         return Err(ApiError::new(Code::Conflict, "this machine uses a network of the cluster's already")
             .because(clash.to_string())
             .hint("take the machine off that network; which ones a cluster has is settled by `mill init`"));
+    }
+    if let Some(range) = cluster.settings.container_network
+        && let Some(used) = request
+            .networks
+            .iter()
+            .find(|used| overlap(&range, used) && used.prefix_len() >= *RANGE_PREFIXES.start())
+    {
+        return Err(ApiError::new(Code::Conflict, "this machine uses a network of the cluster's already")
+            .because(format!("the container network, {range}, overlaps with {used}"))
+            .hint("take the machine off that network, or change the range with `mill settings container-network=…`"));
     }
     if let Some(why) = request.no_mesh.as_ref().filter(|_| cluster.networks.mesh.is_some()) {
         return Err(ApiError::new(Code::Conflict, "this machine can take no part in the cluster's mesh")

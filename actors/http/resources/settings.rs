@@ -2,8 +2,9 @@
 
 use mill_api::{ApiError, Code, settings};
 use mill_fsm::Command;
+use mill_model::container_network::{RANGE_PREFIXES, SUBNET_PREFIX};
 use mill_model::limits::TRUSTED_PROXIES_MAX;
-use mill_model::{ClusterSettings, NODE_TIMEOUT_SECONDS, SettingsChange};
+use mill_model::{ClusterSettings, Ipv4Net, NODE_TIMEOUT_SECONDS, SettingsChange};
 
 use crate::backend::Backend;
 use crate::http::router::{Answer, Call, Router};
@@ -33,6 +34,9 @@ async fn change<B: Backend>(
             .because(format!("{seconds} s is out of range"))
             .hint(format!("choose a timeout from {min} to {max} s")));
     }
+    if let Some(range) = change.container_network {
+        check_range(range)?;
+    }
     let settings = server.cluster().settings.changed(&change);
     let caller = caller.answering(&settings);
     server
@@ -41,4 +45,21 @@ async fn change<B: Backend>(
         })
         .await?;
     Ok(settings)
+}
+
+fn check_range(range: Ipv4Net) -> Result<(), ApiError> {
+    let (shortest, longest) = RANGE_PREFIXES.into_inner();
+    let [first, ..] = range.addr().octets();
+    let reason = if !RANGE_PREFIXES.contains(&range.prefix_len()) {
+        format!("its prefix isn't from /{shortest} to /{longest}: each node needs a /{SUBNET_PREFIX}")
+    } else if range != range.trunc() {
+        format!("the network's address is {}", range.trunc())
+    } else if first == 0 || first >= 224 || range.addr().is_loopback() || range.addr().is_link_local() {
+        "these addresses are reserved".to_owned()
+    } else {
+        return Ok(());
+    };
+    Err(ApiError::new(Code::BadRequest, format!("the container network can't be {range}"))
+        .because(reason)
+        .hint("choose a private range, such as 10.200.0.0/16"))
 }

@@ -72,7 +72,7 @@ async fn service_with_a_mount_needs_a_node_that_allows_it_and_is_held_to_that() 
     assert!(refusal.hint.unwrap().contains("`mill up --allow-mount web=/srv/data`"));
     let name = room.act(|world| {
         let facts = world.cluster.nodes.values().next().unwrap().facts.clone();
-        let offer = NodeOffer { mounts: vec!["/srv".to_owned()], devices: vec![] };
+        let offer = NodeOffer { mounts: vec!["/srv".to_owned()], ..NodeOffer::default() };
         world.apply(Command::RegisterNode(NodeFacts { offer, ..facts.clone() })).unwrap();
         facts.name
     });

@@ -58,7 +58,7 @@ async fn scoped_token_mounts_no_data_of_other_projects_even_if_the_node_allows_a
     let token = scoped(&room).await;
     room.act(|world| {
         let facts = world.cluster.nodes.values().next().unwrap().facts.clone();
-        let offer = NodeOffer { mounts: vec!["/".to_owned()], devices: vec![] };
+        let offer = NodeOffer { mounts: vec!["/".to_owned()], ..NodeOffer::default() };
         world.apply(Command::RegisterNode(NodeFacts { offer, ..facts })).unwrap();
     });
     let mounting =

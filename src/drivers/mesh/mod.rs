@@ -35,6 +35,7 @@ use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use mill_model::container_network::RANGE_PREFIXES;
 use mill_model::{Ipv4Net, MeshPublicKey};
 use thiserror::Error;
 
@@ -53,6 +54,9 @@ mod link;
 mod path;
 mod routes;
 mod tunnel;
+
+/// Routes that a node reports. They are part of the cluster state, and a router may have a million.
+const USED_NETWORKS_MAX: usize = 256;
 
 pub trait Mesh: Clone + Send + Sync + 'static {
     /// Networks that this machine has addresses in or knows ways to, but for the mesh's own: none of the cluster's may
@@ -291,6 +295,18 @@ pub enum MeshError {
 
 fn for_name(name: &str) -> String {
     if name.is_empty() { String::new() } else { format!(" for {name}") }
+}
+
+/// Lists the networks that this machine has routes to, without those of the mesh. A VPN's two halves of the default route don't count.
+///
+/// # Errors
+/// The kernel doesn't list the routes.
+pub fn used_networks(home: &Path) -> Result<Vec<Ipv4Net>, MeshError> {
+    let mut networks = routes::networks(&link::Owner::of(home))?;
+    networks.retain(|network| network.prefix_len() >= *RANGE_PREFIXES.start());
+    networks.sort_by_key(Ipv4Net::prefix_len);
+    networks.truncate(USED_NETWORKS_MAX);
+    Ok(networks)
 }
 
 /// Interfaces that the Mill has left that lives in `home`.

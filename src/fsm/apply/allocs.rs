@@ -44,6 +44,9 @@ impl Cluster {
             let runnable = runnable.clone();
             self.mount_volumes(&new, runnable.container())?;
             let mut alloc = Alloc { devices, ..self.placed(new, wanted, is_task) };
+            if runnable.container().options.network.is_private() {
+                alloc.address = self.assign_address(alloc.node);
+            }
             if !is_task {
                 self.inherit_layer(&mut alloc);
                 alloc.anonymous_volumes = self.attach_anonymous_volumes(&alloc, runnable.container())?;
@@ -81,6 +84,7 @@ impl Cluster {
             placed_at: self.time,
             resources,
             devices: vec![],
+            address: None,
             anonymous_volumes: vec![],
             layer_of: None,
             seeded_from: None,

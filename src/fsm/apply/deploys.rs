@@ -37,6 +37,7 @@ impl Cluster {
         self.check_routes(&asked.target, asked.deployer_projects.as_ref())?;
         self.check_published_ports(&asked.target)?;
         self.give_addresses(&asked.target)?;
+        self.prepare_container_network(&asked.target)?;
         let waiting: Vec<DeployId> = self.waiting_deploys(&asked.project).map(|deploy| deploy.id).collect();
         let active = self.active_deploy(&asked.project).map(|deploy| deploy.id);
         if let (true, Some(id)) = (asked.kind.is_relative(), active.or(waiting.first().copied())) {

@@ -6,6 +6,7 @@ mod allocs;
 mod backups;
 mod certificates;
 mod cloud;
+mod container_network;
 mod deploys;
 mod directories;
 mod images;

@@ -44,6 +44,8 @@ impl Cluster {
             labels: Labels::new(),
             is_member: true,
             drains: false,
+            subnet: None,
+            last_address: None,
         };
         self.nodes.insert(id, node);
         self.next_node = self.next_node.max(id.next());
@@ -84,9 +86,12 @@ impl Cluster {
             labels,
             is_member: false,
             drains: false,
+            subnet: None,
+            last_address: None,
         };
         self.next_node = id.next();
         self.nodes.insert(id, node);
+        self.assign_subnets();
         self.record(EventKind::NodeAdmitted { node: id });
         Ok(CommandOutput::Node(id))
     }

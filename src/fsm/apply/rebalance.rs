@@ -9,6 +9,9 @@ use crate::rebalance::{MovingReplica, Rebalance, RebalanceEnd};
 
 impl Cluster {
     pub(super) fn change_settings(&mut self, change: &SettingsChange) -> ApplyResult {
+        if let Some(range) = change.container_network {
+            self.set_container_network(range)?;
+        }
         self.settings = self.settings.changed(change);
         if !self.settings.rebalance && self.rebalance.as_ref().is_some_and(|known| !known.is_requested) {
             self.finish_rebalance(RebalanceEnd::Stopped);

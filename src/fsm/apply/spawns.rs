@@ -47,6 +47,7 @@ impl Cluster {
             tasks: vec![spec.as_ref().clone()],
         };
         self.check_pins(&alone)?;
+        self.prepare_container_network(&alone)?;
         self.check_room(&workload.project)?;
         touched.secrets = true;
         self.runnables.insert(hash, Runnable::Task(spec));

@@ -191,6 +191,7 @@ fn options() -> ContainerOptions {
         summary: None,
     };
     ContainerOptions {
+        network: mill_model::spec::NetworkOptions::default(),
         user: Some("web:www-data".to_owned()),
         workdir: Some("/srv".to_owned()),
         read_only_root: true,

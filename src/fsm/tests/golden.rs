@@ -8,6 +8,7 @@
 mod backups;
 mod cloud;
 mod compose;
+mod network;
 mod notify;
 mod standbys;
 mod trials;
@@ -222,6 +223,7 @@ fn moves_a_replica(author: &mut Author) {
     let trusted_proxies =
         Some(["10.0.0.0/8", "2001:db8::/32"].map(|network| network.parse().unwrap()).into());
     let change = SettingsChange {
+        container_network: None,
         placement: Some(PlacementPolicy::Pack),
         rebalance: Some(false),
         trusted_proxies,
@@ -360,7 +362,11 @@ fn pushes_images(author: &mut Author) {
 fn written() -> String {
     let mut author = Author::default();
     beginning().into_iter().for_each(|command| author.writes(2, command));
-    let offer = NodeOffer { mounts: vec!["/srv".to_owned()], devices: vec!["example.com/card=0".to_owned()] };
+    let offer = NodeOffer {
+        mounts: vec!["/srv".to_owned()],
+        devices: vec!["example.com/card=0".to_owned()],
+        used_networks: vec![],
+    };
     let known = NodeFacts { offer, mesh_keys: vec![MeshPublicKey::new([9; 32])], ..facts(2, "two", 2000) };
     author.writes(3, Command::RegisterNode(known));
     let set = [("zone".parse().unwrap(), "a".parse().unwrap())].into();
@@ -376,6 +382,7 @@ fn written() -> String {
     compose::passes_data_on(&mut author);
     backups::restores_a_directory(&mut author);
     standbys::fails_over(&mut author);
+    network::assigns_addresses(&mut author);
     let (kind, target) = (DeployKind::Deploy, everything());
     let deployer_projects = Some([target.name.clone()].into());
     let begin = Command::BeginDeploy {

@@ -12,6 +12,7 @@ mod event;
 pub(crate) mod hash;
 mod image;
 mod keys;
+mod network;
 mod node;
 mod notify;
 mod once;

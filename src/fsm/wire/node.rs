@@ -35,6 +35,7 @@ impl Wire for NodeFacts {
             allowed: (!self.allowed.is_empty()).then(|| self.allowed.wire()),
             mounts: self.offer.mounts.clone(),
             devices: self.offer.devices.clone(),
+            used_networks: self.offer.used_networks.iter().map(ToString::to_string).collect(),
             tls_key: self.tls_key.map(|pin| pin.as_bytes().to_vec()).unwrap_or_default(),
         }
     }
@@ -55,7 +56,11 @@ pub(super) fn facts(message: pb::NodeFacts) -> Result<NodeFacts, Malformed> {
         roles,
         mesh_keys: each(message.mesh_keys, |bytes| key(&bytes).map(MeshPublicKey::new))?,
         allowed: message.allowed.map(privileges).unwrap_or_default(),
-        offer: NodeOffer { mounts: message.mounts, devices: message.devices },
+        offer: NodeOffer {
+            mounts: message.mounts,
+            devices: message.devices,
+            used_networks: texts(&message.used_networks, "network")?,
+        },
         tls_key: match message.tls_key.as_slice() {
             [] => None,
             bytes => Some(TlsKeyPin::new(key(bytes)?)),
@@ -96,6 +101,8 @@ impl Wire for Node {
             labels: to_map(&self.labels),
             joins: !self.is_member,
             drains: self.drains,
+            subnet: self.subnet.map(|subnet| subnet.to_string()),
+            last_address: self.last_address.map(|address| address.to_string()),
         }
     }
 }
@@ -110,6 +117,8 @@ pub(super) fn node(message: pb::Node) -> Result<Node, Malformed> {
         labels: labels(&message.labels)?,
         is_member: !message.joins,
         drains: message.drains,
+        subnet: message.subnet.map(|subnet| text(&subnet, "node subnet")).transpose()?,
+        last_address: message.last_address.map(|address| text(&address, "alloc address")).transpose()?,
     })
 }
 

@@ -4,12 +4,13 @@ use std::collections::BTreeMap;
 
 use mill_model::spec::{
     AnonymousVolume, ConfigFile, ContainerOptions, DeviceRequest, FileContent, FileEntry, MountAccess,
-    NodeMount, Ulimit,
+    NetworkOptions, NodeMount, Ulimit,
 };
 use mill_protos::v1 as pb;
 use mill_protos::v1::node_mount::Access;
 
 use super::read::{Malformed, each, text};
+use super::{Wire as _, network};
 
 /// `None` if all are as by default, so that the spec has the encoding and the hash of earlier levels.
 pub(crate) fn further(options: &ContainerOptions) -> Option<pb::FurtherOptions> {
@@ -54,6 +55,7 @@ pub(crate) fn further(options: &ContainerOptions) -> Option<pb::FurtherOptions> 
         files: options.files.iter().cloned().map(file).collect(),
         mounts: options.mounts.iter().cloned().map(mount).collect(),
         cdi_devices: options.cdi_devices.iter().cloned().map(device).collect(),
+        network: (options.network != NetworkOptions::default()).then(|| options.network.wire()),
     };
     (message != pb::FurtherOptions::default()).then_some(message)
 }
@@ -101,6 +103,7 @@ pub(super) fn with_further(message: pb::FurtherOptions) -> Result<ContainerOptio
         files: message.files.into_iter().map(file).collect(),
         mounts: each(message.mounts, mount)?,
         cdi_devices: message.cdi_devices.into_iter().map(device).collect(),
+        network: message.network.map(network::read).transpose()?.unwrap_or_default(),
         ..ContainerOptions::default()
     })
 }

@@ -10,13 +10,21 @@ use crate::rebalance::{MovingReplica, Rebalance, RebalanceEnd};
 
 /// `None` for the defaults: binaries below level 7 don't know the message.
 pub(super) fn settings_to_message(settings: &ClusterSettings) -> Option<pb::ClusterSettings> {
-    let ClusterSettings { placement, rebalance, trusted_proxies, isolate, node_timeout_seconds } = settings;
+    let ClusterSettings {
+        placement,
+        rebalance,
+        trusted_proxies,
+        isolate,
+        node_timeout_seconds,
+        container_network,
+    } = settings;
     (*settings != ClusterSettings::default()).then(|| pb::ClusterSettings {
         placement: placement.wire().into(),
         keeps_replicas: !rebalance,
         trusted_proxies: networks(trusted_proxies),
         isolate: *isolate,
         node_timeout_seconds: *node_timeout_seconds,
+        container_network: container_network.map(|range| range.to_string()),
     })
 }
 
@@ -27,6 +35,11 @@ pub(super) fn settings(message: &pb::ClusterSettings) -> Result<ClusterSettings,
         trusted_proxies: texts(&message.trusted_proxies, "network")?,
         isolate: message.isolate,
         node_timeout_seconds: message.node_timeout_seconds,
+        container_network: message
+            .container_network
+            .as_deref()
+            .map(|range| text(range, "network"))
+            .transpose()?,
     })
 }
 
@@ -65,6 +78,7 @@ impl Wire for SettingsChange {
             trusted_proxies,
             isolate: self.isolate,
             node_timeout_seconds: self.node_timeout_seconds,
+            container_network: self.container_network.map(|range| range.to_string()),
         }
     }
 }
@@ -78,6 +92,11 @@ pub(super) fn settings_change(message: pb::ChangeSettings) -> Result<SettingsCha
         trusted_proxies,
         isolate: message.isolate,
         node_timeout_seconds: message.node_timeout_seconds,
+        container_network: message
+            .container_network
+            .as_deref()
+            .map(|range| text(range, "network"))
+            .transpose()?,
     })
 }
 

@@ -25,6 +25,7 @@ pub(crate) struct SettingsArgs {
 
 const PLACEMENT: &str = "placement";
 const REBALANCE: &str = "rebalance";
+const CONTAINER_NETWORK: &str = "container-network";
 const ISOLATE: &str = "isolate";
 const NODE_TIMEOUT: &str = "node-timeout";
 const TRUSTED_PROXIES: &str = "trusted-proxies";
@@ -46,10 +47,14 @@ fn parse(text: &str) -> Result<SettingsChange, String> {
         (NODE_TIMEOUT, value) => {
             Ok(SettingsChange { node_timeout_seconds: Some(timeout_seconds(value)?), ..change })
         }
+        (CONTAINER_NETWORK, range) => {
+            let wrong = |_| format!("{CONTAINER_NETWORK} is an IPv4 network, such as `10.200.0.0/16`");
+            Ok(SettingsChange { container_network: Some(range.parse().map_err(wrong)?), ..change })
+        }
         (TRUSTED_PROXIES, "none" | "off") => Ok(SettingsChange { trusted_proxies: Some(vec![]), ..change }),
         (TRUSTED_PROXIES, list) => Ok(SettingsChange { trusted_proxies: Some(networks(list)?), ..change }),
         _ => Err(format!(
-            "there is no setting `{name}`: the settings are {PLACEMENT}, {REBALANCE}, {ISOLATE}, {NODE_TIMEOUT} and {TRUSTED_PROXIES}"
+            "there is no setting `{name}`: the settings are {PLACEMENT}, {REBALANCE}, {ISOLATE}, {NODE_TIMEOUT}, {TRUSTED_PROXIES} and {CONTAINER_NETWORK}"
         )),
     }
 }
@@ -91,6 +96,7 @@ pub(crate) async fn run(ui: &mut Ui<'_>, api: &Api, args: &SettingsArgs) -> Resu
         isolate: next.isolate.or(all.isolate),
         node_timeout_seconds: next.node_timeout_seconds.or(all.node_timeout_seconds),
         trusted_proxies: next.trusted_proxies.clone().or(all.trusted_proxies),
+        container_network: next.container_network.or(all.container_network),
     };
     let settings = match args.changes.is_empty() {
         true => api.settings().await?,
@@ -128,6 +134,13 @@ fn table(settings: &ClusterSettings, terminal: &Terminal) -> String {
         false => (networks.join(","), "proxies in these networks report the client's address"),
     };
     table.row().cell(TRUSTED_PROXIES).cell(proxies).cell(visitor);
+    if let Some(range) = settings.container_network {
+        table
+            .row()
+            .cell(CONTAINER_NETWORK)
+            .cell(range.to_string())
+            .cell("containers in private mode have their addresses here");
+    }
     table.render(terminal)
 }
 
@@ -146,6 +159,7 @@ mod tests {
             trusted_proxies,
             isolate: true,
             node_timeout_seconds: 90,
+            container_network: "172.16.0.0/16".parse().ok(),
         };
         let shown = table(&settings, &fixtures::terminal());
         let words: Vec<Vec<&str>> =
@@ -163,7 +177,10 @@ mod tests {
             ("trusted-proxies=", "or `none`"),
             ("node-timeout=10", "such as `10s`"),
             ("node-timeout=500ms", "whole seconds"),
-            ("color=red", "the settings are placement, rebalance, isolate, node-timeout and trusted-proxies"),
+            (
+                "color=red",
+                "the settings are placement, rebalance, isolate, node-timeout, trusted-proxies and",
+            ),
         ] {
             let refusal = parse(typed).unwrap_err();
             assert!(refusal.contains(expected), "{refusal}");

@@ -219,7 +219,11 @@ fn arguments(
             config.socket.clone(),
             socket.clone(),
         ],
-        offer: NodeOffer { mounts: config.mounts.clone(), ..NodeOffer::default() },
+        offer: NodeOffer {
+            mounts: config.mounts.clone(),
+            used_networks: used_networks(config),
+            ..NodeOffer::default()
+        },
         version: crate::VERSION.to_owned(),
     };
     let now = Arc::new(|| SystemClock.now());
@@ -285,6 +289,14 @@ fn plan(settings: BackupSettings, socket: PathBuf, home: Arc<NodeDirectory>) -> 
         )
     });
     BackupPlan { schedule, newest, write }
+}
+
+/// Lists the networks that the container network must avoid.
+fn used_networks(config: &NodeConfig) -> Vec<mill_model::Ipv4Net> {
+    mill_drivers::mesh::used_networks(&config.data_dir).unwrap_or_else(|error| {
+        tracing::warn!(error = mill_drivers::error_chain(&error), "the node's routes can't be read");
+        vec![]
+    })
 }
 
 /// Chooses how ports are mapped, for the lifetime of this daemon. Running containers stay as they were started.

@@ -7,6 +7,7 @@ mod container;
 pub mod defaults;
 mod files;
 mod health;
+mod network;
 mod options;
 mod volumes;
 
@@ -18,6 +19,7 @@ use serde::{Deserialize, Serialize};
 pub use self::container::{ContainerSpec, EnvVar, SecretFile, Stop};
 pub use self::files::{ConfigFile, FileContent, FileEntry, FileSummary};
 pub use self::health::{HealthCheck, OnFailure, Probe};
+pub use self::network::{DEFAULT_NETWORK, NetworkMembership, NetworkMode, NetworkOptions};
 pub use self::options::{
     ContainerOptions, DeviceRequest, HOST_GATEWAY, MountAccess, NodeMount, PRIVATE_PATHS, ULIMITS, Ulimit,
     paths_overlap,

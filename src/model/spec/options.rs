@@ -7,7 +7,7 @@ use std::path::Path;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{AnonymousVolume, ConfigFile};
+use super::{AnonymousVolume, ConfigFile, NetworkOptions};
 use crate::names::VolumeName;
 use crate::resources::Bytes;
 
@@ -41,7 +41,7 @@ pub struct ContainerOptions {
     /// Limits of its processes, by the names in [`ULIMITS`].
     #[serde(default, skip_serializing_if = "super::is_default")]
     pub ulimits: BTreeMap<String, Ulimit>,
-    /// Kernel settings of its own IPC namespace.
+    /// Kernel settings of its own IPC and network namespaces.
     #[serde(default, skip_serializing_if = "super::is_default")]
     pub sysctls: BTreeMap<String, String>,
     /// Further groups of its program, by name or number.
@@ -80,6 +80,8 @@ pub struct ContainerOptions {
     /// Devices that it gets for itself, by the Container Device Interface.
     #[serde(default, skip_serializing_if = "super::is_default")]
     pub cdi_devices: Vec<DeviceRequest>,
+    #[serde(default, skip_serializing_if = "super::is_default")]
+    pub network: NetworkOptions,
 }
 
 /// Value in `extra-hosts` that stands for the node's address, as in Docker.

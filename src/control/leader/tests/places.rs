@@ -153,7 +153,12 @@ fn replica_that_keeps_failing_on_its_node_tries_each_other_once_and_then_stays()
 fn offers(world: &mut World, node: u64, mounts: &[&str], devices: &[&str]) {
     let [mounts, devices] = [mounts, devices].map(|all| all.iter().map(|text| (*text).to_owned()).collect());
     let facts = world.cluster.nodes[&NodeId(node)].facts.clone();
-    world.apply(Command::RegisterNode(NodeFacts { offer: NodeOffer { mounts, devices }, ..facts })).unwrap();
+    world
+        .apply(Command::RegisterNode(NodeFacts {
+            offer: NodeOffer { mounts, devices, used_networks: vec![] },
+            ..facts
+        }))
+        .unwrap();
 }
 
 #[test]

@@ -1,0 +1,84 @@
+//! Defines how a container is connected.
+
+use std::net::IpAddr;
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+/// The network of containers that join no other.
+pub const DEFAULT_NETWORK: &str = "default";
+
+/// Network settings of a container.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct NetworkOptions {
+    #[serde(default)]
+    pub mode: NetworkMode,
+    /// The networks that it is a member of. Empty: its project's default network.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub joins: Vec<NetworkMembership>,
+    /// True if its names resolve to the addresses of its replicas, instead of the service address.
+    #[serde(default, skip_serializing_if = "super::is_default")]
+    pub dns_round_robin: bool,
+    /// DNS servers for names outside the cluster. Empty: the node's.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub dns_servers: Vec<IpAddr>,
+    /// Search domains. Empty: the node's.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub dns_search: Vec<String>,
+    /// Options of resolv.conf(5). Empty: the node's.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub dns_options: Vec<String>,
+}
+
+/// The network namespace of a container.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum NetworkMode {
+    /// The node's, with mapped ports.
+    #[default]
+    Mapped,
+    /// Its own, with an address that the whole cluster reaches.
+    Private,
+    /// Its own, with only a loopback interface.
+    None,
+}
+
+/// A container's membership in a network. Containers reach each other if they have a network in common.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct NetworkMembership {
+    pub name: String,
+    /// True if the name means the same network in all projects.
+    #[serde(default, skip_serializing_if = "super::is_default")]
+    pub shared: bool,
+    /// True if the network gives no access to addresses outside the cluster.
+    #[serde(default, skip_serializing_if = "super::is_default")]
+    pub internal: bool,
+    /// Further names by which the network's members find the container, in lower case.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub aliases: Vec<String>,
+}
+
+impl NetworkMode {
+    /// Each with its word in a config.
+    pub const WORDS: [(&str, Self); 3] =
+        [("mapped", Self::Mapped), ("private", Self::Private), ("none", Self::None)];
+
+    pub fn word(self) -> &'static str {
+        Self::WORDS.iter().find(|(_, mode)| *mode == self).map_or("", |(word, _)| word)
+    }
+
+    pub const fn has_own_namespace(self) -> bool {
+        matches!(self, Self::Private | Self::None)
+    }
+}
+
+impl NetworkOptions {
+    pub fn is_private(&self) -> bool {
+        self.mode == NetworkMode::Private
+    }
+
+    /// Returns true if the container can't reach addresses outside the cluster.
+    pub fn is_internal(&self) -> bool {
+        !self.joins.is_empty() && self.joins.iter().all(|network| network.internal)
+    }
+}
