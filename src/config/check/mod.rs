@@ -12,6 +12,7 @@ mod environment;
 pub(crate) mod lists;
 mod mounts;
 mod names;
+mod network;
 mod ports;
 mod references;
 mod routes;
@@ -30,6 +31,7 @@ pub(crate) fn project(project: &Project, out: &mut DiagnosticSink) {
         environment::check(workload, out);
         mounts::check(workload, out);
         capabilities::check(workload, out);
+        network::check(workload, out);
         secrets::check(workload, out);
         update::check(workload, out);
     }

@@ -5,13 +5,14 @@ mod anonymous_volumes;
 mod devices;
 pub(crate) mod files;
 mod mounts;
+mod network;
 mod settings;
 
 use std::collections::BTreeMap;
 
 use mill_model::ContainerOptions;
 use mill_model::limits::PIDS_LIMIT_MAX;
-use mill_model::spec::ConfigFile;
+use mill_model::spec::{ConfigFile, NetworkMode};
 
 use crate::check::lists::without_duplicates;
 use crate::draft::Directory;
@@ -48,7 +49,7 @@ pub(crate) const OPTIONS: &[OptionRow] = &[
         value: |options| Value::Flag(!options.new_privileges),
     },
     OptionRow {
-        field: field("cap-add", "a list of capabilities", "Linux capabilities to add. The default set is Docker's without NET_RAW. An admin must deploy them first, or each node must allow them with `allow-capabilities`.", "cap-add \"NET_ADMIN\"")
+        field: field("cap-add", "a list of capabilities", "Linux capabilities to add. The default set is Docker's, in mapped mode without NET_RAW. An admin must deploy them first, or each node must allow them with `allow-capabilities`.", "cap-add \"NET_ADMIN\"")
         .repeats(),
         read: |reader, options| options.cap_add = reader.list(|text, out| capability::read(&text, false, out)),
         value: |options| Value::Texts(options.cap_add.clone()),
@@ -88,7 +89,47 @@ pub(crate) const OPTIONS: &[OptionRow] = &[
         value: |options| Value::Text(options.shm_size.map(|size| size.to_string())),
     },
     OptionRow {
-        field: field("hostname", "a host name", "Host name inside the container. Use `alias` for a name that other containers can resolve.", "hostname \"rabbit\"")
+        field: field("network", "`mapped`, `private` or `none`", "Network mode. `mapped` shares the node's network. `private` gives the container its own address, loopback interface and ports. `none` gives it only a loopback interface.", "network \"private\"")
+            .default("`mapped`"),
+        read: |reader, options| options.network.mode = reader.spanned(network::mode).unwrap_or_default(),
+        value: |options| {
+            let mode = options.network.mode;
+            Value::Text((mode != NetworkMode::Mapped).then(|| mode.word().to_owned()))
+        },
+    },
+    OptionRow {
+        field: field("join", "a network name", "Network that the container is a member of. A service in private mode is reached only by members of its networks, unless it has `allow`.", "join \"backend\"")
+            .default("the project's network `default`")
+            .repeats()
+            .with(network::JOIN_FIELDS),
+        read: |reader, options| options.network.joins = reader.each(network::join),
+        value: |options| Value::Lines(options.network.joins.iter().map(network::print_join).collect()),
+    },
+    OptionRow {
+        field: field("dns-round-robin", FLAG, "Resolve the service's names to the addresses of its replicas, instead of the service address. Clients must then resolve them again after an update. Needs private mode.", "dns-round-robin #true")
+            .default("`#false`"),
+        read: |reader, options| options.network.dns_round_robin = reader.spanned(values::flag) == Some(true),
+        value: |options| Value::Flag(options.network.dns_round_robin),
+    },
+    OptionRow {
+        field: field("dns", "a list of addresses", "DNS servers for names outside the cluster. Needs private mode.", "dns \"1.1.1.1\"").default("the node's").repeats(),
+        read: |reader, options| {
+            options.network.dns_servers = reader.list(network::dns_server).iter().filter_map(|text| text.parse().ok()).collect();
+        },
+        value: |options| Value::Texts(options.network.dns_servers.iter().map(ToString::to_string).collect()),
+    },
+    OptionRow {
+        field: field("dns-search", "a list of domains", "DNS search domains; `.` for none. Needs private mode.", "dns-search \"example.com\"").default("the node's").repeats(),
+        read: |reader, options| options.network.dns_search = reader.list(network::dns_domain),
+        value: |options| Value::Texts(options.network.dns_search.clone()),
+    },
+    OptionRow {
+        field: field("dns-options", TEXTS, "Resolver options, as in resolv.conf(5). Needs private mode.", "dns-options \"timeout:2\"").default("the node's").repeats(),
+        read: |reader, options| options.network.dns_options = reader.list(network::dns_option),
+        value: |options| Value::Texts(options.network.dns_options.clone()),
+    },
+    OptionRow {
+        field: field("hostname", "a host name", "Host name inside the container. In private mode, the members of its networks can resolve it; otherwise use `alias`.", "hostname \"rabbit\"")
             .default("the service name with a persistent volume, otherwise the alloc ID"),
         read: |reader, options| options.hostname = reader.one(|field, out| settings::host_name(&values::text(field, out)?, out)),
         value: |options| Value::Text(options.hostname.clone()),
@@ -105,8 +146,11 @@ pub(crate) const OPTIONS: &[OptionRow] = &[
         value: |options| Value::pairs(&options.ulimits),
     },
     OptionRow {
-        field: field("sysctls", "a map of names to values", "Namespaced kernel parameters: `kernel.shm…`, `kernel.msg…`, `kernel.sem` and `fs.mqueue.…`.", "sysctls kernel.shmmax=1073741824"),
-        read: |reader, options| options.sysctls = reader.pairs(settings::sysctl),
+        field: field("sysctls", "a map of names to values", "Namespaced kernel parameters: `kernel.shm…`, `kernel.msg…`, `kernel.sem` and `fs.mqueue.…`. A container with its own network can also set `net.…`.", "sysctls kernel.shmmax=1073741824"),
+        read: |reader, options| {
+            let has_own = options.network.mode.has_own_namespace();
+            options.sysctls = reader.pairs(if has_own { settings::sysctl_with_network } else { settings::sysctl });
+        },
         value: |options| Value::pairs(&options.sysctls),
     },
     OptionRow {
@@ -200,6 +244,13 @@ impl Reader<'_> {
         read: fn(&read::Field<'_>, &mut DiagnosticSink) -> Result<T, ErrorGuaranteed>,
     ) -> Option<T> {
         read(self.fields.one(self.name)?, self.out).ok()
+    }
+
+    /// Reads an option whose place a rule over the whole container needs.
+    fn spanned<T>(&mut self, read: fn(&read::Field<'_>, &mut DiagnosticSink) -> Read<T>) -> Option<T> {
+        let Spanned { value, span } = self.one(read)?;
+        self.lists.insert(self.name, vec![Spanned::new(self.name.to_owned(), span)]);
+        Some(value)
     }
 
     /// Reads an option that is repeated for each item. `read` returns the item with the text by which it is known.

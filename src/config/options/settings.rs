@@ -124,6 +124,21 @@ pub(super) fn ulimit(name: &Text, value: &Text, out: &mut DiagnosticSink) -> Res
     })
 }
 
+/// Reads a parameter of a container that has its own network namespace.
+pub(super) fn sysctl_with_network(
+    name: &Text,
+    value: &Text,
+    out: &mut DiagnosticSink,
+) -> Result<String, ErrorGuaranteed> {
+    let is_word = |word: &str| {
+        !word.is_empty() && word.bytes().all(|b| b.is_ascii_alphanumeric() || b"_-".contains(&b))
+    };
+    if name.value.strip_prefix("net.").is_some_and(|rest| rest.split('.').all(is_word)) {
+        return Ok(value.value.clone());
+    }
+    sysctl(name, value, out)
+}
+
 pub(super) fn sysctl(name: &Text, value: &Text, out: &mut DiagnosticSink) -> Result<String, ErrorGuaranteed> {
     let is_word = |rest: &str| !rest.is_empty() && rest.bytes().all(|b| b.is_ascii_lowercase() || b == b'_');
     if SYSCTLS.contains(&name.value.as_str()) || name.value.strip_prefix("fs.mqueue.").is_some_and(is_word) {
@@ -135,7 +150,7 @@ pub(super) fn sysctl(name: &Text, value: &Text, out: &mut DiagnosticSink) -> Res
         format!("{} can't be set for a single container", quote(&name.value)),
     );
     let reason = format!(
-        "containers share their node's network and kernel; the namespaced parameters are `fs.mqueue.…`, {}",
+        "containers share their node's kernel; the namespaced parameters are `net.…` with `network \"private\"`, `fs.mqueue.…`, {}",
         listed(&SYSCTLS)
     );
     Err(out.error(finding.because(reason).hint("set it on the nodes, by a file in /etc/sysctl.d")))
@@ -153,6 +168,10 @@ pub(super) fn group(name: Text, out: &mut DiagnosticSink) -> Read<String> {
         ));
     }
     Ok(name)
+}
+
+pub(super) fn check_dns_name(name: &Text, out: &mut DiagnosticSink) -> Result<(), ErrorGuaranteed> {
+    check_name(name, NAME_BYTES_MAX, out)
 }
 
 fn check_name(name: &Text, most: usize, out: &mut DiagnosticSink) -> Result<(), ErrorGuaranteed> {

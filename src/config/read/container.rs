@@ -232,7 +232,7 @@ pub(super) fn protocol(field: &Field<'_>, out: &mut DiagnosticSink) -> Result<Pr
 }
 
 /// One of a few words.
-pub(super) fn choice<T: Copy>(
+pub(crate) fn choice<T: Copy>(
     field: &Field<'_>,
     words: &[(&'static str, T)],
     out: &mut DiagnosticSink,

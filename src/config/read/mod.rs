@@ -1,7 +1,7 @@
 //! From the tree of nodes to a draft: one short function per field.
 
 pub(crate) mod backup;
-mod container;
+pub(crate) mod container;
 mod fields;
 mod health;
 mod implied_ports;

@@ -11,6 +11,7 @@ fn accept(text: &str) {
 fn companions(name: &str) -> &'static str {
     match name {
         "health" | "route" | "listen" => "port \"http\" 80\n",
+        "join" | "dns-round-robin" | "dns" | "dns-search" | "dns-options" => "network \"private\"\n",
         _ => "",
     }
 }
@@ -28,7 +29,7 @@ fn every_example_is_accepted_where_it_belongs() {
     }
     for field in TASK {
         let image = if field.name == "image" { "" } else { "image \"x\"\n" };
-        accept(&format!("{others}task \"a\" {{\n{image}{}\n}}", field.example));
+        accept(&format!("{others}task \"a\" {{\n{image}{}{}\n}}", companions(field.name), field.example));
     }
 }
 
