@@ -29,6 +29,7 @@ fn end(wanted: &MeshSpec) -> v1::MeshEnd {
         addresses: peer.addresses.iter().map(ToString::to_string).collect(),
         keepalive_s: peer.keepalive.get().into(),
         next_key: peer.next.as_ref().map(bytes),
+        subnet: peer.subnet.map(|subnet| subnet.to_string()),
     };
     v1::MeshEnd {
         interface: own.name.clone(),
@@ -57,7 +58,8 @@ pub(super) fn read(carry: Option<&v1::Carry>) -> Read<PlaneMesh> {
     let peer = |peer: &v1::MeshPeer| {
         let (endpoint, addresses) = (text(&peer.endpoint)?, texts(&peer.addresses)?);
         let next = peer.next_key.as_deref().map(key).transpose()?;
-        Ok((key(&peer.key)?, Peer { endpoint, addresses, keepalive: port(peer.keepalive_s)?, next }))
+        let subnet = peer.subnet.as_deref().map(text).transpose()?;
+        Ok((key(&peer.key)?, Peer { endpoint, addresses, subnet, keepalive: port(peer.keepalive_s)?, next }))
     };
     let peers = end.peers.iter().map(peer).collect::<Read<_>>()?;
     Ok(PlaneMesh::Mesh(Arc::new(MeshSpec { interface, peers })))

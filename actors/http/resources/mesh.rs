@@ -54,13 +54,14 @@ async fn look<B: Backend>(Call { server, cluster, .. }: Call<B>) -> Answer<Mesh>
         }
     };
     let own = &told.wanted.interface;
+    let is_gateway = |address: &IpAddr| cluster.settings.container_network.is_some_and(|range| mill_model::IpNet::V4(range).contains(address));
     Ok(Mesh {
         carrier: match told.kind {
             MeshBackend::Kernel => Carrier::Kernel,
             MeshBackend::Userspace => Carrier::Plane,
         },
         interface: own.name.clone(),
-        addresses: own.addresses.iter().map(|net| net.address).collect::<Vec<IpAddr>>(),
+        addresses: own.addresses.iter().map(|net| net.address).filter(|it| !is_gateway(it)).collect(),
         key: Some(own.key),
         peers: cluster.mesh_peers().filter(|peer| view.node_name(peer.node) != node).map(link).collect(),
         apart,

@@ -1,11 +1,11 @@
 //! Computes the changes that bring the peers to their wanted state.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::num::NonZeroU16;
 use std::time::Duration;
 
-use mill_model::MeshPublicKey;
+use mill_model::{IpNet, MeshPublicKey};
 
 use super::{MeshSpec, Peer, PeerState};
 
@@ -24,7 +24,7 @@ pub(super) struct ActualDevice {
 /// A peer as it is.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct ActualPeer {
-    pub(super) addresses: BTreeSet<IpAddr>,
+    pub(super) addresses: BTreeSet<IpNet>,
     pub(super) keepalive: u16,
     pub(super) state: PeerState,
 }
@@ -46,7 +46,7 @@ pub(super) enum Step {
 pub(super) struct PutPeer {
     /// None: it stays where it is.
     pub(super) endpoint: Option<SocketAddr>,
-    pub(super) addresses: BTreeSet<IpAddr>,
+    pub(super) addresses: BTreeSet<IpNet>,
     pub(super) keepalive: NonZeroU16,
 }
 
@@ -80,7 +80,7 @@ fn by_each_key(found: &ActualDevice, wanted: &MeshSpec) -> BTreeMap<MeshPublicKe
         };
         let has_changed = heard(&next).is_some_and(|ago| heard(key).is_none_or(|before| ago < before));
         let (used, idle) = if has_changed { (next, *key) } else { (*key, next) };
-        peers.insert(idle, Peer { addresses: BTreeSet::new(), ..peer.clone() });
+        peers.insert(idle, Peer { addresses: BTreeSet::new(), subnet: None, ..peer.clone() });
         peers.insert(used, peer.clone());
     }
     peers
@@ -89,11 +89,11 @@ fn by_each_key(found: &ActualDevice, wanted: &MeshSpec) -> BTreeMap<MeshPublicKe
 fn put(found: Option<&ActualPeer>, wanted: &Peer, told: Option<&SocketAddr>) -> Option<PutPeer> {
     let endpoint = found.is_none_or(|found| moves(&found.state, wanted.endpoint, told));
     let same = |found: &ActualPeer| {
-        found.addresses == wanted.addresses && found.keepalive == wanted.keepalive.get() && !endpoint
+        found.addresses == wanted.allowed() && found.keepalive == wanted.keepalive.get() && !endpoint
     };
     (!found.is_some_and(same)).then(|| PutPeer {
         endpoint: endpoint.then_some(wanted.endpoint),
-        addresses: wanted.addresses.clone(),
+        addresses: wanted.allowed(),
         keepalive: wanted.keepalive,
     })
 }
@@ -118,6 +118,7 @@ mod tests {
             endpoint: SocketAddr::from(([10, 0, 0, number], 51_820)),
             addresses: [[10, 99, 0, number].into()].into(),
             keepalive: 25.try_into().unwrap(),
+            subnet: Some(format!("172.16.{}.0/22", number * 4).parse().unwrap()),
             next: None,
         }
     }
@@ -137,7 +138,7 @@ mod tests {
     /// peer.
     fn found(wanted: &MeshSpec, ago: Option<u64>) -> ActualDevice {
         let peer = |peer: &Peer| ActualPeer {
-            addresses: peer.addresses.clone(),
+            addresses: peer.allowed(),
             keepalive: peer.keepalive.get(),
             state: PeerState {
                 endpoint: Some(peer.endpoint),
@@ -204,7 +205,7 @@ mod tests {
             }
             let reached = by_each_key(&known, &wanted);
             let with: Vec<_> =
-                [2, 7].into_iter().filter(|it| !reached[&key(*it)].addresses.is_empty()).collect();
+                [2, 7].into_iter().filter(|it| !reached[&key(*it)].allowed().is_empty()).collect();
             assert_eq!(with, [reached_by], "heard {old:?} and {new:?} seconds ago");
         }
         wanted.peers.remove(&key(2));

@@ -45,6 +45,7 @@ impl FakeMesh {
         let peer = Peer {
             endpoint: ([10, 0, 0, 2], mesh::PORT).into(),
             addresses: [[10, 99, 0, 2].into(), [0xfd99, 0, 0, 0, 0, 0, 0, 2].into()].into(),
+            subnet: "172.16.4.0/22".parse().ok(),
             keepalive: NonZeroU16::MIN,
             next: Some(MeshPublicKey::new([3; 32])),
         };

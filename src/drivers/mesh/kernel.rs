@@ -6,7 +6,7 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use mill_model::{Ipv4Net, MeshPublicKey};
+use mill_model::{IpNet, Ipv4Net, MeshPublicKey};
 use rustix::io::Errno;
 use rustix::net::netlink::GENERIC;
 
@@ -255,25 +255,22 @@ fn write_peer(peer: Request, put: &PutPeer) -> Request {
     })
 }
 
-fn write_address(request: Request, address: IpAddr) -> Request {
-    let (family, bytes) = match address {
+fn write_address(request: Request, network: IpNet) -> Request {
+    let (family, bytes) = match network.addr() {
         IpAddr::V4(v4) => (INET, v4.octets().to_vec()),
         IpAddr::V6(v6) => (INET6, v6.octets().to_vec()),
     };
-    let bits = if address.is_ipv4() { 32 } else { 128 };
-    request.with(FAMILY, &family.to_ne_bytes()).with(ADDRESS, &bytes).with(PREFIX, &[bits])
+    request.with(FAMILY, &family.to_ne_bytes()).with(ADDRESS, &bytes).with(PREFIX, &[network.prefix_len()])
 }
 
-/// Reads a peer's addresses without their prefix lengths. Mill never sets wider networks for a peer, and settings of
-/// other processes are replaced.
-fn addresses(peer: &[u8]) -> BTreeSet<IpAddr> {
+fn addresses(peer: &[u8]) -> BTreeSet<IpNet> {
     let address = |(_, of): (u16, &[u8])| {
         let bytes = attribute(of, ADDRESS)?;
         let address = match <[u8; 4]>::try_from(bytes) {
             Ok(v4) => IpAddr::from(v4),
             Err(_) => IpAddr::from(<[u8; 16]>::try_from(bytes).ok()?),
         };
-        Some(address)
+        IpNet::new(address, *attribute(of, PREFIX)?.first()?).ok()
     };
     attributes(attribute(peer, ADDRESSES).unwrap_or_default()).filter_map(address).collect()
 }

@@ -36,7 +36,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mill_model::container_network::RANGE_PREFIXES;
-use mill_model::{Ipv4Net, MeshPublicKey};
+use mill_model::{IpNet, Ipv4Net, MeshPublicKey};
 use thiserror::Error;
 
 use crate::node_directory::NodeDirectoryError;
@@ -149,12 +149,21 @@ pub struct Peer {
     pub endpoint: SocketAddr,
     /// Its addresses in the mesh: what is sent to them goes to it, and it may send from them only.
     pub addresses: BTreeSet<IpAddr>,
+    /// The addresses of its containers, for which the same holds.
+    pub subnet: Option<Ipv4Net>,
     /// It hears from this node at least so often, in seconds: what lies between them remembers the way, and a session is
     /// there before it is needed.
     pub keepalive: NonZeroU16,
     /// Next public key of the peer. As soon as packets arrive with this key, it counts as another peer with the same
     /// addresses.
     pub next: Option<MeshPublicKey>,
+}
+
+impl Peer {
+    /// Returns WireGuard's allowed IPs.
+    fn allowed(&self) -> BTreeSet<IpNet> {
+        self.addresses.iter().copied().map(IpNet::from).chain(self.subnet.map(IpNet::V4)).collect()
+    }
 }
 
 impl MeshSpec {

@@ -17,6 +17,7 @@ use std::time::Duration;
 
 use rustix::net::sockopt::{Ipv4PathMtuDiscovery, ip_mtu, ipv6_mtu, set_ip_mtu_discover};
 use rustix::net::{AddressFamily, SocketFlags, SocketType, bind, ipproto, socket_with};
+use mill_model::Ipv4Net;
 use tokio::net::UdpSocket;
 use tokio::time::{Instant, timeout_at};
 
@@ -48,8 +49,13 @@ pub(super) async fn fit(spec: &MeshSpec, patience: Duration) -> Result<PathMtus,
     let peers: BTreeMap<Ipv4Addr, Peer> =
         spec.peers.values().filter_map(|peer| Some((address(peer)?, peer.clone()))).collect();
     let (name, full) = (spec.interface.name.clone(), spec.interface.mtu);
-    let own = spec.interface.addresses.iter().map(|net| net.address).find(IpAddr::is_ipv4);
-    let Some(own) = own else { return Ok(PathMtus::new()) };
+    let networks = spec.interface.addresses.iter().filter_map(|net| match net.address {
+        IpAddr::V4(address) => Ipv4Net::new(address, net.prefix).ok(),
+        IpAddr::V6(_) => None,
+    });
+    let networks: Vec<Ipv4Net> = networks.collect();
+    let source_for = move |to: Ipv4Addr| networks.iter().find(|net| net.contains(&to)).map(Ipv4Net::addr);
+    let Some(own) = peers.keys().copied().find_map(&source_for).map(IpAddr::V4) else { return Ok(PathMtus::new()) };
     let found = measure(own, peers.keys().copied().collect(), full, patience).await;
     let found =
         found.map_err(|source| MeshError::Kernel { doing: "measure paths", source: Arc::new(source) })?;
@@ -62,7 +68,10 @@ pub(super) async fn fit(spec: &MeshSpec, patience: Duration) -> Result<PathMtus,
             let limit = (mtu < full).then_some(mtu);
             narrow.extend(limit.map(|mtu| (address, mtu)));
             for address in &peer.addresses {
-                routes::limit(interface, *address, limit)?;
+                routes::limit(interface, (*address).into(), None, limit)?;
+            }
+            if let Some(subnet) = peer.subnet {
+                routes::limit(interface, subnet.into(), source_for(subnet.addr()), limit)?;
             }
         }
         Ok(narrow)

@@ -2,7 +2,7 @@
 
 use std::net::{IpAddr, Ipv4Addr};
 
-use mill_model::Ipv4Net;
+use mill_model::{IpNet, Ipv4Net};
 use rustix::io::Errno;
 
 use super::link::Owner;
@@ -17,6 +17,7 @@ const GET_ROUTE: u16 = 26;
 /// Attributes of a route.
 const DESTINATION: u16 = 1;
 const INTERFACE: u16 = 4;
+const SOURCE: u16 = 7;
 const METRICS: u16 = 8;
 const METRIC_MTU: u16 = 2;
 
@@ -49,16 +50,21 @@ pub(super) fn networks(owner: &Owner) -> Result<Vec<Ipv4Net>, MeshError> {
     Ok(networks)
 }
 
-/// Limits the packets that go to an address through an interface, by a route for it alone. `None`: the interface's own limit holds.
-pub(super) fn limit(interface: u32, to: IpAddr, mtu: Option<u16>) -> Result<(), MeshError> {
-    let (family, bits, bytes, least) = match to {
-        IpAddr::V4(v4) => (INET, 32, v4.octets().to_vec(), 0),
-        IpAddr::V6(v6) => (INET6, 128, v6.octets().to_vec(), MTU_V6_MIN),
+/// Limits the packets that go to a network through an interface, by a route for it alone. `None`: the interface's own limit holds.
+/// `from` is the source address of this node's own packets.
+pub(super) fn limit(interface: u32, to: IpNet, from: Option<Ipv4Addr>, mtu: Option<u16>) -> Result<(), MeshError> {
+    let (family, bytes, least) = match to.addr() {
+        IpAddr::V4(v4) => (INET, v4.octets().to_vec(), 0),
+        IpAddr::V6(v6) => (INET6, v6.octets().to_vec(), MTU_V6_MIN),
     };
-    let head = [family, bits, 0, 0, MAIN, STATIC, LINK, UNICAST, 0, 0, 0, 0];
+    let head = [family, to.prefix_len(), 0, 0, MAIN, STATIC, LINK, UNICAST, 0, 0, 0, 0];
     let (kind, flags) = if mtu.is_some() { (NEW_ROUTE, REPLACE) } else { (DELETE_ROUTE, ACKNOWLEDGED) };
     let request = Request::new(kind, flags, &head).with(DESTINATION, &bytes);
     let request = request.with(INTERFACE, &interface.to_ne_bytes());
+    let request = match from {
+        Some(from) => request.with(SOURCE, &from.octets()),
+        None => request,
+    };
     let request = match mtu.map(|mtu| u32::from(mtu.max(least))) {
         Some(mtu) => request.nest(METRICS, |all| all.with(METRIC_MTU, &mtu.to_ne_bytes())),
         None => request,
@@ -67,7 +73,7 @@ pub(super) fn limit(interface: u32, to: IpAddr, mtu: Option<u16>) -> Result<(), 
         // There is none to delete.
         Err(Errno::SRCH) if mtu.is_none() => Ok(()),
         // The machine doesn't speak IPv6.
-        Err(_) if to.is_ipv6() => Ok(()),
+        Err(_) if to.addr().is_ipv6() => Ok(()),
         result => result.map(drop).map_err(refused("limit packets to a node")),
     }
 }

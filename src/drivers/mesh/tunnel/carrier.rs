@@ -213,10 +213,10 @@ impl Carrier {
         let Some(peer) = peer else { return };
         match peer.tunn.decapsulate(None, datagram, &mut self.outgoing) {
             TunnResult::Err(_) => return,
-            TunnResult::WriteToTunnelV4(packet, source) if peer.addresses.contains(&source.into()) => {
+            TunnResult::WriteToTunnelV4(packet, source) if peer.may_send_from(source.into()) => {
                 let _ = rustix::io::write(&self.tun, packet);
             }
-            TunnResult::WriteToTunnelV6(packet, source) if peer.addresses.contains(&source.into()) => {
+            TunnResult::WriteToTunnelV6(packet, source) if peer.may_send_from(source.into()) => {
                 let _ = rustix::io::write(&self.tun, packet);
             }
             TunnResult::WriteToTunnelV4(..) | TunnResult::WriteToTunnelV6(..) => {}

@@ -4,7 +4,8 @@ use std::collections::{BTreeSet, HashMap};
 use std::net::{IpAddr, SocketAddr};
 
 use boringtun::noise::Tunn;
-use mill_model::MeshPublicKey;
+use mill_model::container_network::subnet_of;
+use mill_model::{IpNet, MeshPublicKey};
 
 use crate::mesh::PeerState;
 use crate::mesh::difference::ActualPeer;
@@ -14,11 +15,15 @@ pub(super) struct Peer {
     pub(super) key: MeshPublicKey,
     pub(super) tunn: Tunn,
     pub(super) endpoint: SocketAddr,
-    pub(super) addresses: BTreeSet<IpAddr>,
+    pub(super) addresses: BTreeSet<IpNet>,
     pub(super) keepalive: u16,
 }
 
 impl Peer {
+    pub(super) fn may_send_from(&self, address: IpAddr) -> bool {
+        self.addresses.iter().any(|network| network.contains(&address))
+    }
+
     fn found(&self) -> ActualPeer {
         let (handshake_ago, sent, received, ..) = self.tunn.stats();
         let bytes = |bytes: usize| u64::try_from(bytes).unwrap_or(u64::MAX);
@@ -37,7 +42,7 @@ impl Peer {
 pub(super) struct Peers {
     all: HashMap<u32, Peer>,
     by_key: HashMap<MeshPublicKey, u32>,
-    by_address: HashMap<IpAddr, u32>,
+    by_address: HashMap<IpNet, u32>,
 }
 
 impl Peers {
@@ -66,7 +71,11 @@ impl Peers {
     }
 
     pub(super) fn at(&mut self, address: IpAddr) -> Option<&mut Peer> {
-        self.all.get_mut(self.by_address.get(&address)?)
+        let by_subnet = || match address {
+            IpAddr::V4(address) => self.by_address.get(&IpNet::V4(subnet_of(address))),
+            IpAddr::V6(_) => None,
+        };
+        self.all.get_mut(self.by_address.get(&address.into()).or_else(by_subnet)?)
     }
 
     pub(super) fn each(&mut self) -> impl Iterator<Item = &mut Peer> {

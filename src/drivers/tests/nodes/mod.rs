@@ -298,6 +298,7 @@ fn wanted(number: &str, key: &str, others: &[&str]) -> MeshSpec {
                 .map(|at| at.parse().unwrap())
                 .into(),
             keepalive: 25.try_into().unwrap(),
+            subnet: None,
             next: None,
         };
         (key.parse().unwrap(), peer)
