@@ -7,32 +7,21 @@ use std::path::Path;
 use rustix::io::Errno;
 
 use super::{Change, Interface, InterfaceAddress, MeshError, refused};
+use crate::netlink::link::{ALIAS, INFO, INFO_KIND, LINK_HEAD, Link, MTU, NAME, UP};
 use crate::netlink::{self, ACKNOWLEDGED, CREATE, DUMP, Request};
 
 /// Kinds of messages (linux/rtnetlink.h).
 const NEW_LINK: u16 = 16;
 const DELETE_LINK: u16 = 17;
-const GET_LINK: u16 = 18;
 const NEW_ADDRESS: u16 = 20;
 const DELETE_ADDRESS: u16 = 21;
 const GET_ADDRESS: u16 = 22;
-
-/// Attributes of a link (linux/if_link.h).
-const NAME: u16 = 3;
-const MTU: u16 = 4;
-const INFO: u16 = 18;
-const INFO_KIND: u16 = 1;
-const ALIAS: u16 = 20;
 
 /// Attributes of an address (linux/if_addr.h).
 const ADDRESS: u16 = 1;
 const LOCAL: u16 = 2;
 
-/// Flags of a link: it is switched on (linux/if.h).
-const UP: u32 = 1;
-
-/// Bytes of `struct ifinfomsg` and of `struct ifaddrmsg`.
-const LINK_HEAD: usize = 16;
+/// Bytes of `struct ifaddrmsg`.
 const ADDRESS_HEAD: usize = 8;
 
 /// Owner of an interface: one Mill, identified by its directory.
@@ -47,39 +36,6 @@ impl Owner {
     /// Returns all interfaces of this Mill, no matter which backend carries them.
     pub(super) fn links(&self) -> Result<Vec<Link>, MeshError> {
         Ok(all()?.into_iter().filter(|link| link.alias == self.0).collect())
-    }
-}
-
-/// An interface that there is.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Link {
-    pub(super) index: u32,
-    pub(super) name: String,
-    /// `tun`, `wireguard`; nothing for a card.
-    kind: String,
-    alias: String,
-    mtu: u32,
-    is_up: bool,
-}
-
-impl Link {
-    fn read(message: &[u8]) -> Option<Self> {
-        let (head, attributes) = message.split_first_chunk::<LINK_HEAD>()?;
-        let number = |at: usize| Some(u32::from_ne_bytes(*head.get(at..)?.first_chunk()?));
-        let text = |bytes: Option<&[u8]>| {
-            let bytes = bytes.unwrap_or_default();
-            String::from_utf8_lossy(bytes.strip_suffix(&[0]).unwrap_or(bytes)).into_owned()
-        };
-        let info = netlink::attribute(attributes, INFO).unwrap_or_default();
-        let mtu = netlink::attribute(attributes, MTU).and_then(|mtu| mtu.first_chunk());
-        Some(Self {
-            index: number(4)?,
-            name: text(netlink::attribute(attributes, NAME)),
-            kind: text(netlink::attribute(info, INFO_KIND)),
-            alias: text(netlink::attribute(attributes, ALIAS)),
-            mtu: mtu.map_or(0, |mtu| u32::from_ne_bytes(*mtu)),
-            is_up: number(8)? & UP != 0,
-        })
     }
 }
 
@@ -172,9 +128,7 @@ fn head(index: u32, flags: u32) -> Vec<u8> {
 }
 
 fn all() -> Result<Vec<Link>, MeshError> {
-    let answers = Request::new(GET_LINK, DUMP, &[0; LINK_HEAD]).ask(None);
-    let answers = answers.map_err(refused("list interfaces"))?;
-    Ok(answers.iter().filter_map(|answer| Link::read(answer)).collect())
+    netlink::link::all().map_err(refused("list interfaces"))
 }
 
 /// The number of an interface. `None` if there is none of this name.

@@ -44,6 +44,7 @@ use crate::node_directory::NodeDirectoryError;
 pub use fake::FakeMesh;
 pub use kernel::KernelMesh;
 pub use keys::{MeshKey, MeshKeys};
+pub(crate) use routes::routes_of;
 pub use tunnel::TunnelMesh;
 
 mod difference;

@@ -15,9 +15,9 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use mill_model::Ipv4Net;
 use rustix::net::sockopt::{Ipv4PathMtuDiscovery, ip_mtu, ipv6_mtu, set_ip_mtu_discover};
 use rustix::net::{AddressFamily, SocketFlags, SocketType, bind, ipproto, socket_with};
-use mill_model::Ipv4Net;
 use tokio::net::UdpSocket;
 use tokio::time::{Instant, timeout_at};
 
@@ -55,7 +55,9 @@ pub(super) async fn fit(spec: &MeshSpec, patience: Duration) -> Result<PathMtus,
     });
     let networks: Vec<Ipv4Net> = networks.collect();
     let source_for = move |to: Ipv4Addr| networks.iter().find(|net| net.contains(&to)).map(Ipv4Net::addr);
-    let Some(own) = peers.keys().copied().find_map(&source_for).map(IpAddr::V4) else { return Ok(PathMtus::new()) };
+    let Some(own) = peers.keys().copied().find_map(&source_for).map(IpAddr::V4) else {
+        return Ok(PathMtus::new());
+    };
     let found = measure(own, peers.keys().copied().collect(), full, patience).await;
     let found =
         found.map_err(|source| MeshError::Kernel { doing: "measure paths", source: Arc::new(source) })?;

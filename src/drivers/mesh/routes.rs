@@ -41,18 +41,38 @@ const HEAD: usize = 12;
 /// All networks to which there is a way but the default one, but for those of this Mill's interfaces.
 pub(super) fn networks(owner: &Owner) -> Result<Vec<Ipv4Net>, MeshError> {
     let own: Vec<u32> = owner.links()?.into_iter().map(|link| link.index).collect();
-    let mut head = [0; HEAD];
-    head[0] = INET;
-    let answers = Request::new(GET_ROUTE, DUMP, &head).ask(None).map_err(refused("list routes"))?;
+    let answers = all().map_err(refused("list routes"))?;
     let mut networks: Vec<Ipv4Net> = answers.iter().filter_map(|answer| read(answer, &own)).collect();
     networks.sort_unstable();
     networks.dedup();
     Ok(networks)
 }
 
+/// Lists the destinations of the IPv4 routes that a program has marked with its protocol number.
+pub(crate) fn routes_of(protocol: u8) -> Result<Vec<Ipv4Net>, Errno> {
+    let destination = |message: &Vec<u8>| {
+        let (head, attributes) = message.split_first_chunk::<HEAD>()?;
+        let [_, prefix, _, _, _, marked, ..] = *head;
+        let address = Ipv4Addr::from(*netlink::attribute(attributes, DESTINATION)?.first_chunk::<4>()?);
+        (marked == protocol).then(|| Ipv4Net::new(address, prefix).ok())?
+    };
+    Ok(all()?.iter().filter_map(destination).collect())
+}
+
+fn all() -> Result<Vec<Vec<u8>>, Errno> {
+    let mut head = [0; HEAD];
+    head[0] = INET;
+    Request::new(GET_ROUTE, DUMP, &head).ask(None)
+}
+
 /// Limits the packets that go to a network through an interface, by a route for it alone. `None`: the interface's own limit holds.
 /// `from` is the source address of this node's own packets.
-pub(super) fn limit(interface: u32, to: IpNet, from: Option<Ipv4Addr>, mtu: Option<u16>) -> Result<(), MeshError> {
+pub(super) fn limit(
+    interface: u32,
+    to: IpNet,
+    from: Option<Ipv4Addr>,
+    mtu: Option<u16>,
+) -> Result<(), MeshError> {
     let (family, bytes, least) = match to.addr() {
         IpAddr::V4(v4) => (INET, v4.octets().to_vec(), 0),
         IpAddr::V6(v6) => (INET6, v6.octets().to_vec(), MTU_V6_MIN),

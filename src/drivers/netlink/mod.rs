@@ -2,6 +2,10 @@
 //!
 //! Only the format of messages is defined here. The callers know the meaning of the numbers in them.
 
+pub(crate) mod link;
+
+use netlink_packet_core::{NetlinkHeader, NetlinkMessage};
+use netlink_packet_route::RouteNetlinkMessage;
 use rustix::io::Errno;
 use rustix::net::{
     AddressFamily, Protocol, RecvFlags, SendFlags, SocketFlags, SocketType, recv, send, socket_with,
@@ -46,6 +50,15 @@ impl Request {
         let sequence_and_sender = [0; 8];
         bytes.extend(sequence_and_sender);
         bytes.extend(head);
+        Self { bytes }
+    }
+
+    pub(crate) fn of(message: RouteNetlinkMessage, flags: u16) -> Self {
+        let mut message = NetlinkMessage::new(NetlinkHeader::default(), message.into());
+        message.header.flags = flags;
+        message.finalize();
+        let mut bytes = vec![0; message.buffer_len()];
+        message.serialize(&mut bytes);
         Self { bytes }
     }
 

@@ -1,0 +1,62 @@
+//! Lists the interfaces of this thread's network namespace.
+//!
+//! # Why
+//! Only the attributes that Mill needs are read. A library that parses all of them fails on those that a newer kernel has changed.
+
+use rustix::io::Errno;
+
+use super::{DUMP, Request, attribute};
+
+/// The kind of the request (linux/rtnetlink.h).
+const GET_LINK: u16 = 18;
+
+/// Attributes of a link (linux/if_link.h).
+pub(crate) const NAME: u16 = 3;
+pub(crate) const MTU: u16 = 4;
+pub(crate) const INFO: u16 = 18;
+pub(crate) const INFO_KIND: u16 = 1;
+pub(crate) const ALIAS: u16 = 20;
+
+/// The flag of a link that is switched on (linux/if.h).
+pub(crate) const UP: u32 = 1;
+
+/// Bytes of `struct ifinfomsg`.
+pub(crate) const LINK_HEAD: usize = 16;
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Link {
+    pub(crate) index: u32,
+    pub(crate) name: String,
+    /// `tun`, `wireguard`; nothing for a card.
+    pub(crate) kind: String,
+    pub(crate) alias: String,
+    pub(crate) mtu: u32,
+    pub(crate) is_up: bool,
+}
+
+impl Link {
+    fn read(message: &[u8]) -> Option<Self> {
+        let (head, attributes) = message.split_first_chunk::<LINK_HEAD>()?;
+        let number = |at: usize| Some(u32::from_ne_bytes(*head.get(at..)?.first_chunk()?));
+        let text = |bytes: Option<&[u8]>| {
+            let bytes = bytes.unwrap_or_default();
+            String::from_utf8_lossy(bytes.strip_suffix(&[0]).unwrap_or(bytes)).into_owned()
+        };
+        let info = attribute(attributes, INFO).unwrap_or_default();
+        let mtu = attribute(attributes, MTU).and_then(|mtu| mtu.first_chunk());
+        Some(Self {
+            index: number(4)?,
+            name: text(attribute(attributes, NAME)),
+            kind: text(attribute(info, INFO_KIND)),
+            alias: text(attribute(attributes, ALIAS)),
+            mtu: mtu.map_or(0, |mtu| u32::from_ne_bytes(*mtu)),
+            is_up: number(8)? & UP != 0,
+        })
+    }
+}
+
+/// May leave out an interface if another one is removed at the same time.
+pub(crate) fn all() -> Result<Vec<Link>, Errno> {
+    let answers = Request::new(GET_LINK, DUMP, &[0; LINK_HEAD]).ask(None)?;
+    Ok(answers.iter().filter_map(|answer| Link::read(answer)).collect())
+}
