@@ -252,14 +252,20 @@ fn wanted<M>(args: &Args<M>, timings: &Timings) -> Result<MeshSpec, Crash> {
         let endpoint = SocketAddr::new(peer.endpoint, mesh::PORT);
         let keys = cluster.nodes.get(&peer.node).map(|node| &node.facts.mesh_keys);
         let next = keys.and_then(|keys| keys.get(1)).copied();
-        (peer.key, Peer { endpoint, addresses, subnet: subnet_of(peer.node), keepalive: keepalive(timings), next })
+        (
+            peer.key,
+            Peer { endpoint, addresses, subnet: subnet_of(peer.node), keepalive: keepalive(timings), next },
+        )
     };
     let others = known.into_iter().filter(|peer| peer.node != identity.node);
     let peers: BTreeMap<MeshPublicKey, Peer> = others.map(peer).collect();
     let own_v6 = InterfaceAddress { address: v6(identity.node.0), prefix: PREFIX_V6 };
     // With the prefix of the whole range, this address routes the node's own packets to the containers of other nodes.
     let own_gateway = subnet_of(identity.node).zip(cluster.settings.container_network);
-    let own_gateway = own_gateway.map(|(subnet, range)| InterfaceAddress { address: gateway(subnet).into(), prefix: range.prefix_len() });
+    let own_gateway = own_gateway.map(|(subnet, range)| InterfaceAddress {
+        address: gateway(subnet).into(),
+        prefix: range.prefix_len(),
+    });
     let interface = Interface {
         name: mesh::INTERFACE.to_owned(),
         addresses: [own, own_v6].into_iter().chain(own_gateway).collect(),

@@ -5,6 +5,7 @@
 //! # Why
 //! A node routes to all containers of another node by one subnet, so it reaches new ones also while its daemon is down.
 
+use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 use std::ops::RangeInclusive;
 
@@ -12,7 +13,7 @@ use ipnet::Ipv4Net;
 
 use crate::networks::overlap;
 
-/// Prefix length of a node's subnet: 1,021 containers on each of 64 nodes in a /16. `network.h` has the same number.
+/// Prefix length of a node's subnet: 1,021 containers on each of 64 nodes in a /16. `shared.h` has the same number.
 pub const SUBNET_PREFIX: u8 = 22;
 
 /// Valid prefix lengths of the range: from four nodes to a whole private block.
@@ -25,6 +26,33 @@ const CANDIDATES: [Ipv4Net; 4] = [
     Ipv4Net::new_assert(Ipv4Addr::new(100, 97, 0, 0), 16),
     Ipv4Net::new_assert(Ipv4Addr::new(192, 168, 128, 0), 18),
 ];
+
+/// The address of Docker's embedded DNS server, which configs name.
+pub const EMBEDDED_DNS: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 11);
+
+/// The UDP port of the VXLAN tunnels between nodes without a mesh. Swarm has the usual one, 4789.
+pub const VXLAN_PORT: u16 = 4404;
+
+/// The container network as one node needs it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct NetworkTable {
+    pub range: Ipv4Net,
+    pub subnet: Ipv4Net,
+    pub overlay: Overlay,
+    /// The service address of the name server.
+    pub name_service: Option<Ipv4Addr>,
+    /// The port at which the node's name server listens. `None`: it isn't known.
+    pub name_server_port: Option<u16>,
+}
+
+/// The way to the containers of other nodes.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Overlay {
+    /// The mesh, in which the nodes have addresses of this network.
+    Mesh(Ipv4Net),
+    /// Unencrypted tunnels to the advertised addresses of the other nodes, by their subnets.
+    Vxlan(BTreeMap<Ipv4Net, Ipv4Addr>),
+}
 
 /// Returns the first usual range that overlaps with none of these networks.
 pub fn free_range(used: &[Ipv4Net]) -> Option<Ipv4Net> {

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::str::FromStr;
 use std::time::Duration;
 
@@ -73,10 +73,12 @@ impl<'de> Deserialize<'de> for Callers {
 pub struct IsolationTable {
     /// The node's own allocs.
     pub allocs: BTreeMap<AllocId, Workload>,
-    /// The services that not all may reach, with those who may.
+    /// The services and tasks that not all may reach, with those who may. It need not name callers that don't run on this node.
     pub callers: BTreeMap<Workload, BTreeSet<Callers>>,
     /// The ports of their replicas, on all nodes.
     pub ports: BTreeMap<(SocketAddr, Protocol), Workload>,
+    /// The addresses of all containers in private mode, on all nodes.
+    pub members: BTreeMap<Ipv4Addr, Workload>,
 }
 
 /// Attempts of one workload to reach a service that doesn't allow it.

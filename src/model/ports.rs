@@ -54,7 +54,8 @@ pub struct ServicePort {
     pub protocol: Protocol,
 }
 
-/// The places where the healthy replicas behind each port of each service are reached.
+/// The places where the healthy replicas behind each port of each service are reached. Port 0 stands for the port that the
+/// client has asked for.
 pub type ServiceTable = BTreeMap<ServicePort, BTreeSet<SocketAddrV4>>;
 
 /// A port that a program listens on, as its config declares it.

@@ -11,15 +11,15 @@ use crate::workspace::Workspace;
 
 /// Folder and files of the BPF source.
 const FOLDER: &str = "src/drivers/datapath";
-const SOURCES: [&str; 2] = ["mill.bpf.c", "bpf.h"];
-const OBJECT: &str = "mill.bpf.o";
+const SOURCES: [&str; 6] = ["mill.bpf.c", "network.bpf.c", "bpf.h", "shared.h", "packet.h", "flows.h"];
+const OBJECTS: [&str; 2] = ["mill.bpf.o", "network.bpf.o"];
 
 /// Beside the object: the sources' fingerprint, and which clang.
 const BUILT: &str = "mill.bpf.built";
 
 /// Second version of the instructions, which Linux has had since 4.14; names of files as they are here, so that the same
 /// comes of every folder.
-const FLAGS: [&str; 11] = [
+const FLAGS: [&str; 10] = [
     "-O2",
     "-g",
     "-target",
@@ -30,13 +30,12 @@ const FLAGS: [&str; 11] = [
     "-Werror",
     "-fdebug-compilation-dir=.",
     "-c",
-    "mill.bpf.c",
 ];
 
-/// Builds the object in its place.
+/// Builds the objects in their place.
 pub(crate) fn build(house: &Workspace) -> Result<(), CommandError> {
     let folder = house.top.join(FOLDER);
-    compile(&folder, &folder.join(OBJECT))?;
+    OBJECTS.into_iter().try_for_each(|object| compile(&folder, object, &folder))?;
     let built = folder.join(BUILT);
     fs::write(&built, format!("{}\n{}\n", fingerprint(&folder)?, clang()?)).about(&built)
 }
@@ -44,7 +43,7 @@ pub(crate) fn build(house: &Workspace) -> Result<(), CommandError> {
 /// Compares what is committed with its source; how many comparisons there were.
 pub(crate) fn check(house: &Workspace) -> Result<usize, CommandError> {
     let folder = house.top.join(FOLDER);
-    let (object, built) = (folder.join(OBJECT), folder.join(BUILT));
+    let built = folder.join(BUILT);
     let noted = fs::read_to_string(&built).about(&built)?;
     let mut noted = noted.lines();
     let (wanted, made_by) = (noted.next().unwrap_or_default(), noted.next().unwrap_or_default());
@@ -66,20 +65,24 @@ pub(crate) fn check(house: &Workspace) -> Result<usize, CommandError> {
             return Ok(1);
         }
     }
-    let again = house.target.join(OBJECT);
-    compile(&folder, &again)?;
-    match fs::read(&again).about(&again)? == fs::read(&object).about(&object)? {
-        true => Ok(2),
-        false => Err(CommandError::Unexpected {
-            what: "the committed object to be what its source comes to",
-            seen: format!("{} differs", again.display()),
-        }),
+    for name in OBJECTS {
+        compile(&folder, name, &house.target)?;
+        let again = house.target.join(name);
+        let committed = folder.join(name);
+        if fs::read(&again).about(&again)? != fs::read(&committed).about(&committed)? {
+            return Err(CommandError::Unexpected {
+                what: "the committed object to be what its source comes to",
+                seen: format!("{} differs", again.display()),
+            });
+        }
     }
+    Ok(1 + OBJECTS.len())
 }
 
-fn compile(folder: &Path, object: &Path) -> Result<(), CommandError> {
-    let to = object.display().to_string();
-    Shell::new("clang").within(folder).args(FLAGS).args(["-o", &to]).run()?;
+fn compile(folder: &Path, object: &str, into: &Path) -> Result<(), CommandError> {
+    let source = Path::new(object).with_extension("c").display().to_string();
+    let to = into.join(object).display().to_string();
+    Shell::new("clang").within(folder).args(FLAGS).args([&source, "-o", &to]).run()?;
     // What debuggers want of it; what the kernel wants (BTF) stays.
     Shell::new("llvm-strip").args(["-g", &to]).run()
 }

@@ -54,7 +54,9 @@ async fn look<B: Backend>(Call { server, cluster, .. }: Call<B>) -> Answer<Mesh>
         }
     };
     let own = &told.wanted.interface;
-    let is_gateway = |address: &IpAddr| cluster.settings.container_network.is_some_and(|range| mill_model::IpNet::V4(range).contains(address));
+    let is_gateway = |address: &IpAddr| {
+        cluster.settings.container_network.is_some_and(|range| mill_model::IpNet::V4(range).contains(address))
+    };
     Ok(Mesh {
         carrier: match told.kind {
             MeshBackend::Kernel => Carrier::Kernel,

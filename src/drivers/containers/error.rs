@@ -100,6 +100,8 @@ pub enum StartError {
     /// The kernel doesn't map its ports.
     #[error("its ports can't be mapped")]
     Datapath(#[from] DatapathError),
+    #[error("its network can't be set up")]
+    Network(#[source] DatapathError),
     /// containerd or runc failed.
     #[error("the runtime can't start the container")]
     Runtime(#[from] RuntimeError),
@@ -149,6 +151,7 @@ impl StartError {
             | Self::Leftover { .. }
             | Self::CalledOff(_)
             | Self::Datapath(_)
+            | Self::Network(_)
             | Self::Runtime(_) => false,
         }
     }

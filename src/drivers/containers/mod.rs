@@ -20,7 +20,7 @@ use mill_model::{
 use zeroize::Zeroize as _;
 
 pub use crate::cgroups::{Oom, OomKills, Usage};
-use crate::datapath::Mapping;
+use crate::datapath::{Attachment, Mapping};
 use crate::host::resolvers::Resolver;
 pub use attached::{ExecControl, ExecHandle, ExecRequest, ExecSession, Input, Output, Size};
 pub use error::{ContainerError, StartError, TargetError};
@@ -205,6 +205,8 @@ pub struct Launch {
     pub resolver: Option<Resolver>,
     /// Port mapping in the kernel. `None` if the ports aren't mapped.
     pub mapping: Option<Mapping>,
+    /// Its connection to the container network, in private mode.
+    pub attachment: Option<Attachment>,
 }
 
 /// Values of the environment and the arguments aren't shown: they may be secrets.
@@ -242,6 +244,7 @@ impl Launch {
             address: [127, 0, 0, 1].into(),
             resolver: None,
             mapping: None,
+            attachment: None,
         }
     }
 

@@ -1,17 +1,20 @@
 //! A datapath in memory.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, SocketAddrV4};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use mill_model::container_network::NetworkTable;
 use mill_model::isolation::{IsolationTable, RefusedAttempts};
 use mill_model::ports::ServiceTable;
 use mill_model::{ContainerName, Workload};
 use tokio::sync::watch;
 
-use super::{Datapath, DatapathError, DatapathRepair, Entry, Mapping, Mode, NodeNet, OpenedPorts, Pair};
+use super::{
+    Attachment, Datapath, DatapathError, DatapathRepair, Entry, Mapping, Mode, NodeNet, OpenedPorts, Pair,
+};
 
 /// Entries of a node in a test. Clones share state, which outlives the Mill that uses it, as the kernel's does.
 #[derive(Debug, Clone, Default)]
@@ -148,6 +151,22 @@ impl Datapath for FakeDatapath {
 
     async fn isolate(&self, _: &IsolationTable) -> Result<(), DatapathError> {
         self.ask().await
+    }
+
+    async fn set_network(&self, _: &NetworkTable) -> Result<(), DatapathError> {
+        self.ask().await
+    }
+
+    async fn attach(&self, _: &ContainerName, _: u32, _: Option<&Attachment>) -> Result<(), DatapathError> {
+        self.ask().await
+    }
+
+    async fn disconnect(&self, _: &BTreeSet<SocketAddrV4>) -> Result<usize, DatapathError> {
+        self.ask().await.map(|()| 0)
+    }
+
+    async fn follow_network(&self, _: Duration) -> DatapathError {
+        std::future::pending().await
     }
 
     /// No program of a test connects.

@@ -1,14 +1,14 @@
 //! Writes which containers may reach which services, and reads which were refused.
 
 use std::collections::BTreeMap;
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
 use mill_model::Workload;
 use mill_model::isolation::{Callers, IsolationTable, RefusedAttempts};
 use rustix::time::{ClockId, clock_gettime};
 
-use super::layout::{ALLOWED, CALLERS, CLOSED, REFUSALS, callers_id, replica_port};
+use super::layout::{ALLOWED, CALLERS, CLOSED, MEMBERS, REFUSALS, callers_id, replica_port};
 use super::pins::Pins;
 use super::{DatapathError, maps};
 
@@ -42,14 +42,17 @@ pub(super) fn write(
     write_callers(pins, table)?;
     maps::write_all(pins, ALLOWED, &before.into_iter().chain(allowed.clone()).collect())?;
     maps::write_all(pins, CLOSED, &closed)?;
+    let member = |(address, workload): (&Ipv4Addr, &Workload)| {
+        let [own, project] = caller(workload);
+        (address.octets(), [own, project, u64::from(!table.callers.contains_key(workload))])
+    };
+    maps::write_all(pins, MEMBERS, &table.members.iter().map(member).collect())?;
     maps::write_all(pins, ALLOWED, &allowed).map(drop)
 }
 
 /// Writes whose each container is. One that the table lacks stays what it was: the state may be behind.
 pub(super) fn write_callers(pins: &Pins, table: &IsolationTable) -> Result<(), DatapathError> {
     let before: BTreeMap<u64, Pair> = maps::read_all(pins, CALLERS)?.into_iter().collect();
-    let caller =
-        |workload: &Workload| [id(workload), callers_id(&Callers::Project(workload.project.clone()))];
     let callers = maps::containers(pins)?.into_iter().filter_map(|(cgroup, name)| {
         Some((cgroup, table.allocs.get(&name.alloc).map(caller).or_else(|| before.get(&cgroup).copied())?))
     });
@@ -65,6 +68,10 @@ pub(super) fn refusals(pins: &Pins, known: &[Workload]) -> Result<Vec<RefusedAtt
         Some(RefusedAttempts { from, to, count, ago: now.saturating_sub(Duration::from_nanos(last)) })
     };
     Ok(maps::read_all(pins, REFUSALS)?.into_iter().filter_map(read).collect())
+}
+
+fn caller(workload: &Workload) -> Pair {
+    [id(workload), callers_id(&Callers::Project(workload.project.clone()))]
 }
 
 fn id(workload: &Workload) -> u64 {

@@ -1,13 +1,16 @@
 //! The real [`Datapath`].
 
 mod changes;
+mod network;
 
-use std::collections::BTreeMap;
-use std::net::{IpAddr, Ipv4Addr};
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, Ipv4Addr, SocketAddrV4};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::time::Duration;
 
 use aya::EbpfLoader;
+use mill_model::container_network::NetworkTable;
 use mill_model::isolation::{IsolationTable, RefusedAttempts};
 use mill_model::ports::ServiceTable;
 use mill_model::{ContainerName, Workload};
@@ -16,11 +19,13 @@ use tracing::info;
 
 use self::changes::{for_containers, local, of_address, system, v4};
 use super::layout::{GUARDS, HOSTS, Net};
+use super::network::NodeNetwork;
+use super::network::firewall::Firewall;
 use super::pins::Pins;
 use super::programs::loaded;
 use super::{
-    Datapath, DatapathError, DatapathRepair, Entry, METADATA_SERVICES, Mapping, Mode, NodeNet, OpenedPorts,
-    docker, isolation, loopback, maps, netns, openings, reserved,
+    Attachment, Datapath, DatapathError, DatapathRepair, Entry, METADATA_SERVICES, Mapping, Mode, NodeNet,
+    OpenedPorts, docker, isolation, loopback, maps, netns, openings, reserved,
 };
 use crate::cgroups::Cgroups;
 use crate::error_chain;
@@ -53,6 +58,11 @@ struct DatapathState {
     /// The map of services as it was last written. Each reconciliation clears this, so that the map is read again.
     services: Mutex<Option<maps::ServiceEntries>>,
     opened: watch::Sender<OpenedPorts>,
+    network: Mutex<NodeNetwork>,
+    /// True once the cluster is known to have a container network.
+    has_network: watch::Sender<bool>,
+    /// It runs other programs, so it has a lock of its own.
+    firewall: Mutex<Firewall>,
     /// Held while something is put right, or an entry changes.
     turn: Mutex<()>,
     /// Waited for before `turn` is: a hundred containers that start at once need no thread each to wait on.
@@ -88,6 +98,9 @@ impl KernelDatapath {
             isolation: Mutex::default(),
             services: Mutex::default(),
             opened: watch::Sender::default(),
+            network: Mutex::new(NodeNetwork::new(Pins::of(cgroups.parent()), cgroups.parent())),
+            has_network: watch::Sender::default(),
+            firewall: Mutex::new(Firewall::new(state)),
             turn: Mutex::new(()),
             queue: Arc::default(),
         };
@@ -158,7 +171,10 @@ impl KernelDatapath {
         let shared = &self.shared;
         let addresses = loopback::all().ok().flatten().unwrap_or_default();
         let has_addresses = addresses.into_iter().any(|address| shared.net.has(address));
-        let is_left = shared.pins.folder().exists() || shared.kept.exists() || has_addresses;
+        let is_left = shared.pins.folder().exists()
+            || shared.kept.exists()
+            || has_addresses
+            || shared.firewall().is_left();
         is_left.then(|| shared.pins.folder().display().to_string())
     }
 
@@ -169,11 +185,17 @@ impl KernelDatapath {
     pub(crate) fn clean(&self) -> Result<(), DatapathError> {
         let shared = &self.shared;
         let _turn = shared.turn.lock().unwrap_or_else(PoisonError::into_inner);
+        shared.firewall().clean()?;
+        shared.network().clean()?;
         shared.pins.remove()?;
         for address in shared.own_addresses()? {
             loopback::remove(address).map_err(of_address(address))?;
         }
         reserved::restore(Path::new(reserved::SETTING), &shared.kept).map_err(system(reserved::SETTING))
+    }
+
+    fn knows_namespaces(&self) -> bool {
+        self.shared.choice.get().is_some_and(|choice| choice.programs.contains(&HOSTS[0]))
     }
 
     /// The kernel verifies each program, which takes its time.
@@ -237,6 +259,29 @@ impl Datapath for KernelDatapath {
         self.off_thread(move |shared| shared.isolate(table)).await
     }
 
+    async fn set_network(&self, table: &NetworkTable) -> Result<(), DatapathError> {
+        self.write_network(table.clone()).await
+    }
+
+    async fn attach(
+        &self,
+        name: &ContainerName,
+        pid: u32,
+        attachment: Option<&Attachment>,
+    ) -> Result<(), DatapathError> {
+        self.attach_namespace(name.clone(), pid, attachment.cloned()).await
+    }
+
+    async fn disconnect(&self, peers: &BTreeSet<SocketAddrV4>) -> Result<usize, DatapathError> {
+        let peers = peers.clone();
+        self.off_thread(move |shared| Ok(shared.network().disconnect(&peers)?)).await
+    }
+
+    async fn follow_network(&self, every: Duration) -> DatapathError {
+        let Err(error) = self.keep_network(every).await;
+        error
+    }
+
     async fn refusals(&self, known: Vec<Workload>) -> Result<Vec<RefusedAttempts>, DatapathError> {
         if !self.mode().is_kernel() {
             return Ok(vec![]);
@@ -245,7 +290,7 @@ impl Datapath for KernelDatapath {
     }
 
     async fn follow_docker(&self) -> DatapathError {
-        if !self.shared.choice.get().is_some_and(|choice| choice.programs.contains(&HOSTS[0])) {
+        if !self.knows_namespaces() {
             return std::future::pending().await;
         }
         docker::follow(self.shared.pins.clone()).await

@@ -1,5 +1,5 @@
 //! Defines the data layout shared by the programs and this crate: maps, keys and values, byte by byte, as in
-//! `mill.bpf.c`.
+//! `mill.bpf.c` and `shared.h`.
 //!
 //! Any change to them is a new layout. [`VERSION`] then has to be incremented, so that maps with another name are
 //! created.
@@ -33,9 +33,13 @@ pub(super) const CLOSED: &str = "closed";
 pub(super) const CALLERS: &str = "callers";
 pub(super) const ALLOWED: &str = "allowed";
 pub(super) const REFUSALS: &str = "refusals";
-pub(super) const MAPS: [&str; 17] = [
+pub(super) const NETWORK: &str = "network";
+pub(super) const MEMBERS: &str = "members";
+pub(super) const INTERFACES: &str = "interfaces";
+pub(super) const NAMESPACES: &str = "namespaces";
+pub(super) const MAPS: [&str; 21] = [
     NODE, ENTRIES, PORTS, "bound", "beliefs", PROFILES, OPENINGS, METADATA, MESH, SERVICES, HOST, GUESTS,
-    BRIDGES, CLOSED, CALLERS, ALLOWED, REFUSALS,
+    BRIDGES, CLOSED, CALLERS, ALLOWED, REFUSALS, NETWORK, MEMBERS, INTERFACES, NAMESPACES,
 ];
 
 /// The programs that refuse what containers mustn't reach or be reached by. They need no mapped ports.
@@ -287,7 +291,7 @@ pub(super) fn number_in(bytes: &NumberBytes) -> u16 {
 }
 
 /// One after the other; what is left over is zero, and what is too much is cut.
-fn joined<const N: usize>(parts: &[&[u8]]) -> [u8; N] {
+pub(super) fn joined<const N: usize>(parts: &[&[u8]]) -> [u8; N] {
     let mut whole = [0; N];
     let bytes = parts.iter().copied().flatten();
     whole.iter_mut().zip(bytes).for_each(|(to, from)| *to = *from);

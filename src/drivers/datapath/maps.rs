@@ -71,6 +71,32 @@ pub(super) fn write_all<K: Pod + Ord, V: Pod + PartialEq>(
     Ok(differs)
 }
 
+pub(super) fn write_one<K: Pod, V: Pod + PartialEq>(
+    pins: &Pins,
+    name: &'static str,
+    key: K,
+    value: V,
+) -> Result<(), DatapathError> {
+    let mut map: HashMap<MapData, K, V> = opened(&pins.map(name)).map_err(failed(name))?;
+    if map.get(&key, 0).ok() == Some(value) {
+        return Ok(());
+    }
+    map.insert(key, value, 0).map_err(failed(name))
+}
+
+/// Removes the entries of a hash map that `is_kept` doesn't select.
+pub(super) fn retain<K: Pod, V: Pod>(
+    pins: &Pins,
+    name: &'static str,
+    is_kept: impl Fn(&K, &V) -> bool,
+) -> Result<(), DatapathError> {
+    let mut map: HashMap<MapData, K, V> = opened(&pins.map(name)).map_err(failed(name))?;
+    for (key, _) in read_all(pins, name)?.iter().filter(|(key, value)| !is_kept(key, value)) {
+        unless_gone(map.remove(key)).map_err(failed(name))?;
+    }
+    Ok(())
+}
+
 /// All entries of a hash map.
 pub(super) fn read_all<K: Pod, V: Pod>(
     pins: &Pins,
@@ -132,7 +158,11 @@ pub(super) fn write_services(
 }
 
 /// Writes the only value of a map; whether it was something else.
-fn write_only<const N: usize>(pins: &Pins, name: &'static str, value: &[u8; N]) -> Result<bool, DatapathError>
+pub(super) fn write_only<const N: usize>(
+    pins: &Pins,
+    name: &'static str,
+    value: &[u8; N],
+) -> Result<bool, DatapathError>
 where
     [u8; N]: Pod,
 {

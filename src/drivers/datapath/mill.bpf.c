@@ -8,9 +8,9 @@
  *
  * Addresses are IPv6 throughout; those of IPv4 stand in them as ::ffff:a.b.c.d. Ports are in the machine's byte order.
  *
- * This file alone is not under Mill's own licence: the kernel lends some of what it calls to programs under the GPL only.
+ * This file is not under Mill's own licence: the kernel lends some of what it calls to programs under the GPL only.
  */
-#include "bpf.h"
+#include "shared.h"
 
 char LICENSE[] SEC("license") = "Dual MIT/GPL";
 
@@ -149,19 +149,6 @@ struct {
 	__type(value, struct belief);
 } beliefs SEC(".maps");
 
-/* An address, as a key. */
-struct address {
-	__be32 at[4];
-};
-
-/* The clouds' metadata services, which tell a machine its secrets. */
-struct {
-	__uint(type, BPF_MAP_TYPE_HASH);
-	__uint(max_entries, 64);
-	__type(key, struct address);
-	__type(value, __u32);
-} metadata SEC(".maps");
-
 /* The node's end of the mesh. */
 struct mesh {
 	__be32 v4;
@@ -176,28 +163,6 @@ struct {
 	__type(value, struct mesh);
 } mesh SEC(".maps");
 
-/* One of the replicas behind a service's address and port. */
-struct replica_key {
-	__be32 service;
-	__u16 port;
-	__u8 protocol;
-	__u8 zero;
-	__u32 number; /* from 1 on; 0: the entry that has the count */
-};
-
-struct replica {
-	__be32 address;
-	__u32 port; /* of number 0: the count */
-};
-
-struct {
-	__uint(type, BPF_MAP_TYPE_HASH);
-	__uint(max_entries, 131072);
-	__uint(map_flags, BPF_F_NO_PREALLOC);
-	__type(key, struct replica_key);
-	__type(value, struct replica);
-} services SEC(".maps");
-
 /* The node's own network namespace, by the kernel's number for it. Its processes reach services, in containers or not; 0:
  * only containers do. */
 struct {
@@ -207,7 +172,7 @@ struct {
 	__type(value, __u64);
 } host SEC(".maps");
 
-/* Network namespaces and bridges of a Docker Engine on this node, by the kernel's numbers for them. */
+/* Network namespaces of a Docker Engine on this node, by the kernel's numbers for them. */
 struct {
 	__uint(type, BPF_MAP_TYPE_HASH);
 	__uint(max_entries, 16384);
@@ -216,36 +181,14 @@ struct {
 	__type(value, __u32);
 } guests SEC(".maps");
 
+/* The addresses of the containers in private mode, by their network namespaces. */
 struct {
 	__uint(type, BPF_MAP_TYPE_HASH);
 	__uint(max_entries, 4096);
 	__uint(map_flags, BPF_F_NO_PREALLOC);
-	__type(key, __u32);
+	__type(key, __u64);
 	__type(value, __u32);
-} bridges SEC(".maps");
-
-/* Services, tasks and whole projects are known by hashes of their names. */
-
-/* A port of a replica. */
-struct replica_port {
-	__be32 at[4];
-	__u16 port;
-	__u8 protocol;
-	__u8 zero;
-};
-
-/* The ports that not all containers may reach, with their service. */
-struct {
-	__uint(type, BPF_MAP_TYPE_HASH);
-	__uint(max_entries, 131072);
-	__uint(map_flags, BPF_F_NO_PREALLOC);
-	__type(key, struct replica_port);
-	__type(value, __u64);
-} closed SEC(".maps");
-
-struct caller {
-	__u64 workload, project;
-};
+} namespaces SEC(".maps");
 
 /* Containers, by the ids of their cgroups. */
 struct {
@@ -255,32 +198,6 @@ struct {
 	__type(key, __u64);
 	__type(value, struct caller);
 } callers SEC(".maps");
-
-/* A closed service, and a workload or project that calls it. */
-struct call {
-	__u64 service, caller;
-};
-
-struct {
-	__uint(type, BPF_MAP_TYPE_HASH);
-	__uint(max_entries, 65536);
-	__uint(map_flags, BPF_F_NO_PREALLOC);
-	__type(key, struct call);
-	__type(value, __u32);
-} allowed SEC(".maps");
-
-struct refusal {
-	__u64 count;
-	__u64 last; /* by CLOCK_MONOTONIC, in nanoseconds */
-};
-
-/* The oldest are forgotten. */
-struct {
-	__uint(type, BPF_MAP_TYPE_LRU_HASH);
-	__uint(max_entries, 4096);
-	__type(key, struct call);
-	__type(value, struct refusal);
-} refusals SEC(".maps");
 
 INLINE int is_v4(const __be32 *at)
 {
@@ -345,6 +262,19 @@ INLINE struct node *the_node(void)
 {
 	__u32 only = 0;
 	return bpf_map_lookup_elem(&node, &only);
+}
+
+/* Set by the loader if all programs may ask for a socket's network namespace, as since Linux 5.15. */
+const volatile __u32 knows_namespaces = 0;
+
+/* Whether a socket is in another network namespace than the node's. Its ports aren't mapped, and network.bpf.c checks its packets. */
+INLINE int has_own_namespace(void *ctx)
+{
+	if (!knows_namespaces)
+		return 0;
+	__u32 only = 0;
+	__u64 *cookie = bpf_map_lookup_elem(&host, &only);
+	return cookie && *cookie && *cookie != bpf_get_netns_cookie(ctx);
 }
 
 /* The cgroup of the container that the caller belongs to: the one right below that of all containers. */
@@ -591,7 +521,7 @@ INLINE int bind(struct bpf_sock_addr *ctx, struct place *place)
 {
 	__u8 protocol = spoken(ctx);
 	struct node *node = the_node();
-	if (!protocol || !node || !node->parent || is_multicast(place->at))
+	if (!protocol || !node || !node->parent || is_multicast(place->at) || has_own_namespace(ctx))
 		return ALLOW;
 	struct belief *belief = bpf_sk_storage_get(&beliefs, ctx->sk, 0, BPF_SK_STORAGE_GET_F_CREATE);
 	/* Another version of this program has been here. */
@@ -728,8 +658,10 @@ INLINE int choose_replica(struct place *place, __u8 protocol)
 	if (!count) {
 		/* Port 0 stands for all others. */
 		key.port = 0;
-		return bpf_map_lookup_elem(&services, &key) ? NO_REPLICA : NO_SERVICE;
+		count = bpf_map_lookup_elem(&services, &key);
 	}
+	if (!count)
+		return NO_SERVICE;
 	if (!count->port)
 		return NO_REPLICA;
 	key.number = 1 + bpf_get_prandom_u32() % count->port;
@@ -737,20 +669,10 @@ INLINE int choose_replica(struct place *place, __u8 protocol)
 	if (!replica)
 		return NO_REPLICA;
 	place->at[3] = replica->address;
-	place->port = replica->port;
+	/* A replica with an address of its own is reached at any port. */
+	if (replica->port)
+		place->port = replica->port;
 	return REPLICA;
-}
-
-INLINE void count_refusal(const struct call *call)
-{
-	struct refusal first = { .count = 1, .last = bpf_ktime_get_ns() };
-	struct refusal *known = bpf_map_lookup_elem(&refusals, call);
-	if (!known) {
-		bpf_map_update_elem(&refusals, call, &first, BPF_ANY);
-		return;
-	}
-	__sync_fetch_and_add(&known->count, 1);
-	known->last = first.last;
 }
 
 /* Whether the calling container may reach a place. One that isn't known may reach no closed service. */
@@ -759,21 +681,21 @@ INLINE int may_call(const struct place *place, __u8 protocol)
 	struct replica_port port = { .port = place->port, .protocol = protocol };
 	set(port.at, place->at);
 	__u64 *service = bpf_map_lookup_elem(&closed, &port);
+	struct network *net = the_network();
+	if (!service && net && is_v4(port.at) && is_container(net, port.at[3])) {
+		struct member *member = bpf_map_lookup_elem(&members, &port.at[3]);
+		if (!member)
+			return 0;
+		service = member->is_open ? 0 : &member->name.workload;
+	}
 	struct node *node = service ? the_node() : 0;
 	if (!service || !node)
 		return 1;
 	__u64 id = container(node);
 	struct caller *caller = bpf_map_lookup_elem(&callers, &id);
-	struct call call = { .service = *service };
-	if (caller) {
-		call.caller = caller->project;
-		if (bpf_map_lookup_elem(&allowed, &call))
-			return 1;
-		call.caller = caller->workload;
-		if (bpf_map_lookup_elem(&allowed, &call))
-			return 1;
-	}
-	count_refusal(&call);
+	if (allows(*service, caller))
+		return 1;
+	count_refusal(*service, caller);
 	return 0;
 }
 
@@ -799,10 +721,45 @@ INLINE struct profile *the_profile(void)
 	return id ? bpf_map_lookup_elem(&profiles, &id) : 0;
 }
 
+/* The address of Docker's embedded DNS server, which configs name. */
+#define EMBEDDED_DNS 0x7f00000b
+
+/* Whether a socket is in the namespace of a container in private mode. One in a nested namespace may have a Docker Engine's DNS. */
+INLINE int is_attached(struct bpf_sock_addr *ctx)
+{
+	__u64 cookie = bpf_get_netns_cookie(ctx);
+	return bpf_map_lookup_elem(&namespaces, &cookie) != 0;
+}
+
+/* Leads a container with its own namespace to a replica, or to the name server. That is at the gateway, because a VPN client
+ * sends all other addresses of the node into its tunnel. */
+INLINE int send_from_own_namespace(struct bpf_sock_addr *ctx, struct place *place)
+{
+	struct network *net = the_network();
+	if (!net || !net->gateway || !spoken(ctx) || !is_v4(place->at))
+		return ALLOW;
+	struct place asked = *place;
+	if (place->port == DNS && (place->at[3] == net->name_service || (place->at[3] == htonl(EMBEDDED_DNS) && is_attached(ctx)))) {
+		place->at[3] = net->gateway;
+		place->port = net->name_server_port;
+	} else {
+		int choice = choose_replica(place, spoken(ctx));
+		if (choice != REPLICA)
+			return choice == NO_REPLICA ? refuse(ctx, place) : ALLOW;
+	}
+	remember_peer(ctx, &asked, place);
+	return ALLOW;
+}
+
 /* Where a program's connection or datagram goes. `direct` is the place without the container's own rules: a replica's, if
  * the program asked for a service. It believes to be connected to what it asked for. */
 INLINE int send_to(struct bpf_sock_addr *ctx, struct place *place, struct place *direct, int is_datagram)
 {
+	if (has_own_namespace(ctx)) {
+		int verdict = send_from_own_namespace(ctx, place);
+		*direct = *place;
+		return verdict;
+	}
 	struct place asked = *place;
 	int choice = choose_replica(place, spoken(ctx));
 	*direct = *place;
@@ -846,6 +803,8 @@ INLINE void show_bound(__be32 *at, __u32 on, int is_waiting, int is_v6)
 /* Where a program believes its own end to be. */
 INLINE int shows_local(struct bpf_sock_addr *ctx, struct place *place, int is_v6)
 {
+	if (has_own_namespace(ctx))
+		return 0;
 	int is_waiting = ctx->sk->state == TCP_LISTEN || ctx->sk->state == TCP_CLOSE;
 	struct belief *belief = bpf_sk_storage_get(&beliefs, ctx->sk, 0, 0);
 	if (belief && (belief->kind == IS_MAPPED || belief->kind == IS_PRIVATE) && is_same(place->at, belief->real.at) &&
@@ -895,11 +854,24 @@ INLINE int shows_asked(struct bpf_sock_addr *ctx, struct place *place)
 	return 1;
 }
 
+/* A socket remembers only its last peer, and a resolver may have asked another server since. */
+INLINE int shows_embedded_dns(struct place *place)
+{
+	struct network *net = the_network();
+	if (!net || !is_v4(place->at) || place->at[3] != net->gateway || place->port != net->name_server_port)
+		return 0;
+	set_v4(place->at, EMBEDDED_DNS);
+	place->port = DNS;
+	return 1;
+}
+
 /* Where a program believes the other end to be. */
 INLINE int shows_peer(struct bpf_sock_addr *ctx, struct place *place)
 {
 	if (shows_asked(ctx, place))
 		return 1;
+	if (has_own_namespace(ctx))
+		return shows_embedded_dns(place);
 	struct node *node = the_node();
 	if (!node || !node->parent)
 		return 0;
@@ -1112,7 +1084,7 @@ SEC("sockops")
 int listens(struct bpf_sock_ops *ctx)
 {
 	struct bpf_sock *sk = ctx->op == BPF_SOCK_OPS_TCP_LISTEN_CB ? ctx->sk : 0;
-	if (!sk)
+	if (!sk || has_own_namespace(ctx))
 		return ALLOW;
 	struct belief *belief = bpf_sk_storage_get(&beliefs, sk, 0, 0);
 	if (!belief || !belief->kind || belief->kind == IS_OPEN)
@@ -1126,10 +1098,10 @@ int listens(struct bpf_sock_ops *ctx)
  */
 
 /* Whether a container may reach an address. Some clouds have their name server at the address of their metadata. */
-INLINE int may_reach(const __be32 *at, __u32 port)
+INLINE int may_reach(struct bpf_sock_addr *ctx, const __be32 *at, __u32 port)
 {
 	struct address key = { .at = { at[0], at[1], at[2], at[3] } };
-	if (port == DNS || !bpf_map_lookup_elem(&metadata, &key))
+	if (port == DNS || !bpf_map_lookup_elem(&metadata, &key) || has_own_namespace(ctx))
 		return 1;
 	struct profile *profile = the_profile();
 	return profile && profile->has_metadata;
@@ -1139,7 +1111,7 @@ SEC("cgroup/connect4")
 int guard_connect4(struct bpf_sock_addr *ctx)
 {
 	struct place place = read4(ctx);
-	if (may_reach(place.at, place.port))
+	if (may_reach(ctx, place.at, place.port))
 		return ALLOW;
 	int verdict = refuse(ctx, &place);
 	write4(ctx, &place);
@@ -1150,7 +1122,7 @@ SEC("cgroup/connect6")
 int guard_connect6(struct bpf_sock_addr *ctx)
 {
 	struct place place = read6(ctx);
-	if (may_reach(place.at, place.port))
+	if (may_reach(ctx, place.at, place.port))
 		return ALLOW;
 	int verdict = refuse(ctx, &place);
 	write6(ctx, &place);
@@ -1161,14 +1133,14 @@ SEC("cgroup/sendmsg4")
 int guard_sendmsg4(struct bpf_sock_addr *ctx)
 {
 	struct place place = read4(ctx);
-	return may_reach(place.at, place.port) ? ALLOW : REFUSE;
+	return may_reach(ctx, place.at, place.port) ? ALLOW : REFUSE;
 }
 
 SEC("cgroup/sendmsg6")
 int guard_sendmsg6(struct bpf_sock_addr *ctx)
 {
 	struct place place = read6(ctx);
-	return may_reach(place.at, place.port) ? ALLOW : REFUSE;
+	return may_reach(ctx, place.at, place.port) ? ALLOW : REFUSE;
 }
 
 /* Linux takes a packet for any of its addresses on every interface. One for the mesh's address that came neither through
@@ -1188,7 +1160,11 @@ int guard_ingress(struct __sk_buff *packet)
 	if (packet->protocol == htons(ETH_P_IP)) {
 		if (bpf_skb_load_bytes(packet, IPV4_DESTINATION, to, 4))
 			return REFUSE;
-		return to[0] == end->v4 ? REFUSE : ALLOW;
+		if (to[0] != end->v4)
+			return ALLOW;
+		/* It may come from a container in private mode on this node. */
+		__be32 from = 0;
+		return !bpf_skb_load_bytes(packet, IPV4_SOURCE, &from, 4) && interface && interface_of(from) == interface ? ALLOW : REFUSE;
 	}
 	if (bpf_skb_load_bytes(packet, IPV6_DESTINATION, to, 16))
 		return REFUSE;

@@ -1,4 +1,5 @@
-//! Mapped ports in the kernel: where a container's program listens, and what it reaches on its own machine.
+//! Mapped ports in the kernel: where a container's program listens, and what it reaches on its own machine. Containers with
+//! their own network namespace have no mapped ports; `network` connects them.
 //!
 //! # Why
 //!
@@ -39,11 +40,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::future::Future;
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddrV4};
 use std::num::NonZeroU16;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
+use mill_model::container_network::NetworkTable;
 use mill_model::isolation::{IsolationTable, RefusedAttempts};
 use mill_model::ports::ServiceTable;
 use mill_model::{ContainerName, Workload};
@@ -53,6 +56,7 @@ use tokio::sync::watch;
 pub use fake::FakeDatapath;
 pub use kernel::KernelDatapath;
 pub use mapping::{Mapping, MappingError, Pair};
+pub use network::{Attachment, NetworkError};
 
 mod docker;
 mod fake;
@@ -63,6 +67,7 @@ mod loopback;
 mod mapping;
 mod maps;
 mod netns;
+mod network;
 mod openings;
 mod pins;
 mod programs;
@@ -98,6 +103,27 @@ pub trait Datapath: Clone + Send + Sync + 'static {
 
     /// Keeps containers from the services that don't allow them. Nothing happens where the kernel can't.
     fn isolate(&self, table: &IsolationTable) -> impl Future<Output = Result<(), DatapathError>> + Send;
+
+    /// Sets up this node's part of the container network.
+    fn set_network(&self, table: &NetworkTable) -> impl Future<Output = Result<(), DatapathError>> + Send;
+
+    /// Connects the network namespace of a container whose first process is `pid`, and whose program hasn't started. Without an
+    /// attachment it keeps only its loopback interface. The connection ends with the namespace.
+    fn attach(
+        &self,
+        name: &ContainerName,
+        pid: u32,
+        attachment: Option<&Attachment>,
+    ) -> impl Future<Output = Result<(), DatapathError>> + Send;
+
+    /// Closes the TCP connections of attached containers to these peers, and counts them. Port 0 stands for all ports.
+    fn disconnect(
+        &self,
+        peers: &BTreeSet<SocketAddrV4>,
+    ) -> impl Future<Output = Result<usize, DatapathError>> + Send;
+
+    /// Repairs the container network when other programs change it, and at this interval. Returns only if it can't notice changes.
+    fn follow_network(&self, every: Duration) -> impl Future<Output = DatapathError> + Send;
 
     /// The attempts to reach one of these workloads that the kernel has refused.
     fn refusals(
@@ -288,6 +314,8 @@ pub enum DatapathError {
         /// The system's word.
         source: Arc<io::Error>,
     },
+    #[error(transparent)]
+    Network(#[from] NetworkError),
     /// The process ends before the answer is there.
     #[error("interrupted")]
     Interrupted,

@@ -16,6 +16,7 @@ pub(super) fn loaded<'a>(object: &'a mut Ebpf, name: &'static str) -> Result<&'a
         Program::CgroupSockAddr(program) => program.load(),
         Program::SockOps(program) => program.load(),
         Program::CgroupSkb(program) => program.load(),
+        Program::SchedClassifier(program) => program.load(),
         _ => return Err(DatapathError::Missing { name }),
     };
     loaded.map_err(|source| DatapathError::Program { name, source: Arc::new(source) })?;

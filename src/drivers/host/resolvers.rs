@@ -5,6 +5,9 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV6};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use mill_model::container_network::EMBEDDED_DNS;
+use mill_model::spec::NetworkOptions;
+
 pub const FILE: &str = "/etc/resolv.conf";
 
 /// The port of name servers.
@@ -59,9 +62,23 @@ impl NameServers {
 pub struct Resolver {
     pub address: Ipv4Addr,
     pub domains: Vec<String>,
+    /// The domains after those. Empty: the node's.
+    pub search: Vec<String>,
+    /// Empty: the node's.
+    pub options: Vec<String>,
 }
 
 impl Resolver {
+    /// Returns the resolver of a container in private mode. The name server knows its networks, so it needs no domain of the cluster.
+    pub fn embedded(network: &NetworkOptions) -> Self {
+        Self {
+            address: EMBEDDED_DNS,
+            domains: vec![],
+            search: network.dns_search.clone(),
+            options: network.dns_options.clone(),
+        }
+    }
+
     /// The container's `/etc/resolv.conf`. Domains and options of the node's file hold as well.
     pub(crate) fn file(&self) -> String {
         self.beside(&fs::read_to_string(Path::new(FILE)).unwrap_or_default())
@@ -71,10 +88,23 @@ impl Resolver {
         // Of several such lines the last one counts.
         let domain = |line| value(line, "search").or_else(|| value(line, "domain"));
         let of_node = node.lines().rev().find_map(domain).unwrap_or_default();
+        let search = if self.search.is_empty() { of_node.to_owned() } else { self.search.join(" ") };
         let mut domains: Vec<&str> = self.domains.iter().map(String::as_str).collect();
-        domains.extend(of_node.split_ascii_whitespace().filter(|domain| *domain != "."));
-        let mut text = format!("nameserver {}\nsearch {}\n", self.address, domains.join(" "));
-        for options in values(node, "options") {
+        domains.extend(search.split_ascii_whitespace().filter(|domain| *domain != "."));
+        let mut text = format!("nameserver {}\n", self.address);
+        if !domains.is_empty() {
+            text.push_str(&format!("search {}\n", domains.join(" ")));
+        }
+        let mut lines: Vec<String> = if self.options.is_empty() {
+            values(node, "options").map(str::to_owned).collect()
+        } else {
+            vec![self.options.join(" ")]
+        };
+        // As in Docker, a service's name is looked up before the search domains are tried.
+        if self.address == EMBEDDED_DNS && !self.options.iter().any(|option| option.starts_with("ndots:")) {
+            lines.push("ndots:0".to_owned());
+        }
+        for options in lines {
             text.push_str(&format!("options {options}\n"));
         }
         text
@@ -114,7 +144,7 @@ mod tests {
     #[test]
     fn container_asks_its_node_and_keeps_the_nodes_domains_and_options() {
         let domains = vec!["shop.mill".to_owned(), "mill".to_owned()];
-        let resolver = Resolver { address: [10, 98, 0, 1].into(), domains };
+        let resolver = Resolver { address: [10, 98, 0, 1].into(), domains, search: vec![], options: vec![] };
         let own = "nameserver 10.98.0.1\nsearch shop.mill mill";
         for (node, wanted) in [
             ("", format!("{own}\n")),
@@ -126,6 +156,18 @@ mod tests {
         ] {
             assert_eq!(resolver.beside(node), wanted, "{node}");
         }
+    }
+
+    #[test]
+    fn private_container_asks_for_bare_names_first() {
+        let node = "nameserver 10.0.0.2\nsearch a.lan\noptions edns0\n";
+        let plain = Resolver::embedded(&NetworkOptions::default());
+        assert_eq!(
+            plain.beside(node),
+            "nameserver 127.0.0.11\nsearch a.lan\noptions edns0\noptions ndots:0\n"
+        );
+        let own = Resolver { search: vec![".".to_owned()], options: vec!["ndots:2".to_owned()], ..plain };
+        assert_eq!(own.beside(node), "nameserver 127.0.0.11\noptions ndots:2\n");
     }
 
     #[test]

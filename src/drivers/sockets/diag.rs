@@ -54,18 +54,18 @@ pub(super) fn rows() -> Result<Vec<Row>, Errno> {
 }
 
 /// Ends the TCP connections of this network namespace to ports of other machines, and counts them. Programs at this end see an
-/// error at once.
+/// error at once. Port 0 stands for all ports.
 ///
 /// # Errors
 /// The kernel's: [`Errno::OPNOTSUPP`], if it can't do this.
-pub(super) fn disconnect(peers: &BTreeSet<SocketAddrV4>) -> Result<usize, Errno> {
+pub(crate) fn disconnect(peers: &BTreeSet<SocketAddrV4>) -> Result<usize, Errno> {
     let (mut ended, mut refused) = (0, None);
     for family in [AddressFamily::INET, AddressFamily::INET6] {
         let all = Request::new(BY_FAMILY, DUMP, &sockets(family, Protocol::Tcp, CONNECTED, &ANY));
         for answer in all.ask(Some(netlink::SOCK_DIAG))? {
             let Some(connection) = answer.get(4..52).and_then(|id| id.first_chunk::<48>()) else { continue };
             let Some((IpAddr::V4(peer), port)) = peer(connection, family) else { continue };
-            if !peers.contains(&SocketAddrV4::new(peer, port)) {
+            if ![port, 0].into_iter().any(|port| peers.contains(&SocketAddrV4::new(peer, port))) {
                 continue;
             }
             let this = sockets(family, Protocol::Tcp, CONNECTED, connection);

@@ -22,6 +22,7 @@ use mill_model::ports::Protocol;
 use thiserror::Error;
 
 pub use abstracts::AbstractListener;
+pub(crate) use diag::disconnect;
 pub use fake::FakeSockets;
 pub use proc::ProcSockets;
 

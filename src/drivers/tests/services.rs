@@ -74,6 +74,7 @@ fn closed_service_is_reached_by_those_it_allows_and_by_no_way_around() {
                 [named("shop", "db"), named("shop", "web"), named("stats", "job"), named("shop", "other")];
             let ports = [(20_001, Protocol::Tcp), (20_002, Protocol::Udp), (20_003, Protocol::Tcp)];
             let closed = IsolationTable {
+                members: Default::default(),
                 allocs: all
                     .iter()
                     .map(|it| (format!("{}-2222", it.name).parse().unwrap(), it.clone()))

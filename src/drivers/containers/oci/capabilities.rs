@@ -1,20 +1,21 @@
-//! Capabilities: Docker's usual ones less `NET_RAW`, and what a config adds and takes away.
+//! Capabilities: the usual ones, and what a config adds and takes away.
 
 use std::collections::BTreeSet;
 
 use mill_init::program_file::CAPABILITIES as ALL;
-use mill_model::privileges::DEFAULT_CAPABILITIES;
+use mill_model::ContainerOptions;
+use mill_model::privileges::default_capabilities;
 
 use super::SpecError;
 
 /// The capabilities of a container, of those that the node itself has (`held`: a mask by number). As with Docker,
 /// what is added by name wins over what is dropped.
 pub(super) fn granted(
+    mut granted: BTreeSet<&'static str>,
     add: &[String],
     drop: &[String],
     held: u64,
 ) -> Result<BTreeSet<&'static str>, SpecError> {
-    let mut granted = defaults();
     for name in drop {
         match known(name)? {
             Some(one) => _ = granted.remove(one),
@@ -40,9 +41,9 @@ pub(super) fn added(add: &[String], held: u64) -> Result<BTreeSet<&'static str>,
 }
 
 /// The capabilities of a container that neither adds nor drops any.
-fn defaults() -> BTreeSet<&'static str> {
+pub(super) fn defaults(options: &ContainerOptions) -> BTreeSet<&'static str> {
     let is_default =
-        |name: &&str| name.strip_prefix("CAP_").is_some_and(|name| DEFAULT_CAPABILITIES.contains(&name));
+        |name: &&str| default_capabilities(options).any(|own| name.strip_prefix("CAP_") == Some(own));
     ALL.into_iter().filter(is_default).collect()
 }
 
@@ -79,6 +80,14 @@ fn known(name: &str) -> Result<Option<&'static str>, SpecError> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn defaults() -> BTreeSet<&'static str> {
+        super::defaults(&ContainerOptions::default())
+    }
+
+    fn granted(add: &[String], drop: &[String], held: u64) -> Result<BTreeSet<&'static str>, SpecError> {
+        super::granted(defaults(), add, drop, held)
+    }
 
     fn texts(words: &str) -> Vec<String> {
         words.split_whitespace().map(str::to_owned).collect()

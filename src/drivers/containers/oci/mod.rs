@@ -1,8 +1,8 @@
 //! Builds the OCI runtime spec for runc from a launch, its image's config and the node's facts.
 //!
 //! The code is pure: everything that has to be looked up (the user, devices, the node's limits) is passed in. The
-//! guarantees are: no new privileges unless the launch says so, Docker's usual capabilities less `NET_RAW`, its default
-//! seccomp profile, masked paths, the node's network, and separate namespaces otherwise.
+//! guarantees are: no new privileges unless the launch says so, Docker's usual capabilities (less `NET_RAW` on the node's
+//! network), its default seccomp profile, masked paths, and separate namespaces.
 //!
 //! A spec is written to disk. So it names `mill-init` as the program and contains neither the environment nor the
 //! arguments. Those are in [`run`], which never leaves memory.
@@ -21,6 +21,7 @@ use super::rootfs::Identity;
 use super::{Launch, Mount, Signal};
 use crate::cdi::Edits;
 use crate::cgroups;
+use crate::datapath::Attachment;
 use crate::images::ImageConfig;
 
 mod capabilities;
@@ -32,6 +33,13 @@ pub(super) use mounts::targets;
 
 /// Docker's, for images that set none.
 const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+
+/// Docker sets the first two in a container's own network namespace. Its containers inherit the third from their host.
+const NETWORK_SYSCTLS: [(&str, &str); 3] = [
+    ("net.ipv4.ip_unprivileged_port_start", "0"),
+    ("net.ipv4.ping_group_range", "0 2147483647"),
+    ("net.ipv4.ip_forward", "1"),
+];
 
 /// Properties of the node that a spec depends on.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -196,10 +204,10 @@ pub fn spec(
         "hooks": found.edits.hooks(),
         "linux": {
             "cgroupsPath": format!("{}/{}", host.cgroup_parent, launch.name),
-            "namespaces": namespaces(host),
+            "namespaces": namespaces(options, host),
             "resources": resources(launch, &found.devices, host),
             "devices": found.devices.iter().map(device_node).collect::<Vec<_>>(),
-            "sysctl": options.sysctls,
+            "sysctl": sysctls(options),
         },
     });
     if !options.privileged {
@@ -214,7 +222,12 @@ pub fn spec(
 fn granted(launch: &Launch, host: &HostFacts) -> Result<BTreeSet<&'static str>, SpecError> {
     let all = ["ALL".to_owned()];
     let added = if launch.options.privileged { &all[..] } else { &launch.options.cap_add };
-    capabilities::granted(added, &launch.options.cap_drop, host.capabilities)
+    capabilities::granted(
+        capabilities::defaults(&launch.options),
+        added,
+        &launch.options.cap_drop,
+        host.capabilities,
+    )
 }
 
 fn rlimits(options: &ContainerOptions, host: &HostFacts) -> Vec<Value> {
@@ -275,11 +288,23 @@ pub fn run(
     }
 }
 
-/// The network namespace is the node's. A cgroup namespace hides the names of the node's cgroups: as with Docker, there
+fn sysctls(options: &ContainerOptions) -> BTreeMap<&str, &str> {
+    let defaults = if options.network.mode.has_own_namespace() { &NETWORK_SYSCTLS[..] } else { &[] };
+    let own = options.sysctls.iter().map(|(name, value)| (name.as_str(), value.as_str()));
+    defaults.iter().copied().chain(own.filter(|(name, _)| !Attachment::is_own_sysctl(name))).collect()
+}
+
+/// A cgroup namespace hides the names of the node's cgroups: as with Docker, there
 /// is one on cgroup v2 only. On v1 programs look for their own cgroup at the path that `/proc/self/cgroup` names.
-fn namespaces(host: &HostFacts) -> Vec<Value> {
+fn namespaces(options: &ContainerOptions, host: &HostFacts) -> Vec<Value> {
+    let network = options.network.mode.has_own_namespace().then_some("network");
     let cgroup = host.has_cgroup_namespace.then_some("cgroup");
-    ["pid", "ipc", "uts", "mount"].into_iter().chain(cgroup).map(|kind| json!({ "type": kind })).collect()
+    ["pid", "ipc", "uts", "mount"]
+        .into_iter()
+        .chain(network)
+        .chain(cgroup)
+        .map(|kind| json!({ "type": kind }))
+        .collect()
 }
 
 fn resources(launch: &Launch, devices: &[Device], host: &HostFacts) -> Value {

@@ -7,6 +7,7 @@
 
 use std::fs;
 
+use mill_model::container_network::{gateway, subnet_of};
 use mill_model::spec::HOST_GATEWAY;
 
 use crate::containers::Launch;
@@ -18,7 +19,11 @@ const LEAST: &str = "127.0.0.1 localhost\n::1 localhost ip6-localhost ip6-loopba
 /// The files of a container, by their name in `/etc`. Without a name server of its own it sees the node's
 /// `resolv.conf`.
 pub(super) fn files(launch: &Launch) -> Vec<(&'static str, String)> {
-    let known = fs::read_to_string(NODES).unwrap_or_else(|_| LEAST.to_owned());
+    let known = if launch.options.network.mode.has_own_namespace() {
+        LEAST.to_owned()
+    } else {
+        fs::read_to_string(NODES).unwrap_or_else(|_| LEAST.to_owned())
+    };
     let resolv_conf = launch.resolver.as_ref().map(|resolver| ("resolv.conf", resolver.file()));
     let names = [("hosts", with_name(&known, launch)), ("hostname", format!("{}\n", launch.hostname))];
     names.into_iter().chain(resolv_conf).collect()
@@ -26,13 +31,16 @@ pub(super) fn files(launch: &Launch) -> Vec<(&'static str, String)> {
 
 fn with_name(known: &str, launch: &Launch) -> String {
     let end = if known.is_empty() || known.ends_with('\n') { "" } else { "\n" };
+    let node = launch.attachment.as_ref().map_or(launch.address, |it| gateway(subnet_of(it.address)).into());
     let line = |(name, address): (&String, &String)| match address.as_str() {
-        HOST_GATEWAY => format!("{} {name}\n", launch.address),
+        HOST_GATEWAY => format!("{node} {name}\n"),
         address => format!("{address} {name}\n"),
     };
     // The first line of a name counts.
     let extra: String = launch.options.extra_hosts.iter().map(line).collect();
-    format!("{extra}{known}{end}{} {}\n", launch.address, launch.hostname)
+    let short = launch.hostname.split_once('.').filter(|_| launch.attachment.is_some());
+    let short = short.map(|(first, _)| format!(" {first}")).unwrap_or_default();
+    format!("{extra}{known}{end}{} {}{short}\n", launch.address, launch.hostname)
 }
 
 #[cfg(test)]
@@ -57,7 +65,12 @@ mod tests {
         let names = |launch: &Launch| files(launch).iter().map(|(name, _)| *name).collect::<Vec<_>>();
         let plain = crate::containers::oci::tests::web();
         assert_eq!(names(&plain), ["hosts", "hostname"]);
-        let resolver = Resolver { address: [10, 98, 0, 1].into(), domains: vec!["shop.mill".to_owned()] };
+        let resolver = Resolver {
+            address: [10, 98, 0, 1].into(),
+            domains: vec!["shop.mill".to_owned()],
+            search: vec![],
+            options: vec![],
+        };
         assert_eq!(
             names(&Launch { resolver: Some(resolver), ..plain }),
             ["hosts", "hostname", "resolv.conf"]

@@ -122,14 +122,23 @@ impl RuntimeState {
         self.containerd.release(&lease_id, false).await?;
         let running = self.make_task(launch, mounts).await?;
         node_paths.iter().try_for_each(|path| path.confirm(running.pid))?;
-        if let Some(mapping) = &mapping {
-            // Its cgroup is there, and its program doesn't run yet.
-            self.datapath.put(&launch.name, mapping).await?;
-        }
+        self.connect(launch, mapping.as_ref(), running.pid).await?;
         may.await.map_err(StartError::CalledOff)?;
         let start = api::StartRequest { container_id: launch.name.to_string(), exec_id: String::new() };
         self.containerd.call("start a task", self.containerd.tasks().start(start)).await?;
         self.becomes(launch, laid, &command).await.map(|()| running)
+    }
+
+    /// Maps the container's ports, or connects its own network namespace. Its cgroup is there, and its program doesn't run yet.
+    async fn connect(&self, launch: &Launch, mapping: Option<&Mapping>, pid: u32) -> Result<(), StartError> {
+        if launch.options.network.mode.has_own_namespace() {
+            let attached = self.datapath.attach(&launch.name, pid, launch.attachment.as_ref()).await;
+            return attached.map_err(StartError::Network);
+        }
+        if let Some(mapping) = mapping {
+            self.datapath.put(&launch.name, mapping).await?;
+        }
+        Ok(())
     }
 
     /// Writes the files that the container starts with, and returns its spec.

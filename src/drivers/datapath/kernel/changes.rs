@@ -40,7 +40,8 @@ impl DatapathState {
         let unlimited = Rlimit { current: None, maximum: None };
         let _ = setrlimit(Resource::Memlock, unlimited);
         self.forget_services();
-        let mut object = self.load()?;
+        self.network().forget_programs();
+        let mut object = self.load(programs.contains(&HOSTS[0]))?;
         maps::write_metadata(&self.pins, &self.metadata)?;
         let root = self.root.as_deref().unwrap_or(parent);
         let open = |path: &Path| File::open(path).map_err(of_cgroup(path));
@@ -63,8 +64,10 @@ impl DatapathState {
         }
     }
 
-    fn load(&self) -> Result<Ebpf, DatapathError> {
+    fn load(&self, knows_namespaces: bool) -> Result<Ebpf, DatapathError> {
         let mut loader = EbpfLoader::new();
+        let knows_namespaces = u32::from(knows_namespaces);
+        loader.override_global("knows_namespaces", &knows_namespaces, true);
         for name in MAPS {
             loader.map_pin_path(name, self.pins.map(name));
         }
@@ -72,7 +75,7 @@ impl DatapathState {
     }
 
     /// Ensures the basis of every entry: the programs are attached and know the node's addresses.
-    fn ground(&self) -> Result<Vec<DatapathRepair>, DatapathError> {
+    pub(super) fn ground(&self) -> Result<Vec<DatapathRepair>, DatapathError> {
         let mut mended = self.guard()?;
         let node = self.node()?;
         if self.net.has(node.v6) {
@@ -175,7 +178,7 @@ impl DatapathState {
     pub(super) fn isolate(&self, table: IsolationTable) -> Result<(), DatapathError> {
         let mut last = self.isolation.lock().unwrap_or_else(PoisonError::into_inner);
         // Most clusters close nothing.
-        if table.callers.is_empty() && last.as_ref() == Some(&table) {
+        if table.callers.is_empty() && table.members.is_empty() && last.as_ref() == Some(&table) {
             return Ok(());
         }
         let node = self.node()?;

@@ -1,0 +1,276 @@
+// SPDX-License-Identifier: MIT OR GPL-2.0-only
+/*
+ * Carries and checks the packets of containers in private mode. Attached to the node's end of each veth pair, and to the
+ * interface that leads to other nodes (the overlay: the mesh, or VXLAN).
+ *
+ * - Packets between containers are redirected, so they pass neither the node's routes nor its firewall.
+ * - The sender's node enforces the policy. The receiver's node may have an older table, or no daemon.
+ * - Only the first packet of a TCP connection is checked, so no connection has to be remembered.
+ *
+ * This file is not under Mill's own licence: the kernel lends some of what it calls to programs under the GPL only.
+ */
+#include "flows.h"
+#include "shared.h"
+
+char LICENSE[] SEC("license") = "Dual MIT/GPL";
+
+/* The mark that the node's nftables table gives to replies from outside, as in nftables.rs. Without the table, none gets in. */
+#define REPLY_MARK 0x6d696c6c
+
+#define VXLAN_ID 1
+
+enum { MAY_LEAVE_CLUSTER = 1, MAY_ASK_METADATA = 2 };
+
+/* By the addresses of this node's containers. */
+struct {
+	__uint(type, BPF_MAP_TYPE_HASH);
+	__uint(max_entries, 4096);
+	__uint(map_flags, BPF_F_NO_PREALLOC);
+	__type(key, __be32);
+	__type(value, __u32);
+} permissions SEC(".maps");
+
+/* For VXLAN: the addresses of the other nodes, by their subnets. */
+struct {
+	__uint(type, BPF_MAP_TYPE_HASH);
+	__uint(max_entries, 4096);
+	__uint(map_flags, BPF_F_NO_PREALLOC);
+	__type(key, __be32);
+	__type(value, __be32);
+} nodes SEC(".maps");
+
+INLINE int is_in_own_subnet(const struct network *net, __be32 address)
+{
+	return !((address ^ net->gateway) & SUBNET_MASK);
+}
+
+INLINE int is_in_mesh(const struct network *net, __be32 address)
+{
+	return net->mesh_mask && (address & net->mesh_mask) == net->mesh;
+}
+
+INLINE const struct caller *owner_of(__be32 address)
+{
+	struct member *member = bpf_map_lookup_elem(&members, &address);
+	return member ? &member->name : 0;
+}
+
+/* Whether a packet could begin an exchange. Others are of no use to a receiver that hasn't asked for them. */
+INLINE int may_be_request(const struct packet *p)
+{
+	if (p->ip.protocol == IPPROTO_TCP)
+		return opens_connection(p);
+	return p->ip.protocol == IPPROTO_ICMP ? is_echo_request(p) : !is_later_fragment(p);
+}
+
+/* Whether a container's request may reach a closed service. */
+INLINE int admit(const struct packet *p, __u64 service)
+{
+	const struct caller *caller = owner_of(p->ip.source);
+	if (allows(service, caller))
+		return 1;
+	struct flow replies = flow_of(p, REPLIES);
+	if (p->ip.protocol == IPPROTO_UDP && recall(&replies))
+		return 1;
+	count_refusal(service, caller);
+	return 0;
+}
+
+INLINE int may_reach_container(const struct packet *p)
+{
+	if (!may_be_request(p))
+		return 1;
+	struct member *member = bpf_map_lookup_elem(&members, &p->ip.destination);
+	if (member)
+		return member->is_open || admit(p, member->name.workload);
+	/* This node may not know of a new container that has asked. */
+	struct flow replies = flow_of(p, REPLIES);
+	return p->ip.protocol == IPPROTO_UDP && recall(&replies);
+}
+
+/* Lets a container answer a datagram of one that it may not reach otherwise. */
+INLINE void expect_replies(const struct packet *p)
+{
+	if (p->ip.protocol != IPPROTO_UDP || is_later_fragment(p))
+		return;
+	struct member *sender = bpf_map_lookup_elem(&members, &p->ip.source);
+	if (sender && (sender->is_open || allows(sender->name.workload, owner_of(p->ip.destination))))
+		return;
+	struct flow replies = reply_flow_of(p, REPLIES);
+	remember(&replies, 0, 0);
+}
+
+/* Whether a container may send a packet to an address that isn't a container's. */
+INLINE int may_reach_host(const struct network *net, const struct packet *p)
+{
+	__be32 to = p->ip.destination;
+	__u32 *own = bpf_map_lookup_elem(&permissions, &p->ip.source);
+	/* Multicast, reserved and broadcast addresses. */
+	if (!own || ntohl(to) >> 29 == 7)
+		return 0;
+	if (!(*own & MAY_LEAVE_CLUSTER) && to != net->node && !is_in_range(net, to) && !is_in_mesh(net, to))
+		return 0;
+	if (!may_be_request(p))
+		return 1;
+	struct replica_port port = { { 0, 0, htonl(0xffff), to }, ntohs(p->transport.destination), p->ip.protocol, 0 };
+	if (!(*own & MAY_ASK_METADATA) && !(has_ports(p) && port.port == DNS) && bpf_map_lookup_elem(&metadata, port.at))
+		return 0;
+	__u64 *service = has_ports(p) ? bpf_map_lookup_elem(&closed, &port) : 0;
+	return !service || admit(p, *service);
+}
+
+/* Answers a container as a closed port does, so that it doesn't wait. */
+INLINE int refuse(struct __sk_buff *skb, const struct packet *p)
+{
+	return turn_into_reset(skb, p) ? TC_ACT_SHOT : bpf_redirect_peer(skb->ifindex, 0);
+}
+
+/* Sockets never send to a service address, but `ping` does. */
+INLINE int answer_for_service(struct __sk_buff *skb, const struct packet *p, __u32 replicas)
+{
+	if (!is_echo_request(p))
+		return refuse(skb, p);
+	return !replicas || turn_into_echo_reply(skb, p) ? TC_ACT_SHOT : bpf_redirect_peer(skb->ifindex, 0);
+}
+
+INLINE int send_to_other_node(struct __sk_buff *skb, const struct network *net, const struct packet *p)
+{
+	struct bpf_fib_lookup route = { .family = AF_INET, .tot_len = segment_size(skb, p), .ifindex = skb->ifindex };
+	route.source[0] = p->ip.source;
+	route.destination[0] = p->ip.destination;
+	/* On a narrow path, the kernel fragments the packet or tells its sender. */
+	if (bpf_fib_lookup(skb, &route, sizeof(route), 0) == BPF_FIB_LKUP_RET_FRAG_NEEDED)
+		return TC_ACT_OK;
+	return net->overlay ? bpf_redirect(net->overlay, 0) : TC_ACT_SHOT;
+}
+
+INLINE int send_to_container(struct __sk_buff *skb, const struct network *net, const struct packet *p)
+{
+	if (!may_reach_container(p))
+		return refuse(skb, p);
+	if (!is_in_own_subnet(net, p->ip.destination))
+		return send_to_other_node(skb, net, p);
+	__u32 interface = interface_of(p->ip.destination);
+	if (!interface)
+		return refuse(skb, p);
+	expect_replies(p);
+	return bpf_redirect_peer(interface, 0);
+}
+
+INLINE int send_to_host(struct __sk_buff *skb, const struct network *net, const struct packet *p)
+{
+	__be32 to = p->ip.destination;
+	if (to != net->node && to != net->gateway && (is_in_range(net, to) || is_in_mesh(net, to)))
+		return send_to_other_node(skb, net, p);
+	return TC_ACT_OK;
+}
+
+SEC("classifier")
+int from_container(struct __sk_buff *skb)
+{
+	struct network *net = the_network();
+	struct packet p = {};
+	/* Only the ingress may send an option. */
+	if (!net || !net->gateway || parse(skb, ETHERNET_BYTES, &p) || p.transport_at != ETHERNET_BYTES + IP_BYTES ||
+	    interface_of(p.ip.source) != skb->ifindex)
+		return TC_ACT_SHOT;
+	if (is_container(net, p.ip.destination))
+		return send_to_container(skb, net, &p);
+
+	struct flow_end *ingress = is_in_range(net, p.ip.destination) ? 0 : ingress_of(&p);
+	if (ingress) {
+		/* The container wouldn't recognise the packet in an ICMP error. TCP has agreed on a size that fits. */
+		if (set_destination(skb, &p, ingress->address, ingress->port) ||
+		    (p.ip.protocol == IPPROTO_UDP && allow_fragmentation(skb, &p)))
+			return TC_ACT_SHOT;
+		return send_to_host(skb, net, &p);
+	}
+	if (p.ip.destination == net->gateway && has_ports(&p) && ntohs(p.transport.destination) == net->name_server_port)
+		return set_destination(skb, &p, net->node, p.transport.destination) ? TC_ACT_SHOT : TC_ACT_OK;
+	struct replica_key any_port = { .service = p.ip.destination, .protocol = IPPROTO_TCP };
+	struct replica *count = may_be_request(&p) ? bpf_map_lookup_elem(&services, &any_port) : 0;
+	if (count)
+		return answer_for_service(skb, &p, count->port);
+	return may_reach_host(net, &p) ? send_to_host(skb, net, &p) : refuse(skb, &p);
+}
+
+/* Sees only the packets that the node has sent or routed. */
+SEC("classifier")
+int to_container(struct __sk_buff *skb)
+{
+	struct network *net = the_network();
+	struct packet p = {};
+	if (!net || parse(skb, ETHERNET_BYTES, &p))
+		return TC_ACT_SHOT;
+	__u32 arrived_at = skb->ingress_ifindex;
+	if (arrived_at)
+		return skb->mark == REPLY_MARK || bpf_map_lookup_elem(&bridges, &arrived_at) ? TC_ACT_OK : TC_ACT_SHOT;
+	if (p.ip.source == net->node && has_ports(&p) && ntohs(p.transport.source) == net->name_server_port)
+		return set_source(skb, &p, net->gateway, p.transport.source) ? TC_ACT_SHOT : TC_ACT_OK;
+	return show_client(skb, &p) ? TC_ACT_SHOT : TC_ACT_OK;
+}
+
+/* Writes an Ethernet header. VXLAN devices accept the address that links.rs gives them, from any other. */
+INLINE int write_ethernet(struct __sk_buff *skb)
+{
+	__u8 header[ETHERNET_BYTES] = { 2, 'm', 0, 0, 0, 1, 2, 'm', 0, 0, 0, 2, ETH_P_IP >> 8, ETH_P_IP & 0xff };
+	return bpf_skb_store_bytes(skb, 0, header, sizeof(header), 0);
+}
+
+INLINE int receive(struct __sk_buff *skb, const struct network *net, struct packet *p)
+{
+	if (!is_container(net, p->ip.destination))
+		return TC_ACT_OK;
+	__u32 interface = interface_of(p->ip.destination);
+	if (!interface)
+		return turn_into_reset(skb, p) ? TC_ACT_SHOT : bpf_redirect(skb->ifindex, 0);
+	if (is_container(net, p->ip.source))
+		expect_replies(p);
+	else if (show_client(skb, p))
+		return TC_ACT_SHOT;
+	if (!p->ip_at && (bpf_skb_change_head(skb, ETHERNET_BYTES, 0) || write_ethernet(skb)))
+		return TC_ACT_SHOT;
+	return bpf_redirect_peer(interface, 0);
+}
+
+/* WireGuard has checked the source. Its packets have no Ethernet header. */
+SEC("classifier")
+int from_mesh(struct __sk_buff *skb)
+{
+	struct network *net = the_network();
+	struct packet p = {};
+	return !net || parse(skb, 0, &p) ? TC_ACT_OK : receive(skb, net, &p);
+}
+
+INLINE __be32 node_of(__be32 address)
+{
+	__be32 subnet = address & SUBNET_MASK;
+	__be32 *node = bpf_map_lookup_elem(&nodes, &subnet);
+	return node ? *node : 0;
+}
+
+SEC("classifier")
+int from_vxlan(struct __sk_buff *skb)
+{
+	struct network *net = the_network();
+	struct packet p = {};
+	struct bpf_tunnel_key key = {};
+	if (!net || parse(skb, ETHERNET_BYTES, &p) || bpf_skb_get_tunnel_key(skb, &key, sizeof(key), 0))
+		return TC_ACT_SHOT;
+	__be32 sender = node_of(p.ip.source);
+	if (!sender || sender != htonl(key.remote_ipv4) || !is_in_own_subnet(net, p.ip.destination))
+		return TC_ACT_SHOT;
+	return receive(skb, net, &p);
+}
+
+SEC("classifier")
+int to_vxlan(struct __sk_buff *skb)
+{
+	struct packet p = {};
+	if (parse(skb, ETHERNET_BYTES, &p))
+		return TC_ACT_SHOT;
+	struct bpf_tunnel_key key = { .tunnel_id = VXLAN_ID, .remote_ipv4 = ntohl(node_of(p.ip.destination)), .tunnel_ttl = 64 };
+	if (!key.remote_ipv4 || write_ethernet(skb) || bpf_skb_set_tunnel_key(skb, &key, sizeof(key), 0))
+		return TC_ACT_SHOT;
+	return TC_ACT_OK;
+}

@@ -1,0 +1,118 @@
+//! Sets up the inside of a container's network namespace, and describes the container in the alias of its interface.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::net::Ipv4Addr;
+use std::os::fd::AsFd as _;
+use std::{panic, thread};
+
+use mill_model::{ContainerName, ContainerOptions, Ipv4Net};
+use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
+
+use super::error::{NetworkError, at, refused};
+use super::links;
+use crate::datapath::netns;
+
+/// Bits of the map `permissions` in `network.bpf.c`.
+const MAY_LEAVE_CLUSTER: u32 = 1;
+const MAY_ASK_METADATA: u32 = 2;
+
+/// The connection of a container in private mode.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Attachment {
+    pub address: Ipv4Addr,
+    is_internal: bool,
+    has_metadata: bool,
+    /// The kernel parameters of `eth0`, which doesn't exist yet when runc sets the others.
+    sysctls: BTreeMap<String, String>,
+}
+
+/// A container that has a veth pair.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct AttachedContainer {
+    pub(super) name: ContainerName,
+    pub(super) address: Ipv4Addr,
+    /// Its first process.
+    pub(super) pid: u32,
+    /// The kernel's number for its network namespace.
+    pub(super) cookie: u64,
+    pub(super) permissions: u32,
+}
+
+impl Attachment {
+    pub fn new(address: Ipv4Addr, options: &ContainerOptions) -> Self {
+        let mut sysctls = options.sysctls.clone();
+        sysctls.retain(|name, _| Self::is_own_sysctl(name));
+        Self { address, is_internal: options.network.is_internal(), has_metadata: options.metadata, sysctls }
+    }
+
+    /// Returns true if a kernel parameter belongs to the container's interface.
+    pub(crate) fn is_own_sysctl(name: &str) -> bool {
+        name.starts_with("net.") && name.split('.').any(|part| part == links::INSIDE)
+    }
+
+    pub(super) const fn permissions(&self) -> u32 {
+        (if self.is_internal { 0 } else { MAY_LEAVE_CLUSTER })
+            | (if self.has_metadata { MAY_ASK_METADATA } else { 0 })
+    }
+
+    /// Sets up `eth0` in this thread's namespace, and returns the namespace's cookie.
+    pub(super) fn configure(&self, address: Ipv4Net, gateway: Ipv4Addr) -> Result<u64, NetworkError> {
+        links::disable_ipv6(links::INSIDE);
+        for (name, value) in &self.sysctls {
+            let path = format!("/proc/sys/{}", name.replace('.', "/"));
+            fs::write(&path, value).map_err(at(path))?;
+        }
+        links::raise_inside(address, gateway).map_err(refused("set up a container's interface"))?;
+        netns::cookie().map_err(refused("identify a network namespace"))
+    }
+}
+
+impl AttachedContainer {
+    /// Later versions read this text from running containers. They may append words.
+    pub(super) fn alias(&self, owner: &str) -> String {
+        let Self { name, address, pid, cookie, permissions } = self;
+        format!("{owner} {name} {address} {pid} {cookie} {permissions}")
+    }
+
+    pub(super) fn read(alias: &str, owner: &str) -> Option<Self> {
+        let mut words = alias.strip_prefix(owner)?.split_whitespace();
+        Some(Self {
+            name: words.next()?.parse().ok()?,
+            address: words.next()?.parse().ok()?,
+            pid: words.next()?.parse().ok()?,
+            cookie: words.next()?.parse().ok()?,
+            permissions: words.next()?.parse().ok()?,
+        })
+    }
+}
+
+/// Runs `work` on a thread that ends in the namespace, so that no other work can happen there.
+pub(super) fn in_namespace<T: Send>(
+    namespace: &File,
+    work: impl FnOnce() -> Result<T, NetworkError> + Send,
+) -> Result<T, NetworkError> {
+    let enter = || {
+        move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Network))
+            .map_err(refused("enter a network namespace"))?;
+        work()
+    };
+    thread::scope(|scope| {
+        let thread = thread::Builder::new().spawn_scoped(scope, enter).map_err(refused("start a thread"))?;
+        thread.join().unwrap_or_else(|panic| panic::resume_unwind(panic))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn alias_keeps_its_format() {
+        let alias = "mill:0badcafe web-7k2f.3 172.16.0.2 4711 8193 1";
+        let container = AttachedContainer::read(alias, "mill:0badcafe").unwrap();
+        assert_eq!((container.pid, container.cookie, container.permissions), (4711, 8193, MAY_LEAVE_CLUSTER));
+        assert_eq!(container.alias("mill:0badcafe"), alias);
+        assert_eq!(AttachedContainer::read(alias, "mill:00000000"), None);
+    }
+}

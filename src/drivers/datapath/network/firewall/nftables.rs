@@ -1,0 +1,58 @@
+//! Writes Mill's nftables table, which masquerades the containers' packets and admits the replies.
+
+use std::collections::BTreeSet;
+
+use super::{FirewallSpec, NetworkError, VETH_PREFIX, run};
+
+/// Declaring the table first lets the deletion succeed if there is none. A script is one transaction.
+const REMOVE: &str = "table ip mill\ndelete table ip mill\n";
+
+/// `network.bpf.c` lets only routed packets with this mark into a container.
+const REPLY_MARK: u32 = 0x6d69_6c6c;
+
+/// Returns the script for the whole table. Nothing but replies is forwarded from the `guarded` interfaces.
+pub(super) fn script(spec: &FirewallSpec, guarded: &BTreeSet<String>) -> String {
+    let FirewallSpec { range, subnet, .. } = spec;
+    let names: Vec<String> = guarded.iter().map(|name| format!("\"{name}\"")).collect();
+    let guard = if names.is_empty() {
+        String::new()
+    } else {
+        format!("iifname {{ {} }} ct state != {{ established, related }} drop", names.join(", "))
+    };
+    format!(
+        r#"{REMOVE}table ip mill {{
+    chain forward {{
+        type filter hook forward priority filter - 10; policy accept;
+        oifname "{VETH_PREFIX}*" ct state established,related meta mark set {REPLY_MARK:#x} accept
+        # Packets to other nodes come here only to be fragmented, and their replies pass no hook.
+        iifname "{VETH_PREFIX}*" oifname "mill*" accept
+        # These would leave without masquerading, or with a port that their receiver doesn't know.
+        iifname "{VETH_PREFIX}*" ct state invalid drop
+        iifname "{VETH_PREFIX}*" ct state new tcp flags & (syn | ack) != syn drop
+        iifname "{VETH_PREFIX}*" accept
+        ip daddr {range} iifname != "docker*" iifname != "br-*" drop
+        # With br_netfilter, frames that a bridge switches pass this hook too.
+        meta iifkind "bridge" meta oifkind "bridge" accept
+        {guard}
+    }}
+    chain postrouting {{
+        type nat hook postrouting priority 100; policy accept;
+        ip saddr {subnet} oifname != "mill*" oifname != "lo" masquerade
+    }}
+}}
+"#
+    )
+}
+
+pub(super) fn apply(script: &str) -> Result<(), NetworkError> {
+    run("nft", &["-f", "-"], script)?.map(drop).ok_or(NetworkError::NoNftables)
+}
+
+/// Returns `None` if there is no table.
+pub(super) fn list() -> Option<String> {
+    run("nft", &["list", "table", "ip", "mill"], "").ok().flatten()
+}
+
+pub(super) fn remove() -> Result<(), NetworkError> {
+    run("nft", &["-f", "-"], REMOVE).map(drop)
+}

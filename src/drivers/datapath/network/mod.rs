@@ -1,0 +1,230 @@
+//! Connects containers that have their own network namespace: to each other, to other nodes and to the outside.
+//!
+//! Each has a veth pair. `network.bpf.c` carries and checks its packets, and [`firewall`] lets them out of the cluster.
+//!
+//! # Why
+//! - **A namespace lives as long as its container runs,** as in Docker: a VPN client that restarts expects no interface of its last
+//!   run. The kernel removes the pair with the namespace, after its sockets have sent their data, so nothing can be left over.
+//! - **The interfaces are the record.** The alias of each has all that is needed to fill the maps again.
+//! - **Programs are attached as tc filters,** which need no process and are replaced atomically.
+
+mod attachment;
+mod error;
+pub(super) mod events;
+pub(super) mod firewall;
+mod links;
+mod programs;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::File;
+use std::net::{Ipv4Addr, SocketAddrV4};
+
+use mill_model::container_network::{NetworkTable, Overlay, gateway};
+use mill_model::{ContainerName, Ipv4Net, mesh};
+
+pub use self::attachment::Attachment;
+use self::attachment::{AttachedContainer, in_namespace};
+pub use self::error::NetworkError;
+use self::error::refused;
+use self::firewall::FirewallSpec;
+use self::programs::{Hook, Programs};
+use super::pins::Pins;
+use super::{DatapathError, netns};
+use crate::netlink::link::{self, Link};
+use crate::{dns, sockets};
+
+/// The prefix of the node's ends of the veth pairs. Firewall rules match it.
+const VETH_PREFIX: &str = "mill-";
+const VXLAN: &str = "millvx0";
+
+/// With VXLAN's 50 bytes, such a packet fits into the 1,450 of the narrowest common cloud networks.
+const VXLAN_MTU: u16 = 1400;
+
+/// This node's part of the container network.
+#[derive(Debug)]
+pub(super) struct NodeNetwork {
+    pins: Pins,
+    /// The beginning of the aliases of this Mill's interfaces.
+    owner: String,
+    /// The table, and the address of the node's name server. `None` while the cluster has no container network, or that isn't known.
+    wanted: Option<(NetworkTable, Ipv4Addr)>,
+    programs: Option<Programs>,
+    /// The interfaces that have this process' programs.
+    filtered: BTreeSet<u32>,
+    /// True after the wanted state has been applied in full.
+    is_current: bool,
+    /// True once a container has been seen. The firewall of a node without any stays as it is.
+    is_used: bool,
+}
+
+impl NodeNetwork {
+    /// `cgroup_parent` tells this Mill from others on the machine.
+    pub(super) fn new(pins: Pins, cgroup_parent: &str) -> Self {
+        let owner = format!("mill:{:08x}", crc32fast::hash(cgroup_parent.as_bytes()));
+        Self {
+            pins,
+            owner,
+            wanted: None,
+            programs: None,
+            filtered: BTreeSet::new(),
+            is_current: false,
+            is_used: false,
+        }
+    }
+
+    pub(super) fn set_table(&mut self, table: NetworkTable, node: Ipv4Addr) -> Result<(), DatapathError> {
+        let wanted = Some((table, node));
+        if self.is_current && self.wanted == wanted {
+            return Ok(());
+        }
+        self.wanted = wanted;
+        self.reconcile()
+    }
+
+    /// Has the programs loaded again, because the maps that they use were replaced.
+    pub(super) fn forget_programs(&mut self) {
+        self.programs = None;
+        self.is_current = false;
+    }
+
+    pub(super) fn reconcile(&mut self) -> Result<(), DatapathError> {
+        let Some((table, node)) = self.wanted.clone() else { return Ok(()) };
+        self.is_current = false;
+        if self.programs.is_none() || !programs::has_maps(&self.pins) {
+            self.programs = Some(Programs::load(&self.pins)?);
+            self.filtered.clear();
+        }
+        let all = link::all().map_err(refused("list interfaces"))?;
+        self.filtered.retain(|index| all.iter().any(|link| link.index == *index));
+        let overlay = self.overlay(&table, &all)?;
+        programs::write_network(&self.pins, &table, node, overlay)?;
+        let hooks: &[Hook] = match table.overlay {
+            Overlay::Mesh(_) => &[Hook::FromMesh],
+            Overlay::Vxlan(_) => &[Hook::FromVxlan, Hook::ToVxlan],
+        };
+        overlay.map_or(Ok(()), |index| self.add_filters(index, hooks))?;
+        links::reject_unassigned(Some(table.subnet)).map_err(refused("add a route for the node's subnet"))?;
+
+        let containers = self.containers(&all);
+        self.is_used |= !containers.is_empty();
+        for (index, container) in &containers {
+            let result = self.connect(*index, container);
+            // The container may have ended since the interfaces were listed.
+            if result.is_err() && links::index_of(&links::veth_name(container.address)) == Some(*index) {
+                return result;
+            }
+        }
+        programs::prune(&self.pins, containers.values())?;
+        self.is_current = overlay.is_some();
+        Ok(())
+    }
+
+    /// Connects the namespace of the process `pid`, whose program hasn't started yet.
+    pub(super) fn attach(
+        &mut self,
+        name: ContainerName,
+        pid: u32,
+        attachment: &Attachment,
+    ) -> Result<(), DatapathError> {
+        if !self.is_current {
+            self.reconcile()?;
+        }
+        let address = attachment.address;
+        let table =
+            self.wanted.as_ref().map(|(table, _)| table).filter(|table| table.subnet.contains(&address));
+        let table = table.ok_or(NetworkError::NoSubnet { address })?;
+        let own_gateway = gateway(table.subnet);
+        let with_prefix = Ipv4Net::new_assert(address, table.range.prefix_len());
+        let mtu = if matches!(table.overlay, Overlay::Mesh(_)) { mesh::MTU } else { VXLAN_MTU };
+
+        let namespace = namespace_of(pid)?;
+        let index = links::add_veth(address, mtu, &namespace).map_err(refused("create a veth pair"))?;
+        let cookie = in_namespace(&namespace, || attachment.configure(with_prefix, own_gateway))?;
+        let container =
+            AttachedContainer { name, address, pid, cookie, permissions: attachment.permissions() };
+        self.connect(index, &container)?;
+        links::raise_veth(index, &container.alias(&self.owner), own_gateway, address)
+            .map_err(refused("set up a veth pair"))?;
+        self.is_used = true;
+        Ok(())
+    }
+
+    /// Returns the rules that the node's firewall needs. `None`: it needs none.
+    pub(super) fn firewall(&self) -> Option<FirewallSpec> {
+        let (table, node) = self.wanted.as_ref().filter(|_| self.is_used)?;
+        let name_server = SocketAddrV4::new(*node, table.name_server_port.unwrap_or(dns::PORT));
+        Some(FirewallSpec { range: table.range, subnet: table.subnet, name_server })
+    }
+
+    /// Closes the containers' TCP connections to these peers, and counts them.
+    pub(super) fn disconnect(&self, peers: &BTreeSet<SocketAddrV4>) -> Result<usize, NetworkError> {
+        if !self.is_used {
+            return Ok(0);
+        }
+        let mut closed = 0;
+        for container in self.containers(&link::all().map_err(refused("list interfaces"))?).values() {
+            // It has ended.
+            let Ok(namespace) = namespace_of(container.pid) else { continue };
+            closed += in_namespace(&namespace, || match netns::cookie() {
+                Ok(cookie) if cookie == container.cookie => {
+                    sockets::disconnect(peers).map_err(refused("close connections"))
+                }
+                // Another process has its number now.
+                _ => Ok(0),
+            })?;
+        }
+        Ok(closed)
+    }
+
+    /// Removes this Mill's interfaces and its route.
+    pub(super) fn clean(&mut self) -> Result<(), NetworkError> {
+        if !programs::has_maps(&self.pins) {
+            return Ok(());
+        }
+        self.wanted = None;
+        let all = link::all().map_err(refused("list interfaces"))?;
+        for link in all.iter().filter(|link| link.alias.starts_with(&self.owner)) {
+            links::remove(link.index).map_err(refused("remove an interface"))?;
+        }
+        links::reject_unassigned(None).map_err(refused("remove a route"))
+    }
+
+    /// Returns the index of the interface that leads to other nodes. `None`: the mesh has none yet.
+    fn overlay(&self, table: &NetworkTable, all: &[Link]) -> Result<Option<u32>, NetworkError> {
+        if matches!(table.overlay, Overlay::Mesh(_)) {
+            return Ok(links::index_of(mesh::INTERFACE));
+        }
+        let address = Ipv4Net::new_assert(gateway(table.subnet), table.range.prefix_len());
+        let alias = format!("{} {address}", self.owner);
+        match all.iter().find(|link| link.name == VXLAN) {
+            Some(link) if link.alias == alias && link.is_up => return Ok(Some(link.index)),
+            Some(link) => links::remove(link.index).map_err(refused("remove an interface"))?,
+            None => {}
+        }
+        links::add_vxlan(address, &alias).map(Some).map_err(refused("create a VXLAN interface"))
+    }
+
+    fn containers(&self, all: &[Link]) -> BTreeMap<u32, AttachedContainer> {
+        all.iter()
+            .filter_map(|link| Some((link.index, AttachedContainer::read(&link.alias, &self.owner)?)))
+            .collect()
+    }
+
+    fn connect(&mut self, index: u32, container: &AttachedContainer) -> Result<(), DatapathError> {
+        self.add_filters(index, &[Hook::FromContainer, Hook::ToContainer])?;
+        programs::write_container(&self.pins, index, container)
+    }
+
+    fn add_filters(&mut self, index: u32, hooks: &[Hook]) -> Result<(), DatapathError> {
+        if let Some(programs) = self.programs.as_ref().filter(|_| !self.filtered.contains(&index)) {
+            hooks.iter().try_for_each(|hook| programs.attach(index, *hook))?;
+            self.filtered.insert(index);
+        }
+        Ok(())
+    }
+}
+
+fn namespace_of(pid: u32) -> Result<File, NetworkError> {
+    let path = format!("/proc/{pid}/ns/net");
+    File::open(&path).map_err(error::at(path))
+}
