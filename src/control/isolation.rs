@@ -1,7 +1,7 @@
 //! Decides which containers may reach a service.
 //!
 //! # Why
-//! - **The caller's node refuses.** Containers share their node's address, so the replica's node can't tell who connects.
+//! - **The caller's node refuses.** Containers in mapped mode share their node's address, so the replica's node can't tell who connects.
 //! - **The ports of replicas are closed, not service addresses.** Everybody can learn those ports from SRV records.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,7 +12,9 @@ use mill_model::isolation::{Callers, IsolationTable};
 use mill_model::networks::unique_local;
 use mill_model::{NodeId, ServiceSpec, Workload};
 
-/// The services that not all may reach, with those who may.
+use crate::networks::Memberships;
+
+/// The services that not all may reach, with those who may. Tasks in private mode are among them.
 pub fn closed_services(cluster: &Cluster) -> BTreeMap<Workload, BTreeSet<Callers>> {
     // A removed service stays closed until its last replica has stopped.
     let running =
@@ -23,14 +25,22 @@ pub fn closed_services(cluster: &Cluster) -> BTreeMap<Workload, BTreeSet<Callers
             }
         });
     let services: BTreeMap<Workload, &ServiceSpec> = running.chain(cluster.served_services()).collect();
-    let closed = services.into_iter().filter_map(|(service, spec)| {
-        let mut callers: BTreeSet<Callers> = match spec.allow.as_slice() {
-            [] if cluster.settings.isolate => [Callers::Project(service.project.clone())].into(),
+    let memberships = Memberships::of(cluster);
+    let of_networks = memberships.callers();
+    let workloads: BTreeSet<&Workload> = services.keys().chain(&memberships.private).collect();
+    let closed = workloads.into_iter().filter_map(|workload| {
+        let mut callers: BTreeSet<Callers> = match services.get(workload).map_or(&[][..], |spec| &spec.allow)
+        {
+            [] if memberships.private.contains(workload) => {
+                let networks = memberships.networks.get(workload).into_iter().flatten();
+                networks.filter_map(|network| of_networks.get(network)).flatten().cloned().collect()
+            }
+            [] if cluster.settings.isolate => [Callers::Project(workload.project.clone())].into(),
             [] => return None,
             allowed => allowed.iter().cloned().collect(),
         };
-        callers.insert(Callers::One(service.clone()));
-        (!callers.contains(&Callers::All)).then_some((service, callers))
+        callers.insert(Callers::One(workload.clone()));
+        (!callers.contains(&Callers::All)).then(|| (workload.clone(), callers))
     });
     closed.collect()
 }
@@ -38,11 +48,18 @@ pub fn closed_services(cluster: &Cluster) -> BTreeMap<Workload, BTreeSet<Callers
 /// The table of a node.
 pub fn table(cluster: &Cluster, here: NodeId) -> IsolationTable {
     let mut table = IsolationTable { callers: closed_services(cluster), ..IsolationTable::default() };
+    let live = cluster.allocs.values().filter(|alloc| alloc.is_live());
+    table.members = live.filter_map(|alloc| Some((alloc.address?, alloc.workload.clone()))).collect();
     if table.callers.is_empty() {
         return table;
     }
     let own = cluster.allocs_on(here).filter(|alloc| alloc.is_live());
     table.allocs = own.map(|alloc| (alloc.id.clone(), alloc.workload.clone())).collect();
+    // A network of n services has n² pairs, and the kernel needs only those whose caller runs here.
+    let local: BTreeSet<&Workload> = table.allocs.values().collect();
+    for callers in table.callers.values_mut() {
+        callers.retain(|caller| !matches!(caller, Callers::One(workload) if !local.contains(workload)));
+    }
     for service in table.callers.keys() {
         for alloc in cluster.allocs_of(service).filter(|alloc| alloc.is_live()) {
             let Some(node) = cluster.nodes.get(&alloc.node) else { continue };

@@ -11,6 +11,7 @@ pub mod ingress;
 pub mod isolation;
 pub mod leader;
 pub mod members;
+pub mod networks;
 pub mod node;
 pub mod notify;
 pub mod prefetch;

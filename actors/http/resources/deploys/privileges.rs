@@ -8,11 +8,13 @@
 //!   This holds only for the same `place`. Otherwise a deployer could get a privilege on a node that allows it, and
 //!   take it to all other nodes.
 
+use std::collections::BTreeSet;
+
 use mill_api::{ApiError, Code};
 use mill_control::leader::excluded;
 use mill_fsm::{Cluster, Node};
 use mill_model::spec::{Place, VolumeMount};
-use mill_model::{Privileges, ProjectSpec, Role, WorkloadName};
+use mill_model::{Privileges, ProjectSpec, Projects, Role, WorkloadName};
 
 /// Refuses a config that asks for more of the nodes than `role` may use.
 pub(in crate::http) fn check(cluster: &Cluster, role: &Role, target: &ProjectSpec) -> Result<(), ApiError> {
@@ -20,7 +22,11 @@ pub(in crate::http) fn check(cluster: &Cluster, role: &Role, target: &ProjectSpe
         return Ok(());
     }
     super::mount_access::check(cluster, role, target)?;
-    check_exports(cluster.projects.get(&target.name).map(mill_fsm::Project::spec).as_ref(), target)?;
+    let present = cluster.projects.get(&target.name).map(mill_fsm::Project::spec);
+    check_exports(present.as_ref(), target)?;
+    if matches!(role, Role::Deployer(Projects::Only(_))) {
+        check_shared_networks(present.as_ref(), target)?;
+    }
     let services = target.services.iter().map(|spec| (&spec.name, &spec.container, &spec.place));
     let tasks = target.tasks.iter().map(|spec| (&spec.name, &spec.container, &spec.place));
     for (name, container, place) in services.chain(tasks) {
@@ -66,6 +72,23 @@ fn check_exports(present: Option<&ProjectSpec>, target: &ProjectSpec) -> Result<
     }
 }
 
+/// A shared network leads to the services of other projects.
+fn check_shared_networks(present: Option<&ProjectSpec>, target: &ProjectSpec) -> Result<(), ApiError> {
+    let shared = |project: &ProjectSpec| -> BTreeSet<String> {
+        let joined = project.containers().flat_map(|container| &container.options.network.joins);
+        joined.filter(|network| network.shared).map(|network| network.name.clone()).collect()
+    };
+    match shared(target).difference(&present.map(shared).unwrap_or_default()).next() {
+        None => Ok(()),
+        Some(name) => Err(ApiError::new(
+            Code::Forbidden,
+            format!("this token can't add {} to the shared network `{name}`", target.name),
+        )
+        .because("it is limited to some projects, and the network may have services of others")
+        .hint("have an admin deploy it once: later deploys keep it")),
+    }
+}
+
 /// The privileges of the workload as it is deployed, if it may be placed on the same nodes.
 fn current(cluster: &Cluster, target: &ProjectSpec, name: &WorkloadName, place: &[Place]) -> Privileges {
     let Some(project) = cluster.projects.get(&target.name) else { return Privileges::default() };
@@ -96,7 +119,7 @@ mod tests {
     use std::sync::Arc;
 
     use mill_fsm::{Project, Service, Version, service_hash};
-    use mill_model::{Networks, NodeId, Projects, ServiceSpec};
+    use mill_model::{Networks, NodeId, ServiceSpec};
 
     use super::*;
     use crate::examples;
@@ -175,6 +198,28 @@ mod tests {
         assert_eq!(check(&cluster, &deployer, &tun(on("yes"))), Ok(()));
         deploy(&mut cluster, &tun(on("yes")));
         assert!(check(&cluster, &deployer, &tun(vec![])).is_err(), "node 1 doesn't allow it");
+    }
+
+    #[test]
+    fn scoped_deployer_keeps_a_shared_network_and_joins_no_other() {
+        let on = |name: &str| {
+            let mut project = target(&[], &[], vec![]);
+            let network = mill_model::spec::NetworkMembership {
+                name: name.to_owned(),
+                shared: true,
+                internal: false,
+                aliases: vec![],
+            };
+            project.services[0].container.options.network.joins.push(network);
+            project
+        };
+        let mut cluster = examples::cluster(1, Networks::default());
+        let scoped = Role::Deployer(Projects::Only(["shop".parse().unwrap()].into()));
+        assert_eq!(check(&cluster, &scoped, &on("proxy")).unwrap_err().code, Code::Forbidden);
+        assert_eq!(check(&cluster, &Role::Deployer(Projects::All), &on("proxy")), Ok(()));
+        deploy(&mut cluster, &on("proxy"));
+        assert_eq!(check(&cluster, &scoped, &on("proxy")), Ok(()));
+        assert!(check(&cluster, &scoped, &on("blog_default")).is_err());
     }
 
     #[test]
