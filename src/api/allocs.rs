@@ -51,7 +51,7 @@ pub struct Alloc {
     pub index: u32,
     /// Node on which the alloc is placed.
     pub node: NodeName,
-    /// Address of its mapped ports.
+    /// Address of its ports: its own in private mode, otherwise its node's.
     pub address: IpAddr,
     /// Phase of the alloc's life cycle.
     pub phase: Phase,

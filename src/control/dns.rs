@@ -11,11 +11,11 @@ use std::num::NonZeroU16;
 
 use mill_fsm::{Alloc, Cluster};
 use mill_model::dns::{DOMAIN, DnsRecord, DnsTable, Lookup};
-use mill_model::ports::{MappedPort, Protocol, ServicePort, ServiceTable};
+use mill_model::ports::{Protocol, ServicePort, ServiceTable};
 use mill_model::{ProjectName, Workload};
 
 use crate::rotation::Rotation;
-use crate::services::port_address;
+use crate::services::endpoints;
 
 /// The port of name servers.
 const PORT: NonZeroU16 = NonZeroU16::new(53).unwrap();
@@ -72,17 +72,15 @@ pub fn table(cluster: &Cluster, rotation: &Rotation, listen: Option<Ipv4Addr>) -
 /// Adds where each port of a replica is reached: the first one below the service's name, those with names as in RFC 2782.
 fn insert_replica(table: &mut DnsTable, cluster: &Cluster, service: &str, alloc: &Alloc) {
     let Some(node) = cluster.nodes.get(&alloc.node) else { return };
-    let IpAddr::V4(address) = node.address() else { return };
-    let record = |port: &MappedPort| DnsRecord::Replica {
-        host: node_name(node),
-        port: port_address(address, port).port(),
-    };
-    if let Some(first) = alloc.status.ports.first() {
+    let host = if alloc.address.is_some() { alloc_name(alloc) } else { node_name(node) };
+    let record = |address: &SocketAddrV4| DnsRecord::Replica { host: host.clone(), port: address.port() };
+    let endpoints = endpoints(cluster, alloc);
+    if let Some((_, first)) = endpoints.first() {
         table.insert(service, record(first));
     }
-    for port in &alloc.status.ports {
-        if let Some(name) = &port.declared.name {
-            table.insert(&format!("_{name}._{}.{service}", port.declared.protocol), record(port));
+    for (port, address) in &endpoints {
+        if let Some(name) = &port.name {
+            table.insert(&format!("_{name}._{}.{service}", port.protocol), record(address));
         }
     }
 }
@@ -109,6 +107,10 @@ fn short_name(service: &Workload, websites: &BTreeSet<(&ProjectName, &str)>) -> 
     let hosts = [name.as_str(), &format!("*.{}", service.project)];
     let is_website = hosts.into_iter().any(|host| websites.contains(&(&service.project, host)));
     (!is_website && service.project.as_str() != DOMAIN).then_some(name)
+}
+
+fn alloc_name(alloc: &Alloc) -> String {
+    format!("{}.{}.{DOMAIN}", alloc.id, alloc.workload.project)
 }
 
 fn node_name(node: &mill_fsm::Node) -> String {

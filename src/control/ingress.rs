@@ -1,7 +1,7 @@
 //! Routes with the replicas behind them, for the ingress of a node.
 
 use std::collections::BTreeSet;
-use std::net::{IpAddr, SocketAddrV4};
+use std::net::SocketAddrV4;
 use std::num::NonZeroU16;
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use mill_model::spec::Route;
 use mill_model::{AllocId, ServiceSpec, Workload};
 
 use crate::rotation::Rotation;
-use crate::services::port_address;
+use crate::services::endpoints;
 
 /// The routes and published ports of all projects. One without a healthy replica is in the table, too: its visitors are told to
 /// come again.
@@ -115,8 +115,8 @@ pub fn draining(cluster: &Cluster, alloc: &AllocId) -> Option<DrainingReplica> {
 
 /// The addresses by which ingresses know a replica. `None`: its node has none that they can use.
 pub fn addresses(cluster: &Cluster, alloc: &Alloc) -> Option<BTreeSet<SocketAddrV4>> {
-    let IpAddr::V4(node) = cluster.nodes.get(&alloc.node)?.address() else { return None };
-    Some(alloc.status.ports.iter().map(|port| port_address(node, port)).collect())
+    let has_ipv4 = alloc.address.is_some() || cluster.nodes.get(&alloc.node)?.address().is_ipv4();
+    has_ipv4.then(|| endpoints(cluster, alloc).into_iter().map(|(_, address)| address).collect())
 }
 
 /// The addresses of a port at a service's healthy replicas. During an update a new version may have that port elsewhere than the
@@ -129,19 +129,14 @@ fn replicas(
     port_in: impl Fn(&ServiceSpec) -> Option<NonZeroU16>,
 ) -> BTreeSet<SocketAddrV4> {
     let address = |alloc: &Arc<Alloc>| {
-        let IpAddr::V4(node) = cluster.nodes.get(&alloc.node)?.address() else { return None };
         let own = match cluster.runnables.get(&alloc.version.hash)? {
             Runnable::Service(spec) => port_in(spec),
             Runnable::Task(_) => None,
         };
-        let has = |number| {
-            alloc
-                .status
-                .ports
-                .iter()
-                .find(|port| port.declared.number == number && port.declared.protocol == protocol)
-        };
-        Some(port_address(node, own.and_then(has).or_else(|| has(number))?))
+        let endpoints = endpoints(cluster, alloc);
+        let has =
+            |number| endpoints.iter().find(|(port, _)| port.number == number && port.protocol == protocol);
+        Some(own.and_then(has).or_else(|| has(number))?.1)
     };
     rotation.replicas(cluster, service).filter_map(address).collect()
 }

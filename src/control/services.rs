@@ -1,8 +1,9 @@
 //! Service addresses: the replicas behind each, and the texts that name them.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddrV4};
+use std::num::NonZeroU16;
 
-use mill_fsm::Cluster;
+use mill_fsm::{Alloc, Cluster};
 use mill_model::ports::{MappedPort, Port, Protocol, ServicePort, ServiceTable};
 use mill_model::spec::HealthCheck;
 use mill_model::template::{Part, ServiceField, ServiceRef, Template};
@@ -22,20 +23,35 @@ pub fn table(cluster: &Cluster, rotation: &Rotation) -> ServiceTable {
         for port in declared(cluster, service) {
             table.entry(key(port)).or_default();
         }
-        for alloc in rotation.replicas(cluster, service) {
-            let Some(IpAddr::V4(node)) = cluster.nodes.get(&alloc.node).map(mill_fsm::Node::address) else {
-                continue;
-            };
-            for port in &alloc.status.ports {
-                table.entry(key(&port.declared)).or_default().insert(port_address(node, port));
-            }
+        let replicas = rotation.replicas_for_containers(cluster, service);
+        for (port, place) in replicas.iter().flat_map(|alloc| endpoints(cluster, alloc)) {
+            table.entry(key(port)).or_default().insert(place);
+        }
+        // A replica with its own address has every port.
+        let first = ServicePort { address: *address, port: None, protocol: Protocol::Tcp };
+        for (key, places) in table.range_mut(first..).take_while(|(key, _)| key.address == *address) {
+            let port = key.port.map_or(0, NonZeroU16::get);
+            places.extend(replicas.iter().filter_map(|alloc| Some(SocketAddrV4::new(alloc.address?, port))));
         }
     }
     table
 }
 
+/// Lists the ports of an alloc, each with the address at which the cluster reaches it.
+pub fn endpoints<'a>(cluster: &'a Cluster, alloc: &'a Alloc) -> Vec<(&'a Port, SocketAddrV4)> {
+    if let Some(address) = alloc.address {
+        let ports =
+            cluster.runnables.get(&alloc.version.hash).into_iter().flat_map(|it| &it.container().ports);
+        return ports.map(|port| (port, SocketAddrV4::new(address, port.number.get()))).collect();
+    }
+    let Some(IpAddr::V4(node)) = cluster.nodes.get(&alloc.node).map(mill_fsm::Node::address) else {
+        return vec![];
+    };
+    alloc.status.ports.iter().map(|port| (&port.declared, port_address(node, port))).collect()
+}
+
 /// The address at which a replica's port is reached on its node.
-pub(crate) fn port_address(node: Ipv4Addr, port: &MappedPort) -> SocketAddrV4 {
+fn port_address(node: Ipv4Addr, port: &MappedPort) -> SocketAddrV4 {
     // A program that ignores `PORT` where the kernel maps none listens on a port of its own.
     let seen = port.seen.map(|seen| seen.port());
     SocketAddrV4::new(node, seen.unwrap_or(port.mapped.get()))
@@ -107,6 +123,40 @@ mod tests {
 
     fn reference(field: ServiceField) -> Part {
         Part::Service(ServiceRef { project: None, name: "db".parse().unwrap(), field })
+    }
+
+    #[test]
+    fn private_replicas_are_reached_at_any_port_and_before_any_is_healthy() {
+        let mut world = World::new();
+        let peers = crate::networks::tests::private("etcd", 2, &[]);
+        world.begin(&project("shop", vec![peers], vec![]), DeployKind::Deploy);
+        let places = |world: &World| -> Vec<String> {
+            let any_port = table(&world.cluster, &Rotation::default()).pop_first().unwrap().1;
+            any_port.iter().map(ToString::to_string).collect()
+        };
+        let report = |world: &mut World, index: usize, phase| {
+            let alloc = world
+                .cluster
+                .allocs
+                .values()
+                .find(|it| it.address == Some([172, 16, 0, 2 + u8::try_from(index).unwrap()].into()))
+                .unwrap();
+            let status = mill_model::AllocStatus {
+                phase,
+                revision: alloc.status.revision + 1,
+                ..alloc.status.clone()
+            };
+            world
+                .apply(mill_fsm::Command::ReportAllocs { node: alloc.node, statuses: vec![status] })
+                .unwrap();
+        };
+        while world.decide() {}
+        assert_eq!(places(&world), [""; 0]);
+        report(&mut world, 0, mill_model::Phase::Running);
+        report(&mut world, 1, mill_model::Phase::Running);
+        assert_eq!(places(&world), ["172.16.0.2:0", "172.16.0.3:0"]);
+        report(&mut world, 1, mill_model::Phase::Healthy);
+        assert_eq!(places(&world), ["172.16.0.3:0"]);
     }
 
     #[test]

@@ -2,7 +2,9 @@
 
 use mill_api::allocs::{Alloc, AllocQuery, WorkloadKind};
 use mill_control::leader::desired_target;
+use mill_control::services::endpoints;
 use mill_model::Workload;
+use mill_model::ports::MappedPort;
 
 use super::View;
 
@@ -33,19 +35,26 @@ pub fn alloc(view: &View<'_>, alloc: &mill_fsm::Alloc) -> Alloc {
     let status = &alloc.status;
     let node = view.cluster.nodes.get(&alloc.node);
     let address = node.map_or(std::net::Ipv4Addr::UNSPECIFIED.into(), |node| node.address());
+    let ports = match alloc.address {
+        Some(_) => endpoints(view.cluster, alloc)
+            .into_iter()
+            .map(|(port, _)| MappedPort::new(port.clone(), port.number))
+            .collect(),
+        None => status.ports.clone(),
+    };
     Alloc {
         id: alloc.id.clone(),
         workload: alloc.workload.clone(),
         kind: kind(alloc.is_task),
         index: alloc.index,
         node: view.node_name(alloc.node),
-        address,
+        address: alloc.address.map_or(address, Into::into),
         phase: status.phase,
         since: status.since,
         created_at: alloc.placed_at,
         incarnation: status.incarnation,
         restarts: status.incarnation.0.saturating_sub(1),
-        ports: status.ports.clone(),
+        ports,
         last_end: status.last_end.clone(),
         ailment: status.ailment.clone(),
         spec_hash: alloc.version.hash,

@@ -196,6 +196,12 @@ fn task_state(cluster: &Cluster, workload: &Workload, is_live: bool) -> ServiceS
 
 fn endpoints(cluster: &Cluster, healthy: &[&Arc<Alloc>]) -> Vec<Endpoint> {
     let of = |alloc: &&Arc<Alloc>| {
+        if alloc.address.is_some() {
+            let all = mill_control::services::endpoints(cluster, alloc).into_iter();
+            return all
+                .map(|(port, address)| Endpoint { port: port.label(), address: address.into() })
+                .collect();
+        }
         let node = cluster.nodes.get(&alloc.node).map(|node| node.address());
         let runnable = cluster.runnables.get(&alloc.version.hash);
         let declared = runnable.map_or(&[][..], |runnable| &runnable.container().ports);

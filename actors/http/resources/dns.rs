@@ -130,7 +130,9 @@ fn about_service(cluster: &Cluster, rotation: &Rotation, service: &Workload) -> 
     let address = cluster.addresses.get(service);
     let ports =
         services::table(cluster, rotation).into_iter().filter(|(port, _)| Some(&port.address) == address);
+    let is_private = cluster.allocs_of(service).any(|alloc| alloc.is_live() && alloc.address.is_some());
     let mut notes: Vec<String> = ports
+        .filter(|_| !is_private)
         .filter_map(|(port, replicas)| {
             let at = format!("port {}/{} of `{service}`", port.port?, port.protocol);
             Some(match replicas.len() {
@@ -140,7 +142,11 @@ fn about_service(cluster: &Cluster, rotation: &Rotation, service: &Workload) -> 
             })
         })
         .collect();
-    if notes.is_empty() {
+    if is_private {
+        notes.push(format!(
+            "every port of `{service}` leads to a healthy replica, or to a running one if none is healthy"
+        ));
+    } else if notes.is_empty() {
         notes.push(format!(
             "no healthy replica of `{service}` listens on all addresses, so connections are refused"
         ));

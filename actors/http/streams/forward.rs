@@ -47,8 +47,12 @@ async fn open<B: Backend>(
     }))
 }
 
-/// The address at which the alloc's own node reaches a port. Only ports of the alloc have one, though it shares the node's network.
+/// The address at which the alloc's own node reaches a port. In mapped mode only the alloc's own ports have one, though it shares
+/// the node's network.
 fn address(cluster: &Cluster, alloc: &Alloc, number: u16) -> Answer<SocketAddr> {
+    if let Some(address) = alloc.address {
+        return Ok((address, number).into());
+    }
     let ports = || alloc.status.ports.iter().filter(|port| port.declared.protocol == Protocol::Tcp);
     let port = ports().find(|port| port.declared.number.get() == number);
     let Some((port, node)) = port.zip(cluster.nodes.get(&alloc.node)) else {

@@ -26,13 +26,17 @@ struct TrackedReplica {
 }
 
 impl ConnectionTracker {
-    /// Returns the addresses to which connections must be closed, after the tables of `rotation` are installed.
+    /// Returns the addresses to which connections must be closed, after the tables of `rotation` are installed. Port 0 stands for
+    /// all ports.
     pub fn update(&mut self, cluster: &Cluster, rotation: &Rotation) -> BTreeSet<SocketAddrV4> {
         let unreachable = rotation.outages.keys().copied().filter(|node| is_unreachable(rotation, *node));
         for alloc in unreachable.flat_map(|node| cluster.allocs_on(node)).filter(|alloc| alloc.is_live()) {
             self.0.entry(alloc.id.clone()).or_insert_with(|| TrackedReplica {
                 incarnation: alloc.status.incarnation,
-                addresses: addresses(cluster, alloc).unwrap_or_default(),
+                addresses: match alloc.address {
+                    Some(address) => [SocketAddrV4::new(address, 0)].into(),
+                    None => addresses(cluster, alloc).unwrap_or_default(),
+                },
                 is_closed: false,
             });
         }

@@ -53,6 +53,31 @@ impl Rotation {
         cluster.allocs_of(service).filter(move |alloc| self.tier(alloc).is_some_and(|tier| tier <= worst))
     }
 
+    /// Returns the replicas that a service address leads to. If none is healthy, those are all that run in private mode, as in
+    /// Docker: the members of etcd or RabbitMQ become healthy only after they have reached each other.
+    pub(crate) fn replicas_for_containers<'a>(
+        &'a self,
+        cluster: &'a Cluster,
+        service: &'a Workload,
+    ) -> Vec<&'a Arc<Alloc>> {
+        let healthy: Vec<_> = self.replicas(cluster, service).collect();
+        if !healthy.is_empty() || self.is_healthy_only {
+            return healthy;
+        }
+        cluster.allocs_of(service).filter(|alloc| !alloc.is_task && self.runs_privately(alloc)).collect()
+    }
+
+    /// Returns true if an alloc has an address at which its container may answer.
+    pub(crate) fn runs_privately(&self, alloc: &Alloc) -> bool {
+        let has_exited =
+            self.outages.get(&alloc.node).is_some_and(|outage| outage.exited.contains(&alloc.id));
+        let is_up = matches!(
+            alloc.status.phase,
+            Phase::Starting | Phase::Running | Phase::Healthy | Phase::Unhealthy
+        );
+        alloc.address.is_some() && alloc.is_wanted() && is_up && !has_exited
+    }
+
     fn worst_tier_in_use(&self, cluster: &Cluster, service: &Workload) -> Tier {
         let tiers: Vec<Tier> = cluster.allocs_of(service).filter_map(|alloc| self.tier(alloc)).collect();
         let count = |wanted| tiers.iter().filter(|tier| **tier == wanted).count();
