@@ -5,6 +5,7 @@ use std::net::Ipv4Addr;
 use std::num::NonZeroU16;
 use std::time::Duration;
 
+use mill_model::hostname::hostname;
 use mill_model::names::VolumeName;
 use mill_model::ports::Protocol;
 use mill_model::spec::{ContainerSpec, HealthCheck, OnFailure, Probe, defaults};
@@ -96,22 +97,9 @@ impl Assignment {
         matches!(self.kind, Kind::Task { .. })
     }
 
-    /// The host name of its containers. Programs such as RabbitMQ find their data by it, so it stays with a volume.
+    /// The host name of its containers.
     pub fn hostname(&self) -> String {
-        let has_data = self.container.persistent_volumes().next().is_some();
-        let has_named = self.container.persistent_volumes().any(|volume| {
-            self.container.options.anonymous_volumes.iter().all(|anonymous| anonymous.path != volume.path)
-        });
-        let by_default = || {
-            if has_named || has_data && self.index == 0 {
-                self.workload.name.to_string()
-            } else if has_data {
-                format!("{}-{}", self.workload.name, self.index)
-            } else {
-                self.layer_owner().to_string()
-            }
-        };
-        self.container.options.hostname.clone().unwrap_or_else(by_default)
+        hostname(&self.container, &self.workload.name, self.index, self.layer_owner())
     }
 
     /// The alloc in whose directory its writable layer is.

@@ -5,15 +5,19 @@
 //! domains of `resolv.conf`, and glibc and Go ask for it as it is first. So that question must not leave the node: `.shop` is a
 //! top-level domain, and the owner of `db.shop` there would be sent passwords.
 
+mod networks;
+
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, SocketAddrV4};
 use std::num::NonZeroU16;
 
 use mill_fsm::{Alloc, Cluster};
+use mill_model::container_network::gateway;
 use mill_model::dns::{DOMAIN, DnsRecord, DnsTable, Lookup};
 use mill_model::ports::{Protocol, ServicePort, ServiceTable};
 use mill_model::{ProjectName, Workload};
 
+pub use self::networks::add_clients;
 use crate::rotation::Rotation;
 use crate::services::endpoints;
 
@@ -40,7 +44,13 @@ pub fn table(cluster: &Cluster, rotation: &Rotation, listen: Option<Ipv4Addr>) -
         let name = service_name(service);
         table.insert(&reverse_name(*address), DnsRecord::Name(name.clone()));
         for name in [Some(name), short_name(service, &websites)].into_iter().flatten() {
-            table.insert(&name, DnsRecord::Address(*address));
+            table.records.entry(name.clone()).or_default();
+            for record in networks::service_records(cluster, rotation, service) {
+                table.insert(&name, record);
+            }
+            for address in networks::running(cluster, rotation, service) {
+                table.insert(&format!("tasks.{name}"), DnsRecord::Address(address));
+            }
             for alloc in rotation.replicas(cluster, service) {
                 insert_replica(&mut table, cluster, &name, alloc);
             }
@@ -55,6 +65,11 @@ pub fn table(cluster: &Cluster, rotation: &Rotation, listen: Option<Ipv4Addr>) -
             }
         }
     }
+    for alloc in cluster.allocs.values().filter(|alloc| alloc.is_live()) {
+        let Some(address) = alloc.address else { continue };
+        table.insert(&alloc_name(alloc), DnsRecord::Address(address));
+        table.insert(&reverse_name(address), DnsRecord::Name(alloc_name(alloc)));
+    }
     // A client of a removed service may still ask for it.
     for name in cluster.former_addresses.iter().filter_map(|(service, _)| short_name(service, &websites)) {
         table.records.entry(name).or_default();
@@ -64,6 +79,12 @@ pub fn table(cluster: &Cluster, rotation: &Rotation, listen: Option<Ipv4Addr>) -
         // A project may be called `node`. Its services come first.
         if let (IpAddr::V4(address), Lookup::Missing) = (node.address(), table.find(&name)) {
             table.insert(&name, DnsRecord::Address(address));
+        }
+        // Servers such as MariaDB look up the name of each client, and other name servers may take long to deny it.
+        if let Some(address) = node.subnet.map(gateway) {
+            let name = format!("gateway.{name}");
+            table.insert(&name, DnsRecord::Address(address));
+            table.insert(&reverse_name(address), DnsRecord::Name(name));
         }
     }
     table

@@ -1,7 +1,7 @@
 //! Names that a node's name server answers itself: those of services and nodes, below `mill`.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 
 /// The domain of all names that the cluster gives.
 pub const DOMAIN: &str = "mill";
@@ -14,7 +14,30 @@ pub struct DnsTable {
     /// The service address that leads to the name server, also for the node's own processes.
     pub service_address: Option<Ipv4Addr>,
     /// Records by their names in lower case, without a dot at the end. A name that only others are below has none.
-    pub records: BTreeMap<String, BTreeSet<DnsRecord>>,
+    pub records: Records,
+    /// The node's containers in private mode, by their addresses.
+    pub clients: BTreeMap<Ipv4Addr, DnsClient>,
+    /// The names that only the members of a network know, by the network.
+    pub networks: BTreeMap<String, Records>,
+}
+
+pub type Records = BTreeMap<String, BTreeSet<DnsRecord>>;
+
+/// A container in private mode, as its node's name server knows it.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct DnsClient {
+    /// Its networks, in the order in which they are searched.
+    pub networks: Vec<String>,
+    /// The names that resolve to its own address, so that it can bind them.
+    pub own_names: BTreeSet<String>,
+    /// The names of its service, which resolve to its own address and to those of `replicas`.
+    pub service_names: BTreeSet<String>,
+    /// The name under which the table has the addresses of its service's replicas. `None`: it is the only one.
+    pub replicas: Option<String>,
+    /// True if its queries must not leave the cluster.
+    pub is_internal: bool,
+    /// The servers for names outside the cluster. Empty: the node's.
+    pub servers: Vec<IpAddr>,
 }
 
 /// Data of a name.
@@ -62,6 +85,26 @@ impl DnsTable {
 }
 
 impl DnsTable {
+    /// Looks up a name that only some containers know. The client's own address comes first. `None`: [`Self::find`] applies.
+    pub fn find_for(&self, address: Ipv4Addr, name: &str) -> Option<Vec<DnsRecord>> {
+        let client = self.clients.get(&address)?;
+        let own = DnsRecord::Address(address);
+        if client.service_names.contains(name) {
+            let replicas = client.replicas.iter().filter_map(|name| self.records.get(name)).flatten();
+            let others = replicas.filter(|record| **record != own).cloned();
+            return Some([own.clone()].into_iter().chain(others).collect());
+        }
+        if client.own_names.contains(name) {
+            return Some(vec![own]);
+        }
+        // An alias on a shared network must not stand in for another project's service.
+        if name.contains('.') && self.records.contains_key(name) {
+            return None;
+        }
+        let records = client.networks.iter().find_map(|network| self.networks.get(network)?.get(name))?;
+        Some(records.iter().cloned().collect())
+    }
+
     fn is_below_ours(&self, name: &str) -> bool {
         let above = std::iter::successors(Some(name), |name| Some(name.split_once('.')?.1));
         above.skip(1).any(|above| self.records.contains_key(above))

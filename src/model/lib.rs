@@ -16,6 +16,7 @@ pub mod decrypted_secrets;
 pub mod dns;
 pub mod exec_error;
 pub mod failure;
+pub mod hostname;
 pub mod image;
 pub mod ingress;
 pub mod isolation;

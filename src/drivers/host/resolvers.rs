@@ -40,6 +40,14 @@ impl NameServers {
         Self::of(&String::from_utf8_lossy(&fs::read(file).unwrap_or_default()), port)
     }
 
+    pub fn at(servers: &[IpAddr], port: u16) -> Self {
+        Self {
+            addresses: servers.iter().map(|server| (*server, port).into()).collect(),
+            timeout: None,
+            attempts: ATTEMPTS,
+        }
+    }
+
     fn of(text: &str, port: u16) -> Self {
         let named = values(text, "nameserver").filter_map(|value| server(value, port));
         let mut addresses: Vec<SocketAddr> = named.take(SERVERS_MAX).collect();

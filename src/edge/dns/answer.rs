@@ -1,5 +1,7 @@
 //! Answers from the cluster's table.
 
+use std::net::IpAddr;
+
 use hickory_proto::op::{OpCode, Query, ResponseCode};
 use hickory_proto::rr::rdata::{A, PTR, SOA, SRV};
 use hickory_proto::rr::{DNSClass, Name, RData, Record, RecordType};
@@ -32,7 +34,7 @@ impl Reply {
 }
 
 /// Answers a request by the table. `None`: other name servers know the name.
-pub(super) fn reply(table: &DnsTable, request: &MessageRequest) -> Option<Reply> {
+pub(super) fn reply(table: &DnsTable, client: IpAddr, request: &MessageRequest) -> Option<Reply> {
     let query = match request.queries.queries() {
         _ if request.metadata.op_code != OpCode::Query => return Some(Reply::of(ResponseCode::NotImp)),
         _ if request.version() > 0 => return Some(Reply::of(ResponseCode::BADVERS)),
@@ -40,6 +42,9 @@ pub(super) fn reply(table: &DnsTable, request: &MessageRequest) -> Option<Reply>
         _ => return Some(Reply::of(ResponseCode::FormErr)),
     };
     let name = lower_case(&query.name);
+    if let Some(reply) = reply_for_network(table, client, query, &name) {
+        return Some(reply);
+    }
     let (code, mut answers) = match table.find(&name) {
         Lookup::Foreign => return None,
         _ if !matches!(query.query_class, DNSClass::IN | DNSClass::ANY) => {
@@ -58,6 +63,21 @@ pub(super) fn reply(table: &DnsTable, request: &MessageRequest) -> Option<Reply>
     let authorities = answers.is_empty().then(|| authority(&query.name)).flatten().into_iter().collect();
     let additionals = hosts(table, &answers);
     Some(Reply { code, is_authoritative: true, is_authentic: false, answers, authorities, additionals })
+}
+
+/// Answers by the names that a container in private mode knows within its networks.
+fn reply_for_network(table: &DnsTable, client: IpAddr, query: &Query, name: &str) -> Option<Reply> {
+    let IpAddr::V4(client) = client else { return None };
+    // A mail server whose host name is its domain still needs that domain's MX and TXT records.
+    let asks_for_address = matches!(query.query_type, RecordType::A | RecordType::AAAA | RecordType::ANY);
+    if query.query_class != DNSClass::IN || name.contains('.') && !asks_for_address {
+        return None;
+    }
+    let records = table.find_for(client, name)?;
+    let data = records.iter().filter(|record| is_asked_for(query, record)).filter_map(data);
+    let answers: Vec<Record> = data.map(|data| record(&query.name, data)).collect();
+    let authorities = answers.is_empty().then(|| authority(&query.name)).flatten().into_iter().collect();
+    Some(Reply { is_authoritative: true, answers, authorities, ..Reply::of(ResponseCode::NoError) })
 }
 
 /// The name in lower case, without the dot at its end.
@@ -158,7 +178,7 @@ mod tests {
     fn ask(request: &Message) -> Option<Reply> {
         let request =
             Request::from_bytes(request.to_vec().unwrap(), ([127, 0, 0, 1], 5).into(), Protocol::Udp);
-        reply(&table(), &request.unwrap())
+        reply(&table(), [127, 0, 0, 1].into(), &request.unwrap())
     }
 
     #[test]

@@ -1,5 +1,6 @@
 //! Forwards requests to the node's name servers, and remembers their answers.
 
+use std::collections::HashMap;
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -25,6 +26,9 @@ use super::upstream::Upstream;
 /// A name server's answer. That there is no such record is an error.
 type Outcome = Result<Message, NetError>;
 
+/// Lists of name servers whose answers are cached. Most nodes have one or two, and those of ended containers must not pile up.
+const CHOSEN_MAX: usize = 32;
+
 pub(super) struct Forwarder {
     /// The node's `resolv.conf`, and the port of its name servers.
     file: PathBuf,
@@ -33,6 +37,8 @@ pub(super) struct Forwarder {
     places: Places,
     /// The name servers, and the time at which the file was read.
     known: Mutex<Option<(Instant, Arc<Upstreams>)>>,
+    /// The name servers that containers have chosen instead, by their addresses.
+    chosen: Mutex<HashMap<Vec<IpAddr>, Arc<Upstreams>>>,
 }
 
 /// The node's name servers, with their answers.
@@ -44,17 +50,30 @@ struct Upstreams {
 
 impl Forwarder {
     pub(super) fn new(file: PathBuf, port: u16, timings: Arc<Timings>) -> Self {
-        Self { file, port, timings, places: Places::new(DNS_FORWARDS_MAX), known: Mutex::default() }
+        Self {
+            file,
+            port,
+            timings,
+            places: Places::new(DNS_FORWARDS_MAX),
+            known: Mutex::default(),
+            chosen: Mutex::default(),
+        }
     }
 
-    /// Asks the node's name servers but `itself`, this one. `None`: the request had to make room. Its client asks again after a
+    /// Asks `servers`, or the node's name servers if there are none, but not `itself`, this one.
+    /// `None`: the request had to make room. Its client asks again after a
     /// while, which slows one with many dead names down.
-    pub(super) async fn ask(&self, request: &MessageRequest, itself: Option<Ipv4Addr>) -> Option<Reply> {
+    pub(super) async fn ask(
+        &self,
+        request: &MessageRequest,
+        itself: Option<Ipv4Addr>,
+        servers: Vec<IpAddr>,
+    ) -> Option<Reply> {
         let query = request.queries.queries().first()?.original();
         let wants_dnssec = request.edns.as_ref().is_some_and(|edns| edns.flags().dnssec_ok);
         // A client that checks signatures gets other answers than the rest.
         let is_plain = !wants_dnssec && !request.metadata.checking_disabled;
-        let upstreams = self.upstreams();
+        let upstreams = if servers.is_empty() { self.upstreams() } else { self.chosen(servers) };
         if is_plain && let Some(known) = upstreams.cache.get(query, Instant::now()) {
             return Some(reply(known));
         }
@@ -75,6 +94,17 @@ impl Forwarder {
             upstreams.cache.insert(query.clone(), outcome, Instant::now());
         }
         Some(reply)
+    }
+
+    fn chosen(&self, servers: Vec<IpAddr>) -> Arc<Upstreams> {
+        let mut chosen = self.chosen.lock().unwrap_or_else(PoisonError::into_inner);
+        if chosen.len() >= CHOSEN_MAX && !chosen.contains_key(&servers) {
+            chosen.clear();
+        }
+        let new = |servers: &Vec<IpAddr>| {
+            Arc::new(Upstreams::new(NameServers::at(servers, self.port), &self.timings))
+        };
+        Arc::clone(chosen.entry(servers).or_insert_with_key(new))
     }
 
     /// The name servers that the file names now. Answers of earlier ones are forgotten.

@@ -30,7 +30,10 @@ impl Handler {
     /// Returns true if a client runs on this machine. Without a mesh its address may be a public one, and a name server that
     /// forwards requests of strangers can be used in attacks (RFC 5358).
     pub(super) fn serves(&self, client: SocketAddr) -> bool {
-        client.ip() == self.own || client.ip().is_loopback()
+        let is_container = |address| self.tables.borrow().clients.contains_key(&address);
+        client.ip() == self.own
+            || client.ip().is_loopback()
+            || matches!(client.ip(), IpAddr::V4(it) if is_container(it))
     }
 
     /// Sends the response to a request. `None`: it gets none.
@@ -64,16 +67,24 @@ impl Handler {
         if !self.serves(request.src()) || request.metadata.message_type == MessageType::Response {
             return None;
         }
-        let itself = {
+        let (itself, servers) = {
             let table = self.tables.borrow();
-            if let Some(reply) = answer::reply(&table, request) {
+            if let Some(reply) = answer::reply(&table, request.src().ip(), request) {
                 counter!("mill_dns_queries_total", "outcome" => "answered").increment(1);
                 return Some(reply);
             }
-            table.service_address
+            let container = match request.src().ip() {
+                IpAddr::V4(address) => table.clients.get(&address),
+                IpAddr::V6(_) => None,
+            };
+            // A query could carry data out of an internal network. Docker answers the same.
+            if container.is_some_and(|container| container.is_internal) {
+                return Some(Reply::of(ResponseCode::ServFail));
+            }
+            (table.service_address, container.map(|container| container.servers.clone()).unwrap_or_default())
         };
         // Boxed, since every request's task would be as large otherwise.
-        let reply = Box::pin(self.forwarder.ask(request, itself)).await;
+        let reply = Box::pin(self.forwarder.ask(request, itself, servers)).await;
         let has_failed = reply.as_ref().is_none_or(|reply| reply.code == ResponseCode::ServFail);
         counter!("mill_dns_queries_total", "outcome" => if has_failed { "failed" } else { "forwarded" })
             .increment(1);
