@@ -87,6 +87,8 @@ pub(crate) struct Channels {
     pub backup_trouble: watch::Sender<Option<String>>,
     /// Index of the log up to which this node's tables lead connections.
     pub installed: watch::Sender<u64>,
+    /// The addresses of this node's containers that its kernel and its name server know.
+    pub known_addresses: watch::Sender<BTreeSet<std::net::Ipv4Addr>>,
     pub volumes: VolumeProgress,
     /// File servers of this node's containers that don't answer.
     pub silent_servers: watch::Sender<BTreeSet<String>>,

@@ -27,7 +27,7 @@ use mill_drivers::records::Records as _;
 use mill_drivers::sockets::{PortFilter, Sockets as _};
 use mill_model::limits::{DECLARED_PORTS, MAPPED_PORTS};
 use mill_model::ports::MappedPort;
-use mill_model::{AllocId, AllocStatus, Failure, Phase, Term};
+use mill_model::{AllocId, AllocStatus, Failure, Term};
 use serde_json::{Value, json};
 use strum::IntoStaticStr;
 use tracing::{info, warn};
@@ -278,11 +278,7 @@ impl<D: Drivers> Agent<D> {
 
     /// Stops an alloc, one that serves only when no node leads connections to it any more and its visitors have their answers.
     fn stop(&mut self, ctx: &ActorContext<Self>, alloc: &AllocId) {
-        let serves = |status: &AllocStatus| {
-            matches!(status.phase, Phase::Healthy | Phase::Unhealthy) && !status.ports.is_empty()
-        };
-        let status = self.node.statuses().find(|status| status.id == *alloc);
-        let Some(address) = self.addresses.get(alloc).filter(|_| status.is_some_and(serves)).cloned() else {
+        let Some(address) = self.addresses.get(alloc).filter(|_| self.node.serves(alloc)).cloned() else {
             return self.tell(alloc, alloc::Msg::Stop);
         };
         let withdrawn = (self.withdraw)(alloc.clone());

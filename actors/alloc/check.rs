@@ -32,11 +32,11 @@ use crate::secrets::{Redactor, SealedSecrets};
 pub(super) struct Checker<D> {
     pub(super) drivers: D,
     pub(super) node: NodeName,
-    /// Address at which mapped ports are reached.
+    /// Address at which the container's ports are reached.
     pub(super) address: IpAddr,
     pub(super) name: ContainerName,
     pub(super) ports: Vec<MappedPort>,
-    /// True if the kernel maps the ports. Then no other process can hold a declared port.
+    /// True if the kernel maps the ports, or the container has its own. Then no other process can hold a declared port.
     pub(super) is_mapped: bool,
     pub(super) secrets: SealedSecrets,
     /// Longest wait for a state that knows them.
@@ -144,6 +144,10 @@ impl<D: Drivers> Checker<D> {
         match self.ask(question, SocketAddr::new(self.address, mapped), timeout).await {
             Err(failure) if failure.is_refused() => {}
             result => return result.map_err(plain),
+        }
+        if assignment.container_address.is_some() {
+            let seen = format!("it doesn't listen on port {declared}, or only on its loopback address");
+            return Err(self.with_replaced_port(CheckFailure { seen, clash: None }, assignment).await);
         }
         let ports = PortFilter::Ports([mapped, declared].into());
         let listeners = self.drivers.sockets().listeners(&ports).await.map_err(plain)?;

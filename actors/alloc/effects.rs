@@ -19,6 +19,7 @@ use tracing::{debug, info, warn};
 use super::check::Checker;
 use super::launch::{LaunchInputs, covered, launch};
 use super::mounts::{mounts, prepare_directories, until_ready};
+use super::network::{ContainerNetwork, until_known};
 use super::streams::{OutputEvent, OutputPipes};
 use super::{Alloc, Msg, layer};
 use crate::kit::{ActorContext, Address, Crash, Reply};
@@ -106,10 +107,10 @@ impl<D: Drivers> Alloc<D> {
         Checker {
             drivers: self.home.drivers.clone(),
             node: self.home.node.clone(),
-            address: self.home.address,
+            address: self.life.assignment().container_address.map_or(self.home.address, Into::into),
             name: self.name(incarnation),
             ports: self.life.declared_ports().to_vec(),
-            is_mapped: self.mapping().is_some(),
+            is_mapped: self.mapping().is_some() || self.life.assignment().container_address.is_some(),
             secrets: self.home.secrets.clone(),
             patience,
         }
@@ -155,6 +156,7 @@ impl<D: Drivers> Alloc<D> {
             if stopping.run_until_cancelled(until_ready(&home, &assignment, &timings)).await.is_none() {
                 return Input::StartFailed { incarnation, failure: unwanted() };
             }
+            until_known(&home, &assignment, &timings).await;
             if let Some(ports) = replaced(&agent, &checker, &timings).await {
                 return Input::PortsReplaced { incarnation, ports };
             }
@@ -165,9 +167,6 @@ impl<D: Drivers> Alloc<D> {
                 let _writer_starts = prepare_directories(&home, &assignment).await?;
                 let layer = layer::make(&home.drivers, &assignment).await?;
                 let pipes = open(&home.streams, &name, &timings).await?;
-                // Where the kernel doesn't lead to service addresses, the node's name servers are all that there is.
-                let project = &assignment.workload.project;
-                let resolver = mapping.as_ref().and_then(|_| home.resolvers.in_project(project));
                 let outside = LaunchInputs {
                     pipes,
                     mounts,
@@ -175,9 +174,7 @@ impl<D: Drivers> Alloc<D> {
                     layer,
                     mount_roots: &home.mounts,
                     private_paths: &home.private_paths,
-                    address: home.address,
-                    mapping,
-                    resolver,
+                    network: ContainerNetwork::of(&home, &assignment, mapping)?,
                     secrets: &secrets,
                 };
                 let launch = launch(&name, &assignment, &home.node, &ports, outside)?;

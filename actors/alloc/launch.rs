@@ -1,15 +1,12 @@
 //! A container's launch, made from what is assigned.
 
 use std::collections::BTreeMap;
-use std::net::IpAddr;
 use std::path::PathBuf;
 
 use mill_alloc::Assignment;
 use mill_alloc::env::{PortView, TemplateContext, TemplateError};
 use mill_drivers::containers::{Launch, Mount, PrivateFile, Seed};
-use mill_drivers::datapath::Mapping;
 use mill_drivers::error_chain;
-use mill_drivers::host::resolvers::Resolver;
 use mill_drivers::images::PullError;
 use mill_drivers::volumes::VolumeError;
 use mill_model::ports::MappedPort;
@@ -17,6 +14,7 @@ use mill_model::spec::SecretFile;
 use mill_model::{ContainerName, DecryptedSecrets, ExecError, Failure, NodeName, Pin, SecretUseError};
 use thiserror::Error;
 
+use super::network::ContainerNetwork;
 use super::streams::OutputPipes;
 
 /// Error of preparing a container's start. A deploy refuses all of these before anything changes.
@@ -30,6 +28,10 @@ pub(super) enum LaunchError {
     Volume { name: String, source: VolumeError },
     #[error("the place for what it writes outside of its volumes can't be made")]
     Layer(#[source] VolumeError),
+    #[error(
+        "its node has no free address in the container network; a node has 1,021, and a /16 is enough for 64 nodes"
+    )]
+    NoAddress,
 }
 
 impl From<LaunchError> for Failure {
@@ -81,12 +83,7 @@ pub(super) struct LaunchInputs<'a> {
     /// Paths of the node that it may mount.
     pub(super) mount_roots: &'a [String],
     pub(super) private_paths: &'a [PathBuf],
-    /// Address at which the container's mapped ports are reached.
-    pub(super) address: IpAddr,
-    /// Port mapping of the kernel, if the kernel maps the ports.
-    pub(super) mapping: Option<Mapping>,
-    /// Its name server; `None`: those of the node.
-    pub(super) resolver: Option<Resolver>,
+    pub(super) network: ContainerNetwork,
     /// Secrets that only this container receives.
     pub(super) secrets: &'a DecryptedSecrets,
 }
@@ -115,7 +112,10 @@ pub(super) fn launch(
     outside: LaunchInputs<'_>,
 ) -> Result<LaunchWithSecrets, LaunchError> {
     let spec = &assignment.container;
-    let told = if outside.mapping.is_some() { PortView::Declared } else { PortView::Mapped };
+    let ContainerNetwork { address, resolver, mapping, attachment } = outside.network;
+    let told = if mapping.is_some() { PortView::Declared } else { PortView::Mapped };
+    let unmapped: Vec<_> = spec.ports.iter().map(|port| MappedPort::new(port.clone(), port.number)).collect();
+    let ports = if attachment.is_some() { &unmapped } else { ports };
     let facts = facts(assignment, node, outside.secrets);
     let file = |file: &SecretFile| {
         let bytes = outside.secrets.bytes(&file.name).map_err(TemplateError::from)?.expose().clone();
@@ -147,9 +147,10 @@ pub(super) fn launch(
         stdout: outside.pipes.stdout,
         stderr: outside.pipes.stderr,
         hostname: assignment.hostname(),
-        address: outside.address,
-        resolver: outside.resolver,
-        mapping: outside.mapping,
+        address,
+        resolver,
+        mapping,
+        attachment,
         ..Launch::new(name.clone(), spec.image.clone())
     }))
 }

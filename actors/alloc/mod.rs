@@ -11,11 +11,12 @@ mod effects;
 mod launch;
 mod layer;
 mod mounts;
+mod network;
 mod start_limiter;
 mod streams;
 
-use std::collections::BTreeMap;
-use std::net::IpAddr;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
 use mill_alloc::{
@@ -90,6 +91,8 @@ pub struct AllocContext<D> {
     pub secrets: SealedSecrets,
     /// The name server of containers.
     pub resolvers: Resolvers,
+    /// The addresses of the containers that the node's tables know.
+    pub known_addresses: watch::Receiver<BTreeSet<Ipv4Addr>>,
     /// Paths that containers may mount.
     pub mounts: Vec<String>,
     /// Paths that restricted mounts must not expose.

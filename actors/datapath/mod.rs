@@ -14,6 +14,8 @@
 #[cfg(test)]
 mod tests;
 
+use std::time::Duration;
+
 use mill_drivers::containers::Containers as _;
 use mill_drivers::datapath::{Datapath as _, DatapathError, DatapathRepair, Entry};
 use mill_drivers::node_drivers::Drivers;
@@ -31,7 +33,7 @@ pub enum Msg {
     Look,
     /// Result of a check and its repairs.
     Looked(Result<Result<DatapathReport, DatapathError>, TaskPanicked>),
-    /// Opened ports and Docker's containers aren't followed any more.
+    /// Opened ports, Docker's containers and the container network aren't followed any more.
     Lost(Result<DatapathError, TaskPanicked>),
 }
 
@@ -88,7 +90,8 @@ impl<D: Drivers> Actor for Datapath<D> {
                 // Maps that were made anew are empty.
                 if mended || self.following.is_none() {
                     let drivers = self.drivers.clone();
-                    let follow = async move { follow(&drivers).await };
+                    let every = ctx.timings().datapath_every;
+                    let follow = async move { follow(&drivers, every).await };
                     self.following = Some(ctx.spawn_task("follow", follow, Msg::Lost));
                 }
                 // At the start more may follow soon: the mesh's interface comes when another process has made it.
@@ -100,7 +103,7 @@ impl<D: Drivers> Actor for Datapath<D> {
                 let error = mill_drivers::error_chain(&error?);
                 warn!(
                     error,
-                    "new ports and new containers of Docker aren't followed; another attempt follows"
+                    "new ports, new containers of Docker and changes of the firewall aren't followed; another attempt follows"
                 );
             }
         }
@@ -117,10 +120,11 @@ fn look<D: Drivers>(ctx: &ActorContext<Datapath<D>>, drivers: &D) -> TaskHandle 
     ctx.spawn_task("look", async move { mend(&drivers).await }, Msg::Looked)
 }
 
-async fn follow<D: Drivers>(drivers: &D) -> DatapathError {
+async fn follow<D: Drivers>(drivers: &D, every: Duration) -> DatapathError {
     tokio::select! {
         error = drivers.datapath().follow_openings() => error,
         error = drivers.datapath().follow_docker() => error,
+        error = drivers.datapath().follow_network(every) => error,
     }
 }
 

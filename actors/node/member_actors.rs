@@ -88,6 +88,7 @@ impl<O: NodeDrivers> Node<O> {
                 cluster: published.cluster.subscribe(),
                 served: self.channels.served.subscribe(),
             },
+            known_addresses: self.channels.known_addresses.subscribe(),
             starts: alloc::StartLimiter::new(self.args.settings.capacity.cpu),
             oom_kills: oom_kills.subscribe(),
             mounts: self.args.settings.offer.mounts.clone(),
@@ -205,6 +206,7 @@ impl<O: NodeDrivers> Node<O> {
             probes,
             served: self.channels.served.subscribe(),
             installed: self.channels.installed.clone(),
+            known_addresses: self.channels.known_addresses.clone(),
         };
         ctx.spawn_child::<Services<O::Drivers>>("services", args, Restart::Forever)?;
         Ok(())

@@ -74,6 +74,8 @@ pub enum Msg {
 pub struct ServedIngress {
     /// The table that the plane took last; `None`: no plane is reached, and so no visitor.
     pub table: Option<Arc<IngressTable>>,
+    /// The names that the plane took last.
+    pub names: Option<Arc<DnsTable>>,
     /// Reason that the data plane doesn't serve the whole table.
     pub trouble: Option<String>,
     /// Address on which the name server listens. `None` if it doesn't.
@@ -104,6 +106,7 @@ pub struct PlaneLink<L: Logs, O> {
     probes: Option<ProbeTable>,
     /// The routes of the tables that were sent last.
     sent_ingress: Option<Arc<IngressTable>>,
+    sent_dns: Option<Arc<DnsTable>>,
     /// The last revision that was given to tables; the plane may know a higher one from an earlier daemon.
     revision: u64,
     acknowledged: u64,
@@ -187,6 +190,7 @@ impl<L: Logs, O: Launcher> PlaneLink<L, O> {
                     let name_server = status.name_server.as_deref();
                     let now = ServedIngress {
                         table: served.table.clone(),
+                        names: served.names.clone(),
                         trouble: status.ingress_trouble.clone(),
                         name_server: name_server.and_then(|address| address.parse().ok()),
                         lacks_name_server: name_server.is_none(),
@@ -228,6 +232,7 @@ impl<L: Logs, O: Launcher> PlaneLink<L, O> {
         let send = plane.clone().set(tables, ctx.timings().ask_deadline * 2);
         self.sending = Some(ctx.spawn_task("send", send, Msg::Sent));
         self.sent_ingress.clone_from(&self.ingress);
+        self.sent_dns.clone_from(&self.dns);
     }
 
     async fn sent(&mut self, ctx: &Hand<L, O>, result: Result<u64, LinkError>) {
@@ -235,8 +240,10 @@ impl<L: Logs, O: Launcher> PlaneLink<L, O> {
         match result {
             Ok(revision) => {
                 self.acknowledged = revision;
-                let table = self.sent_ingress.clone();
-                self.args.served.send_modify(|served| served.table = table);
+                self.args.served.send_modify(|served| {
+                    served.table.clone_from(&self.sent_ingress);
+                    served.names.clone_from(&self.sent_dns);
+                });
                 self.attempts = 0;
                 self.streams.installed(revision).await;
                 self.send(ctx);
@@ -303,6 +310,7 @@ impl<L: Logs, O: Launcher> kit::Actor for PlaneLink<L, O> {
             dns: None,
             probes: None,
             sent_ingress: None,
+            sent_dns: None,
             revision: 0,
             acknowledged: 0,
             changed: true,

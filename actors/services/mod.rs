@@ -9,29 +9,27 @@
 //! Another process may remove the table without Mill's knowledge, and the node's name servers may change. So both are
 //! compared now and then, even if nothing has changed.
 
+mod kernel_tables;
 mod resolvers;
 mod sent_routes;
 
 use std::collections::BTreeSet;
-use std::net::SocketAddrV4;
+use std::net::{Ipv4Addr, SocketAddrV4};
 use std::sync::Arc;
 
 use mill_control::rotation::{ConnectionTracker, Rotation};
-use mill_control::{dns, ingress, isolation, services};
-use mill_drivers::containers::Containers as _;
+use mill_control::{dns, ingress};
 use mill_drivers::datapath::{Datapath as _, DatapathError};
 use mill_drivers::node_drivers::Drivers;
-use mill_drivers::sockets::Sockets as _;
 use mill_model::NodeId;
 use mill_model::dns::DnsTable;
 use mill_model::ingress::IngressTable;
-use mill_model::isolation::IsolationTable;
-use mill_model::ports::ServiceTable;
 use serde_json::{Value, json};
 use strum::IntoStaticStr;
 use tokio::sync::watch;
-use tracing::{info, warn};
+use tracing::warn;
 
+use kernel_tables::KernelTables;
 pub use resolvers::Resolvers;
 use sent_routes::SentRoutes;
 
@@ -68,6 +66,8 @@ pub struct Args<D> {
     pub served: watch::Receiver<ServedIngress>,
     /// Told the index of the log up to which both tables are written.
     pub installed: watch::Sender<u64>,
+    /// Told the addresses of this node's containers that both the kernel and the name server know.
+    pub known_addresses: watch::Sender<BTreeSet<Ipv4Addr>>,
 }
 
 pub struct Services<D> {
@@ -75,7 +75,7 @@ pub struct Services<D> {
     /// The log index up to which the kernel's tables are current.
     kernel_index: u64,
     /// The present write, with the index of its tables.
-    writing: Option<(TaskHandle, u64)>,
+    writing: Option<(TaskHandle, u64, Arc<KernelTables>)>,
     sent_routes: SentRoutes,
     /// Runs during the pause between two updates under load.
     resting: Option<TimerHandle>,
@@ -84,7 +84,9 @@ pub struct Services<D> {
     /// The address of the name server in the last table.
     name_server: Option<SocketAddrV4>,
     /// The tables that the kernel has, as far as is known.
-    table: Option<(ServiceTable, IsolationTable)>,
+    table: Option<Arc<KernelTables>>,
+    /// The last of them that was written in full.
+    written: Option<Arc<KernelTables>>,
     connections: ConnectionTracker,
     /// The tables that the plane was sent last.
     routes: Option<Arc<IngressTable>>,
@@ -112,6 +114,7 @@ impl<D: Drivers> Actor for Services<D> {
             is_stale: false,
             name_server: None,
             table: None,
+            written: None,
             connections: ConnectionTracker::default(),
             routes: None,
             names: None,
@@ -137,29 +140,17 @@ impl<D: Drivers> Actor for Services<D> {
             Msg::Written(written) => self.written(ctx, written?),
         }
         self.tell_if_installed();
+        self.tell_known_addresses();
         Ok(())
     }
 
     fn observe(&self) -> Value {
         json!({
-            "ports": self.table.as_ref().map(|(services, _)| services.len()),
+            "ports": self.table.as_ref().map(|tables| tables.services.len()),
             "names": self.names.as_ref().map(|names| names.records.len()),
             "hosts": self.routes.as_ref().map(|routes| routes.hosts.len()),
             "trouble": self.trouble,
         })
-    }
-}
-
-/// Closes this node's connections to lost replicas.
-async fn disconnect(drivers: &impl Drivers, lost: &BTreeSet<SocketAddrV4>) {
-    if lost.is_empty() {
-        return;
-    }
-    match drivers.sockets().disconnect(lost).await {
-        Ok(connections) => info!(?lost, connections, "closed connections to lost replicas"),
-        Err(error) => {
-            warn!(?lost, error = mill_drivers::error_chain(&error), "connections to lost replicas may hang");
-        }
     }
 }
 
@@ -170,6 +161,14 @@ impl<D: Drivers> Services<D> {
         let Some(plane_index) = self.sent_routes.confirm(served.as_ref()) else { return };
         let index = plane_index.min(self.kernel_index);
         self.args.installed.send_if_modified(|installed| std::mem::replace(installed, index) != index);
+    }
+
+    fn tell_known_addresses(&self) {
+        let names = self.args.served.borrow().names.clone();
+        let (Some(names), Some(kernel)) = (names, &self.written) else { return };
+        let known: BTreeSet<_> =
+            names.clients.keys().copied().filter(|it| kernel.isolation.members.contains_key(it)).collect();
+        self.args.known_addresses.send_if_modified(|told| std::mem::replace(told, known.clone()) != known);
     }
 
     /// Updates the tables. Building them is a node's largest cost per change, so under load it pauses in between.
@@ -209,7 +208,9 @@ impl<D: Drivers> Services<D> {
         if let Some(routes) = &self.routes {
             self.sent_routes.record(routes, index);
         }
-        let names = Arc::new(dns::table(&cluster, &rotation, self.args.drivers.datapath().address()));
+        let mut names = dns::table(&cluster, &rotation, self.args.drivers.datapath().address());
+        dns::add_clients(&mut names, &cluster, &rotation, self.args.node);
+        let names = Arc::new(names);
         if self.names.as_ref() != Some(&names) {
             self.names =
                 self.args.plane.tell(plane_link::Msg::Dns(Arc::clone(&names))).is_ok().then_some(names);
@@ -218,37 +219,29 @@ impl<D: Drivers> Services<D> {
             self.is_stale = true;
             return;
         }
-        let mut table = services::table(&cluster, &rotation);
         self.name_server = self.args.served.borrow().name_server;
-        table.extend(dns::entries(&cluster, self.name_server));
-        let table = (table, isolation::table(&cluster, self.args.node));
+        let table = Arc::new(KernelTables::new(&cluster, &rotation, self.args.node, self.name_server));
         let lost = self.connections.update(&cluster, &rotation);
         // Most changes of the state concern no replica that serves.
         if lost.is_empty() && self.table.as_ref() == Some(&table) {
             self.kernel_index = index;
             return;
         }
-        self.table = Some(table.clone());
+        self.table = Some(Arc::clone(&table));
         let drivers = self.args.drivers.clone();
-        let write = async move {
-            if let Err(error) = drivers.containers().follow_resolvers().await {
-                warn!(%error, "containers aren't told of the node's name servers; another attempt follows");
-            }
-            let (services, isolation) = &table;
-            // A new replica is closed before connections are led to it.
-            let isolated = drivers.datapath().isolate(isolation).await;
-            let served = isolated.and(drivers.datapath().serve(services).await);
-            disconnect(&drivers, &lost).await;
-            served
-        };
-        self.writing = Some((ctx.spawn_task("write", write, Msg::Written), index));
+        let wanted = Arc::clone(&table);
+        let write = async move { wanted.write(&drivers, &lost).await };
+        self.writing = Some((ctx.spawn_task("write", write, Msg::Written), index, table));
     }
 
     fn written(&mut self, ctx: &ActorContext<Self>, result: Result<(), DatapathError>) {
         let written = self.writing.take();
         let rest = match result {
             Ok(()) => {
-                self.kernel_index = written.map_or(self.kernel_index, |(_, index)| index);
+                if let Some((_, index, tables)) = written {
+                    self.kernel_index = index;
+                    self.written = Some(tables);
+                }
                 self.trouble = None;
                 ctx.timings().datapath_every
             }

@@ -54,6 +54,7 @@ fn assignments() -> [Arc<Assignment>; 2] {
             is_alone: false,
             failures: 2,
             address: None,
+            container_address: None,
             devices: Default::default(),
             may_end: false,
             stamps: [("uploads".parse().unwrap(), Timestamp(5))].into(),

@@ -31,6 +31,7 @@ pub(super) fn assignment(kind: Kind, port: Option<u16>) -> Assignment {
         is_alone: false,
         failures: 0,
         address: None,
+        container_address: None,
         devices: Default::default(),
         may_end: false,
         stamps: Default::default(),

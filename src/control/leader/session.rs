@@ -296,6 +296,7 @@ fn assignment(cluster: &Cluster, alloc: &Alloc) -> Option<Assignment> {
         hash: alloc.version.hash,
         container,
         address: cluster.addresses.get(&alloc.workload).copied().filter(|_| !alloc.is_task),
+        container_address: alloc.address,
         devices: alloc.devices.clone(),
         stamps,
         layer_of: alloc.layer_of.clone(),

@@ -249,7 +249,9 @@ impl AgentCore {
             }
             return (Outcome::Already, vec![Effect::Heard { alloc: id, heard }]);
         }
-        let ports = match self.pool.allocate(&id, &assignment.container.ports, |port| taken.contains(&port)) {
+        let is_mapped = !assignment.container.options.network.mode.has_own_namespace();
+        let declared = if is_mapped { &assignment.container.ports[..] } else { &[] };
+        let ports = match self.pool.allocate(&id, declared, |port| taken.contains(&port)) {
             Ok(ports) => ports,
             Err(exhausted) => return (Outcome::Refused(Refusal::NoPorts(exhausted)), vec![]),
         };
@@ -267,7 +269,7 @@ impl AgentCore {
             heard: above(heard),
             awaits_leader: None,
         };
-        let loopback = if self.gives_loopbacks { self.loopbacks.give(&id) } else { None };
+        let loopback = if self.gives_loopbacks && is_mapped { self.loopbacks.give(&id) } else { None };
         self.allocs.insert(id, entry);
         (Outcome::Accepted, vec![Effect::Begin(StartAlloc { assignment, ports, loopback, heard })])
     }
@@ -350,6 +352,14 @@ impl AgentCore {
         let live = self.allocs.values().filter(|entry| !entry.status.phase.is_terminal());
         let digests = live.filter_map(|entry| entry.assignment.container.image.digest.clone());
         self.caught_up.then(|| digests.chain(self.errands.digests()).collect())
+    }
+
+    /// Returns true if other nodes may lead connections to an alloc.
+    pub fn serves(&self, alloc: &AllocId) -> bool {
+        self.allocs.get(alloc).is_some_and(|Entry { assignment, status, .. }| {
+            let is_reached = !status.ports.is_empty() || assignment.container_address.is_some();
+            is_reached && matches!(status.phase, Phase::Healthy | Phase::Unhealthy)
+        })
     }
 
     /// Latest statuses, by id.

@@ -34,6 +34,7 @@ fn assignment(name: &str, hash: u8) -> Arc<Assignment> {
         is_alone: false,
         failures: 0,
         address: None,
+        container_address: None,
         devices: Default::default(),
         may_end: false,
         stamps: Default::default(),
