@@ -45,6 +45,7 @@ pub(super) fn write(table: &IngressTable) -> v1::Ingress {
         acme_thumbprint: table.acme_thumbprint.clone(),
         trusted_proxies: table.trusted_proxies.iter().map(ToString::to_string).collect(),
         traced_per_million: table.traced_per_million,
+        container_network: table.container_network.map(|range| range.to_string()),
         ports: table.ports.values().map(port).collect(),
     }
 }
@@ -97,6 +98,11 @@ pub(super) fn read(message: &v1::Ingress) -> Read<IngressTable> {
             .map(|network| text(network, "network"))
             .collect::<Read<_>>()?,
         traced_per_million: message.traced_per_million,
+        container_network: message
+            .container_network
+            .as_ref()
+            .map(|range| text(range, "network"))
+            .transpose()?,
         ports: message.ports.iter().map(port).collect::<Read<_>>()?,
     })
 }
@@ -217,6 +223,7 @@ mod tests {
         let at = NodePort { number: port, protocol: Protocol::Udp };
         let published = PublishedPort { at, port, loopback: true, allow_networks: vec![] };
         let table = IngressTable {
+            container_network: "172.16.0.0/16".parse().ok(),
             hosts: [("shop.test".to_owned(), host)].into(),
             acme_thumbprint: Some("thumb".to_owned()),
             trusted_proxies: vec!["10.0.0.0/8".parse().unwrap()],

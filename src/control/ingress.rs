@@ -22,8 +22,13 @@ pub fn table(cluster: &Cluster, rotation: &Rotation) -> IngressTable {
     let acme_thumbprint = certificates.account.as_ref().map(|account| account.thumbprint.clone());
     let trusted_proxies = cluster.settings.trusted_proxies.clone();
     let traced_per_million = cluster.shipping.as_ref().map_or(0, |shipping| shipping.traced_per_million);
-    let mut table =
-        IngressTable { acme_thumbprint, trusted_proxies, traced_per_million, ..IngressTable::default() };
+    let mut table = IngressTable {
+        acme_thumbprint,
+        trusted_proxies,
+        traced_per_million,
+        container_network: cluster.settings.container_network,
+        ..IngressTable::default()
+    };
     for (service, spec) in cluster.served_services() {
         for route in &spec.routes {
             let host = table.hosts.entry(route.host.clone()).or_default();

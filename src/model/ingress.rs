@@ -5,7 +5,7 @@ use std::fmt;
 use std::net::{IpAddr, SocketAddrV4};
 use std::sync::Arc;
 
-use ipnet::IpNet;
+use ipnet::{IpNet, Ipv4Net};
 
 use crate::names::Workload;
 use crate::route::{ANY_HOST, NodePort, PublishedPort, Route, wildcard_above};
@@ -24,6 +24,8 @@ pub struct IngressTable {
     pub traced_per_million: u32,
     /// Ports that services publish with `listen`.
     pub ports: BTreeMap<NodePort, Arc<IngressPort>>,
+    /// Replicas in this range see the addresses of the clients of published ports.
+    pub container_network: Option<Ipv4Net>,
 }
 
 /// A host with its services.

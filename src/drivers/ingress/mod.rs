@@ -1,5 +1,6 @@
 //! Defines the ingress for the plane, and its certificates for the daemon. The real ingress is in `mill-edge`.
 
+mod client_address;
 mod fake;
 mod own_certificate;
 
@@ -14,6 +15,7 @@ use mill_model::ports::Protocol;
 use mill_model::route::NodePort;
 use mill_model::traffic::{IngressTraffic, RequestSpan};
 
+pub use client_address::name_client;
 pub use fake::FakeIngress;
 pub use own_certificate::{CheckedCertificate, OwnCertificateError};
 

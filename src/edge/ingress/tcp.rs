@@ -9,7 +9,7 @@ use mill_model::ingress::IngressPort;
 use mill_model::route::{NodePort, admits};
 use rustix::net::sockopt;
 use tokio::io::copy_bidirectional_with_sizes;
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::time::{sleep, timeout};
 use tokio_util::task::TaskTracker;
 use tracing::{debug, warn};
@@ -53,7 +53,7 @@ async fn forward(worker: Arc<Worker>, port: NodePort, mut stream: TcpStream, cli
         return;
     }
     let Some(_place) = worker.places.client(address).take(Use::Connection, false) else { return };
-    let Some((mut replica, _lease)) = connect(&worker, Arc::clone(&found)).await else {
+    let Some((mut replica, _lease)) = connect(&worker, Arc::clone(&found), client).await else {
         if worker.failure_log.take().is_some() {
             warn!(service = %found.service, %port, "no replica takes a connection");
         }
@@ -71,7 +71,11 @@ async fn forward(worker: Arc<Worker>, port: NodePort, mut stream: TcpStream, cli
 }
 
 /// Tries one replica after the other, and waits for a while if none accepts.
-async fn connect(worker: &Worker, mut port: Arc<IngressPort>) -> Option<(TcpStream, Lease)> {
+async fn connect(
+    worker: &Worker,
+    mut port: Arc<IngressPort>,
+    client: SocketAddr,
+) -> Option<(TcpStream, Lease)> {
     let begun = Instant::now();
     let mut attempts = Attempts::default();
     loop {
@@ -80,7 +84,9 @@ async fn connect(worker: &Worker, mut port: Arc<IngressPort>) -> Option<(TcpStre
             None => attempts.hold(worker, &mut port, begun, worker.timings.request_hold).await?,
         };
         let mut lease = Lease::new(replica);
-        let connecting = TcpStream::connect(lease.replica.address);
+        let socket = TcpSocket::new_v4().ok()?;
+        worker.show_client(&socket, client, lease.replica.address).ok()?;
+        let connecting = socket.connect(lease.replica.address.into());
         if let Ok(Ok(stream)) = timeout(worker.timings.replica_connect_deadline, connecting).await
             && tune(&stream, worker).is_ok()
         {

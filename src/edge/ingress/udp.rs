@@ -152,6 +152,7 @@ impl Forwarder {
         lease.mark_as_stream();
         let socket = std::net::UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))?;
         socket.set_nonblocking(true)?;
+        self.worker.show_client(&socket, peer.address, lease.replica.address)?;
         socket.connect(lease.replica.address)?;
         let socket = UdpSocket::from_std(socket)?;
         let line = Arc::new(Line { socket, active: Mutex::new(Instant::now()) });

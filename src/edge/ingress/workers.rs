@@ -2,8 +2,8 @@
 
 use std::hash::{BuildHasher as _, RandomState};
 use std::io;
-use std::net::TcpListener;
-use std::os::fd::OwnedFd;
+use std::net::{SocketAddr, SocketAddrV4, TcpListener};
+use std::os::fd::{AsFd, OwnedFd};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::thread;
@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
 use http::{HeaderValue, StatusCode};
+use mill_drivers::ingress::name_client;
 use mill_model::Timings;
 use mill_model::ingress::IngressPath;
 use mill_model::limits::{
@@ -260,6 +261,22 @@ fn proxy(worker: &Arc<Worker>) -> Arc<HttpProxy<Proxy>> {
 }
 
 impl Worker {
+    /// Shows a replica in private mode the client that a socket is for. Without that it must not be used: the replica would take a
+    /// stranger for its own node.
+    pub(super) fn show_client(
+        &self,
+        socket: &impl AsFd,
+        client: SocketAddr,
+        replica: SocketAddrV4,
+    ) -> io::Result<()> {
+        let range = self.site.load().table.container_network.filter(|range| range.contains(replica.ip()));
+        range.map_or(Ok(()), |range| name_client(socket, client, range)).inspect_err(|error| {
+            if self.failure_log.take().is_some() {
+                warn!(%error, "a client's address can't be passed on; mill-plane.service needs CAP_NET_RAW");
+            }
+        })
+    }
+
     pub(super) fn count(&self, path: &IngressPath, status: StatusCode, begun: Instant) {
         self.counts.count(self.number, path, status.as_u16(), (begun, Instant::now()));
     }
