@@ -143,7 +143,7 @@ const SERVICE_OWN: &[Field] = &[
     field("route", "a host name", "HTTP ingress: the reverse proxy sends requests for this host to the service. The longest matching host and path win. `*.example.com` matches one label. `*`, or no host, matches every name and address that has no other route.", "route \"shop.example.com\" path=\"/\"")
         .repeats()
         .with(ROUTE),
-    field("listen", "a port number", "Published port. Every node opens the port and forwards TCP or UDP to a healthy replica. A project-scoped token can keep a published port, but can't add one.", "listen 5432")
+    field("listen", "a port number", "Published port. Every node opens the port and forwards TCP or UDP to a healthy replica. In private mode the replica sees the client's address, and ports 80 and 443 get the connections whose host no route has. A project-scoped token can keep a published port, but can't add one.", "listen 5432")
         .repeats()
         .with(LISTEN),
     field("allow", "nested fields", "Network policy: among containers, only the listed services and tasks and the service's own replicas can connect. Routes, `listen` and processes on the nodes aren't affected.", "allow from=\"web\"")

@@ -9,7 +9,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use mill_model::ingress::covers;
 use mill_model::limits::PUBLISHED_PORTS_MAX;
-use mill_model::route::{NodePort, Route, wildcard_above};
+use mill_model::ports::Protocol;
+use mill_model::route::{ANY_HOST, NodePort, Route, wildcard_above};
 use mill_model::{ProjectName, ProjectSpec, ServiceSpec, Workload};
 
 use crate::cluster::Cluster;
@@ -105,6 +106,7 @@ impl Cluster {
     /// # Errors
     /// [`Rejected::PortTaken`], [`Rejected::TooManyPorts`]
     pub fn check_published_ports(&self, target: &ProjectSpec) -> Result<(), Rejected> {
+        self.check_other_hosts(target)?;
         let wanted = target.services.iter().flat_map(|service| &service.listen);
         let mut all: BTreeSet<NodePort> = wanted.map(|published| published.at).collect();
         if all.is_empty() {
@@ -120,6 +122,32 @@ impl Cluster {
             }
         }
         if all.len() > PUBLISHED_PORTS_MAX { Err(Rejected::TooManyPorts) } else { Ok(()) }
+    }
+
+    /// A published port 80 and a route for any host both ask for the requests that no other route gets.
+    fn check_other_hosts(&self, target: &ProjectSpec) -> Result<(), Rejected> {
+        let is_http = |port: &NodePort| port.number.get() == 80 && port.protocol == Protocol::Tcp;
+        let published = |spec: &ServiceSpec| spec.listen.iter().map(|published| published.at).find(is_http);
+        let has_any_host = |spec: &ServiceSpec| spec.routes.iter().any(|route| route.host == ANY_HOST);
+        let wanted_port = target.services.iter().find_map(published);
+        let wants_route = target.services.iter().any(has_any_host);
+        if wanted_port.is_none() && !wants_route {
+            return Ok(());
+        }
+        let own = target
+            .services
+            .iter()
+            .map(|spec| (Workload { project: target.name.clone(), name: spec.name.clone() }, spec));
+        for (by, spec) in
+            own.chain(self.claimed_services().filter(|(service, _)| service.project != target.name))
+        {
+            let clash =
+                wanted_port.filter(|_| has_any_host(spec)).or(published(spec).filter(|_| wants_route));
+            if let Some(port) = clash {
+                return Err(Rejected::PortTaken { port, by });
+            }
+        }
+        Ok(())
     }
 
     /// Checks the routes of a new config. `deployer_projects` are the projects that its deployer may deploy; `None`: all.

@@ -53,7 +53,7 @@ pub(super) fn listen(
     let number = number?;
     let port = ports::published(inner.one("port"), (number, protocol?), container, field.whole, out)?;
     let at = NodePort { number, protocol: port.protocol };
-    check_own_port(at, field, port.number.value, out)?;
+    check_own_port(at, field, port.number.value, container.options.network.is_private(), out)?;
     let loopback = loopback?.is_some_and(|loopback| loopback.value);
     Ok(Spanned::new(PublishedPort { at, port: port.number.value, loopback, allow_networks }, field.whole))
 }
@@ -62,15 +62,18 @@ fn check_own_port(
     at: NodePort,
     field: &Field<'_>,
     port: NonZeroU16,
+    is_private: bool,
     out: &mut DiagnosticSink,
 ) -> Result<(), ErrorGuaranteed> {
     let own =
         OWN_PORTS.iter().find(|(number, protocol, _)| (*number, *protocol) == (at.number.get(), at.protocol));
-    let Some((.., purpose)) = own else { return Ok(()) };
+    let Some((.., purpose)) = own.filter(|(.., purpose)| !is_private || *purpose != WEBSITES) else {
+        return Ok(());
+    };
     let finding =
         RawDiagnostic::new(Code::ListenClash, field.whole, format!("Mill uses port {at} for {purpose}"));
     Err(out.error(finding.hint(match *purpose {
-        WEBSITES => format!("`route \"*\" port={port}` serves every host name there"),
+        WEBSITES => format!("`route \"*\" port={port}` serves every host name there; with `network \"private\"` the port can be shared"),
         _ => "choose another port".to_owned(),
     })))
 }

@@ -15,12 +15,12 @@ use tokio::time::{sleep, timeout};
 use tokio_util::task::TaskTracker;
 use tracing::{debug, warn};
 
-use super::Scheme;
 use super::origin::Origin;
 use super::places::Use;
 use super::proxy::Proxy;
 use super::visitor::{Visitor, VisitorStream};
 use super::workers::{Listening, Task, Worker};
+use super::{Scheme, passthrough};
 
 /// The threads, as each of them sees them. Whichever wakes up first accepts a burst of connections. It shares them with the
 /// others: most stay for long, and a thread with all of them would be the only one at work.
@@ -146,6 +146,10 @@ impl Serving {
     /// Speaks with a visitor until the connection ends.
     async fn greet(&self, mut stream: TcpStream, visitor: Visitor) {
         let Some(visitor) = self.identify(&mut stream, visitor).await.map(Arc::new) else { return };
+        // Boxed, since every connection's task would be as large otherwise.
+        if let Some(port) = Box::pin(passthrough::claim(&self.worker, &stream, visitor.scheme)).await {
+            return Box::pin(passthrough::relay(&self.worker, port, stream, &visitor)).await;
+        }
         if visitor.scheme == Scheme::Http {
             return self.pass(stream, None, visitor).await;
         }

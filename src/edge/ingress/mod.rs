@@ -20,6 +20,7 @@ mod headers;
 mod holds;
 mod log_limit;
 mod origin;
+mod passthrough;
 mod places;
 mod proxy;
 mod rates;
@@ -41,6 +42,7 @@ mod workers;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{SocketAddr, SocketAddrV4};
+use std::num::NonZeroU16;
 use std::os::fd::OwnedFd;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Instant;
@@ -81,6 +83,10 @@ impl Scheme {
             Self::Http => 80,
             Self::Https => 443,
         }
+    }
+
+    fn node_port(self) -> NodePort {
+        NodePort { number: NonZeroU16::new(self.port()).unwrap_or(NonZeroU16::MIN), protocol: Protocol::Tcp }
     }
 }
 
@@ -297,11 +303,15 @@ impl IngressState {
     }
 
     fn entrances(&self, table: &IngressTable) -> BTreeSet<Entrance> {
-        let web = self.ports.iter().filter(|_| !table.hosts.is_empty());
+        let web = self
+            .ports
+            .iter()
+            .filter(|(scheme, _)| !table.hosts.is_empty() || table.ports.contains_key(&scheme.node_port()));
         let web = web.map(|(&scheme, &port)| Entrance::Web { scheme, port });
         let published = table
             .ports
             .iter()
+            .filter(|(port, _)| self.ports.keys().all(|scheme| scheme.node_port() != **port))
             .map(|(&port, found)| Entrance::Published { port, loopback: found.published.loopback });
         web.chain(published).collect()
     }

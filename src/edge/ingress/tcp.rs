@@ -46,14 +46,25 @@ pub(super) async fn accept(
     }
 }
 
-async fn forward(worker: Arc<Worker>, port: NodePort, mut stream: TcpStream, client: SocketAddr) {
+async fn forward(worker: Arc<Worker>, port: NodePort, stream: TcpStream, client: SocketAddr) {
     let Some(found) = worker.site.load().table.ports.get(&port).cloned() else { return };
     let address = client.ip().to_canonical();
     if !admits(&found.published.allow_networks, address) {
         return;
     }
     let Some(_place) = worker.places.client(address).take(Use::Connection, false) else { return };
-    let Some((mut replica, _lease)) = connect(&worker, Arc::clone(&found), client).await else {
+    relay(&worker, found, stream, client).await;
+}
+
+/// Carries a connection that was admitted to a replica.
+pub(super) async fn relay(
+    worker: &Worker,
+    found: Arc<IngressPort>,
+    mut stream: TcpStream,
+    client: SocketAddr,
+) {
+    let port = found.published.at;
+    let Some((mut replica, _lease)) = connect(worker, Arc::clone(&found), client).await else {
         if worker.failure_log.take().is_some() {
             warn!(service = %found.service, %port, "no replica takes a connection");
         }
