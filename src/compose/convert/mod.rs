@@ -7,6 +7,7 @@ mod extension;
 mod health;
 mod mounts;
 mod names;
+mod networks;
 mod page;
 mod ports;
 mod private_files;
@@ -23,6 +24,7 @@ use mill_config::authoring::{RawDiagnostic, Span, likeness, quote, text};
 use mill_config::{Code, Diagnostic, Source};
 use mill_model::limits::{COMPOSE_ITEMS_MAX, FILES_BYTES_MAX, WORKLOADS_PER_PROJECT_MAX};
 use mill_model::names::VolumeName;
+use mill_model::spec::NetworkMode;
 use mill_model::{SecretName, WorkloadName};
 
 pub use self::build::Build;
@@ -91,6 +93,7 @@ struct Workload<'a> {
     name: &'a str,
     service: &'a Node,
     is_task: bool,
+    network: NetworkMode,
     lines: Vec<Line>,
 }
 
@@ -228,6 +231,7 @@ impl<'a> Converter<'a> {
                 RawDiagnostic::new(Code::NothingToRun, at, "the project has no service to run").hint(hint),
             );
         }
+        self.check_project_mode();
         self.apply_project_rules();
         page.write(
             &Line::new("project", at).value(text(model.project().as_ref().map_or("", |name| name.as_str()))),
@@ -243,11 +247,18 @@ impl<'a> Converter<'a> {
     }
 
     fn workload(&mut self, name: &'a str, service: &'a Node) -> Line {
-        let mut workload =
-            Workload { name, service, is_task: service::is_task(self.model, name, service), lines: vec![] };
-        self.apply_rules(service, "services");
+        let network = networks::mode_of(self.model, service);
+        let mut workload = Workload {
+            name,
+            service,
+            is_task: service::is_task(self.model, name, service),
+            network,
+            lines: vec![],
+        };
+        self.apply_rules(service, "services", network);
         self.program(&mut workload);
         self.environment(&mut workload);
+        self.networks(&mut workload);
         if !workload.is_task {
             self.ports(&mut workload);
             self.health(&mut workload);

@@ -111,7 +111,7 @@ impl<'a> Converter<'a> {
 
     fn named(&mut self, mount: Mount<'a>, workload: &Workload<'a>) -> Option<Line> {
         let definition = self.definition("volumes", mount.source, mount.origin)?;
-        self.apply_rules(definition, "volumes");
+        self.apply_rules(definition, "volumes", workload.network);
         if let Some(options) = definition.get("driver_opts").filter(|options| options.count() > 0) {
             for (name, policy) in policies(definition) {
                 let problem =

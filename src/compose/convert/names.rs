@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use mill_config::Code;
 use mill_config::authoring::{RawDiagnostic, Span, did_you_mean, likeness, quote};
 use mill_model::limits::ALIASES_MAX;
+use mill_model::spec::NetworkMode;
 
 use super::page::Line;
 use super::{Converter, Workload, differs};
@@ -29,8 +30,14 @@ impl<'a> Converter<'a> {
     pub(super) fn aliases(&mut self, workload: &mut Workload<'a>) {
         let (name, service) = (workload.name, workload.service);
         let of_networks = service.entries("networks").flat_map(|(_, network)| network.items("aliases"));
-        let own =
-            service.get("container_name").into_iter().chain(of_networks).map(|node| (node.text(), node.span));
+        // In private mode, `join` has the aliases of each network, and a container name with a dot.
+        let is_mapped = workload.network == NetworkMode::Mapped;
+        let container_name =
+            service.get("container_name").filter(|name| is_mapped || !name.text().contains('.'));
+        let own = container_name
+            .into_iter()
+            .chain(of_networks.filter(|_| is_mapped))
+            .map(|node| (node.text(), node.span));
         let links = self.model.services().into_iter().flat_map(|(_, other)| other.items("links"));
         let linked =
             links.filter_map(|link| Some((link.text().strip_prefix(name)?.strip_prefix(':')?, link.span)));

@@ -6,6 +6,7 @@ use std::net::IpAddr;
 use mill_config::Code;
 use mill_config::authoring::{RawDiagnostic, Span, quote, text};
 use mill_model::limits::PORTS_MAX;
+use mill_model::spec::NetworkMode;
 
 use super::page::{Line, TRUE};
 use super::{Converter, Workload, differs, unsupported};
@@ -29,6 +30,10 @@ struct Port<'a> {
 impl Converter<'_> {
     pub(super) fn ports(&mut self, workload: &mut Workload<'_>) {
         let service = workload.service;
+        // Docker publishes no port of a container without a network.
+        if workload.network == NetworkMode::None {
+            return;
+        }
         let mut ports: Vec<Port<'_>> =
             service.items("ports").iter().filter_map(|port| self.published_port(port)).collect();
         let room = PORTS_MAX.saturating_sub(ports.len());
@@ -49,7 +54,7 @@ impl Converter<'_> {
             );
         }
         for port in ports.iter().filter(|port| published.insert((port.published, port.number, port.is_udp))) {
-            workload.lines.extend(self.publish(port, service));
+            workload.lines.extend(self.publish(port, service, workload.network));
         }
         self.warn_of_proxies(service);
     }
@@ -102,7 +107,6 @@ impl Converter<'_> {
                         .hint("name them in `expose`"),
                 );
             }
-            "none" => self.error(problem("every container has a network").hint("remove it")),
             "service" | "container" => self.error(
                 problem("two containers can't share a `localhost`")
                     .hint("remove it, and use the other service's name"),
@@ -112,7 +116,7 @@ impl Converter<'_> {
         mode.text() == "host"
     }
 
-    fn publish(&mut self, port: &Port<'_>, service: &Node) -> Option<Line> {
+    fn publish(&mut self, port: &Port<'_>, service: &Node, network: NetworkMode) -> Option<Line> {
         let (published, origin) = (port.published?, port.origin);
         let address = port.address.parse::<IpAddr>().ok();
         let is_loopback = address.is_some_and(|address| address.is_loopback());
@@ -131,12 +135,12 @@ impl Converter<'_> {
         let target = port.number.to_string();
         match (published, port.is_udp) {
             (HTTP | HTTPS, false) if has_route => None,
-            (HTTP, false) => {
+            (HTTP, false) if network == NetworkMode::Mapped => {
                 let line =
                     Line::new("route", origin).text("*").field("port", target).field("websocket", TRUE);
                 Some(line.maybe("allow-networks", is_loopback.then(|| text("127.0.0.0/8"))))
             }
-            (HTTPS, false) => {
+            (HTTPS, false) if network == NetworkMode::Mapped => {
                 let problem = differs(origin, "port 443 isn't published: Mill answers HTTPS there itself");
                 self.warning(
                     problem

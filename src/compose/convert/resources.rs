@@ -7,6 +7,7 @@ use mill_model::limits::{CPU_MILLIS_MIN, MEMORY_BYTES_MIN, PIDS_LIMIT_MAX};
 use mill_model::spec::defaults::RESERVATION;
 use mill_model::{Bytes, Millicores};
 
+use super::networks::{SHARED_NETWORK, USE_PRIVATE_MODE};
 use super::page::{Line, TRUE};
 use super::{Converter, Workload, differs, unsupported};
 use crate::tree::Node;
@@ -226,12 +227,12 @@ impl Converter<'_> {
                 either("hard", "soft")
             ))
         });
-        let (shared, own): (Vec<_>, Vec<_>) =
-            service.entries("sysctls").partition(|(name, _)| name.starts_with("net."));
+        let (shared, own): (Vec<_>, Vec<_>) = service
+            .entries("sysctls")
+            .partition(|(name, _)| name.starts_with("net.") && !workload.network.has_own_namespace());
         for (name, node) in shared {
-            let problem = differs(node.key, format!("{} isn't set", quote(name)))
-                .because("containers share their node's network");
-            self.warning(problem.hint("set it on the nodes, by a file in /etc/sysctl.d"));
+            let problem = differs(node.key, format!("{} isn't set", quote(name))).because(SHARED_NETWORK);
+            self.warning(problem.hint(USE_PRIVATE_MODE));
         }
         let sysctls = own.into_iter().map(|(name, node)| Line::new(name, node.key).text(node.text()));
         for (name, fields) in [

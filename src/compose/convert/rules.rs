@@ -2,13 +2,16 @@
 
 use std::collections::BTreeSet;
 
+use mill_model::spec::NetworkMode;
+
+use super::networks::{SHARED_NETWORK, USE_PRIVATE_MODE, mode_of};
 use super::{Converter, differs, unsupported};
 use crate::keys::{self, Key, Rule, Shape};
 use crate::tree::{Node, Value};
 
 impl Converter<'_> {
     /// Applies the table to the keys of a map, and to those below them.
-    pub(super) fn apply_rules(&mut self, node: &Node, path: &str) {
+    pub(super) fn apply_rules(&mut self, node: &Node, path: &str, network: NetworkMode) {
         for (name, value) in node.map().into_iter().flatten() {
             let Some(key) = keys::of(path).and_then(|keys| keys.get(name.as_str())) else { continue };
             let path = keys::join(path, name);
@@ -18,16 +21,21 @@ impl Converter<'_> {
                 Rule::Warning(reason, hint) => self.warning(
                     differs(value.key, format!("`{shown}` has no effect")).because(reason).hint(hint),
                 ),
+                Rule::Private(_) if network != NetworkMode::Mapped => {}
+                Rule::Private(_) => {
+                    let problem = differs(value.key, format!("`{shown}` has no effect in mapped mode"));
+                    self.warning(problem.because(SHARED_NETWORK).hint(USE_PRIVATE_MODE));
+                }
                 Rule::Error(reason, hint) => self.error(
                     unsupported(value.key, format!("`{shown}` isn't supported")).because(reason).hint(hint),
                 ),
                 Rule::Honoured(_) | Rule::Ignored => match (key.shape, &value.value) {
-                    (Shape::Map(_), _) => self.apply_rules(value, &path),
+                    (Shape::Map(_), _) => self.apply_rules(value, &path, network),
                     (Shape::Maps(_), Value::List(items)) => {
-                        items.iter().for_each(|item| self.apply_rules(item, &path));
+                        items.iter().for_each(|item| self.apply_rules(item, &path, network));
                     }
                     (Shape::Named(_), Value::Map(map)) => {
-                        map.values().for_each(|item| self.apply_rules(item, &path));
+                        map.values().for_each(|item| self.apply_rules(item, &path, network));
                     }
                     _ => {}
                 },
@@ -44,10 +52,12 @@ impl Converter<'_> {
         };
         let sets: BTreeSet<BTreeSet<&str>> =
             services.iter().map(|(_, service)| networks_of(service)).collect();
+        let is_mapped = |(_, service): &(&str, &Node)| mode_of(self.model, service) == NetworkMode::Mapped;
+        let mode = if services.iter().all(is_mapped) { NetworkMode::Mapped } else { NetworkMode::Private };
         for (_, network) in
             tree.entries("networks").filter(|(name, _)| sets.iter().any(|set| set.contains(name)))
         {
-            self.apply_rules(network, "networks");
+            self.apply_rules(network, "networks", mode);
         }
         for (name, used) in services.iter().flat_map(|(_, service)| service.entries("networks")) {
             if name != "default" {
@@ -55,13 +65,9 @@ impl Converter<'_> {
             }
         }
         let is_apart = sets.iter().any(|one| sets.iter().any(|other| one.is_disjoint(other)));
-        if let Some(networks) = tree.get("networks").filter(|_| is_apart) {
+        if let Some(networks) = tree.get("networks").filter(|_| is_apart && mode == NetworkMode::Mapped) {
             let problem = differs(networks.key, "`networks` doesn't isolate: all services reach each other");
-            self.warning(
-                problem
-                    .because("a project has one network")
-                    .hint("`x-mill: {allow: {from: web}}` lets only `web` connect to a service"),
-            );
+            self.warning(problem.because(SHARED_NETWORK).hint(USE_PRIVATE_MODE));
         }
     }
 }

@@ -110,7 +110,7 @@ impl<'a> Converter<'a> {
             for used in workload.service.items(section) {
                 let name = used.text_at("source");
                 let Some(definition) = self.definition(section, name, used.span) else { continue };
-                self.apply_rules(definition, section);
+                self.apply_rules(definition, section, workload.network);
                 let path = Path::new(directory)
                     .join(used.get("target").map_or(name, Node::text))
                     .display()

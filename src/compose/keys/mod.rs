@@ -67,6 +67,8 @@ pub(crate) enum Short {
 pub(crate) enum Rule {
     /// It has its effect. The text, for the manual, says how.
     Honoured(#[cfg_attr(not(test), expect(dead_code, reason = "a test writes the manual"))] &'static str),
+    /// It has its effect in private mode, and causes a warning in mapped mode. The text is for the manual.
+    Private(#[cfg_attr(not(test), expect(dead_code, reason = "a test writes the manual"))] &'static str),
     /// It has no effect, and needs none.
     Ignored,
     /// It has no effect. The texts give the reason and a way out.

@@ -1,6 +1,6 @@
 //! Lists every key of the Compose specification with its shape and its rule. docs/reference/compose.md is written from it.
 
-use super::Rule::{Error, Honoured, Ignored, Warning};
+use super::Rule::{Error, Honoured, Ignored, Private, Warning};
 use super::Shape::{
     Any, Choice, Duration, Flag, Hosts, Map, Maps, Mode, Named, Number, Pairs, Path, Size, Test, Text, Texts,
     Words,
@@ -26,8 +26,10 @@ macro_rules! keys {
 /// It means what it means in Compose.
 const SAME: Rule = Honoured("");
 const REMOVE: &str = "remove it";
-const NO_ADDRESSES: Rule =
-    Error("containers don't have their own IP addresses", "remove it, and use the service's name");
+const NO_ADDRESSES: Rule = Error(
+    "a container's address belongs to its node's subnet, and changes with each update",
+    "remove it, and use the service's name",
+);
 const NO_PLUGINS: Rule = Error("Mill doesn't support Docker plugins", "use `file` or `environment`");
 
 pub(crate) const KEYS: &[Key] = keys! {
@@ -35,7 +37,8 @@ pub(crate) const KEYS: &[Key] = keys! {
         "services volumes secrets configs" Named(No), SAME;
         "name" Text, Honoured("Characters that aren't valid in a host name become `-`.");
         "include" Maps(Keys(&["path"])), Honoured("Local files only.");
-        "networks" Named(No), Honoured("Accepted, but networks don't isolate services: all services reach each other, and Mill warns about it. Restrict access with `allow` in `x-mill`.");
+        "networks" Named(No), Honoured("See [Networks](#networks).");
+        "x-mill" Any, Honoured("`network: private` or `network: mapped` sets the network mode of all services. Other keys are ignored.");
         "version" Text, Ignored;
         "models" Any, Ignored;
     }
@@ -44,10 +47,10 @@ pub(crate) const KEYS: &[Key] = keys! {
         "project_directory" Path, SAME;
     }
     "networks" {
-        "driver" Text, Error("containers share their node's network", "remove it, and publish ports"), unless ["bridge", "overlay", "default", "host"];
-        "internal" Flag, Warning("services on this network can still reach the internet", "block outgoing traffic in the node's firewall");
-        "external" Any, Warning("services of other projects are reached as `NAME.PROJECT`", "use these names");
-        "name" Text, Ignored;
+        "driver" Text, Error("Mill has one kind of network", "remove it, and publish ports"), unless ["bridge", "overlay", "default", "host"];
+        "internal" Flag, Private("");
+        "external" Any, Private("The network needn't exist. `PROJECT_NAME` is another project's network.");
+        "name" Text, Honoured("In private mode, projects that use the same name share the network.");
         "ipam" Any, Ignored;
         "driver_opts labels" Pairs, Ignored;
         "attachable enable_ipv4 enable_ipv6" Flag, Ignored;
@@ -101,8 +104,8 @@ pub(crate) const KEYS: &[Key] = keys! {
         "links" Texts, SAME;
         "ports" Maps(Form(port)), Honoured("See [Ports](#ports).");
         "expose" Texts, SAME;
-        "networks" Named(No), Honoured("Used for aliases. Networks don't isolate services.");
-        "network_mode" Text, Honoured("With `host`, the ports of `ports` and `expose` are published. `none`, `service:` and `container:` are errors.");
+        "networks" Named(No), Honoured("See [Networks](#networks).");
+        "network_mode" Text, Honoured("With `host`, the ports of `ports` and `expose` are published, in mapped mode. `service:` and `container:` are errors.");
         "extra_hosts" Hosts, Honoured("One address per name. `host-gateway` doesn't reach programs that listen only on the node's loopback address.");
         "volumes" Maps(Form(volume)), Honoured("See [Volumes and files](#volumes-and-files).");
         "volumes_from" Texts, Honoured("Copies the other service's mounts. `container:` is an error.");
@@ -112,8 +115,8 @@ pub(crate) const KEYS: &[Key] = keys! {
         "shm_size mem_limit mem_reservation" Size, SAME;
         "cpus cpu_period cpu_quota pids_limit" Number, SAME;
         "ulimits" Named(Keys(&["soft", "hard"])), SAME;
-        "sysctls" Pairs, Honoured("`net.…` parameters aren't set and cause a warning, because containers share the node's network.");
-        "cap_add cap_drop" Texts, Honoured("An admin must deploy added capabilities first. NET_RAW isn't a default. NET_ADMIN acts on the node's network.");
+        "sysctls" Pairs, Honoured("In mapped mode, `net.…` parameters aren't set and cause a warning.");
+        "cap_add cap_drop" Texts, Honoured("An admin must deploy added capabilities first. In mapped mode, NET_RAW isn't a default, and NET_ADMIN acts on the node's network.");
         "privileged" Flag, Honoured("An admin must deploy it first.");
         "security_opt" Texts, Honoured("Only `no-new-privileges`. SELinux labels and AppArmor profiles aren't applied, and `seccomp` causes a warning.");
         "devices" Maps(Form(device)), Honoured("Either a device at the same path with all permissions, or a CDI kind. An admin must deploy devices first.");
@@ -127,9 +130,9 @@ pub(crate) const KEYS: &[Key] = keys! {
         "attach stdin_open" Flag, Ignored;
         "label_file" Texts, Ignored;
         "pull_refresh_after" Text, Ignored;
-        "dns dns_search dns_opt" Texts, Warning("DNS queries are forwarded to the node's DNS servers", "set them on the nodes");
+        "dns dns_search dns_opt" Texts, Private("");
         "domainname" Text, Warning("a container has one host name", "write the full name in `hostname`");
-        "mac_address" Text, Warning("containers share their node's network", REMOVE);
+        "mac_address" Text, Warning("a container's MAC address follows from its IP address", REMOVE);
         "external_links" Texts, Warning("services of other projects are reached as `NAME.PROJECT`", "use these names");
         "cpu_shares cpu_count cpu_percent cpu_rt_period cpu_rt_runtime cpuset cgroup_parent" Text,
             Warning("Mill allocates CPU by limits and reservations", "use `cpus` and `deploy.resources.reservations`");
@@ -189,7 +192,7 @@ pub(crate) const KEYS: &[Key] = keys! {
         "name mode app_protocol" Text, Ignored;
     }
     "services.networks" {
-        "aliases" Texts, Honoured("An alias with a dot doesn't resolve, and causes a warning.");
+        "aliases" Texts, Honoured("In mapped mode, an alias with a dot doesn't resolve, and causes a warning.");
         "ipv4_address ipv6_address" Text, NO_ADDRESSES;
         "link_local_ips" Texts, NO_ADDRESSES;
         "mac_address interface_name priority gw_priority" Text, Ignored;
@@ -242,7 +245,7 @@ pub(crate) const KEYS: &[Key] = keys! {
         "labels" Pairs, Honoured("Same as the service's `labels`.");
         "resources placement update_config restart_policy" Map(No), SAME;
         "rollback_config" Any, Ignored;
-        "endpoint_mode" Text, Warning("a service has one address", REMOVE), unless ["vip"];
+        "endpoint_mode" Text, Private("With `dnsrr`, the service's names resolve to its replicas."), unless ["vip"];
     }
     "services.deploy.resources" {
         "limits reservations" Map(No), SAME;

@@ -24,6 +24,10 @@ fn manual_lists_every_key_with_its_rule() {
         };
         let (kind, note) = match key.rule {
             Rule::Honoured(note) => ("supported", note.to_owned()),
+            Rule::Private(note) => (
+                "supported",
+                format!("In private mode; otherwise it causes a warning. {note}").trim_end().to_owned(),
+            ),
             Rule::Ignored => ("ignored", String::new()),
             Rule::Warning(reason, _) => ("warning", format!("{}.{unless}", capitalize(reason))),
             Rule::Error(reason, _) => ("error", format!("{}.{unless}", capitalize(reason))),

@@ -4,6 +4,7 @@ mod complaints;
 mod converting;
 mod deployed;
 mod document;
+mod networks;
 mod properties;
 mod reading;
 

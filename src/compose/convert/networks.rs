@@ -1,0 +1,106 @@
+//! Converts `network_mode`, `networks` and the DNS keys.
+
+use mill_config::Code;
+use mill_config::authoring::{RawDiagnostic, quote};
+use mill_model::spec::{DEFAULT_NETWORK, NetworkMode};
+
+use super::page::{Line, TRUE};
+use super::{Converter, Workload};
+use crate::Model;
+use crate::tree::Node;
+
+/// The reason and the remedy for a key that needs private mode.
+pub(super) const SHARED_NETWORK: &str = "containers in mapped mode share their node's network";
+pub(super) const USE_PRIVATE_MODE: &str = "add `x-mill: {network: private}` at the top of the file";
+
+/// The keys of a service with the fields that they become.
+const DNS_KEYS: [(&str, &str); 3] =
+    [("dns", "dns"), ("dns_search", "dns-search"), ("dns_opt", "dns-options")];
+
+/// Returns a service's network mode: its own, else that of the project.
+pub(super) fn mode_of(model: &Model, service: &Node) -> NetworkMode {
+    let of_docker = match service.text_at("network_mode") {
+        "none" => Some(NetworkMode::None),
+        "host" => Some(NetworkMode::Mapped),
+        _ => None,
+    };
+    named_mode(service).or(of_docker).or_else(|| named_mode(&model.tree)).unwrap_or_default()
+}
+
+fn named_mode(node: &Node) -> Option<NetworkMode> {
+    NetworkMode::WORDS
+        .into_iter()
+        .find(|(word, _)| *word == node.text_at("x-mill.network"))
+        .map(|(_, mode)| mode)
+}
+
+impl Converter<'_> {
+    /// Only `network` is read at the top. Files keep the anchors of their services' `x-mill` there.
+    pub(super) fn check_project_mode(&mut self) {
+        let tree = &self.model.tree;
+        if let Some(node) = tree.get("x-mill.network").filter(|_| named_mode(tree).is_none()) {
+            let problem = RawDiagnostic::new(
+                Code::BadChoice,
+                node.span,
+                format!("`network` can't be {}", quote(node.text())),
+            );
+            self.error(
+                problem
+                    .because("it is the network mode of the project's services")
+                    .hint("write `private` or `mapped`"),
+            );
+        }
+    }
+
+    pub(super) fn networks(&mut self, workload: &mut Workload<'_>) {
+        let service = workload.service;
+        if workload.network != NetworkMode::Mapped {
+            let origin = service.get("network_mode").map_or(service.key, |node| node.span);
+            workload.add(Line::new("network", origin).text(workload.network.word()));
+        }
+        if workload.network != NetworkMode::Private {
+            return;
+        }
+        let named: Vec<Line> =
+            service.entries("networks").map(|(key, used)| self.join(service, key, Some(used))).collect();
+        if named.is_empty() {
+            let default = self.join(service, DEFAULT_NETWORK, None);
+            workload.lines.extend((!default.fields.is_empty()).then_some(default));
+        }
+        workload.lines.extend(named);
+        for (key, field) in DNS_KEYS {
+            let items = service.items(key).iter().filter(|item| !item.text().is_empty());
+            workload.lines.extend(items.map(|item| Line::new(field, item.span).text(item.text())));
+        }
+        if let Some(mode) = service.get("deploy.endpoint_mode").filter(|mode| mode.text() == "dnsrr") {
+            workload.add(Line::new("dns-round-robin", mode.span).value(TRUE));
+        }
+    }
+
+    fn join(&self, service: &Node, key: &str, used: Option<&Node>) -> Line {
+        let definition = self.model.tree.get("networks").and_then(|all| all.child(key));
+        let shared = definition.and_then(|network| self.shared_name(key, network));
+        let origin = used.map_or(service.key, |used| used.key);
+        let line =
+            Line::new("join", origin).text(shared.unwrap_or(key)).maybe("shared", shared.map(|_| TRUE));
+        let mut line =
+            line.maybe("internal", definition.filter(|network| network.is_set("internal")).map(|_| TRUE));
+        // The service's `alias` has a container name without a dot.
+        let container_name = service.get("container_name").filter(|name| name.text().contains('.'));
+        let aliases = used.into_iter().flat_map(|used| used.items("aliases")).chain(container_name);
+        let aliases = aliases.fold(Line::new("alias", origin), |line, alias| line.text(alias.text()));
+        line.fields.extend((!aliases.values.is_empty()).then_some(aliases));
+        line
+    }
+
+    /// Returns the name by which Docker knows a network, unless that is the one that it gives the project's own.
+    fn shared_name<'n>(&self, key: &'n str, network: &'n Node) -> Option<&'n str> {
+        let is_external =
+            network.is_set("external") || network.get("external").is_some_and(|it| it.map().is_some());
+        let named = ["external.name", "name"]
+            .map(|path| network.text_at(path))
+            .into_iter()
+            .find(|name| !name.is_empty());
+        named.or(is_external.then_some(key)).filter(|name| *name != format!("{}_{key}", self.model.name))
+    }
+}
