@@ -16,6 +16,7 @@ mod init;
 mod logins;
 mod mapped;
 mod mesh;
+mod network;
 mod opened;
 mod options;
 mod processes;

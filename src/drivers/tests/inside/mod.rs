@@ -145,6 +145,17 @@ impl Machine {
         self.start(Command::new("env"), cgroup.as_deref())
     }
 
+    /// A program in a container that has its own network namespace, and its process id.
+    pub(crate) fn private_program(&self, container: &str) -> (Program, u32) {
+        let mut command = Command::new("unshare");
+        command.args(["--net", "sh", "-c", "ip link set lo up; exec \"$0\" \"$@\""]);
+        let mut program = self.start(command, Some(&self.cgroup(container)));
+        // It is in its namespace once it answers.
+        program.told("socket unused udp 0.0.0.0:0");
+        let pid = program.child.id();
+        (program, pid)
+    }
+
     /// A program on the machine next to this one.
     pub(crate) fn neighbour(&self) -> Program {
         let mut command = Command::new("nsenter");
