@@ -40,7 +40,7 @@ const PROGRAMS: &[Program] = &[
         "measures connections to each ADDRESS:PORT that follows, one after the other",
         sockets::connect,
     ),
-    ("udp-echo", "sends back each datagram that reaches $PORT", udp::echo),
+    ("udp-echo", "sends back each datagram that reaches $PORT, and for `who` its sender", udp::echo),
     ("exit", "ends after $AFTER_MS with $CODE, or by a signal if $HOW is `abort`", works::exit),
     ("hog", "takes $HOG_MB of memory after $AFTER_MS and keeps it", works::hog),
     ("chatter", "writes numbered lines to both outputs, $RATE a second, $COUNT at most", works::chatter),

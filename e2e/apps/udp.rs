@@ -17,8 +17,10 @@ pub(crate) fn echo(mut asked: TerminationSignal) -> io::Result<ExitCode> {
         let mut datagram = vec![0; 64 * 1024];
         loop {
             let (length, from) = socket.recv_from(&mut datagram)?;
-            if let Some(bytes) = datagram.get(..length) {
-                socket.send_to(bytes, from)?;
+            match datagram.get(..length) {
+                Some(b"who") => _ = socket.send_to(from.to_string().as_bytes(), from)?,
+                Some(bytes) => _ = socket.send_to(bytes, from)?,
+                None => {}
             }
         }
     });

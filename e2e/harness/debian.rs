@@ -48,7 +48,8 @@ pub const PACKAGES: &[Package] = &[
     },
     Package {
         name: "redis-server",
-        also: &[],
+        // Sentinel needs a writable copy of its config
+        also: &["busybox"],
         command: &["/usr/bin/redis-server", "/etc/redis/redis.conf", "--daemonize", "no"],
         runs_as: None,
         user: "redis:x:100:100::/var/lib/redis:/usr/sbin/nologin\n",

@@ -275,7 +275,14 @@ impl Host {
 
     /// Returns true if the process is in this host's network namespace.
     pub fn has_process(&self, pid: i32) -> bool {
-        network_of(pid).is_some_and(|network| network == self.network)
+        // A container in private mode has another network namespace.
+        let is_container = |parent: String| {
+            fs::read_to_string(format!("/proc/{pid}/cgroup"))
+                .is_ok_and(|it| it.contains(&format!("{parent}/")))
+        };
+        let network = network_of(pid);
+        network.as_ref() == Some(&self.network)
+            || network.is_some() && self.cgroup_parent().is_ok_and(is_container)
     }
 
     /// Kills the machine. Its link is removed first, so that no peer sees a connection close.

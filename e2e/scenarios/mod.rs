@@ -43,6 +43,7 @@ mod order;
 mod outages;
 mod paths;
 mod prefetch;
+mod private_network;
 mod progress;
 mod random_kills;
 mod recovery;
@@ -104,6 +105,7 @@ pub const CORE: &[Scenario] = &[
     transfers::UNDER_LOAD,
     backups::SHOP_RETURNS,
     standbys::SHOP_FAILS_OVER,
+    private_network::THREE,
     bad_versions::ROLL_BACK,
     upgraded::FROM_071FAA5,
     upgraded::FROM_570E751,
@@ -152,6 +154,9 @@ pub const FURTHER: &[Scenario] = &[
     applications::STOCK,
     bad_registries::FAULTS,
     rolling::ROLLING,
+    private_network::CLUSTERED,
+    private_network::WITHOUT_MESH,
+    private_network::ONE,
     random_kills::DAEMON,
     random_kills::PLANE,
     mapped::PORTS,

@@ -41,6 +41,7 @@ const NEEDED: &[(&str, &str)] = &[
     // images and machines for scenarios
     ("ip", "iproute2"),
     ("nft", "nftables"),
+    ("iptables", "iptables"),
     ("buildah", "buildah"),
     ("python3", "python3-venv"),
     ("curl", "curl"),

@@ -1,0 +1,69 @@
+//! Checks published ports from another machine, and the way through a node's firewall.
+
+use std::net::{SocketAddr, UdpSocket};
+use std::time::Duration;
+
+use super::Cluster;
+use crate::harness::failed::expect;
+use crate::harness::hosts::BRIDGE;
+use crate::harness::tool::Tool;
+use crate::harness::world::SETTLES_WITHIN;
+use crate::harness::{Context as _, Failed, PollResult, http, until};
+
+const PATIENCE: Duration = Duration::from_secs(5);
+
+/// The replicas are on the last node, so most of the ingresses reach them through another.
+pub(super) fn clients_keep_their_addresses(cluster: &Cluster) -> Result<(), Failed> {
+    let client = BRIDGE.to_string();
+    for host in &cluster.hosts.all {
+        for port in [8080, 80] {
+            let answer = until("the port is open", SETTLES_WITHIN, || {
+                Ok(http::get_site(SocketAddr::new(host.address, port), "own.test", "/who")
+                    .map_or_else(|error| PollResult::No(error.to_string()), PollResult::Yes))
+            })?;
+            expect(answer.body == client, "nginx sees the client", &answer)?;
+        }
+        let routed = http::get_site(SocketAddr::new(host.address, 80), "api.test", "/hostname")?;
+        expect(routed.body.starts_with("api-"), "a route keeps its host", &routed)?;
+        let certificate = cluster.first().folder.join("site/.cert").display().to_string();
+        let resolve = format!("own.test:443:{}", host.address);
+        let options =
+            ["--silent", "--show-error", "--noproxy", "*", "--cacert", &certificate, "--resolve", &resolve];
+        let seen = Tool::new("curl").args(options).args(["https://own.test/who"]).run()?;
+        expect(seen == client, "nginx ends TLS with its own certificate", &seen)?;
+
+        let socket = UdpSocket::bind((BRIDGE, 0)).or_fail("a socket")?;
+        socket.connect((host.address, 5300)).or_fail("a socket")?;
+        socket.set_read_timeout(Some(PATIENCE)).or_fail("a socket")?;
+        let own = socket.local_addr().or_fail("a socket")?.to_string();
+        let mut buffer = vec![0; 8000];
+        for (datagram, wanted) in [(&b"who"[..], own.as_bytes()), (&[7; 5000], &[7; 5000])] {
+            socket.send(datagram).or_fail("a datagram")?;
+            let length = socket.recv(&mut buffer).or_fail("an answer over UDP")?;
+            expect(
+                buffer[..length] == *wanted,
+                "the UDP server sees the client",
+                String::from_utf8_lossy(&buffer[..length]),
+            )?;
+        }
+    }
+    Ok(())
+}
+
+/// The first node gets a reload that empties all tables, and then the policies of Docker and ufw.
+pub(super) fn passes_the_firewall(cluster: &Cluster) -> Result<(), Failed> {
+    let host = cluster.first();
+    for command in [
+        "nft flush ruleset",
+        "iptables -A INPUT ! -i mill-+ -j ACCEPT",
+        "iptables -A INPUT -m conntrack --ctstate ESTABLISHED -j ACCEPT",
+        "iptables -P INPUT DROP",
+        "iptables -P FORWARD DROP",
+    ] {
+        host.run(command)?;
+    }
+    let registry = format!("timeout 2 wget -qO- http://{}/v2/", cluster.hosts.registry());
+    cluster.until("shop/client", &registry, "{}")?;
+    cluster.until("shop/client", "timeout 2 wget -qO- http://old.blog", "404 Not Found")?;
+    cluster.expect("shop/client", "wget -qO- http://proxy/version", "v1")
+}
