@@ -167,14 +167,15 @@ async fn look_and_remove(
 
 /// The command that ends them. What systemd started it would start again.
 fn how_to_end(owners: &[RunningInstance], service_of: &dyn Fn(u32) -> Option<String>) -> String {
-    let (mut services, mut processes) = (BTreeSet::new(), vec![]);
+    let (mut services, mut processes) = (BTreeSet::new(), BTreeSet::new());
     for pid in owners.iter().filter_map(|owner| owner.pid) {
         match service_of(pid) {
             Some(service) => drop(services.insert(service)),
-            None => processes.push(pid.to_string()),
+            None => _ = processes.insert(pid),
         }
     }
     let services: Vec<String> = services.into_iter().collect();
+    let processes: Vec<String> = processes.iter().map(u32::to_string).collect();
     let command =
         |program: &str, of: Vec<String>| (!of.is_empty()).then(|| format!("{program} {}", of.join(" ")));
     let commands = [command("systemctl stop", services), command("kill", processes)];
@@ -286,7 +287,7 @@ mod tests {
         for (pids, command) in [
             (&[1, 2][..], "systemctl stop mill-plane.service mill.service"),
             (&[2, 77], "systemctl stop mill-plane.service; kill 77"),
-            (&[77, 78], "kill 77 78"),
+            (&[77, 78, 77], "kill 77 78"),
         ] {
             let owners: Vec<RunningInstance> = pids.iter().copied().map(owner).collect();
             assert_eq!(how_to_end(&owners, &service_of), command);
