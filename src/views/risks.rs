@@ -31,9 +31,10 @@ pub fn of(cluster: &Cluster, target: &ProjectSpec) -> Notes {
             warnings.extend(before.into_iter().flat_map(|old| dropped_secrets(old, container)));
             warnings.extend(node_network(container));
         }
-        let old_ports = last.as_ref().and_then(|spec| spec.service(name)).map(|spec| &spec.listen);
+        let published = |spec: &ServiceSpec| (spec.listen.clone(), spec.container.options.network.mode);
+        let old_ports = last.as_ref().and_then(|spec| spec.service(name)).map(published);
         warnings.extend(
-            target.service(name).filter(|spec| Some(&spec.listen) != old_ports).and_then(client_address),
+            target.service(name).filter(|spec| Some(published(spec)) != old_ports).and_then(client_address),
         );
         // A service that was renamed is recognized by its image.
         let renamed = || {
@@ -84,18 +85,19 @@ fn node_network(container: &ContainerSpec) -> Option<Warning> {
     let options = &container.options;
     let is_admin =
         options.privileged || options.cap_add.iter().any(|name| name == "NET_ADMIN" || name == "ALL");
-    is_admin.then(|| Warning::new(
+    (is_admin && !options.network.mode.has_own_namespace()).then(|| Warning::new(
         WarningCode::NodeNetwork,
         "NET_ADMIN acts on the node's network, so the container's routes and firewall rules can disconnect the node",
-        "remove the capability, unless the container is meant to configure the node",
+        "use private mode (`x-mill: {network: private}` or `network \"private\"`), unless the container is meant to configure the node",
     ))
 }
 
 fn client_address(service: &ServiceSpec) -> Option<Warning> {
-    service.listen.iter().any(|port| !port.loopback).then(|| Warning::new(
+    let is_public = service.listen.iter().any(|port| !port.loopback);
+    (is_public && !service.container.options.network.is_private()).then(|| Warning::new(
         WarningCode::ClientAddress,
         "clients of its published ports appear with a node's address, so don't trust or block them by address",
-        "`allow-networks` of `listen` checks the real address, and a `route` passes it in X-Forwarded-For",
+        "in private mode (`x-mill: {network: private}` or `network \"private\"`) the program sees the real address; `allow-networks` of `listen` checks it too",
     ))
 }
 

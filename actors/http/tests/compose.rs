@@ -135,6 +135,8 @@ async fn deploy_warns_of_changed_secrets_detached_data_and_the_shared_network() 
             "two",
             &[WarningCode::NodeNetwork, WarningCode::ClientAddress],
         ),
+        ("cap-add \"NET_ADMIN\"; listen 2525; network \"private\"", "two", &[]),
+        ("listen 2525", "two", &[WarningCode::ClientAddress]),
     ] {
         let warnings = room.api().deploy(&request(&["web"], fields, password)).await.unwrap().warnings;
         let codes = warnings.iter().map(|warning| warning.code).filter(|code| *code != WarningCode::Config);

@@ -50,7 +50,8 @@ pub(in crate::http) async fn conflicts<B: Backend>(
 }
 
 fn may_be_beside_itself(service: &ServiceSpec) -> bool {
-    service.replicas > 1 || service.update.order == UpdateOrder::StartFirst
+    let shares_sockets = !service.container.options.network.mode.has_own_namespace();
+    shares_sockets && (service.replicas > 1 || service.update.order == UpdateOrder::StartFirst)
 }
 
 fn warning(alloc: &AllocId, socket: &str) -> Warning {
