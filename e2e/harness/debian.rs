@@ -5,7 +5,7 @@
 //! of base-passwd and the package's own user; nginx's default site switched on and its first page in place, and two
 //! other sites that differ in what they listen on, for those who ask for them; redis' data and log directories;
 //! postgres' directories and, when a container begins, its cluster, which Debian makes at installation; dnsmasq's user;
-//! RabbitMQ's directories; the links to BusyBox.
+//! RabbitMQ's directories; Postfix's settings and queue; MariaDB's system tables; the links to BusyBox.
 //! Programs and their configuration files are Debian's, byte for byte.
 
 use std::fs;
@@ -35,6 +35,12 @@ pub struct Package {
 /// Its user and group.
 const POSTGRES: u32 = 101;
 const RABBITMQ: u32 = 103;
+
+const POSTFIX_SETTINGS: &str = "myhostname = mail.test
+alias_maps =
+smtpd_peername_lookup = no
+smtpd_relay_restrictions = permit_mynetworks reject_unauth_destination
+";
 
 /// Those that scenarios run.
 pub const PACKAGES: &[Package] = &[
@@ -89,6 +95,24 @@ pub const PACKAGES: &[Package] = &[
         runs_as: Some("rabbitmq"),
         user: "rabbitmq:x:103:103::/var/lib/rabbitmq:/usr/sbin/nologin\n",
         finish: finish_rabbitmq,
+    },
+    Package {
+        name: "postfix",
+        // its start is a shell script
+        also: &["dash", "coreutils", "diffutils", "findutils", "grep", "sed"],
+        command: &["/usr/sbin/postfix", "start-fg"],
+        runs_as: None,
+        user: "postfix:x:104:104::/var/spool/postfix:/usr/sbin/nologin\n",
+        finish: finish_postfix,
+    },
+    Package {
+        name: "mariadb-server-core",
+        // a shell script creates its system tables
+        also: &["mariadb-client-core", "busybox"],
+        command: &["/usr/sbin/mariadbd"],
+        runs_as: None,
+        user: "",
+        finish: finish_mariadb,
     },
     Package { name: "busybox", also: &[], command: &[], runs_as: None, user: "", finish: finish_busybox },
 ];
@@ -220,6 +244,31 @@ fn finish_rabbitmq(root: &Path) -> Result<(), Failed> {
         chown(&folder, Some(RABBITMQ), Some(RABBITMQ)).or_fail("RabbitMQ's directories")?;
     }
     Ok(())
+}
+
+/// `mynetworks` keeps its built-in default.
+fn finish_postfix(root: &Path) -> Result<(), Failed> {
+    let groups = fs::read_to_string(root.join("etc/group")).or_fail("/etc/group")?;
+    fs::write(root.join("etc/group"), groups + "postfix:x:104:\npostdrop:x:105:\n").or_fail("/etc/group")?;
+    fs::write(root.join("etc/postfix/main.cf"), POSTFIX_SETTINGS).or_fail("main.cf")?;
+    fs::copy(root.join("usr/share/postfix/master.cf.dist"), root.join("etc/postfix/master.cf"))
+        .or_fail("master.cf")?;
+    let finish = "postconf -F '*/*/chroot=n' && chown postfix /var/lib/postfix && postfix check";
+    in_root(root, finish)
+}
+
+fn finish_mariadb(root: &Path) -> Result<(), Failed> {
+    finish_busybox(root)?;
+    let options = "--user=root --datadir=/var/lib/mysql --cross-bootstrap --innodb-log-file-size=4M";
+    in_root(root, &format!("mariadb-install-db {options}"))
+}
+
+/// Runs a script in the unpacked packages. A regular file stands in for `/dev/null`.
+fn in_root(root: &Path, script: &str) -> Result<(), Failed> {
+    fs::create_dir_all(root.join("dev")).or_fail("/dev")?;
+    fs::write(root.join("dev/null"), "").or_fail("/dev/null")?;
+    Tool::new("chroot").args([root]).args(["/bin/sh", "-c", script]).run()?;
+    fs::remove_file(root.join("dev/null")).or_fail("/dev/null")
 }
 
 fn finish_busybox(root: &Path) -> Result<(), Failed> {

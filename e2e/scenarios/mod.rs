@@ -155,6 +155,7 @@ pub const FURTHER: &[Scenario] = &[
     bad_registries::FAULTS,
     rolling::ROLLING,
     private_network::CLUSTERED,
+    private_network::CLIENT_RULES,
     private_network::WITHOUT_MESH,
     private_network::ONE,
     random_kills::DAEMON,

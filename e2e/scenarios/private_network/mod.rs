@@ -1,5 +1,6 @@
 //! A Compose project in private mode behaves as under Docker: on one node, on three, and without a mesh.
 
+mod client_rules;
 mod clustered;
 mod inside;
 mod lifecycle;
@@ -16,6 +17,7 @@ use crate::harness::tool::Tool;
 use crate::harness::world::{SETTLES_WITHIN, allocs};
 use crate::harness::{Context as _, Failed, Machine, PollResult, until};
 
+pub(super) use client_rules::CLIENT_RULES;
 pub(super) use clustered::CLUSTERED;
 
 pub(super) const THREE: Scenario =
