@@ -2,6 +2,7 @@
 
 use serde_json::Value;
 
+use super::compose::write;
 use super::{Scenario, ScenarioSetup};
 use crate::harness::failed::expect;
 use crate::harness::hosts::{Host, Hosts};
@@ -23,6 +24,13 @@ const WALL: [&str; 3] = [
     "nft add rule ip wall in ip saddr 10.77.0.2 drop",
 ];
 
+/// Containers in private mode at both ends of the narrow path, each serving a large file.
+const ENDS: &str = r#"project "ends"
+service "near" { place node="node-1"; listen 8001; SERVER }
+service "far" { place node="node-3"; listen 8003; SERVER }
+"#;
+const SERVER: &str = r#"image "REGISTRY/busybox:debian"; command "httpd" "-f" "-h" "/bin"; port 80; network "private"; stop signal="SIGKILL";"#;
+
 fn paths(machine: &mut Machine) -> Result<(), Failed> {
     let hosts = Hosts::start(machine, 3)?;
     let [first, second, third] = &hosts.all[..] else { return Err(Failed::because("three hosts")) };
@@ -38,6 +46,7 @@ fn paths(machine: &mut Machine) -> Result<(), Failed> {
         let fits = |peer: &Value| peer.is("/node", "node-3") == peer.pointer("/mtu").is_some();
         Ok(PollResult::at(mesh.list("/peers")?.iter().all(fits), mesh))
     })?;
+    large_transfers_pass(&hosts)?;
 
     WALL.iter().try_for_each(|command| first.run(command).map(drop))?;
     tells_of_pair(third, true)?;
@@ -45,6 +54,24 @@ fn paths(machine: &mut Machine) -> Result<(), Failed> {
     expect(report.out.contains("node-1 and node-2 don't reach each other"), "it names the pair", &report)?;
     first.run("nft delete table ip wall")?;
     tells_of_pair(third, false)
+}
+
+/// Their packets pass none of the node's sockets, which the path's routes limit.
+fn large_transfers_pass(hosts: &Hosts) -> Result<(), Failed> {
+    let first = &hosts.all[0];
+    let config = ENDS.replace("SERVER", SERVER).replace("REGISTRY", &hosts.registry().to_string());
+    write(&first.folder.join("mill.kdl"), config)?;
+    first.mill.ok(&["deploy"])?;
+    for (client, server) in
+        [("near", "far"), ("far", "near"), ("near", "10.77.0.1:8003"), ("far", "10.77.0.3:8001")]
+    {
+        let script = format!("timeout 5 wget -qO- http://{server}/busybox | cmp - /bin/busybox");
+        until(&format!("{client} gets a large file from {server}"), SETTLES_WITHIN, || {
+            let ran = first.mill.run(&["exec", client, "--", "sh", "-c", &script])?;
+            Ok(PollResult::at(ran.code == 0, ran))
+        })?;
+    }
+    Ok(())
 }
 
 /// Waits until a node that reaches both others says, or doesn't say any more, that they are apart.

@@ -179,9 +179,8 @@ int from_container(struct __sk_buff *skb)
 
 	struct flow_end *ingress = is_in_range(net, p.ip.destination) ? 0 : ingress_of(&p);
 	if (ingress) {
-		/* The container wouldn't recognise the packet in an ICMP error. TCP has agreed on a size that fits. */
-		if (set_destination(skb, &p, ingress->address, ingress->port) ||
-		    (p.ip.protocol == IPPROTO_UDP && allow_fragmentation(skb, &p)))
+		/* The container wouldn't recognise the packet in an ICMP error about its size. */
+		if (set_destination(skb, &p, ingress->address, ingress->port) || allow_fragmentation(skb, &p))
 			return TC_ACT_SHOT;
 		return send_to_host(skb, net, &p);
 	}

@@ -19,6 +19,7 @@ const DESTINATION: u16 = 1;
 const INTERFACE: u16 = 4;
 const SOURCE: u16 = 7;
 const METRICS: u16 = 8;
+const METRIC_LOCK: u16 = 1;
 const METRIC_MTU: u16 = 2;
 
 const INET: u8 = 2;
@@ -85,8 +86,12 @@ pub(super) fn limit(
         Some(from) => request.with(SOURCE, &from.octets()),
         None => request,
     };
+    // `bpf_fib_lookup`, which checks the containers' packets, ignores an MTU that isn't locked (`ip_mtu_from_fib_result`).
+    let locked: u32 = if family == INET { 1 << METRIC_MTU } else { 0 };
     let request = match mtu.map(|mtu| u32::from(mtu.max(least))) {
-        Some(mtu) => request.nest(METRICS, |all| all.with(METRIC_MTU, &mtu.to_ne_bytes())),
+        Some(mtu) => request.nest(METRICS, |all| {
+            all.with(METRIC_LOCK, &locked.to_ne_bytes()).with(METRIC_MTU, &mtu.to_ne_bytes())
+        }),
         None => request,
     };
     match request.ask(None) {
