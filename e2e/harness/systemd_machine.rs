@@ -20,14 +20,13 @@ use super::tool::Tool;
 use super::{Context as _, Failed, PollResult, namespaces, processes, until};
 
 /// Version of the Debian build. It changes when the Debian is built differently, so that an earlier one isn't used.
-pub const VERSION: u32 = 1;
+pub const VERSION: u32 = 2;
 
 /// Time limit from power-on to a prompt. An idle machine takes two seconds.
 const UP_WITHIN: Duration = Duration::from_secs(120);
 
 /// Packages of a machine: systemd, and those that Mill's package expects.
-const PACKAGES: &str =
-    "systemd,systemd-sysv,dbus,containerd,runc,iproute2,e2fsprogs,init-system-helpers,ca-certificates";
+const PACKAGES: &str = "systemd,systemd-sysv,dbus,containerd,runc,iproute2,e2fsprogs,nftables,init-system-helpers,ca-certificates";
 
 /// nspawn shows cgroups read-only to a machine that uses the older hierarchies, and the kernel's settings to all; here
 /// containers are to have cgroups, and the network is the machine's own.

@@ -122,6 +122,7 @@ service "web" {{
 service "chatter" {{
     image "{image}"
     command "chatter"
+    network "private"
     cpu 0.1
     memory "32M"
     env {{ RATE "50" }}

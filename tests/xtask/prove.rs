@@ -20,13 +20,14 @@ const SEEDS: &str = "500";
 const CLUSTERS: &str = "160";
 
 /// Scenarios that depend on the kernel. They run once more on Debian's, with control groups of version 2 alone.
-const ON_DEBIANS_KERNEL: [&str; 6] = [
+const ON_DEBIANS_KERNEL: [&str; 7] = [
     "deploy_hello",
     "some_mapped_ports",
     "usage_and_ailments",
     "killed_parts",
     "memory_pressure",
     "three_machines",
+    "private_network",
 ];
 
 pub(crate) fn prove(house: &Workspace) -> Result<ExitCode, CommandError> {
