@@ -61,6 +61,7 @@ fn run(machine: &Machine, nodes: u8, init: &[&str]) -> Result<(), Failed> {
     inside::names_resolve(&cluster).or_fail("names")?;
     inside::networks_separate(&cluster).or_fail("networks")?;
     outside::clients_keep_their_addresses(&cluster).or_fail("published ports")?;
+    outside::one_source_port_serves_several_connections(&cluster).or_fail("a shared source port")?;
     outside::passes_the_firewall(&cluster).or_fail("the node's firewall")?;
     lifecycle::update_fails_no_request(&cluster).or_fail("an update")?;
     lifecycle::outlives_the_daemons(&mut cluster).or_fail("killed daemons")?;

@@ -1,7 +1,10 @@
 //! Checks published ports from another machine, and the way through a node's firewall.
 
-use std::net::{SocketAddr, UdpSocket};
+use std::io::{self, Read as _, Write as _};
+use std::net::{SocketAddr, TcpStream, UdpSocket};
 use std::time::Duration;
+
+use rustix::net::{self, AddressFamily, SocketType};
 
 use super::Cluster;
 use crate::harness::failed::expect;
@@ -11,6 +14,9 @@ use crate::harness::world::SETTLES_WITHIN;
 use crate::harness::{Context as _, Failed, PollResult, http, until};
 
 const PATIENCE: Duration = Duration::from_secs(5);
+
+/// Below the range from which the kernel chooses.
+const SHARED_SOURCE_PORT: u16 = 20_100;
 
 /// The replicas are on the last node, so most of the ingresses reach them through another.
 pub(super) fn clients_keep_their_addresses(cluster: &Cluster) -> Result<(), Failed> {
@@ -46,6 +52,36 @@ pub(super) fn clients_keep_their_addresses(cluster: &Cluster) -> Result<(), Fail
                 String::from_utf8_lossy(&buffer[..length]),
             )?;
         }
+    }
+    Ok(())
+}
+
+/// A load balancer's connections to several nodes or ports may have the same source port.
+pub(super) fn one_source_port_serves_several_connections(cluster: &Cluster) -> Result<(), Failed> {
+    let connect = |server: SocketAddr| -> io::Result<TcpStream> {
+        let socket = net::socket(AddressFamily::INET, SocketType::STREAM, None)?;
+        net::sockopt::set_socket_reuseaddr(&socket, true)?;
+        net::bind(&socket, &SocketAddr::from((BRIDGE, SHARED_SOURCE_PORT)))?;
+        net::connect(&socket, &server)?;
+        let mut stream = TcpStream::from(socket);
+        stream.set_read_timeout(Some(PATIENCE))?;
+        ask_for_address(&mut stream).map(|()| stream)
+    };
+    let servers =
+        cluster.hosts.all.iter().flat_map(|host| [80, 8080].map(|port| SocketAddr::new(host.address, port)));
+    let mut streams: Vec<TcpStream> =
+        servers.map(connect).collect::<Result<_, _>>().or_fail("connections")?;
+    streams.iter_mut().try_for_each(ask_for_address).or_fail("a second request on each")
+}
+
+/// Sends a request on a kept connection, and reads its answer to the end.
+fn ask_for_address(stream: &mut TcpStream) -> io::Result<()> {
+    stream.write_all(b"GET /who HTTP/1.1\r\nHost: own.test\r\n\r\n")?;
+    let (end, mut answer) = (format!("\r\n\r\n{BRIDGE}"), vec![]);
+    while !answer.ends_with(end.as_bytes()) {
+        let mut byte = [0];
+        stream.read_exact(&mut byte)?;
+        answer.extend(byte);
     }
     Ok(())
 }

@@ -5,6 +5,9 @@
  * The ingress connects from an address of its node, and names the client in an IP option of each packet. The replica's node puts
  * that into the source, and restores the ingress' address in the replies. Each packet renews both entries, so a connection
  * survives their eviction.
+ *
+ * A client may use one source port for connections to several nodes or published ports, which lead to the same port of a replica.
+ * The replica must tell them apart, so it sees another port for all but the first.
  */
 #ifndef MILL_FLOWS_H
 #define MILL_FLOWS_H
@@ -16,6 +19,11 @@ enum { CLIENT_OPTION = 158, CLIENT_OPTION_BYTES = 8 };
 
 /* A UDP flow ends after this time without a packet, like one of the ingress (`udp_client_idle`). */
 #define IDLE_SECONDS 120
+
+/* Ports that are tried for a connection, and the distance between them. A prime spreads them over the range. */
+enum { PORT_ATTEMPTS = 8, PORT_STEP = 7919, FIRST_PORT = 1024 };
+
+enum side { INGRESS, CONTAINER };
 
 struct client_option {
 	__u8 type, length;
@@ -38,7 +46,8 @@ struct flow {
 
 struct flow_end {
 	__be32 address;
-	__u32 port; /* in network byte order */
+	__be16 port;
+	__u8 has_closed[2]; /* by side, in the TO_CLIENT entry of a connection */
 	__u32 used_at; /* in seconds; 0 for TCP */
 };
 
@@ -67,7 +76,7 @@ INLINE __u32 time_of(const struct flow *flow)
 
 INLINE void remember(const struct flow *flow, __be32 address, __be16 port)
 {
-	struct flow_end end = { address, port, time_of(flow) };
+	struct flow_end end = { address, port, {}, time_of(flow) };
 	struct flow_end *known = bpf_map_lookup_elem(&flows, flow);
 	if (!known || known->address != address || known->port != port)
 		bpf_map_update_elem(&flows, flow, &end, BPF_ANY);
@@ -94,23 +103,75 @@ INLINE int read_client_option(struct __sk_buff *skb, const struct packet *p, str
 	       !bpf_skb_load_bytes(skb, p->ip_at + IP_BYTES, option, sizeof(*option)) && option->type == CLIENT_OPTION;
 }
 
+INLINE int is_sender(const struct flow_end *ingress, const struct flow *inbound)
+{
+	return ingress->address == inbound->source && ingress->port == inbound->source_port;
+}
+
+INLINE void note_close(struct flow_end *ingress, const struct packet *p, enum side side)
+{
+	if (p->ip.protocol != IPPROTO_TCP || is_later_fragment(p))
+		return;
+	if (p->transport.flags & TCP_RST)
+		ingress->has_closed[INGRESS] = ingress->has_closed[CONTAINER] = 1;
+	else if (p->transport.flags & TCP_FIN)
+		ingress->has_closed[side] = 1;
+}
+
+/* Returns the source port that the container sees for a packet of a connection. */
+INLINE __be16 shown_port(const struct packet *p, const struct flow *inbound, const struct client_option *client)
+{
+	if (!opens_connection(p)) {
+		struct flow_end *known = recall(inbound);
+		return known && known->address == client->address ? known->port : client->port;
+	}
+	struct flow outbound = reply_flow_of(p, TO_CLIENT);
+	outbound.destination = client->address;
+	outbound.destination_port = client->port;
+	for (int attempt = 1; attempt < PORT_ATTEMPTS; attempt++) {
+		struct flow_end *holder = recall(&outbound);
+		if (!holder || is_sender(holder, inbound) || (holder->has_closed[INGRESS] && holder->has_closed[CONTAINER]))
+			break;
+		__u32 next = ntohs(outbound.destination_port) + PORT_STEP;
+		outbound.destination_port = htons(FIRST_PORT + next % (65536 - FIRST_PORT));
+	}
+	return outbound.destination_port;
+}
+
+/* Records the way back for a TCP packet that has its client's source now. A late packet doesn't take it from a new connection. */
+INLINE void track_connection(const struct packet *p, const struct flow *inbound)
+{
+	struct flow outbound = reply_flow_of(p, TO_CLIENT);
+	struct flow_end *ingress = recall(&outbound);
+	if (!ingress || opens_connection(p)) {
+		struct flow_end sender = { inbound->source, inbound->source_port, {}, 0 };
+		bpf_map_update_elem(&flows, &outbound, &sender, BPF_ANY);
+	} else if (is_sender(ingress, inbound)) {
+		note_close(ingress, p, INGRESS);
+	}
+}
+
 /* Gives a packet from a node the source of the client that it is sent for, if there is one. */
 INLINE int show_client(struct __sk_buff *skb, struct packet *p)
 {
 	struct flow inbound = flow_of(p, FROM_INGRESS);
+	int is_connection = p->ip.protocol == IPPROTO_TCP && has_ports(p);
 	struct client_option option = {};
 	if (read_client_option(skb, p, &option)) {
+		__be16 port = is_connection ? shown_port(p, &inbound, &option) : option.port;
 		/* sshd and others refuse connections with IP options. Zeros end the list. */
 		__be32 head = 0;
 		__builtin_memcpy(&head, &option, sizeof(head));
 		if (set_ip_field(skb, p, IP_BYTES, head, 0) || set_ip_field(skb, p, IP_BYTES + 4, option.address, 0) ||
-		    set_source(skb, p, option.address, option.port))
+		    set_source(skb, p, option.address, port))
 			return -1;
-		struct flow outbound = reply_flow_of(p, TO_CLIENT);
-		if (has_ports(p))
+		if (is_connection) {
+			remember(&inbound, option.address, port);
+			track_connection(p, &inbound);
+		} else if (has_ports(p)) {
+			struct flow outbound = reply_flow_of(p, TO_CLIENT);
 			remember(&outbound, inbound.source, inbound.source_port);
-		if (p->ip.protocol == IPPROTO_TCP)
-			remember(&inbound, option.address, option.port);
+		}
 		return 0;
 	}
 	if (opens_connection(p)) {
@@ -121,8 +182,13 @@ INLINE int show_client(struct __sk_buff *skb, struct packet *p)
 		return 0;
 	}
 	/* The kernel answers for a closed socket without its options. */
-	struct flow_end *client = p->ip.protocol == IPPROTO_TCP ? recall(&inbound) : 0;
-	return client ? set_source(skb, p, client->address, client->port) : 0;
+	struct flow_end *client = is_connection ? recall(&inbound) : 0;
+	if (!client)
+		return 0;
+	if (set_source(skb, p, client->address, client->port))
+		return -1;
+	track_connection(p, &inbound);
+	return 0;
 }
 
 /* Returns the ingress that a container's packet must go to. 0: it isn't a reply to a client. */
@@ -137,6 +203,8 @@ INLINE struct flow_end *ingress_of(const struct packet *p)
 		return 0;
 	}
 	struct flow_end *ingress = recall(&outbound);
+	if (ingress)
+		note_close(ingress, p, CONTAINER);
 	if (p->ip.fragment & htons(MORE_FRAGMENTS)) {
 		if (ingress)
 			remember(&fragments, ingress->address, 0);
