@@ -18,7 +18,7 @@ use std::sync::atomic::Ordering;
 use containerd_client::services::v1 as api;
 use mill_init::{InitFailure, ProcessSpec};
 use mill_model::ContainerName;
-use rustix::fs::{CWD, Mode, mkfifoat};
+use rustix::fs::{CWD, Mode, OFlags, mkfifoat};
 use serde_json::{Value, json};
 use tokio::net::unix::pipe;
 use tokio::time::Instant;
@@ -260,10 +260,44 @@ fn failed(path: &Path) -> impl FnOnce(io::Error) -> ContainerError {
 }
 
 /// Removes what a dead Mill left, and makes the directory.
+///
+/// A shim may be waiting for the reader of such a FIFO. It starts no other program in its container meanwhile, for up to a minute, so
+/// each FIFO is opened first.
 pub(super) fn empty(files: &Path) -> Result<(), ContainerError> {
+    let open =
+        |path| rustix::fs::open(path, OFlags::RDWR | OFlags::NONBLOCK | OFlags::CLOEXEC, Mode::empty()).ok();
+    let left = std::fs::read_dir(files).into_iter().flatten().flatten();
+    let _opened: Vec<_> = left.filter_map(|entry| open(entry.path())).collect();
     match std::fs::remove_dir_all(files) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(failed(files)(error)),
         _ => {}
     }
     crate::files::create_private_directory(files).map_err(failed(files))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::mpsc;
+    use std::time::Duration;
+    use std::{fs, thread};
+
+    use super::*;
+
+    #[test]
+    fn writer_of_a_leftover_fifo_stops_waiting() {
+        let directory = tempfile::tempdir().unwrap();
+        let left = fifo(directory.path().join("out")).unwrap();
+        let ((started, task), (opened, result)) = (mpsc::channel(), mpsc::channel());
+        let path = left.path.clone();
+        thread::spawn(move || {
+            started.send(fs::canonicalize("/proc/thread-self").unwrap()).unwrap();
+            opened.send(fs::File::options().write(true).open(path).is_ok()).unwrap();
+        });
+        let status = task.recv().unwrap().join("status");
+        while !fs::read_to_string(&status).unwrap().contains("(sleeping)") {
+            thread::yield_now();
+        }
+        empty(directory.path()).unwrap();
+        assert_eq!(result.recv_timeout(Duration::from_secs(10)), Ok(true));
+    }
 }
