@@ -8,6 +8,7 @@ use mill_drivers::host::resolvers::Resolver;
 use mill_model::Timings;
 use mill_model::spec::NetworkMode;
 use tokio::time::timeout;
+use tracing::warn;
 
 use super::AllocContext;
 use super::launch::LaunchError;
@@ -57,6 +58,8 @@ impl ContainerNetwork {
 pub(super) async fn until_known<D>(home: &AllocContext<D>, assignment: &Assignment, timings: &Timings) {
     let Some(address) = assignment.container_address else { return };
     let mut known = home.known_addresses.clone();
-    // If the node can't set up the network, the start tells why.
-    let _ = timeout(timings.ask_deadline, known.wait_for(|all| all.contains(&address))).await;
+    if timeout(timings.ask_deadline, known.wait_for(|all| all.contains(&address))).await.is_err() {
+        // It starts all the same: if the node can't set up the network, the start tells why.
+        warn!(alloc = %assignment.alloc, %address, "the node's tables lack a container's address; its first connections may fail");
+    }
 }

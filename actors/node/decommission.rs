@@ -13,6 +13,8 @@ use mill_control::leader::session::Session;
 use mill_control::prefetch::PrefetchPlan;
 use mill_drivers::clock::Clock as _;
 use mill_drivers::containers::{ContainerError, Containers};
+use mill_drivers::datapath::Datapath as _;
+use mill_drivers::error_chain;
 use mill_drivers::mesh::Mesh as _;
 use mill_drivers::node_drivers::{Drivers as _, NodeDrivers};
 use mill_fsm::Cluster;
@@ -43,16 +45,19 @@ impl<O: NodeDrivers> Node<O> {
         warn!(node = %identity.name, "this node was removed from its cluster; what it runs ends");
         let (agent, node, timings) = (member.agent.clone(), identity.node, ctx.timings().clone());
         let (published, mesh) = (published.clone(), self.args.outside.mesh().clone());
-        let containers = self.args.outside.drivers().containers().clone();
+        let drivers = self.args.outside.drivers().clone();
         let empty = async move {
             others_lead(&published, &timings).await;
             while let Err(error) = empty(&agent, node, &timings).await {
                 info!(%error, "what runs here hasn't ended yet");
                 sleep(timings.leader_round).await;
             }
-            while let Err(error) = remove_leftovers(&containers).await {
+            while let Err(error) = remove_leftovers(drivers.containers()).await {
                 info!(%error, "a container of this node can't be removed yet");
                 sleep(timings.leader_round).await;
+            }
+            if let Err(error) = drivers.datapath().remove_network().await {
+                warn!(error = error_chain(&error), "the container network stays; `mill clean` removes it");
             }
             // The plane's end goes with the node's next life.
             if let Err(error) = mesh.clear().await {

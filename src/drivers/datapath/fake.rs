@@ -157,6 +157,10 @@ impl Datapath for FakeDatapath {
         self.ask().await
     }
 
+    async fn remove_network(&self) -> Result<(), DatapathError> {
+        self.ask().await
+    }
+
     async fn attach(&self, _: &ContainerName, _: u32, _: Option<&Attachment>) -> Result<(), DatapathError> {
         self.ask().await
     }

@@ -185,8 +185,7 @@ impl KernelDatapath {
     pub(crate) fn clean(&self) -> Result<(), DatapathError> {
         let shared = &self.shared;
         let _turn = shared.turn.lock().unwrap_or_else(PoisonError::into_inner);
-        shared.firewall().clean()?;
-        shared.network().clean()?;
+        shared.remove_network()?;
         shared.pins.remove()?;
         for address in shared.own_addresses()? {
             loopback::remove(address).map_err(of_address(address))?;
@@ -261,6 +260,10 @@ impl Datapath for KernelDatapath {
 
     async fn set_network(&self, table: &NetworkTable) -> Result<(), DatapathError> {
         self.write_network(table.clone()).await
+    }
+
+    async fn remove_network(&self) -> Result<(), DatapathError> {
+        self.off_thread(DatapathState::remove_network).await
     }
 
     async fn attach(

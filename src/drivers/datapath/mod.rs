@@ -107,6 +107,9 @@ pub trait Datapath: Clone + Send + Sync + 'static {
     /// Sets up this node's part of the container network.
     fn set_network(&self, table: &NetworkTable) -> impl Future<Output = Result<(), DatapathError>> + Send;
 
+    /// Removes this node's part of the container network, with its firewall rules, and turns off the forwarding that it needed.
+    fn remove_network(&self) -> impl Future<Output = Result<(), DatapathError>> + Send;
+
     /// Connects the network namespace of a container whose first process is `pid`, and whose program hasn't started. Without an
     /// attachment it keeps only its loopback interface. The connection ends with the namespace.
     fn attach(

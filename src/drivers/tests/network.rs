@@ -158,6 +158,25 @@ fn containers_get_out_and_the_node_routes_nothing_else() {
 }
 
 #[test]
+fn removed_network_leaves_no_router_behind() {
+    on_a_machine("removed_network_leaves_no_router_behind", async |machine: Machine| {
+        std::fs::write("/proc/sys/net/ipv4/ip_forward", "0").unwrap();
+        run("ip link add lan type veth peer name other");
+        let forwarding = || std::fs::read_to_string("/proc/sys/net/ipv4/conf/lan/forwarding").unwrap();
+        let datapath = datapath(&machine).await;
+        let _container = attached(&machine, &datapath, 2, &ContainerOptions::default()).await;
+        assert_eq!(forwarding(), "1\n");
+        datapath.remove_network().await.unwrap();
+        assert_eq!(forwarding(), "0\n");
+        for (program, arguments) in [("nft", ["list", "tables"]), ("ip", ["route", "show"])] {
+            let output = std::process::Command::new(program).args(arguments).output().unwrap();
+            let listing = String::from_utf8(output.stdout).unwrap();
+            assert!(!listing.contains("mill") && !listing.contains("172.16."), "{listing}");
+        }
+    });
+}
+
+#[test]
 fn container_sees_the_client_that_the_ingress_names() {
     on_a_machine("container_sees_the_client_that_the_ingress_names", async |machine: Machine| {
         let datapath = datapath(&machine).await;

@@ -86,14 +86,22 @@ impl KernelDatapath {
     async fn ensure_firewall(&self, must_check: bool) -> Result<(), DatapathError> {
         let shared = Arc::clone(&self.shared);
         let ensure = move || {
+            let mut firewall = shared.firewall();
             let spec = shared.network().firewall();
-            spec.map_or(Ok(()), |spec| shared.firewall().ensure(&spec, must_check))
+            spec.map_or(Ok(()), |spec| firewall.ensure(&spec, must_check))
         };
         Ok(files::off_thread(ensure).await.map_err(|_| DatapathError::Interrupted)??)
     }
 }
 
 impl DatapathState {
+    /// The firewall stays locked, so that no repair writes its rules again.
+    pub(super) fn remove_network(&self) -> Result<(), DatapathError> {
+        let mut firewall = self.firewall();
+        firewall.clean()?;
+        self.network().clean()
+    }
+
     pub(super) fn network(&self) -> MutexGuard<'_, NodeNetwork> {
         self.network.lock().unwrap_or_else(PoisonError::into_inner)
     }

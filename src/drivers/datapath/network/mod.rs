@@ -176,17 +176,19 @@ impl NodeNetwork {
         Ok(closed)
     }
 
-    /// Removes this Mill's interfaces and its route.
-    pub(super) fn clean(&mut self) -> Result<(), NetworkError> {
+    /// Removes this Mill's interfaces and its route, and has the programs forget the range.
+    pub(super) fn clean(&mut self) -> Result<(), DatapathError> {
+        self.wanted = None;
+        self.is_used = false;
         if !programs::has_maps(&self.pins) {
             return Ok(());
         }
-        self.wanted = None;
         let all = link::all().map_err(refused("list interfaces"))?;
         for link in all.iter().filter(|link| link.alias.starts_with(&self.owner)) {
             links::remove(link.index).map_err(refused("remove an interface"))?;
         }
-        links::reject_unassigned(None).map_err(refused("remove a route"))
+        links::reject_unassigned(None).map_err(refused("remove a route"))?;
+        programs::clear_network(&self.pins)
     }
 
     /// Returns the index of the interface that leads to other nodes. `None`: the mesh has none yet.

@@ -81,6 +81,9 @@ impl Programs {
     }
 }
 
+/// The size of `struct network`.
+const NETWORK_BYTES: usize = 36;
+
 pub(super) fn has_maps(pins: &Pins) -> bool {
     OWN_MAPS.iter().all(|name| pins.map(name).exists())
 }
@@ -110,11 +113,15 @@ pub(super) fn write_network(
         table.name_service.unwrap_or(Ipv4Addr::UNSPECIFIED),
     ];
     let numbers = [table.name_server_port.unwrap_or(dns::PORT).into(), overlay.unwrap_or_default()];
-    let network: [u8; 36] = joined(&[
+    let network: [u8; NETWORK_BYTES] = joined(&[
         addresses.map(|it| it.octets()).as_flattened(),
         numbers.map(u32::to_ne_bytes).as_flattened(),
     ]);
     maps::write_only(pins, NETWORK, &network).map(drop)
+}
+
+pub(super) fn clear_network(pins: &Pins) -> Result<(), DatapathError> {
+    maps::write_only(pins, NETWORK, &[0_u8; NETWORK_BYTES]).map(drop)
 }
 
 pub(super) fn write_container(

@@ -26,11 +26,8 @@ pub(super) struct ForwardingPlan {
 
 impl ForwardingPlan {
     /// Must follow the rules that guard the interfaces.
-    pub(super) fn enable(&self) {
-        for name in &self.pending {
-            // The interface may be gone.
-            let _ = fs::write(setting(name), "1");
-        }
+    pub(super) fn enable(&self) -> Result<(), NetworkError> {
+        self.pending.iter().try_for_each(|name| set(name, "1"))
     }
 }
 
@@ -62,13 +59,17 @@ pub(super) fn plan(record: &Path) -> Result<ForwardingPlan, NetworkError> {
     Ok(plan)
 }
 
-pub(super) fn disable(record: &Path) {
-    if !forwards("all") {
-        for name in fs::read_to_string(record).unwrap_or_default().lines() {
-            // The interface may be gone.
-            let _ = fs::write(setting(name), "0");
-        }
+pub(super) fn disable(record: &Path) -> Result<(), NetworkError> {
+    if forwards("all") {
+        return Ok(());
     }
+    fs::read_to_string(record).map_err(at(record))?.lines().try_for_each(|name| set(name, "0"))
+}
+
+/// The interface may be gone.
+fn set(interface: &str, value: &str) -> Result<(), NetworkError> {
+    let path = setting(interface);
+    files::unless_gone(fs::write(&path, value)).map_err(at(path))
 }
 
 fn forwards(interface: &str) -> bool {

@@ -75,8 +75,7 @@ impl Firewall {
             }
         };
         self.applied = Some(applied);
-        forwarding.enable();
-        Ok(())
+        forwarding.enable()
     }
 
     pub(in crate::datapath) fn is_left(&self) -> bool {
@@ -88,7 +87,7 @@ impl Firewall {
             return Ok(());
         }
         self.applied = None;
-        forwarding::disable(&self.record);
+        forwarding::disable(&self.record)?;
         nftables::remove()?;
         iptables::remove()?;
         if Path::new(FIREWALLD).exists() {
