@@ -36,7 +36,7 @@ pub(super) struct Checker<D> {
     pub(super) address: IpAddr,
     pub(super) name: ContainerName,
     pub(super) ports: Vec<MappedPort>,
-    /// True if the kernel maps the ports, or the container has its own. Then no other process can hold a declared port.
+    /// True if the program binds its declared ports, and needn't obey `PORT`.
     pub(super) is_mapped: bool,
     pub(super) secrets: SealedSecrets,
     /// Longest wait for a state that knows them.

@@ -11,6 +11,7 @@ use mill_drivers::error_chain;
 use mill_drivers::node_drivers::Drivers;
 use mill_drivers::records::Records as _;
 use mill_model::ports::MappedPort;
+use mill_model::spec::NetworkMode;
 use mill_model::{ContainerName, Failure, Incarnation, Phase, Timings};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -110,7 +111,8 @@ impl<D: Drivers> Alloc<D> {
             address: self.life.assignment().container_address.map_or(self.home.address, Into::into),
             name: self.name(incarnation),
             ports: self.life.declared_ports().to_vec(),
-            is_mapped: self.mapping().is_some() || self.life.assignment().container_address.is_some(),
+            is_mapped: self.mapping().is_some()
+                || self.life.assignment().container.options.network.mode != NetworkMode::Mapped,
             secrets: self.home.secrets.clone(),
             patience,
         }

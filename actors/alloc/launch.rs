@@ -10,7 +10,7 @@ use mill_drivers::error_chain;
 use mill_drivers::images::PullError;
 use mill_drivers::volumes::VolumeError;
 use mill_model::ports::MappedPort;
-use mill_model::spec::SecretFile;
+use mill_model::spec::{NetworkMode, SecretFile};
 use mill_model::{ContainerName, DecryptedSecrets, ExecError, Failure, NodeName, Pin, SecretUseError};
 use thiserror::Error;
 
@@ -115,7 +115,7 @@ pub(super) fn launch(
     let ContainerNetwork { address, resolver, mapping, attachment } = outside.network;
     let told = if mapping.is_some() { PortView::Declared } else { PortView::Mapped };
     let unmapped: Vec<_> = spec.ports.iter().map(|port| MappedPort::new(port.clone(), port.number)).collect();
-    let ports = if attachment.is_some() { &unmapped } else { ports };
+    let ports = if spec.options.network.mode == NetworkMode::Mapped { ports } else { &unmapped };
     let facts = facts(assignment, node, outside.secrets);
     let file = |file: &SecretFile| {
         let bytes = outside.secrets.bytes(&file.name).map_err(TemplateError::from)?.expose().clone();

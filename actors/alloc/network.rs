@@ -3,8 +3,9 @@
 use std::net::{IpAddr, Ipv4Addr};
 
 use mill_alloc::Assignment;
-use mill_drivers::datapath::{Attachment, Mapping};
+use mill_drivers::datapath::{Attachment, Datapath as _, Mapping};
 use mill_drivers::host::resolvers::Resolver;
+use mill_drivers::node_drivers::Drivers;
 use mill_model::Timings;
 use mill_model::spec::NetworkMode;
 use tokio::time::timeout;
@@ -25,7 +26,7 @@ pub(super) struct ContainerNetwork {
 }
 
 impl ContainerNetwork {
-    pub(super) fn of<D>(
+    pub(super) fn of<D: Drivers>(
         home: &AllocContext<D>,
         assignment: &Assignment,
         mapping: Option<Mapping>,
@@ -37,6 +38,13 @@ impl ContainerNetwork {
                 let resolver =
                     mapping.as_ref().and_then(|_| home.resolvers.in_project(&assignment.workload.project));
                 Self { address: home.address, resolver, mapping, attachment: None }
+            }
+            NetworkMode::Host => {
+                let resolver = home
+                    .resolvers
+                    .in_project(&assignment.workload.project)
+                    .filter(|_| home.drivers.datapath().mode().is_kernel());
+                Self { address: home.address, resolver, mapping: None, attachment: None }
             }
             NetworkMode::Private => {
                 let address = assignment.container_address.ok_or(LaunchError::NoAddress)?;

@@ -156,11 +156,11 @@ pub(crate) fn with_given(health: &draft::Health, check: HealthCheck) -> HealthCh
     }
 }
 
-/// A successor couldn't start beside a replica that has its volume or its device, and must not write to its bind mount.
+/// A successor couldn't start beside a replica that has its volume, its device or its host ports, and must not write to its bind mount.
 fn update(container: &ContainerSpec, service: &Service) -> Update {
     let canary = service.update.canary.as_ref().map_or(0, |canary| canary.value);
     let is_sole_writer = canary == 0 && container.writable_mounts().next().is_some();
-    let implied = if container.is_exclusive() || is_sole_writer {
+    let implied = if container.is_exclusive() || is_sole_writer || container.options.network.is_host() {
         UpdateOrder::StopFirst
     } else {
         UpdateOrder::default()

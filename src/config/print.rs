@@ -382,8 +382,10 @@ impl Page {
             UpdateOrder::StopFirst => Some("order=\"stop-first\"".to_owned()),
             UpdateOrder::StartFirst => {
                 let has_writable_mount = service.container.writable_mounts().next().is_some();
-                (service.container.is_exclusive() || has_writable_mount)
-                    .then(|| "order=\"start-first\"".to_owned())
+                (service.container.is_exclusive()
+                    || has_writable_mount
+                    || service.container.options.network.is_host())
+                .then(|| "order=\"start-first\"".to_owned())
             }
         };
         let deadline = unless_default(update.deadline, &defaults::UPDATE_DEADLINE, |d| {

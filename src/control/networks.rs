@@ -3,7 +3,7 @@
 //! # Why
 //! - **A workload is in the networks of all its versions** that run or are being deployed. So no connection fails in the middle of an
 //!   update that moves services to another network.
-//! - **A workload in mapped mode is in all networks of its project.** It can't name any, and a project may have both modes.
+//! - **A workload in mapped or host mode is in all networks of its project.** It can't name any, and a project may have both modes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -137,7 +137,9 @@ impl<'a> Memberships<'a> {
     ) {
         let options = &container.options.network;
         match options.mode {
-            NetworkMode::Mapped => _ = mapped.entry(workload.project.clone()).or_default().insert(workload),
+            NetworkMode::Mapped | NetworkMode::Host => {
+                mapped.entry(workload.project.clone()).or_default().insert(workload);
+            }
             NetworkMode::Private if options.joins.is_empty() => {
                 self.join(
                     &workload,

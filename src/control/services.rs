@@ -39,7 +39,7 @@ pub fn table(cluster: &Cluster, rotation: &Rotation) -> ServiceTable {
 
 /// Lists the ports of an alloc, each with the address at which the cluster reaches it.
 pub fn endpoints<'a>(cluster: &'a Cluster, alloc: &'a Alloc) -> Vec<(&'a Port, SocketAddrV4)> {
-    if let Some(address) = alloc.address {
+    if let Some(address) = unmapped_address(cluster, alloc) {
         let ports =
             cluster.runnables.get(&alloc.version.hash).into_iter().flat_map(|it| &it.container().ports);
         return ports.map(|port| (port, SocketAddrV4::new(address, port.number.get()))).collect();
@@ -48,6 +48,17 @@ pub fn endpoints<'a>(cluster: &'a Cluster, alloc: &'a Alloc) -> Vec<(&'a Port, S
         return vec![];
     };
     alloc.status.ports.iter().map(|port| (&port.declared, port_address(node, port))).collect()
+}
+
+/// Returns the address at which an alloc's ports have the numbers that its program binds. `None` in mapped mode.
+pub fn unmapped_address(cluster: &Cluster, alloc: &Alloc) -> Option<Ipv4Addr> {
+    alloc.address.or_else(|| {
+        let is_host = cluster.runnables.get(&alloc.version.hash)?.container().options.network.is_host();
+        match cluster.nodes.get(&alloc.node)?.address() {
+            IpAddr::V4(node) if is_host => Some(node),
+            _ => None,
+        }
+    })
 }
 
 /// The address at which a replica's port is reached on its node.

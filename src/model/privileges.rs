@@ -10,7 +10,7 @@ use std::fmt;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::spec::{ContainerOptions, ContainerSpec};
+use crate::spec::{ContainerOptions, ContainerSpec, NetworkMode};
 
 /// All capabilities of Linux (capabilities(7), as of 6.18), without `CAP_`.
 pub const CAPABILITIES: [&str; 41] = [
@@ -75,9 +75,9 @@ pub const DEFAULT_CAPABILITIES: [&str; 13] = [
     "SYS_CHROOT",
 ];
 
-/// Lists the capabilities that a container has unless it drops them. In its own network namespace, those are Docker's.
+/// Lists the capabilities that a container has unless it drops them. Except in mapped mode, those are Docker's.
 pub fn default_capabilities(options: &ContainerOptions) -> impl Iterator<Item = &'static str> + use<> {
-    DEFAULT_CAPABILITIES.into_iter().chain(options.network.mode.has_own_namespace().then_some("NET_RAW"))
+    DEFAULT_CAPABILITIES.into_iter().chain((options.network.mode != NetworkMode::Mapped).then_some("NET_RAW"))
 }
 
 /// A set of privileges.
@@ -89,7 +89,7 @@ pub struct Privileges {
     /// Capabilities beyond the default ones, without `CAP_`.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub capabilities: BTreeSet<String>,
-    /// Options that no node allows to deployers: `privileged`, `metadata`.
+    /// Options that no node allows to deployers: `privileged`, `metadata`, `network "host"`.
     #[serde(skip)]
     pub options: BTreeSet<String>,
 }
@@ -98,13 +98,15 @@ impl Privileges {
     /// The privileges that a container asks for.
     pub fn of(container: &ContainerSpec) -> Self {
         let is_extra = |name: &&String| !default_capabilities(&container.options).any(|own| own == *name);
-        let ContainerOptions { devices, cap_add, ulimits, privileged, metadata, .. } = &container.options;
+        let ContainerOptions { devices, cap_add, ulimits, privileged, metadata, network, .. } =
+            &container.options;
         // These limits let a program take the processor from all others, as the capability does.
         let is_urgent = ["nice", "rtprio"].iter().any(|name| ulimits.contains_key(*name));
         let capabilities =
             cap_add.iter().filter(is_extra).cloned().chain(is_urgent.then(|| "SYS_NICE".to_owned()));
         let options =
-            [("privileged", privileged), ("metadata", metadata)].into_iter().filter(|(_, is_set)| **is_set);
+            [("privileged", *privileged), ("metadata", *metadata), ("network \"host\"", network.is_host())];
+        let options = options.into_iter().filter(|(_, is_set)| *is_set);
         Self {
             devices: devices.iter().cloned().collect(),
             capabilities: capabilities.collect(),

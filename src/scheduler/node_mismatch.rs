@@ -58,6 +58,8 @@ pub enum NodeMismatch {
     CloudVolumes { max: usize },
     /// A workload that shares a volume with the replica can't run on it.
     Sharer { name: WorkloadName, mismatch: Box<Self> },
+    /// An alloc in host mode binds a port that the replica needs. `None`: it is being placed.
+    HostPorts { by: Option<AllocId> },
     /// Too little processor time is left.
     Cpu { free: Millicores, wanted: Millicores },
     /// Too little memory is left.
@@ -103,6 +105,8 @@ impl fmt::Display for NodeMismatch {
             Self::Sharer { name, mismatch } => {
                 write!(f, "can't run {name}, which shares a volume: {mismatch}")
             }
+            Self::HostPorts { by: Some(by) } => write!(f, "{by} binds one of its ports in host mode"),
+            Self::HostPorts { by: None } => f.write_str("another replica binds its ports in host mode"),
             Self::Cpu { free, wanted } => write!(f, "{free} cpu free, {wanted} wanted"),
             Self::Memory { free, wanted } => write!(f, "{free} memory free, {wanted} wanted"),
             Self::TooSmall { capacity } => {

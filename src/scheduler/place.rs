@@ -82,13 +82,16 @@ pub struct Request<'a> {
     pub ties: Option<&'a VolumeName>,
     pub mounts: &'a [NodeMount],
     pub devices: &'a [DeviceRequest],
+    /// True if it binds ports of its node, so that a node takes only one replica.
+    pub has_host_ports: bool,
 }
 
 impl<'a> Request<'a> {
     pub fn new(container: &'a ContainerSpec, place: &'a [Place], volume: Option<VolumeSite<'a>>) -> Self {
         let (mounts, devices) = (&container.options.mounts, &container.options.cdi_devices);
         let ties = container.persistent_volumes().next().map(|volume| &volume.name);
-        Self { resources: container.resources, place, volume, ties, mounts, devices }
+        let has_host_ports = !container.host_ports().is_empty();
+        Self { resources: container.resources, place, volume, ties, mounts, devices, has_host_ports }
     }
 }
 
@@ -194,9 +197,9 @@ impl<'a> CandidateNodes<'a> {
         self
     }
 
-    /// Leaves the nodes for which the provider has no reason against new cloud volumes.
+    /// Leaves out the nodes for which there is a reason.
     #[must_use]
-    pub fn among_servers(
+    pub fn without(
         mut self,
         nodes: &[NodeView<'_>],
         reason: impl Fn(NodeId) -> Option<NodeMismatch>,
@@ -240,6 +243,9 @@ impl<'a> CandidateNodes<'a> {
             let home =
                 NodeMismatch::Volume { volume: volume.clone(), node: node.name.clone(), is_removed: false };
             self.close(|other| (other != at).then(|| home.clone()));
+        }
+        if self.request.has_host_ports {
+            self.close(|other| (other == at).then_some(NodeMismatch::HostPorts { by: None }));
         }
         node.free = node.free.minus(wanted);
         node.count_devices(self.request.devices, u32::saturating_sub);

@@ -2,7 +2,7 @@
 
 use mill_api::allocs::{Alloc, AllocQuery, WorkloadKind};
 use mill_control::leader::desired_target;
-use mill_control::services::endpoints;
+use mill_control::services::{endpoints, unmapped_address};
 use mill_model::Workload;
 use mill_model::ports::MappedPort;
 
@@ -35,7 +35,8 @@ pub fn alloc(view: &View<'_>, alloc: &mill_fsm::Alloc) -> Alloc {
     let status = &alloc.status;
     let node = view.cluster.nodes.get(&alloc.node);
     let address = node.map_or(std::net::Ipv4Addr::UNSPECIFIED.into(), |node| node.address());
-    let ports = match alloc.address {
+    let unmapped = unmapped_address(view.cluster, alloc);
+    let ports = match unmapped {
         Some(_) => endpoints(view.cluster, alloc)
             .into_iter()
             .map(|(port, _)| MappedPort::new(port.clone(), port.number))
@@ -48,7 +49,7 @@ pub fn alloc(view: &View<'_>, alloc: &mill_fsm::Alloc) -> Alloc {
         kind: kind(alloc.is_task),
         index: alloc.index,
         node: view.node_name(alloc.node),
-        address: alloc.address.map_or(address, Into::into),
+        address: unmapped.map_or(address, Into::into),
         phase: status.phase,
         since: status.since,
         created_at: alloc.placed_at,

@@ -6,6 +6,7 @@ use std::path::Path;
 use mill_api::plan::{Warning, WarningCode};
 use mill_fsm::{Cluster, DeployKind, Outcome};
 use mill_model::spec::EnvVar;
+use mill_model::spec::NetworkMode;
 use mill_model::template::Part;
 use mill_model::{ContainerSpec, ProjectName, ProjectSpec, ServiceSpec, VolumeId};
 
@@ -85,7 +86,7 @@ fn node_network(container: &ContainerSpec) -> Option<Warning> {
     let options = &container.options;
     let is_admin =
         options.privileged || options.cap_add.iter().any(|name| name == "NET_ADMIN" || name == "ALL");
-    (is_admin && !options.network.mode.has_own_namespace()).then(|| Warning::new(
+    (is_admin && options.network.mode == NetworkMode::Mapped).then(|| Warning::new(
         WarningCode::NodeNetwork,
         "NET_ADMIN acts on the node's network, so the container's routes and firewall rules can disconnect the node",
         "use private mode (`x-mill: {network: private}` or `network \"private\"`), unless the container is meant to configure the node",

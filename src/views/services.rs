@@ -196,7 +196,7 @@ fn task_state(cluster: &Cluster, workload: &Workload, is_live: bool) -> ServiceS
 
 fn endpoints(cluster: &Cluster, healthy: &[&Arc<Alloc>]) -> Vec<Endpoint> {
     let of = |alloc: &&Arc<Alloc>| {
-        if alloc.address.is_some() {
+        if mill_control::services::unmapped_address(cluster, alloc).is_some() {
             let all = mill_control::services::endpoints(cluster, alloc).into_iter();
             return all
                 .map(|(port, address)| Endpoint { port: port.label(), address: address.into() })

@@ -6,6 +6,7 @@ use axum::extract::Request;
 use axum::response::Response;
 use mill_api::exec::{self, ForwardQuery, PROTOCOL};
 use mill_api::{ApiError, Code};
+use mill_control::services::{endpoints, unmapped_address};
 use mill_drivers::containers::ExecSession;
 use mill_fsm::{Alloc, Cluster, Command};
 use mill_model::ports::Protocol;
@@ -52,6 +53,14 @@ async fn open<B: Backend>(
 fn address(cluster: &Cluster, alloc: &Alloc, number: u16) -> Answer<SocketAddr> {
     if let Some(address) = alloc.address {
         return Ok((address, number).into());
+    }
+    if let Some(node) = cluster.nodes.get(&alloc.node).filter(|_| unmapped_address(cluster, alloc).is_some())
+    {
+        let declared = endpoints(cluster, alloc);
+        // The node's other ports aren't the alloc's.
+        if declared.iter().any(|(port, _)| port.protocol == Protocol::Tcp && port.number.get() == number) {
+            return Ok((node.address(), number).into());
+        }
     }
     let ports = || alloc.status.ports.iter().filter(|port| port.declared.protocol == Protocol::Tcp);
     let port = ports().find(|port| port.declared.number.get() == number);

@@ -31,7 +31,7 @@ impl<'a> Converter<'a> {
         let (name, service) = (workload.name, workload.service);
         let of_networks = service.entries("networks").flat_map(|(_, network)| network.items("aliases"));
         // In private mode, `join` has the aliases of each network, and a container name with a dot.
-        let is_mapped = workload.network == NetworkMode::Mapped;
+        let is_mapped = workload.network != NetworkMode::Private;
         let container_name =
             service.get("container_name").filter(|name| is_mapped || !name.text().contains('.'));
         let own = container_name

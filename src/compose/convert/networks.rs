@@ -19,12 +19,12 @@ const DNS_KEYS: [(&str, &str); 3] =
 
 /// Returns a service's network mode: its own, else that of the project.
 pub(super) fn mode_of(model: &Model, service: &Node) -> NetworkMode {
-    let of_docker = match service.text_at("network_mode") {
-        "none" => Some(NetworkMode::None),
-        "host" => Some(NetworkMode::Mapped),
-        _ => None,
-    };
-    named_mode(service).or(of_docker).or_else(|| named_mode(&model.tree)).unwrap_or_default()
+    let of_project = named_mode(&model.tree).unwrap_or_default();
+    named_mode(service).unwrap_or(match service.text_at("network_mode") {
+        "none" => NetworkMode::None,
+        "host" if of_project != NetworkMode::Mapped => NetworkMode::Host,
+        _ => of_project,
+    })
 }
 
 fn named_mode(node: &Node) -> Option<NetworkMode> {

@@ -34,13 +34,14 @@ impl Converter<'_> {
         if workload.network == NetworkMode::None {
             return;
         }
-        let mut ports: Vec<Port<'_>> =
-            service.items("ports").iter().filter_map(|port| self.published_port(port)).collect();
+        // Docker discards them in host mode, where the program binds the node's ports.
+        let written = if workload.network == NetworkMode::Host { &[] } else { service.items("ports") };
+        let mut ports: Vec<Port<'_>> = written.iter().filter_map(|port| self.published_port(port)).collect();
         let room = PORTS_MAX.saturating_sub(ports.len());
         // A port that doesn't fit is reached without being declared.
         let exposed = service.items("expose").iter().flat_map(|port| self.exposed_ports(port, room));
         ports.extend(exposed.take(room));
-        if self.is_on_host_network(service) {
+        if workload.network != NetworkMode::Host && self.is_on_host_network(service) {
             ports.iter_mut().for_each(|port| port.published = Some(port.number));
         }
         // The first port decides whether the service is ready, and an HTTPS port may have no certificate yet.
@@ -103,8 +104,8 @@ impl Converter<'_> {
                 );
                 self.warning(
                     problem
-                        .because("Mill maps each port that a container binds")
-                        .hint("name them in `expose`"),
+                        .because("mapped mode maps each port that a container binds")
+                        .hint("name them in `expose`, or add `x-mill: {network: host}` to the service"),
                 );
             }
             "service" | "container" => self.error(

@@ -21,6 +21,10 @@ impl Converter<'_> {
                 Rule::Warning(reason, hint) => self.warning(
                     differs(value.key, format!("`{shown}` has no effect")).because(reason).hint(hint),
                 ),
+                Rule::Private(_) if network == NetworkMode::Host => {
+                    let problem = differs(value.key, format!("`{shown}` has no effect in host mode"));
+                    self.warning(problem.because("the container has its node's network").hint("remove it"));
+                }
                 Rule::Private(_) if network != NetworkMode::Mapped => {}
                 Rule::Private(_) => {
                     let problem = differs(value.key, format!("`{shown}` has no effect in mapped mode"));

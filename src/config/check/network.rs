@@ -37,6 +37,9 @@ pub(super) fn check(workload: &Workload, out: &mut DiagnosticSink) {
             );
         }
     }
+    if container.options.network.is_host() {
+        check_host(workload, out);
+    }
     let mode = list("network").first();
     if let (NetworkMode::None, Some(mode), Some(port)) =
         (container.options.network.mode, mode, container.ports.first())
@@ -48,5 +51,27 @@ pub(super) fn check(workload: &Workload, out: &mut DiagnosticSink) {
         );
         let finding = finding.because("it has only a loopback interface").see(mode.span, "its network mode");
         out.error(finding.hint("remove the port, or use `network \"private\"`"));
+    }
+}
+
+fn check_host(workload: &Workload, out: &mut DiagnosticSink) {
+    let container = &workload.container;
+    for published in workload.service().into_iter().flat_map(|service| &service.listen) {
+        let at = published.value.at;
+        if container.ports.iter().any(|port| (port.number.value, port.protocol) == (at.number, at.protocol)) {
+            let finding = RawDiagnostic::new(
+                Code::ListenClash,
+                published.span,
+                format!("the program binds port {at} itself"),
+            );
+            let finding = finding.because("in host mode it has the node's ports");
+            out.error(finding.hint("remove `listen`, or give it another number"));
+        }
+    }
+    let metadata = container.lists.get("metadata").and_then(|written| written.first());
+    if let Some(metadata) = metadata.filter(|_| container.options.metadata) {
+        let finding =
+            RawDiagnostic::new(Code::BadChoice, metadata.span, "`metadata` doesn't work in host mode");
+        out.error(finding.hint("use `network \"private\"` or `network \"mapped\"`"));
     }
 }

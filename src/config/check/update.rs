@@ -54,6 +54,10 @@ fn check_canary(workload: &Workload, service: &Service, out: &mut DiagnosticSink
             "a canary of a service with a persistent volume or a device",
             "remove `canary`; if two versions can use it at once, write `order=\"start-first\"` and share it",
         ),
+        None if container.options.network.is_host() => (
+            "a canary in host mode",
+            "remove `canary`; if it can run on another node, write `order=\"start-first\"`",
+        ),
         Some(UpdateOrder::StartFirst) | None => return,
     };
     out.error(RawDiagnostic::new(Code::BadCanary, canary.span, message).hint(hint));

@@ -89,7 +89,7 @@ pub(crate) const OPTIONS: &[OptionRow] = &[
         value: |options| Value::Text(options.shm_size.map(|size| size.to_string())),
     },
     OptionRow {
-        field: field("network", "`mapped`, `private` or `none`", "Network mode. `mapped` shares the node's network. `private` gives the container its own address, loopback interface and ports. `none` gives it only a loopback interface.", "network \"private\"")
+        field: field("network", "`mapped`, `private`, `none` or `host`", "Network mode. `mapped` shares the node's network. `private` gives the container its own address, loopback interface and ports. `none` gives it only a loopback interface. `host` lets it bind the node's ports; an admin must deploy it first.", "network \"private\"")
             .default("`mapped`"),
         read: |reader, options| options.network.mode = reader.spanned(network::mode).unwrap_or_default(),
         value: |options| {
@@ -192,7 +192,7 @@ pub(crate) const OPTIONS: &[OptionRow] = &[
     },
     OptionRow {
         field: field("metadata", FLAG, "Allow access to the cloud's metadata service. An admin must deploy it first. The node's kernel must support port mapping.", "metadata #true").default("`#false`"),
-        read: |reader, options| options.metadata = reader.flag() == Some(true),
+        read: |reader, options| options.metadata = reader.spanned(values::flag) == Some(true),
         value: |options| Value::Flag(options.metadata),
     },
 ];

@@ -11,9 +11,12 @@ use std::sync::Arc;
 use mill_fsm::command::NewAlloc;
 use mill_fsm::{Alloc, Cluster, Node, Runnable, Version};
 use mill_model::node::device_kind;
+use mill_model::ports::Port;
 use mill_model::spec::DeviceRequest;
-use mill_model::{AllocId, DeployId, NodeId, Phase, ProjectName, ProjectSpec, Workload};
-use mill_scheduler::{CandidateNodes, NodeUnavailable, NodeView, Request, Unplaceable, VolumeSite};
+use mill_model::{AllocId, ContainerSpec, DeployId, NodeId, Phase, ProjectName, ProjectSpec, Workload};
+use mill_scheduler::{
+    CandidateNodes, NodeMismatch, NodeUnavailable, NodeView, Request, Unplaceable, VolumeSite,
+};
 
 use super::disks;
 use super::handover::{self, Handover};
@@ -52,14 +55,15 @@ impl<'a> PlacementRequest<'a> {
         volumes: &VolumeSites<'a>,
         placed: &[NodeId],
     ) -> CandidateNodes<'a> {
-        self.candidates_with(
+        let candidates = self.candidates_with(
             nodes,
             volumes,
             placed,
             volumes
                 .site(&self.workload.project, self.runnable.container())
                 .or_else(|| handover::only_site(volumes.cluster(), *self)),
-        )
+        );
+        candidates.without(nodes, |node| host_port_clash(volumes.cluster(), node, self.runnable.container()))
     }
 
     /// The same for when the replicas of today have ended.
@@ -95,7 +99,7 @@ impl<'a> PlacementRequest<'a> {
         let candidates = match volumes.missing_disks(project, container).count() {
             0 => candidates,
             count => candidates
-                .among_servers(nodes, |node| disks::mismatch(cluster, node, count + volumes.new_disks(node))),
+                .without(nodes, |node| disks::mismatch(cluster, node, count + volumes.new_disks(node))),
         };
         match volumes.chooses_for_others(project, container).then(|| coming_spec(cluster, project)).flatten()
         {
@@ -103,6 +107,21 @@ impl<'a> PlacementRequest<'a> {
             None => candidates,
         }
     }
+}
+
+/// Finds an alloc that binds one of a container's host ports on a node.
+fn host_port_clash(cluster: &Cluster, node: NodeId, container: &ContainerSpec) -> Option<NodeMismatch> {
+    let wanted = container.host_ports();
+    wanted.first()?;
+    let is_wanted =
+        |port: &Port| wanted.iter().any(|own| (own.number, own.protocol) == (port.number, port.protocol));
+    let holder = cluster.allocs_on(node).filter(|alloc| alloc.is_live()).find(|alloc| {
+        cluster
+            .runnables
+            .get(&alloc.version.hash)
+            .is_some_and(|it| it.container().host_ports().iter().any(is_wanted))
+    })?;
+    Some(NodeMismatch::HostPorts { by: Some(holder.id.clone()) })
 }
 
 /// The config that a project is being brought to, else its present one.

@@ -17,6 +17,7 @@ use mill_alloc::loopbacks::Loopbacks;
 use mill_alloc::ports::{Clashes, Pool};
 use mill_alloc::{Assignment, LastReported, Record, StopCause};
 use mill_model::ports::{Loopback, MappedPort};
+use mill_model::spec::NetworkMode;
 use mill_model::{AllocId, AllocStatus, Digest, ImageRef, Incarnation, Phase, Term, Timestamp};
 
 use crate::dispatch::{Ack, Inventory, InventoryEntry, Order, Outcome, Refusal};
@@ -249,7 +250,7 @@ impl AgentCore {
             }
             return (Outcome::Already, vec![Effect::Heard { alloc: id, heard }]);
         }
-        let is_mapped = !assignment.container.options.network.mode.has_own_namespace();
+        let is_mapped = assignment.container.options.network.mode == NetworkMode::Mapped;
         let declared = if is_mapped { &assignment.container.ports[..] } else { &[] };
         let ports = match self.pool.allocate(&id, declared, |port| taken.contains(&port)) {
             Ok(ports) => ports,
@@ -357,7 +358,9 @@ impl AgentCore {
     /// Returns true if other nodes may lead connections to an alloc.
     pub fn serves(&self, alloc: &AllocId) -> bool {
         self.allocs.get(alloc).is_some_and(|Entry { assignment, status, .. }| {
-            let is_reached = !status.ports.is_empty() || assignment.container_address.is_some();
+            let is_reached = !status.ports.is_empty()
+                || assignment.container_address.is_some()
+                || !assignment.container.host_ports().is_empty();
             is_reached && matches!(status.phase, Phase::Healthy | Phase::Unhealthy)
         })
     }

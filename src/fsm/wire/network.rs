@@ -14,6 +14,7 @@ impl Wire for NetworkOptions {
             NetworkMode::Mapped => pb::NetworkMode::Unspecified,
             NetworkMode::Private => pb::NetworkMode::Private,
             NetworkMode::None => pb::NetworkMode::None,
+            NetworkMode::Host => pb::NetworkMode::Host,
         };
         let membership = |NetworkMembership { name, shared, internal, aliases }| pb::NetworkMembership {
             name,
@@ -37,6 +38,7 @@ pub(super) fn read(message: pb::NetworkOptions) -> Result<NetworkOptions, Malfor
         pb::NetworkMode::Unspecified => NetworkMode::Mapped,
         pb::NetworkMode::Private => NetworkMode::Private,
         pb::NetworkMode::None => NetworkMode::None,
+        pb::NetworkMode::Host => NetworkMode::Host,
     };
     let membership = |pb::NetworkMembership { name, shared, internal, aliases }| NetworkMembership {
         name,

@@ -85,6 +85,11 @@ pub struct Stop {
 }
 
 impl ContainerSpec {
+    /// Lists the declared ports that it binds on the node itself.
+    pub fn host_ports(&self) -> &[Port] {
+        if self.options.network.is_host() { &self.ports } else { &[] }
+    }
+
     /// All texts with references in them, but for those of its health check.
     pub fn templates(&self) -> impl Iterator<Item = &Template> {
         let argv = self.entrypoint.iter().chain(&self.command).flatten();

@@ -41,6 +41,8 @@ pub enum NetworkMode {
     Private,
     /// Its own, with only a loopback interface.
     None,
+    /// The node's, with the ports that the program binds.
+    Host,
 }
 
 /// A container's membership in a network. Containers reach each other if they have a network in common.
@@ -60,8 +62,8 @@ pub struct NetworkMembership {
 
 impl NetworkMode {
     /// Each with its word in a config.
-    pub const WORDS: [(&str, Self); 3] =
-        [("mapped", Self::Mapped), ("private", Self::Private), ("none", Self::None)];
+    pub const WORDS: [(&str, Self); 4] =
+        [("mapped", Self::Mapped), ("private", Self::Private), ("none", Self::None), ("host", Self::Host)];
 
     pub fn word(self) -> &'static str {
         Self::WORDS.iter().find(|(_, mode)| *mode == self).map_or("", |(word, _)| word)
@@ -75,6 +77,10 @@ impl NetworkMode {
 impl NetworkOptions {
     pub fn is_private(&self) -> bool {
         self.mode == NetworkMode::Private
+    }
+
+    pub fn is_host(&self) -> bool {
+        self.mode == NetworkMode::Host
     }
 
     /// Returns true if the container can't reach addresses outside the cluster.

@@ -62,6 +62,7 @@ impl TestCluster {
                 volume: None,
                 ties: None,
                 devices: Default::default(),
+                has_host_ports: false,
                 mounts: Default::default(),
             };
             let there = nodes.iter().map(id);

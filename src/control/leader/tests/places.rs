@@ -200,3 +200,33 @@ fn replicas_with_a_mount_run_where_a_node_allows_it() {
     world.settle("shop/web");
     assert_eq!(world.spread("shop/web"), [(4, 2)].into());
 }
+
+#[test]
+fn replicas_with_host_ports_get_a_node_each() {
+    let mut world = World::new();
+    world.join(2, 8192, &[]);
+    let on_host = |name, replicas| {
+        let mut spec = service(name, name, replicas, &[]);
+        spec.container.options.network.mode = mill_model::spec::NetworkMode::Host;
+        let number = 8123.try_into().unwrap();
+        spec.container.ports =
+            vec![mill_model::ports::Port { name: None, number, protocol: Default::default() }];
+        spec
+    };
+    world.begin(&project("home", vec![on_host("hub", 3)], vec![]), DeployKind::Deploy);
+    world.settle("home/hub");
+    assert_eq!(world.spread("home/hub"), [(1, 1), (2, 1)].into());
+    world.begin(&project("other", vec![on_host("hub", 1)], vec![]), DeployKind::Deploy);
+    world.settle("other/hub");
+    let why = explain(
+        &world.cluster,
+        &world.down,
+        &Workload { project: "other".parse().unwrap(), name: "hub".parse().unwrap() },
+    )
+    .unwrap();
+    assert!(
+        why.misfits
+            .values()
+            .all(|misfit| misfit.to_string().ends_with("binds one of its ports in host mode"))
+    );
+}
