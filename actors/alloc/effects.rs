@@ -20,7 +20,7 @@ use tracing::{debug, info, warn};
 use super::check::Checker;
 use super::launch::{LaunchInputs, covered, launch};
 use super::mounts::{mounts, prepare_directories, until_ready};
-use super::network::{ContainerNetwork, until_known};
+use super::network::{ContainerNetwork, until_known, until_owner_runs};
 use super::streams::{OutputEvent, OutputPipes};
 use super::{Alloc, Msg, layer};
 use crate::kit::{ActorContext, Address, Crash, Reply};
@@ -48,6 +48,7 @@ impl<D: Drivers> Alloc<D> {
                 Effect::Watch { incarnation } => {
                     self.watch(ctx, incarnation);
                     self.follow_ports(ctx, incarnation);
+                    self.follow_owner(ctx, incarnation);
                 }
                 Effect::Signal { incarnation } => self.signal(ctx, incarnation),
                 Effect::Kill { incarnation } => self.kill(ctx, incarnation),
@@ -155,9 +156,13 @@ impl<D: Drivers> Alloc<D> {
         let deadline =
             if assignment.seeded_from.is_some() { SEED_DEADLINE } else { timings.runtime_deadline };
         let start = async move {
-            if stopping.run_until_cancelled(until_ready(&home, &assignment, &timings)).await.is_none() {
+            let ready = async {
+                until_ready(&home, &assignment, &timings).await;
+                until_owner_runs(&home, &assignment, &timings).await
+            };
+            let Some(owner) = stopping.run_until_cancelled(ready).await else {
                 return Input::StartFailed { incarnation, failure: unwanted() };
-            }
+            };
             until_known(&home, &assignment, &timings).await;
             if let Some(ports) = replaced(&agent, &checker, &timings).await {
                 return Input::PortsReplaced { incarnation, ports };
@@ -176,7 +181,7 @@ impl<D: Drivers> Alloc<D> {
                     layer,
                     mount_roots: &home.mounts,
                     private_paths: &home.private_paths,
-                    network: ContainerNetwork::of(&home, &assignment, mapping)?,
+                    network: ContainerNetwork::of(&home, &assignment, mapping, owner)?,
                     secrets: &secrets,
                 };
                 let launch = launch(&name, &assignment, &home.node, &ports, outside)?;

@@ -32,6 +32,8 @@ pub(super) enum LaunchError {
         "its node has no free address in the container network; a node has 1,021, and a /16 is enough for 64 nodes"
     )]
     NoAddress,
+    #[error("the service whose network it uses has no replica on its node")]
+    NoOwner,
 }
 
 impl From<LaunchError> for Failure {
@@ -112,7 +114,7 @@ pub(super) fn launch(
     outside: LaunchInputs<'_>,
 ) -> Result<LaunchWithSecrets, LaunchError> {
     let spec = &assignment.container;
-    let ContainerNetwork { address, resolver, mapping, attachment } = outside.network;
+    let ContainerNetwork { address, resolver, mapping, attachment, owner } = outside.network;
     let told = if mapping.is_some() { PortView::Declared } else { PortView::Mapped };
     let unmapped: Vec<_> = spec.ports.iter().map(|port| MappedPort::new(port.clone(), port.number)).collect();
     let ports = if spec.options.network.mode == NetworkMode::Mapped { ports } else { &unmapped };
@@ -151,6 +153,7 @@ pub(super) fn launch(
         resolver,
         mapping,
         attachment,
+        network_of: owner,
         ..Launch::new(name.clone(), spec.image.clone())
     }))
 }

@@ -12,6 +12,7 @@ mod launch;
 mod layer;
 mod mounts;
 mod network;
+mod sidecar;
 mod start_limiter;
 mod streams;
 

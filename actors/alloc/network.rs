@@ -2,17 +2,18 @@
 
 use std::net::{IpAddr, Ipv4Addr};
 
-use mill_alloc::Assignment;
+use mill_alloc::{Assignment, Input};
 use mill_drivers::datapath::{Attachment, Datapath as _, Mapping};
 use mill_drivers::host::resolvers::Resolver;
 use mill_drivers::node_drivers::Drivers;
-use mill_model::Timings;
 use mill_model::spec::NetworkMode;
+use mill_model::{ContainerName, Incarnation, Timings};
 use tokio::time::timeout;
 use tracing::warn;
 
-use super::AllocContext;
 use super::launch::LaunchError;
+use super::{Alloc, AllocContext, Msg, sidecar};
+use crate::kit::ActorContext;
 
 /// The network of one run of a container.
 pub(super) struct ContainerNetwork {
@@ -23,6 +24,8 @@ pub(super) struct ContainerNetwork {
     /// The mapping of its ports, if the kernel maps them.
     pub(super) mapping: Option<Mapping>,
     pub(super) attachment: Option<Attachment>,
+    /// The container whose network a sidecar joins.
+    pub(super) owner: Option<ContainerName>,
 }
 
 impl ContainerNetwork {
@@ -30,35 +33,67 @@ impl ContainerNetwork {
         home: &AllocContext<D>,
         assignment: &Assignment,
         mapping: Option<Mapping>,
+        owner: Option<ContainerName>,
     ) -> Result<Self, LaunchError> {
         let options = &assignment.container.options;
+        let at = |address: IpAddr, resolver| Self {
+            address,
+            resolver,
+            mapping: None,
+            attachment: None,
+            owner: None,
+        };
+        // Where the kernel doesn't lead to service addresses, the node's name servers are all that there is.
+        let of_project = |has_services: bool| {
+            home.resolvers.in_project(&assignment.workload.project).filter(|_| has_services)
+        };
+        let embedded = || Some(Resolver::embedded(&options.network));
         Ok(match options.network.mode {
             NetworkMode::Mapped => {
-                // Where the kernel doesn't lead to service addresses, the node's name servers are all that there is.
-                let resolver =
-                    mapping.as_ref().and_then(|_| home.resolvers.in_project(&assignment.workload.project));
-                Self { address: home.address, resolver, mapping, attachment: None }
+                let resolver = of_project(mapping.is_some());
+                Self { mapping, ..at(home.address, resolver) }
             }
-            NetworkMode::Host => {
-                let resolver = home
-                    .resolvers
-                    .in_project(&assignment.workload.project)
-                    .filter(|_| home.drivers.datapath().mode().is_kernel());
-                Self { address: home.address, resolver, mapping: None, attachment: None }
-            }
+            NetworkMode::Host => at(home.address, of_project(home.drivers.datapath().mode().is_kernel())),
             NetworkMode::Private => {
                 let address = assignment.container_address.ok_or(LaunchError::NoAddress)?;
-                Self {
-                    address: address.into(),
-                    resolver: Some(Resolver::embedded(&options.network)),
-                    mapping: None,
-                    attachment: Some(Attachment::new(address, options)),
-                }
+                Self { attachment: Some(Attachment::new(address, options)), ..at(address.into(), embedded()) }
             }
-            NetworkMode::None => {
-                Self { address: Ipv4Addr::LOCALHOST.into(), resolver: None, mapping: None, attachment: None }
+            NetworkMode::Service => {
+                let (address, owner) = assignment.container_address.zip(owner).ok_or(LaunchError::NoOwner)?;
+                Self { owner: Some(owner), ..at(address.into(), embedded()) }
             }
+            NetworkMode::None => at(Ipv4Addr::LOCALHOST.into(), None),
         })
+    }
+}
+
+impl<D: Drivers> Alloc<D> {
+    /// Has a sidecar restarted when its owner has been.
+    pub(super) fn follow_owner(&mut self, ctx: &ActorContext<Self>, incarnation: Incarnation) {
+        let assignment = self.life.assignment();
+        let Some(owner) = assignment.network_of.clone().filter(|_| !assignment.is_task()) else { return };
+        let name = ContainerName { alloc: assignment.alloc.clone(), incarnation };
+        let (containers, timings) = (self.home.drivers.containers().clone(), ctx.timings().clone());
+        let follow = async move {
+            sidecar::until_separated(&containers, &name, &owner, &timings).await;
+            Input::NetworkReplaced { incarnation }
+        };
+        self.tasks.insert("owner", ctx.spawn_task("owner", follow, Msg::Came));
+    }
+}
+
+/// Waits until a sidecar's owner runs, and returns its container.
+pub(super) async fn until_owner_runs<D: Drivers>(
+    home: &AllocContext<D>,
+    assignment: &Assignment,
+    timings: &Timings,
+) -> Option<ContainerName> {
+    let running = sidecar::running(home.drivers.containers(), assignment.network_of.as_ref()?, timings);
+    // The leader stops a service whose owner has ended, but no task.
+    if assignment.is_task() {
+        timeout(timings.runtime_deadline, running).await.ok()
+    } else {
+        Some(running.await)
     }
 }
 

@@ -29,9 +29,12 @@ pub struct Assignment {
     /// Address of its service. `None` for a task, and from leaders of earlier versions: undeclared ports then stay private.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub address: Option<Ipv4Addr>,
-    /// Its own address, in private mode.
+    /// Its own address in private mode, or that of its owner.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub container_address: Option<Ipv4Addr>,
+    /// Of a sidecar: the alloc whose network it uses.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub network_of: Option<AllocId>,
     /// Devices of the node that it has for itself, as `KIND=NAME`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub devices: Vec<String>,

@@ -40,6 +40,12 @@ pub fn closed_services(cluster: &Cluster) -> BTreeMap<Workload, BTreeSet<Callers
             allowed => allowed.iter().cloned().collect(),
         };
         callers.insert(Callers::One(workload.clone()));
+        // A sidecar's packets have its owner's address.
+        for (sidecar, owner) in &memberships.sidecars {
+            if callers.contains(&Callers::One(sidecar.clone())) {
+                callers.insert(Callers::One(owner.clone()));
+            }
+        }
         (!callers.contains(&Callers::All)).then(|| (workload.clone(), callers))
     });
     closed.collect()

@@ -30,6 +30,8 @@ pub(crate) struct Memberships<'a> {
     pub(crate) networks: BTreeMap<Workload, BTreeSet<NetworkId>>,
     /// The workloads that are deployed in private mode, or have such a container.
     pub(crate) private: BTreeSet<Workload>,
+    /// Sidecars with their owners.
+    pub(crate) sidecars: BTreeSet<(Workload, Workload)>,
 }
 
 /// Returns a node's table. `None`: it has no subnet.
@@ -102,6 +104,11 @@ impl<'a> Memberships<'a> {
                 );
             }
         }
+        for (sidecar, owner) in all.sidecars.clone() {
+            for network in all.networks.get(&owner).cloned().unwrap_or_default() {
+                all.join(&sidecar, network, &[]);
+            }
+        }
         for network in all.members.keys().cloned().collect::<Vec<_>>() {
             let NetworkId::Project(project, _) = &network else { continue };
             for workload in mapped.get(project).into_iter().flatten() {
@@ -156,7 +163,11 @@ impl<'a> Memberships<'a> {
                     );
                 }
             }
-            NetworkMode::None => {}
+            NetworkMode::None | NetworkMode::Service => {
+                let owner =
+                    options.owner.clone().map(|name| Workload { project: workload.project.clone(), name });
+                self.sidecars.extend(owner.map(|owner| (workload, owner)));
+            }
         }
     }
 

@@ -7,7 +7,7 @@ use mill_fsm::{Alloc, Cluster};
 use mill_model::ports::{MappedPort, Port, Protocol, ServicePort, ServiceTable};
 use mill_model::spec::HealthCheck;
 use mill_model::template::{Part, ServiceField, ServiceRef, Template};
-use mill_model::{ContainerSpec, ProjectName, Workload};
+use mill_model::{ContainerSpec, ProjectName, ServiceSpec, Workload};
 
 use crate::rotation::Rotation;
 
@@ -20,10 +20,14 @@ pub fn table(cluster: &Cluster, rotation: &Rotation) -> ServiceTable {
         for protocol in [Protocol::Tcp, Protocol::Udp] {
             table.entry(ServicePort { address: *address, port: None, protocol }).or_default();
         }
-        for port in declared(cluster, service) {
+        let spec = spec_of(cluster, service);
+        for port in spec.into_iter().flat_map(|spec| &spec.container.ports) {
             table.entry(key(port)).or_default();
         }
-        let replicas = rotation.replicas_for_containers(cluster, service);
+        // A sidecar's ports are at the address of its owner.
+        let owner = spec.and_then(|spec| spec.container.network_owner());
+        let owner = owner.map(|name| Workload { project: service.project.clone(), name: name.clone() });
+        let replicas = rotation.replicas_for_containers(cluster, owner.as_ref().unwrap_or(service));
         for (port, place) in replicas.iter().flat_map(|alloc| endpoints(cluster, alloc)) {
             table.entry(key(port)).or_default().insert(place);
         }
@@ -52,7 +56,8 @@ pub fn endpoints<'a>(cluster: &'a Cluster, alloc: &'a Alloc) -> Vec<(&'a Port, S
 
 /// Returns the address at which an alloc's ports have the numbers that its program binds. `None` in mapped mode.
 pub fn unmapped_address(cluster: &Cluster, alloc: &Alloc) -> Option<Ipv4Addr> {
-    alloc.address.or_else(|| {
+    let of_owner = || cluster.allocs.get(alloc.network_of.as_ref()?)?.address;
+    alloc.address.or_else(of_owner).or_else(|| {
         let is_host = cluster.runnables.get(&alloc.version.hash)?.container().options.network.is_host();
         match cluster.nodes.get(&alloc.node)?.address() {
             IpAddr::V4(node) if is_host => Some(node),
@@ -68,15 +73,14 @@ fn port_address(node: Ipv4Addr, port: &MappedPort) -> SocketAddrV4 {
     SocketAddrV4::new(node, seen.unwrap_or(port.mapped.get()))
 }
 
-/// The ports of a service: as a deploy that is under way will have them, else as they are.
+/// Returns a service as a deploy that is under way will have it, else as it is.
+fn spec_of<'a>(cluster: &'a Cluster, service: &Workload) -> Option<&'a ServiceSpec> {
+    let new = cluster.active_deploy(&service.project).and_then(|deploy| deploy.target.service(&service.name));
+    new.or_else(|| Some(&cluster.projects.get(&service.project)?.services.get(&service.name)?.spec))
+}
+
 fn declared<'a>(cluster: &'a Cluster, service: &Workload) -> &'a [Port] {
-    let deploy = cluster.active_deploy(&service.project);
-    let new = deploy.and_then(|deploy| deploy.target.services.iter().find(|spec| spec.name == service.name));
-    let current = || Some(&cluster.projects.get(&service.project)?.services.get(&service.name)?.spec);
-    match new {
-        Some(spec) => &spec.container.ports,
-        None => current().map_or(&[], |spec| &spec.container.ports),
-    }
+    spec_of(cluster, service).map_or(&[], |spec| &spec.container.ports)
 }
 
 /// Replaces the references to services in a container by their addresses. What can't be found stays, and the node says so.

@@ -3,7 +3,7 @@
 use std::net::Ipv4Addr;
 
 use mill_model::spec::VolumeMount;
-use mill_model::{AllocId, AllocStatus, DeployId, NodeId, Resources, SpecHash, Timestamp, Workload};
+use mill_model::{AllocId, AllocStatus, DeployId, NodeId, Phase, Resources, SpecHash, Timestamp, Workload};
 use serde::{Deserialize, Serialize};
 
 /// Version of the spec that a replica runs. Equal versions need no restart.
@@ -52,6 +52,8 @@ pub struct Alloc {
     pub devices: Vec<String>,
     /// Its address in the container network, which it holds while it lives. `None` in other modes, or if its node had no free one.
     pub address: Option<Ipv4Addr>,
+    /// Of a sidecar: the alloc on its node whose network it uses.
+    pub network_of: Option<AllocId>,
     /// The volumes that it got for the anonymous volumes of its spec.
     pub anonymous_volumes: Vec<VolumeMount>,
     /// The earlier alloc in whose directory its writable layer is. `None`: it has its own.
@@ -70,6 +72,12 @@ impl Alloc {
     /// Returns true if the alloc should run and hasn't ended.
     pub fn is_wanted(&self) -> bool {
         self.stop.is_none() && !self.status.phase.is_terminal()
+    }
+
+    /// Returns true if sidecars can join the alloc's network.
+    pub fn offers_network(&self) -> bool {
+        let is_up = matches!(self.status.phase, Phase::Running | Phase::Healthy | Phase::Unhealthy);
+        is_up && self.is_wanted() && !self.is_task && self.address.is_some()
     }
 
     /// Returns true if the alloc takes resources on its node.

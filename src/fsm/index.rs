@@ -218,6 +218,7 @@ mod tests {
         };
         Alloc {
             address: None,
+            network_of: None,
             id,
             workload: workload(),
             is_task: false,

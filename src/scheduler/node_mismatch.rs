@@ -60,6 +60,10 @@ pub enum NodeMismatch {
     Sharer { name: WorkloadName, mismatch: Box<Self> },
     /// An alloc in host mode binds a port that the replica needs. `None`: it is being placed.
     HostPorts { by: Option<AllocId> },
+    /// It runs no replica of the service whose network a sidecar uses.
+    NoOwner { name: WorkloadName },
+    /// A sidecar of the replica can't run on it.
+    Sidecar { name: WorkloadName, mismatch: Box<Self> },
     /// Too little processor time is left.
     Cpu { free: Millicores, wanted: Millicores },
     /// Too little memory is left.
@@ -107,6 +111,10 @@ impl fmt::Display for NodeMismatch {
             }
             Self::HostPorts { by: Some(by) } => write!(f, "{by} binds one of its ports in host mode"),
             Self::HostPorts { by: None } => f.write_str("another replica binds its ports in host mode"),
+            Self::NoOwner { name } => write!(f, "runs no replica of {name}, whose network it uses"),
+            Self::Sidecar { name, mismatch } => {
+                write!(f, "can't run {name}, which uses its network: {mismatch}")
+            }
             Self::Cpu { free, wanted } => write!(f, "{free} cpu free, {wanted} wanted"),
             Self::Memory { free, wanted } => write!(f, "{free} memory free, {wanted} wanted"),
             Self::TooSmall { capacity } => {

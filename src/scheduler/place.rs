@@ -197,6 +197,28 @@ impl<'a> CandidateNodes<'a> {
         self
     }
 
+    /// Leaves the nodes on which these sidecars could follow, and prefers those with room for them too.
+    #[must_use]
+    pub fn with_sidecars(
+        mut self,
+        nodes: &[NodeView<'_>],
+        sidecars: &[(&WorkloadName, Request<'_>)],
+    ) -> Self {
+        if sidecars.is_empty() {
+            return self;
+        }
+        self.close(|at| {
+            let (name, mismatch) =
+                sidecars.iter().find_map(|(name, it)| Some((*name, never(&nodes[at], it)?)))?;
+            // A node that is being drained may have the data of one of them.
+            let is_draining = mismatch == NodeMismatch::Unready(NodeUnavailable::Draining);
+            (!is_draining).then(|| NodeMismatch::Sidecar { name: name.clone(), mismatch: Box::new(mismatch) })
+        });
+        let all = sidecars.iter().map(|(_, it)| it.resources).fold(self.request.resources, Resources::plus);
+        self.failing.extend(self.open.iter().filter(|at| !nodes[**at].free.holds(&all)));
+        self
+    }
+
     /// Leaves out the nodes for which there is a reason.
     #[must_use]
     pub fn without(

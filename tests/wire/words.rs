@@ -55,6 +55,7 @@ fn assignments() -> [Arc<Assignment>; 2] {
             failures: 2,
             address: None,
             container_address: None,
+            network_of: None,
             devices: Default::default(),
             may_end: false,
             stamps: [("uploads".parse().unwrap(), Timestamp(5))].into(),

@@ -97,6 +97,7 @@ fn assignment(kind: Kind) -> Assignment {
         failures: 0,
         address: None,
         container_address: None,
+        network_of: None,
         devices: Default::default(),
         may_end: false,
         stamps: Default::default(),

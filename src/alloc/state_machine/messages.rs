@@ -49,6 +49,8 @@ pub enum Input {
         /// Memory that ran out.
         failure: Failure,
     },
+    /// The owner of a sidecar was restarted, and has a new network namespace.
+    NetworkReplaced { incarnation: Incarnation },
     /// A check has an answer. One that succeeds may have a doubt, as text for users.
     Checked { incarnation: Incarnation, result: Result<Option<String>, CheckFailure> },
     /// It was seen where a container listens.

@@ -232,6 +232,11 @@ impl AllocStateMachine {
             Input::KilledForMemory { incarnation, kills, failure } => {
                 self.killed_for_memory(incarnation, kills, failure);
             }
+            Input::NetworkReplaced { incarnation } => {
+                if incarnation == self.current() && self.is_up() {
+                    self.end(StopCause::Restart);
+                }
+            }
             Input::Checked { incarnation, result } => self.checked(incarnation, result),
             Input::Located { incarnation, seen } => self.located(incarnation, seen),
             Input::Opened { incarnation, ports } => self.opened(incarnation, ports),

@@ -32,6 +32,7 @@ pub(super) fn assignment(kind: Kind, port: Option<u16>) -> Assignment {
         failures: 0,
         address: None,
         container_address: None,
+        network_of: None,
         devices: Default::default(),
         may_end: false,
         stamps: Default::default(),

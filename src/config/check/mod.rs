@@ -17,6 +17,7 @@ mod ports;
 mod references;
 mod routes;
 mod secrets;
+mod sidecars;
 mod update;
 mod volumes;
 
@@ -37,6 +38,7 @@ pub(crate) fn project(project: &Project, out: &mut DiagnosticSink) {
     }
     volumes::check(project, out);
     dependencies::check(project, out);
+    sidecars::check(project, out);
     references::check(project, out);
     allow::check(project, out);
     routes::check(project, out);

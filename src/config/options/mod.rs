@@ -89,13 +89,10 @@ pub(crate) const OPTIONS: &[OptionRow] = &[
         value: |options| Value::Text(options.shm_size.map(|size| size.to_string())),
     },
     OptionRow {
-        field: field("network", "`mapped`, `private`, `none` or `host`", "Network mode. `mapped` shares the node's network. `private` gives the container its own address, loopback interface and ports. `none` gives it only a loopback interface. `host` lets it bind the node's ports; an admin must deploy it first.", "network \"private\"")
+        field: field("network", "`mapped`, `private`, `none`, `host` or `service:NAME`", "Network mode. `mapped` shares the node's network. `private` gives the container its own address, loopback interface and ports. `none` gives it only a loopback interface. `host` lets it bind the node's ports; an admin must deploy it first. `service:NAME` runs it beside each replica of that service, in that replica's network.", "network \"private\"")
             .default("`mapped`"),
-        read: |reader, options| options.network.mode = reader.spanned(network::mode).unwrap_or_default(),
-        value: |options| {
-            let mode = options.network.mode;
-            Value::Text((mode != NetworkMode::Mapped).then(|| mode.word().to_owned()))
-        },
+        read: |reader, options| (options.network.mode, options.network.owner) = reader.spanned(network::mode).unwrap_or_default(),
+        value: |options| Value::Text((options.network.mode != NetworkMode::Mapped).then(|| options.network.mode_text())),
     },
     OptionRow {
         field: field("join", "a network name", "Network that the container is a member of. A service in private mode is reached only by members of its networks, unless it has `allow`.", "join \"backend\"")

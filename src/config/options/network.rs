@@ -2,18 +2,20 @@
 
 use std::net::IpAddr;
 
+use mill_model::WorkloadName;
 use mill_model::limits::ALIASES_MAX;
-use mill_model::spec::{NetworkMembership, NetworkMode};
+use mill_model::spec::{NetworkMembership, NetworkMode, SIDECAR_PREFIX};
 
 use super::Item;
 use super::settings::check_dns_name;
 use crate::code::Code;
 use crate::print;
-use crate::raw_diagnostic::{DiagnosticSink, ErrorGuaranteed, RawDiagnostic, quote};
+use crate::raw_diagnostic::{DiagnosticSink, RawDiagnostic, quote};
 use crate::read::container::choice;
 use crate::read::{Field, Fields, Read, values};
 use crate::reference::{self, FLAG, field};
 use crate::span::Spanned;
+use crate::value::name;
 
 pub(super) const JOIN_FIELDS: &[reference::Field] = &[
     field("shared", FLAG, "Use the network of this name that all projects have in common. `PROJECT_NAME` is another project's network. A project-scoped token can keep a shared network, but can't add one.", "shared=#true")
@@ -24,11 +26,14 @@ pub(super) const JOIN_FIELDS: &[reference::Field] = &[
         .repeats(),
 ];
 
-pub(super) fn mode(
-    field: &Field<'_>,
-    out: &mut DiagnosticSink,
-) -> Result<Spanned<NetworkMode>, ErrorGuaranteed> {
-    choice(field, &NetworkMode::WORDS, out)
+/// Reads the mode, with the owner's name if it is that of a sidecar.
+pub(super) fn mode(field: &Field<'_>, out: &mut DiagnosticSink) -> Read<(NetworkMode, Option<WorkloadName>)> {
+    let text = values::text(field, out)?;
+    let mode = match text.value.strip_prefix(SIDECAR_PREFIX) {
+        Some(owner) => (NetworkMode::Service, Some(name::read("service", owner, text.span, out)?.value)),
+        None => (choice(field, &NetworkMode::WORDS, out)?.value, None),
+    };
+    Ok(Spanned::new(mode, text.span))
 }
 
 pub(super) fn join(field: &Field<'_>, owner: &str, out: &mut DiagnosticSink) -> Item<NetworkMembership> {

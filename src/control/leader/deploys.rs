@@ -16,6 +16,8 @@ use mill_scheduler::RolloutStatus;
 use super::per_node::NodeRollouts;
 use super::placement::{PlacementRequest, Placer};
 use super::rollouts::{REMOVAL, RolloutCause, RolloutInput};
+use super::sidecar_rollout::{SidecarRollout, dependencies_of_sidecars};
+use super::sidecars::Sidecars;
 use super::{Decision, LeaderInput, explain, replicas_of};
 use crate::prefetch::PrefetchState;
 
@@ -111,11 +113,20 @@ impl DeployContext<'_, '_, '_> {
                     .depends_on(&step.name)
                     .iter()
                     .chain(former.map(|other| &other.name))
+                    .chain(dependencies_of_sidecars(&self.deploy.target, &step.name))
                     .collect()
             }
         };
-        let mut ready = Readiness::Ready;
-        for name in waited_for {
+        // A sidecar begins together with its owner.
+        let owner = self.deploy.target.service(&step.name).and_then(|spec| spec.container.network_owner());
+        let mut ready = match owner.and_then(|name| self.deploy.steps.get(name)) {
+            Some(owner) if owner.state == StepState::Waiting => self.readiness(owner),
+            Some(owner) if !matches!(owner.state, StepState::Rolling | StepState::Done) => {
+                return Readiness::Never(owner.name.clone());
+            }
+            _ => Readiness::Ready,
+        };
+        for name in waited_for.into_iter().filter(|name| Some(*name) != owner) {
             match self.deploy.steps.get(name).map_or(StepState::Done, |step| step.state) {
                 StepState::Done => {}
                 StepState::Waiting | StepState::Rolling => ready = Readiness::NotYet,
@@ -164,6 +175,14 @@ impl DeployContext<'_, '_, '_> {
         let service = self.deploy.target.services.iter().find(|service| service.name == step.name);
         let update = service.map_or(&REMOVAL, |service| &service.update);
         let workload = self.workload(step);
+        if let Some(rollout) = SidecarRollout::of(self.facts, &workload, step.to) {
+            return self.rolling_beside_owner(step, update, &rollout);
+        }
+        let is_new = matches!(step.change, Change::Create | Change::Replace);
+        let failure = |to: Target| Sidecars::of(self.facts.cluster, &workload).failure(to.version);
+        if let Some(reason) = step.to.filter(|_| is_new).and_then(failure) {
+            return self.advance(step, StepState::RollingBack, Some(reason));
+        }
         if let Some(rollouts) = NodeRollouts::of(self.facts, &workload, step.to) {
             return self.rolling_on_each_node(step, update, rollouts);
         }
@@ -195,6 +214,17 @@ impl DeployContext<'_, '_, '_> {
                 posed.carry_out(actions, on_behalf, self.placing, self.decision);
             }
         }
+    }
+
+    fn rolling_beside_owner(&mut self, step: &Step, update: &Update, rollout: &SidecarRollout<'_>) {
+        if let Some(reason) = self.must_turn_back(step, update).or_else(|| rollout.failure()) {
+            return self.advance(step, StepState::RollingBack, Some(reason));
+        }
+        if rollout.is_done() {
+            return self.advance(step, StepState::Done, None);
+        }
+        let cause = RolloutCause { deploy: self.deploy.id, old: StopReason::Replaced };
+        rollout.carry_out(cause, self.placing, self.decision);
     }
 
     fn rolling_on_each_node(&mut self, step: &Step, update: &Update, rollouts: NodeRollouts<'_>) {

@@ -7,7 +7,7 @@
 
 use mill_fsm::anonymous::Slot;
 use mill_fsm::{Alloc, Cluster, Runnable, Version};
-use mill_model::{ContainerSpec, NodeId};
+use mill_model::{ContainerSpec, NodeId, Workload};
 use mill_scheduler::VolumeSite;
 
 use super::placement::{DownNodes, PlacementRequest};
@@ -112,6 +112,9 @@ pub(super) fn site_of<'a>(cluster: &'a Cluster, slot: &Slot<'a>) -> Option<Volum
 }
 
 fn is_single(cluster: &Cluster, wanted: PlacementRequest<'_>) -> bool {
-    matches!(wanted.runnable, Runnable::Service(spec) if !spec.per_node)
-        && stored_target(cluster, wanted.workload).is_some_and(|target| target.replicas <= 1)
+    let Runnable::Service(spec) = wanted.runnable else { return false };
+    let name = spec.container.network_owner().unwrap_or(&wanted.workload.name).clone();
+    let target = stored_target(cluster, &Workload { project: wanted.workload.project.clone(), name });
+    let is_per_node = |version: Version| matches!(cluster.runnables.get(&version.hash), Some(Runnable::Service(it)) if it.per_node);
+    !spec.per_node && target.is_some_and(|target| target.replicas <= 1 && !is_per_node(target.version))
 }

@@ -21,6 +21,8 @@ mod rollbacks;
 mod rollouts;
 mod schedules;
 pub mod session;
+mod sidecar_rollout;
+mod sidecars;
 mod spawns;
 pub mod standbys;
 pub mod transfers;
@@ -157,6 +159,7 @@ pub fn decide(facts: &LeaderInput<'_>, random: &mut dyn FnMut() -> u64) -> Decis
         deploys::advance(facts, deploy, &mut placing, &mut decision);
     }
     replica_counts::reconcile_services(facts, &mut placing, &mut decision);
+    sidecar_rollout::stop_with_owners(facts.cluster, &mut decision);
     schedules::start_due(facts, &mut placing, &mut decision);
     spawns::place(facts, &mut placing, &mut decision);
     disks::advance(facts, &idle, &mut decision);
@@ -172,6 +175,16 @@ pub fn decide(facts: &LeaderInput<'_>, random: &mut dyn FnMut() -> u64) -> Decis
 pub fn desired_target(cluster: &Cluster, down: &DownNodes, workload: &Workload) -> Option<Target> {
     let target = stored_target(cluster, workload)?;
     match cluster.runnables.get(&target.version.hash) {
+        Some(Runnable::Service(spec)) if let Some(owner) = spec.container.network_owner() => {
+            let owner = Workload { project: workload.project.clone(), name: owner.clone() };
+            let of_owner = stored_target(cluster, &owner).filter(|_| target.replicas > 0).map(|it| {
+                match cluster.runnables.get(&it.version.hash) {
+                    Some(Runnable::Service(spec)) => replicas_of(cluster, down, spec).unwrap_or(it.replicas),
+                    _ => it.replicas,
+                }
+            });
+            Some(Target { replicas: of_owner.unwrap_or(target.replicas), ..target })
+        }
         Some(Runnable::Service(spec)) => {
             Some(Target { replicas: replicas_of(cluster, down, spec).unwrap_or(target.replicas), ..target })
         }

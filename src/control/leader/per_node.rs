@@ -14,6 +14,7 @@ use mill_scheduler::{Action, CandidateNodes, Health, Request, Rollout, RolloutSt
 use super::handover::must_stop_first;
 use super::placement::{DownNodes, PlacementRequest, Placer, views};
 use super::rollouts::{RolloutCause, replica};
+use super::sidecars::Sidecars;
 use super::{Decision, LeaderInput};
 use crate::prefetch::PrefetchState;
 
@@ -48,8 +49,12 @@ impl<'a> NodeRollouts<'a> {
             .cluster
             .allocs_of(workload)
             .any(|old| old.is_live() && must_stop_first(facts.cluster, old, version));
-        let order =
-            if hands_over || spec.stops_first() { UpdateOrder::StopFirst } else { UpdateOrder::StartFirst };
+        let sidecars = Sidecars::of(facts.cluster, workload);
+        let order = if hands_over || spec.stops_first() || sidecars.must_stop_first() {
+            UpdateOrder::StopFirst
+        } else {
+            UpdateOrder::StartFirst
+        };
         let empty = || Rollout { new: vec![], want: 1, old: vec![], keep: 1, parallel: 1, order };
         let mut rollouts: BTreeMap<_, _> =
             nodes_of(facts.cluster, &away, spec).into_iter().map(|node| (node, empty())).collect();
@@ -57,7 +62,9 @@ impl<'a> NodeRollouts<'a> {
         let is_here = |alloc: &&Arc<Alloc>| alloc.is_live() && !alloc.is_task && !away.contains(&alloc.node);
         for alloc in facts.cluster.allocs_of(workload).filter(is_here) {
             match rollouts.get_mut(&alloc.node) {
-                Some(rollout) if alloc.version == version => rollout.new.push(replica(alloc)),
+                Some(rollout) if alloc.version == version && !sidecars.displace(alloc) => {
+                    rollout.new.push(sidecars.replica(alloc));
+                }
                 Some(rollout) => rollout.old.push(replica(alloc)),
                 None => strays.extend(alloc.is_wanted().then(|| alloc.id.clone())),
             }

@@ -20,6 +20,7 @@ use mill_scheduler::{
 
 use super::disks;
 use super::handover::{self, Handover};
+use super::sidecars::Sidecars;
 use super::volume_sites::VolumeSites;
 
 /// Nodes that were given up: they get nothing, and what ran there may be started elsewhere.
@@ -87,14 +88,18 @@ impl<'a> PlacementRequest<'a> {
         avoided.extend(
             cluster.allocs_of(self.workload).filter(|alloc| moves(cluster, alloc)).map(|alloc| alloc.node),
         );
+        let sidecars = Sidecars::of(cluster, self.workload);
         let volume = volumes
             .awaited_volume(&self.workload.project)
             .or_else(|| volumes.missing_directory(&self.workload.project, self.runnable))
-            .or(volume);
+            .or(volume)
+            .or_else(|| sidecars.site(volumes));
         let request = Request::new(container, self.runnable.place(), volume);
         let candidates = CandidateNodes::new(nodes, request, known)
             .last(nodes, &avoided)
-            .with_policy(cluster.settings.placement);
+            .with_policy(cluster.settings.placement)
+            .with_sidecars(nodes, &sidecars.needs(volumes))
+            .without(nodes, |node| missing_owner(cluster, node, *self));
         let Workload { project, name } = self.workload;
         let candidates = match volumes.missing_disks(project, container).count() {
             0 => candidates,
@@ -107,6 +112,14 @@ impl<'a> PlacementRequest<'a> {
             None => candidates,
         }
     }
+}
+
+/// Returns a reason if a sidecar's owner doesn't run on a node.
+fn missing_owner(cluster: &Cluster, node: NodeId, wanted: PlacementRequest<'_>) -> Option<NodeMismatch> {
+    let name = wanted.runnable.container().network_owner()?.clone();
+    let owner = Workload { project: wanted.workload.project.clone(), name };
+    let is_there = cluster.allocs_of(&owner).any(|alloc| alloc.node == node && alloc.offers_network());
+    (!is_there).then_some(NodeMismatch::NoOwner { name: owner.name })
 }
 
 /// Finds an alloc that binds one of a container's host ports on a node.
@@ -161,7 +174,15 @@ impl<'a> Placer<'a> {
     ) -> Option<NewAlloc> {
         let nodes = self.nodes.get_or_insert_with(|| views(self.cluster, self.down));
         let only = std::slice::from_mut(nodes.iter_mut().find(|view| view.id == node)?);
-        wanted.candidates(only, &self.volumes, &[]).place(only).ok()?;
+        // A sidecar follows its owner, also on a node that is being drained.
+        let unready = only[0].unready;
+        if wanted.runnable.container().network_owner().is_some() && unready == Some(NodeUnavailable::Draining)
+        {
+            only[0].unready = None;
+        }
+        let placed = wanted.candidates(only, &self.volumes, &[]).place(only);
+        only[0].unready = unready;
+        placed.ok()?;
         let PlacementRequest { workload, version, .. } = wanted;
         Some(NewAlloc {
             id: self.fresh_id(workload),
@@ -194,7 +215,12 @@ impl<'a> Placer<'a> {
             return vec![];
         }
         let mut placed = vec![];
-        for handover in handover::pending(self.cluster, self.down, wanted) {
+        let sidecars = Sidecars::of(self.cluster, wanted.workload);
+        let mut pending = [wanted]
+            .into_iter()
+            .chain(sidecars.requests())
+            .map(|it| handover::pending(self.cluster, self.down, it));
+        for handover in pending.find(|all| !all.is_empty()).unwrap_or_default() {
             if placed.len() == replicas || !handover.is_ready {
                 return placed;
             }
@@ -348,7 +374,11 @@ pub(super) fn drains(cluster: &Cluster, node: NodeId) -> bool {
 /// Returns true if the alloc is replaced by one on another node, because its node is being drained or the other one suits it
 /// better. One with a persistent volume goes when that is moved.
 pub(super) fn leaves_node(cluster: &Cluster, alloc: &Alloc) -> bool {
-    drains(cluster, alloc.node) && cluster.mounts_of(alloc).next().is_none() || moves(cluster, alloc)
+    let has_data = || {
+        let of_sidecar = || Sidecars::of(cluster, &alloc.workload).site(&VolumeSites::new(cluster));
+        cluster.mounts_of(alloc).next().is_some() || of_sidecar().is_some_and(|site| site.node == alloc.node)
+    };
+    drains(cluster, alloc.node) && !has_data() || moves(cluster, alloc)
 }
 
 fn moves(cluster: &Cluster, alloc: &Alloc) -> bool {

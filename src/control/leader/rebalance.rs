@@ -10,6 +10,7 @@ use mill_model::{AllocId, NodeId, Phase, Workload};
 use mill_scheduler::{Balancer, MovableService, NodeView};
 
 use super::placement::{DownNodes, PlacementRequest, keeps_failing, leaves_node, views};
+use super::sidecars::Sidecars;
 use super::volume_sites::VolumeSites;
 use super::{Decision, LeaderInput, desired_target};
 
@@ -79,7 +80,9 @@ pub fn moves<'a>(cluster: &'a Cluster, down: &DownNodes) -> Balancer<'a, 'a> {
         let service = cluster.projects.get(&workload.project)?.services.get(&workload.name)?;
         let is_exclusive = service.spec.container.is_exclusive();
         let target = Target { version: service.version, replicas: service.spec.replicas };
-        let may_move = !service.spec.stops_first() && !is_exclusive && !service.spec.per_node;
+        let is_alone =
+            service.spec.container.network_owner().is_none() && Sidecars::of(cluster, workload).is_empty();
+        let may_move = !service.spec.stops_first() && !is_exclusive && !service.spec.per_node && is_alone;
         let is_quiet = !active.contains_key(&workload.project) && cluster.is_settled(workload, target);
         (may_move && is_quiet).then(|| movable(cluster, down, &nodes, workload, target))?
     };

@@ -2,7 +2,7 @@
 //! much is stopped, what is on a node that is down or being emptied gets a successor elsewhere, and so does what keeps
 //! failing on its node.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use mill_fsm::{Alloc, Command, Deploy, DeployKind, StepState, StopReason, Target};
@@ -12,6 +12,7 @@ use super::per_node::NodeRollouts;
 use super::placement::{Placer, leaves_node};
 use super::rollbacks::is_going_down;
 use super::rollouts::{RolloutCause, RolloutInput};
+use super::sidecar_rollout::SidecarRollout;
 use super::{Decision, LeaderInput};
 
 pub(super) fn reconcile_services(facts: &LeaderInput<'_>, placing: &mut Placer<'_>, decision: &mut Decision) {
@@ -31,6 +32,10 @@ pub(super) fn reconcile_services(facts: &LeaderInput<'_>, placing: &mut Placer<'
         }) {
             continue;
         }
+        let coming = deploy.into_iter().flat_map(|deploy| &deploy.target.services);
+        let specs = project.services.values().map(|service| &*service.spec).chain(coming);
+        let owners: BTreeSet<&WorkloadName> =
+            specs.filter_map(|spec| spec.container.network_owner()).collect();
         for (name, service) in &project.services {
             let workload = Workload { project: project.name.clone(), name: name.clone() };
             let target = Target { version: service.version, replicas: service.spec.replicas };
@@ -38,13 +43,19 @@ pub(super) fn reconcile_services(facts: &LeaderInput<'_>, placing: &mut Placer<'
                 deploy: project.history.back().map_or(DeployId(0), |past| past.deploy),
                 old: StopReason::Replaced,
             };
+            if service.spec.container.network_owner().is_some() {
+                let rollout =
+                    SidecarRollout::of(facts, &workload, Some(target)).filter(|_| !in_work(deploy, name));
+                rollout.iter().for_each(|rollout| rollout.carry_out(cause(), placing, decision));
+                continue;
+            }
             if service.spec.per_node {
                 let rollouts =
                     NodeRollouts::of(facts, &workload, Some(target)).filter(|_| !in_work(deploy, name));
                 rollouts.into_iter().for_each(|rollouts| rollouts.carry_out(cause(), placing, decision));
                 continue;
             }
-            let stays = || !leaving || !cluster.allocs_of(&workload).any(leaves);
+            let stays = || !owners.contains(name) && (!leaving || !cluster.allocs_of(&workload).any(leaves));
             if cluster.is_settled(&workload, target) && stays() || in_work(deploy, name) {
                 continue;
             }

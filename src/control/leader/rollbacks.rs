@@ -14,6 +14,7 @@ use mill_scheduler::{Health, RolloutStatus};
 use super::deploys::DeployContext;
 use super::per_node::NodeRollouts;
 use super::rollouts::{REMOVAL, RolloutCause, RolloutInput};
+use super::sidecar_rollout::SidecarRollout;
 
 /// Returns true if an undeploy has replaced the project's running deploy. Starting the old version would only delay it.
 pub(super) fn is_going_down(cluster: &Cluster, project: &ProjectName) -> bool {
@@ -56,6 +57,18 @@ impl DeployContext<'_, '_, '_> {
         let cause = RolloutCause { deploy: self.deploy.id, old: StopReason::RolledBack };
         let deadline = step.since.after(update.deadline);
         let is_late = deadline <= self.facts.now;
+        if let Some(rollout) = SidecarRollout::of(self.facts, &workload, target) {
+            match rollout.failure() {
+                _ if rollout.is_done() => self.advance(step, StepState::RolledBack, None),
+                Some(StepReason::AllocFailed { failure, .. }) => self.give_up(step, Some(failure)),
+                _ if is_late => self.give_up(step, None),
+                _ => {
+                    self.decision.wake_at(deadline);
+                    rollout.carry_out(cause, self.placing, self.decision);
+                }
+            }
+            return;
+        }
         if let Some(rollouts) = NodeRollouts::of(self.facts, &workload, target) {
             match rollouts.failure() {
                 _ if rollouts.is_done() => self.advance(step, StepState::RolledBack, None),

@@ -10,6 +10,7 @@ use super::handover::must_stop_first;
 use super::placement::{
     DownNodes, PlacementRequest, Placer, cant_begin, drains, failing_nodes, keeps_failing, leaves_node,
 };
+use super::sidecars::Sidecars;
 use super::{Decision, LeaderInput};
 
 /// Replicas of one service, seen from the version that shall run.
@@ -27,17 +28,33 @@ pub(super) struct RolloutInput<'a> {
     pub(super) unreached: &'a DownNodes,
     /// A version that runs beside this one, and whose replicas are left alone.
     pub(super) beside: Option<Version>,
+    pub(super) sidecars: Sidecars<'a>,
+    /// That of `update`, unless a sidecar needs another.
+    pub(super) order: UpdateOrder,
 }
 
 impl<'a> RolloutInput<'a> {
-    pub(super) const fn new(
+    pub(super) fn new(
         facts: &LeaderInput<'a>,
         workload: &'a Workload,
         to: Option<Target>,
         update: &'a Update,
     ) -> Self {
         let (cluster, unreached) = (facts.cluster, facts.unreached);
-        Self { workload, cluster, to, keep: 0, update, moving: vec![], unreached, beside: None }
+        let sidecars = Sidecars::of(cluster, workload);
+        let order = if sidecars.must_stop_first() { UpdateOrder::StopFirst } else { update.order };
+        Self {
+            workload,
+            cluster,
+            to,
+            keep: 0,
+            update,
+            moving: vec![],
+            unreached,
+            beside: None,
+            sidecars,
+            order,
+        }
     }
 
     /// Keeps a version at its count: replaces what is lost, stranded or keeps failing on its node.
@@ -65,7 +82,7 @@ impl<'a> RolloutInput<'a> {
         placing: &mut Placer<'_>,
     ) -> Self {
         // Whether an order got through isn't known: two may run for a while.
-        let Some(wanted) = self.wanted().filter(|_| self.update.order == UpdateOrder::StartFirst) else {
+        let Some(wanted) = self.wanted().filter(|_| self.order == UpdateOrder::StartFirst) else {
             return self;
         };
         let waits = |alloc: &&std::sync::Arc<Alloc>| {
@@ -121,14 +138,13 @@ impl<'a> RolloutInput<'a> {
         let hands_over = self
             .to
             .is_some_and(|to| old.iter().any(|alloc| must_stop_first(self.cluster, alloc, to.version)));
-        let replicas = |allocs: Vec<_>| allocs.into_iter().map(replica).collect();
         Rollout {
-            new: replicas(new),
+            new: new.into_iter().map(|alloc| self.sidecars.replica(alloc)).collect(),
             want: self.to.map_or(0, |target| target.replicas),
-            old: replicas(old),
+            old: old.into_iter().map(replica).collect(),
             keep: self.keep,
             parallel: self.update.parallel,
-            order: if hands_over { UpdateOrder::StopFirst } else { self.update.order },
+            order: if hands_over { UpdateOrder::StopFirst } else { self.order },
         }
     }
 
@@ -192,23 +208,24 @@ impl<'a> RolloutInput<'a> {
             && !self.is_lost(alloc)
             && !leaves_node(self.cluster, alloc)
             && !self.moving.contains(&alloc.id)
+            && !self.sidecars.displace(alloc)
     }
 
     /// Returns true if the alloc is on a node that is down and may be replaced. False if no two replicas may run at
     /// the same time: the old one may still be running unseen.
     fn is_lost(&self, alloc: &Alloc) -> bool {
-        alloc.status.phase == Phase::Lost && self.update.order == UpdateOrder::StartFirst
+        alloc.status.phase == Phase::Lost && self.order == UpdateOrder::StartFirst
     }
 
     /// Returns true if the alloc can't be told to stop now, and another may run at the same time.
     fn is_unreached(&self, alloc: &Alloc) -> bool {
-        self.unreached.contains(&alloc.node) && self.update.order == UpdateOrder::StartFirst
+        self.unreached.contains(&alloc.node) && self.order == UpdateOrder::StartFirst
     }
 
     /// Takes back stops on nodes that are being emptied of replicas that find no room elsewhere: stop-first they would be
     /// gone before that shows.
     fn skip_drains_without_capacity(&self, actions: &mut Vec<Action>, placing: &mut Placer<'_>) {
-        let Some(wanted) = self.wanted().filter(|_| self.update.order == UpdateOrder::StopFirst) else {
+        let Some(wanted) = self.wanted().filter(|_| self.order == UpdateOrder::StopFirst) else {
             return;
         };
         let moves = |action: &Action| match action {

@@ -275,6 +275,12 @@ fn assignment(cluster: &Cluster, alloc: &Alloc) -> Option<Assignment> {
         container.volumes.iter_mut().filter(|it| it.export().is_some()).for_each(|it| it.read_only = true);
     }
     fill_container(cluster, project, &mut container);
+    let owner = alloc.network_of.as_ref().and_then(|id| cluster.allocs.get(id));
+    if let Some(of_owner) = owner.and_then(|owner| cluster.runnables.get(&owner.version.hash)) {
+        let (own, shared) = (&mut container.options.network, &of_owner.container().options.network);
+        own.dns_search.clone_from(&shared.dns_search);
+        own.dns_options.clone_from(&shared.dns_options);
+    }
     let kind = match runnable {
         Runnable::Service(spec) => {
             let mut health = spec.health.clone();
@@ -296,7 +302,8 @@ fn assignment(cluster: &Cluster, alloc: &Alloc) -> Option<Assignment> {
         hash: alloc.version.hash,
         container,
         address: cluster.addresses.get(&alloc.workload).copied().filter(|_| !alloc.is_task),
-        container_address: alloc.address,
+        container_address: owner.map_or(alloc.address, |owner| owner.address),
+        network_of: alloc.network_of.clone(),
         devices: alloc.devices.clone(),
         stamps,
         layer_of: alloc.layer_of.clone(),

@@ -10,6 +10,7 @@ mod places;
 mod rebalance;
 mod rollbacks;
 mod schedules;
+mod sidecars;
 mod spawns;
 mod standbys;
 mod tasks;

@@ -35,6 +35,7 @@ fn assignment(name: &str, hash: u8) -> Arc<Assignment> {
         failures: 0,
         address: None,
         container_address: None,
+        network_of: None,
         devices: Default::default(),
         may_end: false,
         stamps: Default::default(),

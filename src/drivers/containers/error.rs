@@ -102,6 +102,8 @@ pub enum StartError {
     Datapath(#[from] DatapathError),
     #[error("its network can't be set up")]
     Network(#[source] DatapathError),
+    #[error("it can't join the network of {name}")]
+    NetworkOwner { name: ContainerName, source: Box<ContainerError> },
     /// containerd or runc failed.
     #[error("the runtime can't start the container")]
     Runtime(#[from] RuntimeError),
@@ -152,6 +154,7 @@ impl StartError {
             | Self::CalledOff(_)
             | Self::Datapath(_)
             | Self::Network(_)
+            | Self::NetworkOwner { .. }
             | Self::Runtime(_) => false,
         }
     }

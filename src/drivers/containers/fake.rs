@@ -381,6 +381,11 @@ impl Containers for FakeContainers {
         root.ok_or_else(|| ContainerError::NotFound { name: name.clone() })
     }
 
+    async fn open_network(&self, name: &ContainerName) -> Result<File, ContainerError> {
+        self.live(name, |_| File::open("/proc/self/ns/net").ok())?
+            .ok_or(ContainerError::NotFound { name: name.clone() })
+    }
+
     async fn stop_signal(&self, name: &ContainerName) -> Result<Signal, ContainerError> {
         self.ask("tell of a container").await?;
         let state = self.state();

@@ -98,6 +98,10 @@ pub trait Containers: Clone + Send + Sync + 'static {
     /// Opens the root directory of a running container, with its mounts.
     fn open_root(&self, name: &ContainerName) -> impl Future<Output = Result<File, ContainerError>> + Send;
 
+    /// Opens the network namespace of a running container.
+    fn open_network(&self, name: &ContainerName)
+    -> impl Future<Output = Result<File, ContainerError>> + Send;
+
     /// Returns the signal that asks this container to stop: the launch's signal, else the image's, else SIGTERM.
     fn stop_signal(
         &self,
@@ -207,6 +211,8 @@ pub struct Launch {
     pub mapping: Option<Mapping>,
     /// Its connection to the container network, in private mode.
     pub attachment: Option<Attachment>,
+    /// The running container whose network namespace a sidecar joins.
+    pub network_of: Option<ContainerName>,
 }
 
 /// Values of the environment and the arguments aren't shown: they may be secrets.
@@ -245,6 +251,7 @@ impl Launch {
             resolver: None,
             mapping: None,
             attachment: None,
+            network_of: None,
         }
     }
 

@@ -47,6 +47,8 @@ impl Cluster {
             if runnable.container().options.network.is_private() {
                 alloc.address = self.assign_address(alloc.node);
             }
+            alloc.network_of =
+                runnable.container().network_owner().and_then(|owner| self.choose_owner(&alloc, owner));
             if !is_task {
                 self.inherit_layer(&mut alloc);
                 alloc.anonymous_volumes = self.attach_anonymous_volumes(&alloc, runnable.container())?;
@@ -85,6 +87,7 @@ impl Cluster {
             resources,
             devices: vec![],
             address: None,
+            network_of: None,
             anonymous_volumes: vec![],
             layer_of: None,
             seeded_from: None,

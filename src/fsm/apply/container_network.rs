@@ -12,8 +12,9 @@ use std::net::Ipv4Addr;
 use ipnet::Ipv4Net;
 use mill_model::container_network::{SUBNET_PREFIX, addresses_after, free_range};
 use mill_model::networks::overlap;
-use mill_model::{NodeId, ProjectSpec};
+use mill_model::{AllocId, NodeId, Phase, ProjectSpec, Workload, WorkloadName};
 
+use crate::alloc::Alloc;
 use crate::cluster::Cluster;
 use crate::rejected::{NetworkRefusal, Rejected};
 
@@ -76,6 +77,21 @@ impl Cluster {
         let address = addresses_after(node.subnet?, node.last_address).find(|it| !taken.contains(it))?;
         node.last_address = Some(address);
         Some(address)
+    }
+
+    /// Chooses the replica on its node whose network a new sidecar uses. Each replica has one sidecar of a service, and any tasks.
+    pub(super) fn choose_owner(&self, sidecar: &Alloc, name: &WorkloadName) -> Option<AllocId> {
+        let service = Workload { project: sidecar.workload.project.clone(), name: name.clone() };
+        let is_free = |owner: &Alloc| {
+            let mut others = self.allocs_of(&sidecar.workload).filter(|other| other.is_live());
+            sidecar.is_task || !others.any(|other| other.network_of.as_ref() == Some(&owner.id))
+        };
+        let owners = self
+            .allocs_of(&service)
+            .filter(|it| it.node == sidecar.node && it.offers_network() && is_free(it));
+        let best = owners
+            .max_by_key(|it| (it.status.phase == Phase::Healthy, it.index == sidecar.index, it.placed_at));
+        best.map(|owner| owner.id.clone())
     }
 
     /// Lists the networks that the range must not overlap with, each with its user.

@@ -4,7 +4,7 @@ use mill_model::spec::{NetworkMembership, NetworkMode, NetworkOptions};
 use mill_protos::v1 as pb;
 
 use super::Wire;
-use super::read::{Malformed, texts};
+use super::read::{Malformed, text, texts};
 
 impl Wire for NetworkOptions {
     type Message = pb::NetworkOptions;
@@ -15,6 +15,7 @@ impl Wire for NetworkOptions {
             NetworkMode::Private => pb::NetworkMode::Private,
             NetworkMode::None => pb::NetworkMode::None,
             NetworkMode::Host => pb::NetworkMode::Host,
+            NetworkMode::Service => pb::NetworkMode::Service,
         };
         let membership = |NetworkMembership { name, shared, internal, aliases }| pb::NetworkMembership {
             name,
@@ -24,6 +25,7 @@ impl Wire for NetworkOptions {
         };
         pb::NetworkOptions {
             mode: mode.into(),
+            owner: self.owner.as_ref().map(ToString::to_string),
             joins: self.joins.iter().cloned().map(membership).collect(),
             dns_round_robin: self.dns_round_robin,
             dns_servers: self.dns_servers.iter().map(ToString::to_string).collect(),
@@ -39,6 +41,7 @@ pub(super) fn read(message: pb::NetworkOptions) -> Result<NetworkOptions, Malfor
         pb::NetworkMode::Private => NetworkMode::Private,
         pb::NetworkMode::None => NetworkMode::None,
         pb::NetworkMode::Host => NetworkMode::Host,
+        pb::NetworkMode::Service => NetworkMode::Service,
     };
     let membership = |pb::NetworkMembership { name, shared, internal, aliases }| NetworkMembership {
         name,
@@ -48,6 +51,7 @@ pub(super) fn read(message: pb::NetworkOptions) -> Result<NetworkOptions, Malfor
     };
     Ok(NetworkOptions {
         mode,
+        owner: message.owner.map(|name| text(&name, "workload name")).transpose()?,
         joins: message.joins.into_iter().map(membership).collect(),
         dns_round_robin: message.dns_round_robin,
         dns_servers: texts(&message.dns_servers, "DNS server")?,

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{ContainerOptions, NodeMount, VolumeMount, defaults, paths_overlap};
 use crate::image::ImageRef;
+use crate::names::WorkloadName;
 use crate::ports::Port;
 use crate::resources::{Bytes, Ceilings, Resources};
 use crate::secret::Pin;
@@ -85,6 +86,11 @@ pub struct Stop {
 }
 
 impl ContainerSpec {
+    /// Returns the service whose network it uses, if it is a sidecar.
+    pub const fn network_owner(&self) -> Option<&WorkloadName> {
+        self.options.network.owner.as_ref()
+    }
+
     /// Lists the declared ports that it binds on the node itself.
     pub fn host_ports(&self) -> &[Port] {
         if self.options.network.is_host() { &self.ports } else { &[] }

@@ -11,6 +11,7 @@ mod network;
 mod options;
 mod volumes;
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use schemars::JsonSchema;
@@ -19,7 +20,7 @@ use serde::{Deserialize, Serialize};
 pub use self::container::{ContainerSpec, EnvVar, SecretFile, Stop};
 pub use self::files::{ConfigFile, FileContent, FileEntry, FileSummary};
 pub use self::health::{HealthCheck, OnFailure, Probe};
-pub use self::network::{DEFAULT_NETWORK, NetworkMembership, NetworkMode, NetworkOptions};
+pub use self::network::{DEFAULT_NETWORK, NetworkMembership, NetworkMode, NetworkOptions, SIDECAR_PREFIX};
 pub use self::options::{
     ContainerOptions, DeviceRequest, HOST_GATEWAY, MountAccess, NodeMount, PRIVATE_PATHS, ULIMITS, Ulimit,
     paths_overlap,
@@ -229,6 +230,21 @@ impl ProjectSpec {
             self.services.iter().find(|service| service.name == *name).map(|service| &service.depends_on);
         let task = || self.tasks.iter().find(|task| task.name == *name).map(|task| &task.depends_on);
         service.or_else(task).map_or(&[], Vec::as_slice)
+    }
+
+    /// Returns true if a workload can't start without `other`: it is that, or has it among its direct or indirect dependencies. A
+    /// sidecar depends on its owner, and an owner starts together with its sidecars.
+    pub fn needs(&self, name: &WorkloadName, other: &WorkloadName) -> bool {
+        let (mut open, mut seen) = (vec![name], BTreeSet::from([name]));
+        while let Some(name) = open.pop() {
+            let partners =
+                self.workloads().filter_map(|(own, container, _)| match container.network_owner()? {
+                    owner if own == name => Some(owner),
+                    owner => (owner == name).then_some(own),
+                });
+            open.extend(self.depends_on(name).iter().chain(partners).filter(|next| seen.insert(next)));
+        }
+        seen.contains(other)
     }
 
     /// Returns the container specs of all services and tasks.

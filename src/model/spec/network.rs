@@ -5,6 +5,11 @@ use std::net::IpAddr;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::names::WorkloadName;
+
+/// Precedes the owner's name in the network mode of a sidecar.
+pub const SIDECAR_PREFIX: &str = "service:";
+
 /// The network of containers that join no other.
 pub const DEFAULT_NETWORK: &str = "default";
 
@@ -13,6 +18,9 @@ pub const DEFAULT_NETWORK: &str = "default";
 pub struct NetworkOptions {
     #[serde(default)]
     pub mode: NetworkMode,
+    /// In the mode `service`: the service of the same project whose network it uses.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub owner: Option<WorkloadName>,
     /// The networks that it is a member of. Empty: its project's default network.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub joins: Vec<NetworkMembership>,
@@ -43,6 +51,8 @@ pub enum NetworkMode {
     None,
     /// The node's, with the ports that the program binds.
     Host,
+    /// That of a replica of another service. Such a container is a *sidecar*, and that replica its *owner*.
+    Service,
 }
 
 /// A container's membership in a network. Containers reach each other if they have a network in common.
@@ -61,7 +71,7 @@ pub struct NetworkMembership {
 }
 
 impl NetworkMode {
-    /// Each with its word in a config.
+    /// The modes that a config names with one word.
     pub const WORDS: [(&str, Self); 4] =
         [("mapped", Self::Mapped), ("private", Self::Private), ("none", Self::None), ("host", Self::Host)];
 
@@ -69,12 +79,20 @@ impl NetworkMode {
         Self::WORDS.iter().find(|(_, mode)| *mode == self).map_or("", |(word, _)| word)
     }
 
+    /// Returns true if the namespace isn't the node's.
     pub const fn has_own_namespace(self) -> bool {
-        matches!(self, Self::Private | Self::None)
+        matches!(self, Self::Private | Self::None | Self::Service)
     }
 }
 
 impl NetworkOptions {
+    /// Returns the mode as a config has it.
+    pub fn mode_text(&self) -> String {
+        self.owner
+            .as_ref()
+            .map_or_else(|| self.mode.word().to_owned(), |owner| format!("{SIDECAR_PREFIX}{owner}"))
+    }
+
     pub fn is_private(&self) -> bool {
         self.mode == NetworkMode::Private
     }

@@ -175,6 +175,11 @@ async fn scale<B: Backend>(
                 .because("it runs once on each node")
                 .hint("`place` in its config chooses the nodes; a number in `replicas` lets it be scaled"));
         }
+        if let Some(owner) = service.container.network_owner().filter(|_| replicas > 1) {
+            return Err(ApiError::new(Code::Conflict, format!("`{workload}` can't be scaled"))
+                .because(format!("it runs once beside each replica of `{owner}`"))
+                .hint(format!("scale `{owner}`")));
+        }
         service.replicas = replicas;
     }
     let kind = DeployKind::Scale { service: workload.name };

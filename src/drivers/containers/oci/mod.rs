@@ -8,7 +8,7 @@
 //! arguments. Those are in [`run`], which never leaves memory.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use mill_init::format::PROGRAM_PATH;
 use mill_init::{ProcessSpec, START};
@@ -92,6 +92,8 @@ pub struct ResolvedLaunch {
     pub binds: Vec<Mount>,
     /// The changes that its devices need.
     pub edits: Edits,
+    /// The network namespace that a sidecar joins.
+    pub network: Option<PathBuf>,
 }
 
 /// A runtime spec, as JSON.
@@ -204,7 +206,7 @@ pub fn spec(
         "hooks": found.edits.hooks(),
         "linux": {
             "cgroupsPath": format!("{}/{}", host.cgroup_parent, launch.name),
-            "namespaces": namespaces(options, host),
+            "namespaces": namespaces(options, found.network.as_deref(), host),
             "resources": resources(launch, &found.devices, host),
             "devices": found.devices.iter().map(device_node).collect::<Vec<_>>(),
             "sysctl": sysctls(options),
@@ -289,22 +291,22 @@ pub fn run(
 }
 
 fn sysctls(options: &ContainerOptions) -> BTreeMap<&str, &str> {
-    let defaults = if options.network.mode.has_own_namespace() { &NETWORK_SYSCTLS[..] } else { &[] };
+    let is_new = options.network.mode.has_own_namespace() && options.network.owner.is_none();
+    let defaults = if is_new { &NETWORK_SYSCTLS[..] } else { &[] };
     let own = options.sysctls.iter().map(|(name, value)| (name.as_str(), value.as_str()));
     defaults.iter().copied().chain(own.filter(|(name, _)| !Attachment::is_own_sysctl(name))).collect()
 }
 
 /// A cgroup namespace hides the names of the node's cgroups: as with Docker, there
 /// is one on cgroup v2 only. On v1 programs look for their own cgroup at the path that `/proc/self/cgroup` names.
-fn namespaces(options: &ContainerOptions, host: &HostFacts) -> Vec<Value> {
+fn namespaces(options: &ContainerOptions, shared_network: Option<&Path>, host: &HostFacts) -> Vec<Value> {
     let network = options.network.mode.has_own_namespace().then_some("network");
     let cgroup = host.has_cgroup_namespace.then_some("cgroup");
-    ["pid", "ipc", "uts", "mount"]
-        .into_iter()
-        .chain(network)
-        .chain(cgroup)
-        .map(|kind| json!({ "type": kind }))
-        .collect()
+    let namespace = |kind| match shared_network.filter(|_| kind == "network") {
+        Some(path) => json!({ "type": kind, "path": path }),
+        None => json!({ "type": kind }),
+    };
+    ["pid", "ipc", "uts", "mount"].into_iter().chain(network).chain(cgroup).map(namespace).collect()
 }
 
 fn resources(launch: &Launch, devices: &[Device], host: &HostFacts) -> Value {

@@ -43,6 +43,7 @@ fn found() -> ResolvedLaunch {
         oom_score: 500,
         binds: vec![],
         edits: Default::default(),
+        network: None,
     }
 }
 

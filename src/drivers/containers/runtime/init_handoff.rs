@@ -15,6 +15,7 @@
 use std::collections::BTreeSet;
 use std::fs::{DirBuilder, File, OpenOptions, Permissions};
 use std::io::{self, Write as _};
+use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::{
     DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _, fchown,
 };
@@ -25,7 +26,7 @@ use mill_init::format::{LEASE, SHIM, TOLD};
 use mill_init::{InitFailure, ProcessSpec, START};
 use mill_model::ContainerName;
 use rustix::fs::{CWD, Mode, mkfifoat, statfs};
-use rustix::mount::{MountFlags, mount};
+use rustix::mount::{MountFlags, UnmountFlags, mount, mount_bind, unmount};
 use tokio::io::AsyncReadExt as _;
 use tokio::net::unix::pipe;
 
@@ -194,7 +195,24 @@ impl Memory {
 
     /// Removes what is here of a container. None there is as good.
     pub(super) fn remove(&self, name: &ContainerName) -> io::Result<()> {
+        // Only a sidecar has this mount. If it stays, the removal below fails.
+        let _ = unmount(self.network(name), UnmountFlags::DETACH);
         unless_gone(std::fs::remove_dir_all(self.folder.join(name.to_string())))
+    }
+
+    /// Gives a path to the network namespace that a sidecar joins. runc can't open one in `/proc`: its Landlock domain hides other
+    /// processes.
+    pub(super) fn mount_network(&self, name: &ContainerName, namespace: &File) -> io::Result<PathBuf> {
+        self.prepare()?;
+        folder(&self.folder.join(name.to_string()))?;
+        let path = self.network(name);
+        write(&path, &[])?;
+        mount_bind(format!("/proc/self/fd/{}", namespace.as_raw_fd()), &path)?;
+        Ok(path)
+    }
+
+    fn network(&self, name: &ContainerName) -> PathBuf {
+        self.folder.join(name.to_string()).join("network")
     }
 }
 

@@ -248,19 +248,11 @@ impl Containers for Runtime {
     }
 
     async fn open_root(&self, name: &ContainerName) -> Result<File, ContainerError> {
-        let pid = || async {
-            let task = self
-                .shared
-                .task(name)
-                .await?
-                .filter(|task| matches!(task.status(), Status::Running | Status::Paused));
-            task.map(|task| task.pid).ok_or_else(|| ContainerError::NotFound { name: name.clone() })
-        };
-        let path = PathBuf::from(format!("/proc/{}/root", pid().await?));
-        let root = File::open(&path);
-        // If it still runs, the number wasn't another process's.
-        pid().await?;
-        root.map_err(|source| ContainerError::State { path, source: Arc::new(source) })
+        self.shared.open_in_proc(name, "root").await
+    }
+
+    async fn open_network(&self, name: &ContainerName) -> Result<File, ContainerError> {
+        self.shared.open_in_proc(name, NETWORK_NAMESPACE).await
     }
 
     async fn stop_signal(&self, name: &ContainerName) -> Result<Signal, ContainerError> {
@@ -365,7 +357,26 @@ impl Containers for Runtime {
     }
 }
 
+/// The entry of a process' network namespace in `/proc/PID`.
+const NETWORK_NAMESPACE: &str = "ns/net";
+
 impl RuntimeState {
+    /// Opens an entry in `/proc/PID` of a running container's first process.
+    async fn open_in_proc(&self, name: &ContainerName, entry: &str) -> Result<File, ContainerError> {
+        let pid = || async {
+            let task = self
+                .task(name)
+                .await?
+                .filter(|task| matches!(task.status(), Status::Running | Status::Paused));
+            task.map(|task| task.pid).ok_or_else(|| ContainerError::NotFound { name: name.clone() })
+        };
+        let path = PathBuf::from(format!("/proc/{}/{entry}", pid().await?));
+        let opened = File::open(&path);
+        // If it still runs, the number wasn't another process's.
+        pid().await?;
+        opened.map_err(|source| ContainerError::State { path, source: Arc::new(source) })
+    }
+
     fn in_state(&self) -> impl Fn(std::io::Error) -> ContainerError {
         |source| ContainerError::State { path: self.memory.folder().to_owned(), source: Arc::new(source) }
     }

@@ -6,6 +6,7 @@
 //! resolved.
 
 use std::fs;
+use std::net::IpAddr;
 
 use mill_model::container_network::{gateway, subnet_of};
 use mill_model::spec::HOST_GATEWAY;
@@ -31,14 +32,18 @@ pub(super) fn files(launch: &Launch) -> Vec<(&'static str, String)> {
 
 fn with_name(known: &str, launch: &Launch) -> String {
     let end = if known.is_empty() || known.ends_with('\n') { "" } else { "\n" };
-    let node = launch.attachment.as_ref().map_or(launch.address, |it| gateway(subnet_of(it.address)).into());
+    let is_connected = launch.attachment.is_some() || launch.network_of.is_some();
+    let node = match launch.address {
+        IpAddr::V4(address) if is_connected => gateway(subnet_of(address)).into(),
+        address => address,
+    };
     let line = |(name, address): (&String, &String)| match address.as_str() {
         HOST_GATEWAY => format!("{node} {name}\n"),
         address => format!("{address} {name}\n"),
     };
     // The first line of a name counts.
     let extra: String = launch.options.extra_hosts.iter().map(line).collect();
-    let short = launch.hostname.split_once('.').filter(|_| launch.attachment.is_some());
+    let short = launch.hostname.split_once('.').filter(|_| is_connected);
     let short = short.map(|(first, _)| format!(" {first}")).unwrap_or_default();
     format!("{extra}{known}{end}{} {}{short}\n", launch.address, launch.hostname)
 }

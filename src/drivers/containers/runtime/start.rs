@@ -16,7 +16,8 @@ use prost::Message as _;
 use super::binds::{self, NodePath};
 use super::init_handoff::InitHandoff;
 use super::{
-    LEASE_PREFIX, MAPPING_LABEL, RuntimeState, SHIM, STOP_LABEL, host, layer, names, string_map, text, told,
+    LEASE_PREFIX, MAPPING_LABEL, NETWORK_NAMESPACE, RuntimeState, SHIM, STOP_LABEL, host, layer, names,
+    string_map, text, told,
 };
 use crate::cdi::{Edits, Registry};
 use crate::cgroups::OomScale;
@@ -98,7 +99,7 @@ impl RuntimeState {
         rootfs::seed_volumes(launch, &mounts, &self.volume_locks).await?;
         let found = rootfs::look(mounts.clone(), question, &self.volume_locks).await?;
         rootfs::etc::write(&mounts, &found.etc, &names::files(launch))?;
-        let (spec, laid) = self.describe(launch, &image.config, found, &node_paths)?;
+        let (spec, laid) = self.describe(launch, &image.config, found, &node_paths).await?;
 
         let mut labels = string_map(&launch.labels);
         labels.insert(STOP_LABEL.to_owned(), stop_signal.number().to_string());
@@ -142,7 +143,7 @@ impl RuntimeState {
     }
 
     /// Writes the files that the container starts with, and returns its spec.
-    fn describe(
+    async fn describe(
         &self,
         launch: &Launch,
         image: &ImageConfig,
@@ -150,6 +151,7 @@ impl RuntimeState {
         node_paths: &[NodePath],
     ) -> Result<(Spec, InitHandoff), StartError> {
         let RootfsResult { identity, owners, .. } = found;
+        let network = self.shared_network(launch).await?;
         let edits = match launch.cdi_devices.as_slice() {
             [] => Edits::default(),
             devices => Registry::of_node().edits(devices)?,
@@ -171,9 +173,28 @@ impl RuntimeState {
         let mut binds = binds.map_err(self.in_memory())?;
         binds.extend(node_paths.iter().map(|path| path.mount.clone()));
         let oom_score = OomScale::of(&self.cgroups).score(launch.resources.memory, Bytes(0));
-        let found =
-            ResolvedLaunch { identity, devices, resolv_conf, program, runs, files, oom_score, binds, edits };
+        let found = ResolvedLaunch {
+            identity,
+            devices,
+            resolv_conf,
+            program,
+            runs,
+            files,
+            oom_score,
+            binds,
+            edits,
+            network,
+        };
         Ok((oci::spec(launch, image, &found, &self.host)?, laid))
+    }
+
+    /// Returns the path of the network namespace that a sidecar joins.
+    async fn shared_network(&self, launch: &Launch) -> Result<Option<PathBuf>, StartError> {
+        let Some(owner) = &launch.network_of else { return Ok(None) };
+        let namespace = self.open_in_proc(owner, NETWORK_NAMESPACE).await;
+        let namespace = namespace
+            .map_err(|error| StartError::NetworkOwner { name: owner.clone(), source: Box::new(error) })?;
+        self.memory.mount_network(&launch.name, &namespace).map(Some).map_err(self.in_memory())
     }
 
     /// Waits until the container's first process has become its program.

@@ -19,6 +19,7 @@ pub(super) fn assigns_addresses(author: &mut Author) {
     let aliases = vec!["probe.example.com".to_owned()];
     task.container.options.network = NetworkOptions {
         mode: NetworkMode::Private,
+        owner: None,
         joins: vec![NetworkMembership { name: "proxy".to_owned(), shared: true, internal: true, aliases }],
         dns_round_robin: true,
         dns_servers: vec![[192, 0, 2, 53].into()],
