@@ -159,7 +159,9 @@ impl Model {
         let mut open: Vec<&str> = if request.services.is_empty() { by_profile() } else { named };
         let mut meant: BTreeSet<String> = open.iter().map(|name| (*name).to_owned()).collect();
         while let Some(service) = open.pop().and_then(|name| all.get(name)) {
-            for (name, node) in dependencies(service) {
+            let mode = service.get("network_mode");
+            let owner = mode.and_then(|mode| Some((mode.text().strip_prefix("service:")?, mode)));
+            for (name, node) in dependencies(service).into_iter().chain(owner) {
                 match all.get(name) {
                     Some(other) if is_active(other) => {
                         open.extend(meant.insert(name.to_owned()).then_some(name));

@@ -2,10 +2,10 @@
 
 use mill_config::Code;
 use mill_config::authoring::{RawDiagnostic, quote};
-use mill_model::spec::{DEFAULT_NETWORK, NetworkMode};
+use mill_model::spec::{DEFAULT_NETWORK, NetworkMode, SIDECAR_PREFIX};
 
 use super::page::{Line, TRUE};
-use super::{Converter, Workload};
+use super::{Converter, Workload, names, unsupported};
 use crate::Model;
 use crate::tree::Node;
 
@@ -13,18 +13,41 @@ use crate::tree::Node;
 pub(super) const SHARED_NETWORK: &str = "containers in mapped mode share their node's network";
 pub(super) const USE_PRIVATE_MODE: &str = "add `x-mill: {network: private}` at the top of the file";
 
+/// Sidecars that may stand between one and its owner. A longer chain is taken for a cycle.
+const SIDECAR_CHAIN_MAX: usize = 8;
+
 /// The keys of a service with the fields that they become.
 const DNS_KEYS: [(&str, &str); 3] =
     [("dns", "dns"), ("dns_search", "dns-search"), ("dns_opt", "dns-options")];
 
-/// Returns a service's network mode: its own, else that of the project.
+/// Returns a service's network mode: its own, else that of the project. A sidecar of a service in host mode is in host mode too.
 pub(super) fn mode_of(model: &Model, service: &Node) -> NetworkMode {
+    match owner_of(model, service).map(|(_, owner)| own_mode(model, owner)) {
+        Some(NetworkMode::Private) => NetworkMode::Service,
+        Some(NetworkMode::Host) => NetworkMode::Host,
+        _ => own_mode(model, service),
+    }
+}
+
+fn own_mode(model: &Model, service: &Node) -> NetworkMode {
     let of_project = named_mode(&model.tree).unwrap_or_default();
     named_mode(service).unwrap_or(match service.text_at("network_mode") {
         "none" => NetworkMode::None,
         "host" if of_project != NetworkMode::Mapped => NetworkMode::Host,
         _ => of_project,
     })
+}
+
+/// Returns the service whose network one uses, also through other sidecars.
+fn owner_of<'a>(model: &'a Model, service: &Node) -> Option<(&'a str, &'a Node)> {
+    let all = || model.tree.entries("services");
+    let next = |service: &Node| match service.text_at("network_mode").split_once(':')? {
+        ("service", name) => all().find(|(key, _)| *key == name),
+        ("container", name) => all().find(|(_, other)| other.text_at("container_name") == name),
+        _ => None,
+    };
+    let chain = std::iter::successors(next(service), |(_, owner)| next(owner)).take(SIDECAR_CHAIN_MAX);
+    chain.last().filter(|(_, owner)| !owner.text_at("network_mode").contains(':'))
 }
 
 fn named_mode(node: &Node) -> Option<NetworkMode> {
@@ -54,10 +77,20 @@ impl Converter<'_> {
 
     pub(super) fn networks(&mut self, workload: &mut Workload<'_>) {
         let service = workload.service;
-        if workload.network != NetworkMode::Mapped {
-            let origin = service.get("network_mode").map_or(service.key, |node| node.span);
-            workload.add(Line::new("network", origin).text(workload.network.word()));
-        }
+        let origin = service.get("network_mode").map_or(service.key, |node| node.span);
+        let mode = match owner_of(self.model, service) {
+            Some((owner, _)) if workload.network == NetworkMode::Service => {
+                format!("{SIDECAR_PREFIX}{}", names::of(owner))
+            }
+            Some(_) if workload.network == NetworkMode::Host => workload.network.word().to_owned(),
+            owner if service.text_at("network_mode").contains(':') => {
+                return self.refuse_sidecar(service, owner.is_some());
+            }
+            _ => workload.network.word().to_owned(),
+        };
+        workload.lines.extend(
+            (workload.network != NetworkMode::Mapped).then(|| Line::new("network", origin).text(&mode)),
+        );
         if workload.network != NetworkMode::Private {
             return;
         }
@@ -75,6 +108,18 @@ impl Converter<'_> {
         if let Some(mode) = service.get("deploy.endpoint_mode").filter(|mode| mode.text() == "dnsrr") {
             workload.add(Line::new("dns-round-robin", mode.span).value(TRUE));
         }
+    }
+
+    fn refuse_sidecar(&mut self, service: &Node, has_owner: bool) {
+        let Some(mode) = service.get("network_mode") else { return };
+        let problem = unsupported(mode.span, format!("`network_mode` can't be {}", quote(mode.text())));
+        self.error(if has_owner {
+            problem.because("that service isn't in private mode").hint(USE_PRIVATE_MODE)
+        } else {
+            problem
+                .because("it leads to no service of this project with a network of its own")
+                .hint("write `service:NAME`")
+        });
     }
 
     fn join(&self, service: &Node, key: &str, used: Option<&Node>) -> Line {

@@ -34,6 +34,12 @@ impl Converter<'_> {
         if workload.network == NetworkMode::None {
             return;
         }
+        if let Some(ports) =
+            service.get("ports").filter(|ports| workload.network == NetworkMode::Service && ports.count() > 0)
+        {
+            let problem = unsupported(ports.key, "a service that uses another's network can't publish ports");
+            return self.error(problem.hint("move them to the service that `network_mode` names"));
+        }
         // Docker discards them in host mode, where the program binds the node's ports.
         let written = if workload.network == NetworkMode::Host { &[] } else { service.items("ports") };
         let mut ports: Vec<Port<'_>> = written.iter().filter_map(|port| self.published_port(port)).collect();
@@ -91,30 +97,19 @@ impl Converter<'_> {
             .collect()
     }
 
+    /// Returns true for a service with `network_mode: host` that runs in mapped mode.
     fn is_on_host_network(&mut self, service: &Node) -> bool {
-        let Some(mode) = service.get("network_mode") else { return false };
-        let problem = |reason| {
-            unsupported(mode.span, format!("`network_mode` can't be {}", quote(mode.text()))).because(reason)
+        let Some(mode) = service.get("network_mode").filter(|mode| mode.text() == "host") else {
+            return false;
         };
-        match mode.text().split_once(':').map_or(mode.text(), |(kind, _)| kind) {
-            "host" => {
-                let problem = differs(
-                    mode.span,
-                    "`network_mode: host` publishes only the ports of `ports` and `expose`",
-                );
-                self.warning(
-                    problem
-                        .because("mapped mode maps each port that a container binds")
-                        .hint("name them in `expose`, or add `x-mill: {network: host}` to the service"),
-                );
-            }
-            "service" | "container" => self.error(
-                problem("two containers can't share a `localhost`")
-                    .hint("remove it, and use the other service's name"),
-            ),
-            _ => {}
-        }
-        mode.text() == "host"
+        let problem =
+            differs(mode.span, "`network_mode: host` publishes only the ports of `ports` and `expose`");
+        self.warning(
+            problem
+                .because("mapped mode maps each port that a container binds")
+                .hint("name them in `expose`, or add `x-mill: {network: host}` to the service"),
+        );
+        true
     }
 
     fn publish(&mut self, port: &Port<'_>, service: &Node, network: NetworkMode) -> Option<Line> {

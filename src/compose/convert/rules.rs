@@ -21,9 +21,12 @@ impl Converter<'_> {
                 Rule::Warning(reason, hint) => self.warning(
                     differs(value.key, format!("`{shown}` has no effect")).because(reason).hint(hint),
                 ),
-                Rule::Private(_) if network == NetworkMode::Host => {
-                    let problem = differs(value.key, format!("`{shown}` has no effect in host mode"));
-                    self.warning(problem.because("the container has its node's network").hint("remove it"));
+                Rule::Private(_) if matches!(network, NetworkMode::Host | NetworkMode::Service) => {
+                    let problem =
+                        differs(value.key, format!("`{shown}` has no effect with this `network_mode`"));
+                    self.warning(
+                        problem.because("the container has no network of its own").hint("remove it"),
+                    );
                 }
                 Rule::Private(_) if network != NetworkMode::Mapped => {}
                 Rule::Private(_) => {

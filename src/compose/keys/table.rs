@@ -105,7 +105,7 @@ pub(crate) const KEYS: &[Key] = keys! {
         "ports" Maps(Form(port)), Honoured("See [Ports](#ports).");
         "expose" Texts, SAME;
         "networks" Named(No), Honoured("See [Networks](#networks).");
-        "network_mode" Text, Honoured("With `host`, the ports of `ports` and `expose` are published, in mapped mode. `service:` and `container:` are errors.");
+        "network_mode" Text, Honoured("`container:NAME` must be the `container_name` of a service. In mapped mode, `host` publishes the ports of `ports` and `expose`, and `service:NAME` is an error.");
         "extra_hosts" Hosts, Honoured("One address per name. `host-gateway` doesn't reach programs that listen only on the node's loopback address.");
         "volumes" Maps(Form(volume)), Honoured("See [Volumes and files](#volumes-and-files).");
         "volumes_from" Texts, Honoured("Copies the other service's mounts. `container:` is an error.");

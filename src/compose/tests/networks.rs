@@ -16,6 +16,9 @@ services:
   db: {image: b, networks: [back, named], deploy: {endpoint_mode: dnsrr}}
   plain: {image: b}
   alone: {image: b, network_mode: none, ports: ['81:81']}
+  hub: {image: b, network_mode: host, ports: ['8123:8123']}
+  beside: {image: b, network_mode: 'container:shop.example.com'}
+  chained: {image: b, network_mode: 'service:beside'}
   old: {image: b, x-mill: {network: mapped}}
 networks:
   back: {internal: true, name: shop_back}
