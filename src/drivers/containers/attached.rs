@@ -1,14 +1,17 @@
 //! Executes a program inside a container, with its streams connected to the caller.
 
+use std::fs::File;
 use std::io;
 use std::net::SocketAddr;
 
 use mill_model::limits::EXEC_CHUNK_BYTES;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::TcpStream;
+use tokio::net::{TcpSocket, TcpStream};
 use tokio::sync::{mpsc, oneshot};
 
 use super::{ContainerError, Signal};
+
+use crate::datapath::in_namespace;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ExecRequest {
@@ -64,7 +67,20 @@ pub struct ExecSession {
 impl ExecSession {
     /// Connects to a port. The session is as that of a program which ends when the other side has said everything.
     pub async fn connect(address: SocketAddr) -> io::Result<Self> {
-        let stream = TcpStream::connect(address).await?;
+        Self::of_stream(TcpStream::connect(address).await?)
+    }
+
+    /// The same from within a network namespace.
+    ///
+    /// # Errors
+    /// Nothing accepts the connection.
+    pub async fn connect_within(namespace: &File, address: SocketAddr) -> io::Result<Self> {
+        let create = if address.is_ipv4() { TcpSocket::new_v4 } else { TcpSocket::new_v6 };
+        let socket = in_namespace(namespace, || Ok(create())).map_err(io::Error::other)??;
+        Self::of_stream(socket.connect(address).await?)
+    }
+
+    fn of_stream(stream: TcpStream) -> io::Result<Self> {
         stream.set_nodelay(true)?;
         let (mut reader, writer) = stream.into_split();
         let (mut near, far) = tokio::io::duplex(EXEC_CHUNK_BYTES);

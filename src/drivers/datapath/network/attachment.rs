@@ -88,7 +88,7 @@ impl AttachedContainer {
 }
 
 /// Runs `work` on a thread that ends in the namespace, so that no other work can happen there.
-pub(super) fn in_namespace<T: Send>(
+pub(crate) fn in_namespace<T: Send>(
     namespace: &File,
     work: impl FnOnce() -> Result<T, NetworkError> + Send,
 ) -> Result<T, NetworkError> {

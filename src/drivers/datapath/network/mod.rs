@@ -22,8 +22,9 @@ use std::net::{Ipv4Addr, SocketAddrV4};
 use mill_model::container_network::{NetworkTable, Overlay, gateway};
 use mill_model::{ContainerName, Ipv4Net, mesh};
 
+use self::attachment::AttachedContainer;
 pub use self::attachment::Attachment;
-use self::attachment::{AttachedContainer, in_namespace};
+pub(crate) use self::attachment::in_namespace;
 pub use self::error::NetworkError;
 use self::error::refused;
 use self::firewall::FirewallSpec;
