@@ -1,4 +1,4 @@
-//! The message by which sockets go from one process to another: JSON, with the descriptors beside it (`SCM_RIGHTS`, unix(7)).
+//! The messages by which sockets go from one process to another: JSON, with the descriptors beside it (`SCM_RIGHTS`, unix(7)).
 
 use std::io::{self, IoSlice, IoSliceMut};
 use std::mem::MaybeUninit;
@@ -17,7 +17,7 @@ use super::Sockets;
 
 /// Descriptors that one message can have (`SCM_MAX_FD`, unix(7)), and bytes for their names. The kernel passes so few in one piece.
 const DESCRIPTORS_MAX: usize = 253;
-const BYTES_MAX: usize = 8192;
+const BYTES_MAX: usize = 24 << 10;
 
 /// All that a plane gets from the one before.
 #[derive(Debug, Clone, Default)]
@@ -33,22 +33,46 @@ struct Message {
     sockets: Vec<Value>,
     #[serde(default)]
     watchdog_ms: Option<u64>,
+    /// True if another message follows.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    continues: bool,
 }
 
 impl Inheritance {
     pub(super) fn send(&self, stream: impl AsFd) -> io::Result<()> {
-        let sockets = self.sockets.keys().map(serde_json::to_value).collect::<Result<_, _>>()?;
-        let watchdog_ms = self.watchdog.and_then(|limit| limit.as_millis().try_into().ok());
-        let bytes = serde_json::to_vec(&Message { sockets, watchdog_ms })?;
-        let descriptors: Vec<BorrowedFd<'_>> = self.sockets.values().map(AsFd::as_fd).collect();
-        let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(DESCRIPTORS_MAX))];
-        let mut control = SendAncillaryBuffer::new(&mut space);
-        control.push(SendAncillaryMessage::ScmRights(&descriptors));
-        sendmsg(stream, &[IoSlice::new(&bytes)], &mut control, SendFlags::NOSIGNAL)?;
-        Ok(())
+        let all: Vec<_> = self.sockets.iter().collect();
+        let mut rest = all.as_slice();
+        loop {
+            let (part, later) = rest.split_at(rest.len().min(DESCRIPTORS_MAX));
+            let sockets =
+                part.iter().map(|(name, _)| serde_json::to_value(name)).collect::<Result<_, _>>()?;
+            let watchdog_ms = self.watchdog.and_then(|limit| limit.as_millis().try_into().ok());
+            let bytes = serde_json::to_vec(&Message { sockets, watchdog_ms, continues: !later.is_empty() })?;
+            let descriptors: Vec<BorrowedFd<'_>> = part.iter().map(|(_, socket)| socket.as_fd()).collect();
+            let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(DESCRIPTORS_MAX))];
+            let mut control = SendAncillaryBuffer::new(&mut space);
+            control.push(SendAncillaryMessage::ScmRights(&descriptors));
+            sendmsg(&stream, &[IoSlice::new(&bytes)], &mut control, SendFlags::NOSIGNAL)?;
+            if later.is_empty() {
+                return Ok(());
+            }
+            rest = later;
+        }
     }
 
     pub(super) fn receive(stream: impl AsFd) -> io::Result<Self> {
+        let mut inheritance = Self::default();
+        inheritance.receive_rest(stream).map(|()| inheritance)
+    }
+
+    /// Adds messages up to the last. On a stream that doesn't block, it can be called again after `WouldBlock`.
+    pub(super) fn receive_rest(&mut self, stream: impl AsFd) -> io::Result<()> {
+        while self.receive_one(&stream)? {}
+        Ok(())
+    }
+
+    /// Returns true if another message follows. The kernel ends a read after bytes that came with descriptors.
+    fn receive_one(&mut self, stream: impl AsFd) -> io::Result<bool> {
         let mut bytes = vec![0; BYTES_MAX];
         let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(DESCRIPTORS_MAX))];
         let mut control = RecvAncillaryBuffer::new(&mut space);
@@ -64,8 +88,10 @@ impl Inheritance {
         bytes.truncate(received.bytes);
         let message: Message = serde_json::from_slice(&bytes)?;
         let named = message.sockets.into_iter().zip(descriptors);
-        let known =
-            named.filter_map(|(name, socket)| Some((serde_json::from_value(name).ok()?, Arc::new(socket))));
-        Ok(Self { sockets: known.collect(), watchdog: message.watchdog_ms.map(Duration::from_millis) })
+        self.sockets.extend(
+            named.filter_map(|(name, socket)| Some((serde_json::from_value(name).ok()?, Arc::new(socket)))),
+        );
+        self.watchdog = message.watchdog_ms.map(Duration::from_millis);
+        Ok(message.continues)
     }
 }

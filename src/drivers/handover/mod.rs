@@ -17,7 +17,7 @@ mod tests;
 
 use std::collections::BTreeMap;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::os::fd::{AsFd as _, OwnedFd};
 use std::sync::Arc;
 
@@ -44,13 +44,19 @@ pub enum SocketName {
     /// The socket of a port that a service publishes with `listen`.
     Tcp(u16),
     Udp(u16),
+    /// The same on one address.
+    TcpAt(SocketAddr),
+    UdpAt(SocketAddr),
 }
 
 impl SocketName {
-    pub const fn published(port: NodePort) -> Self {
-        match port.protocol {
-            Protocol::Tcp => Self::Tcp(port.number.get()),
-            Protocol::Udp => Self::Udp(port.number.get()),
+    pub const fn published(port: NodePort, address: Option<IpAddr>) -> Self {
+        let number = port.number.get();
+        match (port.protocol, address) {
+            (Protocol::Tcp, None) => Self::Tcp(number),
+            (Protocol::Udp, None) => Self::Udp(number),
+            (Protocol::Tcp, Some(address)) => Self::TcpAt(SocketAddr::new(address, number)),
+            (Protocol::Udp, Some(address)) => Self::UdpAt(SocketAddr::new(address, number)),
         }
     }
 
@@ -67,6 +73,9 @@ impl SocketName {
             Self::DnsUdp => "dns-udp.socket".to_owned(),
             Self::Tcp(port) => format!("tcp-{port}.socket"),
             Self::Udp(port) => format!("udp-{port}.socket"),
+            // A colon separates the names in `LISTEN_FDNAMES`.
+            Self::TcpAt(address) => format!("tcp@{address}.socket").replace(':', "_"),
+            Self::UdpAt(address) => format!("udp@{address}.socket").replace(':', "_"),
         }
     }
 
@@ -75,7 +84,11 @@ impl SocketName {
         let port =
             name.trim_matches(|character: char| !character.is_ascii_digit()).parse().unwrap_or_default();
         let all = [Self::Http, Self::Https, Self::DnsTcp, Self::DnsUdp, Self::Tcp(port), Self::Udp(port)];
-        all.into_iter().find(|known| known.stored() == name)
+        let address = name
+            .split_once('@')
+            .and_then(|(_, rest)| rest.strip_suffix(".socket")?.replace('_', ":").parse().ok());
+        let at_address = address.into_iter().flat_map(|address| [Self::TcpAt(address), Self::UdpAt(address)]);
+        all.into_iter().chain(at_address).find(|known| known.stored() == name)
     }
 }
 

@@ -119,7 +119,9 @@ pub async fn borrow(path: &Path, hold: impl Fn(Sockets)) -> io::Result<Infallibl
     loop {
         let mut plane = UnixStream::connect(path).await?;
         plane.write_u8(BORROW).await?;
-        hold(plane.async_io(Interest::READABLE, || Inheritance::receive(&plane)).await?.sockets);
+        let mut lent = Inheritance::default();
+        plane.async_io(Interest::READABLE, || lent.receive_rest(&plane)).await?;
+        hold(lent.sockets);
         // It sends nothing more.
         let _ = plane.read_u8().await;
     }

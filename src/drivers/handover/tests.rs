@@ -81,3 +81,18 @@ fn message_keeps_its_form() {
     ours.write_all(br#"{"sockets":[{"later":5432}],"more":1}"#).unwrap();
     assert!(Inheritance::receive(&theirs).unwrap().sockets.is_empty());
 }
+
+#[test]
+fn more_sockets_than_one_message_holds_keep_their_names() {
+    let (sender, receiver) = std::os::unix::net::UnixStream::pair().unwrap();
+    let socket = Arc::new(OwnedFd::from(TcpListener::bind("127.0.0.1:0").unwrap()));
+    let longest = "2001:db80:1111:2222:3333:4444:5555:6666".parse().unwrap();
+    let names = (60_000..60_600).map(|port| SocketName::UdpAt(SocketAddr::new(longest, port)));
+    let sockets: Sockets =
+        names.chain([SocketName::Udp(53)]).map(|name| (name, Arc::clone(&socket))).collect();
+    Inheritance { sockets: sockets.clone(), watchdog: None }.send(sender).unwrap();
+    assert!(Inheritance::receive(receiver).unwrap().sockets.keys().eq(sockets.keys()));
+    for name in sockets.into_keys() {
+        assert!(!name.stored().contains(':') && SocketName::of_stored(&name.stored()) == Some(name));
+    }
+}
