@@ -136,7 +136,8 @@ pub(super) fn rejected_write(rejected: &Rejected) -> ApiError {
         | Rejected::ServicesFull { .. }
         | Rejected::Network(_)
         | Rejected::PortTaken { .. }
-        | Rejected::TooManyPorts
+        | Rejected::TooManyPorts { .. }
+        | Rejected::PortReserved { .. }
         | Rejected::TooManyCertificates
         | Rejected::NoSuchCertificate(_)
         | Rejected::RouteTaken { .. }
@@ -293,7 +294,8 @@ fn about_place(rejected: &Rejected) -> ApiError {
             "choose another host or path, or take the route out of the other project and deploy that first",
         ),
         Rejected::HostTaken { .. } => plain(Code::Forbidden, HOST_TAKEN),
-        Rejected::PortTaken { .. } | Rejected::TooManyPorts => {
+        Rejected::PortReserved { .. } => plain(Code::Conflict, "publish another port"),
+ Rejected::PortTaken { .. } | Rejected::TooManyPorts { .. } => {
             plain(Code::Conflict, "`mill routes` lists the ports that are taken")
         }
         Rejected::TooManyCertificates => plain(Code::Conflict, "`mill cert remove` makes room"),

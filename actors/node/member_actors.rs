@@ -187,8 +187,9 @@ impl<O: NodeDrivers> Node<O> {
             v6: unique_local(&identity.cluster, identity.node.0),
             interface: mesh::INTERFACE.to_owned(),
         });
-        let own = [self.args.settings.listen.port(), rpc::PORT, gossip::PORT, mesh::PORT, dns::PORT]
+        let own = [self.args.settings.listen.port(), rpc::PORT, gossip::PORT, dns::PORT]
             .into_iter()
+            .chain(identity.mesh.map(|_| mesh::PORT))
             .filter_map(NonZeroU16::new);
         drivers.datapath().settle(NodeNet { address: identity.address(), mesh, own: own.collect() });
         let args = datapath::Args { drivers: drivers.clone() };

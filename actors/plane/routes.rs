@@ -37,7 +37,12 @@ pub(super) fn write(table: &IngressTable) -> v1::Ingress {
     let port = |port: &Arc<IngressPort>| v1::IngressPort {
         project: port.service.project.to_string(),
         service: port.service.name.to_string(),
-        published: json!(port.published).to_string(),
+        // A plane that knows no `addresses` must not open the port on all.
+        published: json!(PublishedPort {
+            loopback: port.published.loopback || !port.published.addresses.is_empty(),
+            ..port.published.clone()
+        })
+        .to_string(),
         replicas: port.replicas.iter().map(ToString::to_string).collect(),
     };
     v1::Ingress {
@@ -85,7 +90,8 @@ pub(super) fn read(message: &v1::Ingress) -> Read<IngressTable> {
         Ok((host.name.clone(), IngressHost { paths, certificate }))
     };
     let port = |port: &v1::IngressPort| {
-        let published: PublishedPort = from_json(&port.published, "published")?;
+        let mut published: PublishedPort = from_json(&port.published, "published")?;
+        published.loopback &= published.addresses.is_empty();
         let (service, replicas) = (service(&port.project, &port.service)?, replicas(&port.replicas)?);
         Ok((published.at, Arc::new(IngressPort { service, published, replicas })))
     };
@@ -185,14 +191,27 @@ pub(crate) fn read_traffic(message: &v1::TrafficResponse) -> IngressTraffic {
     }
 }
 
-pub(super) fn write_port(PortOutcome { port, failure }: PortOutcome) -> v1::PortOutcome {
-    v1::PortOutcome { number: port.number.get().into(), is_udp: port.protocol == Protocol::Udp, failure }
+pub(super) fn write_port(
+    PortOutcome { port, failure, lacks_address, addresses }: PortOutcome,
+) -> v1::PortOutcome {
+    v1::PortOutcome {
+        number: port.number.get().into(),
+        is_udp: port.protocol == Protocol::Udp,
+        failure,
+        lacks_address,
+        addresses: addresses.iter().map(ToString::to_string).collect(),
+    }
 }
 
 pub(crate) fn read_port(message: v1::PortOutcome) -> Option<PortOutcome> {
     let number = NonZeroU16::new(message.number.try_into().ok()?)?;
     let protocol = if message.is_udp { Protocol::Udp } else { Protocol::Tcp };
-    Some(PortOutcome { port: NodePort { number, protocol }, failure: message.failure })
+    Some(PortOutcome {
+        port: NodePort { number, protocol },
+        failure: message.failure,
+        lacks_address: message.lacks_address,
+        addresses: message.addresses.iter().filter_map(|address| address.parse().ok()).collect(),
+    })
 }
 
 #[cfg(test)]
@@ -221,7 +240,7 @@ mod tests {
         let host =
             IngressHost { paths: [("/".to_owned(), Arc::new(path))].into(), certificate: Some(certificate) };
         let at = NodePort { number: port, protocol: Protocol::Udp };
-        let published = PublishedPort { at, port, loopback: true, allow_networks: vec![] };
+        let published = PublishedPort { loopback: true, ..PublishedPort::new(at, port) };
         let table = IngressTable {
             container_network: "172.16.0.0/16".parse().ok(),
             hosts: [("shop.test".to_owned(), host)].into(),

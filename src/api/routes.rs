@@ -1,6 +1,8 @@
 //! `/v1/routes`, `/v1/ports`, `/v1/host-certs`, `/v1/issuer`: the hosts and ports at which services are reached from outside, and
 //! where the certificates of the hosts come from.
 
+use std::net::IpAddr;
+
 use std::fmt;
 
 use mill_model::route::{NodePort, PublishedPort};
@@ -170,6 +172,9 @@ pub struct PortStatus {
     /// The cause of a failure, such as the process that holds the port.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
+    /// The only addresses at which the port is published.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub addresses: Vec<IpAddr>,
 }
 
 /// The result of opening a port on a node.
@@ -180,6 +185,8 @@ pub enum PortState {
     Open,
     /// The node can't open the port, and keeps trying.
     Failed,
+    /// The port is published only on addresses that the node doesn't have.
+    Elsewhere,
     /// The node is down, didn't answer in time, or runs an older version.
     Unknown,
 }

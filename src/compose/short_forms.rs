@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 use std::ops::RangeInclusive;
 
-use mill_model::limits::COMPOSE_ITEMS_MAX;
+use mill_model::limits::PUBLISHED_PORTS_MAX;
 
 use crate::tree::Node;
 
@@ -23,8 +23,10 @@ pub(crate) fn port(node: &Node) -> Result<Vec<Node>, &'static str> {
     if !address.is_empty() && address.parse::<IpAddr>().is_err() {
         return Err(FORM);
     }
-    if targets.len() > COMPOSE_ITEMS_MAX {
-        return Err("the range has too many ports; configure a narrower range, for example in a TURN server");
+    if targets.len() > PUBLISHED_PORTS_MAX {
+        return Err(
+            "a range has at most 2048 ports; configure a narrower one in the program, or use `network_mode: host`",
+        );
     }
     let published: Vec<String> = match outer {
         Some(outer) if outer.len() == targets.len() => outer.map(|number| number.to_string()).collect(),

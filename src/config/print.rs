@@ -319,14 +319,17 @@ impl Page {
     }
 
     fn listen(&mut self, published: &PublishedPort) {
-        let PublishedPort { at, port, loopback, allow_networks } = published;
+        let PublishedPort { at, port, loopback, allow_networks, count, addresses } = published;
         let protocol = (at.protocol == Protocol::Udp).then(|| "protocol=\"udp\"".to_owned());
         let address = loopback.then(|| "address=\"127.0.0.1\"".to_owned());
-        let allowed = block(networks(allow_networks).as_slice());
+        let addresses: Vec<String> = addresses.iter().map(ToString::to_string).collect();
+        let addresses = (!addresses.is_empty()).then(|| format!("address {}", texts(&addresses)));
+        let lines = block(&addresses.into_iter().chain(networks(allow_networks)).collect::<Vec<_>>());
+        let count = count.map(|count| format!("count={count}"));
         self.properties(
             "listen",
             Some(at.number.to_string()),
-            [Some(format!("port={port}")), protocol, address, allowed],
+            [Some(format!("port={port}")), count, protocol, address, lines],
         );
     }
 

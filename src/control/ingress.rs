@@ -1,7 +1,7 @@
 //! Routes with the replicas behind them, for the ingress of a node.
 
 use std::collections::BTreeSet;
-use std::net::SocketAddrV4;
+use std::net::{Ipv4Addr, SocketAddrV4};
 use std::num::NonZeroU16;
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,6 +9,7 @@ use std::time::Duration;
 use mill_fsm::{Alloc, Cluster, Runnable};
 use mill_model::ingress::{IngressPath, IngressPort, IngressTable, SealedCertificate, SealedSecret};
 use mill_model::ports::Protocol;
+use mill_model::route::PublishedPort;
 use mill_model::spec::Route;
 use mill_model::{AllocId, ServiceSpec, Workload};
 
@@ -42,7 +43,12 @@ pub fn table(cluster: &Cluster, rotation: &Rotation) -> IngressTable {
                 .entry(route.path.clone())
                 .or_insert_with(|| path(cluster, rotation, &service, spec, route));
         }
-        for published in &spec.listen {
+        for range in spec.listen.iter().filter(|published| published.count.is_some()) {
+            let replicas: Vec<_> =
+                rotation.replicas(cluster, &service).filter_map(|alloc| alloc.address).collect();
+            add_range(&mut table, &service, range, &replicas);
+        }
+        for published in spec.listen.iter().filter(|published| published.count.is_none()) {
             table.ports.entry(published.at).or_insert_with(|| {
                 let port_in =
                     |own: &ServiceSpec| Some(own.listen.iter().find(|own| own.at == published.at)?.port);
@@ -54,6 +60,18 @@ pub fn table(cluster: &Cluster, rotation: &Rotation) -> IngressTable {
     }
     guard_early(cluster, rotation, &mut table);
     table
+}
+
+/// Adds each port of a range on its own. Only replicas in private mode have them.
+fn add_range(table: &mut IngressTable, service: &Workload, range: &PublishedPort, replicas: &[Ipv4Addr]) {
+    for (at, port) in range.ports() {
+        let replicas = replicas.iter().map(|address| SocketAddrV4::new(*address, port.get())).collect();
+        let published = PublishedPort { at, port, count: None, ..range.clone() };
+        table
+            .ports
+            .entry(at)
+            .or_insert_with(|| Arc::new(IngressPort { service: service.clone(), published, replicas }));
+    }
 }
 
 /// Adds the guards that deploys under way bring. Other routes change when the last replica is replaced, but the first new one may
@@ -150,7 +168,7 @@ fn replicas(
 mod tests {
     use mill_fsm::DeployKind;
     use mill_model::ports::Port;
-    use mill_model::route::{NodePort, PublishedPort};
+    use mill_model::route::NodePort;
 
     use super::*;
     use crate::leader::tests::{World, project, service};
@@ -192,7 +210,7 @@ mod tests {
         dns.container.ports =
             vec![port(number, Protocol::Udp), port(number, Protocol::Tcp), port(other, Protocol::Tcp)];
         let at = NodePort { number, protocol: Protocol::Udp };
-        dns.listen = vec![PublishedPort { at, port: number, loopback: false, allow_networks: vec![] }];
+        dns.listen = vec![PublishedPort::new(at, number)];
         for (routed, index) in [(number, 1), (other, 2)] {
             dns.routes[0].port = routed;
             world.begin(&project("shop", vec![dns.clone()], vec![]), DeployKind::Deploy);

@@ -291,6 +291,7 @@ fn project_level(project: &ProjectSpec) -> u32 {
         (CONTAINER_NETWORK, any_container(has_network_options)),
         (BACKUP_SETS, any_service(|spec| spec.backups.iter().any(|policy| policy.all_volumes))),
         (BACKUP_SETS, any_container(has_named_directory)),
+        (CONTAINER_NETWORK, any_service(has_new_published_port)),
         (STANDBYS, any_service(|spec| !spec.standbys.is_empty())),
         (TRIALS, any_service(|spec| spec.update.canary > 0)),
         (REMOTE_VOLUMES, any_container(has_remote_volume)),
@@ -336,6 +337,10 @@ fn has_mount_access(container: &ContainerSpec) -> bool {
 
 fn has_network_options(container: &ContainerSpec) -> bool {
     container.options.network != NetworkOptions::default()
+}
+
+fn has_new_published_port(service: &ServiceSpec) -> bool {
+    service.listen.iter().any(|published| published.count.is_some() || !published.addresses.is_empty())
 }
 
 fn has_named_directory(container: &ContainerSpec) -> bool {

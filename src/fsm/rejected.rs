@@ -175,8 +175,10 @@ pub enum Rejected {
     /// Another project publishes a port of the nodes.
     #[error("port {port} is published by `{by}`")]
     PortTaken { port: mill_model::route::NodePort, by: Workload },
-    #[error("a cluster publishes at most {} ports", mill_model::limits::PUBLISHED_PORTS_MAX)]
-    TooManyPorts,
+    #[error("a cluster publishes at most {most} ports")]
+    TooManyPorts { most: usize },
+    #[error("Mill uses port {port} for {purpose}")]
+    PortReserved { port: mill_model::route::NodePort, purpose: &'static str },
     #[error("added certificates are for at most {} hosts", mill_model::limits::OWN_CERTIFICATE_NAMES_MAX)]
     TooManyCertificates,
     #[error("no certificate was added for `{0}`")]

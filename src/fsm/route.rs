@@ -7,15 +7,23 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use mill_model::container_network::VXLAN_PORT;
 use mill_model::ingress::covers;
-use mill_model::limits::PUBLISHED_PORTS_MAX;
+use mill_model::limits::{PUBLISHED_PORTS_IN_ONE_MESSAGE_MAX, PUBLISHED_PORTS_MAX};
 use mill_model::ports::Protocol;
-use mill_model::route::{ANY_HOST, NodePort, Route, wildcard_above};
-use mill_model::{ProjectName, ProjectSpec, ServiceSpec, Workload};
+use mill_model::route::{ANY_HOST, NodePort, PublishedPort, Route, wildcard_above};
+use mill_model::{ProjectName, ProjectSpec, ServiceSpec, Workload, mesh};
 
 use crate::cluster::Cluster;
-use crate::level::ROUTES;
+use crate::level::{CONTAINER_NETWORK, ROUTES};
 use crate::rejected::Rejected;
+
+/// Returns the published ports of these services, each with the number of its sockets on a node.
+fn sockets_by_port(services: &[ServiceSpec]) -> BTreeMap<NodePort, usize> {
+    let all = services.iter().flat_map(|service| &service.listen);
+    all.flat_map(|published| published.ports().map(|(at, _)| (at, published.addresses.len().max(1))))
+        .collect()
+}
 
 /// A route's host and path.
 type RouteKey = (String, String);
@@ -104,24 +112,40 @@ impl Cluster {
     /// Checks the ports that a new config publishes.
     ///
     /// # Errors
-    /// [`Rejected::PortTaken`], [`Rejected::TooManyPorts`]
+    /// [`Rejected::PortTaken`], [`Rejected::PortReserved`], [`Rejected::TooManyPorts`]
     pub fn check_published_ports(&self, target: &ProjectSpec) -> Result<(), Rejected> {
         self.check_other_hosts(target)?;
-        let wanted = target.services.iter().flat_map(|service| &service.listen);
-        let mut all: BTreeSet<NodePort> = wanted.map(|published| published.at).collect();
-        if all.is_empty() {
+        let wanted = sockets_by_port(&target.services);
+        if wanted.is_empty() {
             return Ok(());
         }
-        let wanted = all.clone();
-        for (by, spec) in self.claimed_services().filter(|(service, _)| service.project != target.name) {
-            for port in spec.listen.iter().map(|published| published.at) {
-                if wanted.contains(&port) {
-                    return Err(Rejected::PortTaken { port, by });
-                }
-                all.insert(port);
-            }
+        if let Some((port, purpose)) = self.tunnel_port().filter(|(port, _)| wanted.contains_key(port)) {
+            return Err(Rejected::PortReserved { port, purpose });
         }
-        if all.len() > PUBLISHED_PORTS_MAX { Err(Rejected::TooManyPorts) } else { Ok(()) }
+        let mut all = wanted.clone();
+        for (by, spec) in self.claimed_services().filter(|(service, _)| service.project != target.name) {
+            let others = sockets_by_port(std::slice::from_ref(spec));
+            let mut in_order = spec.listen.iter().flat_map(PublishedPort::ports);
+            if let Some((port, _)) = in_order.find(|(port, _)| wanted.contains_key(port)) {
+                return Err(Rejected::PortTaken { port, by });
+            }
+            all.extend(others);
+        }
+        let most = if self.level < CONTAINER_NETWORK {
+            PUBLISHED_PORTS_IN_ONE_MESSAGE_MAX
+        } else {
+            PUBLISHED_PORTS_MAX
+        };
+        if all.values().sum::<usize>() > most { Err(Rejected::TooManyPorts { most }) } else { Ok(()) }
+    }
+
+    /// Returns the port of the tunnels between the nodes, with its purpose.
+    fn tunnel_port(&self) -> Option<(NodePort, &'static str)> {
+        let (number, purpose) = match self.networks.mesh {
+            Some(_) => (mesh::PORT, "the mesh"),
+            None => (self.settings.container_network.map(|_| VXLAN_PORT)?, "the container network"),
+        };
+        Some((NodePort { number: number.try_into().ok()?, protocol: Protocol::Udp }, purpose))
     }
 
     /// A published port 80 and a route for any host both ask for the requests that no other route gets.
@@ -220,7 +244,6 @@ pub(crate) mod tests {
     use std::sync::Arc;
 
     use mill_model::ports::Protocol;
-    use mill_model::route::PublishedPort;
 
     use super::*;
     use crate::tests::{apply, bootstrapped};
@@ -337,7 +360,7 @@ pub(crate) mod tests {
             let mut db = ServiceSpec::new("db".parse().unwrap(), "r.test/db:v1".parse().unwrap());
             let published = |number: u16| {
                 let at = NodePort { number: number.try_into().unwrap(), protocol };
-                PublishedPort { at, port: at.number, loopback: false, allow_networks: vec![] }
+                PublishedPort::new(at, at.number)
             };
             db.listen = numbers.map(published).collect();
             let target =
@@ -362,8 +385,22 @@ pub(crate) mod tests {
             "port 54/tcp is published by `shop/db`"
         );
         assert_eq!(
-            publish("game", 1000..1238, Protocol::Udp).unwrap_err(),
-            "a cluster publishes at most 240 ports"
+            publish("game", 1000..3046, Protocol::Udp).unwrap_err(),
+            "a cluster publishes at most 2048 ports"
         );
+    }
+
+    #[test]
+    fn port_of_the_mesh_is_free_without_one() {
+        let mut vpn = ServiceSpec::new("vpn".parse().unwrap(), "r.test/vpn:v1".parse().unwrap());
+        let at = NodePort { number: 51_815.try_into().unwrap(), protocol: Protocol::Udp };
+        vpn.listen = vec![PublishedPort { count: 10.try_into().ok(), ..PublishedPort::new(at, at.number) }];
+        let target = ProjectSpec { name: "vpn".parse().unwrap(), services: vec![vpn], tasks: vec![] };
+        let mut cluster = bootstrapped();
+        cluster.networks.mesh = None;
+        assert_eq!(cluster.check_published_ports(&target), Ok(()));
+        cluster.networks.mesh = "10.99.0.0/16".parse().ok();
+        let refusal = cluster.check_published_ports(&target).unwrap_err();
+        assert_eq!(refusal.to_string(), "Mill uses port 51820/udp for the mesh");
     }
 }

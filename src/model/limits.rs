@@ -25,7 +25,7 @@ pub const COMPOSE_FILES_MAX: usize = 1000;
 /// Memory for a Compose project with its aliases, variables and `extends` written out. Ten lines of aliases can stand for terabytes.
 pub const COMPOSE_BYTES_MAX: usize = 64 << 20;
 
-/// Items in one list of a Compose file, and ports in one range. It is more than a service can have of anything.
+/// Items in one list of a Compose file, other than `ports`. It is more than a service can have of anything.
 pub const COMPOSE_ITEMS_MAX: usize = 1000;
 
 /// Services and tasks in one project: ten times the size that Mill is made for.
@@ -105,8 +105,12 @@ pub const CPU_MILLIS_MIN: u32 = 10;
 /// together stay well below the files that the plane may open (`LimitNOFILE` of its unit).
 pub const INGRESS_CONNECTIONS_MAX: usize = 20_000;
 
-/// Ports that the services of a cluster may publish. A plane passes all its sockets on in one message, which holds 253.
-pub const PUBLISHED_PORTS_MAX: usize = 240;
+/// Ports that the services of a cluster may publish, counted once for each address. Every thread of the ingress has a descriptor
+/// for each, and most of the plane's `LimitNOFILE` must stay free for connections.
+pub const PUBLISHED_PORTS_MAX: usize = 2048;
+
+/// The same while a cluster has planes that pass all their sockets on in one message, which holds 253.
+pub const PUBLISHED_PORTS_IN_ONE_MESSAGE_MAX: usize = 240;
 
 /// Entries of each list in a route or of `allow`. Each request is held against all of them.
 pub const RULE_ENTRIES_MAX: usize = 100;
@@ -126,8 +130,8 @@ pub const COMPRESSED_RESPONSES_MAX: usize = 256;
 /// Lines per second in a node's access log: a third of what journald takes of one service by default.
 pub const ACCESS_LOG_LINES_PER_SECOND: u32 = 100;
 
-/// Clients of a node's published UDP ports, each with a socket. The ports have equal shares, in which a new client takes the
-/// place of the longest silent.
+/// Clients of a node's published UDP ports, each with a socket. Half of them are divided equally among the ports, and any port can
+/// have the others. Beyond that a new client takes the place of the longest silent.
 pub const UDP_CLIENTS_MAX: usize = 8192;
 
 /// Host names in one certificate of the operator's, as Let's Encrypt limits its own, and in all of them.

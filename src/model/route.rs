@@ -145,6 +145,48 @@ pub struct PublishedPort {
     /// Networks from which clients may come. Empty: all.
     #[schemars(with = "Vec<String>")]
     pub allow_networks: Vec<IpNet>,
+    /// The number of ports in a range that begins at `at`, and at `port` in the container. Those need no declaration. Absent: one port.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub count: Option<NonZeroU16>,
+    /// The only addresses at which it is open, each on the node that has it. Empty: `loopback` decides.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub addresses: Vec<IpAddr>,
+}
+
+impl PublishedPort {
+    /// One port that is open to all.
+    pub const fn new(at: NodePort, port: NonZeroU16) -> Self {
+        Self { at, port, loopback: false, allow_networks: vec![], count: None, addresses: vec![] }
+    }
+
+    /// Lists its ports of the nodes, each with the container's port.
+    pub fn ports(&self) -> impl Iterator<Item = (NodePort, NonZeroU16)> + use<> {
+        let Self { at, port, .. } = *self;
+        let shifted =
+            move |by| Some((NodePort { number: at.number.checked_add(by)?, ..at }, port.checked_add(by)?));
+        (0..self.count.map_or(1, NonZeroU16::get)).map_while(shifted)
+    }
+
+    /// Returns the number of sockets that a node opens for it.
+    pub fn sockets(&self) -> usize {
+        usize::from(self.count.map_or(1, NonZeroU16::get)) * self.addresses.len().max(1)
+    }
+
+    /// Returns its ports of the nodes as `53/udp` or `10000-10999/udp`.
+    pub fn label(&self) -> String {
+        match self.ports().skip(1).last() {
+            Some((last, _)) => format!("{}-{last}", self.at.number),
+            None => self.at.to_string(),
+        }
+    }
+
+    /// Returns the only addresses at which it is open, as text. `None`: all.
+    pub fn only_at(&self) -> Option<String> {
+        let addresses: Vec<String> = self.addresses.iter().map(ToString::to_string).collect();
+        (!addresses.is_empty())
+            .then(|| addresses.join(", "))
+            .or_else(|| self.loopback.then(|| "127.0.0.1".to_owned()))
+    }
 }
 
 /// A port of a node.

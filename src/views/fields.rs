@@ -77,10 +77,10 @@ fn service(spec: &ServiceSpec) -> Fields {
         );
     }
     for published in &spec.listen {
-        let loopback = if published.loopback { " at 127.0.0.1" } else { "" };
+        let at = published.only_at().map(|addresses| format!(" at {addresses}")).unwrap_or_default();
         let from: String =
             published.allow_networks.iter().map(|network| format!(" from {network}")).collect();
-        fields.set(format!("listen {}", published.at), format!("port {}{loopback}{from}", published.port));
+        fields.set(format!("listen {}", published.label()), format!("port {}{at}{from}", published.port));
     }
     fields.list("allow", spec.allow.iter().map(ToString::to_string));
     fields.list("alias", spec.aliases.iter().cloned());

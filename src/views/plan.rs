@@ -122,8 +122,8 @@ impl Planner<'_> {
                 "listen".to_owned(),
                 format!(
                     "{} at {}",
-                    published.at,
-                    if published.loopback { "127.0.0.1" } else { "all addresses" }
+                    published.label(),
+                    published.only_at().as_deref().unwrap_or("all addresses")
                 ),
             )
         });

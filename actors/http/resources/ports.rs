@@ -3,7 +3,8 @@
 //! # Why
 //! Only a node's data plane knows this, and it can change at any time. So the nodes are asked, and nothing is replicated.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::num::NonZeroU16;
 use std::time::Duration;
 
@@ -28,6 +29,9 @@ const NODE_DEADLINE: Duration = Duration::from_secs(3);
 /// Pause before such a node is asked again. It is too short for a user to notice.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
+/// Ports with the only addresses of their sockets.
+type WantedPorts = BTreeMap<NodePort, Vec<IpAddr>>;
+
 pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {
     router.serve(routes::PROJECT_PORTS, list);
 }
@@ -49,16 +53,19 @@ async fn list<B: Backend>(
     Ok(join_all(members.map(|node| on_node(&server, &node.facts, &project, &ports))).await.concat())
 }
 
-fn ports_of(cluster: &Cluster, project: &ProjectName) -> BTreeSet<NodePort> {
+fn ports_of(cluster: &Cluster, project: &ProjectName) -> WantedPorts {
     let tcp = |number| Some(NodePort { number: NonZeroU16::new(number)?, protocol: Protocol::Tcp });
-    let mut ports = BTreeSet::new();
+    let mut ports = WantedPorts::new();
     for (_, spec) in cluster.served_services().iter().filter(|(service, _)| service.project == *project) {
-        ports.extend(spec.listen.iter().map(|published| published.at));
+        for published in &spec.listen {
+            // The websites' sockets are open on all addresses.
+            let is_web = [tcp(80), tcp(443)].contains(&Some(published.at));
+            let addresses = if is_web { vec![] } else { published.addresses.clone() };
+            ports.extend(published.ports().map(|(at, _)| (at, addresses.clone())));
+        }
         for route in &spec.routes {
-            ports.extend(tcp(80));
-            if !route.https_off {
-                ports.extend(tcp(443));
-            }
+            let numbers = [tcp(80), tcp(443).filter(|_| !route.https_off)];
+            ports.extend(numbers.into_iter().flatten().map(|port| (port, vec![])));
         }
     }
     ports
@@ -69,13 +76,15 @@ async fn on_node<B: Backend>(
     server: &Server<B>,
     node: &NodeFacts,
     project: &ProjectName,
-    ports: &BTreeSet<NodePort>,
+    ports: &WantedPorts,
 ) -> Vec<PortStatus> {
-    let mut known = vec![];
+    let mut known = BTreeMap::new();
     let poll = async {
         while let Some(statuses) = ask(server, node, project).await {
-            known = statuses;
-            if ports.iter().all(|port| known.iter().any(|status| status.port == *port)) {
+            let current =
+                statuses.into_iter().filter(|status| ports.get(&status.port) == Some(&status.addresses));
+            known = current.map(|status| (status.port, status)).collect();
+            if known.len() == ports.len() {
                 break;
             }
             sleep(POLL_INTERVAL).await;
@@ -83,10 +92,15 @@ async fn on_node<B: Backend>(
     };
     // Ports without an answer are reported as unknown.
     let _ = timeout(NODE_DEADLINE, poll).await;
-    let status = |&port| {
-        let unknown =
-            || PortStatus { node: node.name.clone(), port, state: PortState::Unknown, reason: None };
-        known.iter().find(|status| status.port == port).cloned().unwrap_or_else(unknown)
+    let status = |(&port, addresses): (&NodePort, &Vec<IpAddr>)| {
+        let (node, addresses) = (node.name.clone(), addresses.clone());
+        known.remove(&port).unwrap_or(PortStatus {
+            node,
+            port,
+            state: PortState::Unknown,
+            reason: None,
+            addresses,
+        })
     };
     ports.iter().map(status).collect()
 }
@@ -104,9 +118,13 @@ async fn ask<B: Backend>(
 }
 
 async fn local<B: Backend>(server: &Server<B>) -> Answer<Vec<PortStatus>> {
-    let status = |PortOutcome { port, failure }| {
-        let state = if failure.is_some() { PortState::Failed } else { PortState::Open };
-        PortStatus { node: server.node_name(), port, state, reason: failure }
+    let status = |PortOutcome { port, failure, lacks_address, addresses }| {
+        let (state, reason) = match failure {
+            Some(reason) => (PortState::Failed, Some(reason)),
+            None if lacks_address => (PortState::Elsewhere, None),
+            None => (PortState::Open, None),
+        };
+        PortStatus { node: server.node_name(), port, state, reason, addresses }
     };
     Ok(server.backend.ports().await?.into_iter().map(status).collect())
 }

@@ -92,11 +92,17 @@ fn certificate(cluster: &Cluster, host: &str) -> HostCertificate {
 }
 
 async fn ports<B: Backend>(Call { server, cluster, .. }: Call<B>) -> Answer<Vec<ServedPort>> {
-    let ports = ingress::table(&cluster, &server.healthy_rotation()).ports.into_values();
-    let served = ports.map(|port| ServedPort {
-        listen: port.published.clone(),
-        service: port.service.clone(),
-        healthy: count(port.replicas.len()),
+    let table = ingress::table(&cluster, &server.healthy_rotation());
+    // The table has each port of a range on its own.
+    let mut written: Vec<_> = cluster
+        .served_services()
+        .into_iter()
+        .flat_map(|(service, spec)| spec.listen.iter().map(move |listen| (service.clone(), listen)))
+        .collect();
+    written.sort_by_key(|(_, listen)| listen.at);
+    let served = written.into_iter().filter_map(|(service, listen)| {
+        let port = table.ports.get(&listen.at).filter(|port| port.service == service)?;
+        Some(ServedPort { listen: listen.clone(), service, healthy: count(port.replicas.len()) })
     });
     Ok(served.collect())
 }
@@ -141,7 +147,10 @@ fn check_new_ports(cluster: &Cluster, target: &ProjectSpec) -> Result<(), ApiErr
     let deployed: Vec<&PublishedPort> = services.flat_map(|service| &service.spec.listen).collect();
     for wanted in target.services.iter().flat_map(|service| &service.listen) {
         let port = wanted.at;
-        let Some(had) = deployed.iter().find(|had| had.at == port && had.loopback == wanted.loopback) else {
+        let is_same = |had: &&&PublishedPort| {
+            had.at == port && had.count == wanted.count && had.only_at() == wanted.only_at()
+        };
+        let Some(had) = deployed.iter().find(is_same) else {
             return Err(ApiError::new(
                 Code::Forbidden,
                 format!("this token may not open port {port} on the nodes"),

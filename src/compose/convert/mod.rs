@@ -22,7 +22,9 @@ use std::path::Path;
 
 use mill_config::authoring::{RawDiagnostic, Span, likeness, quote, text};
 use mill_config::{Code, Diagnostic, Source};
-use mill_model::limits::{COMPOSE_ITEMS_MAX, FILES_BYTES_MAX, WORKLOADS_PER_PROJECT_MAX};
+use mill_model::limits::{
+    COMPOSE_ITEMS_MAX, FILES_BYTES_MAX, PUBLISHED_PORTS_MAX, WORKLOADS_PER_PROJECT_MAX,
+};
 use mill_model::names::VolumeName;
 use mill_model::spec::NetworkMode;
 use mill_model::{SecretName, WorkloadName};
@@ -212,11 +214,12 @@ impl<'a> Converter<'a> {
             return page;
         }
         let values = services.iter().flat_map(|(_, service)| service.map()).flatten();
-        if let Some((name, list)) = values.into_iter().find(|(_, value)| value.count() > COMPOSE_ITEMS_MAX) {
+        let most = |name: &str| if name == "ports" { PUBLISHED_PORTS_MAX } else { COMPOSE_ITEMS_MAX };
+        if let Some((name, list)) = values.into_iter().find(|(name, value)| value.count() > most(name)) {
             let problem = RawDiagnostic::new(
                 Code::TooMany,
                 list.key,
-                format!("`{name}` has more than {COMPOSE_ITEMS_MAX} items"),
+                format!("`{name}` has more than {} items", most(name)),
             );
             self.error(problem.hint("a service has far fewer: is a range or an alias larger than meant?"));
             return page;

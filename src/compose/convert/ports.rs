@@ -1,13 +1,14 @@
 //! Converts `ports`, `expose` and `network_mode`, and points out the host names of other proxies.
 
 use std::collections::BTreeSet;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 
 use mill_config::Code;
 use mill_config::authoring::{RawDiagnostic, Span, quote, text};
 use mill_model::limits::PORTS_MAX;
 use mill_model::spec::NetworkMode;
 
+use super::networks::USE_PRIVATE_MODE;
 use super::page::{Line, TRUE};
 use super::{Converter, Workload, differs, unsupported};
 use crate::short_forms::port_range;
@@ -15,6 +16,10 @@ use crate::tree::Node;
 
 const HTTP: u16 = 80;
 const HTTPS: u16 = 443;
+
+/// The ports of a longer range aren't declared: a media server opens them only for its calls.
+const DECLARED_RANGE_MAX: usize = 16;
+
 const NAME_IT: &str = "`x-mill: {route: shop.example.com}` serves a name with HTTPS";
 
 #[derive(Clone, Copy)]
@@ -23,6 +28,8 @@ struct Port<'a> {
     is_udp: bool,
     /// Its number on the nodes.
     published: Option<u16>,
+    /// The length of the range that it begins.
+    count: usize,
     address: &'a str,
     origin: Span,
 }
@@ -43,6 +50,10 @@ impl Converter<'_> {
         // Docker discards them in host mode, where the program binds the node's ports.
         let written = if workload.network == NetworkMode::Host { &[] } else { service.items("ports") };
         let mut ports: Vec<Port<'_>> = written.iter().filter_map(|port| self.published_port(port)).collect();
+        let mut ranges = vec![];
+        if workload.network == NetworkMode::Private {
+            (ranges, ports) = split_ranges(&ports);
+        }
         let room = PORTS_MAX.saturating_sub(ports.len());
         // A port that doesn't fit is reached without being declared.
         let exposed = service.items("expose").iter().flat_map(|port| self.exposed_ports(port, room));
@@ -60,8 +71,10 @@ impl Converter<'_> {
                     .maybe("protocol", port.protocol()),
             );
         }
-        for port in ports.iter().filter(|port| published.insert((port.published, port.number, port.is_udp))) {
-            workload.lines.extend(self.publish(port, service, workload.network));
+        let all: Vec<_> = ports.into_iter().chain(ranges).collect();
+        for port in all.iter().filter(|port| published.insert(port.mapping())) {
+            let addresses = addresses(all.iter().filter(|other| other.mapping() == port.mapping()));
+            workload.lines.extend(self.publish(port, &addresses, workload));
         }
         self.warn_of_proxies(service);
     }
@@ -78,6 +91,7 @@ impl Converter<'_> {
             number,
             is_udp: node.text_at("protocol") == "udp",
             published,
+            count: 1,
             address: node.text_at("host_ip"),
             origin: node.span,
         })
@@ -93,7 +107,7 @@ impl Converter<'_> {
         let is_udp = protocol.eq_ignore_ascii_case("udp");
         numbers
             .take(most)
-            .map(|number| Port { number, is_udp, published: None, address: "", origin: node.span })
+            .map(|number| Port { number, is_udp, published: None, count: 1, address: "", origin: node.span })
             .collect()
     }
 
@@ -112,26 +126,25 @@ impl Converter<'_> {
         true
     }
 
-    fn publish(&mut self, port: &Port<'_>, service: &Node, network: NetworkMode) -> Option<Line> {
+    /// `addresses` are the only ones at which the port is open. Empty: all.
+    fn publish(&mut self, port: &Port<'_>, addresses: &[IpAddr], workload: &Workload<'_>) -> Option<Line> {
+        let (service, network) = (workload.service, workload.network);
         let (published, origin) = (port.published?, port.origin);
-        let address = port.address.parse::<IpAddr>().ok();
-        let is_loopback = address.is_some_and(|address| address.is_loopback());
-        if !port.address.is_empty()
-            && !is_loopback
-            && !address.is_some_and(|address| address.is_unspecified())
-        {
-            let problem =
-                unsupported(origin, format!("a port can't be published at {} alone", quote(port.address)));
-            let hint = "remove the address; `allow-networks` of `listen` in `x-mill` limits its clients";
-            self.error(
-                problem.because("every node opens it, on all its addresses or on 127.0.0.1").hint(hint),
-            );
-        }
+        let is_loopback = addresses == [Ipv4Addr::LOCALHOST];
         let has_route = service.get("x-mill.route").is_some();
         let target = port.number.to_string();
         match (published, port.is_udp) {
             (HTTP | HTTPS, false) if has_route => None,
             (HTTP, false) if network == NetworkMode::Mapped => {
+                if !is_loopback && !addresses.is_empty() {
+                    let problem =
+                        unsupported(origin, "port 80 can't be published on one address in mapped mode");
+                    self.error(
+                        problem
+                            .because("it becomes a route, which all addresses serve")
+                            .hint(USE_PRIVATE_MODE),
+                    );
+                }
                 let line =
                     Line::new("route", origin).text("*").field("port", target).field("websocket", TRUE);
                 Some(line.maybe("allow-networks", is_loopback.then(|| text("127.0.0.0/8"))))
@@ -147,8 +160,13 @@ impl Converter<'_> {
             }
             _ => {
                 let line = Line::new("listen", origin).value(published.to_string()).field("port", target);
-                let line = line.maybe("protocol", port.protocol());
-                Some(line.maybe("address", is_loopback.then(|| text("127.0.0.1"))))
+                let line = line.maybe("count", (port.count > 1).then(|| port.count.to_string()));
+                let mut line = line.maybe("protocol", port.protocol());
+                let only = addresses
+                    .iter()
+                    .fold(Line::new("address", origin), |only, it| only.text(&it.to_string()));
+                line.fields.extend((!addresses.is_empty()).then_some(only));
+                Some(line)
             }
         }
     }
@@ -175,7 +193,41 @@ impl Converter<'_> {
     }
 }
 
+/// Takes the long ranges out of a list, and returns the first port of each, and the other ports.
+fn split_ranges<'a>(ports: &[Port<'a>]) -> (Vec<Port<'a>>, Vec<Port<'a>>) {
+    let follows = |before: &Port<'_>, port: &Port<'_>| {
+        let next = |number: u16| number.checked_add(1);
+        (before.is_udp, before.address, next(before.number)) == (port.is_udp, port.address, Some(port.number))
+            && before.published.and_then(next) == port.published
+    };
+    let (mut ranges, mut others) = (vec![], vec![]);
+    for run in ports.chunk_by(follows) {
+        match run {
+            [first, ..] if run.len() > DECLARED_RANGE_MAX => ranges.push(Port { count: run.len(), ..*first }),
+            _ => others.extend(run),
+        }
+    }
+    (ranges, others)
+}
+
+/// Returns the only addresses at which the entries for one port open it. Empty: all.
+fn addresses<'a>(entries: impl Iterator<Item = &'a Port<'a>>) -> Vec<IpAddr> {
+    let written: Vec<_> =
+        entries.map(|port| port.address.parse().ok().filter(|it: &IpAddr| !it.is_unspecified())).collect();
+    match written.first() {
+        Some(Some(_)) if written.iter().flatten().all(IpAddr::is_loopback) => {
+            vec![Ipv4Addr::LOCALHOST.into()]
+        }
+        _ => written.into_iter().collect::<Option<_>>().unwrap_or_default(),
+    }
+}
+
 impl Port<'_> {
+    /// Returns what the entries for its addresses have in common.
+    const fn mapping(&self) -> (Option<u16>, u16, usize, bool) {
+        (self.published, self.number, self.count, self.is_udp)
+    }
+
     fn protocol(&self) -> Option<String> {
         self.is_udp.then(|| text("udp"))
     }

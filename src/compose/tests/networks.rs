@@ -15,6 +15,7 @@ services:
     sysctls: {net.core.somaxconn: 1024}
   db: {image: b, networks: [back, named], deploy: {endpoint_mode: dnsrr}}
   plain: {image: b}
+  turn: {image: b, ports: ['10000-10999:20000-20999/udp', '192.0.2.1:53:53', '[2001:db8::1]:53:53', '81-82:81-82']}
   alone: {image: b, network_mode: none, ports: ['81:81']}
   hub: {image: b, network_mode: host, ports: ['8123:8123']}
   beside: {image: b, network_mode: 'container:shop.example.com'}

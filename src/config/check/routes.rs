@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use mill_model::limits::ROUTES_PER_PROJECT_MAX;
+use mill_model::limits::{PUBLISHED_PORTS_MAX, ROUTES_PER_PROJECT_MAX};
 
 use crate::code::Code;
 use crate::draft::{Project, Route};
@@ -12,9 +12,20 @@ pub(super) fn check(project: &Project, out: &mut DiagnosticSink) {
     check_routes(project, out);
     let mut first = BTreeMap::new();
     let services = project.workloads.iter().filter_map(|workload| workload.service());
+    let mut sockets: usize = 0;
     for published in services.flat_map(|service| &service.listen) {
-        let port = published.value.at;
-        if let Some(other) = first.insert(port, published.span) {
+        sockets = sockets.saturating_add(published.value.sockets());
+        if sockets > PUBLISHED_PORTS_MAX {
+            let message = format!("a cluster publishes at most {PUBLISHED_PORTS_MAX} ports");
+            out.error(
+                RawDiagnostic::new(Code::TooMany, published.span, message)
+                    .hint("publish a narrower range, or use host mode"),
+            );
+            return;
+        }
+        let clash =
+            published.value.ports().find_map(|(port, _)| Some((port, first.insert(port, published.span)?)));
+        if let Some((port, other)) = clash {
             let finding =
                 RawDiagnostic::new(Code::ListenClash, published.span, format!("a second `listen` at {port}"));
             out.error(finding.hint("give them different numbers").see(other, "the other"));

@@ -24,12 +24,13 @@ pub(super) fn add(fields: &Fields<'_>, of_image: Option<NonZeroU16>, container: 
     let main =
         unnamed.map(|field| (Spanned::new(of_image.unwrap_or(defaults::PORT), field.span), Protocol::Tcp));
     let named = askers.iter().filter_map(|field| Some((number(inner(field, "port")?)?, Protocol::Tcp)));
-    let published = fields.all("listen").filter_map(|field| {
-        let is_udp = inner(field, "protocol")
-            .is_some_and(|entry| matches!(&entry.value, Value::Text(text) if text.value == "udp"));
-        let port = number(inner(field, "port").or(field.values.first().copied())?)?;
-        Some((port, if is_udp { Protocol::Udp } else { Protocol::Tcp }))
-    });
+    let published =
+        fields.all("listen").filter(|field| inner(field, "count").is_none()).filter_map(|field| {
+            let is_udp = inner(field, "protocol")
+                .is_some_and(|entry| matches!(&entry.value, Value::Text(text) if text.value == "udp"));
+            let port = number(inner(field, "port").or(field.values.first().copied())?)?;
+            Some((port, if is_udp { Protocol::Udp } else { Protocol::Tcp }))
+        });
     let mut known = BTreeSet::new();
     let all = main.into_iter().chain(named).chain(published);
     let distinct = all.filter(|(number, protocol)| known.insert((number.value, *protocol)));

@@ -1,6 +1,6 @@
 //! The fields of `route`, `listen` and `allow`.
 
-use super::{DURATION, FLAG, Field, PORT_OF, REQUIRED, SIZE, field};
+use super::{COUNT, DURATION, FLAG, Field, PORT_OF, REQUIRED, SIZE, field};
 
 pub(super) const ROUTE: &[Field] = &[
     field("path", "a path", "Path prefix. It matches whole path segments.", "path=\"/api\"").default("/"),
@@ -45,11 +45,19 @@ pub(super) const LISTEN: &[Field] = &[
     .default("the port's protocol"),
     field(
         "address",
-        "\"all\" or \"127.0.0.1\"",
-        "Listen address. With `127.0.0.1`, only processes on the nodes can connect.",
+        "\"all\" or a list of IP addresses",
+        "Listen addresses. The port is open on the node that has one of them. With `127.0.0.1`, only processes on the nodes can connect.",
         "address=\"127.0.0.1\"",
     )
-    .default("all"),
+    .default("all")
+    .repeats(),
+    field(
+        "count",
+        COUNT,
+        "Publish a range of this many ports. `port` is then the container's first one, and needs no declaration. Needs private mode.",
+        "count=1000",
+    )
+    .default("one port"),
     NETWORKS,
 ];
 

@@ -57,7 +57,7 @@ fn every_example_of_a_property_is_accepted_as_property_and_as_child() {
                 _ => needs.split(' ').filter(|need| !need.starts_with(field.name)).collect(),
             };
             let needs = needs.join(" ");
-            let port = if owner == "port" { "" } else { "port \"http\" 80\n" };
+            let port = if owner == "port" { "" } else { "port \"http\" 80\nnetwork \"private\"\n" };
             let child = field.example.replacen('=', " ", usize::from(field.fields.is_empty()));
             if child != field.example {
                 accept(&format!(

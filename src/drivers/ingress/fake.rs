@@ -67,7 +67,12 @@ impl Ingress for FakeIngress {
         }
         let outcome = |port: NodePort| {
             let is_taken = state.taken == Some(port.number.get());
-            PortOutcome { port, failure: is_taken.then(|| format!("port {} is held by nginx", port.number)) }
+            PortOutcome {
+                port,
+                failure: is_taken.then(|| format!("port {} is held by nginx", port.number)),
+                lacks_address: false,
+                addresses: vec![],
+            }
         };
         ports.into_iter().map(outcome).collect()
     }

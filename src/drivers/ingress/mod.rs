@@ -7,7 +7,7 @@ mod own_certificate;
 use std::collections::BTreeSet;
 use std::error::Error;
 use std::io;
-use std::net::SocketAddrV4;
+use std::net::{IpAddr, SocketAddrV4};
 use std::sync::Arc;
 
 use mill_model::ingress::IngressTable;
@@ -44,6 +44,10 @@ pub trait Ingress: Clone + Send + Sync + 'static {
 /// The result of opening one port.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PortOutcome {
+    /// True if the node has none of the addresses at which the port is published.
+    pub lacks_address: bool,
+    /// The only addresses of its sockets. Empty: it has one socket, for all or for the loopback address.
+    pub addresses: Vec<IpAddr>,
     pub port: NodePort,
     /// The reason, for people. `None` if the port is open.
     pub failure: Option<String>,

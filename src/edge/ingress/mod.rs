@@ -61,6 +61,7 @@ use mill_model::traffic::{IngressTraffic, RequestSpan};
 use places::{Places, Use};
 use replicas::Replicas;
 use site::Site;
+use sockets::ListenAt;
 use workers::{Door, SharedState, Workers};
 
 /// Protocol spoken on a port.
@@ -109,7 +110,7 @@ struct IngressState {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Entrance {
     Web { scheme: Scheme, port: u16 },
-    Published { port: NodePort, loopback: bool },
+    Published { port: NodePort, at: ListenAt },
 }
 
 impl Entrance {
@@ -126,7 +127,7 @@ impl Entrance {
         match self {
             Self::Web { scheme: Scheme::Http, .. } => SocketName::Http,
             Self::Web { scheme: Scheme::Https, .. } => SocketName::Https,
-            Self::Published { port, .. } => SocketName::published(port),
+            Self::Published { port, at } => SocketName::published(port, at.only()),
         }
     }
 }
@@ -211,13 +212,21 @@ impl Ingress for HttpIngress {
         let shared = Arc::clone(&self.0);
         let mut results = tokio::task::spawn_blocking(move || shared.retry_ports()).await.unwrap_or_default();
         name_holders(results.values_mut().filter_map(|result| result.as_mut().err()).collect()).await;
-        let outcomes = results.into_iter().filter_map(|(entrance, result)| {
-            Some(PortOutcome {
-                port: entrance.port()?,
-                failure: result.err().map(|error| error_chain(&error)),
-            })
-        });
-        outcomes.collect()
+        let mut outcomes: BTreeMap<NodePort, PortOutcome> = BTreeMap::new();
+        for (entrance, result) in results {
+            let Some(port) = entrance.port() else { continue };
+            let outcome = outcomes.entry(port).or_insert(PortOutcome {
+                port,
+                failure: None,
+                lacks_address: true,
+                addresses: vec![],
+            });
+            outcome.failure = outcome.failure.take().or(result.err().map(|error| error_chain(&error)));
+            let at = if let Entrance::Published { at, .. } = entrance { at } else { ListenAt::All };
+            outcome.lacks_address &= at.is_elsewhere();
+            outcome.addresses.extend(at.only());
+        }
+        outcomes.into_values().collect()
     }
 
     async fn until_crowded(&self) {
@@ -312,7 +321,9 @@ impl IngressState {
             .ports
             .iter()
             .filter(|(port, _)| self.ports.keys().all(|scheme| scheme.node_port() != **port))
-            .map(|(&port, found)| Entrance::Published { port, loopback: found.published.loopback });
+            .flat_map(|(&port, found)| {
+                ListenAt::of(&found.published).into_iter().map(move |at| Entrance::Published { port, at })
+            });
         web.chain(published).collect()
     }
 
@@ -349,12 +360,12 @@ impl IngressState {
     }
 
     fn open_port(&self, workers: &Workers, entrance: Entrance) -> Result<Door, IngressError> {
-        let (port, protocol, loopback) = match entrance {
-            Entrance::Web { port, .. } => (port, Protocol::Tcp, false),
-            Entrance::Published { port, loopback } => (port.number.get(), port.protocol, loopback),
+        let (port, protocol, at) = match entrance {
+            Entrance::Web { port, .. } => (port, Protocol::Tcp, ListenAt::All),
+            Entrance::Published { port, at } => (port.number.get(), port.protocol, at),
         };
-        let is_wanted = |bound: SocketAddr| bound.port() == port && bound.ip().is_loopback() == loopback;
-        let bind = || sockets::open(port, protocol, loopback, &self.shared.timings);
+        let is_wanted = |bound: SocketAddr| bound.port() == port && at.is(bound.ip());
+        let bind = || sockets::open(port, protocol, at, &self.shared.timings);
         let door =
             self.sockets.open(entrance.socket(), is_wanted, bind).and_then(
                 |socket: OwnedFd| match entrance {

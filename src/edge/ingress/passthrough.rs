@@ -48,7 +48,10 @@ pub(super) async fn relay(worker: &Worker, port: Arc<IngressPort>, stream: TcpSt
     let address = visitor.origin.address;
     // The socket is the routes' too, so it is open on all addresses.
     let is_local = peer.ip().to_canonical().is_loopback();
-    if admits(&port.published.allow_networks, address) && (is_local || !port.published.loopback) {
+    let only = &port.published.addresses;
+    let is_open =
+        only.is_empty() || stream.local_addr().is_ok_and(|own| only.contains(&own.ip().to_canonical()));
+    if admits(&port.published.allow_networks, address) && is_open && (is_local || !port.published.loopback) {
         tcp::relay(worker, port, stream, SocketAddr::new(address, peer.port())).await;
     }
 }

@@ -1,11 +1,12 @@
 //! Opens the sockets at which the ingress takes what comes from outside.
 
 use std::io;
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::os::fd::OwnedFd;
 
 use mill_model::Timings;
 use mill_model::ports::Protocol;
+use mill_model::route::PublishedPort;
 use rustix::net::{AddressFamily, SocketFlags, SocketType, bind, listen, socket_with, sockopt};
 
 use super::udp;
@@ -13,14 +14,56 @@ use super::udp;
 /// Connections that may wait to be accepted: Linux' own limit (`net.core.somaxconn`) since 5.4.
 const BACKLOG: i32 = 4096;
 
-/// Opens a port at 127.0.0.1, or else on all addresses of IPv6 and IPv4, or of IPv4 alone where the kernel has no IPv6.
-pub(super) fn open(port: u16, protocol: Protocol, loopback: bool, timings: &Timings) -> io::Result<OwnedFd> {
+/// The addresses of one socket.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum ListenAt {
+    /// All of IPv6 and IPv4, or of IPv4 alone where the kernel has no IPv6.
+    All,
+    Loopback,
+    /// One that the node needn't have yet: a floating address may come to it later.
+    Only(IpAddr),
+}
+
+impl ListenAt {
+    pub(super) fn of(published: &PublishedPort) -> Vec<Self> {
+        match published.addresses.as_slice() {
+            [] if published.loopback => vec![Self::Loopback],
+            [] => vec![Self::All],
+            addresses => addresses.iter().copied().map(Self::Only).collect(),
+        }
+    }
+
+    pub(super) const fn only(self) -> Option<IpAddr> {
+        match self {
+            Self::Only(address) => Some(address),
+            Self::All | Self::Loopback => None,
+        }
+    }
+
+    /// Returns true if a socket that is bound to this address is the one that is meant.
+    pub(super) fn is(self, bound: IpAddr) -> bool {
+        match self {
+            Self::All => bound.is_unspecified(),
+            Self::Loopback => bound.is_loopback(),
+            Self::Only(address) => bound == address,
+        }
+    }
+
+    /// Returns true if it is an address that the node doesn't have now.
+    pub(super) fn is_elsewhere(self) -> bool {
+        self.only().is_some_and(|address| UdpSocket::bind((address, 0)).is_err())
+    }
+}
+
+pub(super) fn open(port: u16, protocol: Protocol, at: ListenAt, timings: &Timings) -> io::Result<OwnedFd> {
     let open_at = |address: SocketAddr| match protocol {
         Protocol::Tcp => listen_at(address, timings),
         Protocol::Udp => bind_at(address),
     };
-    if loopback {
-        return open_at((Ipv4Addr::LOCALHOST, port).into());
+    match at {
+        ListenAt::Loopback => return open_at((Ipv4Addr::LOCALHOST, port).into()),
+        ListenAt::Only(address) => return open_at((address, port).into()),
+        ListenAt::All => {}
     }
     open_at((Ipv6Addr::UNSPECIFIED, port).into()).or_else(|error| match error.kind() {
         io::ErrorKind::AddrInUse => Err(error),
@@ -53,6 +96,7 @@ fn bind_at(address: SocketAddr) -> io::Result<OwnedFd> {
 fn new_socket(address: SocketAddr, kind: SocketType) -> io::Result<OwnedFd> {
     let family = if address.is_ipv6() { AddressFamily::INET6 } else { AddressFamily::INET };
     let socket = socket_with(family, kind, SocketFlags::CLOEXEC | SocketFlags::NONBLOCK, None)?;
+    sockopt::set_ip_freebind(&socket, !address.ip().is_unspecified())?;
     if address.is_ipv6() {
         sockopt::set_ipv6_v6only(&socket, false)?;
     }

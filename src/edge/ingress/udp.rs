@@ -21,6 +21,7 @@ use nix::sys::socket::{
 use rustix::net::{RecvFlags, SendFlags};
 use tokio::io::Interest;
 use tokio::net::UdpSocket;
+use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, interval};
 use tokio_util::task::AbortOnDropHandle;
 use tracing::debug;
@@ -45,16 +46,18 @@ pub(super) async fn serve(
     port: NodePort,
     socket: std::net::UdpSocket,
 ) -> io::Result<()> {
-    let door =
-        Arc::new(Door { socket: UdpSocket::from_std(socket)?, answer: Mutex::new(vec![0; BYTES_MAX]) });
+    let door = Arc::new(Door { socket: UdpSocket::from_std(socket)?, worker: Arc::clone(&worker) });
     let mut sweep = interval(worker.timings.udp_client_idle / 4);
     let mut forwarder = Forwarder { worker, port, door: Arc::clone(&door), clients: HashMap::new() };
-    let mut datagram = vec![0; BYTES_MAX];
     loop {
+        let pass_on = || {
+            let mut datagram = door.buffer();
+            let (length, peer) = receive(&door.socket, &mut datagram)?;
+            Ok(forwarder.forward(datagram.get(..length).unwrap_or_default(), peer))
+        };
         tokio::select! {
-            received = door.socket.async_io(Interest::READABLE, || receive(&door.socket, &mut datagram)) => {
-                let sent = received.and_then(|(length, peer)| forwarder.forward(datagram.get(..length).unwrap_or_default(), peer));
-                if let Err(error) = sent {
+            sent = door.socket.async_io(Interest::READABLE, pass_on) => {
+                if let Err(error) = sent.flatten() {
                     debug!(%error, %port, "a datagram is dropped");
                 }
             }
@@ -69,8 +72,15 @@ pub(super) async fn serve(
 /// The published socket.
 struct Door {
     socket: UdpSocket,
-    /// Room for one answer. All clients are served by one thread.
-    answer: Mutex<Vec<u8>>,
+    worker: Arc<Worker>,
+}
+
+impl Door {
+    fn buffer(&self) -> MutexGuard<'_, Vec<u8>> {
+        let mut buffer = self.worker.datagram.lock().unwrap_or_else(PoisonError::into_inner);
+        buffer.resize(BYTES_MAX, 0);
+        buffer
+    }
 }
 
 /// A client's address, and the node's address that it has sent to.
@@ -96,6 +106,8 @@ struct Forwarder {
 struct Client {
     line: Arc<Line>,
     lease: Lease,
+    /// Its place beyond the port's share.
+    extra: Option<OwnedSemaphorePermit>,
     _answering: AbortOnDropHandle<()>,
 }
 
@@ -138,12 +150,19 @@ impl Forwarder {
         }
         self.clients.remove(&peer.address);
         let ports = site.table.ports.keys().filter(|port| port.protocol == Protocol::Udp).count();
-        if self.clients.len() >= UDP_CLIENTS_MAX / ports.max(1) {
-            let silent = self.clients.iter().min_by_key(|(_, client)| *client.line.active());
-            silent.map(|(address, _)| *address).and_then(|address| self.clients.remove(&address));
-        }
-        let client = self.connect(found, peer)?;
+        let extra =
+            (self.clients.len() >= UDP_CLIENTS_MAX / 2 / ports.max(1)).then(|| self.make_room()).flatten();
+        let client = Client { extra, ..self.connect(found, peer)? };
         self.clients.entry(peer.address).or_insert(client).line.send(datagram)
+    }
+
+    /// Takes one of the places that all ports have in common, or else that of the longest silent client.
+    fn make_room(&mut self) -> Option<OwnedSemaphorePermit> {
+        Arc::clone(&self.worker.udp_clients).try_acquire_owned().ok().or_else(|| {
+            let (silent, _) = self.clients.iter().min_by_key(|(_, client)| *client.line.active())?;
+            let silent = *silent;
+            self.clients.remove(&silent)?.extra
+        })
     }
 
     fn connect(&self, found: &IngressPort, peer: Peer) -> io::Result<Client> {
@@ -157,7 +176,7 @@ impl Forwarder {
         let socket = UdpSocket::from_std(socket)?;
         let line = Arc::new(Line { socket, active: Mutex::new(Instant::now()) });
         let answering = tokio::spawn(answer(Arc::clone(&self.door), Arc::clone(&line), peer));
-        Ok(Client { line, lease, _answering: AbortOnDropHandle::new(answering) })
+        Ok(Client { line, lease, extra: None, _answering: AbortOnDropHandle::new(answering) })
     }
 }
 
@@ -165,7 +184,7 @@ impl Forwarder {
 async fn answer(door: Arc<Door>, line: Arc<Line>, peer: Peer) {
     loop {
         let pass_on = || {
-            let mut datagram = door.answer.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut datagram = door.buffer();
             let (length, _) = rustix::net::recv(&line.socket, datagram.as_mut_slice(), RecvFlags::empty())?;
             *line.active() = Instant::now();
             Ok(send(&door.socket, datagram.get(..length).unwrap_or_default(), peer))

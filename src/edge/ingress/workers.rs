@@ -5,7 +5,7 @@ use std::io;
 use std::net::{SocketAddr, SocketAddrV4, TcpListener};
 use std::os::fd::{AsFd, OwnedFd};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, Mutex, Weak};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -16,7 +16,7 @@ use mill_model::Timings;
 use mill_model::ingress::IngressPath;
 use mill_model::limits::{
     ACCESS_LOG_LINES_PER_SECOND, COMPRESSED_RESPONSES_MAX, INGRESS_ATTEMPTS_MAX, INGRESS_HEAD_BYTES_MAX,
-    INGRESS_IDLE_MAX, INGRESS_STREAMS_PER_CONNECTION_MAX, INGRESS_THREADS_MAX,
+    INGRESS_IDLE_MAX, INGRESS_STREAMS_PER_CONNECTION_MAX, INGRESS_THREADS_MAX, UDP_CLIENTS_MAX,
 };
 use mill_model::ports::Protocol;
 use mill_model::route::NodePort;
@@ -92,6 +92,7 @@ pub(super) struct SharedState {
     pub(super) timings: Arc<Timings>,
     rates: Arc<Rates>,
     compressions: Arc<Semaphore>,
+    udp_clients: Arc<Semaphore>,
     access_log: Arc<LogLimit>,
 }
 
@@ -100,7 +101,8 @@ impl SharedState {
         let (site, counts, spans, places, rates) = Default::default();
         let compressions = Arc::new(Semaphore::new(COMPRESSED_RESPONSES_MAX));
         let access_log = Arc::new(LogLimit::new(ACCESS_LOG_LINES_PER_SECOND));
-        Self { site, counts, spans, places, timings, rates, compressions, access_log }
+        let udp_clients = Arc::new(Semaphore::new(UDP_CLIENTS_MAX / 2));
+        Self { site, counts, spans, places, timings, rates, compressions, udp_clients, access_log }
     }
 }
 
@@ -119,13 +121,27 @@ pub(super) struct Worker {
     pub(super) rates: Arc<Rates>,
     /// Places for responses that are being compressed.
     pub(super) compressions: Arc<Semaphore>,
+    /// Places for the clients of UDP ports that have used up their share.
+    pub(super) udp_clients: Arc<Semaphore>,
+    /// The buffer for one datagram, which all UDP ports of the thread use.
+    pub(super) datagram: Mutex<Vec<u8>>,
     pub(super) access_log: Arc<LogLimit>,
     pub(super) failure_log: LogLimit,
 }
 
 impl Workers {
     pub(super) fn start(shared: &SharedState) -> Result<Self, IngressError> {
-        let SharedState { site, counts, spans, places, timings, rates, compressions, access_log } = shared;
+        let SharedState {
+            site,
+            counts,
+            spans,
+            places,
+            timings,
+            rates,
+            compressions,
+            udp_clients,
+            access_log,
+        } = shared;
         let failed = |source| IngressError::Thread { source };
         let tls = certificates::tls(site).map_err(|source| IngressError::Certificate {
             host: "other hosts".to_owned(),
@@ -154,6 +170,8 @@ impl Workers {
                 next_id: AtomicU64::new(RandomState::new().hash_one(number)),
                 rates: Arc::clone(rates),
                 compressions: Arc::clone(compressions),
+                udp_clients: Arc::clone(udp_clients),
+                datagram: Mutex::default(),
                 access_log: Arc::clone(access_log),
                 failure_log: LogLimit::new(LOGGED_PER_SECOND),
             });

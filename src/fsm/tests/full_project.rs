@@ -135,6 +135,8 @@ pub(super) fn everything() -> Arc<ProjectSpec> {
             at: NodePort { number: port(5432), protocol: Protocol::Tcp },
             port: port(80),
             loopback: true,
+            count: None,
+            addresses: vec![],
             allow_networks: vec!["127.0.0.0/8".parse().unwrap()],
         }],
         allow: ["full/web", "shop/*", "*/*"].map(|callers| callers.parse().unwrap()).into(),

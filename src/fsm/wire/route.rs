@@ -88,6 +88,8 @@ impl Wire for PublishedPort {
             at: Some(Port { name: None, number: self.at.number, protocol: self.at.protocol }.wire()),
             port: self.port.get().into(),
             loopback: self.loopback,
+            count: self.count.map(|count| count.get().into()),
+            addresses: self.addresses.iter().map(ToString::to_string).collect(),
             allow_networks: self.allow_networks.iter().map(ToString::to_string).collect(),
         }
     }
@@ -99,6 +101,8 @@ pub(super) fn published_port(message: pb::PublishedPort) -> Result<PublishedPort
         at: NodePort { number, protocol },
         port: port(message.port)?,
         loopback: message.loopback,
+        count: message.count.map(port).transpose()?,
+        addresses: texts(&message.addresses, "address")?,
         allow_networks: texts(&message.allow_networks, "network")?,
     })
 }

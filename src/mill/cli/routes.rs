@@ -76,12 +76,14 @@ pub(super) fn list_ports(all: &[ServedPort], terminal: &Terminal) -> String {
     ]);
     for ServedPort { listen, service, healthy: count } in all {
         let networks: Vec<String> = listen.allow_networks.iter().map(ToString::to_string).collect();
-        let open = match (listen.loopback, networks.is_empty()) {
-            (true, _) => "127.0.0.1".to_owned(),
-            (false, true) => "all".to_owned(),
-            (false, false) => networks.join(", "),
+        let open = match (listen.only_at(), networks.is_empty()) {
+            (Some(address), _) if listen.loopback => address,
+            (Some(addresses), true) => format!("all, at {addresses}"),
+            (Some(addresses), false) => format!("{}, at {addresses}", networks.join(", ")),
+            (None, true) => "all".to_owned(),
+            (None, false) => networks.join(", "),
         };
-        healthy(table.row().cell(listen.at.to_string()).cell(format!("{service}:{}", listen.port)), *count)
+        healthy(table.row().cell(listen.label()).cell(format!("{service}:{}", listen.port)), *count)
             .cell(open);
     }
     table.render(terminal)

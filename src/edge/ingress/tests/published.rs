@@ -8,10 +8,10 @@ use super::*;
 
 /// A port that is free.
 pub(super) fn free(protocol: Protocol) -> PublishedPort {
-    let socket = sockets::open(0, protocol, false, &Timings::default()).unwrap();
+    let socket = sockets::open(0, protocol, ListenAt::All, &Timings::default()).unwrap();
     let number =
         SocketAddr::try_from(rustix::net::getsockname(&socket).unwrap()).unwrap().port().try_into().unwrap();
-    PublishedPort { at: NodePort { number, protocol }, port: number, loopback: false, allow_networks: vec![] }
+    PublishedPort::new(NodePort { number, protocol }, number)
 }
 
 pub(super) async fn publish(node: &Node, published: &PublishedPort, replicas: &[SocketAddrV4]) {
@@ -50,6 +50,16 @@ async fn connections_reach_a_replica_that_answers_from_where_they_may_come() {
     published.loopback = true;
     publish(&node, &published, &replicas).await;
     assert_eq!((answer("127.0.0.1").await, answer("127.0.0.2").await), (Some(()), None));
+    let only = |addresses: &[&str]| PublishedPort {
+        loopback: false,
+        addresses: addresses.iter().map(|it| it.parse().unwrap()).collect(),
+        ..published.clone()
+    };
+    publish(&node, &only(&["127.0.0.2", "127.0.0.3", "192.0.2.1"]), &replicas).await;
+    let answers = [answer("127.0.0.1").await, answer("127.0.0.2").await, answer("127.0.0.3").await];
+    assert_eq!((answers, node.ingress.ports().await[0].lacks_address), ([None, Some(()), Some(())], false));
+    publish(&node, &only(&["192.0.2.1"]), &replicas).await;
+    assert!(node.ingress.ports().await[0].lacks_address);
     published.allow_networks = vec!["192.0.2.0/24".parse().unwrap()];
     publish(&node, &published, &replicas).await;
     assert_eq!(answer("127.0.0.1").await, None);
@@ -104,7 +114,10 @@ async fn every_taken_port_is_reported_until_it_is_free() {
     let mut holders = vec![];
     for protocol in [Protocol::Tcp, Protocol::Udp] {
         let published = free(protocol);
-        holders.push(sockets::open(published.at.number.get(), protocol, true, &Timings::default()).unwrap());
+        holders.push(
+            sockets::open(published.at.number.get(), protocol, ListenAt::Loopback, &Timings::default())
+                .unwrap(),
+        );
         let service = Workload { project: "shop".parse().unwrap(), name: "db".parse().unwrap() };
         table.ports.insert(published.at, Arc::new(IngressPort { service, published, replicas: [].into() }));
     }

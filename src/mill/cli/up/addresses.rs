@@ -82,10 +82,12 @@ fn of(service: &ServiceSpec, node: impl Fn(u16) -> IpAddr, bound: Option<&str>) 
         }
     });
     let published = service.listen.iter().map(|port| {
-        let address = SocketAddr::new(
-            if port.loopback { Ipv4Addr::LOCALHOST.into() } else { node(port.at.number.get()) },
-            port.at.number.get(),
-        );
+        let only = port.addresses.first().copied().or(port.loopback.then_some(Ipv4Addr::LOCALHOST.into()));
+        let address =
+            SocketAddr::new(only.unwrap_or_else(|| node(port.at.number.get())), port.at.number.get());
+        if let Some((last, _)) = port.ports().skip(1).last() {
+            return format!("{address}-{last}");
+        }
         match port.at.protocol {
             Protocol::Udp => format!("{address}/udp"),
             Protocol::Tcp if port.port.get() % 1000 == 443 => format!("https://{address}"),

@@ -3,13 +3,16 @@
 use mill_api::routes::{PortState, PortStatus};
 use mill_api::{Api, ClientError, Code};
 use mill_model::ProjectSpec;
-use mill_model::route::ANY_HOST;
+use mill_model::route::{ANY_HOST, PublishedPort};
 
 use crate::cli::error::CliError;
 use crate::cli::exit::Exit;
 use crate::cli::ui::Ui;
 
 const HTTPS_PORT: u16 = 443;
+
+/// Failures that are shown. A range may have thousands.
+const REASONS_MAX: usize = 50;
 
 /// Fails if no node has opened a port. Otherwise warns of each node that couldn't, and returns those failures.
 pub(super) async fn check(
@@ -28,7 +31,7 @@ pub(super) async fn check(
     }
     let (failed, others): (Vec<_>, Vec<_>) =
         all.into_iter().partition(|status| status.state == PortState::Failed);
-    let reasons = failed.iter().map(|status| {
+    let reasons = failed.iter().take(REASONS_MAX).map(|status| {
         format!(
             "{} can't open port {}: {}",
             status.node,
@@ -47,8 +50,22 @@ pub(super) async fn check(
         .hint("publish another port, or stop the process that uses this one; the node then opens it automatically");
         return Err(reasons.fold(error, CliError::because));
     }
+    if let Some(published) =
+        spec.services.iter().flat_map(|service| &service.listen).find(|it| is_nowhere(it, &others))
+    {
+        let message = format!("{} is deployed, but port {} isn't open", spec.name, published.label());
+        return Err(CliError::new(Exit::Failed, message)
+            .because(format!("no node has the address {}", published.only_at().unwrap_or_default()))
+            .hint("correct the address, or add it to a node; the port then works at once"));
+    }
     for reason in reasons {
         ui.say(&format!("warning: {reason}"))?;
     }
     Ok(failed)
+}
+
+/// Returns true if all nodes have answered that they lack a port's addresses.
+fn is_nowhere(published: &PublishedPort, statuses: &[PortStatus]) -> bool {
+    let mut own = statuses.iter().filter(|status| status.port == published.at).peekable();
+    own.peek().is_some() && own.all(|status| status.state == PortState::Elsewhere)
 }
