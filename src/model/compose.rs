@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::SecretName;
 use crate::names::{VolumeName, WorkloadName};
+use crate::spec::NetworkMode;
 
 /// The Compose project from which a project was last deployed.
 #[derive(Debug, Default, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -34,6 +35,12 @@ pub struct DeployedProject {
     pub anonymous_volumes: BTreeMap<VolumeName, WorkloadName>,
     /// The names of its secrets.
     pub secrets: BTreeSet<SecretName>,
+    /// The network modes of its services and tasks, also after it was undeployed.
+    #[serde(default)]
+    pub network_modes: BTreeMap<WorkloadName, NetworkMode>,
+    /// True while the cluster has nodes of a version without private mode.
+    #[serde(default)]
+    pub lacks_private_mode: bool,
 }
 
 /// The storage and the secrets of a deployed service or task.
@@ -48,6 +55,17 @@ pub struct DeployedService {
 }
 
 impl DeployedProject {
+    /// Returns the mode of a service whose Compose file names none. One that runs in mapped mode stays so, and so does a project that
+    /// has no container in private mode: other projects may rely on reaching it.
+    pub fn default_mode(&self, service: Option<&WorkloadName>) -> NetworkMode {
+        let has = |wanted| self.network_modes.values().any(|mode| *mode == wanted);
+        let is_mapped = match service.and_then(|name| self.network_modes.get(name)) {
+            Some(NetworkMode::Mapped) => true,
+            _ => has(NetworkMode::Mapped) && !has(NetworkMode::Private),
+        };
+        if is_mapped || self.lacks_private_mode { NetworkMode::Mapped } else { NetworkMode::Private }
+    }
+
     pub fn has_secret(&self, name: &str) -> bool {
         SecretName::new(name).is_ok_and(|name| self.secrets.contains(&name))
     }

@@ -1,6 +1,7 @@
 //! Shows the facts about a project that a client needs to convert its Compose file.
 
 use mill_fsm::Cluster;
+use mill_fsm::level::CONTAINER_NETWORK;
 use mill_model::compose::{DeployedProject, DeployedService};
 use mill_model::template::Part;
 use mill_model::{ContainerSpec, ProjectName, ProjectSpec};
@@ -9,20 +10,24 @@ use crate::risks::last_spec;
 
 pub fn of(cluster: &Cluster, project: &ProjectName) -> DeployedProject {
     let spec = last_spec(cluster, project);
-    let workloads = spec.iter().flat_map(ProjectSpec::workloads);
+    let workloads = || spec.iter().flat_map(ProjectSpec::workloads);
     let named = cluster.volumes.iter().filter(|(id, volume)| {
         id.project == *project && !volume.is_deleted && volume.owner.is_none() && volume.directory.is_none()
     });
     let secrets = cluster.secrets().filter(|(id, _)| id.scope.project() == Some(project));
     let mut state = DeployedProject {
         origin: cluster.origins.get(project).cloned(),
-        services: workloads.map(|(name, container, _)| (name.clone(), service(container))).collect(),
+        services: workloads().map(|(name, container, _)| (name.clone(), service(container))).collect(),
         volumes: named.map(|(id, _)| id.name.clone()).collect(),
         anonymous_volumes: cluster
             .anonymous_volumes(project)
             .map(|(id, _, owner)| (id.name.clone(), owner.service.clone()))
             .collect(),
         secrets: secrets.map(|(id, _)| id.name.clone()).collect(),
+        network_modes: workloads()
+            .map(|(name, container, _)| (name.clone(), container.options.network.mode))
+            .collect(),
+        lacks_private_mode: cluster.level < CONTAINER_NETWORK,
     };
     let is_deployed =
         cluster.projects.get(project).is_some_and(|it| !it.services.is_empty() || !it.tasks.is_empty());

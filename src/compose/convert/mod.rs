@@ -58,6 +58,8 @@ pub struct Conversion {
     pub builds: Vec<Build>,
     /// The paths of this machine that Docker would create as directories.
     pub missing_directories: Vec<String>,
+    /// True if services stay in mapped mode because they were deployed so, though the file doesn't ask for it.
+    pub keeps_mapped_mode: bool,
     /// The origin of each line.
     origins: Vec<Span>,
     report: Report,
@@ -133,6 +135,7 @@ impl Model {
             kept,
             builds,
             missing_directories,
+            keeps_mapped_mode: networks::keeps_mapped_mode(self),
             report,
         };
         conversion.check();
@@ -250,7 +253,7 @@ impl<'a> Converter<'a> {
     }
 
     fn workload(&mut self, name: &'a str, service: &'a Node) -> Line {
-        let network = networks::mode_of(self.model, service);
+        let network = networks::mode_of(self.model, name, service);
         let mut workload = Workload {
             name,
             service,

@@ -11,7 +11,7 @@ use crate::tree::Node;
 
 /// The reason and the remedy for a key that needs private mode.
 pub(super) const SHARED_NETWORK: &str = "containers in mapped mode share their node's network";
-pub(super) const USE_PRIVATE_MODE: &str = "add `x-mill: {network: private}` at the top of the file";
+pub(super) const USE_PRIVATE_MODE: &str = "write `x-mill: {network: private}` at the top of the file";
 
 /// Sidecars that may stand between one and its owner. A longer chain is taken for a cycle.
 const SIDECAR_CHAIN_MAX: usize = 8;
@@ -21,16 +21,27 @@ const DNS_KEYS: [(&str, &str); 3] =
     [("dns", "dns"), ("dns_search", "dns-search"), ("dns_opt", "dns-options")];
 
 /// Returns a service's network mode: its own, else that of the project. A sidecar of a service in host mode is in host mode too.
-pub(super) fn mode_of(model: &Model, service: &Node) -> NetworkMode {
-    match owner_of(model, service).map(|(_, owner)| own_mode(model, owner)) {
+pub(super) fn mode_of(model: &Model, name: &str, service: &Node) -> NetworkMode {
+    match owner_of(model, service).map(|(name, owner)| own_mode(model, name, owner)) {
         Some(NetworkMode::Private) => NetworkMode::Service,
         Some(NetworkMode::Host) => NetworkMode::Host,
-        _ => own_mode(model, service),
+        _ => own_mode(model, name, service),
     }
 }
 
-fn own_mode(model: &Model, service: &Node) -> NetworkMode {
-    let of_project = named_mode(&model.tree).unwrap_or_default();
+/// Returns true if services are in mapped mode only because they were deployed so.
+pub(super) fn keeps_mapped_mode(model: &Model) -> bool {
+    let is_kept = |(name, service): (&str, &Node)| {
+        named_mode(service).is_none() && mode_of(model, name, service) == NetworkMode::Mapped
+    };
+    named_mode(&model.tree).is_none()
+        && !model.deployed.lacks_private_mode
+        && model.services().into_iter().any(is_kept)
+}
+
+fn own_mode(model: &Model, name: &str, service: &Node) -> NetworkMode {
+    let by_default = || model.deployed.default_mode(names::of(name).parse().ok().as_ref());
+    let of_project = named_mode(&model.tree).unwrap_or_else(by_default);
     named_mode(service).unwrap_or(match service.text_at("network_mode") {
         "none" => NetworkMode::None,
         "host" if of_project != NetworkMode::Mapped => NetworkMode::Host,

@@ -59,7 +59,8 @@ impl Converter<'_> {
         };
         let sets: BTreeSet<BTreeSet<&str>> =
             services.iter().map(|(_, service)| networks_of(service)).collect();
-        let is_mapped = |(_, service): &(&str, &Node)| mode_of(self.model, service) == NetworkMode::Mapped;
+        let is_mapped =
+            |(name, service): &(&str, &Node)| mode_of(self.model, name, service) == NetworkMode::Mapped;
         let mode = if services.iter().all(is_mapped) { NetworkMode::Mapped } else { NetworkMode::Private };
         for (_, network) in
             tree.entries("networks").filter(|(name, _)| sets.iter().any(|set| set.contains(name)))

@@ -42,16 +42,16 @@ fn mistakes() -> Vec<Project> {
         Project::web("depends_on: [wbe, debug]\nnetworks: [none]")
             .file("compose.override.yaml", "services:\n  debug: {profiles: [dev]}"),
         Project::web(
-            "pid: host\nnetwork_mode: service:db\nvolumes: [/var/run/docker.sock:/s, ./data:/d]\ndevices: [/dev/a:/dev/b]\nx-mill: {rout: a}",
+            "pid: host\nnetwork_mode: container:db\nvolumes: [/var/run/docker.sock:/s, ./data:/d]\ndevices: [/dev/a:/dev/b]\nx-mill: {rout: a}",
         ),
         Project::web("secrets: [s]").file("compose.override.yaml", "secrets: {s: {file: none}}"),
         Project::web("depends_on: [web]\nworking_dir: app\nports: [4400:80]\nx-mill: {replicas: many}"),
         Project::web(
             "dns: 1.1.1.1\nprivileged: true\nenvironment: {MODE: 0440}\nlabels: ['traefik.x.rule=Host(`a.test`)']\nports: [443:443]\ncommand: a && b",
-        ),
+        ).file("compose.override.yaml", "x-mill: {network: mapped}"),
         Project::web("networks: [a]").file(
             "compose.override.yaml",
-            "services:\n  db: {image: b, dns: a}\n  c: {image: b, dns: a}\nnetworks: {a: }",
+            "services:\n  db: {image: b, dns: a}\n  c: {image: b, dns: a}\nnetworks: {a: }\nx-mill: {network: mapped}",
         ),
     ]
 }

@@ -1,9 +1,10 @@
 //! Tests the conversion of network modes, networks and ports.
 
+use serde_json::json;
+
 use super::Project;
 
 const FILE: &str = "name: shop
-x-mill: {network: private}
 services:
   proxy:
     image: a
@@ -38,6 +39,31 @@ fn private_mode_honours_networks_and_publishes_the_web_ports() {
 fn top_level_extension_may_hold_anchors_but_no_unknown_mode() {
     let with =
         |extension: &str| Project::new(&format!("x-mill: {extension}\nservices: {{web: {{image: a}}}}"));
-    assert!(!with("&common {cpu: 1}").config().source.contains("network"));
+    assert!(with("&common {cpu: 1}").config().source.contains("network \"private\""));
     assert!(format!("{:?}", with("{network: privat}").findings()).contains("`network` can't be"));
+}
+
+#[test]
+fn deployed_services_keep_mapped_mode_until_the_file_asks() {
+    const SERVICES: &str =
+        "services: {web: {image: a}, new: {image: a}, hub: {image: a, network_mode: host}}";
+    let released = json!({"network_modes": {"web": "mapped", "hub": "mapped"}});
+    let mixed = json!({"network_modes": {"web": "mapped", "db": "private"}});
+    for (top, state, modes, is_suggested) in [
+        ("", &json!({}), "private private host", false),
+        ("", &released, "", true),
+        ("", &mixed, "private host", true),
+        ("", &json!({"lacks_private_mode": true}), "", false),
+        ("x-mill: {network: private}", &released, "private private host", false),
+        ("x-mill: {network: mapped}", &json!({}), "", false),
+    ] {
+        let config = Project::new(&format!("{top}\n{SERVICES}")).deployed(state).config();
+        let written: Vec<_> =
+            config.source.lines().filter_map(|line| line.trim().strip_prefix("network ")).collect();
+        assert_eq!(
+            (written.join(" ").replace('"', ""), config.keeps_mapped_mode),
+            (modes.to_owned(), is_suggested),
+            "{top} {state}"
+        );
+    }
 }

@@ -26,6 +26,9 @@ pub(crate) struct PlanArgs {
     pub(crate) reach: ConnectionArgs,
 }
 
+const KEEPS_MAPPED_MODE: &str = "this project stays in mapped mode; to give its containers their own network, as Docker does, \
+    add `x-mill: {network: private}` at the top of the file";
+
 pub(crate) async fn run(ui: &mut Ui<'_>, args: &PlanArgs) -> Result<(), CliError> {
     args.file.note_choice(ui)?;
     let mut deployment = args.file.read_for(&[], &args.reach).await?;
@@ -40,6 +43,9 @@ pub(crate) async fn run(ui: &mut Ui<'_>, args: &PlanArgs) -> Result<(), CliError
     let new = plan.warnings.iter().filter(|it| it.diagnostic.as_ref().is_none_or(|it| !drawn.contains(it)));
     super::follow::say_warnings(ui, &new.cloned().collect::<Vec<_>>())?;
     ui.answer_with_hints(&plan, render)?;
+    if deployment.compose.as_ref().is_some_and(|project| project.conversion.keeps_mapped_mode) {
+        ui.say(KEEPS_MAPPED_MODE)?;
+    }
     match plan.is_refused() {
         false => Ok(()),
         true => Err(CliError::new(Exit::Refused, format!("{} can't be deployed right now", plan.project))
