@@ -128,6 +128,7 @@ impl<D: Drivers> Alloc<D> {
         loopback.map(|loopback| Mapping {
             service,
             has_metadata,
+            is_host: assignment.container.options.network.is_host(),
             ..Mapping::new(loopback, self.life.declared_ports())
         })
     }

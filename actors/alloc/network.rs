@@ -3,7 +3,7 @@
 use std::net::{IpAddr, Ipv4Addr};
 
 use mill_alloc::{Assignment, Input};
-use mill_drivers::datapath::{Attachment, Datapath as _, Mapping};
+use mill_drivers::datapath::{Attachment, Mapping};
 use mill_drivers::host::resolvers::Resolver;
 use mill_drivers::node_drivers::Drivers;
 use mill_model::spec::NetworkMode;
@@ -29,7 +29,7 @@ pub(super) struct ContainerNetwork {
 }
 
 impl ContainerNetwork {
-    pub(super) fn of<D: Drivers>(
+    pub(super) fn of<D>(
         home: &AllocContext<D>,
         assignment: &Assignment,
         mapping: Option<Mapping>,
@@ -43,17 +43,14 @@ impl ContainerNetwork {
             attachment: None,
             owner: None,
         };
-        // Where the kernel doesn't lead to service addresses, the node's name servers are all that there is.
-        let of_project = |has_services: bool| {
-            home.resolvers.in_project(&assignment.workload.project).filter(|_| has_services)
-        };
         let embedded = || Some(Resolver::embedded(&options.network));
         Ok(match options.network.mode {
-            NetworkMode::Mapped => {
-                let resolver = of_project(mapping.is_some());
+            NetworkMode::Mapped | NetworkMode::Host => {
+                // Where the kernel doesn't lead to service addresses, the node's name servers are all that there is.
+                let resolver =
+                    mapping.as_ref().and_then(|_| home.resolvers.in_project(&assignment.workload.project));
                 Self { mapping, ..at(home.address, resolver) }
             }
-            NetworkMode::Host => at(home.address, of_project(home.drivers.datapath().mode().is_kernel())),
             NetworkMode::Private => {
                 let address = assignment.container_address.ok_or(LaunchError::NoAddress)?;
                 Self { attachment: Some(Attachment::new(address, options)), ..at(address.into(), embedded()) }

@@ -68,10 +68,4 @@ fn check_host(workload: &Workload, out: &mut DiagnosticSink) {
             out.error(finding.hint("remove `listen`, or give it another number"));
         }
     }
-    let metadata = container.lists.get("metadata").and_then(|written| written.first());
-    if let Some(metadata) = metadata.filter(|_| container.options.metadata) {
-        let finding =
-            RawDiagnostic::new(Code::BadChoice, metadata.span, "`metadata` doesn't work in host mode");
-        out.error(finding.hint("use `network \"private\"` or `network \"mapped\"`"));
-    }
 }

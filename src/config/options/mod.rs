@@ -189,7 +189,7 @@ pub(crate) const OPTIONS: &[OptionRow] = &[
     },
     OptionRow {
         field: field("metadata", FLAG, "Allow access to the cloud's metadata service. An admin must deploy it first. The node's kernel must support port mapping.", "metadata #true").default("`#false`"),
-        read: |reader, options| options.metadata = reader.spanned(values::flag) == Some(true),
+        read: |reader, options| options.metadata = reader.flag() == Some(true),
         value: |options| Value::Flag(options.metadata),
     },
 ];

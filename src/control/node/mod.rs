@@ -270,7 +270,8 @@ impl AgentCore {
             heard: above(heard),
             awaits_leader: None,
         };
-        let loopback = if self.gives_loopbacks && is_mapped { self.loopbacks.give(&id) } else { None };
+        let is_on_node = !assignment.container.options.network.mode.has_own_namespace();
+        let loopback = if self.gives_loopbacks && is_on_node { self.loopbacks.give(&id) } else { None };
         self.allocs.insert(id, entry);
         (Outcome::Accepted, vec![Effect::Begin(StartAlloc { assignment, ports, loopback, heard })])
     }

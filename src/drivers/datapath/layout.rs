@@ -223,12 +223,17 @@ const fn protocol_number(protocol: Protocol) -> u8 {
     }
 }
 
+/// The flags of `struct profile`.
+const HAS_METADATA: u32 = 1;
+const IS_HOST: u32 = 2;
+
 /// Encodes the settings of a container as `struct profile`.
 pub(super) fn profile(mapping: &Mapping) -> ProfileBytes {
+    let flag = |is_set: bool, bit: u32| if is_set { bit } else { 0 };
     let count = u16::try_from(OPENED_PORTS.len()).unwrap_or_default();
     joined(&[
         &mapping.service.unwrap_or(Ipv4Addr::UNSPECIFIED).octets(),
-        &u32::from(mapping.has_metadata).to_ne_bytes(),
+        &(flag(mapping.has_metadata, HAS_METADATA) | flag(mapping.is_host, IS_HOST)).to_ne_bytes(),
         &OPENED_PORTS.start().to_ne_bytes(),
         &count.to_ne_bytes(),
         &u32::try_from(PORTS_MAX).unwrap_or_default().to_ne_bytes(),
@@ -239,7 +244,8 @@ pub(super) fn profile(mapping: &Mapping) -> ProfileBytes {
 pub(super) fn with_profile(mapping: Mapping, bytes: &ProfileBytes) -> Mapping {
     let [a, b, c, d, e, f, g, h, ..] = *bytes;
     let service = Some(Ipv4Addr::new(a, b, c, d)).filter(|address| !address.is_unspecified());
-    Mapping { service, has_metadata: [e, f, g, h] != [0; 4], ..mapping }
+    let flags = u32::from_ne_bytes([e, f, g, h]);
+    Mapping { service, has_metadata: flags & HAS_METADATA != 0, is_host: flags & IS_HOST != 0, ..mapping }
 }
 
 /// Kind of a port number in `struct port`.

@@ -20,6 +20,8 @@ pub struct Mapping {
     pub exposed_udp: BTreeSet<NonZeroU16>,
     /// True if it may ask the cloud's metadata service.
     pub has_metadata: bool,
+    /// True in host mode: nothing is mapped, but the container is known to network policies.
+    pub is_host: bool,
 }
 
 /// A declared port and what stands for it.
@@ -47,7 +49,14 @@ impl Mapping {
             mapped: port.mapped,
         };
         let ports = ports.iter().map(pair).collect();
-        Self { loopback, ports, service: None, exposed_udp: BTreeSet::new(), has_metadata: false }
+        Self {
+            loopback,
+            ports,
+            service: None,
+            exposed_udp: BTreeSet::new(),
+            has_metadata: false,
+            is_host: false,
+        }
     }
 }
 
@@ -64,7 +73,8 @@ impl fmt::Display for Mapping {
             .try_for_each(|pair| write!(f, " {}/{}={}", pair.protocol, pair.declared, pair.mapped))?;
         self.service.iter().try_for_each(|address| write!(f, " service:{address}"))?;
         self.exposed_udp.iter().try_for_each(|port| write!(f, " exposed:{port}"))?;
-        f.write_str(if self.has_metadata { " metadata:yes" } else { "" })
+        f.write_str(if self.has_metadata { " metadata:yes" } else { "" })?;
+        f.write_str(if self.is_host { " host:yes" } else { "" })
     }
 }
 
@@ -81,6 +91,7 @@ impl FromStr for Mapping {
                     mapping.exposed_udp.insert(port.parse().or(Err(MappingError))?);
                 }
                 Some(("metadata", "yes")) => mapping.has_metadata = true,
+                Some(("host", "yes")) => mapping.is_host = true,
                 _ => _ = mapping.ports.insert(pair(word).ok_or(MappingError)?),
             }
         }
@@ -115,10 +126,10 @@ mod tests {
         let mapping = Mapping { ports, ..Mapping::new(Loopback(number(17)), &[]) };
         assert_eq!(mapping.to_string(), "17 tcp/80=20001 udp/53=20002");
         let (service, exposed_udp) = (Some([10, 98, 0, 7].into()), [number(514)].into());
-        let mapping = Mapping { service, exposed_udp, has_metadata: true, ..mapping };
+        let mapping = Mapping { service, exposed_udp, has_metadata: true, is_host: true, ..mapping };
         assert_eq!(
             mapping.to_string(),
-            "17 tcp/80=20001 udp/53=20002 service:10.98.0.7 exposed:514 metadata:yes"
+            "17 tcp/80=20001 udp/53=20002 service:10.98.0.7 exposed:514 metadata:yes host:yes"
         );
         assert_eq!(mapping.to_string().parse(), Ok(mapping));
         assert_eq!("17".parse(), Ok(Mapping::new(Loopback(number(17)), &[])));

@@ -59,10 +59,13 @@ enum {
 /* Settings of a container. One that an earlier version started has none. */
 struct profile {
 	__be32 service; /* the address of its service; 0: it is a task, and opens no ports */
-	__u32 has_metadata; /* 1: it may ask the metadata services */
+	__u32 flags;
 	__u16 first, count; /* the mapped ports for those that it opens */
 	__u32 openings_left;
 };
+
+/* Flags of a profile: it may ask the metadata services; it is in host mode, and has an entry only to be known as a caller. */
+enum { HAS_METADATA = 1, IS_HOST = 2 };
 
 /* Attempts to draw a free mapped port. With nine in ten taken, one port in 30 stays private. */
 #define DRAWS 32
@@ -288,6 +291,13 @@ INLINE __u64 container(const struct node *node)
 			return bpf_get_current_ancestor_cgroup_id(level + 1);
 	}
 	return 0;
+}
+
+/* The entry of a container whose ports are mapped. */
+INLINE struct entry *mapped_entry(__u64 id)
+{
+	struct profile *profile = bpf_map_lookup_elem(&profiles, &id);
+	return !id || (profile && (profile->flags & IS_HOST)) ? 0 : bpf_map_lookup_elem(&entries, &id);
 }
 
 /* What is spoken on a socket; 0: nothing that is mapped. */
@@ -528,7 +538,7 @@ INLINE int bind(struct bpf_sock_addr *ctx, struct place *place)
 	if (belief && belief->kind && is_same(place->at, belief->real.at) && place->port == belief->real.port)
 		return ALLOW;
 	__u64 id = container(node);
-	struct entry *entry = id ? bpf_map_lookup_elem(&entries, &id) : 0;
+	struct entry *entry = mapped_entry(id);
 	if (!entry) {
 		if (number(0, place->port, protocol, TAKEN) || is_mills(node, place->port))
 			return REFUSE;
@@ -618,7 +628,7 @@ INLINE int reach(struct bpf_sock_addr *ctx, struct place *place, int is_datagram
 	if (!here && !own && !is_in_net(node, place->at))
 		return ALLOW;
 	__u64 id = container(node);
-	struct entry *entry = id ? bpf_map_lookup_elem(&entries, &id) : 0;
+	struct entry *entry = mapped_entry(id);
 	if (!entry || is_private(entry, place->at))
 		return ALLOW;
 	struct place asked = *place;
@@ -823,7 +833,7 @@ INLINE int shows_local(struct bpf_sock_addr *ctx, struct place *place, int is_v6
 	if (!node || !node->parent)
 		return 0;
 	__u64 id = container(node);
-	struct entry *entry = id ? bpf_map_lookup_elem(&entries, &id) : 0;
+	struct entry *entry = mapped_entry(id);
 	if (!entry)
 		return 0;
 	if (is_private(entry, place->at)) {
@@ -879,7 +889,7 @@ INLINE int shows_peer(struct bpf_sock_addr *ctx, struct place *place)
 	if (!here && !is_in_net(node, place->at) && !is_loopback(place->at))
 		return 0;
 	__u64 id = container(node);
-	struct entry *entry = id ? bpf_map_lookup_elem(&entries, &id) : 0;
+	struct entry *entry = mapped_entry(id);
 	if (!entry)
 		return 0;
 	if (is_private(entry, place->at)) {
@@ -909,7 +919,7 @@ INLINE void come_from_loopback6(struct bpf_sock_addr *ctx, const struct place *p
 	struct sockaddr_in6 from = { .family = AF_INET6 };
 	struct node *node = the_node();
 	__u64 id = node ? container(node) : 0;
-	struct entry *entry = bpf_map_lookup_elem(&entries, &id);
+	struct entry *entry = mapped_entry(id);
 	if (is_v4(place->at))
 		set_v4(from.address, 0x7f000001);
 	else if (entry && !is_any6(entry->v6))
@@ -1104,7 +1114,7 @@ INLINE int may_reach(struct bpf_sock_addr *ctx, const __be32 *at, __u32 port)
 	if (port == DNS || !bpf_map_lookup_elem(&metadata, &key) || has_own_namespace(ctx))
 		return 1;
 	struct profile *profile = the_profile();
-	return profile && profile->has_metadata;
+	return profile && (profile->flags & HAS_METADATA);
 }
 
 SEC("cgroup/connect4")

@@ -97,6 +97,22 @@ fn ports_on_all_addresses_are_opened_and_others_stay_private() {
 }
 
 #[test]
+fn container_in_host_mode_binds_the_nodes_ports() {
+    on_a_machine("container_in_host_mode_binds_the_nodes_ports", async |machine: Machine| {
+        let datapath = machine.datapath().await;
+        let on_host = Mapping { is_host: true, service: SERVICE.parse().ok(), ..mapping(1, &[]) };
+        machine.cgroup(DB);
+        datapath.put(&container(DB), &on_host).await.unwrap();
+        assert_eq!(datapath.entries().await.unwrap()[&container(DB)].mapping, on_host);
+        let (mut db, mut node) = (machine.program(Some(DB)), machine.program(None));
+        db.told("bind own tcp 127.0.0.1:8123");
+        node.told("bind own tcp 127.0.0.1:8124");
+        assert_eq!(node.told("connect c tcp 127.0.0.1:8123"), "127.0.0.1:8123");
+        assert_eq!(db.told("connect c tcp 127.0.0.1:8124"), "127.0.0.1:8124");
+    });
+}
+
+#[test]
 fn ports_beyond_the_limit_stay_private() {
     on_a_machine("ports_beyond_the_limit_stay_private", async |machine: Machine| {
         let (datapath, _) = replica(&machine, &[]).await;
