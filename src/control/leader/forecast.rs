@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use mill_fsm::{Alloc, Change, Cluster, Step};
 use mill_model::spec::{Place, UpdateOrder};
-use mill_model::{ContainerSpec, NodeId, ProjectSpec, Workload, WorkloadName};
+use mill_model::{ContainerSpec, NodeId, ProjectSpec, ServiceSpec, Workload, WorkloadName};
 use mill_scheduler::{CandidateNodes, Request, Unplaceable, VolumeSite};
 
 use super::placement::{DownNodes, give_back, replicas, views};
@@ -40,8 +40,8 @@ pub fn forecast<'a>(
         let workload = Workload { project: target.name.clone(), name: name.clone() };
         let there: Vec<NodeId> = there(cluster, &workload, step).collect();
         let Some(asked) = asked(&volumes, down, target, step, there.len()) else { continue };
-        let mut sites =
-            CandidateNodes::new(&nodes, asked.request, there).with_policy(cluster.settings.placement);
+        let sites = CandidateNodes::new(&nodes, asked.request, there).with_policy(cluster.settings.placement);
+        let mut sites = sites.with_sidecars(&nodes, &sidecar_requests(&volumes, target, &name));
         if volumes.chooses_for_others(&target.name, asked.container) {
             sites = volumes.narrow(sites, &nodes, target, (&name, asked.container));
         }
@@ -71,7 +71,45 @@ pub fn forecast<'a>(
         }
         forecasts.insert(name, forecast);
     }
+    put_beside_owners(cluster, target, &mut forecasts);
     forecasts
+}
+
+fn sidecar_requests<'a>(
+    volumes: &VolumeSites<'a>,
+    target: &'a ProjectSpec,
+    owner: &WorkloadName,
+) -> Vec<(&'a WorkloadName, Request<'a>)> {
+    let sidecars = target.services.iter().filter(|it| it.container.network_owner() == Some(owner));
+    let request = |it: &'a ServiceSpec| {
+        Request::new(&it.container, &it.place, volumes.later_site(&target.name, &it.container))
+    };
+    sidecars.map(|it| (&it.name, request(it))).collect()
+}
+
+/// Moves the sidecars to the nodes that their owners will have.
+fn put_beside_owners(
+    cluster: &Cluster,
+    target: &ProjectSpec,
+    forecasts: &mut BTreeMap<WorkloadName, Forecast>,
+) {
+    for (name, container, _) in target.workloads() {
+        let Some(owner) = container.network_owner() else { continue };
+        let mut placed = forecasts.get(owner).map(|it| it.placed.clone()).unwrap_or_default();
+        if placed.is_empty() {
+            let owner = Workload { project: target.name.clone(), name: owner.clone() };
+            cluster
+                .allocs_of(&owner)
+                .filter(|it| it.is_wanted())
+                .for_each(|it| *placed.entry(it.node).or_default() += 1);
+        }
+        if target.service(name).is_none() {
+            placed = placed.into_keys().take(1).map(|node| (node, 1)).collect();
+        }
+        if let Some(forecast) = forecasts.get_mut(name).filter(|it| it.unplaceable.is_none()) {
+            forecast.placed = placed;
+        }
+    }
 }
 
 /// Names of a project's tasks and services, each after those that it depends on, else in the order of the config.
@@ -167,16 +205,13 @@ mod tests {
     use super::*;
     use crate::leader::tests::{World, project, service};
 
-    fn forecast_of(
-        world: &World,
-        services: Vec<mill_model::ServiceSpec>,
-    ) -> BTreeMap<WorkloadName, Forecast> {
+    fn forecast_of(world: &World, services: Vec<ServiceSpec>) -> BTreeMap<WorkloadName, Forecast> {
         let target = project("shop", services, vec![]);
         let steps = world.cluster.preview(&target, DeployKind::Deploy);
         forecast(&world.cluster, &DownNodes::new(), &target, &steps)
     }
 
-    fn large(image: &str, replicas: u32, order: UpdateOrder) -> mill_model::ServiceSpec {
+    fn large(image: &str, replicas: u32, order: UpdateOrder) -> ServiceSpec {
         let mut service = service("web", image, replicas, &[]);
         service.container.resources.memory = mill_model::Bytes(400 << 20);
         service.update.order = order;
@@ -184,6 +219,17 @@ mod tests {
     }
 
     /// The world's node has 1 GiB: two replicas of 400 MiB and no third.
+    #[test]
+    fn sidecar_and_owner_get_the_node_that_suits_both() {
+        let mut world = World::new();
+        world.join(2, 1024, &[]);
+        let mut app = service("app", "app", 1, &[]);
+        app.container.options.network.owner = "vpn".parse().ok();
+        app.place = vec![Place::Node { name: "node-2".parse().unwrap() }];
+        let forecasts = forecast_of(&world, vec![app, crate::networks::tests::private("vpn", 2, &[])]);
+        assert!(forecasts.values().all(|it| it.placed == [(NodeId(2), 2)].into()), "{forecasts:?}");
+    }
+
     #[test]
     fn a_forecast_counts_what_fits_and_names_what_does_not() {
         let mut world = World::new();

@@ -223,6 +223,9 @@ pub fn explain(cluster: &Cluster, down: &DownNodes, workload: &Workload) -> Opti
         return None;
     }
     let runnable = cluster.runnables.get(&target.version.hash)?;
+    if sidecars::waits_for_owner(cluster, workload, runnable.container()) {
+        return None;
+    }
     placement::refusal(cluster, down, PlacementRequest { workload, version: target.version, runnable })
 }
 

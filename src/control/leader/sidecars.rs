@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use mill_fsm::{Alloc, Cluster, Runnable, StepReason, Version};
-use mill_model::{NodeId, Phase, ServiceSpec, Workload, WorkloadName};
+use mill_model::{ContainerSpec, NodeId, Phase, ServiceSpec, Workload, WorkloadName};
 use mill_scheduler::{Health, Replica, Request, VolumeSite, excluded};
 
 use super::handover::{self, must_stop_first};
@@ -160,6 +160,16 @@ pub(super) fn stops_first(cluster: &Cluster, service: &Workload) -> bool {
         cluster.active_deploy(&service.project).and_then(|deploy| deploy.target.service(&service.name));
     let present = cluster.projects.get(&service.project).and_then(|it| it.services.get(&service.name));
     coming.into_iter().chain(present.map(|it| &*it.spec)).any(ServiceSpec::stops_first)
+}
+
+/// Returns true for a sidecar whose owner has no running replica that lacks it. The owner's state then tells why.
+pub(super) fn waits_for_owner(cluster: &Cluster, sidecar: &Workload, container: &ContainerSpec) -> bool {
+    let Some(name) = container.network_owner() else { return false };
+    let owner = Workload { project: sidecar.project.clone(), name: name.clone() };
+    let is_served = |owner: &Alloc| {
+        cluster.allocs_of(sidecar).any(|it| it.is_live() && it.network_of.as_ref() == Some(&owner.id))
+    };
+    cluster.allocs_of(&owner).all(|owner| !owner.offers_network() || is_served(owner))
 }
 
 pub(super) fn owner_of<'a>(cluster: &'a Cluster, sidecar: &Alloc) -> Option<&'a Arc<Alloc>> {

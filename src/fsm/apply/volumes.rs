@@ -22,7 +22,8 @@ impl Cluster {
         self.check_disks(target)?;
         for service in &target.services {
             self.check_together(target, [&service.container])?;
-            if service.replicas > 1
+            let owner = service.container.network_owner().and_then(|name| target.service(name));
+            if owner.unwrap_or(service).replicas > 1
                 && let Some((volume, _)) =
                     mounted(&target.name, &service.container).find(|(_, it)| !it.shared)
             {

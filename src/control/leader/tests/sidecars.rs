@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use mill_fsm::{Command, DeployKind, Outcome};
+use mill_fsm::{Command, DeployKind, Outcome, Rejected};
 use mill_model::spec::{NetworkMode, Place, UpdateOrder, VolumeKind, VolumeMount};
 use mill_model::{Failure, NodeId, Phase, ServiceSpec};
 
@@ -106,6 +106,18 @@ fn owner_stays_with_the_volume_of_its_sidecar() {
         let (outcome, _, most) = deploy(&mut world, vec![owner(vpn, 1), with_volume(app)]);
         assert_eq!((outcome, most, pairs(&world)), (Outcome::Succeeded, 1, vec![2]), "{vpn} {app}");
     }
+    let target = project("shop", vec![owner("vpn2", 2), with_volume("app2")], vec![]);
+    let (project, kind, by) = (target.name.clone(), DeployKind::Deploy, String::new());
+    let scaled = Command::BeginDeploy {
+        project,
+        kind,
+        target,
+        replace: false,
+        by,
+        deployer_projects: None,
+        watch: None,
+    };
+    assert!(matches!(world.apply(scaled), Err(Rejected::VolumeReplicas { .. })));
 }
 
 #[test]
