@@ -25,6 +25,7 @@ pub(super) fn check(project: &Project, out: &mut DiagnosticSink) {
                 format!("there is no service `{name}`"),
             );
             let similar = did_you_mean(name.as_str(), services.keys().map(|name| name.as_str()));
+            let finding = finding.because("a sidecar uses the network of a service in the same file");
             out.error(finding.hint("name a service of this project").maybe_hint(similar));
             continue;
         };
@@ -70,6 +71,7 @@ fn check_replicas(sidecar: &Workload, (name, owner): (&WorkloadName, &Service), 
         let message =
             format!("the volume `{}` can't be mounted beside each replica of `{name}`", volume.name.value);
         let finding = RawDiagnostic::new(Code::BadChoice, volume.name.span, message);
+        let finding = finding.because("only one container can mount it at a time");
         out.error(finding.hint(format!("run one replica of `{name}`, without a canary")));
     }
 }

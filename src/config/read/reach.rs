@@ -103,6 +103,7 @@ fn range(
 ) -> Result<PublishedPort, ErrorGuaranteed> {
     if !container.options.network.is_private() {
         let finding = RawDiagnostic::new(Code::BadChoice, count.whole, "a range of ports needs private mode");
+        let finding = finding.because("other modes need a declaration for each port");
         return Err(out.error(finding.hint("add `network \"private\"`, or write one `listen` for each port")));
     }
     let first = port.map_or(Ok(at.number), |field| port_number(field, single(field, out)?, out))?;

@@ -1,6 +1,8 @@
 //! Writes the part of a golden log in which containers get addresses.
 
 use mill_model::SettingsChange;
+use mill_model::ports::Protocol;
+use mill_model::route::{NodePort, PublishedPort};
 use mill_model::spec::{NetworkMembership, NetworkMode, NetworkOptions};
 
 use super::*;
@@ -34,4 +36,57 @@ pub(super) fn assigns_addresses(author: &mut Author) {
     let new = NewAlloc { id: id.clone(), workload, index: 0, version, node: NodeId(1), deploy: DeployId(0) };
     author.writes(4, Command::PlaceAllocs(vec![new]));
     assert_eq!(author.cluster.allocs[&id].address, Some([10, 200, 0, 2].into()));
+    binds_a_sidecar(author);
+}
+
+fn binds_a_sidecar(author: &mut Author) {
+    let service = |name: &str, mode, owner: Option<&str>| {
+        let mut spec = ServiceSpec::new(name.parse().unwrap(), "r.test/media:v1".parse().unwrap());
+        spec.container.options.network =
+            NetworkOptions { mode, owner: owner.map(|it| it.parse().unwrap()), ..NetworkOptions::default() };
+        spec
+    };
+    let mut vpn = service("vpn", NetworkMode::Private, None);
+    let at = NodePort { number: 10_000.try_into().unwrap(), protocol: Protocol::Udp };
+    let (count, addresses) = (1000.try_into().ok(), vec![[192, 0, 2, 7].into()]);
+    vpn.listen = vec![PublishedPort { count, addresses, ..PublishedPort::new(at, at.number) }];
+    let services =
+        vec![vpn, service("app", NetworkMode::Service, Some("vpn")), service("hub", NetworkMode::Host, None)];
+    let target = Arc::new(ProjectSpec { name: "media".parse().unwrap(), services, tasks: vec![] });
+    let (project, kind, by) = (target.name.clone(), DeployKind::Deploy, "ann".to_owned());
+    let target_of_deploy = Arc::clone(&target);
+    author.writes(
+        4,
+        Command::BeginDeploy {
+            project,
+            kind,
+            target: target_of_deploy,
+            replace: false,
+            by,
+            deployer_projects: None,
+            watch: None,
+        },
+    );
+    let deploy = *author.cluster.deploys.keys().next_back().unwrap();
+    for spec in &target.services[..2] {
+        let id: AllocId = format!("{}-2222", spec.name).parse().unwrap();
+        let workload = Workload { project: target.name.clone(), name: spec.name.clone() };
+        let version = Version { hash: service_hash(spec), restarts: 0 };
+        author.writes(
+            4,
+            Command::PlaceAllocs(vec![NewAlloc {
+                id: id.clone(),
+                workload,
+                index: 0,
+                version,
+                node: NodeId(1),
+                deploy,
+            }]),
+        );
+        let status =
+            AllocStatus { phase: Phase::Running, revision: 1, ..author.cluster.allocs[&id].status.clone() };
+        author.writes(4, Command::ReportAllocs { node: NodeId(1), statuses: vec![status] });
+    }
+    let sidecar = &author.cluster.allocs[&"app-2222".parse::<AllocId>().unwrap()];
+    assert_eq!(sidecar.network_of, "vpn-2222".parse().ok());
 }
