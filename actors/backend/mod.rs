@@ -15,6 +15,7 @@ use mill_api::recovery::{Restoration, RestoreRequest};
 use mill_api::top::DiskSpace;
 use mill_drivers::cloud::Cloud;
 use mill_drivers::containers::Containers;
+use mill_drivers::datapath::{PathReport, PathTargets};
 use mill_drivers::images::{self, Images, Progress};
 use mill_drivers::ingress::PortOutcome;
 use mill_drivers::logs::Logs;
@@ -130,6 +131,9 @@ pub trait Backend: Clone + Send + Sync + 'static {
 
     /// Returns the attempts of the node's containers to reach one of these workloads that its kernel has refused.
     fn refusals(&self, known: Vec<Workload>) -> impl Future<Output = Vec<RefusedAttempts>> + Send;
+
+    /// Tries the paths of the container network. `None`: this node has no part in one.
+    fn probe_paths(&self, targets: PathTargets) -> impl Future<Output = Option<PathReport>> + Send;
 
     /// Returns the disk use of the node and of its allocs.
     fn disk_use(&self) -> impl Future<Output = DiskUse> + Send;

@@ -16,6 +16,7 @@ use mill_api::{ApiError, Code};
 use mill_drivers::clock::Clock as _;
 use mill_drivers::containers::Containers as _;
 use mill_drivers::datapath::{Datapath as _, Mode};
+use mill_drivers::datapath::{PathReport, PathTargets};
 use mill_drivers::host;
 use mill_drivers::ingress::PortOutcome;
 use mill_drivers::mesh::Peers;
@@ -252,6 +253,11 @@ impl<O: NodeDrivers> Backend for NodeBackend<O> {
             tracing::debug!(%error, "refused connections can't be read");
             vec![]
         })
+    }
+
+    async fn probe_paths(&self, targets: PathTargets) -> Option<PathReport> {
+        let report = self.outside.drivers().datapath().probe_paths(targets).await;
+        report.inspect_err(|error| tracing::warn!(%error, "the container network can't be probed")).ok()?
     }
 
     async fn disk_use(&self) -> DiskUse {

@@ -124,6 +124,10 @@ pub enum Check {
     MeshPort,
     /// Packet filter that may drop what other nodes send.
     Firewall,
+    /// Requirements of private mode.
+    PrivateMode,
+    /// Connections of containers in private mode through the node.
+    ContainerPaths,
     /// Other nodes that this one, or each other, can't reach.
     Nodes,
     /// Nodes whose votes the cluster needs to change anything.
@@ -140,7 +144,7 @@ pub enum Check {
 }
 
 mill_model::every!(
-    Check: Settings, Root, Kernel, Containerd, Runc, Cgroups, Overlayfs, Volumes, Disk, ContainerdSocket, ApiPort, MappedPorts, PortPool, Units, PlaneUnit, Watchdog, OpenFiles, Swap, Clock, MeshPort, Firewall, Nodes, Quorum, Certificates, Backups, WebPorts, AbstractSockets, Daemon
+    Check: Settings, Root, Kernel, Containerd, Runc, Cgroups, Overlayfs, Volumes, Disk, ContainerdSocket, ApiPort, MappedPorts, PortPool, Units, PlaneUnit, Watchdog, OpenFiles, Swap, Clock, MeshPort, Firewall, PrivateMode, ContainerPaths, Nodes, Quorum, Certificates, Backups, WebPorts, AbstractSockets, Daemon
 );
 
 impl Check {
@@ -169,6 +173,8 @@ impl Check {
             Self::MeshPort => "mesh port",
             Self::Nodes => "nodes",
             Self::Firewall => "firewall",
+            Self::PrivateMode => "private mode",
+            Self::ContainerPaths => "container paths",
             Self::Quorum => "quorum",
             Self::Certificates => "certificates",
             Self::Backups => "backups",
@@ -227,6 +233,10 @@ impl Check {
             Self::Certificates => {
                 "without a valid certificate, clients are served over HTTP, and browsers show a warning for HTTPS"
             }
+            Self::PrivateMode => {
+                "Compose services run in private mode, in which each container has its own network"
+            }
+            Self::ContainerPaths => "a firewall drops the connections of containers in private mode",
             Self::Backups => "data without a backup is lost with its node's disk",
             Self::WebPorts => "all routes are served on ports 80 and 443; other nodes still serve them",
             Self::AbstractSockets => {
@@ -285,6 +295,12 @@ impl Check {
             Self::Certificates => {
                 "check that the host's DNS record points to a node and that port 80 is open; `mill cert list` shows \
                  the next retry"
+            }
+            Self::PrivateMode => {
+                "use Linux 5.15 or later and install nftables, or write `x-mill: {network: mapped}` in Compose files"
+            }
+            Self::ContainerPaths => {
+                "add the rule that `mill doctor` prints; Mill adds its own only to iptables, ufw and firewalld"
             }
             Self::Backups => "`mill backup store set LOCATION`, then `mill backup schedule nightly`",
             Self::WebPorts => {

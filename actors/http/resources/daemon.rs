@@ -51,6 +51,7 @@ async fn doctor<B: Backend>(Call { server, cluster: visible, .. }: Call<B>) -> A
         findings.push(voters(&server.quorum()));
         findings.push(nodes(&server.view(&cluster).pairs_apart()));
     }
+    findings.extend(super::container_paths::finding(&server, &cluster).await);
     findings.extend(certificates(&visible, server.now(), &server.timings));
     findings.extend(backups::finding(&visible, server.now()));
     Ok(Report { node: Some(server.node_name()), findings })

@@ -14,6 +14,7 @@ use mill_api::trust::Trust;
 use mill_api::{Api, ApiError, Code};
 use mill_drivers::cloud::FakeCloud;
 use mill_drivers::containers::FakeContainers;
+use mill_drivers::datapath::{PathReport, PathTargets};
 use mill_drivers::images::FakeImages;
 use mill_drivers::ingress::PortOutcome;
 use mill_drivers::logs::{Chunk, FakeLogs, Stream};
@@ -241,6 +242,10 @@ impl Backend for Fake {
         let pairs =
             known.iter().flat_map(|from| known.iter().map(move |to| (Some(from.clone()), to.clone())));
         pairs.map(|(from, to)| RefusedAttempts { from, to, count: 3, ago: Duration::from_secs(1) }).collect()
+    }
+
+    async fn probe_paths(&self, _: PathTargets) -> Option<PathReport> {
+        None
     }
 
     async fn disk_use(&self) -> DiskUse {

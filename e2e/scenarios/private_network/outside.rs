@@ -5,10 +5,12 @@ use std::net::{SocketAddr, TcpStream, UdpSocket};
 use std::time::Duration;
 
 use rustix::net::{self, AddressFamily, SocketType};
+use serde_json::Value;
 
 use super::Cluster;
 use crate::harness::failed::expect;
 use crate::harness::hosts::BRIDGE;
+use crate::harness::json::Fields as _;
 use crate::harness::tool::Tool;
 use crate::harness::world::SETTLES_WITHIN;
 use crate::harness::{Context as _, Failed, PollResult, http, until};
@@ -102,4 +104,32 @@ pub(super) fn passes_the_firewall(cluster: &Cluster) -> Result<(), Failed> {
     cluster.until("shop/client", &registry, "{}")?;
     cluster.until("shop/client", "timeout 2 wget -qO- http://old.blog", "404 Not Found")?;
     cluster.expect("shop/client", "wget -qO- http://proxy/version", "v1")
+}
+
+/// Mill can't add rules to a table of the admin's own.
+pub(super) fn doctor_names_the_missing_rules(cluster: &Cluster) -> Result<(), Failed> {
+    let host = cluster.first();
+    let finding = || {
+        let report = host.mill.run(&["doctor", "--json"])?.out;
+        let report: Value = serde_json::from_str(&report).or_fail("the report")?;
+        let found = report.list("/findings")?.iter().find(|finding| finding.is("/check", "container paths"));
+        found.cloned().or_fail("a finding about the containers' paths")
+    };
+    let before = finding()?;
+    expect(before.is("/level", "ok") && before.text("/what")?.contains("DNS"), "all paths work", &before)?;
+    host.run("nft add table inet own")?;
+    for hook in ["input", "forward"] {
+        host.run(&format!("nft add chain inet own {hook} {{ type filter hook {hook} priority 0 ; }}"))?;
+        host.run(
+            &format!("nft add rule inet own {hook} iifname mill-* drop").replace("mill-*", "\"mill-*\""),
+        )?;
+    }
+    host.run("nft add rule inet own input udp dport 4404 drop")?;
+    let after = finding()?;
+    let has_others = cluster.hosts.all.len() > 1;
+    let has_vxlan = has_others && host.run("ip link")?.contains("millvx0");
+    let named = ["input chain", "forward chain", "4404/udp"]
+        .map(|rule| after.text("/fix").is_ok_and(|fix| fix.contains(rule)));
+    expect(named == [true, has_others, has_vxlan], "each blocked path is named with its rule", &after)?;
+    host.run("nft delete table inet own").map(drop)
 }

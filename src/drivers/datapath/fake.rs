@@ -14,6 +14,7 @@ use tokio::sync::watch;
 
 use super::{
     Attachment, Datapath, DatapathError, DatapathRepair, Entry, Mapping, Mode, NodeNet, OpenedPorts, Pair,
+    PathReport, PathTargets,
 };
 
 /// Entries of a node in a test. Clones share state, which outlives the Mill that uses it, as the kernel's does.
@@ -167,6 +168,10 @@ impl Datapath for FakeDatapath {
 
     async fn disconnect(&self, _: &BTreeSet<SocketAddrV4>) -> Result<usize, DatapathError> {
         self.ask().await.map(|()| 0)
+    }
+
+    async fn probe_paths(&self, _: PathTargets) -> Result<Option<PathReport>, DatapathError> {
+        self.ask().await.map(|()| None)
     }
 
     async fn follow_network(&self, _: Duration) -> DatapathError {

@@ -25,7 +25,7 @@ use super::pins::Pins;
 use super::programs::loaded;
 use super::{
     Attachment, Datapath, DatapathError, DatapathRepair, Entry, METADATA_SERVICES, Mapping, Mode, NodeNet,
-    OpenedPorts, docker, isolation, loopback, maps, netns, openings, reserved,
+    OpenedPorts, PathReport, PathTargets, docker, isolation, loopback, maps, netns, openings, reserved,
 };
 use crate::cgroups::Cgroups;
 use crate::error_chain;
@@ -278,6 +278,12 @@ impl Datapath for KernelDatapath {
     async fn disconnect(&self, peers: &BTreeSet<SocketAddrV4>) -> Result<usize, DatapathError> {
         let peers = peers.clone();
         self.off_thread(move |shared| Ok(shared.network().disconnect(&peers)?)).await
+    }
+
+    async fn probe_paths(&self, targets: PathTargets) -> Result<Option<PathReport>, DatapathError> {
+        let origins = self.off_thread(|shared| Ok(shared.network().path_origins()?)).await?;
+        let probe = move || origins.map(|origins| origins.probe(&targets));
+        tokio::task::spawn_blocking(probe).await.map_err(|_| DatapathError::Interrupted)
     }
 
     async fn follow_network(&self, every: Duration) -> DatapathError {

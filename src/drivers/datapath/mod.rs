@@ -57,7 +57,7 @@ pub use fake::FakeDatapath;
 pub use kernel::KernelDatapath;
 pub use mapping::{Mapping, MappingError, Pair};
 pub(crate) use network::in_namespace;
-pub use network::{Attachment, NetworkError};
+pub use network::{Attachment, NetworkError, PathReport, PathTargets};
 
 mod docker;
 mod fake;
@@ -125,6 +125,12 @@ pub trait Datapath: Clone + Send + Sync + 'static {
         &self,
         peers: &BTreeSet<SocketAddrV4>,
     ) -> impl Future<Output = Result<usize, DatapathError>> + Send;
+
+    /// Tries the paths of the container network. `None`: this node has no part in one.
+    fn probe_paths(
+        &self,
+        targets: PathTargets,
+    ) -> impl Future<Output = Result<Option<PathReport>, DatapathError>> + Send;
 
     /// Repairs the container network when other programs change it, and at this interval. Returns only if it can't notice changes.
     fn follow_network(&self, every: Duration) -> impl Future<Output = DatapathError> + Send;

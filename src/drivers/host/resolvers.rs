@@ -24,6 +24,14 @@ pub fn resolv_conf() -> Option<PathBuf> {
     Some(PathBuf::from(FILE)).filter(|path| path.exists())
 }
 
+/// Lists the node's IPv4 name servers on other machines, including those behind systemd-resolved.
+pub fn upstream_servers() -> Vec<SocketAddr> {
+    let all = [FILE, "/run/systemd/resolve/resolv.conf"]
+        .into_iter()
+        .flat_map(|file| NameServers::read(Path::new(file), 53).addresses);
+    all.filter(|server| server.is_ipv4() && !server.ip().is_loopback()).collect()
+}
+
 /// The name servers that programs of this node ask.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NameServers {

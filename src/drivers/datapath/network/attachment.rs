@@ -69,6 +69,10 @@ impl Attachment {
 }
 
 impl AttachedContainer {
+    pub(super) const fn may_leave_cluster(&self) -> bool {
+        self.permissions & MAY_LEAVE_CLUSTER != 0
+    }
+
     /// Later versions read this text from running containers. They may append words.
     pub(super) fn alias(&self, owner: &str) -> String {
         let Self { name, address, pid, cookie, permissions } = self;

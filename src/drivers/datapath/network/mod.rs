@@ -13,6 +13,7 @@ mod error;
 pub(super) mod events;
 pub(super) mod firewall;
 mod links;
+mod paths;
 mod programs;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -28,6 +29,8 @@ pub(crate) use self::attachment::in_namespace;
 pub use self::error::NetworkError;
 use self::error::refused;
 use self::firewall::FirewallSpec;
+use self::paths::PathOrigins;
+pub use self::paths::{PathReport, PathTargets};
 use self::programs::{Hook, Programs};
 use super::pins::Pins;
 use super::{DatapathError, netns};
@@ -163,18 +166,39 @@ impl NodeNetwork {
             return Ok(0);
         }
         let mut closed = 0;
-        for container in self.containers(&link::all().map_err(refused("list interfaces"))?).values() {
-            // It has ended.
-            let Ok(namespace) = namespace_of(container.pid) else { continue };
-            closed += in_namespace(&namespace, || match netns::cookie() {
-                Ok(cookie) if cookie == container.cookie => {
-                    sockets::disconnect(peers).map_err(refused("close connections"))
-                }
-                // Another process has its number now.
-                _ => Ok(0),
+        for (namespace, _) in self.namespaces()? {
+            closed += in_namespace(&namespace, || {
+                sockets::disconnect(peers).map_err(refused("close connections"))
             })?;
         }
         Ok(closed)
+    }
+
+    /// Returns the places from which the paths are tried. `None`: the cluster has no container network.
+    pub(super) fn path_origins(&self) -> Result<Option<PathOrigins>, NetworkError> {
+        let Some((table, node)) = &self.wanted else { return Ok(None) };
+        let port = table.name_server_port.unwrap_or(dns::PORT);
+        let name_server = [*node, gateway(table.subnet)].map(|address| (address, port).into());
+        let containers = self
+            .namespaces()?
+            .into_iter()
+            .map(|(namespace, container)| (namespace, container.may_leave_cluster()));
+        Ok(Some(PathOrigins { containers: containers.collect(), name_server }))
+    }
+
+    /// Opens the namespaces of the containers that still run.
+    fn namespaces(&self) -> Result<Vec<(File, AttachedContainer)>, NetworkError> {
+        let open = |container: AttachedContainer| {
+            let namespace = namespace_of(container.pid).ok()?;
+            // Another process may have its number now.
+            let cookie = in_namespace(&namespace, || Ok(netns::cookie().ok())).ok()??;
+            (cookie == container.cookie).then_some((namespace, container))
+        };
+        Ok(self
+            .containers(&link::all().map_err(refused("list interfaces"))?)
+            .into_values()
+            .filter_map(open)
+            .collect())
     }
 
     /// Removes this Mill's interfaces and its route, and has the programs forget the range.

@@ -9,7 +9,7 @@ use mill_drivers::sockets::Listener;
 use mill_model::{Bytes, mesh};
 
 use super::host::{Answers, Cgroups, Host};
-use super::{abstracts, firewall, units, upkeep};
+use super::{abstracts, firewall, private_mode, units, upkeep};
 use crate::cli::ui::memory;
 
 /// The first with `PIDFD_NONBLOCK`, by which Mill waits for its own containerd. Containers need `openat2` (5.6).
@@ -49,6 +49,7 @@ pub(super) fn judge(host: &Host) -> Vec<Finding> {
     findings.push(mesh_port(&host.mesh_port, host.has_mesh));
     // A daemon that runs has its mesh, unless the cluster does without.
     findings.push(firewall::judge(host.firewall, host.open_files.is_some() && !host.has_mesh));
+    findings.push(private_mode::judge(host));
     findings.push(web_ports(&host.web_ports));
     findings.push(abstracts::judge(&host.abstracts));
     findings
@@ -98,7 +99,7 @@ fn program(check: Check, said: Option<&Result<String, String>>, min: (u64, u64))
 }
 
 /// Two numbers with a dot between, at the beginning: `v1.7.24`, `1.6.20~ds1`, `6.1.0-18-amd64`.
-fn version_in(word: &str) -> Option<(u64, u64)> {
+pub(super) fn version_in(word: &str) -> Option<(u64, u64)> {
     let word = word.strip_prefix('v').unwrap_or(word);
     let (major, rest) = word.split_once('.')?;
     let minor: String = rest.chars().take_while(char::is_ascii_digit).collect();
@@ -289,7 +290,7 @@ pub(super) mod tests {
         (port, Ok(Some(Listener { port, protocol: Protocol::Tcp, address, process })))
     }
 
-    fn well() -> Host {
+    pub(in super::super) fn well() -> Host {
         Host {
             is_root: true,
             kernel: "6.1.0-18-amd64".into(),
@@ -316,6 +317,7 @@ pub(super) mod tests {
             mesh_port: Ok(None),
             web_ports: Ok(vec![]),
             firewall: Firewall::Open,
+            private_mode: private_mode::PrivateMode { has_nft: true, has_only_ipv6: false },
             has_mesh: false,
             mapping: Mode::Kernel,
             pool: Ok(vec![]),
@@ -348,6 +350,7 @@ pub(super) mod tests {
             port: held(4400, Some((77, "nginx"))),
             mesh_port: held(mesh::PORT, Some((81, "openvpn"))).1,
             firewall: Firewall::DropsMesh,
+            private_mode: private_mode::PrivateMode { has_nft: false, has_only_ipv6: true },
             web_ports: Ok(held(443, Some((80, "caddy"))).1.unwrap().into_iter().collect()),
             has_mesh: true,
             mapping: Mode::Fallback { reason: "no cgroup v2 hierarchy is mounted".into() },
@@ -369,7 +372,12 @@ pub(super) mod tests {
             Level::Warn => 'w',
             Level::Fail => 'F',
         };
-        judge(host).iter().map(letter).collect()
+        // That check repeats the results of others.
+        judge(host)
+            .iter()
+            .filter(|finding| finding.check != Check::PrivateMode.as_str())
+            .map(letter)
+            .collect()
     }
 
     #[test]
@@ -382,7 +390,8 @@ pub(super) mod tests {
             assert!(finding.fix.is_some() && finding.why.is_some(), "{finding:?} has no fix");
         }
         let words: Vec<&str> = Check::EVERY.iter().map(|check| check.as_str()).collect();
-        let elsewhere = ["settings", "nodes", "quorum", "certificates", "backups", "daemon"];
+        let elsewhere =
+            ["settings", "container paths", "nodes", "quorum", "certificates", "backups", "daemon"];
         for word in &words {
             let found = judge(&well()).iter().any(|finding| finding.check == *word);
             assert_eq!(found, !elsewhere.contains(word), "{word}");

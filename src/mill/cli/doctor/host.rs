@@ -20,6 +20,7 @@ use tokio::process::Command;
 use super::Node;
 use super::abstracts::{self, ReachableSockets};
 use super::firewall::{self, Firewall};
+use super::private_mode::{self, PrivateMode};
 use super::units::{self, Units};
 use super::upkeep::{self, Swap};
 
@@ -50,6 +51,7 @@ pub(super) struct Host {
     pub(super) web_ports: Result<Vec<Listener>, String>,
     /// Treatment of packets from the mesh by the packet filter.
     pub(super) firewall: Firewall,
+    pub(super) private_mode: PrivateMode,
     /// True if this machine has a mesh of its own.
     pub(super) has_mesh: bool,
     /// Mode in which ports are mapped, or would be.
@@ -122,6 +124,7 @@ pub(super) async fn look(node: &Node) -> Host {
         mesh_port: listener(mesh::PORT, Protocol::Udp).await,
         web_ports: web_listeners().await,
         firewall: firewall::look().await,
+        private_mode: private_mode::look().await,
         has_mesh: Path::new("/sys/class/net").join(mesh::INTERFACE).exists(),
         mapping: match &node.mode {
             Some(mode) => mode.clone(),
