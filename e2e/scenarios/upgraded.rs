@@ -51,9 +51,13 @@ fn with_compose_project(machine: &Machine, older: &Path) -> Result<(), Failed> {
     mill.ok(&["up", "-f", "blog.yaml"])?;
     mill.ok(&["exec", "blog/db", "--", "/bin/sh", "-c", "mkdir -p /data; echo kept > /data/note"])?;
     upgraded(&mut hosts, machine.mill.binary())?;
+    let plan = mill.ok(&["plan", "-f", "blog.yaml"])?;
+    expect(plan.err.contains("x-mill: {network: private}"), "the plan suggests private mode", &plan)?;
     for command in ["up", "down", "up"] {
         mill.ok(&[command, "-f", "blog.yaml"])?;
     }
+    let interfaces = mill.ok(&["exec", "blog/db", "--", "/bin/sh", "-c", "cat /proc/net/dev"])?;
+    expect(interfaces.out.contains("mill0"), "the project keeps its node's network", &interfaces)?;
     let note = mill.ok(&["exec", "blog/db", "--", "/bin/sh", "-c", "cat /data/note"])?;
     expect(note.out == "kept\n", "the old container's data is kept", note)
 }

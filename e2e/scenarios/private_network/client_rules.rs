@@ -12,7 +12,9 @@ use crate::scenarios::compose::write;
 use crate::scenarios::{Scenario, ScenarioSetup};
 
 pub(in crate::scenarios) const CLIENT_RULES: Scenario =
-    Scenario { name: "client_rules", setup: ScenarioSetup::Machine(run) };
+    Scenario { name: "client_rules", setup: ScenarioSetup::Machine(|machine| run(machine, 3)) };
+pub(in crate::scenarios) const CLIENT_RULES_ON_ONE: Scenario =
+    Scenario { name: "client_rules_on_one", setup: ScenarioSetup::Machine(|machine| run(machine, 1)) };
 
 const PATIENCE: Duration = Duration::from_secs(20);
 
@@ -21,8 +23,8 @@ const PROBES: usize = 110;
 
 const ENVELOPE: [&str; 3] = ["HELO client.test", "MAIL FROM:<a@client.test>", "RCPT TO:<b@elsewhere.test>"];
 
-fn run(machine: &mut Machine) -> Result<(), Failed> {
-    let cluster = Cluster::form(machine, 3, &[])?;
+fn run(machine: &Machine, nodes: u8) -> Result<(), Failed> {
+    let cluster = Cluster::form(machine, nodes, &[])?;
     write(&cluster.first().folder.join("compose.yaml"), include_str!("client_rules.yaml"))?;
     cluster.up("")?;
 

@@ -1,5 +1,4 @@
 name: office
-x-mill: {network: private}
 services:
   mail:
     image: ${REGISTRY}/postfix:debian

@@ -8,15 +8,17 @@ use crate::scenarios::compose::write;
 use crate::scenarios::{Scenario, ScenarioSetup};
 
 pub(in crate::scenarios) const CLUSTERED: Scenario =
-    Scenario { name: "clustered_programs", setup: ScenarioSetup::Machine(run) };
+    Scenario { name: "clustered_programs", setup: ScenarioSetup::Machine(|machine| run(machine, 3)) };
+pub(in crate::scenarios) const CLUSTERED_ON_ONE: Scenario =
+    Scenario { name: "clustered_programs_on_one", setup: ScenarioSetup::Machine(|machine| run(machine, 1)) };
 
 /// RabbitMQ takes 10 s of an idle core to start.
 const FORMS_WITHIN: Duration = Duration::from_secs(120);
 
 const RABBITMQCTL: &str = "/usr/lib/rabbitmq/bin/rabbitmqctl";
 
-fn run(machine: &mut Machine) -> Result<(), Failed> {
-    let cluster = Cluster::form(machine, 3, &[])?;
+fn run(machine: &Machine, nodes: u8) -> Result<(), Failed> {
+    let cluster = Cluster::form(machine, nodes, &[])?;
     write(&cluster.first().folder.join("compose.yaml"), include_str!("clustered.yaml"))?;
     cluster.up("")?;
 

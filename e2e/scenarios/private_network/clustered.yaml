@@ -1,5 +1,4 @@
 name: clusters
-x-mill: {network: private}
 x-redis: &redis
   image: ${REGISTRY}/redis-server:debian
   entrypoint: redis-server

@@ -1,5 +1,4 @@
 name: shop
-x-mill: {network: private}
 services:
   proxy:
     image: ${REGISTRY}/nginx-light:debian

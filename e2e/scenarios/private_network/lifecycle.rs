@@ -68,7 +68,7 @@ fn clients(cluster: &Cluster) -> Vec<SteadyClient> {
     cluster.hosts.all.iter().flat_map(|host| of_host(host.address)).collect()
 }
 
-fn keep_asking(clients: &[SteadyClient]) -> Result<(), Failed> {
+pub(super) fn keep_asking(clients: &[SteadyClient]) -> Result<(), Failed> {
     let before: Vec<u64> = clients.iter().map(SteadyClient::asked).collect();
     until("all clients have asked", SETTLES_WITHIN, || {
         let is_done = clients.iter().zip(&before).all(|(client, before)| client.asked() >= before + REQUESTS);

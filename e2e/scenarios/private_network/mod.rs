@@ -4,6 +4,7 @@ mod client_rules;
 mod clustered;
 mod inside;
 mod lifecycle;
+mod modes;
 mod outside;
 
 use std::fs;
@@ -17,8 +18,9 @@ use crate::harness::tool::Tool;
 use crate::harness::world::{SETTLES_WITHIN, allocs};
 use crate::harness::{Context as _, Failed, Machine, PollResult, until};
 
-pub(super) use client_rules::CLIENT_RULES;
-pub(super) use clustered::CLUSTERED;
+pub(super) use client_rules::{CLIENT_RULES, CLIENT_RULES_ON_ONE};
+pub(super) use clustered::{CLUSTERED, CLUSTERED_ON_ONE};
+pub(super) use modes::MODES;
 
 pub(super) const THREE: Scenario =
     Scenario { name: "private_network", setup: ScenarioSetup::Machine(|machine| run(machine, 3, &[])) };
@@ -62,6 +64,7 @@ fn run(machine: &Machine, nodes: u8, init: &[&str]) -> Result<(), Failed> {
     inside::networks_separate(&cluster).or_fail("networks")?;
     outside::clients_keep_their_addresses(&cluster).or_fail("published ports")?;
     outside::one_source_port_serves_several_connections(&cluster).or_fail("a shared source port")?;
+    outside::doctor_names_the_missing_rules(&cluster).or_fail("mill doctor")?;
     outside::passes_the_firewall(&cluster).or_fail("the node's firewall")?;
     lifecycle::update_fails_no_request(&cluster).or_fail("an update")?;
     lifecycle::outlives_the_daemons(&mut cluster).or_fail("killed daemons")?;
