@@ -14,6 +14,7 @@ mod settings;
 mod sockets;
 mod tries;
 mod udp;
+mod wire;
 mod works;
 
 use life::TerminationSignal;
@@ -41,6 +42,8 @@ const PROGRAMS: &[Program] = &[
         sockets::connect,
     ),
     ("udp-echo", "sends back each datagram that reaches $PORT, and for `who` its sender", udp::echo),
+    ("wire-server", "answers `wire-client` on $PORT, else 7000", wire::serve),
+    ("wire-client", "measures the way to the `wire-server` at the HOST:PORT that follows", wire::measure),
     ("exit", "ends after $AFTER_MS with $CODE, or by a signal if $HOW is `abort`", works::exit),
     ("hog", "takes $HOG_MB of memory after $AFTER_MS and keeps it", works::hog),
     ("chatter", "writes numbered lines to both outputs, $RATE a second, $COUNT at most", works::chatter),

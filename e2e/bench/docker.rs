@@ -15,6 +15,17 @@ const SOCKET: &str = "unix:///run/docker.sock";
 
 /// Starts dockerd and waits until it responds. `registry` also stands in for Docker Hub.
 pub(super) fn start(host: &Host, registry: SocketAddr) -> Result<Running, Failed> {
+    start_with(host, registry, false)
+}
+
+/// The same with Docker's default bridge and firewall rules.
+pub(super) fn start_with_networks(host: &Host, registry: SocketAddr) -> Result<Running, Failed> {
+    start_with(host, registry, true)
+}
+
+fn start_with(host: &Host, registry: SocketAddr, has_networks: bool) -> Result<Running, Failed> {
+    // Below the cgroup of Mill's containers, its programs would keep listening sockets off the network.
+    let cgroup = if has_networks { "-docker" } else { "/docker" };
     let config = json!({
         "hosts": [SOCKET],
         "containerd": containerd::SOCKET,
@@ -23,12 +34,12 @@ pub(super) fn start(host: &Host, registry: SocketAddr) -> Result<Running, Failed
         "pidfile": "/run/docker.pid",
         // Docker 20.10 would write this key to the machine's /etc/docker.
         "deprecated-key-path": host.folder.join("docker-key.json"),
-        "cgroup-parent": format!("{}/docker", host.cgroup_parent()?),
+        "cgroup-parent": format!("{}{cgroup}", host.cgroup_parent()?),
         "exec-opts": ["native.cgroupdriver=cgroupfs"],
         "insecure-registries": [registry.to_string()],
         "registry-mirrors": [format!("http://{registry}")],
-        "bridge": "none",
-        "iptables": false,
+        "bridge": if has_networks { "" } else { "none" },
+        "iptables": has_networks,
     });
     let file = host.folder.join("docker.json");
     fs::write(&file, config.to_string()).or_fail(file.display())?;

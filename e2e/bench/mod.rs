@@ -22,6 +22,7 @@ mod idle;
 mod ingress;
 mod load;
 mod mesh;
+mod network;
 mod peers;
 mod requests;
 mod scale;
@@ -51,6 +52,7 @@ pub const BENCHES: &[Scenario] = &[
     Scenario { name: "bench_backups", setup: ScenarioSetup::Node(backups::beside_restic) },
     Scenario { name: "bench_cluster", setup: ScenarioSetup::Machine(cluster::run) },
     Scenario { name: "bench_swarm", setup: ScenarioSetup::Machine(swarm::compare) },
+    Scenario { name: "bench_network", setup: ScenarioSetup::Machine(network::beside_docker) },
     Scenario { name: "bench_mesh", setup: ScenarioSetup::Machine(mesh::between_two) },
     Scenario { name: "bench_idle", setup: ScenarioSetup::Machine(idle::leader) },
     Scenario { name: "bench_nodes", setup: ScenarioSetup::Machine(idle::nodes) },
