@@ -53,7 +53,8 @@ pub(crate) const KEYS: &[Key] = keys! {
         "name" Text, Honoured("In private mode, projects that use the same name share the network.");
         "ipam" Any, Ignored;
         "driver_opts labels" Pairs, Ignored;
-        "attachable enable_ipv4 enable_ipv6" Flag, Ignored;
+        "attachable enable_ipv4" Flag, Ignored;
+        "enable_ipv6" Flag, Warning("networks have only IPv4", "published ports accept IPv6 clients anyway; `x-mill: {network: mapped}` gives a service its node's IPv6");
     }
     "volumes" {
         "name" Text, Honoured("Identifies the volume within its project, so the key can be renamed.");
