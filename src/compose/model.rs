@@ -160,7 +160,7 @@ impl Model {
         let mut meant: BTreeSet<String> = open.iter().map(|name| (*name).to_owned()).collect();
         while let Some(service) = open.pop().and_then(|name| all.get(name)) {
             let mode = service.get("network_mode");
-            let owner = mode.and_then(|mode| Some((mode.text().strip_prefix("service:")?, mode)));
+            let owner = mode.and_then(|mode| Some((network_owner(&all, mode.text())?, mode)));
             for (name, node) in dependencies(service).into_iter().chain(owner) {
                 match all.get(name) {
                     Some(other) if is_active(other) => {
@@ -222,6 +222,17 @@ impl Model {
 /// Finds a deployed service by its name in the file.
 pub(crate) fn deployed_service<'a>(deployed: &'a DeployedProject, name: &str) -> Option<&'a DeployedService> {
     deployed.services.get::<mill_model::WorkloadName>(&likeness(name)?.parse().ok()?)
+}
+
+/// Returns the name of the service that a `network_mode` refers to.
+pub(crate) fn network_owner<'a>(services: &'a Map, mode: &'a str) -> Option<&'a str> {
+    match mode.split_once(':')? {
+        ("service", name) => Some(name),
+        ("container", name) => {
+            services.iter().find(|(_, it)| it.text_at("container_name") == name).map(|(key, _)| key.as_str())
+        }
+        _ => None,
+    }
 }
 
 /// The services that one needs, each with the value that says so.

@@ -7,6 +7,7 @@ use mill_model::spec::{DEFAULT_NETWORK, NetworkMode, SIDECAR_PREFIX};
 use super::page::{Line, TRUE};
 use super::{Converter, Workload, names, unsupported};
 use crate::Model;
+use crate::model::network_owner;
 use crate::tree::Node;
 
 /// The reason and the remedy for a key that needs private mode.
@@ -50,12 +51,11 @@ fn own_mode(model: &Model, name: &str, service: &Node) -> NetworkMode {
 }
 
 /// Returns the service whose network one uses, also through other sidecars.
-fn owner_of<'a>(model: &'a Model, service: &Node) -> Option<(&'a str, &'a Node)> {
-    let all = || model.tree.entries("services");
-    let next = |service: &Node| match service.text_at("network_mode").split_once(':')? {
-        ("service", name) => all().find(|(key, _)| *key == name),
-        ("container", name) => all().find(|(_, other)| other.text_at("container_name") == name),
-        _ => None,
+fn owner_of<'a>(model: &'a Model, service: &'a Node) -> Option<(&'a str, &'a Node)> {
+    let all = model.tree.get("services")?.map()?;
+    let next = |service: &'a Node| {
+        let name = network_owner(all, service.text_at("network_mode"))?;
+        Some((name, all.get(name)?))
     };
     let chain = std::iter::successors(next(service), |(_, owner)| next(owner)).take(SIDECAR_CHAIN_MAX);
     chain.last().filter(|(_, owner)| !owner.text_at("network_mode").contains(':'))

@@ -67,3 +67,14 @@ fn deployed_services_keep_mapped_mode_until_the_file_asks() {
         );
     }
 }
+
+#[test]
+fn naming_a_sidecar_deploys_its_owner_too() {
+    let mut project = Project::new(FILE);
+    project.request.services = vec!["chained".to_owned()];
+    let kept = project.config().kept;
+    assert!(
+        kept.iter().all(|name| !["proxy", "beside"].contains(&name.as_str())) && !kept.is_empty(),
+        "{kept:?}"
+    );
+}
