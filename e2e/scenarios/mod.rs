@@ -106,6 +106,7 @@ pub const CORE: &[Scenario] = &[
     backups::SHOP_RETURNS,
     standbys::SHOP_FAILS_OVER,
     private_network::THREE,
+    private_network::DEVELOPMENT,
     bad_versions::ROLL_BACK,
     upgraded::FROM_071FAA5,
     upgraded::FROM_570E751,

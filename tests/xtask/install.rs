@@ -30,6 +30,7 @@ const NEEDED_FOR_ARM: &[(&str, &str)] = &[
 const NEEDED_FOR_DEMO: &[(&str, &str)] = &[
     ("containerd", "containerd"),
     ("runc", "runc"),
+    ("nft", "nftables"),
     ("docker-registry", "docker-registry"),
     ("skopeo", "skopeo"),
     ("umoci", "umoci"),
@@ -40,7 +41,6 @@ const NEEDED_FOR_DEMO: &[(&str, &str)] = &[
 const NEEDED: &[(&str, &str)] = &[
     // images and machines for scenarios
     ("ip", "iproute2"),
-    ("nft", "nftables"),
     ("iptables", "iptables"),
     ("buildah", "buildah"),
     ("python3", "python3-venv"),

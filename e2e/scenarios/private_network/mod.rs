@@ -2,6 +2,7 @@
 
 mod client_rules;
 mod clustered;
+mod development;
 mod inside;
 mod lifecycle;
 mod modes;
@@ -20,6 +21,7 @@ use crate::harness::{Context as _, Failed, Machine, PollResult, until};
 
 pub(super) use client_rules::{CLIENT_RULES, CLIENT_RULES_ON_ONE};
 pub(super) use clustered::{CLUSTERED, CLUSTERED_ON_ONE};
+pub(super) use development::DEVELOPMENT;
 pub(super) use modes::MODES;
 
 pub(super) const THREE: Scenario =

@@ -756,6 +756,8 @@ INLINE int send_from_own_namespace(struct bpf_sock_addr *ctx, struct place *plac
 		int choice = choose_replica(place, spoken(ctx));
 		if (choice != REPLICA)
 			return choice == NO_REPLICA ? refuse(ctx, place) : ALLOW;
+		if (is_loopback4(place->at[3]))
+			place->at[3] = net->gateway;
 	}
 	remember_peer(ctx, &asked, place);
 	return ALLOW;

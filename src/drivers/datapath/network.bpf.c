@@ -19,6 +19,10 @@ char LICENSE[] SEC("license") = "Dual MIT/GPL";
 
 #define VXLAN_ID 1
 
+/* As in limits.rs. */
+#define MAPPED_PORTS_FIRST 20000
+#define MAPPED_PORTS_LAST 29999
+
 enum { MAY_LEAVE_CLUSTER = 1, MAY_ASK_METADATA = 2 };
 
 /* By the addresses of this node's containers. */
@@ -165,6 +169,23 @@ INLINE int send_to_host(struct __sk_buff *skb, const struct network *net, const 
 	return TC_ACT_OK;
 }
 
+/* Whether containers reach a port of the node's address at the gateway. */
+INLINE int is_behind_gateway(const struct network *net, __be16 port)
+{
+	__u32 number = ntohs(port);
+	return number == net->name_server_port ||
+	       (is_loopback4(net->node) && number >= MAPPED_PORTS_FIRST && number <= MAPPED_PORTS_LAST);
+}
+
+INLINE int send_behind_gateway(struct __sk_buff *skb, const struct network *net, struct packet *p)
+{
+	struct replica_port port = { { 0, 0, htonl(0xffff), net->node }, ntohs(p->transport.destination), p->ip.protocol, 0 };
+	__u64 *service = may_be_request(p) ? bpf_map_lookup_elem(&closed, &port) : 0;
+	if (service && !admit(p, *service))
+		return refuse(skb, p);
+	return set_destination(skb, p, net->node, p->transport.destination) ? TC_ACT_SHOT : TC_ACT_OK;
+}
+
 SEC("classifier")
 int from_container(struct __sk_buff *skb)
 {
@@ -173,6 +194,9 @@ int from_container(struct __sk_buff *skb)
 	/* Only the ingress may send an option. */
 	if (!net || !net->gateway || parse(skb, ETHERNET_BYTES, &p) || p.transport_at != ETHERNET_BYTES + IP_BYTES ||
 	    interface_of(p.ip.source) != skb->ifindex)
+		return TC_ACT_SHOT;
+	/* The interface may be set to route such packets, for send_behind_gateway alone. */
+	if (is_loopback4(p.ip.destination))
 		return TC_ACT_SHOT;
 	if (is_container(net, p.ip.destination))
 		return send_to_container(skb, net, &p);
@@ -184,8 +208,8 @@ int from_container(struct __sk_buff *skb)
 			return TC_ACT_SHOT;
 		return send_to_host(skb, net, &p);
 	}
-	if (p.ip.destination == net->gateway && has_ports(&p) && ntohs(p.transport.destination) == net->name_server_port)
-		return set_destination(skb, &p, net->node, p.transport.destination) ? TC_ACT_SHOT : TC_ACT_OK;
+	if (p.ip.destination == net->gateway && has_ports(&p) && is_behind_gateway(net, p.transport.destination))
+		return send_behind_gateway(skb, net, &p);
 	struct replica_key any_port = { .service = p.ip.destination, .protocol = IPPROTO_TCP };
 	struct replica *count = may_be_request(&p) ? bpf_map_lookup_elem(&services, &any_port) : 0;
 	if (count)
@@ -204,7 +228,7 @@ int to_container(struct __sk_buff *skb)
 	__u32 arrived_at = skb->ingress_ifindex;
 	if (arrived_at)
 		return skb->mark == REPLY_MARK || bpf_map_lookup_elem(&bridges, &arrived_at) ? TC_ACT_OK : TC_ACT_SHOT;
-	if (p.ip.source == net->node && has_ports(&p) && ntohs(p.transport.source) == net->name_server_port)
+	if (p.ip.source == net->node && has_ports(&p) && is_behind_gateway(net, p.transport.source))
 		return set_source(skb, &p, net->gateway, p.transport.source) ? TC_ACT_SHOT : TC_ACT_OK;
 	return show_client(skb, &p) ? TC_ACT_SHOT : TC_ACT_OK;
 }

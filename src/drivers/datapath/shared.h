@@ -160,6 +160,12 @@ INLINE int is_in_range(const struct network *net, __be32 address)
 	return net->range_mask && (address & net->range_mask) == net->range;
 }
 
+/* The node's address is such a one under `mill dev`. Containers then reach it at the gateway. */
+INLINE int is_loopback4(__be32 address)
+{
+	return ntohl(address) >> 24 == 127;
+}
+
 INLINE int is_container(const struct network *net, __be32 address)
 {
 	return is_in_range(net, address) && (address & ~SUBNET_MASK) != htonl(1);

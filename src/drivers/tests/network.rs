@@ -7,7 +7,7 @@ use std::io::{Read as _, Write as _};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream, UdpSocket};
 use std::time::Duration;
 
-use mill_drivers::datapath::{Attachment, Datapath as _, KernelDatapath};
+use mill_drivers::datapath::{Attachment, Datapath as _, KernelDatapath, NodeNet};
 use mill_drivers::ingress::name_client;
 use mill_model::container_network::{NetworkTable, Overlay};
 use mill_model::isolation::{Callers, IsolationTable};
@@ -154,6 +154,30 @@ fn containers_get_out_and_the_node_routes_nothing_else() {
         }
         UdpSocket::bind("172.16.0.1:54").unwrap().send_to(b"own", "172.16.0.2:53").unwrap();
         assert_eq!(web.told("receive udp"), "172.16.0.1:54", "the first to arrive");
+    });
+}
+
+#[test]
+fn node_on_a_loopback_address_opens_only_its_mapped_ports() {
+    on_a_machine("node_on_a_loopback_address_opens_only_its_mapped_ports", async |machine: Machine| {
+        let datapath = machine.datapath().await;
+        datapath.settle(NodeNet { address: Ipv4Addr::LOCALHOST.into(), mesh: None, own: vec![] });
+        datapath.set_network(&table()).await.unwrap();
+        let (mut web, pid) = attached(&machine, &datapath, 2, &ContainerOptions::default()).await;
+        let [mapped, other] =
+            [20_001, 6379].map(|port| UdpSocket::bind((Ipv4Addr::LOCALHOST, port)).unwrap());
+        within(pid, || std::fs::write("/proc/sys/net/ipv4/conf/eth0/route_localnet", "1").unwrap());
+        run(&format!("nsenter -t {pid} -n ip link set lo down"));
+        web.told("bind udp udp 172.16.0.2:53");
+        for target in ["127.0.0.1:6379", "172.16.0.1:6379", "172.16.0.1:20001"] {
+            assert_eq!(web.told(&format!("send udp {target}")), "sent");
+        }
+        mapped.set_read_timeout(Some(PATIENCE)).unwrap();
+        let (_, client) = mapped.recv_from(&mut [0; 64]).unwrap();
+        mapped.send_to(b"answer", client).unwrap();
+        assert_eq!(web.told("receive udp"), "172.16.0.1:20001");
+        other.set_nonblocking(true).unwrap();
+        other.recv(&mut [0; 64]).unwrap_err();
     });
 }
 

@@ -147,6 +147,11 @@ impl NodeNetwork {
         let container =
             AttachedContainer { name, address, pid, cookie, permissions: attachment.permissions() };
         self.connect(index, &container)?;
+        if self.wanted.as_ref().is_some_and(|(_, node)| node.is_loopback()) {
+            // The filters are attached, and let only the name server and mapped ports be reached there.
+            let path = format!("/proc/sys/net/ipv4/conf/{}/route_localnet", links::veth_name(address));
+            std::fs::write(&path, "1").map_err(error::at(path))?;
+        }
         links::raise_veth(index, &container.alias(&self.owner), own_gateway, address)
             .map_err(refused("set up a veth pair"))?;
         self.is_used = true;
