@@ -33,10 +33,11 @@ pub(super) async fn finding<B: Backend>(server: &Server<B>, cluster: &Cluster) -
         outside: outside.collect(),
         subnets: others.iter().filter_map(|node| node.subnet).collect(),
     };
-    Some(judge(cluster, &server.backend.probe_paths(targets).await?))
+    Some(judge(cluster, &others, &server.backend.probe_paths(targets).await?))
 }
 
-fn judge(cluster: &Cluster, report: &PathReport) -> Finding {
+/// `others` are the nodes that were tried. Those that are down aren't among them.
+fn judge(cluster: &Cluster, others: &[&Node], report: &PathReport) -> Finding {
     let (mut working, mut blocked, mut fixes) = (vec![], vec![], vec![]);
     let mut note = |path: String, works: bool, fix: &str| {
         if works {
@@ -52,7 +53,7 @@ fn judge(cluster: &Cluster, report: &PathReport) -> Finding {
     if let Some((target, works)) = report.reaches_outside {
         note(format!("the outside ({target})"), works, FORWARD_RULES);
     }
-    if cluster.nodes.len() > 1 {
+    if others.iter().any(|node| node.subnet.is_some()) {
         let is_cut_off =
             |node: &&Node| node.subnet.is_some_and(|it| report.unreachable_subnets.contains(&it));
         let names: Vec<&str> =
@@ -64,7 +65,7 @@ fn judge(cluster: &Cluster, report: &PathReport) -> Finding {
             ),
         };
         let path = if names.is_empty() {
-            "other nodes".to_owned()
+            "the other nodes that are up".to_owned()
         } else {
             format!("the containers on {}", names.join(" and "))
         };

@@ -29,7 +29,7 @@ pub(super) struct RolloutInput<'a> {
     /// A version that runs beside this one, and whose replicas are left alone.
     pub(super) beside: Option<Version>,
     pub(super) sidecars: Sidecars<'a>,
-    /// That of `update`, unless a sidecar needs another.
+    /// The order of `update`, unless a sidecar needs stop-first.
     pub(super) order: UpdateOrder,
 }
 

@@ -51,7 +51,7 @@ pub enum NetworkMode {
     None,
     /// The node's, with the ports that the program binds.
     Host,
-    /// That of a replica of another service. Such a container is a *sidecar*, and that replica its *owner*.
+    /// The namespace of another service's replica. Such a container is a *sidecar*, and that replica its *owner*.
     Service,
 }
 
