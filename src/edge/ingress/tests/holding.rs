@@ -38,7 +38,7 @@ async fn request_waits_for_the_next_replica_unless_its_route_changes() {
 #[tokio::test]
 async fn connection_waits_for_a_replica_that_restarts() {
     let node = Node::with(Timings::default());
-    let socket = tokio::net::TcpSocket::new_v4().unwrap();
+    let socket = TcpSocket::new_v4().unwrap();
     socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
     let published = free(Protocol::Tcp);
     publish(&node, &published, &[socket.local_addr().unwrap().to_string().parse().unwrap()]).await;

@@ -8,7 +8,7 @@ mod rules;
 mod succession;
 
 use std::collections::BTreeSet;
-use std::net::{SocketAddrV4, TcpListener};
+use std::net::{Ipv4Addr, SocketAddrV4, TcpListener};
 use std::time::Duration;
 
 use mill_drivers::ingress::label;
@@ -23,10 +23,21 @@ use rustls::{ClientConfig, RootCertStore};
 use tokio::io::{
     AsyncBufReadExt as _, AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, BufReader,
 };
-use tokio::net::TcpStream;
+use tokio::net::{TcpSocket, TcpStream};
 use tokio::task::JoinHandle;
 
 use super::*;
+
+/// Returns a TCP port that the kernel gives to no other socket while this process runs. The ingress can still listen on it,
+/// because the socket that holds it doesn't listen.
+fn reserve_port() -> u16 {
+    let socket = TcpSocket::new_v4().unwrap();
+    socket.set_reuseaddr(true).unwrap();
+    socket.bind((Ipv4Addr::UNSPECIFIED, 0).into()).unwrap();
+    let port = socket.local_addr().unwrap().port();
+    std::mem::forget(socket);
+    port
+}
 
 /// A node's directory with a cluster key, and its ingress on free ports.
 struct Node {
@@ -47,9 +58,7 @@ impl Node {
         let key = home.path().join(mill_drivers::node_directory::CLUSTER_KEY);
         std::fs::write(&key, ClusterKey::generate().text()).unwrap();
         std::fs::set_permissions(&key, std::os::unix::fs::PermissionsExt::from_mode(0o600)).unwrap();
-        let free: Vec<TcpListener> = (0..2).map(|_| TcpListener::bind("127.0.0.1:0").unwrap()).collect();
-        let port = |at: usize| free[at].local_addr().unwrap().port();
-        let ports: BTreeMap<_, _> = [(Scheme::Http, port(0)), (Scheme::Https, port(1))].into();
+        let ports: BTreeMap<_, _> = [(Scheme::Http, reserve_port()), (Scheme::Https, reserve_port())].into();
         let sockets = SocketStore::default();
         let ingress = HttpIngress::on(
             ports.clone(),

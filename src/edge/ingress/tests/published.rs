@@ -8,9 +8,15 @@ use super::*;
 
 /// A port that is free.
 pub(super) fn free(protocol: Protocol) -> PublishedPort {
-    let socket = sockets::open(0, protocol, ListenAt::All, &Timings::default()).unwrap();
-    let number =
-        SocketAddr::try_from(rustix::net::getsockname(&socket).unwrap()).unwrap().port().try_into().unwrap();
+    let number = match protocol {
+        Protocol::Tcp => reserve_port(),
+        // A UDP port can't be reserved, but the kernel hands out none below its ephemeral range.
+        Protocol::Udp => {
+            let first = 10_000 + u16::try_from(std::process::id() % 5_000).unwrap();
+            (first..).find(|port| std::net::UdpSocket::bind(("0.0.0.0", *port)).is_ok()).unwrap()
+        }
+    };
+    let number = number.try_into().unwrap();
     PublishedPort::new(NodePort { number, protocol }, number)
 }
 
