@@ -37,6 +37,8 @@ pub(crate) struct Workload {
     pub(crate) kind: Kind,
     pub(crate) place: Vec<Spanned<Place>>,
     pub(crate) depends_on: Vec<Spanned<WorkloadName>>,
+    /// Those of `depends_on` that only need to have started.
+    pub(crate) awaits_start: Vec<WorkloadName>,
 }
 
 #[derive(Debug, Clone)]

@@ -40,6 +40,7 @@ pub(crate) fn project(project: &Project) -> Result<ProjectSpec, ErrorGuaranteed>
                     .collect(),
                 backups: workload.container.backups().map(|backup| backup.value.clone()).collect(),
                 depends_on: values(&workload.depends_on),
+                awaits_start: workload.awaits_start.clone(),
                 place,
             }),
             Kind::Task(task) => tasks.push(TaskSpec {
@@ -51,6 +52,7 @@ pub(crate) fn project(project: &Project) -> Result<ProjectSpec, ErrorGuaranteed>
                 overlap: task.overlap,
                 on_deploy: Some(task.on_deploy),
                 depends_on: values(&workload.depends_on),
+                awaits_start: workload.awaits_start.clone(),
                 place,
             }),
         }

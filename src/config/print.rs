@@ -199,7 +199,7 @@ impl Page {
         self.mounts(container, &service.backups, &service.standbys);
         self.stop(container);
         self.update(service);
-        self.depends_on(&service.depends_on);
+        self.depends_on(&service.depends_on, &service.awaits_start);
         self.places(&service.place);
         self.options(container, &service.backups);
         self.text.push_str("}\n");
@@ -219,7 +219,7 @@ impl Page {
             "on-deploy",
             unless_default(on_deploy, &task.schedule.is_none(), |flag| format!("#{flag}")),
         );
-        self.depends_on(&task.depends_on);
+        self.depends_on(&task.depends_on, &task.awaits_start);
         self.mounts(&task.container, &[], &[]);
         self.places(&task.place);
         self.options(&task.container, &[]);
@@ -236,9 +236,16 @@ impl Page {
         }
     }
 
-    fn depends_on(&mut self, names: &[WorkloadName]) {
-        let names: Vec<String> = names.iter().map(ToString::to_string).collect();
-        self.maybe("depends-on", (!names.is_empty()).then(|| texts(&names)));
+    fn depends_on(&mut self, names: &[WorkloadName], awaits_start: &[WorkloadName]) {
+        for run in names.chunk_by(|one, next| awaits_start.contains(one) == awaits_start.contains(next)) {
+            let is_start = run.iter().any(|name| awaits_start.contains(name));
+            let run: Vec<String> = run.iter().map(ToString::to_string).collect();
+            self.properties(
+                "depends-on",
+                Some(texts(&run)),
+                [is_start.then(|| "until=\"started\"".to_owned())],
+            );
+        }
     }
 
     fn program(&mut self, container: &ContainerSpec) {

@@ -183,7 +183,8 @@ const DEPENDS_ON: Field = field(
     "Start order within a deploy: wait until these services are healthy and these tasks have succeeded.",
     "depends-on \"db\" \"migrate\"",
 )
-.repeats();
+.repeats()
+.with(&[field("until", "\"healthy\" or \"started\"", "With `started`, wait only until these services have started. An update of a healthy service still waits until their updates are complete.", "until=\"started\"").default("healthy")]);
 const IMAGE: Field = field(
     "image",
     "an image reference",

@@ -312,6 +312,7 @@ fn service() -> impl Strategy<Value = ServiceSpec> {
                     promote_after: (canary == 2).then_some(deadline),
                 },
                 depends_on: vec![],
+                awaits_start: vec![],
                 place,
                 container,
                 aliases: vec![],
@@ -341,6 +342,7 @@ fn task() -> impl Strategy<Value = TaskSpec> {
                 overlap,
                 on_deploy,
                 depends_on: vec![],
+                awaits_start: vec![],
                 place,
             }
         },

@@ -101,6 +101,9 @@ pub struct Step {
     pub started_at: Option<Timestamp>,
     /// `None`: it has no canaries.
     pub canary: Option<CanaryPhase>,
+    /// True if it is done when its replicas have started. Its service has Docker's lifecycle, and had no healthy replica to protect
+    /// when the deploy began.
+    pub ignores_health: bool,
 }
 
 /// A version in a number of replicas.

@@ -44,7 +44,7 @@ use crate::wire::options::further;
 /// 18. Canaries; deploys that are watched; a collector of logs and traces.
 /// 19. Rollbacks of whole projects; anonymous volumes and kept writable layers; granted mounts; origins of Compose projects.
 ///     Standard input of tasks. The node timeout. Sets of backups, their cancellation, and the status of the store.
-///     Standby copies of volumes. Containers with their own network.
+///     Standby copies of volumes. Containers with their own network. Docker's lifecycle.
 pub const LEVEL: u32 = 19;
 
 /// The first at which a node may say what it is known by in the mesh.
@@ -160,6 +160,9 @@ const STANDBYS: u32 = 19;
 
 /// The first level at which containers can have their own network. Nodes below it would start them in the node's.
 pub const CONTAINER_NETWORK: u32 = 19;
+
+/// The first level at which containers can have Docker's lifecycle. A leader below it would roll their first deploy back.
+const DOCKER_LIFECYCLE: u32 = 19;
 
 /// The first level at which the node timeout is a setting.
 const NODE_TIMEOUT: u32 = 19;
@@ -292,6 +295,9 @@ fn project_level(project: &ProjectSpec) -> u32 {
         (BACKUP_SETS, any_service(|spec| spec.backups.iter().any(|policy| policy.all_volumes))),
         (BACKUP_SETS, any_container(has_named_directory)),
         (CONTAINER_NETWORK, any_service(has_new_published_port)),
+        (DOCKER_LIFECYCLE, any_container(has_lifecycle_options)),
+        (DOCKER_LIFECYCLE, any_service(|spec| !spec.awaits_start.is_empty())),
+        (DOCKER_LIFECYCLE, project.tasks.iter().any(|spec| !spec.awaits_start.is_empty())),
         (STANDBYS, any_service(|spec| !spec.standbys.is_empty())),
         (TRIALS, any_service(|spec| spec.update.canary > 0)),
         (REMOTE_VOLUMES, any_container(has_remote_volume)),
@@ -322,6 +328,7 @@ fn task_level(task: &TaskSpec) -> u32 {
         (SHM_SIZES, has_shm_size(&task.container)),
         (VOLUMES, has_volume(&task.container)),
         (DISK_LIMITS, task.container.disk.is_some()),
+        (DOCKER_LIFECYCLE, has_lifecycle_options(&task.container) || !task.awaits_start.is_empty()),
         (TASK_INPUT, task.container.options.stdin),
     ])
 }
@@ -337,6 +344,10 @@ fn has_mount_access(container: &ContainerSpec) -> bool {
 
 fn has_network_options(container: &ContainerSpec) -> bool {
     container.options.network != NetworkOptions::default()
+}
+
+fn has_lifecycle_options(container: &ContainerSpec) -> bool {
+    container.follows_docker() || container.options.max_restarts.is_some()
 }
 
 fn has_new_published_port(service: &ServiceSpec) -> bool {

@@ -40,7 +40,7 @@ pub enum Phase {
     Failed,
     /// Its node is down: nothing is known.
     Lost,
-    /// Its service may end, and it has exited with 0. It stays so until it is replaced.
+    /// It has exited, and its restart policy doesn't start it again. It stays so until it is replaced.
     Completed,
 }
 
@@ -100,7 +100,7 @@ impl Phase {
                 "`mill why NAME` shows the reason, and `mill logs NAME --all` the logs",
             ),
             Self::Completed => Advice::fine(
-                "the container exited with code 0 and `restart` is `on-failure`, so it isn't restarted",
+                "the container exited, and `restart` or `max-restarts` says that it isn't restarted",
             ),
             Self::Lost => Advice::mend(
                 "the node is down, so the container's state is unknown",
@@ -189,6 +189,23 @@ pub struct AllocStatus {
 }
 
 impl AllocStatus {
+    /// Returns the failure with which its last incarnation ended.
+    pub fn last_failure(&self) -> Option<&Failure> {
+        self.last_end.as_ref()?.failure.as_ref()
+    }
+
+    /// Returns true if its program has failed, and `max-restarts` keeps it from being restarted.
+    pub fn is_out_of_restarts(&self) -> bool {
+        self.phase == Phase::Completed && self.last_failure().is_some()
+    }
+
+    /// Returns true if its program runs or has run.
+    pub fn has_started(&self) -> bool {
+        let is_up =
+            matches!(self.phase, Phase::Running | Phase::Healthy | Phase::Unhealthy | Phase::Completed);
+        is_up || self.last_failure().is_some_and(Failure::is_crash)
+    }
+
     /// Returns the status of an alloc that nothing was reported of yet.
     pub const fn pending(id: AllocId, since: Timestamp) -> Self {
         Self {

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::SecretName;
 use crate::names::{VolumeName, WorkloadName};
-use crate::spec::NetworkMode;
+use crate::spec::{Lifecycle, NetworkMode};
 
 /// The Compose project from which a project was last deployed.
 #[derive(Debug, Default, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -38,9 +38,12 @@ pub struct DeployedProject {
     /// The network modes of its services and tasks, also after it was undeployed.
     #[serde(default)]
     pub network_modes: BTreeMap<WorkloadName, NetworkMode>,
-    /// True while the cluster has nodes of a version without private mode.
+    /// True while the cluster has nodes of a version without private mode and Docker's lifecycle.
     #[serde(default)]
     pub lacks_private_mode: bool,
+    /// Its services and tasks that have the strict lifecycle, also after it was undeployed.
+    #[serde(default)]
+    pub strict: BTreeSet<WorkloadName>,
 }
 
 /// The storage and the secrets of a deployed service or task.
@@ -64,6 +67,12 @@ impl DeployedProject {
             _ => has(NetworkMode::Mapped) && !has(NetworkMode::Private),
         };
         if is_mapped || self.lacks_private_mode { NetworkMode::Mapped } else { NetworkMode::Private }
+    }
+
+    /// Returns the lifecycle of a service whose Compose file names none. One that is deployed with the strict lifecycle keeps it.
+    pub fn default_lifecycle(&self, service: Option<&WorkloadName>) -> Lifecycle {
+        let is_strict = self.lacks_private_mode || service.is_some_and(|name| self.strict.contains(name));
+        if is_strict { Lifecycle::Strict } else { Lifecycle::Docker }
     }
 
     pub fn has_secret(&self, name: &str) -> bool {

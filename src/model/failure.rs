@@ -238,6 +238,11 @@ impl Failure {
     pub const fn is_permanent(&self) -> bool {
         matches!(self, Self::NoSuchImage { .. } | Self::NoSuchCommand { .. } | Self::NoSuchUser { .. })
     }
+
+    /// Returns true if the program was started, and then exited or was killed.
+    pub const fn is_crash(&self) -> bool {
+        matches!(self, Self::Exited { .. } | Self::Signalled { .. } | Self::OutOfMemory)
+    }
 }
 
 impl fmt::Display for Failure {

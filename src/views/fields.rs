@@ -111,6 +111,7 @@ fn service(spec: &ServiceSpec) -> Fields {
     fields.maybe("update canary", (*canary > 0).then(|| canary.to_string()));
     fields.maybe("update promote-after", promote_after.map(time));
     fields.list("depends-on", spec.depends_on.iter().map(ToString::to_string));
+    fields.list("depends-on until started", spec.awaits_start.iter().map(ToString::to_string));
     places(&mut fields, &spec.place);
     fields
 }
@@ -123,6 +124,7 @@ fn task(spec: &TaskSpec) -> Fields {
     fields.maybe("schedule overlap", spec.schedule.as_ref().map(|_| spec.overlap.word()));
     fields.maybe("on-deploy", spec.on_deploy.map(|flag| flag.to_string()));
     fields.list("depends-on", spec.depends_on.iter().map(ToString::to_string));
+    fields.list("depends-on until started", spec.awaits_start.iter().map(ToString::to_string));
     places(&mut fields, &spec.place);
     fields
 }

@@ -27,6 +27,10 @@ pub fn of(cluster: &Cluster, project: &ProjectName) -> DeployedProject {
         network_modes: workloads()
             .map(|(name, container, _)| (name.clone(), container.options.network.mode))
             .collect(),
+        strict: workloads()
+            .filter(|(_, container, _)| !container.follows_docker())
+            .map(|(name, ..)| name.clone())
+            .collect(),
         lacks_private_mode: cluster.level < CONTAINER_NETWORK,
     };
     let is_deployed =

@@ -63,6 +63,7 @@ pub(in crate::http) fn service(name: &str, image: &str, replicas: u32) -> Servic
         allow: vec![],
         update: Update::default(),
         depends_on: vec![],
+        awaits_start: vec![],
         place: vec![],
         aliases: vec![],
         backups: vec![],

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 
 use mill_model::ContainerOptions;
 use mill_model::limits::PIDS_LIMIT_MAX;
-use mill_model::spec::{ConfigFile, NetworkMode};
+use mill_model::spec::{ConfigFile, Lifecycle, NetworkMode};
 
 use crate::check::lists::without_duplicates;
 use crate::draft::Directory;
@@ -174,6 +174,18 @@ pub(crate) const OPTIONS: &[OptionRow] = &[
         field: field("keep-writes", FLAG, "Keep the writable layer across crashes, `mill restart` and `mill stop`, until the service changes or the replica leaves its node. Restarts are then stop-first. With `disk`, a reboot empties the layer.", "keep-writes #true").default("`#false`"),
         read: |reader, options| options.keep_writes = reader.flag() == Some(true),
         value: |options| Value::Flag(options.keep_writes),
+    },
+    OptionRow {
+        field: field("lifecycle", "\"strict\" or \"docker\"", "With `docker`, a deploy isn't rolled back for its health unless the service had a healthy replica, unhealthy replicas get traffic if no other is healthy, any port makes a replica without `health` healthy, and `PORT` is set only for a single port. Compose services default to `docker`.", "lifecycle \"docker\"").default("strict"),
+        read: |reader, options| {
+            options.lifecycle = reader.one(|field, out| Ok(read::choice(field, &Lifecycle::WORDS, out)?.value)).unwrap_or_default();
+        },
+        value: |options| Value::Text((options.lifecycle != Lifecycle::Strict).then(|| options.lifecycle.word().to_owned())),
+    },
+    OptionRow {
+        field: field("max-restarts", COUNT, "Consecutive crashes after which a replica is restarted. After one more it stays stopped until it is replaced. Tasks are never restarted.", "max-restarts 3").default("no limit"),
+        read: |reader, options| options.max_restarts = reader.one(|field, out| Ok(values::count(field, 0..=u32::MAX, out)?.value)),
+        value: |options| Value::Lines(options.max_restarts.iter().map(u32::to_string).collect()),
     },
     OptionRow {
         field: field("anonymous-volume", "a path", "Persistent volume for each replica. A replica's replacement inherits the volume, so updates are stop-first. A task gets a temporary directory instead.", "anonymous-volume \"/cache\"")

@@ -25,6 +25,7 @@ use crate::reference::FILE;
 use crate::span::{Span, Spanned};
 use crate::value::name;
 
+pub(crate) use container::choice;
 pub(crate) use fields::{Field, Fields};
 pub(crate) use values::{Read, check_nul, plain, single, text, wrong_type};
 

@@ -60,13 +60,15 @@ pub(super) fn read(
             .one("update")
             .map_or_else(|| default_update(&fields), |field| update(field, &fields, out)),
     };
+    let (depends_on, awaits_start) = dependencies(&fields, out);
     Workload {
         name: head.name,
         span: head.span,
         container,
         kind: Kind::Service(Box::new(service)),
         place: container::place(&fields, out),
-        depends_on: depends_on(&fields, out),
+        depends_on,
+        awaits_start,
     }
 }
 
@@ -118,10 +120,24 @@ fn aliases(fields: &Fields<'_>, out: &mut DiagnosticSink) -> Vec<Spanned<String>
     written.into_iter().filter_map(|text| host::read_alias(&text, out).ok()).collect()
 }
 
-pub(super) fn depends_on(fields: &Fields<'_>, out: &mut DiagnosticSink) -> Vec<Spanned<WorkloadName>> {
-    let written: Vec<Spanned<String>> =
-        fields.all("depends-on").flat_map(|field| texts(field, out)).collect();
-    let read = |text: Spanned<String>| name::read("service or task", &text.value, text.span, out).ok();
-    let names = written.into_iter().filter_map(read).collect();
-    check::lists::without_duplicates("depends-on", names, out)
+/// Returns all dependencies, and those that only need to have started.
+pub(super) fn dependencies(
+    fields: &Fields<'_>,
+    out: &mut DiagnosticSink,
+) -> (Vec<Spanned<WorkloadName>>, Vec<WorkloadName>) {
+    let (mut all, mut awaits_start) = (vec![], vec![]);
+    for field in fields.all("depends-on") {
+        let inner = field.node.map(|node| Fields::of(node, field.known, &fields.owner, out));
+        let until = inner.as_ref().and_then(|inner| inner.one("until"));
+        let until = until.and_then(|field| choice(field, &[("healthy", false), ("started", true)], out).ok());
+        let is_start = until.is_some_and(|until| until.value);
+        for text in texts(&field.without_fields(), out) {
+            let Ok(name) = name::read::<WorkloadName>("service or task", &text.value, text.span, out) else {
+                continue;
+            };
+            awaits_start.extend(is_start.then(|| name.value.clone()));
+            all.push(name);
+        }
+    }
+    (check::lists::without_duplicates("depends-on", all, out), awaits_start)
 }

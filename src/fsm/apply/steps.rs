@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use imbl::OrdMap;
-use mill_model::{DeployId, ProjectSpec, ServiceSpec, TaskSpec, Workload, WorkloadName};
+use mill_model::{DeployId, Phase, ProjectSpec, ServiceSpec, TaskSpec, Workload, WorkloadName};
 
 use crate::alloc::Version;
 use crate::cluster::{Cluster, Runnable};
@@ -26,6 +26,13 @@ impl Cluster {
         }
         let gone = project.services.iter().filter(|(name, _)| !steps.contains_key(*name));
         let removals: Vec<Step> = gone.map(|(name, service)| self.removal(name, service)).collect();
+        // A new service may be the successor of one that is removed.
+        let workload = |step: &Step| Workload { project: project.name.clone(), name: step.name.clone() };
+        if removals.iter().any(|step| self.may_be_healthy(&workload(step))) {
+            for step in steps.clone().values().filter(|step| step.change == Change::Create) {
+                steps.insert(step.name.clone(), Step { ignores_health: false, ..step.clone() });
+            }
+        }
         let started = steps.values().filter(|step| step.starts_anew()).map(|step| &step.name);
         let due = match deploy.kind {
             DeployKind::Deploy => due_tasks(&deploy.target, project, started.collect()),
@@ -68,6 +75,7 @@ impl Cluster {
             since: self.time,
             started_at: None,
             canary: None,
+            ignores_health: false,
         }
     }
 
@@ -88,7 +96,15 @@ impl Cluster {
         let is_update = *kind == DeployKind::Deploy && change == Change::Replace;
         let has_both = to.replicas > 0 && from.is_some_and(|from| from.replicas > 0);
         let canary = (is_update && has_both && spec.update.canary > 0).then_some(CanaryPhase::Starting);
-        Step { canary, ..self.step(&spec.name, change, from, Some(to)) }
+        let workload = Workload { project: project.name.clone(), name: spec.name.clone() };
+        let ignores_health = spec.container.follows_docker() && !self.may_be_healthy(&workload);
+        Step { canary, ignores_health, ..self.step(&spec.name, change, from, Some(to)) }
+    }
+
+    /// Returns true if a replica of the service is healthy, or is on a node that is down.
+    fn may_be_healthy(&self, service: &Workload) -> bool {
+        let mut replicas = self.allocs_of(service).filter(|alloc| alloc.is_wanted() && !alloc.is_task);
+        replicas.any(|alloc| matches!(alloc.status.phase, Phase::Healthy | Phase::Lost))
     }
 
     fn removal(&self, name: &WorkloadName, service: &Service) -> Step {

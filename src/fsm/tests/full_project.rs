@@ -142,6 +142,7 @@ pub(super) fn everything() -> Arc<ProjectSpec> {
         allow: ["full/web", "shop/*", "*/*"].map(|callers| callers.parse().unwrap()).into(),
         update: UPDATE,
         depends_on: vec![name(2)],
+        awaits_start: vec![],
         place: place.clone(),
         per_node: number == 1,
         may_end: number == 2,
@@ -159,6 +160,7 @@ pub(super) fn everything() -> Arc<ProjectSpec> {
         overlap: Overlap::Wait,
         on_deploy: Some(true),
         depends_on: vec![name(1)],
+        awaits_start: vec![],
         place: place.clone(),
     };
     Arc::new(ProjectSpec { name: "full".parse().unwrap(), services, tasks: vec![task] })
@@ -194,6 +196,8 @@ fn options() -> ContainerOptions {
     };
     ContainerOptions {
         network: mill_model::spec::NetworkOptions::default(),
+        lifecycle: mill_model::spec::Lifecycle::Strict,
+        max_restarts: None,
         user: Some("web:www-data".to_owned()),
         workdir: Some("/srv".to_owned()),
         read_only_root: true,

@@ -132,6 +132,7 @@ impl Wire for Step {
             since_ms: self.since.0,
             started_at_ms: self.started_at.map(|at| at.0),
             is_task: self.is_task,
+            ignores_health: self.ignores_health,
             canary: self.canary.as_ref().map(Wire::wire),
         }
     }
@@ -148,6 +149,7 @@ fn step(message: pb::Step) -> Result<Step, Malformed> {
         reason: message.reason.map(reason).transpose()?,
         since: time(message.since_ms),
         started_at: message.started_at_ms.map(time),
+        ignores_health: message.ignores_health,
         canary: message.canary.map(trial::canary).transpose()?,
     })
 }

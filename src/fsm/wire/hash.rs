@@ -15,6 +15,7 @@ pub fn service_hash(spec: &ServiceSpec) -> SpecHash {
         replicas: 0,
         update: None,
         depends_on: vec![],
+        awaits_start: vec![],
         routes: vec![],
         listen: vec![],
         allow: vec![],

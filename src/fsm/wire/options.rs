@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use mill_model::spec::{
-    AnonymousVolume, ConfigFile, ContainerOptions, DeviceRequest, FileContent, FileEntry, MountAccess,
-    NetworkOptions, NodeMount, Ulimit,
+    AnonymousVolume, ConfigFile, ContainerOptions, DeviceRequest, FileContent, FileEntry, Lifecycle,
+    MountAccess, NetworkOptions, NodeMount, Ulimit,
 };
 use mill_protos::v1 as pb;
 use mill_protos::v1::node_mount::Access;
@@ -56,6 +56,8 @@ pub(crate) fn further(options: &ContainerOptions) -> Option<pb::FurtherOptions> 
         mounts: options.mounts.iter().cloned().map(mount).collect(),
         cdi_devices: options.cdi_devices.iter().cloned().map(device).collect(),
         network: (options.network != NetworkOptions::default()).then(|| options.network.wire()),
+        docker_lifecycle: options.lifecycle == Lifecycle::Docker,
+        max_restarts: options.max_restarts,
     };
     (message != pb::FurtherOptions::default()).then_some(message)
 }
@@ -104,6 +106,8 @@ pub(super) fn with_further(message: pb::FurtherOptions) -> Result<ContainerOptio
         mounts: each(message.mounts, mount)?,
         cdi_devices: message.cdi_devices.into_iter().map(device).collect(),
         network: message.network.map(network::read).transpose()?.unwrap_or_default(),
+        lifecycle: if message.docker_lifecycle { Lifecycle::Docker } else { Lifecycle::Strict },
+        max_restarts: message.max_restarts,
         ..ContainerOptions::default()
     })
 }

@@ -55,6 +55,7 @@ impl Wire for ServiceSpec {
             standbys: self.standbys.iter().map(Wire::wire).collect(),
             update: Some(self.update.wire()),
             depends_on: self.depends_on.iter().map(ToString::to_string).collect(),
+            awaits_start: self.awaits_start.iter().map(ToString::to_string).collect(),
             place: self.place.iter().map(Wire::wire).collect(),
         }
     }
@@ -76,6 +77,7 @@ pub(super) fn service(message: pb::ServiceSpec) -> Result<ServiceSpec, Malformed
         standbys: each(message.standbys, super::standby::policy)?,
         update: update(&required(message.update, "update")?)?,
         depends_on: texts(&message.depends_on, "depends_on")?,
+        awaits_start: texts(&message.awaits_start, "awaits_start")?,
         place: each(message.place, place)?,
     })
 }
@@ -98,6 +100,7 @@ impl Wire for TaskSpec {
             overlap: overlap.into(),
             on_deploy: self.on_deploy,
             depends_on: self.depends_on.iter().map(ToString::to_string).collect(),
+            awaits_start: self.awaits_start.iter().map(ToString::to_string).collect(),
             place: self.place.iter().map(Wire::wire).collect(),
         }
     }
@@ -117,6 +120,7 @@ pub(super) fn task(message: pb::TaskSpec) -> Result<TaskSpec, Malformed> {
         },
         on_deploy: message.on_deploy,
         depends_on: texts(&message.depends_on, "depends_on")?,
+        awaits_start: texts(&message.awaits_start, "awaits_start")?,
         place: each(message.place, place)?,
     })
 }

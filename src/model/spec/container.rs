@@ -1,11 +1,12 @@
 //! Defines the container of a service or task.
 
+use std::num::NonZeroU16;
 use std::time::Duration;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{ContainerOptions, NodeMount, VolumeMount, defaults, paths_overlap};
+use super::{ContainerOptions, Lifecycle, NodeMount, VolumeMount, defaults, paths_overlap};
 use crate::image::ImageRef;
 use crate::names::WorkloadName;
 use crate::ports::Port;
@@ -89,6 +90,16 @@ impl ContainerSpec {
     /// Returns the service whose network it uses, if it is a sidecar.
     pub const fn network_owner(&self) -> Option<&WorkloadName> {
         self.options.network.owner.as_ref()
+    }
+
+    pub fn follows_docker(&self) -> bool {
+        self.options.lifecycle == Lifecycle::Docker
+    }
+
+    /// Returns the number of its declared ports if all have the same.
+    pub fn only_port(&self) -> Option<NonZeroU16> {
+        let first = self.ports.first()?.number;
+        self.ports.iter().all(|port| port.number == first).then_some(first)
     }
 
     /// Lists the declared ports that it binds on the node itself.

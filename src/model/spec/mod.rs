@@ -7,6 +7,7 @@ mod container;
 pub mod defaults;
 mod files;
 mod health;
+mod lifecycle;
 mod network;
 mod options;
 mod volumes;
@@ -20,6 +21,7 @@ use serde::{Deserialize, Serialize};
 pub use self::container::{ContainerSpec, EnvVar, SecretFile, Stop};
 pub use self::files::{ConfigFile, FileContent, FileEntry, FileSummary};
 pub use self::health::{HealthCheck, OnFailure, Probe};
+pub use self::lifecycle::Lifecycle;
 pub use self::network::{DEFAULT_NETWORK, NetworkMembership, NetworkMode, NetworkOptions, SIDECAR_PREFIX};
 pub use self::options::{
     ContainerOptions, DeviceRequest, HOST_GATEWAY, MountAccess, NodeMount, PRIVATE_PATHS, ULIMITS, Ulimit,
@@ -86,6 +88,9 @@ pub struct ServiceSpec {
     pub update: Update,
     /// Workloads that must be healthy, or have succeeded, before this one is started in a deploy.
     pub depends_on: Vec<WorkloadName>,
+    /// Those of `depends_on` that only need to have started.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub awaits_start: Vec<WorkloadName>,
     /// Constraints and preferences for the nodes to run on.
     pub place: Vec<Place>,
 }
@@ -114,6 +119,9 @@ pub struct TaskSpec {
     /// Workloads that must be healthy, or have succeeded, before a deploy runs it.
     #[serde(default, skip_serializing_if = "is_default")]
     pub depends_on: Vec<WorkloadName>,
+    /// Those of `depends_on` that only need to have started.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub awaits_start: Vec<WorkloadName>,
     /// Constraints and preferences for the nodes to run on.
     pub place: Vec<Place>,
 }
@@ -232,6 +240,13 @@ impl ProjectSpec {
         service.or_else(task).map_or(&[], Vec::as_slice)
     }
 
+    /// Returns true if a workload waits only until this dependency has started.
+    pub fn awaits_start(&self, name: &WorkloadName, dependency: &WorkloadName) -> bool {
+        let task = || self.tasks.iter().find(|task| task.name == *name).map(|task| &task.awaits_start);
+        let names = self.service(name).map(|service| &service.awaits_start).or_else(task);
+        names.is_some_and(|names| names.contains(dependency))
+    }
+
     /// Returns true if a workload can't start without `other`: it is that, or has it among its direct or indirect dependencies. A
     /// sidecar depends on its owner, and an owner starts together with its sidecars.
     pub fn needs(&self, name: &WorkloadName, other: &WorkloadName) -> bool {
@@ -283,6 +298,7 @@ impl ServiceSpec {
             allow: vec![],
             update: Update::default(),
             depends_on: vec![],
+            awaits_start: vec![],
             place: vec![],
             aliases: vec![],
             backups: vec![],
@@ -304,6 +320,7 @@ impl TaskSpec {
             schedule: None,
             place: vec![],
             depends_on: vec![],
+            awaits_start: vec![],
             on_deploy: None,
             overlap: Overlap::default(),
             time_zone: None,

@@ -7,7 +7,7 @@ use std::path::Path;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{AnonymousVolume, ConfigFile, NetworkOptions};
+use super::{AnonymousVolume, ConfigFile, Lifecycle, NetworkOptions};
 use crate::names::VolumeName;
 use crate::resources::Bytes;
 
@@ -82,6 +82,11 @@ pub struct ContainerOptions {
     pub cdi_devices: Vec<DeviceRequest>,
     #[serde(default, skip_serializing_if = "super::is_default")]
     pub network: NetworkOptions,
+    #[serde(default, skip_serializing_if = "super::is_default")]
+    pub lifecycle: Lifecycle,
+    /// Consecutive failures of its program after which a replica is restarted. `None`: no limit.
+    #[serde(default, skip_serializing_if = "super::is_default")]
+    pub max_restarts: Option<u32>,
 }
 
 /// Value in `extra-hosts` that stands for the node's address, as in Docker.

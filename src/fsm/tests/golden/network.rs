@@ -3,7 +3,7 @@
 use mill_model::SettingsChange;
 use mill_model::ports::Protocol;
 use mill_model::route::{NodePort, PublishedPort};
-use mill_model::spec::{NetworkMembership, NetworkMode, NetworkOptions};
+use mill_model::spec::{Lifecycle, NetworkMembership, NetworkMode, NetworkOptions};
 
 use super::*;
 
@@ -50,6 +50,10 @@ fn binds_a_sidecar(author: &mut Author) {
     let at = NodePort { number: 10_000.try_into().unwrap(), protocol: Protocol::Udp };
     let (count, addresses) = (1000.try_into().ok(), vec![[192, 0, 2, 7].into()]);
     vpn.listen = vec![PublishedPort { count, addresses, ..PublishedPort::new(at, at.number) }];
+    vpn.container.options.lifecycle = Lifecycle::Docker;
+    vpn.container.options.max_restarts = Some(3);
+    vpn.depends_on = vec!["hub".parse().unwrap()];
+    vpn.awaits_start.clone_from(&vpn.depends_on);
     let services =
         vec![vpn, service("app", NetworkMode::Service, Some("vpn")), service("hub", NetworkMode::Host, None)];
     let target = Arc::new(ProjectSpec { name: "media".parse().unwrap(), services, tasks: vec![] });
