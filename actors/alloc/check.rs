@@ -97,11 +97,29 @@ impl<D: Drivers> Checker<D> {
                 let path = facts.fill(&path).map_err(plain)?;
                 (Question::Http(HttpRequest { path, host, status }), port)
             }
-            ProbeTarget::Probe(Probe::Tcp { port }) | ProbeTarget::Port(port) => (Question::Tcp, port),
+            ProbeTarget::Probe(Probe::Tcp { port }) => (Question::Tcp, port),
+            ProbeTarget::Ports(ports) => return self.any_port(&ports, check.timeout, assignment).await,
             ProbeTarget::Probe(Probe::Grpc { port }) => (Question::Grpc, port),
             ProbeTarget::Runs => return self.runs().await.map(|()| None),
         };
         self.over_network(&question, port.get(), check.timeout, assignment).await
+    }
+
+    /// Passes if one of the ports accepts a connection. Otherwise it returns the failure of the first.
+    async fn any_port(
+        &self,
+        ports: &[NonZeroU16],
+        timeout: Duration,
+        assignment: &Assignment,
+    ) -> Result<Option<String>, CheckFailure> {
+        let mut first = None;
+        for port in ports {
+            match self.over_network(&Question::Tcp, port.get(), timeout, assignment).await {
+                Ok(doubt) => return Ok(doubt),
+                Err(failure) => first = first.or(Some(failure)),
+            }
+        }
+        first.map_or(Ok(None), Err)
     }
 
     async fn runs(&self) -> Result<(), CheckFailure> {
@@ -286,7 +304,7 @@ fn names_secrets(asked: &ProbeTarget) -> bool {
         ProbeTarget::Probe(Probe::Exec { command }) => command.iter().any(names),
         ProbeTarget::Probe(Probe::Http { path, .. }) => names(path),
         ProbeTarget::Probe(Probe::Tcp { .. } | Probe::Grpc { .. })
-        | ProbeTarget::Port(_)
+        | ProbeTarget::Ports(_)
         | ProbeTarget::Runs => false,
     }
 }

@@ -115,7 +115,12 @@ pub(super) fn launch(
 ) -> Result<LaunchWithSecrets, LaunchError> {
     let spec = &assignment.container;
     let ContainerNetwork { address, resolver, mapping, attachment, owner } = outside.network;
-    let told = if mapping.is_some() { PortView::Declared } else { PortView::Mapped };
+    let needs_port = spec.options.network.mode == NetworkMode::Mapped && mapping.is_none();
+    let told = match (needs_port, spec.follows_docker()) {
+        (true, _) => PortView::Mapped,
+        (false, true) => PortView::Unset,
+        (false, false) => PortView::Declared,
+    };
     let unmapped: Vec<_> = spec.ports.iter().map(|port| MappedPort::new(port.clone(), port.number)).collect();
     let ports = if spec.options.network.mode == NetworkMode::Mapped { ports } else { &unmapped };
     let facts = facts(assignment, node, outside.secrets);
@@ -133,6 +138,7 @@ pub(super) fn launch(
         entrypoint: argv(&spec.entrypoint)?,
         command: argv(&spec.command)?,
         env: facts.env(&spec.env, ports, told)?,
+        default_port: spec.only_port().filter(|_| told == PortView::Unset),
         confidential: !outside.secrets.is_empty(),
         files: spec.secrets.iter().map(file).collect::<Result<_, _>>()?,
         resources: spec.resources,

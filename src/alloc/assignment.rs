@@ -2,15 +2,14 @@
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
-use std::num::NonZeroU16;
 use std::time::Duration;
 
 use mill_model::hostname::hostname;
 use mill_model::names::VolumeName;
-use mill_model::ports::Protocol;
-use mill_model::spec::{ContainerSpec, HealthCheck, OnFailure, Probe, defaults};
+use mill_model::ports::{Port, Protocol};
+use mill_model::spec::{ContainerSpec, HealthCheck, OnFailure, defaults};
 use mill_model::time::human;
-use mill_model::{AllocId, DeployId, SpecHash, Timestamp, Workload};
+use mill_model::{AllocId, DeployId, Failure, SpecHash, Timestamp, Workload};
 use serde::{Deserialize, Serialize};
 
 /// One alloc as the leader assigns it. Never changes: another version is another alloc.
@@ -89,8 +88,8 @@ pub enum Kind {
 pub(crate) enum Readiness<'a> {
     /// Its check succeeds, and goes on succeeding.
     Probe(&'a HealthCheck),
-    /// Its port accepts, once.
-    Port(NonZeroU16),
+    /// One of the TCP ports among these accepts, once.
+    Port(&'a [Port]),
     /// It has run for `Timings::healthy_after`.
     Age,
     /// Nothing: tasks aren't healthy, they end.
@@ -126,8 +125,11 @@ impl Assignment {
             return Readiness::Probe(health);
         }
         // A UDP port accepts nothing that could be asked.
-        let tcp = self.container.ports.iter().find(|port| port.protocol == Protocol::Tcp);
-        tcp.map_or(Readiness::Age, |port| Readiness::Port(port.number))
+        match self.container.ports.iter().find(|port| port.protocol == Protocol::Tcp) {
+            None => Readiness::Age,
+            Some(_) if self.container.follows_docker() => Readiness::Port(&self.container.ports),
+            Some(first) => Readiness::Port(std::slice::from_ref(first)),
+        }
     }
 
     /// Returns the time after a start before which no failed check counts.
@@ -143,15 +145,8 @@ impl Assignment {
         !matches!(self.readiness(), Readiness::Probe(health) if health.on_failure == OnFailure::NoTraffic)
     }
 
-    /// The declared port that a check of this alloc goes to, if it goes to one.
-    pub fn checked_port(&self) -> Option<NonZeroU16> {
-        match self.readiness() {
-            Readiness::Probe(health) => match health.probe {
-                Probe::Http { port, .. } | Probe::Tcp { port } | Probe::Grpc { port } => Some(port),
-                Probe::Exec { .. } => None,
-            },
-            Readiness::Port(port) => Some(port),
-            Readiness::Age | Readiness::Never => None,
-        }
+    /// Returns true if a replica isn't restarted after this failure, which follows `earlier` ones.
+    pub(crate) fn is_last_failure(&self, failure: &Failure, earlier: u32) -> bool {
+        failure.is_crash() && self.container.options.max_restarts.is_some_and(|most| earlier >= most)
     }
 }

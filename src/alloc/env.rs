@@ -25,6 +25,8 @@ pub enum PortView {
     Declared,
     /// The mapped port on the node. The program must bind that number.
     Mapped,
+    /// None, as under Docker. The runtime may still add a `PORT` that the image can override.
+    Unset,
 }
 
 /// A reference that this node can't fill in. A deploy refuses most of these before anything changes; what a secret's
@@ -94,9 +96,10 @@ impl TemplateContext<'_> {
 
 fn port_env(ports: &[MappedPort], told: PortView) -> Vec<(String, String)> {
     let number = |port: &MappedPort| match told {
-        PortView::Declared => port.declared.number.to_string(),
+        PortView::Declared | PortView::Unset => port.declared.number.to_string(),
         PortView::Mapped => port.mapped.to_string(),
     };
+    let ports = if told == PortView::Unset { &[] } else { ports };
     let first = ports.first().map(|port| ("PORT".to_owned(), number(port)));
     let named = ports.iter().map(|port| {
         let label = port.declared.label().to_ascii_uppercase().replace('-', "_");

@@ -108,6 +108,8 @@ impl AllocStateMachine {
         self.record.started_at = None;
         self.record.deadline = None;
         let (failed, rebooted) = (failure.is_some(), failure == Some(Failure::NodeDown));
+        let earlier = self.record.status.failures;
+        let is_last = failure.as_ref().is_some_and(|it| self.record.assignment.is_last_failure(it, earlier));
         // It may have ended by itself at the last moment.
         let overdue = std::mem::take(&mut self.record.overdue) && code == Some(KILLED);
         let ended = Ended { incarnation: self.current(), failure, at, code, overdue };
@@ -119,7 +121,7 @@ impl AllocStateMachine {
             _ if is_task && failed => self.last(Phase::Failed),
             _ if is_task => self.last(Phase::Stopped),
             _ if rebooted => self.begin(),
-            _ if !failed => {
+            _ if !failed || is_last => {
                 self.forgive();
                 self.set_phase(Phase::Completed);
             }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use mill_model::ports::Protocol;
 use mill_model::spec::defaults;
 use mill_model::text::cut;
 use mill_model::{Failure, Incarnation, Phase, limits};
@@ -71,9 +72,15 @@ impl AllocStateMachine {
                 let what = ProbeTarget::Probe(health.probe.clone());
                 Some((Check { what, timeout: health.timeout }, every))
             }
-            Readiness::Port(port) if first => {
-                let check = Check { what: ProbeTarget::Port(port), timeout: defaults::HEALTH_TIMEOUT };
-                Some((check, self.timings.first_checks_every))
+            Readiness::Port(ports) if first => {
+                let tcp = ports.iter().filter(|port| port.protocol == Protocol::Tcp);
+                let what = ProbeTarget::Ports(tcp.map(|port| port.number).collect());
+                // With Docker's lifecycle it may run for months without listening.
+                let is_overdue =
+                    self.checks.count_failures && self.record.assignment.container.follows_docker();
+                let every =
+                    if is_overdue { self.timings.unready_after } else { self.timings.first_checks_every };
+                Some((Check { what, timeout: defaults::HEALTH_TIMEOUT }, every))
             }
             Readiness::Port(_) | Readiness::Age | Readiness::Never => None,
         }
@@ -172,17 +179,25 @@ impl AllocStateMachine {
         match self.phase() {
             // It never had traffic that could be drained.
             Phase::Running if restarts => self.end(StopCause::Failed { failure: self.diagnosis() }),
+            Phase::Running if self.record.assignment.container.follows_docker() => {
+                self.become_unhealthy();
+                self.limit_cpu();
+            }
             Phase::Healthy => {
-                let ailment = self.diagnosis();
-                self.set_phase(Phase::Unhealthy);
-                self.record.status.ailment = Some(ailment);
-                self.cancel(&[TimerKind::Forgive]);
+                self.become_unhealthy();
                 if restarts {
                     self.set_timer(TimerKind::Drain, self.record.assignment.container.stop.drain);
                 }
             }
             _ => {}
         }
+    }
+
+    fn become_unhealthy(&mut self) {
+        let ailment = self.diagnosis();
+        self.set_phase(Phase::Unhealthy);
+        self.record.status.ailment = Some(ailment);
+        self.cancel(&[TimerKind::Forgive]);
     }
 
     /// Reports once the reason why a run doesn't become healthy. Otherwise its failures might not be counted before
@@ -197,6 +212,11 @@ impl AllocStateMachine {
 
     pub(super) fn start_period_over(&mut self) {
         self.checks.count_failures = true;
+        let assignment = &self.record.assignment;
+        if assignment.container.follows_docker() && matches!(assignment.readiness(), Readiness::Port(_)) {
+            // It may never become healthy.
+            self.limit_cpu();
+        }
     }
 
     pub(super) fn drained(&mut self) {

@@ -1,6 +1,6 @@
 //! Tests which failed checks and which exits restart a replica.
 
-use mill_model::spec::{HealthCheck, OnFailure};
+use mill_model::spec::{ContainerOptions, HealthCheck, Lifecycle, OnFailure};
 
 use super::test_lifecycle::{ONE, START, TestLifecycle, assignment, checked, plain};
 use super::*;
@@ -73,4 +73,40 @@ fn replica_that_may_end_is_completed_by_0_and_restarted_by_other_codes() {
     story.is(Phase::Completed);
     assert!(story.timers.is_empty() && story.life.status().failures == 0);
     story.after(Input::Stop).after(Input::Removed { incarnation: Incarnation(2) }).is(Phase::Stopped);
+}
+
+fn running_with(kind: Kind, change: impl FnOnce(&mut ContainerOptions)) -> TestLifecycle {
+    let mut assignment = assignment(kind, None);
+    change(&mut assignment.container.options);
+    let life =
+        AllocStateMachine::new(Arc::new(assignment), vec![], LastReported::default(), Arc::default(), START);
+    TestLifecycle::over(life).after(Input::Resume { found: vec![] }).run(1)
+}
+
+#[test]
+fn slow_first_start_is_marked_unhealthy_and_recovers_with_the_lifecycle_of_docker() {
+    let Kind::Service { health: Some(check) } = checked() else { panic!("it has a check") };
+    let health = Some(HealthCheck { on_failure: OnFailure::NoTraffic, ..check });
+    let mut story = running_with(Kind::Service { health }, |options| options.lifecycle = Lifecycle::Docker);
+    for _ in 0..3 {
+        story.is(Phase::Running);
+        story.fire(TimerKind::StartPeriod);
+        story.answer(Err("migrating"));
+        story.fire(TimerKind::Check);
+    }
+    story.is(Phase::Unhealthy);
+    assert!(!story.timers.contains_key(&TimerKind::Drain));
+    story.answer(Ok(()));
+    story.is(Phase::Healthy);
+}
+
+#[test]
+fn replica_stays_stopped_after_its_last_restart() {
+    let mut story = running_with(plain(), |options| options.max_restarts = Some(1));
+    story.exit(3);
+    story.fire(TimerKind::Backoff);
+    let mut story = story.run(2);
+    story.exit(3);
+    let story = story.restarted(Duration::from_secs(600), vec![]);
+    assert!(story.life.status().is_out_of_restarts() && story.timers.is_empty());
 }

@@ -171,8 +171,8 @@ pub struct Check {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ProbeTarget {
     Probe(Probe),
-    /// Checks that this declared port accepts connections.
-    Port(NonZeroU16),
+    /// Checks that one of these declared ports accepts connections.
+    Ports(Vec<NonZeroU16>),
     /// Checks that the container runs, according to the runtime.
     Runs,
 }

@@ -9,6 +9,7 @@ use std::fmt;
 use std::fs::File;
 use std::future::Future;
 use std::net::IpAddr;
+use std::num::NonZeroU16;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -171,6 +172,8 @@ pub struct Launch {
     pub command: Option<Vec<String>>,
     /// Over the image's environment. Neither this nor the arguments ever reach a disk: values may be secrets.
     pub env: Vec<(String, String)>,
+    /// Value of `PORT`, unless the image or `env` sets it.
+    pub default_port: Option<NonZeroU16>,
     /// True if the environment or the arguments hold secrets. The container then writes no core dump.
     pub confidential: bool,
     /// Files that it alone sees, in memory. With any of them it leaves no core.
@@ -232,6 +235,7 @@ impl Launch {
             entrypoint: None,
             command: None,
             env: vec![],
+            default_port: None,
             confidential: false,
             files: vec![],
             resources: FIXED_RESOURCES,

@@ -131,7 +131,8 @@ impl ImageConfig {
 
     /// Returns the image's `PORT` if Mill sets another one for this container.
     pub fn replaced_port(&self, container: &ContainerSpec) -> Option<&str> {
-        let port = container.ports.first().filter(|_| container.env.iter().all(|var| var.name != "PORT"))?;
+        let is_set = !container.follows_docker() && container.env.iter().all(|var| var.name != "PORT");
+        let port = container.ports.first().filter(|_| is_set)?;
         let own = self.port_variable()?;
         (own != port.number.to_string()).then_some(own)
     }

@@ -147,6 +147,7 @@ pub(super) fn environment(launch: &Launch, image: &ImageConfig) -> BTreeMap<Stri
         let (name, value) = text.split_once('=').unwrap_or((text, ""));
         (name.to_owned(), value.to_owned())
     };
+    merged.extend(launch.default_port.map(|port| ("PORT".to_owned(), port.to_string())));
     merged.extend(image.env.iter().flatten().map(split));
     merged.extend(launch.env.iter().cloned());
     merged
