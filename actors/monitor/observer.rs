@@ -70,6 +70,7 @@ impl<B: Backend> Observer<B> {
             silent_runtimes,
             elsewhere,
             timings,
+            now: self.now(),
         }
     }
 

@@ -44,8 +44,11 @@ pub fn table(cluster: &Cluster, rotation: &Rotation) -> IngressTable {
                 .or_insert_with(|| path(cluster, rotation, &service, spec, route));
         }
         for range in spec.listen.iter().filter(|published| published.count.is_some()) {
-            let replicas: Vec<_> =
-                rotation.replicas(cluster, &service).filter_map(|alloc| alloc.address).collect();
+            let replicas: Vec<_> = rotation
+                .replicas_for_clients(cluster, &service)
+                .into_iter()
+                .filter_map(|alloc| alloc.address)
+                .collect();
             add_range(&mut table, &service, range, &replicas);
         }
         for published in spec.listen.iter().filter(|published| published.count.is_none()) {
@@ -161,7 +164,7 @@ fn replicas(
             |number| endpoints.iter().find(|(port, _)| port.number == number && port.protocol == protocol);
         Some(own.and_then(has).or_else(|| has(number))?.1)
     };
-    rotation.replicas(cluster, service).filter_map(address).collect()
+    rotation.replicas_for_clients(cluster, service).into_iter().filter_map(address).collect()
 }
 
 #[cfg(test)]

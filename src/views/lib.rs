@@ -71,6 +71,8 @@ pub struct View<'a> {
     /// Reports of other nodes about their allocs, if the nodes were asked.
     pub elsewhere: Arc<RemoteAllocs>,
     pub timings: &'a Timings,
+    /// This node's wall clock.
+    pub now: Timestamp,
 }
 
 /// An image on its way to a node before allocs need it.

@@ -199,7 +199,9 @@ impl Teller<'_> {
             (Phase::Healthy, _) => Step::Healthy,
             (Phase::Unhealthy, failure) => Step::Unhealthy { last: failures::ailment(failure.as_ref()) },
             (Phase::Stopping, _) => Step::Stopping { old: old() },
-            (Phase::Waiting | Phase::Stopped | Phase::Failed, Some(failure)) if !stopping => {
+            (Phase::Waiting | Phase::Stopped | Phase::Failed | Phase::Completed, Some(failure))
+                if !stopping =>
+            {
                 Step::Failed { failure: failure.clone(), attempt: incarnation.0.max(1), log_tail: vec![] }
             }
             (Phase::Waiting, _) => return None,

@@ -98,6 +98,7 @@ fn failing(view: &View<'_>, alloc: &Alloc) -> Option<Reason> {
         }
         (Phase::Lost, _) => format!("{id} is on a node that is down"),
         (Phase::Waiting, Some(_)) => format!("{id} {how}{}", times(status.failures)),
+        (Phase::Completed, Some(_)) => format!("{id} {how}, and its restart policy doesn't restart it"),
         (Phase::Pulling | Phase::Starting | Phase::Running, Some(_)) if status.failures > 0 => {
             format!("{id} {how}{}, and is started again", times(status.failures))
         }

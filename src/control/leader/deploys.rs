@@ -15,6 +15,7 @@ use mill_scheduler::RolloutStatus;
 
 use super::per_node::NodeRollouts;
 use super::placement::{PlacementRequest, Placer};
+use super::readiness::Dependency;
 use super::rollouts::{REMOVAL, RolloutCause, RolloutInput};
 use super::sidecar_rollout::{SidecarRollout, dependencies_of_sidecars};
 use super::sidecars::Sidecars;
@@ -88,7 +89,7 @@ impl DeployContext<'_, '_, '_> {
         }
     }
 
-    fn readiness(&self, step: &Step) -> Readiness {
+    fn readiness(&mut self, step: &Step) -> Readiness {
         if self.is_deferred_task(step) {
             let is_open =
                 |other: &Step| !other.state.is_ended() && other.to.is_some() && !self.is_deferred_task(other);
@@ -127,12 +128,14 @@ impl DeployContext<'_, '_, '_> {
             _ => Readiness::Ready,
         };
         for name in waited_for.into_iter().filter(|name| Some(*name) != owner) {
-            match self.deploy.steps.get(name).map_or(StepState::Done, |step| step.state) {
-                StepState::Done => {}
-                StepState::Waiting | StepState::Rolling => ready = Readiness::NotYet,
-                StepState::RollingBack | StepState::RolledBack | StepState::Skipped => {
-                    return Readiness::Never(name.clone());
+            match self.dependency(step, name) {
+                Dependency::Met => {}
+                Dependency::Pending => ready = Readiness::NotYet,
+                Dependency::PendingUntil(deadline) => {
+                    self.decision.wake_at(deadline);
+                    ready = Readiness::NotYet;
                 }
+                Dependency::Failed => return Readiness::Never(name.clone()),
             }
         }
         ready

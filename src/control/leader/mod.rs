@@ -13,6 +13,7 @@ mod handover;
 mod losses;
 mod per_node;
 mod placement;
+mod readiness;
 mod rebalance;
 mod replacement_rate;
 mod replica_counts;

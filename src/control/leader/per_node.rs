@@ -13,7 +13,8 @@ use mill_scheduler::{Action, CandidateNodes, Health, Request, Rollout, RolloutSt
 
 use super::handover::must_stop_first;
 use super::placement::{DownNodes, PlacementRequest, Placer, views};
-use super::rollouts::{RolloutCause, replica};
+use super::readiness::replica;
+use super::rollouts::RolloutCause;
 use super::sidecars::Sidecars;
 use super::{Decision, LeaderInput};
 use crate::prefetch::PrefetchState;
@@ -65,7 +66,7 @@ impl<'a> NodeRollouts<'a> {
                 Some(rollout) if alloc.version == version && !sidecars.displace(alloc) => {
                     rollout.new.push(sidecars.replica(alloc));
                 }
-                Some(rollout) => rollout.old.push(replica(alloc)),
+                Some(rollout) => rollout.old.push(replica(facts.cluster, alloc)),
                 None => strays.extend(alloc.is_wanted().then(|| alloc.id.clone())),
             }
         }

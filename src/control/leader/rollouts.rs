@@ -3,13 +3,14 @@
 use mill_fsm::level::REBALANCE;
 use mill_fsm::{Alloc, Cluster, Command, StopReason, Target, Version};
 use mill_model::spec::{Update, UpdateOrder, defaults};
-use mill_model::{AllocId, DeployId, Failure, Phase, Workload};
-use mill_scheduler::{Action, Health, Replica, ReplicaFailure, Rollout, RolloutStatus};
+use mill_model::{AllocId, DeployId, Phase, Workload};
+use mill_scheduler::{Action, Health, Rollout, RolloutStatus};
 
 use super::handover::must_stop_first;
 use super::placement::{
     DownNodes, PlacementRequest, Placer, cant_begin, drains, failing_nodes, keeps_failing, leaves_node,
 };
+use super::readiness::replica;
 use super::sidecars::Sidecars;
 use super::{Decision, LeaderInput};
 
@@ -141,7 +142,7 @@ impl<'a> RolloutInput<'a> {
         Rollout {
             new: new.into_iter().map(|alloc| self.sidecars.replica(alloc)).collect(),
             want: self.to.map_or(0, |target| target.replicas),
-            old: old.into_iter().map(replica).collect(),
+            old: old.into_iter().map(|alloc| replica(self.cluster, alloc)).collect(),
             keep: self.keep,
             parallel: self.update.parallel,
             order: if hands_over { UpdateOrder::StopFirst } else { self.order },
@@ -257,25 +258,6 @@ impl<'a> RolloutInput<'a> {
 pub(super) struct RolloutCause {
     pub(super) deploy: DeployId,
     pub(super) old: StopReason,
-}
-
-pub(super) fn replica(alloc: &std::sync::Arc<Alloc>) -> Replica {
-    let status = &alloc.status;
-    let failure = || status.last_end.as_ref().and_then(|end| end.failure.clone());
-    // One that its node takes down by itself, because it is ill, is started again there: it stays.
-    let health = if alloc.stop.is_some() {
-        Health::Stopping
-    } else if status.phase == Phase::Lost {
-        Health::Away
-    } else if matches!(status.phase, Phase::Healthy | Phase::Completed) {
-        Health::Healthy
-    } else if status.failures > 0 {
-        let last = failure().unwrap_or(Failure::Vanished);
-        Health::Failing(ReplicaFailure { failures: status.failures, last })
-    } else {
-        Health::Starting
-    };
-    Replica { id: alloc.id.clone(), index: alloc.index, health }
 }
 
 /// Update settings for stopping a removed service's replicas.

@@ -9,7 +9,8 @@ use mill_model::{AllocId, Phase, ProjectSpec, Workload, WorkloadName};
 use mill_scheduler::Health;
 
 use super::placement::{PlacementRequest, Placer};
-use super::rollouts::{RolloutCause, replica};
+use super::readiness::replica;
+use super::rollouts::RolloutCause;
 use super::sidecars::{final_failure, owner_of, stops_first};
 use super::{Decision, LeaderInput, coming_spec, desired_target, handover, stored_target};
 
@@ -62,8 +63,11 @@ impl<'a> SidecarRollout<'a> {
     /// Returns the reason for which the version has failed, or can't start.
     pub(super) fn failure(&self) -> Option<StepReason> {
         let is_alone = stored_target(self.cluster, &self.owner).is_none();
-        let failed =
-            self.allocs.iter().filter(|alloc| self.is_current(alloc)).find_map(|alloc| final_failure(alloc));
+        let failed = self
+            .allocs
+            .iter()
+            .filter(|alloc| self.is_current(alloc))
+            .find_map(|alloc| final_failure(self.cluster, alloc));
         failed.or_else(|| is_alone.then(|| StepReason::Dependency { name: self.owner.name.clone() }))
     }
 
@@ -104,7 +108,8 @@ impl<'a> SidecarRollout<'a> {
     /// Returns true if each of the owner's replicas has a healthy sidecar of the wanted version.
     fn is_complete(&self) -> bool {
         let is_served = |owner: &&Arc<Alloc>| {
-            self.beside(owner).is_some_and(|it| self.is_current(it) && replica(it).health == Health::Healthy)
+            self.beside(owner)
+                .is_some_and(|it| self.is_current(it) && replica(self.cluster, it).health == Health::Healthy)
         };
         self.owners.len() >= self.count && self.owners.iter().all(is_served)
     }
@@ -133,8 +138,9 @@ impl<'a> SidecarRollout<'a> {
         let has_check = matches!(self.cluster.runnables.get(&owner.version.hash), Some(Runnable::Service(it)) if it.health.is_some());
         let Workload { project, name } = self.wanted.workload;
         let depends = || {
-            coming_spec(self.cluster, project)
-                .is_some_and(|it| it.depends_on(name).contains(&self.owner.name))
+            coming_spec(self.cluster, project).is_some_and(|it| {
+                it.depends_on(name).contains(&self.owner.name) && !it.awaits_start(name, &self.owner.name)
+            })
         };
         owner.offers_network() && (owner.status.phase == Phase::Healthy || !has_check || !depends())
     }

@@ -14,7 +14,7 @@ use mill_scheduler::{Health, Replica, Request, VolumeSite, excluded};
 
 use super::handover::{self, must_stop_first};
 use super::placement::PlacementRequest;
-use super::rollouts::replica;
+use super::readiness::replica;
 use super::stored_target;
 use super::volume_sites::VolumeSites;
 
@@ -97,9 +97,11 @@ impl<'a> Sidecars<'a> {
 
     /// Returns a new replica as its rollout sees it. It isn't healthy before its sidecars are.
     pub(super) fn replica(&self, owner: &Arc<Alloc>) -> Replica {
-        let own = replica(owner);
+        let own = replica(self.cluster, owner);
         let is_healthy = |sidecar: &Sidecar<'_>| {
-            sidecar.beside(self.cluster, owner).is_some_and(|alloc| replica(alloc).health == Health::Healthy)
+            sidecar
+                .beside(self.cluster, owner)
+                .is_some_and(|alloc| replica(self.cluster, alloc).health == Health::Healthy)
         };
         let waits = own.health == Health::Healthy
             && owner.status.phase != Phase::Completed
@@ -122,7 +124,7 @@ impl<'a> Sidecars<'a> {
         let allocs = self.all.iter().filter(is_deployed).flat_map(|sidecar| {
             self.cluster.allocs_of(&sidecar.workload).filter(|alloc| alloc.version == sidecar.version)
         });
-        allocs.filter(is_beside).find_map(final_failure)
+        allocs.filter(is_beside).find_map(|alloc| final_failure(self.cluster, alloc))
     }
 }
 
@@ -176,8 +178,8 @@ pub(super) fn owner_of<'a>(cluster: &'a Cluster, sidecar: &Alloc) -> Option<&'a 
     cluster.allocs.get(sidecar.network_of.as_ref()?)
 }
 
-pub(super) fn final_failure(alloc: &Arc<Alloc>) -> Option<StepReason> {
-    match replica(alloc).health {
+pub(super) fn final_failure(cluster: &Cluster, alloc: &Alloc) -> Option<StepReason> {
+    match replica(cluster, alloc).health {
         Health::Failing(failing) if alloc.is_wanted() && failing.is_final() => {
             Some(StepReason::AllocFailed { alloc: alloc.id.clone(), failure: failing.last })
         }

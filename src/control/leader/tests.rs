@@ -3,6 +3,7 @@
 mod backups;
 mod directories;
 mod handover;
+mod lifecycle;
 mod losses;
 mod outages;
 mod per_node;

@@ -4,7 +4,7 @@
 use mill_fsm::trial::{CanaryPhase, TrialChange};
 use mill_fsm::{Command, Step, StepReason, StepState, StopReason, Target};
 use mill_model::spec::Update;
-use mill_model::{DeployId, Failure, Timestamp};
+use mill_model::{DeployId, Failure, Phase, Timestamp};
 use mill_scheduler::RolloutStatus;
 
 use super::deploys::DeployContext;
@@ -64,8 +64,14 @@ impl DeployContext<'_, '_, '_> {
         let (workload, version) = (self.workload(step), step.to?.version);
         let new = self.facts.cluster.allocs_of(&workload).filter(|alloc| alloc.version == version);
         new.filter(|alloc| alloc.is_wanted()).find_map(|alloc| {
-            let end = alloc.status.last_end.as_ref().filter(|end| end.at > since)?;
-            let failure = end.failure.clone().filter(is_the_programs)?;
+            let status = &alloc.status;
+            let end = status.last_end.as_ref().filter(|end| end.at > since);
+            // A replica that isn't restarted for its failed checks has no end to show for them.
+            let ailment =
+                status.ailment.clone().filter(|_| status.phase == Phase::Unhealthy && !step.ignores_health);
+            let follows_docker = self.deploy.target.service(&step.name)?.container.follows_docker();
+            let failure = end.and_then(|end| end.failure.clone()).or(ailment.filter(|_| follows_docker));
+            let failure = failure.filter(is_the_programs)?;
             Some(StepReason::AllocFailed { alloc: alloc.id.clone(), failure })
         })
     }
@@ -76,8 +82,5 @@ impl DeployContext<'_, '_, '_> {
 }
 
 const fn is_the_programs(failure: &Failure) -> bool {
-    matches!(
-        failure,
-        Failure::Exited { .. } | Failure::Signalled { .. } | Failure::OutOfMemory | Failure::Unhealthy { .. }
-    )
+    failure.is_crash() || matches!(failure, Failure::Unhealthy { .. })
 }

@@ -10,7 +10,7 @@ mod tests;
 
 use std::sync::Arc;
 
-use mill_fsm::{Alloc, Cluster};
+use mill_fsm::{Alloc, Cluster, StepState};
 use mill_model::outage::{Outages, Reachability};
 use mill_model::{Phase, Workload};
 
@@ -53,6 +53,43 @@ impl Rotation {
         cluster.allocs_of(service).filter(move |alloc| self.tier(alloc).is_some_and(|tier| tier <= worst))
     }
 
+    /// Returns the replicas that routes and published ports lead to.
+    pub(crate) fn replicas_for_clients<'a>(
+        &'a self,
+        cluster: &'a Cluster,
+        service: &'a Workload,
+    ) -> Vec<&'a Arc<Alloc>> {
+        let healthy: Vec<_> = self.replicas(cluster, service).collect();
+        if !healthy.is_empty() || self.is_healthy_only {
+            return healthy;
+        }
+        cluster.allocs_of(service).filter(|alloc| self.is_last_resort(cluster, alloc)).collect()
+    }
+
+    /// Returns true if a replica with Docker's lifecycle gets traffic though its checks fail. It has none during its first seconds
+    /// and during an update of a healthy service, when the ingress holds requests instead.
+    fn is_last_resort(&self, cluster: &Cluster, alloc: &Alloc) -> bool {
+        let step =
+            cluster.active_deploy(&alloc.workload.project).and_then(|it| it.steps.get(&alloc.workload.name));
+        let is_updating = step.is_some_and(|step| {
+            !step.ignores_health && matches!(step.state, StepState::Rolling | StepState::RollingBack)
+        });
+        let has_had_time = match alloc.status.phase {
+            Phase::Running => alloc.status.ailment.is_some() && !is_updating,
+            phase => phase == Phase::Unhealthy,
+        };
+        let runnable = cluster.runnables.get(&alloc.version.hash);
+        has_had_time
+            && alloc.is_wanted()
+            && !alloc.is_task
+            && !self.has_exited(alloc)
+            && runnable.is_some_and(|it| it.container().follows_docker())
+    }
+
+    fn has_exited(&self, alloc: &Alloc) -> bool {
+        self.outages.get(&alloc.node).is_some_and(|outage| outage.exited.contains(&alloc.id))
+    }
+
     /// Returns the replicas that a service address leads to. If none is healthy, those are all that run in private mode, as in
     /// Docker: the members of etcd or RabbitMQ become healthy only after they have reached each other.
     pub(crate) fn replicas_for_containers<'a>(
@@ -64,18 +101,21 @@ impl Rotation {
         if !healthy.is_empty() || self.is_healthy_only {
             return healthy;
         }
-        cluster.allocs_of(service).filter(|alloc| !alloc.is_task && self.runs_privately(alloc)).collect()
+        cluster
+            .allocs_of(service)
+            .filter(|alloc| {
+                !alloc.is_task && self.runs_privately(alloc) || self.is_last_resort(cluster, alloc)
+            })
+            .collect()
     }
 
     /// Returns true if an alloc has an address at which its container may answer.
     pub(crate) fn runs_privately(&self, alloc: &Alloc) -> bool {
-        let has_exited =
-            self.outages.get(&alloc.node).is_some_and(|outage| outage.exited.contains(&alloc.id));
         let is_up = matches!(
             alloc.status.phase,
             Phase::Starting | Phase::Running | Phase::Healthy | Phase::Unhealthy
         );
-        alloc.address.is_some() && alloc.is_wanted() && is_up && !has_exited
+        alloc.address.is_some() && alloc.is_wanted() && is_up && !self.has_exited(alloc)
     }
 
     fn worst_tier_in_use(&self, cluster: &Cluster, service: &Workload) -> Tier {
@@ -91,7 +131,7 @@ impl Rotation {
     /// Returns `None` if the replica must get no connections.
     fn tier(&self, alloc: &Alloc) -> Option<Tier> {
         let outage = self.outages.get(&alloc.node);
-        if alloc.is_task || !alloc.is_wanted() || outage.is_some_and(|it| it.exited.contains(&alloc.id)) {
+        if alloc.is_task || !alloc.is_wanted() || self.has_exited(alloc) {
             return None;
         }
         match (alloc.status.phase, outage.map_or(Reachability::Up, |outage| outage.machine)) {

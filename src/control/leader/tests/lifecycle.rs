@@ -1,0 +1,119 @@
+//! Tests deploys of services with Docker's lifecycle.
+
+use mill_model::spec::Lifecycle;
+use mill_model::{Ended, Incarnation};
+
+use super::*;
+use crate::rotation::Rotation;
+
+const CRASH: Failure = Failure::Exited { code: 1 };
+
+/// A service that waits until `healthy` are healthy and `started` have started.
+fn docker(name: &str, image: &str, healthy: &[&str], started: &[&str]) -> ServiceSpec {
+    let mut spec = service(name, image, 1, &[healthy, started].concat());
+    spec.awaits_start = started.iter().map(|name| name.parse().unwrap()).collect();
+    spec.container.options.lifecycle = Lifecycle::Docker;
+    spec
+}
+
+fn begin(world: &mut World, services: Vec<ServiceSpec>) -> DeployId {
+    let id = world.begin(&project("shop", services, vec![]), DeployKind::Deploy);
+    while world.decide() {}
+    id
+}
+
+/// Reports a phase of a service's newest replica, and lets the leader react. `Waiting` follows a crash.
+fn report(world: &mut World, service: &str, phase: Phase) {
+    world.pass(std::time::Duration::from_secs(1));
+    let own = world.cluster.allocs.values().filter(|it| it.workload.name.as_str() == service);
+    let alloc = Arc::clone(own.max_by_key(|it| it.deploy).unwrap());
+    let mut status =
+        AllocStatus { phase, revision: alloc.status.revision + 1, since: world.now, ..alloc.status.clone() };
+    status.incarnation = status.incarnation.max(Incarnation(1));
+    if phase == Phase::Waiting {
+        status.failures += 1;
+        let (incarnation, at) = (status.incarnation, world.now);
+        status.last_end =
+            Some(Ended { incarnation, failure: Some(CRASH), at, code: Some(1), overdue: false });
+    }
+    world.apply(Command::ReportAllocs { node: alloc.node, statuses: vec![status] }).unwrap();
+    while world.decide() {}
+}
+
+#[test]
+fn first_deploy_ends_when_its_services_have_started_and_leaves_them_running() {
+    for phase in [Phase::Running, Phase::Waiting] {
+        let mut world = World::new();
+        let id = begin(&mut world, vec![docker("web", "v1", &[], &[])]);
+        report(&mut world, "web", phase);
+        assert_eq!(world.outcome(id), Outcome::Succeeded);
+        assert!(world.cluster.allocs.values().all(|alloc| alloc.is_wanted()));
+    }
+}
+
+#[test]
+fn set_up_service_starts_before_its_database_is_healthy_and_the_application_after() {
+    for (last, expected) in [(Phase::Healthy, StepState::Rolling), (Phase::Unhealthy, StepState::Skipped)] {
+        let mut world = World::new();
+        let services = vec![
+            docker("db", "db", &[], &[]),
+            docker("setup", "db", &[], &["db"]),
+            docker("web", "v1", &["db"], &[]),
+        ];
+        let id = begin(&mut world, services);
+        assert_eq!(world.state(id, "setup"), StepState::Waiting);
+        report(&mut world, "db", Phase::Running);
+        assert_eq!(
+            (world.state(id, "setup"), world.state(id, "web")),
+            (StepState::Rolling, StepState::Waiting)
+        );
+        report(&mut world, "db", last);
+        assert_eq!((world.state(id, "db"), world.state(id, "web")), (StepState::Done, expected));
+    }
+}
+
+#[test]
+fn healthy_version_is_protected_from_a_failing_update_also_under_another_name() {
+    for name in ["web", "site"] {
+        let mut world = World::new();
+        world.fails.push(("v2", CRASH));
+        begin(&mut world, vec![docker("web", "v1", &[], &[])]);
+        world.settle("shop/web");
+        let id = begin(&mut world, vec![docker(name, "v2", &[], &[])]);
+        assert_eq!((world.settle("shop/web"), world.outcome(id)), (1, Outcome::Failed), "{name}");
+    }
+}
+
+#[test]
+fn update_may_crash_until_its_new_database_is_healthy() {
+    for (last, expected) in [(Phase::Healthy, Outcome::Succeeded), (Phase::Waiting, Outcome::Failed)] {
+        let mut world = World::new();
+        begin(&mut world, vec![docker("web", "v1", &[], &[])]);
+        world.settle("shop/web");
+        let id = begin(&mut world, vec![docker("db", "db", &[], &[]), docker("web", "v2", &[], &["db"])]);
+        report(&mut world, "db", Phase::Running);
+        (0..4).for_each(|_| report(&mut world, "web", Phase::Waiting));
+        report(&mut world, "db", Phase::Healthy);
+        assert_eq!(world.state(id, "web"), StepState::Rolling);
+        report(&mut world, "web", last);
+        world.settle("shop/web");
+        assert_eq!(world.outcome(id), expected);
+    }
+}
+
+#[test]
+fn unhealthy_replica_gets_traffic_only_without_a_healthy_one() {
+    let served = |world: &World| -> Vec<Phase> {
+        let web = Workload { project: "shop".parse().unwrap(), name: "web".parse().unwrap() };
+        let rotation = Rotation::default();
+        rotation.replicas_for_clients(&world.cluster, &web).iter().map(|alloc| alloc.status.phase).collect()
+    };
+    let mut world = World::new();
+    begin(&mut world, vec![docker("web", "v1", &[], &[])]);
+    report(&mut world, "web", Phase::Unhealthy);
+    assert_eq!(served(&world), [Phase::Unhealthy]);
+    report(&mut world, "web", Phase::Healthy);
+    begin(&mut world, vec![docker("web", "v2", &[], &[])]);
+    report(&mut world, "web", Phase::Unhealthy);
+    assert_eq!(served(&world), [Phase::Healthy]);
+}
