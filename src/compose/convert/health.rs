@@ -9,7 +9,7 @@ use mill_model::spec::defaults::HEALTH_START_PERIOD;
 use mill_model::template::Template;
 
 use super::page::Line;
-use super::{Converter, Workload, differs};
+use super::{Converter, Workload};
 use crate::units;
 
 /// Docker's interval and timeout where a check names none.
@@ -52,12 +52,6 @@ impl Converter<'_> {
                 words => words.iter().map(mill_config::authoring::template).collect(),
             };
             line.fields.push(Line { values, ..Line::new("exec", origin) });
-            let problem = differs(origin, "an unhealthy container is restarted; Docker only marks it");
-            self.warning(
-                problem
-                    .because("an unhealthy container also receives no traffic")
-                    .hint("`x-mill: {health: {on-failure: no-traffic}}` keeps it running"),
-            );
         }
         // Zero stands for the default.
         let given = |key: &str| {
@@ -72,7 +66,8 @@ impl Converter<'_> {
             line.maybe("interval", time("interval"))
                 .maybe("timeout", time("timeout"))
                 .maybe("retries", retries.map(|retries| retries.min(HEALTH_RETRIES_MAX.into()).to_string()))
-                .maybe("start-period", start_period.map(duration)),
+                .maybe("start-period", start_period.map(duration))
+                .maybe("on-failure", workload.follows_docker().then(|| text("no-traffic"))),
         );
     }
 }

@@ -5,6 +5,7 @@ mod build;
 mod directories;
 mod extension;
 mod health;
+mod lifecycle;
 mod mounts;
 mod names;
 mod networks;
@@ -26,7 +27,7 @@ use mill_model::limits::{
     COMPOSE_ITEMS_MAX, FILES_BYTES_MAX, PUBLISHED_PORTS_MAX, WORKLOADS_PER_PROJECT_MAX,
 };
 use mill_model::names::VolumeName;
-use mill_model::spec::NetworkMode;
+use mill_model::spec::{Lifecycle, NetworkMode};
 use mill_model::{SecretName, WorkloadName};
 
 pub use self::build::Build;
@@ -60,6 +61,8 @@ pub struct Conversion {
     pub missing_directories: Vec<String>,
     /// True if services stay in mapped mode because they were deployed so, though the file doesn't ask for it.
     pub keeps_mapped_mode: bool,
+    /// The same for the strict lifecycle.
+    pub keeps_strict_lifecycle: bool,
     /// The origin of each line.
     origins: Vec<Span>,
     report: Report,
@@ -98,6 +101,7 @@ struct Workload<'a> {
     service: &'a Node,
     is_task: bool,
     network: NetworkMode,
+    lifecycle: Lifecycle,
     lines: Vec<Line>,
 }
 
@@ -136,6 +140,7 @@ impl Model {
             builds,
             missing_directories,
             keeps_mapped_mode: networks::keeps_mapped_mode(self),
+            keeps_strict_lifecycle: lifecycle::keeps_strict(self),
             report,
         };
         conversion.check();
@@ -238,6 +243,7 @@ impl<'a> Converter<'a> {
             );
         }
         self.check_project_mode();
+        self.check_project_lifecycle();
         self.apply_project_rules();
         page.write(
             &Line::new("project", at).value(text(model.project().as_ref().map_or("", |name| name.as_str()))),
@@ -257,7 +263,8 @@ impl<'a> Converter<'a> {
         let mut workload = Workload {
             name,
             service,
-            is_task: service::is_task(self.model, name, service),
+            is_task: lifecycle::is_task(self.model, name, service),
+            lifecycle: lifecycle::of(self.model, name, service),
             network,
             lines: vec![],
         };
@@ -275,6 +282,7 @@ impl<'a> Converter<'a> {
         self.secrets_and_configs(&mut workload);
         self.private_files(&mut workload);
         self.lifecycle(&mut workload);
+        self.replicas(&mut workload);
         self.placement(&mut workload);
         self.options(&mut workload);
         self.extension(&mut workload);
@@ -294,6 +302,10 @@ impl<'a> Converter<'a> {
 }
 
 impl Workload<'_> {
+    fn follows_docker(&self) -> bool {
+        self.lifecycle == Lifecycle::Docker
+    }
+
     fn add(&mut self, line: Line) {
         self.lines.push(line);
     }

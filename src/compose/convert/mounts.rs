@@ -10,7 +10,7 @@ use mill_model::Bytes;
 use mill_model::limits::{NAME_LENGTH_MAX, SCRATCH_BYTES_MIN};
 
 use super::page::{FALSE, Line, TRUE};
-use super::{Converter, Workload, differs, names, service, unsupported};
+use super::{Converter, Workload, differs, lifecycle, names, service, unsupported};
 use crate::normalize::RELATIVE;
 use crate::tree::Node;
 use crate::{Model, paths, units};
@@ -235,7 +235,7 @@ fn policy_owner<'a>(model: &'a Model, volume: &str) -> Option<&'a str> {
     let users = model.all_services().filter_map(|(name, service)| {
         let mount = service.items("volumes").iter().find(|node| node.text_at("source") == volume)?;
         let is_inactive = service.get("profiles").is_some() && meant.iter().all(|(other, _)| *other != name);
-        Some(((service::is_task(model, name, service), is_inactive, mount.is_set("read_only")), name))
+        Some(((lifecycle::is_task(model, name, service), is_inactive, mount.is_set("read_only")), name))
     });
     users.min_by_key(|(rank, _)| *rank).map(|(_, name)| name)
 }

@@ -69,7 +69,7 @@ fn named_mode(node: &Node) -> Option<NetworkMode> {
 }
 
 impl Converter<'_> {
-    /// Only `network` is read at the top. Files keep the anchors of their services' `x-mill` there.
+    /// Only `network` and `lifecycle` are read at the top. Files keep the anchors of their services' `x-mill` there.
     pub(super) fn check_project_mode(&mut self) {
         let tree = &self.model.tree;
         if let Some(node) = tree.get("x-mill.network").filter(|_| named_mode(tree).is_none()) {

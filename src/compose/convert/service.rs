@@ -1,44 +1,12 @@
-//! Converts the keys that say what runs, when, how often and where.
+//! Converts the keys that say what runs, how often and where.
 
-use std::collections::BTreeSet;
-
-use mill_config::Code;
-use mill_config::authoring::{RawDiagnostic, duration, quote, template, text};
+use mill_config::authoring::{duration, quote, template, text};
 use mill_model::limits::{DURATION_MAX, REPLICAS_MAX};
 
 use super::page::{Line, TRUE};
-use super::{Converter, Workload, differs, names, unsupported};
-use crate::model::dependencies;
-use crate::normalize::flag;
+use super::{Converter, Workload, differs, unsupported};
 use crate::tree::Node;
-use crate::{Model, units};
-
-/// Treatment of a program that has ended.
-#[derive(PartialEq, Eq)]
-enum Restart {
-    Unsaid,
-    Never,
-    OnFailure,
-    Always,
-}
-
-pub(super) fn is_task(model: &Model, name: &str, service: &Node) -> bool {
-    let condition = |other: &Node| {
-        other
-            .get("depends_on")?
-            .child(name)
-            .map(|wait| wait.text_at("condition") == "service_completed_successfully")
-    };
-    let mut others = model.tree.entries("services").map(|(_, other)| other).chain(model.left_out.values());
-    let is_one_off = restart(service) == Some(Restart::Never)
-        && !is_server(service)
-        && service.get("x-mill.route").is_none();
-    flag(service.text_at("x-mill.task")).unwrap_or_else(|| {
-        let is_job =
-            service.text_at("deploy.mode").ends_with("-job") || service.get("x-mill.schedule").is_some();
-        is_one_off || is_job || others.any(|other| condition(other) == Some(true))
-    })
-}
+use crate::units;
 
 impl<'a> Converter<'a> {
     pub(super) fn program(&mut self, workload: &mut Workload<'a>) {
@@ -65,25 +33,8 @@ impl<'a> Converter<'a> {
         }
     }
 
-    pub(super) fn lifecycle(&mut self, workload: &mut Workload<'_>) {
+    pub(super) fn replicas(&mut self, workload: &mut Workload<'_>) {
         let service = workload.service;
-        let mut known = BTreeSet::new();
-        for (name, node) in dependencies(service) {
-            if self.model.tree.get("services").is_some_and(|all| all.child(name).is_some())
-                && known.insert(name)
-            {
-                workload.add(Line::new("depends-on", node.key).text(&names::of(name)));
-            }
-        }
-        let restart = restart(service);
-        if let Some(node) = restart_node(service).filter(|_| restart.is_none()) {
-            let problem = RawDiagnostic::new(
-                Code::BadValue,
-                node.span,
-                format!("{} isn't a valid restart policy", quote(node.text())),
-            );
-            self.error(problem.hint("write `\"no\"`, `always`, `unless-stopped` or `on-failure`"));
-        }
         if let Some(mode) = service.get("deploy.mode").filter(|mode| mode.text() == "global-job") {
             self.error(
                 unsupported(mode.span, "a job can't run on every node")
@@ -116,9 +67,6 @@ impl<'a> Converter<'a> {
                 .lines
                 .extend(replicas.map(|count| Line::new("replicas", count.span).value(count.text()))),
         }
-        let may_end =
-            restart != Some(Restart::Always) && (restart != Some(Restart::Unsaid) || !is_server(service));
-        workload.lines.extend(may_end.then(|| Line::new("restart", service.key).text("on-failure")));
         let signal = service.get("stop_signal").map(|signal| text(signal.text()));
         let grace = units::duration(service.text_at("stop_grace_period")).map(duration);
         let stop = service.get("stop_signal").or(service.get("stop_grace_period"));
@@ -186,25 +134,4 @@ fn update(workload: &Workload<'_>) -> Option<Line> {
         .maybe("parallel", service.get("deploy.update_config.parallelism").map(all_at_once))
         .maybe("order", order.map(text));
     (!line.fields.is_empty()).then_some(line)
-}
-
-fn restart_node(service: &Node) -> Option<&Node> {
-    service.get("deploy.restart_policy.condition").or(service.get("restart"))
-}
-
-/// `None` for a word that Compose doesn't have.
-fn restart(service: &Node) -> Option<Restart> {
-    Some(match restart_node(service).and_then(|node| node.text().split(':').next()).unwrap_or_default() {
-        "" => Restart::Unsaid,
-        "no" | "none" | "false" => Restart::Never,
-        "on-failure" => Restart::OnFailure,
-        "always" | "any" | "unless-stopped" => Restart::Always,
-        _ => return None,
-    })
-}
-
-fn is_server(service: &Node) -> bool {
-    let is_checked = service.items("healthcheck.test").first().is_some_and(|kind| kind.text() != "NONE")
-        && !service.is_set("healthcheck.disable");
-    is_checked || !service.items("ports").is_empty() || !service.items("expose").is_empty()
 }

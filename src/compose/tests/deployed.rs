@@ -71,3 +71,26 @@ fn clone_without_env_file_gives_the_same_config_and_changes_no_secret() {
     let misplaced = Project::web("user: $DB_PASSWORD").deployed(&json!({"secrets": ["DB_PASSWORD"]}));
     assert!(misplaced.findings().has_errors());
 }
+
+#[test]
+fn deployed_service_keeps_the_strict_lifecycle_until_the_file_asks() {
+    let strict = json!({"strict": ["web"]});
+    for (state, top, follows_docker) in [
+        (&json!({}), "", true),
+        (&json!({"strict": ["db"]}), "", true),
+        (&json!({}), "x-mill: {lifecycle: strict}", false),
+        (&json!({"lacks_private_mode": true}), "", false),
+        (&strict, "", false),
+        (&strict, "x-mill: {lifecycle: docker}", true),
+    ] {
+        let web = "{image: a, restart: 'on-failure:2', depends_on: [db], healthcheck: {test: 'true'}}";
+        let source = Project::new(&format!("{top}\nservices: {{db: {{image: a}}, web: {web}}}"))
+            .deployed(state)
+            .config()
+            .source;
+        let web = source.split_once("service \"web\"").unwrap().1;
+        for line in ["lifecycle \"docker\"", "until=\"started\"", "no-traffic", "max-restarts 2"] {
+            assert_eq!(web.contains(line), follows_docker, "{line} with {state} and {top}");
+        }
+    }
+}

@@ -15,6 +15,7 @@ use super::error::CliError;
 use super::exit::Exit;
 use super::follow;
 use super::image::{BuildArgs, PendingBuilds};
+use super::readiness::{self, Patience};
 use super::ui::Ui;
 
 /// Deploy a project from a mill.kdl or Compose file
@@ -82,7 +83,10 @@ pub(crate) async fn run(ui: &mut Ui<'_>, args: &DeployArgs) -> Result<(), CliErr
     deployment.request.watch = args.watch;
     let api = args.reach.api()?;
     let deploy = begin(ui, &api, &mut deployment, &args.build, args.yes).await?;
-    follow::begun(ui, &api, &deploy, args.detach).await
+    follow::begun(ui, &api, &deploy, args.detach).await?;
+    let started =
+        readiness::services_of(&deployment.spec, |it| it.container.follows_docker() && !args.detach);
+    readiness::wait(ui, &api, &started, Patience::default()).await
 }
 
 /// Builds what has to be built, and begins the deploy.

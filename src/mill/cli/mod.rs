@@ -51,6 +51,7 @@ mod port_forward;
 mod promote;
 mod provider;
 mod ps;
+mod readiness;
 mod rebalance;
 mod recover;
 mod registry;

@@ -29,6 +29,9 @@ pub(crate) struct PlanArgs {
 const KEEPS_MAPPED_MODE: &str = "this project stays in mapped mode; to give its containers their own network, as Docker does, \
     add `x-mill: {network: private}` at the top of the file";
 
+const KEEPS_STRICT_LIFECYCLE: &str = "deployed services keep the strict lifecycle, and are restarted when their checks fail; \
+    for Docker's behaviour, add `x-mill: {lifecycle: docker}` at the top of the file";
+
 pub(crate) async fn run(ui: &mut Ui<'_>, args: &PlanArgs) -> Result<(), CliError> {
     args.file.note_choice(ui)?;
     let mut deployment = args.file.read_for(&[], &args.reach).await?;
@@ -45,6 +48,9 @@ pub(crate) async fn run(ui: &mut Ui<'_>, args: &PlanArgs) -> Result<(), CliError
     ui.answer_with_hints(&plan, render)?;
     if deployment.compose.as_ref().is_some_and(|project| project.conversion.keeps_mapped_mode) {
         ui.say(KEEPS_MAPPED_MODE)?;
+    }
+    if deployment.compose.as_ref().is_some_and(|project| project.conversion.keeps_strict_lifecycle) {
+        ui.say(KEEPS_STRICT_LIFECYCLE)?;
     }
     match plan.is_refused() {
         false => Ok(()),

@@ -6,6 +6,7 @@ use mill_api::Api;
 use super::config_file::spec_here;
 use super::connection::ConnectionArgs;
 use super::error::CliError;
+use super::readiness::{self, Patience};
 use super::ui::Ui;
 use super::{follow, workload};
 
@@ -58,7 +59,10 @@ pub(crate) async fn start(ui: &mut Ui<'_>, api: &Api, args: &StartArgs) -> Resul
         let least = u32::from(!args.names.is_empty());
         match (service.wanted, in_file.map_or(1, |spec| spec.replicas).max(least)) {
             (0, 0) => {}
-            (0, replicas) => follow::begun(ui, api, &api.scale(workload, replicas).await?, false).await?,
+            (0, replicas) => {
+                follow::begun(ui, api, &api.scale(workload, replicas).await?, false).await?;
+                readiness::wait(ui, api, std::slice::from_ref(workload), Patience::default()).await?;
+            }
             _ => ui.say(&format!("{workload} isn't stopped"))?,
         }
     }

@@ -52,7 +52,7 @@ pub(crate) async fn services(api: &Api, names: &[String]) -> Result<Vec<Service>
     Ok(all)
 }
 
-fn in_start_order(spec: &ProjectSpec) -> Vec<Workload> {
+pub(crate) fn in_start_order(spec: &ProjectSpec) -> Vec<Workload> {
     let services = spec.services.iter().map(|service| &service.name);
     let mut waiting: Vec<&WorkloadName> = services.chain(spec.tasks.iter().map(|task| &task.name)).collect();
     let mut ordered = vec![];

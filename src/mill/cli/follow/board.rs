@@ -103,6 +103,11 @@ impl Board {
         self.failures.iter().rev().find(|(of, _)| of == service).map(|(_, last)| last)
     }
 
+    /// Lists the services with a replica that failed and isn't healthy since. A service may occur several times.
+    pub(crate) fn failing(&self) -> impl Iterator<Item = &WorkloadName> {
+        self.failures.iter().map(|(service, _)| service)
+    }
+
     /// Services that had no healthy replica for a while, and how long.
     pub(crate) fn gaps(&self) -> &[(WorkloadName, Duration)] {
         &self.gaps

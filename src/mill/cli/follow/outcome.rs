@@ -1,5 +1,6 @@
 //! The last word on a deploy.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use mill_api::deploys::{Action, Deploy};
@@ -98,6 +99,13 @@ fn failed(deploy: &Deploy, board: &Board, services: &[FailedService]) -> CliErro
         }
         let log_tail = last.map(|last| last.log_tail.clone()).unwrap_or_default();
         error.because.push(Because { reason, log_tail });
+    }
+    // A dependency with Docker's lifecycle is left running, and isn't among the failed services.
+    let running: BTreeSet<_> = board.failing().filter(|name| !names.contains(&name.as_str())).collect();
+    for (name, last) in running.into_iter().filter_map(|name| Some((name, board.failure(name)?))) {
+        error
+            .because
+            .push(Because { reason: format!("{name}: {}", last.failure), log_tail: last.log_tail.clone() });
     }
     for gap in gaps(board) {
         error = error.because(gap);

@@ -1,8 +1,8 @@
 //! Implements the `mill up` command.
 
 mod addresses;
+mod exited;
 mod ports;
-mod readiness;
 mod warnings;
 
 use std::time::{Duration, Instant};
@@ -18,6 +18,7 @@ use super::error::CliError;
 use super::exit::Exit;
 use super::image::BuildArgs;
 use super::logs::{self, LogsArgs};
+use super::readiness::{self, Patience};
 use super::ui::{Ui, count};
 use super::{deploy, follow, init};
 
@@ -47,9 +48,10 @@ pub(crate) struct UpArgs {
     #[arg(long)]
     attach: bool,
 
-    /// How long to wait for services that are unchanged but not healthy
-    #[arg(long, value_name = "SECONDS", default_value_t = readiness::WAIT_SECONDS)]
-    wait_timeout: u32,
+    /// How long to wait after the deploy for services that aren't healthy (default: 90, or 600 while they are in their first
+    /// start)
+    #[arg(long, value_name = "SECONDS")]
+    wait_timeout: Option<u32>,
 
     /// Don't prompt before creating a cluster, changing a secret, detaching data, or changing a project deployed from
     /// another directory
@@ -82,9 +84,12 @@ pub(crate) async fn run(ui: &mut Ui<'_>, args: &UpArgs) -> Result<(), CliError> 
     let known = KnownWarnings::of(&deployment);
     known.say_new(ui)?;
     let api = connect(ui, args).await?;
+    exited::restart(ui, &api, &deployment, readiness::has_crashed).await?;
     let deploy = deploy::begin(ui, &api, &mut deployment, &args.build, args.yes).await?;
     follow::begun(ui, &api, &deploy, false).await?;
-    readiness::wait(ui, &api, &deployment.spec, Duration::from_secs(args.wait_timeout.into())).await?;
+    let timeout = args.wait_timeout.map(|seconds| Duration::from_secs(seconds.into()));
+    let services = readiness::services_of(&deployment.spec, |_| true);
+    readiness::wait(ui, &api, &services, Patience { timeout, ..Patience::default() }).await?;
     let closed = ports::check(ui, &api, &deployment.spec).await?;
     known.remember();
     if !ui.json {
