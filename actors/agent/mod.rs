@@ -265,6 +265,7 @@ impl<D: Drivers> Agent<D> {
                     self.addresses.insert(alloc, address);
                 }
                 Effect::Stop { alloc } => self.stop(ctx, &alloc),
+                Effect::SetGrace { alloc, grace } => self.tell(&alloc, alloc::Msg::SetGrace(grace)),
                 Effect::Heard { alloc, heard } => self.tell(&alloc, alloc::Msg::Heard(heard)),
                 Effect::Forget { alloc } => self.forget(ctx, alloc),
                 Effect::Fetch { errand, image } => self.fetch(ctx, errand, image),

@@ -19,6 +19,7 @@ mod streams;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
+use std::time::Duration;
 
 use mill_alloc::{
     AllocStateMachine, ContainerState, Exit, FoundContainer, Input, LastReported, Record, RecordError,
@@ -56,6 +57,8 @@ const LOOKS_UNTOLD: u32 = 3;
 pub enum Msg {
     /// Stop it for good.
     Stop,
+    /// Replaces the time from the stop signal to SIGKILL.
+    SetGrace(Duration),
     /// Status of the alloc that was reported elsewhere.
     Heard(LastReported),
     /// The runtime was asked what it has of this alloc.
@@ -163,6 +166,7 @@ impl<D: Drivers> Actor for Alloc<D> {
     async fn handle(&mut self, ctx: &ActorContext<Self>, msg: Msg) -> Result<(), Crash> {
         match msg {
             Msg::Stop => self.take(ctx, Input::Stop).await,
+            Msg::SetGrace(grace) => self.take(ctx, Input::SetGrace(grace)).await,
             Msg::Heard(heard) => {
                 self.take(ctx, Input::Heard(heard)).await?;
                 if self.looked == 0 && !self.tasks.contains_key("look") {

@@ -256,7 +256,7 @@ mod tests {
         let (tree, mut orders) = probe::<agent::Msg>("agent").await;
         let handle = AgentHandle::Local { agent: tree.root(), timings: Arc::new(Timings::default()) };
         let alloc = |name: &str| -> AllocId { name.parse().unwrap() };
-        let stop = |name| Order::Stop { term: Term(1), alloc: alloc(name) };
+        let stop = |name| Order::Stop { term: Term(1), alloc: alloc(name), grace: None };
         let forget = Order::Forget { term: Term(1), alloc: alloc("web-2222") };
         let given = tokio::spawn(give(handle, vec![stop("web-2222"), forget.clone(), stop("web-3333")]));
         let mut next = async || match orders.recv().await {

@@ -1,6 +1,7 @@
 //! Defines the record of an alloc on the node's disk. A restarted daemon resumes the alloc from it.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use mill_model::ports::Loopback;
 use mill_model::{AllocStatus, Ended, Failure, Phase, Timestamp};
@@ -27,6 +28,9 @@ pub struct Record {
     /// True if the container has received the stop signal. It must not receive a second one, which some programs take
     /// for "at once".
     pub signalled: bool,
+    /// Time from the stop signal to SIGKILL, if the order to stop named one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub grace: Option<Duration>,
     /// True if the current container may have run. For a task this is recorded before it runs, since a task never
     /// runs twice.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]

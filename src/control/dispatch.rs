@@ -15,6 +15,7 @@
 //! Between machines all messages are encoded by serde: a field that is added later needs a default.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use mill_alloc::{Assignment, LastReported};
 use mill_model::{AllocId, AllocStatus, DeployId, SpecHash, Term, Workload};
@@ -39,6 +40,9 @@ pub enum Order {
         /// Of the leader.
         term: Term,
         alloc: AllocId,
+        /// Time from the stop signal to SIGKILL. `None`: that of its spec.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        grace: Option<Duration>,
     },
     /// It is over and no longer listed: remove its logs and all that is known of it.
     Forget {

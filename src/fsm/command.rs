@@ -92,6 +92,8 @@ pub enum Command {
         deployer_projects: Option<BTreeSet<ProjectName>>,
         /// Time for which its new replicas are watched after the last step.
         watch: Option<Duration>,
+        /// Time from the stop signal to SIGKILL for the replicas that it stops. `None`: that of their specs.
+        grace: Option<Duration>,
     },
     /// Moves a service's canaries on, or ends the watch of a deploy.
     AdvanceTrial(DeployId, TrialChange),

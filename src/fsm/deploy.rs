@@ -83,6 +83,8 @@ pub struct Deploy {
     pub outcome: Option<Outcome>,
     /// Time for which its new replicas are watched after the last step.
     pub watch: Option<Duration>,
+    /// Time from the stop signal to SIGKILL for the replicas that it stops. `None`: that of their specs.
+    pub grace: Option<Duration>,
 }
 
 /// Change that one deploy makes to one service or task.
@@ -281,6 +283,7 @@ impl Deploy {
             cancelled: None,
             outcome: None,
             watch: None,
+            grace: None,
         }
     }
 

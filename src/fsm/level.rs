@@ -175,6 +175,7 @@ impl Command {
     pub fn level(&self) -> u32 {
         match self {
             Self::AdvanceStep { reason: Some(StepReason::RollbackFailed { .. }), .. } => PROJECT_ROLLBACKS,
+            Self::BeginDeploy { grace: Some(_), target, .. } => project_level(target).max(DOCKER_LIFECYCLE),
             Self::BeginDeploy { watch: Some(_), target, .. } => project_level(target).max(TRIALS),
             Self::AdvanceTrial(..)
             | Self::AdvanceStep { reason: Some(StepReason::TakenBackWith { .. }), .. } => TRIALS,
@@ -347,7 +348,11 @@ fn has_network_options(container: &ContainerSpec) -> bool {
 }
 
 fn has_lifecycle_options(container: &ContainerSpec) -> bool {
-    container.follows_docker() || container.options.max_restarts.is_some()
+    let has_guest_mount = container.volumes.iter().any(|volume| volume.guest);
+    container.follows_docker()
+        || container.options.max_restarts.is_some()
+        || container.options.generation > 0
+        || has_guest_mount
 }
 
 fn has_new_published_port(service: &ServiceSpec) -> bool {

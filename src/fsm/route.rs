@@ -274,6 +274,7 @@ pub(crate) mod tests {
                 by,
                 deployer_projects,
                 watch: None,
+                grace: None,
             },
         )
     }
@@ -374,6 +375,7 @@ pub(crate) mod tests {
                 by,
                 deployer_projects: None,
                 watch: None,
+                grace: None,
             };
             apply(&mut cluster, 3, command).map(drop).map_err(|rejected| rejected.to_string())
         };

@@ -183,6 +183,21 @@ fn tasks(cluster: &Cluster, kind: Dice, dice: Dice) -> Command {
     }
 }
 
+fn any_deploy(cluster: &Cluster, project: &str, dice: Dice) -> Command {
+    let kinds = [
+        DeployKind::Deploy,
+        DeployKind::Rollback { to: DeployId(1) },
+        DeployKind::Restart { service: name(dice) },
+        DeployKind::Undeploy,
+        DeployKind::Roll { secret: secret(dice) },
+    ];
+    let target = target(project, dice);
+    let target = if dice & 0x30 == 0 { target } else { pinned(cluster, &target, dice) };
+    let (project, kind, replace) = (target.name.clone(), pick(&kinds, dice >> 3), dice & 8 == 0);
+    let (by, deployer_projects) = ("test".to_owned(), None);
+    Command::BeginDeploy { project, kind, target, replace, by, deployer_projects, watch: None, grace: None }
+}
+
 /// A command that fits the state more often than not.
 fn command(cluster: &Cluster, kind: Dice, dice: Dice) -> Command {
     let project = pick(&["shop", "blog"], dice);
@@ -192,20 +207,7 @@ fn command(cluster: &Cluster, kind: Dice, dice: Dice) -> Command {
     let hashes: Vec<_> = cluster.runnables.keys().copied().collect();
     match kind % 20 {
         18 | 19 => machines(dice),
-        0 => {
-            let kinds = [
-                DeployKind::Deploy,
-                DeployKind::Rollback { to: DeployId(1) },
-                DeployKind::Restart { service: name(dice) },
-                DeployKind::Undeploy,
-                DeployKind::Roll { secret: secret(dice) },
-            ];
-            let target = target(project, dice);
-            let target = if dice & 0x30 == 0 { target } else { pinned(cluster, &target, dice) };
-            let (project, kind, replace) = (target.name.clone(), pick(&kinds, dice >> 3), dice & 8 == 0);
-            let (by, deployer_projects) = ("test".to_owned(), None);
-            Command::BeginDeploy { project, kind, target, replace, by, deployer_projects, watch: None }
-        }
+        0 => any_deploy(cluster, project, dice),
         1 => Command::CancelDeploy { deploy, outcome: pick(&[Outcome::Cancelled, Outcome::Replaced], dice) },
         2 | 3 => {
             use StepState::{Done, RolledBack, Rolling, RollingBack, Skipped, Waiting};
@@ -296,7 +298,16 @@ pub(crate) fn bootstrapped() -> Cluster {
 fn begin(target: &Arc<ProjectSpec>) -> Command {
     let (project, target, kind, by) =
         (target.name.clone(), Arc::clone(target), DeployKind::Deploy, String::new());
-    Command::BeginDeploy { project, kind, target, replace: false, by, deployer_projects: None, watch: None }
+    Command::BeginDeploy {
+        project,
+        kind,
+        target,
+        replace: false,
+        by,
+        deployer_projects: None,
+        watch: None,
+        grace: None,
+    }
 }
 
 /// A cluster whose bounded lists have all been full and have forgotten their oldest.

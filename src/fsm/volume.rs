@@ -95,10 +95,12 @@ impl Cluster {
         runnable.flat_map(|it| it.container().persistent_volumes()).chain(&alloc.anonymous_volumes)
     }
 
-    /// An alloc that has to end before another can have this mount. Two go together only if both share the volume.
+    /// An alloc that has to end before another can have this mount. Two go together only if both share the volume, or one is a guest.
     pub fn volume_rival(&self, project: &ProjectName, wanted: &VolumeMount) -> Option<&Alloc> {
         let id = VolumeId::new(project, &wanted.name);
-        let rival = self.volume_users(&id).find(|(_, mount)| !(mount.shared && wanted.shared));
+        let rival = self
+            .volume_users(&id)
+            .find(|(_, mount)| !(mount.shared && wanted.shared || mount.guest || wanted.guest));
         rival.map(|(alloc, _)| alloc)
     }
 

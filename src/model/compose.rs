@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::SecretName;
 use crate::names::{VolumeName, WorkloadName};
 use crate::spec::{Lifecycle, NetworkMode};
+use crate::{ImageRef, SecretName};
 
 /// The Compose project from which a project was last deployed.
 #[derive(Debug, Default, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -20,6 +20,9 @@ pub struct ProjectOrigin {
     pub services: BTreeSet<WorkloadName>,
     /// Mill's names of the volumes that have a `name`, by that name.
     pub volumes: BTreeMap<String, VolumeName>,
+    /// The image of each service as its tag was last resolved, by a deploy or a pull. The cluster sets this.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub images: BTreeMap<WorkloadName, ImageRef>,
 }
 
 /// The state of a project. It is empty before the first deploy.
@@ -44,6 +47,9 @@ pub struct DeployedProject {
     /// Its services and tasks that have the strict lifecycle, also after it was undeployed.
     #[serde(default)]
     pub strict: BTreeSet<WorkloadName>,
+    /// The pinned image of each service and task: the one that was last pulled or deployed.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub images: BTreeMap<WorkloadName, ImageRef>,
 }
 
 /// The storage and the secrets of a deployed service or task.

@@ -31,6 +31,10 @@ pub fn of(cluster: &Cluster, project: &ProjectName) -> DeployedProject {
             .filter(|(_, container, _)| !container.follows_docker())
             .map(|(name, ..)| name.clone())
             .collect(),
+        images: workloads()
+            .map(|(name, container, _)| (name.clone(), container.image.clone()))
+            .chain(cluster.origins.get(project).into_iter().flat_map(|origin| origin.images.clone()))
+            .collect(),
         lacks_private_mode: cluster.level < CONTAINER_NETWORK,
     };
     let is_deployed =

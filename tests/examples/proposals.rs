@@ -186,6 +186,7 @@ impl Log {
             by,
             deployer_projects: None,
             watch: None,
+            grace: None,
         })
         .await?;
         for round in 0..ROUNDS_MAX {

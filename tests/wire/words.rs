@@ -124,7 +124,7 @@ fn orders() -> Vec<Order> {
     let run = |assignment| Order::Run { term, assignment, heard };
     let image: ImageRef = "r.test/app:v1".parse().unwrap();
     let rest = [
-        Order::Stop { term, alloc: alloc() },
+        Order::Stop { term, alloc: alloc(), grace: None },
         Order::Forget { term, alloc: alloc() },
         Order::Fetch { term, images: [(image, DeployId(4))].into() },
     ];
@@ -175,6 +175,7 @@ fn records() -> Vec<Record> {
         loopback: Some(mill_model::ports::Loopback(7.try_into().unwrap())),
         ending: Some(ending),
         signalled: true,
+        grace: None,
         launched: true,
         boot: "first".to_owned(),
         started_at: Some(Timestamp(3)),

@@ -234,7 +234,7 @@ impl TestAgent {
     }
 
     async fn stop(&self) -> Outcome {
-        self.order(Order::Stop { term: TERM, alloc: id(WEB) }).await
+        self.order(Order::Stop { term: TERM, alloc: id(WEB), grace: None }).await
     }
 
     async fn status(&self) -> AllocStatus {

@@ -1,5 +1,7 @@
 //! Stopping, ending, removing, beginning again.
 
+use std::time::Duration;
+
 use mill_model::limits::FAILURES_BEFORE_GIVEN_BACK;
 use mill_model::{Ended, Failure, Incarnation, Phase, Timestamp};
 
@@ -53,12 +55,19 @@ impl AllocStateMachine {
         }
     }
 
+    pub(super) fn grace(&self) -> Duration {
+        self.record.grace.unwrap_or(self.record.assignment.container.stop.grace)
+    }
+
     pub(super) fn signal(&mut self) {
+        if self.record.grace == Some(Duration::ZERO) {
+            return self.kill();
+        }
         if !self.record.signalled {
             self.record.signalled = true;
             self.effects.push(Effect::Signal { incarnation: self.current() });
         }
-        self.set_timer(TimerKind::Grace, self.record.assignment.container.stop.grace);
+        self.set_timer(TimerKind::Grace, self.grace());
     }
 
     pub(super) fn kill(&mut self) {

@@ -110,3 +110,16 @@ fn replica_stays_stopped_after_its_last_restart() {
     let story = story.restarted(Duration::from_secs(600), vec![]);
     assert!(story.life.status().is_out_of_restarts() && story.timers.is_empty());
 }
+
+#[test]
+fn order_to_stop_may_replace_the_grace_period() {
+    let stopped = |seconds| {
+        let story = TestLifecycle::running(plain(), None);
+        story.after(Input::SetGrace(Duration::from_secs(seconds))).after(Input::Stop)
+    };
+    assert_eq!(stopped(60).fire(TimerKind::Grace), Duration::from_secs(60));
+    let killed = stopped(0);
+    assert!(
+        killed.has(&Effect::Kill { incarnation: ONE }) && !killed.has(&Effect::Signal { incarnation: ONE })
+    );
+}

@@ -20,6 +20,8 @@ pub enum Input {
     },
     /// The leader wants it gone. Wins over everything.
     Stop,
+    /// Replaces the time from the stop signal to SIGKILL for the [`Input::Stop`] that follows. With 0 no stop signal is sent.
+    SetGrace(Duration),
     /// The image is here.
     Pulled { incarnation: Incarnation },
     /// The image can't be had.

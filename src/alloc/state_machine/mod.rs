@@ -146,6 +146,7 @@ impl AllocStateMachine {
             loopback: None,
             ending: None,
             signalled: false,
+            grace: None,
             launched: false,
             started_at: None,
             boot: String::new(),
@@ -215,6 +216,7 @@ impl AllocStateMachine {
         match input {
             Input::Resume { found } => self.resume(&found),
             Input::Stop => self.stop(),
+            Input::SetGrace(grace) => self.record.grace = Some(grace),
             Input::Heard(heard) => self.heard(heard),
             Input::Unseen { failure } => self.unseen(failure),
             _ if !self.resumed => {}

@@ -105,8 +105,7 @@ impl AllocStateMachine {
         self.set_phase(Phase::Stopping);
         self.signal();
         if signalled {
-            let grace = self.record.assignment.container.stop.grace;
-            self.set_timer(TimerKind::Grace, self.left_of(grace, since));
+            self.set_timer(TimerKind::Grace, self.left_of(self.grace(), since));
         }
     }
 

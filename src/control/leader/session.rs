@@ -149,7 +149,12 @@ impl Session {
                 }
                 (None, Some(_)) => dispatch.orders.extend(self.clear_lost(cluster, alloc)),
                 (Some(held), Some(_)) if held.told == LastOrder::Run && !held.ended => {
-                    dispatch.orders.push(self.say(&alloc.id, LastOrder::Stop));
+                    let mut order = self.say(&alloc.id, LastOrder::Stop);
+                    if let Order::Stop { grace, .. } = &mut order {
+                        *grace =
+                            cluster.active_deploy(&alloc.workload.project).and_then(|deploy| deploy.grace);
+                    }
+                    dispatch.orders.push(order);
                 }
                 (Some(_), _) => {}
             }
@@ -210,7 +215,7 @@ impl Session {
         let (term, alloc) = (self.term, id.clone());
         match told {
             LastOrder::Forget => Order::Forget { term, alloc },
-            LastOrder::Stop | LastOrder::Run => Order::Stop { term, alloc },
+            LastOrder::Stop | LastOrder::Run => Order::Stop { term, alloc, grace: None },
         }
     }
 

@@ -12,6 +12,7 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use mill_alloc::loopbacks::Loopbacks;
 use mill_alloc::ports::{Clashes, Pool};
@@ -33,6 +34,8 @@ pub enum Effect {
     Begin(StartAlloc),
     /// Give its life [`mill_alloc::Input::Stop`].
     Stop { alloc: AllocId },
+    /// Give its life [`mill_alloc::Input::SetGrace`].
+    SetGrace { alloc: AllocId, grace: Duration },
     /// Give its life [`mill_alloc::Input::Heard`].
     Heard {
         alloc: AllocId,
@@ -202,7 +205,7 @@ impl AgentCore {
             Err(refusal) => (Outcome::Refused(refusal), vec![]),
             Ok(()) => match order {
                 Order::Run { assignment, heard, .. } => self.run(assignment, heard, taken, now),
-                Order::Stop { alloc, .. } => self.stop(alloc),
+                Order::Stop { alloc, grace, .. } => self.stop(alloc, grace),
                 Order::Forget { alloc, .. } => self.forget(alloc),
                 Order::Fetch { images, .. } => (Outcome::Accepted, self.errands.want(&images)),
             },
@@ -276,7 +279,7 @@ impl AgentCore {
         (Outcome::Accepted, vec![Effect::Begin(StartAlloc { assignment, ports, loopback, heard })])
     }
 
-    fn stop(&mut self, alloc: AllocId) -> (Outcome, Vec<Effect>) {
+    fn stop(&mut self, alloc: AllocId, grace: Option<Duration>) -> (Outcome, Vec<Effect>) {
         let Some(entry) = self.allocs.get_mut(&alloc) else { return (Outcome::Unknown, vec![]) };
         if entry.status.phase.is_terminal() {
             self.reports.changed(&alloc);
@@ -285,7 +288,8 @@ impl AgentCore {
         let again = std::mem::replace(&mut entry.stopping, true);
         let waited = entry.awaits_leader.take().map(Effect::Begin);
         // Passed on each time: its actor may have been away at the first.
-        let effects = waited.into_iter().chain([Effect::Stop { alloc }]).collect();
+        let grace = grace.map(|grace| Effect::SetGrace { alloc: alloc.clone(), grace });
+        let effects = waited.into_iter().chain(grace).chain([Effect::Stop { alloc }]).collect();
         (if again { Outcome::Already } else { Outcome::Accepted }, effects)
     }
 

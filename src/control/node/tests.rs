@@ -73,7 +73,7 @@ fn node_with(name: &str) -> AgentCore {
 fn an_order_that_comes_twice_is_carried_out_once() {
     let mut node = node_with("web-aaaa");
     assert_eq!(give(&mut node, run(TERM, "web-aaaa", 1)), (Outcome::Already, vec![]));
-    let stop = || Order::Stop { term: TERM, alloc: id("web-aaaa") };
+    let stop = || Order::Stop { term: TERM, alloc: id("web-aaaa"), grace: None };
     let passed_on = vec![Effect::Stop { alloc: id("web-aaaa") }];
     assert_eq!(give(&mut node, stop()), (Outcome::Accepted, passed_on.clone()));
     assert_eq!(give(&mut node, stop()), (Outcome::Already, passed_on));
@@ -90,7 +90,7 @@ fn an_older_term_is_refused_and_changes_nothing() {
     assert_eq!(node.caught_up(Term(2)), Err(refusal.clone()));
     for order in [
         run(Term(2), "web-bbbb", 1),
-        Order::Stop { term: Term(2), alloc: id("web-aaaa") },
+        Order::Stop { term: Term(2), alloc: id("web-aaaa"), grace: None },
         Order::Forget { term: Term(2), alloc: id("web-aaaa") },
     ] {
         assert_eq!(give(&mut node, order), (Outcome::Refused(refusal.clone()), vec![]));
@@ -236,6 +236,7 @@ fn record(name: &str, mapped: u16, phase: Phase, ending: Option<StopCause>) -> R
     let (loopback, signalled, started_at, deadline, last_phase) = (None, false, None, None, None);
     let (launched, marked) = (false, false);
     Record {
+        grace: None,
         assignment,
         status,
         loopback,
@@ -311,7 +312,7 @@ fn a_task_that_a_restarted_daemon_has_still_to_run_waits_for_a_leader() {
     assert_eq!(wanted.caught_up(TERM), Ok(vec![Effect::Collect]), "it has begun");
 
     let mut given_up = restarted();
-    let (_, effects) = give(&mut given_up, Order::Stop { term: TERM, alloc: id("job-aaaa") });
+    let (_, effects) = give(&mut given_up, Order::Stop { term: TERM, alloc: id("job-aaaa"), grace: None });
     assert!(begins(&effects) && effects.contains(&Effect::Stop { alloc: id("job-aaaa") }));
     assert!(given_up.alloc_started(&id("job-aaaa"), None).contains(&Effect::Stop { alloc: id("job-aaaa") }));
 

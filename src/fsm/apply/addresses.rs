@@ -119,6 +119,7 @@ mod tests {
                 by: String::new(),
                 deployer_projects: None,
                 watch: None,
+                grace: None,
             },
         )
     }

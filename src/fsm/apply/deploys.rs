@@ -21,6 +21,7 @@ pub(super) struct DeployInput {
     pub(super) by: String,
     pub(super) deployer_projects: Option<BTreeSet<ProjectName>>,
     pub(super) watch: Option<Duration>,
+    pub(super) grace: Option<Duration>,
 }
 
 impl Cluster {
@@ -54,7 +55,7 @@ impl Cluster {
         self.next_deploy = id.next();
         let project = asked.project.clone();
         let deploy = Deploy::asked(id, asked.kind, asked.target, self.time);
-        let deploy = Deploy { by: asked.by, watch: asked.watch, ..deploy };
+        let deploy = Deploy { by: asked.by, watch: asked.watch, grace: asked.grace, ..deploy };
         self.record(changed(&deploy));
         self.deploys.insert(id, Arc::new(deploy));
         if active.is_none() {

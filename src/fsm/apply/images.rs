@@ -113,6 +113,7 @@ mod tests {
             by: String::new(),
             deployer_projects: None,
             watch: None,
+            grace: None,
         };
         apply(&mut cluster, 5, begin).unwrap();
         // All at one time, and against the order of their digests.

@@ -91,8 +91,9 @@ impl Cluster {
             Command::DrainNode { node, drains } => self.drain_node(node, drains),
             Command::RemoveNode(node) => self.remove_node(node, touched),
             Command::RaiseLevel(level) => self.raise_level(level),
-            Command::BeginDeploy { project, kind, target, replace, by, deployer_projects, watch } => {
-                let asked = deploys::DeployInput { project, kind, target, by, deployer_projects, watch };
+            Command::BeginDeploy { project, kind, target, replace, by, deployer_projects, watch, grace } => {
+                let asked =
+                    deploys::DeployInput { project, kind, target, by, deployer_projects, watch, grace };
                 self.begin_deploy(asked, replace)
             }
             Command::AdvanceTrial(deploy, change) => self.advance_trial(deploy, change),

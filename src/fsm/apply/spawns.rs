@@ -47,6 +47,9 @@ impl Cluster {
             tasks: vec![spec.as_ref().clone()],
         };
         self.check_pins(&alone)?;
+        if spec.container.volumes.iter().any(|volume| volume.guest) {
+            self.check_volumes(&alone)?;
+        }
         self.prepare_container_network(&alone)?;
         self.check_room(&workload.project)?;
         touched.secrets = true;

@@ -237,6 +237,7 @@ mod tests {
                 by: String::new(),
                 deployer_projects: None,
                 watch: None,
+                grace: None,
             },
         )
     }

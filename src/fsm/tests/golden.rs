@@ -91,6 +91,7 @@ fn comes_and_goes(author: &mut Author) {
                 by,
                 deployer_projects: None,
                 watch: None,
+                grace: None,
             },
         );
         let deploy = *author.cluster.deploys.keys().next_back().unwrap();
@@ -133,6 +134,7 @@ fn leaves_volumes(author: &mut Author) {
                 by,
                 deployer_projects: None,
                 watch: None,
+                grace: None,
             },
         );
         let deploy = *author.cluster.deploys.keys().next_back().unwrap();
@@ -190,6 +192,22 @@ fn orders_certificates(author: &mut Author) {
         matches!(event.kind, EventKind::CertificateIssued { .. } | EventKind::CertificateFailed { .. })
     };
     assert_eq!(author.cluster.events.iter().filter(is_about_certificates).count(), 2);
+}
+
+fn deploys_everything(author: &mut Author) {
+    let (kind, target) = (DeployKind::Deploy, everything());
+    let deployer_projects = Some([target.name.clone()].into());
+    let begin = Command::BeginDeploy {
+        project: target.name.clone(),
+        kind,
+        target,
+        replace: false,
+        by: "ann".into(),
+        deployer_projects,
+        watch: None,
+        grace: None,
+    };
+    author.writes(4, begin);
 }
 
 /// A node is emptied, and a registry's login is removed.
@@ -383,18 +401,7 @@ fn written() -> String {
     backups::restores_a_directory(&mut author);
     standbys::fails_over(&mut author);
     network::assigns_addresses(&mut author);
-    let (kind, target) = (DeployKind::Deploy, everything());
-    let deployer_projects = Some([target.name.clone()].into());
-    let begin = Command::BeginDeploy {
-        project: target.name.clone(),
-        kind,
-        target,
-        replace: false,
-        by: "ann".into(),
-        deployer_projects,
-        watch: None,
-    };
-    author.writes(4, begin);
+    deploys_everything(&mut author);
     orders_certificates(&mut author);
     drains_a_node(&mut author);
     kills_a_task(&mut author);

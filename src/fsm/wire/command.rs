@@ -103,7 +103,7 @@ impl Wire for Command {
             Command::RemoveNode(node) => Kind::RemoveNode(pb::RemoveNode { node: node.0 }),
             Command::RaiseLevel(level) => Kind::RaiseLevel(pb::RaiseLevel { level: *level }),
             Command::RegisterNode(facts) => Kind::RegisterNode(pb::RegisterNode { node: Some(facts.wire()) }),
-            Command::BeginDeploy { project, kind, target, replace, by, deployer_projects, watch } => {
+            Command::BeginDeploy { project, kind, target, replace, by, deployer_projects, watch, grace } => {
                 let (project, by) = (project.to_string(), by.clone());
                 let (kind, target) = (Some(kind.wire()), Some(target.wire()));
                 let deployer_projects = deployer_projects.iter().flatten().map(ToString::to_string).collect();
@@ -115,6 +115,7 @@ impl Wire for Command {
                     by,
                     deployer_projects,
                     watch_ms: watch.map(millis),
+                    grace_ms: grace.map(millis),
                 })
             }
             Command::AdvanceTrial(deploy, change) => {
@@ -315,6 +316,7 @@ fn begin_deploy(message: pb::BeginDeploy) -> Result<Command, Malformed> {
         by: message.by,
         deployer_projects: (!message.deployer_projects.is_empty()).then_some(deployer_projects),
         watch: message.watch_ms.map(duration),
+        grace: message.grace_ms.map(duration),
     })
 }
 

@@ -86,6 +86,7 @@ impl Wire for Deploy {
             outcome: outcome(self.outcome),
             before: self.before.values().map(Wire::wire).collect(),
             watch_ms: self.watch.map(millis),
+            grace_ms: self.grace.map(millis),
         }
     }
 }
@@ -110,6 +111,7 @@ pub(super) fn deploy(message: pb::Deploy) -> Result<Deploy, Malformed> {
         cancelled,
         outcome: ended,
         watch: message.watch_ms.map(duration),
+        grace: message.grace_ms.map(duration),
     })
 }
 

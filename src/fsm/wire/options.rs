@@ -58,6 +58,7 @@ pub(crate) fn further(options: &ContainerOptions) -> Option<pb::FurtherOptions> 
         network: (options.network != NetworkOptions::default()).then(|| options.network.wire()),
         docker_lifecycle: options.lifecycle == Lifecycle::Docker,
         max_restarts: options.max_restarts,
+        generation: options.generation,
     };
     (message != pb::FurtherOptions::default()).then_some(message)
 }
@@ -108,6 +109,7 @@ pub(super) fn with_further(message: pb::FurtherOptions) -> Result<ContainerOptio
         network: message.network.map(network::read).transpose()?.unwrap_or_default(),
         lifecycle: if message.docker_lifecycle { Lifecycle::Docker } else { Lifecycle::Strict },
         max_restarts: message.max_restarts,
+        generation: message.generation,
         ..ContainerOptions::default()
     })
 }

@@ -12,19 +12,27 @@ pub(super) fn to_message((project, origin): (&ProjectName, &ProjectOrigin)) -> p
         .volumes
         .iter()
         .map(|(name, volume)| pb::NamedValue { name: name.clone(), value: volume.to_string() });
+    let images = origin
+        .images
+        .iter()
+        .map(|(name, image)| pb::NamedValue { name: name.to_string(), value: image.to_string() });
     pb::ProjectOrigin {
         project: project.to_string(),
         name: origin.name.clone(),
         directory: origin.directory.clone(),
         services: origin.services.iter().map(ToString::to_string).collect(),
         volumes: volumes.collect(),
+        images: images.collect(),
     }
 }
 
 pub(super) fn read(message: pb::ProjectOrigin) -> Result<(ProjectName, ProjectOrigin), Malformed> {
     let services = message.services.iter().map(|name| text(name, "service name"));
     let volumes = message.volumes.into_iter().map(|it| Ok((it.name, text(&it.value, "volume name")?)));
+    let images =
+        message.images.iter().map(|it| Ok((text(&it.name, "service name")?, text(&it.value, "image")?)));
     let origin = ProjectOrigin {
+        images: images.collect::<Result<_, Malformed>>()?,
         name: message.name,
         directory: message.directory,
         services: services.collect::<Result<_, _>>()?,

@@ -276,6 +276,7 @@ impl Wire for VolumeMount {
             shared: self.shared,
             copy: self.copy,
             cloud: self.cloud,
+            guest: self.guest,
         }
     }
 }
@@ -288,8 +289,8 @@ pub(super) fn volume(message: pb::VolumeMount) -> Result<VolumeMount, Malformed>
         Kind::Nfs(source) => VolumeKind::Nfs { source },
     };
     let name = text(&message.name, "volume name")?;
-    let pb::VolumeMount { path, read_only, shared, copy, cloud, .. } = message;
-    Ok(VolumeMount { name, path, kind, read_only, shared, copy, cloud })
+    let pb::VolumeMount { path, read_only, shared, copy, cloud, guest, .. } = message;
+    Ok(VolumeMount { name, path, kind, read_only, shared, copy, cloud, guest })
 }
 
 impl Wire for HealthCheck {

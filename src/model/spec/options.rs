@@ -87,6 +87,9 @@ pub struct ContainerOptions {
     /// Consecutive failures of its program after which a replica is restarted. `None`: no limit.
     #[serde(default, skip_serializing_if = "super::is_default")]
     pub max_restarts: Option<u32>,
+    /// Number of deploys that were asked to recreate its containers. Only a deploy sets this, never a config.
+    #[serde(default, skip_serializing_if = "super::is_default")]
+    pub generation: u32,
 }
 
 /// Value in `extra-hosts` that stands for the node's address, as in Docker.

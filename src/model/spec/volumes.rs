@@ -31,6 +31,9 @@ pub struct VolumeMount {
     /// True if this persistent volume is a block volume of the cluster's provider.
     #[serde(default, skip_serializing_if = "is_default")]
     pub cloud: bool,
+    /// True if a one-off task mounts this persistent volume beside its service. Only a request to run a task sets this.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub guest: bool,
 }
 
 /// A path at which each replica has a persistent volume of its own. A task gets a temporary directory there.
@@ -113,7 +116,16 @@ pub struct VolumeUser<'a> {
 impl VolumeMount {
     /// A mount that can be written, with everything else by default.
     pub fn new(name: VolumeName, path: impl Into<String>, kind: VolumeKind) -> Self {
-        Self { name, path: path.into(), kind, read_only: false, shared: false, copy: None, cloud: false }
+        Self {
+            name,
+            path: path.into(),
+            kind,
+            read_only: false,
+            shared: false,
+            copy: None,
+            cloud: false,
+            guest: false,
+        }
     }
 
     pub const fn is_persistent(&self) -> bool {

@@ -179,6 +179,7 @@ impl World {
                 }
             };
             match effect {
+                Effect::SetGrace { alloc, grace } => tell(alloc, Input::SetGrace(grace)),
                 Effect::Stop { alloc } => tell(alloc, Input::Stop),
                 Effect::Heard { alloc, heard } => tell(alloc, Input::Heard(heard)),
                 Effect::Begin(begin) => {

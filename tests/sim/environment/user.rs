@@ -389,6 +389,7 @@ pub(super) fn begin(kind: DeployKind, target: ProjectSpec, replace: bool) -> Com
         by: "user".to_owned(),
         deployer_projects: None,
         watch: None,
+        grace: None,
     }
 }
 

@@ -246,6 +246,7 @@ impl World {
             by: "bench".to_owned(),
             deployer_projects: None,
             watch: None,
+            grace: None,
         })?;
         Ok(())
     }

@@ -116,6 +116,7 @@ fn owner_stays_with_the_volume_of_its_sidecar() {
         by,
         deployer_projects: None,
         watch: None,
+        grace: None,
     };
     assert!(matches!(world.apply(scaled), Err(Rejected::VolumeReplicas { .. })));
 }

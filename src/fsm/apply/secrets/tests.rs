@@ -38,6 +38,7 @@ fn begin(cluster: &mut Cluster, target: &Arc<ProjectSpec>) -> Result<DeployId, R
         by: String::new(),
         deployer_projects: None,
         watch: None,
+        grace: None,
     };
     match apply(cluster, 5, command)? {
         CommandOutput::Deploy(id) => Ok(id),

@@ -65,6 +65,7 @@ fn deploy(author: &mut Author, id: &VolumeId, place: Place) {
         by: "ann".to_owned(),
         deployer_projects: None,
         watch: None,
+        grace: None,
     };
     author.writes(4, begin);
     for state in [StepState::Rolling, StepState::Done] {

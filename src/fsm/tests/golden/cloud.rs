@@ -38,6 +38,7 @@ pub(super) fn moves_a_volume(author: &mut Author) {
             by,
             deployer_projects: None,
             watch: None,
+            grace: None,
         },
     );
     let deploy = *author.cluster.deploys.keys().next_back().unwrap();

@@ -34,6 +34,7 @@ pub(super) fn passes_data_on(author: &mut Author) {
                 by: "ann".to_owned(),
                 deployer_projects: None,
                 watch: None,
+                grace: None,
             },
         );
         author.writes(4, advance(StepState::Rolling, None));
@@ -63,6 +64,7 @@ pub(super) fn passes_data_on(author: &mut Author) {
     let last = author.cluster.allocs_of(&workload).last().unwrap();
     assert_eq!(last.seeded_from, "kept-3333".parse().ok());
     let origin = ProjectOrigin {
+        images: [("web".parse().unwrap(), "r.test/web:v1".parse().unwrap())].into(),
         name: "my_app".to_owned(),
         directory: "/srv/my_app".to_owned(),
         services: [name(0)].into(),

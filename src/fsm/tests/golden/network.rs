@@ -52,6 +52,7 @@ fn binds_a_sidecar(author: &mut Author) {
     vpn.listen = vec![PublishedPort { count, addresses, ..PublishedPort::new(at, at.number) }];
     vpn.container.options.lifecycle = Lifecycle::Docker;
     vpn.container.options.max_restarts = Some(3);
+    vpn.container.options.generation = 1;
     vpn.depends_on = vec!["hub".parse().unwrap()];
     vpn.awaits_start.clone_from(&vpn.depends_on);
     let services =
@@ -69,6 +70,7 @@ fn binds_a_sidecar(author: &mut Author) {
             by,
             deployer_projects: None,
             watch: None,
+            grace: Some(std::time::Duration::from_secs(3)),
         },
     );
     let deploy = *author.cluster.deploys.keys().next_back().unwrap();

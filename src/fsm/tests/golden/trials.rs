@@ -29,6 +29,7 @@ pub(super) fn tries_versions(author: &mut Author) {
             target,
             replace: false,
             by: "ann".to_owned(),
+            grace: None,
             deployer_projects: None,
             watch: Some(Duration::from_secs(120)),
         };
