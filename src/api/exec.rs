@@ -14,6 +14,8 @@
 //!
 //! [`EXEC_WINDOW_BYTES`]: mill_model::limits::EXEC_WINDOW_BYTES
 
+use std::collections::BTreeMap;
+
 use mill_model::AllocId;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -70,6 +72,23 @@ pub enum ExecAsk {
         /// With a terminal of this size; absent: with pipes.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         terminal: Option<TerminalSize>,
+    },
+    /// In place of `begin`: what to run, with other settings than the container's. Nodes of earlier versions refuse it.
+    BeginWith {
+        /// The program and its arguments.
+        command: Vec<String>,
+        /// With a terminal of this size; absent: with pipes.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        terminal: Option<TerminalSize>,
+        /// `user` or `user:group`, by name or number.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        user: Option<String>,
+        /// Environment variables, over the container's.
+        #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+        env: BTreeMap<String, String>,
+        /// Absolute path of its working directory.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        workdir: Option<String>,
     },
     /// So much more of the output was read.
     Read {

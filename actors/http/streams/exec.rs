@@ -20,7 +20,8 @@ use bytes::Bytes;
 use mill_api::exec::{self, ERRORS, ExecAsk, ExecTold, INPUT, OUTPUT, PROTOCOL, TerminalSize, message};
 use mill_api::{ApiError, Code};
 use mill_drivers::containers::{
-    ContainerError, Containers as _, ExecControl, ExecHandle, ExecRequest, ExecSession, Input, Output, Size,
+    ContainerError, Containers as _, ExecControl, ExecHandle, ExecOverrides, ExecRequest, ExecSession, Input,
+    Output, Size,
 };
 use mill_fsm::Command;
 use mill_model::limits::{EXEC_CHUNK_BYTES, EXEC_MESSAGE_BYTES_MAX, EXEC_SESSIONS_MAX, EXEC_WINDOW_BYTES};
@@ -106,16 +107,22 @@ async fn begin<B: Backend>(
         // The client has left.
         Ok(None | Some(Err(_))) | Err(_) => return,
     };
-    let (command, terminal) = match wanted {
-        Ok(ExecAsk::Begin { command, terminal }) if !command.is_empty() => (command, terminal),
+    let (command, terminal, overrides) = match wanted {
+        Ok(ExecAsk::Begin { command, terminal }) if !command.is_empty() => {
+            (command, terminal, ExecOverrides::default())
+        }
+        Ok(ExecAsk::BeginWith { command, terminal, user, env, workdir }) if !command.is_empty() => {
+            (command, terminal, ExecOverrides { user, env, workdir })
+        }
         Ok(_) => return close_with(&mut socket, unexpected("it doesn't say what to run"), patience).await,
         Err(why) => return close_with(&mut socket, unexpected(&why), patience).await,
     };
-    let done = format!("{} in {}", command.first().map_or("", String::as_str), container.alloc);
+    let user = overrides.user.as_ref().map(|user| format!(" as {user}")).unwrap_or_default();
+    let done = format!("{} in {}{user}", command.first().map_or("", String::as_str), container.alloc);
     if let Err(error) = server.propose(&caller.doing(&done), Command::AuditOnly).await {
         return close_with(&mut socket, ExecTold::Failed { error, code: None }, patience).await;
     }
-    let attach = ExecRequest { argv: command, terminal: terminal.map(size), has_tools };
+    let attach = ExecRequest { argv: command, terminal: terminal.map(size), has_tools, overrides };
     let attached = server.backend.containers().attach(&container, &attach).await;
     match attached {
         Ok(session) => relay(&server, caller, socket, (container.alloc, session), terminal.is_some()).await,
@@ -157,6 +164,9 @@ fn refused(alloc: &AllocId, error: &ContainerError, has_tools: bool) -> ExecTold
             }
             kind => (Code::Conflict, Some(126), kind.advice().todo),
         },
+        ContainerError::BadOverride(_) => {
+            (Code::BadRequest, Some(126), "correct `--user`, `--env` or `--workdir`")
+        }
         ContainerError::NoTools => {
             (Code::Conflict, None, "install it on that node: `apt install busybox-static`")
         }
@@ -341,7 +351,9 @@ impl Session {
 
     async fn obey(&mut self, ask: ExecAsk) -> Step {
         match ask {
-            ExecAsk::Begin { .. } => return Err(Some(unexpected("it runs already"))),
+            ExecAsk::Begin { .. } | ExecAsk::BeginWith { .. } => {
+                return Err(Some(unexpected("it runs already")));
+            }
             ExecAsk::Read { bytes } => self.unread = self.unread.saturating_sub(bytes),
             ExecAsk::Resize(to) => self.input.hand.ask(ExecControl::Resize(size(to))).await,
             ExecAsk::Signal { name } => match name.parse() {

@@ -1,5 +1,6 @@
 //! Executes a program inside a container, with its streams connected to the caller.
 
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io;
 use std::net::SocketAddr;
@@ -21,6 +22,16 @@ pub struct ExecRequest {
     pub terminal: Option<Size>,
     /// True if the node's tools are in its `PATH`.
     pub has_tools: bool,
+    pub overrides: ExecOverrides,
+}
+
+/// Settings of a program that differ from those of its container.
+#[derive(Debug, Default, Clone, PartialEq, Eq)]
+pub struct ExecOverrides {
+    /// `user` or `user:group`, by name or number.
+    pub user: Option<String>,
+    pub env: BTreeMap<String, String>,
+    pub workdir: Option<String>,
 }
 
 /// A terminal's size.

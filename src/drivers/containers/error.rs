@@ -188,6 +188,9 @@ pub enum ContainerError {
     /// There is none of that name, or it has ended.
     #[error("there is no container `{name}`")]
     NotFound { name: ContainerName },
+    /// The user, a variable or the working directory of a program to execute is invalid.
+    #[error("{0}")]
+    BadOverride(String),
     /// The program to execute in it isn't there, or can't be executed.
     #[error("`{command}` can't be run in the container: {reason}")]
     NoSuchCommand { command: String, reason: ExecError },

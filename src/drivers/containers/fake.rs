@@ -439,8 +439,17 @@ impl Containers for FakeContainers {
     }
 
     async fn open_input(&self, name: &ContainerName) -> Result<ExecSession, ContainerError> {
-        let session =
-            self.attach(name, &ExecRequest { argv: vec![], terminal: None, has_tools: false }).await?;
+        let session = self
+            .attach(
+                name,
+                &ExecRequest {
+                    argv: vec![],
+                    terminal: None,
+                    has_tools: false,
+                    overrides: Default::default(),
+                },
+            )
+            .await?;
         Ok(ExecSession { output: Box::new(tokio::io::empty()), ..session })
     }
 

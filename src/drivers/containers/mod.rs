@@ -23,7 +23,7 @@ use zeroize::Zeroize as _;
 pub use crate::cgroups::{Oom, OomKills, Usage};
 use crate::datapath::{Attachment, Mapping};
 use crate::host::resolvers::Resolver;
-pub use attached::{ExecControl, ExecHandle, ExecRequest, ExecSession, Input, Output, Size};
+pub use attached::{ExecControl, ExecHandle, ExecOverrides, ExecRequest, ExecSession, Input, Output, Size};
 pub use error::{ContainerError, StartError, TargetError};
 pub use fake::{FakeContainers, Script};
 pub use rootfs::{Identity, SEED_DEADLINE, Seed};

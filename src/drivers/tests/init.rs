@@ -281,7 +281,12 @@ fn runs(words: &str) -> bool {
 }
 
 async fn attach(host: &Host, name: &str, script: &str, terminal: Option<Size>) -> ExecSession {
-    let attach = ExecRequest { argv: texts(&["sh", "-c", script]), terminal, has_tools: false };
+    let attach = ExecRequest {
+        argv: texts(&["sh", "-c", script]),
+        terminal,
+        has_tools: false,
+        overrides: Default::default(),
+    };
     host.runtime().attach(&name.parse().unwrap(), &attach).await.unwrap()
 }
 

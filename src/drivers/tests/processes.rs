@@ -104,7 +104,15 @@ async fn what_is_executed_leaves_no_zombie_with_a_program_that_reaps_none() {
     exec("sleep 600 & sleep 600", 300).await.unwrap_err();
     for terminal in [None, Some(Size { columns: 80, rows: 24 })] {
         let argv = texts(&["sh", "-c", "sleep 600 & sleep 600"]);
-        drop(runtime.attach(&service.name, &ExecRequest { argv, terminal, has_tools: false }).await.unwrap());
+        drop(
+            runtime
+                .attach(
+                    &service.name,
+                    &ExecRequest { argv, terminal, has_tools: false, overrides: Default::default() },
+                )
+                .await
+                .unwrap(),
+        );
     }
     until("only the service and those who look are there", async || {
         let states = states(&runtime, &service).await;

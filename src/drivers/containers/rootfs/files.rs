@@ -26,6 +26,11 @@ impl Files {
         Ok(Self { root: rustix::fs::open(root, flags, Mode::empty())? })
     }
 
+    /// Takes an open directory for `/`.
+    pub(super) fn at(root: File) -> Self {
+        Self { root: root.into() }
+    }
+
     /// Returns the metadata of the file at a path. Links are followed within the root.
     pub(super) fn stat(&self, path: impl rustix::path::Arg) -> Result<Stat, Errno> {
         rustix::fs::fstat(self.open(path, OFlags::PATH)?)

@@ -26,6 +26,7 @@ use files::Files;
 pub(super) use seed::seed_volumes;
 pub use seed::{SEED_DEADLINE, Seed};
 pub use users::Identity;
+pub(super) use users::resolve_in;
 
 pub(super) mod etc;
 mod files;

@@ -1,5 +1,7 @@
 //! Users and groups by the image's own `/etc/passwd` and `/etc/group`, as Docker resolves them.
 
+use std::fs::File;
+
 use super::files::Files;
 use super::{StartError, failed};
 
@@ -34,6 +36,15 @@ pub(super) fn resolve(files: &Files, wanted: &str) -> Result<Identity, StartErro
     let passwd = files.text("etc/passwd").map_err(failed("read /etc/passwd"))?;
     let groups = files.text("etc/group").map_err(failed("read /etc/group"))?;
     identity(&passwd, &groups, wanted).ok_or_else(|| StartError::NoSuchUser { user: wanted.to_owned() })
+}
+
+/// Resolves several users in the root directory of a running container. It reads files, and so blocks.
+pub(in crate::containers) fn resolve_in<const N: usize>(
+    root: File,
+    users: [&str; N],
+) -> [Result<Identity, StartError>; N] {
+    let files = Files::at(root);
+    users.map(|user| resolve(&files, user))
 }
 
 /// The id of a group, by name or number.

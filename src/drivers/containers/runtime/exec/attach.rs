@@ -7,10 +7,13 @@ use containerd_client::services::v1 as api;
 use mill_model::ContainerName;
 use tokio::sync::{mpsc, oneshot};
 
+use super::overrides::Resolved;
 use super::tools::Tools;
 use super::{Exec, Fifos, InitHandoff, RuntimeState, read_from, write_to};
 use crate::containerd::RuntimeError;
-use crate::containers::{ContainerError, ExecControl, ExecHandle, ExecRequest, ExecSession, Output, Size};
+use crate::containers::{
+    ContainerError, ExecControl, ExecHandle, ExecOverrides, ExecRequest, ExecSession, Output, Size,
+};
 
 /// Told once: that the program was executed, or why not.
 type StartReply = oneshot::Sender<Result<(), ContainerError>>;
@@ -26,6 +29,7 @@ impl RuntimeState {
         wanted: &ExecRequest,
         root_for_tools: Option<File>,
     ) -> Result<ExecSession, ContainerError> {
+        let overrides = self.resolve_overrides(name, &wanted.overrides).await?;
         let id = self.exec_id();
         let tools = match root_for_tools.map(|root| (root, id.clone())) {
             Some((root, id)) => {
@@ -43,7 +47,7 @@ impl RuntimeState {
             Some(_) => (None, None),
         };
         let fifos = Fifos { input: Some(input), output: Some(output), errors, terminal: wanted.terminal };
-        let exec = Exec { name: name.clone(), argv: wanted.argv.clone(), id, fifos, tools };
+        let exec = Exec { name: name.clone(), argv: wanted.argv.clone(), id, fifos, tools, overrides };
         let (hand, mut asks) = ExecHandle::new();
         let ((begun, begins), (ended, ends)) = (oneshot::channel(), oneshot::channel());
         let shared = Arc::clone(self);
@@ -56,6 +60,20 @@ impl RuntimeState {
             None => Box::new(tokio::io::empty()),
         };
         Ok(ExecSession { input: Box::new(writer), output: Box::new(reader), errors, hand, ended: ends })
+    }
+
+    async fn resolve_overrides(
+        &self,
+        name: &ContainerName,
+        wanted: &ExecOverrides,
+    ) -> Result<Resolved, ContainerError> {
+        if *wanted == ExecOverrides::default() {
+            return Ok(Resolved::default());
+        }
+        let (wanted, uid) = (wanted.clone(), self.started_as(name)?.uid);
+        let root = self.open_in_proc(name, "root").await?;
+        let resolved = tokio::task::spawn_blocking(move || Resolved::of(wanted, root, uid)).await;
+        resolved.map_err(|_| RuntimeError::Malformed { asked: "read a container's users" })?
     }
 
     /// From the program's making to its last trace.

@@ -33,7 +33,14 @@ impl RuntimeState {
         let (output, reader) = read_from(self.fifos.join(format!("{name}-{id}")))?;
         // Both streams end in one FIFO.
         let fifos = Fifos { output: Some(output), ..Fifos::default() };
-        let exec = Exec { name: name.clone(), argv: argv.to_vec(), id, fifos, tools: None };
+        let exec = Exec {
+            name: name.clone(),
+            argv: argv.to_vec(),
+            id,
+            fifos,
+            tools: None,
+            overrides: Default::default(),
+        };
         let (answer, answered) = oneshot::channel();
         let shared = Arc::clone(self);
         tokio::spawn(async move { shared.see_through(&exec, end, reader, answer).await });

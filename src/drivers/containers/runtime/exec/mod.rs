@@ -35,6 +35,7 @@ mod attach;
 mod check;
 mod input;
 mod kill;
+mod overrides;
 mod tools;
 
 /// Type of a process as containerd's own client names it.
@@ -50,6 +51,7 @@ struct Exec {
     id: String,
     fifos: Fifos,
     tools: Option<tools::Tools>,
+    overrides: overrides::Resolved,
 }
 
 /// FIFOs that the shim reads from and writes to.
@@ -99,18 +101,23 @@ impl RuntimeState {
         format!("exec-{:x}-", self.born.0)
     }
 
+    fn started_as(&self, name: &ContainerName) -> Result<ProcessSpec, ContainerError> {
+        self.memory.started_as(name).map_err(|error| match error.kind() {
+            io::ErrorKind::NotFound => ContainerError::NotFound { name: name.clone() },
+            _ => self.in_state()(error),
+        })
+    }
+
     /// Lays down what a program is to become: what the container itself became, with other arguments.
     fn lay(&self, exec: &Exec) -> Result<InitHandoff, ContainerError> {
-        let started_as = self.memory.started_as(&exec.name).map_err(|error| match error.kind() {
-            io::ErrorKind::NotFound => ContainerError::NotFound { name: exec.name.clone() },
-            _ => self.in_state()(error),
-        })?;
+        let started_as = self.started_as(&exec.name)?;
         let argv = exec.argv.iter().map(|word| word.clone().into_bytes()).collect();
         let terminal = exec.fifos.terminal.map_or((0, 0), |size| (size.columns, size.rows));
         let mut run = ProcessSpec { argv, terminal, leased: true, ..started_as };
         if exec.fifos.terminal.is_some() && !run.env.iter().any(|variable| variable.starts_with(b"TERM=")) {
             run.env.push(TERMINAL.to_vec());
         }
+        exec.overrides.apply(&mut run);
         exec.tools.iter().for_each(|tools| tools.add_to(&mut run.env));
         self.memory.lay(&exec.name, &exec.id, &run).map_err(self.in_state())
     }
@@ -163,6 +170,7 @@ impl RuntimeState {
         let fields = process.as_object_mut().ok_or(RuntimeError::Malformed { asked })?;
         fields.insert("args".to_owned(), json!(oci::init_arguments(&exec.id)));
         fields.insert("terminal".to_owned(), json!(exec.fifos.terminal.is_some()));
+        fields.extend(exec.overrides.workdir.iter().map(|path| ("cwd".to_owned(), json!(path))));
         Ok(Spec(process))
     }
 
