@@ -11,12 +11,15 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::client::{Api, ClientError};
-use crate::endpoint::Endpoint;
+use crate::endpoint::{Effect, Endpoint};
 use crate::nodes::Usage;
 use crate::pulling::Pulling;
+use crate::tasks::SignalRequest;
 
 pub const LIST: Endpoint<(), AllocQuery, Vec<Alloc>> =
     Endpoint::get("/v1/allocs", "List allocs: the instances of services and tasks");
+pub const SIGNAL: Endpoint<String, SignalRequest, Alloc> =
+    Endpoint::post("/v1/allocs/{name}/signal", "Send a signal to a replica or task").effect(Effect::Write);
 
 impl Api {
     pub async fn allocs(&self, query: &AllocQuery) -> Result<Vec<Alloc>, ClientError> {

@@ -38,6 +38,12 @@ pub const RESTART: Endpoint<Workload, (), Deploy> = Endpoint::post(
 );
 pub const UNDEPLOY: Endpoint<ProjectName, (), Deploy> =
     Endpoint::delete("/v1/projects/{project}", "Stop and remove a project");
+pub const REMOVE: Endpoint<ProjectName, RemoveRequest, Deploy> =
+    Endpoint::post("/v1/projects/{project}/remove", "Stop and remove services of a project");
+pub const PULL: Endpoint<ProjectName, ServiceImages, ServiceImages> =
+    Endpoint::post("/v1/projects/{project}/pull", "Resolve image tags for a project's next deploy")
+        .refusals(&[Code::NoImage])
+        .details("The project's state shows the result. No container changes, and no layer is downloaded.");
 
 pub(crate) const ROUTES: &[Route] = &[
     DEPLOY.route,
@@ -48,6 +54,8 @@ pub(crate) const ROUTES: &[Route] = &[
     SCALE.route,
     RESTART.route,
     UNDEPLOY.route,
+    REMOVE.route,
+    PULL.route,
 ];
 
 impl Api {
@@ -68,7 +76,7 @@ impl Api {
     }
 
     pub async fn scale(&self, service: &Workload, replicas: u32) -> Result<Deploy, ClientError> {
-        self.call(SCALE, service, &ScaleRequest { replicas }).await
+        self.call(SCALE, service, &ScaleRequest { replicas, grace: None }).await
     }
 
     pub async fn restart(&self, service: &Workload) -> Result<Deploy, ClientError> {
@@ -115,6 +123,13 @@ pub struct DeployRequest {
     #[serde(default, skip_serializing_if = "Option::is_none", with = "mill_model::time::optional_human")]
     #[schemars(with = "Option<String>")]
     pub watch: Option<Duration>,
+    /// Services and tasks that get new containers even if they haven't changed.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub recreate: BTreeSet<WorkloadName>,
+    /// Time from the stop signal to SIGKILL for the replicas that are stopped: `30s`. By default that of their config.
+    #[serde(default, skip_serializing_if = "Option::is_none", with = "mill_model::time::optional_human")]
+    #[schemars(with = "Option<String>")]
+    pub grace: Option<Duration>,
 }
 
 /// Permission for one service or task to mount a path of its node.
@@ -147,6 +162,8 @@ impl DeployRequest {
             origin: None,
             replace: false,
             watch: None,
+            recreate: BTreeSet::new(),
+            grace: None,
         }
     }
 }
@@ -175,6 +192,30 @@ pub struct RollbackRequest {
 pub struct ScaleRequest {
     /// Replicas wanted, at most [`mill_model::limits::REPLICAS_MAX`].
     pub replicas: u32,
+    /// Time from the stop signal to SIGKILL for the replicas that are stopped: `30s`. By default that of their config.
+    #[serde(default, skip_serializing_if = "Option::is_none", with = "mill_model::time::optional_human")]
+    #[schemars(with = "Option<String>")]
+    pub grace: Option<Duration>,
+}
+
+/// Body of `POST /v1/projects/{p}/remove`
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct RemoveRequest {
+    /// Services and tasks to remove, with their sidecars. Empty: the whole project.
+    pub services: BTreeSet<WorkloadName>,
+    /// Time from the stop signal to SIGKILL for the replicas that are stopped: `30s`. By default that of their config.
+    #[serde(default, skip_serializing_if = "Option::is_none", with = "mill_model::time::optional_human")]
+    #[schemars(with = "Option<String>")]
+    pub grace: Option<Duration>,
+}
+
+/// Body of `POST /v1/projects/{p}/pull`, and its answer.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ServiceImages {
+    /// Images by their services. In the answer they are pinned.
+    pub images: BTreeMap<WorkloadName, ImageRef>,
 }
 
 /// One attempt to bring a project to a new config.

@@ -7,6 +7,7 @@
 
 use std::fmt;
 
+use mill_config::authoring::likeness;
 use mill_model::limits::NAME_LENGTH_MAX;
 use mill_model::{AllocId, DeployId, NodeName, ProjectName, Workload};
 use schemars::JsonSchema;
@@ -51,6 +52,14 @@ impl fmt::Display for Target {
             Self::Deploy(deploy) => write!(f, "deploy #{deploy}"),
         }
     }
+}
+
+/// Returns Mill's spelling of a name from a Compose file: `my-shop/db-data` for `my_shop/db_data`.
+pub fn in_mill(name: &str) -> String {
+    let parts = name.split('/').map(|part| {
+        likeness(part).filter(|_| part.len() <= NAME_LENGTH_MAX).unwrap_or_else(|| part.to_owned())
+    });
+    parts.collect::<Vec<_>>().join("/")
 }
 
 /// Maximum number of candidates that an error lists. A longer list is no help.
@@ -135,7 +144,11 @@ impl NameIndex {
                 _ => return Err(ambiguous(name, candidates)),
             }
         }
-        Err(NameError::Unknown { name: name.to_owned(), similar: self.similar(name) })
+        let unknown = || NameError::Unknown { name: name.to_owned(), similar: self.similar(name) };
+        match in_mill(name) {
+            spelled if spelled != name && !self.exact(&spelled).is_empty() => self.resolve(&spelled),
+            _ => Err(unknown()),
+        }
     }
 
     /// The service or task that `name` means. Allocs, nodes and projects of that name aren't asked for, so they

@@ -13,7 +13,7 @@ static RESOURCES: &[&[Route]] = &[
     status::ROUTES,
     nodes::ROUTES,
     &[services::LIST.route],
-    &[allocs::LIST.route],
+    &[allocs::LIST.route, allocs::SIGNAL.route],
     &[why::EXPLAIN.route],
     &[top::GET.route],
     &[load::GET.route],

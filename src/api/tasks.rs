@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::access::Access;
 use crate::client::{Api, ClientError};
+use crate::deploys::DeployRequest;
 use crate::endpoint::{Effect, Endpoint, Messages, Route};
 use crate::error::Code;
 use crate::exec::{ExecAsk, ExecTold};
@@ -25,6 +26,14 @@ pub const SPAWN: Endpoint<(), SpawnRequest, Task> =
         Code::BadConfig,
         Code::NoImage,
     ]);
+pub const RUN: Endpoint<(), RunRequest, Task> = Endpoint::post(
+    "/v1/runs",
+    "Run a service of a config file once, without deploying the file",
+)
+.refusals(&[Code::BadConfig, Code::NoImage])
+.details(
+    "The task has the service's container and volumes, but not its ports. The request's secrets are stored.",
+);
 pub const GET: Endpoint<String, (), Task> =
     Endpoint::get("/v1/tasks/{task}", "Show a task's state or result").refusals(&[Code::Ambiguous]);
 pub const KILL: Endpoint<String, (), Task> =
@@ -47,7 +56,7 @@ pub const INPUT: Endpoint<String, (), Messages<ExecAsk, ExecTold>> = Endpoint::g
 );
 
 pub(crate) const ROUTES: &[Route] =
-    &[LIST.route, SPAWN.route, GET.route, KILL.route, SIGNAL.route, INPUT.route];
+    &[LIST.route, SPAWN.route, RUN.route, GET.route, KILL.route, SIGNAL.route, INPUT.route];
 
 impl Api {
     pub async fn tasks(&self, query: &TaskQuery) -> Result<Vec<Task>, ClientError> {
@@ -98,7 +107,8 @@ pub struct SpawnRequest {
     /// A task of that project as it was deployed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub task: Option<WorkloadName>,
-    /// A service of that project. The task has its container, without its ports and persistent volumes.
+    /// A service of that project. The task has its container without its ports. With the strict lifecycle it has only those
+    /// persistent volumes that are shared.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub service: Option<WorkloadName>,
     /// Name of the task if it isn't a deployed one. If absent, it is named after its image.
@@ -139,6 +149,25 @@ pub struct SpawnRequest {
     pub stdin: bool,
     /// With `stdin`: give the program a terminal instead of pipes.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub tty: bool,
+}
+
+/// Request to run a service or task of a config file that needn't be deployed.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct RunRequest {
+    /// The config file, as for a deploy.
+    pub config: DeployRequest,
+    /// The service or task in it.
+    pub service: WorkloadName,
+    /// Name of the task. By default the service's with `-run`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub name: Option<WorkloadName>,
+    /// Keep the program's standard input open for `/v1/tasks/{task}/input`.
+    #[serde(default)]
+    pub stdin: bool,
+    /// With `stdin`: give the program a terminal instead of pipes.
+    #[serde(default)]
     pub tty: bool,
 }
 

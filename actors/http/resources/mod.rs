@@ -33,6 +33,7 @@ mod secrets;
 mod services;
 mod settings;
 pub(super) mod shipping;
+mod signals;
 mod status;
 pub(super) mod tasks;
 mod tokens;
@@ -53,7 +54,9 @@ pub(super) fn router<B: Backend>() -> Router<B> {
         certs::serve,
         daemon::serve,
         deploys::begin::serve,
+        deploys::pull::serve,
         deploys::submit::serve,
+        signals::serve,
         dns::serve,
         host_certs::serve,
         images::serve,

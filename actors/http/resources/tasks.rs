@@ -4,25 +4,24 @@ use std::sync::Arc;
 
 use mill_api::names::{NameIndex, Target};
 use mill_api::plan::{Warning, WarningCode};
-use mill_api::tasks::{self, DEFAULT_PROJECT, SignalRequest, SpawnRequest, Task, TaskQuery};
+use mill_api::tasks::{self, DEFAULT_PROJECT, RunRequest, SpawnRequest, Task, TaskQuery};
 use mill_api::{ApiError, Code};
 use mill_config::{AdHocTask, Diagnostics};
-use mill_drivers::containers::{Containers as _, Signal, UnknownSignal};
-use mill_drivers::error_chain;
 use mill_fsm::{Cluster, Command, CommandOutput, level};
-use mill_model::limits::NAME_LENGTH_MAX;
-use mill_model::spec::VolumeMount;
+use mill_model::limits::{DURATION_MAX, NAME_LENGTH_MAX};
 use mill_model::spec::defaults::RESERVATION;
+use mill_model::spec::{Place, VolumeMount};
 use mill_model::{
-    AllocId, Ceilings, ContainerName, ImageRef, ProjectName, ProjectSpec, Role, ServiceSpec, TaskSpec,
+    AllocId, Ceilings, ContainerSpec, ImageRef, ProjectName, ProjectSpec, Role, ServiceSpec, TaskSpec,
     Workload, WorkloadName,
 };
 
 use super::deploys::images::{UnresolvedImage, check_registries, pin_task};
-use super::deploys::submit::facts;
+use super::deploys::submit::{facts, prepare_run};
 use super::deploys::{privileges, pushed_images};
 use super::secrets::shelf;
 use crate::backend::Backend;
+use crate::http::caller::Caller;
 use crate::http::lookup;
 use crate::http::lookup::{no_such_task, no_such_workload};
 use crate::http::refusal::not_proposed;
@@ -34,8 +33,8 @@ pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {
         .serve(tasks::LIST, list)
         .serve(tasks::SPAWN, spawn)
         .serve(tasks::GET, one)
-        .serve(tasks::KILL, kill)
-        .serve(tasks::SIGNAL, signal);
+        .serve(tasks::RUN, run)
+        .serve(tasks::KILL, kill);
 }
 
 async fn list<B: Backend>(
@@ -56,29 +55,52 @@ async fn spawn<B: Backend>(Call { server, caller, .. }: Call<B>, request: SpawnR
     let cluster = server.cluster();
     // An answer names only objects that the caller may see.
     let base = base(&server, &cluster.visible_to(&caller.role), &project, &request)?;
-    let (mut spec, mut warnings) =
-        prepare(&server, &cluster, (&project, base), &request, &caller.role).await?;
+    let (spec, mut warnings) = prepare(&server, &cluster, (&project, base), &request, &caller.role).await?;
     warnings.extend(missing_volumes(&cluster, &project, &request));
+    let input = request.stdin.then_some(request.tty);
+    Ok(Task { warnings, ..submit(&server, &caller, project, spec, input).await? })
+}
+
+async fn run<B: Backend>(Call { server, caller, .. }: Call<B>, request: RunRequest) -> Answer<Task> {
+    let (config, warnings) = prepare_run(&server, &caller, &request.config).await?;
+    let Some(workload) = config.workloads().find(|(name, ..)| **name == request.service) else {
+        let message = format!("{} has no service or task `{}`", request.config.file, request.service);
+        return Err(ApiError::new(Code::BadRequest, message));
+    };
+    let spec = TaskSpec { timeout: DURATION_MAX, ..one_off(workload, request.name, true) };
+    let input = request.stdin.then_some(request.tty);
+    Ok(Task { warnings, ..submit(&server, &caller, config.name, spec, input).await? })
+}
+
+/// Has a task run. `input` is present if a client supplies its standard input, and true if that is a terminal.
+async fn submit<B: Backend>(
+    server: &Server<B>,
+    caller: &Caller,
+    project: ProjectName,
+    mut spec: TaskSpec,
+    input: Option<bool>,
+) -> Answer<Task> {
+    let cluster = server.cluster();
     // Scripts often have a pipe as their input without using it, so this isn't refused during an upgrade.
-    let stdin = request.stdin && cluster.level >= level::TASK_INPUT;
+    let stdin = input.is_some() && cluster.level >= level::TASK_INPUT;
     if stdin {
         spec.container.options.stdin = true;
-        spec.container.options.tty = request.tty;
+        spec.container.options.tty = input == Some(true);
     }
-    let id = draw(&server, &cluster, &spec.name)?;
+    let id = draw(server, &cluster, &spec.name)?;
     let (spec, by) = (Arc::new(spec), caller.name.clone());
     let command = Command::SpawnTask { id, project, spec, by };
     let is_there = |cluster: &Cluster, done: &CommandOutput| match done {
         CommandOutput::Task(id) => cluster.spawns.contains_key(id),
         _ => true,
     };
-    let (cluster, done) = server.write(&caller, command, is_there).await?;
+    let (cluster, done) = server.write(caller, command, is_there).await?;
     // Of two that came at once with one key, the second is told the first one's task.
     let CommandOutput::Task(id) = done else {
         return Err(ApiError::new(Code::Crashed, "the task was taken and has no id")
             .hint("`mill ps` shows it; this is a defect of Mill: please report it"));
     };
-    Ok(Task { warnings, stdin, ..lookup::task(&server.view(&cluster), &id)? })
+    Ok(Task { stdin, ..lookup::task(&server.view(&cluster), &id)? })
 }
 
 async fn kill<B: Backend>(Call { server, caller, cluster, .. }: Call<B>, name: String) -> Answer<Task> {
@@ -100,50 +122,8 @@ async fn kill<B: Backend>(Call { server, caller, cluster, .. }: Call<B>, name: S
     lookup::task(&server.view(&cluster), &id)
 }
 
-/// Sends a signal to the task's program. The program decides how to react. To end the program for certain, kill the
-/// task.
-async fn signal<B: Backend>(
-    Call { server, caller, cluster, .. }: Call<B>,
-    name: String,
-    request: SignalRequest,
-) -> Answer<Task> {
-    let id = match find(&server, &cluster, &name) {
-        Ok(id) => id,
-        Err(error) => return Err(replica(&cluster, &name).unwrap_or(error)),
-    };
-    caller.may_deploy(&lookup::task(&server.view(&cluster), &id)?.workload.project)?;
-    let running = cluster.allocs.get(&id).filter(|alloc| alloc.status.phase.may_run());
-    let Some(alloc) = running else { return Err(not_running(&id)) };
-    if server.is_elsewhere(&cluster, alloc) && !caller.is_passed_on {
-        let api = server.api_for(alloc.node, caller.passed_on())?;
-        return api.signal(&name, &request).await.map_err(|error| server.refusal_of(alloc.node, error));
-    }
-    let wanted: Signal = request.signal.parse().map_err(|error: UnknownSignal| {
-        ApiError::new(Code::BadRequest, "there is no such signal")
-            .because(error.to_string())
-            .hint("`kill -l` lists the signals of Linux")
-    })?;
-    let container = ContainerName { alloc: id.clone(), incarnation: alloc.status.incarnation };
-    server.propose(&caller.doing(&wanted.to_string()), Command::AuditOnly).await?;
-    server.backend.containers().signal(&container, wanted).await.map_err(|error| {
-        if error.is_not_found() {
-            return not_running(&id);
-        }
-        ApiError::new(Code::Crashed, format!("{id} wasn't sent {wanted}"))
-            .because(error_chain(&error))
-            .hint("`mill doctor` on its node looks at the runtime")
-    })?;
-    lookup::task(&server.view(&server.cluster()), &id)
-}
-
-fn not_running(id: &AllocId) -> ApiError {
-    ApiError::new(Code::Conflict, format!("{id} doesn't run"))
-        .because("a program can be sent a signal while it runs only")
-        .hint(format!("`mill inspect {id}` shows how it is"))
-}
-
 /// Returns the error for killing a service or one of its replicas, if that is what the name means.
-fn replica(cluster: &Cluster, name: &str) -> Option<ApiError> {
+pub(super) fn replica(cluster: &Cluster, name: &str) -> Option<ApiError> {
     let is_meant = |alloc: &mill_fsm::Alloc| {
         let Workload { name: service, .. } = &alloc.workload;
         alloc.id.as_str() == name || service.as_str() == name || alloc.workload.to_string() == name
@@ -276,23 +256,31 @@ fn beside(service: &ServiceSpec, request: &SpawnRequest) -> Result<TaskSpec, Api
         return Err(ApiError::new(Code::BadRequest, "a task and a service are named")
             .hint("leave `task` out, or `service`"));
     }
-    let mut container = service.container.clone();
+    let workload = (&service.name, &service.container, &*service.place);
+    Ok(one_off(workload, request.name.clone(), service.container.follows_docker()))
+}
+
+/// A task with a workload's container. Without `has_all_volumes` it gets only those persistent volumes that are shared.
+fn one_off(
+    (service, container, place): (&WorkloadName, &ContainerSpec, &[Place]),
+    name: Option<WorkloadName>,
+    has_all_volumes: bool,
+) -> TaskSpec {
+    let mut container = container.clone();
     container.ports.clear();
-    container.volumes.retain(|volume| volume.shared || !volume.is_persistent());
     container.options.cdi_devices.clear();
-    let short: String = service.name.as_str().chars().take(NAME_LENGTH_MAX - "-run".len()).collect();
-    let name = request.name.clone().or_else(|| format!("{short}-run").parse().ok()).unwrap_or_else(unnamed);
-    Ok(TaskSpec {
-        place: service.place.clone(),
-        container: container.clone(),
-        ..TaskSpec::new(name, container.image)
-    })
+    container.volumes.retain(|volume| has_all_volumes || volume.shared || !volume.is_persistent());
+    container.volumes.iter_mut().for_each(|volume| volume.guest = has_all_volumes && volume.is_persistent());
+    let short: String = service.as_str().chars().take(NAME_LENGTH_MAX - "-run".len()).collect();
+    let name = name.or_else(|| format!("{short}-run").parse().ok()).unwrap_or_else(unnamed);
+    TaskSpec { place: place.to_vec(), container: container.clone(), ..TaskSpec::new(name, container.image) }
 }
 
 /// Warns of the volumes of a service that a task beside it doesn't have.
 fn missing_volumes(cluster: &Cluster, project: &ProjectName, request: &SpawnRequest) -> Vec<Warning> {
     let service = request.service.as_ref().and_then(|name| cluster.projects.get(project)?.services.get(name));
-    let volumes = service.into_iter().flat_map(|service| service.spec.container.persistent_volumes());
+    let strict = service.filter(|service| !service.spec.container.follows_docker());
+    let volumes = strict.into_iter().flat_map(|service| service.spec.container.persistent_volumes());
     let warning = |VolumeMount { name, .. }: &VolumeMount| Warning {
         code: WarningCode::VolumeNotMounted,
         diagnostic: None,

@@ -32,6 +32,8 @@ fn request(web: &str, entries: &[(&str, &[u8])]) -> DeployRequest {
         origin: None,
         replace: false,
         watch: None,
+        recreate: Default::default(),
+        grace: None,
     }
 }
 

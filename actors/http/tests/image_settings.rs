@@ -24,6 +24,8 @@ fn file(web: &str) -> DeployRequest {
         replace: false,
         files: Default::default(),
         watch: None,
+        recreate: Default::default(),
+        grace: None,
     }
 }
 

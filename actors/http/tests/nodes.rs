@@ -48,6 +48,8 @@ fn placed(place: &str) -> DeployRequest {
         replace: false,
         files: Default::default(),
         watch: None,
+        recreate: Default::default(),
+        grace: None,
     }
 }
 

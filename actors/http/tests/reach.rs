@@ -44,6 +44,8 @@ pub(super) async fn deploy_source(
         replace: true,
         files: Default::default(),
         watch: None,
+        recreate: Default::default(),
+        grace: None,
     };
     let deployed = api(town, role).deploy(&request).await;
     town.room.settle();

@@ -409,6 +409,8 @@ async fn deployer_of_one_project_gets_no_part_of_a_host_of_another() {
             replace: true,
             files: Default::default(),
             watch: None,
+            recreate: Default::default(),
+            grace: None,
         }
     };
     let (site, login) = (r#""blog.test""#, r#""blog.test" path="/login""#);
@@ -445,6 +447,8 @@ async fn deployer_of_one_project_has_no_node_ask_its_own_programs_for_images() {
         replace: true,
         files: Default::default(),
         watch: None,
+        recreate: Default::default(),
+        grace: None,
     };
     let Err(ClientError::Refused(error)) = town.api(&held).deploy(&file("1")).await else {
         panic!("the node asked itself")

@@ -57,6 +57,8 @@ fn file(source: &str) -> DeployRequest {
         replace: false,
         files: Default::default(),
         watch: None,
+        recreate: Default::default(),
+        grace: None,
     }
 }
 

@@ -241,6 +241,7 @@ async fn waiting_in_line_being_replaced_and_having_no_room_are_told() {
             by,
             deployer_projects: None,
             watch: None,
+            grace: None,
         };
         world.apply(begin).unwrap();
         world.settle();

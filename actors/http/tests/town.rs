@@ -174,6 +174,8 @@ impl Town {
                 replace: true,
                 files: Default::default(),
                 watch: None,
+                recreate: Default::default(),
+                grace: None,
             })
             .unwrap(),
             "tasks" => format!(r#"{{"project":"{about}","image":"web:2"}}"#),

@@ -151,6 +151,7 @@ impl World {
             by: "test".to_owned(),
             deployer_projects: None,
             watch: None,
+            grace: None,
         };
         match self.apply(command).unwrap() {
             CommandOutput::Deploy(id) => id,

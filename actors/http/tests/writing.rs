@@ -41,6 +41,8 @@ fn file(source: &str) -> DeployRequest {
         replace: false,
         files: Default::default(),
         watch: None,
+        recreate: Default::default(),
+        grace: None,
     }
 }
 
@@ -362,6 +364,7 @@ async fn what_makes_no_sense_as_things_stand_is_a_conflict_with_a_way_out() {
         by: String::new(),
         deployer_projects: None,
         watch: None,
+        grace: None,
     };
     assert_eq!(room.act(|world| world.apply(late)), Err(Rejected::DeployUnderWay(third.id)));
     // A second file waits for the first, and a third of them takes their place.

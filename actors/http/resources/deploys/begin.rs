@@ -3,13 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use mill_api::deploys::{self, Deploy, PromoteRequest, RollbackRequest, ScaleRequest};
+use mill_api::deploys::{self, Deploy, PromoteRequest, RemoveRequest, RollbackRequest, ScaleRequest};
 use mill_api::{ApiError, Code};
 use mill_fsm::level::HOST_OWNERS;
 use mill_fsm::trial::{CanaryPhase, TrialChange};
 use mill_fsm::{Cluster, Command, DeployKind, DeployRecord, Outcome, Project};
-use mill_model::limits::REPLICAS_MAX;
-use mill_model::{DeployId, ProjectName, ProjectSpec, Workload, WorkloadName};
+use mill_model::limits::{DURATION_MAX, REPLICAS_MAX};
+use mill_model::{ContainerSpec, DeployId, ProjectName, ProjectSpec, Workload, WorkloadName};
 
 use super::{anonymous_volumes, privileges};
 use crate::backend::Backend;
@@ -30,7 +30,8 @@ pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {
         .serve(deploys::ROLLBACK, rollback)
         .serve(deploys::SCALE, scale)
         .serve(deploys::RESTART, restart)
-        .serve(deploys::UNDEPLOY, undeploy);
+        .serve(deploys::UNDEPLOY, undeploy)
+        .serve(deploys::REMOVE, remove);
 }
 
 /// A deploy to be begun.
@@ -39,12 +40,13 @@ pub(in crate::http) struct DeployIntent {
     pub(in crate::http) target: Arc<ProjectSpec>,
     pub(in crate::http) replace: bool,
     pub(in crate::http) watch: Option<Duration>,
+    pub(in crate::http) grace: Option<Duration>,
 }
 
 impl DeployIntent {
     /// A deploy that waits for its turn, and isn't watched.
     pub(in crate::http) const fn new(kind: DeployKind, target: Arc<ProjectSpec>) -> Self {
-        Self { kind, target, replace: false, watch: None }
+        Self { kind, target, replace: false, watch: None, grace: None }
     }
 }
 
@@ -54,8 +56,12 @@ pub(in crate::http) async fn begin<B: Backend>(
     caller: Caller,
     wanted: DeployIntent,
 ) -> Result<Deploy, ApiError> {
-    let DeployIntent { kind, target, replace, watch } = wanted;
+    let DeployIntent { kind, target, replace, watch, grace } = wanted;
     caller.may_deploy(&target.name)?;
+    if grace.is_some_and(|time| time > DURATION_MAX) {
+        let reason = format!("it is at most {}", humantime::format_duration(DURATION_MAX));
+        return Err(ApiError::new(Code::BadRequest, "the grace period is too long").because(reason));
+    }
     let before = server.cluster();
     privileges::check(&before, &caller.role, &target)?;
     routes::check(&before, &caller.role, &target, server.backend.seal())?;
@@ -73,7 +79,8 @@ pub(in crate::http) async fn begin<B: Backend>(
     let by = caller.name.clone();
     // Nodes of earlier versions don't know it. Until all are upgraded only this node checks whose the hosts are.
     let deployer_projects = caller.role.only().filter(|_| before.level >= HOST_OWNERS).cloned();
-    let command = Command::BeginDeploy { project, kind, target, replace, by, deployer_projects, watch };
+    let command =
+        Command::BeginDeploy { project, kind, target, replace, by, deployer_projects, watch, grace };
     let (cluster, id) = server.begin(&caller, command).await?;
     let deploy = lookup::deploy(&cluster, id)?;
     Ok(mill_views::deploys::deploy(&cluster, deploy))
@@ -160,7 +167,7 @@ fn last_good<'a>(cluster: &Cluster, project: &'a Project) -> Result<&'a DeployRe
 async fn scale<B: Backend>(
     Call { server, caller, .. }: Call<B>,
     workload: Workload,
-    ScaleRequest { replicas }: ScaleRequest,
+    ScaleRequest { replicas, grace }: ScaleRequest,
 ) -> Answer<Deploy> {
     if replicas > REPLICAS_MAX {
         return Err(ApiError::new(Code::BadRequest, format!("{replicas} replicas are too many"))
@@ -183,7 +190,7 @@ async fn scale<B: Backend>(
         service.replicas = replicas;
     }
     let kind = DeployKind::Scale { service: workload.name };
-    let wanted = DeployIntent::new(kind, Arc::new(spec));
+    let wanted = DeployIntent { grace, ..DeployIntent::new(kind, Arc::new(spec)) };
     begin(&server, caller, wanted).await
 }
 
@@ -219,6 +226,43 @@ fn spec_with<B: Backend>(
 }
 
 async fn undeploy<B: Backend>(Call { server, caller, .. }: Call<B>, name: ProjectName) -> Answer<Deploy> {
+    remove_project(&server, caller, name, None).await
+}
+
+async fn remove<B: Backend>(
+    Call { server, caller, .. }: Call<B>,
+    name: ProjectName,
+    RemoveRequest { services, grace }: RemoveRequest,
+) -> Answer<Deploy> {
+    if services.is_empty() {
+        return remove_project(&server, caller, name, grace).await;
+    }
+    let cluster = server.cluster().visible_to(&caller.role);
+    let mut spec = lookup::project(&cluster, &name)?.spec();
+    if let Some(open) = cluster.deploys.values().find(|it| it.project == name && it.outcome.is_none()) {
+        return Err(not_proposed(ProposeError::Rejected(mill_fsm::Rejected::DeployUnderWay(open.id))));
+    }
+    if let Some(unknown) = services.iter().find(|wanted| spec.workloads().all(|(own, ..)| own != *wanted)) {
+        return Err(no_such_workload(
+            &server.view(&cluster),
+            &Workload { project: name, name: unknown.clone() },
+        ));
+    }
+    let stays = |name: &WorkloadName, container: &ContainerSpec| {
+        !services.contains(name) && container.network_owner().is_none_or(|owner| !services.contains(owner))
+    };
+    spec.services.retain(|service| stays(&service.name, &service.container));
+    spec.tasks.retain(|task| stays(&task.name, &task.container));
+    let kind = if spec.workloads().next().is_none() { DeployKind::Undeploy } else { DeployKind::Deploy };
+    begin(&server, caller, DeployIntent { grace, ..DeployIntent::new(kind, Arc::new(spec)) }).await
+}
+
+async fn remove_project<B: Backend>(
+    server: &Server<B>,
+    caller: Caller,
+    name: ProjectName,
+    grace: Option<Duration>,
+) -> Answer<Deploy> {
     lookup::project(&server.cluster().visible_to(&caller.role), &name)?;
     let target = Arc::new(ProjectSpec { name, services: vec![], tasks: vec![] });
     // A second undeploy waits for the first one, so that both succeed.
@@ -226,8 +270,8 @@ async fn undeploy<B: Backend>(Call { server, caller, .. }: Call<B>, name: Projec
         let is_open = deploy.outcome.is_none() && deploy.cancelled.is_none();
         is_open && deploy.project == target.name && deploy.kind != DeployKind::Undeploy
     });
-    let wanted = DeployIntent { replace, ..DeployIntent::new(DeployKind::Undeploy, target) };
-    begin(&server, caller, wanted).await
+    let wanted = DeployIntent { replace, grace, ..DeployIntent::new(DeployKind::Undeploy, target) };
+    begin(server, caller, wanted).await
 }
 
 async fn cancel<B: Backend>(Call { server, caller, cluster, .. }: Call<B>, id: DeployId) -> Answer<Deploy> {

@@ -9,6 +9,7 @@ mod mount_access;
 mod mounts;
 mod origin;
 pub(super) mod privileges;
+pub(super) mod pull;
 pub(super) mod pushed_images;
 mod sent_secrets;
 pub(super) mod submit;

@@ -4,7 +4,7 @@ use mill_api::deploys::DeployRequest;
 use mill_api::{ApiError, Code};
 use mill_fsm::Command;
 use mill_fsm::level::ORIGINS;
-use mill_model::ProjectName;
+use mill_model::ProjectSpec;
 
 use crate::backend::Backend;
 use crate::http::caller::Caller;
@@ -29,11 +29,16 @@ pub(super) fn check(request: &DeployRequest) -> Result<(), ApiError> {
 pub(super) async fn record<B: Backend>(
     server: &Server<B>,
     caller: &Caller,
-    project: &ProjectName,
+    target: &ProjectSpec,
     request: DeployRequest,
 ) {
-    let cluster = server.cluster();
-    let Some(origin) = request.origin else { return };
+    let (cluster, project) = (server.cluster(), &target.name);
+    let Some(mut origin) = request.origin else { return };
+    let pulled =
+        |name| cluster.origins.get(project)?.images.get(name).filter(|_| request.keep.contains(name));
+    let images =
+        target.workloads().map(|(name, container, _)| (name, pulled(name).unwrap_or(&container.image)));
+    origin.images = images.map(|(name, image)| (name.clone(), image.clone())).collect();
     if cluster.level < ORIGINS || cluster.origins.get(project) == Some(&origin) {
         return;
     }

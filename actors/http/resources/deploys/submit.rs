@@ -11,12 +11,12 @@ use mill_config::{ClusterFacts, Diagnostics, HostOwner, Source, ValidConfig, par
 use mill_drivers::seal::Seal;
 use mill_fsm::{Cluster, DeployKind, level};
 use mill_model::limits::{DURATION_MAX, PATH_BYTES_MAX};
-use mill_model::{ProjectSpec, Role, Workload};
+use mill_model::{ProjectSpec, Role, Workload, WorkloadName};
 use mill_secrets::SecretIndex;
 use mill_views::plan::Notes;
 
 use super::begin::{DeployIntent, begin};
-use super::images::{UnresolvedImage, check_registries, pin};
+use super::images::{UnresolvedImage, check_registries, containers_mut, pin};
 use super::mount_access::{MountPolicy, deployed_specs};
 use super::sent_secrets::NewSecrets;
 use super::{
@@ -54,15 +54,30 @@ async fn deploy<B: Backend>(Call { server, caller, .. }: Call<B>, request: Deplo
     for (name, notes) in notes {
         warnings.extend(notes.into_iter().map(|note| note.about(&name)));
     }
+    let target = Arc::new(target);
     let wanted = DeployIntent {
         kind: DeployKind::Deploy,
-        target: Arc::new(target),
+        grace: request.grace,
+        target: Arc::clone(&target),
         replace: request.replace,
         watch: request.watch,
     };
     let deploy = begin(&server, caller.clone(), wanted).await?;
-    origin::record(&server, &caller, &deploy.project, request).await;
+    origin::record(&server, &caller, &target, request).await;
     Ok(Deploy { warnings, ..deploy })
+}
+
+/// Checks and pins a config of which one service is run once, and stores its secrets.
+pub(in crate::http) async fn prepare_run<B: Backend>(
+    server: &Server<B>,
+    caller: &Caller,
+    request: &DeployRequest,
+) -> Result<(ProjectSpec, Vec<Warning>), ApiError> {
+    let PreparedDeploy { mut target, secrets, .. } = prepare(server, caller, request, Purpose::Run).await?;
+    privileges::check(&server.cluster(), &caller.role, &target)?;
+    let warnings = secrets.warnings().collect();
+    secrets.store(server, caller, &mut target, |_| false).await?;
+    Ok((target, warnings))
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -70,6 +85,8 @@ enum Purpose {
     /// It may name images that are still to be pushed.
     Plan,
     Deploy,
+    /// It isn't compared with the deployed project.
+    Run,
 }
 
 /// A config that can be deployed.
@@ -96,7 +113,7 @@ async fn prepare<B: Backend>(
     let warnings = parsed.warnings.iter().cloned().map(Warning::from).chain(secrets.warnings()).collect();
     check_registries(&cluster, &caller.role, &parsed.spec)?;
     let unavailable = pushed_images::pin(&cluster, &server.down(), &caller.role, &mut parsed.spec)?;
-    if purpose == Purpose::Deploy && !unavailable.is_empty() {
+    if purpose != Purpose::Plan && !unavailable.is_empty() {
         let complaints = parsed.images_without_digest(&unavailable.into_iter().collect());
         return Err(ApiError { code: Code::NoImage, ..bad_config(request, &complaints.into()) }
             .hint(pushed_images::HINT));
@@ -121,6 +138,10 @@ async fn prepare<B: Backend>(
     mounts::resolve(&policy, &mut parsed, &mut notes)?;
     note_tasks_of_earlier_levels(&cluster, &parsed.spec, &mut notes);
     pin_secrets(&mut parsed, request, &secrets.index(&cluster))?;
+    if purpose == Purpose::Run {
+        return Ok(PreparedDeploy { target: parsed.spec, notes, warnings, secrets });
+    }
+    set_generations(&mut parsed.spec, request, &cluster);
     anonymous_volumes::check_unsaved_data(server, &cluster, &parsed).await?;
     let added = anonymous_volumes::add_from_images(server, &cluster, &mut parsed).await;
     added.map_err(|unread| bad_config(request, &parsed.images_without_digest(&unread).into()))?;
@@ -175,6 +196,18 @@ fn read(
     Ok((parsed, secrets))
 }
 
+/// Keeps each container's generation, and raises it for those that are to be recreated.
+fn set_generations(target: &mut ProjectSpec, request: &DeployRequest, cluster: &Cluster) {
+    let open = cluster.waiting_deploys(&target.name).last().or(cluster.active_deploy(&target.name));
+    let last = open.map(|deploy| deploy.target.as_ref().clone());
+    let Some(last) = last.or_else(|| Some(cluster.projects.get(&target.name)?.spec())) else { return };
+    for (name, container) in containers_mut(target) {
+        let Some((_, old, _)) = last.workloads().find(|(own, ..)| *own == name) else { continue };
+        container.options.generation =
+            old.options.generation.wrapping_add(request.recreate.contains(name).into());
+    }
+}
+
 /// Adds the services and tasks that are to stay, as the project's last deploy wants them.
 fn add_kept(target: &mut ProjectSpec, request: &DeployRequest, cluster: &Cluster) -> Result<(), ApiError> {
     if request.keep.is_empty() {
@@ -196,7 +229,12 @@ fn add_kept(target: &mut ProjectSpec, request: &DeployRequest, cluster: &Cluster
     let Some(last) = last else { return Ok(()) };
     target.services.extend(last.services.into_iter().filter(|spec| request.keep.contains(&spec.name)));
     target.tasks.extend(last.tasks.into_iter().filter(|spec| request.keep.contains(&spec.name)));
-    mill_config::validate(target).map(drop).map_err(|complaints| {
+    // A service that is kept may depend on one that was removed.
+    let mut checked = target.clone();
+    let exists = |name: &WorkloadName| target.workloads().any(|(own, ..)| own == name);
+    checked.services.iter_mut().for_each(|spec| spec.depends_on.retain(exists));
+    checked.tasks.iter_mut().for_each(|spec| spec.depends_on.retain(exists));
+    mill_config::validate(&checked).map(drop).map_err(|complaints| {
         let first = complaints.list.first().map(|complaint| complaint.message.clone()).unwrap_or_default();
         ApiError::new(Code::Conflict, "these services don't go with those that stay as they are")
             .because(first)
