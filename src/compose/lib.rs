@@ -22,6 +22,7 @@ mod paths;
 mod report;
 mod short_forms;
 mod substitute;
+mod summary;
 mod tree;
 mod units;
 mod volume_names;
@@ -41,6 +42,7 @@ pub use convert::{Build, Conversion, ConvertOptions, Secret, SecretOrigin};
 pub use locate::{FILE_NAMES, is_compose};
 pub use model::Model;
 pub use report::{Findings, Texts};
+pub use summary::{Dependency, ServiceSummary};
 
 /// Variables by name.
 pub type Variables = BTreeMap<String, String>;
@@ -90,6 +92,10 @@ pub struct Request {
     pub working_directory: PathBuf,
     /// Later ones override earlier ones. If there is none, [`Request::find_files`] looks for them.
     pub files: Vec<PathBuf>,
+    /// A last file, which holds the changes that the command line makes.
+    pub overrides: Option<PathBuf>,
+    /// The directory that paths in the files are relative to. By default that of the first file.
+    pub project_directory: Option<PathBuf>,
     /// Files in place of `.env`.
     pub env_files: Vec<PathBuf>,
     /// The shell's environment.
@@ -98,6 +104,8 @@ pub struct Request {
     pub profiles: Vec<String>,
     /// Only these services and their dependencies. If there is none, all of the active profiles.
     pub services: Vec<String>,
+    /// True if `services` come without their dependencies. A sidecar still brings its owner.
+    pub skips_dependencies: bool,
     /// The project's state in the cluster. Its volumes, mounts and secrets stay attached.
     pub deployed: DeployedProject,
 }

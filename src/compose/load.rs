@@ -38,7 +38,10 @@ pub(crate) fn project(
     if paths.is_empty() {
         paths.push(here.join(crate::FILE_NAMES[0]));
     }
-    let directory = paths.first().map_or_else(|| here.clone(), |first| paths::parent(first));
+    let of_file = || paths.first().map_or_else(|| here.clone(), |first| paths::parent(first));
+    let directory =
+        request.project_directory.as_ref().map_or_else(of_file, |named| paths::absolute(named, here));
+    paths.extend(request.overrides.clone());
     let mut loader = Loader { notes: VariableNotes::new(&request.deployed), ..Loader::new(files, report) };
     let documents = loader.parse_all(&paths, None)?;
     // A `.env` in the working directory counts too if no file was named, since it may name them.

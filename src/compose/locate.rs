@@ -41,7 +41,11 @@ impl Request {
                 .map(|name| directory.join(name))
                 .find(|path| files.kind(path) != PathKind::Missing)
         };
-        let found = here.ancestors().find_map(|directory| Some((directory, first(directory, FILE_NAMES)?)));
+        let start = self
+            .project_directory
+            .as_ref()
+            .map_or_else(|| here.clone(), |named| paths::absolute(named, here));
+        let found = start.ancestors().find_map(|directory| Some((directory, first(directory, FILE_NAMES)?)));
         found.map_or(vec![], |(directory, file)| {
             [file].into_iter().chain(first(directory, OVERRIDE_NAMES)).collect()
         })

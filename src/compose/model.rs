@@ -1,6 +1,6 @@
 //! Holds a project whose files are merged, with the services that are meant.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use mill_config::Code;
@@ -89,6 +89,7 @@ impl Model {
             directory: self.directory.display().to_string(),
             services: self.all_services().filter_map(|(name, _)| likeness(name)?.parse().ok()).collect(),
             volumes: self.explicit_volume_names(),
+            images: BTreeMap::new(),
         }
     }
 
@@ -161,7 +162,8 @@ impl Model {
         while let Some(service) = open.pop().and_then(|name| all.get(name)) {
             let mode = service.get("network_mode");
             let owner = mode.and_then(|mode| Some((network_owner(&all, mode.text())?, mode)));
-            for (name, node) in dependencies(service).into_iter().chain(owner) {
+            let needed = if request.skips_dependencies { vec![] } else { dependencies(service) };
+            for (name, node) in needed.into_iter().chain(owner) {
                 match all.get(name) {
                     Some(other) if is_active(other) => {
                         open.extend(meant.insert(name.to_owned()).then_some(name));

@@ -41,7 +41,7 @@ impl<'a> Converter<'a> {
                         .hint("name a service"),
                 );
             }
-            let other = self.model.tree.get("services").and_then(|all| all.child(name));
+            let other = self.model.all_services().find(|(key, _)| *key == name).map(|(_, other)| other);
             all.extend(
                 other
                     .into_iter()
