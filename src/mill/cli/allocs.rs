@@ -17,7 +17,7 @@ pub(crate) struct AllocsArgs {
     name: Option<String>,
 
     /// Filter by project
-    #[arg(short, long, value_name = "PROJECT")]
+    #[arg(short, long, value_name = "PROJECT", value_parser = crate::cli::names::parse_project)]
     project: Option<ProjectName>,
 
     /// Include allocs that have ended

@@ -13,6 +13,7 @@ use tokio::sync::mpsc;
 use super::connection::ConnectionArgs;
 use super::error::CliError;
 use super::exit::Exit;
+use super::names::ProjectOption;
 use super::ui::Ui;
 
 /// Copy files between a running container and this machine
@@ -22,6 +23,18 @@ use super::ui::Ui;
 /// the source with `/.` to copy only its contents. No tools are required in the image.
 #[derive(Debug, Args)]
 pub(crate) struct CpArgs {
+    #[command(flatten)]
+    paths: CopyPaths,
+
+    #[command(flatten)]
+    project: ProjectOption,
+
+    #[command(flatten)]
+    pub(crate) reach: ConnectionArgs,
+}
+
+#[derive(Debug, Args)]
+pub(super) struct CopyPaths {
     /// File or directory to copy
     source: String,
 
@@ -32,25 +45,34 @@ pub(crate) struct CpArgs {
     /// directory's owner owns copies in a container
     #[arg(short, long)]
     archive: bool,
-
-    #[command(flatten)]
-    pub(crate) reach: ConnectionArgs,
 }
 
 pub(crate) async fn run(ui: &mut Ui<'_>, api: &Api, args: &CpArgs) -> Result<(), CliError> {
+    copy(ui, api, &args.paths, async |name| args.project.qualify(api, name).await).await
+}
+
+/// `find` turns the name before the colon into one that the cluster finds.
+pub(super) async fn copy(
+    ui: &mut Ui<'_>,
+    api: &Api,
+    args: &CopyPaths,
+    find: impl AsyncFn(&str) -> Result<String, CliError>,
+) -> Result<(), CliError> {
     let contents = args.source.rsplit(['/', ':']).next().is_some_and(|last| last == "." || last == "..")
         || args.source.ends_with(":/");
     let query =
         |path: &str, upload| CopyQuery { path: path.to_owned(), upload, contents, keep_owners: args.archive };
     match (in_container(&args.source), in_container(&args.destination)) {
         (Some((name, path)), None) if args.destination == "-" => {
-            print(ui, api, name, &query(path, false)).await
+            print(ui, api, &find(name).await?, &query(path, false)).await
         }
-        (Some((name, path)), None) => download(api, name, &query(path, false), &args.destination).await,
+        (Some((name, path)), None) => {
+            download(api, &find(name).await?, &query(path, false), &args.destination).await
+        }
         (None, Some((name, path))) if args.source == "-" => {
-            upload(api, name, &query(&format!("{path}/"), true), &args.source).await
+            upload(api, &find(name).await?, &query(&format!("{path}/"), true), &args.source).await
         }
-        (None, Some((name, path))) => upload(api, name, &query(path, true), &args.source).await,
+        (None, Some((name, path))) => upload(api, &find(name).await?, &query(path, true), &args.source).await,
         _ => Err(CliError::usage("one side must be in a container, and the other on this machine").hint(
             "for example `mill cp db:/tmp/dump.sql .`; a path of this machine with a colon begins with `./`",
         )),

@@ -102,14 +102,9 @@ pub(super) async fn begin(
         identity::confirm(ui, &deployment.spec.name, &project.model, yes)?;
     }
     let builds = PendingBuilds::find(api, deployment, args).await?;
-    let missing = deployment
-        .compose
-        .as_ref()
-        .map(|project| project.conversion.missing_directories.clone())
-        .unwrap_or_default();
     let asks = ui.asks.is_some() && !yes;
     let mut confirmed = vec![];
-    if asks || !missing.is_empty() || !builds.is_empty() {
+    if asks || !missing_directories(deployment).is_empty() || !builds.is_empty() {
         // A refusal comes before any work, and leaves nothing behind.
         let plan = api.plan(&deployment.request).await.map_err(|error| deployment.refused(error))?;
         if asks {
@@ -117,16 +112,26 @@ pub(super) async fn begin(
         }
     }
     builds.run(ui, api, deployment).await?;
-    for path in &missing {
+    create_directories(deployment)?;
+    let mut deploy = api.deploy(&deployment.request).await.map_err(|error| deployment.refused(error))?;
+    deployment.locate_warnings(&mut deploy.warnings);
+    deploy.warnings.retain(|warning| !confirmed.contains(warning));
+    Ok(deploy)
+}
+
+fn missing_directories(deployment: &Deployment) -> &[String] {
+    deployment.compose.as_ref().map_or(&[], |project| &project.conversion.missing_directories)
+}
+
+/// Creates the directories of this machine that services mount, as Docker does.
+pub(super) fn create_directories(deployment: &Deployment) -> Result<(), CliError> {
+    for path in missing_directories(deployment) {
         std::fs::create_dir_all(path).map_err(|error| {
             let failed = CliError::new(Exit::Failed, format!("the directory {path} can't be created"));
             failed.source(&error).hint("a service mounts it: create it, or correct its path")
         })?;
     }
-    let mut deploy = api.deploy(&deployment.request).await.map_err(|error| deployment.refused(error))?;
-    deployment.locate_warnings(&mut deploy.warnings);
-    deploy.warnings.retain(|warning| !confirmed.contains(warning));
-    Ok(deploy)
+    Ok(())
 }
 
 /// Asks before a deploy changes a secret or detaches data. Returns the warnings that the user has seen.

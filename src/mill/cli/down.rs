@@ -2,6 +2,9 @@
 
 use clap::Args;
 use mill_api::Api;
+use mill_api::deploys::{REMOVE, RemoveRequest};
+use mill_api::names::in_mill;
+use mill_api::projects::Project;
 use mill_api::volumes::Volume;
 use mill_model::{ProjectName, VolumeId};
 
@@ -10,6 +13,7 @@ use super::config_file::SourceArgs;
 use super::connection::ConnectionArgs;
 use super::error::CliError;
 use super::follow;
+use super::stop::GraceOption;
 use super::ui::Ui;
 
 /// Stop and remove the current directory's project
@@ -17,8 +21,15 @@ use super::ui::Ui;
 /// Cancels any running deploy of the project. Volumes and secrets are kept for the next `mill up`.
 #[derive(Debug, Args)]
 pub(crate) struct DownArgs {
+    /// Remove only these services, and keep their volumes
+    #[arg(value_name = "SERVICE", conflicts_with = "volumes")]
+    services: Vec<String>,
+
     #[command(flatten)]
     source: SourceArgs,
+
+    #[command(flatten)]
+    grace: GraceOption,
 
     /// Also delete the volumes declared in the file, after confirmation. With `-p` and no `-f`, delete all of the
     /// project's volumes
@@ -52,6 +63,16 @@ pub(crate) async fn run(ui: &mut Ui<'_>, args: &DownArgs) -> Result<(), CliError
     if let Some(model) = &files.compose {
         identity::confirm(ui, &project, model, args.yes)?;
     }
+    if !args.services.is_empty() {
+        let services = args.services.iter().map(|name| {
+            in_mill(name)
+                .parse()
+                .map_err(|error| CliError::usage(format!("`{name}` isn't a service name")).source(&error))
+        });
+        let request =
+            RemoveRequest { services: services.collect::<Result<_, _>>()?, grace: args.grace.get() };
+        return remove(ui, &api, &project, &request).await;
+    }
     let is_deleted =
         |id: &VolumeId| args.volumes && files.volumes.as_ref().is_none_or(|own| own.contains(&id.name));
     let (directories, own) = volumes_of(&api, &project).await?;
@@ -59,12 +80,7 @@ pub(crate) async fn run(ui: &mut Ui<'_>, args: &DownArgs) -> Result<(), CliError
     if !volumes.is_empty() {
         ui.confirm(&format!("Stop {project}, and delete all data in {}?", listed(&volumes)), args.yes)?;
     }
-    let is_deployed =
-        |known: &mill_api::projects::Project| known.services + known.tasks > 0 || known.deploying.is_some();
-    match api.projects().await?.iter().any(|known| known.name == project && is_deployed(known)) {
-        true => follow::begun(ui, &api, &api.undeploy(&project).await?, false).await?,
-        false => ui.say(&format!("{project} isn't deployed"))?,
-    }
+    remove(ui, &api, &project, &RemoveRequest { services: [].into(), grace: args.grace.get() }).await?;
     for volume in &volumes {
         let deleted = api.delete_volume(volume).await?;
         ui.say(&format!("{} removes the data of {volume}", deleted.node))?;
@@ -83,12 +99,34 @@ pub(crate) async fn run(ui: &mut Ui<'_>, args: &DownArgs) -> Result<(), CliError
     }
 }
 
+/// Removes services, or the whole project. It is no error if the project isn't deployed.
+pub(super) async fn remove(
+    ui: &mut Ui<'_>,
+    api: &Api,
+    project: &ProjectName,
+    request: &RemoveRequest,
+) -> Result<(), CliError> {
+    let is_deployed = |known: &Project| known.services + known.tasks > 0 || known.deploying.is_some();
+    if !api.projects().await?.iter().any(|known| known.name == *project && is_deployed(known)) {
+        return ui.say(&format!("{project} isn't deployed"));
+    }
+    let deploy = match request {
+        // Nodes of earlier versions have only this route.
+        RemoveRequest { services, grace: None } if services.is_empty() => api.undeploy(project).await?,
+        _ => api.call(REMOVE, project, request).await?,
+    };
+    follow::begun(ui, api, &deploy, false).await
+}
+
 fn listed(volumes: &[VolumeId]) -> String {
     volumes.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
 }
 
 /// Returns the project's directories, and its other volumes.
-async fn volumes_of(api: &Api, project: &ProjectName) -> Result<(Vec<VolumeId>, Vec<VolumeId>), CliError> {
+pub(super) async fn volumes_of(
+    api: &Api,
+    project: &ProjectName,
+) -> Result<(Vec<VolumeId>, Vec<VolumeId>), CliError> {
     let mut all = api.volumes().await?;
     all.retain(|volume| volume.project == *project && !volume.deleted);
     let ids = |are_directories| {

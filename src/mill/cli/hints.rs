@@ -15,8 +15,13 @@ const CLUSTER_OPTIONS: [(&str, &str); 3] =
     [("context", "--context"), ("addr", "--addr"), ("socket", "--socket")];
 
 /// The same for the options that choose a project's files.
-const FILE_OPTIONS: [(&str, &str); 4] =
-    [("files", "-f"), ("project", "-p"), ("env_files", "--env-file"), ("profiles", "--profile")];
+const FILE_OPTIONS: [(&str, &str); 5] = [
+    ("files", "-f"),
+    ("project_directory", "--project-directory"),
+    ("project", "-p"),
+    ("env_files", "--env-file"),
+    ("profiles", "--profile"),
+];
 
 /// Commands that act on one machine. Their hints say on which to run them.
 const MACHINE_COMMANDS: [&str; 9] =
@@ -63,6 +68,11 @@ impl Scope {
             cluster: CLUSTER_OPTIONS.into_iter().flat_map(given).collect(),
             files: FILE_OPTIONS.into_iter().flat_map(given).collect(),
         }
+    }
+
+    /// Adds the file options that stand before a subcommand.
+    pub(super) fn add_files(&mut self, outer: &ArgMatches) {
+        self.files.splice(0..0, Self::of(outer).files);
     }
 
     /// Makes this the scope of the process, which runs one command.

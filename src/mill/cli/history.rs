@@ -19,12 +19,17 @@ pub(crate) struct HistoryArgs {
     /// Project name (default: the current directory's project, or the cluster's only project)
     project: Option<String>,
 
+    /// Project name, as an option
+    #[arg(long = "project", value_name = "NAME", conflicts_with = "project")]
+    project_option: Option<String>,
+
     #[command(flatten)]
     pub(crate) reach: ConnectionArgs,
 }
 
 pub(crate) async fn run(ui: &mut Ui<'_>, api: &Api, args: &HistoryArgs) -> Result<(), CliError> {
-    let project = super::workload::project(api, args.project.as_deref()).await?;
+    let project =
+        super::workload::project(api, args.project.as_deref().or(args.project_option.as_deref())).await?;
     let history = api.history(&project.name).await?;
     ui.answer(&history, |history, terminal| render(history, terminal))
 }

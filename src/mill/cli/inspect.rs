@@ -13,6 +13,7 @@ use serde_json::{Map, Value};
 
 use super::connection::ConnectionArgs;
 use super::error::CliError;
+use super::names::ProjectOption;
 use super::ui::{Colour, Terminal, Ui, memory, printable, transfer};
 
 /// Show detailed information about an object
@@ -26,11 +27,14 @@ pub(crate) struct InspectArgs {
     name: String,
 
     #[command(flatten)]
+    project: ProjectOption,
+
+    #[command(flatten)]
     pub(crate) reach: ConnectionArgs,
 }
 
 pub(crate) async fn run(ui: &mut Ui<'_>, api: &Api, args: &InspectArgs) -> Result<(), CliError> {
-    let inspected = api.inspect(&super::workload::qualified(api, &args.name).await?).await?;
+    let inspected = api.inspect(&args.project.qualify(api, &args.name).await?).await?;
     ui.answer(&inspected, render)
 }
 

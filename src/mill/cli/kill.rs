@@ -7,6 +7,7 @@ use mill_api::tasks::{SignalRequest, Task, TaskState};
 use super::connection::ConnectionArgs;
 use super::error::CliError;
 use super::exit::Exit;
+use super::names::ProjectOption;
 use super::ui::Ui;
 
 /// Stop tasks or send them a signal
@@ -24,6 +25,9 @@ pub(crate) struct KillArgs {
     signal: Option<String>,
 
     #[command(flatten)]
+    project: ProjectOption,
+
+    #[command(flatten)]
     pub(crate) reach: ConnectionArgs,
 }
 
@@ -31,6 +35,10 @@ pub(crate) async fn run(ui: &mut Ui<'_>, api: &Api, args: &KillArgs) -> Result<(
     let mut failed: Option<CliError> = None;
     let mut killed = vec![];
     for name in &args.names {
+        let name = &match args.project.project {
+            Some(_) => args.project.qualify(api, name).await?,
+            None => name.clone(),
+        };
         let asked = match &args.signal {
             None => api.kill(name).await,
             Some(signal) => api.signal(name, &SignalRequest { signal: signal.clone() }).await,

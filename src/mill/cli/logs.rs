@@ -1,9 +1,12 @@
 //! Implements the `mill logs` command.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::pin::pin;
 use std::time::Duration;
 
 use clap::Args;
+use jiff::civil::DateTime;
+use jiff::tz::TimeZone;
 use mill_api::Api;
 use mill_api::client::StreamEvent;
 use mill_api::logs::{LogChunk, LogLine, LogQuery, LogStream};
@@ -13,6 +16,7 @@ use mill_model::{AllocId, ProjectName, Workload};
 use super::connection::ConnectionArgs;
 use super::error::CliError;
 use super::follow::interrupted;
+use super::names::ProjectOption;
 use super::ui::{Colour, Terminal, Ui, reader_gone};
 use super::workload;
 
@@ -27,17 +31,8 @@ pub(crate) struct LogsArgs {
     #[arg(value_name = "NAME")]
     names: Vec<String>,
 
-    /// Follow log output
-    #[arg(short, long)]
-    follow: bool,
-
-    /// Number of lines to show from the end of each replica's log
-    #[arg(short = 'n', long, value_name = "N", alias = "tail")]
-    lines: Option<u64>,
-
-    /// Show only logs newer than this duration, such as 10m or 2h
-    #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
-    since: Option<Duration>,
+    #[command(flatten)]
+    options: LogOptions,
 
     /// Show logs of the previous run
     #[arg(short, long, conflicts_with = "all")]
@@ -51,12 +46,107 @@ pub(crate) struct LogsArgs {
     #[arg(long, value_name = "WHERE")]
     stream: Option<OutputFilter>,
 
+    #[command(flatten)]
+    project: ProjectOption,
+
+    #[command(flatten)]
+    pub(crate) reach: ConnectionArgs,
+}
+
+/// Options that `docker compose logs` has too.
+#[derive(Debug, Default, Args)]
+pub(super) struct LogOptions {
+    /// Follow log output
+    #[arg(short, long)]
+    follow: bool,
+
+    /// Number of lines to show from the end of each replica's log, or `all`
+    #[arg(short = 'n', long, value_name = "N", alias = "tail", allow_negative_numbers = true, value_parser = parse_tail)]
+    lines: Option<Tail>,
+
+    /// Show only logs newer than a duration (10m, 2h) or a time (2026-01-02, 2026-01-02T13:23:37Z)
+    #[arg(long, value_name = "TIME", value_parser = |text: &str| parse_since(text, jiff::Timestamp::now()))]
+    since: Option<Duration>,
+
     /// Show timestamps
     #[arg(short, long)]
     timestamps: bool,
 
-    #[command(flatten)]
-    pub(crate) reach: ConnectionArgs,
+    /// Don't colour the prefixes
+    #[arg(long)]
+    no_color: bool,
+
+    /// Don't prefix lines with their replica's name
+    #[arg(long)]
+    no_log_prefix: bool,
+}
+
+/// A number of lines. `None`: all.
+#[derive(Debug, Clone, Copy)]
+struct Tail(Option<u64>);
+
+fn parse_tail(text: &str) -> Result<Tail, String> {
+    match text {
+        "all" | "-1" => Ok(Tail(None)),
+        _ => text.parse().map(|lines| Tail(Some(lines))).map_err(|_| "expected a number or `all`".to_owned()),
+    }
+}
+
+/// Returns the age of the oldest line to show. As for Docker, a time without an offset is local, and a number counts seconds since 1970.
+fn parse_since(text: &str, now: jiff::Timestamp) -> Result<Duration, String> {
+    if let Ok(age) = humantime::parse_duration(text) {
+        return Ok(age);
+    }
+    let unix = || jiff::Timestamp::from_second(text.split('.').next()?.parse().ok()?).ok();
+    let local = || {
+        let time = text.parse::<DateTime>().ok()?;
+        TimeZone::system().to_timestamp(time).ok()
+    };
+    let time = text.parse().ok().or_else(unix).or_else(local);
+    let time = time.ok_or("expected a duration such as 10m, or a time such as 2026-01-02T13:23:37Z")?;
+    Ok(Duration::from_millis(now.duration_since(time).as_millis().try_into().unwrap_or_default()))
+}
+
+impl LogOptions {
+    pub(super) fn following(lines: Option<u64>) -> Self {
+        Self { follow: true, lines: Some(Tail(lines)), ..Self::default() }
+    }
+
+    pub(super) fn query(&self, name: String) -> LogQuery {
+        let (follow, n, since) = (self.follow, self.lines.and_then(|tail| tail.0), self.since);
+        LogQuery {
+            name,
+            follow,
+            n,
+            since,
+            previous: false,
+            all: false,
+            run: None,
+            stream: None,
+            lossless: false,
+        }
+    }
+}
+
+/// The lines of a stream that are shown, and their prefixes.
+#[derive(Default)]
+pub(super) struct Selection {
+    /// Empty: all services.
+    pub(super) services: Vec<Workload>,
+    pub(super) hidden: BTreeSet<AllocId>,
+    /// Prefixes in place of alloc ids.
+    pub(super) labels: BTreeMap<AllocId, String>,
+}
+
+/// The reason for which no more lines are shown.
+pub(super) enum End<T> {
+    Complete {
+        is_empty: bool,
+    },
+    /// By Ctrl-C, or because the reader has gone.
+    Interrupted,
+    /// The caller's condition came true, with this result.
+    Until(T),
 }
 
 #[derive(Debug, Clone, Copy, clap::ValueEnum)]
@@ -70,19 +160,20 @@ impl LogsArgs {
     pub(crate) fn following(project: &ProjectName, lines: u64) -> Self {
         Self {
             names: vec![format!("project:{project}")],
-            follow: true,
-            lines: Some(lines),
+            options: LogOptions::following(Some(lines)),
             ..Self::default()
         }
     }
 }
 
 /// Returns the name to ask for, and the services to show if that isn't all of them.
-async fn selection(api: &Api, names: &[String]) -> Result<(String, Vec<Workload>), CliError> {
-    if let [name] = names {
-        return Ok((workload::qualified(api, name).await?, vec![]));
+async fn selection(api: &Api, args: &LogsArgs) -> Result<(String, Vec<Workload>), CliError> {
+    match (args.names.as_slice(), &args.project.project) {
+        ([name], _) => return Ok((args.project.qualify(api, name).await?, vec![])),
+        ([], Some(project)) => return Ok((format!("project:{project}"), vec![])),
+        _ => {}
     }
-    let services = workload::find_all(api, names).await?;
+    let services = workload::find_all(api, &args.project.prefix_all(api, &args.names).await?).await?;
     let project = match services.first() {
         Some(first) if services.iter().all(|other| other.project == first.project) => first.project.clone(),
         Some(_) => {
@@ -95,45 +186,58 @@ async fn selection(api: &Api, names: &[String]) -> Result<(String, Vec<Workload>
 }
 
 pub(crate) async fn run(ui: &mut Ui<'_>, api: &Api, args: &LogsArgs) -> Result<(), CliError> {
-    let (name, only) = selection(api, &args.names).await?;
-    let query = LogQuery {
-        name: name.clone(),
-        follow: args.follow,
-        n: args.lines,
-        since: args.since,
-        previous: args.previous,
-        all: args.all,
-        run: None,
-        stream: args.stream.map(|wanted| match wanted {
-            OutputFilter::Stdout => LogStream::Stdout,
-            OutputFilter::Stderr => LogStream::Stderr,
-        }),
-        lossless: false,
-    };
-    let mut stream = api.output(&query, String::new()).await?;
-    let mut interrupted = std::pin::pin!(interrupted());
-    let mut gone = std::pin::pin!(reader_gone());
-    let mut shown = LineFormat { timestamps: args.timestamps, only: name.clone(), width: 0 };
+    let (name, services) = selection(api, args).await?;
+    let stream = args.stream.map(|wanted| match wanted {
+        OutputFilter::Stdout => LogStream::Stdout,
+        OutputFilter::Stderr => LogStream::Stderr,
+    });
+    let query =
+        LogQuery { previous: args.previous, all: args.all, stream, ..args.options.query(name.clone()) };
+    let shown = (&args.options, Selection { services, ..Selection::default() });
+    match show(ui, api, &query, shown, std::future::pending::<()>()).await? {
+        // Silence could be taken for a command that didn't look.
+        End::Complete { is_empty: true } => ui.say(&nothing(&name, args)),
+        _ => Ok(()),
+    }
+}
+
+/// Prints the lines of a query, until their end or that of `until`.
+pub(super) async fn show<T>(
+    ui: &mut Ui<'_>,
+    api: &Api,
+    query: &LogQuery,
+    (options, Selection { services, hidden, labels }): (&LogOptions, Selection),
+    until: impl Future<Output = T>,
+) -> Result<End<T>, CliError> {
+    let mut stream = api.output(query, String::new()).await?;
+    let (mut interrupted, mut gone, mut until) = (pin!(interrupted()), pin!(reader_gone()), pin!(until));
+    let labels = (!options.no_log_prefix).then_some(labels);
+    let mut shown = LineFormat { timestamps: options.timestamps, only: query.name.clone(), width: 0, labels };
+    ui.data_terminal.colour &= !options.no_color;
     let (mut begun, mut is_empty) = (BegunLines::default(), true);
-    loop {
+    let is_shown = |line: &LogLine| {
+        (services.is_empty() || services.contains(&line.workload)) && !hidden.contains(&line.alloc)
+    };
+    let end = loop {
         let heard = tokio::select! {
             heard = stream.next() => heard?,
-            () = &mut interrupted => return Ok(()),
-            () = &mut gone, if args.follow => return Ok(()),
+            result = &mut until => break End::Until(result),
+            () = &mut interrupted => return Ok(End::Interrupted),
+            () = &mut gone, if query.follow => return Ok(End::Interrupted),
         };
         match heard {
-            StreamEvent::Item(chunk) if !only.is_empty() && !only.contains(&chunk.head.workload) => {}
+            StreamEvent::Item(chunk) if !is_shown(&chunk.head) => {}
             StreamEvent::Item(chunk) => {
                 is_empty = false;
                 begun.complete(chunk).iter().try_for_each(|chunk| shown.write(ui, chunk))?;
             }
             StreamEvent::Lost { .. } => ui.say("connection lost; reconnecting")?,
             StreamEvent::Reset(reset) => ui.say(&reset.message)?,
-            // Silence could be taken for a command that didn't look.
-            StreamEvent::End if is_empty => return ui.say(&nothing(&name, args)),
-            StreamEvent::End => return begun.0.values().try_for_each(|chunk| shown.write(ui, chunk)),
+            StreamEvent::End => break End::Complete { is_empty },
         }
-    }
+    };
+    begun.0.values().try_for_each(|chunk| shown.write(ui, chunk))?;
+    Ok(end)
 }
 
 /// Lines that have begun and may go on, by their source. Lines of other replicas may come in between.
@@ -170,7 +274,7 @@ impl BegunLines {
 
 /// Returns the message for a log without lines.
 fn nothing(name: &str, args: &LogsArgs) -> String {
-    let Some(since) = args.since else {
+    let Some(since) = args.options.since else {
         return match args.previous {
             true => format!("no earlier run of {name} is kept, or it wrote nothing"),
             false => format!("no lines of {name}; `--all` looks at ended replicas too"),
@@ -185,6 +289,8 @@ struct LineFormat {
     only: String,
     /// The longest alloc's name so far, so that lines begin at one column.
     width: usize,
+    /// Prefixes in place of alloc ids. `None`: lines have no prefix.
+    labels: Option<BTreeMap<AllocId, String>>,
 }
 
 /// Colours that tell allocs apart. None of them means anything.
@@ -218,7 +324,8 @@ impl LineFormat {
             text.push_str(&terminal.paint(Colour::Grey, &line.at.to_string()));
             text.push(' ');
         }
-        let alloc = line.alloc.as_str();
+        let Some(labels) = &self.labels else { return text };
+        let alloc = labels.get(&line.alloc).map_or(line.alloc.as_str(), String::as_str);
         if alloc != self.only {
             self.width = self.width.max(alloc.len());
             let width = self.width;
@@ -247,12 +354,22 @@ mod tests {
     use crate::cli::{fixtures, golden};
 
     fn render(only: &str, timestamps: bool, terminal: &Terminal) -> String {
-        let mut shown = LineFormat { timestamps, only: only.into(), width: 0 };
+        let mut shown = LineFormat { timestamps, only: only.into(), width: 0, labels: Some(BTreeMap::new()) };
         let mut screen = fixtures::Screen::default();
         for line in fixtures::log_lines() {
             shown.write(&mut Ui { data_terminal: terminal.clone(), ..screen.ui() }, &line.into()).unwrap();
         }
         screen.data()
+    }
+
+    #[test]
+    fn since_takes_a_duration_or_a_time() {
+        let now = "2026-01-02T13:00:00Z".parse().unwrap();
+        for (text, seconds) in
+            [("10m", 600), ("2026-01-02T13:30:00+01:00", 1800), ("1767358740.5", 60), ("2027-01-01", 0)]
+        {
+            assert_eq!(parse_since(text, now), Ok(Duration::from_secs(seconds)), "{text}");
+        }
     }
 
     #[test]
@@ -308,7 +425,7 @@ mod tests {
     #[test]
     fn an_alloc_keeps_its_colour() {
         assert_eq!(colour_of("web-7k2f"), colour_of("web-7k2f"));
-        let colours: std::collections::BTreeSet<u8> =
+        let colours: BTreeSet<u8> =
             ["web-7k2f", "web-7m3a", "db-2b2b", "web-22zz", "web-qqqq"].map(colour_of).into();
         assert!(colours.len() > 2, "{colours:?}");
     }

@@ -44,6 +44,7 @@ mod login;
 mod logs;
 mod man;
 mod mesh;
+mod names;
 mod nodes;
 mod notify;
 mod overview;
@@ -269,13 +270,22 @@ fn parse(args: impl IntoIterator<Item: Into<OsString>>) -> Result<Client, clap::
     let matches = command.try_get_matches_from(args)?;
     let innermost = std::iter::successors(Some(&matches), |outer| Some(outer.subcommand()?.1)).last();
     let json = innermost.is_some_and(|matches| matches!(matches.try_get_one("json"), Ok(Some(true))));
-    let scope = innermost.map(hints::Scope::of).unwrap_or_default();
+    let mut scope = innermost.map(hints::Scope::of).unwrap_or_default();
+    if let Some(compose) = matches.subcommand_matches("compose") {
+        scope.add_files(compose);
+    }
     Ok(Client { command: Box::new(Cli::from_arg_matches(&matches)?.command), json, scope })
 }
 
 /// Says what is wrong with a line, or the help that it asks for.
 fn tell(wrong: &clap::Error, args: &[OsString]) -> Exit {
-    let of = |error| if is_followed(args) { attach::of_mill(error) } else { error };
+    let is_of_docker =
+        command_of(args) == Some("compose") && !args.iter().any(|arg| arg == "config" || arg == "convert");
+    let of = |error| match is_followed(args) {
+        true => attach::of_mill(error),
+        false if is_of_docker => compose::as_docker(error),
+        false => error,
+    };
     match (misread(wrong, args), wants_json(args)) {
         (Some(error), json) => report(&of(error), json),
         (None, true) if wrong.use_stderr() => report(&of(usage(wrong)), true),
@@ -384,7 +394,7 @@ async fn run_on(ui: &mut ui::Ui<'_>, command: &Command) -> Result<(), CliError> 
     match command {
         Command::Up(args) => up::run(ui, args).await,
         Command::Down(args) => down::run(ui, args).await,
-        Command::Compose(args) => compose::run(ui, args),
+        Command::Compose(args) => compose::run(ui, args).await,
         Command::Image(args) => image::run(ui, args).await,
         Command::Plan(args) => plan::run(ui, args).await,
         Command::Deploy(args) => deploy::run(ui, args).await,

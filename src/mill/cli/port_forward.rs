@@ -23,6 +23,7 @@ use super::error::CliError;
 use super::exec::{began, failed};
 use super::exit::Exit;
 use super::follow::interrupted;
+use super::names::ProjectOption;
 use super::ui::Ui;
 
 /// Forward local ports to a service
@@ -41,6 +42,9 @@ pub(crate) struct PortForwardArgs {
     /// Local address to listen on. Anyone who can connect to it can access the service
     #[arg(long, value_name = "IP", default_value_t = Ipv4Addr::LOCALHOST.into())]
     address: IpAddr,
+
+    #[command(flatten)]
+    project: ProjectOption,
 
     #[command(flatten)]
     pub(crate) reach: ConnectionArgs,
@@ -71,7 +75,7 @@ struct Forwarding<'a> {
 }
 
 pub(crate) async fn run(ui: &mut Ui<'_>, api: &Api, args: &PortForwardArgs) -> Result<(), CliError> {
-    let name = super::workload::qualified(api, &args.name).await?;
+    let name = args.project.qualify(api, &args.name).await?;
     let mut listeners = vec![];
     for pair in &args.ports {
         listeners.push((listen(args.address, *pair).await?, pair.remote));

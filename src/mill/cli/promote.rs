@@ -7,6 +7,7 @@ use mill_api::deploys::{PROMOTE, PromoteRequest};
 use super::connection::ConnectionArgs;
 use super::error::CliError;
 use super::exit::Exit;
+use super::names::ProjectOption;
 use super::ui::Ui;
 use super::{follow, workload};
 
@@ -25,11 +26,16 @@ pub(crate) struct PromoteArgs {
     detach: bool,
 
     #[command(flatten)]
+    project: ProjectOption,
+
+    #[command(flatten)]
     pub(crate) reach: ConnectionArgs,
 }
 
 pub(crate) async fn run(ui: &mut Ui<'_>, api: &Api, args: &PromoteArgs) -> Result<(), CliError> {
-    let (project, service) = match (workload::project(api, args.name.as_deref()).await, &args.name) {
+    let name = args.name.as_ref().map(|name| args.project.prefix(name)).transpose()?;
+    let name = name.or_else(|| args.project.project.as_ref().map(ToString::to_string));
+    let (project, service) = match (workload::project(api, name.as_deref()).await, &name) {
         (Ok(project), _) => (project, None),
         (Err(_), Some(name)) => {
             let service = workload::find(api, name).await?;

@@ -22,11 +22,11 @@ const ENDED_SHOWN: usize = 20;
 /// with their last and next run; for JSON, use `mill services --json`.
 ///
 /// In the directory of a deployed Compose file, lists that project's services and tasks. To list service replicas, use
-/// `mill allocs`.
+/// `mill allocs`, or `mill compose ps` for Docker's format.
 #[derive(Debug, Args)]
 pub(crate) struct PsArgs {
     /// Filter by project
-    #[arg(short, long, value_name = "PROJECT")]
+    #[arg(short, long, value_name = "PROJECT", value_parser = crate::cli::names::parse_project)]
     project: Option<ProjectName>,
 
     /// Show all finished tasks instead of the last 20

@@ -5,6 +5,7 @@ use mill_api::Api;
 
 use super::connection::ConnectionArgs;
 use super::error::CliError;
+use super::names::ProjectOption;
 use super::ui::Ui;
 use super::{follow, workload};
 
@@ -24,11 +25,14 @@ pub(crate) struct RestartArgs {
     detach: bool,
 
     #[command(flatten)]
+    project: ProjectOption,
+
+    #[command(flatten)]
     pub(crate) reach: ConnectionArgs,
 }
 
 pub(crate) async fn run(ui: &mut Ui<'_>, api: &Api, args: &RestartArgs) -> Result<(), CliError> {
-    let workloads = match args.names.as_slice() {
+    let workloads = match args.project.prefix_all(api, &args.names).await?.as_slice() {
         [] => workload::services(api, &[]).await?.into_iter().map(|service| service.workload).collect(),
         names => workload::find_all(api, names).await?,
     };

@@ -17,6 +17,10 @@ pub(crate) struct RollbackArgs {
     /// Project name (default: the current directory's project, or the cluster's only project)
     project: Option<String>,
 
+    /// Project name, as an option
+    #[arg(long = "project", value_name = "NAME", conflicts_with = "project")]
+    project_option: Option<String>,
+
     /// Deploy number from `mill history` (default: the last successful deploy before the current one)
     #[arg(long, value_name = "N", value_parser = super::parse_deploy)]
     to: Option<DeployId>,
@@ -30,7 +34,8 @@ pub(crate) struct RollbackArgs {
 }
 
 pub(crate) async fn run(ui: &mut Ui<'_>, api: &Api, args: &RollbackArgs) -> Result<(), CliError> {
-    let project = super::workload::project(api, args.project.as_deref()).await?;
+    let project =
+        super::workload::project(api, args.project.as_deref().or(args.project_option.as_deref())).await?;
     let deploy = api.rollback(&project.name, args.to).await?;
     follow::begun(ui, api, &deploy, args.detach).await
 }

@@ -54,7 +54,7 @@ pub(crate) struct RunArgs {
 
     /// Project to run the task in. The task uses this project's secrets, and you need permission to deploy the project
     /// [default: default]
-    #[arg(short, long, value_name = "PROJECT")]
+    #[arg(short, long, value_name = "PROJECT", value_parser = crate::cli::names::parse_project)]
     project: Option<ProjectName>,
 
     /// Task name (default: the image's name)

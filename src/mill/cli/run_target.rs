@@ -84,7 +84,7 @@ pub(super) fn find_service(
         return match project {
             Some(project) => refuse(
                 format!("the service `{typed}` isn't deployed in the project `{project}`"),
-                "deploy the service first, or name its project with `-p`",
+                "`mill compose run` needs no deploy; or name its project with `-p`",
             ),
             None => refuse(
                 format!("`{typed}` may be a service of the file here, which has errors"),

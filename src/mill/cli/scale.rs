@@ -7,6 +7,7 @@ use mill_model::limits::REPLICAS_MAX;
 use super::connection::ConnectionArgs;
 use super::error::CliError;
 use super::follow;
+use super::names::ProjectOption;
 use super::ui::Ui;
 
 /// Set the number of replicas of a service
@@ -24,6 +25,9 @@ pub(crate) struct ScaleArgs {
     /// Don't wait for the deploy. Follow it later with `mill deploy --attach N`
     #[arg(short, long)]
     detach: bool,
+
+    #[command(flatten)]
+    project: ProjectOption,
 
     #[command(flatten)]
     pub(crate) reach: ConnectionArgs,
@@ -54,7 +58,7 @@ impl ScaleArgs {
 
 pub(crate) async fn run(ui: &mut Ui<'_>, api: &Api, args: &ScaleArgs) -> Result<(), CliError> {
     let (name, replicas) = args.wanted()?;
-    let workload = super::workload::find(api, name).await?;
+    let workload = super::workload::find(api, &args.project.prefix(name)?).await?;
     let deploy = api.scale(&workload, replicas).await?;
     follow::begun(ui, api, &deploy, args.detach).await
 }
@@ -73,8 +77,13 @@ mod tests {
             ("web=many", None, None),
             ("web", Some(1001), None),
         ] {
-            let args =
-                ScaleArgs { name: name.into(), replicas, detach: false, reach: ConnectionArgs::default() };
+            let args = ScaleArgs {
+                name: name.into(),
+                replicas,
+                detach: false,
+                project: ProjectOption::default(),
+                reach: ConnectionArgs::default(),
+            };
             assert_eq!(args.wanted().ok(), wanted, "{name} {replicas:?}");
         }
     }

@@ -14,7 +14,7 @@ use super::ui::{Align, Colour, Table, Terminal, Ui, age, cores, image, memory};
 #[derive(Debug, Args)]
 pub(crate) struct ServicesArgs {
     /// Filter by project
-    #[arg(short, long, value_name = "PROJECT")]
+    #[arg(short, long, value_name = "PROJECT", value_parser = crate::cli::names::parse_project)]
     project: Option<ProjectName>,
 
     #[command(flatten)]

@@ -13,6 +13,7 @@ use super::attach;
 use super::connection::ConnectionArgs;
 use super::error::CliError;
 use super::exec::task_input::InputMode;
+use super::names::ProjectOption;
 use super::ui::Ui;
 
 /// Run a task defined in a deployed project
@@ -43,6 +44,9 @@ pub(crate) struct SpawnArgs {
 
     #[command(flatten)]
     changes: ChangeArgs,
+
+    #[command(flatten)]
+    project: ProjectOption,
 
     #[command(flatten)]
     pub(crate) reach: ConnectionArgs,
@@ -115,7 +119,7 @@ pub(crate) async fn run(ui: &mut Ui<'_>, api: &Api, args: &SpawnArgs) -> Result<
 }
 
 async fn spawn(ui: &mut Ui<'_>, api: &Api, args: &SpawnArgs) -> Result<(), CliError> {
-    let Workload { project, name } = find(api, &args.name).await?;
+    let Workload { project, name } = find(api, &args.project.prefix(&args.name)?).await?;
     let request = SpawnRequest {
         project: Some(project),
         task: Some(name),

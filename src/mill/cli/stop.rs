@@ -1,11 +1,16 @@
 //! Implements the `mill stop` and `mill start` commands.
 
+use std::time::Duration;
+
 use clap::Args;
 use mill_api::Api;
+use mill_api::deploys::{SCALE, ScaleRequest};
+use mill_api::services::Service;
 
 use super::config_file::spec_here;
 use super::connection::ConnectionArgs;
 use super::error::CliError;
+use super::names::ProjectOption;
 use super::readiness::{self, Patience};
 use super::ui::Ui;
 use super::{follow, workload};
@@ -20,7 +25,27 @@ pub(crate) struct StopArgs {
     names: Vec<String>,
 
     #[command(flatten)]
+    grace: GraceOption,
+
+    #[command(flatten)]
+    project: ProjectOption,
+
+    #[command(flatten)]
     pub(crate) reach: ConnectionArgs,
+}
+
+/// The option of commands that stop containers.
+#[derive(Debug, Default, Clone, Copy, Args)]
+pub(crate) struct GraceOption {
+    /// Seconds from the stop signal to SIGKILL (default: the service's grace period)
+    #[arg(short, long, value_name = "SECONDS")]
+    timeout: Option<u32>,
+}
+
+impl GraceOption {
+    pub(super) fn get(self) -> Option<Duration> {
+        self.timeout.map(|seconds| Duration::from_secs(seconds.into()))
+    }
 }
 
 /// Start stopped services
@@ -34,22 +59,38 @@ pub(crate) struct StartArgs {
     names: Vec<String>,
 
     #[command(flatten)]
+    project: ProjectOption,
+
+    #[command(flatten)]
     pub(crate) reach: ConnectionArgs,
 }
 
 pub(crate) async fn stop(ui: &mut Ui<'_>, api: &Api, args: &StopArgs) -> Result<(), CliError> {
-    for service in workload::services(api, &args.names).await?.iter().rev() {
-        match service.wanted {
-            0 => ui.say(&format!("{} is stopped already", service.workload))?,
-            _ => follow::begun(ui, api, &api.scale(&service.workload, 0).await?, false).await?,
+    let services = workload::services(api, &args.project.prefix_all(api, &args.names).await?).await?;
+    stop_all(ui, api, &services, args.grace.get()).await
+}
+
+/// Stops services, the last one first.
+pub(super) async fn stop_all(
+    ui: &mut Ui<'_>,
+    api: &Api,
+    services: &[Service],
+    grace: Option<Duration>,
+) -> Result<(), CliError> {
+    for Service { workload, wanted, .. } in services.iter().rev() {
+        if *wanted == 0 {
+            ui.say(&format!("{workload} is stopped already"))?;
+            continue;
         }
+        let deploy = api.call(SCALE, workload, &ScaleRequest { replicas: 0, grace }).await?;
+        follow::begun(ui, api, &deploy, false).await?;
     }
     Ok(())
 }
 
 pub(crate) async fn start(ui: &mut Ui<'_>, api: &Api, args: &StartArgs) -> Result<(), CliError> {
     let file = spec_here().ok();
-    for service in workload::services(api, &args.names).await? {
+    for service in workload::services(api, &args.project.prefix_all(api, &args.names).await?).await? {
         let workload = &service.workload;
         let in_file = file
             .iter()

@@ -16,6 +16,10 @@ pub(crate) struct UndeployArgs {
     /// Project name (default: the current directory's project, or the cluster's only project)
     project: Option<String>,
 
+    /// Project name, as an option
+    #[arg(long = "project", value_name = "NAME", conflicts_with = "project")]
+    project_option: Option<String>,
+
     /// Skip the confirmation prompt
     #[arg(short, long)]
     yes: bool,
@@ -29,7 +33,8 @@ pub(crate) struct UndeployArgs {
 }
 
 pub(crate) async fn run(ui: &mut Ui<'_>, api: &Api, args: &UndeployArgs) -> Result<(), CliError> {
-    let project = super::workload::project(api, args.project.as_deref()).await?;
+    let project =
+        super::workload::project(api, args.project.as_deref().or(args.project_option.as_deref())).await?;
     let all = usize::try_from(project.services.saturating_add(project.tasks)).unwrap_or(usize::MAX);
     let what = count(all, "service");
     ui.confirm(&format!("Stop and forget project {} with its {what}?", project.name), args.yes)?;

@@ -42,15 +42,7 @@ const LIST: &str = "`mill --help` lists what there is";
 const LATER: [&str; 2] = ["upgrade", "project"];
 
 /// docker's, nomad's and kubectl's words, the longer ones first.
-const CALLED: [(&str, &str); 61] = [
-    ("compose up", "mill up"),
-    ("compose down", "mill down"),
-    ("compose ps", "mill ps"),
-    ("compose logs", "mill logs"),
-    ("compose exec", "mill exec"),
-    ("compose run", "mill run"),
-    ("compose stop", "mill stop"),
-    ("compose restart", "mill restart"),
+const CALLED: [(&str, &str); 53] = [
     ("job run", "mill deploy -f FILE"),
     ("job plan", "mill plan -f FILE"),
     ("job stop", "mill undeploy PROJECT"),
@@ -137,9 +129,12 @@ pub(crate) fn untaken(command: &str, typed: &str) -> Option<(&'static str, Strin
         ("run" | "spawn", "--rm") => {
             ("its container is removed by itself, and its output kept for a day", "leave it out".into())
         }
-        ("run" | "spawn", "-v" | "--volume" | "--mount") => (
-            "volumes are a config file's",
-            "a `task` in one may have a `volume`; `mill spawn TASK` runs it".into(),
+        ("run" | "spawn", "-v" | "--volume" | "--mount") => {
+            ("volumes are a config file's", "`mill compose run -v` mounts one for a Compose service".into())
+        }
+        ("compose", "--service-ports" | "--publish" | "-P") => (
+            "a one-off task publishes no ports",
+            "`mill port-forward TASK PORT` reaches one from this machine".into(),
         ),
         ("kill", signal) if signal.trim_start_matches('-').parse::<u8>().is_ok() => (
             "a signal is named by an option",

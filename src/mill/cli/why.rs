@@ -9,6 +9,7 @@ use mill_api::why::{Reason, RefusedCalls, Why};
 
 use super::connection::ConnectionArgs;
 use super::error::CliError;
+use super::names::ProjectOption;
 use super::ui::{Colour, Terminal, Ui, age, count, duration, printable};
 use super::{allocs, services};
 
@@ -20,11 +21,14 @@ pub(crate) struct WhyArgs {
     name: String,
 
     #[command(flatten)]
+    project: ProjectOption,
+
+    #[command(flatten)]
     pub(crate) reach: ConnectionArgs,
 }
 
 pub(crate) async fn run(ui: &mut Ui<'_>, api: &Api, args: &WhyArgs) -> Result<(), CliError> {
-    let workload = super::workload::find(api, &args.name).await?;
+    let workload = super::workload::find(api, &args.project.prefix(&args.name)?).await?;
     let why = api.why(&workload).await?;
     ui.answer_with_hints(&why, render)
 }

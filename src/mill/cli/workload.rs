@@ -1,12 +1,14 @@
 //! Finds the service, project or deploy that the user means.
 
+use std::num::NonZeroU32;
+
 use mill_api::Api;
 use mill_api::allocs::{AllocQuery, WorkloadKind};
 use mill_api::names::{NameError, NameIndex, Target};
 use mill_api::projects::Project;
 use mill_api::services::Service;
 use mill_config::authoring::likeness;
-use mill_model::{ProjectName, ProjectSpec, Workload, WorkloadName};
+use mill_model::{AllocId, Phase, ProjectName, ProjectSpec, Workload, WorkloadName};
 
 use super::config_file::{FILE, ProjectHere, SourceArgs};
 use super::error::CliError;
@@ -23,6 +25,28 @@ pub(crate) async fn find(api: &Api, name: &str) -> Result<Workload, CliError> {
     };
     let all = api.allocs(&AllocQuery { all: true, ..AllocQuery::default() }).await?;
     Ok(find(all.into_iter().map(|alloc| alloc.workload).collect()).map_err(|_| unknown)?)
+}
+
+/// Returns a running replica of a service: the one with this number, counted from 1, or else the first.
+pub(crate) async fn replica(
+    api: &Api,
+    service: &Workload,
+    number: Option<NonZeroU32>,
+) -> Result<AllocId, CliError> {
+    let query = AllocQuery {
+        project: Some(service.project.clone()),
+        service: Some(service.name.clone()),
+        all: false,
+    };
+    let running = api.allocs(&query).await?.into_iter().filter(|alloc| {
+        matches!(alloc.phase, Phase::Running | Phase::Healthy | Phase::Unhealthy)
+            && number.is_none_or(|number| number.get() - 1 == alloc.index)
+    });
+    running.min_by_key(|alloc| (alloc.old, alloc.index)).map(|alloc| alloc.id).ok_or_else(|| {
+        let which = number.map(|number| format!("replica {number} of ")).unwrap_or_default();
+        CliError::new(Exit::Refused, format!("{which}{service} isn't running"))
+            .hint(format!("`mill allocs {service}` lists its replicas"))
+    })
 }
 
 pub(crate) async fn find_all(api: &Api, names: &[String]) -> Result<Vec<Workload>, CliError> {

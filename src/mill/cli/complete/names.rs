@@ -43,7 +43,7 @@ pub(super) enum Names {
 }
 
 /// The arguments that are names: command, argument, of what. A command of `*` is every one.
-const ARGUMENTS: [(&str, &str, Names); 65] = [
+const ARGUMENTS: [(&str, &str, Names); 66] = [
     ("*", "context", Names::Contexts),
     ("allocs", "name", Names::Services),
     ("allocs", "project", Names::Projects),
@@ -109,6 +109,7 @@ const ARGUMENTS: [(&str, &str, Names); 65] = [
     ("volume restore", "node", Names::Nodes),
     ("volume delete", "volume", Names::Volumes),
     ("why", "name", Names::Services),
+    ("*", "project", Names::Projects),
 ];
 
 impl Names {
@@ -343,15 +344,12 @@ mod tests {
             };
             assert!(arguments.iter().any(|found| first(&found)), "{command} has no argument {name}");
         }
-        // New names and names in DNS aren't completed; a config file's project needn't be there yet.
+        // New names and names in DNS aren't completed.
         const NEW: &[(&str, &str)] = &[
             ("backup restore", "name"),
             ("daemon", "name"),
             ("dev", "name"),
-            ("compose config", "project"),
-            ("compose convert", "project"),
-            ("deploy", "project"),
-            ("down", "project"),
+            ("compose run", "name"),
             ("halt", "name"),
             ("image push", "name"),
             ("init", "name"),
@@ -361,12 +359,9 @@ mod tests {
             ("join", "token"),
             ("login", "name"),
             ("notify add", "name"),
-            ("plan", "project"),
             ("registry login", "host"),
             ("run", "name"),
-            ("run", "project"),
             ("token create", "name"),
-            ("up", "project"),
         ];
         let words =
             ["name", "names", "node", "project", "projects", "context", "token", "host", "task", "path"];

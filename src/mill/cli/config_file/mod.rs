@@ -1,25 +1,28 @@
-//! Finds the config file or the Compose files that a command means, and makes a request of them.
+//! Makes a request of the config file or the Compose files that a command means.
 //!
 //! The cluster checks the request again, and by more rules: it knows its nodes and its other projects.
 
 mod grants;
 mod kdl;
+mod pull;
+mod source;
 #[cfg(test)]
 mod tests;
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::path::{Path, PathBuf};
+use std::collections::BTreeMap;
+use std::path::Path;
 
 use clap::Args;
 use mill_api::client::ClientError;
 use mill_api::deploys::DeployRequest;
 use mill_api::plan::Warning;
-use mill_compose::{FILE_NAMES, Findings, Model, is_compose};
+use mill_compose::{FILE_NAMES, Findings};
 use mill_config::ValidConfig;
-use mill_model::names::VolumeName;
 use mill_model::{ImageRef, ProjectName, ProjectSpec, WorkloadName};
 
-use self::kdl::ConfigText;
+pub(crate) use self::pull::{Pull, PullPolicy};
+use self::source::Format;
+pub(crate) use self::source::{ComposeChanges, SourceArgs};
 use super::compose::{ComposeFiles, ComposeProject};
 use super::connection::ConnectionArgs;
 use super::error::{CliError, draw};
@@ -28,27 +31,6 @@ use super::ui::Ui;
 
 /// Default name of a config file.
 pub(crate) const FILE: &str = "mill.kdl";
-
-/// Options that name a project's files.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Args)]
-pub(crate) struct SourceArgs {
-    /// KDL or Compose file; `-` reads stdin. Repeat to merge Compose files in order (default: mill.kdl, or compose.yaml
-    /// in the current or a parent directory)
-    #[arg(short, long = "file", value_name = "FILE")]
-    files: Vec<PathBuf>,
-
-    /// Project name (default: the name in the file, or its directory's name). A name in mill.kdl takes precedence
-    #[arg(short, long, value_name = "NAME", alias = "project-name")]
-    project: Option<ProjectName>,
-
-    /// Read Compose variables from this file instead of `.env`
-    #[arg(long = "env-file", value_name = "FILE")]
-    env_files: Vec<PathBuf>,
-
-    /// Enable a Compose profile
-    #[arg(long = "profile", value_name = "NAME")]
-    profiles: Vec<String>,
-}
 
 /// Options for the files, and for values that replace those in them.
 #[derive(Debug, Clone, Default, Args)]
@@ -73,133 +55,10 @@ pub(crate) struct Deployment {
     pub(crate) spec: ProjectSpec,
     pub(crate) warnings: Findings,
     pub(crate) compose: Option<ComposeProject>,
+    /// The services whose image the command line names.
+    overridden: Vec<WorkloadName>,
     /// The reason for which the project's state is unknown. It is reported after the file's own errors and warnings.
     lookup_error: Option<CliError>,
-}
-
-/// The part of a project that its files define.
-pub(crate) struct ProjectFiles {
-    pub(crate) name: ProjectName,
-    /// `None` if the project was named without a file, which means all of its volumes.
-    pub(crate) volumes: Option<BTreeSet<VolumeName>>,
-    pub(crate) compose: Option<Model>,
-}
-
-enum Format {
-    Config(ConfigText),
-    Compose(Box<ComposeFiles>),
-}
-
-impl SourceArgs {
-    /// The project that is meant where the file isn't sent; `None`: no file was named, and none is here.
-    pub(crate) fn whose(&self) -> Result<Option<ProjectName>, CliError> {
-        match &self.project {
-            Some(name) => Ok(Some(name.clone())),
-            None if !self.has_file() => Ok(None),
-            None => match self.format()? {
-                Format::Config(config) => config.project().map(Some),
-                Format::Compose(files) => Ok(files.read()?.project()),
-            },
-        }
-    }
-
-    /// Reads the project's name, and its volumes if they are wanted. `None`: no file was named, and none is here.
-    pub(crate) async fn project_files(
-        &self,
-        reach: &ConnectionArgs,
-        wants_volumes: bool,
-    ) -> Result<Option<ProjectFiles>, CliError> {
-        let whole = |name| ProjectFiles { name, volumes: None, compose: None };
-        if self.files.is_empty() && (self.project.is_some() || !self.has_file()) {
-            return Ok(self.project.clone().map(whole));
-        }
-        match self.format()? {
-            Format::Config(config) if wants_volumes => {
-                let spec = config.prepare(self.project.as_ref())?.1.spec;
-                let name = self.project.clone().unwrap_or_else(|| spec.name.clone());
-                let named =
-                    spec.containers().flat_map(|it| it.persistent_volumes()).map(|it| it.name.clone());
-                let anonymous = reach
-                    .api()?
-                    .project_state(&name)
-                    .await?
-                    .unwrap_or_default()
-                    .anonymous_volumes
-                    .into_iter();
-                let own = anonymous
-                    .filter(|(_, service)| spec.service(service).is_some())
-                    .map(|(volume, _)| volume);
-                Ok(Some(ProjectFiles { volumes: Some(named.chain(own).collect()), ..whole(name) }))
-            }
-            Format::Config(config) => {
-                Ok(Some(whole(self.project.clone().map_or_else(|| config.project(), Ok)?)))
-            }
-            Format::Compose(mut files) => {
-                files.look_up(reach).await?;
-                let model = files.read()?;
-                let volumes = Some(model.own_volumes());
-                Ok(model.project().map(|name| ProjectFiles { name, volumes, compose: Some(model) }))
-            }
-        }
-    }
-
-    /// The Compose files that are meant, also beside a mill.kdl.
-    pub(crate) fn compose_files(&self) -> Result<ComposeFiles, CliError> {
-        let files = self.compose();
-        match (self.files.is_empty(), files.first()) {
-            (true, Some(_)) => Ok(files),
-            (true, None) => Err(no_file("there is no Compose file here or above")),
-            (false, _) => match self.format()? {
-                Format::Compose(files) => Ok(*files),
-                Format::Config(config) => Err(CliError::usage(format!("{} is no Compose file", config.file))
-                    .hint("`mill plan` checks a config file")),
-            },
-        }
-    }
-
-    fn has_file(&self) -> bool {
-        !self.files.is_empty() || Path::new(FILE).exists() || self.compose().first().is_some()
-    }
-
-    fn format(&self) -> Result<Format, CliError> {
-        let is_yaml =
-            |path: &Path| path.extension().is_some_and(|ending| ending == "yaml" || ending == "yml");
-        let mut compose = Box::new(self.compose());
-        let unknown = match self.files.as_slice() {
-            [] if Path::new(FILE).exists() => return ConfigText::read(Path::new(FILE)).map(Format::Config),
-            [] if compose.first().is_none() => {
-                return Err(no_file(&format!("there is no {FILE} and no Compose file here")));
-            }
-            [only] if !is_yaml(only) => Some(only),
-            several => several.iter().find(|path| *path == Path::new("-")),
-        };
-        let Some(path) = unknown else { return Ok(Format::Compose(compose)) };
-        let config = ConfigText::read(path)?;
-        if self.files.len() == 1 && !is_compose(&config.text) {
-            return Ok(Format::Config(config));
-        }
-        // A pipe can't be read again, and its paths begin here.
-        if !path.is_file() {
-            let stdin = compose.request.working_directory.join("stdin");
-            compose
-                .request
-                .files
-                .iter_mut()
-                .filter(|file| *file == path)
-                .for_each(|file| file.clone_from(&stdin));
-            compose.disk.piped = Some((stdin, config.text));
-        }
-        Ok(Format::Compose(compose))
-    }
-
-    fn compose(&self) -> ComposeFiles {
-        let mut files = ComposeFiles::here();
-        files.request.files.clone_from(&self.files);
-        files.request.env_files.clone_from(&self.env_files);
-        files.request.profiles.clone_from(&self.profiles);
-        files.request.project = self.project.as_ref().map(ToString::to_string);
-        files
-    }
 }
 
 impl FileArgs {
@@ -214,7 +73,30 @@ impl FileArgs {
         services: &[String],
         reach: &ConnectionArgs,
     ) -> Result<Deployment, CliError> {
-        let mut format = self.source.format()?;
+        self.read_format(self.source.format()?, services, reach).await
+    }
+
+    /// The same for Compose files that were found already.
+    pub(crate) async fn read_compose(
+        &self,
+        files: ComposeFiles,
+        services: &[String],
+        reach: &ConnectionArgs,
+    ) -> Result<Deployment, CliError> {
+        self.read_format(Format::Compose(Box::new(files)), services, reach).await
+    }
+
+    /// Options that grant these mounts, and change no image.
+    pub(crate) fn granting(allowed_mounts: Vec<String>) -> Self {
+        Self { allowed_mounts, ..Self::default() }
+    }
+
+    async fn read_format(
+        &self,
+        mut format: Format,
+        services: &[String],
+        reach: &ConnectionArgs,
+    ) -> Result<Deployment, CliError> {
         let lookup_error = match &mut format {
             Format::Compose(files) => match files.look_up(reach).await {
                 Ok(true) => None,
@@ -227,17 +109,14 @@ impl FileArgs {
     }
 
     fn prepare(&self, format: Format, services: &[String], is_on_node: bool) -> Result<Deployment, CliError> {
-        let SourceArgs { project, env_files, profiles, .. } = &self.source;
         let (mut request, mut parsed, compose) = match format {
-            Format::Config(config)
-                if !services.is_empty() || !env_files.is_empty() || !profiles.is_empty() =>
-            {
+            Format::Config(config) if !services.is_empty() || self.source.has_compose_options() => {
                 return Err(CliError::usage(format!("{} can only be deployed as a whole", config.file))
-                    .because("services, `--profile` and `--env-file` are for Compose files")
+                    .because("services, `--profile`, `--env-file` and `--scale` are for Compose files")
                     .hint("leave them out; services that haven't changed aren't touched"));
             }
             Format::Config(config) => {
-                config.prepare(project.as_ref()).map(|(request, parsed)| (request, parsed, None))?
+                config.prepare(self.source.project()).map(|(request, parsed)| (request, parsed, None))?
             }
             Format::Compose(mut files) => {
                 files.request.services = services.to_vec();
@@ -256,7 +135,11 @@ impl FileArgs {
             texts: [(request.file.clone(), request.source.clone())].into(),
         };
         let warnings = compose.as_ref().map_or_else(of_config, |project| project.conversion.findings());
-        Ok(Deployment { request, spec: parsed.spec, warnings, compose, lookup_error: None })
+        let overridden = request.images.keys().cloned().collect();
+        let mut deployment =
+            Deployment { request, spec: parsed.spec, warnings, compose, overridden, lookup_error: None };
+        deployment.choose_images(Pull::default());
+        Ok(deployment)
     }
 
     /// Says so if a Compose file is passed over for mill.kdl.
@@ -385,10 +268,4 @@ fn node_too_old() -> CliError {
     CliError::new(Exit::Refused, "the node runs an older version of Mill than this client")
         .because("it can't keep the anonymous volumes and stored secrets of a Compose project")
         .hint("upgrade the node, or use a client of its version")
-}
-
-fn no_file(message: &str) -> CliError {
-    CliError::usage(message)
-        .because(format!("a Compose file is called {}", FILE_NAMES.join(", ")))
-        .hint("`-f FILE` names another file, `-f -` reads stdin")
 }

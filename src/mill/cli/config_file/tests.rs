@@ -3,6 +3,9 @@
 use std::io;
 
 use super::kdl::read;
+use std::path::PathBuf;
+
+use super::source::ProjectSpelling;
 use super::*;
 use crate::cli::exit::Exit;
 use crate::cli::{fixtures, golden};
@@ -25,7 +28,7 @@ fn of(file: impl Into<PathBuf>) -> FileArgs {
 
 fn named(args: &FileArgs, project: &str) -> FileArgs {
     FileArgs {
-        source: SourceArgs { project: project.parse().ok(), ..args.source.clone() },
+        source: SourceArgs { project: ProjectSpelling::parse(project).ok(), ..args.source.clone() },
         ..FileArgs::default()
     }
 }

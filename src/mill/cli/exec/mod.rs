@@ -2,9 +2,11 @@
 
 pub(super) mod pump;
 pub(super) mod task_input;
-mod terminal;
+pub(super) mod terminal;
 
+use std::collections::BTreeMap;
 use std::io;
+use std::num::NonZeroU32;
 
 use bytes::Bytes;
 use clap::Args;
@@ -18,7 +20,9 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use super::connection::ConnectionArgs;
 use super::error::CliError;
 use super::exit::Exit;
+use super::names::ProjectOption;
 use super::ui::Ui;
+use super::workload;
 use pump::{Input, Output};
 use terminal::RawMode;
 
@@ -39,12 +43,29 @@ pub(crate) struct ExecArgs {
     #[arg(required = true, trailing_var_arg = true, allow_hyphen_values = true)]
     command: Vec<String>,
 
+    #[command(flatten)]
+    options: ExecOptions,
+
+    /// Replica to use if the service has several, counted from 1
+    #[arg(long, value_name = "N")]
+    index: Option<NonZeroU32>,
+
+    #[command(flatten)]
+    project: ProjectOption,
+
+    #[command(flatten)]
+    pub(crate) reach: ConnectionArgs,
+}
+
+/// Options for the command that is run.
+#[derive(Debug, Args)]
+pub(super) struct ExecOptions {
     /// Allocate a TTY even when not run from a terminal
     #[arg(short, long, conflicts_with = "no_tty")]
     tty: bool,
 
     /// Don't allocate a TTY
-    #[arg(short = 'T', long)]
+    #[arg(short = 'T', long, alias = "no-TTY")]
     no_tty: bool,
 
     /// Forward stdin (the default)
@@ -55,8 +76,26 @@ pub(crate) struct ExecArgs {
     #[arg(short = 'n', long)]
     no_input: bool,
 
-    #[command(flatten)]
-    pub(crate) reach: ConnectionArgs,
+    /// User to run as: `user` or `user:group`, by name or ID
+    #[arg(short, long, value_name = "USER")]
+    user: Option<String>,
+
+    /// Set an environment variable. Without a value, pass on this shell's
+    #[arg(short, long, value_name = "NAME[=VALUE]")]
+    env: Vec<String>,
+
+    /// Working directory inside the container
+    #[arg(short, long, value_name = "PATH")]
+    workdir: Option<String>,
+}
+
+/// Reads `NAME=VALUE`, or takes the value of a bare `NAME` from this process. An unset one is left out.
+pub(super) fn variables(written: &[String]) -> BTreeMap<String, String> {
+    let variable = |text: &String| match text.split_once('=') {
+        Some((name, value)) => Some((name.to_owned(), value.to_owned())),
+        None => Some((text.clone(), std::env::var(text).ok()?)),
+    };
+    written.iter().filter_map(variable).collect()
 }
 
 /// Open a debug shell in a container, even if its image has no shell
@@ -74,22 +113,44 @@ pub(crate) struct DebugArgs {
     command: Vec<String>,
 
     #[command(flatten)]
+    project: ProjectOption,
+
+    #[command(flatten)]
     pub(crate) reach: ConnectionArgs,
 }
 
 pub(crate) async fn run(api: &Api, args: &ExecArgs) -> Result<(), CliError> {
-    let terminal = (!args.no_tty && (args.tty || terminal::is_one())).then(terminal::size);
+    let mut name = args.project.qualify(api, &args.name).await?;
+    if args.index.is_some() {
+        name = workload::replica(api, &workload::find(api, &name).await?, args.index).await?.to_string();
+    }
+    run_in(api, &name, &args.command, &args.options).await
+}
+
+pub(super) async fn run_in(
+    api: &Api,
+    name: &str,
+    command: &[String],
+    options: &ExecOptions,
+) -> Result<(), CliError> {
+    let terminal = (!options.no_tty && (options.tty || terminal::is_one())).then(terminal::size);
+    let (command, env) = (command.to_vec(), variables(&options.env));
+    let (user, workdir) = (options.user.clone(), options.workdir.clone());
+    let begin = match user.is_none() && workdir.is_none() && env.is_empty() {
+        true => ExecAsk::Begin { command, terminal },
+        false => ExecAsk::BeginWith { command, terminal, user, env, workdir },
+    };
     // Before anything runs: what is told meanwhile isn't lost.
     let signals = Signals::hook()?;
-    let mut exec = api.exec(&super::workload::qualified(api, &args.name).await?).await?;
-    exec.ask(&ExecAsk::Begin { command: args.command.clone(), terminal }).await?;
+    let mut exec = api.exec(name).await?;
+    exec.ask(&begin).await?;
     began(&mut exec).await?;
-    follow(Following::new(exec, args.no_input, terminal.is_some()), signals).await
+    follow(Following::new(exec, options.no_input, terminal.is_some()), signals).await
 }
 
 pub(crate) async fn debug(ui: &mut Ui<'_>, api: &Api, args: &DebugArgs) -> Result<(), CliError> {
     let (terminal, signals) = (terminal::is_one().then(terminal::size), Signals::hook()?);
-    let mut exec = api.debug(&super::workload::qualified(api, &args.name).await?).await?;
+    let mut exec = api.debug(&args.project.qualify(api, &args.name).await?).await?;
     exec.ask(&ExecAsk::Begin { command: args.command.clone(), terminal }).await?;
     let alloc = began(&mut exec).await?;
     if alloc.as_str() != args.name {
@@ -309,10 +370,10 @@ mod tests {
         ] {
             let args = read(line);
             assert_eq!(
-                (args.command.join(" ").as_str(), args.tty, args.name.as_str()),
+                (args.command.join(" ").as_str(), args.options.tty, args.name.as_str()),
                 (command, tty, "web")
             );
-            assert!(!args.reach.json && !args.no_input, "{line}");
+            assert!(!args.reach.json && !args.options.no_input, "{line}");
         }
         assert!(Cli::try_parse_from(["mill", "exec", "web"]).is_err());
     }

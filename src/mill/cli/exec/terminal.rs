@@ -7,7 +7,7 @@ use rustix::stdio::{stdin, stdout};
 use rustix::termios::{OptionalActions, Termios, tcgetattr, tcgetwinsize, tcsetattr};
 
 /// Returns true if both the input and the output are a terminal.
-pub(super) fn is_one() -> bool {
+pub(crate) fn is_one() -> bool {
     std::io::stdin().is_terminal() && std::io::stdout().is_terminal()
 }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use clap::Args;
 use mill_api::Api;
-use mill_api::images::Images;
+use mill_api::images::{Image, Images};
 use mill_api::plan::{Change, Plan};
 use mill_drivers::builder::{Build, BuildError, Builder, CHOICE};
 use mill_drivers::images::LocalImage;
@@ -23,15 +23,34 @@ use crate::cli::ui::Ui;
 /// Stands for an image that is still to be built, in a plan.
 const UNBUILT_TAG: &str = "to-be-built";
 
-#[derive(Debug, Default, Args)]
+#[derive(Debug, Default, Clone, Copy, Args)]
 pub(crate) struct BuildArgs {
     /// Rebuild Compose images even if their source files are unchanged
     #[arg(long)]
     build: bool,
 
+    /// Use the images that were built last, and fail if there is none
+    #[arg(long, conflicts_with = "build")]
+    no_build: bool,
+
+    #[arg(skip)]
+    reuses_latest: bool,
+
     /// Push built images that have an `image` name to their registry instead of the cluster
     #[arg(long)]
     registry: bool,
+}
+
+impl BuildArgs {
+    /// Options that build every image.
+    pub(crate) fn forced() -> Self {
+        Self { build: true, ..Self::default() }
+    }
+
+    /// The same options, but the image that was built last is used even though the files have changed, as under Docker.
+    pub(crate) const fn reusing_latest(self) -> Self {
+        Self { reuses_latest: true, ..self }
+    }
 }
 
 /// The images that have to be built.
@@ -70,8 +89,12 @@ impl PendingBuilds {
                 .images
                 .iter()
                 .filter(|known| known.image.repository == latest.repository && !known.nodes.is_empty());
+            let is_current = |known: &Image| match args.reuses_latest || args.no_build {
+                true => known.tags.iter().any(|tag| tag == DEFAULT_TAG),
+                false => source.is_some() && known.source == *source,
+            };
             let same = versions
-                .find(|known| may_reuse && source.is_some() && known.source == *source)
+                .find(|known| may_reuse && is_current(known))
                 .and_then(|known| known.image.digest.clone());
             *is_sent = same.is_none() && !build.users.is_empty();
             let is_first = known.images.iter().all(|known| known.image.repository != latest.repository);
@@ -82,6 +105,13 @@ impl PendingBuilds {
             deployment.set_image(&build.users, &same.map_or(unbuilt, |digest| latest.pinned(digest)));
         }
         order::retain_needed(&mut pending.builds);
+        if let Some(missing) = pending.builds.first().filter(|_| args.no_build) {
+            return Err(CliError::new(
+                Exit::Refused,
+                format!("the cluster has no image of {}", missing.build.name),
+            )
+            .hint("remove `--no-build`"));
+        }
         Ok(pending)
     }
 

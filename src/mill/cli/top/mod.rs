@@ -35,7 +35,7 @@ use screen::{Key, Screen};
 #[derive(Debug, Args)]
 pub(crate) struct TopArgs {
     /// Filter by project
-    #[arg(short, long, value_name = "PROJECT")]
+    #[arg(short, long, value_name = "PROJECT", value_parser = crate::cli::names::parse_project)]
     project: Option<ProjectName>,
 
     /// Sort order of the list

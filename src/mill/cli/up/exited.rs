@@ -10,7 +10,7 @@ use crate::cli::ui::Ui;
 use crate::cli::{follow, workload};
 
 /// Restarts the services whose replicas all match `has_exited`. It leaves out those that the deploy replaces anyway.
-pub(super) async fn restart(
+pub(crate) async fn restart(
     ui: &mut Ui<'_>,
     api: &Api,
     deployment: &Deployment,

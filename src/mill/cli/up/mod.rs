@@ -1,22 +1,23 @@
 //! Implements the `mill up` command.
 
 mod addresses;
-mod exited;
-mod ports;
-mod warnings;
+pub(super) mod exited;
+mod options;
+pub(super) mod ports;
+pub(super) mod warnings;
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use clap::Args;
 use mill_api::Api;
 use mill_api::daemon::{DaemonState, InitRequest};
 
+pub(super) use self::options::UpOptions;
 use self::warnings::KnownWarnings;
 use super::config_file::{Deployment, FileArgs};
 use super::connection::{ConnectionArgs, ConnectionTarget};
 use super::error::CliError;
 use super::exit::Exit;
-use super::image::BuildArgs;
 use super::logs::{self, LogsArgs};
 use super::readiness::{self, Patience};
 use super::ui::{Ui, count};
@@ -34,29 +35,15 @@ const ATTACH_LINES: u64 = 100;
 /// offers to create one.
 #[derive(Debug, Args)]
 pub(crate) struct UpArgs {
-    /// Deploy only these services and their dependencies, leaving the others unchanged
-    #[arg(value_name = "SERVICE")]
-    services: Vec<String>,
-
     #[command(flatten)]
     file: FileArgs,
 
     #[command(flatten)]
-    build: BuildArgs,
+    options: UpOptions,
 
     /// Follow the project's logs after the deploy
     #[arg(long)]
     attach: bool,
-
-    /// How long to wait after the deploy for services that aren't healthy (default: 90, or 600 while they are in their first
-    /// start)
-    #[arg(long, value_name = "SECONDS")]
-    wait_timeout: Option<u32>,
-
-    /// Don't prompt before creating a cluster, changing a secret, detaching data, or changing a project deployed from
-    /// another directory
-    #[arg(short, long)]
-    yes: bool,
 
     #[command(flatten)]
     of_compose: ComposeFlags,
@@ -79,15 +66,18 @@ struct ComposeFlags {
 pub(crate) async fn run(ui: &mut Ui<'_>, args: &UpArgs) -> Result<(), CliError> {
     let begun = Instant::now();
     args.file.note_choice(ui)?;
-    let mut deployment = args.file.read_for(&args.services, &args.reach).await?;
+    let mut file = args.file.clone();
+    file.source.changes = args.options.changes(|| args.file.source.compose_files())?;
+    let mut deployment = file.read_for(&args.options.services, &args.reach).await?;
+    args.options.apply(&mut deployment, false);
     ui.say(&heading(&deployment))?;
     let known = KnownWarnings::of(&deployment);
     known.say_new(ui)?;
-    let api = connect(ui, args).await?;
+    let api = connect(ui, &args.reach, args.options.yes).await?;
     exited::restart(ui, &api, &deployment, readiness::has_crashed).await?;
-    let deploy = deploy::begin(ui, &api, &mut deployment, &args.build, args.yes).await?;
+    let deploy = deploy::begin(ui, &api, &mut deployment, &args.options.build, args.options.yes).await?;
     follow::begun(ui, &api, &deploy, false).await?;
-    let timeout = args.wait_timeout.map(|seconds| Duration::from_secs(seconds.into()));
+    let timeout = args.options.timeout();
     let services = readiness::services_of(&deployment.spec, |_| true);
     readiness::wait(ui, &api, &services, Patience { timeout, ..Patience::default() }).await?;
     let closed = ports::check(ui, &api, &deployment.spec).await?;
@@ -119,7 +109,7 @@ fn heading(deployment: &Deployment) -> String {
 }
 
 /// Connects to the cluster, and makes one if this machine's daemon has none.
-async fn connect(ui: &mut Ui<'_>, args: &UpArgs) -> Result<Api, CliError> {
+pub(super) async fn connect(ui: &mut Ui<'_>, reach: &ConnectionArgs, yes: bool) -> Result<Api, CliError> {
     let no_cluster = |error: CliError| match error.exit {
         Exit::Unreachable => error.hint(
             "start a daemon with `systemctl start mill` or `mill dev &`, or connect to a remote cluster \
@@ -127,10 +117,10 @@ async fn connect(ui: &mut Ui<'_>, args: &UpArgs) -> Result<Api, CliError> {
         ),
         _ => error,
     };
-    let api = args.reach.api().map_err(no_cluster)?;
-    let is_local = matches!(args.reach.way()?, ConnectionTarget::Socket(_));
+    let api = reach.api().map_err(no_cluster)?;
+    let is_local = matches!(reach.way()?, ConnectionTarget::Socket(_));
     if is_local && api.daemon().await.map_err(init::unanswered)?.state == DaemonState::Idle {
-        ui.confirm("This machine belongs to no cluster. Create a single-node cluster?", args.yes).map_err(
+        ui.confirm("This machine belongs to no cluster. Create a single-node cluster?", yes).map_err(
             |error| {
                 error.hint("create a cluster with `mill up --yes` or `mill init`, or join one with `mill join HOST:4400`")
             },

@@ -15,7 +15,7 @@ const HTTPS_PORT: u16 = 443;
 const REASONS_MAX: usize = 50;
 
 /// Fails if no node has opened a port. Otherwise warns of each node that couldn't, and returns those failures.
-pub(super) async fn check(
+pub(crate) async fn check(
     ui: &mut Ui<'_>,
     api: &Api,
     spec: &ProjectSpec,

@@ -15,20 +15,20 @@ use crate::cli::ui::{Colour, Terminal, Ui, count};
 
 const COLUMNS: usize = 80;
 
-pub(super) struct KnownWarnings {
+pub(crate) struct KnownWarnings {
     warnings: Vec<Diagnostic>,
     path: Option<PathBuf>,
 }
 
 impl KnownWarnings {
-    pub(super) fn of(deployment: &Deployment) -> Self {
+    pub(crate) fn of(deployment: &Deployment) -> Self {
         let variable = |name| std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
         let cache = variable("XDG_CACHE_HOME").or_else(|| Some(variable("HOME")?.join(".cache")));
         let path = cache.map(|cache| cache.join("mill/warnings").join(deployment.spec.name.as_str()));
         Self { warnings: deployment.warnings.diagnostics.list.clone(), path }
     }
 
-    pub(super) fn say_new(&self, ui: &mut Ui<'_>) -> Result<(), CliError> {
+    pub(crate) fn say_new(&self, ui: &mut Ui<'_>) -> Result<(), CliError> {
         let known = self.path.as_ref().and_then(|path| fs::read_to_string(path).ok()).unwrap_or_default();
         let known: BTreeSet<&str> = known.lines().collect();
         let (old, new): (Vec<_>, Vec<_>) =
@@ -41,7 +41,7 @@ impl KnownWarnings {
         }
     }
 
-    pub(super) fn remember(&self) {
+    pub(crate) fn remember(&self) {
         let Some((path, directory)) = self.path.as_ref().and_then(|path| Some((path, path.parent()?))) else {
             return;
         };

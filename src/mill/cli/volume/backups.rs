@@ -19,6 +19,7 @@ use crate::cli::ui::{Align, Table, Terminal, Ui, age, duration};
 #[derive(Debug, Args)]
 pub(in crate::cli) struct ListArgs {
     /// Filter by volume, as `PROJECT/NAME`
+    #[arg(value_parser = crate::cli::names::parse_volume)]
     volume: Option<VolumeId>,
 
     #[command(flatten)]
@@ -35,6 +36,7 @@ pub(in crate::cli) struct ListArgs {
 #[derive(Debug, Args)]
 pub(super) struct RestoreArgs {
     /// The volume, as `PROJECT/NAME`
+    #[arg(value_parser = crate::cli::names::parse_volume)]
     pub(super) volume: VolumeId,
 
     /// Backup ID from `mill volume backups` (default: the volume's latest)
@@ -67,6 +69,7 @@ pub(super) struct RestoreArgs {
 #[derive(Debug, Args)]
 pub(in crate::cli) struct VerifyArgs {
     /// Volume to verify, as `PROJECT/NAME` (default: all volumes with a backup)
+    #[arg(value_parser = crate::cli::names::parse_volume)]
     volume: Option<VolumeId>,
 
     /// Backup ID from `mill volume backups` (default: the volume's latest)

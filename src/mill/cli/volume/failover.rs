@@ -19,6 +19,7 @@ use crate::cli::ui::{Ui, duration};
 #[derive(Debug, Args)]
 pub(super) struct FailoverArgs {
     /// The volume, as `PROJECT/NAME`
+    #[arg(value_parser = crate::cli::names::parse_volume)]
     volume: VolumeId,
 
     /// Skip the confirmation prompt

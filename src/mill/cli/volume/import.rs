@@ -25,6 +25,7 @@ use crate::cli::ui::Ui;
 #[derive(Debug, Args)]
 pub(super) struct ImportArgs {
     /// The volume, as `PROJECT/NAME`
+    #[arg(value_parser = crate::cli::names::parse_volume)]
     volume: VolumeId,
 
     /// A directory, a tar archive (optionally gzipped), or `-` for a tar archive on stdin

@@ -71,6 +71,7 @@ struct ListArgs {
 #[derive(Debug, Args)]
 struct DeleteArgs {
     /// The volume, as `PROJECT/NAME`
+    #[arg(value_parser = crate::cli::names::parse_volume)]
     volume: VolumeId,
 
     /// Skip the confirmation prompt
@@ -84,6 +85,7 @@ struct DeleteArgs {
 #[derive(Debug, Args)]
 struct OneArgs {
     /// The volume, as `PROJECT/NAME`
+    #[arg(value_parser = crate::cli::names::parse_volume)]
     volume: VolumeId,
 
     #[command(flatten)]

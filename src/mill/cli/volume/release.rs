@@ -20,6 +20,7 @@ use crate::cli::ui::{Ui, duration};
 #[derive(Debug, Args)]
 pub(super) struct ReleaseArgs {
     /// The volume, as `PROJECT/NAME`
+    #[arg(value_parser = crate::cli::names::parse_volume)]
     volume: VolumeId,
 
     /// Destination node (default: the eligible node with the most free memory)

@@ -19,6 +19,7 @@ use crate::cli::ui::{Align, Table, Terminal, Ui, age, ahead};
 #[derive(Debug, Args)]
 pub(super) struct ReplacedArgs {
     /// The volume, as `PROJECT/NAME`
+    #[arg(value_parser = crate::cli::names::parse_volume)]
     volume: VolumeId,
 
     /// Delete the replaced data now, to free disk space
@@ -40,6 +41,7 @@ pub(super) struct ReplacedArgs {
 #[derive(Debug, Args)]
 pub(super) struct RevertArgs {
     /// The volume, as `PROJECT/NAME`
+    #[arg(value_parser = crate::cli::names::parse_volume)]
     volume: VolumeId,
 
     /// ID from `mill volume replaced` (default: the most recently replaced data)

@@ -34,6 +34,7 @@ const HEALTHY_WITHIN: Duration = mill_model::spec::defaults::UPDATE_DEADLINE;
 #[derive(Debug, Args)]
 pub(super) struct MoveArgs {
     /// The volume, as `PROJECT/NAME`
+    #[arg(value_parser = crate::cli::names::parse_volume)]
     volume: VolumeId,
 
     /// Destination node (default: that of its standby copy, else the eligible node with the most free memory)

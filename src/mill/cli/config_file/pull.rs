@@ -1,0 +1,56 @@
+//! Decides which services keep the image that their tag meant when it was last pulled or deployed.
+
+use mill_model::ImageRef;
+use mill_model::pushed_image::CLUSTER_REGISTRY;
+
+use super::Deployment;
+
+/// The values of `--pull`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+pub(crate) enum PullPolicy {
+    /// Resolve every tag again
+    Always,
+    /// Resolve only tags that are new to their service
+    #[value(alias = "never")]
+    Missing,
+    /// Follow each service's `pull_policy`
+    Policy,
+}
+
+#[derive(Debug, Default, Clone, Copy)]
+pub(crate) struct Pull {
+    pub(crate) option: Option<PullPolicy>,
+    /// True if a service without `pull_policy` keeps its image, as under Docker.
+    pub(crate) keeps_by_default: bool,
+}
+
+impl Pull {
+    fn keeps(self, pull_policy: &str) -> bool {
+        match (self.option, pull_policy) {
+            (Some(PullPolicy::Always), _) => false,
+            (Some(PullPolicy::Missing), _) | (_, "missing" | "if_not_present" | "never") => true,
+            (_, policy) => policy.is_empty() && self.keeps_by_default,
+        }
+    }
+}
+
+impl Deployment {
+    /// Pins the images that are kept, and has the cluster resolve the others. It must come before the builds.
+    pub(crate) fn choose_images(&mut self, pull: Pull) {
+        let Some(project) = &self.compose else { return };
+        self.request.images.retain(|name, _| self.overridden.contains(name));
+        let kept = project.model.summaries().into_iter().filter(|service| pull.keeps(&service.pull_policy));
+        for name in kept.map(|service| service.name).filter(|name| !self.overridden.contains(name)) {
+            let Some((_, container, _)) = self.spec.workloads().find(|(own, ..)| **own == name) else {
+                continue;
+            };
+            let has_same_tag =
+                |known: &&ImageRef| ImageRef { digest: None, ..(*known).clone() } == container.image;
+            let known = project.model.deployed().images.get(&name).filter(has_same_tag);
+            // An image that is built or pushed to the cluster has no registry to pull it from.
+            if let Some(known) = known.filter(|known| known.registry != CLUSTER_REGISTRY) {
+                self.request.images.insert(name, known.clone());
+            }
+        }
+    }
+}

@@ -1,0 +1,65 @@
+//! Reads names on the command line, in Mill's spelling or in that of a Compose file.
+
+use clap::Args;
+use mill_api::Api;
+use mill_api::allocs::{AllocQuery, WorkloadKind};
+use mill_api::names::in_mill;
+use mill_model::{ProjectName, VolumeId};
+
+use super::error::CliError;
+use super::exit::Exit;
+use super::workload;
+
+pub(super) fn parse_project(text: &str) -> Result<ProjectName, String> {
+    in_mill(text).parse().map_err(|error| format!("{error}"))
+}
+
+pub(super) fn parse_volume(text: &str) -> Result<VolumeId, String> {
+    in_mill(text).parse().map_err(|error| format!("{error}"))
+}
+
+/// The option of commands that look names up in the current directory's project.
+#[derive(Debug, Default, Args)]
+pub(crate) struct ProjectOption {
+    /// Project to use instead of the current directory's
+    #[arg(long, value_name = "NAME", value_parser = parse_project)]
+    pub(super) project: Option<ProjectName>,
+}
+
+impl ProjectOption {
+    /// Returns the name of a service or alloc as the cluster finds it. With `--project`, it never means another project's.
+    pub(super) async fn qualify(&self, api: &Api, name: &str) -> Result<String, CliError> {
+        let Some(project) = &self.project else { return workload::qualified(api, name).await };
+        let query = AllocQuery { project: Some(project.clone()), service: None, all: true };
+        if api.allocs(&query).await?.iter().any(|alloc| alloc.id.as_str() == name) {
+            return Ok(name.to_owned());
+        }
+        self.prefix(name)
+    }
+
+    /// Puts the project before the name of a service.
+    pub(super) fn prefix(&self, name: &str) -> Result<String, CliError> {
+        let Some(project) = &self.project else { return Ok(name.to_owned()) };
+        let name = in_mill(name);
+        match name.split_once('/') {
+            None => Ok(format!("{project}/{name}")),
+            Some((own, _)) if own == project.as_str() => Ok(name),
+            Some(_) => Err(CliError::usage(format!("`{name}` isn't in the project `{project}`"))
+                .hint("remove `--project`")),
+        }
+    }
+
+    /// The same for a list. An empty one stands for all services of the project, if one is named.
+    pub(super) async fn prefix_all(&self, api: &Api, names: &[String]) -> Result<Vec<String>, CliError> {
+        let Some(project) = self.project.as_ref().filter(|_| names.is_empty()) else {
+            return names.iter().map(|name| self.prefix(name)).collect();
+        };
+        let mut services = api.services().await?;
+        services.retain(|it| it.workload.project == *project && it.kind == WorkloadKind::Service);
+        if services.is_empty() {
+            return Err(CliError::new(Exit::Refused, format!("the project `{project}` has no services"))
+                .hint("`mill services` lists those of all projects"));
+        }
+        Ok(services.iter().map(|service| service.workload.to_string()).collect())
+    }
+}
