@@ -1,6 +1,7 @@
 //! Implements `mill man`, which writes the manual from the same definitions that read the command line. It is meant
 //! for package maintainers.
 
+mod compose_examples;
 mod examples;
 
 use std::fs;

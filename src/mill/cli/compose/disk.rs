@@ -10,15 +10,17 @@ use mill_model::spec::FileEntry;
 
 use crate::cli::attachments;
 
-#[derive(Debug, Default)]
+#[derive(Debug, Default, Clone)]
 pub(crate) struct Disk {
     /// A file that can be read only once, such as stdin: the path that stands for it, and its text.
     pub(crate) piped: Option<(PathBuf, String)>,
+    /// The same for the override file that a command's options make.
+    pub(crate) overrides: Option<(PathBuf, String)>,
 }
 
 impl Files for Disk {
     fn read(&self, path: &Path, most: usize) -> io::Result<Vec<u8>> {
-        if let Some((_, text)) = self.piped.as_ref().filter(|(piped, _)| piped == path) {
+        if let Some((_, text)) = self.piped.iter().chain(&self.overrides).find(|(own, _)| own == path) {
             return Ok(text.clone().into_bytes());
         }
         let mut bytes = vec![];

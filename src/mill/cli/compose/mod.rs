@@ -1,126 +1,167 @@
 //! Implements the `mill compose` commands, and reads Compose files for the others.
+//!
+//! # Why
+//! Scripts that were written for `docker compose` must work unchanged. So these commands have Docker's options, defaults and exit
+//! codes, and leave stdout to what a script reads. The top-level commands keep Mill's own conventions.
 
+mod config;
+mod containers;
+mod convert;
 mod disk;
+mod down;
 pub(super) mod identity;
+mod images;
+mod inside;
+mod list;
 mod project;
-
-use std::fs::File;
-use std::io::{self, Write as _};
-use std::path::{Path, PathBuf};
+mod run;
+mod stop;
+mod target;
+mod template;
+mod up;
 
 use clap::{Args, Subcommand};
-use mill_compose::{Conversion, Findings, Model, SecretOrigin};
 
 pub(crate) use self::disk::Disk;
 pub(crate) use self::project::{ComposeFiles, ComposeProject};
+use self::target::Target;
+pub(super) use self::target::find_service;
 use super::config_file::SourceArgs;
-use super::error::{CliError, draw};
+use super::connection::ConnectionArgs;
+use super::error::CliError;
 use super::exit::Exit;
 use super::ui::Ui;
 
-/// Inspect a Compose file or convert it to mill.kdl
+/// The version of Docker Compose whose commands these follow. Scripts check for at least 2.
+const COMPOSE_VERSION: &str = "2.40.0";
+
+/// Run Docker Compose commands
+///
+/// Replaces `docker compose` in scripts, with its options and defaults. Errors have the exit code 1, except those of
+/// `config` and `convert`.
 #[derive(Debug, Args)]
+#[command(
+    mut_arg("json", |arg| arg.global(true)),
+    mut_arg("context", |arg| arg.global(true)),
+    mut_arg("addr", |arg| arg.global(true)),
+    mut_arg("socket", |arg| arg.global(true))
+)]
 pub(crate) struct ComposeArgs {
+    #[command(flatten)]
+    source: SourceArgs,
+
+    /// Ignored: these only affect Docker's own output and speed
+    #[arg(long, hide = true, aliases = ["ansi", "parallel"], allow_negative_numbers = true)]
+    progress: Vec<String>,
+
+    #[arg(long, hide = true, aliases = ["compatibility", "no-ansi"], action = clap::ArgAction::Count)]
+    all_resources: u8,
+
+    #[command(flatten)]
+    reach: ConnectionArgs,
+
     #[command(subcommand)]
     command: ComposeCommand,
 }
 
 #[derive(Debug, Subcommand)]
 enum ComposeCommand {
-    /// Convert a Compose file to mill.kdl
-    ///
-    /// Prints the config that `mill up` would deploy, which works without the Compose file. Warnings and errors appear
-    /// as comments, and errors set the exit code to 2. The output contains no passwords: the commands that store them
-    /// as secrets are printed to stderr.
-    Convert(ConvertArgs),
-    /// Print the resolved Compose file as JSON
-    ///
-    /// Merges the files, interpolates variables and expands values to their long syntax. The output includes passwords.
-    Config(SourceArgs),
+    Up(Box<up::UpArgs>),
+    Down(down::DownArgs),
+    Start(stop::StartArgs),
+    Stop(stop::StopArgs),
+    Restart(stop::RestartArgs),
+    Kill(stop::KillArgs),
+    Rm(down::RmArgs),
+    Run(Box<run::RunArgs>),
+    Exec(inside::ExecArgs),
+    Cp(inside::CpArgs),
+    Logs(inside::LogsArgs),
+    Ps(list::PsArgs),
+    Ls(list::LsArgs),
+    Port(list::PortArgs),
+    Pull(images::PullArgs),
+    Build(images::BuildArgs),
+    Config(config::ConfigArgs),
+    Convert(convert::ConvertArgs),
+    Version(VersionArgs),
 }
 
+/// Show the version of Docker Compose that these commands follow
 #[derive(Debug, Args)]
-struct ConvertArgs {
-    #[command(flatten)]
-    source: SourceArgs,
+struct VersionArgs {
+    /// Print only the version number
+    #[arg(long)]
+    short: bool,
 
-    /// Write to a new file instead of stdout
-    #[arg(short, long, value_name = "FILE")]
-    output: Option<PathBuf>,
+    /// Output format
+    #[arg(short, long, value_parser = ["pretty", "json"])]
+    format: Option<String>,
 }
 
-pub(crate) fn run(ui: &mut Ui<'_>, args: &ComposeArgs) -> Result<(), CliError> {
+pub(crate) async fn run(ui: &mut Ui<'_>, args: &ComposeArgs) -> Result<(), CliError> {
     match &args.command {
-        ComposeCommand::Convert(args) => convert(ui, args),
-        ComposeCommand::Config(source) => {
-            let files = source.compose_files()?;
-            let model = files.read()?;
-            conclude(ui, &files, model.findings())?;
-            Ok(writeln!(ui.data, "{:#}", model.to_json())?)
-        }
+        ComposeCommand::Config(own) => config::run(ui, &args.source, own),
+        ComposeCommand::Convert(own) => convert::run(ui, &args.source, own),
+        ComposeCommand::Version(own) => version(ui, own),
+        ComposeCommand::Ls(own) => list::ls(ui, &args.reach, own).await.map_err(as_docker),
+        _ => Box::pin(run_on_project(ui, args)).await.map_err(as_docker),
     }
 }
 
-fn convert(ui: &mut Ui<'_>, args: &ConvertArgs) -> Result<(), CliError> {
-    let files = args.source.compose_files()?;
-    let model = files.read()?;
-    let beside = args
-        .output
-        .as_ref()
-        .and_then(|path| files.request.working_directory.join(path).parent()?.canonicalize().ok());
-    let conversion = files.convert(&model, beside.as_deref().unwrap_or(model.directory()), true);
-    match &args.output {
-        Some(path) => write_new(path, &conversion.source)?,
-        None => write!(ui.data, "{}", conversion.source)?,
-    }
-    conclude(ui, &files, conversion.findings()).map_err(|error| CliError {
-        message: "the config lacks some of the Compose file".to_owned(),
-        hint: Some("each `// error:` in it says what is missing".to_owned()),
-        ..error
-    })?;
-    secret_commands(&model, &conversion).iter().try_for_each(|line| ui.say(line))
-}
-
-/// Draws the warnings, or returns the errors.
-fn conclude(ui: &mut Ui<'_>, files: &ComposeFiles, findings: Findings) -> Result<(), CliError> {
-    match findings.diagnostics.list.is_empty() {
-        true => Ok(()),
-        false if findings.has_errors() => Err(files.wrong(findings)),
-        false => ui.say(&draw(&findings, &ui.talk_terminal)),
+async fn run_on_project(ui: &mut Ui<'_>, args: &ComposeArgs) -> Result<(), CliError> {
+    let target = &Target::find(&args.source, &args.reach)?;
+    match &args.command {
+        ComposeCommand::Up(args) => up::run(ui, target, args).await,
+        ComposeCommand::Down(args) => down::down(ui, target, args).await,
+        ComposeCommand::Rm(args) => down::rm(ui, target, args).await,
+        ComposeCommand::Start(args) => stop::start(ui, target, args).await,
+        ComposeCommand::Stop(args) => stop::stop(ui, target, args).await,
+        ComposeCommand::Restart(args) => stop::restart(ui, target, args).await,
+        ComposeCommand::Kill(args) => stop::kill(ui, target, args).await,
+        ComposeCommand::Run(args) => run::run(ui, target, args).await,
+        ComposeCommand::Exec(args) => inside::exec(target, args).await,
+        ComposeCommand::Cp(args) => inside::cp(ui, target, args).await,
+        ComposeCommand::Logs(args) => inside::logs(ui, target, args).await,
+        ComposeCommand::Ps(args) => list::ps(ui, target, args).await,
+        ComposeCommand::Port(args) => list::port(ui, target, args).await,
+        ComposeCommand::Pull(args) => images::pull(ui, target, args).await,
+        ComposeCommand::Build(args) => images::build(ui, target, args).await,
+        ComposeCommand::Config(_)
+        | ComposeCommand::Convert(_)
+        | ComposeCommand::Version(_)
+        | ComposeCommand::Ls(_) => Ok(()),
     }
 }
 
-fn write_new(path: &Path, text: &str) -> Result<(), CliError> {
-    let failed = |error: io::Error| {
-        let hint = match error.kind() {
-            io::ErrorKind::AlreadyExists => "remove it first, or name another file",
-            _ => "is its directory there, and is there room on the disk?",
-        };
-        CliError::new(Exit::Failed, format!("{} can't be written", path.display())).source(&error).hint(hint)
+/// Gives one of Mill's own errors the exit code that Docker Compose has for all of them.
+pub(super) fn as_docker(error: CliError) -> CliError {
+    match error.exit {
+        Exit::Usage | Exit::Unreachable | Exit::Refused => CliError { exit: Exit::Failed, ..error },
+        Exit::Ok | Exit::Failed | Exit::Interrupted | Exit::Program(_) => error,
+    }
+}
+
+/// Runs a step whose answers a script doesn't expect on stdout.
+async fn on_stderr<T>(ui: &mut Ui<'_>, step: impl AsyncFnOnce(&mut Ui<'_>) -> T) -> T {
+    let mut stderr = std::io::stderr();
+    let mut inner = Ui {
+        data: &mut stderr,
+        talk: &mut *ui.talk,
+        data_terminal: ui.talk_terminal.clone(),
+        talk_terminal: ui.talk_terminal.clone(),
+        live: ui.live,
+        asks: ui.asks.as_deref_mut().map(|input| -> &mut dyn std::io::BufRead { input }),
+        json: ui.json,
     };
-    let mut file = File::create_new(path).map_err(failed)?;
-    file.write_all(text.as_bytes()).map_err(|error| {
-        // Half of a config would be deployed in place of the Compose file.
-        drop(std::fs::remove_file(path));
-        failed(error)
-    })
+    step(&mut inner).await
 }
 
-fn secret_commands(model: &Model, conversion: &Conversion) -> Vec<String> {
-    let project = model.project().map(|name| name.to_string()).unwrap_or_default();
-    let commands = conversion.secrets.iter().map(|(name, secret)| {
-        let source = match &secret.origin {
-            SecretOrigin::File(path) => {
-                format!("--file '{}'", path.display().to_string().replace('\'', "'\\''"))
-            }
-            SecretOrigin::Variable(variable) => format!("  # the value of {}", variable.escape_debug()),
-            SecretOrigin::Config(config) => {
-                format!("  # the content of the config {}", config.escape_debug())
-            }
-        };
-        format!("mill secret set {project}/{name} {source}")
-    });
-    let head =
-        (!conversion.secrets.is_empty()).then(|| "# its secrets, unless `mill up` has set them:".to_owned());
-    head.into_iter().chain(commands).collect()
+fn version(ui: &mut Ui<'_>, args: &VersionArgs) -> Result<(), CliError> {
+    let line = match args.format.as_deref() {
+        _ if args.short => COMPOSE_VERSION.to_owned(),
+        Some("json") => serde_json::json!({"version": format!("v{COMPOSE_VERSION}")}).to_string(),
+        _ => format!("Mill {}, compatible with Docker Compose version v{COMPOSE_VERSION}", crate::VERSION),
+    };
+    Ok(writeln!(ui.data, "{line}")?)
 }

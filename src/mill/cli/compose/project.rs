@@ -10,11 +10,12 @@ use mill_config::{Diagnostics, Source, ValidConfig};
 
 use super::Disk;
 use crate::cli::attachments;
+use crate::cli::config_file::ComposeChanges;
 use crate::cli::connection::ConnectionArgs;
 use crate::cli::error::CliError;
 
 /// The files of a project, before they are read.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct ComposeFiles {
     pub(crate) request: Request,
     pub(crate) disk: Disk,
@@ -37,6 +38,15 @@ impl ComposeFiles {
             request: Request { working_directory, variables: variables.collect(), ..Request::default() },
             disk: Disk::default(),
         }
+    }
+
+    pub(crate) fn change(&mut self, changes: &ComposeChanges) {
+        let path = self.request.working_directory.join("command line");
+        // A value from the command line is text, and no place for variables.
+        let text = changes.overrides.as_ref().map(|json| format!("{json:#}").replace('$', "$$"));
+        self.request.skips_dependencies = changes.skips_dependencies;
+        self.request.overrides = text.as_ref().map(|_| path.clone());
+        self.disk.overrides = text.map(|text| (path, text));
     }
 
     /// The first of its files. `None` if there is none.

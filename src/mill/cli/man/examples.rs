@@ -1,12 +1,13 @@
 //! Provides a usage example of each command.
 
 /// A line, and what it does.
-type Example = (&'static str, &'static str);
+pub(super) type Example = (&'static str, &'static str);
 
 /// The examples of a command, `["mill", "logs"]`.
 pub(super) fn of(path: &[&str]) -> &'static [Example] {
     let path = path.get(1..).unwrap_or_default().join(" ");
-    EXAMPLES.iter().find(|(command, _)| *command == path).map_or(&[], |(_, examples)| examples)
+    let mut all = EXAMPLES.iter().chain(super::compose_examples::EXAMPLES);
+    all.find(|(command, _)| *command == path).map_or(&[], |(_, examples)| examples)
 }
 
 const EXAMPLES: [(&str, &[Example]); 128] = [
@@ -31,7 +32,7 @@ const EXAMPLES: [(&str, &[Example]); 128] = [
     ("down", &[("mill down", "Remove the current directory's project and keep its volumes.")]),
     ("stop", &[("mill stop worker", "Stop worker until `mill start` or the next deploy.")]),
     ("start", &[("mill start worker", "Start the stopped service.")]),
-    ("compose", &[("mill compose convert", "Print the Compose file as a mill.kdl.")]),
+    ("compose", &[("mill compose -f prod.yaml up -d", "Deploy prod.yaml, as `docker compose` would.")]),
     (
         "compose convert",
         &[("mill compose convert -o mill.kdl", "Write a mill.kdl that replaces the Compose file.")],
@@ -414,9 +415,9 @@ mod tests {
         let mut all = vec![];
         commands(&Cli::command(), "", &mut all);
         for command in &all {
-            let found = EXAMPLES.iter().find(|(known, _)| known == command);
-            let (_, examples) = found.unwrap_or_else(|| panic!("`{command}` has no example"));
-            for (line, does) in *examples {
+            let examples = of(&["mill", command]);
+            assert!(!examples.is_empty(), "`{command}` has no example");
+            for (line, does) in examples {
                 let line = line.split(" | mill").last().map_or((*line).to_owned(), |last| {
                     match line.contains(" | mill") {
                         true => format!("mill{last}"),
