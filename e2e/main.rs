@@ -8,7 +8,7 @@ use std::process::ExitCode;
 use mill_e2e::bench::BENCHES;
 use mill_e2e::harness::runner::{self, Parallelism, Setup};
 use mill_e2e::harness::{Context as _, Failed, containerd, images, namespaces};
-use mill_e2e::scenarios::{CORE, FURTHER, NFS, Scenario, ScenarioSetup, shard};
+use mill_e2e::scenarios::{CORE, FURTHER, NFS, ON_DOCKER, Scenario, ScenarioSetup, shard};
 
 const USAGE: &str = "\
 mill-e2e list
@@ -37,7 +37,7 @@ fn main() -> ExitCode {
         Some(namespaces::INIT) => namespaces::init(rest).map(ExitCode::from),
         Some(namespaces::PLAY) => runner::play(rest).map(|()| ExitCode::SUCCESS),
         Some("list") => list(),
-        Some("run") => run(rest, &[CORE, FURTHER], Parallelism::Shared),
+        Some("run") => run(rest, &[CORE, FURTHER, ON_DOCKER], Parallelism::Shared),
         Some("bench") => run(rest, &[BENCHES], Parallelism::Alone),
         Some("images") => push_images(rest),
         _ => Err(Failed::because(format!("usage:\n{USAGE}"))),
@@ -49,7 +49,7 @@ fn main() -> ExitCode {
 }
 
 fn list() -> Result<ExitCode, Failed> {
-    for (heading, scenarios) in [("core set:", CORE), ("in shards:", FURTHER)] {
+    for (heading, scenarios) in [("core set:", CORE), ("in shards:", FURTHER), ("on Docker:", ON_DOCKER)] {
         writeln!(io::stdout(), "{heading}").or_fail("stdout")?;
         for scenario in scenarios {
             writeln!(io::stdout(), "  {}", scenario.name).or_fail("stdout")?;

@@ -12,7 +12,6 @@
 mod backups;
 mod cluster;
 mod deploy;
-mod docker;
 mod etcd;
 mod exec;
 mod figures;

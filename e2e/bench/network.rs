@@ -6,7 +6,8 @@ use std::fs;
 use std::time::Duration;
 
 use super::figures::{beside, figure, say};
-use super::{busy, docker, times};
+use super::{busy, times};
+use crate::harness::docker;
 use crate::harness::hosts::{Host, Hosts};
 use crate::harness::json::Fields as _;
 use crate::harness::until::let_pass;

@@ -13,7 +13,8 @@ use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use super::figures::{beside, say};
-use super::{busy, cluster, docker, times};
+use super::{busy, cluster, times};
+use crate::harness::docker;
 use crate::harness::hosts::Hosts;
 use crate::harness::until::{let_pass, poll};
 use crate::harness::world::SETTLES_WITHIN;

@@ -10,6 +10,7 @@ pub mod cloud;
 pub mod containerd;
 pub mod debian;
 pub mod disk;
+pub(crate) mod docker;
 pub mod failed;
 pub mod faulty;
 pub mod hosts;

@@ -17,7 +17,7 @@ use super::{
     Context as _, Failed, Machine, SystemdMachine, World, debian, images, namespaces, systemd_machine, vm,
 };
 use crate::bench::BENCHES;
-use crate::scenarios::{CORE, FURTHER, Scenario, ScenarioSetup};
+use crate::scenarios::{CORE, FURTHER, ON_DOCKER, Scenario, ScenarioSetup};
 
 /// Lines of each log that are shown of a scenario that failed.
 const LINES_SHOWN: usize = 40;
@@ -318,7 +318,7 @@ pub fn play(args: &[String]) -> Result<(), Failed> {
     let [name, folder, mill, storage, length, base, deb, older] = args else {
         return Err(Failed::because(format!("not the arguments of a scenario: {args:?}")));
     };
-    let mut known = CORE.iter().chain(FURTHER).chain(BENCHES);
+    let mut known = CORE.iter().chain(FURTHER).chain(ON_DOCKER).chain(BENCHES);
     let scenario =
         known.find(|scenario| scenario.name == name).or_fail(format_args!("no scenario `{name}`"))?;
     let mut machine =

@@ -31,6 +31,7 @@ mod hello;
 mod imports;
 mod init;
 mod killed_processes;
+mod like_docker;
 mod linearizable;
 mod machine;
 mod mapped;
@@ -66,6 +67,7 @@ mod unmodified;
 mod upgraded;
 mod volumes;
 
+pub use like_docker::ON_DOCKER;
 pub use nfs::NFS;
 
 /// An end-to-end test of the release binary.
@@ -102,6 +104,8 @@ pub const CORE: &[Scenario] = &[
     bad_day::BAD_DAY,
     outages::OUTAGES,
     compose::THREE,
+    like_docker::COMMANDS,
+    like_docker::LIFECYCLE,
     transfers::UNDER_LOAD,
     backups::SHOP_RETURNS,
     standbys::SHOP_FAILS_OVER,
@@ -114,6 +118,7 @@ pub const CORE: &[Scenario] = &[
     recovery::RECOVERY,
     volumes::SHARED,
     compose::UP,
+    like_docker::KEYS,
     compose_data::KEEPS,
     applications::OFFICE,
     secrets::SECRETS,

@@ -73,7 +73,10 @@ pub(crate) fn prove_long(house: &Workspace) -> Result<ExitCode, CommandError> {
     tally.step("advisories", || advisories(house));
     tally.step("old releases", || previous_version::build(house).map(|()| Outcome::passed()));
     tally.step("address sanitizer", || sanitized(house));
-    tally.step("scenarios", || counted(runner(house, Profile::Release, "run")?.args(["--long", "all"])));
+    tally.step("scenarios", || {
+        install::for_peers()?;
+        counted(runner(house, Profile::Release, "run")?.args(["--long", "all"]))
+    });
     tally.step("scenarios on Debian's kernel", || {
         install::for_machines()?;
         counted(runner(house, Profile::Release, "run")?.args(["--vm"]).args(ON_DEBIANS_KERNEL))

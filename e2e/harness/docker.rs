@@ -11,15 +11,15 @@ use crate::harness::world::SETTLES_WITHIN;
 use crate::harness::{Context as _, Failed, PollResult, Running, until};
 
 /// Each test host has its own `/run`.
-const SOCKET: &str = "unix:///run/docker.sock";
+pub(crate) const SOCKET: &str = "unix:///run/docker.sock";
 
 /// Starts dockerd and waits until it responds. `registry` also stands in for Docker Hub.
-pub(super) fn start(host: &Host, registry: SocketAddr) -> Result<Running, Failed> {
+pub(crate) fn start(host: &Host, registry: SocketAddr) -> Result<Running, Failed> {
     start_with(host, registry, false)
 }
 
 /// The same with Docker's default bridge and firewall rules.
-pub(super) fn start_with_networks(host: &Host, registry: SocketAddr) -> Result<Running, Failed> {
+pub(crate) fn start_with_networks(host: &Host, registry: SocketAddr) -> Result<Running, Failed> {
     start_with(host, registry, true)
 }
 
@@ -53,7 +53,7 @@ fn start_with(host: &Host, registry: SocketAddr, has_networks: bool) -> Result<R
 }
 
 /// Runs `docker` with space-separated arguments and without the user's contexts. Returns its trimmed output.
-pub(super) fn run(host: &Host, arguments: &str) -> Result<String, Failed> {
+pub(crate) fn run(host: &Host, arguments: &str) -> Result<String, Failed> {
     let output = host.run(&format!("docker --config /run/docker-client --host {SOCKET} {arguments}"))?;
     Ok(output.trim().to_owned())
 }
