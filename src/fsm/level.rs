@@ -4,6 +4,8 @@
 //! an entry above its own level stops applying. When all members know a higher one, their leader raises it by an entry
 //! ([`crate::Command::RaiseLevel`]): from there on every node that applies the log goes by the new rules.
 
+use std::collections::BTreeSet;
+
 use mill_model::route::{ANY_HOST, Route};
 use mill_model::spec::defaults::{FIXED_RESOURCES, RESERVATION};
 use mill_model::spec::{MountAccess, NetworkOptions, OnFailure, Place, Probe, VolumeMount};
@@ -164,6 +166,9 @@ pub const CONTAINER_NETWORK: u32 = 19;
 /// The first level at which containers can have Docker's lifecycle. A leader below it would roll their first deploy back.
 const DOCKER_LIFECYCLE: u32 = 19;
 
+/// The first level at which containers can have a tmpfs, an open standard input, the node's namespaces, and a volume at two paths.
+const DOCKER_OPTIONS: u32 = 19;
+
 /// The first level at which the node timeout is a setting.
 const NODE_TIMEOUT: u32 = 19;
 
@@ -297,6 +302,7 @@ fn project_level(project: &ProjectSpec) -> u32 {
         (BACKUP_SETS, any_container(has_named_directory)),
         (CONTAINER_NETWORK, any_service(has_new_published_port)),
         (DOCKER_LIFECYCLE, any_container(has_lifecycle_options)),
+        (DOCKER_OPTIONS, any_container(has_docker_options)),
         (DOCKER_LIFECYCLE, any_service(|spec| !spec.awaits_start.is_empty())),
         (DOCKER_LIFECYCLE, project.tasks.iter().any(|spec| !spec.awaits_start.is_empty())),
         (STANDBYS, any_service(|spec| !spec.standbys.is_empty())),
@@ -330,6 +336,7 @@ fn task_level(task: &TaskSpec) -> u32 {
         (VOLUMES, has_volume(&task.container)),
         (DISK_LIMITS, task.container.disk.is_some()),
         (DOCKER_LIFECYCLE, has_lifecycle_options(&task.container) || !task.awaits_start.is_empty()),
+        (DOCKER_OPTIONS, has_docker_options(&task.container)),
         (TASK_INPUT, task.container.options.stdin),
     ])
 }
@@ -353,6 +360,16 @@ fn has_lifecycle_options(container: &ContainerSpec) -> bool {
         || container.options.max_restarts.is_some()
         || container.options.generation > 0
         || has_guest_mount
+}
+
+fn has_docker_options(container: &ContainerSpec) -> bool {
+    let (options, volumes) = (&container.options, &container.volumes);
+    let names: BTreeSet<_> = volumes.iter().map(|volume| &volume.name).collect();
+    !options.tmpfs.is_empty()
+        || options.stdin
+        || options.host_pid
+        || options.host_ipc
+        || names.len() < volumes.len()
 }
 
 fn has_new_published_port(service: &ServiceSpec) -> bool {

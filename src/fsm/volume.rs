@@ -80,7 +80,9 @@ impl Cluster {
         let live =
             self.allocs.values().filter(|alloc| alloc.is_live() && alloc.workload.project == id.project);
         live.filter_map(|alloc| {
-            Some((alloc.as_ref(), self.mounts_of(alloc).find(|mount| mount.name == id.name)?))
+            // Of a volume at several paths, a writable mount counts.
+            let mounts = self.mounts_of(alloc).filter(|mount| mount.name == id.name);
+            Some((alloc.as_ref(), mounts.min_by_key(|mount| mount.read_only)?))
         })
     }
 

@@ -82,7 +82,7 @@ impl Phase {
             ),
             Self::Healthy => Advice::fine("the replica is healthy, and receives traffic"),
             Self::Unhealthy => Advice::mend(
-                "the health check is failing: the replica receives no traffic, and is restarted unless `on-failure` is `no-traffic`",
+                "the health check is failing: traffic goes to healthy replicas, and `lifecycle` and `on-failure` decide whether this one is restarted",
                 "`mill why NAME` shows the result of the health check",
             ),
             Self::Stopping => Advice::fine(

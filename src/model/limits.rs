@@ -26,7 +26,7 @@ pub const COMPOSE_FILES_MAX: usize = 1000;
 pub const COMPOSE_BYTES_MAX: usize = 64 << 20;
 
 /// Items in one list of a Compose file, other than `ports`. It is more than a service can have of anything.
-pub const COMPOSE_ITEMS_MAX: usize = 1000;
+pub const COMPOSE_ITEMS_MAX: usize = 2500;
 
 /// Services and tasks in one project: ten times the size that Mill is made for.
 pub const WORKLOADS_PER_PROJECT_MAX: usize = 500;
@@ -47,7 +47,7 @@ pub const PORTS_MAX: usize = 64;
 pub const ALIASES_MAX: usize = 16;
 
 /// Environment variables of one workload.
-pub const ENV_MAX: usize = 500;
+pub const ENV_MAX: usize = 2000;
 
 /// All argument and environment strings of one workload together: the kernel takes 2 MiB less room for the
 /// stack (execve(2)); a quarter of it leaves room for what references grow to.

@@ -98,14 +98,28 @@ impl Privileges {
     /// The privileges that a container asks for.
     pub fn of(container: &ContainerSpec) -> Self {
         let is_extra = |name: &&String| !default_capabilities(&container.options).any(|own| own == *name);
-        let ContainerOptions { devices, cap_add, ulimits, privileged, metadata, network, .. } =
-            &container.options;
+        let ContainerOptions {
+            devices,
+            cap_add,
+            ulimits,
+            privileged,
+            metadata,
+            network,
+            host_pid,
+            host_ipc,
+            ..
+        } = &container.options;
         // These limits let a program take the processor from all others, as the capability does.
         let is_urgent = ["nice", "rtprio"].iter().any(|name| ulimits.contains_key(*name));
         let capabilities =
             cap_add.iter().filter(is_extra).cloned().chain(is_urgent.then(|| "SYS_NICE".to_owned()));
-        let options =
-            [("privileged", *privileged), ("metadata", *metadata), ("network \"host\"", network.is_host())];
+        let options = [
+            ("privileged", *privileged),
+            ("metadata", *metadata),
+            ("network \"host\"", network.is_host()),
+            ("host-pid", *host_pid),
+            ("host-ipc", *host_ipc),
+        ];
         let options = options.into_iter().filter(|(_, is_set)| *is_set);
         Self {
             devices: devices.iter().cloned().collect(),

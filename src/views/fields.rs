@@ -160,7 +160,9 @@ fn container(spec: &ContainerSpec) -> Fields {
             (volume.copy == Some(false), ", without the image's files"),
         ];
         let flags: String = flags.into_iter().filter_map(|(is_set, words)| is_set.then_some(words)).collect();
-        fields.set(format!("volume {}", volume.name), format!("{} ({kind}{flags})", volume.path));
+        let is_repeated = spec.volumes.iter().filter(|other| other.name == volume.name).count() > 1;
+        let at = if is_repeated { format!(" at {}", volume.path) } else { String::new() };
+        fields.set(format!("volume {}{at}", volume.name), format!("{} ({kind}{flags})", volume.path));
     }
     for secret in &spec.secrets {
         let owner = secret.owner.as_ref().map(|owner| format!(" owner={owner}")).unwrap_or_default();

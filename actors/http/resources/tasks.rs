@@ -67,7 +67,9 @@ async fn run<B: Backend>(Call { server, caller, .. }: Call<B>, request: RunReque
         let message = format!("{} has no service or task `{}`", request.config.file, request.service);
         return Err(ApiError::new(Code::BadRequest, message));
     };
-    let spec = TaskSpec { timeout: DURATION_MAX, ..one_off(workload, request.name, true) };
+    let mut spec = TaskSpec { timeout: DURATION_MAX, ..one_off(workload, request.name, true) };
+    // The client's terminal decides, not the service's `tty`.
+    spec.container.options.tty = false;
     let input = request.stdin.then_some(request.tty);
     Ok(Task { warnings, ..submit(&server, &caller, config.name, spec, input).await? })
 }
@@ -83,8 +85,8 @@ async fn submit<B: Backend>(
     let cluster = server.cluster();
     // Scripts often have a pipe as their input without using it, so this isn't refused during an upgrade.
     let stdin = input.is_some() && cluster.level >= level::TASK_INPUT;
+    spec.container.options.stdin = stdin;
     if stdin {
-        spec.container.options.stdin = true;
         spec.container.options.tty = input == Some(true);
     }
     let id = draw(server, &cluster, &spec.name)?;

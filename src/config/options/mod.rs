@@ -7,6 +7,7 @@ pub(crate) mod files;
 mod mounts;
 mod network;
 mod settings;
+mod tmpfs;
 
 use std::collections::BTreeMap;
 
@@ -82,6 +83,13 @@ pub(crate) const OPTIONS: &[OptionRow] = &[
             .with(mounts::FIELDS),
         read: |reader, options| (options.mounts, reader.directories) = reader.each(mounts::read).into_iter().unzip(),
         value: |options| Value::Lines(options.mounts.iter().map(mounts::print).collect()),
+    },
+    OptionRow {
+        field: field("tmpfs", "a path", "File system in memory. It is empty at each start, and its content counts towards `memory`.", "tmpfs \"/run\"")
+            .repeats()
+            .with(tmpfs::FIELDS),
+        read: |reader, options| options.tmpfs = reader.each(tmpfs::read).into_iter().collect(),
+        value: |options| Value::Lines(options.tmpfs.iter().map(tmpfs::print).collect()),
     },
     OptionRow {
         field: field("shm-size", SIZE, "Size of `/dev/shm`. Its content counts towards `memory`.", "shm-size \"256M\"").default("64M"),
@@ -166,6 +174,11 @@ pub(crate) const OPTIONS: &[OptionRow] = &[
         value: |options| Value::Flag(options.tty),
     },
     OptionRow {
+        field: field("stdin-open", FLAG, "Keep standard input open, so that a shell or an interpreter doesn't exit.", "stdin-open #true").default("`#false`"),
+        read: |reader, options| options.stdin = reader.flag() == Some(true),
+        value: |options| Value::Flag(options.stdin),
+    },
+    OptionRow {
         field: field("init", FLAG, "Run a small init process that forwards signals and reaps orphaned processes.", "init #true").default("`#false`"),
         read: |reader, options| options.init = reader.flag() == Some(true),
         value: |options| Value::Flag(options.init),
@@ -198,6 +211,16 @@ pub(crate) const OPTIONS: &[OptionRow] = &[
         field: field("privileged", FLAG, "Grant all capabilities and all devices of the node, and disable the seccomp filter. An admin must deploy it first.", "privileged #true").default("`#false`"),
         read: |reader, options| options.privileged = reader.flag() == Some(true),
         value: |options| Value::Flag(options.privileged),
+    },
+    OptionRow {
+        field: field("host-pid", FLAG, "Use the node's PID namespace. The container can then see and signal the node's processes. An admin must deploy it first.", "host-pid #true").default("`#false`"),
+        read: |reader, options| options.host_pid = reader.flag() == Some(true),
+        value: |options| Value::Flag(options.host_pid),
+    },
+    OptionRow {
+        field: field("host-ipc", FLAG, "Use the node's IPC namespace and its `/dev/shm`. An admin must deploy it first.", "host-ipc #true").default("`#false`"),
+        read: |reader, options| options.host_ipc = reader.flag() == Some(true),
+        value: |options| Value::Flag(options.host_ipc),
     },
     OptionRow {
         field: field("metadata", FLAG, "Allow access to the cloud's metadata service. An admin must deploy it first. The node's kernel must support port mapping.", "metadata #true").default("`#false`"),

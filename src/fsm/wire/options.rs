@@ -59,6 +59,9 @@ pub(crate) fn further(options: &ContainerOptions) -> Option<pb::FurtherOptions> 
         docker_lifecycle: options.lifecycle == Lifecycle::Docker,
         max_restarts: options.max_restarts,
         generation: options.generation,
+        tmpfs: values(&options.tmpfs),
+        host_pid: options.host_pid,
+        host_ipc: options.host_ipc,
     };
     (message != pb::FurtherOptions::default()).then_some(message)
 }
@@ -110,6 +113,9 @@ pub(super) fn with_further(message: pb::FurtherOptions) -> Result<ContainerOptio
         lifecycle: if message.docker_lifecycle { Lifecycle::Docker } else { Lifecycle::Strict },
         max_restarts: message.max_restarts,
         generation: message.generation,
+        tmpfs: values(message.tmpfs),
+        host_pid: message.host_pid,
+        host_ipc: message.host_ipc,
         ..ContainerOptions::default()
     })
 }

@@ -158,6 +158,7 @@ impl ContainerSpec {
             .chain(options.anonymous_volumes.iter().map(|volume| volume.path.as_str()))
             .chain(options.mounts.iter().map(|mount| mount.path.as_str()))
             .chain(options.files.iter().map(|file| file.path.as_str()))
+            .chain(options.tmpfs.keys().map(String::as_str))
     }
 
     /// Returns true if both containers write to the same directory of their node.

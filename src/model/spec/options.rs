@@ -53,7 +53,7 @@ pub struct ContainerOptions {
     /// True if its program has a terminal.
     #[serde(default, skip_serializing_if = "super::is_default")]
     pub tty: bool,
-    /// True if a client supplies its standard input. Only a request to run a task sets this, never a config.
+    /// True if its standard input stays open. A client may supply that of a one-off task.
     #[serde(default, skip_serializing_if = "super::is_default")]
     pub stdin: bool,
     /// True if its first process is Mill's, which passes signals on and reaps orphans.
@@ -90,6 +90,15 @@ pub struct ContainerOptions {
     /// Number of deploys that were asked to recreate its containers. Only a deploy sets this, never a config.
     #[serde(default, skip_serializing_if = "super::is_default")]
     pub generation: u32,
+    /// File systems in memory: their mount options, by their paths in the container.
+    #[serde(default, skip_serializing_if = "super::is_default")]
+    pub tmpfs: BTreeMap<String, String>,
+    /// True if it has the node's PID namespace.
+    #[serde(default, skip_serializing_if = "super::is_default")]
+    pub host_pid: bool,
+    /// True if it has the node's IPC namespace and `/dev/shm`.
+    #[serde(default, skip_serializing_if = "super::is_default")]
+    pub host_ipc: bool,
 }
 
 /// Value in `extra-hosts` that stands for the node's address, as in Docker.

@@ -307,7 +307,8 @@ fn namespaces(options: &ContainerOptions, shared_network: Option<&Path>, host: &
         Some(path) => json!({ "type": kind, "path": path }),
         None => json!({ "type": kind }),
     };
-    ["pid", "ipc", "uts", "mount"].into_iter().chain(network).chain(cgroup).map(namespace).collect()
+    let own = [(!options.host_pid).then_some("pid"), (!options.host_ipc).then_some("ipc")];
+    own.into_iter().flatten().chain(["uts", "mount"]).chain(network).chain(cgroup).map(namespace).collect()
 }
 
 fn resources(launch: &Launch, devices: &[Device], host: &HostFacts) -> Value {

@@ -35,14 +35,18 @@ const RESOLV_CONF: &str = "/etc/resolv.conf";
 /// All mounts, in the order in which they are made.
 pub(super) fn all(launch: &Launch, found: &ResolvedLaunch, host: &HostFacts) -> Vec<Value> {
     let mut mounts = system(&launch.options);
-    let mut volumes: Vec<_> = launch.mounts.iter().chain(&found.binds).collect();
+    let volumes: Vec<_> = launch.mounts.iter().chain(&found.binds).collect();
     let is_overridden = volumes.iter().any(|mount| mount.path == RESOLV_CONF);
     mounts.extend(
         found.resolv_conf.iter().filter(|_| !is_overridden).map(|node| bind(node, RESOLV_CONF, true, host)),
     );
+    let binds = volumes.into_iter().map(|it| (&it.path, bind(&it.source, &it.path, it.read_only, host)));
+    let mut own: Vec<_> = binds
+        .chain(launch.options.tmpfs.iter().map(|(path, options)| (path, tmpfs(path, options))))
+        .collect();
     // Outer ones first, so that none hides another.
-    volumes.sort_by_key(|mount| Path::new(&mount.path).components().count());
-    mounts.extend(volumes.into_iter().map(|mount| bind(&mount.source, &mount.path, mount.read_only, host)));
+    own.sort_by_key(|(path, _)| Path::new(path).components().count());
+    mounts.extend(own.into_iter().map(|(_, mount)| mount));
     mounts.extend(found.edits.mounts());
     // A file may be mounted into a volume. The first process comes last: nothing hides it.
     mounts.extend(
@@ -60,8 +64,22 @@ pub(in crate::containers) fn targets(launch: &Launch) -> Vec<String> {
     let node_paths = launch.options.mounts.iter().map(|mount| &mount.path);
     let config_files = launch.options.files.iter().map(|file| &file.path);
     std::iter::once(RESOLV_CONF.to_owned())
-        .chain(volumes.chain(files).chain(node_paths).chain(config_files).cloned())
+        .chain(
+            volumes
+                .chain(files)
+                .chain(node_paths)
+                .chain(config_files)
+                .chain(launch.options.tmpfs.keys())
+                .cloned(),
+        )
         .collect()
+}
+
+/// Builds a tmpfs with Docker's defaults. Later options override earlier ones.
+fn tmpfs(path: &str, options: &str) -> Value {
+    let own = options.split(',').filter(|option| !option.is_empty());
+    let options: Vec<&str> = ["noexec", "nosuid", "nodev", "rprivate"].into_iter().chain(own).collect();
+    json!({ "destination": path, "type": "tmpfs", "source": "tmpfs", "options": options })
 }
 
 /// Builds a read-only bind mount.
@@ -85,12 +103,16 @@ fn system(options: &ContainerOptions) -> Vec<Value> {
         mount("/sys", "sysfs", "sysfs", &format!("nosuid,noexec,nodev,{access}")),
         mount("/sys/fs/cgroup", "cgroup", "cgroup", &format!("nosuid,noexec,nodev,relatime,{access}")),
         mount("/dev/mqueue", "mqueue", "mqueue", "nosuid,noexec,nodev"),
-        mount(
-            "/dev/shm",
-            "tmpfs",
-            "shm",
-            &format!("nosuid,noexec,nodev,mode=1777,size={}k", shm_size.0.div_ceil(1024)),
-        ),
+        if options.host_ipc {
+            mount("/dev/shm", "bind", "/dev/shm", "rbind,rprivate")
+        } else {
+            mount(
+                "/dev/shm",
+                "tmpfs",
+                "shm",
+                &format!("nosuid,noexec,nodev,mode=1777,size={}k", shm_size.0.div_ceil(1024)),
+            )
+        },
     ]
 }
 

@@ -53,6 +53,8 @@ fn binds_a_sidecar(author: &mut Author) {
     vpn.container.options.lifecycle = Lifecycle::Docker;
     vpn.container.options.max_restarts = Some(3);
     vpn.container.options.generation = 1;
+    vpn.container.options.tmpfs = [("/run".to_owned(), "size=8m".to_owned())].into();
+    (vpn.container.options.host_pid, vpn.container.options.host_ipc) = (true, true);
     vpn.depends_on = vec!["hub".parse().unwrap()];
     vpn.awaits_start.clone_from(&vpn.depends_on);
     let services =
