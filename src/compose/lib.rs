@@ -10,6 +10,7 @@
 //! - **No disk and no environment.** The caller hands in [`Files`] and the variables.
 
 mod convert;
+mod docker_socket;
 mod dotenv;
 mod keys;
 mod load;
@@ -39,6 +40,7 @@ use std::path::{Path, PathBuf};
 use mill_model::compose::DeployedProject;
 
 pub use convert::{Build, Conversion, ConvertOptions, Secret, SecretOrigin};
+pub use docker_socket::DockerSocket;
 pub use locate::{FILE_NAMES, is_compose};
 pub use model::Model;
 pub use report::{Findings, Texts};
@@ -106,6 +108,8 @@ pub struct Request {
     pub services: Vec<String>,
     /// True if `services` come without their dependencies. A sidecar still brings its owner.
     pub skips_dependencies: bool,
+    /// Treatment of the services that mount Docker's socket, unless their own `x-mill` names one.
+    pub docker_socket: Option<DockerSocket>,
     /// The project's state in the cluster. Its volumes, mounts and secrets stay attached.
     pub deployed: DeployedProject,
 }

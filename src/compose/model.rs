@@ -26,6 +26,8 @@ pub struct Model {
     pub(crate) variables: Variables,
     /// The services that the files define and that aren't meant now.
     pub(crate) left_out: Map,
+    /// The services that never run, because they need Docker's socket.
+    pub(crate) dropped: Map,
     pub(crate) notes: VariableNotes,
     pub(crate) deployed: DeployedProject,
     pub(crate) report: Report,
@@ -40,10 +42,12 @@ impl Model {
             tree,
             variables,
             left_out: Map::new(),
+            dropped: Map::new(),
             notes,
             deployed: request.deployed.clone(),
             report,
         };
+        model.drop_docker_socket(request.docker_socket);
         model.select(request);
         for (name, service) in model.tree.child_mut("services").and_then(Node::map_mut).into_iter().flatten()
         {
@@ -153,7 +157,7 @@ impl Model {
             let profiles = service.items("profiles");
             profiles.is_empty()
                 || active.contains("*")
-                || profiles.iter().any(|profile| active.contains(profile.text()))
+                || profiles.iter().any(|profile| profile.text().is_empty() || active.contains(profile.text()))
         };
         let by_profile =
             || all.iter().filter(|(_, service)| is_active(service)).map(|(name, _)| name.as_str()).collect();
@@ -168,6 +172,7 @@ impl Model {
                     Some(other) if is_active(other) => {
                         open.extend(meant.insert(name.to_owned()).then_some(name));
                     }
+                    None if self.dropped.contains_key(name) => {}
                     _ if node.text_at("required") == "false" || self.report.is_full() => {}
                     other => self.report.error(missing_dependency(name, node.key, other, &all)),
                 }

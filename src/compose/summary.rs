@@ -62,7 +62,11 @@ impl Model {
             name: likeness(key)?.parse().ok()?,
             is_selected: !self.left_out.contains_key(key),
             profiles: service.items("profiles").iter().map(|profile| profile.text().to_owned()).collect(),
-            dependencies: dependencies(service).into_iter().map(dependency).collect(),
+            dependencies: dependencies(service)
+                .into_iter()
+                .filter(|(key, _)| !self.dropped.contains_key(*key))
+                .map(dependency)
+                .collect(),
             replicas: replicas.and_then(|count| count.text().parse().ok()).unwrap_or(1),
             is_built: service.get("build").is_some(),
             image: service.text_at("image").to_owned(),

@@ -12,12 +12,29 @@ use mill_model::spec::paths_overlap;
 
 use super::mounts::Mount;
 use super::page::{Line, TRUE};
+use super::proxies::PROXIES;
 use super::{Converter, differs, unsupported};
+use crate::docker_socket::{is_socket, program};
 use crate::normalize::RELATIVE;
+use crate::tree::Node;
 use crate::{Files, Model, PathKind, paths};
 
 /// Files that give a container the time zone of the machine.
 const TIME_ZONE: [&str; 2] = ["/etc/localtime", "/etc/timezone"];
+
+/// Beginnings of the names of images that do nothing but manage Docker.
+const DOCKER_TOOLS: [&str; 10] = [
+    "acme-companion",
+    "autoheal",
+    "diun",
+    "docker-gen",
+    "docker-socket-proxy",
+    "dockge",
+    "dozzle",
+    "ofelia",
+    "portainer",
+    "watchtower",
+];
 
 impl<'a> Converter<'a> {
     /// Returns the line for a file or directory that travels with the deploy. `None` if it can't.
@@ -32,15 +49,10 @@ impl<'a> Converter<'a> {
         Some(Line::new("file", origin).text(target).field("from", text(&from.display().to_string())))
     }
 
-    pub(super) fn bind(&mut self, mount: Mount<'_>, is_relative: bool) -> Option<Line> {
+    pub(super) fn bind(&mut self, service: &Node, mount: Mount<'_>, is_relative: bool) -> Option<Line> {
         let Mount { source, target, is_read_only, origin, .. } = mount;
-        if source.ends_with("/docker.sock") {
-            let hint = "leave the service out: Mill has its own reverse proxy (`x-mill: {route: …}`), updates and monitoring";
-            self.error(
-                unsupported(origin, "Docker's socket can't be mounted")
-                    .because("Mill doesn't provide the Docker API")
-                    .hint(hint),
-            );
+        if is_socket(source) {
+            self.refuse_docker_socket(origin, service);
             return None;
         }
         if TIME_ZONE.contains(&source) {
@@ -81,6 +93,22 @@ impl<'a> Converter<'a> {
                 .field("path", text(target))
                 .maybe("read-only", is_read_only.then_some(TRUE)),
         )
+    }
+
+    fn refuse_docker_socket(&mut self, origin: Span, service: &Node) {
+        let name = program(service);
+        let hint = if PROXIES.contains(&name) {
+            "add `x-mill: {docker-socket: drop-service}` to the service: Mill's own proxy then serves the host names of the others"
+        } else if DOCKER_TOOLS.iter().any(|tool| name.starts_with(tool)) {
+            "add `x-mill: {docker-socket: drop-service}` to the service: it only works with Docker"
+        } else {
+            "add `x-mill: {docker-socket: drop-mount}` to run the service without the features that need Docker, or `drop-service` to leave it out"
+        };
+        self.error(
+            unsupported(origin, "Docker's socket can't be mounted")
+                .because("Mill doesn't provide the Docker API")
+                .hint(hint),
+        );
     }
 
     /// Returns the path that an earlier deploy from the node gave a relative source. Reports an error if there is none.

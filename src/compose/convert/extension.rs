@@ -31,6 +31,7 @@ impl Converter<'_> {
         for (name, node) in workload.service.entries("x-mill") {
             match (name, known.iter().find(|field| field.name == name)) {
                 ("task", _) if flag(node.text()).is_some() => {}
+                ("docker-socket", _) => {}
                 ("node", _) => workload.add(Line::new("place", node.span).field("node", text(node.text()))),
                 (_, Some(field)) => {
                     let mut writer = FieldWriter { converter: self, workload };

@@ -12,6 +12,7 @@ mod networks;
 mod page;
 mod ports;
 mod private_files;
+mod proxies;
 mod resources;
 mod rules;
 mod secrets;
@@ -274,6 +275,7 @@ impl<'a> Converter<'a> {
         self.networks(&mut workload);
         if !workload.is_task {
             self.ports(&mut workload);
+            self.proxy_routes(&mut workload);
             self.health(&mut workload);
             self.aliases(&mut workload);
         }

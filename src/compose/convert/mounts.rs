@@ -62,8 +62,8 @@ impl<'a> Converter<'a> {
             };
             let is_covered = Path::new(target).ancestors().skip(1).any(|above| targets.contains(above));
             let line = match node.get("type").map_or("volume", Node::text) {
-                "bind" => self.bind(mount, node.is_set(RELATIVE)),
-                "tmpfs" => Some(ephemeral(mount, node.text_at("tmpfs.size"), workload)),
+                "bind" => self.bind(service, mount, node.is_set(RELATIVE)),
+                "tmpfs" => Some(long_tmpfs(mount, node, workload)),
                 "volume" if source.is_empty() => {
                     self.anonymous(mount, is_covered || service.is_set("read_only"), workload)
                 }
@@ -83,6 +83,11 @@ impl<'a> Converter<'a> {
         }
         for node in service.items("tmpfs") {
             let (target, options) = node.text().split_once(':').unwrap_or((node.text(), ""));
+            if workload.follows_docker() {
+                let line = Line::new("tmpfs", node.span).text(target);
+                workload.add(line.maybe("options", (!options.is_empty()).then(|| text(options))));
+                continue;
+            }
             let size = options.split(',').find_map(|option| option.strip_prefix("size=")).unwrap_or_default();
             workload.add(ephemeral(
                 Mount { source: "", target, is_read_only: false, is_left_empty: true, origin: node.span },
@@ -112,7 +117,9 @@ impl<'a> Converter<'a> {
     fn named(&mut self, mount: Mount<'a>, workload: &Workload<'a>) -> Option<Line> {
         let definition = self.definition("volumes", mount.source, mount.origin)?;
         self.apply_rules(definition, "volumes", workload.network);
-        if let Some(options) = definition.get("driver_opts").filter(|options| options.count() > 0) {
+        let is_filled =
+            |options: &&Node| options.map().into_iter().flatten().any(|(_, value)| !value.text().is_empty());
+        if let Some(options) = definition.get("driver_opts").filter(is_filled) {
             for (name, policy) in policies(definition) {
                 let problem =
                     unsupported(policy.key, format!("a volume with `driver_opts` can't have a `{name}`"))
@@ -142,8 +149,10 @@ impl<'a> Converter<'a> {
             .maybe("read-only", mount.is_read_only.then_some(TRUE))
             .maybe("shared", self.shared_volumes.contains(identity).then_some(TRUE))
             .maybe("copy", mount.is_left_empty.then_some(FALSE));
+        let is_first =
+            workload.lines.iter().all(|other| other.name != "volume" || other.values != line.values);
         for (name, policy) in policies(definition) {
-            if policy_owner(self.model, mount.source) == Some(workload.name) {
+            if is_first && policy_owner(self.model, mount.source) == Some(workload.name) {
                 line.fields.extend(self.volume_policy(workload, name, policy));
             }
         }
@@ -157,6 +166,13 @@ impl<'a> Converter<'a> {
         workload: &Workload<'_>,
     ) -> Option<Line> {
         let mut flags = options.text_at("o").split(',');
+        if options.text_at("type") == "tmpfs" && workload.follows_docker() {
+            let own = flags.filter(|flag| !flag.is_empty());
+            let all: Vec<&str> = ["exec"].into_iter().chain(own).collect();
+            return Some(
+                Line::new("tmpfs", mount.origin).text(mount.target).field("options", text(&all.join(","))),
+            );
+        }
         if options.text_at("type") == "tmpfs" {
             return Some(ephemeral(
                 mount,
@@ -170,8 +186,11 @@ impl<'a> Converter<'a> {
         if flags.any(|flag| flag == "bind") {
             let source =
                 paths::absolute(options.text_at("device"), &self.model.directory).display().to_string();
-            return self
-                .bind(Mount { source: &source, ..mount }, !options.text_at("device").starts_with('/'));
+            return self.bind(
+                workload.service,
+                Mount { source: &source, ..mount },
+                !options.text_at("device").starts_with('/'),
+            );
         }
         let problem = unsupported(options.key, "these `driver_opts` aren't supported")
             .because("Mill doesn't mount block devices, or network file systems other than NFS");
@@ -244,6 +263,19 @@ fn policy_owner<'a>(model: &'a Model, volume: &str) -> Option<&'a str> {
 fn identity<'a>(model: &'a Model, key: &'a str) -> &'a str {
     let name = model.tree.get("volumes").and_then(|all| all.child(key)).map(|it| it.text_at("name"));
     name.filter(|name| !name.is_empty()).unwrap_or(key)
+}
+
+/// Converts an item of `volumes` with `type: tmpfs`. With the strict lifecycle it stays on disk, as it was deployed.
+fn long_tmpfs(mount: Mount<'_>, node: &Node, workload: &Workload<'_>) -> Line {
+    if !workload.follows_docker() {
+        return ephemeral(mount, node.text_at("tmpfs.size"), workload);
+    }
+    let settings =
+        ["size", "mode"].map(|name| Some(format!("{name}={}", node.get("tmpfs")?.child(name)?.text())));
+    let options: Vec<String> =
+        settings.into_iter().flatten().chain(mount.is_read_only.then(|| "ro".to_owned())).collect();
+    let line = Line::new("tmpfs", mount.origin).text(mount.target);
+    line.maybe("options", (!options.is_empty()).then(|| text(&options.join(","))))
 }
 
 /// An empty directory, named after its path.

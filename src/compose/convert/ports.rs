@@ -1,10 +1,10 @@
-//! Converts `ports`, `expose` and `network_mode`, and points out the host names of other proxies.
+//! Converts `ports` and `expose`.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
 
 use mill_config::Code;
-use mill_config::authoring::{RawDiagnostic, Span, quote, text};
+use mill_config::authoring::{RawDiagnostic, Span, text};
 use mill_model::limits::PORTS_MAX;
 use mill_model::spec::NetworkMode;
 
@@ -76,7 +76,6 @@ impl Converter<'_> {
             let addresses = addresses(all.iter().filter(|other| other.mapping() == port.mapping()));
             workload.lines.extend(self.publish(port, &addresses, workload));
         }
-        self.warn_of_proxies(service);
     }
 
     fn published_port<'n>(&mut self, node: &'n Node) -> Option<Port<'n>> {
@@ -168,27 +167,6 @@ impl Converter<'_> {
                 line.fields.extend((!addresses.is_empty()).then_some(only));
                 Some(line)
             }
-        }
-    }
-
-    fn warn_of_proxies(&mut self, service: &Node) {
-        let labels = service.entries("labels").chain(service.entries("deploy.labels"));
-        let named = labels.chain(service.entries("environment")).find_map(|(name, value)| {
-            let host = match name {
-                "caddy" | "caddy_0" | "VIRTUAL_HOST" => value.text().rsplit("://").next()?,
-                _ if name.starts_with("traefik.") => value.text().split_once("Host(`")?.1,
-                _ => return None,
-            };
-            Some((host.split(['`', ',', ' ']).next().filter(|host| !host.is_empty())?, value.key))
-        });
-        if let Some((host, span)) = named.filter(|_| service.get("x-mill.route").is_none()) {
-            let problem =
-                differs(span, format!("{} isn't served: this name is for another proxy", quote(host)));
-            self.warning(
-                problem
-                    .because("Mill has its own reverse proxy")
-                    .hint(format!("`x-mill: {{route: {host}}}` serves it, with HTTPS")),
-            );
         }
     }
 }

@@ -127,6 +127,10 @@ impl Converter<'_> {
                 ),
             }
         }
+        if let Some(runtime) = service.get("runtime").filter(|it| it.text() == "nvidia" && counted.is_empty())
+        {
+            counted.push((NVIDIA, None, runtime));
+        }
         let mut kinds = BTreeSet::new();
         for (kind, _, node) in counted.iter().filter(|(kind, ..)| kinds.insert(*kind)) {
             let counts = || counted.iter().filter(|other| other.0 == *kind).map(|other| other.1);
@@ -147,8 +151,24 @@ impl Converter<'_> {
     pub(super) fn options(&mut self, workload: &mut Workload<'_>) {
         let service = workload.service;
         let filled = |key| service.get(key).filter(|node| !node.text().is_empty());
-        for (key, name) in [("user", "user"), ("working_dir", "workdir")] {
-            workload.lines.extend(filled(key).map(|node| Line::new(name, node.span).text(node.text())));
+        if let Some(node) = filled("user") {
+            // `${UID}:${GID}` often has unset variables. Docker then uses root, and that user's own group.
+            let (user, group) = node.text().split_once(':').unwrap_or((node.text(), ""));
+            let user = if user.is_empty() { "0" } else { user };
+            let both = if group.is_empty() { user.to_owned() } else { format!("{user}:{group}") };
+            workload.add(Line::new("user", node.span).text(&both));
+        }
+        workload
+            .lines
+            .extend(filled("working_dir").map(|node| Line::new("workdir", node.span).text(node.text())));
+        let stdin =
+            service.get("stdin_open").filter(|_| service.is_set("stdin_open") && workload.follows_docker());
+        workload.lines.extend(
+            stdin.filter(|_| !workload.is_task).map(|node| Line::new("stdin-open", node.key).value(TRUE)),
+        );
+        for (key, name) in [("pid", "host-pid"), ("ipc", "host-ipc")] {
+            let host = service.get(key).filter(|mode| mode.text() == "host");
+            workload.lines.extend(host.map(|mode| Line::new(name, mode.span).value(TRUE)));
         }
         for (key, name) in
             [("read_only", "read-only-root"), ("init", "init"), ("tty", "tty"), ("privileged", "privileged")]
@@ -172,15 +192,6 @@ impl Converter<'_> {
         workload
             .lines
             .extend(filled("hostname").map(|node| Line::new("hostname", node.span).text(node.text())));
-        if let Some(privileged) = service.get("privileged").filter(|_| service.is_set("privileged")) {
-            let problem =
-                differs(privileged.key, "a privileged container can take over its node, and so the cluster");
-            self.warning(
-                problem
-                    .because("an admin has to deploy it first")
-                    .hint("name what it needs instead: `cap_add`, `devices`"),
-            );
-        }
         self.security(workload);
         self.settings(workload);
     }

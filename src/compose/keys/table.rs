@@ -38,7 +38,7 @@ pub(crate) const KEYS: &[Key] = keys! {
         "name" Text, Honoured("Characters that aren't valid in a host name become `-`.");
         "include" Maps(Keys(&["path"])), Honoured("Local files only.");
         "networks" Named(No), Honoured("See [Networks](#networks).");
-        "x-mill" Any, Honoured("`network: private` or `network: mapped` sets the network mode of all services. Other keys are ignored.");
+        "x-mill" Any, Honoured("`network`, `lifecycle` and `docker-socket` apply to all services. Other keys are ignored.");
         "version" Text, Ignored;
         "models" Any, Ignored;
     }
@@ -60,7 +60,7 @@ pub(crate) const KEYS: &[Key] = keys! {
         "name" Text, Honoured("Identifies the volume within its project, so the key can be renamed.");
         "external" Any, Error("a volume belongs to one project, and Mill doesn't use Docker's volumes", "remove it, and copy the data with `mill volume import PROJECT/NAME --docker VOLUME`");
         "driver" Text, Error("Mill doesn't support Docker plugins", "remove it to keep the data on the node"), unless ["local"];
-        "driver_opts" Pairs, Honoured("`o: bind` mounts a path on the node, `type: tmpfs` an ephemeral volume, and `type: nfs` an NFS export. Anything else is an error, also if the values are empty.");
+        "driver_opts" Pairs, Honoured("`o: bind` mounts a path on the node, `type: tmpfs` a tmpfs of each container, and `type: nfs` an NFS export. Empty values are ignored. Anything else is an error.");
         "x-mill" Map(No), SAME;
         "labels" Pairs, Ignored;
     }
@@ -87,21 +87,20 @@ pub(crate) const KEYS: &[Key] = keys! {
     }
     "services" {
         "image user working_dir stop_signal hostname" Text, SAME;
-        "read_only init tty" Flag, SAME;
-        "group_add" Texts, SAME;
-        "profiles" Texts, Honoured("Unlike in Docker, an empty profile name doesn't enable the service by default.");
+        "read_only init tty stdin_open" Flag, SAME;
+        "group_add profiles" Texts, SAME;
         "stop_grace_period" Duration, SAME;
         "extends" Map(Keys(&["service"])), SAME;
-        "healthcheck" Map(No), Honoured("An unhealthy container is restarted; Docker only marks it. See [Health checks](#health-checks).");
+        "healthcheck" Map(No), Honoured("See [Health checks](#health-checks).");
         "deploy" Map(No), SAME;
         "build" Map(Keys(&["context"])), Honoured("See [Images](#images).");
         "command entrypoint" Words, Honoured("An empty `entrypoint` needs a `command`.");
-        "environment" Pairs, Honoured("Mill sets `PORT` to the first port, unless the file sets it. Dates are passed as written.");
+        "environment" Pairs, Honoured("A service with one port gets `PORT`, unless the file or the image sets it. Dates are passed as written.");
         "env_file" Maps(Keys(&["path"])), SAME;
         "restart" Text, Honoured("See [Services and tasks](#services-and-tasks).");
         "scale" Number, SAME;
         "container_name" Text, Honoured("An additional DNS name of the service within its project.");
-        "depends_on" Named(No), Honoured("Unlike in Docker, `service_started` also waits until the dependency is healthy.");
+        "depends_on" Named(No), SAME;
         "links" Texts, SAME;
         "ports" Maps(Form(port)), Honoured("See [Ports](#ports).");
         "expose" Texts, SAME;
@@ -110,7 +109,7 @@ pub(crate) const KEYS: &[Key] = keys! {
         "extra_hosts" Hosts, Honoured("One address per name. `host-gateway` doesn't reach programs that listen only on the node's loopback address.");
         "volumes" Maps(Form(volume)), Honoured("See [Volumes and files](#volumes-and-files).");
         "volumes_from" Texts, Honoured("Copies the other service's mounts. `container:` is an error.");
-        "tmpfs" Texts, Honoured("Becomes an ephemeral volume on disk, not in memory. Only the `size` option is used.");
+        "tmpfs" Texts, SAME;
         "secrets configs" Maps(Keys(&["source"])), SAME;
         "storage_opt" Pairs, Honoured("Only `size`.");
         "shm_size mem_limit mem_reservation" Size, SAME;
@@ -123,12 +122,12 @@ pub(crate) const KEYS: &[Key] = keys! {
         "devices" Maps(Form(device)), Honoured("Either a device at the same path with all permissions, or a CDI kind. An admin must deploy devices first.");
         "gpus" Maps(Form(gpus)), Honoured("NVIDIA GPUs through CDI, for the service's exclusive use. `all` means one GPU.");
         "platform" Text, Honoured("Each node pulls the image for its own CPU architecture. Operating systems other than Linux are errors.");
-        "pull_policy" Text, Honoured("Tags are resolved on every deploy, even with `missing`. Any policy except `build` and `never` pulls `image` instead of building it.");
-        "labels" Pairs, Honoured("Traefik and Caddy host labels cause a warning that shows the equivalent route. Other labels are ignored.");
+        "pull_policy" Text, Honoured("`missing` and `never` keep the image that was last pulled or deployed. Any policy except `build` and `never` pulls `image` instead of building it.");
+        "labels" Pairs, Honoured("Host labels of Traefik can [become routes](#dockers-socket). Other labels are ignored.");
         "logging" Map(No), SAME;
         "x-mill" Any, Honoured("See [The `x-mill` extension](#the-x-mill-extension).");
         "develop annotations" Any, Ignored;
-        "attach stdin_open" Flag, Ignored;
+        "attach" Flag, Ignored;
         "label_file" Texts, Ignored;
         "pull_refresh_after" Text, Ignored;
         "dns dns_search dns_opt" Texts, Private("");
@@ -142,9 +141,11 @@ pub(crate) const KEYS: &[Key] = keys! {
         "blkio_config" Any, Warning("Mill doesn't limit disk I/O", REMOVE);
         "pre_start" Any, Error("Mill has no lifecycle hooks", "make it a service, and wait for it with `condition: service_completed_successfully`");
         "post_start pre_stop" Any, Error("Mill has no lifecycle hooks", "run it in the service's `command`");
-        "pid ipc uts userns_mode cgroup" Text,
-            Error("these namespace modes can't be changed", "remove it, or run the program on the node itself"), unless ["private", "shareable"];
-        "runtime" Text, Error("containers run on runc", "remove it; use `gpus` to give a service a GPU"), unless ["runc", "io.containerd.runc.v2"];
+        "pid ipc" Text,
+            Error("containers can't share these namespaces with each other", "run both programs in one container"), unless ["host", "private", "shareable"];
+        "uts cgroup" Text, Error("these namespace modes can't be changed", "remove it, or run the program on the node itself"), unless ["private"];
+        "userns_mode" Text, Error("containers have their node's user namespace", REMOVE), unless ["host"];
+        "runtime" Text, Error("containers run on runc", REMOVE), unless ["runc", "io.containerd.runc.v2", "nvidia"];
         "isolation" Text, Error("nodes run Linux", REMOVE), unless ["default"];
         "credential_spec" Any, Error("nodes run Linux", REMOVE);
         "provider use_api_socket" Any, Error("Mill doesn't provide the Docker API", "leave the service out");
@@ -174,7 +175,7 @@ pub(crate) const KEYS: &[Key] = keys! {
         "format" Choice(&["raw"]), SAME;
     }
     "services.depends_on" {
-        "condition" Choice(&["service_started", "service_healthy", "service_completed_successfully"]), Honoured("`service_started` behaves like `service_healthy`.");
+        "condition" Choice(&["service_started", "service_healthy", "service_completed_successfully"]), Honoured("See [Start order](#start-order).");
         "required" Flag, SAME;
         "restart" Flag, Warning("a service isn't restarted with its dependency", "restart it with `mill restart`");
     }
@@ -217,7 +218,7 @@ pub(crate) const KEYS: &[Key] = keys! {
     }
     "services.volumes.tmpfs" {
         "size" Size, SAME;
-        "mode" Any, Warning("the directory is owned by the container's user", REMOVE);
+        "mode" Mode, SAME;
     }
     "services.secrets services.configs services.build.secrets" {
         "source target" Text, SAME;
@@ -277,6 +278,7 @@ pub(crate) const KEYS: &[Key] = keys! {
     }
     "services.deploy.restart_policy" {
         "condition" Text, Honoured("Same as `restart`.");
-        "delay max_attempts window" Text, Ignored;
+        "max_attempts" Text, Honoured("With `condition: on-failure`.");
+        "delay window" Text, Ignored;
     }
 };

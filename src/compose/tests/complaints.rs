@@ -42,7 +42,7 @@ fn mistakes() -> Vec<Project> {
         Project::web("depends_on: [wbe, debug]\nnetworks: [none]")
             .file("compose.override.yaml", "services:\n  debug: {profiles: [dev]}"),
         Project::web(
-            "pid: host\nnetwork_mode: container:db\nvolumes: [/var/run/docker.sock:/s, ./data:/d]\ndevices: [/dev/a:/dev/b]\nx-mill: {rout: a}",
+            "pid: service:db\nnetwork_mode: container:db\nvolumes: [/var/run/docker.sock:/s, ./data:/d]\ndevices: [/dev/a:/dev/b]\nx-mill: {rout: a}",
         ),
         Project::web("secrets: [s]").file("compose.override.yaml", "secrets: {s: {file: none}}"),
         Project::web("depends_on: [web]\nworking_dir: app\nports: [4400:80]\nx-mill: {replicas: many}"),

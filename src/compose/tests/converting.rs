@@ -149,7 +149,7 @@ fn volume_is_shared_only_if_two_containers_may_have_it() {
 fn volume_gets_the_images_files_where_docker_copies_them() {
     let keys = "volumes: ['a:/a:nocopy', /a/modules]\ntmpfs: /run";
     let source = Project::web(keys).file("compose.override.yaml", "volumes: {a: }").config().source;
-    for line in ["\"/a\" copy=#false\n", "anonymous-volume \"/a/modules\"\n", "\"/run\" ephemeral=#true\n"] {
+    for line in ["\"/a\" copy=#false\n", "anonymous-volume \"/a/modules\"\n", "tmpfs \"/run\"\n"] {
         assert!(source.contains(line), "{line}: {source}");
     }
 }

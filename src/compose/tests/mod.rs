@@ -6,6 +6,7 @@ mod deployed;
 mod document;
 mod networks;
 mod properties;
+mod proxies;
 mod reading;
 
 use std::collections::BTreeMap;

@@ -15,12 +15,13 @@ const CLUSTER_OPTIONS: [(&str, &str); 3] =
     [("context", "--context"), ("addr", "--addr"), ("socket", "--socket")];
 
 /// The same for the options that choose a project's files.
-const FILE_OPTIONS: [(&str, &str); 5] = [
+const FILE_OPTIONS: [(&str, &str); 6] = [
     ("files", "-f"),
     ("project_directory", "--project-directory"),
     ("project", "-p"),
     ("env_files", "--env-file"),
     ("profiles", "--profile"),
+    ("docker_socket", "--docker-socket"),
 ];
 
 /// Commands that act on one machine. Their hints say on which to run them.

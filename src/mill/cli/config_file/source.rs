@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use mill_compose::{FILE_NAMES, Model, is_compose};
+use mill_compose::{DockerSocket, FILE_NAMES, Model, is_compose};
 use mill_model::ProjectName;
 use mill_model::names::VolumeName;
 
@@ -38,6 +38,10 @@ pub(crate) struct SourceArgs {
     /// Enable a Compose profile
     #[arg(long = "profile", value_name = "NAME")]
     pub(super) profiles: Vec<String>,
+
+    /// Run services that mount Docker's socket without it (`drop-mount`), or leave them out (`drop-service`)
+    #[arg(long, value_name = "CHOICE", value_parser = |word: &str| DockerSocket::from_word(word).ok_or("expected drop-mount or drop-service"))]
+    pub(super) docker_socket: Option<DockerSocket>,
 
     #[arg(skip)]
     pub(crate) changes: ComposeChanges,
@@ -92,6 +96,7 @@ impl SourceArgs {
             project_directory: later.project_directory.clone().or_else(|| self.project_directory.clone()),
             env_files: [&*self.env_files, &later.env_files].concat(),
             profiles: [&*self.profiles, &later.profiles].concat(),
+            docker_socket: later.docker_socket.or(self.docker_socket),
             changes: self.changes.clone(),
         }
     }
@@ -216,6 +221,7 @@ impl SourceArgs {
         files.request.profiles.clone_from(&self.profiles);
         files.request.project = self.project.as_ref().map(|project| project.typed.clone());
         files.request.project_directory.clone_from(&self.project_directory);
+        files.request.docker_socket = self.docker_socket;
         files.change(&self.changes);
         files
     }

@@ -138,13 +138,13 @@ fn compose_file_is_known_by_name_or_content_and_its_errors_point_into_it() {
         assert_eq!(warnings[0].diagnostic.as_ref().unwrap().place.line, 3);
     }
     let over = usual.with_file_name("over.yml");
-    std::fs::write(&over, "services:\n  web: {pid: host}").unwrap();
+    std::fs::write(&over, "services:\n  web: {uts: host}").unwrap();
     let both = FileArgs {
         source: SourceArgs { files: vec![usual, over], ..SourceArgs::default() },
         ..FileArgs::default()
     };
     let drawn = both.read(&[], false).unwrap_err().render(&fixtures::terminal());
-    assert!(drawn.contains("over.yml:2:9") && drawn.contains("2 |   web: {pid: host}"), "{drawn}");
+    assert!(drawn.contains("over.yml:2:9") && drawn.contains("2 |   web: {uts: host}"), "{drawn}");
     let (_holder, config) = in_directory("shop", GOOD);
     assert_eq!(config.read(&["web".to_owned()], true).unwrap_err().exit, Exit::Usage);
 }
