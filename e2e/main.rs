@@ -8,7 +8,9 @@ use std::process::ExitCode;
 use mill_e2e::bench::BENCHES;
 use mill_e2e::harness::runner::{self, Parallelism, Setup};
 use mill_e2e::harness::{Context as _, Failed, containerd, images, namespaces};
-use mill_e2e::scenarios::{CORE, FURTHER, NFS, ON_DOCKER, Scenario, ScenarioSetup, shard};
+use mill_e2e::scenarios::{
+    CORE, FURTHER, NFS, ON_DOCKER, Scenario, ScenarioSetup, has_docker_compose, shard,
+};
 
 const USAGE: &str = "\
 mill-e2e list
@@ -80,6 +82,14 @@ fn run(args: &[String], known: &[&'static [Scenario]], parallelism: Parallelism)
         for Scenario { name, .. } in scenarios.extract_if(.., lacks_requirement) {
             let flag = if *name == NFS.name { " --vm" } else { "" };
             writeln!(io::stdout(), "skipped: run it with `cargo xtask e2e{flag} {name}`")
+                .or_fail("stdout")?;
+        }
+    }
+    if options.names == ["all"] && !has_docker_compose() {
+        for Scenario { name, .. } in
+            scenarios.extract_if(.., |it| ON_DOCKER.iter().any(|other| other.name == it.name))
+        {
+            writeln!(io::stdout(), "skipped: {name} needs Docker Compose 2 or later as `docker-compose`")
                 .or_fail("stdout")?;
         }
     }

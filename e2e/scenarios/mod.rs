@@ -67,7 +67,7 @@ mod unmodified;
 mod upgraded;
 mod volumes;
 
-pub use like_docker::ON_DOCKER;
+pub use like_docker::{ON_DOCKER, has_docker_compose};
 pub use nfs::NFS;
 
 /// An end-to-end test of the release binary.

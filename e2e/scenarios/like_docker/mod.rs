@@ -6,6 +6,7 @@ mod transcript;
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
+use std::process::Command;
 
 use super::compose::write;
 use super::{Scenario, ScenarioSetup};
@@ -42,6 +43,12 @@ pub const ON_DOCKER: &[Scenario] = &[
     },
 ];
 
+/// Returns true if `docker-compose` is installed, and isn't version 1 as in Debian 12.
+pub fn has_docker_compose() -> bool {
+    let output = Command::new("docker-compose").args(["version", "--short"]).output();
+    output.is_ok_and(|output| output.status.success() && !output.stdout.starts_with(b"1."))
+}
+
 struct Case {
     file: &'static str,
     transcript: &'static str,
@@ -65,10 +72,11 @@ fn on_mill(machine: &Machine, nodes: u8, case: &Case) -> Result<(), Failed> {
 }
 
 fn on_docker(machine: &Machine, case: &Case) -> Result<(), Failed> {
+    if !has_docker_compose() {
+        return Err(Failed::because("Docker Compose 2 or later must be in PATH as `docker-compose`"));
+    }
     let hosts = Hosts::start(machine, 1)?;
     let host = &hosts.all[0];
-    host.run("docker-compose version")
-        .or_fail("Docker Compose 2 or later must be in PATH as `docker-compose`")?;
     let _daemon = docker::start_with_networks(host, hosts.registry())?;
     play(&hosts, host, case, &format!("env DOCKER_HOST={} docker-compose", docker::SOCKET))
 }
