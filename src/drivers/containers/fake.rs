@@ -1,6 +1,7 @@
 //! Containers in memory, on tokio's clock: paused time drives them.
 
 mod echo;
+mod ending;
 mod script;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -238,30 +239,6 @@ impl FakeContainers {
 impl Inner {
     fn timestamp(&self, at: Instant) -> Timestamp {
         Timestamp(0).after(at.saturating_duration_since(self.born))
-    }
-}
-
-impl Fake {
-    fn ended(&self, inner: &Inner) -> Option<Exit> {
-        let (at, code) = self.ends.filter(|(at, _)| *at <= Instant::now())?;
-        let oom =
-            self.oom.or(self.script.out_of_memory.then_some(OomKills { count: 1, whose: Oom::Ceiling }));
-        Some(Exit::of_status(
-            if self.script.out_of_memory { 137 } else { code.into() },
-            oom,
-            inner.timestamp(at),
-        ))
-    }
-
-    /// A signal asks it to end, or ends it.
-    fn hear(&mut self, signal: Signal) {
-        let ends = match (signal, self.script.obeys_after) {
-            (Signal::KILL, _) => Some((Instant::now(), 137)),
-            (_, Some(after)) => Some((Instant::now() + after, 0)),
-            (_, None) => None,
-        };
-        let sooner = |new: &(Instant, u8)| self.ends.is_none_or(|(at, _)| new.0 < at);
-        self.ends = ends.filter(sooner).or(self.ends);
     }
 }
 

@@ -1,0 +1,31 @@
+//! Decides when and how a fake container ends.
+
+use tokio::time::Instant;
+
+use super::{Fake, Inner};
+use crate::cgroups::{Oom, OomKills};
+use crate::containers::{Exit, Signal};
+
+impl Fake {
+    pub(super) fn ended(&self, inner: &Inner) -> Option<Exit> {
+        let (at, code) = self.ends.filter(|(at, _)| *at <= Instant::now())?;
+        let oom =
+            self.oom.or(self.script.out_of_memory.then_some(OomKills { count: 1, whose: Oom::Ceiling }));
+        Some(Exit::of_status(
+            if self.script.out_of_memory { 137 } else { code.into() },
+            oom,
+            inner.timestamp(at),
+        ))
+    }
+
+    /// A signal asks it to end, or ends it.
+    pub(super) fn hear(&mut self, signal: Signal) {
+        let ends = match (signal, self.script.obeys_after) {
+            (Signal::KILL, _) => Some((Instant::now(), 137)),
+            (_, Some(after)) => Some((Instant::now() + after, 0)),
+            (_, None) => None,
+        };
+        let sooner = |new: &(Instant, u8)| self.ends.is_none_or(|(at, _)| new.0 < at);
+        self.ends = ends.filter(sooner).or(self.ends);
+    }
+}
