@@ -71,7 +71,7 @@ impl<D: Drivers> Checker<D> {
         self.redactor(assignment).await.redact(seen).split_whitespace().collect::<Vec<_>>().join(" ")
     }
 
-    async fn redactor(&self, assignment: &Assignment) -> Redactor {
+    pub(super) async fn redactor(&self, assignment: &Assignment) -> Redactor {
         self.secrets.redactor(self.drivers.seal(), &assignment.container.pins, self.patience).await
     }
 
@@ -122,7 +122,7 @@ impl<D: Drivers> Checker<D> {
         first.map_or(Ok(None), Err)
     }
 
-    async fn runs(&self) -> Result<(), CheckFailure> {
+    pub(super) async fn runs(&self) -> Result<(), CheckFailure> {
         let found = self.drivers.containers().list(&self.name.alloc).await.map_err(plain)?;
         let runs =
             |found: &ContainerInfo| found.name == self.name && matches!(found.state, State::Running { .. });

@@ -195,7 +195,11 @@ impl<D: Drivers> Alloc<D> {
                 Ok(Ok(running)) => {
                     debug!(container = %name, pid = running.pid, "container runs");
                     turn.was_in_time();
-                    return Input::Started { incarnation };
+                    drop(turn);
+                    match stopping.run_until_cancelled(checker.post_start(&assignment)).await {
+                        Some(Err(failure)) => failure,
+                        _ => return Input::Started { incarnation },
+                    }
                 }
                 Ok(Err(failure)) => failure,
                 Err(_) => {
@@ -292,23 +296,9 @@ impl<D: Drivers> Alloc<D> {
     }
 
     fn signal(&mut self, ctx: &ActorContext<Self>, incarnation: Incarnation) {
-        let (name, containers, timings) =
-            (self.name(incarnation), self.home.drivers.containers().clone(), ctx.timings().clone());
-        let signal = async move {
-            let mut attempts: u32 = 0;
-            // Until it has been sent once: a runtime that is away for a second must not cost the program its
-            // chance to end by itself. The grace goes on meanwhile.
-            loop {
-                let sent = async { containers.signal(&name, containers.stop_signal(&name).await?).await };
-                match sent.await {
-                    Ok(()) => return,
-                    Err(error) if error.is_not_found() => return,
-                    Err(error) => debug!(container = %name, %error, "sending the stop signal again"),
-                }
-                attempts = attempts.saturating_add(1);
-                tokio::time::sleep(timings.runtime_delay(attempts)).await;
-            }
-        };
+        let (checker, timings) = (self.checker(ctx, incarnation), ctx.timings().clone());
+        let (assignment, grace) = (self.life.assignment().clone(), self.life.grace());
+        let signal = async move { checker.stop(&assignment, grace, &timings).await };
         self.tasks.insert("signal", ctx.spawn_task("signal", signal, Msg::Done));
     }
 

@@ -146,6 +146,7 @@ pub(super) fn launch(
         layer: outside.layer,
         options: spec.options.clone(),
         mounts: outside.mounts,
+        subpaths: spec.volumes.iter().filter_map(|it| Some((it.path.clone(), it.subpath.clone()?))).collect(),
         seeds: outside.seeds,
         mount_roots: outside.mount_roots.to_vec(),
         private_paths: outside.private_paths.to_vec(),

@@ -8,6 +8,7 @@
 
 mod check;
 mod effects;
+mod hooks;
 mod launch;
 mod layer;
 mod mounts;

@@ -111,7 +111,7 @@ pub(super) async fn mounts<D: Drivers>(
         };
         let copies_image = volume.copies_image();
         let owner = match (volume.shared, volume.is_persistent() || copies_image) {
-            _ if volume.export().is_some() => MountOwner::Unchanged,
+            _ if volume.export().is_some() || volume.subpath.is_some() => MountOwner::Unchanged,
             (true, _) => MountOwner::ImageOrFirstProgram,
             (false, true) => MountOwner::Image,
             (false, false) => MountOwner::Program,

@@ -190,6 +190,7 @@ pub(crate) struct Volume {
     pub(crate) read_only: bool,
     pub(crate) shared: bool,
     pub(crate) copy: Option<bool>,
+    pub(crate) subpath: Option<String>,
     pub(crate) cloud: bool,
     pub(crate) backup: Option<Spanned<BackupPolicy>>,
     pub(crate) standby: Option<Spanned<StandbyPolicy>>,

@@ -69,7 +69,14 @@ fn made() -> Vec<(&'static str, String)> {
         (
             "made-too-many-variables",
             fields(
-                &|n| format!("env {{ {} }}", (0..mill_model::limits::ENV_MAX + 1 - n).map(|v| format!("V{v} \"\";")).collect::<String>()),
+                &|n| {
+                    format!(
+                        "env {{ {} }}",
+                        (0..mill_model::limits::ENV_MAX + 1 - n)
+                            .map(|v| format!("V{v} \"\";"))
+                            .collect::<String>()
+                    )
+                },
                 1,
             ),
         ),

@@ -109,9 +109,9 @@ fn volume(volume: &draft::Volume) -> Result<VolumeMount, ErrorGuaranteed> {
         draft::VolumeKind::Nfs { source } => VolumeKind::Nfs { source: source.value.clone() },
     };
     let (name, path) = (volume.name.value.clone(), volume.path.value.clone());
-    let plain = VolumeMount::new(name, path, kind);
+    let plain = VolumeMount { subpath: volume.subpath.clone(), ..VolumeMount::new(name, path, kind) };
     // A default that is written out leaves the spec and its hash as they are.
-    let copy = volume.copy.filter(|copy| *copy != plain.copies_image());
+    let copy = volume.copy.filter(|copy| *copy != plain.copies_image() && plain.subpath.is_none());
     Ok(VolumeMount { read_only: volume.read_only, shared: volume.shared, copy, cloud: volume.cloud, ..plain })
 }
 

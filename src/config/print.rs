@@ -370,7 +370,9 @@ impl Page {
         let (ephemeral, read_only) = (flag("ephemeral", ephemeral), flag("read-only", volume.read_only));
         let (shared, copy) = (flag("shared", volume.shared), volume.copy.map(|copy| format!("copy=#{copy}")));
         let cloud = flag("cloud", volume.cloud);
-        let properties = [path, size, cloud, ephemeral, nfs, read_only, shared, copy, block(policies)];
+        let subpath = volume.subpath.as_ref().map(|subpath| format!("subpath={}", text(subpath)));
+        let properties =
+            [path, subpath, size, cloud, ephemeral, nfs, read_only, shared, copy, block(policies)];
         self.properties("volume", Some(text(volume.name.as_str())), properties);
     }
 

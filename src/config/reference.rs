@@ -333,6 +333,7 @@ const VOLUMES: &[Field] = &[
     .default("`#false`"),
     field("copy", FLAG, "Copy the image's files at `path` into the volume while it is empty.", "copy=#false")
         .default("`#true`; `#false` with `ephemeral`"),
+    field("subpath", "a relative path", "Mount only this file or directory of the volume. A missing one is created as a directory, without the image's files. The path can't contain symbolic links.", "subpath=\"uploads\"").default("the whole volume"),
     VOLUME_BACKUP,
     field("standby", "nested fields", "Keep a copy of a service's volume on a second node, for `mill volume failover`. The service's other volumes are copied at the same instant. Changing these settings restarts nothing.", "standby every=\"5m\"").with(STANDBY),
 ];

@@ -166,7 +166,8 @@ pub const CONTAINER_NETWORK: u32 = 19;
 /// The first level at which containers can have Docker's lifecycle. A leader below it would roll their first deploy back.
 const DOCKER_LIFECYCLE: u32 = 19;
 
-/// The first level at which containers can have a tmpfs, an open standard input, the node's namespaces, and a volume at two paths.
+/// The first level at which containers can have a tmpfs, an open standard input, the node's namespaces, hooks, a part of a volume,
+/// and a volume at two paths.
 const DOCKER_OPTIONS: u32 = 19;
 
 /// The first level at which the node timeout is a setting.
@@ -370,6 +371,8 @@ fn has_docker_options(container: &ContainerSpec) -> bool {
         || options.host_pid
         || options.host_ipc
         || names.len() < volumes.len()
+        || volumes.iter().any(|volume| volume.subpath.is_some())
+        || !(options.post_start.is_empty() && options.pre_stop.is_empty())
 }
 
 fn has_new_published_port(service: &ServiceSpec) -> bool {

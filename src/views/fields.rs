@@ -162,7 +162,8 @@ fn container(spec: &ContainerSpec) -> Fields {
         let flags: String = flags.into_iter().filter_map(|(is_set, words)| is_set.then_some(words)).collect();
         let is_repeated = spec.volumes.iter().filter(|other| other.name == volume.name).count() > 1;
         let at = if is_repeated { format!(" at {}", volume.path) } else { String::new() };
-        fields.set(format!("volume {}{at}", volume.name), format!("{} ({kind}{flags})", volume.path));
+        let part = volume.subpath.as_ref().map(|subpath| format!(", only {subpath}")).unwrap_or_default();
+        fields.set(format!("volume {}{at}", volume.name), format!("{} ({kind}{flags}{part})", volume.path));
     }
     for secret in &spec.secrets {
         let owner = secret.owner.as_ref().map(|owner| format!(" owner={owner}")).unwrap_or_default();

@@ -55,8 +55,15 @@ impl AllocStateMachine {
         }
     }
 
-    pub(super) fn grace(&self) -> Duration {
+    /// Time from the stop signal to SIGKILL.
+    pub fn grace(&self) -> Duration {
         self.record.grace.unwrap_or(self.record.assignment.container.stop.grace)
+    }
+
+    /// The `pre-stop` commands come before the signal, and have a grace period of their own.
+    pub(super) fn time_to_stop(&self) -> Duration {
+        let periods = if self.record.assignment.container.options.pre_stop.is_empty() { 1 } else { 2 };
+        self.grace().saturating_mul(periods)
     }
 
     pub(super) fn signal(&mut self) {
@@ -67,7 +74,7 @@ impl AllocStateMachine {
             self.record.signalled = true;
             self.effects.push(Effect::Signal { incarnation: self.current() });
         }
-        self.set_timer(TimerKind::Grace, self.grace());
+        self.set_timer(TimerKind::Grace, self.time_to_stop());
     }
 
     pub(super) fn kill(&mut self) {

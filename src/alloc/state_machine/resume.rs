@@ -105,7 +105,7 @@ impl AllocStateMachine {
         self.set_phase(Phase::Stopping);
         self.signal();
         if signalled {
-            self.set_timer(TimerKind::Grace, self.left_of(self.grace(), since));
+            self.set_timer(TimerKind::Grace, self.left_of(self.time_to_stop(), since));
         }
     }
 

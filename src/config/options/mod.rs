@@ -4,6 +4,7 @@
 mod anonymous_volumes;
 mod devices;
 pub(crate) mod files;
+mod hooks;
 mod mounts;
 mod network;
 mod settings;
@@ -199,6 +200,20 @@ pub(crate) const OPTIONS: &[OptionRow] = &[
         field: field("max-restarts", COUNT, "Consecutive crashes after which a replica is restarted. After one more it stays stopped until it is replaced. Tasks are never restarted.", "max-restarts 3").default("no limit"),
         read: |reader, options| options.max_restarts = reader.one(|field, out| Ok(values::count(field, 0..=u32::MAX, out)?.value)),
         value: |options| Value::Lines(options.max_restarts.iter().map(u32::to_string).collect()),
+    },
+    OptionRow {
+        field: field("post-start", "a program and its arguments", "Command that runs in the container after each start, before its health is checked. If it fails or takes more than 10 minutes, the start fails.", "post-start \"chown\" \"app\" \"/data\" user=\"root\"")
+            .repeats()
+            .with(hooks::FIELDS),
+        read: |reader, options| options.post_start = reader.each(hooks::read),
+        value: |options| Value::Lines(options.post_start.iter().map(hooks::print).collect()),
+    },
+    OptionRow {
+        field: field("pre-stop", "a program and its arguments", "Command that runs in the container before its stop signal. The commands have the `grace` of `stop`, in addition to the program's. A failure doesn't prevent the stop.", "pre-stop \"/app/flush\"")
+            .repeats()
+            .with(hooks::FIELDS),
+        read: |reader, options| options.pre_stop = reader.each(hooks::read),
+        value: |options| Value::Lines(options.pre_stop.iter().map(hooks::print).collect()),
     },
     OptionRow {
         field: field("anonymous-volume", "a path", "Persistent volume for each replica. A replica's replacement inherits the volume, so updates are stop-first. A task gets a temporary directory instead.", "anonymous-volume \"/cache\"")

@@ -258,13 +258,15 @@ fn volume(field: &Field<'_>, owner: &str, out: &mut DiagnosticSink) -> Result<Vo
     let (read_only, shared, copy) =
         (value("read-only") == Some(true), value("shared") == Some(true), value("copy"));
     let cloud = value("cloud") == Some(true);
+    let subpath =
+        inner.one("subpath").and_then(|field| path::read_subpath(&text(field, out).ok()?, out).ok());
     let kind = volume_kind(&inner, shared, out);
     let name = name?;
     let backup =
         inner.one("backup").and_then(|field| backup::read(field, &name.value, &inner.owner, out).ok());
     let standby =
         inner.one("standby").and_then(|field| standby::read(field, &name.value, &inner.owner, out).ok());
-    Ok(Volume { name, path: path?, kind, read_only, shared, copy, cloud, backup, standby })
+    Ok(Volume { name, path: path?, kind, read_only, shared, copy, subpath, cloud, backup, standby })
 }
 
 fn volume_kind(

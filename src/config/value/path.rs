@@ -3,7 +3,7 @@
 use mill_model::limits;
 
 use crate::code::Code;
-use crate::raw_diagnostic::{DiagnosticSink, RawDiagnostic, quote};
+use crate::raw_diagnostic::{DiagnosticSink, ErrorGuaranteed, RawDiagnostic, quote};
 use crate::read::Read;
 use crate::span::Spanned;
 
@@ -37,6 +37,20 @@ pub(crate) fn read_mount(text: Spanned<String>, out: &mut DiagnosticSink) -> Rea
         return Err(out.error(finding.hint("mount it at a directory: \"/data\"")));
     }
     Ok(path)
+}
+
+/// A path below the root of a volume, in its shortest spelling.
+pub(crate) fn read_subpath(
+    text: &Spanned<String>,
+    out: &mut DiagnosticSink,
+) -> Result<String, ErrorGuaranteed> {
+    let short = tidy(&text.value);
+    if text.value.starts_with('/') || short.is_empty() || short.split('/').any(|part| part == "..") {
+        let message = format!("{} isn't a path below the volume's root", quote(&text.value));
+        let finding = RawDiagnostic::new(Code::BadPath, text.span, message);
+        return Err(out.error(finding.hint("write a relative path without `..`: \"uploads\"")));
+    }
+    Ok(read(Spanned::new(short, text.span), out)?.value.trim_start_matches('/').to_owned())
 }
 
 /// The path without what makes no difference: `//`, `/./`, a `/` at the end. The root is empty.

@@ -46,6 +46,8 @@ pub enum StartError {
     },
     #[error("{path} of the node can't be mounted")]
     NodePath { path: String, source: Arc<io::Error> },
+    #[error("the subpath `{subpath}` of the volume at {path} can't be mounted")]
+    Subpath { subpath: String, path: String, source: Arc<io::Error> },
     #[error(transparent)]
     Cdi(#[from] UnknownDevice),
     #[error("the container can't be described to the runtime")]
@@ -143,6 +145,7 @@ impl StartError {
             Self::NoImage { .. }
             | Self::NoSuchDevice { .. }
             | Self::NodePath { .. }
+            | Self::Subpath { .. }
             | Self::Cdi(_)
             | Self::Rootfs { .. }
             | Self::Volume { .. }

@@ -15,8 +15,8 @@ use tokio::sync::{oneshot, watch};
 use tokio::time::Instant;
 
 use super::{
-    ContainerError, ContainerInfo, Containers, ExecControl, ExecHandle, ExecOutcome, ExecRequest,
-    ExecSession, Exit, Launch, Running, Signal, StartError, State, Usage,
+    ContainerError, ContainerInfo, Containers, ExecControl, ExecHandle, ExecOutcome, ExecOverrides,
+    ExecRequest, ExecSession, Exit, Launch, Running, Signal, StartError, State, Usage,
 };
 use crate::cgroups::{Oom, OomKills};
 use crate::containerd::RuntimeError;
@@ -372,10 +372,11 @@ impl Containers for FakeContainers {
         Ok(named.unwrap_or(Signal::TERM))
     }
 
-    async fn exec(
+    async fn exec_with(
         &self,
         name: &ContainerName,
         argv: &[String],
+        _: ExecOverrides,
         deadline: Duration,
     ) -> Result<ExecOutcome, ContainerError> {
         self.ask("execute a program").await?;

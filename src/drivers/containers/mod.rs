@@ -116,6 +116,17 @@ pub trait Containers: Clone + Send + Sync + 'static {
         name: &ContainerName,
         argv: &[String],
         deadline: Duration,
+    ) -> impl Future<Output = Result<ExecOutcome, ContainerError>> + Send {
+        self.exec_with(name, argv, ExecOverrides::default(), deadline)
+    }
+
+    /// The same with another user, further variables or another working directory.
+    fn exec_with(
+        &self,
+        name: &ContainerName,
+        argv: &[String],
+        overrides: ExecOverrides,
+        deadline: Duration,
     ) -> impl Future<Output = Result<ExecOutcome, ContainerError>> + Send;
 
     /// Runs a program inside a container, as its user and with its environment, its streams in the caller's hands. It
@@ -187,6 +198,8 @@ pub struct Launch {
     pub options: ContainerOptions,
     /// Directories and files of the node that it sees.
     pub mounts: Vec<Mount>,
+    /// The parts of `mounts` that it sees instead of their whole sources, by their paths in the container.
+    pub subpaths: BTreeMap<String, String>,
     /// Files for empty volumes in place of the image's, by the volumes' paths in the container.
     pub seeds: BTreeMap<String, Seed>,
     /// Paths of the node within which the mounts of its options must lie.
@@ -243,6 +256,7 @@ impl Launch {
             layer: None,
             options: ContainerOptions::default(),
             mounts: vec![],
+            subpaths: BTreeMap::new(),
             seeds: BTreeMap::new(),
             mount_roots: vec![],
             private_paths: vec![],

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use mill_model::spec::{
-    AnonymousVolume, ConfigFile, ContainerOptions, DeviceRequest, FileContent, FileEntry, Lifecycle,
+    AnonymousVolume, ConfigFile, ContainerOptions, DeviceRequest, FileContent, FileEntry, Hook, Lifecycle,
     MountAccess, NetworkOptions, NodeMount, Ulimit,
 };
 use mill_protos::v1 as pb;
@@ -38,6 +38,7 @@ pub(crate) fn further(options: &ContainerOptions) -> Option<pb::FurtherOptions> 
     };
     let device = |DeviceRequest { kind, count }| pb::DeviceRequest { kind, count };
     let anonymous = |AnonymousVolume { path, copy }| pb::AnonymousVolume { path, copy };
+    let hook = |Hook { command, user, workdir, env }| pb::Hook { command, user, workdir, env: values(&env) };
     let message = pb::FurtherOptions {
         hostname: options.hostname.clone(),
         extra_hosts: values(&options.extra_hosts),
@@ -62,6 +63,8 @@ pub(crate) fn further(options: &ContainerOptions) -> Option<pb::FurtherOptions> 
         tmpfs: values(&options.tmpfs),
         host_pid: options.host_pid,
         host_ipc: options.host_ipc,
+        post_start: options.post_start.iter().cloned().map(hook).collect(),
+        pre_stop: options.pre_stop.iter().cloned().map(hook).collect(),
     };
     (message != pb::FurtherOptions::default()).then_some(message)
 }
@@ -92,6 +95,7 @@ pub(super) fn with_further(message: pb::FurtherOptions) -> Result<ContainerOptio
     };
     let anonymous = |pb::AnonymousVolume { path, copy }| AnonymousVolume { path, copy };
     let device = |pb::DeviceRequest { kind, count }| DeviceRequest { kind, count };
+    let hook = |pb::Hook { command, user, workdir, env }| Hook { command, user, workdir, env: values(env) };
     Ok(ContainerOptions {
         hostname: message.hostname,
         extra_hosts: values(message.extra_hosts),
@@ -116,6 +120,8 @@ pub(super) fn with_further(message: pb::FurtherOptions) -> Result<ContainerOptio
         tmpfs: values(message.tmpfs),
         host_pid: message.host_pid,
         host_ipc: message.host_ipc,
+        post_start: message.post_start.into_iter().map(hook).collect(),
+        pre_stop: message.pre_stop.into_iter().map(hook).collect(),
         ..ContainerOptions::default()
     })
 }

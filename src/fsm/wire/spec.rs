@@ -277,6 +277,7 @@ impl Wire for VolumeMount {
             copy: self.copy,
             cloud: self.cloud,
             guest: self.guest,
+            subpath: self.subpath.clone(),
         }
     }
 }
@@ -289,8 +290,8 @@ pub(super) fn volume(message: pb::VolumeMount) -> Result<VolumeMount, Malformed>
         Kind::Nfs(source) => VolumeKind::Nfs { source },
     };
     let name = text(&message.name, "volume name")?;
-    let pb::VolumeMount { path, read_only, shared, copy, cloud, guest, .. } = message;
-    Ok(VolumeMount { name, path, kind, read_only, shared, copy, cloud, guest })
+    let pb::VolumeMount { path, read_only, shared, copy, cloud, guest, subpath, .. } = message;
+    Ok(VolumeMount { name, path, kind, read_only, shared, copy, cloud, guest, subpath })
 }
 
 impl Wire for HealthCheck {

@@ -99,6 +99,25 @@ pub struct ContainerOptions {
     /// True if it has the node's IPC namespace and `/dev/shm`.
     #[serde(default, skip_serializing_if = "super::is_default")]
     pub host_ipc: bool,
+    /// Commands that run in it after each start, in this order.
+    #[serde(default, skip_serializing_if = "super::is_default")]
+    pub post_start: Vec<Hook>,
+    /// Commands that run in it before its stop signal, in this order.
+    #[serde(default, skip_serializing_if = "super::is_default")]
+    pub pre_stop: Vec<Hook>,
+}
+
+/// A command that runs in a container when it starts or stops.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Hook {
+    /// The program and its arguments.
+    pub command: Vec<String>,
+    /// `None`: the container's.
+    pub user: Option<String>,
+    /// `None`: the container's.
+    pub workdir: Option<String>,
+    /// Variables in addition to the container's.
+    pub env: BTreeMap<String, String>,
 }
 
 /// Value in `extra-hosts` that stands for the node's address, as in Docker.

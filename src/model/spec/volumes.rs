@@ -34,6 +34,9 @@ pub struct VolumeMount {
     /// True if a one-off task mounts this persistent volume beside its service. Only a request to run a task sets this.
     #[serde(default, skip_serializing_if = "is_default")]
     pub guest: bool,
+    /// The file or directory within the volume that is mounted. `None`: the whole volume.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub subpath: Option<String>,
 }
 
 /// A path at which each replica has a persistent volume of its own. A task gets a temporary directory there.
@@ -125,6 +128,7 @@ impl VolumeMount {
             copy: None,
             cloud: false,
             guest: false,
+            subpath: None,
         }
     }
 
@@ -147,7 +151,7 @@ impl VolumeMount {
 
     /// Returns true if the volume gets the image's files while it is empty.
     pub fn copies_image(&self) -> bool {
-        self.copy.unwrap_or(self.is_persistent())
+        self.subpath.is_none() && self.copy.unwrap_or(self.is_persistent())
     }
 }
 

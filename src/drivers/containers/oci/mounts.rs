@@ -35,7 +35,8 @@ const RESOLV_CONF: &str = "/etc/resolv.conf";
 /// All mounts, in the order in which they are made.
 pub(super) fn all(launch: &Launch, found: &ResolvedLaunch, host: &HostFacts) -> Vec<Value> {
     let mut mounts = system(&launch.options);
-    let volumes: Vec<_> = launch.mounts.iter().chain(&found.binds).collect();
+    let whole = launch.mounts.iter().filter(|mount| !launch.subpaths.contains_key(&mount.path));
+    let volumes: Vec<_> = whole.chain(&found.binds).collect();
     let is_overridden = volumes.iter().any(|mount| mount.path == RESOLV_CONF);
     mounts.extend(
         found.resolv_conf.iter().filter(|_| !is_overridden).map(|node| bind(node, RESOLV_CONF, true, host)),

@@ -1,20 +1,22 @@
-//! Prepares the mounts that a container's options name: paths of the node, and files that came with the deploy.
+//! Prepares the mounts that a container's options name: paths of the node, parts of volumes, and files that came with the deploy.
 //!
 //! # Why
 //! A container that may write below an allowed path can put a link to `/` there, even while another one starts. So a path is
 //! resolved and held against the settings, and what the runtime has mounted is compared with that before the program runs.
 
-use std::fs::{self, Permissions};
+use std::fs::{self, File, Permissions};
 use std::io;
-use std::os::unix::fs::PermissionsExt as _;
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, fchown};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use mill_model::spec::{ConfigFile, NodeMount};
 use rustix::fs::{CWD, Mode, OFlags, ResolveFlags, fstat, openat2};
+use rustix::io::Errno;
 
 use crate::bind_source::check_access;
 use crate::containers::{Launch, Mount, MountOwner, StartError, rootfs};
+use crate::tree;
 
 /// A path of the node that may be mounted.
 pub(super) struct NodePath {
@@ -38,7 +40,36 @@ pub(super) fn node_paths(launch: &Launch) -> Result<Vec<NodePath>, StartError> {
     let resolve = |mount: &NodeMount| {
         node_path(mount, &launch.mount_roots, &launch.private_paths).map_err(failed(mount.source.clone()))
     };
-    launch.options.mounts.iter().map(resolve).collect()
+    let parts = launch.mounts.iter().filter_map(|volume| {
+        let subpath = launch.subpaths.get(&volume.path)?;
+        Some(volume_part(volume, subpath).map_err(|source| StartError::Subpath {
+            subpath: subpath.clone(),
+            path: volume.path.clone(),
+            source: Arc::new(source),
+        }))
+    });
+    launch.options.mounts.iter().map(resolve).chain(parts).collect()
+}
+
+/// Finds a part of a volume through no link. A missing directory is created, with the owner of its parent.
+fn volume_part(volume: &Mount, subpath: &str) -> io::Result<NodePath> {
+    let mut found = File::open(&volume.source)?;
+    for name in subpath.split('/') {
+        let parent = found.metadata()?;
+        if rustix::fs::mkdirat(&found, name, Mode::RWXU).is_ok() {
+            let created = tree::open(&found, name, OFlags::DIRECTORY)?;
+            fchown(&created, Some(parent.uid()), Some(parent.gid()))?;
+            created.set_permissions(Permissions::from_mode(0o755))?;
+        }
+        found =
+            tree::open(&found, name, OFlags::PATH).map_err(|error| match Errno::from_io_error(&error) {
+                Some(Errno::LOOP) => io::Error::other(format!("`{name}` is a symbolic link")),
+                _ => error,
+            })?;
+    }
+    let stat = fstat(found)?;
+    let mount = bind(volume.source.join(subpath), &volume.path, volume.read_only);
+    Ok(NodePath { mount, inode: (stat.st_dev, stat.st_ino) })
 }
 
 /// Writes the files below `folder`, and returns their mounts.
@@ -130,6 +161,20 @@ mod tests {
                 "{mount:?}"
             );
         }
+    }
+
+    #[test]
+    fn subpath_is_created_and_never_leads_through_a_link() {
+        let folder = tempfile::tempdir().unwrap();
+        let volume = bind(folder.path().to_owned(), "/data", false);
+        fs::write(folder.path().join("app.db"), "").unwrap();
+        symlink("/etc", folder.path().join("link")).unwrap();
+        for (subpath, is_allowed) in
+            [("app.db", true), ("new/deep", true), ("link", false), ("link/ssl", false), ("app.db/x", false)]
+        {
+            assert_eq!(volume_part(&volume, subpath).is_ok(), is_allowed, "{subpath}");
+        }
+        assert!(folder.path().join("new/deep").is_dir());
     }
 
     #[test]

@@ -25,8 +25,8 @@ use containerd_client::types::v1::{Process, Status};
 use mill_model::{AllocId, Bytes, ContainerName, Failure, Millicores, Timestamp, Timings};
 
 use super::{
-    ContainerError, ContainerInfo, Containers, ExecOutcome, ExecRequest, ExecSession, Exit, Launch, Running,
-    Signal, StartError, State,
+    ContainerError, ContainerInfo, Containers, ExecOutcome, ExecOverrides, ExecRequest, ExecSession, Exit,
+    Launch, Running, Signal, StartError, State,
 };
 use crate::cgroups::{Account, CgroupError, Cgroups, Usage};
 use crate::containerd::{Containerd, RuntimeError, timestamp};
@@ -261,14 +261,15 @@ impl Containers for Runtime {
         Ok(number.and_then(Signal::from_number).unwrap_or(Signal::TERM))
     }
 
-    async fn exec(
+    async fn exec_with(
         &self,
         name: &ContainerName,
         argv: &[String],
+        overrides: ExecOverrides,
         deadline: Duration,
     ) -> Result<ExecOutcome, ContainerError> {
         self.shared.until_resumed(name).await;
-        self.shared.exec(name, argv, deadline).await
+        self.shared.exec(name, argv, overrides, deadline).await
     }
 
     async fn attach(

@@ -55,6 +55,13 @@ fn binds_a_sidecar(author: &mut Author) {
     vpn.container.options.generation = 1;
     vpn.container.options.tmpfs = [("/run".to_owned(), "size=8m".to_owned())].into();
     (vpn.container.options.host_pid, vpn.container.options.host_ipc) = (true, true);
+    let hook = mill_model::spec::Hook {
+        command: vec!["route".to_owned(), "flush".to_owned()],
+        user: Some("root".to_owned()),
+        workdir: Some("/".to_owned()),
+        env: [("MODE".to_owned(), "fast".to_owned())].into(),
+    };
+    (vpn.container.options.post_start, vpn.container.options.pre_stop) = (vec![hook.clone()], vec![hook]);
     vpn.depends_on = vec!["hub".parse().unwrap()];
     vpn.awaits_start.clone_from(&vpn.depends_on);
     let services =

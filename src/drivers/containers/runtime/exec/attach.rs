@@ -62,7 +62,7 @@ impl RuntimeState {
         Ok(ExecSession { input: Box::new(writer), output: Box::new(reader), errors, hand, ended: ends })
     }
 
-    async fn resolve_overrides(
+    pub(super) async fn resolve_overrides(
         &self,
         name: &ContainerName,
         wanted: &ExecOverrides,

@@ -10,7 +10,7 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::{Exec, Fifos, InitHandoff, RuntimeState, read_from};
-use crate::containers::{ContainerError, ExecOutcome};
+use crate::containers::{ContainerError, ExecOutcome, ExecOverrides};
 
 /// Reads that empty a FIFO of the usual size, a page at a time.
 const PIPE_READS_MAX: usize = 32;
@@ -25,22 +25,17 @@ impl RuntimeState {
         self: &Arc<Self>,
         name: &ContainerName,
         argv: &[String],
+        overrides: ExecOverrides,
         deadline: Duration,
     ) -> Result<ExecOutcome, ContainerError> {
         let end = Instant::now() + deadline;
         let command = argv.first().cloned().unwrap_or_default();
+        let overrides = self.resolve_overrides(name, &overrides).await?;
         let id = self.exec_id();
         let (output, reader) = read_from(self.fifos.join(format!("{name}-{id}")))?;
         // Both streams end in one FIFO.
         let fifos = Fifos { output: Some(output), ..Fifos::default() };
-        let exec = Exec {
-            name: name.clone(),
-            argv: argv.to_vec(),
-            id,
-            fifos,
-            tools: None,
-            overrides: Default::default(),
-        };
+        let exec = Exec { name: name.clone(), argv: argv.to_vec(), id, fifos, tools: None, overrides };
         let (answer, answered) = oneshot::channel();
         let shared = Arc::clone(self);
         tokio::spawn(async move { shared.see_through(&exec, end, reader, answer).await });
