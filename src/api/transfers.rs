@@ -85,6 +85,9 @@ pub struct TransferRequest {
     /// True if a restore also replaces the volumes that were saved at the same instant. A database on several volumes needs that.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub together: bool,
+    /// True if an import may only create the volume, and is refused if it exists.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub only_new: bool,
 }
 
 /// Selects one of a volume's transfers.
@@ -96,7 +99,7 @@ pub struct TransferQuery {
     pub id: Option<TransferId>,
 }
 
-/// The owner of imported files. Without one they keep those of the archive.
+/// Options of an upload. Without an owner, the files keep those of the archive.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct UploadQuery {
@@ -106,6 +109,9 @@ pub struct UploadQuery {
     /// The number of the group. `None`: the same as `uid`.
     #[serde(default)]
     pub gid: Option<u32>,
+    /// True if an archive without files may create the volume. It never replaces data.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub allow_empty: bool,
 }
 
 /// Stage of a transfer.

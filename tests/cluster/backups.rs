@@ -124,8 +124,14 @@ async fn volumes_of_a_service_are_saved_with_the_state_and_expired_restored_and_
     assert_eq!(all.iter().filter(|backup| backup.with.len() == 1).count(), 4, "two sets are kept: {all:?}");
 
     write("unsaved");
-    let request =
-        TransferRequest { kind: TransferKind::Restore, node: None, size: None, backup: None, together: true };
+    let request = TransferRequest {
+        kind: TransferKind::Restore,
+        node: None,
+        size: None,
+        backup: None,
+        together: true,
+        only_new: false,
+    };
     ended(&api, &api.call(BEGIN, &id(), &request).await.unwrap()).await;
     have("third").await;
     let to = api.call(REPLACED, &id(), &()).await.unwrap()[0].id;

@@ -99,8 +99,14 @@ async fn move_sends_only_the_changes_to_the_standby_node() {
     fs::write(rows(&town, home).with_file_name("large"), vec![1; 1 << 20]).unwrap();
     next_sync(&api, Some(&next_sync(&api, None).await)).await;
     fs::write(rows(&town, home), "latest").unwrap();
-    let request =
-        TransferRequest { kind: TransferKind::Move, node: None, size: None, backup: None, together: false };
+    let request = TransferRequest {
+        kind: TransferKind::Move,
+        node: None,
+        size: None,
+        backup: None,
+        together: false,
+        only_new: false,
+    };
     let done = ended(&api, &api.call(BEGIN, &id(), &request).await.unwrap()).await;
     assert_eq!((done.state, index(&done.to)), (TransferState::Done, standby));
     assert!(done.bytes.0 < 10_000, "{done:?}");
@@ -131,8 +137,14 @@ async fn empty_volume_after_the_loss_of_a_disk_does_not_replace_the_copy() {
     assert!(problem(&api, "standby").await.contains("has lost the volume's data"));
     assert_eq!(town.machines[third].cluster().standby(&id()).unwrap().source_checked_at, None);
     let node = Some(format!("node-{}", third + 1).parse().unwrap());
-    let request =
-        TransferRequest { kind: TransferKind::Move, node, size: None, backup: None, together: false };
+    let request = TransferRequest {
+        kind: TransferKind::Move,
+        node,
+        size: None,
+        backup: None,
+        together: false,
+        only_new: false,
+    };
     let moved = ended(&api, &api.call(BEGIN, &id(), &request).await.unwrap()).await;
     assert!(format!("{moved:?}").contains("has lost the volume's data"), "{moved:?}");
     assert_eq!(fs::read_to_string(rows(&town, standby)).unwrap(), "synced");

@@ -30,7 +30,14 @@ async fn begin(api: &Api, kind: TransferKind, node: Option<usize>) -> Transfer {
     api.call(
         BEGIN,
         &id(),
-        &TransferRequest { kind, node: node.map(name), size: None, backup: None, together: false },
+        &TransferRequest {
+            kind,
+            node: node.map(name),
+            size: None,
+            backup: None,
+            together: false,
+            only_new: false,
+        },
     )
     .await
     .unwrap()

@@ -126,8 +126,14 @@ async fn volume_that_cannot_be_removed_blocks_no_other_and_names_the_cause() {
         all => Err(format!("{all:?}")),
     })
     .await;
-    let request =
-        TransferRequest { kind: TransferKind::Move, node: None, size: None, backup: None, together: false };
+    let request = TransferRequest {
+        kind: TransferKind::Move,
+        node: None,
+        size: None,
+        backup: None,
+        together: false,
+        only_new: false,
+    };
     let moved = api.call(BEGIN, &id(), &request).await;
     assert!(matches!(moved, Err(ClientError::Refused(error)) if error.code == Code::NotFound));
     machine.fakes.volumes.refuse_removal(None);

@@ -175,6 +175,10 @@ fn check_request<B: Backend>(call: &Call<B>, id: &VolumeId, request: &TransferRe
     {
         return Err(refused(&DataRefusal::FixedDirectory(id.clone())));
     }
+    if request.only_new && call.server.cluster().volumes.get(id).is_some_and(|volume| !volume.is_deleted) {
+        return Err(ApiError::new(Code::Conflict, format!("the volume `{id}` exists"))
+            .hint("it is unchanged; `mill volume import` replaces its files"));
+    }
     check_cloud(call, id, request)
 }
 

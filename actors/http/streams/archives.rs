@@ -125,15 +125,13 @@ async fn upload<B: Backend>(
     }
     let (upgrade, permit) = accept(&server, request, PROTOCOL).await?;
     let done = server.backend.volume_progress().begin_transfer(transfer.id).ok_or_else(unawaited)?;
-    let ownership =
-        query.uid.map_or(Ownership::Exact, |uid| Ownership::Given { uid, gid: query.gid.unwrap_or(uid) });
     Ok(upgrade.on_upgrade(async move |mut socket| {
         let mut published = server.published.cluster.subscribe();
         let is_over = published
             .wait_for(|cluster| cluster.transfers.get(&transfer.id).is_none_or(|it| !it.is_active()));
         let work = async {
             tokio::select! {
-                staged = stage(&server, &mut socket, (&transfer, &id), ownership, &done) => staged,
+                staged = stage(&server, &mut socket, (&transfer, &id), query, &done) => staged,
                 () = async { drop(is_over.await) } => Err(io::Error::other("it was cancelled")),
             }
         };
@@ -162,9 +160,11 @@ async fn stage<B: Backend>(
     server: &Server<B>,
     socket: &mut WebSocket,
     (transfer, id): (&Transfer, &VolumeId),
-    ownership: Ownership,
+    query: UploadQuery,
     done: &AtomicU64,
 ) -> io::Result<()> {
+    let ownership =
+        query.uid.map_or(Ownership::Exact, |uid| Ownership::Given { uid, gid: query.gid.unwrap_or(uid) });
     let copy = new_copy(&server.cluster(), transfer, id);
     let directory = server
         .backend
@@ -181,8 +181,14 @@ async fn stage<B: Backend>(
     };
     writer.create(&Entry { path: Default::default(), kind: Kind::Directory, attributes })?;
     let writer = receive(server, socket, (writer, None), done).await?;
-    off_thread(move || check_not_empty(&directory, copy.replaces.is_some()).and_then(|()| writer.sync()))
-        .await?
+    let replaces_data = copy.replaces.is_some();
+    let finish = move || {
+        if replaces_data || !query.allow_empty {
+            check_not_empty(&directory, replaces_data)?;
+        }
+        writer.sync()
+    };
+    off_thread(finish).await?
 }
 
 /// A `tar` that fails still writes a valid, empty archive. Directories alone may start a new volume, but don't replace data.

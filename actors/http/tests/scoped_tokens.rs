@@ -71,8 +71,14 @@ async fn scoped_token_cannot_deploy_another_projects_pushed_image_by_digest() {
 #[tokio::test]
 async fn scoped_token_leaves_transfer_slots_for_others() {
     let town = Town::new().await;
-    let request =
-        TransferRequest { kind: TransferKind::Import, node: None, size: None, backup: None, together: false };
+    let request = TransferRequest {
+        kind: TransferKind::Import,
+        node: None,
+        size: None,
+        backup: None,
+        together: false,
+        only_new: false,
+    };
     let import = async |role, volume: String| {
         let id = volume.parse().unwrap();
         api(&town, role).call(BEGIN, &id, &request).await.map(|_| id).map_err(refusal)

@@ -88,6 +88,7 @@ impl RestoreArgs {
             size: self.size,
             backup: self.from.clone(),
             together: !self.only,
+            only_new: false,
         }
     }
 }

@@ -76,27 +76,32 @@ pub(super) async fn run(ui: &mut Ui<'_>, api: &Api, args: &ImportArgs) -> Result
         Some(file) => archive::read(file),
         None => archive::read(std::io::stdin()),
     };
-    let begun = api
-        .call(
-            BEGIN,
-            id,
-            &TransferRequest { node: args.node.clone(), size: args.size, ..request(TransferKind::Import) },
-        )
-        .await?;
+    let request =
+        TransferRequest { node: args.node.clone(), size: args.size, ..request(TransferKind::Import) };
+    let begun = api.call(BEGIN, id, &request).await?;
     ui.say(&format!("copying to {id} on {}", begun.to))?;
-    let send = async {
-        api.archive(UPLOAD, id, &args.owner.unwrap_or_default()).await?.send(parts).await?.map_err(unreadable)
-    };
+    upload(api, id, args.owner.unwrap_or_default(), parts, unreadable).await?;
+    finish(ui, api, id, begun).await
+}
+
+/// Sends the files of an import that has begun. Cancels the import if that fails.
+pub(super) async fn upload(
+    api: &Api,
+    id: &VolumeId,
+    query: UploadQuery,
+    parts: archive::Parts,
+    unreadable: impl FnOnce(std::io::Error) -> CliError,
+) -> Result<(), CliError> {
+    let send = async { api.archive(UPLOAD, id, &query).await?.send(parts).await?.map_err(unreadable) };
     let sent = tokio::select! {
         sent = send => sent,
         () = interrupted() => Err(CliError::new(Exit::Interrupted, format!("{id} wasn't imported")).hint("it is as it was")),
     };
-    if let Err(error) = sent {
-        // Its node would give it up too, a moment later. The next attempt needn't wait for that.
+    if sent.is_err() {
+        // Its node would cancel it too, a moment later. The next attempt needn't wait for that.
         drop(api.call(CANCEL, id, &()).await);
-        return Err(error);
     }
-    finish(ui, api, id, begun).await
+    sent.map(drop)
 }
 
 /// The directory of a Docker volume that no container is writing to.
@@ -146,5 +151,5 @@ fn owner(text: &str) -> Result<UploadQuery, String> {
     let (uid, gid) = text.split_once(':').unwrap_or((text, text));
     let number =
         |text: &str| text.parse().map(Some).map_err(|_| "an owner is a number, or two: 999:999".to_owned());
-    Ok(UploadQuery { uid: number(uid)?, gid: number(gid)? })
+    Ok(UploadQuery { uid: number(uid)?, gid: number(gid)?, allow_empty: false })
 }

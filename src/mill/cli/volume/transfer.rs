@@ -53,7 +53,7 @@ pub(super) struct MoveArgs {
 }
 
 pub(super) const fn request(kind: TransferKind) -> TransferRequest {
-    TransferRequest { kind, node: None, size: None, backup: None, together: false }
+    TransferRequest { kind, node: None, size: None, backup: None, together: false, only_new: false }
 }
 
 pub(super) async fn move_volume(ui: &mut Ui<'_>, api: &Api, args: &MoveArgs) -> Result<(), CliError> {
