@@ -39,7 +39,7 @@ use std::path::{Path, PathBuf};
 
 use mill_model::compose::DeployedProject;
 
-pub use convert::{Build, Conversion, ConvertOptions, Secret, SecretOrigin};
+pub use convert::{Build, Conversion, ConvertOptions, Secret, SecretOrigin, Seed};
 pub use docker_socket::DockerSocket;
 pub use locate::{FILE_NAMES, is_compose};
 pub use model::Model;

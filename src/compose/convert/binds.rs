@@ -1,4 +1,4 @@
-//! Converts bind mounts into files that travel with the deploy, or into paths of a node.
+//! Converts bind mounts into files that are uploaded with the deploy, paths of a node, or volumes.
 //!
 //! # Why
 //! A directory travels with the deploy only if the file says `ro`. A guess from its content would change its answer
@@ -8,12 +8,12 @@ use std::collections::BTreeSet;
 use std::path::{Component, Path, PathBuf};
 
 use mill_config::authoring::{Span, quote, text};
-use mill_model::spec::paths_overlap;
+use mill_model::spec::{Lifecycle, paths_overlap};
 
 use super::mounts::Mount;
 use super::page::{Line, TRUE};
 use super::proxies::PROXIES;
-use super::{Converter, differs, unsupported};
+use super::{Converter, Workload, differs, lifecycle, service, unsupported};
 use crate::docker_socket::{is_socket, program};
 use crate::normalize::RELATIVE;
 use crate::tree::Node;
@@ -49,10 +49,15 @@ impl<'a> Converter<'a> {
         Some(Line::new("file", origin).text(target).field("from", text(&from.display().to_string())))
     }
 
-    pub(super) fn bind(&mut self, service: &Node, mount: Mount<'_>, is_relative: bool) -> Option<Line> {
+    pub(super) fn bind(
+        &mut self,
+        workload: &Workload<'_>,
+        mount: Mount<'_>,
+        is_relative: bool,
+    ) -> Option<Line> {
         let Mount { source, target, is_read_only, origin, .. } = mount;
         if is_socket(source) {
-            self.refuse_docker_socket(origin, service);
+            self.refuse_docker_socket(origin, workload.service);
             return None;
         }
         if TIME_ZONE.contains(&source) {
@@ -67,7 +72,15 @@ impl<'a> Converter<'a> {
             return line;
         }
         let kind = self.options.files.kind(Path::new(source));
-        let is_written = self.written_directories.iter().any(|written| paths_overlap(written, source));
+        let deployed = self.deployed_source(mount).filter(|_| is_relative);
+        let existing = self.existing_local_volume(source).filter(|_| is_relative && deployed.is_none());
+        let is_written_file = self.written_files.contains(source)
+            && (self.options.is_on_node
+                || deployed.is_some()
+                || existing.is_some()
+                || self.is_data_file(source));
+        let is_written =
+            is_written_file || self.written_directories.iter().any(|written| paths_overlap(written, source));
         let may_travel = is_relative
             && !is_written
             && (kind == PathKind::File || kind == PathKind::Directory && is_read_only);
@@ -83,7 +96,11 @@ impl<'a> Converter<'a> {
             return Some(line);
         }
         let is_remote = is_relative && !self.options.is_on_node;
-        let source = if is_remote { self.on_node(mount, may_travel).unwrap_or(source) } else { source };
+        let new = || self.new_local_volume(source, kind).filter(|_| is_remote && deployed.is_none());
+        if let Some(volume) = existing.or_else(new) {
+            return self.mount_local(workload, mount, &volume);
+        }
+        let source = if is_remote { self.on_node(mount, deployed).unwrap_or(source) } else { source };
         if kind == PathKind::Missing && self.options.is_on_node {
             self.missing_directories.push(source.to_owned());
         }
@@ -111,35 +128,62 @@ impl<'a> Converter<'a> {
         );
     }
 
-    /// Returns the path that an earlier deploy from the node gave a relative source. Reports an error if there is none.
-    fn on_node(&mut self, mount: Mount<'_>, is_too_large: bool) -> Option<&'a str> {
-        let shown = quote(&self.report.name_of(Path::new(mount.source)));
+    /// Returns the path that an earlier deploy from the node gave a relative source.
+    fn deployed_source(&self, mount: Mount<'_>) -> Option<&'a str> {
         let relative = paths::relative(Path::new(mount.source), &self.model.directory);
         let tail: PathBuf =
             relative.components().filter(|part| matches!(part, Component::Normal(_))).collect();
         let deployed =
             self.model.deployed.services.values().filter_map(|service| service.mounts.get(mount.target));
         // If `./a/data` and `./data` both match, the shorter one is meant.
-        if let Some(source) =
-            deployed.filter(|source| Path::new(source).ends_with(&tail)).min_by_key(|it| it.len())
-        {
-            let problem = differs(mount.origin, format!("{shown} stays the node's directory {source}"));
-            self.warning(
-                problem
-                    .because("local files aren't uploaded to that directory")
-                    .hint("`mill cp` copies files into it"),
-            );
-            return Some(source);
-        }
-        let hint = if is_too_large {
-            "put it into the image: the files uploaded with a deploy are limited to 1 MiB"
-        } else {
-            "deploy it on the node once, or use a named volume: `data:/path`. With `:ro` on every mount, it is uploaded with the deploy"
-        };
-        let problem = unsupported(mount.origin, format!("{shown} can't be mounted from here"));
-        self.error(problem.because("this machine isn't the node that runs the service").hint(hint));
-        None
+        deployed
+            .filter(|source| Path::new(source).ends_with(&tail))
+            .min_by_key(|it| it.len())
+            .map(String::as_str)
     }
+
+    /// Reports that a client's path stays the `deployed` one of the node, or that it can't be mounted.
+    fn on_node(&mut self, mount: Mount<'_>, deployed: Option<&'a str>) -> Option<&'a str> {
+        let shown = quote(&self.report.name_of(Path::new(mount.source)));
+        match deployed {
+            Some(source) => self.warning(
+                differs(mount.origin, format!("{shown} stays the node's {source}"))
+                    .because("local files aren't uploaded there")
+                    .hint("`mill cp` copies files into a container"),
+            ),
+            None => self.error(
+                unsupported(mount.origin, format!("{shown} can't be mounted from here"))
+                    .because("this machine isn't the node, and Mill copies no sockets, devices or directories above the project")
+                    .hint("deploy it on the node once, or mount only the directories that the service needs"),
+            ),
+        }
+        deployed
+    }
+}
+
+/// The project's files that a service may write, as under Docker. A service that asks for several nodes or for overlapping
+/// versions gets a read-only copy instead, and so does one that has the strict lifecycle.
+pub(super) fn written_files<'a>(model: &'a Model, files: &dyn Files) -> BTreeSet<&'a str> {
+    let may_write = |(name, service): &(&str, &Node)| {
+        let has_one = ["scale", "deploy.replicas", "x-mill.replicas"]
+            .iter()
+            .all(|key| matches!(service.text_at(key), "" | "0" | "1"));
+        let is_placed =
+            ["deploy.placement", "x-mill.node", "x-mill.place"].iter().any(|key| service.get(key).is_some());
+        lifecycle::of(model, name, service) == Lifecycle::Docker
+            && has_one
+            && service.text_at("deploy.mode") != "global"
+            && !is_placed
+            && !service::overlaps_versions(service)
+    };
+    model
+        .all_services()
+        .filter(may_write)
+        .flat_map(|(_, service)| service.items("volumes"))
+        .filter(|node| node.text_at("type") == "bind" && !node.is_set("read_only") && node.is_set(RELATIVE))
+        .map(|node| node.text_at("source"))
+        .filter(|source| files.kind(Path::new(source)) == PathKind::File)
+        .collect()
 }
 
 /// The project's directories that some service writes. A copy of their files would never see its changes.

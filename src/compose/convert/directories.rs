@@ -78,6 +78,10 @@ impl Converter<'_> {
         let is_per_node = workload.service.text_at("deploy.mode") == "global"
             || workload.service.text_at("x-mill.replicas") == "per-node";
         match (self.directory_names.get(node.text_at("source")).filter(|_| is_written), backup) {
+            // A client's directory has become a volume.
+            (_, Some(backup)) if line.name == "volume" && node.text_at("type") == "bind" => {
+                line.fields.extend(self.volume_policy(workload, "backup", backup));
+            }
             (Some(name), _) if !is_per_node || backup.is_some() => {
                 line = line.field("volume", text(name));
                 line.fields.extend(

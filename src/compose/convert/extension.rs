@@ -59,6 +59,14 @@ impl Converter<'_> {
         }
     }
 
+    /// Returns a value of the field `name` in quotes. A password in it is an error, because the field can't name a secret.
+    pub(super) fn without_password(&mut self, workload: &Workload<'_>, name: &str, node: &Node) -> String {
+        let mut writer = FieldWriter { converter: self, workload };
+        let hidden =
+            SERVICE.iter().find(|field| field.name == name).and_then(|field| writer.hide(field, node, false));
+        hidden.unwrap_or_else(|| text(node.text()))
+    }
+
     /// Converts the `backup` or `standby` in the `x-mill` of a top-level volume or of a bind mount.
     pub(super) fn volume_policy(&mut self, workload: &Workload<'_>, name: &str, node: &Node) -> Vec<Line> {
         let of_volume = SERVICE.iter().filter(|field| field.name == "volume").flat_map(|field| field.fields);
@@ -167,7 +175,7 @@ impl FieldWriter<'_, '_> {
         let variable =
             pieces.find_map(|(text, name)| name.filter(|name| is_secret || is_password(name, text)))?;
         let hint = match field.name {
-            "before" => format!(
+            "before" | "post-start" | "pre-stop" => format!(
                 "pass it in `environment`, and write `$${variable}` here: the container's shell expands it"
             ),
             "basic-auth" => {

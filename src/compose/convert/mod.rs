@@ -5,7 +5,9 @@ mod build;
 mod directories;
 mod extension;
 mod health;
+mod hooks;
 mod lifecycle;
+mod local_data;
 mod mounts;
 mod names;
 mod networks;
@@ -32,6 +34,7 @@ use mill_model::spec::{Lifecycle, NetworkMode};
 use mill_model::{SecretName, WorkloadName};
 
 pub use self::build::Build;
+pub use self::local_data::Seed;
 use self::page::{Line, Page};
 pub use self::secrets::{Secret, SecretOrigin};
 use crate::report::{Findings, Report};
@@ -43,7 +46,7 @@ pub struct ConvertOptions<'a> {
     pub files: &'a dyn Files,
     /// The directory that the config's paths are relative to.
     pub directory: &'a Path,
-    /// False if the project is deployed from a machine that isn't a node. Its directories can't be mounted then.
+    /// False if the project is deployed from a machine that isn't a node. Its directories become volumes then.
     pub is_on_node: bool,
 }
 
@@ -60,6 +63,10 @@ pub struct Conversion {
     pub builds: Vec<Build>,
     /// The paths of this machine that Docker would create as directories.
     pub missing_directories: Vec<String>,
+    /// The paths of this machine that must be copied into volumes before the deploy.
+    pub seeds: Vec<Seed>,
+    /// The external volumes that the cluster lacks: Mill's names, by those in the file.
+    pub missing_volumes: BTreeMap<String, VolumeName>,
     /// True if services stay in mapped mode because they were deployed so, though the file doesn't ask for it.
     pub keeps_mapped_mode: bool,
     /// The same for the strict lifecycle.
@@ -85,6 +92,7 @@ struct Converter<'a> {
     volume_names: BTreeMap<&'a str, VolumeName>,
     shared_volumes: BTreeSet<&'a str>,
     written_directories: BTreeSet<&'a str>,
+    written_files: BTreeSet<&'a str>,
     /// The names of the directories that are backed up, by their sources.
     directory_names: BTreeMap<&'a str, String>,
     file_bytes_left: usize,
@@ -92,6 +100,8 @@ struct Converter<'a> {
     travelling: BTreeMap<String, String>,
     builds: Vec<Build>,
     missing_directories: Vec<String>,
+    seeds: Vec<Seed>,
+    missing_volumes: BTreeMap<String, VolumeName>,
     /// Complaints since the last service was written.
     comments: Vec<String>,
 }
@@ -122,16 +132,20 @@ impl Model {
             shared_volumes: mounts::shared_volumes(self),
             directory_names: directories::names(self, options.files, &written_directories),
             written_directories,
+            written_files: binds::written_files(self, options.files),
             file_bytes_left: FILES_BYTES_MAX,
             travelling: BTreeMap::new(),
             missing_directories: vec![],
+            seeds: vec![],
+            missing_volumes: BTreeMap::new(),
             builds: vec![],
             comments: vec![],
         };
         let page = converter.project();
         converter.report_stored_secrets(&page);
         converter.add_unselected_builds();
-        let Converter { report, secrets, builds, missing_directories, .. } = converter;
+        let Converter { report, secrets, builds, missing_directories, seeds, missing_volumes, .. } =
+            converter;
         let kept = self.left_out.keys().filter_map(|name| likeness(name)?.parse().ok()).collect();
         let mut conversion = Conversion {
             source: page.text,
@@ -140,6 +154,8 @@ impl Model {
             kept,
             builds,
             missing_directories,
+            seeds,
+            missing_volumes,
             keeps_mapped_mode: networks::keeps_mapped_mode(self),
             keeps_strict_lifecycle: lifecycle::keeps_strict(self),
             report,
@@ -284,6 +300,7 @@ impl<'a> Converter<'a> {
         self.secrets_and_configs(&mut workload);
         self.private_files(&mut workload);
         self.lifecycle(&mut workload);
+        self.hooks(&mut workload);
         self.replicas(&mut workload);
         self.placement(&mut workload);
         self.options(&mut workload);

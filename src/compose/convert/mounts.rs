@@ -10,6 +10,7 @@ use mill_model::Bytes;
 use mill_model::limits::{NAME_LENGTH_MAX, SCRATCH_BYTES_MIN};
 
 use super::page::{FALSE, Line, TRUE};
+use super::secrets::is_external;
 use super::{Converter, Workload, differs, lifecycle, names, service, unsupported};
 use crate::normalize::RELATIVE;
 use crate::tree::Node;
@@ -22,7 +23,15 @@ pub(super) struct Mount<'a> {
     pub(super) is_read_only: bool,
     /// True if the volume stays without the image's files.
     is_left_empty: bool,
+    /// The part of a named volume that is mounted. Empty for all of it.
+    subpath: &'a str,
     pub(super) origin: Span,
+}
+
+impl Mount<'_> {
+    fn quoted_subpath(self) -> Option<String> {
+        (!matches!(self.subpath, "" | ".")).then(|| text(self.subpath))
+    }
 }
 
 impl<'a> Converter<'a> {
@@ -58,11 +67,12 @@ impl<'a> Converter<'a> {
                 target,
                 is_read_only: is_read_only || node.is_set("read_only"),
                 is_left_empty: node.is_set("volume.nocopy"),
+                subpath: node.text_at("volume.subpath"),
                 origin: node.span,
             };
             let is_covered = Path::new(target).ancestors().skip(1).any(|above| targets.contains(above));
             let line = match node.get("type").map_or("volume", Node::text) {
-                "bind" => self.bind(service, mount, node.is_set(RELATIVE)),
+                "bind" => self.bind(workload, mount, node.is_set(RELATIVE)),
                 "tmpfs" => Some(long_tmpfs(mount, node, workload)),
                 "volume" if source.is_empty() => {
                     self.anonymous(mount, is_covered || service.is_set("read_only"), workload)
@@ -82,18 +92,7 @@ impl<'a> Converter<'a> {
             workload.lines.extend(line);
         }
         for node in service.items("tmpfs") {
-            let (target, options) = node.text().split_once(':').unwrap_or((node.text(), ""));
-            if workload.follows_docker() {
-                let line = Line::new("tmpfs", node.span).text(target);
-                workload.add(line.maybe("options", (!options.is_empty()).then(|| text(options))));
-                continue;
-            }
-            let size = options.split(',').find_map(|option| option.strip_prefix("size=")).unwrap_or_default();
-            workload.add(ephemeral(
-                Mount { source: "", target, is_read_only: false, is_left_empty: true, origin: node.span },
-                size,
-                workload,
-            ));
+            workload.add(short_tmpfs(node, workload));
         }
     }
 
@@ -140,10 +139,16 @@ impl<'a> Converter<'a> {
                     .hint("rename one of them"),
             );
         }
+        let volume = self.volume_names.get(mount.source).filter(|_| is_external(definition));
+        if let Some(volume) = volume.filter(|volume| !self.model.deployed.volumes.contains(*volume)) {
+            let in_docker = definition.get("external.name").map_or(identity, Node::text);
+            self.missing_volumes.insert(in_docker.to_owned(), volume.clone());
+        }
         let size = units::bytes(definition.text_at("x-mill.size")).map(|size| text(&Bytes(size).to_string()));
         let mut line = Line::new("volume", mount.origin)
             .text(&name)
             .field("path", text(mount.target))
+            .maybe("subpath", mount.quoted_subpath())
             .maybe("size", size)
             .maybe("cloud", definition.is_set("x-mill.cloud").then_some(TRUE))
             .maybe("read-only", mount.is_read_only.then_some(TRUE))
@@ -184,10 +189,10 @@ impl<'a> Converter<'a> {
             return Some(self.file_server(mount, options));
         }
         if flags.any(|flag| flag == "bind") {
-            let source =
-                paths::absolute(options.text_at("device"), &self.model.directory).display().to_string();
+            let source = paths::absolute(options.text_at("device"), &self.model.directory);
+            let source = paths::absolute(mount.subpath, &source).display().to_string();
             return self.bind(
-                workload.service,
+                workload,
                 Mount { source: &source, ..mount },
                 !options.text_at("device").starts_with('/'),
             );
@@ -218,6 +223,7 @@ impl<'a> Converter<'a> {
         Line::new("volume", mount.origin)
             .text(&names::of(mount.source))
             .field("path", text(mount.target))
+            .maybe("subpath", mount.quoted_subpath())
             .field("nfs", text(&format!("{server}:/{export}")))
             .maybe("read-only", (mount.is_read_only || flags.contains(&"ro")).then_some(TRUE))
     }
@@ -263,6 +269,25 @@ fn policy_owner<'a>(model: &'a Model, volume: &str) -> Option<&'a str> {
 fn identity<'a>(model: &'a Model, key: &'a str) -> &'a str {
     let name = model.tree.get("volumes").and_then(|all| all.child(key)).map(|it| it.text_at("name"));
     name.filter(|name| !name.is_empty()).unwrap_or(key)
+}
+
+/// Converts an item of `tmpfs`.
+fn short_tmpfs(node: &Node, workload: &Workload<'_>) -> Line {
+    let (target, options) = node.text().split_once(':').unwrap_or((node.text(), ""));
+    if workload.follows_docker() {
+        let line = Line::new("tmpfs", node.span).text(target);
+        return line.maybe("options", (!options.is_empty()).then(|| text(options)));
+    }
+    let size = options.split(',').find_map(|option| option.strip_prefix("size=")).unwrap_or_default();
+    let mount = Mount {
+        source: "",
+        target,
+        is_read_only: false,
+        is_left_empty: true,
+        subpath: "",
+        origin: node.span,
+    };
+    ephemeral(mount, size, workload)
 }
 
 /// Converts an item of `volumes` with `type: tmpfs`. With the strict lifecycle it stays on disk, as it was deployed.

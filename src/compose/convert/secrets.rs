@@ -260,7 +260,7 @@ fn secret_line(secret: &str, path: &str, used: &Node) -> Line {
     line.maybe("owner", owner).field("mode", text(used.get("mode").map_or(MODE, Node::text)))
 }
 
-fn is_external(definition: &Node) -> bool {
+pub(super) fn is_external(definition: &Node) -> bool {
     definition.get("external").is_some_and(|external| external.text() != "false")
 }
 

@@ -111,11 +111,13 @@ impl<'a> Converter<'a> {
 
 /// Returns false for a task, and for a service whose file asks that two versions run at once.
 pub(super) fn passes_volumes_on(workload: &Workload<'_>) -> bool {
-    let service = workload.service;
+    !workload.is_task && !overlaps_versions(workload.service)
+}
+
+pub(super) fn overlaps_versions(service: &Node) -> bool {
     let order = service.get("x-mill.update.order").or(service.get("deploy.update_config.order"));
-    !workload.is_task
-        && order.is_none_or(|order| order.text() != "start-first")
-        && matches!(service.text_at("x-mill.update.canary"), "" | "0")
+    order.is_some_and(|order| order.text() == "start-first")
+        || !matches!(service.text_at("x-mill.update.canary"), "" | "0")
 }
 
 fn update(workload: &Workload<'_>) -> Option<Line> {

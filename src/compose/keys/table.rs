@@ -58,7 +58,7 @@ pub(crate) const KEYS: &[Key] = keys! {
     }
     "volumes" {
         "name" Text, Honoured("Identifies the volume within its project, so the key can be renamed.");
-        "external" Any, Error("a volume belongs to one project, and Mill doesn't use Docker's volumes", "remove it, and copy the data with `mill volume import PROJECT/NAME --docker VOLUME`");
+        "external" Any, Honoured("See [External volumes](#external-volumes).");
         "driver" Text, Error("Mill doesn't support Docker plugins", "remove it to keep the data on the node"), unless ["local"];
         "driver_opts" Pairs, Honoured("`o: bind` mounts a path on the node, `type: tmpfs` a tmpfs of each container, and `type: nfs` an NFS export. Empty values are ignored. Anything else is an error.");
         "x-mill" Map(No), SAME;
@@ -139,8 +139,8 @@ pub(crate) const KEYS: &[Key] = keys! {
         "mem_swappiness memswap_limit oom_kill_disable oom_score_adj" Text,
             Warning("Mill allocates memory by limits and reservations", "use `mem_limit` and `mem_reservation`");
         "blkio_config" Any, Warning("Mill doesn't limit disk I/O", REMOVE);
-        "pre_start" Any, Error("Mill has no lifecycle hooks", "make it a service, and wait for it with `condition: service_completed_successfully`");
-        "post_start pre_stop" Any, Error("Mill has no lifecycle hooks", "run it in the service's `command`");
+        "pre_start" Any, Error("Mill runs no container before a service's own", "make it a service, and wait for it with `condition: service_completed_successfully`");
+        "post_start pre_stop" Maps(No), Honoured("See [Hooks](#hooks).");
         "pid ipc" Text,
             Error("containers can't share these namespaces with each other", "run both programs in one container"), unless ["host", "private", "shareable"];
         "uts cgroup" Text, Error("these namespace modes can't be changed", "remove it, or run the program on the node itself"), unless ["private"];
@@ -187,6 +187,12 @@ pub(crate) const KEYS: &[Key] = keys! {
         "start_period" Duration, Honoured("At least 30s.");
         "start_interval" Duration, Ignored;
     }
+    "services.post_start services.pre_stop" {
+        "command" Words, SAME;
+        "user working_dir" Text, SAME;
+        "environment" Pairs, SAME;
+        "privileged" Flag, Warning("a hook has the capabilities of its container", "add those that it needs with `cap_add`"), unless ["false"];
+    }
     "services.ports" {
         "target" Number, SAME;
         "published host_ip" Text, SAME;
@@ -212,7 +218,7 @@ pub(crate) const KEYS: &[Key] = keys! {
         "backup" Any, Honoured("Backup schedule of a writable bind mount, with the fields of `backup` in a config file. With it, a directory outside of the project's is backed up too.");
     }
     "services.volumes.volume" {
-        "subpath" Text, Error("only a whole volume can be mounted", "give each directory a volume of its own");
+        "subpath" Text, Honoured("A missing directory is created. The path can't contain symbolic links.");
         "nocopy" Flag, SAME;
         "labels" Pairs, Ignored;
     }

@@ -104,7 +104,7 @@ fn restart_and_ports_decide_between_service_and_task() {
 fn directory_travels_only_if_it_is_read_only_and_small() {
     for (volume, line) in [
         ("./small:/a:ro", "file \"/a\" from=\"small\""),
-        ("./small/x:/a", "file \"/a\" from=\"small/x\""),
+        ("./small/x:/a:ro", "file \"/a\" from=\"small/x\""),
         ("./small:/a", "mount \"/srv/shop/small\" path=\"/a\" volume=\"dir-small\"\n"),
         ("./large:/a:ro", "mount \"/srv/shop/large\" path=\"/a\" read-only=#true"),
         ("/srv/shop/small:/a:ro", "mount \"/srv/shop/small\""),
@@ -120,8 +120,8 @@ fn directory_travels_only_if_it_is_read_only_and_small() {
             "only a path that is written has one writer"
         );
         assert_eq!(
-            project.findings().has_errors(),
-            line.starts_with("mount") && volume.starts_with('.'),
+            project.convert(false).unwrap().seeds.len(),
+            usize::from(line.starts_with("mount") && volume.starts_with('.')),
             "{volume} from elsewhere"
         );
     }

@@ -42,7 +42,56 @@ fn remote_client_keeps_the_directory_that_was_mounted_from_the_node() {
         "{}",
         kept.source
     );
-    assert!(Project::web("volumes: ['./other:/data']").deployed(&state).findings().has_errors());
+    let other = Project::web("volumes: ['./other:/data']").deployed(&state).convert(false).unwrap();
+    assert!(!other.source.contains("mount \""), "{}", other.source);
+}
+
+#[test]
+fn client_directory_becomes_a_volume_that_is_seeded_once_and_stays_on_the_node() {
+    let project =
+        || Project::web("volumes: ['./data:/data', './data/logs:/logs:ro']").file("data/logs/old", "x");
+    let first = project().convert(false).unwrap();
+    let seeds: Vec<_> = first.seeds.iter().map(|seed| (seed.volume.as_str(), seed.source.to_str())).collect();
+    assert_eq!(seeds, [("local-data-d872e2", Some("/srv/shop/data"))]);
+    assert!(
+        first.source.contains(r#"volume "local-data-d872e2" path="/logs" subpath="logs""#),
+        "{}",
+        first.source
+    );
+
+    let state = json!({"volumes": ["local-data-d872e2"]});
+    for is_on_node in [false, true] {
+        let later = project().deployed(&state).convert(is_on_node).unwrap();
+        assert_eq!((&later.source, later.seeds.len()), (&first.source, 0));
+    }
+    assert!(Project::web("volumes: ['..:/above']").findings().has_errors());
+}
+
+#[test]
+fn mounted_file_is_writable_unless_that_would_hide_edits_or_pin_the_service() {
+    for (keys, content, is_on_node, expected) in [
+        ("", "text", true, "mount \""),
+        ("", "text", false, "file \""),
+        ("", "", false, "volume \"file-state-"),
+        ("", "SQLite\0", false, "volume \"file-state-"),
+        ("scale: 2", "text", true, "file \""),
+        ("x-mill: {lifecycle: strict}", "", true, "file \""),
+    ] {
+        let project = Project::web(&format!("volumes: ['./state:/state']\n{keys}")).file("state", content);
+        let source = project.convert(is_on_node).unwrap().source;
+        assert!(source.contains(expected), "{keys}, {content:?}, {is_on_node}: {source}");
+    }
+}
+
+#[test]
+fn hook_keeps_shell_variables_and_refuses_a_password() {
+    let hook = |word: &str| {
+        Project::web(&format!("post_start: [{{command: [login, '{word}']}}]"))
+            .variable("DB_PASSWORD", "hunter2")
+    };
+    assert!(hook("$${DB_PASSWORD}").config().source.contains(r#"post-start "login" "${DB_PASSWORD}""#));
+    let leaking = hook("$DB_PASSWORD").convert(true).unwrap();
+    assert!(leaking.findings().has_errors() && !leaking.source.contains("hunter2"), "{}", leaking.source);
 }
 
 #[test]

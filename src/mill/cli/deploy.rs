@@ -112,7 +112,7 @@ pub(super) async fn begin(
         }
     }
     builds.run(ui, api, deployment).await?;
-    create_directories(deployment)?;
+    prepare_mounts(ui, api, deployment).await?;
     let mut deploy = api.deploy(&deployment.request).await.map_err(|error| deployment.refused(error))?;
     deployment.locate_warnings(&mut deploy.warnings);
     deploy.warnings.retain(|warning| !confirmed.contains(warning));
@@ -123,8 +123,17 @@ fn missing_directories(deployment: &Deployment) -> &[String] {
     deployment.compose.as_ref().map_or(&[], |project| &project.conversion.missing_directories)
 }
 
-/// Creates the directories of this machine that services mount, as Docker does.
-pub(super) fn create_directories(deployment: &Deployment) -> Result<(), CliError> {
+/// Creates the directories of this machine that services mount, as Docker does, or the volumes that stand in for them.
+pub(super) async fn prepare_mounts(
+    ui: &mut Ui<'_>,
+    api: &Api,
+    deployment: &Deployment,
+) -> Result<(), CliError> {
+    let seeds = deployment.compose.as_ref().map_or(&[][..], |project| &project.conversion.seeds);
+    if !seeds.is_empty() {
+        let plan = api.plan(&deployment.request).await.map_err(|error| deployment.refused(error))?;
+        super::volume::create::seed(ui, api, &plan, seeds).await?;
+    }
     for path in missing_directories(deployment) {
         std::fs::create_dir_all(path).map_err(|error| {
             let failed = CliError::new(Exit::Failed, format!("the directory {path} can't be created"));

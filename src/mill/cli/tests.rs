@@ -400,7 +400,7 @@ fn words_that_are_not_ours_are_answered_with_ours() {
         misread(&Cli::try_parse_from(&args).unwrap_err(), &args)
     };
     for (line, message, hint) in [
-        ("volume create x", "there is no `mill volume create`", "mill --help"),
+        ("prune", "there is no `mill prune`", "mill --help"),
         ("apply -f x.kdl", "there is no `mill apply`", "did you mean `mill deploy -f FILE`?"),
         ("job run x.nomad", "there is no `mill job`", "did you mean `mill deploy -f FILE`?"),
         ("wy web", "there is no `mill wy`", "did you mean `mill why`?"),

@@ -102,11 +102,8 @@ const UNUSED: &str = "containers, images and logs that nothing uses any more are
 const FETCHED: &str = "nodes fetch the images that they run, and remove them when nothing uses them any more";
 const MADE: &str = "`mill up` builds the images of a Compose file, and `mill image push` sends others";
 
-const CREATED: &str = "a volume is created by the first deploy whose config names it: `volume \"data\" path=\"/data\" size=\"5G\"`";
-
 /// docker's words for what needs no hand here. `mill clean` is none of these: it takes everything.
-const NEEDLESS: [(&str, &str); 9] = [
-    ("volume create", CREATED),
+const NEEDLESS: [(&str, &str); 8] = [
     ("system prune", UNUSED),
     ("container prune", UNUSED),
     ("image prune", UNUSED),
@@ -200,7 +197,6 @@ mod tests {
             ("rollout undo", Some(UnknownCommand::Called("mill rollback"))),
             ("node ls", Some(UnknownCommand::Called("mill nodes"))),
             ("node label", None),
-            ("volume create x", Some(UnknownCommand::Needless(CREATED))),
             ("upgrade", Some(UnknownCommand::Later)),
             ("system prune", Some(UnknownCommand::Needless(UNUSED))),
             ("pull", Some(UnknownCommand::Needless(FETCHED))),

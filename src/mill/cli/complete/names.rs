@@ -43,7 +43,7 @@ pub(super) enum Names {
 }
 
 /// The arguments that are names: command, argument, of what. A command of `*` is every one.
-const ARGUMENTS: [(&str, &str, Names); 66] = [
+const ARGUMENTS: [(&str, &str, Names); 67] = [
     ("*", "context", Names::Contexts),
     ("allocs", "name", Names::Services),
     ("allocs", "project", Names::Projects),
@@ -105,6 +105,7 @@ const ARGUMENTS: [(&str, &str, Names); 66] = [
     ("volume release", "volume", Names::Volumes),
     ("volume release", "node", Names::Nodes),
     ("volume move", "node", Names::Nodes),
+    ("volume create", "node", Names::Nodes),
     ("volume import", "node", Names::Nodes),
     ("volume restore", "node", Names::Nodes),
     ("volume delete", "volume", Names::Volumes),

@@ -140,7 +140,7 @@ async fn begin(
     if !args.no_deps {
         start_dependencies(ui, target, service, args).await?;
     }
-    deploy::create_directories(&deployment)?;
+    deploy::prepare_mounts(ui, &api, &deployment).await?;
     let request = RunRequest {
         config: deployment.request.clone(),
         service: service.name.clone(),

@@ -179,9 +179,19 @@ impl FileArgs {
 }
 
 impl Deployment {
-    /// Fails if the file was converted without the project's state. Such a request could detach data.
+    /// Fails if the file was converted without the project's state, because such a request could detach data, or if an external
+    /// volume is missing.
     pub(crate) fn require_state(&mut self) -> Result<(), CliError> {
-        self.lookup_error.take().map_or(Ok(()), Err)
+        self.lookup_error.take().map_or(Ok(()), Err)?;
+        let mut missing = self.compose.iter().flat_map(|project| &project.conversion.missing_volumes);
+        let Some((name, volume)) = missing.next() else { return Ok(()) };
+        let others: Vec<&str> = missing.map(|(name, _)| name.as_str()).collect();
+        let more =
+            if others.is_empty() { String::new() } else { format!("; also missing: {}", others.join(", ")) };
+        let id = format!("{}/{volume}", self.spec.name);
+        Err(CliError::new(Exit::Refused, format!("the external volume `{name}` doesn't exist{more}"))
+            .because("Mill uses neither Docker's volumes nor those of other projects")
+            .hint(format!("create it with `mill volume create {id}`, or copy Docker's with `mill volume import {id} --docker {name}`")))
     }
 
     pub(crate) fn draw_warnings(&self, ui: &mut Ui<'_>) -> Result<(), CliError> {

@@ -10,7 +10,7 @@ pub(super) fn of(path: &[&str]) -> &'static [Example] {
     all.find(|(command, _)| *command == path).map_or(&[], |(_, examples)| examples)
 }
 
-const EXAMPLES: [(&str, &[Example]); 128] = [
+const EXAMPLES: [(&str, &[Example]); 129] = [
     (
         "",
         &[
@@ -231,6 +231,10 @@ const EXAMPLES: [(&str, &[Example]); 128] = [
     (
         "volume move",
         &[("mill volume move shop/db-data node-2", "Move the volume and its database to node-2.")],
+    ),
+    (
+        "volume create",
+        &[("mill volume create shop/db-data", "Create a volume that the Compose file marks as external.")],
     ),
     (
         "volume import",

@@ -1,6 +1,7 @@
 //! Implements the `mill volume` command.
 
 pub(super) mod backups;
+pub(super) mod create;
 mod failover;
 mod import;
 mod release;
@@ -32,6 +33,7 @@ enum VolumeCommand {
     /// List persistent volumes
     #[command(alias = "ls")]
     List(ListArgs),
+    Create(create::CreateArgs),
     Move(transfer::MoveArgs),
     Failover(failover::FailoverArgs),
     Release(release::ReleaseArgs),
@@ -107,6 +109,7 @@ impl VolumeArgs {
     pub(crate) const fn reach(&self) -> &ConnectionArgs {
         match &self.command {
             VolumeCommand::List(args) => &args.reach,
+            VolumeCommand::Create(args) => &args.reach,
             VolumeCommand::Move(args) => &args.reach,
             VolumeCommand::Failover(args) => &args.reach,
             VolumeCommand::Release(args) => &args.reach,
@@ -142,6 +145,7 @@ pub(crate) async fn run(ui: &mut Ui<'_>, api: &Api, args: &VolumeArgs) -> Result
                 false => ui.say(&format!("{} removes the data of {volume}", deleted.node)),
             }
         }
+        VolumeCommand::Create(args) => create::run(ui, api, args).await,
         VolumeCommand::Move(args) => transfer::move_volume(ui, api, args).await,
         VolumeCommand::Failover(args) => failover::run(ui, api, args).await,
         VolumeCommand::Release(args) => release::run(ui, api, args).await,

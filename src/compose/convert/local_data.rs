@@ -1,0 +1,133 @@
+//! Converts bind mounts of a client's data into volumes, which get a copy of that data once.
+//!
+//! # Why
+//! A volume's name follows from the path alone, so every clone of the project finds it, and so does a deploy from the node.
+
+use std::path::{Path, PathBuf};
+
+use mill_config::authoring::{likeness, quote, text};
+use mill_model::WorkloadName;
+use mill_model::names::VolumeName;
+
+use super::mounts::Mount;
+use super::page::{FALSE, Line, TRUE};
+use super::{Converter, Workload, differs, names};
+use crate::{PathKind, paths};
+
+/// Characters of a name that come from the path. The rest is for its prefix and its checksum.
+const PATH_CHARS_MAX: usize = 24;
+
+/// Bytes at the start of a file that show whether it is text.
+const HEAD_BYTES: usize = 4096;
+
+/// A file or directory of the client whose volume doesn't exist yet.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Seed {
+    pub volume: VolumeName,
+    pub source: PathBuf,
+    /// A service that mounts it.
+    pub service: WorkloadName,
+}
+
+/// A volume that stands in for a path of the client.
+pub(super) struct LocalVolume<'p> {
+    name: VolumeName,
+    root: &'p Path,
+    /// True if `root` is a file, which the volume holds under its own name.
+    is_file: bool,
+}
+
+impl Converter<'_> {
+    /// Returns the volume in the cluster that holds this path, or else the nearest directory above it.
+    pub(super) fn existing_local_volume<'p>(&self, source: &'p str) -> Option<LocalVolume<'p>> {
+        let source = Path::new(source);
+        let directories = source.ancestors().map_while(|path| self.local_volume(path, false));
+        let mut candidates = self.local_volume(source, true).into_iter().chain(directories);
+        candidates.find(|volume| self.model.deployed.volumes.contains(&volume.name))
+    }
+
+    /// Returns a volume for the outermost written directory around this path, or else for the path itself.
+    pub(super) fn new_local_volume<'p>(&self, source: &'p str, kind: PathKind) -> Option<LocalVolume<'p>> {
+        let source = Path::new(source);
+        let is_written =
+            |volume: &LocalVolume<'_>| self.written_directories.iter().any(|it| Path::new(it) == volume.root);
+        let outermost =
+            source.ancestors().map_while(|path| self.local_volume(path, false)).filter(is_written).last();
+        outermost
+            .or_else(|| self.local_volume(source, kind == PathKind::File))
+            .filter(|_| kind != PathKind::Other)
+    }
+
+    /// Returns true for a file that is empty or binary, such as a database. Its program is expected to write it.
+    pub(super) fn is_data_file(&self, source: &str) -> bool {
+        let head = self.options.files.read(Path::new(source), HEAD_BYTES);
+        head.is_ok_and(|head| head.is_empty() || head.contains(&0))
+    }
+
+    /// Returns the line that mounts a path from its volume.
+    pub(super) fn mount_local(
+        &mut self,
+        workload: &Workload<'_>,
+        mount: Mount<'_>,
+        volume: &LocalVolume<'_>,
+    ) -> Option<Line> {
+        let LocalVolume { name, root, is_file } = volume;
+        if self.options.files.kind(root) != PathKind::Missing {
+            if self.options.files.portable_size(root) != Some(0) && !is_file {
+                self.report_copy(mount, volume);
+            }
+            if !self.model.deployed.volumes.contains(name)
+                && self.seeds.iter().all(|seed| seed.volume != *name)
+            {
+                let service = names::of(workload.name).parse().ok()?;
+                self.seeds.push(Seed { volume: name.clone(), source: root.to_path_buf(), service });
+            }
+        }
+        let top = if *is_file { root.parent()? } else { root };
+        let subpath = Path::new(mount.source).strip_prefix(top).ok()?.display().to_string();
+        let line = Line::new("volume", mount.origin)
+            .text(name.as_str())
+            .field("path", text(mount.target))
+            .maybe("subpath", (!subpath.is_empty()).then(|| text(&subpath)))
+            .maybe("read-only", mount.is_read_only.then_some(TRUE));
+        Some(line.field("shared", TRUE).field("copy", FALSE))
+    }
+
+    fn report_copy(&mut self, mount: Mount<'_>, volume: &LocalVolume<'_>) {
+        let shown = self.report.name_of(volume.root);
+        let id = format!(
+            "{}/{}",
+            self.model.project().map(|name| name.to_string()).unwrap_or_default(),
+            volume.name
+        );
+        let problem =
+            differs(mount.origin, format!("{} is copied only once, into the volume {id}", quote(&shown)));
+        let replace = format!("`mill volume import {id} DIRECTORY` replaces the volume's files");
+        self.warning(match mount.is_read_only {
+            true => problem
+                .because("it is written elsewhere, or too large to be uploaded with each deploy")
+                .hint(replace),
+            false => problem
+                .because("containers may write there, so later deploys don't upload it")
+                .hint(format!("if none does, add `:ro` to deploy your edits; otherwise {replace}")),
+        });
+    }
+
+    /// `None` for a directory above the project, which holds much more than the project's data.
+    fn local_volume<'p>(&self, root: &'p Path, is_file: bool) -> Option<LocalVolume<'p>> {
+        if self.model.directory.parent()?.starts_with(root) {
+            return None;
+        }
+        let relative = paths::relative(root, &self.model.directory).display().to_string();
+        let short: String = relative.chars().take(PATH_CHARS_MAX).collect();
+        let (prefix, stem) = (if is_file { "file" } else { "local" }, likeness(&short));
+        let name =
+            format!("{prefix}-{}-{:06x}", stem.as_deref().unwrap_or("project"), checksum(&relative) >> 8);
+        Some(LocalVolume { name: name.parse().ok()?, root, is_file })
+    }
+}
+
+/// FNV-1a. Names of existing volumes depend on it, so it must never change.
+fn checksum(text: &str) -> u32 {
+    text.bytes().fold(0x811c_9dc5, |sum, byte| (sum ^ u32::from(byte)).wrapping_mul(0x0100_0193))
+}
