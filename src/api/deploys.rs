@@ -36,6 +36,15 @@ pub const RESTART: Endpoint<Workload, (), Deploy> = Endpoint::post(
     "/v1/projects/{project}/services/{service}/restart",
     "Restart a service by replacing its replicas",
 );
+pub const RELOAD: Endpoint<Workload, DeployRequest, Deploy> = Endpoint::post(
+    "/v1/projects/{project}/services/{service}/reload",
+    "Restart a service with new contents of its mounted files",
+)
+.refusals(&[Code::BadConfig])
+.details(
+    "Only the service's uploaded files and the secrets that it mounts are taken from the request. They must have \
+     the paths that they are deployed with.",
+);
 pub const UNDEPLOY: Endpoint<ProjectName, (), Deploy> =
     Endpoint::delete("/v1/projects/{project}", "Stop and remove a project");
 pub const REMOVE: Endpoint<ProjectName, RemoveRequest, Deploy> =
@@ -53,6 +62,7 @@ pub(crate) const ROUTES: &[Route] = &[
     ROLLBACK.route,
     SCALE.route,
     RESTART.route,
+    RELOAD.route,
     UNDEPLOY.route,
     REMOVE.route,
     PULL.route,

@@ -14,7 +14,7 @@ use std::collections::BTreeSet;
 use mill_model::{AllocId, ProjectName, SpecHash, Workload};
 
 use crate::level::REPLICA_DATA;
-use crate::{Alloc, Cluster, StepState, StopReason};
+use crate::{Alloc, Cluster, DeployKind, StepState, StopReason};
 
 impl Alloc {
     /// The alloc in whose directory its writable layer is.
@@ -30,11 +30,20 @@ impl Cluster {
         let options = &runnable.container().options;
         if self.level < REPLICA_DATA || old.is_task {
             false
-        } else if old.version.hash == next {
+        } else if self.is_same_container(old, next) {
             options.keep_writes
         } else {
             options.anonymous_volumes.iter().any(|volume| !old.has_anonymous_volume(&volume.path))
         }
+    }
+
+    /// Returns true if `next` is the spec of `old`, or replaces it in a restart, which changes only the contents of mounted files.
+    pub fn is_same_container(&self, old: &Alloc, next: SpecHash) -> bool {
+        let is_restart = || {
+            let kind = self.active_deploy(&old.workload.project).map(|deploy| &deploy.kind);
+            matches!(kind, Some(DeployKind::Restart { service }) if *service == old.workload.name)
+        };
+        old.version.hash == next || is_restart()
     }
 
     /// The stopping or stopped replicas whose layers wait for a replica with the spec `next`, the latest first.
@@ -61,7 +70,9 @@ impl Cluster {
     pub(crate) fn has_heir(&self, alloc: &Alloc, reason: StopReason) -> bool {
         let Workload { project, name } = &alloc.workload;
         let service = self.projects.get(project).and_then(|project| project.services.get(name));
-        if self.level < REPLICA_DATA || service.is_none_or(|it| it.version.hash != alloc.version.hash) {
+        if self.level < REPLICA_DATA
+            || service.is_none_or(|it| !self.is_same_container(alloc, it.version.hash))
+        {
             return false;
         }
         let step = self.active_deploy(project).and_then(|deploy| deploy.steps.get(name));
@@ -81,7 +92,7 @@ impl Cluster {
     pub(crate) fn inherit_layer(&mut self, new: &mut Alloc) {
         let mut retained = self.retained_layers(&new.workload, new.version.hash).into_iter();
         let Some(old) = retained.find(|old| old.node == new.node && !old.is_live()).cloned() else { return };
-        if old.version.hash == new.version.hash {
+        if self.is_same_container(&old, new.version.hash) {
             new.layer_of = Some(old.layer_owner().clone());
             self.put_alloc(Alloc { is_layer_retained: false, ..old });
         } else {

@@ -55,6 +55,7 @@ pub(super) fn router<B: Backend>() -> Router<B> {
         daemon::serve,
         deploys::begin::serve,
         deploys::pull::serve,
+        deploys::reload::serve,
         deploys::submit::serve,
         signals::serve,
         dns::serve,

@@ -59,7 +59,7 @@ pub(super) fn pending<'a>(
     wanted: PlacementRequest<'_>,
 ) -> Vec<Handover<'a>> {
     let is_up = |node: NodeId| cluster.nodes.contains_key(&node) && !down.contains(&node);
-    let is_seed = |old: &Alloc| old.version.hash != wanted.version.hash;
+    let is_seed = |old: &Alloc| !cluster.is_same_container(old, wanted.version.hash);
     let container = wanted.runnable.container();
     let layers = cluster.retained_layers(wanted.workload, wanted.version.hash);
     let is_single = is_single(cluster, wanted);

@@ -3,6 +3,8 @@
 use clap::Args;
 use mill_api::Api;
 
+use super::compose::reload;
+use super::config_file::SourceArgs;
 use super::connection::ConnectionArgs;
 use super::error::CliError;
 use super::names::ProjectOption;
@@ -13,7 +15,7 @@ use super::{follow, workload};
 ///
 /// Replaces each replica with a new one of the same version. As in a deploy, the old replica stops when the new one is
 /// healthy. For a Compose service, the old replica stops first, and the new one inherits its writable layer and
-/// anonymous volumes.
+/// anonymous volumes. In the directory that it was deployed from, edits of its mounted files are uploaded.
 #[derive(Debug, Args)]
 pub(crate) struct RestartArgs {
     /// Service names: `web` or `shop/web` (default: all services in the current directory's config file)
@@ -37,7 +39,11 @@ pub(crate) async fn run(ui: &mut Ui<'_>, api: &Api, args: &RestartArgs) -> Resul
         names => workload::find_all(api, names).await?,
     };
     for (index, workload) in workloads.iter().enumerate() {
-        let deploy = api.restart(workload).await?;
+        let files = SourceArgs::default().compose_files().ok();
+        let deploy = match reload::begin(ui, &args.reach, files, workload, None).await? {
+            Some(deploy) => deploy,
+            None => api.restart(workload).await?,
+        };
         follow::begun(ui, api, &deploy, args.detach && index + 1 == workloads.len()).await?;
     }
     Ok(())

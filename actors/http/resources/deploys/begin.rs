@@ -202,7 +202,7 @@ async fn restart<B: Backend>(Call { server, caller, .. }: Call<B>, workload: Wor
 }
 
 /// The project's current config, if it has this service and no deploy is about to change it.
-fn spec_with<B: Backend>(
+pub(super) fn spec_with<B: Backend>(
     server: &Server<B>,
     caller: &Caller,
     workload: &Workload,

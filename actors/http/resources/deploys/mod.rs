@@ -11,6 +11,7 @@ mod origin;
 pub(super) mod privileges;
 pub(super) mod pull;
 pub(super) mod pushed_images;
+pub(super) mod reload;
 mod sent_secrets;
 pub(super) mod submit;
 mod volume_sizes;

@@ -163,7 +163,7 @@ async fn prepare<B: Backend>(
 }
 
 /// Reads the file, and holds it against what the cluster has.
-fn read(
+pub(super) fn read(
     caller: &Caller,
     request: &DeployRequest,
     cluster: &Cluster,

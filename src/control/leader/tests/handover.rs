@@ -99,6 +99,22 @@ fn layer_outlives_restarts_and_a_long_stop_but_no_update() {
 }
 
 #[test]
+fn layer_outlives_a_restart_with_other_files_and_its_rollback() {
+    let mut world = three_nodes();
+    world.fails.push(("broken", Failure::Exited { code: 1 }));
+    deploy(&mut world, with_layer("v1", 1));
+    let first = replicas(&world).remove(0);
+    for image in ["v2", "broken"] {
+        let restart = DeployKind::Restart { service: first.workload.name.clone() };
+        world.begin(&project("shop", vec![with_layer(image, 1)], vec![]), restart);
+        world.settle("shop/db");
+        let current = replicas(&world).remove(0);
+        assert_eq!((current.layer_owner(), current.node), (&first.id, first.node), "{image}");
+        assert_ne!(current.version.hash, first.version.hash);
+    }
+}
+
+#[test]
 fn new_volume_is_seeded_again_after_a_failed_update() {
     let mut world = three_nodes();
     world.fails.push(("broken", Failure::Exited { code: 1 }));

@@ -14,6 +14,7 @@ mod images;
 mod inside;
 mod list;
 mod project;
+pub(super) mod reload;
 mod run;
 mod stop;
 mod target;

@@ -9,7 +9,7 @@ use mill_api::services::Service;
 use mill_api::tasks::SignalRequest;
 
 use super::containers::{Containers, state};
-use super::{Target, on_stderr};
+use super::{Target, on_stderr, reload};
 use crate::cli::error::CliError;
 use crate::cli::exit::Exit;
 use crate::cli::follow;
@@ -138,6 +138,13 @@ pub(super) async fn restart(
 ) -> Result<(), CliError> {
     let api = target.reach.api()?;
     for service in target.deployed_services(&api, &args.services).await? {
+        let files = target.files().ok().filter(|_| service.wanted > 0);
+        if let Some(deploy) =
+            reload::begin(ui, target.reach, files, &service.workload, args.grace.get()).await?
+        {
+            on_stderr(ui, async |ui| follow::begun(ui, &api, &deploy, false).await).await?;
+            continue;
+        }
         let Some(grace) = args.grace.get().filter(|_| service.wanted > 0) else {
             start_again(ui, &api, target, &service).await?;
             continue;

@@ -1,0 +1,75 @@
+//! Restarts a service with new contents of its mounted files, and changes nothing else.
+//!
+//! # Why
+//! Under Docker these files are bind mounts, so people edit them and restart. A deploy would also discard the writable layer.
+
+use std::sync::Arc;
+
+use mill_api::deploys::{self, Deploy, DeployRequest};
+use mill_api::{ApiError, Code};
+use mill_fsm::DeployKind;
+use mill_model::limits::FILES_BYTES_MAX;
+use mill_model::{ContainerSpec, ProjectSpec, SecretId, Workload};
+
+use super::begin::{DeployIntent, begin, spec_with};
+use super::submit;
+use crate::backend::Backend;
+use crate::http::router::{Answer, Call, Router};
+
+pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {
+    router.serve(deploys::RELOAD, reload);
+}
+
+async fn reload<B: Backend>(
+    Call { server, caller, .. }: Call<B>,
+    workload: Workload,
+    request: DeployRequest,
+) -> Answer<Deploy> {
+    let mut target = spec_with(&server, &caller, &workload)?;
+    let cluster = server.cluster();
+    let (parsed, secrets) = submit::read(&caller, &request, &cluster, server.backend.seal())?;
+    let sent = parsed.spec.service(&workload.name).filter(|_| parsed.spec.name == workload.project);
+    let deployed = target.services.iter_mut().find(|service| service.name == workload.name);
+    // The layer of a stopped replica waits for a successor with the same files.
+    if deployed.as_ref().is_some_and(|service| service.replicas == 0) {
+        return Err(ApiError::new(Code::Conflict, format!("`{workload}` is stopped"))
+            .hint("`mill up` starts it with the new files"));
+    }
+    let both = deployed.zip(sent).map(|(deployed, sent)| (&mut deployed.container, &sent.container));
+    let Some((deployed, sent)) = both.filter(|(deployed, sent)| has_same_mounts(deployed, sent)) else {
+        return Err(ApiError::new(Code::Conflict, format!("`{workload}` is deployed with other files"))
+            .hint("`mill up` deploys the new ones"));
+    };
+    for (old, new) in
+        deployed.options.files.iter_mut().zip(&sent.options.files).filter(|(old, _)| old.from.is_some())
+    {
+        old.entries.clone_from(&new.entries);
+    }
+    // The restart of another service may have stored a value already.
+    for name in request.secrets.keys() {
+        let id = SecretId::of_project(workload.project.clone(), name.clone());
+        for pin in deployed.pins.iter_mut().filter(|pin| pin.secret == id) {
+            pin.version = cluster.secret(&id).map_or(pin.version, |secret| secret.latest);
+        }
+    }
+    check_size(&target)?;
+    secrets.store(&server, &caller, &mut target, |name| *name != workload.name).await?;
+    let kind = DeployKind::Restart { service: workload.name };
+    begin(&server, caller, DeployIntent { grace: request.grace, ..DeployIntent::new(kind, Arc::new(target)) })
+        .await
+}
+
+fn has_same_mounts(deployed: &ContainerSpec, sent: &ContainerSpec) -> bool {
+    let [old, new] = [deployed, sent].map(|it| it.options.files.iter().map(|file| (&file.path, &file.from)));
+    old.eq(new) && deployed.secrets == sent.secrets
+}
+
+fn check_size(project: &ProjectSpec) -> Answer<()> {
+    let entries = project.containers().flat_map(|it| &it.options.files).flat_map(|file| &file.entries);
+    if entries.map(|entry| entry.name.len() + entry.content.0.len()).sum::<usize>() <= FILES_BYTES_MAX {
+        return Ok(());
+    }
+    Err(ApiError::new(Code::Conflict, "the project's files would be too large")
+        .because(format!("a project has at most {} KiB of them", FILES_BYTES_MAX >> 10))
+        .hint("put some into the image"))
+}
