@@ -119,6 +119,7 @@ pub const CORE: &[Scenario] = &[
     volumes::SHARED,
     compose::UP,
     like_docker::KEYS,
+    like_docker::DATA,
     compose_data::KEEPS,
     applications::OFFICE,
     secrets::SECRETS,

@@ -71,6 +71,14 @@ services:
     <<: *base
     command: [sh, -c, "trap 'echo got USR1; exit 9' USR1; while :; do sleep 0.1; done"]
     stop_signal: SIGUSR1
+  hooked:
+    <<: *base
+    user: "12"
+    volumes: ["./notes.txt:/notes"]
+    post_start:
+      - {command: "sh -c 'echo $$(id -u) $$PWD $${A} >/started'", user: root, working_dir: /etc, environment: [A=1]}
+    pre_stop:
+      - command: [sh, -c, "echo stopping as $$(id -u) >>/notes"]
   pinned:
     image: ${REGISTRY}/moving:tag
     pull_policy: missing

@@ -10,7 +10,7 @@ use std::process::Command;
 
 use super::compose::write;
 use super::{Scenario, ScenarioSetup};
-use crate::harness::hosts::{Host, Hosts};
+use crate::harness::hosts::Hosts;
 use crate::harness::json::Fields as _;
 use crate::harness::{Context as _, Failed, Machine, docker};
 
@@ -26,6 +26,10 @@ pub(super) const KEYS: Scenario = Scenario {
     name: "like_docker_keys",
     setup: ScenarioSetup::Machine(|machine| on_mill(machine, 1, &KEYS_CASE)),
 };
+pub(super) const DATA: Scenario = Scenario {
+    name: "like_docker_data",
+    setup: ScenarioSetup::Machine(|machine| from_a_client(machine, &DATA_CASE)),
+};
 
 /// They need `dockerd`, and `docker-compose` 2 or later.
 pub const ON_DOCKER: &[Scenario] = &[
@@ -40,6 +44,10 @@ pub const ON_DOCKER: &[Scenario] = &[
     Scenario {
         name: "docker_agrees_on_keys",
         setup: ScenarioSetup::Machine(|machine| on_docker(machine, &KEYS_CASE)),
+    },
+    Scenario {
+        name: "docker_agrees_on_data",
+        setup: ScenarioSetup::Machine(|machine| on_docker(machine, &DATA_CASE)),
     },
 ];
 
@@ -60,15 +68,41 @@ const COMMANDS_CASE: Case =
     Case { file: include_str!("commands.yaml"), transcript: include_str!("commands.txt") };
 const KEYS_CASE: Case = Case { file: include_str!("keys.yaml"), transcript: include_str!("keys.txt") };
 
+const DATA_CASE: Case = Case { file: include_str!("data.yaml"), transcript: include_str!("data.txt") };
+
+/// The commands that a transcript calls `compose` and `engine`.
+struct Commands {
+    compose: String,
+    engine: String,
+}
+
 fn on_mill(machine: &Machine, nodes: u8, case: &Case) -> Result<(), Failed> {
     let hosts = Hosts::start(machine, nodes)?;
+    form_cluster(&hosts)?;
+    let engine = hosts.all[0].mill.binary().display().to_string();
+    play(&hosts, case, &Commands { compose: format!("{engine} compose"), engine })
+}
+
+/// Runs a case through the API's port, as a laptop does, so that no node can mount the project's directory.
+fn from_a_client(machine: &Machine, case: &Case) -> Result<(), Failed> {
+    let hosts = Hosts::start(machine, 3)?;
+    let token = form_cluster(&hosts)?;
+    let engine = format!(
+        "env MILL_ADDR=https://10.77.0.2:4400 MILL_TOKEN={token} {}",
+        hosts.all[0].mill.binary().display()
+    );
+    play(&hosts, case, &Commands { compose: format!("{engine} compose"), engine })
+}
+
+/// Returns the admin's token.
+fn form_cluster(hosts: &Hosts) -> Result<String, Failed> {
     let first = &hosts.all[0];
-    let token = first.mill.json(&["init"])?.text("/join_token")?.to_owned();
+    let created = first.mill.json(&["init"])?;
     for host in hosts.all.iter().skip(1) {
-        host.mill.feed(&["join", "10.77.0.1:4400", "--token", "-"], &token)?;
+        host.mill.feed(&["join", "10.77.0.1:4400", "--token", "-"], created.text("/join_token")?)?;
     }
-    first.knows(nodes.into())?;
-    play(&hosts, first, case, &format!("{} compose", first.mill.binary().display()))
+    first.knows(hosts.all.len())?;
+    Ok(created.text("/admin_token")?.to_owned())
 }
 
 fn on_docker(machine: &Machine, case: &Case) -> Result<(), Failed> {
@@ -78,16 +112,20 @@ fn on_docker(machine: &Machine, case: &Case) -> Result<(), Failed> {
     let hosts = Hosts::start(machine, 1)?;
     let host = &hosts.all[0];
     let _daemon = docker::start_with_networks(host, hosts.registry())?;
-    play(&hosts, host, case, &format!("env DOCKER_HOST={} docker-compose", docker::SOCKET))
+    let engine = format!("env DOCKER_HOST={} docker", docker::SOCKET);
+    play(&hosts, case, &Commands { compose: format!("{engine}-compose"), engine })
 }
 
-/// Runs a case in a new project directory. `compose` is the command that the transcript calls so.
-fn play(hosts: &Hosts, host: &Host, case: &Case, compose: &str) -> Result<(), Failed> {
+/// Runs a case in a new project directory of the first host.
+fn play(hosts: &Hosts, case: &Case, commands: &Commands) -> Result<(), Failed> {
+    let host = &hosts.all[0];
     let (project, programs) = (host.folder.join("my_app"), host.folder.join("programs"));
     [&project, &programs].into_iter().try_for_each(fs::create_dir_all).or_fail("a folder")?;
     write(&project.join("compose.yaml"), case.file)?;
-    write(&programs.join("compose"), format!("#!/bin/sh\nexec {compose} \"$@\"\n"))?;
-    fs::set_permissions(programs.join("compose"), fs::Permissions::from_mode(0o755)).or_fail("a program")?;
+    for (name, command) in [("compose", &commands.compose), ("engine", &commands.engine)] {
+        write(&programs.join(name), format!("#!/bin/sh\nexec {command} \"$@\"\n"))?;
+        fs::set_permissions(programs.join(name), fs::Permissions::from_mode(0o755)).or_fail("a program")?;
+    }
     let path = format!("{}:{}", programs.display(), std::env::var("PATH").unwrap_or_default());
     transcript::check(case.transcript, |line| {
         let mut shell = host.command("sh");
