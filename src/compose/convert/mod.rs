@@ -214,7 +214,8 @@ impl<'a> Converter<'a> {
         let at =
             model.tree.get("name").or(model.tree.get("services")).map_or(Span::default(), |node| node.span);
         match model.project() {
-            Some(project) if project.as_str() != model.name => {
+            // Commands accept both spellings.
+            Some(project) if project.as_str() != model.name.replace('_', "-") => {
                 let message = format!("the project {} is called `{project}` in Mill", quote(&model.name));
                 self.warning(
                     RawDiagnostic::new(Code::ProjectRenamed, at, message)

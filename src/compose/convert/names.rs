@@ -30,7 +30,7 @@ impl<'a> Converter<'a> {
     pub(super) fn aliases(&mut self, workload: &mut Workload<'a>) {
         let (name, service) = (workload.name, workload.service);
         let of_networks = service.entries("networks").flat_map(|(_, network)| network.items("aliases"));
-        // In private mode, `join` has the aliases of each network, and a container name with a dot.
+        // In private mode, `join` has the aliases of each network, and the service's and container's names with a dot.
         let is_mapped = workload.network != NetworkMode::Private;
         let container_name =
             service.get("container_name").filter(|name| is_mapped || !name.text().contains('.'));
@@ -45,7 +45,8 @@ impl<'a> Converter<'a> {
         // A host name is often the website's, and no service looks for that.
         let host_name =
             service.get("hostname").map(|node| (node.text(), node.span)).filter(|(name, _)| is_alias(name));
-        for (alias, span) in [(name, service.key)].into_iter().chain(own).chain(linked).chain(host_name) {
+        let spelled = (is_mapped || !name.contains('.')).then_some((name, service.key));
+        for (alias, span) in spelled.into_iter().chain(own).chain(linked).chain(host_name) {
             let reason = match self.host_names.get(&alias.to_lowercase()) {
                 Some(owner) if *owner == name => continue,
                 Some(_) => "another service has this name".to_owned(),

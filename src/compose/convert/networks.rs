@@ -1,5 +1,7 @@
 //! Converts `network_mode`, `networks` and the DNS keys.
 
+use std::collections::BTreeSet;
+
 use mill_config::Code;
 use mill_config::authoring::{RawDiagnostic, quote};
 use mill_model::spec::{DEFAULT_NETWORK, NetworkMode, SIDECAR_PREFIX};
@@ -106,9 +108,9 @@ impl Converter<'_> {
             return;
         }
         let named: Vec<Line> =
-            service.entries("networks").map(|(key, used)| self.join(service, key, Some(used))).collect();
+            service.entries("networks").map(|(key, used)| self.join(workload, key, Some(used))).collect();
         if named.is_empty() {
-            let default = self.join(service, DEFAULT_NETWORK, None);
+            let default = self.join(workload, DEFAULT_NETWORK, None);
             workload.lines.extend((!default.fields.is_empty()).then_some(default));
         }
         workload.lines.extend(named);
@@ -133,7 +135,8 @@ impl Converter<'_> {
         });
     }
 
-    fn join(&self, service: &Node, key: &str, used: Option<&Node>) -> Line {
+    fn join(&self, workload: &Workload<'_>, key: &str, used: Option<&Node>) -> Line {
+        let service = workload.service;
         let definition = self.model.tree.get("networks").and_then(|all| all.child(key));
         let shared = definition.and_then(|network| self.shared_name(key, network));
         let origin = used.map_or(service.key, |used| used.key);
@@ -141,10 +144,14 @@ impl Converter<'_> {
             Line::new("join", origin).text(shared.unwrap_or(key)).maybe("shared", shared.map(|_| TRUE));
         let mut line =
             line.maybe("internal", definition.filter(|network| network.is_set("internal")).map(|_| TRUE));
-        // The service's `alias` has a container name without a dot.
-        let container_name = service.get("container_name").filter(|name| name.text().contains('.'));
-        let aliases = used.into_iter().flat_map(|used| used.items("aliases")).chain(container_name);
-        let aliases = aliases.fold(Line::new("alias", origin), |line, alias| line.text(alias.text()));
+        // The service's `alias` has its names without a dot.
+        let dotted =
+            [workload.name, service.text_at("container_name")].into_iter().filter(|name| name.contains('.'));
+        let mut known = BTreeSet::new();
+        let aliases = used.into_iter().flat_map(|used| used.items("aliases")).map(Node::text).chain(dotted);
+        let aliases = aliases
+            .filter(|alias| known.insert(alias.to_lowercase()))
+            .fold(Line::new("alias", origin), Line::text);
         line.fields.extend((!aliases.values.is_empty()).then_some(aliases));
         line
     }

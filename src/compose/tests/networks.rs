@@ -78,3 +78,11 @@ fn naming_a_sidecar_deploys_its_owner_too() {
         "{kept:?}"
     );
 }
+
+#[test]
+fn service_name_with_a_dot_resolves() {
+    let conversion =
+        Project::new("name: my_app\nservices: {log.index: {image: a, container_name: log.index}}").config();
+    assert!(conversion.source.contains(r#"join "default" alias="log.index""#), "{}", conversion.source);
+    assert_eq!(conversion.findings().diagnostics.list, []);
+}
