@@ -184,8 +184,8 @@ impl FailureKind {
                 "see the daemon's log on the node; `mill secret set NAME --roll` sets a new value",
             ),
             Self::Runtime => Advice::mend(
-                "containerd or runc couldn't create or start the container",
-                "run `mill doctor` on the node to check the container runtime",
+                "the container couldn't be created or started, or its post-start command failed",
+                "correct the command or mount that the message names; otherwise run `mill doctor` on the node",
             ),
             Self::Vanished => Advice::mend(
                 "the container was removed outside of Mill, or exited while containerd was down",
