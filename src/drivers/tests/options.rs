@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::path::PathBuf;
+use std::task::Poll;
 use std::time::Duration;
 
 use mill_drivers::containers::{Containers as _, Launch};
@@ -195,13 +196,18 @@ async fn paused_container_delays_programs_and_is_thawed_by_a_daemon_that_finds_i
     let launch = shell("web-2222.1", &image, "sleep 100");
     let (runtime, name) = (host.runtime(), &launch.name);
     runtime.start(&launch).await.unwrap();
-    runtime.pause(name).await.unwrap();
     let command = ["/bin/sh", "-c", ":"].map(str::to_owned);
-    let mut program = std::pin::pin!(runtime.exec(name, &command, Duration::from_secs(60)));
-    let early = tokio::time::timeout(Duration::from_millis(500), &mut program).await;
-    assert!(early.is_err(), "{early:?}");
-    runtime.resume(name).await.unwrap();
-    assert_eq!(program.await.unwrap().code, 0);
+    for is_requested_first in [false, true] {
+        let mut program = std::pin::pin!(runtime.exec(name, &command, Duration::from_secs(60)));
+        if is_requested_first {
+            std::future::poll_fn(|context| Poll::Ready(program.as_mut().poll(context).is_pending())).await;
+        }
+        runtime.pause(name).await.unwrap();
+        let early = tokio::time::timeout(Duration::from_millis(500), &mut program).await;
+        assert!(early.is_err(), "{is_requested_first}: {early:?}");
+        runtime.resume(name).await.unwrap();
+        assert_eq!(program.await.unwrap().code, 0);
+    }
     runtime.pause(name).await.unwrap();
     runtime.list(&name.alloc).await.unwrap();
     assert!(runtime.resume(name).await.is_err(), "a backup learns that its pause was cut short");

@@ -268,8 +268,7 @@ impl Containers for Runtime {
         overrides: ExecOverrides,
         deadline: Duration,
     ) -> Result<ExecOutcome, ContainerError> {
-        self.shared.until_resumed(name).await;
-        self.shared.exec(name, argv, overrides, deadline).await
+        self.shared.outside_pauses(name, || self.shared.exec(name, argv, overrides.clone(), deadline)).await
     }
 
     async fn attach(
@@ -277,9 +276,11 @@ impl Containers for Runtime {
         name: &ContainerName,
         wanted: &ExecRequest,
     ) -> Result<ExecSession, ContainerError> {
-        let root = if wanted.has_tools { Some(self.open_root(name).await?) } else { None };
-        self.shared.until_resumed(name).await;
-        self.shared.attach(name, wanted, root).await
+        let attach = || async {
+            let root = if wanted.has_tools { Some(self.open_root(name).await?) } else { None };
+            self.shared.attach(name, wanted, root).await
+        };
+        self.shared.outside_pauses(name, attach).await
     }
 
     async fn open_input(&self, name: &ContainerName) -> Result<ExecSession, ContainerError> {

@@ -82,8 +82,23 @@ impl Fifo {
 }
 
 impl RuntimeState {
-    /// Waits for the end of a pause, because runc refuses to start a program in a paused container.
-    pub(super) async fn until_resumed(&self, name: &ContainerName) {
+    /// Starts a program when its container isn't paused. A pause may begin before runc looks; it then refuses, and nothing has run.
+    pub(super) async fn outside_pauses<T, F: Future<Output = Result<T, ContainerError>>>(
+        &self,
+        name: &ContainerName,
+        start: impl Fn() -> F,
+    ) -> Result<T, ContainerError> {
+        self.until_resumed(name).await;
+        match start().await {
+            Err(ContainerError::Runtime(RuntimeError::Refused { source, .. }))
+                if source.message().contains("paused") => {}
+            result => return result,
+        }
+        self.until_resumed(name).await;
+        start().await
+    }
+
+    async fn until_resumed(&self, name: &ContainerName) {
         let timings = self.containerd.timings();
         let end = Instant::now() + timings.backup_pause_max;
         while self.cgroups.is_frozen(&name.to_string()).unwrap_or(false) && Instant::now() < end {
