@@ -72,6 +72,7 @@ pub fn init(args: &[String]) -> Result<u8, Failed> {
         if let Some((pid, status)) = ended
             && pid.as_raw_nonzero().get() == scenario
         {
+            thaw(&cgroup_parent()?);
             let code = status.exit_status().unwrap_or(255);
             return u8::try_from(code).or_fail("an exit code");
         }
@@ -125,8 +126,16 @@ fn entries(folder: &Path) -> Vec<PathBuf> {
 
 /// Removes what a scenario left below `parent`, and that as well. Its processes are dead.
 pub fn sweep_cgroups(parent: &str) {
+    thaw(parent);
     // inner ones first
     for path in cgroups(parent).iter().rev().cloned().chain(roots(parent)) {
         let _ = fs::remove_dir(path);
+    }
+}
+
+/// On cgroup v1 a frozen process survives SIGKILL, and its PID namespace never ends. A scenario may fail during a backup's freeze.
+fn thaw(parent: &str) {
+    for state in cgroups(parent).into_iter().map(|path| path.join("freezer.state")).filter(|it| it.exists()) {
+        let _ = fs::write(state, "THAWED");
     }
 }
