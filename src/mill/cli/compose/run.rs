@@ -47,7 +47,7 @@ pub(super) struct RunArgs {
     #[arg(long, value_name = "NAME")]
     name: Option<String>,
 
-    /// When to resolve the image's tag again
+    /// Policy for resolving the image's tag again
     #[arg(long, value_name = "POLICY")]
     pull: Option<PullPolicy>,
 
@@ -117,6 +117,9 @@ async fn begin(
     let name = args.name.as_deref().map(|name| in_mill(name).parse()).transpose();
     let name = name.map_err(|error| CliError::usage("`--name` isn't a valid name").source(&error))?;
     let volumes = args.changes.volumes(&files.request.working_directory, files.read()?.directory());
+    if !target.reach.is_on_node() {
+        refuse_writable_paths(&volumes)?;
+    }
     let changes = ComposeChanges {
         skips_dependencies: true,
         overrides: Some(args.changes.file(service, command, &volumes)),
@@ -151,6 +154,19 @@ async fn begin(
     let task = api.call(RUN, &(), &request).await.map_err(|error| deployment.refused(error))?;
     follow::say_warnings(ui, &task.warnings)?;
     Ok((api, task))
+}
+
+/// From a remote client such a path would become a volume, and a script would find no output in its directory.
+fn refuse_writable_paths(volumes: &[String]) -> Result<(), CliError> {
+    let is_read_only = |volume: &str| {
+        volume.split(':').nth(2).is_some_and(|flags| flags.split(',').any(|flag| flag == "ro"))
+    };
+    match volumes.iter().find(|volume| volume.starts_with('.') && !is_read_only(volume)) {
+        Some(volume) => Err(CliError::usage(format!("`-v {volume}` can't be written from here"))
+            .because("the container runs on a node, and can't write to this machine")
+            .hint("add `:ro` to upload it, or write the result to stdout")),
+        None => Ok(()),
+    }
 }
 
 async fn start_dependencies(
@@ -213,5 +229,19 @@ impl ServiceChanges {
             .map(|name| (name.to_owned(), json!({})))
             .collect();
         json!({"services": {&service.key: keys}, "volumes": named})
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn remote_client_may_mount_its_own_paths_only_read_only() {
+        for (volume, is_allowed) in
+            [("./out:/out", false), ("./out:/out:z", false), ("./in:/in:z,ro", true), ("data:/data", true)]
+        {
+            assert_eq!(refuse_writable_paths(&[volume.to_owned()]).is_ok(), is_allowed, "{volume}");
+        }
     }
 }
