@@ -21,39 +21,44 @@ pub(in crate::cli) async fn begin(
     service: &Workload,
     grace: Option<Duration>,
 ) -> Result<Option<Deploy>, CliError> {
-    let Some(deployment) = with_mounted_files(files, reach, service).await else { return Ok(None) };
-    match reach.api()?.call(RELOAD, service, &DeployRequest { grace, ..deployment.request }).await {
-        Err(ClientError::Refused(error)) => {
-            let reason = &error.message;
-            ui.say(&format!(
-                "warning: edits of mounted files aren't uploaded: {reason}; `mill up` deploys them"
-            ))?;
-            Ok(None)
+    let reason = match read_service(files, reach, service).await {
+        None => return Ok(None),
+        Some(Err(error)) => error.message,
+        Some(Ok(deployment)) => {
+            let Some(request) = with_mounted_files(deployment, service) else { return Ok(None) };
+            match reach.api()?.call(RELOAD, service, &DeployRequest { grace, ..request }).await {
+                Err(ClientError::Refused(error)) => error.message,
+                result => return Ok(Some(result?)),
+            }
         }
-        result => Ok(Some(result?)),
-    }
+    };
+    ui.say(&format!("warning: {service} restarts without any edits of its mounted files: {reason}; run `mill up` to deploy them"))?;
+    Ok(None)
 }
 
-/// Reads the service, if it mounts local files and was deployed from this directory. A broken file mustn't prevent a restart.
-async fn with_mounted_files(
+/// Converts the service. `None` if the files here don't define it.
+async fn read_service(
     files: Option<ComposeFiles>,
     reach: &ConnectionArgs,
     service: &Workload,
-) -> Option<Deployment> {
+) -> Option<Result<Deployment, CliError>> {
     let mut files = files?;
     let model = files.read().ok().filter(|model| model.project().as_ref() == Some(&service.project))?;
     let key = model.summaries().into_iter().find(|summary| summary.name == service.name)?.key;
     files.request.skips_dependencies = true;
-    let mut deployment = FileArgs::default().read_compose(files, &[key], reach).await.ok()?;
-    let project = deployment.compose.as_ref()?;
+    Some(FileArgs::default().read_compose(files, &[key], reach).await)
+}
+
+/// Returns the request, if the service mounts local files and was deployed from this directory.
+fn with_mounted_files(deployment: Deployment, service: &Workload) -> Option<DeployRequest> {
+    let Deployment { mut request, spec, compose, .. } = deployment;
+    let project = compose?;
     let secrets = &project.conversion.secrets;
-    deployment
-        .request
+    request
         .secrets
         .retain(|name, _| secrets.get(name).is_some_and(|it| matches!(it.origin, SecretOrigin::File(_))));
     let is_from_here =
         project.model.deployed().origin.as_ref()?.directory == project.model.origin().directory;
-    let has_files = !(deployment.request.files.is_empty() && deployment.request.secrets.is_empty());
-    (is_from_here && has_files && deployment.spec.service(&service.name)?.container.follows_docker())
-        .then_some(deployment)
+    let has_files = !(request.files.is_empty() && request.secrets.is_empty());
+    (is_from_here && has_files && spec.service(&service.name)?.container.follows_docker()).then_some(request)
 }
