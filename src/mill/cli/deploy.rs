@@ -21,8 +21,9 @@ use super::ui::Ui;
 /// Deploy a project from a mill.kdl or Compose file
 ///
 /// Unchanged services keep running, and services removed from the file are stopped. A failed deploy is rolled back: the
-/// old version runs at its full replica count, and the command prints the cause and the last log lines and exits with
-/// 1. Ctrl-C leaves the deploy running; use `--attach` to follow it again.
+/// old version runs at its full replica count, and the command prints the cause and the last log lines and exits
+/// with 1. A Compose service that had no healthy version is left running instead. Ctrl-C leaves the deploy running; use
+/// `--attach` to follow it again.
 #[derive(Debug, Args)]
 pub(crate) struct DeployArgs {
     #[command(flatten)]

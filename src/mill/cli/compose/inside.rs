@@ -80,13 +80,13 @@ pub(super) async fn cp(ui: &mut Ui<'_>, target: &Target<'_>, args: &CpArgs) -> R
 
 pub(super) async fn logs(ui: &mut Ui<'_>, target: &Target<'_>, args: &LogsArgs) -> Result<(), CliError> {
     let (api, never) = (target.reach.api()?, std::future::pending::<()>());
-    let shown = Shown { services: &args.services, index: args.index, options: &args.options };
+    let shown = LogSelection { services: &args.services, index: args.index, options: &args.options };
     show_logs(ui, &api, target, shown, never).await.map(drop)
 }
 
 #[derive(Clone, Copy)]
-pub(super) struct Shown<'a> {
-    /// Empty: all.
+pub(super) struct LogSelection<'a> {
+    /// An empty list selects all services.
     pub(super) services: &'a [String],
     pub(super) index: Option<NonZeroU32>,
     pub(super) options: &'a LogOptions,
@@ -97,7 +97,7 @@ pub(super) async fn show_logs<T>(
     ui: &mut Ui<'_>,
     api: &Api,
     target: &Target<'_>,
-    shown: Shown<'_>,
+    shown: LogSelection<'_>,
     until: impl Future<Output = T>,
 ) -> Result<End<T>, CliError> {
     let services: Vec<_> =

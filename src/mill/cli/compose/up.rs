@@ -9,7 +9,7 @@ use mill_model::{Phase, Timestamp, WorkloadName};
 use tokio::time::sleep;
 
 use super::containers::{Containers, exit_code, state};
-use super::inside::{Shown, show_logs};
+use super::inside::{LogSelection, show_logs};
 use super::stop::stop_named;
 use super::{Target, on_stderr};
 use crate::cli::config_file::{Deployment, FileArgs};
@@ -137,7 +137,7 @@ async fn attach(
     named: &[String],
     exits: &Exits,
 ) -> Result<(), CliError> {
-    let shown = Shown { services: named, index: None, options: &LogOptions::following(None) };
+    let shown = LogSelection { services: named, index: None, options: &LogOptions::following(None) };
     let first = match show_logs(ui, api, target, shown, Box::pin(exits.wait(api, target))).await? {
         End::Until(first) => Some(first?),
         End::Complete { .. } => Some(exits.wait(api, target).await?),

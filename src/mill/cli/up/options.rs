@@ -27,7 +27,7 @@ pub(crate) struct UpOptions {
     #[arg(long)]
     force_recreate: bool,
 
-    /// When to resolve image tags again
+    /// Policy for resolving image tags again
     #[arg(long, value_name = "POLICY")]
     pub(crate) pull: Option<PullPolicy>,
 
@@ -41,7 +41,7 @@ pub(crate) struct UpOptions {
     #[command(flatten)]
     pub(crate) build: BuildArgs,
 
-    /// How long to wait after the deploy for services that aren't healthy (default: 90, or 600 while they are in their first
+    /// Time to wait after the deploy for services that aren't healthy (default: 90, or 600 while they are in their first
     /// start)
     #[arg(long, value_name = "SECONDS")]
     wait_timeout: Option<u32>,
