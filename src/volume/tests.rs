@@ -150,6 +150,29 @@ fn restore_that_fills_its_copy_is_repeated_once_with_a_dense_file_system() {
 }
 
 #[test]
+fn restore_does_not_overwrite_a_copy_that_it_may_have_reported() {
+    let receive = Activity::Receive(TRANSFER);
+    let report = |step| Operation::write(DataCommand::AdvanceTransfer(TRANSFER, step));
+    let restoring = || {
+        let kind = TransferKind::Restore { backup: "f688".to_owned() };
+        let mut test = TestVolume::new(|cluster| _ = cluster.transfers.insert(TRANSFER, transfer(kind)));
+        test.finish(&receive, Ok(Reply::Done));
+        test
+    };
+    let mut test = restoring();
+    test.finish(&receive, Ok(Reply::Copied(Bytes(7))));
+    assert_eq!(test.finish(&receive, Err(OperationError::unavailable("no leader"))), None);
+    test.wait(test.timer);
+    assert_eq!(test.running[&receive], report(TransferStep::Copied(Bytes(7))));
+
+    let mut test = restoring();
+    test.cluster.transfers[&TRANSFER].state = TransferState::Copied;
+    test.step(Input::Changed);
+    let reason = "the node's daemon was restarted while it finished the copy".to_owned();
+    assert_eq!(test.running[&receive], report(TransferStep::Fail(reason)));
+}
+
+#[test]
 fn failing_move_backs_off_warns_once_and_recovers_during_a_long_pass() {
     let kind = TransferKind::Move { from: NodeId(2), is_for_drain: false };
     let mut test = TestVolume::new(|cluster| _ = cluster.transfers.insert(TRANSFER, transfer(kind)));

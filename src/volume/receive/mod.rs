@@ -53,6 +53,8 @@ enum Step {
     DiscardFull(VolumeId),
     /// Writes a step that ends this attempt.
     Report(TransferStep),
+    /// A report without an answer may still take effect, so the copies that it announces must not be made again.
+    ReportAgain(TransferStep),
     Backoff,
 }
 
@@ -129,6 +131,10 @@ impl Procedure for Receiver {
                 StorageOperation::DiscardIncoming(copies.id.stamp()),
             )),
             Step::Report(step) => copies.advance(step.clone()),
+            Step::ReportAgain(step) => {
+                self.step = Step::Report(step.clone());
+                Next::Backoff
+            }
             Step::Backoff => {
                 self.step = Step::CatchUp;
                 Next::Backoff
@@ -163,6 +169,12 @@ impl Procedure for Receiver {
     }
 
     fn fail(&mut self, context: &Context<'_>, error: &OperationError) -> Recovery {
+        if let Step::Report(step @ TransferStep::Copied(_)) = &self.step
+            && error.kind != ErrorKind::Refused
+        {
+            self.step = Step::ReportAgain(step.clone());
+            return Recovery::Continue;
+        }
         let transfer = context.cluster.transfers.get(&self.copies.id);
         let is_past_copying =
             transfer.is_some_and(|it| it.from().is_some() && it.state != TransferState::Copying);
@@ -181,6 +193,19 @@ impl Procedure for Receiver {
             _ => Step::Report(TransferStep::Fail(context.reason(error))),
         };
         Recovery::Continue
+    }
+
+    /// The report of an earlier daemon has taken effect while this one overwrites the copies.
+    fn interrupt(&mut self, context: &Context<'_>) -> bool {
+        let transfer = context.cluster.transfers.get(&self.copies.id);
+        let is_overtaken = matches!(self.step, Step::Read(_))
+            && transfer.is_some_and(|it| it.state != TransferState::Copying);
+        if is_overtaken {
+            self.step = Step::Report(TransferStep::Fail(
+                "the node's daemon was restarted while it finished the copy".to_owned(),
+            ));
+        }
+        is_overtaken
     }
 }
 
