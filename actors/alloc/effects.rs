@@ -50,6 +50,7 @@ impl<D: Drivers> Alloc<D> {
                     self.follow_ports(ctx, incarnation);
                     self.follow_owner(ctx, incarnation);
                 }
+                Effect::PreStop { incarnation } => self.pre_stop(ctx, incarnation),
                 Effect::Signal { incarnation } => self.signal(ctx, incarnation),
                 Effect::Kill { incarnation } => self.kill(ctx, incarnation),
                 Effect::Remove { incarnation } => self.remove(ctx, incarnation),
@@ -295,10 +296,20 @@ impl<D: Drivers> Alloc<D> {
         self.tasks.insert("ports", ctx.spawn_task("ports", follow, Msg::Done));
     }
 
+    fn pre_stop(&mut self, ctx: &ActorContext<Self>, incarnation: Incarnation) {
+        let checker = self.checker(ctx, incarnation);
+        let assignment = self.life.assignment().clone();
+        let grace = self.life.grace();
+        let commands = async move {
+            checker.pre_stop(&assignment, grace).await;
+            Input::PreStopEnded { incarnation }
+        };
+        self.tasks.insert("signal", ctx.spawn_task("pre-stop", commands, Msg::Came));
+    }
+
     fn signal(&mut self, ctx: &ActorContext<Self>, incarnation: Incarnation) {
         let (checker, timings) = (self.checker(ctx, incarnation), ctx.timings().clone());
-        let (assignment, grace) = (self.life.assignment().clone(), self.life.grace());
-        let signal = async move { checker.stop(&assignment, grace, &timings).await };
+        let signal = async move { checker.send_stop_signal(&timings).await };
         self.tasks.insert("signal", ctx.spawn_task("signal", signal, Msg::Done));
     }
 

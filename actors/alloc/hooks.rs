@@ -28,12 +28,15 @@ impl<D: Drivers> Checker<D> {
         }
     }
 
-    /// Runs the `pre-stop` commands for at most `grace`, and then sends the stop signal.
-    pub(super) async fn stop(&self, assignment: &Assignment, grace: Duration, timings: &Timings) {
-        let (name, containers) = (&self.name, self.drivers.containers());
+    /// Runs the `pre-stop` commands for at most `grace`.
+    pub(super) async fn pre_stop(&self, assignment: &Assignment, grace: Duration) {
         if let Err(reason) = self.run_hooks(&assignment.container.options.pre_stop, grace, assignment).await {
-            warn!(container = %name, reason, "a pre-stop command failed");
+            warn!(container = %self.name, reason, "a pre-stop command failed");
         }
+    }
+
+    pub(super) async fn send_stop_signal(&self, timings: &Timings) {
+        let (name, containers) = (&self.name, self.drivers.containers());
         let mut attempts: u32 = 0;
         // A runtime that is away for a second must not cost the program its chance to exit cleanly.
         loop {

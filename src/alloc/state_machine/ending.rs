@@ -48,7 +48,7 @@ impl AllocStateMachine {
             Phase::Starting => self.set_phase(Phase::Stopping),
             Phase::Running | Phase::Healthy | Phase::Unhealthy => {
                 self.set_phase(Phase::Stopping);
-                self.signal();
+                self.ask_to_stop();
             }
             // Under way already; now for another reason.
             Phase::Stopping | Phase::Stopped | Phase::Failed | Phase::Lost => {}
@@ -66,15 +66,31 @@ impl AllocStateMachine {
         self.grace().saturating_mul(periods)
     }
 
-    pub(super) fn signal(&mut self) {
+    /// The signal is recorded only after the `pre-stop` commands. If the daemon dies meanwhile, the next one repeats them and sends it.
+    pub(super) fn ask_to_stop(&mut self) {
         if self.record.grace == Some(Duration::ZERO) {
-            return self.kill();
+            self.kill();
+        } else if self.record.signalled || self.record.assignment.container.options.pre_stop.is_empty() {
+            self.signal();
+        } else {
+            self.effects.push(Effect::PreStop { incarnation: self.current() });
+            self.set_timer(TimerKind::Grace, self.time_to_stop());
         }
+    }
+
+    pub(super) fn pre_stop_ended(&mut self, incarnation: Incarnation) {
+        let is_stopping = self.phase() == Phase::Stopping && self.container == Container::Running;
+        if incarnation == self.current() && is_stopping && !self.timers.contains_key(&TimerKind::Kill) {
+            self.signal();
+        }
+    }
+
+    fn signal(&mut self) {
         if !self.record.signalled {
             self.record.signalled = true;
             self.effects.push(Effect::Signal { incarnation: self.current() });
         }
-        self.set_timer(TimerKind::Grace, self.time_to_stop());
+        self.set_timer(TimerKind::Grace, self.grace());
     }
 
     pub(super) fn kill(&mut self) {

@@ -1,6 +1,6 @@
 //! Tests which failed checks and which exits restart a replica.
 
-use mill_model::spec::{ContainerOptions, HealthCheck, Lifecycle, OnFailure};
+use mill_model::spec::{ContainerOptions, HealthCheck, Hook, Lifecycle, OnFailure};
 
 use super::test_lifecycle::{ONE, START, TestLifecycle, assignment, checked, plain};
 use super::*;
@@ -109,6 +109,22 @@ fn replica_stays_stopped_after_its_last_restart() {
     story.exit(3);
     let story = story.restarted(Duration::from_secs(600), vec![]);
     assert!(story.life.status().is_out_of_restarts() && story.timers.is_empty());
+}
+
+#[test]
+fn stop_signal_follows_the_pre_stop_commands_even_if_the_daemon_dies_meanwhile() {
+    let (commands, signal) = (Effect::PreStop { incarnation: ONE }, Effect::Signal { incarnation: ONE });
+    let running = || vec![FoundContainer { incarnation: ONE, state: ContainerState::Running }];
+    let story = running_with(plain(), |options| options.pre_stop = vec![Hook::default()]).after(Input::Stop);
+    assert!(story.has(&commands) && !story.has(&signal));
+
+    let story = story.restarted(Duration::from_secs(600), running());
+    assert!(story.has(&commands) && !story.has(&signal));
+    let story = story.after(Input::PreStopEnded { incarnation: ONE });
+    assert!(story.has(&signal));
+
+    let story = story.restarted(Duration::from_secs(1), running());
+    assert!(!story.has(&commands) && !story.has(&signal));
 }
 
 #[test]

@@ -63,6 +63,8 @@ pub enum Input {
     },
     /// The program has opened ports that its config doesn't declare. These are all of them.
     Opened { incarnation: Incarnation, ports: Vec<MappedPort> },
+    /// The `pre-stop` commands have ended, with any result.
+    PreStopEnded { incarnation: Incarnation },
     /// Nothing is left of a container.
     Removed { incarnation: Incarnation },
     /// A container couldn't be removed.
@@ -95,6 +97,8 @@ pub enum Effect {
     Launch { incarnation: Incarnation },
     /// Wait for the container's end; answer `Ended`.
     Watch { incarnation: Incarnation },
+    /// Run its `pre-stop` commands, for at most the grace period; answer `PreStopEnded`.
+    PreStop { incarnation: Incarnation },
     /// Send its stop signal.
     Signal { incarnation: Incarnation },
     /// Send SIGKILL to its first process: the rest, in its pid namespace, goes with that.

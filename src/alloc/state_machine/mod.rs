@@ -239,6 +239,7 @@ impl AllocStateMachine {
                     self.end(StopCause::Restart);
                 }
             }
+            Input::PreStopEnded { incarnation } => self.pre_stop_ended(incarnation),
             Input::Checked { incarnation, result } => self.checked(incarnation, result),
             Input::Located { incarnation, seen } => self.located(incarnation, seen),
             Input::Opened { incarnation, ports } => self.opened(incarnation, ports),
@@ -346,7 +347,7 @@ impl AllocStateMachine {
         }
         self.effects.push(Effect::Watch { incarnation });
         match self.phase() {
-            Phase::Stopping => self.signal(),
+            Phase::Stopping => self.ask_to_stop(),
             _ => {
                 self.set_phase(Phase::Running);
                 self.watch_health();

@@ -103,7 +103,7 @@ impl AllocStateMachine {
         let since = self.record.status.since;
         let signalled = self.record.signalled;
         self.set_phase(Phase::Stopping);
-        self.signal();
+        self.ask_to_stop();
         if signalled {
             self.set_timer(TimerKind::Grace, self.left_of(self.time_to_stop(), since));
         }

@@ -207,6 +207,12 @@ impl World {
                 }
                 Effect::Pull { incarnation } => self.pull(alloc, incarnation)?,
                 Effect::Watch { incarnation } => self.watch(alloc, incarnation)?,
+                Effect::PreStop { incarnation } => {
+                    self.tally.pre_stops += 1;
+                    let letter = SimMessage::Input { task: None, input: Input::PreStopEnded { incarnation } };
+                    let pause = self.dice.between(1, 3000);
+                    self.due_in(pause, Due::Letter(MailboxId::Alloc(alloc.clone()), letter));
+                }
                 Effect::Signal { incarnation } => self.signal(alloc, incarnation, false)?,
                 Effect::Kill { incarnation } => self.signal(alloc, incarnation, true)?,
                 Effect::Remove { incarnation } => self.remove(alloc, incarnation)?,

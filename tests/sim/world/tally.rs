@@ -46,6 +46,8 @@ tally! {
     spawned: "tasks spawned",
     killed: "tasks killed",
     timed_out: "tasks timed out",
+    pre_stops: "pre-stop commands",
+    repaired: "broken containers that were left running",
     containers: "containers run",
     crashes: "crashes of the daemon",
     stalls: "stalled daemons",
