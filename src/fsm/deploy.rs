@@ -103,8 +103,8 @@ pub struct Step {
     pub started_at: Option<Timestamp>,
     /// `None`: it has no canaries.
     pub canary: Option<CanaryPhase>,
-    /// True if it is done when its replicas have started. Its service has Docker's lifecycle, and had no healthy replica to protect
-    /// when the deploy began.
+    /// True if it is done when its replicas have started. Its service has Docker's lifecycle, and has had no healthy replica to
+    /// protect since the deploy began.
     pub ignores_health: bool,
 }
 

@@ -1,7 +1,7 @@
 //! Decides when a replica counts as ready in a deploy, and when a dependency is met.
 //!
 //! # Why
-//! With Docker's lifecycle, health only protects a version that was healthy when the deploy began. Without one there is nothing to
+//! With Docker's lifecycle, health only protects an old version that is healthy at some time in the deploy. Without one there is nothing to
 //! roll back to, and waiting can deadlock: a database may become healthy only after a dependent service has set it up.
 
 use std::sync::Arc;
@@ -58,7 +58,10 @@ fn in_deploy(cluster: &Cluster, alloc: &Alloc, health: Health) -> Health {
     let Some(step) = deploy.steps.get(&alloc.workload.name) else { return health };
     let is_new = step.to.is_some_and(|to| to.version == alloc.version);
     let follows_docker = deploy.target.service(&step.name).is_some_and(|it| it.container.follows_docker());
-    if !is_new || !follows_docker || !matches!(step.state, StepState::Rolling | StepState::Done) {
+    // A replica that is placed after its step, such as one that moves to another node, must be healthy before it replaces one.
+    let is_of_step =
+        step.state == StepState::Rolling || step.state == StepState::Done && alloc.placed_at <= step.since;
+    if !is_new || !follows_docker || !is_of_step {
         return health;
     }
     match health {

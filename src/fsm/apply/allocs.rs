@@ -159,6 +159,9 @@ impl Cluster {
         if news {
             self.record(changed(&updated));
         }
+        if news && updated.status.phase == Phase::Healthy && updated.is_wanted() && !updated.is_task {
+            self.protect_old_version(&updated);
+        }
         if updated.status.phase.is_terminal() {
             let freed = updated.resources;
             self.reserve(node, |reserved| reserved.minus(freed));

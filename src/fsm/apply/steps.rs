@@ -6,7 +6,7 @@ use std::sync::Arc;
 use imbl::OrdMap;
 use mill_model::{DeployId, Phase, ProjectSpec, ServiceSpec, TaskSpec, Workload, WorkloadName};
 
-use crate::alloc::Version;
+use crate::alloc::{Alloc, Version};
 use crate::cluster::{Cluster, Runnable};
 use crate::command::{ApplyResult, CommandOutput};
 use crate::deploy::{Change, Deploy, DeployKind, Step, StepReason, StepState, Target};
@@ -105,6 +105,22 @@ impl Cluster {
     fn may_be_healthy(&self, service: &Workload) -> bool {
         let mut replicas = self.allocs_of(service).filter(|alloc| alloc.is_wanted() && !alloc.is_task);
         replicas.any(|alloc| matches!(alloc.status.phase, Phase::Healthy | Phase::Lost))
+    }
+
+    /// Makes a step wait for health after all, because a replica from before its deploy has become healthy.
+    pub(super) fn protect_old_version(&mut self, replica: &Alloc) {
+        let name = &replica.workload.name;
+        let is_unprotected = |step: &Step| {
+            step.ignores_health && matches!(step.state, StepState::Waiting | StepState::Rolling)
+        };
+        let Some(deploy) = self.active_deploy(&replica.workload.project) else { return };
+        if replica.deploy != deploy.id && deploy.steps.get(name).is_some_and(is_unprotected) {
+            let mut deploy = deploy.as_ref().clone();
+            if let Some(step) = deploy.steps.get_mut(name) {
+                step.ignores_health = false;
+            }
+            self.deploys.insert(deploy.id, Arc::new(deploy));
+        }
     }
 
     fn removal(&self, name: &WorkloadName, service: &Service) -> Step {

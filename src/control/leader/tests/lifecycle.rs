@@ -26,7 +26,7 @@ fn begin(world: &mut World, services: Vec<ServiceSpec>) -> DeployId {
 fn report(world: &mut World, service: &str, phase: Phase) {
     world.pass(std::time::Duration::from_secs(1));
     let own = world.cluster.allocs.values().filter(|it| it.workload.name.as_str() == service);
-    let alloc = Arc::clone(own.max_by_key(|it| it.deploy).unwrap());
+    let alloc = Arc::clone(own.max_by_key(|it| (it.deploy, it.placed_at)).unwrap());
     let mut status =
         AllocStatus { phase, revision: alloc.status.revision + 1, since: world.now, ..alloc.status.clone() };
     status.incarnation = status.incarnation.max(Incarnation(1));
@@ -82,6 +82,33 @@ fn healthy_version_is_protected_from_a_failing_update_also_under_another_name() 
         let id = begin(&mut world, vec![docker(name, "v2", &[], &[])]);
         assert_eq!((world.settle("shop/web"), world.outcome(id)), (1, Outcome::Failed), "{name}");
     }
+}
+
+#[test]
+fn version_that_becomes_healthy_during_its_update_is_protected() {
+    let mut world = World::new();
+    begin(&mut world, vec![docker("web", "v1", &[], &[])]);
+    report(&mut world, "web", Phase::Running);
+    let id = world.begin(&project("shop", vec![docker("web", "v2", &[], &[])], vec![]), DeployKind::Deploy);
+    report(&mut world, "web", Phase::Healthy);
+    report(&mut world, "web", Phase::Running);
+    assert_eq!((world.state(id, "web"), world.healthy("shop/web").len()), (StepState::Rolling, 1));
+}
+
+#[test]
+fn replica_that_moves_after_its_step_has_to_become_healthy() {
+    let mut world = World::new();
+    let id = begin(&mut world, vec![docker("web", "v1", &[], &[]), docker("slow", "db", &[], &[])]);
+    report(&mut world, "web", Phase::Running);
+    report(&mut world, "web", Phase::Healthy);
+    assert_eq!((world.state(id, "web"), world.state(id, "slow")), (StepState::Done, StepState::Rolling));
+    world.join(2, 4096, &[]);
+    world.pass(std::time::Duration::from_secs(1));
+    world.apply(Command::DrainNode { node: NodeId(1), drains: true }).unwrap();
+    while world.decide() {}
+    report(&mut world, "web", Phase::Running);
+    let replicas = world.cluster.allocs.values().filter(|it| it.workload.name.as_str() == "web");
+    assert_eq!(replicas.filter(|alloc| alloc.is_wanted()).count(), 2);
 }
 
 #[test]
