@@ -2,7 +2,8 @@
 //! disk, and the user.
 
 pub(crate) mod database;
-pub(crate) mod keeper;
+mod docker_lifecycle;
+mod keeper;
 pub(crate) mod program;
 pub(crate) mod records;
 pub(crate) mod runtime;

@@ -74,7 +74,10 @@ impl Container {
         }
         match &self.assignment.kind {
             Purpose::Service { health } => {
-                let retries = health.as_ref().map(|health| health.retries.max(1));
+                let restarts = health
+                    .as_ref()
+                    .filter(|health| health.on_failure == mill_model::spec::OnFailure::Restart);
+                let retries = restarts.map(|health| health.retries.max(1));
                 self.clashed || retries.is_some_and(|retries| self.failed_in_row >= retries)
             }
             Purpose::Task { timeout } => {

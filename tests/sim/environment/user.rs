@@ -15,6 +15,7 @@ use mill_model::{
 };
 
 use super::Kind;
+use super::docker_lifecycle::follows_docker;
 use super::keeper::has_secrets;
 use super::spawner::has_tasks;
 use crate::daemon::raft::Proposer;
@@ -36,6 +37,7 @@ pub(crate) struct User {
     pub(super) secrets: bool,
     /// True if the user runs tasks.
     pub(super) tasks: bool,
+    pub(super) follows_docker: bool,
 }
 
 impl User {
@@ -52,6 +54,7 @@ impl User {
             bad: dice.below(60),
             secrets: has_secrets(seed),
             tasks: has_tasks(seed),
+            follows_docker: follows_docker(seed),
         }
     }
 }
@@ -195,6 +198,9 @@ impl World {
             }
             earlier.push(service.name.clone());
         }
+        if self.user.follows_docker {
+            spec.services.iter_mut().for_each(Self::use_docker_lifecycle);
+        }
         if self.user.secrets {
             self.use_secrets(cluster, &mut spec);
         }
@@ -320,7 +326,7 @@ impl World {
     pub(super) fn image(&mut self, task: bool) -> Option<ImageRef> {
         self.user.images += 1;
         let number = self.user.images;
-        let bad = self.dice.percent(self.user.bad);
+        let bad = self.dice.percent(self.user.bad) && (self.wild || !self.user.follows_docker);
         let code = u8::try_from(self.dice.between(0, 3)).unwrap_or(1);
         let kind = match (task, bad, self.dice.below(8)) {
             (false, false, _) => Kind::Good,

@@ -42,6 +42,9 @@ pub(crate) struct Calmness {
 impl World {
     pub(super) fn look(&mut self) -> SimResult {
         let now = self.now;
+        if self.calmness.began.is_none() {
+            self.repair_programs();
+        }
         let began = *self.calmness.began.get_or_insert(now);
         self.resume_nodes()?;
         match self.unrest() {

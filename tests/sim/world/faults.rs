@@ -168,7 +168,11 @@ impl World {
             world.find_space();
             world.reconnect();
             world.resume_daemon();
-            world.here.records.values_mut().for_each(|kept| kept.damaged = false);
+            // A daemon that has found a record damaged doesn't expect to read it later.
+            let daemon = world.here.daemon.as_ref();
+            for (alloc, kept) in &mut world.here.records {
+                kept.damaged &= daemon.is_some_and(|daemon| !daemon.agent.begun.contains_key(alloc));
+            }
             for container in world.here.runtime.containers.values_mut() {
                 container.program.ill = None;
             }
