@@ -12,7 +12,7 @@ impl Converter<'_> {
                 let mut value = |node| self.without_password(workload, name, node);
                 let values = hook.items("command").iter().map(&mut value).collect();
                 let mut env = Line::new("env", hook.span);
-                for (name, node) in hook.entries("environment").filter(|(_, node)| !node.text().is_empty()) {
+                for (name, node) in hook.entries("environment").filter(|(_, node)| node.scalar().is_some()) {
                     env.fields.push(Line::new(name, node.key).value(value(node)));
                 }
                 let setting = |key| Some(hook.text_at(key)).filter(|value| !value.is_empty()).map(text);

@@ -25,8 +25,7 @@ pub(super) fn read(field: &Field<'_>, owner: &str, out: &mut DiagnosticSink) -> 
     let command: Vec<String> = words.collect::<Result<_, _>>()?;
     let user = inner.one("user").map(|field| user::read(field, out)).transpose()?;
     let workdir = inner.one("workdir").map(|field| path::read(values::text(field, out)?, out)).transpose()?;
-    let env =
-        inner.one("env").map(|field| settings::pairs(field, |_, value, _| Ok(value.value.clone()), out));
+    let env = inner.one("env").map(|field| settings::variables(field, out));
     let name = Spanned::new(command.join(" "), field.whole);
     Ok((name, Hook { command, user, workdir: workdir.map(|path| path.value), env: env.unwrap_or_default() }))
 }

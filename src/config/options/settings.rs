@@ -32,9 +32,26 @@ type Text = Spanned<String>;
 /// Checks a name, and reads its value.
 pub(super) type ReadPair<T> = fn(&Text, &Text, &mut DiagnosticSink) -> Result<T, ErrorGuaranteed>;
 
+type ReadText =
+    for<'a> fn(&Field<'_>, &'a Entry, &mut DiagnosticSink) -> Result<&'a crate::kdl::Text, ErrorGuaranteed>;
+
 /// Reads names with texts or numbers, as properties or in a block.
 pub(super) fn pairs<T>(
     field: &Field<'_>,
+    read: ReadPair<T>,
+    out: &mut DiagnosticSink,
+) -> BTreeMap<String, T> {
+    pairs_with(field, values::plain, read, out)
+}
+
+/// The same for the variables of a hook, whose values are taken as they are and may be empty.
+pub(super) fn variables(field: &Field<'_>, out: &mut DiagnosticSink) -> BTreeMap<String, String> {
+    pairs_with(field, values::entry_text, |_, value, _| Ok(value.value.clone()), out)
+}
+
+fn pairs_with<T>(
+    field: &Field<'_>,
+    read_text: ReadText,
     read: ReadPair<T>,
     out: &mut DiagnosticSink,
 ) -> BTreeMap<String, T> {
@@ -54,7 +71,7 @@ pub(super) fn pairs<T>(
             Value::Number(number) => {
                 Ok(integer(number).map_or_else(|| number.clone(), |whole| whole.to_string()))
             }
-            _ => values::plain(field, entry, out).map(|text| text.value.clone()),
+            _ => read_text(field, entry, out).map(|text| text.value.clone()),
         };
         let Ok(value) = text.and_then(|text| read(&name, &Spanned::new(text, entry.span), out)) else {
             continue;
