@@ -102,7 +102,7 @@ fn failed(deploy: &Deploy, board: &Board, services: &[FailedService]) -> CliErro
     }
     // A dependency with Docker's lifecycle is left running, and isn't among the failed services.
     let running: BTreeSet<_> = board.failing().filter(|name| !names.contains(&name.as_str())).collect();
-    for (name, last) in running.into_iter().filter_map(|name| Some((name, board.failure(name)?))) {
+    for (name, last) in running.iter().filter_map(|name| Some((name, board.failure(name)?))) {
         error
             .because
             .push(Because { reason: format!("{name}: {}", last.failure), log_tail: last.log_tail.clone() });
@@ -111,7 +111,11 @@ fn failed(deploy: &Deploy, board: &Board, services: &[FailedService]) -> CliErro
         error = error.because(gap);
     }
     let hint = services.iter().find_map(|service| service.hint.clone()).unwrap_or_else(|| {
-        let first = services.first().map_or_else(String::new, |service| format!("/{}", service.name));
+        // A service that was skipped for its dependency has no logs.
+        let listed = || services.iter().map(|service| &service.name);
+        let mut candidates =
+            listed().filter(|name| board.failure(name).is_some()).chain(running).chain(listed());
+        let first = candidates.next().map_or_else(String::new, |name| format!("/{name}"));
         format!("check the logs with `mill logs {project}{first} --all`, fix the cause and deploy again")
     });
     error.hint(hint)

@@ -212,6 +212,22 @@ async fn a_failure_ends_with_reasons_log_lines_and_exit_code_1() {
     assert_eq!(screen.data(), "");
 }
 
+#[tokio::test]
+async fn hint_names_the_logs_of_the_dependency_that_crashed() {
+    let crash = Step::Failed { failure: Failure::Exited { code: 1 }, attempt: 1, log_tail: vec![] };
+    let skipped =
+        FailedService { name: "web".parse().unwrap(), reason: "it depends on `db`".into(), hint: None };
+    let outcome =
+        Outcome::Failed { services: vec![skipped], not_rolled_back: vec![], completed_tasks: vec![] };
+    let events = script(vec![
+        (0, "", planned(&["db", "web"])),
+        (10, "db-7k2f", crash),
+        (20, "", Step::Finished { outcome, took_ms: 20 }),
+    ]);
+    let error = Server::that_tells(&events).follow(&mut Screen::default(), Action::Deploy).await.unwrap_err();
+    assert!(error.hint.unwrap().contains("/db --all"));
+}
+
 /// A version that listens on another port than its check asks, until its time is up.
 fn never_ready() -> Vec<Progress> {
     let (web, reason) = ("web".parse().unwrap(), "not done after 20s".to_owned());
