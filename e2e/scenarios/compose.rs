@@ -167,6 +167,11 @@ fn on_three_nodes(machine: &mut Machine) -> Result<(), Failed> {
         expect(all.iter().any(|alloc| alloc.is("/node", &name)), "each node runs the image", &all)?;
     }
 
+    let ids = checkout.mill.ok(&["ps", "-q", "web"])?;
+    let signalled = checkout.mill.ok(&["kill", "-s", "CONT", "web"])?;
+    let has_all = ids.out.lines().count() == 3 && ids.out.lines().all(|id| signalled.err.contains(id));
+    expect(has_all, "`ps` lists each replica, and `kill` signals it", (&ids, &signalled))?;
+
     checkout.set_page("second")?;
     let both = [checkout.mill.begin(&["up"])?, checkout.mill.begin(&["up"])?];
     for one in both {

@@ -2,6 +2,7 @@
 
 use clap::Args;
 use mill_api::Api;
+use mill_api::allocs::{SIGNAL, WorkloadKind};
 use mill_api::tasks::{SignalRequest, Task, TaskState};
 
 use super::connection::ConnectionArgs;
@@ -9,11 +10,13 @@ use super::error::CliError;
 use super::exit::Exit;
 use super::names::ProjectOption;
 use super::ui::Ui;
+use super::workload;
 
 /// Stop tasks or send them a signal
 ///
 /// Sends each task its stop signal, then SIGKILL after its grace period. A task that isn't scheduled yet is cancelled.
-/// With `--signal`, only that signal is sent, and the task may keep running.
+/// With `--signal`, only that signal is sent, and the task may keep running. A service's name then means all
+/// of its running replicas.
 #[derive(Debug, Args)]
 pub(crate) struct KillArgs {
     /// Task IDs from `mill ps`, such as `migrate-7k2f`, or unique prefixes
@@ -46,6 +49,11 @@ pub(crate) async fn run(ui: &mut Ui<'_>, api: &Api, args: &KillArgs) -> Result<(
         match asked {
             Ok(task) => killed.push(task),
             Err(error) => {
+                if let Some(signal) = &args.signal
+                    && signal_service(ui, api, name, signal).await?
+                {
+                    continue;
+                }
                 let error = CliError::from(error);
                 if let Some(before) = failed.replace(error) {
                     ui.say(&format!("error: {}", before.message))?;
@@ -61,6 +69,18 @@ pub(crate) async fn run(ui: &mut Ui<'_>, api: &Api, args: &KillArgs) -> Result<(
         ui.answer(&killed, |tasks, _| tasks.iter().map(line).collect())?;
     }
     failed.map_or(Ok(()), |error| Err(CliError { exit: worst(error.exit), ..error }))
+}
+
+/// Sends a signal to the running replicas of a service. Returns false if no such replica exists.
+async fn signal_service(ui: &mut Ui<'_>, api: &Api, name: &str, signal: &str) -> Result<bool, CliError> {
+    let Ok(service) = workload::find(api, name).await else { return Ok(false) };
+    let mut replicas = workload::running(api, &service).await?;
+    replicas.retain(|alloc| alloc.kind == WorkloadKind::Service);
+    for alloc in &replicas {
+        api.call(SIGNAL, &alloc.id.to_string(), &SignalRequest { signal: signal.to_owned() }).await?;
+        ui.say(&format!("{} was sent {signal}", alloc.id))?;
+    }
+    Ok(!replicas.is_empty())
 }
 
 const fn worst(exit: Exit) -> Exit {

@@ -8,6 +8,7 @@ use mill_api::services::Service;
 use mill_api::tasks::{Task, TaskQuery, TaskState};
 use mill_model::ProjectName;
 
+use super::compose::{self, PsArgs as ContainerListing};
 use super::connection::ConnectionArgs;
 use super::error::CliError;
 use super::ui::{Align, Colour, Table, Terminal, Ui, age};
@@ -21,15 +22,27 @@ const ENDED_SHOWN: usize = 20;
 /// The last 1,000 finished tasks are kept for a day with their exit codes and logs. Cron jobs are listed below them
 /// with their last and next run; for JSON, use `mill services --json`.
 ///
-/// In the directory of a deployed Compose file, lists that project's services and tasks. To list service replicas, use
-/// `mill allocs`, or `mill compose ps` for Docker's format.
+/// In the directory of a deployed Compose file, lists that project's services and tasks. With SERVICE, `--quiet` or
+/// `--format`, lists the project's containers as `mill compose ps` does.
 #[derive(Debug, Args)]
 pub(crate) struct PsArgs {
+    /// List the containers of these services
+    #[arg(value_name = "SERVICE")]
+    services: Vec<String>,
+
+    /// Print only the IDs of the project's containers
+    #[arg(short, long)]
+    quiet: bool,
+
+    /// Print the project's containers as `table`, `json`, or with a template such as `{{.Name}} {{.Status}}`
+    #[arg(long)]
+    format: Option<String>,
+
     /// Filter by project
     #[arg(short, long, value_name = "PROJECT", value_parser = crate::cli::names::parse_project)]
     project: Option<ProjectName>,
 
-    /// Show all finished tasks instead of the last 20
+    /// Show all finished tasks instead of the last 20, or also stopped containers
     #[arg(short, long)]
     all: bool,
 
@@ -38,6 +51,17 @@ pub(crate) struct PsArgs {
 }
 
 pub(crate) async fn run(ui: &mut Ui<'_>, api: &Api, args: &PsArgs) -> Result<(), CliError> {
+    if args.quiet || args.format.is_some() || !args.services.is_empty() {
+        let project = workload::project(api, args.project.as_ref().map(ProjectName::as_str)).await?.name;
+        let options = ContainerListing {
+            named: args.services.clone(),
+            all: args.all,
+            quiet: args.quiet,
+            format: args.format.clone().unwrap_or_else(|| "table".to_owned()),
+            ..ContainerListing::default()
+        };
+        return compose::list_containers(ui, &args.reach, project, &options).await;
+    }
     let here = if args.project.is_none() && !ui.json { workload::of_compose_file(api).await? } else { None };
     let project = args.project.clone().or_else(|| Some(here.as_ref()?.first()?.workload.project.clone()));
     let query = TaskQuery { project: project.clone(), task: None, all: true };

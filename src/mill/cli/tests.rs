@@ -442,7 +442,7 @@ fn an_option_of_another_tool_is_answered_with_ours() {
         assert_eq!(tell(&wrong, &args).code(), exit, "{line}");
     }
     // A script that expects a program's exit code must not mistake a wrong command line for it.
-    for (line, exit) in [("run", 125), ("run --help", 0), ("spawn --wait --color x", 125), ("ps -q", 2)] {
+    for (line, exit) in [("run", 125), ("run --help", 0), ("spawn --wait --color x", 125), ("ps -Z", 2)] {
         let args: Vec<OsString> =
             std::iter::once("mill").chain(line.split(' ')).map(OsString::from).collect();
         assert_eq!(tell(&Cli::try_parse_from(&args).unwrap_err(), &args).code(), exit, "{line}");

@@ -3,7 +3,7 @@
 use std::num::NonZeroU32;
 
 use mill_api::Api;
-use mill_api::allocs::{AllocQuery, WorkloadKind};
+use mill_api::allocs::{Alloc, AllocQuery, WorkloadKind};
 use mill_api::names::{NameError, NameIndex, Target};
 use mill_api::projects::Project;
 use mill_api::services::Service;
@@ -33,20 +33,27 @@ pub(crate) async fn replica(
     service: &Workload,
     number: Option<NonZeroU32>,
 ) -> Result<AllocId, CliError> {
-    let query = AllocQuery {
-        project: Some(service.project.clone()),
-        service: Some(service.name.clone()),
-        all: false,
-    };
-    let running = api.allocs(&query).await?.into_iter().filter(|alloc| {
-        matches!(alloc.phase, Phase::Running | Phase::Healthy | Phase::Unhealthy)
-            && number.is_none_or(|number| number.get() - 1 == alloc.index)
-    });
+    let running = running(api, service)
+        .await?
+        .into_iter()
+        .filter(|alloc| number.is_none_or(|number| number.get() - 1 == alloc.index));
     running.min_by_key(|alloc| (alloc.old, alloc.index)).map(|alloc| alloc.id).ok_or_else(|| {
         let which = number.map(|number| format!("replica {number} of ")).unwrap_or_default();
         CliError::new(Exit::Refused, format!("{which}{service} isn't running"))
             .hint(format!("`mill allocs {service}` lists its replicas"))
     })
+}
+
+/// Lists the allocs of a service or task whose programs run.
+pub(crate) async fn running(api: &Api, service: &Workload) -> Result<Vec<Alloc>, CliError> {
+    let query = AllocQuery {
+        project: Some(service.project.clone()),
+        service: Some(service.name.clone()),
+        all: false,
+    };
+    let mut allocs = api.allocs(&query).await?;
+    allocs.retain(|alloc| matches!(alloc.phase, Phase::Running | Phase::Healthy | Phase::Unhealthy));
+    Ok(allocs)
 }
 
 pub(crate) async fn find_all(api: &Api, names: &[String]) -> Result<Vec<Workload>, CliError> {

@@ -43,7 +43,7 @@ pub(super) enum Names {
 }
 
 /// The arguments that are names: command, argument, of what. A command of `*` is every one.
-const ARGUMENTS: [(&str, &str, Names); 67] = [
+const ARGUMENTS: [(&str, &str, Names); 68] = [
     ("*", "context", Names::Contexts),
     ("allocs", "name", Names::Services),
     ("allocs", "project", Names::Projects),
@@ -70,6 +70,7 @@ const ARGUMENTS: [(&str, &str, Names); 67] = [
     ("mesh", "node", Names::Nodes),
     ("node", "node", Names::Nodes),
     ("ps", "project", Names::Projects),
+    ("ps", "services", Names::Services),
     ("remove", "node", Names::Nodes),
     ("resume", "node", Names::Nodes),
     ("registry logout", "host", Names::Registries),

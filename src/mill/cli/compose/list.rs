@@ -6,7 +6,7 @@ use std::num::{NonZeroU16, NonZeroU32};
 use clap::Args;
 use mill_api::allocs::Alloc;
 use mill_config::interpolate;
-use mill_model::{Phase, ProjectSpec, Timestamp};
+use mill_model::{Phase, ProjectName, ProjectSpec, Timestamp};
 use serde_json::{Value, json};
 
 use super::containers::{Containers, address, deployed_spec, exit_code, published, state};
@@ -26,39 +26,39 @@ const COMMAND_CHARS: usize = 20;
 /// List the project's containers
 ///
 /// A container's ID is its alloc's, which other Mill commands accept.
-#[derive(Debug, Args)]
-pub(super) struct PsArgs {
+#[derive(Debug, Default, Args)]
+pub(crate) struct PsArgs {
     /// List only the containers of these services
     #[arg(value_name = "SERVICE")]
-    named: Vec<String>,
+    pub(crate) named: Vec<String>,
 
     /// Also list stopped containers
     #[arg(short, long)]
-    all: bool,
+    pub(crate) all: bool,
 
     /// Print only IDs
     #[arg(short, long)]
-    quiet: bool,
+    pub(crate) quiet: bool,
 
     /// Print only the names of services
     #[arg(long)]
-    services: bool,
+    pub(crate) services: bool,
 
     /// `table`, `json`, or a template such as `{{.Name}} {{.Status}}`
     #[arg(long, default_value = "table")]
-    format: String,
+    pub(crate) format: String,
 
     /// List only containers in this state
     #[arg(long, value_parser = ["created", "running", "restarting", "exited", "dead", "paused", "removing"])]
-    status: Vec<String>,
+    pub(crate) status: Vec<String>,
 
     /// The same as `--status`, written as `status=running`
     #[arg(long, value_name = "status=STATE", value_parser = |text: &str| text.strip_prefix("status=").map(str::to_owned).ok_or("expected status=STATE"))]
-    filter: Vec<String>,
+    pub(crate) filter: Vec<String>,
 
     /// Don't shorten commands
     #[arg(long)]
-    no_trunc: bool,
+    pub(crate) no_trunc: bool,
 }
 
 /// List the cluster's projects
@@ -97,6 +97,16 @@ pub(super) struct PortArgs {
     /// Ignored: all replicas share a published port
     #[arg(long, hide = true)]
     index: Option<NonZeroU32>,
+}
+
+/// Lists a project's containers for `mill ps`.
+pub(crate) async fn list_containers(
+    ui: &mut Ui<'_>,
+    reach: &ConnectionArgs,
+    project: ProjectName,
+    args: &PsArgs,
+) -> Result<(), CliError> {
+    ps(ui, &Target::of_project(project, reach), args).await
 }
 
 pub(super) async fn ps(ui: &mut Ui<'_>, target: &Target<'_>, args: &PsArgs) -> Result<(), CliError> {

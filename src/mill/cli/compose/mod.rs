@@ -24,6 +24,7 @@ mod up;
 use clap::{Args, Subcommand};
 
 pub(crate) use self::disk::Disk;
+pub(crate) use self::list::{PsArgs, list_containers};
 pub(crate) use self::project::{ComposeFiles, ComposeProject};
 use self::target::Target;
 pub(super) use self::target::find_service;
@@ -78,7 +79,7 @@ enum ComposeCommand {
     Exec(inside::ExecArgs),
     Cp(inside::CpArgs),
     Logs(inside::LogsArgs),
-    Ps(list::PsArgs),
+    Ps(PsArgs),
     Ls(list::LsArgs),
     Port(list::PortArgs),
     Pull(images::PullArgs),

@@ -31,14 +31,7 @@ impl<'a> Target<'a> {
         let is_whole = source.project().is_some() && !source.names_files();
         if let Some(project) = source.project().filter(|_| is_whole && source.compose().first().is_none()) {
             let spelling = source.compose().request.project.unwrap_or_default();
-            return Ok(Self {
-                reach,
-                project: project.clone(),
-                spelling,
-                files: None,
-                services: vec![],
-                is_whole,
-            });
+            return Ok(Self { spelling, ..Self::without_files(project.clone(), reach) });
         }
         let files = source.compose_files()?;
         let model = files.read()?;
@@ -53,6 +46,18 @@ impl<'a> Target<'a> {
             files: Some(files),
             is_whole,
         })
+    }
+
+    /// A deployed project, with the Compose file here if that is its own.
+    pub(super) fn of_project(project: ProjectName, reach: &'a ConnectionArgs) -> Self {
+        match Self::find(&SourceArgs::default(), reach) {
+            Ok(here) if here.project == project => here,
+            _ => Self::without_files(project, reach),
+        }
+    }
+
+    fn without_files(project: ProjectName, reach: &'a ConnectionArgs) -> Self {
+        Self { reach, spelling: project.to_string(), project, files: None, services: vec![], is_whole: true }
     }
 
     pub(super) fn files(&self) -> Result<ComposeFiles, CliError> {
