@@ -88,8 +88,9 @@ impl Cluster {
         let started = started.filter_map(|(workload, hash)| {
             Some((&workload.project, &workload.name, self.runnables.get(hash)?.container()))
         });
-        deployed.chain(open).chain(started).filter_map(|(project, name, container)| {
-            Some((container.image.pushed_id()?, Workload { project: project.clone(), name: name.clone() }))
+        deployed.chain(open).chain(started).flat_map(|(project, name, container)| {
+            let ids = container.images().filter_map(ImageRef::pushed_id);
+            ids.map(move |id| (id, Workload { project: project.clone(), name: name.clone() }))
         })
     }
 }

@@ -370,6 +370,7 @@ fn has_docker_options(container: &ContainerSpec) -> bool {
         || options.stdin
         || options.host_pid
         || options.host_ipc
+        || options.files.iter().any(|file| file.image.is_some())
         || names.len() < volumes.len()
         || volumes.iter().any(|volume| volume.subpath.is_some())
         || !(options.post_start.is_empty() && options.pre_stop.is_empty())

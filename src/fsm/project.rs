@@ -92,8 +92,8 @@ impl Project {
     pub fn recent_images(&self, versions: usize) -> BTreeSet<&Digest> {
         let mut recent: Vec<BTreeSet<&Digest>> = vec![];
         for past in self.history.iter().rev().filter(|past| past.outcome == Outcome::Succeeded) {
-            let images = past.target.containers().filter_map(|container| container.image.digest.as_ref());
-            let images: BTreeSet<&Digest> = images.collect();
+            let images = past.target.containers().flat_map(mill_model::ContainerSpec::images);
+            let images: BTreeSet<&Digest> = images.filter_map(|image| image.digest.as_ref()).collect();
             if !images.is_empty() && !recent.contains(&images) {
                 recent.push(images);
             }

@@ -58,7 +58,7 @@ pub(super) fn read(field: &Field<'_>, owner: &str, out: &mut DiagnosticSink) -> 
             return Err(out.error(finding.because("a file has either inline content or `from`").hint(hint)));
         }
     };
-    let file = ConfigFile { path: target.value.clone(), from, entries };
+    let file = ConfigFile { path: target.value.clone(), from, entries, image: None };
     Ok((target, file))
 }
 
@@ -86,7 +86,11 @@ pub(super) fn describe(file: &ConfigFile) -> Vec<(String, String)> {
         )
     };
     let from = file.from.iter().map(|from| (format!("file {} from", file.path), from.clone()));
-    from.chain(file.entries.iter().map(entry)).collect()
+    let digest = file.image.as_ref().and_then(|image| image.digest.as_ref());
+    let large = digest.map(|digest| {
+        (format!("file {}", path::tidy(&file.path)), format!("in an image ({:.12})", digest.hex()))
+    });
+    from.chain(large).chain(file.entries.iter().map(entry)).collect()
 }
 
 /// Returns true if the entries are one file, or files that can all be written below one directory.

@@ -19,7 +19,7 @@ fn file(path: &str, name: &str, text: &str, executable: bool) -> ConfigFile {
         executable,
         summary: None,
     };
-    ConfigFile { path: path.to_owned(), from: None, entries: vec![entry] }
+    ConfigFile { path: path.to_owned(), from: None, entries: vec![entry], image: None }
 }
 
 #[tokio::test]

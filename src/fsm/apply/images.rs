@@ -80,6 +80,7 @@ impl Cluster {
 mod tests {
     use std::sync::Arc;
 
+    use mill_model::spec::ConfigFile;
     use mill_model::{ImageRef, ProjectSpec, ServiceSpec};
 
     use super::*;
@@ -93,17 +94,9 @@ mod tests {
         cluster
     }
 
-    fn digits(cluster: &Cluster) -> String {
-        cluster.images.keys().filter_map(|id| id.digest.hex().get(..1)).collect()
-    }
-
-    #[test]
-    fn newest_five_and_used_images_are_kept_and_a_tag_moves() {
-        let (mut cluster, first) = (cluster(), pushed('1'));
-        apply(&mut cluster, 5, Command::AddImage(first.clone())).unwrap();
-        let latest = ImageRef::pushed(&first.id.repository);
-        let services = vec![ServiceSpec::new("app".parse().unwrap(), latest.pinned(first.id.digest.clone()))];
-        let target = Arc::new(ProjectSpec { name: "blog".parse().unwrap(), services, tasks: vec![] });
+    fn begin_deploy(cluster: &mut Cluster, service: ServiceSpec) {
+        let target =
+            Arc::new(ProjectSpec { name: "blog".parse().unwrap(), services: vec![service], tasks: vec![] });
         let (project, kind) = (target.name.clone(), DeployKind::Deploy);
         let begin = Command::BeginDeploy {
             project,
@@ -115,7 +108,22 @@ mod tests {
             watch: None,
             grace: None,
         };
-        apply(&mut cluster, 5, begin).unwrap();
+        apply(cluster, 5, begin).unwrap();
+    }
+
+    fn digits(cluster: &Cluster) -> String {
+        cluster.images.keys().filter_map(|id| id.digest.hex().get(..1)).collect()
+    }
+
+    #[test]
+    fn newest_five_and_used_images_are_kept_and_a_tag_moves() {
+        let (mut cluster, first) = (cluster(), pushed('1'));
+        apply(&mut cluster, 5, Command::AddImage(first.clone())).unwrap();
+        let latest = ImageRef::pushed(&first.id.repository);
+        begin_deploy(
+            &mut cluster,
+            ServiceSpec::new("app".parse().unwrap(), latest.pinned(first.id.digest.clone())),
+        );
         // All at one time, and against the order of their digests.
         for digit in "98765432".chars() {
             apply(&mut cluster, 5, Command::AddImage(pushed(digit))).unwrap();
@@ -130,6 +138,26 @@ mod tests {
         apply(&mut cluster, 6, Command::HoldImage { id: pushed('2').id, node: NodeId(1), is_held: true })
             .unwrap();
         assert_eq!((digits(&cluster).as_str(), cluster.pushed_image(&latest)), ("13456", None));
+    }
+
+    #[test]
+    fn image_of_a_mounted_file_counts_as_used() {
+        let (mut cluster, files) = (cluster(), pushed('1'));
+        apply(&mut cluster, 5, Command::AddImage(files.clone())).unwrap();
+        let mut service =
+            ServiceSpec::new("app".parse().unwrap(), format!("nginx@sha256:{:064}", 7).parse().unwrap());
+        let image = Some(files.id.to_string().parse().unwrap());
+        service.container.options.files.push(ConfigFile {
+            path: "/site".to_owned(),
+            from: None,
+            entries: vec![],
+            image,
+        });
+        begin_deploy(&mut cluster, service);
+        assert!(matches!(
+            apply(&mut cluster, 6, Command::DeleteImage(files.id)),
+            Err(Rejected::ImageUsed { .. })
+        ));
     }
 
     #[test]

@@ -231,6 +231,7 @@ fn options() -> ContainerOptions {
             path: "/etc/app".to_owned(),
             from: Some("conf".to_owned()),
             entries: vec![entry],
+            image: None,
         }],
         mounts: [
             MountAccess::Allowed,

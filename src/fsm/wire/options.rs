@@ -23,9 +23,10 @@ pub(crate) fn further(options: &ContainerOptions) -> Option<pb::FurtherOptions> 
         content: content.0.to_vec(),
         executable,
     };
-    let file = |ConfigFile { path, from, entries }| pb::ConfigFile {
+    let file = |ConfigFile { path, from, entries, image }| pb::ConfigFile {
         path,
         from,
+        image: image.map(|image| image.to_string()),
         entries: entries.into_iter().map(entry).collect(),
     };
     let mount = |NodeMount { source, path, read_only, access, volume }| {
@@ -79,10 +80,9 @@ pub(super) fn with_further(message: pb::FurtherOptions) -> Result<ContainerOptio
         summary: None,
         executable,
     };
-    let file = |pb::ConfigFile { path, from, entries }| ConfigFile {
-        path,
-        from,
-        entries: entries.into_iter().map(entry).collect(),
+    let file = |pb::ConfigFile { path, from, entries, image }| {
+        let image = image.map(|image| text(&image, "image")).transpose()?;
+        Ok(ConfigFile { path, from, entries: entries.into_iter().map(entry).collect(), image })
     };
     let mount = |pb::NodeMount { source, path, read_only, access, volume }| {
         let access = match access {
@@ -110,7 +110,7 @@ pub(super) fn with_further(message: pb::FurtherOptions) -> Result<ContainerOptio
         metadata: message.metadata,
         keep_writes: message.keep_writes,
         anonymous_volumes: message.anonymous_volumes.into_iter().map(anonymous).collect(),
-        files: message.files.into_iter().map(file).collect(),
+        files: each(message.files, file)?,
         mounts: each(message.mounts, mount)?,
         cdi_devices: message.cdi_devices.into_iter().map(device).collect(),
         network: message.network.map(network::read).transpose()?.unwrap_or_default(),

@@ -149,6 +149,11 @@ impl ContainerSpec {
         !self.options.anonymous_volumes.is_empty()
     }
 
+    /// The images that a node needs to start it: its own, then those that hold its large files.
+    pub fn images(&self) -> impl Iterator<Item = &ImageRef> {
+        std::iter::once(&self.image).chain(self.options.files.iter().filter_map(|file| file.image.as_ref()))
+    }
+
     /// The paths in the container at which it has a volume, a bind mount or a file of its deploy.
     pub fn mount_paths(&self) -> impl Iterator<Item = &str> {
         let options = &self.options;

@@ -8,6 +8,8 @@ use base64::engine::general_purpose::STANDARD;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::ImageRef;
+
 /// A file or a directory that a container can read.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ConfigFile {
@@ -17,6 +19,9 @@ pub struct ConfigFile {
     pub from: Option<String>,
     /// One entry without a name for a file; all files below it for a directory.
     pub entries: Vec<FileEntry>,
+    /// The pushed image that holds content which is too large for `entries`. Its only layer has it at `/content`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub image: Option<ImageRef>,
 }
 
 /// The content of one file.

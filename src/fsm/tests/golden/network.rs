@@ -55,6 +55,12 @@ fn binds_a_sidecar(author: &mut Author) {
     vpn.container.options.generation = 1;
     vpn.container.options.tmpfs = [("/run".to_owned(), "size=8m".to_owned())].into();
     (vpn.container.options.host_pid, vpn.container.options.host_ipc) = (true, true);
+    vpn.container.options.files = vec![mill_model::spec::ConfigFile {
+        path: "/site".to_owned(),
+        from: Some("site".to_owned()),
+        entries: vec![],
+        image: Some(format!("mill.local/media/files-site@sha256:{:064}", 1).parse().unwrap()),
+    }];
     let hook = mill_model::spec::Hook {
         command: vec!["route".to_owned(), "flush".to_owned()],
         user: Some("root".to_owned()),
