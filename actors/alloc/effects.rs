@@ -136,10 +136,11 @@ impl<D: Drivers> Alloc<D> {
 
     fn pull(&mut self, ctx: &ActorContext<Self>, incarnation: Incarnation) {
         let (images, timings) = (self.images.clone(), ctx.timings().clone());
-        let image = self.life.assignment().container.image.clone();
+        let needed: Vec<_> = self.life.assignment().container.images().cloned().collect();
         let pull = async move {
-            match images::get(&images, &image, &timings).await {
-                Ok(()) => Input::Pulled { incarnation },
+            let pulls = needed.iter().map(|image| images::get(&images, image, &timings));
+            match futures::future::try_join_all(pulls).await {
+                Ok(_) => Input::Pulled { incarnation },
                 Err(failure) => Input::PullFailed { incarnation, failure },
             }
         };

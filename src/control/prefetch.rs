@@ -61,4 +61,15 @@ impl PrefetchTracker {
         let fetch = self.said.get(&node)?.get(image)?;
         (fetch.deploy >= deploy).then_some(&fetch.state)
     }
+
+    /// The same for all images of a container: the state of the first one that isn't on the node.
+    pub fn heard_of_all(
+        &self,
+        node: NodeId,
+        container: &mill_model::ContainerSpec,
+        deploy: DeployId,
+    ) -> Option<&PrefetchState> {
+        let mut states = container.images().map(|image| self.heard(node, image, deploy));
+        states.find(|state| *state != Some(&PrefetchState::Here)).unwrap_or(Some(&PrefetchState::Here))
+    }
 }

@@ -251,9 +251,10 @@ impl DeployContext<'_, '_, '_> {
             Some(Obstacle::NoPlace { nodes: cut(nodes.join("; "), SEEN_CHARS_MAX) })
         };
         let pulling = || {
-            let image = &cluster.runnables.get(&step.to?.version.hash)?.container().image;
+            let container = cluster.runnables.get(&step.to?.version.hash)?.container();
             let fetches = |node: &NodeId| {
-                self.facts.fetching.heard(*node, image, self.deploy.id) == Some(&PrefetchState::UnderWay)
+                self.facts.fetching.heard_of_all(*node, container, self.deploy.id)
+                    == Some(&PrefetchState::UnderWay)
             };
             let pulls = cluster
                 .allocs_of(&workload)

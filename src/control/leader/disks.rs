@@ -111,7 +111,7 @@ pub(super) fn advance(facts: &LeaderInput<'_>, idle: &DownNodes, decision: &mut 
             disk.next_node().iter().flat_map(|to| cluster.volume_users(id).map(move |it| (*to, it)))
         {
             if let Some(runnable) = cluster.runnables.get(&user.version.hash) {
-                want(&mut decision.fetches, to, &runnable.container().image, user.deploy);
+                want(&mut decision.fetches, to, runnable.container(), user.deploy);
             }
         }
         let has_target =

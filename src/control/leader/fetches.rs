@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use mill_fsm::{Change, Cluster, Deploy, Step, StepReason, StepState};
 use mill_model::spec::UpdateOrder;
-use mill_model::{AllocId, DeployId, ImageRef, NodeId, Phase, Workload, WorkloadName};
+use mill_model::{AllocId, ContainerSpec, DeployId, ImageRef, NodeId, Phase, Workload, WorkloadName};
 use mill_scheduler::Action;
 
 use super::LeaderInput;
@@ -19,7 +19,8 @@ pub fn ahead<'a>(
     cluster: &'a Cluster,
     deploy: &'a Deploy,
 ) -> impl Iterator<Item = (&'a WorkloadName, &'a ImageRef)> {
-    open(deploy).filter_map(|step| Some((&step.name, image(cluster, step)?)))
+    let containers = open(deploy).filter_map(|step| Some((&step.name, container(cluster, step)?)));
+    containers.flat_map(|(name, container)| container.images().map(move |image| (name, image)))
 }
 
 fn open(deploy: &Deploy) -> impl Iterator<Item = &Step> {
@@ -31,9 +32,9 @@ fn open(deploy: &Deploy) -> impl Iterator<Item = &Step> {
     })
 }
 
-fn image<'a>(cluster: &'a Cluster, step: &Step) -> Option<&'a ImageRef> {
+fn container<'a>(cluster: &'a Cluster, step: &Step) -> Option<&'a ContainerSpec> {
     let runnable = cluster.runnables.get(&step.to?.version.hash)?;
-    Some(&runnable.container().image)
+    Some(runnable.container())
 }
 
 /// Returns the images that each node must fetch now. The placement of a deploy's replicas is forecast once, when the
@@ -54,7 +55,7 @@ pub(super) fn wanted(facts: &LeaderInput<'_>) -> BTreeMap<NodeId, PrefetchPlan> 
     }
     for (node, fetches) in before.asked.iter().filter(|(node, _)| cluster.nodes.contains_key(*node)) {
         for (image, deploy) in fetches.keys().filter_map(|image| latest.get_key_value(image)) {
-            want(&mut wanted, *node, image, *deploy);
+            want_image(&mut wanted, *node, image, *deploy);
         }
     }
     wanted
@@ -68,14 +69,14 @@ fn foresee(facts: &LeaderInput<'_>, deploy: &Deploy, wanted: &mut BTreeMap<NodeI
     }
     let forecasts = forecast(cluster, facts.down, &deploy.target, open(deploy));
     for step in open(deploy) {
-        let Some(image) = image(cluster, step) else { continue };
+        let Some(container) = container(cluster, step) else { continue };
         let placed =
             forecasts.get(&step.name).into_iter().flat_map(|forecast| forecast.placed.keys().copied());
-        placed.for_each(|node| want(wanted, node, image, deploy.id));
+        placed.for_each(|node| want(wanted, node, container, deploy.id));
         if is_stop_first(deploy, step) {
             let workload = Workload { project: deploy.project.clone(), name: step.name.clone() };
             let old = cluster.allocs_of(&workload).filter(|alloc| alloc.is_live());
-            old.for_each(|alloc| want(wanted, alloc.node, image, deploy.id));
+            old.for_each(|alloc| want(wanted, alloc.node, container, deploy.id));
         }
     }
 }
@@ -85,13 +86,17 @@ fn is_stop_first(deploy: &Deploy, step: &Step) -> bool {
     service.is_some_and(|service| service.stops_first())
 }
 
-/// Adds an image to what a node shall fetch.
+/// Adds a container's images to what a node shall fetch.
 pub(super) fn want(
     wanted: &mut BTreeMap<NodeId, PrefetchPlan>,
     node: NodeId,
-    image: &ImageRef,
+    container: &ContainerSpec,
     deploy: DeployId,
 ) {
+    container.images().for_each(|image| want_image(wanted, node, image, deploy));
+}
+
+fn want_image(wanted: &mut BTreeMap<NodeId, PrefetchPlan>, node: NodeId, image: &ImageRef, deploy: DeployId) {
     let latest = wanted.entry(node).or_default().entry(image.clone()).or_insert(deploy);
     *latest = deploy.max(*latest);
 }
@@ -110,7 +115,8 @@ impl DeployContext<'_, '_, '_> {
         let rollout = posed.rollout();
         let needs_room = rollout.order == UpdateOrder::StopFirst && rollout.misses_some();
         let Some(wanted) = posed.wanted().filter(|_| needs_room) else { return Ok(actions) };
-        let (cluster, image) = (self.facts.cluster, &wanted.runnable.container().image);
+        let cluster = self.facts.cluster;
+        let container = wanted.runnable.container();
         let is_old = |action: &Action| matches!(action, Action::Stop { id } if !posed.is_new(id));
         let (mut stops, mut admitted): (Vec<Action>, Vec<Action>) = actions.into_iter().partition(is_old);
         // A silent daemon can't stop its replica, which would only lose its traffic.
@@ -130,8 +136,8 @@ impl DeployContext<'_, '_, '_> {
         for (stop, node) in stops.into_iter().zip(nodes) {
             // A replica that no node could replace keeps running, whatever happens to the deploy.
             let Some(node) = node else { continue };
-            want(&mut self.decision.fetches, node, image, self.deploy.id);
-            match self.facts.fetching.heard(node, image, self.deploy.id) {
+            want(&mut self.decision.fetches, node, container, self.deploy.id);
+            match self.facts.fetching.heard_of_all(node, container, self.deploy.id) {
                 Some(PrefetchState::Here) => admitted.push(stop),
                 Some(PrefetchState::Failing(failing)) if failing.is_final() => {
                     let Some(node) = cluster.nodes.get(&node) else { continue };

@@ -92,13 +92,13 @@ impl<'a> NodeRollouts<'a> {
 
     /// Leaves out the stop-first nodes that don't have the new image yet, so that their replicas go on until then.
     pub(super) fn awaiting_images(mut self, facts: &LeaderInput<'_>, cause: RolloutCause) -> Self {
-        let image = &self.wanted.runnable.container().image;
+        let container = self.wanted.runnable.container();
         let is_restart = facts
             .cluster
             .allocs_of(self.wanted.workload)
             .all(|alloc| !alloc.is_live() || alloc.version.hash == self.wanted.version.hash);
         self.rollouts.retain(|node, rollout| {
-            let state = || facts.fetching.heard(*node, image, cause.deploy);
+            let state = || facts.fetching.heard_of_all(*node, container, cause.deploy);
             rollout.order == UpdateOrder::StartFirst
                 || !is_untouched(rollout)
                 || is_restart

@@ -121,7 +121,7 @@ pub(super) fn advance(facts: &LeaderInput<'_>, idle: &DownNodes, decision: &mut 
         for (user, _) in cluster.volume_users(id).filter(|(user, _)| !user.is_task) {
             is_used = true;
             if let Some(runnable) = cluster.runnables.get(&user.version.hash) {
-                want(&mut decision.fetches, standby.node, &runnable.container().image, user.deploy);
+                want(&mut decision.fetches, standby.node, runnable.container(), user.deploy);
             }
         }
         // A volume that no config mounts, as after `mill down`, keeps its copy.

@@ -224,9 +224,8 @@ fn fetch_images(
     let mut has_all = true;
     for user in facts.cluster.transfer_users(transfer).filter(|user| !user.is_task) {
         let Some(runnable) = facts.cluster.runnables.get(&user.version.hash) else { continue };
-        let image = &runnable.container().image;
-        want(&mut decision.fetches, transfer.to, image, user.deploy);
-        match facts.fetching.heard(transfer.to, image, user.deploy) {
+        want(&mut decision.fetches, transfer.to, runnable.container(), user.deploy);
+        match facts.fetching.heard_of_all(transfer.to, runnable.container(), user.deploy) {
             Some(PrefetchState::Here) => {}
             Some(PrefetchState::Failing(failing)) if failing.is_final() => {
                 return Err(format!(

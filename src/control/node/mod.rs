@@ -356,7 +356,8 @@ impl AgentCore {
     /// until the node has caught up: `None`.
     pub fn images(&self) -> Option<BTreeSet<Digest>> {
         let live = self.allocs.values().filter(|entry| !entry.status.phase.is_terminal());
-        let digests = live.filter_map(|entry| entry.assignment.container.image.digest.clone());
+        let images = live.flat_map(|entry| entry.assignment.container.images());
+        let digests = images.filter_map(|image| image.digest.clone());
         self.caught_up.then(|| digests.chain(self.errands.digests()).collect())
     }
 

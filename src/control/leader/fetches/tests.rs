@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use mill_fsm::{Command, DeployKind, Obstacle, Outcome};
-use mill_model::spec::defaults;
+use mill_model::spec::{ConfigFile, defaults};
 use mill_model::{Bytes, Failure, ServiceSpec, TaskSpec};
 use mill_scheduler::ReplicaFailure;
 
@@ -105,6 +105,23 @@ fn a_stop_first_replica_is_stopped_only_once_its_successors_node_has_the_image()
         }
         assert_eq!(world.deploy(id).steps[&"web".parse::<WorkloadName>().unwrap()].reason, None);
         assert_eq!(3 - old_left(&world), stopped, "{state:?} of {said_for:?}");
+    }
+}
+
+#[test]
+fn stop_first_replica_also_waits_for_the_images_of_its_large_files() {
+    for (state, stopped) in [(PrefetchState::UnderWay, 0), (PrefetchState::Here, 1)] {
+        let mut services = web2();
+        let image = Some("r.test/site".parse().unwrap());
+        let file = ConfigFile { path: "/site".to_owned(), from: None, entries: vec![], image };
+        services[0].container.options.files.push(file);
+        let (mut world, _) = replacing(services);
+        world.fetched = vec![("web2", PrefetchState::Here), ("site", state)];
+        for _ in 0..20 {
+            world.decide();
+        }
+        assert_eq!(asked(&world, 1), ["site", "web2"]);
+        assert_eq!(3 - old_left(&world), stopped);
     }
 }
 
