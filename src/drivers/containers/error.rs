@@ -25,6 +25,8 @@ pub enum StartError {
         /// As asked for.
         image: ImageRef,
     },
+    #[error("the image with the files for {path} can't be mounted")]
+    FileImage { path: String, source: Arc<io::Error> },
     /// The image has no such program, or it can't be executed.
     #[error("`{command}` can't be run: {reason}")]
     NoSuchCommand {
@@ -146,6 +148,7 @@ impl StartError {
             | Self::NoSuchDevice { .. }
             | Self::NodePath { .. }
             | Self::Subpath { .. }
+            | Self::FileImage { .. }
             | Self::Cdi(_)
             | Self::Rootfs { .. }
             | Self::Volume { .. }

@@ -14,8 +14,9 @@ use mill_model::{Digest, ImageRef, Timestamp, limits};
 
 use crate::host::Disk;
 
+pub(crate) use archive::CONTENT;
 pub(crate) use archive::temporary_file;
-pub use archive::{ArchiveError, LocalImage};
+pub use archive::{ArchiveError, LocalFiles, LocalFilesError, LocalImage};
 pub use blobs::{Blob, BlobError, BlobFile, BlobStore};
 pub use config::{ImageConfig, ImageHealthCheck};
 pub use error::{HelperError, InvalidImage, PullError, RedirectProblem};

@@ -72,10 +72,10 @@ fn volume_part(volume: &Mount, subpath: &str) -> io::Result<NodePath> {
     Ok(NodePath { mount, inode: (stat.st_dev, stat.st_ino) })
 }
 
-/// Writes the files below `folder`, and returns their mounts.
+/// Writes the files that have no image below `folder`, and returns their mounts.
 pub(super) fn config_files(folder: &Path, files: &[ConfigFile]) -> io::Result<Vec<Mount>> {
     let mut mounts = vec![];
-    for (index, file) in files.iter().enumerate() {
+    for (index, file) in files.iter().enumerate().filter(|(_, file)| file.image.is_none()) {
         let source = folder.join(index.to_string());
         directory(if file.single().is_some() { folder } else { &source })?;
         for entry in &file.entries {
@@ -112,7 +112,7 @@ fn directory(path: &Path) -> io::Result<()> {
     fs::set_permissions(path, Permissions::from_mode(0o755))
 }
 
-fn bind(source: PathBuf, path: &str, read_only: bool) -> Mount {
+pub(super) fn bind(source: PathBuf, path: &str, read_only: bool) -> Mount {
     Mount { source, path: path.to_owned(), read_only, owner: MountOwner::Unchanged, copies_image: false }
 }
 

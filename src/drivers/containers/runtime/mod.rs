@@ -42,6 +42,7 @@ mod bundle;
 mod disk_use;
 mod end;
 mod exec;
+mod file_images;
 mod host;
 mod init_handoff;
 pub(super) mod layer;
@@ -203,7 +204,9 @@ impl Containers for Runtime {
             // Each by itself: for a list of all tasks containerd asks every shim of the node.
             let task = self.shared.task(&name).await?;
             let state = self.shared.state(&name, task.as_ref(), record.created_at);
-            let is_kept = |(key, _): &(String, _)| key != STOP_LABEL && key != MAPPING_LABEL;
+            let is_kept = |(key, _): &(String, _)| {
+                key != STOP_LABEL && key != MAPPING_LABEL && !key.starts_with(file_images::LABEL_PREFIX)
+            };
             let labels = record.labels.into_iter().filter(is_kept).collect();
             found.push(ContainerInfo { name, labels, state });
         }

@@ -13,11 +13,11 @@ use mill_model::ports::Protocol;
 use mill_model::{Bytes, Failure};
 use prost::Message as _;
 
-use super::binds::{self, NodePath};
+use super::binds;
 use super::init_handoff::InitHandoff;
 use super::{
-    LEASE_PREFIX, MAPPING_LABEL, NETWORK_NAMESPACE, RuntimeState, SHIM, STOP_LABEL, host, layer, names,
-    string_map, text, told,
+    LEASE_PREFIX, MAPPING_LABEL, NETWORK_NAMESPACE, RuntimeState, SHIM, STOP_LABEL, file_images, host, layer,
+    names, string_map, text, told,
 };
 use crate::cdi::{Edits, Registry};
 use crate::cgroups::OomScale;
@@ -52,7 +52,7 @@ impl RuntimeState {
     ) -> Result<Running, StartError> {
         let leftover = |error| StartError::Leftover { name: launch.name.clone(), source: Box::new(error) };
         self.remove(&launch.name).await.map_err(leftover)?;
-        let result = self.make(launch, may).await;
+        let result = Box::pin(self.make(launch, may)).await;
         if result.is_err()
             && let Err(error) = self.remove(&launch.name).await
         {
@@ -82,6 +82,7 @@ impl RuntimeState {
         }
         let lease = self.containerd.lease(lease_id.clone(), expires).await?;
         let leased = self.containerd.leased(&lease);
+        let mut large = file_images::find(&leased, launch).await?;
         let mounts = leased.prepare_snapshot(&name, &image.chain, HashMap::new()).await;
         let mounts = mounts.map_err(|error| match error.is_not_found() {
             // Collected between the two questions.
@@ -99,9 +100,11 @@ impl RuntimeState {
         rootfs::seed_volumes(launch, &mounts, &self.volume_locks).await?;
         let found = rootfs::look(mounts.clone(), question, &self.volume_locks).await?;
         rootfs::etc::write(&mounts, &found.etc, &names::files(launch))?;
-        let (spec, laid) = self.describe(launch, &image.config, found, &node_paths).await?;
+        large.mounts.extend(node_paths.iter().map(|path| path.mount.clone()));
+        let (spec, laid) = self.describe(launch, &image.config, found, large.mounts).await?;
 
         let mut labels = string_map(&launch.labels);
+        labels.extend(large.labels);
         labels.insert(STOP_LABEL.to_owned(), stop_signal.number().to_string());
         let exposed_udp = image.config.exposed(Protocol::Udp);
         let mapping = launch.mapping.clone().map(|mapping| Mapping { exposed_udp, ..mapping });
@@ -148,7 +151,7 @@ impl RuntimeState {
         launch: &Launch,
         image: &ImageConfig,
         found: RootfsResult,
-        node_paths: &[NodePath],
+        other_binds: Vec<crate::containers::Mount>,
     ) -> Result<(Spec, InitHandoff), StartError> {
         let RootfsResult { identity, owners, .. } = found;
         let network = self.shared_network(launch).await?;
@@ -171,7 +174,7 @@ impl RuntimeState {
         };
         let binds = binds::config_files(&self.memory.config_files(&launch.name), &launch.options.files);
         let mut binds = binds.map_err(self.in_memory())?;
-        binds.extend(node_paths.iter().map(|path| path.mount.clone()));
+        binds.extend(other_binds);
         let oom_score = OomScale::of(&self.cgroups).score(launch.resources.memory, Bytes(0));
         let found = ResolvedLaunch {
             identity,

@@ -4,6 +4,8 @@
 //! leave nothing behind however the process ends. The formats are those of moby's image/spec/v1.2.md and of the OCI's
 //! image-layout.md.
 
+mod files;
+
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, BufReader, Read, Seek as _};
@@ -21,6 +23,8 @@ use serde::de::DeserializeOwned;
 use serde_json::json;
 use thiserror::Error;
 
+pub(crate) use self::files::CONTENT;
+pub use self::files::{LocalFiles, LocalFilesError};
 use super::Blob;
 use super::manifest::{Descriptor, Platform};
 
@@ -150,9 +154,13 @@ impl LocalImage {
         if listing.layers.len() > IMAGE_LAYERS_MAX {
             return Err(ArchiveError::Layers(listing.layers.len()));
         }
-        let config = members.get(&listing.config)?;
-        let mut parts = vec![("config.v1+json", Blob::of(config.clone())?, config)];
         let layers = listing.layers.iter().map(|name| members.get(name)).collect::<Result<Vec<_>, _>>()?;
+        let name = listing.repo_tags.into_iter().flatten().next();
+        Ok(Self { name, ..Self::assemble(members.get(&listing.config)?, &layers)? })
+    }
+
+    fn assemble(config: Extent, layers: &[Extent]) -> Result<Self, ArchiveError> {
+        let mut parts = vec![("config.v1+json", Blob::of(config.clone())?, config)];
         for some in layers.chunks(std::thread::available_parallelism().map_or(1, usize::from)) {
             std::thread::scope(|scope| {
                 let threads: Vec<_> =
@@ -171,11 +179,7 @@ impl LocalImage {
             "layers": parts.iter().skip(1).map(descriptor).collect::<Vec<_>>(),
         });
         let blobs = parts.into_iter().map(|(_, blob, extent)| (blob.digest, extent)).collect();
-        Ok(Self {
-            manifest: manifest.to_string(),
-            name: listing.repo_tags.into_iter().flatten().next(),
-            blobs,
-        })
+        Ok(Self { manifest: manifest.to_string(), name: None, blobs })
     }
 }
 
