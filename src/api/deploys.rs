@@ -114,6 +114,9 @@ pub struct DeployRequest {
     /// Contents of the files and directories that the config names, by its `from`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub files: BTreeMap<String, Vec<FileEntry>>,
+    /// Pushed images in place of contents that are too large for `files`. Each has one layer, with the content at `/content`.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub file_images: BTreeMap<String, ImageRef>,
     /// Values of secrets of the project. A deploy sets those that differ, once it has found the config right; a plan sets none.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub secrets: BTreeMap<SecretName, Value>,
@@ -166,6 +169,7 @@ impl DeployRequest {
             default_project,
             images: BTreeMap::new(),
             files: BTreeMap::new(),
+            file_images: BTreeMap::new(),
             secrets: BTreeMap::new(),
             keep: BTreeSet::new(),
             grants: vec![],

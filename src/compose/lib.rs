@@ -62,6 +62,9 @@ pub trait Files {
     /// Returns the size of a file or directory if it can travel with a deploy.
     fn portable_size(&self, path: &Path) -> Option<usize>;
 
+    /// Returns true if a file or directory can be uploaded as an image.
+    fn fits_in_image(&self, path: &Path) -> bool;
+
     /// Lists the files of a path that can travel with a deploy: the file itself, or those below a directory.
     fn list(&self, path: &Path) -> Vec<LocalFile>;
 }

@@ -65,7 +65,13 @@ pub(crate) fn volume(node: &Node) -> Result<Vec<Node>, &'static str> {
     };
     let kind = if source.starts_with(['.', '/', '~']) { "bind" } else { "volume" };
     let has = |wanted| options.split(',').any(|option| option == wanted);
-    let read_only = if has("ro") { "true" } else { "" };
+    let read_only = if has("ro") {
+        "true"
+    } else if has("rw") {
+        "false"
+    } else {
+        ""
+    };
     let mut long =
         node.with_fields(&[("type", kind), ("source", source), ("target", target), ("read_only", read_only)]);
     if has("nocopy") {

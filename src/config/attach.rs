@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use mill_model::ContainerSpec;
 use mill_model::limits::{FILES_BYTES_MAX, FILES_MAX};
 use mill_model::spec::{ConfigFile, FileEntry};
+use mill_model::{ContainerSpec, ImageRef};
 
 use crate::code::Code;
 use crate::options::files::are_tree;
@@ -22,18 +22,25 @@ impl ValidConfig {
         self.files().filter_map(|(file, _)| file.from.as_deref()).collect()
     }
 
-    /// Gives each `file` its content. `unread` has the reasons for which some are missing.
+    /// Gives each `file` its content, or the image in `images` that holds it. `unread` has the reasons for which some are missing.
     ///
     /// # Errors
     /// Some are missing, or all together are too large.
     pub fn attach(
         &mut self,
         contents: &Attachments,
+        images: &BTreeMap<String, ImageRef>,
         unread: &BTreeMap<String, String>,
     ) -> Result<(), Diagnostics> {
         let (mut bytes, mut count) = (0, 0);
         let complaints = self.look(|out| {
             for (file, span) in self.files() {
+                if let Some((from, image)) = file.from.as_ref().and_then(|from| images.get_key_value(from)) {
+                    if image.pushed_id().is_none() {
+                        out.error(not_pushed(from, span));
+                    }
+                    continue;
+                }
                 let entries = match file.from.as_ref().map(|from| (from, contents.get(from))) {
                     None => &file.entries,
                     Some((_, Some(entries))) if entries.len() > FILES_MAX || are_tree(entries) => entries,
@@ -54,7 +61,10 @@ impl ValidConfig {
             return Err(complaints.into());
         }
         for file in self.spec.containers_mut().flat_map(|container| &mut container.options.files) {
-            if let Some(entries) = file.from.as_ref().and_then(|from| contents.get(from)) {
+            file.image = file.from.as_ref().and_then(|from| images.get(from)).map(ImageRef::untagged);
+            if file.image.is_none()
+                && let Some(entries) = file.from.as_ref().and_then(|from| contents.get(from))
+            {
                 file.entries.clone_from(entries);
                 // The order of a directory mustn't change the spec's hash.
                 file.entries.sort_by(|a, b| a.name.cmp(&b.name));
@@ -97,6 +107,12 @@ fn missing(from: &str, span: Span, unread: Option<&String>, was_sent: bool) -> R
             .because("the request doesn't include the file")
             .hint("`mill deploy` sends it; other clients put it into `files`"),
     }
+}
+
+fn not_pushed(from: &str, span: Span) -> RawDiagnostic {
+    RawDiagnostic::new(Code::BadFile, span, format!("{} can't be deployed", quote(from)))
+        .because("its entry in `file_images` isn't an image of the cluster with a digest")
+        .hint("write it as `mill.local/PROJECT/NAME@sha256:…`")
 }
 
 fn too_large(span: Span) -> RawDiagnostic {

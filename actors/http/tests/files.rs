@@ -6,6 +6,8 @@ use mill_api::deploys::DeployRequest;
 use mill_api::plan::Change;
 use mill_api::{ClientError, Code};
 use mill_fsm::Command;
+use mill_fsm::image::NewImage;
+use mill_model::Bytes;
 use mill_model::limits::FILES_BYTES_MAX;
 use mill_model::node::{NodeFacts, NodeOffer};
 use mill_model::spec::{FileContent, FileEntry, Place};
@@ -25,6 +27,7 @@ fn request(web: &str, entries: &[(&str, &[u8])]) -> DeployRequest {
         file: "mill.kdl".to_owned(),
         default_project: "shop".parse().unwrap(),
         images: BTreeMap::new(),
+        file_images: BTreeMap::new(),
         files: [("conf".to_owned(), entries.iter().map(entry).collect())].into(),
         secrets: Default::default(),
         keep: Default::default(),
@@ -63,6 +66,38 @@ async fn changed_file_replaces_the_replicas_and_wrong_ones_are_refused() {
             panic!("{request:?} is taken")
         };
         assert_eq!(refusal.code, Code::BadConfig);
+    }
+}
+
+#[tokio::test]
+async fn large_file_needs_a_pushed_image_that_the_token_may_see() {
+    let room = TestApi::new(World::new()).await;
+    let image = |name: &str, digit: u8| format!("{name}@sha256:{digit:064}");
+    room.act(|world| {
+        let node = *world.cluster.nodes.keys().next().unwrap();
+        for id in [image("mill.local/shop/site", 1), image("mill.local/blog/site", 2)] {
+            let (id, tag) = (id.parse().unwrap(), "latest".to_owned());
+            let new = NewImage { id, tag, source: None, bytes: Bytes(9), node, by: String::new() };
+            world.apply(Command::AddImage(new)).unwrap();
+        }
+    });
+    let token = r#"{"name": "ci", "role": "deployer", "projects": ["shop"]}"#;
+    let token = room.api().create_token(&serde_json::from_str(token).unwrap()).await.unwrap().token;
+    let deployer = room.remote(token).await;
+    for (image, refusal) in [
+        (image("r.test/site", 1), Some(Code::BadConfig)),
+        (image("mill.local/shop/site", 3), Some(Code::NoImage)),
+        (image("mill.local/blog/site", 2), Some(Code::Forbidden)),
+        (image("mill.local/shop/site", 2), Some(Code::Forbidden)),
+        (image("mill.local/shop/site", 1), None),
+    ] {
+        let mut request = request("file \"/site\" from=\"site\"", &[]);
+        request.file_images.insert("site".to_owned(), image.parse().unwrap());
+        let code = deployer.deploy(&request).await.err().map(|error| match error {
+            ClientError::Refused(refusal) => refusal.code,
+            other => panic!("{other}"),
+        });
+        assert_eq!(code, refusal, "{image}");
     }
 }
 

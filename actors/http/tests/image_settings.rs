@@ -17,6 +17,7 @@ fn file(web: &str) -> DeployRequest {
         file: "mill.kdl".to_owned(),
         default_project: "shop".parse().unwrap(),
         images: BTreeMap::new(),
+        file_images: BTreeMap::new(),
         secrets: Default::default(),
         keep: Default::default(),
         grants: vec![],

@@ -41,6 +41,7 @@ fn placed(place: &str) -> DeployRequest {
         file: "mill.kdl".to_owned(),
         default_project: "shop".parse().unwrap(),
         images: [].into(),
+        file_images: Default::default(),
         secrets: Default::default(),
         keep: Default::default(),
         grants: vec![],

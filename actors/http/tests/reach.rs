@@ -37,6 +37,7 @@ pub(super) async fn deploy_source(
         file,
         default_project,
         images: [].into(),
+        file_images: Default::default(),
         secrets: Default::default(),
         keep: Default::default(),
         grants: vec![],

@@ -167,6 +167,7 @@ impl Town {
                 file: "mill.kdl".into(),
                 default_project: "other".parse().unwrap(),
                 images: [].into(),
+                file_images: BTreeMap::new(),
                 secrets: Default::default(),
                 keep: Default::default(),
                 grants: vec![],

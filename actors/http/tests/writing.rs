@@ -34,6 +34,7 @@ fn file(source: &str) -> DeployRequest {
         file: "mill.kdl".to_owned(),
         default_project: shop(),
         images: BTreeMap::new(),
+        file_images: BTreeMap::new(),
         secrets: Default::default(),
         keep: Default::default(),
         grants: vec![],

@@ -12,6 +12,7 @@ services:
       - ./more:/more
       - ./missing:/missing
       - ./app.db:/app.db
+      - ./users:/users:rw
       - ./conf:/conf:ro
       - kept:/kept
   reader:

@@ -4,7 +4,7 @@
 //! A directory travels with the deploy only if the file says `ro`. A guess from its content would change its answer
 //! once the program has written there, and a database would then start on a copy that it can't write.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Component, Path, PathBuf};
 
 use mill_config::authoring::{Span, quote, text};
@@ -49,6 +49,31 @@ impl<'a> Converter<'a> {
         Some(Line::new("file", origin).text(target).field("from", text(&from.display().to_string())))
     }
 
+    /// Returns the line for a file or directory that is uploaded as an image. `None` if it can't be.
+    fn large(&mut self, mount: Mount<'_>) -> Option<Line> {
+        let source = Path::new(mount.source);
+        if !self.options.files.fits_in_image(source) || self.is_above_project(source) {
+            return None;
+        }
+        let from = paths::relative(source, self.options.directory).display().to_string();
+        let line = Line::new("file", mount.origin).text(mount.target).field("from", text(&from));
+        self.large_files.insert(from);
+        Some(line)
+    }
+
+    /// Returns the line for the machine's time zone.
+    fn time_zone(&mut self, mount: Mount<'_>) -> Option<Line> {
+        let line = self.portable(mount.source, mount.target, mount.origin);
+        if line.is_none() {
+            self.warning(
+                differs(mount.origin, format!("{} isn't mounted", mount.source))
+                    .because("the file doesn't exist on this machine")
+                    .hint("set `TZ` in `environment`"),
+            );
+        }
+        line
+    }
+
     pub(super) fn bind(
         &mut self,
         workload: &Workload<'_>,
@@ -61,24 +86,18 @@ impl<'a> Converter<'a> {
             return None;
         }
         if TIME_ZONE.contains(&source) {
-            let line = self.portable(source, target, origin);
-            if line.is_none() {
-                self.warning(
-                    differs(origin, format!("{source} isn't mounted"))
-                        .because("the file doesn't exist on this machine")
-                        .hint("set `TZ` in `environment`"),
-                );
-            }
-            return line;
+            return self.time_zone(mount);
         }
         let kind = self.options.files.kind(Path::new(source));
         let deployed = self.deployed_source(mount).filter(|_| is_relative);
         let existing = self.existing_local_volume(source).filter(|_| is_relative && deployed.is_none());
-        let is_written_file = self.written_files.contains(source)
-            && (self.options.is_on_node
+        let is_written_file = self.written_files.get(source).is_some_and(|is_explicit| {
+            *is_explicit
+                || self.options.is_on_node
                 || deployed.is_some()
                 || existing.is_some()
-                || self.is_data_file(source));
+                || self.is_data_file(source)
+        });
         let is_written =
             is_written_file || self.written_directories.iter().any(|written| paths_overlap(written, source));
         let may_travel = is_relative
@@ -86,16 +105,16 @@ impl<'a> Converter<'a> {
             && (kind == PathKind::File || kind == PathKind::Directory && is_read_only);
         if let Some(line) = may_travel.then(|| self.portable(source, target, origin)).flatten() {
             if !is_read_only {
-                let problem = differs(origin, "a file beside the project is copied, and can't be written");
-                self.warning(
-                    problem
-                        .because("the file is uploaded with the deploy")
-                        .hint("add `:ro`; if the program writes it, mount its directory"),
-                );
+                self.report_read_only_copy(mount);
             }
             return Some(line);
         }
         let is_remote = is_relative && !self.options.is_on_node;
+        let may_upload =
+            may_travel && is_read_only && deployed.is_none() && (is_remote || existing.is_some());
+        if let Some(line) = may_upload.then(|| self.large(mount)).flatten() {
+            return Some(line);
+        }
         let new = || self.new_local_volume(source, kind).filter(|_| is_remote && deployed.is_none());
         if let Some(volume) = existing.or_else(new) {
             return self.mount_local(workload, mount, &volume);
@@ -110,6 +129,16 @@ impl<'a> Converter<'a> {
                 .field("path", text(target))
                 .maybe("read-only", is_read_only.then_some(TRUE)),
         )
+    }
+
+    fn report_read_only_copy(&mut self, mount: Mount<'_>) {
+        let hint = if self.written_files.contains_key(mount.source) {
+            "add `:ro`; if the program writes it, add `:rw` to keep it in a volume"
+        } else {
+            "add `:ro`; if the program writes it, mount its directory"
+        };
+        let problem = differs(mount.origin, "a file beside the project is copied, and can't be written");
+        self.warning(problem.because("the file is uploaded with the deploy").hint(hint));
     }
 
     fn refuse_docker_socket(&mut self, origin: Span, service: &Node) {
@@ -162,8 +191,9 @@ impl<'a> Converter<'a> {
 }
 
 /// The project's files that a service may write, as under Docker. A service that asks for several nodes or for overlapping
-/// versions gets a read-only copy instead, and so does one that has the strict lifecycle.
-pub(super) fn written_files<'a>(model: &'a Model, files: &dyn Files) -> BTreeSet<&'a str> {
+/// versions gets a read-only copy instead, and so does one that has the strict lifecycle. The value is true if a mount of the
+/// file says `rw`.
+pub(super) fn written_files<'a>(model: &'a Model, files: &dyn Files) -> BTreeMap<&'a str, bool> {
     let may_write = |(name, service): &(&str, &Node)| {
         let has_one = ["scale", "deploy.replicas", "x-mill.replicas"]
             .iter()
@@ -176,14 +206,17 @@ pub(super) fn written_files<'a>(model: &'a Model, files: &dyn Files) -> BTreeSet
             && !is_placed
             && !service::overlaps_versions(service)
     };
-    model
+    let mounts = model
         .all_services()
         .filter(may_write)
         .flat_map(|(_, service)| service.items("volumes"))
         .filter(|node| node.text_at("type") == "bind" && !node.is_set("read_only") && node.is_set(RELATIVE))
-        .map(|node| node.text_at("source"))
-        .filter(|source| files.kind(Path::new(source)) == PathKind::File)
-        .collect()
+        .filter(|node| files.kind(Path::new(node.text_at("source"))) == PathKind::File);
+    let mut written = BTreeMap::new();
+    for node in mounts {
+        *written.entry(node.text_at("source")).or_default() |= node.get("read_only").is_some();
+    }
+    written
 }
 
 /// The project's directories that some service writes. A copy of their files would never see its changes.

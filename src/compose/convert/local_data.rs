@@ -73,7 +73,9 @@ impl Converter<'_> {
     ) -> Option<Line> {
         let LocalVolume { name, root, is_file } = volume;
         if self.options.files.kind(root) != PathKind::Missing {
-            if self.options.files.portable_size(root) != Some(0) && !is_file {
+            if self.options.files.portable_size(root) != Some(0)
+                && !(*is_file && self.is_data_file(mount.source))
+            {
                 self.report_copy(mount, volume);
             }
             if !self.model.deployed.volumes.contains(name)
@@ -104,18 +106,20 @@ impl Converter<'_> {
             differs(mount.origin, format!("{} is copied only once, into the volume {id}", quote(&shown)));
         let replace = format!("`mill volume import {id} DIRECTORY` replaces the volume's files");
         self.warning(match mount.is_read_only {
-            true => problem
-                .because("it is written elsewhere, or too large to be uploaded with each deploy")
-                .hint(replace),
+            true => problem.because("it is written elsewhere, or exceeds 2 GiB").hint(replace),
             false => problem
                 .because("containers may write there, so later deploys don't upload it")
                 .hint(format!("if none does, add `:ro` to deploy your edits; otherwise {replace}")),
         });
     }
 
-    /// `None` for a directory above the project, which holds much more than the project's data.
+    /// Returns true for a directory above the project, which holds much more than the project's data.
+    pub(super) fn is_above_project(&self, path: &Path) -> bool {
+        self.model.directory.parent().is_none_or(|parent| parent.starts_with(path))
+    }
+
     fn local_volume<'p>(&self, root: &'p Path, is_file: bool) -> Option<LocalVolume<'p>> {
-        if self.model.directory.parent()?.starts_with(root) {
+        if self.is_above_project(root) {
             return None;
         }
         let relative = paths::relative(root, &self.model.directory).display().to_string();

@@ -65,6 +65,8 @@ pub struct Conversion {
     pub missing_directories: Vec<String>,
     /// The paths of this machine that must be copied into volumes before the deploy.
     pub seeds: Vec<Seed>,
+    /// The `from` of each `file` that must be uploaded as an image.
+    pub large_files: BTreeSet<String>,
     /// The external volumes that the cluster lacks: Mill's names, by those in the file.
     pub missing_volumes: BTreeMap<String, VolumeName>,
     /// True if services stay in mapped mode because they were deployed so, though the file doesn't ask for it.
@@ -92,7 +94,7 @@ struct Converter<'a> {
     volume_names: BTreeMap<&'a str, VolumeName>,
     shared_volumes: BTreeSet<&'a str>,
     written_directories: BTreeSet<&'a str>,
-    written_files: BTreeSet<&'a str>,
+    written_files: BTreeMap<&'a str, bool>,
     /// The names of the directories that are backed up, by their sources.
     directory_names: BTreeMap<&'a str, String>,
     file_bytes_left: usize,
@@ -101,6 +103,7 @@ struct Converter<'a> {
     builds: Vec<Build>,
     missing_directories: Vec<String>,
     seeds: Vec<Seed>,
+    large_files: BTreeSet<String>,
     missing_volumes: BTreeMap<String, VolumeName>,
     /// Complaints since the last service was written.
     comments: Vec<String>,
@@ -137,6 +140,7 @@ impl Model {
             travelling: BTreeMap::new(),
             missing_directories: vec![],
             seeds: vec![],
+            large_files: BTreeSet::new(),
             missing_volumes: BTreeMap::new(),
             builds: vec![],
             comments: vec![],
@@ -144,8 +148,16 @@ impl Model {
         let page = converter.project();
         converter.report_stored_secrets(&page);
         converter.add_unselected_builds();
-        let Converter { report, secrets, builds, missing_directories, seeds, missing_volumes, .. } =
-            converter;
+        let Converter {
+            report,
+            secrets,
+            builds,
+            missing_directories,
+            seeds,
+            large_files,
+            missing_volumes,
+            ..
+        } = converter;
         let kept = self.left_out.keys().filter_map(|name| likeness(name)?.parse().ok()).collect();
         let mut conversion = Conversion {
             source: page.text,
@@ -155,6 +167,7 @@ impl Model {
             builds,
             missing_directories,
             seeds,
+            large_files,
             missing_volumes,
             keeps_mapped_mode: networks::keeps_mapped_mode(self),
             keeps_strict_lifecycle: lifecycle::keeps_strict(self),

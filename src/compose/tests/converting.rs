@@ -119,11 +119,25 @@ fn directory_travels_only_if_it_is_read_only_and_small() {
             volume == "./small:/a",
             "only a path that is written has one writer"
         );
-        assert_eq!(
-            project.convert(false).unwrap().seeds.len(),
-            usize::from(line.starts_with("mount") && volume.starts_with('.')),
-            "{volume} from elsewhere"
-        );
+    }
+}
+
+#[test]
+fn large_path_of_a_client_is_uploaded_as_an_image_unless_it_is_written() {
+    for (volumes, images, seeds) in [
+        ("'./small:/a:ro'", 0, 0),
+        ("'./small:/a'", 0, 1),
+        ("'./large:/a:ro'", 1, 0),
+        ("'./large/x:/a:ro'", 1, 0),
+        ("'./large:/a:ro', './large:/b'", 0, 1),
+        ("'./huge:/a:ro'", 0, 1),
+    ] {
+        let project = Project::web(&format!("volumes: [{volumes}]"))
+            .file("small/x", "x")
+            .file("large/x", vec![0; 2 << 20])
+            .file("huge/x", vec![0; 2 << 20]);
+        let conversion = project.convert(false).unwrap();
+        assert_eq!((conversion.large_files.len(), conversion.seeds.len()), (images, seeds), "{volumes}");
     }
 }
 

@@ -84,6 +84,25 @@ fn mounted_file_is_writable_unless_that_would_hide_edits_or_pin_the_service() {
 }
 
 #[test]
+fn large_directory_is_uploaded_again_after_a_deploy_that_lacked_it() {
+    let project = || Project::web("volumes: ['./data:/site:ro']");
+    assert!(project().convert(false).unwrap().source.contains("local-data-d872e2"));
+    let later =
+        project().file("data/x", vec![0; 2 << 20]).deployed(&json!({"volumes": ["local-data-d872e2"]}));
+    for is_on_node in [false, true] {
+        assert_eq!(later.convert(is_on_node).unwrap().large_files.len(), 1);
+    }
+}
+
+#[test]
+fn text_file_of_a_client_is_kept_in_a_volume_if_its_mount_says_rw() {
+    let project = Project::web("volumes: ['./users:/users:rw']").file("users", "admin");
+    let conversion = project.convert(false).unwrap();
+    assert!(conversion.source.contains("volume \"file-users-"), "{}", conversion.source);
+    assert!(conversion.findings().diagnostics.to_string().contains("copied only once"));
+}
+
+#[test]
 fn hook_keeps_shell_variables_and_refuses_a_password() {
     let hook = |word: &str| {
         Project::web(&format!("post_start: [{{command: [login, '{word}']}}]"))
@@ -92,6 +111,12 @@ fn hook_keeps_shell_variables_and_refuses_a_password() {
     assert!(hook("$${DB_PASSWORD}").config().source.contains(r#"post-start "login" "${DB_PASSWORD}""#));
     let leaking = hook("$DB_PASSWORD").convert(true).unwrap();
     assert!(leaking.findings().has_errors() && !leaking.source.contains("hunter2"), "{}", leaking.source);
+}
+
+#[test]
+fn hook_can_empty_a_variable() {
+    let source = Project::web("pre_stop: [{command: flush, environment: [PROXY=]}]").config().source;
+    assert!(source.contains("PROXY \"\"") || source.contains("PROXY=\"\""), "{source}");
 }
 
 #[test]

@@ -47,6 +47,10 @@ impl Files for Project {
         self.files.iter().filter_map(file).collect()
     }
 
+    fn fits_in_image(&self, path: &Path) -> bool {
+        !path.ends_with("huge")
+    }
+
     fn portable_size(&self, path: &Path) -> Option<usize> {
         let below = self.files.iter().filter(|(file, _)| file.starts_with(path));
         below.map(|(_, bytes)| bytes.len()).reduce(|a, b| a + b)

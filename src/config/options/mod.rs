@@ -72,7 +72,7 @@ pub(crate) const OPTIONS: &[OptionRow] = &[
         value: |options| Value::Lines(options.cdi_devices.iter().map(devices::print).collect()),
     },
     OptionRow {
-        field: field("file", "a path, then a string or `from`", "Read-only file or directory that is uploaded with the deploy. A change replaces the replicas. A project's files are limited to 1 MiB in total, and aren't secret.", "file \"/etc/nginx/nginx.conf\" from=\"nginx.conf\"")
+        field: field("file", "a path, then a string or `from`", "Read-only file or directory that is uploaded with the deploy. A change replaces the replicas. Files aren't secret. A `from` above 1 MiB or 1,000 files is uploaded as an image, up to 2 GiB; the others share that 1 MiB.", "file \"/etc/nginx/nginx.conf\" from=\"nginx.conf\"")
             .repeats()
             .with(files::FIELDS),
         read: |reader, options| options.files = reader.each(files::read),

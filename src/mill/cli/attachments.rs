@@ -6,20 +6,68 @@ use std::io::{self, Read as _};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
-use mill_config::Attachments;
+use mill_config::authoring::likeness;
+use mill_config::{Attachments, Diagnostics, ValidConfig};
+use mill_drivers::images::{Blob, LocalFiles, LocalFilesError};
 use mill_model::limits::{FILES_BYTES_MAX, FILES_MAX};
 use mill_model::spec::{FileContent, FileEntry};
+use mill_model::{ImageRef, ProjectName, Workload};
 
-/// Reads `sources`, which are relative to `folder`. Returns their entries, and the reasons for those that can't be read.
-pub(super) fn read(folder: &Path, sources: &BTreeSet<&str>) -> (Attachments, BTreeMap<String, String>) {
-    let (mut read, mut unread) = (Attachments::new(), BTreeMap::new());
-    for source in sources {
-        match read_one(&folder.join(source)) {
-            Ok(entries) => _ = read.insert((*source).to_owned(), entries),
-            Err(reason) => _ = unread.insert((*source).to_owned(), reason),
+/// Characters of an image's name that come from its path. The rest is for its prefix and its checksum.
+const PATH_CHARS_MAX: usize = 24;
+
+/// The contents that a config names, by its `from`.
+#[derive(Default)]
+pub(super) struct Contents {
+    pub(super) files: Attachments,
+    /// Placeholders for the images of those that are too large for a request.
+    pub(super) images: BTreeMap<String, ImageRef>,
+    /// The reasons for those that can't be read.
+    unread: BTreeMap<String, String>,
+}
+
+/// Reads a config's files, which are relative to `folder`, and gives them to it. Those in `large` become images at any size.
+pub(super) fn attach(
+    config: &mut ValidConfig,
+    folder: &Path,
+    large: &BTreeSet<String>,
+) -> Result<Contents, Diagnostics> {
+    let contents = read(&config.spec.name, folder, &config.sources(), large);
+    config.attach(&contents.files, &contents.images, &contents.unread).map(|()| contents)
+}
+
+fn read(
+    project: &ProjectName,
+    folder: &Path,
+    sources: &BTreeSet<&str>,
+    large: &BTreeSet<String>,
+) -> Contents {
+    let mut contents = Contents::default();
+    for &source in sources {
+        let path = folder.join(source);
+        let listing = LocalFiles::list(&path);
+        let needs_image = listing.as_ref().is_ok_and(|files| files.need_image() || large.contains(source));
+        if let Some(image) = needs_image.then(|| placeholder(project, source)).flatten() {
+            contents.images.insert(source.to_owned(), image);
+            continue;
+        }
+        match (read_one(&path), listing) {
+            (Ok(entries), _) => _ = contents.files.insert(source.to_owned(), entries),
+            (Err(_), Err(error @ (LocalFilesError::TooLarge | LocalFilesError::Whiteout(_)))) => {
+                contents.unread.insert(source.to_owned(), error.to_string());
+            }
+            (Err(reason), _) => _ = contents.unread.insert(source.to_owned(), reason),
         }
     }
-    (read, unread)
+    contents
+}
+
+/// Names the image of a path. Its digest isn't known before the upload.
+fn placeholder(project: &ProjectName, source: &str) -> Option<ImageRef> {
+    let digest = Blob::of(source.as_bytes()).ok()?.digest;
+    let stem = likeness(&source.chars().take(PATH_CHARS_MAX).collect::<String>());
+    let name = format!("files-{}-{:.6}", stem.as_deref().unwrap_or("project"), digest.hex());
+    Some(ImageRef::pushed(&Workload { project: project.clone(), name: name.parse().ok()? }).pinned(digest))
 }
 
 pub(super) fn read_one(path: &Path) -> Result<Vec<FileEntry>, String> {
@@ -89,7 +137,9 @@ mod tests {
         fs::write(at("large"), vec![0; FILES_BYTES_MAX + 1]).unwrap();
         symlink(".", at("loop/again")).unwrap();
         let sources = ["conf", "conf/sites/a", "large", "loop", "missing", "/dev/null"].into();
-        let (read, unread) = read(folder.path(), &sources);
+        let Contents { files: read, images, unread } =
+            read(&"shop".parse().unwrap(), folder.path(), &sources, &BTreeSet::new());
+        assert_eq!(images.keys().collect::<Vec<_>>(), ["large"]);
         let entry = |name: &str| FileEntry {
             name: name.to_owned(),
             content: FileContent([0xff, 0].into()),
@@ -101,6 +151,6 @@ mod tests {
             [("conf".to_owned(), vec![entry("sites/a")]), ("conf/sites/a".to_owned(), vec![entry("")])]
                 .into()
         );
-        assert_eq!(unread.keys().collect::<Vec<_>>(), ["/dev/null", "large", "loop", "missing"]);
+        assert_eq!(unread.keys().collect::<Vec<_>>(), ["/dev/null", "loop", "missing"]);
     }
 }

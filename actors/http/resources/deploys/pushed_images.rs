@@ -4,7 +4,7 @@ use mill_api::plan::{Warning, WarningCode};
 use mill_api::{ApiError, Code};
 use mill_control::leader::DownNodes;
 use mill_fsm::{Cluster, Project};
-use mill_model::{Digest, ProjectSpec, Role, WorkloadName};
+use mill_model::{ContainerSpec, Digest, ImageRef, ProjectSpec, Role, WorkloadName};
 use mill_views::images::why_unavailable;
 use mill_views::plan::Notes;
 
@@ -22,18 +22,12 @@ pub(in crate::http) fn pin(
 ) -> Result<Vec<(WorkloadName, String)>, ApiError> {
     check_digests(cluster, role, spec)?;
     let deployed = cluster.projects.get(&spec.name);
-    let mut unavailable = vec![];
+    let mut unavailable = check_files(cluster, down, role, spec)?;
     for (name, container) in containers_mut(spec) {
-        let Some(repository) = container.image.pushed_repository() else { continue };
-        if !role.sees(&repository.project) {
-            let refused = ApiError::new(
-                Code::Forbidden,
-                format!("this token can't use the images of `{}`", repository.project),
-            );
-            return Err(refused
-                .because(format!("its role is {role}"))
-                .hint("push the image to this project"));
+        if container.image.pushed_repository().is_none() {
+            continue;
         }
+        check_owner(role, &container.image)?;
         let reason = why_unavailable(cluster, down, &container.image)
             .map(|reason| format!("{}: {reason}", container.image));
         // A plan shows an image that is still to be built with a digest of zeros.
@@ -48,6 +42,41 @@ pub(in crate::http) fn pin(
         unavailable.extend(reason.filter(|_| !runs).map(|reason| (name.clone(), reason)));
     }
     Ok(unavailable)
+}
+
+/// Returns the reason for each new image of a large file that no node can give now.
+///
+/// # Errors
+/// The image belongs to a project that the caller may not see.
+pub(super) fn check_files(
+    cluster: &Cluster,
+    down: &DownNodes,
+    role: &Role,
+    spec: &ProjectSpec,
+) -> Result<Vec<(WorkloadName, String)>, ApiError> {
+    let deployed = cluster.projects.get(&spec.name);
+    let mut unavailable = vec![];
+    for (name, container, _) in spec.workloads() {
+        let running = deployed.and_then(|project| project.services.get(name));
+        for image in container.options.files.iter().filter_map(|file| file.image.as_ref()) {
+            if running.is_some_and(|service| service.spec.container.images().any(|old| old == image)) {
+                continue;
+            }
+            check_owner(role, image)?;
+            let reason = why_unavailable(cluster, down, image);
+            unavailable.extend(reason.map(|reason| (name.clone(), format!("{image}: {reason}"))));
+        }
+    }
+    Ok(unavailable)
+}
+
+fn check_owner(role: &Role, image: &ImageRef) -> Result<(), ApiError> {
+    let Some(foreign) = image.pushed_repository().filter(|repository| !role.sees(&repository.project)) else {
+        return Ok(());
+    };
+    Err(ApiError::new(Code::Forbidden, format!("this token can't use the images of `{}`", foreign.project))
+        .because(format!("its role is {role}"))
+        .hint("push the image to this project"))
 }
 
 pub(in crate::http) const HINT: &str =
@@ -71,11 +100,15 @@ fn check_digests(cluster: &Cluster, role: &Role, spec: &ProjectSpec) -> Result<(
         return Ok(());
     }
     let deployed = cluster.projects.get(&spec.name).map(Project::spec);
-    for image in spec.containers().map(|container| &container.image) {
+    for image in spec.containers().flat_map(ContainerSpec::images) {
         let pushed = cluster.images.keys().filter(|id| image.digest.as_ref() == Some(&id.digest));
         let owners: Vec<_> = pushed.map(|id| &id.repository.project).collect();
         let is_foreign = !owners.is_empty() && !owners.iter().any(|owner| role.sees(owner));
-        let is_deployed = deployed.iter().flat_map(ProjectSpec::containers).any(|old| old.image == *image);
+        let is_deployed = deployed
+            .iter()
+            .flat_map(ProjectSpec::containers)
+            .flat_map(ContainerSpec::images)
+            .any(|old| old == image);
         if is_foreign && !is_deployed {
             return Err(ApiError::new(Code::Forbidden, format!("this token can't use the image {image}"))
                 .because("the digest belongs to an image that was pushed to another project")

@@ -12,7 +12,7 @@ use mill_model::limits::FILES_BYTES_MAX;
 use mill_model::{ContainerSpec, ProjectSpec, SecretId, Workload};
 
 use super::begin::{DeployIntent, begin, spec_with};
-use super::submit;
+use super::{pushed_images, submit};
 use crate::backend::Backend;
 use crate::http::router::{Answer, Call, Router};
 
@@ -44,6 +44,7 @@ async fn reload<B: Backend>(
         deployed.options.files.iter_mut().zip(&sent.options.files).filter(|(old, _)| old.from.is_some())
     {
         old.entries.clone_from(&new.entries);
+        old.image.clone_from(&new.image);
     }
     // The restart of another service may have stored a value already.
     for name in request.secrets.keys() {
@@ -53,6 +54,10 @@ async fn reload<B: Backend>(
         }
     }
     check_size(&target)?;
+    let unavailable = pushed_images::check_files(&cluster, &server.down(), &caller.role, &target)?;
+    if let Some((_, reason)) = unavailable.into_iter().find(|(name, _)| *name == workload.name) {
+        return Err(ApiError::new(Code::NoImage, reason).hint(pushed_images::HINT));
+    }
     secrets.store(&server, &caller, &mut target, |name| *name != workload.name).await?;
     let kind = DeployKind::Restart { service: workload.name };
     begin(&server, caller, DeployIntent { grace: request.grace, ..DeployIntent::new(kind, Arc::new(target)) })

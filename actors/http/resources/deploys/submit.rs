@@ -184,7 +184,7 @@ pub(super) fn read(
         return Err(ApiError::new(Code::Forbidden, "only an admin may grant a mount")
             .hint("have an admin deploy it once, and leave the grant out: later deploys keep the mount"));
     }
-    parsed.attach(&request.files, &BTreeMap::new()).map_err(wrong)?;
+    parsed.attach(&request.files, &request.file_images, &BTreeMap::new()).map_err(wrong)?;
     let secrets = NewSecrets::of(request, &parsed.spec.name, cluster, seal)?;
     let mut facts = ClusterFacts {
         hosts_elsewhere: hosts_elsewhere(cluster, &parsed.spec, &caller.role),

@@ -6,6 +6,8 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use mill_compose::{Files, LocalFile, PathKind};
+use mill_drivers::images::LocalFiles;
+use mill_model::limits::FILES_MAX;
 use mill_model::spec::FileEntry;
 
 use crate::cli::attachments;
@@ -52,8 +54,12 @@ impl Files for Disk {
         attachments::read_one(path).into_iter().flatten().filter_map(file).collect()
     }
 
+    fn fits_in_image(&self, path: &Path) -> bool {
+        LocalFiles::list(path).is_ok()
+    }
+
     fn portable_size(&self, path: &Path) -> Option<usize> {
-        let entries = attachments::read_one(path).ok()?;
+        let entries = attachments::read_one(path).ok().filter(|entries| entries.len() <= FILES_MAX)?;
         Some(entries.iter().map(|entry| entry.name.len() + entry.content.0.len()).sum())
     }
 }

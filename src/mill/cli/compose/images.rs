@@ -141,6 +141,7 @@ pub(super) async fn build(ui: &mut Ui<'_>, target: &Target<'_>, args: &BuildArgs
     let changes =
         ComposeChanges { skips_dependencies: true, overrides: Some(json!({"services": overrides})) };
     let mut deployment = target.deployment(&FileArgs::default(), &names, &changes).await?;
+    deployment.request.file_images.clear();
     let api = target.reach.api()?;
     let builds = PendingBuilds::find(&api, &mut deployment, &image::BuildArgs::forced()).await?;
     on_stderr(ui, async |ui| builds.run(ui, &api, &mut deployment).await).await

@@ -91,15 +91,17 @@ impl ComposeFiles {
         let wrong = |complaints| self.wrong(project.locate(&complaints));
         let mut parsed =
             mill_config::parse(&Source { file: &file, text, default_project: None }).map_err(wrong)?;
-        let (files, unread) = attachments::read(project.model.directory(), &parsed.sources());
-        parsed.attach(&files, &unread).map_err(wrong)?;
+        let contents =
+            attachments::attach(&mut parsed, project.model.directory(), &project.conversion.large_files)
+                .map_err(wrong)?;
         let secrets = project
             .conversion
             .secrets
             .iter()
             .map(|(name, secret)| (name.clone(), Value::new(secret.value.clone())));
         let request = DeployRequest {
-            files,
+            files: contents.files,
+            file_images: contents.images,
             secrets: secrets.collect(),
             keep: project.conversion.kept.clone(),
             origin: Some(project.model.origin()),

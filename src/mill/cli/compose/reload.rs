@@ -11,6 +11,7 @@ use super::ComposeFiles;
 use crate::cli::config_file::{Deployment, FileArgs};
 use crate::cli::connection::ConnectionArgs;
 use crate::cli::error::CliError;
+use crate::cli::image::PendingFiles;
 use crate::cli::ui::Ui;
 
 /// Begins a restart that uploads the service's files. `None` if it has none, or if they can't be uploaded; that causes a warning.
@@ -25,8 +26,10 @@ pub(in crate::cli) async fn begin(
         None => return Ok(None),
         Some(Err(error)) => error.message,
         Some(Ok(deployment)) => {
-            let Some(request) = with_mounted_files(deployment, service) else { return Ok(None) };
-            match reach.api()?.call(RELOAD, service, &DeployRequest { grace, ..request }).await {
+            let Some(mut deployment) = with_mounted_files(deployment, service) else { return Ok(None) };
+            let api = reach.api()?;
+            PendingFiles::find(&api, &mut deployment).await?.upload(ui, &api, &mut deployment).await?;
+            match api.call(RELOAD, service, &DeployRequest { grace, ..deployment.request }).await {
                 Err(ClientError::Refused(error)) => error.message,
                 result => return Ok(Some(result?)),
             }
@@ -49,16 +52,18 @@ async fn read_service(
     Some(FileArgs::default().read_compose(files, &[key], reach).await)
 }
 
-/// Returns the request, if the service mounts local files and was deployed from this directory.
-fn with_mounted_files(deployment: Deployment, service: &Workload) -> Option<DeployRequest> {
-    let Deployment { mut request, spec, compose, .. } = deployment;
-    let project = compose?;
+/// Returns the deployment, if the service mounts local files and was deployed from this directory.
+fn with_mounted_files(mut deployment: Deployment, service: &Workload) -> Option<Deployment> {
+    let Deployment { request, spec, compose, .. } = &mut deployment;
+    let project = compose.as_ref()?;
     let secrets = &project.conversion.secrets;
     request
         .secrets
         .retain(|name, _| secrets.get(name).is_some_and(|it| matches!(it.origin, SecretOrigin::File(_))));
     let is_from_here =
         project.model.deployed().origin.as_ref()?.directory == project.model.origin().directory;
-    let has_files = !(request.files.is_empty() && request.secrets.is_empty());
-    (is_from_here && has_files && spec.service(&service.name)?.container.follows_docker()).then_some(request)
+    let has_files =
+        !(request.files.is_empty() && request.file_images.is_empty() && request.secrets.is_empty());
+    (is_from_here && has_files && spec.service(&service.name)?.container.follows_docker())
+        .then_some(deployment)
 }

@@ -1,6 +1,7 @@
 //! Reads and checks a config file in KDL.
 
 use std::borrow::Cow;
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
@@ -10,7 +11,7 @@ use mill_config::{Diagnostics, EncodingError, Source, ValidConfig};
 use mill_model::ProjectName;
 use mill_model::limits::{CONFIG_BYTES_MAX, NAME_LENGTH_MAX};
 
-use crate::cli::attachments;
+use crate::cli::attachments::{self, Contents};
 use crate::cli::error::CliError;
 
 /// A file that was read.
@@ -56,11 +57,15 @@ impl ConfigText {
             .because("the name in the file wins over `--project`")
             .hint("leave `--project` away, or change the file"));
         }
-        let (files, unread) =
-            attachments::read(holder.as_deref().unwrap_or(Path::new("")), &parsed.sources());
-        parsed.attach(&files, &unread).map_err(wrong)?;
+        let Contents { files, images: file_images, .. } =
+            attachments::attach(&mut parsed, self.directory(), &BTreeSet::new()).map_err(wrong)?;
         let default_project = default_project.unwrap_or_else(|| parsed.spec.name.clone());
-        Ok((DeployRequest { files, ..DeployRequest::new(text, file, default_project) }, parsed))
+        Ok((DeployRequest { files, file_images, ..DeployRequest::new(text, file, default_project) }, parsed))
+    }
+
+    /// The directory that its paths are relative to.
+    pub(super) fn directory(&self) -> &Path {
+        self.holder.as_deref().unwrap_or(Path::new(""))
     }
 
     /// The name of the project that it describes.

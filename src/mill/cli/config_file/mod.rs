@@ -10,7 +10,7 @@ mod source;
 mod tests;
 
 use std::collections::BTreeMap;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use clap::Args;
 use mill_api::client::ClientError;
@@ -55,6 +55,8 @@ pub(crate) struct Deployment {
     pub(crate) spec: ProjectSpec,
     pub(crate) warnings: Findings,
     pub(crate) compose: Option<ComposeProject>,
+    /// The directory that the config's paths are relative to.
+    pub(crate) directory: PathBuf,
     /// The services whose image the command line names.
     overridden: Vec<WorkloadName>,
     /// The reason for which the project's state is unknown. It is reported after the file's own errors and warnings.
@@ -109,20 +111,20 @@ impl FileArgs {
     }
 
     fn prepare(&self, format: Format, services: &[String], is_on_node: bool) -> Result<Deployment, CliError> {
-        let (mut request, mut parsed, compose) = match format {
+        let (mut request, mut parsed, directory, compose) = match format {
             Format::Config(config) if !services.is_empty() || self.source.has_compose_options() => {
                 return Err(CliError::usage(format!("{} can only be deployed as a whole", config.file))
                     .because("services, `--profile`, `--env-file` and `--scale` are for Compose files")
                     .hint("leave them out; services that haven't changed aren't touched"));
             }
-            Format::Config(config) => {
-                config.prepare(self.source.project()).map(|(request, parsed)| (request, parsed, None))?
-            }
+            Format::Config(config) => config
+                .prepare(self.source.project())
+                .map(|(request, parsed)| (request, parsed, config.directory().to_owned(), None))?,
             Format::Compose(mut files) => {
                 files.request.services = services.to_vec();
-                files
-                    .prepare(is_on_node)
-                    .map(|(request, parsed, project)| (request, parsed, Some(project)))?
+                files.prepare(is_on_node).map(|(request, parsed, project)| {
+                    (request, parsed, project.model.directory().to_owned(), Some(project))
+                })?
             }
         };
         request.images = self.images(&request.file, &mut parsed)?;
@@ -136,8 +138,15 @@ impl FileArgs {
         };
         let warnings = compose.as_ref().map_or_else(of_config, |project| project.conversion.findings());
         let overridden = request.images.keys().cloned().collect();
-        let mut deployment =
-            Deployment { request, spec: parsed.spec, warnings, compose, overridden, lookup_error: None };
+        let mut deployment = Deployment {
+            request,
+            spec: parsed.spec,
+            warnings,
+            compose,
+            directory,
+            overridden,
+            lookup_error: None,
+        };
         deployment.choose_images(Pull::default());
         Ok(deployment)
     }

@@ -12,6 +12,7 @@ use mill_model::image::DEFAULT_TAG;
 use mill_model::pushed_image::CLUSTER_REGISTRY;
 use mill_model::{Digest, ImageRef, Workload};
 
+use super::files::PendingFiles;
 use super::order::{self, PlannedBuild};
 use super::push::{Upload, await_copies};
 use super::steps::Steps;
@@ -53,8 +54,9 @@ impl BuildArgs {
     }
 }
 
-/// The images that have to be built.
+/// The images that have to be built, or packed from large files.
 pub(crate) struct PendingBuilds {
+    files: PendingFiles,
     builds: Vec<PlannedBuild>,
     known: Option<Images>,
     to_registry: bool,
@@ -72,7 +74,8 @@ impl PendingBuilds {
         // `--image` goes before `build`.
         all.iter_mut()
             .for_each(|build| build.users.retain(|user| !deployment.request.images.contains_key(user)));
-        let mut pending = Self { builds: vec![], known: None, to_registry: args.registry };
+        let files = PendingFiles::find(api, deployment).await?;
+        let mut pending = Self { files, builds: vec![], known: None, to_registry: args.registry };
         if all.iter().all(|build| build.users.is_empty()) {
             return Ok(pending);
         }
@@ -116,11 +119,12 @@ impl PendingBuilds {
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.builds.is_empty()
+        self.builds.is_empty() && self.files.is_empty()
     }
 
     /// Replaces the placeholders in a plan, and the warnings that the cluster lacks their images.
     pub(crate) fn explain(&self, plan: &mut Plan) {
+        self.files.explain(plan);
         let is_built = |name: &_| self.builds.iter().any(|it| it.is_sent && it.build.users.contains(name));
         for service in plan.services.iter_mut().filter(|service| is_built(&service.name)) {
             service.warnings.retain(|warning| !warning.message.starts_with(CLUSTER_REGISTRY));
@@ -138,6 +142,7 @@ impl PendingBuilds {
         api: &Api,
         deployment: &mut Deployment,
     ) -> Result<(), CliError> {
+        self.files.upload(ui, api, deployment).await?;
         let Some(mut known) = self.known.filter(|_| !self.builds.is_empty()) else { return Ok(()) };
         let builder = Builder::find().await.ok_or_else(no_builder)?;
         let widths = deployment.spec.services.iter().map(|service| service.name.as_str().len());

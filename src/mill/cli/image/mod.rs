@@ -1,6 +1,7 @@
 //! Implements the `mill image` commands.
 
 mod build;
+mod files;
 mod order;
 mod push;
 mod steps;
@@ -20,6 +21,7 @@ use mill_model::pushed_image::CLUSTER_REGISTRY;
 use mill_model::{ImageRef, Workload};
 
 pub(crate) use self::build::{BuildArgs, PendingBuilds};
+pub(crate) use self::files::PendingFiles;
 use self::push::{Upload, await_copies};
 use self::steps::Steps;
 use super::config_file::ProjectHere;
