@@ -1,6 +1,7 @@
 //! Provides the test harness for scenarios.
 
 pub mod acme;
+pub mod application_images;
 pub mod browser;
 pub mod capture;
 pub mod census;
