@@ -34,6 +34,9 @@ pub struct DeployedProject {
     pub services: BTreeMap<WorkloadName, DeployedService>,
     /// Its named volumes.
     pub volumes: BTreeSet<VolumeName>,
+    /// The named volumes that are on other nodes than the one that answers.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub volumes_elsewhere: BTreeSet<VolumeName>,
     /// Its anonymous volumes, each with its service.
     pub anonymous_volumes: BTreeMap<VolumeName, WorkloadName>,
     /// The names of its secrets.

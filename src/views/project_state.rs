@@ -4,21 +4,30 @@ use mill_fsm::Cluster;
 use mill_fsm::level::CONTAINER_NETWORK;
 use mill_model::compose::{DeployedProject, DeployedService};
 use mill_model::template::Part;
-use mill_model::{ContainerSpec, ProjectName, ProjectSpec};
+use mill_model::{ContainerSpec, NodeName, ProjectName, ProjectSpec};
 
 use crate::risks::last_spec;
 
-pub fn of(cluster: &Cluster, project: &ProjectName) -> DeployedProject {
+pub fn of(cluster: &Cluster, project: &ProjectName, here: &NodeName) -> DeployedProject {
     let spec = last_spec(cluster, project);
     let workloads = || spec.iter().flat_map(ProjectSpec::workloads);
-    let named = cluster.volumes.iter().filter(|(id, volume)| {
-        id.project == *project && !volume.is_deleted && volume.owner.is_none() && volume.directory.is_none()
-    });
+    let named: Vec<_> = cluster
+        .volumes
+        .iter()
+        .filter(|(id, volume)| {
+            id.project == *project
+                && !volume.is_deleted
+                && volume.owner.is_none()
+                && volume.directory.is_none()
+        })
+        .collect();
+    let elsewhere = named.iter().filter(|(_, volume)| volume.node_name != *here);
     let secrets = cluster.secrets().filter(|(id, _)| id.scope.project() == Some(project));
     let mut state = DeployedProject {
         origin: cluster.origins.get(project).cloned(),
         services: workloads().map(|(name, container, _)| (name.clone(), service(container))).collect(),
-        volumes: named.map(|(id, _)| id.name.clone()).collect(),
+        volumes: named.iter().map(|(id, _)| id.name.clone()).collect(),
+        volumes_elsewhere: elsewhere.map(|(id, _)| id.name.clone()).collect(),
         anonymous_volumes: cluster
             .anonymous_volumes(project)
             .map(|(id, _, owner)| (id.name.clone(), owner.service.clone()))

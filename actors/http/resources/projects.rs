@@ -16,8 +16,11 @@ pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {
         .serve(projects::STATE, state);
 }
 
-async fn state<B: Backend>(Call { cluster, .. }: Call<B>, name: ProjectName) -> Answer<DeployedProject> {
-    Ok(mill_views::project_state::of(&cluster, &name))
+async fn state<B: Backend>(
+    Call { server, cluster, .. }: Call<B>,
+    name: ProjectName,
+) -> Answer<DeployedProject> {
+    Ok(mill_views::project_state::of(&cluster, &name, &server.node_name()))
 }
 
 async fn list<B: Backend>(Call { cluster, .. }: Call<B>) -> Answer<Vec<Project>> {

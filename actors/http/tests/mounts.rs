@@ -2,7 +2,8 @@
 
 use mill_api::deploys::{DeployRequest, MountGrant};
 use mill_api::{Api, ClientError, Code};
-use mill_fsm::Command;
+use mill_fsm::{Admission, Command};
+use mill_model::NodeId;
 use mill_model::node::{NodeFacts, NodeOffer};
 use mill_model::spec::MountAccess;
 
@@ -81,4 +82,38 @@ async fn scoped_token_mounts_no_data_of_other_projects_even_if_the_node_allows_a
 
     assert_eq!(refusal(&room, &room.api(), &mounting("shop", "/srv")).await, None);
     assert_eq!(refusal(&room, &token, &mounting("shop", "/srv")).await, None, "a deployed mount stays");
+}
+
+#[tokio::test]
+async fn local_path_of_a_service_whose_volume_is_elsewhere_is_refused_with_the_move_as_remedy() {
+    let room = TestApi::new(World::new()).await;
+    room.act(|world| {
+        let facts = world.cluster.nodes.values().next().unwrap().facts.clone();
+        let other = NodeFacts {
+            id: NodeId(2),
+            name: "node-2".parse().unwrap(),
+            advertise: [10, 0, 0, 2].into(),
+            ..facts
+        };
+        let labels = mill_model::Labels::default();
+        let admission = Admission { key: [2; 32], facts: other.clone(), labels, replaces: None, token: None };
+        world.apply(Command::AdmitNode(admission)).unwrap();
+        world.apply(Command::RegisterNode(other)).unwrap();
+    });
+    let volume = "volume \"data\" path=\"/data\"";
+    let first = request("shop", "web", &format!("{volume}; place node=\"node-2\""));
+    assert_eq!(refusal(&room, &room.api(), &first).await, None);
+    let state = room.api().project_state(&first.default_project).await.unwrap().unwrap();
+    assert_eq!((state.volumes_elsewhere.len(), &state.volumes_elsewhere), (1, &state.volumes));
+
+    let path = "/srv/shop/uploads".to_owned();
+    let mut later = request("shop", "web", &format!("{volume}; mount \"{path}\""));
+    later.grants = vec![MountGrant {
+        service: "web".parse().unwrap(),
+        source: path.clone(),
+        resolved: path,
+        local: true,
+    }];
+    let Err(ClientError::Refused(error)) = room.api().deploy(&later).await else { panic!("it is taken") };
+    assert!(error.hint.as_ref().unwrap().contains("`mill volume move shop/data host`"), "{error:?}");
 }

@@ -91,12 +91,9 @@ impl<'a> Converter<'a> {
         let kind = self.options.files.kind(Path::new(source));
         let deployed = self.deployed_source(mount).filter(|_| is_relative);
         let existing = self.existing_local_volume(source).filter(|_| is_relative && deployed.is_none());
+        let can_mount = self.options.is_on_node && !self.has_volume_elsewhere(workload);
         let is_written_file = self.written_files.get(source).is_some_and(|is_explicit| {
-            *is_explicit
-                || self.options.is_on_node
-                || deployed.is_some()
-                || existing.is_some()
-                || self.is_data_file(source)
+            *is_explicit || can_mount || deployed.is_some() || existing.is_some() || self.is_data_file(source)
         });
         let is_written =
             is_written_file || self.written_directories.iter().any(|written| paths_overlap(written, source));
@@ -111,7 +108,7 @@ impl<'a> Converter<'a> {
         }
         let is_remote = is_relative && !self.options.is_on_node;
         let may_upload =
-            may_travel && is_read_only && deployed.is_none() && (is_remote || existing.is_some());
+            may_travel && is_read_only && deployed.is_none() && (!can_mount || existing.is_some());
         if let Some(line) = may_upload.then(|| self.large(mount)).flatten() {
             return Some(line);
         }
@@ -131,11 +128,20 @@ impl<'a> Converter<'a> {
         )
     }
 
+    /// Returns true if a named volume keeps the service on another node, which doesn't have this machine's files.
+    fn has_volume_elsewhere(&self, workload: &Workload<'_>) -> bool {
+        let sources = workload.service.items("volumes").iter().map(|node| node.text_at("source"));
+        let mut volumes = sources.filter_map(|source| self.volume_names.get(source));
+        volumes.any(|name| self.model.deployed.volumes_elsewhere.contains(name))
+    }
+
     fn report_read_only_copy(&mut self, mount: Mount<'_>) {
-        let hint = if self.written_files.contains_key(mount.source) {
-            "add `:ro`; if the program writes it, add `:rw` to keep it in a volume"
-        } else {
+        let hint = if !self.written_files.contains_key(mount.source) {
             "add `:ro`; if the program writes it, mount its directory"
+        } else if self.options.is_on_node {
+            "add `:ro`; if the program writes it, bring the service's volumes to this node with `mill volume move`"
+        } else {
+            "add `:ro`; if the program writes it, add `:rw` to keep it in a volume"
         };
         let problem = differs(mount.origin, "a file beside the project is copied, and can't be written");
         self.warning(problem.because("the file is uploaded with the deploy").hint(hint));

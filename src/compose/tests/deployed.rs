@@ -95,6 +95,19 @@ fn large_directory_is_uploaded_again_after_a_deploy_that_lacked_it() {
 }
 
 #[test]
+fn node_uploads_the_files_of_a_service_whose_volume_is_on_another_node() {
+    for (elsewhere, uploads) in [(json!([]), 0), (json!(["data"]), 2)] {
+        let project = Project::web("volumes: ['data:/data', './app.ini:/app.ini', './large:/large:ro']")
+            .file("compose.override.yaml", "volumes: {data: {}}")
+            .file("app.ini", "text")
+            .file("large/x", vec![0; 2 << 20])
+            .deployed(&json!({"volumes": ["data"], "volumes_elsewhere": elsewhere}));
+        let source = project.config().source;
+        assert_eq!(source.matches(" from=").count(), uploads, "{source}");
+    }
+}
+
+#[test]
 fn text_file_of_a_client_is_kept_in_a_volume_if_its_mount_says_rw() {
     let project = Project::web("volumes: ['./users:/users:rw']").file("users", "admin");
     let conversion = project.convert(false).unwrap();

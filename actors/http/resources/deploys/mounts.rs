@@ -49,7 +49,8 @@ pub(super) fn resolve(
             }
         }
         if !refused.is_empty() {
-            return Err(refuse(not_allowed(&workload, &place, &refused)));
+            let error = volume_elsewhere(policy, &workload, container, &refused);
+            return Err(refuse(error.unwrap_or_else(|| not_allowed(&workload, &place, &refused))));
         }
         if let Some(service) = config.spec.services.iter_mut().find(|spec| spec.name == *name) {
             service.container.options.mounts = permitted;
@@ -124,6 +125,24 @@ fn earlier_node(cluster: &Cluster, workload: &Workload, container: &ContainerSpe
         let mut past = project.history.iter().rev().filter(|past| past.outcome == Outcome::Succeeded);
         running.or_else(|| mounted(&project.spec())).or_else(|| past.find_map(|past| mounted(&past.target)))
     })
+}
+
+/// Explains a refused path of the node that was asked, if a volume keeps the workload away from it. A grant would mount another
+/// node's path of that name.
+fn volume_elsewhere(
+    policy: &MountPolicy<'_>,
+    workload: &Workload,
+    container: &ContainerSpec,
+    refused: &[&NodeMount],
+) -> Option<ApiError> {
+    let here = policy.here;
+    let place = [Place::Node { name: here.clone() }];
+    let mount = refused.iter().find(|mount| policy.access(&workload.name, mount, &place).is_some())?;
+    let mut volumes = policy.cluster.volumes_of(&workload.project, container);
+    let (id, volume) = volumes.find(|(_, volume)| volume.node_name != *here)?;
+    let error = ApiError::new(Code::BadConfig, format!("{workload} can't mount {} of {here}", mount.source))
+        .because(format!("its volume {id} is on {}", volume.node_name));
+    Some(error.hint(format!("run `mill volume move {id} {here}`, and deploy again")))
 }
 
 fn not_allowed(workload: &Workload, place: &[Place], mounts: &[&NodeMount]) -> ApiError {
