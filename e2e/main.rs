@@ -9,7 +9,7 @@ use mill_e2e::bench::BENCHES;
 use mill_e2e::harness::runner::{self, Parallelism, Setup};
 use mill_e2e::harness::{Context as _, Failed, containerd, images, namespaces};
 use mill_e2e::scenarios::{
-    CORE, FURTHER, NFS, ON_DOCKER, Scenario, ScenarioSetup, has_docker_compose, shard,
+    APPLICATIONS, CORE, FURTHER, NFS, ON_DOCKER, Scenario, ScenarioSetup, has_docker_compose, shard,
 };
 
 const USAGE: &str = "\
@@ -39,7 +39,7 @@ fn main() -> ExitCode {
         Some(namespaces::INIT) => namespaces::init(rest).map(ExitCode::from),
         Some(namespaces::PLAY) => runner::play(rest).map(|()| ExitCode::SUCCESS),
         Some("list") => list(),
-        Some("run") => run(rest, &[CORE, FURTHER, ON_DOCKER], Parallelism::Shared),
+        Some("run") => run(rest, &[CORE, FURTHER, APPLICATIONS, ON_DOCKER], Parallelism::Shared),
         Some("bench") => run(rest, &[BENCHES], Parallelism::Alone),
         Some("images") => push_images(rest),
         _ => Err(Failed::because(format!("usage:\n{USAGE}"))),
@@ -51,7 +51,12 @@ fn main() -> ExitCode {
 }
 
 fn list() -> Result<ExitCode, Failed> {
-    for (heading, scenarios) in [("core set:", CORE), ("in shards:", FURTHER), ("on Docker:", ON_DOCKER)] {
+    for (heading, scenarios) in [
+        ("core set:", CORE),
+        ("in shards:", FURTHER),
+        ("real applications:", APPLICATIONS),
+        ("on Docker:", ON_DOCKER),
+    ] {
         writeln!(io::stdout(), "{heading}").or_fail("stdout")?;
         for scenario in scenarios {
             writeln!(io::stdout(), "  {}", scenario.name).or_fail("stdout")?;

@@ -14,10 +14,11 @@ use super::registry::Registry;
 use super::tool::Tool;
 use super::until::let_pass;
 use super::{
-    Context as _, Failed, Machine, SystemdMachine, World, debian, images, namespaces, systemd_machine, vm,
+    Context as _, Failed, Machine, SystemdMachine, World, application_images, debian, images, namespaces,
+    systemd_machine, vm,
 };
 use crate::bench::BENCHES;
-use crate::scenarios::{CORE, FURTHER, ON_DOCKER, Scenario, ScenarioSetup};
+use crate::scenarios::{APPLICATIONS, CORE, FURTHER, ON_DOCKER, Scenario, ScenarioSetup};
 
 /// Lines of each log that are shown of a scenario that failed.
 const LINES_SHOWN: usize = 40;
@@ -143,7 +144,11 @@ pub fn run(
     let (lock, storage) = prepared(setup)?;
     let needs_systemd = scenarios.iter().any(|scenario| matches!(scenario.setup, ScenarioSetup::Booted(_)));
     let base = if needs_systemd { prepare_debian(setup)? } else { PathBuf::new() };
-    let materials = Materials { storage, base, deb: setup.deb.clone().unwrap_or_default() };
+    let needs_applications =
+        scenarios.iter().any(|scenario| matches!(scenario.setup, ScenarioSetup::Application(_)));
+    let applications =
+        if needs_applications { prepare_applications(setup, &storage)? } else { PathBuf::new() };
+    let materials = Materials { storage, applications, base, deb: setup.deb.clone().unwrap_or_default() };
     drop(lock);
     let run = setup.folder.join(format!("run-{}", std::process::id()));
     let shared = Mutex::new((Tally::default(), out));
@@ -264,6 +269,8 @@ fn outcome_in_vm(
 struct Materials {
     /// A registry's storage.
     storage: PathBuf,
+    /// The same with the images of real applications.
+    applications: PathBuf,
     /// A Debian, for whole machines.
     base: PathBuf,
     /// Mill's package, for the same.
@@ -286,11 +293,15 @@ fn run_one(setup: &Setup, scenario: &Scenario, folder: &Path, materials: &Materi
         }
         _ => PathBuf::new(),
     };
+    let storage = match scenario.setup {
+        ScenarioSetup::Application(_) => &materials.applications,
+        _ => &materials.storage,
+    };
     let args = [
         scenario.name.to_owned(),
         text(folder)?,
         text(mill)?,
-        text(&materials.storage)?,
+        text(storage)?,
         if setup.long { "long" } else { "short" }.to_owned(),
         text(&materials.base)?,
         text(&materials.deb)?,
@@ -318,7 +329,7 @@ pub fn play(args: &[String]) -> Result<(), Failed> {
     let [name, folder, mill, storage, length, base, deb, older] = args else {
         return Err(Failed::because(format!("not the arguments of a scenario: {args:?}")));
     };
-    let mut known = CORE.iter().chain(FURTHER).chain(ON_DOCKER).chain(BENCHES);
+    let mut known = CORE.iter().chain(FURTHER).chain(ON_DOCKER).chain(APPLICATIONS).chain(BENCHES);
     let scenario =
         known.find(|scenario| scenario.name == name).or_fail(format_args!("no scenario `{name}`"))?;
     let mut machine =
@@ -332,6 +343,7 @@ pub fn play(args: &[String]) -> Result<(), Failed> {
     }
     match scenario.setup {
         ScenarioSetup::Machine(play) => play(&mut machine),
+        ScenarioSetup::Application(play) => play(&machine),
         ScenarioSetup::Older(_, play) => play(&machine, Path::new(older)),
         ScenarioSetup::Node(play) | ScenarioSetup::Faulty(play) => play(&mut World::start(machine)?),
         ScenarioSetup::Addressed(play) => play(&mut World::start_addressed(machine)?),
@@ -358,6 +370,18 @@ fn prepare_images(setup: &Setup) -> Result<PathBuf, Failed> {
     }
     once(&images, |registry| images::push_ours(&images, &setup.apps, registry))?;
     Ok(images.join(STORAGE))
+}
+
+/// The same with the images of real applications added.
+fn prepare_applications(setup: &Setup, storage: &Path) -> Result<PathBuf, Failed> {
+    let folder = setup.folder.join(format!("applications-{IMAGES_VERSION}-{}", application_images::VERSION));
+    if !folder.join(DONE).exists() {
+        clear_those(&setup.folder, |name| name.starts_with("applications-"));
+        fs::create_dir_all(&folder).or_fail("a folder for images")?;
+        Tool::new("cp").args(["--archive"]).args([storage, &folder.join(STORAGE)]).run()?;
+    }
+    once(&folder, |registry| application_images::push_all(&folder, registry))?;
+    Ok(folder.join(STORAGE))
 }
 
 /// A Debian with systemd: found from an earlier run, else built.

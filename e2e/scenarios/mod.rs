@@ -67,7 +67,7 @@ mod unmodified;
 mod upgraded;
 mod volumes;
 
-pub use like_docker::{ON_DOCKER, has_docker_compose};
+pub use like_docker::{APPLICATIONS, ON_DOCKER, has_docker_compose};
 pub use nfs::NFS;
 
 /// An end-to-end test of the release binary.
@@ -86,6 +86,8 @@ pub enum ScenarioSetup {
     Machine(fn(&mut Machine) -> Result<(), Failed>),
     /// The same, and the binary of a released commit.
     Older(&'static str, fn(&Machine, &Path) -> Result<(), Failed>),
+    /// A machine whose registry also has the images of real applications, which take minutes to build.
+    Application(fn(&Machine) -> Result<(), Failed>),
     /// A machine with a node on it.
     Node(fn(&mut World) -> Result<(), Failed>),
     /// The same, its address one of the network's and not of the loopback device's.

@@ -2,12 +2,14 @@
 //!
 //! Each case is a Compose file and a transcript. CI checks Mill against the transcripts, and `docker_agrees` checks those against Docker.
 
+mod applications;
 mod transcript;
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::process::Command;
 
+pub use self::applications::APPLICATIONS;
 use super::compose::write;
 use super::{Scenario, ScenarioSetup};
 use crate::harness::hosts::Hosts;
@@ -49,6 +51,18 @@ pub const ON_DOCKER: &[Scenario] = &[
         name: "docker_agrees_on_data",
         setup: ScenarioSetup::Machine(|machine| on_docker(machine, &DATA_CASE)),
     },
+    Scenario {
+        name: "docker_agrees_on_mediawiki",
+        setup: ScenarioSetup::Application(|machine| on_docker(machine, &applications::MEDIAWIKI)),
+    },
+    Scenario {
+        name: "docker_agrees_on_synapse",
+        setup: ScenarioSetup::Application(|machine| on_docker(machine, &applications::SYNAPSE)),
+    },
+    Scenario {
+        name: "docker_agrees_on_node_red",
+        setup: ScenarioSetup::Application(|machine| on_docker(machine, &applications::NODE_RED)),
+    },
 ];
 
 /// Returns true if `docker-compose` is installed, and isn't version 1 as in Debian 12.
@@ -58,17 +72,23 @@ pub fn has_docker_compose() -> bool {
 }
 
 struct Case {
-    file: &'static str,
+    /// The project's files, each with its path.
+    files: &'static [(&'static str, &'static str)],
     transcript: &'static str,
 }
 
-const LIFECYCLE_CASE: Case =
-    Case { file: include_str!("lifecycle.yaml"), transcript: include_str!("lifecycle.txt") };
-const COMMANDS_CASE: Case =
-    Case { file: include_str!("commands.yaml"), transcript: include_str!("commands.txt") };
-const KEYS_CASE: Case = Case { file: include_str!("keys.yaml"), transcript: include_str!("keys.txt") };
-
-const DATA_CASE: Case = Case { file: include_str!("data.yaml"), transcript: include_str!("data.txt") };
+const LIFECYCLE_CASE: Case = Case {
+    files: &[("compose.yaml", include_str!("lifecycle.yaml"))],
+    transcript: include_str!("lifecycle.txt"),
+};
+const COMMANDS_CASE: Case = Case {
+    files: &[("compose.yaml", include_str!("commands.yaml"))],
+    transcript: include_str!("commands.txt"),
+};
+const KEYS_CASE: Case =
+    Case { files: &[("compose.yaml", include_str!("keys.yaml"))], transcript: include_str!("keys.txt") };
+const DATA_CASE: Case =
+    Case { files: &[("compose.yaml", include_str!("data.yaml"))], transcript: include_str!("data.txt") };
 
 /// The commands that a transcript calls `compose` and `engine`.
 struct Commands {
@@ -121,7 +141,11 @@ fn play(hosts: &Hosts, case: &Case, commands: &Commands) -> Result<(), Failed> {
     let host = &hosts.all[0];
     let (project, programs) = (host.folder.join("my_app"), host.folder.join("programs"));
     [&project, &programs].into_iter().try_for_each(fs::create_dir_all).or_fail("a folder")?;
-    write(&project.join("compose.yaml"), case.file)?;
+    for (name, text) in case.files {
+        let path = project.join(name);
+        fs::create_dir_all(path.parent().unwrap_or(&project)).or_fail("a folder")?;
+        write(&path, *text)?;
+    }
     for (name, command) in [("compose", &commands.compose), ("engine", &commands.engine)] {
         write(&programs.join(name), format!("#!/bin/sh\nexec {command} \"$@\"\n"))?;
         fs::set_permissions(programs.join(name), fs::Permissions::from_mode(0o755)).or_fail("a program")?;

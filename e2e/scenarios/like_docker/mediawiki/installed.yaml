@@ -1,0 +1,5 @@
+services:
+  wiki:
+    volumes: ["./LocalSettings.php:/etc/mediawiki/LocalSettings.php"]
+  jobs:
+    volumes: ["./LocalSettings.php:/etc/mediawiki/LocalSettings.php"]

@@ -1,0 +1,4 @@
+$wgEnableUploads = true;
+$wgJobRunRate = 0;
+$wgMainCacheType = CACHE_MEMCACHED;
+$wgMemCachedServers = ['cache:11211'];
