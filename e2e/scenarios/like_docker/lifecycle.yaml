@@ -21,7 +21,7 @@ services:
   peer3: *peer
   db:
     <<: *base
-    command: ["nc -l -p 9 >/schema; sleep inf"]
+    command: ["sleep inf | nc -l -p 9 >/schema"]
     healthcheck: {test: "test -s /schema", interval: 1s, retries: 30}
   setup:
     <<: *base
