@@ -171,6 +171,13 @@ fn on_three_nodes(machine: &mut Machine) -> Result<(), Failed> {
     let signalled = checkout.mill.ok(&["kill", "-s", "CONT", "web"])?;
     let has_all = ids.out.lines().count() == 3 && ids.out.lines().all(|id| signalled.err.contains(id));
     expect(has_all, "`ps` lists each replica, and `kill` signals it", (&ids, &signalled))?;
+    let ids = checkout.mill.ok(&["ps", "-q", "-p", "sho"])?;
+    let signalled = checkout.mill.run(&["kill", "-s", "CONT", "cach"])?;
+    expect(
+        ids.out.is_empty() && signalled.code != 0,
+        "a part of a name selects nothing",
+        (&ids, &signalled),
+    )?;
 
     checkout.set_page("second")?;
     let both = [checkout.mill.begin(&["up"])?, checkout.mill.begin(&["up"])?];

@@ -1,9 +1,10 @@
 //! Implements the `mill kill` command.
 
 use clap::Args;
-use mill_api::Api;
 use mill_api::allocs::{SIGNAL, WorkloadKind};
+use mill_api::names::in_mill;
 use mill_api::tasks::{SignalRequest, Task, TaskState};
+use mill_api::{Api, ClientError};
 
 use super::connection::ConnectionArgs;
 use super::error::CliError;
@@ -50,6 +51,7 @@ pub(crate) async fn run(ui: &mut Ui<'_>, api: &Api, args: &KillArgs) -> Result<(
             Ok(task) => killed.push(task),
             Err(error) => {
                 if let Some(signal) = &args.signal
+                    && matches!(error, ClientError::Refused(_))
                     && signal_service(ui, api, name, signal).await?
                 {
                     continue;
@@ -71,9 +73,12 @@ pub(crate) async fn run(ui: &mut Ui<'_>, api: &Api, args: &KillArgs) -> Result<(
     failed.map_or(Ok(()), |error| Err(CliError { exit: worst(error.exit), ..error }))
 }
 
-/// Sends a signal to the running replicas of a service. Returns false if no such replica exists.
+/// Sends a signal to the running replicas of the service with exactly this name. Returns false if no such replica exists.
 async fn signal_service(ui: &mut Ui<'_>, api: &Api, name: &str, signal: &str) -> Result<bool, CliError> {
     let Ok(service) = workload::find(api, name).await else { return Ok(false) };
+    if ![service.to_string(), service.name.to_string()].contains(&in_mill(name)) {
+        return Ok(false);
+    }
     let mut replicas = workload::running(api, &service).await?;
     replicas.retain(|alloc| alloc.kind == WorkloadKind::Service);
     for alloc in &replicas {

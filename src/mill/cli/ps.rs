@@ -52,7 +52,11 @@ pub(crate) struct PsArgs {
 
 pub(crate) async fn run(ui: &mut Ui<'_>, api: &Api, args: &PsArgs) -> Result<(), CliError> {
     if args.quiet || args.format.is_some() || !args.services.is_empty() {
-        let project = workload::project(api, args.project.as_ref().map(ProjectName::as_str)).await?.name;
+        // Scripts act on these IDs, so `--project` never means another project that begins with the name.
+        let project = match &args.project {
+            Some(project) => project.clone(),
+            None => workload::project(api, None).await?.name,
+        };
         let options = ContainerListing {
             named: args.services.clone(),
             all: args.all,
