@@ -28,10 +28,17 @@ pub(in crate::cli) async fn begin(
         Some(Ok(deployment)) => {
             let Some(mut deployment) = with_mounted_files(deployment, service) else { return Ok(None) };
             let api = reach.api()?;
-            PendingFiles::find(&api, &mut deployment).await?.upload(ui, &api, &mut deployment).await?;
-            match api.call(RELOAD, service, &DeployRequest { grace, ..deployment.request }).await {
-                Err(ClientError::Refused(error)) => error.message,
-                result => return Ok(Some(result?)),
+            let upload = async {
+                PendingFiles::find(&api, &mut deployment).await?.upload(ui, &api, &mut deployment).await
+            };
+            match upload.await {
+                Err(error) => error.in_a_line(),
+                Ok(()) => {
+                    match api.call(RELOAD, service, &DeployRequest { grace, ..deployment.request }).await {
+                        Err(ClientError::Refused(error)) => error.message,
+                        result => return Ok(Some(result?)),
+                    }
+                }
             }
         }
     };
