@@ -171,7 +171,7 @@ pub fn push_all(folder: &Path, registry: SocketAddr) -> Result<(), Failed> {
 
 impl Base {
     fn install(&self, root: &Path) -> Result<(), Failed> {
-        isolated()
+        Tool::isolated()
             .args(["mmdebstrap", "--variant=minbase", "--quiet"])
             .args([&format!("--include={}", self.packages), self.suite])
             .args([root])
@@ -198,20 +198,5 @@ impl Image {
 }
 
 fn run_in(root: &Path, script: &str) -> Result<(), Failed> {
-    isolated().args(["chroot"]).args([root]).args(["sh", "-ec", script]).run().map(drop)
-}
-
-/// Begins a command whose mounts and processes end with this process.
-fn isolated() -> Tool {
-    Tool::new("setpriv").args([
-        "--pdeathsig",
-        "KILL",
-        "unshare",
-        "--mount",
-        "--pid",
-        "--fork",
-        "--kill-child",
-        "--mount-proc",
-        "--",
-    ])
+    Tool::isolated().args(["chroot"]).args([root]).args(["sh", "-ec", script]).run().map(drop)
 }

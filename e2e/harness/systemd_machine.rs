@@ -74,19 +74,8 @@ pub struct SystemdMachine {
 /// # Errors
 /// A tool is missing, or a package can't be fetched.
 pub fn prepare(folder: &Path) -> Result<(), Failed> {
-    // What it mounts and runs goes with it, however it or this program ends.
-    Tool::new("setpriv")
-        .args([
-            "--pdeathsig",
-            "KILL",
-            "unshare",
-            "--mount",
-            "--pid",
-            "--fork",
-            "--kill-child",
-            "--mount-proc",
-        ])
-        .args(["--", "mmdebstrap", "--variant=minbase", "--quiet"])
+    Tool::isolated()
+        .args(["mmdebstrap", "--variant=minbase", "--quiet"])
         .args([&format!("--include={PACKAGES}"), "bookworm"])
         .args([folder])
         .run()?;

@@ -17,6 +17,12 @@ impl Tool {
         Self(command)
     }
 
+    /// Begins a command whose mounts and processes end with it, and with this process. The first argument is its program.
+    pub fn isolated() -> Self {
+        let namespaces = ["--mount", "--pid", "--fork", "--kill-child", "--mount-proc"];
+        Self::new("setpriv").args(["--pdeathsig", "KILL", "unshare"]).args(namespaces).args(["--"])
+    }
+
     #[must_use]
     pub fn args<A: AsRef<OsStr>>(mut self, args: impl IntoIterator<Item = A>) -> Self {
         self.0.args(args);
