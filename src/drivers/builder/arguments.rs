@@ -3,16 +3,14 @@
 use std::path::Path;
 
 use super::{Build, Builder};
-use crate::images::platform;
 
 /// `dockerfile` is relative to the context.
 pub(super) fn of(builder: Builder, build: Build<'_>, dockerfile: &Path) -> Vec<String> {
     let Build { spec, name, .. } = build;
     let is_local = Path::new(&spec.context).is_absolute();
     let dockerfile = if is_local { Path::new(&spec.context).join(dockerfile) } else { dockerfile.to_owned() };
-    // Older builders take a platform badly, even their own.
-    let foreign = (build.platform != platform()).then(|| ("platform", Some(build.platform.to_owned())));
-    let flags = spec.flags.iter().cloned().chain(foreign);
+    // The builder's default needn't be this machine's platform: it may run in a virtual machine or on another host.
+    let flags = spec.flags.iter().cloned().chain([("platform", Some(build.platform.to_owned()))]);
     let start: &[&str] = match builder {
         Builder::Buildx => &["buildx", "build", "--load", "--progress=plain"],
         Builder::Docker => &["build"],

@@ -57,6 +57,14 @@ pub enum BuildError {
     Archive(#[from] ArchiveError),
 }
 
+impl BuildError {
+    /// Returns true if the kernel has refused to execute a program of the build, as it does with one for another CPU.
+    pub fn lacks_emulation(&self) -> bool {
+        let is_refusal = |line: &String| line.to_ascii_lowercase().contains("exec format error");
+        matches!(self, Self::Failed { lines, .. } if lines.iter().any(is_refusal))
+    }
+}
+
 /// One image to build.
 #[derive(Debug, Clone, Copy)]
 pub struct Build<'a> {

@@ -155,7 +155,7 @@ impl PendingBuilds {
             let name = published.cloned().unwrap_or_else(|| ImageRef::pushed(&repository).to_string());
             let (wanted, failed) =
                 (Build { spec: &build.spec, name: &name, platform: &known.platform }, |error| {
-                    build_failed(&repository, error)
+                    build_failed(&repository, &known.platform, error)
                 });
             if !is_sent {
                 steps.begin(ui, build.name.as_str(), "building")?;
@@ -208,10 +208,17 @@ fn no_builder() -> CliError {
         .hint("or send what another machine built: `mill image push FILE.tar NAME`, then `mill up --image NAME=mill.local/PROJECT/NAME`")
 }
 
-fn build_failed(repository: &Workload, error: BuildError) -> CliError {
-    let failed = CliError::new(Exit::Failed, format!("the image of {} can't be built", repository.name))
-        .hint("fix the errors above; nothing was deployed");
-    with_cause(failed, error)
+fn build_failed(repository: &Workload, platform: &str, error: BuildError) -> CliError {
+    let hint = if error.lacks_emulation() {
+        format!(
+            "the nodes are {platform}; if the builder is another platform, it needs QEMU's emulators \
+             (the package qemu-user-static); nothing was deployed"
+        )
+    } else {
+        "fix the errors above; nothing was deployed".to_owned()
+    };
+    let failed = CliError::new(Exit::Failed, format!("the image of {} can't be built", repository.name));
+    with_cause(failed.hint(hint), error)
 }
 
 /// Adds a builder's error with its last lines.
