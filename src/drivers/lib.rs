@@ -2,9 +2,7 @@
 //! be told to fail, be slow, forget and lie.
 
 pub mod acme;
-pub mod backup_file;
 pub mod bind_source;
-pub mod builder;
 pub mod cdi;
 pub mod cgroups;
 pub mod clean_up;
@@ -45,4 +43,5 @@ pub mod tree;
 pub mod volumes;
 
 pub use error_chain::error_chain;
-pub use files::{NamedLocks, off_thread, write_atomically};
+pub use files::{NamedLocks, off_thread};
+pub use mill_local::backup_file;

@@ -19,7 +19,7 @@ const ROWS: &[&[&str]] = &[
     ],
     &["mill-control", "mill-compose"],
     &["mill-volume"],
-    &["mill-init"],
+    &["mill-init", "mill-local"],
     &["mill-api", "mill-drivers", "mill-rpc"],
     &["mill-edge", "mill-store", "mill-views"],
     &["mill-actors", "mill-sim"],

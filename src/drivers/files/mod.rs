@@ -1,6 +1,6 @@
 //! Small files that are replaced whole, and what it takes to work with files beside everything else.
 
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, OpenOptions};
 use std::io::{self, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _};
 use std::path::Path;
@@ -8,6 +8,8 @@ use std::path::Path;
 use rustix::io::Errno;
 
 pub(crate) use measurement::{Measurement, tree_bytes};
+pub use mill_local::files::off_thread;
+pub(crate) use mill_local::files::{has_reflinks, remove, sync, unless_gone};
 pub use named_locks::NamedLocks;
 
 mod measurement;
@@ -15,12 +17,6 @@ mod named_locks;
 
 /// Permission bits of a directory with users' data.
 const PRIVATE_DIRECTORY: u32 = 0o700;
-
-/// Returns true if files in this directory can share blocks, as on XFS and Btrfs.
-pub(crate) fn has_reflinks(directory: &Path) -> bool {
-    let empty = || tempfile::tempfile_in(directory).ok();
-    empty().zip(empty()).is_some_and(|(clone, source)| rustix::fs::ioctl_ficlone(clone, source).is_ok())
-}
 
 /// Writes a file for its owner alone: a crash, of the machine too, leaves the old one or the new one. One at a time for
 /// each path: what is written lies beside it meanwhile, under the extension `new`.
@@ -37,18 +33,6 @@ pub(crate) fn replace(path: &Path, parts: &[&[u8]]) -> io::Result<()> {
     // process that created them may not have synced them.
     let directories = path.ancestors().skip(1).take(if is_first { 3 } else { 1 });
     directories.filter(|directory| !directory.as_os_str().is_empty()).try_for_each(sync)
-}
-
-/// Replaces a file in a user's directory. A failure leaves the old file, and no other file is touched.
-pub fn write_atomically(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
-    let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    let permissions = fs::Permissions::from_mode(mode);
-    let mut draft =
-        tempfile::Builder::new().prefix(".mill-").permissions(permissions).tempfile_in(directory)?;
-    draft.as_file_mut().write_all(content)?;
-    draft.as_file().sync_data()?;
-    draft.persist(path)?;
-    sync(directory)
 }
 
 /// Makes a directory that only its owner can enter, with its parents. One that exists is closed to others: earlier
@@ -78,44 +62,11 @@ pub(crate) fn disk_bytes(file: &fs::Metadata) -> u64 {
     file.blocks().saturating_mul(512)
 }
 
-/// Has a directory's names on disk for good.
-pub(crate) fn sync(directory: &Path) -> io::Result<()> {
-    File::open(directory)?.sync_all()
-}
-
-/// Removes a file. None there is as good.
-pub(crate) fn remove(path: &Path) -> io::Result<()> {
-    unless_gone(fs::remove_file(path))
-}
-
-/// "There is none" is as good as removed.
-pub(crate) fn unless_gone(removed: io::Result<()>) -> io::Result<()> {
-    match removed {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        removed => removed,
-    }
-}
-
 /// Returns true if an error of reading a file is permanent: a block or its file system is bad, or the path isn't a
 /// file.
 pub(crate) fn is_damage(error: &io::Error) -> bool {
     let bad = [Errno::IO, Errno::UCLEAN, Errno::BADMSG, Errno::ISDIR, Errno::NOTDIR];
     Errno::from_io_error(error).is_some_and(|errno| bad.contains(&errno))
-}
-
-/// Does on a thread of its own what blocks: an fsync may take a second on a bad day.
-///
-/// # Errors
-/// `Interrupted`: the process ends before it is done.
-pub async fn off_thread<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> io::Result<T> {
-    match tokio::task::spawn_blocking(work).await {
-        Ok(done) => Ok(done),
-        Err(error) => match error.try_into_panic() {
-            Ok(panic) => std::panic::resume_unwind(panic),
-            // Only a runtime that shuts down cancels such work.
-            Err(cancelled) => Err(io::Error::new(io::ErrorKind::Interrupted, cancelled)),
-        },
-    }
 }
 
 #[cfg(test)]

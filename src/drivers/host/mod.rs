@@ -3,8 +3,9 @@
 use std::fs;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
+pub use mill_local::host::{Disk, disk, forbid_core_dumps, has_address, is_root};
 use mill_model::{Bytes, Millicores, Resources};
 use thiserror::Error;
 
@@ -45,17 +46,6 @@ fn mem_total(meminfo: &str) -> Option<u64> {
     kilobytes.checked_mul(1024)
 }
 
-/// Disables core dumps of this process, which would contain the secrets that pass through it, and allows only root to
-/// read its memory. Programs that it starts aren't affected.
-///
-/// If the kernel refuses, the error is only logged, because the process works correctly without this protection.
-pub fn forbid_core_dumps() {
-    use rustix::process::{DumpableBehavior, set_dumpable_behavior};
-    if let Err(error) = set_dumpable_behavior(DumpableBehavior::NotDumpable) {
-        tracing::warn!(%error, "core dumps can't be forbidden");
-    }
-}
-
 /// File in which a process sets how soon it may be killed when memory runs out (proc(5)): from -1000, never, to 1000,
 /// first.
 const OOM_SCORE: &str = "/proc/self/oom_score_adj";
@@ -92,37 +82,6 @@ pub fn kernel() -> String {
     rustix::system::uname().release().to_string_lossy().into_owned()
 }
 
-/// Returns true if this process runs as root.
-pub fn is_root() -> bool {
-    rustix::process::geteuid().is_root()
-}
-
-/// A file system.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Disk {
-    /// The nearest directory that is there.
-    pub path: PathBuf,
-    /// Bytes that this user may still write.
-    pub free: Bytes,
-    /// Bytes that are taken or free. Those that the file system keeps back are neither, as df(1) counts.
-    pub size: Bytes,
-    /// Number of files that can still be created.
-    pub inodes_free: u64,
-}
-
-/// The file system that holds `path`, or would; `None`: it can't be seen.
-pub fn disk(path: &Path) -> Option<Disk> {
-    let path = path.ancestors().find(|path| path.exists())?;
-    let stat = rustix::fs::statvfs(path).ok()?;
-    let taken = stat.f_blocks.saturating_sub(stat.f_bfree);
-    Some(Disk {
-        path: path.to_owned(),
-        free: Bytes(stat.f_bavail.saturating_mul(stat.f_frsize)),
-        size: Bytes(taken.saturating_add(stat.f_bavail).saturating_mul(stat.f_frsize)),
-        inodes_free: stat.f_favail,
-    })
-}
-
 /// Checks that a file or directory can be written (access(2)).
 ///
 /// # Errors
@@ -142,12 +101,6 @@ pub fn default_address() -> IpAddr {
         socket.local_addr()
     };
     probe().as_ref().map_or(loopback, SocketAddr::ip)
-}
-
-/// Returns true if the machine itself has the address. Behind a network address translation (NAT), others may reach
-/// the machine at an address that it doesn't have.
-pub fn has_address(address: IpAddr) -> bool {
-    UdpSocket::bind((address, 0)).is_ok()
 }
 
 #[cfg(test)]

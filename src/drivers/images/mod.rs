@@ -14,9 +14,6 @@ use mill_model::{Digest, ImageRef, Timestamp, limits};
 
 use crate::host::Disk;
 
-pub(crate) use archive::CONTENT;
-pub(crate) use archive::temporary_file;
-pub use archive::{ArchiveError, LocalFiles, LocalFilesError, LocalImage};
 pub use blobs::{Blob, BlobError, BlobFile, BlobStore};
 pub use config::{ImageConfig, ImageHealthCheck};
 pub use error::{HelperError, InvalidImage, PullError, RedirectProblem};
@@ -27,7 +24,6 @@ pub use registry::{Mirror, RegistrySettings, is_of_node};
 pub use store::Store;
 pub(crate) use store::{CHAIN_LABEL, ready};
 
-mod archive;
 mod blobs;
 mod config;
 mod error;

@@ -8,7 +8,7 @@ use std::path::Path;
 
 use mill_config::authoring::likeness;
 use mill_config::{Attachments, Diagnostics, ValidConfig};
-use mill_drivers::images::{Blob, LocalFiles, LocalFilesError};
+use mill_local::image::{LocalFiles, LocalFilesError, digest_of};
 use mill_model::limits::{FILES_BYTES_MAX, FILES_MAX};
 use mill_model::spec::{FileContent, FileEntry};
 use mill_model::{ImageRef, ProjectName, Workload};
@@ -64,7 +64,7 @@ fn read(
 
 /// Names the image of a path. Its digest isn't known before the upload.
 fn placeholder(project: &ProjectName, source: &str) -> Option<ImageRef> {
-    let digest = Blob::of(source.as_bytes()).ok()?.digest;
+    let digest = digest_of(source.as_bytes()).ok()?;
     let stem = likeness(&source.chars().take(PATH_CHARS_MAX).collect::<String>());
     let name = format!("files-{}-{:.6}", stem.as_deref().unwrap_or("project"), digest.hex());
     Some(ImageRef::pushed(&Workload { project: project.clone(), name: name.parse().ok()? }).pinned(digest))

@@ -66,7 +66,7 @@ impl ConnectionArgs {
     pub(crate) fn way(&self) -> Result<ConnectionTarget, CliError> {
         let env = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
         let exists = |path: &Path| path.exists();
-        let is_root = mill_drivers::host::is_root();
+        let is_root = mill_local::host::is_root();
         self.choose(&CliEnvironment { env: &env, is_root, exists: &exists })
     }
 

@@ -7,7 +7,7 @@ use std::path::Path;
 use clap::Args;
 use mill_api::Api;
 use mill_api::archives::{COPY, CopyQuery};
-use mill_drivers::tree::{self, Ownership, TreeWriter, archive};
+use mill_local::tree::{self, Ownership, TreeWriter, archive};
 use tokio::sync::mpsc;
 
 use super::connection::ConnectionArgs;
@@ -87,7 +87,7 @@ fn in_container(side: &str) -> Option<(&str, &str)> {
 async fn upload(api: &Api, name: &str, query: &CopyQuery, source: &str) -> Result<(), CliError> {
     let parts = match source {
         "-" => archive::read(io::stdin()),
-        _ => archive::pack(local(source, tree::source).map_err(failed(source, "read"))?),
+        _ => archive::pack(local(source, tree::linux::source).map_err(failed(source, "read"))?),
     };
     api.archive(COPY, &name.to_owned(), query)
         .await?
@@ -98,7 +98,7 @@ async fn upload(api: &Api, name: &str, query: &CopyQuery, source: &str) -> Resul
 }
 
 async fn download(api: &Api, name: &str, query: &CopyQuery, destination: &str) -> Result<(), CliError> {
-    let found = local(destination, |root, path| tree::destination(root, path, query.contents));
+    let found = local(destination, |root, path| tree::linux::destination(root, path, query.contents));
     let (directory, rename) = found.map_err(failed(destination, "written"))?;
     let writer =
         TreeWriter::new(directory, if query.keep_owners { Ownership::Exact } else { Ownership::Own });

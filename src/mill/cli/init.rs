@@ -123,7 +123,7 @@ pub(super) async fn create(api: &Api, request: &InitRequest) -> Result<(Initiali
 
 /// An address that this machine hasn't is mostly a slip, and it can't be known from here whether others reach it.
 pub(super) fn warn_of(ui: &mut Ui<'_>, advertise: Option<IpAddr>) -> Result<(), CliError> {
-    match advertise.filter(|address| !mill_drivers::host::has_address(*address)) {
+    match advertise.filter(|address| !mill_local::host::has_address(*address)) {
         Some(address) => ui.say(&format!(
             "warning: this machine doesn't have the address {address}; it works only if NAT \
              forwards it to this machine"

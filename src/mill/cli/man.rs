@@ -32,7 +32,7 @@ pub(crate) fn run(args: &ManArgs) -> Result<(), CliError> {
     fs::create_dir_all(&args.directory).map_err(|error| failed(&args.directory, error))?;
     for (name, page) in pages()? {
         let path = args.directory.join(format!("{name}.1"));
-        mill_drivers::write_atomically(&path, &page, 0o666).map_err(|error| failed(&path, error))?;
+        mill_local::files::write_atomically(&path, &page, 0o666).map_err(|error| failed(&path, error))?;
     }
     Ok(())
 }

@@ -10,12 +10,13 @@ use std::sync::Arc;
 use std::{fs, io};
 
 use containerd_client::types::Mount as SnapshotMount;
+use mill_local::image::CONTENT;
 use mill_model::ImageRef;
 
 use super::binds::bind;
 use crate::containerd::{Containerd, SNAPSHOTTER};
 use crate::containers::{Launch, Mount, StartError};
-use crate::images::{self, CONTENT};
+use crate::images;
 
 /// A label with this prefix refers to a snapshot (containerd's docs/garbage-collection.md).
 pub(super) const LABEL_PREFIX: &str = "containerd.io/gc.ref.snapshot.";

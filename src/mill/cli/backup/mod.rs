@@ -10,8 +10,7 @@ use std::path::{Path, PathBuf};
 use clap::{Args, Subcommand};
 use mill_api::Api;
 use mill_api::recovery::Backup;
-use mill_drivers::backup_file::{self, BackupFileError};
-use mill_drivers::error_chain;
+use mill_local::backup_file::{self, BackupFileError};
 use mill_model::limits::BACKUP_BYTES_MAX;
 use mill_model::text::short_id;
 use mill_model::{SecretBox, Timestamp};
@@ -188,7 +187,7 @@ fn unopened(error: &BackupFileError) -> CliError {
             "`mill backup create` makes one"
         }
     };
-    CliError::new(Exit::Failed, "the backup can't be opened").because(error_chain(error)).hint(hint)
+    CliError::new(Exit::Failed, "the backup can't be opened").source(error).hint(hint)
 }
 
 fn decode(content: &SecretBox<Vec<u8>>) -> Result<Backup, CliError> {
@@ -201,7 +200,7 @@ fn decode(content: &SecretBox<Vec<u8>>) -> Result<Backup, CliError> {
 
 fn unwritten(error: &BackupFileError) -> CliError {
     CliError::new(Exit::Failed, "the backup wasn't written")
-        .because(error_chain(error))
+        .source(error)
         .hint("check the free disk space and the directory's permissions")
 }
 

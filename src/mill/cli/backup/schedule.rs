@@ -1,9 +1,9 @@
 //! Implements `mill backup schedule`, and offers a schedule for a new store.
 
 use clap::Args;
+use jiff::tz::TimeZone;
 use mill_api::Api;
 use mill_api::backups::{NIGHTLY, SET_SCHEDULE, STORE, ScheduleChange, Store, StoreSchedule, WEEKLY};
-use mill_drivers::clock;
 use mill_model::schedule::{NEVER, time_zone};
 
 use crate::cli::connection::ConnectionArgs;
@@ -112,5 +112,5 @@ fn expression(word: &str) -> String {
 /// This machine's time zone, if the cluster gets its first default schedule and has no zone of its own.
 fn first_time_zone(store: &Store) -> Option<String> {
     store.schedule.as_ref().filter(|schedule| schedule.backups == NEVER && schedule.time_zone == "UTC")?;
-    clock::time_zone().iana_name().filter(|name| time_zone(Some(name)).is_some()).map(str::to_owned)
+    TimeZone::system().iana_name().filter(|name| time_zone(Some(name)).is_some()).map(str::to_owned)
 }

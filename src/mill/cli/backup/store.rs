@@ -9,8 +9,8 @@ use clap::{Args, Subcommand};
 use mill_api::Api;
 use mill_api::backups::{REMOVE_STORE, S3Key, SET_STORE, STORE, Store, StoreRequest};
 use mill_api::secrets::Value;
-use mill_drivers::backup_file::StateKey;
-use mill_drivers::store::{
+use mill_local::backup_file::StateKey;
+use mill_local::store::{
     self, CLIENT_RETRY_TIME, Location, S3Login, StoreAccess, StoreError, StoreTask, StoreWorkers, Stores as _,
 };
 use mill_model::backup::{Snapshot, find};

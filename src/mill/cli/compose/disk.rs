@@ -6,7 +6,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use mill_compose::{Files, LocalFile, PathKind};
-use mill_drivers::images::LocalFiles;
+use mill_local::image::LocalFiles;
 use mill_model::limits::FILES_MAX;
 use mill_model::spec::FileEntry;
 

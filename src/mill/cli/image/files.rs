@@ -3,7 +3,7 @@
 use mill_api::Api;
 use mill_api::images::Image;
 use mill_api::plan::Plan;
-use mill_drivers::images::{LocalFiles, LocalFilesError};
+use mill_local::image::{LocalFiles, LocalFilesError};
 use mill_model::image::DEFAULT_TAG;
 use mill_model::{Digest, Workload};
 

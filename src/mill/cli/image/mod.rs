@@ -15,8 +15,8 @@ use clap::{Args, Subcommand};
 use mill_api::Api;
 use mill_api::images::Image;
 use mill_config::authoring::likeness;
-use mill_drivers::builder::Builder;
-use mill_drivers::images::{ArchiveError, LocalImage};
+use mill_local::builder::Builder;
+use mill_local::image::{ArchiveError, LocalImage};
 use mill_model::pushed_image::CLUSTER_REGISTRY;
 use mill_model::{ImageRef, Workload};
 

@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 
 use mill_compose::Build;
-use mill_drivers::builder::{base_images, source_digest};
+use mill_local::builder::{base_images, source_digest};
 use mill_model::image::DEFAULT_TAG;
 use mill_model::{Digest, ImageRef, ProjectName, Workload, WorkloadName};
 

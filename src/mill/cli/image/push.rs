@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use mill_api::images::{BlobPosition, Images, MissingBlob, PushRequest};
 use mill_api::{Api, ClientError};
-use mill_drivers::images::LocalImage;
+use mill_local::image::LocalImage;
 use mill_model::limits::API_REQUEST_BYTES_MAX;
 use mill_model::{Digest, ImageRef, Timings, Workload};
 use tokio::time::{Instant, sleep};

@@ -155,7 +155,7 @@ impl SecretArgs {
 
 pub(crate) async fn run(ui: &mut Ui<'_>, api: &Api, args: &SecretArgs) -> Result<(), CliError> {
     // Values pass through this process: a crash must not write them to a disk.
-    mill_drivers::host::forbid_core_dumps();
+    mill_local::host::forbid_core_dumps();
     match &args.what {
         What::Set(args) => set(ui, api, args).await,
         What::Get(args) => get(ui, api, args).await,

@@ -10,7 +10,7 @@ use mill_api::names::in_mill;
 use mill_api::plan::Plan;
 use mill_api::transfers::{BEGIN, TransferKind, TransferRequest, UploadQuery};
 use mill_compose::Seed;
-use mill_drivers::tree::{Walk, archive};
+use mill_local::tree::{Walk, archive};
 use mill_model::text::space;
 use mill_model::{Bytes, NodeName, VolumeId};
 

@@ -7,7 +7,7 @@ use std::process::Command;
 use clap::Args;
 use mill_api::Api;
 use mill_api::transfers::{BEGIN, CANCEL, TransferKind, TransferRequest, UPLOAD, UploadQuery};
-use mill_drivers::tree::{Walk, archive};
+use mill_local::tree::{Walk, archive};
 use mill_model::{Bytes, NodeName, VolumeId};
 
 use super::transfer::{finish, request};

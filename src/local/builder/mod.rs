@@ -23,7 +23,7 @@ use tokio::process::Command;
 
 pub use self::bases::base_images;
 pub use self::source::source_digest;
-use crate::images::{ArchiveError, temporary_file};
+use crate::image::{ArchiveError, temporary_file};
 
 /// The variable that names the builder to use.
 pub const CHOICE: &str = "MILL_BUILDER";

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
-use std::fs::{File, Metadata};
+use std::fs::File;
 use std::io;
 use std::os::unix::ffi::OsStringExt as _;
 use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _};
@@ -12,7 +12,8 @@ use mill_model::limits::VOLUME_COPY_DEPTH_MAX;
 use rustix::fs::OFlags;
 use rustix::io::Errno;
 
-use super::{ATTRIBUTE_BYTES_MAX, Attributes, Entry, Kind, at, attribute_names, names, open, path_of};
+use super::{ATTRIBUTE_BYTES_MAX, attribute_names, names, open, path_of};
+use crate::tree::{Attributes, Entry, Kind, OpenEntry, at};
 
 /// File systems that show the kernel instead of files (statfs(2)): proc, sysfs, both cgroups, devpts and mqueue.
 const KERNEL_VIEWS: [i128; 6] = [0x9fa0, 0x6265_6572, 0x0027_e0eb, 0x6367_7270, 0x1cd1, 0x1980_0202];
@@ -32,14 +33,6 @@ struct Level {
     path: PathBuf,
     device: u64,
     names: std::vec::IntoIter<OsString>,
-}
-
-#[derive(Debug)]
-pub struct OpenEntry {
-    pub entry: Entry,
-    pub metadata: Metadata,
-    /// The content of a file or a hard link, open for reading.
-    pub file: Option<File>,
 }
 
 impl Walk {

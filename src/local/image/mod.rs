@@ -21,12 +21,10 @@ use mill_model::limits::{IMAGE_LAYERS_MAX, MANIFEST_BYTES_MAX};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::json;
+use sha2::{Digest as _, Sha256};
 use thiserror::Error;
 
-pub(crate) use self::files::CONTENT;
-pub use self::files::{LocalFiles, LocalFilesError};
-use super::Blob;
-use super::manifest::{Descriptor, Platform};
+pub use self::files::{CONTENT, LocalFiles, LocalFilesError};
 
 const GZIP: [u8; 2] = [0x1f, 0x8b];
 const ZSTD: [u8; 4] = [0x28, 0xb5, 0x2f, 0xfd];
@@ -91,6 +89,19 @@ struct OciDocument {
     config: Option<Descriptor>,
     #[serde(default)]
     layers: Vec<Descriptor>,
+}
+
+/// A blob that an index or a manifest names.
+#[derive(Deserialize)]
+struct Descriptor {
+    digest: Digest,
+    platform: Option<Platform>,
+}
+
+#[derive(Deserialize)]
+struct Platform {
+    os: String,
+    architecture: String,
 }
 
 impl LocalImage {
@@ -160,7 +171,7 @@ impl LocalImage {
     }
 
     fn assemble(config: Extent, layers: &[Extent]) -> Result<Self, ArchiveError> {
-        let mut parts = vec![("config.v1+json", Blob::of(config.clone())?, config)];
+        let mut parts = vec![("config.v1+json", digest_of(config.clone())?, config)];
         for some in layers.chunks(std::thread::available_parallelism().map_or(1, usize::from)) {
             std::thread::scope(|scope| {
                 let threads: Vec<_> =
@@ -171,16 +182,29 @@ impl LocalImage {
                 done.try_for_each(|layer| layer.map(|layer| parts.push(layer)))
             })?;
         }
-        let descriptor = |(kind, blob, _): &(&str, Blob, Extent)| json!({ "mediaType": format!("application/vnd.oci.image.{kind}"), "digest": blob.digest, "size": blob.size });
+        let descriptor = |(kind, digest, extent): &(&str, Digest, Extent)| {
+            let media_type = format!("application/vnd.oci.image.{kind}");
+            json!({ "mediaType": media_type, "digest": digest, "size": extent.size })
+        };
         let manifest = json!({
             "schemaVersion": 2,
             "mediaType": "application/vnd.oci.image.manifest.v1+json",
             "config": parts.first().map(descriptor),
             "layers": parts.iter().skip(1).map(descriptor).collect::<Vec<_>>(),
         });
-        let blobs = parts.into_iter().map(|(_, blob, extent)| (blob.digest, extent)).collect();
+        let blobs = parts.into_iter().map(|(_, digest, extent)| (digest, extent)).collect();
         Ok(Self { manifest: manifest.to_string(), name: None, blobs })
     }
+}
+
+/// Reads a stream to its end, and returns its SHA-256 digest.
+///
+/// # Errors
+/// The stream's.
+pub fn digest_of(content: impl Read) -> io::Result<Digest> {
+    let mut hasher = Sha256::new();
+    io::copy(&mut BufReader::with_capacity(1 << 18, content), &mut hasher)?;
+    format!("sha256:{:x}", hasher.finalize()).parse().map_err(io::Error::other)
 }
 
 /// Creates a file without a name. Images are too large for a /tmp in memory.
@@ -296,7 +320,7 @@ fn list(file: &Arc<File>) -> io::Result<BTreeMap<PathBuf, Extent>> {
 }
 
 /// Returns a layer as it is sent, with the end of its media type.
-fn compressed(layer: Extent) -> Result<(&'static str, Blob, Extent), ArchiveError> {
+fn compressed(layer: Extent) -> Result<(&'static str, Digest, Extent), ArchiveError> {
     let head = Extent { size: layer.size.min(4), ..layer.clone() }.bytes()?;
     let (kind, layer) = match head.as_slice() {
         head if head.starts_with(&GZIP) => ("layer.v1.tar+gzip", layer),
@@ -307,7 +331,7 @@ fn compressed(layer: Extent) -> Result<(&'static str, Blob, Extent), ArchiveErro
             ("layer.v1.tar+gzip", Extent::whole(encoder.finish().map_err(of_copying)?)?)
         }
     };
-    Ok((kind, Blob::of(layer.clone())?, layer))
+    Ok((kind, digest_of(layer.clone())?, layer))
 }
 
 fn spool(mut from: impl Read) -> Result<File, ArchiveError> {

@@ -9,7 +9,7 @@ use mill_model::{BuildSpec, Digest};
 use sha2::{Digest as _, Sha256};
 
 use super::ignore::IgnoreRules;
-use crate::images::Blob;
+use crate::image::digest_of;
 
 /// Flags with which the files don't decide the result.
 const UNREPEATABLE: [&str; 6] = ["no-cache", "no-cache-filter", "pull", "build-context", "secret", "ssh"];
@@ -46,7 +46,7 @@ fn visit(directory: &Path, names: &[&str], rules: &IgnoreRules, hasher: &mut Sha
         let (name, path, metadata) = (entry.file_name(), entry.path(), entry.metadata()?);
         let names = [names, &[name.to_str().ok_or(io::ErrorKind::InvalidFilename)?]].concat();
         if !rules.ignores(&names) {
-            let content = if metadata.is_file() { Some(Blob::of(File::open(&path)?)?.digest) } else { None };
+            let content = if metadata.is_file() { Some(digest_of(File::open(&path)?)?) } else { None };
             let target = if metadata.is_symlink() { Some(fs::read_link(&path)?) } else { None };
             writeln!(hasher, "{names:?} {:o} {content:?} {target:?}", metadata.permissions().mode())?;
         }

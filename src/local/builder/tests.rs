@@ -7,7 +7,6 @@ use mill_model::{BuildSpec, SecretBox};
 use tempfile::TempDir;
 
 use super::{Build, Builder};
-use crate::images::platform;
 
 /// Stands for Podman's `docker` wrapper, and saves the configuration of the image.
 const WRAPPER: &str = r#"own="--root $PWD/store --runroot $PWD/run --storage-driver vfs"
@@ -40,7 +39,7 @@ async fn build(builder: Builder, script: &str, dockerfile: &str, arguments: &[&s
         environment: vec![("PATH".to_owned(), SecretBox::new(format!("{}:/usr/bin:/bin", path.display())))],
         image: None,
     };
-    let build = Build { spec: &spec, name: "localhost/web", platform: &platform() };
+    let build = Build { spec: &spec, name: "localhost/web", platform: "linux/amd64" };
     builder.build_locally(build, &mut |_| {}).await.expect("this test needs root and buildah");
     directory
 }

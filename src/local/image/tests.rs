@@ -1,5 +1,6 @@
 //! Tests of reading archives. Scenarios read those of real tools.
 
+use std::error::Error as _;
 use std::io::Write as _;
 
 use super::*;
@@ -42,11 +43,12 @@ fn of_docker() -> Vec<u8> {
 #[test]
 fn archive_of_docker_gives_the_same_compressed_image_every_time() {
     let image = read(&of_docker(), HERE).unwrap();
-    let (config, layers) = Blob::of_manifest(&"a".parse().unwrap(), image.manifest.as_bytes()).unwrap();
+    let manifest: OciDocument = serde_json::from_str(&image.manifest).unwrap();
+    let layers: Vec<Digest> = manifest.layers.into_iter().map(|layer| layer.digest).collect();
     assert_eq!((image.name.as_deref(), &layers[0]), (Some("web:v1"), &layers[1]));
-    assert_eq!(image.read(&config.digest, 2, 2).unwrap(), b"os");
-    let layer = image.read(&layers[0].digest, 0, u64::MAX).unwrap();
-    assert_eq!(Blob::of(&*layer).unwrap(), layers[0]);
+    assert_eq!(image.read(&manifest.config.unwrap().digest, 2, 2).unwrap(), b"os");
+    let layer = image.read(&layers[0], 0, u64::MAX).unwrap();
+    assert_eq!(digest_of(&*layer).unwrap(), layers[0]);
     assert_eq!(io::read_to_string(MultiGzDecoder::new(&*layer)).unwrap(), "files");
     let mut zipped = GzEncoder::new(vec![], Compression::fast());
     zipped.write_all(&of_docker()).unwrap();
@@ -82,7 +84,8 @@ fn file_that_is_no_single_image_is_refused_with_the_reason() {
         (archive(&[("manifest.json", "[]")]), "0 images"),
         (archive(&[("manifest.json", "{")]), "`manifest.json` can't be read"),
     ] {
-        let refused = crate::error_chain(&read(&bytes, HERE).unwrap_err());
+        let error = read(&bytes, HERE).unwrap_err();
+        let refused = format!("{error}: {}", error.source().map(ToString::to_string).unwrap_or_default());
         assert!(refused.contains(reason), "{refused}");
     }
     assert!(matches!(read(&whole, "linux/arm64"), Err(ArchiveError::Platform { .. })));

@@ -16,11 +16,10 @@ use sha2::{Digest as _, Sha256};
 use tar::{EntryType, Header};
 use thiserror::Error;
 
-use super::{ArchiveError, Extent, LocalImage, spool, temporary_file};
-use crate::images::Blob;
+use super::{ArchiveError, Extent, LocalImage, digest_of, spool, temporary_file};
 
 /// Name of the file or directory within the image.
-pub(crate) const CONTENT: &str = "content";
+pub const CONTENT: &str = "content";
 
 /// Each deploy reads all of it to look for changes, which takes some seconds at this size.
 const BYTES_MAX: u64 = 2 << 30;
@@ -179,7 +178,7 @@ fn children(directory: &Entry) -> Result<Vec<Entry>, LocalFilesError> {
 
 fn image_of_layer(file: File) -> Result<LocalImage, ArchiveError> {
     let layer = Extent::whole(file)?;
-    let diff = Blob::of(layer.clone())?.digest;
+    let diff = digest_of(layer.clone())?;
     let config = json!({"os": "linux", "architecture": "", "rootfs": {"type": "layers", "diff_ids": [diff]}});
     LocalImage::assemble(Extent::whole(spool(config.to_string().as_bytes())?)?, &[layer])
 }

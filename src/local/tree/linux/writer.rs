@@ -4,19 +4,20 @@ use std::ffi::OsString;
 use std::fs::File;
 use std::io::{self, Read};
 use std::os::unix::fs::FileExt as _;
-use std::path::{Component, Path, PathBuf};
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use mill_model::Bytes;
-use mill_model::limits::{MIRROR_BLOCK_BYTES, VOLUME_COPY_DEPTH_MAX};
+use mill_model::limits::MIRROR_BLOCK_BYTES;
 use mill_model::volume::reservable;
 use rustix::fs::{AtFlags, FileType, Gid, Mode, OFlags, Timespec, Timestamps, Uid, XattrFlags};
 use rustix::io::Errno;
 
-use super::{Attributes, Entry, Kind, at, attribute_names, is_own_attribute, open, path_of};
+use super::{attribute_names, is_own_attribute, open, path_of};
 use crate::files::has_reflinks;
 use crate::host;
+use crate::tree::{Attributes, Entry, Kind, Ownership, at, relative};
 
 /// The smallest hole of common file systems.
 pub const PAGE_BYTES: usize = 4096;
@@ -26,19 +27,6 @@ const ROOM_CHECK_BYTES: usize = 4 << 20;
 
 /// Counts the temporary files of this process, to give each its own name.
 static DRAFTS: AtomicU64 = AtomicU64::new(0);
-
-/// The owner that written entries get.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Ownership {
-    /// The owner in the entry, with its set-ID bits and extended attributes. The other choices drop both.
-    Exact,
-    Given {
-        uid: u32,
-        gid: u32,
-    },
-    /// The user of this process.
-    Own,
-}
 
 #[derive(Debug)]
 pub struct TreeWriter {
@@ -345,19 +333,6 @@ impl TreeWriter {
             }
         }
         Ok(())
-    }
-}
-
-/// A path without its leading `/` and its dots, as tar(1) takes it.
-fn relative(path: &Path) -> io::Result<PathBuf> {
-    let wrong = |why: String| Err(io::Error::new(io::ErrorKind::InvalidData, why));
-    if path.components().any(|part| part == Component::ParentDir) {
-        return wrong("a path with `..` could lead outside".to_owned());
-    }
-    let names = path.components().filter(|part| matches!(part, Component::Normal(_)));
-    match names.clone().count() > VOLUME_COPY_DEPTH_MAX + 1 {
-        true => wrong(format!("directories are nested more than {VOLUME_COPY_DEPTH_MAX} deep")),
-        false => Ok(names.collect()),
     }
 }
 

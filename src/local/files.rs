@@ -1,0 +1,57 @@
+//! Replaces and removes single files, and runs blocking work off the runtime.
+
+use std::fs::{self, File};
+use std::io::{self, Write as _};
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::Path;
+
+/// Replaces a file in a user's directory. A failure leaves the old file, and no other file is touched.
+pub fn write_atomically(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
+    let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    let permissions = fs::Permissions::from_mode(mode);
+    let mut draft =
+        tempfile::Builder::new().prefix(".mill-").permissions(permissions).tempfile_in(directory)?;
+    draft.as_file_mut().write_all(content)?;
+    draft.as_file().sync_data()?;
+    draft.persist(path)?;
+    sync(directory)
+}
+
+/// Has a directory's names on disk for good.
+pub fn sync(directory: &Path) -> io::Result<()> {
+    File::open(directory)?.sync_all()
+}
+
+/// Removes a file. None there is as good.
+pub fn remove(path: &Path) -> io::Result<()> {
+    unless_gone(fs::remove_file(path))
+}
+
+/// "There is none" is as good as removed.
+pub fn unless_gone(removed: io::Result<()>) -> io::Result<()> {
+    match removed {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        removed => removed,
+    }
+}
+
+/// Returns true if files in this directory can share blocks, as on XFS and Btrfs.
+pub fn has_reflinks(directory: &Path) -> bool {
+    let empty = || tempfile::tempfile_in(directory).ok();
+    empty().zip(empty()).is_some_and(|(clone, source)| rustix::fs::ioctl_ficlone(clone, source).is_ok())
+}
+
+/// Does on a thread of its own what blocks: an fsync may take a second on a bad day.
+///
+/// # Errors
+/// `Interrupted`: the process ends before it is done.
+pub async fn off_thread<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> io::Result<T> {
+    match tokio::task::spawn_blocking(work).await {
+        Ok(done) => Ok(done),
+        Err(error) => match error.try_into_panic() {
+            Ok(panic) => std::panic::resume_unwind(panic),
+            // Only a runtime that shuts down cancels such work.
+            Err(cancelled) => Err(io::Error::new(io::ErrorKind::Interrupted, cancelled)),
+        },
+    }
+}

@@ -1,0 +1,11 @@
+//! The drivers that the command line needs: image builders and archives, backup files and directory trees.
+//!
+//! `mill-drivers` has those that only a node needs, and builds on these.
+
+pub mod backup_file;
+pub mod builder;
+pub mod files;
+pub mod host;
+pub mod image;
+pub mod store;
+pub mod tree;
