@@ -1,14 +1,16 @@
-//! `mill`: the program. It reads its command line ([`cli`]) and is then a client that asks a cluster, the daemon, the
-//! plane, or a worker for the backup store.
+//! `mill`: the program. It reads its command line and is then a client that asks a cluster, or a part of a node.
 
+mod clean;
 mod cli;
 mod daemon;
-mod escape;
+mod doctor;
 mod faults;
+mod node;
 #[cfg(test)]
 mod package;
 mod plane;
 mod service_notify;
+mod settings;
 
 use std::process::ExitCode;
 
@@ -18,25 +20,13 @@ use cli::{CliError, Exit, Invocation};
 const VERSION: &str = env!("MILL_BUILD_VERSION");
 
 fn main() -> ExitCode {
-    if std::env::args_os().skip(1).eq([mill_drivers::store::WORKER_COMMAND]) {
-        mill_drivers::host::work_in_background();
-        return if mill_store::serve(&mill_model::Timings::default()).is_ok() {
-            Exit::Ok
-        } else {
-            Exit::Failed
-        }
-        .into();
-    }
-    if let Some(exit) = cli::complete(std::env::args_os()) {
+    if let Some(exit) = node::serve_store().or_else(|| cli::complete(std::env::args_os())) {
         return exit.into();
     }
     let exit = match cli::read(std::env::args_os()) {
         Invocation::Client(client) => block_on(cli::run(&client)),
+        Invocation::Node(command) => node::run(&command).unwrap_or_else(|error| cli::report(&error, false)),
         Invocation::Over(exit) => exit,
-        Invocation::Daemon(config) => over(daemon::run(&config, false)),
-        Invocation::Dev(config) => over(daemon::run(&config, true)),
-        Invocation::Halt(config) => block_on(async { over(daemon::halt::run(&config).await) }),
-        Invocation::Plane(config) => over(plane::run(&config)),
     };
     exit.into()
 }
@@ -52,8 +42,4 @@ fn block_on(work: impl Future<Output = Exit>) -> Exit {
             cli::report(&error, false)
         }
     }
-}
-
-fn over(result: Result<Exit, CliError>) -> Exit {
-    result.unwrap_or_else(|error| cli::report(&error, false))
 }

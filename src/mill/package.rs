@@ -2,10 +2,8 @@
 
 use std::path::Path;
 
-use super::cli::node::{
-    CONFIG_FILE, DATA_DIR, NodeArgs, PLANE_SOCKET, PlaneStarter, RunMode, SOCKET, Sources,
-};
-use super::cli::{self, Exit, Invocation};
+use crate::cli::{self, CONFIG_FILE, Exit, Invocation, NodeArgs, NodeCommand, SOCKET};
+use crate::settings::{DATA_DIR, NodeConfig, PLANE_SOCKET, PlaneStarter, RunMode, Sources};
 
 const DAEMON: &str = include_str!("package/mill.service");
 const PLANE: &str = include_str!("package/mill-plane.service");
@@ -19,25 +17,32 @@ fn values<'a>(unit: &'a str, name: &str) -> Vec<&'a str> {
 }
 
 /// Parses the command of a unit.
-fn invocation(unit: &str) -> Invocation {
+fn invocation(unit: &str) -> NodeCommand {
     let [command] = values(unit, "ExecStart")[..] else { panic!("one command: {unit}") };
     let installed = MANIFEST.lines().find(|line| line.contains("target/release/mill\"")).unwrap();
     let folder = command.strip_prefix('/').and_then(|path| path.split_once("mill ")).unwrap().0;
     assert!(installed.contains(&format!("\"{folder}\"")), "{installed}");
-    cli::read(command.split(' ').map(Into::into))
+    let Invocation::Node(command) = cli::read(command.split(' ').map(Into::into)) else {
+        panic!("{command}")
+    };
+    command
 }
 
 #[test]
 fn the_units_run_what_the_command_line_knows() {
-    let Invocation::Daemon(daemon) = invocation(DAEMON) else { panic!("no daemon") };
-    assert_eq!(daemon.plane, PlaneStarter::Unit, "else it would start a plane of its own beside the unit");
-    assert!(matches!(invocation(PLANE), Invocation::Plane(_)));
+    let NodeCommand::Daemon(daemon) = invocation(DAEMON) else { panic!("no daemon") };
+    assert_eq!(
+        NodeConfig::of_daemon(&daemon).unwrap().plane,
+        PlaneStarter::Unit,
+        "else it would start a plane of its own beside the unit"
+    );
+    assert!(matches!(invocation(PLANE), NodeCommand::Plane(_)));
 }
 
 #[test]
 fn containers_are_ended_at_shutdown_only_and_after_the_daemon() {
     const SHUTDOWN: &str = include_str!("package/mill-shutdown.service");
-    assert!(matches!(invocation(&SHUTDOWN.replace("ExecStop", "ExecStart")), Invocation::Halt(_)));
+    assert!(matches!(invocation(&SHUTDOWN.replace("ExecStop", "ExecStart")), NodeCommand::Halt(_)));
     assert_eq!(
         (values(SHUTDOWN, "Before"), values(SHUTDOWN, "RefuseManualStop")),
         (vec!["mill.service"], vec!["yes"])
@@ -104,7 +109,7 @@ fn the_settings_that_come_along_are_the_defaults_and_can_each_be_used() {
     let resolve = |text: &str| {
         let sources =
             Sources { env: &|_| None, file: Some((text, Path::new(CONFIG_FILE))), hostname: "node-1" };
-        NodeArgs::default().resolve(RunMode::Daemon, &sources).unwrap()
+        NodeConfig::resolve(&NodeArgs::default(), RunMode::Daemon, &sources).unwrap()
     };
     assert_eq!(resolve(SETTINGS), resolve(""));
     let uncommented: Vec<&str> = SETTINGS

@@ -12,7 +12,7 @@ use mill_api::trust::Trust;
 use super::contexts::{self, Contexts};
 use super::error::CliError;
 use super::exit::Exit;
-use super::node::SOCKET;
+use super::node_args::SOCKET;
 use super::text_file::read_text;
 
 /// Options for the answer's format and the connection.

@@ -3,7 +3,7 @@
 //! A command's `Args` doc is its help text. Answers go to stdout, all else to stderr; `--json` makes answers JSON. An
 //! error says what, why and what to do, and ends with one of [`exit::Exit`]'s codes.
 //!
-//! `daemon`, `dev` and `plane` are only read here: `main` runs them, since they are the program itself.
+//! The commands that work on the machine of a node ([`NodeCommand`]) are only read here.
 
 mod actors;
 mod allocs;
@@ -11,22 +11,21 @@ mod attach;
 mod attachments;
 mod backup;
 mod cert;
-mod clean;
 mod complete;
 mod compose;
 mod config_file;
 mod connection;
 mod console;
 mod context;
+mod contexts;
 mod cp;
-mod daemon;
 mod deploy;
-mod dev;
 mod dns;
 pub(crate) mod doctor;
 mod down;
 mod drain;
 mod error;
+pub(crate) mod escape;
 mod events;
 mod exec;
 mod exit;
@@ -45,9 +44,12 @@ mod logs;
 mod man;
 mod mesh;
 mod names;
+mod node_args;
+mod node_commands;
 mod nodes;
 mod notify;
 mod overview;
+mod plan;
 mod port_forward;
 mod promote;
 mod provider;
@@ -73,6 +75,7 @@ mod stop;
 mod text_file;
 mod token;
 mod top;
+pub(crate) mod ui;
 mod undeploy;
 mod unknown_command;
 mod unseal;
@@ -81,12 +84,6 @@ mod version;
 mod volume;
 mod why;
 mod workload;
-
-mod contexts;
-pub(crate) mod node;
-mod plan;
-mod plane;
-mod ui;
 
 #[cfg(test)]
 mod docs;
@@ -103,13 +100,13 @@ use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use mill_model::DeployId;
 
-pub(crate) use backup::{is_backup, write_scheduled as write_backup};
-use clean::CleanArgs;
+pub(crate) use backup::{BackupSettings, is_backup, write_scheduled as write_backup};
 pub(crate) use complete::answer as complete;
 pub(crate) use error::CliError;
 pub(crate) use exit::Exit;
-pub(crate) use node::NodeConfig;
-pub(crate) use plane::PlaneConfig;
+pub(crate) use node_args::{CONFIG_FILE, NodeArgs, SOCKET};
+pub(crate) use node_commands::{CleanArgs, DaemonArgs, DevArgs, NodeCommand, PlaneArgs};
+pub(crate) use text_file::read_text;
 
 /// Name of the program.
 const PROGRAM: &str = "mill";
@@ -216,14 +213,14 @@ enum Command {
     Recover(recover::RecoverArgs),
     #[command(alias = "snapshot")]
     Backup(Box<backup::BackupArgs>),
-    Dev(Box<dev::DevArgs>),
-    Daemon(Box<daemon::DaemonArgs>),
-    Plane(plane::PlaneArgs),
+    Dev(Box<DevArgs>),
+    Daemon(Box<DaemonArgs>),
+    Plane(PlaneArgs),
     /// Stop this machine's containers and unmount its volumes
     ///
     /// systemd runs this command at shutdown. Containers stop in parallel, each with its stop signal and grace period.
     /// Stop the daemon first; it restarts the services when it next starts. Accepts the same settings as `mill daemon`.
-    Halt(Box<daemon::DaemonArgs>),
+    Halt(Box<DaemonArgs>),
     Doctor(doctor::DoctorArgs),
     Clean(CleanArgs),
     Version(version::VersionArgs),
@@ -235,13 +232,9 @@ enum Command {
 
 /// Result of reading the command line, for everything that the command line parser can't do itself.
 pub(crate) enum Invocation {
-    /// A command that asks a cluster, or looks at this machine: [`run()`] does it.
+    /// A command that asks a cluster: [`run()`] does it.
     Client(Client),
-    Daemon(Box<NodeConfig>),
-    /// Daemon and cluster in one.
-    Dev(Box<NodeConfig>),
-    Plane(PlaneConfig),
-    Halt(Box<NodeConfig>),
+    Node(NodeCommand),
     /// Nothing is left to do but to end: help was printed, or the command line was wrong.
     Over(Exit),
 }
@@ -257,7 +250,7 @@ pub(crate) struct Client {
 pub(crate) fn read(args: impl IntoIterator<Item = OsString>) -> Invocation {
     let args = leading_options::move_behind_command(args.into_iter().collect(), &Cli::command());
     match parse(&args) {
-        Ok(client) => invocation(client).unwrap_or_else(|error| Invocation::Over(report(&error, false))),
+        Ok(client) => invocation(client),
         Err(wrong) => Invocation::Over(tell(&wrong, &args)),
     }
 }
@@ -334,13 +327,15 @@ fn usage(wrong: &clap::Error) -> CliError {
     })
 }
 
-fn invocation(client: Client) -> Result<Invocation, CliError> {
-    Ok(match &*client.command {
-        Command::Daemon(args) => Invocation::Daemon(Box::new(args.resolve()?)),
-        Command::Halt(args) => Invocation::Halt(Box::new(args.resolve()?)),
-        Command::Dev(args) => Invocation::Dev(Box::new(args.resolve()?)),
-        Command::Plane(args) => Invocation::Plane(args.resolve()?),
-        _ => Invocation::Client(client),
+fn invocation(client: Client) -> Invocation {
+    Invocation::Node(match *client.command {
+        Command::Daemon(args) => NodeCommand::Daemon(args),
+        Command::Halt(args) => NodeCommand::Halt(args),
+        Command::Dev(args) => NodeCommand::Dev(args),
+        Command::Plane(args) => NodeCommand::Plane(args),
+        Command::Clean(args) => NodeCommand::Clean(args),
+        Command::Doctor(args) if args.reach.is_on_node() => NodeCommand::Doctor(args),
+        _ => return Invocation::Client(client),
     })
 }
 
@@ -382,9 +377,16 @@ fn is_option(arg: &OsString) -> bool {
 /// Runs a command to its end.
 pub(crate) async fn run(client: &Client) -> Exit {
     client.scope.install();
-    let (command, json) = (&client.command, client.json);
+    with_ui(client.json, async |ui| Box::pin(run_on(ui, &client.command)).await).await
+}
+
+/// Runs a command with the standard streams of this process, and reports its error.
+pub(crate) async fn with_ui(
+    json: bool,
+    command: impl AsyncFnOnce(&mut ui::Ui<'_>) -> Result<(), CliError>,
+) -> Exit {
     let mut process = ui::Process::new(json);
-    match Box::pin(run_on(&mut process.ui(), command)).await {
+    match command(&mut process.ui()).await {
         Ok(()) => Exit::Ok,
         Err(error) => report(&error, json),
     }
@@ -399,7 +401,6 @@ async fn run_on(ui: &mut ui::Ui<'_>, command: &Command) -> Result<(), CliError> 
         Command::Plan(args) => plan::run(ui, args).await,
         Command::Deploy(args) => deploy::run(ui, args).await,
         Command::Doctor(args) => doctor::run(ui, args).await,
-        Command::Clean(args) => clean::clean(ui, args).await,
         Command::Completions(args) => complete::run(ui, args),
         Command::Version(args) => version::run(ui, args).await,
         Command::Man(args) => man::run(args),
@@ -457,7 +458,9 @@ async fn run_on(ui: &mut ui::Ui<'_>, command: &Command) -> Result<(), CliError> 
         Command::Unseal(args) => unseal::run(ui, &args.reach.api()?, args).await,
         Command::Cert(args) => cert::run(ui, &args.reach().api()?, args).await,
         // `main` runs them.
-        Command::Dev(_) | Command::Daemon(_) | Command::Plane(_) | Command::Halt(_) => Ok(()),
+        Command::Dev(_) | Command::Daemon(_) | Command::Plane(_) | Command::Halt(_) | Command::Clean(_) => {
+            Ok(())
+        }
     }
 }
 

@@ -12,7 +12,7 @@ use super::error::CliError;
 use super::exit::Exit;
 use super::image::{BuildArgs, PendingBuilds};
 use super::ui::{Colour, Terminal, Ui, count, image};
-use crate::escape;
+use crate::cli::escape;
 
 /// Preview a deploy without changing anything
 ///

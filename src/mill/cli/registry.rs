@@ -10,7 +10,7 @@ use mill_model::RegistryHost;
 use super::connection::ConnectionArgs;
 use super::error::CliError;
 use super::exit::Exit;
-use super::node::CONFIG_FILE;
+use super::node_args::CONFIG_FILE;
 use super::secret_input::SecretSource;
 use super::ui::{Align, Table, Terminal, Ui, age, ahead};
 

@@ -8,8 +8,8 @@ use mill_drivers::error_chain;
 use mill_model::Timings;
 
 use super::{failed, state_dir};
-use crate::cli::node::Containerd;
-use crate::cli::{CliError, NodeConfig};
+use crate::cli::CliError;
+use crate::settings::{Containerd, NodeConfig};
 
 /// Socket of containerd, and the means to keep it running if it is Mill's own.
 pub(super) struct ContainerdSetup {

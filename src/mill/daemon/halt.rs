@@ -20,7 +20,8 @@ use tokio::time::timeout;
 use tracing::{info, warn};
 
 use super::{containerd, drivers, failed, start_logging, startup_errors};
-use crate::cli::{CliError, Exit, NodeConfig};
+use crate::cli::{CliError, Exit};
+use crate::settings::NodeConfig;
 
 pub(crate) async fn run(config: &NodeConfig) -> Result<Exit, CliError> {
     start_logging(&config.log);

@@ -2,6 +2,7 @@
 
 mod containerd;
 pub(crate) mod halt;
+mod log_fields;
 mod startup_errors;
 
 use std::ffi::OsString;
@@ -39,11 +40,10 @@ use tokio::runtime::Handle;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::task::spawn_blocking;
 
-use crate::cli::node::{BackupSettings, Log, PlaneStarter};
-use crate::cli::{self, CliError, Exit, NodeConfig};
-use crate::escape::LogFields;
-use crate::faults;
-use crate::service_notify;
+use crate::cli::{self, BackupSettings, CliError, Exit};
+use crate::settings::{Log, NodeConfig, PlaneStarter};
+use crate::{doctor, faults, service_notify};
+use log_fields::LogFields;
 
 /// OOM score of the daemon, and of a plane and a containerd that it starts. It makes the kernel unwilling to kill
 /// them. `mill.service` has the same value.
@@ -228,11 +228,11 @@ fn arguments(
     };
     let now = Arc::new(|| SystemClock.now());
     let logs = FileLogs::new(config.data_dir.join("allocs"), now, timings.log_poll);
-    let node = cli::doctor::Node { containerd: Some(socket), ..cli::doctor::Node::of(config) };
+    let node = doctor::Node { containerd: Some(socket), ..doctor::Node::of(config) };
     let datapath = drivers.datapath().clone();
     let doctor: backend::Doctor = Arc::new(move || {
-        let node = cli::doctor::Node { mode: Some(datapath.mode()), ..node.clone() };
-        Box::pin(async move { cli::doctor::findings(&node).await })
+        let node = doctor::Node { mode: Some(datapath.mode()), ..node.clone() };
+        Box::pin(async move { doctor::findings(&node).await })
     });
     let (plane, identity) = (plane(config)?, Arc::clone(&home));
     Ok(node::Args {

@@ -20,8 +20,8 @@ use mill_wal::{Recovery, WalError, recover};
 use tokio::time::Instant;
 
 use super::failed;
-use crate::cli::node::PlaneStarter;
-use crate::cli::{CliError, NodeConfig};
+use crate::cli::CliError;
+use crate::settings::{NodeConfig, PlaneStarter};
 
 /// Rooms without which a daemon isn't one.
 pub(super) const ROOMS: [&str; 3] = ["daemon", "daemon/raft", "daemon/http"];
@@ -298,9 +298,11 @@ mod tests {
     use super::*;
 
     fn config(data: &Path) -> NodeConfig {
-        use crate::cli::node::{NodeArgs, RunMode, Sources};
+        use crate::cli::NodeArgs;
+        use crate::settings::{RunMode, Sources};
         let args = NodeArgs { data_dir: Some(data.display().to_string()), ..NodeArgs::default() };
-        args.resolve(RunMode::Dev, &Sources { env: &|_| None, file: None, hostname: "n" }).unwrap()
+        NodeConfig::resolve(&args, RunMode::Dev, &Sources { env: &|_| None, file: None, hostname: "n" })
+            .unwrap()
     }
 
     #[test]

@@ -22,10 +22,11 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 
-use crate::cli::{CliError, Exit, PlaneConfig};
+use crate::cli::{CliError, Exit};
 use crate::daemon::{failed, start_logging};
 use crate::faults;
 use crate::service_notify;
+use crate::settings::PlaneConfig;
 
 /// Actors without which a plane isn't one. They never wait for a disk.
 const ROOMS: [&str; 2] = ["plane", "plane/logs"];

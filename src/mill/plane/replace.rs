@@ -8,8 +8,9 @@ use mill_drivers::process::{DetachedProcess, listener};
 use mill_drivers::systemd::ServiceManager;
 use mill_model::Timings;
 
-use crate::cli::{CliError, Exit, PlaneConfig};
+use crate::cli::{CliError, Exit};
 use crate::daemon::failed;
+use crate::settings::PlaneConfig;
 
 /// Returns when the new plane serves. It goes on in the background.
 pub(super) fn run(config: &PlaneConfig) -> Result<Exit, CliError> {

@@ -12,6 +12,7 @@ use mill_api::Api;
 use mill_api::recovery::Backup;
 use mill_local::backup_file::{self, BackupFileError};
 use mill_model::limits::BACKUP_BYTES_MAX;
+use mill_model::schedule::Schedule;
 use mill_model::text::short_id;
 use mill_model::{SecretBox, Timestamp};
 use serde::Serialize;
@@ -20,7 +21,6 @@ use super::connection::ConnectionArgs;
 use super::error::CliError;
 use super::exit::Exit;
 use super::init::{no_daemon, unanswered};
-use super::node::BackupSettings;
 use super::secret_input::SecretSource;
 use super::ui::Ui;
 use super::volume::backups;
@@ -81,6 +81,16 @@ struct CreateArgs {
 
     #[command(flatten)]
     reach: ConnectionArgs,
+}
+
+/// Backups that a node writes by itself.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct BackupSettings {
+    pub(crate) directory: PathBuf,
+    pub(crate) schedule: Schedule,
+    /// Number of backups that stay in the directory.
+    pub(crate) keep: u16,
+    pub(crate) passphrase_file: PathBuf,
 }
 
 /// A backup that was written.

@@ -11,7 +11,6 @@ use pulldown_cmark::{CodeBlockKind, Event, Options, Parser, Tag, TagEnd};
 
 use super::anchor;
 use crate::cli::compose::Disk;
-use crate::cli::node::{NodeArgs, RunMode, Sources};
 use crate::cli::{Cli, leading_options, parse};
 
 #[derive(Default)]
@@ -150,18 +149,6 @@ fn config_examples_are_valid() {
         |text| {
             let source = mill_config::Source { file: "mill.kdl", text, default_project: Some("shop") };
             mill_config::parse(&source).err().map(|errors| errors.to_string())
-        },
-    );
-}
-
-#[test]
-fn node_setting_examples_are_valid() {
-    check_blocks(
-        |block| block.info == "kdl node",
-        |text| {
-            let sources =
-                Sources { env: &|_| None, file: Some((text, Path::new("node.kdl"))), hostname: "node-1" };
-            NodeArgs::default().resolve(RunMode::Daemon, &sources).err().map(|error| format!("{error:?}"))
         },
     );
 }

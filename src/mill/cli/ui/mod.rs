@@ -13,7 +13,7 @@ use rustix::event::{PollFd, PollFlags, poll};
 use serde::Serialize;
 
 use super::error::CliError;
-use crate::escape;
+use crate::cli::escape;
 pub(crate) use table::{Align, Table};
 pub(crate) use units::{age, ahead, cores, count, duration, image, memory, micros, percent_of, transfer};
 

@@ -6,6 +6,8 @@
 mod allowed;
 mod backups;
 mod file;
+mod machine;
+mod plane;
 mod registries;
 #[cfg(test)]
 mod tests;
@@ -14,126 +16,25 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
-use clap::Args;
 use mill_drivers::images::RegistrySettings;
 use mill_drivers::mounts::{resolved, resolved_place};
 use mill_model::limits::NAME_LENGTH_MAX;
 use mill_model::{NodeName, Privileges};
 use tracing_subscriber::EnvFilter;
 
-use super::error::CliError;
-pub(crate) use backups::BackupSettings;
+use crate::cli::{BackupSettings, CliError, NodeArgs, SOCKET};
 use file::NodeFile;
+pub(crate) use plane::PlaneConfig;
 
-/// The daemon's control socket: where the CLI of this machine's root finds it.
-pub(crate) const SOCKET: &str = "/run/mill/mill.sock";
 pub(crate) const PLANE_SOCKET: &str = "/run/mill/plane.sock";
 /// Directory where a node keeps its data.
 pub(crate) const DATA_DIR: &str = "/var/lib/mill";
 /// Directory where `mill dev` keeps its data. A trial must not touch a real node's state.
 pub(crate) const DEV_DATA_DIR: &str = "/var/lib/mill-dev";
-/// The daemon's settings.
-pub(crate) const CONFIG_FILE: &str = "/etc/mill/node.kdl";
 /// The cgroup of all containers.
 pub(crate) const CGROUP_PARENT: &str = "/mill";
 /// Socket of containerd on Debian and most other systems.
 pub(crate) const CONTAINERD_SOCKET: &str = "/run/containerd/containerd.sock";
-
-/// Settings of a node, as typed. Each can also be set in the environment and, for `mill daemon`, in the file.
-#[derive(Debug, Default, Clone, Args)]
-pub(crate) struct NodeArgs {
-    /// Node name (default: the hostname) [env: MILL_NODE_NAME]
-    #[arg(long, value_name = "NAME")]
-    pub(crate) name: Option<String>,
-
-    /// Directory for state, logs and images [env: MILL_DATA_DIR]
-    #[arg(long, value_name = "DIR")]
-    pub(crate) data_dir: Option<String>,
-
-    /// Control socket of the daemon (root only) [env: MILL_SOCKET]
-    #[arg(long, value_name = "PATH")]
-    pub(crate) socket: Option<String>,
-
-    /// Control socket of the data plane (root only) [env: MILL_PLANE_SOCKET]
-    #[arg(long, value_name = "PATH")]
-    pub(crate) plane_socket: Option<String>,
-
-    /// How the data plane is started: `own` (by the daemon, if none is running) or `unit` (by systemd, as
-    /// mill-plane.service) [env: MILL_PLANE]
-    #[arg(long, value_name = "own|unit")]
-    pub(crate) plane: Option<String>,
-
-    /// Address on which the API listens [env: MILL_LISTEN]
-    #[arg(long, value_name = "ADDRESS:PORT")]
-    pub(crate) listen: Option<String>,
-
-    /// Address of this node for other nodes and for published ports [env: MILL_ADVERTISE]
-    #[arg(long, value_name = "ADDRESS")]
-    pub(crate) advertise: Option<String>,
-
-    /// containerd to use: a socket path, `own` (managed by Mill) or `auto` (the system's if present, otherwise `own`)
-    /// [env: MILL_CONTAINERD]
-    #[arg(long, value_name = "PATH|own|auto")]
-    pub(crate) containerd: Option<String>,
-
-    /// Registries to access without TLS, as written in image names: `10.0.0.5:5000,reg.lan`
-    /// [env: MILL_INSECURE_REGISTRIES]
-    #[arg(long, value_name = "HOST,…", alias = "insecure-registry")]
-    pub(crate) insecure_registries: Option<String>,
-
-    /// Docker credential helpers for registries with expiring passwords: `REGISTRY=ecr-login` runs
-    /// `docker-credential-ecr-login` on this node [env: MILL_CREDENTIAL_HELPERS]
-    #[arg(long, value_name = "HOST=NAME,…")]
-    pub(crate) credential_helpers: Option<String>,
-
-    /// Registry mirrors to try first: `mirror.example.com` for Docker Hub, `ghcr.io=cache.lan/ghcr` for another
-    /// registry [env: MILL_REGISTRY_MIRRORS]
-    #[arg(long, value_name = "[HOST=]MIRROR,…", alias = "registry-mirror")]
-    pub(crate) registry_mirrors: Option<String>,
-
-    /// Host devices that deployers may add to containers: `/dev/fuse,/dev/net/tun`. Other devices require an admin
-    /// [env: MILL_ALLOW_DEVICES]
-    #[arg(long, value_name = "PATH,…")]
-    pub(crate) allow_devices: Option<String>,
-
-    /// Capabilities that deployers may add to containers on this node: `NET_RAW,SYS_NICE`. Others require an admin
-    /// [env: MILL_ALLOW_CAPABILITIES]
-    #[arg(long, value_name = "NAME,…")]
-    pub(crate) allow_capabilities: Option<String>,
-
-    /// Host paths that containers may bind-mount, including subdirectories: `/srv,/var/log` [env: MILL_ALLOW_MOUNTS]
-    #[arg(long, value_name = "PATH,…")]
-    pub(crate) allow_mounts: Option<String>,
-
-    /// Directory for scheduled backups of the cluster state; see `mill backup` [env: MILL_BACKUP_DIR]
-    #[arg(long, value_name = "DIR")]
-    pub(crate) backup_dir: Option<String>,
-
-    /// Backup schedule, as a cron expression in the machine's time zone (default: nightly) [env: MILL_BACKUP_SCHEDULE]
-    #[arg(long, value_name = "CRON")]
-    pub(crate) backup_schedule: Option<String>,
-
-    /// Number of scheduled backups to keep (default: 14) [env: MILL_BACKUP_KEEP]
-    #[arg(long, value_name = "NUMBER")]
-    pub(crate) backup_keep: Option<String>,
-
-    /// File with the passphrase for scheduled backups [env: MILL_BACKUP_PASSPHRASE_FILE]
-    #[arg(long, value_name = "FILE")]
-    pub(crate) backup_passphrase_file: Option<String>,
-
-    /// Parent cgroup of all containers, from the hierarchy's root. Each daemon on a machine needs its own
-    /// [env: MILL_CGROUP_PARENT]
-    #[arg(long, value_name = "PATH")]
-    pub(crate) cgroup_parent: Option<String>,
-
-    /// Log level, or levels per module (`info,mill_actors=debug`) [env: MILL_LOG]
-    #[arg(long, value_name = "LEVEL")]
-    pub(crate) log: Option<String>,
-
-    /// Log format: `text` or `json` [env: MILL_LOG_FORMAT]
-    #[arg(long, value_name = "FORMAT")]
-    pub(crate) log_format: Option<String>,
-}
 
 /// Settings of a daemon.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -221,6 +122,7 @@ struct Setting {
 
 /// Flags over environment over file.
 struct Settings<'a> {
+    args: &'a NodeArgs,
     flavour: RunMode,
     env: &'a dyn Fn(&str) -> Option<String>,
     file: NodeFile,
@@ -270,6 +172,51 @@ impl Settings<'_> {
 }
 
 impl NodeConfig {
+    pub(crate) fn resolve(
+        args: &NodeArgs,
+        flavour: RunMode,
+        sources: &Sources<'_>,
+    ) -> Result<Self, CliError> {
+        let file = match sources.file {
+            Some((text, path)) => NodeFile::parse(text, path)?,
+            None => NodeFile::default(),
+        };
+        let settings = Settings { args, flavour, env: sources.env, file };
+        let dev = flavour == RunMode::Dev;
+        let listen_default = match dev {
+            true => SocketAddr::from((Ipv4Addr::LOCALHOST, mill_api::client::DEFAULT_PORT)),
+            false => SocketAddr::from((Ipv4Addr::UNSPECIFIED, mill_api::client::DEFAULT_PORT)),
+        };
+        let advertise =
+            settings.parse("advertise", args.advertise.as_ref(), "an address such as 10.0.0.1")?;
+        Ok(Self {
+            name: settings.node_name(sources.hostname)?,
+            data_dir: settings.path(
+                "data-dir",
+                args.data_dir.as_ref(),
+                if dev { DEV_DATA_DIR } else { DATA_DIR },
+            )?,
+            socket: settings.path("socket", args.socket.as_ref(), SOCKET)?,
+            plane_socket: settings.path("plane-socket", args.plane_socket.as_ref(), PLANE_SOCKET)?,
+            listen: settings
+                .parse(
+                    "listen",
+                    args.listen.as_ref(),
+                    "an address and a port, such as 0.0.0.0:4400 or [::]:4400",
+                )?
+                .unwrap_or(listen_default),
+            advertise: advertise.or(dev.then_some(IpAddr::V4(Ipv4Addr::LOCALHOST))),
+            plane: settings.starts_plane()?,
+            containerd: settings.which_containerd(dev)?,
+            registries: settings.registries()?,
+            allowed: settings.allowed()?,
+            mounts: settings.mounts()?,
+            backups: settings.backups()?,
+            cgroup_parent: settings.cgroup_parent()?,
+            log: settings.log()?,
+        })
+    }
+
     /// The same, its paths without symbolic links as far as they are there. The kernel, containerd and Mill's other
     /// process tell of files so: by any other name a daemon wouldn't know its own mounts and shims again.
     pub(crate) fn resolved(&self) -> Self {
@@ -282,51 +229,10 @@ impl NodeConfig {
     }
 }
 
-impl NodeArgs {
-    pub(crate) fn resolve(&self, flavour: RunMode, sources: &Sources<'_>) -> Result<NodeConfig, CliError> {
-        let file = match sources.file {
-            Some((text, path)) => NodeFile::parse(text, path)?,
-            None => NodeFile::default(),
-        };
-        let settings = Settings { flavour, env: sources.env, file };
-        let dev = flavour == RunMode::Dev;
-        let listen_default = match dev {
-            true => SocketAddr::from((Ipv4Addr::LOCALHOST, mill_api::client::DEFAULT_PORT)),
-            false => SocketAddr::from((Ipv4Addr::UNSPECIFIED, mill_api::client::DEFAULT_PORT)),
-        };
-        let advertise =
-            settings.parse("advertise", self.advertise.as_ref(), "an address such as 10.0.0.1")?;
-        Ok(NodeConfig {
-            name: self.node_name(&settings, sources.hostname)?,
-            data_dir: settings.path(
-                "data-dir",
-                self.data_dir.as_ref(),
-                if dev { DEV_DATA_DIR } else { DATA_DIR },
-            )?,
-            socket: settings.path("socket", self.socket.as_ref(), SOCKET)?,
-            plane_socket: settings.path("plane-socket", self.plane_socket.as_ref(), PLANE_SOCKET)?,
-            listen: settings
-                .parse(
-                    "listen",
-                    self.listen.as_ref(),
-                    "an address and a port, such as 0.0.0.0:4400 or [::]:4400",
-                )?
-                .unwrap_or(listen_default),
-            advertise: advertise.or(dev.then_some(IpAddr::V4(Ipv4Addr::LOCALHOST))),
-            plane: self.starts_plane(&settings)?,
-            containerd: self.which_containerd(&settings, dev)?,
-            registries: self.registries(&settings)?,
-            allowed: self.allowed(&settings)?,
-            mounts: self.mounts(&settings)?,
-            backups: self.backups(&settings)?,
-            cgroup_parent: self.cgroup_parent(&settings)?,
-            log: self.log(&settings)?,
-        })
-    }
-
-    fn node_name(&self, settings: &Settings<'_>, hostname: &str) -> Result<NodeName, CliError> {
+impl Settings<'_> {
+    fn node_name(&self, hostname: &str) -> Result<NodeName, CliError> {
         let hint = "such as `node-1`";
-        match settings.parse("name", self.name.as_ref(), hint)? {
+        match self.parse("name", self.args.name.as_ref(), hint)? {
             Some(name) => Ok(name),
             None => as_name(hostname).ok_or_else(|| {
                 CliError::usage("this machine has no name")
@@ -336,22 +242,22 @@ impl NodeArgs {
         }
     }
 
-    fn which_containerd(&self, settings: &Settings<'_>, dev: bool) -> Result<Containerd, CliError> {
+    fn which_containerd(&self, dev: bool) -> Result<Containerd, CliError> {
         let default = if dev { "auto" } else { CONTAINERD_SOCKET };
-        let which = settings.get("containerd", self.containerd.as_ref());
+        let which = self.get("containerd", self.args.containerd.as_ref());
         match which.as_ref().map_or(default, |setting| &setting.text) {
             "own" => Ok(Containerd::Own),
             "auto" => Ok(Containerd::Auto(CONTAINERD_SOCKET.into())),
-            _ => settings
-                .path("containerd", self.containerd.as_ref(), CONTAINERD_SOCKET)
+            _ => self
+                .path("containerd", self.args.containerd.as_ref(), CONTAINERD_SOCKET)
                 .map(Containerd::Socket)
                 .map_err(|error| error.hint("a socket's path from `/` on, `own` or `auto`")),
         }
     }
 
     /// A path below the root: the root itself holds what isn't Mill's.
-    fn cgroup_parent(&self, settings: &Settings<'_>) -> Result<String, CliError> {
-        let Some(setting) = settings.get("cgroup-parent", self.cgroup_parent.as_ref()) else {
+    fn cgroup_parent(&self) -> Result<String, CliError> {
+        let Some(setting) = self.get("cgroup-parent", self.args.cgroup_parent.as_ref()) else {
             return Ok(CGROUP_PARENT.to_owned());
         };
         let named = |part: &str| !matches!(part, "" | "." | "..");
@@ -363,8 +269,8 @@ impl NodeArgs {
         }
     }
 
-    fn starts_plane(&self, settings: &Settings<'_>) -> Result<PlaneStarter, CliError> {
-        let Some(who) = settings.get("plane", self.plane.as_ref()) else { return Ok(PlaneStarter::Daemon) };
+    fn starts_plane(&self) -> Result<PlaneStarter, CliError> {
+        let Some(who) = self.get("plane", self.args.plane.as_ref()) else { return Ok(PlaneStarter::Daemon) };
         match who.text.as_str() {
             "own" => Ok(PlaneStarter::Daemon),
             "unit" => Ok(PlaneStarter::Unit),
@@ -374,14 +280,14 @@ impl NodeArgs {
         }
     }
 
-    fn log(&self, settings: &Settings<'_>) -> Result<Log, CliError> {
-        let filter = settings.parse::<EnvFilter>(
+    fn log(&self) -> Result<Log, CliError> {
+        let filter = self.parse::<EnvFilter>(
             "log",
-            self.log.as_ref(),
+            self.args.log.as_ref(),
             "a level such as `info` or `debug`, or levels per module: `info,mill_actors=debug`",
         )?;
         let filter = filter.map_or_else(|| "info".to_owned(), |filter| filter.to_string());
-        let json = match settings.get("log-format", self.log_format.as_ref()) {
+        let json = match self.get("log-format", self.args.log_format.as_ref()) {
             None => false,
             Some(format) => match format.text.as_str() {
                 "text" => false,

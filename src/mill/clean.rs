@@ -1,10 +1,9 @@
 //! Implements the `mill clean` command.
 
 use std::collections::BTreeSet;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 
-use clap::Args;
 use mill_drivers::clean_up::{
     CleanUp, CleanUpScope, Leftover, Leftovers, MachineSweep, RunningInstance, SweepError,
 };
@@ -13,111 +12,13 @@ use mill_drivers::error_chain;
 use mill_drivers::systemd::service_of;
 use mill_model::Timings;
 
-use super::daemon::DaemonArgs;
-use super::error::CliError;
-use super::exit::Exit;
-use super::node::{CONTAINERD_SOCKET, Containerd, DATA_DIR, DEV_DATA_DIR, NodeArgs, NodeConfig};
-use super::ui::{Align, Colour, Table, Terminal, Ui, count};
-
-/// Remove Mill's containers, images, mounts and logs from this machine
-///
-/// Use this to decommission a machine, or when its daemon can no longer start. Stop the daemon and the data plane
-/// first: the command fails while either is running. It lists everything to be removed and asks for confirmation.
-/// Without a terminal, `--yes` is required. Only Mill's own resources are removed.
-///
-/// Without `--data`, the node keeps its identity, keys and Raft log, so a restarted daemon runs its services again. The
-/// command is safe to interrupt and to repeat.
-#[derive(Debug, Default, Args)]
-pub(crate) struct CleanArgs {
-    /// Skip the confirmation prompt
-    #[arg(short, long)]
-    yes: bool,
-
-    /// Also remove the node's identity, keys, Raft log and Mill-managed containerd. The cluster state is lost unless
-    /// another node has a copy
-    #[arg(long)]
-    data: bool,
-
-    /// Also stop the Mill-managed containerd and remove its data
-    #[arg(long)]
-    own_containerd: bool,
-
-    /// Data directory (default: /var/lib/mill if it exists, otherwise /var/lib/mill-dev, which `mill dev` uses)
-    /// [env: MILL_DATA_DIR]
-    #[arg(long, value_name = "DIR")]
-    data_dir: Option<String>,
-
-    /// Control socket of the daemon [env: MILL_SOCKET]
-    #[arg(long, value_name = "PATH")]
-    socket: Option<String>,
-
-    /// Control socket of the data plane [env: MILL_PLANE_SOCKET]
-    #[arg(long, value_name = "PATH")]
-    plane_socket: Option<String>,
-
-    /// containerd socket that the node used (default: the system's, if present) [env: MILL_CONTAINERD]
-    #[arg(long, value_name = "PATH")]
-    containerd: Option<String>,
-
-    /// Parent cgroup of the node's containers (default: /mill) [env: MILL_CGROUP_PARENT]
-    #[arg(long, value_name = "PATH")]
-    cgroup_parent: Option<String>,
-
-    /// Node config file (default: /etc/mill/node.kdl, if present) [env: MILL_NODE_CONFIG]
-    #[arg(long, value_name = "FILE")]
-    config: Option<PathBuf>,
-
-    /// Print output as JSON
-    #[arg(long)]
-    pub(crate) json: bool,
-}
-
-impl CleanArgs {
-    /// The home that is meant, as a daemon with the same settings would have it.
-    fn place(&self) -> Result<CleanUpScope, CliError> {
-        let said = NodeArgs {
-            // Never seen; a machine whose own name is none for a node can be cleaned too.
-            name: Some("clean".to_owned()),
-            data_dir: self.data_dir.clone(),
-            socket: self.socket.clone(),
-            plane_socket: self.plane_socket.clone(),
-            containerd: self.containerd.clone(),
-            cgroup_parent: self.cgroup_parent.clone(),
-            ..NodeArgs::default()
-        };
-        let config = DaemonArgs::of(self.config.clone(), said).resolve()?;
-        Ok(self.place_of(config, &|path| path.exists()))
-    }
-
-    fn place_of(&self, config: NodeConfig, exists: &dyn Fn(&Path) -> bool) -> CleanUpScope {
-        let (real, dev) = (Path::new(DATA_DIR), Path::new(DEV_DATA_DIR));
-        let data = match config.data_dir {
-            data if data == real && !exists(real) && exists(dev) => dev.to_owned(),
-            data => data,
-        };
-        let default = Path::new(CONTAINERD_SOCKET);
-        // One that was named has to be there; the machine's may be.
-        let containerds = match config.containerd {
-            Containerd::Own => vec![],
-            Containerd::Socket(socket) | Containerd::Auto(socket) => {
-                Some(socket).filter(|socket| socket != default || exists(default)).into_iter().collect()
-            }
-        };
-        CleanUpScope {
-            data,
-            socket: config.socket,
-            plane_socket: config.plane_socket,
-            containerds,
-            cgroup_parent: config.cgroup_parent,
-            with_data: self.data,
-            own_containerd: self.own_containerd,
-        }
-    }
-}
+use crate::cli::ui::{Align, Colour, Table, Terminal, Ui, count};
+use crate::cli::{CleanArgs, CliError, DaemonArgs, Exit, NodeArgs};
+use crate::settings::{CONTAINERD_SOCKET, Containerd, DATA_DIR, DEV_DATA_DIR, NodeConfig};
 
 /// Cleans this machine.
 pub(crate) async fn clean(ui: &mut Ui<'_>, args: &CleanArgs) -> Result<(), CliError> {
-    let place = args.place()?;
+    let place = place(args)?;
     if !mill_local::host::is_root() {
         return Err(CliError::new(Exit::Failed, "nothing was removed")
             .because("containers, mounts and cgroups are root's")
@@ -128,6 +29,47 @@ pub(crate) async fn clean(ui: &mut Ui<'_>, args: &CleanArgs) -> Result<(), CliEr
     match args.data_dir.is_none() && looked != of_dev && of_dev.exists() {
         true => ui.say(&format!("`mill clean --data-dir {DEV_DATA_DIR}` cleans up after `mill dev`")),
         false => Ok(()),
+    }
+}
+
+/// The home that is meant, as a daemon with the same settings would have it.
+fn place(args: &CleanArgs) -> Result<CleanUpScope, CliError> {
+    let said = NodeArgs {
+        // Never seen; a machine whose own name is none for a node can be cleaned too.
+        name: Some("clean".to_owned()),
+        data_dir: args.data_dir.clone(),
+        socket: args.socket.clone(),
+        plane_socket: args.plane_socket.clone(),
+        containerd: args.containerd.clone(),
+        cgroup_parent: args.cgroup_parent.clone(),
+        ..NodeArgs::default()
+    };
+    let config = NodeConfig::of_daemon(&DaemonArgs { config: args.config.clone(), node: said })?;
+    Ok(place_of(args, config, &|path| path.exists()))
+}
+
+fn place_of(args: &CleanArgs, config: NodeConfig, exists: &dyn Fn(&Path) -> bool) -> CleanUpScope {
+    let (real, dev) = (Path::new(DATA_DIR), Path::new(DEV_DATA_DIR));
+    let data = match config.data_dir {
+        data if data == real && !exists(real) && exists(dev) => dev.to_owned(),
+        data => data,
+    };
+    let default = Path::new(CONTAINERD_SOCKET);
+    // One that was named has to be there; the machine's may be.
+    let containerds = match config.containerd {
+        Containerd::Own => vec![],
+        Containerd::Socket(socket) | Containerd::Auto(socket) => {
+            Some(socket).filter(|socket| socket != default || exists(default)).into_iter().collect()
+        }
+    };
+    CleanUpScope {
+        data,
+        socket: config.socket,
+        plane_socket: config.plane_socket,
+        containerds,
+        cgroup_parent: config.cgroup_parent,
+        with_data: args.data,
+        own_containerd: args.own_containerd,
     }
 }
 
@@ -230,7 +172,12 @@ mod tests {
     use mill_drivers::clean_up::{FakeSweep, LeftoverKind};
 
     use super::*;
-    use crate::cli::fixtures::Screen;
+    use crate::settings::{RunMode, Sources};
+
+    struct Screen {
+        data: String,
+        talk: String,
+    }
 
     fn machine() -> FakeSweep {
         FakeSweep::of(&[
@@ -242,9 +189,19 @@ mod tests {
 
     async fn clean(machine: &FakeSweep, yes: bool) -> (Result<(), CliError>, Screen) {
         let args = CleanArgs { yes, ..CleanArgs::default() };
-        let mut screen = Screen::default();
-        let result = run(&mut screen.ui(), machine.clone(), &args).await;
-        (result, screen)
+        let mut data = vec![];
+        let mut talk = vec![];
+        let mut ui = Ui {
+            data: &mut data,
+            talk: &mut talk,
+            data_terminal: Terminal::plain(),
+            talk_terminal: Terminal::plain(),
+            live: false,
+            asks: None,
+            json: false,
+        };
+        let result = run(&mut ui, machine.clone(), &args).await;
+        (result, Screen { data: String::from_utf8(data).unwrap(), talk: String::from_utf8(talk).unwrap() })
     }
 
     #[tokio::test]
@@ -255,14 +212,14 @@ mod tests {
         let refused = refused.unwrap_err();
         assert_eq!(refused.exit, Exit::Usage);
         assert!(refused.hint.unwrap().contains("--yes"));
-        assert!(screen.data().contains("web-7k2f.1") && screen.data().contains("/var/lib/mill"));
-        assert!(!screen.data().contains("theirs") && screen.talk().contains("container theirs"));
+        assert!(screen.data.contains("web-7k2f.1") && screen.data.contains("/var/lib/mill"));
+        assert!(!screen.data.contains("theirs") && screen.talk.contains("container theirs"));
         assert_eq!((machine.left().len(), machine.closed()), (3, 1));
         clean(&machine, true).await.0.unwrap();
         assert!(machine.left().is_empty());
         let (again, screen) = clean(&machine, false).await;
         again.unwrap();
-        assert!(screen.talk().contains("nothing is left"));
+        assert!(screen.talk.contains("nothing is left"));
     }
 
     #[tokio::test]
@@ -302,7 +259,7 @@ mod tests {
         let error = result.unwrap_err();
         assert_eq!(error.because.len(), 1, "{error:?}");
         assert!(error.because[0].reason.starts_with("mount /m: failed to remove /m: "), "{error:?}");
-        assert!(screen.talk().contains("removed 2 things"));
+        assert!(screen.talk.contains("removed 2 things"));
         assert_eq!(machine.left().len(), 1);
     }
 
@@ -310,8 +267,13 @@ mod tests {
     fn the_home_that_is_meant_is_the_daemons_and_else_the_one_that_is_there() {
         let place = |args: NodeArgs, there: &'static [&'static str]| {
             let exists = |path: &Path| there.iter().any(|known| path == Path::new(known));
-            let config = DaemonArgs::of(None, args).resolve_with(&|_| None, None).unwrap();
-            let place = CleanArgs::default().place_of(config, &exists);
+            let config = NodeConfig::resolve(
+                &args,
+                RunMode::Daemon,
+                &Sources { env: &|_| None, file: None, hostname: "n" },
+            )
+            .unwrap();
+            let place = place_of(&CleanArgs::default(), config, &exists);
             (place.data.display().to_string(), place.containerds.len())
         };
         let none = NodeArgs::default;

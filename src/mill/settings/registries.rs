@@ -7,15 +7,15 @@ use mill_drivers::images::{CredentialHelper, Mirror, RegistrySettings};
 use mill_model::RegistryHost;
 use mill_model::image::{DEFAULT_REGISTRY, canonical_registry};
 
-use super::{NodeArgs, Setting, Settings};
-use crate::cli::error::CliError;
+use super::{Setting, Settings};
+use crate::cli::CliError;
 
-impl NodeArgs {
+impl Settings<'_> {
     /// Resolves this machine's settings for single registries.
-    pub(super) fn registries(&self, settings: &Settings<'_>) -> Result<RegistrySettings, CliError> {
-        let insecure = settings.get("insecure-registries", self.insecure_registries.as_ref());
-        let helpers = settings.get("credential-helpers", self.credential_helpers.as_ref());
-        let mirrors = settings.get("registry-mirrors", self.registry_mirrors.as_ref());
+    pub(super) fn registries(&self) -> Result<RegistrySettings, CliError> {
+        let insecure = self.get("insecure-registries", self.args.insecure_registries.as_ref());
+        let helpers = self.get("credential-helpers", self.args.credential_helpers.as_ref());
+        let mirrors = self.get("registry-mirrors", self.args.registry_mirrors.as_ref());
         Ok(RegistrySettings {
             mirrors: mirrors.as_ref().map_or(Ok(BTreeMap::new()), mirrors_by_host)?,
             insecure: insecure.as_ref().map_or(Ok(BTreeSet::new()), hosts)?,

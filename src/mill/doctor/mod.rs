@@ -1,4 +1,4 @@
-//! Implements the `mill doctor` command.
+//! Runs the checks of `mill doctor` on this machine.
 
 mod abstracts;
 mod findings;
@@ -10,53 +10,23 @@ mod upkeep;
 
 use std::path::PathBuf;
 
-use clap::Args;
 use mill_api::client;
-use mill_api::doctor::{Check, Finding, Level, Report};
+use mill_api::doctor::{Check, Finding, Report};
 use mill_drivers::datapath::Mode;
 
-use super::connection::{ConnectionArgs, ConnectionTarget};
-use super::daemon::DaemonArgs;
-use super::error::CliError;
-use super::exit::Exit;
-use super::node::{
-    CGROUP_PARENT, CONFIG_FILE, CONTAINERD_SOCKET, Containerd, DATA_DIR, NodeArgs, NodeConfig,
-};
-use super::ui::{Colour, Terminal, Ui, count, printable};
-
-/// Check this machine and its daemon for problems
-///
-/// Each finding explains its impact and how to fix it. The daemon doesn't have to be running. Use `--addr` or
-/// `--context` to check a remote node.
-#[derive(Debug, Args)]
-pub(crate) struct DoctorArgs {
-    /// Data directory to check [env: MILL_DATA_DIR]
-    #[arg(long, value_name = "DIR")]
-    data_dir: Option<String>,
-
-    #[command(flatten)]
-    pub(crate) reach: ConnectionArgs,
-}
+use crate::cli::doctor::{DoctorArgs, answer};
+use crate::cli::ui::Ui;
+use crate::cli::{CONFIG_FILE, CliError, DaemonArgs, Exit, NodeArgs};
+use crate::settings::{CGROUP_PARENT, CONTAINERD_SOCKET, Containerd, DATA_DIR, NodeConfig};
 
 pub(crate) async fn run(ui: &mut Ui<'_>, args: &DoctorArgs) -> Result<(), CliError> {
-    let report = match args.reach.way() {
-        Ok(ConnectionTarget::Remote { .. }) => args.reach.api()?.doctor().await?,
-        Ok(ConnectionTarget::Socket(_)) => {
-            with_daemon(here(args).await, args.reach.api()?.doctor().await.map_err(CliError::from))
-        }
+    let daemon = match args.reach.api() {
+        Ok(api) => api.doctor().await.map_err(CliError::from),
         // Without a daemon and a context there is no node to ask. A wrong flag is an error all the same.
-        Err(error) if error.exit == Exit::Unreachable => with_daemon(here(args).await, Err(error)),
+        Err(error) if error.exit == Exit::Unreachable => Err(error),
         Err(error) => return Err(error),
     };
-    ui.answer(&report, render)?;
-    match report.is_failed() {
-        false => Ok(()),
-        // The report says it, and an error would be a second document.
-        true if ui.json => Err(CliError::new(Exit::Failed, "")),
-        true => Err(CliError::new(Exit::Failed, "Mill can't run on this machine yet")
-            .because(failures(&report))
-            .hint("fix the failed checks above")),
-    }
+    answer(ui, &with_daemon(here(args).await, daemon))
 }
 
 /// Parts of a machine that a node uses.
@@ -98,7 +68,7 @@ pub(crate) async fn findings(node: &Node) -> Vec<Finding> {
 /// Returns the report for the node that a daemon started here would be.
 async fn here(args: &DoctorArgs) -> Report {
     let said = NodeArgs { data_dir: args.data_dir.clone(), ..NodeArgs::default() };
-    let (node, wrong) = match DaemonArgs::of(None, said).resolve() {
+    let (node, wrong) = match NodeConfig::of_daemon(&DaemonArgs { config: None, node: said }) {
         Ok(config) => (Node::of(&config), None),
         Err(error) => {
             let data_dir = args.data_dir.as_deref().unwrap_or(DATA_DIR).into();
@@ -141,88 +111,36 @@ fn with_daemon(mut report: Report, daemon: Result<Report, CliError>) -> Report {
     report
 }
 
-fn failures(report: &Report) -> String {
-    let failed: Vec<&str> =
-        report.findings.iter().filter(|f| f.level == Level::Fail).map(|f| f.check.as_str()).collect();
-    format!("{} failed: {}", count(failed.len(), "check"), failed.join(", "))
-}
-
-/// Narrower than this, what was seen goes below the name of the check and not beside it.
-const NARROW: usize = 64;
-/// Column at which the text after a level begins.
-const INDENT: usize = 6;
-
-fn render(report: &Report, terminal: &Terminal) -> String {
-    let width = report.findings.iter().map(|finding| finding.check.chars().count()).max().unwrap_or_default();
-    let is_narrow = terminal.width.is_some_and(|columns| columns < NARROW);
-    let column = if is_narrow { INDENT } else { INDENT + width + 2 };
-    let mut text = String::new();
-    for finding in &report.findings {
-        let (colour, word) = match finding.level {
-            Level::Ok => (Colour::Green, "ok  "),
-            Level::Warn => (Colour::Yellow, "warn"),
-            Level::Fail => (Colour::Red, "FAIL"),
-        };
-        let gap = match is_narrow {
-            true => format!("\n{:INDENT$}", ""),
-            false => " ".repeat(width.saturating_sub(finding.check.chars().count()) + 2),
-        };
-        let what = hang(&finding.what, column, 0, terminal);
-        text.push_str(&format!("{}  {}{gap}{what}\n", terminal.paint(colour, word), finding.check));
-        for (head, colour, said) in
-            [("why:", Colour::Grey, &finding.why), ("fix:", Colour::Cyan, &finding.fix)]
-        {
-            let Some(said) = said else { continue };
-            let said = hang(said, column, head.len() + 1, terminal);
-            text.push_str(&format!("{:column$}{} {said}\n", "", terminal.paint(colour, head)));
-        }
-    }
-    text
-}
-
-/// Text that goes on at `column` in the next line when it reaches the border of a terminal; its first line has `used`
-/// more before it.
-fn hang(text: &str, column: usize, used: usize, terminal: &Terminal) -> String {
-    let text = printable(text);
-    let Some(columns) = terminal.width else { return text.into_owned() };
-    let (mut hung, mut at) = (String::new(), column + used);
-    for word in text.split(' ') {
-        let length = word.chars().count();
-        match hung.is_empty() {
-            true => {}
-            false if at + 1 + length > columns => {
-                hung.push_str(&format!("\n{:column$}", ""));
-                at = column;
-            }
-            false => {
-                hung.push(' ');
-                at += 1;
-            }
-        }
-        hung.push_str(word);
-        at += length;
-    }
-    hung
-}
-
 #[cfg(test)]
 mod tests {
+    use mill_api::doctor::Level;
+
     use super::*;
-    use crate::cli::{fixtures, golden};
+    use crate::cli::doctor::render;
+    use crate::cli::ui::Terminal;
+    use crate::settings::{RunMode, Sources};
+
+    /// Compares a text with a file in `golden`, which `UPDATE_GOLDEN=1` rewrites.
+    fn check_golden(name: &str, text: &str) {
+        let path = format!("{}/doctor/golden/{name}.txt", env!("CARGO_MANIFEST_DIR"));
+        if std::env::var_os("UPDATE_GOLDEN").is_some() {
+            std::fs::write(&path, text).unwrap();
+        }
+        assert_eq!(std::fs::read_to_string(path).unwrap(), text);
+    }
 
     #[test]
     fn findings_come_with_their_fixes() {
         let report = Report { node: None, findings: findings::judge(&findings::tests::broken()) };
-        golden::check("doctor", &render(&report, &fixtures::terminal()));
+        check_golden("doctor", &render(&report, &Terminal::plain()));
         assert!(report.is_failed());
-        assert!(failures(&report).contains("containerd"));
-        let narrow = Terminal { width: Some(40), ..fixtures::terminal() };
-        golden::check("doctor_narrow", &render(&report, &narrow));
+        let narrow = Terminal { width: Some(40), ..Terminal::plain() };
+        check_golden("doctor_narrow", &render(&report, &narrow));
         for columns in [40, 80, 100] {
-            let terminal = Terminal { width: Some(columns), ..fixtures::terminal() };
+            let terminal = Terminal { width: Some(columns), ..Terminal::plain() };
             let text = render(&report, &terminal);
             let words = |text: &str| text.split_whitespace().map(str::to_owned).collect::<Vec<_>>();
-            assert_eq!(words(&text), words(&render(&report, &fixtures::terminal())), "nothing is lost");
+            assert_eq!(words(&text), words(&render(&report, &Terminal::plain())), "nothing is lost");
             let longest = text.lines().map(|line| line.chars().count()).max();
             assert!(longest <= Some(columns), "{longest:?} of {columns}:\n{text}");
         }
@@ -257,7 +175,12 @@ mod tests {
     #[test]
     fn settings_that_no_daemon_would_start_with_are_a_finding() {
         let wrong = NodeArgs { listen: Some("x".into()), ..NodeArgs::default() };
-        let error = DaemonArgs::of(None, wrong).resolve_with(&|_| None, None).unwrap_err();
+        let error = NodeConfig::resolve(
+            &wrong,
+            RunMode::Daemon,
+            &Sources { env: &|_| None, file: None, hostname: "n" },
+        )
+        .unwrap_err();
         let finding = settings(&error);
         assert!(finding.what.starts_with("--listen can't be `x`: "), "{finding:?}");
         assert!(finding.fix.unwrap().contains("0.0.0.0:4400"));

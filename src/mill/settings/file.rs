@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use kdl::{KdlDocument, KdlEntry, KdlNode, KdlValue};
 use mill_api::names::closest;
 
-use crate::cli::error::CliError;
+use crate::cli::CliError;
 
 const SETTINGS: [&str; 21] = [
     "name",
@@ -133,7 +133,7 @@ mod tests {
 
     #[test]
     fn reference_page_describes_every_setting() {
-        let page = include_str!("../../../../docs/reference/node.md");
+        let page = include_str!("../../../docs/reference/node.md");
         for setting in SETTINGS {
             assert!(page.contains(&format!("\n| `{setting}` |")), "{setting}");
         }

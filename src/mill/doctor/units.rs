@@ -10,8 +10,8 @@ use super::host::said_by;
 
 const DAEMON: &str = "mill.service";
 const PLANE: &str = "mill-plane.service";
-const DAEMONS_TEXT: &str = include_str!("../../package/mill.service");
-const PLANES_TEXT: &str = include_str!("../../package/mill-plane.service");
+const DAEMONS_TEXT: &str = include_str!("../package/mill.service");
+const PLANES_TEXT: &str = include_str!("../package/mill-plane.service");
 /// Present where systemd is the first process (sd_booted(3)).
 const BOOTED: &str = "/run/systemd/system";
 

@@ -4,14 +4,14 @@ use std::collections::BTreeSet;
 
 use mill_model::Privileges;
 
-use super::{NodeArgs, Setting, Settings};
-use crate::cli::error::CliError;
+use super::{Setting, Settings};
+use crate::cli::CliError;
 
-impl NodeArgs {
+impl Settings<'_> {
     /// Privileges that deployers may use on this machine.
-    pub(super) fn allowed(&self, settings: &Settings<'_>) -> Result<Privileges, CliError> {
-        let devices = settings.get("allow-devices", self.allow_devices.as_ref());
-        let capabilities = settings.get("allow-capabilities", self.allow_capabilities.as_ref());
+    pub(super) fn allowed(&self) -> Result<Privileges, CliError> {
+        let devices = self.get("allow-devices", self.args.allow_devices.as_ref());
+        let capabilities = self.get("allow-capabilities", self.args.allow_capabilities.as_ref());
         Ok(Privileges {
             devices: names(devices, device)?,
             capabilities: names(capabilities, capability)?,
@@ -20,8 +20,8 @@ impl NodeArgs {
     }
 
     /// Paths that containers may mount.
-    pub(super) fn mounts(&self, settings: &Settings<'_>) -> Result<Vec<String>, CliError> {
-        Ok(names(settings.get("allow-mounts", self.allow_mounts.as_ref()), mount)?.into_iter().collect())
+    pub(super) fn mounts(&self) -> Result<Vec<String>, CliError> {
+        Ok(names(self.get("allow-mounts", self.args.allow_mounts.as_ref()), mount)?.into_iter().collect())
     }
 }
 

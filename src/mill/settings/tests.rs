@@ -10,7 +10,7 @@ fn resolve(
 ) -> Result<NodeConfig, CliError> {
     let get = |name: &str| env.iter().find(|(key, _)| *key == name).map(|(_, value)| (*value).to_owned());
     let file = Some((file, Path::new("/etc/mill/node.kdl"))).filter(|(text, _)| !text.is_empty());
-    args.resolve(flavour, &Sources { env: &get, file, hostname: "Node_7.example.com" })
+    NodeConfig::resolve(args, flavour, &Sources { env: &get, file, hostname: "Node_7.example.com" })
 }
 
 #[test]
@@ -245,4 +245,22 @@ fn backups_need_a_directory_and_a_passphrase_and_are_written_every_night() {
         let message = read(setting).unwrap_err();
         assert!(message.contains(refusal), "{setting}: {message}");
     }
+}
+
+#[test]
+fn examples_in_the_manual_are_valid() {
+    let mut pending = vec![Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs")];
+    let mut checked = 0;
+    while let Some(path) = pending.pop() {
+        if let Ok(entries) = std::fs::read_dir(&path) {
+            pending.extend(entries.map(|entry| entry.unwrap().path()));
+        }
+        for block in std::fs::read_to_string(&path).unwrap_or_default().split("```kdl node\n").skip(1) {
+            let (example, _) = block.split_once("```").unwrap();
+            let resolved = resolve(RunMode::Daemon, &NodeArgs::default(), &[], example);
+            assert!(resolved.is_ok(), "{}: {resolved:?}", path.display());
+            checked += 1;
+        }
+    }
+    assert!(checked > 0, "the manual has no such example");
 }

@@ -281,8 +281,8 @@ pub(super) mod tests {
     use mill_model::ports::Protocol;
 
     use super::*;
-    use crate::cli::doctor::abstracts::ReachableSockets;
-    use crate::cli::doctor::firewall::Firewall;
+    use crate::doctor::abstracts::ReachableSockets;
+    use crate::doctor::firewall::Firewall;
 
     fn held(port: u16, process: Option<(u32, &str)>) -> (u16, Result<Option<Listener>, String>) {
         let process = process.map(|(pid, name)| SocketHolder { pid, name: name.into(), container: None });
