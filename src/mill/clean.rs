@@ -4,6 +4,8 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 
+use mill_cli::ui::{Align, Colour, Table, Terminal, Ui, count};
+use mill_cli::{CleanArgs, CliError, DaemonArgs, Exit, NodeArgs};
 use mill_drivers::clean_up::{
     CleanUp, CleanUpScope, Leftover, Leftovers, MachineSweep, RunningInstance, SweepError,
 };
@@ -12,14 +14,12 @@ use mill_drivers::error_chain;
 use mill_drivers::systemd::service_of;
 use mill_model::Timings;
 
-use crate::cli::ui::{Align, Colour, Table, Terminal, Ui, count};
-use crate::cli::{CleanArgs, CliError, DaemonArgs, Exit, NodeArgs};
 use crate::settings::{CONTAINERD_SOCKET, Containerd, DATA_DIR, DEV_DATA_DIR, NodeConfig};
 
 /// Cleans this machine.
 pub(crate) async fn clean(ui: &mut Ui<'_>, args: &CleanArgs) -> Result<(), CliError> {
     let place = place(args)?;
-    if !mill_local::host::is_root() {
+    if !mill_drivers::host::is_root() {
         return Err(CliError::new(Exit::Failed, "nothing was removed")
             .because("containers, mounts and cgroups are root's")
             .hint("try again with sudo"));

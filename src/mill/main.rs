@@ -1,7 +1,6 @@
 //! `mill`: the program. It reads its command line and is then a client that asks a cluster, or a part of a node.
 
 mod clean;
-mod cli;
 mod daemon;
 mod doctor;
 mod faults;
@@ -14,18 +13,21 @@ mod settings;
 
 use std::process::ExitCode;
 
-use cli::{CliError, Exit, Invocation};
+use mill_cli::{CliError, Exit, Invocation};
 
 /// The version, with the commit as SemVer build metadata.
 const VERSION: &str = env!("MILL_BUILD_VERSION");
 
 fn main() -> ExitCode {
-    if let Some(exit) = node::serve_store().or_else(|| cli::complete(std::env::args_os())) {
+    mill_cli::set_version(VERSION);
+    if let Some(exit) = node::serve_store().or_else(|| mill_cli::complete(std::env::args_os())) {
         return exit.into();
     }
-    let exit = match cli::read(std::env::args_os()) {
-        Invocation::Client(client) => block_on(cli::run(&client)),
-        Invocation::Node(command) => node::run(&command).unwrap_or_else(|error| cli::report(&error, false)),
+    let exit = match mill_cli::read(std::env::args_os()) {
+        Invocation::Client(client) => block_on(mill_cli::run(&client)),
+        Invocation::Node(command) => {
+            node::run(&command).unwrap_or_else(|error| mill_cli::report(&error, false))
+        }
         Invocation::Over(exit) => exit,
     };
     exit.into()
@@ -39,7 +41,7 @@ fn block_on(work: impl Future<Output = Exit>) -> Exit {
             let error = CliError::new(Exit::Failed, "the command can't be started")
                 .source(&error)
                 .hint("is the machine out of memory or file descriptors?");
-            cli::report(&error, false)
+            mill_cli::report(&error, false)
         }
     }
 }

@@ -1,9 +1,9 @@
 //! Runs the commands that work on the machine of a node.
 
+use mill_cli::{CliError, Exit, NodeCommand, report, with_ui};
 use mill_drivers::store::WORKER_COMMAND;
 use mill_model::Timings;
 
-use crate::cli::{CliError, Exit, NodeCommand, report, with_ui};
 use crate::settings::{NodeConfig, PlaneConfig};
 use crate::{block_on, clean, daemon, doctor, plane};
 

@@ -21,7 +21,7 @@ const ROWS: &[&[&str]] = &[
     &["mill-volume"],
     &["mill-init", "mill-local"],
     &["mill-api", "mill-drivers", "mill-rpc"],
-    &["mill-edge", "mill-store", "mill-views"],
+    &["mill-cli", "mill-edge", "mill-store", "mill-views"],
     &["mill-actors", "mill-sim"],
     &["mill"],
     &["mill-tests", "mill-e2e"],

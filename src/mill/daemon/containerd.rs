@@ -3,12 +3,12 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use mill_cli::CliError;
 use mill_drivers::containers::managed_containerd::{ManagedContainerd, OwnConfig, OwnError};
 use mill_drivers::error_chain;
 use mill_model::Timings;
 
 use super::{failed, state_dir};
-use crate::cli::CliError;
 use crate::settings::{Containerd, NodeConfig};
 
 /// Socket of containerd, and the means to keep it running if it is Mill's own.

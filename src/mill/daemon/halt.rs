@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use mill_alloc::Record;
+use mill_cli::{CliError, Exit};
 use mill_drivers::containers::{ContainerError, Containers, Signal, State};
 use mill_drivers::error_chain;
 use mill_drivers::node_drivers::Drivers as _;
@@ -20,7 +21,6 @@ use tokio::time::timeout;
 use tracing::{info, warn};
 
 use super::{containerd, drivers, failed, start_logging, startup_errors};
-use crate::cli::{CliError, Exit};
 use crate::settings::NodeConfig;
 
 pub(crate) async fn run(config: &NodeConfig) -> Result<Exit, CliError> {

@@ -2,10 +2,9 @@
 
 use std::fmt;
 
+use mill_cli::escape::line;
 use tracing_subscriber::field::RecordFields;
 use tracing_subscriber::fmt::format::{DefaultFields, FormatFields, Writer};
-
-use crate::cli::escape::line;
 
 /// Formats the message and fields of a log record or span on one line.
 pub(crate) struct LogFields;

@@ -16,6 +16,7 @@ use mill_actors::node::{self, backend};
 use mill_actors::raft::PublishedState;
 use mill_api::client::ClientError;
 use mill_api::daemon::{InitRequest, MeshKind};
+use mill_cli::{BackupSettings, CliError, Exit};
 use mill_drivers::acme::AcmeClient;
 use mill_drivers::backup_file;
 use mill_drivers::clock::{Clock as _, SystemClock};
@@ -40,7 +41,6 @@ use tokio::runtime::Handle;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::task::spawn_blocking;
 
-use crate::cli::{self, BackupSettings, CliError, Exit};
 use crate::settings::{Log, NodeConfig, PlaneStarter};
 use crate::{doctor, faults, service_notify};
 use log_fields::LogFields;
@@ -277,13 +277,13 @@ fn plan(settings: BackupSettings, socket: PathBuf, home: Arc<NodeDirectory>) -> 
         let (directory, home) = (directory.clone(), Arc::clone(&home));
         let find = spawn_blocking(move || {
             let cluster = home.identity().ok()??.cluster;
-            backup_file::newest(&directory, |name| cli::is_backup(&cluster, name))
+            backup_file::newest(&directory, |name| mill_cli::is_backup(&cluster, name))
         });
         Box::pin(async move { find.await.unwrap_or_default() })
     });
     let write: OnDisk<_> = Arc::new(move || {
         let (settings, socket, runtime) = (settings.clone(), socket.clone(), Handle::current());
-        let write = spawn_blocking(move || runtime.block_on(cli::write_backup(&socket, &settings)));
+        let write = spawn_blocking(move || runtime.block_on(mill_cli::write_backup(&socket, &settings)));
         Box::pin(
             async move { write.await.map_err(|error| error.to_string())?.map_err(|error| error.in_a_line()) },
         )
@@ -383,7 +383,7 @@ fn status(published: &PublishedState) -> String {
 /// Told to a person in front of a terminal; a log has it in the daemon's own words.
 fn welcome(config: &NodeConfig) {
     if std::io::stderr().is_terminal() {
-        cli::say(&format!(
+        mill_cli::say(&format!(
             "mill dev runs here; Ctrl-C ends it, containers go on\n\
              next, in another terminal: MILL_SOCKET={} mill deploy -f hello.kdl",
             config.socket.display()

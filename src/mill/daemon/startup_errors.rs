@@ -6,6 +6,7 @@ use std::net::{SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 
 use mill_actors::kit::{ActorInfo, Introspect, LifecycleState};
+use mill_cli::CliError;
 use mill_drivers::cgroups::Cgroups;
 use mill_drivers::clean_up;
 use mill_drivers::containerd::claimed_at;
@@ -20,7 +21,6 @@ use mill_wal::{Recovery, WalError, recover};
 use tokio::time::Instant;
 
 use super::failed;
-use crate::cli::CliError;
 use crate::settings::{NodeConfig, PlaneStarter};
 
 /// Rooms without which a daemon isn't one.
@@ -298,8 +298,8 @@ mod tests {
     use super::*;
 
     fn config(data: &Path) -> NodeConfig {
-        use crate::cli::NodeArgs;
         use crate::settings::{RunMode, Sources};
+        use mill_cli::NodeArgs;
         let args = NodeArgs { data_dir: Some(data.display().to_string()), ..NodeArgs::default() };
         NodeConfig::resolve(&args, RunMode::Dev, &Sources { env: &|_| None, file: None, hostname: "n" })
             .unwrap()

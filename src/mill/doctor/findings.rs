@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use mill_api::doctor::{Check, Finding};
+use mill_cli::ui::memory;
 use mill_drivers::datapath::Mode;
 use mill_drivers::host::Disk;
 use mill_drivers::sockets::Listener;
@@ -10,7 +11,6 @@ use mill_model::{Bytes, mesh};
 
 use super::host::{Answers, Cgroups, Host};
 use super::{abstracts, firewall, private_mode, units, upkeep};
-use crate::cli::ui::memory;
 
 /// The first with `PIDFD_NONBLOCK`, by which Mill waits for its own containerd. Containers need `openat2` (5.6).
 const KERNEL_MIN: (u64, u64) = (5, 10);

@@ -12,11 +12,11 @@ use std::path::PathBuf;
 
 use mill_api::client;
 use mill_api::doctor::{Check, Finding, Report};
+use mill_cli::doctor::{DoctorArgs, answer};
+use mill_cli::ui::Ui;
+use mill_cli::{CONFIG_FILE, CliError, DaemonArgs, Exit, NodeArgs};
 use mill_drivers::datapath::Mode;
 
-use crate::cli::doctor::{DoctorArgs, answer};
-use crate::cli::ui::Ui;
-use crate::cli::{CONFIG_FILE, CliError, DaemonArgs, Exit, NodeArgs};
 use crate::settings::{CGROUP_PARENT, CONTAINERD_SOCKET, Containerd, DATA_DIR, NodeConfig};
 
 pub(crate) async fn run(ui: &mut Ui<'_>, args: &DoctorArgs) -> Result<(), CliError> {
@@ -114,10 +114,10 @@ fn with_daemon(mut report: Report, daemon: Result<Report, CliError>) -> Report {
 #[cfg(test)]
 mod tests {
     use mill_api::doctor::Level;
+    use mill_cli::doctor::render;
+    use mill_cli::ui::Terminal;
 
     use super::*;
-    use crate::cli::doctor::render;
-    use crate::cli::ui::Terminal;
     use crate::settings::{RunMode, Sources};
 
     /// Compares a text with a file in `golden`, which `UPDATE_GOLDEN=1` rewrites.

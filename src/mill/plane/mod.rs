@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use mill_actors::kit::{ActorTree, TreeEnd};
 use mill_actors::plane;
+use mill_cli::{CliError, Exit};
 use mill_drivers::cgroups::Cgroups;
 use mill_drivers::clock::{Clock as _, SystemClock};
 use mill_drivers::handover::{self, Inheritance, Launch, Replacement, SocketStore};
@@ -22,7 +23,6 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 
-use crate::cli::{CliError, Exit};
 use crate::daemon::{failed, start_logging};
 use crate::faults;
 use crate::service_notify;

@@ -2,13 +2,13 @@
 
 use std::ffi::OsString;
 
+use mill_cli::{CliError, Exit};
 use mill_drivers::clean_up;
 use mill_drivers::handover::{self, HandoverError};
 use mill_drivers::process::{DetachedProcess, listener};
 use mill_drivers::systemd::ServiceManager;
 use mill_model::Timings;
 
-use crate::cli::{CliError, Exit};
 use crate::daemon::failed;
 use crate::settings::PlaneConfig;
 

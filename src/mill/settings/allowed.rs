@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
+use mill_cli::CliError;
 use mill_model::Privileges;
 
 use super::{Setting, Settings};
-use crate::cli::CliError;
 
 impl Settings<'_> {
     /// Privileges that deployers may use on this machine.

@@ -2,10 +2,10 @@
 
 use std::num::NonZeroU16;
 
+use mill_cli::{BackupSettings, CliError};
 use mill_model::schedule::Schedule;
 
 use super::Settings;
-use crate::cli::{BackupSettings, CliError};
 
 /// Every night, when the fewest notice the load.
 const SCHEDULE: &str = "0 3 * * *";

@@ -11,8 +11,7 @@ use std::path::{Path, PathBuf};
 
 use kdl::{KdlDocument, KdlEntry, KdlNode, KdlValue};
 use mill_api::names::closest;
-
-use crate::cli::CliError;
+use mill_cli::CliError;
 
 const SETTINGS: [&str; 21] = [
     "name",

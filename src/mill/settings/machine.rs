@@ -2,10 +2,10 @@
 
 use std::path::PathBuf;
 
+use mill_cli::{CONFIG_FILE, CliError, DaemonArgs, DevArgs, read_text};
 use mill_drivers::host::hostname;
 
 use super::{NodeConfig, RunMode, Sources};
-use crate::cli::{CONFIG_FILE, CliError, DaemonArgs, DevArgs, read_text};
 
 impl NodeConfig {
     pub(crate) fn of_daemon(args: &DaemonArgs) -> Result<Self, CliError> {
@@ -40,7 +40,7 @@ pub(super) fn settings_file(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cli::NodeArgs;
+    use mill_cli::NodeArgs;
 
     #[test]
     fn a_settings_file_that_was_asked_for_must_be_there() {

@@ -16,13 +16,13 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
+use mill_cli::{BackupSettings, CliError, NodeArgs, SOCKET};
 use mill_drivers::images::RegistrySettings;
 use mill_drivers::mounts::{resolved, resolved_place};
 use mill_model::limits::NAME_LENGTH_MAX;
 use mill_model::{NodeName, Privileges};
 use tracing_subscriber::EnvFilter;
 
-use crate::cli::{BackupSettings, CliError, NodeArgs, SOCKET};
 use file::NodeFile;
 pub(crate) use plane::PlaneConfig;
 

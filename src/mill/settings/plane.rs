@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use super::machine::settings_file;
 use super::{Log, NodeConfig, RunMode, Sources};
-use crate::cli::{CliError, NodeArgs, PlaneArgs};
+use mill_cli::{CliError, NodeArgs, PlaneArgs};
 
 /// Settings of a plane.
 #[derive(Debug, Clone, PartialEq, Eq)]

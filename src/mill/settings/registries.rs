@@ -3,12 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;
 
+use mill_cli::CliError;
 use mill_drivers::images::{CredentialHelper, Mirror, RegistrySettings};
 use mill_model::RegistryHost;
 use mill_model::image::{DEFAULT_REGISTRY, canonical_registry};
 
 use super::{Setting, Settings};
-use crate::cli::CliError;
 
 impl Settings<'_> {
     /// Resolves this machine's settings for single registries.

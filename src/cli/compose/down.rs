@@ -1,0 +1,156 @@
+//! Implements the commands `mill compose down` and `rm`.
+
+use std::collections::BTreeSet;
+
+use clap::Args;
+use mill_api::Api;
+use mill_api::deploys::RemoveRequest;
+use mill_api::services::Service;
+use mill_model::names::VolumeName;
+use mill_model::{VolumeId, WorkloadName};
+
+use super::containers::{Containers, state};
+use super::{Target, on_stderr};
+use crate::down::{remove, volumes_of};
+use crate::error::CliError;
+use crate::stop::GraceOption;
+use crate::ui::Ui;
+
+/// Stop and remove containers
+#[derive(Debug, Args)]
+pub(super) struct DownArgs {
+    /// Remove only these services, and those that depend on them
+    #[arg(value_name = "SERVICE")]
+    services: Vec<String>,
+
+    /// Also delete the volumes that the file declares and no remaining service uses, without a prompt
+    #[arg(short, long, alias = "volume")]
+    volumes: bool,
+
+    /// Also remove services that the file doesn't define
+    #[arg(long)]
+    remove_orphans: bool,
+
+    #[command(flatten)]
+    grace: GraceOption,
+
+    /// Don't prompt before changing a project deployed from another directory
+    #[arg(short, long)]
+    yes: bool,
+
+    /// Ignored: nodes delete unused images themselves
+    #[arg(long, hide = true)]
+    rmi: Option<String>,
+}
+
+/// Remove stopped containers
+#[derive(Debug, Args)]
+pub(super) struct RmArgs {
+    /// Services to remove (default: all that are stopped)
+    #[arg(value_name = "SERVICE")]
+    services: Vec<String>,
+
+    /// Skip the confirmation prompt
+    #[arg(short, long, alias = "yes")]
+    force: bool,
+
+    /// Also stop and remove running containers
+    #[arg(short, long)]
+    stop: bool,
+
+    /// Also delete their anonymous volumes
+    #[arg(short, long)]
+    volumes: bool,
+}
+
+pub(super) async fn down(ui: &mut Ui<'_>, target: &Target<'_>, args: &DownArgs) -> Result<(), CliError> {
+    let api = target.reach.api()?;
+    target.confirm_identity(ui, args.yes).await?;
+    let mut named = args.services.clone();
+    for service in &target.services {
+        let is_named =
+            |key: &str| named.iter().any(|name| target.workload(name).ok() == target.workload(key).ok());
+        if service.dependencies.iter().any(|needed| is_named(&needed.key)) {
+            named.push(service.key.clone());
+        }
+    }
+    let all = names(&target.all_deployed(&api).await?);
+    let mut removed = names(&target.deployed(&api, &named).await?);
+    removed.extend(all.iter().filter(|name| args.remove_orphans && target.summary(name).is_none()).cloned());
+    // The names of volumes follow from the project's state, which the removal changes.
+    let volumes =
+        if args.volumes { own_volumes(&api, target, &named, &(&all - &removed)).await? } else { vec![] };
+    let is_whole = removed == all && (named.is_empty() || !all.is_empty());
+    if is_whole || !removed.is_empty() {
+        let services = if is_whole { BTreeSet::new() } else { removed };
+        let request = RemoveRequest { services, grace: args.grace.get() };
+        on_stderr(ui, async |ui| remove(ui, &api, &target.project, &request).await).await?;
+    }
+    delete(ui, &api, &volumes).await
+}
+
+/// Lists the volumes that `down -v` deletes. With `named` services, those are only the ones that these mount.
+async fn own_volumes(
+    api: &Api,
+    target: &Target<'_>,
+    named: &[String],
+    staying: &BTreeSet<WorkloadName>,
+) -> Result<Vec<VolumeId>, CliError> {
+    let state = api.project_state(&target.project).await?.unwrap_or_default();
+    let declared = match target.files() {
+        Ok(mut files) => {
+            files.request.deployed = state.clone();
+            Some(files.read()?.own_volumes())
+        }
+        Err(_) => None,
+    };
+    let uses = |service: &WorkloadName, volume: &VolumeName| {
+        let mounted =
+            state.services.get(service).is_some_and(|it| it.volumes.values().any(|own| own == volume));
+        mounted || state.anonymous_volumes.get(volume) == Some(service)
+    };
+    let named: Vec<_> = named.iter().map(|name| target.workload(name)).collect::<Result<_, _>>()?;
+    let (directories, mut volumes) = volumes_of(api, &target.project).await?;
+    volumes.retain(|id| {
+        declared.as_ref().is_none_or(|declared| declared.contains(&id.name))
+            && !staying.iter().any(|service| uses(service, &id.name))
+            && (named.is_empty() || named.iter().any(|service| uses(&service.name, &id.name)))
+    });
+    // This removes only their records. As with Docker, the files stay.
+    volumes.extend(directories.into_iter().filter(|_| staying.is_empty()));
+    Ok(volumes)
+}
+
+pub(super) async fn rm(ui: &mut Ui<'_>, target: &Target<'_>, args: &RmArgs) -> Result<(), CliError> {
+    let api = target.reach.api()?;
+    let containers = Containers::of(&api, &target.project).await?.current;
+    let mut services = target.deployed(&api, &args.services).await?;
+    services.retain(|service| {
+        args.stop || containers.iter().all(|it| it.workload != service.workload || state(it) == "exited")
+    });
+    let services = names(&services);
+    if services.is_empty() {
+        return ui.say("no stopped containers");
+    }
+    target.confirm_identity(ui, false).await?;
+    let listed: Vec<&str> = services.iter().map(|name| target.key(name)).collect();
+    ui.confirm(&format!("Remove {}?", listed.join(", ")), args.force)?;
+    let anonymous = api.project_state(&target.project).await?.unwrap_or_default().anonymous_volumes;
+    let own = anonymous.iter().filter(|(_, service)| args.volumes && services.contains(*service));
+    let volumes: Vec<_> = own.map(|(name, _)| VolumeId::new(&target.project, name)).collect();
+    let request = RemoveRequest { services, grace: None };
+    on_stderr(ui, async |ui| remove(ui, &api, &target.project, &request).await).await?;
+    delete(ui, &api, &volumes).await
+}
+
+fn names(services: &[Service]) -> BTreeSet<WorkloadName> {
+    services.iter().map(|service| service.workload.name.clone()).collect()
+}
+
+async fn delete(ui: &mut Ui<'_>, api: &Api, volumes: &[VolumeId]) -> Result<(), CliError> {
+    for volume in volumes {
+        api.delete_volume(volume).await?;
+        ui.say(&format!("deleted the volume {volume}"))?;
+    }
+    Ok(())
+}

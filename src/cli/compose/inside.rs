@@ -1,0 +1,125 @@
+//! Implements the commands `mill compose exec`, `cp` and `logs`.
+
+use std::num::NonZeroU32;
+
+use clap::Args;
+use mill_api::Api;
+use mill_api::logs::LogQuery;
+
+use super::Target;
+use super::containers::Containers;
+use crate::cp::{self, CopyPaths};
+use crate::error::CliError;
+use crate::exec::{self, ExecOptions};
+use crate::logs::{self, End, LogOptions, Selection};
+use crate::ui::Ui;
+use crate::workload;
+
+/// Run a command in a running container
+#[derive(Debug, Args)]
+pub(super) struct ExecArgs {
+    /// Service name, then the command and its arguments
+    #[arg(required = true, num_args = 2.., trailing_var_arg = true, value_names = ["SERVICE", "COMMAND"])]
+    words: Vec<String>,
+
+    /// Replica to use, counted from 1 (default: the first that runs)
+    #[arg(long, value_name = "N")]
+    index: Option<NonZeroU32>,
+
+    #[command(flatten)]
+    options: ExecOptions,
+}
+
+/// Copy files between a running container and this machine
+#[derive(Debug, Args)]
+pub(super) struct CpArgs {
+    #[command(flatten)]
+    paths: CopyPaths,
+
+    /// Replica to use, counted from 1 (default: the first that runs)
+    #[arg(long, value_name = "N")]
+    index: Option<NonZeroU32>,
+}
+
+/// Show the logs of the project's containers
+#[derive(Debug, Args)]
+pub(super) struct LogsArgs {
+    /// Show only the logs of these services
+    #[arg(value_name = "SERVICE")]
+    services: Vec<String>,
+
+    /// Show only the logs of this replica, counted from 1
+    #[arg(long, value_name = "N")]
+    index: Option<NonZeroU32>,
+
+    #[command(flatten)]
+    options: LogOptions,
+}
+
+/// Splits the last arguments of `exec` and `run` into the service and its command.
+pub(super) fn service_and_command(words: &[String]) -> (&str, &[String]) {
+    match words {
+        [service, separator, command @ ..] if separator == "--" => (service, command),
+        [service, command @ ..] => (service, command),
+        [] => ("", &[]),
+    }
+}
+
+pub(super) async fn exec(target: &Target<'_>, args: &ExecArgs) -> Result<(), CliError> {
+    let (api, (service, command)) = (target.reach.api()?, service_and_command(&args.words));
+    let replica = workload::replica(&api, &target.workload(service)?, args.index).await?;
+    exec::run_in(&api, replica.as_str(), command, &args.options).await
+}
+
+pub(super) async fn cp(ui: &mut Ui<'_>, target: &Target<'_>, args: &CpArgs) -> Result<(), CliError> {
+    let api = &target.reach.api()?;
+    let find =
+        async |name: &str| Ok(workload::replica(api, &target.workload(name)?, args.index).await?.to_string());
+    cp::copy(ui, api, &args.paths, find).await
+}
+
+pub(super) async fn logs(ui: &mut Ui<'_>, target: &Target<'_>, args: &LogsArgs) -> Result<(), CliError> {
+    let (api, never) = (target.reach.api()?, std::future::pending::<()>());
+    let shown = LogSelection { services: &args.services, index: args.index, options: &args.options };
+    show_logs(ui, &api, target, shown, never).await.map(drop)
+}
+
+#[derive(Clone, Copy)]
+pub(super) struct LogSelection<'a> {
+    /// An empty list selects all services.
+    pub(super) services: &'a [String],
+    pub(super) index: Option<NonZeroU32>,
+    pub(super) options: &'a LogOptions,
+}
+
+/// Prints the logs of the containers that Docker would still have, with all their restarts.
+pub(super) async fn show_logs<T>(
+    ui: &mut Ui<'_>,
+    api: &Api,
+    target: &Target<'_>,
+    shown: LogSelection<'_>,
+    until: impl Future<Output = T>,
+) -> Result<End<T>, CliError> {
+    let services: Vec<_> =
+        shown.services.iter().map(|name| target.workload(name)).collect::<Result<_, _>>()?;
+    let Containers { mut current, mut others, .. } = Containers::of(api, &target.project).await?;
+    let is_other = |index: u32| shown.index.is_some_and(|number| number.get() - 1 != index);
+    others.extend(current.extract_if(.., |alloc| is_other(alloc.index)));
+    let name = match services.as_slice() {
+        _ if current.iter().all(|it| !services.is_empty() && !services.contains(&it.workload)) => {
+            return Ok(End::Complete { is_empty: true });
+        }
+        [only] => only.to_string(),
+        _ => format!("project:{}", target.project),
+    };
+    let labels = current
+        .iter()
+        .map(|it| (it.id.clone(), format!("{}-{} ", target.key(&it.workload.name), it.index + 1)));
+    let selection = Selection {
+        services,
+        hidden: others.into_iter().map(|it| it.id).collect(),
+        labels: labels.collect(),
+    };
+    let query = LogQuery { all: true, ..shown.options.query(name) };
+    Box::pin(logs::show(ui, api, &query, (shown.options, selection), until)).await
+}

@@ -1,0 +1,172 @@
+//! Implements the `mill compose` commands, and reads Compose files for the others.
+//!
+//! # Why
+//! Scripts that were written for `docker compose` must work unchanged. So these commands have Docker's options, defaults and exit
+//! codes, and leave stdout to what a script reads. The top-level commands keep Mill's own conventions.
+
+mod config;
+mod containers;
+mod convert;
+mod disk;
+mod down;
+pub(super) mod identity;
+mod images;
+mod inside;
+mod list;
+mod project;
+pub(super) mod reload;
+mod run;
+mod stop;
+mod target;
+mod template;
+mod up;
+
+use clap::{Args, Subcommand};
+
+pub(crate) use self::disk::Disk;
+pub(crate) use self::list::{PsArgs, list_containers};
+pub(crate) use self::project::{ComposeFiles, ComposeProject};
+use self::target::Target;
+pub(super) use self::target::find_service;
+use super::config_file::SourceArgs;
+use super::connection::ConnectionArgs;
+use super::error::CliError;
+use super::exit::Exit;
+use super::ui::Ui;
+
+/// The version of Docker Compose whose commands these follow. Scripts check for at least 2.
+const COMPOSE_VERSION: &str = "2.40.0";
+
+/// Run Docker Compose commands
+///
+/// Replaces `docker compose` in scripts, with its options and defaults. Errors have the exit code 1, except those of
+/// `config` and `convert`.
+#[derive(Debug, Args)]
+#[command(
+    mut_arg("json", |arg| arg.global(true)),
+    mut_arg("context", |arg| arg.global(true)),
+    mut_arg("addr", |arg| arg.global(true)),
+    mut_arg("socket", |arg| arg.global(true))
+)]
+pub(crate) struct ComposeArgs {
+    #[command(flatten)]
+    source: SourceArgs,
+
+    /// Ignored: these only affect Docker's own output and speed
+    #[arg(long, hide = true, aliases = ["ansi", "parallel"], allow_negative_numbers = true)]
+    progress: Vec<String>,
+
+    #[arg(long, hide = true, aliases = ["compatibility", "no-ansi"], action = clap::ArgAction::Count)]
+    all_resources: u8,
+
+    #[command(flatten)]
+    reach: ConnectionArgs,
+
+    #[command(subcommand)]
+    command: ComposeCommand,
+}
+
+#[derive(Debug, Subcommand)]
+enum ComposeCommand {
+    Up(Box<up::UpArgs>),
+    Down(down::DownArgs),
+    Start(stop::StartArgs),
+    Stop(stop::StopArgs),
+    Restart(stop::RestartArgs),
+    Kill(stop::KillArgs),
+    Rm(down::RmArgs),
+    Run(Box<run::RunArgs>),
+    Exec(inside::ExecArgs),
+    Cp(inside::CpArgs),
+    Logs(inside::LogsArgs),
+    Ps(PsArgs),
+    Ls(list::LsArgs),
+    Port(list::PortArgs),
+    Pull(images::PullArgs),
+    Build(images::BuildArgs),
+    Config(config::ConfigArgs),
+    Convert(convert::ConvertArgs),
+    Version(VersionArgs),
+}
+
+/// Show the version of Docker Compose that these commands follow
+#[derive(Debug, Args)]
+struct VersionArgs {
+    /// Print only the version number
+    #[arg(long)]
+    short: bool,
+
+    /// Output format
+    #[arg(short, long, value_parser = ["pretty", "json"])]
+    format: Option<String>,
+}
+
+pub(crate) async fn run(ui: &mut Ui<'_>, args: &ComposeArgs) -> Result<(), CliError> {
+    match &args.command {
+        ComposeCommand::Config(own) => config::run(ui, &args.source, own),
+        ComposeCommand::Convert(own) => convert::run(ui, &args.source, own),
+        ComposeCommand::Version(own) => version(ui, own),
+        ComposeCommand::Ls(own) => list::ls(ui, &args.reach, own).await.map_err(as_docker),
+        _ => Box::pin(run_on_project(ui, args)).await.map_err(as_docker),
+    }
+}
+
+async fn run_on_project(ui: &mut Ui<'_>, args: &ComposeArgs) -> Result<(), CliError> {
+    let target = &Target::find(&args.source, &args.reach)?;
+    match &args.command {
+        ComposeCommand::Up(args) => up::run(ui, target, args).await,
+        ComposeCommand::Down(args) => down::down(ui, target, args).await,
+        ComposeCommand::Rm(args) => down::rm(ui, target, args).await,
+        ComposeCommand::Start(args) => stop::start(ui, target, args).await,
+        ComposeCommand::Stop(args) => stop::stop(ui, target, args).await,
+        ComposeCommand::Restart(args) => stop::restart(ui, target, args).await,
+        ComposeCommand::Kill(args) => stop::kill(ui, target, args).await,
+        ComposeCommand::Run(args) => run::run(ui, target, args).await,
+        ComposeCommand::Exec(args) => inside::exec(target, args).await,
+        ComposeCommand::Cp(args) => inside::cp(ui, target, args).await,
+        ComposeCommand::Logs(args) => inside::logs(ui, target, args).await,
+        ComposeCommand::Ps(args) => list::ps(ui, target, args).await,
+        ComposeCommand::Port(args) => list::port(ui, target, args).await,
+        ComposeCommand::Pull(args) => images::pull(ui, target, args).await,
+        ComposeCommand::Build(args) => images::build(ui, target, args).await,
+        ComposeCommand::Config(_)
+        | ComposeCommand::Convert(_)
+        | ComposeCommand::Version(_)
+        | ComposeCommand::Ls(_) => Ok(()),
+    }
+}
+
+/// Gives one of Mill's own errors the exit code that Docker Compose has for all of them.
+pub(super) fn as_docker(error: CliError) -> CliError {
+    match error.exit {
+        Exit::Usage | Exit::Unreachable | Exit::Refused => CliError { exit: Exit::Failed, ..error },
+        Exit::Ok | Exit::Failed | Exit::Interrupted | Exit::Program(_) => error,
+    }
+}
+
+/// Runs a step whose answers a script doesn't expect on stdout.
+async fn on_stderr<T>(ui: &mut Ui<'_>, step: impl AsyncFnOnce(&mut Ui<'_>) -> T) -> T {
+    let mut stderr = std::io::stderr();
+    let mut inner = Ui {
+        data: &mut stderr,
+        talk: &mut *ui.talk,
+        data_terminal: ui.talk_terminal.clone(),
+        talk_terminal: ui.talk_terminal.clone(),
+        live: ui.live,
+        asks: ui.asks.as_deref_mut().map(|input| -> &mut dyn std::io::BufRead { input }),
+        json: ui.json,
+    };
+    step(&mut inner).await
+}
+
+fn version(ui: &mut Ui<'_>, args: &VersionArgs) -> Result<(), CliError> {
+    let line = match args.format.as_deref() {
+        _ if args.short => COMPOSE_VERSION.to_owned(),
+        Some("json") => serde_json::json!({"version": format!("v{COMPOSE_VERSION}")}).to_string(),
+        _ => format!(
+            "Mill {}, compatible with Docker Compose version v{COMPOSE_VERSION}",
+            crate::version::own()
+        ),
+    };
+    Ok(writeln!(ui.data, "{line}")?)
+}

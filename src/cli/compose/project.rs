@@ -1,0 +1,136 @@
+//! Reads a Compose project, and makes a request to deploy it.
+
+use std::path::{Path, PathBuf};
+
+use mill_api::daemon::DaemonState;
+use mill_api::deploys::DeployRequest;
+use mill_api::secrets::Value;
+use mill_compose::{Conversion, ConvertOptions, Findings, Model, Request};
+use mill_config::{Diagnostics, Source, ValidConfig};
+
+use super::Disk;
+use crate::attachments;
+use crate::config_file::ComposeChanges;
+use crate::connection::ConnectionArgs;
+use crate::error::CliError;
+
+/// The files of a project, before they are read.
+#[derive(Debug, Clone)]
+pub(crate) struct ComposeFiles {
+    pub(crate) request: Request,
+    pub(crate) disk: Disk,
+}
+
+/// A project that can be deployed.
+#[derive(Debug)]
+pub(crate) struct ComposeProject {
+    pub(crate) model: Model,
+    pub(crate) conversion: Conversion,
+}
+
+impl ComposeFiles {
+    /// The project of the working directory, with the shell's variables.
+    pub(crate) fn here() -> Self {
+        let variables = std::env::vars_os()
+            .filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()));
+        let working_directory = std::env::current_dir().unwrap_or_else(|_| PathBuf::from("/"));
+        Self {
+            request: Request { working_directory, variables: variables.collect(), ..Request::default() },
+            disk: Disk::default(),
+        }
+    }
+
+    pub(crate) fn change(&mut self, changes: &ComposeChanges) {
+        let path = self.request.working_directory.join("command line");
+        // A value from the command line is text, and no place for variables.
+        let text = changes.overrides.as_ref().map(|json| format!("{json:#}").replace('$', "$$"));
+        self.request.skips_dependencies = changes.skips_dependencies;
+        self.request.overrides = text.as_ref().map(|_| path.clone());
+        self.disk.overrides = text.map(|text| (path, text));
+    }
+
+    /// The first of its files. `None` if there is none.
+    pub(crate) fn first(&self) -> Option<PathBuf> {
+        self.request.find_files(&self.disk).into_iter().next()
+    }
+
+    pub(crate) fn read(&self) -> Result<Model, CliError> {
+        mill_compose::read(&self.request, &self.disk).map_err(|findings| self.wrong(findings))
+    }
+
+    /// Asks the cluster for the project's state, which later reads take into account. Returns false if the node is too old to tell.
+    pub(crate) async fn look_up(&mut self, reach: &ConnectionArgs) -> Result<bool, CliError> {
+        let Some(project) = self.read()?.project() else { return Ok(true) };
+        let api = reach.api()?;
+        if reach.is_on_node() && api.daemon().await?.state == DaemonState::Idle {
+            return Ok(true);
+        }
+        let Some(state) = api.project_state(&project).await? else { return Ok(false) };
+        self.request.deployed = state;
+        Ok(true)
+    }
+
+    /// Converts it into a config whose paths are relative to `directory`.
+    pub(crate) fn convert(&self, model: &Model, directory: &Path, is_on_node: bool) -> Conversion {
+        model.convert(ConvertOptions { files: &self.disk, directory, is_on_node })
+    }
+
+    /// Reads and checks it as far as that is possible here.
+    pub(crate) fn prepare(
+        &self,
+        is_on_node: bool,
+    ) -> Result<(DeployRequest, ValidConfig, ComposeProject), CliError> {
+        let model = self.read()?;
+        let conversion = self.convert(&model, model.directory(), is_on_node);
+        let findings = conversion.findings();
+        if findings.has_errors() {
+            return Err(self.wrong(findings));
+        }
+        let project = ComposeProject { model, conversion };
+        let (file, text) = (self.name(), &project.conversion.source);
+        let wrong = |complaints| self.wrong(project.locate(&complaints));
+        let mut parsed =
+            mill_config::parse(&Source { file: &file, text, default_project: None }).map_err(wrong)?;
+        let contents =
+            attachments::attach(&mut parsed, project.model.directory(), &project.conversion.large_files)
+                .map_err(wrong)?;
+        let secrets = project
+            .conversion
+            .secrets
+            .iter()
+            .map(|(name, secret)| (name.clone(), Value::new(secret.value.clone())));
+        let request = DeployRequest {
+            files: contents.files,
+            file_images: contents.images,
+            secrets: secrets.collect(),
+            keep: project.conversion.kept.clone(),
+            origin: Some(project.model.origin()),
+            ..DeployRequest::new(text, file, parsed.spec.name.clone())
+        };
+        Ok((request, parsed, project))
+    }
+
+    pub(crate) fn wrong(&self, findings: Findings) -> CliError {
+        CliError::usage(format!("{} can't be deployed", self.name()))
+            .findings(findings)
+            .hint("fix the errors above, or name the services that can run: `mill up SERVICE…`; nothing was changed")
+    }
+
+    /// Its name in messages.
+    fn name(&self) -> String {
+        let first = self.first().unwrap_or_default();
+        let short = first.strip_prefix(&self.request.working_directory).unwrap_or(&first);
+        short.display().to_string()
+    }
+}
+
+impl ComposeProject {
+    /// Moves complaints about the converted config to their places in the Compose files.
+    pub(crate) fn locate(&self, complaints: &Diagnostics) -> Findings {
+        let list = complaints.list.iter().map(|complaint| self.conversion.locate(complaint)).collect();
+        Findings {
+            diagnostics: Diagnostics { list, omitted: complaints.omitted },
+            ..self.conversion.findings()
+        }
+    }
+}

@@ -1,0 +1,76 @@
+//! Restarts a service, with the current contents of the files that it mounts from its Compose project.
+
+use std::time::Duration;
+
+use mill_api::ClientError;
+use mill_api::deploys::{Deploy, DeployRequest, RELOAD};
+use mill_compose::SecretOrigin;
+use mill_model::Workload;
+
+use super::ComposeFiles;
+use crate::config_file::{Deployment, FileArgs};
+use crate::connection::ConnectionArgs;
+use crate::error::CliError;
+use crate::image::PendingFiles;
+use crate::ui::Ui;
+
+/// Begins a restart that uploads the service's files. `None` if it has none, or if they can't be uploaded; that causes a warning.
+pub(crate) async fn begin(
+    ui: &mut Ui<'_>,
+    reach: &ConnectionArgs,
+    files: Option<ComposeFiles>,
+    service: &Workload,
+    grace: Option<Duration>,
+) -> Result<Option<Deploy>, CliError> {
+    let reason = match read_service(files, reach, service).await {
+        None => return Ok(None),
+        Some(Err(error)) => error.message,
+        Some(Ok(deployment)) => {
+            let Some(mut deployment) = with_mounted_files(deployment, service) else { return Ok(None) };
+            let api = reach.api()?;
+            let upload = async {
+                PendingFiles::find(&api, &mut deployment).await?.upload(ui, &api, &mut deployment).await
+            };
+            match upload.await {
+                Err(error) => error.in_a_line(),
+                Ok(()) => {
+                    match api.call(RELOAD, service, &DeployRequest { grace, ..deployment.request }).await {
+                        Err(ClientError::Refused(error)) => error.message,
+                        result => return Ok(Some(result?)),
+                    }
+                }
+            }
+        }
+    };
+    ui.say(&format!("warning: {service} restarts without any edits of its mounted files: {reason}; run `mill up` to deploy them"))?;
+    Ok(None)
+}
+
+/// Converts the service. `None` if the files here don't define it.
+async fn read_service(
+    files: Option<ComposeFiles>,
+    reach: &ConnectionArgs,
+    service: &Workload,
+) -> Option<Result<Deployment, CliError>> {
+    let mut files = files?;
+    let model = files.read().ok().filter(|model| model.project().as_ref() == Some(&service.project))?;
+    let key = model.summaries().into_iter().find(|summary| summary.name == service.name)?.key;
+    files.request.skips_dependencies = true;
+    Some(FileArgs::default().read_compose(files, &[key], reach).await)
+}
+
+/// Returns the deployment, if the service mounts local files and was deployed from this directory.
+fn with_mounted_files(mut deployment: Deployment, service: &Workload) -> Option<Deployment> {
+    let Deployment { request, spec, compose, .. } = &mut deployment;
+    let project = compose.as_ref()?;
+    let secrets = &project.conversion.secrets;
+    request
+        .secrets
+        .retain(|name, _| secrets.get(name).is_some_and(|it| matches!(it.origin, SecretOrigin::File(_))));
+    let is_from_here =
+        project.model.deployed().origin.as_ref()?.directory == project.model.origin().directory;
+    let has_files =
+        !(request.files.is_empty() && request.file_images.is_empty() && request.secrets.is_empty());
+    (is_from_here && has_files && spec.service(&service.name)?.container.follows_docker())
+        .then_some(deployment)
+}

@@ -1,0 +1,341 @@
+//! Selects the cluster for a command, and the connection to it: flags, then environment, then this machine's socket
+//! (for root), then the current context.
+
+use std::path::{Path, PathBuf};
+
+use clap::Args;
+use mill_api::Token;
+use mill_api::client::{Address, Addresses, Api};
+use mill_api::nodes::Node;
+use mill_api::trust::Trust;
+
+use super::contexts::{self, Contexts};
+use super::error::CliError;
+use super::exit::Exit;
+use super::node_args::SOCKET;
+use super::text_file::read_text;
+
+/// Options for the answer's format and the connection.
+#[derive(Debug, Default, Clone, Args)]
+pub struct ConnectionArgs {
+    /// Print output as JSON
+    #[arg(long, help_heading = "Output and connection")]
+    pub json: bool,
+
+    /// Context to use [env: MILL_CONTEXT]
+    #[arg(long, value_name = "NAME", help_heading = "Output and connection")]
+    pub(crate) context: Option<String>,
+
+    /// API address to connect to, using the token in MILL_TOKEN [env: MILL_ADDR]
+    #[arg(long, value_name = "URL", help_heading = "Output and connection", conflicts_with = "context")]
+    pub(crate) addr: Option<String>,
+
+    /// Local daemon socket to connect to [env: MILL_SOCKET]
+    #[arg(
+        long,
+        value_name = "PATH",
+        help_heading = "Output and connection",
+        conflicts_with_all = ["context", "addr"]
+    )]
+    pub(crate) socket: Option<PathBuf>,
+}
+
+/// Environment that the choice depends on, besides the arguments.
+pub(crate) struct CliEnvironment<'a> {
+    pub(crate) env: &'a dyn Fn(&str) -> Option<String>,
+    pub(crate) is_root: bool,
+    pub(crate) exists: &'a dyn Fn(&Path) -> bool,
+}
+
+/// A way to a cluster.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum ConnectionTarget {
+    /// This machine's daemon.
+    Socket(PathBuf),
+    /// A cluster's API.
+    Remote {
+        address: Address,
+        /// Other nodes, for when that one doesn't answer.
+        others: Vec<Address>,
+        token: Token,
+    },
+}
+
+impl ConnectionArgs {
+    /// The way that the arguments and the process's surroundings say.
+    pub(crate) fn way(&self) -> Result<ConnectionTarget, CliError> {
+        let env = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
+        let exists = |path: &Path| path.exists();
+        let is_root = mill_local::host::is_root();
+        self.choose(&CliEnvironment { env: &env, is_root, exists: &exists })
+    }
+
+    /// Returns false if the cluster is reached over the network. Without any cluster this machine may become its node.
+    pub(crate) fn is_on_node(&self) -> bool {
+        !matches!(self.way(), Ok(ConnectionTarget::Remote { .. }))
+    }
+
+    pub fn api(&self) -> Result<Api, CliError> {
+        match self.way()? {
+            ConnectionTarget::Socket(path) => Ok(Api::local(path)),
+            ConnectionTarget::Remote { address, others, token } => {
+                let trust = Trust::Pinned(token.ca);
+                Api::remote(Addresses::new(address, others), token, &trust).map_err(|error| {
+                    CliError::new(Exit::Failed, "TLS can't be set up")
+                        .source(&error)
+                        .hint("this is a defect of Mill: please report it")
+                })
+            }
+        }
+    }
+
+    /// Takes note of where a cluster's nodes are, if it is reached by what is remembered of it. Nothing depends on that: what
+    /// can't be kept is left out.
+    pub(crate) fn learn(&self, nodes: &[Node]) {
+        let Ok(ConnectionTarget::Remote { address, .. }) = self.way() else { return };
+        let Ok(path) = contexts::path(&|name| std::env::var(name).ok()) else { return };
+        let url = address.to_string();
+        // Who names an address in the environment has no contexts, and gets none by that.
+        let known = Contexts::load(&path).unwrap_or_default();
+        if !known.contexts.values().any(|context| context.url == url) {
+            return;
+        }
+        let _ = Contexts::change(&path, |contexts| {
+            let known = contexts.contexts.values_mut().filter(|context| context.url == url);
+            known.for_each(|context| context.learn(nodes));
+        });
+    }
+
+    /// Chooses a way: what is nearer to the user wins.
+    pub(crate) fn choose(&self, around: &CliEnvironment<'_>) -> Result<ConnectionTarget, CliError> {
+        let env = around.env;
+        if let Some(socket) = &self.socket {
+            return Ok(ConnectionTarget::Socket(socket.clone()));
+        }
+        if let Some(addr) = &self.addr {
+            return remote(addr, env);
+        }
+        if let Some(context) = &self.context {
+            return of_context(Some(context), env);
+        }
+        if let Some(socket) = env("MILL_SOCKET") {
+            return Ok(ConnectionTarget::Socket(socket.into()));
+        }
+        if let Some(addr) = env("MILL_ADDR") {
+            return remote(&addr, env);
+        }
+        if let Some(context) = env("MILL_CONTEXT") {
+            return of_context(Some(&context), env);
+        }
+        let socket = Path::new(SOCKET);
+        if around.is_root && (around.exists)(socket) {
+            return Ok(ConnectionTarget::Socket(socket.to_owned()));
+        }
+        of_context(None, env).map_err(|error| match error.exit {
+            Exit::Unreachable if (around.exists)(socket) => {
+                CliError::new(Exit::Unreachable, "permission denied: the local daemon accepts only root")
+                    .because(format!("{SOCKET} exists, but you aren't root and have no current context"))
+                    .hint("try again with sudo, or `mill login https://HOST:4400`")
+            }
+            _ => error,
+        })
+    }
+}
+
+/// Returns a hint for a user who has chosen a context, if commands don't use it by themselves. `None` if they do.
+pub(crate) fn unheeded(context: &str) -> Option<String> {
+    told_of(context, ConnectionArgs::default().way().ok()?)
+}
+
+fn told_of(context: &str, way: ConnectionTarget) -> Option<String> {
+    let ConnectionTarget::Socket(socket) = way else { return None };
+    Some(format!(
+        "commands still use the local daemon at {}; to use the context, pass `--context {context}` \
+         or set MILL_CONTEXT={context}",
+        socket.display()
+    ))
+}
+
+fn remote(addr: &str, env: &dyn Fn(&str) -> Option<String>) -> Result<ConnectionTarget, CliError> {
+    let address = addr.parse().map_err(|wrong: mill_api::client::AddressError| {
+        CliError::usage("the address can't be used")
+            .source(&wrong)
+            .hint("`mill --addr https://10.0.0.1:4400 …`")
+    })?;
+    let from_file = |path: String| {
+        read_text(Path::new(&path)).map_err(|error| {
+            CliError::usage(format!("MILL_TOKEN_FILE names {path}, which can't be read"))
+                .source(&error)
+                .hint("check the file's path and permissions")
+        })
+    };
+    let token = match (env("MILL_TOKEN"), env("MILL_TOKEN_FILE")) {
+        (Some(token), _) => token,
+        (None, Some(path)) => from_file(path)?,
+        (None, None) => {
+            return Err(CliError::usage(format!("there is no token for {addr}"))
+                .because("an address needs a token, and MILL_TOKEN isn't set")
+                .hint("set MILL_TOKEN, or MILL_TOKEN_FILE, to the token that `mill init` printed"));
+        }
+    };
+    let token = token.parse().map_err(|wrong: mill_api::token::TokenError| {
+        CliError::usage("the token can't be used")
+            .source(&wrong)
+            .hint("check that you copied the whole token")
+    })?;
+    Ok(ConnectionTarget::Remote { address, others: vec![], token })
+}
+
+fn of_context(
+    name: Option<&String>,
+    env: &dyn Fn(&str) -> Option<String>,
+) -> Result<ConnectionTarget, CliError> {
+    let path = contexts::path(env)?;
+    let contexts = Contexts::load(&path)?;
+    let Some(name) = name.or(contexts.current.as_ref()) else {
+        return Err(CliError::new(Exit::Unreachable, "no cluster is configured")
+            .because(format!("there is no daemon socket at {SOCKET} and no context in {}", path.display()))
+            .hint("start a local cluster with `mill dev`, or connect to a remote one with `mill login https://HOST:4400`"));
+    };
+    let Some(context) = contexts.contexts.get(name) else {
+        let known: Vec<&str> = contexts.contexts.keys().map(String::as_str).collect();
+        let hint = match known.as_slice() {
+            [] => "no contexts exist yet: `mill login URL` or `mill init` creates one".to_owned(),
+            _ => format!("there are: {}", known.join(", ")),
+        };
+        return Err(CliError::usage(format!("there is no context `{name}`"))
+            .because(format!("{} doesn't have it", path.display()))
+            .hint(hint));
+    };
+    let address = context.url.parse().map_err(|wrong: mill_api::client::AddressError| {
+        CliError::usage(format!("context `{name}` can't be used"))
+            .source(&wrong)
+            .hint(format!("fix its `url` in {}", path.display()))
+    })?;
+    let others = context.others.iter().filter_map(|url| url.parse().ok()).collect();
+    Ok(ConnectionTarget::Remote { address, others, token: context.token.clone() })
+}
+
+#[cfg(test)]
+mod tests {
+    use mill_api::token::TokenKind;
+    use mill_api::trust::Fingerprint;
+
+    use super::super::contexts::Context;
+    use super::*;
+
+    fn token(byte: u8) -> Token {
+        Token::new(TokenKind::Api, [byte; 20], Fingerprint::of(b"ca"))
+    }
+
+    struct World {
+        home: tempfile::TempDir,
+        env: Vec<(&'static str, String)>,
+        is_root: bool,
+        socket: bool,
+    }
+
+    impl World {
+        fn new(is_root: bool, socket: bool) -> Self {
+            Self { home: tempfile::tempdir().unwrap(), env: vec![], is_root, socket }
+        }
+
+        fn with(mut self, name: &'static str, value: impl Into<String>) -> Self {
+            self.env.push((name, value.into()));
+            self
+        }
+
+        fn logged_in(self) -> Self {
+            let path = self.home.path().join("mill/contexts.json");
+            for (name, secret) in [("far", 1), ("near", 2)] {
+                let context = Context::new(format!("https://{name}:4400"), token(secret));
+                Contexts::change(&path, |contexts| contexts.add(name, context)).unwrap();
+            }
+            self
+        }
+
+        fn choose(&self, reach: &ConnectionArgs) -> Result<String, CliError> {
+            let home = self.home.path().to_str().unwrap().to_owned();
+            let env = |name: &str| match name {
+                "XDG_CONFIG_HOME" => Some(home.clone()),
+                _ => self.env.iter().find(|(key, _)| *key == name).map(|(_, value)| value.clone()),
+            };
+            let exists = |path: &Path| self.socket && path == Path::new(SOCKET);
+            let around = CliEnvironment { env: &env, is_root: self.is_root, exists: &exists };
+            reach.choose(&around).map(|way| match way {
+                ConnectionTarget::Socket(path) => path.display().to_string(),
+                ConnectionTarget::Remote { address, .. } => address.to_string(),
+            })
+        }
+    }
+
+    fn none() -> ConnectionArgs {
+        ConnectionArgs::default()
+    }
+
+    #[test]
+    fn whoever_chooses_a_context_is_told_if_the_daemon_here_goes_before_it() {
+        let told = told_of("prod", ConnectionTarget::Socket(SOCKET.into())).unwrap();
+        assert!(told.contains(SOCKET) && told.contains("`--context prod`"), "{told}");
+        let address = "https://far:4400".parse().unwrap();
+        let far = ConnectionTarget::Remote { address, others: vec![], token: token(1) };
+        assert_eq!(told_of("prod", far), None);
+    }
+
+    #[test]
+    fn what_is_nearer_to_the_user_wins() {
+        let token = token(3).to_string();
+        let addr = || ConnectionArgs { addr: Some("flag".into()), ..none() };
+        let context = || ConnectionArgs { context: Some("far".into()), ..none() };
+        let socket = || ConnectionArgs { socket: Some("/s".into()), ..none() };
+        for (world, reach, way) in [
+            (World::new(true, true).logged_in(), none(), SOCKET),
+            (World::new(false, true).logged_in(), none(), "https://near:4400"),
+            (World::new(true, false).logged_in(), none(), "https://near:4400"),
+            (World::new(true, true).logged_in(), context(), "https://far:4400"),
+            (World::new(true, true).logged_in().with("MILL_CONTEXT", "far"), none(), "https://far:4400"),
+            (World::new(true, true).with("MILL_TOKEN", &token), addr(), "https://flag:4400"),
+            (
+                World::new(true, true).with("MILL_TOKEN", &token).with("MILL_ADDR", "env"),
+                none(),
+                "https://env:4400",
+            ),
+            (
+                World::new(true, true).with("MILL_TOKEN", &token).with("MILL_ADDR", "env"),
+                addr(),
+                "https://flag:4400",
+            ),
+            (World::new(false, true).with("MILL_ADDR", "env").with("MILL_SOCKET", "/e"), none(), "/e"),
+            (World::new(false, false).with("MILL_SOCKET", "/e"), socket(), "/s"),
+        ] {
+            assert_eq!(world.choose(&reach).unwrap(), way);
+        }
+    }
+
+    #[test]
+    fn without_a_way_it_says_how_to_get_one() {
+        for (world, reach, exit, hint) in [
+            (World::new(true, false), none(), Exit::Unreachable, "mill dev"),
+            (World::new(false, false), none(), Exit::Unreachable, "mill login"),
+            (World::new(false, true), none(), Exit::Unreachable, "sudo"),
+            (
+                World::new(true, true).logged_in(),
+                ConnectionArgs { context: Some("fra".into()), ..none() },
+                Exit::Usage,
+                "far, near",
+            ),
+            (World::new(true, true).with("MILL_ADDR", "a"), none(), Exit::Usage, "MILL_TOKEN"),
+            (
+                World::new(true, true).with("MILL_ADDR", "a").with("MILL_TOKEN", "x"),
+                none(),
+                Exit::Usage,
+                "the whole token",
+            ),
+            (World::new(true, true).with("MILL_ADDR", "http://a"), none(), Exit::Usage, "https://"),
+        ] {
+            let error = world.choose(&reach).unwrap_err();
+            assert_eq!(error.exit, exit, "{error:?}");
+            assert!(error.hint.as_ref().unwrap().contains(hint), "{error:?}");
+        }
+    }
+}

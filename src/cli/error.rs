@@ -1,0 +1,252 @@
+//! Reports the failure of a command: what failed, why, and what to do (docs/reference/guarantees.md P10).
+
+use std::error::Error;
+use std::fmt::Write as _;
+use std::io;
+
+use mill_api::client::ClientError;
+use mill_compose::{Findings, Texts};
+use mill_config::{Diagnostics, RenderOptions};
+use serde::Serialize;
+
+use super::exit::Exit;
+use super::ui::{Colour, Terminal, printable};
+
+/// Failure of a command.
+#[derive(Debug, Serialize)]
+pub struct CliError {
+    /// Description of the failure, in a sentence.
+    pub message: String,
+    /// Reasons, from near to far, each with the log lines that show it.
+    pub because: Vec<Because>,
+    pub hint: Option<String>,
+    /// Errors in the config file.
+    #[serde(flatten)]
+    pub(crate) config: Option<Box<BadConfig>>,
+    #[serde(skip)]
+    pub exit: Exit,
+    /// True if the error only reports that a deploy was called off, which the user may have requested.
+    #[serde(skip)]
+    pub(crate) cancelled: bool,
+}
+
+/// A config file and what is wrong with it.
+#[derive(Debug, Serialize)]
+pub(crate) struct BadConfig {
+    #[serde(flatten)]
+    pub(crate) complaints: Diagnostics,
+    /// The files, to draw them in.
+    #[serde(skip)]
+    pub(crate) texts: Texts,
+}
+
+#[derive(Debug, Clone, Serialize)]
+pub struct Because {
+    /// In a sentence.
+    pub reason: String,
+    /// Log lines that show it, oldest first.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) log_tail: Vec<String>,
+}
+
+impl CliError {
+    /// An error that ends with `exit`.
+    pub fn new(exit: Exit, message: impl Into<String>) -> Self {
+        Self { message: message.into(), because: vec![], hint: None, config: None, exit, cancelled: false }
+    }
+
+    /// Wrong use: nothing was tried.
+    pub fn usage(message: impl Into<String>) -> Self {
+        Self::new(Exit::Usage, message)
+    }
+
+    #[must_use]
+    pub fn because(mut self, reason: impl Into<String>) -> Self {
+        self.because.push(Because { reason: reason.into(), log_tail: vec![] });
+        self
+    }
+
+    /// The message and its reasons, for a log.
+    pub fn in_a_line(&self) -> String {
+        let reasons = self.because.iter().map(|because| because.reason.as_str());
+        std::iter::once(self.message.as_str()).chain(reasons).collect::<Vec<_>>().join(": ")
+    }
+
+    /// Says what to do.
+    #[must_use]
+    pub fn hint(self, hint: impl Into<String>) -> Self {
+        Self { hint: Some(hint.into()), ..self }
+    }
+
+    /// Says why, all the way down.
+    #[must_use]
+    pub fn source(mut self, source: &dyn Error) -> Self {
+        let mut next = Some(source);
+        while let Some(error) = next {
+            let reason = error.to_string();
+            if self.because.last().is_none_or(|last| last.reason != reason) {
+                self.because.push(Because { reason, log_tail: vec![] });
+            }
+            next = error.source();
+        }
+        self
+    }
+
+    /// As people read it: complaints drawn, then `error:`, `because:` and `hint:`.
+    pub(crate) fn render(&self, terminal: &Terminal) -> String {
+        let mut text = String::new();
+        if let Some(config) = &self.config {
+            let _ = writeln!(text, "{}", draw_in(&config.complaints, &config.texts, terminal));
+        }
+        let _ = writeln!(text, "{} {}", terminal.paint(Colour::Red, "error:"), printable(&self.message));
+        for because in &self.because {
+            let _ = writeln!(
+                text,
+                "{} {}",
+                terminal.paint(Colour::Yellow, "because:"),
+                printable(&because.reason)
+            );
+            for line in &because.log_tail {
+                let _ = writeln!(text, "    {} {}", terminal.paint(Colour::Grey, "|"), printable(line));
+            }
+        }
+        if let Some(hint) = &self.hint {
+            let _ = writeln!(
+                text,
+                "{} {}",
+                terminal.paint(Colour::Cyan, "hint:"),
+                printable(&super::hints::qualify(hint))
+            );
+        }
+        text
+    }
+
+    /// For programs: one object on a line of its own.
+    pub(crate) fn json(&self) -> String {
+        #[derive(Serialize)]
+        struct ErrorObject<'a> {
+            exit_code: u8,
+            #[serde(flatten)]
+            error: &'a CliError,
+        }
+        let shown = ErrorObject { exit_code: self.exit.code(), error: self };
+        let mut object = serde_json::json!({ "error": shown });
+        if let Some(serde_json::Value::String(hint)) = object.pointer_mut("/error/hint") {
+            *hint = super::hints::qualify(hint);
+        }
+        object.to_string()
+    }
+
+    /// Says what is wrong with a config file.
+    #[must_use]
+    pub(crate) fn complaints(self, complaints: Diagnostics, config: &str) -> Self {
+        let file = complaints.list.first().map(|complaint| complaint.file.clone()).unwrap_or_default();
+        self.findings(Findings { diagnostics: complaints, texts: [(file, config.to_owned())].into() })
+    }
+
+    /// The same for several files.
+    #[must_use]
+    pub(crate) fn findings(self, Findings { diagnostics, texts }: Findings) -> Self {
+        Self { config: Some(Box::new(BadConfig { complaints: diagnostics, texts })), ..self }
+    }
+
+    /// Returns true if the reader of the output has gone, so that a message would have no reader.
+    pub(crate) fn is_silent(&self) -> bool {
+        self.message.is_empty()
+    }
+}
+
+/// Draws complaints with the lines that they are about.
+pub(crate) fn draw(findings: &Findings, terminal: &Terminal) -> String {
+    draw_in(&findings.diagnostics, &findings.texts, terminal)
+}
+
+fn draw_in(complaints: &Diagnostics, texts: &Texts, terminal: &Terminal) -> String {
+    let columns = terminal.width.unwrap_or(RenderOptions::default().columns);
+    complaints.render_in(
+        &|file| texts.get(file).map_or("", String::as_str),
+        RenderOptions { color: terminal.colour, columns },
+    )
+}
+
+impl From<ClientError> for CliError {
+    fn from(error: ClientError) -> Self {
+        let exit = Exit::of(&error);
+        let hint = error.hint();
+        let mut cli = Self::new(exit, error.to_string());
+        cli.hint = hint;
+        match error {
+            ClientError::Refused(refused) => {
+                cli.because.extend(refused.reason.map(|reason| Because { reason, log_tail: vec![] }));
+                match refused.complaints.is_empty() {
+                    true => cli,
+                    false => cli.complaints(Diagnostics { list: refused.complaints, omitted: 0 }, ""),
+                }
+            }
+            other => match other.source() {
+                Some(source) => cli.source(source),
+                None => cli,
+            },
+        }
+    }
+}
+
+impl From<io::Error> for CliError {
+    /// The output can't be written. A pipe whose reader has gone (`mill logs | head`) is no error.
+    fn from(error: io::Error) -> Self {
+        match error.kind() {
+            io::ErrorKind::BrokenPipe => Self::new(Exit::Ok, ""),
+            _ => Self::new(Exit::Failed, "the output can't be written")
+                .source(&error)
+                .hint("is the disk full, or the terminal gone?"),
+        }
+    }
+}
+
+impl From<serde_json::Error> for CliError {
+    fn from(error: serde_json::Error) -> Self {
+        Self::new(Exit::Failed, "the answer can't be written as JSON")
+            .source(&error)
+            .hint("this is a defect of Mill: please report it with the command")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use mill_api::{ApiError, Code};
+
+    use super::*;
+
+    fn refused() -> CliError {
+        let error = ApiError::new(Code::Conflict, "shop is being deployed").because("#13 is at work");
+        ClientError::Refused(Box::new(error.hint("wait for it, or `--replace` it"))).into()
+    }
+
+    #[test]
+    fn an_error_says_what_why_and_what_to_do() {
+        let text = refused().render(&Terminal::plain());
+        assert_eq!(
+            text,
+            "error: shop is being deployed\nbecause: #13 is at work\nhint: wait for it, or `--replace` it\n"
+        );
+        assert_eq!(
+            refused().json(),
+            r##"{"error":{"because":[{"reason":"#13 is at work"}],"exit_code":4,"hint":"wait for it, or `--replace` it","message":"shop is being deployed"}}"##
+        );
+    }
+
+    #[test]
+    fn what_a_container_wrote_can_not_paint_the_terminal() {
+        let mut error = CliError::new(Exit::Failed, "it failed");
+        error.because.push(Because { reason: "so".into(), log_tail: vec!["\x1b[2Jboom\u{7}\tx".into()] });
+        assert_eq!(error.render(&Terminal::plain()), "error: it failed\nbecause: so\n    | boom\tx\n");
+    }
+
+    #[test]
+    fn a_reader_that_has_gone_is_no_error() {
+        let error = CliError::from(io::Error::from(io::ErrorKind::BrokenPipe));
+        assert!(error.is_silent());
+        assert_eq!(error.exit, Exit::Ok);
+        assert!(!refused().is_silent());
+    }
+}

@@ -1,0 +1,389 @@
+//! Implements the `mill exec` and `mill debug` commands.
+
+pub(super) mod pump;
+pub(super) mod task_input;
+pub(super) mod terminal;
+
+use std::collections::BTreeMap;
+use std::io;
+use std::num::NonZeroU32;
+
+use bytes::Bytes;
+use clap::Args;
+use mill_api::Api;
+use mill_api::client::{ClientError, Exec, ExecEvent};
+use mill_api::exec::{ExecAsk, ExecTold, TerminalSize};
+use mill_model::AllocId;
+use mill_model::limits::{EXEC_CHUNK_BYTES, EXEC_WINDOW_BYTES};
+use tokio::signal::unix::{Signal, SignalKind, signal};
+
+use super::connection::ConnectionArgs;
+use super::error::CliError;
+use super::exit::Exit;
+use super::names::ProjectOption;
+use super::ui::Ui;
+use super::workload;
+use pump::{Input, Output};
+use terminal::RawMode;
+
+/// Run a command in a running container
+///
+/// The command runs with the container's user and environment. On a terminal, it gets a TTY and receives Ctrl-C.
+/// Otherwise stdin, stdout and stderr are passed through unchanged. `mill exec` returns the command's exit code. If
+/// `mill exec` is terminated, so is the command.
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Examples:\n  mill exec web-7k2f -- sh\n  mill exec db -- pg_dump -U postgres shop > shop.sql\n  tar c conf | mill exec web -- tar x -C /etc"
+)]
+pub(crate) struct ExecArgs {
+    /// An alloc (`web-7k2f`), or a service that runs one replica (`web`, `shop/web`)
+    name: String,
+
+    /// Command and arguments. The command is a path, or a name in the image's PATH
+    #[arg(required = true, trailing_var_arg = true, allow_hyphen_values = true)]
+    command: Vec<String>,
+
+    #[command(flatten)]
+    options: ExecOptions,
+
+    /// Replica to use if the service has several, counted from 1
+    #[arg(long, value_name = "N")]
+    index: Option<NonZeroU32>,
+
+    #[command(flatten)]
+    project: ProjectOption,
+
+    #[command(flatten)]
+    pub(crate) reach: ConnectionArgs,
+}
+
+/// Options for the command that is run.
+#[derive(Debug, Args)]
+pub(super) struct ExecOptions {
+    /// Allocate a TTY even when not run from a terminal
+    #[arg(short, long, conflicts_with = "no_tty")]
+    tty: bool,
+
+    /// Don't allocate a TTY
+    #[arg(short = 'T', long, alias = "no-TTY")]
+    no_tty: bool,
+
+    /// Forward stdin (the default)
+    #[arg(short, long, conflicts_with = "no_input")]
+    interactive: bool,
+
+    /// Don't forward stdin
+    #[arg(short = 'n', long)]
+    no_input: bool,
+
+    /// User to run as: `user` or `user:group`, by name or ID
+    #[arg(short, long, value_name = "USER")]
+    user: Option<String>,
+
+    /// Set an environment variable. Without a value, pass on this shell's
+    #[arg(short, long, value_name = "NAME[=VALUE]")]
+    env: Vec<String>,
+
+    /// Working directory inside the container
+    #[arg(short, long, value_name = "PATH")]
+    workdir: Option<String>,
+}
+
+/// Reads `NAME=VALUE`, or takes the value of a bare `NAME` from this process. An unset one is left out.
+pub(super) fn variables(written: &[String]) -> BTreeMap<String, String> {
+    let variable = |text: &String| match text.split_once('=') {
+        Some((name, value)) => Some((name.to_owned(), value.to_owned())),
+        None => Some((text.clone(), std::env::var(text).ok()?)),
+    };
+    written.iter().filter_map(variable).collect()
+}
+
+/// Open a debug shell in a container, even if its image has no shell
+///
+/// Appends the node's BusyBox tools (sh, ps, netstat, wget, nslookup, vi and many more) to PATH until the shell exits.
+/// The shell runs as the container's user and shares its processes, files, environment and network. The container isn't
+/// restarted.
+#[derive(Debug, Args)]
+pub(crate) struct DebugArgs {
+    /// An alloc (`web-7k2f`), or a service (`web`, `shop/web`) for any of its replicas
+    name: String,
+
+    /// Command and arguments to run instead of the shell
+    #[arg(trailing_var_arg = true, allow_hyphen_values = true, default_value = "sh")]
+    command: Vec<String>,
+
+    #[command(flatten)]
+    project: ProjectOption,
+
+    #[command(flatten)]
+    pub(crate) reach: ConnectionArgs,
+}
+
+pub(crate) async fn run(api: &Api, args: &ExecArgs) -> Result<(), CliError> {
+    let mut name = args.project.qualify(api, &args.name).await?;
+    if args.index.is_some() {
+        name = workload::replica(api, &workload::find(api, &name).await?, args.index).await?.to_string();
+    }
+    run_in(api, &name, &args.command, &args.options).await
+}
+
+pub(super) async fn run_in(
+    api: &Api,
+    name: &str,
+    command: &[String],
+    options: &ExecOptions,
+) -> Result<(), CliError> {
+    let terminal = (!options.no_tty && (options.tty || terminal::is_one())).then(terminal::size);
+    let (command, env) = (command.to_vec(), variables(&options.env));
+    let (user, workdir) = (options.user.clone(), options.workdir.clone());
+    let begin = match user.is_none() && workdir.is_none() && env.is_empty() {
+        true => ExecAsk::Begin { command, terminal },
+        false => ExecAsk::BeginWith { command, terminal, user, env, workdir },
+    };
+    // Before anything runs: what is told meanwhile isn't lost.
+    let signals = Signals::hook()?;
+    let mut exec = api.exec(name).await?;
+    exec.ask(&begin).await?;
+    began(&mut exec).await?;
+    follow(Following::new(exec, options.no_input, terminal.is_some()), signals).await
+}
+
+pub(crate) async fn debug(ui: &mut Ui<'_>, api: &Api, args: &DebugArgs) -> Result<(), CliError> {
+    let (terminal, signals) = (terminal::is_one().then(terminal::size), Signals::hook()?);
+    let mut exec = api.debug(&args.project.qualify(api, &args.name).await?).await?;
+    exec.ask(&ExecAsk::Begin { command: args.command.clone(), terminal }).await?;
+    let alloc = began(&mut exec).await?;
+    if alloc.as_str() != args.name {
+        ui.say(&format!("in {alloc}"))?;
+    }
+    follow(Following::new(exec, false, terminal.is_some()), signals).await
+}
+
+/// Waits for the server's first message, which names the alloc.
+pub(super) async fn began(exec: &mut Exec) -> Result<AllocId, CliError> {
+    match exec.next().await? {
+        ExecEvent::Told(ExecTold::Began { alloc }) => Ok(alloc),
+        ExecEvent::Told(ExecTold::Failed { error, code }) => Err(failed(error, code)),
+        ExecEvent::Told(_) | ExecEvent::Output(_) | ExecEvent::Errors(_) => Err(misunderstood()),
+    }
+}
+
+async fn follow(following: Following, signals: Signals) -> Result<(), CliError> {
+    // From here on every way out goes through its end, which puts the terminal back.
+    let raw = following.has_terminal.then(RawMode::enter);
+    let code = following.follow(signals).await;
+    drop(raw);
+    match code? {
+        0 => Ok(()),
+        code => Err(CliError::new(Exit::Program(code), "")),
+    }
+}
+
+pub(super) fn failed(error: mill_api::ApiError, code: Option<u8>) -> CliError {
+    let error = CliError::from(ClientError::Refused(Box::new(error)));
+    match code {
+        Some(code) => CliError { exit: Exit::Program(code), ..error },
+        None => error,
+    }
+}
+
+fn misunderstood() -> CliError {
+    CliError::new(Exit::Failed, "the answer isn't one to running a program")
+        .because("the cluster runs another version of Mill")
+        .hint("compare `mill --version` here and there")
+}
+
+/// Signals that this process may receive while the program runs.
+struct Signals {
+    resized: Signal,
+    interrupt: Signal,
+    quit: Signal,
+    terminate: Signal,
+    hangup: Signal,
+}
+
+enum ExecSignal {
+    Resized,
+    /// For the program to hear.
+    PassOn(&'static str),
+    /// To end, with this code.
+    End(u8),
+}
+
+impl Signals {
+    fn hook() -> Result<Self, CliError> {
+        let hook = |kind| {
+            signal(kind)
+                .map_err(|error| CliError::new(Exit::Failed, "signals can't be received").source(&error))
+        };
+        Ok(Self {
+            resized: hook(SignalKind::window_change())?,
+            interrupt: hook(SignalKind::interrupt())?,
+            quit: hook(SignalKind::quit())?,
+            terminate: hook(SignalKind::terminate())?,
+            hangup: hook(SignalKind::hangup())?,
+        })
+    }
+
+    /// The next one. A terminal in raw mode makes none of its keys: there Ctrl-C is a byte like others.
+    async fn told(&mut self) -> ExecSignal {
+        tokio::select! {
+            _ = self.resized.recv() => ExecSignal::Resized,
+            _ = self.interrupt.recv() => ExecSignal::PassOn("SIGINT"),
+            _ = self.quit.recv() => ExecSignal::PassOn("SIGQUIT"),
+            _ = self.terminate.recv() => ExecSignal::End(143),
+            _ = self.hangup.recv() => ExecSignal::End(129),
+        }
+    }
+}
+
+/// A program, and the streams that are passed on.
+struct Following {
+    exec: Exec,
+    input: Option<Input>,
+    output: Output,
+    has_terminal: bool,
+    /// Input that is on its way.
+    on_way: usize,
+    /// Output that isn't written yet.
+    unwritten: usize,
+    /// Output that was written, and the server doesn't know of yet.
+    read: usize,
+}
+
+impl Following {
+    fn new(exec: Exec, no_input: bool, has_terminal: bool) -> Self {
+        let input = if no_input { Input::none() } else { Input::begin() };
+        Self {
+            exec,
+            input: Some(input),
+            output: Output::begin(),
+            has_terminal,
+            on_way: 0,
+            unwritten: 0,
+            read: 0,
+        }
+    }
+
+    /// Until the program has ended: its exit code. An end that this process is told of is the program's too.
+    async fn follow(mut self, mut signals: Signals) -> Result<u8, CliError> {
+        let mut ended = None;
+        loop {
+            if let Some(code) = ended.filter(|_| self.unwritten == 0) {
+                return Ok(code);
+            }
+            let has_room = self.on_way + EXEC_CHUNK_BYTES <= EXEC_WINDOW_BYTES;
+            tokio::select! {
+                heard = self.exec.next(), if ended.is_none() => ended = self.hear(heard?)?,
+                chunk = next(&mut self.input), if self.input.is_some() && has_room => self.pass_on(chunk).await?,
+                written = self.output.written() => match written {
+                    Ok(count) => self.wrote(count).await?,
+                    // Same exit code as a shell reports for a program that writes to a pipe without a reader.
+                    Err(error) if error.kind() == io::ErrorKind::BrokenPipe => return Ok(141),
+                    Err(error) => return Err(error.into()),
+                },
+                told = signals.told() => match told {
+                    ExecSignal::Resized if self.has_terminal => self.exec.ask(&ExecAsk::Resize(terminal::size())).await?,
+                    ExecSignal::Resized => {}
+                    ExecSignal::PassOn(name) => self.exec.ask(&ExecAsk::Signal { name: name.to_owned() }).await?,
+                    ExecSignal::End(code) => return Ok(code),
+                },
+            }
+        }
+    }
+
+    /// Answers the exit code if that is what was heard.
+    fn hear(&mut self, heard: ExecEvent) -> Result<Option<u8>, CliError> {
+        match heard {
+            ExecEvent::Output(bytes) => self.write(bytes, false),
+            ExecEvent::Errors(bytes) => self.write(bytes, true),
+            ExecEvent::Told(ExecTold::Read { bytes }) => self.on_way = self.on_way.saturating_sub(bytes),
+            ExecEvent::Told(ExecTold::Ended { code }) => return Ok(Some(code)),
+            ExecEvent::Told(ExecTold::Failed { error, code }) => return Err(failed(error, code)),
+            ExecEvent::Told(ExecTold::Began { .. }) => {}
+        }
+        Ok(None)
+    }
+
+    /// Sends what was read, or says that there is no more.
+    async fn pass_on(&mut self, chunk: Option<Bytes>) -> Result<(), CliError> {
+        match chunk {
+            Some(chunk) => {
+                self.on_way += chunk.len();
+                self.exec.input(&chunk).await;
+            }
+            None => {
+                self.input = None;
+                self.exec.ask(&ExecAsk::CloseInput).await?;
+            }
+        }
+        Ok(())
+    }
+
+    fn write(&mut self, bytes: Bytes, is_error: bool) {
+        self.unwritten += bytes.len();
+        self.output.write(bytes, is_error);
+    }
+
+    /// Says what was read here, once it matters.
+    async fn wrote(&mut self, count: usize) -> Result<(), CliError> {
+        self.unwritten -= count;
+        self.read += count;
+        if self.read >= EXEC_WINDOW_BYTES / 4 {
+            let bytes = std::mem::take(&mut self.read);
+            self.exec.ask(&ExecAsk::Read { bytes }).await?;
+        }
+        Ok(())
+    }
+}
+
+async fn next(input: &mut Option<Input>) -> Option<Bytes> {
+    input.as_mut()?.next().await
+}
+
+/// Used where there is no terminal to ask.
+const USUAL: TerminalSize = TerminalSize { columns: 80, rows: 24 };
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser as _;
+    use mill_api::{ApiError, Code};
+
+    use super::*;
+    use crate::{Cli, Command};
+
+    fn read(line: &str) -> ExecArgs {
+        match Cli::try_parse_from(line.split(' ')).unwrap().command {
+            Command::Exec(args) => args,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    #[test]
+    fn what_follows_the_program_is_the_programs_own() {
+        for (line, command, tty) in [
+            ("mill exec web -- sh -c x", "sh -c x", false),
+            ("mill exec web sh -c x", "sh -c x", false),
+            ("mill exec -it web sh", "sh", true),
+            ("mill exec web ls --json -n", "ls --json -n", false),
+            ("mill exec --tty web -- -odd --", "-odd --", true),
+        ] {
+            let args = read(line);
+            assert_eq!(
+                (args.command.join(" ").as_str(), args.options.tty, args.name.as_str()),
+                (command, tty, "web")
+            );
+            assert!(!args.reach.json && !args.options.no_input, "{line}");
+        }
+        assert!(Cli::try_parse_from(["mill", "exec", "web"]).is_err());
+    }
+
+    #[test]
+    fn a_program_that_is_missing_ends_as_in_a_shell_and_says_why() {
+        let error =
+            failed(ApiError::new(Code::NotFound, "nothing could be run").because("no `nope`"), Some(127));
+        assert_eq!((error.exit.code(), error.is_silent()), (127, false));
+        let error = failed(ApiError::new(Code::Unavailable, "it stops"), None);
+        assert_eq!(error.exit, Exit::Unreachable);
+    }
+}

@@ -1,0 +1,233 @@
+//! Builds and sends the images of a Compose project that the cluster doesn't have.
+
+use std::collections::BTreeMap;
+
+use clap::Args;
+use mill_api::Api;
+use mill_api::images::{Image, Images};
+use mill_api::plan::{Change, Plan};
+use mill_local::builder::{Build, BuildError, Builder, CHOICE};
+use mill_local::image::LocalImage;
+use mill_model::image::DEFAULT_TAG;
+use mill_model::pushed_image::CLUSTER_REGISTRY;
+use mill_model::{Digest, ImageRef, Workload};
+
+use super::files::PendingFiles;
+use super::order::{self, PlannedBuild};
+use super::push::{Upload, await_copies};
+use super::steps::Steps;
+use crate::config_file::Deployment;
+use crate::error::{Because, CliError};
+use crate::exit::Exit;
+use crate::ui::Ui;
+
+/// Stands for an image that is still to be built, in a plan.
+const UNBUILT_TAG: &str = "to-be-built";
+
+#[derive(Debug, Default, Clone, Copy, Args)]
+pub(crate) struct BuildArgs {
+    /// Rebuild Compose images even if their source files are unchanged
+    #[arg(long)]
+    build: bool,
+
+    /// Use the images that were built last, and fail if there is none
+    #[arg(long, conflicts_with = "build")]
+    no_build: bool,
+
+    #[arg(skip)]
+    reuses_latest: bool,
+
+    /// Push built images that have an `image` name to their registry instead of the cluster
+    #[arg(long)]
+    registry: bool,
+}
+
+impl BuildArgs {
+    /// Options that build every image.
+    pub(crate) fn forced() -> Self {
+        Self { build: true, ..Self::default() }
+    }
+
+    /// The same options, but the image that was built last is used even though the files have changed, as under Docker.
+    pub(crate) const fn reusing_latest(self) -> Self {
+        Self { reuses_latest: true, ..self }
+    }
+}
+
+/// The images that have to be built, or packed from large files.
+pub(crate) struct PendingBuilds {
+    files: PendingFiles,
+    builds: Vec<PlannedBuild>,
+    known: Option<Images>,
+    to_registry: bool,
+}
+
+impl PendingBuilds {
+    /// Gives a request the images that the cluster has from the same files, and a placeholder for the others.
+    pub(crate) async fn find(
+        api: &Api,
+        deployment: &mut Deployment,
+        args: &BuildArgs,
+    ) -> Result<Self, CliError> {
+        let mut all =
+            deployment.compose.as_ref().map(|project| project.conversion.builds.clone()).unwrap_or_default();
+        // `--image` goes before `build`.
+        all.iter_mut()
+            .for_each(|build| build.users.retain(|user| !deployment.request.images.contains_key(user)));
+        let files = PendingFiles::find(api, deployment).await?;
+        let mut pending = Self { files, builds: vec![], known: None, to_registry: args.registry };
+        if all.iter().all(|build| build.users.is_empty()) {
+            return Ok(pending);
+        }
+        let known = pending.known.insert(api.images().await?);
+        pending.builds = order::bases_first(&deployment.spec.name, &all);
+        for PlannedBuild { build, source, is_sent, .. } in &mut pending.builds {
+            let latest = ImageRef::pushed(&Workload {
+                project: deployment.spec.name.clone(),
+                name: build.name.clone(),
+            });
+            let is_published = args.registry && build.spec.image.is_some();
+            let may_reuse = !args.build && !is_published;
+            let mut versions = known
+                .images
+                .iter()
+                .filter(|known| known.image.repository == latest.repository && !known.nodes.is_empty());
+            let is_current = |known: &Image| match args.reuses_latest || args.no_build {
+                true => known.tags.iter().any(|tag| tag == DEFAULT_TAG),
+                false => source.is_some() && known.source == *source,
+            };
+            let same = versions
+                .find(|known| may_reuse && is_current(known))
+                .and_then(|known| known.image.digest.clone());
+            *is_sent = same.is_none() && !build.users.is_empty();
+            let is_first = known.images.iter().all(|known| known.image.repository != latest.repository);
+            let unbuilt = ImageRef {
+                tag: Some(if is_first { DEFAULT_TAG } else { UNBUILT_TAG }.to_owned()),
+                ..latest.clone()
+            };
+            deployment.set_image(&build.users, &same.map_or(unbuilt, |digest| latest.pinned(digest)));
+        }
+        order::retain_needed(&mut pending.builds);
+        if let Some(missing) = pending.builds.first().filter(|_| args.no_build) {
+            return Err(CliError::new(
+                Exit::Refused,
+                format!("the cluster has no image of {}", missing.build.name),
+            )
+            .hint("remove `--no-build`"));
+        }
+        Ok(pending)
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.builds.is_empty() && self.files.is_empty()
+    }
+
+    /// Replaces the placeholders in a plan, and the warnings that the cluster lacks their images.
+    pub(crate) fn explain(&self, plan: &mut Plan) {
+        self.files.explain(plan);
+        let is_built = |name: &_| self.builds.iter().any(|it| it.is_sent && it.build.users.contains(name));
+        for service in plan.services.iter_mut().filter(|service| is_built(&service.name)) {
+            service.warnings.retain(|warning| !warning.message.starts_with(CLUSTER_REGISTRY));
+            if let Change::Change { fields } | Change::Run { fields } = &mut service.change {
+                let images = fields.iter_mut().filter(|field| field.field == "image");
+                images.for_each(|field| field.to = Some("a new build".to_owned()));
+            }
+        }
+    }
+
+    /// Builds and sends them, and puts their names into the request.
+    pub(crate) async fn run(
+        self,
+        ui: &mut Ui<'_>,
+        api: &Api,
+        deployment: &mut Deployment,
+    ) -> Result<(), CliError> {
+        self.files.upload(ui, api, deployment).await?;
+        let Some(mut known) = self.known.filter(|_| !self.builds.is_empty()) else { return Ok(()) };
+        let builder = Builder::find().await.ok_or_else(no_builder)?;
+        let widths = deployment.spec.services.iter().map(|service| service.name.as_str().len());
+        let mut steps = Steps::new(ui, widths.max().unwrap_or_default());
+        // Services often share one build.
+        let (mut built, mut pushed) = (BTreeMap::<Option<Digest>, LocalImage>::new(), vec![]);
+        for PlannedBuild { build, source, is_sent, is_base, .. } in &self.builds {
+            let repository = Workload { project: deployment.spec.name.clone(), name: build.name.clone() };
+            let published = build.spec.image.as_ref().filter(|_| self.to_registry);
+            let name = published.cloned().unwrap_or_else(|| ImageRef::pushed(&repository).to_string());
+            let (wanted, failed) =
+                (Build { spec: &build.spec, name: &name, platform: &known.platform }, |error| {
+                    build_failed(&repository, &known.platform, error)
+                });
+            if !is_sent {
+                steps.begin(ui, build.name.as_str(), "building")?;
+                builder.build_locally(wanted, &mut |line| steps.update(line)).await.map_err(failed)?;
+                steps.end(ui, "built", "as a base image")?;
+                continue;
+            }
+            if published.is_some() {
+                steps.begin(ui, build.name.as_str(), "building")?;
+                builder.publish(wanted, &mut |line| steps.update(line)).await.map_err(failed)?;
+                steps.end(ui, "pushed", &name)?;
+                deployment.set_image(
+                    &build.users,
+                    &name.parse().map_err(|error| {
+                        CliError::usage(format!("`{name}` names no image")).source(&error)
+                    })?,
+                );
+                continue;
+            }
+            let image = match built.remove(source).filter(|_| source.is_some() && !is_base) {
+                Some(image) => image,
+                None => {
+                    steps.begin(ui, build.name.as_str(), "building")?;
+                    let archive =
+                        builder.build(wanted, &mut |line| steps.update(line)).await.map_err(failed)?;
+                    steps.update("compressing");
+                    let image = LocalImage::from_file(archive, &known.platform)
+                        .map_err(|error| failed(error.into()))?;
+                    steps.end(ui, "built", &format!("with {}", builder.program())).map(|()| image)?
+                }
+            };
+            let upload =
+                Upload { image: &image, repository: &repository, tag: DEFAULT_TAG, source: source.clone() };
+            let sent = upload.send(ui, &mut steps, api, &known).await?;
+            deployment.set_image(&build.users, &sent);
+            pushed.push(sent);
+            built.insert(source.clone(), image);
+            known = api.images().await?;
+        }
+        for image in &pushed {
+            await_copies(ui, &mut steps, api, image).await?;
+        }
+        Ok(())
+    }
+}
+
+fn no_builder() -> CliError {
+    CliError::new(Exit::Failed, "`build` needs Docker, Podman, Buildah or BuildKit on this machine")
+        .because(format!("none of them answers this user; {CHOICE} may name `docker`, `podman`, `buildah` or `buildctl`"))
+        .hint("or send what another machine built: `mill image push FILE.tar NAME`, then `mill up --image NAME=mill.local/PROJECT/NAME`")
+}
+
+fn build_failed(repository: &Workload, platform: &str, error: BuildError) -> CliError {
+    let hint = if error.lacks_emulation() {
+        format!(
+            "the nodes are {platform}; if the builder is another platform, it needs QEMU's emulators \
+             (the package qemu-user-static); nothing was deployed"
+        )
+    } else {
+        "fix the errors above; nothing was deployed".to_owned()
+    };
+    let failed = CliError::new(Exit::Failed, format!("the image of {} can't be built", repository.name));
+    with_cause(failed.hint(hint), error)
+}
+
+/// Adds a builder's error with its last lines.
+pub(super) fn with_cause(failed: CliError, error: BuildError) -> CliError {
+    let mut failed = failed.source(&error);
+    if let (BuildError::Failed { lines, .. }, Some(Because { log_tail, .. })) =
+        (error, failed.because.last_mut())
+    {
+        *log_tail = lines;
+    }
+    failed
+}

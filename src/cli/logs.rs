@@ -1,0 +1,431 @@
+//! Implements the `mill logs` command.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::pin::pin;
+use std::time::Duration;
+
+use clap::Args;
+use jiff::civil::DateTime;
+use jiff::tz::TimeZone;
+use mill_api::Api;
+use mill_api::client::StreamEvent;
+use mill_api::logs::{LogChunk, LogLine, LogQuery, LogStream};
+use mill_model::limits::LOG_LINE_BYTES_MAX;
+use mill_model::{AllocId, ProjectName, Workload};
+
+use super::connection::ConnectionArgs;
+use super::error::CliError;
+use super::follow::interrupted;
+use super::names::ProjectOption;
+use super::ui::{Colour, Terminal, Ui, reader_gone};
+use super::workload;
+
+/// Show container logs
+///
+/// Merges the logs of a service's replicas on all nodes in chronological order. Logs are also kept for crashed
+/// containers, and while the daemon is down.
+#[derive(Debug, Default, Args)]
+pub(crate) struct LogsArgs {
+    /// A service or task (`web`, `shop/web`), an alloc (`web-7k2f`), a project (`shop`, `project:shop`), or several
+    /// services of one project (default: the current directory's project, or the cluster's only project)
+    #[arg(value_name = "NAME")]
+    names: Vec<String>,
+
+    #[command(flatten)]
+    options: LogOptions,
+
+    /// Show logs of the previous run
+    #[arg(short, long, conflicts_with = "all")]
+    previous: bool,
+
+    /// Show logs of all retained runs, including replicas that have ended
+    #[arg(short, long)]
+    all: bool,
+
+    /// Show only one output stream
+    #[arg(long, value_name = "WHERE")]
+    stream: Option<OutputFilter>,
+
+    #[command(flatten)]
+    project: ProjectOption,
+
+    #[command(flatten)]
+    pub(crate) reach: ConnectionArgs,
+}
+
+/// Options that `docker compose logs` has too.
+#[derive(Debug, Default, Args)]
+pub(super) struct LogOptions {
+    /// Follow log output
+    #[arg(short, long)]
+    follow: bool,
+
+    /// Number of lines to show from the end of each replica's log, or `all`
+    #[arg(short = 'n', long, value_name = "N", alias = "tail", allow_negative_numbers = true, value_parser = parse_tail)]
+    lines: Option<Tail>,
+
+    /// Show only logs newer than a duration (10m, 2h) or a time (2026-01-02, 2026-01-02T13:23:37Z)
+    #[arg(long, value_name = "TIME", value_parser = |text: &str| parse_since(text, jiff::Timestamp::now()))]
+    since: Option<Duration>,
+
+    /// Show timestamps
+    #[arg(short, long)]
+    timestamps: bool,
+
+    /// Don't colour the prefixes
+    #[arg(long)]
+    no_color: bool,
+
+    /// Don't prefix lines with their replica's name
+    #[arg(long)]
+    no_log_prefix: bool,
+}
+
+/// A number of lines. `None`: all.
+#[derive(Debug, Clone, Copy)]
+struct Tail(Option<u64>);
+
+fn parse_tail(text: &str) -> Result<Tail, String> {
+    match text {
+        "all" | "-1" => Ok(Tail(None)),
+        _ => text.parse().map(|lines| Tail(Some(lines))).map_err(|_| "expected a number or `all`".to_owned()),
+    }
+}
+
+/// Returns the age of the oldest line to show. As for Docker, a time without an offset is local, and a number counts seconds since 1970.
+fn parse_since(text: &str, now: jiff::Timestamp) -> Result<Duration, String> {
+    if let Ok(age) = humantime::parse_duration(text) {
+        return Ok(age);
+    }
+    let unix = || jiff::Timestamp::from_second(text.split('.').next()?.parse().ok()?).ok();
+    let local = || {
+        let time = text.parse::<DateTime>().ok()?;
+        TimeZone::system().to_timestamp(time).ok()
+    };
+    let time = text.parse().ok().or_else(unix).or_else(local);
+    let time = time.ok_or("expected a duration such as 10m, or a time such as 2026-01-02T13:23:37Z")?;
+    Ok(Duration::from_millis(now.duration_since(time).as_millis().try_into().unwrap_or_default()))
+}
+
+impl LogOptions {
+    pub(super) fn following(lines: Option<u64>) -> Self {
+        Self { follow: true, lines: Some(Tail(lines)), ..Self::default() }
+    }
+
+    pub(super) fn query(&self, name: String) -> LogQuery {
+        let (follow, n, since) = (self.follow, self.lines.and_then(|tail| tail.0), self.since);
+        LogQuery {
+            name,
+            follow,
+            n,
+            since,
+            previous: false,
+            all: false,
+            run: None,
+            stream: None,
+            lossless: false,
+        }
+    }
+}
+
+/// The lines of a stream that are shown, and their prefixes.
+#[derive(Default)]
+pub(super) struct Selection {
+    /// Empty: all services.
+    pub(super) services: Vec<Workload>,
+    pub(super) hidden: BTreeSet<AllocId>,
+    /// Prefixes in place of alloc ids.
+    pub(super) labels: BTreeMap<AllocId, String>,
+}
+
+/// The reason for which no more lines are shown.
+pub(super) enum End<T> {
+    Complete {
+        is_empty: bool,
+    },
+    /// By Ctrl-C, or because the reader has gone.
+    Interrupted,
+    /// The caller's condition came true, with this result.
+    Until(T),
+}
+
+#[derive(Debug, Clone, Copy, clap::ValueEnum)]
+enum OutputFilter {
+    Stdout,
+    Stderr,
+}
+
+impl LogsArgs {
+    /// Follows a project from its last lines on.
+    pub(crate) fn following(project: &ProjectName, lines: u64) -> Self {
+        Self {
+            names: vec![format!("project:{project}")],
+            options: LogOptions::following(Some(lines)),
+            ..Self::default()
+        }
+    }
+}
+
+/// Returns the name to ask for, and the services to show if that isn't all of them.
+async fn selection(api: &Api, args: &LogsArgs) -> Result<(String, Vec<Workload>), CliError> {
+    match (args.names.as_slice(), &args.project.project) {
+        ([name], _) => return Ok((args.project.qualify(api, name).await?, vec![])),
+        ([], Some(project)) => return Ok((format!("project:{project}"), vec![])),
+        _ => {}
+    }
+    let services = workload::find_all(api, &args.project.prefix_all(api, &args.names).await?).await?;
+    let project = match services.first() {
+        Some(first) if services.iter().all(|other| other.project == first.project) => first.project.clone(),
+        Some(_) => {
+            return Err(CliError::usage("these services belong to several projects")
+                .hint("ask for each project by itself"));
+        }
+        None => workload::project(api, None).await?.name,
+    };
+    Ok((format!("project:{project}"), services))
+}
+
+pub(crate) async fn run(ui: &mut Ui<'_>, api: &Api, args: &LogsArgs) -> Result<(), CliError> {
+    let (name, services) = selection(api, args).await?;
+    let stream = args.stream.map(|wanted| match wanted {
+        OutputFilter::Stdout => LogStream::Stdout,
+        OutputFilter::Stderr => LogStream::Stderr,
+    });
+    let query =
+        LogQuery { previous: args.previous, all: args.all, stream, ..args.options.query(name.clone()) };
+    let shown = (&args.options, Selection { services, ..Selection::default() });
+    match show(ui, api, &query, shown, std::future::pending::<()>()).await? {
+        // Silence could be taken for a command that didn't look.
+        End::Complete { is_empty: true } => ui.say(&nothing(&name, args)),
+        _ => Ok(()),
+    }
+}
+
+/// Prints the lines of a query, until their end or that of `until`.
+pub(super) async fn show<T>(
+    ui: &mut Ui<'_>,
+    api: &Api,
+    query: &LogQuery,
+    (options, Selection { services, hidden, labels }): (&LogOptions, Selection),
+    until: impl Future<Output = T>,
+) -> Result<End<T>, CliError> {
+    let mut stream = api.output(query, String::new()).await?;
+    let (mut interrupted, mut gone, mut until) = (pin!(interrupted()), pin!(reader_gone()), pin!(until));
+    let labels = (!options.no_log_prefix).then_some(labels);
+    let mut shown = LineFormat { timestamps: options.timestamps, only: query.name.clone(), width: 0, labels };
+    ui.data_terminal.colour &= !options.no_color;
+    let (mut begun, mut is_empty) = (BegunLines::default(), true);
+    let is_shown = |line: &LogLine| {
+        (services.is_empty() || services.contains(&line.workload)) && !hidden.contains(&line.alloc)
+    };
+    let end = loop {
+        let heard = tokio::select! {
+            heard = stream.next() => heard?,
+            result = &mut until => break End::Until(result),
+            () = &mut interrupted => return Ok(End::Interrupted),
+            () = &mut gone, if query.follow => return Ok(End::Interrupted),
+        };
+        match heard {
+            StreamEvent::Item(chunk) if !is_shown(&chunk.head) => {}
+            StreamEvent::Item(chunk) => {
+                is_empty = false;
+                begun.complete(chunk).iter().try_for_each(|chunk| shown.write(ui, chunk))?;
+            }
+            StreamEvent::Lost { .. } => ui.say("connection lost; reconnecting")?,
+            StreamEvent::Reset(reset) => ui.say(&reset.message)?,
+            StreamEvent::End => break End::Complete { is_empty },
+        }
+    };
+    begun.0.values().try_for_each(|chunk| shown.write(ui, chunk))?;
+    Ok(end)
+}
+
+/// Lines that have begun and may go on, by their source. Lines of other replicas may come in between.
+#[derive(Default)]
+struct BegunLines(BTreeMap<(AllocId, LogStream), LogChunk>);
+
+impl BegunLines {
+    /// Returns the lines that a chunk completes, and keeps the one that it begins.
+    fn complete(&mut self, mut chunk: LogChunk) -> Vec<LogChunk> {
+        let source = (chunk.head.alloc.clone(), chunk.head.stream);
+        let mut complete = vec![];
+        if let Some(begun) = self.0.remove(&source) {
+            match begun.head.incarnation == chunk.head.incarnation && !chunk.head.missing {
+                true => {
+                    let bytes = [begun.bytes, chunk.bytes].concat().into();
+                    chunk = LogChunk { head: begun.head, bytes };
+                }
+                // It ended with its run, or what followed is missing.
+                false => complete.push(begun),
+            }
+        }
+        let end = chunk.bytes.iter().rposition(|byte| *byte == b'\n').map_or(0, |last| last + 1);
+        let rest = LogChunk { head: chunk.head.clone(), bytes: chunk.bytes.split_off(end) };
+        complete.push(chunk);
+        match rest.bytes.len() {
+            0 => {}
+            1..=LOG_LINE_BYTES_MAX => drop(self.0.insert(source, rest)),
+            _ => complete.push(rest),
+        }
+        complete.retain(|chunk| !chunk.bytes.is_empty());
+        complete
+    }
+}
+
+/// Returns the message for a log without lines.
+fn nothing(name: &str, args: &LogsArgs) -> String {
+    let Some(since) = args.options.since else {
+        return match args.previous {
+            true => format!("no earlier run of {name} is kept, or it wrote nothing"),
+            false => format!("no lines of {name}; `--all` looks at ended replicas too"),
+        };
+    };
+    format!("no lines of {name} in the last {}", humantime::format_duration(since))
+}
+
+struct LineFormat {
+    timestamps: bool,
+    /// The name that was asked for. An alloc's own lines needn't say whose they are.
+    only: String,
+    /// The longest alloc's name so far, so that lines begin at one column.
+    width: usize,
+    /// Prefixes in place of alloc ids. `None`: lines have no prefix.
+    labels: Option<BTreeMap<AllocId, String>>,
+}
+
+/// Colours that tell allocs apart. None of them means anything.
+const PALETTE: [u8; 8] = [36, 33, 32, 35, 34, 96, 93, 95];
+
+impl LineFormat {
+    /// Writes lines. The program's bytes are passed on unchanged, including its colours.
+    fn write(&mut self, ui: &mut Ui<'_>, chunk: &LogChunk) -> Result<(), CliError> {
+        let mut text = vec![];
+        let head = self.head(&chunk.head, &ui.data_terminal);
+        if ui.json {
+            for (_, line) in chunk.lines(usize::MAX) {
+                serde_json::to_writer(&mut text, &line)?;
+                text.push(b'\n');
+            }
+        } else {
+            let lines = chunk.bytes.strip_suffix(b"\n").unwrap_or(&chunk.bytes);
+            for line in lines.split(|byte| *byte == b'\n') {
+                [head.as_bytes(), line, b"\n"].iter().for_each(|part| text.extend_from_slice(part));
+            }
+        }
+        ui.data.write_all(&text)?;
+        ui.data.flush()?;
+        Ok(())
+    }
+
+    /// Renders what stands before each line: its time and its alloc.
+    fn head(&mut self, line: &LogLine, terminal: &Terminal) -> String {
+        let mut text = String::new();
+        if self.timestamps {
+            text.push_str(&terminal.paint(Colour::Grey, &line.at.to_string()));
+            text.push(' ');
+        }
+        let Some(labels) = &self.labels else { return text };
+        let alloc = labels.get(&line.alloc).map_or(line.alloc.as_str(), String::as_str);
+        if alloc != self.only {
+            self.width = self.width.max(alloc.len());
+            let width = self.width;
+            let head = format!("{alloc:<width$} |");
+            match terminal.colour {
+                true => text.push_str(&format!("\x1b[{}m{head}\x1b[0m ", colour_of(alloc))),
+                false => text.push_str(&format!("{head} ")),
+            }
+        }
+        text
+    }
+}
+
+/// The same colour for the same alloc, in every call.
+fn colour_of(alloc: &str) -> u8 {
+    let sum = alloc.bytes().fold(0_usize, |sum, byte| sum.wrapping_mul(31).wrapping_add(usize::from(byte)));
+    PALETTE.get(sum % PALETTE.len()).copied().unwrap_or(36)
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use mill_model::Incarnation;
+
+    use super::*;
+    use crate::{fixtures, golden};
+
+    fn render(only: &str, timestamps: bool, terminal: &Terminal) -> String {
+        let mut shown = LineFormat { timestamps, only: only.into(), width: 0, labels: Some(BTreeMap::new()) };
+        let mut screen = fixtures::Screen::default();
+        for line in fixtures::log_lines() {
+            shown.write(&mut Ui { data_terminal: terminal.clone(), ..screen.ui() }, &line.into()).unwrap();
+        }
+        screen.data()
+    }
+
+    #[test]
+    fn since_takes_a_duration_or_a_time() {
+        let now = "2026-01-02T13:00:00Z".parse().unwrap();
+        for (text, seconds) in
+            [("10m", 600), ("2026-01-02T13:30:00+01:00", 1800), ("1767358740.5", 60), ("2027-01-01", 0)]
+        {
+            assert_eq!(parse_since(text, now), Ok(Duration::from_secs(seconds)), "{text}");
+        }
+    }
+
+    #[test]
+    fn a_line_is_one_however_it_comes_and_whatever_comes_in_between() {
+        let chunk = |alloc: &str, run, text: &'static str| {
+            let line = fixtures::log_lines().remove(0);
+            let head = LogLine { alloc: alloc.parse().unwrap(), incarnation: Incarnation(run), ..line };
+            LogChunk { head, bytes: Bytes::from_static(text.as_bytes()) }
+        };
+        let mut begun = BegunLines::default();
+        let mut seen = vec![];
+        for chunk in [
+            chunk("a-2", 1, "one\nbe"),
+            chunk("b-2", 1, "other\n"),
+            chunk("a-2", 1, "gin"),
+            chunk("b-2", 1, "last "),
+            chunk("a-2", 1, "ning\nnext\n"),
+            chunk("b-2", 1, "word"),
+            chunk("b-2", 2, "again\n"),
+        ] {
+            seen.extend(begun.complete(chunk).into_iter().map(|chunk| chunk.bytes));
+        }
+        assert_eq!(seen, ["one\n", "other\n", "beginning\nnext\n", "last word", "again\n"]);
+        assert!(begun.0.is_empty());
+    }
+
+    #[test]
+    fn lines_say_whose_they_are_unless_only_one_was_asked_for() {
+        golden::check("logs", &render("web", true, &fixtures::terminal()));
+        let coloured = Terminal { colour: true, ..fixtures::terminal() };
+        golden::check("logs_coloured", &render("web", false, &coloured));
+        let own = render("web-7k2f", false, &fixtures::terminal());
+        assert!(own.starts_with("listening on 3000\n"), "{own}");
+    }
+
+    #[test]
+    fn nothing_is_said_to_be_nothing() {
+        use clap::Parser as _;
+        for (line, says) in [
+            ("web", "no lines of web; `--all` looks"),
+            ("web --previous", "no earlier run of web is kept"),
+            ("web --since 10m -p", "no lines of web in the last 10m"),
+        ] {
+            let words = ["mill", "logs"].into_iter().chain(line.split(' '));
+            let crate::Command::Logs(args) = crate::Cli::try_parse_from(words).unwrap().command else {
+                panic!("{line}")
+            };
+            assert!(nothing("web", &args).starts_with(says), "{line}: {}", nothing("web", &args));
+        }
+    }
+
+    #[test]
+    fn an_alloc_keeps_its_colour() {
+        assert_eq!(colour_of("web-7k2f"), colour_of("web-7k2f"));
+        let colours: BTreeSet<u8> =
+            ["web-7k2f", "web-7m3a", "db-2b2b", "web-22zz", "web-qqqq"].map(colour_of).into();
+        assert!(colours.len() > 2, "{colours:?}");
+    }
+}

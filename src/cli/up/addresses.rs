@@ -1,0 +1,144 @@
+//! Prints the addresses at which a project's services are reached.
+
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::time::Duration;
+
+use mill_api::Api;
+use mill_api::nodes::NodeState;
+use mill_api::routes::PortStatus;
+use mill_model::ServiceSpec;
+use mill_model::ports::Protocol;
+use mill_model::route::{ANY_HOST, PublishedPort};
+
+use crate::config_file::Deployment;
+use crate::error::CliError;
+use crate::ui::{Ui, duration};
+
+/// Well-known ports of servers that don't speak HTTP. Others are shown as addresses for a browser.
+const NOT_HTTP: [u16; 22] = [
+    21, 22, 25, 53, 143, 389, 465, 587, 993, 1433, 1883, 2222, 3306, 4222, 5432, 5672, 6379, 9042, 9092,
+    11211, 25565, 27017,
+];
+
+pub(super) async fn show(
+    ui: &mut Ui<'_>,
+    api: &Api,
+    deployment: &Deployment,
+    closed: &[PortStatus],
+    took: Duration,
+) -> Result<(), CliError> {
+    let spec = &deployment.spec;
+    let nodes = api.nodes().await?;
+    let node = |port: u16| {
+        let is_closed = |name: &mill_model::NodeName| {
+            closed.iter().any(|status| status.node == *name && status.port.number.get() == port)
+        };
+        let best =
+            nodes.iter().min_by_key(|node| (node.state == NodeState::Down, is_closed(&node.name), node.id));
+        best.map_or(Ipv4Addr::LOCALHOST.into(), |node| node.advertise)
+    };
+    let deployed = api.services().await?;
+    let width = spec.services.iter().map(|service| service.name.as_str().len()).max().unwrap_or_default();
+    writeln!(ui.data, "\n{} is running (took {})", spec.name, duration(took))?;
+    for service in &spec.services {
+        let running = deployed
+            .iter()
+            .find(|other| other.workload.project == spec.name && other.workload.name == service.name);
+        let bound =
+            running.and_then(|running| running.endpoints.first()).map(|endpoint| endpoint.port.as_str());
+        for (index, address) in of(service, node, bound).iter().enumerate() {
+            writeln!(ui.data, "  {:width$}  {address}", if index == 0 { service.name.as_str() } else { "" })?;
+        }
+    }
+    ui.say(&format!(
+        "follow the logs with `mill logs -f project:{}`; stop the project with `mill down`",
+        spec.name
+    ))?;
+    let has_name =
+        spec.services.iter().flat_map(|service| &service.routes).any(|route| route.host != ANY_HOST);
+    let is_website =
+        |service: &&ServiceSpec| !service.routes.is_empty() || service.listen.iter().any(is_http);
+    match spec.services.iter().find(is_website).filter(|_| !has_name && deployment.compose.is_some()) {
+        Some(service) => ui.say(&format!(
+            "for a domain with HTTPS, add `x-mill: {{route: shop.example.com}}` to `{}`",
+            service.name
+        )),
+        None => Ok(()),
+    }
+}
+
+/// `bound` is a port that the program listens on. `node` gives the address of a node that has opened a port.
+fn of(service: &ServiceSpec, node: impl Fn(u16) -> IpAddr, bound: Option<&str>) -> Vec<String> {
+    let routes = service.routes.iter().map(|route| {
+        let path = route.path.trim_end_matches('/');
+        match route.host.as_str() {
+            ANY_HOST => {
+                format!("http://{}{path}", SocketAddr::new(node(80), 80).to_string().trim_end_matches(":80"))
+            }
+            host if route.https_off || host.ends_with("localhost") || host.parse::<IpAddr>().is_ok() => {
+                format!("http://{host}{path}")
+            }
+            host => format!("https://{host}{path}"),
+        }
+    });
+    let published = service.listen.iter().map(|port| {
+        let only = port.addresses.first().copied().or(port.loopback.then_some(Ipv4Addr::LOCALHOST.into()));
+        let address =
+            SocketAddr::new(only.unwrap_or_else(|| node(port.at.number.get())), port.at.number.get());
+        if let Some((last, _)) = port.ports().skip(1).last() {
+            return format!("{address}-{last}");
+        }
+        match port.at.protocol {
+            Protocol::Udp => format!("{address}/udp"),
+            Protocol::Tcp if port.port.get() % 1000 == 443 => format!("https://{address}"),
+            Protocol::Tcp if is_http(port) => format!("http://{address}"),
+            Protocol::Tcp => address.to_string(),
+        }
+    });
+    let outside: Vec<String> = routes.chain(published).collect();
+    let port =
+        service.container.ports.first().map(|port| port.number.to_string()).or(bound.map(str::to_owned));
+    match outside.is_empty() {
+        true => vec![format!(
+            "{}{}, from other services",
+            service.name,
+            port.map(|port| format!(":{port}")).unwrap_or_default()
+        )],
+        false => outside,
+    }
+}
+
+fn is_http(port: &PublishedPort) -> bool {
+    port.at.protocol == Protocol::Tcp && !NOT_HTTP.contains(&port.port.get())
+}
+
+#[cfg(test)]
+mod tests {
+    use mill_config::Source;
+
+    use super::*;
+
+    #[test]
+    fn each_way_to_a_service_is_written_as_a_client_types_it() {
+        for (fields, addresses) in [
+            ("route \"*\"", "http://10.0.0.1"),
+            (
+                "route \"a.test\" path=\"/api\"; route \"b.test\" https=\"off\"",
+                "https://a.test/api http://b.test",
+            ),
+            ("listen 8080 port=80; listen 8443 port=443", "http://10.0.0.1:8080 https://10.0.0.1:8443"),
+            (
+                "listen 5432 address=\"127.0.0.1\"; listen 53 protocol=\"udp\"",
+                "127.0.0.1:5432 10.0.0.1:53/udp",
+            ),
+            ("port 9000", "web:9000, from other services"),
+            ("", "web:6379, from other services"),
+        ] {
+            let text = format!("service \"web\" {{ image \"a\"; {fields} }}");
+            let spec = mill_config::parse(&Source { file: "", text: &text, default_project: Some("shop") })
+                .unwrap()
+                .spec;
+            assert_eq!(of(&spec.services[0], |_| [10, 0, 0, 1].into(), Some("6379")).join(" "), addresses);
+        }
+    }
+}

@@ -1,0 +1,42 @@
+//! Starts exited containers again, as `docker compose up` does.
+
+use mill_api::Api;
+use mill_api::allocs::{Alloc, AllocQuery};
+use mill_api::plan::Change;
+
+use crate::config_file::Deployment;
+use crate::error::CliError;
+use crate::ui::Ui;
+use crate::{follow, workload};
+
+/// Restarts the services whose replicas all match `has_exited`. It leaves out those that the deploy replaces anyway.
+pub(crate) async fn restart(
+    ui: &mut Ui<'_>,
+    api: &Api,
+    deployment: &Deployment,
+    has_exited: fn(&Alloc) -> bool,
+) -> Result<(), CliError> {
+    let spec = &deployment.spec;
+    if !api.projects().await?.iter().any(|it| it.name == spec.name && it.deploying.is_none()) {
+        return Ok(());
+    }
+    let allocs =
+        api.allocs(&AllocQuery { project: Some(spec.name.clone()), ..AllocQuery::default() }).await?;
+    let mut exited = workload::in_start_order(spec);
+    exited.retain(|service| {
+        let mut replicas = allocs.iter().filter(|alloc| alloc.workload == *service).peekable();
+        spec.service(&service.name).is_some_and(|it| it.container.follows_docker())
+            && replicas.peek().is_some()
+            && replicas.all(has_exited)
+    });
+    if exited.is_empty() {
+        return Ok(());
+    }
+    let plan = api.plan(&deployment.request).await.map_err(|error| deployment.refused(error))?;
+    for service in exited {
+        if plan.services.iter().any(|it| it.name == service.name && it.change == Change::Unchanged) {
+            follow::begun(ui, api, &api.restart(&service).await?, false).await?;
+        }
+    }
+    Ok(())
+}

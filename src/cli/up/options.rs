@@ -1,0 +1,98 @@
+//! Defines the options that `mill up` and `mill compose up` share.
+
+use std::time::Duration;
+
+use clap::Args;
+use mill_api::names::in_mill;
+use mill_model::WorkloadName;
+use serde_json::{Map, json};
+
+use crate::compose::{ComposeFiles, find_service};
+use crate::config_file::{ComposeChanges, Deployment, Pull, PullPolicy};
+use crate::error::CliError;
+use crate::image::BuildArgs;
+use crate::stop::GraceOption;
+
+#[derive(Debug, Default, Args)]
+pub(crate) struct UpOptions {
+    /// Deploy only these services and their dependencies, leaving the others unchanged
+    #[arg(value_name = "SERVICE")]
+    pub(crate) services: Vec<String>,
+
+    /// Don't deploy the dependencies of the named services
+    #[arg(long)]
+    no_deps: bool,
+
+    /// Replace the containers even if nothing has changed. With SERVICE, only those of the named services
+    #[arg(long)]
+    force_recreate: bool,
+
+    /// Policy for resolving image tags again
+    #[arg(long, value_name = "POLICY")]
+    pub(crate) pull: Option<PullPolicy>,
+
+    /// Override a service's number of replicas: `--scale web=3`
+    #[arg(long, value_name = "SERVICE=N", value_parser = parse_scale)]
+    scale: Vec<(String, u32)>,
+
+    #[command(flatten)]
+    grace: GraceOption,
+
+    #[command(flatten)]
+    pub(crate) build: BuildArgs,
+
+    /// Time to wait after the deploy for services that aren't healthy (default: 90, or 600 while they are in their first
+    /// start)
+    #[arg(long, value_name = "SECONDS")]
+    wait_timeout: Option<u32>,
+
+    /// Don't prompt before creating a cluster, changing a secret, detaching data, or changing a project deployed from
+    /// another directory
+    #[arg(short, long)]
+    pub(crate) yes: bool,
+}
+
+fn parse_scale(text: &str) -> Result<(String, u32), String> {
+    let read =
+        text.split_once('=').and_then(|(service, count)| Some((service.to_owned(), count.parse().ok()?)));
+    read.ok_or_else(|| "expected SERVICE=N, such as web=3".to_owned())
+}
+
+impl UpOptions {
+    /// Options that deploy these services with their dependencies.
+    pub(crate) fn of(services: Vec<String>, pull: Option<PullPolicy>, build: BuildArgs) -> Self {
+        Self { services, pull, build, ..Self::default() }
+    }
+
+    /// `files` are needed for `--scale` only.
+    pub(crate) fn changes(
+        &self,
+        files: impl FnOnce() -> Result<ComposeFiles, CliError>,
+    ) -> Result<ComposeChanges, CliError> {
+        let mut changes = ComposeChanges { skips_dependencies: self.no_deps, overrides: None };
+        if !self.scale.is_empty() {
+            let known = files()?.read()?.summaries();
+            let scaled = self.scale.iter().map(|(name, count)| {
+                Ok((find_service(&known, name)?.key.clone(), json!({"deploy": {"replicas": count}})))
+            });
+            changes.overrides = Some(json!({"services": scaled.collect::<Result<Map<_, _>, CliError>>()?}));
+        }
+        Ok(changes)
+    }
+
+    /// Puts the options that the cluster carries out into a request.
+    pub(crate) fn apply(&self, deployment: &mut Deployment, keeps_images: bool) {
+        deployment.choose_images(Pull { option: self.pull, keeps_by_default: keeps_images });
+        deployment.request.grace = self.grace.get();
+        let is_named = |name: &WorkloadName| {
+            self.services.is_empty() || self.services.iter().any(|named| in_mill(named) == name.as_str())
+        };
+        let names = deployment.spec.workloads().map(|(name, ..)| name);
+        deployment.request.recreate =
+            names.filter(|name| self.force_recreate && is_named(name)).cloned().collect();
+    }
+
+    pub(crate) fn timeout(&self) -> Option<Duration> {
+        self.wait_timeout.map(|seconds| Duration::from_secs(seconds.into()))
+    }
+}

@@ -1,0 +1,78 @@
+//! Implements the `mill version` command.
+
+use std::sync::OnceLock;
+
+use clap::Args;
+use mill_model::NodeName;
+use serde::Serialize;
+
+use super::connection::{ConnectionArgs, ConnectionTarget};
+use super::error::CliError;
+use super::exit::Exit;
+use super::ui::{Terminal, Ui};
+
+/// The program sets it, so that a new commit doesn't rebuild this crate.
+static VERSION: OnceLock<&str> = OnceLock::new();
+
+/// Show the version and commit of the client and the server
+///
+/// The server is the node that answers. `mill nodes` shows the versions of all nodes.
+#[derive(Debug, Args)]
+pub(crate) struct VersionArgs {
+    #[command(flatten)]
+    connection: ConnectionArgs,
+}
+
+#[derive(Serialize)]
+struct Versions {
+    client: &'static str,
+    server: Option<ServerVersion>,
+}
+
+#[derive(Clone, Serialize)]
+struct ServerVersion {
+    node: NodeName,
+    version: String,
+}
+
+/// Sets the version that the command line reports. Only the first call counts.
+pub fn set_version(version: &'static str) {
+    VERSION.get_or_init(|| version);
+}
+
+pub(crate) fn own() -> &'static str {
+    VERSION.get().unwrap_or(&env!("CARGO_PKG_VERSION"))
+}
+
+pub(crate) async fn run(ui: &mut Ui<'_>, args: &VersionArgs) -> Result<(), CliError> {
+    let server = server_version(&args.connection).await;
+    // With `--json`, an error is the only document on stdout.
+    if server.is_ok() || !ui.json {
+        let versions = Versions { client: own(), server: server.as_ref().ok().cloned().flatten() };
+        ui.answer(&versions, render)?;
+    }
+    server.map(drop)
+}
+
+/// Returns `None` on a machine that has neither a daemon nor a context.
+async fn server_version(connection: &ConnectionArgs) -> Result<Option<ServerVersion>, CliError> {
+    match connection.way() {
+        // This route also answers before `mill init`.
+        Ok(ConnectionTarget::Socket(_)) => {
+            let daemon = connection.api()?.daemon().await?;
+            Ok(Some(ServerVersion { node: daemon.node, version: daemon.version }))
+        }
+        Ok(ConnectionTarget::Remote { .. }) => {
+            let status = connection.api()?.status().await?;
+            Ok(Some(ServerVersion { node: status.node, version: status.version }))
+        }
+        Err(error) if error.exit == Exit::Unreachable => Ok(None),
+        Err(error) => Err(error),
+    }
+}
+
+fn render(versions: &Versions, _: &Terminal) -> String {
+    let server =
+        versions.server.as_ref().map(|server| format!("Server: {} on {}\n", server.version, server.node));
+    format!("Client: {}\n{}", versions.client, server.unwrap_or_default())
+}

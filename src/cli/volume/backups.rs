@@ -1,0 +1,283 @@
+//! Implements `mill volume backup`, `backups` and `restore`, and `mill backup verify`.
+
+use clap::Args;
+use mill_api::backups::{BackupPhase, LIST, REQUEST, RunningBackup, StoredBackup};
+use mill_api::transfers::{BEGIN, TransferKind, TransferRequest};
+use mill_api::{Api, ClientError, Code, volumes};
+use mill_model::text::{short_id, space};
+use mill_model::{Bytes, NodeName, VolumeId};
+use tokio::time::{Instant, sleep};
+
+use super::transfer::{LOOK_EVERY, PROGRESS_EVERY, finish, follow, request};
+use crate::connection::ConnectionArgs;
+use crate::error::CliError;
+use crate::exit::Exit;
+use crate::follow::interrupted;
+use crate::ui::{Align, Table, Terminal, Ui, age, duration};
+
+/// List the backups in the store
+#[derive(Debug, Args)]
+pub(crate) struct ListArgs {
+    /// Filter by volume, as `PROJECT/NAME`
+    #[arg(value_parser = crate::names::parse_volume)]
+    volume: Option<VolumeId>,
+
+    #[command(flatten)]
+    pub(crate) reach: ConnectionArgs,
+}
+
+/// Restore a volume from a backup
+///
+/// Restores into a new volume while the services keep running, then restarts them with the restored data. The old data
+/// is kept for a day, for `mill volume revert`. The volume doesn't have to exist, and the backup can come from another
+/// volume or cluster.
+///
+/// The other volumes that were saved at the same instant are restored too, because a database needs all of its volumes.
+#[derive(Debug, Args)]
+pub(super) struct RestoreArgs {
+    /// The volume, as `PROJECT/NAME`
+    #[arg(value_parser = crate::names::parse_volume)]
+    pub(super) volume: VolumeId,
+
+    /// Backup ID from `mill volume backups` (default: the volume's latest)
+    #[arg(long, value_name = "BACKUP")]
+    from: Option<String>,
+
+    /// Volume size, such as 10G (default: taken from the existing volume, its config or the backup)
+    #[arg(long)]
+    size: Option<Bytes>,
+
+    /// Node for a volume that has none yet (default: the eligible node with the most free memory)
+    #[arg(long)]
+    node: Option<NodeName>,
+
+    /// Restore only this volume, without the others that were saved at the same instant
+    #[arg(long)]
+    only: bool,
+
+    /// Skip the confirmation prompt
+    #[arg(short, long)]
+    pub(super) yes: bool,
+
+    #[command(flatten)]
+    pub(super) reach: ConnectionArgs,
+}
+
+/// Verify backups by reading them in full, and report the time taken
+///
+/// Also checks that the data fits into its volume, and that the volume's node has the disk space for a restore.
+#[derive(Debug, Args)]
+pub(crate) struct VerifyArgs {
+    /// Volume to verify, as `PROJECT/NAME` (default: all volumes with a backup)
+    #[arg(value_parser = crate::names::parse_volume)]
+    volume: Option<VolumeId>,
+
+    /// Backup ID from `mill volume backups` (default: the volume's latest)
+    #[arg(long, value_name = "BACKUP", requires = "volume")]
+    from: Option<String>,
+
+    #[command(flatten)]
+    pub(crate) reach: ConnectionArgs,
+}
+
+impl RestoreArgs {
+    pub(super) fn request(&self) -> TransferRequest {
+        TransferRequest {
+            kind: TransferKind::Restore,
+            node: self.node.clone(),
+            size: self.size,
+            backup: self.from.clone(),
+            together: !self.only,
+            only_new: false,
+        }
+    }
+}
+
+pub(super) async fn back_up(ui: &mut Ui<'_>, api: &Api, id: &VolumeId) -> Result<(), CliError> {
+    api.call(REQUEST, id, &()).await?;
+    ui.say(&format!("backing up {id}"))?;
+    let api = api.clone().consistent();
+    let outcome = async {
+        let mut said_at = Instant::now();
+        loop {
+            match api.call(volumes::GET, id, &()).await.map(|volume| volume.backup.unwrap_or_default()) {
+                Ok(status) if !status.requested => return Ok::<_, CliError>(status),
+                Ok(status) if said_at.elapsed() >= PROGRESS_EVERY => {
+                    ui.say(
+                        &status
+                            .running
+                            .map_or_else(|| "waiting for another backup of the project".to_owned(), progress),
+                    )?;
+                    said_at = Instant::now();
+                }
+                Err(error) if !error.is_transient() => return Err(error.into()),
+                _ => sleep(2 * LOOK_EVERY).await,
+            }
+        }
+    };
+    let status = tokio::select! {
+        status = outcome => status?,
+        () = interrupted() => {
+            return Err(CliError::new(Exit::Interrupted, "the backup continues in the background")
+                .hint(format!("`mill volume list` shows its progress; to cancel, run `mill volume cancel {id}`")));
+        }
+    };
+    let (None, Some(last)) = (&status.failure, &status.last) else {
+        return Err(CliError::new(Exit::Failed, format!("{id} wasn't backed up"))
+            .because(status.failure.as_deref().unwrap_or("the cluster's backup store has changed"))
+            .hint("its earlier backups are still there"));
+    };
+    if status.state_failed {
+        ui.say("warning: the store lacks the cluster's current state or an image; `mill status` shows why")?;
+    }
+    let volumes = api.volumes().await.unwrap_or_default();
+    let others = volumes.iter().filter(|other| {
+        other.project == id.project
+            && other.name != id.name
+            && other.backup.as_ref().is_some_and(|it| it.last_at == status.last_at)
+    });
+    let others: String = others.map(|other| format!(", with {}", other.id())).collect();
+    ui.answer(&status, |_, _| format!("{id} is backed up as {}{others}\n", short_id(last)))
+}
+
+pub(super) fn progress(running: RunningBackup) -> String {
+    match running.phase {
+        BackupPhase::Connecting => "connecting".to_owned(),
+        BackupPhase::Command => "running `before`".to_owned(),
+        BackupPhase::Queued => "queued".to_owned(),
+        BackupPhase::Copying => "copying".to_owned(),
+        BackupPhase::Uploading => format!("uploading ({})", space(running.bytes.0)),
+        BackupPhase::Finishing => "finishing".to_owned(),
+    }
+}
+
+/// Lists the store. The node refuses with `Deadline` for as long as its first listing makes progress.
+async fn stored(ui: &mut Ui<'_>, api: &Api) -> Result<Vec<StoredBackup>, CliError> {
+    loop {
+        match api.call(LIST, &(), &()).await {
+            Err(ClientError::Refused(refused)) if refused.code == Code::Deadline => {
+                ui.say(&refused.message)?;
+            }
+            listed => return Ok(listed?),
+        }
+    }
+}
+
+pub(crate) async fn list(ui: &mut Ui<'_>, api: &Api, args: &ListArgs) -> Result<(), CliError> {
+    let mut all = stored(ui, api).await?;
+    all.retain(|backup| args.volume.is_none() || backup.volume == args.volume);
+    all.sort_by(|one, other| one.volume.cmp(&other.volume));
+    ui.list(&all, "no backups; create one with `mill volume backup VOLUME`, or schedule them with `mill backup schedule nightly`", render)
+}
+
+fn render(all: &[StoredBackup], terminal: &Terminal) -> String {
+    let left = |head| (head, Align::Left);
+    let mut table = Table::new([
+        left("BACKUP"),
+        left("OF"),
+        left("TIME"),
+        left("SAVED"),
+        ("DATA", Align::Right),
+        left("SERIES"),
+    ]);
+    for backup in all {
+        let subject =
+            backup.volume.as_ref().map_or_else(|| "the cluster's state".to_owned(), ToString::to_string);
+        let row = table.row().cell(short_id(&backup.id)).cell(subject).cell(backup.at.to_string());
+        row.cell(age(backup.at, terminal.now)).cell(space(backup.bytes.0)).cell(backup.series.clone());
+    }
+    table.render(terminal)
+}
+
+pub(super) async fn restore(
+    ui: &mut Ui<'_>,
+    api: &Api,
+    id: &VolumeId,
+    mut request: TransferRequest,
+    yes: bool,
+) -> Result<(), CliError> {
+    let all = stored(ui, api).await?;
+    let is_meant = |backup: &&StoredBackup| match &request.backup {
+        Some(named) => backup.volume.is_some() && backup.id.starts_with(named),
+        None => backup.latest && backup.volume.as_ref() == Some(id),
+    };
+    let [StoredBackup { id: backup, volume: Some(volume), at, with, .. }] =
+        all.iter().filter(is_meant).collect::<Vec<_>>()[..]
+    else {
+        let what = request
+            .backup
+            .map_or_else(|| format!("of `{id}`"), |named| format!("of a volume that `{named}` names"));
+        return Err(CliError::new(Exit::Failed, format!("the store has no backup {what}"))
+            .hint("`mill volume backups` lists them"));
+    };
+    let source = format!("the backup {} of {volume} from {at}", short_id(backup));
+    request.together &= volume == id && !with.is_empty();
+    let mut replaced = vec![id.clone()];
+    if request.together {
+        replaced.extend(with.iter().map(|name| VolumeId::new(&id.project, name)));
+    }
+    let existing = api.volumes().await?;
+    let name_of = |volume: &volumes::Volume| {
+        volume
+            .directory
+            .as_ref()
+            .map_or_else(|| volume.id().to_string(), |path| format!("{} ({path})", volume.id()))
+    };
+    let names: Vec<String> =
+        existing.iter().filter(|volume| replaced.contains(&volume.id())).map(name_of).collect();
+    if !names.is_empty() {
+        let others = if request.together { ", and the others of that instant" } else { "" };
+        ui.confirm(
+            &format!("Replace all files in the volume {} by {source}{others}?", names.join(" and ")),
+            yes,
+        )?;
+    }
+    request.backup = Some(backup.clone());
+    let begun = api.call(BEGIN, id, &request).await?;
+    ui.say(&format!("reading {source} on {}", begun.to))?;
+    finish(ui, api, id, begun).await
+}
+
+pub(crate) async fn verify(ui: &mut Ui<'_>, api: &Api, args: &VerifyArgs) -> Result<(), CliError> {
+    let all = stored(ui, api).await?;
+    let volumes: Vec<VolumeId> = match &args.volume {
+        Some(volume) => vec![volume.clone()],
+        None => all.into_iter().filter(|backup| backup.latest).filter_map(|backup| backup.volume).collect(),
+    };
+    if volumes.is_empty() {
+        return Err(CliError::new(Exit::Failed, "the store has no backup of a volume")
+            .hint("`mill volume backup VOLUME` makes one"));
+    }
+    let mut failure = None;
+    for id in &volumes {
+        let begun = api
+            .call(BEGIN, id, &TransferRequest { backup: args.from.clone(), ..request(TransferKind::Verify) })
+            .await?;
+        let done = match follow(ui, api, id, begun).await {
+            Ok(done) => done,
+            // One damaged backup says nothing about the others.
+            Err(error) if error.exit == Exit::Failed => {
+                if let Some(earlier) = failure.replace(error) {
+                    let cause = earlier.because.first().map(|because| format!(": {}", because.reason));
+                    ui.say(&format!("{}{}", earlier.message, cause.unwrap_or_default()))?;
+                }
+                continue;
+            }
+            Err(error) => return Err(error),
+        };
+        ui.line(&done, |done, _| {
+            let (backup, took) = (
+                done.backup.as_deref().unwrap_or_default(),
+                done.ended_at.unwrap_or_default().since(done.begun_at),
+            );
+            format!(
+                "{id}: the backup {} is intact; {} read {} in {}",
+                short_id(backup),
+                done.to,
+                space(done.bytes.0),
+                duration(took)
+            )
+        })?;
+    }
+    failure.map_or(Ok(()), Err)
+}

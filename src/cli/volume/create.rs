@@ -1,0 +1,121 @@
+//! Implements `mill volume create`, and creates the volumes that hold a project's local data.
+
+use std::fs::{self, File};
+use std::io::{self, Cursor};
+use std::path::{Path, PathBuf};
+
+use clap::Args;
+use mill_api::Api;
+use mill_api::names::in_mill;
+use mill_api::plan::Plan;
+use mill_api::transfers::{BEGIN, TransferKind, TransferRequest, UploadQuery};
+use mill_compose::Seed;
+use mill_local::tree::{Walk, archive};
+use mill_model::text::space;
+use mill_model::{Bytes, NodeName, VolumeId};
+
+use super::import::upload;
+use super::transfer::{follow, request};
+use crate::config_file::SourceArgs;
+use crate::connection::ConnectionArgs;
+use crate::error::CliError;
+use crate::exit::Exit;
+use crate::names::parse_volume;
+use crate::ui::Ui;
+
+/// A tar archive without entries: its two end blocks.
+const EMPTY_ARCHIVE: [u8; 1024] = [0; 1024];
+
+/// Create an empty volume
+///
+/// A deploy creates the volumes that it needs, except those that a Compose file marks as `external`. The project needn't
+/// exist. The command succeeds without a change if the volume exists.
+#[derive(Debug, Args)]
+pub(super) struct CreateArgs {
+    /// The volume, as `PROJECT/NAME`, or as `NAME` in the project's directory
+    volume: String,
+
+    /// Volume size, such as 10G (default: no limit)
+    #[arg(long)]
+    size: Option<Bytes>,
+
+    /// Node for the volume (default: that of the project's other volumes, else the eligible node with the most free memory)
+    #[arg(long)]
+    node: Option<NodeName>,
+
+    #[command(flatten)]
+    pub(super) reach: ConnectionArgs,
+}
+
+pub(super) async fn run(ui: &mut Ui<'_>, api: &Api, args: &CreateArgs) -> Result<(), CliError> {
+    let id = &volume_id(&args.volume)?;
+    let volumes = api.volumes().await?;
+    if !volumes.iter().any(|volume| volume.id() == *id) {
+        // A service's volumes must be on one node.
+        let sibling = volumes.iter().find(|volume| volume.id().project == id.project && !volume.node_removed);
+        let node = args.node.clone().or_else(|| Some(sibling?.node.clone()));
+        let request = TransferRequest { size: args.size, ..new_volume(node) };
+        let begun = api.call(BEGIN, id, &request).await?;
+        let query = UploadQuery { allow_empty: true, ..UploadQuery::default() };
+        let failed = |error| CliError::new(Exit::Failed, format!("{id} wasn't created")).source(&error);
+        upload(api, id, query, archive::read(Cursor::new(EMPTY_ARCHIVE)), failed).await?;
+        follow(ui, api, id, begun).await?;
+    }
+    let volume = api.clone().consistent().call(mill_api::volumes::GET, id, &()).await?;
+    ui.answer(&volume, |volume, _| format!("{id} is on {}\n", volume.node))
+}
+
+fn volume_id(text: &str) -> Result<VolumeId, CliError> {
+    let whole = match text.contains('/') {
+        true => text.to_owned(),
+        false => {
+            let project = SourceArgs::default().whose()?.ok_or_else(|| {
+                CliError::usage(format!("the volume `{text}` has no project"))
+                    .because("there is no project file here, and each volume belongs to one project")
+                    .hint(format!("write `PROJECT/{text}`"))
+            })?;
+            format!("{project}/{}", in_mill(text))
+        }
+    };
+    parse_volume(&whole)
+        .map_err(|reason| CliError::usage(format!("`{text}` isn't a volume's name")).because(reason))
+}
+
+fn new_volume(node: Option<NodeName>) -> TransferRequest {
+    TransferRequest { node, only_new: true, ..request(TransferKind::Import) }
+}
+
+/// Copies local files and directories into their new volumes, on the nodes that `plan` has for their services.
+pub(crate) async fn seed(ui: &mut Ui<'_>, api: &Api, plan: &Plan, seeds: &[Seed]) -> Result<(), CliError> {
+    let volumes = api.clone().consistent().volumes().await?;
+    for Seed { volume, source, service } in seeds {
+        let id = &VolumeId::new(&plan.project, volume);
+        let unreadable = |error: io::Error| {
+            CliError::new(Exit::Failed, format!("{} can't be copied to the volume {id}", source.display()))
+                .source(&error)
+                .hint("make it readable, and try again; nothing was deployed")
+        };
+        if volumes.iter().any(|volume| volume.id() == *id) {
+            continue;
+        }
+        let Some(walk) = walk(source).map_err(unreadable)? else { continue };
+        let planned = plan.services.iter().filter(|planned| planned.name == *service);
+        let node = planned.flat_map(|planned| &planned.placements).next().map(|place| place.node.clone());
+        let begun = api.call(BEGIN, id, &new_volume(node)).await?;
+        ui.say(&format!("copying {} to the volume {id} on {}", source.display(), begun.to))?;
+        upload(api, id, UploadQuery::default(), archive::pack(walk), unreadable).await?;
+        let done = follow(ui, api, id, begun).await?;
+        ui.say(&format!("copied {}", space(done.bytes.0)))?;
+    }
+    Ok(())
+}
+
+/// Returns the entries of a directory, or a file under its own name. `None` for an empty directory, which needs no copy.
+fn walk(source: &Path) -> io::Result<Option<Walk>> {
+    let name = match source.is_dir() {
+        true if fs::read_dir(source)?.next().is_none() => return Ok(None),
+        true => PathBuf::new(),
+        false => source.file_name().unwrap_or_default().into(),
+    };
+    Ok(Some(Walk::new(File::open(source)?, name)))
+}

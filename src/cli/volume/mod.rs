@@ -1,0 +1,299 @@
+//! Implements the `mill volume` command.
+
+pub(super) mod backups;
+pub(super) mod create;
+mod failover;
+mod import;
+mod release;
+mod replaced;
+pub(super) mod transfer;
+
+use clap::{Args, Subcommand};
+use mill_api::standbys::StandbyStatus;
+use mill_api::transfers::{CANCEL, TransferKind, TransferRequest};
+use mill_api::volumes::{GET, RELEASE, RESET, ReleaseRequest, Volume};
+use mill_api::{Api, ClientError, Code};
+use mill_model::VolumeId;
+use mill_model::limits::VOLUME_NEARLY_FULL_PERCENT;
+use mill_model::text::space;
+
+use super::connection::ConnectionArgs;
+use super::error::CliError;
+use super::ui::{Align, Colour, Table, Terminal, Ui, age};
+
+/// Manage persistent volumes
+#[derive(Debug, Args)]
+pub(crate) struct VolumeArgs {
+    #[command(subcommand)]
+    command: VolumeCommand,
+}
+
+#[derive(Debug, Subcommand)]
+enum VolumeCommand {
+    /// List persistent volumes
+    #[command(alias = "ls")]
+    List(ListArgs),
+    Create(create::CreateArgs),
+    Move(transfer::MoveArgs),
+    Failover(failover::FailoverArgs),
+    Release(release::ReleaseArgs),
+    Import(import::ImportArgs),
+    /// Back up a volume now
+    ///
+    /// Uses the volume's `backup` settings, including `keep`. Without these settings, its containers are paused briefly,
+    /// and only the default schedule deletes earlier backups. The other volumes that its services write to are saved at the same instant.
+    /// Ctrl-C leaves the backup running; use `mill volume cancel` to cancel it.
+    Backup(OneArgs),
+    Backups(backups::ListArgs),
+    Restore(backups::RestoreArgs),
+    Revert(replaced::RevertArgs),
+    Replaced(replaced::ReplacedArgs),
+    /// Cancel a move, restore, import or backup
+    ///
+    /// The volume keeps its current data and node. A backup schedule continues at its next time.
+    Cancel(OneArgs),
+    /// Delete a persistent volume and its data
+    ///
+    /// Fails while a service's config references the volume.
+    #[command(alias = "rm", alias = "remove")]
+    Delete(DeleteArgs),
+    /// Discard a volume's data so that its services start with an empty volume
+    ///
+    /// Use this after `mill remove NODE` when the volume's node is permanently lost. If the node is still available,
+    /// stop the volume's services first.
+    Reset(ResetArgs),
+}
+
+#[derive(Debug, Args)]
+struct ListArgs {
+    #[command(flatten)]
+    reach: ConnectionArgs,
+}
+
+#[derive(Debug, Args)]
+struct DeleteArgs {
+    /// The volume, as `PROJECT/NAME`
+    #[arg(value_parser = crate::names::parse_volume)]
+    volume: VolumeId,
+
+    /// Skip the confirmation prompt
+    #[arg(short, long)]
+    yes: bool,
+
+    #[command(flatten)]
+    reach: ConnectionArgs,
+}
+
+#[derive(Debug, Args)]
+struct OneArgs {
+    /// The volume, as `PROJECT/NAME`
+    #[arg(value_parser = crate::names::parse_volume)]
+    volume: VolumeId,
+
+    #[command(flatten)]
+    reach: ConnectionArgs,
+}
+
+#[derive(Debug, Args)]
+struct ResetArgs {
+    #[command(flatten)]
+    target: DeleteArgs,
+
+    /// Restore this backup instead of starting empty, like `mill volume restore`
+    #[arg(long, value_name = "BACKUP")]
+    from: Option<String>,
+}
+
+impl VolumeArgs {
+    /// The cluster that it asks.
+    pub(crate) const fn reach(&self) -> &ConnectionArgs {
+        match &self.command {
+            VolumeCommand::List(args) => &args.reach,
+            VolumeCommand::Create(args) => &args.reach,
+            VolumeCommand::Move(args) => &args.reach,
+            VolumeCommand::Failover(args) => &args.reach,
+            VolumeCommand::Release(args) => &args.reach,
+            VolumeCommand::Import(args) => &args.reach,
+            VolumeCommand::Backup(args) | VolumeCommand::Cancel(args) => &args.reach,
+            VolumeCommand::Backups(args) => &args.reach,
+            VolumeCommand::Restore(args) => &args.reach,
+            VolumeCommand::Revert(args) => &args.reach,
+            VolumeCommand::Replaced(args) => &args.reach,
+            VolumeCommand::Delete(args) | VolumeCommand::Reset(ResetArgs { target: args, .. }) => &args.reach,
+        }
+    }
+}
+
+pub(crate) async fn run(ui: &mut Ui<'_>, api: &Api, args: &VolumeArgs) -> Result<(), CliError> {
+    match &args.command {
+        VolumeCommand::List(_) => {
+            ui.list(&api.volumes().await?, "no volumes; add `volume` to a service's config", list)
+        }
+        VolumeCommand::Delete(DeleteArgs { volume, yes, .. }) => {
+            let question = match directory_of(api, volume).await {
+                Some(directory) => format!("Forget {volume}? The files in {directory} stay."),
+                None => format!("Delete the volume {volume} and all data in it?"),
+            };
+            ui.confirm(&question, *yes)?;
+            let deleted = api.delete_volume(volume).await?;
+            match ui.json {
+                true => ui.answer(&deleted, |_, _| String::new()),
+                false if deleted.directory.is_some() => {
+                    ui.say(&format!("{volume} is forgotten; its files stay"))
+                }
+                false if deleted.cloud.is_some() => ui.say(&format!("the provider destroys {volume}")),
+                false => ui.say(&format!("{} removes the data of {volume}", deleted.node)),
+            }
+        }
+        VolumeCommand::Create(args) => create::run(ui, api, args).await,
+        VolumeCommand::Move(args) => transfer::move_volume(ui, api, args).await,
+        VolumeCommand::Failover(args) => failover::run(ui, api, args).await,
+        VolumeCommand::Release(args) => release::run(ui, api, args).await,
+        VolumeCommand::Import(args) => import::run(ui, api, args).await,
+        VolumeCommand::Backup(args) => backups::back_up(ui, api, &args.volume).await,
+        VolumeCommand::Backups(args) => backups::list(ui, api, args).await,
+        VolumeCommand::Restore(args) => {
+            backups::restore(ui, api, &args.volume, args.request(), args.yes).await
+        }
+        VolumeCommand::Revert(args) => replaced::revert(ui, api, args).await,
+        VolumeCommand::Replaced(args) => replaced::run(ui, api, args).await,
+        VolumeCommand::Cancel(args) => cancel(ui, api, &args.volume).await,
+        VolumeCommand::Reset(ResetArgs { target, from: backup @ Some(_) }) => {
+            let request = TransferRequest {
+                backup: backup.clone(),
+                together: true,
+                ..transfer::request(TransferKind::Restore)
+            };
+            backups::restore(ui, api, &target.volume, request, target.yes).await
+        }
+        VolumeCommand::Reset(ResetArgs { target: DeleteArgs { volume, yes, .. }, .. }) => {
+            reset(ui, api, volume, *yes).await
+        }
+    }
+}
+
+async fn reset(ui: &mut Ui<'_>, api: &Api, id: &VolumeId, yes: bool) -> Result<(), CliError> {
+    let question = match directory_of(api, id).await {
+        Some(directory) => {
+            format!("Start the services of {id} with whatever {directory} holds on their node?")
+        }
+        None => format!("Discard all data in the volume {id}?"),
+    };
+    ui.confirm(&question, yes)?;
+    let reset = api.call(RESET, id, &()).await?;
+    if ui.json {
+        return ui.answer(&reset, |_, _| String::new());
+    }
+    let fate = match (&reset.cloud, reset.node_removed) {
+        _ if reset.directory.is_some() => return ui.say(&format!("no service waits for {id} any more")),
+        (Some(_), _) => "the provider destroys the data".to_owned(),
+        (None, true) => format!("{} keeps its files, should it come back", reset.node),
+        (None, false) => format!("{} removes the data", reset.node),
+    };
+    ui.say(&format!("{id} will be empty when it is next mounted; {fate}"))
+}
+
+/// The path of a volume that is the source of a bind mount. The command's own request reports any error.
+async fn directory_of(api: &Api, id: &VolumeId) -> Option<String> {
+    api.call(GET, id, &()).await.ok()?.directory
+}
+
+async fn cancel(ui: &mut Ui<'_>, api: &Api, id: &VolumeId) -> Result<(), CliError> {
+    // A volume that is being imported may not exist yet.
+    let volume = api.call(GET, id, &()).await.ok();
+    if let Some(volume) = volume.as_ref().filter(|it| it.cloud.is_some() && it.moving_to.is_some()) {
+        let request = ReleaseRequest { node: Some(volume.node.clone()), force: false };
+        let stays = api.call(RELEASE, id, &request).await?;
+        return ui.answer(&stays, |_, _| format!("{id} stays on {}\n", stays.node));
+    }
+    let has_backup = volume.and_then(|it| it.backup).is_some_and(|it| it.requested || it.running.is_some());
+    match api.call(CANCEL, id, &()).await {
+        Err(ClientError::Refused(refused)) if refused.code == Code::NotFound && has_backup => {
+            let cancelled = api.call(mill_api::backups::CANCEL, id, &()).await?;
+            ui.answer(&cancelled, |_, _| format!("the backup of {id} is cancelled\n"))
+        }
+        cancelled => ui.answer(&cancelled?, |_, _| format!("{id} stays as it was\n")),
+    }
+}
+
+pub(super) fn list(all: &[Volume], terminal: &Terminal) -> String {
+    let left = |head| (head, Align::Left);
+    let has_standbys = all.iter().any(|volume| volume.standby.is_some());
+    let heads = [
+        left("VOLUME"),
+        left("NODE"),
+        ("SIZE", Align::Right),
+        ("FULL", Align::Right),
+        left("USED BY"),
+        left("CREATED"),
+        ("DATA", Align::Right),
+        left("BACKUP"),
+    ];
+    let mut table = Table::new(heads.into_iter().chain(has_standbys.then(|| left("STANDBY"))));
+    for volume in all {
+        let node = match &volume.moving_to {
+            _ if volume.node_removed => format!("{} (removed)", volume.node),
+            Some(next) => format!("{} (moves to {next})", volume.node),
+            None if volume.cloud.is_some() => format!("{} (cloud)", volume.node),
+            None => volume
+                .directory
+                .as_ref()
+                .map_or_else(|| volume.node.to_string(), |path| format!("{}:{path}", volume.node)),
+        };
+        let user = match &volume.used_by {
+            _ if volume.deleted => "being deleted".to_owned(),
+            Some(user) => {
+                volume.shared_with.iter().fold(user.to_string(), |all, next| format!("{all},{next}"))
+            }
+            None => "-".to_owned(),
+        };
+        let row = table.row().cell(format!("{}/{}", volume.project, volume.name)).cell(node);
+        row.cell(volume.size.nonzero().map_or_else(|| "-".to_owned(), |size| size.to_string()));
+        match volume.percent() {
+            _ if volume.damaged => row.painted(Colour::Red, "damaged"),
+            None => row.cell("-"),
+            Some(percent) if percent >= VOLUME_NEARLY_FULL_PERCENT => {
+                row.painted(Colour::Red, format!("{percent}%"))
+            }
+            Some(percent) => row.cell(format!("{percent}%")),
+        };
+        row.cell(user).cell(age(volume.created_at, terminal.now));
+        row.cell(volume.used.map_or_else(|| "-".to_owned(), |used| space(used.0)));
+        let backup = volume.backup.clone().unwrap_or_default();
+        match (backup.running, backup.last_at) {
+            (Some(running), _) => row.cell(backups::progress(running)),
+            _ if backup.failure.is_some() && !backup.cancelled => row.painted(Colour::Red, "failed"),
+            (None, Some(at)) => row.cell(age(at, terminal.now)),
+            (None, None) => row.cell("-"),
+        };
+        if has_standbys {
+            standby_cell(row, volume.standby.as_ref(), terminal);
+        }
+    }
+    table.render(terminal)
+}
+
+fn standby_cell(row: &mut Table, standby: Option<&StandbyStatus>, terminal: &Terminal) {
+    let text = match standby.map(|it| (&it.node, it.synced_at)) {
+        Some((Some(node), Some(at))) => format!("{node}, {}", age(at, terminal.now)),
+        Some((Some(node), None)) => format!("{node}, not synced yet"),
+        Some((None, _)) => "no node".to_owned(),
+        None => "-".to_owned(),
+    };
+    if standby.is_some_and(|it| it.problem.is_some()) {
+        row.painted(Colour::Red, text);
+    } else {
+        row.cell(text);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{fixtures, golden};
+
+    #[test]
+    fn volumes_are_listed_with_their_nodes() {
+        golden::check("volumes", &list(&fixtures::volumes(), &fixtures::terminal()));
+    }
+}

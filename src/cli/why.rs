@@ -1,0 +1,112 @@
+//! Implements the `mill why` command.
+
+use std::fmt::Write as _;
+
+use clap::Args;
+use mill_api::Api;
+use mill_api::allocs::WorkloadKind;
+use mill_api::why::{Reason, RefusedCalls, Why};
+
+use super::connection::ConnectionArgs;
+use super::error::CliError;
+use super::names::ProjectOption;
+use super::ui::{Colour, Terminal, Ui, age, count, duration, printable};
+use super::{allocs, services};
+
+/// Diagnose a service or task and suggest a fix
+#[derive(Debug, Args)]
+pub(crate) struct WhyArgs {
+    /// The service or task: `web` or `shop/web`
+    #[arg(value_name = "SERVICE")]
+    name: String,
+
+    #[command(flatten)]
+    project: ProjectOption,
+
+    #[command(flatten)]
+    pub(crate) reach: ConnectionArgs,
+}
+
+pub(crate) async fn run(ui: &mut Ui<'_>, api: &Api, args: &WhyArgs) -> Result<(), CliError> {
+    let workload = super::workload::find(api, &args.project.prefix(&args.name)?).await?;
+    let why = api.why(&workload).await?;
+    ui.answer_with_hints(&why, render)
+}
+
+pub(super) fn render(why: &Why, terminal: &Terminal) -> String {
+    let service = &why.service;
+    let state = terminal.paint(services::colour(service.state), service.state.as_str());
+    let mut text = match service.kind {
+        WorkloadKind::Service => {
+            format!("{}: {state}, {} of {} healthy\n", service.workload, service.healthy, service.wanted)
+        }
+        WorkloadKind::Task => format!("{}: {state}\n", service.workload),
+    };
+    if why.reasons.is_empty() {
+        text.push_str("it is as wanted\n");
+    }
+    for reason in &why.reasons {
+        text.push('\n');
+        write_reason(&mut text, reason, terminal);
+    }
+    for calls in &why.refused {
+        text.push('\n');
+        write_refused(&mut text, calls, terminal);
+    }
+    let allocs = allocs::render(&why.allocs, terminal);
+    if !allocs.is_empty() {
+        let _ = write!(text, "\n{allocs}");
+    }
+    text
+}
+
+fn write_reason(text: &mut String, reason: &Reason, terminal: &Terminal) {
+    let unnamed = reason.alloc.as_ref().filter(|alloc| !reason.what.contains(alloc.as_str()));
+    let alloc = unnamed.map(|alloc| format!("{alloc}: ")).unwrap_or_default();
+    let since = reason.since.map(|at| format!(" ({})", age(at, terminal.now))).unwrap_or_default();
+    let what = format!("{alloc}{}", printable(&reason.what));
+    let _ = writeln!(text, "{}{since}", terminal.paint(Colour::Red, &what));
+    for node in &reason.nodes {
+        let _ = writeln!(text, "  {}: {}", node.node, node.reason);
+    }
+    for line in &reason.log_tail {
+        let _ = writeln!(text, "  {} {}", terminal.paint(Colour::Grey, "|"), printable(line));
+    }
+    if let Some(at) = reason.next_try {
+        let _ = writeln!(text, "  tried again in {}", duration(at.since(terminal.now)));
+    }
+    if let Some(hint) = &reason.hint {
+        let _ = writeln!(text, "  {} {hint}", terminal.paint(Colour::Cyan, "hint:"));
+    }
+}
+
+fn write_refused(text: &mut String, calls: &RefusedCalls, terminal: &Terminal) {
+    let from = calls.from.as_ref().map_or_else(
+        || "a container of another project, or one that is gone".to_owned(),
+        ToString::to_string,
+    );
+    let to = calls.to.as_ref().map_or_else(|| "a service of another project".to_owned(), ToString::to_string);
+    let attempts = count(usize::try_from(calls.attempts).unwrap_or(usize::MAX), "attempt");
+    let what = format!("{to} doesn't allow {from}: {attempts} refused");
+    let _ = writeln!(text, "{} (last {})", terminal.paint(Colour::Red, &what), age(calls.last, terminal.now));
+    if let Some((from, to)) = calls.from.as_ref().zip(calls.to.as_ref()) {
+        let hint = format!(
+            "`allow from=\"{from}\"` in the config of {to} lets it in; name there all others that connect, too"
+        );
+        let _ = writeln!(text, "  {} {hint}", terminal.paint(Colour::Cyan, "hint:"));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{fixtures, golden};
+
+    #[test]
+    fn each_reason_comes_with_its_evidence_and_a_way_out() {
+        golden::check("why", &render(&fixtures::why(), &fixtures::terminal()));
+        let mut well = fixtures::why();
+        well.reasons.clear();
+        assert!(render(&well, &fixtures::terminal()).contains("it is as wanted"));
+    }
+}
