@@ -11,8 +11,8 @@ use mill_api::Api;
 use mill_api::client::{ClientError, EventStream, StreamEvent};
 use mill_api::logs::{LogChunk, LogQuery, LogStream};
 use mill_api::tasks::{Task, TaskState};
+use mill_local::signal::{Signal, SignalKind, signal};
 use mill_model::{AllocId, Bytes, Timings};
-use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::time::Instant;
 
 use super::error::CliError;

@@ -1,4 +1,4 @@
-//! The drivers that the command line needs: image builders and archives, backup files and directory trees.
+//! The drivers that the command line needs: image builders and archives, backup files, directory trees and the terminal.
 //!
 //! `mill-drivers` has those that only a node needs, and builds on these.
 
@@ -7,5 +7,7 @@ pub mod builder;
 pub mod files;
 pub mod host;
 pub mod image;
+pub mod signal;
 pub mod store;
+pub mod terminal;
 pub mod tree;

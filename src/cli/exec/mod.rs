@@ -12,10 +12,10 @@ use bytes::Bytes;
 use clap::Args;
 use mill_api::Api;
 use mill_api::client::{ClientError, Exec, ExecEvent};
-use mill_api::exec::{ExecAsk, ExecTold, TerminalSize};
+use mill_api::exec::{ExecAsk, ExecTold};
+use mill_local::signal::{Signal, SignalKind, signal};
 use mill_model::AllocId;
 use mill_model::limits::{EXEC_CHUNK_BYTES, EXEC_WINDOW_BYTES};
-use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use super::connection::ConnectionArgs;
 use super::error::CliError;
@@ -24,7 +24,6 @@ use super::names::ProjectOption;
 use super::ui::Ui;
 use super::workload;
 use pump::{Input, Output};
-use terminal::RawMode;
 
 /// Run a command in a running container
 ///
@@ -170,7 +169,7 @@ pub(super) async fn began(exec: &mut Exec) -> Result<AllocId, CliError> {
 
 async fn follow(following: Following, signals: Signals) -> Result<(), CliError> {
     // From here on every way out goes through its end, which puts the terminal back.
-    let raw = following.has_terminal.then(RawMode::enter);
+    let raw = following.has_terminal.then(terminal::enter_raw_mode);
     let code = following.follow(signals).await;
     drop(raw);
     match code? {
@@ -340,9 +339,6 @@ impl Following {
 async fn next(input: &mut Option<Input>) -> Option<Bytes> {
     input.as_mut()?.next().await
 }
-
-/// Used where there is no terminal to ask.
-const USUAL: TerminalSize = TerminalSize { columns: 80, rows: 24 };
 
 #[cfg(test)]
 mod tests {

@@ -11,13 +11,14 @@ use mill_api::Api;
 use mill_api::client::ExecEvent;
 use mill_api::exec::{ExecAsk, ExecTold};
 use mill_api::tasks::{SpawnRequest, Task, TaskState};
+use mill_local::signal::{SignalKind, signal};
+use mill_local::terminal::stdin_is_null;
 use mill_model::limits::{EXEC_CHUNK_BYTES, EXEC_WINDOW_BYTES};
 use mill_model::{AllocId, Timings};
-use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{Instant, sleep};
 
 use super::pump::Input;
-use super::terminal::{self, RawMode};
+use super::terminal;
 use super::{began, failed};
 use crate::error::CliError;
 use crate::exit::Exit;
@@ -36,10 +37,7 @@ pub(crate) enum InputMode {
 impl InputMode {
     /// Input is passed without a flag, unless it is a terminal or `/dev/null`.
     pub(crate) fn detect() -> Self {
-        let stdin = std::io::stdin();
-        let devices = rustix::fs::fstat(&stdin).ok().zip(rustix::fs::stat("/dev/null").ok());
-        let is_null = devices.is_some_and(|(input, null)| input.st_rdev == null.st_rdev);
-        if stdin.is_terminal() || is_null { Self::Closed } else { Self::Pipe }
+        if std::io::stdin().is_terminal() || stdin_is_null() { Self::Closed } else { Self::Pipe }
     }
 
     pub(crate) fn apply(self, request: SpawnRequest) -> SpawnRequest {
@@ -111,7 +109,7 @@ impl InputSender<'_> {
         began(&mut exec).await?;
         self.failing_since = None;
         let has_terminal = self.mode == InputMode::Terminal;
-        let _raw = has_terminal.then(RawMode::enter);
+        let _raw = has_terminal.then(terminal::enter_raw_mode);
         if has_terminal {
             exec.ask(&ExecAsk::Resize(terminal::size())).await?;
         }

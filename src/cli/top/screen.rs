@@ -3,13 +3,10 @@
 //! The sequences are those of ECMA-48 and of xterm's control sequences (alternate screen, autowrap), which every terminal
 //! of today knows.
 
-use std::io::{self, IsTerminal as _, Read as _, Write as _};
+use std::io::{self, Read as _, Write as _};
 
-use rustix::stdio::{stdin, stdout};
-use rustix::termios::{
-    LocalModes, OptionalActions, SpecialCodeIndex, Termios, tcgetattr, tcgetwinsize, tcsetattr,
-};
-use tokio::signal::unix::{Signal, SignalKind, signal};
+use mill_local::signal::{Signal, SignalKind, signal};
+use mill_local::terminal::{self, InputGuard, InputMode, Stream};
 use tokio::sync::mpsc;
 
 use super::Sort;
@@ -39,8 +36,8 @@ pub(super) enum Key {
 
 /// A terminal on which lines are drawn; as it was before when this is dropped.
 pub(super) struct Screen {
-    /// Terminal settings from before. `None` if the user can't type.
-    before: Option<Termios>,
+    /// `None` if the user can't type.
+    _input: Option<InputGuard>,
     keys: Option<mpsc::Receiver<Key>>,
     resizes: Option<Signal>,
 }
@@ -48,17 +45,17 @@ pub(super) struct Screen {
 impl Screen {
     /// Takes the terminal over.
     pub(super) fn enter() -> io::Result<Self> {
-        let before = quiet();
-        let keys = before.is_some().then(read_keys);
-        let screen = Self { before, keys, resizes: signal(SignalKind::window_change()).ok() };
+        let input = InputGuard::enter(InputMode::Keys).ok();
+        let keys = input.is_some().then(read_keys);
+        let screen = Self { _input: input, keys, resizes: signal(SignalKind::window_change()).ok() };
         write(ENTER)?;
         Ok(screen)
     }
 
     /// Returns the current size of the terminal, or 80 by 24 if it is unknown.
     pub(super) fn size(&self) -> Size {
-        let size = tcgetwinsize(stdout()).ok().filter(|size| size.ws_col > 0 && size.ws_row > 0);
-        let (columns, rows) = size.map_or((80, 24), |size| (size.ws_col, size.ws_row));
+        let terminal::Size { columns, rows } =
+            terminal::size(Stream::Stdout).unwrap_or(terminal::Size::USUAL);
         Size { columns: usize::from(columns), rows: usize::from(rows) }
     }
 
@@ -107,24 +104,7 @@ impl Drop for Screen {
     fn drop(&mut self) {
         // A terminal that is gone needs nothing put back.
         let _ = write(LEAVE);
-        if let Some(before) = &self.before {
-            let _ = tcsetattr(stdin(), OptionalActions::Drain, before);
-        }
     }
-}
-
-/// Keys come one by one and aren't shown, Ctrl-C too: the answer is what was before. `None`: the input is no terminal.
-fn quiet() -> Option<Termios> {
-    if !io::stdin().is_terminal() {
-        return None;
-    }
-    let before = tcgetattr(stdin()).ok()?;
-    let mut quiet = before.clone();
-    quiet.local_modes -= LocalModes::ICANON | LocalModes::ECHO | LocalModes::ISIG | LocalModes::IEXTEN;
-    quiet.special_codes[SpecialCodeIndex::VMIN] = 1;
-    quiet.special_codes[SpecialCodeIndex::VTIME] = 0;
-    tcsetattr(stdin(), OptionalActions::Drain, &quiet).ok()?;
-    Some(before)
 }
 
 /// Reads keys on a thread, since a read of a terminal can't be called off: it ends with the process.

@@ -5,9 +5,9 @@
 
 use std::io::{self, Read};
 
+use mill_local::terminal::{InputGuard, InputMode};
 use mill_model::SecretBox;
 use mill_model::limits::SECRET_BYTES_MAX;
-use rustix::termios::{LocalModes, OptionalActions, SpecialCodeIndex, Termios, tcgetattr, tcsetattr};
 
 use super::super::error::CliError;
 use super::super::exit::Exit;
@@ -18,7 +18,7 @@ pub(crate) fn ask(ui: &mut Ui<'_>, question: &str) -> Result<SecretBox<Vec<u8>>,
     write!(ui.talk, "{question}")?;
     ui.talk.flush()?;
     let typed = {
-        let _quiet = Quiet::begin()?;
+        let _quiet = InputGuard::enter(InputMode::Password)?;
         line(&mut io::stdin().lock())
     };
     writeln!(ui.talk)?;
@@ -27,30 +27,6 @@ pub(crate) fn ask(ui: &mut Ui<'_>, question: &str) -> Result<SecretBox<Vec<u8>>,
         None => {
             Err(CliError::new(Exit::Interrupted, "interrupted").because("nothing was done").hint("try again"))
         }
-    }
-}
-
-/// The terminal without echo, for as long as this lives.
-struct Quiet(Termios);
-
-impl Quiet {
-    /// Turns the echo off. Discards text that was typed before the question, because it is no answer.
-    fn begin() -> io::Result<Self> {
-        let stdin = rustix::stdio::stdin();
-        let before = tcgetattr(stdin)?;
-        let mut quiet = before.clone();
-        quiet.local_modes.remove(LocalModes::ECHO | LocalModes::ICANON | LocalModes::ISIG);
-        quiet.special_codes[SpecialCodeIndex::VMIN] = 1;
-        quiet.special_codes[SpecialCodeIndex::VTIME] = 0;
-        tcsetattr(stdin, OptionalActions::Flush, &quiet)?;
-        Ok(Self(before))
-    }
-}
-
-impl Drop for Quiet {
-    fn drop(&mut self) {
-        // If the terminal is gone, it needs no echo either.
-        let _ = tcsetattr(rustix::stdio::stdin(), OptionalActions::Now, &self.0);
     }
 }
 

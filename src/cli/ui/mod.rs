@@ -8,8 +8,8 @@ use std::borrow::Cow;
 use std::io::{self, IsTerminal as _, Write};
 use std::time::SystemTime;
 
+use mill_local::terminal::{self, Stream};
 use mill_model::Timestamp;
-use rustix::event::{PollFd, PollFlags, poll};
 use serde::Serialize;
 
 use super::error::CliError;
@@ -123,18 +123,19 @@ impl Process {
         let env = |name: &str| std::env::var(name).ok();
         let (out_is, err_is) = (self.out.is_terminal(), self.err.is_terminal());
         let now = Timestamp::from(SystemTime::now());
+        let has_sequences = terminal::enable_escape_sequences();
         let terminal = |is: bool, width: Option<usize>| Terminal {
             width: width.filter(|_| is),
-            colour: wants_colour(is, &env),
+            colour: wants_colour(is && has_sequences, &env),
             now,
         };
         let asks = self.input.get_ref().is_terminal() && err_is;
         Ui {
-            data_terminal: terminal(out_is, columns(rustix::stdio::stdout())),
-            talk_terminal: terminal(err_is, columns(rustix::stdio::stderr())),
+            data_terminal: terminal(out_is, columns(Stream::Stdout)),
+            talk_terminal: terminal(err_is, columns(Stream::Stderr)),
             data: &mut self.out,
             talk: &mut self.err,
-            live: can_draw(err_is, &env) && !self.json,
+            live: can_draw(err_is && has_sequences, &env) && !self.json,
             asks: if asks { Some(&mut self.input) } else { None },
             json: self.json,
         }
@@ -246,7 +247,7 @@ pub(crate) async fn reader_gone() {
     let (gone, told) = tokio::sync::oneshot::channel();
     // A thread, since it may have to wait for ever: the process's end ends it.
     let watch = move || {
-        if hung_up(rustix::stdio::stdout()) {
+        if terminal::wait_for_stdout_to_close() {
             // The command may have ended meanwhile.
             let _ = gone.send(());
         }
@@ -257,25 +258,8 @@ pub(crate) async fn reader_gone() {
     }
 }
 
-/// Waits until the far end of a pipe, socket or terminal is closed; `false` where that can't be known.
-fn hung_up(output: rustix::fd::BorrowedFd<'_>) -> bool {
-    loop {
-        // Nothing is waited for but errors, which are always told (poll(2)).
-        let mut watched = [PollFd::from_borrowed_fd(output, PollFlags::empty())];
-        match poll(&mut watched, None) {
-            Ok(_) => {
-                let told = watched.first().map_or(PollFlags::empty(), PollFd::revents);
-                return told.intersects(PollFlags::ERR | PollFlags::HUP);
-            }
-            Err(rustix::io::Errno::INTR) => {}
-            Err(_) => return false,
-        }
-    }
-}
-
-fn columns(of: rustix::fd::BorrowedFd<'_>) -> Option<usize> {
-    let size = rustix::termios::tcgetwinsize(of).ok()?;
-    Some(usize::from(size.ws_col)).filter(|&width| width > 0)
+fn columns(stream: Stream) -> Option<usize> {
+    terminal::size(stream).map(|size| size.columns.into())
 }
 
 /// `text` without what a terminal would obey: control characters, save tabs, and the escape sequences that set
@@ -313,17 +297,6 @@ mod tests {
             assert_eq!(wants_colour(is_terminal, &env), coloured, "{name}={value}");
             assert_eq!(can_draw(is_terminal, &env), drawn, "{name}={value}");
         }
-    }
-
-    #[test]
-    fn a_reader_that_goes_is_noticed_without_writing() {
-        let (reader, writer) = rustix::pipe::pipe().unwrap();
-        let watching = std::thread::spawn(move || {
-            use rustix::fd::AsFd as _;
-            hung_up(writer.as_fd())
-        });
-        drop(reader);
-        assert!(watching.join().unwrap());
     }
 
     #[test]
