@@ -3,12 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::{self, Read as _};
-use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
 use mill_config::authoring::likeness;
 use mill_config::{Attachments, Diagnostics, ValidConfig};
 use mill_local::image::{LocalFiles, LocalFilesError, digest_of};
+use mill_local::metadata::is_executable;
 use mill_model::limits::{FILES_BYTES_MAX, FILES_MAX};
 use mill_model::spec::{FileContent, FileEntry};
 use mill_model::{ImageRef, ProjectName, Workload};
@@ -108,7 +108,7 @@ impl Walk {
             .map_err(failed)?;
         let too_large = || format!("it has more than {} KiB", FILES_BYTES_MAX >> 10);
         self.bytes_left = self.bytes_left.checked_sub(bytes.len()).ok_or_else(too_large)?;
-        let executable = metadata.permissions().mode() & 0o100 != 0;
+        let executable = is_executable(&metadata);
         self.entries.push(FileEntry {
             name: name.to_owned(),
             content: FileContent(bytes.into()),
@@ -121,7 +121,7 @@ impl Walk {
 
 #[cfg(test)]
 mod tests {
-    use std::os::unix::fs::symlink;
+    use std::os::unix::fs::{PermissionsExt as _, symlink};
 
     use super::*;
 

@@ -3,12 +3,14 @@
 use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, OpenOptions};
 use std::io::{self, Write as _};
+#[cfg(unix)]
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
 use mill_api::Token;
 use mill_api::client::Address;
 use mill_api::nodes::Node;
+use mill_local::host::HOME_VARIABLE;
 use mill_model::networks::is_reachable;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
@@ -41,12 +43,13 @@ pub(crate) struct Context {
 #[derive(Debug, Error)]
 pub(crate) enum ContextsError {
     /// Neither `XDG_CONFIG_HOME` nor `HOME` is set.
-    #[error("neither XDG_CONFIG_HOME nor HOME says where contexts are kept")]
+    #[error("neither XDG_CONFIG_HOME nor {HOME_VARIABLE} says where contexts are kept")]
     Homeless,
     /// It can't be read.
     #[error("{} can't be read", path.display())]
     Read { path: PathBuf, source: io::Error },
     /// Others can read it.
+    #[cfg(unix)]
     #[error("{} holds tokens, and others than its owner may read it", path.display())]
     Open { path: PathBuf },
     /// It isn't what Mill wrote.
@@ -60,7 +63,8 @@ pub(crate) enum ContextsError {
 impl From<ContextsError> for CliError {
     fn from(error: ContextsError) -> Self {
         let hint = match &error {
-            ContextsError::Homeless => "set HOME, or MILL_ADDR and MILL_TOKEN".to_owned(),
+            ContextsError::Homeless => format!("set {HOME_VARIABLE}, or MILL_ADDR and MILL_TOKEN"),
+            #[cfg(unix)]
             ContextsError::Open { path } => format!("`chmod 600 {}`", path.display()),
             ContextsError::Garbled { path, .. } => {
                 format!(
@@ -78,7 +82,7 @@ impl From<ContextsError> for CliError {
 
 pub(crate) fn path(env: &dyn Fn(&str) -> Option<String>) -> Result<PathBuf, ContextsError> {
     let set = |name| env(name).filter(|value| !value.is_empty()).map(PathBuf::from);
-    let config = set("XDG_CONFIG_HOME").or_else(|| Some(set("HOME")?.join(".config")));
+    let config = set("XDG_CONFIG_HOME").or_else(|| Some(set(HOME_VARIABLE)?.join(".config")));
     Ok(config.ok_or(ContextsError::Homeless)?.join("mill").join("contexts.json"))
 }
 
@@ -113,9 +117,7 @@ impl Contexts {
     pub(crate) fn change<T>(path: &Path, change: impl FnOnce(&mut Self) -> T) -> Result<T, ContextsError> {
         let write = |source| ContextsError::Write { path: path.to_owned(), source };
         let directory = path.parent().unwrap_or(Path::new("."));
-        DirBuilder::new().recursive(true).mode(0o700).create(directory).map_err(write)?;
-        let turn = fs::File::open(directory).map_err(write)?;
-        turn.lock().map_err(write)?;
+        let _turn = lock(directory).map_err(write)?;
         let before = Self::load(path)?;
         let mut contexts = before.clone();
         let changed = change(&mut contexts);
@@ -133,6 +135,7 @@ impl Contexts {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Self::default()),
             Err(error) => return Err(read(error)),
         };
+        #[cfg(unix)]
         if fs::metadata(path).map_err(read)?.mode() & 0o077 != 0 {
             return Err(ContextsError::Open { path: path.to_owned() });
         }
@@ -149,8 +152,10 @@ impl Contexts {
         let draft = path.with_extension("json.new");
         // A draft that a killed command left may have another mode; a new file has the one that is asked for.
         drop(fs::remove_file(&draft));
-        let mut file =
-            OpenOptions::new().write(true).create_new(true).mode(0o600).open(&draft).map_err(write)?;
+        let mut options = OpenOptions::new();
+        #[cfg(unix)]
+        options.mode(0o600);
+        let mut file = options.write(true).create_new(true).open(&draft).map_err(write)?;
         file.write_all(&text).and_then(|()| file.sync_all()).map_err(write)?;
         fs::rename(&draft, path).map_err(write)
     }
@@ -166,6 +171,22 @@ impl Contexts {
         self.current = Some(name.clone());
         name
     }
+}
+
+/// Creates the directory of the contexts, and waits until no other command has locked it.
+#[cfg(unix)]
+fn lock(directory: &Path) -> io::Result<fs::File> {
+    DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
+    let file = fs::File::open(directory)?;
+    file.lock().map(|()| file)
+}
+
+/// Windows can't lock a directory. Files in a user's profile inherit permissions that keep other users out.
+#[cfg(windows)]
+fn lock(directory: &Path) -> io::Result<fs::File> {
+    DirBuilder::new().recursive(true).create(directory)?;
+    let file = fs::File::create(directory.join("contexts.lock"))?;
+    file.lock().map(|()| file)
 }
 
 #[cfg(test)]

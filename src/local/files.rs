@@ -2,15 +2,19 @@
 
 use std::fs::{self, File};
 use std::io::{self, Write as _};
-use std::os::unix::fs::PermissionsExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 /// Replaces a file in a user's directory. A failure leaves the old file, and no other file is touched.
 pub fn write_atomically(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
     let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    let permissions = fs::Permissions::from_mode(mode);
-    let mut draft =
-        tempfile::Builder::new().prefix(".mill-").permissions(permissions).tempfile_in(directory)?;
+    let mut builder = tempfile::Builder::new();
+    builder.prefix(".mill-");
+    #[cfg(unix)]
+    builder.permissions(std::os::unix::fs::PermissionsExt::from_mode(mode));
+    // There a file inherits the permissions of its directory.
+    #[cfg(windows)]
+    let _ = mode;
+    let mut draft = builder.tempfile_in(directory)?;
     draft.as_file_mut().write_all(content)?;
     draft.as_file().sync_data()?;
     draft.persist(path)?;
@@ -19,7 +23,18 @@ pub fn write_atomically(path: &Path, content: &[u8], mode: u32) -> io::Result<()
 
 /// Has a directory's names on disk for good.
 pub fn sync(directory: &Path) -> io::Result<()> {
-    File::open(directory)?.sync_all()
+    // Windows can't sync a directory.
+    if cfg!(windows) { Ok(()) } else { File::open(directory)?.sync_all() }
+}
+
+/// Resolves the symbolic links of a path. On Windows the result is `C:\a`, since `\\?\C:\a` equals no path that users write.
+///
+/// # Errors
+/// The path doesn't exist.
+pub fn canonicalize(path: &Path) -> io::Result<PathBuf> {
+    let resolved = path.canonicalize()?;
+    let plain = resolved.to_str().and_then(|text| text.strip_prefix(r"\\?\")).map(PathBuf::from);
+    Ok(plain.filter(|plain| plain.is_absolute()).unwrap_or(resolved))
 }
 
 /// Removes a file. None there is as good.
@@ -36,6 +51,7 @@ pub fn unless_gone(removed: io::Result<()>) -> io::Result<()> {
 }
 
 /// Returns true if files in this directory can share blocks, as on XFS and Btrfs.
+#[cfg(target_os = "linux")]
 pub fn has_reflinks(directory: &Path) -> bool {
     let empty = || tempfile::tempfile_in(directory).ok();
     empty().zip(empty()).is_some_and(|(clone, source)| rustix::fs::ioctl_ficlone(clone, source).is_ok())

@@ -1,14 +1,23 @@
 //! Reads facts about this machine and this process.
 
 use std::net::{IpAddr, UdpSocket};
-use std::path::{Path, PathBuf};
+#[cfg(target_os = "linux")]
+use std::path::Path;
+use std::path::PathBuf;
 
 use mill_model::Bytes;
+
+/// True on the system that nodes run on. Elsewhere Mill is only a client.
+pub const CAN_BE_NODE: bool = cfg!(target_os = "linux");
+
+/// The variable with the user's home directory.
+pub const HOME_VARIABLE: &str = if cfg!(windows) { "USERPROFILE" } else { "HOME" };
 
 /// Disables core dumps of this process, which would contain the secrets that pass through it, and allows only root to
 /// read its memory. Programs that it starts aren't affected.
 ///
 /// If the kernel refuses, the error is only logged, because the process works correctly without this protection.
+#[cfg(target_os = "linux")]
 pub fn forbid_core_dumps() {
     use rustix::process::{DumpableBehavior, set_dumpable_behavior};
     if let Err(error) = set_dumpable_behavior(DumpableBehavior::NotDumpable) {
@@ -16,7 +25,17 @@ pub fn forbid_core_dumps() {
     }
 }
 
+/// macOS and Windows write no core dumps unless an administrator has asked for them.
+#[cfg(not(target_os = "linux"))]
+pub const fn forbid_core_dumps() {}
+
+#[cfg(windows)]
+pub const fn is_root() -> bool {
+    false
+}
+
 /// Returns true if this process runs as root.
+#[cfg(unix)]
 pub fn is_root() -> bool {
     rustix::process::geteuid().is_root()
 }
@@ -35,6 +54,7 @@ pub struct Disk {
 }
 
 /// The file system that holds `path`, or would; `None`: it can't be seen.
+#[cfg(target_os = "linux")]
 pub fn disk(path: &Path) -> Option<Disk> {
     let path = path.ancestors().find(|path| path.exists())?;
     let stat = rustix::fs::statvfs(path).ok()?;

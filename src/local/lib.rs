@@ -1,12 +1,13 @@
 //! The drivers that the command line needs: image builders and archives, backup files, directory trees and the terminal.
 //!
-//! `mill-drivers` has those that only a node needs, and builds on these.
+//! They work on Linux, macOS and Windows. `mill-drivers` has those that only a node needs, and builds on these.
 
 pub mod backup_file;
 pub mod builder;
 pub mod files;
 pub mod host;
 pub mod image;
+pub mod metadata;
 pub mod signal;
 pub mod store;
 pub mod terminal;

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use mill_compose::{Conversion, Findings, Model, SecretOrigin};
+use mill_local::files::canonicalize;
 
 use super::ComposeFiles;
 use crate::config_file::SourceArgs;
@@ -34,7 +35,7 @@ pub(super) fn run(ui: &mut Ui<'_>, source: &SourceArgs, args: &ConvertArgs) -> R
     let beside = args
         .output
         .as_ref()
-        .and_then(|path| files.request.working_directory.join(path).parent()?.canonicalize().ok());
+        .and_then(|path| canonicalize(files.request.working_directory.join(path).parent()?).ok());
     let conversion = files.convert(&model, beside.as_deref().unwrap_or(model.directory()), true);
     match &args.output {
         Some(path) => write_new(path, &conversion.source)?,

@@ -2,11 +2,11 @@
 
 use std::fs::{self, File};
 use std::io::{self, Read as _};
-use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use mill_compose::{Files, LocalFile, PathKind};
 use mill_local::image::LocalFiles;
+use mill_local::metadata::{mode, owner};
 use mill_model::limits::FILES_MAX;
 use mill_model::spec::FileEntry;
 
@@ -43,13 +43,8 @@ impl Files for Disk {
         let file = |FileEntry { name, content, .. }| {
             let metadata =
                 if name.is_empty() { fs::metadata(path) } else { fs::metadata(path.join(&name)) }.ok()?;
-            Some(LocalFile {
-                name,
-                content: content.0.to_vec(),
-                mode: metadata.mode() & 0o777,
-                uid: metadata.uid(),
-                gid: metadata.gid(),
-            })
+            let (uid, gid) = owner(&metadata);
+            Some(LocalFile { name, content: content.0.to_vec(), mode: mode(&metadata) & 0o777, uid, gid })
         };
         attachments::read_one(path).into_iter().flatten().filter_map(file).collect()
     }

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 
 use mill_api::deploys::DeployRequest;
 use mill_config::{Diagnostics, EncodingError, Source, ValidConfig};
+use mill_local::files::canonicalize;
 use mill_model::ProjectName;
 use mill_model::limits::{CONFIG_BYTES_MAX, NAME_LENGTH_MAX};
 
@@ -36,7 +37,7 @@ impl ConfigText {
         Ok(Self {
             file,
             text,
-            holder: path.canonicalize().ok().and_then(|path| path.parent().map(Path::to_owned)),
+            holder: canonicalize(path).ok().and_then(|path| path.parent().map(Path::to_owned)),
         })
     }
 

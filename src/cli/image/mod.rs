@@ -6,9 +6,6 @@ mod order;
 mod push;
 mod steps;
 
-use std::fs::File;
-use std::io;
-use std::os::fd::AsFd as _;
 use std::path::Path;
 
 use clap::{Args, Subcommand};
@@ -125,11 +122,7 @@ async fn open(source: &str, platform: &str) -> Result<LocalImage, CliError> {
             .hint("push a file of `docker save IMAGE`, an OCI layout, or the name of an image here")
     };
     let read = match source {
-        "-" => io::stdin()
-            .as_fd()
-            .try_clone_to_owned()
-            .map_err(ArchiveError::from)
-            .and_then(|stdin| LocalImage::from_file(File::from(stdin), platform)),
+        "-" => LocalImage::from_stdin(platform),
         path if Path::new(path).exists() || path.starts_with(['.', '/']) || path.contains(".tar") => {
             LocalImage::open(Path::new(path), platform)
         }

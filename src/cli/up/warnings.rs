@@ -8,6 +8,7 @@ use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::path::PathBuf;
 
 use mill_config::Diagnostic;
+use mill_local::host::HOME_VARIABLE;
 
 use crate::config_file::Deployment;
 use crate::error::CliError;
@@ -23,7 +24,7 @@ pub(crate) struct KnownWarnings {
 impl KnownWarnings {
     pub(crate) fn of(deployment: &Deployment) -> Self {
         let variable = |name| std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
-        let cache = variable("XDG_CACHE_HOME").or_else(|| Some(variable("HOME")?.join(".cache")));
+        let cache = variable("XDG_CACHE_HOME").or_else(|| Some(variable(HOME_VARIABLE)?.join(".cache")));
         let path = cache.map(|cache| cache.join("mill/warnings").join(deployment.spec.name.as_str()));
         Self { warnings: deployment.warnings.diagnostics.list.clone(), path }
     }

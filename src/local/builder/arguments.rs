@@ -64,7 +64,7 @@ fn of_buildctl(
         match (flag, text.split_once('=')) {
             ("build-arg" | "label", _) => words.push(format!("--opt={flag}:{text}")),
             ("target" | "platform" | "shm-size", _) => words.push(format!("--opt={flag}={text}")),
-            ("build-context", Some((name, path))) if path.starts_with('/') => {
+            ("build-context", Some((name, path))) if Path::new(path).is_absolute() => {
                 words.extend([
                     format!("--local=extra-{name}={path}"),
                     format!("--opt=context:{name}=local:extra-{name}"),

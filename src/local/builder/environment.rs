@@ -24,13 +24,14 @@ const RESERVED_NAMES: [&str; 16] = [
     "UID",
     "USER",
 ];
-const RESERVED_PREFIXES: [&str; 12] = [
+const RESERVED_PREFIXES: [&str; 13] = [
     "BUILDAH_",
     "BUILDKIT_",
     "BUILDX_",
     "CONTAINER_",
     "CONTAINERS_",
     "DOCKER_",
+    "DYLD_",
     "LD_",
     "PODMAN_",
     "REGISTRY_AUTH_",
@@ -61,5 +62,7 @@ fn can_set(name: &str) -> bool {
     let is_reserved = RESERVED_NAMES.contains(&name)
         || RESERVED_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
         || name.to_ascii_uppercase().ends_with("_PROXY");
-    is_portable && (!is_reserved || CREDENTIALS.iter().any(|part| name.contains(part)))
+    // Programs on Windows depend on dozens of variables, whose names have no case.
+    let is_taken = cfg!(windows) && std::env::var_os(name).is_some();
+    is_portable && !is_taken && (!is_reserved || CREDENTIALS.iter().any(|part| name.contains(part)))
 }

@@ -10,16 +10,15 @@ mod tests;
 
 use std::collections::VecDeque;
 use std::fs::File;
-use std::io;
+use std::io::{self, BufRead as _, BufReader, PipeReader, Read as _};
 use std::path::Path;
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
 use mill_model::BuildSpec;
 use thiserror::Error;
-use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, BufReader};
-use tokio::net::unix::pipe;
 use tokio::process::Command;
+use tokio::sync::mpsc;
 
 pub use self::bases::base_images;
 pub use self::source::source_digest;
@@ -227,10 +226,8 @@ impl Builder {
                 command.stdin(Stdio::null()).stdout(stdout).stderr(writer).kill_on_drop(true).spawn()?;
             // The command holds the pipe open as long as it has it.
             command.stdout(Stdio::null()).stderr(Stdio::null());
-            let (mut reader, mut line) =
-                (BufReader::new(pipe::Receiver::from_owned_fd(reader.into())?), vec![]);
-            while (&mut reader).take(LINE_BYTES_MAX).read_until(b'\n', &mut line).await? > 0 {
-                let text = String::from_utf8_lossy(&std::mem::take(&mut line)).trim_end().to_owned();
+            let mut received = read_lines(reader);
+            while let Some(text) = received.recv().await {
                 heard(&text);
                 lines.drain(..lines.len().saturating_sub(LINES_KEPT - 1));
                 lines.push_back(text);
@@ -248,4 +245,20 @@ impl Builder {
         let asked = self.run(command.args(probe.split(' ')), None, &mut unheard);
         matches!(tokio::time::timeout(ANSWERS_WITHIN, asked).await, Ok(Ok(())))
     }
+}
+
+/// Reads a pipe to its end on a thread, because Windows can't poll an anonymous one.
+fn read_lines(pipe: PipeReader) -> mpsc::Receiver<String> {
+    let (sender, lines) = mpsc::channel(LINES_KEPT);
+    std::thread::spawn(move || {
+        let mut reader = BufReader::new(pipe);
+        let mut line = vec![];
+        while let Ok(1..) = (&mut reader).take(LINE_BYTES_MAX).read_until(b'\n', &mut line) {
+            if sender.blocking_send(String::from_utf8_lossy(&line).trim_end().to_owned()).is_err() {
+                return;
+            }
+            line.clear();
+        }
+    });
+    lines
 }

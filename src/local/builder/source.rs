@@ -2,7 +2,6 @@
 
 use std::fs::{self, File};
 use std::io::{self, Write as _};
-use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
 use mill_model::{BuildSpec, Digest};
@@ -10,6 +9,7 @@ use sha2::{Digest as _, Sha256};
 
 use super::ignore::IgnoreRules;
 use crate::image::digest_of;
+use crate::metadata::mode;
 
 /// Flags with which the files don't decide the result.
 const UNREPEATABLE: [&str; 6] = ["no-cache", "no-cache-filter", "pull", "build-context", "secret", "ssh"];
@@ -48,7 +48,7 @@ fn visit(directory: &Path, names: &[&str], rules: &IgnoreRules, hasher: &mut Sha
         if !rules.ignores(&names) {
             let content = if metadata.is_file() { Some(digest_of(File::open(&path)?)?) } else { None };
             let target = if metadata.is_symlink() { Some(fs::read_link(&path)?) } else { None };
-            writeln!(hasher, "{names:?} {:o} {content:?} {target:?}", metadata.permissions().mode())?;
+            writeln!(hasher, "{names:?} {:o} {content:?} {target:?}", mode(&metadata))?;
         }
         if metadata.is_dir() && !rules.ignores_all_of(&names) {
             visit(&path, &names, rules, hasher)?;
@@ -60,6 +60,7 @@ fn visit(directory: &Path, names: &[&str], rules: &IgnoreRules, hasher: &mut Sha
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeSet;
+    use std::os::unix::fs::PermissionsExt as _;
 
     use super::*;
 

@@ -6,7 +6,6 @@
 
 use std::fs::{self, File, Metadata};
 use std::io::{self, BufWriter, Read as _, Write};
-use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use mill_model::Digest;
@@ -17,6 +16,7 @@ use tar::{EntryType, Header};
 use thiserror::Error;
 
 use super::{ArchiveError, Extent, LocalImage, digest_of, spool, temporary_file};
+use crate::metadata::{is_executable, modified};
 
 /// Name of the file or directory within the image.
 pub const CONTENT: &str = "content";
@@ -144,8 +144,8 @@ impl Entry {
         header.set_uid(0);
         header.set_gid(0);
         header.set_size(0);
-        header.set_mode(if metadata.is_file() && metadata.mode() & 0o100 == 0 { 0o644 } else { 0o755 });
-        header.set_mtime(if times == Times::Keep { metadata.mtime().try_into().unwrap_or(0) } else { 0 });
+        header.set_mode(if metadata.is_file() && !is_executable(metadata) { 0o644 } else { 0o755 });
+        header.set_mtime(if times == Times::Keep { modified(metadata).0 } else { 0 });
         if metadata.is_symlink() {
             header.set_entry_type(EntryType::Symlink);
             archive.append_link(&mut header, name, fs::read_link(source)?)

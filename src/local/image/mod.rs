@@ -9,7 +9,6 @@ mod files;
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, BufReader, Read, Seek as _};
-use std::os::unix::fs::FileExt as _;
 use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
 
@@ -116,6 +115,19 @@ impl LocalImage {
         }
     }
 
+    /// Reads an archive from the standard input.
+    ///
+    /// # Errors
+    /// As [`Self::open`].
+    pub fn from_stdin(platform: &str) -> Result<Self, ArchiveError> {
+        #[cfg(unix)]
+        let stdin = std::os::fd::AsFd::as_fd(&io::stdin()).try_clone_to_owned()?.into();
+        // Windows calls a pipe a file, although it can't seek.
+        #[cfg(windows)]
+        let stdin = spool(io::stdin())?;
+        Self::from_file(stdin, platform)
+    }
+
     /// Reads an archive, which may be compressed or come through a pipe.
     ///
     /// # Errors
@@ -124,9 +136,10 @@ impl LocalImage {
         if !file.metadata()?.is_file() {
             file = spool(file)?;
         }
-        file.rewind()?;
         let mut head = [0; 2];
-        if file.read_exact_at(&mut head, 0).is_ok() && head == GZIP {
+        read_at(&file, &mut head, 0)?;
+        file.rewind()?;
+        if head == GZIP {
             file = spool(MultiGzDecoder::new(file))?;
         }
         Self::of(&Members::Archive(list(&Arc::new(file))?), platform)
@@ -282,7 +295,7 @@ impl Extent {
 impl Read for Extent {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let most = usize::try_from(self.size).unwrap_or(usize::MAX).min(buffer.len());
-        let count = self.file.read_at(buffer.split_at_mut(most).0, self.start)?;
+        let count = read_at(&self.file, buffer.split_at_mut(most).0, self.start)?;
         if count == 0 && most > 0 {
             return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the archive is cut off"));
         }
@@ -339,6 +352,14 @@ fn spool(mut from: impl Read) -> Result<File, ArchiveError> {
     io::copy(&mut from, &mut file).map_err(of_copying)?;
     file.rewind()?;
     Ok(file)
+}
+
+/// On Windows this also moves the file's cursor.
+fn read_at(file: &File, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
+    #[cfg(unix)]
+    return std::os::unix::fs::FileExt::read_at(file, buffer, offset);
+    #[cfg(windows)]
+    return std::os::windows::fs::FileExt::seek_read(file, buffer, offset);
 }
 
 fn of_copying(error: io::Error) -> ArchiveError {

@@ -48,12 +48,9 @@ impl Stores for StoreWorkers {
         };
         // That is this very version, also after the package was upgraded.
         let mut command = Command::new("/proc/self/exe");
-        command
-            .arg0("mill")
-            .arg(WORKER_COMMAND)
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .kill_on_drop(true);
+        #[cfg(unix)]
+        command.arg0("mill");
+        command.arg(WORKER_COMMAND).stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true);
         let mut child = command.spawn().map_err(failed)?;
         let (mut input, output) = child
             .stdin
