@@ -1,13 +1,12 @@
 //! Implements the `mill cp` command.
 
-use std::fs::File;
 use std::io::{self, IsTerminal as _};
-use std::path::Path;
+use std::path::{Path, is_separator};
 
 use clap::Args;
 use mill_api::Api;
 use mill_api::archives::{COPY, CopyQuery};
-use mill_local::tree::{self, Ownership, TreeWriter, archive};
+use mill_local::tree::{self, Ownership, archive};
 use tokio::sync::mpsc;
 
 use super::connection::ConnectionArgs;
@@ -58,7 +57,11 @@ pub(super) async fn copy(
     args: &CopyPaths,
     find: impl AsyncFn(&str) -> Result<String, CliError>,
 ) -> Result<(), CliError> {
-    let contents = args.source.rsplit(['/', ':']).next().is_some_and(|last| last == "." || last == "..")
+    let contents = args
+        .source
+        .rsplit(|sign| sign == ':' || is_separator(sign))
+        .next()
+        .is_some_and(|last| last == "." || last == "..")
         || args.source.ends_with(":/");
     let query =
         |path: &str, upload| CopyQuery { path: path.to_owned(), upload, contents, keep_owners: args.archive };
@@ -79,15 +82,16 @@ pub(super) async fn copy(
     }
 }
 
-/// The container and the path of `NAME:PATH`.
+/// The container and the path of `NAME:PATH`. On Windows `C:\data` is a local path.
 fn in_container(side: &str) -> Option<(&str, &str)> {
-    side.split_once(':').filter(|(name, _)| !name.is_empty() && !name.starts_with(['.', '/']))
+    let is_local = side.starts_with(['.', ':']) || Path::new(side).has_root();
+    if is_local { None } else { side.split_once(':') }
 }
 
 async fn upload(api: &Api, name: &str, query: &CopyQuery, source: &str) -> Result<(), CliError> {
     let parts = match source {
         "-" => archive::read(io::stdin()),
-        _ => archive::pack(local(source, tree::linux::source).map_err(failed(source, "read"))?),
+        _ => archive::pack(tree::local_source(Path::new(source)).map_err(failed(source, "read"))?),
     };
     api.archive(COPY, &name.to_owned(), query)
         .await?
@@ -98,11 +102,10 @@ async fn upload(api: &Api, name: &str, query: &CopyQuery, source: &str) -> Resul
 }
 
 async fn download(api: &Api, name: &str, query: &CopyQuery, destination: &str) -> Result<(), CliError> {
-    let found = local(destination, |root, path| tree::linux::destination(root, path, query.contents));
-    let (directory, rename) = found.map_err(failed(destination, "written"))?;
-    let writer =
-        TreeWriter::new(directory, if query.keep_owners { Ownership::Exact } else { Ownership::Own });
-    let (parts, unpacked) = archive::unpack(writer.keeping_root(), rename);
+    let ownership = if query.keep_owners { Ownership::Exact } else { Ownership::Own };
+    let found = tree::local_destination(Path::new(destination), query.contents, ownership);
+    let (writer, rename) = found.map_err(failed(destination, "written"))?;
+    let (parts, unpacked) = archive::unpack(writer, rename);
     let socket = api.archive(COPY, &name.to_owned(), query).await?;
     // The server's error comes first: it is the reason for an archive that is cut off.
     let received = async { Ok::<_, CliError>(socket.receive(parts).await?) };
@@ -124,11 +127,6 @@ async fn print(ui: &mut Ui<'_>, api: &Api, name: &str, query: &CopyQuery) -> Res
         Ok::<_, CliError>(ui.data.flush()?)
     };
     tokio::try_join!(async { Ok(socket.receive(sender).await?) }, written).map(drop)
-}
-
-/// Finds a path of this machine as one of a container is found.
-fn local<T>(path: &str, find: impl FnOnce(&File, &Path) -> io::Result<T>) -> io::Result<T> {
-    find(&File::open("/")?, &std::env::current_dir()?.join(path))
 }
 
 fn failed(path: &str, doing: &str) -> impl FnOnce(io::Error) -> CliError {

@@ -1,6 +1,6 @@
 //! Implements `mill volume create`, and creates the volumes that hold a project's local data.
 
-use std::fs::{self, File};
+use std::fs;
 use std::io::{self, Cursor};
 use std::path::{Path, PathBuf};
 
@@ -117,5 +117,5 @@ fn walk(source: &Path) -> io::Result<Option<Walk>> {
         true => PathBuf::new(),
         false => source.file_name().unwrap_or_default().into(),
     };
-    Ok(Some(Walk::new(File::open(source)?, name)))
+    Walk::of_data(source, name).map(Some)
 }

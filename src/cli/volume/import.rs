@@ -56,6 +56,24 @@ pub(super) struct ImportArgs {
     pub(super) reach: ConnectionArgs,
 }
 
+enum Input {
+    Directory(Walk),
+    Archive(File),
+    Stdin,
+}
+
+impl Input {
+    fn open(source: &Path) -> std::io::Result<Self> {
+        if source == Path::new("-") {
+            Ok(Self::Stdin)
+        } else if source.is_dir() {
+            Walk::of_data(source, PathBuf::new()).map(Self::Directory)
+        } else {
+            File::open(source).map(Self::Archive)
+        }
+    }
+}
+
 pub(super) async fn run(ui: &mut Ui<'_>, api: &Api, args: &ImportArgs) -> Result<(), CliError> {
     let id = &args.volume;
     let source = match &args.docker {
@@ -67,14 +85,14 @@ pub(super) async fn run(ui: &mut Ui<'_>, api: &Api, args: &ImportArgs) -> Result
             .source(&error)
             .hint(format!("{id} is as it was"))
     };
-    let file = (source != Path::new("-")).then(|| File::open(&source)).transpose().map_err(unreadable)?;
+    let input = Input::open(&source).map_err(unreadable)?;
     if api.volumes().await?.iter().any(|volume| volume.id() == *id) {
         ui.confirm(&format!("Replace all files in the volume {id}?"), args.yes)?;
     }
-    let parts = match file {
-        Some(directory) if source.is_dir() => archive::pack(Walk::new(directory, PathBuf::new())),
-        Some(file) => archive::read(file),
-        None => archive::read(std::io::stdin()),
+    let parts = match input {
+        Input::Directory(walk) => archive::pack(walk),
+        Input::Archive(file) => archive::read(file),
+        Input::Stdin => archive::read(std::io::stdin()),
     };
     let request =
         TransferRequest { node: args.node.clone(), size: args.size, ..request(TransferKind::Import) };

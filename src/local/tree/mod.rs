@@ -1,7 +1,12 @@
 //! Reads and writes directory trees, and packs them as archives.
+//!
+//! Nodes and Linux clients use `linux`, which keeps all metadata. Other systems use `portable`, which is compiled and tested on
+//! Linux too.
 
 pub mod archive;
+#[cfg(target_os = "linux")]
 pub mod linux;
+pub mod portable;
 
 use std::fs::{File, Metadata};
 use std::io;
@@ -9,7 +14,10 @@ use std::path::{Component, Path, PathBuf};
 
 use mill_model::limits::VOLUME_COPY_DEPTH_MAX;
 
-pub use linux::{TreeWriter, Walk};
+#[cfg(target_os = "linux")]
+pub use linux::{TreeWriter, Walk, local_destination, local_source};
+#[cfg(not(target_os = "linux"))]
+pub use portable::{TreeWriter, Walk, local_destination, local_source};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Entry {
@@ -66,6 +74,24 @@ pub enum Ownership {
     },
     /// The user of this process.
     Own,
+}
+
+/// The receiver of an archive's entries.
+pub trait EntryWriter {
+    /// Returns true if entries get their extended attributes.
+    fn keeps_attributes(&self) -> bool;
+
+    /// Writes an entry with its content under a temporary name, and then renames it. A failure leaves the old file intact.
+    ///
+    /// # Errors
+    /// The entry would lie outside of the tree, or the disk fails.
+    fn replace(&mut self, entry: &Entry, content: impl io::Read) -> io::Result<()>;
+
+    /// Sets the attributes that are still due. Further entries may follow.
+    ///
+    /// # Errors
+    /// The disk's.
+    fn finish(&mut self) -> io::Result<()>;
 }
 
 /// Names the entry in an error.

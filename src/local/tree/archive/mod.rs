@@ -3,12 +3,11 @@
 //! An archive counts only with its end mark, and one whose tree can't be read never gets that. So half of a tree isn't taken
 //! for the whole.
 
+mod names;
 mod pax;
 
 use std::cell::{Cell, RefCell};
-use std::ffi::OsStr;
 use std::io::{self, BufWriter, Read, Write};
-use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 
 use bytes::{Buf as _, Bytes};
@@ -17,7 +16,7 @@ use mill_model::limits::{ARCHIVE_HEADER_BYTES_MAX, ARCHIVE_PART_BYTES};
 use tar::{Archive, Builder, EntryType, Header};
 use tokio::sync::mpsc;
 
-use super::{Attributes, Entry, Kind, OpenEntry, TreeWriter, Walk, at};
+use super::{Attributes, Entry, EntryWriter, Kind, OpenEntry, TreeWriter, Walk, at};
 use crate::files;
 use pax::Records;
 
@@ -82,7 +81,10 @@ fn produce(sender: &mpsc::Sender<io::Result<Bytes>>, write: impl FnOnce(&mut dyn
     }
 }
 
-pub(super) fn write_archive(walk: Walk, output: &mut dyn Write) -> io::Result<()> {
+pub(super) fn write_archive(
+    walk: impl Iterator<Item = io::Result<OpenEntry>>,
+    output: &mut dyn Write,
+) -> io::Result<()> {
     // When it is dropped, it writes the end mark.
     let mut builder = std::mem::ManuallyDrop::new(Builder::new(output));
     for found in walk {
@@ -102,7 +104,7 @@ fn append(
     if let Kind::Symlink { target } = &entry.kind
         && target.components().collect::<PathBuf>().as_os_str() != target.as_os_str()
     {
-        records.push(("linkpath".to_owned(), target.as_os_str().as_bytes().to_vec()));
+        records.push(("linkpath".to_owned(), target.as_os_str().as_encoded_bytes().to_vec()));
     }
     pax::append(builder, &records)?;
     let mut header = Header::new_gnu();
@@ -130,7 +132,7 @@ fn append(
 
 pub(super) fn read_archive(
     input: impl Read,
-    writer: &mut TreeWriter,
+    writer: &mut impl EntryWriter,
     rename: Option<&Path>,
 ) -> io::Result<()> {
     let allowed = Cell::new(ARCHIVE_HEADER_BYTES_MAX);
@@ -165,25 +167,21 @@ fn entry_of(
     rename: Option<&Path>,
     keeps_attributes: bool,
 ) -> io::Result<Option<Entry>> {
-    let path = |bytes: &[u8]| PathBuf::from(OsStr::from_bytes(bytes));
     let renamed = |path: PathBuf| {
         rename.map_or_else(|| path.clone(), |top| top.iter().chain(path.iter().skip(1)).collect())
     };
-    let name = records.get("path").map_or_else(|| path(&packed.path_bytes()), path);
-    let link = records
-        .get("linkpath")
-        .map(path)
-        .or_else(|| Some(path(&packed.link_name_bytes()?)))
-        .unwrap_or_default();
+    let name = names::entry(records.get("path").unwrap_or(&packed.path_bytes()))?;
+    let plain_link = packed.link_name_bytes();
+    let link = records.get("linkpath").or(plain_link.as_deref()).unwrap_or_default();
     let kind = match packed.header().entry_type() {
         EntryType::Directory => Kind::Directory,
         // Before POSIX a slash marked a directory.
-        EntryType::Regular if name.as_os_str().as_bytes().ends_with(b"/") => Kind::Directory,
+        EntryType::Regular if name.as_os_str().as_encoded_bytes().ends_with(b"/") => Kind::Directory,
         EntryType::Regular | EntryType::Continuous | EntryType::GNUSparse => {
             Kind::File { size: packed.size() }
         }
-        EntryType::Symlink => Kind::Symlink { target: link },
-        EntryType::Link => Kind::HardLink { first: renamed(link) },
+        EntryType::Symlink => Kind::Symlink { target: names::path(link) },
+        EntryType::Link => Kind::HardLink { first: renamed(names::entry(link)?) },
         EntryType::Fifo => Kind::Pipe,
         _ => return Ok(None),
     };

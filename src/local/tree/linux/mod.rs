@@ -21,7 +21,7 @@ use std::path::{Path, PathBuf};
 use rustix::fs::{Dir, Mode, OFlags, ResolveFlags};
 use rustix::io::Errno;
 
-use super::at;
+use super::{Ownership, at};
 pub use walk::Walk;
 pub use writer::{PAGE_BYTES, TreeWriter};
 
@@ -58,6 +58,22 @@ pub fn destination(root: &File, path: &Path, takes_contents: bool) -> io::Result
 pub fn source(root: &File, path: &Path) -> io::Result<Walk> {
     let name = path.file_name().unwrap_or(OsStr::new("root"));
     Ok(Walk::new(find_in(root, path, false).map_err(at(path))?, name.into()))
+}
+
+/// Finds the source of a copy on this machine, as [`source`] does in a container.
+pub fn local_source(path: &Path) -> io::Result<Walk> {
+    source(&File::open("/")?, &std::env::current_dir()?.join(path))
+}
+
+/// Finds the destination of a copy on this machine, as [`destination`] does in a container.
+pub fn local_destination(
+    path: &Path,
+    takes_contents: bool,
+    ownership: Ownership,
+) -> io::Result<(TreeWriter, Option<PathBuf>)> {
+    let (directory, name) =
+        destination(&File::open("/")?, &std::env::current_dir()?.join(path), takes_contents)?;
+    Ok((TreeWriter::new(directory, ownership).keeping_root(), name))
 }
 
 /// Lists a directory, without `.` and `..`.

@@ -41,6 +41,11 @@ impl Walk {
         Self { root: Some((root, name)), levels: vec![], linked: BTreeMap::new() }
     }
 
+    /// Walks local data for a volume. `path` itself may be a link.
+    pub fn of_data(path: &Path, name: PathBuf) -> io::Result<Self> {
+        Ok(Self::new(File::open(path)?, name))
+    }
+
     /// `handle` wasn't opened for reading: it might have been a device, or a pipe that blocks.
     fn visit(&mut self, handle: &File, path: &Path) -> io::Result<Option<OpenEntry>> {
         let metadata = handle.metadata()?;

@@ -17,7 +17,7 @@ use rustix::io::Errno;
 use super::{attribute_names, is_own_attribute, open, path_of};
 use crate::files::has_reflinks;
 use crate::host;
-use crate::tree::{Attributes, Entry, Kind, Ownership, at, relative};
+use crate::tree::{Attributes, Entry, EntryWriter, Kind, Ownership, at, relative};
 
 /// The smallest hole of common file systems.
 pub const PAGE_BYTES: usize = 4096;
@@ -65,11 +65,6 @@ impl TreeWriter {
         Ok(Self { unchecked, ..Self::new(File::open(directory)?, ownership) })
     }
 
-    /// Returns true if entries get their extended attributes.
-    pub fn keeps_attributes(&self) -> bool {
-        self.ownership == Ownership::Exact
-    }
-
     /// Leaves the attributes of the root as they are.
     #[must_use]
     pub fn keeping_root(self) -> Self {
@@ -80,33 +75,6 @@ impl TreeWriter {
     pub fn create(&mut self, entry: &Entry) -> io::Result<()> {
         self.close_file()?;
         self.create_at(entry).map_err(at(&entry.path))
-    }
-
-    /// Writes an entry with its content under a temporary name, and then renames it. A failure leaves the old file intact.
-    pub fn replace(&mut self, entry: &Entry, content: impl Read) -> io::Result<()> {
-        let path = relative(&entry.path).map_err(at(&entry.path))?;
-        let (parent, name) = match path.parent().zip(path.file_name()) {
-            Some(place) if entry.kind != Kind::Directory => place,
-            _ => return self.create(entry),
-        };
-        self.close_file()?;
-        let directory = self.parent(parent).map_err(at(&path))?;
-        let draft = format!(".mill-{}-{}", std::process::id(), DRAFTS.fetch_add(1, Ordering::Relaxed));
-        let write = || {
-            self.create_at(&Entry { path: parent.join(&draft), ..entry.clone() }).map_err(at(&path))?;
-            if let Some((_, open)) = &mut self.file {
-                // Errors name the real file.
-                open.path.clone_from(&path);
-                self.fill(content)?;
-                self.close_file()?;
-            }
-            rustix::fs::renameat(&directory, &draft, &directory, name)
-                .map_err(|errno| at(&path)(errno.into()))
-        };
-        let written = write();
-        // The draft also remains if both names are links to one file (rename(2)).
-        let _ = rustix::fs::unlinkat(&directory, &draft, AtFlags::empty());
-        written
     }
 
     /// Gives a file that is there another size and other attributes.
@@ -333,6 +301,42 @@ impl TreeWriter {
             }
         }
         Ok(())
+    }
+}
+
+impl EntryWriter for TreeWriter {
+    fn keeps_attributes(&self) -> bool {
+        self.ownership == Ownership::Exact
+    }
+
+    fn replace(&mut self, entry: &Entry, content: impl Read) -> io::Result<()> {
+        let path = relative(&entry.path).map_err(at(&entry.path))?;
+        let (parent, name) = match path.parent().zip(path.file_name()) {
+            Some(place) if entry.kind != Kind::Directory => place,
+            _ => return self.create(entry),
+        };
+        self.close_file()?;
+        let directory = self.parent(parent).map_err(at(&path))?;
+        let draft = format!(".mill-{}-{}", std::process::id(), DRAFTS.fetch_add(1, Ordering::Relaxed));
+        let write = || {
+            self.create_at(&Entry { path: parent.join(&draft), ..entry.clone() }).map_err(at(&path))?;
+            if let Some((_, open)) = &mut self.file {
+                // Errors name the real file.
+                open.path.clone_from(&path);
+                self.fill(content)?;
+                self.close_file()?;
+            }
+            rustix::fs::renameat(&directory, &draft, &directory, name)
+                .map_err(|errno| at(&path)(errno.into()))
+        };
+        let written = write();
+        // The draft also remains if both names are links to one file (rename(2)).
+        let _ = rustix::fs::unlinkat(&directory, &draft, AtFlags::empty());
+        written
+    }
+
+    fn finish(&mut self) -> io::Result<()> {
+        Self::finish(self)
     }
 }
 
