@@ -163,7 +163,10 @@ impl<'a> Loader<'a> {
     fn prepare(&mut self, mut document: Node, scope: &Scope<'_>) -> Result<Node, FatalError> {
         let lookup = |name: &str| scope.variables.get(name).cloned();
         Substitution { lookup: &lookup, notes: &mut self.notes, report: self.report }.tree(&mut document)?;
-        let home = scope.variables.get("HOME").map_or("/root", String::as_str);
+        let home = scope
+            .variables
+            .get(if cfg!(windows) { "USERPROFILE" } else { "HOME" })
+            .map_or("/root", String::as_str);
         Normalizer { directory: scope.directory, home, report: self.report }
             .document(document)
             .ok_or(FatalError)

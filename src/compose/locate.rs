@@ -33,7 +33,10 @@ impl Request {
             .get("COMPOSE_FILE")
             .filter(|named| !named.is_empty())
         {
-            return named.split(':').map(|file| paths::absolute(file, here)).collect();
+            return named
+                .split(if cfg!(windows) { ';' } else { ':' })
+                .map(|file| paths::absolute(file, here))
+                .collect();
         }
         let first = |directory: &Path, names: [&str; 4]| {
             names

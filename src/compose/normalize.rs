@@ -234,8 +234,9 @@ impl Normalizer<'_> {
             _ => return,
         };
         if let Some(source) = node.get(key) {
-            let is_relative = !source.text().starts_with(['/', '~']);
             let resolved = source.with_text(self.path(source.text()));
+            // A path on a drive of Windows can't be a node's, so it is treated like one beside the project.
+            let is_relative = !source.text().starts_with(['/', '~']) || !resolved.text().starts_with('/');
             if is_relative && key == "source" {
                 node.insert(RELATIVE, resolved.with_text("true"));
             }
@@ -245,7 +246,7 @@ impl Normalizer<'_> {
 
     fn path(&self, written: &str) -> String {
         let at_home = written.strip_prefix('~').map(|rest| format!("{}/{rest}", self.home));
-        paths::absolute(at_home.as_deref().unwrap_or(written), self.directory).display().to_string()
+        paths::to_text(&paths::absolute(at_home.as_deref().unwrap_or(written), self.directory))
     }
 
     fn refuse_kind(&mut self, node: &Node, takes: &str, path: &str) -> Option<Node> {

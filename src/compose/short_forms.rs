@@ -54,7 +54,7 @@ pub(crate) fn port_range(text: &str) -> Option<RangeInclusive<u16>> {
 
 /// Expands a volume that is written `[SOURCE:]TARGET[:OPTIONS]`.
 pub(crate) fn volume(node: &Node) -> Result<Vec<Node>, &'static str> {
-    let parts: Vec<&str> = node.text().split(':').collect();
+    let parts = volume_parts(node.text(), cfg!(windows));
     let (source, target, options) = match parts[..] {
         [_, path, ..] if path.starts_with('\\') => return Err("nodes run Linux, which has no drive letters"),
         [target] if !target.is_empty() => ("", target, ""),
@@ -63,7 +63,7 @@ pub(crate) fn volume(node: &Node) -> Result<Vec<Node>, &'static str> {
         }
         _ => return Err("a volume is written `NAME:/path`, `./directory:/path:ro` or `/path`"),
     };
-    let kind = if source.starts_with(['.', '/', '~']) { "bind" } else { "volume" };
+    let kind = if source.starts_with(['.', '/', '~']) || source.contains(':') { "bind" } else { "volume" };
     let has = |wanted| options.split(',').any(|option| option == wanted);
     let read_only = if has("ro") {
         "true"
@@ -96,4 +96,29 @@ pub(crate) fn gpus(node: &Node) -> Result<Vec<Node>, &'static str> {
     (node.text() == "all")
         .then(|| vec![node.with_fields(&[("count", "all")])])
         .ok_or("it is `all`, or a list")
+}
+
+/// Splits a volume at its colons, except that of a drive: `C:\data:/data`.
+fn volume_parts(text: &str, has_drives: bool) -> Vec<&str> {
+    let parts: Vec<&str> = text.split(':').collect();
+    match parts[..] {
+        [drive, path, target, ..] if has_drives && drive.len() == 1 && target.starts_with('/') => {
+            let source = text.get(..drive.len() + 1 + path.len());
+            source.into_iter().chain(parts.iter().copied().skip(2)).collect()
+        }
+        _ => parts,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn drive_stays_with_its_path_on_windows() {
+        assert_eq!(volume_parts(r"C:\data:/data:ro", true), [r"C:\data", "/data", "ro"]);
+        assert_eq!(volume_parts("c:/data:/data", true), ["c:/data", "/data"]);
+        assert_eq!(volume_parts("c:/data:ro", true), ["c", "/data", "ro"]);
+        assert_eq!(volume_parts("c:/data:/data", false), ["c", "/data", "/data"]);
+    }
 }

@@ -16,7 +16,9 @@ pub(super) fn explicit(
 ) -> Result<Vec<MountGrant>, CliError> {
     let grant = |value: &String| {
         let (service, path) = value.split_once('=').unwrap_or_default();
-        let path = std::path::absolute(path).unwrap_or_default();
+        // On Windows, a node's path would get the current drive.
+        let path =
+            if path.starts_with('/') { path.into() } else { std::path::absolute(path).unwrap_or_default() };
         let service = likeness(service).unwrap_or_default();
         let found = mounts(spec).find(|(name, source)| name.as_str() == service && Path::new(source) == path);
         let Some((service, source)) = found else {

@@ -46,7 +46,7 @@ impl<'a> Converter<'a> {
             true => source.into(),
             false => paths::relative(Path::new(source), self.options.directory),
         };
-        Some(Line::new("file", origin).text(target).field("from", text(&from.display().to_string())))
+        Some(Line::new("file", origin).text(target).field("from", text(&paths::to_text(&from))))
     }
 
     /// Returns the line for a file or directory that is uploaded as an image. `None` if it can't be.
@@ -55,7 +55,7 @@ impl<'a> Converter<'a> {
         if !self.options.files.fits_in_image(source) || self.is_above_project(source) {
             return None;
         }
-        let from = paths::relative(source, self.options.directory).display().to_string();
+        let from = paths::to_text(&paths::relative(source, self.options.directory));
         let line = Line::new("file", mount.origin).text(mount.target).field("from", text(&from));
         self.large_files.insert(from);
         Some(line)

@@ -120,7 +120,7 @@ impl<'a> Converter<'a> {
         }
         let context = build
             .get("context")
-            .map_or_else(|| self.model.directory.display().to_string(), |context| context.text().to_owned());
+            .map_or_else(|| paths::to_text(&self.model.directory), |context| context.text().to_owned());
         let mut spec = BuildSpec {
             dockerfile: build.get("dockerfile").map_or("Dockerfile", Node::text).into(),
             inline: build.get("dockerfile_inline").map(|text| text.text().to_owned()),
@@ -168,7 +168,7 @@ impl<'a> Converter<'a> {
                     .because("Mill builds one image after the other");
                 self.error(problem.hint("give that service an `image`, and write `FROM` with that name"));
             }
-            let local = || paths::absolute(node.text(), &self.model.directory).display().to_string();
+            let local = || paths::to_text(&paths::absolute(node.text(), &self.model.directory));
             add(
                 "build-context",
                 format!(

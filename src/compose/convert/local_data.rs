@@ -86,7 +86,7 @@ impl Converter<'_> {
             }
         }
         let top = if *is_file { root.parent()? } else { root };
-        let subpath = Path::new(mount.source).strip_prefix(top).ok()?.display().to_string();
+        let subpath = paths::to_text(Path::new(mount.source).strip_prefix(top).ok()?);
         let line = Line::new("volume", mount.origin)
             .text(name.as_str())
             .field("path", text(mount.target))
@@ -122,7 +122,7 @@ impl Converter<'_> {
         if self.is_above_project(root) {
             return None;
         }
-        let relative = paths::relative(root, &self.model.directory).display().to_string();
+        let relative = paths::to_text(&paths::relative(root, &self.model.directory));
         let short: String = relative.chars().take(PATH_CHARS_MAX).collect();
         let (prefix, stem) = (if is_file { "file" } else { "local" }, likeness(&short));
         let name =

@@ -190,7 +190,7 @@ impl<'a> Converter<'a> {
         }
         if flags.any(|flag| flag == "bind") {
             let source = paths::absolute(options.text_at("device"), &self.model.directory);
-            let source = paths::absolute(mount.subpath, &source).display().to_string();
+            let source = paths::to_text(&paths::absolute(mount.subpath, &source));
             return self.bind(
                 workload,
                 Mount { source: &source, ..mount },

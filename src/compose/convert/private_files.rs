@@ -32,7 +32,7 @@ impl Converter<'_> {
                 if !(trusts_modes && is_restricted(file) || has_credentials(&local, file)) {
                     continue;
                 }
-                let relative = paths::relative(&local, &self.model.directory).display().to_string();
+                let relative = paths::to_text(&paths::relative(&local, &self.model.directory));
                 // The rest of the limit is for a number that makes the name unique.
                 let name: String = format!("file.{}", relative.trim_start_matches('.'))
                     .chars()
@@ -49,7 +49,7 @@ impl Converter<'_> {
                     .then(|| text(&format!("{}:{}", file.uid, file.gid)));
                 let line = Line::new("secret", origin)
                     .text(&secret)
-                    .field("path", text(&join(&target, &file.name).display().to_string()));
+                    .field("path", text(&paths::to_text(&join(&target, &file.name))));
                 workload.add(
                     line.maybe("owner", owner).field("mode", text(&format!("{:04o}", file.mode & 0o644))),
                 );

@@ -111,10 +111,9 @@ impl<'a> Converter<'a> {
                 let name = used.text_at("source");
                 let Some(definition) = self.definition(section, name, used.span) else { continue };
                 self.apply_rules(definition, section, workload.network);
-                let path = Path::new(directory)
-                    .join(used.get("target").map_or(name, Node::text))
-                    .display()
-                    .to_string();
+                let path = crate::paths::to_text(
+                    &Path::new(directory).join(used.get("target").map_or(name, Node::text)),
+                );
                 let content = definition.get("content").and_then(Node::scalar);
                 workload.lines.extend(match section {
                     "secrets" => {
