@@ -8,6 +8,7 @@ use mill_api::Token;
 use mill_api::client::{Address, Addresses, Api};
 use mill_api::nodes::Node;
 use mill_api::trust::Trust;
+use mill_local::host::CAN_BE_NODE;
 
 use super::contexts::{self, Contexts};
 use super::error::CliError;
@@ -72,11 +73,15 @@ impl ConnectionArgs {
 
     /// Returns false if the cluster is reached over the network. Without any cluster this machine may become its node.
     pub(crate) fn is_on_node(&self) -> bool {
-        !matches!(self.way(), Ok(ConnectionTarget::Remote { .. }))
+        CAN_BE_NODE && !matches!(self.way(), Ok(ConnectionTarget::Remote { .. }))
     }
 
     pub fn api(&self) -> Result<Api, CliError> {
         match self.way()? {
+            ConnectionTarget::Socket(_) if cfg!(windows) => Err(CliError::usage(
+                "a local socket can't be used on Windows",
+            )
+            .hint("leave out `--socket` and MILL_SOCKET, and connect with `mill login https://HOST:4400`")),
             ConnectionTarget::Socket(path) => Ok(Api::local(path)),
             ConnectionTarget::Remote { address, others, token } => {
                 let trust = Trust::Pinned(token.ca);
@@ -193,7 +198,13 @@ fn of_context(
     let path = contexts::path(env)?;
     let contexts = Contexts::load(&path)?;
     let Some(name) = name.or(contexts.current.as_ref()) else {
-        return Err(CliError::new(Exit::Unreachable, "no cluster is configured")
+        let error = CliError::new(Exit::Unreachable, "no cluster is configured");
+        if !CAN_BE_NODE {
+            return Err(error
+                .because(format!("there is no context in {}", path.display()))
+                .hint("connect to a cluster with `mill login https://HOST:4400`"));
+        }
+        return Err(error
             .because(format!("there is no daemon socket at {SOCKET} and no context in {}", path.display()))
             .hint("start a local cluster with `mill dev`, or connect to a remote one with `mill login https://HOST:4400`"));
     };

@@ -8,6 +8,7 @@ use std::process::Command;
 
 fn main() {
     println!("cargo::rerun-if-changed=build.rs");
+    reserve_stack();
     // A checkout changes HEAD, and a commit changes its reflog.
     for file in ["HEAD", "logs/HEAD"] {
         if let Some(path) = git(&["rev-parse", "--git-path", file]).filter(|path| Path::new(path).exists()) {
@@ -20,6 +21,16 @@ fn main() {
         env!("CARGO_PKG_VERSION"),
         commit.unwrap_or_default()
     );
+}
+
+/// Gives the main thread on Windows the 8 MiB that it has on Linux and macOS, instead of 1 MiB.
+fn reserve_stack() {
+    const BYTES: usize = 8 << 20;
+    if std::env::var_os("CARGO_CFG_WINDOWS").is_some() {
+        let is_msvc = std::env::var("CARGO_CFG_TARGET_ENV").is_ok_and(|name| name == "msvc");
+        let flag = if is_msvc { "/STACK:" } else { "-Wl,--stack," };
+        println!("cargo::rustc-link-arg-bins={flag}{BYTES}");
+    }
 }
 
 /// Runs Git in Mill's own repository, never in one that contains a copy of the source.

@@ -1,18 +1,31 @@
 //! `mill`: the program. It reads its command line and is then a client that asks a cluster, or a part of a node.
 
+#[cfg(target_os = "linux")]
 mod clean;
+#[cfg(not(target_os = "linux"))]
+mod client_only;
+#[cfg(target_os = "linux")]
 mod daemon;
+#[cfg(target_os = "linux")]
 mod doctor;
+#[cfg(target_os = "linux")]
 mod faults;
+#[cfg(target_os = "linux")]
 mod node;
+#[cfg(target_os = "linux")]
 #[cfg(test)]
 mod package;
+#[cfg(target_os = "linux")]
 mod plane;
+#[cfg(target_os = "linux")]
 mod service_notify;
+#[cfg(target_os = "linux")]
 mod settings;
 
 use std::process::ExitCode;
 
+#[cfg(not(target_os = "linux"))]
+use client_only as node;
 use mill_cli::{CliError, Exit, Invocation};
 
 /// The version, with the commit as SemVer build metadata.

@@ -14,7 +14,6 @@ use hyper_util::rt::TokioIo;
 use mill_model::Timings;
 use rustls::ClientConfig;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::UnixStream;
 
 use super::error::{ClientError, Disconnect};
 use super::tls::Addresses;
@@ -104,8 +103,13 @@ impl Transport {
 
     async fn connect_slowly(&self, timings: &Timings) -> Result<Sender, ClientError> {
         match self {
+            #[cfg(windows)]
             Self::Socket { path } => {
-                let stream = UnixStream::connect(path)
+                Err(ClientError::Socket { path: path.clone(), source: io::ErrorKind::Unsupported.into() })
+            }
+            #[cfg(unix)]
+            Self::Socket { path } => {
+                let stream = tokio::net::UnixStream::connect(path)
                     .await
                     .map_err(|source| ClientError::Socket { path: path.clone(), source })?;
                 self.shake_hands(stream).await
