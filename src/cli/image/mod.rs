@@ -144,6 +144,9 @@ async fn open(source: &str, platform: &str) -> Result<LocalImage, CliError> {
         ArchiveError::Platform { .. } => {
             failed().source(&error).hint(format!("build it with `--platform {platform}`"))
         }
+        ArchiveError::Incomplete(_) => failed()
+            .source(&error)
+            .hint(format!("run `docker pull --platform {platform} IMAGE`, and save it again")),
         _ => failed().source(&error),
     })
 }

@@ -5,6 +5,7 @@
 //! image-layout.md.
 
 mod files;
+mod select;
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -17,7 +18,6 @@ use flate2::read::MultiGzDecoder;
 use flate2::write::GzEncoder;
 use mill_model::Digest;
 use mill_model::limits::{IMAGE_LAYERS_MAX, MANIFEST_BYTES_MAX};
-use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::json;
 use sha2::{Digest as _, Sha256};
@@ -27,9 +27,6 @@ pub use self::files::{CONTENT, LocalFiles, LocalFilesError};
 
 const GZIP: [u8; 2] = [0x1f, 0x8b];
 const ZSTD: [u8; 4] = [0x28, 0xb5, 0x2f, 0xfd];
-
-/// Levels of indexes that are followed. Builders write two.
-const INDEX_DEPTH_MAX: usize = 4;
 
 /// An image on this machine, ready to be sent.
 #[derive(Debug)]
@@ -54,6 +51,8 @@ pub enum ArchiveError {
     Layers(usize),
     #[error("it is made for {found}, and the cluster's nodes are {wanted}")]
     Platform { found: String, wanted: String },
+    #[error("it lists an image for {0}, but lacks its data")]
+    Incomplete(String),
     #[error("a temporary file can't be written in {}", temporary_directory().display())]
     Temporary(#[source] io::Error),
 }
@@ -69,38 +68,6 @@ struct Extent {
 enum Members {
     Archive(BTreeMap<PathBuf, Extent>),
     Directory(PathBuf),
-}
-
-/// The files of one image within its archive.
-#[derive(Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct Listing {
-    config: String,
-    layers: Vec<String>,
-    repo_tags: Option<Vec<String>>,
-}
-
-/// An index or a manifest.
-#[derive(Deserialize)]
-struct OciDocument {
-    #[serde(default)]
-    manifests: Vec<Descriptor>,
-    config: Option<Descriptor>,
-    #[serde(default)]
-    layers: Vec<Descriptor>,
-}
-
-/// A blob that an index or a manifest names.
-#[derive(Deserialize)]
-struct Descriptor {
-    digest: Digest,
-    platform: Option<Platform>,
-}
-
-#[derive(Deserialize)]
-struct Platform {
-    os: String,
-    architecture: String,
 }
 
 impl LocalImage {
@@ -166,15 +133,7 @@ impl LocalImage {
     }
 
     fn of(members: &Members, wanted: &str) -> Result<Self, ArchiveError> {
-        let listing = match members.document::<Vec<Listing>>("manifest.json") {
-            Ok(listings) => only(listings)?,
-            Err(ArchiveError::Missing(_)) => members.oci_listing(wanted)?,
-            Err(error) => return Err(error),
-        };
-        let found = kind(&members.document(&listing.config)?);
-        if found != wanted {
-            return Err(ArchiveError::Platform { found, wanted: wanted.to_owned() });
-        }
+        let listing = select::for_platform(members, wanted)?;
         if listing.layers.len() > IMAGE_LAYERS_MAX {
             return Err(ArchiveError::Layers(listing.layers.len()));
         }
@@ -253,31 +212,6 @@ impl Members {
         let reader = BufReader::new(self.get(name)?.take(MANIFEST_BYTES_MAX));
         serde_json::from_reader(reader)
             .map_err(|source| ArchiveError::Malformed { name: name.to_owned(), source })
-    }
-
-    fn oci_listing(&self, wanted: &str) -> Result<Listing, ArchiveError> {
-        let path = |blob: &Descriptor| format!("blobs/sha256/{}", blob.digest.hex());
-        let mut document: OciDocument = self.document("index.json")?;
-        for _ in 0..INDEX_DEPTH_MAX {
-            if let Some(config) = &document.config {
-                return Ok(Listing {
-                    config: path(config),
-                    layers: document.layers.iter().map(path).collect(),
-                    repo_tags: None,
-                });
-            }
-            let kinds: Vec<String> =
-                document.manifests.iter().filter_map(|entry| entry.platform.as_ref().map(kind)).collect();
-            document
-                .manifests
-                .retain(|entry| entry.platform.as_ref().is_none_or(|platform| kind(platform) == wanted));
-            document.manifests.dedup_by(|a, b| a.digest == b.digest);
-            if document.manifests.is_empty() && !kinds.is_empty() {
-                return Err(ArchiveError::Platform { found: kinds.join(", "), wanted: wanted.to_owned() });
-            }
-            document = self.document(&path(&only(document.manifests)?))?;
-        }
-        Err(ArchiveError::Count(0))
     }
 }
 
@@ -377,14 +311,6 @@ fn clean(path: &Path) -> PathBuf {
         }
     }
     clean
-}
-
-fn kind(platform: &Platform) -> String {
-    format!("{}/{}", platform.os, platform.architecture)
-}
-
-fn only<T>(all: Vec<T>) -> Result<T, ArchiveError> {
-    <[T; 1]>::try_from(all).map(|[one]| one).map_err(|all| ArchiveError::Count(all.len()))
 }
 
 #[cfg(test)]

@@ -3,6 +3,7 @@
 use std::error::Error as _;
 use std::io::Write as _;
 
+use super::select::OciDocument;
 use super::*;
 
 const HERE: &str = "linux/amd64";
@@ -55,22 +56,50 @@ fn archive_of_docker_gives_the_same_compressed_image_every_time() {
     assert_eq!(read(&zipped.finish().unwrap(), HERE).unwrap().manifest, image.manifest);
 }
 
+/// An archive of Docker with containerd's image store, on a machine of the first platform. A platform that ends with `?` is
+/// listed without its data. Each config is also the image's only layer.
+fn of_several(platforms: &[&str]) -> Vec<u8> {
+    let mut members = vec![];
+    let mut blob = |document: serde_json::Value, has_data: bool| {
+        let digest = digest_of(document.to_string().as_bytes()).unwrap();
+        members.extend(has_data.then(|| (format!("blobs/sha256/{}", digest.hex()), document.to_string())));
+        digest
+    };
+    let mut entries = vec![];
+    let mut configs = vec![];
+    for text in platforms {
+        let mut parts = text.trim_end_matches('?').split('/');
+        let platform = json!({"os": parts.next(), "architecture": parts.next(), "variant": parts.next()});
+        let config = blob(platform.clone(), !text.ends_with('?'));
+        let manifest = json!({"config": {"digest": config}, "layers": [{"digest": config}]});
+        entries.push(json!({"digest": blob(manifest, !text.ends_with('?')), "platform": platform}));
+        configs.push(format!("blobs/sha256/{}", config.hex()));
+    }
+    let index = json!({"manifests": [{"digest": blob(json!({"manifests": entries}), true)}]});
+    let listing = json!([{"Config": configs[0], "Layers": [configs[0]], "RepoTags": ["web:v1"]}]);
+    members.push(("index.json".to_owned(), index.to_string()));
+    members.push(("manifest.json".to_owned(), listing.to_string()));
+    archive(&members.iter().map(|(name, content)| (name.as_str(), content.as_str())).collect::<Vec<_>>())
+}
+
 #[test]
-fn index_leads_to_the_image_for_the_nodes() {
-    let blob = |digit: &str, more: &str| {
-        format!(r#"{{"mediaType": "", "size": 1, "digest": "sha256:{}"{more}}}"#, digit.repeat(64))
-    };
-    let entry = |digit, architecture| {
-        blob(digit, &format!(r#", "platform": {{"os": "linux", "architecture": "{architecture}"}}"#))
-    };
-    let outer = format!(r#"{{"manifests": [{}]}}"#, blob("1", ""));
-    let inner = format!(r#"{{"manifests": [{}, {}]}}"#, entry("9", "arm64"), entry("2", "amd64"));
-    let manifest = format!(r#"{{"config": {}, "layers": []}}"#, blob("3", ""));
-    let [one, two, three] = ["1", "2", "3"].map(|digit| format!("blobs/sha256/{}", digit.repeat(64)));
-    let layout = archive(&[("index.json", &outer), (&one, &inner), (&two, &manifest), (&three, CONFIG)]);
-    assert_eq!(read(&layout, HERE).unwrap().size(), CONFIG.len() as u64);
-    let refused = read(&layout, "linux/riscv64").unwrap_err().to_string();
-    assert_eq!(refused, "it is made for linux/arm64, linux/amd64, and the cluster's nodes are linux/riscv64");
+fn archive_of_several_platforms_gives_the_image_that_all_nodes_run() {
+    let all =
+        of_several(&["linux/arm64/v8", "linux/amd64/v3", "unknown/unknown", "linux/amd64", "linux/s390x?"]);
+    for (wanted, variant) in [(HERE, None), ("linux/arm64", Some("v8"))] {
+        let image = read(&all, wanted).unwrap();
+        let manifest: OciDocument = serde_json::from_str(&image.manifest).unwrap();
+        let config = image.read(&manifest.config.unwrap().digest, 0, u64::MAX).unwrap();
+        let config: serde_json::Value = serde_json::from_slice(&config).unwrap();
+        assert_eq!(format!("linux/{}", config["architecture"].as_str().unwrap()), wanted);
+        assert_eq!((config["variant"].as_str(), image.name.as_deref()), (variant, Some("web:v1")));
+    }
+    let refusal = |wanted| read(&all, wanted).unwrap_err().to_string();
+    assert_eq!(refusal("linux/s390x"), "it lists an image for linux/s390x, but lacks its data");
+    assert_eq!(
+        refusal("linux/riscv64"),
+        "it is made for linux/amd64, linux/arm64, linux/s390x, and the cluster's nodes are linux/riscv64"
+    );
 }
 
 #[test]
