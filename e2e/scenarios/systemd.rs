@@ -52,6 +52,10 @@ fn systemd(machine: &Machine, node: SystemdMachine, deb: &Path) -> Result<(), Fa
     let mut socket = shop.websocket()?;
     upgraded(&site, &newer)?;
     socket.echoes()?;
+    let plane = site.node.main_pid(UNITS[0])?;
+    site.node.ok(&[&format!("/etc/needrestart/restart.d/{}", UNITS[0])])?;
+    expect(site.node.main_pid(UNITS[0])? != plane, "needrestart's command replaces the plane", plane)?;
+    socket.echoes()?;
     // The plane that the upgrade started is systemd's like any other.
     site.node.ok(&["systemctl", "restart", UNITS[0], UNITS[1]])?;
     expect(http::get_site(shop.at, shop.host, "/")?.status == 200, "the next plane answers", ())?;
