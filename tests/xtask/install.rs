@@ -249,7 +249,7 @@ fn components() -> Result<(), CommandError> {
     Ok(())
 }
 
-fn cargo_deny(house: &Workspace) -> Result<(), CommandError> {
+pub(crate) fn cargo_deny(house: &Workspace) -> Result<(), CommandError> {
     tool(house, "cargo-deny", CARGO_DENY)
 }
 
@@ -296,6 +296,29 @@ fn schemathesis(house: &Workspace) -> Result<(), CommandError> {
     Shell::new(pip)
         .args(["install", "--quiet", "--no-compile", "--disable-pip-version-check", &package])
         .run()
+}
+
+/// Installs packages of conda-forge once, and returns the directory of their programs. `None` if there is no micromamba.
+pub(crate) fn from_conda(
+    house: &Workspace,
+    name: &str,
+    packages: &[String],
+) -> Result<Option<PathBuf>, CommandError> {
+    let prefix = house.tools.join(name);
+    let complete = prefix.join("complete");
+    if !complete.exists() {
+        if !is_there("micromamba") {
+            return Ok(None);
+        }
+        say(&format!("installing {}, once for all clones", packages.join(" ")));
+        // An interrupted installation has left it, or it isn't there.
+        let _ = fs::remove_dir_all(&prefix);
+        let create =
+            ["create", "--yes", "--quiet", "--override-channels", "--channel", "conda-forge", "--prefix"];
+        Shell::new("micromamba").args(create).args([&prefix]).args(packages).run()?;
+        fs::write(&complete, "").about(&complete)?;
+    }
+    Ok(Some(prefix.join("bin")))
 }
 
 /// cargo-deny, ours or the machine's.

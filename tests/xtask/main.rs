@@ -12,6 +12,7 @@ mod demo;
 mod failures;
 mod guard;
 mod install;
+mod portable;
 mod previous_version;
 mod prove;
 mod room;
@@ -30,6 +31,7 @@ cargo prove                 everything that must pass, and what ran
 
 cargo xtask install         what a build and the tests need, by apt-get
 cargo xtask check           format, lints, licences, documentation, the rules of the house: no tests of rooms
+cargo xtask portable        lints the client for macOS and Windows
 cargo xtask e2e [NAME…]     end-to-end scenarios: the core set, `all`, or names that `cargo xtask e2e list` prints;
                             with --vm on Debian's own kernel, with control groups of version 2 alone;
                             with --debian NAME in another release, such as trixie, with its containerd
@@ -59,6 +61,7 @@ fn run(house: &Workspace, words: &[&str]) -> Result<ExitCode, CommandError> {
         ["prove"] => prove::prove(house),
         ["prove-long"] => prove::prove_long(house),
         ["check"] => prove::check(house),
+        ["portable"] => portable::check(house).map(|()| ExitCode::SUCCESS),
         ["install"] => install::all(house).map(|()| ExitCode::SUCCESS),
         ["e2e", names @ ..] => prove::scenarios(house, names),
         ["asan"] => prove::asan(house),

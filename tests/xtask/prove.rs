@@ -7,6 +7,7 @@ use crate::bpf;
 use crate::deb;
 use crate::debian;
 use crate::install;
+use crate::portable;
 use crate::previous_version;
 use crate::room;
 use crate::shell::{CommandError, Shell, say};
@@ -119,6 +120,7 @@ fn static_checks(house: &Workspace, tally: &mut Tally) {
         let clippy = house.cargo().args(["clippy", "--all-targets", "--quiet"]).args(SELECTION);
         whole(clippy.args(["--", "-D", "warnings"]))
     });
+    tally.step("macOS and Windows", || portable::check(house).map(|()| Outcome::passed()));
     tally.step("deny", || {
         let shell = install::deny(house).within(&house.top);
         whole(shell.args(["--locked", "check", "--hide-inclusion-graph", "bans", "licenses", "sources"]))
