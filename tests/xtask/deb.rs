@@ -18,6 +18,8 @@ const ARM_LIBRARIES: &str = "/usr/aarch64-linux-gnu";
 /// A `mill` that has been built.
 struct Binary {
     directory: PathBuf,
+    /// The target directory that `directory` is in.
+    target_directory: PathBuf,
     /// True if it is built for arm64 and this machine is another one.
     is_emulated: bool,
 }
@@ -36,7 +38,11 @@ impl Binary {
 pub(crate) fn release(house: &Workspace) -> Result<(), CommandError> {
     install::to_build()?;
     house.release_build().run()?;
-    let binary = Binary { directory: house.target.join(Profile::Release.directory()), is_emulated: false };
+    let binary = Binary {
+        target_directory: house.target.clone(),
+        directory: house.target.join(Profile::Release.directory()),
+        is_emulated: false,
+    };
     pack(house, &binary, &house.target.join("debian"), &[])
 }
 
@@ -55,14 +61,49 @@ pub(crate) fn release_for(house: &Workspace, target: &str) -> Result<(), Command
     Shell::new("rustup").args(["--quiet", "target", "add", ARM]).within(&house.top).run()?;
     let build = house.release_build().args(["--target", ARM]);
     build.env("CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_LINKER", "aarch64-linux-gnu-gcc").run()?;
-    let binary =
-        Binary { directory: house.target.join(ARM).join(Profile::Release.directory()), is_emulated: true };
+    let binary = Binary {
+        target_directory: house.target.clone(),
+        directory: house.target.join(ARM).join(Profile::Release.directory()),
+        is_emulated: true,
+    };
     pack(house, &binary, &house.target.join("debian"), &["--target", ARM])
+}
+
+/// Builds the package of a binary that was built elsewhere, for this machine or for arm64.
+pub(crate) fn of_binary(
+    house: &Workspace,
+    mill: &Path,
+    target: &str,
+    scratch: &Path,
+    output: &Path,
+) -> Result<(), CommandError> {
+    let is_emulated = target != host()?;
+    if is_emulated && target != ARM {
+        return Err(CommandError::Usage("packages for amd64 are built on an amd64 machine"));
+    }
+    let (directory, options): (_, &[&str]) = if is_emulated {
+        install::for_arm()?;
+        (scratch.join(ARM).join("release"), &["--quiet", "--target", ARM])
+    } else {
+        (scratch.join("release"), &["--quiet"])
+    };
+    fs::create_dir_all(&directory).about(&directory)?;
+    fs::copy(mill, directory.join("mill")).about(mill)?;
+    pack(house, &Binary { directory, target_directory: scratch.to_owned(), is_emulated }, output, options)
+}
+
+/// Returns the version of the packages. dpkg and rpm order versions by their text, so the commit's time precedes its hash.
+pub(crate) fn version(house: &Workspace) -> String {
+    format!("{}{}", env!("CARGO_PKG_VERSION"), house.commit("+git%ct.%h").unwrap_or_default())
 }
 
 /// Builds the package of a binary that is there, in a hurry: it is installed once, by a scenario.
 pub(crate) fn of_scenarios(house: &Workspace, profile: Profile) -> Result<(), CommandError> {
-    let binary = Binary { directory: house.target.join(profile.directory()), is_emulated: false };
+    let binary = Binary {
+        target_directory: house.target.clone(),
+        directory: house.target.join(profile.directory()),
+        is_emulated: false,
+    };
     pack(house, &binary, &path(house, profile), &["--fast", "--quiet", "--profile", profile.name()])
 }
 
@@ -84,15 +125,13 @@ fn pack(house: &Workspace, binary: &Binary, output: &Path, options: &[&str]) -> 
     manual(binary)?;
     let folder = house.target.join("debian");
     fs::create_dir_all(&folder).about(&folder)?;
-    // dpkg orders versions by their text, so the commit's time comes before its hash.
-    let commit = house.commit("+git%ct.%h").unwrap_or_default();
-    let version = format!("{}{commit}-1", env!("CARGO_PKG_VERSION"));
     // The linker has stripped the binary.
     install::deb(house)
         .within(&house.top)
+        .env("CARGO_TARGET_DIR", &binary.target_directory.to_string_lossy())
         .args(["--package", "mill", "--no-build", "--no-strip", "--output"])
         .args([output])
-        .args(["--deb-version", &version])
+        .args(["--deb-version", &format!("{}-1", version(house))])
         .args(options)
         .run()
 }

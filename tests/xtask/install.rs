@@ -26,6 +26,9 @@ const NEEDED_FOR_ARM: &[(&str, &str)] = &[
     ("qemu-aarch64", "qemu-user"),
 ];
 
+/// The same for packing a release.
+const NEEDED_FOR_RELEASE: &[(&str, &str)] = &[("dpkg-shlibdeps", "dpkg-dev"), ("rpmbuild", "rpm")];
+
 /// The same for the demo: a node, and a registry with images.
 const NEEDED_FOR_DEMO: &[(&str, &str)] = &[
     ("containerd", "containerd"),
@@ -148,6 +151,11 @@ pub(crate) fn to_build() -> Result<(), CommandError> {
 /// Installs what is missing to build the package for arm64.
 pub(crate) fn for_arm() -> Result<(), CommandError> {
     missing_of(NEEDED_FOR_ARM)
+}
+
+/// Installs what is missing to pack a release.
+pub(crate) fn for_release() -> Result<(), CommandError> {
+    missing_of(NEEDED_FOR_RELEASE)
 }
 
 /// Returns the packages that scenarios need in a release of Debian after 12, where virtiofsd has its own.

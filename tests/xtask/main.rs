@@ -9,6 +9,7 @@ mod bpf;
 mod deb;
 mod debian;
 mod demo;
+mod dist;
 mod failures;
 mod guard;
 mod install;
@@ -39,6 +40,8 @@ cargo xtask asan            the state machine's tests under AddressSanitizer
 cargo xtask sim [ARGS…]     the simulation; --seeds N, --seed S
 cargo xtask bpf             builds the programs for the kernel; needs clang and llvm
 cargo xtask deb             Mill's Debian package, of a release build; with --target aarch64-unknown-linux-gnu for arm64
+cargo xtask dist            a release in target/dist: archives, packages, checksums, install.sh;
+                            --url URL is where it will be published, --binaries DIR has TARGET/mill of each target
 cargo xtask bench [NAME…]   measurements beside the peers, printed: all, or some such as `ingress`
 cargo xtask prove-long      everything else: all scenarios, Debian's kernel, measurements: two hours
 ";
@@ -69,6 +72,7 @@ fn run(house: &Workspace, words: &[&str]) -> Result<ExitCode, CommandError> {
         ["bpf"] => bpf::build(house).map(|()| ExitCode::SUCCESS),
         ["deb"] => deb::release(house).map(|()| ExitCode::SUCCESS),
         ["deb", "--target", target] => deb::release_for(house, target).map(|()| ExitCode::SUCCESS),
+        ["dist", options @ ..] => dist::run(house, options).map(|()| ExitCode::SUCCESS),
         ["bench", names @ ..] => prove::bench(house, names),
         _ => Err(CommandError::Usage(USAGE)),
     }

@@ -6,6 +6,7 @@ use std::time::Instant;
 use crate::bpf;
 use crate::deb;
 use crate::debian;
+use crate::dist;
 use crate::install;
 use crate::portable;
 use crate::previous_version;
@@ -67,6 +68,7 @@ pub(crate) fn prove_long(house: &Workspace) -> Result<ExitCode, CommandError> {
         house.release_build().run().map(|()| Outcome::passed())
     });
     tally.step("package", || deb::of_scenarios(house, Profile::Release).map(|()| Outcome::passed()));
+    tally.step("release", || dist::run(house, &[]).map(|()| Outcome::passed()));
     tally.step("rustdoc", || {
         let doc = house.cargo().args(["doc", "--no-deps", "--quiet"]).args(SELECTION);
         whole(doc.env("RUSTDOCFLAGS", "-D warnings"))
