@@ -71,6 +71,7 @@ const NEEDED: &[(&str, &str)] = &[
     ("groff", "groff-base"),
     ("man", "man-db"),
     ("bpftool", "bpftool"),
+    ("shellcheck", "shellcheck"),
     // whole machines under systemd
     ("mmdebstrap", "mmdebstrap"),
     ("systemd-nspawn", "systemd-container"),
@@ -114,6 +115,9 @@ const CARGO_DEB: &str = "3.8.0";
 /// Pinned version of Schemathesis, which sends all kinds of requests to the API. A newer version sends different
 /// ones.
 const SCHEMATHESIS: &str = "4.32.5";
+
+/// Pinned version of actionlint, which checks GitHub workflows. Debian has none.
+const ACTIONLINT: &str = "1.7.12";
 
 /// Number of attempts to run apt-get while another process holds its lock, and the pause between them.
 const ATTEMPTS: usize = 30;
@@ -327,6 +331,16 @@ pub(crate) fn from_conda(
         fs::write(&complete, "").about(&complete)?;
     }
     Ok(Some(prefix.join("bin")))
+}
+
+/// Returns the machine's actionlint, or conda-forge's. `None` if there is neither.
+pub(crate) fn actionlint(house: &Workspace) -> Result<Option<Shell>, CommandError> {
+    if is_there("actionlint") {
+        return Ok(Some(Shell::new("actionlint")));
+    }
+    let programs =
+        from_conda(house, &format!("actionlint-{ACTIONLINT}"), &[format!("actionlint={ACTIONLINT}")])?;
+    Ok(programs.map(|programs| Shell::new(programs.join("actionlint"))))
 }
 
 /// cargo-deny, ours or the machine's.

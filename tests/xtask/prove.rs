@@ -127,7 +127,21 @@ fn static_checks(house: &Workspace, tally: &mut Tally) {
         let shell = install::deny(house).within(&house.top);
         whole(shell.args(["--locked", "check", "--hide-inclusion-graph", "bans", "licenses", "sources"]))
     });
+    tally.step("scripts", || scripts(house));
     tally.step("bpf", || bpf::check(house).map(Outcome::all_of));
+}
+
+/// Lints the scripts of a release, and the workflow that publishes it.
+fn scripts(house: &Workspace) -> Result<Outcome, CommandError> {
+    Shell::new("shellcheck")
+        .within(&house.top.join("src/mill/package"))
+        .args(["install.sh", "needrestart"])
+        .run()?;
+    let Some(actionlint) = install::actionlint(house)? else {
+        say("skipped: the workflow needs actionlint, or micromamba to install it");
+        return Ok(Outcome::passed());
+    };
+    whole(actionlint.within(&house.top).args([".github/workflows/release.yml"]))
 }
 
 /// Checks the dependencies against the RustSec database. An offline machine can't, and counts no check as passed.

@@ -1,0 +1,109 @@
+# Builds a release for a tag such as v0.2.0, and publishes it on the repository's releases page.
+name: release
+
+on:
+  push:
+    tags: ["v*"]
+
+permissions:
+  contents: read
+
+defaults:
+  run:
+    shell: bash
+
+jobs:
+  linux:
+    strategy:
+      matrix:
+        include:
+          - { target: x86_64-unknown-linux-gnu, runner: ubuntu-24.04 }
+          - { target: aarch64-unknown-linux-gnu, runner: ubuntu-24.04-arm }
+    runs-on: ${{ matrix.runner }}
+    # The oldest system that Mill supports, so that the binary needs no newer C library.
+    container: rust:1.95-bookworm
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - run: apt-get update && apt-get install --yes cmake protobuf-compiler
+      - run: cargo build --locked --release --package mill
+      - name: Compare the tag with the version
+        run: |
+          version=$(target/release/mill --version)
+          if [ "${version%+*}" != "mill ${GITHUB_REF_NAME#v}" ]; then
+            echo "the tag $GITHUB_REF_NAME doesn't match $version" >&2
+            exit 1
+          fi
+      - uses: actions/upload-artifact@v4
+        with:
+          name: ${{ matrix.target }}
+          path: target/release/mill
+          if-no-files-found: error
+
+  client:
+    strategy:
+      matrix:
+        include:
+          - { target: aarch64-apple-darwin, runner: macos-15, program: mill }
+          - { target: x86_64-apple-darwin, runner: macos-15-intel, program: mill }
+          - { target: x86_64-pc-windows-msvc, runner: windows-2025, program: mill.exe }
+    runs-on: ${{ matrix.runner }}
+    env:
+      # Users then need no Visual C++ runtime.
+      CARGO_TARGET_X86_64_PC_WINDOWS_MSVC_RUSTFLAGS: -C target-feature=+crt-static
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - run: rustup toolchain install 1.95 --profile minimal
+      - run: cargo +1.95 build --locked --release --package mill
+      - name: Read a Compose file
+        run: |
+          printf 'services: {web: {image: nginx, volumes: ["/srv:/srv"]}}' > compose.yaml
+          target/release/mill compose --project-name check convert > converted.kdl
+          grep 'mount "/srv"' converted.kdl
+      - uses: actions/upload-artifact@v4
+        with:
+          name: ${{ matrix.target }}
+          path: target/release/${{ matrix.program }}
+          if-no-files-found: error
+
+  pack:
+    needs: [linux, client]
+    runs-on: ubuntu-24.04
+    container: rust:1.95-bookworm
+    env:
+      # Set the repository variable if the files are served from somewhere else.
+      URL: ${{ vars.MILL_DOWNLOAD_URL || format('{0}/{1}/releases/download', github.server_url, github.repository) }}
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: actions/download-artifact@v5
+        with:
+          pattern: "*-*-*"
+          path: binaries
+      # The packages' version has the commit, and the checkout belongs to the runner's user.
+      - run: git config --global --add safe.directory "$PWD"
+      - run: cargo xtask dist --binaries binaries --url "$URL/$GITHUB_REF_NAME"
+      - uses: actions/upload-artifact@v4
+        with:
+          name: dist
+          path: target/dist
+          if-no-files-found: error
+
+  publish:
+    needs: pack
+    runs-on: ubuntu-24.04
+    permissions:
+      contents: write
+    env:
+      GH_TOKEN: ${{ github.token }}
+      GH_REPO: ${{ github.repository }}
+    steps:
+      - uses: actions/download-artifact@v5
+        with:
+          name: dist
+      - run: sha256sum --check SHA256SUMS
+      - run: gh release create "$GITHUB_REF_NAME" --verify-tag --notes "CHANGELOG.md lists the changes and upgrade steps." ./*
