@@ -44,6 +44,7 @@ pub use docker_socket::DockerSocket;
 pub use locate::{FILE_NAMES, is_compose};
 pub use model::Model;
 pub use report::{Findings, Texts};
+pub use short_forms::volume_parts;
 pub use summary::{Dependency, ServiceSummary};
 
 /// Variables by name.

@@ -54,7 +54,7 @@ pub(crate) fn port_range(text: &str) -> Option<RangeInclusive<u16>> {
 
 /// Expands a volume that is written `[SOURCE:]TARGET[:OPTIONS]`.
 pub(crate) fn volume(node: &Node) -> Result<Vec<Node>, &'static str> {
-    let parts = volume_parts(node.text(), cfg!(windows));
+    let parts = volume_parts(node.text());
     let (source, target, options) = match parts[..] {
         [_, path, ..] if path.starts_with('\\') => return Err("nodes run Linux, which has no drive letters"),
         [target] if !target.is_empty() => ("", target, ""),
@@ -98,8 +98,12 @@ pub(crate) fn gpus(node: &Node) -> Result<Vec<Node>, &'static str> {
         .ok_or("it is `all`, or a list")
 }
 
-/// Splits a volume at its colons, except that of a drive: `C:\data:/data`.
-fn volume_parts(text: &str, has_drives: bool) -> Vec<&str> {
+/// Splits a volume at its colons, except that of a drive on Windows: `C:\data:/data`.
+pub fn volume_parts(text: &str) -> Vec<&str> {
+    split_volume(text, cfg!(windows))
+}
+
+fn split_volume(text: &str, has_drives: bool) -> Vec<&str> {
     let parts: Vec<&str> = text.split(':').collect();
     match parts[..] {
         [drive, path, target, ..] if has_drives && drive.len() == 1 && target.starts_with('/') => {
@@ -116,9 +120,9 @@ mod tests {
 
     #[test]
     fn drive_stays_with_its_path_on_windows() {
-        assert_eq!(volume_parts(r"C:\data:/data:ro", true), [r"C:\data", "/data", "ro"]);
-        assert_eq!(volume_parts("c:/data:/data", true), ["c:/data", "/data"]);
-        assert_eq!(volume_parts("c:/data:ro", true), ["c", "/data", "ro"]);
-        assert_eq!(volume_parts("c:/data:/data", false), ["c", "/data", "/data"]);
+        assert_eq!(split_volume(r"C:\data:/data:ro", true), [r"C:\data", "/data", "ro"]);
+        assert_eq!(split_volume("c:/data:/data", true), ["c:/data", "/data"]);
+        assert_eq!(split_volume("c:/data:ro", true), ["c", "/data", "ro"]);
+        assert_eq!(split_volume("c:/data:/data", false), ["c", "/data", "/data"]);
     }
 }

@@ -6,7 +6,7 @@ use clap::Args;
 use mill_api::Api;
 use mill_api::names::in_mill;
 use mill_api::tasks::{RUN, RunRequest, Task};
-use mill_compose::ServiceSummary;
+use mill_compose::{ServiceSummary, volume_parts};
 use serde_json::{Map, Value, json};
 
 use super::inside::service_and_command;
@@ -158,15 +158,28 @@ async fn begin(
 
 /// From a remote client such a path would become a volume, and a script would find no output in its directory.
 fn refuse_writable_paths(volumes: &[String]) -> Result<(), CliError> {
-    let is_read_only = |volume: &str| {
-        volume.split(':').nth(2).is_some_and(|flags| flags.split(',').any(|flag| flag == "ro"))
+    let is_written_here = |volume: &&String| {
+        let parts = volume_parts(volume);
+        let is_read_only = parts.get(2).is_some_and(|flags| flags.split(',').any(|flag| flag == "ro"));
+        parts.first().is_some_and(|source| is_local(source)) && !is_read_only
     };
-    match volumes.iter().find(|volume| volume.starts_with('.') && !is_read_only(volume)) {
+    match volumes.iter().find(is_written_here) {
         Some(volume) => Err(CliError::usage(format!("`-v {volume}` can't be written from here"))
             .because("the container runs on a node, and can't write to this machine")
             .hint("add `:ro` to upload it, or write the result to stdout")),
         None => Ok(()),
     }
+}
+
+/// Returns true for a relative path, and for one with a drive of Windows.
+fn is_local(source: &str) -> bool {
+    source.starts_with('.') || source.contains(':')
+}
+
+/// Splits a volume into its source and the rest. `None` if it has no source.
+fn split_source(volume: &str) -> Option<(&str, &str)> {
+    let source = *volume_parts(volume).first()?;
+    Some((source, volume.strip_prefix(source)?.strip_prefix(':')?))
 }
 
 async fn start_dependencies(
@@ -194,9 +207,9 @@ impl ServiceChanges {
     /// Returns the mounts as a Compose file would have them. There, relative paths begin at the project's directory.
     fn volumes(&self, here: &Path, project: &Path) -> Vec<String> {
         let in_file = |volume: &String| {
-            let Some((source, rest)) =
-                volume.split_once(':').filter(|(source, _)| source.starts_with(['.', '/']))
-            else {
+            // On Windows, a path that begins with `/` is the node's.
+            let is_path = |source: &str| is_local(source) || (source.starts_with('/') && !cfg!(windows));
+            let Some((source, rest)) = split_source(volume).filter(|(source, _)| is_path(source)) else {
                 return volume.clone();
             };
             let source: std::path::PathBuf = here.join(source).components().collect();
@@ -223,9 +236,9 @@ impl ServiceChanges {
         ];
         let keys: Map<_, _> =
             keys.into_iter().filter_map(|(key, value)| Some((key.to_owned(), value?))).collect();
-        let sources = volumes.iter().filter_map(|volume| Some(volume.split_once(':')?.0));
+        let sources = volumes.iter().filter_map(|volume| Some(split_source(volume)?.0));
         let named: Map<_, _> = sources
-            .filter(|source| !source.starts_with(['.', '/', '~']))
+            .filter(|source| !is_local(source) && !source.starts_with(['/', '~']))
             .map(|name| (name.to_owned(), json!({})))
             .collect();
         json!({"services": {&service.key: keys}, "volumes": named})

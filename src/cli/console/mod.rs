@@ -115,7 +115,8 @@ async fn interact(
             event = events.recv() => {
                 next_frame = Instant::now();
                 match event {
-                    Some(Event::Key(key)) => console.press(key),
+                    // Windows also reports the release of a key.
+                    Some(Event::Key(key)) if !key.is_release() => console.press(key),
                     Some(Event::Resize(..)) if !console.view().is_stream() => Effect::Load,
                     Some(_) => Effect::None,
                     None => Effect::Quit,

@@ -189,7 +189,7 @@ pub(crate) fn temporary_file() -> Result<File, ArchiveError> {
 
 fn temporary_directory() -> PathBuf {
     let on_disk = Path::new("/var/tmp");
-    if std::env::var_os("TMPDIR").is_none() && on_disk.is_dir() {
+    if cfg!(unix) && std::env::var_os("TMPDIR").is_none() && on_disk.is_dir() {
         on_disk.to_owned()
     } else {
         std::env::temp_dir()
