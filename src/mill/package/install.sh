@@ -63,6 +63,7 @@ download() {
 install_client() {
     program=mill
     case $name in *-windows-*) program=mill.exe ;; esac
+    [ ! -d "$directory/$program" ] || fail "$directory/$program is a directory" "choose another directory with --dir"
     download "$name.tar.gz"
     (cd "$work" && tar -xzf "$name.tar.gz" "$program")
     { mkdir -p "$directory" && draft=$(mktemp "$directory/.mill.XXXXXX"); } ||
@@ -92,6 +93,20 @@ install_node() {
     else
         fail "neither apt-get nor dnf is installed" "leave out --node, and run \`mill daemon\` from your init system"
     fi
+    check_units
+}
+
+# A package counts as installed even if its units fail to start. Units that an administrator has disabled may stay down.
+check_units() {
+    if [ ! -d /run/systemd/system ]; then
+        echo "systemd isn't running here, so Mill wasn't started"
+        return
+    fi
+    for unit in mill-plane.service mill.service; do
+        if systemctl --quiet is-enabled "$unit" && ! systemctl --quiet is-active "$unit"; then
+            fail "the package is installed, but $unit isn't running" "see \`journalctl -u $unit\` and \`mill doctor\`"
+        fi
+    done
 }
 
 main() {
