@@ -6,7 +6,7 @@ use std::process::Command;
 use mill_model::{BuildSpec, SecretBox};
 use tempfile::TempDir;
 
-use super::{Build, Builder};
+use super::{Build, BuildError, Builder};
 
 /// Stands for Podman's `docker` wrapper, and saves the configuration of the image.
 const WRAPPER: &str = r#"own="--root $PWD/store --runroot $PWD/run --storage-driver vfs"
@@ -72,4 +72,22 @@ async fn old_buildctl_gets_the_values_only_after_it_has_refused_the_names() {
         r#"case "$*" in *A=1*) ;; *) echo 'error: invalid opt: invalid value build-arg:A'; exit 1;; esac"#;
     let calls = read(&build(Builder::Buildctl, script, "", &["A=1"]).await, "calls");
     assert_eq!(calls.lines().map(|call| call.contains("A=1")).collect::<Vec<_>>(), [false, true]);
+}
+
+#[tokio::test]
+async fn builder_gets_the_platform_even_if_it_is_that_of_the_client() {
+    let calls = read(&build(Builder::Docker, "", "", &[]).await, "calls");
+    assert!(calls.contains("--platform=linux/amd64"), "{calls}");
+}
+
+#[test]
+fn only_a_refused_executable_points_to_a_missing_emulator() {
+    let failed = |line: &str| BuildError::Failed {
+        program: "docker",
+        status: Default::default(),
+        lines: vec!["STEP 3/3: RUN make".to_owned(), line.to_owned()],
+    };
+    assert!(failed("exec /bin/sh: exec format error").lacks_emulation());
+    assert!(failed("exec container process `/bin/sh`: Exec format error").lacks_emulation());
+    assert!(!failed("/bin/sh: make: not found").lacks_emulation());
 }
