@@ -81,8 +81,8 @@ pub fn render(report: &Report, terminal: &Terminal) -> String {
     text
 }
 
-/// Text that goes on at `column` in the next line when it reaches the border of a terminal; its first line has `used`
-/// more before it.
+/// Wraps text so that it continues at `column` in the next line when it reaches the border of a terminal.
+/// Its first line begins `used` columns later.
 fn hang(text: &str, column: usize, used: usize, terminal: &Terminal) -> String {
     let text = printable(text);
     let Some(columns) = terminal.width else { return text.into_owned() };

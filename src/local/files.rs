@@ -21,7 +21,7 @@ pub fn write_atomically(path: &Path, content: &[u8], mode: u32) -> io::Result<()
     sync(directory)
 }
 
-/// Has a directory's names on disk for good.
+/// Flushes a directory's entries to disk.
 pub fn sync(directory: &Path) -> io::Result<()> {
     // Windows can't sync a directory.
     if cfg!(windows) { Ok(()) } else { File::open(directory)?.sync_all() }

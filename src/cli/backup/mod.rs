@@ -83,7 +83,7 @@ struct CreateArgs {
     reach: ConnectionArgs,
 }
 
-/// Backups that a node writes by itself.
+/// Backups that a node writes automatically.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BackupSettings {
     pub directory: PathBuf,
