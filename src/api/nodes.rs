@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
+use mill_model::reboot::RebootImpact;
 use mill_model::{
     Advice, Bytes, LabelName, Labels, Millicores, NodeId, NodeName, Resources, Roles, SecretId, Timestamp,
 };
@@ -19,6 +20,12 @@ pub const LABEL: Endpoint<NodeName, LabelRequest, Node> =
         .access(Access::Admin);
 pub const DRAIN: Endpoint<NodeName, (), Node> =
     Endpoint::post("/v1/nodes/{node}/drain", "Drain a node").access(Access::Admin);
+pub const DRAIN_STATELESS: Endpoint<NodeName, (), Node> =
+    Endpoint::post("/v1/nodes/{node}/drain-stateless", "Drain a node, but leave its volumes and their users")
+        .access(Access::Admin);
+pub const REBOOT_FORECAST: Endpoint<NodeName, (), RebootForecast> =
+    Endpoint::get("/v1/nodes/{node}/reboot-forecast", "Show the effect of a node's reboot on its workloads")
+        .access(Access::Admin);
 pub const RESUME: Endpoint<NodeName, (), Node> =
     Endpoint::post("/v1/nodes/{node}/resume", "Resume scheduling on a drained node").access(Access::Admin);
 pub const REMOVE: Endpoint<NodeName, RemoveQuery, RemovedNode> =
@@ -27,8 +34,16 @@ pub const MEMBER: Endpoint<NodeId, (), Member> =
     Endpoint::get("/v1/members/{number}", "Check whether a node was removed from the cluster")
         .access(Access::Public);
 
-pub(crate) const ROUTES: &[Route] =
-    &[LIST.route, LABEL.route, DRAIN.route, RESUME.route, REMOVE.route, MEMBER.route];
+pub(crate) const ROUTES: &[Route] = &[
+    LIST.route,
+    LABEL.route,
+    DRAIN.route,
+    DRAIN_STATELESS.route,
+    REBOOT_FORECAST.route,
+    RESUME.route,
+    REMOVE.route,
+    MEMBER.route,
+];
 
 impl Api {
     pub async fn nodes(&self) -> Result<Vec<Node>, ClientError> {
@@ -91,6 +106,15 @@ pub struct Node {
     pub used: Option<Usage>,
     /// Allocs that live on it.
     pub allocs: u32,
+}
+
+/// The effect of a stateless drain and a reboot of one node, as of now.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct RebootForecast {
+    /// True if the node has a full drain, which also moves its volumes.
+    pub drains_volumes: bool,
+    /// The services and tasks that run on the node.
+    pub workloads: Vec<RebootImpact>,
 }
 
 /// Filter for the machine that a request is about.

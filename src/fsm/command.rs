@@ -75,6 +75,8 @@ pub enum Command {
         /// True if the node gets no new work.
         drains: bool,
     },
+    /// Drains a node, but leaves its volumes and the replicas that use them. [`Self::DrainNode`] ends or widens the drain.
+    DrainStateless(NodeId),
     /// Makes a node a member no more. What it ran counts as ended.
     RemoveNode(NodeId),
     /// Every member knows this level: its rules hold from here on.

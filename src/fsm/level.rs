@@ -46,7 +46,7 @@ use crate::wire::options::further;
 /// 18. Canaries; deploys that are watched; a collector of logs and traces.
 /// 19. Rollbacks of whole projects; anonymous volumes and kept writable layers; granted mounts; origins of Compose projects.
 ///     Standard input of tasks. The node timeout. Sets of backups, their cancellation, and the status of the store.
-///     Standby copies of volumes. Containers with their own network. Docker's lifecycle.
+///     Standby copies of volumes. Containers with their own network. Docker's lifecycle. Drains that leave volumes.
 pub const LEVEL: u32 = 19;
 
 /// The first at which a node may say what it is known by in the mesh.
@@ -173,6 +173,9 @@ const DOCKER_OPTIONS: u32 = 19;
 /// The first level at which the node timeout is a setting.
 const NODE_TIMEOUT: u32 = 19;
 
+/// The first level at which a drain can leave volumes in place. A leader below it would move them.
+const STATELESS_DRAINS: u32 = 19;
+
 /// Levels before this one have no cluster any more: what they know isn't told apart from it.
 const OLDEST: u32 = 2;
 
@@ -190,6 +193,7 @@ impl Command {
             }
             Self::SpawnTask { spec, .. } => task_level(spec),
             Self::SetOrigin(..) => ORIGINS,
+            Self::DrainStateless(_) => STATELESS_DRAINS,
             Self::SetShipping(_) => SHIPPING,
             Self::ResealValues(new) if new.shipping.is_some() => SHIPPING,
             Self::Notify(_) => MONITORING,

@@ -37,6 +37,8 @@ pub struct Node {
     pub is_member: bool,
     /// True if the node is being drained: it gets no new work, and its allocs move to other nodes.
     pub drains: bool,
+    /// True if its drain leaves volumes and standby copies in place, as before a reboot.
+    pub keeps_volumes: bool,
     /// Its part of the container network. `None` if the cluster has no such network, or that has no subnet left.
     pub subnet: Option<ipnet::Ipv4Net>,
     /// The container address that was assigned last. The search for the next one begins after it.
@@ -53,6 +55,11 @@ impl Node {
     /// Returns the address at which other nodes reach this one. All services that aren't public use it.
     pub fn address(&self) -> IpAddr {
         self.mesh.map_or(self.facts.advertise, IpAddr::V4)
+    }
+
+    /// Returns true if volumes and standby copies have to leave the node.
+    pub const fn drains_volumes(&self) -> bool {
+        self.drains && !self.keeps_volumes
     }
 
     /// Returns true if the node may get work, as far as the state knows.

@@ -33,6 +33,7 @@ pub mod privileges;
 pub mod problem;
 pub mod pushed_image;
 pub mod random;
+pub mod reboot;
 pub mod resources;
 pub mod route;
 pub mod schedule;

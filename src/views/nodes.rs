@@ -1,6 +1,7 @@
 //! Presents machines in API answers.
 
-use mill_api::nodes::{Node, NodeState};
+use mill_api::nodes::{Node, NodeState, RebootForecast};
+use mill_control::leader::reboots;
 use mill_gossip::Liveness;
 use mill_model::Timestamp;
 use mill_model::outage::Reachability;
@@ -35,6 +36,13 @@ pub fn node(view: &View<'_>, node: &mill_fsm::Node) -> Node {
         reserved: node.reserved,
         used: total(on.iter().map(|alloc| view.used(alloc))),
         allocs: count(on.len()),
+    }
+}
+
+pub fn reboot_forecast(view: &View<'_>, node: &mill_fsm::Node) -> RebootForecast {
+    RebootForecast {
+        drains_volumes: node.drains_volumes(),
+        workloads: reboots::forecast(view.cluster, &view.down, node.facts.id),
     }
 }
 

@@ -3,7 +3,9 @@
 use std::fmt::Write as _;
 use std::sync::Arc;
 
-use mill_api::nodes::{self, LabelRequest, Member, Node, NodeKnowledge, NodeState, RemoveQuery, RemovedNode};
+use mill_api::nodes::{
+    self, LabelRequest, Member, Node, NodeKnowledge, NodeState, RebootForecast, RemoveQuery, RemovedNode,
+};
 use mill_api::{ApiError, Code};
 use mill_fsm::level::ROTATED_KEYS;
 use mill_fsm::{Cluster, Command};
@@ -20,6 +22,8 @@ pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {
         .serve(nodes::LIST, list)
         .serve(nodes::LABEL, label)
         .serve(nodes::DRAIN, drain)
+        .serve(nodes::DRAIN_STATELESS, drain_stateless)
+        .serve(nodes::REBOOT_FORECAST, reboot_forecast)
         .serve(nodes::RESUME, resume)
         .serve(nodes::REMOVE, remove)
         .serve(nodes::MEMBER, member);
@@ -60,21 +64,32 @@ async fn label<B: Backend>(
 }
 
 async fn drain<B: Backend>(Call { server, caller, .. }: Call<B>, name: NodeName) -> Answer<Node> {
-    set_draining(&server, &caller, &name, true).await
+    set_draining(&server, &caller, &name, |node| Command::DrainNode { node, drains: true }).await
+}
+
+async fn drain_stateless<B: Backend>(Call { server, caller, .. }: Call<B>, name: NodeName) -> Answer<Node> {
+    set_draining(&server, &caller, &name, Command::DrainStateless).await
 }
 
 async fn resume<B: Backend>(Call { server, caller, .. }: Call<B>, name: NodeName) -> Answer<Node> {
-    set_draining(&server, &caller, &name, false).await
+    set_draining(&server, &caller, &name, |node| Command::DrainNode { node, drains: false }).await
+}
+
+async fn reboot_forecast<B: Backend>(Call { server, .. }: Call<B>, name: NodeName) -> Answer<RebootForecast> {
+    let cluster = server.cluster();
+    Ok(mill_views::nodes::reboot_forecast(&server.view(&cluster), lookup::node(&cluster, &name)?))
 }
 
 async fn set_draining<B: Backend>(
     server: &Server<B>,
     caller: &Caller,
     name: &NodeName,
-    drains: bool,
+    command: fn(NodeId) -> Command,
 ) -> Result<Node, ApiError> {
     let node = lookup::node(&server.cluster(), name)?.facts.id;
-    server.propose(caller, Command::DrainNode { node, drains }).await?;
+    let command = command(node);
+    let drains = !matches!(command, Command::DrainNode { drains: false, .. });
+    server.propose(caller, command).await?;
     let is_so = |cluster: &Arc<Cluster>| cluster.nodes.get(&node).is_none_or(|node| node.drains == drains);
     let cluster = server.reaches(is_so).await;
     Ok(mill_views::nodes::node(&server.view(&cluster), lookup::node(&cluster, name)?))

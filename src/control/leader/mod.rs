@@ -15,6 +15,7 @@ mod per_node;
 mod placement;
 mod readiness;
 mod rebalance;
+pub mod reboots;
 mod replacement_rate;
 mod replica_counts;
 mod retention;

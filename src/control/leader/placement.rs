@@ -247,7 +247,7 @@ impl<'a> Placer<'a> {
     }
 
     /// Room for so many replicas, or as many as there is room for.
-    fn reserve(&mut self, wanted: PlacementRequest<'_>, replicas: usize) -> Vec<NodeId> {
+    pub(super) fn reserve(&mut self, wanted: PlacementRequest<'_>, replicas: usize) -> Vec<NodeId> {
         if replicas == 0 {
             return vec![];
         }
@@ -371,14 +371,21 @@ pub(super) fn drains(cluster: &Cluster, node: NodeId) -> bool {
     cluster.nodes.get(&node).is_some_and(|node| node.drains)
 }
 
+/// Returns true if the node is being drained of its volumes too.
+pub(super) fn drains_volumes(cluster: &Cluster, node: NodeId) -> bool {
+    cluster.nodes.get(&node).is_some_and(Node::drains_volumes)
+}
+
 /// Returns true if the alloc is replaced by one on another node, because its node is being drained or the other one suits it
 /// better. One with a persistent volume goes when that is moved.
 pub(super) fn leaves_node(cluster: &Cluster, alloc: &Alloc) -> bool {
-    let has_data = || {
-        let of_sidecar = || Sidecars::of(cluster, &alloc.workload).site(&VolumeSites::new(cluster));
-        cluster.mounts_of(alloc).next().is_some() || of_sidecar().is_some_and(|site| site.node == alloc.node)
-    };
-    drains(cluster, alloc.node) && !has_data() || moves(cluster, alloc)
+    drains(cluster, alloc.node) && !has_data(cluster, alloc) || moves(cluster, alloc)
+}
+
+/// Returns true if the alloc or one of its sidecars has a volume on its node.
+pub(super) fn has_data(cluster: &Cluster, alloc: &Alloc) -> bool {
+    let of_sidecar = || Sidecars::of(cluster, &alloc.workload).site(&VolumeSites::new(cluster));
+    cluster.mounts_of(alloc).next().is_some() || of_sidecar().is_some_and(|site| site.node == alloc.node)
 }
 
 fn moves(cluster: &Cluster, alloc: &Alloc) -> bool {

@@ -13,7 +13,7 @@ use mill_model::{NodeId, NodeName, ProjectName, VolumeId};
 
 use super::disks::is_away;
 use super::fetches::want;
-use super::placement::drains;
+use super::placement::drains_volumes;
 use super::transfers::{VolumeGroup, choose_node, group_of, ids_of, pass_over};
 use super::{Decision, DownNodes, LeaderInput};
 
@@ -95,7 +95,7 @@ impl StandbyRequest<'_> {
             facts.down.contains(&standby.node) && facts.now > standby.stale_at().after(REPLACE_AFTER);
         match self.named {
             Some(name) => facts.cluster.node_named(name).is_some_and(|node| node.facts.id == standby.node),
-            None => !is_gone && !drains(facts.cluster, standby.node),
+            None => !is_gone && !drains_volumes(facts.cluster, standby.node),
         }
     }
 }

@@ -9,6 +9,7 @@ mod outages;
 mod per_node;
 mod places;
 mod rebalance;
+mod reboots;
 mod rollbacks;
 mod schedules;
 mod sidecars;

@@ -18,7 +18,7 @@ use mill_model::{Bytes, ContainerSpec, NodeId, ProjectName, Timestamp, Timings, 
 use mill_scheduler::{CandidateNodes, NodeView, Request};
 
 use super::fetches::want;
-use super::placement::{DownNodes, coming_spec, views};
+use super::placement::{DownNodes, coming_spec, drains_volumes, views};
 use super::{Decision, LeaderInput, disks};
 use crate::prefetch::PrefetchState;
 
@@ -137,8 +137,7 @@ fn place_after_restore(cluster: &Cluster, project: &ProjectName, user: VolumeUse
 
 /// Returns the volumes on drained nodes that aren't being moved yet.
 pub fn due_moves(cluster: &Cluster, down: &DownNodes, now: Timestamp, timings: &Timings) -> Vec<DueMove> {
-    let is_emptied =
-        |node: NodeId| !down.contains(&node) && cluster.nodes.get(&node).is_some_and(|node| node.drains);
+    let is_emptied = |node: NodeId| !down.contains(&node) && drains_volumes(cluster, node);
     let (mut due, mut seen) = (vec![], BTreeSet::new());
     for (id, volume) in cluster
         .volumes
@@ -181,7 +180,7 @@ pub(super) fn advance(facts: &LeaderInput<'_>, idle: &DownNodes, decision: &mut 
         let step = next_step(facts, idle, transfer, decision);
         decision.commands.extend(step.map(|step| DataCommand::AdvanceTransfer(transfer.id, step).into()));
     }
-    if facts.cluster.nodes.values().any(|node| node.drains) {
+    if facts.cluster.nodes.values().any(mill_fsm::Node::drains_volumes) {
         begin_move(facts, idle, decision);
     }
 }

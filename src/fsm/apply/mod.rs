@@ -88,7 +88,8 @@ impl Cluster {
             Command::AdmitNode(new) => self.admit_node(new, touched),
             Command::RegisterNode(facts) => self.register_node(facts),
             Command::LabelNode { node, set, unset } => self.label_node(node, set, &unset),
-            Command::DrainNode { node, drains } => self.drain_node(node, drains),
+            Command::DrainNode { node, drains } => self.drain_node(node, drains, false),
+            Command::DrainStateless(node) => self.drain_node(node, true, true),
             Command::RemoveNode(node) => self.remove_node(node, touched),
             Command::RaiseLevel(level) => self.raise_level(level),
             Command::BeginDeploy { project, kind, target, replace, by, deployer_projects, watch, grace } => {

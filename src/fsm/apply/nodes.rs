@@ -44,6 +44,7 @@ impl Cluster {
             labels: Labels::new(),
             is_member: true,
             drains: false,
+            keeps_volumes: false,
             subnet: None,
             last_address: None,
         };
@@ -86,6 +87,7 @@ impl Cluster {
             labels,
             is_member: false,
             drains: false,
+            keeps_volumes: false,
             subnet: None,
             last_address: None,
         };
@@ -139,16 +141,20 @@ impl Cluster {
         Ok(CommandOutput::Plain)
     }
 
-    pub(super) fn drain_node(&mut self, id: NodeId, drains: bool) -> ApplyResult {
+    pub(super) fn drain_node(&mut self, id: NodeId, drains: bool, keeps_volumes: bool) -> ApplyResult {
         let Some(node) = self.nodes.get(&id) else { return Err(Rejected::NoSuchNode(id)) };
-        if node.drains != drains {
-            let node = Node { drains, ..node.clone() };
-            self.nodes.insert(id, node);
+        let (drained, drained_volumes) = (node.drains, node.drains_volumes());
+        let node = Node { drains, keeps_volumes, ..node.clone() };
+        let ends_moves = drained_volumes && !node.drains_volumes();
+        self.nodes.insert(id, node);
+        if drained != drains {
             self.record(EventKind::NodeDraining { node: id, drains });
-            if !drains {
-                self.cancel_drain_moves(id);
-                self.rebalance_after_return();
-            }
+        }
+        if ends_moves {
+            self.cancel_drain_moves(id);
+        }
+        if drained && !drains {
+            self.rebalance_after_return();
         }
         Ok(CommandOutput::Plain)
     }

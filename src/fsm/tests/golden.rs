@@ -215,7 +215,8 @@ fn drains_a_node(author: &mut Author) {
     let (host, by) = ("r.test".parse::<mill_model::RegistryHost>().unwrap(), "ann".to_owned());
     let login = Command::SetRegistry { host: host.clone(), user: "ci".to_owned(), sealed: vec![7; 40], by };
     let drain = |drains| Command::DrainNode { node: NodeId(1), drains };
-    for command in [drain(true), drain(false), login, Command::DeleteRegistry { host }] {
+    let stateless = Command::DrainStateless(NodeId(2));
+    for command in [drain(true), drain(false), stateless, login, Command::DeleteRegistry { host }] {
         author.writes(4, command);
     }
 }

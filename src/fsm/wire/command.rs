@@ -98,7 +98,10 @@ impl Wire for Command {
             Command::AdmitNode(new) => Kind::AdmitNode(new.wire()),
             Command::LabelNode { node, set, unset } => Kind::LabelNode(node::label_wire(*node, set, unset)),
             Command::DrainNode { node, drains } => {
-                Kind::DrainNode(pb::DrainNode { node: node.0, drains: *drains })
+                Kind::DrainNode(pb::DrainNode { node: node.0, drains: *drains, keeps_volumes: false })
+            }
+            Command::DrainStateless(node) => {
+                Kind::DrainNode(pb::DrainNode { node: node.0, drains: true, keeps_volumes: true })
             }
             Command::RemoveNode(node) => Kind::RemoveNode(pb::RemoveNode { node: node.0 }),
             Command::RaiseLevel(level) => Kind::RaiseLevel(pb::RaiseLevel { level: *level }),
@@ -238,7 +241,7 @@ fn command(kind: Kind, level: u32) -> Result<Command, Malformed> {
         Kind::RegisterNode(message) => Command::RegisterNode(node::facts(required(message.node, "node")?)?),
         Kind::AdmitNode(message) => Command::AdmitNode(node::admission(message)?),
         Kind::LabelNode(message) => node::label_node(&message)?,
-        Kind::DrainNode(message) => Command::DrainNode { node: NodeId(message.node), drains: message.drains },
+        Kind::DrainNode(message) => drain(message),
         Kind::RemoveNode(message) => Command::RemoveNode(NodeId(message.node)),
         Kind::RaiseLevel(message) => Command::RaiseLevel(message.level),
         Kind::BeginDeploy(message) => begin_deploy(message)?,
@@ -377,4 +380,13 @@ fn new_alloc(message: pb::NewAlloc) -> Result<NewAlloc, Malformed> {
         node: NodeId(message.node),
         deploy: DeployId(message.deploy),
     })
+}
+
+const fn drain(message: pb::DrainNode) -> Command {
+    let pb::DrainNode { node, drains, keeps_volumes } = message;
+    if keeps_volumes {
+        Command::DrainStateless(NodeId(node))
+    } else {
+        Command::DrainNode { node: NodeId(node), drains }
+    }
 }

@@ -101,6 +101,7 @@ impl Wire for Node {
             labels: to_map(&self.labels),
             joins: !self.is_member,
             drains: self.drains,
+            keeps_volumes: self.keeps_volumes,
             subnet: self.subnet.map(|subnet| subnet.to_string()),
             last_address: self.last_address.map(|address| address.to_string()),
         }
@@ -117,6 +118,7 @@ pub(super) fn node(message: pb::Node) -> Result<Node, Malformed> {
         labels: labels(&message.labels)?,
         is_member: !message.joins,
         drains: message.drains,
+        keeps_volumes: message.keeps_volumes,
         subnet: message.subnet.map(|subnet| text(&subnet, "node subnet")).transpose()?,
         last_address: message.last_address.map(|address| text(&address, "alloc address")).transpose()?,
     })

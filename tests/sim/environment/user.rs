@@ -163,6 +163,10 @@ impl World {
         let nodes: Vec<_> = cluster.nodes.values().collect();
         let node = self.dice.pick(&nodes)?;
         self.tally.drains += u64::from(!node.drains);
+        // Chosen by the node, so that recorded seeds keep their sequence of random numbers.
+        if !node.drains && node.facts.id.0 % 3 == 0 {
+            return Some(Command::DrainStateless(node.facts.id));
+        }
         Some(Command::DrainNode { node: node.facts.id, drains: !node.drains })
     }
 

@@ -125,6 +125,15 @@ fn copy_of_lost_data_stays_on_a_drained_node() {
 }
 
 #[test]
+fn copy_stays_on_a_node_that_is_drained_for_a_reboot() {
+    let mut world = synced();
+    let before = standby(&world).stamp;
+    world.apply(Command::DrainStateless(NodeId(2))).unwrap();
+    rest(&mut world);
+    assert_eq!((standby(&world).node, standby(&world).stamp), (NodeId(2), before));
+}
+
+#[test]
 fn drain_moves_volumes_to_their_copies() {
     let mut world = three_nodes();
     deploy(&mut world, vec![database(Some("node-3"))]);
