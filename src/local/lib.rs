@@ -1,4 +1,4 @@
-//! The drivers that the command line needs: image builders and archives, backup files, directory trees and the terminal.
+//! The drivers that the command line needs: image builders and archives, backup files, directory trees, packages, SSH and the terminal.
 //!
 //! They work on Linux, macOS and Windows. `mill-drivers` has those that only a node needs, and builds on these.
 
@@ -8,7 +8,9 @@ pub mod files;
 pub mod host;
 pub mod image;
 pub mod metadata;
+pub mod package;
 pub mod signal;
+pub mod ssh;
 pub mod store;
 pub mod terminal;
 pub mod tree;
