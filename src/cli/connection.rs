@@ -1,6 +1,7 @@
 //! Selects the cluster for a command, and the connection to it: flags, then environment, then this machine's socket
 //! (for root), then the current context.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
@@ -9,8 +10,9 @@ use mill_api::client::{Address, Addresses, Api};
 use mill_api::nodes::Node;
 use mill_api::trust::Trust;
 use mill_local::host::CAN_BE_NODE;
+use mill_model::NodeName;
 
-use super::contexts::{self, Contexts};
+use super::contexts::{self, Context, Contexts, ContextsError, SshLogin};
 use super::error::CliError;
 use super::exit::Exit;
 use super::node_args::SOCKET;
@@ -97,18 +99,38 @@ impl ConnectionArgs {
     /// Takes note of where a cluster's nodes are, if it is reached by what is remembered of it. Nothing depends on that: what
     /// can't be kept is left out.
     pub(crate) fn learn(&self, nodes: &[Node]) {
-        let Ok(ConnectionTarget::Remote { address, .. }) = self.way() else { return };
-        let Ok(path) = contexts::path(&|name| std::env::var(name).ok()) else { return };
+        let _ = self.save_ssh_logins(&BTreeMap::new(), nodes);
+    }
+
+    /// Adds logins to the cluster's contexts, along with the addresses of its nodes.
+    pub(crate) fn save_ssh_logins(
+        &self,
+        logins: &BTreeMap<NodeName, SshLogin>,
+        nodes: &[Node],
+    ) -> Result<(), ContextsError> {
+        // A user who names an address in the environment has no contexts, and gets none by that.
+        let Some((path, Context { url, .. })) = self.saved_context() else { return Ok(()) };
+        Contexts::change(&path, |contexts| {
+            for context in contexts.contexts.values_mut().filter(|context| context.url == url) {
+                context.ssh.extend(logins.clone());
+                context.learn(nodes);
+            }
+        })
+    }
+
+    pub(crate) fn ssh_logins(&self) -> BTreeMap<NodeName, SshLogin> {
+        self.saved_context().map(|(_, context)| context.ssh).unwrap_or_default()
+    }
+
+    /// Returns the file of the contexts, and a context for the cluster's address.
+    fn saved_context(&self) -> Option<(PathBuf, Context)> {
+        let Ok(ConnectionTarget::Remote { address, token, .. }) = self.way() else { return None };
+        let path = contexts::path(&|name| std::env::var(name).ok()).ok()?;
+        let contexts = Contexts::load(&path).ok()?.contexts.into_values();
         let url = address.to_string();
-        // Who names an address in the environment has no contexts, and gets none by that.
-        let known = Contexts::load(&path).unwrap_or_default();
-        if !known.contexts.values().any(|context| context.url == url) {
-            return;
-        }
-        let _ = Contexts::change(&path, |contexts| {
-            let known = contexts.contexts.values_mut().filter(|context| context.url == url);
-            known.for_each(|context| context.learn(nodes));
-        });
+        let context =
+            contexts.filter(|context| context.url == url).max_by_key(|context| context.token == token)?;
+        Some((path, context))
     }
 
     /// Chooses a way: what is nearer to the user wins.
@@ -232,7 +254,6 @@ mod tests {
     use mill_api::token::TokenKind;
     use mill_api::trust::Fingerprint;
 
-    use super::super::contexts::Context;
     use super::*;
 
     fn token(byte: u8) -> Token {

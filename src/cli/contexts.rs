@@ -11,6 +11,8 @@ use mill_api::Token;
 use mill_api::client::Address;
 use mill_api::nodes::Node;
 use mill_local::host::HOME_VARIABLE;
+use mill_local::ssh::Destination;
+use mill_model::NodeName;
 use mill_model::networks::is_reachable;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
@@ -37,6 +39,16 @@ pub(crate) struct Context {
     pub(crate) others: Vec<String>,
     /// Also says which CA to trust.
     pub(crate) token: Token,
+    /// The logins with which `mill init` and `mill node add` reached the nodes.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) ssh: BTreeMap<NodeName, SshLogin>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct SshLogin {
+    pub(crate) destination: Destination,
+    /// The host name or address behind the destination. With NAT, it is the only way to the node's API.
+    pub(crate) host: String,
 }
 
 /// Error of reading or writing the contexts.
@@ -89,7 +101,7 @@ pub(crate) fn path(env: &dyn Fn(&str) -> Option<String>) -> Result<PathBuf, Cont
 impl Context {
     /// A cluster of which one node is known.
     pub(crate) const fn new(url: String, token: Token) -> Self {
-        Self { url, others: vec![], token }
+        Self { url, others: vec![], token, ssh: BTreeMap::new() }
     }
 
     /// Returns true if one of the cluster's nodes is known to be at `url`.
@@ -106,8 +118,12 @@ impl Context {
     /// Takes note of where the cluster's nodes are. They have the API at the same port.
     pub(crate) fn learn(&mut self, nodes: &[Node]) {
         let Ok(Address { port, .. }) = self.url.parse() else { return };
-        let reachable = nodes.iter().map(|node| node.advertise).filter(is_reachable);
-        let urls = reachable.map(|host| Address { host: host.to_string(), port }.to_string());
+        let advertised =
+            nodes.iter().map(|node| node.advertise).filter(is_reachable).map(|host| host.to_string());
+        let of_ssh = nodes.iter().filter_map(|node| {
+            Some(self.ssh.get(&node.name)?.host.clone()).filter(|host| *host != node.advertise.to_string())
+        });
+        let urls = of_ssh.chain(advertised).map(|host| Address { host, port }.to_string());
         self.others = urls.filter(|url| *url != self.url).collect();
     }
 }
@@ -233,6 +249,20 @@ mod tests {
         assert_eq!(context.others, ["https://10.0.0.2:443", "https://[fd00::3]:443"]);
         context.learn(&[node("10.0.0.1")]);
         assert!(context.others.is_empty());
+    }
+
+    #[test]
+    fn saved_ssh_login_is_read_and_leads_to_a_node_behind_nat() {
+        let text = include_str!("formats/context-ssh.json");
+        let mut context: Context = serde_json::from_str(text).unwrap();
+        assert_eq!(serde_json::to_string_pretty(&context).unwrap(), text.trim_end());
+        let node = Node {
+            name: "node-2".parse().unwrap(),
+            advertise: [10, 0, 0, 2].into(),
+            ..fixtures::nodes().remove(0)
+        };
+        context.learn(&[node]);
+        assert_eq!(context.others, ["https://203.0.113.2:4400", "https://10.0.0.2:4400"]);
     }
 
     #[test]

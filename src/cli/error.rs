@@ -66,6 +66,14 @@ impl CliError {
         self
     }
 
+    /// Makes the message the first reason of a wider failure.
+    #[must_use]
+    pub(crate) fn context(mut self, message: String) -> Self {
+        let reason = std::mem::replace(&mut self.message, message);
+        self.because.insert(0, Because { reason, log_tail: vec![] });
+        self
+    }
+
     /// The message and its reasons, for a log.
     pub fn in_a_line(&self) -> String {
         let reasons = self.because.iter().map(|because| because.reason.as_str());

@@ -8,6 +8,7 @@ use clap::Args;
 use mill_api::daemon::{InitRequest, Initialized, MeshKind};
 use mill_api::provider::{ProviderRequest, SET};
 use mill_api::{Api, ClientError};
+use mill_local::ssh::Destination;
 use mill_model::cloud::ProviderName;
 use mill_model::{Ipv4Net, NodeName, ShareScheme};
 
@@ -15,20 +16,32 @@ use super::connection::ConnectionArgs;
 use super::contexts::{self, Context, Contexts};
 use super::error::CliError;
 use super::exit::Exit;
+use super::machines::init::NewCluster;
+use super::machines::{self, SetupArgs};
 use super::ui::{Terminal, Ui};
 use super::{provider, unseal};
 
-/// Create a cluster with this machine as its first node
+const SET_UP_MACHINES: &str = "name machines to set up over SSH, as in `mill init root@203.0.113.1`, or start a daemon here: `systemctl start mill`, or `mill daemon &`";
+
+/// Create a cluster on machines over SSH, or on this machine
 ///
-/// Connects to the local daemon's socket, which requires root, and returns when the node is ready. The admin token is
-/// printed once and saved in a context on this machine.
+/// With machines as arguments, the command logs in with your `ssh` and its configuration, as root or with sudo. It checks
+/// each machine, installs the package, offers rules for ufw or firewalld, forms the cluster, and saves a context on this
+/// machine, which `--context` can name. You can repeat it after an interruption.
+///
+/// Without arguments, it connects to the local daemon's socket, which requires root, and returns when the node is ready.
+/// The admin token is printed once and saved in a context on this machine.
 #[derive(Debug, Args)]
 pub(crate) struct InitArgs {
+    /// Machines to set up over SSH
+    #[arg(value_name = "[USER@]HOST[:PORT]", conflicts_with_all = ["addr", "socket"])]
+    hosts: Vec<Destination>,
+
     /// Node name (default: the daemon's `name` setting, or the hostname)
     #[arg(long)]
     name: Option<NodeName>,
 
-    /// Address of this node for other nodes and for published ports
+    /// Address of the node for other nodes and for published ports
     #[arg(long, value_name = "ADDRESS")]
     advertise: Option<IpAddr>,
 
@@ -65,6 +78,9 @@ pub(crate) struct InitArgs {
     provider_endpoint: Option<String>,
 
     #[command(flatten)]
+    setup: SetupArgs,
+
+    #[command(flatten)]
     pub(crate) reach: ConnectionArgs,
 }
 
@@ -78,20 +94,41 @@ fn mesh_kind(text: &str) -> Result<MeshKind, &'static str> {
 }
 
 pub(crate) async fn run(ui: &mut Ui<'_>, args: &InitArgs) -> Result<(), CliError> {
-    let api = args.reach.api().map_err(no_daemon)?;
     let InitArgs { advertise, mesh, mesh_cidr, service_cidr, seal, .. } = *args;
-    let account = account(ui, args)?;
     let request = InitRequest { name: args.name.clone(), advertise, mesh, mesh_cidr, service_cidr, seal };
+    if !args.hosts.is_empty() {
+        let account = account(ui, args)?;
+        let context = args.reach.context.as_deref();
+        let cluster = NewCluster { hosts: &args.hosts, request: &request, setup: &args.setup, context };
+        let api = machines::init::run(ui, &cluster).await?;
+        return set_provider(ui, &api, account).await;
+    }
+    if args.setup.is_given() {
+        return Err(CliError::usage("`--from`, `--yes` and `--no-firewall` apply to machines over SSH")
+            .hint("name the machines, as in `mill init root@203.0.113.1`, or leave these options out"));
+    }
+    let api = args.reach.api().map_err(no_daemon).map_err(|error| match error.exit {
+        Exit::Unreachable => error.hint(SET_UP_MACHINES),
+        _ => error,
+    })?;
+    let account = account(ui, args)?;
     let (answer, path) = create(&api, &request).await?;
     ui.answer(&answer, render)?;
-    if let Some(needed) = seal.map(ShareScheme::needed) {
-        ui.say(&format!(
-            "store the shares separately, and not on the nodes: without {needed} of them, all secrets \
-         are lost when all nodes reboot together"
-        ))?;
-    }
+    warn_of_shares(ui, seal)?;
     warn_of(ui, advertise)?;
     keep_token(ui, &path, &answer)?;
+    set_provider(ui, &api, account).await
+}
+
+pub(super) fn warn_of_shares(ui: &mut Ui<'_>, seal: Option<ShareScheme>) -> Result<(), CliError> {
+    let Some(needed) = seal.map(ShareScheme::needed) else { return Ok(()) };
+    ui.say(&format!(
+        "store the shares separately, and not on the nodes: without {needed} of them, all secrets \
+         are lost when all nodes reboot together"
+    ))
+}
+
+async fn set_provider(ui: &mut Ui<'_>, api: &Api, account: Option<ProviderRequest>) -> Result<(), CliError> {
     let Some(account) = account else { return Ok(()) };
     let set = api.call(SET, &(), &account).await.map_err(|error| {
         CliError::from(error).hint(format!(

@@ -44,14 +44,21 @@ pub(crate) struct JoinArgs {
     /// Address of this node for other nodes and for published ports
     #[arg(long, value_name = "ADDRESS")]
     advertise: Option<IpAddr>,
-    /// Node roles: `primary` takes part in Raft consensus, `secondary` runs containers
-    #[arg(long, value_name = "ROLE,…", default_value = "primary,secondary")]
-    role: Roles,
-    /// Set a node label, such as `zone=a`. Can be repeated
-    #[arg(long = "label", value_name = "NAME=VALUE", value_parser = parse_label)]
-    labels: Vec<(LabelName, LabelValue)>,
+    #[command(flatten)]
+    member: MemberArgs,
     #[command(flatten)]
     pub(crate) reach: ConnectionArgs,
+}
+
+/// Options for the place of a new node in its cluster.
+#[derive(Debug, Args)]
+pub(crate) struct MemberArgs {
+    /// Node roles: `primary` takes part in Raft consensus, `secondary` runs containers
+    #[arg(long, value_name = "ROLE,…", default_value = "primary,secondary")]
+    pub(crate) role: Roles,
+    /// Set a node label, such as `zone=a`. Can be repeated
+    #[arg(long = "label", value_name = "NAME=VALUE", value_parser = parse_label)]
+    pub(crate) labels: Vec<(LabelName, LabelValue)>,
 }
 
 pub(crate) async fn run(ui: &mut Ui<'_>, args: &JoinArgs) -> Result<(), CliError> {
@@ -65,8 +72,8 @@ pub(crate) async fn run(ui: &mut Ui<'_>, args: &JoinArgs) -> Result<(), CliError
         token: token(ui, args)?,
         name: args.name.clone(),
         advertise: args.advertise,
-        roles: args.role,
-        labels: args.labels.iter().cloned().collect(),
+        roles: args.member.role,
+        labels: args.member.labels.iter().cloned().collect(),
     };
     let joined = api.join_cluster(&request).await.map_err(unanswered)?;
     ui.answer(&joined, render)?;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use clap::{Args, Subcommand};
+use clap::Args;
 use mill_api::Api;
 use mill_api::nodes::LabelRequest;
 use mill_model::node::parse_label;
@@ -13,25 +13,12 @@ use super::error::CliError;
 use super::nodes::labels;
 use super::ui::Ui;
 
-/// Manage node labels
+/// Add, change or remove node labels
+///
+/// The `place` setting selects nodes by label. Running replicas aren't moved. Replicas waiting for a matching node
+/// are scheduled immediately.
 #[derive(Debug, Args)]
-pub(crate) struct NodeArgs {
-    #[command(subcommand)]
-    command: NodeCommand,
-}
-
-#[derive(Debug, Subcommand)]
-enum NodeCommand {
-    /// Add, change or remove node labels
-    ///
-    /// The `place` setting selects nodes by label. Running replicas aren't moved. Replicas waiting for a matching node
-    /// are scheduled immediately.
-    #[command(alias = "labels")]
-    Label(LabelArgs),
-}
-
-#[derive(Debug, Args)]
-struct LabelArgs {
+pub(crate) struct LabelArgs {
     /// Name of the node
     node: NodeName,
 
@@ -40,7 +27,7 @@ struct LabelArgs {
     labels: Vec<LabelChange>,
 
     #[command(flatten)]
-    reach: ConnectionArgs,
+    pub(crate) reach: ConnectionArgs,
 }
 
 /// One word about a node.
@@ -48,14 +35,6 @@ struct LabelArgs {
 enum LabelChange {
     Is(LabelName, LabelValue),
     Not(LabelName),
-}
-
-impl NodeArgs {
-    pub(crate) const fn reach(&self) -> &ConnectionArgs {
-        match &self.command {
-            NodeCommand::Label(args) => &args.reach,
-        }
-    }
 }
 
 /// Reads `zone=a` and `zone-`.
@@ -85,8 +64,7 @@ fn request(said: &[LabelChange]) -> Result<LabelRequest, CliError> {
     Ok(LabelRequest { set, unset })
 }
 
-pub(crate) async fn run(ui: &mut Ui<'_>, api: &Api, args: &NodeArgs) -> Result<(), CliError> {
-    let NodeCommand::Label(args) = &args.command;
+pub(crate) async fn run(ui: &mut Ui<'_>, api: &Api, args: &LabelArgs) -> Result<(), CliError> {
     let node = api.label_node(&args.node, &request(&args.labels)?).await?;
     match (ui.json, node.labels.is_empty()) {
         (true, _) => ui.answer(&node, |_, _| String::new()),

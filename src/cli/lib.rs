@@ -41,9 +41,11 @@ mod label;
 mod leading_options;
 mod login;
 mod logs;
+mod machines;
 mod man;
 mod mesh;
 mod names;
+mod node;
 mod node_args;
 mod node_commands;
 mod nodes;
@@ -104,6 +106,7 @@ pub use backup::{BackupSettings, is_backup, write_scheduled as write_backup};
 pub use complete::answer as complete;
 pub use error::CliError;
 pub use exit::Exit;
+pub use machines::set_release_url;
 pub use node_args::{CONFIG_FILE, NodeArgs, SOCKET};
 pub use node_commands::{CleanArgs, DaemonArgs, DevArgs, NodeCommand, PlaneArgs};
 pub use text_file::read_text;
@@ -169,7 +172,8 @@ enum Command {
     #[command(alias = "pods")]
     Allocs(allocs::AllocsArgs),
     Nodes(nodes::NodesArgs),
-    Node(label::NodeArgs),
+    #[command(flatten)]
+    Machines(Box<node::MachineCommand>),
     Drain(drain::DrainArgs),
     #[command(alias = "undrain", alias = "uncordon")]
     Resume(drain::ResumeArgs),
@@ -206,7 +210,7 @@ enum Command {
     #[command(alias = "certs")]
     Cert(cert::CertArgs),
 
-    Init(init::InitArgs),
+    Init(Box<init::InitArgs>),
     Join(join::JoinArgs),
     Leave(drain::LeaveArgs),
     Unseal(unseal::UnsealArgs),
@@ -426,7 +430,7 @@ async fn run_on(ui: &mut ui::Ui<'_>, command: &Command) -> Result<(), CliError> 
         Command::Services(args) => services::run(ui, &args.reach.api()?, args).await,
         Command::Allocs(args) => allocs::run(ui, &args.reach.api()?, args).await,
         Command::Nodes(args) => nodes::run(ui, &args.reach.api()?, args).await,
-        Command::Node(args) => label::run(ui, &args.reach().api()?, args).await,
+        Command::Machines(command) => node::run(ui, command).await,
         Command::Drain(args) => drain::drain(ui, &args.reach.api()?, args).await,
         Command::Rebalance(args) => rebalance::run(ui, &args.reach.api()?, args).await,
         Command::Settings(args) => settings::run(ui, &args.reach.api()?, args).await,

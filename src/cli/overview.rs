@@ -19,7 +19,7 @@ const GROUPS: [(&str, &str); 7] = [
     ("Projects", "plan promote history restart stop start undeploy compose"),
     ("Tasks, data", "run spawn ps kill secret volume image backup cp port-forward"),
     ("Inspection", "services allocs routes dns inspect events top debug actors"),
-    ("Nodes", "nodes node drain resume remove rebalance mesh"),
+    ("Nodes", "nodes node drain resume remove reboot upgrade rebalance mesh"),
     ("Cluster", "init join leave settings provider unseal recover notify ship"),
     ("Access", "login logout context token registry cert"),
     ("This machine", "dev doctor daemon plane halt clean completions version"),

@@ -412,7 +412,7 @@ fn words_that_are_not_ours_are_answered_with_ours() {
         ("mill status", "there is no `mill mill`", "`mill --help` lists"),
         ("node ls", "there is no `mill node ls`", "did you mean `mill nodes`?"),
         ("node drain node-1", "there is no `mill node drain`", "did you mean `mill drain NODE`?"),
-        ("node upgrade node-1", "`mill upgrade` is not yet in this version", "mill --help"),
+        ("node upgrade node-1", "there is no `mill node upgrade`", "did you mean `mill upgrade NODE`?"),
     ] {
         let error = answer(line).unwrap();
         assert_eq!((error.message.as_str(), error.exit), (message, Exit::Usage));

@@ -39,10 +39,10 @@ impl UnknownCommand {
 const LIST: &str = "`mill --help` lists what there is";
 
 /// Commands that later versions have.
-const LATER: [&str; 2] = ["upgrade", "project"];
+const LATER: [&str; 1] = ["project"];
 
 /// docker's, nomad's and kubectl's words, the longer ones first.
-const CALLED: [(&str, &str); 53] = [
+const CALLED: [(&str, &str); 55] = [
     ("job run", "mill deploy -f FILE"),
     ("job plan", "mill plan -f FILE"),
     ("job stop", "mill undeploy PROJECT"),
@@ -75,6 +75,8 @@ const CALLED: [(&str, &str); 53] = [
     ("node status", "mill nodes"),
     ("node inspect", "mill inspect NODE"),
     ("node drain", "mill drain NODE"),
+    ("node upgrade", "mill upgrade NODE"),
+    ("node reboot", "mill reboot NODE"),
     ("node rm", "mill remove NODE"),
     ("swarm leave", "mill leave"),
     ("cordon", "mill drain NODE"),
@@ -197,7 +199,7 @@ mod tests {
             ("rollout undo", Some(UnknownCommand::Called("mill rollback"))),
             ("node ls", Some(UnknownCommand::Called("mill nodes"))),
             ("node label", None),
-            ("upgrade", Some(UnknownCommand::Later)),
+            ("project", Some(UnknownCommand::Later)),
             ("system prune", Some(UnknownCommand::Needless(UNUSED))),
             ("pull", Some(UnknownCommand::Needless(FETCHED))),
             ("frobnicate", None),

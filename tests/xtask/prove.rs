@@ -131,11 +131,15 @@ fn static_checks(house: &Workspace, tally: &mut Tally) {
     tally.step("bpf", || bpf::check(house).map(Outcome::all_of));
 }
 
-/// Lints the scripts of a release, and the workflow that publishes it.
+/// Lints the scripts that run on users' machines, and the workflow that publishes a release.
 fn scripts(house: &Workspace) -> Result<Outcome, CommandError> {
     Shell::new("shellcheck")
         .within(&house.top.join("src/mill/package"))
         .args(["install.sh", "needrestart"])
+        .run()?;
+    Shell::new("shellcheck")
+        .within(&house.top.join("src/cli/machines/scripts"))
+        .args(["--shell=sh", "facts.sh", "install.sh"])
         .run()?;
     let Some(actionlint) = install::actionlint(house)? else {
         say("skipped: the workflow needs actionlint, or micromamba to install it");

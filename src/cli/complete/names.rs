@@ -43,7 +43,7 @@ pub(super) enum Names {
 }
 
 /// The arguments that are names: command, argument, of what. A command of `*` is every one.
-const ARGUMENTS: [(&str, &str, Names); 68] = [
+const ARGUMENTS: [(&str, &str, Names); 70] = [
     ("*", "context", Names::Contexts),
     ("allocs", "name", Names::Services),
     ("allocs", "project", Names::Projects),
@@ -71,6 +71,8 @@ const ARGUMENTS: [(&str, &str, Names); 68] = [
     ("node", "node", Names::Nodes),
     ("ps", "project", Names::Projects),
     ("ps", "services", Names::Services),
+    ("reboot", "nodes", Names::Nodes),
+    ("upgrade", "nodes", Names::Nodes),
     ("remove", "node", Names::Nodes),
     ("resume", "node", Names::Nodes),
     ("registry logout", "host", Names::Registries),
@@ -360,6 +362,7 @@ mod tests {
             ("join", "name"),
             ("join", "token"),
             ("login", "name"),
+            ("node add", "name"),
             ("notify add", "name"),
             ("registry login", "host"),
             ("run", "name"),

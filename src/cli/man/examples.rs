@@ -10,7 +10,7 @@ pub(super) fn of(path: &[&str]) -> &'static [Example] {
     all.find(|(command, _)| *command == path).map_or(&[], |(_, examples)| examples)
 }
 
-const EXAMPLES: [(&str, &[Example]); 129] = [
+const EXAMPLES: [(&str, &[Example]); 132] = [
     (
         "",
         &[
@@ -128,6 +128,9 @@ const EXAMPLES: [(&str, &[Example]); 129] = [
     ),
     ("resume", &[("mill resume node-2", "Allow scheduling on the node again.")]),
     ("remove", &[("mill remove node-2", "Remove the node permanently.")]),
+    ("reboot", &[("mill reboot --all", "Reboot every node, one at a time.")]),
+    ("upgrade", &[("mill upgrade", "Bring all nodes to this client's release.")]),
+    ("node add", &[("mill node add root@203.0.113.4", "Install Mill on a machine and join it.")]),
     ("leave", &[("mill leave", "Drain this node and leave the cluster.")]),
     ("backup", &[("mill backup create /backups/", "Prompt for a passphrase and back up the cluster state.")]),
     (
@@ -387,7 +390,16 @@ const EXAMPLES: [(&str, &[Example]); 129] = [
             ),
         ],
     ),
-    ("init", &[("mill init --advertise 10.0.0.1", "Create a cluster and print its admin token.")]),
+    (
+        "init",
+        &[
+            (
+                "mill init root@203.0.113.1 root@203.0.113.2 root@203.0.113.3",
+                "Set up three machines over SSH.",
+            ),
+            ("mill init --advertise 10.0.0.1", "Create a cluster here and print its admin token."),
+        ],
+    ),
     ("dev", &[("mill dev", "Run a single-node development cluster in the foreground.")]),
     ("daemon", &[("mill daemon --log debug", "Run the daemon with debug logging.")]),
     ("plane", &[("mill plane", "Run the data plane, as mill-plane.service does.")]),

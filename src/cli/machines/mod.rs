@@ -1,0 +1,42 @@
+//! Commands that work on the machines of a cluster over SSH: set-up, upgrades and reboots.
+//!
+//! # Why
+//! - **They run the machine's own `mill` with `--json`.** That interface is stable, so it works with every released version.
+//! - **They keep no record of their progress.** Each step first looks at the machine or the cluster, so a command can be
+//!   repeated after any interruption.
+
+pub(crate) mod add;
+mod facts;
+mod firewall;
+pub(crate) mod init;
+mod install;
+mod login;
+mod machine;
+pub(crate) mod reboot;
+mod selection;
+mod setup;
+pub(crate) mod upgrade;
+mod wait;
+
+pub use install::set_release_url;
+pub(crate) use setup::SetupArgs;
+
+use crate::error::CliError;
+use crate::exit::Exit;
+use crate::follow::interrupted;
+
+/// Runs work until Ctrl-C. From here on Ctrl-C no longer ends a prompt, so all questions come before.
+async fn interruptible<T>(work: impl Future<Output = Result<T, CliError>>) -> Result<T, CliError> {
+    tokio::select! {
+        // `ssh` gets the signal too, and its failure is not the cause.
+        biased;
+        () = interrupted() => {
+            Err(CliError::new(Exit::Interrupted, "interrupted").hint("run the command again to continue"))
+        }
+        result = work => result,
+    }
+}
+
+fn join_names<T: ToString>(names: impl IntoIterator<Item = T>, separator: &str) -> String {
+    names.into_iter().map(|name| name.to_string()).collect::<Vec<_>>().join(separator)
+}

@@ -1,0 +1,30 @@
+# Prints facts about the machine, one KEY=VALUE per line. It changes nothing.
+has() {
+    command -v "$1" >/dev/null 2>&1
+}
+
+echo "system=$(uname -s)"
+echo "architecture=$(uname -m)"
+echo "boot=$(cat /proc/sys/kernel/random/boot_id)"
+[ ! -d /run/systemd/system ] || echo "systemd=yes"
+[ ! -S /run/mill/mill.sock ] || echo "daemon=yes"
+! grep -qs '^[[:space:]]*advertise[[:space:]]' /etc/mill/node.kdl || echo "advertise=set"
+
+if has apt-get; then
+    echo "format=deb"
+    ! dpkg-query --status mill 2>/dev/null | grep -q '^Status: .* ok installed$' || echo "package=yes"
+elif has dnf; then
+    echo "format=rpm"
+    ! rpm --quiet --query mill || echo "package=yes"
+fi
+
+if has ufw && ufw status | grep -q '^Status: active'; then
+    echo "firewall=ufw"
+    ufw show added | sed 's/^/rule=/'
+elif has firewall-cmd && systemctl --quiet is-active firewalld; then
+    echo "firewall=firewalld"
+    {
+        firewall-cmd --permanent --list-all
+        firewall-cmd --permanent --zone=trusted --list-interfaces
+    } | sed 's/^/rule=/'
+fi

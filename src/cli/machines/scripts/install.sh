@@ -1,0 +1,72 @@
+# Installs the package on stdin, unless the machine has it. $1 is deb or rpm, and $2 its SHA-256.
+# Prints `installed` or `unchanged`.
+set -eu
+
+fail() {
+    echo "$1" >&2
+    exit 1
+}
+
+install_deb() {
+    [ "$(dpkg-deb --field "$package" Package)" = mill ] || fail "the file isn't Mill's package"
+    wanted=$(dpkg --print-architecture)
+    [ "$(dpkg-deb --field "$package" Architecture)" = "$wanted" ] || fail "the package isn't for $wanted"
+    dpkg-deb --fsys-tarfile "$package" | tar -x -C "$work" ./usr/bin/mill || fail "the package is damaged"
+    export DEBIAN_FRONTEND=noninteractive
+    if dpkg-query --status mill 2>/dev/null | grep -q '^Status: .* ok installed$'; then
+        if cmp -s "$work/usr/bin/mill" /usr/bin/mill; then
+            echo unchanged >"$work/result"
+            return
+        fi
+        # A binary that can't start would take the data plane down. The code 126 means that /var/tmp forbids programs.
+        "$work/usr/bin/mill" --version || [ $? = 126 ] || fail "the package's binary doesn't run here; nothing was installed"
+        # An upgrade rarely needs the mirror.
+        ! apt_install || return 0
+    fi
+    # This finishes an installation that a reboot has cut short. It fails while another one runs, for which apt waits.
+    dpkg --configure --pending --force-confold || true
+    # A new machine has no package lists. If one source fails, the others may have the dependencies.
+    apt-get update -q || true
+    apt_install
+}
+
+apt_install() {
+    apt-get install -y -q --reinstall --no-remove -o DPkg::Lock::Timeout=300 -o Dpkg::Options::=--force-confold "$package"
+}
+
+install_rpm() {
+    [ "$(rpm --query --package --queryformat '%{NAME}' "$package")" = mill ] || fail "the file isn't Mill's package"
+    if ! rpm --quiet --query mill; then
+        dnf install -y "$package"
+    elif rpm --verify --package --nodeps --noconfig --nomtime "$package"; then
+        echo unchanged >"$work/result"
+    else
+        # Unlike dnf, rpm refuses an older version.
+        rpm --upgrade --replacepkgs "$package"
+    fi
+}
+
+work=$(mktemp -d /var/tmp/mill.XXXXXX)
+trap 'rm -rf "$work"' EXIT
+# apt reads the file as a user of its own.
+umask 022
+chmod 755 "$work"
+package=$work/mill.$1
+cat >"$package"
+[ "$(sha256sum <"$package")" = "$2  -" ] || fail "the upload is incomplete"
+
+# The installation of an interrupted command may still be running.
+exec 9>/run/mill-install.lock
+flock --wait 900 9 || fail "another installation of Mill is still running"
+
+# With its output in a file, the package manager finishes even if the connection is lost.
+echo installed >"$work/result"
+if ! ("install_$1") </dev/null >"$work/log" 2>&1 9>&-; then
+    cat "$work/log" >&2
+    exit 1
+fi
+
+for unit in mill-plane.service mill.service; do
+    systemctl --quiet is-active "$unit" || fail "the package is installed, but $unit isn't running"
+done
+cat "$work/result"
