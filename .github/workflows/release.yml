@@ -8,6 +8,11 @@ on:
 permissions:
   contents: read
 
+env:
+  # The location of this release's files, for install.sh and for the client. Set the repository variable if they are
+  # served from somewhere else.
+  MILL_RELEASE_URL: ${{ vars.MILL_DOWNLOAD_URL || format('{0}/{1}/releases/download', github.server_url, github.repository) }}/${{ github.ref_name }}
+
 defaults:
   run:
     shell: bash
@@ -73,9 +78,6 @@ jobs:
     needs: [linux, client]
     runs-on: ubuntu-24.04
     container: rust:1.95-bookworm
-    env:
-      # Set the repository variable if the files are served from somewhere else.
-      URL: ${{ vars.MILL_DOWNLOAD_URL || format('{0}/{1}/releases/download', github.server_url, github.repository) }}
     steps:
       - uses: actions/checkout@v5
         with:
@@ -86,7 +88,7 @@ jobs:
           path: binaries
       # The packages' version has the commit, and the checkout belongs to the runner's user.
       - run: git config --global --add safe.directory "$PWD"
-      - run: cargo xtask dist --binaries binaries --url "$URL/$GITHUB_REF_NAME"
+      - run: cargo xtask dist --binaries binaries --url "$MILL_RELEASE_URL"
       - uses: actions/upload-artifact@v4
         with:
           name: dist

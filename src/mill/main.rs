@@ -33,6 +33,7 @@ const VERSION: &str = env!("MILL_BUILD_VERSION");
 
 fn main() -> ExitCode {
     mill_cli::set_version(VERSION);
+    mill_cli::set_release_url(option_env!("MILL_RELEASE_URL").unwrap_or_default());
     if let Some(exit) = node::serve_store().or_else(|| mill_cli::complete(std::env::args_os())) {
         return exit.into();
     }

@@ -46,7 +46,7 @@ pub(crate) fn run(house: &Workspace, words: &[&str]) -> Result<(), CommandError>
     install::for_release()?;
     let builds = match options.binaries {
         Some(directory) => find_builds(directory)?,
-        None => vec![build_here(house)?],
+        None => vec![build_here(house, options.url)?],
     };
     // An interrupted run leaves nothing in `dist` that looks like a release.
     let work = house.target.join("dist-work");
@@ -85,10 +85,11 @@ fn parse<'a>(words: &[&'a str]) -> Result<Options<'a>, CommandError> {
     Ok(options)
 }
 
-fn build_here(house: &Workspace) -> Result<Build, CommandError> {
+/// The binary takes the packages for its nodes from `url`.
+fn build_here(house: &Workspace, url: &str) -> Result<Build, CommandError> {
     let (target, platform) = platform_of(&host()?)?;
     install::to_build()?;
-    house.release_build().run()?;
+    house.release_build().env("MILL_RELEASE_URL", url).run()?;
     Ok(Build { target, platform, binary: house.mill(Profile::Release) })
 }
 
