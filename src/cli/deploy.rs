@@ -17,6 +17,7 @@ use super::follow;
 use super::image::{BuildArgs, PendingBuilds};
 use super::readiness::{self, Patience};
 use super::ui::Ui;
+use super::up::dns_records;
 
 /// Deploy a project from a mill.kdl or Compose file
 ///
@@ -87,7 +88,8 @@ pub(crate) async fn run(ui: &mut Ui<'_>, args: &DeployArgs) -> Result<(), CliErr
     follow::begun(ui, &api, &deploy, args.detach).await?;
     let started =
         readiness::services_of(&deployment.spec, |it| it.container.follows_docker() && !args.detach);
-    readiness::wait(ui, &api, &started, Patience::default()).await
+    readiness::wait(ui, &api, &started, Patience::default()).await?;
+    dns_records::check(ui, &api, &args.reach, &deployment).await
 }
 
 /// Builds what has to be built, and begins the deploy.

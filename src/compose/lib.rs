@@ -11,6 +11,7 @@
 
 mod convert;
 mod docker_socket;
+mod domain;
 mod dotenv;
 mod keys;
 mod load;
@@ -41,6 +42,7 @@ use mill_model::compose::DeployedProject;
 
 pub use convert::{Build, Conversion, ConvertOptions, Secret, SecretOrigin, Seed};
 pub use docker_socket::DockerSocket;
+pub use domain::{DomainError, DomainRequest};
 pub use locate::{FILE_NAMES, is_compose};
 pub use model::Model;
 pub use report::{Findings, Texts};
@@ -114,6 +116,8 @@ pub struct Request {
     pub skips_dependencies: bool,
     /// Treatment of the services that mount Docker's socket, unless their own `x-mill` names one.
     pub docker_socket: Option<DockerSocket>,
+    /// Routes from the command line. `None` keeps those of the last deploy.
+    pub domains: Option<Vec<DomainRequest>>,
     /// The project's state in the cluster. Its volumes, mounts and secrets stay attached.
     pub deployed: DeployedProject,
 }

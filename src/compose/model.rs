@@ -1,6 +1,6 @@
 //! Holds a project whose files are merged, with the services that are meant.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use mill_config::Code;
@@ -14,7 +14,7 @@ use crate::normalize::RELATIVE;
 use crate::passwords::{STORED, VariableNotes, ends_sensitive};
 use crate::report::{FatalError, FileKind, Findings, Report};
 use crate::tree::{Map, Node, Scalar, Value};
-use crate::{Files, PathKind, Request, Variables};
+use crate::{DomainRequest, Files, PathKind, Request, Variables};
 
 /// A project with its files merged, its variables replaced and all values in their long form.
 #[derive(Debug, Clone)]
@@ -30,6 +30,7 @@ pub struct Model {
     pub(crate) dropped: Map,
     pub(crate) notes: VariableNotes,
     pub(crate) deployed: DeployedProject,
+    pub(crate) domains: Option<Vec<DomainRequest>>,
     pub(crate) report: Report,
 }
 
@@ -45,6 +46,7 @@ impl Model {
             dropped: Map::new(),
             notes,
             deployed: request.deployed.clone(),
+            domains: request.domains.clone(),
             report,
         };
         model.drop_docker_socket(request.docker_socket);
@@ -93,7 +95,7 @@ impl Model {
             directory: self.directory.display().to_string(),
             services: self.all_services().filter_map(|(name, _)| likeness(name)?.parse().ok()).collect(),
             volumes: self.explicit_volume_names(),
-            images: BTreeMap::new(),
+            ..ProjectOrigin::default()
         }
     }
 

@@ -61,6 +61,7 @@ pub mod authoring {
     pub use crate::print::{duration, exec, template, text, word};
     pub use crate::raw_diagnostic::{FINDINGS_MAX, File, RawDiagnostic, did_you_mean, listed, quote};
     pub use crate::span::{Lines, Span};
+    pub use crate::value::host::is_host;
     pub use crate::value::name::likeness;
 }
 

@@ -1,9 +1,10 @@
 //! Reads facts about this machine and this process.
 
-use std::net::{IpAddr, UdpSocket};
+use std::net::{IpAddr, ToSocketAddrs as _, UdpSocket};
 #[cfg(target_os = "linux")]
 use std::path::Path;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use mill_model::Bytes;
 
@@ -12,6 +13,9 @@ pub const CAN_BE_NODE: bool = cfg!(target_os = "linux");
 
 /// The variable with the user's home directory.
 pub const HOME_VARIABLE: &str = if cfg!(windows) { "USERPROFILE" } else { "HOME" };
+
+/// Just above the 5 s after which the usual resolvers try their second server.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(6);
 
 /// Disables core dumps of this process, which would contain the secrets that pass through it, and allows only root to
 /// read its memory. Programs that it starts aren't affected.
@@ -71,4 +75,15 @@ pub fn disk(path: &Path) -> Option<Disk> {
 /// the machine at an address that it doesn't have.
 pub fn has_address(address: IpAddr) -> bool {
     UdpSocket::bind((address, 0)).is_ok()
+}
+
+/// Looks a host name up with the system's resolver. Returns no address if it has none, or if no answer comes in time.
+pub async fn resolve(host: &str) -> Vec<IpAddr> {
+    let (host, (sender, answer)) = (host.to_owned(), tokio::sync::oneshot::channel());
+    // The runtime would wait for a blocking task at exit, and a lookup can't be cancelled.
+    std::thread::spawn(move || {
+        let found = (host.as_str(), 0).to_socket_addrs().into_iter().flatten();
+        let _ = sender.send(found.map(|address| address.ip()).collect());
+    });
+    tokio::time::timeout(LOOKUP_TIMEOUT, answer).await.ok().and_then(Result::ok).unwrap_or_default()
 }

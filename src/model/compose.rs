@@ -1,6 +1,7 @@
 //! Defines the facts about a deployed project that a client needs to convert its Compose file.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::num::NonZeroU16;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -23,6 +24,21 @@ pub struct ProjectOrigin {
     /// The image of each service as its tag was last resolved, by a deploy or a pull. The cluster sets this.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub images: BTreeMap<WorkloadName, ImageRef>,
+    /// The routes that `--domain` has added. Later deploys keep them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub domains: Vec<Domain>,
+}
+
+/// A route that was given on the command line.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Domain {
+    /// The host name.
+    pub host: String,
+    /// The service that gets its requests.
+    pub service: WorkloadName,
+    /// The container's port. Absent: it follows from the Compose file.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub port: Option<NonZeroU16>,
 }
 
 /// The state of a project. It is empty before the first deploy.

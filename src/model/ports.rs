@@ -100,3 +100,14 @@ impl MappedPort {
         self.seen.unwrap_or_else(|| SocketAddr::new(node, self.mapped.get()))
     }
 }
+
+/// Well-known ports of servers that don't speak HTTP.
+const NOT_HTTP: [u16; 22] = [
+    21, 22, 25, 53, 143, 389, 465, 587, 993, 1433, 1883, 2222, 3306, 4222, 5432, 5672, 6379, 9042, 9092,
+    11211, 25565, 27017,
+];
+
+/// Returns false for the well-known port of a database, mail server or the like.
+pub fn is_likely_http(port: u16) -> bool {
+    !NOT_HTTP.contains(&port)
+}

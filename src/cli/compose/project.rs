@@ -7,6 +7,7 @@ use mill_api::deploys::DeployRequest;
 use mill_api::secrets::Value;
 use mill_compose::{Conversion, ConvertOptions, Findings, Model, Request};
 use mill_config::{Diagnostics, Source, ValidConfig};
+use mill_model::compose::ProjectOrigin;
 
 use super::Disk;
 use crate::attachments;
@@ -104,7 +105,10 @@ impl ComposeFiles {
             file_images: contents.images,
             secrets: secrets.collect(),
             keep: project.conversion.kept.clone(),
-            origin: Some(project.model.origin()),
+            origin: Some(ProjectOrigin {
+                domains: project.conversion.domains.clone(),
+                ..project.model.origin()
+            }),
             ..DeployRequest::new(text, file, parsed.spec.name.clone())
         };
         Ok((request, parsed, project))

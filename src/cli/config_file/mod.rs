@@ -16,7 +16,7 @@ use clap::Args;
 use mill_api::client::ClientError;
 use mill_api::deploys::DeployRequest;
 use mill_api::plan::Warning;
-use mill_compose::{FILE_NAMES, Findings};
+use mill_compose::{DomainRequest, FILE_NAMES, Findings};
 use mill_config::ValidConfig;
 use mill_model::{ImageRef, ProjectName, ProjectSpec, WorkloadName};
 
@@ -46,6 +46,15 @@ pub(crate) struct FileArgs {
     /// keep the grant
     #[arg(long = "allow-mount", value_name = "SERVICE=PATH")]
     allowed_mounts: Vec<String>,
+
+    /// Serve a Compose project's web service at this host name, with HTTPS. Can be repeated; later deploys keep the
+    /// domains
+    #[arg(long = "domain", value_name = "[SERVICE[:PORT]=]HOST")]
+    domains: Vec<DomainRequest>,
+
+    /// Remove the domains that `--domain` has set
+    #[arg(long, conflicts_with = "domains")]
+    no_domain: bool,
 }
 
 /// A project that was read and checked. No request was sent yet.
@@ -111,17 +120,23 @@ impl FileArgs {
     }
 
     fn prepare(&self, format: Format, services: &[String], is_on_node: bool) -> Result<Deployment, CliError> {
+        let domains = (self.no_domain || !self.domains.is_empty()).then(|| self.domains.clone());
         let (mut request, mut parsed, directory, compose) = match format {
             Format::Config(config) if !services.is_empty() || self.source.has_compose_options() => {
                 return Err(CliError::usage(format!("{} can only be deployed as a whole", config.file))
                     .because("services, `--profile`, `--env-file` and `--scale` are for Compose files")
                     .hint("leave them out; services that haven't changed aren't touched"));
             }
+            Format::Config(config) if domains.is_some() => {
+                return Err(CliError::usage("`--domain` and `--no-domain` are for Compose files")
+                    .hint(format!("change the service's `route` in {}", config.file)));
+            }
             Format::Config(config) => config
                 .prepare(self.source.project())
                 .map(|(request, parsed)| (request, parsed, config.directory().to_owned(), None))?,
             Format::Compose(mut files) => {
                 files.request.services = services.to_vec();
+                files.request.domains = domains;
                 files.prepare(is_on_node).map(|(request, parsed, project)| {
                     (request, parsed, project.model.directory().to_owned(), Some(project))
                 })?

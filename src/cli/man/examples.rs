@@ -23,6 +23,7 @@ const EXAMPLES: [(&str, &[Example]); 132] = [
         "up",
         &[
             ("mill up", "Deploy compose.yaml from the current directory."),
+            ("mill up --domain shop.example.com", "Also serve its web service at this name, with HTTPS."),
             (
                 "mill up web --profile debug",
                 "Deploy only web and its dependencies, with the debug profile enabled.",

@@ -7,18 +7,12 @@ use mill_api::Api;
 use mill_api::nodes::NodeState;
 use mill_api::routes::PortStatus;
 use mill_model::ServiceSpec;
-use mill_model::ports::Protocol;
+use mill_model::ports::{Protocol, is_likely_http};
 use mill_model::route::{ANY_HOST, PublishedPort};
 
 use crate::config_file::Deployment;
 use crate::error::CliError;
 use crate::ui::{Ui, duration};
-
-/// Well-known ports of servers that don't speak HTTP. Others are shown as addresses for a browser.
-const NOT_HTTP: [u16; 22] = [
-    21, 22, 25, 53, 143, 389, 465, 587, 993, 1433, 1883, 2222, 3306, 4222, 5432, 5672, 6379, 9042, 9092,
-    11211, 25565, 27017,
-];
 
 pub(super) async fn show(
     ui: &mut Ui<'_>,
@@ -60,7 +54,7 @@ pub(super) async fn show(
         |service: &&ServiceSpec| !service.routes.is_empty() || service.listen.iter().any(is_http);
     match spec.services.iter().find(is_website).filter(|_| !has_name && deployment.compose.is_some()) {
         Some(service) => ui.say(&format!(
-            "for a domain with HTTPS, add `x-mill: {{route: shop.example.com}}` to `{}`",
+            "for a domain with HTTPS, run `mill up --domain {}=shop.example.com`",
             service.name
         )),
         None => Ok(()),
@@ -109,7 +103,7 @@ fn of(service: &ServiceSpec, node: impl Fn(u16) -> IpAddr, bound: Option<&str>) 
 }
 
 fn is_http(port: &PublishedPort) -> bool {
-    port.at.protocol == Protocol::Tcp && !NOT_HTTP.contains(&port.port.get())
+    port.at.protocol == Protocol::Tcp && is_likely_http(port.port.get())
 }
 
 #[cfg(test)]

@@ -1,6 +1,7 @@
 //! Implements the `mill up` command.
 
 mod addresses;
+pub(super) mod dns_records;
 pub(super) mod exited;
 mod options;
 pub(super) mod ports;
@@ -85,6 +86,7 @@ pub(crate) async fn run(ui: &mut Ui<'_>, args: &UpArgs) -> Result<(), CliError> 
     if !ui.json {
         addresses::show(ui, &api, &deployment, &closed, begun.elapsed()).await?;
     }
+    dns_records::check(ui, &api, &args.reach, &deployment).await?;
     match args.attach {
         true => logs::run(ui, &api, &LogsArgs::following(&deployment.spec.name, ATTACH_LINES)).await,
         false => Ok(()),

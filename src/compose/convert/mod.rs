@@ -3,6 +3,7 @@
 mod binds;
 mod build;
 mod directories;
+mod domains;
 mod extension;
 mod health;
 mod hooks;
@@ -26,6 +27,7 @@ use std::path::Path;
 
 use mill_config::authoring::{RawDiagnostic, Span, likeness, quote, text};
 use mill_config::{Code, Diagnostic, Source};
+use mill_model::compose::Domain;
 use mill_model::limits::{
     COMPOSE_ITEMS_MAX, FILES_BYTES_MAX, PUBLISHED_PORTS_MAX, WORKLOADS_PER_PROJECT_MAX,
 };
@@ -69,6 +71,8 @@ pub struct Conversion {
     pub large_files: BTreeSet<String>,
     /// The external volumes that the cluster lacks: Mill's names, by those in the file.
     pub missing_volumes: BTreeMap<String, VolumeName>,
+    /// The routes that come from the command line, of this deploy or an earlier one.
+    pub domains: Vec<Domain>,
     /// True if services stay in mapped mode because they were deployed so, though the file doesn't ask for it.
     pub keeps_mapped_mode: bool,
     /// The same for the strict lifecycle.
@@ -105,6 +109,7 @@ struct Converter<'a> {
     seeds: Vec<Seed>,
     large_files: BTreeSet<String>,
     missing_volumes: BTreeMap<String, VolumeName>,
+    domains: Vec<Domain>,
     /// Complaints since the last service was written.
     comments: Vec<String>,
 }
@@ -143,6 +148,7 @@ impl Model {
             large_files: BTreeSet::new(),
             missing_volumes: BTreeMap::new(),
             builds: vec![],
+            domains: vec![],
             comments: vec![],
         };
         let page = converter.project();
@@ -156,6 +162,7 @@ impl Model {
             seeds,
             large_files,
             missing_volumes,
+            domains,
             ..
         } = converter;
         let kept = self.left_out.keys().filter_map(|name| likeness(name)?.parse().ok()).collect();
@@ -169,6 +176,7 @@ impl Model {
             seeds,
             large_files,
             missing_volumes,
+            domains,
             keeps_mapped_mode: networks::keeps_mapped_mode(self),
             keeps_strict_lifecycle: lifecycle::keeps_strict(self),
             report,
@@ -276,6 +284,7 @@ impl<'a> Converter<'a> {
         self.check_project_mode();
         self.check_project_lifecycle();
         self.apply_project_rules();
+        self.choose_domains(at);
         page.write(
             &Line::new("project", at).value(text(model.project().as_ref().map_or("", |name| name.as_str()))),
             &self.comments,
@@ -319,6 +328,7 @@ impl<'a> Converter<'a> {
         self.placement(&mut workload);
         self.options(&mut workload);
         self.extension(&mut workload);
+        self.domain_routes(&mut workload);
         let kind = if workload.is_task { "task" } else { "service" };
         Line { fields: workload.lines, ..Line::new(kind, service.key).value(text(&names::of(name))) }
     }

@@ -130,7 +130,7 @@ impl Converter<'_> {
         let (service, network) = (workload.service, workload.network);
         let (published, origin) = (port.published?, port.origin);
         let is_loopback = addresses == [Ipv4Addr::LOCALHOST];
-        let has_route = service.get("x-mill.route").is_some();
+        let has_route = service.get("x-mill.route").is_some() || self.has_domain(workload);
         let target = port.number.to_string();
         match (published, port.is_udp) {
             (HTTP | HTTPS, false) if has_route => None,

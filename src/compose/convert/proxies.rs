@@ -77,19 +77,23 @@ fn has_access_rules(proxy: &Node) -> bool {
 }
 
 fn add_route(workload: &mut Workload<'_>, site: &Site<'_>) {
-    let port = site.port.and_then(|port| port.parse::<u16>().ok()).map(|port| port.to_string());
+    let port = site.port.and_then(|port| port.parse().ok());
+    let line = Line::new("route", site.origin).text(site.host).maybe("path", site.path.map(text));
+    let line = to_port(workload, line, port);
+    workload.add(line.maybe("https", (!site.has_https).then(|| text("off"))));
+}
+
+/// Points a route at a port of the workload, and declares that port.
+pub(super) fn to_port(workload: &mut Workload<'_>, route: Line, port: Option<u16>) -> Line {
+    let port = port.map(|port| port.to_string());
     if let Some(port) = &port {
         let is_declared =
             |line: &Line| line.name == "port" && line.values == [port.as_str()] && line.fields.is_empty();
         if !workload.lines.iter().any(is_declared) {
-            workload.add(Line::new("port", site.origin).value(port));
+            workload.add(Line::new("port", route.origin).value(port));
         }
     }
-    let line = Line::new("route", site.origin)
-        .text(site.host)
-        .maybe("path", site.path.map(text))
-        .maybe("port", port);
-    workload.add(line.field("websocket", TRUE).maybe("https", (!site.has_https).then(|| text("off"))));
+    route.maybe("port", port).field("websocket", TRUE)
 }
 
 fn labels(service: &Node) -> BTreeMap<String, &Node> {

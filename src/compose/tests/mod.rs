@@ -4,6 +4,7 @@ mod complaints;
 mod converting;
 mod deployed;
 mod document;
+mod domains;
 mod networks;
 mod properties;
 mod proxies;

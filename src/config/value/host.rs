@@ -80,7 +80,7 @@ fn just_host(rest: &str) -> Option<String> {
 }
 
 /// RFC 1123 §2.1, and `*` for the first label.
-fn is_host(host: &str) -> bool {
+pub fn is_host(host: &str) -> bool {
     let label = |label: &str| {
         (1..=63).contains(&label.len())
             && label.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-')

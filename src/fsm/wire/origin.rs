@@ -1,7 +1,9 @@
 //! Encodes and decodes the origins of Compose projects.
 
+use std::num::NonZeroU16;
+
 use mill_model::ProjectName;
-use mill_model::compose::ProjectOrigin;
+use mill_model::compose::{Domain, ProjectOrigin};
 use mill_protos::v1 as pb;
 
 use super::read::{Malformed, required, text};
@@ -16,7 +18,13 @@ pub(super) fn to_message((project, origin): (&ProjectName, &ProjectOrigin)) -> p
         .images
         .iter()
         .map(|(name, image)| pb::NamedValue { name: name.to_string(), value: image.to_string() });
+    let domains = origin.domains.iter().map(|domain| pb::ProjectDomain {
+        host: domain.host.clone(),
+        service: domain.service.to_string(),
+        port: domain.port.map_or(0, |port| port.get().into()),
+    });
     pb::ProjectOrigin {
+        domains: domains.collect(),
         project: project.to_string(),
         name: origin.name.clone(),
         directory: origin.directory.clone(),
@@ -32,6 +40,7 @@ pub(super) fn read(message: pb::ProjectOrigin) -> Result<(ProjectName, ProjectOr
     let images =
         message.images.iter().map(|it| Ok((text(&it.name, "service name")?, text(&it.value, "image")?)));
     let origin = ProjectOrigin {
+        domains: message.domains.into_iter().map(domain).collect::<Result<_, _>>()?,
         images: images.collect::<Result<_, Malformed>>()?,
         name: message.name,
         directory: message.directory,
@@ -39,6 +48,15 @@ pub(super) fn read(message: pb::ProjectOrigin) -> Result<(ProjectName, ProjectOr
         volumes: volumes.collect::<Result<_, Malformed>>()?,
     };
     Ok((text(&message.project, "project name")?, origin))
+}
+
+fn domain(message: pb::ProjectDomain) -> Result<Domain, Malformed> {
+    let port = required(u16::try_from(message.port).ok(), "domain port")?;
+    Ok(Domain {
+        host: message.host,
+        service: text(&message.service, "service name")?,
+        port: NonZeroU16::new(port),
+    })
 }
 
 pub(super) fn read_command(message: pb::SetOrigin) -> Result<Command, Malformed> {

@@ -1,6 +1,6 @@
 //! Writes the part of a golden log that has kept layers, anonymous volumes and an origin.
 
-use mill_model::compose::ProjectOrigin;
+use mill_model::compose::{Domain, ProjectOrigin};
 use mill_model::spec::AnonymousVolume;
 
 use super::*;
@@ -65,6 +65,7 @@ pub(super) fn passes_data_on(author: &mut Author) {
     assert_eq!(last.seeded_from, "kept-3333".parse().ok());
     let origin = ProjectOrigin {
         images: [("web".parse().unwrap(), "r.test/web:v1".parse().unwrap())].into(),
+        domains: vec![Domain { host: "app.test".to_owned(), service: name(0), port: 3000.try_into().ok() }],
         name: "my_app".to_owned(),
         directory: "/srv/my_app".to_owned(),
         services: [name(0)].into(),
