@@ -120,15 +120,9 @@ impl Hosts {
     /// # Errors
     /// Something doesn't come up.
     pub fn start_with(machine: &Machine, count: u8, binary: &Path) -> Result<Self, Failed> {
-        let ip = |args: &str| Tool::new("ip").args(args.split(' ')).run();
-        // Without its own MAC address, a bridge borrows one from a port, and changes it as hosts come and go.
-        ip(&format!("link add {WIRE} address {} type bridge", mac_address(BRIDGE.octets()[3])))?;
-        ip(&format!("address add {BRIDGE}/24 dev {WIRE}"))?;
-        ip(&format!("link set {WIRE} up"))?;
         let folder = machine.folder.join("hosts");
-        fs::create_dir_all(&folder).or_fail("the hosts' folder")?;
-        let at = SocketAddr::new(BRIDGE.into(), 5000);
-        let registry = Registry::start(&folder, &machine.folder.join("registry"), at)?;
+        let registry = start_bridge(machine, &folder)?;
+        let at = registry.address();
         let host = |number| Host::start(binary, &folder.join(format!("host-{number}")), number, at);
         Ok(Self { all: (1..=count).map(host).collect::<Result<_, _>>()?, registry })
     }
@@ -396,6 +390,17 @@ impl Host {
     }
 }
 
+/// Creates the bridge, and starts a registry on it whose files are in `folder`.
+pub(super) fn start_bridge(machine: &Machine, folder: &Path) -> Result<Registry, Failed> {
+    let ip = |args: &str| Tool::new("ip").args(args.split(' ')).run();
+    // Without its own MAC address, a bridge borrows one from a port, and changes it as hosts come and go.
+    ip(&format!("link add {WIRE} address {} type bridge", mac_address(BRIDGE.octets()[3])))?;
+    ip(&format!("address add {BRIDGE}/24 dev {WIRE}"))?;
+    ip(&format!("link set {WIRE} up"))?;
+    fs::create_dir_all(folder).or_fail("the hosts' folder")?;
+    Registry::start(folder, &machine.folder.join("registry"), SocketAddr::new(BRIDGE.into(), 5000))
+}
+
 /// Gives a host its `/run`, its BPF file system's place, and an address on the bridge.
 fn plug_in(inside: &Inside, keeper: u32, number: u8, address: Ipv4Addr) -> Result<(), Failed> {
     // The keeper may not have left our namespaces yet.
@@ -421,7 +426,7 @@ fn plug_in(inside: &Inside, keeper: u32, number: u8, address: Ipv4Addr) -> Resul
 }
 
 /// Returns a locally administered MAC address, which a host keeps across reboots.
-fn mac_address(number: u8) -> String {
+pub(super) fn mac_address(number: u8) -> String {
     format!("02:00:0a:4d:00:{number:02x}")
 }
 

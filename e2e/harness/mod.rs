@@ -30,6 +30,7 @@ pub mod registry;
 pub mod runner;
 pub mod running;
 pub mod search;
+pub mod servers;
 pub mod steady_client;
 pub mod store;
 pub mod systemd_machine;

@@ -11,6 +11,7 @@ use std::thread::{self, ScopedJoinHandle};
 use std::time::{Duration, Instant};
 
 use super::registry::Registry;
+use super::servers::Servers;
 use super::tool::Tool;
 use super::until::let_pass;
 use super::{
@@ -142,7 +143,9 @@ pub fn run(
     out: &mut (impl std::io::Write + Send),
 ) -> Result<Tally, Failed> {
     let (lock, storage) = prepared(setup)?;
-    let needs_systemd = scenarios.iter().any(|scenario| matches!(scenario.setup, ScenarioSetup::Booted(_)));
+    let needs_systemd = scenarios
+        .iter()
+        .any(|scenario| matches!(scenario.setup, ScenarioSetup::Booted(_) | ScenarioSetup::Servers(_)));
     let base = if needs_systemd { prepare_debian(setup)? } else { PathBuf::new() };
     let needs_applications =
         scenarios.iter().any(|scenario| matches!(scenario.setup, ScenarioSetup::Application(_)));
@@ -348,6 +351,9 @@ pub fn play(args: &[String]) -> Result<(), Failed> {
         ScenarioSetup::Node(play) | ScenarioSetup::Faulty(play) => play(&mut World::start(machine)?),
         ScenarioSetup::Addressed(play) => play(&mut World::start_addressed(machine)?),
         ScenarioSetup::Unmapped(play) => play(&mut World::start_unmapped(machine)?),
+        ScenarioSetup::Servers(play) => {
+            play(&machine, Servers::start(&machine, Path::new(base), 3)?, Path::new(deb))
+        }
         ScenarioSetup::Booted(play) => {
             play(&machine, SystemdMachine::start(Path::new(folder), Path::new(base))?, Path::new(deb))
         }

@@ -1,8 +1,8 @@
 //! A whole machine under real systemd, for scenarios about units, packages and reboots.
 //!
 //! `systemd-nspawn` boots a Debian that `mmdebstrap` has put into a directory, once for all runs. It has the scenario's
-//! network, so that it reaches the scenario's registry and the scenario its services; files, processes and cgroups are its
-//! own. The cgroups are below the scenario's, where the runner sweeps them; the rest ends with the scenario's first process,
+//! network, so that it reaches the scenario's registry and the scenario its services, or a network of its own. Files,
+//! processes and cgroups are its own. The cgroups are below the scenario's, where the runner sweeps them; the rest ends with the scenario's first process,
 //! also when runner or nspawn are killed.
 
 use std::fs;
@@ -20,13 +20,14 @@ use super::tool::Tool;
 use super::{Context as _, Failed, PollResult, namespaces, processes, until};
 
 /// Version of the Debian build. It changes when the Debian is built differently, so that an earlier one isn't used.
-pub const VERSION: u32 = 2;
+pub const VERSION: u32 = 3;
 
 /// Time limit from power-on to a prompt. An idle machine takes two seconds.
 const UP_WITHIN: Duration = Duration::from_secs(120);
 
-/// Packages of a machine: systemd, and those that Mill's package expects.
-const PACKAGES: &str = "systemd,systemd-sysv,dbus,containerd,runc,iproute2,e2fsprogs,nftables,init-system-helpers,ca-certificates";
+/// Packages of a machine: systemd, those that Mill's package expects, and those of a rented server.
+const PACKAGES: &str = "systemd,systemd-sysv,dbus,containerd,runc,iproute2,e2fsprogs,nftables,init-system-helpers,\
+    ca-certificates,openssh-server,sudo,ufw";
 
 /// nspawn shows cgroups read-only to a machine that uses the older hierarchies, and the kernel's settings to all; here
 /// containers are to have cgroups, and the network is the machine's own.
@@ -41,19 +42,19 @@ ExecStart=/bin/sh -c 'for h in /sys/fs/cgroup/* /sys/fs/cgroup /proc/sys; do mou
 ";
 
 /// Moves itself into a cgroup of the scenario's in each hierarchy, and becomes the machine: `$1` is the cgroup, `$2` the
-/// root directory.
+/// root directory, and `$3` the option of `nsenter` for its network.
 const BOOT: &str = r#"
 for hierarchy in /sys/fs/cgroup/*/; do
-    for cgroup in "$1" "$1/machine"; do
+    for cgroup in "${1%/*}" "$1"; do
         mkdir -p "$hierarchy$cgroup" || exit
         if [ -e "$hierarchy$cgroup/cpuset.cpus" ]; then
             cat "${hierarchy}cpuset.cpus" > "$hierarchy$cgroup/cpuset.cpus"
             cat "${hierarchy}cpuset.mems" > "$hierarchy$cgroup/cpuset.mems"
         fi
     done
-    echo $$ > "$hierarchy$1/machine/cgroup.procs" || exit
+    echo $$ > "$hierarchy$1/cgroup.procs" || exit
 done
-exec systemd-nspawn --directory="$2" --register=no --keep-unit --capability=all --console=read-only --resolv-conf=off \
+exec nsenter "$3" systemd-nspawn --directory="$2" --register=no --keep-unit --capability=all --console=read-only --resolv-conf=off \
     --timezone=off --link-journal=no --system-call-filter='@keyring @mount bpf' --boot
 "#;
 
@@ -64,7 +65,8 @@ const REBOOTS: i32 = 133;
 pub struct SystemdMachine {
     nspawn: Child,
     root: PathBuf,
-    log: PathBuf,
+    /// The file of its network namespace, unless it has the scenario's.
+    network: Option<PathBuf>,
     /// Its first process, in the scenario's numbers.
     first: i32,
 }
@@ -95,12 +97,15 @@ pub fn prepare(folder: &Path) -> Result<(), Failed> {
     symlink("../writable.service", wants.join("writable.service")).or_fail("a unit's link")
 }
 
-/// Switches the machine in `root` on.
-fn power(root: &Path, log: &Path) -> Result<Child, Failed> {
-    let log = fs::OpenOptions::new().create(true).append(true).open(log).or_fail("the machine's log")?;
+/// Switches the machine in `root` on. Its cgroup and its log are named after that directory.
+fn power(root: &Path, network: Option<&Path>) -> Result<Child, Failed> {
+    let log = fs::OpenOptions::new().create(true).append(true).open(root.with_extension("log"));
+    let log = log.or_fail("the machine's log")?;
+    let name = root.file_name().or_fail("the machine's name")?.display();
     Command::new("sh")
-        .args(["-c", BOOT, "boot", namespaces::cgroup_parent()?.trim_matches('/')])
+        .args(["-c", BOOT, "boot", &format!("{}/{name}", namespaces::cgroup_parent()?.trim_matches('/'))])
         .arg(root)
+        .arg(format!("--net={}", network.unwrap_or(Path::new("/proc/self/ns/net")).display()))
         .stdin(Stdio::null())
         .stdout(log.try_clone().or_fail("the machine's log")?)
         .stderr(log)
@@ -116,9 +121,16 @@ impl SystemdMachine {
     pub fn start(folder: &Path, base: &Path) -> Result<Self, Failed> {
         let root = folder.join("machine");
         Tool::new("cp").args(["--archive"]).args([base, &root]).run()?;
-        let log = folder.join("machine.log");
-        let nspawn = power(&root, &log)?;
-        let mut machine = Self { nspawn, root, log, first: 0 };
+        Self::boot(root, None)
+    }
+
+    /// Boots the system in `root`, in a network namespace or else in the scenario's.
+    ///
+    /// # Errors
+    /// It doesn't come up.
+    pub fn boot(root: PathBuf, network: Option<PathBuf>) -> Result<Self, Failed> {
+        let nspawn = power(&root, network.as_deref())?;
+        let mut machine = Self { nspawn, root, network, first: 0 };
         machine.up()?;
         Ok(machine)
     }
@@ -239,14 +251,27 @@ impl SystemdMachine {
     pub fn reboot(&mut self) -> Result<(), Failed> {
         // the connection may go before the answer comes
         self.run(&["systemctl", "--no-block", "reboot"])?;
-        let ended = until("the machine goes down", UP_WITHIN, || {
-            let ended = self.nspawn.try_wait().or_fail("waiting for the machine")?;
-            Ok(ended.map_or_else(|| PollResult::No("it runs".to_owned()), PollResult::Yes))
-        })?;
-        if ended.code() != Some(REBOOTS) {
-            return Err(Failed::because(format!("the machine was to reboot, and ended with {ended}")));
-        }
-        self.nspawn = power(&self.root, &self.log)?;
+        until("the machine goes down", UP_WITHIN, || Ok(PollResult::at(self.is_off()?, "it runs")))?;
+        self.power_on()
+    }
+
+    /// Returns true if the machine has shut down for a reboot.
+    ///
+    /// # Errors
+    /// It has ended in another way.
+    pub fn is_off(&mut self) -> Result<bool, Failed> {
+        let Some(ended) = self.nspawn.try_wait().or_fail("waiting for the machine")? else {
+            return Ok(false);
+        };
+        expect(ended.code() == Some(REBOOTS), "the machine ends for a reboot", ended).map(|()| true)
+    }
+
+    /// Starts a machine that is off, and waits until it is up.
+    ///
+    /// # Errors
+    /// It doesn't come up.
+    pub fn power_on(&mut self) -> Result<(), Failed> {
+        self.nspawn = power(&self.root, self.network.as_deref())?;
         self.up()
     }
 

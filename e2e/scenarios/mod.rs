@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use crate::harness::servers::Servers;
 use crate::harness::{Failed, Machine, SystemdMachine, World};
 
 mod access;
@@ -42,6 +43,7 @@ mod nfs;
 mod operator_workflow;
 mod order;
 mod outages;
+mod over_ssh;
 mod paths;
 mod prefetch;
 mod private_network;
@@ -98,6 +100,8 @@ pub enum ScenarioSetup {
     Faulty(fn(&mut World) -> Result<(), Failed>),
     /// A whole machine under systemd beside it, and Mill's package.
     Booted(fn(&Machine, SystemdMachine, &Path) -> Result<(), Failed>),
+    /// Three machines under systemd that have sshd and no Mill, and Mill's package.
+    Servers(fn(&Machine, Servers, &Path) -> Result<(), Failed>),
 }
 
 /// The core set, which every full run plays: together they touch each subsystem once. The longest ones start first.
@@ -155,6 +159,7 @@ pub const CORE: &[Scenario] = &[
 
 /// Scenarios that take turns in CI: see [`shard`]. The longest ones come first, which spreads them over the shards.
 pub const FURTHER: &[Scenario] = &[
+    over_ssh::OVER_SSH,
     random_kills::CONTAINERD,
     endurance::HUNDRED,
     endurance::LIVES,

@@ -152,8 +152,8 @@ service "chatter" {{
     })
 }
 
-/// The same package with a higher version and other bytes.
-fn newer(deb: &Path, folder: &Path) -> Result<PathBuf, Failed> {
+/// The same package with a higher version and other bytes. Its binary reports the commit `fffffff`.
+pub(super) fn newer(deb: &Path, folder: &Path) -> Result<PathBuf, Failed> {
     let (unpacked, built) = (folder.join("newer"), folder.join("mill-newer.deb"));
     Tool::new("dpkg-deb").args(["--raw-extract"]).args([deb, &unpacked]).run()?;
     let control = unpacked.join("DEBIAN/control");
@@ -161,6 +161,8 @@ fn newer(deb: &Path, folder: &Path) -> Result<PathBuf, Failed> {
     let version = text.lines().find(|line| line.starts_with("Version: ")).or_fail("a version")?;
     fs::write(&control, text.replace(version, "Version: 99.0.0-1")).or_fail("the package's control file")?;
     let binary = unpacked.join("usr/bin/mill");
+    let commit = format!(r"s/\({}+\)[0-9a-f]\{{7\}}/\1fffffff/g", env!("CARGO_PKG_VERSION"));
+    Tool::new("env").args(["LC_ALL=C", "sed", "--in-place", &commit]).args([&binary]).run()?;
     let mut bytes = fs::read(&binary).or_fail("the package's binary")?;
     // behind what the loader reads
     bytes.extend_from_slice(b"newer");

@@ -77,6 +77,7 @@ const NEEDED: &[(&str, &str)] = &[
     ("systemd-nspawn", "systemd-container"),
     ("nsenter", "util-linux"),
     ("dpkg-deb", "dpkg"),
+    ("ssh", "openssh-client"),
 ];
 
 /// Programs that emulate a machine and list the modules of its kernel, with their packages.
