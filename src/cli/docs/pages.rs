@@ -120,6 +120,15 @@ fn index_links_to_every_page() {
     }
 }
 
+/// Expands a word that ends with a list, such as `node-{1,2}`, as a shell does.
+fn expand_braces(word: &str) -> Vec<String> {
+    match word.strip_suffix('}').and_then(|word| word.split_once('{')).filter(|(_, list)| list.contains(','))
+    {
+        Some((prefix, list)) => list.split(',').map(|item| format!("{prefix}{item}")).collect(),
+        None => vec![word.to_owned()],
+    }
+}
+
 #[test]
 fn commands_are_accepted_by_the_argument_parser() {
     let program = Cli::command();
@@ -130,6 +139,7 @@ fn commands_are_accepted_by_the_argument_parser() {
             let args: Vec<_> = command
                 .iter()
                 .skip_while(|word| *word == "sudo" || word.contains('='))
+                .flat_map(|word| expand_braces(word))
                 .map(OsString::from)
                 .collect();
             if args.first()? != "mill" {
