@@ -24,7 +24,7 @@ use crate::scenarios::{APPLICATIONS, CORE, FURTHER, ON_DOCKER, Scenario, Scenari
 /// Lines of each log that are shown of a scenario that failed.
 const LINES_SHOWN: usize = 40;
 
-/// Ends a scenario in which a command hangs. The slowest one takes under three minutes. Long forms have no limit.
+/// Ends a scenario in which a command hangs. The slowest one takes under five minutes. Long forms have no limit.
 const SCENARIO_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Version of the image build. It changes when images are built differently, so that earlier ones aren't used.

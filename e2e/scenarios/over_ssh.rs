@@ -47,6 +47,7 @@ fn over_ssh(machine: &Machine, mut servers: Servers, deb: &Path) -> Result<(), F
         (0..).zip(&rebooting).map(|(index, flag)| visitor(index, Arc::clone(flag))).collect();
     upgrade(&servers.laptop, deb, &machine.folder)?;
     visitors.iter().try_for_each(SteadyClient::all_answered)?;
+    cancel_reboot(&servers)?;
     reboot(&mut servers, &rebooting)?;
     visitors.iter().try_for_each(SteadyClient::all_answered)?;
     drop(visitors);
@@ -200,6 +201,29 @@ fn broken_package(deb: &Path, folder: &Path) -> Result<PathBuf, Failed> {
     fs::write(tree.join("usr/bin/mill"), "#!/bin/sh\necho missing library\nexit 1\n").or_fail("a binary")?;
     Tool::new("dpkg-deb").args(["--root-owner-group", "-Znone", "--build"]).args([&tree, &package]).run()?;
     Ok(package)
+}
+
+/// A running task holds the reboot up, and SIGTERM ends the wait.
+fn cancel_reboot(servers: &Servers) -> Result<(), Failed> {
+    let laptop = &servers.laptop;
+    let task = laptop.ok(&["run", "--detach", "--name", "batch", &servers.image("apps:1"), "sleeper"])?;
+    let id = task.out.trim();
+    until("the task runs", SETTLES_WITHIN, || {
+        let now = laptop.json(&["inspect", id])?;
+        Ok(PollResult::at(now.is("/task/phase", "running"), now))
+    })?;
+    let node = laptop.json(&["inspect", id])?.text("/task/node")?.to_owned();
+    let command = laptop.begin(&["reboot", "--yes", &node])?;
+    command.says(&format!("{node} still runs the task"))?;
+    processes::terminate(command.pid().cast_signed())?;
+    let ended = command.ended()?;
+    expect(
+        ended.code == 130 && ended.err.contains("no node was rebooted"),
+        "the reboot is cancelled",
+        ended,
+    )?;
+    expect_nodes(laptop).or_fail("the node is resumed")?;
+    laptop.ok(&["kill", id]).map(drop)
 }
 
 fn reboot(servers: &mut Servers, rebooting: &[Arc<AtomicBool>]) -> Result<(), Failed> {

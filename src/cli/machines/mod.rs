@@ -19,22 +19,31 @@ pub(crate) mod upgrade;
 mod wait;
 
 pub use install::set_release_url;
+use mill_local::signal::{SignalKind, signal};
 pub(crate) use setup::SetupArgs;
 
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::follow::interrupted;
 
-/// Runs work until Ctrl-C. From here on Ctrl-C no longer ends a prompt, so all questions come before.
+/// Runs work until Ctrl-C or SIGTERM. From here on Ctrl-C no longer ends a prompt, so all questions come before.
 async fn interruptible<T>(work: impl Future<Output = Result<T, CliError>>) -> Result<T, CliError> {
     tokio::select! {
         // `ssh` gets the signal too, and its failure is not the cause.
         biased;
-        () = interrupted() => {
-            Err(CliError::new(Exit::Interrupted, "interrupted").hint("run the command again to continue"))
-        }
-        result = work => result,
+        () = interrupted() => {}
+        () = terminated() => {}
+        result = work => return result,
     }
+    Err(CliError::new(Exit::Interrupted, "interrupted").hint("run the command again to continue"))
+}
+
+/// Waits for SIGTERM, which `timeout` and CI runners send. SIGHUP gets no handler, because that would undo `nohup`.
+async fn terminated() {
+    match signal(SignalKind::terminate()) {
+        Ok(mut signal) => signal.recv().await,
+        Err(_) => std::future::pending().await,
+    };
 }
 
 fn join_names<T: ToString>(names: impl IntoIterator<Item = T>, separator: &str) -> String {
