@@ -31,6 +31,11 @@ impl Facts {
         self.has_package() || !self.value("daemon").is_empty()
     }
 
+    /// Mill 0.1 has no `mill version`, and can't join a cluster whose nodes are all newer.
+    pub(super) fn has_first_release(&self) -> bool {
+        self.value("release") == "0.1"
+    }
+
     pub(super) fn has_systemd(&self) -> bool {
         !self.value("systemd").is_empty()
     }

@@ -165,6 +165,7 @@ impl Machine {
     pub(super) async fn status(&self) -> Result<Option<Status>, CliError> {
         match self.mill(&["status"], Input::Nothing).await {
             Ok(status) => Ok(Some(status)),
+            Err(error) if error.exit == Exit::Unreachable && self.facts.has_first_release() => Ok(None),
             // That daemon still tells its version.
             Err(error) if error.exit == Exit::Unreachable => self.versions().await.map(|_| None),
             Err(error) => Err(error),

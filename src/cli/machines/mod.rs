@@ -1,7 +1,7 @@
 //! Commands that work on the machines of a cluster over SSH: set-up, upgrades and reboots.
 //!
 //! # Why
-//! - **They run the machine's own `mill` with `--json`.** That interface is stable, so it works with every released version.
+//! - **They run the machine's own `mill` with `--json`.** That interface is stable, so it works with older nodes too.
 //! - **They keep no record of their progress.** Each step first looks at the machine or the cluster, so a command can be
 //!   repeated after any interruption.
 

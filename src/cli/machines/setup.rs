@@ -13,6 +13,7 @@ use mill_api::tokens::CreatedToken;
 use mill_local::ssh::{Destination, Input};
 use mill_model::NodeName;
 
+use super::facts::Facts;
 use super::firewall::Rule;
 use super::install::{PackageArgs, Packages, platform_of};
 use super::join_names;
@@ -46,6 +47,7 @@ pub(super) struct Candidate {
     pub(super) machine: Machine,
     /// Its cluster, if it has one already.
     pub(super) status: Option<Status>,
+    needs_package: bool,
     /// The firewall rules that it is to get.
     rules: Vec<Rule>,
 }
@@ -77,20 +79,31 @@ pub(super) async fn check(
     for host in hosts {
         ui.say(&format!("{host}: checking the machine"))?;
         let machine = Machine::connect(ui, host).await?;
-        let status = if machine.facts.has_mill() {
-            machine.status().await?
-        } else {
-            platform_of(&machine).map(|_| None)?
-        };
+        let status = if machine.facts.has_mill() { machine.status().await? } else { None };
+        let needs_package = status.is_none() && needs_package(host, &machine.facts)?;
+        if needs_package {
+            platform_of(&machine)?;
+        }
         if let Some(twin) =
             candidates.iter().find(|other| other.machine.facts.boot_id() == machine.facts.boot_id())
         {
             let message = format!("{} and {host} are the same machine", twin.machine.name());
             return Err(CliError::usage(message).hint("name each machine once"));
         }
-        candidates.push(Candidate { machine, status, rules: vec![] });
+        candidates.push(Candidate { machine, status, needs_package, rules: vec![] });
     }
     Ok(candidates)
+}
+
+/// Decides whether a machine that is in no cluster gets the package.
+fn needs_package(host: &Destination, facts: &Facts) -> Result<bool, CliError> {
+    if facts.has_mill() && facts.has_first_release() && !facts.has_package() {
+        return Err(CliError::new(Exit::Refused, format!("{host} runs Mill 0.1, and not from its package"))
+            .hint(
+                "stop that daemon and remove its binary, then run the command again; nothing was changed",
+            ));
+    }
+    Ok(!facts.has_mill() || facts.has_first_release())
 }
 
 /// Fails if one of the machines belongs to another cluster than that of `nodes`.
@@ -146,8 +159,7 @@ pub(super) async fn prepare(
     candidates: &[Candidate],
     args: &SetupArgs,
 ) -> Result<(), CliError> {
-    let machines = candidates.iter().map(|candidate| &candidate.machine);
-    let bare: Vec<&Machine> = machines.filter(|machine| !machine.facts.has_mill()).collect();
+    let bare: Vec<&Machine> = candidates.iter().filter(|it| it.needs_package).map(|it| &it.machine).collect();
     let packages = args.package.fetch(ui, &bare).await?;
     if !bare.is_empty() {
         ui.say(&format!(
@@ -167,7 +179,7 @@ impl Candidate {
     /// Returns the lines to show.
     async fn prepare(&self, packages: &Packages) -> Result<Vec<String>, CliError> {
         let (machine, mut lines) = (&self.machine, vec![]);
-        if !machine.facts.has_mill() {
+        if self.needs_package {
             packages.install(machine).await?;
             lines.push(format!("installed Mill {}", machine.versions().await?.client));
         }
@@ -285,6 +297,17 @@ mod tests {
             [name(&["web"]), name(&["debian"]), name(&["debian-2", "debian"])],
             ["debian", "debian-2", "debian-3"]
         );
+    }
+
+    #[test]
+    fn package_goes_to_a_machine_without_mill_or_with_the_first_release() {
+        let host = "root@one".parse().unwrap();
+        let needs =
+            |facts: &str| needs_package(&host, &Facts(facts.replace(' ', "\n"))).map_err(|it| it.exit);
+        assert_eq!(needs(""), Ok(true));
+        assert_eq!(needs("daemon=yes package=yes"), Ok(false));
+        assert_eq!(needs("daemon=yes package=yes release=0.1"), Ok(true));
+        assert_eq!(needs("daemon=yes release=0.1"), Err(Exit::Refused));
     }
 
     #[test]

@@ -8,6 +8,7 @@ echo "architecture=$(uname -m)"
 echo "boot=$(cat /proc/sys/kernel/random/boot_id)"
 [ ! -d /run/systemd/system ] || echo "systemd=yes"
 [ ! -S /run/mill/mill.sock ] || echo "daemon=yes"
+! has mill || mill version --help >/dev/null 2>&1 || echo "release=0.1"
 ! grep -qs '^[[:space:]]*advertise[[:space:]]' /etc/mill/node.kdl || echo "advertise=set"
 
 if has apt-get; then
