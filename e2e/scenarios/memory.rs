@@ -109,9 +109,11 @@ fn over_its_ceiling(world: &World) -> Result<(), Failed> {
             allocs.list("")?.iter().filter_map(|alloc| alloc.pointer("/last_end")).collect();
         Ok(PollResult::at(ends.iter().any(|end| by_its_ceiling(end)), allocs.to_string()))
     })?;
-    let why = world.mill.ok(&["why", "one/hog"])?;
-    let told = why.out.contains("out of memory") && why.all().contains("increase `memory`");
-    expect(told, "why says so, and what to do", &why)?;
+    // After each restart it is healthy for a moment, and `why` then has no advice.
+    until("why says so, and what to do", SETTLES_WITHIN, || {
+        let why = world.mill.ok(&["why", "one/hog"])?;
+        Ok(PollResult::at(why.out.contains("out of memory") && why.all().contains("increase `memory`"), why))
+    })?;
     let events = world.mill.ok(&["events"])?;
     let told = events.out.lines().any(|line| line.contains("hog") && line.contains("out of memory"));
     expect(told, "so do events", &events)
