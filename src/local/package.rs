@@ -33,7 +33,7 @@ pub enum Source {
 #[derive(Debug)]
 pub struct Package {
     pub path: PathBuf,
-    /// In hexadecimal.
+    /// The checksum of the file, as `sha256sum` prints it.
     pub sha256: String,
     _download: Option<TempDir>,
 }
