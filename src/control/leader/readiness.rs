@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use mill_fsm::{Alloc, Cluster, Deploy, Step, StepState};
+use mill_fsm::{Alloc, Change, Cluster, Deploy, Step, StepState, Target};
 use mill_model::limits::FAILURES_BEFORE_ROLLBACK;
 use mill_model::spec::defaults;
 use mill_model::{Failure, Phase, Timestamp, Workload, WorkloadName};
@@ -57,6 +57,9 @@ fn in_deploy(cluster: &Cluster, alloc: &Alloc, health: Health) -> Health {
     let Some(deploy) = cluster.active_deploy(&alloc.workload.project) else { return health };
     let Some(step) = deploy.steps.get(&alloc.workload.name) else { return health };
     let is_new = step.to.is_some_and(|to| to.version == alloc.version);
+    if is_new && health == Health::Starting && is_left_unhealthy(cluster, deploy, step, alloc) {
+        return Health::Healthy;
+    }
     let follows_docker = deploy.target.service(&step.name).is_some_and(|it| it.container.follows_docker());
     // A replica that is placed after its step, such as one that moves to another node, must be healthy before it replaces one.
     let is_of_step =
@@ -71,6 +74,18 @@ fn in_deploy(cluster: &Cluster, alloc: &Alloc, health: Health) -> Health {
         }
         health => health,
     }
+}
+
+/// Returns true for an unhealthy replica that a step neither starts nor stops. Nothing restarts it, so the step would wait
+/// until its deadline. A step that scales down needs the real health until it has chosen the replicas to stop.
+fn is_left_unhealthy(cluster: &Cluster, deploy: &Deploy, step: &Step, alloc: &Alloc) -> bool {
+    let has_no_surplus = |to: Target| new_replicas(cluster, deploy, step).len() <= to.replicas as usize;
+    let is_earlier = step.started_at.is_some_and(|started| alloc.placed_at < started);
+    alloc.status.phase == Phase::Unhealthy
+        && step.state == StepState::Rolling
+        && is_earlier
+        && (step.change == Change::Settings
+            || step.change == Change::Scale && step.to.is_some_and(has_no_surplus))
 }
 
 /// Returns true if a replica crashed while another service of the deploy was still starting. Many programs

@@ -144,3 +144,20 @@ fn unhealthy_replica_gets_traffic_only_without_a_healthy_one() {
     report(&mut world, "web", Phase::Unhealthy);
     assert_eq!(served(&world), [Phase::Healthy]);
 }
+
+#[test]
+fn unhealthy_replica_does_not_hold_up_a_change_that_keeps_it() {
+    let two = ServiceSpec { replicas: 2, ..docker("web", "v1", &[], &[]) };
+    let mut with_settings = two.clone();
+    with_settings.update.parallel = 2;
+    let scaled = |replicas| ServiceSpec { replicas, ..two.clone() };
+    for (changed, healthy) in [(with_settings, 1), (scaled(3), 2), (scaled(1), 1)] {
+        let mut world = World::new();
+        begin(&mut world, vec![two.clone()]);
+        world.settle("shop/web");
+        report(&mut world, "web", Phase::Unhealthy);
+        let id = begin(&mut world, vec![changed]);
+        world.settle("shop/web");
+        assert_eq!((world.outcome(id), world.healthy("shop/web").len()), (Outcome::Succeeded, healthy));
+    }
+}
