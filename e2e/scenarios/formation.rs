@@ -131,6 +131,9 @@ fn keys_change(hosts: &Hosts) -> Result<(), Failed> {
 
 /// The first machine leads. Without its daemon and plane the others go on, with what ran there too, until it is back.
 fn goes_on(hosts: &mut Hosts) -> Result<(), Failed> {
+    let before = allocs(&hosts.all[0].mill, "shop", "web")?;
+    let on_first = before.iter().filter(|alloc| alloc.is("/node", "node-1"));
+    let stranded = on_first.map(|alloc| alloc.text("/id")).collect::<Result<BTreeSet<_>, _>>()?;
     hosts.all[0].node.end_daemon()?;
     hosts.all[0].node.end_plane()?;
     until("another leads", SETTLES_WITHIN, || {
@@ -152,7 +155,12 @@ fn goes_on(hosts: &mut Hosts) -> Result<(), Failed> {
     until("nothing runs twice", SETTLES_WITHIN, || {
         let all = allocs(&hosts.all[0].mill, "shop", "web")?;
         let counts = hosts.all.iter().map(Host::containers).collect::<Result<Vec<_>, _>>()?;
-        Ok(PollResult::at(all.len() == 3 && elsewhere(&all) && counts[0] == 0, (counts, all)))
+        // The cluster may already have moved a replica back to the node that returned.
+        let is_current = |alloc: &Value| {
+            alloc.is("/phase", "healthy") && alloc.text("/id").is_ok_and(|id| !stranded.contains(id))
+        };
+        let runs_once = all.len() == 3 && all.iter().all(is_current) && counts.iter().sum::<usize>() == 3;
+        Ok(PollResult::at(runs_once, (counts, all)))
     })
     .map(drop)
 }
