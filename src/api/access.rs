@@ -100,7 +100,7 @@ mod tests {
     #[test]
     fn what_changes_the_cluster_is_no_viewers_and_what_shows_all_is_no_projects() {
         let shop: ProjectName = "shop".parse().unwrap();
-        let held = Role::Deployer(mill_model::Projects::Only([shop.clone()].into()));
+        let held = Role::Deployer(mill_model::Projects::Only([shop.clone().into()].into()));
         let all = Role::Deployer(mill_model::Projects::All);
         for access in Access::ALL {
             let joins = matches!(access, Access::Join | Access::Public);

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 
-use mill_model::{ProjectName, Projects, Role, RoleName, Timestamp, TokenId, TokenName};
+use mill_model::{ProjectName, ProjectPattern, Projects, Role, RoleName, Timestamp, TokenId, TokenName};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -55,6 +55,9 @@ pub struct TokenInfo {
     /// The projects that a deployer is held to; absent: all.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub projects: Option<BTreeSet<ProjectName>>,
+    /// Patterns such as `notes-pr-*` that add further projects to `projects`.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub project_patterns: BTreeSet<ProjectPattern>,
     /// Creation time of the token.
     pub created_at: Timestamp,
     /// Creator of the token.
@@ -91,6 +94,9 @@ pub struct CreateToken {
     /// The projects that a deployer shall be held to; absent: none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub projects: Option<BTreeSet<ProjectName>>,
+    /// Patterns such as `notes-pr-*` that add further projects to `projects`.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub project_patterns: BTreeSet<ProjectPattern>,
     /// Name of the new token. If absent, it is named after its role and a number.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub name: Option<TokenName>,
@@ -105,7 +111,29 @@ pub struct CreateToken {
 impl CreateToken {
     /// A token with this role, and with the defaults for everything else.
     pub const fn new(role: RoleName) -> Self {
-        Self { role, projects: None, name: None, expires_in_ms: None, uses: None }
+        Self {
+            role,
+            projects: None,
+            project_patterns: BTreeSet::new(),
+            name: None,
+            expires_in_ms: None,
+            uses: None,
+        }
+    }
+
+    /// Returns the role with its scope. `None` if they don't go together.
+    pub fn scoped_role(&self) -> Option<Role> {
+        let scope = scope(self.projects.as_ref(), &self.project_patterns);
+        let is_scoped = self.projects.is_some() || !scope.is_empty();
+        match (self.role, is_scoped) {
+            (RoleName::Join, false) => Some(Role::Join),
+            (RoleName::Metrics, false) => Some(Role::Metrics),
+            (RoleName::Viewer, false) => Some(Role::Viewer),
+            (RoleName::Admin, false) => Some(Role::Admin),
+            (RoleName::Deployer, false) => Some(Role::Deployer(Projects::All)),
+            (RoleName::Deployer, true) if !scope.is_empty() => Some(Role::Deployer(Projects::Only(scope))),
+            (_, true) => None,
+        }
     }
 }
 
@@ -138,6 +166,9 @@ pub struct Whoami {
     /// The projects that a deployer is held to; absent: none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub projects: Option<BTreeSet<ProjectName>>,
+    /// Patterns such as `notes-pr-*` that add further projects to `projects`.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub project_patterns: BTreeSet<ProjectPattern>,
     /// Expiry time of the token; absent if it doesn't expire.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expires_at: Option<Timestamp>,
@@ -150,19 +181,13 @@ pub struct Whoami {
     pub node: String,
 }
 
-/// The role that a word and projects mean; `None`: they don't go together.
-pub fn role(name: RoleName, projects: Option<&BTreeSet<ProjectName>>) -> Option<Role> {
-    match (name, projects) {
-        (RoleName::Join, None) => Some(Role::Join),
-        (RoleName::Metrics, None) => Some(Role::Metrics),
-        (RoleName::Viewer, None) => Some(Role::Viewer),
-        (RoleName::Admin, None) => Some(Role::Admin),
-        (RoleName::Deployer, None) => Some(Role::Deployer(Projects::All)),
-        (RoleName::Deployer, Some(only)) if !only.is_empty() => {
-            Some(Role::Deployer(Projects::Only(only.clone())))
-        }
-        (_, Some(_)) => None,
-    }
+/// Joins a token's projects and patterns. They are separate fields because older clients can't read a pattern as a name.
+pub fn scope(
+    projects: Option<&BTreeSet<ProjectName>>,
+    patterns: &BTreeSet<ProjectPattern>,
+) -> BTreeSet<ProjectPattern> {
+    let named = projects.into_iter().flatten().cloned().map(ProjectPattern::from);
+    named.chain(patterns.iter().cloned()).collect()
 }
 
 #[cfg(test)]
@@ -172,12 +197,15 @@ mod tests {
     #[test]
     fn only_deployers_have_projects_and_none_is_not_all() {
         let (none, shop) = (BTreeSet::new(), BTreeSet::from(["shop".parse::<ProjectName>().unwrap()]));
+        let role = |name, projects: Option<&BTreeSet<_>>| {
+            CreateToken { projects: projects.cloned(), ..CreateToken::new(name) }.scoped_role()
+        };
         for name in RoleName::ALL {
             assert_eq!(role(name, None).unwrap().name(), name);
             assert_eq!(role(name, Some(&none)), None, "{name}");
             let held = role(name, Some(&shop));
             assert_eq!(held.is_some(), name == RoleName::Deployer, "{name}");
-            assert!(held.is_none_or(|held| held.only() == Some(&shop)));
+            assert!(held.is_none_or(|held| held.named_projects().as_ref() == Some(&shop)));
         }
     }
 
@@ -189,6 +217,7 @@ mod tests {
             name: "ci".parse().unwrap(),
             role: RoleName::Viewer,
             projects: None,
+            project_patterns: BTreeSet::new(),
             created_at: Timestamp(1),
             created_by: "init".into(),
             expires_at: None,

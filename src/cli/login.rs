@@ -124,7 +124,8 @@ fn not_let_in(error: ClientError, url: &str) -> CliError {
 
 fn render(logged_in: &LoggedIn, _: &Terminal) -> String {
     let LoggedIn { context, url, who } = logged_in;
-    let projects: Vec<&str> = who.projects.iter().flatten().map(mill_model::ProjectName::as_str).collect();
+    let scope = mill_api::tokens::scope(who.projects.as_ref(), &who.project_patterns);
+    let projects: Vec<&str> = scope.iter().map(mill_model::ProjectPattern::as_str).collect();
     let of = if projects.is_empty() { String::new() } else { format!(" of {}", projects.join(", ")) };
     let end = who.expires_at.map_or_else(String::new, |end| format!(", until {end}"));
     format!("logged in to {url} as `{}`, {}{of}{end}; context `{context}` is in use\n", who.name, who.role)

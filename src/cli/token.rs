@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use mill_api::Api;
-use mill_api::tokens::{CreateToken, CreatedToken, TokenInfo};
-use mill_model::{ProjectName, RoleName, TokenName};
+use mill_api::tokens::{CreateToken, CreatedToken, TokenInfo, scope};
+use mill_model::{ProjectPattern, RoleName, TokenName};
 
 use super::connection::ConnectionArgs;
 use super::error::CliError;
@@ -58,9 +58,9 @@ struct CreateArgs {
     #[arg(long, value_name = "N", requires = "join", conflicts_with = "role", value_parser = clap::value_parser!(u32).range(1..))]
     uses: Option<u32>,
 
-    /// Restrict a deployer token to this project. Can be repeated
+    /// Restrict a deployer token to this project, or to a pattern such as `notes-pr-*`. Can be repeated
     #[arg(long = "project", value_name = "PROJECT")]
-    projects: Vec<ProjectName>,
+    projects: Vec<ProjectPattern>,
 
     /// Token lifetime, such as `30d` or `12h` (default: no expiry, or one day for a join token)
     #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
@@ -132,7 +132,9 @@ async fn create(ui: &mut Ui<'_>, api: &Api, args: &CreateArgs) -> Result<(), Cli
     }
     let request = CreateToken {
         role,
-        projects: Some(args.projects.iter().cloned().collect()).filter(|_| !args.projects.is_empty()),
+        projects: Some(args.projects.iter().filter_map(ProjectPattern::exact).collect())
+            .filter(|_| !args.projects.is_empty()),
+        project_patterns: args.projects.iter().filter(|pattern| pattern.exact().is_none()).cloned().collect(),
         name: args.name.clone(),
         expires_in_ms: args.expires.map(|life| u64::try_from(life.as_millis()).unwrap_or(u64::MAX)),
         uses: args.uses,
@@ -169,7 +171,8 @@ pub(crate) fn may(token: &TokenInfo) -> String {
         (None, Some(1)) => format!("{}, 1 use left", token.role),
         (None, Some(uses)) => format!("{}, {uses} uses left", token.role),
         (Some(projects), _) => {
-            let projects: Vec<&str> = projects.iter().map(ProjectName::as_str).collect();
+            let scope = scope(Some(projects), &token.project_patterns);
+            let projects: Vec<&str> = scope.iter().map(ProjectPattern::as_str).collect();
             format!("{} of {}", token.role, projects.join(", "))
         }
     }

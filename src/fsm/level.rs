@@ -47,6 +47,7 @@ use crate::wire::options::further;
 /// 19. Rollbacks of whole projects; anonymous volumes and kept writable layers; granted mounts; origins of Compose projects.
 ///     Standard input of tasks. The node timeout. Sets of backups, their cancellation, and the status of the store.
 ///     Standby copies of volumes. Containers with their own network. Docker's lifecycle. Drains that leave volumes.
+///     Patterns in the scopes of tokens.
 pub const LEVEL: u32 = 19;
 
 /// The first at which a node may say what it is known by in the mesh.
@@ -176,6 +177,9 @@ const NODE_TIMEOUT: u32 = 19;
 /// The first level at which a drain can leave volumes in place. A leader below it would move them.
 const STATELESS_DRAINS: u32 = 19;
 
+/// The first level at which a token's projects can be patterns. Nodes below it can't read them.
+const PROJECT_PATTERNS: u32 = 19;
+
 /// Levels before this one have no cluster any more: what they know isn't told apart from it.
 const OLDEST: u32 = 2;
 
@@ -198,6 +202,7 @@ impl Command {
             Self::ResealValues(new) if new.shipping.is_some() => SHIPPING,
             Self::Notify(_) => MONITORING,
             Self::ResealValues(new) if !new.receivers.is_empty() => MONITORING,
+            Self::CreateToken(new) if !new.role.wildcards().is_empty() => PROJECT_PATTERNS,
             Self::CreateToken(new) if new.role == Role::Metrics => MONITORING,
             Self::Data(command) => command.level(),
             Self::ResealValues(new) if new.provider.is_some() => REMOTE_VOLUMES,

@@ -63,6 +63,13 @@ impl Cluster {
         Arc::new(seen)
     }
 
+    /// Returns the projects of a scoped role: those that it names, and the existing ones that its patterns match.
+    pub fn projects_in_scope(&self, role: &Role) -> Option<BTreeSet<ProjectName>> {
+        let mut projects = role.named_projects()?;
+        projects.extend(self.projects.keys().filter(|project| role.sees(project)).cloned());
+        Some(projects)
+    }
+
     fn keep_projects(&mut self, sees: &dyn Fn(&ProjectName) -> bool) {
         self.receivers.clear();
         self.oldest_event = Some(self.oldest_event());
@@ -141,7 +148,7 @@ mod tests {
         let cluster = Arc::new(busy());
         for (mine, other) in [("shop", "blog"), ("blog", "shop")] {
             let name: ProjectName = mine.parse().unwrap();
-            let seen = cluster.visible_to(&Role::Deployer(Projects::Only([name.clone()].into())));
+            let seen = cluster.visible_to(&Role::Deployer(Projects::Only([name.clone().into()].into())));
             let text = format!("{seen:?}");
             assert!(text.contains(mine) && !text.contains(other), "{text}");
             assert_eq!(seen.projects.get(&name), cluster.projects.get(&name));
@@ -166,7 +173,7 @@ mod tests {
         }
         let cluster = Arc::new(cluster);
         let shop: ProjectName = "shop".parse().unwrap();
-        let role = Role::Deployer(Projects::Only([shop.clone()].into()));
+        let role = Role::Deployer(Projects::Only([shop.clone().into()].into()));
         let of_shop = |event: &&Event| event.kind.project().is_none_or(|project| *project == shop);
         let visible: Vec<Event> = cluster.events.iter().filter(of_shop).cloned().collect();
         for _ in 0..10 {

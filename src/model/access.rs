@@ -7,6 +7,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::names::ProjectName;
+use crate::project_pattern::ProjectPattern;
 
 /// Permissions of a token.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -28,7 +29,7 @@ pub enum Projects {
     /// All, also those that don't exist yet.
     All,
     /// These, whether they exist or not. Never empty where it was checked.
-    Only(BTreeSet<ProjectName>),
+    Only(BTreeSet<ProjectPattern>),
 }
 
 /// A role without its projects: the word for it.
@@ -82,7 +83,8 @@ impl Role {
 
     /// Returns true if the role may see anything of `project`.
     pub fn sees(&self, project: &ProjectName) -> bool {
-        !matches!(self, Self::Join | Self::Metrics) && self.only().is_none_or(|only| only.contains(project))
+        let is_listed = |only: &BTreeSet<ProjectPattern>| only.iter().any(|pattern| pattern.matches(project));
+        !matches!(self, Self::Join | Self::Metrics) && self.only().is_none_or(is_listed)
     }
 
     pub fn deploys(&self, project: &ProjectName) -> bool {
@@ -92,8 +94,18 @@ impl Role {
         }
     }
 
+    /// Returns the scope's patterns that end with `*`.
+    pub fn wildcards(&self) -> BTreeSet<ProjectPattern> {
+        self.only().into_iter().flatten().filter(|pattern| pattern.exact().is_none()).cloned().collect()
+    }
+
+    /// Returns the projects that the scope names in full. `None` if the role has no scope.
+    pub fn named_projects(&self) -> Option<BTreeSet<ProjectName>> {
+        Some(self.only()?.iter().filter_map(ProjectPattern::exact).collect())
+    }
+
     /// The projects that it is held to; `None`: it isn't held to any.
-    pub const fn only(&self) -> Option<&BTreeSet<ProjectName>> {
+    pub const fn only(&self) -> Option<&BTreeSet<ProjectPattern>> {
         match self {
             Self::Deployer(Projects::Only(only)) => Some(only),
             Self::Join | Self::Metrics | Self::Viewer | Self::Deployer(Projects::All) | Self::Admin => None,
@@ -119,7 +131,7 @@ mod tests {
     #[test]
     fn a_deployer_of_some_projects_has_nothing_to_do_with_others() {
         let (shop, blog): (ProjectName, ProjectName) = ("shop".parse().unwrap(), "blog".parse().unwrap());
-        let some = Role::Deployer(Projects::Only([shop.clone()].into()));
+        let some = Role::Deployer(Projects::Only([shop.clone().into()].into()));
         for (role, sees_shop, changes_shop, sees_blog, changes_blog) in [
             (Role::Join, false, false, false, false),
             (Role::Metrics, false, false, false, false),

@@ -31,6 +31,7 @@ pub mod outage;
 pub mod ports;
 pub mod privileges;
 pub mod problem;
+mod project_pattern;
 pub mod pushed_image;
 pub mod random;
 pub mod reboot;
@@ -69,6 +70,7 @@ pub use names::{
 pub use networks::Networks;
 pub use node::{LabelName, LabelValue, Labels, Leadership, NodeFacts, Roles};
 pub use privileges::Privileges;
+pub use project_pattern::{PatternError, ProjectPattern};
 pub use pushed_image::{BuildSpec, ImageId};
 pub use random::SplitMix64;
 pub use resources::{Bytes, Ceilings, Millicores, Resources};

@@ -13,6 +13,7 @@ use crate::names::{
     AllocId, NodeName, PortName, ProjectName, ReceiverName, SpecHash, TokenName, VolumeName, WorkloadName,
 };
 use crate::node::{LabelName, LabelValue, Roles};
+use crate::project_pattern::ProjectPattern;
 use crate::secret::{SecretId, SecretName};
 use crate::status_codes::StatusCodes;
 use crate::time::Timestamp;
@@ -42,6 +43,7 @@ macro_rules! texts {
 
 texts! {
     ProjectName "What one config file describes." { "pattern": LABEL, "maxLength": NAME_LENGTH_MAX }
+    ProjectPattern "A project's name, or the beginning of names followed by `*`." { "pattern": "^[a-z0-9][a-z0-9-]*[*]?$" }
     WorkloadName "A service or a task within its project." { "pattern": LABEL, "maxLength": NAME_LENGTH_MAX }
     NodeName "What people call a machine." { "pattern": LABEL, "maxLength": NAME_LENGTH_MAX }
     PortName "A declared port within its service." { "pattern": LABEL, "maxLength": NAME_LENGTH_MAX }

@@ -1,5 +1,7 @@
 //! Adds up the resource use and the requests that all nodes have recorded.
 
+use std::collections::BTreeSet;
+
 use mill_api::load::{self, Load, LoadPoint, LoadQuery};
 use mill_api::{ApiError, Code};
 use mill_model::traffic::DURATIONS_MS;
@@ -14,8 +16,12 @@ pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {
 }
 
 async fn get<B: Backend>(Call { server, caller, cluster, .. }: Call<B>, query: LoadQuery) -> Answer<Load> {
-    let projects =
-        caller.role.only().map(|only| Vec::from_iter(only.iter().map(ProjectName::as_str)).join(","));
+    let scope = cluster.projects_in_scope(&caller.role);
+    // A token's patterns may match no project yet.
+    let is_empty = query.of.is_none() && scope.as_ref().is_some_and(BTreeSet::is_empty);
+    let projects = scope
+        .filter(|_| !is_empty)
+        .map(|scope| Vec::from_iter(scope.iter().map(ProjectName::as_str)).join(","));
     let query = LoadQuery { of: query.of.or(projects) };
     let names: Option<Vec<_>> =
         query.of.as_deref().map(|of| of.split(',').map(parse).collect()).transpose()?;
@@ -34,7 +40,7 @@ async fn get<B: Backend>(Call { server, caller, cluster, .. }: Call<B>, query: L
         let query = query.clone();
         async move { api.call(load::GET, &(), &query).await }
     });
-    let points = sum_load(&server, others.await, is_named);
+    let points = if is_empty { vec![] } else { sum_load(&server, others.await, is_named) };
     // Not all nodes have measured the newest step yet.
     let is_complete = |point: &LoadPoint| {
         caller.is_passed_on || point.at.after(server.timings.remote_query_timeout) <= server.now()

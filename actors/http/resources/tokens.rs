@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use mill_api::names::closest;
 use mill_api::token::{SECRET_BYTES, TokenKind};
-use mill_api::tokens::{self, CreateToken, CreatedToken, TokenInfo, Whoami, role};
+use mill_api::tokens::{self, CreateToken, CreatedToken, TokenInfo, Whoami};
 use mill_api::trust::{Fingerprint, Trust};
 use mill_api::{ApiError, Code, Token};
 use mill_fsm::level::JOIN_USES;
@@ -36,7 +36,8 @@ async fn whoami<B: Backend>(Call { server, caller, .. }: Call<B>) -> Answer<Whoa
     Ok(Whoami {
         ca,
         role: caller.role.name(),
-        projects: caller.role.only().cloned(),
+        projects: caller.role.named_projects(),
+        project_patterns: caller.role.wildcards(),
         name: caller.name,
         expires_at: caller.expires_at,
         cluster: server.cluster().id.clone(),
@@ -57,7 +58,8 @@ pub(super) fn info<B: Backend>(server: &Server<B>, token: &mill_fsm::Token) -> T
         id: token.id,
         name: token.name.clone(),
         role: token.role.name(),
-        projects: token.role.only().cloned(),
+        projects: token.role.named_projects(),
+        project_patterns: token.role.wildcards(),
         created_at: token.created_at,
         created_by: token.created_by.clone(),
         expires_at: token.expires_at,
@@ -72,7 +74,7 @@ async fn create<B: Backend>(
     request: CreateToken,
 ) -> Answer<CreatedToken> {
     let cluster = server.cluster();
-    let role = role(request.role, request.projects.as_ref()).ok_or_else(|| no_such_role(&request))?;
+    let role = request.scoped_role().ok_or_else(|| no_such_role(&request))?;
     if role.only().is_some_and(|only| only.len() > TOKEN_PROJECTS_MAX) {
         return Err(ApiError::new(Code::BadRequest, "the token names too many projects")
             .because(format!("a token can be scoped to at most {TOKEN_PROJECTS_MAX}"))

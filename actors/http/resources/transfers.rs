@@ -148,8 +148,10 @@ fn companions(cluster: &Cluster, restored: &VolumeId, backups: &[Snapshot]) -> V
 }
 
 fn check_quota(cluster: &Cluster, role: &Role) -> Answer<()> {
-    let Some(projects) = role.only() else { return Ok(()) };
-    let own = cluster.active_transfers().filter(|transfer| projects.contains(&transfer.project)).count();
+    if role.only().is_none() {
+        return Ok(());
+    }
+    let own = cluster.active_transfers().filter(|transfer| role.sees(&transfer.project)).count();
     let reason = if own >= SCOPED_TRANSFERS_MAX {
         format!(
             "its projects have {own} active transfers, and a project-scoped token may have {SCOPED_TRANSFERS_MAX}"

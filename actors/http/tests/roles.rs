@@ -201,11 +201,10 @@ async fn a_token_opens_until_it_expires_or_is_revoked_and_so_do_its_streams() {
     let town = Town::new().await;
     let admin = town.api(&token());
     let request = CreateToken {
-        role: RoleName::Deployer,
         projects: Some(["shop".parse().unwrap()].into()),
         name: Some("ci".parse().unwrap()),
         expires_in_ms: Some(3_600_000),
-        uses: None,
+        ..CreateToken::new(RoleName::Deployer)
     };
     let made = admin.create_token(&request).await.unwrap();
     assert_eq!(made.token.ca, Fingerprint::of(b"ca"), "made for the cluster's CA");

@@ -2,14 +2,17 @@
 
 use futures::future::join_all;
 use mill_api::Code;
+use mill_api::deploys::DeployRequest;
+use mill_api::tokens::CreateToken;
 use mill_api::transfers::{BEGIN, CANCEL, TransferKind, TransferRequest};
 use mill_fsm::Command;
 use mill_fsm::image::NewImage;
-use mill_model::{Bytes, NodeId};
+use mill_model::{Bytes, NodeId, RoleName, SecretBox};
 
 use super::reach::{api, deploy, deploy_source, refusal};
 use super::test_api::digest;
 use super::town::Town;
+use super::world::token;
 
 #[tokio::test]
 async fn scoped_token_keeps_its_hosts_and_takes_none_from_a_catch_all_route() {
@@ -92,4 +95,32 @@ async fn scoped_token_leaves_transfer_slots_for_others() {
     api(&town, "some").call(CANCEL, begun[0], &()).await.unwrap();
     let (code, words) = import("some", "shop/late".to_owned()).await.unwrap_err();
     assert!(code == Code::Overloaded && words.contains("reserved"), "{words}");
+}
+
+#[tokio::test]
+async fn token_with_a_pattern_reaches_only_the_projects_that_match() {
+    let town = Town::new().await;
+    let admin = town.api(&token());
+    deploy(&town, "all", "shop", r#"route "shop.test""#).await.unwrap();
+    let password = "shop/password".parse().unwrap();
+    admin.set_secret(&password, SecretBox::new(b"tulip".to_vec())).await.unwrap();
+    let project_patterns = ["shop-pr-*".parse().unwrap()].into();
+    let request = CreateToken { project_patterns, ..CreateToken::new(RoleName::Deployer) };
+    let made = admin.create_token(&request).await.unwrap();
+    assert_eq!(made.info.projects, Some([].into()), "an older client doesn't show it as unrestricted");
+    let previews = town.api(&made.token);
+    assert!(previews.projects().await.unwrap().is_empty());
+    previews.call(mill_api::load::GET, &(), &Default::default()).await.unwrap();
+
+    let try_deploy = async |project: &str, route: &str| {
+        let source = format!(r#"service "web" {{ image "web:1"; port 80; route {route}; }}"#);
+        previews.deploy(&DeployRequest::new(source, "mill.kdl", project.parse().unwrap())).await
+    };
+    try_deploy("shop-pr-1", r#""pr-1.shop.test""#).await.unwrap();
+    assert_eq!(previews.projects().await.unwrap().len(), 1);
+    assert!(try_deploy("shop-pr-2", r#""shop.test" path="/login""#).await.is_err());
+    for project in ["shop", "shop-prod"] {
+        assert_eq!(refusal(try_deploy(project, r#""new.test""#).await.unwrap_err()).0, Code::Forbidden);
+    }
+    assert_eq!(refusal(previews.secret_value(&password, None).await.unwrap_err()).0, Code::Forbidden);
 }

@@ -65,8 +65,11 @@ pub(in crate::http) async fn begin<B: Backend>(
     let before = server.cluster();
     privileges::check(&before, &caller.role, &target)?;
     routes::check(&before, &caller.role, &target, server.backend.seal())?;
+    let mut scope = before.projects_in_scope(&caller.role);
+    // An empty list would be written to the log as no scope at all.
+    scope.iter_mut().for_each(|projects| _ = projects.insert(target.name.clone()));
     before
-        .check_hosts(&target, caller.role.only())
+        .check_hosts(&target, scope.as_ref())
         .map_err(|taken| not_proposed(ProposeError::Rejected(taken)))?;
     if let Some(current) = current(&before, &target, &kind) {
         return Ok(mill_views::deploys::unchanged(
@@ -78,7 +81,7 @@ pub(in crate::http) async fn begin<B: Backend>(
     let project = target.name.clone();
     let by = caller.name.clone();
     // Nodes of earlier versions don't know it. Until all are upgraded only this node checks whose the hosts are.
-    let deployer_projects = caller.role.only().filter(|_| before.level >= HOST_OWNERS).cloned();
+    let deployer_projects = scope.filter(|_| before.level >= HOST_OWNERS);
     let command =
         Command::BeginDeploy { project, kind, target, replace, by, deployer_projects, watch, grace };
     let (cluster, id) = server.begin(&caller, command).await?;
