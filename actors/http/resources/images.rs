@@ -57,6 +57,10 @@ async fn push<B: Backend>(
     let bytes = Bytes(blobs.iter().fold(0, |sum, blob| sum.saturating_add(blob.size)));
     let (store, node, project) =
         (BlobStore::in_directory(&server.data_dir()), server.node_name(), &repository.project);
+    // The state has only the images that the caller may see.
+    let mut donors: Vec<_> = cluster.images.keys().map(|id| &id.repository.project).collect();
+    donors.dedup();
+    store.share(project, &donors, &blobs).await.map_err(|error| unstored(&server, &error))?;
     let missing = store.missing(project, blobs).await.map_err(|error| unstored(&server, &error))?;
     let digest = match missing.is_empty() {
         true => store.put(project, manifest.into()).await.map_err(|error| unstored(&server, &error))?,

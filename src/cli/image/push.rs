@@ -1,5 +1,6 @@
 //! Sends an image to the cluster, and waits for its second copy.
 
+use std::cmp::Reverse;
 use std::time::Duration;
 
 use mill_api::images::{BlobPosition, Images, MissingBlob, PushRequest};
@@ -52,14 +53,20 @@ impl Upload<'_> {
         api: &Api,
         known: &Images,
     ) -> Result<ImageRef, CliError> {
-        // A node that has an earlier version has most of the layers.
+        // A node that has an earlier version, or that of another environment, has most of the layers.
         let earlier = known
             .images
             .iter()
             .filter_map(|image| Some((image.image.pushed_repository()?, image.nodes.first()?)));
         let nearest = earlier
-            .filter(|(other, _)| other.project == self.repository.project)
-            .min_by_key(|(other, _)| other != self.repository);
+            .filter(|(other, _)| {
+                other.project == self.repository.project || other.name == self.repository.name
+            })
+            .min_by_key(|(other, _)| {
+                let projects = other.project.as_str().bytes().zip(self.repository.project.as_str().bytes());
+                let common_prefix = projects.take_while(|(theirs, ours)| theirs == ours).count();
+                (other != self.repository, other.project != self.repository.project, Reverse(common_prefix))
+            });
         let mut api = nearest.map_or_else(|| api.clone(), |(_, node)| api.clone().of_node(node.clone()));
         let request = PushRequest {
             manifest: self.image.manifest.clone(),

@@ -5,6 +5,7 @@
 //!
 //! # Why
 //! Each project has its own blobs. Otherwise a deployer who knows a digest could name another project's layer in a manifest.
+//! A push shares only the blobs of projects that its caller may see.
 
 use std::fs::{self, File};
 use std::io::{self, Read as _, Seek as _, SeekFrom, Write as _};
@@ -117,6 +118,35 @@ impl BlobStore {
                 missing.iter().fold(0, |sum, (blob, here)| sum.saturating_add(blob.size - here)),
             )?;
             Ok(missing)
+        })
+        .await
+    }
+
+    /// Gives a project the complete blobs that it lacks and one of `donors` has, as hard links.
+    ///
+    /// # Errors
+    /// The disk fails.
+    pub async fn share(
+        &self,
+        project: &ProjectName,
+        donors: &[&ProjectName],
+        blobs: &[Blob],
+    ) -> Result<(), BlobError> {
+        let donors: Vec<PathBuf> = donors.iter().map(|donor| self.directory_of(donor)).collect();
+        let names: Vec<String> = blobs.iter().map(|blob| blob.digest.hex().to_owned()).collect();
+        self.within(project, move |directory| {
+            for name in names.iter().filter(|name| !directory.join(name).exists()) {
+                let Some(source) = donors.iter().map(|donor| donor.join(name)).find(|path| path.exists())
+                else {
+                    continue;
+                };
+                files::create_private_directory(directory).map_err(failed(directory))?;
+                // A sweep or another push may come between, and a filesystem may lack links. The blob is uploaded then.
+                if let Err(error) = fs::hard_link(&source, directory.join(name)) {
+                    tracing::debug!(%error, blob = name, "a blob can't be shared");
+                }
+            }
+            Ok(())
         })
         .await
     }
@@ -345,6 +375,20 @@ mod tests {
         assert_eq!(append(6, "more").await.unwrap(), 6);
         assert_eq!(store.read(&shop, &blob.digest, 2).await.unwrap().unwrap(), "cdef");
         assert_eq!(store.read(&"blog".parse().unwrap(), &blob.digest, 0).await.unwrap(), None);
+    }
+
+    #[tokio::test]
+    async fn shared_blob_comes_only_from_a_donor_and_outlives_it() {
+        let (_data, store, shop, blob) = store();
+        let (preview, blog) = ("shop-pr-1".parse().unwrap(), "blog".parse().unwrap());
+        store.put(&shop, "abcdef".into()).await.unwrap();
+        let original = store.files().await.unwrap().remove(0);
+        for (donors, missing) in [(vec![&blog], 1), (vec![&blog, &shop], 0)] {
+            store.share(&preview, &donors, std::slice::from_ref(&blob)).await.unwrap();
+            assert_eq!(store.missing(&preview, vec![blob.clone()]).await.unwrap().len(), missing);
+        }
+        fs::remove_file(store.root.join(original.name)).unwrap();
+        assert_eq!(store.read(&preview, &blob.digest, 0).await.unwrap().unwrap(), "abcdef");
     }
 
     #[tokio::test]
