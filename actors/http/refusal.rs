@@ -119,7 +119,7 @@ pub(super) fn rejected_write(rejected: &Rejected) -> ApiError {
         | Rejected::DeployUnderWay(_)
         | Rejected::TooManyDeploys => about_deploy(rejected),
         Rejected::KindChanged(_) => plain(Code::Conflict, "deploy without it first, then again with it"),
-        Rejected::ProjectInUse(_) => plain(Code::Conflict, "`mill undeploy` stops it first"),
+        Rejected::ProjectInUse(_) => plain(Code::Conflict, "`mill allocs --all` shows what hasn't ended"),
         Rejected::NoSuchSecret(_)
         | Rejected::SecretGone(_)
         | Rejected::SecretOfAnother(_)

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use mill_model::compose::DeployedProject;
-use mill_model::{DeployId, ImageRef, ProjectName, Timestamp, WorkloadName};
+use mill_model::compose::{DeployedProject, Preview};
+use mill_model::{DeployId, ImageRef, ProjectName, SecretId, Timestamp, VolumeId, WorkloadName};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -24,7 +24,14 @@ pub const STATE: Endpoint<ProjectName, (), DeployedProject> = Endpoint::get(
     "Show a project's origin, and the names of its volumes, mounts and secrets",
 );
 
-pub(crate) const ROUTES: &[Route] = &[LIST.route, HISTORY.route, LATEST.route, STATE.route];
+pub const PURGE: Endpoint<ProjectName, (), Purge> = Endpoint::post(
+    "/v1/projects/{project}/purge",
+    "Delete the volumes, secrets, images and certificates of a project that is stopped",
+)
+.refusals(&[Code::NotYet])
+.details("Backups, certificates that were added by hand, and images that another project runs are kept.");
+
+pub(crate) const ROUTES: &[Route] = &[LIST.route, HISTORY.route, LATEST.route, STATE.route, PURGE.route];
 
 impl Api {
     /// `None` if the node's version doesn't have this route.
@@ -62,6 +69,22 @@ pub struct Project {
     /// The deploy at work on it.
     #[serde(default)]
     pub deploying: Option<DeployId>,
+    /// Present if it is a preview.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub preview: Option<Preview>,
+}
+
+/// The things that a purge has deleted.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Purge {
+    /// Volumes, whose nodes remove the data.
+    pub volumes: Vec<VolumeId>,
+    /// Secrets, with all their versions.
+    pub secrets: Vec<SecretId>,
+    /// Number of versions of pushed images.
+    pub images: usize,
+    /// Host names whose certificates were deleted.
+    pub certificates: Vec<String>,
 }
 
 /// A past or running deploy in a project's history, newest first.

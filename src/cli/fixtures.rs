@@ -214,6 +214,7 @@ pub(crate) fn project() -> Project {
         current: Some(DeployId(13)),
         deployed_at: None,
         deploying: Some(DeployId(14)),
+        preview: None,
     }
 }
 

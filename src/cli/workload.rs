@@ -202,6 +202,7 @@ mod tests {
             current: None,
             deployed_at: None,
             deploying: None,
+            preview: None,
         };
         names.iter().map(project).collect()
     }

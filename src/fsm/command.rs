@@ -206,6 +206,13 @@ pub enum Command {
     SetShipping(Option<Shipping>),
     /// Records the Compose project from which a project is deployed.
     SetOrigin(ProjectName, ProjectOrigin),
+    /// Deletes the volumes, secrets, images and certificates of a project of which nothing runs, and forgets it.
+    PurgeProject {
+        project: ProjectName,
+        by: String,
+    },
+    /// Stops a preview that has expired, or purges it once it has stopped. Changes nothing if a deploy has renewed it.
+    ExpireProject(ProjectName),
     /// Records an image that a node has received, and forgets old versions of it.
     AddImage(NewImage),
     /// Records that a node has a copy of an image, or has lost it.

@@ -28,6 +28,7 @@ pub mod level;
 pub mod node;
 pub mod notify;
 pub mod project;
+pub mod purge;
 pub mod rebalance;
 pub mod recovery;
 pub mod rejected;

@@ -3,8 +3,8 @@
 //! # Why
 //! - **A volume stays on its node** until a transfer takes it to another, or it is a cloud volume. The first replica that mounts it decides on the
 //!   node. Later replicas are placed there, or wait.
-//! - **Nothing removes one but a person.** A volume outlives its service, its project and even its node: an empty one in
-//!   its place would look like lost data.
+//! - **Nothing removes one but a person**, or the expiry of a preview. A volume outlives its service, its project and even its
+//!   node: an empty one in its place would look like lost data.
 //! - **Deleting is a mark first.** The node removes the data only of volumes with this mark, never of unknown ones, and
 //!   then the record goes. So an old or incomplete state never costs data.
 //! - **A name doesn't identify data.** A machine may have files of that name from another cluster, or from a volume that

@@ -2,13 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU16;
+use std::time::Duration;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::names::{VolumeName, WorkloadName};
 use crate::spec::{Lifecycle, NetworkMode};
-use crate::{ImageRef, SecretName};
+use crate::{ImageRef, SecretName, Timestamp};
 
 /// The Compose project from which a project was last deployed.
 #[derive(Debug, Default, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -27,6 +28,23 @@ pub struct ProjectOrigin {
     /// The routes that `--domain` has added. Later deploys keep them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub domains: Vec<Domain>,
+    /// Present if the project is a preview.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub preview: Option<Preview>,
+}
+
+/// A temporary copy of an environment.
+#[derive(Debug, Default, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Preview {
+    /// The name of the environment that it copies.
+    pub like: String,
+    /// Time from its last deploy until it is purged: `7d`. A deploy without one keeps the earlier value.
+    #[serde(default, skip_serializing_if = "Option::is_none", with = "crate::time::optional_human")]
+    #[schemars(with = "Option<String>")]
+    pub lifetime: Option<Duration>,
+    /// Time at which it is purged. The cluster sets this.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub expires_at: Option<Timestamp>,
 }
 
 /// A route that was given on the command line.

@@ -21,6 +21,7 @@ pub fn project(cluster: &Cluster, project: &mill_fsm::Project) -> Project {
         current: current.map(|past| past.deploy),
         deployed_at: current.map(|past| past.ended_at),
         deploying: cluster.active_deploy(&project.name).map(|deploy| deploy.id),
+        preview: cluster.origins.get(&project.name).and_then(|origin| origin.preview.clone()),
     }
 }
 

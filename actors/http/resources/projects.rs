@@ -1,6 +1,7 @@
-//! Lists projects and their deploys.
+//! Lists projects and their deploys, and purges projects.
 
-use mill_api::projects::{self, HistoryEntry, Project, ProjectDeploy};
+use mill_api::projects::{self, HistoryEntry, Project, ProjectDeploy, Purge};
+use mill_fsm::Command;
 use mill_model::ProjectName;
 use mill_model::compose::DeployedProject;
 
@@ -13,7 +14,8 @@ pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {
         .serve(projects::LIST, list)
         .serve(projects::HISTORY, history)
         .serve(projects::LATEST, latest)
-        .serve(projects::STATE, state);
+        .serve(projects::STATE, state)
+        .serve(projects::PURGE, purge);
 }
 
 async fn state<B: Backend>(
@@ -34,4 +36,21 @@ async fn history<B: Backend>(Call { cluster, .. }: Call<B>, name: ProjectName) -
 
 async fn latest<B: Backend>(Call { cluster, .. }: Call<B>) -> Answer<Vec<ProjectDeploy>> {
     Ok(mill_views::projects::latest(&cluster))
+}
+
+async fn purge<B: Backend>(Call { server, caller, .. }: Call<B>, project: ProjectName) -> Answer<Purge> {
+    let data = server.cluster().project_data(&project);
+    let purge = Purge {
+        volumes: data.volumes,
+        secrets: data.secrets,
+        images: data.images.len(),
+        certificates: data.certificates,
+    };
+    let command = Command::PurgeProject { project: project.clone(), by: caller.name.clone() };
+    server
+        .write(&caller.answering(&purge), command, |cluster, _| {
+            !cluster.projects.contains_key(&project) && !cluster.origins.contains_key(&project)
+        })
+        .await?;
+    Ok(purge)
 }

@@ -5,6 +5,7 @@ use mill_api::plan::{Change, WarningCode};
 use mill_api::secrets::Value;
 use mill_api::tasks::SpawnRequest;
 use mill_api::{ClientError, Code};
+use mill_model::compose::{Preview, ProjectOrigin};
 use mill_model::{SecretBox, SecretId};
 
 use super::test_api::TestApi;
@@ -142,5 +143,30 @@ async fn deploy_warns_of_changed_secrets_detached_data_and_the_shared_network() 
         let codes = warnings.iter().map(|warning| warning.code).filter(|code| *code != WarningCode::Config);
         assert_eq!(codes.collect::<Vec<_>>(), expected, "{fields}");
         room.settle();
+    }
+}
+
+#[tokio::test]
+async fn preview_keeps_its_lifetime_and_never_replaces_an_ordinary_project() {
+    let room = TestApi::new(World::new()).await;
+    let preview = |project: &str, hours: Option<u64>| {
+        let lifetime = hours.map(|hours| std::time::Duration::from_secs(hours * 3600));
+        let preview = Some(Preview { lifetime, ..Preview::default() });
+        DeployRequest {
+            origin: Some(ProjectOrigin { preview, ..ProjectOrigin::default() }),
+            default_project: project.parse().unwrap(),
+            ..request(&["web"], "", "one")
+        }
+    };
+    deploy(&room, &request(&["web"], "", "one")).await;
+    for (refused, code) in
+        [(preview("shop", Some(1)), Code::Conflict), (preview("pr", Some(0)), Code::BadRequest)]
+    {
+        assert_eq!(super::reach::refusal(room.api().deploy(&refused).await.unwrap_err()).0, code);
+    }
+    for hours in [Some(2), None] {
+        deploy(&room, &preview("pr", hours)).await;
+        let listed = room.api().projects().await.unwrap().remove(0).preview.unwrap();
+        assert_eq!((listed.lifetime.unwrap().as_secs(), listed.expires_at.is_some()), (7200, true));
     }
 }

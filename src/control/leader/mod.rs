@@ -13,6 +13,7 @@ mod handover;
 mod losses;
 mod per_node;
 mod placement;
+mod previews;
 mod readiness;
 mod rebalance;
 pub mod reboots;
@@ -169,6 +170,7 @@ pub fn decide(facts: &LeaderInput<'_>, random: &mut dyn FnMut() -> u64) -> Decis
     standbys::advance(facts, &idle, &mut decision);
     rebalance::advance(facts, &idle, &mut decision);
     retention::ended(facts, &mut decision);
+    previews::expire(facts, &mut decision);
     decision
 }
 

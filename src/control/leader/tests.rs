@@ -8,6 +8,7 @@ mod losses;
 mod outages;
 mod per_node;
 mod places;
+mod previews;
 mod rebalance;
 mod reboots;
 mod rollbacks;

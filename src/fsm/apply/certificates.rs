@@ -167,7 +167,7 @@ impl Cluster {
         }
     }
 
-    fn revoke_if_exposed(&mut self, host: &str) {
+    pub(super) fn revoke_if_exposed(&mut self, host: &str) {
         let certificates = Arc::make_mut(&mut self.certificates);
         let exposed = certificates
             .hosts

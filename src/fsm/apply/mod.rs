@@ -15,6 +15,7 @@ mod keys;
 mod nodes;
 mod origins;
 mod pins;
+mod purge;
 mod rebalance;
 mod secrets;
 mod spawns;
@@ -132,6 +133,8 @@ impl Cluster {
             Command::AdoptVolume { id, node } => self.adopt_volume(&id, node),
             Command::Data(command) => self.run_data_command(command),
             Command::SetOrigin(project, origin) => self.set_origin(project, origin),
+            Command::PurgeProject { project, by } => self.purge_project(&project, &by, touched),
+            Command::ExpireProject(project) => self.expire_project(&project, touched),
             Command::SetShipping(new) => self.set_shipping(new),
             Command::Notify(command) => self.run_notify_command(command),
             Command::EndRevocation { host } => self.end_revocation(&host),

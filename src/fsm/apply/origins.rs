@@ -23,6 +23,10 @@ impl Cluster {
     }
 
     pub(super) fn forget_unused_origin(&mut self, project: &ProjectName) {
+        // The secrets and images of a preview that was stopped are still to expire.
+        if self.expiry(project).is_some() {
+            return;
+        }
         if !self.projects.contains_key(project) && !self.volumes.keys().any(|id| id.project == *project) {
             self.origins.remove(project);
         }

@@ -180,6 +180,12 @@ impl Wire for Command {
             Command::SetOrigin(project, origin) => {
                 Kind::SetOrigin(pb::SetOrigin { origin: Some(super::origin::to_message((project, origin))) })
             }
+            Command::PurgeProject { project, by } => {
+                Kind::PurgeProject(pb::PurgeProject { project: project.to_string(), by: by.clone() })
+            }
+            Command::ExpireProject(project) => {
+                Kind::ExpireProject(pb::ExpireProject { project: project.to_string() })
+            }
             Command::SetShipping(new) => {
                 Kind::SetShipping(pb::SetShipping { shipping: new.as_ref().map(Wire::wire) })
             }
@@ -235,6 +241,7 @@ fn spawn_task(id: &AllocId, project: &ProjectName, spec: &TaskSpec, by: &str) ->
     pb::SpawnTask { id, project, spec: Some(spec.wire()), by: by.to_owned() }
 }
 
+#[expect(clippy::too_many_lines, reason = "a table, in which each command stands once")]
 fn command(kind: Kind, level: u32) -> Result<Command, Malformed> {
     Ok(match kind {
         Kind::Bootstrap(message) => bootstrap(message, level)?,
@@ -278,6 +285,8 @@ fn command(kind: Kind, level: u32) -> Result<Command, Malformed> {
         Kind::ResetVolume(message) => Command::ResetVolume(text(&message.id, "volume")?),
         Kind::AdoptVolume(message) => super::volume::read_adoption(&message)?,
         Kind::SetOrigin(message) => super::origin::read_command(message)?,
+        Kind::PurgeProject(message) => super::origin::read_purge(message)?,
+        Kind::ExpireProject(message) => Command::ExpireProject(text(&message.project, "project name")?),
         Kind::SetShipping(message) => Command::SetShipping(message.shipping.map(super::shipping::read)),
         Kind::Notify(message) => Command::Notify(super::notify::command(message)?),
         Kind::Data(message) => Command::Data(super::transfer::command(message)?),

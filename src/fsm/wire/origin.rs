@@ -3,10 +3,10 @@
 use std::num::NonZeroU16;
 
 use mill_model::ProjectName;
-use mill_model::compose::{Domain, ProjectOrigin};
+use mill_model::compose::{Domain, Preview, ProjectOrigin};
 use mill_protos::v1 as pb;
 
-use super::read::{Malformed, required, text};
+use super::read::{Malformed, duration, millis, required, text, time};
 use crate::Command;
 
 pub(super) fn to_message((project, origin): (&ProjectName, &ProjectOrigin)) -> pb::ProjectOrigin {
@@ -25,6 +25,11 @@ pub(super) fn to_message((project, origin): (&ProjectName, &ProjectOrigin)) -> p
     });
     pb::ProjectOrigin {
         domains: domains.collect(),
+        preview: origin.preview.as_ref().map(|preview| pb::ProjectPreview {
+            like: preview.like.clone(),
+            lifetime_ms: preview.lifetime.map(millis),
+            expires_at_ms: preview.expires_at.map(|at| at.0),
+        }),
         project: project.to_string(),
         name: origin.name.clone(),
         directory: origin.directory.clone(),
@@ -42,6 +47,11 @@ pub(super) fn read(message: pb::ProjectOrigin) -> Result<(ProjectName, ProjectOr
     let origin = ProjectOrigin {
         domains: message.domains.into_iter().map(domain).collect::<Result<_, _>>()?,
         images: images.collect::<Result<_, Malformed>>()?,
+        preview: message.preview.map(|preview| Preview {
+            like: preview.like,
+            lifetime: preview.lifetime_ms.map(duration),
+            expires_at: preview.expires_at_ms.map(time),
+        }),
         name: message.name,
         directory: message.directory,
         services: services.collect::<Result<_, _>>()?,
@@ -62,4 +72,8 @@ fn domain(message: pb::ProjectDomain) -> Result<Domain, Malformed> {
 pub(super) fn read_command(message: pb::SetOrigin) -> Result<Command, Malformed> {
     let (project, origin) = read(required(message.origin, "origin")?)?;
     Ok(Command::SetOrigin(project, origin))
+}
+
+pub(super) fn read_purge(message: pb::PurgeProject) -> Result<Command, Malformed> {
+    Ok(Command::PurgeProject { project: text(&message.project, "project name")?, by: message.by })
 }

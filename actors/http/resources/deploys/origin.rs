@@ -2,13 +2,17 @@
 
 use mill_api::deploys::DeployRequest;
 use mill_api::{ApiError, Code};
-use mill_fsm::Command;
-use mill_fsm::level::ORIGINS;
-use mill_model::ProjectSpec;
+use mill_fsm::level::{ORIGINS, PREVIEWS};
+use mill_fsm::{Cluster, Command};
+use mill_model::compose::Preview;
+use mill_model::limits::DURATION_MAX;
+use mill_model::{ProjectName, ProjectSpec, Timestamp};
 
 use crate::backend::Backend;
 use crate::http::caller::Caller;
+use crate::http::refusal::not_proposed;
 use crate::http::server::Server;
+use crate::raft::ProposeError;
 
 /// Largest origin, as JSON. It is kept in every node's memory; a project with 100 services and 100 volumes needs 10 KiB.
 const ORIGIN_BYTES_MAX: usize = 64 << 10;
@@ -25,6 +29,42 @@ pub(super) fn check(request: &DeployRequest) -> Result<(), ApiError> {
         .hint("shorten them, or split the project"))
 }
 
+/// Refuses a preview that couldn't expire, or whose expiry would delete the data of an ordinary project.
+pub(super) fn check_preview(
+    request: &DeployRequest,
+    cluster: &Cluster,
+    project: &ProjectName,
+) -> Result<(), ApiError> {
+    let Some(preview) = request.origin.as_ref().and_then(|origin| origin.preview.as_ref()) else {
+        return Ok(());
+    };
+    if cluster.level < PREVIEWS {
+        return Err(not_proposed(ProposeError::Level { needs: PREVIEWS, level: cluster.level }));
+    }
+    if preview.lifetime.is_some_and(|time| time.is_zero() || time > DURATION_MAX) {
+        let days = DURATION_MAX.as_secs() / 86_400;
+        return Err(ApiError::new(Code::BadRequest, "the preview can't have this lifetime")
+            .because(format!("it must be above zero, and at most {days} days"))
+            .hint("write a time such as `7d`"));
+    }
+    let is_ordinary = match cluster.origins.get(project) {
+        Some(origin) => origin.preview.is_none(),
+        None => cluster.projects.get(project).is_some_and(|known| !known.history.is_empty()),
+    };
+    if is_ordinary {
+        return Err(ApiError::new(Code::Conflict, format!("`{project}` exists, and isn't a preview"))
+            .because("the expiry of a preview deletes its data")
+            .hint(format!("choose another name, or delete it first with `mill down -p {project} --purge`")));
+    }
+    Ok(())
+}
+
+/// Starts a preview's lifetime again.
+fn renew(preview: &mut Preview, before: Option<&Preview>, now: Timestamp) {
+    preview.lifetime = preview.lifetime.or(before.and_then(|before| before.lifetime));
+    preview.expires_at = preview.lifetime.map(|lifetime| now.after(lifetime));
+}
+
 /// Records the origin of a deploy that has begun. The deploy goes on if that fails, and the next one records it.
 pub(super) async fn record<B: Backend>(
     server: &Server<B>,
@@ -39,6 +79,9 @@ pub(super) async fn record<B: Backend>(
     let images =
         target.workloads().map(|(name, container, _)| (name, pulled(name).unwrap_or(&container.image)));
     origin.images = images.map(|(name, image)| (name.clone(), image.clone())).collect();
+    if let Some(preview) = &mut origin.preview {
+        renew(preview, cluster.origins.get(project).and_then(|old| old.preview.as_ref()), server.now());
+    }
     if cluster.level < ORIGINS || cluster.origins.get(project) == Some(&origin) {
         return;
     }

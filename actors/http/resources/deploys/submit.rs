@@ -180,6 +180,7 @@ pub(super) fn read(
     let mut parsed = parse(&text).map_err(wrong)?;
     // Before anything is said of other projects, or a registry asked.
     caller.may_deploy(&parsed.spec.name)?;
+    origin::check_preview(request, cluster, &parsed.spec.name)?;
     if !request.grants.is_empty() && caller.role != Role::Admin {
         return Err(ApiError::new(Code::Forbidden, "only an admin may grant a mount")
             .hint("have an admin deploy it once, and leave the grant out: later deploys keep the mount"));

@@ -1,6 +1,6 @@
 //! Writes the part of a golden log that has kept layers, anonymous volumes and an origin.
 
-use mill_model::compose::{Domain, ProjectOrigin};
+use mill_model::compose::{Domain, Preview, ProjectOrigin};
 use mill_model::spec::AnonymousVolume;
 
 use super::*;
@@ -63,15 +63,27 @@ pub(super) fn passes_data_on(author: &mut Author) {
     }
     let last = author.cluster.allocs_of(&workload).last().unwrap();
     assert_eq!(last.seeded_from, "kept-3333".parse().ok());
+    records_a_preview(author, project);
+}
+
+fn records_a_preview(author: &mut Author, project: ProjectName) {
     let origin = ProjectOrigin {
         images: [("web".parse().unwrap(), "r.test/web:v1".parse().unwrap())].into(),
         domains: vec![Domain { host: "app.test".to_owned(), service: name(0), port: 3000.try_into().ok() }],
+        preview: Some(Preview {
+            like: "staging".to_owned(),
+            lifetime: Some(std::time::Duration::from_secs(3600)),
+            expires_at: Some(Timestamp(3_600_004)),
+        }),
         name: "my_app".to_owned(),
         directory: "/srv/my_app".to_owned(),
         services: [name(0)].into(),
         volumes: [("Keep_Me".to_owned(), "data".parse().unwrap())].into(),
     };
-    author.writes(4, Command::SetOrigin(project, origin));
+    author.writes(4, Command::SetOrigin(project.clone(), origin));
+    // It hasn't expired, and is in use.
+    author.writes(4, Command::ExpireProject(project.clone()));
+    author.writes(4, Command::PurgeProject { project, by: "ann".to_owned() });
 }
 
 fn stop_replica(author: &mut Author, workload: &Workload) {

@@ -1,0 +1,61 @@
+//! Finds what a purge of a project deletes, and the time at which a preview is purged.
+
+use std::collections::BTreeSet;
+
+use mill_model::spec::defaults::UPDATE_DEADLINE;
+use mill_model::{ImageId, ProjectName, SecretId, Timestamp, VolumeId};
+
+use crate::{Cluster, DeployKind};
+
+/// The things of a project that outlive its containers.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ProjectData {
+    pub volumes: Vec<VolumeId>,
+    pub secrets: Vec<SecretId>,
+    /// Its pushed images, except those that another project runs.
+    pub images: Vec<ImageId>,
+    /// Its hosts that have an ordered certificate, and no route of another project.
+    pub certificates: Vec<String>,
+}
+
+impl Cluster {
+    pub fn project_data(&self, project: &ProjectName) -> ProjectData {
+        let volumes = self.volumes.iter().filter(|(id, volume)| id.project == *project && !volume.is_deleted);
+        let secrets = self.secrets().filter(|(id, _)| id.scope.project() == Some(project));
+        let foreign_uses = self.image_uses().filter(|(_, user)| user.project != *project);
+        let used: BTreeSet<ImageId> = foreign_uses.map(|(id, _)| id).collect();
+        let images = self.images.keys().filter(|id| id.repository.project == *project && !used.contains(id));
+        ProjectData {
+            volumes: volumes.map(|(id, _)| id.clone()).collect(),
+            secrets: secrets.map(|(id, _)| id.clone()).collect(),
+            images: images.cloned().collect(),
+            certificates: self.own_hosts_with_certificates(project),
+        }
+    }
+
+    fn own_hosts_with_certificates(&self, project: &ProjectName) -> Vec<String> {
+        let history = self.projects.get(project).into_iter().flat_map(|project| &project.history);
+        let routes = history.flat_map(|past| &past.target.services).flat_map(|service| &service.routes);
+        let domains = self.origins.get(project).into_iter().flat_map(|origin| &origin.domains);
+        let mut hosts: BTreeSet<&String> =
+            routes.map(|route| &route.host).chain(domains.map(|domain| &domain.host)).collect();
+        for (host, _) in self.routes_elsewhere(project).keys() {
+            hosts.remove(host);
+        }
+        let is_ordered = |host: &&String| {
+            let known = self.certificates.hosts.get(*host);
+            known.is_some_and(|known| known.issued.as_ref().is_none_or(|issued| !issued.is_own))
+        };
+        hosts.into_iter().filter(is_ordered).cloned().collect()
+    }
+
+    /// Returns the time at which a preview is removed. A deploy postpones it, because its new expiry is recorded only after it has
+    /// begun. It doesn't do so for long, or canaries that are never promoted would keep the preview for ever.
+    pub fn expiry(&self, project: &ProjectName) -> Option<Timestamp> {
+        let recorded = self.origins.get(project)?.preview.as_ref()?.expires_at?;
+        let open = self.deploys.values().filter(|deploy| {
+            deploy.project == *project && deploy.outcome.is_none() && deploy.kind != DeployKind::Undeploy
+        });
+        Some(open.map(|deploy| deploy.created_at.after(UPDATE_DEADLINE)).fold(recorded, Timestamp::max))
+    }
+}
