@@ -13,6 +13,7 @@ mod convert;
 mod docker_socket;
 mod domain;
 mod dotenv;
+mod environment;
 mod keys;
 mod load;
 mod locate;
@@ -38,11 +39,13 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use mill_model::ProjectName;
 use mill_model::compose::DeployedProject;
 
 pub use convert::{Build, Conversion, ConvertOptions, Secret, SecretOrigin, Seed};
 pub use docker_socket::DockerSocket;
 pub use domain::{DomainError, DomainRequest};
+pub use environment::{Environment, EnvironmentKind, EnvironmentRequest, Environments};
 pub use locate::{FILE_NAMES, is_compose};
 pub use model::Model;
 pub use report::{Findings, Texts};
@@ -120,6 +123,39 @@ pub struct Request {
     pub domains: Option<Vec<DomainRequest>>,
     /// The project's state in the cluster. Its volumes, mounts and secrets stay attached.
     pub deployed: DeployedProject,
+    /// `None` selects the environment whose project is meant, if there is one.
+    pub environment: Option<EnvironmentRequest>,
+    pub stored: StoredVariables,
+}
+
+/// The variables that the cluster keeps for a project.
+#[derive(Debug, Clone, Default)]
+pub struct StoredVariables {
+    pub values: Variables,
+    /// The project that a preview copies, if the caller may not read its variables.
+    pub denied: Option<ProjectName>,
+}
+
+/// Reads only the pinned context and the environments.
+///
+/// # Errors
+/// The files can't be parsed, or these settings are wrong.
+pub fn read_environments(request: &Request, files: &dyn Files) -> Result<Environments, Findings> {
+    let mut report = report::Report::new(&request.working_directory);
+    let head = load::head(request, files, &mut report);
+    head.and_then(|mut head| environment::select(request, &mut head, &mut report))
+        .map_err(|_| report.findings())
+}
+
+/// Reads a file in the format of `.env`. Its values may refer to the variables of the request.
+///
+/// # Errors
+/// It can't be read, or a line is wrong.
+pub fn read_variables(request: &Request, path: &Path, files: &dyn Files) -> Result<Variables, Findings> {
+    let mut report = report::Report::new(&request.working_directory);
+    let path = paths::absolute(path, &request.working_directory);
+    let found = load::Loader::new(files, &mut report).assignments(&request.variables, &[path]);
+    found.ok().filter(|_| !report.has_errors()).ok_or_else(|| report.findings())
 }
 
 /// Reads a project's files.

@@ -9,6 +9,7 @@ use mill_config::authoring::{RawDiagnostic, Span, did_you_mean, quote};
 use mill_model::limits::COMPOSE_DEPTH_MAX;
 
 use crate::dotenv::{Assignments, EnvFile};
+use crate::environment::{self, Environments};
 use crate::merge::{merge, remove_repeats, remove_reset};
 use crate::normalize::Normalizer;
 use crate::passwords::VariableNotes;
@@ -26,6 +27,20 @@ pub(crate) struct Project {
     pub(crate) tree: Node,
     pub(crate) variables: Variables,
     pub(crate) notes: VariableNotes,
+    pub(crate) environments: Environments,
+    /// The variables of the environment and of the cluster, which go over those of `.env`.
+    pub(crate) overlay: Variables,
+}
+
+/// A project's own files before they are merged, with its variables and its name.
+pub(crate) struct Head {
+    pub(crate) directory: PathBuf,
+    pub(crate) documents: Vec<(PathBuf, Node)>,
+    pub(crate) variables: Variables,
+    pub(crate) notes: VariableNotes,
+    pub(crate) name: String,
+    /// The name in its files, from which those of its environments follow.
+    pub(crate) base: String,
 }
 
 pub(crate) fn project(
@@ -33,6 +48,32 @@ pub(crate) fn project(
     files: &dyn Files,
     report: &mut Report,
 ) -> Result<Project, FatalError> {
+    let mut head = head(request, files, report)?;
+    let environments = environment::select(request, &mut head, report)?;
+    let mut overlay = environments.selected.as_ref().map(|it| it.variables.clone()).unwrap_or_default();
+    overlay.extend(request.stored.values.clone());
+    if environments.selected.is_some() || !overlay.is_empty() {
+        // Other files may be read now, and `.env` may refer to the new variables.
+        let refined = request.refined(files, environments.selected.as_ref(), &overlay);
+        let passwords = head.notes.passwords;
+        *report = Report::new(&request.working_directory);
+        head = Head { name: head.name, ..self::head(&refined, files, report)? };
+        head.notes.passwords.extend(passwords);
+    }
+    let Head { directory, mut documents, mut variables, notes, name, .. } = head;
+    let name = environments.selected.as_ref().map_or(name, |selected| selected.spelling.clone());
+    variables.insert(PROJECT_NAME.to_owned(), name.clone());
+    // The variables of the other environments needn't be set.
+    for settings in documents.iter_mut().filter_map(|(_, document)| document.child_mut("x-mill")) {
+        settings.remove("environments");
+    }
+    let mut loader = Loader { notes, ..Loader::new(files, report) };
+    let mut tree = loader.merge_all(documents, &Scope { directory: &directory, variables: &variables })?;
+    tree.child_mut("services").into_iter().flat_map(Node::children_mut).for_each(remove_repeats);
+    Ok(Project { name, directory, tree, variables, notes: loader.notes, environments, overlay })
+}
+
+pub(crate) fn head(request: &Request, files: &dyn Files, report: &mut Report) -> Result<Head, FatalError> {
     let here = &request.working_directory;
     let mut paths = request.find_files(files);
     if paths.is_empty() {
@@ -49,12 +90,21 @@ pub(crate) fn project(
         true => loader.variables(&request.variables, &[], here)?,
         false => request.variables.clone(),
     };
-    let mut variables = loader.variables(&outer, &request.env_files(), &directory)?;
-    let name = loader.name(request, &documents, &variables, &directory)?;
-    variables.insert(PROJECT_NAME.to_owned(), name.clone());
-    let mut tree = loader.merge_all(documents, &Scope { directory: &directory, variables: &variables })?;
-    tree.child_mut("services").into_iter().flat_map(Node::children_mut).for_each(remove_repeats);
-    Ok(Project { name, directory, tree, variables, notes: loader.notes })
+    let variables = loader.variables(&outer, &request.env_files(), &directory)?;
+    let written = loader.written_name(&documents, &variables)?;
+    let of_variable = variables.get(PROJECT_NAME).map(String::as_str);
+    let of_directory = directory.file_name().map(|name| name.to_string_lossy());
+    let name =
+        spell_first(&[request.project.as_deref(), of_variable, written.as_deref(), of_directory.as_deref()]);
+    let base = spell_first(&[written.as_deref(), of_variable, of_directory.as_deref()]);
+    Ok(Head { directory, documents, variables, notes: loader.notes, name, base })
+}
+
+/// Normalizes the first name that is set, as Compose does.
+fn spell_first(names: &[Option<&str>]) -> String {
+    let name = names.iter().flatten().find(|name| !name.is_empty()).copied().unwrap_or_default();
+    let name = name.to_lowercase().replace(|c: char| !c.is_ascii_alphanumeric() && !"_-".contains(c), "");
+    name.trim_start_matches(['_', '-']).to_owned()
 }
 
 pub(crate) struct Loader<'a> {
@@ -87,9 +137,19 @@ impl<'a> Loader<'a> {
         directory: &Path,
     ) -> Result<Variables, FatalError> {
         let default = directory.join(".env");
-        let default = (named.is_empty() && self.files.kind(&default) == PathKind::File).then_some(&default);
+        let default = (named.is_empty() && self.files.kind(&default) == PathKind::File).then_some(default);
+        let found = self.assignments(outer, &[named, default.as_slice()].concat())?;
+        Ok(found.into_iter().chain(outer.clone()).collect())
+    }
+
+    /// Returns the variables that the files define. Their values may name those of `outer`.
+    pub(crate) fn assignments(
+        &mut self,
+        outer: &Variables,
+        paths: &[PathBuf],
+    ) -> Result<Variables, FatalError> {
         let mut found = Assignments::new();
-        for path in named.iter().chain(default) {
+        for path in paths {
             let (text, start) = self.report.open(self.files, (path, FileKind::Variables), None)?;
             EnvFile { text: &text, start, is_raw: false }.read(
                 outer,
@@ -98,27 +158,18 @@ impl<'a> Loader<'a> {
                 self.report,
             )?;
         }
-        Ok(found.into_iter().map(|(name, (value, _))| (name, value)).chain(outer.clone()).collect())
+        Ok(found.into_iter().map(|(name, (value, _))| (name, value)).collect())
     }
 
-    fn name(
+    fn written_name(
         &mut self,
-        request: &Request,
         documents: &[(PathBuf, Node)],
         variables: &Variables,
-        directory: &Path,
-    ) -> Result<String, FatalError> {
+    ) -> Result<Option<String>, FatalError> {
         let written = documents.iter().rev().find_map(|(_, document)| document.get("name"));
         let lookup = |name: &str| variables.get(name).cloned();
         let mut substitution = Substitution { lookup: &lookup, notes: &mut self.notes, report: self.report };
-        let written =
-            written.map(|name| substitution.text(name.text(), name.span)).transpose()?.map(|name| name.text);
-        let of_directory = directory.file_name().map(|name| name.to_string_lossy().into_owned());
-        let names = [request.project.clone(), lookup(PROJECT_NAME), written, of_directory];
-        let name =
-            names.into_iter().flatten().find(|name| !name.is_empty()).unwrap_or_default().to_lowercase();
-        let name = name.replace(|c: char| !c.is_ascii_alphanumeric() && !"_-".contains(c), "");
-        Ok(name.trim_start_matches(['_', '-']).to_owned())
+        written.map(|name| Ok(substitution.text(name.text(), name.span)?.text)).transpose()
     }
 
     /// Returns the YAML documents of some files, each with its file.

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use crate::load::Loader;
 use crate::report::Report;
-use crate::{Files, PathKind, Request, paths};
+use crate::{Environment, Files, PathKind, Request, Variables, paths};
 
 /// The names of a Compose file. The first that exists is taken.
 pub const FILE_NAMES: [&str; 4] =
@@ -52,6 +52,33 @@ impl Request {
         found.map_or(vec![], |(directory, file)| {
             [file].into_iter().chain(first(directory, OVERRIDE_NAMES)).collect()
         })
+    }
+
+    /// Returns the override file that is read though the command line doesn't name it, unless an environment is selected.
+    pub fn automatic_override(&self, files: &dyn Files) -> Option<PathBuf> {
+        let is_override = |path: &PathBuf| OVERRIDE_NAMES.iter().any(|name| path.ends_with(name));
+        self.find_files(files).into_iter().skip(1).find(is_override).filter(|_| self.files.is_empty())
+    }
+
+    /// Returns the request with the files of an environment, and with further variables below the shell's.
+    pub(crate) fn refined(
+        &self,
+        files: &dyn Files,
+        environment: Option<&Environment>,
+        overlay: &Variables,
+    ) -> Self {
+        let mut refined = Self { variables: Variables::new(), ..self.clone() };
+        if let Some(environment) = environment {
+            let skipped = self.automatic_override(files);
+            refined.files = self.find_files(files);
+            refined.files.retain(|file| Some(file) != skipped.as_ref() && !environment.files.contains(file));
+            refined.files.extend(environment.files.iter().cloned());
+            let domain = self.domains.as_ref().unwrap_or(&environment.domains).first();
+            refined.variables.insert("MILL_ENV".to_owned(), environment.name.clone());
+            refined.variables.extend(domain.map(|domain| ("MILL_DOMAIN".to_owned(), domain.host.clone())));
+        }
+        refined.variables.extend(overlay.clone().into_iter().chain(self.variables.clone()));
+        refined
     }
 
     pub(crate) fn env_files(&self) -> Vec<PathBuf> {

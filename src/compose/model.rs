@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use mill_config::Code;
 use mill_config::authoring::{RawDiagnostic, Span, did_you_mean, likeness, listed, quote};
 use mill_model::ProjectName;
-use mill_model::compose::{DeployedProject, DeployedService, ProjectOrigin};
+use mill_model::compose::{DeployedProject, DeployedService, Preview, ProjectOrigin};
 
 use crate::dotenv::{Assignments, EnvFile};
 use crate::load::Project;
@@ -14,7 +14,7 @@ use crate::normalize::RELATIVE;
 use crate::passwords::{STORED, VariableNotes, ends_sensitive};
 use crate::report::{FatalError, FileKind, Findings, Report};
 use crate::tree::{Map, Node, Scalar, Value};
-use crate::{DomainRequest, Files, PathKind, Request, Variables};
+use crate::{DomainRequest, Environment, EnvironmentKind, Environments, Files, PathKind, Request, Variables};
 
 /// A project with its files merged, its variables replaced and all values in their long form.
 #[derive(Debug, Clone)]
@@ -31,12 +31,25 @@ pub struct Model {
     pub(crate) notes: VariableNotes,
     pub(crate) deployed: DeployedProject,
     pub(crate) domains: Option<Vec<DomainRequest>>,
+    pub(crate) environments: Environments,
     pub(crate) report: Report,
+}
+
+/// The sources of a service's `environment`, besides its own keys.
+struct VariableSources<'a> {
+    files: &'a dyn Files,
+    variables: &'a Variables,
+    /// The project's `.env`, which services may name in `env_file`.
+    dotenv: PathBuf,
+    /// Variables that go over those of `dotenv`.
+    overlay: &'a Variables,
+    /// True if the cluster has variables, so that `dotenv` needn't exist.
+    has_stored: bool,
 }
 
 impl Model {
     pub(crate) fn new(project: Project, request: &Request, files: &dyn Files, report: Report) -> Self {
-        let Project { name, directory, tree, variables, notes } = project;
+        let Project { name, directory, tree, variables, notes, environments, overlay } = project;
         let mut model = Self {
             name,
             directory,
@@ -47,21 +60,23 @@ impl Model {
             notes,
             deployed: request.deployed.clone(),
             domains: request.domains.clone(),
+            environments,
             report,
         };
         model.drop_docker_socket(request.docker_socket);
         model.select(request);
+        let sources = VariableSources {
+            files,
+            variables: &model.variables,
+            dotenv: model.directory.join(".env"),
+            overlay: &overlay,
+            has_stored: !request.stored.values.is_empty(),
+        };
         for (name, service) in model.tree.child_mut("services").and_then(Node::map_mut).into_iter().flatten()
         {
             let deployed = deployed_service(&model.deployed, name);
             // Its reason is in the report, and the other services are still checked.
-            let _ = gather_environment(
-                service,
-                deployed,
-                (files, &model.variables),
-                &mut model.notes,
-                &mut model.report,
-            );
+            let _ = gather_environment(service, deployed, &sources, &mut model.notes, &mut model.report);
         }
         model.note_passwords();
         let builds = model
@@ -80,6 +95,7 @@ impl Model {
             }
         }
         model.warn_of_unset();
+        model.warn_of_denied_variables(request);
         model
     }
 
@@ -95,8 +111,23 @@ impl Model {
             directory: self.directory.display().to_string(),
             services: self.all_services().filter_map(|(name, _)| likeness(name)?.parse().ok()).collect(),
             volumes: self.explicit_volume_names(),
+            preview: self.environment().and_then(|environment| match &environment.kind {
+                EnvironmentKind::Preview { like, .. } => {
+                    Some(Preview { like: like.clone(), ..Preview::default() })
+                }
+                _ => None,
+            }),
             ..ProjectOrigin::default()
         }
+    }
+
+    pub const fn environment(&self) -> Option<&Environment> {
+        self.environments.selected.as_ref()
+    }
+
+    /// The context that the files pin.
+    pub fn context(&self) -> Option<&str> {
+        self.environments.context.as_deref()
     }
 
     /// The project's state in the cluster, as the request gave it.
@@ -217,6 +248,14 @@ impl Model {
         self.notes.passwords.extend(names);
     }
 
+    fn warn_of_denied_variables(&mut self, request: &Request) {
+        let lacks_some = !self.notes.unset.is_empty() || self.report.has_errors();
+        let Some(project) = request.stored.denied.as_ref().filter(|_| lacks_some) else { return };
+        let message = format!("this token may not read the variables that are stored for `{project}`");
+        let hint = "set them in the shell, or copy an environment whose project the token covers";
+        self.report.warning(RawDiagnostic::new(Code::UnsetVariable, Span::default(), message).hint(hint));
+    }
+
     fn warn_of_unset(&mut self) {
         let unset = &self.notes.unset;
         let Some(first) = unset.values().min() else { return };
@@ -269,10 +308,11 @@ fn missing_dependency(name: &str, span: Span, inactive: Option<&Node>, all: &Map
 fn gather_environment(
     service: &mut Node,
     deployed: Option<&DeployedService>,
-    (files, variables): (&dyn Files, &Variables),
+    sources: &VariableSources<'_>,
     notes: &mut VariableNotes,
     report: &mut Report,
 ) -> Result<(), FatalError> {
+    let VariableSources { files, variables, .. } = *sources;
     let from_outside = |name: &str, value: &str| {
         let mut scalar = Scalar::default();
         scalar.push(value, Some(name));
@@ -281,11 +321,14 @@ fn gather_environment(
     let mut found = Assignments::new();
     for file in service.items("env_file") {
         let path = Path::new(file.text_at("path"));
-        if file.text_at("required") != "false" || files.kind(path) != PathKind::Missing {
+        let is_dotenv = path == sources.dotenv;
+        let is_stored = is_dotenv && sources.has_stored;
+        let is_required = file.text_at("required") != "false" && !is_stored;
+        if is_required || files.kind(path) != PathKind::Missing {
             let (text, start) = report.open(files, (path, FileKind::Variables), Some(file.span))?;
             EnvFile { text: &text, start, is_raw: file.text_at("format") == "raw" }
                 .read(variables, &mut found, notes, report)?;
-        } else {
+        } else if !is_stored {
             // The missing file may have defined any of the variables that are secrets.
             for name in deployed
                 .into_iter()
@@ -296,6 +339,8 @@ fn gather_environment(
                 found.entry(name.clone()).or_insert_with(|| (STORED.to_owned(), file.span));
             }
         }
+        let overlay = sources.overlay.iter().filter(|_| is_dotenv);
+        found.extend(overlay.map(|(name, value)| (name.clone(), (value.clone(), file.span))));
     }
     let mut all: Map = found
         .iter()

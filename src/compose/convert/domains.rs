@@ -1,4 +1,4 @@
-//! Turns the domains of the command line into routes.
+//! Turns the domains of the command line or of an environment into routes.
 //!
 //! # Why
 //! The cluster remembers them, because a `mill up` without the flag would otherwise take the site offline.
@@ -26,7 +26,8 @@ impl Converter<'_> {
     /// Settles the project's domains. Complaints point at `at`.
     pub(super) fn choose_domains(&mut self, at: Span) {
         let model = self.model;
-        let Some(requests) = &model.domains else { return self.keep_domains(at) };
+        let of_environment = model.environment().map(|it| &it.domains).filter(|domains| !domains.is_empty());
+        let Some(requests) = model.domains.as_ref().or(of_environment) else { return self.keep_domains(at) };
         if !requests.is_empty() && model.deployed.lacks_private_mode {
             let problem =
                 unsupported(at, "the cluster can't remember `--domain` until all nodes are upgraded");
@@ -62,7 +63,12 @@ impl Converter<'_> {
 
     /// Returns the key of the service that a request names, or else of the web service.
     fn service_for(&self, request: &DomainRequest, at: Span) -> Result<String, Box<RawDiagnostic>> {
-        let mut services = self.model.services();
+        // An environment's domain is no reason to refuse a deploy of other services.
+        let mut services = if self.model.domains.is_some() {
+            self.model.services()
+        } else {
+            self.model.all_services().collect()
+        };
         services.retain(|(key, service)| !lifecycle::is_task(self.model, key, service));
         let found = match &request.service {
             Some(name) => services.iter().map(|(key, _)| *key).find(|key| names::of(key) == names::of(name)),
@@ -74,12 +80,13 @@ impl Converter<'_> {
         found.map(str::to_owned).ok_or_else(|| {
             let message = match &request.service {
                 Some(name) => {
-                    format!("`--domain` names {}, which isn't a service of this deploy", quote(name))
+                    format!("the domain names {}, which isn't a service of this deploy", quote(name))
                 }
                 None => format!("it is unclear which service is to serve {}", request.host),
             };
             let keys: Vec<&str> = services.iter().map(|(key, _)| *key).collect();
-            let hint = format!("write `--domain SERVICE={}` with one of: {}", request.host, keys.join(", "));
+            let place = if self.model.domains.is_some() { "--domain" } else { "domain:" };
+            let hint = format!("write `{place} SERVICE={}` with one of: {}", request.host, keys.join(", "));
             Box::new(
                 RawDiagnostic::new(Code::BadValue, at, message)
                     .because("a domain leads to one service")

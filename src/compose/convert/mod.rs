@@ -4,6 +4,7 @@ mod binds;
 mod build;
 mod directories;
 mod domains;
+mod environments;
 mod extension;
 mod health;
 mod hooks;
@@ -41,7 +42,7 @@ use self::page::{Line, Page};
 pub use self::secrets::{Secret, SecretOrigin};
 use crate::report::{Findings, Report};
 use crate::tree::Node;
-use crate::{Files, Model};
+use crate::{EnvironmentKind, Files, Model};
 
 #[derive(Clone, Copy)]
 pub struct ConvertOptions<'a> {
@@ -127,6 +128,9 @@ struct Workload<'a> {
 impl Model {
     /// Writes the project as a config file. Its findings say whether it can be deployed.
     pub fn convert(&self, options: ConvertOptions<'_>) -> Conversion {
+        // A directory of this machine would be shared with the main environment, so the others get volumes.
+        let is_main = self.environment().is_none_or(|it| it.kind == EnvironmentKind::Main);
+        let options = ConvertOptions { is_on_node: options.is_on_node && is_main, ..options };
         let written_directories = binds::written_directories(self, options.files);
         let mut converter = Converter {
             model: self,
@@ -284,6 +288,7 @@ impl<'a> Converter<'a> {
         self.check_project_mode();
         self.check_project_lifecycle();
         self.apply_project_rules();
+        self.check_environment(at);
         self.choose_domains(at);
         page.write(
             &Line::new("project", at).value(text(model.project().as_ref().map_or("", |name| name.as_str()))),
@@ -328,6 +333,7 @@ impl<'a> Converter<'a> {
         self.placement(&mut workload);
         self.options(&mut workload);
         self.extension(&mut workload);
+        self.separate_environment(&mut workload);
         self.domain_routes(&mut workload);
         let kind = if workload.is_task { "task" } else { "service" };
         Line { fields: workload.lines, ..Line::new(kind, service.key).value(text(&names::of(name))) }

@@ -5,6 +5,7 @@ mod converting;
 mod deployed;
 mod document;
 mod domains;
+mod environments;
 mod networks;
 mod properties;
 mod proxies;

@@ -1,0 +1,78 @@
+//! Keeps an environment from using the ports, host names and data of another one.
+
+use mill_config::authoring::{Span, text};
+use mill_model::route::ANY_HOST;
+use mill_model::spec::NetworkMode;
+
+use super::page::{Line, TRUE};
+use super::{Converter, Workload, differs, unsupported};
+use crate::EnvironmentKind;
+use crate::environment::{preview_host, undefined};
+
+impl Converter<'_> {
+    pub(super) fn check_environment(&mut self, at: Span) {
+        let model = self.model;
+        if let Some(environment) = model.environment().filter(|it| it.kind == EnvironmentKind::Undefined) {
+            self.error(undefined(&environment.name, &model.environments.projects, at));
+        }
+    }
+
+    pub(super) fn separate_environment(&mut self, workload: &mut Workload<'_>) {
+        let Some(environment) = self.model.environment() else { return };
+        if !environment.publishes_ports {
+            let takes_port = |line: &Line| {
+                line.name == "listen" || line.name == "route" && line.values == [text(ANY_HOST)]
+            };
+            workload.lines.retain(|line| !takes_port(line));
+        }
+        let shared = workload.lines.iter().filter(|line| writes_outside(line)).map(|line| line.origin);
+        let hint = "in one of the environment's `files`, mount a named volume there, or add `:ro`";
+        match &environment.kind {
+            EnvironmentKind::Main | EnvironmentKind::Undefined => {}
+            EnvironmentKind::Additional => shared.for_each(|at| {
+                let problem = differs(at, "other environments that mount this path write the same files");
+                self.warning(problem.hint("give each its own path, or mount a named volume"));
+            }),
+            EnvironmentKind::Preview { .. } => {
+                for at in shared {
+                    let problem = unsupported(at, "a preview can't write here");
+                    self.error(problem.because("it would change the data of its original").hint(hint));
+                }
+                self.separate_preview(&environment.name, workload);
+            }
+        }
+    }
+
+    fn separate_preview(&mut self, name: &str, workload: &mut Workload<'_>) {
+        if workload.network == NetworkMode::Host {
+            let at = workload.service.get("network_mode").map_or(workload.service.key, |mode| mode.span);
+            let problem = unsupported(at, "a preview can't use the host's network")
+                .because("its ports would clash with those of its original");
+            self.error(problem.hint("write `network_mode: !reset null` in one of the environment's `files`"));
+        }
+        for line in &mut workload.lines {
+            match line.name.as_str() {
+                "route" => line.values.iter_mut().for_each(|host| self.rename_host(name, host)),
+                // Its data is deleted with it.
+                "volume" => line.fields.retain(|field| !["backup", "standby"].contains(&field.name.as_str())),
+                _ => {}
+            }
+        }
+    }
+
+    /// Changes a quoted host name, unless `${MILL_DOMAIN}` has made it the preview's already.
+    fn rename_host(&self, preview: &str, quoted: &mut String) {
+        let Some(host) = quoted.strip_prefix('"').and_then(|rest| rest.strip_suffix('"')) else { return };
+        let is_own = |own: &String| host == own || host.ends_with(&format!(".{own}"));
+        if !self.model.variables.get("MILL_DOMAIN").is_some_and(is_own) {
+            *quoted = format!("\"{}\"", preview_host(preview, host));
+        }
+    }
+}
+
+/// Returns true for a writable path of a node or of a file server.
+fn writes_outside(line: &Line) -> bool {
+    let is_outside =
+        line.name == "mount" || line.name == "volume" && line.fields.iter().any(|it| it.name == "nfs");
+    is_outside && !line.fields.iter().any(|field| field.name == "read-only" && field.values == [TRUE])
+}
