@@ -29,7 +29,7 @@ pub struct ConnectionArgs {
     #[arg(long, value_name = "NAME", help_heading = "Output and connection")]
     pub(crate) context: Option<String>,
 
-    /// API address to connect to, using the token in MILL_TOKEN [env: MILL_ADDR]
+    /// API address to connect to, using the token in MILL_TOKEN. Separate those of several nodes by commas [env: MILL_ADDR]
     #[arg(long, value_name = "URL", help_heading = "Output and connection", conflicts_with = "context")]
     pub(crate) addr: Option<String>,
 
@@ -184,11 +184,16 @@ fn told_of(context: &str, way: ConnectionTarget) -> Option<String> {
 }
 
 fn remote(addr: &str, env: &dyn Fn(&str) -> Option<String>) -> Result<ConnectionTarget, CliError> {
-    let address = addr.parse().map_err(|wrong: mill_api::client::AddressError| {
-        CliError::usage("the address can't be used")
-            .source(&wrong)
-            .hint("`mill --addr https://10.0.0.1:4400 …`")
-    })?;
+    let parse = |text: &str| {
+        text.parse().map_err(|wrong: mill_api::client::AddressError| {
+            CliError::usage("the address can't be used")
+                .source(&wrong)
+                .hint("`mill --addr https://10.0.0.1:4400 …`")
+        })
+    };
+    let mut listed = addr.split([',', '\n']).map(str::trim).filter(|text| !text.is_empty());
+    let address = parse(listed.next().unwrap_or_default())?;
+    let others = listed.map(parse).collect::<Result<_, _>>()?;
     let from_file = |path: String| {
         read_text(Path::new(&path)).map_err(|error| {
             CliError::usage(format!("MILL_TOKEN_FILE names {path}, which can't be read"))
@@ -210,7 +215,7 @@ fn remote(addr: &str, env: &dyn Fn(&str) -> Option<String>) -> Result<Connection
             .source(&wrong)
             .hint("check that you copied the whole token")
     })?;
-    Ok(ConnectionTarget::Remote { address, others: vec![], token })
+    Ok(ConnectionTarget::Remote { address, others, token })
 }
 
 fn of_context(
@@ -299,6 +304,17 @@ mod tests {
                 ConnectionTarget::Remote { address, .. } => address.to_string(),
             })
         }
+    }
+
+    #[test]
+    fn address_may_list_several_nodes() {
+        let env = |name: &str| (name == "MILL_TOKEN").then(|| token(1).to_string());
+        let Ok(ConnectionTarget::Remote { address, others, .. }) = remote("a:1, https://b:2,\nc:3\n", &env)
+        else {
+            panic!("the list isn't read");
+        };
+        assert_eq!(Vec::from_iter([address].iter().chain(&others).map(|it| it.port)), [1, 2, 3]);
+        assert!(remote(" , ", &env).is_err() && remote("a:1,b:x", &env).is_err());
     }
 
     fn none() -> ConnectionArgs {
