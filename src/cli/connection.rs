@@ -1,10 +1,11 @@
-//! Selects the cluster for a command, and the connection to it: flags, then environment, then this machine's socket
-//! (for root), then the current context.
+//! Selects the cluster for a command, and the connection to it: flags, then environment variables, then the context that
+//! the Compose file pins, then this machine's socket (for root), then the current context.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
-use clap::Args;
+use clap::{Arg, Args};
 use mill_api::Token;
 use mill_api::client::{Address, Addresses, Api};
 use mill_api::nodes::Node;
@@ -16,6 +17,7 @@ use super::contexts::{self, Context, Contexts, ContextsError, SshLogin};
 use super::error::CliError;
 use super::exit::Exit;
 use super::node_args::SOCKET;
+use super::selection;
 use super::text_file::read_text;
 
 /// Options for the answer's format and the connection.
@@ -41,6 +43,24 @@ pub struct ConnectionArgs {
         conflicts_with_all = ["context", "addr"]
     )]
     pub(crate) socket: Option<PathBuf>,
+
+    /// Environment of the Compose file, which selects the project and its cluster
+    #[arg(long = "env", alias = "environment", value_name = "NAME", help_heading = "Output and connection")]
+    pub(crate) environment: Option<String>,
+
+    /// Make `--env` a preview: an isolated copy of this environment
+    #[arg(
+        long,
+        value_name = "ENVIRONMENT",
+        requires = "environment",
+        help_heading = "Output and connection"
+    )]
+    pub(crate) like: Option<String>,
+}
+
+/// Renames `--env` for a command in which that option sets a container's variables.
+pub(crate) fn long_environment(option: Arg) -> Arg {
+    option.alias(None::<&str>).long("environment")
 }
 
 /// Environment that the choice depends on, besides the arguments.
@@ -48,6 +68,8 @@ pub(crate) struct CliEnvironment<'a> {
     pub(crate) env: &'a dyn Fn(&str) -> Option<String>,
     pub(crate) is_root: bool,
     pub(crate) exists: &'a dyn Fn(&Path) -> bool,
+    /// The context that the Compose file pins.
+    pub(crate) pinned: Option<&'a String>,
 }
 
 /// A way to a cluster.
@@ -70,12 +92,43 @@ impl ConnectionArgs {
         let env = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
         let exists = |path: &Path| path.exists();
         let is_root = mill_local::host::is_root();
-        self.choose(&CliEnvironment { env: &env, is_root, exists: &exists })
+        self.choose(&CliEnvironment {
+            env: &env,
+            is_root,
+            exists: &exists,
+            pinned: selection::pinned_context(),
+        })
     }
 
     /// Returns false if the cluster is reached over the network. Without any cluster this machine may become its node.
     pub(crate) fn is_on_node(&self) -> bool {
         CAN_BE_NODE && !matches!(self.way(), Ok(ConnectionTarget::Remote { .. }))
+    }
+
+    /// Returns true if the cluster is on another machine.
+    pub(crate) fn is_remote(&self) -> bool {
+        let Ok(ConnectionTarget::Remote { address, .. }) = self.way() else { return false };
+        address.host != "localhost" && !address.host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
+    }
+
+    /// Returns true if an option or a variable chooses the cluster.
+    pub(crate) fn is_explicit(&self) -> bool {
+        let is_set = |name| std::env::var_os(name).is_some_and(|value| !value.is_empty());
+        self.context.is_some()
+            || self.addr.is_some()
+            || self.socket.is_some()
+            || ["MILL_SOCKET", "MILL_ADDR", "MILL_CONTEXT"].into_iter().any(is_set)
+    }
+
+    /// Names the cluster for a person. `None` if there is none.
+    pub(crate) fn describe(&self) -> Option<String> {
+        let ConnectionTarget::Remote { address, .. } = self.way().ok()? else {
+            return Some("local cluster".to_owned());
+        };
+        Some(match self.saved_context() {
+            Some((_, name, _)) => format!("cluster {name} ({address})"),
+            None => format!("cluster {address}"),
+        })
     }
 
     pub fn api(&self) -> Result<Api, CliError> {
@@ -109,7 +162,7 @@ impl ConnectionArgs {
         nodes: &[Node],
     ) -> Result<(), ContextsError> {
         // A user who names an address in the environment has no contexts, and gets none by that.
-        let Some((path, Context { url, .. })) = self.saved_context() else { return Ok(()) };
+        let Some((path, _, Context { url, .. })) = self.saved_context() else { return Ok(()) };
         Contexts::change(&path, |contexts| {
             for context in contexts.contexts.values_mut().filter(|context| context.url == url) {
                 context.ssh.extend(logins.clone());
@@ -119,18 +172,19 @@ impl ConnectionArgs {
     }
 
     pub(crate) fn ssh_logins(&self) -> BTreeMap<NodeName, SshLogin> {
-        self.saved_context().map(|(_, context)| context.ssh).unwrap_or_default()
+        self.saved_context().map(|(.., context)| context.ssh).unwrap_or_default()
     }
 
-    /// Returns the file of the contexts, and a context for the cluster's address.
-    fn saved_context(&self) -> Option<(PathBuf, Context)> {
+    /// Returns the file of the contexts, and a context for the cluster's address with its name.
+    fn saved_context(&self) -> Option<(PathBuf, String, Context)> {
         let Ok(ConnectionTarget::Remote { address, token, .. }) = self.way() else { return None };
         let path = contexts::path(&|name| std::env::var(name).ok()).ok()?;
-        let contexts = Contexts::load(&path).ok()?.contexts.into_values();
+        let contexts = Contexts::load(&path).ok()?.contexts.into_iter();
         let url = address.to_string();
-        let context =
-            contexts.filter(|context| context.url == url).max_by_key(|context| context.token == token)?;
-        Some((path, context))
+        let (name, context) = contexts
+            .filter(|(_, context)| context.url == url)
+            .max_by_key(|(_, context)| context.token == token)?;
+        Some((path, name, context))
     }
 
     /// Chooses a way: what is nearer to the user wins.
@@ -153,6 +207,13 @@ impl ConnectionArgs {
         }
         if let Some(context) = env("MILL_CONTEXT") {
             return of_context(Some(&context), env);
+        }
+        if let Some(pinned) = around.pinned {
+            return of_context(Some(pinned), env).map_err(|error| {
+                error.context(format!("the Compose file pins the context `{pinned}`")).hint(format!(
+                    "create it with `mill login URL --name {pinned}`, or choose a cluster with `--context` or `--socket`"
+                ))
+            });
         }
         let socket = Path::new(SOCKET);
         if around.is_root && (around.exists)(socket) {
@@ -270,11 +331,12 @@ mod tests {
         env: Vec<(&'static str, String)>,
         is_root: bool,
         socket: bool,
+        pinned: Option<String>,
     }
 
     impl World {
         fn new(is_root: bool, socket: bool) -> Self {
-            Self { home: tempfile::tempdir().unwrap(), env: vec![], is_root, socket }
+            Self { home: tempfile::tempdir().unwrap(), env: vec![], is_root, socket, pinned: None }
         }
 
         fn with(mut self, name: &'static str, value: impl Into<String>) -> Self {
@@ -298,7 +360,12 @@ mod tests {
                 _ => self.env.iter().find(|(key, _)| *key == name).map(|(_, value)| value.clone()),
             };
             let exists = |path: &Path| self.socket && path == Path::new(SOCKET);
-            let around = CliEnvironment { env: &env, is_root: self.is_root, exists: &exists };
+            let around = CliEnvironment {
+                env: &env,
+                is_root: self.is_root,
+                exists: &exists,
+                pinned: self.pinned.as_ref(),
+            };
             reach.choose(&around).map(|way| match way {
                 ConnectionTarget::Socket(path) => path.display().to_string(),
                 ConnectionTarget::Remote { address, .. } => address.to_string(),
@@ -315,6 +382,15 @@ mod tests {
         };
         assert_eq!(Vec::from_iter([address].iter().chain(&others).map(|it| it.port)), [1, 2, 3]);
         assert!(remote(" , ", &env).is_err() && remote("a:1,b:x", &env).is_err());
+    }
+
+    #[test]
+    fn pinned_context_yields_only_to_options_and_variables() {
+        let pinning =
+            |name: &str| World { pinned: Some(name.to_owned()), ..World::new(true, true).logged_in() };
+        assert_eq!(pinning("far").choose(&none()).unwrap(), "https://far:4400");
+        assert_eq!(pinning("far").with("MILL_CONTEXT", "near").choose(&none()).unwrap(), "https://near:4400");
+        assert!(pinning("prod").choose(&none()).unwrap_err().message.contains("pins the context `prod`"));
     }
 
     fn none() -> ConnectionArgs {

@@ -16,6 +16,7 @@ use super::exit::Exit;
 use super::follow;
 use super::image::{BuildArgs, PendingBuilds};
 use super::readiness::{self, Patience};
+use super::target_line;
 use super::ui::Ui;
 use super::up::dns_records;
 
@@ -80,6 +81,7 @@ pub(crate) async fn run(ui: &mut Ui<'_>, args: &DeployArgs) -> Result<(), CliErr
     }
     args.file.note_choice(ui)?;
     let mut deployment = args.file.read_for(&[], &args.reach).await?;
+    target_line::announce(ui, Some(&deployment.spec.name))?;
     deployment.draw_warnings(ui)?;
     deployment.request.replace = args.replace;
     deployment.request.watch = args.watch;
@@ -101,6 +103,7 @@ pub(super) async fn begin(
     yes: bool,
 ) -> Result<Deploy, CliError> {
     deployment.require_state()?;
+    deployment.warn_of_override(ui)?;
     if let Some(project) = &deployment.compose {
         identity::confirm(ui, &deployment.spec.name, &project.model, yes)?;
     }
@@ -167,9 +170,13 @@ async fn call_off(
     id: Option<DeployId>,
 ) -> Result<(), CliError> {
     let id = match id {
-        Some(id) => id,
+        Some(id) => {
+            target_line::announce(ui, Some(&api.deploy_status(id).await?.project))?;
+            id
+        }
         None => {
             let project = super::workload::project_of(api, &args.file.source).await?;
+            target_line::announce(ui, Some(&project.name))?;
             project.deploying.ok_or_else(|| {
                 CliError::new(Exit::Refused, format!("no deploy of {} is under way", project.name))
                     .because("there is nothing to cancel")

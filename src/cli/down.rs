@@ -60,6 +60,7 @@ pub(crate) async fn run(ui: &mut Ui<'_>, args: &DownArgs) -> Result<(), CliError
     })?;
     let api = args.reach.api()?;
     let project = files.name;
+    crate::target_line::announce(ui, Some(&project))?;
     if let Some(model) = &files.compose {
         identity::confirm(ui, &project, model, args.yes)?;
     }

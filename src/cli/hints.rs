@@ -24,8 +24,11 @@ const FILE_OPTIONS: [(&str, &str); 6] = [
     ("docker_socket", "--docker-socket"),
 ];
 
+/// The same for the options that choose an environment.
+const ENVIRONMENT_OPTIONS: [(&str, &str); 2] = [("environment", "--env"), ("like", "--like")];
+
 /// Commands that act on one machine. Their hints say on which to run them.
-const MACHINE_COMMANDS: [&str; 9] =
+pub(super) const MACHINE_COMMANDS: [&str; 9] =
     ["clean", "daemon", "dev", "doctor", "init", "join", "leave", "recover", "unseal"];
 
 /// Commands that take a project as their argument, and mean the one of the working directory without it.
@@ -38,6 +41,9 @@ static SCOPE: OnceLock<Scope> = OnceLock::new();
 pub(super) struct Scope {
     cluster: Vec<GivenOption>,
     files: Vec<GivenOption>,
+    environment: Vec<GivenOption>,
+    /// The context of that environment, for commands that name their project themselves.
+    pin: Option<GivenOption>,
 }
 
 #[derive(Debug, Clone)]
@@ -68,7 +74,18 @@ impl Scope {
         Self {
             cluster: CLUSTER_OPTIONS.into_iter().flat_map(given).collect(),
             files: FILE_OPTIONS.into_iter().flat_map(given).collect(),
+            environment: ENVIRONMENT_OPTIONS.into_iter().flat_map(given).collect(),
+            pin: None,
         }
+    }
+
+    /// Adds the pinned context, if another command might select a different one.
+    pub(super) fn with_pin(&self, context: Option<&str>) -> Self {
+        let is_needed = self.cluster.is_empty() && !(self.environment.is_empty() && self.files.is_empty());
+        let value = context.filter(|_| is_needed).and_then(|name| shlex::try_quote(name).ok());
+        let pin =
+            value.map(|value| GivenOption { id: "context", flag: "--context", value: value.into_owned() });
+        Self { pin, ..self.clone() }
     }
 
     /// Adds the file options that stand before a subcommand.
@@ -82,7 +99,9 @@ impl Scope {
     }
 
     fn qualify(&self, text: &str) -> String {
-        if self.cluster.is_empty() && self.files.is_empty() || !text.contains("`mill ") {
+        if self.cluster.is_empty() && self.files.is_empty() && self.environment.is_empty()
+            || !text.contains("`mill ")
+        {
             return text.to_owned();
         }
         let program = Cli::command();
@@ -107,13 +126,22 @@ impl Scope {
         let (name, arguments) = words.split_at(length);
         let is_one_of = |names: &[&str]| name.first().is_some_and(|first| names.contains(first));
         let takes = |id: &str| command.get_arguments().any(|argument| argument.get_id() == id);
-        let cluster = self.cluster.iter().filter(|option| takes(option.id) && !is_one_of(&MACHINE_COMMANDS));
+        let lacks_project =
+            is_one_of(&PROJECT_COMMANDS) && arguments.iter().all(|word| word.starts_with('-'));
         let files = if takes("env_files") { self.files.as_slice() } else { &[] };
+        let finds_project =
+            lacks_project || takes("env_files") && takes("environment") && !arguments.contains(&"-p");
+        let environment = if finds_project { self.environment.as_slice() } else { &[] };
+        let pin = self.pin.iter().filter(|_| environment.is_empty() && files.is_empty());
+        let cluster =
+            self.cluster.iter().chain(pin).filter(|option| takes(option.id) && !is_one_of(&MACHINE_COMMANDS));
         let mut completed = name.to_vec();
-        for option in files.iter().chain(cluster).filter(|option| !arguments.contains(&option.flag)) {
+        for option in
+            files.iter().chain(environment).chain(cluster).filter(|option| !arguments.contains(&option.flag))
+        {
             completed.extend([option.flag, &option.value]);
         }
-        if is_one_of(&PROJECT_COMMANDS) && arguments.iter().all(|word| word.starts_with('-')) {
+        if lacks_project {
             completed.extend(
                 self.files.iter().filter(|option| option.id == "project").map(|option| option.value.as_str()),
             );
@@ -156,6 +184,20 @@ mod tests {
         ] {
             assert_eq!(scope.qualify(&format!("try `{hint}` now")), format!("try `{expected}` now"));
             assert!(parse(shlex::split(expected).unwrap()).is_ok(), "{expected}");
+        }
+    }
+
+    #[test]
+    fn suggested_command_repeats_the_environment_or_its_context() {
+        let scope =
+            parse(["mill", "up", "--env", "pr-1", "--like", "staging"]).unwrap().scope.with_pin(Some("test"));
+        for (hint, expected) in [
+            ("mill down", "mill down --env pr-1 --like staging"),
+            ("mill logs -f", "mill logs --env pr-1 --like staging -f"),
+            ("mill rollback notes-pr-1", "mill rollback --context test notes-pr-1"),
+            ("mill down -p other --purge", "mill down --context test -p other --purge"),
+        ] {
+            assert_eq!(scope.qualify(&format!("`{hint}`")), format!("`{expected}`"));
         }
     }
 

@@ -68,12 +68,14 @@ mod run_target;
 mod scale;
 mod secret;
 mod secret_input;
+mod selection;
 mod services;
 mod settings;
 mod ship;
 mod spawn;
 mod status;
 mod stop;
+mod target_line;
 mod text_file;
 mod token;
 mod top;
@@ -82,6 +84,7 @@ mod undeploy;
 mod unknown_command;
 mod unseal;
 mod up;
+mod usage_errors;
 mod version;
 mod volume;
 mod why;
@@ -98,7 +101,6 @@ mod tests;
 
 use std::ffi::OsString;
 
-use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use mill_model::DeployId;
 
@@ -110,6 +112,7 @@ pub use machines::set_release_url;
 pub use node_args::{CONFIG_FILE, NodeArgs, SOCKET};
 pub use node_commands::{CleanArgs, DaemonArgs, DevArgs, NodeCommand, PlaneArgs};
 pub use text_file::read_text;
+use usage_errors::{tell, usage, with_own_exit_code};
 pub use version::set_version;
 
 /// Name of the program.
@@ -249,6 +252,7 @@ pub struct Client {
     command: Box<Command>,
     json: bool,
     scope: hints::Scope,
+    line: Box<selection::CommandLine>,
 }
 
 /// Reads the command line. What is wrong with it is said here.
@@ -264,72 +268,16 @@ fn parse(args: impl IntoIterator<Item: Into<OsString>>) -> Result<Client, clap::
     let args: Vec<OsString> = args.into_iter().map(Into::into).collect();
     let wants_all = args.get(1).is_some_and(|arg| arg == "--help-all");
     let command = if wants_all { Cli::command() } else { Cli::command().override_help(overview::text()) };
-    let args = run::separate_program_flags(args, &command);
-    let matches = command.try_get_matches_from(args)?;
+    let words = run::separate_program_flags(args, &command);
+    let matches = command.try_get_matches_from(&words)?;
     let innermost = std::iter::successors(Some(&matches), |outer| Some(outer.subcommand()?.1)).last();
     let json = innermost.is_some_and(|matches| matches!(matches.try_get_one("json"), Ok(Some(true))));
     let mut scope = innermost.map(hints::Scope::of).unwrap_or_default();
     if let Some(compose) = matches.subcommand_matches("compose") {
         scope.add_files(compose);
     }
-    Ok(Client { command: Box::new(Cli::from_arg_matches(&matches)?.command), json, scope })
-}
-
-/// Says what is wrong with a line, or the help that it asks for.
-fn tell(wrong: &clap::Error, args: &[OsString]) -> Exit {
-    let is_of_docker =
-        command_of(args) == Some("compose") && !args.iter().any(|arg| arg == "config" || arg == "convert");
-    let of = |error| match is_followed(args) {
-        true => attach::of_mill(error),
-        false if is_of_docker => compose::as_docker(error),
-        false => error,
-    };
-    match (misread(wrong, args), wants_json(args)) {
-        (Some(error), json) => report(&of(error), json),
-        (None, true) if wrong.use_stderr() => report(&of(usage(wrong)), true),
-        (None, _) => {
-            // If even this can't be written, there is no way left to report the failure.
-            drop(wrong.print());
-            if wrong.use_stderr() { of(CliError::usage("")).exit } else { Exit::Ok }
-        }
-    }
-}
-
-/// Returns true if an unreadable command line was to end with a program's exit code. Its own failures have another
-/// exit code then.
-fn is_followed(args: &[OsString]) -> bool {
-    let has = |names: [&str; 2]| args.iter().any(|arg| names.iter().any(|name| arg == name));
-    match command_of(args) {
-        Some("run") => !has(["-d", "--detach"]),
-        Some("spawn") => has(["-w", "--wait"]),
-        _ => false,
-    }
-}
-
-/// The command of a line that can't be read.
-fn command_of(args: &[OsString]) -> Option<&str> {
-    args.iter().skip(1).find(|arg| !is_option(arg))?.to_str()
-}
-
-/// Returns true if an unreadable command line requests JSON.
-fn wants_json(args: &[OsString]) -> bool {
-    args.iter().take_while(|arg| *arg != "--").any(|arg| arg == "--json")
-}
-
-/// clap's complaint for a program: its first paragraph says what is wrong, its tips and its usage what to do.
-fn usage(wrong: &clap::Error) -> CliError {
-    let text = wrong.to_string();
-    let mut paragraphs = text.split("\n\n").map(|part| part.split_whitespace().collect::<Vec<_>>().join(" "));
-    let message = paragraphs.next().unwrap_or_default();
-    let error = CliError::usage(message.strip_prefix("error: ").unwrap_or(&message));
-    let advice = |part: &str| {
-        part.strip_prefix("tip: ").or_else(|| part.strip_prefix("For more information, ")).map(str::to_owned)
-    };
-    paragraphs.fold(error, |error, part| match (part.starts_with("Usage: "), &error.hint, advice(&part)) {
-        (true, _, _) => error.because(part),
-        (false, None, Some(advice)) => error.hint(advice),
-        _ => error,
-    })
+    let command = Box::new(Cli::from_arg_matches(&matches)?.command);
+    Ok(Client { command, json, scope, line: Box::new(selection::CommandLine { words, matches }) })
 }
 
 fn invocation(client: Client) -> Invocation {
@@ -344,45 +292,19 @@ fn invocation(client: Client) -> Invocation {
     })
 }
 
-/// For a first word that is no command, and for options that other tools have, a better answer than clap's.
-fn misread(wrong: &clap::Error, args: &[OsString]) -> Option<CliError> {
-    if wrong.kind() == ErrorKind::UnknownArgument {
-        let (Some(ContextValue::String(typed)), Some(command)) =
-            (wrong.get(ContextKind::InvalidArg), command_of(args))
-        else {
-            return None;
-        };
-        let (why, todo) = unknown_command::untaken(command, typed)?;
-        return Some(CliError::usage(format!("`mill {command}` takes no `{typed}`")).because(why).hint(todo));
-    }
-    if wrong.kind() != ErrorKind::InvalidSubcommand {
-        return None;
-    }
-    let Some(ContextValue::String(typed)) = wrong.get(ContextKind::InvalidSubcommand) else { return None };
-    let line = args.iter().skip(1).filter(|arg| !is_option(arg));
-    let line: Vec<String> = line.map(|arg| arg.to_string_lossy().into_owned()).collect();
-    if line.first() == Some(typed) {
-        let word = unknown_command::look_up(&line)
-            .unwrap_or_else(|| unknown_command::slip_of(typed, &Cli::command()));
-        return Some(word.answer(typed));
-    }
-    // Below a command of ours: `mill node ls`, `mill node drain`.
-    let whole = || Some(unknown_command::look_up(&line)?.answer(&line.get(..2)?.join(" ")));
-    let later = || {
-        unknown_command::look_up(line.get(1..)?)
-            .filter(|word| *word == unknown_command::UnknownCommand::Later)
-    };
-    whole().or_else(|| Some(later()?.answer(typed)))
-}
-
-fn is_option(arg: &OsString) -> bool {
-    arg.to_str().is_some_and(|arg| arg.starts_with('-'))
-}
-
 /// Runs a command to its end.
 pub async fn run(client: &Client) -> Exit {
-    client.scope.install();
-    with_ui(client.json, async |ui| Box::pin(run_on(ui, &client.command)).await).await
+    let steps = async |ui: &mut ui::Ui<'_>| {
+        let selection = client.line.select(compose::ComposeFiles::here());
+        let selection = selection.map_err(|error| with_own_exit_code(error, &client.line.words))?;
+        selection.install();
+        client.scope.with_pin(selection.context.as_deref()).install();
+        target_line::begin(ui, &client.line)?;
+        let narrowed =
+            client.line.with_project(&selection).map(parse).transpose().map_err(|wrong| usage(&wrong))?;
+        Box::pin(run_on(ui, &narrowed.as_ref().unwrap_or(client).command)).await
+    };
+    with_ui(client.json, steps).await
 }
 
 /// Runs a command with the standard streams of this process, and reports its error.

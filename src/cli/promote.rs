@@ -43,6 +43,7 @@ pub(crate) async fn run(ui: &mut Ui<'_>, api: &Api, args: &PromoteArgs) -> Resul
         }
         (Err(error), None) => return Err(error),
     };
+    crate::target_line::announce(ui, Some(&project.name))?;
     let id = project.deploying.ok_or_else(|| {
         CliError::new(Exit::Refused, format!("no deploy of {} is under way", project.name))
             .because("canaries exist only during a deploy")

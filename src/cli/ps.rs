@@ -66,7 +66,8 @@ pub(crate) async fn run(ui: &mut Ui<'_>, api: &Api, args: &PsArgs) -> Result<(),
         };
         return compose::list_containers(ui, &args.reach, project, &options).await;
     }
-    let here = if args.project.is_none() && !ui.json { workload::of_compose_file(api).await? } else { None };
+    let is_here = args.project.is_none() || crate::selection::environment().is_some();
+    let here = if is_here && !ui.json { workload::of_compose_file(api).await? } else { None };
     let project = args.project.clone().or_else(|| Some(here.as_ref()?.first()?.workload.project.clone()));
     let query = TaskQuery { project: project.clone(), task: None, all: true };
     let mut tasks = api.tasks(&query).await?;

@@ -39,6 +39,7 @@ pub(crate) async fn run(ui: &mut Ui<'_>, api: &Api, args: &RestartArgs) -> Resul
         names => workload::find_all(api, names).await?,
     };
     for (index, workload) in workloads.iter().enumerate() {
+        crate::target_line::announce(ui, Some(&workload.project))?;
         let files = SourceArgs::default().compose_files().ok();
         let deploy = match reload::begin(ui, &args.reach, files, workload, None).await? {
             Some(deploy) => deploy,

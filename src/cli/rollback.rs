@@ -36,6 +36,7 @@ pub(crate) struct RollbackArgs {
 pub(crate) async fn run(ui: &mut Ui<'_>, api: &Api, args: &RollbackArgs) -> Result<(), CliError> {
     let project =
         super::workload::project(api, args.project.as_deref().or(args.project_option.as_deref())).await?;
+    crate::target_line::announce(ui, Some(&project.name))?;
     let deploy = api.rollback(&project.name, args.to).await?;
     follow::begun(ui, api, &deploy, args.detach).await
 }

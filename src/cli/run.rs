@@ -15,7 +15,7 @@ use super::connection::ConnectionArgs;
 use super::error::CliError;
 use super::exec::task_input::InputMode;
 use super::run_target::{self, LocalProject};
-use super::spawn::{ChangeArgs, begin, spawned};
+use super::spawn::{ChangeArgs, announce, begin, spawned};
 use super::ui::Ui;
 
 /// Run a one-off task in a new container
@@ -28,6 +28,7 @@ use super::ui::Ui;
 /// restarted.
 #[derive(Debug, Args)]
 #[command(
+    mut_arg("environment", crate::connection::long_environment),
     after_help = "Examples:\n  mill run alpine -- echo hello\n  mill run -p shop -e TOKEN='${secret(api.token)}' example.com/report:v2 > report.csv\n  mill run --detach --timeout 6h registry.example.com/import:v3"
 )]
 pub(crate) struct RunArgs {
@@ -70,7 +71,9 @@ pub(crate) struct RunArgs {
 
 pub(crate) async fn run(ui: &mut Ui<'_>, api: &Api, args: &RunArgs) -> Result<(), CliError> {
     if args.detach {
-        let task = begin(ui, api, &request(api, args).await?).await?;
+        let request = request(api, args).await?;
+        announce(ui, &request, false)?;
+        let task = begin(ui, api, &request).await?;
         return spawned(ui, &task);
     }
     let input = if args.tty {
@@ -81,7 +84,9 @@ pub(crate) async fn run(ui: &mut Ui<'_>, api: &Api, args: &RunArgs) -> Result<()
         InputMode::detect()
     };
     let attached = async {
-        let task = begin(ui, api, &input.apply(request(api, args).await?)).await?;
+        let request = input.apply(request(api, args).await?);
+        announce(ui, &request, true)?;
+        let task = begin(ui, api, &request).await?;
         attach::to_the_end(ui, api, task, input).await
     };
     attached.await.map_err(attach::of_mill)

@@ -59,6 +59,7 @@ impl ScaleArgs {
 pub(crate) async fn run(ui: &mut Ui<'_>, api: &Api, args: &ScaleArgs) -> Result<(), CliError> {
     let (name, replicas) = args.wanted()?;
     let workload = super::workload::find(api, &args.project.prefix(name)?).await?;
+    crate::target_line::announce(ui, Some(&workload.project))?;
     let deploy = api.scale(&workload, replicas).await?;
     follow::begun(ui, api, &deploy, args.detach).await
 }

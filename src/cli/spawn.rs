@@ -23,6 +23,7 @@ use super::ui::Ui;
 /// fails.
 #[derive(Debug, Args)]
 #[command(
+    mut_arg("environment", crate::connection::long_environment),
     after_help = "Examples:\n  mill spawn migrate\n  mill spawn shop/migrate --wait -- --to v2\n  mill spawn report -e DAY=2026-11-22 --memory 1G --timeout 2h"
 )]
 pub(crate) struct SpawnArgs {
@@ -127,11 +128,20 @@ async fn spawn(ui: &mut Ui<'_>, api: &Api, args: &SpawnArgs) -> Result<(), CliEr
         ..args.changes.request(&args.command)
     };
     let input = if args.wait { InputMode::detect() } else { InputMode::Closed };
+    announce(ui, &request, args.wait)?;
     let task = begin(ui, api, &input.apply(request)).await?;
     match args.wait {
         true => attach::to_the_end(ui, api, task, input).await,
         false => spawned(ui, &task),
     }
+}
+
+/// Prints the task's cluster and project, unless a script reads the container's stderr.
+pub(crate) fn announce(ui: &mut Ui<'_>, request: &SpawnRequest, is_attached: bool) -> Result<(), CliError> {
+    if is_attached && ui.talk_terminal.width.is_none() {
+        return Ok(());
+    }
+    crate::target_line::announce(ui, request.project.as_ref())
 }
 
 /// Has a task run, and passes on what its user should know.

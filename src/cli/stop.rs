@@ -78,6 +78,7 @@ pub(super) async fn stop_all(
     grace: Option<Duration>,
 ) -> Result<(), CliError> {
     for Service { workload, wanted, .. } in services.iter().rev() {
+        crate::target_line::announce(ui, Some(&workload.project))?;
         if *wanted == 0 {
             ui.say(&format!("{workload} is stopped already"))?;
             continue;
@@ -92,6 +93,7 @@ pub(crate) async fn start(ui: &mut Ui<'_>, api: &Api, args: &StartArgs) -> Resul
     let file = spec_here().ok();
     for service in workload::services(api, &args.project.prefix_all(api, &args.names).await?).await? {
         let workload = &service.workload;
+        crate::target_line::announce(ui, Some(&workload.project))?;
         let in_file = file
             .iter()
             .filter(|file| file.name == workload.project)

@@ -14,6 +14,7 @@ use tempfile::TempDir;
 use tokio::net::UnixListener;
 
 use super::fixtures::Screen;
+use super::usage_errors::{misread, wants_json};
 use super::*;
 
 /// A cluster with one project, in this process. It does whatever it is asked to at once.
@@ -230,7 +231,7 @@ async fn each_command_asks_what_it_should() {
         ("rebalance", vec!["POST /v1/rebalance {}", "GET /v1/rebalance"]),
         ("token revoke ci", vec!["DELETE /v1/tokens/ci {}"]),
         ("deploy --attach 14", vec!["GET /v1/deploys/14", progress]),
-        ("deploy --cancel 14", vec!["POST /v1/deploys/14/cancel {}", progress]),
+        ("deploy --cancel 14", vec!["GET /v1/deploys/14", "POST /v1/deploys/14/cancel {}", progress]),
         ("deploy --cancel --project shop -d", vec![projects, "POST /v1/deploys/14/cancel {}"]),
     ] {
         let (seen, printed, result) = cluster.run(line).await;

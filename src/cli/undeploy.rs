@@ -35,6 +35,7 @@ pub(crate) struct UndeployArgs {
 pub(crate) async fn run(ui: &mut Ui<'_>, api: &Api, args: &UndeployArgs) -> Result<(), CliError> {
     let project =
         super::workload::project(api, args.project.as_deref().or(args.project_option.as_deref())).await?;
+    crate::target_line::announce(ui, Some(&project.name))?;
     let all = usize::try_from(project.services.saturating_add(project.tasks)).unwrap_or(usize::MAX);
     let what = count(all, "service");
     ui.confirm(&format!("Stop and forget project {} with its {what}?", project.name), args.yes)?;

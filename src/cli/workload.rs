@@ -111,7 +111,9 @@ pub(crate) async fn qualified(api: &Api, name: &str) -> Result<String, CliError>
 
 /// The services and tasks of the Compose file here, as they are deployed. `None` if there are none.
 pub(crate) async fn of_compose_file(api: &Api) -> Result<Option<Vec<Service>>, CliError> {
-    let Ok(ProjectHere::Compose(project)) = ProjectHere::find() else { return Ok(None) };
+    let Ok(ProjectHere::Compose(project) | ProjectHere::Environment(project)) = ProjectHere::find() else {
+        return Ok(None);
+    };
     let mut services = api.services().await?;
     services.retain(|service| service.workload.project == project);
     Ok((!services.is_empty()).then_some(services))

@@ -131,10 +131,10 @@ fn reach(words: &[OsString]) -> ConnectionArgs {
         at_once.or_else(then).filter(|value| !value.is_empty()).map(str::to_owned)
     };
     ConnectionArgs {
-        json: false,
         context: said("--context"),
         addr: said("--addr"),
         socket: said("--socket").map(Into::into),
+        ..ConnectionArgs::default()
     }
 }
 

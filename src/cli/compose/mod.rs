@@ -43,6 +43,8 @@ const COMPOSE_VERSION: &str = "2.40.0";
 /// `config` and `convert`.
 #[derive(Debug, Args)]
 #[command(
+    mut_arg("environment", |arg| crate::connection::long_environment(arg).global(true)),
+    mut_arg("like", |arg| arg.global(true)),
     mut_arg("json", |arg| arg.global(true)),
     mut_arg("context", |arg| arg.global(true)),
     mut_arg("addr", |arg| arg.global(true)),
@@ -89,6 +91,12 @@ enum ComposeCommand {
     Version(VersionArgs),
 }
 
+impl ComposeCommand {
+    const fn changes_project(&self) -> bool {
+        !matches!(self, Self::Exec(_) | Self::Cp(_) | Self::Logs(_) | Self::Ps(_) | Self::Port(_))
+    }
+}
+
 /// Show the version of Docker Compose that these commands follow
 #[derive(Debug, Args)]
 struct VersionArgs {
@@ -113,6 +121,9 @@ pub(crate) async fn run(ui: &mut Ui<'_>, args: &ComposeArgs) -> Result<(), CliEr
 
 async fn run_on_project(ui: &mut Ui<'_>, args: &ComposeArgs) -> Result<(), CliError> {
     let target = &Target::find(&args.source, &args.reach)?;
+    if args.command.changes_project() {
+        crate::target_line::announce(ui, Some(&target.project))?;
+    }
     match &args.command {
         ComposeCommand::Up(args) => up::run(ui, target, args).await,
         ComposeCommand::Down(args) => down::down(ui, target, args).await,

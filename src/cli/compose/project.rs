@@ -5,15 +5,15 @@ use std::path::{Path, PathBuf};
 use mill_api::daemon::DaemonState;
 use mill_api::deploys::DeployRequest;
 use mill_api::secrets::Value;
-use mill_compose::{Conversion, ConvertOptions, Findings, Model, Request};
+use mill_compose::{Conversion, ConvertOptions, EnvironmentKind, Findings, Model, Request};
 use mill_config::{Diagnostics, Source, ValidConfig};
 use mill_model::compose::ProjectOrigin;
 
 use super::Disk;
-use crate::attachments;
 use crate::config_file::ComposeChanges;
 use crate::connection::ConnectionArgs;
 use crate::error::CliError;
+use crate::{attachments, selection};
 
 /// The files of a project, before they are read.
 #[derive(Debug, Clone)]
@@ -36,7 +36,12 @@ impl ComposeFiles {
             .filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()));
         let working_directory = std::env::current_dir().unwrap_or_else(|_| PathBuf::from("/"));
         Self {
-            request: Request { working_directory, variables: variables.collect(), ..Request::default() },
+            request: Request {
+                working_directory,
+                variables: variables.collect(),
+                environment: selection::environment(),
+                ..Request::default()
+            },
             disk: Disk::default(),
         }
     }
@@ -61,12 +66,18 @@ impl ComposeFiles {
 
     /// Asks the cluster for the project's state, which later reads take into account. Returns false if the node is too old to tell.
     pub(crate) async fn look_up(&mut self, reach: &ConnectionArgs) -> Result<bool, CliError> {
-        let Some(project) = self.read()?.project() else { return Ok(true) };
+        let model = self.read()?;
+        let Some(project) = model.project() else { return Ok(true) };
+        let is_undefined = model.environment().is_some_and(|it| it.kind == EnvironmentKind::Undefined);
         let api = reach.api()?;
         if reach.is_on_node() && api.daemon().await?.state == DaemonState::Idle {
             return Ok(true);
         }
         let Some(state) = api.project_state(&project).await? else { return Ok(false) };
+        let preview = state.origin.as_ref().and_then(|origin| origin.preview.as_ref());
+        if let Some(asked) = self.request.environment.as_mut().filter(|_| is_undefined) {
+            asked.like = preview.map(|preview| preview.like.clone());
+        }
         self.request.deployed = state;
         Ok(true)
     }

@@ -11,12 +11,13 @@ mod tests;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use clap::Args;
 use mill_api::client::ClientError;
 use mill_api::deploys::DeployRequest;
 use mill_api::plan::Warning;
-use mill_compose::{DomainRequest, FILE_NAMES, Findings};
+use mill_compose::{DomainRequest, Environment, FILE_NAMES, Findings, Model};
 use mill_config::ValidConfig;
 use mill_model::{ImageRef, ProjectName, ProjectSpec, WorkloadName};
 
@@ -27,6 +28,7 @@ use super::compose::{ComposeFiles, ComposeProject};
 use super::connection::ConnectionArgs;
 use super::error::{CliError, draw};
 use super::exit::Exit;
+use super::selection;
 use super::ui::Ui;
 
 /// Default name of a config file.
@@ -55,6 +57,10 @@ pub(crate) struct FileArgs {
     /// Remove the domains that `--domain` has set
     #[arg(long, conflicts_with = "domains")]
     no_domain: bool,
+
+    /// Delete the preview with all its data when it hasn't been deployed for this long, such as `7d`
+    #[arg(long, value_name = "TIME", requires = "like", value_parser = humantime::parse_duration)]
+    expires: Option<Duration>,
 }
 
 /// A project that was read and checked. No request was sent yet.
@@ -70,6 +76,8 @@ pub(crate) struct Deployment {
     overridden: Vec<WorkloadName>,
     /// The reason for which the project's state is unknown. It is reported after the file's own errors and warnings.
     lookup_error: Option<CliError>,
+    /// The override file that is about to reach a remote cluster, though the command line doesn't name it.
+    remote_override: Option<PathBuf>,
 }
 
 impl FileArgs {
@@ -116,7 +124,24 @@ impl FileArgs {
             },
             Format::Config(_) => None,
         };
-        Ok(Deployment { lookup_error, ..self.prepare(format, services, reach.is_on_node())? })
+        let (is_piped, automatic) = match &format {
+            Format::Compose(files) => {
+                (files.disk.piped.is_some(), files.request.automatic_override(&files.disk))
+            }
+            Format::Config(_) => (false, None),
+        };
+        let deployment = self.prepare(format, services, reach.is_on_node())?;
+        let model = deployment.compose.as_ref().map(|project| &project.model);
+        if let Some(context) = model.and_then(Model::context).filter(|_| is_piped && !reach.is_explicit()) {
+            return Err(CliError::usage("a file from a pipe can't pin the context")
+                .hint(format!("add `--context {context}`")));
+        }
+        let is_read = model.is_some_and(|model| model.environment().is_none());
+        Ok(Deployment {
+            lookup_error,
+            remote_override: automatic.filter(|_| is_read && reach.is_remote()),
+            ..deployment
+        })
     }
 
     fn prepare(&self, format: Format, services: &[String], is_on_node: bool) -> Result<Deployment, CliError> {
@@ -142,6 +167,9 @@ impl FileArgs {
                 })?
             }
         };
+        if let Some(preview) = request.origin.as_mut().and_then(|origin| origin.preview.as_mut()) {
+            preview.lifetime = self.expires;
+        }
         request.images = self.images(&request.file, &mut parsed)?;
         request.grants = grants::explicit(&parsed.spec, &self.allowed_mounts, is_on_node)?;
         if is_on_node && let Some(project) = &compose {
@@ -161,6 +189,7 @@ impl FileArgs {
             directory,
             overridden,
             lookup_error: None,
+            remote_override: None,
         };
         deployment.choose_images(Pull::default());
         Ok(deployment)
@@ -218,6 +247,22 @@ impl Deployment {
             .hint(format!("create it with `mill volume create {id}`, or copy Docker's with `mill volume import {id} --docker {name}`")))
     }
 
+    pub(crate) fn environment(&self) -> Option<&Environment> {
+        self.compose.as_ref()?.model.environment()
+    }
+
+    /// Warns before the settings for development reach another machine.
+    pub(crate) fn warn_of_override(&self, ui: &mut Ui<'_>) -> Result<(), CliError> {
+        let Some(name) = self.remote_override.as_ref().and_then(|path| path.file_name()) else {
+            return Ok(());
+        };
+        ui.say(&format!(
+            "warning: {} is deployed to a remote cluster; to leave it out, pass `-f {}` or define an environment",
+            name.display(),
+            self.request.file
+        ))
+    }
+
     pub(crate) fn draw_warnings(&self, ui: &mut Ui<'_>) -> Result<(), CliError> {
         match self.warnings.diagnostics.list.is_empty() {
             true => Ok(()),
@@ -257,6 +302,8 @@ impl Deployment {
 /// The project of the working directory.
 pub(crate) enum ProjectHere {
     Config(ProjectName),
+    /// That of the environment which `--env` names.
+    Environment(ProjectName),
     /// A Compose file may be there for Docker alone, so it counts only if the cluster has its project.
     Compose(ProjectName),
     None,
@@ -266,6 +313,7 @@ impl ProjectHere {
     pub(crate) fn find() -> Result<Self, CliError> {
         let project = SourceArgs::default().whose();
         Ok(match Path::new(FILE).exists() {
+            _ if selection::environment().is_some() => project?.map_or(Self::None, Self::Environment),
             true => project?.map_or(Self::None, Self::Config),
             false => project.ok().flatten().map_or(Self::None, Self::Compose),
         })
@@ -274,7 +322,7 @@ impl ProjectHere {
     /// Its name. `is_deployed` says whether the cluster has a project.
     pub(crate) fn name(self, is_deployed: impl FnOnce(&ProjectName) -> bool) -> Option<ProjectName> {
         match self {
-            Self::Config(name) => Some(name),
+            Self::Config(name) | Self::Environment(name) => Some(name),
             Self::Compose(name) => is_deployed(&name).then_some(name),
             Self::None => None,
         }

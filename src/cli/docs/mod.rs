@@ -49,8 +49,12 @@ Mill selects the cluster from the first of these that applies:
 
 1. `--socket`, `--addr` or `--context`.
 2. `MILL_SOCKET`, `MILL_ADDR` or `MILL_CONTEXT`, in this order.
-3. The local daemon's socket, if it exists and you are root.
-4. The current context, set by `mill login` or `mill context use`.
+3. The context that the Compose file [pins](../guides/environments.md#pin-the-cluster).
+4. The local daemon's socket, if it exists and you are root.
+5. The current context, set by `mill login` or `mill context use`.
+
+In `mill exec`, `run`, `spawn` and `compose`, `--env` sets a container's variable. For these commands, put the environment
+first, as in `mill --env staging exec web -- sh`, or write `--environment`.
 
 ## Output
 
@@ -114,7 +118,8 @@ fn global_options(cli: &Command) -> String {
 fn write_command(text: &mut String, command: &Command, parent_name: &str, global: &str) {
     let name = format!("{parent_name} {}", command.get_name());
     let level = "#".repeat(name.split(' ').count());
-    let help = long_help(command);
+    // The section on global options explains this spelling.
+    let help = long_help(command).replace("--environment <NAME>", "--env <NAME>");
     let _ = writeln!(text, "\n{level} {name}\n\n```text\n{}\n```", help.replace(global, ""));
     if help.contains(global) {
         text.push_str("\nAccepts the [global options](#global-options).\n");

@@ -32,6 +32,7 @@ use pump::{Input, Output};
 /// `mill exec` is terminated, so is the command.
 #[derive(Debug, Args)]
 #[command(
+    mut_arg("environment", crate::connection::long_environment),
     after_help = "Examples:\n  mill exec web-7k2f -- sh\n  mill exec db -- pg_dump -U postgres shop > shop.sql\n  tar c conf | mill exec web -- tar x -C /etc"
 )]
 pub(crate) struct ExecArgs {

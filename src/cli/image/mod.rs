@@ -109,6 +109,7 @@ async fn push(ui: &mut Ui<'_>, api: &Api, args: &PushArgs) -> Result<(), CliErro
                 .hint(format!("give it one: `mill image push {} shop/web`", args.source)));
         }
     };
+    crate::target_line::announce(ui, Some(&repository.project))?;
     let mut steps = Steps::new(ui, repository.name.as_str().len());
     let upload = Upload { image: &image, repository: &repository, tag: name.reference(), source: None };
     let sent = upload.send(ui, &mut steps, api, &known).await?;
@@ -181,6 +182,7 @@ async fn delete(ui: &mut Ui<'_>, api: &Api, args: &DeleteArgs) -> Result<(), Cli
         .split_once('@')
         .map_or((args.name.as_str(), ""), |(name, digest)| (name, digest.trim_start_matches("sha256:")));
     let (repository, wanted) = target(name)?;
+    crate::target_line::announce(ui, Some(&repository.project))?;
     let mut images = api.images().await?.images;
     images.retain(|image| {
         let has_tag = !name.contains(':') || image.tags.iter().any(|tag| tag == wanted.reference());

@@ -175,6 +175,7 @@ pub(crate) async fn run(ui: &mut Ui<'_>, api: &Api, args: &SecretArgs) -> Result
 
 async fn set(ui: &mut Ui<'_>, api: &Api, args: &SetArgs) -> Result<(), CliError> {
     let secret = args.which.to_set(&api.secrets().await?)?;
+    crate::target_line::announce(ui, secret.scope.project())?;
     let value = match (&args.value, &args.file) {
         (Some(text), _) if text == "-" => value::from_stdin()?,
         (Some(text), _) => {
@@ -228,6 +229,7 @@ async fn list(ui: &mut Ui<'_>, api: &Api) -> Result<(), CliError> {
 
 async fn delete(ui: &mut Ui<'_>, api: &Api, args: &DeleteArgs) -> Result<(), CliError> {
     let secret = args.which.known(&api.secrets().await?)?;
+    crate::target_line::announce(ui, secret.scope.project())?;
     ui.confirm(&format!("Delete all versions of the secret {secret}?"), args.yes)?;
     let deleted = api.delete_secret(&secret).await?;
     ui.answer(&deleted, |deleted, _| format!("deleted {}\n", deleted.secret))
@@ -239,6 +241,7 @@ async fn roll(
     secret: &mill_model::SecretId,
     detach: bool,
 ) -> Result<(), CliError> {
+    crate::target_line::announce(ui, secret.scope.project())?;
     let rolled = api.roll_secret(secret).await?;
     if rolled.deploys.is_empty() && rolled.refused.is_empty() {
         ui.say(&format!("everything that uses {secret} runs with its newest version"))?;

@@ -6,12 +6,14 @@ use std::time::Duration;
 use mill_api::Api;
 use mill_api::nodes::NodeState;
 use mill_api::routes::PortStatus;
-use mill_model::ServiceSpec;
 use mill_model::ports::{Protocol, is_likely_http};
 use mill_model::route::{ANY_HOST, PublishedPort};
+use mill_model::{ServiceSpec, Timestamp};
+use serde_json::json;
 
 use crate::config_file::Deployment;
 use crate::error::CliError;
+use crate::exit::Exit;
 use crate::ui::{Ui, duration};
 
 pub(super) async fn show(
@@ -33,6 +35,11 @@ pub(super) async fn show(
     };
     let deployed = api.services().await?;
     let width = spec.services.iter().map(|service| service.name.as_str().len()).max().unwrap_or_default();
+    let expires_at = expiry(api, deployment).await?;
+    if ui.json {
+        let addresses = spec.services.iter().flat_map(|service| of(service, node, None));
+        return print_json(ui, deployment, addresses, expires_at);
+    }
     writeln!(ui.data, "\n{} is running (took {})", spec.name, duration(took))?;
     for service in &spec.services {
         let running = deployed
@@ -43,6 +50,9 @@ pub(super) async fn show(
         for (index, address) in of(service, node, bound).iter().enumerate() {
             writeln!(ui.data, "  {:width$}  {address}", if index == 0 { service.name.as_str() } else { "" })?;
         }
+    }
+    if let Some(at) = expires_at {
+        ui.say(&format!("unless it is deployed again, it is deleted with its data at {at}"))?;
     }
     ui.say(&format!(
         "follow the logs with `mill logs -f project:{}`; stop the project with `mill down`",
@@ -59,6 +69,43 @@ pub(super) async fn show(
         )),
         None => Ok(()),
     }
+}
+
+/// Returns the time at which a preview is deleted.
+async fn expiry(api: &Api, deployment: &Deployment) -> Result<Option<Timestamp>, CliError> {
+    if deployment.request.origin.as_ref().is_none_or(|origin| origin.preview.is_none()) {
+        return Ok(None);
+    }
+    let state = api.clone().consistent().project_state(&deployment.spec.name).await?;
+    let Some(preview) = state.and_then(|state| state.origin?.preview) else {
+        return Err(CliError::new(
+            Exit::Failed,
+            format!("{} is running, but won't expire", deployment.spec.name),
+        )
+        .because("the cluster failed to record that it is a preview")
+        .hint("delete it with `mill down --purge`, and deploy it again"));
+    };
+    Ok(preview.expires_at)
+}
+
+/// Prints the last line of `mill up --json` for an environment. Its domain comes first among the URLs.
+fn print_json(
+    ui: &mut Ui<'_>,
+    deployment: &Deployment,
+    addresses: impl Iterator<Item = String>,
+    expires_at: Option<Timestamp>,
+) -> Result<(), CliError> {
+    let domain = deployment.compose.as_ref().and_then(|project| project.conversion.domains.first());
+    let mut urls: Vec<String> = addresses.filter(|address| address.contains("://")).collect();
+    urls.sort_by_key(|url| domain.is_none_or(|domain| !url.ends_with(&format!("://{}", domain.host))));
+    let summary = json!({
+        "project": deployment.spec.name,
+        "environment": deployment.environment().map(|environment| &environment.name),
+        "url": urls.first(),
+        "urls": urls,
+        "expires_at": expires_at,
+    });
+    ui.line(&summary, |_, _| String::new())
 }
 
 /// `bound` is a port that the program listens on. `node` gives the address of a node that has opened a port.

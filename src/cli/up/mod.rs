@@ -22,7 +22,7 @@ use super::exit::Exit;
 use super::logs::{self, LogsArgs};
 use super::readiness::{self, Patience};
 use super::ui::{Ui, count};
-use super::{deploy, follow, init};
+use super::{deploy, follow, init, target_line};
 
 /// Lines of each replica that `--attach` begins with: enough for the start of a server.
 const ATTACH_LINES: u64 = 100;
@@ -71,6 +71,7 @@ pub(crate) async fn run(ui: &mut Ui<'_>, args: &UpArgs) -> Result<(), CliError> 
     file.source.changes = args.options.changes(|| args.file.source.compose_files())?;
     let mut deployment = file.read_for(&args.options.services, &args.reach).await?;
     args.options.apply(&mut deployment, false);
+    target_line::announce(ui, Some(&deployment.spec.name))?;
     ui.say(&heading(&deployment))?;
     let known = KnownWarnings::of(&deployment);
     known.say_new(ui)?;
@@ -83,7 +84,8 @@ pub(crate) async fn run(ui: &mut Ui<'_>, args: &UpArgs) -> Result<(), CliError> 
     readiness::wait(ui, &api, &services, Patience { timeout, ..Patience::default() }).await?;
     let closed = ports::check(ui, &api, &deployment.spec).await?;
     known.remember();
-    if !ui.json {
+    // Without an environment, scripts expect the deploy's outcome as the last line.
+    if !ui.json || deployment.environment().is_some() {
         addresses::show(ui, &api, &deployment, &closed, begun.elapsed()).await?;
     }
     dns_records::check(ui, &api, &args.reach, &deployment).await?;

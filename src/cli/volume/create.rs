@@ -49,6 +49,7 @@ pub(super) struct CreateArgs {
 
 pub(super) async fn run(ui: &mut Ui<'_>, api: &Api, args: &CreateArgs) -> Result<(), CliError> {
     let id = &volume_id(&args.volume)?;
+    crate::target_line::announce(ui, Some(&id.project))?;
     let volumes = api.volumes().await?;
     if !volumes.iter().any(|volume| volume.id() == *id) {
         // A service's volumes must be on one node.

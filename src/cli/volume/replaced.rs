@@ -61,6 +61,7 @@ pub(super) async fn run(ui: &mut Ui<'_>, api: &Api, args: &ReplacedArgs) -> Resu
     if !args.delete {
         return ui.list(&api.call(REPLACED, id, &()).await?, "no replaced data", render);
     }
+    crate::target_line::announce(ui, Some(&id.project))?;
     ui.confirm(&format!("Delete all replaced data of the volume {id}?"), args.yes)?;
     let deleted = api.call(DELETE_REPLACED, id, &()).await?;
     ui.answer(&deleted, |_, _| format!("{id} has no replaced data any more\n"))

@@ -1,0 +1,286 @@
+//! Selects the environment and the pinned context of a command, before it runs.
+//!
+//! # Why
+//! A process runs one command, and every part of it that looks at the Compose file or at a cluster must make the same choice.
+//! So the choice is made once. A command with `--project` gets that option, which never falls back to another project's names.
+
+use std::ffi::OsString;
+use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
+
+use clap::{ArgMatches, Command, CommandFactory as _};
+use mill_api::names::in_mill;
+use mill_compose::{EnvironmentRequest, Environments};
+use mill_model::ProjectName;
+use mill_model::names::check_label;
+
+use super::Cli;
+use super::compose::ComposeFiles;
+use super::config_file::FILE;
+use super::connection::ConnectionArgs;
+use super::error::CliError;
+use super::hints::MACHINE_COMMANDS;
+
+static SELECTION: OnceLock<Selection> = OnceLock::new();
+
+#[derive(Debug, Default, Clone)]
+pub(super) struct Selection {
+    environment: Option<EnvironmentRequest>,
+    /// The project of that environment.
+    project: Option<ProjectName>,
+    pub(super) context: Option<String>,
+}
+
+/// A command line that was parsed.
+pub(super) struct CommandLine {
+    pub(super) words: Vec<OsString>,
+    pub(super) matches: ArgMatches,
+}
+
+pub(super) fn pinned_context() -> Option<&'static String> {
+    SELECTION.get()?.context.as_ref()
+}
+
+/// Returns the environment that `--env` names.
+pub(super) fn environment() -> Option<EnvironmentRequest> {
+    SELECTION.get()?.environment.clone()
+}
+
+impl Selection {
+    /// Makes this the selection of the process.
+    pub(super) fn install(&self) {
+        SELECTION.get_or_init(|| self.clone());
+    }
+}
+
+impl CommandLine {
+    /// Returns the words that name the command, such as `volume list`.
+    pub(super) fn path(&self) -> Vec<&str> {
+        self.levels().filter_map(ArgMatches::subcommand_name).collect()
+    }
+
+    fn levels(&self) -> impl Iterator<Item = &ArgMatches> {
+        std::iter::successors(Some(&self.matches), |outer| Some(outer.subcommand()?.1))
+    }
+
+    fn values(&self, id: &str) -> Vec<OsString> {
+        let given = self.levels().filter_map(|matches| matches.try_get_raw(id).ok().flatten());
+        given.flatten().map(OsString::from).collect()
+    }
+
+    pub(super) fn value(&self, id: &str) -> Option<String> {
+        Some(self.values(id).pop()?.to_string_lossy().into_owned())
+    }
+
+    pub(super) fn connection(&self) -> ConnectionArgs {
+        ConnectionArgs {
+            context: self.value("context"),
+            addr: self.value("addr"),
+            socket: self.values("socket").pop().map(PathBuf::from),
+            ..ConnectionArgs::default()
+        }
+    }
+
+    /// Returns true if the command, or one above it, has an argument that `is_meant` selects.
+    fn takes(&self, is_meant: impl Fn(&clap::Arg) -> bool) -> bool {
+        let program = Cli::command();
+        let mut command: &Command = &program;
+        self.path().iter().any(|name| {
+            command = command.find_subcommand(name).unwrap_or(command);
+            command.get_arguments().any(&is_meant)
+        })
+    }
+
+    fn reads_files(&self) -> bool {
+        self.takes(|argument| argument.get_id() == "env_files")
+    }
+
+    fn named_project(&self) -> Option<String> {
+        self.value("project").or_else(|| self.value("project_option"))
+    }
+
+    /// `files` are those of the working directory.
+    pub(super) fn select(&self, files: ComposeFiles) -> Result<Selection, CliError> {
+        let environment =
+            self.value("environment").map(|name| EnvironmentRequest { name, like: self.value("like") });
+        let path = self.path();
+        let is_for_machine = path.first().is_some_and(|first| MACHINE_COMMANDS.contains(first))
+            || path == ["backup", "restore"];
+        if is_for_machine || !self.takes(|argument| argument.get_id() == "environment") {
+            return match environment {
+                Some(_) => Err(CliError::usage(format!("`mill {}` has no environment", path.join(" ")))
+                    .hint("remove `--env`")),
+                None => Ok(Selection::default()),
+            };
+        }
+        let Environments { context, selected, projects, .. } =
+            self.read_environments(files, environment.clone())?;
+        if !projects.is_empty() {
+            self.refuse_misplaced_environment()?;
+        }
+        let project = selected.filter(|_| environment.is_some()).map(|selected| selected.project);
+        if let Some((project, named)) = project.as_ref().zip(self.named_project())
+            && in_mill(&named) != project.as_str()
+        {
+            return Err(CliError::usage(format!("`--env` selects the project `{project}`, not `{named}`"))
+                .hint("remove one of the two"));
+        }
+        Ok(Selection { environment, project, context })
+    }
+
+    /// `mill exec --env staging web` would pass on an unset variable, and run in production.
+    fn refuse_misplaced_environment(&self) -> Result<(), CliError> {
+        let looks_like_name = |text: &&str| check_label(text).is_ok() && std::env::var_os(text).is_none();
+        let variables = self.values("env");
+        let Some(name) = variables.iter().filter_map(|text| text.to_str()).find(looks_like_name) else {
+            return Ok(());
+        };
+        let command = self.path().join(" ");
+        Err(CliError::usage(format!(
+            "`--env {name}` sets a container's variable here, which this shell doesn't have"
+        ))
+        .hint(format!("for the environment, write `mill --env {name} {command} …`")))
+    }
+
+    fn read_environments(
+        &self,
+        mut files: ComposeFiles,
+        asked: Option<EnvironmentRequest>,
+    ) -> Result<Environments, CliError> {
+        let request = &mut files.request;
+        if self.reads_files() {
+            request.files = self.values("files").into_iter().map(PathBuf::from).collect();
+            request.env_files = self.values("env_files").into_iter().map(PathBuf::from).collect();
+            request.project_directory = self.values("project_directory").pop().map(PathBuf::from);
+        }
+        request.project = self.named_project();
+        request.environment = asked;
+        let here = &request.working_directory;
+        let has_config = self.path().first() != Some(&"compose") && here.join(FILE).exists();
+        let is_compose = match request.files.as_slice() {
+            [] => !has_config,
+            named => named.iter().all(|file| is_compose_file(&here.join(file))),
+        };
+        let is_asked = request.environment.is_some();
+        if !is_compose || files.first().is_none() {
+            return match is_asked {
+                true => Err(CliError::usage("`--env` needs a Compose file")
+                    .because(
+                        "environments are defined in its top-level `x-mill`, and it can't come from a pipe",
+                    )
+                    .hint(
+                        "run the command in the project's directory, or name the project with `--project`",
+                    )),
+                false => Ok(Environments::default()),
+            };
+        }
+        match mill_compose::read_environments(&files.request, &files.disk) {
+            Ok(environments) => Ok(environments),
+            // A file that is being edited stops no command, unless it may pin another cluster.
+            Err(findings) if !is_asked && !findings.texts.values().any(|text| may_pin_context(text)) => {
+                Ok(Environments::default())
+            }
+            Err(_) if !is_asked && self.connection().is_explicit() => Ok(Environments::default()),
+            Err(findings) => Err(CliError::usage("the cluster and the project can't be selected")
+                .findings(findings)
+                .hint("fix the errors above; nothing was changed")),
+        }
+    }
+
+    /// Returns the words with the environment's project, if the command finds its project by `--project`.
+    pub(super) fn with_project(&self, selection: &Selection) -> Option<Vec<OsString>> {
+        let project = selection.project.as_ref()?;
+        let has_option =
+            self.takes(|argument| argument.get_long() == Some("project") && argument.get_id() != "projects");
+        (has_option && !self.reads_files() && self.named_project().is_none()).then(|| {
+            let mut words = self.words.clone();
+            words.insert(1 + self.path().len(), format!("--project={project}").into());
+            words
+        })
+    }
+}
+
+/// Returns false for a config file, and for a pipe, which can be read only once.
+fn is_compose_file(path: &Path) -> bool {
+    let is_yaml = path.extension().is_some_and(|ending| ending == "yaml" || ending == "yml");
+    path.is_file() && (is_yaml || super::read_text(path).is_ok_and(|text| mill_compose::is_compose(&text)))
+}
+
+fn may_pin_context(text: &str) -> bool {
+    let mut settings = text.lines().skip_while(|line| !line.starts_with("x-mill"));
+    let first = settings.next();
+    let block = settings.take_while(|line| !line.starts_with(char::is_alphabetic));
+    first.into_iter().chain(block).any(|line| line.contains("context"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{leading_options, parse};
+
+    const COMPOSE: &str =
+        "name: notes\nx-mill:\n  context: prod\n  environments: {staging: {context: test}}\nservices: {}";
+
+    /// Returns the pinned context and the command line that runs, or the error.
+    fn selected(file: (&str, &str), typed: &str) -> String {
+        let directory = tempfile::tempdir().unwrap();
+        std::fs::write(directory.path().join(file.0), file.1).unwrap();
+        let mut files = ComposeFiles::here();
+        files.request.working_directory = directory.path().to_owned();
+        let words = format!("mill {typed}").split(' ').map(OsString::from).collect();
+        let line = parse(leading_options::move_behind_command(words, &Cli::command())).unwrap().line;
+        match line.select(files) {
+            Ok(selection) => {
+                let words = line.with_project(&selection).unwrap_or(line.words);
+                assert!(parse(words.clone()).is_ok(), "{words:?}");
+                format!(
+                    "{}: {}",
+                    selection.context.unwrap_or_default(),
+                    words[1..].join(" ".as_ref() as &std::ffi::OsStr).display()
+                )
+            }
+            Err(error) => error.message,
+        }
+    }
+
+    #[test]
+    fn environment_gives_each_command_its_context_and_its_project() {
+        for (typed, expected) in [
+            ("nodes", "prod: nodes"),
+            ("up --env staging", "test: up --env staging"),
+            ("down -p notes-staging", "test: down -p notes-staging"),
+            ("rollback notes-staging", "test: rollback notes-staging"),
+            ("restart web --env staging", "test: restart --project=notes-staging web --env staging"),
+            ("secret set --env pr-1 KEY", "prod: secret set --project=notes-pr-1 --env pr-1 KEY"),
+            (
+                "--env staging run web --env A=1",
+                "test: run --project=notes-staging --environment staging web --env A=1",
+            ),
+            ("--env staging compose ps", "test: compose ps --environment staging"),
+            ("exec --env A=1 web -- sh", "prod: exec --env A=1 web -- sh"),
+            ("token create --role admin --env staging", "test: token create --role admin --env staging"),
+            (
+                "exec --env staging web -- sh",
+                "`--env staging` sets a container's variable here, which this shell doesn't have",
+            ),
+            ("init root@host", ": init root@host"),
+            ("down --env staging -p notes", "`--env` selects the project `notes-staging`, not `notes`"),
+            ("leave --env staging", "`mill leave` has no environment"),
+        ] {
+            assert_eq!(selected(("compose.yaml", COMPOSE), typed), expected);
+        }
+    }
+
+    #[test]
+    fn broken_file_stops_a_command_only_if_it_may_pin_its_cluster() {
+        let pinning = format!("{COMPOSE}\n[");
+        for (file, typed, expected) in [
+            (("compose.yaml", "x-mill: {}\nservices: {web: {build: {context: ["), "nodes", ": nodes"),
+            (("compose.yaml", &pinning), "nodes", "the cluster and the project can't be selected"),
+            (("compose.yaml", &pinning), "nodes --context a", ": nodes --context a"),
+            (("mill.kdl", ""), "deploy --env staging", "`--env` needs a Compose file"),
+        ] {
+            assert_eq!(selected(file, typed), expected);
+        }
+    }
+}

@@ -1,0 +1,104 @@
+//! Prints the cluster and the project that a command is about to change.
+
+use std::sync::{Mutex, OnceLock, PoisonError};
+
+use mill_model::ProjectName;
+
+use super::connection::ConnectionArgs;
+use super::error::CliError;
+use super::names::parse_volume;
+use super::selection::CommandLine;
+use super::ui::Ui;
+
+/// Commands that change the cluster or a volume. Those that change a project call [`announce`] once they have found it.
+const CHANGING_COMMANDS: [&str; 35] = [
+    "actors restart",
+    "backup store remove",
+    "backup store set",
+    "cert add",
+    "cert remove",
+    "cert rotate-ca",
+    "drain",
+    "kill",
+    "node add",
+    "node label",
+    "notify add",
+    "notify remove",
+    "provider remove",
+    "provider set",
+    "rebalance",
+    "reboot",
+    "registry login",
+    "registry logout",
+    "remove",
+    "resume",
+    "ship remove",
+    "ship set",
+    "token create",
+    "token revoke",
+    "upgrade",
+    "volume backup",
+    "volume cancel",
+    "volume delete",
+    "volume failover",
+    "volume import",
+    "volume move",
+    "volume release",
+    "volume reset",
+    "volume restore",
+    "volume revert",
+];
+
+/// Commands that only show a setting, unless they get one of these arguments.
+const SETTING_COMMANDS: [(&str, &[&str]); 3] = [
+    ("settings", &["changes"]),
+    ("backup schedule", &["schedule", "keep", "verify"]),
+    ("cert issuer", &["directory"]),
+];
+
+static CONNECTION: OnceLock<ConnectionArgs> = OnceLock::new();
+
+/// The last line that was printed. A command may change several things of one project.
+static PRINTED: Mutex<String> = Mutex::new(String::new());
+
+/// Notes the cluster of the process, and prints it if the command line alone shows that it changes something.
+pub(super) fn begin(ui: &mut Ui<'_>, line: &CommandLine) -> Result<(), CliError> {
+    CONNECTION.get_or_init(|| line.connection());
+    let path = line.path().join(" ");
+    let sets =
+        |(command, ids): &(&str, &[&str])| *command == path && ids.iter().any(|id| line.value(id).is_some());
+    if !CHANGING_COMMANDS.contains(&path.as_str()) && !SETTING_COMMANDS.iter().any(sets) {
+        return Ok(());
+    }
+    let volume = line.value("volume").and_then(|text| parse_volume(&text).ok());
+    announce(ui, volume.as_ref().map(|volume| &volume.project))
+}
+
+pub(crate) fn announce(ui: &mut Ui<'_>, project: Option<&ProjectName>) -> Result<(), CliError> {
+    let Some(cluster) = CONNECTION.get().and_then(ConnectionArgs::describe) else { return Ok(()) };
+    let line = project.map_or_else(|| cluster.clone(), |project| format!("{cluster}, project {project}"));
+    let before =
+        std::mem::replace(&mut *PRINTED.lock().unwrap_or_else(PoisonError::into_inner), line.clone());
+    if before == line { Ok(()) } else { ui.say(&line) }
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::CommandFactory as _;
+
+    use super::*;
+
+    #[test]
+    fn listed_commands_and_their_arguments_exist() {
+        let program = crate::Cli::command();
+        for (path, ids) in CHANGING_COMMANDS.map(|path| (path, &[][..])).into_iter().chain(SETTING_COMMANDS) {
+            let command = path.split(' ').try_fold(&program, |command, name| command.find_subcommand(name));
+            let command = command.unwrap_or_else(|| panic!("there is no `mill {path}`"));
+            assert_eq!(path.rsplit(' ').next(), Some(command.get_name()));
+            assert!(
+                ids.iter().all(|id| command.get_arguments().any(|argument| argument.get_id() == id)),
+                "{path}"
+            );
+        }
+    }
+}
