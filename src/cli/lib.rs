@@ -24,6 +24,7 @@ mod dns;
 pub mod doctor;
 mod down;
 mod drain;
+mod env;
 mod error;
 pub mod escape;
 mod events;
@@ -153,6 +154,7 @@ enum Command {
     Start(stop::StartArgs),
     Undeploy(undeploy::UndeployArgs),
     Compose(Box<compose::ComposeArgs>),
+    Env(Box<env::EnvArgs>),
     #[command(alias = "secrets")]
     Secret(Box<secret::SecretArgs>),
     #[command(alias = "volumes")]
@@ -316,11 +318,13 @@ pub async fn with_ui(json: bool, command: impl AsyncFnOnce(&mut ui::Ui<'_>) -> R
     }
 }
 
+#[expect(clippy::too_many_lines, reason = "a table, in which each command stands once")]
 async fn run_on(ui: &mut ui::Ui<'_>, command: &Command) -> Result<(), CliError> {
     match command {
         Command::Up(args) => up::run(ui, args).await,
         Command::Down(args) => down::run(ui, args).await,
         Command::Compose(args) => compose::run(ui, args).await,
+        Command::Env(args) => env::run(ui, args).await,
         Command::Image(args) => image::run(ui, args).await,
         Command::Plan(args) => plan::run(ui, args).await,
         Command::Deploy(args) => deploy::run(ui, args).await,

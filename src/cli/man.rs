@@ -2,6 +2,7 @@
 //! for package maintainers.
 
 mod compose_examples;
+mod env_examples;
 mod examples;
 
 use std::fs;

@@ -16,7 +16,7 @@ const USUAL: [(&str, &str); 10] = [
 ];
 
 const GROUPS: [(&str, &str); 7] = [
-    ("Projects", "plan promote history restart stop start undeploy compose"),
+    ("Projects", "plan promote history restart stop start undeploy compose env"),
     ("Tasks, data", "run spawn ps kill secret volume image backup cp port-forward"),
     ("Inspection", "services allocs routes dns inspect events top debug actors"),
     ("Nodes", "nodes node drain resume remove reboot upgrade rebalance mesh"),

@@ -42,6 +42,8 @@ pub struct Environments {
     /// The projects of the environments that the file defines, by their names.
     pub projects: BTreeMap<String, ProjectName>,
     pub selected: Option<Environment>,
+    /// The beginning of the names of its previews' projects, such as `notes-`.
+    pub prefix: String,
 }
 
 #[derive(Debug, Clone)]
@@ -102,7 +104,8 @@ pub(crate) fn select(
     let context =
         source.as_ref().and_then(|it| it.get("context")).or(reader.settings.get("context")).cloned();
     let context = context.map(|node| reader.text(&node, "context")).transpose()?;
-    Ok(Environments { context, projects, selected })
+    let prefix = format!("{}-", likeness(&reader.head.base).unwrap_or_default());
+    Ok(Environments { context, projects, selected, prefix })
 }
 
 impl Reader<'_> {

@@ -73,13 +73,15 @@ pub(super) struct BuildArgs {
 }
 
 /// Lists the named services, or all of the active profiles.
-fn selected(
+async fn selected(
     target: &Target<'_>,
     names: &[String],
     has_dependencies: bool,
 ) -> Result<Vec<ServiceSummary>, CliError> {
     names.iter().try_for_each(|name| find_service(&target.services, name).map(drop))?;
     let mut files = target.files()?;
+    // An image's name may have stored variables.
+    files.look_up(target.reach).await?;
     files.request.services = names.to_vec();
     files.request.skips_dependencies = !has_dependencies;
     Ok(files.read()?.summaries().into_iter().filter(|service| service.is_selected).collect())
@@ -95,7 +97,7 @@ pub(super) async fn pull(ui: &mut Ui<'_>, target: &Target<'_>, args: &PullArgs) 
             || target.services.iter().any(|other| other.image == service.image && builds(other))
     };
     let mut images = BTreeMap::new();
-    for service in selected(target, &args.services, args.include_deps)? {
+    for service in selected(target, &args.services, args.include_deps).await? {
         if !is_built(&service) && service.pull_policy != "never" {
             let image = service.image.parse::<ImageRef>();
             let wrong = |error| {
@@ -123,7 +125,7 @@ pub(super) async fn pull(ui: &mut Ui<'_>, target: &Target<'_>, args: &PullArgs) 
 }
 
 pub(super) async fn build(ui: &mut Ui<'_>, target: &Target<'_>, args: &BuildArgs) -> Result<(), CliError> {
-    let mut services = selected(target, &args.services, args.with_dependencies)?;
+    let mut services = selected(target, &args.services, args.with_dependencies).await?;
     services.retain(|service| service.is_built);
     if services.is_empty() {
         return ui.say("no services to build");

@@ -13,7 +13,7 @@ use super::Disk;
 use crate::config_file::ComposeChanges;
 use crate::connection::ConnectionArgs;
 use crate::error::CliError;
-use crate::{attachments, selection};
+use crate::{attachments, env, selection};
 
 /// The files of a project, before they are read.
 #[derive(Debug, Clone)]
@@ -64,7 +64,7 @@ impl ComposeFiles {
         mill_compose::read(&self.request, &self.disk).map_err(|findings| self.wrong(findings))
     }
 
-    /// Asks the cluster for the project's state, which later reads take into account. Returns false if the node is too old to tell.
+    /// Asks the cluster for the project's state and variables, which later reads take into account. Returns false if the node is too old to tell.
     pub(crate) async fn look_up(&mut self, reach: &ConnectionArgs) -> Result<bool, CliError> {
         let model = self.read()?;
         let Some(project) = model.project() else { return Ok(true) };
@@ -79,6 +79,7 @@ impl ComposeFiles {
             asked.like = preview.map(|preview| preview.like.clone());
         }
         self.request.deployed = state;
+        self.request.stored = Box::pin(env::stored::for_model(&api, &project, &self.read()?)).await?;
         Ok(true)
     }
 

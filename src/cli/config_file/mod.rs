@@ -117,7 +117,7 @@ impl FileArgs {
         reach: &ConnectionArgs,
     ) -> Result<Deployment, CliError> {
         let lookup_error = match &mut format {
-            Format::Compose(files) => match files.look_up(reach).await {
+            Format::Compose(files) => match Box::pin(files.look_up(reach)).await {
                 Ok(true) => None,
                 Ok(false) => Some(node_too_old()),
                 Err(error) => Some(error),

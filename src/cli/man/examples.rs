@@ -6,7 +6,8 @@ pub(super) type Example = (&'static str, &'static str);
 /// The examples of a command, `["mill", "logs"]`.
 pub(super) fn of(path: &[&str]) -> &'static [Example] {
     let path = path.get(1..).unwrap_or_default().join(" ");
-    let mut all = EXAMPLES.iter().chain(super::compose_examples::EXAMPLES);
+    let mut all =
+        EXAMPLES.iter().chain(super::compose_examples::EXAMPLES).chain(super::env_examples::EXAMPLES);
     all.find(|(command, _)| *command == path).map_or(&[], |(_, examples)| examples)
 }
 
@@ -24,6 +25,7 @@ const EXAMPLES: [(&str, &[Example]); 132] = [
         &[
             ("mill up", "Deploy compose.yaml from the current directory."),
             ("mill up --domain shop.example.com", "Also serve its web service at this name, with HTTPS."),
+            ("mill up --env pr-42 --like staging --expires 7d", "Deploy a temporary copy of staging."),
             (
                 "mill up web --profile debug",
                 "Deploy only web and its dependencies, with the debug profile enabled.",

@@ -1,0 +1,194 @@
+//! Implements the `mill env` commands.
+
+mod list;
+pub(super) mod stored;
+
+use std::path::{Path, PathBuf};
+
+use clap::{Args, Subcommand};
+use mill_compose::Variables;
+use mill_model::ProjectName;
+
+use super::config_file::SourceArgs;
+use super::connection::ConnectionArgs;
+use super::error::CliError;
+use super::exit::Exit;
+use super::ui::{Ui, count};
+use super::{escape, target_line};
+
+/// Variables with this prefix select the files and the project, which are needed to find the stored ones.
+const COMPOSE_PREFIX: &str = "COMPOSE_";
+
+/// Manage environments and their variables
+///
+/// Variables that are stored in the cluster override those of `.env`, so every machine deploys the same values, and CI
+/// needs no `.env`. They are encrypted, and take effect with the next deploy.
+#[derive(Debug, Args)]
+pub(crate) struct EnvArgs {
+    #[command(subcommand)]
+    command: EnvCommand,
+}
+
+#[derive(Debug, Subcommand)]
+enum EnvCommand {
+    /// List the Compose file's environments, and their previews in the cluster
+    #[command(alias = "ls")]
+    List(ProjectArgs),
+    /// List the variables that are stored for an environment
+    Show {
+        /// Also print their values
+        #[arg(long)]
+        values: bool,
+
+        #[command(flatten)]
+        target: ProjectArgs,
+    },
+    /// Store variables in the cluster
+    Set {
+        /// Variables to store. A name without a value takes this shell's, which keeps it off the command line
+        #[arg(required = true, value_name = "NAME[=VALUE]")]
+        variables: Vec<String>,
+
+        #[command(flatten)]
+        target: ProjectArgs,
+    },
+    /// Store the variables of a file in the cluster, keeping the others
+    Import {
+        /// File in the format of `.env`
+        #[arg(value_name = "FILE", default_value = ".env")]
+        env_file: PathBuf,
+
+        #[command(flatten)]
+        target: ProjectArgs,
+    },
+    /// Delete stored variables
+    Unset {
+        /// Names of the variables
+        #[arg(required = true, value_name = "NAME")]
+        variables: Vec<String>,
+
+        #[command(flatten)]
+        target: ProjectArgs,
+    },
+}
+
+#[derive(Debug, Args)]
+struct ProjectArgs {
+    #[command(flatten)]
+    source: SourceArgs,
+
+    #[command(flatten)]
+    reach: ConnectionArgs,
+}
+
+pub(crate) async fn run(ui: &mut Ui<'_>, args: &EnvArgs) -> Result<(), CliError> {
+    // Values pass through this process: a crash must not write them to a disk.
+    mill_local::host::forbid_core_dumps();
+    match &args.command {
+        EnvCommand::List(target) => list::run(ui, target).await,
+        EnvCommand::Show { values, target } => show(ui, target, *values).await,
+        EnvCommand::Set { variables, target } => {
+            let variables = variables.iter().map(|text| parse_variable(text)).collect::<Result<_, _>>()?;
+            store(ui, target, variables).await
+        }
+        EnvCommand::Import { env_file, target } => import(ui, target, env_file).await,
+        EnvCommand::Unset { variables, target } => unset(ui, target, variables).await,
+    }
+}
+
+impl ProjectArgs {
+    fn project(&self) -> Result<ProjectName, CliError> {
+        if let Some(project) = self.source.project() {
+            return Ok(project.clone());
+        }
+        let project = self.source.compose_files()?.read()?.project();
+        project.ok_or_else(|| CliError::usage("the project has no name").hint("add `-p NAME`"))
+    }
+}
+
+fn parse_variable(text: &str) -> Result<(String, String), CliError> {
+    let (name, value) =
+        text.split_once('=').map_or((text, None), |(name, value)| (name, Some(value.to_owned())));
+    if name.is_empty() || !name.chars().all(|c| c.is_alphanumeric() || "_.-[]".contains(c)) {
+        // The text may be a password.
+        return Err(
+            CliError::usage("an argument doesn't begin with a variable's name").hint("write `NAME=VALUE`")
+        );
+    }
+    if name.starts_with(COMPOSE_PREFIX) {
+        return Err(CliError::usage(format!("`{name}` can't be stored"))
+            .because("it is needed before the cluster is asked")
+            .hint("set it in the shell or in `.env`"));
+    }
+    let value = value.or_else(|| std::env::var(name).ok());
+    let value = value.ok_or_else(|| {
+        CliError::usage(format!("`{name}` isn't set in this shell"))
+            .hint(format!("export it, or write `{name}=VALUE`"))
+    })?;
+    Ok((name.to_owned(), value))
+}
+
+async fn show(ui: &mut Ui<'_>, target: &ProjectArgs, has_values: bool) -> Result<(), CliError> {
+    let project = target.project()?;
+    let (_, variables) = stored::newest(&target.reach.api()?, &project).await?;
+    if variables.is_empty() {
+        ui.say(&format!("no variables are stored for {project}; `mill env import` stores those of `.env`"))?;
+    }
+    if has_values {
+        let line = |(name, value): (&String, &String)| format!("{name}={}\n", escape::line(value));
+        return ui.answer(&variables, |variables, _| variables.iter().map(line).collect());
+    }
+    ui.answer(&Vec::from_iter(variables.keys()), |names, _| {
+        names.iter().map(|name| format!("{name}\n")).collect()
+    })
+}
+
+async fn import(ui: &mut Ui<'_>, target: &ProjectArgs, path: &Path) -> Result<(), CliError> {
+    let files = target.source.compose();
+    let mut variables =
+        mill_compose::read_variables(&files.request, path, &files.disk).map_err(|findings| {
+            CliError::usage(format!("{} can't be imported", path.display()))
+                .findings(findings)
+                .hint("fix the errors above; nothing was changed")
+        })?;
+    for (name, _) in variables.extract_if(.., |name, _| name.starts_with(COMPOSE_PREFIX)) {
+        ui.say(&format!("warning: {name} isn't stored, because it is needed before the cluster is asked"))?;
+    }
+    store(ui, target, variables).await
+}
+
+async fn store(ui: &mut Ui<'_>, target: &ProjectArgs, variables: Variables) -> Result<(), CliError> {
+    let project = target.project()?;
+    target_line::announce(ui, Some(&project))?;
+    let names: Vec<String> = variables.keys().cloned().collect();
+    let add = |stored: &mut Variables| {
+        stored.extend(variables);
+        Ok(())
+    };
+    stored::change(&target.reach.api()?, &project, add).await?;
+    report(ui, "stored", &names)
+}
+
+async fn unset(ui: &mut Ui<'_>, target: &ProjectArgs, names: &[String]) -> Result<(), CliError> {
+    let project = target.project()?;
+    target_line::announce(ui, Some(&project))?;
+    let remove = |stored: &mut Variables| {
+        if let Some(unknown) = names.iter().find(|name| !stored.contains_key(*name)) {
+            return Err(CliError::new(
+                Exit::Refused,
+                format!("{project} has no stored variable `{unknown}`"),
+            )
+            .hint("`mill env show` lists them; nothing was changed"));
+        }
+        stored.retain(|name, _| !names.contains(name));
+        Ok(())
+    };
+    stored::change(&target.reach.api()?, &project, remove).await?;
+    report(ui, "deleted", names)
+}
+
+fn report(ui: &mut Ui<'_>, verb: &str, names: &[String]) -> Result<(), CliError> {
+    ui.answer_with_hints(&names, |names, _| {
+        format!("{verb} {}; `mill up` deploys the change\n", count(names.len(), "variable"))
+    })
+}
