@@ -1,28 +1,33 @@
 //! Implements the `mill down` command.
 
+use std::collections::BTreeSet;
+
 use clap::Args;
 use mill_api::Api;
 use mill_api::deploys::{REMOVE, RemoveRequest};
 use mill_api::names::in_mill;
-use mill_api::projects::Project;
+use mill_api::projects::{PURGE, Project};
 use mill_api::volumes::Volume;
-use mill_model::{ProjectName, VolumeId};
+use mill_model::route::ANY_HOST;
+use mill_model::{ProjectName, VolumeId, WorkloadName};
 
 use super::compose::identity;
 use super::config_file::SourceArgs;
 use super::connection::ConnectionArgs;
 use super::error::CliError;
+use super::exit::Exit;
 use super::follow;
 use super::stop::GraceOption;
-use super::ui::Ui;
+use super::ui::{Ui, count};
 
 /// Stop and remove the current directory's project
 ///
-/// Cancels any running deploy of the project. Volumes and secrets are kept for the next `mill up`.
+/// Cancels any running deploy of the project. Volumes and secrets are kept for the next `mill up`. On a terminal,
+/// it asks before it takes the routes of a remote cluster offline.
 #[derive(Debug, Args)]
 pub(crate) struct DownArgs {
     /// Remove only these services, and keep their volumes
-    #[arg(value_name = "SERVICE", conflicts_with = "volumes")]
+    #[arg(value_name = "SERVICE", conflicts_with_all = ["volumes", "purge"])]
     services: Vec<String>,
 
     #[command(flatten)]
@@ -35,6 +40,11 @@ pub(crate) struct DownArgs {
     /// project's volumes
     #[arg(short, long)]
     volumes: bool,
+
+    /// Also delete all of the project's volumes, secrets, stored variables, images, certificates and history, after
+    /// confirmation. Backups are kept
+    #[arg(long)]
+    purge: bool,
 
     /// Skip the confirmation prompt
     #[arg(short, long)]
@@ -64,6 +74,9 @@ pub(crate) async fn run(ui: &mut Ui<'_>, args: &DownArgs) -> Result<(), CliError
     if let Some(model) = &files.compose {
         identity::confirm(ui, &project, model, args.yes)?;
     }
+    if args.purge {
+        return purge(ui, &api, &project, args).await;
+    }
     if !args.services.is_empty() {
         let services = args.services.iter().map(|name| {
             in_mill(name)
@@ -72,13 +85,16 @@ pub(crate) async fn run(ui: &mut Ui<'_>, args: &DownArgs) -> Result<(), CliError
         });
         let request =
             RemoveRequest { services: services.collect::<Result<_, _>>()?, grace: args.grace.get() };
+        confirm_outage(ui, &args.reach, &project, &request.services, args.yes).await?;
         return remove(ui, &api, &project, &request).await;
     }
     let is_deleted =
         |id: &VolumeId| args.volumes && files.volumes.as_ref().is_none_or(|own| own.contains(&id.name));
     let (directories, own) = volumes_of(&api, &project).await?;
     let (volumes, kept): (Vec<_>, Vec<_>) = own.into_iter().partition(is_deleted);
-    if !volumes.is_empty() {
+    if volumes.is_empty() {
+        confirm_outage(ui, &args.reach, &project, &BTreeSet::new(), args.yes).await?;
+    } else {
         ui.confirm(&format!("Stop {project}, and delete all data in {}?", listed(&volumes)), args.yes)?;
     }
     remove(ui, &api, &project, &RemoveRequest { services: [].into(), grace: args.grace.get() }).await?;
@@ -98,6 +114,56 @@ pub(crate) async fn run(ui: &mut Ui<'_>, args: &DownArgs) -> Result<(), CliError
         )),
         Some(_) => ui.say(&format!("kept: {}; `mill down --volumes` deletes the data", listed(&kept))),
     }
+}
+
+/// Asks a person before the routes of some services, or else of all, go offline in a remote cluster. Scripts aren't asked.
+pub(super) async fn confirm_outage(
+    ui: &mut Ui<'_>,
+    reach: &ConnectionArgs,
+    project: &ProjectName,
+    services: &BTreeSet<WorkloadName>,
+    yes: bool,
+) -> Result<(), CliError> {
+    if yes || ui.asks.is_none() || !reach.is_remote() {
+        return Ok(());
+    }
+    let mut routes = reach.api()?.routes().await?;
+    routes.retain(|it| {
+        it.service.project == *project && (services.is_empty() || services.contains(&it.service.name))
+    });
+    let hosts: BTreeSet<&str> = routes
+        .iter()
+        .map(|route| if route.host == ANY_HOST { "the default site" } else { &route.host })
+        .collect();
+    if hosts.is_empty() {
+        return Ok(());
+    }
+    ui.confirm(&format!("Take {} offline?", Vec::from_iter(hosts).join(", ")), false)
+}
+
+async fn purge(ui: &mut Ui<'_>, api: &Api, project: &ProjectName, args: &DownArgs) -> Result<(), CliError> {
+    if api.project_state(project).await?.is_none_or(|state| state.lacks_private_mode) {
+        return Err(CliError::new(
+            Exit::Refused,
+            "the cluster can't purge a project until all nodes are upgraded",
+        )
+        .hint("`mill down --volumes` deletes its volumes"));
+    }
+    let (_, volumes) = volumes_of(api, project).await?;
+    let data =
+        if volumes.is_empty() { String::new() } else { format!(", and all data in {}", listed(&volumes)) };
+    ui.confirm(&format!("Delete {project} with its secrets, images and certificates{data}?"), args.yes)?;
+    remove(ui, api, project, &RemoveRequest { services: [].into(), grace: args.grace.get() }).await?;
+    let purged = api.call(PURGE, project, &()).await?;
+    ui.line(&purged, |purged, _| {
+        let counts = [
+            count(purged.volumes.len(), "volume"),
+            count(purged.secrets.len(), "secret"),
+            count(purged.images, "image"),
+            count(purged.certificates.len(), "certificate"),
+        ];
+        format!("purged {project}: {}", counts.join(", "))
+    })
 }
 
 /// Removes services, or the whole project. It is no error if the project isn't deployed.

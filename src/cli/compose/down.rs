@@ -11,7 +11,7 @@ use mill_model::{VolumeId, WorkloadName};
 
 use super::containers::{Containers, state};
 use super::{Target, on_stderr};
-use crate::down::{remove, volumes_of};
+use crate::down::{confirm_outage, remove, volumes_of};
 use crate::error::CliError;
 use crate::stop::GraceOption;
 use crate::ui::Ui;
@@ -34,7 +34,7 @@ pub(super) struct DownArgs {
     #[command(flatten)]
     grace: GraceOption,
 
-    /// Don't prompt before changing a project deployed from another directory
+    /// Don't prompt before taking routes offline, or changing a project deployed from another directory
     #[arg(short, long)]
     yes: bool,
 
@@ -83,6 +83,7 @@ pub(super) async fn down(ui: &mut Ui<'_>, target: &Target<'_>, args: &DownArgs) 
     let is_whole = removed == all && (named.is_empty() || !all.is_empty());
     if is_whole || !removed.is_empty() {
         let services = if is_whole { BTreeSet::new() } else { removed };
+        confirm_outage(ui, target.reach, &target.project, &services, args.yes).await?;
         let request = RemoveRequest { services, grace: args.grace.get() };
         on_stderr(ui, async |ui| remove(ui, &api, &target.project, &request).await).await?;
     }
