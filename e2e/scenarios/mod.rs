@@ -23,6 +23,7 @@ mod compose_data;
 mod daemon_down;
 mod disks;
 mod endurance;
+mod environments;
 mod every_actor;
 mod exec;
 mod false_positives;
@@ -127,6 +128,7 @@ pub const CORE: &[Scenario] = &[
     like_docker::KEYS,
     like_docker::DATA,
     compose_data::KEEPS,
+    environments::PREVIEWS,
     applications::OFFICE,
     secrets::SECRETS,
     disks::FAILS,

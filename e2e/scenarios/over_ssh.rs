@@ -1,5 +1,5 @@
-//! A laptop sets up three servers over SSH, serves a site with HTTPS, and upgrades and reboots them under load
-//! (docs/reference/guarantees.md P3).
+//! A laptop sets up three servers over SSH, serves a site with HTTPS beside staging and a preview, and upgrades and
+//! reboots them under load (docs/reference/guarantees.md P3).
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -25,6 +25,10 @@ pub(super) const OVER_SSH: Scenario = Scenario { name: "over_ssh", setup: Scenar
 
 const DOMAIN: &str = "notes.example.com";
 
+const STAGING: &str = "staging.example.com";
+
+const PREVIEW: &str = "pr-42.staging.example.com";
+
 /// A second name of the site, without the redirect to HTTPS.
 const PLAIN: &str = "plain.example.com";
 
@@ -41,6 +45,7 @@ fn over_ssh(machine: &Machine, mut servers: Servers, deb: &Path) -> Result<(), F
     let acme = AcmeServer::start(&machine.folder, BRIDGE.into(), address(1).into())?;
     servers.laptop.ok(&["cert", "issuer", &acme.directory, "--ca", text(&acme.ca)?])?;
     serve_site(&servers, &acme.root)?;
+    let ci = staging_and_preview(&servers, &acme.root)?;
 
     let rebooting: [Arc<AtomicBool>; 3] = Default::default();
     let visitors: Vec<SteadyClient> =
@@ -52,6 +57,13 @@ fn over_ssh(machine: &Machine, mut servers: Servers, deb: &Path) -> Result<(), F
     visitors.iter().try_for_each(SteadyClient::all_answered)?;
     drop(visitors);
 
+    has_certificate(PREVIEW, &acme.root).or_fail("after the reboots")?;
+    let purge = ci.ok(&["down", "--env", "pr-42", "--purge", "--yes"])?;
+    expect(
+        purge.out.contains("1 volume, 0 secrets, 0 images, 1 certificate"),
+        "the preview is purged",
+        purge,
+    )?;
     add_again(&servers)?;
     let arguments = fs::read_to_string(&servers.ssh_log).or_fail("the log of ssh")?;
     expect(arguments.contains("behind-jump") && !arguments.contains("mill_"), "ssh gets no token", ())
@@ -109,6 +121,7 @@ fn serve_site(servers: &Servers, root: &Path) -> Result<(), Failed> {
     let laptop = &servers.laptop;
     let compose = format!(
         r#"name: notes
+x-mill: {{environments: {{staging: {{domain: {STAGING}, files: staging.yaml}}}}}}
 services:
   site:
     image: {}
@@ -146,12 +159,40 @@ volumes:
     point_at(address(1).to_string())?;
     let second = laptop.ok(&["up"])?;
     expect(!second.err.contains("warning"), "the record is right", second)?;
-    until("the site has a trusted certificate", SETTLES_WITHIN, || {
-        let url = format!("https://{DOMAIN}/health");
-        let answer =
-            Tool::new("curl").args(["-sS", "--fail", "--noproxy", "*", "--cacert", text(root)?, &url]).run();
+    has_certificate(DOMAIN, root)
+}
+
+fn has_certificate(host: &str, root: &Path) -> Result<(), Failed> {
+    let (url, record) = (format!("https://{host}/health"), format!("{host}:443:{}", address(1)));
+    until(&format!("{host} has a trusted certificate"), SETTLES_WITHIN, || {
+        let curl = Tool::new("curl").args(["-sS", "--fail", "--noproxy", "*", "--resolve", &record]);
+        let answer = curl.args(["--cacert", text(root)?, &url]).run();
         Ok(PollResult::at(answer.as_ref().is_ok_and(|body| body.contains("healthy")), answer))
     })
+}
+
+/// Returns the client of a CI job, which has a token for previews and no context.
+fn staging_and_preview(servers: &Servers, root: &Path) -> Result<Mill, Failed> {
+    let laptop = &servers.laptop;
+    let overrides = "services: {site: {deploy: {replicas: 1}, x-mill: !reset null}}";
+    fs::write(laptop.home().join("staging.yaml"), overrides).or_fail("the file of staging")?;
+    laptop.ok(&["env", "set", "DB_PASSWORD=tulip"])?;
+    laptop.ok(&["up", "--env", "staging"])?;
+    has_certificate(STAGING, root)?;
+
+    let token = laptop.json(&["token", "create", "--role", "deployer", "--project", "notes-pr-*"])?;
+    // Nothing listens at the first address.
+    let addresses = format!("{}:4401,{}", address(0), address(1));
+    let ci = laptop.clone().with_env("MILL_ADDR", &addresses).with_env("MILL_TOKEN", token.text("/token")?);
+    let lines = ci.json_lines(&["up", "--env", "pr-42", "--like", "staging", "--expires", "7d"])?;
+    let has_url = lines.last().is_some_and(|line| line.is("/url", format!("https://{PREVIEW}").as_str()));
+    expect(has_url, "the last line has the preview's URL", &lines)?;
+    has_certificate(PREVIEW, root)?;
+    for command in [&["env", "show", "--values"][..], &["up"]] {
+        let refused = ci.run(command)?;
+        expect(refused.code == 4 && !refused.all().contains("tulip"), "CI can't touch production", refused)?;
+    }
+    Ok(ci)
 }
 
 /// Sends requests that a proxy may not repeat to one node. They may fail only while that node reboots.
@@ -229,6 +270,7 @@ fn cancel_reboot(servers: &Servers) -> Result<(), Failed> {
 fn reboot(servers: &mut Servers, rebooting: &[Arc<AtomicBool>]) -> Result<(), Failed> {
     let laptop = servers.laptop.clone();
     laptop.ok(&["exec", "db", "redis-cli", "set", "note", "kept"])?;
+    // Production's volume is the first in the list.
     let home = laptop.json(&["volume", "list"])?.text("/0/node")?.to_owned();
     let unconfirmed = laptop.run(&["reboot", "--all"])?;
     let announced = unconfirmed.err.contains(&format!("{home}:\n  notes/db pauses: its volume stays"));
