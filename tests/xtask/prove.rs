@@ -145,7 +145,11 @@ fn scripts(house: &Workspace) -> Result<Outcome, CommandError> {
         say("skipped: the workflow needs actionlint, or micromamba to install it");
         return Ok(Outcome::passed());
     };
-    whole(actionlint.within(&house.top).args([".github/workflows/release.yml"]))
+    whole(
+        actionlint
+            .within(&house.top)
+            .args([".github/workflows/release.yml", "config-examples/github-actions/deploy.yml"]),
+    )
 }
 
 /// Checks the dependencies against the RustSec database. An offline machine can't, and counts no check as passed.
