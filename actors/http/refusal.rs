@@ -122,6 +122,7 @@ pub(super) fn rejected_write(rejected: &Rejected) -> ApiError {
         Rejected::ProjectInUse(_) => plain(Code::Conflict, "`mill allocs --all` shows what hasn't ended"),
         Rejected::NoSuchSecret(_)
         | Rejected::SecretGone(_)
+        | Rejected::SecretChanged(_)
         | Rejected::SecretOfAnother(_)
         | Rejected::SecretUsed { .. }
         | Rejected::SecretSize { .. }
@@ -245,6 +246,7 @@ fn about_secret(rejected: &Rejected) -> ApiError {
         Rejected::SecretGone(pin) => ApiError::new(Code::Conflict, said.clone())
             .because("it was deleted since, and nothing can be started without it")
             .hint(format!("set it anew and deploy: `mill secret set {}`", pin.secret)),
+        Rejected::SecretChanged(_) => plain(Code::Conflict, "read its newest version, and try again"),
         Rejected::SecretOfAnother(_) => {
             plain(Code::Conflict, "a project uses its own secrets and shared ones: `mill secret list`")
         }

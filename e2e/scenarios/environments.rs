@@ -95,6 +95,15 @@ fn production_and_staging(host: &Host, laptop: &Mill) -> Result<(), Failed> {
     expect(other.err.contains("compose.override.yaml is deployed to a remote cluster"), "it warns", &other)?;
 
     laptop.ok(&["env", "import", "--env", "staging", "staging.env"])?;
+    let writers =
+        ["A=1", "B=2", "C=3", "D=4"].map(|pair| laptop.begin(&["env", "set", "--env", "staging", pair]));
+    writers.into_iter().try_for_each(|writer| writer?.ended().map(drop))?;
+    let names = laptop.ok(&["env", "show", "--env", "staging"])?.out;
+    expect(
+        names == "A\nB\nC\nD\nDB_PASSWORD\n",
+        "writers at the same time keep each other's variables",
+        &names,
+    )?;
     laptop.ok(&["up", "--env", "staging"])?;
     prints(laptop, "staging", "staged debug staging.localhost")?;
     serves(host, "staging.localhost")

@@ -82,7 +82,12 @@ impl Api {
         secret: &SecretId,
         value: SecretBox<Vec<u8>>,
     ) -> Result<SecretSet, ClientError> {
-        self.call(by_scope(secret, SET, SET_SHARED), secret, &SetRequest { value: Value::new(value) }).await
+        self.call(
+            by_scope(secret, SET, SET_SHARED),
+            secret,
+            &SetRequest { value: Value::new(value), if_version: None },
+        )
+        .await
     }
 
     pub async fn secret_history(&self, secret: &SecretId) -> Result<SecretHistory, ClientError> {
@@ -140,6 +145,9 @@ pub struct SecretUse {
 pub struct SetRequest {
     /// New value of the secret.
     pub value: Value,
+    /// Fail with `conflict` unless this is the newest version. 0 means that the secret must not exist.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub if_version: Option<u32>,
 }
 
 /// Result of a `PUT`.
@@ -353,6 +361,8 @@ mod tests {
             assert!(error.contains("isn't base64") && !error.contains("hunter2"), "{error}");
         }
         assert!(serde_json::from_str::<Value>(r#"{"text":"a","base64":"YQ=="}"#).is_err());
-        assert!(!format!("{:?}", SetRequest { value: value(b"hunter2") }).contains("hunter2"));
+        assert!(
+            !format!("{:?}", SetRequest { value: value(b"hunter2"), if_version: None }).contains("hunter2")
+        );
     }
 }

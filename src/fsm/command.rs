@@ -138,6 +138,14 @@ pub enum Command {
         sealed: Vec<u8>,
         by: String,
     },
+    /// As [`Self::SetSecret`], but only if no other write has come between.
+    UpdateSecret {
+        secret: SecretId,
+        sealed: Vec<u8>,
+        by: String,
+        /// The version that must be the newest. 0 if the secret must not exist.
+        if_version: u32,
+    },
     /// Forgets a secret that nothing uses.
     DeleteSecret {
         secret: SecretId,

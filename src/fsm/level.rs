@@ -47,7 +47,7 @@ use crate::wire::options::further;
 /// 19. Rollbacks of whole projects; anonymous volumes and kept writable layers; granted mounts; origins of Compose projects.
 ///     Standard input of tasks. The node timeout. Sets of backups, their cancellation, and the status of the store.
 ///     Standby copies of volumes. Containers with their own network. Docker's lifecycle. Drains that leave volumes.
-///     Patterns in the scopes of tokens. Previews and purges.
+///     Patterns in the scopes of tokens. Previews and purges. Conditional writes of secrets.
 pub const LEVEL: u32 = 19;
 
 /// The first at which a node may say what it is known by in the mesh.
@@ -180,6 +180,9 @@ const STATELESS_DRAINS: u32 = 19;
 /// The first level at which projects are purged, and previews expire.
 pub const PREVIEWS: u32 = 19;
 
+/// The first level at which the write of a secret can depend on its version. Nodes below it would write it anyway.
+const SECRET_UPDATES: u32 = 19;
+
 /// The first level at which a token's projects can be patterns. Nodes below it can't read them.
 const PROJECT_PATTERNS: u32 = 19;
 
@@ -201,6 +204,7 @@ impl Command {
             Self::SpawnTask { spec, .. } => task_level(spec),
             Self::SetOrigin(..) => ORIGINS,
             Self::PurgeProject { .. } | Self::ExpireProject(_) => PREVIEWS,
+            Self::UpdateSecret { .. } => SECRET_UPDATES,
             Self::DrainStateless(_) => STATELESS_DRAINS,
             Self::SetShipping(_) => SHIPPING,
             Self::ResealValues(new) if new.shipping.is_some() => SHIPPING,

@@ -107,6 +107,8 @@ pub enum Rejected {
     NoSuchSecret(SecretId),
     #[error("the secret `{0}` is no more")]
     SecretGone(Pin),
+    #[error("the secret `{0}` has changed meanwhile")]
+    SecretChanged(SecretId),
     #[error("the secret `{0}` is another project's")]
     SecretOfAnother(SecretId),
     /// Something would be without it.

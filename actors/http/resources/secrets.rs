@@ -70,10 +70,10 @@ async fn list<B: Backend>(Call { cluster, .. }: Call<B>) -> Answer<Vec<Secret>> 
 async fn set<B: Backend>(
     Call { server, caller, .. }: Call<B>,
     id: SecretId,
-    SetRequest { value }: SetRequest,
+    SetRequest { value, if_version }: SetRequest,
 ) -> Answer<SecretSet> {
     mill_secrets::check(value.bytes().expose()).map_err(|error| unfit(&id, error))?;
-    let (_, cluster) = store(&server, &caller, &id, &value).await?;
+    let (_, cluster) = store(&server, &caller, &id, &value, if_version).await?;
     let cluster = cluster.visible_to(&caller.role);
     let secret = describe(&cluster, &id, &uses(&cluster)).ok_or_else(|| none(&cluster, &id))?;
     let value = value.bytes().expose();
@@ -87,11 +87,16 @@ pub(super) async fn store<B: Backend>(
     caller: &Caller,
     id: &SecretId,
     value: &Value,
+    if_version: Option<u32>,
 ) -> Result<(u32, Arc<Cluster>), ApiError> {
     let command = || {
         let sealed = server.backend.seal().seal(&id.to_string(), value.bytes());
         let sealed = sealed.map_err(|error| locked(id, &error))?;
-        Ok(Command::SetSecret { secret: id.clone(), sealed, by: caller.name.clone() })
+        let (secret, by) = (id.clone(), caller.name.clone());
+        Ok(match if_version {
+            Some(if_version) => Command::UpdateSecret { secret, sealed, by, if_version },
+            None => Command::SetSecret { secret, sealed, by },
+        })
     };
     let CommandOutput::SecretVersion(version) = server.propose_sealed(caller, command).await? else {
         return Err(ApiError::new(Code::Crashed, "the secret was set and has no version")

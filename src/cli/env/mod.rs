@@ -162,7 +162,7 @@ async fn store(ui: &mut Ui<'_>, target: &ProjectArgs, variables: Variables) -> R
     target_line::announce(ui, Some(&project))?;
     let names: Vec<String> = variables.keys().cloned().collect();
     let add = |stored: &mut Variables| {
-        stored.extend(variables);
+        stored.extend(variables.clone());
         Ok(())
     };
     stored::change(&target.reach.api()?, &project, add).await?;

@@ -4,6 +4,7 @@
 //! They are one secret with a JSON object. So they are encrypted, backed up and limited to the project's deployers, and a deploy
 //! reads them with one request and one audit record.
 
+use mill_api::secrets::{SET, SetRequest, Value};
 use mill_api::{Api, ClientError, Code};
 use mill_compose::{EnvironmentKind, Model, StoredVariables, Variables};
 use mill_model::{ProjectName, SecretBox, SecretId, SecretName};
@@ -36,62 +37,46 @@ pub(crate) async fn for_model(
         }
     }
     if model.deployed().has_secret(SECRET) {
-        stored.values.extend(read(api, &secret_of(project)?, None).await?);
+        stored.values.extend(read(api, &secret_of(project)?).await?);
     }
     Ok(stored)
 }
 
-/// Returns the newest version with its number, which is 0 if none is stored.
+/// Returns the variables with their version, which is 0 if none is stored.
 pub(super) async fn newest(api: &Api, project: &ProjectName) -> Result<(u32, Variables), CliError> {
-    let id = secret_of(project)?;
-    let version = match api.clone().consistent().secret_history(&id).await {
-        Err(ClientError::Refused(refusal)) if refusal.code == Code::NotFound => {
-            return Ok((0, Variables::new()));
-        }
-        history => history?.secret.version,
-    };
-    Ok((version, read(api, &id, Some(version)).await?))
+    let (api, id) = (api.clone().consistent(), secret_of(project)?);
+    match api.secret_history(&id).await {
+        Err(ClientError::Refused(refusal)) if refusal.code == Code::NotFound => Ok((0, Variables::new())),
+        // If the value is newer than this version, a write that names the version is refused.
+        history => Ok((history?.secret.version, read(&api, &id).await?)),
+    }
 }
 
-/// Changes a project's variables, and keeps the changes that other clients make at the same time.
+/// Changes a project's variables. If another client changes them first, the edit is applied to its result.
 pub(super) async fn change(
     api: &Api,
     project: &ProjectName,
-    edit: impl FnOnce(&mut Variables) -> Result<(), CliError>,
+    edit: impl Fn(&mut Variables) -> Result<(), CliError>,
 ) -> Result<(), CliError> {
     let id = secret_of(project)?;
-    let (mut version, mut base) = newest(api, project).await?;
-    let mut wanted = base.clone();
-    edit(&mut wanted)?;
-    while wanted != base {
-        let written = api.set_secret(&id, SecretBox::new(serde_json::to_vec(&wanted)?)).await?.secret.version;
-        let mut merged = wanted.clone();
-        // After a deletion, the numbers of a secret may go on from its earlier versions.
-        for overwritten in (version + 1..written).rev() {
-            match api.secret_value(&id, Some(overwritten)).await {
-                Err(ClientError::Refused(refusal)) if refusal.code == Code::NotFound => break,
-                theirs => merge(&base, &decode(&id, theirs?.bytes().expose())?, &mut merged),
-            }
-        }
-        (version, base, wanted) = (written, wanted, merged);
-    }
-    Ok(())
-}
-
-/// Applies the changes from `base` to `theirs`, except to the variables that `ours` has changed too.
-fn merge(base: &Variables, theirs: &Variables, ours: &mut Variables) {
-    for name in base.keys().chain(theirs.keys()) {
-        if ours.get(name) == base.get(name) {
-            match theirs.get(name) {
-                Some(value) => ours.insert(name.clone(), value.clone()),
-                None => ours.remove(name),
-            };
+    let (mut version, mut variables) = newest(api, project).await?;
+    loop {
+        edit(&mut variables)?;
+        let value = Value::new(SecretBox::new(serde_json::to_vec(&variables)?));
+        let conflict = match api.call(SET, &id, &SetRequest { value, if_version: Some(version) }).await {
+            Err(ClientError::Refused(refusal)) if refusal.code == Code::Conflict => refusal,
+            result => return Ok(result.map(drop)?),
+        };
+        let tried = version;
+        (version, variables) = newest(api, project).await?;
+        if version == tried {
+            return Err(ClientError::Refused(conflict).into());
         }
     }
 }
 
-async fn read(api: &Api, id: &SecretId, version: Option<u32>) -> Result<Variables, CliError> {
-    decode(id, api.secret_value(id, version).await?.bytes().expose())
+async fn read(api: &Api, id: &SecretId) -> Result<Variables, CliError> {
+    decode(id, api.secret_value(id, None).await?.bytes().expose())
 }
 
 fn decode(id: &SecretId, bytes: &[u8]) -> Result<Variables, CliError> {
@@ -113,22 +98,5 @@ mod tests {
         let variables = decode(&secret_of(&"notes".parse().unwrap()).unwrap(), text.as_bytes()).unwrap();
         assert_eq!(variables["GREETING"], "two\nlines $HOME");
         assert_eq!(serde_json::to_string(&variables).unwrap(), text);
-    }
-
-    #[test]
-    fn merge_keeps_the_changes_of_both_writers() {
-        let parse = |text: &str| -> Variables {
-            text.split(' ')
-                .filter_map(|pair| pair.split_once('='))
-                .map(|(name, value)| (name.into(), value.into()))
-                .collect()
-        };
-        let mut ours = parse("BOTH=ours THEIRS=old GONE=old OURS=new");
-        merge(
-            &parse("BOTH=old THEIRS=old GONE=old UNSET=old"),
-            &parse("BOTH=theirs THEIRS=new UNSET=old ADDED=new"),
-            &mut ours,
-        );
-        assert_eq!(ours, parse("BOTH=ours THEIRS=new OURS=new ADDED=new"));
     }
 }

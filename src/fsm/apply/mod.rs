@@ -110,6 +110,10 @@ impl Cluster {
             Command::ForgetAllocs(allocs) => self.forget_allocs(&allocs),
             Command::ForgetProject(project) => self.forget_project(&project),
             Command::SetSecret { secret, sealed, by } => self.set_secret(secret, sealed, by, touched),
+            Command::UpdateSecret { secret, sealed, by, if_version } => {
+                self.check_secret_version(&secret, if_version)?;
+                self.set_secret(secret, sealed, by, touched)
+            }
             Command::DeleteSecret { secret, by } => self.delete_secret(&secret, by, touched),
             Command::CreateToken(new) => self.create_token(new),
             Command::RevokeToken { token, even_last_admin } => self.revoke_token(token, even_last_admin),

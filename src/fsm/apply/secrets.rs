@@ -46,6 +46,11 @@ impl Cluster {
         Ok(CommandOutput::SecretVersion(version))
     }
 
+    pub(super) fn check_secret_version(&self, id: &SecretId, expected: u32) -> Result<(), Rejected> {
+        let newest = self.secret(id).map_or(0, |secret| secret.latest);
+        if newest == expected { Ok(()) } else { Err(Rejected::SecretChanged(id.clone())) }
+    }
+
     pub(super) fn delete_secret(
         &mut self,
         id: &SecretId,

@@ -148,7 +148,11 @@ impl Wire for Command {
             }
             Command::SetSecret { secret, sealed, by } => {
                 let (secret, by) = (secret.to_string(), by.clone());
-                Kind::SetSecret(pb::SetSecret { secret, sealed: sealed.clone(), by })
+                Kind::SetSecret(pb::SetSecret { secret, sealed: sealed.clone(), by, if_version: None })
+            }
+            Command::UpdateSecret { secret, sealed, by, if_version } => {
+                let (secret, sealed, by) = (secret.to_string(), sealed.clone(), by.clone());
+                Kind::SetSecret(pb::SetSecret { secret, sealed, by, if_version: Some(*if_version) })
             }
             Command::DeleteSecret { secret, by } => {
                 Kind::DeleteSecret(pb::DeleteSecret { secret: secret.to_string(), by: by.clone() })
@@ -265,8 +269,11 @@ fn command(kind: Kind, level: u32) -> Result<Command, Malformed> {
             Command::ReportAllocs { node: NodeId(message.node), statuses: each(message.statuses, status)? }
         }
         Kind::ForgetProject(message) => Command::ForgetProject(text(&message.project, "project name")?),
-        Kind::SetSecret(pb::SetSecret { secret, sealed, by }) => {
+        Kind::SetSecret(pb::SetSecret { secret, sealed, by, if_version: None }) => {
             Command::SetSecret { secret: text(&secret, "secret")?, sealed, by }
+        }
+        Kind::SetSecret(pb::SetSecret { secret, sealed, by, if_version: Some(if_version) }) => {
+            Command::UpdateSecret { secret: text(&secret, "secret")?, sealed, by, if_version }
         }
         Kind::DeleteSecret(message) => {
             Command::DeleteSecret { secret: text(&message.secret, "secret")?, by: message.by }

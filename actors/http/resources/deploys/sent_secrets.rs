@@ -83,7 +83,7 @@ impl NewSecrets {
     ) -> Result<(), ApiError> {
         for (id, (_, value)) in self.0 {
             let caller = caller.for_part(id.name.as_str()).doing(&format!("secret {id}"));
-            let (version, _) = store(server, &caller, &id, &value).await?;
+            let (version, _) = store(server, &caller, &id, &value, None).await?;
             let services = target.services.iter_mut().map(|spec| (&spec.name, &mut spec.container));
             let all = services.chain(target.tasks.iter_mut().map(|spec| (&spec.name, &mut spec.container)));
             let pins = all.filter(|(name, _)| !is_kept(name)).flat_map(|(_, container)| &mut container.pins);

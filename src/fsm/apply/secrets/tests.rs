@@ -207,3 +207,18 @@ fn a_state_with_secrets_is_not_for_binaries_that_know_none() {
     set(&mut cluster, "key", 10).unwrap();
     assert_eq!(cluster.level, 2);
 }
+
+#[test]
+fn update_is_refused_unless_it_names_the_newest_version() {
+    let mut cluster = bootstrapped();
+    for (if_version, is_written) in [(1, false), (0, true), (0, false), (2, false), (1, true)] {
+        let update =
+            Command::UpdateSecret { secret: id("shop/a"), sealed: vec![7], by: String::new(), if_version };
+        let expected = if is_written {
+            Ok(CommandOutput::SecretVersion(if_version + 1))
+        } else {
+            Err(Rejected::SecretChanged(id("shop/a")))
+        };
+        assert_eq!(apply(&mut cluster, 5, update), expected);
+    }
+}

@@ -81,9 +81,10 @@ fn records_a_preview(author: &mut Author, project: ProjectName) {
         volumes: [("Keep_Me".to_owned(), "data".parse().unwrap())].into(),
     };
     author.writes(4, Command::SetOrigin(project.clone(), origin));
-    // It hasn't expired, and is in use.
-    author.writes(4, Command::ExpireProject(project.clone()));
-    author.writes(4, Command::PurgeProject { project, by: "ann".to_owned() });
+    let secret = "my-app/mill.variables".parse().unwrap();
+    author.writes(4, Command::UpdateSecret { secret, sealed: vec![1], by: "ann".to_owned(), if_version: 7 });
+    author.writes(4, Command::ExpireProject(project));
+    author.writes(4, Command::PurgeProject { project: "brief".parse().unwrap(), by: "ann".to_owned() });
 }
 
 fn stop_replica(author: &mut Author, workload: &Workload) {
