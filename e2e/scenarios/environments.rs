@@ -115,6 +115,12 @@ fn serves(host: &Host, name: &str) -> Result<(), Failed> {
 }
 
 fn previews(host: &Host, ci: &Mill) -> Result<(), Failed> {
+    let offline = ci.clone().with_env("MILL_ADDR", "10.77.0.1:4401").run(&["up", "--env", "staging"])?;
+    expect(
+        offline.err.contains("cluster stores couldn't be read"),
+        "the missing `.env` isn't blamed alone",
+        &offline,
+    )?;
     let up = ci.ok(&["up", "--env", "pr-1", "--like", "staging", "--expires", "7d"])?;
     let is_reused = up.err.lines().any(|line| line.contains("sent") && line.contains(" 0 B to "));
     expect(

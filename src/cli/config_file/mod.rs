@@ -18,7 +18,7 @@ use mill_api::client::ClientError;
 use mill_api::deploys::DeployRequest;
 use mill_api::plan::Warning;
 use mill_compose::{DomainRequest, Environment, FILE_NAMES, Findings, Model};
-use mill_config::ValidConfig;
+use mill_config::{Code, ValidConfig};
 use mill_model::{ImageRef, ProjectName, ProjectSpec, WorkloadName};
 
 pub(crate) use self::pull::{Pull, PullPolicy};
@@ -130,7 +130,8 @@ impl FileArgs {
             }
             Format::Config(_) => (false, None),
         };
-        let deployment = self.prepare(format, services, reach.is_on_node())?;
+        let prepared = self.prepare(format, services, reach.is_on_node());
+        let deployment = prepared.map_err(|error| explain_missing_variables(error, lookup_error.as_ref()))?;
         let model = deployment.compose.as_ref().map(|project| &project.model);
         if let Some(context) = model.and_then(Model::context).filter(|_| is_piped && !reach.is_explicit()) {
             return Err(CliError::usage("a file from a pipe can't pin the context")
@@ -344,6 +345,19 @@ fn parse_image(text: &str) -> Result<(WorkloadName, ImageRef), String> {
     let service = service.parse().map_err(|wrong| format!("`{service}`: {wrong}"))?;
     let image = image.parse().map_err(|wrong| format!("`{image}`: {wrong}"))?;
     Ok((service, image))
+}
+
+/// Adds the reason for which the cluster's variables are unknown, if the file may lack just those.
+fn explain_missing_variables(error: CliError, lookup_error: Option<&CliError>) -> CliError {
+    let mut complaints = error.config.iter().flat_map(|config| &config.complaints.list);
+    let lacks_variables = complaints.any(|it| matches!(it.code, Code::UnsetVariable | Code::UnreadableFile));
+    match lookup_error.filter(|_| lacks_variables) {
+        Some(cause) => error.because(format!(
+            "any variables that the cluster stores couldn't be read: {}",
+            cause.in_a_line()
+        )),
+        None => error,
+    }
 }
 
 fn node_too_old() -> CliError {
