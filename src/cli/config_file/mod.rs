@@ -303,7 +303,7 @@ impl Deployment {
 /// The project of the working directory.
 pub(crate) enum ProjectHere {
     Config(ProjectName),
-    /// That of the environment which `--env` names.
+    /// The project of the environment that `--env` names.
     Environment(ProjectName),
     /// A Compose file may be there for Docker alone, so it counts only if the cluster has its project.
     Compose(ProjectName),
