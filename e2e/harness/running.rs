@@ -50,7 +50,15 @@ impl Running {
     /// # Errors
     /// It doesn't: says what it did say.
     pub fn says(&self, what: &str) -> Result<(), Failed> {
-        until(&format!("it says `{what}`"), WITHIN, || {
+        self.says_within(what, WITHIN)
+    }
+
+    /// As [`Self::says`], for a command that works for minutes.
+    ///
+    /// # Errors
+    /// The text doesn't come in time.
+    pub fn says_within(&self, what: &str, limit: Duration) -> Result<(), Failed> {
+        until(&format!("it says `{what}`"), limit, || {
             let said = self.said();
             Ok(PollResult::at(said.contains(what), said))
         })

@@ -40,6 +40,9 @@ const NODES: [&str; 3] = ["box", "box-2", "box-3"];
 
 const REBOOTS_WITHIN: Duration = Duration::from_secs(300);
 
+/// Three hosts unpack the package at once, on cores that they share with other scenarios.
+const INSTALLS_WITHIN: Duration = Duration::from_secs(300);
+
 fn over_ssh(machine: &Machine, mut servers: Servers, deb: &Path) -> Result<(), Failed> {
     set_up(&servers, text(deb)?)?;
     let acme = AcmeServer::start(&machine.folder, BRIDGE.into(), address(1).into())?;
@@ -92,7 +95,7 @@ fn set_up(servers: &Servers, deb: &str) -> Result<(), Failed> {
     let init = [&init[..], &["--yes"]].concat();
     for moment in ["installing Mill on", "created the cluster"] {
         let killed = laptop.begin(&init)?;
-        killed.says(moment)?;
+        killed.says_within(moment, INSTALLS_WITHIN)?;
         processes::kill_9(killed.pid().cast_signed())?;
         killed.ended()?;
     }
