@@ -18,7 +18,7 @@ use super::image::{BuildArgs, PendingBuilds};
 use super::readiness::{self, Patience};
 use super::target_line;
 use super::ui::Ui;
-use super::up::dns_records;
+use super::up::{addresses, dns_records};
 
 /// Deploy a project from a mill.kdl or Compose file
 ///
@@ -91,6 +91,7 @@ pub(crate) async fn run(ui: &mut Ui<'_>, args: &DeployArgs) -> Result<(), CliErr
     let started =
         readiness::services_of(&deployment.spec, |it| it.container.follows_docker() && !args.detach);
     readiness::wait(ui, &api, &started, Patience::default()).await?;
+    addresses::recorded_preview(&api, &deployment).await?;
     dns_records::check(ui, &api, &args.reach, &deployment).await
 }
 

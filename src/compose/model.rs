@@ -113,7 +113,13 @@ impl Model {
             volumes: self.explicit_volume_names(),
             preview: self.environment().and_then(|environment| match &environment.kind {
                 EnvironmentKind::Preview { like, .. } => {
-                    Some(Preview { like: like.clone(), ..Preview::default() })
+                    let deployed = self.deployed();
+                    let earlier = deployed.volumes.iter().filter(|_| deployed.origin.is_none());
+                    Some(Preview {
+                        like: like.clone(),
+                        kept_volumes: earlier.cloned().collect(),
+                        ..Preview::default()
+                    })
                 }
                 _ => None,
             }),

@@ -33,6 +33,18 @@ impl Cluster {
         }
     }
 
+    /// Returns what the expiry of a preview deletes. A volume that stays may be useless without the passwords, so they stay too.
+    pub(crate) fn preview_data(&self, project: &ProjectName) -> ProjectData {
+        let mut data = self.project_data(project);
+        let preview = self.origins.get(project).and_then(|origin| origin.preview.as_ref());
+        let all = data.volumes.len();
+        data.volumes.retain(|id| preview.is_none_or(|preview| !preview.kept_volumes.contains(&id.name)));
+        if data.volumes.len() < all {
+            data.secrets.clear();
+        }
+        data
+    }
+
     fn own_hosts_with_certificates(&self, project: &ProjectName) -> Vec<String> {
         let history = self.projects.get(project).into_iter().flat_map(|project| &project.history);
         let routes = history.flat_map(|past| &past.target.services).flat_map(|service| &service.routes);

@@ -45,6 +45,9 @@ pub struct Preview {
     /// Time at which it is purged. The cluster sets this.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expires_at: Option<Timestamp>,
+    /// Volumes that existed before its first deploy. Its expiry keeps them, and then its secrets too.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub kept_volumes: BTreeSet<VolumeName>,
 }
 
 /// A route that was given on the command line.

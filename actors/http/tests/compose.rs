@@ -151,7 +151,8 @@ async fn preview_keeps_its_lifetime_and_never_replaces_an_ordinary_project() {
     let room = TestApi::new(World::new()).await;
     let preview = |project: &str, hours: Option<u64>| {
         let lifetime = hours.map(|hours| std::time::Duration::from_secs(hours * 3600));
-        let preview = Some(Preview { lifetime, ..Preview::default() });
+        let kept_volumes = hours.iter().map(|_| "earlier".parse().unwrap()).collect();
+        let preview = Some(Preview { lifetime, kept_volumes, ..Preview::default() });
         DeployRequest {
             origin: Some(ProjectOrigin { preview, ..ProjectOrigin::default() }),
             default_project: project.parse().unwrap(),
@@ -168,5 +169,6 @@ async fn preview_keeps_its_lifetime_and_never_replaces_an_ordinary_project() {
         deploy(&room, &preview("pr", hours)).await;
         let listed = room.api().projects().await.unwrap().remove(0).preview.unwrap();
         assert_eq!((listed.lifetime.unwrap().as_secs(), listed.expires_at.is_some()), (7200, true));
+        assert_eq!(listed.kept_volumes.len(), 1, "later deploys don't know which volumes came first");
     }
 }

@@ -6,6 +6,7 @@ use std::time::Duration;
 use mill_api::Api;
 use mill_api::nodes::NodeState;
 use mill_api::routes::PortStatus;
+use mill_model::compose::Preview;
 use mill_model::ports::{Protocol, is_likely_http};
 use mill_model::route::{ANY_HOST, PublishedPort};
 use mill_model::{ServiceSpec, Timestamp};
@@ -35,7 +36,8 @@ pub(super) async fn show(
     };
     let deployed = api.services().await?;
     let width = spec.services.iter().map(|service| service.name.as_str().len()).max().unwrap_or_default();
-    let expires_at = expiry(api, deployment).await?;
+    let preview = recorded_preview(api, deployment).await?;
+    let expires_at = preview.as_ref().and_then(|preview| preview.expires_at);
     if ui.json {
         let addresses = spec.services.iter().flat_map(|service| of(service, node, None));
         return print_json(ui, deployment, addresses, expires_at);
@@ -51,8 +53,11 @@ pub(super) async fn show(
             writeln!(ui.data, "  {:width$}  {address}", if index == 0 { service.name.as_str() } else { "" })?;
         }
     }
-    if let Some(at) = expires_at {
+    if let Some((at, preview)) = expires_at.zip(preview) {
         ui.say(&format!("unless it is deployed again, it is deleted with its data at {at}"))?;
+        for volume in preview.kept_volumes {
+            ui.say(&format!("the volume `{volume}` existed before the preview, and is kept then"))?;
+        }
     }
     ui.say(&format!(
         "follow the logs with `mill logs -f project:{}`; stop the project with `mill down`",
@@ -71,8 +76,11 @@ pub(super) async fn show(
     }
 }
 
-/// Returns the time at which a preview is deleted.
-async fn expiry(api: &Api, deployment: &Deployment) -> Result<Option<Timestamp>, CliError> {
+/// Returns a preview as the cluster has recorded it. `None` for an ordinary project.
+pub(crate) async fn recorded_preview(
+    api: &Api,
+    deployment: &Deployment,
+) -> Result<Option<Preview>, CliError> {
     if deployment.request.origin.as_ref().is_none_or(|origin| origin.preview.is_none()) {
         return Ok(None);
     }
@@ -85,7 +93,7 @@ async fn expiry(api: &Api, deployment: &Deployment) -> Result<Option<Timestamp>,
         .because("the cluster failed to record that it is a preview")
         .hint("delete it with `mill down --purge`, and deploy it again"));
     };
-    Ok(preview.expires_at)
+    Ok(Some(preview))
 }
 
 /// Prints the last line of `mill up --json` for an environment. Its domain comes first among the URLs.

@@ -1,6 +1,6 @@
 //! Implements the `mill up` command.
 
-mod addresses;
+pub(super) mod addresses;
 pub(super) mod dns_records;
 pub(super) mod exited;
 mod options;

@@ -137,7 +137,9 @@ impl Cluster {
             Command::AdoptVolume { id, node } => self.adopt_volume(&id, node),
             Command::Data(command) => self.run_data_command(command),
             Command::SetOrigin(project, origin) => self.set_origin(project, origin),
-            Command::PurgeProject { project, by } => self.purge_project(&project, &by, touched),
+            Command::PurgeProject { project, by } => {
+                self.purge_project(&project, &self.project_data(&project), &by, touched)
+            }
             Command::ExpireProject(project) => self.expire_project(&project, touched),
             Command::SetShipping(new) => self.set_shipping(new),
             Command::Notify(command) => self.run_notify_command(command),

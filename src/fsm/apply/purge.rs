@@ -6,6 +6,7 @@ use mill_model::{AllocId, ProjectName, ProjectSpec};
 
 use super::deploys::DeployInput;
 use crate::invariants::ChangedState;
+use crate::purge::ProjectData;
 use crate::{ApplyResult, Cluster, CommandOutput, DeployKind, Rejected};
 
 /// The author that history and events show for the removal of a preview.
@@ -15,13 +16,13 @@ impl Cluster {
     pub(super) fn purge_project(
         &mut self,
         project: &ProjectName,
+        data: &ProjectData,
         by: &str,
         touched: &mut ChangedState,
     ) -> ApplyResult {
         if self.has_config(project) {
             return Err(Rejected::ProjectInUse(project.clone()));
         }
-        let data = self.project_data(project);
         let allocs =
             self.allocs.values().filter(|alloc| alloc.workload.project == *project).map(|alloc| &alloc.id);
         let spawns =
@@ -81,7 +82,7 @@ impl Cluster {
         let tasks: Vec<AllocId> =
             tasks.filter(|(workload, _)| workload.project == *project).map(|(_, id)| id.clone()).collect();
         if tasks.is_empty() {
-            return self.purge_project(project, EXPIRY, touched);
+            return self.purge_project(project, &self.preview_data(project), EXPIRY, touched);
         }
         tasks.iter().try_fold(CommandOutput::Plain, |_, task| self.kill_task(task))
     }

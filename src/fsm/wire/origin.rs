@@ -29,6 +29,7 @@ pub(super) fn to_message((project, origin): (&ProjectName, &ProjectOrigin)) -> p
             like: preview.like.clone(),
             lifetime_ms: preview.lifetime.map(millis),
             expires_at_ms: preview.expires_at.map(|at| at.0),
+            kept_volumes: preview.kept_volumes.iter().map(ToString::to_string).collect(),
         }),
         project: project.to_string(),
         name: origin.name.clone(),
@@ -47,17 +48,23 @@ pub(super) fn read(message: pb::ProjectOrigin) -> Result<(ProjectName, ProjectOr
     let origin = ProjectOrigin {
         domains: message.domains.into_iter().map(domain).collect::<Result<_, _>>()?,
         images: images.collect::<Result<_, Malformed>>()?,
-        preview: message.preview.map(|preview| Preview {
-            like: preview.like,
-            lifetime: preview.lifetime_ms.map(duration),
-            expires_at: preview.expires_at_ms.map(time),
-        }),
+        preview: message.preview.map(preview).transpose()?,
         name: message.name,
         directory: message.directory,
         services: services.collect::<Result<_, _>>()?,
         volumes: volumes.collect::<Result<_, Malformed>>()?,
     };
     Ok((text(&message.project, "project name")?, origin))
+}
+
+fn preview(message: pb::ProjectPreview) -> Result<Preview, Malformed> {
+    let kept_volumes = message.kept_volumes.iter().map(|name| text(name, "volume name"));
+    Ok(Preview {
+        kept_volumes: kept_volumes.collect::<Result<_, _>>()?,
+        like: message.like,
+        lifetime: message.lifetime_ms.map(duration),
+        expires_at: message.expires_at_ms.map(time),
+    })
 }
 
 fn domain(message: pb::ProjectDomain) -> Result<Domain, Malformed> {

@@ -63,6 +63,9 @@ pub(super) fn check_preview(
 fn renew(preview: &mut Preview, before: Option<&Preview>, now: Timestamp) {
     preview.lifetime = preview.lifetime.or(before.and_then(|before| before.lifetime));
     preview.expires_at = preview.lifetime.map(|lifetime| now.after(lifetime));
+    if let Some(before) = before {
+        preview.kept_volumes.clone_from(&before.kept_volumes);
+    }
 }
 
 /// Records the origin of a deploy that has begun. The deploy goes on if that fails, and the next one records it.

@@ -83,6 +83,18 @@ fn expired_preview_is_stopped_and_purged_with_its_waiting_task() {
 }
 
 #[test]
+fn expiry_keeps_a_volume_that_existed_before_and_the_secrets() {
+    let mut world = with_preview();
+    let mut origin = world.cluster.origins[&preview()].clone();
+    origin.preview.as_mut().unwrap().kept_volumes = ["data".parse().unwrap()].into();
+    world.apply(Command::SetOrigin(preview(), origin)).unwrap();
+    world.pass(WEEK);
+    world.settle("shop/web");
+    assert_eq!(counts(&world, "shop-pr-1"), [1, 1, 0, 0]);
+    assert!(!world.cluster.projects.contains_key(&preview()) && world.cluster.origins.is_empty());
+}
+
+#[test]
 fn preview_that_was_stopped_and_forgotten_still_expires() {
     let mut world = with_preview();
     world.begin(&project("shop-pr-1", vec![], vec![]), DeployKind::Undeploy);

@@ -74,6 +74,7 @@ fn records_a_preview(author: &mut Author, project: ProjectName) {
             like: "staging".to_owned(),
             lifetime: Some(std::time::Duration::from_secs(3600)),
             expires_at: Some(Timestamp(3_600_004)),
+            kept_volumes: ["data".parse().unwrap()].into(),
         }),
         name: "my_app".to_owned(),
         directory: "/srv/my_app".to_owned(),
