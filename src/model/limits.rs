@@ -1,8 +1,10 @@
 //! Bounds, each with its reason (docs/reference/guarantees.md P11).
 
+mod logs;
 mod monitoring;
 mod volumes;
 
+pub use logs::*;
 pub use monitoring::*;
 pub use volumes::*;
 
@@ -271,21 +273,6 @@ pub const SECRETS_BYTES_MAX: usize = 16 << 20;
 
 /// Bytes of a path: the kernel's PATH_MAX, its NUL included.
 pub const PATH_BYTES_MAX: usize = 4095;
-
-/// One file of a stream's output with its index. Small enough that removing the oldest loses little at a time.
-pub const LOG_SEGMENT_BYTES: u64 = 10 << 20;
-
-/// Files' worth of output that a stream of an alloc keeps, over all its runs.
-pub const LOG_SEGMENTS: u64 = 3;
-
-/// Files of a stream, however small: an alloc that crashes once a minute keeps the output of its last half hour.
-pub const LOG_FILES_MAX: usize = 32;
-
-/// A line of output that is read as one: a stack trace or a request as JSON. A longer one comes in parts.
-pub const LOG_LINE_BYTES_MAX: usize = 1 << 20;
-
-/// Text of a log line as JSON; a longer line comes in pieces. Docker cuts there too, so that tools cope.
-pub const LOG_TEXT_BYTES_MAX: usize = 16 << 10;
 
 /// A manifest or index of an image: the distribution specification has registries accept 4 MiB.
 pub const MANIFEST_BYTES_MAX: u64 = 4 << 20;

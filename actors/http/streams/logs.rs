@@ -318,7 +318,7 @@ impl<B: Backend> Reading<B> {
             }
             _ => None,
         };
-        Query { tail, since, runs, follow: *follow, lossless: self.query.lossless, pause }
+        Query { tail, since, runs, follow: *follow, lossless: self.query.lossless, pause, ..Query::default() }
     }
 
     /// The allocs whose lines are asked for: those that live; if none does, the last one; with `all` every one that is

@@ -15,6 +15,7 @@ use mill_model::{AllocId, Incarnation, Timestamp, limits};
 
 use super::index::{self, Record};
 use super::layout::{self, SegmentId};
+use super::search::Scanner;
 use super::{Chunk, Runs, Stream, claim};
 
 /// Bytes read at a time.
@@ -22,7 +23,7 @@ const BLOCK_BYTES: u64 = 64 << 10;
 
 /// Time after which output without a record gets the file's time. The record follows the output within microseconds,
 /// unless the capture was killed in between. A follower waits for it, so that a later reader sees the same time.
-const RECORD_DELAY: Duration = Duration::from_secs(1);
+pub(super) const RECORD_DELAY: Duration = Duration::from_secs(1);
 
 /// Alloc and stream that are read.
 #[derive(Debug, Clone)]
@@ -33,6 +34,8 @@ pub(super) struct Source {
     pub(super) runs: Runs,
     /// True if what isn't read yet must not be removed.
     pub(super) lossless: bool,
+    /// Time after which nothing is read.
+    pub(super) until: Timestamp,
 }
 
 impl Source {
@@ -57,7 +60,7 @@ impl Source {
         if self.lossless {
             claim::segment(&log)?;
         }
-        Ok(Some(OpenSegment { id, log, index, position: 0, slot: 0, at_end: false }))
+        Ok(Some(OpenSegment { id, log, index, position: 0, slot: 0, scanned: None, at_end: false }))
     }
 }
 
@@ -75,15 +78,39 @@ pub(super) struct OpenSegment {
     /// The next byte of the log.
     pub(super) position: u64,
     /// The next record of the index; one of bytes is looked at again, since it may grow.
-    pub(super) slot: u64,
+    slot: u64,
+    /// The end of the bytes that a search wants to be read.
+    scanned: Option<u64>,
     /// A later segment was seen; one more look, and this one is done.
     at_end: bool,
 }
 
 impl OpenSegment {
+    /// Moves forward to `position`, and to the record that covers it.
+    pub(super) fn seek(&mut self, position: u64) -> io::Result<()> {
+        // One that ends exactly here is looked at: it may still grow, and the gap after it is here too.
+        self.slot = self.slot.max(index::partition(&self.index, |record| record.end < position)?);
+        self.position = position;
+        Ok(())
+    }
+
+    /// Skips the lines that don't match, unless some that do are still to be read.
+    fn skip_to_match(&mut self, scanner: &mut Scanner, is_in_line: bool, until: Timestamp) -> io::Result<()> {
+        if self.scanned.is_some_and(|end| self.position < end) {
+            return Ok(());
+        }
+        if !is_in_line && index::read(&self.index, self.slot)?.is_some_and(|record| record.at > until) {
+            self.scanned = Some(u64::MAX);
+            return Ok(());
+        }
+        let wanted = scanner.next(self, is_in_line)?;
+        self.scanned = Some(wanted.end);
+        if wanted.start > self.position { self.seek(wanted.start) } else { Ok(()) }
+    }
+
     /// The next piece; with `is_last` also one that has no record yet.
     fn next_span(&mut self, is_last: bool) -> io::Result<Option<Span>> {
-        let limit = self.position + BLOCK_BYTES;
+        let limit = self.scanned.unwrap_or(u64::MAX).min(self.position + BLOCK_BYTES);
         while let Some(record) = index::read(&self.index, self.slot)? {
             if record.is_gap() {
                 self.slot += 1;
@@ -151,6 +178,7 @@ pub(super) struct Cursor {
     /// True if output removed from the beginning counts as missing. That is the case for readers that follow an
     /// output from its first line on.
     from_first: bool,
+    scanner: Option<Scanner>,
     /// A lossless reader's claim on the segments after this file, while none of them is open.
     _claim: Option<File>,
 }
@@ -161,7 +189,32 @@ impl Cursor {
         let claims = source.lossless && place.is_none();
         let _claim = claims.then(|| claim::all(&source.directory, source.stream)).transpose()?;
         let ready = VecDeque::new();
-        Ok(Self { source, current: place, done: None, partial: None, ready, from_first, _claim })
+        Ok(Self {
+            source,
+            current: place,
+            done: None,
+            partial: None,
+            ready,
+            from_first,
+            scanner: None,
+            _claim,
+        })
+    }
+
+    /// Has the cursor skip lines in which the scanner finds no match. It may still return some of them.
+    pub(super) fn search(&mut self, scanner: Scanner) {
+        self.scanner = Some(scanner);
+    }
+
+    /// Begins with a notice if older output was removed. It has the time of the last line that is missing.
+    pub(super) fn mark_removed(&mut self, incarnation: Incarnation) -> io::Result<()> {
+        let Source { directory, stream, until, .. } = &self.source;
+        let Some(at) = layout::removed_until(directory, *stream)? else { return Ok(()) };
+        let text = format!(
+            "[mill: {stream} up to {at} was removed; see `log-size` and `log-retention` in `mill settings`]\n"
+        );
+        self.missing(at.min(*until), incarnation, 0, text);
+        Ok(())
     }
 
     /// The next lines; `None` if there are none yet. `is_last`: nothing more will be written.
@@ -174,8 +227,13 @@ impl Cursor {
                 return Ok(None);
             }
             let Some(segment) = &mut self.current else { return Ok(None) };
-            let incarnation = segment.id.incarnation;
+            let (incarnation, until) = (segment.id.incarnation, self.source.until);
+            let is_in_line = self.partial.as_ref().is_some_and(|partial| partial.at <= until);
+            if let Some(scanner) = &mut self.scanner {
+                segment.skip_to_match(scanner, is_in_line, until)?;
+            }
             match segment.next_span(is_last)? {
+                Some(Span::Bytes { at, .. }) if at > until && !is_in_line => return Ok(None),
                 Some(Span::Bytes { to, at }) => {
                     let bytes = segment.bytes(to)?;
                     self.feed(bytes.into(), at, incarnation);

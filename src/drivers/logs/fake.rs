@@ -57,6 +57,13 @@ fn unreadable(alloc: &AllocId) -> LogError {
     LogError::Read { path, source: rustix::io::Errno::IO.into() }
 }
 
+fn is_selected(query: &Query, line: &Chunk) -> bool {
+    (query.runs == Runs::All || query.runs == Runs::Only(line.incarnation))
+        && query.since.is_none_or(|since| line.at >= since)
+        && query.until.is_none_or(|until| line.at <= until)
+        && query.pattern.as_ref().is_none_or(|pattern| pattern.select(line.clone()).is_some())
+}
+
 impl FakeLogs {
     fn inner(&self) -> MutexGuard<'_, Inner> {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
@@ -288,15 +295,9 @@ impl Logs for FakeLogs {
             return Err(unreadable(alloc));
         }
         let (sender, chunks) = mpsc::channel(64);
-        let (of, alloc, runs) = (alloc.clone(), alloc.clone(), query.runs);
-        let since = query.since.unwrap_or_default();
-        let wanted = move |line: &Chunk| {
-            let run = match runs {
-                Runs::All => true,
-                Runs::Only(incarnation) => line.incarnation == incarnation,
-            };
-            line.alloc == alloc && line.at >= since && run
-        };
+        let (of, alloc) = (alloc.clone(), alloc.clone());
+        let asked = query.clone();
+        let wanted = move |line: &Chunk| line.alloc == alloc && is_selected(&asked, line);
         let (there, next, removed) = {
             let inner = self.inner();
             let there: Vec<Chunk> = inner.lines.iter().filter(|line| wanted(line)).cloned().collect();
@@ -316,7 +317,7 @@ impl Logs for FakeLogs {
                 logs.follow(&of, wanted, next, (sender, ending)).await;
             }
         });
-        Ok(Output { chunks, removed, complete })
+        Ok(Output { chunks, removed, complete, _searching: CancellationToken::new().drop_guard() })
     }
 
     async fn remove(&self, alloc: &AllocId) -> Result<(), LogError> {

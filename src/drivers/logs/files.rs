@@ -8,11 +8,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use mill_model::AllocId;
+use mill_model::{AllocId, Timestamp};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
 use super::capture::FifoCapture;
+use super::cursor::RECORD_DELAY;
 use super::layout::{self, Bounds};
 use super::merge::{Batch, Merge};
 use super::pipe::{self, HeldPipe};
@@ -112,8 +113,11 @@ impl Logs for FileLogs {
 
     async fn read(&self, alloc: &AllocId, query: Query) -> Result<Output, LogError> {
         let (sender, chunks) = mpsc::channel(CHUNKS_AHEAD);
-        let complete = CancellationToken::new();
+        let (complete, cancelled) = (CancellationToken::new(), CancellationToken::new());
+        let _searching = cancelled.clone().drop_guard();
         let reader = Reader {
+            now: Arc::clone(&self.now),
+            ends_at: query.until.map(|until| until.after(RECORD_DELAY)),
             directory: layout::directory(&self.root, alloc),
             follow: query.follow,
             poll: query.pause.unwrap_or(self.poll),
@@ -123,7 +127,7 @@ impl Logs for FileLogs {
         let (directory, alloc) = (reader.directory.clone(), alloc.clone());
         let merge = blocking(move || {
             // After the places were found: what was removed until then is told, and what goes later is read.
-            let opened = Merge::open(&directory, &alloc, &query);
+            let opened = Merge::open(&directory, &alloc, &query, &cancelled);
             let removed = Stream::ALL.map(|stream| Ok((stream, layout::removed_until(&directory, stream)?)));
             let removed: io::Result<Vec<_>> = removed.into_iter().collect();
             opened
@@ -133,7 +137,7 @@ impl Logs for FileLogs {
         let (merge, removed) = merge.await?;
         tokio::spawn(reader.run(merge));
         let removed = removed.into_iter().filter_map(|(stream, until)| Some((stream, until?))).collect();
-        Ok(Output { chunks, removed, complete })
+        Ok(Output { chunks, removed, complete, _searching })
     }
 
     async fn remove(&self, alloc: &AllocId) -> Result<(), LogError> {
@@ -160,6 +164,9 @@ async fn blocking<T: Send + 'static>(
 struct Reader {
     directory: PathBuf,
     follow: bool,
+    now: Now,
+    /// Time by which all the output that is asked for has been written.
+    ends_at: Option<Timestamp>,
     poll: Duration,
     complete: CancellationToken,
     sender: mpsc::Sender<Result<Chunk, LogError>>,
@@ -170,8 +177,9 @@ impl Reader {
         // Looks that found a line begun and nothing more of it.
         let mut waited = 0;
         loop {
-            let may_be_last = !self.follow || self.complete.is_cancelled();
-            let (follow, directory) = (self.follow, self.directory.clone());
+            let follow = self.follow && self.ends_at.is_none_or(|end| (self.now)() < end);
+            let may_be_last = !follow || self.complete.is_cancelled();
+            let directory = self.directory.clone();
             let step = blocking(move || {
                 let is_last = may_be_last && !(follow && layout::has_pipe(&directory).unwrap_or_default());
                 Ok((merge.batch(is_last), is_last, merge))

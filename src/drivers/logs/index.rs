@@ -91,6 +91,19 @@ pub(super) fn count(file: &File) -> io::Result<u64> {
     Ok(file.metadata()?.len().saturating_sub(HEADER) / RECORD)
 }
 
+/// Counts the records at the beginning for which `before` holds. It must hold for none after them.
+pub(super) fn partition(file: &File, before: impl Fn(Record) -> bool) -> io::Result<u64> {
+    let (mut low, mut high) = (0, count(file)?);
+    while low < high {
+        let middle = low + (high - low) / 2;
+        match read(file, middle)?.is_some_and(&before) {
+            true => low = middle + 1,
+            false => high = middle,
+        }
+    }
+    Ok(low)
+}
+
 /// The writing side.
 pub(super) struct Index {
     file: File,

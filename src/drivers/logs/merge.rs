@@ -2,16 +2,19 @@
 
 use std::collections::VecDeque;
 use std::io;
+use std::ops::RangeInclusive;
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
 use bytes::Buf as _;
 use mill_model::{AllocId, Timestamp, limits};
+use tokio_util::sync::CancellationToken;
 
 use super::cursor::{Cursor, OpenSegment, Source};
 use super::index::{self, Record};
 use super::layout::SegmentId;
-use super::{Chunk, Query, Stream};
+use super::search::Scanner;
+use super::{Chunk, Pattern, Query, Stream};
 
 /// Chunks, and bytes of them, that one step reads: what waits in memory for a slow reader.
 const BATCH_CHUNKS_MAX: usize = 256;
@@ -26,7 +29,8 @@ pub(super) struct Merge {
     heads: Vec<Head>,
     /// Lines without their ends.
     rest: VecDeque<Chunk>,
-    since: Timestamp,
+    times: RangeInclusive<Timestamp>,
+    pattern: Option<Pattern>,
     /// Lines still to be left out.
     skip: usize,
 }
@@ -52,21 +56,28 @@ pub(super) struct Batch {
 
 impl Merge {
     /// Both streams, from where `query` begins.
-    pub(super) fn open(directory: &Path, alloc: &AllocId, query: &Query) -> io::Result<Self> {
+    pub(super) fn open(
+        directory: &Path,
+        alloc: &AllocId,
+        query: &Query,
+        cancelled: &CancellationToken,
+    ) -> io::Result<Self> {
+        let until = query.until.unwrap_or(Timestamp(u64::MAX));
         let source = |stream| Source {
             directory: directory.to_owned(),
             alloc: alloc.clone(),
             stream,
             runs: query.runs,
             lossless: query.lossless,
+            until,
         };
         let sources = Stream::ALL.map(source);
         let from_place = || -> io::Result<Self> {
-            let cursors = sources.iter().map(|source| begin(source, query));
+            let cursors = sources.iter().map(|source| begin(source, query, cancelled));
             let cursors: Vec<Cursor> = cursors.collect::<io::Result<_>>()?;
             let heads = cursors.iter().map(|_| Head::Unknown).collect();
-            let since = query.since.unwrap_or_default();
-            Ok(Self { cursors, heads, rest: VecDeque::new(), since, skip: 0 })
+            let (times, pattern) = (query.since.unwrap_or_default()..=until, query.pattern.clone());
+            Ok(Self { cursors, heads, rest: VecDeque::new(), times, pattern, skip: 0 })
         };
         let mut merge = from_place()?;
         if let Some(tail) = query.tail {
@@ -143,11 +154,18 @@ impl Merge {
                 }
             }
             // The beginning of a line comes before what has been printed since.
-            let chunk = self.rest.pop_front().or_else(|| self.earliest());
-            match chunk {
-                Some(chunk) if chunk.at < self.since => {}
-                chunk => return Ok(chunk),
+            let Some(chunk) = self.rest.pop_front().or_else(|| self.earliest()) else { return Ok(None) };
+            if let Some(selected) = self.select(chunk) {
+                return Ok(Some(selected));
             }
+        }
+    }
+
+    fn select(&self, chunk: Chunk) -> Option<Chunk> {
+        match &self.pattern {
+            _ if !self.times.contains(&chunk.at) => None,
+            Some(pattern) => pattern.select(chunk),
+            None => Some(chunk),
         }
     }
 
@@ -180,15 +198,24 @@ fn lines(chunk: &Chunk) -> usize {
 }
 
 /// A cursor where a query begins.
-fn begin(source: &Source, query: &Query) -> io::Result<Cursor> {
+fn begin(source: &Source, query: &Query, cancelled: &CancellationToken) -> io::Result<Cursor> {
     let segments = source.segments()?;
-    let place = match (query.tail, query.since) {
+    // The last lines that pass a filter may be anywhere.
+    let tail = query.tail.filter(|tail| *tail == 0 || query.pattern.is_none() && query.until.is_none());
+    let place = match (tail, query.since) {
         (Some(tail), _) => tail_place(source, &segments, tail.max(1))?,
         (None, Some(since)) => since_place(source, &segments, since)?,
         (None, None) => None,
     };
     let from_first = query.follow && query.tail.is_none() && query.since.is_none();
-    Cursor::new(source.clone(), place, from_first)
+    let mut cursor = Cursor::new(source.clone(), place, from_first && !query.marks_removed)?;
+    if query.marks_removed {
+        cursor.mark_removed(segments.first().map(|first| first.incarnation).unwrap_or_default())?;
+    }
+    if let Some(pattern) = &query.pattern {
+        cursor.search(Scanner::new(pattern.clone(), cancelled.clone()));
+    }
+    Ok(cursor)
 }
 
 /// Finds the start of the last `lines` lines, or an earlier place. `None` for the beginning of the output.
@@ -212,7 +239,7 @@ fn tail_place(source: &Source, segments: &[SegmentId], lines: usize) -> io::Resu
                     found += 1;
                     if found == lines {
                         let after = start + u64::try_from(offset).unwrap_or_default() + 1;
-                        place(&mut opened, after)?;
+                        opened.seek(after)?;
                         return Ok(Some(opened));
                     }
                 } else {
@@ -230,9 +257,7 @@ fn since_place(source: &Source, segments: &[SegmentId], since: Timestamp) -> io:
     for id in segments {
         let Some(mut opened) = source.open(*id)? else { continue };
         let records = index::count(&opened.index)?;
-        let earlier = partition(records, |number| {
-            Ok(index::read(&opened.index, number)?.is_some_and(|record| record.at < since))
-        })?;
+        let earlier = index::partition(&opened.index, |record| record.at < since)?;
         let before = earlier.checked_sub(1).map(|last| index::read(&opened.index, last)).transpose()?;
         let covered = before.flatten().map_or(0, |record: Record| record.end);
         let data = opened.log.metadata()?;
@@ -240,7 +265,7 @@ fn since_place(source: &Source, segments: &[SegmentId], since: Timestamp) -> io:
         let touched = data.modified().map(Timestamp::from).unwrap_or_default();
         if later && (earlier < records || touched >= since) {
             let start = next_line_start(&opened, covered)?;
-            place(&mut opened, start)?;
+            opened.seek(start)?;
             return Ok(Some(opened));
         }
     }
@@ -249,7 +274,7 @@ fn since_place(source: &Source, segments: &[SegmentId], since: Timestamp) -> io:
         return Ok(None);
     };
     let end = opened.log.metadata()?.len();
-    place(&mut opened, end)?;
+    opened.seek(end)?;
     Ok(Some(opened))
 }
 
@@ -268,28 +293,4 @@ fn next_line_start(opened: &OpenSegment, offset: u64) -> io::Result<u64> {
             return Ok(at);
         }
     }
-}
-
-/// Puts a segment at `position`, with the record that covers it.
-fn place(opened: &mut OpenSegment, position: u64) -> io::Result<()> {
-    let records = index::count(&opened.index)?;
-    // One that ends exactly here is looked at: it may still grow, and the gap after it is here too.
-    opened.slot = partition(records, |number| {
-        Ok(index::read(&opened.index, number)?.is_some_and(|record| record.end < position))
-    })?;
-    opened.position = position;
-    Ok(())
-}
-
-/// The first of `count` numbers for which `before` doesn't hold, if it holds for none after that.
-fn partition(count: u64, mut before: impl FnMut(u64) -> io::Result<bool>) -> io::Result<u64> {
-    let (mut low, mut high) = (0, count);
-    while low < high {
-        let middle = low + (high - low) / 2;
-        match before(middle)? {
-            true => low = middle + 1,
-            false => high = middle,
-        }
-    }
-    Ok(low)
 }

@@ -43,6 +43,7 @@ mod index;
 mod layout;
 mod merge;
 mod pipe;
+mod search;
 mod segment;
 #[cfg(test)]
 mod tests;
@@ -58,12 +59,13 @@ use bytes::Bytes;
 use mill_model::{AllocId, Incarnation, Timestamp};
 use thiserror::Error;
 use tokio::sync::mpsc;
-use tokio_util::sync::CancellationToken;
+use tokio_util::sync::{CancellationToken, DropGuard};
 
 pub use capture::FifoCapture;
 pub use fake::{FakeCapture, FakeLogs};
 pub use files::FileLogs;
 pub use pipe::HeldPipe;
+pub use search::Pattern;
 
 /// Wall time, for the index.
 pub type Now = Arc<dyn Fn() -> Timestamp + Send + Sync>;
@@ -142,12 +144,18 @@ pub enum Runs {
     Only(Incarnation),
 }
 
-#[derive(Debug, Default, Clone, PartialEq, Eq)]
+#[derive(Debug, Default, Clone)]
 pub struct Query {
     /// Only the last so many lines of those already there.
     pub tail: Option<usize>,
     /// Only lines since then.
     pub since: Option<Timestamp>,
+    /// Only lines up to then. A reader that follows ends at that time.
+    pub until: Option<Timestamp>,
+    /// Only the lines that match. `tail` counts those.
+    pub pattern: Option<Pattern>,
+    /// True to begin with a notice if output since `since` was removed.
+    pub marks_removed: bool,
     pub runs: Runs,
     /// True to continue with output that is written from now on.
     pub follow: bool,
@@ -164,6 +172,8 @@ pub struct Output {
     /// Up to when lines of each output were removed to make room, as far as some were.
     removed: BTreeMap<Stream, Timestamp>,
     complete: CancellationToken,
+    /// Ends a search that finds nothing, and so never notices that its receiver is gone.
+    _searching: DropGuard,
 }
 
 impl Output {

@@ -4,6 +4,7 @@ mod bounds;
 mod capture;
 mod lossless;
 mod reading;
+mod search;
 
 use std::collections::VecDeque;
 use std::io::Write as _;

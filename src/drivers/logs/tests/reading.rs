@@ -201,7 +201,7 @@ async fn a_prompt_comes_before_what_is_printed_after_it() {
     out.print("Name: ").await;
     let directory = layout::directory(rig.directory.path(), &alloc());
     let query = Query { follow: true, ..Query::default() };
-    let mut merge = merge::Merge::open(&directory, &alloc(), &query).unwrap();
+    let mut merge = merge::Merge::open(&directory, &alloc(), &query, &CancellationToken::new()).unwrap();
     assert!(merge.batch(false).unwrap().partial);
     merge.flush();
     out.print("mill\nWelcome\n").await;
