@@ -176,7 +176,7 @@ impl<D: Drivers> Alloc<D> {
                 let (mounts, _kept_mounted) = mounts(&home.drivers, &assignment, &timings).await?;
                 let _writer_starts = prepare_directories(&home, &assignment).await?;
                 let layer = layer::make(&home.drivers, &assignment).await?;
-                let pipes = open(&home.streams, &name, &timings).await?;
+                let pipes = open(&home.streams, &name, &assignment.workload, &timings).await?;
                 let outside = LaunchInputs {
                     pipes,
                     mounts,
@@ -467,13 +467,14 @@ async fn replaced<D: Drivers>(
 async fn open(
     streams: &crate::recipient::Recipient<OutputEvent>,
     name: &ContainerName,
+    workload: &mill_model::Workload,
     timings: &Timings,
 ) -> Result<OutputPipes, Failure> {
     let failure = |why: String| Failure::Runtime { detail: format!("its output can't be captured: {why}") };
     let mut attempts: u32 = 0;
     loop {
         let (reply, answer) = Reply::channel();
-        if streams.tell(OutputEvent::Open { name: name.clone(), reply }).is_ok() {
+        if streams.tell(OutputEvent::Open { name: name.clone(), workload: workload.clone(), reply }).is_ok() {
             match tokio::time::timeout(timings.ask_deadline, answer).await {
                 Ok(Ok(opened)) => return opened.map_err(failure),
                 Ok(Err(_)) => {}

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use mill_control::node::Outputs;
-use mill_model::{AllocId, ContainerName};
+use mill_model::{AllocId, ContainerName, Workload};
 
 use crate::kit::Reply;
 
@@ -13,12 +13,13 @@ pub enum OutputEvent {
     /// A container is about to start: have its pipes made, held and read.
     Open {
         name: ContainerName,
+        workload: Workload,
         /// Told where they are, or why there are none, in a sentence.
         reply: Reply<Result<OutputPipes, String>>,
     },
     /// A container is gone: what is left in its pipes is all that will come.
     Ended { name: ContainerName },
-    /// The alloc is forgotten. Its logs will not be requested any more.
+    /// The alloc is forgotten. Its logs are retained as those of its service.
     Forget { alloc: AllocId },
     /// All that a node has, told now and then: whatever has pipes or logs beyond it belongs to nothing. What was
     /// told before and got lost is made up for by this.

@@ -4,6 +4,7 @@ mod durations;
 mod image_copies;
 mod key_rotation;
 mod level;
+mod log_retention;
 mod registration;
 mod removal_check;
 mod revocation;
@@ -27,6 +28,7 @@ pub(crate) fn start<O: NodeDrivers>(
     context.spawn(ctx, "image-copies", image_copies::CopyJob::new)?;
     context.spawn(ctx, "key-rotation", key_rotation::KeyRotation)?;
     context.spawn(ctx, "level", level::LevelUpgrade)?;
+    context.spawn(ctx, "log-retention", log_retention::LogRetention::new)?;
     context.spawn(ctx, "registration", registration::Registration)?;
     context.spawn(ctx, "removal-check", removal_check::RemovalCheck::new)?;
     context.spawn(ctx, "revocation", revocation::Revocation)?;

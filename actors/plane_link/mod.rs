@@ -276,9 +276,11 @@ impl<L: Logs, O: Launcher> PlaneLink<L, O> {
 
     async fn news(&mut self, ctx: &Hand<L, O>, news: alloc::OutputEvent) {
         match news {
-            alloc::OutputEvent::Open { name, reply } => {
+            alloc::OutputEvent::Open { name, workload, reply } => {
                 // The container starts without waiting for a plane: its pipes are held here.
-                reply.send(self.streams.open(&name).await.map_err(|error| Crash::from(error).to_string()));
+                reply.send(
+                    self.streams.open(&name, &workload).await.map_err(|error| Crash::from(error).to_string()),
+                );
             }
             alloc::OutputEvent::Ended { name } => self.streams.ended(&name),
             alloc::OutputEvent::Forget { alloc } => self.streams.forget(alloc, self.revision + 1).await,

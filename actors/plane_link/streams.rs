@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 
 use mill_control::node::Outputs;
+use mill_drivers::error_chain;
 use mill_drivers::logs::{LogError, Logs, Stream, StreamName};
-use mill_model::{AllocId, ContainerName};
+use mill_model::{AllocId, ContainerName, Workload};
 use mill_rpc::v1;
 use tracing::warn;
 
@@ -45,10 +46,17 @@ impl<L: Logs> Streams<L> {
     }
 
     /// Makes and holds a container's pipes.
-    pub(super) async fn open(&mut self, container: &ContainerName) -> Result<OutputPipes, LogError> {
+    pub(super) async fn open(
+        &mut self,
+        container: &ContainerName,
+        workload: &Workload,
+    ) -> Result<OutputPipes, LogError> {
         for name in both(container) {
             let _held = self.logs.hold(&name).await?;
             self.open.insert(name, Open { _held, found: false, ended: false, ended_in: None });
+        }
+        if let Err(error) = self.logs.set_owner(&container.alloc, workload).await {
+            warn!(%container, %error, "failed to record the service of a log; it is tried again later");
         }
         let fifo = |stream| self.logs.fifo(&of(container, stream));
         Ok(OutputPipes { stdout: fifo(Stream::Stdout), stderr: fifo(Stream::Stderr) })
@@ -116,11 +124,11 @@ impl<L: Logs> Streams<L> {
         }
     }
 
-    /// Removes an alloc's logs: at once, and again when the plane has let go of them by this revision, since it may
+    /// Retires an alloc's logs: at once, and again when the plane has let go of them by this revision, since it may
     /// write in between.
     pub(super) async fn forget(&mut self, alloc: AllocId, revision: u64) {
         self.open.retain(|name, _| name.alloc != alloc);
-        self.remove(&alloc).await;
+        self.retire(&alloc).await;
         self.forgotten.insert(alloc, revision);
     }
 
@@ -132,14 +140,14 @@ impl<L: Logs> Streams<L> {
             self.forgotten.remove(&alloc);
             let back = self.open.keys().any(|name| name.alloc == alloc);
             if !back {
-                self.remove(&alloc).await;
+                self.retire(&alloc).await;
             }
         }
     }
 
-    async fn remove(&self, alloc: &AllocId) {
-        if let Err(error) = self.logs.remove(alloc).await {
-            warn!(%alloc, %error, "logs can't be removed");
+    async fn retire(&self, alloc: &AllocId) {
+        if let Err(error) = self.logs.retire(alloc).await {
+            warn!(%alloc, error = error_chain(&error), "failed to retire an alloc's logs");
         }
     }
 }

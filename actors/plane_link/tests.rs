@@ -115,7 +115,8 @@ fn alloc_id() -> AllocId {
 
 async fn open(link: &Address<Msg>, incarnation: u32) -> OutputPipes {
     let (reply, pipes) = Reply::channel();
-    link.tell(Msg::Streams(alloc::OutputEvent::Open { name: name(incarnation), reply })).unwrap();
+    let workload = mill_model::Workload { project: "shop".parse().unwrap(), name: "web".parse().unwrap() };
+    link.tell(Msg::Streams(alloc::OutputEvent::Open { name: name(incarnation), workload, reply })).unwrap();
     pipes.await.unwrap().unwrap()
 }
 
@@ -269,7 +270,7 @@ async fn a_start_that_is_tried_again_under_its_name_is_captured() {
 }
 
 #[tokio::test]
-async fn a_forgotten_allocs_logs_are_gone() {
+async fn a_forgotten_allocs_logs_move_to_those_of_its_service() {
     let planes = Planes::new();
     let link = link(&planes).await;
     let pipes = open(&link.root(), 1).await;
@@ -283,6 +284,7 @@ async fn a_forgotten_allocs_logs_are_gone() {
     })
     .await;
     assert!(!planes.path().join("allocs/web-7k2f").exists());
+    assert_eq!(std::fs::read_dir(planes.path().join("logs/shop/web")).unwrap().count(), 1);
 }
 
 #[tokio::test]

@@ -1,6 +1,7 @@
 //! Implements the `mill settings` command.
 
 use std::net::IpAddr;
+use std::time::Duration;
 
 use clap::Args;
 use mill_api::Api;
@@ -15,7 +16,8 @@ use super::ui::{Align, Table, Terminal, Ui};
 /// These settings apply to all nodes. Per-node settings are in `/etc/mill/node.kdl`.
 #[derive(Debug, Args)]
 pub(crate) struct SettingsArgs {
-    /// New values, such as `placement=pack rebalance=off isolate=on node-timeout=10s trusted-proxies=10.0.1.0/24,10.0.2.7`
+    /// New values, such as `placement=pack rebalance=off isolate=on node-timeout=10s trusted-proxies=10.0.1.0/24,10.0.2.7
+    /// log-retention=14d log-size=1G`
     #[arg(value_name = "NAME=VALUE", value_parser = parse)]
     changes: Vec<SettingsChange>,
 
@@ -27,6 +29,8 @@ const PLACEMENT: &str = "placement";
 const REBALANCE: &str = "rebalance";
 const CONTAINER_NETWORK: &str = "container-network";
 const ISOLATE: &str = "isolate";
+const LOG_RETENTION: &str = "log-retention";
+const LOG_SIZE: &str = "log-size";
 const NODE_TIMEOUT: &str = "node-timeout";
 const TRUSTED_PROXIES: &str = "trusted-proxies";
 
@@ -47,6 +51,19 @@ fn parse(text: &str) -> Result<SettingsChange, String> {
         (NODE_TIMEOUT, value) => {
             Ok(SettingsChange { node_timeout_seconds: Some(timeout_seconds(value)?), ..change })
         }
+        (LOG_RETENTION, time) => {
+            let seconds =
+                humantime::parse_duration(time).ok().and_then(|time| time.as_secs().try_into().ok());
+            let seconds = seconds.ok_or_else(|| format!("{LOG_RETENTION} is a duration, such as `14d`"))?;
+            Ok(SettingsChange { log_retention_seconds: Some(seconds), ..change })
+        }
+        (LOG_SIZE, size) => {
+            let wrong = |_| format!("{LOG_SIZE} is a size, such as `512M` or `2G`");
+            Ok(SettingsChange {
+                log_bytes: Some(size.to_ascii_uppercase().parse().map_err(wrong)?),
+                ..change
+            })
+        }
         (CONTAINER_NETWORK, range) => {
             let wrong = |_| format!("{CONTAINER_NETWORK} is an IPv4 network, such as `10.200.0.0/16`");
             Ok(SettingsChange { container_network: Some(range.parse().map_err(wrong)?), ..change })
@@ -54,7 +71,8 @@ fn parse(text: &str) -> Result<SettingsChange, String> {
         (TRUSTED_PROXIES, "none" | "off") => Ok(SettingsChange { trusted_proxies: Some(vec![]), ..change }),
         (TRUSTED_PROXIES, list) => Ok(SettingsChange { trusted_proxies: Some(networks(list)?), ..change }),
         _ => Err(format!(
-            "there is no setting `{name}`: the settings are {PLACEMENT}, {REBALANCE}, {ISOLATE}, {NODE_TIMEOUT}, {TRUSTED_PROXIES} and {CONTAINER_NETWORK}"
+            "there is no setting `{name}`: the settings are {PLACEMENT}, {REBALANCE}, {ISOLATE}, {NODE_TIMEOUT}, {TRUSTED_PROXIES}, \
+             {LOG_RETENTION}, {LOG_SIZE} and {CONTAINER_NETWORK}"
         )),
     }
 }
@@ -97,6 +115,8 @@ pub(crate) async fn run(ui: &mut Ui<'_>, api: &Api, args: &SettingsArgs) -> Resu
         node_timeout_seconds: next.node_timeout_seconds.or(all.node_timeout_seconds),
         trusted_proxies: next.trusted_proxies.clone().or(all.trusted_proxies),
         container_network: next.container_network.or(all.container_network),
+        log_retention_seconds: next.log_retention_seconds.or(all.log_retention_seconds),
+        log_bytes: next.log_bytes.or(all.log_bytes),
     };
     let settings = match args.changes.is_empty() {
         true => api.settings().await?,
@@ -134,6 +154,17 @@ fn table(settings: &ClusterSettings, terminal: &Terminal) -> String {
         false => (networks.join(","), "proxies in these networks report the client's address"),
     };
     table.row().cell(TRUSTED_PROXIES).cell(proxies).cell(visitor);
+    let retention = humantime::format_duration(Duration::from_secs(settings.log_retention_seconds.into()));
+    table
+        .row()
+        .cell(LOG_RETENTION)
+        .cell(retention.to_string())
+        .cell("logs are kept this long, also across deploys");
+    table
+        .row()
+        .cell(LOG_SIZE)
+        .cell(settings.log_bytes.to_string())
+        .cell("a node keeps this much of each service's logs");
     if let Some(range) = settings.container_network {
         table
             .row()
@@ -159,6 +190,8 @@ mod tests {
             trusted_proxies,
             isolate: true,
             node_timeout_seconds: 90,
+            log_retention_seconds: 14 * 86_400,
+            log_bytes: mill_model::Bytes(1 << 30),
             container_network: "172.16.0.0/16".parse().ok(),
         };
         let shown = table(&settings, &fixtures::terminal());
@@ -179,7 +212,7 @@ mod tests {
             ("node-timeout=500ms", "whole seconds"),
             (
                 "color=red",
-                "the settings are placement, rebalance, isolate, node-timeout, trusted-proxies and",
+                "the settings are placement, rebalance, isolate, node-timeout, trusted-proxies, log-retention",
             ),
         ] {
             let refusal = parse(typed).unwrap_err();

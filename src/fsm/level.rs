@@ -9,7 +9,9 @@ use std::collections::BTreeSet;
 use mill_model::route::{ANY_HOST, Route};
 use mill_model::spec::defaults::{FIXED_RESOURCES, RESERVATION};
 use mill_model::spec::{MountAccess, NetworkOptions, OnFailure, Place, Probe, VolumeMount};
-use mill_model::{AllocStatus, ContainerSpec, Failure, ProjectSpec, Role, Roles, ServiceSpec, TaskSpec};
+use mill_model::{
+    AllocStatus, ContainerSpec, Failure, ProjectSpec, Role, Roles, ServiceSpec, SettingsChange, TaskSpec,
+};
 
 use crate::DataCommand;
 use crate::alloc::StopReason;
@@ -47,7 +49,7 @@ use crate::wire::options::further;
 /// 19. Rollbacks of whole projects; anonymous volumes and kept writable layers; granted mounts; origins of Compose projects.
 ///     Standard input of tasks. The node timeout. Sets of backups, their cancellation, and the status of the store.
 ///     Standby copies of volumes. Containers with their own network. Docker's lifecycle. Drains that leave volumes.
-///     Patterns in the scopes of tokens. Previews and purges. Conditional writes of secrets.
+///     Patterns in the scopes of tokens. Previews and purges. Conditional writes of secrets. Retention of logs.
 pub const LEVEL: u32 = 19;
 
 /// The first at which a node may say what it is known by in the mesh.
@@ -186,6 +188,9 @@ const SECRET_UPDATES: u32 = 19;
 /// The first level at which a token's projects can be patterns. Nodes below it can't read them.
 const PROJECT_PATTERNS: u32 = 19;
 
+/// The first level at which nodes retain and search logs. Nodes below it would ignore a filter.
+pub const LOG_RETENTION: u32 = 19;
+
 /// Levels before this one have no cluster any more: what they know isn't told apart from it.
 const OLDEST: u32 = 2;
 
@@ -221,11 +226,9 @@ impl Command {
             Self::AdvanceStep { reason: Some(StepReason::Deadline { obstacle: Some(_), .. }), .. } => {
                 APPLICATIONS
             }
+            Self::ChangeSettings(change) => settings_level(change),
             Self::RegisterNode(facts) if !facts.offer.used_networks.is_empty() => CONTAINER_NETWORK,
-            Self::ChangeSettings(change) if change.container_network.is_some() => CONTAINER_NETWORK,
             Self::RegisterNode(facts) if !facts.offer.is_empty() => APPLICATIONS,
-            Self::ChangeSettings(change) if change.node_timeout_seconds.is_some() => NODE_TIMEOUT,
-            Self::ChangeSettings(change) if change.isolate.is_some() => ACCESS_RULES,
             Self::SetIssuer(issuer, key) if key.is_some() || issuer.dns_hook.is_some() => CERTIFICATE_SOURCES,
             Self::AddCertificate(_) | Self::RemoveCertificate { .. } | Self::ScheduleRenewal { .. } => {
                 CERTIFICATE_SOURCES
@@ -234,11 +237,7 @@ impl Command {
             Self::AdmitNode(new) if new.token.is_some() => JOIN_USES,
             Self::CreateToken(new) if new.uses.is_some() => JOIN_USES,
             Self::DeleteVolume(_) | Self::ForgetVolume(_) => VOLUMES,
-            Self::ChangeSettings(change) if change.trusted_proxies.is_some() => PROXIES,
-            Self::ChangeSettings(_)
-            | Self::BeginRebalance { .. }
-            | Self::MoveReplica(_)
-            | Self::EndRebalance(_) => REBALANCE,
+            Self::BeginRebalance { .. } | Self::MoveReplica(_) | Self::EndRebalance(_) => REBALANCE,
             Self::StopAllocs { reason: StopReason::Moved, .. } => REBALANCE,
             Self::SetIssuer(..) | Self::SetAcmeAccount { .. } | Self::FinishOrder(_) => ROUTES,
             Self::ResealValues(new) if !new.certificates.is_empty() => ROUTES,
@@ -307,6 +306,17 @@ pub fn apply_defaults(project: &mut ProjectSpec, level: u32) {
         }
         container.set_resources(reserved, most);
     }
+}
+
+fn settings_level(change: &SettingsChange) -> u32 {
+    highest([
+        (LOG_RETENTION, change.log_retention_seconds.is_some() || change.log_bytes.is_some()),
+        (CONTAINER_NETWORK, change.container_network.is_some()),
+        (NODE_TIMEOUT, change.node_timeout_seconds.is_some()),
+        (ACCESS_RULES, change.isolate.is_some()),
+        (PROXIES, change.trusted_proxies.is_some()),
+        (REBALANCE, true),
+    ])
 }
 
 fn project_level(project: &ProjectSpec) -> u32 {

@@ -6,8 +6,26 @@ use ipnet::{IpNet, Ipv4Net};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::Bytes;
+
 /// Valid node timeouts in seconds. Failure detection needs the minimum anyway. The maximum catches a wrong unit.
 pub const NODE_TIMEOUT_SECONDS: RangeInclusive<u32> = 3..=600;
+
+/// Valid times for which logs are kept, in seconds: up to a year. A longer record belongs in a log collector.
+pub const LOG_RETENTION_SECONDS: RangeInclusive<u32> = 0..=366 * 24 * 3600;
+
+/// Valid sizes of a service's logs on a node. The minimum catches a missing unit.
+pub const LOG_BYTES: RangeInclusive<Bytes> = Bytes(1 << 20)..=Bytes(64 << 30);
+
+/// A week: a problem that is reported on Monday can still be traced to Friday's deploy.
+const fn default_log_retention() -> u32 {
+    7 * 24 * 3600
+}
+
+/// About two million lines, and small enough for twenty busy services on a small disk.
+const fn default_log_bytes() -> Bytes {
+    Bytes(256 << 20)
+}
 
 /// Settings of the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -30,6 +48,12 @@ pub struct ClusterSettings {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Option<String>")]
     pub container_network: Option<Ipv4Net>,
+    /// Seconds for which container logs are kept, also after their containers were replaced.
+    #[serde(default = "default_log_retention")]
+    pub log_retention_seconds: u32,
+    /// Bytes of logs that each node keeps of each service.
+    #[serde(default = "default_log_bytes")]
+    pub log_bytes: Bytes,
 }
 
 impl Default for ClusterSettings {
@@ -41,6 +65,8 @@ impl Default for ClusterSettings {
             isolate: false,
             node_timeout_seconds: 0,
             container_network: None,
+            log_retention_seconds: default_log_retention(),
+            log_bytes: default_log_bytes(),
         }
     }
 }
@@ -56,6 +82,8 @@ impl ClusterSettings {
             isolate: change.isolate.unwrap_or(self.isolate),
             node_timeout_seconds: change.node_timeout_seconds.unwrap_or(self.node_timeout_seconds),
             container_network: change.container_network.or(self.container_network),
+            log_retention_seconds: change.log_retention_seconds.unwrap_or(self.log_retention_seconds),
+            log_bytes: change.log_bytes.unwrap_or(self.log_bytes),
         }
     }
 }
@@ -92,4 +120,10 @@ pub struct SettingsChange {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Option<String>")]
     pub container_network: Option<Ipv4Net>,
+    /// At most 366 days. With 0, the logs of replaced containers aren't kept.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub log_retention_seconds: Option<u32>,
+    /// From 1 MiB to 64 GiB.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub log_bytes: Option<Bytes>,
 }

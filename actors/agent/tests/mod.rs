@@ -144,7 +144,7 @@ impl TestAgent {
         let streams = Recipient::new(move |news| {
             let mut noted = noted.lock().unwrap();
             match news {
-                OutputEvent::Open { name, reply } => {
+                OutputEvent::Open { name, reply, .. } => {
                     noted.push(format!("open {name}"));
                     reply.send(Ok(OutputPipes { stdout: "/fifo/out".into(), stderr: "/fifo/err".into() }));
                 }

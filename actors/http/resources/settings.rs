@@ -4,6 +4,7 @@ use mill_api::{ApiError, Code, settings};
 use mill_fsm::Command;
 use mill_model::container_network::{RANGE_PREFIXES, SUBNET_PREFIX};
 use mill_model::limits::TRUSTED_PROXIES_MAX;
+use mill_model::settings::{LOG_BYTES, LOG_RETENTION_SECONDS};
 use mill_model::{ClusterSettings, Ipv4Net, NODE_TIMEOUT_SECONDS, SettingsChange};
 
 use crate::backend::Backend;
@@ -37,6 +38,7 @@ async fn change<B: Backend>(
     if let Some(range) = change.container_network {
         check_range(range)?;
     }
+    check_log_limits(&change)?;
     let settings = server.cluster().settings.changed(&change);
     let caller = caller.answering(&settings);
     server
@@ -45,6 +47,20 @@ async fn change<B: Backend>(
         })
         .await?;
     Ok(settings)
+}
+
+fn check_log_limits(change: &SettingsChange) -> Result<(), ApiError> {
+    if change.log_retention_seconds.is_some_and(|seconds| !LOG_RETENTION_SECONDS.contains(&seconds)) {
+        return Err(ApiError::new(Code::BadRequest, "the log retention can't be set")
+            .because(format!("it is at most {} days", LOG_RETENTION_SECONDS.end() / 86_400))
+            .hint("to keep logs for longer, send them to a collector with `mill ship set`"));
+    }
+    match change.log_bytes.filter(|bytes| !LOG_BYTES.contains(bytes)) {
+        Some(bytes) => Err(ApiError::new(Code::BadRequest, "the log size can't be set")
+            .because(format!("{bytes} is out of range"))
+            .hint(format!("choose a size from {} to {}", LOG_BYTES.start(), LOG_BYTES.end()))),
+        None => Ok(()),
+    }
 }
 
 fn check_range(range: Ipv4Net) -> Result<(), ApiError> {

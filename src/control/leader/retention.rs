@@ -53,7 +53,7 @@ pub(super) fn ended(facts: &LeaderInput<'_>, decision: &mut Decision) {
 /// Ended allocs of each workload, the newest first.
 fn ended_by_workload(cluster: &Cluster) -> BTreeMap<&Workload, Vec<&Arc<Alloc>>> {
     let mut by_workload: BTreeMap<&Workload, Vec<&Arc<Alloc>>> = BTreeMap::new();
-    // A node deletes the files of an alloc that is forgotten.
+    // A node deletes the writable layer of an alloc that is forgotten.
     let has_layer = |alloc: &Alloc| !alloc.is_task && (alloc.is_layer_retained || cluster.needs_layer(alloc));
     for alloc in cluster.ended_allocs().filter(|alloc| !has_layer(alloc)) {
         by_workload.entry(&alloc.workload).or_default().push(alloc);

@@ -13,8 +13,9 @@ use crate::mounts;
 
 /// Files of a node in its data directory, kept until it leaves its cluster. They are removed in this order: the
 /// node's identity comes last, and after it the lock.
-const HOME: [&str; 14] = [
+const HOME: [&str; 15] = [
     "allocs",
+    "logs",
     "scratch",
     "images",
     crate::store::DIRECTORY,

@@ -12,6 +12,7 @@ use tokio::io::unix::AsyncFd;
 use tokio::task::JoinHandle;
 use tracing::{info, warn};
 
+use super::archive::Archive;
 use super::index;
 use super::layout::{self, Bounds, SegmentId};
 use super::pipe::{self, Step};
@@ -67,10 +68,10 @@ impl FifoCapture {
         directory: PathBuf,
         name: StreamName,
         fifo: PathBuf,
-        bounds: Bounds,
+        limits: (Bounds, Archive),
         now: Now,
     ) -> Result<Self, LogError> {
-        let writer = tokio::task::spawn_blocking(move || Writer::open(directory, name, &fifo, bounds, now));
+        let writer = tokio::task::spawn_blocking(move || Writer::open(directory, name, &fifo, limits, now));
         let writer = writer.await.map_err(|_| LogError::Interrupted)??;
         let pipe = watched(Arc::clone(&writer.pipe))
             .map_err(|source| LogError::Open { path: writer.directory.clone(), source })?;
@@ -145,6 +146,8 @@ struct Writer {
     directory: PathBuf,
     name: StreamName,
     bounds: Bounds,
+    /// Has the size limit of the cluster's settings.
+    archive: Archive,
     now: Now,
     /// Made when the first byte comes: most containers write to one stream only.
     segment: Option<Segment>,
@@ -161,7 +164,7 @@ impl Writer {
         directory: PathBuf,
         name: StreamName,
         fifo: &Path,
-        bounds: Bounds,
+        limits: (Bounds, Archive),
         now: Now,
     ) -> Result<Self, LogError> {
         let pipe = pipe::open_pipe(fifo)?;
@@ -177,11 +180,13 @@ impl Writer {
                 None
             }
         });
+        let (bounds, archive) = limits;
         Ok(Self {
             pipe: Arc::new(pipe),
             directory,
             name,
             bounds,
+            archive,
             now,
             segment,
             next_number: last.map_or(0, |id| id.number.saturating_add(1)),
@@ -246,7 +251,8 @@ impl Writer {
         if self.segment.as_ref().is_some_and(|segment| !full(segment)) {
             return Ok(true);
         }
-        if !layout::make_room(&self.directory, self.name.stream, self.bounds)? {
+        let bounds = self.bounds.widened(self.archive.size_limit().unwrap_or_default());
+        if !layout::make_room(&self.directory, self.name.stream, bounds)? {
             return Ok(false);
         }
         let id = SegmentId { incarnation: self.name.incarnation, number: self.next_number };

@@ -7,11 +7,11 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use mill_model::{AllocId, Timestamp};
+use mill_model::{AllocId, ProjectName, RetainedLog, Timestamp, Workload};
 use tokio::sync::{Notify, mpsc};
 use tokio_util::sync::CancellationToken;
 
-use super::{Capture, Chunk, CopyReport, LogError, Logs, Output, Query, Runs, Stream, StreamName};
+use super::{Capture, Chunk, CopyReport, LogError, Logs, Output, Query, Retention, Runs, Stream, StreamName};
 
 /// Logs in memory. Clones share them.
 #[derive(Debug, Clone, Default)]
@@ -31,6 +31,8 @@ struct Inner {
     lines: Vec<Chunk>,
     /// Up to when lines were forgotten.
     removed: BTreeMap<(AllocId, Stream), Timestamp>,
+    owners: BTreeMap<AllocId, Workload>,
+    retained: BTreeMap<RetainedLog, Vec<Chunk>>,
     now: Timestamp,
     failing: bool,
     is_unreadable: bool,
@@ -320,12 +322,46 @@ impl Logs for FakeLogs {
         Ok(Output { chunks, removed, complete, _searching: CancellationToken::new().drop_guard() })
     }
 
-    async fn remove(&self, alloc: &AllocId) -> Result<(), LogError> {
+    async fn set_owner(&self, alloc: &AllocId, workload: &Workload) -> Result<(), LogError> {
+        self.answer(Path::new("/fake").join(alloc.as_str())).await?;
+        self.inner().owners.insert(alloc.clone(), workload.clone());
+        Ok(())
+    }
+
+    async fn retire(&self, alloc: &AllocId) -> Result<(), LogError> {
         self.answer(Path::new("/fake").join(alloc.as_str())).await?;
         self.change(|inner| {
-            inner.lines.retain(|line| line.alloc != *alloc);
+            let lines: Vec<Chunk> = inner.lines.extract_if(.., |line| line.alloc == *alloc).collect();
+            let times = lines.first().zip(lines.last()).map(|(first, last)| (first.at, last.at));
+            if let Some((workload, (first_at, last_at))) = inner.owners.remove(alloc).zip(times) {
+                inner
+                    .retained
+                    .insert(RetainedLog { workload, alloc: alloc.clone(), first_at, last_at }, lines);
+            }
             inner.made.retain(|name| name.alloc != *alloc);
         });
+        Ok(())
+    }
+
+    async fn retained(&self, project: Option<&ProjectName>) -> Result<Vec<RetainedLog>, LogError> {
+        self.answer(PathBuf::from("/fake")).await?;
+        let is_meant = |log: &&RetainedLog| project.is_none_or(|project| log.workload.project == *project);
+        Ok(self.inner().retained.keys().filter(is_meant).cloned().collect())
+    }
+
+    async fn read_retained(&self, log: &RetainedLog, query: Query) -> Result<Output, LogError> {
+        self.answer(Path::new("/fake").join(log.to_string())).await?;
+        let copy = Self::default();
+        copy.inner().lines = self.inner().retained.get(log).cloned().unwrap_or_default();
+        copy.read(&log.alloc, Query { follow: false, ..query }).await
+    }
+
+    async fn prune(&self, retention: Retention) -> Result<(), LogError> {
+        self.answer(PathBuf::from("/fake")).await?;
+        let Retention { since, projects, .. } = retention;
+        self.inner()
+            .retained
+            .retain(|log, _| log.last_at >= since && projects.contains(&log.workload.project));
         Ok(())
     }
 }

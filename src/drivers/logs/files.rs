@@ -8,16 +8,18 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use mill_model::{AllocId, Timestamp};
+use mill_model::{AllocId, ProjectName, RetainedLog, Timestamp, Workload};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
+use super::archive::{self, Archive};
 use super::capture::FifoCapture;
 use super::cursor::RECORD_DELAY;
 use super::layout::{self, Bounds};
 use super::merge::{Batch, Merge};
 use super::pipe::{self, HeldPipe};
-use super::{Chunk, LogError, Logs, Now, Output, Query, Stream, StreamName};
+use super::{Chunk, LogError, Logs, Now, Output, Query, Retention, Stream, StreamName, prune};
+use crate::files::unless_gone;
 use crate::systemd::FdStore;
 
 /// Chunks that wait for a slow reader, beyond the batch in hand: a few lines, or some megabytes of many.
@@ -27,6 +29,7 @@ const CHUNKS_AHEAD: usize = 16;
 #[derive(Clone)]
 pub struct FileLogs {
     root: PathBuf,
+    archive: Archive,
     now: Now,
     /// Interval at which a follower checks for new output.
     poll: Duration,
@@ -36,9 +39,10 @@ pub struct FileLogs {
 }
 
 impl FileLogs {
-    /// Logs under `<data>/allocs`; followers look for more every `poll` (`Timings::log_poll`).
+    /// Logs under `<data>/allocs` and `<data>/logs`; followers look for more every `poll` (`Timings::log_poll`).
     pub fn new(allocs: PathBuf, now: Now, poll: Duration) -> Self {
-        Self { root: allocs, now, poll, bounds: Bounds::default(), store: FdStore::default() }
+        let archive = Archive(allocs.with_file_name("logs"));
+        Self { root: allocs, archive, now, poll, bounds: Bounds::default(), store: FdStore::default() }
     }
 
     /// The same; pipes that are captured lie in this store too, so that they are held also when this process and the
@@ -58,6 +62,35 @@ impl FileLogs {
     #[cfg(test)]
     pub(super) fn elsewhere(self, root: &Path) -> Self {
         Self { root: root.to_owned(), ..self }
+    }
+
+    async fn read_in(&self, directory: PathBuf, alloc: &AllocId, query: Query) -> Result<Output, LogError> {
+        let (sender, chunks) = mpsc::channel(CHUNKS_AHEAD);
+        let (complete, cancelled) = (CancellationToken::new(), CancellationToken::new());
+        let _searching = cancelled.clone().drop_guard();
+        let reader = Reader {
+            now: Arc::clone(&self.now),
+            ends_at: query.until.map(|until| until.after(RECORD_DELAY)),
+            directory,
+            follow: query.follow,
+            poll: query.pause.unwrap_or(self.poll),
+            complete: complete.clone(),
+            sender,
+        };
+        let (directory, alloc) = (reader.directory.clone(), alloc.clone());
+        let merge = blocking(move || {
+            // After the places were found: what was removed until then is told, and what goes later is read.
+            let opened = Merge::open(&directory, &alloc, &query, &cancelled);
+            let removed = Stream::ALL.map(|stream| Ok((stream, layout::removed_until(&directory, stream)?)));
+            let removed: io::Result<Vec<_>> = removed.into_iter().collect();
+            opened
+                .and_then(|merge| Ok((merge, removed?)))
+                .map_err(|source| LogError::Read { path: directory, source })
+        });
+        let (merge, removed) = merge.await?;
+        tokio::spawn(reader.run(merge));
+        let removed = removed.into_iter().filter_map(|(stream, until)| Some((stream, until?))).collect();
+        Ok(Output { chunks, removed, complete, _searching })
     }
 }
 
@@ -100,7 +133,8 @@ impl Logs for FileLogs {
     async fn capture(&self, name: &StreamName, fifo: &Path) -> Result<FifoCapture, LogError> {
         let directory = layout::directory(&self.root, &name.alloc);
         let now = Arc::clone(&self.now);
-        let capture = FifoCapture::open(directory, name.clone(), fifo.to_owned(), self.bounds, now).await?;
+        let limits = (self.bounds, self.archive.clone());
+        let capture = FifoCapture::open(directory, name.clone(), fifo.to_owned(), limits, now).await?;
         let (store, label, fifo) = (self.store.clone(), name.to_string(), fifo.to_owned());
         // Opened once more: the store's must not have the capture's lock, which the next process takes.
         blocking(move || pipe::open_pipe(&fifo).map(|pipe| store.keep(&label, pipe.as_fd()))).await?;
@@ -112,43 +146,52 @@ impl Logs for FileLogs {
     }
 
     async fn read(&self, alloc: &AllocId, query: Query) -> Result<Output, LogError> {
-        let (sender, chunks) = mpsc::channel(CHUNKS_AHEAD);
-        let (complete, cancelled) = (CancellationToken::new(), CancellationToken::new());
-        let _searching = cancelled.clone().drop_guard();
-        let reader = Reader {
-            now: Arc::clone(&self.now),
-            ends_at: query.until.map(|until| until.after(RECORD_DELAY)),
-            directory: layout::directory(&self.root, alloc),
-            follow: query.follow,
-            poll: query.pause.unwrap_or(self.poll),
-            complete: complete.clone(),
-            sender,
-        };
-        let (directory, alloc) = (reader.directory.clone(), alloc.clone());
-        let merge = blocking(move || {
-            // After the places were found: what was removed until then is told, and what goes later is read.
-            let opened = Merge::open(&directory, &alloc, &query, &cancelled);
-            let removed = Stream::ALL.map(|stream| Ok((stream, layout::removed_until(&directory, stream)?)));
-            let removed: io::Result<Vec<_>> = removed.into_iter().collect();
-            opened
-                .and_then(|merge| Ok((merge, removed?)))
-                .map_err(|source| LogError::Read { path: directory, source })
-        });
-        let (merge, removed) = merge.await?;
-        tokio::spawn(reader.run(merge));
-        let removed = removed.into_iter().filter_map(|(stream, until)| Some((stream, until?))).collect();
-        Ok(Output { chunks, removed, complete, _searching })
+        self.read_in(layout::directory(&self.root, alloc), alloc, query).await
     }
 
-    async fn remove(&self, alloc: &AllocId) -> Result<(), LogError> {
-        let path = layout::directory(&self.root, alloc);
-        blocking(move || match fs::remove_dir_all(&path) {
-            Err(source) if source.kind() != io::ErrorKind::NotFound => Err(LogError::Remove { path, source }),
-            _ => {
+    async fn set_owner(&self, alloc: &AllocId, workload: &Workload) -> Result<(), LogError> {
+        let (path, workload) = (layout::directory(&self.root, alloc), workload.clone());
+        blocking(move || {
+            archive::set_owner(&path, &workload).map_err(|source| LogError::Make { path, source })
+        })
+        .await
+    }
+
+    async fn retire(&self, alloc: &AllocId) -> Result<(), LogError> {
+        let (path, archive, alloc) =
+            (layout::directory(&self.root, alloc), self.archive.clone(), alloc.clone());
+        blocking(move || {
+            let taken = archive.take(&path, &alloc);
+            // If a prune has just removed the service's directory, the next attempt works. After other errors, such as a
+            // full disk, the logs must not pile up.
+            if !taken.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::NotFound) {
+                unless_gone(fs::remove_dir_all(&path))
+                    .map_err(|source| LogError::Remove { path: path.clone(), source })?;
                 // The alloc's own directory goes with the last that is in it; it may not be ours.
                 let _ = path.parent().map(fs::remove_dir);
-                Ok(())
             }
+            taken.map_err(|source| LogError::Retain { path, source })
+        })
+        .await
+    }
+
+    async fn retained(&self, project: Option<&ProjectName>) -> Result<Vec<RetainedLog>, LogError> {
+        let (archive, project) = (self.archive.clone(), project.cloned());
+        blocking(move || {
+            archive.list(project.as_ref()).map_err(|source| LogError::Read { path: archive.0, source })
+        })
+        .await
+    }
+
+    async fn read_retained(&self, log: &RetainedLog, query: Query) -> Result<Output, LogError> {
+        self.read_in(self.archive.directory(log), &log.alloc, Query { follow: false, ..query }).await
+    }
+
+    async fn prune(&self, retention: Retention) -> Result<(), LogError> {
+        let Self { root, archive, bounds, .. } = self.clone();
+        blocking(move || {
+            prune::prune(&root, &archive, bounds, &retention)
+                .map_err(|source| LogError::Remove { path: archive.0, source })
         })
         .await
     }

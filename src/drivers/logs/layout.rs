@@ -30,6 +30,15 @@ impl Default for Bounds {
     }
 }
 
+impl Bounds {
+    /// Returns the bounds with which a stream may keep `bytes`, if that is more.
+    pub(super) fn widened(self, bytes: u64) -> Self {
+        let more = (bytes / self.segment).saturating_sub(self.segments);
+        let files = self.files.saturating_add(usize::try_from(more).unwrap_or(usize::MAX));
+        Self { segments: self.segments + more, files, ..self }
+    }
+}
+
 /// A segment's place in the order of a stream's output.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct SegmentId {
@@ -104,7 +113,7 @@ pub(super) fn has_pipe(directory: &Path) -> io::Result<bool> {
     Ok(entries(directory)?.iter().any(is_pipe))
 }
 
-fn entries(path: &Path) -> io::Result<Vec<fs::DirEntry>> {
+pub(super) fn entries(path: &Path) -> io::Result<Vec<fs::DirEntry>> {
     match fs::read_dir(path) {
         Ok(entries) => entries.collect(),
         Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {
@@ -130,35 +139,48 @@ fn parse(name: &str, stream: Stream) -> Option<SegmentId> {
 /// Removes the oldest segments until there is room for one more. Returns false if a lossless reader still needs one.
 pub(super) fn make_room(directory: &Path, stream: Stream, bounds: Bounds) -> io::Result<bool> {
     let segments = segments(directory, stream)?;
-    let size = |id: &SegmentId| {
-        let of = |path: PathBuf| fs::metadata(path).map_or(0, |data| data.len());
-        of(log(directory, stream, *id)) + of(index(directory, stream, *id))
-    };
-    let mut bytes: u64 = segments.iter().map(size).sum();
-    let mut files = segments.len();
+    let sizes: Vec<u64> = segments.iter().map(|id| size(directory, stream, *id)).collect();
+    let (mut bytes, mut files) = (sizes.iter().sum::<u64>(), segments.len());
     let room = bounds.segment.saturating_mul(bounds.segments.saturating_sub(1));
-    let (mut removed, mut is_claimed) = (None, false);
-    for id in &segments {
+    for (id, size) in segments.into_iter().zip(sizes) {
         if bytes <= room && files < bounds.files {
             break;
         }
-        is_claimed = claim::is_all(directory, stream) || claim::is_segment(&log(directory, stream, *id));
-        if is_claimed {
-            break;
+        if !remove_segment(directory, stream, id)? {
+            return Ok(false);
         }
-        bytes = bytes.saturating_sub(size(id));
-        files = files.saturating_sub(1);
-        removed = removed.max(ended(directory, stream, *id));
-        remove(&log(directory, stream, *id))?;
-        remove(&index(directory, stream, *id))?;
+        (bytes, files) = (bytes - size, files - 1);
     }
-    removed.map_or(Ok(()), |until| note_removed(directory, stream, until))?;
-    Ok(!is_claimed)
+    Ok(true)
+}
+
+/// Removes a segment, and notes that for readers. Returns false if a lossless reader has claimed it.
+pub(super) fn remove_segment(directory: &Path, stream: Stream, id: SegmentId) -> io::Result<bool> {
+    if claim::is_all(directory, stream) || claim::is_segment(&log(directory, stream, id)) {
+        return Ok(false);
+    }
+    let until = ended(directory, stream, id);
+    remove(&log(directory, stream, id))?;
+    remove(&index(directory, stream, id))?;
+    until.map_or(Ok(()), |until| note_removed(directory, stream, until))?;
+    Ok(true)
+}
+
+/// Returns the bytes of a segment with its index.
+pub(super) fn size(directory: &Path, stream: Stream, id: SegmentId) -> u64 {
+    let of = |path: PathBuf| fs::metadata(path).map_or(0, |data| data.len());
+    of(log(directory, stream, id)) + of(index(directory, stream, id))
+}
+
+/// Returns the time at which the first byte of a segment was captured.
+pub(super) fn begun(directory: &Path, stream: Stream, id: SegmentId) -> Option<Timestamp> {
+    let file = fs::File::open(index(directory, stream, id)).ok()?;
+    index::read(&file, 0).ok().flatten().map(|record| record.at)
 }
 
 /// Returns the time at which the last byte of a segment was captured. Without an index, this is the time at which its
 /// file was written.
-fn ended(directory: &Path, stream: Stream, id: SegmentId) -> Option<Timestamp> {
+pub(super) fn ended(directory: &Path, stream: Stream, id: SegmentId) -> Option<Timestamp> {
     let recorded = || {
         let file = fs::File::open(index(directory, stream, id)).ok()?;
         let last = index::count(&file).ok()?.checked_sub(1)?;

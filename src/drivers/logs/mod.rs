@@ -26,14 +26,18 @@
 //!
 //! `<data>/allocs/<ALLOC>/logs/`: `stdout.3.fifo`, `stdout.3.0.log`, `stdout.3.0.index`, `stdout.3.1.log` … (stream,
 //! incarnation, number of the segment). A segment takes `limits::LOG_SEGMENT_BYTES` with its index. A stream of an
-//! alloc takes three segments over all its incarnations. The oldest is removed first, and `stdout.removed` records
-//! the time up to which output was removed. Readers need no capture: they work while it is down and while files are
-//! removed during reading.
+//! alloc takes at most the setting `log-size` over all its incarnations, and may always take three segments. The oldest
+//! is removed first, and `stdout.removed` records the time up to which output was removed. Readers need no capture: they
+//! work while it is down and while files are removed during reading.
+//!
+//! The directory of a forgotten alloc moves to `<data>/logs` (`archive.rs`). The daemon holds each service's logs in both
+//! places to the size and the age of the settings (`prune.rs`).
 //!
 //! A *lossless* reader makes the program wait rather than lose output. It holds a shared lock on the segment that it
 //! reads, and before there is one on `stdout.reader`. The capture removes no locked segment and none after it; it
 //! leaves the output in the pipe until the reader has moved on. The kernel unlocks the files of a reader that died.
 
+mod archive;
 mod capture;
 mod claim;
 mod cursor;
@@ -43,6 +47,7 @@ mod index;
 mod layout;
 mod merge;
 mod pipe;
+mod prune;
 mod search;
 mod segment;
 #[cfg(test)]
@@ -56,7 +61,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use mill_model::{AllocId, Incarnation, Timestamp};
+use mill_model::{AllocId, Incarnation, ProjectName, RetainedLog, Timestamp, Workload};
 use thiserror::Error;
 use tokio::sync::mpsc;
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -65,6 +70,7 @@ pub use capture::FifoCapture;
 pub use fake::{FakeCapture, FakeLogs};
 pub use files::FileLogs;
 pub use pipe::HeldPipe;
+pub use prune::Retention;
 pub use search::Pattern;
 
 /// Wall time, for the index.
@@ -269,6 +275,13 @@ pub enum LogError {
         /// The system's reason.
         source: io::Error,
     },
+    /// The logs of a forgotten alloc couldn't be moved to the archive.
+    #[error("failed to retain {}", path.display())]
+    Retain {
+        path: PathBuf,
+        /// The system's reason.
+        source: io::Error,
+    },
     /// The thread that did it is gone; the capture must be made anew.
     #[error("the work was interrupted")]
     Interrupted,
@@ -309,8 +322,31 @@ pub trait Logs: Clone + Send + Sync + 'static {
     /// Reads an alloc's log. An alloc without one has no output.
     fn read(&self, alloc: &AllocId, query: Query) -> impl Future<Output = Result<Output, LogError>> + Send;
 
-    /// Removes all of an alloc's logs and pipes. Nothing happens if there are none.
-    fn remove(&self, alloc: &AllocId) -> impl Future<Output = Result<(), LogError>> + Send;
+    /// Records the service of an alloc that has pipes or logs, so that these are retained.
+    fn set_owner(
+        &self,
+        alloc: &AllocId,
+        workload: &Workload,
+    ) -> impl Future<Output = Result<(), LogError>> + Send;
+
+    /// Retains the log of a forgotten alloc, or removes it if it has no owner. Nothing happens if there is none.
+    fn retire(&self, alloc: &AllocId) -> impl Future<Output = Result<(), LogError>> + Send;
+
+    /// Lists the retained logs of a project, or of all.
+    fn retained(
+        &self,
+        project: Option<&ProjectName>,
+    ) -> impl Future<Output = Result<Vec<RetainedLog>, LogError>> + Send;
+
+    /// Reads a retained log. One that is gone has no output.
+    fn read_retained(
+        &self,
+        log: &RetainedLog,
+        query: Query,
+    ) -> impl Future<Output = Result<Output, LogError>> + Send;
+
+    /// Removes the output that isn't to be kept, and lets running containers use the size limit.
+    fn prune(&self, retention: Retention) -> impl Future<Output = Result<(), LogError>> + Send;
 }
 
 /// A capture under way.

@@ -4,6 +4,7 @@ mod bounds;
 mod capture;
 mod lossless;
 mod reading;
+mod retention;
 mod search;
 
 use std::collections::VecDeque;
@@ -31,13 +32,19 @@ impl Rig {
 
     fn bounded(bounds: Bounds) -> Self {
         let now = Arc::new(AtomicU64::new(1));
-        Self { directory: tempfile::tempdir().unwrap(), now, bounds }
+        let rig = Self { directory: tempfile::tempdir().unwrap(), now, bounds };
+        std::fs::create_dir(rig.root()).unwrap();
+        rig
+    }
+
+    fn root(&self) -> PathBuf {
+        self.directory.path().join("allocs")
     }
 
     fn logs(&self) -> FileLogs {
         let now = Arc::clone(&self.now);
         let now: Now = Arc::new(move || Timestamp(now.load(Ordering::SeqCst)));
-        FileLogs::new(self.directory.path().to_owned(), now, Duration::from_millis(1)).bounded(self.bounds)
+        FileLogs::new(self.root(), now, Duration::from_millis(1)).bounded(self.bounds)
     }
 
     fn at(&self, now: u64) {
@@ -59,7 +66,7 @@ impl Rig {
 
     /// Files under the directory, without pipes.
     fn files(&self) -> Vec<(String, u64)> {
-        let logs = layout::directory(self.directory.path(), &alloc());
+        let logs = layout::directory(&self.root(), &alloc());
         let entries = std::fs::read_dir(logs).unwrap().map(|entry| entry.unwrap());
         let named = entries.map(|e| (e.file_name().into_string().unwrap(), e.metadata().unwrap().len()));
         let mut files: Vec<_> =

@@ -43,7 +43,7 @@ const WAS: &str = "was";
 pub const LOG: &str = "raft";
 
 /// Directories with keys and users' data: only the daemon's user enters them, whatever the mode of the home is.
-const PRIVATE: [&str; 6] = ["allocs", "containerd", "keys", "plane", LOG, "scratch"];
+const PRIVATE: [&str; 7] = ["allocs", "containerd", "keys", "logs", "plane", LOG, "scratch"];
 
 /// Error of using the node's directory.
 #[derive(Debug, Error)]
@@ -213,12 +213,9 @@ impl NodeDirectory {
         ] {
             self.remove(name)?;
         }
-        let log = self.path.join(LOG);
-        match fs::remove_dir_all(&log) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                return Err(io_error("remove", &log)(error));
-            }
-            _ => {}
+        // The next cluster may have projects of the same names, which must not get these container logs.
+        for directory in [LOG, "logs"].map(|name| self.path.join(name)) {
+            files::unless_gone(fs::remove_dir_all(&directory)).map_err(io_error("remove", &directory))?;
         }
         self.remove(LEAVING)?;
         Ok(true)
@@ -431,7 +428,7 @@ mod tests {
         let _home = NodeDirectory::open(dir.path()).unwrap();
         let modes: Vec<u32> =
             paths.map(|path| fs::metadata(path).unwrap().permissions().mode() & 0o777).collect();
-        assert_eq!(modes, [0o700, 0o700, 0o700, 0o700, 0o700, 0o700, 0o755]);
+        assert_eq!(modes, [0o700, 0o700, 0o700, 0o700, 0o700, 0o700, 0o700, 0o755]);
         assert_eq!(fs::metadata(dir.path()).unwrap().permissions().mode() & 0o777, 0o755);
     }
 

@@ -248,6 +248,8 @@ fn moves_a_replica(author: &mut Author) {
         trusted_proxies,
         isolate: Some(true),
         node_timeout_seconds: Some(10),
+        log_retention_seconds: Some(3600),
+        log_bytes: Some(Bytes(1 << 30)),
     };
     let id: AllocId = "store-2222".parse().unwrap();
     for command in [

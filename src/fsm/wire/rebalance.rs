@@ -1,6 +1,6 @@
 //! Settings of the cluster, and moves of replicas.
 
-use mill_model::{ClusterSettings, IpNet, PlacementPolicy, SettingsChange};
+use mill_model::{Bytes, ClusterSettings, IpNet, PlacementPolicy, SettingsChange};
 use mill_protos::v1 as pb;
 use pb::rebalance_end::{Balanced, Kind, Stopped};
 
@@ -17,19 +17,28 @@ pub(super) fn settings_to_message(settings: &ClusterSettings) -> Option<pb::Clus
         isolate,
         node_timeout_seconds,
         container_network,
+        log_retention_seconds,
+        log_bytes,
     } = settings;
-    (*settings != ClusterSettings::default()).then(|| pb::ClusterSettings {
+    let defaults = ClusterSettings::default();
+    (*settings != defaults).then(|| pb::ClusterSettings {
         placement: placement.wire().into(),
         keeps_replicas: !rebalance,
         trusted_proxies: networks(trusted_proxies),
         isolate: *isolate,
         node_timeout_seconds: *node_timeout_seconds,
         container_network: container_network.map(|range| range.to_string()),
+        log_retention_seconds: Some(*log_retention_seconds)
+            .filter(|it| *it != defaults.log_retention_seconds),
+        log_bytes: Some(log_bytes.0).filter(|it| *it != defaults.log_bytes.0),
     })
 }
 
 pub(super) fn settings(message: &pb::ClusterSettings) -> Result<ClusterSettings, Malformed> {
+    let defaults = ClusterSettings::default();
     Ok(ClusterSettings {
+        log_retention_seconds: message.log_retention_seconds.unwrap_or(defaults.log_retention_seconds),
+        log_bytes: message.log_bytes.map_or(defaults.log_bytes, Bytes),
         placement: placement(message.placement()),
         rebalance: !message.keeps_replicas,
         trusted_proxies: texts(&message.trusted_proxies, "network")?,
@@ -79,6 +88,8 @@ impl Wire for SettingsChange {
             isolate: self.isolate,
             node_timeout_seconds: self.node_timeout_seconds,
             container_network: self.container_network.map(|range| range.to_string()),
+            log_retention_seconds: self.log_retention_seconds,
+            log_bytes: self.log_bytes.map(|bytes| bytes.0),
         }
     }
 }
@@ -87,6 +98,8 @@ pub(super) fn settings_change(message: pb::ChangeSettings) -> Result<SettingsCha
     let placement = message.placement.map(|_| placement(message.placement()));
     let trusted_proxies = message.trusted_proxies.map(|all| texts(&all.networks, "network")).transpose()?;
     Ok(SettingsChange {
+        log_retention_seconds: message.log_retention_seconds,
+        log_bytes: message.log_bytes.map(Bytes),
         placement,
         rebalance: message.rebalance,
         trusted_proxies,

@@ -17,3 +17,6 @@ pub const LOG_TEXT_BYTES_MAX: usize = 16 << 10;
 
 /// A regular expression for a search. A hundred request IDs as alternatives fit.
 pub const LOG_PATTERN_BYTES_MAX: usize = 4096;
+
+/// Replaced containers of one service whose logs a node keeps. Each takes a directory, and a search opens them one by one.
+pub const RETAINED_LOGS_MAX: usize = 1000;

@@ -13,7 +13,7 @@ async fn what_a_container_prints_is_read_back_with_its_time() {
     assert_eq!(seen, [(10, "one"), (10, "two"), (20, "three")]);
     assert!(lines.iter().all(|line| line.stream == Stream::Stdout));
     assert_eq!(
-        std::fs::read(layout::directory(rig.directory.path(), &alloc()).join("stdout.1.0.log")).unwrap(),
+        std::fs::read(layout::directory(&rig.root(), &alloc()).join("stdout.1.0.log")).unwrap(),
         b"one\ntwo\nthree\n"
     );
 }
@@ -61,7 +61,7 @@ async fn pipes_that_were_not_drained_are_found_again() {
     let mut out = Running::begin(&rig, 12, Stream::Stdout).await;
     let err = Running::begin(&rig, 12, Stream::Stderr).await;
     out.print("x\n").await;
-    std::fs::write(rig.directory.path().join("odd"), "").unwrap();
+    std::fs::write(rig.root().join("odd"), "").unwrap();
     assert_eq!(rig.logs().pipes().await.unwrap(), [out.name.clone(), err.name]);
     rig.logs().release(&out.name).await.unwrap();
     assert_eq!(rig.logs().pipes().await.unwrap().len(), 1);
@@ -88,7 +88,7 @@ async fn bytes_that_the_index_missed_get_the_time_of_the_restart() {
     rig.at(20);
     out.print("two\n").await;
     // Killed after the splice and in the middle of the record.
-    let index = layout::directory(rig.directory.path(), &alloc()).join("stdout.1.0.index");
+    let index = layout::directory(&rig.root(), &alloc()).join("stdout.1.0.index");
     let index = std::fs::OpenOptions::new().write(true).open(index).unwrap();
     index.set_len(64 + 32 + 7).unwrap();
     let by_file_time = rig.all().await;
@@ -107,7 +107,7 @@ async fn a_lost_index_loses_times_and_no_output() {
     let rig = Rig::new();
     let mut out = Running::begin(&rig, 1, Stream::Stdout).await;
     out.print("one\n").await;
-    let index = layout::directory(rig.directory.path(), &alloc()).join("stdout.1.0.index");
+    let index = layout::directory(&rig.root(), &alloc()).join("stdout.1.0.index");
     std::fs::write(&index, "garbage").unwrap();
     rig.at(5);
     let mut out = out.restart(&rig).await;
@@ -197,8 +197,8 @@ async fn nothing_is_left_when_an_alloc_is_removed() {
     logs.release(&out.name).await.unwrap();
     logs.release(&out.name).await.unwrap();
     assert!(!logs.fifo(&out.name).exists());
-    logs.remove(&alloc()).await.unwrap();
-    logs.remove(&alloc()).await.unwrap();
+    logs.retire(&alloc()).await.unwrap();
+    logs.retire(&alloc()).await.unwrap();
     assert_eq!(rig.all().await, []);
-    assert!(!layout::directory(rig.directory.path(), &alloc()).exists());
+    assert!(!layout::directory(&rig.root(), &alloc()).exists());
 }

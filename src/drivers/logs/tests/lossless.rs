@@ -39,7 +39,7 @@ async fn a_lossless_reader_holds_up_the_program_until_it_leaves() {
     let reader = rig.follow(Query { lossless: true, ..Query::default() }).await;
     // More than is read ahead.
     let flooding = flood(Running::begin(&rig, 1, Stream::Stdout).await, 300_000);
-    let directory = layout::directory(rig.directory.path(), &alloc());
+    let directory = layout::directory(&rig.root(), &alloc());
     let is_held_up = || !layout::make_room(&directory, Stream::Stdout, SMALL).unwrap();
     until("there is no room", is_held_up).await;
     assert!(!flooding.is_finished());

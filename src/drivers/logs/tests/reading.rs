@@ -199,7 +199,7 @@ async fn a_prompt_comes_before_what_is_printed_after_it() {
     let rig = Rig::new();
     let mut out = Running::begin(&rig, 1, Stream::Stdout).await;
     out.print("Name: ").await;
-    let directory = layout::directory(rig.directory.path(), &alloc());
+    let directory = layout::directory(&rig.root(), &alloc());
     let query = Query { follow: true, ..Query::default() };
     let mut merge = merge::Merge::open(&directory, &alloc(), &query, &CancellationToken::new()).unwrap();
     assert!(merge.batch(false).unwrap().partial);

@@ -1,0 +1,63 @@
+//! Holds this node's container logs to the age and the size of the cluster's settings.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use mill_drivers::logs::{Logs as _, Retention};
+use mill_drivers::node_drivers::NodeDrivers;
+use mill_fsm::Cluster;
+use mill_model::{ClusterSettings, ProjectName, Timestamp};
+use tokio::time::timeout;
+
+use crate::kit::{Job, JobError, JobResult};
+use crate::member::JobContext;
+
+pub(super) struct LogRetention<O> {
+    context: JobContext<O>,
+    /// The settings and the projects of the last run. `None` until the node has caught up with the leader.
+    applied: Option<(ClusterSettings, BTreeSet<ProjectName>)>,
+}
+
+impl<O> LogRetention<O> {
+    pub(super) const fn new(context: JobContext<O>) -> Self {
+        Self { context, applied: None }
+    }
+}
+
+impl<O: NodeDrivers> Job for LogRetention<O> {
+    type Work = ();
+
+    async fn next(&mut self) {
+        let node = &self.context.node;
+        let Some((settings, projects)) = &self.applied else {
+            return node.until(|cluster| cluster.nodes.contains_key(&node.identity.node)).await;
+        };
+        let is_due = |cluster: &Arc<Cluster>| {
+            cluster.settings != *settings || !projects.iter().all(|name| cluster.projects.contains_key(name))
+        };
+        let _ = timeout(node.timings.collect_every, node.until(is_due)).await;
+    }
+
+    async fn run(&mut self, (): ()) -> JobResult {
+        let JobContext { node, log } = &self.context;
+        if self.applied.is_none() {
+            // An earlier state may lack projects, or have smaller limits.
+            log.catch_up()
+                .await
+                .map_err(|error| JobError::because("no leader confirms the settings", &error).expected())?;
+        }
+        let cluster = node.cluster();
+        let settings = &cluster.settings;
+        let allocs = cluster.allocs_on(node.identity.node);
+        let retention = Retention {
+            since: Timestamp(node.now().0.saturating_sub(u64::from(settings.log_retention_seconds) * 1000)),
+            bytes: settings.log_bytes.0,
+            allocs: allocs.map(|alloc| (alloc.id.clone(), alloc.workload.clone())).collect(),
+            projects: cluster.projects.keys().cloned().collect(),
+        };
+        self.applied = Some((settings.clone(), retention.projects.clone()));
+        let pruned = node.outside.logs().prune(retention).await;
+        pruned.map_err(|error| JobError::because("old logs can't be removed", &error))?;
+        Ok("the logs are within their limits".to_owned())
+    }
+}
