@@ -174,7 +174,7 @@ fn logs(world: &World) -> Result<(), Failed> {
     let of_all: Vec<&str> = all.out.lines().collect();
     expect(of_all == together && of_all.starts_with(&lines), "no line twice or missing", (&all, &lines))?;
     let recent = mill.ok(&["logs", id, "--since", "1h"])?;
-    expect(recent.out == current.out, "an hour is all", (&recent, &current))?;
+    expect(recent.out == all.out, "an hour has every run", (&recent, &all))?;
     let none = mill.ok(&["logs", id, "--since", "1ms"])?;
     expect(none.out.is_empty() && none.err.contains("in the last 1ms"), "a millisecond is nothing", &none)?;
     refused(mill, &["logs", "wbe"], 4, "nothing called `wbe`", "`web`")

@@ -1,4 +1,4 @@
-//! `GET /v1/logs`: a stream of lines.
+//! `GET /v1/logs`: a stream of lines. `GET /v1/logs/retained`: the logs that a node keeps of replaced containers.
 //!
 //! The stream's event ids are opaque cursors: a client that lost the connection sends the last one back and gets
 //! what comes after it.
@@ -11,11 +11,11 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use mill_model::time::human;
-use mill_model::{AllocId, Incarnation, Timestamp, Workload};
+use mill_model::{AllocId, Incarnation, ProjectName, RetainedLog, Timestamp, Workload};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::endpoint::{Endpoint, Events};
+use crate::endpoint::{Answerer, Endpoint, Events};
 use crate::error::Code;
 
 pub const FOLLOW: Endpoint<(), LogQuery, Events<LogLine>> = Endpoint::get(
@@ -30,6 +30,22 @@ pub const FOLLOW: Endpoint<(), LogQuery, Events<LogLine>> = Endpoint::get(
          an event has a field `bytes`, and that many bytes of raw output follow it: whole lines, including \
          line feeds.",
 );
+
+pub const RETAINED: Endpoint<(), RetainedQuery, Vec<RetainedLog>> =
+    Endpoint::get("/v1/logs/retained", "List the logs that a node keeps of replaced containers")
+        .answerer(Answerer::Named)
+        .details("On that node, `/v1/logs` reads one by the name `PROJECT/SERVICE/ALLOC.FIRST.LAST`, with times in milliseconds.");
+
+/// Filter for the retained logs to list.
+#[derive(Debug, Default, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct RetainedQuery {
+    /// Only the logs of this project.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub project: Option<ProjectName>,
+    /// Only the logs that have lines from this time on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub start: Option<Timestamp>,
+}
 
 /// Filter for the log lines to send.
 #[derive(Debug, Default, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -46,6 +62,18 @@ pub struct LogQuery {
     #[serde(default, with = "since", skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Option<String>")]
     pub since: Option<Duration>,
+    /// Only lines from this time on. It replaces `since`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub start: Option<Timestamp>,
+    /// Only lines up to this time. A stream that follows ends then.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub until: Option<Timestamp>,
+    /// Only lines that match this regular expression. The nodes search their files, and `n` counts the matches.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub grep: Option<String>,
+    /// As `all`, and with the retained logs of allocs that the cluster no longer lists.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub history: bool,
     /// The incarnation before the current one, instead of the current one.
     #[serde(default)]
     pub previous: bool,

@@ -36,7 +36,7 @@ static RESOURCES: &[&[Route]] = &[
     &[inspect::GET.route],
     &[exec::OPEN.route, exec::DEBUG.route, exec::FORWARD.route],
     &[archives::COPY.route],
-    &[logs::FOLLOW.route],
+    &[logs::FOLLOW.route, logs::RETAINED.route],
     &[events::LIST.route],
     &[audit::LIST.route],
     actors::ROUTES,

@@ -2,19 +2,20 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use clap::Args;
 use jiff::civil::DateTime;
 use jiff::tz::TimeZone;
-use mill_api::Api;
 use mill_api::client::StreamEvent;
-use mill_api::logs::{LogChunk, LogLine, LogQuery, LogStream};
+use mill_api::logs::{LogChunk, LogLine, LogQuery, LogStream, RETAINED, RetainedQuery};
+use mill_api::{Api, ClientError, Code};
 use mill_model::limits::LOG_LINE_BYTES_MAX;
-use mill_model::{AllocId, ProjectName, Workload};
+use mill_model::{AllocId, ProjectName, Timestamp, Workload};
 
 use super::connection::ConnectionArgs;
 use super::error::CliError;
+use super::exit::Exit;
 use super::follow::interrupted;
 use super::names::ProjectOption;
 use super::ui::{Colour, Terminal, Ui, reader_gone};
@@ -22,8 +23,8 @@ use super::workload;
 
 /// Show container logs
 ///
-/// Merges the logs of a service's replicas on all nodes in chronological order. Logs are also kept for crashed
-/// containers, and while the daemon is down.
+/// Merges the logs of a service's replicas on all nodes in chronological order. `--since`, `--until`, `--grep` and
+/// `--all` include the containers that have been replaced, whose logs are kept for a week by default.
 #[derive(Debug, Default, Args)]
 pub(crate) struct LogsArgs {
     /// A service or task (`web`, `shop/web`), an alloc (`web-7k2f`), a project (`shop`, `project:shop`), or several
@@ -41,6 +42,10 @@ pub(crate) struct LogsArgs {
     /// Show logs of all retained runs, including replicas that have ended
     #[arg(short, long)]
     all: bool,
+
+    /// Show only lines that match a regular expression. The nodes do the search. Begin with `(?i)` to ignore case
+    #[arg(long, value_name = "PATTERN", allow_hyphen_values = true)]
+    grep: Option<String>,
 
     /// Show only one output stream
     #[arg(long, value_name = "WHERE")]
@@ -65,8 +70,12 @@ pub(super) struct LogOptions {
     lines: Option<Tail>,
 
     /// Show only logs newer than a duration (10m, 2h) or a time (2026-01-02, 2026-01-02T13:23:37Z)
-    #[arg(long, value_name = "TIME", value_parser = |text: &str| parse_since(text, jiff::Timestamp::now()))]
-    since: Option<Duration>,
+    #[arg(long, value_name = "TIME", value_parser = parse_moment)]
+    since: Option<Moment>,
+
+    /// Show only logs older than a duration or a time
+    #[arg(long, value_name = "TIME", value_parser = parse_moment)]
+    until: Option<Moment>,
 
     /// Show timestamps
     #[arg(short, long)]
@@ -92,10 +101,17 @@ fn parse_tail(text: &str) -> Result<Tail, String> {
     }
 }
 
-/// Returns the age of the oldest line to show. As for Docker, a time without an offset is local, and a number counts seconds since 1970.
-fn parse_since(text: &str, now: jiff::Timestamp) -> Result<Duration, String> {
+/// A time on the command line.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Moment {
+    Ago(Duration),
+    At(Timestamp),
+}
+
+/// As for Docker, a time without an offset is local, and a number counts seconds since 1970.
+fn parse_moment(text: &str) -> Result<Moment, String> {
     if let Ok(age) = humantime::parse_duration(text) {
-        return Ok(age);
+        return Ok(Moment::Ago(age));
     }
     let unix = || jiff::Timestamp::from_second(text.split('.').next()?.parse().ok()?).ok();
     let local = || {
@@ -104,7 +120,16 @@ fn parse_since(text: &str, now: jiff::Timestamp) -> Result<Duration, String> {
     };
     let time = text.parse().ok().or_else(unix).or_else(local);
     let time = time.ok_or("expected a duration such as 10m, or a time such as 2026-01-02T13:23:37Z")?;
-    Ok(Duration::from_millis(now.duration_since(time).as_millis().try_into().unwrap_or_default()))
+    Ok(Moment::At(Timestamp(time.as_millisecond().try_into().unwrap_or_default())))
+}
+
+impl Moment {
+    fn time(self, now: SystemTime) -> Timestamp {
+        match self {
+            Self::Ago(age) => now.checked_sub(age).map(Timestamp::from).unwrap_or_default(),
+            Self::At(time) => time,
+        }
+    }
 }
 
 impl LogOptions {
@@ -113,18 +138,15 @@ impl LogOptions {
     }
 
     pub(super) fn query(&self, name: String) -> LogQuery {
-        let (follow, n, since) = (self.follow, self.lines.and_then(|tail| tail.0), self.since);
-        LogQuery {
-            name,
-            follow,
-            n,
-            since,
-            previous: false,
-            all: false,
-            run: None,
-            stream: None,
-            lossless: false,
-        }
+        let now = SystemTime::now();
+        // A duration counts by the cluster's clock. Nodes of earlier versions know only durations.
+        let (since, start) = match self.since {
+            Some(Moment::Ago(age)) => (Some(age), None),
+            Some(Moment::At(time)) => (Some(Timestamp::from(now).since(time)), Some(time)),
+            None => (None, None),
+        };
+        let (n, until) = (self.lines.and_then(|tail| tail.0), self.until.map(|until| until.time(now)));
+        LogQuery { name, follow: self.follow, n, since, start, until, ..LogQuery::default() }
     }
 }
 
@@ -191,8 +213,11 @@ pub(crate) async fn run(ui: &mut Ui<'_>, api: &Api, args: &LogsArgs) -> Result<(
         OutputFilter::Stdout => LogStream::Stdout,
         OutputFilter::Stderr => LogStream::Stderr,
     });
+    let is_search = args.options.since.is_some() || args.options.until.is_some() || args.grep.is_some();
+    let history = args.all || is_search && !args.previous;
+    let (previous, grep) = (args.previous, args.grep.clone());
     let query =
-        LogQuery { previous: args.previous, all: args.all, stream, ..args.options.query(name.clone()) };
+        LogQuery { previous, all: history, history, grep, stream, ..args.options.query(name.clone()) };
     let shown = (&args.options, Selection { services, ..Selection::default() });
     match show(ui, api, &query, shown, std::future::pending::<()>()).await? {
         // Silence could be taken for a command that didn't look.
@@ -209,6 +234,7 @@ pub(super) async fn show<T>(
     (options, Selection { services, hidden, labels }): (&LogOptions, Selection),
     until: impl Future<Output = T>,
 ) -> Result<End<T>, CliError> {
+    require_filters(api, query).await?;
     let mut stream = api.output(query, String::new()).await?;
     let (mut interrupted, mut gone, mut until) = (pin!(interrupted()), pin!(reader_gone()), pin!(until));
     let labels = (!options.no_log_prefix).then_some(labels);
@@ -274,13 +300,32 @@ impl BegunLines {
 
 /// Returns the message for a log without lines.
 fn nothing(name: &str, args: &LogsArgs) -> String {
-    let Some(since) = args.options.since else {
-        return match args.previous {
-            true => format!("no earlier run of {name} is kept, or it wrote nothing"),
-            false => format!("no lines of {name}; `--all` looks at ended replicas too"),
-        };
-    };
-    format!("no lines of {name} in the last {}", humantime::format_duration(since))
+    let matching = if args.grep.is_some() { "matching " } else { "" };
+    match (args.options.since, args.options.until) {
+        (Some(Moment::Ago(age)), None) => {
+            format!("no {matching}lines of {name} in the last {}", humantime::format_duration(age))
+        }
+        (Some(_), _) | (_, Some(_)) => format!("no {matching}lines of {name} in that time"),
+        _ if args.grep.is_some() || args.all => format!("no {matching}lines of {name} are kept"),
+        _ if args.previous => format!("no earlier run of {name} is kept, or it wrote nothing"),
+        _ => format!("no lines of {name}; `--all` looks at ended replicas too"),
+    }
+}
+
+/// Refuses filters that a node of an earlier version would ignore.
+async fn require_filters(api: &Api, query: &LogQuery) -> Result<(), CliError> {
+    if query.grep.is_none() && query.until.is_none() {
+        return Ok(());
+    }
+    let none = RetainedQuery { project: None, start: Some(SystemTime::now().into()) };
+    match api.call(RETAINED, &(), &none).await {
+        Err(ClientError::Refused(error)) if error.code == Code::NotFound => {
+            Err(CliError::new(Exit::Refused, "the node runs an older version of Mill than this client")
+                .because("it can't filter logs by `--grep` or `--until`")
+                .hint("upgrade the cluster, or pipe the output to `grep`"))
+        }
+        answer => Ok(answer.map(drop)?),
+    }
 }
 
 struct LineFormat {
@@ -364,11 +409,12 @@ mod tests {
 
     #[test]
     fn since_takes_a_duration_or_a_time() {
-        let now = "2026-01-02T13:00:00Z".parse().unwrap();
+        let now = humantime::parse_rfc3339("2026-01-02T13:00:00Z").unwrap();
         for (text, seconds) in
-            [("10m", 600), ("2026-01-02T13:30:00+01:00", 1800), ("1767358740.5", 60), ("2027-01-01", 0)]
+            [("10m", 600), ("2026-01-02T13:30:00+01:00", 1800), ("1767358740.5", 60), ("1767358800", 0)]
         {
-            assert_eq!(parse_since(text, now), Ok(Duration::from_secs(seconds)), "{text}");
+            let time = parse_moment(text).unwrap().time(now);
+            assert_eq!(Timestamp::from(now).since(time).as_secs(), seconds, "{text}");
         }
     }
 

@@ -86,6 +86,52 @@ async fn what_all_replicas_wrote_comes_in_its_order_whoever_is_asked() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn lines_of_replaced_containers_are_found_on_all_nodes_in_their_order() {
+    let mut town = web_everywhere(3, 22).await;
+    let history = LogQuery { history: true, ..logs(false) };
+    let (mut written, mut times) = (vec![], vec![]);
+    for version in 0..4 {
+        for (number, machine) in town.machines.iter().enumerate() {
+            tokio::time::advance(ms(10)).await;
+            times.push(town.machines[0].fakes.clock.now());
+            written.push(format!("mark {version}.{number}"));
+            write(machine, times[times.len() - 1], &written[written.len() - 1]);
+            until("it is captured", async || {
+                let seen = texts(&machine.api(), &history).await;
+                if seen == written { Ok(()) } else { Err(format!("{seen:?}")) }
+            })
+            .await;
+        }
+        let api = town.machines[0].api();
+        let begun = api.restart(&api.services().await.unwrap()[0].workload).await.unwrap();
+        assert_eq!(town.machines[0].end_of(begun.id).await.state.as_str(), "succeeded");
+        town.settles().await;
+    }
+    let api = town.machines[0].api();
+    let listed = api.allocs(&AllocQuery { all: true, ..AllocQuery::default() }).await.unwrap();
+    assert!(listed.len() < written.len(), "the cluster has forgotten some");
+    assert_eq!(texts(&api, &history).await, written);
+    let span = LogQuery { start: Some(times[1]), until: Some(times[4]), ..history.clone() };
+    assert_eq!(texts(&api, &span).await, written[1..=4]);
+    let search = LogQuery { grep: Some(r"[01]\.2$".to_owned()), ..history.clone() };
+    assert_eq!(texts(&api, &search).await, ["mark 0.2", "mark 1.2"]);
+
+    let mut stream = api.logs(&search).await.unwrap();
+    let StreamEvent::Item(first) = stream.next().await.unwrap() else { panic!() };
+    let by_id = LogQuery { name: first.alloc.to_string(), ..LogQuery::default() };
+    assert_eq!(texts(&api, &by_id).await, ["mark 0.2"]);
+    let mut resumed = api.output(&history, stream.last_id().to_owned()).await.unwrap();
+    let StreamEvent::Item(next) = resumed.next().await.unwrap() else { panic!() };
+    assert_eq!(next.bytes, "mark 1.0\n", "a client that lost the connection gets no line twice");
+
+    town.machines[2].kill().await;
+    let StreamEvent::Reset(notice) = api.logs(&history).await.unwrap().next().await.unwrap() else {
+        panic!()
+    };
+    assert!(notice.message.starts_with("node-3 doesn't answer"), "{notice:?}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn who_follows_hears_new_lines_of_all_and_those_of_a_node_that_was_away() {
     let mut town = web_everywhere(2, 21).await;
     let mut stream = town.machines[0].api().logs(&logs(true)).await.unwrap();

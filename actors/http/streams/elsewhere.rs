@@ -9,7 +9,7 @@ use mill_api::client::StreamEvent;
 use mill_api::logs::{LogChunk, LogQuery, LogStream};
 use mill_api::{Api, ApiError, ClientError};
 use mill_drivers::logs::{Chunk, LogError, Stream};
-use mill_model::{AllocId, Incarnation};
+use mill_model::{AllocId, Incarnation, NodeId};
 use tokio::time::sleep;
 
 use super::merge::Cursor;
@@ -32,16 +32,17 @@ struct Elsewhere<B> {
 /// Output as `query` asks for it, which names the alloc; `from`: from there on.
 pub(super) fn output<B: Backend>(
     server: &Server<B>,
-    alloc: &mill_fsm::Alloc,
+    node: NodeId,
+    alloc: &AllocId,
     query: LogQuery,
     from: Option<&Cursor>,
 ) -> BoxStream<'static, Result<Chunk, LogError>> {
     let state = Elsewhere {
-        api: server.api_of(alloc.node),
+        api: server.api_of(node),
         server: server.clone(),
-        alloc: alloc.id.clone(),
+        alloc: alloc.clone(),
         query,
-        after: from.map_or_else(String::new, |from| from.within(&alloc.id).to_string()),
+        after: from.map_or_else(String::new, |from| from.within(alloc).to_string()),
         open: None,
         attempts: 0,
         is_over: false,
@@ -88,7 +89,7 @@ impl<B: Backend> Elsewhere<B> {
             open.last_id().clone_into(&mut self.after);
         }
         self.attempts = self.attempts.saturating_add(1);
-        self.is_over = !self.query.follow;
+        self.is_over = !self.query.follow || self.query.until.is_some_and(|until| until <= self.server.now());
         if self.attempts == 1 {
             let why = match error {
                 ClientError::Refused(refused) => refused.message.clone(),

@@ -8,18 +8,19 @@ use futures::StreamExt as _;
 use futures::stream::BoxStream;
 use http::HeaderValue;
 use http::header::{ACCEPT, CONTENT_TYPE};
-use mill_api::logs::{self, LogChunk, LogLine, LogQuery, LogStream};
-use mill_api::names::{NameIndex, Target};
+use mill_api::logs::{self, LogChunk, LogLine, LogQuery, LogStream, RetainedQuery};
 use mill_api::sse::BYTES_CONTENT_TYPE;
 use mill_api::{ApiError, Code};
-use mill_drivers::logs::{Chunk, LogError, Logs as _, Query, Runs, Stream};
+use mill_drivers::logs::{Chunk, LogError, Logs as _, Pattern, Query, Runs, Stream};
 use mill_fsm::{Alloc, Cluster};
 use mill_model::limits::{LOG_TAIL_CHARS_MAX, LOG_TAIL_LINES, LOG_TEXT_BYTES_MAX};
-use mill_model::{AllocId, Incarnation, ProjectName, Timestamp, Workload};
+use mill_model::{AllocId, Incarnation, RetainedLog, Timestamp, Workload};
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
+use super::log_selection::{Whose, check_filters, may_hold_up, resolve};
 use super::merge::{Cursor, Merge};
+use super::retained_logs::{self, Listing, LogOnNode};
 use super::{ClientDisconnect, EventResponse, EventSender, answer, elsewhere, last_event_id};
 use crate::backend::Backend;
 use crate::http::caller::Caller;
@@ -28,7 +29,7 @@ use crate::http::server::Server;
 use crate::secrets::redactor_of;
 
 pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {
-    router.serve(logs::FOLLOW, stream);
+    router.serve(logs::FOLLOW, stream).serve(logs::RETAINED, retained_logs::list);
 }
 
 /// The last lines that a run of an alloc wrote, redacted and cut for a terminal. Nothing if they can't be had: they only add to what
@@ -46,7 +47,7 @@ pub(in crate::http) async fn tail<B: Backend>(
             Some(alloc) => {
                 let n = u64::try_from(LOG_TAIL_LINES).ok();
                 let query = LogQuery { name: alloc.id.to_string(), n, run: Some(run), ..LogQuery::default() };
-                elsewhere::output(server, alloc, query, None)
+                elsewhere::output(server, alloc.node, &alloc.id, query, None)
             }
             None => {
                 let query = Query { tail: Some(LOG_TAIL_LINES), runs: Runs::Only(run), ..Query::default() };
@@ -76,32 +77,25 @@ fn cut(line: &str) -> String {
 
 async fn stream<B: Backend>(
     Call { server, caller, cluster, head }: Call<B>,
-    query: LogQuery,
+    mut query: LogQuery,
 ) -> Answer<EventResponse<LogLine>> {
-    let view = server.view(&cluster);
-    // What has no log isn't meant, unless nothing else has the name.
-    let known = NameIndex { nodes: vec![], deploys: vec![], ..view.known() };
-    let found = known.resolve(&query.name).or_else(|_| view.known().resolve(&query.name));
-    let whose = match found.map_err(ApiError::from)? {
-        Target::Workload(workload) => Whose::Workload(workload),
-        Target::Alloc(alloc) => Whose::Alloc(alloc),
-        Target::Project(project) => Whose::Project(project),
-        target @ (Target::Node(_) | Target::Deploy(_)) => {
-            return Err(ApiError::new(Code::BadRequest, format!("{target} has no log"))
-                .because("services, tasks, allocs and projects have one")
-                .hint("`mill services` lists them; `mill inspect` shows what is known of a node or deploy"));
-        }
-    };
+    let now = server.now();
+    // A log that is opened later, or on another node, begins at the same time.
+    query.start = query.start.or(query.since.map(|age| Timestamp(now.0.saturating_sub(millis(age)))));
+    let pattern = check_filters(&query, &cluster)?;
+    let whose = resolve(&server, &caller, &cluster, &mut query).await?;
+    query.all |= query.history;
+    // The log of an earlier run or a replaced container has ended, so it can't be followed.
+    query.follow &= !query.previous
+        && !matches!(whose, Whose::Retained(_))
+        && query.until.is_none_or(|until| until > now);
     if query.lossless {
         may_hold_up(&cluster, &whose, &caller)?;
     }
     let from = last_event_id(&head.headers).map(cursor).transpose()?;
-    let is_passed_on = caller.is_passed_on;
     let accepted = head.headers.get(ACCEPT).and_then(|accepted| accepted.to_str().ok());
     let in_bytes = accepted.is_some_and(|accepted| accepted.contains(BYTES_CONTENT_TYPE));
-    let mut response = answer(server.clone(), caller, |out| {
-        // What was, doesn't go on.
-        let query = LogQuery { follow: query.follow && !query.previous, ..query };
+    let mut response = answer(server.clone(), caller.clone(), |out| {
         let merge = match &whose {
             Whose::Alloc(_) => Merge::of_one(query.follow, from.clone()),
             _ => Merge::new(server.timings.log_window, query.follow, from.clone()),
@@ -111,9 +105,11 @@ async fn stream<B: Backend>(
         let (complete, over_since) = (None, None);
         let reading = Reading {
             server,
-            is_passed_on,
+            caller,
             whose,
             query,
+            pattern,
+            retained: BTreeMap::new(),
             from,
             merge,
             missing,
@@ -130,20 +126,6 @@ async fn stream<B: Backend>(
     Ok(response)
 }
 
-/// Checks that a reader may make a program wait. A service must never wait for one.
-fn may_hold_up(cluster: &Cluster, whose: &Whose, caller: &Caller) -> Result<(), ApiError> {
-    let task = match whose {
-        Whose::Alloc(id) => cluster.allocs.get(id).filter(|alloc| alloc.is_task),
-        _ => None,
-    };
-    let task = task.ok_or_else(|| {
-        ApiError::new(Code::BadRequest, "only a task can wait for the reader of its output")
-            .because("`lossless` makes the program wait, and a service would stop to answer")
-            .hint("give the whole id of a task, or leave `lossless` out")
-    })?;
-    caller.may_deploy(&task.workload.project)
-}
-
 fn cursor(id: &str) -> Result<Cursor, ApiError> {
     id.parse().map_err(|_| {
         ApiError::new(Code::BadRequest, "there is no such place in a log")
@@ -152,19 +134,14 @@ fn cursor(id: &str) -> Result<Cursor, ApiError> {
     })
 }
 
-/// Source of the requested lines.
-enum Whose {
-    Workload(Workload),
-    Alloc(AllocId),
-    Project(ProjectName),
-}
-
 struct Reading<B> {
     server: Server<B>,
-    /// True if another node reads the lines. That node asks each node for its own lines.
-    is_passed_on: bool,
+    caller: Caller,
     whose: Whose,
     query: LogQuery,
+    pattern: Option<Pattern>,
+    /// The services of the allocs whose retained logs are read.
+    retained: BTreeMap<AllocId, Workload>,
     from: Option<Cursor>,
     merge: Merge<BoxStream<'static, Result<Chunk, LogError>>>,
     /// Output that a client that comes back can't get any more.
@@ -188,6 +165,8 @@ impl<B: Backend> Reading<B> {
     async fn run(mut self) -> Result<(), ClientDisconnect> {
         let mut published = self.server.published.cluster.subscribe();
         let mut is_first = true;
+        let closes_at =
+            self.query.until.and_then(|until| Instant::now().checked_add(until.since(self.server.now())));
         loop {
             let cluster = published.borrow_and_update().clone();
             if let Err(refused) = self.open_new(&cluster, is_first).await {
@@ -198,7 +177,13 @@ impl<B: Backend> Reading<B> {
                 self.out.events.reset(from, None, message).await?;
                 self.missing.clear();
             }
-            is_first = false;
+            if std::mem::take(&mut is_first) {
+                match self.add_retained().await {
+                    Ok(notices) if notices.is_empty() => {}
+                    Ok(notices) => self.out.events.reset(&"", None, notices.join("; ")).await?,
+                    Err(refused) => return self.out.events.fail(&refused).await,
+                }
+            }
             if self.is_over(&cluster) {
                 self.over_since.get_or_insert_with(Instant::now);
                 self.complete.iter().for_each(CancellationToken::cancel);
@@ -219,12 +204,60 @@ impl<B: Backend> Reading<B> {
                         changed.map_err(|_| ClientDisconnect)?;
                         break;
                     }
+                    () = sleep_until(closes_at.unwrap_or_else(Instant::now)), if closes_at.is_some() && self.query.follow => {
+                        self.query.follow = false;
+                        self.merge.close();
+                    }
                     // What is in its pipes can't be had, or another version has its log.
                     () = sleep_until(end.unwrap_or_else(Instant::now)), if end.is_some() => {
                         return self.out.events.end().await;
                     }
                 }
             }
+        }
+    }
+
+    /// Adds the retained logs that the query covers. Returns notices about those that may be missing.
+    async fn add_retained(&mut self) -> Result<Vec<String>, ApiError> {
+        let local = Query { runs: Runs::All, ..self.slice(Incarnation(0), true) };
+        let wants_history = self.query.history && !self.caller.is_passed_on && local.tail != Some(0);
+        let (project, service) = match &self.whose {
+            Whose::Workload(workload) if wants_history => (&workload.project, Some(&workload.name)),
+            Whose::Project(project) if wants_history => (project, None),
+            Whose::Retained(one) => {
+                self.add_one_retained(&one.clone(), local);
+                return Ok(vec![]);
+            }
+            _ => return Ok(vec![]),
+        };
+        let query = RetainedQuery { project: Some(project.clone()), start: local.since };
+        let Listing { mut logs, silent_nodes } =
+            retained_logs::of_cluster(&self.server, &self.caller, &query).await?;
+        logs.retain(|it| service.is_none_or(|service| it.log.workload.name == *service));
+        for one in &logs {
+            self.add_one_retained(one, local.clone());
+        }
+        let silent = silent_nodes
+            .iter()
+            .map(|node| format!("{node} doesn't answer, so the logs of its replaced containers are missing"));
+        let retention = Duration::from_secs(self.server.cluster().settings.log_retention_seconds.into());
+        let is_too_early = |start: &Timestamp| {
+            self.server.now().since(*start) > retention + self.server.timings.collect_every
+        };
+        let expired = self.query.start.filter(is_too_early).map(|_| {
+            format!(
+                "logs are kept for {}; `mill settings log-retention=…` changes that",
+                humantime::format_duration(retention)
+            )
+        });
+        Ok(silent.chain(expired).collect())
+    }
+
+    fn add_one_retained(&mut self, one: &LogOnNode, local: Query) {
+        let RetainedLog { workload, alloc, first_at, .. } = &one.log;
+        if !self.merge.has(alloc) && local.until.is_none_or(|until| *first_at <= until) {
+            self.retained.insert(alloc.clone(), workload.clone());
+            self.merge.add_retained(alloc.clone(), *first_at, one.read(&self.server, &self.query, local));
         }
     }
 
@@ -244,7 +277,7 @@ impl<B: Backend> Reading<B> {
         self.merge.forget(|id| {
             cluster.allocs.get(id).is_none_or(|alloc| !alloc.is_live() && alloc.status.since.0 < settled)
         });
-        if let Some(from) = self.from.as_ref().filter(|_| is_first)
+        if let Some(from) = self.from.as_ref().filter(|_| is_first && !self.query.history)
             && !cluster.allocs.contains_key(&from.alloc)
         {
             self.missing.push(format!("{} is forgotten, and its lines with it", from.alloc));
@@ -253,9 +286,15 @@ impl<B: Backend> Reading<B> {
             if self.merge.has(&alloc.id) {
                 continue;
             }
-            if !self.is_passed_on && self.server.is_elsewhere(cluster, alloc) {
-                let output =
-                    elsewhere::output(&self.server, alloc, self.ask(alloc, is_first), self.from.as_ref());
+            // Another node that reads the lines asks each node for its own.
+            if !self.caller.is_passed_on && self.server.is_elsewhere(cluster, alloc) {
+                let output = elsewhere::output(
+                    &self.server,
+                    alloc.node,
+                    &alloc.id,
+                    self.ask(alloc, is_first),
+                    self.from.as_ref(),
+                );
                 self.merge.add_rest(alloc.id.clone(), output);
                 continue;
             }
@@ -298,7 +337,7 @@ impl<B: Backend> Reading<B> {
 
     /// Returns the query for the lines of an alloc that is in its run `run`.
     fn slice(&self, run: Incarnation, is_first: bool) -> Query {
-        let LogQuery { n, since, previous, follow, run: only, .. } = &self.query;
+        let LogQuery { n, start, until, previous, follow, run: only, lossless, history, .. } = &self.query;
         let before = || Incarnation(run.0.saturating_sub(1));
         let runs = match (previous, self.is_anew() && is_first && !follow) {
             _ if only.is_some() => Runs::Only(only.unwrap_or(run)),
@@ -307,8 +346,7 @@ impl<B: Backend> Reading<B> {
             // The runs to come are asked for too, and after a cut those that ended meanwhile.
             (false, false) => Runs::All,
         };
-        let since = since.map(|since| Timestamp(self.server.now().0.saturating_sub(millis(since))));
-        let since = since.max(self.from.as_ref().map(|from| from.at));
+        let since = (*start).max(self.from.as_ref().map(|from| from.at));
         let tail = n.map(|n| usize::try_from(n).unwrap_or(usize::MAX));
         // An alloc that appears while the client watches is read from its first line.
         let tail = tail.filter(|_| is_first && self.from.is_none());
@@ -318,7 +356,18 @@ impl<B: Backend> Reading<B> {
             }
             _ => None,
         };
-        Query { tail, since, runs, follow: *follow, lossless: self.query.lossless, pause, ..Query::default() }
+        let pattern = self.pattern.clone();
+        Query {
+            tail,
+            since,
+            until: *until,
+            pattern,
+            marks_removed: *history,
+            runs,
+            follow: *follow,
+            lossless: *lossless,
+            pause,
+        }
     }
 
     /// The allocs whose lines are asked for: those that live; if none does, the last one; with `all` every one that is
@@ -327,6 +376,7 @@ impl<B: Backend> Reading<B> {
         match &self.whose {
             Whose::Alloc(id) => cluster.allocs.get(id).into_iter().collect(),
             Whose::Workload(workload) => self.of_workload(cluster, workload),
+            Whose::Retained(_) => vec![],
             Whose::Project(project) => {
                 let mine = cluster.workloads_with_allocs().filter(|workload| workload.project == *project);
                 mine.flat_map(|workload| self.of_workload(cluster, workload)).collect()
@@ -358,14 +408,16 @@ impl<B: Backend> Reading<B> {
         };
         let (at, bytes) = (chunk.at, chunk.bytes);
         let other_run = self.runs.get(alloc).is_some_and(|first| chunk.incarnation < *first);
-        let known = cluster.allocs.get(alloc).filter(|_| !other_run);
-        let Some(known) = known.filter(|_| self.query.stream.is_none_or(|wanted| wanted == stream)) else {
+        let listed = || cluster.allocs.get(alloc).map(|known| &known.workload);
+        let workload = self.retained.get(alloc).or_else(listed).filter(|_| !other_run);
+        let Some(workload) = workload.filter(|_| self.query.stream.is_none_or(|wanted| wanted == stream))
+        else {
             self.merge.sent(alloc, at, &bytes);
             return Ok(());
         };
         let head = LogLine {
             at,
-            workload: known.workload.clone(),
+            workload: workload.clone(),
             alloc: alloc.clone(),
             incarnation: chunk.incarnation,
             stream,
@@ -397,7 +449,7 @@ fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
-fn unreadable(error: &LogError) -> ApiError {
+pub(super) fn unreadable(error: &LogError) -> ApiError {
     let why = std::error::Error::source(error).map_or_else(|| error.to_string(), ToString::to_string);
     ApiError::new(Code::Crashed, format!("a log can't be read: {error}"))
         .because(why)

@@ -4,6 +4,9 @@
 //! client watches are sent as they arrive. So a fresh line waits a moment (`Timings::log_window`) for earlier lines of
 //! other allocs. An alloc that has had no output for that long delays no other. This order makes a line's [`Cursor`]
 //! short: everything before it was sent, nothing after it.
+//!
+//! A week has more replaced containers than can be read at once. So a retained log is opened only when the merge has come to
+//! the time of its first line.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -105,6 +108,8 @@ impl Cursor {
 
 pub(super) struct Merge<L> {
     sources: BTreeMap<AllocId, Source<L>>,
+    /// Retained logs that aren't read yet, by the times of their first lines.
+    unopened: BTreeMap<(Timestamp, AllocId), Source<L>>,
     /// Everything that was ever added: what is forgotten isn't read again.
     seen: BTreeSet<AllocId>,
     window: Duration,
@@ -127,8 +132,28 @@ struct Source<L> {
     /// True if the alloc had no output for a while. The merge no longer waits for it.
     is_quiet: bool,
     has_ended: bool,
+    /// True if all its lines exist. The merge waits for them, however long a search takes.
+    is_retained: bool,
     /// Output that the client has already: all up to a time, and so much with that time.
     sent: Option<(Timestamp, Amount)>,
+}
+
+impl<L> Source<L> {
+    fn new(lines: L, sent: Option<(Timestamp, Amount)>) -> Self {
+        Self {
+            lines,
+            head: None,
+            asked: Instant::now(),
+            is_quiet: false,
+            has_ended: false,
+            is_retained: false,
+            sent,
+        }
+    }
+
+    const fn is_reading_retained(&self) -> bool {
+        self.is_retained && self.head.is_none() && !self.has_ended
+    }
 }
 
 struct Head {
@@ -146,7 +171,17 @@ enum Step {
 impl<L: Stream<Item = Result<Chunk, LogError>> + Unpin> Merge<L> {
     pub(super) fn new(window: Duration, follow: bool, from: Option<Cursor>) -> Self {
         let (sources, seen) = (BTreeMap::new(), BTreeSet::new());
-        Self { sources, seen, window, follow, is_open: follow, from, at: None, failed: None }
+        Self {
+            sources,
+            unopened: BTreeMap::new(),
+            seen,
+            window,
+            follow,
+            is_open: follow,
+            from,
+            at: None,
+            failed: None,
+        }
     }
 
     /// Creates a merge of one alloc alone: nothing has to wait for another one, and it ends with its source.
@@ -170,10 +205,36 @@ impl<L: Stream<Item = Result<Chunk, LogError>> + Unpin> Merge<L> {
     }
 
     fn add_after(&mut self, alloc: AllocId, lines: L, sent: Option<(Timestamp, Amount)>) {
-        let asked = Instant::now();
-        let source = Source { lines, head: None, asked, is_quiet: false, has_ended: false, sent };
         self.seen.insert(alloc.clone());
+        self.sources.insert(alloc, Source::new(lines, sent));
+    }
+
+    /// Adds a retained log, which has no line before `first_at`. It isn't polled until it is needed.
+    pub(super) fn add_retained(&mut self, alloc: AllocId, first_at: Timestamp, lines: L) {
+        let sent = self.from.as_ref().map(|from| (from.at, from.sent_of(&alloc)));
+        self.seen.insert(alloc.clone());
+        self.unopened.insert((first_at, alloc), Source { is_retained: true, ..Source::new(lines, sent) });
+    }
+
+    /// Lets the merge end with its sources.
+    pub(super) const fn close(&mut self) {
+        self.is_open = false;
+    }
+
+    /// Opens the next retained log, if it may have the next line. Returns false if there is no need.
+    fn open_retained(&mut self) -> bool {
+        self.sources.retain(|_, source| !(source.is_retained && source.has_ended));
+        let Some(next) = self.unopened.first_entry() else { return false };
+        let (first_at, _) = next.key();
+        let comes_before = |source: &Source<L>| {
+            source.is_reading_retained() || source.head.as_ref().is_some_and(|head| head.chunk.at < *first_at)
+        };
+        if self.sources.values().any(comes_before) {
+            return false;
+        }
+        let ((_, alloc), source) = next.remove_entry();
         self.sources.insert(alloc, source);
+        true
     }
 
     /// Forgets the sources that `is_over` says are, once they have nothing more to say.
@@ -195,6 +256,9 @@ impl<L: Stream<Item = Result<Chunk, LogError>> + Unpin> Merge<L> {
             std::future::poll_fn(|context| Poll::Ready(self.fill(context))).await;
             if let Some(error) = self.failed.take() {
                 return Some(Err(error));
+            }
+            if self.open_retained() {
+                continue;
             }
             match self.step(now()) {
                 Step::Give(alloc) => {
@@ -243,6 +307,9 @@ impl<L: Stream<Item = Result<Chunk, LogError>> + Unpin> Merge<L> {
     }
 
     fn step(&mut self, now: Timestamp) -> Step {
+        if self.sources.values().any(Source::is_reading_retained) {
+            return Step::Wait;
+        }
         let here = Instant::now();
         let mut waits = false;
         for source in self.sources.values_mut().filter(|source| source.head.is_none() && !source.has_ended) {

@@ -11,10 +11,12 @@ mod elsewhere;
 pub(super) mod events;
 pub(super) mod exec;
 pub(super) mod forward;
+mod log_selection;
 pub(super) mod logs;
 mod merge;
 pub(super) mod progress;
 mod replica;
+mod retained_logs;
 pub(super) mod task_input;
 
 use std::convert::Infallible;

@@ -89,6 +89,8 @@ fn a_query_is_read_by_the_server_as_it_was_meant() {
         follow: true,
         n: Some(7),
         since: Some(Duration::from_secs(600)),
+        until: Some(mill_model::Timestamp(1_767_000_000_123)),
+        grep: Some(r"a+b&c=%20 \d".to_owned()),
         stream: Some(LogStream::Stderr),
         ..LogQuery::default()
     };

@@ -179,6 +179,10 @@ const EXAMPLES: [(&str, &[Example]); 132] = [
             ("mill logs web -f", "Follow the logs of all replicas."),
             ("mill logs web-7k2f --previous", "Show the logs of the previous run."),
             ("mill logs web --since 10m --stream stderr", "Show stderr from the last ten minutes."),
+            (
+                "mill logs web --since 3d --until 2d --grep 'timeout|refused'",
+                "Search the logs of an earlier day.",
+            ),
         ],
     ),
     (
