@@ -6,7 +6,7 @@ use std::time::Duration;
 use mill_model::compose::ProjectOrigin;
 use mill_model::spec::FileEntry;
 use mill_model::{
-    Advice, DeployId, ImageRef, ProjectName, SecretId, SecretName, Timestamp, Workload, WorkloadName,
+    Advice, Commit, DeployId, ImageRef, ProjectName, SecretId, SecretName, Timestamp, Workload, WorkloadName,
 };
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -14,7 +14,8 @@ use serde::{Deserialize, Serialize};
 use crate::client::{Api, ClientError};
 use crate::endpoint::{Endpoint, Route};
 use crate::error::Code;
-use crate::plan::Warning;
+use crate::plan::{FieldChange, Warning};
+use crate::projects::ProjectDeploy;
 use crate::secrets::Value;
 
 pub const DEPLOY: Endpoint<(), DeployRequest, Deploy> = Endpoint::post("/v1/deploys", "Deploy a config file")
@@ -24,6 +25,8 @@ pub const DEPLOY: Endpoint<(), DeployRequest, Deploy> = Endpoint::post("/v1/depl
          number of the deploy that produced the current state.",
     );
 pub const GET: Endpoint<DeployId, (), Deploy> = Endpoint::get("/v1/deploys/{id}", "Show a deploy");
+pub const DIFF: Endpoint<DeployId, (), DeployDiff> =
+    Endpoint::get("/v1/deploys/{id}/diff", "Show a deploy with its commit, and the changes to the config");
 pub const CANCEL: Endpoint<DeployId, (), Deploy> =
     Endpoint::post("/v1/deploys/{id}/cancel", "Cancel a deploy and roll back to the previous config");
 pub const PROMOTE: Endpoint<DeployId, PromoteRequest, Deploy> =
@@ -57,6 +60,7 @@ pub const PULL: Endpoint<ProjectName, ServiceImages, ServiceImages> =
 pub(crate) const ROUTES: &[Route] = &[
     DEPLOY.route,
     GET.route,
+    DIFF.route,
     CANCEL.route,
     PROMOTE.route,
     ROLLBACK.route,
@@ -143,6 +147,9 @@ pub struct DeployRequest {
     #[serde(default, skip_serializing_if = "Option::is_none", with = "mill_model::time::optional_human")]
     #[schemars(with = "Option<String>")]
     pub grace: Option<Duration>,
+    /// The commit that the files come from. A deploy records it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub commit: Option<Commit>,
 }
 
 /// Permission for one service or task to mount a path of its node.
@@ -178,6 +185,7 @@ impl DeployRequest {
             watch: None,
             recreate: BTreeSet::new(),
             grace: None,
+            commit: None,
         }
     }
 }
@@ -266,6 +274,41 @@ pub struct Deploy {
     /// The services whose new version is on trial now.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub trials: Vec<Trial>,
+}
+
+/// A deploy with the changes that it makes to the config.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct DeployDiff {
+    /// The deploy, as the history lists it.
+    pub deploy: ProjectDeploy,
+    /// The commit of the last successful deploy before it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub previous_commit: Option<Commit>,
+    /// The services and tasks that differ from the config before it.
+    pub changes: Vec<ServiceDiff>,
+}
+
+/// The difference between two configs of a service or task.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct ServiceDiff {
+    /// Name of the service or task.
+    pub name: WorkloadName,
+    /// Kind of the difference.
+    pub kind: DiffKind,
+    /// The fields that differ. Of one that is added or removed, only the image.
+    pub fields: Vec<FieldChange>,
+}
+
+/// The way in which a service or task differs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum DiffKind {
+    /// Only the new config has it.
+    Added,
+    /// Both configs have it.
+    Changed,
+    /// Only the old config has it.
+    Removed,
 }
 
 /// A service whose canaries serve, or whose new replicas are watched.

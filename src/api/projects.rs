@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 
 use mill_model::compose::{DeployedProject, Preview};
-use mill_model::{DeployId, ImageRef, ProjectName, SecretId, Timestamp, VolumeId, WorkloadName};
+use mill_model::{Commit, DeployId, ImageRef, ProjectName, SecretId, Timestamp, VolumeId, WorkloadName};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::client::{Api, ClientError};
-use crate::deploys::{Action, DeployState};
+use crate::deploys::{Action, DeployState, Trial};
 use crate::endpoint::{Endpoint, Route};
 use crate::error::Code;
 
@@ -111,6 +111,19 @@ pub struct HistoryEntry {
     pub images: BTreeMap<WorkloadName, ImageRef>,
     /// True if the project has this config now.
     pub current: bool,
+    /// The commit of its config. A rollback, scale or restart has that of the config which it uses.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub commit: Option<Commit>,
+    /// The services whose canaries serve, or whose new replicas are watched. A promotion ends that.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub trials: Vec<Trial>,
+}
+
+impl HistoryEntry {
+    /// Returns true if a rollback to it is possible, and would change something.
+    pub fn is_rollback_target(&self) -> bool {
+        self.state == DeployState::Succeeded && !self.current && !self.images.is_empty()
+    }
 }
 
 /// A deploy with its project.

@@ -6,7 +6,8 @@ use clap::Args;
 use mill_api::Api;
 use mill_api::deploys::Deploy;
 use mill_api::plan::{Plan, Warning, WarningCode};
-use mill_model::DeployId;
+use mill_local::git;
+use mill_model::{Commit, DeployId};
 
 use super::compose::identity;
 use super::config_file::{Deployment, FileArgs};
@@ -108,6 +109,7 @@ pub(super) async fn begin(
     if let Some(project) = &deployment.compose {
         identity::confirm(ui, &deployment.spec.name, &project.model, yes)?;
     }
+    deployment.request.commit = commit(api, deployment).await?;
     let builds = PendingBuilds::find(api, deployment, args).await?;
     let asks = ui.asks.is_some() && !yes;
     let mut confirmed = vec![];
@@ -124,6 +126,14 @@ pub(super) async fn begin(
     deployment.locate_warnings(&mut deploy.warnings);
     deploy.warnings.retain(|warning| !confirmed.contains(warning));
     Ok(deploy)
+}
+
+/// Returns the commit of the project's directory, if the node accepts one. Nodes of earlier versions refuse unknown fields.
+async fn commit(api: &Api, deployment: &Deployment) -> Result<Option<Commit>, CliError> {
+    let Some(commit) = git::commit_of(&deployment.directory).await else { return Ok(None) };
+    let is_accepted =
+        deployment.compose.is_some() || api.project_state(&deployment.spec.name).await?.is_some();
+    Ok(is_accepted.then_some(commit))
 }
 
 fn missing_directories(deployment: &Deployment) -> &[String] {

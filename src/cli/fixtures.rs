@@ -309,6 +309,8 @@ pub(crate) fn history() -> Vec<HistoryEntry> {
         by: Some("admin".into()),
         images: [("web".parse().unwrap(), image("registry.example.com/web:v2"))].into(),
         current: false,
+        commit: None,
+        trials: vec![],
     };
     vec![
         HistoryEntry { took_ms: None, ..entry(15, Action::Deploy, DeployState::Running, 5) },

@@ -1,19 +1,27 @@
 //! Implements the `mill history` command.
 
+use std::fmt::Write as _;
 use std::time::Duration;
 
 use clap::Args;
 use mill_api::Api;
-use mill_api::deploys::{Action, DeployState};
-use mill_api::projects::HistoryEntry;
+use mill_api::deploys::{Action, DIFF, DeployDiff, DeployState, DiffKind};
+use mill_api::projects::{HistoryEntry, ProjectDeploy};
+use mill_model::DeployId;
+use mill_model::text::cut;
 
 use super::connection::ConnectionArgs;
 use super::error::CliError;
-use super::ui::{Align, Colour, Table, Terminal, Ui, age, duration, image};
+use super::exit::Exit;
+use super::plan::write_field;
+use super::ui::{Align, Colour, Table, Terminal, Ui, age, duration, image, printable};
+
+/// Characters of a commit's subject in the table. `--diff` shows all of it.
+const MESSAGE_CHARS_MAX: usize = 40;
 
 /// List a project's deploys, newest first
 ///
-/// Use `mill rollback --to N` to roll back to one of them.
+/// A deploy from a Git checkout has its commit, message and author. Use `mill rollback --to N` to roll back to one of them.
 #[derive(Debug, Args)]
 pub(crate) struct HistoryArgs {
     /// Project name (default: the current directory's project, or the cluster's only project)
@@ -23,15 +31,74 @@ pub(crate) struct HistoryArgs {
     #[arg(long = "project", value_name = "NAME", conflicts_with = "project")]
     project_option: Option<String>,
 
+    /// Show the changes that deploy N made to the config (default: the newest deploy)
+    #[arg(long, value_name = "N", num_args = 0..=1, value_parser = super::parse_deploy)]
+    diff: Option<Option<DeployId>>,
+
     #[command(flatten)]
     pub(crate) reach: ConnectionArgs,
 }
 
 pub(crate) async fn run(ui: &mut Ui<'_>, api: &Api, args: &HistoryArgs) -> Result<(), CliError> {
+    if let Some(Some(id)) = args.diff {
+        return ui.answer(&api.call(DIFF, &id, &()).await?, render_diff);
+    }
     let project =
         super::workload::project(api, args.project.as_deref().or(args.project_option.as_deref())).await?;
     let history = api.history(&project.name).await?;
-    ui.answer(&history, |history, terminal| render(history, terminal))
+    if args.diff.is_none() {
+        return ui.answer(&history, |history, terminal| render(history, terminal));
+    }
+    let newest = history
+        .first()
+        .ok_or_else(|| CliError::new(Exit::Refused, format!("{} has no deploys", project.name)))?;
+    ui.answer(&api.call(DIFF, &newest.id, &()).await?, render_diff)
+}
+
+pub(super) fn render_diff(diff: &DeployDiff, terminal: &Terminal) -> String {
+    let ProjectDeploy { project, entry } = &diff.deploy;
+    let by = entry.by.as_ref().map(|name| format!(" by {}", printable(name))).unwrap_or_default();
+    let state = terminal.paint(colour(entry.state), entry.state.as_str());
+    let when = age(entry.started_at, terminal.now);
+    let mut text = format!("{project} #{}: {}{by}, {when}, {state}\n", entry.id, describe(&entry.action));
+    if let Some(reason) = &entry.reason {
+        let _ = writeln!(text, "reason   {}", printable(reason));
+    }
+    if let Some(commit) = &entry.commit {
+        let previous = diff.previous_commit.as_ref().filter(|previous| *previous != commit);
+        let previous = previous.map(|previous| format!(" (before: {previous})")).unwrap_or_default();
+        for (name, value) in [
+            ("commit", &format!("{commit}{previous}")),
+            ("author", &commit.author),
+            ("message", &commit.message),
+        ] {
+            let _ = writeln!(text, "{name:9}{}", printable(value));
+        }
+    }
+    for change in &diff.changes {
+        let (mark, colour) = match change.kind {
+            DiffKind::Added => ("+", Colour::Green),
+            DiffKind::Changed => ("~", Colour::Yellow),
+            DiffKind::Removed => ("-", Colour::Red),
+        };
+        let _ = writeln!(text, "  {}", terminal.paint(colour, &format!("{mark} {}", change.name)));
+        change.fields.iter().for_each(|field| write_field(&mut text, field, terminal));
+    }
+    if diff.changes.is_empty() {
+        text.push_str("  the config is unchanged\n");
+    }
+    text
+}
+
+fn describe(action: &Action) -> String {
+    match action {
+        Action::Deploy => "deploy".to_owned(),
+        Action::Rollback { to } => format!("rollback to #{to}"),
+        Action::Scale { service, replicas } => format!("scale {service} to {replicas}"),
+        Action::Restart { service } => format!("restart {service}"),
+        Action::Undeploy => "undeploy".to_owned(),
+        Action::Roll { secret } => format!("roll {secret}"),
+    }
 }
 
 pub(crate) fn colour(state: DeployState) -> Colour {
@@ -61,30 +128,29 @@ pub(super) fn table<'a>(
         ("WHEN", Align::Left),
         ("TOOK", Align::Right),
         ("BY", Align::Left),
+        ("COMMIT", Align::Left),
+        ("AUTHOR", Align::Left),
+        ("MESSAGE", Align::Left),
         ("IMAGES", Align::Left),
         ("REASON", Align::Left),
     ])
-    .spare(&["BY", "TOOK", "IMAGES"]);
+    .spare(&["BY", "TOOK", "IMAGES", "AUTHOR"]);
     for (project, entry) in history {
-        let what = match &entry.action {
-            Action::Deploy => "deploy".to_owned(),
-            Action::Rollback { to } => format!("rollback to #{to}"),
-            Action::Scale { service, replicas } => format!("scale {service} to {replicas}"),
-            Action::Restart { service } => format!("restart {service}"),
-            Action::Undeploy => "undeploy".to_owned(),
-            Action::Roll { secret } => format!("roll {secret}"),
-        };
+        let commit = entry.commit.as_ref();
         let current = if entry.current { " (current)" } else { "" };
         let images: Vec<String> = entry.images.values().map(image).collect();
         table
             .row()
             .cell(format!("#{}", entry.id))
             .cell(project)
-            .cell(what)
+            .cell(describe(&entry.action))
             .painted(colour(entry.state), format!("{}{current}", entry.state.as_str()))
             .cell(age(entry.started_at, terminal.now))
             .cell(entry.took_ms.map(|ms| duration(Duration::from_millis(ms))).unwrap_or_default())
             .cell(entry.by.clone().unwrap_or_default())
+            .cell(commit.map(ToString::to_string).unwrap_or_default())
+            .cell(commit.map(|commit| commit.author.as_str()).unwrap_or_default())
+            .cell(commit.map(|commit| cut(commit.message.clone(), MESSAGE_CHARS_MAX)).unwrap_or_default())
             .cell(images.join(", "))
             .cell(entry.reason.clone().unwrap_or_default());
     }

@@ -147,7 +147,7 @@ fn what(service: &PlannedService) -> String {
     }
 }
 
-fn write_field(text: &mut String, field: &FieldChange, terminal: &Terminal) {
+pub(super) fn write_field(text: &mut String, field: &FieldChange, terminal: &Terminal) {
     let unset = || "(not set)".to_owned();
     let (from, to) = (field.from.clone().unwrap_or_else(unset), field.to.clone().unwrap_or_else(unset));
     let _ = writeln!(

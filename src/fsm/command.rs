@@ -7,9 +7,9 @@ use std::time::Duration;
 use mill_model::compose::ProjectOrigin;
 use mill_model::node::NodeFacts;
 use mill_model::{
-    AllocId, AllocStatus, DeployId, ImageId, Issuer, LabelName, Labels, Networks, NodeId, ProjectName,
-    ProjectSpec, RegistryHost, Role, SecretId, SettingsChange, TaskSpec, Timestamp, TokenId, TokenName,
-    TransferId, VolumeId, Workload, WorkloadName,
+    AllocId, AllocStatus, Commit, DeployId, ImageId, Issuer, LabelName, Labels, Networks, NodeId,
+    ProjectName, ProjectSpec, RegistryHost, Role, SecretId, SettingsChange, TaskSpec, Timestamp, TokenId,
+    TokenName, TransferId, VolumeId, Workload, WorkloadName,
 };
 
 use crate::access::Author;
@@ -96,6 +96,7 @@ pub enum Command {
         watch: Option<Duration>,
         /// Time from the stop signal to SIGKILL for the replicas that it stops. `None`: that of their specs.
         grace: Option<Duration>,
+        commit: Option<Box<Commit>>,
     },
     /// Moves a service's canaries on, or ends the watch of a deploy.
     AdvanceTrial(DeployId, TrialChange),

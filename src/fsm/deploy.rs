@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use imbl::OrdMap;
 use mill_model::{
-    AllocId, DeployId, Failure, NodeName, ProjectName, ProjectSpec, SecretId, Timestamp, WorkloadName,
+    AllocId, Commit, DeployId, Failure, NodeName, ProjectName, ProjectSpec, SecretId, Timestamp, WorkloadName,
 };
 use serde::{Deserialize, Serialize};
 
@@ -85,6 +85,8 @@ pub struct Deploy {
     pub watch: Option<Duration>,
     /// Time from the stop signal to SIGKILL for the replicas that it stops. `None`: that of their specs.
     pub grace: Option<Duration>,
+    /// The commit of its config, if the client has named one.
+    pub commit: Option<Box<Commit>>,
 }
 
 /// Change that one deploy makes to one service or task.
@@ -284,6 +286,7 @@ impl Deploy {
             outcome: None,
             watch: None,
             grace: None,
+            commit: None,
         }
     }
 

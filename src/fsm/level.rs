@@ -50,6 +50,7 @@ use crate::wire::options::further;
 ///     Standard input of tasks. The node timeout. Sets of backups, their cancellation, and the status of the store.
 ///     Standby copies of volumes. Containers with their own network. Docker's lifecycle. Drains that leave volumes.
 ///     Patterns in the scopes of tokens. Previews and purges. Conditional writes of secrets. Retention of logs.
+///     Commits of deploys.
 pub const LEVEL: u32 = 19;
 
 /// The first at which a node may say what it is known by in the mesh.
@@ -191,6 +192,9 @@ const PROJECT_PATTERNS: u32 = 19;
 /// The first level at which nodes retain and search logs. Nodes below it would ignore a filter.
 pub const LOG_RETENTION: u32 = 19;
 
+/// The first level at which a deploy records its commit. Nodes below it would drop that from their state.
+pub const COMMITS: u32 = 19;
+
 /// Levels before this one have no cluster any more: what they know isn't told apart from it.
 const OLDEST: u32 = 2;
 
@@ -199,6 +203,7 @@ impl Command {
     pub fn level(&self) -> u32 {
         match self {
             Self::AdvanceStep { reason: Some(StepReason::RollbackFailed { .. }), .. } => PROJECT_ROLLBACKS,
+            Self::BeginDeploy { commit: Some(_), target, .. } => project_level(target).max(COMMITS),
             Self::BeginDeploy { grace: Some(_), target, .. } => project_level(target).max(DOCKER_LIFECYCLE),
             Self::BeginDeploy { watch: Some(_), target, .. } => project_level(target).max(TRIALS),
             Self::AdvanceTrial(..)

@@ -275,6 +275,7 @@ pub(crate) mod tests {
                 deployer_projects,
                 watch: None,
                 grace: None,
+                commit: None,
             },
         )
     }
@@ -376,6 +377,7 @@ pub(crate) mod tests {
                 deployer_projects: None,
                 watch: None,
                 grace: None,
+                commit: None,
             };
             apply(&mut cluster, 3, command).map(drop).map_err(|rejected| rejected.to_string())
         };

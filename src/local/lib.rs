@@ -1,10 +1,11 @@
-//! The drivers that the command line needs: image builders and archives, backup files, directory trees, packages, SSH and the terminal.
+//! The drivers that the command line needs: image builders and archives, backup files, directory trees, Git, packages, SSH and the terminal.
 //!
 //! They work on Linux, macOS and Windows. `mill-drivers` has those that only a node needs, and builds on these.
 
 pub mod backup_file;
 pub mod builder;
 pub mod files;
+pub mod git;
 pub mod host;
 pub mod image;
 pub mod metadata;

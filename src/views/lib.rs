@@ -3,6 +3,7 @@
 pub mod allocs;
 pub mod backups;
 pub mod deploys;
+pub mod diff;
 pub mod disks;
 pub mod events;
 pub mod failures;

@@ -46,11 +46,14 @@ pub fn history(cluster: &Cluster, project: &mill_fsm::Project) -> Vec<HistoryEnt
         by: deploys::by(&past.by),
         images: images(&past.target),
         current: current == Some(past.deploy),
+        commit: cluster.deploys.get(&past.deploy).and_then(|deploy| deploy.commit.as_deref().cloned()),
+        trials: vec![],
     });
-    open.map(|deploy| under_way(deploy)).chain(ended).collect()
+    open.map(|deploy| without_record(deploy)).chain(ended).collect()
 }
 
-fn under_way(deploy: &mill_fsm::Deploy) -> HistoryEntry {
+/// Describes a deploy that hasn't ended, or never began.
+pub(crate) fn without_record(deploy: &mill_fsm::Deploy) -> HistoryEntry {
     HistoryEntry {
         id: deploy.id,
         action: deploys::action(&deploy.kind, &deploy.target),
@@ -61,6 +64,8 @@ fn under_way(deploy: &mill_fsm::Deploy) -> HistoryEntry {
         by: deploys::by(&deploy.by),
         images: images(&deploy.target),
         current: false,
+        commit: deploy.commit.as_deref().cloned(),
+        trials: deploy.trials().map(|trial| deploys::trial(&trial)).collect(),
     }
 }
 

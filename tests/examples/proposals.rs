@@ -187,6 +187,7 @@ impl Log {
             deployer_projects: None,
             watch: None,
             grace: None,
+            commit: None,
         })
         .await?;
         for round in 0..ROUNDS_MAX {

@@ -147,6 +147,37 @@ async fn deploy_warns_of_changed_secrets_detached_data_and_the_shared_network() 
 }
 
 #[tokio::test]
+async fn history_has_each_deploys_commit_and_diff_also_after_a_scale_and_a_rollback() {
+    use mill_api::deploys::{DIFF, DiffKind};
+
+    let room = TestApi::new(World::new()).await;
+    let (api, shop) = (room.api(), "shop".parse().unwrap());
+    let from = |id: &str, services: &[&str]| {
+        let message = format!("Subject of {id}\n\nBody");
+        let commit =
+            mill_model::Commit { id: id.to_owned(), message, author: "a".repeat(500), is_dirty: false };
+        DeployRequest { commit: Some(commit), ..request(services, "", "one") }
+    };
+    deploy(&room, &from("aaa", &["web", "old"])).await;
+    deploy(&room, &from("bbb", &["web", "new"])).await;
+    api.scale(&workload("shop/web"), 2).await.unwrap();
+    room.settle();
+    api.rollback(&shop, Some(mill_model::DeployId(1))).await.unwrap();
+    room.settle();
+
+    let history = api.history(&shop).await.unwrap();
+    let commits: Vec<_> = history.iter().map(|entry| entry.commit.clone().unwrap()).collect();
+    assert_eq!(Vec::from_iter(commits.iter().map(|commit| &commit.id)), ["aaa", "bbb", "bbb", "aaa"]);
+    assert_eq!((commits[0].message.as_str(), commits[0].author.chars().count()), ("Subject of aaa", 200));
+    let second = api.call(DIFF, &history[2].id, &()).await.unwrap();
+    let kinds = Vec::from_iter(second.changes.iter().map(|change| (change.name.as_str(), change.kind)));
+    assert_eq!(kinds, [("new", DiffKind::Added), ("old", DiffKind::Removed)]);
+    assert_eq!(second.previous_commit.unwrap().id, "aaa");
+    let scaled = api.call(DIFF, &history[1].id, &()).await.unwrap().changes.remove(0).fields;
+    assert_eq!(serde_json::json!(scaled), serde_json::json!([{"field": "replicas", "from": "1", "to": "2"}]));
+}
+
+#[tokio::test]
 async fn preview_keeps_its_lifetime_and_never_replaces_an_ordinary_project() {
     let room = TestApi::new(World::new()).await;
     let preview = |project: &str, hours: Option<u64>| {

@@ -37,6 +37,7 @@ fn request(web: &str, entries: &[(&str, &[u8])]) -> DeployRequest {
         watch: None,
         recreate: Default::default(),
         grace: None,
+        commit: None,
     }
 }
 

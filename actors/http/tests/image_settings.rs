@@ -27,6 +27,7 @@ fn file(web: &str) -> DeployRequest {
         watch: None,
         recreate: Default::default(),
         grace: None,
+        commit: None,
     }
 }
 

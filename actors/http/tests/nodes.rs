@@ -51,6 +51,7 @@ fn placed(place: &str) -> DeployRequest {
         watch: None,
         recreate: Default::default(),
         grace: None,
+        commit: None,
     }
 }
 

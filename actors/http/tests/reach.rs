@@ -47,6 +47,7 @@ pub(super) async fn deploy_source(
         watch: None,
         recreate: Default::default(),
         grace: None,
+        commit: None,
     };
     let deployed = api(town, role).deploy(&request).await;
     town.room.settle();

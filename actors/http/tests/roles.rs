@@ -411,6 +411,7 @@ async fn deployer_of_one_project_gets_no_part_of_a_host_of_another() {
             watch: None,
             recreate: Default::default(),
             grace: None,
+            commit: None,
         }
     };
     let (site, login) = (r#""blog.test""#, r#""blog.test" path="/login""#);
@@ -450,6 +451,7 @@ async fn deployer_of_one_project_has_no_node_ask_its_own_programs_for_images() {
         watch: None,
         recreate: Default::default(),
         grace: None,
+        commit: None,
     };
     let Err(ClientError::Refused(error)) = town.api(&held).deploy(&file("1")).await else {
         panic!("the node asked itself")

@@ -60,6 +60,7 @@ fn file(source: &str) -> DeployRequest {
         watch: None,
         recreate: Default::default(),
         grace: None,
+        commit: None,
     }
 }
 

@@ -242,6 +242,7 @@ async fn waiting_in_line_being_replaced_and_having_no_room_are_told() {
             deployer_projects: None,
             watch: None,
             grace: None,
+            commit: None,
         };
         world.apply(begin).unwrap();
         world.settle();

@@ -177,6 +177,7 @@ impl Town {
                 watch: None,
                 recreate: Default::default(),
                 grace: None,
+                commit: None,
             })
             .unwrap(),
             "tasks" => format!(r#"{{"project":"{about}","image":"web:2"}}"#),

@@ -152,6 +152,7 @@ impl World {
             deployer_projects: None,
             watch: None,
             grace: None,
+            commit: None,
         };
         match self.apply(command).unwrap() {
             CommandOutput::Deploy(id) => id,

@@ -44,6 +44,7 @@ fn file(source: &str) -> DeployRequest {
         watch: None,
         recreate: Default::default(),
         grace: None,
+        commit: None,
     }
 }
 
@@ -366,6 +367,7 @@ async fn what_makes_no_sense_as_things_stand_is_a_conflict_with_a_way_out() {
         deployer_projects: None,
         watch: None,
         grace: None,
+        commit: None,
     };
     assert_eq!(room.act(|world| world.apply(late)), Err(Rejected::DeployUnderWay(third.id)));
     // A second file waits for the first, and a third of them takes their place.

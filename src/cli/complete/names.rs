@@ -43,7 +43,7 @@ pub(super) enum Names {
 }
 
 /// The arguments that are names: command, argument, of what. A command of `*` is every one.
-const ARGUMENTS: [(&str, &str, Names); 70] = [
+const ARGUMENTS: [(&str, &str, Names); 71] = [
     ("*", "context", Names::Contexts),
     ("allocs", "name", Names::Services),
     ("allocs", "project", Names::Projects),
@@ -61,6 +61,7 @@ const ARGUMENTS: [(&str, &str, Names); 70] = [
     ("exec", "name", Names::Running),
     ("port-forward", "name", Names::Running),
     ("promote", "name", Names::Projects),
+    ("history", "diff", Names::Deploys),
     ("history", "project", Names::Projects),
     ("image delete", "name", Names::Images),
     ("inspect", "name", Names::Anything),

@@ -65,7 +65,13 @@ const EXAMPLES: [(&str, &[Example]); 132] = [
     ("debug", &[("mill debug web", "Open a shell with ps, netstat, wget and vi in a replica of web.")]),
     ("port-forward", &[("mill port-forward db 15432:5432", "Forward 127.0.0.1:15432 to the database.")]),
     ("rollback", &[("mill rollback shop --to 12", "Roll back to the config and images of deploy 12.")]),
-    ("history", &[("mill history shop", "List the project's recent deploys.")]),
+    (
+        "history",
+        &[
+            ("mill history shop", "List the project's recent deploys."),
+            ("mill history --diff 14", "Show the commit of deploy 14 and its changes."),
+        ],
+    ),
     ("scale", &[("mill scale web 3", "Run three replicas until the next deploy.")]),
     ("restart", &[("mill restart web", "Restart the replicas one at a time.")]),
     ("undeploy", &[("mill undeploy shop --yes", "Remove the project without a confirmation prompt.")]),

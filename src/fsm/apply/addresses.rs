@@ -120,6 +120,7 @@ mod tests {
                 deployer_projects: None,
                 watch: None,
                 grace: None,
+                commit: None,
             },
         )
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use mill_model::{DeployId, ProjectName, ProjectSpec, Workload, WorkloadName, limits};
+use mill_model::{Commit, DeployId, ProjectName, ProjectSpec, Workload, WorkloadName, limits};
 
 use crate::cluster::Cluster;
 use crate::command::{ApplyResult, CommandOutput};
@@ -22,6 +22,7 @@ pub(super) struct DeployInput {
     pub(super) deployer_projects: Option<BTreeSet<ProjectName>>,
     pub(super) watch: Option<Duration>,
     pub(super) grace: Option<Duration>,
+    pub(super) commit: Option<Box<Commit>>,
 }
 
 impl Cluster {
@@ -55,7 +56,8 @@ impl Cluster {
         self.next_deploy = id.next();
         let project = asked.project.clone();
         let deploy = Deploy::asked(id, asked.kind, asked.target, self.time);
-        let deploy = Deploy { by: asked.by, watch: asked.watch, grace: asked.grace, ..deploy };
+        let deploy =
+            Deploy { by: asked.by, watch: asked.watch, grace: asked.grace, commit: asked.commit, ..deploy };
         self.record(changed(&deploy));
         self.deploys.insert(id, Arc::new(deploy));
         if active.is_none() {

@@ -107,6 +107,7 @@ mod tests {
             deployer_projects: None,
             watch: None,
             grace: None,
+            commit: None,
         };
         apply(cluster, 5, begin).unwrap();
     }

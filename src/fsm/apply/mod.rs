@@ -93,9 +93,27 @@ impl Cluster {
             Command::DrainStateless(node) => self.drain_node(node, true, true),
             Command::RemoveNode(node) => self.remove_node(node, touched),
             Command::RaiseLevel(level) => self.raise_level(level),
-            Command::BeginDeploy { project, kind, target, replace, by, deployer_projects, watch, grace } => {
-                let asked =
-                    deploys::DeployInput { project, kind, target, by, deployer_projects, watch, grace };
+            Command::BeginDeploy {
+                project,
+                kind,
+                target,
+                replace,
+                by,
+                deployer_projects,
+                watch,
+                grace,
+                commit,
+            } => {
+                let asked = deploys::DeployInput {
+                    project,
+                    kind,
+                    target,
+                    by,
+                    deployer_projects,
+                    watch,
+                    grace,
+                    commit,
+                };
                 self.begin_deploy(asked, replace)
             }
             Command::AdvanceTrial(deploy, change) => self.advance_trial(deploy, change),

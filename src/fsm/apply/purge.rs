@@ -101,5 +101,6 @@ fn undeploy(project: &ProjectName) -> DeployInput {
         deployer_projects: None,
         watch: None,
         grace: None,
+        commit: None,
     }
 }

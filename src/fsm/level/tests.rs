@@ -24,6 +24,7 @@ fn size_of_shared_memory_needs_its_level_in_deploys_and_tasks() {
             deployer_projects: None,
             watch: None,
             grace: None,
+            commit: None,
         };
         let spawn = Command::SpawnTask { id: "job-2222".parse().unwrap(), project, spec: Arc::new(task), by };
         assert_eq!([deploy.level(), spawn.level()], [level; 2]);

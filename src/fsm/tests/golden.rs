@@ -92,6 +92,7 @@ fn comes_and_goes(author: &mut Author) {
                 deployer_projects: None,
                 watch: None,
                 grace: None,
+                commit: None,
             },
         );
         let deploy = *author.cluster.deploys.keys().next_back().unwrap();
@@ -135,6 +136,7 @@ fn leaves_volumes(author: &mut Author) {
                 deployer_projects: None,
                 watch: None,
                 grace: None,
+                commit: None,
             },
         );
         let deploy = *author.cluster.deploys.keys().next_back().unwrap();
@@ -206,6 +208,7 @@ fn deploys_everything(author: &mut Author) {
         deployer_projects,
         watch: None,
         grace: None,
+        commit: None,
     };
     author.writes(4, begin);
 }

@@ -106,7 +106,17 @@ impl Wire for Command {
             Command::RemoveNode(node) => Kind::RemoveNode(pb::RemoveNode { node: node.0 }),
             Command::RaiseLevel(level) => Kind::RaiseLevel(pb::RaiseLevel { level: *level }),
             Command::RegisterNode(facts) => Kind::RegisterNode(pb::RegisterNode { node: Some(facts.wire()) }),
-            Command::BeginDeploy { project, kind, target, replace, by, deployer_projects, watch, grace } => {
+            Command::BeginDeploy {
+                project,
+                kind,
+                target,
+                replace,
+                by,
+                deployer_projects,
+                watch,
+                grace,
+                commit,
+            } => {
                 let (project, by) = (project.to_string(), by.clone());
                 let (kind, target) = (Some(kind.wire()), Some(target.wire()));
                 let deployer_projects = deployer_projects.iter().flatten().map(ToString::to_string).collect();
@@ -119,6 +129,7 @@ impl Wire for Command {
                     deployer_projects,
                     watch_ms: watch.map(millis),
                     grace_ms: grace.map(millis),
+                    commit: commit.as_deref().map(Wire::wire),
                 })
             }
             Command::AdvanceTrial(deploy, change) => {
@@ -336,6 +347,7 @@ fn begin_deploy(message: pb::BeginDeploy) -> Result<Command, Malformed> {
         deployer_projects: (!message.deployer_projects.is_empty()).then_some(deployer_projects),
         watch: message.watch_ms.map(duration),
         grace: message.grace_ms.map(duration),
+        commit: message.commit.map(super::deploy::commit),
     })
 }
 

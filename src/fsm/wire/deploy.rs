@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use imbl::OrdMap;
-use mill_model::{DeployId, WorkloadName};
+use mill_model::{Commit, DeployId, WorkloadName};
 use mill_protos::v1 as pb;
 
 use super::Wire;
@@ -87,6 +87,7 @@ impl Wire for Deploy {
             before: self.before.values().map(Wire::wire).collect(),
             watch_ms: self.watch.map(millis),
             grace_ms: self.grace.map(millis),
+            commit: self.commit.as_deref().map(Wire::wire),
         }
     }
 }
@@ -112,7 +113,21 @@ pub(super) fn deploy(message: pb::Deploy) -> Result<Deploy, Malformed> {
         outcome: ended,
         watch: message.watch_ms.map(duration),
         grace: message.grace_ms.map(duration),
+        commit: message.commit.map(commit),
     })
+}
+
+impl Wire for Commit {
+    type Message = pb::Commit;
+
+    fn wire(&self) -> pb::Commit {
+        let Self { id, message, author, is_dirty } = self.clone();
+        pb::Commit { id, message, author, is_dirty }
+    }
+}
+
+pub(super) fn commit(pb::Commit { id, message, author, is_dirty }: pb::Commit) -> Box<Commit> {
+    Box::new(Commit { id, message, author, is_dirty })
 }
 
 /// Keyed by name.

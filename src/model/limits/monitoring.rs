@@ -27,6 +27,9 @@ pub const LOAD_WORKLOADS_MAX: usize = 300;
 /// Deploys in the list of all projects' deploys: some pages of a terminal.
 pub const DEPLOYS_LISTED_MAX: usize = 100;
 
+/// The subject or the author of a deploy's commit. Subjects seldom have more than 72.
+pub const COMMIT_TEXT_CHARS_MAX: usize = 200;
+
 /// Lines of output or events that the console keeps for scrolling and searching.
 pub const CONSOLE_LINES_MAX: usize = 5000;
 

@@ -400,6 +400,7 @@ pub(super) fn begin(kind: DeployKind, target: ProjectSpec, replace: bool) -> Com
         deployer_projects: None,
         watch: None,
         grace: None,
+        commit: None,
     }
 }
 

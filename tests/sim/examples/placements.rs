@@ -247,6 +247,7 @@ impl World {
             deployer_projects: None,
             watch: None,
             grace: None,
+            commit: None,
         })?;
         Ok(())
     }

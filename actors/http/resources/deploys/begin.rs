@@ -3,13 +3,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use mill_api::deploys::{self, Deploy, PromoteRequest, RemoveRequest, RollbackRequest, ScaleRequest};
+use mill_api::deploys::{
+    self, Deploy, DeployDiff, PromoteRequest, RemoveRequest, RollbackRequest, ScaleRequest,
+};
 use mill_api::{ApiError, Code};
-use mill_fsm::level::HOST_OWNERS;
+use mill_fsm::level::{COMMITS, HOST_OWNERS};
 use mill_fsm::trial::{CanaryPhase, TrialChange};
 use mill_fsm::{Cluster, Command, DeployKind, DeployRecord, Outcome, Project};
 use mill_model::limits::{DURATION_MAX, REPLICAS_MAX};
-use mill_model::{ContainerSpec, DeployId, ProjectName, ProjectSpec, Workload, WorkloadName};
+use mill_model::{Commit, ContainerSpec, DeployId, ProjectName, ProjectSpec, Workload, WorkloadName};
 
 use super::{anonymous_volumes, privileges};
 use crate::backend::Backend;
@@ -25,6 +27,7 @@ use crate::raft::ProposeError;
 pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {
     router
         .serve(deploys::GET, show)
+        .serve(deploys::DIFF, diff)
         .serve(deploys::CANCEL, cancel)
         .serve(deploys::PROMOTE, promote)
         .serve(deploys::ROLLBACK, rollback)
@@ -41,12 +44,13 @@ pub(in crate::http) struct DeployIntent {
     pub(in crate::http) replace: bool,
     pub(in crate::http) watch: Option<Duration>,
     pub(in crate::http) grace: Option<Duration>,
+    pub(in crate::http) commit: Option<Commit>,
 }
 
 impl DeployIntent {
     /// A deploy that waits for its turn, and isn't watched.
     pub(in crate::http) const fn new(kind: DeployKind, target: Arc<ProjectSpec>) -> Self {
-        Self { kind, target, replace: false, watch: None, grace: None }
+        Self { kind, target, replace: false, watch: None, grace: None, commit: None }
     }
 }
 
@@ -56,7 +60,7 @@ pub(in crate::http) async fn begin<B: Backend>(
     caller: Caller,
     wanted: DeployIntent,
 ) -> Result<Deploy, ApiError> {
-    let DeployIntent { kind, target, replace, watch, grace } = wanted;
+    let DeployIntent { kind, target, replace, watch, grace, commit } = wanted;
     caller.may_deploy(&target.name)?;
     if grace.is_some_and(|time| time > DURATION_MAX) {
         let reason = format!("it is at most {}", humantime::format_duration(DURATION_MAX));
@@ -82,11 +86,25 @@ pub(in crate::http) async fn begin<B: Backend>(
     let by = caller.name.clone();
     // Nodes of earlier versions don't know it. Until all are upgraded only this node checks whose the hosts are.
     let deployer_projects = scope.filter(|_| before.level >= HOST_OWNERS);
+    let commit = commit.map(Commit::shortened).or_else(|| inherited_commit(&before, &project, &kind));
+    let commit = commit.filter(|_| before.level >= COMMITS).map(Box::new);
     let command =
-        Command::BeginDeploy { project, kind, target, replace, by, deployer_projects, watch, grace };
+        Command::BeginDeploy { project, kind, target, replace, by, deployer_projects, watch, grace, commit };
     let (cluster, id) = server.begin(&caller, command).await?;
     let deploy = lookup::deploy(&cluster, id)?;
     Ok(mill_views::deploys::deploy(&cluster, deploy))
+}
+
+/// Returns the commit of the earlier config that a deploy uses, if it brings none of its own.
+fn inherited_commit(cluster: &Cluster, project: &ProjectName, kind: &DeployKind) -> Option<Commit> {
+    let source = match kind {
+        DeployKind::Rollback { to } => *to,
+        DeployKind::Deploy | DeployKind::Undeploy => return None,
+        DeployKind::Scale { .. } | DeployKind::Restart { .. } | DeployKind::Roll { .. } => {
+            mill_views::projects::current(cluster.projects.get(project)?)?.deploy
+        }
+    };
+    cluster.deploys.get(&source)?.commit.as_deref().cloned()
 }
 
 /// The deploy that brought the project to where `target` wants it already. A restart always has something to do.
@@ -106,6 +124,10 @@ fn current<'a>(
 async fn show<B: Backend>(Call { cluster, .. }: Call<B>, id: DeployId) -> Answer<Deploy> {
     let deploy = lookup::deploy(&cluster, id)?;
     Ok(mill_views::deploys::deploy(&cluster, deploy))
+}
+
+async fn diff<B: Backend>(Call { cluster, .. }: Call<B>, id: DeployId) -> Answer<DeployDiff> {
+    Ok(mill_views::diff::of_deploy(&cluster, lookup::deploy(&cluster, id)?))
 }
 
 async fn rollback<B: Backend>(

@@ -61,6 +61,7 @@ async fn deploy<B: Backend>(Call { server, caller, .. }: Call<B>, request: Deplo
         target: Arc::clone(&target),
         replace: request.replace,
         watch: request.watch,
+        commit: request.commit.clone(),
     };
     let deploy = begin(&server, caller.clone(), wanted).await?;
     origin::record(&server, &caller, &target, request).await;

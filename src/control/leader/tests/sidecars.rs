@@ -117,6 +117,7 @@ fn owner_stays_with_the_volume_of_its_sidecar() {
         deployer_projects: None,
         watch: None,
         grace: None,
+        commit: None,
     };
     assert!(matches!(world.apply(scaled), Err(Rejected::VolumeReplicas { .. })));
 }

@@ -49,6 +49,7 @@ fn watched() -> (World, DeployId) {
         deployer_projects: None,
         watch,
         grace: None,
+        commit: None,
     };
     let Ok(CommandOutput::Deploy(id)) = world.apply(begin) else { panic!("no deploy begins") };
     world.settle("shop/web");

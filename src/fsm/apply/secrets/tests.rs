@@ -39,6 +39,7 @@ fn begin(cluster: &mut Cluster, target: &Arc<ProjectSpec>) -> Result<DeployId, R
         deployer_projects: None,
         watch: None,
         grace: None,
+        commit: None,
     };
     match apply(cluster, 5, command)? {
         CommandOutput::Deploy(id) => Ok(id),

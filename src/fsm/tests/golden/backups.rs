@@ -66,6 +66,7 @@ fn deploy(author: &mut Author, id: &VolumeId, place: Place) {
         deployer_projects: None,
         watch: None,
         grace: None,
+        commit: None,
     };
     author.writes(4, begin);
     for state in [StepState::Rolling, StepState::Done] {

@@ -39,6 +39,7 @@ pub(super) fn moves_a_volume(author: &mut Author) {
             deployer_projects: None,
             watch: None,
             grace: None,
+            commit: None,
         },
     );
     let deploy = *author.cluster.deploys.keys().next_back().unwrap();

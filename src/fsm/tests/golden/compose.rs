@@ -1,5 +1,6 @@
 //! Writes the part of a golden log that has kept layers, anonymous volumes and an origin.
 
+use mill_model::Commit;
 use mill_model::compose::{Domain, Preview, ProjectOrigin};
 use mill_model::spec::AnonymousVolume;
 
@@ -35,6 +36,12 @@ pub(super) fn passes_data_on(author: &mut Author) {
                 deployer_projects: None,
                 watch: None,
                 grace: None,
+                commit: Some(Box::new(Commit {
+                    id: "3f9c2ab".to_owned(),
+                    message: "Keep the data".to_owned(),
+                    author: "ann".to_owned(),
+                    is_dirty: fails,
+                })),
             },
         );
         author.writes(4, advance(StepState::Rolling, None));

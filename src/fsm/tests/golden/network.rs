@@ -74,18 +74,18 @@ fn binds_a_sidecar(author: &mut Author) {
         vec![vpn, service("app", NetworkMode::Service, Some("vpn")), service("hub", NetworkMode::Host, None)];
     let target = Arc::new(ProjectSpec { name: "media".parse().unwrap(), services, tasks: vec![] });
     let (project, kind, by) = (target.name.clone(), DeployKind::Deploy, "ann".to_owned());
-    let target_of_deploy = Arc::clone(&target);
     author.writes(
         4,
         Command::BeginDeploy {
             project,
             kind,
-            target: target_of_deploy,
+            target: Arc::clone(&target),
             replace: false,
             by,
             deployer_projects: None,
             watch: None,
             grace: Some(std::time::Duration::from_secs(3)),
+            commit: None,
         },
     );
     let deploy = *author.cluster.deploys.keys().next_back().unwrap();

@@ -32,6 +32,7 @@ pub(super) fn tries_versions(author: &mut Author) {
             grace: None,
             deployer_projects: None,
             watch: Some(Duration::from_secs(120)),
+            commit: None,
         };
         for command in [
             begin,
