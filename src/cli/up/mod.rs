@@ -7,7 +7,7 @@ mod options;
 pub(super) mod ports;
 pub(super) mod warnings;
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use clap::Args;
 use mill_api::Api;
@@ -42,6 +42,11 @@ pub(crate) struct UpArgs {
     #[command(flatten)]
     options: UpOptions,
 
+    /// Monitor the new replicas after the rollout, and roll back the whole deploy if one fails or their error rate
+    /// rises (2m if no duration is given). Unlike Compose's `--watch`, it doesn't sync files
+    #[arg(long, value_name = "DURATION", num_args = 0..=1, default_missing_value = "2m", value_parser = humantime::parse_duration)]
+    watch: Option<Duration>,
+
     /// Follow the project's logs after the deploy
     #[arg(long)]
     attach: bool,
@@ -71,6 +76,7 @@ pub(crate) async fn run(ui: &mut Ui<'_>, args: &UpArgs) -> Result<(), CliError> 
     file.source.changes = args.options.changes(|| args.file.source.compose_files())?;
     let mut deployment = file.read_for(&args.options.services, &args.reach).await?;
     args.options.apply(&mut deployment, false);
+    deployment.request.watch = args.watch;
     target_line::announce(ui, Some(&deployment.spec.name))?;
     ui.say(&heading(&deployment))?;
     let known = KnownWarnings::of(&deployment);
