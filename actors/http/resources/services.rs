@@ -32,7 +32,7 @@ async fn allocs<B: Backend>(
 
 async fn why<B: Backend>(Call { server, caller, cluster, .. }: Call<B>, workload: Workload) -> Answer<Why> {
     let cluster = server.with_losses(cluster);
-    let why = mill_views::why::why(&server.view(&cluster), &workload);
+    let why = mill_views::why::why(&server.whole_view(&cluster, &caller).await, &workload);
     let mut why = why.ok_or_else(|| no_such_workload(&server.view(&cluster), &workload))?;
     why.refused = refused_calls::of(&server, &caller, &workload).await;
     // Another node asks for the refused calls alone.
