@@ -120,7 +120,11 @@ fn foot(console: &Console, terminal: &Terminal) -> String {
                 Some(Item::Service(_)) => "Enter why  l logs  s scale  r restart  b roll back  ",
                 Some(Item::Alloc(_)) => "Enter details  l logs  ",
                 Some(Item::Node(_)) => "Enter allocs  a actors  ",
-                Some(Item::Deploy(..)) => "Enter details  b roll back to it  ",
+                Some(Item::Deploy(_, id)) => match console.deploy_action(id) {
+                    Some(Action::Promote(..)) => "Enter details  p promote  ",
+                    Some(_) => "Enter details  b roll back to it  ",
+                    None => "Enter details  ",
+                },
                 Some(Item::Actor(..)) => "Enter state  r restart  ",
                 None if console.view().is_stream() && !console.current.follows() => "G follow  ",
                 None => "",
@@ -139,6 +143,7 @@ fn question(action: &Action) -> String {
         Action::Restart(service) => format!("Replace all replicas of {service}"),
         Action::Rollback(project, None) => format!("Roll all of {project} back to its previous config"),
         Action::Rollback(project, Some(to)) => format!("Roll all of {project} back to the config of #{to}"),
+        Action::Promote(project, id) => format!("Promote deploy #{id} of {project}"),
         Action::RestartActor(node, path) => format!("Restart {path} of {node}"),
     }
 }

@@ -34,8 +34,8 @@ use super::ui::{Terminal, Ui};
 /// Open the interactive terminal dashboard
 ///
 /// Shows problems, services, deploys, logs, nodes, volumes, routes, events and actors. Number keys switch pages, Enter
-/// opens a row, `/` searches, `?` lists all keys and `q` quits. Scaling, restarting and rolling back require
-/// confirmation. The web dashboard at `https://NODE:4400/ui` shows the same information.
+/// opens a row, `/` searches, `?` lists all keys and `q` quits. Scaling, restarting, promoting and rolling back
+/// require confirmation. `mill ui` shows the same information in a browser.
 #[derive(Debug, Args)]
 pub(crate) struct ConsoleArgs {
     /// Page to open

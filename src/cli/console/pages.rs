@@ -1,15 +1,18 @@
 //! Fetches the pages of the console, and carries out its actions.
 
+use std::collections::BTreeMap;
 use std::pin::Pin;
 
 use futures::stream::{self, FusedStream, StreamExt as _};
 use mill_api::actors::Actor;
 use mill_api::allocs::AllocQuery;
 use mill_api::client::{EventStream, StreamEvent, StreamItem};
+use mill_api::deploys::{DIFF, PROMOTE, PromoteRequest};
 use mill_api::events::Event;
 use mill_api::logs::{LogLine, LogQuery};
+use mill_api::projects::ProjectDeploy;
 use mill_api::status::{PROBLEMS, Problems};
-use mill_api::{Api, ClientError, projects};
+use mill_api::{Api, ClientError, Code, projects};
 use mill_model::problem::Problem;
 use mill_model::{AllocId, DeployId, NodeName, ProjectName, Timestamp, Timings, Workload};
 use tokio::time::sleep;
@@ -31,7 +34,8 @@ Esc             end the search, or go back
 l               output of the service or alloc
 s               scale the service
 r               restart the service or the actor
-b               roll the project back; on a deploy, to that one
+b               roll the project back; on a successful deploy, to that one
+p               promote the deploy's canaries, or end its watch
 a               actors of the node
 q               end the console
 
@@ -70,6 +74,8 @@ pub(super) struct Page {
     /// The heads of a table. The rows of a page without one are wrapped.
     pub(super) head: Option<String>,
     pub(super) rows: Vec<Row>,
+    /// The action that each of its deploys allows.
+    pub(super) deploy_actions: BTreeMap<DeployId, Action>,
 }
 
 #[derive(Debug)]
@@ -87,6 +93,7 @@ pub(super) enum Action {
     Scale(Workload, u32),
     Restart(Workload),
     Rollback(ProjectName, Option<DeployId>),
+    Promote(ProjectName, DeployId),
     RestartActor(NodeName, String),
 }
 
@@ -112,6 +119,10 @@ impl Action {
             Self::Scale(service, replicas) => api.scale(&service, replicas).await.map(begun),
             Self::Restart(service) => api.restart(&service).await.map(begun),
             Self::Rollback(project, to) => api.rollback(&project, to).await.map(begun),
+            Self::Promote(project, id) => {
+                let promoted = api.call(PROMOTE, &id, &PromoteRequest::default()).await;
+                promoted.map(|_| format!("deploy #{id} of {project} is promoted"))
+            }
             Self::RestartActor(node, path) => api
                 .clone()
                 .of_node(node)
@@ -126,9 +137,20 @@ impl Action {
 impl Page {
     pub(super) fn of_text(text: &str) -> Self {
         Self {
-            head: None,
             rows: text.lines().map(|line| Row { text: line.to_owned(), item: None }).collect(),
+            ..Self::default()
         }
+    }
+
+    /// Offers a promotion or a rollback for the deploys that allow one.
+    pub(super) fn with_deploys(self, deploys: &[ProjectDeploy]) -> Self {
+        let action = |ProjectDeploy { project, entry }: &ProjectDeploy| match entry.trials.is_empty() {
+            false => Some((entry.id, Action::Promote(project.clone(), entry.id))),
+            true => entry
+                .is_rollback_target()
+                .then(|| (entry.id, Action::Rollback(project.clone(), Some(entry.id)))),
+        };
+        Self { deploy_actions: deploys.iter().filter_map(action).collect(), ..self }
     }
 
     /// Reads a table that has a line for each item, and perhaps more lines after them.
@@ -140,7 +162,7 @@ impl Page {
         let (mut lines, mut items) = (text.lines().map(str::to_owned), items.into_iter().fuse());
         let head = lines.next();
         let rows: Vec<Row> = lines.map(|text| Row { text, item: items.next().flatten() }).collect();
-        if rows.is_empty() { Self::of_text(if_empty) } else { Self { head, rows } }
+        if rows.is_empty() { Self::of_text(if_empty) } else { Self { head, rows, ..Self::default() } }
     }
 
     pub(super) fn of_problems(found: &Problems, terminal: &Terminal) -> Self {
@@ -169,7 +191,7 @@ impl Page {
         if rows.is_empty() {
             Self::of_text("Nothing is wrong. 2 shows the services.")
         } else {
-            Self { head: None, rows }
+            Self { rows, ..Self::default() }
         }
     }
 }
@@ -251,6 +273,7 @@ async fn load(api: &Api, view: View, terminal: &Terminal) -> Result<Page, Client
                 all.iter().map(|it| Some(Item::Deploy(it.project.clone(), it.entry.id))),
                 "No deploys yet.",
             )
+            .with_deploys(&all)
         }
         View::List(Tab::Nodes) => {
             let all = api.nodes().await?;
@@ -318,7 +341,18 @@ async fn detail(api: &Api, item: Item, terminal: &Terminal) -> Result<Page, Clie
             ))
         }
         Item::Alloc(alloc) => inspect(format!("alloc:{alloc}")).await,
-        Item::Deploy(_, deploy) => inspect(format!("#{deploy}")).await,
+        Item::Deploy(_, deploy) => match api.call(DIFF, &deploy, &()).await {
+            Ok(diff) => {
+                let steps = inspect::render(&api.inspect(&format!("#{deploy}")).await?, terminal);
+                let text = format!("{}\n{steps}", history::render_diff(&diff, terminal));
+                Ok(Page::of_text(&text).with_deploys(&[diff.deploy]))
+            }
+            // A node of an earlier version has no diff.
+            Err(ClientError::Refused(error)) if error.code == Code::NotFound => {
+                inspect(format!("#{deploy}")).await
+            }
+            Err(error) => Err(error),
+        },
         Item::Actor(node, path) => {
             let trees = api.clone().of_node(node).actors().await?;
             let found = std::iter::once(&trees.daemon)

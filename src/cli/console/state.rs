@@ -2,8 +2,8 @@
 
 use clap::ValueEnum as _;
 use mill_api::status::Problems;
-use mill_model::Workload;
 use mill_model::limits::CONSOLE_LINES_MAX;
+use mill_model::{DeployId, Workload};
 use ratatui::crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
 
 use super::Tab;
@@ -86,6 +86,10 @@ impl Console {
         self.current.item().or_else(of_page)
     }
 
+    pub(super) fn deploy_action(&self, deploy: DeployId) -> Option<&Action> {
+        self.current.page.as_ref()?.deploy_actions.get(&deploy)
+    }
+
     pub(super) fn update(&mut self, update: Update) -> Effect {
         let [of_page, of_problems] = &mut self.troubles;
         match update {
@@ -144,9 +148,12 @@ impl Console {
             (KeyCode::Char('b'), Item::Service(service)) => {
                 Prompt::Confirm(Action::Rollback(service.project, None))
             }
-            (KeyCode::Char('b'), Item::Deploy(project, to)) => {
-                Prompt::Confirm(Action::Rollback(project, Some(to)))
-            }
+            (KeyCode::Char(key), Item::Deploy(_, id)) => match (key, self.deploy_action(id)) {
+                ('b', Some(action @ Action::Rollback(..))) | ('p', Some(action @ Action::Promote(..))) => {
+                    Prompt::Confirm(action.clone())
+                }
+                _ => return Effect::None,
+            },
             _ => return Effect::None,
         });
         Effect::None

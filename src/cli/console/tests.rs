@@ -48,6 +48,35 @@ fn change_needs_a_yes_and_hits_the_row_that_was_chosen() {
 }
 
 #[test]
+fn deploy_offers_only_the_action_that_the_cluster_would_accept() {
+    let shop = service("web").project;
+    let mut history = crate::fixtures::history();
+    let since = history[0].started_at;
+    history[0].trials =
+        vec![mill_api::deploys::Trial { service: service("web").name, is_canary: true, since, until: None }];
+    let ids: Vec<_> = history.iter().map(|entry| entry.id).collect();
+    let deploys =
+        history.into_iter().map(|entry| mill_api::projects::ProjectDeploy { project: shop.clone(), entry });
+    let items = ids.iter().map(|id| Some(Item::Deploy(shop.clone(), *id)));
+    let page = Page::of_table("DEPLOY\ncanary\ncurrent\nfailed\nearlier", items, "")
+        .with_deploys(&Vec::from_iter(deploys));
+    let mut console = Console::new(String::new(), View::List(Tab::Deploys));
+    console.update(Update::Page(Ok(page)));
+
+    assert_eq!(press(&mut console, "by"), Effect::None);
+    assert_eq!(press(&mut console, "py"), Effect::Run(Action::Promote(shop.clone(), ids[0])));
+    for row in ["current", "failed"] {
+        assert_eq!(
+            (press(&mut console, "jby"), press(&mut console, "py")),
+            (Effect::None, Effect::None),
+            "{row}"
+        );
+        assert!(!screen(&mut console, 80, 24).contains("roll back"), "{row}");
+    }
+    assert_eq!(press(&mut console, "jby"), Effect::Run(Action::Rollback(shop, Some(ids[3]))));
+}
+
+#[test]
 fn page_stays_and_is_marked_while_the_node_does_not_answer() {
     let mut console = Console::new(String::new(), View::List(Tab::Services));
     services(&mut console, &["web"]);
