@@ -157,6 +157,7 @@ async fn what_a_rollback_may_need_stays_and_on_a_tight_disk_the_last_two_version
         room.pull(image).await.unwrap();
     }
     let project = Project {
+        maintenance: None,
         name: "shop".parse().unwrap(),
         services: Default::default(),
         tasks: Default::default(),

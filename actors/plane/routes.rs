@@ -8,13 +8,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mill_drivers::ingress::PortOutcome;
-use mill_model::Workload;
 use mill_model::ingress::{
     IngressHost, IngressPath, IngressPort, IngressTable, SealedCertificate, SealedSecret,
 };
+use mill_model::maintenance::Maintenance;
 use mill_model::ports::Protocol;
 use mill_model::route::{NodePort, PublishedPort, Route, RouteRules};
 use mill_model::traffic::{IngressTraffic, Traffic};
+use mill_model::{ProjectName, Workload};
 use mill_rpc::v1;
 use serde::de::DeserializeOwned;
 use serde_json::json;
@@ -45,6 +46,10 @@ pub(super) fn write(table: &IngressTable) -> v1::Ingress {
         .to_string(),
         replicas: port.replicas.iter().map(ToString::to_string).collect(),
     };
+    let maintenance = |(project, page): (&ProjectName, &Arc<Maintenance>)| v1::IngressMaintenance {
+        project: project.to_string(),
+        maintenance: json!(page.as_ref()).to_string(),
+    };
     v1::Ingress {
         hosts: table.hosts.iter().map(host).collect(),
         acme_thumbprint: table.acme_thumbprint.clone(),
@@ -52,6 +57,7 @@ pub(super) fn write(table: &IngressTable) -> v1::Ingress {
         traced_per_million: table.traced_per_million,
         container_network: table.container_network.map(|range| range.to_string()),
         ports: table.ports.values().map(port).collect(),
+        maintenance: table.maintenance.iter().map(maintenance).collect(),
     }
 }
 
@@ -95,7 +101,11 @@ pub(super) fn read(message: &v1::Ingress) -> Read<IngressTable> {
         let (service, replicas) = (service(&port.project, &port.service)?, replicas(&port.replicas)?);
         Ok((published.at, Arc::new(IngressPort { service, published, replicas })))
     };
+    let maintenance = |it: &v1::IngressMaintenance| {
+        Ok((text(&it.project, "project")?, Arc::new(from_json(&it.maintenance, "maintenance")?)))
+    };
     Ok(IngressTable {
+        maintenance: message.maintenance.iter().map(maintenance).collect::<Read<_>>()?,
         hosts: message.hosts.iter().map(host).collect::<Read<_>>()?,
         acme_thumbprint: message.acme_thumbprint.clone(),
         trusted_proxies: message
@@ -247,6 +257,11 @@ mod tests {
             acme_thumbprint: Some("thumb".to_owned()),
             trusted_proxies: vec!["10.0.0.0/8".parse().unwrap()],
             traced_per_million: 5,
+            maintenance: [(
+                service.project.clone(),
+                Arc::new(Maintenance { message: Some("soon".to_owned()), ..Maintenance::default() }),
+            )]
+            .into(),
             ports: [(at, Arc::new(IngressPort { service, published, replicas }))].into(),
         };
         let mut wire = write(&table);

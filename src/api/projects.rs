@@ -3,13 +3,14 @@
 use std::collections::BTreeMap;
 
 use mill_model::compose::{DeployedProject, Preview};
+use mill_model::maintenance::Maintenance;
 use mill_model::{Commit, DeployId, ImageRef, ProjectName, SecretId, Timestamp, VolumeId, WorkloadName};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::client::{Api, ClientError};
 use crate::deploys::{Action, DeployState, Trial};
-use crate::endpoint::{Endpoint, Route};
+use crate::endpoint::{EmptyAnswer, Endpoint, Route};
 use crate::error::Code;
 
 pub const LIST: Endpoint<(), (), Vec<Project>> = Endpoint::get("/v1/projects", "List the projects");
@@ -31,7 +32,23 @@ pub const PURGE: Endpoint<ProjectName, (), Purge> = Endpoint::post(
 .refusals(&[Code::NotYet])
 .details("Backups, certificates that were added by hand, and images that another project runs are kept.");
 
-pub(crate) const ROUTES: &[Route] = &[LIST.route, HISTORY.route, LATEST.route, STATE.route, PURGE.route];
+pub const BEGIN_MAINTENANCE: Endpoint<ProjectName, Maintenance, EmptyAnswer> =
+    Endpoint::put("/v1/projects/{project}/maintenance", "Serve a maintenance page on a project's routes")
+        .refusals(&[Code::NotYet])
+        .details("Its containers keep running, and its published ports stay open.");
+pub const END_MAINTENANCE: Endpoint<ProjectName, (), EmptyAnswer> =
+    Endpoint::delete("/v1/projects/{project}/maintenance", "Stop serving a project's maintenance page")
+        .refusals(&[Code::NotYet]);
+
+pub(crate) const ROUTES: &[Route] = &[
+    LIST.route,
+    HISTORY.route,
+    LATEST.route,
+    STATE.route,
+    PURGE.route,
+    BEGIN_MAINTENANCE.route,
+    END_MAINTENANCE.route,
+];
 
 impl Api {
     /// `None` if the node's version doesn't have this route.
@@ -72,6 +89,9 @@ pub struct Project {
     /// Present if it is a preview.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub preview: Option<Preview>,
+    /// True if its routes serve a maintenance page.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub in_maintenance: bool,
 }
 
 /// The things that a purge has deleted.

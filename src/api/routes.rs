@@ -103,6 +103,9 @@ pub struct HostRoute {
     /// Its requests within the last minute, at all nodes that answer.
     #[serde(default)]
     pub last_minute: RouteTraffic,
+    /// True if it serves its project's maintenance page.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub in_maintenance: bool,
 }
 
 /// Requests that a route has answered.

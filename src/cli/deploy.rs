@@ -93,6 +93,7 @@ pub(crate) async fn run(ui: &mut Ui<'_>, args: &DeployArgs) -> Result<(), CliErr
         readiness::services_of(&deployment.spec, |it| it.container.follows_docker() && !args.detach);
     readiness::wait(ui, &api, &started, Patience::default()).await?;
     addresses::recorded_preview(&api, &deployment).await?;
+    super::maintenance::remind(ui, &api, &deployment.spec.name).await?;
     dns_records::check(ui, &api, &args.reach, &deployment).await
 }
 

@@ -215,6 +215,7 @@ pub(crate) fn project() -> Project {
         deployed_at: None,
         deploying: Some(DeployId(14)),
         preview: None,
+        in_maintenance: false,
     }
 }
 

@@ -43,6 +43,7 @@ mod leading_options;
 mod login;
 mod logs;
 mod machines;
+mod maintenance;
 mod man;
 mod mesh;
 mod names;
@@ -153,6 +154,7 @@ enum Command {
     Stop(stop::StopArgs),
     Start(stop::StartArgs),
     Undeploy(undeploy::UndeployArgs),
+    Maintenance(Box<maintenance::MaintenanceArgs>),
     Compose(Box<compose::ComposeArgs>),
     Env(Box<env::EnvArgs>),
     #[command(alias = "secrets")]
@@ -325,6 +327,7 @@ async fn run_on(ui: &mut ui::Ui<'_>, command: &Command) -> Result<(), CliError> 
         Command::Down(args) => down::run(ui, args).await,
         Command::Compose(args) => compose::run(ui, args).await,
         Command::Env(args) => env::run(ui, args).await,
+        Command::Maintenance(args) => maintenance::run(ui, args).await,
         Command::Image(args) => image::run(ui, args).await,
         Command::Plan(args) => plan::run(ui, args).await,
         Command::Deploy(args) => deploy::run(ui, args).await,

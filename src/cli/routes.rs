@@ -60,6 +60,10 @@ pub(super) fn list(all: &[HostRoute], terminal: &Terminal) -> String {
         let row = table.row().cell(format!("{}{}", route.host, route.path));
         match &route.redirect {
             Some(to) => row.cell(format!("to {to}")).cell("-"),
+            None if route.in_maintenance => healthy(
+                row.painted(Colour::Yellow, format!("{} (maintenance)", route.service)),
+                route.healthy,
+            ),
             None => healthy(row.cell(route.service.to_string()), route.healthy),
         };
         traffic(row.cell(certificate(&route.certificate, terminal)), &route.last_minute);

@@ -189,7 +189,7 @@ async fn each_command_asks_what_it_should() {
         (
             "logs shop/web -n 5 --since 10m --all --stream stderr",
             vec![
-                "GET /v1/logs?all=true&follow=false&n=5&name=shop%2Fweb&previous=false&since=10m&stream=stderr",
+                "GET /v1/logs?all=true&follow=false&history=true&n=5&name=shop%2Fweb&previous=false&since=10m&stream=stderr",
             ],
         ),
         (
@@ -251,7 +251,7 @@ async fn a_file_is_posted_whole_and_a_bad_one_never() {
     let (asked, _, result) =
         cluster.run(&format!("deploy -f {} --image web=nginx:2 -d", file.display())).await;
     result.unwrap();
-    assert_eq!(asked.len(), 1);
+    assert_eq!(asked[1..], ["GET /v1/projects"]);
     assert!(
         asked[0].starts_with("POST /v1/deploys {\"source\":\"project \\\"shop\\\"\\nservice"),
         "{asked:?}"

@@ -205,6 +205,7 @@ mod tests {
             deployed_at: None,
             deploying: None,
             preview: None,
+            in_maintenance: false,
         };
         names.iter().map(project).collect()
     }

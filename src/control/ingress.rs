@@ -28,6 +28,11 @@ pub fn table(cluster: &Cluster, rotation: &Rotation) -> IngressTable {
         trusted_proxies,
         traced_per_million,
         container_network: cluster.settings.container_network,
+        maintenance: cluster
+            .projects
+            .values()
+            .filter_map(|it| Some((it.name.clone(), it.maintenance.clone()?)))
+            .collect(),
         ..IngressTable::default()
     };
     for (service, spec) in cluster.served_services() {

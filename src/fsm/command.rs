@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mill_model::compose::ProjectOrigin;
+use mill_model::maintenance::Maintenance;
 use mill_model::node::NodeFacts;
 use mill_model::{
     AllocId, AllocStatus, Commit, DeployId, ImageId, Issuer, LabelName, Labels, Networks, NodeId,
@@ -222,6 +223,8 @@ pub enum Command {
     },
     /// Stops a preview that has expired, or purges it once it has stopped. Changes nothing if a deploy has renewed it.
     ExpireProject(ProjectName),
+    /// Turns a project's maintenance page on or off.
+    SetMaintenance(ProjectName, Option<Arc<Maintenance>>),
     /// Records an image that a node has received, and forgets old versions of it.
     AddImage(NewImage),
     /// Records that a node has a copy of an image, or has lost it.

@@ -50,7 +50,7 @@ use crate::wire::options::further;
 ///     Standard input of tasks. The node timeout. Sets of backups, their cancellation, and the status of the store.
 ///     Standby copies of volumes. Containers with their own network. Docker's lifecycle. Drains that leave volumes.
 ///     Patterns in the scopes of tokens. Previews and purges. Conditional writes of secrets. Retention of logs.
-///     Commits of deploys.
+///     Commits of deploys. Maintenance pages.
 pub const LEVEL: u32 = 19;
 
 /// The first at which a node may say what it is known by in the mesh.
@@ -195,6 +195,9 @@ pub const LOG_RETENTION: u32 = 19;
 /// The first level at which a deploy records its commit. Nodes below it would drop that from their state.
 pub const COMMITS: u32 = 19;
 
+/// The first level at which a project can have a maintenance page.
+const MAINTENANCE: u32 = 19;
+
 /// Levels before this one have no cluster any more: what they know isn't told apart from it.
 const OLDEST: u32 = 2;
 
@@ -212,6 +215,7 @@ impl Command {
                 project_level(target).max(if deployer_projects.is_some() { HOST_OWNERS } else { OLDEST })
             }
             Self::SpawnTask { spec, .. } => task_level(spec),
+            Self::SetMaintenance(..) => MAINTENANCE,
             Self::SetOrigin(..) => ORIGINS,
             Self::PurgeProject { .. } | Self::ExpireProject(_) => PREVIEWS,
             Self::UpdateSecret { .. } => SECRET_UPDATES,

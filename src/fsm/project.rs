@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use imbl::{OrdMap, Vector};
+use mill_model::maintenance::Maintenance;
 use mill_model::{
     DeployId, Digest, ProjectName, ProjectSpec, ServiceSpec, SpecHash, TaskSpec, Timestamp, WorkloadName,
 };
@@ -23,6 +24,8 @@ pub struct Project {
     pub history: Vector<DeployRecord>,
     /// Time at which a deploy last began or ended.
     pub changed_at: Timestamp,
+    /// The page that its routes serve in place of its services.
+    pub maintenance: Option<Arc<Maintenance>>,
 }
 
 /// A service that shall run.
@@ -58,7 +61,14 @@ pub struct DeployRecord {
 impl Project {
     /// A project before its first deploy.
     pub(crate) fn new(name: ProjectName, now: Timestamp) -> Self {
-        Self { name, services: OrdMap::new(), tasks: OrdMap::new(), history: Vector::new(), changed_at: now }
+        Self {
+            name,
+            services: OrdMap::new(),
+            tasks: OrdMap::new(),
+            history: Vector::new(),
+            changed_at: now,
+            maintenance: None,
+        }
     }
 
     /// Returns the project's present state as a spec. The target of a scale or restart differs from it only in the

@@ -7,7 +7,8 @@ use std::sync::Arc;
 
 use ipnet::{IpNet, Ipv4Net};
 
-use crate::names::Workload;
+use crate::maintenance::Maintenance;
+use crate::names::{ProjectName, Workload};
 use crate::route::{ANY_HOST, NodePort, PublishedPort, Route, wildcard_above};
 
 /// All that an ingress serves.
@@ -26,6 +27,8 @@ pub struct IngressTable {
     pub ports: BTreeMap<NodePort, Arc<IngressPort>>,
     /// Replicas in this range see the addresses of the clients of published ports.
     pub container_network: Option<Ipv4Net>,
+    /// The projects whose routes serve a maintenance page.
+    pub maintenance: BTreeMap<ProjectName, Arc<Maintenance>>,
 }
 
 /// A host with its services.

@@ -24,6 +24,7 @@ pub mod isolation;
 pub mod issuer;
 pub mod keys;
 pub mod limits;
+pub mod maintenance;
 pub mod mesh;
 pub mod names;
 pub mod networks;

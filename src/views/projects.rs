@@ -22,6 +22,7 @@ pub fn project(cluster: &Cluster, project: &mill_fsm::Project) -> Project {
         deployed_at: current.map(|past| past.ended_at),
         deploying: cluster.active_deploy(&project.name).map(|deploy| deploy.id),
         preview: cluster.origins.get(&project.name).and_then(|origin| origin.preview.clone()),
+        in_maintenance: project.maintenance.is_some(),
     }
 }
 

@@ -14,6 +14,7 @@ mod images;
 mod inspect;
 mod join;
 pub(super) mod load;
+mod maintenance;
 mod mesh;
 mod metrics;
 mod nodes;
@@ -64,6 +65,7 @@ pub(super) fn router<B: Backend>() -> Router<B> {
         inspect::serve,
         join::serve,
         load::serve,
+        maintenance::serve,
         mesh::serve,
         metrics::serve,
         nodes::serve,

@@ -47,6 +47,7 @@ async fn list<B: Backend>(Call { server, caller, cluster, .. }: Call<B>) -> Answ
             certificate: certificate.clone(),
             redirect: found.route.rules.redirect.as_ref().map(|redirect| redirect.to.clone()),
             last_minute: traffic.remove(&found.name).unwrap_or_default(),
+            in_maintenance: table.maintenance.contains_key(&found.service.project),
         }));
     }
     Ok(routes)

@@ -186,7 +186,7 @@ impl Town {
             "scale" => r#"{"replicas":0}"#.to_owned(),
             "{secret}" => r#"{"value":{"text":"x"}}"#.to_owned(),
             "rollback" => r#"{"to":null}"#.to_owned(),
-            "promote" => "{}".to_owned(),
+            "promote" | "maintenance" => "{}".to_owned(),
             _ => String::new(),
         };
         (path, body)

@@ -11,7 +11,7 @@ pub(super) fn of(path: &[&str]) -> &'static [Example] {
     all.find(|(command, _)| *command == path).map_or(&[], |(_, examples)| examples)
 }
 
-const EXAMPLES: [(&str, &[Example]); 132] = [
+const EXAMPLES: [(&str, &[Example]); 135] = [
     (
         "",
         &[
@@ -72,6 +72,18 @@ const EXAMPLES: [(&str, &[Example]); 132] = [
             ("mill history --diff 14", "Show the commit of deploy 14 and its changes."),
         ],
     ),
+    (
+        "maintenance",
+        &[("mill maintenance on", "Serve the default page for the current directory's project.")],
+    ),
+    (
+        "maintenance on",
+        &[(
+            "mill maintenance on shop --page closed.html --allow 192.0.2.7",
+            "Serve a page to all but one address.",
+        )],
+    ),
+    ("maintenance off", &[("mill maintenance off shop", "Let requests reach the project again.")]),
     ("scale", &[("mill scale web 3", "Run three replicas until the next deploy.")]),
     ("restart", &[("mill restart web", "Restart the replicas one at a time.")]),
     ("undeploy", &[("mill undeploy shop --yes", "Remove the project without a confirmation prompt.")]),

@@ -22,7 +22,7 @@ use super::exit::Exit;
 use super::logs::{self, LogsArgs};
 use super::readiness::{self, Patience};
 use super::ui::{Ui, count};
-use super::{deploy, follow, init, target_line};
+use super::{deploy, follow, init, maintenance, target_line};
 
 /// Lines of each replica that `--attach` begins with: enough for the start of a server.
 const ATTACH_LINES: u64 = 100;
@@ -94,6 +94,7 @@ pub(crate) async fn run(ui: &mut Ui<'_>, args: &UpArgs) -> Result<(), CliError> 
     if !ui.json || deployment.environment().is_some() {
         addresses::show(ui, &api, &deployment, &closed, begun.elapsed()).await?;
     }
+    maintenance::remind(ui, &api, &deployment.spec.name).await?;
     dns_records::check(ui, &api, &args.reach, &deployment).await?;
     match args.attach {
         true => logs::run(ui, &api, &LogsArgs::following(&deployment.spec.name, ATTACH_LINES)).await,

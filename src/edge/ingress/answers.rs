@@ -1,5 +1,6 @@
 //! The answers that the ingress itself gives.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -7,6 +8,7 @@ use http::header::{
     ACCEPT, CACHE_CONTROL, CONTENT_LENGTH, CONTENT_TYPE, LOCATION, RETRY_AFTER, WWW_AUTHENTICATE,
 };
 use http::{HeaderValue, Method, StatusCode};
+use mill_model::maintenance::Maintenance;
 use pingora_core::Result;
 use pingora_http::{RequestHeader, ResponseHeader};
 use thiserror::Error;
@@ -23,6 +25,7 @@ pub(super) enum Answer {
         to: String,
         permanent: bool,
     },
+    Maintenance(Arc<Maintenance>),
 }
 
 impl From<Refusal> for Answer {
@@ -106,6 +109,7 @@ impl Answer {
     ) -> Result<(ResponseHeader, Option<Bytes>)> {
         let (mut header, body) = match self {
             Self::Refusal(refusal) => refusal.response(request, id.to_str().unwrap_or_default())?,
+            Self::Maintenance(page) => maintenance(page, request)?,
             Self::Challenge(proof) => {
                 let mut header = ResponseHeader::build(StatusCode::OK, None)?;
                 header.insert_header(CONTENT_TYPE, TEXT)?;
@@ -127,6 +131,33 @@ impl Answer {
 }
 
 const TEXT: &str = "text/plain; charset=utf-8";
+const HTML: &str = "text/html; charset=utf-8";
+
+/// Seconds after which clients should ask again during maintenance.
+const MAINTENANCE_RETRY_SECONDS: u32 = 60;
+
+fn accepts_html(request: &RequestHeader) -> bool {
+    words(&request.headers, &ACCEPT).any(|kind| kind.starts_with("text/html"))
+}
+
+/// With 503 and `Retry-After`, search engines keep the pages that they know.
+fn maintenance(page: &Maintenance, request: &RequestHeader) -> Result<(ResponseHeader, String)> {
+    let message =
+        page.message.as_deref().unwrap_or("This site is down for maintenance. Please try again later.");
+    let (kind, body) = match &page.page {
+        _ if !accepts_html(request) => (TEXT, format!("{message}\n")),
+        Some(own) => (HTML, own.clone()),
+        None => {
+            let escaped = message.replace('&', "&amp;").replace('<', "&lt;");
+            (HTML, format!(include_str!("maintenance.html"), message = escaped))
+        }
+    };
+    let mut header = ResponseHeader::build(StatusCode::SERVICE_UNAVAILABLE, None)?;
+    header.insert_header(CACHE_CONTROL, "no-store")?;
+    header.insert_header(RETRY_AFTER, MAINTENANCE_RETRY_SECONDS)?;
+    header.insert_header(CONTENT_TYPE, kind)?;
+    Ok((header, body))
+}
 
 impl Refusal {
     /// A page for browsers, and text for others. Neither repeats anything of the request.
@@ -144,11 +175,11 @@ impl Refusal {
             _ if status == StatusCode::SERVICE_UNAVAILABLE => header.insert_header(RETRY_AFTER, "5")?,
             _ => {}
         }
-        if !words(&request.headers, &ACCEPT).any(|kind| kind.starts_with("text/html")) {
+        if !accepts_html(request) {
             header.insert_header(CONTENT_TYPE, TEXT)?;
             return Ok((header, format!("{sentence}\nRequest {id}\n")));
         }
-        header.insert_header(CONTENT_TYPE, "text/html; charset=utf-8")?;
+        header.insert_header(CONTENT_TYPE, HTML)?;
         Ok((header, format!(include_str!("error.html"), status = status, sentence = sentence, id = id)))
     }
 }

@@ -36,12 +36,16 @@ pub(super) fn admit(
     let path = request.uri.path();
     let found = host.find(path);
     let evades_guard = found.is_some_and(|found| is_ambiguous(host, path, found));
+    let maintenance = found.and_then(|found| site.table.maintenance.get(&found.service.project));
     if let Some((token, thumbprint)) = path.strip_prefix(CHALLENGE).zip(site.table.acme_thumbprint.as_ref()) {
         let proof = format!("{token}.{thumbprint}");
         let is_open = |found: &&Arc<IngressPath>| {
             !evades_guard && !found.route.rules.is_guarded() && found.route.rules.redirect.is_none()
         };
-        let found = found.filter(is_open).ok_or_else(|| Answer::Challenge(proof.clone()))?;
+        let found = found
+            .filter(is_open)
+            .filter(|_| maintenance.is_none())
+            .ok_or_else(|| Answer::Challenge(proof.clone()))?;
         visit.proof = Some(proof);
         visit.enter(found);
         return Ok(());
@@ -64,6 +68,14 @@ pub(super) fn admit(
     check_client(worker, found, visit.origin(visitor))?;
     if found.route.rules.basic_auth.is_some() {
         visit.user = Some(check_user(&site, found, request)?);
+    }
+    let client = visit.origin(visitor).address.to_canonical();
+    if let Some(page) = maintenance.filter(|_| found.route.rules.redirect.is_none())
+        && !page.allow_networks.iter().any(|network| network.contains(&client))
+    {
+        // These answers are intended, and must not count as errors of the service.
+        visit.is_counted = true;
+        return Err(Answer::Maintenance(Arc::clone(page)));
     }
     check_request(found, request)
 }

@@ -12,6 +12,7 @@ mod directories;
 mod images;
 mod join_uses;
 mod keys;
+mod maintenance;
 mod nodes;
 mod origins;
 mod pins;
@@ -159,6 +160,7 @@ impl Cluster {
                 self.purge_project(&project, &self.project_data(&project), &by, touched)
             }
             Command::ExpireProject(project) => self.expire_project(&project, touched),
+            Command::SetMaintenance(project, maintenance) => self.set_maintenance(project, maintenance),
             Command::SetShipping(new) => self.set_shipping(new),
             Command::Notify(command) => self.run_notify_command(command),
             Command::EndRevocation { host } => self.end_revocation(&host),

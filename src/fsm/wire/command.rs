@@ -198,6 +198,10 @@ impl Wire for Command {
             Command::PurgeProject { project, by } => {
                 Kind::PurgeProject(pb::PurgeProject { project: project.to_string(), by: by.clone() })
             }
+            Command::SetMaintenance(project, maintenance) => Kind::SetMaintenance(pb::SetMaintenance {
+                project: project.to_string(),
+                maintenance: maintenance.as_deref().map(Wire::wire),
+            }),
             Command::ExpireProject(project) => {
                 Kind::ExpireProject(pb::ExpireProject { project: project.to_string() })
             }
@@ -303,6 +307,7 @@ fn command(kind: Kind, level: u32) -> Result<Command, Malformed> {
         Kind::ResetVolume(message) => Command::ResetVolume(text(&message.id, "volume")?),
         Kind::AdoptVolume(message) => super::volume::read_adoption(&message)?,
         Kind::SetOrigin(message) => super::origin::read_command(message)?,
+        Kind::SetMaintenance(message) => super::maintenance::read_command(message)?,
         Kind::PurgeProject(message) => super::origin::read_purge(message)?,
         Kind::ExpireProject(message) => Command::ExpireProject(text(&message.project, "project name")?),
         Kind::SetShipping(message) => Command::SetShipping(message.shipping.map(super::shipping::read)),

@@ -12,6 +12,7 @@ mod event;
 pub(crate) mod hash;
 mod image;
 mod keys;
+mod maintenance;
 mod network;
 mod node;
 mod notify;

@@ -152,6 +152,7 @@ impl Wire for Project {
             tasks: self.tasks.values().map(Wire::wire).collect(),
             history: self.history.iter().map(Wire::wire).collect(),
             changed_at_ms: self.changed_at.0,
+            maintenance: self.maintenance.as_deref().map(Wire::wire),
         }
     }
 }
@@ -165,5 +166,6 @@ fn project(message: pb::Project) -> Result<Project, Malformed> {
         tasks: by_name(tasks, |task| task.spec.name.clone()),
         history: each(message.history, past)?.into_iter().collect(),
         changed_at: time(message.changed_at_ms),
+        maintenance: message.maintenance.map(super::maintenance::read).transpose()?,
     })
 }

@@ -166,6 +166,7 @@ mod tests {
         let spec = Arc::new(admins.services[0].clone());
         let version = Version { hash: service_hash(&spec), restarts: 0 };
         let project = Project {
+            maintenance: None,
             name: admins.name.clone(),
             services: [(spec.name.clone(), Service { spec, version })].into_iter().collect(),
             tasks: Default::default(),

@@ -275,3 +275,33 @@ async fn route_for_any_host_serves_addresses_and_requests_without_a_host() {
     let mut stream = BufReader::new(node.connect(Scheme::Http).await);
     assert_eq!(ask(&mut stream, "GET / HTTP/1.0\r\n\r\n").await.0, 200);
 }
+
+#[tokio::test]
+async fn maintenance_page_replaces_a_project_except_for_allowed_clients_and_challenges() {
+    let (node, web) = (Node::new(), Replica::start("web", 99).await);
+    let serve = async |page: Option<&str>| {
+        let mut table = table(&[("shop.test", "/", &[&web])]);
+        table.trusted_proxies = vec!["127.0.0.1/32".parse().unwrap()];
+        table.acme_thumbprint = Some("thumb".to_owned());
+        let project = table.paths().next().unwrap().service.project.clone();
+        let maintenance = mill_model::maintenance::Maintenance {
+            message: Some("<b>Back & soon".to_owned()),
+            page: page.map(str::to_owned),
+            allow_networks: vec!["192.0.2.0/24".parse().unwrap()],
+        };
+        table.maintenance.insert(project, Arc::new(maintenance));
+        node.ingress.serve(Arc::new(table)).await.unwrap();
+    };
+    serve(None).await;
+    let (status, head, body) = get(&node, "/cart", "").await;
+    assert_eq!((status, body.as_str()), (503, "<b>Back & soon\n"));
+    assert!(
+        head.contains("retry-after: 60\r\n") && head.contains("text/plain") && head.contains("no-store"),
+        "{head}"
+    );
+    assert!(get(&node, "/", "Accept: text/html\r\n").await.2.contains(">&lt;b>Back &amp; soon<"));
+    assert_eq!(get(&node, "/", "X-Forwarded-For: 192.0.2.7\r\n").await.0, 200);
+    assert_eq!(get(&node, "/.well-known/acme-challenge/token", "").await.2, "token.thumb");
+    serve(Some("<h1>Own</h1>")).await;
+    assert_eq!(get(&node, "/", "Accept: text/html\r\n").await.2, "<h1>Own</h1>");
+}

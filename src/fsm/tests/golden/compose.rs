@@ -2,6 +2,7 @@
 
 use mill_model::Commit;
 use mill_model::compose::{Domain, Preview, ProjectOrigin};
+use mill_model::maintenance::Maintenance;
 use mill_model::spec::AnonymousVolume;
 
 use super::*;
@@ -91,6 +92,10 @@ fn records_a_preview(author: &mut Author, project: ProjectName) {
     author.writes(4, Command::SetOrigin(project.clone(), origin));
     let secret = "my-app/mill.variables".parse().unwrap();
     author.writes(4, Command::UpdateSecret { secret, sealed: vec![1], by: "ann".to_owned(), if_version: 7 });
+    let allow_networks = vec!["192.0.2.0/24".parse().unwrap()];
+    let page =
+        Maintenance { message: Some("Back soon".to_owned()), page: Some("<p>".to_owned()), allow_networks };
+    author.writes(4, Command::SetMaintenance(project.clone(), Some(Arc::new(page))));
     author.writes(4, Command::ExpireProject(project));
     author.writes(4, Command::PurgeProject { project: "brief".parse().unwrap(), by: "ann".to_owned() });
 }

@@ -1,0 +1,143 @@
+//! Implements the `mill maintenance` command.
+
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
+
+use clap::{Args, Subcommand};
+use mill_api::Api;
+use mill_api::projects::{BEGIN_MAINTENANCE, END_MAINTENANCE};
+use mill_model::maintenance::{Maintenance, PAGE_BYTES_MAX};
+use mill_model::{IpNet, ProjectName};
+use serde_json::json;
+
+use super::connection::ConnectionArgs;
+use super::error::CliError;
+use super::exit::Exit;
+use super::text_file::read_text;
+use super::ui::Ui;
+use super::{target_line, workload};
+
+/// Serve a maintenance page in place of a project
+///
+/// All routes of the project answer with status 503 until you turn the page off. Its containers keep running, and you can
+/// deploy and run tasks meanwhile. Published ports and connections that are already open aren't affected.
+#[derive(Debug, Args)]
+pub(crate) struct MaintenanceArgs {
+    #[command(subcommand)]
+    command: MaintenanceCommand,
+}
+
+#[derive(Debug, Subcommand)]
+enum MaintenanceCommand {
+    /// Start serving the maintenance page
+    On(OnArgs),
+    /// Stop serving the maintenance page
+    Off(ProjectArgs),
+}
+
+#[derive(Debug, Args)]
+struct ProjectArgs {
+    /// Project name (default: the current directory's project, or the cluster's only project)
+    project: Option<String>,
+
+    /// Project name, as an option
+    #[arg(long = "project", value_name = "NAME", conflicts_with = "project")]
+    project_option: Option<String>,
+
+    #[command(flatten)]
+    reach: ConnectionArgs,
+}
+
+#[derive(Debug, Args)]
+struct OnArgs {
+    /// Text of the page, in place of the default sentence
+    #[arg(short, long, value_name = "TEXT")]
+    message: Option<String>,
+
+    /// HTML file to serve in place of the default page, up to 64 KiB
+    #[arg(long, value_name = "FILE")]
+    page: Option<PathBuf>,
+
+    /// Addresses or networks that still reach the project, such as your own
+    #[arg(long, value_name = "NETWORK", value_delimiter = ',', value_parser = parse_network)]
+    allow: Vec<IpNet>,
+
+    #[command(flatten)]
+    target: ProjectArgs,
+}
+
+fn parse_network(text: &str) -> Result<IpNet, String> {
+    let network = text.parse::<IpNet>().or_else(|_| text.parse::<IpAddr>().map(IpNet::from));
+    network
+        .map(|network| network.trunc())
+        .map_err(|_| "expected an address, or a network such as 192.0.2.0/24".to_owned())
+}
+
+pub(crate) async fn run(ui: &mut Ui<'_>, args: &MaintenanceArgs) -> Result<(), CliError> {
+    match &args.command {
+        MaintenanceCommand::On(args) => turn_on(ui, args).await,
+        MaintenanceCommand::Off(args) => {
+            let (api, project) = args.find(ui).await?;
+            api.call(END_MAINTENANCE, &project, &()).await?;
+            let outcome = json!({"project": project, "in_maintenance": false});
+            ui.line(&outcome, |_, _| format!("{project} answers requests again"))
+        }
+    }
+}
+
+impl ProjectArgs {
+    async fn find(&self, ui: &mut Ui<'_>) -> Result<(Api, ProjectName), CliError> {
+        let api = self.reach.api()?;
+        let project =
+            workload::project(&api, self.project.as_deref().or(self.project_option.as_deref())).await?;
+        target_line::announce(ui, Some(&project.name))?;
+        Ok((api, project.name))
+    }
+}
+
+async fn turn_on(ui: &mut Ui<'_>, args: &OnArgs) -> Result<(), CliError> {
+    let page = args.page.as_deref().map(read_page).transpose()?;
+    let (api, project) = args.target.find(ui).await?;
+    let (routes, ports) = tokio::try_join!(api.routes(), api.ports())?;
+    if !routes.iter().any(|route| route.service.project == project) {
+        return Err(CliError::new(Exit::Refused, format!("{project} has no route that could serve a page"))
+            .because("published ports lead to the containers without looking at HTTP")
+            .hint("give it a route with `mill up --domain HOST`, or stop it with `mill stop`"));
+    }
+    let maintenance = Maintenance { message: args.message.clone(), page, allow_networks: args.allow.clone() };
+    api.call(BEGIN_MAINTENANCE, &project, &maintenance).await?;
+    let outcome = json!({"project": project, "in_maintenance": true});
+    ui.line(&outcome, |_, _| format!("{project} serves the maintenance page"))?;
+    for port in ports.iter().filter(|port| port.service.project == project) {
+        ui.say(&format!(
+            "warning: the published port {} still leads to {}",
+            port.listen.label(),
+            port.service
+        ))?;
+    }
+    ui.say(&format!("to end the maintenance, run `mill maintenance off {project}`"))
+}
+
+fn read_page(path: &Path) -> Result<String, CliError> {
+    let unusable = || CliError::usage(format!("{} can't be the maintenance page", path.display()));
+    let page = read_text(path)
+        .map_err(|error| unusable().source(&error).hint("`--page` takes the path of an HTML file"))?;
+    match page.len() > PAGE_BYTES_MAX {
+        true => Err(unusable()
+            .because(format!("it has {} bytes, and the limit is {PAGE_BYTES_MAX}", page.len()))
+            .hint("load its images from another host")),
+        false => Ok(page),
+    }
+}
+
+/// Reminds a user who has deployed that clients don't see the result.
+pub(super) async fn remind(ui: &mut Ui<'_>, api: &Api, project: &ProjectName) -> Result<(), CliError> {
+    // The deploy has been accepted, so a missed reminder must not fail the command.
+    let projects = api.projects().await.unwrap_or_default();
+    match projects.iter().any(|known| known.name == *project && known.in_maintenance) {
+        true => ui.say(&format!(
+            "requests get the maintenance page until you run `mill maintenance off {project}`"
+        )),
+        false => Ok(()),
+    }
+}
