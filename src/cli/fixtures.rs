@@ -215,6 +215,8 @@ pub(crate) fn project() -> Project {
         deployed_at: None,
         deploying: Some(DeployId(14)),
         preview: None,
+        addresses: vec![],
+        commit: None,
         in_maintenance: false,
     }
 }

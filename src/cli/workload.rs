@@ -205,6 +205,8 @@ mod tests {
             deployed_at: None,
             deploying: None,
             preview: None,
+            addresses: vec![],
+            commit: None,
             in_maintenance: false,
         };
         names.iter().map(project).collect()

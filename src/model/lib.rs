@@ -16,6 +16,7 @@ pub mod container_network;
 pub mod decrypted_secrets;
 pub mod dns;
 pub mod exec_error;
+pub mod external_address;
 pub mod failure;
 pub mod hostname;
 pub mod image;

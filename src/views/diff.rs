@@ -27,8 +27,7 @@ pub fn of_deploy(cluster: &Cluster, deploy: &Deploy) -> DeployDiff {
             project: deploy.project.clone(),
             entry: entry.unwrap_or_else(|| projects::without_record(deploy)),
         },
-        previous_commit: previous
-            .and_then(|past| cluster.deploys.get(&past.deploy)?.commit.as_deref().cloned()),
+        previous_commit: previous.and_then(|past| projects::commit(cluster, past)),
         changes: changes(&before, &deploy.target),
     }
 }

@@ -1,9 +1,12 @@
 //! Projects and their histories.
 
+use std::net::Ipv4Addr;
+
 use mill_api::deploys::DeployState;
 use mill_api::projects::{HistoryEntry, Project, ProjectDeploy};
 use mill_fsm::{Cluster, DeployRecord, Outcome};
-use mill_model::{ImageRef, ProjectSpec, WorkloadName};
+use mill_model::external_address::external_addresses;
+use mill_model::{Commit, ImageRef, ProjectSpec, WorkloadName};
 
 use super::{count, deploys, millis};
 
@@ -14,7 +17,14 @@ pub fn projects(cluster: &Cluster) -> Vec<Project> {
 
 pub fn project(cluster: &Cluster, project: &mill_fsm::Project) -> Project {
     let current = current(project);
+    let node = cluster.nodes.values().next().map_or(Ipv4Addr::LOCALHOST.into(), |node| node.facts.advertise);
     Project {
+        addresses: project
+            .services
+            .values()
+            .flat_map(|service| external_addresses(&service.spec, |_| node))
+            .collect(),
+        commit: current.and_then(|past| commit(cluster, past)),
         name: project.name.clone(),
         services: count(project.services.len()),
         tasks: count(project.tasks.len()),
@@ -47,7 +57,7 @@ pub fn history(cluster: &Cluster, project: &mill_fsm::Project) -> Vec<HistoryEnt
         by: deploys::by(&past.by),
         images: images(&past.target),
         current: current == Some(past.deploy),
-        commit: cluster.deploys.get(&past.deploy).and_then(|deploy| deploy.commit.as_deref().cloned()),
+        commit: commit(cluster, past),
         trials: vec![],
     });
     open.map(|deploy| without_record(deploy)).chain(ended).collect()
@@ -83,6 +93,10 @@ pub fn latest(cluster: &Cluster) -> Vec<ProjectDeploy> {
     all.sort_by_key(|deploy| std::cmp::Reverse(deploy.entry.id));
     all.truncate(mill_model::limits::DEPLOYS_LISTED_MAX);
     all
+}
+
+pub(crate) fn commit(cluster: &Cluster, past: &DeployRecord) -> Option<Commit> {
+    cluster.deploys.get(&past.deploy)?.commit.as_deref().cloned()
 }
 
 fn reason(cluster: &Cluster, past: &DeployRecord) -> Option<String> {

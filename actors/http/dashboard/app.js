@@ -93,7 +93,7 @@ function login() {
     h("h1", {}, "Mill"),
     h("label", { for: "token" }, "Token"),
     h("input", { id: "token", type: "password", required: true, autocomplete: "current-password" }),
-    h("p", { class: "faint" }, prose("`mill token create --role viewer` makes one that can only look. This tab keeps it until it is closed.")),
+    h("p", { class: "faint" }, prose("`mill ui` opens this page without one. `mill token create --role viewer` makes one that can only look. This tab keeps it until it is closed.")),
     h("button", {}, "Sign in"),
     h("p", { class: "bad", role: "alert" }, app.refusal));
 }

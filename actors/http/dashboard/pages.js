@@ -2,31 +2,16 @@
 // `view` gets the data, and the state and functions of app.js.
 
 import { get, post } from "./api.js";
+import { deploys, oneDeploy, revision } from "./deploys.js";
 import { ask, h, matches, prose, table } from "./dom.js";
+import { button, confirmed, flagged, link, mayDeploy, service, state } from "./parts.js";
 import { SPANS_MS, plots } from "./plots.js";
 import { age, bytes, clock, cores, count, duration, image, number } from "./units.js";
-
-const STATES = {
-  good: ["healthy", "ready", "done", "succeeded", "running", "completed"],
-  bad: ["down", "failed", "unhealthy", "restarting"],
-  warn: ["degraded", "waiting", "suspect", "draining", "joining", "lost", "rolling_back"],
-};
-
-const state = (word) => h("span", { class: Object.keys(STATES).find((tone) => STATES[tone].includes(word)) }, word.replace("_", " "));
-const flagged = (isBad, text) => h("span", { class: isBad && "bad" }, text);
-const link = (page, ...names) => h("a", { href: `#/${page}/${names.join("/")}` }, names.join("/"));
-const service = ({ project, name }) => link("services", project, name);
-const button = (label, key, onclick) => h("button", { "data-key": key, "aria-label": `${label} ${key}`, onclick }, label);
-const mayDeploy = ({ role }) => role === "deployer" || role === "admin";
-
-function confirmed(app, question, verb, path, body) {
-  return async () => (await ask(question, verb)) != null && app.act(post(path, body));
-}
 
 function problem({ is_urgent, what, hint, project, service: name, deploy }) {
   return h("div", { class: `card ${is_urgent ? "urgent" : "mild"}` },
     h("p", {}, h("strong", { class: is_urgent ? "bad" : "warn" }, is_urgent ? "Urgent: " : "Warning: "), prose(what), " ",
-      deploy ? h("a", { href: "#/deploys" }, "Deploys") : name && h("a", { href: `#/services/${project}/${name}` }, "Details")),
+      deploy ? h("a", { href: `#/deploys/${deploy}` }, "Details") : name && h("a", { href: `#/services/${project}/${name}` }, "Details")),
     h("p", { class: "faint" }, prose(hint)));
 }
 
@@ -103,15 +88,6 @@ function serviceActions({ project, name, wanted }, app) {
   ];
 }
 
-function deployAction({ project, id, state, current }, app) {
-  if (!mayDeploy(app.caller)) return null;
-  if (state === "queued" || state === "running") {
-    return button("Cancel", `#${id}`, confirmed(app, `Cancel deploy #${id} of ${project}?`, "Cancel the deploy", `deploys/${id}/cancel`));
-  }
-  const back = confirmed(app, `Roll all of ${project} back to the config of #${id}?`, "Roll back", `projects/${project}/rollback`, { to: id });
-  return state === "succeeded" && !current && button("Roll back", `to #${id}`, back);
-}
-
 function certificate({ until, exemption, failure }) {
   if (until) return flagged(Date.parse(until) < Date.now(), `${Date.parse(until) < Date.now() ? "expired" : "expires"} ${age(until)}`);
   return exemption ? "self-signed" : flagged(failure, failure ? "the order failed" : "being ordered");
@@ -143,15 +119,42 @@ function actors([trees, all], app) {
   ];
 }
 
+// Only a URL of one host becomes a link.
+function address(text) {
+  const isLink = /^https?:\/\/[^*]+$/.test(text);
+  return h("div", {}, isLink ? h("a", { href: text, target: "_blank", rel: "noreferrer" }, text) : text);
+}
+
+function applicationState({ name, deploying, in_maintenance }, all) {
+  const own = all.filter((it) => it.project === name && it.kind === "service");
+  const worst = ["down", "degraded", "deploying", "healthy", "stopped"].find((word) => own.some((it) => it.state === word));
+  return [state(deploying && worst === "healthy" ? "deploying" : worst ?? "done"), in_maintenance && h("span", { class: "warn" }, ", in maintenance")];
+}
+
+const applications = (projects, all, { search }) => table(projects.filter((it) => it.services + it.tasks > 0), {
+  Application: (it) => [link("services", it.name), it.preview && h("span", { class: "faint" }, " preview")],
+  State: (it) => applicationState(it, all),
+  Address: (it) => (it.addresses ?? []).map(address),
+  Deployed: (it) => (it.deploying ?? it.current) && h("a", { href: `#/deploys/${it.deploying ?? it.current}` }, it.deploying ? "now" : age(it.deployed_at)),
+  Commit: (it) => revision(it.commit),
+}, { search, ifEmpty: "No applications yet: `mill up` deploys one." });
+
 const overview = {
   title: "Overview",
   plots: "load",
-  load: () => get("status"),
-  view: (status, app) => [
+  load: () => Promise.all([get("status"), get("projects"), get("services")]),
+  view: ([status, projects, all], app) => [
     h("div", {}, app.problems && problems(app.problems, app.search)),
+    h("div", {}, h("h2", {}, "Applications"), applications(projects, all, app)),
     h("div", {}, load(app), h("h2", {}, count(status.nodes.length, "node")), nodes(status.nodes, app)),
   ],
 };
+
+const servicesOf = (project) => ({
+  title: project ? `Services of ${project}` : "Services",
+  load: () => get("services"),
+  view: (all, app) => services(all.filter((it) => !project || it.project === project), app),
+});
 
 const oneService = (project, name) => ({
   title: `${project}/${name}`,
@@ -168,21 +171,6 @@ const oneService = (project, name) => ({
     log(app),
   ],
 });
-
-const deploys = {
-  title: "Deploys",
-  load: () => get("history"),
-  view: (all, app) => table(all, {
-    Deploy: (it) => `${it.project} #${it.id}`,
-    What: ({ action }) => [action.kind, action.service ?? action.secret, action.replicas, action.to && `to #${action.to}`].filter((it) => it != null).join(" "),
-    State: (it) => [state(it.state), it.current && " (current)"],
-    Begun: (it) => age(it.started_at),
-    Took: (it) => it.took_ms != null && duration(it.took_ms),
-    By: (it) => it.by,
-    "": (it) => deployAction(it, app),
-    Details: (it) => it.reason ?? Object.values(it.images).map(image).join(", "),
-  }, { search: app.search, ifEmpty: "No deploys yet." }),
-};
 
 const volumes = {
   title: "Volumes",
@@ -204,7 +192,7 @@ const routes = {
   view: ([all, ports], { search }) => [
     table(all, {
       Route: (it) => it.host + it.path,
-      Service: (it) => (it.redirect ? `to ${it.redirect}` : service(it.service)),
+      Service: (it) => (it.redirect ? `to ${it.redirect}` : [service(it.service), it.in_maintenance && " (maintenance)"]),
       Healthy: (it) => !it.redirect && flagged(it.healthy === 0, it.healthy),
       Requests: (it) => `${number(it.last_minute.requests / 60)}/s`,
       Errors: ({ last_minute: { errors, requests } }) => flagged(errors > 0, `${number((100 * errors) / (requests || 1))} %`),
@@ -239,8 +227,8 @@ const oneNode = (name) => ({
 // The pages of the navigation, by the first word of their address. Each takes the further words.
 export const PAGES = {
   overview: () => overview,
-  services: (project, name) => (name ? oneService(project, name) : { title: "Services", load: () => get("services"), view: services }),
-  deploys: () => deploys,
+  services: (project, name) => (name ? oneService(project, name) : servicesOf(project)),
+  deploys: (id) => (id ? oneDeploy(id) : deploys),
   nodes: (name) => (name ? oneNode(name) : { title: "Nodes", load: () => get("nodes"), view: nodes }),
   volumes: () => volumes,
   routes: () => routes,

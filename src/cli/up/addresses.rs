@@ -1,14 +1,14 @@
 //! Prints the addresses at which a project's services are reached.
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
 
 use mill_api::Api;
 use mill_api::nodes::NodeState;
 use mill_api::routes::PortStatus;
 use mill_model::compose::Preview;
-use mill_model::ports::{Protocol, is_likely_http};
-use mill_model::route::{ANY_HOST, PublishedPort};
+use mill_model::external_address::{external_addresses, is_http};
+use mill_model::route::ANY_HOST;
 use mill_model::{ServiceSpec, Timestamp};
 use serde_json::json;
 
@@ -118,33 +118,7 @@ fn print_json(
 
 /// `bound` is a port that the program listens on. `node` gives the address of a node that has opened a port.
 fn of(service: &ServiceSpec, node: impl Fn(u16) -> IpAddr, bound: Option<&str>) -> Vec<String> {
-    let routes = service.routes.iter().map(|route| {
-        let path = route.path.trim_end_matches('/');
-        match route.host.as_str() {
-            ANY_HOST => {
-                format!("http://{}{path}", SocketAddr::new(node(80), 80).to_string().trim_end_matches(":80"))
-            }
-            host if route.https_off || host.ends_with("localhost") || host.parse::<IpAddr>().is_ok() => {
-                format!("http://{host}{path}")
-            }
-            host => format!("https://{host}{path}"),
-        }
-    });
-    let published = service.listen.iter().map(|port| {
-        let only = port.addresses.first().copied().or(port.loopback.then_some(Ipv4Addr::LOCALHOST.into()));
-        let address =
-            SocketAddr::new(only.unwrap_or_else(|| node(port.at.number.get())), port.at.number.get());
-        if let Some((last, _)) = port.ports().skip(1).last() {
-            return format!("{address}-{last}");
-        }
-        match port.at.protocol {
-            Protocol::Udp => format!("{address}/udp"),
-            Protocol::Tcp if port.port.get() % 1000 == 443 => format!("https://{address}"),
-            Protocol::Tcp if is_http(port) => format!("http://{address}"),
-            Protocol::Tcp => address.to_string(),
-        }
-    });
-    let outside: Vec<String> = routes.chain(published).collect();
+    let outside = external_addresses(service, node);
     let port =
         service.container.ports.first().map(|port| port.number.to_string()).or(bound.map(str::to_owned));
     match outside.is_empty() {
@@ -155,10 +129,6 @@ fn of(service: &ServiceSpec, node: impl Fn(u16) -> IpAddr, bound: Option<&str>) 
         )],
         false => outside,
     }
-}
-
-fn is_http(port: &PublishedPort) -> bool {
-    port.at.protocol == Protocol::Tcp && is_likely_http(port.port.get())
 }
 
 #[cfg(test)]

@@ -1,0 +1,74 @@
+// The list of deploys, and the page of one.
+
+import { get } from "./api.js";
+import { h, table } from "./dom.js";
+import { button, confirmed, mayDeploy, state } from "./parts.js";
+import { age, duration, image } from "./units.js";
+
+const shortId = ({ id, is_dirty }) => id.slice(0, 7) + (is_dirty ? "-dirty" : "");
+
+export const revision = (commit) => commit && [h("code", { title: commit.id }, shortId(commit)), ` ${commit.message}`];
+
+const describe = ({ kind, service, secret, replicas, to }) => [kind, service ?? secret, replicas, to && `to #${to}`].filter((it) => it != null).join(" ");
+
+function actions({ project, id, state, current, images, trials }, app) {
+  if (!mayDeploy(app.caller)) return null;
+  if (state === "queued" || state === "running") {
+    const question = trials?.[0].is_canary ? `Promote the canaries of deploy #${id} of ${project}?` : `End the watch of deploy #${id} of ${project}?`;
+    return [
+      trials && [button("Promote", `#${id}`, confirmed(app, question, "Promote", `deploys/${id}/promote`)), " "],
+      button("Cancel", `deploy #${id}`, confirmed(app, `Cancel deploy #${id} of ${project}?`, "Cancel the deploy", `deploys/${id}/cancel`)),
+    ];
+  }
+  const back = confirmed(app, `Roll all of ${project} back to the config of #${id}?`, "Roll back", `projects/${project}/rollback`, { to: id });
+  return state === "succeeded" && !current && Object.keys(images).length > 0 && button("Roll back", `to #${id}`, back);
+}
+
+export const deploys = {
+  title: "Deploys",
+  load: () => get("history"),
+  view: (all, app) => table(all, {
+    Deploy: (it) => h("a", { href: `#/deploys/${it.id}` }, `${it.project} #${it.id}`),
+    What: (it) => describe(it.action),
+    State: (it) => [state(it.state), it.current && " (current)"],
+    Begun: (it) => age(it.started_at),
+    Took: (it) => it.took_ms != null && duration(it.took_ms),
+    By: (it) => it.by,
+    "": (it) => actions(it, app),
+    Details: (it) => [h("div", {}, revision(it.commit)), it.reason ?? (!it.commit && Object.values(it.images).map(image).join(", "))],
+  }, { search: app.search, ifEmpty: "No deploys yet." }),
+};
+
+function commitCard(commit, previous) {
+  const before = previous && previous.id !== commit.id && `, after ${shortId(previous)}`;
+  return h("div", { class: "card" }, h("p", {}, revision(commit)), h("p", { class: "faint" }, `By ${commit.author}`, before));
+}
+
+function trialCard({ service, is_canary, until }) {
+  const subject = is_canary ? `The canaries of ${service} serve` : `The new replicas of ${service} are watched`;
+  return h("p", { class: "card mild" }, `${subject}, ${until ? `which ends ${age(until)}` : "and wait for a promotion"}.`);
+}
+
+export const oneDeploy = (id) => ({
+  title: `Deploy #${id}`,
+  load: () => Promise.all([get(`deploys/${id}/diff`), get(`deploys/${id}`)]),
+  view: ([{ deploy: it, previous_commit, changes }, { services }], app) => [
+    h("div", { class: "row" },
+      h("p", { class: "grow" }, `${it.project}: ${describe(it.action)}`, it.by && ` by ${it.by}`, `, ${age(it.started_at)}, `, state(it.state), it.current && " (current)"),
+      actions(it, app)),
+    h("div", {}, it.commit && commitCard(it.commit, previous_commit), it.reason && h("p", { class: "card urgent" }, it.reason), it.trials?.map(trialCard)),
+    h("h2", {}, "Changes"),
+    table(changes.flatMap(({ name, kind, fields }) => fields.map((field) => ({ name, kind, ...field }))), {
+      Service: (row) => [row.name, row.kind !== "changed" && ` (${row.kind})`],
+      Field: (row) => row.field,
+      Before: (row) => h("code", { class: "value" }, row.from),
+      After: (row) => h("code", { class: "value" }, row.to),
+    }, { search: app.search, ifEmpty: "The config is unchanged." }),
+    h("h2", {}, "Steps"),
+    table(services, {
+      Service: (step) => h("a", { href: `#/services/${it.project}/${step.name}` }, step.name),
+      State: (step) => state(step.outcome.kind),
+      Reason: ({ outcome }) => outcome.reason ?? outcome.because,
+    }),
+  ],
+});
