@@ -19,6 +19,7 @@ mod console;
 mod context;
 mod contexts;
 mod cp;
+mod dashboard;
 mod deploy;
 mod dns;
 pub mod doctor;
@@ -201,6 +202,7 @@ enum Command {
     Cp(cp::CpArgs),
     Top(top::TopArgs),
     Console(console::ConsoleArgs),
+    Ui(dashboard::DashboardArgs),
     Notify(Box<notify::NotifyArgs>),
     Ship(Box<ship::ShipArgs>),
     Actors(actors::ActorsArgs),
@@ -376,6 +378,7 @@ async fn run_on(ui: &mut ui::Ui<'_>, command: &Command) -> Result<(), CliError> 
         Command::Cp(args) => cp::run(ui, &args.reach.api()?, args).await,
         Command::Top(args) => top::run(ui, &args.reach.api()?, args).await,
         Command::Console(args) => console::run(ui, &args.reach.api()?, args).await,
+        Command::Ui(args) => dashboard::run(ui, &args.reach.api()?, args).await,
         Command::Ship(args) => ship::run(ui, &args.reach().api()?, args).await,
         Command::Notify(args) => notify::run(ui, &args.reach().api()?, args).await,
         Command::Actors(args) => actors::run(ui, &args.reach().api()?, args).await,

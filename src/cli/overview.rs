@@ -21,7 +21,7 @@ const GROUPS: [(&str, &str); 7] = [
     ("Inspection", "services allocs routes dns inspect events top debug actors"),
     ("Nodes", "nodes node drain resume remove reboot upgrade rebalance mesh"),
     ("Cluster", "init join leave settings provider unseal recover notify ship"),
-    ("Access, web", "login logout context token registry cert maintenance"),
+    ("Access, web", "login logout context token registry cert ui maintenance"),
     ("This machine", "dev doctor daemon plane halt clean completions version"),
 ];
 

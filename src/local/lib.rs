@@ -3,6 +3,7 @@
 //! They work on Linux, macOS and Windows. `mill-drivers` has those that only a node needs, and builds on these.
 
 pub mod backup_file;
+pub mod browser;
 pub mod builder;
 pub mod files;
 pub mod git;

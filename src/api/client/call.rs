@@ -137,7 +137,10 @@ async fn refused(
     })
 }
 
-fn encode(transport: &Transport, request: &Request<'_>) -> Result<http::Request<Full<Bytes>>, ClientError> {
+pub(super) fn encode(
+    transport: &Transport,
+    request: &Request<'_>,
+) -> Result<http::Request<Full<Bytes>>, ClientError> {
     let mut http = http::Request::new(Full::new(request.body.clone().unwrap_or_default().1));
     let invalid =
         |source: &dyn std::fmt::Display| ClientError::Request { source: serde::ser::Error::custom(source) };
@@ -186,6 +189,6 @@ async fn collect(transport: &Transport, mut body: Incoming) -> Result<Bytes, Cli
     Ok(whole.freeze())
 }
 
-fn cut(transport: &Transport, source: hyper::Error) -> ClientError {
+pub(super) fn cut(transport: &Transport, source: hyper::Error) -> ClientError {
     ClientError::Cut { endpoint: transport.to_string(), source: Disconnect::Broken(source) }
 }

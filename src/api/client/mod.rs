@@ -10,6 +10,7 @@ mod archive;
 mod call;
 mod error;
 mod exec;
+mod relay;
 mod stream;
 #[cfg(test)]
 mod tests;
@@ -31,6 +32,7 @@ pub use address::{Address, AddressError, DEFAULT_PORT};
 pub use archive::ArchiveSocket;
 pub use error::{ClientError, Disconnect};
 pub use exec::{Exec, ExecEvent};
+pub use relay::RelayedRequest;
 pub use stream::{EventStream, StreamEvent, StreamItem};
 pub use tls::Addresses;
 pub use transport::{Dial, Stream};

@@ -11,7 +11,7 @@ pub(super) fn of(path: &[&str]) -> &'static [Example] {
     all.find(|(command, _)| *command == path).map_or(&[], |(_, examples)| examples)
 }
 
-const EXAMPLES: [(&str, &[Example]); 135] = [
+const EXAMPLES: [(&str, &[Example]); 136] = [
     (
         "",
         &[
@@ -277,6 +277,13 @@ const EXAMPLES: [(&str, &[Example]); 135] = [
             "mill volume release shop/db-data",
             "Detach the volume from a failed node without the usual delay.",
         )],
+    ),
+    (
+        "ui",
+        &[
+            ("mill ui", "Open the dashboard of the current cluster."),
+            ("mill ui --no-open --port 8440", "Print a link, for example for a tunnel with `ssh -L`."),
+        ],
     ),
     (
         "console",
