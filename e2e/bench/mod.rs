@@ -20,6 +20,7 @@ mod http_load;
 mod idle;
 mod ingress;
 mod load;
+mod logs;
 mod mesh;
 mod network;
 mod peers;
@@ -46,6 +47,7 @@ pub const BENCHES: &[Scenario] = &[
     Scenario { name: "bench_writes", setup: ScenarioSetup::Node(writes::through_the_api) },
     Scenario { name: "bench_sockets", setup: ScenarioSetup::Node(sockets::bind_and_connect) },
     Scenario { name: "bench_tasks", setup: ScenarioSetup::Node(tasks::spawned) },
+    Scenario { name: "bench_logs", setup: ScenarioSetup::Node(logs::beside_grep) },
     Scenario { name: "bench_start", setup: ScenarioSetup::Node(start::to_ready) },
     // These take minutes, and need restic, etcd, Docker and wireguard-go.
     Scenario { name: "bench_backups", setup: ScenarioSetup::Node(backups::beside_restic) },

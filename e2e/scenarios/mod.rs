@@ -21,6 +21,7 @@ mod cloud;
 mod compose;
 mod compose_data;
 mod daemon_down;
+mod day_two;
 mod disks;
 mod endurance;
 mod environments;
@@ -129,6 +130,7 @@ pub const CORE: &[Scenario] = &[
     like_docker::DATA,
     compose_data::KEEPS,
     environments::PREVIEWS,
+    day_two::DAY_TWO,
     applications::OFFICE,
     secrets::SECRETS,
     disks::FAILS,
