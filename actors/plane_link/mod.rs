@@ -235,7 +235,7 @@ impl<L: Logs, O: Launcher> PlaneLink<L, O> {
         self.sent_dns.clone_from(&self.dns);
     }
 
-    async fn sent(&mut self, ctx: &Hand<L, O>, result: Result<u64, LinkError>) {
+    fn sent(&mut self, ctx: &Hand<L, O>, result: Result<u64, LinkError>) {
         self.sending = None;
         match result {
             Ok(revision) => {
@@ -245,7 +245,6 @@ impl<L: Logs, O: Launcher> PlaneLink<L, O> {
                     served.names.clone_from(&self.sent_dns);
                 });
                 self.attempts = 0;
-                self.streams.installed(revision).await;
                 self.send(ctx);
             }
             Err(error) => {
@@ -283,12 +282,12 @@ impl<L: Logs, O: Launcher> PlaneLink<L, O> {
                 );
             }
             alloc::OutputEvent::Ended { name } => self.streams.ended(&name),
-            alloc::OutputEvent::Forget { alloc } => self.streams.forget(alloc, self.revision + 1).await,
+            alloc::OutputEvent::Forget { alloc } => self.streams.forget(alloc).await,
             alloc::OutputEvent::All(outputs) => {
                 if let Err(error) = self.args.plane.keep_small().await {
                     warn!(%error, "what the plane says can't be kept small");
                 }
-                if !self.streams.compare(&outputs, self.revision + 1).await {
+                if !self.streams.compare(&outputs).await {
                     return;
                 }
             }
@@ -354,7 +353,7 @@ impl<L: Logs, O: Launcher> kit::Actor for PlaneLink<L, O> {
             }
             Msg::Connected(result) => self.connected(ctx, result?).await?,
             Msg::Followed(result) => self.followed(ctx, result?).await?,
-            Msg::Sent(result) => self.sent(ctx, result?).await,
+            Msg::Sent(result) => self.sent(ctx, result?),
             Msg::PlaneEnded(result) => self.plane_ended(result)?,
             Msg::Lent(ended) => ended?,
             Msg::Again => self.connect(ctx),

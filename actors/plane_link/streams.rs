@@ -1,6 +1,6 @@
 //! Tracks the existing streams and the processes that hold their pipes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use mill_control::node::Outputs;
 use mill_drivers::error_chain;
@@ -26,8 +26,8 @@ struct Open<H> {
 pub(super) struct Streams<L: Logs> {
     logs: L,
     open: BTreeMap<StreamName, Open<L::PipeHandle>>,
-    /// Allocs whose logs are gone, by the revision that has the plane let go of them.
-    forgotten: BTreeMap<AllocId, u64>,
+    /// Forgotten allocs whose logs are retired once their pipes are drained.
+    forgotten: BTreeSet<AllocId>,
 }
 
 impl<L: Logs> Streams<L> {
@@ -38,7 +38,7 @@ impl<L: Logs> Streams<L> {
             let _held = logs.hold(&name).await?;
             open.insert(name, Open { _held, found: true, ended: false, ended_in: None });
         }
-        Ok(Self { logs, open, forgotten: BTreeMap::new() })
+        Ok(Self { logs, open, forgotten: BTreeSet::new() })
     }
 
     pub(super) fn count(&self) -> usize {
@@ -51,6 +51,7 @@ impl<L: Logs> Streams<L> {
         container: &ContainerName,
         workload: &Workload,
     ) -> Result<OutputPipes, LogError> {
+        self.forgotten.remove(&container.alloc);
         for name in both(container) {
             let _held = self.logs.hold(&name).await?;
             self.open.insert(name, Open { _held, found: false, ended: false, ended_in: None });
@@ -71,7 +72,7 @@ impl<L: Logs> Streams<L> {
     }
 
     /// Ends streams of containers that are gone, forgets allocs that are; says whether there was any.
-    pub(super) async fn compare(&mut self, outputs: &Outputs, revision: u64) -> bool {
+    pub(super) async fn compare(&mut self, outputs: &Outputs) -> bool {
         let mut any = false;
         for (name, open) in &mut self.open {
             if !open.ended && !outputs.may_come(&name.alloc, name.incarnation) {
@@ -87,7 +88,7 @@ impl<L: Logs> Streams<L> {
             }
         };
         for alloc in with_logs.into_iter().filter(|alloc| !outputs.may_be_read(alloc)) {
-            self.forget(alloc, revision).await;
+            self.forget(alloc).await;
             any = true;
         }
         any
@@ -122,30 +123,22 @@ impl<L: Logs> Streams<L> {
         if let Err(error) = self.logs.release(name).await {
             warn!(stream = %name, %error, "a drained pipe can't be removed");
         }
+        self.retire_if_drained(&name.alloc).await;
     }
 
-    /// Retires an alloc's logs: at once, and again when the plane has let go of them by this revision, since it may
-    /// write in between.
-    pub(super) async fn forget(&mut self, alloc: AllocId, revision: u64) {
-        self.open.retain(|name, _| name.alloc != alloc);
-        self.retire(&alloc).await;
-        self.forgotten.insert(alloc, revision);
-    }
-
-    /// The plane has installed this revision.
-    pub(super) async fn installed(&mut self, installed: u64) {
-        let due = self.forgotten.iter().filter(|(_, revision)| **revision <= installed);
-        let due: Vec<AllocId> = due.map(|(alloc, _)| alloc.clone()).collect();
-        for alloc in due {
-            self.forgotten.remove(&alloc);
-            let back = self.open.keys().any(|name| name.alloc == alloc);
-            if !back {
-                self.retire(&alloc).await;
-            }
+    /// Ends the streams of an alloc. Its logs stay in place until the plane has copied the last lines from their pipes.
+    pub(super) async fn forget(&mut self, alloc: AllocId) {
+        for (_, open) in self.open.iter_mut().filter(|(name, _)| name.alloc == alloc) {
+            open.ended = true;
         }
+        self.forgotten.insert(alloc.clone());
+        self.retire_if_drained(&alloc).await;
     }
 
-    async fn retire(&self, alloc: &AllocId) {
+    async fn retire_if_drained(&mut self, alloc: &AllocId) {
+        if self.open.keys().any(|name| name.alloc == *alloc) || !self.forgotten.remove(alloc) {
+            return;
+        }
         if let Err(error) = self.logs.retire(alloc).await {
             warn!(%alloc, error = error_chain(&error), "failed to retire an alloc's logs");
         }

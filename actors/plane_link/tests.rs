@@ -288,6 +288,26 @@ async fn a_forgotten_allocs_logs_move_to_those_of_its_service() {
 }
 
 #[tokio::test]
+async fn last_lines_of_an_alloc_that_is_forgotten_without_a_plane_are_retained() {
+    use mill_drivers::logs::Logs as _;
+    let planes = Planes::new();
+    let link = link(&planes).await;
+    let pipes = open(&link.root(), 1).await;
+    until("the plane has tables", async || observed(&link).await["acknowledged"] != 0).await;
+    planes.kill();
+    drop(print(&pipes.stderr, "panic\n"));
+    link.root().tell(Msg::Streams(alloc::OutputEvent::Forget { alloc: alloc_id() })).unwrap();
+    until("nothing is left", async || !planes.path().join("allocs/web-7k2f").exists()).await;
+    let [log] = planes.logs().retained(None).await.unwrap().try_into().unwrap();
+    let output = planes.logs().read_retained(&log, Query::default()).await.unwrap();
+    assert_eq!(output.collect().await.unwrap()[0].bytes, "panic\n");
+    let files = std::fs::read_dir(planes.path().join(format!("logs/{log}"))).unwrap();
+    let mut names: Vec<_> = files.map(|file| file.unwrap().file_name()).collect();
+    names.sort();
+    assert_eq!(names, ["owner", "stderr.1.0.index", "stderr.1.0.log"], "no pipe is left");
+}
+
+#[tokio::test]
 async fn what_was_told_to_a_link_that_was_down_is_made_up_for() {
     let planes = Planes::new();
     let link = link(&planes).await;
