@@ -155,7 +155,7 @@ async fn access_ends<B: Backend>(caller: Caller, server: Server<B>) -> ApiError 
     let mut published = server.published.cluster.subscribe();
     let is_gone = |cluster: &Arc<Cluster>| !cluster.tokens.values().any(|known| known.id == token);
     let revoked = async {
-        // The state is no longer published. The daemon is ending, and reports that itcaller.
+        // The state is no longer published. The daemon is ending, and reports that itself.
         if published.wait_for(is_gone).await.is_err() {
             std::future::pending::<()>().await;
         }
