@@ -89,7 +89,10 @@ impl OpenSegment {
     /// Moves forward to `position`, and to the record that covers it.
     pub(super) fn seek(&mut self, position: u64) -> io::Result<()> {
         // One that ends exactly here is looked at: it may still grow, and the gap after it is here too.
-        self.slot = self.slot.max(index::partition(&self.index, |record| record.end < position)?);
+        let is_before = |record: Record| record.end < position;
+        if index::read(&self.index, self.slot)?.is_some_and(is_before) {
+            self.slot = self.slot.max(index::partition(&self.index, is_before)?);
+        }
         self.position = position;
         Ok(())
     }

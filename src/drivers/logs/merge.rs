@@ -20,6 +20,9 @@ use super::{Chunk, Pattern, Query, Stream};
 const BATCH_CHUNKS_MAX: usize = 256;
 const BATCH_BYTES_MAX: usize = 256 << 10;
 
+/// Bytes up to which matching lines are joined: those of a chunk that is read without a search.
+const MATCHES_BYTES_MAX: usize = 64 << 10;
+
 /// Bytes read at a time, backwards.
 const BLOCK_BYTES: u64 = 16 << 10;
 
@@ -52,6 +55,22 @@ pub(super) struct Batch {
     pub(super) ended: bool,
     /// A line has begun and waits for its end.
     pub(super) partial: bool,
+}
+
+impl Batch {
+    /// Adds the matches of a search. Those with the same time share a chunk, since each chunk costs an event of the API.
+    fn add_matches(&mut self, chunk: Chunk) {
+        let origin = |chunk: &Chunk| (chunk.at, chunk.incarnation, chunk.stream, chunk.missing);
+        let has_room = |last: &Chunk| last.bytes.len() + chunk.bytes.len() <= MATCHES_BYTES_MAX;
+        match self.chunks.last_mut() {
+            Some(last) if chunk.missing.is_none() && origin(last) == origin(&chunk) && has_room(last) => {
+                let mut bytes = Vec::from(std::mem::take(&mut last.bytes));
+                bytes.extend_from_slice(&chunk.bytes);
+                last.bytes = bytes.into();
+            }
+            _ => self.chunks.push(chunk),
+        }
+    }
 }
 
 impl Merge {
@@ -119,7 +138,10 @@ impl Merge {
             };
             if let Some(chunk) = self.without_skipped(chunk) {
                 bytes += chunk.bytes.len();
-                batch.chunks.push(chunk);
+                match self.pattern {
+                    Some(_) => batch.add_matches(chunk),
+                    None => batch.chunks.push(chunk),
+                }
             }
         }
         Ok(batch)

@@ -74,6 +74,18 @@ async fn match_in_a_line_that_is_longer_than_a_block_is_found() {
 }
 
 #[tokio::test]
+async fn distant_matches_share_a_chunk_only_if_they_have_the_same_time() {
+    let rig = Rig::new();
+    let mut running = Running::begin(&rig, 1, Stream::Stdout).await;
+    let misses = "miss\n".repeat(600);
+    running.print(&format!("hit 1\n{misses}hit 2\n{misses}")).await;
+    rig.at(60_000);
+    running.print("hit 3\n").await;
+    let found = rig.logs().read(&alloc(), grep("hit")).await.unwrap().collect().await.unwrap();
+    assert_eq!(Vec::from_iter(found.iter().map(|chunk| &chunk.bytes)), ["hit 1\nhit 2\n", "hit 3\n"]);
+}
+
+#[tokio::test]
 async fn follower_gets_new_matches_and_ends_at_its_time() {
     let rig = Rig::new();
     let mut running = Running::begin(&rig, 1, Stream::Stdout).await;
