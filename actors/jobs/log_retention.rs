@@ -16,11 +16,13 @@ pub(super) struct LogRetention<O> {
     context: JobContext<O>,
     /// The settings and the projects of the last run. `None` until the node has caught up with the leader.
     applied: Option<(ClusterSettings, BTreeSet<ProjectName>)>,
+    /// True if the last run found a project removed. The logs of its last containers may be retired only afterwards.
+    has_lost_project: bool,
 }
 
 impl<O> LogRetention<O> {
     pub(super) const fn new(context: JobContext<O>) -> Self {
-        Self { context, applied: None }
+        Self { context, applied: None, has_lost_project: false }
     }
 }
 
@@ -35,7 +37,11 @@ impl<O: NodeDrivers> Job for LogRetention<O> {
         let is_due = |cluster: &Arc<Cluster>| {
             cluster.settings != *settings || !projects.iter().all(|name| cluster.projects.contains_key(name))
         };
-        let _ = timeout(node.timings.collect_every, node.until(is_due)).await;
+        let pause = match self.has_lost_project {
+            true => node.timings.log_drain_deadline,
+            false => node.timings.collect_every,
+        };
+        let _ = timeout(pause, node.until(is_due)).await;
     }
 
     async fn run(&mut self, (): ()) -> JobResult {
@@ -55,7 +61,8 @@ impl<O: NodeDrivers> Job for LogRetention<O> {
             allocs: allocs.map(|alloc| (alloc.id.clone(), alloc.workload.clone())).collect(),
             projects: cluster.projects.keys().cloned().collect(),
         };
-        self.applied = Some((settings.clone(), retention.projects.clone()));
+        let earlier = self.applied.replace((settings.clone(), retention.projects.clone()));
+        self.has_lost_project = earlier.is_some_and(|(_, projects)| !projects.is_subset(&retention.projects));
         let pruned = node.outside.logs().prune(retention).await;
         pruned.map_err(|error| JobError::because("old logs can't be removed", &error))?;
         Ok("the logs are within their limits".to_owned())
