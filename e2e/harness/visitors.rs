@@ -187,10 +187,11 @@ impl Http2 {
     }
 }
 
+/// Doesn't wait for `ready`: a server that is stopping may answer with GOAWAY at once, which the first request handles.
 async fn connect(at: SocketAddr) -> Result<SendRequest<Bytes>, Failed> {
     let stream = tokio::net::TcpStream::connect(at).await.or_fail(at)?;
     stream.set_nodelay(true).or_fail(at)?;
     let (requests, connection) = h2::client::handshake(stream).await.or_fail(at)?;
     tokio::spawn(connection);
-    requests.ready().await.or_fail(at)
+    Ok(requests)
 }
