@@ -89,7 +89,7 @@ pub(crate) struct Channels {
     pub installed: watch::Sender<u64>,
     /// The addresses of this node's containers that its kernel and its name server know.
     pub known_addresses: watch::Sender<BTreeSet<std::net::Ipv4Addr>>,
-    pub volumes: VolumeProgress,
+    pub volumes: Arc<VolumeProgress>,
     /// File servers of this node's containers that don't answer.
     pub silent_servers: watch::Sender<BTreeSet<String>>,
 }

@@ -19,7 +19,7 @@ use tracing::{debug, info, warn};
 
 use super::check::Checker;
 use super::launch::{LaunchInputs, covered, launch};
-use super::mounts::{mounts, prepare_directories, until_ready};
+use super::mounts::{check_data, mounts, prepare_directories, until_ready};
 use super::network::{ContainerNetwork, until_known, until_owner_runs};
 use super::streams::{OutputEvent, OutputPipes};
 use super::{Alloc, Msg, layer};
@@ -160,11 +160,12 @@ impl<D: Drivers> Alloc<D> {
             if assignment.seeded_from.is_some() { SEED_DEADLINE } else { timings.runtime_deadline };
         let start = async move {
             let ready = async {
-                until_ready(&home, &assignment, &timings).await;
-                until_owner_runs(&home, &assignment, &timings).await
+                until_ready(&home, &assignment, &timings).await?;
+                Ok(until_owner_runs(&home, &assignment, &timings).await)
             };
-            let Some(owner) = stopping.run_until_cancelled(ready).await else {
-                return Input::StartFailed { incarnation, failure: unwanted() };
+            let owner = match stopping.run_until_cancelled(ready).await.unwrap_or_else(|| Err(unwanted())) {
+                Ok(owner) => owner,
+                Err(failure) => return Input::StartFailed { incarnation, failure },
             };
             until_known(&home, &assignment, &timings).await;
             if let Some(ports) = replaced(&agent, &checker, &timings).await {
@@ -173,6 +174,7 @@ impl<D: Drivers> Alloc<D> {
             let make = async {
                 let pins = &assignment.container.pins;
                 let secrets = home.secrets.open(home.drivers.seal(), pins, timings.ask_deadline).await?;
+                check_data(&home, &assignment).await?;
                 let (mounts, _kept_mounted) = mounts(&home.drivers, &assignment, &timings).await?;
                 let _writer_starts = prepare_directories(&home, &assignment).await?;
                 let layer = layer::make(&home.drivers, &assignment).await?;

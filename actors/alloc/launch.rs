@@ -26,6 +26,8 @@ pub(super) enum LaunchError {
     Image(#[source] Box<PullError>),
     #[error("volume `{name}` can't be mounted")]
     Volume { name: String, source: VolumeError },
+    #[error("volume `{name}` can't be created: {cause}")]
+    NotCreated { name: String, cause: String },
     #[error("the place for what it writes outside of its volumes can't be made")]
     Layer(#[source] VolumeError),
     #[error(

@@ -44,6 +44,7 @@ use crate::metrics::ContainerOomKills;
 use crate::recipient::Recipient;
 use crate::secrets::SealedSecrets;
 use crate::services::Resolvers;
+use crate::volumes::VolumeProgress;
 use crate::{agent, images};
 
 pub(crate) use mounts::ping;
@@ -98,6 +99,8 @@ pub struct AllocContext<D> {
     pub resolvers: Resolvers,
     /// The addresses of the containers that the node's tables know.
     pub known_addresses: watch::Receiver<BTreeSet<Ipv4Addr>>,
+    /// The work of the node's volume actors.
+    pub volumes: Arc<VolumeProgress>,
     /// Paths that containers may mount.
     pub mounts: Vec<String>,
     /// Paths that restricted mounts must not expose.

@@ -4,6 +4,7 @@ use std::io;
 use std::sync::Arc;
 
 use mill_alloc::Assignment;
+use mill_control::node::storage::{are_created, local_volumes, required_data};
 use mill_drivers::bind_source::BindSource;
 use mill_drivers::containers::{Mount, MountOwner};
 use mill_drivers::node_drivers::Drivers;
@@ -17,14 +18,15 @@ use tokio::time::{sleep, timeout};
 use super::AllocContext;
 use super::launch::LaunchError;
 use super::layer::{is_part_of_layer, temporary_volumes};
+use crate::volumes::require_data;
 
-/// Waits until the node has the alloc's cloud volumes, and can open its secrets. After a reboot that takes a while, and is
+/// Waits until the node has the alloc's volumes, and can open its secrets. After a reboot that takes a while, and is
 /// no failure of the alloc.
 pub(super) async fn until_ready<D: Drivers>(
     home: &AllocContext<D>,
     assignment: &Assignment,
     timings: &Timings,
-) {
+) -> Result<(), LaunchError> {
     let has_disk = |mount: &VolumeMount| {
         let id = VolumeId::new(&assignment.workload.project, &mount.name);
         // In this order: a state that has given the volume back to this node has ended its earlier users.
@@ -32,23 +34,39 @@ pub(super) async fn until_ready<D: Drivers>(
             && home.cluster.borrow().allocs.get(&assignment.alloc).is_some_and(|alloc| alloc.is_live())
     };
     let container = &assignment.container;
-    // A node that returns after a failover would start the old writer with an empty volume, until the order to stop arrives.
-    let has_lost_volume = || {
-        let cluster = home.cluster.borrow();
-        let mut volumes = cluster.volumes_of(&assignment.workload.project, container);
-        volumes.any(|(id, volume)| volume.stamp() != assignment.stamps.get(&id.name).copied())
-            && !cluster.allocs.get(&assignment.alloc).is_some_and(|alloc| alloc.is_live())
-    };
     // The restore of a directory is found in this node's state, which may be behind the leader's order.
     let has_restored_directory =
         assignment.stamps.keys().any(|name| container.volumes.iter().all(|it| it.name != *name));
+    let mut changes = home.cluster.clone();
     while !container.pins.is_empty() && home.drivers.seal().is_sealed()
         || has_restored_directory && !home.cluster.borrow().allocs.contains_key(&assignment.alloc)
-        || has_lost_volume()
+        || !are_created(&changes.borrow_and_update(), assignment)
         || !container.cloud_volumes().all(has_disk)
     {
-        sleep(timings.readiness_look).await;
+        for id in local_volumes(assignment) {
+            if let Some(cause) = home.volumes.creation_error(&id) {
+                return Err(LaunchError::NotCreated { name: id.name.to_string(), cause });
+            }
+        }
+        tokio::select! {
+            Ok(()) = changes.changed() => {}
+            () = sleep(timings.readiness_look) => {}
+        }
     }
+    Ok(())
+}
+
+/// Fails if one of the alloc's volumes or directories is missing.
+pub(super) async fn check_data<D: Drivers>(
+    home: &AllocContext<D>,
+    assignment: &Assignment,
+) -> Result<(), LaunchError> {
+    let cluster = Arc::clone(&home.cluster.borrow());
+    for id in required_data(&cluster, assignment, &home.node) {
+        let checked = require_data(home.drivers.volumes(), &cluster, &id).await;
+        checked.map_err(|source| LaunchError::Volume { name: id.name.to_string(), source })?;
+    }
+    Ok(())
 }
 
 /// Installs the restored data of the alloc's directories. The caller keeps the result until the container runs.

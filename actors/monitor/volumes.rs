@@ -120,6 +120,7 @@ pub(crate) fn describe(view: &View<'_>, id: &VolumeId) -> Option<Volume> {
         created_at: volume.created_at,
         deleted: volume.is_deleted,
         damaged: false,
+        missing: volume.is_missing(),
         set_aside: vec![],
         moving_to: cluster
             .transfer_of(id)

@@ -91,6 +91,7 @@ impl<O: NodeDrivers> Node<O> {
             known_addresses: self.channels.known_addresses.subscribe(),
             starts: alloc::StartLimiter::new(self.args.settings.capacity.cpu),
             oom_kills: oom_kills.subscribe(),
+            volumes: Arc::clone(&self.channels.volumes),
             mounts: self.args.settings.offer.mounts.clone(),
             private_paths: self.args.settings.private_paths.clone(),
         };

@@ -10,6 +10,7 @@
 mod expiry;
 mod file_servers;
 mod operations;
+mod presence;
 mod progress;
 mod provider;
 mod servers;
@@ -28,6 +29,7 @@ use serde_json::{Value, json};
 use strum::IntoStaticStr;
 use tokio::time::Instant;
 
+pub(crate) use presence::require_data;
 pub use progress::{VolumeProgress, VolumeTrouble};
 pub(crate) use service::{Connection, TransferService};
 

@@ -23,6 +23,8 @@ pub struct VolumeProgress {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct VolumeTrouble {
     pub(crate) transfer: Option<TransferId>,
+    /// True if the node's disk has refused to create the volume.
+    pub(crate) prevents_creation: bool,
     /// Names the work, such as "move from node-2".
     pub(crate) activity: String,
     pub(crate) error: String,
@@ -66,6 +68,11 @@ impl VolumeProgress {
 
     pub(crate) fn transfer_trouble(&self, id: TransferId) -> Option<VolumeTrouble> {
         self.troubles().into_iter().map(|(_, trouble)| trouble).find(|trouble| trouble.transfer == Some(id))
+    }
+
+    pub(crate) fn creation_error(&self, volume: &VolumeId) -> Option<String> {
+        let troubles = lock(&self.troubles).get(volume)?.upgrade()?;
+        troubles.iter().find(|trouble| trouble.prevents_creation).map(|trouble| trouble.error.clone())
     }
 
     /// Returns the work that keeps failing.

@@ -12,7 +12,9 @@ use mill_drivers::node_drivers::NodeDrivers;
 use mill_fsm::{Command, DataCommand};
 use mill_model::VolumeId;
 use mill_model::text::space;
-use mill_volume::{Activity, Context, Effect, Input, Operation, OperationResult, VolumeStateMachine};
+use mill_volume::{
+    Activity, Context, Effect, ErrorKind, Input, Operation, OperationResult, VolumeStateMachine,
+};
 use serde_json::{Value, json};
 use strum::IntoStaticStr;
 use tokio::time::Instant;
@@ -106,7 +108,10 @@ impl<O: NodeDrivers> Actor for Volume<O> {
                 let name = status.activity.describe(context);
                 let bytes = self.bytes_of(status.activity).filter(|bytes| *bytes > 0);
                 let progress = bytes.map(|bytes| format!(", {}", space(bytes))).unwrap_or_default();
-                summary.push(format!("{name}: {}{progress}", status.phase));
+                // Every volume has this check, so it is only of interest when it fails.
+                if !matches!(status.activity, Activity::Check(_)) || status.trouble.is_some() {
+                    summary.push(format!("{name}: {}{progress}", status.phase));
+                }
                 activities.push(json!({
                     "activity": name,
                     "phase": status.phase,
@@ -195,6 +200,8 @@ impl<O: NodeDrivers> Volume<O> {
                 let trouble = status.trouble?;
                 Some(VolumeTrouble {
                     transfer: if let Activity::Receive(id) = status.activity { Some(*id) } else { None },
+                    prevents_creation: matches!(status.activity, Activity::Create(_))
+                        && trouble.error.kind == ErrorKind::Failed,
                     activity: status.activity.describe(context),
                     error: trouble.error.message.clone(),
                     failures: trouble.failures,

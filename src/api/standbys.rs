@@ -15,7 +15,7 @@ pub const PREVIEW: Endpoint<VolumeId, (), FailoverPreview> =
     Endpoint::get(PATH, "Show what a failover of a volume would do")
         .refusals(&[Code::Conflict, Code::Unplaceable]);
 pub const FAIL_OVER: Endpoint<VolumeId, (), Transfer> = Endpoint::post(PATH, "Start a failover to a volume's standby copy")
-    .details("The volume's node must be down or removed. Writes since the last sync are lost. Volumes that are synced together fail over together.")
+    .details("The volume's node must be down or removed, or its data must be missing. Writes since the last sync are lost. Volumes that are synced together fail over together.")
     .effect(Effect::Write)
     .refusals(&[Code::Unplaceable]);
 

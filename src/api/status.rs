@@ -103,6 +103,8 @@ pub enum Alarm {
     VolumeFull,
     /// A volume has next to no room left.
     VolumeCritical,
+    /// A node doesn't find the data of a volume.
+    VolumeMissing,
     /// The file system of a volume has errors.
     VolumeDamaged,
     /// A node had foreign data under the name of a new volume.
@@ -133,7 +135,7 @@ pub enum Alarm {
     Shipping,
 }
 
-mill_model::every!(Alarm: LogTrouble, NoLeader, Halted, Unmapped, Ingress, Certificate, Backup, StoreBackup, Store, Verification, Apart, Runtime, VolumeFull, VolumeCritical, VolumeDamaged, VolumeSetAside, VolumeWaits, VolumeStuck, Standby, VolumeDiverged, FileServer, Sealed, DiskFilling, DiskFull, PasswordExpires, ClockSet, Notification, Shipping);
+mill_model::every!(Alarm: LogTrouble, NoLeader, Halted, Unmapped, Ingress, Certificate, Backup, StoreBackup, Store, Verification, Apart, Runtime, VolumeFull, VolumeCritical, VolumeMissing, VolumeDamaged, VolumeSetAside, VolumeWaits, VolumeStuck, Standby, VolumeDiverged, FileServer, Sealed, DiskFilling, DiskFull, PasswordExpires, ClockSet, Notification, Shipping);
 
 impl Alarm {
     pub const fn as_str(self) -> &'static str {
@@ -152,6 +154,7 @@ impl Alarm {
             Self::Runtime => "a node's containerd doesn't answer",
             Self::VolumeFull => "a volume is nearly full",
             Self::VolumeCritical => "a volume is nearly full, and its writes are about to fail",
+            Self::VolumeMissing => "a volume's data is missing",
             Self::VolumeDamaged => "a volume is damaged",
             Self::VolumeSetAside => "foreign data had a volume's name",
             Self::VolumeWaits => "a cloud volume waits",
@@ -185,6 +188,7 @@ impl Alarm {
             Self::Apart => "nodes_apart",
             Self::Runtime => "runtime",
             Self::VolumeFull | Self::VolumeCritical => "volume_full",
+            Self::VolumeMissing => "volume_missing",
             Self::VolumeDamaged => "volume_damaged",
             Self::VolumeSetAside => "volume_set_aside",
             Self::VolumeWaits => "volume_waits",
@@ -212,6 +216,7 @@ impl Alarm {
                 | Self::Apart
                 | Self::Runtime
                 | Self::VolumeCritical
+                | Self::VolumeMissing
                 | Self::VolumeDamaged
                 | Self::FileServer
                 | Self::Sealed
@@ -264,6 +269,7 @@ impl Alarm {
             Self::StoreBackup => backups::BACKUP_MISSING,
             Self::Store => backups::STORE_DAMAGED,
             Self::Verification => backups::VERIFICATION_FAILED,
+            Self::VolumeMissing => volumes::VOLUME_MISSING,
             Self::VolumeDamaged => volumes::VOLUME_DAMAGED,
             Self::VolumeSetAside => volumes::VOLUME_SET_ASIDE,
             Self::VolumeWaits => provider::VOLUME_WAITS,

@@ -42,6 +42,10 @@ pub(crate) const VOLUME_STUCK: Advice = Advice::mend(
     "fix the cause that the warning names; Mill retries every few seconds, and `mill volume cancel VOLUME` cancels a move or a restore",
 );
 
+pub(crate) const VOLUME_MISSING: Advice = Advice::mend(
+    "a disk isn't mounted, or a directory was removed: containers with the volume don't start, and its backups and standby copy are left as they are",
+    "mount the disk or put the directory back, and the services start. If the data is lost, run `mill volume failover VOLUME` for a standby copy, `mill volume restore VOLUME` for a backup, or `mill volume reset VOLUME` to start empty",
+);
 pub(crate) const VOLUME_FULL: Advice = Advice::mend(
     "once the volume is full, the service's writes fail; the node and other services aren't affected",
     "delete unneeded files, or increase the volume's `size` and deploy",
@@ -101,6 +105,9 @@ pub struct Volume {
     /// True if its file system has errors, and can't be written until it is repaired.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub damaged: bool,
+    /// True if its node doesn't find its data. No container starts with it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub missing: bool,
     /// Paths on its node of foreign data that had its name.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub set_aside: Vec<String>,

@@ -7,6 +7,7 @@ use mill_api::Api;
 use mill_api::deploys::Deploy;
 use mill_api::plan::{Plan, Warning, WarningCode};
 use mill_local::git;
+use mill_model::spec::paths_overlap;
 use mill_model::{Commit, DeployId};
 
 use super::compose::identity;
@@ -152,7 +153,13 @@ pub(super) async fn prepare_mounts(
         let plan = api.plan(&deployment.request).await.map_err(|error| deployment.refused(error))?;
         super::volume::create::seed(ui, api, &plan, seeds).await?;
     }
+    let volumes = if missing_directories(deployment).is_empty() { vec![] } else { api.volumes().await? };
+    let lost: Vec<&String> = volumes.iter().filter(|it| it.missing).flat_map(|it| &it.directory).collect();
     for path in missing_directories(deployment) {
+        // A new directory would be in the way of the one that has the data.
+        if lost.iter().any(|directory| paths_overlap(directory, path)) {
+            continue;
+        }
         std::fs::create_dir_all(path).map_err(|error| {
             let failed = CliError::new(Exit::Failed, format!("the directory {path} can't be created"));
             failed.source(&error).hint("a service mounts it: create it, or correct its path")

@@ -26,6 +26,7 @@ use crate::image::NewImage;
 use crate::keys::{KeyRotation, ResealedValues};
 use crate::node::Admission;
 use crate::notify::NotifyCommand;
+use crate::presence::PresenceReport;
 use crate::rebalance::RebalanceEnd;
 use crate::rejected::Rejected;
 use crate::shipping::Shipping;
@@ -319,6 +320,7 @@ pub enum DataCommand {
     /// Ends the wait for a volume whose restore can't begin, for this reason.
     FailRecovery(VolumeId, String),
     Standby(Vec<VolumeId>, StandbyStep),
+    ReportPresence(PresenceReport),
 }
 
 impl From<DataCommand> for Command {

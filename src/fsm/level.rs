@@ -51,7 +51,8 @@ use crate::wire::options::further;
 ///     Standby copies of volumes. Containers with their own network. Docker's lifecycle. Drains that leave volumes.
 ///     Patterns in the scopes of tokens. Previews and purges. Conditional writes of secrets. Retention of logs.
 ///     Commits of deploys. Maintenance pages.
-pub const LEVEL: u32 = 19;
+/// 20. The presence of volumes' data.
+pub const LEVEL: u32 = 20;
 
 /// The first at which a node may say what it is known by in the mesh.
 pub const MESH_KEYS: u32 = 4;
@@ -198,6 +199,9 @@ pub const COMMITS: u32 = 19;
 /// The first level at which a project can have a maintenance page.
 const MAINTENANCE: u32 = 19;
 
+/// The first level at which the state records whether a volume's node has its data.
+pub const PRESENCE: u32 = 20;
+
 /// Levels before this one have no cluster any more: what they know isn't told apart from it.
 const OLDEST: u32 = 2;
 
@@ -280,6 +284,7 @@ impl DataCommand {
             | Self::SetSchedule(_)
             | Self::StoreVerified(_)
             | Self::FailRecovery(..) => BACKUP_SETS,
+            Self::ReportPresence(_) => PRESENCE,
             Self::Standby(..) => STANDBYS,
             Self::BeginTransfer(new) if new.is_failover() => STANDBYS,
             Self::BeginTransfer(new) if new.from().is_none() && new.volumes.len() > 1 => BACKUP_SETS,

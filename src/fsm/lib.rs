@@ -27,6 +27,7 @@ pub mod layer;
 pub mod level;
 pub mod node;
 pub mod notify;
+pub mod presence;
 pub mod project;
 pub mod purge;
 pub mod rebalance;

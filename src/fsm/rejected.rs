@@ -266,8 +266,10 @@ pub enum DataRefusal {
     FormerDirectory(VolumeId),
     #[error("this cluster is a rehearsal, so it doesn't write to the backup store or use cloud volumes")]
     Rehearsal,
-    #[error("the node of `{0}` has left the cluster, and its standby copy may have the newest data")]
+    #[error("`{0}` has lost its data or its node, and its standby copy may have the newest data")]
     OnlyStandby(VolumeId),
+    #[error("the data of `{0}` is missing from its node")]
+    Missing(VolumeId),
 }
 
 /// Reason for a permanent stop of applying entries on this node, until it is upgraded or repaired.

@@ -11,6 +11,7 @@
 //!   was given up while it was away. The stamp tells them apart.
 
 use mill_model::spec::VolumeMount;
+use mill_model::volume::Fingerprint;
 use mill_model::{
     Bytes, ContainerSpec, NodeId, NodeName, ProjectName, ProjectSpec, Timestamp, VolumeId, Workload,
 };
@@ -20,6 +21,7 @@ use crate::anonymous::VolumeOwner;
 use crate::backup::BackupStatus;
 use crate::cloud::CloudDisk;
 use crate::cluster::Cluster;
+use crate::presence::Presence;
 use crate::project::Project;
 use crate::standby::Standby;
 
@@ -48,6 +50,9 @@ pub struct Volume {
     /// The path on its node, if it stands for the source of a bind mount. Mill never moves or deletes those files.
     pub directory: Option<String>,
     pub standby: Option<Standby>,
+    pub presence: Presence,
+    /// The directory or image in which its node has last found files. `None` if it hasn't found any yet.
+    pub fingerprint: Option<Fingerprint>,
 }
 
 impl Volume {

@@ -91,6 +91,18 @@ pub struct Disk {
     pub grows_to: Option<Bytes>,
 }
 
+/// Identifies a directory or an image on a node's disk. Another one at the same path has another fingerprint.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
+pub struct Fingerprint(pub u64);
+
+/// The result of looking for a volume's data on its node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Inspection {
+    Absent,
+    Empty(Fingerprint),
+    HasFiles(Fingerprint),
+}
+
 /// A copy that is to take a volume's place.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct NewCopy {

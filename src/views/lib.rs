@@ -12,6 +12,7 @@ mod gap;
 pub mod images;
 pub mod inspect;
 mod local_status;
+mod missing_data;
 pub mod nodes;
 pub mod plan;
 pub mod problems;

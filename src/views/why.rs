@@ -11,7 +11,7 @@ use mill_model::{AllocId, AllocStatus, Ended, Failure, Phase, Workload};
 use mill_scheduler::ReplicaFailure;
 
 use super::failures::is_for_memory;
-use super::{PrefetchView, View, allocs, deploys, disks, failures, node_refusals, services};
+use super::{PrefetchView, View, allocs, deploys, disks, failures, missing_data, node_refusals, services};
 
 /// Explains the current state of a workload. `None` if the state has none of this name. Log lines aren't included
 /// yet.
@@ -46,8 +46,9 @@ pub fn reasons(view: &View<'_>, workload: &Workload) -> Vec<Reason> {
             ..reason(String::new())
         });
     let coming = live.iter().filter_map(|alloc| coming(view, alloc));
-    failing
+    missing_data::reasons(view.cluster, workload)
         .into_iter()
+        .chain(failing)
         .chain(disks)
         .chain(unplaced)
         .chain(spawns(view, workload))

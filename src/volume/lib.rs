@@ -20,6 +20,7 @@ mod machine;
 mod operation;
 mod passes;
 mod pause;
+mod presence;
 mod provider;
 mod receive;
 mod runner;

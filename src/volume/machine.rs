@@ -12,6 +12,7 @@ use crate::backup::{self, Backup};
 use crate::cleanup::{Removal, due_leftover};
 use crate::context::Context;
 use crate::disk::{DiskMount, own_disk};
+use crate::presence::{self, Creation, PresenceCheck};
 use crate::receive;
 use crate::runner::{ActivityStatus, Effect, Input, Procedure, Runner};
 use crate::send::Sender;
@@ -20,6 +21,10 @@ use crate::standby::{self, Keeper, Promotion, Syncer};
 /// Work on a volume. An activity starts again when its value changes.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Activity {
+    /// Creates the data of a new volume, with this stamp.
+    Create(Option<Timestamp>),
+    /// Checks that the data with this stamp is still there.
+    Check(Option<Timestamp>),
     /// Looks for the data with this stamp, whose node was removed.
     Adopt(Option<Timestamp>),
     /// Keeps a cloud volume mounted, and unmounts it for a move.
@@ -115,6 +120,7 @@ impl VolumeStateMachine {
             (_, Some(to)) if to == context.node => "arriving".to_owned(),
             (Some(volume), _) if volume.node != context.node => format!("on {}", volume.node_name),
             (_, Some(to)) => format!("leaving for {}", context.name_of(to)),
+            (Some(volume), _) if volume.is_missing() => "missing".to_owned(),
             _ if cluster.data_users(&self.id).next().is_some() => "in use".to_owned(),
             _ => "unused".to_owned(),
         }
@@ -129,6 +135,7 @@ impl VolumeStateMachine {
         let volume = cluster.volumes.get(&self.id);
         let own = volume.filter(|volume| volume.node == node);
         let mut due = self.connections.clone();
+        due.extend(own.and_then(|volume| presence::due_activity(context, &self.id, volume)));
         if let Some(volume) = volume.filter(|volume| may_be_here(cluster, node, volume)) {
             due.insert(Activity::Adopt(volume.stamp()));
         }
@@ -153,7 +160,9 @@ impl VolumeStateMachine {
         }
         if let Some(leftover) = due_leftover(context, &self.id) {
             due.insert(Activity::CleanUp(leftover.clone()));
-        } else if let Some(volume) = own.filter(|volume| volume.is_deleted && volume.disk.is_none()) {
+        } else if let Some(volume) = own.filter(|volume| volume.is_deleted && volume.disk.is_none())
+            && cluster.volume_users(&self.id).next().is_none()
+        {
             due.insert(Activity::Remove(volume.stamp()));
         }
         due
@@ -164,6 +173,8 @@ impl Activity {
     /// Names the activity for `mill actors` and for logs.
     pub fn describe(&self, context: &Context<'_>) -> String {
         let name = match self {
+            Self::Create(_) => "creation",
+            Self::Check(_) => "data check",
             Self::Adopt(_) => "adoption",
             Self::Mount => "cloud disk",
             Self::Unmount => "former cloud disk",
@@ -192,6 +203,8 @@ impl Activity {
 fn procedure(context: &Context<'_>, id: &VolumeId, activity: &Activity) -> Box<dyn Procedure> {
     let id = id.clone();
     match activity {
+        Activity::Create(stamp) => Box::new(Creation::new(id, *stamp)),
+        Activity::Check(_) => Box::new(PresenceCheck::new(id)),
         Activity::Adopt(stamp) => Box::new(Adoption::new(id, *stamp)),
         Activity::Mount => Box::new(DiskMount::new(context, id)),
         Activity::Unmount => Box::new(Removal::of_mount(id)),

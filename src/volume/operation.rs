@@ -10,7 +10,7 @@ use std::time::Duration;
 use mill_fsm::Command;
 use mill_fsm::backup::SavedBackup;
 use mill_model::cloud::{Change, Server, VolumeListing};
-use mill_model::volume::{Disk, NewCopy};
+use mill_model::volume::{Disk, Inspection, NewCopy};
 use mill_model::{AllocId, Bytes, ContainerName, NodeId, Timestamp, TransferId, VolumeId};
 use thiserror::Error;
 
@@ -46,6 +46,13 @@ pub enum Operation {
 /// An operation on this node's data of a volume. Each names the data by its stamp.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum StorageOperation {
+    /// Creates an empty volume, or finds the one of an earlier attempt.
+    Create {
+        stamp: Option<Timestamp>,
+        size: Option<Bytes>,
+    },
+    /// Replies with [`Reply::Inspected`].
+    Inspect(Option<Timestamp>),
     /// Replies with [`Reply::Found`].
     FindData(Option<Timestamp>),
     /// Puts a received copy in the volume's place.
@@ -190,6 +197,7 @@ pub type OperationResult = Result<Reply, OperationError>;
 pub enum Reply {
     Done,
     Found(bool),
+    Inspected(Inspection),
     /// Bytes that the activity has read so far.
     Copied(Bytes),
     Backups(BTreeMap<VolumeId, String>),
@@ -288,7 +296,8 @@ impl Operation {
 impl StorageOperation {
     pub const fn phase(&self) -> &'static str {
         match self {
-            Self::FindData(_) => "looking for data",
+            Self::Create { .. } => "creating",
+            Self::Inspect(_) | Self::FindData(_) => "looking for data",
             Self::Install(_) => "installing the new copy",
             Self::MountDisk(_) => "mounting",
             Self::UnmountDisk => "unmounting",

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use mill_control::leader::transfers::new_transfer;
 use mill_fsm::backup::BackupStatus;
+use mill_fsm::presence::Presence;
 use mill_fsm::transfer::{Leftover, LeftoverKind, Transfer, TransferKind, TransferState, TransferStep};
 use mill_fsm::volume::Volume;
 use mill_fsm::{Cluster, DataCommand};
@@ -33,6 +34,8 @@ fn volume(created_at: u64) -> Volume {
         owner: None,
         directory: None,
         standby: None,
+        presence: Presence::New,
+        fingerprint: None,
     }
 }
 

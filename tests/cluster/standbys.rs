@@ -8,13 +8,12 @@ use mill_api::standbys::{FAIL_OVER, PREVIEW, StandbyStatus};
 use mill_api::status::PROBLEMS;
 use mill_api::transfers::{BEGIN, TransferKind, TransferRequest, TransferState};
 use mill_api::{Api, ClientError, volumes};
-use mill_drivers::volumes::Volumes as _;
 use mill_model::NodeName;
 
 use super::test_cluster::TestCluster;
 use super::transfers::ended;
 use super::until;
-use super::volumes::{advises, id};
+use super::volumes::{advises, hint, id};
 
 const DB: &str = r#"
 project "shop"
@@ -126,26 +125,23 @@ async fn stale_copy_is_a_problem_until_its_node_is_back() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn empty_volume_after_the_loss_of_a_disk_does_not_replace_the_copy() {
-    let (mut town, [home, standby, third]) = with_standby(64).await;
-    let stamp = town.machines[third].cluster().volumes[&id()].stamp();
-    town.machines[home].lose_power().await;
-    town.machines[home].fakes.volumes.remove(&id(), stamp).await.unwrap();
-    town.machines[home].revive().await;
-    town.settles().await;
+async fn missing_volume_keeps_its_copy_and_fails_over_while_its_node_is_up() {
+    let (town, [home, standby, third]) = with_standby(64).await;
+    let directory = rows(&town, home).parent().unwrap().to_owned();
+    fs::remove_dir_all(&directory).unwrap();
+    fs::create_dir(&directory).unwrap();
     let api = town.machines[third].api();
-    assert!(problem(&api, "standby").await.contains("has lost the volume's data"));
-    assert_eq!(town.machines[third].cluster().standby(&id()).unwrap().source_checked_at, None);
-    let node = Some(format!("node-{}", third + 1).parse().unwrap());
-    let request = TransferRequest {
-        kind: TransferKind::Move,
-        node,
-        size: None,
-        backup: None,
-        together: false,
-        only_new: false,
-    };
-    let moved = ended(&api, &api.call(BEGIN, &id(), &request).await.unwrap()).await;
-    assert!(format!("{moved:?}").contains("has lost the volume's data"), "{moved:?}");
+    problem(&api, "volume_missing").await;
+    assert!(problem(&api, "standby").await.contains("its data is missing"));
+
+    for kind in [TransferKind::Move, TransferKind::Import] {
+        let request =
+            TransferRequest { kind, node: None, size: None, backup: None, together: false, only_new: false };
+        assert!(hint(api.call(BEGIN, &id(), &request).await).contains("`mill volume failover shop/data`"));
+    }
+    let begun = api.call(FAIL_OVER, &id(), &()).await.unwrap();
+    assert_eq!(ended(&api, &begun).await.state, TransferState::Done);
+    town.settles().await;
+    assert_eq!([home, standby].map(|machine| town.machines[machine].tags().len()), [0, 1]);
     assert_eq!(fs::read_to_string(rows(&town, standby)).unwrap(), "synced");
 }

@@ -1,5 +1,7 @@
 //! A volume is seen from each node, and its service finds a way on when the volume's node is lost.
 
+use std::fs;
+
 use mill_api::nodes::RemoveQuery;
 use mill_api::transfers::{BEGIN, TransferKind, TransferRequest};
 use mill_api::volumes::{DELETE, GET, RESET};
@@ -40,7 +42,7 @@ pub(super) async fn advises(town: &TestCluster, by: usize, command: &str) {
     .await;
 }
 
-fn hint<T: std::fmt::Debug>(answer: Result<T, ClientError>) -> String {
+pub(super) fn hint<T: std::fmt::Debug>(answer: Result<T, ClientError>) -> String {
     let Err(ClientError::Refused(refused)) = answer else { panic!("{answer:?}") };
     refused.hint.unwrap()
 }
@@ -141,4 +143,31 @@ async fn volume_that_cannot_be_removed_blocks_no_other_and_names_the_cause() {
         api.volumes().await.unwrap().pop().map_or(Ok(()), |it| Err(format!("{it:?}")))
     })
     .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn service_waits_for_missing_data_until_it_returns_or_is_reset() {
+    let (mut town, home, by) = with_database(35).await;
+    let directory = town.machines[home].fakes.volumes.directories(&id()).pop().unwrap();
+    let elsewhere = tempfile::tempdir().unwrap();
+    let api = town.machines[by].api();
+    for returns in [true, false] {
+        town.machines[home].lose_power().await;
+        fs::rename(&directory, elsewhere.path().join("data")).unwrap();
+        town.machines[home].revive().await;
+        advises(&town, by, "mount its disk").await;
+        super::pass(timings().restart_delay(3)).await;
+        assert!(api.call(GET, &id(), &()).await.unwrap().missing);
+        assert!(town.machines[home].tags().is_empty());
+
+        let stamp = town.machines[by].cluster().volumes[&id()].stamp();
+        if returns {
+            fs::rename(elsewhere.path().join("data"), &directory).unwrap();
+        } else {
+            api.call(RESET, &id(), &()).await.unwrap();
+        }
+        town.settles().await;
+        town.agrees().await;
+        assert_eq!(town.machines[by].cluster().volumes[&id()].stamp() == stamp, returns);
+    }
 }

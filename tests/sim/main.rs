@@ -231,6 +231,7 @@ mod tests {
             (SkippedStep::KeepReplaced, "P14"),
             (SkippedStep::Journal, "P14: the standby copy"),
             (SkippedStep::Pause, "P15"),
+            (SkippedStep::DataCheck, "P14"),
         ] {
             let failure = (1..200).step_by(2).find_map(|seed| {
                 let mut world = SimRun::cluster(seed).begin(Log::off());

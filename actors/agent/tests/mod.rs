@@ -172,6 +172,7 @@ impl TestAgent {
             oom_kills: watch::channel(Arc::default()).1,
             mounts: Default::default(),
             private_paths: vec![],
+            volumes: Arc::default(),
         };
         let withdraw: Withdraw = Arc::new(|_| Box::pin(async {}));
         let args = Args { home, pulls: PullProgress::default(), withdraw };

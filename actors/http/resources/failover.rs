@@ -76,15 +76,20 @@ fn check(view: &View<'_>, id: &VolumeId) -> Answer<Failover> {
     let refuse = |reason: String, hint: String| {
         Err(ApiError::new(Code::Conflict, format!("`{id}` can't fail over")).because(reason).hint(hint))
     };
-    if !is_away(cluster, &view.down, volume.node) {
+    let group = cluster.standby_group(id);
+    let is_up = !is_away(cluster, &view.down, volume.node);
+    if is_up && !volume.is_missing() && !group.iter().any(|(_, other, _)| other.is_missing()) {
         let hint =
             format!("`mill volume move {id}` loses no data. If its disk is broken, shut {home} down first");
         return refuse(format!("it is on {home}, which is up"), hint);
     }
-    let restore = format!(
-        "start {home} again. If its disk is lost: `mill remove {home}`, then `mill volume restore {id}`"
-    );
-    let group = cluster.standby_group(id);
+    let restore = if is_up {
+        format!("mount its disk on {home}. If the data is lost: `mill volume restore {id}`")
+    } else {
+        format!(
+            "start {home} again. If its disk is lost: `mill remove {home}`, then `mill volume restore {id}`"
+        )
+    };
     let Some(standby) = &volume.standby else { return refuse("it has no standby copy".to_owned(), restore) };
     let node = view.node_name(standby.node);
     if standby.synced.is_none() {
@@ -92,8 +97,8 @@ fn check(view: &View<'_>, id: &VolumeId) -> Answer<Failover> {
     }
     if view.down.contains(&standby.node) {
         return refuse(
-            format!("its standby copy is on {node}, which is down too"),
-            "start one of the two nodes".to_owned(),
+            format!("its standby copy is on {node}, which is down"),
+            format!("start {node} again"),
         );
     }
     let synced = || group.iter().filter_map(|(id, volume, it)| Some((&id.name, volume.size, it.synced?.at)));

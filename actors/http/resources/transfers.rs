@@ -71,6 +71,12 @@ pub(in crate::http) fn refused(refusal: &DataRefusal) -> ApiError {
             Code::Conflict,
             format!("`mill volume failover {id}` uses the copy, and `mill volume reset {id}` discards it"),
         ),
+        DataRefusal::Missing(id) => (
+            Code::Conflict,
+            format!(
+                "mount its disk first. If the data is lost, use `mill volume failover {id}` or `mill volume restore {id}`"
+            ),
+        ),
         DataRefusal::NoStore => {
             (Code::Conflict, "an admin sets one: `mill backup store set LOCATION`".to_owned())
         }

@@ -123,7 +123,10 @@ async fn delete<B: Backend>(call: Call<B>, id: VolumeId) -> Answer<Volume> {
 async fn reset<B: Backend>(call: Call<B>, id: VolumeId) -> Answer<Volume> {
     let told = describe(&call.server.view(&call.cluster), &id)?;
     let node = &told.node;
-    if let Some(directory) = told.directory.as_ref().filter(|_| !told.node_removed) {
+    if let Some(directory) = &told.directory
+        && !told.node_removed
+        && !told.missing
+    {
         return Err(ApiError::new(Code::Conflict, format!("`{id}` is the directory {directory} of {node}"))
             .because("Mill doesn't delete the files of a bind mount")
             .hint("stop its services, and empty the directory yourself"));
@@ -133,7 +136,7 @@ async fn reset<B: Backend>(call: Call<B>, id: VolumeId) -> Answer<Volume> {
             .because("its users may still run there, and write to it")
             .hint(format!("if {node} is gone for good, `mill remove {node}` comes first")));
     }
-    if let Some((user, _)) = call.cluster.volume_users(&id).next() {
+    if let Some((user, _)) = call.cluster.volume_users(&id).find(|(user, _)| user.is_task || !told.missing) {
         let stop = if user.is_task {
             format!("mill kill {}", user.id)
         } else {

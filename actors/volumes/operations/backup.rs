@@ -153,6 +153,7 @@ impl Backup {
 
     async fn upload<O: NodeDrivers>(&mut self, node: &MemberContext<O>) -> Result<Reply, BackupError> {
         self.enter(BackupPhase::Uploading);
+        require_all(node, &self.mounts).await?;
         let drivers = node.outside.drivers();
         let cluster = node.cluster();
         let store = OpenStore::of(&cluster, drivers.stores(), drivers.seal())?;
@@ -168,6 +169,12 @@ impl Backup {
         let at = history.next_time(&self.mounts.keys().cloned().collect(), node.now());
         let bytes = self.progress.as_ref().map(|progress| Arc::clone(&progress.bytes)).unwrap_or_default();
         let snapshots = store.save(at, sources, bytes).await?.snapshots;
+        if copies.is_empty()
+            && let Err(error) = require_all(node, &self.mounts).await
+        {
+            forget(node, snapshots.into_iter().map(|snapshot| snapshot.id).collect()).await?;
+            return Err(error);
+        }
         self.slot = None;
         self.enter(BackupPhase::Finishing);
         let saved = snapshots.iter().filter_map(|it| {
@@ -215,4 +222,14 @@ async fn run_command<O: NodeDrivers>(
     // Every viewer sees the reason. The last line mostly has the cause, and no more is kept.
     let output = redactor_of(&cluster, drivers.seal(), &container.alloc).last_line(&ended);
     Err(BackupError::CommandFailed { code: ended.code, output })
+}
+
+async fn require_all<O: NodeDrivers>(
+    node: &MemberContext<O>,
+    mounts: &BTreeMap<VolumeId, MountedVolume>,
+) -> Result<(), BackupError> {
+    for id in mounts.keys() {
+        storage::require(node, id).await.map_err(|source| BackupError::Volume { id: id.clone(), source })?;
+    }
+    Ok(())
 }

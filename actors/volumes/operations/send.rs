@@ -10,6 +10,7 @@ use mill_rpc::v1::{MirrorRequest, MirrorResponse};
 use mill_volume::{OperationError, OperationResult, Reply};
 use tonic::{Code, Status};
 
+use super::storage;
 use crate::member::MemberContext;
 use crate::volumes::Connection;
 use crate::volumes::service::Streams;
@@ -46,6 +47,7 @@ async fn serve<O: NodeDrivers>(
     let failed = |error: &dyn std::error::Error| {
         Status::failed_precondition(format!("{} can't read {id}: {}", node.identity.name, error_chain(error)))
     };
+    storage::require(node, id).await.map_err(|error| failed(&error))?;
     let volumes = node.outside.drivers().volumes();
     let opened =
         if was_synced { volumes.open_for_sync(id, stamp, true).await } else { volumes.open(id, stamp).await };
@@ -69,6 +71,9 @@ async fn serve<O: NodeDrivers>(
             };
             let (batch, back) = off_thread(step).await.flatten().map_err(|error| failed(&error))?;
             original = back;
+            if batch.ends_pass {
+                storage::require(node, id).await.map_err(|error| failed(&error))?;
+            }
             answers
                 .send(Ok(MirrorResponse { changes: batch.changes.into() }))
                 .await

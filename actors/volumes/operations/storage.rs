@@ -1,5 +1,7 @@
 //! Executes operations on this node's data of a volume.
 
+use std::path::PathBuf;
+
 use mill_drivers::bind_source::BindSource;
 use mill_drivers::node_drivers::{Drivers as _, NodeDrivers};
 use mill_drivers::volumes::{MountedVolume, StandbyCopies as _, VolumeError, Volumes as _};
@@ -10,6 +12,7 @@ use tracing::info;
 
 use super::failed;
 use crate::member::MemberContext;
+use crate::volumes::require_data;
 
 pub(super) async fn execute<O: NodeDrivers>(
     node: &MemberContext<O>,
@@ -19,6 +22,12 @@ pub(super) async fn execute<O: NodeDrivers>(
     let volumes = node.outside.drivers().volumes();
     let phase = operation.phase();
     let changed = match operation {
+        StorageOperation::Create { stamp, size } => volumes.mount(id, stamp, size).await.map(drop),
+        StorageOperation::Inspect(stamp) => {
+            let directory = node.cluster().volumes.get(id).and_then(|it| it.directory.clone());
+            let found = volumes.inspect(id, stamp, directory.map(PathBuf::from)).await;
+            return found.map(Reply::Inspected).map_err(failed);
+        }
         StorageOperation::FindData(stamp) => {
             return volumes.has(id, stamp).await.map(Reply::Found).map_err(failed);
         }
@@ -51,12 +60,21 @@ pub(super) async fn execute<O: NodeDrivers>(
     Ok(Reply::Done)
 }
 
+/// Fails if the volume is missing. A copy calls it again before it counts, because the data may vanish while it is read.
+pub(super) async fn require<O: NodeDrivers>(
+    node: &MemberContext<O>,
+    id: &VolumeId,
+) -> Result<(), VolumeError> {
+    require_data(node.outside.drivers().volumes(), &node.cluster(), id).await
+}
+
 /// Opens a volume or a directory to read it.
 pub(super) async fn open<O: NodeDrivers>(
     node: &MemberContext<O>,
     id: &VolumeId,
     stamp: Option<Timestamp>,
 ) -> Result<MountedVolume, VolumeError> {
+    require(node, id).await?;
     let volumes = node.outside.drivers().volumes();
     let cluster = node.cluster();
     match bind_source(node, &cluster, id) {

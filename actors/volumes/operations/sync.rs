@@ -21,6 +21,7 @@ use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status, Streaming};
 
+use super::storage;
 use crate::member::MemberContext;
 
 /// The resources of the syncs of one group of volumes.
@@ -60,6 +61,7 @@ impl Syncs {
         match operation {
             SyncOperation::Check(volumes) => {
                 for (id, stamp) in volumes {
+                    storage::require(node, &id).await.map_err(|error| unreadable(&id, &error))?;
                     let opened = node.outside.drivers().volumes().open_for_sync(&id, stamp, true).await;
                     opened.map_err(|error| unreadable(&id, &error))?;
                 }
@@ -89,7 +91,13 @@ impl Syncs {
             SyncOperation::Flush => {
                 _ = try_join_all(self.volumes.iter_mut().map(SyncedVolume::flush)).await?;
             }
-            SyncOperation::Seal => self.ask_all(Request::Seal).await?,
+            SyncOperation::Seal => {
+                let ids: Vec<VolumeId> = self.volumes.iter().map(|volume| volume.id.clone()).collect();
+                for id in &ids {
+                    storage::require(node, id).await.map_err(|error| unreadable(id, &error))?;
+                }
+                self.ask_all(Request::Seal).await?;
+            }
             SyncOperation::Apply => self.ask_all(Request::Apply).await?,
         }
         Ok(Reply::Done)

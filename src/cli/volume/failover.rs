@@ -12,10 +12,10 @@ use crate::connection::ConnectionArgs;
 use crate::error::CliError;
 use crate::ui::{Ui, duration};
 
-/// Start a volume's services on its standby copy, after its node has failed
+/// Start a volume's services on its standby copy, after its node or its disk has failed
 ///
 /// Shows how much time is lost, and asks. Volumes that are synced together fail over together. If the old node returns,
-/// it stops the old containers and sets their data aside. While the node is up, use `mill volume move`, which loses nothing.
+/// it stops the old containers and sets their data aside. While the node is up and has the data, use `mill volume move`, which loses nothing.
 #[derive(Debug, Args)]
 pub(super) struct FailoverArgs {
     /// The volume, as `PROJECT/NAME`

@@ -59,8 +59,8 @@ enum VolumeCommand {
     Delete(DeleteArgs),
     /// Discard a volume's data so that its services start with an empty volume
     ///
-    /// Use this after `mill remove NODE` when the volume's node is permanently lost. If the node is still available,
-    /// stop the volume's services first.
+    /// Use this when the volume's data is missing, or after `mill remove NODE` when its node is permanently lost. Otherwise
+    /// stop the volume's services first. A standby copy is discarded too.
     Reset(ResetArgs),
 }
 
@@ -258,7 +258,11 @@ pub(super) fn list(all: &[Volume], terminal: &Terminal) -> String {
             Some(percent) => row.cell(format!("{percent}%")),
         };
         row.cell(user).cell(age(volume.created_at, terminal.now));
-        row.cell(volume.used.map_or_else(|| "-".to_owned(), |used| space(used.0)));
+        if volume.missing {
+            row.painted(Colour::Red, "missing");
+        } else {
+            row.cell(volume.used.map_or_else(|| "-".to_owned(), |used| space(used.0)));
+        }
         let backup = volume.backup.clone().unwrap_or_default();
         match (backup.running, backup.last_at) {
             (Some(running), _) => row.cell(backups::progress(running)),

@@ -82,7 +82,9 @@ impl<'a> History<'a> {
     /// Returns the snapshots of a project's volumes that are beyond their `keep`.
     pub fn expired_volumes(&self, project: &ProjectName) -> Vec<String> {
         let mut beyond: BTreeMap<&str, &Snapshot> = BTreeMap::new();
-        for (id, volume) in self.cluster.volumes.iter().filter(|(id, _)| id.project == *project) {
+        for (id, volume) in
+            self.cluster.volumes.iter().filter(|(id, it)| id.project == *project && !it.is_missing())
+        {
             let Some(schedule) = schedule_of(self.cluster, id) else { continue };
             let mut kept = 0;
             for snapshot in self.of_name(id).rev() {

@@ -103,7 +103,7 @@ impl StandbyRequest<'_> {
 pub(super) fn advance(facts: &LeaderInput<'_>, idle: &DownNodes, decision: &mut Decision) {
     let cluster = facts.cluster;
     let may_change = |id: &VolumeId| {
-        cluster.volumes.get(id).is_some_and(|volume| !is_away(cluster, idle, volume.node))
+        cluster.volumes.get(id).is_some_and(|it| !is_away(cluster, idle, it.node) && !it.is_missing())
             && cluster.transfer_of(id).is_none()
             && cluster.active_deploy(&id.project).is_none()
     };

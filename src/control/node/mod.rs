@@ -7,6 +7,7 @@
 mod fetches;
 mod outputs;
 mod reports;
+pub mod storage;
 #[cfg(test)]
 mod tests;
 

@@ -77,6 +77,11 @@ pub(super) fn path_of(directory: &File) -> PathBuf {
     format!("/proc/{}/fd/{}", std::process::id(), directory.as_raw_fd()).into()
 }
 
+/// Returns true if a replacement has begun and isn't complete.
+pub(super) fn is_being_replaced(point: &Path) -> Result<bool, VolumeError> {
+    Ok(read_marker(point)?.is_some())
+}
+
 pub(super) fn remove_marker(point: &Path) -> Result<(), VolumeError> {
     files::remove(&marker(point)).map_err(system("remove", &marker(point)))
 }

@@ -5,13 +5,14 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use mill_model::names::VolumeName;
+use mill_model::volume::Inspection;
 use mill_model::{AllocId, Bytes, Timestamp, VolumeId};
 use tempfile::TempDir;
 
 use super::starts::{StartCounter, WriterStart};
 use super::{
     Disk, EphemeralVolumes, LAYER, MountedVolume, NewCopy, ReplacedCopy, SnapshotDirectory, StandbyCopies,
-    StandbyCopy, VolumeError, VolumeStatus, Volumes, system,
+    StandbyCopy, VolumeError, VolumeStatus, Volumes, inspect, system,
 };
 use crate::bind_source::BindSource;
 use crate::cloud::FakeCloud;
@@ -364,6 +365,16 @@ impl Volumes for FakeVolumes {
 
     async fn has(&self, id: &VolumeId, stamp: Option<Timestamp>) -> Result<bool, VolumeError> {
         Ok(self.copies().contains_key(&(id.clone(), stamp)))
+    }
+
+    async fn inspect(
+        &self,
+        id: &VolumeId,
+        stamp: Option<Timestamp>,
+        directory: Option<PathBuf>,
+    ) -> Result<Inspection, VolumeError> {
+        let copy = self.copies().get(&(id.clone(), stamp)).map(|copy| copy.directory.path().to_owned());
+        copy.or(directory).map_or(Ok(Inspection::Absent), |path| inspect::path(&path))
     }
 
     async fn remove(&self, id: &VolumeId, stamp: Option<Timestamp>) -> Result<(), VolumeError> {

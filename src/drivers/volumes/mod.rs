@@ -14,6 +14,7 @@ use std::sync::Arc;
 
 use mill_model::names::VolumeName;
 use mill_model::text::space;
+use mill_model::volume::Inspection;
 use mill_model::{AllocId, Bytes, Timestamp, VolumeId};
 use thiserror::Error;
 
@@ -33,6 +34,7 @@ mod directory;
 mod disk;
 mod fake;
 mod image;
+mod inspect;
 mod loopback;
 mod nfs;
 mod persistent;
@@ -239,6 +241,14 @@ pub trait Volumes: StandbyCopies + Clone + Send + Sync + 'static {
         stamp: Option<Timestamp>,
     ) -> impl Future<Output = Result<bool, VolumeError>> + Send;
 
+    /// Looks at a volume's data without changing anything. `directory` is the source of its bind mount, if it stands for one.
+    fn inspect(
+        &self,
+        volume: &VolumeId,
+        stamp: Option<Timestamp>,
+        directory: Option<PathBuf>,
+    ) -> impl Future<Output = Result<Inspection, VolumeError>> + Send;
+
     /// Removes a volume with its data and its replaced copies. Succeeds if there is none.
     fn remove(
         &self,
@@ -324,6 +334,8 @@ pub enum VolumeError {
     Damaged { image: PathBuf },
     #[error("the node has no data of the volume: no container has run with it, or its disk isn't mounted")]
     NoData,
+    #[error("its data is missing from the node: a disk isn't mounted, or the directory was removed")]
+    Missing,
     #[error(
         "the node has lost the volume's data and begun a new volume, so the standby copy is left as it is. To use the copy, shut the node down and fail over. To discard it, deploy once without `standby`"
     )]

@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use mill_model::volume::reservable;
+use mill_model::volume::{Inspection, reservable};
 use mill_model::{Bytes, Timestamp, Timings, VolumeId};
 use tracing::warn;
 
@@ -25,7 +25,7 @@ use super::image::{Image, sync_parent};
 use super::starts::{StartCounter, WriterStart};
 use super::{
     Disk, MountedVolume, NewCopy, ReplacedCopy, SnapshotDirectory, VolumeError, VolumeStatus, Volumes,
-    copies, directory, replaced, stamp, system,
+    copies, directory, inspect, replaced, stamp, system,
 };
 use crate::bind_source::BindSource;
 use crate::files::{self, Measurement, NamedLocks};
@@ -348,6 +348,17 @@ impl Volumes for LocalVolumes {
 
     async fn has(&self, id: &VolumeId, stamp: Option<Timestamp>) -> Result<bool, VolumeError> {
         self.volume(id).off_thread(move |point| has(point, stamp)).await
+    }
+
+    async fn inspect(
+        &self,
+        id: &VolumeId,
+        stamp: Option<Timestamp>,
+        directory: Option<PathBuf>,
+    ) -> Result<Inspection, VolumeError> {
+        let volume = self.volume(id);
+        let _turn = volume.turn.lock().await;
+        volume.off_thread(move |point| inspect::volume(point, stamp, directory.as_deref())).await
     }
 
     async fn remove(&self, id: &VolumeId, stamp: Option<Timestamp>) -> Result<(), VolumeError> {

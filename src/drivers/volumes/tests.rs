@@ -397,3 +397,21 @@ async fn dense_copy_has_the_room_of_a_small_volume_that_was_enlarged() {
     volumes.remove(&id, STAMP).await.unwrap();
     assert_eq!(copies, [false, true]);
 }
+
+#[tokio::test]
+async fn inspection_tells_an_emptied_volume_from_a_replaced_or_absent_one() {
+    let disk = Disk::new();
+    let inspect = async |stamp| disk.volumes.inspect(&disk.id, stamp, None).await.unwrap();
+    assert_eq!(inspect(STAMP).await, Inspection::Absent);
+    disk.mount(0).await;
+    disk.write("rows", 1).unwrap();
+    let Inspection::HasFiles(original) = inspect(STAMP).await else { panic!("no files") };
+    assert_eq!(inspect(Some(Timestamp(8))).await, Inspection::Absent);
+
+    fs::remove_file(disk.point.join("rows")).unwrap();
+    assert_eq!(inspect(STAMP).await, Inspection::Empty(original));
+    fs::remove_dir(&disk.point).unwrap();
+    assert_eq!(inspect(STAMP).await, Inspection::Absent);
+    fs::create_dir_all(disk.point.join("lost+found")).unwrap();
+    assert!(matches!(inspect(STAMP).await, Inspection::Empty(other) if other != original));
+}

@@ -138,6 +138,7 @@ impl Cluster {
         self.deploys.insert(id, Arc::new(deploy));
         self.follow_restored_directories(&project);
         self.track_directories(&project);
+        self.release_former_directories(&project);
         self.release_layers(&project);
         self.forget_old_deploys(&project);
         self.start_next(&project);

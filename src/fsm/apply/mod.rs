@@ -16,6 +16,7 @@ mod maintenance;
 mod nodes;
 mod origins;
 mod pins;
+mod presence;
 mod purge;
 mod rebalance;
 mod secrets;

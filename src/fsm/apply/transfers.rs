@@ -6,6 +6,8 @@ use crate::alloc::{Alloc, StopReason};
 use crate::cluster::Cluster;
 use crate::command::{ApplyResult, CommandOutput, DataCommand};
 use crate::invariants::ChangedState;
+use crate::level::PRESENCE;
+use crate::presence::Presence;
 use crate::rejected::{DataRefusal, Rejected};
 use crate::transfer::{Leftover, LeftoverKind, Transfer, TransferKind, TransferState, TransferStep};
 use crate::volume::Volume;
@@ -20,6 +22,7 @@ impl Cluster {
                 Ok(CommandOutput::Plain)
             }
             DataCommand::Standby(volumes, step) => self.advance_standby(&volumes, step),
+            DataCommand::ReportPresence(report) => self.report_presence(&report),
             DataCommand::Cloud(command) => self.run_cloud_command(command),
             DataCommand::SetStore(store) => self.set_store(store.map(|store| *store)),
             DataCommand::RequestBackup(volume) => self.request_backup(&volume),
@@ -76,11 +79,10 @@ impl Cluster {
             Some(from) => is_there && known.node == from && from != transfer.to,
             None => transfer.is_failover() || !is_there || known.node == transfer.to,
         };
-        // The next sync would overwrite the newest data that is left.
-        if !is_there
-            && !transfer.is_failover()
-            && known.standby.as_ref().is_some_and(|it| it.synced.is_some())
-        {
+        if known.is_missing() && transfer.from().is_some() {
+            return Err(DataRefusal::Missing(id.clone()).into());
+        }
+        if !transfer.is_failover() && self.has_only_standby(id) {
             return Err(DataRefusal::OnlyStandby(id.clone()).into());
         }
         // A cloud volume gets its copy on its own disk.
@@ -92,6 +94,12 @@ impl Cluster {
             true => Ok(()),
             false => Err(Rejected::VolumeElsewhere { volume: id.clone(), node: known.node_name.clone() }),
         }
+    }
+
+    /// Returns true if the standby copy is all that is left of a volume. After a restore, the next sync would overwrite it.
+    fn has_only_standby(&self, id: &VolumeId) -> bool {
+        let is_lost = |volume: &Volume| volume.is_missing() || !self.nodes.contains_key(&volume.node);
+        self.volumes.get(id).is_some_and(is_lost) && self.standby(id).is_some_and(|it| it.synced.is_some())
     }
 
     fn advance_transfer(&mut self, id: TransferId, step: TransferStep) -> ApplyResult {
@@ -164,9 +172,18 @@ impl Cluster {
         if let Some(failed) = self.untied(transfer) {
             return Ok(failed);
         }
+        // The data may have gone missing since a restore began.
+        if self.level >= PRESENCE
+            && matches!(transfer.kind, TransferKind::Restore { .. } | TransferKind::Import)
+            && let Some(id) = transfer.volume_ids().find(|id| self.has_only_standby(id))
+        {
+            let reason = format!("the data of {id} is missing, and its standby copy may be newer");
+            return Ok(TransferState::Failed { reason, at: self.time });
+        }
         for (id, size) in transfer.volume_ids().zip(transfer.volumes.values()) {
             let copied_at = Some(transfer.stamp());
-            let mut new = Volume { copied_at, ..self.created(transfer.to, *size)? };
+            let presence = self.recordable(Presence::Present);
+            let mut new = Volume { copied_at, presence, ..self.created(transfer.to, *size)? };
             if let Some(old) = self.volumes.get(&id).cloned() {
                 let kind = if transfer.is_failover() { LeftoverKind::Diverged } else { LeftoverKind::Copy };
                 self.leave_over(Leftover { volume: id.clone(), node: old.node, stamp: old.stamp(), kind });

@@ -8,7 +8,8 @@ use crate::backup::BackupStatus;
 use crate::cloud::DiskPhase;
 use crate::cluster::Cluster;
 use crate::command::{ApplyResult, CommandOutput, NewAlloc};
-use crate::level::{SHARED_VOLUMES, VOLUMES};
+use crate::level::{PRESENCE, SHARED_VOLUMES, VOLUMES};
+use crate::presence::Presence;
 use crate::rejected::{DataRefusal, Rejected};
 use crate::transfer::TransferState;
 use crate::volume::{Volume, mounted};
@@ -124,6 +125,8 @@ impl Cluster {
             standby: None,
             backups: BackupStatus::default(),
             disk: None,
+            presence: self.recordable(Presence::New),
+            fingerprint: None,
         })
     }
 
@@ -148,7 +151,9 @@ impl Cluster {
     pub(super) fn reset_volume(&mut self, id: &VolumeId) -> ApplyResult {
         let known = self.known_volume(id)?;
         self.check_no_transfer(id)?;
-        if let Some((user, _)) = self.data_users(id).next().filter(|_| !self.is_former_directory(id)) {
+        if known.is_missing() {
+            self.replace_users(id)?;
+        } else if let Some((user, _)) = self.data_users(id).next().filter(|_| !self.is_former_directory(id)) {
             return Err(Rejected::VolumeUsed { volume: id.clone(), by: user.workload.clone() });
         }
         self.drop_standby(id);
@@ -193,6 +198,10 @@ impl Cluster {
         if self.volumes.get(id).is_some_and(|volume| volume.is_deleted) {
             self.volumes.remove(id);
             self.forget_unused_origin(&id.project);
+            // The users of a directory that was reset run already.
+            if self.level >= PRESENCE {
+                self.track_directories(&id.project);
+            }
         }
         Ok(CommandOutput::Plain)
     }
@@ -203,6 +212,7 @@ mod tests {
     use std::sync::Arc;
 
     use mill_model::spec::{VolumeKind, VolumeMount};
+    use mill_model::volume::Inspection;
     use mill_model::{AllocStatus, Bytes, DeployId, Phase, ProjectSpec, ServiceSpec, Workload};
 
     use super::*;
@@ -297,6 +307,26 @@ mod tests {
         apply(&mut cluster, 7, Command::ForgetVolume(id.clone())).unwrap();
         assert!(matches!(delete(&mut cluster), Err(Rejected::NoSuchVolume(_))));
         place(&mut cluster, &db, "db-3333", 1).unwrap();
+    }
+
+    #[test]
+    fn volume_of_an_earlier_level_may_be_absent_only_until_a_container_has_run() {
+        let mut cluster = Cluster { level: PRESENCE - 1, ..bootstrapped() };
+        let db = service("db", &["data"]);
+        let id: VolumeId = "shop/data".parse().unwrap();
+        deploy(&mut cluster, vec![db.clone()]).unwrap();
+        place(&mut cluster, &db, "db-2222", 2).unwrap();
+        assert!(!cluster.lacks_data(&id, Inspection::Absent));
+
+        let pending = AllocStatus::pending("db-2222".parse().unwrap(), cluster.time);
+        let statuses = vec![AllocStatus { revision: 1, phase: Phase::Running, ..pending }];
+        apply(&mut cluster, 5, Command::ReportAllocs { node: NodeId(2), statuses }).unwrap();
+        assert!(cluster.lacks_data(&id, Inspection::Absent));
+
+        end(&mut cluster, "db-2222");
+        apply(&mut cluster, 6, Command::ForgetAllocs(vec!["db-2222".parse().unwrap()])).unwrap();
+        place(&mut cluster, &db, "db-3333", 2).unwrap();
+        assert!(cluster.lacks_data(&id, Inspection::Absent));
     }
 
     #[test]

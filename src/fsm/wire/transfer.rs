@@ -10,7 +10,7 @@ use pb::transfer_state::Kind as State;
 
 use super::backup::{failure, saved, schedule, state_saved, store, store_pruned, store_verified};
 use super::read::{Malformed, required, text, time};
-use super::{Wire, recovery, standby};
+use super::{Wire, recovery, standby, volume};
 use crate::command::DataCommand;
 use crate::transfer::{Leftover, LeftoverKind, Transfer, TransferKind, TransferState, TransferStep};
 
@@ -35,6 +35,7 @@ impl Wire for DataCommand {
             Self::StoreVerified(verified) => Kind::StoreVerified(verified.wire()),
             Self::FailRecovery(id, reason) => Kind::FailRecovery(recovery::failure_to_message(id, reason)),
             Self::Standby(volumes, step) => Kind::Standby(standby::command_to_message(volumes, step)),
+            Self::ReportPresence(report) => Kind::ReportPresence(report.wire()),
             Self::ReportBackup { volume, result } => Kind::ReportBackup(pb::ReportBackup {
                 volume: volume.as_ref().map(ToString::to_string),
                 result: Some(match result {
@@ -67,6 +68,7 @@ pub(super) fn command(message: pb::DataCommand) -> Result<DataCommand, Malformed
             recovery::failure(message).map(|(id, reason)| DataCommand::FailRecovery(id, reason))?
         }
         Kind::Standby(message) => standby::command(message)?,
+        Kind::ReportPresence(message) => DataCommand::ReportPresence(volume::read_presence(&message)?),
         Kind::ReportBackup(message) => DataCommand::ReportBackup {
             volume: message.volume.map(|volume| text(&volume, "volume")).transpose()?,
             result: match required(message.result, "result of a backup")? {

@@ -1,6 +1,7 @@
 //! Encodes and decodes persistent volumes.
 
 use mill_model::spec::BackupPolicy;
+use mill_model::volume::Fingerprint;
 use mill_model::{Bytes, NodeId, VolumeId};
 use mill_protos::v1 as pb;
 
@@ -8,6 +9,7 @@ use super::read::{Malformed, text, time};
 use super::{Wire, backup, cloud, standby};
 use crate::anonymous::VolumeOwner;
 use crate::command::Command;
+use crate::presence::{Presence, PresenceReport};
 use crate::volume::Volume;
 
 pub(super) fn to_message((id, volume): (&VolumeId, &Volume)) -> pb::Volume {
@@ -24,6 +26,14 @@ pub(super) fn to_message((id, volume): (&VolumeId, &Volume)) -> pb::Volume {
         disk: volume.disk.as_ref().map(Wire::wire),
         directory: volume.directory.clone(),
         standby: volume.standby.as_ref().map(Wire::wire),
+        presence: match volume.presence {
+            Presence::Unrecorded => pb::Presence::Unrecorded,
+            Presence::New => pb::Presence::New,
+            Presence::Present => pb::Presence::Present,
+            Presence::Missing => pb::Presence::Missing,
+        }
+        .into(),
+        fingerprint: volume.fingerprint.map(|it| it.0),
         owner: volume.owner.as_ref().map(|owner| pb::VolumeOwner {
             service: owner.service.to_string(),
             slot: owner.slot,
@@ -47,6 +57,13 @@ pub(super) fn read(message: &pb::Volume) -> Result<(VolumeId, Volume), Malformed
         owner: message.owner.as_ref().map(owner).transpose()?,
         directory: message.directory.clone(),
         standby: message.standby.clone().map(standby::read),
+        presence: match pb::Presence::try_from(message.presence).map_err(|_| "presence of a volume")? {
+            pb::Presence::Unrecorded => Presence::Unrecorded,
+            pb::Presence::New => Presence::New,
+            pb::Presence::Present => Presence::Present,
+            pb::Presence::Missing => Presence::Missing,
+        },
+        fingerprint: message.fingerprint.map(Fingerprint),
     };
     Ok((text(&message.id, "volume")?, volume))
 }
@@ -62,6 +79,30 @@ fn owner(message: &pb::VolumeOwner) -> Result<VolumeOwner, Malformed> {
 
 pub(super) fn read_adoption(message: &pb::AdoptVolume) -> Result<Command, Malformed> {
     Ok(Command::AdoptVolume { id: text(&message.id, "volume")?, node: NodeId(message.node) })
+}
+
+impl Wire for PresenceReport {
+    type Message = pb::PresenceReport;
+
+    fn wire(&self) -> pb::PresenceReport {
+        pb::PresenceReport {
+            volume: self.volume.to_string(),
+            node: self.node.0,
+            stamp_ms: self.stamp.map(|stamp| stamp.0),
+            is_missing: self.is_missing,
+            fingerprint: self.fingerprint.map(|it| it.0),
+        }
+    }
+}
+
+pub(super) fn read_presence(message: &pb::PresenceReport) -> Result<PresenceReport, Malformed> {
+    Ok(PresenceReport {
+        volume: text(&message.volume, "volume")?,
+        node: NodeId(message.node),
+        stamp: message.stamp_ms.map(time),
+        is_missing: message.is_missing,
+        fingerprint: message.fingerprint.map(Fingerprint),
+    })
 }
 
 impl Wire for BackupPolicy {

@@ -44,7 +44,8 @@ impl World {
         command.flatten().map_or(Ok(()), |command| self.propose(command, Proposer::User))
     }
 
-    /// Does the work of the leader's jobs that volumes wait for: finds the nodes' servers, and saves the state.
+    /// Does the work of the leader's jobs that volumes wait for: finds the nodes' servers, and saves the state. Also resets
+    /// lost volumes, as an operator would.
     pub(crate) fn run_leader_jobs(&mut self) -> SimResult {
         let Some(daemon) = self.here.daemon.as_ref().filter(|daemon| daemon.leader.is_some()) else {
             return Ok(());
@@ -62,6 +63,7 @@ impl World {
         let commands = [
             servers.map(|it| CloudCommand::SetServers(it).into()),
             saved.map(|it| DataCommand::StateSaved(it).into()),
+            self.lost_volume(cluster).map(Command::ResetVolume),
         ];
         commands.into_iter().flatten().try_for_each(|command| self.propose(command, Proposer::Node))
     }
@@ -125,8 +127,9 @@ impl World {
     fn act_on_volume(&mut self, cluster: &Cluster) -> Option<Command> {
         let ids: Vec<&VolumeId> = cluster.volumes.keys().collect();
         // A user acts first on what a failed node has.
-        let is_away =
-            |id: &&VolumeId| cluster.volumes.get(*id).is_some_and(|it| self.down_since(it.node).is_some());
+        let is_away = |id: &&VolumeId| {
+            cluster.volumes.get(*id).is_some_and(|it| it.is_missing() || self.down_since(it.node).is_some())
+        };
         let away: Vec<&VolumeId> = ids.iter().copied().filter(is_away).collect();
         let id = (*self.dice.pick(if away.is_empty() { &ids } else { &away })?).clone();
         let volume = cluster.volumes.get(&id)?;
@@ -142,7 +145,9 @@ impl World {
         Some(match self.dice.below(100) {
             // A user may be wrong about a node being down.
             roll if let Some(to) = standby
-                && (roll % 8 == 0 || self.down_since(volume.node).is_some()) =>
+                && (roll % 8 == 0
+                    || volume.is_missing() && roll % 2 == 0
+                    || self.down_since(volume.node).is_some()) =>
             {
                 transfer(group_of(cluster, &id), to, TransferKind::Failover { from: volume.node })
             }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use mill_model::Timestamp;
 use mill_model::cloud::{Change, VolumeListing};
-use mill_model::volume::NewCopy;
+use mill_model::volume::{Fingerprint, Inspection, NewCopy};
 
 pub(crate) type Stamp = Option<Timestamp>;
 
@@ -23,6 +23,8 @@ pub(crate) enum Content {
 #[derive(Debug, Default)]
 pub(crate) struct VolumeFiles {
     in_place: Option<(Stamp, Content)>,
+    /// Data that was in place, and whose disk or directory is gone for now.
+    detached: Option<(Stamp, Content)>,
     incoming: BTreeMap<Stamp, (NewCopy, Content)>,
     retired: BTreeMap<Stamp, Content>,
     /// The sync that each standby copy is from.
@@ -45,6 +47,31 @@ impl VolumeFiles {
     pub(crate) fn content(&self, stamp: Stamp) -> Option<Content> {
         let in_place = self.in_place.filter(|(own, _)| *own == stamp).map(|(_, content)| content);
         self.incoming.get(&stamp).map(|(_, content)| *content).or(in_place)
+    }
+
+    pub(crate) fn inspect(&self, stamp: Stamp) -> Inspection {
+        let fingerprint = Fingerprint(stamp.unwrap_or_default().0);
+        match self.content(stamp) {
+            None => Inspection::Absent,
+            Some(Content::Empty) => Inspection::Empty(fingerprint),
+            Some(_) => Inspection::HasFiles(fingerprint),
+        }
+    }
+
+    /// Takes the data in place away. Returns false if there is none.
+    pub(crate) fn detach(&mut self) -> bool {
+        let Some(data) = self.in_place.take() else { return false };
+        self.detached = Some(data);
+        true
+    }
+
+    /// Puts that data back, unless other data has taken its place.
+    pub(crate) fn reattach(&mut self) {
+        self.in_place = self.in_place.or(self.detached.take());
+    }
+
+    pub(crate) fn detached_content(&self, stamp: Stamp) -> Option<Content> {
+        self.detached.filter(|(own, _)| *own == stamp).map(|(_, content)| content)
     }
 
     /// Puts the data with this stamp in place. Other data is retired if the copy replaces it, else set aside and forgotten here.

@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use mill_alloc::Assignment;
+use mill_control::node::storage::are_created;
 use mill_fsm::Cluster;
 use mill_fsm::transfer::TransferKind;
 use mill_fsm::volume::Volume;
@@ -24,6 +25,7 @@ pub(crate) enum SkippedStep {
     Detach,
     KeepReplaced,
     Journal,
+    DataCheck,
 }
 
 /// Everything about volumes that belongs to no machine.
@@ -84,16 +86,15 @@ impl World {
             cluster.and_then(|it| it.allocs.get(&assignment.alloc)).is_some_and(|alloc| alloc.is_live());
         let is_ready =
             |id: &VolumeId| self.here.disk_mounts.get(id).is_some_and(|mount| mount.epoch.is_some());
-        let is_lost = |it: &Binding| {
-            cluster.and_then(|all| all.volumes.get(&it.id)).is_some_and(|volume| volume.stamp() != it.stamp)
-        };
-        self.bindings(assignment)
-            .iter()
-            .all(|it| if it.mount.cloud { is_live && is_ready(&it.id) } else { is_live || !is_lost(it) })
+        cluster.is_some_and(|cluster| are_created(cluster, assignment))
+            && self.bindings(assignment).iter().all(|it| !it.mount.cloud || is_live && is_ready(&it.id))
     }
 
-    /// Mounts the persistent volumes of an alloc. Returns false if a device fails, or another node has had it since.
+    /// Mounts the persistent volumes of an alloc. Returns false if data is missing, a device fails, or another node has had it since.
     pub(crate) fn mount_volumes(&mut self, assignment: &Assignment) -> SimResult<bool> {
+        if self.volumes.skipped != Some(SkippedStep::DataCheck) && self.lacks_data_for(assignment) {
+            return Ok(false);
+        }
         for Binding { id, stamp, device, .. } in self.bindings(assignment) {
             let epoch = self.here.disk_mounts.get(&id).and_then(|mount| mount.epoch);
             let is_fenced = device
@@ -219,7 +220,9 @@ impl World {
                 (None, Some(machine)) => machine.volumes.get(id),
                 (None, None) => continue,
             };
-            let found = files.and_then(|files| files.content(volume.stamp())).unwrap_or_default();
+            let found = files
+                .and_then(|it| it.content(volume.stamp()).or(it.detached_content(volume.stamp())))
+                .unwrap_or_default();
             if found != expected {
                 return broken(format!(
                     "P14: {id} has {found:?} on {} instead of {expected:?}",
@@ -260,6 +263,12 @@ impl World {
             truth.volumes != known.volumes || truth.transfers != known.transfers
         };
         self.volumes.has_lost_history = self.truth.as_ref().is_some_and(differs);
+    }
+
+    /// Returns a volume whose data can't return, because `mill recover` has dropped the entry that moved or replaced it.
+    pub(crate) fn lost_volume(&self, cluster: &Cluster) -> Option<VolumeId> {
+        let (id, _) = cluster.volumes.iter().find(|(_, volume)| volume.is_missing())?;
+        self.volumes.has_lost_history.then(|| id.clone())
     }
 
     /// Returns unfinished work on the volumes of machines that are up.

@@ -68,6 +68,7 @@ impl World {
             return Ok(());
         }
         match self.dice.below(120) {
+            0..12 if !self.here.volumes.is_empty() => return self.detach_data(),
             0..40 => self.here.fuse = Some(self.dice.below(60)),
             40..48 if self.here.daemon.is_some() => {
                 let crash = *self.dice.pick(&[Crash::Torn, Crash::Forgetful]).unwrap_or(&Crash::Torn);
@@ -166,6 +167,7 @@ impl World {
             world.here.fuse = None;
             world.here.runtime.away_until = Timestamp::default();
             world.find_space();
+            world.reattach_data();
             world.reconnect();
             world.resume_daemon();
             // A daemon that has found a record damaged doesn't expect to read it later.

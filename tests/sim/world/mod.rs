@@ -6,6 +6,7 @@ pub(crate) mod end;
 pub(crate) mod faults;
 pub(crate) mod log;
 pub(crate) mod machine;
+mod missing_data;
 mod outages;
 pub(crate) mod rules;
 mod standbys;
@@ -64,6 +65,8 @@ pub(crate) enum Event {
     User,
     /// The user does something with the volumes of a database.
     DatabaseUser,
+    /// The machine's detached volumes are back.
+    DataReturns,
     /// The containers write to their volumes.
     Write,
     /// A request reaches the provider.
@@ -297,6 +300,10 @@ impl World {
                 Ok(())
             }
             Event::User => self.user_acts(),
+            Event::DataReturns => {
+                self.reattach_data();
+                Ok(())
+            }
             Event::DatabaseUser => self.database_user_acts(),
             Event::Write => self.all_write(),
             Event::Cloud(request) => self.provider_answers(request),

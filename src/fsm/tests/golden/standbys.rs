@@ -3,8 +3,10 @@
 use std::time::Duration;
 
 use mill_model::TransferId;
+use mill_model::volume::Fingerprint;
 
 use super::*;
+use crate::presence::PresenceReport;
 use crate::standby::StandbyStep;
 
 pub(super) fn fails_over(author: &mut Author) {
@@ -19,12 +21,26 @@ pub(super) fn fails_over(author: &mut Author) {
         author.writes(4, DataCommand::AdvanceTransfer(import, step).into());
     }
     sync(author, &id, second);
+    report(author, &id, true);
     let failover = begin(author, &id, second, TransferKind::Failover { from: NodeId(1) });
     author.writes(4, DataCommand::AdvanceTransfer(failover, complete).into());
     assert_eq!(author.cluster.volumes[&id].node, second);
+    report(author, &id, false);
     sync(author, &id, NodeId(1));
     author.writes(4, DataCommand::Standby(vec![id.clone()], StandbyStep::Remove).into());
     sync(author, &id, NodeId(1));
+}
+
+fn report(author: &mut Author, id: &VolumeId, is_missing: bool) {
+    let volume = &author.cluster.volumes[id];
+    let report = PresenceReport {
+        volume: id.clone(),
+        node: volume.node,
+        stamp: volume.stamp(),
+        is_missing,
+        fingerprint: (!is_missing).then_some(Fingerprint(77)),
+    };
+    author.writes(4, DataCommand::ReportPresence(report).into());
 }
 
 fn sync(author: &mut Author, id: &VolumeId, node: NodeId) {

@@ -21,6 +21,10 @@ impl World {
             (StorageOperation::MountDisk(disk), _) => return Ok(self.mount_disk(id, &disk)),
             (StorageOperation::UnmountDisk, _) => return Ok(self.unmount_disk(id)),
             (_, None) => return Ok(Err(OperationError::failed("the cloud volume isn't mounted"))),
+            (StorageOperation::Create { stamp, .. }, Some(files)) => files.mount(stamp),
+            (StorageOperation::Inspect(stamp), Some(files)) => {
+                return Ok(Ok(Reply::Inspected(files.inspect(stamp))));
+            }
             (StorageOperation::FindData(stamp), Some(files)) => {
                 return Ok(Ok(Reply::Found(files.content(stamp).is_some())));
             }

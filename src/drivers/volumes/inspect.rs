@@ -1,0 +1,68 @@
+//! Finds out whether a directory has files, and tells it from another one at the same path.
+
+use std::fs::{self, Metadata};
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
+use std::time::UNIX_EPOCH;
+
+use mill_model::Timestamp;
+use mill_model::volume::{Fingerprint, Inspection};
+
+use super::image::Image;
+use super::{VolumeError, copies, directory, stamp, system};
+
+/// A new file system or a new clone of a repository has these, so they aren't a sign of data.
+const PLACEHOLDERS: [&str; 4] = ["lost+found", ".gitkeep", ".gitignore", ".keep"];
+
+/// Inspects the data with this stamp, which is at `source` for a bind mount.
+pub(super) fn volume(
+    point: &Path,
+    stamp: Option<Timestamp>,
+    source: Option<&Path>,
+) -> Result<Inspection, VolumeError> {
+    // The copy of a transfer gets its fingerprint when it is in place.
+    if copies::is_incoming(point, stamp)? || directory::is_being_replaced(point)? {
+        return Ok(Inspection::Empty(Fingerprint::default()));
+    }
+    let image = Image::at(point);
+    match source {
+        Some(source) => path(source),
+        None if !stamp::matches(point, stamp)? => Ok(Inspection::Absent),
+        // Every volume from before stamps is an image.
+        None if stamp.is_none() || image.exists()? => path(&image.file),
+        None => path(point),
+    }
+}
+
+/// Inspects a directory, or the file of an image.
+pub(super) fn path(path: &Path) -> Result<Inspection, VolumeError> {
+    match inspect(path) {
+        Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
+            Ok(Inspection::Absent)
+        }
+        result => result.map_err(system("read", path)),
+    }
+}
+
+fn inspect(path: &Path) -> io::Result<Inspection> {
+    let metadata = fs::metadata(path)?;
+    if !metadata.is_dir() {
+        return Ok(Inspection::HasFiles(fingerprint(&metadata)));
+    }
+    for entry in fs::read_dir(path)? {
+        let name = entry?.file_name();
+        if PLACEHOLDERS.iter().all(|placeholder| name != *placeholder) {
+            return Ok(Inspection::HasFiles(fingerprint(&metadata)));
+        }
+    }
+    Ok(Inspection::Empty(fingerprint(&metadata)))
+}
+
+/// Combines the inode number, which ext4 reuses at once, with the creation time. The device number may change with a boot.
+/// The cluster stores the result, so the formula must not change.
+fn fingerprint(metadata: &Metadata) -> Fingerprint {
+    let created = metadata.created().ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok());
+    let nanoseconds = created.and_then(|time| u64::try_from(time.as_nanos()).ok()).unwrap_or_default();
+    Fingerprint(metadata.ino().rotate_left(32) ^ nanoseconds)
+}
