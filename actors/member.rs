@@ -31,7 +31,7 @@ use crate::metrics::ContainerUsage;
 use crate::plane_link::ServedIngress;
 use crate::raft::{LogClient, PublishedState};
 use crate::rpc::Peers;
-use crate::volumes::VolumeProgress;
+use crate::volumes::{Confirmations, VolumeProgress};
 use crate::{keys, mesh, raft};
 
 /// Settings of a node, given by its operator.
@@ -90,6 +90,7 @@ pub(crate) struct Channels {
     /// The addresses of this node's containers that its kernel and its name server know.
     pub known_addresses: watch::Sender<BTreeSet<std::net::Ipv4Addr>>,
     pub volumes: Arc<VolumeProgress>,
+    pub confirmations: Confirmations,
     /// File servers of this node's containers that don't answer.
     pub silent_servers: watch::Sender<BTreeSet<String>>,
 }

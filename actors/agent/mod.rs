@@ -104,6 +104,8 @@ pub enum Msg {
     FetchAgain {
         errand: u64,
     },
+    /// A standby node or an operator has confirmed a volume.
+    VolumeConfirmed,
     /// Look for what nothing uses.
     Sweep,
     Swept(Result<clean_up::LocalAllocs, TaskPanicked>),
@@ -174,6 +176,8 @@ impl<D: Drivers> Actor for Agent<D> {
             withdraw: args.withdraw,
         };
         state.restore(ctx).await?;
+        ctx.watch(state.home.confirmations.without_leader(), || Msg::VolumeConfirmed);
+        state.start_confirmed(ctx)?;
         state.sweep_later(ctx);
         Ok(state)
     }
@@ -195,6 +199,7 @@ impl<D: Drivers> Actor for Agent<D> {
             Msg::Over { alloc } => self.over(ctx, &alloc),
             Msg::Fetched { errand, result } => self.fetched(ctx, errand, result?)?,
             Msg::FetchAgain { errand } => self.fetch_again(ctx, errand)?,
+            Msg::VolumeConfirmed => self.start_confirmed(ctx)?,
             Msg::Sweep => self.clean_up(ctx),
             Msg::Swept(found) => self.swept(ctx, found?),
             Msg::Done(done) => done?,
@@ -248,6 +253,11 @@ impl<D: Drivers> Agent<D> {
         }
         info!(allocs, "allocs of an earlier daemon taken over");
         Ok(())
+    }
+
+    fn start_confirmed(&mut self, ctx: &ActorContext<Self>) -> Result<(), Crash> {
+        let effects = self.node.confirm_volumes(&self.home.confirmations.without_leader().borrow());
+        self.carry_out(ctx, effects)
     }
 
     fn carry_out(

@@ -19,7 +19,7 @@ use tracing::{debug, info, warn};
 
 use super::check::Checker;
 use super::launch::{LaunchInputs, covered, launch};
-use super::mounts::{check_data, mounts, prepare_directories, until_ready};
+use super::mounts::{check_data, mounts, prepare_directories, until_confirmed, until_ready};
 use super::network::{ContainerNetwork, until_known, until_owner_runs};
 use super::streams::{OutputEvent, OutputPipes};
 use super::{Alloc, Msg, layer};
@@ -156,10 +156,14 @@ impl<D: Drivers> Alloc<D> {
         let may = self.may(ctx, incarnation);
         self.stopping = CancellationToken::new();
         let stopping = self.stopping.clone();
+        let was_down = self.was_down;
         let deadline =
             if assignment.seeded_from.is_some() { SEED_DEADLINE } else { timings.runtime_deadline };
         let start = async move {
             let ready = async {
+                if was_down {
+                    until_confirmed(&home, &assignment, &timings).await;
+                }
                 until_ready(&home, &assignment, &timings).await?;
                 Ok(until_owner_runs(&home, &assignment, &timings).await)
             };

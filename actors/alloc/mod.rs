@@ -44,7 +44,7 @@ use crate::metrics::ContainerOomKills;
 use crate::recipient::Recipient;
 use crate::secrets::SealedSecrets;
 use crate::services::Resolvers;
-use crate::volumes::VolumeProgress;
+use crate::volumes::{Confirmations, VolumeProgress};
 use crate::{agent, images};
 
 pub(crate) use mounts::ping;
@@ -101,6 +101,7 @@ pub struct AllocContext<D> {
     pub known_addresses: watch::Receiver<BTreeSet<Ipv4Addr>>,
     /// The work of the node's volume actors.
     pub volumes: Arc<VolumeProgress>,
+    pub confirmations: Confirmations,
     /// Paths that containers may mount.
     pub mounts: Vec<String>,
     /// Paths that restricted mounts must not expose.
@@ -133,6 +134,8 @@ pub struct Alloc<D> {
     go: Option<Reply<Result<(), Failure>>>,
     /// Ends the wait of a start that isn't wanted any more.
     stopping: CancellationToken,
+    /// True if the alloc is from an earlier daemon and wasn't found running. Its volumes may have failed over since.
+    was_down: bool,
     looked: u32,
     look_again: Option<TimerHandle>,
 }
@@ -155,6 +158,7 @@ impl<D: Drivers> Actor for Alloc<D> {
             removals: BTreeMap::new(),
             go: None,
             stopping: CancellationToken::new(),
+            was_down: is_recorded,
             looked: 0,
             look_again: None,
         };
@@ -277,6 +281,8 @@ impl<D: Drivers> Alloc<D> {
     ) -> Result<(), Crash> {
         match found {
             Ok(found) => {
+                self.was_down &=
+                    !found.iter().any(|it| matches!(it.state, containers::State::Running { .. }));
                 let known = self.life.oom_kills();
                 let found = found.iter().map(|found| of_life(found, known)).collect();
                 self.take(ctx, Input::Resume { found }).await

@@ -20,6 +20,22 @@ use super::launch::LaunchError;
 use super::layer::{is_part_of_layer, temporary_volumes};
 use crate::volumes::require_data;
 
+/// Waits until it is known whether the alloc's volumes have failed over.
+pub(super) async fn until_confirmed<D: Drivers>(
+    home: &AllocContext<D>,
+    assignment: &Assignment,
+    timings: &Timings,
+) {
+    let is_pending = |id: VolumeId| {
+        let cluster = home.cluster.borrow();
+        // The state may not be loaded yet.
+        !cluster.volumes.contains_key(&id) || home.confirmations.is_pending(&cluster, &id)
+    };
+    while local_volumes(assignment).any(is_pending) {
+        sleep(timings.readiness_look).await;
+    }
+}
+
 /// Waits until the node has the alloc's volumes, and can open its secrets. After a reboot that takes a while, and is
 /// no failure of the alloc.
 pub(super) async fn until_ready<D: Drivers>(

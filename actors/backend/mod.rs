@@ -37,7 +37,7 @@ pub use member::{DaemonInfo, Member};
 
 use crate::kit::{ActorInfo, Introspect};
 use crate::mesh;
-use crate::volumes::VolumeProgress;
+use crate::volumes::{Confirmations, VolumeProgress};
 
 /// Returns a pull in the shape of the API.
 pub(crate) fn pulling(progress: &Progress) -> Pulling {
@@ -107,6 +107,8 @@ pub trait Backend: Clone + Send + Sync + 'static {
     fn shipper(&self) -> &Self::Shipper;
 
     fn volume_progress(&self) -> &VolumeProgress;
+
+    fn confirmations(&self) -> &Confirmations;
 
     /// Fills `bytes` with unpredictable random data.
     ///

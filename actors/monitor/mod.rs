@@ -1,4 +1,5 @@
-//! Watches the cluster without a request: records load, judges canaries, sends notifications, and ships logs and traces.
+//! Watches the cluster without a request: records load, judges canaries, sends notifications, ships logs and traces, and
+//! checks for failovers after a boot.
 //!
 //! - owns: one job for each of these
 //! - messages from: none
@@ -7,6 +8,7 @@
 //!
 //! The jobs and the API read the same [`Observer`]. The functions here know no caller: the API decides who may see their results.
 
+mod failover_check;
 mod load;
 mod load_history;
 mod notifications;
@@ -49,6 +51,7 @@ impl<B: Backend> Actor for Monitor<B> {
     type Args = Arc<Observer<B>>;
 
     async fn start(ctx: &ActorContext<Self>, observer: Arc<Observer<B>>) -> Result<Self, Crash> {
+        spawn(ctx, &observer, "failover-check", failover_check::FailoverCheck::new)?;
         spawn(ctx, &observer, "load", load::LoadRecorder::new)?;
         spawn(ctx, &observer, "log-shipping", shipping::LogShipping::new)?;
         spawn(ctx, &observer, "notifications", notifications::Sender::new)?;

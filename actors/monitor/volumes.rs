@@ -21,6 +21,9 @@ use crate::backend::Backend;
 /// Adds what only this node knows of one of its volumes.
 pub(crate) async fn measure<B: Backend>(observer: &Observer<B>, volume: &mut Volume) {
     show_running(volume, observer.backend.volume_progress().backup(&volume.id()));
+    // With a leader, the confirmation is a matter of moments.
+    volume.unconfirmed = observer.published.role.borrow().leader.is_none()
+        && observer.backend.confirmations().is_pending(&observer.cluster(), &volume.id());
     let Some(status) = observer.backend.volume_status(&volume.id()).await else { return };
     let size = if volume.cloud.is_some() { volume.size } else { status.size.unwrap_or_default() };
     // The node measures its own place for a directory, which is empty.
@@ -89,8 +92,15 @@ pub(crate) fn warnings_of(volume: &Volume) -> Vec<Warning> {
     let waits = waits.map(|(step, trouble)| warning(Alarm::VolumeWaits, format!("for {step}: {trouble}")));
     let stuck = volume.stuck.as_ref().map(|reason| stuck_warning(&id, reason));
     let diverged = volume.diverged.iter().map(|place| diverged_warning(&id, place));
+    let unconfirmed = volume.unconfirmed.then(|| {
+        warning(
+            Alarm::VolumeUnconfirmed,
+            format!("waits for the other nodes, or for `mill volume confirm {id}` on {node}"),
+        )
+    });
     trouble
         .into_iter()
+        .chain(unconfirmed)
         .chain(waits)
         .chain(stuck)
         .chain(volume.set_aside.iter().map(aside))
@@ -121,6 +131,7 @@ pub(crate) fn describe(view: &View<'_>, id: &VolumeId) -> Option<Volume> {
         deleted: volume.is_deleted,
         damaged: false,
         missing: volume.is_missing(),
+        unconfirmed: false,
         set_aside: vec![],
         moving_to: cluster
             .transfer_of(id)

@@ -42,7 +42,7 @@ use crate::introspect;
 use crate::kit::{ActorInfo, Address, AskError, Introspect};
 use crate::member::Channels;
 use crate::plane::{read_peers, read_port, read_traffic};
-use crate::volumes::VolumeProgress;
+use crate::volumes::{Confirmations, VolumeProgress};
 use crate::{keys, mesh};
 
 /// Looks at the machine.
@@ -113,6 +113,10 @@ impl<O: NodeDrivers> Backend for NodeBackend<O> {
 
     fn shipper(&self) -> &Self::Shipper {
         self.outside.drivers().shipper()
+    }
+
+    fn confirmations(&self) -> &Confirmations {
+        &self.channels.confirmations
     }
 
     fn volume_progress(&self) -> &VolumeProgress {

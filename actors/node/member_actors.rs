@@ -92,6 +92,7 @@ impl<O: NodeDrivers> Node<O> {
             starts: alloc::StartLimiter::new(self.args.settings.capacity.cpu),
             oom_kills: oom_kills.subscribe(),
             volumes: Arc::clone(&self.channels.volumes),
+            confirmations: self.channels.confirmations.clone(),
             mounts: self.args.settings.offer.mounts.clone(),
             private_paths: self.args.settings.private_paths.clone(),
         };

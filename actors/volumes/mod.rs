@@ -7,6 +7,7 @@
 //!
 //! The decisions are in `mill-volume`. A volume's actor passes events to its state machine, and runs each operation in a task.
 
+mod confirmations;
 mod expiry;
 mod file_servers;
 mod operations;
@@ -29,6 +30,7 @@ use serde_json::{Value, json};
 use strum::IntoStaticStr;
 use tokio::time::Instant;
 
+pub use confirmations::Confirmations;
 pub(crate) use presence::require_data;
 pub use progress::{VolumeProgress, VolumeTrouble};
 pub(crate) use service::{Connection, TransferService};

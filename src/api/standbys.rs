@@ -5,9 +5,11 @@ use mill_model::{Advice, NodeName, Timestamp, VolumeId};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::access::Access;
 use crate::endpoint::{Effect, Endpoint, Route};
 use crate::error::Code;
 use crate::transfers::Transfer;
+use crate::volumes::Volume;
 
 const PATH: &str = "/v1/projects/{project}/volumes/{volume}/failover";
 
@@ -18,8 +20,20 @@ pub const FAIL_OVER: Endpoint<VolumeId, (), Transfer> = Endpoint::post(PATH, "St
     .details("The volume's node must be down or removed, or its data must be missing. Writes since the last sync are lost. Volumes that are synced together fail over together.")
     .effect(Effect::Write)
     .refusals(&[Code::Unplaceable]);
+pub const CONFIRM: Endpoint<VolumeId, (), Volume> = Endpoint::post(
+    "/v1/projects/{project}/volumes/{volume}/confirm",
+    "Confirm that a volume hasn't failed over",
+)
+.details("Its services then start after a boot, without a leader. Send the request to the volume's node.")
+.access(Access::Admin)
+.effect(Effect::Write);
 
-pub(crate) const ROUTES: &[Route] = &[PREVIEW.route, FAIL_OVER.route];
+pub(crate) const ROUTES: &[Route] = &[PREVIEW.route, FAIL_OVER.route, CONFIRM.route];
+
+pub(crate) const UNCONFIRMED: Advice = Advice::mend(
+    "since its start, the node has reached no leader, and the standby node hasn't confirmed the volume: its stopped containers wait, because their data may be outdated",
+    "reconnect the node. If you are sure that there was no failover, run `mill volume confirm VOLUME` on it",
+);
 
 pub(crate) const STANDBY_UNUSABLE: Advice = Advice::mend(
     "the volume is unaffected, but if its node fails now, a failover loses more than usual or isn't possible",

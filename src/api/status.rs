@@ -115,6 +115,8 @@ pub enum Alarm {
     VolumeStuck,
     /// A standby copy is stale, missing or unusable.
     Standby,
+    /// A node can't tell whether its volume has failed over.
+    VolumeUnconfirmed,
     /// A node has the data of a volume from before a failover.
     VolumeDiverged,
     /// An NFS server doesn't answer a node.
@@ -135,7 +137,7 @@ pub enum Alarm {
     Shipping,
 }
 
-mill_model::every!(Alarm: LogTrouble, NoLeader, Halted, Unmapped, Ingress, Certificate, Backup, StoreBackup, Store, Verification, Apart, Runtime, VolumeFull, VolumeCritical, VolumeMissing, VolumeDamaged, VolumeSetAside, VolumeWaits, VolumeStuck, Standby, VolumeDiverged, FileServer, Sealed, DiskFilling, DiskFull, PasswordExpires, ClockSet, Notification, Shipping);
+mill_model::every!(Alarm: LogTrouble, NoLeader, Halted, Unmapped, Ingress, Certificate, Backup, StoreBackup, Store, Verification, Apart, Runtime, VolumeFull, VolumeCritical, VolumeMissing, VolumeDamaged, VolumeSetAside, VolumeWaits, VolumeStuck, Standby, VolumeUnconfirmed, VolumeDiverged, FileServer, Sealed, DiskFilling, DiskFull, PasswordExpires, ClockSet, Notification, Shipping);
 
 impl Alarm {
     pub const fn as_str(self) -> &'static str {
@@ -160,6 +162,7 @@ impl Alarm {
             Self::VolumeWaits => "a cloud volume waits",
             Self::VolumeStuck => "a volume is stuck",
             Self::Standby => "a standby copy isn't ready",
+            Self::VolumeUnconfirmed => "a volume may have failed over",
             Self::VolumeDiverged => "a failover has left data behind",
             Self::FileServer => "a file server doesn't answer",
             Self::Sealed => "this node is sealed",
@@ -194,6 +197,7 @@ impl Alarm {
             Self::VolumeWaits => "volume_waits",
             Self::VolumeStuck => "volume_stuck",
             Self::Standby => "standby",
+            Self::VolumeUnconfirmed => "volume_unconfirmed",
             Self::VolumeDiverged => "volume_diverged",
             Self::FileServer => "file_server",
             Self::Sealed => "sealed",
@@ -275,6 +279,7 @@ impl Alarm {
             Self::VolumeWaits => provider::VOLUME_WAITS,
             Self::VolumeStuck => volumes::VOLUME_STUCK,
             Self::Standby => crate::standbys::STANDBY_UNUSABLE,
+            Self::VolumeUnconfirmed => crate::standbys::UNCONFIRMED,
             Self::VolumeDiverged => crate::standbys::DATA_DIVERGED,
             Self::FileServer => volumes::FILE_SERVER,
             Self::Sealed => seal::SEALED,

@@ -108,6 +108,9 @@ pub struct Volume {
     /// True if its node doesn't find its data. No container starts with it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub missing: bool,
+    /// True if its node can't tell whether it has failed over.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub unconfirmed: bool,
     /// Paths on its node of foreign data that had its name.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub set_aside: Vec<String>,

@@ -11,7 +11,7 @@ use super::selection::CommandLine;
 use super::ui::Ui;
 
 /// Commands that change the cluster or a volume. Those that change a project call [`announce`] once they have found it.
-const CHANGING_COMMANDS: [&str; 35] = [
+const CHANGING_COMMANDS: [&str; 36] = [
     "actors restart",
     "backup store remove",
     "backup store set",
@@ -40,6 +40,7 @@ const CHANGING_COMMANDS: [&str; 35] = [
     "volume backup",
     "volume cancel",
     "volume delete",
+    "volume confirm",
     "volume failover",
     "volume import",
     "volume move",

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use mill_api::standbys::{FAIL_OVER, PREVIEW, StandbyStatus};
+use mill_api::standbys::{CONFIRM, FAIL_OVER, PREVIEW, StandbyStatus};
 use mill_api::status::PROBLEMS;
 use mill_api::transfers::{BEGIN, TransferKind, TransferRequest, TransferState};
 use mill_api::{Api, ClientError, volumes};
@@ -26,8 +26,11 @@ service "db" {
 
 /// Returns the machine with the volumes, the one with their copies, and the third.
 async fn with_standby(seed: u64) -> (TestCluster, [usize; 3]) {
-    let town = TestCluster::with_cluster(3, seed).await;
-    let begun = town.machines[0].begin(DB).await;
+    deploy(TestCluster::with_cluster(3, seed).await, DB).await
+}
+
+async fn deploy(town: TestCluster, config: &str) -> (TestCluster, [usize; 3]) {
+    let begun = town.machines[0].begin(config).await;
     town.machines[0].end_of(begun.id).await;
     town.settles().await;
     let home = town.machines.iter().position(|machine| !machine.tags().is_empty()).unwrap();
@@ -35,7 +38,8 @@ async fn with_standby(seed: u64) -> (TestCluster, [usize; 3]) {
     let api = town.machines[home].api();
     let first = next_sync(&api, None).await;
     let standby = index(&next_sync(&api, Some(&first)).await.node.unwrap());
-    (town, [home, standby, 3 - home - standby])
+    let third = (0..3).find(|other| ![home, standby].contains(other)).unwrap();
+    (town, [home, standby, third])
 }
 
 fn index(node: &NodeName) -> usize {
@@ -144,4 +148,37 @@ async fn missing_volume_keeps_its_copy_and_fails_over_while_its_node_is_up() {
     town.settles().await;
     assert_eq!([home, standby].map(|machine| town.machines[machine].tags().len()), [0, 1]);
     assert_eq!(fs::read_to_string(rows(&town, standby)).unwrap(), "synced");
+}
+
+/// Cuts the power of all machines, and boots these. Returns the number of containers that the first runs a minute later.
+async fn boot_only(town: &mut TestCluster, machines: &[usize]) -> usize {
+    for machine in town.machines.iter_mut().filter(|machine| machine.is_on()) {
+        machine.lose_power().await;
+    }
+    for machine in machines {
+        town.machines[*machine].revive().await;
+    }
+    super::pass(Duration::from_secs(60)).await;
+    town.machines[machines[0]].tags().len()
+}
+
+#[tokio::test(start_paused = true)]
+async fn node_that_boots_without_a_leader_needs_the_standby_node_or_an_operator() {
+    // A service with shared volumes is updated start-first, so nothing else makes it wait for a leader.
+    for config in [DB.replace("path=", "shared=#true path="), DB.to_owned()] {
+        let (mut town, [home, standby, third]) =
+            deploy(TestCluster::with_cluster(5, 65).await, &config).await;
+        assert_eq!(boot_only(&mut town, &[home, standby]).await, 1);
+        assert_eq!(boot_only(&mut town, &[home, third]).await, 0);
+        let api = town.machines[home].api();
+        problem(&api, "volume_unconfirmed").await;
+        api.call(CONFIRM, &id(), &()).await.unwrap();
+        until("it runs", async || town.machines[home].tags().pop().ok_or_else(String::new)).await;
+
+        boot_only(&mut town, &(0..5).filter(|other| *other != home).collect::<Vec<_>>()).await;
+        let api = town.machines[third].api();
+        let begun = api.call(FAIL_OVER, &id(), &()).await.unwrap();
+        assert_eq!(ended(&api, &begun).await.state, TransferState::Done);
+        assert_eq!(boot_only(&mut town, &[home, standby]).await, 0);
+    }
 }

@@ -173,6 +173,7 @@ impl TestAgent {
             mounts: Default::default(),
             private_paths: vec![],
             volumes: Arc::default(),
+            confirmations: Default::default(),
         };
         let withdraw: Withdraw = Arc::new(|_| Box::pin(async {}));
         let args = Args { home, pulls: PullProgress::default(), withdraw };

@@ -1,7 +1,8 @@
-//! Previews and begins the failover of volumes to their standby copies.
+//! Previews and begins the failover of volumes to their standby copies, or confirms that there was none.
 
-use mill_api::standbys::{FAIL_OVER, FailoverPreview, PREVIEW};
+use mill_api::standbys::{CONFIRM, FAIL_OVER, FailoverPreview, PREVIEW};
 use mill_api::transfers::Transfer;
+use mill_api::volumes::Volume;
 use mill_api::{ApiError, Code};
 use mill_control::leader::disks::is_away;
 use mill_control::leader::standbys::can_take_over;
@@ -12,6 +13,7 @@ use mill_model::outage::Reachability;
 use mill_model::{NodeId, Phase, Timestamp, VolumeId};
 use mill_views::View;
 use mill_views::transfers::transfer as describe;
+use tracing::warn;
 
 use crate::backend::Backend;
 use crate::http::refusal::rejected_write;
@@ -26,7 +28,7 @@ struct Failover {
 }
 
 pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {
-    router.serve(PREVIEW, preview).serve(FAIL_OVER, begin);
+    router.serve(PREVIEW, preview).serve(FAIL_OVER, begin).serve(CONFIRM, confirm);
 }
 
 async fn preview<B: Backend>(Call { server, .. }: Call<B>, id: VolumeId) -> Answer<FailoverPreview> {
@@ -66,6 +68,21 @@ async fn begin<B: Backend>(Call { server, caller, .. }: Call<B>, id: VolumeId) -
     let (cluster, _) =
         server.write(&caller, begin, |cluster, _| cluster.transfers.contains_key(&transfer.id)).await?;
     Ok(describe(&server.view(&cluster), &transfer))
+}
+
+async fn confirm<B: Backend>(Call { server, caller, cluster, .. }: Call<B>, id: VolumeId) -> Answer<Volume> {
+    let volume = super::volumes::describe(&server.view(&cluster), &id)?;
+    let here = server.node_name();
+    if volume.node != here || volume.node_removed {
+        return Err(ApiError::new(Code::Conflict, format!("`{id}` can't be confirmed on {here}"))
+            .because(format!("it is on {}", volume.node))
+            .hint("run the command on the volume's node"));
+    }
+
+    // Without a leader there is no audit log.
+    warn!(volume = %id, by = caller.name, "an operator has confirmed that a volume hasn't failed over");
+    server.backend.confirmations().confirm(&cluster, &id);
+    Ok(volume)
 }
 
 fn check(view: &View<'_>, id: &VolumeId) -> Answer<Failover> {

@@ -79,8 +79,8 @@ pub(super) async fn all<B: Backend>(
     for (node, volumes) in others {
         for told in volumes.into_iter().filter(|volume| volume.node == node) {
             let Some(known) = all.get_mut(&told.id()).filter(|known| !known.node_removed) else { continue };
-            let Volume { size, used, free, damaged, set_aside, backup, .. } = told;
-            *known = Volume { size, used, free, damaged, set_aside, ..known.clone() };
+            let Volume { size, used, free, damaged, unconfirmed, set_aside, backup, .. } = told;
+            *known = Volume { size, used, free, damaged, unconfirmed, set_aside, ..known.clone() };
             show_running(known, backup.and_then(|backup| backup.running));
         }
     }

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::Duration;
 
-use crate::volumes::VolumeProgress;
+use crate::volumes::{Confirmations, VolumeProgress};
 use mill_api::daemon::{InitRequest, Initialized};
 use mill_api::doctor::{Check, Finding};
 use mill_api::join::{JoinCluster, JoinedCluster};
@@ -57,6 +57,7 @@ pub(super) struct Fake {
     pub(super) shipper: FakeShipper,
     volume_copies: FakeVolumes,
     progress: Arc<VolumeProgress>,
+    confirmations: Confirmations,
     state: Arc<Mutex<FakeState>>,
     actors: Arc<OnceLock<Introspect>>,
 }
@@ -165,6 +166,10 @@ impl Backend for Fake {
 
     fn stores(&self) -> &FakeStores {
         &FakeStores
+    }
+
+    fn confirmations(&self) -> &Confirmations {
+        &self.confirmations
     }
 
     fn volume_progress(&self) -> &VolumeProgress {

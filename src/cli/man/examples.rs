@@ -11,7 +11,7 @@ pub(super) fn of(path: &[&str]) -> &'static [Example] {
     all.find(|(command, _)| *command == path).map_or(&[], |(_, examples)| examples)
 }
 
-const EXAMPLES: [(&str, &[Example]); 136] = [
+const EXAMPLES: [(&str, &[Example]); 137] = [
     (
         "",
         &[
@@ -330,6 +330,7 @@ const EXAMPLES: [(&str, &[Example]); 136] = [
     ("provider show", &[("mill provider show", "Show the cloud server of each node.")]),
     ("provider remove", &[("mill provider remove", "Remove the provider and its token.")]),
     ("unseal", &[("mill unseal", "Enter shares until the node is unsealed.")]),
+    ("volume confirm", &[("mill volume confirm shop/db-data", "Start the database without a leader.")]),
     ("volume failover", &[("mill volume failover shop/db-data", "Start the database on its standby copy.")]),
     ("volume backup", &[("mill volume backup shop/db-data", "Back up the volume now.")]),
     ("volume backups", &[("mill volume backups shop/db-data", "List the volume's backups, oldest first.")]),

@@ -1,10 +1,10 @@
-//! Implements `mill volume failover`.
+//! Implements `mill volume failover` and `confirm`.
 
 use std::time::Duration;
 
 use clap::Args;
 use mill_api::Api;
-use mill_api::standbys::{FAIL_OVER, FailoverPreview, PREVIEW};
+use mill_api::standbys::{CONFIRM, FAIL_OVER, FailoverPreview, PREVIEW};
 use mill_model::VolumeId;
 
 use super::transfer::{follow, names};
@@ -41,6 +41,12 @@ pub(super) async fn run(ui: &mut Ui<'_>, api: &Api, args: &FailoverArgs) -> Resu
         let verb = if done.volumes.len() == 1 { "is" } else { "are" };
         format!("{} {verb} on {} now\n", names(done), done.to)
     })
+}
+
+pub(super) async fn confirm(ui: &mut Ui<'_>, api: &Api, id: &VolumeId, yes: bool) -> Result<(), CliError> {
+    ui.confirm(&format!("If {id} has failed over, its data here is outdated. Start its services?"), yes)?;
+    let volume = api.call(CONFIRM, id, &()).await?;
+    ui.line(&volume, |volume, _| format!("the services of {id} may start on {}", volume.node))
 }
 
 fn explain(id: &VolumeId, preview: &FailoverPreview) -> Vec<String> {

@@ -36,6 +36,11 @@ enum VolumeCommand {
     Create(create::CreateArgs),
     Move(transfer::MoveArgs),
     Failover(failover::FailoverArgs),
+    /// Start a volume's services on a node that has booted without reaching a leader
+    ///
+    /// Run it on the volume's node, and only if the volume wasn't failed over or restored elsewhere. Otherwise its services
+    /// serve outdated data, and their writes are lost when the node reconnects.
+    Confirm(PromptArgs),
     Release(release::ReleaseArgs),
     Import(import::ImportArgs),
     /// Back up a volume now
@@ -56,7 +61,7 @@ enum VolumeCommand {
     ///
     /// Fails while a service's config references the volume.
     #[command(alias = "rm", alias = "remove")]
-    Delete(DeleteArgs),
+    Delete(PromptArgs),
     /// Discard a volume's data so that its services start with an empty volume
     ///
     /// Use this when the volume's data is missing, or after `mill remove NODE` when its node is permanently lost. Otherwise
@@ -71,7 +76,7 @@ struct ListArgs {
 }
 
 #[derive(Debug, Args)]
-struct DeleteArgs {
+struct PromptArgs {
     /// The volume, as `PROJECT/NAME`
     #[arg(value_parser = crate::names::parse_volume)]
     volume: VolumeId,
@@ -97,7 +102,7 @@ struct OneArgs {
 #[derive(Debug, Args)]
 struct ResetArgs {
     #[command(flatten)]
-    target: DeleteArgs,
+    target: PromptArgs,
 
     /// Restore this backup instead of starting empty, like `mill volume restore`
     #[arg(long, value_name = "BACKUP")]
@@ -119,7 +124,9 @@ impl VolumeArgs {
             VolumeCommand::Restore(args) => &args.reach,
             VolumeCommand::Revert(args) => &args.reach,
             VolumeCommand::Replaced(args) => &args.reach,
-            VolumeCommand::Delete(args) | VolumeCommand::Reset(ResetArgs { target: args, .. }) => &args.reach,
+            VolumeCommand::Confirm(args)
+            | VolumeCommand::Delete(args)
+            | VolumeCommand::Reset(ResetArgs { target: args, .. }) => &args.reach,
         }
     }
 }
@@ -129,7 +136,7 @@ pub(crate) async fn run(ui: &mut Ui<'_>, api: &Api, args: &VolumeArgs) -> Result
         VolumeCommand::List(_) => {
             ui.list(&api.volumes().await?, "no volumes; add `volume` to a service's config", list)
         }
-        VolumeCommand::Delete(DeleteArgs { volume, yes, .. }) => {
+        VolumeCommand::Delete(PromptArgs { volume, yes, .. }) => {
             let question = match directory_of(api, volume).await {
                 Some(directory) => format!("Forget {volume}? The files in {directory} stay."),
                 None => format!("Delete the volume {volume} and all data in it?"),
@@ -148,6 +155,7 @@ pub(crate) async fn run(ui: &mut Ui<'_>, api: &Api, args: &VolumeArgs) -> Result
         VolumeCommand::Create(args) => create::run(ui, api, args).await,
         VolumeCommand::Move(args) => transfer::move_volume(ui, api, args).await,
         VolumeCommand::Failover(args) => failover::run(ui, api, args).await,
+        VolumeCommand::Confirm(args) => failover::confirm(ui, api, &args.volume, args.yes).await,
         VolumeCommand::Release(args) => release::run(ui, api, args).await,
         VolumeCommand::Import(args) => import::run(ui, api, args).await,
         VolumeCommand::Backup(args) => backups::back_up(ui, api, &args.volume).await,
@@ -166,7 +174,7 @@ pub(crate) async fn run(ui: &mut Ui<'_>, api: &Api, args: &VolumeArgs) -> Result
             };
             backups::restore(ui, api, &target.volume, request, target.yes).await
         }
-        VolumeCommand::Reset(ResetArgs { target: DeleteArgs { volume, yes, .. }, .. }) => {
+        VolumeCommand::Reset(ResetArgs { target: PromptArgs { volume, yes, .. }, .. }) => {
             reset(ui, api, volume, *yes).await
         }
     }

@@ -20,7 +20,7 @@ use mill_alloc::ports::{Clashes, Pool};
 use mill_alloc::{Assignment, LastReported, Record, StopCause};
 use mill_model::ports::{Loopback, MappedPort};
 use mill_model::spec::NetworkMode;
-use mill_model::{AllocId, AllocStatus, Digest, ImageRef, Incarnation, Phase, Term, Timestamp};
+use mill_model::{AllocId, AllocStatus, Digest, ImageRef, Incarnation, Phase, Term, Timestamp, VolumeId};
 
 use crate::dispatch::{Ack, Inventory, InventoryEntry, Order, Outcome, Refusal};
 use fetches::PrefetchQueue;
@@ -197,6 +197,17 @@ impl AgentCore {
         self.caught_up = true;
         let waited = self.allocs.values_mut().filter_map(|entry| entry.awaits_leader.take());
         Ok(waited.map(Effect::Begin).chain([Effect::Collect]).collect())
+    }
+
+    /// Starts the replicas that wait for a leader, if one of their volumes is confirmed to be still on this node. No successor
+    /// can run without that volume.
+    pub fn confirm_volumes(&mut self, confirmed: &BTreeSet<VolumeId>) -> Vec<Effect> {
+        let is_confirmed = |start: &mut StartAlloc| {
+            !start.assignment.is_task()
+                && storage::local_volumes(&start.assignment).any(|id| confirmed.contains(&id))
+        };
+        let waited = self.allocs.values_mut().filter_map(|entry| entry.awaits_leader.take_if(is_confirmed));
+        waited.map(Effect::Begin).collect()
     }
 
     /// Takes an order. `taken` are ports that programs of this machine hold.
