@@ -15,6 +15,7 @@ mod ingress;
 mod logs;
 mod name_server;
 mod names;
+mod pause_limit;
 mod probes;
 #[cfg(test)]
 mod process_tests;
@@ -32,6 +33,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use futures::FutureExt as _;
+use mill_drivers::cgroups::Freezer;
 use mill_drivers::dns;
 use mill_drivers::ingress::Ingress;
 use mill_drivers::logs::Logs;
@@ -50,6 +52,7 @@ use crate::introspect;
 use crate::kit::{self, ActorContext, ActorTree, Crash, Restart, StartError, TaskHandle, TaskPanicked};
 use logs::{Progress, Readers};
 use name_server::NameServer;
+use pause_limit::PauseLimit;
 use tunnel::Tunnel;
 
 pub(crate) use carry::read_peers;
@@ -69,6 +72,7 @@ pub struct Config {
     pub socket: PathBuf,
     pub name_server: Arc<dyn dns::NameServer>,
     pub probes: ProbeServer,
+    pub freezer: Arc<dyn Freezer>,
 }
 
 /// Error of starting a data plane.
@@ -170,6 +174,9 @@ impl<L: Logs, M: Mesh, I: Ingress> kit::Actor for Plane<L, M, I> {
         ctx.spawn_child::<NameServer>("name-server", args_of_name_server, Restart::Forever)?;
         let probes = probes::Args { tables: tables_seen.clone(), server: args.config.probes.clone() };
         ctx.spawn_child::<probes::Probes>("probes", probes, Restart::Forever)?;
+        let freezer = Arc::clone(&args.config.freezer);
+        let pause_limit = PauseLimit::new(tables_seen.clone(), freezer, ctx.timings().backup_pause_max);
+        ctx.spawn_job("pause-limit", move || pause_limit.clone())?;
         let readers = logs::Args { logs: args.logs, tables: tables_seen, progress };
         ctx.spawn_child::<Readers<L>>("logs", readers, Restart::OnCrash)?;
         let listener = listen(&args.config.socket)?;

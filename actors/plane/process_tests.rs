@@ -7,6 +7,7 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
+use mill_drivers::containers::FakeContainers;
 use mill_drivers::dns::FakeNameServer;
 use mill_drivers::ingress::FakeIngress;
 use mill_drivers::logs::{FileLogs, Logs as _, Query, Stream, StreamName};
@@ -35,6 +36,7 @@ fn be_a_plane_if_told() {
         socket: node.join("plane.sock"),
         name_server: Arc::new(FakeNameServer),
         probes: ProbeServer::new(FakeNet::default(), |_| None),
+        freezer: Arc::new(FakeContainers::default()),
     };
     runtime(&Timings::default()).unwrap().block_on(async {
         let plane = start(

@@ -5,6 +5,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::time::Duration;
 
+use mill_drivers::containers::FakeContainers;
 use mill_drivers::dns::FakeNameServer;
 use mill_drivers::ingress::FakeIngress;
 use mill_drivers::logs::{FileLogs, HeldPipe, Logs as _, Query, Stream, StreamName};
@@ -43,6 +44,7 @@ impl Node {
             socket: self.path().join("plane.sock"),
             name_server: Arc::new(FakeNameServer),
             probes: ProbeServer::new(FakeNet::default(), |_| None),
+            freezer: Arc::new(FakeContainers::default()),
         }
     }
 

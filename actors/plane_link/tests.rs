@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use mill_control::node::AgentCore;
+use mill_drivers::containers::FakeContainers;
 use mill_drivers::dns::FakeNameServer;
 use mill_drivers::ingress::FakeIngress;
 use mill_drivers::logs::{FileLogs, Query};
@@ -61,6 +62,7 @@ impl Planes {
             socket: self.socket(),
             name_server: Arc::new(FakeNameServer),
             probes: plane::ProbeServer::new(FakeNet::default(), |_| None),
+            freezer: Arc::new(FakeContainers::default()),
         };
         let tree = plane::start(
             config,

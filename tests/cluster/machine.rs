@@ -144,6 +144,7 @@ impl TestNode {
             data: path.join("data/plane"),
             socket: path.join("plane.sock"),
             name_server: Arc::new(FakeNameServer),
+            freezer: Arc::new(containers.clone()),
             probes: plane::ProbeServer::new(net.clone(), move |_| Some(containers.running())),
         };
         let planes = Planes {

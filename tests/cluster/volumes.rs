@@ -6,6 +6,8 @@ use mill_api::nodes::RemoveQuery;
 use mill_api::transfers::{BEGIN, TransferKind, TransferRequest};
 use mill_api::volumes::{DELETE, GET, RESET};
 use mill_api::{ClientError, Code};
+use mill_drivers::cgroups::Freezer as _;
+use mill_drivers::containers::Containers as _;
 use mill_model::{VolumeId, Workload};
 
 use super::leaving::is_nobody;
@@ -170,4 +172,20 @@ async fn service_waits_for_missing_data_until_it_returns_or_is_reset() {
         town.agrees().await;
         assert_eq!(town.machines[by].cluster().volumes[&id()].stamp() == stamp, returns);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn plane_ends_the_pause_of_a_dead_daemon_only_after_its_limit() {
+    let (mut town, home, _) = with_database(36).await;
+    let containers = town.machines[home].fakes.containers.clone();
+    let database = containers.running().pop_first().unwrap();
+    containers.pause(&database).await.unwrap();
+    town.machines[home].kill().await;
+
+    super::pass(timings().backup_pause_max).await;
+    assert!(containers.paused("").unwrap().contains(&database));
+    until("it is resumed", async || {
+        containers.paused("").unwrap().pop_first().map_or(Ok(()), |name| Err(name.to_string()))
+    })
+    .await;
 }

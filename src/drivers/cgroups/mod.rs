@@ -24,6 +24,7 @@ mod oom_score;
 mod running;
 
 pub use account::Account;
+pub use freezer::{CgroupFreezer, Freezer};
 pub(crate) use oom_score::OomScale;
 
 /// Processor time is counted in periods of this many microseconds: the kernel's and Docker's default.

@@ -90,7 +90,7 @@ pub trait Containers: Clone + Send + Sync + 'static {
         cpu: Millicores,
     ) -> impl Future<Output = Result<(), ContainerError>> + Send;
 
-    /// Freezes all processes of a container. [`Self::list`] thaws them too, so a daemon that dies leaves none frozen.
+    /// Freezes all processes of a container. [`Self::list`] thaws them too, and so does the plane if the daemon dies.
     fn pause(&self, name: &ContainerName) -> impl Future<Output = Result<(), ContainerError>> + Send;
 
     /// Thaws a container. Fails if it isn't frozen.

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use mill_actors::kit::{ActorTree, TreeEnd};
 use mill_actors::plane;
 use mill_cli::{CliError, Exit};
-use mill_drivers::cgroups::Cgroups;
+use mill_drivers::cgroups::{CgroupFreezer, Cgroups};
 use mill_drivers::clock::{Clock as _, SystemClock};
 use mill_drivers::handover::{self, Inheritance, Launch, Replacement, SocketStore};
 use mill_drivers::logs::FileLogs;
@@ -123,6 +123,7 @@ impl Process<'_> {
             socket: self.config.socket.clone(),
             name_server,
             probes,
+            freezer: Arc::new(CgroupFreezer::default()),
         };
         let started =
             plane::start(place, logs, TunnelMesh::new(data), self.ingress.clone(), Arc::clone(&self.timings));
