@@ -11,7 +11,7 @@ use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::num::NonZeroU16;
 use std::time::Duration;
 
-use mill_alloc::{Assignment, Check, CheckFailure, PortConflict, ProbeTarget};
+use mill_alloc::{Assignment, Check, CheckFailure, FirstRequest, PortConflict, ProbeTarget};
 use mill_drivers::containers::{ContainerInfo, Containers as _, State};
 use mill_drivers::error_chain;
 use mill_drivers::images::Images as _;
@@ -20,8 +20,9 @@ use mill_drivers::probes::{HttpRequest, ProbeFailure, Probes as _};
 use mill_drivers::sockets::{Listener, PortFilter, Sockets as _};
 use mill_model::ports::{MappedPort, Protocol};
 use mill_model::spec::Probe;
+use mill_model::spec::defaults::HEALTH_TIMEOUT;
 use mill_model::template::{Part, Template};
-use mill_model::{ContainerName, DecryptedSecrets, Failure, NodeName};
+use mill_model::{ContainerName, DecryptedSecrets, Failure, NodeName, StatusCodes};
 use tokio::time::Instant;
 
 use super::launch::facts;
@@ -46,6 +47,11 @@ pub(super) struct Checker<D> {
 /// A check over the network, its references filled in.
 enum Question {
     Http(HttpRequest),
+    /// Passes with any status. With `may_close` it also passes if the program closes the connection without an answer.
+    Answer {
+        request: HttpRequest,
+        may_close: bool,
+    },
     Tcp,
     Grpc,
 }
@@ -99,10 +105,29 @@ impl<D: Drivers> Checker<D> {
             }
             ProbeTarget::Probe(Probe::Tcp { port }) => (Question::Tcp, port),
             ProbeTarget::Ports(ports) => return self.any_port(&ports, check.timeout, assignment).await,
+            ProbeTarget::Answer { request, fallback } => {
+                return self.first_answer(request, &fallback, check.timeout, assignment).await;
+            }
             ProbeTarget::Probe(Probe::Grpc { port }) => (Question::Grpc, port),
             ProbeTarget::Runs => return self.runs().await.map(|()| None),
         };
         self.over_network(&question, port.get(), check.timeout, assignment).await
+    }
+
+    async fn first_answer(
+        &self,
+        FirstRequest { port, host, path }: FirstRequest,
+        fallback: &[NonZeroU16],
+        timeout: Duration,
+        assignment: &Assignment,
+    ) -> Result<Option<String>, CheckFailure> {
+        let has_fallback = !fallback.is_empty();
+        if has_fallback && self.any_port(&[port], HEALTH_TIMEOUT, assignment).await.is_err() {
+            return self.any_port(fallback, HEALTH_TIMEOUT, assignment).await;
+        }
+        let request = HttpRequest { path, host, status: StatusCodes::default() };
+        let question = Question::Answer { request, may_close: has_fallback };
+        self.over_network(&question, port.get(), timeout, assignment).await
     }
 
     /// Passes if one of the ports accepts a connection. Otherwise it returns the failure of the first.
@@ -234,6 +259,12 @@ impl<D: Drivers> Checker<D> {
                 let elsewhere = probes.http(at, request, timeout).await?;
                 Ok(elsewhere.map(|redirect| redirect.to_string()))
             }
+            Question::Answer { request, may_close } => match probes.http(at, request, timeout).await {
+                Ok(_) | Err(ProbeFailure::Status(_)) => Ok(None),
+                Err(ProbeFailure::Http { .. }) if *may_close => Ok(None),
+                Err(ProbeFailure::Path { .. }) => probes.tcp(at, timeout).await.map(|()| None),
+                Err(failure) => Err(failure),
+            },
             Question::Tcp => probes.tcp(at, timeout).await.map(|()| None),
             Question::Grpc => probes.grpc(at, timeout).await.map(|()| None),
         }
@@ -305,6 +336,7 @@ fn names_secrets(asked: &ProbeTarget) -> bool {
         ProbeTarget::Probe(Probe::Http { path, .. }) => names(path),
         ProbeTarget::Probe(Probe::Tcp { .. } | Probe::Grpc { .. })
         | ProbeTarget::Ports(_)
+        | ProbeTarget::Answer { .. }
         | ProbeTarget::Runs => false,
     }
 }

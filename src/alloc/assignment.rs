@@ -2,12 +2,13 @@
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
+use std::num::NonZeroU16;
 use std::time::Duration;
 
 use mill_model::hostname::hostname;
 use mill_model::names::VolumeName;
 use mill_model::ports::{Port, Protocol};
-use mill_model::spec::{ContainerSpec, HealthCheck, OnFailure, defaults};
+use mill_model::spec::{ContainerSpec, HealthCheck, OnFailure, ServiceSpec, defaults};
 use mill_model::time::human;
 use mill_model::{AllocId, DeployId, Failure, SpecHash, Timestamp, Workload};
 use serde::{Deserialize, Serialize};
@@ -46,6 +47,9 @@ pub struct Assignment {
     /// The replica whose files its empty anonymous volumes start with.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub seeded_from: Option<Box<Predecessor>>,
+    /// The request that a routed replica without a health check must answer before it is healthy.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub first_request: Option<FirstRequest>,
     /// The deploy that placed it.
     pub deploy: DeployId,
     /// True if no two replicas may run at the same time: they would write to one place.
@@ -57,6 +61,27 @@ pub struct Assignment {
     /// Failures in a row of the alloc that this one succeeds: the backoff goes with it, so that a bad image
     /// doesn't race around the cluster.
     pub failures: u32,
+}
+
+/// An HTTP request whose answer may have any status. Servers such as gunicorn open their port before they load the application.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FirstRequest {
+    pub port: NonZeroU16,
+    /// `None` for a route with a wildcard.
+    pub host: Option<String>,
+    pub path: String,
+}
+
+impl FirstRequest {
+    /// Returns a request like those that the service's first HTTP/1 route forwards. `None` if the service needs none.
+    pub fn of(service: &ServiceSpec) -> Option<Self> {
+        let route = service.routes.iter().find(|route| route.rules.redirect.is_none() && !route.h2c)?;
+        service.health.is_none().then(|| Self {
+            port: route.port,
+            host: (!route.host.contains('*')).then(|| route.host.clone()),
+            path: if route.rules.strip_prefix { "/".to_owned() } else { route.path.clone() },
+        })
+    }
 }
 
 /// A stopped replica whose files are still on the node.
@@ -88,7 +113,7 @@ pub enum Kind {
 pub(crate) enum Readiness<'a> {
     /// Its check succeeds, and goes on succeeding.
     Probe(&'a HealthCheck),
-    /// One of the TCP ports among these accepts, once.
+    /// One of the TCP ports among these accepts, once. With a [`FirstRequest`], that is answered instead.
     Port(&'a [Port]),
     /// It has run for `Timings::healthy_after`.
     Age,

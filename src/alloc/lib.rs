@@ -15,7 +15,7 @@ pub mod ports;
 pub mod record;
 pub mod state_machine;
 
-pub use assignment::{Assignment, Kind, Predecessor};
+pub use assignment::{Assignment, FirstRequest, Kind, Predecessor};
 pub use record::{Record, RecordError, StopCause};
 pub use state_machine::{
     AllocStateMachine, Check, CheckFailure, ContainerState, Effect, EffectQueue, Exit, FoundContainer, Input,

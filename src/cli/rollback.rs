@@ -2,16 +2,20 @@
 
 use clap::Args;
 use mill_api::Api;
+use mill_api::allocs::WorkloadKind;
+use mill_api::deploys::ServiceOutcome;
 use mill_model::DeployId;
 
 use super::connection::ConnectionArgs;
 use super::error::CliError;
 use super::follow;
+use super::readiness::{self, Patience};
 use super::ui::Ui;
 
 /// Roll back a project to an earlier deploy
 ///
-/// Starts a new deploy with the config and the exact images of the earlier one. Tasks aren't run again.
+/// Starts a new deploy with the config and the exact images of the earlier one, and waits until the changed services are healthy.
+/// Tasks aren't run again.
 #[derive(Debug, Args)]
 pub(crate) struct RollbackArgs {
     /// Project name (default: the current directory's project, or the cluster's only project)
@@ -38,5 +42,20 @@ pub(crate) async fn run(ui: &mut Ui<'_>, api: &Api, args: &RollbackArgs) -> Resu
         super::workload::project(api, args.project.as_deref().or(args.project_option.as_deref())).await?;
     crate::target_line::announce(ui, Some(&project.name))?;
     let deploy = api.rollback(&project.name, args.to).await?;
-    follow::begun(ui, api, &deploy, args.detach).await
+    follow::begun(ui, api, &deploy, args.detach).await?;
+    if args.detach {
+        return Ok(());
+    }
+
+    // A deploy doesn't wait for the health of a service whose replaced version wasn't healthy.
+    let mut changed = api.deploy_status(deploy.id).await?.services;
+    changed.retain(|service| service.outcome == ServiceOutcome::Done);
+    let mut services = api.services().await?;
+    services.retain(|it| {
+        it.kind == WorkloadKind::Service
+            && it.workload.project == project.name
+            && changed.iter().any(|service| service.name == it.workload.name)
+    });
+    let workloads: Vec<_> = services.into_iter().map(|service| service.workload).collect();
+    readiness::wait(ui, api, &workloads, Patience::default()).await
 }

@@ -218,6 +218,7 @@ pub(crate) struct Update {
     pub(crate) deadline: Duration,
     pub(crate) canary: Option<Spanned<u32>>,
     pub(crate) promote_after: Option<Spanned<Duration>>,
+    pub(crate) monitor: Option<Duration>,
 }
 
 impl Workload {

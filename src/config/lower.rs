@@ -173,6 +173,7 @@ fn update(container: &ContainerSpec, service: &Service) -> Update {
         order,
         deadline: service.update.deadline,
         canary,
+        monitor: service.update.monitor,
         promote_after: service.update.promote_after.as_ref().map(|time| time.value),
     }
 }

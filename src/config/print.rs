@@ -405,7 +405,8 @@ impl Page {
         });
         let canary = unless_default(update.canary, &0, |n| format!("canary={n}"));
         let promote_after = update.promote_after.map(|time| format!("promote-after={}", duration(time)));
-        self.properties("update", None, [parallel, order, deadline, canary, promote_after]);
+        let monitor = update.monitor.map(|time| format!("monitor={}", duration(time)));
+        self.properties("update", None, [parallel, order, deadline, monitor, canary, promote_after]);
     }
 
     fn places(&mut self, places: &[Place]) {

@@ -376,6 +376,8 @@ const UPDATE: &[Field] = &[
         .default("start-first; stop-first with a persistent volume or a `device`"),
     field("deadline", DURATION, "Time after which an unfinished update of the service fails.", "deadline=\"10m\"")
         .default("10m"),
+    field("monitor", DURATION, "Time after an update in which a crash of a new replica rolls the deploy back.", "monitor=\"30s\"")
+        .default("5s without a health check, else 0s"),
     field("canary", COUNT, "Number of new replicas that serve beside the old ones until `mill promote`. The deadline is paused meanwhile.", "canary=1").default("0"),
     field("promote-after", DURATION, "Promote the canaries automatically after this time, unless they fail more requests or are slower than the old replicas.", "promote-after=\"5m\"")
         .default("never"),

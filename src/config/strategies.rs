@@ -310,6 +310,7 @@ fn service() -> impl Strategy<Value = ServiceSpec> {
                     deadline,
                     canary,
                     promote_after: (canary == 2).then_some(deadline),
+                    monitor: (canary == 1).then_some(deadline),
                 },
                 depends_on: vec![],
                 awaits_start: vec![],

@@ -51,7 +51,7 @@ use crate::wire::options::further;
 ///     Standby copies of volumes. Containers with their own network. Docker's lifecycle. Drains that leave volumes.
 ///     Patterns in the scopes of tokens. Previews and purges. Conditional writes of secrets. Retention of logs.
 ///     Commits of deploys. Maintenance pages.
-/// 20. The presence of volumes' data.
+/// 20. The presence of volumes' data. Monitored updates.
 pub const LEVEL: u32 = 20;
 
 /// The first at which a node may say what it is known by in the mesh.
@@ -202,6 +202,9 @@ const MAINTENANCE: u32 = 19;
 /// The first level at which the state records whether a volume's node has its data.
 pub const PRESENCE: u32 = 20;
 
+/// The first level at which a crash rolls back a step that is done.
+pub const MONITORED_UPDATES: u32 = 20;
+
 /// Levels before this one have no cluster any more: what they know isn't told apart from it.
 const OLDEST: u32 = 2;
 
@@ -337,6 +340,7 @@ fn project_level(project: &ProjectSpec) -> u32 {
     let any_container = |needs: fn(&ContainerSpec) -> bool| project.containers().any(needs);
     let any_service = |needs: fn(&ServiceSpec) -> bool| project.services.iter().any(needs);
     highest([
+        (MONITORED_UPDATES, any_service(|spec| spec.update.monitor.is_some())),
         (REPLICA_DATA, any_container(ContainerSpec::has_anonymous_volumes)),
         (MOUNT_ACCESS, any_container(has_mount_access)),
         (CONTAINER_NETWORK, any_container(has_network_options)),

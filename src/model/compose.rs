@@ -84,6 +84,9 @@ pub struct DeployedProject {
     /// True while the cluster has nodes of a version without private mode and Docker's lifecycle.
     #[serde(default)]
     pub lacks_private_mode: bool,
+    /// True while the cluster has nodes of a version without `update monitor`. Those don't send this field.
+    #[serde(default = "always")]
+    pub lacks_update_monitor: bool,
     /// Its services and tasks that have the strict lifecycle, also after it was undeployed.
     #[serde(default)]
     pub strict: BTreeSet<WorkloadName>,
@@ -124,4 +127,8 @@ impl DeployedProject {
     pub fn has_secret(&self, name: &str) -> bool {
         SecretName::new(name).is_ok_and(|name| self.secrets.contains(&name))
     }
+}
+
+const fn always() -> bool {
+    true
 }

@@ -98,7 +98,7 @@ fn service(spec: &ServiceSpec) -> Fields {
         let node = standby.node.as_ref().map(|node| format!(" on {node}")).unwrap_or_default();
         fields.set(format!("standby {}", standby.volume), format!("every {}{node}", time(standby.every)));
     }
-    let Update { parallel, order, deadline, canary, promote_after } = &spec.update;
+    let Update { parallel, order, deadline, canary, promote_after, monitor } = &spec.update;
     fields.set("update parallel", parallel.to_string());
     fields.set(
         "update order",
@@ -109,6 +109,7 @@ fn service(spec: &ServiceSpec) -> Fields {
     );
     fields.set("update deadline", time(*deadline));
     fields.maybe("update canary", (*canary > 0).then(|| canary.to_string()));
+    fields.maybe("update monitor", monitor.map(time));
     fields.maybe("update promote-after", promote_after.map(time));
     fields.list("depends-on", spec.depends_on.iter().map(ToString::to_string));
     fields.list("depends-on until started", spec.awaits_start.iter().map(ToString::to_string));

@@ -1,7 +1,7 @@
 //! Shows the facts about a project that a client needs to convert its Compose file.
 
 use mill_fsm::Cluster;
-use mill_fsm::level::CONTAINER_NETWORK;
+use mill_fsm::level::{CONTAINER_NETWORK, MONITORED_UPDATES};
 use mill_model::compose::{DeployedProject, DeployedService};
 use mill_model::template::Part;
 use mill_model::{ContainerSpec, NodeName, ProjectName, ProjectSpec};
@@ -44,6 +44,7 @@ pub fn of(cluster: &Cluster, project: &ProjectName, here: &NodeName) -> Deployed
             .map(|(name, container, _)| (name.clone(), container.image.clone()))
             .chain(cluster.origins.get(project).into_iter().flat_map(|origin| origin.images.clone()))
             .collect(),
+        lacks_update_monitor: cluster.level < MONITORED_UPDATES,
         lacks_private_mode: cluster.level < CONTAINER_NETWORK,
     };
     let is_deployed =

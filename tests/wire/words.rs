@@ -52,6 +52,11 @@ fn assignments() -> [Arc<Assignment>; 2] {
             container,
             deploy: DeployId(4),
             is_alone: false,
+            first_request: Some(mill_alloc::FirstRequest {
+                port: 80.try_into().unwrap(),
+                host: Some("shop.example.com".to_owned()),
+                path: "/".to_owned(),
+            }),
             failures: 2,
             address: None,
             container_address: None,

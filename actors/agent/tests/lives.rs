@@ -335,3 +335,20 @@ async fn volume_of_an_image_is_the_same_after_a_restart_and_goes_with_its_alloc(
     world.stop().await;
     until("it is removed", async || world.fakes.scratch.volumes().is_empty()).await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn routed_replica_is_healthy_after_an_answer_of_any_status_but_not_after_an_open_port() {
+    let world = TestAgent::new().await;
+    let request = mill_alloc::FirstRequest { port: 80.try_into().unwrap(), host: None, path: "/".to_owned() };
+    world
+        .run(Assignment { first_request: Some(request), ..assignment(Kind::Service { health: None }) })
+        .await;
+    let running = world.reach(Phase::Running).await;
+    let address = ([127, 0, 0, 1], running.ports[0].mapped.get()).into();
+
+    world.fakes.probes.answer(address, Some(Answer::Silent));
+    tokio::time::sleep(secs(120)).await;
+    assert!(world.heard.lock().unwrap().iter().all(|status| status.phase != Phase::Healthy));
+    world.fakes.probes.answer(address, Some(Answer::Ill));
+    world.reach(Phase::Healthy).await;
+}

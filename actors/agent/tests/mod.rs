@@ -94,6 +94,7 @@ fn assignment(kind: Kind) -> Assignment {
         container,
         deploy: DeployId(1),
         is_alone: false,
+        first_request: None,
         failures: 0,
         address: None,
         container_address: None,

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use mill_api::deploys::Trial;
 use mill_api::plan::NodeRefusal;
 use mill_api::{Progress, Pulling, Step};
+use mill_control::leader::monitoring::monitored;
 use mill_control::leader::{ahead, explain};
 use mill_control::prefetch::PrefetchState;
 use mill_fsm::trial::CanaryPhase;
@@ -87,7 +88,7 @@ impl<B: Backend> Watch<B> {
             }
             self.tell_pulling(under_way).await?;
             self.tell_unplaced(&cluster, &deploy).await?;
-            self.tell_trials(&deploy).await?;
+            self.tell_trials(&cluster, &deploy).await?;
             let pulling = self.expects_images(&cluster, &deploy);
             tokio::select! {
                 changed = published.changed() => changed.map_err(|_| ClientDisconnect)?,
@@ -241,8 +242,12 @@ impl<B: Backend> Watch<B> {
     }
 
     /// Says which trials have begun. Each has the time of its beginning.
-    async fn tell_trials(&mut self, deploy: &Deploy) -> Result<(), ClientDisconnect> {
-        let trials: Vec<Trial> = deploy.trials().map(|trial| mill_views::deploys::trial(&trial)).collect();
+    async fn tell_trials(&mut self, cluster: &Cluster, deploy: &Deploy) -> Result<(), ClientDisconnect> {
+        let trials: Vec<Trial> = deploy
+            .trials()
+            .chain(monitored(cluster, deploy))
+            .map(|trial| mill_views::deploys::trial(&trial))
+            .collect();
         for trial in trials.iter().filter(|trial| !self.trials.contains(trial)) {
             let for_ms = trial.until.map(|until| until.0.saturating_sub(trial.since.0));
             let (step, service) =

@@ -1,5 +1,6 @@
 //! Checks, and what follows from them.
 
+use std::num::NonZeroU16;
 use std::time::Duration;
 
 use mill_model::ports::Protocol;
@@ -10,6 +11,9 @@ use mill_model::{Failure, Incarnation, Phase, limits};
 use super::{AllocStateMachine, Check, CheckFailure, Effect, ProbeTarget, TimerKind};
 use crate::assignment::Readiness;
 use crate::record::StopCause;
+
+/// The first request waits while the application loads, and its page may be slow. This is Docker's timeout for health checks.
+const FIRST_ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl AllocStateMachine {
     /// The current container runs, since now or since before this daemon started: sets what its phase needs.
@@ -74,16 +78,25 @@ impl AllocStateMachine {
             }
             Readiness::Port(ports) if first => {
                 let tcp = ports.iter().filter(|port| port.protocol == Protocol::Tcp);
-                let what = ProbeTarget::Ports(tcp.map(|port| port.number).collect());
+                let check = self.port_check(tcp.map(|port| port.number).collect());
                 // With Docker's lifecycle it may run for months without listening.
                 let is_overdue =
                     self.checks.count_failures && self.record.assignment.container.follows_docker();
                 let every =
                     if is_overdue { self.timings.unready_after } else { self.timings.first_checks_every };
-                Some((Check { what, timeout: defaults::HEALTH_TIMEOUT }, every))
+                Some((check, every))
             }
             Readiness::Port(_) | Readiness::Age | Readiness::Never => None,
         }
+    }
+
+    fn port_check(&self, ports: Vec<NonZeroU16>) -> Check {
+        let Some(request) = self.record.assignment.first_request.clone() else {
+            return Check { what: ProbeTarget::Ports(ports), timeout: defaults::HEALTH_TIMEOUT };
+        };
+        // A program that has outlived its start period may drop this request on purpose, as nginx does with `return 444`.
+        let fallback = if self.checks.count_failures { ports } else { vec![] };
+        Check { what: ProbeTarget::Answer { request, fallback }, timeout: FIRST_ANSWER_TIMEOUT }
     }
 
     fn check(&mut self) {

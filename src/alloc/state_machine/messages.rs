@@ -9,6 +9,7 @@ use mill_model::spec::Probe;
 use mill_model::{AllocStatus, Failure, Incarnation, Timestamp};
 use serde::{Deserialize, Serialize};
 
+use crate::assignment::FirstRequest;
 use crate::record::Record;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -179,6 +180,12 @@ pub enum ProbeTarget {
     Probe(Probe),
     /// Checks that one of these declared ports accepts connections.
     Ports(Vec<NonZeroU16>),
+    /// Checks that a request is answered. If the program refuses or closes the connection, one of the `fallback` ports must
+    /// accept connections instead.
+    Answer {
+        request: FirstRequest,
+        fallback: Vec<NonZeroU16>,
+    },
     /// Checks that the container runs, according to the runtime.
     Runs,
 }

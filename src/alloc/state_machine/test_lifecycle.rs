@@ -29,6 +29,7 @@ pub(super) fn assignment(kind: Kind, port: Option<u16>) -> Assignment {
         container,
         deploy: DeployId(1),
         is_alone: false,
+        first_request: None,
         failures: 0,
         address: None,
         container_address: None,

@@ -1,6 +1,7 @@
 //! Converts the keys that say what runs, how often and where.
 
 use mill_config::authoring::{duration, quote, template, text};
+use mill_model::compose::DeployedProject;
 use mill_model::limits::{DURATION_MAX, REPLICAS_MAX};
 
 use super::page::{Line, TRUE};
@@ -73,7 +74,7 @@ impl<'a> Converter<'a> {
         workload.lines.extend(
             stop.map(|node| Line::new("stop", node.span).maybe("signal", signal).maybe("grace", grace)),
         );
-        workload.lines.extend(update(workload));
+        workload.lines.extend(update(workload, &self.model.deployed));
         if passes_volumes_on(workload) {
             workload.add(Line::new("keep-image-volumes", service.key).value(TRUE));
         }
@@ -120,7 +121,7 @@ pub(super) fn overlaps_versions(service: &Node) -> bool {
         || !matches!(service.text_at("x-mill.update.canary"), "" | "0")
 }
 
-fn update(workload: &Workload<'_>) -> Option<Line> {
+fn update(workload: &Workload<'_>, deployed: &DeployedProject) -> Option<Line> {
     let service = workload.service;
     // Two copies of a database mustn't write to one directory.
     let is_written = |line: &Line| {
@@ -132,8 +133,12 @@ fn update(workload: &Workload<'_>) -> Option<Line> {
     let all_at_once =
         |count: &Node| if count.text() == "0" { REPLICAS_MAX.to_string() } else { count.text().to_owned() };
     let line = Line::new("update", service.get("deploy.update_config").map_or(service.key, |node| node.key));
-    let line = line
+    let mut line = line
         .maybe("parallel", service.get("deploy.update_config.parallelism").map(all_at_once))
         .maybe("order", order.map(text));
+    if !deployed.lacks_update_monitor {
+        let monitor = units::duration(service.text_at("deploy.update_config.monitor"));
+        line = line.maybe("monitor", monitor.map(duration));
+    }
     (!line.fields.is_empty()).then_some(line)
 }

@@ -280,7 +280,8 @@ pub(crate) const KEYS: &[Key] = keys! {
         "parallelism" Number, SAME;
         "order" Choice(&["start-first", "stop-first"]), Honoured("Defaults to start-first, or to stop-first if the service has a volume, a device or a writable bind mount.");
         "failure_action" Text, Warning("a failed update is always rolled back", REMOVE), unless ["rollback", "pause"];
-        "delay monitor max_failure_ratio" Text, Ignored;
+        "monitor" Duration, Honoured("Begins once, when all services are updated. Defaults to 5s without a health check, else to 0s.");
+        "delay max_failure_ratio" Text, Ignored;
     }
     "services.deploy.restart_policy" {
         "condition" Text, Honoured("Same as `restart`.");

@@ -91,6 +91,7 @@ fn default_update(fields: &Fields<'_>) -> Update {
         deadline: defaults::UPDATE_DEADLINE,
         canary: None,
         promote_after: None,
+        monitor: None,
     }
 }
 
@@ -109,6 +110,8 @@ fn update(field: &Field<'_>, fields: &Fields<'_>, out: &mut DiagnosticSink) -> U
     if let Some(deadline) = inner.one("deadline").and_then(|f| values::duration(f, DEADLINE_MIN, out).ok()) {
         update.deadline = deadline.value;
     }
+    update.monitor =
+        inner.one("monitor").and_then(|f| Some(values::duration(f, Duration::ZERO, out).ok()?.value));
     update.canary = inner.one("canary").and_then(|f| values::count(f, 0..=limits::REPLICAS_MAX, out).ok());
     update.promote_after =
         inner.one("promote-after").and_then(|f| values::duration(f, DEADLINE_MIN, out).ok());

@@ -49,7 +49,7 @@ pub(super) fn advance(
         StepState::Done => work.reason_to_undo(step).is_none(),
         state => state.is_ended(),
     };
-    if deploy.steps.values().all(ended) && !work.watch() {
+    if deploy.steps.values().all(ended) && !work.watch() && !work.monitor() {
         work.decision.commands.push(Command::EndDeploy(deploy.id));
     }
 }

@@ -11,6 +11,7 @@ mod fetches;
 mod forecast;
 mod handover;
 mod losses;
+pub mod monitoring;
 mod per_node;
 mod placement;
 mod previews;

@@ -90,7 +90,7 @@ fn is_left_unhealthy(cluster: &Cluster, deploy: &Deploy, step: &Step, alloc: &Al
 
 /// Returns true if a replica crashed while another service of the deploy was still starting. Many programs
 /// exit until their database accepts connections.
-fn may_recover(cluster: &Cluster, deploy: &Deploy, alloc: &Alloc) -> bool {
+pub(super) fn may_recover(cluster: &Cluster, deploy: &Deploy, alloc: &Alloc) -> bool {
     let Some(end) = alloc.status.last_end.as_ref().filter(|_| !alloc.status.is_out_of_restarts()) else {
         return false;
     };
@@ -106,7 +106,7 @@ fn may_recover(cluster: &Cluster, deploy: &Deploy, alloc: &Alloc) -> bool {
     others.any(|step| new_replicas(cluster, deploy, step).into_iter().any(was_starting))
 }
 
-fn new_replicas<'a>(cluster: &'a Cluster, deploy: &Deploy, step: &Step) -> Vec<&'a Arc<Alloc>> {
+pub(super) fn new_replicas<'a>(cluster: &'a Cluster, deploy: &Deploy, step: &Step) -> Vec<&'a Arc<Alloc>> {
     let workload = Workload { project: deploy.project.clone(), name: step.name.clone() };
     let is_new =
         |alloc: &&Arc<Alloc>| alloc.is_wanted() && step.to.is_some_and(|to| to.version == alloc.version);

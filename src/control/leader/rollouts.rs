@@ -267,4 +267,5 @@ pub(super) const REMOVAL: Update = Update {
     deadline: defaults::UPDATE_DEADLINE,
     canary: 0,
     promote_after: None,
+    monitor: None,
 };

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use mill_alloc::{Assignment, Kind, LastReported, Predecessor};
+use mill_alloc::{Assignment, FirstRequest, Kind, LastReported, Predecessor};
 use mill_fsm::{Alloc, Cluster, Command, Runnable};
 use mill_model::limits::REPORTS_PER_BATCH_MAX;
 use mill_model::spec::UpdateOrder;
@@ -313,6 +313,10 @@ fn assignment(cluster: &Cluster, alloc: &Alloc) -> Option<Assignment> {
         stamps,
         layer_of: alloc.layer_of.clone(),
         seeded_from: predecessor(cluster, alloc).map(Box::new),
+        first_request: match runnable {
+            Runnable::Service(spec) => FirstRequest::of(spec),
+            Runnable::Task(_) => None,
+        },
         deploy: alloc.deploy,
         is_alone: matches!(runnable, Runnable::Service(spec) if spec.update.order == UpdateOrder::StopFirst),
         may_end: matches!(runnable, Runnable::Service(spec) if spec.may_end),

@@ -32,6 +32,7 @@ fn assignment(name: &str, hash: u8) -> Arc<Assignment> {
         container,
         deploy: DeployId(1),
         is_alone: false,
+        first_request: None,
         failures: 0,
         address: None,
         container_address: None,

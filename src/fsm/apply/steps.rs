@@ -11,7 +11,7 @@ use crate::cluster::{Cluster, Runnable};
 use crate::command::{ApplyResult, CommandOutput};
 use crate::deploy::{Change, Deploy, DeployKind, Step, StepReason, StepState, Target};
 use crate::event::EventKind;
-use crate::level::PROJECT_ROLLBACKS;
+use crate::level::{MONITORED_UPDATES, PROJECT_ROLLBACKS};
 use crate::project::{Project, Service, Task};
 use crate::rejected::Rejected;
 use crate::trial::CanaryPhase;
@@ -164,8 +164,11 @@ impl Cluster {
         }
         let mut deploy = known.as_ref().clone();
         let time = self.time;
-        let may_undo =
-            deploy.cancelled.is_some() || self.level >= PROJECT_ROLLBACKS && deploy.failed_step().is_some();
+        let has_crashed =
+            self.level >= MONITORED_UPDATES && matches!(reason, Some(StepReason::AllocFailed { .. }));
+        let may_undo = has_crashed
+            || deploy.cancelled.is_some()
+            || self.level >= PROJECT_ROLLBACKS && deploy.failed_step().is_some();
         let step = deploy.steps.get_mut(name).ok_or_else(|| Rejected::NoSuchWorkload(name.clone()))?;
         let undoing = step.state == StepState::Done;
         if !step.state.leads_to(state) || (undoing && !may_undo) {

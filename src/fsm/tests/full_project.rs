@@ -92,6 +92,7 @@ const UPDATE: Update = Update {
     deadline: Duration::from_secs(60),
     canary: 1,
     promote_after: Some(Duration::from_secs(300)),
+    monitor: Some(Duration::from_secs(20)),
 };
 
 /// A project with all that one can have: a field that is added is missed here by the compiler.

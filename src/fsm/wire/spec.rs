@@ -364,6 +364,7 @@ impl Wire for Update {
             deadline_ms: millis(self.deadline),
             canary: self.canary,
             promote_after_ms: self.promote_after.map(millis),
+            monitor_ms: self.monitor.map(millis),
         }
     }
 }
@@ -380,6 +381,7 @@ fn update(message: &pb::Update) -> Result<Update, Malformed> {
         deadline: duration(message.deadline_ms),
         canary: message.canary,
         promote_after: message.promote_after_ms.map(duration),
+        monitor: message.monitor_ms.map(duration),
     })
 }
 

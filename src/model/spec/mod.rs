@@ -166,6 +166,11 @@ pub struct Update {
     #[serde(default, skip_serializing_if = "Option::is_none", with = "crate::time::optional_human")]
     #[schemars(with = "Option<String>")]
     pub promote_after: Option<Duration>,
+    /// Time after the deploy's last step in which a crash of a new replica rolls the deploy back. Absent: 5 s for a service
+    /// without a health check, else none.
+    #[serde(default, skip_serializing_if = "Option::is_none", with = "crate::time::optional_human")]
+    #[schemars(with = "Option<String>")]
+    pub monitor: Option<Duration>,
 }
 
 /// Order of starting the new replica and stopping the old one in an update.
@@ -336,6 +341,7 @@ impl Default for Update {
             deadline: defaults::UPDATE_DEADLINE,
             canary: 0,
             promote_after: None,
+            monitor: None,
         }
     }
 }

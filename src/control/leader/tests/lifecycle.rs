@@ -161,3 +161,50 @@ fn unhealthy_replica_does_not_hold_up_a_change_that_keeps_it() {
         assert_eq!((world.outcome(id), world.healthy("shop/web").len()), (Outcome::Succeeded, healthy));
     }
 }
+
+/// Updates services that were healthy, until all steps are done.
+fn updated(names: &[&str], monitor: Option<u64>) -> (World, DeployId) {
+    let version = |image| {
+        let mut services: Vec<_> = names.iter().map(|name| docker(name, image, &[], &[])).collect();
+        services[0].update.monitor = monitor.map(std::time::Duration::from_secs);
+        services
+    };
+    let mut world = World::new();
+    begin(&mut world, version("v1"));
+    world.settle("shop/worker");
+    let id = begin(&mut world, version("v2"));
+    while world.work() || world.decide() {}
+    assert!(names.iter().all(|name| world.state(id, name) == StepState::Done));
+    (world, id)
+}
+
+#[test]
+fn crash_rolls_an_update_back_only_within_the_monitored_time() {
+    for (monitor, crash_after, expected, image) in [
+        (None, 3, Outcome::Failed, "v1"),
+        (None, 6, Outcome::Succeeded, "v2"),
+        (Some(30), 20, Outcome::Failed, "v1"),
+        (Some(0), 1, Outcome::Succeeded, "v2"),
+    ] {
+        let (mut world, id) = updated(&["worker", "web"], monitor);
+        world.pass(std::time::Duration::from_secs(crash_after - 1));
+        while world.decide() {}
+        report(&mut world, "worker", Phase::Waiting);
+        world.settle("shop/worker");
+        assert_eq!(world.outcome(id), expected, "{monitor:?}, {crash_after}");
+        assert_eq!(world.images("shop/web"), [image]);
+    }
+}
+
+#[test]
+fn replica_that_crashes_while_its_database_starts_is_monitored_after_its_restart() {
+    let (mut world, id) = updated(&["worker", "db"], None);
+    report(&mut world, "db", Phase::Running);
+    report(&mut world, "worker", Phase::Waiting);
+    report(&mut world, "db", Phase::Healthy);
+    world.pass(std::time::Duration::from_secs(10));
+    report(&mut world, "worker", Phase::Healthy);
+    assert_eq!((world.state(id, "worker"), world.deploy(id).outcome), (StepState::Done, None));
+    report(&mut world, "worker", Phase::Waiting);
+    assert_eq!(world.state(id, "worker"), StepState::RollingBack);
+}

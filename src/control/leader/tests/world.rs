@@ -14,6 +14,7 @@ use mill_model::{
 };
 
 use super::super::*;
+use crate::leader::monitoring::monitored;
 use crate::prefetch::{PrefetchState, PrefetchStatus};
 
 pub(crate) struct World {
@@ -285,7 +286,9 @@ impl World {
             fewest = fewest.min(self.healthy(watched).len());
             let moved = self.work();
             fewest = fewest.min(self.healthy(watched).len());
-            if !busy && !moved {
+            let is_monitored =
+                self.cluster.deploys.values().any(|it| !monitored(&self.cluster, it).is_empty());
+            if !busy && !moved && !is_monitored {
                 return fewest;
             }
             self.now = self.now.after(Duration::from_millis(100));
