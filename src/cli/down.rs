@@ -36,7 +36,7 @@ pub(crate) struct DownArgs {
     #[command(flatten)]
     grace: GraceOption,
 
-    /// Also delete the volumes declared in the file, after confirmation. With `-p` and no `-f`, delete all of the
+    /// Also delete the volumes that the file declares for its active services, after confirmation. With `-p` and no `-f`, delete all of the
     /// project's volumes
     #[arg(short, long)]
     volumes: bool,
@@ -109,7 +109,7 @@ pub(crate) async fn run(ui: &mut Ui<'_>, args: &DownArgs) -> Result<(), CliError
     match kept.first() {
         None => Ok(()),
         Some(first) if args.volumes => ui.say(&format!(
-            "kept, because this file doesn't define them: {}; `mill volume delete {first}` deletes one",
+            "kept, because they aren't declared volumes of this file's active services: {}; `mill volume delete {first}` deletes one",
             listed(&kept)
         )),
         Some(_) => ui.say(&format!("kept: {}; `mill down --volumes` deletes the data", listed(&kept))),

@@ -304,7 +304,9 @@ pub async fn run(client: &Client) -> Exit {
         let selection = client.line.select(compose::ComposeFiles::here());
         let selection = selection.map_err(|error| with_own_exit_code(error, &client.line.words))?;
         selection.install();
-        client.scope.with_pin(selection.context.as_deref()).install();
+        client.scope.with_pin(selection.environments.context.as_deref()).install();
+        let checked = Box::pin(env::preview::check(&client.line, &selection.environments)).await;
+        checked.map_err(|error| with_own_exit_code(error, &client.line.words))?;
         target_line::begin(ui, &client.line)?;
         let narrowed =
             client.line.with_project(&selection).map(parse).transpose().map_err(|wrong| usage(&wrong))?;

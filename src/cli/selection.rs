@@ -28,7 +28,7 @@ pub(super) struct Selection {
     environment: Option<EnvironmentRequest>,
     /// The project of that environment.
     project: Option<ProjectName>,
-    pub(super) context: Option<String>,
+    pub(super) environments: Environments,
 }
 
 /// A command line that was parsed.
@@ -38,7 +38,7 @@ pub(super) struct CommandLine {
 }
 
 pub(super) fn pinned_context() -> Option<&'static String> {
-    SELECTION.get()?.context.as_ref()
+    SELECTION.get()?.environments.context.as_ref()
 }
 
 /// Returns the environment that `--env` names.
@@ -113,19 +113,18 @@ impl CommandLine {
                 None => Ok(Selection::default()),
             };
         }
-        let Environments { context, selected, projects, .. } =
-            self.read_environments(files, environment.clone())?;
-        if !projects.is_empty() {
+        let environments = self.read_environments(files, environment.clone())?;
+        if !environments.projects.is_empty() {
             self.refuse_misplaced_environment()?;
         }
-        let project = selected.filter(|_| environment.is_some()).map(|selected| selected.project);
+        let project = environment.as_ref().and(environments.selected.as_ref()).map(|it| it.project.clone());
         if let Some((project, named)) = project.as_ref().zip(self.named_project())
             && in_mill(&named) != project.as_str()
         {
             return Err(CliError::usage(format!("`--env` selects the project `{project}`, not `{named}`"))
                 .hint("remove one of the two"));
         }
-        Ok(Selection { environment, project, context })
+        Ok(Selection { environment, project, environments })
     }
 
     /// `mill exec --env staging web` would pass on an unset variable, and run in production.
@@ -235,7 +234,7 @@ mod tests {
                 assert!(parse(words.clone()).is_ok(), "{words:?}");
                 format!(
                     "{}: {}",
-                    selection.context.unwrap_or_default(),
+                    selection.environments.context.unwrap_or_default(),
                     words[1..].join(" ".as_ref() as &std::ffi::OsStr).display()
                 )
             }

@@ -44,6 +44,8 @@ pub struct Environments {
     pub selected: Option<Environment>,
     /// The beginning of the names of its previews' projects, such as `notes-`.
     pub prefix: String,
+    /// The project of production, which identifies the application.
+    pub application: Option<ProjectName>,
 }
 
 #[derive(Debug, Clone)]
@@ -105,7 +107,8 @@ pub(crate) fn select(
         source.as_ref().and_then(|it| it.get("context")).or(reader.settings.get("context")).cloned();
     let context = context.map(|node| reader.text(&node, "context")).transpose()?;
     let prefix = format!("{}-", likeness(&reader.head.base).unwrap_or_default());
-    Ok(Environments { context, projects, selected, prefix })
+    let application = projects.get(PRODUCTION).cloned().or_else(|| likeness(&reader.head.base)?.parse().ok());
+    Ok(Environments { context, projects, selected, prefix, application })
 }
 
 impl Reader<'_> {

@@ -111,6 +111,8 @@ impl Model {
             directory: self.directory.display().to_string(),
             services: self.all_services().filter_map(|(name, _)| likeness(name)?.parse().ok()).collect(),
             volumes: self.explicit_volume_names(),
+            own_volumes: Some(self.declared_volumes().into_values().collect()),
+            application: self.production().cloned(),
             preview: self.environment().and_then(|environment| match &environment.kind {
                 EnvironmentKind::Preview { like, .. } => {
                     let deployed = self.deployed();
@@ -129,6 +131,12 @@ impl Model {
 
     pub const fn environment(&self) -> Option<&Environment> {
         self.environments.selected.as_ref()
+    }
+
+    /// The project of production, if another environment is selected.
+    pub fn production(&self) -> Option<&ProjectName> {
+        let selected = self.environment().filter(|it| it.kind != EnvironmentKind::Main)?;
+        self.environments.application.as_ref().filter(|production| **production != selected.project)
     }
 
     /// The context that the files pin.

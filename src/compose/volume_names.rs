@@ -13,20 +13,30 @@ use crate::Model;
 use crate::model::deployed_service;
 
 impl Model {
-    /// The volumes that the files define, and the anonymous volumes of their services. External ones aren't theirs.
+    /// The volumes that `down --volumes` deletes: the declared and the anonymous ones of the selected services.
     pub fn own_volumes(&self) -> BTreeSet<VolumeName> {
-        let mut names = self.volume_names();
-        let defined = self
-            .tree
-            .entries("volumes")
-            .filter(|(_, it)| it.get("external").is_none_or(|flag| flag.text() == "false"));
-        let services = self.origin().services;
+        let services = self.services();
+        let declared = self.declared_volumes();
+        let mounts = services.iter().flat_map(|(_, service)| service.items("volumes"));
+        let named = mounts.filter_map(|mount| declared.get(mount.text_at("source")));
+
+        let selected: BTreeSet<String> = services.iter().filter_map(|(name, _)| likeness(name)).collect();
         let anonymous =
-            self.deployed.anonymous_volumes.iter().filter(|(_, service)| services.contains(*service));
-        defined
-            .filter_map(|(key, _)| names.remove(key))
-            .chain(anonymous.map(|(name, _)| name.clone()))
-            .collect()
+            self.deployed.anonymous_volumes.iter().filter(|(_, service)| selected.contains(service.as_str()));
+        named.chain(anonymous.map(|(name, _)| name)).cloned().collect()
+    }
+
+    /// Mill's name for each volume of the files that isn't external, by its key.
+    pub(crate) fn declared_volumes(&self) -> BTreeMap<&str, VolumeName> {
+        let mut names = self.volume_names();
+        for (key, definition) in self.tree.entries("volumes") {
+            if definition.get("external").is_some_and(|flag| flag.text() != "false")
+                && let Some(external) = names.remove(key)
+            {
+                names.retain(|_, name| *name != external);
+            }
+        }
+        names
     }
 
     /// Mill's name for each volume of the files, by its key.

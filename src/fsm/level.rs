@@ -51,7 +51,7 @@ use crate::wire::options::further;
 ///     Standby copies of volumes. Containers with their own network. Docker's lifecycle. Drains that leave volumes.
 ///     Patterns in the scopes of tokens. Previews and purges. Conditional writes of secrets. Retention of logs.
 ///     Commits of deploys. Maintenance pages.
-/// 20. The presence of volumes' data. Monitored updates.
+/// 20. The presence of volumes' data. Monitored updates. Applications and own volumes in origins.
 pub const LEVEL: u32 = 20;
 
 /// The first at which a node may say what it is known by in the mesh.
@@ -205,6 +205,9 @@ pub const PRESENCE: u32 = 20;
 /// The first level at which a crash rolls back a step that is done.
 pub const MONITORED_UPDATES: u32 = 20;
 
+/// The first level at which an origin has its application and its own volumes. Nodes below it would drop them.
+pub const OWNERSHIP: u32 = 20;
+
 /// Levels before this one have no cluster any more: what they know isn't told apart from it.
 const OLDEST: u32 = 2;
 
@@ -223,6 +226,7 @@ impl Command {
             }
             Self::SpawnTask { spec, .. } => task_level(spec),
             Self::SetMaintenance(..) => MAINTENANCE,
+            Self::SetOrigin(_, it) if it.own_volumes.is_some() || it.application.is_some() => OWNERSHIP,
             Self::SetOrigin(..) => ORIGINS,
             Self::PurgeProject { .. } | Self::ExpireProject(_) => PREVIEWS,
             Self::UpdateSecret { .. } => SECRET_UPDATES,

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::names::{VolumeName, WorkloadName};
 use crate::spec::{Lifecycle, NetworkMode};
-use crate::{ImageRef, SecretName, Timestamp};
+use crate::{ImageRef, ProjectName, SecretName, Timestamp};
 
 /// The Compose project from which a project was last deployed.
 #[derive(Debug, Default, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -31,6 +31,12 @@ pub struct ProjectOrigin {
     /// Present if the project is a preview.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub preview: Option<Preview>,
+    /// The volumes that its files declare, without external ones. Absent if an earlier version has deployed it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub own_volumes: Option<BTreeSet<VolumeName>>,
+    /// The production project, if this is another environment or a preview of it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub application: Option<ProjectName>,
 }
 
 /// A temporary copy of an environment.

@@ -53,8 +53,8 @@ pub fn of(cluster: &Cluster, project: &ProjectName, here: &NodeName) -> Deployed
         || !state.anonymous_volumes.is_empty()
         || state.services.values().any(|it| !it.mounts.is_empty());
     if !is_deployed && !has_data && cluster.active_deploy(project).is_none() {
-        // The name is free for another project.
-        state.origin = None;
+        // The name is free for another project. A preview stays one, so that its secrets and images can be purged.
+        state.origin.take_if(|origin| origin.preview.is_none());
         state.services.clear();
     }
     state

@@ -6,6 +6,7 @@ use clap::Args;
 use mill_api::Api;
 use mill_api::deploys::RemoveRequest;
 use mill_api::services::Service;
+use mill_model::compose::DeployedProject;
 use mill_model::names::VolumeName;
 use mill_model::{VolumeId, WorkloadName};
 
@@ -23,7 +24,7 @@ pub(super) struct DownArgs {
     #[arg(value_name = "SERVICE")]
     services: Vec<String>,
 
-    /// Also delete the volumes that the file declares and no remaining service uses, without a prompt
+    /// Also delete the volumes of the removed services, without a prompt. External ones and those of remaining services are kept
     #[arg(short, long, alias = "volume")]
     volumes: bool,
 
@@ -79,7 +80,7 @@ pub(super) async fn down(ui: &mut Ui<'_>, target: &Target<'_>, args: &DownArgs) 
     removed.extend(all.iter().filter(|name| args.remove_orphans && target.summary(name).is_none()).cloned());
     // The names of volumes follow from the project's state, which the removal changes.
     let volumes =
-        if args.volumes { own_volumes(&api, target, &named, &(&all - &removed)).await? } else { vec![] };
+        if args.volumes { own_volumes(ui, &api, target, &named, &(&all - &removed)).await? } else { vec![] };
     let is_whole = removed == all && (named.is_empty() || !all.is_empty());
     if is_whole || !removed.is_empty() {
         let services = if is_whole { BTreeSet::new() } else { removed };
@@ -92,19 +93,14 @@ pub(super) async fn down(ui: &mut Ui<'_>, target: &Target<'_>, args: &DownArgs) 
 
 /// Lists the volumes that `down -v` deletes. With `named` services, those are only the ones that these mount.
 async fn own_volumes(
+    ui: &mut Ui<'_>,
     api: &Api,
     target: &Target<'_>,
     named: &[String],
     staying: &BTreeSet<WorkloadName>,
 ) -> Result<Vec<VolumeId>, CliError> {
     let state = api.project_state(&target.project).await?.unwrap_or_default();
-    let declared = match target.files() {
-        Ok(mut files) => {
-            files.request.deployed = state.clone();
-            Some(files.read()?.own_volumes())
-        }
-        Err(_) => None,
-    };
+    let declared = declared_volumes(ui, target, named, &state)?;
     let uses = |service: &WorkloadName, volume: &VolumeName| {
         let mounted =
             state.services.get(service).is_some_and(|it| it.volumes.values().any(|own| own == volume));
@@ -113,13 +109,46 @@ async fn own_volumes(
     let named: Vec<_> = named.iter().map(|name| target.workload(name)).collect::<Result<_, _>>()?;
     let (directories, mut volumes) = volumes_of(api, &target.project).await?;
     volumes.retain(|id| {
-        declared.as_ref().is_none_or(|declared| declared.contains(&id.name))
+        declared.contains(&id.name)
             && !staying.iter().any(|service| uses(service, &id.name))
             && (named.is_empty() || named.iter().any(|service| uses(&service.name, &id.name)))
     });
     // This removes only their records. As with Docker, the files stay.
     volumes.extend(directories.into_iter().filter(|_| staying.is_empty()));
     Ok(volumes)
+}
+
+/// Returns the volumes that belong to the project, according to its file or else to its last deploy.
+fn declared_volumes(
+    ui: &mut Ui<'_>,
+    target: &Target<'_>,
+    named: &[String],
+    state: &DeployedProject,
+) -> Result<BTreeSet<VolumeName>, CliError> {
+    let anonymous: BTreeSet<VolumeName> = state.anonymous_volumes.keys().cloned().collect();
+    let recorded = state.origin.as_ref().and_then(|origin| Some(origin.own_volumes.as_ref()? | &anonymous));
+    let Ok(mut files) = target.files() else {
+        if recorded.is_none() && !state.volumes.is_empty() {
+            ui.say(&format!(
+                "warning: the named volumes are kept, because only the Compose file says which are external; \
+                 add `-f FILE`, or delete all with `mill down -p {} --volumes`",
+                target.project
+            ))?;
+        }
+        return Ok(recorded.unwrap_or(anonymous));
+    };
+
+    files.request.deployed = state.clone();
+    // Naming a service activates its profiles.
+    if !named.is_empty() {
+        files.request.profiles = vec!["*".to_owned()];
+    }
+    let of_file = files.read()?.own_volumes();
+    Ok(match recorded {
+        // With only `-p`, the file here may be another project's.
+        Some(recorded) if target.is_whole => &of_file & &recorded,
+        _ => of_file,
+    })
 }
 
 pub(super) async fn rm(ui: &mut Ui<'_>, target: &Target<'_>, args: &RmArgs) -> Result<(), CliError> {

@@ -1,6 +1,7 @@
 //! Implements the `mill env` commands.
 
 mod list;
+pub(super) mod preview;
 pub(super) mod stored;
 
 use std::path::{Path, PathBuf};

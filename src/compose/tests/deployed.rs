@@ -181,3 +181,18 @@ fn deployed_service_keeps_the_strict_lifecycle_until_the_file_asks() {
         }
     }
 }
+
+#[test]
+fn own_volumes_are_those_of_the_active_services_without_external_ones() {
+    let mut project = Project::new(
+        "services:
+  db: {image: a, volumes: ['data:/a', 'media:/b', './files:/c']}
+  tool: {image: a, profiles: [tools], volumes: ['reports:/a']}
+volumes: {data: , reports: , unused: , media: {external: true}}",
+    )
+    .deployed(&json!({"anonymous_volumes": {"of-db": "db", "of-tool": "tool"}}));
+    assert_eq!(json!(project.model().own_volumes()), json!(["data", "of-db"]));
+    assert_eq!(json!(project.model().origin().own_volumes), json!(["data", "reports", "unused"]));
+    project.request.profiles = vec!["tools".to_owned()];
+    assert_eq!(json!(project.model().own_volumes()), json!(["data", "of-db", "of-tool", "reports"]));
+}

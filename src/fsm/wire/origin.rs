@@ -37,6 +37,11 @@ pub(super) fn to_message((project, origin): (&ProjectName, &ProjectOrigin)) -> p
         services: origin.services.iter().map(ToString::to_string).collect(),
         volumes: volumes.collect(),
         images: images.collect(),
+        own_volumes: origin
+            .own_volumes
+            .as_ref()
+            .map(|names| pb::VolumeNames { names: names.iter().map(ToString::to_string).collect() }),
+        application: origin.application.as_ref().map(ToString::to_string),
     }
 }
 
@@ -45,7 +50,11 @@ pub(super) fn read(message: pb::ProjectOrigin) -> Result<(ProjectName, ProjectOr
     let volumes = message.volumes.into_iter().map(|it| Ok((it.name, text(&it.value, "volume name")?)));
     let images =
         message.images.iter().map(|it| Ok((text(&it.name, "service name")?, text(&it.value, "image")?)));
+    let own_volumes =
+        message.own_volumes.map(|own| own.names.iter().map(|name| text(name, "volume name")).collect());
     let origin = ProjectOrigin {
+        own_volumes: own_volumes.transpose()?,
+        application: message.application.map(|name| text(&name, "project name")).transpose()?,
         domains: message.domains.into_iter().map(domain).collect::<Result<_, _>>()?,
         images: images.collect::<Result<_, Malformed>>()?,
         preview: message.preview.map(preview).transpose()?,

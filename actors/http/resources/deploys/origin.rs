@@ -2,7 +2,7 @@
 
 use mill_api::deploys::DeployRequest;
 use mill_api::{ApiError, Code};
-use mill_fsm::level::{ORIGINS, PREVIEWS};
+use mill_fsm::level::{ORIGINS, OWNERSHIP, PREVIEWS};
 use mill_fsm::{Cluster, Command};
 use mill_model::compose::Preview;
 use mill_model::limits::DURATION_MAX;
@@ -84,6 +84,10 @@ pub(super) async fn record<B: Backend>(
     origin.images = images.map(|(name, image)| (name.clone(), image.clone())).collect();
     if let Some(preview) = &mut origin.preview {
         renew(preview, cluster.origins.get(project).and_then(|old| old.preview.as_ref()), server.now());
+    }
+    if cluster.level < OWNERSHIP {
+        origin.own_volumes = None;
+        origin.application = None;
     }
     if cluster.level < ORIGINS || cluster.origins.get(project) == Some(&origin) {
         return;

@@ -1,0 +1,115 @@
+//! Keeps an `--env` that the file doesn't define from acting on an unrelated project.
+//!
+//! In the directory of `shop`, `--env admin` selects the project `shop-admin`, which may be another application.
+
+use mill_api::daemon::DaemonState;
+use mill_api::{ClientError, Code};
+use mill_compose::{EnvironmentKind, Environments};
+use mill_model::compose::DeployedProject;
+
+use crate::error::CliError;
+use crate::exit::Exit;
+use crate::selection::CommandLine;
+
+/// The relation of a project in the cluster to the application in the working directory.
+#[derive(Debug, PartialEq, Eq)]
+enum Relation {
+    OwnPreview,
+    Unrelated,
+    /// It isn't deployed, but has volumes or secrets. They may be prepared for a preview, or be left from another project.
+    Unknown,
+    Unused,
+}
+
+/// Refuses the command unless its environment is defined, is a preview of this application, or can become one.
+pub(crate) async fn check(line: &CommandLine, environments: &Environments) -> Result<(), CliError> {
+    let Some(selected) = &environments.selected else { return Ok(()) };
+    let path = line.path();
+    let is_offline = matches!(path[..], ["compose", "config" | "convert" | "version"]);
+    if is_offline || matches!(selected.kind, EnvironmentKind::Main | EnvironmentKind::Additional) {
+        return Ok(());
+    }
+
+    let project = &selected.project;
+    let reach = line.connection();
+    let api = reach.api()?;
+    if reach.is_on_node() && api.daemon().await?.state == DaemonState::Idle {
+        return Ok(());
+    }
+    let state = match api.project_state(project).await {
+        // Such a token can't change the project either.
+        Err(ClientError::Refused(refusal)) if refusal.code == Code::Forbidden => return Ok(()),
+        state => state?.unwrap_or_default(),
+    };
+
+    let reason = match relation(&state, environments) {
+        Relation::Unrelated => format!("the project `{project}` isn't a preview of this application"),
+        Relation::Unknown if selected.kind == EnvironmentKind::Undefined && path.last() == Some(&"down") => {
+            format!("the project `{project}` has volumes or secrets, and wasn't deployed as a preview")
+        }
+        Relation::OwnPreview | Relation::Unknown | Relation::Unused => return Ok(()),
+    };
+    Err(CliError::new(Exit::Refused, format!("there is no environment or preview `{}`", selected.name))
+        .because(reason)
+        .hint(format!(
+            "if you mean that project, use `--project {project}` instead of `--env`; nothing was changed"
+        )))
+}
+
+fn relation(state: &DeployedProject, environments: &Environments) -> Relation {
+    let Some(origin) = &state.origin else {
+        return if !state.network_modes.is_empty() {
+            Relation::Unrelated
+        } else if state.volumes.is_empty() && state.anonymous_volumes.is_empty() && state.secrets.is_empty() {
+            Relation::Unused
+        } else {
+            Relation::Unknown
+        };
+    };
+    let is_own = match (&origin.preview, &origin.application) {
+        (None, _) => false,
+        (Some(_), Some(_)) => origin.application == environments.application,
+        // Mill 0.2 didn't record the application.
+        (Some(preview), None) => environments.projects.contains_key(&preview.like),
+    };
+    if is_own { Relation::OwnPreview } else { Relation::Unrelated }
+}
+
+#[cfg(test)]
+mod tests {
+    use mill_model::compose::{Preview, ProjectOrigin};
+    use mill_model::spec::NetworkMode;
+
+    use super::*;
+
+    #[test]
+    fn only_a_recorded_preview_of_the_application_is_its_own() {
+        let shop = Environments {
+            projects: [("staging".to_owned(), "shop-staging".parse().unwrap())].into(),
+            application: "shop".parse().ok(),
+            ..Environments::default()
+        };
+        let empty = DeployedProject::default;
+        let deployed = |like: Option<&str>, application: Option<&str>| {
+            let preview = like.map(|like| Preview { like: like.to_owned(), ..Preview::default() });
+            let application = application.map(|name| name.parse().unwrap());
+            DeployedProject {
+                origin: Some(ProjectOrigin { preview, application, ..ProjectOrigin::default() }),
+                ..empty()
+            }
+        };
+        let network_modes = [("web".parse().unwrap(), NetworkMode::Mapped)].into();
+        for (state, expected) in [
+            (deployed(Some("staging"), Some("shop")), Relation::OwnPreview),
+            (deployed(Some("staging"), None), Relation::OwnPreview),
+            (deployed(Some("staging"), Some("shop-admin")), Relation::Unrelated),
+            (deployed(Some("test"), None), Relation::Unrelated),
+            (deployed(None, None), Relation::Unrelated),
+            (DeployedProject { network_modes, ..empty() }, Relation::Unrelated),
+            (DeployedProject { volumes: ["data".parse().unwrap()].into(), ..empty() }, Relation::Unknown),
+            (empty(), Relation::Unused),
+        ] {
+            assert_eq!(relation(&state, &shop), expected, "{state:?}");
+        }
+    }
+}
