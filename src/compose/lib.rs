@@ -45,6 +45,7 @@ use mill_model::compose::DeployedProject;
 pub use convert::{Build, Conversion, ConvertOptions, Secret, SecretOrigin, Seed};
 pub use docker_socket::DockerSocket;
 pub use domain::{DomainError, DomainRequest};
+pub use dotenv::quote_value;
 pub use environment::{Environment, EnvironmentKind, EnvironmentRequest, Environments};
 pub use locate::{FILE_NAMES, is_compose};
 pub use model::Model;
@@ -147,15 +148,22 @@ pub fn read_environments(request: &Request, files: &dyn Files) -> Result<Environ
         .map_err(|_| report.findings())
 }
 
-/// Reads a file in the format of `.env`. Its values may refer to the variables of the request.
+/// Reads a file in the format of `.env`. Its values may refer to the variables of the request. The warnings name each value that
+/// differs from its text.
 ///
 /// # Errors
-/// It can't be read, or a line is wrong.
-pub fn read_variables(request: &Request, path: &Path, files: &dyn Files) -> Result<Variables, Findings> {
+/// It can't be read, a line is wrong, or a value would lose a part.
+pub fn read_variables(
+    request: &Request,
+    path: &Path,
+    files: &dyn Files,
+) -> Result<(Variables, Findings), Findings> {
     let mut report = report::Report::new(&request.working_directory);
     let path = paths::absolute(path, &request.working_directory);
-    let found = load::Loader::new(files, &mut report).assignments(&request.variables, &[path]);
-    found.ok().filter(|_| !report.has_errors()).ok_or_else(|| report.findings())
+    match dotenv::import(files, &path, &request.variables, &mut report) {
+        Ok(variables) if !report.has_errors() => Ok((variables, report.findings())),
+        _ => Err(report.findings()),
+    }
 }
 
 /// Reads a project's files.

@@ -8,7 +8,7 @@ use mill_config::Code;
 use mill_config::authoring::{RawDiagnostic, Span, did_you_mean, quote};
 use mill_model::limits::COMPOSE_DEPTH_MAX;
 
-use crate::dotenv::{Assignments, EnvFile};
+use crate::dotenv::{Assignments, EnvFile, Syntax};
 use crate::environment::{self, Environments};
 use crate::merge::{merge, remove_repeats, remove_reset};
 use crate::normalize::Normalizer;
@@ -143,15 +143,11 @@ impl<'a> Loader<'a> {
     }
 
     /// Returns the variables that the files define. Their values may name those of `outer`.
-    pub(crate) fn assignments(
-        &mut self,
-        outer: &Variables,
-        paths: &[PathBuf],
-    ) -> Result<Variables, FatalError> {
+    fn assignments(&mut self, outer: &Variables, paths: &[PathBuf]) -> Result<Variables, FatalError> {
         let mut found = Assignments::new();
         for path in paths {
             let (text, start) = self.report.open(self.files, (path, FileKind::Variables), None)?;
-            EnvFile { text: &text, start, is_raw: false }.read(
+            EnvFile { text: &text, start, syntax: Syntax::Compose }.read(
                 outer,
                 &mut found,
                 &mut self.notes,

@@ -8,7 +8,7 @@ use mill_config::authoring::{RawDiagnostic, Span, did_you_mean, likeness, listed
 use mill_model::ProjectName;
 use mill_model::compose::{DeployedProject, DeployedService, Preview, ProjectOrigin};
 
-use crate::dotenv::{Assignments, EnvFile};
+use crate::dotenv::{Assignments, EnvFile, Syntax};
 use crate::load::Project;
 use crate::normalize::RELATIVE;
 use crate::passwords::{STORED, VariableNotes, ends_sensitive};
@@ -340,8 +340,8 @@ fn gather_environment(
         let is_required = file.text_at("required") != "false" && !is_stored;
         if is_required || files.kind(path) != PathKind::Missing {
             let (text, start) = report.open(files, (path, FileKind::Variables), Some(file.span))?;
-            EnvFile { text: &text, start, is_raw: file.text_at("format") == "raw" }
-                .read(variables, &mut found, notes, report)?;
+            let syntax = if file.text_at("format") == "raw" { Syntax::Raw } else { Syntax::Compose };
+            EnvFile { text: &text, start, syntax }.read(variables, &mut found, notes, report)?;
         } else if !is_stored {
             // The missing file may have defined any of the variables that are secrets.
             for name in deployed

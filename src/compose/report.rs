@@ -91,7 +91,9 @@ impl Report {
             }
             Err(error) => Err((error.to_string(), hint_for(&error, kind))),
         };
-        let text = read.as_ref().map(|text| text.replace("\r\n", "\n")).unwrap_or_default();
+        let text = read.as_deref().unwrap_or_default();
+        let line_end = if text.contains('\n') { "\r\n" } else { "\r" };
+        let text = text.replace(line_end, "\n");
         let start = self.files.last().map_or(0, |last| last.start + last.text.len() + 1);
         self.files.push(SourceFile {
             name: name.clone(),

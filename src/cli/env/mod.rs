@@ -7,15 +7,15 @@ pub(super) mod stored;
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
-use mill_compose::Variables;
+use mill_compose::{Variables, quote_value};
 use mill_model::ProjectName;
 
 use super::config_file::SourceArgs;
 use super::connection::ConnectionArgs;
-use super::error::CliError;
+use super::error::{CliError, draw};
 use super::exit::Exit;
+use super::target_line;
 use super::ui::{Ui, count};
-use super::{escape, target_line};
 
 /// Variables with this prefix select the files and the project, which are needed to find the stored ones.
 const COMPOSE_PREFIX: &str = "COMPOSE_";
@@ -37,7 +37,7 @@ enum EnvCommand {
     List(ProjectArgs),
     /// List the variables that are stored for an environment
     Show {
-        /// Also print their values
+        /// Also print their values, in a form that `mill env import` reads
         #[arg(long)]
         values: bool,
 
@@ -136,7 +136,7 @@ async fn show(ui: &mut Ui<'_>, target: &ProjectArgs, has_values: bool) -> Result
         ui.say(&format!("no variables are stored for {project}; `mill env import` stores those of `.env`"))?;
     }
     if has_values {
-        let line = |(name, value): (&String, &String)| format!("{name}={}\n", escape::line(value));
+        let line = |(name, value): (&String, &String)| format!("{name}={}\n", quote_value(value));
         return ui.answer(&variables, |variables, _| variables.iter().map(line).collect());
     }
     ui.answer(&Vec::from_iter(variables.keys()), |names, _| {
@@ -146,12 +146,15 @@ async fn show(ui: &mut Ui<'_>, target: &ProjectArgs, has_values: bool) -> Result
 
 async fn import(ui: &mut Ui<'_>, target: &ProjectArgs, path: &Path) -> Result<(), CliError> {
     let files = target.source.compose();
-    let mut variables =
+    let (mut variables, warnings) =
         mill_compose::read_variables(&files.request, path, &files.disk).map_err(|findings| {
             CliError::usage(format!("{} can't be imported", path.display()))
                 .findings(findings)
                 .hint("fix the errors above; nothing was changed")
         })?;
+    if !warnings.diagnostics.list.is_empty() {
+        ui.say(&draw(&warnings, &ui.talk_terminal))?;
+    }
     for (name, _) in variables.extract_if(.., |name, _| name.starts_with(COMPOSE_PREFIX)) {
         ui.say(&format!("warning: {name} isn't stored, because it is needed before the cluster is asked"))?;
     }

@@ -6,6 +6,7 @@ mod deployed;
 mod document;
 mod domains;
 mod environments;
+mod imports;
 mod networks;
 mod properties;
 mod proxies;
