@@ -127,6 +127,8 @@ pub struct Request {
     /// `None` selects the environment whose project is meant, if there is one.
     pub environment: Option<EnvironmentRequest>,
     pub stored: StoredVariables,
+    /// The paths that production mounts from its node. Other environments get no copy of their data.
+    pub production_paths: Vec<PathBuf>,
 }
 
 /// The variables that the cluster keeps for a project.

@@ -32,6 +32,7 @@ pub struct Model {
     pub(crate) deployed: DeployedProject,
     pub(crate) domains: Option<Vec<DomainRequest>>,
     pub(crate) environments: Environments,
+    pub(crate) production_paths: Vec<PathBuf>,
     pub(crate) report: Report,
 }
 
@@ -60,6 +61,7 @@ impl Model {
             notes,
             deployed: request.deployed.clone(),
             domains: request.domains.clone(),
+            production_paths: request.production_paths.clone(),
             environments,
             report,
         };

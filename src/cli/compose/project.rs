@@ -5,14 +5,16 @@ use std::path::{Path, PathBuf};
 use mill_api::daemon::DaemonState;
 use mill_api::deploys::DeployRequest;
 use mill_api::secrets::Value;
+use mill_api::{Api, ClientError, Code};
 use mill_compose::{Conversion, ConvertOptions, EnvironmentKind, Findings, Model, Request};
 use mill_config::{Diagnostics, Source, ValidConfig};
-use mill_model::compose::ProjectOrigin;
+use mill_model::compose::{DeployedProject, ProjectOrigin};
 
 use super::Disk;
 use crate::config_file::ComposeChanges;
 use crate::connection::ConnectionArgs;
 use crate::error::CliError;
+use crate::node_args::SOCKET;
 use crate::{attachments, env, selection};
 
 /// The files of a project, before they are read.
@@ -79,6 +81,7 @@ impl ComposeFiles {
             asked.like = preview.map(|preview| preview.like.clone());
         }
         self.request.deployed = state;
+        self.request.production_paths = production_paths(&api, &model).await?;
         self.request.stored = Box::pin(env::stored::for_model(&api, &project, &self.read()?)).await?;
         Ok(true)
     }
@@ -149,4 +152,27 @@ impl ComposeProject {
             ..self.conversion.findings()
         }
     }
+}
+
+/// Returns the paths that production mounts, if the model is that of another environment.
+async fn production_paths(api: &Api, model: &Model) -> Result<Vec<PathBuf>, CliError> {
+    let Some(production) = model.production() else { return Ok(vec![]) };
+    let state = match api.project_state(production).await {
+        Err(ClientError::Refused(refusal)) if refusal.code == Code::Forbidden => None,
+        state => state?.filter(|state| *state != DeployedProject::default()),
+    };
+    let Some(state) = state else {
+        // The token may not see production. On a node, any directory of the project may be live then.
+        let may_be_live = Path::new(SOCKET).exists();
+        return Ok(may_be_live.then(|| model.directory().to_owned()).into_iter().collect());
+    };
+
+    // A directory keeps its record after `mill down`.
+    let volumes = api.volumes().await?.into_iter().filter(|volume| volume.project == *production);
+    let mounts = state.services.into_values().flat_map(|service| service.mounts.into_values());
+    let paths = mounts.chain(volumes.filter_map(|volume| volume.directory)).map(PathBuf::from);
+    // A monitoring service may mount `/`.
+    Ok(paths
+        .filter(|path| model.directory().parent().is_none_or(|parent| !parent.starts_with(path)))
+        .collect())
 }

@@ -13,6 +13,7 @@ use mill_compose::Seed;
 use mill_local::tree::{Walk, archive};
 use mill_model::text::space;
 use mill_model::{Bytes, NodeName, VolumeId};
+use tempfile::TempDir;
 
 use super::import::upload;
 use super::transfer::{follow, request};
@@ -89,7 +90,7 @@ fn new_volume(node: Option<NodeName>) -> TransferRequest {
 /// Copies local files and directories into their new volumes, on the nodes that `plan` has for their services.
 pub(crate) async fn seed(ui: &mut Ui<'_>, api: &Api, plan: &Plan, seeds: &[Seed]) -> Result<(), CliError> {
     let volumes = api.clone().consistent().volumes().await?;
-    for Seed { volume, source, service } in seeds {
+    for Seed { volume, source, service, is_withheld } in seeds {
         let id = &VolumeId::new(&plan.project, volume);
         let unreadable = |error: io::Error| {
             CliError::new(Exit::Failed, format!("{} can't be copied to the volume {id}", source.display()))
@@ -99,11 +100,15 @@ pub(crate) async fn seed(ui: &mut Ui<'_>, api: &Api, plan: &Plan, seeds: &[Seed]
         if volumes.iter().any(|volume| volume.id() == *id) {
             continue;
         }
-        let Some(walk) = walk(source).map_err(unreadable)? else { continue };
+        let blank = is_withheld.then(|| blank_like(source)).transpose().map_err(unreadable)?;
+        let Some(walk) = walk(blank.as_ref().map_or(source, |(_, path)| path)).map_err(unreadable)? else {
+            continue;
+        };
         let planned = plan.services.iter().filter(|planned| planned.name == *service);
         let node = planned.flat_map(|planned| &planned.placements).next().map(|place| place.node.clone());
         let begun = api.call(BEGIN, id, &new_volume(node)).await?;
-        ui.say(&format!("copying {} to the volume {id} on {}", source.display(), begun.to))?;
+        let verb = if *is_withheld { "adding an empty" } else { "copying" };
+        ui.say(&format!("{verb} {} to the volume {id} on {}", source.display(), begun.to))?;
         upload(api, id, UploadQuery::default(), archive::pack(walk), unreadable).await?;
         let done = follow(ui, api, id, begun).await?;
         ui.say(&format!("copied {}", space(done.bytes.0)))?;
@@ -119,4 +124,16 @@ fn walk(source: &Path) -> io::Result<Option<Walk>> {
         false => source.file_name().unwrap_or_default().into(),
     };
     Walk::of_data(source, name).map(Some)
+}
+
+/// Creates an empty file or directory with the name of `source`, in a temporary directory.
+fn blank_like(source: &Path) -> io::Result<(TempDir, PathBuf)> {
+    let directory = tempfile::tempdir()?;
+    let path = directory.path().join(source.file_name().unwrap_or_default());
+    if source.is_dir() {
+        fs::create_dir(&path)?;
+    } else {
+        fs::File::create(&path)?.set_permissions(source.metadata()?.permissions())?;
+    }
+    Ok((directory, path))
 }

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use mill_config::authoring::{likeness, quote, text};
 use mill_model::WorkloadName;
 use mill_model::names::VolumeName;
+use mill_model::spec::paths_overlap;
 
 use super::mounts::Mount;
 use super::page::{FALSE, Line, TRUE};
@@ -27,6 +28,8 @@ pub struct Seed {
     pub source: PathBuf,
     /// A service that mounts it.
     pub service: WorkloadName,
+    /// True if the source is production's live data. A file is then created empty, and a directory isn't copied.
+    pub is_withheld: bool,
 }
 
 /// A volume that stands in for a path of the client.
@@ -73,7 +76,10 @@ impl Converter<'_> {
     ) -> Option<Line> {
         let LocalVolume { name, root, is_file } = volume;
         if self.options.files.kind(root) != PathKind::Missing {
-            if self.options.files.portable_size(root) != Some(0)
+            let is_withheld = self.model.production_paths.iter().any(|path| paths_overlap(path, root));
+            if is_withheld {
+                self.report_withheld(mount, volume);
+            } else if self.options.files.portable_size(root) != Some(0)
                 && !(*is_file && self.is_data_file(mount.source))
             {
                 self.report_copy(mount, volume);
@@ -82,7 +88,12 @@ impl Converter<'_> {
                 && self.seeds.iter().all(|seed| seed.volume != *name)
             {
                 let service = names::of(workload.name).parse().ok()?;
-                self.seeds.push(Seed { volume: name.clone(), source: root.to_path_buf(), service });
+                self.seeds.push(Seed {
+                    volume: name.clone(),
+                    source: root.to_path_buf(),
+                    service,
+                    is_withheld,
+                });
             }
         }
         let top = if *is_file { root.parent()? } else { root };
@@ -95,13 +106,23 @@ impl Converter<'_> {
         Some(line.field("shared", TRUE).field("copy", FALSE))
     }
 
+    fn id_of(&self, volume: &LocalVolume<'_>) -> String {
+        format!("{}/{}", self.model.project().map(|name| name.to_string()).unwrap_or_default(), volume.name)
+    }
+
+    fn report_withheld(&mut self, mount: Mount<'_>, volume: &LocalVolume<'_>) {
+        let message =
+            format!("{} isn't copied to this environment", quote(&self.report.name_of(volume.root)));
+        let hint = format!(
+            "if no container writes there, add `:ro`; otherwise `mill volume import {} DIRECTORY` fills its volume",
+            self.id_of(volume)
+        );
+        self.warning(differs(mount.origin, message).because("it may hold production's live data").hint(hint));
+    }
+
     fn report_copy(&mut self, mount: Mount<'_>, volume: &LocalVolume<'_>) {
         let shown = self.report.name_of(volume.root);
-        let id = format!(
-            "{}/{}",
-            self.model.project().map(|name| name.to_string()).unwrap_or_default(),
-            volume.name
-        );
+        let id = self.id_of(volume);
         let problem =
             differs(mount.origin, format!("{} is copied only once, into the volume {id}", quote(&shown)));
         let replace = format!("`mill volume import {id} DIRECTORY` replaces the volume's files");

@@ -156,10 +156,14 @@ impl Converter<'_> {
         line
     }
 
-    /// Returns the name by which Docker knows a network, unless that is the one that it gives the project's own.
+    /// Returns the name by which Docker knows a network, unless it is the project's own. Outside production, only an
+    /// external network is shared: every environment reads the same `name`.
     fn shared_name<'n>(&self, key: &'n str, network: &'n Node) -> Option<&'n str> {
         let is_external =
             network.is_set("external") || network.get("external").is_some_and(|it| it.map().is_some());
+        if !is_external && self.model.production().is_some() {
+            return None;
+        }
         let named = ["external.name", "name"]
             .map(|path| network.text_at(path))
             .into_iter()

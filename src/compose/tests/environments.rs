@@ -147,3 +147,27 @@ fn mistakes_are_refused_with_their_cause() {
         assert!(findings.has_errors() && text.contains(message), "{message}: {text}");
     }
 }
+
+#[test]
+fn only_production_shares_a_named_network_that_is_not_external() {
+    for (name, like, network, is_shared) in [
+        ("production", "", "{name: backend}", true),
+        ("staging", "", "{name: backend}", false),
+        ("pr-1", "production", "{name: backend}", false),
+        ("pr-1", "production", "{name: backend, external: true}", true),
+    ] {
+        let source = project(&format!("{FILE}networks: {{default: {network}}}"), name, like).config().source;
+        assert_eq!(source.contains("join \"backend\""), is_shared, "{name}: {source}");
+    }
+}
+
+#[test]
+fn preview_gets_no_copy_of_a_directory_that_production_mounts() {
+    for (mounted, is_withheld) in
+        [("/srv/shop/uploads", true), ("/srv/shop", true), ("/srv/live/uploads", false)]
+    {
+        let mut preview = project(FILE, "pr-1", "staging").file("uploads/invoice.pdf", "private");
+        preview.request.production_paths = vec![mounted.into()];
+        assert_eq!(preview.config().seeds[0].is_withheld, is_withheld, "{mounted}");
+    }
+}

@@ -10,7 +10,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use mill_fsm::{Alloc, Cluster, Runnable};
 use mill_model::dns::{DnsClient, DnsRecord, DnsTable, Records};
 use mill_model::hostname::hostname;
-use mill_model::{NodeId, ServiceSpec, Workload};
+use mill_model::{NodeId, ProjectName, ServiceSpec, Workload};
 
 use super::service_name;
 use crate::networks::Memberships;
@@ -26,14 +26,34 @@ pub fn add_clients(table: &mut DnsTable, cluster: &Cluster, rotation: &Rotation,
     let names = Names { cluster, rotation, services: cluster.served_services().into_iter().collect() };
     let memberships = Memberships::of(cluster);
     for alloc in local {
-        let mut networks: Vec<_> = memberships.networks.get(&alloc.workload).into_iter().flatten().collect();
-        // Many projects on a proxy's network have a `db`. Each must find its own.
-        networks.sort_by_key(|network| !network.is_of(&alloc.workload.project));
-        for network in &networks {
-            let members = memberships.members.get(*network).into_iter().flatten();
-            table.networks.entry(network.to_string()).or_insert_with(|| names.of_network(members));
+        let project = &alloc.workload.project;
+        let mut scopes = vec![];
+        for network in memberships.networks.get(&alloc.workload).into_iter().flatten() {
+            let members = || memberships.members.get(network).into_iter().flatten();
+            let tier_of = |member: &Workload| Tier::of(cluster, &member.project, project);
+            let tiers: BTreeSet<Option<Tier>> = members().map(|(member, _)| tier_of(member)).collect();
+            for &tier in tiers.iter().flatten() {
+                // Projects that see all members share their tables of the lower tiers.
+                let is_shared = tier != Tier::Own && !tiers.contains(&None);
+                let key = if is_shared {
+                    format!("{network}:{tier:?}")
+                } else {
+                    format!("{network}:{tier:?}:{project}")
+                };
+                let is_listed = |member: &Workload| {
+                    if is_shared {
+                        Tier::of_stranger(cluster, &member.project) == tier
+                    } else {
+                        tier_of(member) == Some(tier)
+                    }
+                };
+                let listed = members().filter(|(member, _)| is_listed(member));
+                table.networks.entry(key.clone()).or_insert_with(|| names.of_network(listed));
+                scopes.push((tier, !network.is_of(project), key));
+            }
         }
-        let networks = networks.iter().map(ToString::to_string).collect();
+        scopes.sort();
+        let networks = scopes.into_iter().map(|(.., key)| key).collect();
         table.clients.extend(alloc.address.zip(names.client(alloc, networks)));
     }
 }
@@ -64,6 +84,35 @@ pub(super) fn running<'a>(
         .allocs_of(workload)
         .filter(|alloc| rotation.runs_privately(alloc))
         .filter_map(|alloc| alloc.address)
+}
+
+/// The order in which a container looks for a name among the members of its networks. Many projects on a proxy's network have a `db`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Tier {
+    Own,
+    Production,
+    /// Staging and previews.
+    Environment,
+}
+
+impl Tier {
+    /// `None` for another environment of the client's application, which must not stand in for a service that the client lacks.
+    fn of(cluster: &Cluster, member: &ProjectName, client: &ProjectName) -> Option<Self> {
+        if member == client {
+            return Some(Self::Own);
+        }
+        let [of_member, of_client] = [member, client].map(|project| {
+            cluster.origins.get(project).and_then(|it| it.application.as_ref()).unwrap_or(project)
+        });
+        (of_member != of_client).then(|| Self::of_stranger(cluster, member))
+    }
+
+    fn of_stranger(cluster: &Cluster, member: &ProjectName) -> Self {
+        match cluster.origins.get(member) {
+            Some(origin) if origin.application.is_some() || origin.preview.is_some() => Self::Environment,
+            _ => Self::Production,
+        }
+    }
 }
 
 struct Names<'a> {
@@ -176,9 +225,48 @@ impl Names<'_> {
 
 #[cfg(test)]
 mod tests {
+    use mill_fsm::Command;
+    use mill_model::compose::ProjectOrigin;
+
     use super::*;
     use crate::leader::tests::World;
     use crate::networks::tests::{deploy, private};
+
+    #[test]
+    fn name_on_a_shared_network_is_the_own_service_and_never_that_of_another_environment() {
+        let mut world = World::new();
+        for (project, services) in [
+            ("shop", &["web", "db", "mail"][..]),
+            ("shop-pr-1", &["web", "db", "debug"]),
+            ("edge", &["proxy", "db"]),
+        ] {
+            deploy(&mut world, project, services.iter().map(|name| private(name, 1, &["/all"])).collect());
+        }
+        let origin = ProjectOrigin { application: "shop".parse().ok(), ..ProjectOrigin::default() };
+        world.apply(Command::SetOrigin("shop-pr-1".parse().unwrap(), origin)).unwrap();
+        let cluster = &world.cluster;
+        let mut table = crate::dns::table(cluster, &Rotation::default(), None);
+        add_clients(&mut table, cluster, &Rotation::default(), NodeId(1));
+
+        for (client, name, expected) in [
+            ("shop/web", "db", Some("shop/db")),
+            ("shop-pr-1/web", "db", Some("shop-pr-1/db")),
+            ("edge/proxy", "db", Some("edge/db")),
+            ("edge/proxy", "web", Some("shop/web")),
+            ("edge/proxy", "debug", Some("shop-pr-1/debug")),
+            ("shop-pr-1/web", "proxy", Some("edge/proxy")),
+            ("shop/web", "debug", None),
+            ("shop-pr-1/web", "mail", None),
+        ] {
+            let alloc = cluster.allocs.values().find(|it| it.workload.to_string() == client).unwrap();
+            let records = expected.map(|service| {
+                let (_, address) =
+                    cluster.addresses.iter().find(|(it, _)| it.to_string() == service).unwrap();
+                vec![DnsRecord::Address(*address)]
+            });
+            assert_eq!(table.find_for(alloc.address.unwrap(), name), records, "{name} for {client}");
+        }
+    }
 
     #[test]
     fn container_knows_the_names_of_its_networks_and_finds_itself_by_its_own() {
