@@ -7,7 +7,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Component, Path, PathBuf};
 
-use mill_config::authoring::{Span, quote, text};
+use mill_config::Code;
+use mill_config::authoring::{RawDiagnostic, Span, quote, text};
 use mill_model::spec::{Lifecycle, paths_overlap};
 
 use super::mounts::Mount;
@@ -91,6 +92,16 @@ impl<'a> Converter<'a> {
         let kind = self.options.files.kind(Path::new(source));
         let deployed = self.deployed_source(mount).filter(|_| is_relative);
         let existing = self.existing_local_volume(source).filter(|_| is_relative && deployed.is_none());
+        // An absolute path may be that of another node, which checks it at the start.
+        let is_needed_here =
+            is_relative && existing.is_none() && (self.options.is_on_node || deployed.is_none());
+        if mount.must_exist && is_needed_here && kind == PathKind::Missing {
+            let message = format!("{} doesn't exist", quote(&self.report.name_of(Path::new(source))));
+            let problem = RawDiagnostic::new(Code::UnreadableFile, origin, message)
+                .because("`create_host_path` is false");
+            self.error(problem.hint("mount its disk, or create it"));
+            return None;
+        }
         let can_mount = self.options.is_on_node && !self.has_volume_elsewhere(workload);
         let is_written_file = self.written_files.get(source).is_some_and(|is_explicit| {
             *is_explicit || can_mount || deployed.is_some() || existing.is_some() || self.is_data_file(source)
@@ -117,7 +128,7 @@ impl<'a> Converter<'a> {
             return self.mount_local(workload, mount, &volume);
         }
         let source = if is_remote { self.on_node(mount, deployed).unwrap_or(source) } else { source };
-        if kind == PathKind::Missing && self.options.is_on_node {
+        if kind == PathKind::Missing && self.options.is_on_node && !mount.must_exist {
             self.missing_directories.push(source.to_owned());
         }
         Some(

@@ -21,6 +21,8 @@ pub(super) struct Mount<'a> {
     pub(super) source: &'a str,
     pub(super) target: &'a str,
     pub(super) is_read_only: bool,
+    /// True if a missing source of a bind mount isn't created.
+    pub(super) must_exist: bool,
     /// True if the volume stays without the image's files.
     is_left_empty: bool,
     /// The part of a named volume that is mounted. Empty for all of it.
@@ -66,6 +68,7 @@ impl<'a> Converter<'a> {
                 source,
                 target,
                 is_read_only: is_read_only || node.is_set("read_only"),
+                must_exist: node.text_at("bind.create_host_path") == "false",
                 is_left_empty: node.is_set("volume.nocopy"),
                 subpath: node.text_at("volume.subpath"),
                 origin: node.span,
@@ -283,6 +286,7 @@ fn short_tmpfs(node: &Node, workload: &Workload<'_>) -> Line {
         source: "",
         target,
         is_read_only: false,
+        must_exist: false,
         is_left_empty: true,
         subpath: "",
         origin: node.span,

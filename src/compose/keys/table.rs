@@ -210,12 +210,16 @@ pub(crate) const KEYS: &[Key] = keys! {
         "type" Choice(&["volume", "bind", "tmpfs", "image", "cluster", "npipe"]), Honoured("`volume`, `bind` and `tmpfs`.");
         "source target" Text, SAME;
         "read_only" Flag, SAME;
-        "volume tmpfs" Map(No), SAME;
-        "bind image consistency" Any, Ignored;
+        "volume tmpfs bind" Map(No), SAME;
+        "image consistency" Any, Ignored;
         "x-mill" Map(No), SAME;
     }
     "services.volumes.x-mill" {
         "backup" Any, Honoured("Backup schedule of a writable bind mount, with the fields of `backup` in a config file. With it, a directory outside of the project's is backed up too.");
+    }
+    "services.volumes.bind" {
+        "create_host_path" Flag, Honoured("With `false`, a missing source is an error.");
+        "propagation selinux recursive" Any, Ignored;
     }
     "services.volumes.volume" {
         "subpath" Text, Honoured("A missing directory is created. The path can't contain symbolic links.");

@@ -196,3 +196,16 @@ volumes: {data: , reports: , unused: , media: {external: true}}",
     project.request.profiles = vec!["tools".to_owned()];
     assert_eq!(json!(project.model().own_volumes()), json!(["data", "of-db", "of-tool", "reports"]));
 }
+
+#[test]
+fn missing_source_is_not_created_if_the_file_forbids_it() {
+    for (source, creates, directories, is_refused) in
+        [("./data", true, 1, false), ("./data", false, 0, true), ("/mnt/data", false, 0, false)]
+    {
+        let mount =
+            format!("{{type: bind, source: {source}, target: /data, bind: {{create_host_path: {creates}}}}}");
+        let conversion = Project::web(&format!("volumes: [{mount}]")).convert(true).unwrap();
+        assert_eq!(conversion.missing_directories.len(), directories, "{mount}");
+        assert_eq!(conversion.findings().has_errors(), is_refused, "{mount}");
+    }
+}
