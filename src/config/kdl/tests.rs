@@ -286,7 +286,9 @@ fn commented_out_blocks_cost_no_more_per_level() {
 }
 
 fn document() -> impl Strategy<Value = String> {
-    let word = prop_oneof!["[a-z][a-z0-9-]{0,6}", Just("\"a b\"".to_owned()), Just("#\"r\\\"#".to_owned())];
+    let is_keyword = |word: &str| ["inf", "nan", "null", "true", "false"].contains(&word);
+    let bare = "[a-z][a-z0-9-]{0,6}".prop_filter("a keyword needs a `#`", move |word| !is_keyword(word));
+    let word = prop_oneof![bare, Just("\"a b\"".to_owned()), Just("#\"r\\\"#".to_owned())];
     let value = prop_oneof![
         word.clone(),
         "-?[0-9]{1,9}(\\.[0-9]{1,4})?",
