@@ -8,6 +8,7 @@ use std::time::Duration;
 use mill_api::Token;
 use mill_api::token::{SECRET_BYTES, TokenKind};
 use mill_api::trust::Fingerprint;
+use mill_control::leader::monitoring::monitored;
 use mill_control::leader::{DownNodes, LeaderInput, decide};
 use mill_control::prefetch::{PrefetchPlan, PrefetchState, PrefetchStatus, PrefetchTracker};
 use mill_fsm::{Alloc, Cluster, Command, CommandOutput, DeployKind, Entry, Rejected};
@@ -186,7 +187,11 @@ impl World {
         };
         let decision = decide(&facts, &mut draw);
         self.random = random;
-        let busy = !decision.commands.is_empty() | self.answer(decision.fetches);
+        // No replica crashes by itself here, so the time for which an update is monitored is skipped.
+        let trials = self.cluster.deploys.values().flat_map(|deploy| monitored(&self.cluster, deploy));
+        let until = trials.filter_map(|trial| trial.until).max().filter(|until| *until > self.now);
+        self.now = until.unwrap_or(self.now);
+        let busy = !decision.commands.is_empty() | self.answer(decision.fetches) | until.is_some();
         for command in decision.commands {
             self.apply(command).unwrap();
         }

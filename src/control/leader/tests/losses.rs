@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use mill_fsm::level::LOST_TASKS;
+use mill_model::spec::defaults::UPDATE_MONITOR;
 use mill_model::spec::{UpdateOrder, defaults};
 use mill_model::{AllocId, Failure, Term, WorkloadName};
 
@@ -228,6 +229,8 @@ fn node_that_only_the_leader_does_not_reach_gets_nothing_and_what_it_never_began
         world.work();
     }
     assert!(serving(&world).iter().filter(|(_, node)| *node != 3).count() >= 3, "{:?}", serving(&world));
+    world.pass(UPDATE_MONITOR);
+    world.decide();
     assert_eq!(world.outcome(id), Outcome::Succeeded);
 }
 
@@ -252,6 +255,8 @@ fn deploy_does_not_wait_for_a_node_whose_container_runtime_is_silent() {
         }
         world.work();
     }
+    world.pass(UPDATE_MONITOR);
+    world.decide();
     assert_eq!(world.outcome(id), Outcome::Succeeded);
     assert!(serving(&world).iter().all(|(_, node)| *node != 3), "{:?}", serving(&world));
 }

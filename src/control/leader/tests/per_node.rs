@@ -59,6 +59,7 @@ fn update_goes_node_by_node_and_a_bad_one_stops_at_the_first() {
                 assert!(!is_rolling || (1..=3).all(|node| live(node) <= most), "{order:?}");
                 assert!(world.healthy("shop/agent").len() >= fewest, "{order:?} {image}");
             }
+            world.settle("shop/agent");
             assert_eq!(world.outcome(id), outcome);
             assert_eq!(world.images("shop/agent"), ["a2"; 3]);
         }
