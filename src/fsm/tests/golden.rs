@@ -404,6 +404,7 @@ fn written() -> String {
     notify::announces_problems(&mut author);
     trials::tries_versions(&mut author);
     compose::passes_data_on(&mut author);
+    compose::deletes_its_variables(&mut author);
     backups::restores_a_directory(&mut author);
     standbys::fails_over(&mut author);
     network::assigns_addresses(&mut author);

@@ -108,3 +108,9 @@ fn stop_replica(author: &mut Author, workload: &Workload) {
     let ended = AllocStatus { id, revision: 1, phase: Phase::Stopped, ports: vec![], ..status(0) };
     author.writes(4, Command::ReportAllocs { node: NodeId(1), statuses: vec![ended] });
 }
+
+pub(super) fn deletes_its_variables(author: &mut Author) {
+    let (secret, by) = (|| "my-app/mill.variables".parse().unwrap(), || "laptop".to_owned());
+    author.writes(4, Command::SetSecret { secret: secret(), sealed: vec![7; 8], by: by() });
+    author.writes(4, Command::DeleteSecret { secret: secret(), by: by() });
+}
