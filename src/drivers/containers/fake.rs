@@ -2,6 +2,7 @@
 
 mod echo;
 mod ending;
+mod freezer;
 mod script;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,7 +19,6 @@ use super::{
     ContainerError, ContainerInfo, Containers, ExecControl, ExecHandle, ExecOutcome, ExecOverrides,
     ExecRequest, ExecSession, Exit, Launch, Running, Signal, StartError, State, Usage,
 };
-use crate::cgroups::{CgroupError, Freezer};
 use crate::cgroups::{Oom, OomKills};
 use crate::containerd::RuntimeError;
 use crate::datapath::Mapping;
@@ -240,23 +240,6 @@ impl FakeContainers {
 impl Inner {
     fn timestamp(&self, at: Instant) -> Timestamp {
         Timestamp(0).after(at.saturating_duration_since(self.born))
-    }
-}
-
-impl Freezer for FakeContainers {
-    fn paused(&self, _: &str) -> Result<BTreeSet<ContainerName>, CgroupError> {
-        Ok(self
-            .state()
-            .containers
-            .iter()
-            .filter(|(_, it)| it.is_paused)
-            .map(|(name, _)| name.clone())
-            .collect())
-    }
-
-    fn thaw(&self, _: &str, name: &ContainerName) -> Result<(), CgroupError> {
-        self.state().containers.entry(name.clone()).and_modify(|fake| fake.is_paused = false);
-        Ok(())
     }
 }
 

@@ -23,7 +23,7 @@ pub(crate) enum Content {
 #[derive(Debug, Default)]
 pub(crate) struct VolumeFiles {
     in_place: Option<(Stamp, Content)>,
-    /// Data that was in place, and whose disk or directory is gone for now.
+    /// Data that was in place, and whose disk or directory is gone.
     detached: Option<(Stamp, Content)>,
     incoming: BTreeMap<Stamp, (NewCopy, Content)>,
     retired: BTreeMap<Stamp, Content>,
