@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use mill_api::daemon::DaemonState;
 use mill_api::deploys::DeployRequest;
 use mill_api::secrets::Value;
+use mill_api::tokens::WHOAMI;
 use mill_api::{Api, ClientError, Code};
 use mill_compose::{Conversion, ConvertOptions, EnvironmentKind, Findings, Model, Request};
 use mill_config::{Diagnostics, Source, ValidConfig};
@@ -162,8 +163,8 @@ async fn production_paths(api: &Api, model: &Model) -> Result<Vec<PathBuf>, CliE
         state => state?.filter(|state| *state != DeployedProject::default()),
     };
     let Some(state) = state else {
-        // The token may not see production. On a node, any directory of the project may be live then.
-        let may_be_live = Path::new(SOCKET).exists();
+        // A token for some projects may not see production. On a node, any directory of the project may be live then.
+        let may_be_live = Path::new(SOCKET).exists() && api.call(WHOAMI, &(), &()).await?.projects.is_some();
         return Ok(may_be_live.then(|| model.directory().to_owned()).into_iter().collect());
     };
 
