@@ -101,7 +101,7 @@ pub enum ProposeError {
     #[error("the write has {length} bytes, more than the {limit} that one may have")]
     TooLong { length: usize, limit: usize },
     /// Not every node would understand it.
-    #[error("this change requires Mill {} on every node", env!("CARGO_PKG_VERSION"))]
+    #[error("this change requires Mill {} with log format {needs} on every node", env!("CARGO_PKG_VERSION"))]
     Level { needs: u32, level: u32 },
     #[error("it isn't known here whether the write was carried out")]
     Uncertain,
