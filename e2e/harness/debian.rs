@@ -114,6 +114,14 @@ pub const PACKAGES: &[Package] = &[
         user: "",
         finish: finish_mariadb,
     },
+    Package {
+        name: "gunicorn",
+        also: &["python3-psycopg2", "busybox"],
+        command: &[],
+        runs_as: None,
+        user: "",
+        finish: finish_busybox,
+    },
     Package { name: "busybox", also: &[], command: &[], runs_as: None, user: "", finish: finish_busybox },
 ];
 

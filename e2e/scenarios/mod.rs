@@ -46,6 +46,7 @@ mod operator_workflow;
 mod order;
 mod outages;
 mod over_ssh;
+mod own_data;
 mod paths;
 mod prefetch;
 mod private_network;
@@ -112,6 +113,7 @@ pub const CORE: &[Scenario] = &[
     bad_day::BAD_DAY,
     outages::OUTAGES,
     compose::THREE,
+    own_data::NOTES,
     like_docker::COMMANDS,
     like_docker::LIFECYCLE,
     transfers::UNDER_LOAD,
@@ -120,6 +122,7 @@ pub const CORE: &[Scenario] = &[
     private_network::THREE,
     private_network::DEVELOPMENT,
     bad_versions::ROLL_BACK,
+    upgraded::FROM_2A6A27C,
     upgraded::FROM_071FAA5,
     upgraded::FROM_570E751,
     getting_started::TUTORIALS,
@@ -208,6 +211,7 @@ pub const FURTHER: &[Scenario] = &[
     NFS,
     base_images::REVERTED,
     compose_data::ON_THREE,
+    own_data::DIRECTORY,
     membership::REFUSALS,
     membership::AT_ONCE,
     membership::ALL_KILLED,

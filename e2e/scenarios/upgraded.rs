@@ -11,6 +11,8 @@ use crate::harness::json::Fields as _;
 use crate::harness::world::{SETTLES_WITHIN, endpoint, observed, settled};
 use crate::harness::{Context as _, Failed, Machine, PollResult, until};
 
+pub(super) const FROM_2A6A27C: Scenario =
+    Scenario { name: "rolling_upgrade_2a6a27c", setup: ScenarioSetup::Older("2a6a27c", with_volume) };
 pub(super) const FROM_071FAA5: Scenario =
     Scenario { name: "rolling_upgrade", setup: ScenarioSetup::Older("071faa5", with_compose_project) };
 pub(super) const FROM_570E751: Scenario =
@@ -38,6 +40,31 @@ service "web" {{
 
 fn with_config_file(machine: &Machine, older: &Path) -> Result<(), Failed> {
     upgraded(&mut old_cluster(machine, older, "")?, machine.mill.binary())
+}
+
+/// The release didn't record that a volume has data. After the upgrade, such a volume isn't created again.
+fn with_volume(machine: &Machine, older: &Path) -> Result<(), Failed> {
+    let mut hosts = old_cluster(machine, older, "on-deploy #false")?;
+    let mill = hosts.all[0].mill.clone();
+    let service = format!("image: '{}', command: sleeper, volumes: ['data:/data']", hosts.image("apps:1"));
+    let file = format!("name: blog\nservices: {{db: {{{service}}}}}\nvolumes: {{data: }}");
+    fs::write(mill.home().join("blog.yaml"), file).or_fail("a Compose file")?;
+    mill.ok(&["up", "-f", "blog.yaml"])?;
+    mill.ok(&["exec", "blog/db", "--", "/bin/sh", "-c", "echo kept > /data/note"])?;
+    mill.ok(&["down", "-f", "blog.yaml"])?;
+    let mut directories = hosts.all.iter().map(|host| host.node.data().join("volumes/blog"));
+    let directory = directories.find(|path| path.exists()).or_fail("the volume")?;
+    let disk = machine.folder.join("disk");
+    fs::rename(&directory, &disk).or_fail("the disk's loss")?;
+
+    upgraded(&mut hosts, machine.mill.binary())?;
+    mill.ok(&["deploy", "--detach", "-f", "blog.yaml"])?;
+    super::own_data::waits_for_data(&mill, "blog/db")?;
+    fs::rename(&disk, &directory).or_fail("the disk's return")?;
+    until("the service has its data", SETTLES_WITHIN, || {
+        let note = mill.run(&["exec", "blog/db", "--", "/bin/sh", "-c", "cat /data/note"])?;
+        Ok(PollResult::at(note.out == "kept\n", note))
+    })
 }
 
 /// The release had no anonymous volumes. The first update after the upgrade must save their data.
@@ -82,12 +109,13 @@ fn upgraded(hosts: &mut Hosts, new: &Path) -> Result<(), Failed> {
     deploys(hosts, 1, "v0").or_fail("by the version before alone")?;
     let ran = lives(hosts)?;
 
+    let old = hosts.all[1].mill.json(&["nodes"])?.text("/1/version")?.to_owned();
     upgrade(&mut hosts.all[0], new).or_fail("the first")?;
     expect(lives(hosts)? == ran, "an upgrade restarts nothing", lives(hosts)?)?;
     let version = hosts.all[0].mill.json(&["version"])?.text("/client")?.to_owned();
     until("an old node lists both versions", SETTLES_WITHIN, || {
         let nodes = hosts.all[1].mill.json(&["nodes"])?;
-        Ok(PollResult::at(nodes.is("/0/version", &version) && nodes.is("/1/version", "0.1.0"), nodes))
+        Ok(PollResult::at(nodes.is("/0/version", &version) && nodes.is("/1/version", &old), nodes))
     })?;
     let before = level(&hosts.all[0])?;
     deploys(hosts, 0, "v1").or_fail("by way of the new one")?;
@@ -142,7 +170,8 @@ fn level(host: &Host) -> Result<u64, Failed> {
 fn last(hosts: &mut Hosts, binary: &Path, before: u64) -> Result<(), Failed> {
     let mill = hosts.all[0].mill.clone();
     let file = hosts.all[0].folder.join("mill.kdl");
-    let newer = config(hosts, "v3").replace("port 3000", "port 3000\n    anonymous-volume \"/data\"");
+    let newer = config(hosts, "v3")
+        .replace("port 3000", r#"port 3000; anonymous-volume "/data"; update monitor="1s""#);
     fs::write(&file, newer).or_fail("a config file")?;
     let deploy = ["deploy", "-f", file.to_str().or_fail("a path that is text")?];
     let ran = lives(hosts)?;
