@@ -151,7 +151,7 @@ fn promise_complaint(tree: &Tree, line: &str) -> Option<String> {
         return Some("not `PROMISE FILE TEST`".to_owned());
     };
     let number = promise.strip_prefix('P').and_then(|number| number.parse::<u8>().ok());
-    if !number.is_some_and(|number| (1..=17).contains(&number)) {
+    if !number.is_some_and(|number| (1..=19).contains(&number)) {
         return Some(format!("there is no promise `{promise}`"));
     }
     let Some(text) = tree.text(path) else { return Some(format!("there is no `{path}`")) };
