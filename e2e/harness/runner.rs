@@ -28,7 +28,7 @@ const LINES_SHOWN: usize = 40;
 const SCENARIO_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Version of the image build. It changes when images are built differently, so that earlier ones aren't used.
-const IMAGES_VERSION: u32 = 9;
+const IMAGES_VERSION: u32 = 10;
 
 /// Settings with which scenarios are run.
 #[derive(Debug, Clone)]
