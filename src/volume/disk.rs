@@ -26,6 +26,9 @@ enum Step {
     Idle(Duration),
     /// Holds the step to report if the mount succeeds.
     Mounting(Option<DiskStep>),
+    /// A node that replays old entries may see a move that was called off since, while a restore writes to the disk.
+    CatchingUp,
+    CaughtUp,
     Unmounting,
     Report(DiskStep),
 }
@@ -34,17 +37,26 @@ pub(crate) fn own_disk<'a>(context: &Context<'a>, id: &VolumeId) -> Option<&'a C
     context.cluster.disk(id).filter(|(volume, _)| volume.node == context.node).map(|(_, disk)| disk)
 }
 
+pub(crate) fn lacks_mount(context: &Context<'_>, id: &VolumeId) -> bool {
+    own_disk(context, id).is_some() && !context.disks.contains_key(id)
+}
+
 impl DiskMount {
     pub(crate) const fn new(context: &Context<'_>, id: VolumeId) -> Self {
         Self { id, step: Step::Idle(Duration::ZERO), disk: None, seen_at: context.uptime, reported: None }
     }
 
     fn check(&mut self, context: &Context<'_>, disk: &CloudDisk) -> Next {
+        let is_confirmed = matches!(self.step, Step::CaughtUp) && self.disk.as_ref() == Some(disk);
         self.disk = Some(disk.clone());
         let operation = match (disk.phase, &disk.block) {
             (DiskPhase::Leaving(_), _) if context.cluster.volume_users(&self.id).next().is_some() => {
                 self.disk = None;
                 return Next::Wait("waiting for its containers to stop");
+            }
+            (DiskPhase::Leaving(_), _) if !is_confirmed => {
+                self.step = Step::CatchingUp;
+                return Next::Run(Operation::CatchUp);
             }
             (DiskPhase::Leaving(_), _) => {
                 self.step = Step::Unmounting;
@@ -118,7 +130,11 @@ impl Procedure for DiskMount {
                 (is_mounted && is_overdue).then_some(DiskStep::Lost)
             }
             Step::Unmounting => Some(DiskStep::Unmounted),
-            Step::Idle(_) | Step::Report(_) => None,
+            Step::CatchingUp => {
+                self.step = Step::CaughtUp;
+                return Ok(());
+            }
+            Step::Idle(_) | Step::CaughtUp | Step::Report(_) => None,
         };
         self.step = report.map_or_else(|| self.idle(context), Step::Report);
         Ok(())
@@ -127,7 +143,7 @@ impl Procedure for DiskMount {
     fn fail(&mut self, context: &Context<'_>, error: &OperationError) -> Recovery {
         let reason = context.reason(error);
         let failure = self.phase().map(|phase| (phase, reason.clone()));
-        if matches!(self.step, Step::Report(_)) {
+        if matches!(self.step, Step::CatchingUp | Step::Report(_)) {
             self.reported = None;
         } else if self.reported != failure {
             self.reported = failure;

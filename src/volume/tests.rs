@@ -5,10 +5,12 @@ use std::time::Duration;
 
 use mill_control::leader::transfers::new_transfer;
 use mill_fsm::backup::BackupStatus;
+use mill_fsm::cloud::{CloudDisk, DiskPhase};
 use mill_fsm::presence::Presence;
 use mill_fsm::transfer::{Leftover, LeftoverKind, Transfer, TransferKind, TransferState, TransferStep};
 use mill_fsm::volume::Volume;
 use mill_fsm::{Cluster, DataCommand};
+use mill_model::cloud::Server;
 use mill_model::{Bytes, NodeId, Timestamp, Timings, TransferId, VolumeId};
 
 use super::*;
@@ -194,4 +196,29 @@ fn failing_move_backs_off_warns_once_and_recovers_during_a_long_pass() {
     assert_eq!((test.failures(), test.warnings), (vec![4], 1));
     test.wait(test.timer);
     assert_eq!(test.failures(), [0; 0]);
+}
+
+#[test]
+fn cloud_volume_is_not_unmounted_on_old_state_nor_restored_without_its_mount() {
+    let disk = |phase| CloudDisk {
+        phase,
+        since: Timestamp(10),
+        server: Server { id: 1, region: "fra1".to_owned() },
+        former: None,
+        block: None,
+        usable: None,
+        trouble: None,
+    };
+    let mut test =
+        TestVolume::new(|cluster| cluster.volumes[&id()].disk = Some(disk(DiskPhase::Leaving(NodeId(2)))));
+    assert_eq!(test.running[&Activity::Mount], Operation::CatchUp);
+
+    test.cluster.volumes[&id()].disk = Some(disk(DiskPhase::Mounted));
+    test.cluster.transfers.insert(TRANSFER, transfer(TransferKind::Restore { backup: "f688".to_owned() }));
+    assert_eq!(test.finish(&Activity::Mount, Ok(Reply::Done)), None);
+    let fail = TransferStep::Fail("node 1: the cloud volume of shop/data isn't mounted".to_owned());
+    assert_eq!(
+        test.finish(&Activity::Receive(TRANSFER), Ok(Reply::Done)),
+        Some(Operation::write(DataCommand::AdvanceTransfer(TRANSFER, fail)))
+    );
 }

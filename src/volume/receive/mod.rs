@@ -21,6 +21,7 @@ pub(crate) use install::Installation;
 use moves::Move;
 
 use crate::context::Context;
+use crate::disk::lacks_mount;
 use crate::operation::{ErrorKind, Operation, OperationError, Reply, StorageOperation, TransferOperation};
 use crate::runner::{Next, Procedure, Recovery};
 
@@ -111,6 +112,12 @@ impl Procedure for Receiver {
             Step::Begin | Step::FindBackups => return self.begin(context, transfer),
             Step::Move(state) => state.next(context, transfer, copies),
             Step::Read(remaining) => match remaining.front().cloned() {
+                // The copy would go to the node's own disk.
+                Some((volume, _)) if transfer.makes_copies() && lacks_mount(context, &volume) => {
+                    return Err(OperationError::failed(format_args!(
+                        "the cloud volume of {volume} isn't mounted"
+                    )));
+                }
                 Some((volume, backup)) => copies.read(context, transfer, volume, backup),
                 None => {
                     let bytes = copies.bytes;
