@@ -86,7 +86,8 @@ pub(crate) fn warnings_of(volume: &Volume) -> Vec<Warning> {
         Some(percent) if !volume.damaged => warning(alarm, format!("has used {percent} % of {size}")),
         _ => warning(alarm, format!("on {node}")),
     });
-    let start = if volume.directory.is_some() { "was restored over other files" } else { "began empty" };
+    let start =
+        if volume.directory.is_some() { "was restored over other files" } else { "was created beside it" };
     let aside = |path| warning(Alarm::VolumeSetAside, format!("{start}; the other data is at {node}:{path}"));
     let waits = volume.cloud.clone().and_then(|cloud| cloud.waits_for.zip(cloud.trouble));
     let waits = waits.map(|(step, trouble)| warning(Alarm::VolumeWaits, format!("for {step}: {trouble}")));
@@ -181,7 +182,7 @@ mod tests {
                 "a volume is nearly full: shop/data has used 85 % of 1G",
                 "a volume is nearly full, and its writes are about to fail: shop/data has used 95 % of 1G",
                 "a volume is damaged: shop/data on node-1",
-                "foreign data had a volume's name: shop/data began empty; the other data is at node-1:/v/data.aside-1",
+                "foreign data had a volume's name: shop/data was created beside it; the other data is at node-1:/v/data.aside-1",
             ]
         );
     }

@@ -58,7 +58,7 @@ pub(in crate::http) fn refused(refusal: &DataRefusal) -> ApiError {
         DataRefusal::FormerDirectory(id) => (
             Code::Conflict,
             format!(
-                "deploy the project first. `mill volume restore {}/NEW --from BACKUP` restores into a new volume, and `--only` leaves other volumes out",
+                "deploy the project first, after `mill volume reset {id}` if the directory is missing. `mill volume restore {}/NEW --from BACKUP` restores into a new volume, and `--only` leaves other volumes out",
                 id.project
             ),
         ),

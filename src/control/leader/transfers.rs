@@ -150,6 +150,7 @@ pub fn due_moves(cluster: &Cluster, down: &DownNodes, now: Timestamp, timings: &
         let (project, volumes) = (&id.project, group_of(cluster, id));
         let ids: Vec<VolumeId> = ids_of((project, &volumes)).collect();
         let is_busy = volume.next_node().is_some() || ids.iter().any(|id| cluster.transfer_of(id).is_some());
+        let missing = ids.iter().find(|id| cluster.volumes[*id].is_missing()).cloned();
         seen.extend(ids);
         if is_busy {
             continue;
@@ -165,6 +166,7 @@ pub fn due_moves(cluster: &Cluster, down: &DownNodes, now: Timestamp, timings: &
             })
         };
         let to = match cluster.level >= TRANSFERS {
+            _ if let Some(id) = missing => Err(format!("the data of {id} is missing")),
             true => choose_node(cluster, down, (project, &volumes), |node| {
                 pass_over(node == volume.node).or_else(|| failure(node))
             }),

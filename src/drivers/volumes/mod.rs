@@ -334,7 +334,9 @@ pub enum VolumeError {
     Damaged { image: PathBuf },
     #[error("the node has no data of the volume: no container has run with it, or its disk isn't mounted")]
     NoData,
-    #[error("its data is missing from the node: a disk isn't mounted, or the directory was removed")]
+    #[error(
+        "its data is missing from the node: mount its disk or put its directory back; `mill status` has other remedies"
+    )]
     Missing,
     #[error(
         "the node has lost the volume's data and begun a new volume, so the standby copy is left as it is. To use the copy, shut the node down and fail over. To discard it, deploy once without `standby`"

@@ -40,11 +40,16 @@ impl Cluster {
     }
 
     /// Stops expecting files in the directories that a project no longer mounts. Scripts reset a database by deleting its
-    /// directory between `down` and `up`. A directory that was missing before stays so.
+    /// directory between `down` and `up`. A directory that was missing before stays so. One that has a backup stays
+    /// expected, or backups of an empty directory would replace the good ones.
     pub(super) fn release_former_directories(&mut self, project: &ProjectName) {
         let former = self.volumes.keys().filter(|id| id.project == *project && self.is_former_directory(id));
         for id in former.cloned().collect::<Vec<_>>() {
-            if let Some(volume) = self.volumes.get_mut(&id).filter(|it| it.presence == Presence::Present) {
+            if let Some(volume) = self
+                .volumes
+                .get_mut(&id)
+                .filter(|it| it.presence == Presence::Present && it.backups.last.is_none())
+            {
                 volume.presence = Presence::New;
                 volume.fingerprint = None;
             }
