@@ -96,9 +96,10 @@ pub struct Leader<C, R> {
     down: watch::Sender<Arc<DownNodes>>,
     /// Nodes that have a session now.
     open: watch::Sender<BTreeSet<NodeId>>,
-    without_session: Absences,
-    without_runtime: Absences,
-    without_daemon: Absences,
+    with_session: NodesSince,
+    without_session: NodesSince,
+    without_runtime: NodesSince,
+    without_daemon: NodesSince,
     /// Nodes whose replicas moved because their container runtime was silent.
     given_up: DownNodes,
 }
@@ -142,9 +143,10 @@ where
             fetches,
             down,
             open,
-            without_session: Absences::default(),
-            without_runtime: Absences::default(),
-            without_daemon: Absences::default(),
+            with_session: NodesSince::default(),
+            without_session: NodesSince::default(),
+            without_runtime: NodesSince::default(),
+            without_daemon: NodesSince::default(),
             given_up: DownNodes::new(),
         };
         state.decide(ctx)?;
@@ -220,6 +222,7 @@ where
             outages: &outages,
             unreached: &unreached,
             without_runtime: &without_runtime,
+            session_ages: &cluster.nodes.keys().map(|node| (*node, self.with_session.age(*node))).collect(),
             fetching: &self.fetching,
             now,
             timings: ctx.timings(),
@@ -260,6 +263,7 @@ where
             known.is_some_and(|node| node.is_member && node.facts.roles.is_secondary())
         };
         let open = self.open.borrow().clone();
+        self.with_session.update(open.iter().copied());
         let is_open = |node: &NodeId| open.contains(node);
         self.without_session
             .update(cluster.nodes.keys().copied().filter(|node| runs(node) && !is_open(node)));
@@ -293,15 +297,19 @@ where
     }
 }
 
-/// Nodes that lack something, with the time at which that began.
+/// Nodes in some condition, with the time at which that began.
 #[derive(Debug, Default)]
-struct Absences(BTreeMap<NodeId, Instant>);
+struct NodesSince(BTreeMap<NodeId, Instant>);
 
-impl Absences {
-    fn update(&mut self, absent: impl Iterator<Item = NodeId>) {
+impl NodesSince {
+    fn update(&mut self, nodes: impl Iterator<Item = NodeId>) {
         let known = std::mem::take(&mut self.0);
         let since = |node| (node, known.get(&node).copied().unwrap_or_else(Instant::now));
-        self.0 = absent.map(since).collect();
+        self.0 = nodes.map(since).collect();
+    }
+
+    fn age(&self, node: NodeId) -> Duration {
+        self.0.get(&node).map_or(Duration::ZERO, Instant::elapsed)
     }
 
     fn longer_than(&self, grace: Duration) -> DownNodes {

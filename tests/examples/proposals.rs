@@ -207,6 +207,7 @@ impl Log {
                 outages: &Default::default(),
                 unreached: &Default::default(),
                 without_runtime: &Default::default(),
+                session_ages: &[].into(),
                 fetching: &fetching,
                 now: SystemClock.now(),
                 timings: &timings,

@@ -181,6 +181,7 @@ impl World {
             outages: &Default::default(),
             unreached: &Default::default(),
             without_runtime: &Default::default(),
+            session_ages: &[].into(),
             fetching: &self.fetching.clone(),
             now: self.now,
             timings: &self.timings,

@@ -34,6 +34,7 @@ mod trials;
 mod volume_sites;
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use mill_fsm::{Cluster, Command, Entry, Runnable, StepState, Target};
 use mill_model::outage::Outages;
@@ -111,6 +112,8 @@ pub struct LeaderInput<'a> {
     pub unreached: &'a DownNodes,
     /// Nodes whose container runtime or daemon has been silent for long. Their replicas are replaced elsewhere.
     pub without_runtime: &'a DownNodes,
+    /// The age of each node's session; zero without one. A node that isn't listed counts as connected for long.
+    pub session_ages: &'a BTreeMap<NodeId, Duration>,
     /// Fetches that the nodes were ordered to do, and their reports.
     pub fetching: &'a PrefetchTracker,
     /// The leader's wall clock, at least the state's time.
@@ -135,6 +138,7 @@ pub fn with_losses(
         outages,
         unreached,
         without_runtime: unreached,
+        session_ages: &[].into(),
         fetching: &fetching,
         now,
         timings,

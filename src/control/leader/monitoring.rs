@@ -18,10 +18,13 @@ use super::readiness::{may_recover, new_replicas};
 /// Longest extra wait for a replica that has crashed while another service started. It covers the longest restart delay.
 const RECOVERY_TIME_MAX: Duration = Duration::from_secs(90);
 
+/// Longest extra wait for a node that is away. It covers a restart of its daemon, and the first probes of its plane.
+const ABSENCE_TIME_MAX: Duration = Duration::from_secs(10);
+
 /// Returns the services that are monitored, once all steps are done.
 pub fn monitored<'a>(cluster: &Cluster, deploy: &'a Deploy) -> Vec<Trial<'a>> {
     let is_due = cluster.level >= MONITORED_UPDATES
-        && matches!(deploy.kind, DeployKind::Deploy | DeployKind::Roll { .. })
+        && matches!(deploy.kind, DeployKind::Deploy | DeployKind::Rollback { .. } | DeployKind::Roll { .. })
         && deploy.is_active()
         && deploy.cancelled.is_none()
         && deploy.watch.is_none()
@@ -43,11 +46,11 @@ impl DeployContext<'_, '_, '_> {
         let mut is_open = false;
         for trial in monitored(cluster, self.deploy) {
             for alloc in new_replicas(cluster, self.deploy, trial.step) {
-                let until = monitored_until(&trial, alloc);
+                let until = monitored_until(&trial, alloc).max(self.observed_until(&trial, alloc));
                 if self.facts.now >= until {
                     continue;
                 }
-                if let Some(failure) = crash(alloc)
+                if let Some(failure) = crash(alloc).or_else(|| self.unreported_exit(alloc))
                     && !may_recover(cluster, self.deploy, alloc)
                 {
                     let reason =
@@ -60,6 +63,24 @@ impl DeployContext<'_, '_, '_> {
             }
         }
         is_open
+    }
+
+    /// A crash isn't reported without a session, so the period must also pass within one.
+    fn observed_until(&self, trial: &Trial<'_>, alloc: &Alloc) -> Timestamp {
+        let facts = self.facts;
+        let period = period(self.deploy, trial.step).unwrap_or_default();
+        if facts.down.contains(&alloc.node) || facts.unreached.contains(&alloc.node) {
+            return trial.since.after(period + ABSENCE_TIME_MAX);
+        }
+        facts
+            .session_ages
+            .get(&alloc.node)
+            .map_or(trial.since, |age| facts.now.after(period.saturating_sub(*age)))
+    }
+
+    /// Without its daemon, a node's plane reports that a container has exited, but not how.
+    fn unreported_exit(&self, alloc: &Alloc) -> Option<&'static Failure> {
+        self.facts.outages.get(&alloc.node)?.exited.contains(&alloc.id).then_some(&Failure::Vanished)
     }
 }
 

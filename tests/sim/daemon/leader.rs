@@ -239,6 +239,7 @@ impl World {
             outages: &outages,
             unreached: &unreached,
             without_runtime: &without_runtime,
+            session_ages: &[].into(),
             fetching: &fetching,
             now,
             timings: &timings,

@@ -268,6 +268,7 @@ impl World {
             outages: &Default::default(),
             unreached: &Default::default(),
             without_runtime: &Default::default(),
+            session_ages: &[].into(),
             fetching: &self.fetching,
             now: self.now,
             timings: &timings,

@@ -1,5 +1,6 @@
 //! Tests deploys of services with Docker's lifecycle.
 
+use mill_model::outage::{Outage, Reachability};
 use mill_model::spec::Lifecycle;
 use mill_model::{Ended, Incarnation};
 
@@ -24,7 +25,7 @@ fn begin(world: &mut World, services: Vec<ServiceSpec>) -> DeployId {
 
 /// Reports a phase of a service's newest replica, and lets the leader react. `Waiting` follows a crash.
 fn report(world: &mut World, service: &str, phase: Phase) {
-    world.pass(std::time::Duration::from_secs(1));
+    world.pass(Duration::from_secs(1));
     let own = world.cluster.allocs.values().filter(|it| it.workload.name.as_str() == service);
     let alloc = Arc::clone(own.max_by_key(|it| (it.deploy, it.placed_at)).unwrap());
     let mut status =
@@ -103,7 +104,7 @@ fn replica_that_moves_after_its_step_has_to_become_healthy() {
     report(&mut world, "web", Phase::Healthy);
     assert_eq!((world.state(id, "web"), world.state(id, "slow")), (StepState::Done, StepState::Rolling));
     world.join(2, 4096, &[]);
-    world.pass(std::time::Duration::from_secs(1));
+    world.pass(Duration::from_secs(1));
     world.apply(Command::DrainNode { node: NodeId(1), drains: true }).unwrap();
     while world.decide() {}
     report(&mut world, "web", Phase::Running);
@@ -166,7 +167,7 @@ fn unhealthy_replica_does_not_hold_up_a_change_that_keeps_it() {
 fn updated(names: &[&str], monitor: Option<u64>) -> (World, DeployId) {
     let version = |image| {
         let mut services: Vec<_> = names.iter().map(|name| docker(name, image, &[], &[])).collect();
-        services[0].update.monitor = monitor.map(std::time::Duration::from_secs);
+        services[0].update.monitor = monitor.map(Duration::from_secs);
         services
     };
     let mut world = World::new();
@@ -187,7 +188,7 @@ fn crash_rolls_an_update_back_only_within_the_monitored_time() {
         (Some(0), 1, Outcome::Succeeded, "v2"),
     ] {
         let (mut world, id) = updated(&["worker", "web"], monitor);
-        world.pass(std::time::Duration::from_secs(crash_after - 1));
+        world.pass(Duration::from_secs(crash_after - 1));
         while world.decide() {}
         report(&mut world, "worker", Phase::Waiting);
         world.settle("shop/worker");
@@ -202,9 +203,29 @@ fn replica_that_crashes_while_its_database_starts_is_monitored_after_its_restart
     report(&mut world, "db", Phase::Running);
     report(&mut world, "worker", Phase::Waiting);
     report(&mut world, "db", Phase::Healthy);
-    world.pass(std::time::Duration::from_secs(10));
+    world.pass(Duration::from_secs(10));
     report(&mut world, "worker", Phase::Healthy);
     assert_eq!((world.state(id, "worker"), world.deploy(id).outcome), (StepState::Done, None));
     report(&mut world, "worker", Phase::Waiting);
+    assert_eq!(world.state(id, "worker"), StepState::RollingBack);
+}
+
+#[test]
+fn monitored_time_does_not_pass_while_the_node_cannot_report() {
+    let (mut world, id) = updated(&["worker"], None);
+    world.session_ages = world.cluster.nodes.keys().map(|node| (*node, Duration::ZERO)).collect();
+    world.pass(Duration::from_secs(300));
+    while world.decide() {}
+    report(&mut world, "worker", Phase::Waiting);
+    assert_eq!(world.state(id, "worker"), StepState::RollingBack);
+}
+
+#[test]
+fn monitored_replica_that_exits_while_its_daemon_is_down_fails_the_update() {
+    let (mut world, id) = updated(&["worker"], None);
+    let alloc = world.cluster.allocs.values().find(|alloc| alloc.deploy == id).unwrap().clone();
+    world.down.insert(alloc.node);
+    world.probed.insert(alloc.node, Outage { machine: Reachability::Up, exited: [alloc.id.clone()].into() });
+    while world.decide() {}
     assert_eq!(world.state(id, "worker"), StepState::RollingBack);
 }

@@ -33,6 +33,7 @@ pub(crate) struct World {
     /// Nodes that only the leader doesn't reach.
     pub(super) unreached: DownNodes,
     pub(super) without_runtime: DownNodes,
+    pub(super) session_ages: BTreeMap<NodeId, Duration>,
 }
 
 fn image(name: &str) -> mill_model::ImageRef {
@@ -88,6 +89,7 @@ impl World {
             probed: Outages::new(),
             unreached: DownNodes::new(),
             without_runtime: DownNodes::new(),
+            session_ages: BTreeMap::new(),
         };
         let bootstrap = Command::Bootstrap {
             level: mill_fsm::level::LEVEL,
@@ -189,6 +191,7 @@ impl World {
             outages: &self.outages(),
             unreached: &self.unreached,
             without_runtime: &self.without_runtime,
+            session_ages: &self.session_ages,
             fetching: &self.fetching.clone(),
             now: self.now,
             timings: &timings,
