@@ -104,7 +104,12 @@ impl<'a> Converter<'a> {
         }
         let can_mount = self.options.is_on_node && !self.has_volume_elsewhere(workload);
         let is_written_file = self.written_files.get(source).is_some_and(|is_explicit| {
-            *is_explicit || can_mount || deployed.is_some() || existing.is_some() || self.is_data_file(source)
+            *is_explicit
+                || can_mount
+                || deployed.is_some()
+                || existing.is_some()
+                || self.is_data_file(source)
+                || self.is_written_by_production(source)
         });
         let is_written =
             is_written_file || self.written_directories.iter().any(|written| paths_overlap(written, source));

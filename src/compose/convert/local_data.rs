@@ -67,6 +67,13 @@ impl Converter<'_> {
         head.is_ok_and(|head| head.is_empty() || head.contains(&0))
     }
 
+    /// Returns true if production mounts this file, so that even text may be its data. An environment that is deployed
+    /// with a copy keeps that.
+    pub(super) fn is_written_by_production(&self, source: &str) -> bool {
+        self.model.deployed.services.is_empty()
+            && self.model.production_paths.iter().any(|path| path == Path::new(source))
+    }
+
     /// Returns the line that mounts a path from its volume.
     pub(super) fn mount_local(
         &mut self,
@@ -113,8 +120,12 @@ impl Converter<'_> {
     fn report_withheld(&mut self, mount: Mount<'_>, volume: &LocalVolume<'_>) {
         let message =
             format!("{} isn't copied to this environment", quote(&self.report.name_of(volume.root)));
+        let remedy = match mount.is_read_only {
+            true => "mount only directories that hold no data",
+            false => "if no container writes there, add `:ro`",
+        };
         let hint = format!(
-            "if no container writes there, add `:ro`; otherwise `mill volume import {} DIRECTORY` fills its volume",
+            "{remedy}; otherwise `mill volume import {} DIRECTORY` fills its volume",
             self.id_of(volume)
         );
         self.warning(differs(mount.origin, message).because("it may hold production's live data").hint(hint));

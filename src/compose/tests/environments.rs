@@ -171,3 +171,12 @@ fn preview_gets_no_copy_of_a_directory_that_production_mounts() {
         assert_eq!(preview.config().seeds[0].is_withheld, is_withheld, "{mounted}");
     }
 }
+
+#[test]
+fn preview_gets_no_copy_of_a_text_file_that_production_writes() {
+    let mut preview =
+        project(&FILE.replace("./uploads", "./db.json"), "pr-1", "staging").file("db.json", "{}");
+    assert!(preview.config().seeds.is_empty());
+    preview.request.production_paths = vec!["/srv/shop/db.json".into()];
+    assert!(preview.config().seeds[0].is_withheld);
+}
