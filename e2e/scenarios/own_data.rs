@@ -147,6 +147,12 @@ volumes: {own: , media: {external: true}}"#;
     laptop.ok(&["up", "-f", "admin.yaml"])?;
     let purge = laptop.run(&["down", "--env", "admin", "--purge", "--yes"])?;
     expect(purge.code == 4 && purge.err.contains("isn't a preview"), "the purge is refused", &purge)?;
+    write(
+        &laptop.home().join("compose.yaml"),
+        FILE.replace("environments:", "environments:\n    admin: {}"),
+    )?;
+    let down = laptop.run(&["down", "--env", "admin", "--volumes", "--yes"])?;
+    expect(down.code == 4, "a new environment doesn't remove it either", &down)?;
 
     fs::remove_file(laptop.home().join("compose.yaml")).or_fail("a directory without a file")?;
     laptop.ok(&["compose", "-p", "notes-admin", "down", "-v"])?;
@@ -158,12 +164,7 @@ volumes: {own: , media: {external: true}}"#;
 }
 
 fn boot_without_the_disk(machine: &Machine, hosts: &mut Hosts) -> Result<(), Failed> {
-    let store = machine.folder.join("store");
-    fs::create_dir(&store).or_fail("the store's directory")?;
-    hosts.all[0]
-        .mill
-        .feed(&["backup", "store", "set", text(&store)?, "--passphrase-file", "-"], "correct horse")?;
-
+    set_store(machine, &hosts.all[0].mill)?;
     let index = hosts.all.iter().position(|host| host.node.data().join("volumes/notes/data").exists());
     let index = index.or_fail("the database's node")?;
     let (volumes, disk) = (hosts.all[index].node.data().join("volumes"), machine.folder.join("disk"));
@@ -221,5 +222,22 @@ fn missing_directory(machine: &mut Machine) -> Result<(), Failed> {
     until("the service has its files", SETTLES_WITHIN, || {
         mill.run(&["exec", "app", "--", "cat", "/files/invoice"])
             .map(|cat| PollResult::at(cat.out == "paid", cat))
-    })
+    })?;
+
+    set_store(machine, mill)?;
+    mill.ok(&["volume", "backup", "shop/dir-files"])?;
+    mill.ok(&["down"])?;
+    fs::rename(&data, &disk).or_fail("the disk's loss")?;
+    let up = mill.run(&["up"])?;
+    expect(
+        up.code == 1 && up.err.contains("missing"),
+        "a directory with a backup is expected after `down`",
+        &up,
+    )
+}
+
+fn set_store(machine: &Machine, mill: &Mill) -> Result<(), Failed> {
+    let store = machine.folder.join("store");
+    fs::create_dir(&store).or_fail("the store's directory")?;
+    mill.feed(&["backup", "store", "set", text(&store)?, "--passphrase-file", "-"], "correct horse").map(drop)
 }

@@ -305,7 +305,7 @@ pub async fn run(client: &Client) -> Exit {
         let selection = selection.map_err(|error| with_own_exit_code(error, &client.line.words))?;
         selection.install();
         client.scope.with_pin(selection.environments.context.as_deref()).install();
-        let checked = Box::pin(env::preview::check(&client.line, &selection.environments)).await;
+        let checked = Box::pin(env::preview::check(&client.line, &selection)).await;
         checked.map_err(|error| with_own_exit_code(error, &client.line.words))?;
         target_line::begin(ui, &client.line)?;
         let narrowed =

@@ -25,7 +25,7 @@ static SELECTION: OnceLock<Selection> = OnceLock::new();
 
 #[derive(Debug, Default, Clone)]
 pub(super) struct Selection {
-    environment: Option<EnvironmentRequest>,
+    pub(super) environment: Option<EnvironmentRequest>,
     /// The project of that environment.
     project: Option<ProjectName>,
     pub(super) environments: Environments,

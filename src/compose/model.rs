@@ -113,7 +113,7 @@ impl Model {
             directory: self.directory.display().to_string(),
             services: self.all_services().filter_map(|(name, _)| likeness(name)?.parse().ok()).collect(),
             volumes: self.explicit_volume_names(),
-            own_volumes: Some(self.declared_volumes().into_values().collect()),
+            own_volumes: Some(self.active_volumes()),
             application: self.production().cloned(),
             preview: self.environment().and_then(|environment| match &environment.kind {
                 EnvironmentKind::Preview { like, .. } => {

@@ -26,8 +26,20 @@ impl Model {
         named.chain(anonymous.map(|(name, _)| name)).cloned().collect()
     }
 
+    /// The declared volumes, without those that only inactive profiles use. A deploy records them for a `down` without the files.
+    pub(crate) fn active_volumes(&self) -> BTreeSet<VolumeName> {
+        let is_deployed = |name: &str| {
+            self.deployed.services.keys().any(|it| likeness(name).as_deref() == Some(it.as_str()))
+        };
+        let others =
+            self.all_services().filter(|(name, it)| it.items("profiles").is_empty() || is_deployed(name));
+        let mounts = others.chain(self.services()).flat_map(|(_, service)| service.items("volumes"));
+        let declared = self.declared_volumes();
+        mounts.filter_map(|mount| declared.get(mount.text_at("source"))).cloned().collect()
+    }
+
     /// Mill's name for each volume of the files that isn't external, by its key.
-    pub(crate) fn declared_volumes(&self) -> BTreeMap<&str, VolumeName> {
+    fn declared_volumes(&self) -> BTreeMap<&str, VolumeName> {
         let mut names = self.volume_names();
         for (key, definition) in self.tree.entries("volumes") {
             if definition.get("external").is_some_and(|flag| flag.text() != "false")

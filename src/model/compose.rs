@@ -31,7 +31,7 @@ pub struct ProjectOrigin {
     /// Present if the project is a preview.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub preview: Option<Preview>,
-    /// The volumes that its files declare, without external ones. Absent if an earlier version has deployed it.
+    /// The named volumes of its active services, without external ones. Absent if an earlier version has deployed it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub own_volumes: Option<BTreeSet<VolumeName>>,
     /// The production project, if this is another environment or a preview of it.

@@ -125,7 +125,9 @@ fn declared_volumes(
     named: &[String],
     state: &DeployedProject,
 ) -> Result<BTreeSet<VolumeName>, CliError> {
-    let anonymous: BTreeSet<VolumeName> = state.anonymous_volumes.keys().cloned().collect();
+    let is_active = |service| state.network_modes.is_empty() || state.network_modes.contains_key(service);
+    let anonymous = state.anonymous_volumes.iter().filter(|(_, service)| is_active(*service));
+    let anonymous: BTreeSet<VolumeName> = anonymous.map(|(name, _)| name.clone()).collect();
     let recorded = state.origin.as_ref().and_then(|origin| Some(origin.own_volumes.as_ref()? | &anonymous));
     let Ok(mut files) = target.files() else {
         if recorded.is_none() && !state.volumes.is_empty() {
@@ -143,10 +145,12 @@ fn declared_volumes(
     if !named.is_empty() {
         files.request.profiles = vec!["*".to_owned()];
     }
-    let of_file = files.read()?.own_volumes();
+    let model = files.read()?;
+    let of_file = model.own_volumes();
+    let is_elsewhere = state.origin.as_ref().is_some_and(|it| it.directory != model.origin().directory);
     Ok(match recorded {
         // With only `-p`, the file here may be another project's.
-        Some(recorded) if target.is_whole => &of_file & &recorded,
+        Some(recorded) if target.is_whole && is_elsewhere => &of_file & &recorded,
         _ => of_file,
     })
 }

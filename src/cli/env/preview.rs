@@ -1,4 +1,4 @@
-//! Keeps an `--env` that the file doesn't define from acting on an unrelated project.
+//! Keeps `--env` from acting on an unrelated project.
 //!
 //! In the directory of `shop`, `--env admin` selects the project `shop-admin`, which may be another application.
 
@@ -9,7 +9,7 @@ use mill_model::compose::DeployedProject;
 
 use crate::error::CliError;
 use crate::exit::Exit;
-use crate::selection::CommandLine;
+use crate::selection::{CommandLine, Selection};
 
 /// The relation of a project in the cluster to the application in the working directory.
 #[derive(Debug, PartialEq, Eq)]
@@ -21,12 +21,17 @@ enum Relation {
     Unused,
 }
 
-/// Refuses the command unless its environment is defined, is a preview of this application, or can become one.
-pub(crate) async fn check(line: &CommandLine, environments: &Environments) -> Result<(), CliError> {
-    let Some(selected) = &environments.selected else { return Ok(()) };
+/// Refuses the command unless its project belongs to this application, or can become a preview of it. A defined environment may
+/// adopt a project with a deploy, but doesn't remove one before that.
+pub(crate) async fn check(line: &CommandLine, selection: &Selection) -> Result<(), CliError> {
+    let environments = &selection.environments;
+    let Some(selected) = selection.environment.as_ref().and(environments.selected.as_ref()) else {
+        return Ok(());
+    };
     let path = line.path();
     let is_offline = matches!(path[..], ["compose", "config" | "convert" | "version"]);
-    if is_offline || matches!(selected.kind, EnvironmentKind::Main | EnvironmentKind::Additional) {
+    let (is_defined, is_down) = (selected.kind == EnvironmentKind::Additional, path.last() == Some(&"down"));
+    if is_offline || selected.kind == EnvironmentKind::Main || is_defined && !is_down {
         return Ok(());
     }
 
@@ -43,17 +48,29 @@ pub(crate) async fn check(line: &CommandLine, environments: &Environments) -> Re
     };
 
     let reason = match relation(&state, environments) {
+        _ if is_defined && !is_other_application(&state, environments) => return Ok(()),
+        _ if is_defined => {
+            format!("the project `{project}` wasn't deployed as an environment of this application")
+        }
         Relation::Unrelated => format!("the project `{project}` isn't a preview of this application"),
-        Relation::Unknown if selected.kind == EnvironmentKind::Undefined && path.last() == Some(&"down") => {
+        Relation::Unknown if selected.kind == EnvironmentKind::Undefined && is_down => {
             format!("the project `{project}` has volumes or secrets, and wasn't deployed as a preview")
         }
         Relation::OwnPreview | Relation::Unknown | Relation::Unused => return Ok(()),
     };
-    Err(CliError::new(Exit::Refused, format!("there is no environment or preview `{}`", selected.name))
+    Err(CliError::new(Exit::Refused, format!("`--env {}` would select another project", selected.name))
         .because(reason)
         .hint(format!(
             "if you mean that project, use `--project {project}` instead of `--env`; nothing was changed"
         )))
+}
+
+/// Mill 0.2 recorded neither the application nor the volumes.
+fn is_other_application(state: &DeployedProject, environments: &Environments) -> bool {
+    state
+        .origin
+        .as_ref()
+        .is_some_and(|it| it.own_volumes.is_some() && it.application != environments.application)
 }
 
 fn relation(state: &DeployedProject, environments: &Environments) -> Relation {

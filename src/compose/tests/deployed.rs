@@ -192,7 +192,7 @@ volumes: {data: , reports: , unused: , media: {external: true}}",
     )
     .deployed(&json!({"anonymous_volumes": {"of-db": "db", "of-tool": "tool"}}));
     assert_eq!(json!(project.model().own_volumes()), json!(["data", "of-db"]));
-    assert_eq!(json!(project.model().origin().own_volumes), json!(["data", "reports", "unused"]));
+    assert_eq!(json!(project.model().origin().own_volumes), json!(["data"]));
     project.request.profiles = vec!["tools".to_owned()];
     assert_eq!(json!(project.model().own_volumes()), json!(["data", "of-db", "of-tool", "reports"]));
 }
