@@ -176,7 +176,7 @@ pub(super) const PROMISES: Rule = Rule {
             (PROMISES_FILE, "P1 src/wal/lib.rs a_write_survives"),
             ("src/wal/lib.rs", "fn a_write_survives_too()"),
         ],
-        &[(PROMISES_FILE, "P18 src/wal/lib.rs x"), ("src/wal/lib.rs", "fn x()")],
+        &[(PROMISES_FILE, "P20 src/wal/lib.rs x"), ("src/wal/lib.rs", "fn x()")],
         &[(PROMISES_FILE, "P1 src/wal/gone.rs x")],
         &[(PROMISES_FILE, "P1: it is durable")],
     ],
