@@ -98,7 +98,7 @@ pub(super) async fn run(ui: &mut Ui<'_>, target: &Target<'_>, args: &RunArgs) ->
         true => InputMode::Terminal,
         false => InputMode::detect(),
     };
-    let (api, task) = Box::pin(on_stderr(ui, async |ui| begin(ui, target, args, input).await)).await?;
+    let (api, task) = on_stderr(ui, async |ui| Box::pin(begin(ui, target, args, input)).await).await?;
     match args.detach {
         true => spawn::spawned(ui, &task),
         false => attach::to_the_end(ui, &api, task, input).await,
