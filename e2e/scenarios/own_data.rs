@@ -77,11 +77,11 @@ fn keeps_its_rows(machine: &mut Machine) -> Result<(), Failed> {
     laptop.ok(&["up"])?;
     http::post_site(ingress, SITE, "/first")?;
 
-    let visitor = SteadyClient::asks("production's rows", move || has_rows(ingress, SITE, "first"));
+    let client = SteadyClient::asks("production's rows", move || has_rows(ingress, SITE, "first"));
     broken_releases(&laptop)?;
     preview(&laptop, ingress)?;
-    visitor.all_answered()?;
-    drop(visitor);
+    client.all_answered()?;
+    drop(client);
 
     unrelated_project(&laptop)?;
     http::post_site(ingress, SITE, "/second")?;
@@ -141,9 +141,11 @@ services:
     command: sleep 9999
     stop_signal: SIGKILL
     volumes: ["own:/own", "media:/media", "./notes:/notes"]
-volumes: {own: , media: {external: true}}"#;
+  tool: {image: "${REGISTRY}/busybox:debian", command: sleep 9999, stop_signal: SIGKILL, profiles: [tools], volumes: ["reports:/a"]}
+volumes: {own: , reports: , media: {external: true}}"#;
     write(&laptop.home().join("admin.yaml"), file)?;
     laptop.ok(&["volume", "create", "notes-admin/media"])?;
+    laptop.ok(&["up", "-f", "admin.yaml", "--profile", "tools"])?;
     laptop.ok(&["up", "-f", "admin.yaml"])?;
     let purge = laptop.run(&["down", "--env", "admin", "--purge", "--yes"])?;
     expect(purge.code == 4 && purge.err.contains("isn't a preview"), "the purge is refused", &purge)?;
@@ -158,8 +160,9 @@ volumes: {own: , media: {external: true}}"#;
     laptop.ok(&["compose", "-p", "notes-admin", "down", "-v"])?;
     until("only its own volume is deleted", SETTLES_WITHIN, || {
         let list = laptop.ok(&["volume", "list"])?.out;
-        let left = ["own", "media", "local-notes"].map(|name| list.contains(&format!("notes-admin/{name}")));
-        Ok(PollResult::at(left == [false, true, true], list))
+        let left = ["own", "reports", "media", "local-notes"]
+            .map(|name| list.contains(&format!("notes-admin/{name}")));
+        Ok(PollResult::at(left == [false, true, true, true], list))
     })
 }
 

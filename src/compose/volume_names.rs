@@ -28,11 +28,7 @@ impl Model {
 
     /// The declared volumes, without those that only inactive profiles use. A deploy records them for a `down` without the files.
     pub(crate) fn active_volumes(&self) -> BTreeSet<VolumeName> {
-        let is_deployed = |name: &str| {
-            self.deployed.services.keys().any(|it| likeness(name).as_deref() == Some(it.as_str()))
-        };
-        let others =
-            self.all_services().filter(|(name, it)| it.items("profiles").is_empty() || is_deployed(name));
+        let others = self.all_services().filter(|(_, service)| service.items("profiles").is_empty());
         let mounts = others.chain(self.services()).flat_map(|(_, service)| service.items("volumes"));
         let declared = self.declared_volumes();
         mounts.filter_map(|mount| declared.get(mount.text_at("source"))).cloned().collect()

@@ -125,8 +125,8 @@ fn declared_volumes(
     named: &[String],
     state: &DeployedProject,
 ) -> Result<BTreeSet<VolumeName>, CliError> {
-    let is_active = |service| state.network_modes.is_empty() || state.network_modes.contains_key(service);
-    let anonymous = state.anonymous_volumes.iter().filter(|(_, service)| is_active(*service));
+    let anonymous =
+        state.anonymous_volumes.iter().filter(|(_, service)| state.services.contains_key(*service));
     let anonymous: BTreeSet<VolumeName> = anonymous.map(|(name, _)| name.clone()).collect();
     let recorded = state.origin.as_ref().and_then(|origin| Some(origin.own_volumes.as_ref()? | &anonymous));
     let Ok(mut files) = target.files() else {
