@@ -11,7 +11,7 @@ const RELEASES: [&str; 3] = ["2a6a27c", "071faa5", "570e751"];
 
 /// The log level with which the upgrade scenarios last passed. With any other level, `cargo prove` builds the releases and
 /// runs the scenarios. Update it afterwards, which saves a new machine those builds.
-const TESTED_LEVEL: u32 = 19;
+const TESTED_LEVEL: u32 = 20;
 
 /// Returns the directory that holds a binary `mill-COMMIT` for each release that has been built.
 pub(crate) fn directory(house: &Workspace) -> PathBuf {
