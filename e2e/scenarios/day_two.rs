@@ -26,7 +26,7 @@ services:
     environment: {RELEASE: NUMBER}
     stop_signal: SIGKILL
     deploy: {replicas: 3}
-    x-mill: {update: {canary: CANARIES}}
+    x-mill: {update: {canary: CANARIES, monitor: 0s}}
 "#;
 
 struct Team {

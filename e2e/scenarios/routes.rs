@@ -211,6 +211,7 @@ service "slow" {
     cpu 0.1
     memory "32M"
     env { REPLY_AFTER_MS "60000"; }
+    health tcp=#true
     route "slow.test"
 }
 "#;
