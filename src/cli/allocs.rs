@@ -1,12 +1,13 @@
 //! Implements the `mill allocs` command.
 
 use clap::Args;
+use mill_api::Pulling;
 use mill_api::allocs::{Alloc, AllocQuery};
-use mill_api::{Api, Pulling};
 use mill_model::{Ended, Phase, ProjectName};
 
 use super::connection::ConnectionArgs;
 use super::error::CliError;
+use super::invocation::Invocation;
 use super::ui::{Align, Colour, Table, Terminal, Ui, age, cores, memory};
 
 /// List allocs: the service replicas and task runs assigned to nodes
@@ -28,10 +29,15 @@ pub(crate) struct AllocsArgs {
     pub(crate) reach: ConnectionArgs,
 }
 
-pub(crate) async fn run(ui: &mut Ui<'_>, api: &Api, args: &AllocsArgs) -> Result<(), CliError> {
-    let mut query = AllocQuery { project: args.project.clone(), service: None, all: args.all };
+pub(crate) async fn run(ui: &mut Ui<'_>, invocation: &Invocation, args: &AllocsArgs) -> Result<(), CliError> {
+    let api = &invocation.api()?;
+    let mut query = AllocQuery {
+        project: invocation.project(args.project.as_ref()).cloned(),
+        service: None,
+        all: args.all,
+    };
     if let Some(name) = &args.name {
-        let workload = super::workload::find(api, name).await?;
+        let workload = super::workload::find(api, invocation, name).await?;
         query.project = Some(workload.project);
         query.service = Some(workload.name);
     }

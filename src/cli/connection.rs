@@ -17,7 +17,7 @@ use super::contexts::{self, Context, Contexts, ContextsError, SshLogin};
 use super::error::CliError;
 use super::exit::Exit;
 use super::node_args::SOCKET;
-use super::selection;
+use super::shell::Shell;
 use super::text_file::read_text;
 
 /// Options for the answer's format and the connection.
@@ -63,11 +63,11 @@ pub(crate) fn long_environment(option: Arg) -> Arg {
     option.alias(None::<&str>).long("environment")
 }
 
-/// Environment that the choice depends on, besides the arguments.
-pub(crate) struct CliEnvironment<'a> {
-    pub(crate) env: &'a dyn Fn(&str) -> Option<String>,
-    pub(crate) is_root: bool,
-    pub(crate) exists: &'a dyn Fn(&Path) -> bool,
+/// The inputs that select a cluster.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Connection<'a> {
+    pub(crate) args: &'a ConnectionArgs,
+    pub(crate) shell: &'a Shell,
     /// The context that the Compose file pins.
     pub(crate) pinned: Option<&'a String>,
 }
@@ -86,20 +86,7 @@ pub(crate) enum ConnectionTarget {
     },
 }
 
-impl ConnectionArgs {
-    /// The way that the arguments and the process's surroundings say.
-    pub(crate) fn way(&self) -> Result<ConnectionTarget, CliError> {
-        let env = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
-        let exists = |path: &Path| path.exists();
-        let is_root = mill_local::host::is_root();
-        self.choose(&CliEnvironment {
-            env: &env,
-            is_root,
-            exists: &exists,
-            pinned: selection::pinned_context(),
-        })
-    }
-
+impl Connection<'_> {
     /// Returns false if the cluster is reached over the network. Without any cluster this machine may become its node.
     pub(crate) fn is_on_node(&self) -> bool {
         CAN_BE_NODE && !matches!(self.way(), Ok(ConnectionTarget::Remote { .. }))
@@ -113,10 +100,10 @@ impl ConnectionArgs {
 
     /// Returns true if an option or a variable chooses the cluster.
     pub(crate) fn is_explicit(&self) -> bool {
-        let is_set = |name| std::env::var_os(name).is_some_and(|value| !value.is_empty());
-        self.context.is_some()
-            || self.addr.is_some()
-            || self.socket.is_some()
+        let is_set = |name| self.shell.variable(name).is_some();
+        self.args.context.is_some()
+            || self.args.addr.is_some()
+            || self.args.socket.is_some()
             || ["MILL_SOCKET", "MILL_ADDR", "MILL_CONTEXT"].into_iter().any(is_set)
     }
 
@@ -131,7 +118,7 @@ impl ConnectionArgs {
         })
     }
 
-    pub fn api(&self) -> Result<Api, CliError> {
+    pub(crate) fn api(&self) -> Result<Api, CliError> {
         match self.way()? {
             ConnectionTarget::Socket(_) if cfg!(windows) => Err(CliError::usage(
                 "a local socket can't be used on Windows",
@@ -178,7 +165,7 @@ impl ConnectionArgs {
     /// Returns the file of the contexts, and a context for the cluster's address with its name.
     fn saved_context(&self) -> Option<(PathBuf, String, Context)> {
         let Ok(ConnectionTarget::Remote { address, token, .. }) = self.way() else { return None };
-        let path = contexts::path(&|name| std::env::var(name).ok()).ok()?;
+        let path = contexts::path(&|name| self.shell.variable(name)).ok()?;
         let contexts = Contexts::load(&path).ok()?.contexts.into_iter();
         let url = address.to_string();
         let (name, context) = contexts
@@ -188,15 +175,15 @@ impl ConnectionArgs {
     }
 
     /// Chooses a way: what is nearer to the user wins.
-    pub(crate) fn choose(&self, around: &CliEnvironment<'_>) -> Result<ConnectionTarget, CliError> {
-        let env = around.env;
-        if let Some(socket) = &self.socket {
+    pub(crate) fn way(&self) -> Result<ConnectionTarget, CliError> {
+        let env = &|name: &str| self.shell.variable(name);
+        if let Some(socket) = &self.args.socket {
             return Ok(ConnectionTarget::Socket(socket.clone()));
         }
-        if let Some(addr) = &self.addr {
+        if let Some(addr) = &self.args.addr {
             return remote(addr, env);
         }
-        if let Some(context) = &self.context {
+        if let Some(context) = &self.args.context {
             return of_context(Some(context), env);
         }
         if let Some(socket) = env("MILL_SOCKET") {
@@ -208,19 +195,19 @@ impl ConnectionArgs {
         if let Some(context) = env("MILL_CONTEXT") {
             return of_context(Some(&context), env);
         }
-        if let Some(pinned) = around.pinned {
+        if let Some(pinned) = self.pinned {
             return of_context(Some(pinned), env).map_err(|error| {
                 error.context(format!("the Compose file pins the context `{pinned}`")).hint(format!(
                     "create it with `mill login URL --name {pinned}`, or choose a cluster with `--context` or `--socket`"
                 ))
             });
         }
-        let socket = Path::new(SOCKET);
-        if around.is_root && (around.exists)(socket) {
-            return Ok(ConnectionTarget::Socket(socket.to_owned()));
+        let socket = &self.shell.node_socket;
+        if self.shell.is_root && socket.exists() {
+            return Ok(ConnectionTarget::Socket(socket.clone()));
         }
         of_context(None, env).map_err(|error| match error.exit {
-            Exit::Unreachable if (around.exists)(socket) => {
+            Exit::Unreachable if socket.exists() => {
                 CliError::new(Exit::Unreachable, "permission denied: the local daemon accepts only root")
                     .because(format!("{SOCKET} exists, but you aren't root and have no current context"))
                     .hint("try again with sudo, or `mill login https://HOST:4400`")
@@ -232,7 +219,8 @@ impl ConnectionArgs {
 
 /// Returns a hint for a user who has chosen a context, if commands don't use it by themselves. `None` if they do.
 pub(crate) fn unheeded(context: &str) -> Option<String> {
-    told_of(context, ConnectionArgs::default().way().ok()?)
+    let usual = Connection { args: &ConnectionArgs::default(), shell: &Shell::of_process(), pinned: None };
+    told_of(context, usual.way().ok()?)
 }
 
 fn told_of(context: &str, way: ConnectionTarget) -> Option<String> {
@@ -354,19 +342,20 @@ mod tests {
         }
 
         fn choose(&self, reach: &ConnectionArgs) -> Result<String, CliError> {
-            let home = self.home.path().to_str().unwrap().to_owned();
-            let env = |name: &str| match name {
-                "XDG_CONFIG_HOME" => Some(home.clone()),
-                _ => self.env.iter().find(|(key, _)| *key == name).map(|(_, value)| value.clone()),
-            };
-            let exists = |path: &Path| self.socket && path == Path::new(SOCKET);
-            let around = CliEnvironment {
-                env: &env,
+            let home = ("XDG_CONFIG_HOME", self.home.path().display().to_string());
+            let variables = self.env.iter().cloned().chain([home]);
+            let shell = Shell {
+                directory: self.home.path().to_owned(),
+                variables: variables.map(|(name, value)| (name.to_owned(), value)).collect(),
                 is_root: self.is_root,
-                exists: &exists,
-                pinned: self.pinned.as_ref(),
+                node_socket: self.home.path().join("mill.sock"),
             };
-            reach.choose(&around).map(|way| match way {
+            if self.socket {
+                std::fs::write(&shell.node_socket, "").unwrap();
+            }
+            Connection { args: reach, shell: &shell, pinned: self.pinned.as_ref() }.way().map(|way| match way
+            {
+                ConnectionTarget::Socket(path) if path == shell.node_socket => SOCKET.to_owned(),
                 ConnectionTarget::Socket(path) => path.display().to_string(),
                 ConnectionTarget::Remote { address, .. } => address.to_string(),
             })

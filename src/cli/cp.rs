@@ -12,6 +12,7 @@ use tokio::sync::mpsc;
 use super::connection::ConnectionArgs;
 use super::error::CliError;
 use super::exit::Exit;
+use super::invocation::Invocation;
 use super::names::ProjectOption;
 use super::ui::Ui;
 
@@ -46,8 +47,9 @@ pub(super) struct CopyPaths {
     archive: bool,
 }
 
-pub(crate) async fn run(ui: &mut Ui<'_>, api: &Api, args: &CpArgs) -> Result<(), CliError> {
-    copy(ui, api, &args.paths, async |name| args.project.qualify(api, name).await).await
+pub(crate) async fn run(ui: &mut Ui<'_>, invocation: &Invocation, args: &CpArgs) -> Result<(), CliError> {
+    let api = &invocation.api()?;
+    copy(ui, api, &args.paths, async |name| args.project.qualify(api, invocation, name).await).await
 }
 
 /// `find` turns the name before the colon into one that the cluster finds.

@@ -17,6 +17,7 @@ use super::error::CliError;
 use super::exit::Exit;
 use super::follow;
 use super::image::{BuildArgs, PendingBuilds};
+use super::invocation::Invocation;
 use super::readiness::{self, Patience};
 use super::target_line;
 use super::ui::Ui;
@@ -71,23 +72,23 @@ pub(crate) struct DeployArgs {
     pub(crate) reach: ConnectionArgs,
 }
 
-pub(crate) async fn run(ui: &mut Ui<'_>, args: &DeployArgs) -> Result<(), CliError> {
+pub(crate) async fn run(ui: &mut Ui<'_>, invocation: &Invocation, args: &DeployArgs) -> Result<(), CliError> {
     if let Some(id) = args.attach {
-        let api = args.reach.api()?;
+        let api = invocation.api()?;
         let deploy = api.deploy_status(id).await?;
         return follow::follow(ui, &api, &deploy, follow::interrupted()).await;
     }
     if let Some(cancel) = args.cancel {
-        let api = args.reach.api()?;
-        return call_off(ui, &api, args, cancel).await;
+        let api = invocation.api()?;
+        return call_off(ui, &api, invocation, args, cancel).await;
     }
-    args.file.note_choice(ui)?;
-    let mut deployment = args.file.read_for(&[], &args.reach).await?;
+    args.file.note_choice(ui, invocation)?;
+    let mut deployment = args.file.read_for(&[], invocation).await?;
     target_line::announce(ui, Some(&deployment.spec.name))?;
     deployment.draw_warnings(ui)?;
     deployment.request.replace = args.replace;
     deployment.request.watch = args.watch;
-    let api = args.reach.api()?;
+    let api = invocation.api()?;
     let deploy = begin(ui, &api, &mut deployment, &args.build, args.yes).await?;
     follow::begun(ui, &api, &deploy, args.detach).await?;
     let started =
@@ -95,7 +96,7 @@ pub(crate) async fn run(ui: &mut Ui<'_>, args: &DeployArgs) -> Result<(), CliErr
     readiness::wait(ui, &api, &started, Patience::default()).await?;
     addresses::recorded_preview(&api, &deployment).await?;
     super::maintenance::remind(ui, &api, &deployment.spec.name).await?;
-    dns_records::check(ui, &api, &args.reach, &deployment).await
+    dns_records::check(ui, &api, invocation, &deployment).await
 }
 
 /// Builds what has to be built, and begins the deploy.
@@ -185,6 +186,7 @@ fn confirm_risks(ui: &mut Ui<'_>, plan: Plan) -> Result<Vec<Warning>, CliError> 
 async fn call_off(
     ui: &mut Ui<'_>,
     api: &Api,
+    invocation: &Invocation,
     args: &DeployArgs,
     id: Option<DeployId>,
 ) -> Result<(), CliError> {
@@ -194,7 +196,7 @@ async fn call_off(
             id
         }
         None => {
-            let project = super::workload::project_of(api, &args.file.source).await?;
+            let project = super::workload::project_of(api, invocation, &args.file.source).await?;
             target_line::announce(ui, Some(&project.name))?;
             project.deploying.ok_or_else(|| {
                 CliError::new(Exit::Refused, format!("no deploy of {} is under way", project.name))

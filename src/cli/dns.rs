@@ -3,12 +3,12 @@
 use std::fmt::Write as _;
 
 use clap::Args;
-use mill_api::Api;
 use mill_api::dns::{DnsAnswer, DnsQuery, DnsSource};
 use mill_model::ProjectName;
 
 use super::connection::ConnectionArgs;
 use super::error::CliError;
+use super::invocation::Invocation;
 use super::ui::{Colour, Terminal, Ui};
 
 /// Explain how a DNS name resolves inside a container
@@ -25,8 +25,16 @@ pub(crate) struct DnsArgs {
     pub(crate) reach: ConnectionArgs,
 }
 
-pub(crate) async fn run(ui: &mut Ui<'_>, api: &Api, args: &DnsArgs) -> Result<(), CliError> {
-    ui.answer(&api.dns(&DnsQuery { name: args.name.clone(), project: args.project.clone() }).await?, render)
+pub(crate) async fn run(ui: &mut Ui<'_>, invocation: &Invocation, args: &DnsArgs) -> Result<(), CliError> {
+    let api = &invocation.api()?;
+    ui.answer(
+        &api.dns(&DnsQuery {
+            name: args.name.clone(),
+            project: invocation.project(args.project.as_ref()).cloned(),
+        })
+        .await?,
+        render,
+    )
 }
 
 fn render(answer: &DnsAnswer, terminal: &Terminal) -> String {

@@ -1,11 +1,14 @@
 //! Implements `mill doctor` for a remote node, and prints reports. The checks themselves are in the `mill` crate.
 
 use clap::Args;
+use mill_api::Api;
 use mill_api::doctor::{Level, Report};
 
-use super::connection::ConnectionArgs;
+use super::connection::{Connection, ConnectionArgs};
 use super::error::CliError;
 use super::exit::Exit;
+use super::invocation::Invocation;
+use super::shell::Shell;
 use super::ui::{Colour, Terminal, Ui, count, printable};
 
 /// Check this machine and its daemon for problems
@@ -22,8 +25,19 @@ pub struct DoctorArgs {
     pub reach: ConnectionArgs,
 }
 
-pub(crate) async fn run(ui: &mut Ui<'_>, args: &DoctorArgs) -> Result<(), CliError> {
-    answer(ui, &args.reach.api()?.doctor().await?)
+impl DoctorArgs {
+    /// Returns true if the command checks this machine, not a remote node.
+    pub(crate) fn is_on_node(&self) -> bool {
+        Connection { args: &self.reach, shell: &Shell::of_process(), pinned: None }.is_on_node()
+    }
+
+    pub fn api(&self) -> Result<Api, CliError> {
+        Connection { args: &self.reach, shell: &Shell::of_process(), pinned: None }.api()
+    }
+}
+
+pub(crate) async fn run(ui: &mut Ui<'_>, invocation: &Invocation) -> Result<(), CliError> {
+    answer(ui, &invocation.api()?.doctor().await?)
 }
 
 /// Prints a report.

@@ -17,6 +17,7 @@ use super::connection::ConnectionArgs;
 use super::error::CliError;
 use super::exit::Exit;
 use super::follow;
+use super::invocation::Invocation;
 use super::stop::GraceOption;
 use super::ui::{Ui, count};
 
@@ -62,13 +63,13 @@ pub(crate) struct DownArgs {
     pub(crate) reach: ConnectionArgs,
 }
 
-pub(crate) async fn run(ui: &mut Ui<'_>, args: &DownArgs) -> Result<(), CliError> {
-    let files = args.source.project_files(&args.reach, args.volumes).await?.ok_or_else(|| {
+pub(crate) async fn run(ui: &mut Ui<'_>, invocation: &Invocation, args: &DownArgs) -> Result<(), CliError> {
+    let files = args.source.project_files(invocation, args.volumes).await?.ok_or_else(|| {
         CliError::usage("which project?")
             .because("there is no config file and no Compose file here")
             .hint("specify the project with `-p NAME`")
     })?;
-    let api = args.reach.api()?;
+    let api = invocation.api()?;
     let project = files.name;
     crate::target_line::announce(ui, Some(&project))?;
     if let Some(model) = &files.compose {
@@ -85,7 +86,7 @@ pub(crate) async fn run(ui: &mut Ui<'_>, args: &DownArgs) -> Result<(), CliError
         });
         let request =
             RemoveRequest { services: services.collect::<Result<_, _>>()?, grace: args.grace.get() };
-        confirm_outage(ui, &args.reach, &project, &request.services, args.yes).await?;
+        confirm_outage(ui, invocation, &project, &request.services, args.yes).await?;
         return remove(ui, &api, &project, &request).await;
     }
     let is_deleted =
@@ -93,7 +94,7 @@ pub(crate) async fn run(ui: &mut Ui<'_>, args: &DownArgs) -> Result<(), CliError
     let (directories, own) = volumes_of(&api, &project).await?;
     let (volumes, kept): (Vec<_>, Vec<_>) = own.into_iter().partition(is_deleted);
     if volumes.is_empty() {
-        confirm_outage(ui, &args.reach, &project, &BTreeSet::new(), args.yes).await?;
+        confirm_outage(ui, invocation, &project, &BTreeSet::new(), args.yes).await?;
     } else {
         ui.confirm(&format!("Stop {project}, and delete all data in {}?", listed(&volumes)), args.yes)?;
     }
@@ -119,15 +120,15 @@ pub(crate) async fn run(ui: &mut Ui<'_>, args: &DownArgs) -> Result<(), CliError
 /// Asks a person before the routes of some services, or else of all, go offline in a remote cluster. Scripts aren't asked.
 pub(super) async fn confirm_outage(
     ui: &mut Ui<'_>,
-    reach: &ConnectionArgs,
+    invocation: &Invocation,
     project: &ProjectName,
     services: &BTreeSet<WorkloadName>,
     yes: bool,
 ) -> Result<(), CliError> {
-    if yes || ui.asks.is_none() || !reach.is_remote() {
+    if yes || ui.asks.is_none() || !invocation.connection().is_remote() {
         return Ok(());
     }
-    let mut routes = reach.api()?.routes().await?;
+    let mut routes = invocation.api()?.routes().await?;
     routes.retain(|it| {
         it.service.project == *project && (services.is_empty() || services.contains(&it.service.name))
     });

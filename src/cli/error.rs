@@ -10,7 +10,7 @@ use mill_config::{Diagnostics, RenderOptions};
 use serde::Serialize;
 
 use super::exit::Exit;
-use super::ui::{Colour, Terminal, printable};
+use super::ui::{Colour, Scope, Terminal, printable};
 
 /// Failure of a command.
 #[derive(Debug, Serialize)]
@@ -123,14 +123,14 @@ impl CliError {
                 text,
                 "{} {}",
                 terminal.paint(Colour::Cyan, "hint:"),
-                printable(&super::hints::qualify(hint))
+                printable(&terminal.scope.qualify(hint))
             );
         }
         text
     }
 
     /// For programs: one object on a line of its own.
-    pub(crate) fn json(&self) -> String {
+    pub(crate) fn json(&self, scope: &Scope) -> String {
         #[derive(Serialize)]
         struct ErrorObject<'a> {
             exit_code: u8,
@@ -140,7 +140,7 @@ impl CliError {
         let shown = ErrorObject { exit_code: self.exit.code(), error: self };
         let mut object = serde_json::json!({ "error": shown });
         if let Some(serde_json::Value::String(hint)) = object.pointer_mut("/error/hint") {
-            *hint = super::hints::qualify(hint);
+            *hint = scope.qualify(hint);
         }
         object.to_string()
     }
@@ -238,7 +238,7 @@ mod tests {
             "error: shop is being deployed\nbecause: #13 is at work\nhint: wait for it, or `--replace` it\n"
         );
         assert_eq!(
-            refused().json(),
+            refused().json(&Scope::NONE),
             r##"{"error":{"because":[{"reason":"#13 is at work"}],"exit_code":4,"hint":"wait for it, or `--replace` it","message":"shop is being deployed"}}"##
         );
     }

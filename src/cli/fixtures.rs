@@ -62,15 +62,8 @@ impl Screen {
     }
 
     pub(crate) fn ui(&mut self) -> Ui<'_> {
-        Ui {
-            data: &mut self.data,
-            talk: &mut self.talk,
-            data_terminal: terminal(),
-            talk_terminal: terminal(),
-            live: false,
-            asks: None,
-            json: self.json,
-        }
+        let plain = Ui::plain(&mut self.data, &mut self.talk);
+        Ui { data_terminal: terminal(), talk_terminal: terminal(), json: self.json, ..plain }
     }
 
     pub(crate) fn data(&self) -> String {

@@ -4,8 +4,6 @@
 //! After `mill up -p staging`, a pasted `mill down` would remove production (docs/reference/guarantees.md P16). Most hints are written
 //! by the cluster, which doesn't know the client's options. So they are added here, to each command between backticks.
 
-use std::sync::OnceLock;
-
 use clap::{ArgMatches, Command, CommandFactory as _};
 
 use super::Cli;
@@ -34,11 +32,9 @@ pub(super) const MACHINE_COMMANDS: [&str; 9] =
 /// Commands that take a project as their argument, and mean the one of the working directory without it.
 const PROJECT_COMMANDS: [&str; 5] = ["history", "logs", "promote", "rollback", "undeploy"];
 
-static SCOPE: OnceLock<Scope> = OnceLock::new();
-
 /// The options of a command line that select its cluster and project.
 #[derive(Debug, Default, Clone)]
-pub(super) struct Scope {
+pub struct Scope {
     cluster: Vec<GivenOption>,
     files: Vec<GivenOption>,
     environment: Vec<GivenOption>,
@@ -54,12 +50,10 @@ struct GivenOption {
     value: String,
 }
 
-/// Returns a text whose commands act on the same cluster and project as this process.
-pub(super) fn qualify(text: &str) -> String {
-    SCOPE.get().map_or_else(|| text.to_owned(), |scope| scope.qualify(text))
-}
-
 impl Scope {
+    /// The scope of a command without such options.
+    pub const NONE: Self = Self { cluster: vec![], files: vec![], environment: vec![], pin: None };
+
     pub(super) fn of(matches: &ArgMatches) -> Self {
         let given = |(id, flag): (&'static str, &'static str)| {
             let values = matches.try_get_raw(id).ok().flatten().into_iter().flatten();
@@ -93,12 +87,8 @@ impl Scope {
         self.files.splice(0..0, Self::of(outer).files);
     }
 
-    /// Makes this the scope of the process, which runs one command.
-    pub(super) fn install(&self) {
-        SCOPE.get_or_init(|| self.clone());
-    }
-
-    fn qualify(&self, text: &str) -> String {
+    /// Returns a text whose commands act on the same cluster and project.
+    pub(super) fn qualify(&self, text: &str) -> String {
         if self.cluster.is_empty() && self.files.is_empty() && self.environment.is_empty()
             || !text.contains("`mill ")
         {

@@ -4,7 +4,6 @@ use std::fmt::Write as _;
 use std::time::Duration;
 
 use clap::Args;
-use mill_api::Api;
 use mill_api::deploys::{Action, DIFF, DeployDiff, DeployState, DiffKind};
 use mill_api::projects::{HistoryEntry, ProjectDeploy};
 use mill_model::DeployId;
@@ -13,6 +12,7 @@ use mill_model::text::cut;
 use super::connection::ConnectionArgs;
 use super::error::CliError;
 use super::exit::Exit;
+use super::invocation::Invocation;
 use super::plan::write_field;
 use super::ui::{Align, Colour, Table, Terminal, Ui, age, duration, image, printable};
 
@@ -39,12 +39,18 @@ pub(crate) struct HistoryArgs {
     pub(crate) reach: ConnectionArgs,
 }
 
-pub(crate) async fn run(ui: &mut Ui<'_>, api: &Api, args: &HistoryArgs) -> Result<(), CliError> {
+pub(crate) async fn run(
+    ui: &mut Ui<'_>,
+    invocation: &Invocation,
+    args: &HistoryArgs,
+) -> Result<(), CliError> {
+    let api = &invocation.api()?;
     if let Some(Some(id)) = args.diff {
         return ui.answer(&api.call(DIFF, &id, &()).await?, render_diff);
     }
     let project =
-        super::workload::project(api, args.project.as_deref().or(args.project_option.as_deref())).await?;
+        super::workload::project(api, invocation, args.project.as_deref().or(args.project_option.as_deref()))
+            .await?;
     let history = api.history(&project.name).await?;
     if args.diff.is_none() {
         return ui.answer(&history, |history, terminal| render(history, terminal));

@@ -16,6 +16,7 @@ use super::connection::ConnectionArgs;
 use super::contexts::{self, Context, Contexts};
 use super::error::CliError;
 use super::exit::Exit;
+use super::invocation::Invocation;
 use super::machines::init::NewCluster;
 use super::machines::{self, SetupArgs};
 use super::ui::{Terminal, Ui};
@@ -93,7 +94,7 @@ fn mesh_kind(text: &str) -> Result<MeshKind, &'static str> {
     }
 }
 
-pub(crate) async fn run(ui: &mut Ui<'_>, args: &InitArgs) -> Result<(), CliError> {
+pub(crate) async fn run(ui: &mut Ui<'_>, invocation: &Invocation, args: &InitArgs) -> Result<(), CliError> {
     let InitArgs { advertise, mesh, mesh_cidr, service_cidr, seal, .. } = *args;
     let request = InitRequest { name: args.name.clone(), advertise, mesh, mesh_cidr, service_cidr, seal };
     if !args.hosts.is_empty() {
@@ -107,7 +108,7 @@ pub(crate) async fn run(ui: &mut Ui<'_>, args: &InitArgs) -> Result<(), CliError
         return Err(CliError::usage("`--from`, `--yes` and `--no-firewall` apply to machines over SSH")
             .hint("name the machines, as in `mill init root@203.0.113.1`, or leave these options out"));
     }
-    let api = args.reach.api().map_err(no_daemon).map_err(|error| match error.exit {
+    let api = invocation.api().map_err(no_daemon).map_err(|error| match error.exit {
         Exit::Unreachable => error.hint(SET_UP_MACHINES),
         _ => error,
     })?;

@@ -3,7 +3,6 @@
 use std::fmt::Write as _;
 
 use clap::Args;
-use mill_api::Api;
 use mill_api::inspect::Inspected;
 use mill_config::interpolate;
 use mill_model::template::{Part, Template};
@@ -13,6 +12,7 @@ use serde_json::{Map, Value};
 
 use super::connection::ConnectionArgs;
 use super::error::CliError;
+use super::invocation::Invocation;
 use super::names::ProjectOption;
 use super::ui::{Colour, Terminal, Ui, memory, printable, transfer};
 
@@ -33,8 +33,13 @@ pub(crate) struct InspectArgs {
     pub(crate) reach: ConnectionArgs,
 }
 
-pub(crate) async fn run(ui: &mut Ui<'_>, api: &Api, args: &InspectArgs) -> Result<(), CliError> {
-    let inspected = api.inspect(&args.project.qualify(api, &args.name).await?).await?;
+pub(crate) async fn run(
+    ui: &mut Ui<'_>,
+    invocation: &Invocation,
+    args: &InspectArgs,
+) -> Result<(), CliError> {
+    let api = &invocation.api()?;
+    let inspected = api.inspect(&args.project.qualify(api, invocation, &args.name).await?).await?;
     ui.answer(&inspected, render)
 }
 

@@ -16,6 +16,7 @@ use super::connection::ConnectionArgs;
 use super::error::CliError;
 use super::exit::Exit;
 use super::init::{no_daemon, unanswered, warn_of};
+use super::invocation::Invocation;
 use super::secret_input::SecretSource;
 use super::ui::{Terminal, Ui};
 
@@ -61,8 +62,8 @@ pub(crate) struct MemberArgs {
     pub(crate) labels: Vec<(LabelName, LabelValue)>,
 }
 
-pub(crate) async fn run(ui: &mut Ui<'_>, args: &JoinArgs) -> Result<(), CliError> {
-    let api = args.reach.api().map_err(no_daemon)?;
+pub(crate) async fn run(ui: &mut Ui<'_>, invocation: &Invocation, args: &JoinArgs) -> Result<(), CliError> {
+    let api = invocation.api().map_err(no_daemon)?;
     if args.token.is_none() {
         // Checked first, so that the user doesn't type a token in vain.
         check_idle(&api.daemon().await.map_err(unanswered)?)?;

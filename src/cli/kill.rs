@@ -9,6 +9,7 @@ use mill_api::{Api, ClientError};
 use super::connection::ConnectionArgs;
 use super::error::CliError;
 use super::exit::Exit;
+use super::invocation::Invocation;
 use super::names::ProjectOption;
 use super::ui::Ui;
 use super::workload;
@@ -35,12 +36,13 @@ pub(crate) struct KillArgs {
     pub(crate) reach: ConnectionArgs,
 }
 
-pub(crate) async fn run(ui: &mut Ui<'_>, api: &Api, args: &KillArgs) -> Result<(), CliError> {
+pub(crate) async fn run(ui: &mut Ui<'_>, invocation: &Invocation, args: &KillArgs) -> Result<(), CliError> {
+    let api = &invocation.api()?;
     let mut failed: Option<CliError> = None;
     let mut killed = vec![];
     for name in &args.names {
-        let name = &match args.project.project {
-            Some(_) => args.project.qualify(api, name).await?,
+        let name = &match args.project.get(invocation) {
+            Some(_) => args.project.qualify(api, invocation, name).await?,
             None => name.clone(),
         };
         let asked = match &args.signal {
@@ -52,7 +54,7 @@ pub(crate) async fn run(ui: &mut Ui<'_>, api: &Api, args: &KillArgs) -> Result<(
             Err(error) => {
                 if let Some(signal) = &args.signal
                     && matches!(error, ClientError::Refused(_))
-                    && signal_service(ui, api, name, signal).await?
+                    && signal_service(ui, api, invocation, name, signal).await?
                 {
                     continue;
                 }
@@ -74,8 +76,14 @@ pub(crate) async fn run(ui: &mut Ui<'_>, api: &Api, args: &KillArgs) -> Result<(
 }
 
 /// Sends a signal to the running replicas of the service with exactly this name. Returns false if no such replica exists.
-async fn signal_service(ui: &mut Ui<'_>, api: &Api, name: &str, signal: &str) -> Result<bool, CliError> {
-    let Ok(service) = workload::find(api, name).await else { return Ok(false) };
+async fn signal_service(
+    ui: &mut Ui<'_>,
+    api: &Api,
+    invocation: &Invocation,
+    name: &str,
+    signal: &str,
+) -> Result<bool, CliError> {
+    let Ok(service) = workload::find(api, invocation, name).await else { return Ok(false) };
     if ![service.to_string(), service.name.to_string()].contains(&in_mill(name)) {
         return Ok(false);
     }

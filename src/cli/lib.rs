@@ -21,6 +21,7 @@ mod contexts;
 mod cp;
 mod dashboard;
 mod deploy;
+mod dispatch;
 mod dns;
 pub mod doctor;
 mod down;
@@ -37,6 +38,7 @@ mod history;
 mod image;
 mod init;
 mod inspect;
+mod invocation;
 mod join;
 mod kill;
 mod label;
@@ -74,6 +76,7 @@ mod secret_input;
 mod selection;
 mod services;
 mod settings;
+mod shell;
 mod ship;
 mod spawn;
 mod status;
@@ -111,11 +114,13 @@ pub use backup::{BackupSettings, is_backup, write_scheduled as write_backup};
 pub use complete::answer as complete;
 pub use error::CliError;
 pub use exit::Exit;
+use invocation::Invocation;
 pub use machines::set_release_url;
 pub use node_args::{CONFIG_FILE, NodeArgs, SOCKET};
 pub use node_commands::{CleanArgs, DaemonArgs, DevArgs, NodeCommand, PlaneArgs};
+pub use shell::Shell;
 pub use text_file::read_text;
-use usage_errors::{tell, usage, with_own_exit_code};
+use usage_errors::{tell, with_own_exit_code};
 pub use version::set_version;
 
 /// Name of the program.
@@ -245,15 +250,15 @@ enum Command {
 }
 
 /// Result of reading the command line, for everything that the command line parser can't do itself.
-pub enum Invocation {
-    /// A command that asks a cluster: [`run()`] does it.
+pub enum Parsed {
+    /// A command that asks a cluster: [`Client::run`] does it.
     Client(Client),
     Node(NodeCommand),
     /// Nothing is left to do but to end: help was printed, or the command line was wrong.
     Over(Exit),
 }
 
-/// A command for [`run()`].
+/// A command that asks a cluster.
 pub struct Client {
     command: Box<Command>,
     json: bool,
@@ -262,11 +267,11 @@ pub struct Client {
 }
 
 /// Reads the command line. What is wrong with it is said here.
-pub fn read(args: impl IntoIterator<Item = OsString>) -> Invocation {
+pub fn read(args: impl IntoIterator<Item = OsString>) -> Parsed {
     let args = leading_options::move_behind_command(args.into_iter().collect(), &Cli::command());
     match parse(&args) {
-        Ok(client) => invocation(client),
-        Err(wrong) => Invocation::Over(tell(&wrong, &args)),
+        Ok(client) => classify(client),
+        Err(wrong) => Parsed::Over(tell(&wrong, &args)),
     }
 }
 
@@ -286,33 +291,50 @@ fn parse(args: impl IntoIterator<Item: Into<OsString>>) -> Result<Client, clap::
     Ok(Client { command, json, scope, line: Box::new(selection::CommandLine { words, matches }) })
 }
 
-fn invocation(client: Client) -> Invocation {
-    Invocation::Node(match *client.command {
+fn classify(client: Client) -> Parsed {
+    Parsed::Node(match *client.command {
         Command::Daemon(args) => NodeCommand::Daemon(args),
         Command::Halt(args) => NodeCommand::Halt(args),
         Command::Dev(args) => NodeCommand::Dev(args),
         Command::Plane(args) => NodeCommand::Plane(args),
         Command::Clean(args) => NodeCommand::Clean(args),
-        Command::Doctor(args) if args.reach.is_on_node() => NodeCommand::Doctor(args),
-        _ => return Invocation::Client(client),
+        Command::Doctor(args) if args.is_on_node() => NodeCommand::Doctor(args),
+        _ => return Parsed::Client(client),
     })
 }
 
-/// Runs a command to its end.
-pub async fn run(client: &Client) -> Exit {
-    let steps = async |ui: &mut ui::Ui<'_>| {
-        let selection = client.line.select(compose::ComposeFiles::here());
-        let selection = selection.map_err(|error| with_own_exit_code(error, &client.line.words))?;
-        selection.install();
-        client.scope.with_pin(selection.environments.context.as_deref()).install();
-        let checked = Box::pin(env::preview::check(&client.line, &selection)).await;
-        checked.map_err(|error| with_own_exit_code(error, &client.line.words))?;
-        target_line::begin(ui, &client.line)?;
-        let narrowed =
-            client.line.with_project(&selection).map(parse).transpose().map_err(|wrong| usage(&wrong))?;
-        Box::pin(run_on(ui, &narrowed.as_ref().unwrap_or(client).command)).await
-    };
-    with_ui(client.json, steps).await
+impl Client {
+    /// Runs the command in this process's shell, with its standard streams.
+    pub async fn run(&self) -> Exit {
+        let mut process = ui::Process::new(self.json);
+        self.run_in(Shell::of_process(), &mut process.ui()).await
+    }
+
+    /// Runs the command to its end, and reports its error.
+    pub async fn run_in(&self, shell: Shell, ui: &mut ui::Ui<'_>) -> Exit {
+        match Box::pin(self.execute(shell, ui)).await {
+            Ok(()) => Exit::Ok,
+            Err(error) => report_to(ui, &error),
+        }
+    }
+
+    async fn execute(&self, shell: Shell, ui: &mut ui::Ui<'_>) -> Result<(), CliError> {
+        let own_exit_code = |error| with_own_exit_code(error, &self.line.words);
+        let invocation = self.resolve(shell).map_err(own_exit_code)?;
+        let scope = self.scope.with_pin(invocation.environments().context.as_deref());
+        ui.data_terminal.scope = scope.clone();
+        ui.talk_terminal.scope = scope;
+
+        Box::pin(env::preview::check(&self.line, &invocation)).await.map_err(own_exit_code)?;
+        target_line::begin(ui, &invocation, &self.line)?;
+        Box::pin(dispatch::run(ui, &invocation, &self.command)).await
+    }
+
+    fn resolve(&self, shell: Shell) -> Result<Invocation, CliError> {
+        let connection = self.command.connection().cloned().unwrap_or_default();
+        let bare = Invocation::new(shell.clone(), connection.clone(), selection::Selection::default());
+        Ok(Invocation::new(shell, connection, self.line.select(&bare)?))
+    }
 }
 
 /// Runs a command with the standard streams of this process, and reports its error.
@@ -324,90 +346,16 @@ pub async fn with_ui(json: bool, command: impl AsyncFnOnce(&mut ui::Ui<'_>) -> R
     }
 }
 
-#[expect(clippy::too_many_lines, reason = "a table, in which each command stands once")]
-async fn run_on(ui: &mut ui::Ui<'_>, command: &Command) -> Result<(), CliError> {
-    match command {
-        Command::Up(args) => up::run(ui, args).await,
-        Command::Down(args) => down::run(ui, args).await,
-        Command::Compose(args) => compose::run(ui, args).await,
-        Command::Env(args) => env::run(ui, args).await,
-        Command::Maintenance(args) => maintenance::run(ui, args).await,
-        Command::Image(args) => image::run(ui, args).await,
-        Command::Plan(args) => plan::run(ui, args).await,
-        Command::Deploy(args) => deploy::run(ui, args).await,
-        Command::Doctor(args) => doctor::run(ui, args).await,
-        Command::Completions(args) => complete::run(ui, args),
-        Command::Version(args) => version::run(ui, args).await,
-        Command::Man(args) => man::run(args),
-        Command::Init(args) => init::run(ui, args).await,
-        Command::Join(args) => join::run(ui, args).await,
-        Command::Recover(args) => recover::run(ui, args).await,
-        Command::Backup(args) => backup::run(ui, args).await,
-        Command::Login(args) => login::login(ui, args).await,
-        Command::Logout(args) => login::logout(ui, args),
-        Command::Context(args) => context::run(ui, args),
-        Command::Promote(args) => promote::run(ui, &args.reach.api()?, args).await,
-        Command::Rollback(args) => rollback::run(ui, &args.reach.api()?, args).await,
-        Command::History(args) => history::run(ui, &args.reach.api()?, args).await,
-        Command::Scale(args) => scale::run(ui, &args.reach.api()?, args).await,
-        Command::Restart(args) => restart::run(ui, &args.reach.api()?, args).await,
-        Command::Stop(args) => stop::stop(ui, &args.reach.api()?, args).await,
-        Command::Start(args) => stop::start(ui, &args.reach.api()?, args).await,
-        Command::Undeploy(args) => undeploy::run(ui, &args.reach.api()?, args).await,
-        Command::Secret(args) => secret::run(ui, &args.reach().api()?, args).await,
-        Command::Run(args) => run::run(ui, &args.reach.api()?, args).await,
-        Command::Spawn(args) => spawn::run(ui, &args.reach.api()?, args).await,
-        Command::Ps(args) => ps::run(ui, &args.reach.api()?, args).await,
-        Command::Kill(args) => kill::run(ui, &args.reach.api()?, args).await,
-        Command::Status(args) => status::run(ui, &args.reach.api()?, args).await,
-        Command::Services(args) => services::run(ui, &args.reach.api()?, args).await,
-        Command::Allocs(args) => allocs::run(ui, &args.reach.api()?, args).await,
-        Command::Nodes(args) => nodes::run(ui, &args.reach.api()?, args).await,
-        Command::Machines(command) => node::run(ui, command).await,
-        Command::Drain(args) => drain::drain(ui, &args.reach.api()?, args).await,
-        Command::Rebalance(args) => rebalance::run(ui, &args.reach.api()?, args).await,
-        Command::Settings(args) => settings::run(ui, &args.reach.api()?, args).await,
-        Command::Resume(args) => drain::resume(ui, &args.reach.api()?, args).await,
-        Command::Remove(args) => drain::remove(ui, &args.reach.api()?, args).await,
-        Command::Leave(args) => drain::leave(ui, &args.reach.api()?, args).await,
-        Command::Inspect(args) => inspect::run(ui, &args.reach.api()?, args).await,
-        Command::Why(args) => why::run(ui, &args.reach.api()?, args).await,
-        Command::Logs(args) => logs::run(ui, &args.reach.api()?, args).await,
-        Command::Events(args) => events::run(ui, &args.reach.api()?, args).await,
-        Command::Debug(args) => exec::debug(ui, &args.reach.api()?, args).await,
-        Command::PortForward(args) => port_forward::run(ui, &args.reach.api()?, args).await,
-        Command::Exec(args) => exec::run(&args.reach.api()?, args).await,
-        Command::Cp(args) => cp::run(ui, &args.reach.api()?, args).await,
-        Command::Top(args) => top::run(ui, &args.reach.api()?, args).await,
-        Command::Console(args) => console::run(ui, &args.reach.api()?, args).await,
-        Command::Ui(args) => dashboard::run(ui, &args.reach.api()?, args).await,
-        Command::Ship(args) => ship::run(ui, &args.reach().api()?, args).await,
-        Command::Notify(args) => notify::run(ui, &args.reach().api()?, args).await,
-        Command::Actors(args) => actors::run(ui, &args.reach().api()?, args).await,
-        Command::Mesh(args) => mesh::run(ui, &args.reach.api()?, args).await,
-        Command::Token(args) => token::run(ui, &args.reach().api()?, args).await,
-        Command::Registry(args) => registry::run(ui, &args.reach().api()?, args).await,
-        Command::Dns(args) => dns::run(ui, &args.reach.api()?, args).await,
-        Command::Routes(args) => routes::run(ui, &args.reach.api()?).await,
-        Command::Volume(args) => volume::run(ui, &args.reach().api()?, args).await,
-        Command::Provider(args) => provider::run(ui, &args.reach().api()?, args).await,
-        Command::Unseal(args) => unseal::run(ui, &args.reach.api()?, args).await,
-        Command::Cert(args) => cert::run(ui, &args.reach().api()?, args).await,
-        // `main` runs them.
-        Command::Dev(_) | Command::Daemon(_) | Command::Plane(_) | Command::Halt(_) | Command::Clean(_) => {
-            Ok(())
-        }
-    }
-}
-
 /// Says an error: on stderr for people, on stdout for programs that asked for JSON.
 pub fn report(error: &CliError, json: bool) -> Exit {
-    let mut process = ui::Process::new(json);
-    let ui = process.ui();
+    report_to(&mut ui::Process::new(json).ui(), error)
+}
+
+fn report_to(ui: &mut ui::Ui<'_>, error: &CliError) -> Exit {
     if !error.is_silent() {
         // If even this can't be written, there is no way left to report the failure.
-        drop(match json {
-            true => writeln!(ui.data, "{}", error.json()),
+        drop(match ui.json {
+            true => writeln!(ui.data, "{}", error.json(&ui.talk_terminal.scope)),
             false => write!(ui.talk, "{}", error.render(&ui.talk_terminal)),
         });
     }

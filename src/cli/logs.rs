@@ -17,6 +17,7 @@ use super::connection::ConnectionArgs;
 use super::error::CliError;
 use super::exit::Exit;
 use super::follow::interrupted;
+use super::invocation::Invocation;
 use super::names::ProjectOption;
 use super::ui::{Colour, Terminal, Ui, reader_gone};
 use super::workload;
@@ -189,26 +190,33 @@ impl LogsArgs {
 }
 
 /// Returns the name to ask for, and the services to show if that isn't all of them.
-async fn selection(api: &Api, args: &LogsArgs) -> Result<(String, Vec<Workload>), CliError> {
-    match (args.names.as_slice(), &args.project.project) {
-        ([name], _) => return Ok((args.project.qualify(api, name).await?, vec![])),
+async fn selection(
+    api: &Api,
+    invocation: &Invocation,
+    args: &LogsArgs,
+) -> Result<(String, Vec<Workload>), CliError> {
+    match (args.names.as_slice(), args.project.get(invocation)) {
+        ([name], _) => return Ok((args.project.qualify(api, invocation, name).await?, vec![])),
         ([], Some(project)) => return Ok((format!("project:{project}"), vec![])),
         _ => {}
     }
-    let services = workload::find_all(api, &args.project.prefix_all(api, &args.names).await?).await?;
+    let services =
+        workload::find_all(api, invocation, &args.project.prefix_all(api, invocation, &args.names).await?)
+            .await?;
     let project = match services.first() {
         Some(first) if services.iter().all(|other| other.project == first.project) => first.project.clone(),
         Some(_) => {
             return Err(CliError::usage("these services belong to several projects")
                 .hint("ask for each project by itself"));
         }
-        None => workload::project(api, None).await?.name,
+        None => workload::project(api, invocation, None).await?.name,
     };
     Ok((format!("project:{project}"), services))
 }
 
-pub(crate) async fn run(ui: &mut Ui<'_>, api: &Api, args: &LogsArgs) -> Result<(), CliError> {
-    let (name, services) = selection(api, args).await?;
+pub(crate) async fn run(ui: &mut Ui<'_>, invocation: &Invocation, args: &LogsArgs) -> Result<(), CliError> {
+    let api = &invocation.api()?;
+    let (name, services) = selection(api, invocation, args).await?;
     let stream = args.stream.map(|wanted| match wanted {
         OutputFilter::Stdout => LogStream::Stdout,
         OutputFilter::Stderr => LogStream::Stderr,

@@ -13,6 +13,7 @@ use serde_json::json;
 use super::connection::ConnectionArgs;
 use super::error::CliError;
 use super::exit::Exit;
+use super::invocation::Invocation;
 use super::text_file::read_text;
 use super::ui::Ui;
 use super::{target_line, workload};
@@ -73,11 +74,23 @@ fn parse_network(text: &str) -> Result<IpNet, String> {
         .map_err(|_| "expected an address, or a network such as 192.0.2.0/24".to_owned())
 }
 
-pub(crate) async fn run(ui: &mut Ui<'_>, args: &MaintenanceArgs) -> Result<(), CliError> {
+impl MaintenanceArgs {
+    pub(crate) const fn reach(&self) -> &ConnectionArgs {
+        match &self.command {
+            MaintenanceCommand::On(OnArgs { target, .. }) | MaintenanceCommand::Off(target) => &target.reach,
+        }
+    }
+}
+
+pub(crate) async fn run(
+    ui: &mut Ui<'_>,
+    invocation: &Invocation,
+    args: &MaintenanceArgs,
+) -> Result<(), CliError> {
     match &args.command {
-        MaintenanceCommand::On(args) => turn_on(ui, args).await,
+        MaintenanceCommand::On(args) => turn_on(ui, invocation, args).await,
         MaintenanceCommand::Off(args) => {
-            let (api, project) = args.find(ui).await?;
+            let (api, project) = args.find(ui, invocation).await?;
             api.call(END_MAINTENANCE, &project, &()).await?;
             let outcome = json!({"project": project, "in_maintenance": false});
             ui.line(&outcome, |_, _| format!("{project} answers requests again"))
@@ -86,18 +99,19 @@ pub(crate) async fn run(ui: &mut Ui<'_>, args: &MaintenanceArgs) -> Result<(), C
 }
 
 impl ProjectArgs {
-    async fn find(&self, ui: &mut Ui<'_>) -> Result<(Api, ProjectName), CliError> {
-        let api = self.reach.api()?;
+    async fn find(&self, ui: &mut Ui<'_>, invocation: &Invocation) -> Result<(Api, ProjectName), CliError> {
+        let api = invocation.api()?;
         let project =
-            workload::project(&api, self.project.as_deref().or(self.project_option.as_deref())).await?;
+            workload::project(&api, invocation, self.project.as_deref().or(self.project_option.as_deref()))
+                .await?;
         target_line::announce(ui, Some(&project.name))?;
         Ok((api, project.name))
     }
 }
 
-async fn turn_on(ui: &mut Ui<'_>, args: &OnArgs) -> Result<(), CliError> {
+async fn turn_on(ui: &mut Ui<'_>, invocation: &Invocation, args: &OnArgs) -> Result<(), CliError> {
     let page = args.page.as_deref().map(read_page).transpose()?;
-    let (api, project) = args.target.find(ui).await?;
+    let (api, project) = args.target.find(ui, invocation).await?;
     let (routes, ports) = tokio::try_join!(api.routes(), api.ports())?;
     if !routes.iter().any(|route| route.service.project == project) {
         return Err(CliError::new(Exit::Refused, format!("{project} has no route that could serve a page"))

@@ -8,6 +8,7 @@ use mill_model::{ProjectName, VolumeId};
 
 use super::error::CliError;
 use super::exit::Exit;
+use super::invocation::Invocation;
 use super::workload;
 
 pub(super) fn parse_project(text: &str) -> Result<ProjectName, String> {
@@ -23,23 +24,35 @@ pub(super) fn parse_volume(text: &str) -> Result<VolumeId, String> {
 pub(crate) struct ProjectOption {
     /// Project to use instead of the current directory's
     #[arg(long, value_name = "NAME", value_parser = parse_project)]
-    pub(super) project: Option<ProjectName>,
+    project: Option<ProjectName>,
 }
 
 impl ProjectOption {
+    /// Returns the project that this option or `--env` selects.
+    pub(super) fn get<'a>(&'a self, invocation: &'a Invocation) -> Option<&'a ProjectName> {
+        invocation.project(self.project.as_ref())
+    }
+
     /// Returns the name of a service or alloc as the cluster finds it. With `--project`, it never means another project's.
-    pub(super) async fn qualify(&self, api: &Api, name: &str) -> Result<String, CliError> {
-        let Some(project) = &self.project else { return workload::qualified(api, name).await };
+    pub(super) async fn qualify(
+        &self,
+        api: &Api,
+        invocation: &Invocation,
+        name: &str,
+    ) -> Result<String, CliError> {
+        let Some(project) = self.get(invocation) else {
+            return workload::qualified(api, invocation, name).await;
+        };
         let query = AllocQuery { project: Some(project.clone()), service: None, all: true };
         if api.allocs(&query).await?.iter().any(|alloc| alloc.id.as_str() == name) {
             return Ok(name.to_owned());
         }
-        self.prefix(name)
+        self.prefix(invocation, name)
     }
 
     /// Puts the project before the name of a service.
-    pub(super) fn prefix(&self, name: &str) -> Result<String, CliError> {
-        let Some(project) = &self.project else { return Ok(name.to_owned()) };
+    pub(super) fn prefix(&self, invocation: &Invocation, name: &str) -> Result<String, CliError> {
+        let Some(project) = self.get(invocation) else { return Ok(name.to_owned()) };
         let name = in_mill(name);
         match name.split_once('/') {
             None => Ok(format!("{project}/{name}")),
@@ -50,9 +63,14 @@ impl ProjectOption {
     }
 
     /// The same for a list. An empty one stands for all services of the project, if one is named.
-    pub(super) async fn prefix_all(&self, api: &Api, names: &[String]) -> Result<Vec<String>, CliError> {
-        let Some(project) = self.project.as_ref().filter(|_| names.is_empty()) else {
-            return names.iter().map(|name| self.prefix(name)).collect();
+    pub(super) async fn prefix_all(
+        &self,
+        api: &Api,
+        invocation: &Invocation,
+        names: &[String],
+    ) -> Result<Vec<String>, CliError> {
+        let Some(project) = self.get(invocation).filter(|_| names.is_empty()) else {
+            return names.iter().map(|name| self.prefix(invocation, name)).collect();
         };
         let mut services = api.services().await?;
         services.retain(|it| it.workload.project == *project && it.kind == WorkloadKind::Service);

@@ -2,7 +2,9 @@
 
 use clap::{Args, Subcommand};
 
+use super::connection::ConnectionArgs;
 use super::error::CliError;
+use super::invocation::Invocation;
 use super::label::{self, LabelArgs};
 use super::machines::add::{self, AddArgs};
 use super::machines::reboot::{self, RebootArgs};
@@ -30,13 +32,28 @@ enum NodeSubcommand {
     Label(LabelArgs),
 }
 
-pub(crate) async fn run(ui: &mut Ui<'_>, command: &MachineCommand) -> Result<(), CliError> {
+impl MachineCommand {
+    pub(crate) const fn reach(&self) -> &ConnectionArgs {
+        match self {
+            Self::Node(NodeGroupArgs { command: NodeSubcommand::Add(args) }) => &args.reach,
+            Self::Node(NodeGroupArgs { command: NodeSubcommand::Label(args) }) => &args.reach,
+            Self::Reboot(args) => &args.reach,
+            Self::Upgrade(args) => &args.reach,
+        }
+    }
+}
+
+pub(crate) async fn run(
+    ui: &mut Ui<'_>,
+    invocation: &Invocation,
+    command: &MachineCommand,
+) -> Result<(), CliError> {
     match command {
         MachineCommand::Node(group) => match &group.command {
-            NodeSubcommand::Add(args) => add::run(ui, &args.reach.api()?, args).await,
-            NodeSubcommand::Label(args) => label::run(ui, &args.reach.api()?, args).await,
+            NodeSubcommand::Add(args) => add::run(ui, invocation, args).await,
+            NodeSubcommand::Label(args) => label::run(ui, &invocation.api()?, args).await,
         },
-        MachineCommand::Reboot(args) => reboot::run(ui, args).await,
-        MachineCommand::Upgrade(args) => upgrade::run(ui, args).await,
+        MachineCommand::Reboot(args) => reboot::run(ui, invocation, args).await,
+        MachineCommand::Upgrade(args) => upgrade::run(ui, invocation, args).await,
     }
 }

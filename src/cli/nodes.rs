@@ -1,11 +1,11 @@
 //! Implements the `mill nodes` command.
 
 use clap::Args;
-use mill_api::Api;
 use mill_api::nodes::{Node, NodeState};
 
 use super::connection::ConnectionArgs;
 use super::error::CliError;
+use super::invocation::Invocation;
 use super::ui::{Align, Colour, Table, Terminal, Ui, age, cores, memory};
 
 /// List nodes with their capacity, reservations and usage
@@ -15,9 +15,10 @@ pub(crate) struct NodesArgs {
     pub(crate) reach: ConnectionArgs,
 }
 
-pub(crate) async fn run(ui: &mut Ui<'_>, api: &Api, args: &NodesArgs) -> Result<(), CliError> {
+pub(crate) async fn run(ui: &mut Ui<'_>, invocation: &Invocation) -> Result<(), CliError> {
+    let api = &invocation.api()?;
     let nodes = api.nodes().await?;
-    args.reach.learn(&nodes);
+    invocation.connection().learn(&nodes);
     ui.answer(&nodes, |nodes, terminal| render(nodes, terminal))
 }
 

@@ -13,6 +13,7 @@ use super::exit::Exit;
 use super::image::{BuildArgs, PendingBuilds};
 use super::ui::{Colour, Terminal, Ui, count, image};
 use crate::escape;
+use crate::invocation::Invocation;
 
 /// Preview a deploy without changing anything
 ///
@@ -32,12 +33,12 @@ const KEEPS_MAPPED_MODE: &str = "this project stays in mapped mode; to give its 
 const KEEPS_STRICT_LIFECYCLE: &str = "deployed services keep the strict lifecycle, and are restarted when their checks fail; \
     for Docker's behaviour, add `x-mill: {lifecycle: docker}` at the top of the file";
 
-pub(crate) async fn run(ui: &mut Ui<'_>, args: &PlanArgs) -> Result<(), CliError> {
-    args.file.note_choice(ui)?;
-    let mut deployment = args.file.read_for(&[], &args.reach).await?;
+pub(crate) async fn run(ui: &mut Ui<'_>, invocation: &Invocation, args: &PlanArgs) -> Result<(), CliError> {
+    args.file.note_choice(ui, invocation)?;
+    let mut deployment = args.file.read_for(&[], invocation).await?;
     deployment.draw_warnings(ui)?;
     deployment.require_state()?;
-    let api = args.reach.api()?;
+    let api = invocation.api()?;
     let builds = PendingBuilds::find(&api, &mut deployment, &BuildArgs::default()).await?;
     let mut plan = api.plan(&deployment.request).await.map_err(|error| deployment.refused(error))?;
     builds.explain(&mut plan);

@@ -23,6 +23,7 @@ use super::error::CliError;
 use super::exec::{began, failed};
 use super::exit::Exit;
 use super::follow::interrupted;
+use super::invocation::Invocation;
 use super::names::ProjectOption;
 use super::ui::Ui;
 
@@ -74,8 +75,13 @@ struct Forwarding<'a> {
     port: u16,
 }
 
-pub(crate) async fn run(ui: &mut Ui<'_>, api: &Api, args: &PortForwardArgs) -> Result<(), CliError> {
-    let name = args.project.qualify(api, &args.name).await?;
+pub(crate) async fn run(
+    ui: &mut Ui<'_>,
+    invocation: &Invocation,
+    args: &PortForwardArgs,
+) -> Result<(), CliError> {
+    let api = &invocation.api()?;
+    let name = args.project.qualify(api, invocation, &args.name).await?;
     let mut listeners = vec![];
     for pair in &args.ports {
         listeners.push((listen(args.address, *pair).await?, pair.remote));

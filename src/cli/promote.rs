@@ -1,12 +1,12 @@
 //! Implements the `mill promote` command.
 
 use clap::Args;
-use mill_api::Api;
 use mill_api::deploys::{PROMOTE, PromoteRequest};
 
 use super::connection::ConnectionArgs;
 use super::error::CliError;
 use super::exit::Exit;
+use super::invocation::Invocation;
 use super::names::ProjectOption;
 use super::ui::Ui;
 use super::{follow, workload};
@@ -32,14 +32,19 @@ pub(crate) struct PromoteArgs {
     pub(crate) reach: ConnectionArgs,
 }
 
-pub(crate) async fn run(ui: &mut Ui<'_>, api: &Api, args: &PromoteArgs) -> Result<(), CliError> {
-    let name = args.name.as_ref().map(|name| args.project.prefix(name)).transpose()?;
-    let name = name.or_else(|| args.project.project.as_ref().map(ToString::to_string));
-    let (project, service) = match (workload::project(api, name.as_deref()).await, &name) {
+pub(crate) async fn run(
+    ui: &mut Ui<'_>,
+    invocation: &Invocation,
+    args: &PromoteArgs,
+) -> Result<(), CliError> {
+    let api = &invocation.api()?;
+    let name = args.name.as_ref().map(|name| args.project.prefix(invocation, name)).transpose()?;
+    let name = name.or_else(|| args.project.get(invocation).map(ToString::to_string));
+    let (project, service) = match (workload::project(api, invocation, name.as_deref()).await, &name) {
         (Ok(project), _) => (project, None),
         (Err(_), Some(name)) => {
-            let service = workload::find(api, name).await?;
-            (workload::project(api, Some(service.project.as_str())).await?, Some(service.name))
+            let service = workload::find(api, invocation, name).await?;
+            (workload::project(api, invocation, Some(service.project.as_str())).await?, Some(service.name))
         }
         (Err(error), None) => return Err(error),
     };

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use clap::Args;
-use mill_api::Api;
 use mill_api::services::Service;
 use mill_api::tasks::{Task, TaskQuery, TaskState};
 use mill_model::ProjectName;
@@ -11,6 +10,7 @@ use mill_model::ProjectName;
 use super::compose::{self, PsArgs as ContainerListing};
 use super::connection::ConnectionArgs;
 use super::error::CliError;
+use super::invocation::Invocation;
 use super::ui::{Align, Colour, Table, Terminal, Ui, age};
 use super::{services, workload};
 
@@ -50,12 +50,13 @@ pub(crate) struct PsArgs {
     pub(crate) reach: ConnectionArgs,
 }
 
-pub(crate) async fn run(ui: &mut Ui<'_>, api: &Api, args: &PsArgs) -> Result<(), CliError> {
+pub(crate) async fn run(ui: &mut Ui<'_>, invocation: &Invocation, args: &PsArgs) -> Result<(), CliError> {
+    let api = &invocation.api()?;
     if args.quiet || args.format.is_some() || !args.services.is_empty() {
         // Scripts act on these IDs, so `--project` never means another project that begins with the name.
-        let project = match &args.project {
+        let project = match invocation.project(args.project.as_ref()) {
             Some(project) => project.clone(),
-            None => workload::project(api, None).await?.name,
+            None => workload::project(api, invocation, None).await?.name,
         };
         let options = ContainerListing {
             named: args.services.clone(),
@@ -64,11 +65,14 @@ pub(crate) async fn run(ui: &mut Ui<'_>, api: &Api, args: &PsArgs) -> Result<(),
             format: args.format.clone().unwrap_or_else(|| "table".to_owned()),
             ..ContainerListing::default()
         };
-        return compose::list_containers(ui, &args.reach, project, &options).await;
+        return compose::list_containers(ui, invocation, project, &options).await;
     }
-    let is_here = args.project.is_none() || crate::selection::environment().is_some();
-    let here = if is_here && !ui.json { workload::of_compose_file(api).await? } else { None };
-    let project = args.project.clone().or_else(|| Some(here.as_ref()?.first()?.workload.project.clone()));
+    let is_here = args.project.is_none() || invocation.environment().is_some();
+    let here = if is_here && !ui.json { workload::of_compose_file(api, invocation).await? } else { None };
+    let project = invocation
+        .project(args.project.as_ref())
+        .cloned()
+        .or_else(|| Some(here.as_ref()?.first()?.workload.project.clone()));
     let query = TaskQuery { project: project.clone(), task: None, all: true };
     let mut tasks = api.tasks(&query).await?;
     let mut scheduled = if ui.json { vec![] } else { api.services().await? };

@@ -9,6 +9,7 @@ use super::connection::ConnectionArgs;
 use super::error::CliError;
 use super::exit::Exit;
 use super::init::{no_daemon, unanswered};
+use super::invocation::Invocation;
 use super::ui::{Terminal, Ui};
 
 /// Recover from a permanent loss of quorum
@@ -26,8 +27,12 @@ pub(crate) struct RecoverArgs {
     pub(crate) reach: ConnectionArgs,
 }
 
-pub(crate) async fn run(ui: &mut Ui<'_>, args: &RecoverArgs) -> Result<(), CliError> {
-    let api = args.reach.api().map_err(no_daemon)?;
+pub(crate) async fn run(
+    ui: &mut Ui<'_>,
+    invocation: &Invocation,
+    args: &RecoverArgs,
+) -> Result<(), CliError> {
+    let api = invocation.api().map_err(no_daemon)?;
     let quorum = api.quorum().await.map_err(unanswered)?;
     if let Some(leader) = &quorum.leader {
         return Err(CliError::new(Exit::Failed, "the cluster needs no recovery")

@@ -1,12 +1,12 @@
 //! Implements the `mill restart` command.
 
 use clap::Args;
-use mill_api::Api;
 
 use super::compose::reload;
 use super::config_file::SourceArgs;
 use super::connection::ConnectionArgs;
 use super::error::CliError;
+use super::invocation::Invocation;
 use super::names::ProjectOption;
 use super::ui::Ui;
 use super::{follow, workload};
@@ -33,15 +33,24 @@ pub(crate) struct RestartArgs {
     pub(crate) reach: ConnectionArgs,
 }
 
-pub(crate) async fn run(ui: &mut Ui<'_>, api: &Api, args: &RestartArgs) -> Result<(), CliError> {
-    let workloads = match args.project.prefix_all(api, &args.names).await?.as_slice() {
-        [] => workload::services(api, &[]).await?.into_iter().map(|service| service.workload).collect(),
-        names => workload::find_all(api, names).await?,
+pub(crate) async fn run(
+    ui: &mut Ui<'_>,
+    invocation: &Invocation,
+    args: &RestartArgs,
+) -> Result<(), CliError> {
+    let api = &invocation.api()?;
+    let workloads = match args.project.prefix_all(api, invocation, &args.names).await?.as_slice() {
+        [] => workload::services(api, invocation, &[])
+            .await?
+            .into_iter()
+            .map(|service| service.workload)
+            .collect(),
+        names => workload::find_all(api, invocation, names).await?,
     };
     for (index, workload) in workloads.iter().enumerate() {
         crate::target_line::announce(ui, Some(&workload.project))?;
-        let files = SourceArgs::default().compose_files().ok();
-        let deploy = match reload::begin(ui, &args.reach, files, workload, None).await? {
+        let files = SourceArgs::default().compose_files(invocation).ok();
+        let deploy = match reload::begin(ui, invocation, files, workload, None).await? {
             Some(deploy) => deploy,
             None => api.restart(workload).await?,
         };

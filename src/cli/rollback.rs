@@ -1,7 +1,6 @@
 //! Implements the `mill rollback` command.
 
 use clap::Args;
-use mill_api::Api;
 use mill_api::allocs::WorkloadKind;
 use mill_api::deploys::ServiceOutcome;
 use mill_model::DeployId;
@@ -9,6 +8,7 @@ use mill_model::DeployId;
 use super::connection::ConnectionArgs;
 use super::error::CliError;
 use super::follow;
+use super::invocation::Invocation;
 use super::readiness::{self, Patience};
 use super::ui::Ui;
 
@@ -37,9 +37,15 @@ pub(crate) struct RollbackArgs {
     pub(crate) reach: ConnectionArgs,
 }
 
-pub(crate) async fn run(ui: &mut Ui<'_>, api: &Api, args: &RollbackArgs) -> Result<(), CliError> {
+pub(crate) async fn run(
+    ui: &mut Ui<'_>,
+    invocation: &Invocation,
+    args: &RollbackArgs,
+) -> Result<(), CliError> {
+    let api = &invocation.api()?;
     let project =
-        super::workload::project(api, args.project.as_deref().or(args.project_option.as_deref())).await?;
+        super::workload::project(api, invocation, args.project.as_deref().or(args.project_option.as_deref()))
+            .await?;
     crate::target_line::announce(ui, Some(&project.name))?;
     let deploy = api.rollback(&project.name, args.to).await?;
     follow::begun(ui, api, &deploy, args.detach).await?;

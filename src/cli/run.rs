@@ -10,10 +10,10 @@ use mill_model::image::ImageError;
 use mill_model::{ImageRef, ProjectName, WorkloadName};
 
 use super::attach;
-use super::compose::ComposeFiles;
 use super::connection::ConnectionArgs;
 use super::error::CliError;
 use super::exec::task_input::InputMode;
+use super::invocation::Invocation;
 use super::run_target::{self, LocalProject};
 use super::spawn::{ChangeArgs, announce, begin, spawned};
 use super::ui::Ui;
@@ -69,9 +69,10 @@ pub(crate) struct RunArgs {
     pub(crate) reach: ConnectionArgs,
 }
 
-pub(crate) async fn run(ui: &mut Ui<'_>, api: &Api, args: &RunArgs) -> Result<(), CliError> {
+pub(crate) async fn run(ui: &mut Ui<'_>, invocation: &Invocation, args: &RunArgs) -> Result<(), CliError> {
+    let api = &invocation.api()?;
     if args.detach {
-        let request = request(api, args).await?;
+        let request = request(api, invocation, args).await?;
         announce(ui, &request, false)?;
         let task = begin(ui, api, &request).await?;
         return spawned(ui, &task);
@@ -84,7 +85,7 @@ pub(crate) async fn run(ui: &mut Ui<'_>, api: &Api, args: &RunArgs) -> Result<()
         InputMode::detect()
     };
     let attached = async {
-        let request = input.apply(request(api, args).await?);
+        let request = input.apply(request(api, invocation, args).await?);
         announce(ui, &request, true)?;
         let task = begin(ui, api, &request).await?;
         attach::to_the_end(ui, api, task, input).await
@@ -112,16 +113,17 @@ pub(super) fn separate_program_flags(mut words: Vec<OsString>, program: &Command
     words
 }
 
-async fn request(api: &Api, args: &RunArgs) -> Result<SpawnRequest, CliError> {
+async fn request(api: &Api, invocation: &Invocation, args: &RunArgs) -> Result<SpawnRequest, CliError> {
     let (typed, image) = &args.image;
+    let project = invocation.project(args.project.as_ref());
     let request = SpawnRequest {
-        project: args.project.clone(),
+        project: project.cloned(),
         name: args.name.clone(),
         ..args.changes.request(&args.command)
     };
-    let here = LocalProject::read(ComposeFiles::here(), typed);
+    let here = LocalProject::read(invocation, typed);
     let deployed = if typed.contains(':') { vec![] } else { api.services().await? };
-    let Some(service) = run_target::find_service(typed, args.project.as_ref(), &here, deployed)? else {
+    let Some(service) = run_target::find_service(typed, project, &here, deployed)? else {
         return Ok(SpawnRequest { image: Some(image.clone()), ..request });
     };
     let (project, name) = (Some(service.workload.project), Some(service.workload.name));

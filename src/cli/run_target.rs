@@ -7,10 +7,10 @@ use mill_config::Source;
 use mill_config::authoring::likeness;
 use mill_model::{ImageRef, ProjectName};
 
-use super::compose::ComposeFiles;
 use super::config_file::{FILE, ProjectHere};
 use super::error::CliError;
 use super::exit::Exit;
+use super::invocation::Invocation;
 
 /// The project of the working directory, as far as it concerns one name.
 #[derive(Debug)]
@@ -22,14 +22,15 @@ pub(super) struct LocalProject {
 }
 
 impl LocalProject {
-    pub(super) fn read(mut files: ComposeFiles, typed: &str) -> Self {
+    pub(super) fn read(invocation: &Invocation, typed: &str) -> Self {
+        let mut files = invocation.compose_files();
         let is_meant = |name: &str| likeness(name) == likeness(typed);
         let mentions =
             |text: &str| text.split(|c: char| !c.is_alphanumeric() && !"-_.".contains(c)).any(is_meant);
         let directory = &files.request.working_directory;
         if let Ok(bytes) = std::fs::read(directory.join(FILE)) {
             let text = mill_config::decode(&bytes).unwrap_or_default();
-            let default = ProjectHere::find().ok().and_then(|here| here.name(|_| true));
+            let default = ProjectHere::find(invocation).ok().and_then(|here| here.name(|_| true));
             let default_project = default.as_ref().map(ProjectName::as_str);
             let Ok(config) = mill_config::parse(&Source { file: FILE, text: &text, default_project }) else {
                 return Self { name: None, has_service: mentions(&text) };
@@ -133,13 +134,12 @@ mod tests {
         ] {
             let directory = tempfile::tempdir().unwrap();
             std::fs::write(directory.path().join(file), text).unwrap();
-            let mut files = ComposeFiles::here();
-            files.request.working_directory = directory.path().to_owned();
+            let invocation = Invocation::in_directory(directory.path());
             let project = project.map(|name| name.parse().unwrap());
             let found = match find_service(
                 typed,
                 project.as_ref(),
-                &LocalProject::read(files, typed),
+                &LocalProject::read(&invocation, typed),
                 fixtures::services(),
             ) {
                 Ok(Some(service)) => service.workload.to_string(),

@@ -1,12 +1,12 @@
 //! Implements the `mill scale` command.
 
 use clap::Args;
-use mill_api::Api;
 use mill_model::limits::REPLICAS_MAX;
 
 use super::connection::ConnectionArgs;
 use super::error::CliError;
 use super::follow;
+use super::invocation::Invocation;
 use super::names::ProjectOption;
 use super::ui::Ui;
 
@@ -56,9 +56,10 @@ impl ScaleArgs {
     }
 }
 
-pub(crate) async fn run(ui: &mut Ui<'_>, api: &Api, args: &ScaleArgs) -> Result<(), CliError> {
+pub(crate) async fn run(ui: &mut Ui<'_>, invocation: &Invocation, args: &ScaleArgs) -> Result<(), CliError> {
+    let api = &invocation.api()?;
     let (name, replicas) = args.wanted()?;
-    let workload = super::workload::find(api, &args.project.prefix(name)?).await?;
+    let workload = super::workload::find(api, invocation, &args.project.prefix(invocation, name)?).await?;
     crate::target_line::announce(ui, Some(&workload.project))?;
     let deploy = api.scale(&workload, replicas).await?;
     follow::begun(ui, api, &deploy, args.detach).await

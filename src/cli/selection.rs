@@ -1,12 +1,7 @@
 //! Selects the environment and the pinned context of a command, before it runs.
-//!
-//! # Why
-//! A process runs one command, and every part of it that looks at the Compose file or at a cluster must make the same choice.
-//! So the choice is made once. A command with `--project` gets that option, which never falls back to another project's names.
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
-use std::sync::OnceLock;
 
 use clap::{ArgMatches, Command, CommandFactory as _};
 use mill_api::names::in_mill;
@@ -15,19 +10,16 @@ use mill_model::ProjectName;
 use mill_model::names::check_label;
 
 use super::Cli;
-use super::compose::ComposeFiles;
-use super::config_file::FILE;
-use super::connection::ConnectionArgs;
 use super::error::CliError;
 use super::hints::MACHINE_COMMANDS;
-
-static SELECTION: OnceLock<Selection> = OnceLock::new();
+use super::invocation::Invocation;
+use super::shell::Shell;
 
 #[derive(Debug, Default, Clone)]
 pub(super) struct Selection {
     pub(super) environment: Option<EnvironmentRequest>,
     /// The project of that environment.
-    project: Option<ProjectName>,
+    pub(super) project: Option<ProjectName>,
     pub(super) environments: Environments,
 }
 
@@ -35,22 +27,6 @@ pub(super) struct Selection {
 pub(super) struct CommandLine {
     pub(super) words: Vec<OsString>,
     pub(super) matches: ArgMatches,
-}
-
-pub(super) fn pinned_context() -> Option<&'static String> {
-    SELECTION.get()?.environments.context.as_ref()
-}
-
-/// Returns the environment that `--env` names.
-pub(super) fn environment() -> Option<EnvironmentRequest> {
-    SELECTION.get()?.environment.clone()
-}
-
-impl Selection {
-    /// Makes this the selection of the process.
-    pub(super) fn install(&self) {
-        SELECTION.get_or_init(|| self.clone());
-    }
 }
 
 impl CommandLine {
@@ -72,15 +48,6 @@ impl CommandLine {
         Some(self.values(id).pop()?.to_string_lossy().into_owned())
     }
 
-    pub(super) fn connection(&self) -> ConnectionArgs {
-        ConnectionArgs {
-            context: self.value("context"),
-            addr: self.value("addr"),
-            socket: self.values("socket").pop().map(PathBuf::from),
-            ..ConnectionArgs::default()
-        }
-    }
-
     /// Returns true if the command, or one above it, has an argument that `is_meant` selects.
     fn takes(&self, is_meant: impl Fn(&clap::Arg) -> bool) -> bool {
         let program = Cli::command();
@@ -99,8 +66,8 @@ impl CommandLine {
         self.value("project").or_else(|| self.value("project_option"))
     }
 
-    /// `files` are those of the working directory.
-    pub(super) fn select(&self, files: ComposeFiles) -> Result<Selection, CliError> {
+    /// `bare` has no selection yet.
+    pub(super) fn select(&self, bare: &Invocation) -> Result<Selection, CliError> {
         let environment =
             self.value("environment").map(|name| EnvironmentRequest { name, like: self.value("like") });
         let path = self.path();
@@ -113,9 +80,9 @@ impl CommandLine {
                 None => Ok(Selection::default()),
             };
         }
-        let environments = self.read_environments(files, environment.clone())?;
+        let environments = self.read_environments(bare, environment.clone())?;
         if !environments.projects.is_empty() {
-            self.refuse_misplaced_environment()?;
+            self.refuse_misplaced_environment(bare.shell())?;
         }
         let project = environment.as_ref().and(environments.selected.as_ref()).map(|it| it.project.clone());
         if let Some((project, named)) = project.as_ref().zip(self.named_project())
@@ -128,8 +95,8 @@ impl CommandLine {
     }
 
     /// `mill exec --env staging web` would pass on an unset variable, and run in production.
-    fn refuse_misplaced_environment(&self) -> Result<(), CliError> {
-        let looks_like_name = |text: &&str| check_label(text).is_ok() && std::env::var_os(text).is_none();
+    fn refuse_misplaced_environment(&self, shell: &Shell) -> Result<(), CliError> {
+        let looks_like_name = |text: &&str| check_label(text).is_ok() && !shell.variables.contains_key(*text);
         let variables = self.values("env");
         let Some(name) = variables.iter().filter_map(|text| text.to_str()).find(looks_like_name) else {
             return Ok(());
@@ -143,9 +110,10 @@ impl CommandLine {
 
     fn read_environments(
         &self,
-        mut files: ComposeFiles,
+        bare: &Invocation,
         asked: Option<EnvironmentRequest>,
     ) -> Result<Environments, CliError> {
+        let mut files = bare.compose_files();
         let request = &mut files.request;
         if self.reads_files() {
             request.files = self.values("files").into_iter().map(PathBuf::from).collect();
@@ -155,7 +123,7 @@ impl CommandLine {
         request.project = self.named_project();
         request.environment = asked;
         let here = &request.working_directory;
-        let has_config = self.path().first() != Some(&"compose") && here.join(FILE).exists();
+        let has_config = self.path().first() != Some(&"compose") && bare.has_config_file();
         let is_compose = match request.files.as_slice() {
             [] => !has_config,
             named => named.iter().all(|file| is_compose_file(&here.join(file))),
@@ -179,23 +147,11 @@ impl CommandLine {
             Err(findings) if !is_asked && !findings.texts.values().any(|text| may_pin_context(text)) => {
                 Ok(Environments::default())
             }
-            Err(_) if !is_asked && self.connection().is_explicit() => Ok(Environments::default()),
+            Err(_) if !is_asked && bare.connection().is_explicit() => Ok(Environments::default()),
             Err(findings) => Err(CliError::usage("the cluster and the project can't be selected")
                 .findings(findings)
                 .hint("fix the errors above; nothing was changed")),
         }
-    }
-
-    /// Returns the words with the environment's project, if the command finds its project by `--project`.
-    pub(super) fn with_project(&self, selection: &Selection) -> Option<Vec<OsString>> {
-        let project = selection.project.as_ref()?;
-        let has_option =
-            self.takes(|argument| argument.get_long() == Some("project") && argument.get_id() != "projects");
-        (has_option && !self.reads_files() && self.named_project().is_none()).then(|| {
-            let mut words = self.words.clone();
-            words.insert(1 + self.path().len(), format!("--project={project}").into());
-            words
-        })
     }
 }
 
@@ -220,23 +176,16 @@ mod tests {
     const COMPOSE: &str =
         "name: notes\nx-mill:\n  context: prod\n  environments: {staging: {context: test}}\nservices: {}";
 
-    /// Returns the pinned context and the command line that runs, or the error.
+    /// Returns the pinned context and the environment's project, or the error.
     fn selected(file: (&str, &str), typed: &str) -> String {
         let directory = tempfile::tempdir().unwrap();
         std::fs::write(directory.path().join(file.0), file.1).unwrap();
-        let mut files = ComposeFiles::here();
-        files.request.working_directory = directory.path().to_owned();
+        let shell = Invocation::in_directory(directory.path()).shell().clone();
         let words = format!("mill {typed}").split(' ').map(OsString::from).collect();
-        let line = parse(leading_options::move_behind_command(words, &Cli::command())).unwrap().line;
-        match line.select(files) {
-            Ok(selection) => {
-                let words = line.with_project(&selection).unwrap_or(line.words);
-                assert!(parse(words.clone()).is_ok(), "{words:?}");
-                format!(
-                    "{}: {}",
-                    selection.environments.context.unwrap_or_default(),
-                    words[1..].join(" ".as_ref() as &std::ffi::OsStr).display()
-                )
+        match parse(leading_options::move_behind_command(words, &Cli::command())).unwrap().resolve(shell) {
+            Ok(invocation) => {
+                let context = invocation.environments().context.as_deref().unwrap_or("-");
+                format!("{context} {}", invocation.project(None).map_or("-", ProjectName::as_str))
             }
             Err(error) => error.message,
         }
@@ -245,24 +194,21 @@ mod tests {
     #[test]
     fn environment_gives_each_command_its_context_and_its_project() {
         for (typed, expected) in [
-            ("nodes", "prod: nodes"),
-            ("up --env staging", "test: up --env staging"),
-            ("down -p notes-staging", "test: down -p notes-staging"),
-            ("rollback notes-staging", "test: rollback notes-staging"),
-            ("restart web --env staging", "test: restart --project=notes-staging web --env staging"),
-            ("secret set --env pr-1 KEY", "prod: secret set --project=notes-pr-1 --env pr-1 KEY"),
-            (
-                "--env staging run web --env A=1",
-                "test: run --project=notes-staging --environment staging web --env A=1",
-            ),
-            ("--env staging compose ps", "test: compose ps --environment staging"),
-            ("exec --env A=1 web -- sh", "prod: exec --env A=1 web -- sh"),
-            ("token create --role admin --env staging", "test: token create --role admin --env staging"),
+            ("nodes", "prod -"),
+            ("up --env staging", "test notes-staging"),
+            ("down -p notes-staging", "test -"),
+            ("rollback notes-staging", "test -"),
+            ("restart web --env staging", "test notes-staging"),
+            ("secret set --env pr-1 KEY", "prod notes-pr-1"),
+            ("--env staging run web --env A=1", "test notes-staging"),
+            ("--env staging compose ps", "test notes-staging"),
+            ("exec --env A=1 web -- sh", "prod -"),
+            ("token create --role admin --env staging", "test notes-staging"),
             (
                 "exec --env staging web -- sh",
                 "`--env staging` sets a container's variable here, which this shell doesn't have",
             ),
-            ("init root@host", ": init root@host"),
+            ("init root@host", "- -"),
             ("down --env staging -p notes", "`--env` selects the project `notes-staging`, not `notes`"),
             ("leave --env staging", "`mill leave` has no environment"),
         ] {
@@ -274,9 +220,9 @@ mod tests {
     fn broken_file_stops_a_command_only_if_it_may_pin_its_cluster() {
         let pinning = format!("{COMPOSE}\n[");
         for (file, typed, expected) in [
-            (("compose.yaml", "x-mill: {}\nservices: {web: {build: {context: ["), "nodes", ": nodes"),
+            (("compose.yaml", "x-mill: {}\nservices: {web: {build: {context: ["), "nodes", "- -"),
             (("compose.yaml", &pinning), "nodes", "the cluster and the project can't be selected"),
-            (("compose.yaml", &pinning), "nodes --context a", ": nodes --context a"),
+            (("compose.yaml", &pinning), "nodes --context a", "- -"),
             (("mill.kdl", ""), "deploy --env staging", "`--env` needs a Compose file"),
         ] {
             assert_eq!(selected(file, typed), expected);

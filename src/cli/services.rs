@@ -1,13 +1,13 @@
 //! Implements the `mill services` command.
 
 use clap::Args;
-use mill_api::Api;
 use mill_api::allocs::WorkloadKind;
 use mill_api::services::{Service, ServiceState};
 use mill_model::ProjectName;
 
 use super::connection::ConnectionArgs;
 use super::error::CliError;
+use super::invocation::Invocation;
 use super::ui::{Align, Colour, Table, Terminal, Ui, age, cores, image, memory};
 
 /// List services and tasks with their replicas and addresses
@@ -21,10 +21,16 @@ pub(crate) struct ServicesArgs {
     pub(crate) reach: ConnectionArgs,
 }
 
-pub(crate) async fn run(ui: &mut Ui<'_>, api: &Api, args: &ServicesArgs) -> Result<(), CliError> {
+pub(crate) async fn run(
+    ui: &mut Ui<'_>,
+    invocation: &Invocation,
+    args: &ServicesArgs,
+) -> Result<(), CliError> {
+    let api = &invocation.api()?;
     let mut services = api.services().await?;
-    services
-        .retain(|service| args.project.as_ref().is_none_or(|project| *project == service.workload.project));
+    services.retain(|service| {
+        invocation.project(args.project.as_ref()).is_none_or(|project| *project == service.workload.project)
+    });
     if services.is_empty() {
         ui.say("no services; `mill deploy -f FILE` deploys some")?;
     }

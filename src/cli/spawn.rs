@@ -13,6 +13,7 @@ use super::attach;
 use super::connection::ConnectionArgs;
 use super::error::CliError;
 use super::exec::task_input::InputMode;
+use super::invocation::Invocation;
 use super::names::ProjectOption;
 use super::ui::Ui;
 
@@ -112,15 +113,21 @@ impl ChangeArgs {
     }
 }
 
-pub(crate) async fn run(ui: &mut Ui<'_>, api: &Api, args: &SpawnArgs) -> Result<(), CliError> {
+pub(crate) async fn run(ui: &mut Ui<'_>, invocation: &Invocation, args: &SpawnArgs) -> Result<(), CliError> {
+    let api = &invocation.api()?;
     match args.wait {
-        true => spawn(ui, api, args).await.map_err(attach::of_mill),
-        false => spawn(ui, api, args).await,
+        true => spawn(ui, api, invocation, args).await.map_err(attach::of_mill),
+        false => spawn(ui, api, invocation, args).await,
     }
 }
 
-async fn spawn(ui: &mut Ui<'_>, api: &Api, args: &SpawnArgs) -> Result<(), CliError> {
-    let Workload { project, name } = find(api, &args.project.prefix(&args.name)?).await?;
+async fn spawn(
+    ui: &mut Ui<'_>,
+    api: &Api,
+    invocation: &Invocation,
+    args: &SpawnArgs,
+) -> Result<(), CliError> {
+    let Workload { project, name } = find(api, &args.project.prefix(invocation, &args.name)?).await?;
     let request = SpawnRequest {
         project: Some(project),
         task: Some(name),

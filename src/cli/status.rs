@@ -3,13 +3,13 @@
 use std::fmt::Write as _;
 
 use clap::Args;
-use mill_api::Api;
 use mill_api::nodes::NodeState;
 use mill_api::services::ServiceState;
 use mill_api::status::Status;
 
 use super::connection::ConnectionArgs;
 use super::error::CliError;
+use super::invocation::Invocation;
 use super::ui::{Colour, Terminal, Ui, age, count, printable};
 use super::{nodes, services};
 
@@ -22,9 +22,10 @@ pub(crate) struct StatusArgs {
     pub(crate) reach: ConnectionArgs,
 }
 
-pub(crate) async fn run(ui: &mut Ui<'_>, api: &Api, args: &StatusArgs) -> Result<(), CliError> {
+pub(crate) async fn run(ui: &mut Ui<'_>, invocation: &Invocation) -> Result<(), CliError> {
+    let api = &invocation.api()?;
     let status = api.status().await?;
-    args.reach.learn(&status.nodes);
+    invocation.connection().learn(&status.nodes);
     ui.answer_with_hints(&status, render)
 }
 

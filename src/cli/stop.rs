@@ -10,6 +10,7 @@ use mill_api::services::Service;
 use super::config_file::spec_here;
 use super::connection::ConnectionArgs;
 use super::error::CliError;
+use super::invocation::Invocation;
 use super::names::ProjectOption;
 use super::readiness::{self, Patience};
 use super::ui::Ui;
@@ -65,8 +66,11 @@ pub(crate) struct StartArgs {
     pub(crate) reach: ConnectionArgs,
 }
 
-pub(crate) async fn stop(ui: &mut Ui<'_>, api: &Api, args: &StopArgs) -> Result<(), CliError> {
-    let services = workload::services(api, &args.project.prefix_all(api, &args.names).await?).await?;
+pub(crate) async fn stop(ui: &mut Ui<'_>, invocation: &Invocation, args: &StopArgs) -> Result<(), CliError> {
+    let api = &invocation.api()?;
+    let services =
+        workload::services(api, invocation, &args.project.prefix_all(api, invocation, &args.names).await?)
+            .await?;
     stop_all(ui, api, &services, args.grace.get()).await
 }
 
@@ -89,9 +93,17 @@ pub(super) async fn stop_all(
     Ok(())
 }
 
-pub(crate) async fn start(ui: &mut Ui<'_>, api: &Api, args: &StartArgs) -> Result<(), CliError> {
-    let file = spec_here().ok();
-    for service in workload::services(api, &args.project.prefix_all(api, &args.names).await?).await? {
+pub(crate) async fn start(
+    ui: &mut Ui<'_>,
+    invocation: &Invocation,
+    args: &StartArgs,
+) -> Result<(), CliError> {
+    let api = &invocation.api()?;
+    let file = spec_here(invocation).ok();
+    for service in
+        workload::services(api, invocation, &args.project.prefix_all(api, invocation, &args.names).await?)
+            .await?
+    {
         let workload = &service.workload;
         crate::target_line::announce(ui, Some(&workload.project))?;
         let in_file = file

@@ -1,11 +1,9 @@
 //! Prints the cluster and the project that a command is about to change.
 
-use std::sync::{Mutex, OnceLock, PoisonError};
-
 use mill_model::ProjectName;
 
-use super::connection::ConnectionArgs;
 use super::error::CliError;
+use super::invocation::Invocation;
 use super::names::parse_volume;
 use super::selection::CommandLine;
 use super::ui::Ui;
@@ -57,14 +55,18 @@ const SETTING_COMMANDS: [(&str, &[&str]); 3] = [
     ("cert issuer", &["directory"]),
 ];
 
-static CONNECTION: OnceLock<ConnectionArgs> = OnceLock::new();
+/// The state of that line for one command.
+#[derive(Debug, Default, Clone)]
+pub struct TargetLine {
+    /// `None` if the command has no cluster.
+    cluster: Option<String>,
+    /// The last line that was printed. A command may change several things of one project.
+    printed: Option<String>,
+}
 
-/// The last line that was printed. A command may change several things of one project.
-static PRINTED: Mutex<String> = Mutex::new(String::new());
-
-/// Notes the cluster of the process, and prints it if the command line alone shows that it changes something.
-pub(super) fn begin(ui: &mut Ui<'_>, line: &CommandLine) -> Result<(), CliError> {
-    CONNECTION.get_or_init(|| line.connection());
+/// Notes the cluster of the command, and prints it if the command line alone shows that it changes something.
+pub(super) fn begin(ui: &mut Ui<'_>, invocation: &Invocation, line: &CommandLine) -> Result<(), CliError> {
+    ui.target_line.cluster = invocation.connection().describe();
     let path = line.path().join(" ");
     let sets =
         |(command, ids): &(&str, &[&str])| *command == path && ids.iter().any(|id| line.value(id).is_some());
@@ -76,11 +78,10 @@ pub(super) fn begin(ui: &mut Ui<'_>, line: &CommandLine) -> Result<(), CliError>
 }
 
 pub(crate) fn announce(ui: &mut Ui<'_>, project: Option<&ProjectName>) -> Result<(), CliError> {
-    let Some(cluster) = CONNECTION.get().and_then(ConnectionArgs::describe) else { return Ok(()) };
+    let Some(cluster) = &ui.target_line.cluster else { return Ok(()) };
     let line = project.map_or_else(|| cluster.clone(), |project| format!("{cluster}, project {project}"));
-    let before =
-        std::mem::replace(&mut *PRINTED.lock().unwrap_or_else(PoisonError::into_inner), line.clone());
-    if before == line { Ok(()) } else { ui.say(&line) }
+    let before = ui.target_line.printed.replace(line.clone());
+    if before.as_ref() == Some(&line) { Ok(()) } else { ui.say(&line) }
 }
 
 #[cfg(test)]

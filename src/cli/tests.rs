@@ -14,7 +14,7 @@ use tempfile::TempDir;
 use tokio::net::UnixListener;
 
 use super::fixtures::Screen;
-use super::usage_errors::{misread, wants_json};
+use super::usage_errors::{misread, usage, wants_json};
 use super::*;
 
 /// A cluster with one project, in this process. It does whatever it is asked to at once.
@@ -54,7 +54,8 @@ impl Cluster {
         if cli.json {
             screen = Screen::json();
         }
-        let result = run_on(&mut screen.ui(), &cli.command).await;
+        let shell = Invocation::in_directory(self.directory.path()).shell().clone();
+        let result = cli.execute(shell, &mut screen.ui()).await;
         (std::mem::take(&mut *self.asked.lock().unwrap()), screen.data(), result)
     }
 }
@@ -387,7 +388,7 @@ fn a_wrong_line_is_an_error_for_programs_too() {
         assert_eq!(error.exit, Exit::Usage);
         assert!(error.message.starts_with(message), "{error:?}");
         assert!(error.hint.as_ref().unwrap().contains(hint), "{error:?}");
-        let json: serde_json::Value = serde_json::from_str(&error.json()).unwrap();
+        let json: serde_json::Value = serde_json::from_str(&error.json(&ui::Scope::NONE)).unwrap();
         assert_eq!(json.pointer("/error/exit_code"), Some(&2.into()));
     }
     assert!(!wants_json(&["mill", "logs", "--", "--json"].map(OsString::from)));

@@ -1,11 +1,11 @@
 //! Implements the `mill undeploy` command.
 
 use clap::Args;
-use mill_api::Api;
 
 use super::connection::ConnectionArgs;
 use super::error::CliError;
 use super::follow;
+use super::invocation::Invocation;
 use super::ui::{Ui, count};
 
 /// Stop and remove a project
@@ -32,9 +32,15 @@ pub(crate) struct UndeployArgs {
     pub(crate) reach: ConnectionArgs,
 }
 
-pub(crate) async fn run(ui: &mut Ui<'_>, api: &Api, args: &UndeployArgs) -> Result<(), CliError> {
+pub(crate) async fn run(
+    ui: &mut Ui<'_>,
+    invocation: &Invocation,
+    args: &UndeployArgs,
+) -> Result<(), CliError> {
+    let api = &invocation.api()?;
     let project =
-        super::workload::project(api, args.project.as_deref().or(args.project_option.as_deref())).await?;
+        super::workload::project(api, invocation, args.project.as_deref().or(args.project_option.as_deref()))
+            .await?;
     crate::target_line::announce(ui, Some(&project.name))?;
     let all = usize::try_from(project.services.saturating_add(project.tasks)).unwrap_or(usize::MAX);
     let what = count(all, "service");

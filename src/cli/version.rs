@@ -6,9 +6,10 @@ use clap::Args;
 use mill_model::NodeName;
 use serde::Serialize;
 
-use super::connection::{ConnectionArgs, ConnectionTarget};
+use super::connection::{Connection, ConnectionArgs, ConnectionTarget};
 use super::error::CliError;
 use super::exit::Exit;
+use super::invocation::Invocation;
 use super::ui::{Terminal, Ui};
 
 /// The program sets it, so that a new commit doesn't rebuild this crate.
@@ -20,7 +21,7 @@ static VERSION: OnceLock<&str> = OnceLock::new();
 #[derive(Debug, Args)]
 pub(crate) struct VersionArgs {
     #[command(flatten)]
-    connection: ConnectionArgs,
+    pub(crate) connection: ConnectionArgs,
 }
 
 #[derive(Serialize)]
@@ -44,8 +45,8 @@ pub(crate) fn own() -> &'static str {
     VERSION.get().unwrap_or(&env!("CARGO_PKG_VERSION"))
 }
 
-pub(crate) async fn run(ui: &mut Ui<'_>, args: &VersionArgs) -> Result<(), CliError> {
-    let server = server_version(&args.connection).await;
+pub(crate) async fn run(ui: &mut Ui<'_>, invocation: &Invocation) -> Result<(), CliError> {
+    let server = server_version(invocation.connection()).await;
     // With `--json`, an error is the only document on stdout.
     if server.is_ok() || !ui.json {
         let versions = Versions { client: own(), server: server.as_ref().ok().cloned().flatten() };
@@ -55,7 +56,7 @@ pub(crate) async fn run(ui: &mut Ui<'_>, args: &VersionArgs) -> Result<(), CliEr
 }
 
 /// Returns `None` on a machine that has neither a daemon nor a context.
-async fn server_version(connection: &ConnectionArgs) -> Result<Option<ServerVersion>, CliError> {
+async fn server_version(connection: Connection<'_>) -> Result<Option<ServerVersion>, CliError> {
     match connection.way() {
         // This route also answers before `mill init`.
         Ok(ConnectionTarget::Socket(_)) => {

@@ -3,12 +3,12 @@
 use std::fmt::Write as _;
 
 use clap::Args;
-use mill_api::Api;
 use mill_api::allocs::WorkloadKind;
 use mill_api::why::{Reason, RefusedCalls, Why};
 
 use super::connection::ConnectionArgs;
 use super::error::CliError;
+use super::invocation::Invocation;
 use super::names::ProjectOption;
 use super::ui::{Colour, Terminal, Ui, age, count, duration, printable};
 use super::{allocs, services};
@@ -27,8 +27,10 @@ pub(crate) struct WhyArgs {
     pub(crate) reach: ConnectionArgs,
 }
 
-pub(crate) async fn run(ui: &mut Ui<'_>, api: &Api, args: &WhyArgs) -> Result<(), CliError> {
-    let workload = super::workload::find(api, &args.project.prefix(&args.name)?).await?;
+pub(crate) async fn run(ui: &mut Ui<'_>, invocation: &Invocation, args: &WhyArgs) -> Result<(), CliError> {
+    let api = &invocation.api()?;
+    let workload =
+        super::workload::find(api, invocation, &args.project.prefix(invocation, &args.name)?).await?;
     let why = api.why(&workload).await?;
     ui.answer_with_hints(&why, render)
 }

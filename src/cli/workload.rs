@@ -13,10 +13,11 @@ use mill_model::{AllocId, Phase, ProjectName, ProjectSpec, Workload, WorkloadNam
 use super::config_file::{FILE, ProjectHere, SourceArgs};
 use super::error::CliError;
 use super::exit::Exit;
+use super::invocation::Invocation;
 
 /// The service or task called `name`, also if only ended allocs are left of it.
-pub(crate) async fn find(api: &Api, name: &str) -> Result<Workload, CliError> {
-    let name = &qualified(api, name).await?;
+pub(crate) async fn find(api: &Api, invocation: &Invocation, name: &str) -> Result<Workload, CliError> {
+    let name = &qualified(api, invocation, name).await?;
     let find = |workloads| NameIndex { workloads, ..NameIndex::default() }.workload(name);
     let services = api.services().await?;
     let unknown = match find(services.into_iter().map(|service| service.workload).collect()) {
@@ -56,20 +57,28 @@ pub(crate) async fn running(api: &Api, service: &Workload) -> Result<Vec<Alloc>,
     Ok(allocs)
 }
 
-pub(crate) async fn find_all(api: &Api, names: &[String]) -> Result<Vec<Workload>, CliError> {
+pub(crate) async fn find_all(
+    api: &Api,
+    invocation: &Invocation,
+    names: &[String],
+) -> Result<Vec<Workload>, CliError> {
     let mut found = vec![];
     for name in names {
-        found.push(find(api, name).await?);
+        found.push(find(api, invocation, name).await?);
     }
     Ok(found)
 }
 
 /// The services that are named. Without a name, those of the project whose file is here, each after its dependencies.
-pub(crate) async fn services(api: &Api, names: &[String]) -> Result<Vec<Service>, CliError> {
+pub(crate) async fn services(
+    api: &Api,
+    invocation: &Invocation,
+    names: &[String],
+) -> Result<Vec<Service>, CliError> {
     let mut all = api.services().await?;
     let wanted = match names {
-        [] => in_start_order(&super::config_file::spec_here()?),
-        _ => find_all(api, names).await?,
+        [] => in_start_order(&super::config_file::spec_here(invocation)?),
+        _ => find_all(api, invocation, names).await?,
     };
     all.retain(|service| {
         wanted.contains(&service.workload) && (!names.is_empty() || service.kind == WorkloadKind::Service)
@@ -97,9 +106,9 @@ pub(crate) fn in_start_order(spec: &ProjectSpec) -> Vec<Workload> {
 }
 
 /// Puts the project of the config file here before a name, if the cluster has such a service or task of that project.
-pub(crate) async fn qualified(api: &Api, name: &str) -> Result<String, CliError> {
+pub(crate) async fn qualified(api: &Api, invocation: &Invocation, name: &str) -> Result<String, CliError> {
     // A file that is being edited doesn't stop a command that needs none.
-    let project = ProjectHere::find().ok().and_then(|here| here.name(|_| true));
+    let project = ProjectHere::find(invocation).ok().and_then(|here| here.name(|_| true));
     // `app_db` of a Compose file is `app-db` here.
     let in_mill = likeness(name).filter(|_| !name.contains(['/', ':'])).and_then(|name| name.parse().ok());
     let Some(here) = project.zip(in_mill).map(|(project, name)| Workload { project, name }) else {
@@ -110,8 +119,12 @@ pub(crate) async fn qualified(api: &Api, name: &str) -> Result<String, CliError>
 }
 
 /// The services and tasks of the Compose file here, as they are deployed. `None` if there are none.
-pub(crate) async fn of_compose_file(api: &Api) -> Result<Option<Vec<Service>>, CliError> {
-    let Ok(ProjectHere::Compose(project) | ProjectHere::Environment(project)) = ProjectHere::find() else {
+pub(crate) async fn of_compose_file(
+    api: &Api,
+    invocation: &Invocation,
+) -> Result<Option<Vec<Service>>, CliError> {
+    let Ok(ProjectHere::Compose(project) | ProjectHere::Environment(project)) = ProjectHere::find(invocation)
+    else {
         return Ok(None);
     };
     let mut services = api.services().await?;
@@ -120,21 +133,31 @@ pub(crate) async fn of_compose_file(api: &Api) -> Result<Option<Vec<Service>>, C
 }
 
 /// The project called `name`; without a name that of the config file here, else the only one.
-pub(crate) async fn project(api: &Api, name: Option<&str>) -> Result<Project, CliError> {
+pub(crate) async fn project(
+    api: &Api,
+    invocation: &Invocation,
+    name: Option<&str>,
+) -> Result<Project, CliError> {
     let projects = api.projects().await?;
     let here = match name {
         Some(_) => None,
-        None => ProjectHere::find()?.name(|here| projects.iter().any(|project| project.name == *here)),
+        None => {
+            ProjectHere::find(invocation)?.name(|here| projects.iter().any(|project| project.name == *here))
+        }
     };
     choose(projects, name, here.as_ref())
 }
 
 /// The project of a config file that was named, or is here; else the only one.
-pub(crate) async fn project_of(api: &Api, source: &SourceArgs) -> Result<Project, CliError> {
+pub(crate) async fn project_of(
+    api: &Api,
+    invocation: &Invocation,
+    source: &SourceArgs,
+) -> Result<Project, CliError> {
     if *source == SourceArgs::default() {
-        return project(api, None).await;
+        return project(api, invocation, None).await;
     }
-    let here = source.whose()?;
+    let here = source.whose(invocation)?;
     choose(api.projects().await?, None, here.as_ref())
 }
 

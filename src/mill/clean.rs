@@ -198,6 +198,7 @@ mod tests {
             talk_terminal: Terminal::plain(),
             live: false,
             asks: None,
+            target_line: mill_cli::ui::TargetLine::default(),
             json: false,
         };
         let result = run(&mut ui, machine.clone(), &args).await;

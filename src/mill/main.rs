@@ -26,7 +26,7 @@ use std::process::ExitCode;
 
 #[cfg(not(target_os = "linux"))]
 use client_only as node;
-use mill_cli::{CliError, Exit, Invocation};
+use mill_cli::{CliError, Exit, Parsed};
 
 /// The version, with the commit as SemVer build metadata.
 const VERSION: &str = env!("MILL_BUILD_VERSION");
@@ -38,11 +38,9 @@ fn main() -> ExitCode {
         return exit.into();
     }
     let exit = match mill_cli::read(std::env::args_os()) {
-        Invocation::Client(client) => block_on(mill_cli::run(&client)),
-        Invocation::Node(command) => {
-            node::run(&command).unwrap_or_else(|error| mill_cli::report(&error, false))
-        }
-        Invocation::Over(exit) => exit,
+        Parsed::Client(client) => block_on(client.run()),
+        Parsed::Node(command) => node::run(&command).unwrap_or_else(|error| mill_cli::report(&error, false)),
+        Parsed::Over(exit) => exit,
     };
     exit.into()
 }

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use crate::settings::{DATA_DIR, NodeConfig, PLANE_SOCKET, PlaneStarter, RunMode, Sources};
-use mill_cli::{CONFIG_FILE, Exit, Invocation, NodeArgs, NodeCommand, SOCKET};
+use mill_cli::{CONFIG_FILE, Exit, NodeArgs, NodeCommand, Parsed, SOCKET};
 
 const DAEMON: &str = include_str!("package/mill.service");
 const PLANE: &str = include_str!("package/mill-plane.service");
@@ -22,7 +22,7 @@ fn invocation(unit: &str) -> NodeCommand {
     let installed = MANIFEST.lines().find(|line| line.contains("target/release/mill\"")).unwrap();
     let folder = command.strip_prefix('/').and_then(|path| path.split_once("mill ")).unwrap().0;
     assert!(installed.contains(&format!("\"{folder}\"")), "{installed}");
-    let Invocation::Node(command) = mill_cli::read(command.split(' ').map(Into::into)) else {
+    let Parsed::Node(command) = mill_cli::read(command.split(' ').map(Into::into)) else {
         panic!("{command}")
     };
     command

@@ -21,6 +21,7 @@ use super::connection::ConnectionArgs;
 use super::error::CliError;
 use super::exit::Exit;
 use super::init::{no_daemon, unanswered};
+use super::invocation::Invocation;
 use super::secret_input::SecretSource;
 use super::ui::Ui;
 use super::volume::backups;
@@ -113,8 +114,8 @@ impl BackupArgs {
     }
 }
 
-pub(crate) async fn run(ui: &mut Ui<'_>, args: &BackupArgs) -> Result<(), CliError> {
-    let api = args.reach().api();
+pub(crate) async fn run(ui: &mut Ui<'_>, invocation: &Invocation, args: &BackupArgs) -> Result<(), CliError> {
+    let api = invocation.api();
     match &args.command {
         BackupCommand::Create(args) => create(ui, &api.map_err(no_daemon)?, args).await,
         BackupCommand::Restore(args) => restore::run(ui, &api.map_err(no_daemon)?, args).await,

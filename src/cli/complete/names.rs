@@ -11,8 +11,9 @@ use mill_api::volumes::Volume;
 use mill_api::{Api, ClientError};
 use mill_model::Workload;
 
-use crate::connection::ConnectionArgs;
+use crate::connection::{Connection, ConnectionArgs};
 use crate::contexts::{self, Contexts};
+use crate::shell::Shell;
 
 /// Time limit for a shell that waits for names. With a longer one, the user would think that the shell hangs.
 const DEADLINE: Duration = Duration::from_millis(300);
@@ -132,8 +133,15 @@ impl Names {
     pub(super) fn that_begin(self, current: &str, reach: &ConnectionArgs) -> Vec<NameWithHelp> {
         let all = match self {
             Self::Contexts => contexts(),
-            _ => in_time(async { Box::pin(self.ask(current, &reach.api().ok()?)).await.ok() })
-                .unwrap_or_default(),
+            _ => in_time(async {
+                Box::pin(self.ask(
+                    current,
+                    &Connection { args: reach, shell: &Shell::of_process(), pinned: None }.api().ok()?,
+                ))
+                .await
+                .ok()
+            })
+            .unwrap_or_default(),
         };
         let mut seen = BTreeSet::new();
         all.into_iter().filter(|(name, _)| name.starts_with(current) && seen.insert(name.clone())).collect()

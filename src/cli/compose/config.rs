@@ -11,6 +11,7 @@ use super::convert::conclude;
 use crate::config_file::SourceArgs;
 use crate::error::CliError;
 use crate::exit::Exit;
+use crate::invocation::Invocation;
 use crate::ui::Ui;
 
 /// Print the resolved Compose file
@@ -61,8 +62,13 @@ struct ListOptions {
     all_profiles: bool,
 }
 
-pub(super) fn run(ui: &mut Ui<'_>, source: &SourceArgs, args: &ConfigArgs) -> Result<(), CliError> {
-    let mut files = source.and(&args.source).compose_files()?;
+pub(super) fn run(
+    ui: &mut Ui<'_>,
+    invocation: &Invocation,
+    source: &SourceArgs,
+    args: &ConfigArgs,
+) -> Result<(), CliError> {
+    let mut files = source.and(&args.source).compose_files(invocation)?;
     files.request.services.clone_from(&args.named);
     let model = files.read()?;
     conclude(ui, &files, model.findings())?;

@@ -12,6 +12,7 @@ use super::ComposeFiles;
 use crate::config_file::SourceArgs;
 use crate::error::{CliError, draw};
 use crate::exit::Exit;
+use crate::invocation::Invocation;
 use crate::ui::Ui;
 
 /// Convert a Compose file to mill.kdl
@@ -29,8 +30,13 @@ pub(super) struct ConvertArgs {
     output: Option<PathBuf>,
 }
 
-pub(super) fn run(ui: &mut Ui<'_>, source: &SourceArgs, args: &ConvertArgs) -> Result<(), CliError> {
-    let files = source.and(&args.source).compose_files()?;
+pub(super) fn run(
+    ui: &mut Ui<'_>,
+    invocation: &Invocation,
+    source: &SourceArgs,
+    args: &ConvertArgs,
+) -> Result<(), CliError> {
+    let files = source.and(&args.source).compose_files(invocation)?;
     let model = files.read()?;
     let beside = args
         .output

@@ -65,7 +65,7 @@ pub(super) struct RmArgs {
 }
 
 pub(super) async fn down(ui: &mut Ui<'_>, target: &Target<'_>, args: &DownArgs) -> Result<(), CliError> {
-    let api = target.reach.api()?;
+    let api = target.invocation.api()?;
     target.confirm_identity(ui, args.yes).await?;
     let mut named = args.services.clone();
     for service in &target.services {
@@ -84,7 +84,7 @@ pub(super) async fn down(ui: &mut Ui<'_>, target: &Target<'_>, args: &DownArgs) 
     let is_whole = removed == all && (named.is_empty() || !all.is_empty());
     if is_whole || !removed.is_empty() {
         let services = if is_whole { BTreeSet::new() } else { removed };
-        confirm_outage(ui, target.reach, &target.project, &services, args.yes).await?;
+        confirm_outage(ui, target.invocation, &target.project, &services, args.yes).await?;
         let request = RemoveRequest { services, grace: args.grace.get() };
         on_stderr(ui, async |ui| remove(ui, &api, &target.project, &request).await).await?;
     }
@@ -156,7 +156,7 @@ fn declared_volumes(
 }
 
 pub(super) async fn rm(ui: &mut Ui<'_>, target: &Target<'_>, args: &RmArgs) -> Result<(), CliError> {
-    let api = target.reach.api()?;
+    let api = target.invocation.api()?;
     let containers = Containers::of(&api, &target.project).await?.current;
     let mut services = target.deployed(&api, &args.services).await?;
     services.retain(|service| {

@@ -81,14 +81,14 @@ async fn selected(
     names.iter().try_for_each(|name| find_service(&target.services, name).map(drop))?;
     let mut files = target.files()?;
     // An image's name may have stored variables.
-    files.look_up(target.reach).await?;
+    files.look_up(target.invocation).await?;
     files.request.services = names.to_vec();
     files.request.skips_dependencies = !has_dependencies;
     Ok(files.read()?.summaries().into_iter().filter(|service| service.is_selected).collect())
 }
 
 pub(super) async fn pull(ui: &mut Ui<'_>, target: &Target<'_>, args: &PullArgs) -> Result<(), CliError> {
-    let api = target.reach.api()?;
+    let api = target.invocation.api()?;
     let is_built = |service: &ServiceSummary| {
         let builds = |other: &ServiceSummary| {
             other.is_built && matches!(other.pull_policy.as_str(), "" | "build" | "never")
@@ -144,7 +144,7 @@ pub(super) async fn build(ui: &mut Ui<'_>, target: &Target<'_>, args: &BuildArgs
         ComposeChanges { skips_dependencies: true, overrides: Some(json!({"services": overrides})) };
     let mut deployment = target.deployment(&FileArgs::default(), &names, &changes).await?;
     deployment.request.file_images.clear();
-    let api = target.reach.api()?;
+    let api = target.invocation.api()?;
     let builds = PendingBuilds::find(&api, &mut deployment, &image::BuildArgs::forced()).await?;
     on_stderr(ui, async |ui| builds.run(ui, &api, &mut deployment).await).await
 }

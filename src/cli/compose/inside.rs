@@ -66,20 +66,20 @@ pub(super) fn service_and_command(words: &[String]) -> (&str, &[String]) {
 }
 
 pub(super) async fn exec(target: &Target<'_>, args: &ExecArgs) -> Result<(), CliError> {
-    let (api, (service, command)) = (target.reach.api()?, service_and_command(&args.words));
+    let (api, (service, command)) = (target.invocation.api()?, service_and_command(&args.words));
     let replica = workload::replica(&api, &target.workload(service)?, args.index).await?;
     exec::run_in(&api, replica.as_str(), command, &args.options).await
 }
 
 pub(super) async fn cp(ui: &mut Ui<'_>, target: &Target<'_>, args: &CpArgs) -> Result<(), CliError> {
-    let api = &target.reach.api()?;
+    let api = &target.invocation.api()?;
     let find =
         async |name: &str| Ok(workload::replica(api, &target.workload(name)?, args.index).await?.to_string());
     cp::copy(ui, api, &args.paths, find).await
 }
 
 pub(super) async fn logs(ui: &mut Ui<'_>, target: &Target<'_>, args: &LogsArgs) -> Result<(), CliError> {
-    let (api, never) = (target.reach.api()?, std::future::pending::<()>());
+    let (api, never) = (target.invocation.api()?, std::future::pending::<()>());
     let shown = LogSelection { services: &args.services, index: args.index, options: &args.options };
     show_logs(ui, &api, target, shown, never).await.map(drop)
 }

@@ -11,9 +11,9 @@ use serde_json::{Value, json};
 
 use super::containers::{Containers, address, deployed_spec, exit_code, published, state};
 use super::{Target, template};
-use crate::connection::ConnectionArgs;
 use crate::error::CliError;
 use crate::exit::Exit;
+use crate::invocation::Invocation;
 use crate::ui::{Ui, age, image};
 
 const PS_TABLE: &str =
@@ -102,16 +102,17 @@ pub(super) struct PortArgs {
 /// Lists a project's containers for `mill ps`.
 pub(crate) async fn list_containers(
     ui: &mut Ui<'_>,
-    reach: &ConnectionArgs,
+    invocation: &Invocation,
     project: ProjectName,
     args: &PsArgs,
 ) -> Result<(), CliError> {
-    ps(ui, &Target::of_project(project, reach), args).await
+    ps(ui, &Target::of_project(project, invocation), args).await
 }
 
 pub(super) async fn ps(ui: &mut Ui<'_>, target: &Target<'_>, args: &PsArgs) -> Result<(), CliError> {
     let named: Vec<_> = args.named.iter().map(|name| target.workload(name)).collect::<Result<_, _>>()?;
-    let Containers { spec, mut current, .. } = Containers::of(&target.reach.api()?, &target.project).await?;
+    let Containers { spec, mut current, .. } =
+        Containers::of(&target.invocation.api()?, &target.project).await?;
     let states: Vec<&str> = args.status.iter().chain(&args.filter).map(String::as_str).collect();
     current.retain(|alloc| {
         let is_listed = match states.as_slice() {
@@ -207,8 +208,8 @@ fn status(alloc: &Alloc, health: &str, now: Timestamp) -> String {
     }
 }
 
-pub(super) async fn ls(ui: &mut Ui<'_>, reach: &ConnectionArgs, args: &LsArgs) -> Result<(), CliError> {
-    let api = reach.api()?;
+pub(super) async fn ls(ui: &mut Ui<'_>, invocation: &Invocation, args: &LsArgs) -> Result<(), CliError> {
+    let api = invocation.api()?;
     let mut rows = vec![];
     for project in api.projects().await? {
         let mut containers = Containers::of(&api, &project.name).await?.current;
@@ -235,7 +236,7 @@ pub(super) async fn ls(ui: &mut Ui<'_>, reach: &ConnectionArgs, args: &LsArgs) -
 
 pub(super) async fn port(ui: &mut Ui<'_>, target: &Target<'_>, args: &PortArgs) -> Result<(), CliError> {
     let workload = target.workload(&args.service)?;
-    let spec = deployed_spec(&target.reach.api()?, &target.project).await?;
+    let spec = deployed_spec(&target.invocation.api()?, &target.project).await?;
     let Some(service) =
         spec.as_ref().and_then(|spec| spec.service(&workload.name)).filter(|it| it.replicas > 0)
     else {

@@ -21,6 +21,9 @@ mod target;
 mod template;
 mod up;
 
+use std::cell::RefCell;
+use std::io;
+
 use clap::{Args, Subcommand};
 
 pub(crate) use self::disk::Disk;
@@ -32,6 +35,7 @@ use super::config_file::SourceArgs;
 use super::connection::ConnectionArgs;
 use super::error::CliError;
 use super::exit::Exit;
+use super::invocation::Invocation;
 use super::ui::Ui;
 
 /// The version of Docker Compose whose commands these follow. Scripts check for at least 2.
@@ -62,7 +66,7 @@ pub(crate) struct ComposeArgs {
     all_resources: u8,
 
     #[command(flatten)]
-    reach: ConnectionArgs,
+    pub(crate) reach: ConnectionArgs,
 
     #[command(subcommand)]
     command: ComposeCommand,
@@ -109,18 +113,26 @@ struct VersionArgs {
     format: Option<String>,
 }
 
-pub(crate) async fn run(ui: &mut Ui<'_>, args: &ComposeArgs) -> Result<(), CliError> {
+pub(crate) async fn run(
+    ui: &mut Ui<'_>,
+    invocation: &Invocation,
+    args: &ComposeArgs,
+) -> Result<(), CliError> {
     match &args.command {
-        ComposeCommand::Config(own) => config::run(ui, &args.source, own),
-        ComposeCommand::Convert(own) => convert::run(ui, &args.source, own),
+        ComposeCommand::Config(own) => config::run(ui, invocation, &args.source, own),
+        ComposeCommand::Convert(own) => convert::run(ui, invocation, &args.source, own),
         ComposeCommand::Version(own) => version(ui, own),
-        ComposeCommand::Ls(own) => list::ls(ui, &args.reach, own).await.map_err(as_docker),
-        _ => Box::pin(run_on_project(ui, args)).await.map_err(as_docker),
+        ComposeCommand::Ls(own) => list::ls(ui, invocation, own).await.map_err(as_docker),
+        _ => Box::pin(run_on_project(ui, invocation, args)).await.map_err(as_docker),
     }
 }
 
-async fn run_on_project(ui: &mut Ui<'_>, args: &ComposeArgs) -> Result<(), CliError> {
-    let target = &Target::find(&args.source, &args.reach)?;
+async fn run_on_project(
+    ui: &mut Ui<'_>,
+    invocation: &Invocation,
+    args: &ComposeArgs,
+) -> Result<(), CliError> {
+    let target = &Target::find(&args.source, invocation)?;
     if args.command.changes_project() {
         crate::target_line::announce(ui, Some(&target.project))?;
     }
@@ -157,17 +169,30 @@ pub(super) fn as_docker(error: CliError) -> CliError {
 
 /// Runs a step whose answers a script doesn't expect on stdout.
 async fn on_stderr<T>(ui: &mut Ui<'_>, step: impl AsyncFnOnce(&mut Ui<'_>) -> T) -> T {
-    let mut stderr = std::io::stderr();
+    let stderr = RefCell::new(&mut *ui.talk);
     let mut inner = Ui {
-        data: &mut stderr,
-        talk: &mut *ui.talk,
+        data: &mut SharedWriter(&stderr),
+        talk: &mut SharedWriter(&stderr),
         data_terminal: ui.talk_terminal.clone(),
         talk_terminal: ui.talk_terminal.clone(),
         live: ui.live,
-        asks: ui.asks.as_deref_mut().map(|input| -> &mut dyn std::io::BufRead { input }),
+        asks: ui.asks.as_deref_mut().map(|input| -> &mut dyn io::BufRead { input }),
         json: ui.json,
+        target_line: ui.target_line.clone(),
     };
     step(&mut inner).await
+}
+
+struct SharedWriter<'a, W>(&'a RefCell<W>);
+
+impl<W: io::Write> io::Write for SharedWriter<'_, W> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0.borrow_mut().write(bytes)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.0.borrow_mut().flush()
+    }
 }
 
 fn version(ui: &mut Ui<'_>, args: &VersionArgs) -> Result<(), CliError> {

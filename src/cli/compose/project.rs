@@ -13,10 +13,10 @@ use mill_model::compose::{DeployedProject, ProjectOrigin};
 
 use super::Disk;
 use crate::config_file::ComposeChanges;
-use crate::connection::ConnectionArgs;
 use crate::error::CliError;
-use crate::node_args::SOCKET;
-use crate::{attachments, env, selection};
+use crate::invocation::Invocation;
+use crate::shell::Shell;
+use crate::{attachments, env};
 
 /// The files of a project, before they are read.
 #[derive(Debug, Clone)]
@@ -33,22 +33,6 @@ pub(crate) struct ComposeProject {
 }
 
 impl ComposeFiles {
-    /// The project of the working directory, with the shell's variables.
-    pub(crate) fn here() -> Self {
-        let variables = std::env::vars_os()
-            .filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()));
-        let working_directory = std::env::current_dir().unwrap_or_else(|_| PathBuf::from("/"));
-        Self {
-            request: Request {
-                working_directory,
-                variables: variables.collect(),
-                environment: selection::environment(),
-                ..Request::default()
-            },
-            disk: Disk::default(),
-        }
-    }
-
     pub(crate) fn change(&mut self, changes: &ComposeChanges) {
         let path = self.request.working_directory.join("command line");
         // A value from the command line is text, and no place for variables.
@@ -68,12 +52,12 @@ impl ComposeFiles {
     }
 
     /// Asks the cluster for the project's state and variables, which later reads take into account. Returns false if the node is too old to tell.
-    pub(crate) async fn look_up(&mut self, reach: &ConnectionArgs) -> Result<bool, CliError> {
+    pub(crate) async fn look_up(&mut self, invocation: &Invocation) -> Result<bool, CliError> {
         let model = self.read()?;
         let Some(project) = model.project() else { return Ok(true) };
         let is_undefined = model.environment().is_some_and(|it| it.kind == EnvironmentKind::Undefined);
-        let api = reach.api()?;
-        if reach.is_on_node() && api.daemon().await?.state == DaemonState::Idle {
+        let api = invocation.api()?;
+        if invocation.connection().is_on_node() && api.daemon().await?.state == DaemonState::Idle {
             return Ok(true);
         }
         let Some(state) = api.project_state(&project).await? else { return Ok(false) };
@@ -82,7 +66,7 @@ impl ComposeFiles {
             asked.like = preview.map(|preview| preview.like.clone());
         }
         self.request.deployed = state;
-        self.request.production_paths = production_paths(&api, &model).await?;
+        self.request.production_paths = production_paths(&api, invocation.shell(), &model).await?;
         self.request.stored = Box::pin(env::stored::for_model(&api, &project, &self.read()?)).await?;
         Ok(true)
     }
@@ -156,7 +140,7 @@ impl ComposeProject {
 }
 
 /// Returns the paths that production mounts, if the model is that of another environment.
-async fn production_paths(api: &Api, model: &Model) -> Result<Vec<PathBuf>, CliError> {
+async fn production_paths(api: &Api, shell: &Shell, model: &Model) -> Result<Vec<PathBuf>, CliError> {
     let Some(production) = model.production() else { return Ok(vec![]) };
     let state = match api.project_state(production).await {
         Err(ClientError::Refused(refusal)) if refusal.code == Code::Forbidden => None,
@@ -164,7 +148,7 @@ async fn production_paths(api: &Api, model: &Model) -> Result<Vec<PathBuf>, CliE
     };
     let Some(state) = state else {
         // A token for some projects may not see production. On a node, any directory of the project may be live then.
-        let may_be_live = Path::new(SOCKET).exists() && api.call(WHOAMI, &(), &()).await?.projects.is_some();
+        let may_be_live = shell.node_socket.exists() && api.call(WHOAMI, &(), &()).await?.projects.is_some();
         return Ok(may_be_live.then(|| model.directory().to_owned()).into_iter().collect());
     };
 

@@ -9,25 +9,25 @@ use mill_model::Workload;
 
 use super::ComposeFiles;
 use crate::config_file::{Deployment, FileArgs};
-use crate::connection::ConnectionArgs;
 use crate::error::CliError;
 use crate::image::PendingFiles;
+use crate::invocation::Invocation;
 use crate::ui::Ui;
 
 /// Begins a restart that uploads the service's files. `None` if it has none, or if they can't be uploaded; that causes a warning.
 pub(crate) async fn begin(
     ui: &mut Ui<'_>,
-    reach: &ConnectionArgs,
+    invocation: &Invocation,
     files: Option<ComposeFiles>,
     service: &Workload,
     grace: Option<Duration>,
 ) -> Result<Option<Deploy>, CliError> {
-    let reason = match read_service(files, reach, service).await {
+    let reason = match read_service(files, invocation, service).await {
         None => return Ok(None),
         Some(Err(error)) => error.message,
         Some(Ok(deployment)) => {
             let Some(mut deployment) = with_mounted_files(deployment, service) else { return Ok(None) };
-            let api = reach.api()?;
+            let api = invocation.api()?;
             let upload = async {
                 PendingFiles::find(&api, &mut deployment).await?.upload(ui, &api, &mut deployment).await
             };
@@ -49,14 +49,14 @@ pub(crate) async fn begin(
 /// Converts the service. `None` if the files here don't define it.
 async fn read_service(
     files: Option<ComposeFiles>,
-    reach: &ConnectionArgs,
+    invocation: &Invocation,
     service: &Workload,
 ) -> Option<Result<Deployment, CliError>> {
     let mut files = files?;
     let model = files.read().ok().filter(|model| model.project().as_ref() == Some(&service.project))?;
     let key = model.summaries().into_iter().find(|summary| summary.name == service.name)?.key;
     files.request.skips_dependencies = true;
-    Some(FileArgs::default().read_compose(files, &[key], reach).await)
+    Some(FileArgs::default().read_compose(files, &[key], invocation).await)
 }
 
 /// Returns the deployment, if the service mounts local files and was deployed from this directory.

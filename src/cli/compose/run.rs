@@ -117,7 +117,7 @@ async fn begin(
     let name = args.name.as_deref().map(|name| in_mill(name).parse()).transpose();
     let name = name.map_err(|error| CliError::usage("`--name` isn't a valid name").source(&error))?;
     let volumes = args.changes.volumes(&files.request.working_directory, files.read()?.directory());
-    if !target.reach.is_on_node() {
+    if !target.invocation.connection().is_on_node() {
         refuse_writable_paths(&volumes)?;
     }
     let changes = ComposeChanges {
@@ -129,13 +129,14 @@ async fn begin(
         .iter()
         .filter_map(|volume| Some(volume.split_once(':')?.0))
         .filter(|source| source.starts_with('/'));
-    let granted =
-        paths.filter(|_| target.reach.is_on_node()).map(|source| format!("{}={source}", service.name));
+    let granted = paths
+        .filter(|_| target.invocation.connection().is_on_node())
+        .map(|source| format!("{}={source}", service.name));
     let mut deployment = target
         .deployment(&FileArgs::granting(granted.collect()), std::slice::from_ref(&service.key), &changes)
         .await?;
     deployment.choose_images(Pull { option: args.pull, keeps_by_default: true });
-    let api = connect(ui, target.reach, false).await?;
+    let api = connect(ui, target.invocation, false).await?;
     deployment.require_state()?;
     target.confirm_identity(ui, false).await?;
     let builds = PendingBuilds::find(&api, &mut deployment, &args.build.reusing_latest()).await?;

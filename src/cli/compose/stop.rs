@@ -64,7 +64,7 @@ pub(super) struct KillArgs {
 }
 
 pub(super) async fn start(ui: &mut Ui<'_>, target: &Target<'_>, args: &StartArgs) -> Result<(), CliError> {
-    let api = target.reach.api()?;
+    let api = target.invocation.api()?;
     let mut names = args.services.clone();
     // Dependencies come first in the list, so one pass from its end finds them all.
     for service in target.services.iter().rev() {
@@ -126,7 +126,7 @@ pub(super) async fn stop_named(
     names: &[String],
     grace: Option<Duration>,
 ) -> Result<(), CliError> {
-    let api = target.reach.api()?;
+    let api = target.invocation.api()?;
     let services = target.deployed_services(&api, names).await?;
     on_stderr(ui, async |ui| stop_all(ui, &api, &services, grace).await).await
 }
@@ -136,11 +136,11 @@ pub(super) async fn restart(
     target: &Target<'_>,
     args: &RestartArgs,
 ) -> Result<(), CliError> {
-    let api = target.reach.api()?;
+    let api = target.invocation.api()?;
     for service in target.deployed_services(&api, &args.services).await? {
         let files = target.files().ok().filter(|_| service.wanted > 0);
         if let Some(deploy) =
-            reload::begin(ui, target.reach, files, &service.workload, args.grace.get()).await?
+            reload::begin(ui, target.invocation, files, &service.workload, args.grace.get()).await?
         {
             on_stderr(ui, async |ui| follow::begun(ui, &api, &deploy, false).await).await?;
             continue;
@@ -162,7 +162,7 @@ pub(super) async fn kill(ui: &mut Ui<'_>, target: &Target<'_>, args: &KillArgs) 
     if matches!(args.signal.to_uppercase().as_str(), "SIGKILL" | "KILL" | "9") {
         return stop_named(ui, target, &args.services, Some(Duration::ZERO)).await;
     }
-    let api = target.reach.api()?;
+    let api = target.invocation.api()?;
     let services = target.deployed(&api, &args.services).await?;
     for alloc in Containers::of(&api, &target.project).await?.current {
         if state(&alloc) == "running" && services.iter().any(|service| service.workload == alloc.workload) {

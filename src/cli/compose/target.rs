@@ -9,12 +9,12 @@ use mill_model::{ProjectName, Workload, WorkloadName};
 
 use super::{ComposeFiles, identity};
 use crate::config_file::{ComposeChanges, Deployment, FileArgs, SourceArgs};
-use crate::connection::ConnectionArgs;
 use crate::error::CliError;
+use crate::invocation::Invocation;
 use crate::ui::Ui;
 
 pub(super) struct Target<'a> {
-    pub(super) reach: &'a ConnectionArgs,
+    pub(super) invocation: &'a Invocation,
     pub(super) project: ProjectName,
     /// The project's name as Compose spells it.
     pub(super) spelling: String,
@@ -27,19 +27,21 @@ pub(super) struct Target<'a> {
 }
 
 impl<'a> Target<'a> {
-    pub(super) fn find(source: &SourceArgs, reach: &'a ConnectionArgs) -> Result<Self, CliError> {
+    pub(super) fn find(source: &SourceArgs, invocation: &'a Invocation) -> Result<Self, CliError> {
         let is_whole = source.project().is_some() && !source.names_files();
-        if let Some(project) = source.project().filter(|_| is_whole && source.compose().first().is_none()) {
-            let spelling = source.compose().request.project.unwrap_or_default();
-            return Ok(Self { spelling, ..Self::without_files(project.clone(), reach) });
+        if let Some(project) =
+            source.project().filter(|_| is_whole && source.compose(invocation).first().is_none())
+        {
+            let spelling = source.compose(invocation).request.project.unwrap_or_default();
+            return Ok(Self { spelling, ..Self::without_files(project.clone(), invocation) });
         }
-        let files = source.compose_files()?;
+        let files = source.compose_files(invocation)?;
         let model = files.read()?;
         let project = model
             .project()
             .ok_or_else(|| CliError::usage("the project has no name").hint("add `-p NAME`"))?;
         Ok(Self {
-            reach,
+            invocation,
             project,
             spelling: model.origin().name,
             services: model.summaries(),
@@ -49,15 +51,22 @@ impl<'a> Target<'a> {
     }
 
     /// A deployed project, with the Compose file here if that is its own.
-    pub(super) fn of_project(project: ProjectName, reach: &'a ConnectionArgs) -> Self {
-        match Self::find(&SourceArgs::default(), reach) {
+    pub(super) fn of_project(project: ProjectName, invocation: &'a Invocation) -> Self {
+        match Self::find(&SourceArgs::default(), invocation) {
             Ok(here) if here.project == project => here,
-            _ => Self::without_files(project, reach),
+            _ => Self::without_files(project, invocation),
         }
     }
 
-    fn without_files(project: ProjectName, reach: &'a ConnectionArgs) -> Self {
-        Self { reach, spelling: project.to_string(), project, files: None, services: vec![], is_whole: true }
+    fn without_files(project: ProjectName, invocation: &'a Invocation) -> Self {
+        Self {
+            invocation,
+            spelling: project.to_string(),
+            project,
+            files: None,
+            services: vec![],
+            is_whole: true,
+        }
     }
 
     pub(super) fn files(&self) -> Result<ComposeFiles, CliError> {
@@ -75,13 +84,13 @@ impl<'a> Target<'a> {
     ) -> Result<Deployment, CliError> {
         let mut files = self.files()?;
         files.change(changes);
-        file.read_compose(files, services, self.reach).await
+        file.read_compose(files, services, self.invocation).await
     }
 
     /// Keeps a command from stopping another project that has the same name in the cluster.
     pub(super) async fn confirm_identity(&self, ui: &mut Ui<'_>, yes: bool) -> Result<(), CliError> {
         let Some(mut files) = self.files.clone().filter(|_| !self.is_whole) else { return Ok(()) };
-        files.look_up(self.reach).await?;
+        files.look_up(self.invocation).await?;
         identity::confirm(ui, &self.project, &files.read()?, yes)
     }
 

@@ -99,9 +99,9 @@ pub(super) async fn start(
     let mut deployment =
         target.deployment(file, &options.services, &options.changes(|| target.files())?).await?;
     options.apply(&mut deployment, true);
-    let known = KnownWarnings::of(&deployment);
+    let known = KnownWarnings::of(target.invocation.shell(), &deployment);
     known.say_new(ui)?;
-    let api = connect(ui, target.reach, options.yes).await?;
+    let api = connect(ui, target.invocation, options.yes).await?;
     let deployed = target.all_deployed(&api).await?.into_iter().map(|service| service.workload.name);
     for orphan in deployed.filter(|name| !removes_orphans && target.summary(name).is_none()) {
         ui.say(&format!(

@@ -14,6 +14,7 @@ use mill_model::limits::{CONFIG_BYTES_MAX, NAME_LENGTH_MAX};
 
 use crate::attachments::{self, Contents};
 use crate::error::CliError;
+use crate::invocation::Invocation;
 
 /// A file that was read.
 #[derive(Debug)]
@@ -27,12 +28,17 @@ pub(crate) struct ConfigText {
 
 impl ConfigText {
     /// Reads a file, or stdin for `-`.
-    pub(super) fn read(path: &Path) -> Result<Self, CliError> {
+    pub(super) fn read(invocation: &Invocation, path: &Path) -> Result<Self, CliError> {
         if path == Path::new("-") {
             let text = read(io::stdin().lock(), "stdin")?;
-            return Ok(Self { file: "stdin".to_owned(), text, holder: std::env::current_dir().ok() });
+            return Ok(Self {
+                file: "stdin".to_owned(),
+                text,
+                holder: Some(invocation.shell().directory.clone()),
+            });
         }
         let file = path.display().to_string();
+        let path = &invocation.path(path);
         let text = read(File::open(path).map_err(|error| unreadable(&file, &error))?, &file)?;
         Ok(Self {
             file,

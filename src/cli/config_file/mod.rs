@@ -10,7 +10,7 @@ mod source;
 mod tests;
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
@@ -25,10 +25,9 @@ pub(crate) use self::pull::{Pull, PullPolicy};
 use self::source::Format;
 pub(crate) use self::source::{ComposeChanges, SourceArgs};
 use super::compose::{ComposeFiles, ComposeProject};
-use super::connection::ConnectionArgs;
 use super::error::{CliError, draw};
 use super::exit::Exit;
-use super::selection;
+use super::invocation::Invocation;
 use super::ui::Ui;
 
 /// Default name of a config file.
@@ -82,17 +81,22 @@ pub(crate) struct Deployment {
 
 impl FileArgs {
     /// Reads the project, or only `services` of it. The error contains everything that is wrong.
-    pub(crate) fn read(&self, services: &[String], is_on_node: bool) -> Result<Deployment, CliError> {
-        self.prepare(self.source.format()?, services, is_on_node)
+    pub(crate) fn read(
+        &self,
+        invocation: &Invocation,
+        services: &[String],
+        is_on_node: bool,
+    ) -> Result<Deployment, CliError> {
+        self.prepare(self.source.format(invocation)?, services, is_on_node)
     }
 
     /// Reads the project for a deploy to a cluster, whose volumes, mounts and secrets a Compose file keeps.
     pub(crate) async fn read_for(
         &self,
         services: &[String],
-        reach: &ConnectionArgs,
+        invocation: &Invocation,
     ) -> Result<Deployment, CliError> {
-        self.read_format(self.source.format()?, services, reach).await
+        self.read_format(self.source.format(invocation)?, services, invocation).await
     }
 
     /// The same for Compose files that were found already.
@@ -100,9 +104,9 @@ impl FileArgs {
         &self,
         files: ComposeFiles,
         services: &[String],
-        reach: &ConnectionArgs,
+        invocation: &Invocation,
     ) -> Result<Deployment, CliError> {
-        self.read_format(Format::Compose(Box::new(files)), services, reach).await
+        self.read_format(Format::Compose(Box::new(files)), services, invocation).await
     }
 
     /// Options that grant these mounts, and change no image.
@@ -114,10 +118,10 @@ impl FileArgs {
         &self,
         mut format: Format,
         services: &[String],
-        reach: &ConnectionArgs,
+        invocation: &Invocation,
     ) -> Result<Deployment, CliError> {
         let lookup_error = match &mut format {
-            Format::Compose(files) => match Box::pin(files.look_up(reach)).await {
+            Format::Compose(files) => match Box::pin(files.look_up(invocation)).await {
                 Ok(true) => None,
                 Ok(false) => Some(node_too_old()),
                 Err(error) => Some(error),
@@ -130,17 +134,19 @@ impl FileArgs {
             }
             Format::Config(_) => (false, None),
         };
-        let prepared = self.prepare(format, services, reach.is_on_node());
+        let prepared = self.prepare(format, services, invocation.connection().is_on_node());
         let deployment = prepared.map_err(|error| explain_missing_variables(error, lookup_error.as_ref()))?;
         let model = deployment.compose.as_ref().map(|project| &project.model);
-        if let Some(context) = model.and_then(Model::context).filter(|_| is_piped && !reach.is_explicit()) {
+        if let Some(context) =
+            model.and_then(Model::context).filter(|_| is_piped && !invocation.connection().is_explicit())
+        {
             return Err(CliError::usage("a file from a pipe can't pin the context")
                 .hint(format!("add `--context {context}`")));
         }
         let is_read = model.is_some_and(|model| model.environment().is_none());
         Ok(Deployment {
             lookup_error,
-            remote_override: automatic.filter(|_| is_read && reach.is_remote()),
+            remote_override: automatic.filter(|_| is_read && invocation.connection().is_remote()),
             ..deployment
         })
     }
@@ -197,11 +203,10 @@ impl FileArgs {
     }
 
     /// Says so if a Compose file is passed over for mill.kdl.
-    pub(crate) fn note_choice(&self, ui: &mut Ui<'_>) -> Result<(), CliError> {
-        match FILE_NAMES
-            .iter()
-            .find(|name| self.source.files.is_empty() && Path::new(FILE).exists() && Path::new(name).exists())
-        {
+    pub(crate) fn note_choice(&self, ui: &mut Ui<'_>, invocation: &Invocation) -> Result<(), CliError> {
+        match FILE_NAMES.iter().find(|name| {
+            self.source.files.is_empty() && invocation.has_config_file() && invocation.path(name).exists()
+        }) {
             Some(name) => ui.say(&format!("note: using {FILE}; pass `-f {name}` to use the Compose file")),
             None => Ok(()),
         }
@@ -311,10 +316,10 @@ pub(crate) enum ProjectHere {
 }
 
 impl ProjectHere {
-    pub(crate) fn find() -> Result<Self, CliError> {
-        let project = SourceArgs::default().whose();
-        Ok(match Path::new(FILE).exists() {
-            _ if selection::environment().is_some() => project?.map_or(Self::None, Self::Environment),
+    pub(crate) fn find(invocation: &Invocation) -> Result<Self, CliError> {
+        let project = SourceArgs::default().whose(invocation);
+        Ok(match invocation.has_config_file() {
+            _ if invocation.environment().is_some() => project?.map_or(Self::None, Self::Environment),
             true => project?.map_or(Self::None, Self::Config),
             false => project.ok().flatten().map_or(Self::None, Self::Compose),
         })
@@ -331,13 +336,13 @@ impl ProjectHere {
 }
 
 /// The project of the working directory with the services of its active profiles.
-pub(crate) fn spec_here() -> Result<ProjectSpec, CliError> {
-    if !SourceArgs::default().has_file() {
+pub(crate) fn spec_here(invocation: &Invocation) -> Result<ProjectSpec, CliError> {
+    if !SourceArgs::default().has_file(invocation) {
         return Err(CliError::usage("which service?")
             .because(format!("none was named, and there is no {FILE} and no Compose file here"))
             .hint("`mill services` lists them"));
     }
-    Ok(FileArgs::default().read(&[], true)?.spec)
+    Ok(FileArgs::default().read(invocation, &[], true)?.spec)
 }
 
 fn parse_image(text: &str) -> Result<(WorkloadName, ImageRef), String> {

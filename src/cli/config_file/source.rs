@@ -11,8 +11,8 @@ use mill_model::names::VolumeName;
 use super::FILE;
 use super::kdl::ConfigText;
 use crate::compose::ComposeFiles;
-use crate::connection::ConnectionArgs;
 use crate::error::CliError;
+use crate::invocation::Invocation;
 use crate::names::parse_project;
 
 /// Options that name a project's files.
@@ -113,11 +113,11 @@ impl SourceArgs {
     }
 
     /// The project that is meant where the file isn't sent; `None`: no file was named, and none is here.
-    pub(crate) fn whose(&self) -> Result<Option<ProjectName>, CliError> {
+    pub(crate) fn whose(&self, invocation: &Invocation) -> Result<Option<ProjectName>, CliError> {
         match self.project() {
             Some(name) => Ok(Some(name.clone())),
-            None if !self.has_file() => Ok(None),
-            None => match self.format()? {
+            None if !self.has_file(invocation) => Ok(None),
+            None => match self.format(invocation)? {
                 Format::Config(config) => config.project().map(Some),
                 Format::Compose(files) => Ok(files.read()?.project()),
             },
@@ -127,20 +127,20 @@ impl SourceArgs {
     /// Reads the project's name, and its volumes if they are wanted. `None`: no file was named, and none is here.
     pub(crate) async fn project_files(
         &self,
-        reach: &ConnectionArgs,
+        invocation: &Invocation,
         wants_volumes: bool,
     ) -> Result<Option<ProjectFiles>, CliError> {
         let whole = |name| ProjectFiles { name, volumes: None, compose: None };
-        if self.files.is_empty() && (self.project.is_some() || !self.has_file()) {
+        if self.files.is_empty() && (self.project.is_some() || !self.has_file(invocation)) {
             return Ok(self.project().cloned().map(whole));
         }
-        match self.format()? {
+        match self.format(invocation)? {
             Format::Config(config) if wants_volumes => {
                 let spec = config.prepare(self.project())?.1.spec;
                 let name = self.project().cloned().unwrap_or_else(|| spec.name.clone());
                 let named =
                     spec.containers().flat_map(|it| it.persistent_volumes()).map(|it| it.name.clone());
-                let anonymous = reach
+                let anonymous = invocation
                     .api()?
                     .project_state(&name)
                     .await?
@@ -156,7 +156,7 @@ impl SourceArgs {
                 Ok(Some(whole(self.project().cloned().map_or_else(|| config.project(), Ok)?)))
             }
             Format::Compose(mut files) => {
-                files.look_up(reach).await?;
+                files.look_up(invocation).await?;
                 let model = files.read()?;
                 let volumes = Some(model.own_volumes());
                 Ok(model.project().map(|name| ProjectFiles { name, volumes, compose: Some(model) }))
@@ -165,12 +165,12 @@ impl SourceArgs {
     }
 
     /// The Compose files that are meant, also beside a mill.kdl.
-    pub(crate) fn compose_files(&self) -> Result<ComposeFiles, CliError> {
-        let files = self.compose();
+    pub(crate) fn compose_files(&self, invocation: &Invocation) -> Result<ComposeFiles, CliError> {
+        let files = self.compose(invocation);
         match (self.files.is_empty(), files.first()) {
             (true, Some(_)) => Ok(files),
             (true, None) => Err(no_file("there is no Compose file here or above")),
-            (false, _) => match self.format()? {
+            (false, _) => match self.format(invocation)? {
                 Format::Compose(files) => Ok(*files),
                 Format::Config(config) => Err(CliError::usage(format!("{} is no Compose file", config.file))
                     .hint("`mill plan` checks a config file")),
@@ -178,16 +178,18 @@ impl SourceArgs {
         }
     }
 
-    pub(super) fn has_file(&self) -> bool {
-        !self.files.is_empty() || Path::new(FILE).exists() || self.compose().first().is_some()
+    pub(super) fn has_file(&self, invocation: &Invocation) -> bool {
+        !self.files.is_empty() || invocation.has_config_file() || self.compose(invocation).first().is_some()
     }
 
-    pub(super) fn format(&self) -> Result<Format, CliError> {
+    pub(super) fn format(&self, invocation: &Invocation) -> Result<Format, CliError> {
         let is_yaml =
             |path: &Path| path.extension().is_some_and(|ending| ending == "yaml" || ending == "yml");
-        let mut compose = Box::new(self.compose());
+        let mut compose = Box::new(self.compose(invocation));
         let unknown = match self.files.as_slice() {
-            [] if Path::new(FILE).exists() => return ConfigText::read(Path::new(FILE)).map(Format::Config),
+            [] if invocation.has_config_file() => {
+                return ConfigText::read(invocation, Path::new(FILE)).map(Format::Config);
+            }
             [] if compose.first().is_none() => {
                 return Err(no_file(&format!("there is no {FILE} and no Compose file here")));
             }
@@ -195,12 +197,12 @@ impl SourceArgs {
             several => several.iter().find(|path| *path == Path::new("-")),
         };
         let Some(path) = unknown else { return Ok(Format::Compose(compose)) };
-        let config = ConfigText::read(path)?;
+        let config = ConfigText::read(invocation, path)?;
         if self.files.len() == 1 && !is_compose(&config.text) {
             return Ok(Format::Config(config));
         }
         // A pipe can't be read again, and its paths begin here.
-        if !path.is_file() {
+        if !invocation.path(path).is_file() {
             let stdin = compose.request.working_directory.join("stdin");
             compose
                 .request
@@ -214,8 +216,8 @@ impl SourceArgs {
     }
 
     /// The Compose files with these options, which needn't exist.
-    pub(crate) fn compose(&self) -> ComposeFiles {
-        let mut files = ComposeFiles::here();
+    pub(crate) fn compose(&self, invocation: &Invocation) -> ComposeFiles {
+        let mut files = invocation.compose_files();
         files.request.files.clone_from(&self.files);
         files.request.env_files.clone_from(&self.env_files);
         files.request.profiles.clone_from(&self.profiles);

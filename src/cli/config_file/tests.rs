@@ -19,6 +19,10 @@ image "nginx:1"
 }
 "#;
 
+fn here() -> Invocation {
+    Invocation::in_directory("/nonexistent".as_ref())
+}
+
 fn of(file: impl Into<PathBuf>) -> FileArgs {
     FileArgs {
         source: SourceArgs { files: vec![file.into()], ..SourceArgs::default() },
@@ -46,20 +50,25 @@ fn in_directory(name: &str, text: &str) -> (tempfile::TempDir, FileArgs) {
 fn a_file_is_sent_as_it_is_with_its_directorys_name() {
     let (_holder, args) = in_directory("My Shop", GOOD);
     let images = vec![parse_image("web=nginx:2").unwrap()];
-    let request = FileArgs { images: images.clone(), ..args.clone() }.read(&[], true).unwrap().request;
+    let request =
+        FileArgs { images: images.clone(), ..args.clone() }.read(&here(), &[], true).unwrap().request;
     assert_eq!(request.source, GOOD);
     assert_eq!(request.default_project.as_str(), "my-shop");
     assert_eq!(request.images, images.into_iter().collect());
-    assert_eq!(args.source.whose().unwrap().unwrap().as_str(), "my-shop");
+    assert_eq!(args.source.whose(&here()).unwrap().unwrap().as_str(), "my-shop");
     let gone = of(args.source.files[0].with_file_name("none"));
-    assert_eq!(gone.source.whose().unwrap_err().exit, Exit::Usage, "a file that was named must be there");
-    assert_eq!(SourceArgs::default().whose().unwrap(), None);
+    assert_eq!(
+        gone.source.whose(&here()).unwrap_err().exit,
+        Exit::Usage,
+        "a file that was named must be there"
+    );
+    assert_eq!(SourceArgs::default().whose(&here()).unwrap(), None);
 }
 
 #[test]
 fn a_bad_file_is_refused_with_every_complaint_before_anyone_is_asked() {
     let (_holder, args) = in_directory("shop", "service \"web\" {\n    replica 2\n    prot 80\n}\n");
-    let mut error = args.read(&[], true).unwrap_err();
+    let mut error = args.read(&here(), &[], true).unwrap_err();
     assert_eq!(error.exit, Exit::Usage);
     let complaints = &mut error.config.as_mut().unwrap().complaints.list;
     assert!(complaints.len() >= 3, "{complaints:?}");
@@ -70,8 +79,8 @@ fn a_bad_file_is_refused_with_every_complaint_before_anyone_is_asked() {
     *texts = texts.values().map(|text| (FILE.to_owned(), text.clone())).collect();
     error.message = "mill.kdl can't be deployed".to_owned();
     golden::check("bad_config", &error.render(&fixtures::terminal()));
-    golden::check("bad_config_json", &(error.json() + "\n"));
-    assert!(args.source.whose().is_err());
+    golden::check("bad_config_json", &(error.json(&crate::ui::Scope::NONE) + "\n"));
+    assert!(args.source.whose(&here()).is_err());
 }
 
 #[test]
@@ -86,11 +95,11 @@ fn options_that_do_not_fit_the_file_are_refused() {
         (of("/nonexistent/mill.kdl"), "`-f FILE`"),
         (of("/"), "check that it is a file"),
     ] {
-        let error = args.read(&[], true).unwrap_err();
+        let error = args.read(&here(), &[], true).unwrap_err();
         assert_eq!(error.exit, Exit::Usage);
         assert!(error.hint.as_ref().unwrap().contains(hint), "{error:?}");
     }
-    assert!(named(&args, "shop").read(&[], true).is_ok());
+    assert!(named(&args, "shop").read(&here(), &[], true).is_ok());
     assert!(parse_image("web").is_err() && parse_image("web=A B").is_err());
 }
 
@@ -107,7 +116,7 @@ fn a_file_that_is_too_long_or_no_text_is_refused_unread() {
 #[test]
 fn complaints_of_a_server_that_point_nowhere_are_drawn_all_the_same() {
     let (_holder, args) = in_directory("shop", "service \"web\" {\n    replica 2\n}\n");
-    let mut error = args.read(&[], true).unwrap_err();
+    let mut error = args.read(&here(), &[], true).unwrap_err();
     for complaint in &mut error.config.as_mut().unwrap().complaints.list {
         complaint.place.start = 99_999;
         complaint.place.end = 7;
@@ -128,7 +137,7 @@ fn compose_file_is_known_by_name_or_content_and_its_errors_point_into_it() {
     std::fs::copy(odd, &usual).unwrap();
     std::fs::write(odd.with_file_name("a.env"), "A_PASSWORD=hunter2").unwrap();
     for args in [&args, &of(&usual)] {
-        let deployment = args.read(&[], false).unwrap();
+        let deployment = args.read(&here(), &[], false).unwrap();
         let DeployRequest { source, secrets, files, .. } = &deployment.request;
         assert!(!source.contains("hunter2") && secrets.len() == 2 && files.is_empty(), "{source}");
         let source = mill_config::Source { file: "", text: "\n\n\nwrong", default_project: Some("shop") };
@@ -143,8 +152,8 @@ fn compose_file_is_known_by_name_or_content_and_its_errors_point_into_it() {
         source: SourceArgs { files: vec![usual, over], ..SourceArgs::default() },
         ..FileArgs::default()
     };
-    let drawn = both.read(&[], false).unwrap_err().render(&fixtures::terminal());
+    let drawn = both.read(&here(), &[], false).unwrap_err().render(&fixtures::terminal());
     assert!(drawn.contains("over.yml:2:9") && drawn.contains("2 |   web: {uts: host}"), "{drawn}");
     let (_holder, config) = in_directory("shop", GOOD);
-    assert_eq!(config.read(&["web".to_owned()], true).unwrap_err().exit, Exit::Usage);
+    assert_eq!(config.read(&here(), &["web".to_owned()], true).unwrap_err().exit, Exit::Usage);
 }

@@ -1,7 +1,6 @@
 //! Draws the console: a headline, the tabs, the page, and a line for keys, questions and errors.
 
 use clap::ValueEnum as _;
-use mill_model::Timestamp;
 use ratatui::Frame;
 use ratatui::layout::{Constraint, Layout, Rect};
 use ratatui::style::{Style, Stylize as _};
@@ -18,8 +17,7 @@ use crate::ui::{Colour, Terminal, count, printable};
 const INDENT: &str = "    ";
 
 pub(super) fn frame(frame: &mut Frame<'_>, console: &mut Console, colour: bool) {
-    let (terminal, width) =
-        (Terminal { width: None, colour, now: Timestamp(0) }, usize::from(frame.area().width));
+    let (terminal, width) = (Terminal { colour, ..Terminal::plain() }, usize::from(frame.area().width));
     if let (View::List(Tab::Problems), Some(found)) = (console.view(), &console.problems) {
         console.current.replace(Page::of_problems(found, &terminal));
     }

@@ -101,7 +101,7 @@ async fn interact(
 ) -> io::Result<()> {
     let terminal = |screen: &DefaultTerminal| {
         let width = screen.size().ok().map(|size| usize::from(size.width));
-        Terminal { width, colour, now: std::time::SystemTime::now().into() }
+        Terminal { width, colour, now: std::time::SystemTime::now().into(), ..Terminal::plain() }
     };
     let (mut events, mut ends, mut actions) =
         (read_events(), std::pin::pin!(told_to_end()), FuturesUnordered::new());

@@ -6,6 +6,7 @@ use serde::Serialize;
 
 use super::ProjectArgs;
 use crate::error::CliError;
+use crate::invocation::Invocation;
 use crate::ui::{Align, Table, Terminal, Ui, age, ahead};
 
 #[derive(Debug, Serialize)]
@@ -19,11 +20,15 @@ struct EnvironmentRow {
     expires_at: Option<Timestamp>,
 }
 
-pub(super) async fn run(ui: &mut Ui<'_>, args: &ProjectArgs) -> Result<(), CliError> {
-    let files = args.source.compose_files()?;
+pub(super) async fn run(
+    ui: &mut Ui<'_>,
+    invocation: &Invocation,
+    args: &ProjectArgs,
+) -> Result<(), CliError> {
+    let files = args.source.compose_files(invocation)?;
     let environments = mill_compose::read_environments(&files.request, &files.disk)
         .map_err(|findings| files.wrong(findings))?;
-    let deployed = args.reach.api()?.projects().await?;
+    let deployed = invocation.api()?.projects().await?;
     let row = |name: &str, project: &ProjectName| {
         let known = deployed.iter().find(|known| known.name == *project);
         let preview = known.and_then(|known| known.preview.as_ref());

@@ -14,6 +14,7 @@ use super::config_file::SourceArgs;
 use super::connection::ConnectionArgs;
 use super::error::{CliError, draw};
 use super::exit::Exit;
+use super::invocation::Invocation;
 use super::target_line;
 use super::ui::{Ui, count};
 
@@ -82,27 +83,39 @@ struct ProjectArgs {
     reach: ConnectionArgs,
 }
 
-pub(crate) async fn run(ui: &mut Ui<'_>, args: &EnvArgs) -> Result<(), CliError> {
+impl EnvArgs {
+    pub(crate) const fn reach(&self) -> &ConnectionArgs {
+        match &self.command {
+            EnvCommand::List(target)
+            | EnvCommand::Show { target, .. }
+            | EnvCommand::Set { target, .. }
+            | EnvCommand::Import { target, .. }
+            | EnvCommand::Unset { target, .. } => &target.reach,
+        }
+    }
+}
+
+pub(crate) async fn run(ui: &mut Ui<'_>, invocation: &Invocation, args: &EnvArgs) -> Result<(), CliError> {
     // Values pass through this process: a crash must not write them to a disk.
     mill_local::host::forbid_core_dumps();
     match &args.command {
-        EnvCommand::List(target) => list::run(ui, target).await,
-        EnvCommand::Show { values, target } => show(ui, target, *values).await,
+        EnvCommand::List(target) => list::run(ui, invocation, target).await,
+        EnvCommand::Show { values, target } => show(ui, invocation, target, *values).await,
         EnvCommand::Set { variables, target } => {
             let variables = variables.iter().map(|text| parse_variable(text)).collect::<Result<_, _>>()?;
-            store(ui, target, variables).await
+            store(ui, invocation, target, variables).await
         }
-        EnvCommand::Import { env_file, target } => import(ui, target, env_file).await,
-        EnvCommand::Unset { variables, target } => unset(ui, target, variables).await,
+        EnvCommand::Import { env_file, target } => import(ui, invocation, target, env_file).await,
+        EnvCommand::Unset { variables, target } => unset(ui, invocation, target, variables).await,
     }
 }
 
 impl ProjectArgs {
-    fn project(&self) -> Result<ProjectName, CliError> {
+    fn project(&self, invocation: &Invocation) -> Result<ProjectName, CliError> {
         if let Some(project) = self.source.project() {
             return Ok(project.clone());
         }
-        let project = self.source.compose_files()?.read()?.project();
+        let project = self.source.compose_files(invocation)?.read()?.project();
         project.ok_or_else(|| CliError::usage("the project has no name").hint("add `-p NAME`"))
     }
 }
@@ -129,9 +142,14 @@ fn parse_variable(text: &str) -> Result<(String, String), CliError> {
     Ok((name.to_owned(), value))
 }
 
-async fn show(ui: &mut Ui<'_>, target: &ProjectArgs, has_values: bool) -> Result<(), CliError> {
-    let project = target.project()?;
-    let (_, variables) = stored::newest(&target.reach.api()?, &project).await?;
+async fn show(
+    ui: &mut Ui<'_>,
+    invocation: &Invocation,
+    target: &ProjectArgs,
+    has_values: bool,
+) -> Result<(), CliError> {
+    let project = target.project(invocation)?;
+    let (_, variables) = stored::newest(&invocation.api()?, &project).await?;
     if variables.is_empty() {
         ui.say(&format!("no variables are stored for {project}; `mill env import` stores those of `.env`"))?;
     }
@@ -144,8 +162,13 @@ async fn show(ui: &mut Ui<'_>, target: &ProjectArgs, has_values: bool) -> Result
     })
 }
 
-async fn import(ui: &mut Ui<'_>, target: &ProjectArgs, path: &Path) -> Result<(), CliError> {
-    let files = target.source.compose();
+async fn import(
+    ui: &mut Ui<'_>,
+    invocation: &Invocation,
+    target: &ProjectArgs,
+    path: &Path,
+) -> Result<(), CliError> {
+    let files = target.source.compose(invocation);
     let (mut variables, warnings) =
         mill_compose::read_variables(&files.request, path, &files.disk).map_err(|findings| {
             CliError::usage(format!("{} can't be imported", path.display()))
@@ -158,23 +181,33 @@ async fn import(ui: &mut Ui<'_>, target: &ProjectArgs, path: &Path) -> Result<()
     for (name, _) in variables.extract_if(.., |name, _| name.starts_with(COMPOSE_PREFIX)) {
         ui.say(&format!("warning: {name} isn't stored, because it is needed before the cluster is asked"))?;
     }
-    store(ui, target, variables).await
+    store(ui, invocation, target, variables).await
 }
 
-async fn store(ui: &mut Ui<'_>, target: &ProjectArgs, variables: Variables) -> Result<(), CliError> {
-    let project = target.project()?;
+async fn store(
+    ui: &mut Ui<'_>,
+    invocation: &Invocation,
+    target: &ProjectArgs,
+    variables: Variables,
+) -> Result<(), CliError> {
+    let project = target.project(invocation)?;
     target_line::announce(ui, Some(&project))?;
     let names: Vec<String> = variables.keys().cloned().collect();
     let add = |stored: &mut Variables| {
         stored.extend(variables.clone());
         Ok(())
     };
-    stored::change(&target.reach.api()?, &project, add).await?;
+    stored::change(&invocation.api()?, &project, add).await?;
     report(ui, "stored", &names)
 }
 
-async fn unset(ui: &mut Ui<'_>, target: &ProjectArgs, names: &[String]) -> Result<(), CliError> {
-    let project = target.project()?;
+async fn unset(
+    ui: &mut Ui<'_>,
+    invocation: &Invocation,
+    target: &ProjectArgs,
+    names: &[String],
+) -> Result<(), CliError> {
+    let project = target.project(invocation)?;
     target_line::announce(ui, Some(&project))?;
     let remove = |stored: &mut Variables| {
         if let Some(unknown) = names.iter().find(|name| !stored.contains_key(*name)) {
@@ -187,7 +220,7 @@ async fn unset(ui: &mut Ui<'_>, target: &ProjectArgs, names: &[String]) -> Resul
         stored.retain(|name, _| !names.contains(name));
         Ok(())
     };
-    stored::change(&target.reach.api()?, &project, remove).await?;
+    stored::change(&invocation.api()?, &project, remove).await?;
     report(ui, "deleted", names)
 }
 

@@ -9,7 +9,8 @@ use mill_model::compose::DeployedProject;
 
 use crate::error::CliError;
 use crate::exit::Exit;
-use crate::selection::{CommandLine, Selection};
+use crate::invocation::Invocation;
+use crate::selection::CommandLine;
 
 /// The relation of a project in the cluster to the application in the working directory.
 #[derive(Debug, PartialEq, Eq)]
@@ -23,9 +24,9 @@ enum Relation {
 
 /// Refuses the command unless its project belongs to this application, or can become a preview of it. A defined environment may
 /// adopt a project with a deploy, but doesn't remove one before that.
-pub(crate) async fn check(line: &CommandLine, selection: &Selection) -> Result<(), CliError> {
-    let environments = &selection.environments;
-    let Some(selected) = selection.environment.as_ref().and(environments.selected.as_ref()) else {
+pub(crate) async fn check(line: &CommandLine, invocation: &Invocation) -> Result<(), CliError> {
+    let environments = invocation.environments();
+    let Some(selected) = invocation.environment().and(environments.selected.as_ref()) else {
         return Ok(());
     };
     let path = line.path();
@@ -36,9 +37,8 @@ pub(crate) async fn check(line: &CommandLine, selection: &Selection) -> Result<(
     }
 
     let project = &selected.project;
-    let reach = line.connection();
-    let api = reach.api()?;
-    if reach.is_on_node() && api.daemon().await?.state == DaemonState::Idle {
+    let api = invocation.api()?;
+    if invocation.connection().is_on_node() && api.daemon().await?.state == DaemonState::Idle {
         return Ok(());
     }
     let state = match api.project_state(project).await {

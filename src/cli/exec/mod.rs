@@ -20,6 +20,7 @@ use mill_model::limits::{EXEC_CHUNK_BYTES, EXEC_WINDOW_BYTES};
 use super::connection::ConnectionArgs;
 use super::error::CliError;
 use super::exit::Exit;
+use super::invocation::Invocation;
 use super::names::ProjectOption;
 use super::ui::Ui;
 use super::workload;
@@ -119,10 +120,13 @@ pub(crate) struct DebugArgs {
     pub(crate) reach: ConnectionArgs,
 }
 
-pub(crate) async fn run(api: &Api, args: &ExecArgs) -> Result<(), CliError> {
-    let mut name = args.project.qualify(api, &args.name).await?;
+pub(crate) async fn run(invocation: &Invocation, args: &ExecArgs) -> Result<(), CliError> {
+    let api = &invocation.api()?;
+    let mut name = args.project.qualify(api, invocation, &args.name).await?;
     if args.index.is_some() {
-        name = workload::replica(api, &workload::find(api, &name).await?, args.index).await?.to_string();
+        name = workload::replica(api, &workload::find(api, invocation, &name).await?, args.index)
+            .await?
+            .to_string();
     }
     run_in(api, &name, &args.command, &args.options).await
 }
@@ -148,9 +152,14 @@ pub(super) async fn run_in(
     follow(Following::new(exec, options.no_input, terminal.is_some()), signals).await
 }
 
-pub(crate) async fn debug(ui: &mut Ui<'_>, api: &Api, args: &DebugArgs) -> Result<(), CliError> {
+pub(crate) async fn debug(
+    ui: &mut Ui<'_>,
+    invocation: &Invocation,
+    args: &DebugArgs,
+) -> Result<(), CliError> {
+    let api = &invocation.api()?;
     let (terminal, signals) = (terminal::is_one().then(terminal::size), Signals::hook()?);
-    let mut exec = api.debug(&args.project.qualify(api, &args.name).await?).await?;
+    let mut exec = api.debug(&args.project.qualify(api, invocation, &args.name).await?).await?;
     exec.ask(&ExecAsk::Begin { command: args.command.clone(), terminal }).await?;
     let alloc = began(&mut exec).await?;
     if alloc.as_str() != args.name {

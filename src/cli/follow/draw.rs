@@ -26,7 +26,7 @@ pub(crate) fn line(row: &Row, took: Option<Duration>, service_width: usize, term
         RowStyle::Quiet => Colour::Grey,
     };
     let verb = format!("{:<9}", row.verb);
-    let mut subject = crate::hints::qualify(&printable(&row.subject));
+    let mut subject = terminal.scope.qualify(&printable(&row.subject));
     if let Some((done, all)) = row.bytes {
         if terminal.width.is_some() {
             let _ = write!(subject, " {}", bar(done, all));

@@ -9,7 +9,6 @@ mod steps;
 use std::path::Path;
 
 use clap::{Args, Subcommand};
-use mill_api::Api;
 use mill_api::images::Image;
 use mill_config::authoring::likeness;
 use mill_local::builder::Builder;
@@ -22,10 +21,11 @@ pub(crate) use self::files::PendingFiles;
 use self::push::{Upload, await_copies};
 use self::steps::Steps;
 use super::config_file::ProjectHere;
-use super::connection::ConnectionArgs;
 use super::error::CliError;
 use super::exit::Exit;
+use super::invocation::Invocation;
 use super::ui::{Align, Colour, Table, Terminal, Ui, age, transfer};
+use crate::connection::ConnectionArgs;
 
 /// Digits of a digest that are shown.
 const DIGITS: usize = 12;
@@ -81,20 +81,31 @@ struct DeleteArgs {
     reach: ConnectionArgs,
 }
 
-pub(crate) async fn run(ui: &mut Ui<'_>, args: &ImageArgs) -> Result<(), CliError> {
-    match &args.command {
-        ImageCommand::Push(args) => push(ui, &args.reach.api()?, args).await,
-        ImageCommand::List(reach) => ui.list(
-            &reach.api()?.images().await?.images,
-            "no images; `mill up` and `mill image push` send them",
-            render,
-        ),
-        ImageCommand::Delete(args) => delete(ui, &args.reach.api()?, args).await,
+impl ImageArgs {
+    pub(crate) const fn reach(&self) -> &ConnectionArgs {
+        match &self.command {
+            ImageCommand::Push(args) => &args.reach,
+            ImageCommand::List(reach) => reach,
+            ImageCommand::Delete(args) => &args.reach,
+        }
     }
 }
 
-async fn push(ui: &mut Ui<'_>, api: &Api, args: &PushArgs) -> Result<(), CliError> {
-    let named = args.name.as_deref().map(target).transpose()?;
+pub(crate) async fn run(ui: &mut Ui<'_>, invocation: &Invocation, args: &ImageArgs) -> Result<(), CliError> {
+    match &args.command {
+        ImageCommand::Push(args) => push(ui, invocation, args).await,
+        ImageCommand::List(_) => ui.list(
+            &invocation.api()?.images().await?.images,
+            "no images; `mill up` and `mill image push` send them",
+            render,
+        ),
+        ImageCommand::Delete(args) => delete(ui, invocation, args).await,
+    }
+}
+
+async fn push(ui: &mut Ui<'_>, invocation: &Invocation, args: &PushArgs) -> Result<(), CliError> {
+    let api = &invocation.api()?;
+    let named = args.name.as_deref().map(|name| target(invocation, name)).transpose()?;
     let known = api.images().await?;
     let image = open(&args.source, &known.platform).await?;
     let own = image.name.as_deref().and_then(|name| name.rsplit('/').next());
@@ -103,7 +114,7 @@ async fn push(ui: &mut Ui<'_>, api: &Api, args: &PushArgs) -> Result<(), CliErro
         .and_then(|(name, tag)| Some(format!("{}:{tag}", likeness(name)?)));
     let (repository, name) = match (named, own) {
         (Some(named), _) => named,
-        (None, Some(own)) => target(&own)?,
+        (None, Some(own)) => target(invocation, &own)?,
         (None, None) => {
             return Err(CliError::usage("the image has no name")
                 .hint(format!("give it one: `mill image push {} shop/web`", args.source)));
@@ -153,12 +164,12 @@ async fn open(source: &str, platform: &str) -> Result<LocalImage, CliError> {
 }
 
 /// Reads `web`, `shop/web:v2` or `mill.local/shop/web`.
-fn target(name: &str) -> Result<(Workload, ImageRef), CliError> {
+fn target(invocation: &Invocation, name: &str) -> Result<(Workload, ImageRef), CliError> {
     let short = name.strip_prefix(CLUSTER_REGISTRY).and_then(|rest| rest.strip_prefix('/')).unwrap_or(name);
     let whole = match short.contains('/') {
         true => short.to_owned(),
         false => {
-            let project = ProjectHere::find()?.name(|_| true);
+            let project = ProjectHere::find(invocation)?.name(|_| true);
             let unknown = || {
                 CliError::usage("which project?")
                     .because("an image belongs to one, and there is no config file here")
@@ -176,12 +187,13 @@ fn target(name: &str) -> Result<(Workload, ImageRef), CliError> {
     })
 }
 
-async fn delete(ui: &mut Ui<'_>, api: &Api, args: &DeleteArgs) -> Result<(), CliError> {
+async fn delete(ui: &mut Ui<'_>, invocation: &Invocation, args: &DeleteArgs) -> Result<(), CliError> {
+    let api = &invocation.api()?;
     let (name, digits) = args
         .name
         .split_once('@')
         .map_or((args.name.as_str(), ""), |(name, digest)| (name, digest.trim_start_matches("sha256:")));
-    let (repository, wanted) = target(name)?;
+    let (repository, wanted) = target(invocation, name)?;
     crate::target_line::announce(ui, Some(&repository.project))?;
     let mut images = api.images().await?.images;
     images.retain(|image| {

@@ -99,7 +99,6 @@ fn normalize(name: &str) -> Option<ImageRef> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::compose::ComposeFiles;
 
     const FILE: &str = "name: shop
 services:
@@ -114,8 +113,7 @@ services:
         let directory = tempfile::tempdir().unwrap();
         std::fs::create_dir(directory.path().join("src")).unwrap();
         std::fs::write(directory.path().join("compose.yaml"), FILE.replace("SYSTEM", system)).unwrap();
-        let mut files = ComposeFiles::here();
-        files.request.working_directory = directory.path().to_owned();
+        let files = crate::invocation::Invocation::in_directory(directory.path()).compose_files();
         let (_, config, project) = files.prepare(true).unwrap();
         let mut builds = bases_first(&config.spec.name, &project.conversion.builds);
         builds.iter_mut().for_each(|planned| planned.is_sent = planned.build.name.as_str() == lacking);

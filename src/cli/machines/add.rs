@@ -13,6 +13,7 @@ use super::setup::{self, Candidate, Identity, Invitation, JOIN_TOKEN_LIFE, Setup
 use super::{interruptible, login};
 use crate::connection::ConnectionArgs;
 use crate::error::CliError;
+use crate::invocation::Invocation;
 use crate::join::MemberArgs;
 use crate::nodes;
 use crate::ui::Ui;
@@ -46,7 +47,8 @@ pub(crate) struct AddArgs {
     pub(crate) reach: ConnectionArgs,
 }
 
-pub(crate) async fn run(ui: &mut Ui<'_>, api: &Api, args: &AddArgs) -> Result<(), CliError> {
+pub(crate) async fn run(ui: &mut Ui<'_>, invocation: &Invocation, args: &AddArgs) -> Result<(), CliError> {
+    let api = &invocation.api()?;
     // Only an admin may list tokens, so any other user is refused before a machine is changed.
     api.tokens().await?;
     let identity = Identity { name: args.name.as_ref(), advertise: args.advertise };
@@ -60,7 +62,7 @@ pub(crate) async fn run(ui: &mut Ui<'_>, api: &Api, args: &AddArgs) -> Result<()
     }))
     .await?;
     let nodes = api.nodes().await?;
-    args.reach.save_ssh_logins(&login::ssh_logins(&candidates).await, &nodes)?;
+    invocation.connection().save_ssh_logins(&login::ssh_logins(&candidates).await, &nodes)?;
     ui.answer(&nodes, |nodes, terminal| nodes::render(nodes, terminal))
 }
 

@@ -226,8 +226,10 @@ mod tests {
 
     #[test]
     fn error_of_a_remote_command_names_the_machine_and_keeps_its_exit_code() {
-        let printed =
-            CliError::new(Exit::Refused, "the name is taken").because("so").hint("see `mill nodes`").json();
+        let printed = CliError::new(Exit::Refused, "the name is taken")
+            .because("so")
+            .hint("see `mill nodes`")
+            .json(&crate::ui::Scope::NONE);
         let error = remote_error(&"root@one".parse().unwrap(), &printed).unwrap();
         let text = "error: root@one: the name is taken\nbecause: so\nhint: on one: see `sudo mill nodes`\n";
         assert_eq!((error.render(&Terminal::plain()).as_str(), error.exit), (text, Exit::Refused));

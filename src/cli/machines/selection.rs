@@ -9,9 +9,9 @@ use mill_model::NodeName;
 
 use super::join_names;
 use super::machine::{Machine, is_same_cluster};
-use crate::connection::ConnectionArgs;
 use crate::error::CliError;
 use crate::exit::Exit;
+use crate::invocation::Invocation;
 use crate::ui::Ui;
 
 #[derive(Debug, Args)]
@@ -32,10 +32,10 @@ pub(super) const fn is_up(node: &Node) -> bool {
 }
 
 /// Returns a connection that knows all nodes, since each of them will be away for a moment.
-pub(super) async fn connect_to_cluster(reach: &ConnectionArgs) -> Result<(Api, Status), CliError> {
-    let status = reach.api()?.status().await?;
-    reach.learn(&status.nodes);
-    Ok((reach.api()?, status))
+pub(super) async fn connect_to_cluster(invocation: &Invocation) -> Result<(Api, Status), CliError> {
+    let status = invocation.api()?.status().await?;
+    invocation.connection().learn(&status.nodes);
+    Ok((invocation.api()?, status))
 }
 
 /// Returns the named nodes, or all if none is named. Each must be up.
@@ -60,11 +60,11 @@ pub(super) fn select<'a>(status: &'a Status, names: &[NodeName]) -> Result<Vec<&
 /// Logs in to the machine of each node, and makes sure that it is that node.
 pub(super) async fn log_in(
     ui: &mut Ui<'_>,
-    reach: &ConnectionArgs,
+    invocation: &Invocation,
     args: &SshArgs,
     nodes: &[&Node],
 ) -> Result<Vec<Target>, CliError> {
-    let (logins, mut targets) = (reach.ssh_logins(), vec![]);
+    let (logins, mut targets) = (invocation.connection().ssh_logins(), vec![]);
     for node in nodes {
         let destination = destination(node, logins.get(&node.name).map(|login| &login.destination), args)?;
         let other_login =

@@ -15,6 +15,7 @@ use super::{interruptible, join_names, wait};
 use crate::connection::ConnectionArgs;
 use crate::error::CliError;
 use crate::exit::Exit;
+use crate::invocation::Invocation;
 use crate::ui::{Ui, count};
 
 /// Upgrade Mill on the nodes over SSH, one at a time
@@ -43,7 +44,7 @@ pub(crate) struct UpgradeArgs {
     ssh: SshArgs,
 
     #[command(flatten)]
-    reach: ConnectionArgs,
+    pub(crate) reach: ConnectionArgs,
 }
 
 #[derive(Serialize)]
@@ -55,10 +56,14 @@ struct NodeUpgrade {
     installed: bool,
 }
 
-pub(crate) async fn run(ui: &mut Ui<'_>, args: &UpgradeArgs) -> Result<(), CliError> {
-    let (api, status) = selection::connect_to_cluster(&args.reach).await?;
+pub(crate) async fn run(
+    ui: &mut Ui<'_>,
+    invocation: &Invocation,
+    args: &UpgradeArgs,
+) -> Result<(), CliError> {
+    let (api, status) = selection::connect_to_cluster(invocation).await?;
     let mut targets =
-        selection::log_in(ui, &args.reach, &args.ssh, &selection::select(&status, &args.nodes)?).await?;
+        selection::log_in(ui, invocation, &args.ssh, &selection::select(&status, &args.nodes)?).await?;
     if let Some(target) = targets.iter().find(|target| !target.machine.facts.has_package()) {
         return Err(CliError::new(
             Exit::Refused,

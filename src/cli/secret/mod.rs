@@ -14,6 +14,7 @@ use super::connection::ConnectionArgs;
 use super::error::CliError;
 use super::exit::Exit;
 use super::follow;
+use super::invocation::Invocation;
 use super::ui::{Align, Colour, Table, Terminal, Ui, age};
 use which::WhichArgs;
 
@@ -153,28 +154,29 @@ impl SecretArgs {
     }
 }
 
-pub(crate) async fn run(ui: &mut Ui<'_>, api: &Api, args: &SecretArgs) -> Result<(), CliError> {
+pub(crate) async fn run(ui: &mut Ui<'_>, invocation: &Invocation, args: &SecretArgs) -> Result<(), CliError> {
+    let api = &invocation.api()?;
     // Values pass through this process: a crash must not write them to a disk.
     mill_local::host::forbid_core_dumps();
     match &args.what {
-        What::Set(args) => set(ui, api, args).await,
-        What::Get(args) => get(ui, api, args).await,
+        What::Set(args) => set(ui, api, invocation, args).await,
+        What::Get(args) => get(ui, api, invocation, args).await,
         What::List(_) => list(ui, api).await,
         What::History(args) => {
-            let secret = args.which.known(&api.secrets().await?)?;
+            let secret = args.which.known(invocation, &api.secrets().await?)?;
             let history = api.secret_history(&secret).await?;
             ui.answer(&history, render_history)
         }
         What::Roll(args) => {
-            let secret = args.which.known(&api.secrets().await?)?;
+            let secret = args.which.known(invocation, &api.secrets().await?)?;
             roll(ui, api, &secret, args.detach).await
         }
-        What::Delete(args) => delete(ui, api, args).await,
+        What::Delete(args) => delete(ui, api, invocation, args).await,
     }
 }
 
-async fn set(ui: &mut Ui<'_>, api: &Api, args: &SetArgs) -> Result<(), CliError> {
-    let secret = args.which.to_set(&api.secrets().await?)?;
+async fn set(ui: &mut Ui<'_>, api: &Api, invocation: &Invocation, args: &SetArgs) -> Result<(), CliError> {
+    let secret = args.which.to_set(invocation, &api.secrets().await?)?;
     crate::target_line::announce(ui, secret.scope.project())?;
     let value = match (&args.value, &args.file) {
         (Some(text), _) if text == "-" => value::from_stdin()?,
@@ -204,8 +206,8 @@ async fn set(ui: &mut Ui<'_>, api: &Api, args: &SetArgs) -> Result<(), CliError>
     }
 }
 
-async fn get(ui: &mut Ui<'_>, api: &Api, args: &GetArgs) -> Result<(), CliError> {
-    let secret = args.which.known(&api.secrets().await?)?;
+async fn get(ui: &mut Ui<'_>, api: &Api, invocation: &Invocation, args: &GetArgs) -> Result<(), CliError> {
+    let secret = args.which.known(invocation, &api.secrets().await?)?;
     let value = api.secret_value(&secret, args.number).await?;
     if ui.json {
         return ui.answer(&value, |_, _| String::new());
@@ -227,8 +229,13 @@ async fn list(ui: &mut Ui<'_>, api: &Api) -> Result<(), CliError> {
     ui.answer(&secrets, |secrets, terminal| render(secrets, terminal))
 }
 
-async fn delete(ui: &mut Ui<'_>, api: &Api, args: &DeleteArgs) -> Result<(), CliError> {
-    let secret = args.which.known(&api.secrets().await?)?;
+async fn delete(
+    ui: &mut Ui<'_>,
+    api: &Api,
+    invocation: &Invocation,
+    args: &DeleteArgs,
+) -> Result<(), CliError> {
+    let secret = args.which.known(invocation, &api.secrets().await?)?;
     crate::target_line::announce(ui, secret.scope.project())?;
     ui.confirm(&format!("Delete all versions of the secret {secret}?"), args.yes)?;
     let deleted = api.delete_secret(&secret).await?;

@@ -8,6 +8,7 @@ use mill_model::{ProjectName, SecretId};
 use super::super::config_file::{FILE, ProjectHere};
 use super::super::error::CliError;
 use super::super::exit::Exit;
+use crate::invocation::Invocation;
 
 /// A secret by its name.
 #[derive(Debug, Args)]
@@ -27,13 +28,24 @@ pub(super) struct WhichArgs {
 
 impl WhichArgs {
     /// One that exists.
-    pub(super) fn known(&self, secrets: &[Secret]) -> Result<SecretId, CliError> {
-        self.choose(secrets, here, false)
+    pub(super) fn known(&self, invocation: &Invocation, secrets: &[Secret]) -> Result<SecretId, CliError> {
+        self.in_environment(invocation)?.choose(secrets, || here(invocation), false)
     }
 
     /// One that exists, or is about to.
-    pub(super) fn to_set(&self, secrets: &[Secret]) -> Result<SecretId, CliError> {
-        self.choose(secrets, here, true)
+    pub(super) fn to_set(&self, invocation: &Invocation, secrets: &[Secret]) -> Result<SecretId, CliError> {
+        self.in_environment(invocation)?.choose(secrets, || here(invocation), true)
+    }
+
+    /// Returns the same arguments, with the project of `--env`.
+    fn in_environment(&self, invocation: &Invocation) -> Result<Self, CliError> {
+        let project = invocation.project(self.project.as_ref()).cloned();
+        if self.shared && project.is_some() {
+            return Err(CliError::usage("`--shared` can't be used with `--env`")
+                .because("a shared secret belongs to all projects")
+                .hint("remove one of the two"));
+        }
+        Ok(Self { name: self.name.clone(), project, shared: self.shared })
     }
 
     /// The project of `here` is asked for only where it wasn't said which one is meant.
@@ -92,8 +104,8 @@ impl WhichArgs {
 }
 
 /// The project of the config file in this directory.
-fn here() -> Result<Option<ProjectName>, CliError> {
-    Ok(ProjectHere::find()?.name(|_| true))
+fn here(invocation: &Invocation) -> Result<Option<ProjectName>, CliError> {
+    Ok(ProjectHere::find(invocation)?.name(|_| true))
 }
 
 fn none(typed: &str, secrets: &[Secret]) -> CliError {

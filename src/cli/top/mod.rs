@@ -17,6 +17,7 @@ use tokio::time::Instant;
 
 use super::connection::ConnectionArgs;
 use super::error::CliError;
+use super::invocation::Invocation;
 use super::ui::Ui;
 use page::View;
 use rates::{PreviousSample, Sample};
@@ -32,7 +33,7 @@ use screen::{Key, Screen};
 ///
 /// Keys: c, m, d, t, n and r sort by CPU, memory, disk, traffic, name and restarts; the arrow keys, j and k scroll; q
 /// quits. Without a terminal, prints one table.
-#[derive(Debug, Args)]
+#[derive(Debug, Clone, Args)]
 pub(crate) struct TopArgs {
     /// Filter by project
     #[arg(short, long, value_name = "PROJECT", value_parser = crate::names::parse_project)]
@@ -94,7 +95,9 @@ fn every(text: &str) -> Result<Duration, String> {
     }
 }
 
-pub(crate) async fn run(ui: &mut Ui<'_>, api: &Api, args: &TopArgs) -> Result<(), CliError> {
+pub(crate) async fn run(ui: &mut Ui<'_>, invocation: &Invocation, args: &TopArgs) -> Result<(), CliError> {
+    let api = &invocation.api()?;
+    let args = &TopArgs { project: invocation.project(args.project.as_ref()).cloned(), ..args.clone() };
     let draws = ui.data_terminal.width.is_some() && std::env::var("TERM").is_ok_and(|term| term != "dumb");
     if ui.json || args.once || !draws {
         let sample = once(api, args).await?;

@@ -14,6 +14,8 @@ use serde::Serialize;
 
 use super::error::CliError;
 use crate::escape;
+pub use crate::hints::Scope;
+pub use crate::target_line::TargetLine;
 pub use table::{Align, Table};
 pub(crate) use units::{age, ahead, cores, duration, image, micros, percent_of, transfer};
 pub use units::{count, memory};
@@ -26,6 +28,8 @@ pub struct Terminal {
     pub colour: bool,
     /// Current time, so that rendering needs no clock.
     pub now: Timestamp,
+    /// The options that suggested commands must repeat.
+    pub scope: Scope,
 }
 
 /// Colours, by what they are used for everywhere.
@@ -62,7 +66,7 @@ impl Colour {
 impl Terminal {
     /// No terminal, no colours, the first moment of time.
     pub const fn plain() -> Self {
-        Self { width: None, colour: false, now: Timestamp(0) }
+        Self { width: None, colour: false, now: Timestamp(0), scope: Scope::NONE }
     }
 
     /// `text` in a colour, if colours are wanted.
@@ -104,6 +108,7 @@ pub struct Ui<'a> {
     pub asks: Option<&'a mut dyn io::BufRead>,
     /// True if answers are wanted as JSON.
     pub json: bool,
+    pub target_line: TargetLine,
 }
 
 /// The process's own outputs and input.
@@ -128,6 +133,7 @@ impl Process {
             width: width.filter(|_| is),
             colour: wants_colour(is && has_sequences, &env),
             now,
+            scope: Scope::NONE,
         };
         let asks = self.input.get_ref().is_terminal() && err_is;
         Ui {
@@ -138,11 +144,26 @@ impl Process {
             live: can_draw(err_is && has_sequences, &env) && !self.json,
             asks: if asks { Some(&mut self.input) } else { None },
             json: self.json,
+            target_line: TargetLine::default(),
         }
     }
 }
 
-impl Ui<'_> {
+impl<'a> Ui<'a> {
+    /// Returns outputs that aren't terminals, without a user to ask.
+    pub fn plain(data: &'a mut dyn Write, talk: &'a mut dyn Write) -> Self {
+        Self {
+            data,
+            talk,
+            data_terminal: Terminal::plain(),
+            talk_terminal: Terminal::plain(),
+            live: false,
+            asks: None,
+            json: false,
+            target_line: TargetLine::default(),
+        }
+    }
+
     /// The answer: `value` as JSON, or what `render` makes of it.
     pub fn answer<T: Serialize>(
         &mut self,
@@ -166,7 +187,7 @@ impl Ui<'_> {
         value: &T,
         render: impl FnOnce(&T, &Terminal) -> String,
     ) -> Result<(), CliError> {
-        self.answer(value, |value, terminal| super::hints::qualify(&render(value, terminal)))
+        self.answer(value, |value, terminal| terminal.scope.qualify(&render(value, terminal)))
     }
 
     /// The answer is a list. If it is empty, `nothing` says so: a table without rows would look like a failure.
@@ -204,7 +225,7 @@ impl Ui<'_> {
 
     /// Says something that isn't an answer.
     pub fn say(&mut self, text: &str) -> Result<(), CliError> {
-        writeln!(self.talk, "{}", self.talk_terminal.escape(&super::hints::qualify(text)))?;
+        writeln!(self.talk, "{}", self.talk_terminal.escape(&self.talk_terminal.scope.qualify(text)))?;
         Ok(())
     }
 
@@ -323,15 +344,7 @@ mod tests {
             ("", true, true),
         ] {
             let (mut data, mut talk, mut input) = (vec![], vec![], typed.as_bytes());
-            let mut ui = Ui {
-                data: &mut data,
-                talk: &mut talk,
-                data_terminal: Terminal::plain(),
-                talk_terminal: Terminal::plain(),
-                live: false,
-                asks: Some(&mut input),
-                json: false,
-            };
+            let mut ui = Ui { asks: Some(&mut input), ..Ui::plain(&mut data, &mut talk) };
             assert_eq!(ui.confirm("Remove it?", yes).is_ok(), done, "{typed:?}");
             ui.asks = None;
             assert_eq!(ui.confirm("Remove it?", yes).is_ok(), yes, "there is no terminal");

@@ -8,14 +8,14 @@ use mill_api::Api;
 use mill_local::host::resolve;
 
 use crate::config_file::Deployment;
-use crate::connection::ConnectionArgs;
 use crate::error::CliError;
+use crate::invocation::Invocation;
 use crate::ui::Ui;
 
 pub(crate) async fn check(
     ui: &mut Ui<'_>,
     api: &Api,
-    reach: &ConnectionArgs,
+    invocation: &Invocation,
     deployment: &Deployment,
 ) -> Result<(), CliError> {
     let domains = deployment.compose.iter().flat_map(|project| &project.conversion.domains);
@@ -25,7 +25,7 @@ pub(crate) async fn check(
     if hosts.is_empty() {
         return Ok(());
     }
-    let logins = reach.ssh_logins();
+    let logins = invocation.connection().ssh_logins();
     let (mut suggested, mut known) = (vec![], BTreeSet::new());
     for node in api.nodes().await? {
         // Behind NAT, a node advertises its private address, and SSH reaches the public one.

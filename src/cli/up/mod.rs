@@ -19,6 +19,7 @@ use super::config_file::{Deployment, FileArgs};
 use super::connection::{ConnectionArgs, ConnectionTarget};
 use super::error::CliError;
 use super::exit::Exit;
+use super::invocation::Invocation;
 use super::logs::{self, LogsArgs};
 use super::readiness::{self, Patience};
 use super::ui::{Ui, count};
@@ -69,19 +70,19 @@ struct ComposeFlags {
     wait: u8,
 }
 
-pub(crate) async fn run(ui: &mut Ui<'_>, args: &UpArgs) -> Result<(), CliError> {
+pub(crate) async fn run(ui: &mut Ui<'_>, invocation: &Invocation, args: &UpArgs) -> Result<(), CliError> {
     let begun = Instant::now();
-    args.file.note_choice(ui)?;
+    args.file.note_choice(ui, invocation)?;
     let mut file = args.file.clone();
-    file.source.changes = args.options.changes(|| args.file.source.compose_files())?;
-    let mut deployment = file.read_for(&args.options.services, &args.reach).await?;
+    file.source.changes = args.options.changes(|| args.file.source.compose_files(invocation))?;
+    let mut deployment = file.read_for(&args.options.services, invocation).await?;
     args.options.apply(&mut deployment, false);
     deployment.request.watch = args.watch;
     target_line::announce(ui, Some(&deployment.spec.name))?;
     ui.say(&heading(&deployment))?;
-    let known = KnownWarnings::of(&deployment);
+    let known = KnownWarnings::of(invocation.shell(), &deployment);
     known.say_new(ui)?;
-    let api = connect(ui, &args.reach, args.options.yes).await?;
+    let api = connect(ui, invocation, args.options.yes).await?;
     exited::restart(ui, &api, &deployment, readiness::has_crashed).await?;
     let deploy = deploy::begin(ui, &api, &mut deployment, &args.options.build, args.options.yes).await?;
     follow::begun(ui, &api, &deploy, false).await?;
@@ -95,9 +96,9 @@ pub(crate) async fn run(ui: &mut Ui<'_>, args: &UpArgs) -> Result<(), CliError> 
         addresses::show(ui, &api, &deployment, &closed, begun.elapsed()).await?;
     }
     maintenance::remind(ui, &api, &deployment.spec.name).await?;
-    dns_records::check(ui, &api, &args.reach, &deployment).await?;
+    dns_records::check(ui, &api, invocation, &deployment).await?;
     match args.attach {
-        true => logs::run(ui, &api, &LogsArgs::following(&deployment.spec.name, ATTACH_LINES)).await,
+        true => logs::run(ui, invocation, &LogsArgs::following(&deployment.spec.name, ATTACH_LINES)).await,
         false => Ok(()),
     }
 }
@@ -120,7 +121,7 @@ fn heading(deployment: &Deployment) -> String {
 }
 
 /// Connects to the cluster, and makes one if this machine's daemon has none.
-pub(super) async fn connect(ui: &mut Ui<'_>, reach: &ConnectionArgs, yes: bool) -> Result<Api, CliError> {
+pub(super) async fn connect(ui: &mut Ui<'_>, invocation: &Invocation, yes: bool) -> Result<Api, CliError> {
     let no_cluster = |error: CliError| match error.exit {
         Exit::Unreachable => error.hint(
             "start a daemon with `systemctl start mill` or `mill dev &`, or connect to a remote cluster \
@@ -128,8 +129,8 @@ pub(super) async fn connect(ui: &mut Ui<'_>, reach: &ConnectionArgs, yes: bool) 
         ),
         _ => error,
     };
-    let api = reach.api().map_err(no_cluster)?;
-    let is_local = matches!(reach.way()?, ConnectionTarget::Socket(_));
+    let api = invocation.api().map_err(no_cluster)?;
+    let is_local = matches!(invocation.connection().way()?, ConnectionTarget::Socket(_));
     if is_local && api.daemon().await.map_err(init::unanswered)?.state == DaemonState::Idle {
         ui.confirm("This machine belongs to no cluster. Create a single-node cluster?", yes).map_err(
             |error| {

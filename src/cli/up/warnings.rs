@@ -12,6 +12,7 @@ use mill_local::host::HOME_VARIABLE;
 
 use crate::config_file::Deployment;
 use crate::error::CliError;
+use crate::shell::Shell;
 use crate::ui::{Colour, Terminal, Ui, count};
 
 const COLUMNS: usize = 80;
@@ -22,8 +23,8 @@ pub(crate) struct KnownWarnings {
 }
 
 impl KnownWarnings {
-    pub(crate) fn of(deployment: &Deployment) -> Self {
-        let variable = |name| std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
+    pub(crate) fn of(shell: &Shell, deployment: &Deployment) -> Self {
+        let variable = |name| shell.variable(name).map(PathBuf::from);
         let cache = variable("XDG_CACHE_HOME").or_else(|| Some(variable(HOME_VARIABLE)?.join(".cache")));
         let path = cache.map(|cache| cache.join("mill/warnings").join(deployment.spec.name.as_str()));
         Self { warnings: deployment.warnings.diagnostics.list.clone(), path }

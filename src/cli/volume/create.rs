@@ -21,6 +21,7 @@ use crate::config_file::SourceArgs;
 use crate::connection::ConnectionArgs;
 use crate::error::CliError;
 use crate::exit::Exit;
+use crate::invocation::Invocation;
 use crate::names::parse_volume;
 use crate::ui::Ui;
 
@@ -48,8 +49,13 @@ pub(super) struct CreateArgs {
     pub(super) reach: ConnectionArgs,
 }
 
-pub(super) async fn run(ui: &mut Ui<'_>, api: &Api, args: &CreateArgs) -> Result<(), CliError> {
-    let id = &volume_id(&args.volume)?;
+pub(super) async fn run(
+    ui: &mut Ui<'_>,
+    api: &Api,
+    invocation: &Invocation,
+    args: &CreateArgs,
+) -> Result<(), CliError> {
+    let id = &volume_id(invocation, &args.volume)?;
     crate::target_line::announce(ui, Some(&id.project))?;
     let volumes = api.volumes().await?;
     if !volumes.iter().any(|volume| volume.id() == *id) {
@@ -67,11 +73,11 @@ pub(super) async fn run(ui: &mut Ui<'_>, api: &Api, args: &CreateArgs) -> Result
     ui.answer(&volume, |volume, _| format!("{id} is on {}\n", volume.node))
 }
 
-fn volume_id(text: &str) -> Result<VolumeId, CliError> {
+fn volume_id(invocation: &Invocation, text: &str) -> Result<VolumeId, CliError> {
     let whole = match text.contains('/') {
         true => text.to_owned(),
         false => {
-            let project = SourceArgs::default().whose()?.ok_or_else(|| {
+            let project = SourceArgs::default().whose(invocation)?.ok_or_else(|| {
                 CliError::usage(format!("the volume `{text}` has no project"))
                     .because("there is no project file here, and each volume belongs to one project")
                     .hint(format!("write `PROJECT/{text}`"))

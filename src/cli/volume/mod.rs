@@ -19,6 +19,7 @@ use mill_model::text::space;
 
 use super::connection::ConnectionArgs;
 use super::error::CliError;
+use super::invocation::Invocation;
 use super::ui::{Align, Colour, Table, Terminal, Ui, age};
 
 /// Manage persistent volumes
@@ -131,7 +132,8 @@ impl VolumeArgs {
     }
 }
 
-pub(crate) async fn run(ui: &mut Ui<'_>, api: &Api, args: &VolumeArgs) -> Result<(), CliError> {
+pub(crate) async fn run(ui: &mut Ui<'_>, invocation: &Invocation, args: &VolumeArgs) -> Result<(), CliError> {
+    let api = &invocation.api()?;
     match &args.command {
         VolumeCommand::List(_) => {
             ui.list(&api.volumes().await?, "no volumes; add `volume` to a service's config", list)
@@ -152,7 +154,7 @@ pub(crate) async fn run(ui: &mut Ui<'_>, api: &Api, args: &VolumeArgs) -> Result
                 false => ui.say(&format!("{} removes the data of {volume}", deleted.node)),
             }
         }
-        VolumeCommand::Create(args) => create::run(ui, api, args).await,
+        VolumeCommand::Create(args) => create::run(ui, api, invocation, args).await,
         VolumeCommand::Move(args) => transfer::move_volume(ui, api, args).await,
         VolumeCommand::Failover(args) => failover::run(ui, api, args).await,
         VolumeCommand::Confirm(args) => failover::confirm(ui, api, &args.volume, args.yes).await,

@@ -20,7 +20,7 @@ use mill_drivers::datapath::Mode;
 use crate::settings::{CGROUP_PARENT, CONTAINERD_SOCKET, Containerd, DATA_DIR, NodeConfig};
 
 pub(crate) async fn run(ui: &mut Ui<'_>, args: &DoctorArgs) -> Result<(), CliError> {
-    let daemon = match args.reach.api() {
+    let daemon = match args.api() {
         Ok(api) => api.doctor().await.map_err(CliError::from),
         // Without a daemon and a context there is no node to ask. A wrong flag is an error all the same.
         Err(error) if error.exit == Exit::Unreachable => Err(error),

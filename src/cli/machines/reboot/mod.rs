@@ -18,6 +18,7 @@ use super::{interruptible, join_names, wait};
 use crate::connection::ConnectionArgs;
 use crate::error::CliError;
 use crate::exit::Exit;
+use crate::invocation::Invocation;
 use crate::ui::{Ui, count};
 
 /// A user who has pressed Ctrl-C waits for the resume.
@@ -55,7 +56,7 @@ pub(crate) struct RebootArgs {
     ssh: SshArgs,
 
     #[command(flatten)]
-    reach: ConnectionArgs,
+    pub(crate) reach: ConnectionArgs,
 }
 
 /// The state of a run, which tells what to undo if it stops.
@@ -70,12 +71,12 @@ struct Run<'a> {
     rebooted: Vec<NodeName>,
 }
 
-pub(crate) async fn run(ui: &mut Ui<'_>, args: &RebootArgs) -> Result<(), CliError> {
-    let (api, status) = selection::connect_to_cluster(&args.reach).await?;
+pub(crate) async fn run(ui: &mut Ui<'_>, invocation: &Invocation, args: &RebootArgs) -> Result<(), CliError> {
+    let (api, status) = selection::connect_to_cluster(invocation).await?;
     let nodes = selection::select(&status, &args.nodes)?;
     let voters = api.quorum().await?;
     nodes.iter().try_for_each(|node| quorum::check(&voters, &status.nodes, &node.name))?;
-    let mut targets = selection::log_in(ui, &args.reach, &args.ssh, &nodes).await?;
+    let mut targets = selection::log_in(ui, invocation, &args.ssh, &nodes).await?;
     targets.iter().try_for_each(check_machine)?;
     selection::put_leader_last(&mut targets, &status);
     let mut run = Run { api, args, accepted: BTreeSet::new(), drained: None, rebooted: vec![] };
