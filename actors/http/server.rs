@@ -187,9 +187,9 @@ impl<B: Backend> Inner<B> {
     pub(super) async fn begin(
         &self,
         caller: &Caller,
-        command: Command,
+        command: impl FnMut() -> Result<Command, ApiError> + Send,
     ) -> Result<(Arc<Cluster>, DeployId), ApiError> {
-        let CommandOutput::Deploy(id) = self.propose(caller, command).await? else {
+        let CommandOutput::Deploy(id) = self.propose_sealed(caller, command).await? else {
             return Err(ApiError::new(Code::Crashed, "the deploy was begun and has no number")
                 .hint("`mill history PROJECT` shows it; this is a defect of Mill: please report it"));
         };

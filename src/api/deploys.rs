@@ -19,7 +19,7 @@ use crate::projects::ProjectDeploy;
 use crate::secrets::Value;
 
 pub const DEPLOY: Endpoint<(), DeployRequest, Deploy> = Endpoint::post("/v1/deploys", "Deploy a config file")
-    .refusals(&[Code::BadConfig, Code::NoImage, Code::NotYet])
+    .refusals(&[Code::BadConfig, Code::NoImage, Code::NotYet, Code::Outdated, Code::DataAtRisk])
     .details(
         "A request that changes nothing starts no deploy. The response is already finished, and has the \
          number of the deploy that produced the current state.",
@@ -32,7 +32,8 @@ pub const CANCEL: Endpoint<DeployId, (), Deploy> =
 pub const PROMOTE: Endpoint<DeployId, PromoteRequest, Deploy> =
     Endpoint::post("/v1/deploys/{id}/promote", "Promote a deploy's canaries, or end its watch period");
 pub const ROLLBACK: Endpoint<ProjectName, RollbackRequest, Deploy> =
-    Endpoint::post("/v1/projects/{project}/rollback", "Roll back a project to an earlier config");
+    Endpoint::post("/v1/projects/{project}/rollback", "Roll back a project to an earlier config")
+        .refusals(&[Code::Outdated, Code::DataAtRisk]);
 pub const SCALE: Endpoint<Workload, ScaleRequest, Deploy> =
     Endpoint::post("/v1/projects/{project}/services/{service}/scale", "Scale a service");
 pub const RESTART: Endpoint<Workload, (), Deploy> = Endpoint::post(
@@ -51,7 +52,8 @@ pub const RELOAD: Endpoint<Workload, DeployRequest, Deploy> = Endpoint::post(
 pub const UNDEPLOY: Endpoint<ProjectName, (), Deploy> =
     Endpoint::delete("/v1/projects/{project}", "Stop and remove a project");
 pub const REMOVE: Endpoint<ProjectName, RemoveRequest, Deploy> =
-    Endpoint::post("/v1/projects/{project}/remove", "Stop and remove services of a project");
+    Endpoint::post("/v1/projects/{project}/remove", "Stop and remove services of a project")
+        .refusals(&[Code::Outdated]);
 pub const PULL: Endpoint<ProjectName, ServiceImages, ServiceImages> =
     Endpoint::post("/v1/projects/{project}/pull", "Resolve image tags for a project's next deploy")
         .refusals(&[Code::NoImage])
@@ -86,7 +88,7 @@ impl Api {
     }
 
     pub async fn rollback(&self, project: &ProjectName, to: Option<DeployId>) -> Result<Deploy, ClientError> {
-        self.call(ROLLBACK, project, &RollbackRequest { to }).await
+        self.call(ROLLBACK, project, &RollbackRequest { to, preconditions: None }).await
     }
 
     pub async fn scale(&self, service: &Workload, replicas: u32) -> Result<Deploy, ClientError> {
@@ -150,6 +152,21 @@ pub struct DeployRequest {
     /// The commit that the files come from. A deploy records it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub commit: Option<Commit>,
+    /// Conditions without which the request is refused.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub preconditions: Option<Preconditions>,
+}
+
+/// Conditions for a deploy or a rollback. Nodes before Mill 0.3 refuse them.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct Preconditions {
+    /// The `revision` that the project's state must have. Otherwise the error is `outdated`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub revision: Option<DeployId>,
+    /// True if each path that has data must keep it. Otherwise the error is `data_at_risk`.
+    #[serde(default)]
+    pub keeps_data: bool,
 }
 
 /// Permission for one service or task to mount a path of its node.
@@ -186,6 +203,7 @@ impl DeployRequest {
             recreate: BTreeSet::new(),
             grace: None,
             commit: None,
+            preconditions: None,
         }
     }
 }
@@ -206,6 +224,9 @@ pub struct RollbackRequest {
     /// To the config of this deploy; `None`: of the last one before the current that succeeded.
     #[serde(default)]
     pub to: Option<DeployId>,
+    /// Conditions without which the request is refused.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub preconditions: Option<Preconditions>,
 }
 
 /// Body of `POST /v1/projects/{p}/services/{s}/scale`

@@ -91,6 +91,10 @@ pub enum Code {
     Ambiguous,
     /// It can't be done as things stand: another deploy's outcome, a state that forbids it.
     Conflict,
+    /// Another deploy has begun since the request was planned.
+    Outdated,
+    /// A path that has data would get other data, and the request forbids that.
+    DataAtRisk,
     /// The request is larger than [`mill_model::limits::API_REQUEST_BYTES_MAX`].
     TooLarge,
     /// As things stand no node can hold it.
@@ -112,7 +116,7 @@ pub enum Code {
 
 impl Code {
     /// All that a server sends.
-    pub const ALL: [Self; 16] = [
+    pub const ALL: [Self; 18] = [
         Self::BadRequest,
         Self::BadMethod,
         Self::BadConfig,
@@ -122,6 +126,8 @@ impl Code {
         Self::NotFound,
         Self::Ambiguous,
         Self::Conflict,
+        Self::Outdated,
+        Self::DataAtRisk,
         Self::TooLarge,
         Self::Unplaceable,
         Self::NotYet,
@@ -149,6 +155,8 @@ impl Code {
             Self::NotFound => "the object doesn't exist",
             Self::Ambiguous => "the name matches several objects; the error lists them",
             Self::Conflict => "the request conflicts with the current state",
+            Self::Outdated => "another deploy of the project has begun since the request was planned",
+            Self::DataAtRisk => "a path that has data would get other data",
             Self::TooLarge => "the request is too large",
             Self::Unplaceable => "no node can currently run the workload",
             Self::NotYet => "the request is valid, but needs a later version of Mill",
@@ -180,6 +188,8 @@ impl Code {
             Self::NotFound => "check the spelling; `mill inspect NAME` suggests similar names",
             Self::Ambiguous => "use the full name, or `KIND:NAME` with `mill inspect`",
             Self::Conflict => "wait for the conflicting operation that the error names, or stop it",
+            Self::Outdated => "run the command again",
+            Self::DataAtRisk => "undo the change to the mount, or confirm it with `--yes`",
             Self::TooLarge => "reduce the request to the limit that the error states",
             Self::Unplaceable => {
                 "request less `cpu` or `memory`, or free capacity; `mill nodes` shows the reservations"
@@ -207,7 +217,7 @@ impl Code {
             Self::Unauthorized => StatusCode::UNAUTHORIZED,
             Self::Forbidden => StatusCode::FORBIDDEN,
             Self::NotFound => StatusCode::NOT_FOUND,
-            Self::Ambiguous | Self::Conflict => StatusCode::CONFLICT,
+            Self::Ambiguous | Self::Conflict | Self::Outdated | Self::DataAtRisk => StatusCode::CONFLICT,
             Self::TooLarge => StatusCode::PAYLOAD_TOO_LARGE,
             Self::NotYet => StatusCode::NOT_IMPLEMENTED,
             Self::Overloaded => StatusCode::TOO_MANY_REQUESTS,

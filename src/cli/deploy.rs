@@ -4,20 +4,17 @@ use std::time::Duration;
 
 use clap::Args;
 use mill_api::Api;
-use mill_api::deploys::Deploy;
-use mill_api::plan::{Plan, Warning, WarningCode};
-use mill_local::git;
-use mill_model::spec::paths_overlap;
-use mill_model::{Commit, DeployId};
+use mill_model::DeployId;
 
-use super::compose::identity;
-use super::config_file::{Deployment, FileArgs};
+use super::config_file::FileArgs;
 use super::connection::ConnectionArgs;
 use super::error::CliError;
 use super::exit::Exit;
 use super::follow;
-use super::image::{BuildArgs, PendingBuilds};
+use super::image::BuildArgs;
 use super::invocation::Invocation;
+use super::project::UpOptions;
+use super::project::up::{FrontEnd, Up};
 use super::readiness::{self, Patience};
 use super::target_line;
 use super::ui::Ui;
@@ -83,13 +80,21 @@ pub(crate) async fn run(ui: &mut Ui<'_>, invocation: &Invocation, args: &DeployA
         return call_off(ui, &api, invocation, args, cancel).await;
     }
     args.file.note_choice(ui, invocation)?;
-    let mut deployment = args.file.read_for(&[], invocation).await?;
+    let mut options = UpOptions::of(vec![], None, args.build);
+    options.yes = args.yes;
+    let up = Up {
+        invocation,
+        file: &args.file,
+        format: args.file.source.format(invocation)?,
+        options: &options,
+        front_end: FrontEnd::Deploy { replace: args.replace },
+        watch: args.watch,
+    };
+    let mut deployment = up.read().await?;
     target_line::announce(ui, Some(&deployment.spec.name))?;
     deployment.draw_warnings(ui)?;
-    deployment.request.replace = args.replace;
-    deployment.request.watch = args.watch;
     let api = invocation.api()?;
-    let deploy = begin(ui, &api, &mut deployment, &args.build, args.yes).await?;
+    let deploy = up.begin(ui, &api, &mut deployment).await?;
     follow::begun(ui, &api, &deploy, args.detach).await?;
     let started =
         readiness::services_of(&deployment.spec, |it| it.container.follows_docker() && !args.detach);
@@ -97,90 +102,6 @@ pub(crate) async fn run(ui: &mut Ui<'_>, invocation: &Invocation, args: &DeployA
     addresses::recorded_preview(&api, &deployment).await?;
     super::maintenance::remind(ui, &api, &deployment.spec.name).await?;
     dns_records::check(ui, &api, invocation, &deployment).await
-}
-
-/// Builds what has to be built, and begins the deploy.
-pub(super) async fn begin(
-    ui: &mut Ui<'_>,
-    api: &Api,
-    deployment: &mut Deployment,
-    args: &BuildArgs,
-    yes: bool,
-) -> Result<Deploy, CliError> {
-    deployment.require_state()?;
-    deployment.warn_of_override(ui)?;
-    if let Some(project) = &deployment.compose {
-        identity::confirm(ui, &deployment.spec.name, &project.model, yes)?;
-    }
-    deployment.request.commit = commit(api, deployment).await?;
-    let builds = PendingBuilds::find(api, deployment, args).await?;
-    let asks = ui.asks.is_some() && !yes;
-    let mut confirmed = vec![];
-    if asks || !missing_directories(deployment).is_empty() || !builds.is_empty() {
-        // A refusal comes before any work, and leaves nothing behind.
-        let plan = api.plan(&deployment.request).await.map_err(|error| deployment.refused(error))?;
-        if asks {
-            confirmed = confirm_risks(ui, plan)?;
-        }
-    }
-    builds.run(ui, api, deployment).await?;
-    prepare_mounts(ui, api, deployment).await?;
-    let mut deploy = api.deploy(&deployment.request).await.map_err(|error| deployment.refused(error))?;
-    deployment.locate_warnings(&mut deploy.warnings);
-    deploy.warnings.retain(|warning| !confirmed.contains(warning));
-    Ok(deploy)
-}
-
-/// Returns the commit of the project's directory, if the node accepts one. Nodes of earlier versions refuse unknown fields.
-async fn commit(api: &Api, deployment: &Deployment) -> Result<Option<Commit>, CliError> {
-    let Some(commit) = git::commit_of(&deployment.directory).await else { return Ok(None) };
-    let is_accepted =
-        deployment.compose.is_some() || api.project_state(&deployment.spec.name).await?.is_some();
-    Ok(is_accepted.then_some(commit))
-}
-
-fn missing_directories(deployment: &Deployment) -> &[String] {
-    deployment.compose.as_ref().map_or(&[], |project| &project.conversion.missing_directories)
-}
-
-/// Creates the directories of this machine that services mount, as Docker does, or the volumes that stand in for them.
-pub(super) async fn prepare_mounts(
-    ui: &mut Ui<'_>,
-    api: &Api,
-    deployment: &Deployment,
-) -> Result<(), CliError> {
-    let seeds = deployment.compose.as_ref().map_or(&[][..], |project| &project.conversion.seeds);
-    if !seeds.is_empty() {
-        let plan = api.plan(&deployment.request).await.map_err(|error| deployment.refused(error))?;
-        super::volume::create::seed(ui, api, &plan, seeds).await?;
-    }
-    let volumes = if missing_directories(deployment).is_empty() { vec![] } else { api.volumes().await? };
-    let lost: Vec<&String> = volumes.iter().filter(|it| it.missing).flat_map(|it| &it.directory).collect();
-    for path in missing_directories(deployment) {
-        // A new directory would be in the way of the one that has the data.
-        if lost.iter().any(|directory| paths_overlap(directory, path)) {
-            continue;
-        }
-        std::fs::create_dir_all(path).map_err(|error| {
-            let failed = CliError::new(Exit::Failed, format!("the directory {path} can't be created"));
-            failed.source(&error).hint("a service mounts it: create it, or correct its path")
-        })?;
-    }
-    Ok(())
-}
-
-/// Asks before a deploy changes a secret or detaches data. Returns the warnings that the user has seen.
-fn confirm_risks(ui: &mut Ui<'_>, plan: Plan) -> Result<Vec<Warning>, CliError> {
-    let mut risks = plan.warnings;
-    for service in plan.services {
-        risks.extend(service.warnings.into_iter().map(|warning| warning.about(&service.name)));
-    }
-    risks.retain(|warning| matches!(warning.code, WarningCode::SecretChanged | WarningCode::DataDetached));
-    if !risks.is_empty() {
-        follow::say_warnings(ui, &risks)?;
-        ui.confirm("Deploy anyway?", false)?;
-    }
-    Ok(risks)
 }
 
 async fn call_off(

@@ -4,6 +4,7 @@ use std::error::Error;
 use std::fmt::Write as _;
 use std::io;
 
+use mill_api::Code;
 use mill_api::client::ClientError;
 use mill_compose::{Findings, Texts};
 use mill_config::{Diagnostics, RenderOptions};
@@ -28,6 +29,9 @@ pub struct CliError {
     /// True if the error only reports that a deploy was called off, which the user may have requested.
     #[serde(skip)]
     pub(crate) cancelled: bool,
+    /// The code with which the cluster has refused a request.
+    #[serde(skip)]
+    pub(crate) refusal: Option<Code>,
 }
 
 /// A config file and what is wrong with it.
@@ -52,7 +56,15 @@ pub struct Because {
 impl CliError {
     /// An error that ends with `exit`.
     pub fn new(exit: Exit, message: impl Into<String>) -> Self {
-        Self { message: message.into(), because: vec![], hint: None, config: None, exit, cancelled: false }
+        Self {
+            message: message.into(),
+            because: vec![],
+            hint: None,
+            config: None,
+            exit,
+            cancelled: false,
+            refusal: None,
+        }
     }
 
     /// Wrong use: nothing was tried.
@@ -185,6 +197,7 @@ impl From<ClientError> for CliError {
         cli.hint = hint;
         match error {
             ClientError::Refused(refused) => {
+                cli.refusal = Some(refused.code);
                 cli.because.extend(refused.reason.map(|reason| Because { reason, log_tail: vec![] }));
                 match refused.complaints.is_empty() {
                     true => cli,

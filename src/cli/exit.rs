@@ -92,6 +92,7 @@ mod tests {
             (Code::NotFound, Exit::Refused),
             (Code::Ambiguous, Exit::Refused),
             (Code::Conflict, Exit::Refused),
+            (Code::DataAtRisk, Exit::Refused),
             (Code::Unplaceable, Exit::Refused),
             (Code::NotYet, Exit::Refused),
             (Code::Overloaded, Exit::Unreachable),

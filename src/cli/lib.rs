@@ -58,6 +58,7 @@ mod notify;
 mod overview;
 mod plan;
 mod port_forward;
+mod project;
 mod promote;
 mod provider;
 mod ps;

@@ -9,6 +9,7 @@ use super::connection::ConnectionArgs;
 use super::error::CliError;
 use super::follow;
 use super::invocation::Invocation;
+use super::project::rollback;
 use super::readiness::{self, Patience};
 use super::ui::Ui;
 
@@ -29,6 +30,10 @@ pub(crate) struct RollbackArgs {
     #[arg(long, value_name = "N", value_parser = super::parse_deploy)]
     to: Option<DeployId>,
 
+    /// Don't prompt if a service would get other data than it has
+    #[arg(short, long)]
+    yes: bool,
+
     /// Don't wait for the deploy. Follow it later with `mill deploy --attach N`
     #[arg(short, long)]
     detach: bool,
@@ -47,7 +52,7 @@ pub(crate) async fn run(
         super::workload::project(api, invocation, args.project.as_deref().or(args.project_option.as_deref()))
             .await?;
     crate::target_line::announce(ui, Some(&project.name))?;
-    let deploy = api.rollback(&project.name, args.to).await?;
+    let deploy = rollback::begin(ui, api, &project.name, args.to, args.yes).await?;
     follow::begun(ui, api, &deploy, args.detach).await?;
     if args.detach {
         return Ok(());

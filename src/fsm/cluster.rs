@@ -33,6 +33,7 @@ use crate::recovery::VolumeRecovery;
 use crate::secret::Secret;
 use crate::shipping::Shipping;
 use crate::spawn::Spawn;
+use crate::storage::ProjectStorage;
 use crate::transfer::{Leftover, Transfer};
 use crate::volume::Volume;
 
@@ -93,6 +94,8 @@ pub struct Cluster {
     pub shipping: Option<Shipping>,
     /// Origins of Compose projects. One is kept while its project or a volume of that project exists.
     pub origins: OrdMap<ProjectName, ProjectOrigin>,
+    /// The users of each project's data. It is kept as long as an origin. See [`Cluster::storage_of`].
+    pub(crate) storage: OrdMap<ProjectName, Arc<ProjectStorage>>,
     /// Images that were pushed to the cluster.
     pub images: OrdMap<ImageId, PushedImage>,
     /// Certificates of the hosts that routes name.
@@ -176,6 +179,7 @@ impl Default for Cluster {
             receivers: OrdMap::new(),
             shipping: None,
             origins: OrdMap::new(),
+            storage: OrdMap::new(),
             images: OrdMap::new(),
             certificates: Arc::default(),
             settings: ClusterSettings::default(),
@@ -215,6 +219,11 @@ impl Cluster {
     /// Deploys of a project that wait for their turn, in that order.
     pub fn waiting_deploys<'a>(&'a self, project: &'a ProjectName) -> impl Iterator<Item = &'a Arc<Deploy>> {
         self.deploys.values().filter(move |deploy| deploy.is_waiting() && deploy.project == *project)
+    }
+
+    /// Returns a project's deploys that haven't ended: the active one, then those that wait.
+    pub fn open_deploys<'a>(&'a self, project: &'a ProjectName) -> impl Iterator<Item = &'a Arc<Deploy>> {
+        self.deploys.values().filter(move |deploy| deploy.outcome.is_none() && deploy.project == *project)
     }
 
     /// Events after the one numbered `after`; `None` if some of them are forgotten.

@@ -1,16 +1,14 @@
 //! Defines the commands that change the state.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::Duration;
 
 use mill_model::compose::ProjectOrigin;
 use mill_model::maintenance::Maintenance;
 use mill_model::node::NodeFacts;
 use mill_model::{
-    AllocId, AllocStatus, Commit, DeployId, ImageId, Issuer, LabelName, Labels, Networks, NodeId,
-    ProjectName, ProjectSpec, RegistryHost, Role, SecretId, SettingsChange, TaskSpec, Timestamp, TokenId,
-    TokenName, TransferId, VolumeId, Workload, WorkloadName,
+    AllocId, AllocStatus, DeployId, ImageId, Issuer, LabelName, Labels, Networks, NodeId, ProjectName,
+    RegistryHost, Role, SecretId, SettingsChange, TaskSpec, Timestamp, TokenId, TokenName, TransferId,
+    VolumeId, Workload, WorkloadName,
 };
 
 use crate::access::Author;
@@ -20,13 +18,14 @@ use crate::backup::{
 };
 use crate::certificate::{AcmeAccount, ExternalKey, FinishedOrder, OwnCertificate};
 use crate::cloud::CloudCommand;
-use crate::deploy::{DeployKind, Outcome, StepReason, StepState};
+use crate::deploy::{Outcome, StepReason, StepState};
 use crate::idempotency::IdempotencyKey;
 use crate::image::NewImage;
 use crate::keys::{KeyRotation, ResealedValues};
 use crate::node::Admission;
 use crate::notify::NotifyCommand;
 use crate::presence::PresenceReport;
+use crate::project_change::{NewDeploy, ProjectChange};
 use crate::rebalance::RebalanceEnd;
 use crate::rejected::Rejected;
 use crate::shipping::Shipping;
@@ -84,22 +83,9 @@ pub enum Command {
     /// Every member knows this level: its rules hold from here on.
     RaiseLevel(u32),
     /// Wants a project to become something else.
-    BeginDeploy {
-        project: ProjectName,
-        kind: DeployKind,
-        /// Spec that the project should get, with pinned images.
-        target: Arc<ProjectSpec>,
-        /// True if the deploy replaces the running and the waiting ones.
-        replace: bool,
-        by: String,
-        /// The projects that the deployer is held to; `None`: may deploy all. Known from level 8 on.
-        deployer_projects: Option<BTreeSet<ProjectName>>,
-        /// Time for which its new replicas are watched after the last step.
-        watch: Option<Duration>,
-        /// Time from the stop signal to SIGKILL for the replicas that it stops. `None`: that of their specs.
-        grace: Option<Duration>,
-        commit: Option<Box<Commit>>,
-    },
+    BeginDeploy(NewDeploy),
+    /// As [`Self::BeginDeploy`], together with the deploy's secrets and origin.
+    ApplyProject(Box<ProjectChange>),
     /// Moves a service's canaries on, or ends the watch of a deploy.
     AdvanceTrial(DeployId, TrialChange),
     /// Rolls a deploy back, or takes a waiting one out of the line.

@@ -4,20 +4,16 @@
 //! an entry above its own level stops applying. When all members know a higher one, their leader raises it by an entry
 //! ([`crate::Command::RaiseLevel`]): from there on every node that applies the log goes by the new rules.
 
-use std::collections::BTreeSet;
+mod specs;
 
-use mill_model::route::{ANY_HOST, Route};
 use mill_model::spec::defaults::{FIXED_RESOURCES, RESERVATION};
-use mill_model::spec::{MountAccess, NetworkOptions, OnFailure, Place, Probe, VolumeMount};
-use mill_model::{
-    AllocStatus, ContainerSpec, Failure, ProjectSpec, Role, Roles, ServiceSpec, SettingsChange, TaskSpec,
-};
+use mill_model::{AllocStatus, Failure, ProjectSpec, Role, Roles, SettingsChange};
 
-use crate::DataCommand;
+use self::specs::{project_level, task_level};
 use crate::alloc::StopReason;
 use crate::command::Command;
 use crate::deploy::StepReason;
-use crate::wire::options::further;
+use crate::{DataCommand, NewDeploy};
 
 /// Highest level of features that this binary supports.
 ///
@@ -52,7 +48,8 @@ use crate::wire::options::further;
 ///     Patterns in the scopes of tokens. Previews and purges. Conditional writes of secrets. Retention of logs.
 ///     Commits of deploys. Maintenance pages.
 /// 20. The presence of volumes' data. Monitored updates. Applications and own volumes in origins.
-pub const LEVEL: u32 = 20;
+/// 21. A deploy with its secrets and origin in one entry. The record of storage.
+pub const LEVEL: u32 = 21;
 
 /// The first at which a node may say what it is known by in the mesh.
 pub const MESH_KEYS: u32 = 4;
@@ -208,6 +205,12 @@ pub const MONITORED_UPDATES: u32 = 20;
 /// The first level at which an origin has its application and its own volumes. Nodes below it would drop them.
 pub const OWNERSHIP: u32 = 20;
 
+/// The first level at which one entry has a deploy with its secrets and its origin.
+pub const PROJECT_CHANGES: u32 = 21;
+
+/// The first level at which the state records the storage of removed services.
+pub const STORAGE_RECORDS: u32 = 21;
+
 /// Levels before this one have no cluster any more: what they know isn't told apart from it.
 const OLDEST: u32 = 2;
 
@@ -216,14 +219,10 @@ impl Command {
     pub fn level(&self) -> u32 {
         match self {
             Self::AdvanceStep { reason: Some(StepReason::RollbackFailed { .. }), .. } => PROJECT_ROLLBACKS,
-            Self::BeginDeploy { commit: Some(_), target, .. } => project_level(target).max(COMMITS),
-            Self::BeginDeploy { grace: Some(_), target, .. } => project_level(target).max(DOCKER_LIFECYCLE),
-            Self::BeginDeploy { watch: Some(_), target, .. } => project_level(target).max(TRIALS),
+            Self::BeginDeploy(deploy) => deploy.level(),
+            Self::ApplyProject(change) => change.deploy.level().max(PROJECT_CHANGES),
             Self::AdvanceTrial(..)
             | Self::AdvanceStep { reason: Some(StepReason::TakenBackWith { .. }), .. } => TRIALS,
-            Self::BeginDeploy { target, deployer_projects, .. } => {
-                project_level(target).max(if deployer_projects.is_some() { HOST_OWNERS } else { OLDEST })
-            }
             Self::SpawnTask { spec, .. } => task_level(spec),
             Self::SetMaintenance(..) => MAINTENANCE,
             Self::SetOrigin(_, it) if it.own_volumes.is_some() || it.application.is_some() => OWNERSHIP,
@@ -279,6 +278,19 @@ impl Command {
             Self::Audited { command, .. } => command.level(),
             _ => OLDEST,
         }
+    }
+}
+
+impl NewDeploy {
+    /// Returns the lowest level that understands the deploy.
+    pub fn level(&self) -> u32 {
+        let own = highest([
+            (COMMITS, self.commit.is_some()),
+            (DOCKER_LIFECYCLE, self.grace.is_some()),
+            (TRIALS, self.watch.is_some()),
+            (HOST_OWNERS, self.deployer_projects.is_some()),
+        ]);
+        own.max(project_level(&self.target))
     }
 }
 
@@ -340,152 +352,9 @@ fn settings_level(change: &SettingsChange) -> u32 {
     ])
 }
 
-fn project_level(project: &ProjectSpec) -> u32 {
-    let any_container = |needs: fn(&ContainerSpec) -> bool| project.containers().any(needs);
-    let any_service = |needs: fn(&ServiceSpec) -> bool| project.services.iter().any(needs);
-    highest([
-        (MONITORED_UPDATES, any_service(|spec| spec.update.monitor.is_some())),
-        (REPLICA_DATA, any_container(ContainerSpec::has_anonymous_volumes)),
-        (MOUNT_ACCESS, any_container(has_mount_access)),
-        (CONTAINER_NETWORK, any_container(has_network_options)),
-        (BACKUP_SETS, any_service(|spec| spec.backups.iter().any(|policy| policy.all_volumes))),
-        (BACKUP_SETS, any_container(has_named_directory)),
-        (CONTAINER_NETWORK, any_service(has_new_published_port)),
-        (DOCKER_LIFECYCLE, any_container(has_lifecycle_options)),
-        (DOCKER_OPTIONS, any_container(has_docker_options)),
-        (DOCKER_LIFECYCLE, any_service(|spec| !spec.awaits_start.is_empty())),
-        (DOCKER_LIFECYCLE, project.tasks.iter().any(|spec| !spec.awaits_start.is_empty())),
-        (STANDBYS, any_service(|spec| !spec.standbys.is_empty())),
-        (TRIALS, any_service(|spec| spec.update.canary > 0)),
-        (REMOTE_VOLUMES, any_container(has_remote_volume)),
-        (TRANSFERS, any_service(|spec| !spec.backups.is_empty())),
-        (SHARED_VOLUMES, any_container(has_new_volume)),
-        (APPLICATIONS, needs_applications(project)),
-        (SHM_SIZES, any_container(has_shm_size)),
-        (ACCESS_RULES, any_service(has_access_rules)),
-        (PROXIES, any_service(has_route_without_https)),
-        (VOLUMES, any_container(has_volume)),
-        (NEW_PRIVILEGES, any_container(|spec| spec.options.new_privileges)),
-        (DISK_LIMITS, any_container(|spec| spec.disk.is_some())),
-        (SERVICE_ADDRESSES, project.services_named().next().is_some()),
-        (ROUTES, any_service(|spec| !spec.routes.is_empty())),
-        (HEALTH_ANSWERS, any_service(names_answers)),
-    ])
-}
-
-fn task_level(task: &TaskSpec) -> u32 {
-    highest([
-        (REPLICA_DATA, task.container.has_anonymous_volumes()),
-        (MOUNT_ACCESS, has_mount_access(&task.container)),
-        (CONTAINER_NETWORK, has_network_options(&task.container)),
-        (BACKUP_SETS, has_named_directory(&task.container)),
-        (REMOTE_VOLUMES, has_remote_volume(&task.container)),
-        (SHARED_VOLUMES, has_new_volume(&task.container)),
-        (APPLICATIONS, is_new_task(task)),
-        (SHM_SIZES, has_shm_size(&task.container)),
-        (VOLUMES, has_volume(&task.container)),
-        (DISK_LIMITS, task.container.disk.is_some()),
-        (DOCKER_LIFECYCLE, has_lifecycle_options(&task.container) || !task.awaits_start.is_empty()),
-        (DOCKER_OPTIONS, has_docker_options(&task.container)),
-        (TASK_INPUT, task.container.options.stdin),
-    ])
-}
-
 /// Returns the highest of the levels that are needed.
 fn highest(levels: impl IntoIterator<Item = (u32, bool)>) -> u32 {
     levels.into_iter().filter_map(|(level, is_needed)| is_needed.then_some(level)).max().unwrap_or(OLDEST)
-}
-
-fn has_mount_access(container: &ContainerSpec) -> bool {
-    container.options.mounts.iter().any(|mount| mount.access != MountAccess::Allowed)
-}
-
-fn has_network_options(container: &ContainerSpec) -> bool {
-    container.options.network != NetworkOptions::default()
-}
-
-fn has_lifecycle_options(container: &ContainerSpec) -> bool {
-    let has_guest_mount = container.volumes.iter().any(|volume| volume.guest);
-    container.follows_docker()
-        || container.options.max_restarts.is_some()
-        || container.options.generation > 0
-        || has_guest_mount
-}
-
-fn has_docker_options(container: &ContainerSpec) -> bool {
-    let (options, volumes) = (&container.options, &container.volumes);
-    let names: BTreeSet<_> = volumes.iter().map(|volume| &volume.name).collect();
-    !options.tmpfs.is_empty()
-        || options.stdin
-        || options.host_pid
-        || options.host_ipc
-        || options.files.iter().any(|file| file.image.is_some())
-        || names.len() < volumes.len()
-        || volumes.iter().any(|volume| volume.subpath.is_some())
-        || !(options.post_start.is_empty() && options.pre_stop.is_empty())
-}
-
-fn has_new_published_port(service: &ServiceSpec) -> bool {
-    service.listen.iter().any(|published| published.count.is_some() || !published.addresses.is_empty())
-}
-
-fn has_named_directory(container: &ContainerSpec) -> bool {
-    container.options.mounts.iter().any(|mount| mount.volume.is_some())
-}
-
-fn needs_applications(project: &ProjectSpec) -> bool {
-    project.services.iter().any(is_new_service) || project.tasks.iter().any(is_new_task)
-}
-
-fn is_new_service(service: &ServiceSpec) -> bool {
-    let keeps_running = service.health.as_ref().is_some_and(|health| health.on_failure != OnFailure::Restart);
-    is_new_container(&service.container, &service.place)
-        || keeps_running
-        || !service.aliases.is_empty()
-        || service.per_node
-        || service.may_end
-}
-
-fn is_new_task(task: &TaskSpec) -> bool {
-    let has_times = task.schedule.is_some() || task.on_deploy.is_some() || !task.depends_on.is_empty();
-    is_new_container(&task.container, &task.place) || has_times
-}
-
-fn is_new_container(container: &ContainerSpec, place: &[Place]) -> bool {
-    let is_on_node = |place: &Place| matches!(place, Place::Node { .. });
-    container.ceilings.is_some() || further(&container.options).is_some() || place.iter().any(is_on_node)
-}
-
-const fn has_shm_size(container: &ContainerSpec) -> bool {
-    container.options.shm_size.is_some()
-}
-
-fn has_volume(container: &ContainerSpec) -> bool {
-    container.persistent_volumes().next().is_some()
-}
-
-fn has_new_volume(container: &ContainerSpec) -> bool {
-    let has_no_size = |volume: &VolumeMount| volume.is_persistent() && volume.size().is_none();
-    container.volumes.iter().any(|volume| volume.shared || volume.copy.is_some() || has_no_size(volume))
-}
-
-fn has_remote_volume(container: &ContainerSpec) -> bool {
-    container.volumes.iter().any(|volume| volume.cloud || volume.export().is_some())
-}
-
-fn has_access_rules(service: &ServiceSpec) -> bool {
-    let is_new = |route: &Route| !route.rules.is_empty() || route.host == ANY_HOST;
-    service.routes.iter().any(is_new) || !service.listen.is_empty() || !service.allow.is_empty()
-}
-
-fn has_route_without_https(service: &ServiceSpec) -> bool {
-    service.routes.iter().any(|route| route.https_off)
-}
-
-/// Returns true if the health check asks for a host, or for other answers than by default.
-fn names_answers(service: &ServiceSpec) -> bool {
-    let probe = service.health.as_ref().map(|health| &health.probe);
-    matches!(probe, Some(Probe::Http { host, status, .. }) if host.is_some() || !status.is_default())
 }
 
 fn ended_with_its_node(status: &AllocStatus) -> bool {

@@ -58,6 +58,9 @@ pub enum Rejected {
     DeployUnfinished(DeployId),
     #[error("deploy {0} of this project is under way or waits")]
     DeployUnderWay(DeployId),
+    /// The request was planned for an earlier revision.
+    #[error("another deploy of `{0}` has begun meanwhile")]
+    ProjectChanged(ProjectName),
     /// More deploys of one project wait than make sense.
     #[error("too many deploys of this project are waiting")]
     TooManyDeploys,

@@ -266,7 +266,7 @@ pub(crate) mod tests {
         apply(
             cluster,
             3,
-            Command::BeginDeploy {
+            Command::BeginDeploy(crate::NewDeploy {
                 project,
                 kind,
                 target,
@@ -276,7 +276,7 @@ pub(crate) mod tests {
                 watch: None,
                 grace: None,
                 commit: None,
-            },
+            }),
         )
     }
 
@@ -368,7 +368,7 @@ pub(crate) mod tests {
             let target =
                 Arc::new(ProjectSpec { name: project.parse().unwrap(), services: vec![db], tasks: vec![] });
             let (project, kind, by) = (target.name.clone(), DeployKind::Deploy, String::new());
-            let command = Command::BeginDeploy {
+            let command = Command::BeginDeploy(crate::NewDeploy {
                 project,
                 kind,
                 target,
@@ -378,7 +378,7 @@ pub(crate) mod tests {
                 watch: None,
                 grace: None,
                 commit: None,
-            };
+            });
             apply(&mut cluster, 3, command).map(drop).map_err(|rejected| rejected.to_string())
         };
         publish("shop", 53..54, Protocol::Tcp).unwrap();

@@ -196,7 +196,7 @@ fn any_deploy(cluster: &Cluster, project: &str, dice: Dice) -> Command {
     let target = if dice & 0x30 == 0 { target } else { pinned(cluster, &target, dice) };
     let (project, kind, replace) = (target.name.clone(), pick(&kinds, dice >> 3), dice & 8 == 0);
     let (by, deployer_projects) = ("test".to_owned(), None);
-    Command::BeginDeploy {
+    Command::BeginDeploy(NewDeploy {
         project,
         kind,
         target,
@@ -206,7 +206,7 @@ fn any_deploy(cluster: &Cluster, project: &str, dice: Dice) -> Command {
         watch: None,
         grace: None,
         commit: None,
-    }
+    })
 }
 
 /// A command that fits the state more often than not.
@@ -309,7 +309,7 @@ pub(crate) fn bootstrapped() -> Cluster {
 fn begin(target: &Arc<ProjectSpec>) -> Command {
     let (project, target, kind, by) =
         (target.name.clone(), Arc::clone(target), DeployKind::Deploy, String::new());
-    Command::BeginDeploy {
+    Command::BeginDeploy(NewDeploy {
         project,
         kind,
         target,
@@ -319,7 +319,7 @@ fn begin(target: &Arc<ProjectSpec>) -> Command {
         watch: None,
         grace: None,
         commit: None,
-    }
+    })
 }
 
 /// A cluster whose bounded lists have all been full and have forgotten their oldest.

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::names::{VolumeName, WorkloadName};
 use crate::spec::{Lifecycle, NetworkMode};
-use crate::{ImageRef, ProjectName, SecretName, Timestamp};
+use crate::{DeployId, ImageRef, ProjectName, SecretName, Timestamp};
 
 /// The Compose project from which a project was last deployed.
 #[derive(Debug, Default, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -99,6 +99,12 @@ pub struct DeployedProject {
     /// The pinned image of each service and task: the one that was last pulled or deployed.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub images: BTreeMap<WorkloadName, ImageRef>,
+    /// The volumes and writable mounts of each service and task that has data, also if it was removed or is being deployed.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub storage: BTreeMap<WorkloadName, DeployedService>,
+    /// A number that changes with each new config, for the `preconditions` of a deploy. Absent until all nodes have Mill 0.3.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub revision: Option<DeployId>,
 }
 
 /// The storage and the secrets of a deployed service or task.
@@ -113,6 +119,11 @@ pub struct DeployedService {
 }
 
 impl DeployedProject {
+    /// Returns true if the cluster has nothing of the project.
+    pub fn is_empty(&self) -> bool {
+        *self == Self { revision: self.revision, ..Self::default() }
+    }
+
     /// Returns the mode of a service whose Compose file names none. One that runs in mapped mode stays so, and so does a project that
     /// has no container in private mode: other projects may rely on reaching it.
     pub fn default_mode(&self, service: Option<&WorkloadName>) -> NetworkMode {

@@ -2,6 +2,7 @@
 
 pub mod allocs;
 pub mod backups;
+pub mod data_risks;
 pub mod deploys;
 pub mod diff;
 pub mod disks;

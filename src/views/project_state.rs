@@ -1,10 +1,12 @@
 //! Shows the facts about a project that a client needs to convert its Compose file.
 
+use std::collections::BTreeMap;
+
 use mill_fsm::Cluster;
-use mill_fsm::level::{CONTAINER_NETWORK, MONITORED_UPDATES};
+use mill_fsm::level::{CONTAINER_NETWORK, MONITORED_UPDATES, PROJECT_CHANGES};
 use mill_model::compose::{DeployedProject, DeployedService};
 use mill_model::template::Part;
-use mill_model::{ContainerSpec, NodeName, ProjectName, ProjectSpec};
+use mill_model::{ContainerSpec, NodeName, ProjectName, ProjectSpec, WorkloadName};
 
 use crate::risks::last_spec;
 
@@ -44,6 +46,8 @@ pub fn of(cluster: &Cluster, project: &ProjectName, here: &NodeName) -> Deployed
             .map(|(name, container, _)| (name.clone(), container.image.clone()))
             .chain(cluster.origins.get(project).into_iter().flat_map(|origin| origin.images.clone()))
             .collect(),
+        storage: storage(cluster, project),
+        revision: (cluster.level >= PROJECT_CHANGES).then(|| cluster.revision(project)),
         lacks_update_monitor: cluster.level < MONITORED_UPDATES,
         lacks_private_mode: cluster.level < CONTAINER_NETWORK,
     };
@@ -51,13 +55,25 @@ pub fn of(cluster: &Cluster, project: &ProjectName, here: &NodeName) -> Deployed
         cluster.projects.get(project).is_some_and(|it| !it.services.is_empty() || !it.tasks.is_empty());
     let has_data = !state.volumes.is_empty()
         || !state.anonymous_volumes.is_empty()
-        || state.services.values().any(|it| !it.mounts.is_empty());
+        || state.services.values().chain(state.storage.values()).any(|it| !it.mounts.is_empty());
     if !is_deployed && !has_data && cluster.active_deploy(project).is_none() {
         // The name is free for another project. A preview stays one, so that its secrets and images can be purged.
         state.origin.take_if(|origin| origin.preview.is_none());
         state.services.clear();
+        state.storage.clear();
     }
     state
+}
+
+fn storage(cluster: &Cluster, project: &ProjectName) -> BTreeMap<WorkloadName, DeployedService> {
+    let recorded = cluster.storage_of(project).users;
+    let open = cluster.open_deploys(project).flat_map(|deploy| deploy.target.workloads());
+    let writers = open.filter(|(_, container, _)| container.writable_mounts().next().is_some());
+    recorded
+        .workloads()
+        .chain(writers)
+        .map(|(name, container, _)| (name.clone(), service(container)))
+        .collect()
 }
 
 fn service(container: &ContainerSpec) -> DeployedService {

@@ -1,24 +1,13 @@
-//! Warns of a deploy's effects on stored data and on the nodes' network.
-
-use std::fmt;
-use std::path::Path;
+//! Warns of a deploy's effects on secrets and on the nodes' network.
 
 use mill_api::plan::{Warning, WarningCode};
 use mill_fsm::{Cluster, DeployKind, Outcome};
 use mill_model::spec::EnvVar;
 use mill_model::spec::NetworkMode;
 use mill_model::template::Part;
-use mill_model::{ContainerSpec, ProjectName, ProjectSpec, ServiceSpec, VolumeId};
+use mill_model::{ContainerSpec, ProjectName, ProjectSpec, ServiceSpec};
 
 use crate::plan::Notes;
-
-/// The storage behind a path of a container.
-#[derive(PartialEq)]
-enum Storage<'a> {
-    Volume(VolumeId),
-    Anonymous,
-    Directory(&'a str),
-}
 
 /// Returns the warnings for the services and tasks that `target` adds or changes.
 pub fn of(cluster: &Cluster, target: &ProjectSpec) -> Notes {
@@ -37,17 +26,6 @@ pub fn of(cluster: &Cluster, target: &ProjectSpec) -> Notes {
         warnings.extend(
             target.service(name).filter(|spec| Some(published(spec)) != old_ports).and_then(client_address),
         );
-        // A service that was renamed is recognized by its image.
-        let renamed = || {
-            last.iter()
-                .flat_map(|spec| &spec.services)
-                .filter(|old| target.service(&old.name).is_none())
-                .map(|old| &old.container)
-                .find(|old| old.image.repository == container.image.repository)
-        };
-        if let Some(old) = before.or_else(renamed) {
-            warnings.extend(detached_data(cluster, target, old, container, before.is_none()));
-        }
         notes.insert(name.clone(), warnings);
     }
     notes
@@ -100,70 +78,4 @@ fn client_address(service: &ServiceSpec) -> Option<Warning> {
         "clients of its published ports appear with a node's address, so don't trust or block them by address",
         "in private mode (`x-mill: {network: private}` or `network \"private\"`) the program sees the real address; `allow-networks` of `listen` checks it too",
     ))
-}
-
-fn detached_data(
-    cluster: &Cluster,
-    target: &ProjectSpec,
-    old: &ContainerSpec,
-    new: &ContainerSpec,
-    is_renamed: bool,
-) -> Vec<Warning> {
-    let exists = |id: &VolumeId| cluster.volumes.get(id).is_some_and(|volume| !volume.is_deleted);
-    let after = storage(target, new);
-    let mut warnings = vec![];
-    for (path, had) in storage(target, old) {
-        let has_data = match &had {
-            Storage::Volume(id) => exists(id),
-            Storage::Anonymous => {
-                cluster.anonymous_volumes(&target.name).any(|(.., owner)| Path::new(&owner.path) == path)
-            }
-            Storage::Directory(source) => old.writable_mounts().any(|mount| mount.source == *source),
-        };
-        let gets = match after.iter().find(|(other, _)| *other == path).map(|(_, storage)| storage) {
-            _ if !has_data => continue,
-            Some(Storage::Anonymous) if is_renamed || had != Storage::Anonymous => {
-                "a new anonymous volume".to_owned()
-            }
-            Some(same) if *same == had => continue,
-            Some(Storage::Volume(id)) if exists(id) => continue,
-            Some(Storage::Volume(id)) => format!("the new, empty volume {id}"),
-            Some(other) => other.to_string(),
-            None if had != Storage::Anonymous && after.iter().any(|(_, moved)| *moved == had) => continue,
-            None => "no volume".to_owned(),
-        };
-        warnings.push(Warning::new(
-            WarningCode::DataDetached,
-            format!("{} has its data in {had}, and gets {gets} instead", path.display()),
-            "the data isn't deleted: undo the change to mount it again. `mill volume list` shows the volumes",
-        ));
-    }
-    warnings
-}
-
-fn storage<'a>(project: &ProjectSpec, container: &'a ContainerSpec) -> Vec<(&'a Path, Storage<'a>)> {
-    let options = &container.options;
-    let named = container
-        .persistent_volumes()
-        .map(|it| (&it.path, Storage::Volume(VolumeId::new(&project.name, &it.name))));
-    let anonymous = options.anonymous_volumes.iter().map(|it| (&it.path, Storage::Anonymous));
-    let mounts = options.mounts.iter().map(|it| (&it.path, Storage::Directory(&it.source)));
-    let exports =
-        container.volumes.iter().filter_map(|it| Some((&it.path, Storage::Directory(it.export()?))));
-    named
-        .chain(anonymous)
-        .chain(mounts)
-        .chain(exports)
-        .map(|(path, storage)| (Path::new(path), storage))
-        .collect()
-}
-
-impl fmt::Display for Storage<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Volume(id) => write!(f, "the volume {id}"),
-            Self::Anonymous => f.write_str("an anonymous volume"),
-            Self::Directory(source) => f.write_str(source),
-        }
-    }
 }

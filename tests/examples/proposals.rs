@@ -178,7 +178,7 @@ impl Log {
         let target = ProjectSpec { name: project.clone(), services: vec![service], tasks: vec![] };
         let (kind, by) = (DeployKind::Deploy, "bench".to_owned());
         let target = Arc::new(target);
-        self.propose(Command::BeginDeploy {
+        self.propose(Command::BeginDeploy(mill_fsm::NewDeploy {
             project,
             kind,
             target,
@@ -188,7 +188,7 @@ impl Log {
             watch: None,
             grace: None,
             commit: None,
-        })
+        }))
         .await?;
         for round in 0..ROUNDS_MAX {
             let cluster = self.cluster();

@@ -20,7 +20,7 @@ function actions({ project, id, state, current, images, trials }, app) {
       button("Cancel", `deploy #${id}`, confirmed(app, `Cancel deploy #${id} of ${project}?`, "Cancel the deploy", `deploys/${id}/cancel`)),
     ];
   }
-  const back = confirmed(app, `Roll all of ${project} back to the config of #${id}?`, "Roll back", `projects/${project}/rollback`, { to: id });
+  const back = confirmed(app, `Roll all of ${project} back to the config of #${id}?`, "Roll back", `projects/${project}/rollback`, { to: id, preconditions: { keeps_data: true } });
   return state === "succeeded" && !current && Object.keys(images).length > 0 && button("Roll back", `to #${id}`, back);
 }
 

@@ -84,7 +84,7 @@ function serviceActions({ project, name, wanted }, app) {
   return [
     button("Scale", label, scale),
     button("Restart", label, confirmed(app, `Replace all replicas of ${label}?`, "Restart", `${path}/restart`)),
-    button("Roll back", project, confirmed(app, back, "Roll back", `projects/${project}/rollback`)),
+    button("Roll back", project, confirmed(app, back, "Roll back", `projects/${project}/rollback`, { preconditions: { keeps_data: true } })),
   ];
 }
 

@@ -19,7 +19,7 @@ use mill_model::{ContainerSpec, Pin, ProjectSpec, SecretId, SecretName, Workload
 use mill_secrets::{SecretIndex, ValueError};
 use mill_views::deploys::by;
 
-use super::deploys::begin::{DeployIntent, begin};
+use super::deploys::apply::{DeployIntent, begin};
 use crate::backend::Backend;
 use crate::http::caller::Caller;
 use crate::http::refusal::not_proposed;
@@ -90,8 +90,7 @@ pub(super) async fn store<B: Backend>(
     if_version: Option<u32>,
 ) -> Result<(u32, Arc<Cluster>), ApiError> {
     let command = || {
-        let sealed = server.backend.seal().seal(&id.to_string(), value.bytes());
-        let sealed = sealed.map_err(|error| locked(id, &error))?;
+        let sealed = seal_value(server.backend.seal(), id, value)?;
         let (secret, by) = (id.clone(), caller.name.clone());
         Ok(match if_version {
             Some(if_version) => Command::UpdateSecret { secret, sealed, by, if_version },
@@ -104,6 +103,10 @@ pub(super) async fn store<B: Backend>(
     };
     let there = |cluster: &Arc<Cluster>| cluster.secret(id).is_some_and(|s| s.latest >= version);
     Ok((version, server.reaches(there).await))
+}
+
+pub(super) fn seal_value(seal: &impl Seal, id: &SecretId, value: &Value) -> Result<Vec<u8>, ApiError> {
+    seal.seal(&id.to_string(), value.bytes()).map_err(|error| locked(id, &error))
 }
 
 async fn history<B: Backend>(Call { cluster, .. }: Call<B>, id: SecretId) -> Answer<SecretHistory> {

@@ -12,7 +12,7 @@ use super::test_api::TestApi;
 use super::world::{World, workload};
 
 /// Services that have the secret `PASSWORD` in a variable.
-fn request(names: &[&str], more: &str, password: &str) -> DeployRequest {
+pub(super) fn request(names: &[&str], more: &str, password: &str) -> DeployRequest {
     let service = |name: &&str| {
         format!("service \"{name}\" {{ image \"r.test/web:1\"; env P=\"${{secret(PASSWORD)}}\"; {more} }}\n")
     };
@@ -27,12 +27,12 @@ fn request(names: &[&str], more: &str, password: &str) -> DeployRequest {
     }
 }
 
-async fn deploy(room: &TestApi, request: &DeployRequest) {
+pub(super) async fn deploy(room: &TestApi, request: &DeployRequest) {
     room.api().deploy(request).await.unwrap();
     room.settle();
 }
 
-fn newest(room: &TestApi) -> Option<u32> {
+pub(super) fn newest(room: &TestApi) -> Option<u32> {
     let id: SecretId = "shop/PASSWORD".parse().unwrap();
     room.act(|world| world.cluster.secret(&id).map(|secret| secret.latest))
 }
@@ -128,7 +128,7 @@ async fn deploy_warns_of_changed_secrets_detached_data_and_the_shared_network() 
         ("volume \"a\" path=\"/data\"", "one", &[][..]),
         ("volume \"a\" path=\"/data\"", "two", &[WarningCode::SecretChanged]),
         ("volume \"b\" path=\"/data\"", "two", &[WarningCode::DataDetached]),
-        ("volume \"a\" path=\"/data\"", "two", &[]),
+        ("volume \"a\" path=\"/data\"", "two", &[WarningCode::DataDetached]),
         ("anonymous-volume \"/data\"", "two", &[WarningCode::DataDetached]),
         ("", "two", &[WarningCode::DataDetached]),
         (

@@ -38,6 +38,7 @@ fn request(web: &str, entries: &[(&str, &[u8])]) -> DeployRequest {
         recreate: Default::default(),
         grace: None,
         commit: None,
+        preconditions: None,
     }
 }
 

@@ -28,6 +28,7 @@ fn file(web: &str) -> DeployRequest {
         recreate: Default::default(),
         grace: None,
         commit: None,
+        preconditions: None,
     }
 }
 

@@ -17,6 +17,7 @@ mod monitoring;
 mod mounts;
 mod nodes;
 mod once;
+mod project_changes;
 mod pulls;
 mod reach;
 mod reading;

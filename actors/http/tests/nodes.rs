@@ -52,6 +52,7 @@ fn placed(place: &str) -> DeployRequest {
         recreate: Default::default(),
         grace: None,
         commit: None,
+        preconditions: None,
     }
 }
 

@@ -48,6 +48,7 @@ pub(super) async fn deploy_source(
         recreate: Default::default(),
         grace: None,
         commit: None,
+        preconditions: None,
     };
     let deployed = api(town, role).deploy(&request).await;
     town.room.settle();

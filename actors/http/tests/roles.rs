@@ -412,6 +412,7 @@ async fn deployer_of_one_project_gets_no_part_of_a_host_of_another() {
             recreate: Default::default(),
             grace: None,
             commit: None,
+            preconditions: None,
         }
     };
     let (site, login) = (r#""blog.test""#, r#""blog.test" path="/login""#);
@@ -452,6 +453,7 @@ async fn deployer_of_one_project_has_no_node_ask_its_own_programs_for_images() {
         recreate: Default::default(),
         grace: None,
         commit: None,
+        preconditions: None,
     };
     let Err(ClientError::Refused(error)) = town.api(&held).deploy(&file("1")).await else {
         panic!("the node asked itself")

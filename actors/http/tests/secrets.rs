@@ -61,6 +61,7 @@ fn file(source: &str) -> DeployRequest {
         recreate: Default::default(),
         grace: None,
         commit: None,
+        preconditions: None,
     }
 }
 

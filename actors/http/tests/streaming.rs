@@ -233,7 +233,7 @@ async fn waiting_in_line_being_replaced_and_having_no_room_are_told() {
     let third = room.act(|world| {
         let target = target("web:3", 64 << 20);
         let (project, by) = (target.name.clone(), "test".to_owned());
-        let begin = Command::BeginDeploy {
+        let begin = Command::BeginDeploy(mill_fsm::NewDeploy {
             project,
             kind: DeployKind::Deploy,
             target,
@@ -243,7 +243,7 @@ async fn waiting_in_line_being_replaced_and_having_no_room_are_told() {
             watch: None,
             grace: None,
             commit: None,
-        };
+        });
         world.apply(begin).unwrap();
         world.settle();
         DeployId(3)

@@ -178,6 +178,7 @@ impl Town {
                 recreate: Default::default(),
                 grace: None,
                 commit: None,
+                preconditions: None,
             })
             .unwrap(),
             "tasks" => format!(r#"{{"project":"{about}","image":"web:2"}}"#),

@@ -144,7 +144,7 @@ impl World {
     }
 
     pub(in crate::http) fn begin(&mut self, target: &Arc<ProjectSpec>, kind: DeployKind) -> DeployId {
-        let command = Command::BeginDeploy {
+        let command = Command::BeginDeploy(mill_fsm::NewDeploy {
             project: target.name.clone(),
             kind,
             target: Arc::clone(target),
@@ -154,7 +154,7 @@ impl World {
             watch: None,
             grace: None,
             commit: None,
-        };
+        });
         match self.apply(command).unwrap() {
             CommandOutput::Deploy(id) => id,
             other => panic!("a deploy has an id: {other:?}"),

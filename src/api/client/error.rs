@@ -177,6 +177,8 @@ const fn default_hint(code: Code) -> &'static str {
         Code::Crashed => "the part that failed was started again: try again; `mill actors` shows its error",
         Code::NoImage => "check the image's name and tag, and that it was pushed",
         Code::Conflict | Code::Unplaceable => "`mill status` shows how things stand",
+        Code::Outdated => "run the command again",
+        Code::DataAtRisk => "`--yes` confirms the change",
         Code::NotYet => "a later version of Mill does this",
         Code::BadConfig => "fix the errors above; nothing was changed",
         Code::BadRequest | Code::TooLarge => "`--help` shows what the command takes",

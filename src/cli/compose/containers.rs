@@ -58,7 +58,7 @@ impl Containers {
 }
 
 /// Returns the project's config in the cluster. `None` if it isn't deployed.
-pub(super) async fn deployed_spec(api: &Api, project: &ProjectName) -> Result<Option<ProjectSpec>, CliError> {
+pub(crate) async fn deployed_spec(api: &Api, project: &ProjectName) -> Result<Option<ProjectSpec>, CliError> {
     match api.inspect(&format!("project:{project}")).await {
         // The cluster also accepts the beginning of another project's name.
         Ok(Inspected::Project { spec, .. }) => Ok(Some(*spec).filter(|spec| spec.name == *project)),

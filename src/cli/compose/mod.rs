@@ -26,6 +26,7 @@ use std::io;
 
 use clap::{Args, Subcommand};
 
+pub(crate) use self::containers::deployed_spec;
 pub(crate) use self::disk::Disk;
 pub(crate) use self::list::{PsArgs, list_containers};
 pub(crate) use self::project::{ComposeFiles, ComposeProject};

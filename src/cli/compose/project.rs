@@ -9,7 +9,7 @@ use mill_api::tokens::WHOAMI;
 use mill_api::{Api, ClientError, Code};
 use mill_compose::{Conversion, ConvertOptions, EnvironmentKind, Findings, Model, Request};
 use mill_config::{Diagnostics, Source, ValidConfig};
-use mill_model::compose::{DeployedProject, ProjectOrigin};
+use mill_model::compose::ProjectOrigin;
 
 use super::Disk;
 use crate::config_file::ComposeChanges;
@@ -144,7 +144,7 @@ async fn production_paths(api: &Api, shell: &Shell, model: &Model) -> Result<Vec
     let Some(production) = model.production() else { return Ok(vec![]) };
     let state = match api.project_state(production).await {
         Err(ClientError::Refused(refusal)) if refusal.code == Code::Forbidden => None,
-        state => state?.filter(|state| *state != DeployedProject::default()),
+        state => state?.filter(|state| !state.is_empty()),
     };
     let Some(state) = state else {
         // A token for some projects may not see production. On a node, any directory of the project may be live then.

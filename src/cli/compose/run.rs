@@ -17,9 +17,10 @@ use crate::error::CliError;
 use crate::exec::task_input::InputMode;
 use crate::exec::{terminal, variables};
 use crate::image::{BuildArgs, PendingBuilds};
+use crate::project::{UpOptions, mounts};
 use crate::ui::Ui;
-use crate::up::{UpOptions, connect};
-use crate::{attach, deploy, follow, spawn};
+use crate::up::connect;
+use crate::{attach, follow, spawn};
 
 /// Run a one-off command in a new container of a service
 ///
@@ -144,7 +145,7 @@ async fn begin(
     if !args.no_deps {
         start_dependencies(ui, target, service, args).await?;
     }
-    deploy::prepare_mounts(ui, &api, &deployment).await?;
+    mounts::prepare(ui, &api, &deployment).await?;
     let request = RunRequest {
         config: deployment.request.clone(),
         service: service.name.clone(),

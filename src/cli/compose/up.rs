@@ -5,22 +5,24 @@ use std::time::Duration;
 use clap::Args;
 use mill_api::Api;
 use mill_api::allocs::Alloc;
-use mill_model::{Phase, Timestamp, WorkloadName};
+use mill_model::{Timestamp, WorkloadName};
 use tokio::time::sleep;
 
 use super::containers::{Containers, exit_code, state};
 use super::inside::{LogSelection, show_logs};
 use super::stop::stop_named;
 use super::{Target, on_stderr};
-use crate::config_file::{Deployment, FileArgs};
+use crate::config_file::{Deployment, FileArgs, Format};
 use crate::error::CliError;
 use crate::exit::Exit;
+use crate::follow;
 use crate::logs::{End, LogOptions};
+use crate::project::UpOptions;
+use crate::project::up::{FrontEnd, Up};
 use crate::readiness::{self, Patience};
 use crate::ui::Ui;
 use crate::up::warnings::KnownWarnings;
-use crate::up::{UpOptions, connect, exited, ports};
-use crate::{deploy, follow};
+use crate::up::{connect, ports};
 
 /// Interval for looking whether containers have exited. The last lines of their logs get the same time to arrive.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -96,23 +98,20 @@ pub(super) async fn start(
     options: &UpOptions,
     removes_orphans: bool,
 ) -> Result<(Api, Deployment), CliError> {
-    let mut deployment =
-        target.deployment(file, &options.services, &options.changes(|| target.files())?).await?;
-    options.apply(&mut deployment, true);
+    let up = Up {
+        invocation: target.invocation,
+        file,
+        format: Format::Compose(Box::new(target.files()?)),
+        options,
+        front_end: FrontEnd::Compose { removes_orphans },
+        watch: None,
+    };
+    let mut deployment = up.read().await?;
     let known = KnownWarnings::of(target.invocation.shell(), &deployment);
     known.say_new(ui)?;
     let api = connect(ui, target.invocation, options.yes).await?;
-    let deployed = target.all_deployed(&api).await?.into_iter().map(|service| service.workload.name);
-    for orphan in deployed.filter(|name| !removes_orphans && target.summary(name).is_none()) {
-        ui.say(&format!(
-            "warning: {orphan} isn't in the file, and keeps running; `--remove-orphans` removes it"
-        ))?;
-        deployment.request.keep.insert(orphan);
-    }
     let deploy = async |ui: &mut Ui<'_>| {
-        exited::restart(ui, &api, &deployment, |alloc| alloc.phase == Phase::Completed).await?;
-        let begun =
-            deploy::begin(ui, &api, &mut deployment, &options.build.reusing_latest(), options.yes).await?;
+        let begun = up.begin(ui, &api, &mut deployment).await?;
         follow::begun(ui, &api, &begun, false).await?;
         ports::check(ui, &api, &deployment.spec).await
     };

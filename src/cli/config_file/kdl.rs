@@ -17,10 +17,10 @@ use crate::error::CliError;
 use crate::invocation::Invocation;
 
 /// A file that was read.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct ConfigText {
     /// Its name in messages.
-    pub(super) file: String,
+    pub(crate) file: String,
     pub(super) text: String,
     /// The directory that holds it.
     holder: Option<PathBuf>,

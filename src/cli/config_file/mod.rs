@@ -22,8 +22,7 @@ use mill_config::{Code, ValidConfig};
 use mill_model::{ImageRef, ProjectName, ProjectSpec, WorkloadName};
 
 pub(crate) use self::pull::{Pull, PullPolicy};
-use self::source::Format;
-pub(crate) use self::source::{ComposeChanges, SourceArgs};
+pub(crate) use self::source::{ComposeChanges, Format, SourceArgs};
 use super::compose::{ComposeFiles, ComposeProject};
 use super::error::{CliError, draw};
 use super::exit::Exit;
@@ -114,7 +113,7 @@ impl FileArgs {
         Self { allowed_mounts, ..Self::default() }
     }
 
-    async fn read_format(
+    pub(crate) async fn read_format(
         &self,
         mut format: Format,
         services: &[String],
@@ -155,9 +154,7 @@ impl FileArgs {
         let domains = (self.no_domain || !self.domains.is_empty()).then(|| self.domains.clone());
         let (mut request, mut parsed, directory, compose) = match format {
             Format::Config(config) if !services.is_empty() || self.source.has_compose_options() => {
-                return Err(CliError::usage(format!("{} can only be deployed as a whole", config.file))
-                    .because("services, `--profile`, `--env-file` and `--scale` are for Compose files")
-                    .hint("leave them out; services that haven't changed aren't touched"));
+                return Err(only_as_a_whole(&config.file));
             }
             Format::Config(config) if domains.is_some() => {
                 return Err(CliError::usage("`--domain` and `--no-domain` are for Compose files")
@@ -363,6 +360,12 @@ fn explain_missing_variables(error: CliError, lookup_error: Option<&CliError>) -
         )),
         None => error,
     }
+}
+
+pub(crate) fn only_as_a_whole(file: &str) -> CliError {
+    CliError::usage(format!("{file} can only be deployed as a whole"))
+        .because("services, `--profile`, `--env-file` and `--scale` are for Compose files")
+        .hint("leave them out; services that haven't changed aren't touched")
 }
 
 fn node_too_old() -> CliError {

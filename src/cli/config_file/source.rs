@@ -42,9 +42,6 @@ pub(crate) struct SourceArgs {
     /// Run services that mount Docker's socket without it (`drop-mount`), or leave them out (`drop-service`)
     #[arg(long, value_name = "CHOICE", value_parser = |word: &str| DockerSocket::from_word(word).ok_or("expected drop-mount or drop-service"))]
     pub(super) docker_socket: Option<DockerSocket>,
-
-    #[arg(skip)]
-    pub(crate) changes: ComposeChanges,
 }
 
 /// A project's name as it was typed, and in Mill.
@@ -77,7 +74,9 @@ pub(crate) struct ProjectFiles {
     pub(crate) compose: Option<Model>,
 }
 
-pub(super) enum Format {
+/// The files that a command means. A pipe among them has been read.
+#[derive(Clone)]
+pub(crate) enum Format {
     Config(ConfigText),
     Compose(Box<ComposeFiles>),
 }
@@ -97,7 +96,6 @@ impl SourceArgs {
             env_files: [&*self.env_files, &later.env_files].concat(),
             profiles: [&*self.profiles, &later.profiles].concat(),
             docker_socket: later.docker_socket.or(self.docker_socket),
-            changes: self.changes.clone(),
         }
     }
 
@@ -107,9 +105,7 @@ impl SourceArgs {
 
     /// Returns true if an option is set that has no meaning for a config file.
     pub(super) fn has_compose_options(&self) -> bool {
-        let has_inputs =
-            !self.env_files.is_empty() || !self.profiles.is_empty() || self.project_directory.is_some();
-        has_inputs || self.changes != ComposeChanges::default()
+        !self.env_files.is_empty() || !self.profiles.is_empty() || self.project_directory.is_some()
     }
 
     /// The project that is meant where the file isn't sent; `None`: no file was named, and none is here.
@@ -182,7 +178,7 @@ impl SourceArgs {
         !self.files.is_empty() || invocation.has_config_file() || self.compose(invocation).first().is_some()
     }
 
-    pub(super) fn format(&self, invocation: &Invocation) -> Result<Format, CliError> {
+    pub(crate) fn format(&self, invocation: &Invocation) -> Result<Format, CliError> {
         let is_yaml =
             |path: &Path| path.extension().is_some_and(|ending| ending == "yaml" || ending == "yml");
         let mut compose = Box::new(self.compose(invocation));
@@ -224,7 +220,6 @@ impl SourceArgs {
         files.request.project = self.project.as_ref().map(|project| project.typed.clone());
         files.request.project_directory.clone_from(&self.project_directory);
         files.request.docker_socket = self.docker_socket;
-        files.change(&self.changes);
         files
     }
 }

@@ -7,7 +7,7 @@ use futures::stream::{self, FusedStream, StreamExt as _};
 use mill_api::actors::Actor;
 use mill_api::allocs::AllocQuery;
 use mill_api::client::{EventStream, StreamEvent, StreamItem};
-use mill_api::deploys::{DIFF, PROMOTE, PromoteRequest};
+use mill_api::deploys::{DIFF, PROMOTE, PromoteRequest, ROLLBACK};
 use mill_api::events::Event;
 use mill_api::logs::{LogLine, LogQuery};
 use mill_api::projects::ProjectDeploy;
@@ -19,6 +19,7 @@ use tokio::time::sleep;
 
 use super::Tab;
 use crate::error::CliError;
+use crate::project::rollback;
 use crate::ui::{Colour, Terminal, printable};
 use crate::{actors, allocs, events, history, inspect, nodes, routes, services, volume, why};
 
@@ -118,7 +119,10 @@ impl Action {
         let result = match self {
             Self::Scale(service, replicas) => api.scale(&service, replicas).await.map(begun),
             Self::Restart(service) => api.restart(&service).await.map(begun),
-            Self::Rollback(project, to) => api.rollback(&project, to).await.map(begun),
+            Self::Rollback(project, to) => match rollback::request(api, &project, to).await {
+                Ok(request) => api.call(ROLLBACK, &project, &request).await.map(begun),
+                Err(error) => Err(error),
+            },
             Self::Promote(project, id) => {
                 let promoted = api.call(PROMOTE, &id, &PromoteRequest::default()).await;
                 promoted.map(|_| format!("deploy #{id} of {project} is promoted"))

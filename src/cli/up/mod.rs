@@ -2,8 +2,6 @@
 
 pub(super) mod addresses;
 pub(super) mod dns_records;
-pub(super) mod exited;
-mod options;
 pub(super) mod ports;
 pub(super) mod warnings;
 
@@ -13,7 +11,6 @@ use clap::Args;
 use mill_api::Api;
 use mill_api::daemon::{DaemonState, InitRequest};
 
-pub(super) use self::options::UpOptions;
 use self::warnings::KnownWarnings;
 use super::config_file::{Deployment, FileArgs};
 use super::connection::{ConnectionArgs, ConnectionTarget};
@@ -21,9 +18,11 @@ use super::error::CliError;
 use super::exit::Exit;
 use super::invocation::Invocation;
 use super::logs::{self, LogsArgs};
+use super::project::UpOptions;
+use super::project::up::{FrontEnd, Up};
 use super::readiness::{self, Patience};
 use super::ui::{Ui, count};
-use super::{deploy, follow, init, maintenance, target_line};
+use super::{follow, init, maintenance, target_line};
 
 /// Lines of each replica that `--attach` begins with: enough for the start of a server.
 const ATTACH_LINES: u64 = 100;
@@ -73,18 +72,21 @@ struct ComposeFlags {
 pub(crate) async fn run(ui: &mut Ui<'_>, invocation: &Invocation, args: &UpArgs) -> Result<(), CliError> {
     let begun = Instant::now();
     args.file.note_choice(ui, invocation)?;
-    let mut file = args.file.clone();
-    file.source.changes = args.options.changes(|| args.file.source.compose_files(invocation))?;
-    let mut deployment = file.read_for(&args.options.services, invocation).await?;
-    args.options.apply(&mut deployment, false);
-    deployment.request.watch = args.watch;
+    let up = Up {
+        invocation,
+        file: &args.file,
+        format: args.file.source.format(invocation)?,
+        options: &args.options,
+        front_end: FrontEnd::Up,
+        watch: args.watch,
+    };
+    let mut deployment = up.read().await?;
     target_line::announce(ui, Some(&deployment.spec.name))?;
     ui.say(&heading(&deployment))?;
     let known = KnownWarnings::of(invocation.shell(), &deployment);
     known.say_new(ui)?;
     let api = connect(ui, invocation, args.options.yes).await?;
-    exited::restart(ui, &api, &deployment, readiness::has_crashed).await?;
-    let deploy = deploy::begin(ui, &api, &mut deployment, &args.options.build, args.options.yes).await?;
+    let deploy = up.begin(ui, &api, &mut deployment).await?;
     follow::begun(ui, &api, &deploy, false).await?;
     let timeout = args.options.timeout();
     let services = readiness::services_of(&deployment.spec, |_| true);

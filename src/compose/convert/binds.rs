@@ -179,13 +179,17 @@ impl<'a> Converter<'a> {
         );
     }
 
-    /// Returns the path that an earlier deploy from the node gave a relative source.
+    /// Returns the path that an earlier deploy from the node gave a relative source, even if its service was removed since.
     fn deployed_source(&self, mount: Mount<'_>) -> Option<&'a str> {
         let relative = paths::relative(Path::new(mount.source), &self.model.directory);
         let tail: PathBuf =
             relative.components().filter(|part| matches!(part, Component::Normal(_))).collect();
-        let deployed =
-            self.model.deployed.services.values().filter_map(|service| service.mounts.get(mount.target));
+        let state = &self.model.deployed;
+        let deployed = state
+            .services
+            .values()
+            .chain(state.storage.values())
+            .filter_map(|service| service.mounts.get(mount.target));
         // If `./a/data` and `./data` both match, the shorter one is meant.
         deployed
             .filter(|source| Path::new(source).ends_with(&tail))

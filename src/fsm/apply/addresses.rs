@@ -111,7 +111,7 @@ mod tests {
         apply(
             cluster,
             3,
-            Command::BeginDeploy {
+            Command::BeginDeploy(crate::NewDeploy {
                 project,
                 kind,
                 target,
@@ -121,7 +121,7 @@ mod tests {
                 watch: None,
                 grace: None,
                 commit: None,
-            },
+            }),
         )
     }
 

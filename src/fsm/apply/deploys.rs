@@ -2,31 +2,19 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::Duration;
 
-use mill_model::{Commit, DeployId, ProjectName, ProjectSpec, Workload, WorkloadName, limits};
+use mill_model::{DeployId, ProjectName, ProjectSpec, Workload, WorkloadName, limits};
 
 use crate::cluster::Cluster;
 use crate::command::{ApplyResult, CommandOutput};
-use crate::deploy::{Deploy, DeployKind, Outcome, StepState};
+use crate::deploy::{Deploy, Outcome, StepState};
 use crate::event::EventKind;
 use crate::project::{DeployRecord, Project};
+use crate::project_change::NewDeploy;
 use crate::rejected::Rejected;
 
-/// Content of a new deploy.
-pub(super) struct DeployInput {
-    pub(super) project: ProjectName,
-    pub(super) kind: DeployKind,
-    pub(super) target: Arc<ProjectSpec>,
-    pub(super) by: String,
-    pub(super) deployer_projects: Option<BTreeSet<ProjectName>>,
-    pub(super) watch: Option<Duration>,
-    pub(super) grace: Option<Duration>,
-    pub(super) commit: Option<Box<Commit>>,
-}
-
 impl Cluster {
-    pub(super) fn begin_deploy(&mut self, asked: DeployInput, replace: bool) -> ApplyResult {
+    pub(super) fn begin_deploy(&mut self, asked: NewDeploy) -> ApplyResult {
         if asked.target.name != asked.project {
             return Err(Rejected::WrongProject);
         }
@@ -45,7 +33,7 @@ impl Cluster {
         if let (true, Some(id)) = (asked.kind.is_relative(), active.or(waiting.first().copied())) {
             return Err(Rejected::DeployUnderWay(id));
         }
-        if replace {
+        if asked.replace {
             for id in waiting.iter().chain(&active) {
                 self.cancel_deploy(*id, Outcome::Replaced)?;
             }
@@ -140,6 +128,7 @@ impl Cluster {
         self.track_directories(&project);
         self.release_former_directories(&project);
         self.release_layers(&project);
+        self.record_storage(&project);
         self.forget_old_deploys(&project);
         self.start_next(&project);
         self.prune_runnables();
@@ -192,6 +181,7 @@ impl Cluster {
         if !project.services.is_empty() || allocs || deploys {
             return Err(Rejected::ProjectInUse(name.clone()));
         }
+        self.record_storage(name);
         self.projects.remove(name);
         self.forget_addresses(name);
         self.forget_unused_origin(name);

@@ -98,7 +98,7 @@ mod tests {
         let target =
             Arc::new(ProjectSpec { name: "blog".parse().unwrap(), services: vec![service], tasks: vec![] });
         let (project, kind) = (target.name.clone(), DeployKind::Deploy);
-        let begin = Command::BeginDeploy {
+        let begin = Command::BeginDeploy(crate::NewDeploy {
             project,
             kind,
             target,
@@ -108,7 +108,7 @@ mod tests {
             watch: None,
             grace: None,
             commit: None,
-        };
+        });
         apply(cluster, 5, begin).unwrap();
     }
 

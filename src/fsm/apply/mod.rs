@@ -17,6 +17,7 @@ mod nodes;
 mod origins;
 mod pins;
 mod presence;
+mod project_changes;
 mod purge;
 mod rebalance;
 mod secrets;
@@ -72,6 +73,14 @@ impl Cluster {
         Ok(result)
     }
 
+    /// Returns the result that a command would have now, and changes nothing.
+    ///
+    /// # Errors
+    /// The command would be refused.
+    pub fn dry_run(&self, command: Command) -> ApplyResult {
+        self.clone().run(command, &mut ChangedState::default())
+    }
+
     #[expect(clippy::too_many_lines, reason = "a table, in which each command stands once")]
     fn run(&mut self, command: Command, touched: &mut ChangedState) -> ApplyResult {
         if !self.is_bootstrapped() && !matches!(command, Command::Bootstrap { .. }) {
@@ -95,29 +104,8 @@ impl Cluster {
             Command::DrainStateless(node) => self.drain_node(node, true, true),
             Command::RemoveNode(node) => self.remove_node(node, touched),
             Command::RaiseLevel(level) => self.raise_level(level),
-            Command::BeginDeploy {
-                project,
-                kind,
-                target,
-                replace,
-                by,
-                deployer_projects,
-                watch,
-                grace,
-                commit,
-            } => {
-                let asked = deploys::DeployInput {
-                    project,
-                    kind,
-                    target,
-                    by,
-                    deployer_projects,
-                    watch,
-                    grace,
-                    commit,
-                };
-                self.begin_deploy(asked, replace)
-            }
+            Command::BeginDeploy(deploy) => self.begin_deploy(deploy),
+            Command::ApplyProject(change) => self.apply_project(*change, touched),
             Command::AdvanceTrial(deploy, change) => self.advance_trial(deploy, change),
             Command::CancelDeploy { deploy, outcome } => self.cancel_deploy(deploy, outcome),
             Command::AdvanceStep { deploy, name, state, reason } => {

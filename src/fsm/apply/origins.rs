@@ -29,6 +29,7 @@ impl Cluster {
         }
         if !self.projects.contains_key(project) && !self.volumes.keys().any(|id| id.project == *project) {
             self.origins.remove(project);
+            self.storage.remove(project);
         }
     }
 }

@@ -4,10 +4,9 @@ use std::sync::Arc;
 
 use mill_model::{AllocId, ProjectName, ProjectSpec};
 
-use super::deploys::DeployInput;
 use crate::invariants::ChangedState;
 use crate::purge::ProjectData;
-use crate::{ApplyResult, Cluster, CommandOutput, DeployKind, Rejected};
+use crate::{ApplyResult, Cluster, CommandOutput, DeployKind, NewDeploy, Rejected};
 
 /// The author that history and events show for the removal of a preview.
 const EXPIRY: &str = "expiry";
@@ -46,6 +45,7 @@ impl Cluster {
             Arc::make_mut(&mut self.certificates).hosts.remove(host);
         }
         self.origins.remove(project);
+        self.storage.remove(project);
         self.note_change_to_save();
         Ok(CommandOutput::Plain)
     }
@@ -74,7 +74,7 @@ impl Cluster {
             return Err(Rejected::DeployUnderWay(undeploy.id));
         }
         if !open.is_empty() || self.has_config(project) {
-            return self.begin_deploy(undeploy(project), true);
+            return self.begin_deploy(undeploy(project));
         }
         let running = self.allocs.values().filter(|alloc| alloc.is_task && alloc.is_wanted());
         let running = running.map(|alloc| (&alloc.workload, &alloc.id));
@@ -92,11 +92,12 @@ impl Cluster {
     }
 }
 
-fn undeploy(project: &ProjectName) -> DeployInput {
-    DeployInput {
+fn undeploy(project: &ProjectName) -> NewDeploy {
+    NewDeploy {
         project: project.clone(),
         kind: DeployKind::Undeploy,
         target: Arc::new(ProjectSpec { name: project.clone(), services: vec![], tasks: vec![] }),
+        replace: true,
         by: EXPIRY.to_owned(),
         deployer_projects: None,
         watch: None,

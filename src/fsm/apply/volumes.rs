@@ -165,6 +165,7 @@ impl Cluster {
             false => self.volumes.remove(id),
         };
         self.end_recovery_of(id);
+        self.forget_use_of(id);
         self.forget_unused_origin(&id.project);
         Ok(CommandOutput::Plain)
     }
@@ -239,7 +240,7 @@ mod tests {
         apply(
             cluster,
             3,
-            Command::BeginDeploy {
+            Command::BeginDeploy(crate::NewDeploy {
                 project,
                 kind,
                 target,
@@ -249,7 +250,7 @@ mod tests {
                 watch: None,
                 grace: None,
                 commit: None,
-            },
+            }),
         )
     }
 

@@ -2,9 +2,10 @@
 
 use std::sync::Arc;
 
-use mill_model::spec::VolumeKind;
-use mill_model::{Bytes, Ceilings};
+use mill_model::spec::{VolumeKind, VolumeMount};
+use mill_model::{Bytes, Ceilings, TaskSpec};
 
+use super::specs::needs_applications;
 use super::*;
 use crate::DeployKind;
 
@@ -15,7 +16,7 @@ fn size_of_shared_memory_needs_its_level_in_deploys_and_tasks() {
         task.container.options.shm_size = size;
         let (project, by) = ("shop".parse::<mill_model::ProjectName>().unwrap(), String::new());
         let target = ProjectSpec { name: project.clone(), services: vec![], tasks: vec![task.clone()] };
-        let deploy = Command::BeginDeploy {
+        let deploy = Command::BeginDeploy(NewDeploy {
             project: project.clone(),
             kind: DeployKind::Deploy,
             target: Arc::new(target),
@@ -25,7 +26,7 @@ fn size_of_shared_memory_needs_its_level_in_deploys_and_tasks() {
             watch: None,
             grace: None,
             commit: None,
-        };
+        });
         let spawn = Command::SpawnTask { id: "job-2222".parse().unwrap(), project, spec: Arc::new(task), by };
         assert_eq!([deploy.level(), spawn.level()], [level; 2]);
     }

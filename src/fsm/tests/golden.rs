@@ -10,6 +10,7 @@ mod cloud;
 mod compose;
 mod network;
 mod notify;
+mod projects;
 mod standbys;
 mod trials;
 
@@ -83,7 +84,7 @@ fn comes_and_goes(author: &mut Author) {
         let (project, by) = (project.clone(), "ann".to_owned());
         author.writes(
             4,
-            Command::BeginDeploy {
+            Command::BeginDeploy(NewDeploy {
                 project,
                 kind,
                 target,
@@ -93,7 +94,7 @@ fn comes_and_goes(author: &mut Author) {
                 watch: None,
                 grace: None,
                 commit: None,
-            },
+            }),
         );
         let deploy = *author.cluster.deploys.keys().next_back().unwrap();
         for state in [StepState::Rolling, StepState::Done] {
@@ -127,7 +128,7 @@ fn leaves_volumes(author: &mut Author) {
         let (project, by) = (project.clone(), "ann".to_owned());
         author.writes(
             4,
-            Command::BeginDeploy {
+            Command::BeginDeploy(NewDeploy {
                 project,
                 kind,
                 target,
@@ -137,7 +138,7 @@ fn leaves_volumes(author: &mut Author) {
                 watch: None,
                 grace: None,
                 commit: None,
-            },
+            }),
         );
         let deploy = *author.cluster.deploys.keys().next_back().unwrap();
         author.writes(
@@ -199,7 +200,7 @@ fn orders_certificates(author: &mut Author) {
 fn deploys_everything(author: &mut Author) {
     let (kind, target) = (DeployKind::Deploy, everything());
     let deployer_projects = Some([target.name.clone()].into());
-    let begin = Command::BeginDeploy {
+    let begin = Command::BeginDeploy(NewDeploy {
         project: target.name.clone(),
         kind,
         target,
@@ -209,7 +210,7 @@ fn deploys_everything(author: &mut Author) {
         watch: None,
         grace: None,
         commit: None,
-    };
+    });
     author.writes(4, begin);
 }
 
@@ -405,6 +406,7 @@ fn written() -> String {
     trials::tries_versions(&mut author);
     compose::passes_data_on(&mut author);
     compose::deletes_its_variables(&mut author);
+    projects::changes_a_project(&mut author);
     backups::restores_a_directory(&mut author);
     standbys::fails_over(&mut author);
     network::assigns_addresses(&mut author);

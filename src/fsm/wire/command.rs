@@ -10,10 +10,10 @@ use prost::Message as _;
 use super::Wire;
 use super::access::{author, new_token};
 use super::alloc::{status, stop_reason, version, workload};
-use super::deploy::{deploy_kind, outcome, reason, step_state};
+use super::deploy::{outcome, reason, step_state};
 use super::once::once;
-use super::read::{Malformed, duration, each, millis, required, text, texts, time};
-use super::{certificate, keys, node, rebalance, spec};
+use super::read::{Malformed, each, required, text, texts, time};
+use super::{certificate, keys, node, project_change, rebalance, spec};
 use crate::command::{Command, Entry, NewAlloc};
 use crate::level::LEVEL;
 use crate::rejected::Halt;
@@ -106,32 +106,8 @@ impl Wire for Command {
             Command::RemoveNode(node) => Kind::RemoveNode(pb::RemoveNode { node: node.0 }),
             Command::RaiseLevel(level) => Kind::RaiseLevel(pb::RaiseLevel { level: *level }),
             Command::RegisterNode(facts) => Kind::RegisterNode(pb::RegisterNode { node: Some(facts.wire()) }),
-            Command::BeginDeploy {
-                project,
-                kind,
-                target,
-                replace,
-                by,
-                deployer_projects,
-                watch,
-                grace,
-                commit,
-            } => {
-                let (project, by) = (project.to_string(), by.clone());
-                let (kind, target) = (Some(kind.wire()), Some(target.wire()));
-                let deployer_projects = deployer_projects.iter().flatten().map(ToString::to_string).collect();
-                Kind::BeginDeploy(pb::BeginDeploy {
-                    project,
-                    kind,
-                    target,
-                    replace: *replace,
-                    by,
-                    deployer_projects,
-                    watch_ms: watch.map(millis),
-                    grace_ms: grace.map(millis),
-                    commit: commit.as_deref().map(Wire::wire),
-                })
-            }
+            Command::BeginDeploy(deploy) => Kind::BeginDeploy(deploy.wire()),
+            Command::ApplyProject(change) => Kind::ApplyProject(change.wire()),
             Command::AdvanceTrial(deploy, change) => {
                 Kind::AdvanceTrial(super::trial::message(*deploy, change))
             }
@@ -270,7 +246,8 @@ fn command(kind: Kind, level: u32) -> Result<Command, Malformed> {
         Kind::DrainNode(message) => drain(message),
         Kind::RemoveNode(message) => Command::RemoveNode(NodeId(message.node)),
         Kind::RaiseLevel(message) => Command::RaiseLevel(message.level),
-        Kind::BeginDeploy(message) => begin_deploy(message)?,
+        Kind::BeginDeploy(message) => Command::BeginDeploy(project_change::deploy(message)?),
+        Kind::ApplyProject(message) => Command::ApplyProject(Box::new(project_change::read(message)?)),
         Kind::CancelDeploy(message) => cancel_deploy(message)?,
         Kind::AdvanceTrial(message) => super::trial::command(message)?,
         Kind::AdvanceStep(message) => advance_step(message)?,
@@ -337,22 +314,6 @@ fn command(kind: Kind, level: u32) -> Result<Command, Malformed> {
             Command::RotateCa { certificate, cross, until: time(until_ms), sealed_key }
         }
         Kind::DeleteRegistry(message) => Command::DeleteRegistry { host: text(&message.host, "registry")? },
-    })
-}
-
-fn begin_deploy(message: pb::BeginDeploy) -> Result<Command, Malformed> {
-    let deployer_projects =
-        message.deployer_projects.iter().map(|name| text(name, "project name")).collect::<Result<_, _>>()?;
-    Ok(Command::BeginDeploy {
-        project: text(&message.project, "project name")?,
-        kind: deploy_kind(required(message.kind, "deploy kind")?)?,
-        target: Arc::new(spec::project(required(message.target, "target")?)?),
-        replace: message.replace,
-        by: message.by,
-        deployer_projects: (!message.deployer_projects.is_empty()).then_some(deployer_projects),
-        watch: message.watch_ms.map(duration),
-        grace: message.grace_ms.map(duration),
-        commit: message.commit.map(super::deploy::commit),
     })
 }
 

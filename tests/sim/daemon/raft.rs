@@ -397,7 +397,7 @@ fn brief(command: &Command) -> String {
     match command {
         Command::Bootstrap { .. } => "bootstrap".to_owned(),
         Command::RegisterNode(_) => "register".to_owned(),
-        Command::BeginDeploy { target, kind, replace, .. } => {
+        Command::BeginDeploy(mill_fsm::NewDeploy { target, kind, replace, .. }) => {
             let services = target.services.iter().map(|spec| {
                 let image = spec.container.image.tag.clone().unwrap_or_default();
                 format!("{}×{} {image} {:?}", spec.name, spec.replicas, spec.update.order)

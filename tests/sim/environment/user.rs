@@ -391,7 +391,7 @@ fn undeploy(cluster: &Cluster, project: &ProjectName) -> Option<Command> {
 
 pub(super) fn begin(kind: DeployKind, target: ProjectSpec, replace: bool) -> Command {
     let (project, target) = (target.name.clone(), Arc::new(target));
-    Command::BeginDeploy {
+    Command::BeginDeploy(mill_fsm::NewDeploy {
         project,
         kind,
         target,
@@ -401,7 +401,7 @@ pub(super) fn begin(kind: DeployKind, target: ProjectSpec, replace: bool) -> Com
         watch: None,
         grace: None,
         commit: None,
-    }
+    })
 }
 
 fn port() -> Option<Port> {

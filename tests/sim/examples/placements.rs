@@ -238,7 +238,7 @@ impl World {
         let placed = |spec| ServiceSpec { place: self.place.clone(), replicas: self.replicas, ..spec };
         let services = specs?.into_iter().map(placed).collect();
         let target = Arc::new(ProjectSpec { name: project.clone(), services, tasks: vec![] });
-        self.apply(&Command::BeginDeploy {
+        self.apply(&Command::BeginDeploy(mill_fsm::NewDeploy {
             project: project.clone(),
             kind: DeployKind::Deploy,
             target,
@@ -248,7 +248,7 @@ impl World {
             watch: None,
             grace: None,
             commit: None,
-        })?;
+        }))?;
         Ok(())
     }
 

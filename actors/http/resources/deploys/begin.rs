@@ -1,25 +1,24 @@
-//! Begins deploys, and handles those that need no config file: rollback, scale, restart, undeploy, cancel, promote.
+//! Handles the deploys that need no config file: rollback, scale, restart, undeploy, cancel, promote.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use mill_api::deploys::{
-    self, Deploy, DeployDiff, PromoteRequest, RemoveRequest, RollbackRequest, ScaleRequest,
+    self, Deploy, DeployDiff, Preconditions, PromoteRequest, RemoveRequest, RollbackRequest, ScaleRequest,
 };
 use mill_api::{ApiError, Code};
-use mill_fsm::level::{COMMITS, HOST_OWNERS};
 use mill_fsm::trial::{CanaryPhase, TrialChange};
 use mill_fsm::{Cluster, Command, DeployKind, DeployRecord, Outcome, Project};
-use mill_model::limits::{DURATION_MAX, REPLICAS_MAX};
-use mill_model::{Commit, ContainerSpec, DeployId, ProjectName, ProjectSpec, Workload, WorkloadName};
+use mill_model::limits::REPLICAS_MAX;
+use mill_model::{ContainerSpec, DeployId, ProjectName, ProjectSpec, Workload, WorkloadName};
 
-use super::{anonymous_volumes, privileges};
+use super::anonymous_volumes;
+use super::apply::{DeployIntent, about_services, begin};
 use crate::backend::Backend;
 use crate::http::caller::Caller;
 use crate::http::lookup;
 use crate::http::lookup::no_such_workload;
 use crate::http::refusal::not_proposed;
-use crate::http::resources::routes;
 use crate::http::router::{Answer, Call, Router};
 use crate::http::server::Server;
 use crate::raft::ProposeError;
@@ -37,90 +36,6 @@ pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {
         .serve(deploys::REMOVE, remove);
 }
 
-/// A deploy to be begun.
-pub(in crate::http) struct DeployIntent {
-    pub(in crate::http) kind: DeployKind,
-    pub(in crate::http) target: Arc<ProjectSpec>,
-    pub(in crate::http) replace: bool,
-    pub(in crate::http) watch: Option<Duration>,
-    pub(in crate::http) grace: Option<Duration>,
-    pub(in crate::http) commit: Option<Commit>,
-}
-
-impl DeployIntent {
-    /// A deploy that waits for its turn, and isn't watched.
-    pub(in crate::http) const fn new(kind: DeployKind, target: Arc<ProjectSpec>) -> Self {
-        Self { kind, target, replace: false, watch: None, grace: None, commit: None }
-    }
-}
-
-/// Begins a deploy, unless there would be nothing to do.
-pub(in crate::http) async fn begin<B: Backend>(
-    server: &Server<B>,
-    caller: Caller,
-    wanted: DeployIntent,
-) -> Result<Deploy, ApiError> {
-    let DeployIntent { kind, target, replace, watch, grace, commit } = wanted;
-    caller.may_deploy(&target.name)?;
-    if grace.is_some_and(|time| time > DURATION_MAX) {
-        let reason = format!("it is at most {}", humantime::format_duration(DURATION_MAX));
-        return Err(ApiError::new(Code::BadRequest, "the grace period is too long").because(reason));
-    }
-    let before = server.cluster();
-    privileges::check(&before, &caller.role, &target)?;
-    routes::check(&before, &caller.role, &target, server.backend.seal())?;
-    let mut scope = before.projects_in_scope(&caller.role);
-    // An empty list would be written to the log as no scope at all.
-    scope.iter_mut().for_each(|projects| _ = projects.insert(target.name.clone()));
-    before
-        .check_hosts(&target, scope.as_ref())
-        .map_err(|taken| not_proposed(ProposeError::Rejected(taken)))?;
-    if let Some(current) = current(&before, &target, &kind) {
-        return Ok(mill_views::deploys::unchanged(
-            mill_views::deploys::deploy(&before, current),
-            &kind,
-            &target,
-        ));
-    }
-    let project = target.name.clone();
-    let by = caller.name.clone();
-    // Nodes of earlier versions don't know it. Until all are upgraded only this node checks whose the hosts are.
-    let deployer_projects = scope.filter(|_| before.level >= HOST_OWNERS);
-    let commit = commit.map(Commit::shortened).or_else(|| inherited_commit(&before, &project, &kind));
-    let commit = commit.filter(|_| before.level >= COMMITS).map(Box::new);
-    let command =
-        Command::BeginDeploy { project, kind, target, replace, by, deployer_projects, watch, grace, commit };
-    let (cluster, id) = server.begin(&caller, command).await?;
-    let deploy = lookup::deploy(&cluster, id)?;
-    Ok(mill_views::deploys::deploy(&cluster, deploy))
-}
-
-/// Returns the commit of the earlier config that a deploy uses, if it brings none of its own.
-fn inherited_commit(cluster: &Cluster, project: &ProjectName, kind: &DeployKind) -> Option<Commit> {
-    let source = match kind {
-        DeployKind::Rollback { to } => *to,
-        DeployKind::Deploy | DeployKind::Undeploy => return None,
-        DeployKind::Scale { .. } | DeployKind::Restart { .. } | DeployKind::Roll { .. } => {
-            mill_views::projects::current(cluster.projects.get(project)?)?.deploy
-        }
-    };
-    cluster.deploys.get(&source)?.commit.as_deref().cloned()
-}
-
-/// The deploy that brought the project to where `target` wants it already. A restart always has something to do.
-fn current<'a>(
-    cluster: &'a Cluster,
-    target: &Arc<ProjectSpec>,
-    kind: &DeployKind,
-) -> Option<&'a Arc<mill_fsm::Deploy>> {
-    if !mill_views::plan::is_unchanged(cluster, target, kind) {
-        return None;
-    }
-    let project = cluster.projects.get(&target.name)?;
-    let newest = mill_views::projects::current(project).or(project.history.back())?;
-    cluster.deploys.get(&newest.deploy)
-}
-
 async fn show<B: Backend>(Call { cluster, .. }: Call<B>, id: DeployId) -> Answer<Deploy> {
     let deploy = lookup::deploy(&cluster, id)?;
     Ok(mill_views::deploys::deploy(&cluster, deploy))
@@ -133,7 +48,7 @@ async fn diff<B: Backend>(Call { cluster, .. }: Call<B>, id: DeployId) -> Answer
 async fn rollback<B: Backend>(
     Call { server, caller, .. }: Call<B>,
     name: ProjectName,
-    RollbackRequest { to }: RollbackRequest,
+    RollbackRequest { to, preconditions }: RollbackRequest,
 ) -> Answer<Deploy> {
     let cluster = server.cluster().visible_to(&caller.role);
     let project = lookup::project(&cluster, &name)?;
@@ -142,8 +57,11 @@ async fn rollback<B: Backend>(
         None => last_good(&cluster, project)?,
     };
     let kind = DeployKind::Rollback { to: past.deploy };
-    let wanted = DeployIntent::new(kind, Arc::new(anonymous_volumes::for_rollback(project, &past.target)));
-    begin(&server, caller, wanted).await
+    let target = Arc::new(anonymous_volumes::for_rollback(project, &past.target));
+    let warnings = about_services(mill_views::data_risks::of(&cluster, &target)).collect();
+    let wanted =
+        DeployIntent { preconditions: preconditions.unwrap_or_default(), ..DeployIntent::new(kind, target) };
+    Ok(Deploy { warnings, ..begin(&server, caller, wanted).await? })
 }
 
 /// A deploy of the history that can be gone back to.
@@ -279,7 +197,13 @@ async fn remove<B: Backend>(
     spec.services.retain(|service| stays(&service.name, &service.container));
     spec.tasks.retain(|task| stays(&task.name, &task.container));
     let kind = if spec.workloads().next().is_none() { DeployKind::Undeploy } else { DeployKind::Deploy };
-    begin(&server, caller, DeployIntent { grace, ..DeployIntent::new(kind, Arc::new(spec)) }).await
+    let wanted = DeployIntent {
+        grace,
+        kept: spec.workloads().map(|(name, ..)| name.clone()).collect(),
+        preconditions: Preconditions { revision: Some(cluster.revision(&name)), keeps_data: false },
+        ..DeployIntent::new(kind, Arc::new(spec))
+    };
+    begin(&server, caller, wanted).await
 }
 
 async fn remove_project<B: Backend>(

@@ -2,6 +2,7 @@
 
 mod abstract_sockets;
 mod anonymous_volumes;
+pub(super) mod apply;
 pub(super) mod begin;
 mod image_settings;
 pub(super) mod images;

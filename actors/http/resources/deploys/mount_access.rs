@@ -58,10 +58,15 @@ impl MountPolicy<'_> {
     }
 }
 
-/// The specs whose mounts a project has: that of its running deploy, and its current or last one.
+/// The specs whose mounts a project has: that of its running deploy, its current or last one, and the directories of its
+/// removed services. Deleting a directory's volume ends that grant.
 pub(super) fn deployed_specs(cluster: &Cluster, project: &ProjectName) -> Vec<ProjectSpec> {
     let running = cluster.active_deploy(project).map(|deploy| deploy.target.as_ref().clone());
-    running.into_iter().chain(mill_views::risks::last_spec(cluster, project)).collect()
+    let mut recorded = cluster.storage_of(project).users;
+    for container in recorded.containers_mut() {
+        container.options.mounts.retain(|mount| mount.volume.is_some());
+    }
+    running.into_iter().chain(mill_views::risks::last_spec(cluster, project)).chain([recorded]).collect()
 }
 
 /// Refuses the new mounts that only an admin may add.

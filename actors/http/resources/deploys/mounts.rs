@@ -119,12 +119,14 @@ fn earlier_node(cluster: &Cluster, workload: &Workload, container: &ContainerSpe
         };
         pinned_node(place).filter(|_| !container.options.mounts.is_empty()).filter(is_kept).cloned()
     };
-    volume.map(|volume| volume.node_name.clone()).or_else(|| {
+    let deployed = || {
         let project = cluster.projects.get(&workload.project)?;
         let running = cluster.active_deploy(&workload.project).and_then(|deploy| mounted(&deploy.target));
         let mut past = project.history.iter().rev().filter(|past| past.outcome == Outcome::Succeeded);
         running.or_else(|| mounted(&project.spec())).or_else(|| past.find_map(|past| mounted(&past.target)))
-    })
+    };
+    let recorded = || mounted(&cluster.storage_of(&workload.project).users);
+    volume.map(|volume| volume.node_name.clone()).or_else(deployed).or_else(recorded)
 }
 
 /// Explains a refused path of the node that was asked, if a volume keeps the workload away from it. A grant would mount another

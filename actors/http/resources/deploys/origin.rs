@@ -4,7 +4,7 @@ use mill_api::deploys::DeployRequest;
 use mill_api::{ApiError, Code};
 use mill_fsm::level::{ORIGINS, OWNERSHIP, PREVIEWS};
 use mill_fsm::{Cluster, Command};
-use mill_model::compose::Preview;
+use mill_model::compose::{Preview, ProjectOrigin};
 use mill_model::limits::DURATION_MAX;
 use mill_model::{ProjectName, ProjectSpec, Timestamp};
 
@@ -68,15 +68,14 @@ fn renew(preview: &mut Preview, before: Option<&Preview>, now: Timestamp) {
     }
 }
 
-/// Records the origin of a deploy that has begun. The deploy goes on if that fails, and the next one records it.
-pub(super) async fn record<B: Backend>(
+/// Returns the origin of a request, with the fields that the cluster sets.
+pub(super) fn of<B: Backend>(
     server: &Server<B>,
-    caller: &Caller,
     target: &ProjectSpec,
-    request: DeployRequest,
-) {
+    request: &DeployRequest,
+) -> Option<ProjectOrigin> {
     let (cluster, project) = (server.cluster(), &target.name);
-    let Some(mut origin) = request.origin else { return };
+    let mut origin = request.origin.clone()?;
     let pulled =
         |name| cluster.origins.get(project)?.images.get(name).filter(|_| request.keep.contains(name));
     let images =
@@ -89,6 +88,18 @@ pub(super) async fn record<B: Backend>(
         origin.own_volumes = None;
         origin.application = None;
     }
+    Some(origin)
+}
+
+/// Records an origin in an entry of its own. If that fails, the next deploy records it.
+pub(super) async fn record<B: Backend>(
+    server: &Server<B>,
+    caller: &Caller,
+    project: &ProjectName,
+    origin: Option<ProjectOrigin>,
+) {
+    let Some(origin) = origin else { return };
+    let cluster = server.cluster();
     if cluster.level < ORIGINS || cluster.origins.get(project) == Some(&origin) {
         return;
     }

@@ -11,7 +11,8 @@ use mill_fsm::DeployKind;
 use mill_model::limits::FILES_BYTES_MAX;
 use mill_model::{ContainerSpec, ProjectSpec, SecretId, Workload};
 
-use super::begin::{DeployIntent, begin, spec_with};
+use super::apply::{DeployIntent, begin};
+use super::begin::spec_with;
 use super::{pushed_images, submit};
 use crate::backend::Backend;
 use crate::http::router::{Answer, Call, Router};
@@ -58,10 +59,10 @@ async fn reload<B: Backend>(
     if let Some((_, reason)) = unavailable.into_iter().find(|(name, _)| *name == workload.name) {
         return Err(ApiError::new(Code::NoImage, reason).hint(pushed_images::HINT));
     }
-    secrets.store(&server, &caller, &mut target, |name| *name != workload.name).await?;
-    let kind = DeployKind::Restart { service: workload.name };
-    begin(&server, caller, DeployIntent { grace: request.grace, ..DeployIntent::new(kind, Arc::new(target)) })
-        .await
+    let others = target.workloads().map(|(name, ..)| name).filter(|name| **name != workload.name);
+    let kept = others.cloned().collect();
+    let restart = DeployIntent::new(DeployKind::Restart { service: workload.name }, Arc::new(target));
+    begin(&server, caller, DeployIntent { grace: request.grace, kept, secrets, ..restart }).await
 }
 
 fn has_same_mounts(deployed: &ContainerSpec, sent: &ContainerSpec) -> bool {

@@ -4,7 +4,7 @@
 //! A plan must show what a new value changes without setting it, and a deploy that is refused shouldn't have set it.
 //! Each deploy pins the version that has its own value, so two that arrive at once don't get each other's.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use mill_api::deploys::DeployRequest;
 use mill_api::plan::{Warning, WarningCode};
@@ -13,16 +13,18 @@ use mill_api::{ApiError, Code};
 use mill_config::ClusterFacts;
 use mill_drivers::seal::Seal;
 use mill_fsm::Cluster;
+use mill_fsm::project_change::pin_secret;
 use mill_model::limits::SECRETS_MAX;
 use mill_model::{ProjectName, ProjectSpec, SecretId, WorkloadName};
 use mill_secrets::SecretIndex;
 
 use crate::backend::Backend;
 use crate::http::caller::Caller;
-use crate::http::resources::secrets::{store, unfit};
+use crate::http::resources::secrets::{seal_value, store, unfit};
 use crate::http::server::Server;
 
 /// The values that the cluster doesn't have yet, each with the version that it would get.
+#[derive(Default)]
 pub(super) struct NewSecrets(BTreeMap<SecretId, (u32, Value)>);
 
 impl NewSecrets {
@@ -73,21 +75,28 @@ impl NewSecrets {
         known.chain(self.0.iter().map(|(id, (version, _))| (id.clone(), *version))).collect()
     }
 
-    /// Sets them, and pins the versions that they really got.
+    pub(super) fn seal(&self, seal: &impl Seal) -> Result<Vec<(SecretId, Vec<u8>)>, ApiError> {
+        self.0.iter().map(|(id, (_, value))| Ok((id.clone(), seal_value(seal, id, value)?))).collect()
+    }
+
+    /// Returns the caller with the secrets' names, for the audit log.
+    pub(super) fn named_in(&self, caller: &Caller) -> Caller {
+        let names: Vec<String> = self.0.keys().map(|id| format!("secret {id}")).collect();
+        if names.is_empty() { caller.clone() } else { caller.doing(&names.join(", ")) }
+    }
+
+    /// Sets each in an entry of its own, and pins the version that it really got.
     pub(super) async fn store<B: Backend>(
-        self,
+        &self,
         server: &Server<B>,
         caller: &Caller,
         target: &mut ProjectSpec,
-        is_kept: impl Fn(&WorkloadName) -> bool,
+        kept: &BTreeSet<WorkloadName>,
     ) -> Result<(), ApiError> {
-        for (id, (_, value)) in self.0 {
+        for (id, (_, value)) in &self.0 {
             let caller = caller.for_part(id.name.as_str()).doing(&format!("secret {id}"));
-            let (version, _) = store(server, &caller, &id, &value, None).await?;
-            let services = target.services.iter_mut().map(|spec| (&spec.name, &mut spec.container));
-            let all = services.chain(target.tasks.iter_mut().map(|spec| (&spec.name, &mut spec.container)));
-            let pins = all.filter(|(name, _)| !is_kept(name)).flat_map(|(_, container)| &mut container.pins);
-            pins.filter(|pin| pin.secret == id).for_each(|pin| pin.version = version);
+            let (version, _) = store(server, &caller, id, value, None).await?;
+            pin_secret(target, id, version, kept);
         }
         Ok(())
     }

@@ -1,6 +1,6 @@
 //! A config file comes in: to be planned, or deployed.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use mill_api::deploys::{self, Deploy, DeployRequest};
@@ -15,7 +15,7 @@ use mill_model::{ProjectSpec, Role, Workload, WorkloadName};
 use mill_secrets::SecretIndex;
 use mill_views::plan::Notes;
 
-use super::begin::{DeployIntent, begin};
+use super::apply::{self, DeployIntent, about_services, begin};
 use super::images::{UnresolvedImage, check_registries, containers_mut, pin};
 use super::mount_access::{MountPolicy, deployed_specs};
 use super::sent_secrets::NewSecrets;
@@ -25,7 +25,7 @@ use super::{
 };
 use crate::backend::Backend;
 use crate::http::caller::Caller;
-use crate::http::resources::routes;
+use crate::http::refusal::rejected_write;
 use crate::http::resources::secrets::{shelf, sizes};
 use crate::http::router::{Answer, Call, Router};
 use crate::http::server::Server;
@@ -35,10 +35,12 @@ pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {
 }
 
 async fn plan<B: Backend>(Call { server, caller, .. }: Call<B>, request: DeployRequest) -> Answer<Plan> {
-    let ready = prepare(&server, &caller, &request, Purpose::Plan).await?;
-    let plan =
-        mill_views::plan::plan(&server.cluster(), &server.down(), &Arc::new(ready.target), &ready.notes);
-    Ok(Plan { warnings: ready.warnings, ..plan })
+    let PreparedDeploy { target, notes, warnings, secrets } =
+        prepare(&server, &caller, &request, Purpose::Plan).await?;
+    let wanted = intent(&server, request, target, secrets);
+    apply::check(&server, &caller, &wanted)?;
+    let plan = mill_views::plan::plan(&server.cluster(), &server.down(), &wanted.target, &notes);
+    Ok(Plan { warnings, ..plan })
 }
 
 async fn deploy<B: Backend>(Call { server, caller, .. }: Call<B>, request: DeployRequest) -> Answer<Deploy> {
@@ -48,24 +50,31 @@ async fn deploy<B: Backend>(Call { server, caller, .. }: Call<B>, request: Deplo
             humantime::format_duration(DURATION_MAX)
         )));
     }
-    let PreparedDeploy { mut target, notes, mut warnings, secrets } =
+    let PreparedDeploy { target, notes, mut warnings, secrets } =
         prepare(&server, &caller, &request, Purpose::Deploy).await?;
-    secrets.store(&server, &caller, &mut target, |name| request.keep.contains(name)).await?;
-    for (name, notes) in notes {
-        warnings.extend(notes.into_iter().map(|note| note.about(&name)));
-    }
-    let target = Arc::new(target);
-    let wanted = DeployIntent {
+    warnings.extend(about_services(notes));
+    let deploy = begin(&server, caller, intent(&server, request, target, secrets)).await?;
+    Ok(Deploy { warnings, ..deploy })
+}
+
+fn intent<B: Backend>(
+    server: &Server<B>,
+    request: DeployRequest,
+    target: ProjectSpec,
+    secrets: NewSecrets,
+) -> DeployIntent {
+    DeployIntent {
         kind: DeployKind::Deploy,
-        grace: request.grace,
-        target: Arc::clone(&target),
+        origin: origin::of(server, &target, &request),
+        target: Arc::new(target),
         replace: request.replace,
         watch: request.watch,
-        commit: request.commit.clone(),
-    };
-    let deploy = begin(&server, caller.clone(), wanted).await?;
-    origin::record(&server, &caller, &target, request).await;
-    Ok(Deploy { warnings, ..deploy })
+        grace: request.grace,
+        commit: request.commit,
+        preconditions: request.preconditions.unwrap_or_default(),
+        kept: request.keep,
+        secrets,
+    }
 }
 
 /// Checks and pins a config of which one service is run once, and stores its secrets.
@@ -77,7 +86,7 @@ pub(in crate::http) async fn prepare_run<B: Backend>(
     let PreparedDeploy { mut target, secrets, .. } = prepare(server, caller, request, Purpose::Run).await?;
     privileges::check(&server.cluster(), &caller.role, &target)?;
     let warnings = secrets.warnings().collect();
-    secrets.store(server, caller, &mut target, |_| false).await?;
+    secrets.store(server, caller, &mut target, &BTreeSet::new()).await?;
     Ok((target, warnings))
 }
 
@@ -158,8 +167,9 @@ async fn prepare<B: Backend>(
     // Asking the registries took time.
     let cluster = server.cluster();
     add_kept(&mut target, request, &cluster)?;
-    privileges::check(&cluster, &caller.role, &target)?;
-    routes::check(&cluster, &caller.role, &target, server.backend.seal())?;
+    for (name, warnings) in mill_views::data_risks::of(&cluster, &target) {
+        notes.entry(name).or_default().extend(warnings);
+    }
     Ok(PreparedDeploy { target, notes, warnings, secrets })
 }
 
@@ -181,6 +191,9 @@ pub(super) fn read(
     let mut parsed = parse(&text).map_err(wrong)?;
     // Before anything is said of other projects, or a registry asked.
     caller.may_deploy(&parsed.spec.name)?;
+    // An outdated conversion could fail the checks below for the wrong reason.
+    let revision = request.preconditions.and_then(|preconditions| preconditions.revision);
+    cluster.check_revision(&parsed.spec.name, revision).map_err(|changed| rejected_write(&changed))?;
     origin::check_preview(request, cluster, &parsed.spec.name)?;
     if !request.grants.is_empty() && caller.role != Role::Admin {
         return Err(ApiError::new(Code::Forbidden, "only an admin may grant a mount")

@@ -108,7 +108,7 @@ fn owner_stays_with_the_volume_of_its_sidecar() {
     }
     let target = project("shop", vec![owner("vpn2", 2), with_volume("app2")], vec![]);
     let (project, kind, by) = (target.name.clone(), DeployKind::Deploy, String::new());
-    let scaled = Command::BeginDeploy {
+    let scaled = Command::BeginDeploy(mill_fsm::NewDeploy {
         project,
         kind,
         target,
@@ -118,7 +118,7 @@ fn owner_stays_with_the_volume_of_its_sidecar() {
         watch: None,
         grace: None,
         commit: None,
-    };
+    });
     assert!(matches!(world.apply(scaled), Err(Rejected::VolumeReplicas { .. })));
 }
 

@@ -40,7 +40,7 @@ fn with_canary() -> (World, DeployId) {
 fn watched() -> (World, DeployId) {
     let (mut world, target) = (running(), shop(2, 0));
     let (project, kind, by, watch) = (target.name.clone(), DeployKind::Deploy, String::new(), Some(WATCH));
-    let begin = Command::BeginDeploy {
+    let begin = Command::BeginDeploy(mill_fsm::NewDeploy {
         project,
         kind,
         target,
@@ -50,7 +50,7 @@ fn watched() -> (World, DeployId) {
         watch,
         grace: None,
         commit: None,
-    };
+    });
     let Ok(CommandOutput::Deploy(id)) = world.apply(begin) else { panic!("no deploy begins") };
     world.settle("shop/web");
     assert_eq!((world.state(id, "api"), world.deploy(id).outcome), (StepState::Done, None));

@@ -149,7 +149,7 @@ impl World {
         kind: DeployKind,
         replace: bool,
     ) -> DeployId {
-        let command = Command::BeginDeploy {
+        let command = Command::BeginDeploy(mill_fsm::NewDeploy {
             project: target.name.clone(),
             kind,
             target: Arc::clone(target),
@@ -159,7 +159,7 @@ impl World {
             watch: None,
             grace: None,
             commit: None,
-        };
+        });
         match self.apply(command).unwrap() {
             CommandOutput::Deploy(id) => id,
             other => panic!("a deploy has an id: {other:?}"),

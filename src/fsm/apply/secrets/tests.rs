@@ -30,7 +30,7 @@ fn target(project: &str, pin: Option<(&str, u32)>) -> Arc<ProjectSpec> {
 }
 
 fn begin(cluster: &mut Cluster, target: &Arc<ProjectSpec>) -> Result<DeployId, Rejected> {
-    let command = Command::BeginDeploy {
+    let command = Command::BeginDeploy(NewDeploy {
         project: target.name.clone(),
         kind: DeployKind::Deploy,
         target: Arc::clone(target),
@@ -40,7 +40,7 @@ fn begin(cluster: &mut Cluster, target: &Arc<ProjectSpec>) -> Result<DeployId, R
         watch: None,
         grace: None,
         commit: None,
-    };
+    });
     match apply(cluster, 5, command)? {
         CommandOutput::Deploy(id) => Ok(id),
         other => panic!("{other:?}"),

@@ -30,7 +30,7 @@ pub(super) fn moves_a_volume(author: &mut Author) {
     let (kind, by) = (DeployKind::Deploy, "ann".to_owned());
     author.writes(
         4,
-        Command::BeginDeploy {
+        Command::BeginDeploy(NewDeploy {
             project,
             kind,
             target,
@@ -40,7 +40,7 @@ pub(super) fn moves_a_volume(author: &mut Author) {
             watch: None,
             grace: None,
             commit: None,
-        },
+        }),
     );
     let deploy = *author.cluster.deploys.keys().next_back().unwrap();
     let new =

@@ -28,7 +28,7 @@ pub(super) fn passes_data_on(author: &mut Author) {
         let target = Arc::new(ProjectSpec { name: project.clone(), services: vec![spec], tasks: vec![] });
         author.writes(
             4,
-            Command::BeginDeploy {
+            Command::BeginDeploy(NewDeploy {
                 project: project.clone(),
                 kind,
                 target,
@@ -43,7 +43,7 @@ pub(super) fn passes_data_on(author: &mut Author) {
                     author: "ann".to_owned(),
                     is_dirty: fails,
                 })),
-            },
+            }),
         );
         author.writes(4, advance(StepState::Rolling, None));
         stop_replica(author, &workload);

@@ -76,7 +76,7 @@ fn binds_a_sidecar(author: &mut Author) {
     let (project, kind, by) = (target.name.clone(), DeployKind::Deploy, "ann".to_owned());
     author.writes(
         4,
-        Command::BeginDeploy {
+        Command::BeginDeploy(NewDeploy {
             project,
             kind,
             target: Arc::clone(&target),
@@ -86,7 +86,7 @@ fn binds_a_sidecar(author: &mut Author) {
             watch: None,
             grace: Some(std::time::Duration::from_secs(3)),
             commit: None,
-        },
+        }),
     );
     let deploy = *author.cluster.deploys.keys().next_back().unwrap();
     for spec in &target.services[..2] {

@@ -23,7 +23,7 @@ pub(super) fn tries_versions(author: &mut Author) {
         let target = Arc::new(ProjectSpec { name: project.clone(), services: vec![spec], tasks: vec![] });
         let deploy = author.cluster.next_deploy;
         let advance = |state, reason| Command::AdvanceStep { deploy, name: name(0), state, reason };
-        let begin = Command::BeginDeploy {
+        let begin = Command::BeginDeploy(NewDeploy {
             project: project.clone(),
             kind: DeployKind::Deploy,
             target,
@@ -33,7 +33,7 @@ pub(super) fn tries_versions(author: &mut Author) {
             deployer_projects: None,
             watch: Some(Duration::from_secs(120)),
             commit: None,
-        };
+        });
         for command in [
             begin,
             advance(StepState::Rolling, None),

@@ -10,7 +10,7 @@ use crate::ui::Ui;
 use crate::{follow, workload};
 
 /// Restarts the services whose replicas all match `has_exited`. It leaves out those that the deploy replaces anyway.
-pub(crate) async fn restart(
+pub(super) async fn restart(
     ui: &mut Ui<'_>,
     api: &Api,
     deployment: &Deployment,

@@ -7,8 +7,8 @@ use mill_api::names::in_mill;
 use mill_model::WorkloadName;
 use serde_json::{Map, json};
 
-use crate::compose::{ComposeFiles, find_service};
-use crate::config_file::{ComposeChanges, Deployment, Pull, PullPolicy};
+use crate::compose::find_service;
+use crate::config_file::{ComposeChanges, Deployment, Format, Pull, PullPolicy, only_as_a_whole};
 use crate::error::CliError;
 use crate::image::BuildArgs;
 use crate::stop::GraceOption;
@@ -64,24 +64,29 @@ impl UpOptions {
         Self { services, pull, build, ..Self::default() }
     }
 
-    /// `files` are needed for `--scale` only.
-    pub(crate) fn changes(
-        &self,
-        files: impl FnOnce() -> Result<ComposeFiles, CliError>,
-    ) -> Result<ComposeChanges, CliError> {
+    /// Applies `--no-deps` and `--scale` to the files.
+    pub(super) fn change(&self, format: &mut Format) -> Result<(), CliError> {
+        let files = match format {
+            Format::Compose(files) => files,
+            Format::Config(config) if self.no_deps || !self.scale.is_empty() => {
+                return Err(only_as_a_whole(&config.file));
+            }
+            Format::Config(_) => return Ok(()),
+        };
         let mut changes = ComposeChanges { skips_dependencies: self.no_deps, overrides: None };
         if !self.scale.is_empty() {
-            let known = files()?.read()?.summaries();
+            let known = files.read()?.summaries();
             let scaled = self.scale.iter().map(|(name, count)| {
                 Ok((find_service(&known, name)?.key.clone(), json!({"deploy": {"replicas": count}})))
             });
             changes.overrides = Some(json!({"services": scaled.collect::<Result<Map<_, _>, CliError>>()?}));
         }
-        Ok(changes)
+        files.change(&changes);
+        Ok(())
     }
 
     /// Puts the options that the cluster carries out into a request.
-    pub(crate) fn apply(&self, deployment: &mut Deployment, keeps_images: bool) {
+    pub(super) fn apply(&self, deployment: &mut Deployment, keeps_images: bool) {
         deployment.choose_images(Pull { option: self.pull, keeps_by_default: keeps_images });
         deployment.request.grace = self.grace.get();
         let is_named = |name: &WorkloadName| {

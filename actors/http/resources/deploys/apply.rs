@@ -1,0 +1,213 @@
+//! Makes one log entry of a request that changes a project, and writes it or tries it on a copy of the state.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use mill_api::deploys::{Deploy, Preconditions};
+use mill_api::plan::Warning;
+use mill_api::{ApiError, Code};
+use mill_fsm::level::{COMMITS, HOST_OWNERS, PROJECT_CHANGES};
+use mill_fsm::{Cluster, Command, DeployKind, NewDeploy, ProjectChange};
+use mill_model::compose::ProjectOrigin;
+use mill_model::limits::DURATION_MAX;
+use mill_model::{Commit, ProjectName, ProjectSpec, WorkloadName};
+use mill_views::deploys as views;
+use mill_views::plan::Notes;
+
+use super::sent_secrets::NewSecrets;
+use super::{origin, privileges};
+use crate::backend::Backend;
+use crate::http::caller::Caller;
+use crate::http::lookup;
+use crate::http::refusal::{not_proposed, rejected_write};
+use crate::http::resources::routes;
+use crate::http::server::Server;
+use crate::raft::ProposeError;
+
+/// A deploy to be begun.
+pub(in crate::http) struct DeployIntent {
+    pub(super) kind: DeployKind,
+    pub(super) target: Arc<ProjectSpec>,
+    pub(super) replace: bool,
+    pub(super) watch: Option<Duration>,
+    pub(super) grace: Option<Duration>,
+    pub(super) commit: Option<Commit>,
+    pub(super) preconditions: Preconditions,
+    pub(super) kept: BTreeSet<WorkloadName>,
+    pub(super) secrets: NewSecrets,
+    pub(super) origin: Option<ProjectOrigin>,
+}
+
+impl DeployIntent {
+    /// A deploy that waits for its turn, and isn't watched.
+    pub(in crate::http) fn new(kind: DeployKind, target: Arc<ProjectSpec>) -> Self {
+        Self {
+            kind,
+            target,
+            replace: false,
+            watch: None,
+            grace: None,
+            commit: None,
+            preconditions: Preconditions::default(),
+            kept: BTreeSet::new(),
+            secrets: NewSecrets::default(),
+            origin: None,
+        }
+    }
+
+    /// Checks the caller's permissions and the preconditions. Returns the change without its secrets.
+    fn change<B: Backend>(
+        &self,
+        server: &Server<B>,
+        caller: &Caller,
+        cluster: &Cluster,
+    ) -> Result<ProjectChange, ApiError> {
+        let target = &self.target;
+        let project = &target.name;
+        caller.may_deploy(project)?;
+        if self.grace.is_some_and(|time| time > DURATION_MAX) {
+            let reason = format!("it is at most {}", humantime::format_duration(DURATION_MAX));
+            return Err(ApiError::new(Code::BadRequest, "the grace period is too long").because(reason));
+        }
+        cluster
+            .check_revision(project, self.preconditions.revision)
+            .map_err(|changed| rejected_write(&changed))?;
+        privileges::check(cluster, &caller.role, target)?;
+        routes::check(cluster, &caller.role, target, server.backend.seal())?;
+        let mut scope = cluster.projects_in_scope(&caller.role);
+        // An empty list would be written to the log as no scope at all.
+        scope.iter_mut().for_each(|projects| _ = projects.insert(project.clone()));
+        cluster.check_hosts(target, scope.as_ref()).map_err(|taken| rejected_write(&taken))?;
+
+        let mut base_revision = self.preconditions.revision;
+        if self.preconditions.keeps_data {
+            check_data(cluster, target)?;
+            base_revision = Some(cluster.revision(project));
+        }
+        let commit = self.commit.clone().map(Commit::shortened);
+        let commit = commit.or_else(|| inherited_commit(cluster, project, &self.kind));
+        let deploy = NewDeploy {
+            project: project.clone(),
+            kind: self.kind.clone(),
+            target: Arc::clone(target),
+            replace: self.replace,
+            by: caller.name.clone(),
+            // Nodes of earlier versions don't know it. Until all are upgraded only this node checks whose the hosts are.
+            deployer_projects: scope.filter(|_| cluster.level >= HOST_OWNERS),
+            watch: self.watch,
+            grace: self.grace,
+            commit: commit.filter(|_| cluster.level >= COMMITS).map(Box::new),
+        };
+        Ok(ProjectChange {
+            deploy,
+            base_revision,
+            kept: self.kept.clone(),
+            secrets: vec![],
+            origin: self.origin.clone(),
+        })
+    }
+
+    fn command<B: Backend>(&self, server: &Server<B>, change: &ProjectChange) -> Result<Command, ApiError> {
+        let secrets = self.secrets.seal(server.backend.seal())?;
+        Ok(Command::ApplyProject(Box::new(ProjectChange { secrets, ..change.clone() })))
+    }
+
+    fn dry_run<B: Backend>(
+        &self,
+        server: &Server<B>,
+        cluster: &Cluster,
+        change: &ProjectChange,
+    ) -> Result<(), ApiError> {
+        let needs = change.deploy.level();
+        if needs > cluster.level {
+            return Err(not_proposed(ProposeError::Level { needs, level: cluster.level }));
+        }
+        cluster.dry_run(self.command(server, change)?).map_err(|rejected| rejected_write(&rejected))?;
+        Ok(())
+    }
+}
+
+/// Refuses what [`begin`] would refuse now, and changes nothing.
+pub(super) fn check<B: Backend>(
+    server: &Server<B>,
+    caller: &Caller,
+    wanted: &DeployIntent,
+) -> Result<(), ApiError> {
+    let cluster = server.cluster();
+    let change = wanted.change(server, caller, &cluster)?;
+    if current(&cluster, &change).is_some() {
+        return Ok(());
+    }
+    wanted.dry_run(server, &cluster, &change)
+}
+
+/// Begins a deploy, unless there would be nothing to do.
+pub(in crate::http) async fn begin<B: Backend>(
+    server: &Server<B>,
+    caller: Caller,
+    wanted: DeployIntent,
+) -> Result<Deploy, ApiError> {
+    let before = server.cluster();
+    let mut change = wanted.change(server, &caller, &before)?;
+    let project = &wanted.target.name;
+    if let Some(current) = current(&before, &change) {
+        // No container gets these secrets yet.
+        wanted.secrets.store(server, &caller, Arc::make_mut(&mut change.deploy.target), &change.kept).await?;
+        origin::record(server, &caller, project, change.origin).await;
+        return Ok(views::unchanged(views::deploy(&before, current), &wanted.kind, &wanted.target));
+    }
+
+    let (cluster, id) = if before.level >= PROJECT_CHANGES {
+        server.begin(&wanted.secrets.named_in(&caller), || wanted.command(server, &change)).await?
+    } else {
+        // Nodes of earlier versions need an entry for each part.
+        wanted.dry_run(server, &before, &change)?;
+        wanted.secrets.store(server, &caller, Arc::make_mut(&mut change.deploy.target), &change.kept).await?;
+        let begun = server.begin(&caller, || Ok(Command::BeginDeploy(change.deploy.clone()))).await?;
+        origin::record(server, &caller, project, change.origin).await;
+        begun
+    };
+    Ok(views::deploy(&cluster, lookup::deploy(&cluster, id)?))
+}
+
+/// Puts the name of its service or task into each warning.
+pub(super) fn about_services(notes: Notes) -> impl Iterator<Item = Warning> {
+    notes
+        .into_iter()
+        .flat_map(|(name, warnings)| warnings.into_iter().map(move |warning| warning.about(&name)))
+}
+
+fn check_data(cluster: &Cluster, target: &ProjectSpec) -> Result<(), ApiError> {
+    let risks: Vec<String> =
+        about_services(mill_views::data_risks::of(cluster, target)).map(|risk| risk.message).collect();
+    if risks.is_empty() {
+        return Ok(());
+    }
+    Err(ApiError::new(Code::DataAtRisk, format!("{} would run without its present data", target.name))
+        .because(risks.join("; "))
+        .hint("nothing was changed. Keep the mount as it is, or run the command with `--yes`, which leaves the old data unused"))
+}
+
+/// Returns the commit of the earlier config that a deploy uses, if it brings none of its own.
+fn inherited_commit(cluster: &Cluster, project: &ProjectName, kind: &DeployKind) -> Option<Commit> {
+    let source = match kind {
+        DeployKind::Rollback { to } => *to,
+        DeployKind::Deploy | DeployKind::Undeploy => return None,
+        DeployKind::Scale { .. } | DeployKind::Restart { .. } | DeployKind::Roll { .. } => {
+            mill_views::projects::current(cluster.projects.get(project)?)?.deploy
+        }
+    };
+    cluster.deploys.get(&source)?.commit.as_deref().cloned()
+}
+
+/// The deploy that brought the project to where `target` wants it already. A restart always has something to do.
+fn current<'a>(cluster: &'a Cluster, change: &ProjectChange) -> Option<&'a Arc<mill_fsm::Deploy>> {
+    let NewDeploy { target, kind, .. } = &change.deploy;
+    if !mill_views::plan::is_unchanged(cluster, target, kind) {
+        return None;
+    }
+    let project = cluster.projects.get(&target.name)?;
+    let newest = mill_views::projects::current(project).or(project.history.back())?;
+    cluster.deploys.get(&newest.deploy)
+}

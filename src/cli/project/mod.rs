@@ -1,0 +1,11 @@
+//! Changes a project: the one implementation of the commands that both `mill` and `mill compose` have.
+//!
+//! The front ends read their options, choose the services and print the summary.
+
+mod exited;
+pub(crate) mod mounts;
+pub(crate) mod rollback;
+pub(crate) mod up;
+mod up_options;
+
+pub(crate) use self::up_options::UpOptions;

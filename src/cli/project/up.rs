@@ -1,0 +1,188 @@
+//! Reads a project's files, asks about the risks, builds, and begins the deploy.
+
+use std::time::Duration;
+
+use mill_api::deploys::{Deploy, Preconditions};
+use mill_api::plan::{Plan, Warning, WarningCode};
+use mill_api::{Api, Code};
+use mill_local::git;
+use mill_model::Phase;
+use mill_model::limits::DEPLOYS_WAITING_MAX;
+
+use super::{UpOptions, exited, mounts};
+use crate::compose::{deployed_spec, identity};
+use crate::config_file::{Deployment, FileArgs, Format};
+use crate::error::CliError;
+use crate::image::PendingBuilds;
+use crate::invocation::Invocation;
+use crate::ui::Ui;
+use crate::{follow, readiness};
+
+/// Plans for one deploy. Of the clients that deploy at once one wins each round, so this many fill the project's queue.
+const PLANS_MAX: usize = DEPLOYS_WAITING_MAX + 2;
+
+pub(crate) struct Up<'a> {
+    pub(crate) invocation: &'a Invocation,
+    pub(crate) file: &'a FileArgs,
+    pub(crate) format: Format,
+    pub(crate) options: &'a UpOptions,
+    pub(crate) front_end: FrontEnd,
+    pub(crate) watch: Option<Duration>,
+}
+
+/// The command whose defaults apply.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum FrontEnd {
+    /// `mill deploy` leaves exited containers alone.
+    Deploy { replace: bool },
+    /// `mill up` restarts those that have crashed.
+    Up,
+    /// `mill compose up` restarts all of them, and keeps the images that the project has.
+    Compose { removes_orphans: bool },
+}
+
+impl Up<'_> {
+    /// Converts the files for the project's present state.
+    pub(crate) async fn read(&self) -> Result<Deployment, CliError> {
+        let mut format = self.format.clone();
+        self.options.change(&mut format)?;
+        let mut deployment = self.file.read_format(format, &self.options.services, self.invocation).await?;
+        self.options.apply(&mut deployment, self.is_compose());
+        deployment.request.watch = self.watch;
+        deployment.request.replace = self.front_end == FrontEnd::Deploy { replace: true };
+        Ok(deployment)
+    }
+
+    /// Begins the deploy. If another client has come first, it reads the files and plans again.
+    pub(crate) async fn begin(
+        &self,
+        ui: &mut Ui<'_>,
+        api: &Api,
+        deployment: &mut Deployment,
+    ) -> Result<Deploy, CliError> {
+        deployment.require_state()?;
+        deployment.warn_of_override(ui)?;
+        for _ in 1..PLANS_MAX {
+            match Box::pin(self.submit(ui, api, deployment)).await {
+                Err(error) if error.refusal == Some(Code::Outdated) => {
+                    ui.say(&format!("{}; planning again", error.message))?;
+                }
+                // An image that was built after the question may have other volumes.
+                Err(error) if error.refusal == Some(Code::DataAtRisk) && self.asks(ui) => {}
+                result => return result,
+            }
+            *deployment = self.read().await?;
+            deployment.require_state()?;
+        }
+        Box::pin(self.submit(ui, api, deployment)).await
+    }
+
+    async fn submit(
+        &self,
+        ui: &mut Ui<'_>,
+        api: &Api,
+        deployment: &mut Deployment,
+    ) -> Result<Deploy, CliError> {
+        self.keep_orphans(ui, api, deployment).await?;
+        if let Some(project) = &deployment.compose {
+            identity::confirm(ui, &deployment.spec.name, &project.model, self.options.yes)?;
+        }
+        add_commit_and_revision(api, deployment).await?;
+        let build = if self.is_compose() { self.options.build.reusing_latest() } else { self.options.build };
+        let builds = PendingBuilds::find(api, deployment, &build).await?;
+
+        let mut confirmed = vec![];
+        if self.asks(ui) {
+            confirmed = confirm_risks(ui, plan(api, deployment).await?)?;
+        }
+        let has_consent =
+            self.options.yes || confirmed.iter().any(|risk| risk.code == WarningCode::DataDetached);
+        if let Some(preconditions) = &mut deployment.request.preconditions {
+            preconditions.keeps_data = !has_consent;
+        }
+        // A refusal comes before any work, and leaves nothing behind.
+        if !self.asks(ui) && (!builds.is_empty() || !mounts::missing_directories(deployment).is_empty()) {
+            plan(api, deployment).await?;
+        }
+
+        builds.run(ui, api, deployment).await?;
+        mounts::prepare(ui, api, deployment).await?;
+        match self.front_end {
+            FrontEnd::Deploy { .. } => {}
+            FrontEnd::Up => exited::restart(ui, api, deployment, readiness::has_crashed).await?,
+            FrontEnd::Compose { .. } => {
+                exited::restart(ui, api, deployment, |alloc| alloc.phase == Phase::Completed).await?;
+            }
+        }
+        let mut deploy = api.deploy(&deployment.request).await.map_err(|error| deployment.refused(error))?;
+        deployment.locate_warnings(&mut deploy.warnings);
+        deploy.warnings.retain(|warning| !confirmed.contains(warning));
+        Ok(deploy)
+    }
+
+    /// Keeps the services that the file doesn't define, as Docker does.
+    async fn keep_orphans(
+        &self,
+        ui: &mut Ui<'_>,
+        api: &Api,
+        deployment: &mut Deployment,
+    ) -> Result<(), CliError> {
+        let (FrontEnd::Compose { removes_orphans: false }, Some(project)) =
+            (self.front_end, &deployment.compose)
+        else {
+            return Ok(());
+        };
+        let Some(deployed) = deployed_spec(api, &deployment.spec.name).await? else { return Ok(()) };
+        let defined = project.model.summaries();
+        for (orphan, ..) in
+            deployed.workloads().filter(|(name, ..)| defined.iter().all(|it| it.name != **name))
+        {
+            ui.say(&format!(
+                "warning: {orphan} isn't in the file, and keeps running; `--remove-orphans` removes it"
+            ))?;
+            deployment.request.keep.insert(orphan.clone());
+        }
+        Ok(())
+    }
+
+    const fn is_compose(&self) -> bool {
+        matches!(self.front_end, FrontEnd::Compose { .. })
+    }
+
+    fn asks(&self, ui: &Ui<'_>) -> bool {
+        ui.asks.is_some() && !self.options.yes
+    }
+}
+
+/// Adds the fields that the node accepts. Nodes of earlier versions refuse unknown ones.
+async fn add_commit_and_revision(api: &Api, deployment: &mut Deployment) -> Result<(), CliError> {
+    let revision = match &deployment.compose {
+        Some(project) => project.model.deployed().revision,
+        None => match api.project_state(&deployment.spec.name).await? {
+            Some(state) => state.revision,
+            None => return Ok(()),
+        },
+    };
+    deployment.request.commit = git::commit_of(&deployment.directory).await;
+    deployment.request.preconditions =
+        revision.is_some().then_some(Preconditions { revision, keeps_data: false });
+    Ok(())
+}
+
+async fn plan(api: &Api, deployment: &Deployment) -> Result<Plan, CliError> {
+    api.plan(&deployment.request).await.map_err(|error| deployment.refused(error))
+}
+
+/// Asks before a deploy changes a secret or detaches data. Returns the warnings that the user has seen.
+fn confirm_risks(ui: &mut Ui<'_>, plan: Plan) -> Result<Vec<Warning>, CliError> {
+    let mut risks = plan.warnings;
+    for service in plan.services {
+        risks.extend(service.warnings.into_iter().map(|warning| warning.about(&service.name)));
+    }
+    risks.retain(|warning| matches!(warning.code, WarningCode::SecretChanged | WarningCode::DataDetached));
+    if !risks.is_empty() {
+        follow::say_warnings(ui, &risks)?;
+        ui.confirm("Deploy anyway?", false)?;
+    }
+    Ok(risks)
+}

@@ -1,0 +1,142 @@
+//! Finds the paths to which a deploy would give other data than they have.
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::path::Path;
+
+use mill_api::plan::{Warning, WarningCode};
+use mill_fsm::Cluster;
+use mill_model::names::VolumeName;
+use mill_model::{ContainerSpec, ProjectSpec, VolumeId, WorkloadName};
+
+use crate::plan::Notes;
+
+/// The storage behind a path of a container.
+#[derive(PartialEq)]
+enum Storage<'a> {
+    Volume(VolumeId),
+    Anonymous,
+    Directory(&'a str),
+}
+
+/// Compares a target with one earlier config.
+struct Comparison<'a> {
+    cluster: &'a Cluster,
+    target: &'a ProjectSpec,
+    earlier: &'a ProjectSpec,
+    /// True if `earlier` is still being deployed, so that its volumes may not exist yet.
+    is_open: bool,
+    used_volumes: &'a BTreeSet<VolumeName>,
+}
+
+/// Returns a warning for each such path. An open deploy may succeed or not, so both outcomes are compared.
+pub fn of(cluster: &Cluster, target: &ProjectSpec) -> Notes {
+    let storage = cluster.storage_of(&target.name);
+    let open = cluster.open_deploys(&target.name).filter(|deploy| !deploy.kind.is_relative());
+    let open = open.map(|deploy| (deploy.target.as_ref(), true));
+
+    let mut notes = Notes::new();
+    for (earlier, is_open) in [(&storage.users, false)].into_iter().chain(open) {
+        let comparison =
+            Comparison { cluster, target, earlier, is_open, used_volumes: &storage.used_volumes };
+        for (name, container, _) in target.workloads() {
+            for warning in comparison.warnings(name, container) {
+                let own = notes.entry(name.clone()).or_default();
+                if !own.contains(&warning) {
+                    own.push(warning);
+                }
+            }
+        }
+    }
+    notes
+}
+
+impl Comparison<'_> {
+    fn warnings(&self, name: &WorkloadName, new: &ContainerSpec) -> Vec<Warning> {
+        let before =
+            self.earlier.workloads().find(|(old, ..)| *old == name).map(|(_, container, _)| container);
+        let is_renamed = before.is_none();
+        let Some(old) = before.or_else(|| self.predecessor(name, new)) else { return vec![] };
+
+        let after = self.storage(new);
+        let mut warnings = vec![];
+        for (path, had) in self.storage(old).into_iter().filter(|(path, had)| self.has_data(old, path, had)) {
+            let gets = match after.iter().find(|(other, _)| *other == path).map(|(_, storage)| storage) {
+                Some(Storage::Anonymous) if is_renamed || had != Storage::Anonymous => {
+                    "a new anonymous volume".to_owned()
+                }
+                Some(same) if *same == had => continue,
+                Some(Storage::Volume(id)) if !self.exists(id) => format!("the new, empty volume {id}"),
+                Some(Storage::Volume(id)) if self.is_prepared(id) => continue,
+                Some(other) => other.to_string(),
+                None if is_renamed => continue,
+                None if had != Storage::Anonymous && after.iter().any(|(_, moved)| *moved == had) => continue,
+                None => "no volume".to_owned(),
+            };
+            warnings.push(Warning::new(
+                WarningCode::DataDetached,
+                format!("{} has its data in {had}, and gets {gets} instead", path.display()),
+                "the data isn't deleted: undo the change to mount it again. `mill volume list` shows the volumes",
+            ));
+        }
+        warnings
+    }
+
+    /// Recognizes a service that was renamed by its image.
+    fn predecessor(&self, name: &WorkloadName, new: &ContainerSpec) -> Option<&ContainerSpec> {
+        let project = self.cluster.projects.get(&self.target.name);
+        if project.is_some_and(|it| it.services.contains_key(name) || it.tasks.contains_key(name)) {
+            return None;
+        }
+        let removed = self
+            .earlier
+            .services
+            .iter()
+            .filter(|old| self.target.workloads().all(|(own, ..)| *own != old.name));
+        removed.map(|old| &old.container).find(|old| old.image.repository == new.image.repository)
+    }
+
+    fn has_data(&self, container: &ContainerSpec, path: &Path, storage: &Storage<'_>) -> bool {
+        match storage {
+            Storage::Volume(id) => self.is_open || self.exists(id),
+            Storage::Anonymous => self
+                .cluster
+                .anonymous_volumes(&self.target.name)
+                .any(|(.., owner)| Path::new(&owner.path) == path),
+            Storage::Directory(source) => container.writable_mounts().any(|mount| mount.source == *source),
+        }
+    }
+
+    /// Returns true for a volume that a user has created, imported or restored, and that nothing has mounted yet.
+    fn is_prepared(&self, id: &VolumeId) -> bool {
+        self.cluster.volumes.get(id).is_some_and(|volume| volume.copied_at.is_some())
+            && !self.used_volumes.contains(&id.name)
+    }
+
+    fn exists(&self, id: &VolumeId) -> bool {
+        self.cluster.volumes.get(id).is_some_and(|volume| !volume.is_deleted)
+    }
+
+    fn storage<'c>(&self, container: &'c ContainerSpec) -> Vec<(&'c Path, Storage<'c>)> {
+        let options = &container.options;
+        let named = container
+            .persistent_volumes()
+            .map(|it| (&it.path, Storage::Volume(VolumeId::new(&self.target.name, &it.name))));
+        let anonymous = options.anonymous_volumes.iter().map(|it| (&it.path, Storage::Anonymous));
+        let mounts = options.mounts.iter().map(|it| (&it.path, Storage::Directory(&it.source)));
+        let exports =
+            container.volumes.iter().filter_map(|it| Some((&it.path, Storage::Directory(it.export()?))));
+        let all = named.chain(anonymous).chain(mounts).chain(exports);
+        all.map(|(path, storage)| (Path::new(path), storage)).collect()
+    }
+}
+
+impl fmt::Display for Storage<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Volume(id) => write!(f, "the volume {id}"),
+            Self::Anonymous => f.write_str("an anonymous volume"),
+            Self::Directory(source) => f.write_str(source),
+        }
+    }
+}
