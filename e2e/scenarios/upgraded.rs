@@ -120,12 +120,23 @@ fn upgraded(hosts: &mut Hosts, new: &Path) -> Result<(), Failed> {
     let before = level(&hosts.all[0])?;
     deploys(hosts, 0, "v1").or_fail("by way of the new one")?;
     deploys(hosts, 1, "v2").or_fail("by way of an old one")?;
+    stops_and_starts(hosts, &hosts.all[0])?;
     upgrade(&mut hosts.all[1], new).or_fail("the second")?;
     // The previous leader has been upgraded: by now nodes of both versions have led, or have followed a node of the
     // other version.
     deploys(hosts, 2, "v3").or_fail("by way of the last old one")?;
     expect(level(&hosts.all[0])? == before, "the log stays what the old one reads", level(&hosts.all[0])?)?;
     last(hosts, new, before)
+}
+
+/// A new client stops and starts the service, though the old nodes know no run states.
+fn stops_and_starts(hosts: &Hosts, host: &Host) -> Result<(), Failed> {
+    fs::write(host.mill.home().join("mill.kdl"), config(hosts, "v2")).or_fail("a config file")?;
+    for (command, replicas) in [("stop", 0), ("start", NODES)] {
+        host.mill.ok(&[command])?;
+        settled(&host.mill, "shop", "web", replicas)?;
+    }
+    Ok(())
 }
 
 /// A new daemon takes over from the old one.

@@ -1,16 +1,19 @@
 //! `POST /v1/deploys` and all that answers a [`Deploy`]: rollback, scale, restart, undeploy, cancel, promote.
 
+mod action;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use mill_model::compose::ProjectOrigin;
 use mill_model::spec::FileEntry;
 use mill_model::{
-    Advice, Commit, DeployId, ImageRef, ProjectName, SecretId, SecretName, Timestamp, Workload, WorkloadName,
+    Advice, Commit, DeployId, ImageRef, ProjectName, RunAction, SecretName, Timestamp, Workload, WorkloadName,
 };
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+pub use self::action::Action;
 use crate::client::{Api, ClientError};
 use crate::endpoint::{Endpoint, Route};
 use crate::error::Code;
@@ -40,6 +43,13 @@ pub const RESTART: Endpoint<Workload, (), Deploy> = Endpoint::post(
     "/v1/projects/{project}/services/{service}/restart",
     "Restart a service by replacing its replicas",
 );
+pub const RUN_STATE: Endpoint<ProjectName, RunStateRequest, Deploy> =
+    Endpoint::post("/v1/projects/{project}/run-state", "Stop, start or restart services of a project")
+        .refusals(&[Code::Outdated])
+        .details(
+            "Services stop before their dependencies, and start after them. A service with 0 replicas starts with the number \
+             that it had before, or with 1. Requires Mill 0.3 on every node.",
+        );
 pub const RELOAD: Endpoint<Workload, DeployRequest, Deploy> = Endpoint::post(
     "/v1/projects/{project}/services/{service}/reload",
     "Restart a service with new contents of its mounted files",
@@ -68,6 +78,7 @@ pub(crate) const ROUTES: &[Route] = &[
     ROLLBACK.route,
     SCALE.route,
     RESTART.route,
+    RUN_STATE.route,
     RELOAD.route,
     UNDEPLOY.route,
     REMOVE.route,
@@ -241,6 +252,20 @@ pub struct ScaleRequest {
     pub grace: Option<Duration>,
 }
 
+/// Body of `POST /v1/projects/{p}/run-state`
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct RunStateRequest {
+    /// The change.
+    pub action: RunAction,
+    /// The services, at least one.
+    pub services: BTreeSet<WorkloadName>,
+    /// Time from the stop signal to SIGKILL for the replicas that are stopped: `30s`. By default that of their config.
+    #[serde(default, skip_serializing_if = "Option::is_none", with = "mill_model::time::optional_human")]
+    #[schemars(with = "Option<String>")]
+    pub grace: Option<Duration>,
+}
+
 /// Body of `POST /v1/projects/{p}/remove`
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
@@ -353,38 +378,6 @@ pub struct DeployService {
     pub name: WorkloadName,
     /// Progress of the service or task.
     pub outcome: ServiceOutcome,
-}
-
-/// Action requested of a deploy.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(tag = "kind", rename_all = "snake_case")]
-pub enum Action {
-    /// A config file.
-    Deploy,
-    /// The config of an earlier deploy.
-    Rollback {
-        /// Deploy whose config is restored.
-        to: DeployId,
-    },
-    /// Another number of replicas.
-    Scale {
-        /// Of which service.
-        service: WorkloadName,
-        /// Number of replicas wanted.
-        replicas: u32,
-    },
-    /// The same again.
-    Restart {
-        /// Name of the service to restart.
-        service: WorkloadName,
-    },
-    /// Everything of the project stopped and forgotten.
-    Undeploy,
-    /// The newest version of a secret, for those who use it.
-    Roll {
-        /// Id of the secret.
-        secret: SecretId,
-    },
 }
 
 /// State of a deploy.

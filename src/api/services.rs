@@ -36,6 +36,9 @@ pub struct Service {
     pub spec_hash: SpecHash,
     /// Number of desired replicas.
     pub wanted: u32,
+    /// True if a user has stopped it. `wanted` is 0 until it is started.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub stopped: bool,
     /// Replicas that run, healthy or not.
     pub running: u32,
     /// Replicas that are healthy.

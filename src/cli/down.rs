@@ -1,23 +1,18 @@
 //! Implements the `mill down` command.
 
-use std::collections::BTreeSet;
-
 use clap::Args;
 use mill_api::Api;
-use mill_api::deploys::{REMOVE, RemoveRequest};
 use mill_api::names::in_mill;
-use mill_api::projects::{PURGE, Project};
-use mill_api::volumes::Volume;
-use mill_model::route::ANY_HOST;
-use mill_model::{ProjectName, VolumeId, WorkloadName};
+use mill_api::projects::PURGE;
+use mill_model::VolumeId;
 
 use super::compose::identity;
 use super::config_file::SourceArgs;
 use super::connection::ConnectionArgs;
 use super::error::CliError;
 use super::exit::Exit;
-use super::follow;
 use super::invocation::Invocation;
+use super::project::down::{Down, volumes_of};
 use super::stop::GraceOption;
 use super::ui::{Ui, count};
 
@@ -75,8 +70,9 @@ pub(crate) async fn run(ui: &mut Ui<'_>, invocation: &Invocation, args: &DownArg
     if let Some(model) = &files.compose {
         identity::confirm(ui, &project, model, args.yes)?;
     }
+    let mut down = Down::whole(&project, args.grace.get());
     if args.purge {
-        return purge(ui, &api, &project, args).await;
+        return purge(ui, &api, &down, args.yes).await;
     }
     if !args.services.is_empty() {
         let services = args.services.iter().map(|name| {
@@ -84,29 +80,22 @@ pub(crate) async fn run(ui: &mut Ui<'_>, invocation: &Invocation, args: &DownArg
                 .parse()
                 .map_err(|error| CliError::usage(format!("`{name}` isn't a service name")).source(&error))
         });
-        let request =
-            RemoveRequest { services: services.collect::<Result<_, _>>()?, grace: args.grace.get() };
-        confirm_outage(ui, invocation, &project, &request.services, args.yes).await?;
-        return remove(ui, &api, &project, &request).await;
+        down.services = Some(services.collect::<Result<_, _>>()?);
+        down.confirm_outage(ui, invocation, args.yes).await?;
+        return down.run(ui, &api).await;
     }
     let is_deleted =
         |id: &VolumeId| args.volumes && files.volumes.as_ref().is_none_or(|own| own.contains(&id.name));
     let (directories, own) = volumes_of(&api, &project).await?;
     let (volumes, kept): (Vec<_>, Vec<_>) = own.into_iter().partition(is_deleted);
     if volumes.is_empty() {
-        confirm_outage(ui, invocation, &project, &BTreeSet::new(), args.yes).await?;
+        down.confirm_outage(ui, invocation, args.yes).await?;
     } else {
         ui.confirm(&format!("Stop {project}, and delete all data in {}?", listed(&volumes)), args.yes)?;
     }
-    remove(ui, &api, &project, &RemoveRequest { services: [].into(), grace: args.grace.get() }).await?;
-    for volume in &volumes {
-        let deleted = api.delete_volume(volume).await?;
-        ui.say(&format!("{} removes the data of {volume}", deleted.node))?;
-    }
-    // This removes only their records. As with Docker, the files stay.
-    for directory in directories.iter().filter(|_| args.volumes) {
-        api.delete_volume(directory).await?;
-    }
+    down.volumes = volumes;
+    down.volumes.extend(directories.into_iter().filter(|_| args.volumes));
+    down.run(ui, &api).await?;
     match kept.first() {
         None => Ok(()),
         Some(first) if args.volumes => ui.say(&format!(
@@ -117,32 +106,8 @@ pub(crate) async fn run(ui: &mut Ui<'_>, invocation: &Invocation, args: &DownArg
     }
 }
 
-/// Asks a person before the routes of some services, or else of all, go offline in a remote cluster. Scripts aren't asked.
-pub(super) async fn confirm_outage(
-    ui: &mut Ui<'_>,
-    invocation: &Invocation,
-    project: &ProjectName,
-    services: &BTreeSet<WorkloadName>,
-    yes: bool,
-) -> Result<(), CliError> {
-    if yes || ui.asks.is_none() || !invocation.connection().is_remote() {
-        return Ok(());
-    }
-    let mut routes = invocation.api()?.routes().await?;
-    routes.retain(|it| {
-        it.service.project == *project && (services.is_empty() || services.contains(&it.service.name))
-    });
-    let hosts: BTreeSet<&str> = routes
-        .iter()
-        .map(|route| if route.host == ANY_HOST { "the default site" } else { &route.host })
-        .collect();
-    if hosts.is_empty() {
-        return Ok(());
-    }
-    ui.confirm(&format!("Take {} offline?", Vec::from_iter(hosts).join(", ")), false)
-}
-
-async fn purge(ui: &mut Ui<'_>, api: &Api, project: &ProjectName, args: &DownArgs) -> Result<(), CliError> {
+async fn purge(ui: &mut Ui<'_>, api: &Api, down: &Down<'_>, yes: bool) -> Result<(), CliError> {
+    let project = down.project;
     if api.project_state(project).await?.is_none_or(|state| state.lacks_private_mode) {
         return Err(CliError::new(
             Exit::Refused,
@@ -153,8 +118,8 @@ async fn purge(ui: &mut Ui<'_>, api: &Api, project: &ProjectName, args: &DownArg
     let (_, volumes) = volumes_of(api, project).await?;
     let data =
         if volumes.is_empty() { String::new() } else { format!(", and all data in {}", listed(&volumes)) };
-    ui.confirm(&format!("Delete {project} with its secrets, images and certificates{data}?"), args.yes)?;
-    remove(ui, api, project, &RemoveRequest { services: [].into(), grace: args.grace.get() }).await?;
+    ui.confirm(&format!("Delete {project} with its secrets, images and certificates{data}?"), yes)?;
+    down.run(ui, api).await?;
     let purged = api.call(PURGE, project, &()).await?;
     ui.line(&purged, |purged, _| {
         let counts = [
@@ -167,38 +132,6 @@ async fn purge(ui: &mut Ui<'_>, api: &Api, project: &ProjectName, args: &DownArg
     })
 }
 
-/// Removes services, or the whole project. It is no error if the project isn't deployed.
-pub(super) async fn remove(
-    ui: &mut Ui<'_>,
-    api: &Api,
-    project: &ProjectName,
-    request: &RemoveRequest,
-) -> Result<(), CliError> {
-    let is_deployed = |known: &Project| known.services + known.tasks > 0 || known.deploying.is_some();
-    if !api.projects().await?.iter().any(|known| known.name == *project && is_deployed(known)) {
-        return ui.say(&format!("{project} isn't deployed"));
-    }
-    let deploy = match request {
-        // Nodes of earlier versions have only this route.
-        RemoveRequest { services, grace: None } if services.is_empty() => api.undeploy(project).await?,
-        _ => api.call(REMOVE, project, request).await?,
-    };
-    follow::begun(ui, api, &deploy, false).await
-}
-
 fn listed(volumes: &[VolumeId]) -> String {
     volumes.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
-}
-
-/// Returns the project's directories, and its other volumes.
-pub(super) async fn volumes_of(
-    api: &Api,
-    project: &ProjectName,
-) -> Result<(Vec<VolumeId>, Vec<VolumeId>), CliError> {
-    let mut all = api.volumes().await?;
-    all.retain(|volume| volume.project == *project && !volume.deleted);
-    let ids = |are_directories| {
-        all.iter().filter(|it| it.directory.is_some() == are_directories).map(Volume::id).collect()
-    };
-    Ok((ids(true), ids(false)))
 }

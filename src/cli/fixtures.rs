@@ -118,6 +118,7 @@ pub(crate) fn services() -> Vec<Service> {
         image: image(image_name),
         spec_hash: SpecHash([7; 32]),
         wanted,
+        stopped: false,
         running: healthy,
         healthy,
         restarts: 0,
@@ -320,7 +321,7 @@ pub(crate) fn history() -> Vec<HistoryEntry> {
         },
         entry(
             12,
-            Action::Scale { service: "web".parse().unwrap(), replicas: 3 },
+            Action::Scale { service: "web".parse().unwrap(), replicas: 3, services: vec![] },
             DeployState::Succeeded,
             90_000,
         ),

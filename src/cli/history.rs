@@ -97,11 +97,15 @@ pub(super) fn render_diff(diff: &DeployDiff, terminal: &Terminal) -> String {
 }
 
 fn describe(action: &Action) -> String {
+    if let Some((action, services)) = action.run_state() {
+        let names: Vec<&str> = services.iter().map(|name| name.as_str()).collect();
+        return format!("{} {}", action.as_str(), names.join(", "));
+    }
     match action {
         Action::Deploy => "deploy".to_owned(),
         Action::Rollback { to } => format!("rollback to #{to}"),
-        Action::Scale { service, replicas } => format!("scale {service} to {replicas}"),
-        Action::Restart { service } => format!("restart {service}"),
+        Action::Scale { service, replicas, .. } => format!("scale {service} to {replicas}"),
+        Action::Restart { service, .. } => format!("restart {service}"),
         Action::Undeploy => "undeploy".to_owned(),
         Action::Roll { secret } => format!("roll {secret}"),
     }

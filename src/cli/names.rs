@@ -4,6 +4,7 @@ use clap::Args;
 use mill_api::Api;
 use mill_api::allocs::{AllocQuery, WorkloadKind};
 use mill_api::names::in_mill;
+use mill_api::services::Service;
 use mill_model::{ProjectName, VolumeId};
 
 use super::error::CliError;
@@ -62,7 +63,17 @@ impl ProjectOption {
         }
     }
 
-    /// The same for a list. An empty one stands for all services of the project, if one is named.
+    /// Returns the named services. Without names, those of the named project, or else those of the file here.
+    pub(super) async fn services(
+        &self,
+        api: &Api,
+        invocation: &Invocation,
+        names: &[String],
+    ) -> Result<Vec<Service>, CliError> {
+        workload::services(api, invocation, &self.prefix_all(api, invocation, names).await?).await
+    }
+
+    /// The same as [`Self::prefix`] for a list. An empty one stands for all services of the project, if one is named.
     pub(super) async fn prefix_all(
         &self,
         api: &Api,

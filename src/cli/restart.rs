@@ -2,16 +2,15 @@
 
 use clap::Args;
 
-use super::compose::reload;
 use super::config_file::SourceArgs;
 use super::connection::ConnectionArgs;
 use super::error::CliError;
 use super::invocation::Invocation;
 use super::names::ProjectOption;
+use super::project::run_state::{self, RunOptions};
 use super::ui::Ui;
-use super::{follow, workload};
 
-/// Restart services, one replica at a time
+/// Restart services, one replica of each at a time
 ///
 /// Replaces each replica with a new one of the same version. As in a deploy, the old replica stops when the new one is
 /// healthy. For a Compose service, the old replica stops first, and the new one inherits its writable layer and
@@ -39,22 +38,10 @@ pub(crate) async fn run(
     args: &RestartArgs,
 ) -> Result<(), CliError> {
     let api = &invocation.api()?;
-    let workloads = match args.project.prefix_all(api, invocation, &args.names).await?.as_slice() {
-        [] => workload::services(api, invocation, &[])
-            .await?
-            .into_iter()
-            .map(|service| service.workload)
-            .collect(),
-        names => workload::find_all(api, invocation, names).await?,
-    };
-    for (index, workload) in workloads.iter().enumerate() {
-        crate::target_line::announce(ui, Some(&workload.project))?;
-        let files = SourceArgs::default().compose_files(invocation).ok();
-        let deploy = match reload::begin(ui, invocation, files, workload, None).await? {
-            Some(deploy) => deploy,
-            None => api.restart(workload).await?,
-        };
-        follow::begun(ui, api, &deploy, args.detach && index + 1 == workloads.len()).await?;
-    }
-    Ok(())
+    let services = args.project.services(api, invocation, &args.names).await?;
+    // A service that was scaled to 0 stays so.
+    let file_replicas = services.iter().map(|service| (service.workload.clone(), 0)).collect();
+    let options = RunOptions { services, file_replicas, grace: None, detach: args.detach };
+    let files = SourceArgs::default().compose_files(invocation).ok();
+    run_state::restart(ui, invocation, files.as_ref(), &options).await
 }

@@ -3,22 +3,20 @@
 use std::time::Duration;
 
 use clap::Args;
-use mill_api::Api;
-use mill_api::deploys::{SCALE, ScaleRequest};
-use mill_api::services::Service;
+use mill_model::Workload;
 
 use super::config_file::spec_here;
 use super::connection::ConnectionArgs;
 use super::error::CliError;
 use super::invocation::Invocation;
 use super::names::ProjectOption;
+use super::project::run_state::{self, RunOptions};
 use super::readiness::{self, Patience};
 use super::ui::Ui;
-use super::{follow, workload};
 
 /// Stop services, keeping their config and volumes
 ///
-/// Scales the services to 0 in reverse dependency order. `mill start` or the next deploy starts them again.
+/// Services stop before their dependencies. `mill start` or the next deploy starts them again.
 #[derive(Debug, Args)]
 pub(crate) struct StopArgs {
     /// Service names: `web` or `shop/web` (default: all services in the current directory's config file)
@@ -51,8 +49,7 @@ impl GraceOption {
 
 /// Start stopped services
 ///
-/// Uses the replica count from the current directory's config file, or 1 without one. Other changes in the file aren't
-/// deployed.
+/// Each gets the number of replicas that it had, after its dependencies. Changes in the file aren't deployed.
 #[derive(Debug, Args)]
 pub(crate) struct StartArgs {
     /// Service names: `web` or `shop/web` (default: all services in the current directory's config file)
@@ -68,29 +65,8 @@ pub(crate) struct StartArgs {
 
 pub(crate) async fn stop(ui: &mut Ui<'_>, invocation: &Invocation, args: &StopArgs) -> Result<(), CliError> {
     let api = &invocation.api()?;
-    let services =
-        workload::services(api, invocation, &args.project.prefix_all(api, invocation, &args.names).await?)
-            .await?;
-    stop_all(ui, api, &services, args.grace.get()).await
-}
-
-/// Stops services, the last one first.
-pub(super) async fn stop_all(
-    ui: &mut Ui<'_>,
-    api: &Api,
-    services: &[Service],
-    grace: Option<Duration>,
-) -> Result<(), CliError> {
-    for Service { workload, wanted, .. } in services.iter().rev() {
-        crate::target_line::announce(ui, Some(&workload.project))?;
-        if *wanted == 0 {
-            ui.say(&format!("{workload} is stopped already"))?;
-            continue;
-        }
-        let deploy = api.call(SCALE, workload, &ScaleRequest { replicas: 0, grace }).await?;
-        follow::begun(ui, api, &deploy, false).await?;
-    }
-    Ok(())
+    let services = args.project.services(api, invocation, &args.names).await?;
+    run_state::stop(ui, api, &RunOptions { services, grace: args.grace.get(), ..RunOptions::default() }).await
 }
 
 pub(crate) async fn start(
@@ -99,27 +75,17 @@ pub(crate) async fn start(
     args: &StartArgs,
 ) -> Result<(), CliError> {
     let api = &invocation.api()?;
-    let file = spec_here(invocation).ok();
-    for service in
-        workload::services(api, invocation, &args.project.prefix_all(api, invocation, &args.names).await?)
-            .await?
-    {
-        let workload = &service.workload;
-        crate::target_line::announce(ui, Some(&workload.project))?;
-        let in_file = file
-            .iter()
-            .filter(|file| file.name == workload.project)
-            .flat_map(|file| &file.services)
-            .find(|spec| spec.name == workload.name);
+    let mut options = RunOptions {
+        services: args.project.services(api, invocation, &args.names).await?,
+        ..RunOptions::default()
+    };
+    if let Ok(file) = spec_here(invocation) {
         let least = u32::from(!args.names.is_empty());
-        match (service.wanted, in_file.map_or(1, |spec| spec.replicas).max(least)) {
-            (0, 0) => {}
-            (0, replicas) => {
-                follow::begun(ui, api, &api.scale(workload, replicas).await?, false).await?;
-                readiness::wait(ui, api, std::slice::from_ref(workload), Patience::default()).await?;
-            }
-            _ => ui.say(&format!("{workload} isn't stopped"))?,
+        for spec in file.services {
+            let workload = Workload { project: file.name.clone(), name: spec.name };
+            options.file_replicas.insert(workload, spec.replicas.max(least));
         }
     }
-    Ok(())
+    let started = run_state::start(ui, api, &options).await?;
+    readiness::wait(ui, api, &started, Patience::default()).await
 }

@@ -198,9 +198,6 @@ async fn each_command_asks_what_it_should() {
             vec![services, r#"POST /v1/projects/shop/services/web/scale {"replicas":3}"#, progress],
         ),
         ("scale web=3 -d", vec![services, r#"POST /v1/projects/shop/services/web/scale {"replicas":3}"#]),
-        ("restart shop/web", vec![services, "POST /v1/projects/shop/services/web/restart {}", progress]),
-        ("rollback shop --to #12 -d", vec![projects, r#"POST /v1/projects/shop/rollback {"to":12}"#]),
-        ("rollback shop -d", vec![projects, r#"POST /v1/projects/shop/rollback {"to":null}"#]),
         ("undeploy shop --yes", vec![projects, "DELETE /v1/projects/shop {}", progress]),
         ("secret list", vec![secrets]),
         (
@@ -245,6 +242,20 @@ async fn each_command_asks_what_it_should() {
 }
 
 #[tokio::test]
+async fn node_without_a_revision_gets_only_requests_that_it_knows() {
+    let cluster = Cluster::new();
+    for (line, write) in [
+        ("restart shop/web -d", "POST /v1/projects/shop/services/web/restart {}"),
+        ("rollback shop --to #12 -d", r#"POST /v1/projects/shop/rollback {"to":12}"#),
+        ("rollback shop -d", r#"POST /v1/projects/shop/rollback {"to":null}"#),
+    ] {
+        let (asked, _, result) = cluster.run(line).await;
+        result.unwrap_or_else(|error| panic!("{line}: {error:?}"));
+        assert!(asked.ends_with(&["GET /v1/projects/shop/state".to_owned(), write.to_owned()]), "{asked:?}");
+    }
+}
+
+#[tokio::test]
 async fn a_file_is_posted_whole_and_a_bad_one_never() {
     let cluster = Cluster::new();
     let file = cluster.directory.path().join("a.kdl");
@@ -252,12 +263,12 @@ async fn a_file_is_posted_whole_and_a_bad_one_never() {
     let (asked, _, result) =
         cluster.run(&format!("deploy -f {} --image web=nginx:2 -d", file.display())).await;
     result.unwrap();
-    assert_eq!(asked[1..], ["GET /v1/projects"]);
+    assert_eq!([&asked[0], &asked[2]], ["GET /v1/projects/shop/state", "GET /v1/projects"]);
     assert!(
-        asked[0].starts_with("POST /v1/deploys {\"source\":\"project \\\"shop\\\"\\nservice"),
+        asked[1].starts_with("POST /v1/deploys {\"source\":\"project \\\"shop\\\"\\nservice"),
         "{asked:?}"
     );
-    assert!(asked[0].contains(r#""images":{"web":"docker.io/library/nginx:2"}"#), "{asked:?}");
+    assert!(asked[1].contains(r#""images":{"web":"docker.io/library/nginx:2"}"#), "{asked:?}");
 
     let (asked, printed, result) = cluster.run(&format!("plan -f {}", file.display())).await;
     assert!(asked[0].starts_with("POST /v1/plan {"));

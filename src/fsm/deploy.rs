@@ -1,13 +1,15 @@
 //! Deploys: attempts to bring a project to a new config. All of one is state, so that it outlives its
 //! leader (docs/reference/guarantees.md P6); `src/control` moves it on.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
 use imbl::OrdMap;
 use mill_model::{
-    AllocId, Commit, DeployId, Failure, NodeName, ProjectName, ProjectSpec, SecretId, Timestamp, WorkloadName,
+    AllocId, Commit, DeployId, Failure, NodeName, ProjectName, ProjectSpec, RunAction, SecretId, Timestamp,
+    WorkloadName,
 };
 use serde::{Deserialize, Serialize};
 
@@ -36,13 +38,27 @@ pub enum DeployKind {
     Roll {
         secret: SecretId,
     },
+    /// Stops, starts or restarts services.
+    RunState {
+        action: RunAction,
+        services: BTreeSet<WorkloadName>,
+    },
 }
 
 impl DeployKind {
     /// Returns true if the target was made from the project's config at that time. Queued behind another deploy, such
     /// a deploy would undo the other's changes.
     pub const fn is_relative(&self) -> bool {
-        matches!(self, Self::Scale { .. } | Self::Restart { .. } | Self::Roll { .. })
+        matches!(self, Self::Scale { .. } | Self::Restart { .. } | Self::Roll { .. } | Self::RunState { .. })
+    }
+
+    /// Returns the action that the deploy takes on this service, if it names it.
+    pub fn run_action(&self, name: &WorkloadName) -> Option<RunAction> {
+        match self {
+            Self::RunState { action, services } if services.contains(name) => Some(*action),
+            Self::Restart { service } if service == name => Some(RunAction::Restart),
+            _ => None,
+        }
     }
 }
 
@@ -87,6 +103,8 @@ pub struct Deploy {
     pub grace: Option<Duration>,
     /// The commit of its config, if the client has named one.
     pub commit: Option<Box<Commit>>,
+    /// Services and tasks that stay as they are. The deploy starts any other service that is stopped.
+    pub kept: BTreeSet<WorkloadName>,
 }
 
 /// Change that one deploy makes to one service or task.
@@ -151,6 +169,14 @@ pub enum StepState {
     Skipped,
 }
 
+impl Step {
+    /// Returns true if the step stops all replicas of a service, and starts none.
+    pub fn is_stop(&self) -> bool {
+        self.change == Change::Remove
+            || self.change == Change::Scale && self.to.is_some_and(|to| to.replicas == 0)
+    }
+}
+
 impl StepState {
     /// Returns true if the deploy has ended.
     pub const fn is_ended(self) -> bool {
@@ -200,7 +226,7 @@ pub enum StepReason {
     },
     /// Another service or task, on which this one depends, wasn't completed.
     Dependency { name: WorkloadName },
-    /// It left the config, and what stayed isn't what it was to become: the old version of that may need it.
+    /// It was to stop, but another service is still as before, and may need it.
     StillUsed { name: WorkloadName },
     /// Cancelled by a user.
     Cancelled,
@@ -287,7 +313,20 @@ impl Deploy {
             watch: None,
             grace: None,
             commit: None,
+            kept: BTreeSet::new(),
         }
+    }
+
+    /// Returns true if the service is stopped after the deploy.
+    pub(crate) fn leaves_stopped(&self, name: &WorkloadName) -> bool {
+        if let Some(action) = self.kind.run_action(name) {
+            return action == RunAction::Stop;
+        }
+        let is_untouched = match &self.kind {
+            DeployKind::Scale { service } => service != name,
+            kind => kind.is_relative() || self.kept.contains(name),
+        };
+        is_untouched && self.before.get(name).is_some_and(|service| service.is_stopped)
     }
 
     /// The first step that has failed.

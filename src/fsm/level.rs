@@ -12,7 +12,7 @@ use mill_model::{AllocStatus, Failure, ProjectSpec, Role, Roles, SettingsChange}
 use self::specs::{project_level, task_level};
 use crate::alloc::StopReason;
 use crate::command::Command;
-use crate::deploy::StepReason;
+use crate::deploy::{DeployKind, StepReason};
 use crate::{DataCommand, NewDeploy};
 
 /// Highest level of features that this binary supports.
@@ -48,7 +48,7 @@ use crate::{DataCommand, NewDeploy};
 ///     Patterns in the scopes of tokens. Previews and purges. Conditional writes of secrets. Retention of logs.
 ///     Commits of deploys. Maintenance pages.
 /// 20. The presence of volumes' data. Monitored updates. Applications and own volumes in origins.
-/// 21. A deploy with its secrets and origin in one entry. The record of storage.
+/// 21. A deploy with its secrets and origin in one entry. The record of storage. Stopped services.
 pub const LEVEL: u32 = 21;
 
 /// The first at which a node may say what it is known by in the mesh.
@@ -211,6 +211,9 @@ pub const PROJECT_CHANGES: u32 = 21;
 /// The first level at which the state records the storage of removed services.
 pub const STORAGE_RECORDS: u32 = 21;
 
+/// The first level at which services are stopped without a change to their replicas.
+pub const RUN_STATES: u32 = 21;
+
 /// Levels before this one have no cluster any more: what they know isn't told apart from it.
 const OLDEST: u32 = 2;
 
@@ -285,6 +288,7 @@ impl NewDeploy {
     /// Returns the lowest level that understands the deploy.
     pub fn level(&self) -> u32 {
         let own = highest([
+            (RUN_STATES, matches!(self.kind, DeployKind::RunState { .. })),
             (COMMITS, self.commit.is_some()),
             (DOCKER_LIFECYCLE, self.grace.is_some()),
             (TRIALS, self.watch.is_some()),

@@ -10,7 +10,7 @@ use mill_model::{
 };
 
 use crate::alloc::Version;
-use crate::deploy::{DeployKind, Outcome};
+use crate::deploy::{DeployKind, Outcome, Target};
 use crate::{service_hash, task_hash};
 
 /// A project that was deployed at least once.
@@ -34,6 +34,15 @@ pub struct Service {
     /// Its text, images pinned.
     pub spec: Arc<ServiceSpec>,
     pub version: Version,
+    /// True if a user has stopped it. Its spec keeps the number of replicas for the next start.
+    pub is_stopped: bool,
+}
+
+impl Service {
+    /// Returns the version and the number of replicas that should run.
+    pub fn target(&self) -> Target {
+        Target { version: self.version, replicas: if self.is_stopped { 0 } else { self.spec.replicas } }
+    }
 }
 
 /// A task that can be run.
@@ -56,6 +65,18 @@ pub struct DeployRecord {
     pub started_at: Timestamp,
     pub ended_at: Timestamp,
     pub by: String,
+}
+
+impl DeployRecord {
+    /// Returns false for a stop, a start or a restart, to which a plain `mill rollback` doesn't return. Clients before Mill 0.3
+    /// stop and start one service at a time, by scaling.
+    pub fn is_release(&self) -> bool {
+        match self.kind {
+            DeployKind::RunState { .. } => false,
+            DeployKind::Scale { .. } => self.target.services.iter().all(|service| service.replicas > 0),
+            _ => true,
+        }
+    }
 }
 
 impl Project {
@@ -111,12 +132,22 @@ impl Project {
         recent.into_iter().take(versions).flatten().collect()
     }
 
-    /// Returns the target of `mill rollback`: the newest deploy that succeeded, had services, and differs from the
+    /// Returns the target of `mill rollback`: the newest release that succeeded, had services, and differs from the
     /// project's present state. After an undeploy, or a deploy that failed in part, that is the last one before it.
     pub fn rollback_target(&self) -> Option<&DeployRecord> {
-        let good =
-            |past: &&DeployRecord| past.outcome == Outcome::Succeeded && !past.target.services.is_empty();
+        let good = |past: &&DeployRecord| {
+            past.outcome == Outcome::Succeeded && past.is_release() && !past.target.services.is_empty()
+        };
         self.history.iter().rev().filter(good).find(|past| !self.is(&past.target))
+    }
+
+    /// Returns the number of replicas that a service had before it was scaled to 0.
+    pub fn last_replicas(&self, name: &WorkloadName) -> Option<u32> {
+        let successful = self.history.iter().rev().filter(|past| past.outcome == Outcome::Succeeded);
+        successful
+            .filter_map(|past| past.target.service(name))
+            .map(|spec| spec.replicas)
+            .find(|replicas| *replicas > 0)
     }
 }
 

@@ -189,6 +189,7 @@ fn any_deploy(cluster: &Cluster, project: &str, dice: Dice) -> Command {
         DeployKind::Deploy,
         DeployKind::Rollback { to: DeployId(1) },
         DeployKind::Restart { service: name(dice) },
+        DeployKind::RunState { action: mill_model::RunAction::Stop, services: [name(dice)].into() },
         DeployKind::Undeploy,
         DeployKind::Roll { secret: secret(dice) },
     ];

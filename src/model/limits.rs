@@ -79,6 +79,9 @@ pub const FAILURES_BEFORE_ROLLBACK: u32 = 3;
 /// Deploys that a project's history keeps.
 pub const HISTORY_KEPT: usize = 20;
 
+/// The newest deploys of a history, which are always kept. Beyond them, stops and starts go before any release does.
+pub const HISTORY_RECENT: usize = 5;
+
 /// Ended allocs of a workload that stay listed, with their logs, so that a failed deploy can be looked into.
 pub const ENDED_ALLOCS_KEPT: usize = 5;
 

@@ -3,7 +3,7 @@
 use mill_api::deploys::{Action, Deploy, DeployService, DeployState, ServiceOutcome, Trial};
 use mill_control::leader::in_order;
 use mill_fsm::{Change, Cluster, DeployKind, EventKind, Outcome, Step, StepReason, StepState};
-use mill_model::{DeployId, ProjectSpec, WorkloadName};
+use mill_model::{DeployId, ProjectSpec, RunAction, WorkloadName};
 
 pub fn deploy(cluster: &Cluster, deploy: &mill_fsm::Deploy) -> Deploy {
     Deploy {
@@ -31,14 +31,23 @@ pub fn trial(trial: &mill_fsm::trial::Trial<'_>) -> Trial {
 }
 
 pub fn action(kind: &DeployKind, target: &ProjectSpec) -> Action {
+    let replicas = |name: &WorkloadName| target.service(name).map_or(0, |spec| spec.replicas);
     match kind {
         DeployKind::Deploy => Action::Deploy,
         DeployKind::Rollback { to } => Action::Rollback { to: *to },
         DeployKind::Scale { service } => {
-            let scaled = target.services.iter().find(|spec| spec.name == *service);
-            Action::Scale { service: service.clone(), replicas: scaled.map_or(0, |spec| spec.replicas) }
+            Action::Scale { service: service.clone(), replicas: replicas(service), services: vec![] }
         }
-        DeployKind::Restart { service } => Action::Restart { service: service.clone() },
+        DeployKind::Restart { service } => Action::Restart { service: service.clone(), services: vec![] },
+        DeployKind::RunState { action, services } => {
+            let Some(service) = services.first().cloned() else { return Action::Deploy };
+            let services = services.iter().cloned().collect();
+            match action {
+                RunAction::Stop => Action::Scale { service, replicas: 0, services },
+                RunAction::Start => Action::Scale { replicas: replicas(&service), service, services },
+                RunAction::Restart => Action::Restart { service, services },
+            }
+        }
         DeployKind::Undeploy => Action::Undeploy,
         DeployKind::Roll { secret } => Action::Roll { secret: secret.clone() },
     }

@@ -170,6 +170,7 @@ const fn asked_for(kind: &DeployKind) -> &'static str {
         DeployKind::Restart { .. } => "restart",
         DeployKind::Undeploy => "undeploy",
         DeployKind::Roll { .. } => "roll",
+        DeployKind::RunState { action, .. } => action.as_str(),
     }
 }
 

@@ -1,6 +1,6 @@
 //! Predicts the effects of a deploy.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use mill_api::allocs::WorkloadKind;
@@ -16,8 +16,14 @@ use super::{fields, node_name, node_refusals, projects};
 pub type Notes = BTreeMap<WorkloadName, Vec<Warning>>;
 
 /// Returns the changes that a deploy of `target` would make now.
-pub fn plan(cluster: &Cluster, down: &DownNodes, target: &Arc<ProjectSpec>, notes: &Notes) -> Plan {
-    let steps = cluster.preview(target, DeployKind::Deploy);
+pub fn plan(
+    cluster: &Cluster,
+    down: &DownNodes,
+    target: &Arc<ProjectSpec>,
+    kept: &BTreeSet<WorkloadName>,
+    notes: &Notes,
+) -> Plan {
+    let steps = cluster.preview(target, DeployKind::Deploy, kept);
     let forecasts = forecast(cluster, down, target, &steps);
     let project = cluster.projects.get(&target.name);
     let planner = Planner { cluster, down, target, project, notes };
@@ -41,11 +47,16 @@ pub fn plan(cluster: &Cluster, down: &DownNodes, target: &Arc<ProjectSpec>, note
 
 /// Returns true if a deploy of `target` would change nothing. False while another deploy is under way, because its
 /// result isn't known before its end.
-pub fn is_unchanged(cluster: &Cluster, target: &Arc<ProjectSpec>, kind: &DeployKind) -> bool {
+pub fn is_unchanged(
+    cluster: &Cluster,
+    target: &Arc<ProjectSpec>,
+    kind: &DeployKind,
+    kept: &BTreeSet<WorkloadName>,
+) -> bool {
     let Some(project) = cluster.projects.get(&target.name) else { return false };
     let open = |deploy: &Arc<mill_fsm::Deploy>| deploy.project == target.name && deploy.outcome.is_none();
     let tasks_stay = project.tasks.keys().all(|name| target.tasks.iter().any(|task| task.name == *name));
-    let steps = cluster.preview(target, kind.clone());
+    let steps = cluster.preview(target, kind.clone(), kept);
     // After a first deploy that failed, its services are still listed.
     let is_listed = project.history.back().is_some_and(|last| last.kind != DeployKind::Undeploy);
     tasks_stay
@@ -154,9 +165,8 @@ impl Planner<'_> {
     }
 
     fn warnings(&self, step: &Step, service: &ServiceSpec) -> Vec<Warning> {
-        let running = replicas_of(self.cluster, self.down, service)
-            .or(step.from.map(|from| from.replicas))
-            .unwrap_or_default();
+        let had = step.from.map_or(0, |from| from.replicas);
+        let running = replicas_of(self.cluster, self.down, service).filter(|_| had > 0).unwrap_or(had);
         let replaced = step.change == FsmChange::Replace;
         let mut warnings = vec![];
         if replaced && service.stops_first() && running > 0 {
@@ -189,13 +199,16 @@ impl Planner<'_> {
 
     /// The number of replicas that a `mill scale` since the last config has set, if the file says another.
     fn scaled_by_hand(&self, step: &Step, service: &ServiceSpec) -> Option<u32> {
-        let running = step.from?.replicas;
+        let running = self.project?.services.get(&step.name)?.spec.replicas;
         let history = self.project?.history.iter().rev().filter(|past| past.outcome == Outcome::Succeeded);
         let mut scaled = false;
         for past in history {
             match &past.kind {
                 DeployKind::Scale { service: of } if *of == step.name => scaled = true,
-                DeployKind::Scale { .. } | DeployKind::Restart { .. } | DeployKind::Roll { .. } => {}
+                DeployKind::Scale { .. }
+                | DeployKind::Restart { .. }
+                | DeployKind::Roll { .. }
+                | DeployKind::RunState { .. } => {}
                 DeployKind::Deploy | DeployKind::Rollback { .. } | DeployKind::Undeploy => break,
             }
         }

@@ -159,7 +159,7 @@ impl Teller<'_> {
     fn gap_of(&self, workload: &Workload) -> Option<u64> {
         let step = self.deploy.steps.get(&workload.name)?;
         let stops_first = |spec: &mill_model::ServiceSpec| {
-            let is_restart = matches!(self.deploy.kind, mill_fsm::DeployKind::Restart { .. });
+            let is_restart = self.deploy.kind.run_action(&spec.name).is_some();
             spec.name == workload.name
                 && (spec.stops_first() || is_restart && spec.container.options.keep_writes)
         };
@@ -240,6 +240,9 @@ impl Teller<'_> {
 fn depends_on(deploy: &Deploy, name: &WorkloadName) -> Vec<WorkloadName> {
     let changes =
         |name: &&WorkloadName| deploy.steps.get(*name).is_some_and(|step| step.change != Change::Nothing);
+    if deploy.steps.get(name).is_some_and(mill_fsm::Step::is_stop) {
+        return vec![];
+    }
     deploy.target.depends_on(name).iter().filter(changes).cloned().collect()
 }
 

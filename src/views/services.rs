@@ -66,6 +66,8 @@ fn without_problem(view: &View<'_>, workload: &Workload) -> Option<Service> {
     let completed = count(live.iter().filter(has_succeeded).count());
     let (deploy, deployed_at) = origin(cluster, workload, shown.target.version);
     let container = shown.runnable.container();
+    let deployed =
+        cluster.projects.get(&workload.project).and_then(|project| project.services.get(&workload.name));
     let wanted = match shown.is_task {
         true => count(live.len()),
         false => shown.target.replicas,
@@ -80,6 +82,7 @@ fn without_problem(view: &View<'_>, workload: &Workload) -> Option<Service> {
         image: container.image.clone(),
         spec_hash: shown.target.version.hash,
         wanted,
+        stopped: deployed.is_some_and(|service| service.is_stopped),
         running: count(live.iter().filter(running).count()),
         healthy: count(healthy.len()),
         restarts: live.iter().map(|alloc| alloc.status.incarnation.0.saturating_sub(1)).sum(),

@@ -75,7 +75,8 @@ fn recovery(
         .into_iter()
         .flat_map(|project| project.services.values());
     let (mut starting, mut healthy_at) = (vec![], None);
-    for spec in services.map(|service| &service.spec) {
+    for service in services {
+        let spec = &service.spec;
         let has_anonymous = view
             .cluster
             .anonymous_volumes(&transfer.project)
@@ -93,7 +94,7 @@ fn recovery(
             .allocs_of(&workload)
             .filter(|alloc| matches!(alloc.status.phase, Phase::Healthy | Phase::Completed));
         let times: Vec<Timestamp> = healthy.map(|alloc| alloc.status.since).collect();
-        starting.extend((times.len() < spec.replicas as usize).then_some(workload.name));
+        starting.extend((times.len() < service.target().replicas as usize).then_some(workload.name));
         healthy_at = healthy_at.max(times.into_iter().max());
     }
     let gap = healthy_at.filter(|_| starting.is_empty()).map(|at| at.0.saturating_sub(paused_at.0));

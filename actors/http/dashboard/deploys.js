@@ -9,7 +9,13 @@ const shortId = ({ id, is_dirty }) => id.slice(0, 7) + (is_dirty ? "-dirty" : ""
 
 export const revision = (commit) => commit && [h("code", { title: commit.id }, shortId(commit)), ` ${commit.message}`];
 
-const describe = ({ kind, service, secret, replicas, to }) => [kind, service ?? secret, replicas, to && `to #${to}`].filter((it) => it != null).join(" ");
+function describe({ kind, service, services, secret, replicas, to }) {
+  if (services) {
+    const stopOrStart = replicas === 0 ? "stop" : "start";
+    return `${kind === "scale" ? stopOrStart : kind} ${services.join(", ")}`;
+  }
+  return [kind, service ?? secret, replicas, to && `to #${to}`].filter((it) => it != null).join(" ");
+}
 
 function actions({ project, id, state, current, images, trials }, app) {
   if (!mayDeploy(app.caller)) return null;

@@ -33,13 +33,12 @@ async fn deploy_that_the_state_machine_refuses_stores_no_secret_and_fails_its_pl
     for level in [PROJECT_CHANGES - 1, LEVEL] {
         let room = TestApi::new(World::new()).await;
         room.act(|world| world.cluster.level = level);
-        let neighbour = r#"service "cache" { image "r.test/web:1"; port 80; listen 9000 }"#;
-        deploy(&room, &DeployRequest::new(neighbour, "mill.kdl", "other".parse().unwrap())).await;
         deploy(&room, &request(&["web"], "", "one")).await;
 
-        let taken = request(&["web"], "port 80; listen 9000", "two");
-        assert_eq!(code(room.api().plan(&taken).await), Some(Code::Conflict), "level {level}");
-        assert_eq!(code(room.api().deploy(&taken).await), Some(Code::Conflict), "level {level}");
+        let mut as_task = request(&["web"], "", "two");
+        as_task.source = as_task.source.replace("service", "task");
+        assert_eq!(code(room.api().plan(&as_task).await), Some(Code::Conflict), "level {level}");
+        assert_eq!(code(room.api().deploy(&as_task).await), Some(Code::Conflict), "level {level}");
         assert_eq!(newest(&room), Some(1), "level {level}");
     }
 }

@@ -262,15 +262,15 @@ async fn scale_restart_rollback_and_undeploy_are_deploys() {
     let before = room.act(|world| world.allocs(&web).len());
 
     let scaled = api.scale(&web, 3).await.unwrap();
-    assert_eq!(scaled.action, Action::Scale { service: web.name.clone(), replicas: 3 });
+    assert_eq!(scaled.action, Action::Scale { service: web.name.clone(), replicas: 3, services: vec![] });
     room.settle();
     assert_eq!(room.act(|world| world.allocs(&web).len()), before + 1);
     let same = api.scale(&web, 3).await.unwrap();
     assert_eq!((same.id, same.state), (scaled.id, DeployState::Succeeded), "nothing to do");
-    assert_eq!(same.action, Action::Scale { service: web.name.clone(), replicas: 3 });
+    assert_eq!(same.action, Action::Scale { service: web.name.clone(), replicas: 3, services: vec![] });
 
     let restarted = api.restart(&web).await.unwrap();
-    assert_eq!(restarted.action, Action::Restart { service: web.name.clone() });
+    assert_eq!(restarted.action, Action::Restart { service: web.name.clone(), services: vec![] });
     room.settle();
     assert_eq!(api.deploy_status(restarted.id).await.unwrap().state, DeployState::Succeeded);
 

@@ -32,6 +32,8 @@ impl Containers {
         }
         let all =
             api.allocs(&AllocQuery { project: Some(project.clone()), service: None, all: true }).await?;
+        let mut stopped = api.services().await?;
+        stopped.retain(|service| service.workload.project == *project && service.wanted == 0);
         let mut newest = BTreeMap::new();
         for alloc in &all {
             let known = newest.entry(alloc.workload.name.clone()).or_insert((alloc.created_at, alloc.deploy));
@@ -40,7 +42,9 @@ impl Containers {
         let is_current = |alloc: &Alloc| {
             let name = &alloc.workload.name;
             let is_stopped = |spec: &ProjectSpec| match alloc.kind {
-                WorkloadKind::Service => spec.service(name).is_some_and(|service| service.replicas == 0),
+                WorkloadKind::Service => {
+                    spec.service(name).is_some() && stopped.iter().any(|it| it.workload.name == *name)
+                }
                 WorkloadKind::Task => spec.tasks.iter().any(|task| task.name == *name),
             };
             let is_last = newest.get(name).is_some_and(|(at, deploy)| match alloc.kind {

@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 
 use clap::Args;
 use mill_api::Api;
-use mill_api::deploys::RemoveRequest;
 use mill_api::services::Service;
 use mill_model::compose::DeployedProject;
 use mill_model::names::VolumeName;
@@ -12,8 +11,8 @@ use mill_model::{VolumeId, WorkloadName};
 
 use super::containers::{Containers, state};
 use super::{Target, on_stderr};
-use crate::down::{confirm_outage, remove, volumes_of};
 use crate::error::CliError;
+use crate::project::down::{Down, volumes_of};
 use crate::stop::GraceOption;
 use crate::ui::Ui;
 
@@ -82,13 +81,14 @@ pub(super) async fn down(ui: &mut Ui<'_>, target: &Target<'_>, args: &DownArgs) 
     let volumes =
         if args.volumes { own_volumes(ui, &api, target, &named, &(&all - &removed)).await? } else { vec![] };
     let is_whole = removed == all && (named.is_empty() || !all.is_empty());
-    if is_whole || !removed.is_empty() {
-        let services = if is_whole { BTreeSet::new() } else { removed };
-        confirm_outage(ui, target.invocation, &target.project, &services, args.yes).await?;
-        let request = RemoveRequest { services, grace: args.grace.get() };
-        on_stderr(ui, async |ui| remove(ui, &api, &target.project, &request).await).await?;
-    }
-    delete(ui, &api, &volumes).await
+    let down = Down {
+        project: &target.project,
+        services: (!is_whole).then_some(removed),
+        volumes,
+        grace: args.grace.get(),
+    };
+    down.confirm_outage(ui, target.invocation, args.yes).await?;
+    on_stderr(ui, async |ui| down.run(ui, &api).await).await
 }
 
 /// Lists the volumes that `down -v` deletes. With `named` services, those are only the ones that these mount.
@@ -113,7 +113,6 @@ async fn own_volumes(
             && !staying.iter().any(|service| uses(service, &id.name))
             && (named.is_empty() || named.iter().any(|service| uses(&service.name, &id.name)))
     });
-    // This removes only their records. As with Docker, the files stay.
     volumes.extend(directories.into_iter().filter(|_| staying.is_empty()));
     Ok(volumes)
 }
@@ -172,19 +171,10 @@ pub(super) async fn rm(ui: &mut Ui<'_>, target: &Target<'_>, args: &RmArgs) -> R
     let anonymous = api.project_state(&target.project).await?.unwrap_or_default().anonymous_volumes;
     let own = anonymous.iter().filter(|(_, service)| args.volumes && services.contains(*service));
     let volumes: Vec<_> = own.map(|(name, _)| VolumeId::new(&target.project, name)).collect();
-    let request = RemoveRequest { services, grace: None };
-    on_stderr(ui, async |ui| remove(ui, &api, &target.project, &request).await).await?;
-    delete(ui, &api, &volumes).await
+    let down = Down { project: &target.project, services: Some(services), volumes, grace: None };
+    on_stderr(ui, async |ui| down.run(ui, &api).await).await
 }
 
 fn names(services: &[Service]) -> BTreeSet<WorkloadName> {
     services.iter().map(|service| service.workload.name.clone()).collect()
-}
-
-async fn delete(ui: &mut Ui<'_>, api: &Api, volumes: &[VolumeId]) -> Result<(), CliError> {
-    for volume in volumes {
-        api.delete_volume(volume).await?;
-        ui.say(&format!("deleted the volume {volume}"))?;
-    }
-    Ok(())
 }

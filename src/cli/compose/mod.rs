@@ -14,7 +14,6 @@ mod images;
 mod inside;
 mod list;
 mod project;
-pub(super) mod reload;
 mod run;
 mod stop;
 mod target;

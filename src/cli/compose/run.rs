@@ -10,7 +10,6 @@ use mill_compose::{ServiceSummary, volume_parts};
 use serde_json::{Map, Value, json};
 
 use super::inside::service_and_command;
-use super::stop::wait_for_dependencies;
 use super::{Target, find_service, on_stderr, up};
 use crate::config_file::{ComposeChanges, FileArgs, Pull, PullPolicy};
 use crate::error::CliError;
@@ -18,6 +17,7 @@ use crate::exec::task_input::InputMode;
 use crate::exec::{terminal, variables};
 use crate::image::{BuildArgs, PendingBuilds};
 use crate::project::{UpOptions, mounts};
+use crate::readiness::{self, Patience};
 use crate::ui::Ui;
 use crate::up::connect;
 use crate::{attach, follow, spawn};
@@ -203,6 +203,20 @@ async fn start_dependencies(
     let options = UpOptions::of(services, args.pull, args.build);
     let (api, _) = up::start(ui, target, &FileArgs::default(), &options, false).await?;
     wait_for_dependencies(ui, &api, target, &service.key).await
+}
+
+/// Waits for the dependencies of a service that have `condition: service_healthy`.
+async fn wait_for_dependencies(
+    ui: &mut Ui<'_>,
+    api: &Api,
+    target: &Target<'_>,
+    service: &str,
+) -> Result<(), CliError> {
+    let dependencies =
+        target.summary(&target.workload(service)?.name).into_iter().flat_map(|it| &it.dependencies);
+    let healthy: Vec<_> =
+        dependencies.filter(|it| it.must_be_healthy).filter_map(|it| target.workload(&it.key).ok()).collect();
+    readiness::wait(ui, api, &healthy, Patience { timeout: None, fails_if_unhealthy: true }).await
 }
 
 impl ServiceChanges {

@@ -3,18 +3,17 @@
 use std::time::Duration;
 
 use clap::Args;
-use mill_api::Api;
 use mill_api::allocs::SIGNAL;
 use mill_api::services::Service;
 use mill_api::tasks::SignalRequest;
+use mill_model::Workload;
 
 use super::containers::{Containers, state};
-use super::{Target, on_stderr, reload};
+use super::{Target, on_stderr};
 use crate::error::CliError;
 use crate::exit::Exit;
-use crate::follow;
-use crate::readiness::{self, Patience};
-use crate::stop::{GraceOption, stop_all};
+use crate::project::run_state::{self, RunOptions};
+use crate::stop::GraceOption;
 use crate::ui::Ui;
 
 /// Start stopped and exited containers
@@ -77,43 +76,16 @@ pub(super) async fn start(ui: &mut Ui<'_>, target: &Target<'_>, args: &StartArgs
         let error = CliError::new(Exit::Failed, format!("{} has no container to start", target.project));
         return Err(error.hint("`mill compose up -d` creates them"));
     }
-    let containers = Containers::of(&api, &target.project).await?.current;
-    for service in &services {
-        if containers.iter().all(|it| it.workload != service.workload || state(it) == "exited") {
-            wait_for_dependencies(ui, &api, target, service.workload.name.as_str()).await?;
-            start_again(ui, &api, target, service).await?;
-        }
-    }
+    let options = run_options(target, services, None);
+    on_stderr(ui, async |ui| run_state::start(ui, &api, &options).await).await?;
     Ok(())
 }
 
-/// Waits for the dependencies of a service that have `condition: service_healthy`.
-pub(super) async fn wait_for_dependencies(
-    ui: &mut Ui<'_>,
-    api: &Api,
-    target: &Target<'_>,
-    service: &str,
-) -> Result<(), CliError> {
-    let dependencies =
-        target.summary(&target.workload(service)?.name).into_iter().flat_map(|it| &it.dependencies);
-    let healthy: Vec<_> =
-        dependencies.filter(|it| it.must_be_healthy).filter_map(|it| target.workload(&it.key).ok()).collect();
-    readiness::wait(ui, api, &healthy, Patience { timeout: None, fails_if_unhealthy: true }).await
-}
-
-/// Restarts a service. A stopped one gets the number of replicas that its file gives.
-async fn start_again(
-    ui: &mut Ui<'_>,
-    api: &Api,
-    target: &Target<'_>,
-    service: &Service,
-) -> Result<(), CliError> {
-    let deploy = match (service.wanted, target.summary(&service.workload.name).map_or(1, |it| it.replicas)) {
-        (0, 0) => return Ok(()),
-        (0, replicas) => api.scale(&service.workload, replicas).await?,
-        _ => api.restart(&service.workload).await?,
-    };
-    on_stderr(ui, async |ui| follow::begun(ui, api, &deploy, false).await).await
+fn run_options(target: &Target<'_>, services: Vec<Service>, grace: Option<Duration>) -> RunOptions {
+    let replicas = target.services.iter().map(|service| {
+        (Workload { project: target.project.clone(), name: service.name.clone() }, service.replicas)
+    });
+    RunOptions { services, file_replicas: replicas.collect(), grace, detach: false }
 }
 
 pub(super) async fn stop(ui: &mut Ui<'_>, target: &Target<'_>, args: &StopArgs) -> Result<(), CliError> {
@@ -127,8 +99,8 @@ pub(super) async fn stop_named(
     grace: Option<Duration>,
 ) -> Result<(), CliError> {
     let api = target.invocation.api()?;
-    let services = target.deployed_services(&api, names).await?;
-    on_stderr(ui, async |ui| stop_all(ui, &api, &services, grace).await).await
+    let options = run_options(target, target.deployed_services(&api, names).await?, grace);
+    on_stderr(ui, async |ui| run_state::stop(ui, &api, &options).await).await
 }
 
 pub(super) async fn restart(
@@ -137,25 +109,10 @@ pub(super) async fn restart(
     args: &RestartArgs,
 ) -> Result<(), CliError> {
     let api = target.invocation.api()?;
-    for service in target.deployed_services(&api, &args.services).await? {
-        let files = target.files().ok().filter(|_| service.wanted > 0);
-        if let Some(deploy) =
-            reload::begin(ui, target.invocation, files, &service.workload, args.grace.get()).await?
-        {
-            on_stderr(ui, async |ui| follow::begun(ui, &api, &deploy, false).await).await?;
-            continue;
-        }
-        let Some(grace) = args.grace.get().filter(|_| service.wanted > 0) else {
-            start_again(ui, &api, target, &service).await?;
-            continue;
-        };
-        let stop_and_start = async |ui: &mut Ui<'_>| {
-            stop_all(ui, &api, std::slice::from_ref(&service), Some(grace)).await?;
-            follow::begun(ui, &api, &api.scale(&service.workload, service.wanted).await?, false).await
-        };
-        on_stderr(ui, stop_and_start).await?;
-    }
-    Ok(())
+    let options =
+        run_options(target, target.deployed_services(&api, &args.services).await?, args.grace.get());
+    let files = target.files().ok();
+    on_stderr(ui, async |ui| run_state::restart(ui, target.invocation, files.as_ref(), &options).await).await
 }
 
 pub(super) async fn kill(ui: &mut Ui<'_>, target: &Target<'_>, args: &KillArgs) -> Result<(), CliError> {

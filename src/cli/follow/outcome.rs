@@ -10,6 +10,7 @@ use super::board::Board;
 use crate::error::{Because, CliError};
 use crate::exit::Exit;
 use crate::ui::duration;
+use mill_model::RunAction;
 
 /// The last line of a deploy that did what it was asked to, or why it didn't.
 pub(crate) fn outcome(deploy: &Deploy, board: &Board) -> Result<String, CliError> {
@@ -55,13 +56,22 @@ fn done(deploy: &Deploy, board: &Board, took: Duration) -> String {
     let (project, id) = (&deploy.project, deploy.id);
     let took = duration(took);
     let mut text = match &deploy.action {
+        action if let Some((action, services)) = action.run_state() => {
+            let verb = match action {
+                RunAction::Stop => "stopped",
+                RunAction::Start => "started",
+                RunAction::Restart => "restarted",
+            };
+            let names: Vec<String> = services.iter().map(|name| format!("{project}/{name}")).collect();
+            format!("{verb} {} as #{id} in {took}", names.join(", "))
+        }
         Action::Deploy if !board.changed() => format!("{project} is up to date: nothing changed"),
         Action::Deploy => format!("deployed {project} #{id} in {took}"),
         Action::Rollback { to } => format!("rolled back {project} to #{to} as #{id} in {took}"),
-        Action::Scale { service, replicas } => {
+        Action::Scale { service, replicas, .. } => {
             format!("scaled {project}/{service} to {replicas} as #{id} in {took}")
         }
-        Action::Restart { service } => format!("restarted {project}/{service} as #{id} in {took}"),
+        Action::Restart { service, .. } => format!("restarted {project}/{service} as #{id} in {took}"),
         Action::Undeploy => format!("undeployed {project} in {took}"),
         Action::Roll { secret } => format!("rolled {secret} out in {project} as #{id} in {took}"),
     };

@@ -286,8 +286,21 @@ async fn each_action_has_its_last_word() {
         (&unchanged, Action::Deploy, "shop is up to date: nothing changed\n"),
         (&gap, Action::Deploy, "deployed shop #14 in 2.7s\nweb had no healthy replica for 1.2s\n"),
         (&rollout(), Action::Rollback { to: DeployId(12) }, "rolled back shop to #12 as #14 in 2.7s\n"),
-        (&rollout(), Action::Scale { service: web(), replicas: 3 }, "scaled shop/web to 3 as #14 in 2.7s\n"),
-        (&rollout(), Action::Restart { service: web() }, "restarted shop/web as #14 in 2.7s\n"),
+        (
+            &rollout(),
+            Action::Scale { service: web(), replicas: 3, services: vec![] },
+            "scaled shop/web to 3 as #14 in 2.7s\n",
+        ),
+        (
+            &rollout(),
+            Action::Restart { service: web(), services: vec![] },
+            "restarted shop/web as #14 in 2.7s\n",
+        ),
+        (
+            &rollout(),
+            Action::Scale { service: web(), replicas: 0, services: vec![web()] },
+            "stopped shop/web as #14 in 2.7s\n",
+        ),
         (&rollout(), Action::Undeploy, "undeployed shop in 2.7s\n"),
         (
             &rollout(),

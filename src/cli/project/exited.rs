@@ -3,11 +3,13 @@
 use mill_api::Api;
 use mill_api::allocs::{Alloc, AllocQuery};
 use mill_api::plan::Change;
+use mill_model::RunAction;
 
+use super::run_state::{Batch, RunOptions};
 use crate::config_file::Deployment;
 use crate::error::CliError;
 use crate::ui::Ui;
-use crate::{follow, workload};
+use crate::workload;
 
 /// Restarts the services whose replicas all match `has_exited`. It leaves out those that the deploy replaces anyway.
 pub(super) async fn restart(
@@ -33,10 +35,21 @@ pub(super) async fn restart(
         return Ok(());
     }
     let plan = api.plan(&deployment.request).await.map_err(|error| deployment.refused(error))?;
-    for service in exited {
-        if plan.services.iter().any(|it| it.name == service.name && it.change == Change::Unchanged) {
-            follow::begun(ui, api, &api.restart(&service).await?, false).await?;
-        }
+    exited.retain(|service| {
+        plan.services.iter().any(|it| it.name == service.name && it.change == Change::Unchanged)
+    });
+    let mut services = api.services().await?;
+    services.retain(|service| exited.contains(&service.workload));
+    services.sort_by_key(|service| exited.iter().position(|workload| *workload == service.workload));
+
+    let options = RunOptions::default();
+    Batch {
+        action: RunAction::Restart,
+        services: services.iter().collect(),
+        options: &options,
+        detach: false,
     }
+    .run(ui, api)
+    .await?;
     Ok(())
 }

@@ -2,9 +2,13 @@
 //!
 //! The front ends read their options, choose the services and print the summary.
 
+pub(crate) mod down;
 mod exited;
 pub(crate) mod mounts;
+mod reload;
 pub(crate) mod rollback;
+pub(crate) mod run_state;
+mod scaling;
 pub(crate) mod up;
 mod up_options;
 

@@ -10,14 +10,14 @@ use mill_fsm::{
 use mill_model::limits::SEEN_CHARS_MAX;
 use mill_model::spec::{Update, defaults};
 use mill_model::text::cut;
-use mill_model::{AllocId, ContainerSpec, Failure, NodeId, Phase, Workload, WorkloadName};
+use mill_model::{AllocId, ContainerSpec, Failure, NodeId, Phase, Workload};
 use mill_scheduler::RolloutStatus;
 
+use super::order::Readiness;
 use super::per_node::NodeRollouts;
 use super::placement::{PlacementRequest, Placer};
-use super::readiness::Dependency;
 use super::rollouts::{REMOVAL, RolloutCause, RolloutInput};
-use super::sidecar_rollout::{SidecarRollout, dependencies_of_sidecars};
+use super::sidecar_rollout::SidecarRollout;
 use super::sidecars::Sidecars;
 use super::{Decision, LeaderInput, explain, replicas_of};
 use crate::prefetch::PrefetchState;
@@ -63,13 +63,13 @@ pub(super) struct DeployContext<'a, 'b, 'c> {
     pub(super) decision: &'b mut Decision,
 }
 
-impl DeployContext<'_, '_, '_> {
+impl<'a> DeployContext<'a, '_, '_> {
     pub(super) fn advance(&mut self, step: &Step, state: StepState, reason: Option<StepReason>) {
         let (deploy, name) = (self.deploy.id, step.name.clone());
         self.decision.commands.push(Command::AdvanceStep { deploy, name, state, reason });
     }
 
-    fn waiting(&mut self, step: &Step) {
+    fn waiting(&mut self, step: &'a Step) {
         if self.deploy.cancelled.is_some() {
             return self.advance(step, StepState::Skipped, Some(StepReason::Cancelled));
         }
@@ -79,76 +79,15 @@ impl DeployContext<'_, '_, '_> {
             }
             Readiness::Ready => self.advance(step, StepState::Rolling, None),
             Readiness::Never(name) => {
-                let reason = match step.change {
-                    Change::Remove => StepReason::StillUsed { name },
-                    _ => StepReason::Dependency { name },
+                let reason = if step.is_stop() {
+                    StepReason::StillUsed { name }
+                } else {
+                    StepReason::Dependency { name }
                 };
                 self.advance(step, StepState::Skipped, Some(reason));
             }
             Readiness::NotYet => {}
         }
-    }
-
-    fn readiness(&mut self, step: &Step) -> Readiness {
-        if self.is_deferred_task(step) {
-            let is_open =
-                |other: &Step| !other.state.is_ended() && other.to.is_some() && !self.is_deferred_task(other);
-            if self.deploy.steps.values().any(is_open) {
-                return Readiness::NotYet;
-            }
-        }
-        let waited_for: Vec<&WorkloadName> = match step.change {
-            Change::Remove if self.deploy.steps.values().any(|other| self.takes_volume(other, step)) => {
-                vec![]
-            }
-            // Workloads that were removed from the config are stopped last, when no other workload can still use
-            // them.
-            Change::Remove => {
-                let others = self.deploy.steps.values().filter(|other| other.change != Change::Remove);
-                others.map(|other| &other.name).collect()
-            }
-            _ => {
-                let former = self.deploy.steps.values().filter(|other| self.takes_volume(step, other));
-                self.deploy
-                    .target
-                    .depends_on(&step.name)
-                    .iter()
-                    .chain(former.map(|other| &other.name))
-                    .chain(dependencies_of_sidecars(&self.deploy.target, &step.name))
-                    .collect()
-            }
-        };
-        // A sidecar begins together with its owner.
-        let owner = self.deploy.target.service(&step.name).and_then(|spec| spec.container.network_owner());
-        let mut ready = match owner.and_then(|name| self.deploy.steps.get(name)) {
-            Some(owner) if owner.state == StepState::Waiting => self.readiness(owner),
-            Some(owner) if !matches!(owner.state, StepState::Rolling | StepState::Done) => {
-                return Readiness::Never(owner.name.clone());
-            }
-            _ => Readiness::Ready,
-        };
-        for name in waited_for.into_iter().filter(|name| Some(*name) != owner) {
-            match self.dependency(step, name) {
-                Dependency::Met => {}
-                Dependency::Pending => ready = Readiness::NotYet,
-                Dependency::PendingUntil(deadline) => {
-                    self.decision.wake_at(deadline);
-                    ready = Readiness::NotYet;
-                }
-                Dependency::Failed => return Readiness::Never(name.clone()),
-            }
-        }
-        ready
-    }
-
-    /// Returns true if the step only stores a task for later runs. That comes last, so that a schedule doesn't run the
-    /// code of a release that failed.
-    fn is_deferred_task(&self, step: &Step) -> bool {
-        let is_needed = |name| self.deploy.target.depends_on(name).contains(&step.name);
-        step.is_task
-            && step.change == Change::Settings
-            && !self.deploy.before.is_empty()
-            && !self.deploy.steps.keys().any(is_needed)
     }
 
     /// Returns true if a step takes over a volume or a bind mount of a service that is removed, which must therefore end first. A new sharer
@@ -195,7 +134,8 @@ impl DeployContext<'_, '_, '_> {
         let before = self.deploy.before.get(&step.name);
         let per_node =
             before.and_then(|service| replicas_of(self.facts.cluster, self.facts.down, &service.spec));
-        let keep = per_node.or(step.from.map(|from| from.replicas)).unwrap_or_default();
+        let had = step.from.map_or(0, |from| from.replicas);
+        let keep = per_node.filter(|_| had > 0).unwrap_or(had);
         let posed = RolloutInput { keep, ..RolloutInput::new(self.facts, &workload, step.to, update) };
         let posed = posed.moving_what_is_stranded(self.facts, self.placing);
         if let Some(reason) = self.must_turn_back(step, update) {
@@ -350,10 +290,4 @@ impl DeployContext<'_, '_, '_> {
             self.decision.commands.push(Command::StopAllocs { allocs: live, reason: StopReason::RolledBack });
         }
     }
-}
-
-enum Readiness {
-    Ready,
-    NotYet,
-    Never(WorkloadName),
 }

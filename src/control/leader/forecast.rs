@@ -168,11 +168,13 @@ fn asked<'a>(
     }
     let service = target.services.iter().find(|service| service.name == step.name)?;
     let before = step.from.map_or(0, |from| from.replicas);
+    let wanted = match step.to?.replicas {
+        0 => 0,
+        replicas => replicas_of(volumes.cluster(), down, service).unwrap_or(replicas),
+    };
     let replicas = match step.change {
-        Change::Create | Change::Replace => {
-            replicas_of(volumes.cluster(), down, service).unwrap_or(service.replicas).saturating_sub(there)
-        }
-        Change::Scale => service.replicas.saturating_sub(before.max(there)),
+        Change::Create | Change::Replace => wanted.saturating_sub(there),
+        Change::Scale => wanted.saturating_sub(before.max(there)),
         Change::Settings | Change::Remove | Change::Run | Change::Nothing => 0,
     };
     let parallel = service.update.parallel;
@@ -207,7 +209,7 @@ mod tests {
 
     fn forecast_of(world: &World, services: Vec<ServiceSpec>) -> BTreeMap<WorkloadName, Forecast> {
         let target = project("shop", services, vec![]);
-        let steps = world.cluster.preview(&target, DeployKind::Deploy);
+        let steps = world.cluster.preview(&target, DeployKind::Deploy, &[].into());
         forecast(&world.cluster, &DownNodes::new(), &target, &steps)
     }
 

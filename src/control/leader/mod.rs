@@ -12,6 +12,7 @@ mod forecast;
 mod handover;
 mod losses;
 pub mod monitoring;
+mod order;
 mod per_node;
 mod placement;
 mod previews;
@@ -184,14 +185,16 @@ pub fn decide(facts: &LeaderInput<'_>, random: &mut dyn FnMut() -> u64) -> Decis
 pub fn desired_target(cluster: &Cluster, down: &DownNodes, workload: &Workload) -> Option<Target> {
     let target = stored_target(cluster, workload)?;
     match cluster.runnables.get(&target.version.hash) {
+        _ if target.replicas == 0 => Some(target),
         Some(Runnable::Service(spec)) if let Some(owner) = spec.container.network_owner() => {
             let owner = Workload { project: workload.project.clone(), name: owner.clone() };
-            let of_owner = stored_target(cluster, &owner).filter(|_| target.replicas > 0).map(|it| {
-                match cluster.runnables.get(&it.version.hash) {
-                    Some(Runnable::Service(spec)) => replicas_of(cluster, down, spec).unwrap_or(it.replicas),
+            let of_owner =
+                stored_target(cluster, &owner).map(|it| match cluster.runnables.get(&it.version.hash) {
+                    Some(Runnable::Service(spec)) if it.replicas > 0 => {
+                        replicas_of(cluster, down, spec).unwrap_or(it.replicas)
+                    }
                     _ => it.replicas,
-                }
-            });
+                });
             Some(Target { replicas: of_owner.unwrap_or(target.replicas), ..target })
         }
         Some(Runnable::Service(spec)) => {
@@ -214,7 +217,7 @@ fn stored_target(cluster: &Cluster, workload: &Workload) -> Option<Target> {
         _ => {}
     }
     let service = cluster.projects.get(&workload.project)?.services.get(&workload.name)?;
-    Some(Target { version: service.version, replicas: service.spec.replicas })
+    Some(service.target())
 }
 
 /// Returns the reason for which the next replica of a service can't be placed now. `None` if it can, if none is

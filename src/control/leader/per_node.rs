@@ -37,9 +37,9 @@ pub(super) struct NodeRollouts<'a> {
 }
 
 impl<'a> NodeRollouts<'a> {
-    /// `None` if the target isn't a service that runs on each node.
+    /// `None` if the target isn't a service that runs on each node, or if it is stopped.
     pub(super) fn of(facts: &LeaderInput<'a>, workload: &'a Workload, to: Option<Target>) -> Option<Self> {
-        let version = to?.version;
+        let version = to.filter(|to| to.replicas > 0)?.version;
         let runnable = facts.cluster.runnables.get(&version.hash)?;
         let Runnable::Service(spec) = runnable else { return None };
         if !spec.per_node {

@@ -79,7 +79,7 @@ pub fn moves<'a>(cluster: &'a Cluster, down: &DownNodes) -> Balancer<'a, 'a> {
     let movable = |workload: &'a Workload| {
         let service = cluster.projects.get(&workload.project)?.services.get(&workload.name)?;
         let is_exclusive = service.spec.container.is_exclusive();
-        let target = Target { version: service.version, replicas: service.spec.replicas };
+        let target = service.target();
         let is_alone =
             service.spec.container.network_owner().is_none() && Sidecars::of(cluster, workload).is_empty();
         let may_move = !service.spec.stops_first() && !is_exclusive && !service.spec.per_node && is_alone;

@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use mill_fsm::{Alloc, Command, Deploy, DeployKind, StepState, StopReason, Target};
+use mill_fsm::{Alloc, Command, Deploy, DeployKind, StepState, StopReason};
 use mill_model::{AllocId, DeployId, ProjectName, Workload, WorkloadName};
 
 use super::per_node::NodeRollouts;
@@ -38,7 +38,7 @@ pub(super) fn reconcile_services(facts: &LeaderInput<'_>, placing: &mut Placer<'
             specs.filter_map(|spec| spec.container.network_owner()).collect();
         for (name, service) in &project.services {
             let workload = Workload { project: project.name.clone(), name: name.clone() };
-            let target = Target { version: service.version, replicas: service.spec.replicas };
+            let target = service.target();
             let cause = || RolloutCause {
                 deploy: project.history.back().map_or(DeployId(0), |past| past.deploy),
                 old: StopReason::Replaced,
@@ -49,7 +49,7 @@ pub(super) fn reconcile_services(facts: &LeaderInput<'_>, placing: &mut Placer<'
                 rollout.iter().for_each(|rollout| rollout.carry_out(cause(), placing, decision));
                 continue;
             }
-            if service.spec.per_node {
+            if service.spec.per_node && !service.is_stopped {
                 let rollouts =
                     NodeRollouts::of(facts, &workload, Some(target)).filter(|_| !in_work(deploy, name));
                 rollouts.into_iter().for_each(|rollouts| rollouts.carry_out(cause(), placing, decision));

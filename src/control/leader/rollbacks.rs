@@ -25,7 +25,10 @@ pub(super) fn is_going_down(cluster: &Cluster, project: &ProjectName) -> bool {
 impl DeployContext<'_, '_, '_> {
     /// Returns the reason for which the deploy begins no further step.
     pub(super) fn reason_to_stop(&self) -> Option<StepReason> {
-        let is_update = self.facts.cluster.level >= PROJECT_ROLLBACKS && !self.deploy.before.is_empty();
+        // Services that start or stop together keep their versions, so one can do without the others.
+        let is_update = self.facts.cluster.level >= PROJECT_ROLLBACKS
+            && !self.deploy.before.is_empty()
+            && !matches!(self.deploy.kind, DeployKind::RunState { .. });
         let failed = self.failed.map(|step| StepReason::TakenBackWith { name: step.name.clone() });
         match self.deploy.cancelled {
             Some(Outcome::Failed) => failed.or(Some(StepReason::Cancelled)),

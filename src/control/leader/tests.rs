@@ -12,6 +12,7 @@ mod previews;
 mod rebalance;
 mod reboots;
 mod rollbacks;
+mod run_state;
 mod schedules;
 mod sidecars;
 mod spawns;

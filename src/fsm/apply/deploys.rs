@@ -9,12 +9,13 @@ use crate::cluster::Cluster;
 use crate::command::{ApplyResult, CommandOutput};
 use crate::deploy::{Deploy, Outcome, StepState};
 use crate::event::EventKind;
+use crate::level::RUN_STATES;
 use crate::project::{DeployRecord, Project};
 use crate::project_change::NewDeploy;
 use crate::rejected::Rejected;
 
 impl Cluster {
-    pub(super) fn begin_deploy(&mut self, asked: NewDeploy) -> ApplyResult {
+    pub(super) fn begin_deploy(&mut self, asked: NewDeploy, kept: BTreeSet<WorkloadName>) -> ApplyResult {
         if asked.target.name != asked.project {
             return Err(Rejected::WrongProject);
         }
@@ -44,8 +45,14 @@ impl Cluster {
         self.next_deploy = id.next();
         let project = asked.project.clone();
         let deploy = Deploy::asked(id, asked.kind, asked.target, self.time);
-        let deploy =
-            Deploy { by: asked.by, watch: asked.watch, grace: asked.grace, commit: asked.commit, ..deploy };
+        let deploy = Deploy {
+            by: asked.by,
+            watch: asked.watch,
+            grace: asked.grace,
+            commit: asked.commit,
+            kept,
+            ..deploy
+        };
         self.record(changed(&deploy));
         self.deploys.insert(id, Arc::new(deploy));
         if active.is_none() {
@@ -139,6 +146,7 @@ impl Cluster {
 
     fn remember(&mut self, deploy: &Deploy, outcome: Outcome) {
         let time = self.time;
+        let prefers_releases = self.level >= RUN_STATES;
         let Some(project) = self.projects.get_mut(&deploy.project) else { return };
         project.changed_at = time;
         if outcome == Outcome::Succeeded {
@@ -155,7 +163,10 @@ impl Cluster {
             by: deploy.by.clone(),
         });
         while project.history.len() > limits::HISTORY_KEPT {
-            project.history.pop_front();
+            let mut older = project.history.iter().take(limits::HISTORY_KEPT - limits::HISTORY_RECENT + 1);
+            let evicted = older.position(|past| prefers_releases && !past.is_release()).unwrap_or(0);
+            let rest = project.history.iter().enumerate().filter(|(index, _)| *index != evicted);
+            project.history = rest.map(|(_, past)| past.clone()).collect();
         }
     }
 
@@ -164,8 +175,14 @@ impl Cluster {
     fn forget_old_deploys(&mut self, project: &ProjectName) {
         let Some(entry) = self.projects.get(project) else { return };
         let oldest = entry.history.front().map_or(DeployId(0), |past| past.deploy);
-        let old =
-            |deploy: &Deploy| deploy.project == *project && deploy.outcome.is_some() && deploy.id < oldest;
+        let is_evicted = |deploy: &Deploy| {
+            deploy.started_at.is_some() && entry.history.iter().all(|past| past.deploy != deploy.id)
+        };
+        let old = |deploy: &Deploy| {
+            deploy.project == *project
+                && deploy.outcome.is_some()
+                && (deploy.id < oldest || is_evicted(deploy))
+        };
         let forgotten: Vec<DeployId> =
             self.deploys.values().filter(|deploy| old(deploy)).map(|deploy| deploy.id).collect();
         for id in forgotten {

@@ -28,6 +28,8 @@ mod transfers;
 mod trials;
 mod volumes;
 
+use std::collections::BTreeSet;
+
 use mill_model::limits;
 
 use self::nodes::InitialCluster;
@@ -104,7 +106,7 @@ impl Cluster {
             Command::DrainStateless(node) => self.drain_node(node, true, true),
             Command::RemoveNode(node) => self.remove_node(node, touched),
             Command::RaiseLevel(level) => self.raise_level(level),
-            Command::BeginDeploy(deploy) => self.begin_deploy(deploy),
+            Command::BeginDeploy(deploy) => self.begin_deploy(deploy, BTreeSet::new()),
             Command::ApplyProject(change) => self.apply_project(*change, touched),
             Command::AdvanceTrial(deploy, change) => self.advance_trial(deploy, change),
             Command::CancelDeploy { deploy, outcome } => self.cancel_deploy(deploy, outcome),

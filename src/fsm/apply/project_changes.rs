@@ -17,7 +17,7 @@ impl Cluster {
             let version = self.secret(&id).map_or(0, |secret| secret.latest);
             pin_secret(Arc::make_mut(&mut deploy.target), &id, version, &kept);
         }
-        let output = self.begin_deploy(deploy)?;
+        let output = self.begin_deploy(deploy, kept)?;
         if let Some(origin) = origin {
             self.set_origin(project, origin)?;
         }

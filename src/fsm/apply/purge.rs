@@ -1,5 +1,6 @@
 //! Purges projects, and removes previews that have expired.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use mill_model::{AllocId, ProjectName, ProjectSpec};
@@ -74,7 +75,7 @@ impl Cluster {
             return Err(Rejected::DeployUnderWay(undeploy.id));
         }
         if !open.is_empty() || self.has_config(project) {
-            return self.begin_deploy(undeploy(project));
+            return self.begin_deploy(undeploy(project), BTreeSet::new());
         }
         let running = self.allocs.values().filter(|alloc| alloc.is_task && alloc.is_wanted());
         let running = running.map(|alloc| (&alloc.workload, &alloc.id));

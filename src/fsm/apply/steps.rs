@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use imbl::OrdMap;
-use mill_model::{DeployId, Phase, ProjectSpec, ServiceSpec, TaskSpec, Workload, WorkloadName};
+use mill_model::{DeployId, Phase, ProjectSpec, RunAction, ServiceSpec, TaskSpec, Workload, WorkloadName};
 
 use crate::alloc::{Alloc, Version};
 use crate::cluster::{Cluster, Runnable};
@@ -22,7 +22,7 @@ impl Cluster {
     pub(super) fn steps_of(&self, deploy: &Deploy, project: &Project) -> OrdMap<WorkloadName, Step> {
         let mut steps: OrdMap<WorkloadName, Step> = OrdMap::new();
         for spec in &deploy.target.services {
-            steps.insert(spec.name.clone(), self.service_step(spec, project, &deploy.kind));
+            steps.insert(spec.name.clone(), self.service_step(spec, deploy));
         }
         let gone = project.services.iter().filter(|(name, _)| !steps.contains_key(*name));
         let removals: Vec<Step> = gone.map(|(name, service)| self.removal(name, service)).collect();
@@ -51,10 +51,19 @@ impl Cluster {
     }
 
     /// Returns the steps that a deploy of `target` would take now, without starting it.
-    pub fn preview(&self, target: &Arc<ProjectSpec>, kind: DeployKind) -> Vec<Step> {
+    pub fn preview(
+        &self,
+        target: &Arc<ProjectSpec>,
+        kind: DeployKind,
+        kept: &BTreeSet<WorkloadName>,
+    ) -> Vec<Step> {
         let project = self.projects.get(&target.name).cloned();
         let project = project.unwrap_or_else(|| Project::new(target.name.clone(), self.time));
-        let deploy = Deploy::asked(self.next_deploy, kind, Arc::clone(target), self.time);
+        let deploy = Deploy {
+            before: project.services.clone(),
+            kept: kept.clone(),
+            ..Deploy::asked(self.next_deploy, kind, Arc::clone(target), self.time)
+        };
         self.steps_of(&deploy, &project).values().cloned().collect()
     }
 
@@ -79,26 +88,38 @@ impl Cluster {
         }
     }
 
-    fn service_step(&self, spec: &ServiceSpec, project: &Project, kind: &DeployKind) -> Step {
-        let known = project.services.get(&spec.name);
-        let again = u64::from(matches!(kind, DeployKind::Restart { service } if *service == spec.name));
-        let restarts = known.map_or(0, |service| service.version.restarts) + again;
-        let to = Target { version: Version { hash: service_hash(spec), restarts }, replicas: spec.replicas };
-        let from = known.map(|service| Target { version: service.version, replicas: service.spec.replicas });
+    fn service_step(&self, spec: &ServiceSpec, deploy: &Deploy) -> Step {
+        let workload = Workload { project: deploy.project.clone(), name: spec.name.clone() };
+        let known = deploy.before.get(&spec.name);
+        let is_restarted = match deploy.kind.run_action(&spec.name) {
+            Some(RunAction::Restart) => true,
+            Some(RunAction::Start) => self.has_exited(&workload),
+            Some(RunAction::Stop) | None => false,
+        };
+        let restarts = known.map_or(0, |service| service.version.restarts) + u64::from(is_restarted);
+        let replicas = if deploy.leaves_stopped(&spec.name) { 0 } else { spec.replicas };
+        let to = Target { version: Version { hash: service_hash(spec), restarts }, replicas };
+        let from = known.map(Service::target);
         let change = match known {
             None => Change::Create,
             Some(service) if service.version != to.version => Change::Replace,
-            Some(service) if service.spec.replicas != to.replicas => Change::Scale,
+            Some(service) if service.target().replicas != to.replicas => Change::Scale,
             Some(service) if *service.spec != *spec => Change::Settings,
             Some(_) => Change::Nothing,
         };
         // A rollback or a restart waits for no promotion.
-        let is_update = *kind == DeployKind::Deploy && change == Change::Replace;
+        let is_update = deploy.kind == DeployKind::Deploy && change == Change::Replace;
         let has_both = to.replicas > 0 && from.is_some_and(|from| from.replicas > 0);
         let canary = (is_update && has_both && spec.update.canary > 0).then_some(CanaryPhase::Starting);
-        let workload = Workload { project: project.name.clone(), name: spec.name.clone() };
         let ignores_health = spec.container.follows_docker() && !self.may_be_healthy(&workload);
         Step { canary, ignores_health, ..self.step(&spec.name, change, from, Some(to)) }
+    }
+
+    /// Returns true if the service has replicas, and none of them will run again by itself.
+    fn has_exited(&self, service: &Workload) -> bool {
+        let mut replicas =
+            self.allocs_of(service).filter(|alloc| alloc.is_wanted() && !alloc.is_task).peekable();
+        replicas.peek().is_some() && replicas.all(|alloc| alloc.status.phase == Phase::Completed)
     }
 
     /// Returns true if a replica of the service is healthy, or is on a node that is down.
@@ -124,8 +145,7 @@ impl Cluster {
     }
 
     fn removal(&self, name: &WorkloadName, service: &Service) -> Step {
-        let from = Target { version: service.version, replicas: service.spec.replicas };
-        self.step(name, Change::Remove, Some(from), None)
+        self.step(name, Change::Remove, Some(service.target()), None)
     }
 
     fn task_step(&self, spec: &TaskSpec, project: &Project, is_due: bool) -> Step {
@@ -202,7 +222,8 @@ impl Cluster {
         let task = deploy.target.tasks.iter().find(|spec| spec.name == step.name);
         match (service, task, step.to) {
             (Some(spec), _, Some(to)) => {
-                let service = Service { spec: Arc::new(spec.clone()), version: to.version };
+                let is_stopped = deploy.leaves_stopped(&step.name);
+                let service = Service { spec: Arc::new(spec.clone()), version: to.version, is_stopped };
                 project.services.insert(step.name.clone(), service);
             }
             (_, Some(spec), Some(to)) => {

@@ -7,7 +7,6 @@ use mill_model::{Bytes, Ceilings, TaskSpec};
 
 use super::specs::needs_applications;
 use super::*;
-use crate::DeployKind;
 
 #[test]
 fn size_of_shared_memory_needs_its_level_in_deploys_and_tasks() {

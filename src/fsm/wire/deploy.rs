@@ -1,14 +1,15 @@
 //! Deploys and their steps.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use imbl::OrdMap;
-use mill_model::{Commit, DeployId, WorkloadName};
+use mill_model::{Commit, DeployId, RunAction, WorkloadName};
 use mill_protos::v1 as pb;
 
 use super::Wire;
 use super::alloc::{failure, version};
-use super::read::{Malformed, duration, each, hash, millis, required, text, time};
+use super::read::{Malformed, duration, each, hash, millis, required, text, texts, time};
 use super::{spec, trial};
 use crate::deploy::{Change, Deploy, DeployKind, Obstacle, Outcome, Step, StepReason, StepState, Target};
 use crate::project::{DeployRecord, Service, Task};
@@ -34,6 +35,7 @@ macro_rules! enums {
 
 enums! {
     Outcome outcome "outcome" { Succeeded Failed Cancelled Replaced }
+    RunAction run_action "run action" { Stop Start Restart }
     Change change "change" { Create Replace Scale Settings Remove Run Nothing }
     StepState step_state "step state" { Waiting Rolling RollingBack Done RolledBack Skipped }
 }
@@ -50,6 +52,10 @@ impl Wire for DeployKind {
             Self::Restart { service } => Kind::Restart(service.to_string()),
             Self::Undeploy => Kind::Undeploy(pb::Empty {}),
             Self::Roll { secret } => Kind::Roll(secret.to_string()),
+            Self::RunState { action, services } => Kind::RunState(pb::RunState {
+                action: action.wire().into(),
+                services: services.iter().map(ToString::to_string).collect(),
+            }),
         };
         pb::DeployKind { kind: Some(kind) }
     }
@@ -64,6 +70,10 @@ pub(super) fn deploy_kind(message: pb::DeployKind) -> Result<DeployKind, Malform
         Kind::Restart(service) => DeployKind::Restart { service: text(&service, "service name")? },
         Kind::Undeploy(_) => DeployKind::Undeploy,
         Kind::Roll(secret) => DeployKind::Roll { secret: text(&secret, "secret")? },
+        Kind::RunState(message) => DeployKind::RunState {
+            action: run_action(message.action())?,
+            services: BTreeSet::from_iter(texts(&message.services, "service name")?),
+        },
     })
 }
 
@@ -88,6 +98,7 @@ impl Wire for Deploy {
             watch_ms: self.watch.map(millis),
             grace_ms: self.grace.map(millis),
             commit: self.commit.as_deref().map(Wire::wire),
+            kept: self.kept.iter().map(ToString::to_string).collect(),
         }
     }
 }
@@ -114,6 +125,7 @@ pub(super) fn deploy(message: pb::Deploy) -> Result<Deploy, Malformed> {
         watch: message.watch_ms.map(duration),
         grace: message.grace_ms.map(duration),
         commit: message.commit.map(commit),
+        kept: BTreeSet::from_iter(texts(&message.kept, "service name")?),
     })
 }
 
@@ -257,13 +269,18 @@ impl Wire for Service {
     type Message = pb::Service;
 
     fn wire(&self) -> pb::Service {
-        pb::Service { spec: Some(self.spec.wire()), version: Some(self.version.wire()) }
+        pb::Service {
+            spec: Some(self.spec.wire()),
+            version: Some(self.version.wire()),
+            is_stopped: self.is_stopped,
+        }
     }
 }
 
 pub(super) fn service(message: pb::Service) -> Result<Service, Malformed> {
     let spec = spec::service(required(message.spec, "service spec")?)?;
-    Ok(Service { spec: Arc::new(spec), version: version(&required(message.version, "service version")?)? })
+    let version = version(&required(message.version, "service version")?)?;
+    Ok(Service { spec: Arc::new(spec), version, is_stopped: message.is_stopped })
 }
 
 impl Wire for Task {

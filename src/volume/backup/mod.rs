@@ -230,7 +230,7 @@ fn report(id: &VolumeId, result: Result<SavedBackup, BackupFailure>) -> Command 
 
 /// Returns the operation that runs a volume's `before`. A stopped service has none.
 fn before_command(cluster: &Cluster, id: &VolumeId) -> Result<Option<BackupOperation>, BackupError> {
-    let policy = cluster.backup_policy(id).filter(|(service, _)| service.spec.replicas > 0);
+    let policy = cluster.backup_policy(id).filter(|(service, _)| service.target().replicas > 0);
     let Some((service, command)) =
         policy.and_then(|(service, policy)| Some((service, policy.before.clone()?)))
     else {

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use mill_alloc::Exit;
 use mill_fsm::{Cluster, Command, DeployKind, Outcome, RebalanceEnd};
+use mill_model::RunAction;
 use mill_model::ports::{Port, Protocol};
 use mill_model::spec::{
     AnonymousVolume, HealthCheck, Probe, Route, Stop, Update, UpdateOrder, VolumeKind, VolumeMount,
@@ -119,7 +120,8 @@ impl World {
 
     fn change(&mut self, turn: usize, cluster: &Cluster, project: &ProjectName) -> Option<Command> {
         match self.dice.below(100) {
-            0..55 => self.deploy(turn, cluster),
+            0..47 => self.deploy(turn, cluster),
+            47..55 => self.set_run_state(cluster, project),
             55..65 => self.scale(cluster, project),
             65..73 => self.restart(cluster, project),
             73..81 => rollback(cluster, project),
@@ -365,6 +367,14 @@ impl World {
         let spec = cluster.projects.get(project)?.spec();
         let service = self.dice.pick(&spec.services)?.name.clone();
         Some(begin(DeployKind::Restart { service }, spec, false))
+    }
+
+    fn set_run_state(&mut self, cluster: &Cluster, project: &ProjectName) -> Option<Command> {
+        let spec = cluster.projects.get(project)?.spec();
+        let action = *self.dice.pick(&[RunAction::Stop, RunAction::Start, RunAction::Restart])?;
+        let services =
+            spec.services.iter().filter(|_| self.dice.percent(70)).map(|it| it.name.clone()).collect();
+        Some(begin(DeployKind::RunState { action, services }, spec, false))
     }
 
     fn cancel(&mut self, cluster: &Cluster) -> Option<Command> {

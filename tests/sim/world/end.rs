@@ -259,7 +259,7 @@ impl World {
                 };
                 let there = cluster.allocs_of(&workload).filter(is_there).count();
                 let away = away(cluster, down, &workload);
-                let wanted = usize::try_from(service.spec.replicas).unwrap_or(usize::MAX);
+                let wanted = usize::try_from(service.target().replicas).unwrap_or(usize::MAX);
                 // Others serve on where those that are wanted find no room.
                 let no_room = serving + other.len() == there
                     && serving < wanted

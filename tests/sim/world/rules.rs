@@ -276,7 +276,7 @@ fn kept_up(loss: &Loss<'_>) -> Option<String> {
     let service = project.services.get(&loss.workload.name)?;
     let (before, after) = loss.healthy(|_| true);
     let short = service.spec.update.order == UpdateOrder::StartFirst
-        && after < before.min(count(service.spec.replicas));
+        && after < before.min(count(service.target().replicas));
     short.then(|| format!("of {before} healthy replicas {after} are left though no deploy works on it"))
 }
 

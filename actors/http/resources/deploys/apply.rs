@@ -194,7 +194,10 @@ fn inherited_commit(cluster: &Cluster, project: &ProjectName, kind: &DeployKind)
     let source = match kind {
         DeployKind::Rollback { to } => *to,
         DeployKind::Deploy | DeployKind::Undeploy => return None,
-        DeployKind::Scale { .. } | DeployKind::Restart { .. } | DeployKind::Roll { .. } => {
+        DeployKind::Scale { .. }
+        | DeployKind::Restart { .. }
+        | DeployKind::Roll { .. }
+        | DeployKind::RunState { .. } => {
             mill_views::projects::current(cluster.projects.get(project)?)?.deploy
         }
     };
@@ -204,7 +207,7 @@ fn inherited_commit(cluster: &Cluster, project: &ProjectName, kind: &DeployKind)
 /// The deploy that brought the project to where `target` wants it already. A restart always has something to do.
 fn current<'a>(cluster: &'a Cluster, change: &ProjectChange) -> Option<&'a Arc<mill_fsm::Deploy>> {
     let NewDeploy { target, kind, .. } = &change.deploy;
-    if !mill_views::plan::is_unchanged(cluster, target, kind) {
+    if !mill_views::plan::is_unchanged(cluster, target, kind, &change.kept) {
         return None;
     }
     let project = cluster.projects.get(&target.name)?;

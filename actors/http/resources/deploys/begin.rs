@@ -1,16 +1,17 @@
-//! Handles the deploys that need no config file: rollback, scale, restart, undeploy, cancel, promote.
+//! Handles the deploys that need no config file: rollback, scale, stop, start, restart, undeploy, cancel, promote.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use mill_api::deploys::{
-    self, Deploy, DeployDiff, Preconditions, PromoteRequest, RemoveRequest, RollbackRequest, ScaleRequest,
+    self, Deploy, DeployDiff, Preconditions, PromoteRequest, RemoveRequest, RollbackRequest, RunStateRequest,
+    ScaleRequest,
 };
 use mill_api::{ApiError, Code};
 use mill_fsm::trial::{CanaryPhase, TrialChange};
 use mill_fsm::{Cluster, Command, DeployKind, DeployRecord, Outcome, Project};
 use mill_model::limits::REPLICAS_MAX;
-use mill_model::{ContainerSpec, DeployId, ProjectName, ProjectSpec, Workload, WorkloadName};
+use mill_model::{ContainerSpec, DeployId, ProjectName, ProjectSpec, RunAction, Workload, WorkloadName};
 
 use super::anonymous_volumes;
 use super::apply::{DeployIntent, about_services, begin};
@@ -32,6 +33,7 @@ pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {
         .serve(deploys::ROLLBACK, rollback)
         .serve(deploys::SCALE, scale)
         .serve(deploys::RESTART, restart)
+        .serve(deploys::RUN_STATE, set_run_state)
         .serve(deploys::UNDEPLOY, undeploy)
         .serve(deploys::REMOVE, remove);
 }
@@ -144,6 +146,42 @@ async fn restart<B: Backend>(Call { server, caller, .. }: Call<B>, workload: Wor
     begin(&server, caller, wanted).await
 }
 
+async fn set_run_state<B: Backend>(
+    Call { server, caller, .. }: Call<B>,
+    name: ProjectName,
+    RunStateRequest { action, services, grace }: RunStateRequest,
+) -> Answer<Deploy> {
+    if services.is_empty() {
+        return Err(
+            ApiError::new(Code::BadRequest, "the request names no service").hint("list them in `services`")
+        );
+    }
+    let cluster = server.cluster().visible_to(&caller.role);
+    let project = lookup::project(&cluster, &name)?;
+    for service in &services {
+        check_service(
+            &server,
+            &cluster,
+            project,
+            &Workload { project: name.clone(), name: service.clone() },
+        )?;
+    }
+
+    // Clients before Mill 0.3 stop a service by scaling it to 0.
+    let mut spec = project.spec();
+    for service in spec.services.iter_mut().filter(|it| it.replicas == 0 && services.contains(&it.name)) {
+        if action != RunAction::Stop {
+            service.replicas = project.last_replicas(&service.name).unwrap_or(1);
+        }
+    }
+    let wanted = DeployIntent {
+        grace,
+        preconditions: Preconditions { revision: Some(cluster.revision(&name)), keeps_data: false },
+        ..DeployIntent::new(DeployKind::RunState { action, services }, Arc::new(spec))
+    };
+    begin(&server, caller, wanted).await
+}
+
 /// The project's current config, if it has this service and no deploy is about to change it.
 pub(super) fn spec_with<B: Backend>(
     server: &Server<B>,
@@ -152,20 +190,29 @@ pub(super) fn spec_with<B: Backend>(
 ) -> Result<ProjectSpec, ApiError> {
     let cluster = server.cluster().visible_to(&caller.role);
     let project = lookup::project(&cluster, &workload.project)?;
+    check_service(server, &cluster, project, workload)?;
+    Ok(project.spec())
+}
+
+fn check_service<B: Backend>(
+    server: &Server<B>,
+    cluster: &Cluster,
+    project: &Project,
+    workload: &Workload,
+) -> Result<(), ApiError> {
     if project.tasks.contains_key(&workload.name) {
         return Err(ApiError::new(Code::BadRequest, format!("`{workload}` is a task"))
             .because("a task runs to its end")
             .hint(format!("`mill run {workload}` runs it again")));
     }
-    let open = cluster.deploys.values().find(|d| d.project == workload.project && d.outcome.is_none());
-    if let Some(open) = open {
+    if let Some(open) = cluster.open_deploys(&project.name).next() {
         let rejected = mill_fsm::Rejected::DeployUnderWay(open.id);
         return Err(not_proposed(ProposeError::Rejected(rejected)));
     }
-    match project.services.contains_key(&workload.name) {
-        true => Ok(project.spec()),
-        false => Err(no_such_workload(&server.view(&cluster), workload)),
+    if !project.services.contains_key(&workload.name) {
+        return Err(no_such_workload(&server.view(cluster), workload));
     }
+    Ok(())
 }
 
 async fn undeploy<B: Backend>(Call { server, caller, .. }: Call<B>, name: ProjectName) -> Answer<Deploy> {

@@ -168,7 +168,9 @@ mod tests {
         let project = Project {
             maintenance: None,
             name: admins.name.clone(),
-            services: [(spec.name.clone(), Service { spec, version })].into_iter().collect(),
+            services: [(spec.name.clone(), Service { spec, version, is_stopped: false })]
+                .into_iter()
+                .collect(),
             tasks: Default::default(),
             history: Default::default(),
             changed_at: cluster.time,

@@ -32,7 +32,9 @@ async fn reload<B: Backend>(
     let sent = parsed.spec.service(&workload.name).filter(|_| parsed.spec.name == workload.project);
     let deployed = target.services.iter_mut().find(|service| service.name == workload.name);
     // The layer of a stopped replica waits for a successor with the same files.
-    if deployed.as_ref().is_some_and(|service| service.replicas == 0) {
+    let running =
+        cluster.projects.get(&workload.project).and_then(|project| project.services.get(&workload.name));
+    if running.is_some_and(|service| service.target().replicas == 0) {
         return Err(ApiError::new(Code::Conflict, format!("`{workload}` is stopped"))
             .hint("`mill up` starts it with the new files"));
     }

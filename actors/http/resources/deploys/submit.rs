@@ -39,7 +39,8 @@ async fn plan<B: Backend>(Call { server, caller, .. }: Call<B>, request: DeployR
         prepare(&server, &caller, &request, Purpose::Plan).await?;
     let wanted = intent(&server, request, target, secrets);
     apply::check(&server, &caller, &wanted)?;
-    let plan = mill_views::plan::plan(&server.cluster(), &server.down(), &wanted.target, &notes);
+    let plan =
+        mill_views::plan::plan(&server.cluster(), &server.down(), &wanted.target, &wanted.kept, &notes);
     Ok(Plan { warnings, ..plan })
 }
 

@@ -97,7 +97,7 @@ fn a_stop_first_replica_goes_on_while_no_node_may_have_its_successor() {
 fn images_are_fetched_and_a_plan_is_made_where_the_labels_are() {
     let mut world = zones();
     let target = project("shop", vec![placed("w1", 4, vec![only("b")])], vec![]);
-    let steps = world.cluster.preview(&target, DeployKind::Deploy);
+    let steps = world.cluster.preview(&target, DeployKind::Deploy, &[].into());
     let web: WorkloadName = "web".parse().unwrap();
     let forecast = forecast(&world.cluster, &world.down, &target, &steps)[&web].clone();
     assert_eq!(forecast.placed, [(NodeId(4), 2), (NodeId(5), 2)].into());

@@ -9,14 +9,14 @@ use mill_model::{Failure, NodeId, Phase, ServiceSpec};
 use super::{World, project, service};
 use crate::networks::tests::private;
 
-fn sidecar(image: &str) -> ServiceSpec {
+pub(super) fn sidecar(image: &str) -> ServiceSpec {
     let mut spec = service("app", image, 1, &["vpn"]);
     spec.container.options.network.mode = NetworkMode::Service;
     spec.container.options.network.owner = Some("vpn".parse().unwrap());
     spec
 }
 
-fn owner(image: &str, replicas: u32) -> ServiceSpec {
+pub(super) fn owner(image: &str, replicas: u32) -> ServiceSpec {
     ServiceSpec { name: "vpn".parse().unwrap(), ..private(image, replicas, &[]) }
 }
 

@@ -1,11 +1,13 @@
 //! Writes the part of a golden log in which one entry changes a project.
 
+use mill_model::RunAction;
 use mill_model::compose::ProjectOrigin;
 use mill_model::spec::NodeMount;
 
 use super::*;
 
-/// A deploy brings a secret and an origin, and an outdated one is refused. The removal of its service leaves a record of storage.
+/// A deploy brings a secret and an origin, and an outdated one is refused. Its service is stopped and started until
+/// the history is full, and its removal leaves a record of storage.
 pub(super) fn changes_a_project(author: &mut Author) {
     let project: ProjectName = "whole".parse().unwrap();
     let secret: SecretId = "whole/key".parse().unwrap();
@@ -26,6 +28,17 @@ pub(super) fn changes_a_project(author: &mut Author) {
     finish(author, &project);
     let pins = &author.cluster.projects[&project].services[&name(0)].spec.container.pins;
     assert_eq!((pins[0].version, author.cluster.secret(&secret).unwrap().latest), (1, 1));
+
+    for action in [RunAction::Restart, RunAction::Start, RunAction::Stop]
+        .into_iter()
+        .cycle()
+        .take(limits::HISTORY_KEPT + 1)
+    {
+        let kind = DeployKind::RunState { action, services: [name(0)].into() };
+        author.writes(4, Command::BeginDeploy(deploy(kind, author.cluster.projects[&project].spec())));
+        finish(author, &project);
+    }
+    assert!(author.cluster.projects[&project].services[&name(0)].is_stopped);
 
     let nothing = ProjectSpec { name: project.clone(), services: vec![], tasks: vec![] };
     author.writes(4, Command::BeginDeploy(deploy(DeployKind::Undeploy, nothing)));

@@ -1,27 +1,23 @@
-//! Restarts a service, with the current contents of the files that it mounts from its Compose project.
+//! Uploads the current contents of the files that a service mounts from its Compose project, for a restart.
 
-use std::time::Duration;
-
-use mill_api::ClientError;
-use mill_api::deploys::{Deploy, DeployRequest, RELOAD};
+use mill_api::deploys::DeployRequest;
 use mill_compose::SecretOrigin;
 use mill_model::Workload;
 
-use super::ComposeFiles;
+use crate::compose::ComposeFiles;
 use crate::config_file::{Deployment, FileArgs};
 use crate::error::CliError;
 use crate::image::PendingFiles;
 use crate::invocation::Invocation;
 use crate::ui::Ui;
 
-/// Begins a restart that uploads the service's files. `None` if it has none, or if they can't be uploaded; that causes a warning.
-pub(crate) async fn begin(
+/// Returns the request that restarts the service with its files. `None` if it has none, or if they can't be uploaded; that causes a warning.
+pub(super) async fn prepare(
     ui: &mut Ui<'_>,
     invocation: &Invocation,
     files: Option<ComposeFiles>,
     service: &Workload,
-    grace: Option<Duration>,
-) -> Result<Option<Deploy>, CliError> {
+) -> Result<Option<DeployRequest>, CliError> {
     let reason = match read_service(files, invocation, service).await {
         None => return Ok(None),
         Some(Err(error)) => error.message,
@@ -33,17 +29,16 @@ pub(crate) async fn begin(
             };
             match upload.await {
                 Err(error) => error.in_a_line(),
-                Ok(()) => {
-                    match api.call(RELOAD, service, &DeployRequest { grace, ..deployment.request }).await {
-                        Err(ClientError::Refused(error)) => error.message,
-                        result => return Ok(Some(result?)),
-                    }
-                }
+                Ok(()) => return Ok(Some(deployment.request)),
             }
         }
     };
-    ui.say(&format!("warning: {service} restarts without any edits of its mounted files: {reason}; run `mill up` to deploy them"))?;
+    warn(ui, service, &reason)?;
     Ok(None)
+}
+
+pub(super) fn warn(ui: &mut Ui<'_>, service: &Workload, reason: &str) -> Result<(), CliError> {
+    ui.say(&format!("warning: {service} restarts without any edits of its mounted files: {reason}; run `mill up` to deploy them"))
 }
 
 /// Converts the service. `None` if the files here don't define it.

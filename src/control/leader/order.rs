@@ -1,0 +1,150 @@
+//! Decides when a step of a deploy begins. A service starts after its dependencies, and stops before them.
+
+use std::collections::BTreeSet;
+
+use mill_fsm::{Change, DeployKind, Step, StepState};
+use mill_model::WorkloadName;
+
+use super::deploys::DeployContext;
+use super::readiness::Dependency;
+use super::sidecar_rollout::dependencies_of_sidecars;
+
+pub(super) enum Readiness {
+    Ready,
+    NotYet,
+    /// This service or task has failed.
+    Never(WorkloadName),
+}
+
+/// One step that waits for another.
+type Wait<'a> = (&'a Step, &'a WorkloadName);
+
+impl<'a> DeployContext<'a, '_, '_> {
+    pub(super) fn readiness(&mut self, step: &'a Step) -> Readiness {
+        if step.is_stop() {
+            return self.wait_for(self.before_stop(step));
+        }
+        if self.is_deferred_task(step) {
+            let is_open =
+                |other: &Step| !other.state.is_ended() && other.to.is_some() && !self.is_deferred_task(other);
+            if self.deploy.steps.values().any(is_open) {
+                return Readiness::NotYet;
+            }
+        }
+
+        // A sidecar begins together with its owner.
+        let deploy = self.deploy;
+        let owner = deploy.target.service(&step.name).and_then(|spec| spec.container.network_owner());
+        let of_owner = match owner.and_then(|name| deploy.steps.get(name)) {
+            Some(owner) if owner.state == StepState::Waiting => self.readiness(owner),
+            Some(owner) if !matches!(owner.state, StepState::Rolling | StepState::Done) => {
+                return Readiness::Never(owner.name.clone());
+            }
+            _ => Readiness::Ready,
+        };
+        let mut waits = self.before_start(step);
+        waits.retain(|(_, name)| Some(*name) != owner);
+        match self.wait_for(waits) {
+            Readiness::Ready => of_owner,
+            own => own,
+        }
+    }
+
+    fn wait_for(&mut self, waits: Vec<Wait<'_>>) -> Readiness {
+        let mut readiness = Readiness::Ready;
+        for (step, name) in waits {
+            match self.dependency(step, name) {
+                Dependency::Met => {}
+                Dependency::Pending => readiness = Readiness::NotYet,
+                Dependency::PendingUntil(deadline) => {
+                    self.decision.wake_at(deadline);
+                    readiness = Readiness::NotYet;
+                }
+                Dependency::Failed => return Readiness::Never(name.clone()),
+            }
+        }
+        readiness
+    }
+
+    fn before_start(&self, step: &'a Step) -> Vec<Wait<'a>> {
+        let deploy = self.deploy;
+        let former = deploy.steps.values().filter(|other| self.takes_volume(step, other));
+        let names = deploy.target.depends_on(&step.name).iter().chain(former.map(|other| &other.name));
+        let names = names.chain(dependencies_of_sidecars(&deploy.target, &step.name));
+        let mut waits: Vec<Wait<'a>> = names.map(|name| (step, name)).collect();
+        if !matches!(deploy.kind, DeployKind::RunState { .. }) {
+            return waits;
+        }
+
+        // A migration doesn't run again, but the service behind it still needs the database.
+        let mut open: Vec<&WorkloadName> = waits.iter().map(|(_, name)| *name).collect();
+        let mut seen = BTreeSet::new();
+        while let Some(name) = open.pop() {
+            let Some(task) = deploy.steps.get(name).filter(|other| other.is_task && seen.insert(name)) else {
+                continue;
+            };
+            open.extend(deploy.target.depends_on(name));
+            waits.extend(deploy.target.depends_on(name).iter().map(|needed| (task, needed)));
+        }
+        waits
+    }
+
+    fn before_stop(&self, step: &'a Step) -> Vec<Wait<'a>> {
+        let steps = &self.deploy.steps;
+        // Its successor waits for it.
+        if steps.values().any(|other| self.takes_volume(other, step)) {
+            return vec![];
+        }
+        let dependents = self.dependents(&step.name);
+        let comes_first = |other: &&Step| {
+            if other.change == step.change {
+                other.is_stop() && dependents.contains(&other.name)
+            } else {
+                // Services that have left the config stop last, when no other can still use them.
+                step.change == Change::Remove
+            }
+        };
+        steps.values().filter(comes_first).map(|other| (step, &other.name)).collect()
+    }
+
+    /// Returns the workloads that need this one, also indirectly. Those that it needs in turn stop together with it.
+    fn dependents(&self, name: &'a WorkloadName) -> BTreeSet<&'a WorkloadName> {
+        let project = self.facts.cluster.projects.get(&self.deploy.project);
+        let mut edges = vec![];
+        for (own, service) in &self.deploy.before {
+            let needed = service.spec.depends_on.iter().chain(service.spec.container.network_owner());
+            edges.extend(needed.map(|needed| (own, needed)));
+        }
+        for (own, task) in project.into_iter().flat_map(|project| &project.tasks) {
+            edges.extend(task.spec.depends_on.iter().map(|needed| (own, needed)));
+        }
+
+        let dependencies = reachable(name, &edges);
+        let reversed: Vec<_> = edges.into_iter().map(|(own, needed)| (needed, own)).collect();
+        &reachable(name, &reversed) - &dependencies
+    }
+
+    /// Returns true if the step only stores a task for later runs. That comes last, so that a schedule doesn't run the
+    /// code of a release that failed.
+    fn is_deferred_task(&self, step: &Step) -> bool {
+        let is_needed = |name| self.deploy.target.depends_on(name).contains(&step.name);
+        step.is_task
+            && step.change == Change::Settings
+            && !self.deploy.before.is_empty()
+            && !self.deploy.steps.keys().any(is_needed)
+    }
+}
+
+/// Returns `start`, and each name to which a path of edges leads from it.
+fn reachable<'a>(
+    start: &'a WorkloadName,
+    edges: &[(&'a WorkloadName, &'a WorkloadName)],
+) -> BTreeSet<&'a WorkloadName> {
+    let mut found = BTreeSet::from([start]);
+    let mut open = vec![start];
+    while let Some(name) = open.pop() {
+        let next = edges.iter().filter(|(from, _)| *from == name).map(|(_, to)| *to);
+        open.extend(next.filter(|to| found.insert(to)));
+    }
+    found
+}
