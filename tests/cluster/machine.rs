@@ -315,7 +315,11 @@ impl TestNode {
     }
 
     pub(super) fn api(&self) -> Api {
-        Api::local(self.directory.path().join("mill.sock"))
+        Api::local(self.socket())
+    }
+
+    pub(super) fn socket(&self) -> PathBuf {
+        self.directory.path().join("mill.sock")
     }
 
     pub(super) fn actors(&self) -> Introspect {

@@ -1,0 +1,96 @@
+//! Runs random sequences of real commands against a node in this process, and compares the containers with a model.
+//!
+//! [`steps`] draws the clients, edits, commands and faults. [`model`] predicts their results, and [`checks`] holds the
+//! product to its promises (docs/reference/guarantees.md) after each command. A failing sequence is shrunk.
+//!
+//! `MILL_MODEL_SEEDS=100..200` runs other seeds.
+
+mod checks;
+mod gate;
+mod model;
+mod planted;
+mod steps;
+mod world;
+
+use std::ops::Range;
+use std::thread;
+
+use self::checks::{Checker, Violation};
+use self::steps::Step;
+use self::world::{Rewrite, World};
+
+/// The seeds of each run. Two tests share them, so that they run in parallel.
+const SEEDS: Range<u64> = 0..12;
+
+/// The stack of a program's main thread. An unoptimized command needs more than a test's thread has.
+const STACK_BYTES: usize = 8 << 20;
+
+#[test]
+fn commands_keep_their_promises_with_even_seeds() {
+    check_seeds(0);
+}
+
+#[test]
+fn commands_keep_their_promises_with_odd_seeds() {
+    check_seeds(1);
+}
+
+fn check_seeds(remainder: u64) {
+    let seeds = std::env::var("MILL_MODEL_SEEDS").map_or(SEEDS, |text| {
+        let (from, to) = text.split_once("..").expect("MILL_MODEL_SEEDS is FROM..TO");
+        from.parse().unwrap()..to.parse().unwrap()
+    });
+    let mut reports = vec![];
+    for seed in seeds.filter(|seed| seed % 2 == remainder) {
+        let steps = steps::draw(seed);
+        if let Err(violation) = run(&steps, world::unchanged) {
+            // Shrinking may take minutes.
+            eprintln!("seed {seed}, before shrinking: {violation}");
+            reports.push(format!("seed {seed}: {}", shrink(steps, violation)));
+        }
+    }
+    assert!(reports.is_empty(), "{}", reports.join("\n\n"));
+}
+
+/// Runs the steps in a new cluster, on paused time.
+fn run(steps: &[Step], rewrite: Rewrite) -> Result<(), Violation> {
+    let play = async || {
+        let mut checker = Checker::new(World::new(rewrite).await);
+        for step in steps {
+            checker.run(step).await?;
+        }
+        Ok(())
+    };
+    let on_paused_time = || {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build();
+        runtime.unwrap().block_on(Box::pin(play()))
+    };
+    thread::scope(|scope| {
+        thread::Builder::new()
+            .stack_size(STACK_BYTES)
+            .spawn_scoped(scope, on_paused_time)
+            .unwrap()
+            .join()
+            .unwrap()
+    })
+}
+
+/// Removes each step without which the same promise is still broken.
+fn shrink(mut steps: Vec<Step>, mut violation: Violation) -> Violation {
+    steps.truncate(violation.steps);
+    for index in (0..steps.len() - 1).rev() {
+        if index >= steps.len() {
+            continue;
+        }
+        let mut shorter = steps.clone();
+        shorter.remove(index);
+        if let Err(same) = run(&shorter, world::unchanged)
+            && same.promise == violation.promise
+        {
+            shorter.truncate(same.steps);
+            steps = shorter;
+            violation = same;
+        }
+    }
+    violation
+}
