@@ -6,19 +6,20 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use mill_e2e::bench::BENCHES;
+use mill_e2e::harness::rotation::Results;
 use mill_e2e::harness::runner::{self, Parallelism, Setup};
 use mill_e2e::harness::{Context as _, Failed, containerd, images, namespaces};
 use mill_e2e::scenarios::{
-    APPLICATIONS, CORE, FURTHER, NFS, ON_DOCKER, Scenario, ScenarioSetup, has_docker_compose, shard,
+    APPLICATIONS, CORE, FURTHER, NFS, ON_DOCKER, Scenario, ScenarioSetup, has_docker_compose,
 };
 
 const USAGE: &str = "\
 mill-e2e list
     the names of all scenarios
 mill-e2e run --mill FILE --apps FILE --folder DIR [--faulty FILE] [--older DIR] [--deb FILE] [--long] [--vm]
-             [--shard NUMBER | NAME… | all]
+             [--due | NAME… | all]
     runs the scenarios of these names, some at a time; without a name the core set;
-    --shard adds one shard of the other scenarios;
+    --due adds other scenarios: those that have failed, whose code has changed, or that passed longest ago;
     one that fails is run once more, alone;
     with --vm in a virtual machine: Debian's own kernel, control groups of version 2 alone
 mill-e2e bench …
@@ -53,7 +54,7 @@ fn main() -> ExitCode {
 fn list() -> Result<ExitCode, Failed> {
     for (heading, scenarios) in [
         ("core set:", CORE),
-        ("in shards:", FURTHER),
+        ("in turns:", FURTHER),
         ("real applications:", APPLICATIONS),
         ("on Docker:", ON_DOCKER),
     ] {
@@ -77,7 +78,7 @@ fn run(args: &[String], known: &[&'static [Scenario]], parallelism: Parallelism)
         folder: options.folder.or_fail("--folder DIR is missing")?,
         long: options.long,
     };
-    let mut scenarios: Vec<_> = options.shard.into_iter().flat_map(shard).collect();
+    let mut scenarios = if options.due { Results::read(&setup.folder)?.due() } else { vec![] };
     scenarios.extend(chosen(&options.names, known)?);
     if options.names.is_empty() || options.names == ["all"] {
         let lacks_requirement = |scenario: &mut &Scenario| match scenario.setup {
@@ -103,6 +104,7 @@ fn run(args: &[String], known: &[&'static [Scenario]], parallelism: Parallelism)
         true => runner::run_in_vm(&setup, &scenarios, &mut io::stdout())?,
         false => runner::run(&setup, &scenarios, parallelism, &mut io::stdout())?,
     };
+    Results::read(&setup.folder)?.record(&scenarios, &tally)?;
     for name in &tally.flaky {
         writeln!(io::stdout(), "flaky: {name} failed beside others and passed alone").or_fail("stdout")?;
     }
@@ -143,7 +145,7 @@ struct Options {
     deb: Option<PathBuf>,
     folder: Option<PathBuf>,
     registry: Option<SocketAddr>,
-    shard: Option<usize>,
+    due: bool,
     long: bool,
     vm: bool,
     names: Vec<String>,
@@ -165,15 +167,15 @@ impl Options {
                 "--deb" => options.deb = Some(absolute(value()?)?),
                 "--folder" => options.folder = Some(absolute(value()?)?),
                 "--registry" => options.registry = Some(value()?.parse().or_fail("--registry")?),
-                "--shard" => options.shard = Some(value()?.parse().or_fail("--shard")?),
+                "--due" => options.due = true,
                 "--long" => options.long = true,
                 "--vm" => options.vm = true,
                 name if !name.starts_with('-') => options.names.push(name.to_owned()),
                 unknown => return Err(Failed::because(format!("no option {unknown}; usage:\n{USAGE}"))),
             }
         }
-        if options.shard.is_some() && !options.names.is_empty() {
-            return Err(Failed::because("give either --shard or scenario names"));
+        if options.due && !options.names.is_empty() {
+            return Err(Failed::because("give either --due or scenario names"));
         }
         Ok(options)
     }

@@ -27,6 +27,7 @@ pub mod pressure;
 pub mod processes;
 pub mod raft_log;
 pub mod registry;
+pub mod rotation;
 pub mod runner;
 pub mod running;
 pub mod search;

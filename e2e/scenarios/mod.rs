@@ -164,7 +164,7 @@ pub const CORE: &[Scenario] = &[
     neighbours::NEIGHBOURS,
 ];
 
-/// Scenarios that take turns in CI: see [`shard`]. The longest ones come first, which spreads them over the shards.
+/// Scenarios that take turns in CI: see [`crate::harness::rotation`]. The longest ones come first.
 pub const FURTHER: &[Scenario] = &[
     over_ssh::OVER_SSH,
     random_kills::CONTAINERD,
@@ -225,26 +225,49 @@ pub const FURTHER: &[Scenario] = &[
     linearizable::LINEARIZABLE,
 ];
 
-/// Number of shards. One of them adds about two minutes to a run on two cores.
-const SHARDS: usize = 6;
-
-/// Returns one shard of [`FURTHER`]. Any number selects one.
-pub fn shard(number: usize) -> impl Iterator<Item = &'static Scenario> {
-    FURTHER.iter().skip(number % SHARDS).step_by(SHARDS)
-}
+/// Paths of the product, each with the scenarios that test it.
+pub const AREAS: &[(&[&str], &[Scenario])] = &[
+    (&["src/cli/machines/"], &[over_ssh::OVER_SSH]),
+    (
+        &["src/cli/project/", "src/compose/", "src/fsm/storage.rs"],
+        &[compose_data::ON_THREE, own_data::DIRECTORY, applications::STOCK],
+    ),
+    (
+        &["src/control/leader/", "src/scheduler/"],
+        &[hello::ROLLS, hello::REPLICAS, canaries::CANARIES, order::PROJECTS],
+    ),
+    (&["src/api/", "actors/http/"], &[api::DESCRIBED, refusals::REQUESTS]),
+    (
+        &["src/alloc/", "actors/agent/", "actors/alloc/", "src/drivers/containers/"],
+        &[random_kills::CONTAINERD, random_kills::DAEMON, killed_processes::OWN],
+    ),
+    (
+        &["src/drivers/datapath/", "actors/datapath/"],
+        &[private_network::ONE, private_network::MODES, private_network::CLIENT_RULES, mapped::PORTS],
+    ),
+    (
+        &["src/drivers/mesh/", "actors/mesh/", "src/gossip/"],
+        &[paths::PATHS, false_positives::DOUBTS, private_network::WITHOUT_MESH],
+    ),
+    (&["src/drivers/images/", "actors/images/"], &[bad_registries::FAULTS, progress::SLOW_REGISTRY]),
+    (
+        &["src/volume/", "src/drivers/volumes/", "actors/volumes/"],
+        &[volumes::POSTGRES, transfers::CRASHES, imports::REVERTED, cloud::CLOUD],
+    ),
+    (&["src/store/", "actors/backups/"], &[backups::ENLARGED]),
+    (
+        &["src/consensus/", "src/wal/", "actors/raft/"],
+        &[linearizable::LINEARIZABLE, membership::ALL_KILLED, disks::FULL],
+    ),
+    (&["src/edge/", "actors/plane/"], &[rolling::ROLLING, random_kills::PLANE]),
+    (&["actors/kit/"], &[every_actor::ACTORS]),
+];
 
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeSet;
 
     use super::*;
-
-    #[test]
-    fn consecutive_shards_contain_each_scenario_once() {
-        let names: Vec<&str> = (100..100 + SHARDS).flat_map(shard).map(|scenario| scenario.name).collect();
-        assert_eq!(names.len(), FURTHER.len());
-        assert!(FURTHER.iter().all(|scenario| names.contains(&scenario.name)));
-    }
 
     #[test]
     fn each_scenario_has_a_name_of_its_own() {

@@ -6,28 +6,45 @@ use std::path::{Path, PathBuf};
 use crate::shell::{CommandError, PathContext as _, Shell, say};
 use crate::workspace::Workspace;
 
-/// Released commits whose nodes work together with this version's during an upgrade.
-const RELEASES: [&str; 3] = ["2a6a27c", "071faa5", "570e751"];
+/// Released commits whose nodes work together with this version's during an upgrade, newest first.
+pub(crate) const RELEASES: [&str; 3] = ["2a6a27c", "071faa5", "570e751"];
 
 /// The log level with which the upgrade scenarios last passed. With any other level, `cargo prove` builds the releases and
 /// runs the scenarios. Update it afterwards, which saves a new machine those builds.
-const TESTED_LEVEL: u32 = 20;
+const TESTED_LEVEL: u32 = 21;
+
+/// The same for the wire schema, as `git rev-parse --short=12 HEAD:protos/mill` prints it. With any other, `cargo prove` runs
+/// the upgrade from the newest release.
+const TESTED_SCHEMA: &str = "11c68191d75f";
+
+const SCHEMA: &str = "protos/mill";
 
 /// Returns the directory that holds a binary `mill-COMMIT` for each release that has been built.
 pub(crate) fn directory(house: &Workspace) -> PathBuf {
     house.target.join("older")
 }
 
-pub(crate) fn has_level_changed(house: &Workspace) -> Result<bool, CommandError> {
+/// Returns the releases from which no upgrade to this log level and this schema has passed.
+pub(crate) fn untested(house: &Workspace) -> Result<&'static [&'static str], CommandError> {
     let path = house.top.join("src/fsm/level.rs");
     let source = fs::read_to_string(&path).about(&path)?;
-    Ok(!source.contains(&format!("pub const LEVEL: u32 = {TESTED_LEVEL};")))
+    // Without the history, no release can be built.
+    if house.commit("%h").is_none() {
+        return Ok(&[]);
+    }
+    if !source.contains(&format!("pub const LEVEL: u32 = {TESTED_LEVEL};")) {
+        return Ok(&RELEASES);
+    }
+    let tree = house.git().args(["rev-parse", &format!("HEAD:{SCHEMA}")]).read()?;
+    let edits = house.git().args(["status", "--porcelain", SCHEMA]).read()?;
+    let is_tested = tree.starts_with(TESTED_SCHEMA) && edits.trim().is_empty();
+    Ok(if is_tested { &[] } else { &RELEASES[..1] })
 }
 
 /// Builds the binaries that are missing.
-pub(crate) fn build(house: &Workspace) -> Result<(), CommandError> {
+pub(crate) fn build(house: &Workspace, releases: &[&str]) -> Result<(), CommandError> {
     let scratch = directory(house).join("build");
-    for commit in RELEASES {
+    for commit in releases {
         let binary = directory(house).join(format!("mill-{commit}"));
         if !binary.exists() {
             say(&format!("building release {commit} from the Git history"));

@@ -9,7 +9,7 @@ use crate::debian;
 use crate::dist;
 use crate::install;
 use crate::portable;
-use crate::previous_version;
+use crate::previous_version::{self, RELEASES};
 use crate::room;
 use crate::shell::{CommandError, Shell, say};
 use crate::tally::{Outcome, Tally, counted, whole};
@@ -46,12 +46,11 @@ pub(crate) fn prove(house: &Workspace) -> Result<ExitCode, CommandError> {
     static_checks(house, &mut tally);
     tally.step("tests", || tests(house));
     tally.step("simulation", || counted(sim(house).args(["--seeds", SEEDS, "--clusters", CLUSTERS])));
-    if previous_version::has_level_changed(house)? {
-        tally.step("old releases", || previous_version::build(house).map(|()| Outcome::passed()));
+    let releases = previous_version::untested(house)?;
+    if !releases.is_empty() {
+        tally.step("old releases", || previous_version::build(house, releases).map(|()| Outcome::passed()));
     }
-    tally.step("scenarios", || {
-        counted(runner(house, Profile::Dev, "run")?.args(["--shard", &shard(house).to_string()]))
-    });
+    tally.step("scenarios", || counted(runner(house, Profile::Dev, "run")?.args(["--due"])));
     tally.step("demo", || whole(demo(house)));
     Ok(code(tally.close(begun)))
 }
@@ -74,7 +73,7 @@ pub(crate) fn prove_long(house: &Workspace) -> Result<ExitCode, CommandError> {
         whole(doc.env("RUSTDOCFLAGS", "-D warnings"))
     });
     tally.step("advisories", || advisories(house));
-    tally.step("old releases", || previous_version::build(house).map(|()| Outcome::passed()));
+    tally.step("old releases", || previous_version::build(house, &RELEASES).map(|()| Outcome::passed()));
     tally.step("address sanitizer", || sanitized(house));
     tally.step("scenarios", || {
         install::for_peers()?;
@@ -95,11 +94,6 @@ pub(crate) fn check(house: &Workspace) -> Result<ExitCode, CommandError> {
     static_checks(house, &mut tally);
     tally.step("tidy", || counted(house.cargo().args(["test", "--test", "all", "tidy"]).args(SELECTION)));
     Ok(code(tally.close(begun)))
-}
-
-/// Chooses a shard of scenarios by the commit's hash, so that a run can be repeated.
-fn shard(house: &Workspace) -> usize {
-    house.commit("%h").and_then(|hash| usize::from_str_radix(&hash, 16).ok()).unwrap_or_default()
 }
 
 /// The tour, once more while it runs, and its end: with a network, a `/run` and a BPF file system of its own, so that it
@@ -197,7 +191,7 @@ pub(crate) fn scenarios(house: &Workspace, names: &[&str]) -> Result<ExitCode, C
     };
 
     if names.iter().any(|name| *name == "all" || name.starts_with("rolling_upgrade")) {
-        previous_version::build(house)?;
+        previous_version::build(house, &RELEASES)?;
     }
     deb::of_scenarios(house, profile)?;
     if names.contains(&"--vm") && suite.is_none() {
