@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use mill_control::leader::{DownNodes, explain, explain_spawn};
 use mill_drivers::disk::Crash;
 use mill_fsm::{Cluster, Command};
+use mill_model::limits::{HISTORY_KEPT, HISTORY_RECENT};
 use mill_model::spec::UpdateOrder;
 use mill_model::{AllocId, DeployId, NodeId, Phase, ProjectName, Timestamp, Workload};
 
@@ -348,5 +349,9 @@ fn disagreement(machine: &Machine, cluster: &Cluster) -> Option<String> {
 /// it.
 fn is_remembered(cluster: &Cluster, id: DeployId, project: &ProjectName) -> bool {
     let Some(project) = cluster.projects.get(project) else { return true };
-    cluster.deploys.contains_key(&id) || project.history.front().is_some_and(|oldest| id < oldest.deploy)
+    // A full history drops stops and starts before older releases, but keeps its newest entries.
+    let is_full = project.history.len() == HISTORY_KEPT;
+    let first_certain = if is_full { HISTORY_KEPT - HISTORY_RECENT } else { 0 };
+    cluster.deploys.contains_key(&id)
+        || project.history.get(first_certain).is_some_and(|past| id < past.deploy)
 }
