@@ -14,6 +14,7 @@ use super::image::{BuildArgs, PendingBuilds};
 use super::ui::{Colour, Terminal, Ui, count, image};
 use crate::escape;
 use crate::invocation::Invocation;
+use crate::project::{links, mounts};
 
 /// Preview a deploy without changing anything
 ///
@@ -38,6 +39,8 @@ pub(crate) async fn run(ui: &mut Ui<'_>, invocation: &Invocation, args: &PlanArg
     let mut deployment = args.file.read_for(&[], invocation).await?;
     deployment.draw_warnings(ui)?;
     deployment.require_state()?;
+    links::warn(ui, &deployment)?;
+    mounts::warn_of_undeployed(ui, &deployment)?;
     let api = invocation.api()?;
     let builds = PendingBuilds::find(&api, &mut deployment, &BuildArgs::default()).await?;
     let mut plan = api.plan(&deployment.request).await.map_err(|error| deployment.refused(error))?;
@@ -47,6 +50,7 @@ pub(crate) async fn run(ui: &mut Ui<'_>, invocation: &Invocation, args: &PlanArg
     let new = plan.warnings.iter().filter(|it| it.diagnostic.as_ref().is_none_or(|it| !drawn.contains(it)));
     super::follow::say_warnings(ui, &new.cloned().collect::<Vec<_>>())?;
     ui.answer_with_hints(&plan, render)?;
+    mounts::explain(ui, &deployment)?;
     if deployment.compose.as_ref().is_some_and(|project| project.conversion.keeps_mapped_mode) {
         ui.say(KEEPS_MAPPED_MODE)?;
     }

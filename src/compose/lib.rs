@@ -39,10 +39,13 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use mill_model::ProjectName;
 use mill_model::compose::DeployedProject;
+use mill_model::{ProjectName, Timestamp};
 
-pub use convert::{Build, Conversion, ConvertOptions, Secret, SecretOrigin, Seed};
+pub use convert::{
+    Build, Conversion, ConvertOptions, LocalMount, MountKind, MountReason, Secret, SecretOrigin, Seed,
+    Undeployed,
+};
 pub use docker_socket::DockerSocket;
 pub use domain::{DomainError, DomainRequest};
 pub use dotenv::quote_value;
@@ -66,6 +69,9 @@ pub trait Files {
 
     fn kind(&self, path: &Path) -> PathKind;
 
+    /// Returns true if a path exists below a directory, and no symbolic link in it leads out of that.
+    fn is_within(&self, path: &Path, directory: &Path) -> bool;
+
     /// Returns the size of a file or directory if it can travel with a deploy.
     fn portable_size(&self, path: &Path) -> Option<usize>;
 
@@ -74,6 +80,17 @@ pub trait Files {
 
     /// Lists the files of a path that can travel with a deploy: the file itself, or those below a directory.
     fn list(&self, path: &Path) -> Vec<LocalFile>;
+
+    /// Lists the files at or below a path that aren't empty, without reading them. Of a huge tree it may list only a part.
+    fn scan(&self, path: &Path, project: &Path) -> Vec<ScannedFile>;
+}
+
+#[derive(Debug, Clone)]
+pub struct ScannedFile {
+    pub path: PathBuf,
+    pub modified: Timestamp,
+    /// True if a `.gitignore` excludes the file.
+    pub is_ignored: bool,
 }
 
 /// A file of the project's machine.

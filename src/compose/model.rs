@@ -135,6 +135,11 @@ impl Model {
         self.environments.selected.as_ref()
     }
 
+    /// Returns true for production, and for a project without environments.
+    pub(crate) fn is_main_environment(&self) -> bool {
+        self.environment().is_none_or(|it| it.kind == EnvironmentKind::Main)
+    }
+
     /// The project of production, if another environment is selected.
     pub fn production(&self) -> Option<&ProjectName> {
         let selected = self.environment().filter(|it| it.kind != EnvironmentKind::Main)?;

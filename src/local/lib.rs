@@ -5,6 +5,7 @@
 pub mod backup_file;
 pub mod browser;
 pub mod builder;
+pub mod checkout;
 pub mod files;
 pub mod git;
 pub mod host;

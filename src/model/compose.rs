@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU16;
+use std::path::Path;
 use std::time::Duration;
 
 use schemars::JsonSchema;
@@ -105,6 +106,12 @@ pub struct DeployedProject {
     /// A number that changes with each new config, for the `preconditions` of a deploy. Absent until all nodes have Mill 0.3.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub revision: Option<DeployId>,
+    /// The time at which each named volume was created, or last got a copy of other data.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub volumes_filled_at: BTreeMap<VolumeName, Timestamp>,
+    /// True if the cluster has only one node.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_one_node: bool,
 }
 
 /// The storage and the secrets of a deployed service or task.
@@ -116,12 +123,15 @@ pub struct DeployedService {
     pub mounts: BTreeMap<String, String>,
     /// Names of secrets, by the environment variables whose whole value they are.
     pub secret_variables: BTreeMap<String, String>,
+    /// The paths in the container that have uploaded files or secrets.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub uploads: BTreeSet<String>,
 }
 
 impl DeployedProject {
     /// Returns true if the cluster has nothing of the project.
     pub fn is_empty(&self) -> bool {
-        *self == Self { revision: self.revision, ..Self::default() }
+        *self == Self { revision: self.revision, has_one_node: self.has_one_node, ..Self::default() }
     }
 
     /// Returns the mode of a service whose Compose file names none. One that runs in mapped mode stays so, and so does a project that
@@ -143,6 +153,13 @@ impl DeployedProject {
 
     pub fn has_secret(&self, name: &str) -> bool {
         SecretName::new(name).is_ok_and(|name| self.secrets.contains(&name))
+    }
+}
+
+impl DeployedService {
+    /// Returns true if a path in the container has uploaded files, however the path is spelled.
+    pub fn has_upload(&self, path: &str) -> bool {
+        self.uploads.iter().any(|upload| Path::new(upload) == Path::new(path))
     }
 }
 

@@ -30,6 +30,11 @@ pub fn of(cluster: &Cluster, project: &ProjectName, here: &NodeName) -> Deployed
         services: workloads().map(|(name, container, _)| (name.clone(), service(container))).collect(),
         volumes: named.iter().map(|(id, _)| id.name.clone()).collect(),
         volumes_elsewhere: elsewhere.map(|(id, _)| id.name.clone()).collect(),
+        volumes_filled_at: named
+            .iter()
+            .map(|(id, volume)| (id.name.clone(), volume.copied_at.unwrap_or(volume.created_at)))
+            .collect(),
+        has_one_node: cluster.nodes.len() == 1,
         anonymous_volumes: cluster
             .anonymous_volumes(project)
             .map(|(id, _, owner)| (id.name.clone(), owner.service.clone()))
@@ -82,7 +87,9 @@ fn service(container: &ContainerSpec) -> DeployedService {
             [Part::Secret(name)] => Some((variable.name.clone(), name.clone())),
             _ => None,
         });
+    let files = container.options.files.iter().map(|file| file.path.clone());
     DeployedService {
+        uploads: files.chain(container.secrets.iter().map(|secret| secret.path.clone())).collect(),
         volumes: container.persistent_volumes().map(|it| (it.path.clone(), it.name.clone())).collect(),
         mounts: container.options.mounts.iter().map(|it| (it.path.clone(), it.source.clone())).collect(),
         secret_variables: secret_variables.collect(),

@@ -4,7 +4,8 @@ use std::fs::{self, File};
 use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 
-use mill_compose::{Files, LocalFile, PathKind};
+use mill_compose::{Files, LocalFile, PathKind, ScannedFile};
+use mill_local::checkout::{self, CheckoutFile};
 use mill_local::image::LocalFiles;
 use mill_local::metadata::{mode, owner};
 use mill_model::limits::FILES_MAX;
@@ -47,6 +48,18 @@ impl Files for Disk {
             Some(LocalFile { name, content: content.0.to_vec(), mode: mode(&metadata) & 0o777, uid, gid })
         };
         attachments::read_one(path).into_iter().flatten().filter_map(file).collect()
+    }
+
+    fn scan(&self, path: &Path, project: &Path) -> Vec<ScannedFile> {
+        let convert =
+            |CheckoutFile { path, modified, is_ignored }| ScannedFile { path, modified, is_ignored };
+        checkout::files(path, project).into_iter().map(convert).collect()
+    }
+
+    fn is_within(&self, path: &Path, directory: &Path) -> bool {
+        directory
+            .canonicalize()
+            .is_ok_and(|root| path.canonicalize().is_ok_and(|real| real.starts_with(root)))
     }
 
     fn fits_in_image(&self, path: &Path) -> bool {

@@ -58,6 +58,8 @@ impl ComposeFiles {
         let is_undefined = model.environment().is_some_and(|it| it.kind == EnvironmentKind::Undefined);
         let api = invocation.api()?;
         if invocation.connection().is_on_node() && api.daemon().await?.state == DaemonState::Idle {
+            // `mill up` is about to create the cluster.
+            self.request.deployed.has_one_node = true;
             return Ok(true);
         }
         let Some(state) = api.project_state(&project).await? else { return Ok(false) };

@@ -16,7 +16,7 @@ use crate::error::CliError;
 use crate::exec::task_input::InputMode;
 use crate::exec::{terminal, variables};
 use crate::image::{BuildArgs, PendingBuilds};
-use crate::project::{UpOptions, mounts};
+use crate::project::{UpOptions, links, mounts};
 use crate::readiness::{self, Patience};
 use crate::ui::Ui;
 use crate::up::connect;
@@ -140,6 +140,8 @@ async fn begin(
     let api = connect(ui, target.invocation, false).await?;
     deployment.require_state()?;
     target.confirm_identity(ui, false).await?;
+    links::confirm(ui, &deployment, false)?;
+    mounts::warn_of_undeployed(ui, &deployment)?;
     let builds = PendingBuilds::find(&api, &mut deployment, &args.build.reusing_latest()).await?;
     builds.run(ui, &api, &mut deployment).await?;
     if !args.no_deps {

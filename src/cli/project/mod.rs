@@ -4,6 +4,7 @@
 
 pub(crate) mod down;
 mod exited;
+pub(crate) mod links;
 pub(crate) mod mounts;
 mod reload;
 pub(crate) mod rollback;

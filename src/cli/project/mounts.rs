@@ -1,12 +1,63 @@
-//! Creates the directories and the volumes that a Compose project's bind mounts need.
+//! Explains a Compose project's bind mounts, and creates the directories and the volumes that they need.
 
 use mill_api::Api;
+use mill_compose::{LocalMount, MountKind, Undeployed};
 use mill_model::spec::paths_overlap;
 
 use crate::config_file::Deployment;
 use crate::error::CliError;
+use crate::escape;
 use crate::exit::Exit;
 use crate::ui::Ui;
+
+/// Prints the kind of each mounted path of the project, with its reason.
+pub(crate) fn explain(ui: &mut Ui<'_>, deployment: &Deployment) -> Result<(), CliError> {
+    let mounts = local_mounts(deployment);
+    let Some(width) = mounts.iter().map(|mount| mount.source.chars().count()).max() else { return Ok(()) };
+    ui.say("mounts:")?;
+    for LocalMount { source, kind, reason, .. } in mounts {
+        let effect = match kind {
+            MountKind::Content => "uploaded with each deploy",
+            MountKind::Data => "copied once into a volume",
+            MountKind::Host => "mounted from the node",
+        };
+        ui.say(&format!("  {:width$}  {:7}  {effect}, because {reason}", escape::line(source), kind.word()))?;
+    }
+    Ok(())
+}
+
+/// Names the local files that don't reach the containers. Unlike the file's other warnings, each deploy repeats these.
+pub(crate) fn warn_of_undeployed(ui: &mut Ui<'_>, deployment: &Deployment) -> Result<(), CliError> {
+    for LocalMount { source, undeployed, .. } in local_mounts(deployment) {
+        let (message, otherwise) = match undeployed {
+            None => continue,
+            Some(Undeployed::Edit { file, volume }) => (
+                format!("{file} is newer than its volume, and isn't deployed"),
+                format!("`mill volume import {}/{volume} DIRECTORY` replaces the data", deployment.spec.name),
+            ),
+            Some(Undeployed::CopiedCode { file }) => (
+                format!("{file} looks like source code, and later deploys won't update it"),
+                "`kind: data` confirms that it is data".to_owned(),
+            ),
+            Some(Undeployed::CodeOnNode { file, directory }) => (
+                format!("{file} isn't deployed: the containers run the code in the node's {directory}"),
+                "`kind: host` confirms the node's directory".to_owned(),
+            ),
+        };
+        let hint = format!(
+            "to upload `{source}` with each deploy, give its mount `x-mill: {{kind: content}}`; {otherwise}"
+        );
+        ui.say(&format!("warning: {}\n   hint: {}", escape::line(&message), escape::line(&hint)))?;
+    }
+    Ok(())
+}
+
+/// Returns true if the kind of a path with source code is a guess, by which its edits aren't deployed.
+pub(super) fn may_freeze_code(deployment: &Deployment) -> bool {
+    local_mounts(deployment).iter().any(|it| {
+        matches!(it.undeployed, Some(Undeployed::CopiedCode { .. } | Undeployed::CodeOnNode { .. }))
+    })
+}
 
 pub(super) fn missing_directories(deployment: &Deployment) -> &[String] {
     deployment.compose.as_ref().map_or(&[], |project| &project.conversion.missing_directories)
@@ -32,4 +83,8 @@ pub(crate) async fn prepare(ui: &mut Ui<'_>, api: &Api, deployment: &Deployment)
         })?;
     }
     Ok(())
+}
+
+fn local_mounts(deployment: &Deployment) -> &[LocalMount] {
+    deployment.compose.as_ref().map_or(&[], |project| &project.conversion.local_mounts)
 }

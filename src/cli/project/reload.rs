@@ -4,6 +4,7 @@ use mill_api::deploys::DeployRequest;
 use mill_compose::SecretOrigin;
 use mill_model::Workload;
 
+use super::{links, mounts};
 use crate::compose::ComposeFiles;
 use crate::config_file::{Deployment, FileArgs};
 use crate::error::CliError;
@@ -22,9 +23,11 @@ pub(super) async fn prepare(
         None => return Ok(None),
         Some(Err(error)) => error.message,
         Some(Ok(deployment)) => {
+            mounts::warn_of_undeployed(ui, &deployment)?;
             let Some(mut deployment) = with_mounted_files(deployment, service) else { return Ok(None) };
             let api = invocation.api()?;
             let upload = async {
+                links::confirm(ui, &deployment, false)?;
                 PendingFiles::find(&api, &mut deployment).await?.upload(ui, &api, &mut deployment).await
             };
             match upload.await {

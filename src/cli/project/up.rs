@@ -9,7 +9,7 @@ use mill_local::git;
 use mill_model::Phase;
 use mill_model::limits::DEPLOYS_WAITING_MAX;
 
-use super::{UpOptions, exited, mounts};
+use super::{UpOptions, exited, links, mounts};
 use crate::compose::{deployed_spec, identity};
 use crate::config_file::{Deployment, FileArgs, Format};
 use crate::error::CliError;
@@ -86,6 +86,11 @@ impl Up<'_> {
         self.keep_orphans(ui, api, deployment).await?;
         if let Some(project) = &deployment.compose {
             identity::confirm(ui, &deployment.spec.name, &project.model, self.options.yes)?;
+        }
+        links::confirm(ui, deployment, self.options.yes)?;
+        mounts::warn_of_undeployed(ui, deployment)?;
+        if self.asks(ui) && mounts::may_freeze_code(deployment) {
+            ui.confirm("Deploy anyway?", false)?;
         }
         add_commit_and_revision(api, deployment).await?;
         let build = if self.is_compose() { self.options.build.reusing_latest() } else { self.options.build };

@@ -46,8 +46,8 @@ pub(crate) struct UpOptions {
     #[arg(long, value_name = "SECONDS")]
     wait_timeout: Option<u32>,
 
-    /// Don't prompt before creating a cluster, changing a secret, detaching data, or changing a project deployed from
-    /// another directory
+    /// Don't prompt before creating a cluster, changing a secret, detaching data, uploading a linked file from outside of
+    /// the project, or changing a project deployed from another directory
     #[arg(short, long)]
     pub(crate) yes: bool,
 }

@@ -18,9 +18,6 @@ use crate::{PathKind, paths};
 /// Characters of a name that come from the path. The rest is for its prefix and its checksum.
 const PATH_CHARS_MAX: usize = 24;
 
-/// Bytes at the start of a file that show whether it is text.
-const HEAD_BYTES: usize = 4096;
-
 /// A file or directory of the client whose volume doesn't exist yet.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Seed {
@@ -34,10 +31,10 @@ pub struct Seed {
 
 /// A volume that stands in for a path of the client.
 pub(super) struct LocalVolume<'p> {
-    name: VolumeName,
+    pub(super) name: VolumeName,
     root: &'p Path,
     /// True if `root` is a file, which the volume holds under its own name.
-    is_file: bool,
+    pub(super) is_file: bool,
 }
 
 impl Converter<'_> {
@@ -50,28 +47,20 @@ impl Converter<'_> {
     }
 
     /// Returns a volume for the outermost written directory around this path, or else for the path itself.
-    pub(super) fn new_local_volume<'p>(&self, source: &'p str, kind: PathKind) -> Option<LocalVolume<'p>> {
+    pub(super) fn new_local_volume<'p>(&self, source: &'p str) -> Option<LocalVolume<'p>> {
         let source = Path::new(source);
-        let is_written =
-            |volume: &LocalVolume<'_>| self.written_directories.iter().any(|it| Path::new(it) == volume.root);
+        let is_written = |volume: &LocalVolume<'_>| {
+            self.usage.written_directories.iter().any(|it| Path::new(it) == volume.root)
+        };
         let outermost =
             source.ancestors().map_while(|path| self.local_volume(path, false)).filter(is_written).last();
-        outermost
-            .or_else(|| self.local_volume(source, kind == PathKind::File))
-            .filter(|_| kind != PathKind::Other)
+        outermost.or_else(|| self.local_volume(source, self.options.files.kind(source) == PathKind::File))
     }
 
-    /// Returns true for a file that is empty or binary, such as a database. Its program is expected to write it.
-    pub(super) fn is_data_file(&self, source: &str) -> bool {
-        let head = self.options.files.read(Path::new(source), HEAD_BYTES);
-        head.is_ok_and(|head| head.is_empty() || head.contains(&0))
-    }
-
-    /// Returns true if production mounts this file, so that even text may be its data. An environment that is deployed
-    /// with a copy keeps that.
-    pub(super) fn is_written_by_production(&self, source: &str) -> bool {
-        self.model.deployed.services.is_empty()
-            && self.model.production_paths.iter().any(|path| path == Path::new(source))
+    /// Returns true if the volume's source may be production's live data.
+    pub(super) fn is_withheld(&self, volume: &LocalVolume<'_>) -> bool {
+        self.options.files.kind(volume.root) != PathKind::Missing
+            && self.model.production_paths.iter().any(|path| paths_overlap(path, volume.root))
     }
 
     /// Returns the line that mounts a path from its volume.
@@ -82,26 +71,15 @@ impl Converter<'_> {
         volume: &LocalVolume<'_>,
     ) -> Option<Line> {
         let LocalVolume { name, root, is_file } = volume;
-        if self.options.files.kind(root) != PathKind::Missing {
-            let is_withheld = self.model.production_paths.iter().any(|path| paths_overlap(path, root));
-            if is_withheld {
-                self.report_withheld(mount, volume);
-            } else if self.options.files.portable_size(root) != Some(0)
-                && !(*is_file && self.is_data_file(mount.source))
-            {
-                self.report_copy(mount, volume);
-            }
-            if !self.model.deployed.volumes.contains(name)
-                && self.seeds.iter().all(|seed| seed.volume != *name)
-            {
-                let service = names::of(workload.name).parse().ok()?;
-                self.seeds.push(Seed {
-                    volume: name.clone(),
-                    source: root.to_path_buf(),
-                    service,
-                    is_withheld,
-                });
-            }
+        let is_new =
+            !self.model.deployed.volumes.contains(name) && self.seeds.iter().all(|it| it.volume != *name);
+        if is_new && self.options.files.kind(root) != PathKind::Missing {
+            self.seeds.push(Seed {
+                volume: name.clone(),
+                source: root.to_path_buf(),
+                service: names::of(workload.name).parse().ok()?,
+                is_withheld: self.is_withheld(volume),
+            });
         }
         let top = if *is_file { root.parent()? } else { root };
         let subpath = paths::to_text(Path::new(mount.source).strip_prefix(top).ok()?);
@@ -117,9 +95,8 @@ impl Converter<'_> {
         format!("{}/{}", self.model.project().map(|name| name.to_string()).unwrap_or_default(), volume.name)
     }
 
-    fn report_withheld(&mut self, mount: Mount<'_>, volume: &LocalVolume<'_>) {
-        let message =
-            format!("{} isn't copied to this environment", quote(&self.report.name_of(volume.root)));
+    pub(super) fn report_withheld(&mut self, mount: Mount<'_>, volume: &LocalVolume<'_>) {
+        let message = format!("{} isn't copied to this environment", quote(&self.shown(volume.root)));
         let remedy = match mount.is_read_only {
             true => "mount only directories that hold no data",
             false => "if no container writes there, add `:ro`",
@@ -131,8 +108,8 @@ impl Converter<'_> {
         self.warning(differs(mount.origin, message).because("it may hold production's live data").hint(hint));
     }
 
-    fn report_copy(&mut self, mount: Mount<'_>, volume: &LocalVolume<'_>) {
-        let shown = self.report.name_of(volume.root);
+    pub(super) fn report_copy(&mut self, mount: Mount<'_>, volume: &LocalVolume<'_>) {
+        let shown = self.shown(volume.root);
         let id = self.id_of(volume);
         let problem =
             differs(mount.origin, format!("{} is copied only once, into the volume {id}", quote(&shown)));

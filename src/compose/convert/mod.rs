@@ -24,7 +24,8 @@ mod service;
 mod stored_secrets;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::rc::Rc;
 
 use mill_config::authoring::{RawDiagnostic, Span, likeness, quote, text};
 use mill_config::{Code, Diagnostic, Source};
@@ -36,13 +37,15 @@ use mill_model::names::VolumeName;
 use mill_model::spec::{Lifecycle, NetworkMode};
 use mill_model::{SecretName, WorkloadName};
 
+use self::binds::PathUsage;
+pub use self::binds::{LocalMount, MountKind, MountReason, Undeployed};
 pub use self::build::Build;
 pub use self::local_data::Seed;
 use self::page::{Line, Page};
 pub use self::secrets::{Secret, SecretOrigin};
 use crate::report::{Findings, Report};
 use crate::tree::Node;
-use crate::{EnvironmentKind, Files, Model};
+use crate::{Files, Model, ScannedFile};
 
 #[derive(Clone, Copy)]
 pub struct ConvertOptions<'a> {
@@ -68,6 +71,10 @@ pub struct Conversion {
     pub missing_directories: Vec<String>,
     /// The paths of this machine that must be copied into volumes before the deploy.
     pub seeds: Vec<Seed>,
+    /// The mounted paths of the project, each with its kind.
+    pub local_mounts: Vec<LocalMount>,
+    /// The paths of this machine whose files are part of the request, as files or as secrets.
+    pub small_files: BTreeSet<PathBuf>,
     /// The `from` of each `file` that must be uploaded as an image.
     pub large_files: BTreeSet<String>,
     /// The external volumes that the cluster lacks: Mill's names, by those in the file.
@@ -98,8 +105,11 @@ struct Converter<'a> {
     /// The names of volumes in Mill, by their keys.
     volume_names: BTreeMap<&'a str, VolumeName>,
     shared_volumes: BTreeSet<&'a str>,
-    written_directories: BTreeSet<&'a str>,
-    written_files: BTreeMap<&'a str, bool>,
+    usage: PathUsage<'a>,
+    /// The files of each mounted path, which several services may share.
+    scans: BTreeMap<PathBuf, Rc<[ScannedFile]>>,
+    local_mounts: Vec<LocalMount>,
+    small_files: BTreeSet<PathBuf>,
     /// The names of the directories that are backed up, by their sources.
     directory_names: BTreeMap<&'a str, String>,
     file_bytes_left: usize,
@@ -129,9 +139,9 @@ impl Model {
     /// Writes the project as a config file. Its findings say whether it can be deployed.
     pub fn convert(&self, options: ConvertOptions<'_>) -> Conversion {
         // A directory of this machine would be shared with the main environment, so the others get volumes.
-        let is_main = self.environment().is_none_or(|it| it.kind == EnvironmentKind::Main);
-        let options = ConvertOptions { is_on_node: options.is_on_node && is_main, ..options };
-        let written_directories = binds::written_directories(self, options.files);
+        let options =
+            ConvertOptions { is_on_node: options.is_on_node && self.is_main_environment(), ..options };
+        let usage = PathUsage::of(self, options.files);
         let mut converter = Converter {
             model: self,
             options,
@@ -142,9 +152,11 @@ impl Model {
             volume_spellings: BTreeMap::new(),
             volume_names: self.volume_names(),
             shared_volumes: mounts::shared_volumes(self),
-            directory_names: directories::names(self, options.files, &written_directories),
-            written_directories,
-            written_files: binds::written_files(self, options.files),
+            directory_names: directories::names(self, options.files, &usage.written_directories),
+            usage,
+            scans: BTreeMap::new(),
+            local_mounts: vec![],
+            small_files: BTreeSet::new(),
             file_bytes_left: FILES_BYTES_MAX,
             travelling: BTreeMap::new(),
             missing_directories: vec![],
@@ -158,32 +170,23 @@ impl Model {
         let page = converter.project();
         converter.report_stored_secrets(&page);
         converter.add_unselected_builds();
-        let Converter {
-            report,
-            secrets,
-            builds,
-            missing_directories,
-            seeds,
-            large_files,
-            missing_volumes,
-            domains,
-            ..
-        } = converter;
         let kept = self.left_out.keys().filter_map(|name| likeness(name)?.parse().ok()).collect();
         let mut conversion = Conversion {
             source: page.text,
             origins: page.origins,
-            secrets,
             kept,
-            builds,
-            missing_directories,
-            seeds,
-            large_files,
-            missing_volumes,
-            domains,
+            secrets: converter.secrets,
+            builds: converter.builds,
+            missing_directories: converter.missing_directories,
+            seeds: converter.seeds,
+            local_mounts: converter.local_mounts,
+            small_files: converter.small_files,
+            large_files: converter.large_files,
+            missing_volumes: converter.missing_volumes,
+            domains: converter.domains,
             keeps_mapped_mode: networks::keeps_mapped_mode(self),
             keeps_strict_lifecycle: lifecycle::keeps_strict(self),
-            report,
+            report: converter.report,
         };
         conversion.check();
         conversion

@@ -24,9 +24,9 @@ pub(super) struct Mount<'a> {
     /// True if a missing source of a bind mount isn't created.
     pub(super) must_exist: bool,
     /// True if the volume stays without the image's files.
-    is_left_empty: bool,
+    pub(super) is_left_empty: bool,
     /// The part of a named volume that is mounted. Empty for all of it.
-    subpath: &'a str,
+    pub(super) subpath: &'a str,
     pub(super) origin: Span,
 }
 
@@ -73,6 +73,7 @@ impl<'a> Converter<'a> {
                 subpath: node.text_at("volume.subpath"),
                 origin: node.span,
             };
+            self.check_declared_kind(node);
             let is_covered = Path::new(target).ancestors().skip(1).any(|above| targets.contains(above));
             let line = match node.get("type").map_or("volume", Node::text) {
                 "bind" => self.bind(workload, mount, node.is_set(RELATIVE)),

@@ -215,6 +215,7 @@ pub(crate) const KEYS: &[Key] = keys! {
         "x-mill" Map(No), SAME;
     }
     "services.volumes.x-mill" {
+        "kind" Choice(&["content", "data", "host"]), Honoured("`content`, `data` or `host`, for a relative path. See [Project files and directories](../guides/mounts.md).");
         "backup" Any, Honoured("Backup schedule of a writable bind mount, with the fields of `backup` in a config file. With it, a directory outside of the project's is backed up too.");
     }
     "services.volumes.bind" {

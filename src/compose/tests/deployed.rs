@@ -68,22 +68,6 @@ fn client_directory_becomes_a_volume_that_is_seeded_once_and_stays_on_the_node()
 }
 
 #[test]
-fn mounted_file_is_writable_unless_that_would_hide_edits_or_pin_the_service() {
-    for (keys, content, is_on_node, expected) in [
-        ("", "text", true, "mount \""),
-        ("", "text", false, "file \""),
-        ("", "", false, "volume \"file-state-"),
-        ("", "SQLite\0", false, "volume \"file-state-"),
-        ("scale: 2", "text", true, "file \""),
-        ("x-mill: {lifecycle: strict}", "", true, "file \""),
-    ] {
-        let project = Project::web(&format!("volumes: ['./state:/state']\n{keys}")).file("state", content);
-        let source = project.convert(is_on_node).unwrap().source;
-        assert!(source.contains(expected), "{keys}, {content:?}, {is_on_node}: {source}");
-    }
-}
-
-#[test]
 fn large_directory_is_uploaded_again_after_a_deploy_that_lacked_it() {
     let project = || Project::web("volumes: ['./data:/site:ro']");
     assert!(project().convert(false).unwrap().source.contains("local-data-d872e2"));

@@ -7,6 +7,7 @@ mod document;
 mod domains;
 mod environments;
 mod imports;
+mod mount_kinds;
 mod networks;
 mod properties;
 mod proxies;
@@ -16,11 +17,15 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use mill_model::Timestamp;
 use serde_json::Value;
 
-use crate::{Conversion, ConvertOptions, Files, Findings, Model, PathKind, Request};
+use crate::{Conversion, ConvertOptions, Files, Findings, Model, PathKind, Request, ScannedFile};
 
 const HOME: &str = "/srv/shop";
+
+/// The time at which all files were last changed.
+const MODIFIED: Timestamp = Timestamp(1000);
 
 #[derive(Default)]
 struct Project {
@@ -50,8 +55,22 @@ impl Files for Project {
         self.files.iter().filter_map(file).collect()
     }
 
+    fn scan(&self, path: &Path, _: &Path) -> Vec<ScannedFile> {
+        let below = self.files.iter().filter(|(file, content)| file.starts_with(path) && !content.is_empty());
+        let describe = |(file, _): (&PathBuf, _)| ScannedFile {
+            path: file.clone(),
+            modified: MODIFIED,
+            is_ignored: file.iter().any(|name| name == "ignored"),
+        };
+        below.map(describe).collect()
+    }
+
+    fn is_within(&self, path: &Path, directory: &Path) -> bool {
+        path.starts_with(directory) && self.kind(path) != PathKind::Missing
+    }
+
     fn fits_in_image(&self, path: &Path) -> bool {
-        !path.ends_with("huge")
+        !path.ends_with("huge") && self.kind(path) != PathKind::Missing
     }
 
     fn portable_size(&self, path: &Path) -> Option<usize> {

@@ -1,0 +1,106 @@
+//! Finds out how a project's services use its files and directories. Services that aren't selected count too, so that the
+//! result doesn't depend on the selection.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+
+use mill_model::spec::Lifecycle;
+
+use super::classify::{Access, MountKind};
+use crate::convert::{lifecycle, service};
+use crate::model::deployed_service;
+use crate::normalize::RELATIVE;
+use crate::tree::Node;
+use crate::{Files, Model, PathKind};
+
+/// All keys are the absolute sources of bind mounts.
+#[derive(Default)]
+pub(in crate::convert) struct PathUsage<'a> {
+    pub(in crate::convert) written_directories: BTreeSet<&'a str>,
+    /// The files that a single container may write.
+    writable_files: BTreeMap<&'a str, Access>,
+    declared: BTreeMap<&'a Path, MountKind>,
+    /// The sources that a deployed service has as content.
+    pub(super) uploaded: BTreeSet<&'a str>,
+}
+
+impl<'a> PathUsage<'a> {
+    pub(in crate::convert) fn of(model: &'a Model, files: &dyn Files) -> Self {
+        let binds =
+            |service: &'a Node| service.items("volumes").iter().filter(|it| it.text_at("type") == "bind");
+        let mut usage = Self::default();
+        for mount in model.all_services().flat_map(|(_, service)| binds(service)) {
+            usage
+                .declared
+                .extend(declared_kind(mount).map(|kind| (Path::new(mount.text_at("source")), kind)));
+        }
+
+        for (name, service) in model.all_services() {
+            let deployed = deployed_service(&model.deployed, name);
+            let is_single = lifecycle::of(model, name, service) == Lifecycle::Docker
+                && has_one_replica(service)
+                && !is_placed(service)
+                && !service::overlaps_versions(service);
+            for mount in binds(service) {
+                let source = mount.text_at("source");
+                if deployed.is_some_and(|it| it.has_upload(mount.text_at("target"))) {
+                    usage.uploaded.insert(source);
+                }
+                let is_own = mount.is_set(RELATIVE) || Path::new(source).starts_with(&model.directory);
+                if !is_own || mount.is_set("read_only") || usage.declared(source) == Some(MountKind::Content)
+                {
+                    continue;
+                }
+                if files.kind(Path::new(source)) != PathKind::File {
+                    usage.written_directories.insert(source);
+                } else if is_single && mount.is_set(RELATIVE) {
+                    let access = usage.writable_files.entry(source).or_insert(Access::UnmarkedFile);
+                    // `rw` sets the key to false.
+                    if mount.get("read_only").is_some() {
+                        *access = Access::Written;
+                    }
+                }
+            }
+        }
+        usage
+    }
+
+    /// Returns the kind that `x-mill` gives a path. A path below data is part of that data.
+    pub(super) fn declared(&self, source: &str) -> Option<MountKind> {
+        let source = Path::new(source);
+        let above = source.ancestors().find_map(|path| self.declared.get(path));
+        self.declared.get(source).or(above.filter(|kind| **kind == MountKind::Data)).copied()
+    }
+
+    pub(super) fn access(&self, source: &str, kind: PathKind, is_read_only: bool) -> Access {
+        let written = || self.written_directories.iter().map(Path::new);
+        if written().any(|directory| Path::new(source).starts_with(directory)) {
+            Access::Written
+        } else if let Some(access) = self.writable_files.get(source) {
+            *access
+        } else if !is_read_only {
+            if kind == PathKind::File { Access::SharedFile } else { Access::Written }
+        } else if written().any(|directory| directory.starts_with(source)) {
+            Access::AboveWritten
+        } else {
+            Access::ReadOnly
+        }
+    }
+}
+
+pub(super) fn declared_kind(mount: &Node) -> Option<MountKind> {
+    MountKind::from_word(mount.text_at("x-mill.kind"))
+}
+
+pub(super) fn has_one_replica(service: &Node) -> bool {
+    ["scale", "deploy.replicas", "x-mill.replicas"]
+        .iter()
+        .all(|key| matches!(service.text_at(key), "" | "0" | "1"))
+}
+
+/// Returns true if the file chooses the service's nodes.
+pub(super) fn is_placed(service: &Node) -> bool {
+    service.text_at("deploy.mode") == "global"
+        || service.text_at("x-mill.replicas") == "per-node"
+        || ["deploy.placement", "x-mill.node", "x-mill.place"].iter().any(|key| service.get(key).is_some())
+}
