@@ -11,6 +11,7 @@
 mod clean_up;
 mod prefetch;
 mod session;
+mod shutdown;
 #[cfg(test)]
 mod tests;
 
@@ -106,6 +107,8 @@ pub enum Msg {
     },
     /// A standby node or an operator has confirmed a volume.
     VolumeConfirmed,
+    /// The machine shuts down: stop all containers, and reply when they are gone.
+    Halt(Reply<()>),
     /// Look for what nothing uses.
     Sweep,
     Swept(Result<clean_up::LocalAllocs, TaskPanicked>),
@@ -141,6 +144,8 @@ pub struct Agent<D> {
     failed_looks: u32,
     deeds: Vec<TaskHandle>,
     withdraw: Withdraw,
+    /// Present once the machine shuts down.
+    shutdown: Option<TaskHandle>,
 }
 
 impl<D: Drivers> Actor for Agent<D> {
@@ -174,6 +179,7 @@ impl<D: Drivers> Actor for Agent<D> {
             failed_looks: 0,
             deeds: vec![],
             withdraw: args.withdraw,
+            shutdown: None,
         };
         state.restore(ctx).await?;
         ctx.watch(state.home.confirmations.without_leader(), || Msg::VolumeConfirmed);
@@ -200,6 +206,7 @@ impl<D: Drivers> Actor for Agent<D> {
             Msg::Fetched { errand, result } => self.fetched(ctx, errand, result?)?,
             Msg::FetchAgain { errand } => self.fetch_again(ctx, errand)?,
             Msg::VolumeConfirmed => self.start_confirmed(ctx)?,
+            Msg::Halt(reply) => self.halt(ctx, reply),
             Msg::Sweep => self.clean_up(ctx),
             Msg::Swept(found) => self.swept(ctx, found?),
             Msg::Done(done) => done?,

@@ -79,6 +79,9 @@ impl<D: Drivers> Agent<D> {
         alloc: &AllocId,
         record: Option<AllocStatus>,
     ) -> Result<(), Crash> {
+        if self.shutdown.is_some() {
+            self.tell(alloc, alloc::Msg::Halt(None));
+        }
         let effects = self.node.alloc_started(alloc, record);
         self.send(ctx);
         self.carry_out(ctx, effects)

@@ -59,6 +59,10 @@ const LOOKS_UNTOLD: u32 = 3;
 pub enum Msg {
     /// Stop it for good.
     Stop,
+    /// See [`Input::Withdraw`]. The reply is the revision of the alloc's status.
+    Withdraw(Reply<u64>),
+    /// See [`Input::Halt`]. The same reply comes when the container is gone.
+    Halt(Option<Reply<u64>>),
     /// Replaces the time from the stop signal to SIGKILL.
     SetGrace(Duration),
     /// Status of the alloc that was reported elsewhere.
@@ -132,6 +136,8 @@ pub struct Alloc<D> {
     removals: BTreeMap<Incarnation, TaskHandle>,
     /// Reply to the task that waits for permission to start the created container.
     go: Option<Reply<Result<(), Failure>>>,
+    /// Reply to the shutdown that waits for the container's end.
+    halted: Option<Reply<u64>>,
     /// Ends the wait of a start that isn't wanted any more.
     stopping: CancellationToken,
     /// True if the alloc is from an earlier daemon and wasn't found running. Its volumes may have failed over since.
@@ -157,6 +163,7 @@ impl<D: Drivers> Actor for Alloc<D> {
             tasks: BTreeMap::new(),
             removals: BTreeMap::new(),
             go: None,
+            halted: None,
             stopping: CancellationToken::new(),
             was_down: is_recorded,
             looked: 0,
@@ -174,6 +181,15 @@ impl<D: Drivers> Actor for Alloc<D> {
     async fn handle(&mut self, ctx: &ActorContext<Self>, msg: Msg) -> Result<(), Crash> {
         match msg {
             Msg::Stop => self.take(ctx, Input::Stop).await,
+            Msg::Withdraw(reply) => {
+                self.take(ctx, Input::Withdraw).await?;
+                reply.send(self.life.status().revision);
+                Ok(())
+            }
+            Msg::Halt(reply) => {
+                self.halted = reply.or(self.halted.take());
+                self.take(ctx, Input::Halt).await
+            }
             Msg::SetGrace(grace) => self.take(ctx, Input::SetGrace(grace)).await,
             Msg::Heard(heard) => {
                 self.take(ctx, Input::Heard(heard)).await?;
@@ -314,6 +330,11 @@ impl<D: Drivers> Alloc<D> {
         while let Some(next) = input.take() {
             let effects = self.life.step(self.home.drivers.clock().now(), next);
             input = self.run_effects(ctx, effects).await?;
+        }
+        if self.life.is_halted()
+            && let Some(reply) = self.halted.take()
+        {
+            reply.send(self.life.status().revision);
         }
         if self.life.is_over() {
             self.agent.tell(agent::Msg::Over { alloc: self.alloc().clone() })?;

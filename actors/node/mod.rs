@@ -39,6 +39,7 @@ use strum::IntoStaticStr;
 use tokio::sync::watch;
 use tracing::{info, warn};
 
+use crate::agent;
 use crate::backups::BackupPlan;
 use crate::containerd::Containerd;
 use crate::http::InternodeListener;
@@ -88,6 +89,8 @@ pub enum Msg {
     Changed,
     /// Have another node lead, if this one does.
     HandOver,
+    /// The machine shuts down: stop all containers, and reply when they are gone.
+    Halt(Reply<()>),
     /// Nothing of what the cluster had run here is left.
     Emptied(Result<(), TaskPanicked>),
 }
@@ -231,6 +234,10 @@ impl<O: NodeDrivers> Actor for Node<O> {
             Msg::HandOver => {
                 self.member.iter().try_for_each(|member| member.raft.tell(raft::Msg::HandOver))?;
             }
+            Msg::Halt(reply) => match &self.member {
+                Some(member) => member.agent.tell(agent::Msg::Halt(reply))?,
+                None => reply.send(()),
+            },
             Msg::Emptied(emptied) => {
                 emptied?;
                 self.reset_identity(ctx)?;

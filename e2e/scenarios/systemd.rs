@@ -262,9 +262,10 @@ fn whole_first_run(site: &Site<'_>) -> Result<(), Failed> {
 const LAST_WORDS: &str = r#"project "last"
 service "words" {
     image "IMAGE"
-    command "sh" "-c" "trap 'sleep 1; echo farewell > /data/said; exit 0' USR1; while :; do sleep 0.1; done"
+    command "sh" "-c" "trap 'sleep 1; echo farewell >> /data/said; exit 0' USR1; while :; do sleep 0.1; done"
     restart "on-failure"
     volume "data" path="/data"
+    pre-stop "sh" "-c" "echo hook > /data/said"
     stop signal="SIGUSR1" drain="0s"
 }
 "#;
@@ -278,10 +279,14 @@ fn rebooted(site: &mut Site<'_>) -> Result<(), Failed> {
     until("the node has seen the reboot", BACK_WITHIN, || {
         Ok(PollResult::at(programs().len() == 3, programs()))
     })?;
-    until("it had its own signal and its grace, and its exit isn't taken for its end", BACK_WITHIN, || {
-        let said = site.node.run(&["mill", "exec", "last/words", "--", "cat", "/data/said"])?;
-        Ok(PollResult::at(said.out == "farewell\n", said))
-    })?;
+    until(
+        "it had its hook, its signal and its grace, and its exit isn't taken for its end",
+        BACK_WITHIN,
+        || {
+            let said = site.node.run(&["mill", "exec", "last/words", "--", "cat", "/data/said"])?;
+            Ok(PollResult::at(said.out == "hook\nfarewell\n", said))
+        },
+    )?;
     site.node.ok(&["mill", "undeploy", "last", "--yes"])?;
     site.settled()?;
     for address in site.endpoints()? {

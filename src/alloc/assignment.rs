@@ -172,6 +172,8 @@ impl Assignment {
 
     /// Returns true if a replica isn't restarted after this failure, which follows `earlier` ones.
     pub(crate) fn is_last_failure(&self, failure: &Failure, earlier: u32) -> bool {
-        failure.is_crash() && self.container.options.max_restarts.is_some_and(|most| earlier >= most)
+        let Some(most) = self.container.options.max_restarts else { return false };
+        // A reboot uses up no restart.
+        failure.is_crash() && earlier >= most || *failure == Failure::NodeDown && most == 0
     }
 }

@@ -238,7 +238,8 @@ enum Command {
     Plane(PlaneArgs),
     /// Stop this machine's containers and unmount its volumes
     ///
-    /// systemd runs this command at shutdown. Containers stop in parallel, each with its stop signal and grace period.
+    /// systemd runs this command at shutdown, after the daemon has stopped the containers. Any that still run stop in
+    /// parallel, each with its stop signal and grace period.
     /// Stop the daemon first; it restarts the services when it next starts. Accepts the same settings as `mill daemon`.
     Halt(Box<DaemonArgs>),
     Doctor(doctor::DoctorArgs),

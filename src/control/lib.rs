@@ -20,5 +20,6 @@ pub mod restore;
 pub mod rotation;
 pub mod services;
 pub mod steady_clock;
+pub mod stop_order;
 pub mod takeover;
 pub mod verdict;

@@ -197,8 +197,8 @@ impl FailureKind {
             ),
             Self::NodeDown => Advice::mend(
                 "the node went down while the container was running; a task may or may not have finished",
-                "services need no action. Run a task again if it is safe to run twice; if the node returns, the old \
-                 container is stopped",
+                "services need no action, except `mill start` for one that is never restarted. Run a task again if it is safe \
+                 to run twice; if the node returns, the old container is stopped",
             ),
         }
     }

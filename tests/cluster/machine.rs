@@ -273,6 +273,11 @@ impl TestNode {
         self.fakes.containers.reboot();
     }
 
+    /// Stops the containers, as the daemon does when its machine shuts down.
+    pub(super) async fn halt(&self) {
+        self.daemon.as_ref().unwrap().tree.root().ask(secs(120), node::Msg::Halt).await.unwrap();
+    }
+
     /// The daemon is told to stop, and does.
     pub(super) async fn stop(&mut self) {
         let daemon = self.daemon.take().unwrap();

@@ -33,6 +33,7 @@ mod restarts;
 mod sealed;
 mod secrets;
 mod shipping;
+mod shutdown;
 mod standbys;
 mod tasks;
 mod test_cluster;

@@ -9,7 +9,7 @@ use super::{AllocStateMachine, Clearing, Container, Effect, Exit, PortConflict, 
 use crate::record::StopCause;
 
 /// Timers that have no meaning once a container is to end.
-const OF_THE_LIVING: [TimerKind; 7] = [
+pub(super) const OF_THE_LIVING: [TimerKind; 7] = [
     TimerKind::Backoff,
     TimerKind::Check,
     TimerKind::StartPeriod,
@@ -152,7 +152,7 @@ impl AllocStateMachine {
             Some(StopCause::Restart) => self.begin(),
             _ if is_task && failed => self.last(Phase::Failed),
             _ if is_task => self.last(Phase::Stopped),
-            _ if rebooted => self.begin(),
+            _ if rebooted && !is_last => self.begin(),
             _ if !failed || is_last => {
                 self.forgive();
                 self.set_phase(Phase::Completed);

@@ -23,6 +23,10 @@ pub enum Input {
     Stop,
     /// Replaces the time from the stop signal to SIGKILL for the [`Input::Stop`] that follows. With 0 no stop signal is sent.
     SetGrace(Duration),
+    /// The machine shuts down: report a running replica as stopping, so that it loses its traffic before [`Input::Halt`].
+    Withdraw,
+    /// The machine shuts down: stop the container, and start no other.
+    Halt,
     /// The image is here.
     Pulled { incarnation: Incarnation },
     /// The image can't be had.

@@ -24,7 +24,7 @@
 //! - Missing events don't prove health. An alloc that counts as healthy because it runs is looked up in the runtime
 //!   before it becomes healthy. The event of its end may be delayed by a runtime that is away.
 //! - A machine that was started again ended its containers, and that is no failure of theirs: a service begins at once,
-//!   without a pause.
+//!   without a pause, unless it is never restarted.
 //! - Unhealthy doesn't mean stopped: new traffic ends at once, and open requests get `stop.drain`. A check that
 //!   succeeds meanwhile reverts this (healthy ⇄ unhealthy).
 //! - After five failures the alloc is given back. This is a standing request, not a full stop: until the leader
@@ -37,6 +37,7 @@ mod health;
 mod messages;
 mod ports;
 mod resume;
+mod shutdown;
 
 #[cfg(test)]
 mod health_tests;
@@ -58,6 +59,7 @@ use std::time::Duration;
 use mill_model::ports::{Loopback, MappedPort};
 use mill_model::{AllocStatus, Failure, Incarnation, Phase, Timestamp, Timings};
 
+use self::shutdown::{NODE_DOWN, Shutdown};
 use crate::assignment::Assignment;
 use crate::record::{Record, StopCause};
 
@@ -114,6 +116,7 @@ pub struct AllocStateMachine {
     unread: bool,
     container: Container,
     checks: Checks,
+    shutdown: Shutdown,
     /// Containers to be removed; whether that was asked for and has no answer yet.
     leftovers: BTreeMap<Incarnation, bool>,
     removals_failed: u32,
@@ -198,6 +201,7 @@ impl AllocStateMachine {
             unread: false,
             container: Container::Absent,
             checks: Checks::default(),
+            shutdown: Shutdown::NotBegun,
             leftovers: BTreeMap::new(),
             removals_failed: 0,
             clearing: Clearing::Wanted,
@@ -219,7 +223,9 @@ impl AllocStateMachine {
             Input::SetGrace(grace) => self.record.grace = Some(grace),
             Input::Heard(heard) => self.heard(heard),
             Input::Unseen { failure } => self.unseen(failure),
+            Input::Halt => self.halt(),
             _ if !self.resumed => {}
+            Input::Withdraw => self.withdraw(),
             Input::Pulled { incarnation } => self.pulled(incarnation),
             Input::PullFailed { incarnation, failure } => self.pull_failed(incarnation, failure),
             Input::Made { incarnation } => self.made(incarnation),
@@ -360,7 +366,11 @@ impl AllocStateMachine {
             self.container = Container::Absent;
             // The start may have gone further than its caller knows.
             self.remove(incarnation);
-            let failure = if self.record.ending == Some(StopCause::Ordered) { None } else { Some(failure) };
+            let failure = match &self.record.ending {
+                Some(StopCause::Ordered) => None,
+                Some(cause) if *cause == NODE_DOWN => Some(Failure::NodeDown),
+                _ => Some(failure),
+            };
             self.conclude(failure, None, self.now);
         }
     }
@@ -383,34 +393,6 @@ impl AllocStateMachine {
         }
     }
 
-    /// A later report must have a later revision than any that was heard, and no number is used again, though the
-    /// record knows of neither: it was lost, or its disk was full. What runs under a number before the one that was
-    /// heard has ended, by an earlier word of this node; the leader believes nothing more of it.
-    fn heard(&mut self, heard: LastReported) {
-        if heard.revision > self.record.status.revision {
-            self.record.status.revision = heard.revision;
-        }
-        self.floor = self.floor.max(heard.incarnation);
-        if self.floor <= self.current() {
-            return;
-        }
-        match self.phase() {
-            _ if !self.resumed => self.record.status.incarnation = self.floor,
-            Phase::Pulling => self.begin(),
-            Phase::Starting => self.end(self.disbelieved()),
-            _ if self.is_up() => self.end(self.disbelieved()),
-            _ => {}
-        }
-    }
-
-    /// The end of a run of which the leader believes nothing more.
-    fn disbelieved(&self) -> StopCause {
-        match self.record.assignment.is_task() && (self.record.launched || self.is_up()) {
-            true => StopCause::Failed { failure: resume::lost() },
-            false => StopCause::Restart,
-        }
-    }
-
     /// Takes the steps that follow from the state alone, whichever input led to it.
     fn settle(&mut self) {
         if !self.resumed || !self.leftovers.is_empty() {
@@ -424,7 +406,7 @@ impl AllocStateMachine {
                 self.set_phase(phase);
                 self.timers.clear();
             }
-        } else if self.container == Container::Pulled {
+        } else if self.container == Container::Pulled && self.shutdown == Shutdown::NotBegun {
             self.container = Container::Starting;
             self.set_phase(Phase::Starting);
             self.effects.push(Effect::Start { incarnation: self.current() });

@@ -337,9 +337,9 @@ impl World {
     }
 
     /// A world that behaves again: every answer arrives, every timer fires.
-    fn calm_down(&mut self) {
+    fn calm_down(&mut self, is_done: fn(&Self) -> bool) {
         for _ in 0..2_000 {
-            if self.life.is_over() {
+            if is_done(self) {
                 return;
             }
             if !self.underway.is_empty() {
@@ -364,7 +364,24 @@ proptest! {
             world.happen(event);
         }
         world.feed(Input::Stop);
-        world.calm_down();
+        world.calm_down(|world| world.life.is_over());
         prop_assert!(world.containers.is_empty(), "left behind: {:?}", world.containers);
+    }
+
+    #[test]
+    fn shutdown_leaves_no_container_and_starts_none(
+        kind in kind(),
+        before in prop::collection::vec(event(), 0..30),
+        meanwhile in prop::collection::vec(event(), 0..10),
+    ) {
+        let mut world = World::new(kind);
+        before.into_iter().for_each(|event| world.happen(event));
+        world.feed(Input::Withdraw);
+        meanwhile.into_iter().for_each(|event| world.happen(event));
+        let started = world.started.clone();
+        world.feed(Input::Halt);
+        world.calm_down(|world| world.life.is_halted() && world.underway.is_empty());
+        prop_assert!(world.containers.is_empty(), "left behind: {:?}", world.containers);
+        prop_assert_eq!(world.started, started);
     }
 }

@@ -2,7 +2,10 @@
 
 use mill_model::{Failure, Incarnation, Phase};
 
-use super::{AllocStateMachine, Container, ContainerState, Effect, Exit, FoundContainer, TimerKind};
+use super::shutdown::Shutdown;
+use super::{
+    AllocStateMachine, Container, ContainerState, Effect, Exit, FoundContainer, LastReported, TimerKind,
+};
 use crate::record::StopCause;
 
 impl AllocStateMachine {
@@ -31,6 +34,37 @@ impl AllocStateMachine {
         };
         if is_used && self.record.last_phase.is_none() && self.container == Container::Absent {
             self.skip_to(highest);
+        }
+        if self.shutdown == Shutdown::Halting {
+            self.halt();
+        }
+    }
+
+    /// A later report must have a later revision than any that was heard, and no number is used again, though the
+    /// record knows of neither: it was lost, or its disk was full. What runs under a number before the one that was
+    /// heard has ended, by an earlier word of this node; the leader believes nothing more of it.
+    pub(super) fn heard(&mut self, heard: LastReported) {
+        if heard.revision > self.record.status.revision {
+            self.record.status.revision = heard.revision;
+        }
+        self.floor = self.floor.max(heard.incarnation);
+        if self.floor <= self.current() {
+            return;
+        }
+        match self.phase() {
+            _ if !self.resumed => self.record.status.incarnation = self.floor,
+            Phase::Pulling => self.begin(),
+            Phase::Starting => self.end(self.disbelieved()),
+            _ if self.is_up() => self.end(self.disbelieved()),
+            _ => {}
+        }
+    }
+
+    /// The end of a run of which the leader believes nothing more.
+    fn disbelieved(&self) -> StopCause {
+        match self.record.assignment.is_task() && (self.record.launched || self.is_up()) {
+            true => StopCause::Failed { failure: lost() },
+            false => StopCause::Restart,
         }
     }
 
@@ -160,6 +194,6 @@ impl AllocStateMachine {
 }
 
 /// Returns the failure of a task that isn't started or continued because its record is lost.
-pub(super) fn lost() -> Failure {
+fn lost() -> Failure {
     Failure::Runtime { detail: "the node has lost its record of it, and a task never runs twice".to_owned() }
 }

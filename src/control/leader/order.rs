@@ -8,6 +8,7 @@ use mill_model::WorkloadName;
 use super::deploys::DeployContext;
 use super::readiness::Dependency;
 use super::sidecar_rollout::dependencies_of_sidecars;
+use crate::stop_order::Dependencies;
 
 pub(super) enum Readiness {
     Ready,
@@ -107,21 +108,9 @@ impl<'a> DeployContext<'a, '_, '_> {
         steps.values().filter(comes_first).map(|other| (step, &other.name)).collect()
     }
 
-    /// Returns the workloads that need this one, also indirectly. Those that it needs in turn stop together with it.
     fn dependents(&self, name: &'a WorkloadName) -> BTreeSet<&'a WorkloadName> {
-        let project = self.facts.cluster.projects.get(&self.deploy.project);
-        let mut edges = vec![];
-        for (own, service) in &self.deploy.before {
-            let needed = service.spec.depends_on.iter().chain(service.spec.container.network_owner());
-            edges.extend(needed.map(|needed| (own, needed)));
-        }
-        for (own, task) in project.into_iter().flat_map(|project| &project.tasks) {
-            edges.extend(task.spec.depends_on.iter().map(|needed| (own, needed)));
-        }
-
-        let dependencies = reachable(name, &edges);
-        let reversed: Vec<_> = edges.into_iter().map(|(own, needed)| (needed, own)).collect();
-        &reachable(name, &reversed) - &dependencies
+        let services = self.deploy.before.values().map(|service| &*service.spec);
+        Dependencies::new(services, self.facts.cluster.projects.get(&self.deploy.project)).dependents(name)
     }
 
     /// Returns true if the step only stores a task for later runs. That comes last, so that a schedule doesn't run the
@@ -133,18 +122,4 @@ impl<'a> DeployContext<'a, '_, '_> {
             && !self.deploy.before.is_empty()
             && !self.deploy.steps.keys().any(is_needed)
     }
-}
-
-/// Returns `start`, and each name to which a path of edges leads from it.
-fn reachable<'a>(
-    start: &'a WorkloadName,
-    edges: &[(&'a WorkloadName, &'a WorkloadName)],
-) -> BTreeSet<&'a WorkloadName> {
-    let mut found = BTreeSet::from([start]);
-    let mut open = vec![start];
-    while let Some(name) = open.pop() {
-        let next = edges.iter().filter(|(from, _)| *from == name).map(|(_, to)| *to);
-        open.extend(next.filter(|to| found.insert(to)));
-    }
-    found
 }

@@ -383,6 +383,10 @@ impl AgentCore {
         })
     }
 
+    pub fn assignment(&self, alloc: &AllocId) -> Option<&Arc<Assignment>> {
+        self.allocs.get(alloc).map(|entry| &entry.assignment)
+    }
+
     /// Latest statuses, by id.
     pub fn statuses(&self) -> impl Iterator<Item = &AllocStatus> {
         self.allocs.values().map(|entry| &entry.status)

@@ -20,6 +20,8 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::process::Command;
+use tokio::time::timeout;
 use tracing::warn;
 
 use socket::Socket;
@@ -29,6 +31,9 @@ pub use store::FdStore;
 pub(crate) const VARIABLES: [&str; 6] =
     ["NOTIFY_SOCKET", "WATCHDOG_USEC", "WATCHDOG_PID", "LISTEN_FDS", "LISTEN_PID", "LISTEN_FDNAMES"];
 
+/// Time for an answer of systemd. It leaves most of the 30 s that the daemon's unit has for its stop.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
+
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum NotifyState {
     /// This process does what it is there for.
@@ -37,6 +42,8 @@ pub enum NotifyState {
     Alive,
     /// It is about to end, as it was told to.
     Stopping,
+    /// Its start or stop may take this much longer, whatever the unit's timeout is.
+    ExtendTimeout(Duration),
     /// This other process is the service from now on.
     MainProcess(u32),
     /// A line for `systemctl status`.
@@ -93,11 +100,29 @@ impl ServiceManager {
             NotifyState::Ready => "READY=1".to_owned(),
             NotifyState::Alive => "WATCHDOG=1".to_owned(),
             NotifyState::Stopping => "STOPPING=1".to_owned(),
+            NotifyState::ExtendTimeout(time) => format!("EXTEND_TIMEOUT_USEC={}", time.as_micros()),
             NotifyState::MainProcess(pid) => format!("MAINPID={pid}"),
             // One line is one word of the protocol.
             NotifyState::Status(status) => format!("STATUS={}", status.replace(['\n', '\r'], " ")),
         };
         self.say(&said, None);
+    }
+
+    /// Returns true if the whole machine is shutting down, and not only this service.
+    pub async fn is_system_stopping(&self) -> bool {
+        if !self.is_there() {
+            return false;
+        }
+        let mut command = Command::new("systemctl");
+        command.arg("is-system-running").kill_on_drop(true);
+        for name in VARIABLES {
+            command.env_remove(name);
+        }
+        let output =
+            timeout(QUERY_TIMEOUT, command.output()).await.unwrap_or_else(|elapsed| Err(elapsed.into()));
+        output
+            .inspect_err(|error| warn!(%error, "failed to ask systemd whether the machine shuts down"))
+            .is_ok_and(|output| output.stdout.trim_ascii() == b"stopping")
     }
 
     fn say(&self, said: &str, descriptor: Option<std::os::fd::BorrowedFd<'_>>) -> bool {

@@ -1,20 +1,26 @@
-//! `mill halt`: ends the node's containers and unmounts its volumes, as its machine goes down.
+//! Stops the node's containers and unmounts its volumes, as its machine goes down.
+//!
+//! The daemon stops the containers in order before it exits. `mill halt` runs after that, and also stops those that a dead
+//! daemon has left.
 //!
 //! # Why
 //! - **systemd doesn't know the containers.** It would send all of them SIGTERM at the very end, wait 90 s for those that
 //!   ignore it, and kill them.
-//! - **The daemon is gone by then, and the containers are removed.** So no exit is taken for a service's or a task's own end.
+//! - **`mill halt` removes the containers that it stops.** So no exit is taken for a service's or a task's own end.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
+use mill_actors::kit::ActorTree;
+use mill_actors::node;
 use mill_alloc::Record;
 use mill_cli::{CliError, Exit};
 use mill_drivers::containers::{ContainerError, Containers, Signal, State};
 use mill_drivers::error_chain;
 use mill_drivers::node_drivers::Drivers as _;
 use mill_drivers::records::{RecordEntry, Records as _};
+use mill_drivers::systemd::{NotifyState, ServiceManager};
 use mill_model::Timings;
 use mill_model::spec::Stop;
 use tokio::time::timeout;
@@ -22,6 +28,22 @@ use tracing::{info, warn};
 
 use super::{containerd, drivers, failed, start_logging, startup_errors};
 use crate::settings::NodeConfig;
+
+/// Time that the daemon has for its containers. systemd gives a whole shutdown half an hour.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(20 * 60);
+
+/// Stops the containers of a daemon that is about to exit, but only if its machine shuts down.
+pub(super) async fn if_system_stops(tree: &ActorTree<node::Msg>, manager: &ServiceManager) {
+    if !manager.is_system_stopping().await {
+        info!("stopping; containers go on");
+        return;
+    }
+    info!("the machine shuts down; stopping its containers");
+    manager.tell(&NotifyState::ExtendTimeout(SHUTDOWN_TIMEOUT));
+    if let Err(error) = tree.root().ask(SHUTDOWN_TIMEOUT, node::Msg::Halt).await {
+        warn!(%error, "some containers are left to `mill halt`");
+    }
+}
 
 pub(crate) async fn run(config: &NodeConfig) -> Result<Exit, CliError> {
     start_logging(&config.log);

@@ -121,11 +121,10 @@ async fn run_node(config: &NodeConfig, dev: bool) -> Result<Exit, CliError> {
         () = faults::obey(&introspect, "daemon") => Ok(()),
         ended = life => ended,
     };
-    if ended.is_ok() {
-        // Product.md P2.
-        tracing::info!("stopping; containers go on");
-    }
     manager.tell(&NotifyState::Stopping);
+    if ended.is_ok() {
+        halt::if_system_stops(&tree, &manager).await;
+    }
     let stopped = node::stop(tree, &published, &timings).await;
     // A member may have containers, which lean on plane and containerd, also if it became one a moment ago. The disk isn't
     // asked again: one that fails would say that it never was.

@@ -7,10 +7,11 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use clap::{ArgGroup, Args};
+use mill_api::allocs::AllocQuery;
 use mill_api::nodes::{DRAIN_STATELESS, REBOOT_FORECAST, RebootForecast};
 use mill_api::status::Status;
 use mill_api::{Api, ClientError, Code};
-use mill_model::{NodeName, Workload};
+use mill_model::{Failure, NodeName, Phase, Workload};
 use tokio::time::{sleep, timeout};
 
 use super::selection::{self, SshArgs, Target};
@@ -19,6 +20,7 @@ use crate::connection::ConnectionArgs;
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::invocation::Invocation;
+use crate::project::run_state::{self, RunOptions};
 use crate::ui::{Ui, count};
 
 /// A user who has pressed Ctrl-C waits for the resume.
@@ -126,9 +128,24 @@ impl Run<'_> {
             let Some(target) = pending.first() else { break };
             self.drain(ui, &target.node.name, &status).await?;
             self.reboot(ui, target).await?;
+            self.start_exited(ui, &status).await?;
             status = wait::recovery(ui, &self.api, &status, self.args.timeout, |_| None).await?;
             ui.say(&format!("{}: back and healthy", target.node.name))?;
         }
+        Ok(())
+    }
+
+    /// Starts the services that ran before, and whose restart policy leaves them stopped after a boot.
+    async fn start_exited(&self, ui: &mut Ui<'_>, before: &Status) -> Result<(), CliError> {
+        let mut exited = self.api.allocs(&AllocQuery::default()).await?;
+        exited.retain(|alloc| {
+            let failure = alloc.last_end.as_ref().and_then(|end| end.failure.as_ref());
+            alloc.phase == Phase::Completed && failure == Some(&Failure::NodeDown)
+        });
+        let mut services = before.services.clone();
+        services
+            .retain(|service| service.healthy > 0 && exited.iter().any(|it| it.workload == service.workload));
+        run_state::start(ui, &self.api, &RunOptions { services, ..RunOptions::default() }).await?;
         Ok(())
     }
 
