@@ -14,6 +14,7 @@ services:
       - ./app.db:/app.db
       - ./users:/users:rw
       - ./conf:/conf:ro
+      - ./cache:/conf/cache
       - kept:/kept
   reader:
     <<: *base

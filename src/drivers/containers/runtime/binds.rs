@@ -7,7 +7,7 @@
 use std::fs::{self, File, Permissions};
 use std::io;
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, fchown};
-use std::path::{Path, PathBuf};
+use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
 
 use mill_model::spec::{ConfigFile, NodeMount};
@@ -87,6 +87,25 @@ pub(super) fn config_files(folder: &Path, files: &[ConfigFile]) -> io::Result<Ve
         mounts.push(bind(source, &file.path, true));
     }
     Ok(mounts)
+}
+
+/// Creates the mount points that other mounts need in these directories. An upload has no empty directories, and the runtime
+/// can't create one in a read-only mount.
+pub(super) fn add_mount_points<'a>(
+    uploads: &[Mount],
+    targets: impl Iterator<Item = &'a String>,
+) -> io::Result<()> {
+    for target in targets {
+        for upload in uploads {
+            if let Ok(rest) = Path::new(target).strip_prefix(&upload.path)
+                && rest.components().all(|part| matches!(part, Component::Normal(_)))
+                && upload.source.is_dir()
+            {
+                directory(&upload.source.join(rest))?;
+            }
+        }
+    }
+    Ok(())
 }
 
 fn node_path(mount: &NodeMount, roots: &[String], private: &[PathBuf]) -> io::Result<NodePath> {

@@ -174,6 +174,11 @@ impl RuntimeState {
         };
         let binds = binds::config_files(&self.memory.config_files(&launch.name), &launch.options.files);
         let mut binds = binds.map_err(self.in_memory())?;
+        let whole_volumes = launch.mounts.iter().filter(|mount| !launch.subpaths.contains_key(&mount.path));
+        let directories =
+            whole_volumes.chain(&other_binds).chain(&binds).filter(|mount| mount.source.is_dir());
+        let targets = directories.map(|mount| &mount.path).chain(launch.options.tmpfs.keys());
+        binds::add_mount_points(&binds, targets).map_err(self.in_memory())?;
         binds.extend(other_binds);
         let oom_score = OomScale::of(&self.cgroups).score(launch.resources.memory, Bytes(0));
         let found = ResolvedLaunch {
