@@ -1,9 +1,17 @@
 //! Begins the restores of all volumes after `mill backup restore --all`, where this node leads.
 
 use mill_control::backups::recovery;
+use mill_drivers::error_chain;
 use mill_drivers::node_drivers::{Drivers as _, NodeDrivers};
 use mill_drivers::store::StoreError;
+use mill_drivers::volumes::Volumes as _;
+use mill_fsm::DataCommand;
+use mill_fsm::transfer::TransferStep;
+use mill_model::Bytes;
 use mill_model::backup::Snapshot;
+use mill_model::limits::VOLUME_REASON_CHARS_MAX;
+use mill_model::text::cut;
+use mill_volume::new_copy;
 
 use super::state_backups::while_responsible;
 use crate::backups::store::OpenStore;
@@ -36,8 +44,18 @@ impl<O: NodeDrivers> Job for VolumeRecovery<O> {
             let Some(id) = recovery::next_volume(&cluster) else {
                 return Ok(format!("volumes to restore: {}", cluster.recovery.pending.len()));
             };
-            let down = node.published.down_nodes(&node.timings);
-            log.propose(recovery::restore(&cluster, &all, id, &down, node.now()).into()).await?;
+            if let Some(import) = recovery::empty_cache(&cluster, id, node.identity.node, node.now()) {
+                log.propose(DataCommand::BeginTransfer(import.clone()).into()).await?;
+                let step =
+                    match node.outside.drivers().volumes().stage(id, new_copy(&cluster, &import, id)).await {
+                        Ok(_) => TransferStep::Copied(Bytes(0)),
+                        Err(error) => TransferStep::Fail(cut(error_chain(&error), VOLUME_REASON_CHARS_MAX)),
+                    };
+                log.propose(DataCommand::AdvanceTransfer(import.id, step).into()).await?;
+            } else {
+                let down = node.published.down_nodes(&node.timings);
+                log.propose(recovery::restore(&cluster, &all, id, &down, node.now()).into()).await?;
+            }
             log.catch_up().await?;
         }
     }

@@ -14,10 +14,11 @@ use super::test_cluster::TestCluster;
 use super::volumes::id;
 use super::{secs, until};
 
-/// Its volume has no backup.
+/// Its volumes have no backup.
 const BLOG: &str = r#"project "blog"
 service "api" { image "api:1"; }
 service "web" { image "web:1"; volume "posts" path="/posts"; }
+service "cache" { image "cache:1"; volume "cache" path="/cache" { backup schedule="never"; }; }
 task "mail" { image "mail:1"; schedule "* * * * *"; }"#;
 
 /// Restores the first machine's cluster on the second, whose store isn't set yet.
@@ -67,11 +68,11 @@ async fn projects_start_after_their_volumes_also_if_the_daemon_restarts_or_a_bac
     );
     let recovery = machine.api().call(STORE, &(), &()).await.unwrap().recovery.unwrap();
     let failed: Vec<String> = recovery.failures.iter().map(|it| it.volume.to_string()).collect();
-    assert_eq!((recovery.pending, failed), (vec![], vec!["blog/posts".to_owned()]));
+    assert_eq!((recovery.pending, failed), (vec![], vec!["blog/cache".to_owned(), "blog/posts".to_owned()]));
 }
 
 #[tokio::test(start_paused = true)]
-async fn rehearsal_saves_nothing_and_starts_no_scheduled_task() {
+async fn rehearsal_saves_nothing_and_starts_caches_but_no_scheduled_task() {
     let (cluster, store) = lose_and_restore(64, true).await;
     let index = || fs::read(store.path().join("index")).unwrap();
     let before = index();
@@ -79,7 +80,7 @@ async fn rehearsal_saves_nothing_and_starts_no_scheduled_task() {
     sleep(secs(10)).await;
     let tasks = machine.cluster().spawns.len();
     set_store(&machine.api(), &store).await;
-    until_running(machine, &["blog/api", "shop/db"]).await;
+    until_running(machine, &["blog/api", "blog/cache", "shop/db"]).await;
     machine.api().call(REQUEST, &id(), &()).await.unwrap_err();
     sleep(secs(90)).await;
     assert!(index() == before && machine.cluster().spawns.len() <= tasks);

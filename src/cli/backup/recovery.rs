@@ -90,7 +90,9 @@ async fn outcome(api: &Api, id: &VolumeId) -> String {
     let Some(transfer) = transfer_of(api, id).await.filter(|it| it.state == TransferState::Done) else {
         return format!("{id} needs no restore");
     };
-    let backup = short_id(transfer.backup.as_deref().unwrap_or_default());
+    let Some(backup) = transfer.backup.as_deref().map(short_id) else {
+        return format!("{id} starts empty, because its backup schedule is `never`");
+    };
     if transfer.volumes.len() > 1 {
         format!("{id} is restored from the instant of {backup}")
     } else {

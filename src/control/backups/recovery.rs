@@ -2,9 +2,10 @@
 
 use mill_fsm::level::BACKUP_SETS;
 use mill_fsm::recovery::VolumeRecovery;
-use mill_fsm::transfer::TransferKind;
+use mill_fsm::transfer::{Transfer, TransferKind};
 use mill_fsm::{Cluster, DataCommand};
 use mill_model::backup::Snapshot;
+use mill_model::schedule::NEVER;
 use mill_model::{NodeId, Timestamp, VolumeId};
 
 use super::History;
@@ -66,6 +67,18 @@ pub fn restore(
         to,
         kind,
     ))
+}
+
+/// Returns the import by which a rehearsal starts a cache empty on this node. A real restore leaves that decision to the user,
+/// who may have the data elsewhere.
+pub fn empty_cache(cluster: &Cluster, id: &VolumeId, node: NodeId, now: Timestamp) -> Option<Transfer> {
+    let (_, policy) = cluster.backup_policy(id)?;
+    let volume = cluster.volumes.get(id)?;
+    if !cluster.is_rehearsal || policy.schedule != NEVER || volume.backups.last.is_some() {
+        return None;
+    }
+    let volumes = [(id.name.clone(), volume.size)].into();
+    Some(new_transfer(cluster.next_transfer(now), (id.project.clone(), volumes), node, TransferKind::Import))
 }
 
 /// The data is restored even if no node can run its users now. A label or a smaller reservation may be all that they lack.
