@@ -5,15 +5,19 @@ use std::fs;
 use std::io::BufRead;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::thread;
 use std::time::Duration;
 
 use mill_api::tokens::CreateToken;
 use mill_cli::ui::Ui;
 use mill_cli::{Exit, Parsed, Shell};
+use mill_drivers::clock::Clock as _;
+use mill_model::Timestamp;
 use tempfile::TempDir;
 use tokio::time::timeout;
 
 use super::machine::TestNode;
+use super::test_cluster::TestCluster;
 use super::until;
 
 /// Questions that one command may ask.
@@ -21,6 +25,32 @@ const ANSWERS_MAX: usize = 8;
 
 /// Longer than a command waits for a service's health.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// The stack of a program's main thread. An unoptimized command needs more than a test's thread has.
+const STACK_BYTES: usize = 8 << 20;
+
+/// Runs a test with real commands, on paused time.
+pub(super) fn run_test<T: Send>(test: impl AsyncFnOnce() -> T + Send) -> T {
+    let on_paused_time = || {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build();
+        runtime.unwrap().block_on(Box::pin(test()))
+    };
+    let builder = thread::Builder::new().stack_size(STACK_BYTES);
+    thread::scope(|scope| builder.spawn_scoped(scope, on_paused_time).unwrap().join().unwrap())
+}
+
+/// Returns the node of a new cluster that can run Compose projects.
+pub(super) async fn only_node() -> TestNode {
+    let cluster = TestCluster::of(1, 1);
+    cluster.machines[0].fakes.datapath.be_able();
+    // The fake runtime stamps exits with paused time, so that must carry the real date instead of the node's clock alone.
+    let clock = &cluster.machines[0].fakes.clock;
+    let date = clock.now().since(Timestamp(0));
+    clock.jump_back(date);
+    tokio::time::advance(date).await;
+
+    cluster.form().await.machines.remove(0)
+}
 
 /// A user's shell in a directory called `notes`.
 #[derive(Clone)]
@@ -80,6 +110,13 @@ impl Client {
         let path = self.path(name);
         fs::create_dir_all(path.parent().unwrap()).unwrap();
         fs::write(path, text).unwrap();
+    }
+
+    /// Runs a command that must have this exit code, and returns its output.
+    pub(super) async fn expect(&self, line: &str, exit: Exit) -> String {
+        let output = self.run(line).await;
+        assert_eq!(output.exit, exit, "mill {line}:\n{}", output.text);
+        output.text
     }
 
     /// Runs `mill` with these arguments, which are separated by spaces.

@@ -22,6 +22,7 @@ mod kills;
 mod leaving;
 mod machine;
 mod mesh;
+mod mounts;
 mod notify;
 mod panics;
 mod ports;

@@ -13,17 +13,14 @@ mod steps;
 mod world;
 
 use std::ops::Range;
-use std::thread;
 
 use self::checks::{Checker, Violation};
 use self::steps::Step;
 use self::world::{Rewrite, World};
+use super::client::run_test;
 
 /// The seeds of each run. Two tests share them, so that they run in parallel.
 const SEEDS: Range<u64> = 0..12;
-
-/// The stack of a program's main thread. An unoptimized command needs more than a test's thread has.
-const STACK_BYTES: usize = 8 << 20;
 
 #[test]
 fn commands_keep_their_promises_with_even_seeds() {
@@ -54,24 +51,12 @@ fn check_seeds(remainder: u64) {
 
 /// Runs the steps in a new cluster, on paused time.
 fn run(steps: &[Step], rewrite: Rewrite) -> Result<(), Violation> {
-    let play = async || {
+    run_test(async || {
         let mut checker = Checker::new(World::new(rewrite).await);
         for step in steps {
             checker.run(step).await?;
         }
         Ok(())
-    };
-    let on_paused_time = || {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build();
-        runtime.unwrap().block_on(Box::pin(play()))
-    };
-    thread::scope(|scope| {
-        thread::Builder::new()
-            .stack_size(STACK_BYTES)
-            .spawn_scoped(scope, on_paused_time)
-            .unwrap()
-            .join()
-            .unwrap()
     })
 }
 

@@ -7,17 +7,15 @@ use std::path::PathBuf;
 
 use mill_api::tokens::CreateToken;
 use mill_cli::Exit;
-use mill_drivers::clock::Clock as _;
 use mill_drivers::containers::{Launch, Script};
-use mill_model::{ContainerName, Phase, RoleName, Timestamp};
+use mill_model::{ContainerName, Phase, RoleName};
 use tokio::sync::Notify;
 
 use super::gate::Gate;
 use super::model::{Checkout, Container};
 use super::steps::{Command, Environment, Fault, Flaw, Service, Storage, User, Verb};
-use crate::cluster::client::{Client, Output};
+use crate::cluster::client::{Client, Output, only_node};
 use crate::cluster::machine::TestNode;
-use crate::cluster::test_cluster::TestCluster;
 use crate::cluster::{ms, pass, secs, until};
 
 /// Replaces a command line with those that really run, to plant a fault. The last one gives the result.
@@ -45,15 +43,7 @@ pub(super) struct Snapshot {
 
 impl World {
     pub(super) async fn new(rewrite: Rewrite) -> Self {
-        let cluster = TestCluster::of(1, 1);
-        cluster.machines[0].fakes.datapath.be_able();
-        // The fake runtime stamps exits with paused time, so that must carry the real date instead of the node's clock alone.
-        let clock = &cluster.machines[0].fakes.clock;
-        let date = clock.now().since(Timestamp(0));
-        clock.jump_back(date);
-        tokio::time::advance(date).await;
-
-        let node = cluster.form().await.machines.remove(0);
+        let node = only_node().await;
         let containers = &node.fakes.containers;
         containers.script("web", Script { obeys_after: Some(secs(3)), ..Script::default() });
         containers.script("crash", Script { ends: Some((ms(100), 1)), ..Script::default() });
