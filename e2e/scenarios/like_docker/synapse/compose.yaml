@@ -37,6 +37,10 @@ services:
     volumes: ["./nginx.conf:/etc/nginx/nginx.conf:ro"]
     networks: [default, backend]
     depends_on: [synapse, worker]
+  outsider:
+    image: ${REGISTRY}/postgres:${POSTGRES_VERSION}
+    entrypoint: bash
+    profiles: [probe]
 
 networks:
   backend: {internal: true}
