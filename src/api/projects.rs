@@ -30,7 +30,7 @@ pub const PURGE: Endpoint<ProjectName, (), Purge> = Endpoint::post(
     "Delete the volumes, secrets, images and certificates of a project that is stopped",
 )
 .refusals(&[Code::NotYet])
-.details("Backups, certificates that were added by hand, and images that another project runs are kept.");
+.details("Backups, certificates that were added by hand, and images that another project runs are kept. So are the secrets of a project that has backups, unless it is a preview.");
 
 pub const BEGIN_MAINTENANCE: Endpoint<ProjectName, Maintenance, EmptyAnswer> =
     Endpoint::put("/v1/projects/{project}/maintenance", "Serve a maintenance page on a project's routes")
@@ -107,6 +107,9 @@ pub struct Purge {
     pub volumes: Vec<VolumeId>,
     /// Secrets, with all their versions.
     pub secrets: Vec<SecretId>,
+    /// Secrets that stay, because the store has backups of the project's volumes, or can't be read.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub kept_secrets: Vec<SecretId>,
     /// Number of versions of pushed images.
     pub images: usize,
     /// Host names whose certificates were deleted.

@@ -38,7 +38,7 @@ pub(crate) struct DownArgs {
     volumes: bool,
 
     /// Also delete all of the project's volumes, secrets, stored variables, images, certificates and history, after
-    /// confirmation. Backups are kept
+    /// confirmation. Backups are kept, and with them the secrets and variables
     #[arg(long)]
     purge: bool,
 
@@ -121,6 +121,12 @@ async fn purge(ui: &mut Ui<'_>, api: &Api, down: &Down<'_>, yes: bool) -> Result
     ui.confirm(&format!("Delete {project} with its secrets, images and certificates{data}?"), yes)?;
     down.run(ui, api).await?;
     let purged = api.call(PURGE, project, &()).await?;
+    if let Some(first) = purged.kept_secrets.first() {
+        ui.say(&format!(
+            "kept {}, which backups of {project} may need; `mill secret delete {first}` deletes one",
+            count(purged.kept_secrets.len(), "secret")
+        ))?;
+    }
     ui.line(&purged, |purged, _| {
         let counts = [
             count(purged.volumes.len(), "volume"),

@@ -207,6 +207,7 @@ pub enum Command {
     PurgeProject {
         project: ProjectName,
         by: String,
+        keeps_secrets: bool,
     },
     /// Stops a preview that has expired, or purges it once it has stopped. Changes nothing if a deploy has renewed it.
     ExpireProject(ProjectName),

@@ -49,7 +49,8 @@ use crate::{DataCommand, NewDeploy};
 ///     Commits of deploys. Maintenance pages.
 /// 20. The presence of volumes' data. Monitored updates. Applications and own volumes in origins.
 /// 21. A deploy with its secrets and origin in one entry. The record of storage. Stopped services.
-pub const LEVEL: u32 = 21;
+/// 22. Purges that keep secrets.
+pub const LEVEL: u32 = 22;
 
 /// The first at which a node may say what it is known by in the mesh.
 pub const MESH_KEYS: u32 = 4;
@@ -214,6 +215,9 @@ pub const STORAGE_RECORDS: u32 = 21;
 /// The first level at which services are stopped without a change to their replicas.
 pub const RUN_STATES: u32 = 21;
 
+/// The first level at which a purge can keep the secrets. Nodes below it would delete them.
+const KEPT_SECRETS: u32 = 22;
+
 /// Levels before this one have no cluster any more: what they know isn't told apart from it.
 const OLDEST: u32 = 2;
 
@@ -230,6 +234,7 @@ impl Command {
             Self::SetMaintenance(..) => MAINTENANCE,
             Self::SetOrigin(_, it) if it.own_volumes.is_some() || it.application.is_some() => OWNERSHIP,
             Self::SetOrigin(..) => ORIGINS,
+            Self::PurgeProject { keeps_secrets: true, .. } => KEPT_SECRETS,
             Self::PurgeProject { .. } | Self::ExpireProject(_) => PREVIEWS,
             Self::UpdateSecret { .. } => SECRET_UPDATES,
             Self::DrainStateless(_) => STATELESS_DRAINS,

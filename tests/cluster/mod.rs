@@ -28,6 +28,7 @@ mod panics;
 mod ports;
 mod programs;
 mod project_model;
+mod purge;
 mod random_faults;
 mod recovery;
 mod restarts;

@@ -21,7 +21,7 @@ use mill_fsm::level::{BACKUP_SETS, TRANSFERS};
 use mill_fsm::{Cluster, DataCommand, DataRefusal};
 use mill_model::backup::{Snapshot, Subject, find};
 use mill_model::text::short_id;
-use mill_model::{SecretBox, Timestamp, VolumeId};
+use mill_model::{ProjectName, SecretBox, Timestamp, VolumeId};
 use mill_views::transfers::backup_status;
 use tokio::time::timeout;
 
@@ -91,6 +91,17 @@ pub(super) async fn choose<B: Backend>(
         .hint(format!("choose another backup, or run `mill volume restore {id} --from {backup} --only`"))
     })?;
     Ok(set.into_iter().cloned().collect())
+}
+
+/// Returns true if the store has a backup of one of a project's volumes, or if that is unknown.
+pub(super) async fn may_exist<B: Backend>(call: &Call<B>, project: &ProjectName) -> bool {
+    if call.server.cluster().backup_store.is_none() {
+        return false;
+    }
+    match visible(call).await {
+        Ok(all) => all.iter().filter_map(Snapshot::volume).any(|volume| volume.id.project == *project),
+        Err(_) => true,
+    }
 }
 
 /// The snapshots of volumes and of the state that the caller may see.

@@ -5,6 +5,7 @@ use mill_fsm::Command;
 use mill_model::ProjectName;
 use mill_model::compose::DeployedProject;
 
+use super::backups;
 use crate::backend::Backend;
 use crate::http::lookup;
 use crate::http::router::{Answer, Call, Router};
@@ -38,15 +39,22 @@ async fn latest<B: Backend>(Call { cluster, .. }: Call<B>) -> Answer<Vec<Project
     Ok(mill_views::projects::latest(&cluster))
 }
 
-async fn purge<B: Backend>(Call { server, caller, .. }: Call<B>, project: ProjectName) -> Answer<Purge> {
-    let data = server.cluster().project_data(&project);
+async fn purge<B: Backend>(call: Call<B>, project: ProjectName) -> Answer<Purge> {
+    let Call { server, caller, cluster, .. } = &call;
+    // A backup may be useless without the key that encrypts its rows. No one returns to a preview.
+    let is_preview = cluster.origins.get(&project).is_some_and(|origin| origin.preview.is_some());
+    let has_secrets = !cluster.project_data(&project).secrets.is_empty();
+    let keeps_secrets = has_secrets && !is_preview && backups::may_exist(&call, &project).await;
+
+    let mut data = server.cluster().project_data(&project);
     let purge = Purge {
+        kept_secrets: if keeps_secrets { std::mem::take(&mut data.secrets) } else { vec![] },
         volumes: data.volumes,
         secrets: data.secrets,
         images: data.images.len(),
         certificates: data.certificates,
     };
-    let command = Command::PurgeProject { project: project.clone(), by: caller.name.clone() };
+    let command = Command::PurgeProject { project: project.clone(), by: caller.name.clone(), keeps_secrets };
     server
         .write(&caller.answering(&purge), command, |cluster, _| {
             !cluster.projects.contains_key(&project) && !cluster.origins.contains_key(&project)

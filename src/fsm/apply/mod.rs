@@ -147,8 +147,12 @@ impl Cluster {
             Command::AdoptVolume { id, node } => self.adopt_volume(&id, node),
             Command::Data(command) => self.run_data_command(command),
             Command::SetOrigin(project, origin) => self.set_origin(project, origin),
-            Command::PurgeProject { project, by } => {
-                self.purge_project(&project, &self.project_data(&project), &by, touched)
+            Command::PurgeProject { project, by, keeps_secrets } => {
+                let mut data = self.project_data(&project);
+                if keeps_secrets {
+                    data.secrets.clear();
+                }
+                self.purge_project(&project, &data, &by, touched)
             }
             Command::ExpireProject(project) => self.expire_project(&project, touched),
             Command::SetMaintenance(project, maintenance) => self.set_maintenance(project, maintenance),

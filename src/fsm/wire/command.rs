@@ -171,9 +171,11 @@ impl Wire for Command {
             Command::SetOrigin(project, origin) => {
                 Kind::SetOrigin(pb::SetOrigin { origin: Some(super::origin::to_message((project, origin))) })
             }
-            Command::PurgeProject { project, by } => {
-                Kind::PurgeProject(pb::PurgeProject { project: project.to_string(), by: by.clone() })
-            }
+            Command::PurgeProject { project, by, keeps_secrets } => Kind::PurgeProject(pb::PurgeProject {
+                project: project.to_string(),
+                by: by.clone(),
+                keeps_secrets: *keeps_secrets,
+            }),
             Command::SetMaintenance(project, maintenance) => Kind::SetMaintenance(pb::SetMaintenance {
                 project: project.to_string(),
                 maintenance: maintenance.as_deref().map(Wire::wire),

@@ -91,5 +91,9 @@ pub(super) fn read_command(message: pb::SetOrigin) -> Result<Command, Malformed>
 }
 
 pub(super) fn read_purge(message: pb::PurgeProject) -> Result<Command, Malformed> {
-    Ok(Command::PurgeProject { project: text(&message.project, "project name")?, by: message.by })
+    Ok(Command::PurgeProject {
+        project: text(&message.project, "project name")?,
+        by: message.by,
+        keeps_secrets: message.keeps_secrets,
+    })
 }

@@ -125,8 +125,9 @@ fn deploy_saves_a_preview_whose_removal_was_already_decided() {
 #[test]
 fn project_is_purged_only_when_its_containers_have_ended() {
     let mut world = with_preview();
-    let purge =
-        |world: &mut World| world.apply(Command::PurgeProject { project: preview(), by: String::new() });
+    let purge = |world: &mut World| {
+        world.apply(Command::PurgeProject { project: preview(), by: String::new(), keeps_secrets: false })
+    };
     assert_eq!(purge(&mut world), Err(Rejected::ProjectInUse(preview())));
     world.begin(&project("shop-pr-1", vec![], vec![]), DeployKind::Undeploy);
     while world.decide() {}

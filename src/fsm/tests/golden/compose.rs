@@ -99,7 +99,14 @@ fn records_a_preview(author: &mut Author, project: ProjectName) {
         Maintenance { message: Some("Back soon".to_owned()), page: Some("<p>".to_owned()), allow_networks };
     author.writes(4, Command::SetMaintenance(project.clone(), Some(Arc::new(page))));
     author.writes(4, Command::ExpireProject(project));
-    author.writes(4, Command::PurgeProject { project: "brief".parse().unwrap(), by: "ann".to_owned() });
+    author.writes(
+        4,
+        Command::PurgeProject {
+            project: "brief".parse().unwrap(),
+            by: "ann".to_owned(),
+            keeps_secrets: false,
+        },
+    );
 }
 
 fn stop_replica(author: &mut Author, workload: &Workload) {

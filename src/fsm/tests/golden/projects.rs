@@ -7,7 +7,7 @@ use mill_model::spec::NodeMount;
 use super::*;
 
 /// A deploy brings a secret and an origin, and an outdated one is refused. Its service is stopped and started until
-/// the history is full, and its removal leaves a record of storage.
+/// the history is full, and its removal leaves a record of storage. A purge keeps a secret.
 pub(super) fn changes_a_project(author: &mut Author) {
     let project: ProjectName = "whole".parse().unwrap();
     let secret: SecretId = "whole/key".parse().unwrap();
@@ -44,6 +44,12 @@ pub(super) fn changes_a_project(author: &mut Author) {
     author.writes(4, Command::BeginDeploy(deploy(DeployKind::Undeploy, nothing)));
     finish(author, &project);
     assert_eq!(author.cluster.storage[&project].users.services.len(), 1);
+
+    let secret: SecretId = "saved/key".parse().unwrap();
+    let by = "ann".to_owned();
+    author.writes(4, Command::SetSecret { secret: secret.clone(), sealed: vec![7; 8], by: by.clone() });
+    author.writes(4, Command::PurgeProject { project: "saved".parse().unwrap(), by, keeps_secrets: true });
+    assert!(author.cluster.secret(&secret).is_some());
 }
 
 fn deploy(kind: DeployKind, target: ProjectSpec) -> NewDeploy {
