@@ -48,6 +48,7 @@ mod outages;
 mod over_ssh;
 mod own_data;
 mod paths;
+mod plain_reboot;
 mod prefetch;
 mod private_network;
 mod progress;
@@ -167,6 +168,7 @@ pub const CORE: &[Scenario] = &[
 /// Scenarios that take turns in CI: see [`crate::harness::rotation`]. The longest ones come first.
 pub const FURTHER: &[Scenario] = &[
     over_ssh::OVER_SSH,
+    plain_reboot::PLAIN_REBOOT,
     random_kills::CONTAINERD,
     endurance::HUNDRED,
     endurance::LIVES,
@@ -260,6 +262,7 @@ pub const AREAS: &[(&[&str], &[Scenario])] = &[
         &[linearizable::LINEARIZABLE, membership::ALL_KILLED, disks::FULL],
     ),
     (&["src/edge/", "actors/plane/"], &[rolling::ROLLING, random_kills::PLANE]),
+    (&["actors/agent/shutdown.rs", "src/mill/daemon/", "src/mill/package/"], &[plain_reboot::PLAIN_REBOOT]),
     (&["actors/kit/"], &[every_actor::ACTORS]),
 ];
 
