@@ -48,8 +48,9 @@ fn plain_reboot(_: &Machine, mut servers: Servers, deb: &Path) -> Result<(), Fai
     let deb = deb.to_str().or_fail("the package's path")?;
     let init = ["init", "--yes", "--from", deb, "root@10.77.0.1", "root@10.77.0.2", "root@10.77.0.3"];
     run_with_boots(&mut servers, &init)?;
-    let compose =
-        COMPOSE.replace("APPS", &servers.image("apps:1")).replace("BUSYBOX", &servers.image("busybox:debian"));
+    let compose = COMPOSE
+        .replace("APPS", &servers.image("apps:1"))
+        .replace("BUSYBOX", &servers.image("busybox:debian"));
     fs::write(laptop.home().join("compose.yaml"), compose).or_fail("the Compose file")?;
     laptop.ok(&["up"])?;
 
@@ -83,7 +84,8 @@ fn run_with_boots(servers: &mut Servers, args: &[&str]) -> Result<(), Failed> {
 fn await_phases(laptop: &Mill, service: &str, expected: &[&str]) -> Result<(), Failed> {
     until(&format!("{service} is {expected:?}"), SETTLES_WITHIN, || {
         let allocs = laptop.json(&["allocs", service])?;
-        let phases: Vec<_> = allocs.as_array().into_iter().flatten().map(|alloc| alloc["phase"].clone()).collect();
+        let phases: Vec<_> =
+            allocs.as_array().into_iter().flatten().map(|alloc| alloc["phase"].clone()).collect();
         Ok(PollResult::at(phases == expected, allocs))
     })
 }

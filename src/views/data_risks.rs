@@ -14,7 +14,8 @@ use crate::plan::Notes;
 /// The storage behind a path of a container.
 #[derive(PartialEq)]
 enum Storage<'a> {
-    Volume(VolumeId),
+    /// A volume, or the path within it that is mounted.
+    Volume(VolumeId, Option<&'a str>),
     Anonymous,
     Directory(&'a str),
 }
@@ -66,10 +67,11 @@ impl Comparison<'_> {
                     "a new anonymous volume".to_owned()
                 }
                 Some(same) if *same == had => continue,
-                Some(Storage::Volume(id)) if !self.exists(id) => format!("the new, empty volume {id}"),
-                Some(Storage::Volume(id)) if self.is_prepared(id) => continue,
+                Some(Storage::Volume(id, _)) if !self.exists(id) => format!("the new, empty volume {id}"),
+                Some(Storage::Volume(id, _)) if self.is_prepared(id) => continue,
                 Some(other) => other.to_string(),
                 None if is_renamed => continue,
+                None if self.is_placeholder(old, path) => continue,
                 None if had != Storage::Anonymous && after.iter().any(|(_, moved)| *moved == had) => continue,
                 None => "no volume".to_owned(),
             };
@@ -98,7 +100,7 @@ impl Comparison<'_> {
 
     fn has_data(&self, container: &ContainerSpec, path: &Path, storage: &Storage<'_>) -> bool {
         match storage {
-            Storage::Volume(id) => self.is_open || self.exists(id),
+            Storage::Volume(id, _) => self.is_open || self.exists(id),
             Storage::Anonymous => self
                 .cluster
                 .anonymous_volumes(&self.target.name)
@@ -113,15 +115,26 @@ impl Comparison<'_> {
             && !self.used_volumes.contains(&id.name)
     }
 
+    /// Returns true if the path has a volume that nothing fills, as for a read-only source that a checkout lacked.
+    fn is_placeholder(&self, container: &ContainerSpec, path: &Path) -> bool {
+        let Some(mount) = container.persistent_volumes().find(|it| Path::new(&it.path) == path) else {
+            return false;
+        };
+        let mut mounts = self.earlier.containers().flat_map(ContainerSpec::persistent_volumes);
+        let volume = self.cluster.volumes.get(&VolumeId::new(&self.target.name, &mount.name));
+        mounts.all(|other| other.name != mount.name || other.read_only)
+            && volume.is_some_and(|it| it.copied_at.is_none() && it.fingerprint.is_none())
+    }
+
     fn exists(&self, id: &VolumeId) -> bool {
         self.cluster.volumes.get(id).is_some_and(|volume| !volume.is_deleted)
     }
 
     fn storage<'c>(&self, container: &'c ContainerSpec) -> Vec<(&'c Path, Storage<'c>)> {
         let options = &container.options;
-        let named = container
-            .persistent_volumes()
-            .map(|it| (&it.path, Storage::Volume(VolumeId::new(&self.target.name, &it.name))));
+        let named = container.persistent_volumes().map(|it| {
+            (&it.path, Storage::Volume(VolumeId::new(&self.target.name, &it.name), it.subpath.as_deref()))
+        });
         let anonymous = options.anonymous_volumes.iter().map(|it| (&it.path, Storage::Anonymous));
         let mounts = options.mounts.iter().map(|it| (&it.path, Storage::Directory(&it.source)));
         let exports =
@@ -134,7 +147,8 @@ impl Comparison<'_> {
 impl fmt::Display for Storage<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Volume(id) => write!(f, "the volume {id}"),
+            Self::Volume(id, None) => write!(f, "the volume {id}"),
+            Self::Volume(id, Some(subpath)) => write!(f, "`{subpath}` of the volume {id}"),
             Self::Anonymous => f.write_str("an anonymous volume"),
             Self::Directory(source) => f.write_str(source),
         }

@@ -18,8 +18,8 @@ async fn laptop(node: &TestNode) -> Client {
     Client::remote(node, &CreateToken::new(RoleName::Deployer)).await
 }
 
-fn mount(client: &Client, volume: &str) {
-    let web = format!("{{image: registry.test/web:v1, restart: always, volumes: ['{volume}']}}");
+fn mount(client: &Client, volumes: &str) {
+    let web = format!("{{image: registry.test/web:v1, restart: always, volumes: [{volumes}]}}");
     let others = "idle: {image: registry.test/idle:v1}";
     client.write(
         "compose.yaml",
@@ -169,5 +169,21 @@ fn volume_that_the_user_has_created_needs_no_confirmation() {
         laptop.expect("up", Exit::Refused).await;
         laptop.expect("volume create new", Exit::Ok).await;
         laptop.expect("up", Exit::Ok).await;
+    });
+}
+
+#[test]
+fn part_of_a_volume_is_detached_only_with_consent_but_an_unfilled_volume_needs_none() {
+    run_test(async || {
+        let node = only_node().await;
+        let laptop = laptop(&node).await;
+        mount(&laptop, "./data:/x, ./data/uploads:/y, ./conf:/z:ro");
+        laptop.expect("up", Exit::Ok).await;
+        laptop.write("conf/site", "text");
+        laptop.expect("up", Exit::Ok).await;
+        for rest in ["./data:/x", "./data/uploads:/y", "./data:/x, ./data/other:/y"] {
+            mount(&laptop, rest);
+            laptop.expect("up", Exit::Refused).await;
+        }
     });
 }
