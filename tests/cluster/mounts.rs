@@ -187,3 +187,24 @@ fn part_of_a_volume_is_detached_only_with_consent_but_an_unfilled_volume_needs_n
         }
     });
 }
+
+#[test]
+fn host_path_becomes_data_only_on_its_node_and_after_its_writer_has_stopped() {
+    run_test(async || {
+        let node = only_node().await;
+        let root = Client::on_node(&node);
+        let laptop = laptop(&node).await;
+        mount(&root, "./data:/x");
+        root.expect("up", Exit::Ok).await;
+        for (client, exit) in [(&laptop, Exit::Usage), (&root, Exit::Refused)] {
+            mount(client, "{type: bind, source: ./data, target: /x, x-mill: {kind: data}}");
+            client.expect("up --yes", exit).await;
+        }
+
+        root.write("data/rows", "last write");
+        root.expect("stop web", Exit::Ok).await;
+        root.expect("up --yes", Exit::Ok).await;
+        root.write("data/rows", "no longer mounted");
+        assert_eq!(read(&node, "rows"), "last write");
+    });
+}

@@ -1,7 +1,8 @@
 //! Explains a Compose project's bind mounts, and creates the directories and the volumes that they need.
 
 use mill_api::Api;
-use mill_compose::{LocalMount, MountKind, Undeployed};
+use mill_api::allocs::AllocQuery;
+use mill_compose::{LocalMount, MountKind, Seed, Undeployed};
 use mill_model::spec::paths_overlap;
 
 use crate::config_file::Deployment;
@@ -67,6 +68,7 @@ pub(super) fn missing_directories(deployment: &Deployment) -> &[String] {
 pub(crate) async fn prepare(ui: &mut Ui<'_>, api: &Api, deployment: &Deployment) -> Result<(), CliError> {
     let seeds = deployment.compose.as_ref().map_or(&[][..], |project| &project.conversion.seeds);
     if !seeds.is_empty() {
+        require_stopped_writers(api, deployment).await?;
         let plan = api.plan(&deployment.request).await.map_err(|error| deployment.refused(error))?;
         crate::volume::create::seed(ui, api, &plan, seeds).await?;
     }
@@ -81,6 +83,23 @@ pub(crate) async fn prepare(ui: &mut Ui<'_>, api: &Api, deployment: &Deployment)
             let failed = CliError::new(Exit::Failed, format!("the directory {path} can't be created"));
             failed.source(&error).hint("a service mounts it: create it, or correct its path")
         })?;
+    }
+    Ok(())
+}
+
+/// Fails if a running service writes to a directory that becomes a volume. The copy would lack its last writes.
+async fn require_stopped_writers(api: &Api, deployment: &Deployment) -> Result<(), CliError> {
+    let Some(project) = &deployment.compose else { return Ok(()) };
+    for (name, storage) in &project.model.deployed().storage {
+        let is_written = |seed: &&Seed| storage.mounts.values().any(|path| paths_overlap(path, &seed.source));
+        let Some(seed) = project.conversion.seeds.iter().find(is_written) else { continue };
+        let query = AllocQuery { project: Some(deployment.spec.name.clone()), ..AllocQuery::default() };
+        if api.allocs(&query).await?.iter().any(|alloc| alloc.workload.name == *name) {
+            let message = format!("{} can't be copied into a volume yet", seed.source.display());
+            return Err(CliError::new(Exit::Refused, message)
+                .because(format!("{name} may still write there"))
+                .hint(format!("run `mill stop {name}`, and deploy again; nothing was deployed")));
+        }
     }
     Ok(())
 }

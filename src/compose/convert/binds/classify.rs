@@ -43,6 +43,8 @@ pub(super) enum Refusal {
     ProductionData,
     NotCopyable,
     NotOnNode,
+    /// A volume would get this machine's files instead of those that the containers have on the node.
+    DataOnNode,
 }
 
 /// The use that all services together make of a path.
@@ -202,6 +204,9 @@ fn check(facts: &Facts, kind: MountKind) -> Result<(), Refusal> {
         MountKind::Content if source.upload == Upload::Impossible => Err(Refusal::NotUploadable),
         MountKind::Content if has_data && source.is_live => Err(Refusal::ProductionData),
         MountKind::Data if !deployed.has_volume && !source.is_copyable => Err(Refusal::NotCopyable),
+        MountKind::Data if !deployed.has_volume && deployed.is_host_path && pinning == Pinning::Remote => {
+            Err(Refusal::DataOnNode)
+        }
         MountKind::Host if !deployed.is_host_path && pinning == Pinning::Remote => Err(Refusal::NotOnNode),
         _ => Ok(()),
     }

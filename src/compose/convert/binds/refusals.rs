@@ -78,6 +78,9 @@ impl Converter<'_> {
             Refusal::NotCopyable => problem("can't be mounted from here")
                 .because("Mill copies no sockets, devices or directories above the project")
                 .hint("deploy it on the node once, or mount only the directories that the service needs"),
+            Refusal::DataOnNode => problem("can't become a volume from here")
+                .because("its data is in a directory of the node")
+                .hint("run `mill stop` and `mill up` in the project's directory on that node"),
             Refusal::NotOnNode => problem("can't be mounted from here")
                 .because("its kind is `host`, and this machine isn't the node")
                 .hint("deploy it on the node once, or write the absolute path that it has there"),
