@@ -102,6 +102,9 @@ pub(crate) async fn run(ui: &mut Ui<'_>, invocation: &Invocation, args: &DownArg
             "kept, because they aren't declared volumes of this file's active services: {}; `mill volume delete {first}` deletes one",
             listed(&kept)
         )),
+        Some(first) if files.volumes.as_ref().is_some_and(|own| kept.iter().any(|id| !own.contains(&id.name))) => {
+            ui.say(&format!("kept: {}; `mill volume delete {first}` deletes one", listed(&kept)))
+        }
         Some(_) => ui.say(&format!("kept: {}; `mill down --volumes` deletes the data", listed(&kept))),
     }
 }
@@ -118,7 +121,12 @@ async fn purge(ui: &mut Ui<'_>, api: &Api, down: &Down<'_>, yes: bool) -> Result
     let (_, volumes) = volumes_of(api, project).await?;
     let data =
         if volumes.is_empty() { String::new() } else { format!(", and all data in {}", listed(&volumes)) };
-    ui.confirm(&format!("Delete {project} with its secrets, images and certificates{data}?"), yes)?;
+    ui.confirm(
+        &format!(
+            "Delete {project} with its images, its certificates, the secrets that no backup needs{data}?"
+        ),
+        yes,
+    )?;
     down.run(ui, api).await?;
     let purged = api.call(PURGE, project, &()).await?;
     if let Some(first) = purged.kept_secrets.first() {

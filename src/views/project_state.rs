@@ -5,8 +5,9 @@ use std::collections::BTreeMap;
 use mill_fsm::Cluster;
 use mill_fsm::level::{CONTAINER_NETWORK, MONITORED_UPDATES, PROJECT_CHANGES};
 use mill_model::compose::{DeployedProject, DeployedService};
+use mill_model::spec::NodeMount;
 use mill_model::template::Part;
-use mill_model::{ContainerSpec, NodeName, ProjectName, ProjectSpec, WorkloadName};
+use mill_model::{ContainerSpec, NodeName, ProjectName, ProjectSpec, VolumeId, WorkloadName};
 
 use crate::risks::last_spec;
 
@@ -27,7 +28,9 @@ pub fn of(cluster: &Cluster, project: &ProjectName, here: &NodeName) -> Deployed
     let secrets = cluster.secrets().filter(|(id, _)| id.scope.project() == Some(project));
     let mut state = DeployedProject {
         origin: cluster.origins.get(project).cloned(),
-        services: workloads().map(|(name, container, _)| (name.clone(), service(container))).collect(),
+        services: workloads()
+            .map(|(name, container, _)| (name.clone(), service(cluster, project, container)))
+            .collect(),
         volumes: named.iter().map(|(id, _)| id.name.clone()).collect(),
         volumes_elsewhere: elsewhere.map(|(id, _)| id.name.clone()).collect(),
         volumes_filled_at: named
@@ -77,11 +80,22 @@ fn storage(cluster: &Cluster, project: &ProjectName) -> BTreeMap<WorkloadName, D
     recorded
         .workloads()
         .chain(writers)
-        .map(|(name, container, _)| (name.clone(), service(container)))
+        .map(|(name, container, _)| {
+            let mut user = service(cluster, project, container);
+            user.mounts.retain(|path, _| container.writable_mounts().any(|mount| mount.path == *path));
+            (name.clone(), user)
+        })
         .collect()
 }
 
-fn service(container: &ContainerSpec) -> DeployedService {
+fn service(cluster: &Cluster, project: &ProjectName, container: &ContainerSpec) -> DeployedService {
+    // The backup of a forgotten directory is restored into a volume, which then has the data.
+    let is_restored = |mount: &NodeMount| {
+        let volume =
+            mount.volume.as_ref().and_then(|name| cluster.volumes.get(&VolumeId::new(project, name)));
+        volume.is_some_and(|volume| volume.directory.is_none() && !volume.is_deleted)
+    };
+    let mounts = container.options.mounts.iter().filter(|mount| !is_restored(mount));
     let secret_variables =
         container.env.iter().filter_map(|variable| match variable.value.parts.as_slice() {
             [Part::Secret(name)] => Some((variable.name.clone(), name.clone())),
@@ -91,7 +105,7 @@ fn service(container: &ContainerSpec) -> DeployedService {
     DeployedService {
         uploads: files.chain(container.secrets.iter().map(|secret| secret.path.clone())).collect(),
         volumes: container.persistent_volumes().map(|it| (it.path.clone(), it.name.clone())).collect(),
-        mounts: container.options.mounts.iter().map(|it| (it.path.clone(), it.source.clone())).collect(),
+        mounts: mounts.map(|it| (it.path.clone(), it.source.clone())).collect(),
         secret_variables: secret_variables.collect(),
     }
 }

@@ -10,6 +10,7 @@ use mill_cli::Exit;
 use mill_drivers::containers::Launch;
 use mill_model::RoleName;
 
+use super::backups::set_store;
 use super::client::{Client, only_node, run_test};
 use super::machine::TestNode;
 use super::secs;
@@ -207,4 +208,27 @@ fn host_path_becomes_data_only_on_its_node_and_after_its_writer_has_stopped() {
         root.write("data/rows", "no longer mounted");
         assert_eq!(read(&node, "rows"), "last write");
     });
+}
+
+#[test]
+fn directory_that_is_restored_after_its_deletion_reaches_its_service() {
+    for down in ["down --volumes --yes", "down --purge --yes"] {
+        run_test(async || {
+            let node = only_node().await;
+            let store = tempfile::tempdir().unwrap();
+            set_store(&node.api(), &store).await;
+            let root = Client::on_node(&node);
+            mount(&root, "./data:/x");
+            root.write("data/rows", "saved");
+            for line in ["up", "volume backup notes/dir-data", down] {
+                root.expect(line, Exit::Ok).await;
+            }
+            fs::remove_dir_all(root.path("data")).unwrap();
+
+            for line in ["volume restore notes/dir-data --yes", "up", "up"] {
+                root.expect(line, Exit::Ok).await;
+            }
+            assert_eq!(read(&node, "rows"), "saved", "{down}");
+        });
+    }
 }

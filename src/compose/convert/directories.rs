@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Component, Path};
 
 use mill_config::authoring::{likeness, text};
+use mill_model::names::VolumeName;
 
 use super::page::Line;
 use super::{Converter, Workload, unsupported};
@@ -18,6 +19,33 @@ pub(super) fn names<'a>(
     model: &'a Model,
     files: &dyn Files,
     written: &BTreeSet<&'a str>,
+) -> BTreeMap<&'a str, String> {
+    names_beside(model, files, written, &model.deployed.volumes)
+}
+
+/// Returns the directories whose backups were restored into volumes, as happens after the cluster has forgotten their paths.
+pub(super) fn restored<'a>(
+    model: &'a Model,
+    files: &dyn Files,
+    written: &BTreeSet<&'a str>,
+) -> BTreeMap<&'a Path, VolumeName> {
+    let state = &model.deployed;
+    let is_mounted =
+        |source: &str| state.storage.values().any(|it| it.mounts.values().any(|path| path == source));
+    let names = names_beside(model, files, written, &BTreeSet::new()).into_iter();
+    names
+        .filter(|(source, _)| !is_mounted(source))
+        .filter_map(|(source, name)| Some((Path::new(source), name.parse().ok()?)))
+        .filter(|(_, name)| state.volumes.contains(name))
+        .collect()
+}
+
+/// Chooses names that differ from those of the file's volumes, and from `others`.
+fn names_beside<'a>(
+    model: &'a Model,
+    files: &dyn Files,
+    written: &BTreeSet<&'a str>,
+    others: &BTreeSet<VolumeName>,
 ) -> BTreeMap<&'a str, String> {
     let is_project_data = |source: &&str| {
         let is_above = model.directory.parent().is_none_or(|parent| parent.starts_with(source));
@@ -36,7 +64,7 @@ pub(super) fn names<'a>(
         .filter(is_outermost)
         .chain(scheduled.map(|node| node.text_at("source")))
         .collect();
-    let volumes = model.volume_names().into_values().chain(model.deployed.volumes.iter().cloned());
+    let volumes = model.volume_names().into_values().chain(others.iter().cloned());
     let mut taken: BTreeSet<String> = volumes.map(|name| name.to_string()).collect();
     let mut names = BTreeMap::new();
     for source in sources {

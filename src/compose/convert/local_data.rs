@@ -42,7 +42,10 @@ impl Converter<'_> {
     pub(super) fn existing_local_volume<'p>(&self, source: &'p str) -> Option<LocalVolume<'p>> {
         let source = Path::new(source);
         let directories = source.ancestors().map_while(|path| self.local_volume(path, false));
-        let mut candidates = self.local_volume(source, true).into_iter().chain(directories);
+        let restored = source.ancestors().filter_map(|root| {
+            Some(LocalVolume { name: self.restored_directories.get(root)?.clone(), root, is_file: false })
+        });
+        let mut candidates = self.local_volume(source, true).into_iter().chain(directories).chain(restored);
         candidates.find(|volume| self.model.deployed.volumes.contains(&volume.name))
     }
 

@@ -112,6 +112,7 @@ struct Converter<'a> {
     small_files: BTreeSet<PathBuf>,
     /// The names of the directories that are backed up, by their sources.
     directory_names: BTreeMap<&'a str, String>,
+    restored_directories: BTreeMap<&'a Path, VolumeName>,
     file_bytes_left: usize,
     /// The files and directories that travel with the current service: their sources, by their paths in the container.
     travelling: BTreeMap<String, String>,
@@ -153,6 +154,7 @@ impl Model {
             volume_names: self.volume_names(),
             shared_volumes: mounts::shared_volumes(self),
             directory_names: directories::names(self, options.files, &usage.written_directories),
+            restored_directories: directories::restored(self, options.files, &usage.written_directories),
             usage,
             scans: BTreeMap::new(),
             local_mounts: vec![],

@@ -47,7 +47,12 @@ pub fn restore(
         all.get(..all.partition_point(|it| as_of.is_none_or(|limit| it.at <= limit))).unwrap_or_default();
     let history = History::new(cluster, all);
     let fail = |reason: &str| DataCommand::FailRecovery(id.clone(), reason.to_owned());
-    let Some(backup) = history.latest_own(id) else { return fail("the store has no backup of it") };
+    let Some(backup) = history.latest_own(id) else {
+        return fail(match history.latest(id) {
+            Some(_) => "its only backups are of an earlier volume with this name, or from another cluster",
+            None => "the store has no backup of it",
+        });
+    };
     // A volume of the same instant that has a later backup is independent of this one.
     let member = |snapshot: &Snapshot| {
         let id = &snapshot.volume()?.id;
