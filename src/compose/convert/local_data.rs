@@ -52,11 +52,8 @@ impl Converter<'_> {
     /// Returns a volume for the outermost written directory around this path, or else for the path itself.
     pub(super) fn new_local_volume<'p>(&self, source: &'p str) -> Option<LocalVolume<'p>> {
         let source = Path::new(source);
-        let is_written = |volume: &LocalVolume<'_>| {
-            self.usage.written_directories.iter().any(|it| Path::new(it) == volume.root)
-        };
-        let outermost =
-            source.ancestors().map_while(|path| self.local_volume(path, false)).filter(is_written).last();
+        let volumes = source.ancestors().map_while(|path| self.local_volume(path, false));
+        let outermost = volumes.filter(|volume| self.usage.is_volume_root(volume.root)).last();
         outermost.or_else(|| self.local_volume(source, self.options.files.kind(source) == PathKind::File))
     }
 

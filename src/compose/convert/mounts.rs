@@ -93,7 +93,11 @@ impl<'a> Converter<'a> {
                 }
             };
             let line = line.map(|line| self.name_directory(workload, node, line));
+            let is_content = line.as_ref().is_some_and(|line| line.name == "file");
             workload.lines.extend(line);
+            if is_content {
+                self.bind_written_below(workload, mount, &targets);
+            }
         }
         for node in service.items("tmpfs") {
             workload.add(short_tmpfs(node, workload));

@@ -208,3 +208,16 @@ fn declared_kind_applies_wherever_it_is_possible() {
     preview.request.production_paths = vec!["/srv/shop/uploads".into()];
     check(preview, Client::Laptop, Err("can't be uploaded to this environment"));
 }
+
+#[test]
+fn reader_of_a_parent_directory_gets_the_volume_that_is_written_below_it() {
+    for (parent, kind) in [("conf", Content), ("missing", Data)] {
+        let volumes = format!("./{parent}:/x:ro, ./{parent}/new:/y");
+        let source = check(project(&volumes, ""), Client::Laptop, Ok(kind)).source;
+        let lines = source.lines().filter_map(|line| line.trim().strip_prefix("volume "));
+        let names: Vec<_> = lines.filter_map(|line| line.split(' ').next()).collect();
+        assert!(matches!(names[..], [read, written] if read == written), "{source}");
+        assert_eq!(source.contains("/x/new"), kind == Content, "{source}");
+    }
+    check(project("./large:/x:ro, ./large/new:/y", ""), Client::Laptop, Err("mount point"));
+}

@@ -150,11 +150,12 @@ fn content_reason(facts: &Facts) -> Option<MountReason> {
         _ if !source.exists => deployed.is_content.then_some(MountReason::Deployed),
         Access::Written => None,
         Access::UnmarkedFile | Access::AboveWritten if is_stored => None,
-        Access::AboveWritten => {
-            let is_code = pinning == Pinning::Remote && source.has_new_code && !source.is_live;
-            is_code.then_some(MountReason::ReadOnly)
-        }
         _ if deployed.is_content => Some(MountReason::Deployed),
+        Access::AboveWritten => {
+            let is_uploaded =
+                pinning == Pinning::Remote && source.upload != Upload::Impossible && !source.is_live;
+            is_uploaded.then_some(MountReason::ReadOnly)
+        }
         Access::UnmarkedFile => {
             (source.is_text && !source.is_live && !can_mount).then_some(MountReason::TextFile)
         }

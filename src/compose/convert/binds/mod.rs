@@ -7,6 +7,7 @@ mod facts;
 mod refusals;
 mod usage;
 
+use std::collections::BTreeSet;
 use std::path::Path;
 
 use mill_config::authoring::{Span, quote, text};
@@ -90,6 +91,32 @@ impl Converter<'_> {
             MountKind::Data => self.data(workload, mount, &facts),
             MountKind::Host if self.options.is_on_node => Some(self.host_path(mount)),
             MountKind::Host => self.deployed_host_path(mount),
+        }
+    }
+
+    /// Mounts the written directories below uploaded content, so that its reader sees their data and not the checkout's.
+    pub(super) fn bind_written_below(
+        &mut self,
+        workload: &mut Workload<'_>,
+        content: Mount<'_>,
+        targets: &BTreeSet<&Path>,
+    ) {
+        let is_inline = self.travelling.contains_key(content.target);
+        for source in self.usage.written_below(Path::new(content.source)) {
+            let target =
+                Path::new(content.target).join(paths::relative(Path::new(source), Path::new(content.source)));
+            let mut below_content = target.ancestors().take_while(|path| *path != Path::new(content.target));
+            if !is_inline && self.options.files.kind(Path::new(source)) == PathKind::Missing {
+                let problem = refusals::missing(content.origin, &quote(&self.shown(Path::new(source))));
+                self.error(
+                    problem.because("the upload needs it as a mount point").hint("create the directory"),
+                );
+            } else if !below_content.any(|path| targets.contains(path)) {
+                let target = &paths::to_text(&target);
+                let mount = Mount { source, target, is_read_only: true, must_exist: false, ..content };
+                let line = self.bind(workload, mount, true);
+                workload.lines.extend(line);
+            }
         }
     }
 

@@ -17,6 +17,8 @@ use crate::{Files, Model, PathKind};
 #[derive(Default)]
 pub(in crate::convert) struct PathUsage<'a> {
     pub(in crate::convert) written_directories: BTreeSet<&'a str>,
+    /// The sources that don't exist. One volume holds such a directory and the written ones below it.
+    missing: BTreeSet<&'a str>,
     /// The files that a single container may write.
     writable_files: BTreeMap<&'a str, Access>,
     declared: BTreeMap<&'a Path, MountKind>,
@@ -46,6 +48,9 @@ impl<'a> PathUsage<'a> {
                 if deployed.is_some_and(|it| it.has_upload(mount.text_at("target"))) {
                     usage.uploaded.insert(source);
                 }
+                if mount.is_set(RELATIVE) && files.kind(Path::new(source)) == PathKind::Missing {
+                    usage.missing.insert(source);
+                }
                 let is_own = mount.is_set(RELATIVE) || Path::new(source).starts_with(&model.directory);
                 if !is_own || mount.is_set("read_only") || usage.declared(source) == Some(MountKind::Content)
                 {
@@ -70,6 +75,25 @@ impl<'a> PathUsage<'a> {
         let source = Path::new(source);
         let above = source.ancestors().find_map(|path| self.declared.get(path));
         self.declared.get(source).or(above.filter(|kind| **kind == MountKind::Data)).copied()
+    }
+
+    /// Returns true if the paths below this one belong into its volume.
+    pub(in crate::convert) fn is_volume_root(&self, path: &Path) -> bool {
+        let is_path = |source: &&str| Path::new(source) == path;
+        self.written_directories.iter().any(is_path)
+            || self.missing.iter().any(is_path) && !self.written_below(path).is_empty()
+    }
+
+    /// Returns the outermost written directories below a path.
+    pub(super) fn written_below(&self, path: &Path) -> Vec<&'a str> {
+        let mut found: Vec<&str> = vec![];
+        for source in &self.written_directories {
+            let directory = Path::new(source);
+            if directory.starts_with(path) && !found.iter().any(|outer| directory.starts_with(outer)) {
+                found.push(source);
+            }
+        }
+        found
     }
 
     pub(super) fn access(&self, source: &str, kind: PathKind, is_read_only: bool) -> Access {
