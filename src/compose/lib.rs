@@ -146,6 +146,8 @@ pub struct Request {
     pub stored: StoredVariables,
     /// The paths that production mounts from its node. Other environments get no copy of their data.
     pub production_paths: Vec<PathBuf>,
+    /// Those of them that production is known to mount for writing.
+    pub production_data: Vec<PathBuf>,
 }
 
 /// The variables that the cluster keeps for a project.

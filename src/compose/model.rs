@@ -33,6 +33,7 @@ pub struct Model {
     pub(crate) domains: Option<Vec<DomainRequest>>,
     pub(crate) environments: Environments,
     pub(crate) production_paths: Vec<PathBuf>,
+    pub(crate) production_data: Vec<PathBuf>,
     pub(crate) report: Report,
 }
 
@@ -62,6 +63,7 @@ impl Model {
             deployed: request.deployed.clone(),
             domains: request.domains.clone(),
             production_paths: request.production_paths.clone(),
+            production_data: request.production_data.clone(),
             environments,
             report,
         };

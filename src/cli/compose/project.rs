@@ -68,7 +68,7 @@ impl ComposeFiles {
             asked.like = preview.map(|preview| preview.like.clone());
         }
         self.request.deployed = state;
-        self.request.production_paths = production_paths(&api, invocation.shell(), &model).await?;
+        add_production_paths(&mut self.request, &api, invocation.shell(), &model).await?;
         self.request.stored = Box::pin(env::stored::for_model(&api, &project, &self.read()?)).await?;
         Ok(true)
     }
@@ -141,9 +141,14 @@ impl ComposeProject {
     }
 }
 
-/// Returns the paths that production mounts, if the model is that of another environment.
-async fn production_paths(api: &Api, shell: &Shell, model: &Model) -> Result<Vec<PathBuf>, CliError> {
-    let Some(production) = model.production() else { return Ok(vec![]) };
+/// Adds the paths that production mounts, if the model is that of another environment.
+async fn add_production_paths(
+    request: &mut Request,
+    api: &Api,
+    shell: &Shell,
+    model: &Model,
+) -> Result<(), CliError> {
+    let Some(production) = model.production() else { return Ok(()) };
     let state = match api.project_state(production).await {
         Err(ClientError::Refused(refusal)) if refusal.code == Code::Forbidden => None,
         state => state?.filter(|state| !state.is_empty()),
@@ -151,7 +156,8 @@ async fn production_paths(api: &Api, shell: &Shell, model: &Model) -> Result<Vec
     let Some(state) = state else {
         // A token for some projects may not see production. On a node, any directory of the project may be live then.
         let may_be_live = shell.node_socket.exists() && api.call(WHOAMI, &(), &()).await?.projects.is_some();
-        return Ok(may_be_live.then(|| model.directory().to_owned()).into_iter().collect());
+        request.production_paths = may_be_live.then(|| model.directory().to_owned()).into_iter().collect();
+        return Ok(());
     };
 
     // A directory keeps its record after `mill down`.
@@ -159,7 +165,9 @@ async fn production_paths(api: &Api, shell: &Shell, model: &Model) -> Result<Vec
     let mounts = state.services.into_values().flat_map(|service| service.mounts.into_values());
     let paths = mounts.chain(volumes.filter_map(|volume| volume.directory)).map(PathBuf::from);
     // A monitoring service may mount `/`.
-    Ok(paths
-        .filter(|path| model.directory().parent().is_none_or(|parent| !parent.starts_with(path)))
-        .collect())
+    let is_own = |path: &PathBuf| model.directory().parent().is_none_or(|parent| !parent.starts_with(path));
+    request.production_paths = paths.filter(is_own).collect();
+    let written = state.storage.into_values().flat_map(|service| service.mounts.into_values());
+    request.production_data = written.map(PathBuf::from).filter(is_own).collect();
+    Ok(())
 }

@@ -221,3 +221,18 @@ fn reader_of_a_parent_directory_gets_the_volume_that_is_written_below_it() {
     }
     check(project("./large:/x:ro, ./large/new:/y", ""), Client::Laptop, Err("mount point"));
 }
+
+#[test]
+fn ro_alone_does_not_upload_a_path_that_production_writes() {
+    for (volumes, expected) in [
+        ("./uploads:/x:ro", Err("production's live data")),
+        (".:/x:ro", Err("production's live data")),
+        ("./conf:/x:ro", Ok(Content)),
+        (&declared("./uploads", "content"), Ok(Content)),
+    ] {
+        let mut staging = project(volumes, "");
+        staging.request.production_paths = vec!["/srv/shop/uploads".into(), "/srv/shop/conf".into()];
+        staging.request.production_data = vec!["/srv/shop/uploads".into()];
+        check(staging, Client::Laptop, expected);
+    }
+}

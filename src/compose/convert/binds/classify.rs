@@ -109,6 +109,8 @@ pub(super) struct SourceFacts {
     pub(super) has_new_code: bool,
     /// True if production mounts it, and this is another environment.
     pub(super) is_live: bool,
+    /// True if production's deployed mount is writable, whatever this checkout says.
+    pub(super) is_live_data: bool,
 }
 
 /// The path in the cluster. A volume outlives a change of kind, so several can be true.
@@ -135,6 +137,12 @@ pub(super) fn classify(facts: &Facts) -> Verdict {
     let is_edited =
         facts.access == Access::UnmarkedFile && source.is_text && source.has_tracked_files && !source.is_live;
     match kind {
+        MountKind::Content if source.is_live_data && reason == MountReason::ReadOnly => {
+            Err(Refusal::ProductionData)
+        }
+        MountKind::Data if source.has_new_code && source.is_live && facts.access == Access::AboveWritten => {
+            Err(Refusal::ProductionData)
+        }
         MountKind::Data if source.has_new_code => Err(Refusal::FrozenCode),
         MountKind::Data if is_edited => Err(Refusal::EditedFile),
         _ => Ok((kind, reason)),

@@ -63,6 +63,7 @@ impl<'a> Converter<'a> {
             is_text: kind == PathKind::File && self.is_text(path),
             has_new_code: is_application && new.code.is_some(),
             is_live: self.is_live(path, kind),
+            is_live_data: self.model.production_data.iter().any(|live| paths_overlap(live, path)),
         };
 
         let pinning = self.pinning(workload.service, path);

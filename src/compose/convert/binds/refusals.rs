@@ -5,7 +5,7 @@ use std::path::Path;
 use mill_config::Code;
 use mill_config::authoring::{RawDiagnostic, Span, quote};
 
-use super::classify::{Facts, MountKind, Refusal};
+use super::classify::{Access, Facts, MountKind, Refusal};
 use super::facts::NewFiles;
 use super::usage::declared_kind;
 use crate::convert::mounts::Mount;
@@ -74,7 +74,10 @@ impl Converter<'_> {
                 .hint("mount only the files that the service needs, or give it `x-mill: {kind: data}`"),
             Refusal::ProductionData => problem("can't be uploaded to this environment")
                 .because("it may hold production's live data")
-                .hint("mount only directories that hold no data, or deploy from another checkout"),
+                .hint(match facts.access {
+                    Access::ReadOnly => "if it holds none, deploy production with `:ro` first, or give it `x-mill: {kind: content}`",
+                    _ => "mount only directories that hold no data, or deploy from another checkout",
+                }),
             Refusal::NotCopyable => problem("can't be mounted from here")
                 .because("Mill copies no sockets, devices or directories above the project")
                 .hint("deploy it on the node once, or mount only the directories that the service needs"),
