@@ -44,6 +44,10 @@ pub(crate) fn warn_of_undeployed(ui: &mut Ui<'_>, deployment: &Deployment) -> Re
                 format!("{file} isn't deployed: the containers run the code in the node's {directory}"),
                 "`kind: host` confirms the node's directory".to_owned(),
             ),
+            Some(Undeployed::ConfigOnNode { path }) => (
+                format!("{source} isn't deployed: the containers read the node's {path}"),
+                "`kind: host` confirms that".to_owned(),
+            ),
         };
         let hint = format!(
             "to upload `{source}` with each deploy, give its mount `x-mill: {{kind: content}}`; {otherwise}"

@@ -134,6 +134,10 @@ fn files_that_do_not_reach_the_containers_are_named() {
         undeployed(mounted_from_node(project("./src:/x", ""), "src"), Host),
         Some(Undeployed::CodeOnNode { file, directory: "/root/shop/src".to_owned() })
     );
+    assert_eq!(
+        undeployed(mounted_from_node(project("./app.conf:/x", ""), "app.conf"), Host),
+        Some(Undeployed::ConfigOnNode { path: "/root/shop/app.conf".to_owned() })
+    );
     assert!(matches!(
         undeployed(seeded("./conf", "", Timestamp(0)), Data),
         Some(Undeployed::Edit { file, .. }) if file == "./conf/site.conf"

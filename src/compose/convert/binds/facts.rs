@@ -114,7 +114,7 @@ impl<'a> Converter<'a> {
             file.path.extension().is_some_and(|found| CODE_EXTENSIONS.iter().any(|known| found == *known))
         };
 
-        let new = files.iter().filter(is_new);
+        let new = files.iter().filter(is_new).filter(|file| !self.usage.is_declared_content(&file.path));
         let candidates = new.clone().filter(may_be_code);
         let mut code = latest(candidates.clone().filter(has_code_extension));
         if code.is_none() && is_build_context {

@@ -45,6 +45,8 @@ pub enum Undeployed {
     CopiedCode { file: String },
     /// The file looks like source code, and the containers have the node's version of it.
     CodeOnNode { file: String, directory: String },
+    /// The mount looks like configuration, and the containers have this path of the node instead.
+    ConfigOnNode { path: String },
 }
 
 impl Converter<'_> {
@@ -83,6 +85,16 @@ impl Converter<'_> {
         }
 
         if self.local_mounts.iter().all(|known| known.source != source || known.kind != kind) {
+            if reason == MountReason::OnlyNode {
+                let message = format!("{} is mounted from this node, and isn't backed up", quote(&source));
+                let problem = differs(mount.origin, message)
+                    .because("edits on the only node show at once, as in Docker");
+                self.warning(
+                    problem.hint(
+                        "to store it in the cluster with each deploy, give it `x-mill: {kind: content}`",
+                    ),
+                );
+            }
             let undeployed = self.undeployed(mount, kind, &facts, &new);
             self.local_mounts.push(LocalMount { source, kind, reason, undeployed });
         }
@@ -207,6 +219,8 @@ impl Converter<'_> {
         facts: &Facts,
         new: &NewFiles,
     ) -> Option<Undeployed> {
+        let is_config = facts.access == Access::UnmarkedFile && facts.source.is_text
+            || facts.access == Access::ReadOnly && facts.source.has_files;
         match kind {
             _ if facts.source.is_live => None,
             MountKind::Data if facts.deployed.has_volume => Some(Undeployed::Edit {
@@ -215,6 +229,9 @@ impl Converter<'_> {
             }),
             _ if facts.declared.is_some() => None,
             MountKind::Data => Some(Undeployed::CopiedCode { file: self.shown(new.code.as_ref()?) }),
+            MountKind::Host if !self.options.is_on_node && is_config => {
+                Some(Undeployed::ConfigOnNode { path: self.deployed_source(mount)?.to_owned() })
+            }
             MountKind::Host if !self.options.is_on_node => Some(Undeployed::CodeOnNode {
                 file: self.shown(new.code.as_ref()?),
                 directory: self.deployed_source(mount)?.to_owned(),

@@ -60,7 +60,7 @@ impl Converter<'_> {
                     ))
                     .hint(format!(
                         "to run the image's code, remove the mount, or leave out its override file with `-f compose.yaml`; \
-                         to upload the code with each deploy, {upload}; if it is data, give it `x-mill: {{kind: data}}`"
+                         to upload all of its files, hidden ones too, with each deploy, {upload}; if it is data, give it `x-mill: {{kind: data}}`"
                     ))
             }
             Refusal::EditedFile => problem("has text now: is it configuration or data?")

@@ -77,6 +77,10 @@ impl<'a> PathUsage<'a> {
         self.declared.get(source).or(above.filter(|kind| **kind == MountKind::Data)).copied()
     }
 
+    pub(super) fn is_declared_content(&self, file: &Path) -> bool {
+        file.ancestors().find_map(|path| self.declared.get(path)) == Some(&MountKind::Content)
+    }
+
     /// Returns true if the paths below this one belong into its volume.
     pub(in crate::convert) fn is_volume_root(&self, path: &Path) -> bool {
         let is_path = |source: &&str| Path::new(source) == path;
