@@ -13,7 +13,7 @@ use super::runner::Tally;
 use super::{Context as _, Failed};
 use crate::scenarios::{AREAS, FURTHER, NFS, Scenario};
 
-/// Scenarios that one run adds. They take about two minutes on two cores.
+/// Scenarios that one run adds. They take about three minutes on two cores.
 const CHOSEN: usize = 10;
 
 /// Of those, the most that changes select. The others stay for the oldest, so that each gets its turn.
@@ -156,7 +156,7 @@ mod tests {
         }
         assert_eq!(known.passed_at.len(), FURTHER.len() - 1);
 
-        let on_new_machines: BTreeSet<_> = (0..20).flat_map(|day| names(&results(None), &[], day)).collect();
+        let on_new_machines: BTreeSet<_> = (0..31).flat_map(|day| names(&results(None), &[], day)).collect();
         assert_eq!(on_new_machines.len(), FURTHER.len() - 1);
     }
 
