@@ -135,6 +135,8 @@ pub struct Request {
     pub services: Vec<String>,
     /// True if `services` come without their dependencies. A sidecar still brings its owner.
     pub skips_dependencies: bool,
+    /// True if the services come without their mounts, which must not keep their images from being built.
+    pub skips_mounts: bool,
     /// Treatment of the services that mount Docker's socket, unless their own `x-mill` names one.
     pub docker_socket: Option<DockerSocket>,
     /// Routes from the command line. `None` keeps those of the last deploy.

@@ -78,6 +78,10 @@ impl Model {
         };
         for (name, service) in model.tree.child_mut("services").and_then(Node::map_mut).into_iter().flatten()
         {
+            if request.skips_mounts {
+                service.remove("volumes");
+                service.remove("volumes_from");
+            }
             let deployed = deployed_service(&model.deployed, name);
             // Its reason is in the report, and the other services are still checked.
             let _ = gather_environment(service, deployed, &sources, &mut model.notes, &mut model.report);

@@ -142,7 +142,10 @@ pub(super) async fn build(ui: &mut Ui<'_>, target: &Target<'_>, args: &BuildArgs
     let names: Vec<String> = overrides.keys().cloned().collect();
     let changes =
         ComposeChanges { skips_dependencies: true, overrides: Some(json!({"services": overrides})) };
-    let mut deployment = target.deployment(&FileArgs::default(), &names, &changes).await?;
+    let mut files = target.files()?;
+    files.change(&changes);
+    files.request.skips_mounts = true;
+    let mut deployment = FileArgs::default().read_compose(files, &names, target.invocation).await?;
     deployment.request.file_images.clear();
     let api = target.invocation.api()?;
     let builds = PendingBuilds::find(&api, &mut deployment, &image::BuildArgs::forced()).await?;

@@ -240,3 +240,11 @@ fn ro_alone_does_not_upload_a_path_that_production_writes() {
         check(staging, Client::Laptop, expected);
     }
 }
+
+#[test]
+fn refused_mount_does_not_stop_a_build() {
+    let mut project = project(".:/x", "build: .");
+    project.request.skips_mounts = true;
+    let conversion = project.convert(false).unwrap();
+    assert_eq!((conversion.findings().has_errors(), conversion.builds.len()), (false, 1));
+}
