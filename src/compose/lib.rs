@@ -44,7 +44,7 @@ use mill_model::{ProjectName, Timestamp};
 
 pub use convert::{
     Build, Conversion, ConvertOptions, LocalMount, MountKind, MountReason, Secret, SecretOrigin, Seed,
-    Undeployed,
+    UndeployedFiles,
 };
 pub use docker_socket::DockerSocket;
 pub use domain::{DomainError, DomainRequest};

@@ -2,7 +2,7 @@
 
 use mill_api::Api;
 use mill_api::allocs::AllocQuery;
-use mill_compose::{LocalMount, MountKind, Seed, Undeployed};
+use mill_compose::{LocalMount, MountKind, Seed, UndeployedFiles};
 use mill_model::spec::paths_overlap;
 
 use crate::config_file::Deployment;
@@ -32,19 +32,19 @@ pub(crate) fn warn_of_undeployed(ui: &mut Ui<'_>, deployment: &Deployment) -> Re
     for LocalMount { source, undeployed, .. } in local_mounts(deployment) {
         let (message, otherwise) = match undeployed {
             None => continue,
-            Some(Undeployed::Edit { file, volume }) => (
+            Some(UndeployedFiles::Edit { file, volume }) => (
                 format!("{file} is newer than its volume, and isn't deployed"),
                 format!("`mill volume import {}/{volume} DIRECTORY` replaces the data", deployment.spec.name),
             ),
-            Some(Undeployed::CopiedCode { file }) => (
+            Some(UndeployedFiles::CopiedCode { file }) => (
                 format!("{file} looks like source code, and later deploys won't update it"),
                 "`kind: data` confirms that it is data".to_owned(),
             ),
-            Some(Undeployed::CodeOnNode { file, directory }) => (
+            Some(UndeployedFiles::CodeOnNode { file, directory }) => (
                 format!("{file} isn't deployed: the containers run the code in the node's {directory}"),
                 "`kind: host` confirms the node's directory".to_owned(),
             ),
-            Some(Undeployed::ConfigOnNode { path }) => (
+            Some(UndeployedFiles::ConfigOnNode { path }) => (
                 format!("{source} isn't deployed: the containers read the node's {path}"),
                 "`kind: host` confirms that".to_owned(),
             ),
@@ -60,7 +60,7 @@ pub(crate) fn warn_of_undeployed(ui: &mut Ui<'_>, deployment: &Deployment) -> Re
 /// Returns true if the kind of a path with source code is a guess, by which its edits aren't deployed.
 pub(super) fn may_freeze_code(deployment: &Deployment) -> bool {
     local_mounts(deployment).iter().any(|it| {
-        matches!(it.undeployed, Some(Undeployed::CopiedCode { .. } | Undeployed::CodeOnNode { .. }))
+        matches!(it.undeployed, Some(UndeployedFiles::CopiedCode { .. } | UndeployedFiles::CodeOnNode { .. }))
     })
 }
 

@@ -38,7 +38,7 @@ use mill_model::spec::{Lifecycle, NetworkMode};
 use mill_model::{SecretName, WorkloadName};
 
 use self::binds::PathUsage;
-pub use self::binds::{LocalMount, MountKind, MountReason, Undeployed};
+pub use self::binds::{LocalMount, MountKind, MountReason, UndeployedFiles};
 pub use self::build::Build;
 pub use self::local_data::Seed;
 use self::page::{Line, Page};

@@ -5,7 +5,7 @@ use serde_json::json;
 
 use super::{MODIFIED, Project};
 use crate::MountKind::{self, Content, Data, Host};
-use crate::{Conversion, Undeployed};
+use crate::{Conversion, UndeployedFiles};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Client {
@@ -16,7 +16,7 @@ enum Client {
 }
 
 /// The kind of the first mount, or a part of the error.
-type Expected = Result<MountKind, &'static str>;
+type Outcome = Result<MountKind, &'static str>;
 
 fn project(volumes: &str, keys: &str) -> Project {
     Project::web(&format!("volumes: [{volumes}]\n{keys}"))
@@ -52,7 +52,7 @@ fn mounted_from_node(project: Project, source: &str) -> Project {
 }
 
 #[track_caller]
-fn check(mut project: Project, client: Client, expected: Expected) -> Conversion {
+fn check(mut project: Project, client: Client, expected: Outcome) -> Conversion {
     project.request.deployed.has_one_node = client != Client::Node;
     let conversion = project.convert(client != Client::Laptop).unwrap();
     let findings = conversion.findings();
@@ -128,19 +128,19 @@ fn files_that_do_not_reach_the_containers_are_named() {
     let file = "./src/app.py".to_owned();
     assert_eq!(
         undeployed(project("./src:/x", ""), Data),
-        Some(Undeployed::CopiedCode { file: file.clone() })
+        Some(UndeployedFiles::CopiedCode { file: file.clone() })
     );
     assert_eq!(
         undeployed(mounted_from_node(project("./src:/x", ""), "src"), Host),
-        Some(Undeployed::CodeOnNode { file, directory: "/root/shop/src".to_owned() })
+        Some(UndeployedFiles::CodeOnNode { file, directory: "/root/shop/src".to_owned() })
     );
     assert_eq!(
         undeployed(mounted_from_node(project("./app.conf:/x", ""), "app.conf"), Host),
-        Some(Undeployed::ConfigOnNode { path: "/root/shop/app.conf".to_owned() })
+        Some(UndeployedFiles::ConfigOnNode { path: "/root/shop/app.conf".to_owned() })
     );
     assert!(matches!(
         undeployed(seeded("./conf", "", Timestamp(0)), Data),
-        Some(Undeployed::Edit { file, .. }) if file == "./conf/site.conf"
+        Some(UndeployedFiles::Edit { file, .. }) if file == "./conf/site.conf"
     ));
     assert_eq!(undeployed(seeded("./conf", "", MODIFIED), Data), None);
     assert_eq!(undeployed(project(&declared("./src", "data"), ""), Data), None);

@@ -35,7 +35,7 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(20 * 60);
 /// Stops the containers of a daemon that is about to exit, but only if its machine shuts down.
 pub(super) async fn if_system_stops(tree: &ActorTree<node::Msg>, manager: &ServiceManager) {
     if !manager.is_system_stopping().await {
-        info!("stopping; containers go on");
+        info!("stopping; containers keep running");
         return;
     }
     info!("the machine shuts down; stopping its containers");

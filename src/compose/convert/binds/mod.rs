@@ -33,12 +33,12 @@ pub struct LocalMount {
     pub source: String,
     pub kind: MountKind,
     pub reason: MountReason,
-    pub undeployed: Option<Undeployed>,
+    pub undeployed: Option<UndeployedFiles>,
 }
 
 /// Local files that a user may expect in the containers, but that deploys don't deliver.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Undeployed {
+pub enum UndeployedFiles {
     /// The file has changed since the volume was filled.
     Edit { file: String, volume: VolumeName },
     /// The file looks like source code, and is about to be copied for the only time.
@@ -132,7 +132,7 @@ impl Converter<'_> {
         }
     }
 
-    /// Returns the line for a file or directory that travels with the deploy. `None` if it can't.
+    /// Returns the line for a file or directory that is part of the deploy's request. `None` if it doesn't fit.
     pub(super) fn portable(&mut self, source: &str, target: &str, origin: Span) -> Option<Line> {
         let size = self.options.files.portable_size(Path::new(source))?;
         self.file_bytes_left = self.file_bytes_left.checked_sub(size)?;
@@ -218,21 +218,21 @@ impl Converter<'_> {
         kind: MountKind,
         facts: &Facts,
         new: &NewFiles,
-    ) -> Option<Undeployed> {
+    ) -> Option<UndeployedFiles> {
         let is_config = facts.access == Access::UnmarkedFile && facts.source.is_text
             || facts.access == Access::ReadOnly && facts.source.has_files;
         match kind {
             _ if facts.source.is_live => None,
-            MountKind::Data if facts.deployed.has_volume => Some(Undeployed::Edit {
+            MountKind::Data if facts.deployed.has_volume => Some(UndeployedFiles::Edit {
                 file: self.shown(new.code.as_ref().or(new.latest.as_ref())?),
                 volume: self.existing_local_volume(mount.source)?.name,
             }),
             _ if facts.declared.is_some() => None,
-            MountKind::Data => Some(Undeployed::CopiedCode { file: self.shown(new.code.as_ref()?) }),
+            MountKind::Data => Some(UndeployedFiles::CopiedCode { file: self.shown(new.code.as_ref()?) }),
             MountKind::Host if !self.options.is_on_node && is_config => {
-                Some(Undeployed::ConfigOnNode { path: self.deployed_source(mount)?.to_owned() })
+                Some(UndeployedFiles::ConfigOnNode { path: self.deployed_source(mount)?.to_owned() })
             }
-            MountKind::Host if !self.options.is_on_node => Some(Undeployed::CodeOnNode {
+            MountKind::Host if !self.options.is_on_node => Some(UndeployedFiles::CodeOnNode {
                 file: self.shown(new.code.as_ref()?),
                 directory: self.deployed_source(mount)?.to_owned(),
             }),
