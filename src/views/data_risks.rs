@@ -67,6 +67,10 @@ impl Comparison<'_> {
                     "a new anonymous volume".to_owned()
                 }
                 Some(same) if *same == had => continue,
+                // The client may be about to copy the directory.
+                Some(Storage::Volume(id, _)) if !self.exists(id) && matches!(had, Storage::Directory(_)) => {
+                    format!("the new volume {id}")
+                }
                 Some(Storage::Volume(id, _)) if !self.exists(id) => format!("the new, empty volume {id}"),
                 Some(Storage::Volume(id, _)) if self.is_prepared(id) => continue,
                 Some(other) => other.to_string(),

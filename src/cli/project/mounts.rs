@@ -34,7 +34,10 @@ pub(crate) fn warn_of_undeployed(ui: &mut Ui<'_>, deployment: &Deployment) -> Re
             None => continue,
             Some(UndeployedFiles::Edit { file, volume }) => (
                 format!("{file} is newer than its volume, and isn't deployed"),
-                format!("`mill volume import {}/{volume} DIRECTORY` replaces the data", deployment.spec.name),
+                format!(
+                    "`mill volume import {}/{volume} DIRECTORY` replaces all of the volume's files",
+                    deployment.spec.name
+                ),
             ),
             Some(UndeployedFiles::CopiedCode { file }) => (
                 format!("{file} looks like source code, and later deploys won't update it"),

@@ -6,6 +6,7 @@ use std::path::{Component, Path};
 use mill_config::authoring::{likeness, text};
 use mill_model::names::VolumeName;
 
+use super::binds::PathUsage;
 use super::page::Line;
 use super::{Converter, Workload, unsupported};
 use crate::tree::Node;
@@ -27,14 +28,12 @@ pub(super) fn names<'a>(
 pub(super) fn restored<'a>(
     model: &'a Model,
     files: &dyn Files,
-    written: &BTreeSet<&'a str>,
+    usage: &PathUsage<'a>,
 ) -> BTreeMap<&'a Path, VolumeName> {
     let state = &model.deployed;
-    let is_mounted =
-        |source: &str| state.storage.values().any(|it| it.mounts.values().any(|path| path == source));
-    let names = names_beside(model, files, written, &BTreeSet::new()).into_iter();
+    let names = names_beside(model, files, &usage.written_directories, &BTreeSet::new()).into_iter();
     names
-        .filter(|(source, _)| !is_mounted(source))
+        .filter(|(source, _)| !usage.written_on_node.contains_key(Path::new(source)))
         .filter_map(|(source, name)| Some((Path::new(source), name.parse().ok()?)))
         .filter(|(_, name)| state.volumes.contains(name))
         .collect()

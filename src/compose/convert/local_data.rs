@@ -12,7 +12,7 @@ use mill_model::spec::paths_overlap;
 
 use super::mounts::Mount;
 use super::page::{FALSE, Line, TRUE};
-use super::{Converter, Workload, differs, names};
+use super::{Converter, MountKind, Workload, differs, names};
 use crate::{PathKind, paths};
 
 /// Characters of a name that come from the path. The rest is for its prefix and its checksum.
@@ -53,7 +53,11 @@ impl Converter<'_> {
     pub(super) fn new_local_volume<'p>(&self, source: &'p str) -> Option<LocalVolume<'p>> {
         let source = Path::new(source);
         let volumes = source.ancestors().map_while(|path| self.local_volume(path, false));
-        let outermost = volumes.filter(|volume| self.usage.is_volume_root(volume.root)).last();
+        // On a node, a directory stays a host path unless the file says otherwise.
+        let is_data = |root: &Path| {
+            !self.options.is_on_node || self.usage.declared(&paths::to_text(root)) == Some(MountKind::Data)
+        };
+        let outermost = volumes.filter(|it| self.usage.is_volume_root(it.root) && is_data(it.root)).last();
         outermost.or_else(|| self.local_volume(source, self.options.files.kind(source) == PathKind::File))
     }
 
@@ -106,6 +110,15 @@ impl Converter<'_> {
             self.id_of(volume)
         );
         self.warning(differs(mount.origin, message).because("it may hold production's live data").hint(hint));
+    }
+
+    pub(super) fn report_restored(&mut self, mount: Mount<'_>, volume: &LocalVolume<'_>) {
+        let shown = quote(&self.shown(volume.root));
+        let message = format!("the restored volume {} is mounted instead of {shown}", self.id_of(volume));
+        let problem = differs(mount.origin, message).because("it has the directory's backup");
+        self.warning(
+            problem.hint("to use the node's directory again, give the mount `x-mill: {kind: host}`"),
+        );
     }
 
     pub(super) fn report_copy(&mut self, mount: Mount<'_>, volume: &LocalVolume<'_>) {

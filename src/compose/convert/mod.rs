@@ -154,7 +154,7 @@ impl Model {
             volume_names: self.volume_names(),
             shared_volumes: mounts::shared_volumes(self),
             directory_names: directories::names(self, options.files, &usage.written_directories),
-            restored_directories: directories::restored(self, options.files, &usage.written_directories),
+            restored_directories: directories::restored(self, options.files, &usage),
             usage,
             scans: BTreeMap::new(),
             local_mounts: vec![],

@@ -11,7 +11,7 @@ use mill_model::limits::{NAME_LENGTH_MAX, SCRATCH_BYTES_MIN};
 
 use super::page::{FALSE, Line, TRUE};
 use super::secrets::is_external;
-use super::{Converter, Workload, differs, lifecycle, names, service, unsupported};
+use super::{Converter, MountKind, Workload, differs, lifecycle, names, service, unsupported};
 use crate::normalize::RELATIVE;
 use crate::tree::Node;
 use crate::{Model, paths, units};
@@ -93,10 +93,16 @@ impl<'a> Converter<'a> {
                 }
             };
             let line = line.map(|line| self.name_directory(workload, node, line));
-            let is_content = line.as_ref().is_some_and(|line| line.name == "file");
+            let kind = match line.as_ref().map(|line| line.name.as_str()) {
+                Some("file") => Some(MountKind::Content),
+                Some("mount") => Some(MountKind::Host),
+                _ => None,
+            };
             workload.lines.extend(line);
-            if is_content {
-                self.bind_written_below(workload, mount, &targets);
+            if node.is_set(RELATIVE)
+                && let Some(kind) = kind
+            {
+                self.bind_written_below(workload, mount, kind, &targets);
             }
         }
         for node in service.items("tmpfs") {

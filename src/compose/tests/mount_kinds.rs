@@ -248,3 +248,31 @@ fn refused_mount_does_not_stop_a_build() {
     let conversion = project.convert(false).unwrap();
     assert_eq!((conversion.findings().has_errors(), conversion.builds.len()), (false, 1));
 }
+
+#[test]
+fn new_mount_of_a_laptop_gets_the_data_that_another_mount_has_on_the_node() {
+    for (added, expected) in [
+        ("./conf/new:/y", r#"mount "/root/shop/conf/new" path="/y""#),
+        ("./conf/new/a:/y:ro", r#"mount "/root/shop/conf/new/a" path="/y""#),
+        ("./conf:/y:ro", r#"mount "/root/shop/conf/new" path="/y/new""#),
+    ] {
+        let project = mounted_from_node(project(&format!("./conf/new:/x, {added}"), ""), "conf/new");
+        let source = check(project, Client::Laptop, Ok(Host)).source;
+        assert!(source.contains(expected) && !source.contains("local-"), "{source}");
+    }
+}
+
+#[test]
+fn host_path_shows_the_volume_of_a_directory_below_it() {
+    let data = declared("./conf/new", "data").replace("/x", "/y");
+    let restored = json!({"volumes": ["dir-conf-new"]});
+    for project in [
+        project(&format!("./conf:/x:ro, {data}"), ""),
+        project(&format!("./conf:/x, {data}"), ""),
+        project("./conf:/x:ro, ./conf/new:/y", "").deployed(&restored),
+    ] {
+        let source = check(project, Client::Node, Ok(Host)).source;
+        let mut volumes = source.lines().filter(|line| line.trim().starts_with("volume "));
+        assert!(volumes.any(|line| line.contains("-conf-new") && line.contains("/x/new")), "{source}");
+    }
+}

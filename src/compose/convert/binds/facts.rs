@@ -1,12 +1,12 @@
 //! Collects the facts about a mounted path of the project: from the Compose files, this machine's disk and the cluster.
 
-use std::path::{Component, Path, PathBuf};
+use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
 use mill_model::spec::paths_overlap;
 
 use super::classify::{Access, DeployedFacts, Facts, MountKind, Pinning, SourceFacts, Upload};
-use super::usage::{has_one_replica, is_placed};
+use super::usage::{has_one_replica, is_placed, recorded_path};
 use crate::convert::mounts::Mount;
 use crate::convert::{Converter, Workload};
 use crate::model::deployed_service;
@@ -70,22 +70,19 @@ impl<'a> Converter<'a> {
         (Facts { declared, access, pinning, source, deployed: self.deployed_facts(workload, mount) }, new)
     }
 
-    /// Returns the path that an earlier deploy from the node gave a relative source, even if its service was removed since.
-    pub(super) fn deployed_source(&self, mount: Mount<'_>) -> Option<&'a str> {
-        let relative = paths::relative(Path::new(mount.source), &self.model.directory);
-        let tail: PathBuf =
-            relative.components().filter(|part| matches!(part, Component::Normal(_))).collect();
-        let state = &self.model.deployed;
-        let deployed = state
-            .services
-            .values()
-            .chain(state.storage.values())
-            .filter_map(|service| service.mounts.get(mount.target));
-        // If `./a/data` and `./data` both match, the shorter one is meant.
-        deployed
-            .filter(|source| Path::new(source).ends_with(&tail))
-            .min_by_key(|it| it.len())
-            .map(String::as_str)
+    /// Returns the node's path for a source: that of this very mount, or else the one at which another mount writes it.
+    pub(super) fn deployed_source(&self, mount: Mount<'_>) -> Option<String> {
+        if let Some(own) = recorded_path(self.model, mount.source, mount.target) {
+            return Some(own.to_owned());
+        }
+        if self.existing_local_volume(mount.source).is_some() {
+            return None;
+        }
+        let source = Path::new(mount.source);
+        source.ancestors().find_map(|above| {
+            let on_node = Path::new(self.usage.written_on_node.get(above)?);
+            Some(paths::to_text(&paths::absolute(source.strip_prefix(above).ok()?, on_node)))
+        })
     }
 
     fn deployed_facts(&self, workload: &Workload<'_>, mount: Mount<'_>) -> DeployedFacts {

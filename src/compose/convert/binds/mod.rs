@@ -106,29 +106,51 @@ impl Converter<'_> {
         }
     }
 
-    /// Mounts the written directories below uploaded content, so that its reader sees their data and not the checkout's.
+    /// Mounts the written directories below a path whose data is elsewhere, so that all services see the same files.
     pub(super) fn bind_written_below(
         &mut self,
         workload: &mut Workload<'_>,
-        content: Mount<'_>,
+        parent: Mount<'_>,
+        kind: MountKind,
         targets: &BTreeSet<&Path>,
     ) {
-        let is_inline = self.travelling.contains_key(content.target);
-        for source in self.usage.written_below(Path::new(content.source)) {
-            let target =
-                Path::new(content.target).join(paths::relative(Path::new(source), Path::new(content.source)));
-            let mut below_content = target.ancestors().take_while(|path| *path != Path::new(content.target));
-            if !is_inline && self.options.files.kind(Path::new(source)) == PathKind::Missing {
-                let problem = refusals::missing(content.origin, &quote(&self.shown(Path::new(source))));
+        let is_image = kind == MountKind::Content && !self.travelling.contains_key(parent.target);
+        let is_read_only = parent.is_read_only || kind == MountKind::Content;
+        for source in self.usage.written_below(Path::new(parent.source)) {
+            if kind == MountKind::Host && !self.has_left_node(source) {
+                continue;
+            }
+            let is_missing = self.options.files.kind(Path::new(source)) == PathKind::Missing;
+            if is_missing && is_image {
+                let problem = refusals::missing(parent.origin, &quote(&self.shown(Path::new(source))));
                 self.error(
                     problem.because("the upload needs it as a mount point").hint("create the directory"),
                 );
-            } else if !below_content.any(|path| targets.contains(path)) {
+            }
+            if is_missing && kind == MountKind::Host && self.options.is_on_node {
+                self.missing_directories.push(source.to_owned());
+            }
+
+            let target =
+                Path::new(parent.target).join(paths::relative(Path::new(source), Path::new(parent.source)));
+            let mut below_parent = target.ancestors().take_while(|path| *path != Path::new(parent.target));
+            if !below_parent.any(|path| targets.contains(path)) {
                 let target = &paths::to_text(&target);
-                let mount = Mount { source, target, is_read_only: true, must_exist: false, ..content };
-                let line = self.bind(workload, mount, true);
+                let line = self.bind(
+                    workload,
+                    Mount { source, target, is_read_only, must_exist: false, ..parent },
+                    true,
+                );
                 workload.lines.extend(line);
             }
+        }
+    }
+
+    /// Returns true if a directory's data is in a volume, although a directory above it may be a host path.
+    fn has_left_node(&self, source: &str) -> bool {
+        match self.usage.declared(source) {
+            Some(kind) => kind == MountKind::Data,
+            None => self.restored_directories.contains_key(Path::new(source)),
         }
     }
 
@@ -183,6 +205,8 @@ impl Converter<'_> {
         let may_be_content = facts.source.has_files && (facts.source.is_text || !volume.is_file);
         if self.is_withheld(&volume) {
             self.report_withheld(mount, &volume);
+        } else if self.restored_directories.values().any(|name| *name == volume.name) {
+            self.report_restored(mount, &volume);
         } else if may_be_content && facts.declared.is_none() {
             self.report_copy(mount, &volume);
         }
@@ -202,7 +226,7 @@ impl Converter<'_> {
 
     /// Returns the line for the node's path that an earlier deploy has mounted.
     fn deployed_host_path(&mut self, mount: Mount<'_>) -> Option<Line> {
-        let source = self.deployed_source(mount)?;
+        let source = &self.deployed_source(mount)?;
         let shown = quote(&self.shown(Path::new(mount.source)));
         self.warning(
             differs(mount.origin, format!("{shown} stays the node's {source}"))
@@ -230,11 +254,11 @@ impl Converter<'_> {
             _ if facts.declared.is_some() => None,
             MountKind::Data => Some(UndeployedFiles::CopiedCode { file: self.shown(new.code.as_ref()?) }),
             MountKind::Host if !self.options.is_on_node && is_config => {
-                Some(UndeployedFiles::ConfigOnNode { path: self.deployed_source(mount)?.to_owned() })
+                Some(UndeployedFiles::ConfigOnNode { path: self.deployed_source(mount)? })
             }
             MountKind::Host if !self.options.is_on_node => Some(UndeployedFiles::CodeOnNode {
                 file: self.shown(new.code.as_ref()?),
-                directory: self.deployed_source(mount)?.to_owned(),
+                directory: self.deployed_source(mount)?,
             }),
             MountKind::Host | MountKind::Content => None,
         }

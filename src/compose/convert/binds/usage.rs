@@ -2,7 +2,7 @@
 //! result doesn't depend on the selection.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
+use std::path::{Component, Path, PathBuf};
 
 use mill_model::spec::Lifecycle;
 
@@ -11,7 +11,7 @@ use crate::convert::{lifecycle, service};
 use crate::model::deployed_service;
 use crate::normalize::RELATIVE;
 use crate::tree::Node;
-use crate::{Files, Model, PathKind};
+use crate::{Files, Model, PathKind, paths};
 
 /// All keys are the absolute sources of bind mounts.
 #[derive(Default)]
@@ -22,6 +22,8 @@ pub(in crate::convert) struct PathUsage<'a> {
     /// The files that a single container may write.
     writable_files: BTreeMap<&'a str, Access>,
     declared: BTreeMap<&'a Path, MountKind>,
+    /// The node's paths of the sources that are deployed as writable host paths.
+    pub(in crate::convert) written_on_node: BTreeMap<&'a Path, &'a str>,
     /// The sources that a deployed service has as content.
     pub(super) uploaded: BTreeSet<&'a str>,
 }
@@ -56,6 +58,9 @@ impl<'a> PathUsage<'a> {
                 {
                     continue;
                 }
+                if let Some(path) = recorded_path(model, source, mount.text_at("target")) {
+                    usage.written_on_node.insert(Path::new(source), path);
+                }
                 if files.kind(Path::new(source)) != PathKind::File {
                     usage.written_directories.insert(source);
                 } else if is_single && mount.is_set(RELATIVE) {
@@ -71,7 +76,7 @@ impl<'a> PathUsage<'a> {
     }
 
     /// Returns the kind that `x-mill` gives a path. A path below data is part of that data.
-    pub(super) fn declared(&self, source: &str) -> Option<MountKind> {
+    pub(in crate::convert) fn declared(&self, source: &str) -> Option<MountKind> {
         let source = Path::new(source);
         let above = source.ancestors().find_map(|path| self.declared.get(path));
         self.declared.get(source).or(above.filter(|kind| **kind == MountKind::Data)).copied()
@@ -93,7 +98,10 @@ impl<'a> PathUsage<'a> {
         let mut found: Vec<&str> = vec![];
         for source in &self.written_directories {
             let directory = Path::new(source);
-            if directory.starts_with(path) && !found.iter().any(|outer| directory.starts_with(outer)) {
+            if directory != path
+                && directory.starts_with(path)
+                && !found.iter().any(|outer| directory.starts_with(outer))
+            {
                 found.push(source);
             }
         }
@@ -131,4 +139,18 @@ pub(super) fn is_placed(service: &Node) -> bool {
     service.text_at("deploy.mode") == "global"
         || service.text_at("x-mill.replicas") == "per-node"
         || ["deploy.placement", "x-mill.node", "x-mill.place"].iter().any(|key| service.get(key).is_some())
+}
+
+/// Returns the path that an earlier deploy from the node gave a relative source, even if its service was removed since.
+pub(super) fn recorded_path<'a>(model: &'a Model, source: &str, target: &str) -> Option<&'a str> {
+    let relative = paths::relative(Path::new(source), &model.directory);
+    let tail: PathBuf = relative.components().filter(|part| matches!(part, Component::Normal(_))).collect();
+    let state = &model.deployed;
+    let deployed = state
+        .services
+        .values()
+        .chain(state.storage.values())
+        .filter_map(|service| service.mounts.get(target));
+    // If `./a/data` and `./data` both match, the shorter one is meant.
+    deployed.filter(|source| Path::new(source).ends_with(&tail)).min_by_key(|it| it.len()).map(String::as_str)
 }
