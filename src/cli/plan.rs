@@ -39,9 +39,9 @@ pub(crate) async fn run(ui: &mut Ui<'_>, invocation: &Invocation, args: &PlanArg
     let mut deployment = args.file.read_for(&[], invocation).await?;
     deployment.draw_warnings(ui)?;
     deployment.require_state()?;
-    links::warn(ui, &deployment)?;
-    mounts::warn_of_undeployed(ui, &deployment)?;
     let api = invocation.api()?;
+    links::warn(ui, &api, &deployment).await?;
+    mounts::warn_of_undeployed(ui, &deployment)?;
     let builds = PendingBuilds::find(&api, &mut deployment, &BuildArgs::default()).await?;
     let mut plan = api.plan(&deployment.request).await.map_err(|error| deployment.refused(error))?;
     builds.explain(&mut plan);

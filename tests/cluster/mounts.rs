@@ -139,6 +139,15 @@ fn private_file_behind_a_link_is_delivered_only_with_consent() {
         laptop.expect("up --yes", Exit::Ok).await;
         assert_eq!(web(&node).files[0].path, "/x/key");
         laptop.expect("up", Exit::Ok).await;
+
+        // A file that isn't stored as a secret is recognized by its content.
+        symlink("../../.hidden", laptop.path("conf/other")).unwrap();
+        for text in ["first", "second"] {
+            laptop.write("../.hidden", text);
+            for (line, exit) in [("up", Exit::Refused), ("up --yes", Exit::Ok), ("up", Exit::Ok)] {
+                laptop.expect(line, exit).await;
+            }
+        }
     });
 }
 

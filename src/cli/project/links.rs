@@ -7,9 +7,12 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
+use mill_api::Api;
 use mill_compose::SecretOrigin;
 use mill_local::checkout::{OutsideLink, outside_link};
+use mill_model::ProjectSpec;
 
+use crate::compose::deployed_spec;
 use crate::config_file::Deployment;
 use crate::error::CliError;
 use crate::exit::Exit;
@@ -20,8 +23,13 @@ use crate::{attachments, escape};
 const LINKS_SHOWN: usize = 5;
 
 /// Fails unless the user consents. Without a terminal, only private files need that.
-pub(crate) fn confirm(ui: &mut Ui<'_>, deployment: &Deployment, yes: bool) -> Result<(), CliError> {
-    let links = warn(ui, deployment)?;
+pub(crate) async fn confirm(
+    ui: &mut Ui<'_>,
+    api: &Api,
+    deployment: &Deployment,
+    yes: bool,
+) -> Result<(), CliError> {
+    let links = warn(ui, api, deployment).await?;
     match links.first() {
         Some(_) if ui.asks.is_some() => ui.confirm("Upload these files?", yes),
         Some(link) if link.is_private && !yes => {
@@ -34,8 +42,17 @@ pub(crate) fn confirm(ui: &mut Ui<'_>, deployment: &Deployment, yes: bool) -> Re
 }
 
 /// Prints the links, and returns them with the private ones first.
-pub(crate) fn warn(ui: &mut Ui<'_>, deployment: &Deployment) -> Result<Vec<OutsideLink>, CliError> {
+pub(crate) async fn warn(
+    ui: &mut Ui<'_>,
+    api: &Api,
+    deployment: &Deployment,
+) -> Result<Vec<OutsideLink>, CliError> {
     let mut links = find(deployment);
+    if !links.is_empty()
+        && let Some(deployed) = deployed_spec(api, &deployment.spec.name).await?
+    {
+        links.retain(|link| !is_deployed(&deployed, &link.target));
+    }
     links.sort_by_key(|link| !link.is_private);
     for OutsideLink { path, target, .. } in links.iter().take(LINKS_SHOWN) {
         let path = path.strip_prefix(&deployment.directory).unwrap_or(path);
@@ -78,6 +95,14 @@ fn is_stored_secret(deployment: &Deployment, path: &Path) -> bool {
         matches!(&secret.origin, SecretOrigin::File(file) if file == path)
             && project.model.deployed().secrets.contains(name)
     })
+}
+
+/// Returns true if the project has a file with this content, so that an upload reveals nothing.
+fn is_deployed(deployed: &ProjectSpec, target: &Path) -> bool {
+    let local = attachments::read_one(target).unwrap_or_default();
+    let [local] = local.as_slice() else { return false };
+    let files = deployed.containers().flat_map(|container| &container.options.files);
+    files.flat_map(|file| &file.entries).any(|entry| entry.content == local.content)
 }
 
 fn shown(path: &Path) -> String {

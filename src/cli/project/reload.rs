@@ -27,7 +27,7 @@ pub(super) async fn prepare(
             let Some(mut deployment) = with_mounted_files(deployment, service) else { return Ok(None) };
             let api = invocation.api()?;
             let upload = async {
-                links::confirm(ui, &deployment, false)?;
+                links::confirm(ui, &api, &deployment, false).await?;
                 PendingFiles::find(&api, &mut deployment).await?.upload(ui, &api, &mut deployment).await
             };
             match upload.await {

@@ -87,7 +87,7 @@ impl Up<'_> {
         if let Some(project) = &deployment.compose {
             identity::confirm(ui, &deployment.spec.name, &project.model, self.options.yes)?;
         }
-        links::confirm(ui, deployment, self.options.yes)?;
+        links::confirm(ui, api, deployment, self.options.yes).await?;
         mounts::warn_of_undeployed(ui, deployment)?;
         if self.asks(ui) && mounts::may_freeze_code(deployment) {
             ui.confirm("Deploy anyway?", false)?;
