@@ -106,5 +106,5 @@ fn is_deployed(deployed: &ProjectSpec, target: &Path) -> bool {
 }
 
 fn shown(path: &Path) -> String {
-    escape::line(&path.to_string_lossy()).to_string()
+    escape::line(&path.to_string_lossy())
 }
