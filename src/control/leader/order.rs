@@ -70,8 +70,12 @@ impl<'a> DeployContext<'a, '_, '_> {
     fn before_start(&self, step: &'a Step) -> Vec<Wait<'a>> {
         let deploy = self.deploy;
         let former = deploy.steps.values().filter(|other| self.takes_volume(step, other));
-        let names = deploy.target.depends_on(&step.name).iter().chain(former.map(|other| &other.name));
-        let names = names.chain(dependencies_of_sidecars(&deploy.target, &step.name));
+        // After `down db`, a config names a dependency that it lacks. The removal of that waits for this step.
+        let stays =
+            |name: &&WorkloadName| deploy.steps.get(*name).is_none_or(|it| it.change != Change::Remove);
+        let needed = deploy.target.depends_on(&step.name).iter();
+        let needed = needed.chain(dependencies_of_sidecars(&deploy.target, &step.name)).filter(stays);
+        let names = needed.chain(former.map(|other| &other.name));
         let mut waits: Vec<Wait<'a>> = names.map(|name| (step, name)).collect();
         if !matches!(deploy.kind, DeployKind::RunState { .. }) {
             return waits;

@@ -103,3 +103,12 @@ fn many_stops_and_starts_leave_the_target_of_a_rollback() {
     assert_eq!(present(&world).rollback_target().map(|past| &past.target), Some(&shop("v1")));
     assert_eq!((present(&world).history.len(), world.cluster.deploys.len()), (HISTORY_KEPT, HISTORY_KEPT));
 }
+
+#[test]
+fn update_does_not_wait_for_a_dependency_that_its_deploy_removes() {
+    let web = |version| service("web", version, 1, &["db"]);
+    let mut world = deployed(&project("shop", vec![service("db", "db", 1, &[]), web("v2")], vec![]));
+    let id = world.begin(&project("shop", vec![web("v1")], vec![]), DeployKind::Deploy);
+    world.settle("shop/web");
+    assert_eq!(order(&world, id), ["web", "web", "db", "db"]);
+}
