@@ -41,10 +41,7 @@ pub(crate) async fn run(ui: &mut Ui<'_>, invocation: &Invocation, args: &KillArg
     let mut failed: Option<CliError> = None;
     let mut killed = vec![];
     for name in &args.names {
-        let name = &match args.project.get(invocation) {
-            Some(_) => args.project.qualify(api, invocation, name).await?,
-            None => name.clone(),
-        };
+        let name = &args.project.qualify(api, invocation, name).await?;
         let asked = match &args.signal {
             None => api.kill(name).await,
             Some(signal) => api.signal(name, &SignalRequest { signal: signal.clone() }).await,

@@ -1,16 +1,18 @@
 //! Finds the service, project or deploy that the user means.
 
 use std::num::NonZeroU32;
+use std::path::Path;
 
-use mill_api::Api;
 use mill_api::allocs::{Alloc, AllocQuery, WorkloadKind};
 use mill_api::names::{NameError, NameIndex, Target};
 use mill_api::projects::Project;
 use mill_api::services::Service;
+use mill_api::{Api, ClientError, Code};
 use mill_config::authoring::likeness;
+use mill_model::compose::ProjectOrigin;
 use mill_model::{AllocId, Phase, ProjectName, ProjectSpec, Workload, WorkloadName};
 
-use super::config_file::{FILE, ProjectHere, SourceArgs};
+use super::config_file::{FILE, ProjectHere, SourceArgs, spec_here};
 use super::error::CliError;
 use super::exit::Exit;
 use super::invocation::Invocation;
@@ -77,7 +79,7 @@ pub(crate) async fn services(
 ) -> Result<Vec<Service>, CliError> {
     let mut all = api.services().await?;
     let wanted = match names {
-        [] => in_start_order(&super::config_file::spec_here(invocation)?),
+        [] => in_start_order(&spec_here(invocation)?),
         _ => find_all(api, invocation, names).await?,
     };
     all.retain(|service| {
@@ -105,7 +107,7 @@ pub(crate) fn in_start_order(spec: &ProjectSpec) -> Vec<Workload> {
     ordered
 }
 
-/// Puts the project of the config file here before a name, if the cluster has such a service or task of that project.
+/// Puts the project of the config file here before a name, unless the name can only mean something outside of it.
 pub(crate) async fn qualified(api: &Api, invocation: &Invocation, name: &str) -> Result<String, CliError> {
     // A file that is being edited doesn't stop a command that needs none.
     let project = ProjectHere::find(invocation).ok().and_then(|here| here.name(|_| true));
@@ -114,8 +116,41 @@ pub(crate) async fn qualified(api: &Api, invocation: &Invocation, name: &str) ->
     let Some(here) = project.zip(in_mill).map(|(project, name)| Workload { project, name }) else {
         return Ok(name.to_owned());
     };
-    let is_known = api.services().await?.iter().any(|service| service.workload == here);
-    Ok(if is_known { here.to_string() } else { name.to_owned() })
+    let workloads: Vec<Workload> = api.services().await?.into_iter().map(|it| it.workload).collect();
+    if workloads.contains(&here) {
+        return Ok(here.to_string());
+    }
+
+    let index = NameIndex { workloads, ..NameIndex::default() };
+    let Ok(found) = index.workload(name) else { return Ok(name.to_owned()) };
+    let projects: Vec<ProjectName> = api.projects().await?.into_iter().map(|it| it.name).collect();
+    let is_project = found.name != here.name && projects.iter().any(|project| project.as_str() == name);
+    if is_project || found.project == here.project {
+        return Ok(name.to_owned());
+    }
+
+    let own = origin(api, &here.project).await?;
+    let other = origin(api, &found.project).await?;
+    let is_environment = own.application.as_ref().unwrap_or(&here.project)
+        == other.application.as_ref().unwrap_or(&found.project);
+    let is_in_file = || {
+        spec_here(invocation).is_ok_and(|spec| spec.workloads().any(|(defined, ..)| *defined == found.name))
+    };
+    // A file whose project is unknown may have been deployed under another name, from this checkout or a clone of it.
+    let is_from_elsewhere = Path::new(&other.directory)
+        .file_name()
+        .is_some_and(|checkout| invocation.shell().directory.iter().all(|part| part != checkout));
+    let is_other_file = projects.contains(&here.project) || is_from_elsewhere;
+    let is_own = own.services.contains(&found.name) || is_other_file && is_in_file();
+    Ok(if is_environment || is_own { here.to_string() } else { name.to_owned() })
+}
+
+/// Returns an empty origin for a project without one, and for one that the token may not see.
+async fn origin(api: &Api, project: &ProjectName) -> Result<ProjectOrigin, CliError> {
+    match api.project_state(project).await {
+        Err(ClientError::Refused(refusal)) if refusal.code == Code::Forbidden => Ok(ProjectOrigin::default()),
+        state => Ok(state?.and_then(|state| state.origin).unwrap_or_default()),
+    }
 }
 
 /// The services and tasks of the Compose file here, as they are deployed. `None` if there are none.

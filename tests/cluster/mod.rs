@@ -27,6 +27,7 @@ mod notify;
 mod panics;
 mod ports;
 mod programs;
+mod project_commands;
 mod project_model;
 mod purge;
 mod random_faults;

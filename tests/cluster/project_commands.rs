@@ -1,0 +1,45 @@
+//! Tests which services the commands of a project act on, and the results that they report.
+
+use mill_cli::Exit;
+
+use super::client::{Client, only_node, run_test};
+
+const COMPOSE: &str = "x-mill: {environments: {staging: {}}}
+services:
+  web: {image: registry.test/web:v1}
+  db: {image: registry.test/db:v1}
+";
+
+#[test]
+fn bare_name_means_another_project_only_if_that_is_unrelated_and_the_file_lacks_the_name() {
+    run_test(async || {
+        let node = only_node().await;
+        let root = Client::on_node(&node);
+        root.write(
+            "blog.yaml",
+            "services: {db: {image: registry.test/db:v1}, proxy: {image: registry.test/proxy:v1}}",
+        );
+        root.expect("up -p blog -f blog.yaml", Exit::Ok).await;
+        root.write("compose.yaml", &COMPOSE.replace("db", "worker"));
+        root.expect("up --env staging", Exit::Ok).await;
+        root.write("compose.yaml", COMPOSE);
+        root.expect("up web", Exit::Ok).await;
+
+        let running = node.fakes.containers.running();
+        for name in ["db", "worker", "wor"] {
+            for line in
+                ["stop NAME", "restart NAME", "scale NAME=2", "kill --signal TERM NAME", "inspect NAME"]
+            {
+                root.expect(&line.replace("NAME", name), Exit::Refused).await;
+            }
+        }
+        let mut undeployed = root.clone();
+        undeployed.shell.directory.set_file_name("shop");
+        undeployed.write("compose.yaml", COMPOSE);
+        undeployed.expect("stop db", Exit::Refused).await;
+        assert_eq!(node.fakes.containers.running(), running);
+
+        root.expect("stop proxy blog/db notes-staging/worker", Exit::Ok).await;
+        assert_eq!(node.fakes.containers.running().len(), 2);
+    });
+}
