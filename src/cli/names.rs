@@ -7,6 +7,7 @@ use mill_api::names::in_mill;
 use mill_api::services::Service;
 use mill_model::{ProjectName, VolumeId};
 
+use super::compose::deployed_spec;
 use super::error::CliError;
 use super::exit::Exit;
 use super::invocation::Invocation;
@@ -70,7 +71,17 @@ impl ProjectOption {
         invocation: &Invocation,
         names: &[String],
     ) -> Result<Vec<Service>, CliError> {
-        workload::services(api, invocation, &self.prefix_all(api, invocation, names).await?).await
+        let mut services =
+            workload::services(api, invocation, &self.prefix_all(api, invocation, names).await?).await?;
+        // A service that a failed deploy was to add is still listed, to show its failure.
+        if names.is_empty()
+            && let Some(first) = services.first()
+            && let Some(spec) = deployed_spec(api, &first.workload.project).await?
+            && services.iter().any(|service| spec.service(&service.workload.name).is_some())
+        {
+            services.retain(|service| spec.service(&service.workload.name).is_some());
+        }
+        Ok(services)
     }
 
     /// The same as [`Self::prefix`] for a list. An empty one stands for all services of the project, if one is named.

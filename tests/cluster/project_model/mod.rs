@@ -15,7 +15,7 @@ mod world;
 use std::ops::Range;
 
 use self::checks::{Checker, Violation};
-use self::steps::Step;
+use self::steps::{Command, Edit, Flaw, Step, User, Verb};
 use self::world::{Rewrite, World};
 use super::client::run_test;
 
@@ -32,6 +32,20 @@ fn commands_keep_their_promises_with_odd_seeds() {
     check_seeds(1);
 }
 
+#[test]
+fn start_skips_a_service_that_a_failed_deploy_was_to_add() {
+    let crashing = Verb::Up { scale: None, flaw: Some(Flaw::CrashingImage) };
+    check(&[on_node(Verb::UP), Step::Edit(Edit::ToggleAgent), on_node(crashing), on_node(Verb::Start)]);
+}
+
+fn on_node(verb: Verb) -> Step {
+    Step::Run(Command::new(User::Node, verb), None)
+}
+
+fn check(steps: &[Step]) {
+    run(steps, world::unchanged).unwrap_or_else(|violation| panic!("{violation}"));
+}
+
 fn check_seeds(remainder: u64) {
     let seeds = std::env::var("MILL_MODEL_SEEDS").map_or(SEEDS, |text| {
         let (from, to) = text.split_once("..").expect("MILL_MODEL_SEEDS is FROM..TO");
@@ -39,6 +53,8 @@ fn check_seeds(remainder: u64) {
     });
     let mut reports = vec![];
     for seed in seeds.filter(|seed| seed % 2 == remainder) {
+        // A command that hangs ends the test with a panic.
+        eprintln!("seed {seed}");
         let steps = steps::draw(seed);
         if let Err(violation) = run(&steps, world::unchanged) {
             // Shrinking may take minutes.
