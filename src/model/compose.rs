@@ -76,6 +76,9 @@ pub struct DeployedProject {
     pub origin: Option<ProjectOrigin>,
     /// Its services and tasks, or those that it had before it was undeployed.
     pub services: BTreeMap<WorkloadName, DeployedService>,
+    /// The services and tasks of its deploys that haven't ended.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub deploying: BTreeSet<WorkloadName>,
     /// Its named volumes.
     pub volumes: BTreeSet<VolumeName>,
     /// The named volumes that are on other nodes than the one that answers.

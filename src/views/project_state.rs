@@ -31,6 +31,11 @@ pub fn of(cluster: &Cluster, project: &ProjectName, here: &NodeName) -> Deployed
         services: workloads()
             .map(|(name, container, _)| (name.clone(), service(cluster, project, container)))
             .collect(),
+        deploying: cluster
+            .open_deploys(project)
+            .flat_map(|deploy| deploy.target.workloads())
+            .map(|(name, ..)| name.clone())
+            .collect(),
         volumes: named.iter().map(|(id, _)| id.name.clone()).collect(),
         volumes_elsewhere: elsewhere.map(|(id, _)| id.name.clone()).collect(),
         volumes_filled_at: named

@@ -1,8 +1,10 @@
 //! Tests which services the commands of a project act on, and the results that they report.
 
 use mill_cli::Exit;
+use mill_drivers::containers::Script;
 
 use super::client::{Client, only_node, run_test};
+use super::secs;
 
 const COMPOSE: &str = "x-mill: {environments: {staging: {}}}
 services:
@@ -41,5 +43,23 @@ fn bare_name_means_another_project_only_if_that_is_unrelated_and_the_file_lacks_
 
         root.expect("stop proxy blog/db notes-staging/worker", Exit::Ok).await;
         assert_eq!(node.fakes.containers.running().len(), 2);
+    });
+}
+
+#[test]
+fn compose_up_keeps_the_service_that_an_open_deploy_adds() {
+    run_test(async || {
+        let node = only_node().await;
+        node.fakes.containers.script("web", Script { obeys_after: Some(secs(8)), ..Script::default() });
+        let root = Client::on_node(&node);
+        root.write("compose.yaml", COMPOSE);
+        root.expect("up", Exit::Ok).await;
+        let worker = "  worker: {image: registry.test/worker:v1, depends_on: [web]}";
+        root.write("compose.yaml", &(COMPOSE.replace("web:v1", "web:v2") + worker));
+        root.expect("deploy --file compose.yaml --detach", Exit::Ok).await;
+
+        root.write("compose.yaml", COMPOSE);
+        root.expect("compose up --detach", Exit::Ok).await;
+        assert_eq!(node.fakes.containers.running().len(), 3);
     });
 }

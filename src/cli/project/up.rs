@@ -137,11 +137,12 @@ impl Up<'_> {
         else {
             return Ok(());
         };
-        let Some(deployed) = deployed_spec(api, &deployment.spec.name).await? else { return Ok(()) };
+        let mut names = project.model.deployed().deploying.clone();
+        if let Some(deployed) = deployed_spec(api, &deployment.spec.name).await? {
+            names.extend(deployed.workloads().map(|(name, ..)| name.clone()));
+        }
         let defined = project.model.summaries();
-        for (orphan, ..) in
-            deployed.workloads().filter(|(name, ..)| defined.iter().all(|it| it.name != **name))
-        {
+        for orphan in names.iter().filter(|name| defined.iter().all(|it| it.name != **name)) {
             ui.say(&format!(
                 "warning: {orphan} isn't in the file, and keeps running; `--remove-orphans` removes it"
             ))?;
