@@ -30,6 +30,9 @@ pub struct Service {
     pub kind: WorkloadKind,
     /// State of the service.
     pub state: ServiceState,
+    /// The verdict for clients that wait for it. Absent if the node runs a version before 0.3.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub readiness: Option<Readiness>,
     /// Image that it runs, pinned.
     pub image: ImageRef,
     /// Hash of the spec that it should run.
@@ -66,6 +69,26 @@ pub struct Service {
     /// The times at which a task starts by itself.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub schedule: Option<Schedule>,
+}
+
+/// Says whether a service is ready, and whether waiting can help. The values are ordered from best to worst.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum Readiness {
+    /// All desired replicas are healthy, or have exited successfully.
+    Ready,
+    /// No replica has a node yet.
+    Unplaced,
+    /// Its replicas are in their first start, and have had no problem.
+    Starting,
+    /// A replica is in its first start, and has a problem that may pass, such as a health check that fails.
+    Delayed,
+    /// A replica has ended before, and is started again.
+    Restarting,
+    /// A replica is unhealthy.
+    Unhealthy,
+    /// A replica has failed, and isn't restarted.
+    Crashed,
 }
 
 /// The schedule of a task.

@@ -119,6 +119,7 @@ pub(crate) fn services() -> Vec<Service> {
         spec_hash: SpecHash([7; 32]),
         wanted,
         stopped: false,
+        readiness: None,
         running: healthy,
         healthy,
         restarts: 0,

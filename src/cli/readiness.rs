@@ -1,15 +1,14 @@
-//! Waits until a project's services are healthy.
+//! Waits until the cluster reports a project's services as ready.
 //!
 //! A deploy doesn't wait for the services that it leaves unchanged, nor for those with Docker's lifecycle that had no healthy replica.
 
 use std::time::Duration;
 
 use mill_api::Api;
-use mill_api::allocs::{Alloc, AllocQuery};
 use mill_api::plan::NodeRefusal;
-use mill_api::services::{Service, ServiceState};
+use mill_api::services::{Readiness, Service, ServiceState};
 use mill_model::spec::defaults::UPDATE_DEADLINE;
-use mill_model::{Phase, ProjectSpec, ServiceSpec, Workload};
+use mill_model::{ProjectSpec, ServiceSpec, Workload};
 use tokio::time::{Instant, sleep};
 
 use super::error::{Because, CliError};
@@ -64,17 +63,16 @@ async fn poll(ui: &mut Ui<'_>, api: &Api, services: &[Workload], patience: Patie
     let mut is_announced = false;
     loop {
         let mut waiting = api.services().await?;
-        waiting.retain(|service| services.contains(&service.workload) && !is_ready(service));
+        waiting
+            .retain(|service| services.contains(&service.workload) && verdict(service) != Readiness::Ready);
         let Some(project) = waiting.first().map(|service| service.workload.project.clone()) else {
             return Ok(());
         };
-        let mut replicas =
-            api.allocs(&AllocQuery { project: Some(project.clone()), ..AllocQuery::default() }).await?;
-        replicas.retain(|alloc| waiting.iter().any(|service| service.workload == alloc.workload));
+        let worst = waiting.iter().map(verdict).fold(Readiness::Ready, Readiness::max);
         let names =
             waiting.iter().map(|service| service.workload.name.as_str()).collect::<Vec<_>>().join(", ");
-        let timeout = patience.timeout_for(&replicas);
-        if begun.elapsed() >= timeout || replicas.iter().any(|alloc| patience.is_ended_by(alloc)) {
+        let timeout = patience.timeout_for(worst);
+        if begun.elapsed() >= timeout {
             let error =
                 CliError::new(Exit::Failed, format!("{project} is deployed, but not healthy: {names}"));
             return Err(explain(api, waiting.iter().map(|service| &service.workload), error).await?);
@@ -82,11 +80,10 @@ async fn poll(ui: &mut Ui<'_>, api: &Api, services: &[Workload], patience: Patie
         if begun.elapsed() >= QUIET_TIME && !std::mem::replace(&mut is_announced, true) {
             ui.say(&format!("waiting up to {} for {names} to become healthy", duration(timeout)))?;
         }
-        for alloc in replicas.iter().filter(|alloc| alloc.ailment.is_some() || alloc.phase == Phase::Waiting)
-        {
-            if !reported.contains(&alloc.workload) {
-                reported.push(alloc.workload.clone());
-                report_problem(ui, api, &alloc.workload).await?;
+        for service in waiting.iter().filter(|service| verdict(service) >= Readiness::Delayed) {
+            if !reported.contains(&service.workload) {
+                reported.push(service.workload.clone());
+                report_problem(ui, api, &service.workload).await?;
             }
         }
         sleep(interval).await;
@@ -95,24 +92,22 @@ async fn poll(ui: &mut Ui<'_>, api: &Api, services: &[Workload], patience: Patie
 }
 
 impl Patience {
-    fn timeout_for(self, replicas: &[Alloc]) -> Duration {
-        let is_starting = |alloc: &Alloc| alloc.phase <= Phase::Healthy && alloc.last_end.is_none();
-        let are_starting = !replicas.is_empty() && replicas.iter().all(is_starting);
-        self.timeout.unwrap_or(if are_starting { UPDATE_DEADLINE } else { USUAL_TIMEOUT })
-    }
-
-    fn is_ended_by(self, alloc: &Alloc) -> bool {
-        has_crashed(alloc) || self.fails_if_unhealthy && alloc.phase == Phase::Unhealthy
+    fn timeout_for(self, worst: Readiness) -> Duration {
+        match worst {
+            Readiness::Crashed => Duration::ZERO,
+            Readiness::Unhealthy if self.fails_if_unhealthy => Duration::ZERO,
+            Readiness::Starting | Readiness::Delayed => self.timeout.unwrap_or(UPDATE_DEADLINE),
+            _ => self.timeout.unwrap_or(USUAL_TIMEOUT),
+        }
     }
 }
 
-/// Returns true if a replica's program has failed, and isn't restarted.
-pub(super) fn has_crashed(alloc: &Alloc) -> bool {
-    alloc.phase == Phase::Completed && alloc.last_end.as_ref().is_some_and(|end| end.failure.is_some())
-}
-
-fn is_ready(service: &Service) -> bool {
-    service.healthy >= service.wanted || matches!(service.state, ServiceState::Healthy | ServiceState::Done)
+/// A node before Mill 0.3 gives no verdict, so a failure there shows only at the timeout.
+fn verdict(service: &Service) -> Readiness {
+    service.readiness.unwrap_or(match service.state {
+        ServiceState::Healthy | ServiceState::Done | ServiceState::Stopped => Readiness::Ready,
+        _ => Readiness::Starting,
+    })
 }
 
 /// Shows the first problem of a service, so that the user needn't wait for the timeout to see a mistake.

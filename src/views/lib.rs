@@ -20,6 +20,7 @@ pub mod problems;
 pub mod progress;
 pub mod project_state;
 pub mod projects;
+mod readiness;
 pub mod risks;
 pub mod services;
 pub mod standbys;

@@ -7,9 +7,9 @@ use mill_api::services::{Endpoint, Schedule, Service, ServiceState};
 use mill_api::why::Reason;
 use mill_control::leader::{desired_target, last_runs, next_run};
 use mill_fsm::{Alloc, Change, Cluster, Runnable, Spawn, Step, StepState, Target, Version};
-use mill_model::spec::defaults::HEALTH_START_PERIOD;
 use mill_model::{DeployId, Phase, ProjectSpec, Timestamp, Workload};
 
+use super::readiness::{self, counts_as_healthy, has_succeeded};
 use super::{View, allocs, count, total, why, workloads};
 
 /// All services and tasks, by project and name. One that no config has any more is listed until it has ended.
@@ -61,9 +61,7 @@ fn without_problem(view: &View<'_>, workload: &Workload) -> Option<Service> {
     let running = |alloc: &&&Arc<Alloc>| {
         matches!(alloc.status.phase, Phase::Running | Phase::Healthy | Phase::Unhealthy)
     };
-    let has_succeeded =
-        |alloc: &&&Arc<Alloc>| alloc.status.phase == Phase::Completed && !alloc.status.is_out_of_restarts();
-    let completed = count(live.iter().filter(has_succeeded).count());
+    let completed = count(live.iter().filter(|alloc| has_succeeded(alloc)).count());
     let (deploy, deployed_at) = origin(cluster, workload, shown.target.version);
     let container = shown.runnable.container();
     let deployed =
@@ -79,6 +77,7 @@ fn without_problem(view: &View<'_>, workload: &Workload) -> Option<Service> {
             true => task_state(cluster, workload, !live.is_empty()),
             false => service_state(cluster, workload, wanted, (count(healthy.len()), completed)),
         },
+        readiness: Some(readiness::of(view, wanted, &live)),
         image: container.image.clone(),
         spec_hash: shown.target.version.hash,
         wanted,
@@ -95,18 +94,6 @@ fn without_problem(view: &View<'_>, workload: &Workload) -> Option<Service> {
         problem: None,
         schedule: schedule(cluster, workload, shown.runnable),
     })
-}
-
-/// With Docker's lifecycle, a replica without a check needn't open a port: workers often inherit `expose` from their web service.
-fn counts_as_healthy(view: &View<'_>, alloc: &Alloc) -> bool {
-    let has_no_check = || {
-        let runnable = view.cluster.runnables.get(&alloc.version.hash);
-        matches!(runnable, Some(Runnable::Service(spec)) if spec.health.is_none() && spec.container.follows_docker())
-    };
-    match alloc.status.phase {
-        Phase::Running => view.now.since(alloc.status.since) >= HEALTH_START_PERIOD && has_no_check(),
-        phase => phase == Phase::Healthy,
-    }
 }
 
 fn schedule(cluster: &Cluster, workload: &Workload, runnable: &Runnable) -> Option<Schedule> {

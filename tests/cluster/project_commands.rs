@@ -1,10 +1,11 @@
 //! Tests which services the commands of a project act on, and the results that they report.
 
+use mill_api::services::Readiness;
 use mill_cli::Exit;
 use mill_drivers::containers::Script;
 
 use super::client::{Client, only_node, run_test};
-use super::secs;
+use super::{ms, secs};
 
 const COMPOSE: &str = "x-mill: {environments: {staging: {}}}
 services:
@@ -61,5 +62,27 @@ fn compose_up_keeps_the_service_that_an_open_deploy_adds() {
         root.write("compose.yaml", COMPOSE);
         root.expect("compose up --detach", Exit::Ok).await;
         assert_eq!(node.fakes.containers.running().len(), 3);
+    });
+}
+
+#[test]
+fn up_follows_the_verdict_of_the_cluster() {
+    run_test(async || {
+        let node = only_node().await;
+        let root = Client::on_node(&node);
+        for (name, code, restart, exit, verdict) in [
+            ("done", 0, "no", Exit::Ok, Readiness::Ready),
+            ("crashed", 1, "no", Exit::Failed, Readiness::Crashed),
+            ("looping", 1, "always", Exit::Failed, Readiness::Restarting),
+        ] {
+            node.fakes.containers.script(name, Script { ends: Some((ms(100), code)), ..Script::default() });
+            let service = format!("{{image: registry.test/{name}:v1, restart: '{restart}'}}");
+            root.write("compose.yaml", &format!("services: {{app: {service}}}"));
+            root.expect(&format!("up -p {name}"), exit).await;
+
+            let services = node.api().services().await.unwrap();
+            let own = services.iter().find(|service| service.workload.project.as_str() == name).unwrap();
+            assert_eq!(own.readiness, Some(verdict));
+        }
     });
 }

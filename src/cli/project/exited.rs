@@ -3,7 +3,7 @@
 use mill_api::Api;
 use mill_api::allocs::{Alloc, AllocQuery};
 use mill_api::plan::Change;
-use mill_model::RunAction;
+use mill_model::{Phase, RunAction};
 
 use super::run_state::{Batch, RunOptions};
 use crate::config_file::Deployment;
@@ -52,4 +52,9 @@ pub(super) async fn restart(
     .run(ui, api)
     .await?;
     Ok(())
+}
+
+/// Returns true if a replica's program has failed, and isn't restarted.
+pub(super) fn has_crashed(alloc: &Alloc) -> bool {
+    alloc.phase == Phase::Completed && alloc.last_end.as_ref().is_some_and(|end| end.failure.is_some())
 }

@@ -13,10 +13,10 @@ use super::{UpOptions, exited, links, mounts};
 use crate::compose::{deployed_spec, identity};
 use crate::config_file::{Deployment, FileArgs, Format};
 use crate::error::CliError;
+use crate::follow;
 use crate::image::PendingBuilds;
 use crate::invocation::Invocation;
 use crate::ui::Ui;
-use crate::{follow, readiness};
 
 /// Plans for one deploy. Of the clients that deploy at once one wins each round, so this many fill the project's queue.
 const PLANS_MAX: usize = DEPLOYS_WAITING_MAX + 2;
@@ -114,7 +114,7 @@ impl Up<'_> {
         mounts::prepare(ui, api, deployment).await?;
         match self.front_end {
             FrontEnd::Deploy { .. } => {}
-            FrontEnd::Up => exited::restart(ui, api, deployment, readiness::has_crashed).await?,
+            FrontEnd::Up => exited::restart(ui, api, deployment, exited::has_crashed).await?,
             FrontEnd::Compose { .. } => {
                 exited::restart(ui, api, deployment, |alloc| alloc.phase == Phase::Completed).await?;
             }
