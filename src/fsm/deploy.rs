@@ -34,6 +34,8 @@ pub enum DeployKind {
         service: WorkloadName,
     },
     Undeploy,
+    /// `mill down SERVICE`: removes some services, and leaves the others as they are.
+    Remove,
     /// `mill secret set --roll`: its users in the project get its newest version.
     Roll {
         secret: SecretId,

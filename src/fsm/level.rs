@@ -50,7 +50,8 @@ use crate::{DataCommand, NewDeploy};
 /// 20. The presence of volumes' data. Monitored updates. Applications and own volumes in origins.
 /// 21. A deploy with its secrets and origin in one entry. The record of storage. Stopped services.
 /// 22. Purges that keep secrets.
-pub const LEVEL: u32 = 22;
+/// 23. Removals of services that are no releases.
+pub const LEVEL: u32 = 23;
 
 /// The first at which a node may say what it is known by in the mesh.
 pub const MESH_KEYS: u32 = 4;
@@ -218,6 +219,9 @@ pub const RUN_STATES: u32 = 21;
 /// The first level at which a purge can keep the secrets. Nodes below it would delete them.
 const KEPT_SECRETS: u32 = 22;
 
+/// The first level at which the removal of services is a kind of deploy.
+pub const REMOVALS: u32 = 23;
+
 /// Levels before this one have no cluster any more: what they know isn't told apart from it.
 const OLDEST: u32 = 2;
 
@@ -293,6 +297,7 @@ impl NewDeploy {
     /// Returns the lowest level that understands the deploy.
     pub fn level(&self) -> u32 {
         let own = highest([
+            (REMOVALS, self.kind == DeployKind::Remove),
             (RUN_STATES, matches!(self.kind, DeployKind::RunState { .. })),
             (COMMITS, self.commit.is_some()),
             (DOCKER_LIFECYCLE, self.grace.is_some()),

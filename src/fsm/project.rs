@@ -68,11 +68,11 @@ pub struct DeployRecord {
 }
 
 impl DeployRecord {
-    /// Returns false for a stop, a start or a restart, to which a plain `mill rollback` doesn't return. Clients before Mill 0.3
-    /// stop and start one service at a time, by scaling.
+    /// Returns false for a stop, a start, a restart or a removal, to which a plain `mill rollback` doesn't return. Clients
+    /// before Mill 0.3 stop and start one service at a time, by scaling.
     pub fn is_release(&self) -> bool {
         match self.kind {
-            DeployKind::RunState { .. } => false,
+            DeployKind::RunState { .. } | DeployKind::Remove => false,
             DeployKind::Scale { .. } => self.target.services.iter().all(|service| service.replicas > 0),
             _ => true,
         }

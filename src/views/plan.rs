@@ -209,7 +209,10 @@ impl Planner<'_> {
                 | DeployKind::Restart { .. }
                 | DeployKind::Roll { .. }
                 | DeployKind::RunState { .. } => {}
-                DeployKind::Deploy | DeployKind::Rollback { .. } | DeployKind::Undeploy => break,
+                DeployKind::Deploy
+                | DeployKind::Rollback { .. }
+                | DeployKind::Undeploy
+                | DeployKind::Remove => break,
             }
         }
         (scaled && running != service.replicas).then_some(running)

@@ -50,6 +50,7 @@ impl Wire for DeployKind {
             Self::Rollback { to } => Kind::Rollback(to.0),
             Self::Scale { service } => Kind::Scale(service.to_string()),
             Self::Restart { service } => Kind::Restart(service.to_string()),
+            Self::Remove => Kind::Remove(pb::Empty {}),
             Self::Undeploy => Kind::Undeploy(pb::Empty {}),
             Self::Roll { secret } => Kind::Roll(secret.to_string()),
             Self::RunState { action, services } => Kind::RunState(pb::RunState {
@@ -68,6 +69,7 @@ pub(super) fn deploy_kind(message: pb::DeployKind) -> Result<DeployKind, Malform
         Kind::Rollback(to) => DeployKind::Rollback { to: DeployId(to) },
         Kind::Scale(service) => DeployKind::Scale { service: text(&service, "service name")? },
         Kind::Restart(service) => DeployKind::Restart { service: text(&service, "service name")? },
+        Kind::Remove(_) => DeployKind::Remove,
         Kind::Undeploy(_) => DeployKind::Undeploy,
         Kind::Roll(secret) => DeployKind::Roll { secret: text(&secret, "secret")? },
         Kind::RunState(message) => DeployKind::RunState {

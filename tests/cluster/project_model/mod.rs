@@ -15,7 +15,7 @@ mod world;
 use std::ops::Range;
 
 use self::checks::{Checker, Violation};
-use self::steps::{Command, Edit, Flaw, Step, User, Verb};
+use self::steps::{Command, Edit, Flaw, Service, Step, User, Verb};
 use self::world::{Rewrite, World};
 use super::client::run_test;
 
@@ -36,6 +36,14 @@ fn commands_keep_their_promises_with_odd_seeds() {
 fn start_skips_a_service_that_a_failed_deploy_was_to_add() {
     let crashing = Verb::Up { scale: None, flaw: Some(Flaw::CrashingImage) };
     check(&[on_node(Verb::UP), Step::Edit(Edit::ToggleAgent), on_node(crashing), on_node(Verb::Start)]);
+}
+
+#[test]
+fn rollback_skips_the_removal_of_a_service() {
+    let down =
+        Command { service: Some(Service::Db), ..Command::new(User::Node, Verb::Down { volumes: false }) };
+    let update = Step::Edit(Edit::NewVersion);
+    check(&[on_node(Verb::UP), Step::Run(down, None), update, on_node(Verb::UP), on_node(Verb::Rollback)]);
 }
 
 fn on_node(verb: Verb) -> Step {

@@ -206,11 +206,8 @@ impl Project {
     }
 
     fn down(&mut self, removed: &[Service], deletes_volumes: bool) {
-        if !removed.is_empty() {
-            let mut services = self.services.clone();
-            services.retain(|service, _| !removed.contains(service));
-            self.release(services);
-        }
+        self.services.retain(|service, _| !removed.contains(service));
+        self.stopped.retain(|service| !removed.contains(service));
         if deletes_volumes {
             self.deletions += 1;
             self.may_switch_data = true;

@@ -193,7 +193,7 @@ fn check_data(cluster: &Cluster, target: &ProjectSpec) -> Result<(), ApiError> {
 fn inherited_commit(cluster: &Cluster, project: &ProjectName, kind: &DeployKind) -> Option<Commit> {
     let source = match kind {
         DeployKind::Rollback { to } => *to,
-        DeployKind::Deploy | DeployKind::Undeploy => return None,
+        DeployKind::Deploy | DeployKind::Undeploy | DeployKind::Remove => return None,
         DeployKind::Scale { .. }
         | DeployKind::Restart { .. }
         | DeployKind::Roll { .. }

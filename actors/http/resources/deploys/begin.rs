@@ -8,6 +8,7 @@ use mill_api::deploys::{
     ScaleRequest,
 };
 use mill_api::{ApiError, Code};
+use mill_fsm::level::REMOVALS;
 use mill_fsm::trial::{CanaryPhase, TrialChange};
 use mill_fsm::{Cluster, Command, DeployKind, DeployRecord, Outcome, Project};
 use mill_model::limits::REPLICAS_MAX;
@@ -243,7 +244,13 @@ async fn remove<B: Backend>(
     };
     spec.services.retain(|service| stays(&service.name, &service.container));
     spec.tasks.retain(|task| stays(&task.name, &task.container));
-    let kind = if spec.workloads().next().is_none() { DeployKind::Undeploy } else { DeployKind::Deploy };
+    let kind = if spec.workloads().next().is_none() {
+        DeployKind::Undeploy
+    } else if cluster.level >= REMOVALS {
+        DeployKind::Remove
+    } else {
+        DeployKind::Deploy
+    };
     let wanted = DeployIntent {
         grace,
         kept: spec.workloads().map(|(name, ..)| name.clone()).collect(),

@@ -41,7 +41,7 @@ pub(super) fn changes_a_project(author: &mut Author) {
     assert!(author.cluster.projects[&project].services[&name(0)].is_stopped);
 
     let nothing = ProjectSpec { name: project.clone(), services: vec![], tasks: vec![] };
-    author.writes(4, Command::BeginDeploy(deploy(DeployKind::Undeploy, nothing)));
+    author.writes(4, Command::BeginDeploy(deploy(DeployKind::Remove, nothing)));
     finish(author, &project);
     assert_eq!(author.cluster.storage[&project].users.services.len(), 1);
 
