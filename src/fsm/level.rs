@@ -6,6 +6,7 @@
 
 mod specs;
 
+use mill_model::compose::ProjectOrigin;
 use mill_model::spec::defaults::{FIXED_RESOURCES, RESERVATION};
 use mill_model::{AllocStatus, Failure, ProjectSpec, Role, Roles, SettingsChange};
 
@@ -50,7 +51,7 @@ use crate::{DataCommand, NewDeploy};
 /// 20. The presence of volumes' data. Monitored updates. Applications and own volumes in origins.
 /// 21. A deploy with its secrets and origin in one entry. The record of storage. Stopped services.
 /// 22. Purges that keep secrets.
-/// 23. Removals of services that are no releases.
+/// 23. Removals of services that are no releases. Targets of links in origins.
 pub const LEVEL: u32 = 23;
 
 /// The first at which a node may say what it is known by in the mesh.
@@ -222,6 +223,9 @@ const KEPT_SECRETS: u32 = 22;
 /// The first level at which the removal of services is a kind of deploy.
 pub const REMOVALS: u32 = 23;
 
+/// The first level at which an origin has the targets of uploaded links. Nodes below it would drop them.
+pub const LINK_TARGETS: u32 = 23;
+
 /// Levels before this one have no cluster any more: what they know isn't told apart from it.
 const OLDEST: u32 = 2;
 
@@ -231,13 +235,16 @@ impl Command {
         match self {
             Self::AdvanceStep { reason: Some(StepReason::RollbackFailed { .. }), .. } => PROJECT_ROLLBACKS,
             Self::BeginDeploy(deploy) => deploy.level(),
-            Self::ApplyProject(change) => change.deploy.level().max(PROJECT_CHANGES),
+            Self::ApplyProject(change) => change
+                .deploy
+                .level()
+                .max(PROJECT_CHANGES)
+                .max(change.origin.as_ref().map_or(OLDEST, origin_level)),
             Self::AdvanceTrial(..)
             | Self::AdvanceStep { reason: Some(StepReason::TakenBackWith { .. }), .. } => TRIALS,
             Self::SpawnTask { spec, .. } => task_level(spec),
             Self::SetMaintenance(..) => MAINTENANCE,
-            Self::SetOrigin(_, it) if it.own_volumes.is_some() || it.application.is_some() => OWNERSHIP,
-            Self::SetOrigin(..) => ORIGINS,
+            Self::SetOrigin(_, origin) => origin_level(origin),
             Self::PurgeProject { keeps_secrets: true, .. } => KEPT_SECRETS,
             Self::PurgeProject { .. } | Self::ExpireProject(_) => PREVIEWS,
             Self::UpdateSecret { .. } => SECRET_UPDATES,
@@ -291,6 +298,14 @@ impl Command {
             _ => OLDEST,
         }
     }
+}
+
+fn origin_level(origin: &ProjectOrigin) -> u32 {
+    highest([
+        (LINK_TARGETS, origin.link_targets.is_some()),
+        (OWNERSHIP, origin.own_volumes.is_some() || origin.application.is_some()),
+        (ORIGINS, true),
+    ])
 }
 
 impl NewDeploy {

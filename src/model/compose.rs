@@ -38,6 +38,10 @@ pub struct ProjectOrigin {
     /// The production project, if this is another environment or a preview of it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub application: Option<ProjectName>,
+    /// The files outside of the project that deploys have stored as secrets through symbolic links. Absent if an earlier version
+    /// has deployed it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub link_targets: Option<BTreeSet<String>>,
 }
 
 /// A temporary copy of an environment.

@@ -140,6 +140,16 @@ fn private_file_behind_a_link_is_delivered_only_with_consent() {
         assert_eq!(web(&node).files[0].path, "/x/key");
         laptop.expect("up", Exit::Ok).await;
 
+        // The consent covers a renewed key, but not another file.
+        for (target, exit) in [("id_rsa", Exit::Refused), ("key2", Exit::Ok)] {
+            let outside = format!("../{target}");
+            laptop.write(&outside, target);
+            fs::set_permissions(laptop.path(&outside), Permissions::from_mode(0o600)).unwrap();
+            fs::remove_file(laptop.path("conf/key")).unwrap();
+            symlink(laptop.path(&outside), laptop.path("conf/key")).unwrap();
+            laptop.expect("up", exit).await;
+        }
+
         // A file that isn't stored as a secret is recognized by its content.
         symlink("../../.hidden", laptop.path("conf/other")).unwrap();
         for text in ["first", "second"] {

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use mill_api::Api;
 use mill_compose::SecretOrigin;
 use mill_local::checkout::{OutsideLink, outside_link};
-use mill_model::ProjectSpec;
+use mill_model::{ProjectSpec, SecretName};
 
 use crate::compose::deployed_spec;
 use crate::config_file::Deployment;
@@ -48,6 +48,7 @@ pub(crate) async fn warn(
     deployment: &Deployment,
 ) -> Result<Vec<OutsideLink>, CliError> {
     let mut links = find(deployment);
+    links.retain(|link| !is_renewed_secret(deployment, link));
     if !links.is_empty()
         && let Some(deployed) = deployed_spec(api, &deployment.spec.name).await?
     {
@@ -62,6 +63,27 @@ pub(crate) async fn warn(
         ui.say(&format!("warning: links lead to {} there", count(links.len() - LINKS_SHOWN, "more file")))?;
     }
     Ok(links)
+}
+
+/// Adds the targets of the confirmed links to the request's origin.
+pub(super) fn record(deployment: &mut Deployment) {
+    let Some(project) = &deployment.compose else { return };
+    let state = project.model.deployed();
+    let recorded = state.origin.as_ref().and_then(|origin| origin.link_targets.clone());
+    // The services that this deploy leaves out may have links from an earlier version.
+    if recorded.is_none() && !state.secrets.is_empty() && !deployment.request.keep.is_empty() {
+        return;
+    }
+
+    let mut targets = recorded.unwrap_or_default();
+    for link in find(deployment).iter().filter(|link| secret_name(deployment, link).is_some()) {
+        if !has_target(&targets, link) {
+            targets.insert(link.target.to_string_lossy().into_owned());
+        }
+    }
+    if let Some(origin) = &mut deployment.request.origin {
+        origin.link_targets = Some(targets);
+    }
 }
 
 fn find(deployment: &Deployment) -> Vec<OutsideLink> {
@@ -84,17 +106,30 @@ fn find(deployment: &Deployment) -> Vec<OutsideLink> {
             links.extend(outside_link(&path, source, directory));
         }
     }
-    links.retain(|link| !is_stored_secret(deployment, &link.path));
     links
 }
 
-/// Returns true for a private file that an earlier deploy has uploaded, such as a key that is renewed in place.
-fn is_stored_secret(deployment: &Deployment, path: &Path) -> bool {
+/// Returns true if an earlier deploy has stored this link's target as a secret.
+fn is_renewed_secret(deployment: &Deployment, link: &OutsideLink) -> bool {
     let Some(project) = &deployment.compose else { return false };
-    project.conversion.secrets.iter().any(|(name, secret)| {
-        matches!(&secret.origin, SecretOrigin::File(file) if file == path)
-            && project.model.deployed().secrets.contains(name)
-    })
+    let state = project.model.deployed();
+    let recorded = state.origin.as_ref().and_then(|origin| origin.link_targets.as_ref());
+    secret_name(deployment, link).is_some_and(|name| state.secrets.contains(name))
+        && recorded.is_none_or(|targets| has_target(targets, link))
+}
+
+fn secret_name<'a>(deployment: &'a Deployment, link: &OutsideLink) -> Option<&'a SecretName> {
+    let mut secrets = deployment.compose.as_ref()?.conversion.secrets.iter();
+    let own =
+        secrets.find(|(_, secret)| matches!(&secret.origin, SecretOrigin::File(file) if *file == link.path));
+    own.map(|(name, _)| name)
+}
+
+/// Ignores digits, because a renewal by Certbot moves the link from `privkey1.pem` to `privkey2.pem`.
+fn has_target(targets: &BTreeSet<String>, link: &OutsideLink) -> bool {
+    let without_digits = |path: &str| path.replace(|c: char| c.is_ascii_digit(), "");
+    let wanted = without_digits(&link.target.to_string_lossy());
+    targets.iter().any(|target| without_digits(target) == wanted)
 }
 
 /// Returns true if the project has a file with this content, so that an upload reveals nothing.

@@ -88,6 +88,7 @@ impl Up<'_> {
             identity::confirm(ui, &deployment.spec.name, &project.model, self.options.yes)?;
         }
         links::confirm(ui, api, deployment, self.options.yes).await?;
+        links::record(deployment);
         mounts::warn_of_undeployed(ui, deployment)?;
         if self.asks(ui) && mounts::may_freeze_code(deployment) {
             ui.confirm("Deploy anyway?", false)?;

@@ -41,6 +41,10 @@ pub(super) fn to_message((project, origin): (&ProjectName, &ProjectOrigin)) -> p
             .own_volumes
             .as_ref()
             .map(|names| pb::VolumeNames { names: names.iter().map(ToString::to_string).collect() }),
+        link_targets: origin
+            .link_targets
+            .clone()
+            .map(|paths| pb::LinkTargets { paths: Vec::from_iter(paths) }),
         application: origin.application.as_ref().map(ToString::to_string),
     }
 }
@@ -54,6 +58,7 @@ pub(super) fn read(message: pb::ProjectOrigin) -> Result<(ProjectName, ProjectOr
         message.own_volumes.map(|own| own.names.iter().map(|name| text(name, "volume name")).collect());
     let origin = ProjectOrigin {
         own_volumes: own_volumes.transpose()?,
+        link_targets: message.link_targets.map(|targets| targets.paths.into_iter().collect()),
         application: message.application.map(|name| text(&name, "project name")).transpose()?,
         domains: message.domains.into_iter().map(domain).collect::<Result<_, _>>()?,
         images: images.collect::<Result<_, Malformed>>()?,

@@ -2,7 +2,7 @@
 
 use mill_api::deploys::DeployRequest;
 use mill_api::{ApiError, Code};
-use mill_fsm::level::{ORIGINS, OWNERSHIP, PREVIEWS};
+use mill_fsm::level::{LINK_TARGETS, ORIGINS, OWNERSHIP, PREVIEWS};
 use mill_fsm::{Cluster, Command};
 use mill_model::compose::{Preview, ProjectOrigin};
 use mill_model::limits::DURATION_MAX;
@@ -87,6 +87,9 @@ pub(super) fn of<B: Backend>(
     if cluster.level < OWNERSHIP {
         origin.own_volumes = None;
         origin.application = None;
+    }
+    if cluster.level < LINK_TARGETS {
+        origin.link_targets = None;
     }
     Some(origin)
 }

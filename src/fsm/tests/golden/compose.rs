@@ -77,6 +77,7 @@ pub(super) fn passes_data_on(author: &mut Author) {
 fn records_a_preview(author: &mut Author, project: ProjectName) {
     let origin = ProjectOrigin {
         own_volumes: Some(["data".parse().unwrap()].into()),
+        link_targets: Some(["/etc/keys/site.key".to_owned()].into()),
         application: Some("notes".parse().unwrap()),
         images: [("web".parse().unwrap(), "r.test/web:v1".parse().unwrap())].into(),
         domains: vec![Domain { host: "app.test".to_owned(), service: name(0), port: 3000.try_into().ok() }],
