@@ -1,10 +1,10 @@
-//! Removes the data that an import or a restore has replaced, once it has expired.
+//! Removes replaced and deleted data once it has expired, and deleted data also when the disk is nearly full.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use mill_drivers::node_drivers::{Drivers as _, NodeDrivers};
-use mill_drivers::volumes::Volumes as _;
+use mill_drivers::volumes::ReplacedCopies as _;
 use tokio::time::{Instant, sleep_until};
 use tracing::info;
 
@@ -29,7 +29,18 @@ impl<O: NodeDrivers> Job for Expiry<O> {
     type Work = ();
 
     async fn next(&mut self) {
-        sleep_until(self.due).await;
+        let volumes = self.node.outside.drivers().volumes();
+        // The node measures its containers every few seconds, so this needs no timer of its own.
+        let mut measured = self.node.channels.used.subscribe();
+        loop {
+            tokio::select! {
+                () = sleep_until(self.due) => break,
+                Ok(()) = measured.changed() => {}
+            }
+            if volumes.next_to_reclaim().await.is_some() {
+                return;
+            }
+        }
         self.due = Instant::now() + EXPIRE_EVERY;
     }
 
@@ -52,6 +63,13 @@ impl<O: NodeDrivers> Job for Expiry<O> {
                     ));
                 }
             }
+        }
+
+        while let Some(copy) = volumes.next_to_reclaim().await {
+            volumes.remove_replaced(&copy).await.map_err(|error| {
+                JobError::because(format_args!("deleted data of {} can't be removed", copy.volume), &error)
+            })?;
+            info!(volume = %copy.volume, "removed deleted data early, because the disk is nearly full");
         }
         result
     }

@@ -14,7 +14,8 @@ use mill_api::transfers::{
 };
 use mill_api::{Api, volumes};
 use mill_drivers::tree::{Walk, archive};
-use mill_drivers::volumes::{REPLACED_KEPT_FOR, Volumes as _};
+use mill_drivers::volumes::ReplacedCopies as _;
+use mill_model::limits::REPLACED_KEPT_FOR;
 use mill_model::{NodeName, RoleName};
 
 use super::certificates::{listens, remote};

@@ -7,7 +7,7 @@ use mill_api::transfers::{DELETE_REPLACED, REPLACED, REVERT, ReplacedData, Rever
 use mill_api::{ApiError, Code};
 use mill_control::leader::transfers::new_transfer;
 use mill_drivers::error_chain;
-use mill_drivers::volumes::{ReplacedCopy, VolumeError, Volumes as _};
+use mill_drivers::volumes::{ReplacedCopies as _, ReplacedCopy, VolumeError};
 use mill_fsm::transfer::{TransferKind, TransferStep};
 use mill_fsm::{Cluster, Command, DataCommand, Rejected};
 use mill_model::limits::VOLUME_REASON_CHARS_MAX;

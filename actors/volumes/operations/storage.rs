@@ -4,7 +4,9 @@ use std::path::PathBuf;
 
 use mill_drivers::bind_source::BindSource;
 use mill_drivers::node_drivers::{Drivers as _, NodeDrivers};
-use mill_drivers::volumes::{MountedVolume, StandbyCopies as _, VolumeError, Volumes as _};
+use mill_drivers::volumes::{
+    MountedVolume, ReplacedCopies as _, StandbyCopies as _, VolumeError, Volumes as _,
+};
 use mill_fsm::Cluster;
 use mill_model::{Timestamp, VolumeId};
 use mill_volume::{OperationResult, Reply, StandbyTarget, StorageOperation};

@@ -12,9 +12,8 @@
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use mill_model::Timestamp;
-use mill_model::text::space;
 use mill_model::volume::reservable;
+use mill_model::{Bytes, Timestamp};
 use tracing::warn;
 
 use super::image::{Image, sync_parent};
@@ -129,8 +128,7 @@ pub(super) fn snapshot_directory(point: &Path, data: &Path) -> Result<SnapshotDi
     if let Some(room) =
         host::disk(project).map(|disk| reservable(disk.free, disk.size).0).filter(|room| *room < used)
     {
-        let [used, room] = [used, room].map(space);
-        return Err(VolumeError::NoRoomForSnapshot { used, room });
+        return Err(VolumeError::NoRoomForSnapshot { used: Bytes(used), room: Bytes(room) });
     }
     let prefix = point.with_extension(SNAPSHOT);
     let made = tempfile::Builder::new().prefix(prefix.file_name().unwrap_or_default()).tempdir_in(project);

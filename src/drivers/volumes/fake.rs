@@ -1,5 +1,7 @@
 //! Volumes without mounts.
 
+mod replaced;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -174,6 +176,15 @@ impl FakeVolumes {
         *self.unremovable.lock().unwrap_or_else(PoisonError::into_inner) = id;
     }
 
+    fn check_removable(&self, id: &VolumeId) -> Result<(), VolumeError> {
+        if self.unremovable.lock().unwrap_or_else(PoisonError::into_inner).as_ref() == Some(id) {
+            return Err(system("remove", id.to_string().as_ref())(
+                std::io::ErrorKind::ReadOnlyFilesystem.into(),
+            ));
+        }
+        Ok(())
+    }
+
     fn starts(&self) -> MutexGuard<'_, BTreeMap<VolumeId, StartCounter>> {
         self.starts.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -318,37 +329,6 @@ impl Volumes for FakeVolumes {
         Ok(())
     }
 
-    async fn keep_replaced(
-        &self,
-        id: &VolumeId,
-        stamp: Option<Timestamp>,
-        at: Timestamp,
-    ) -> Result<(), VolumeError> {
-        let old = self.copies().remove(&(id.clone(), stamp));
-        if let Some(FakeCopy { directory, size, was_mounted: true, .. }) = old {
-            self.replaced_copies()
-                .insert(ReplacedCopy { replaced_at: at, volume: id.clone(), size }, directory);
-        }
-        Ok(())
-    }
-
-    async fn replaced(&self) -> Result<Vec<ReplacedCopy>, VolumeError> {
-        Ok(self.replaced_copies().keys().cloned().collect())
-    }
-
-    async fn stage_replaced(&self, source: &ReplacedCopy, copy: NewCopy) -> Result<(), VolumeError> {
-        let directory = self.replaced_copies().get(source).cloned().ok_or(VolumeError::NoData)?;
-        let staged =
-            FakeCopy { directory, journals: None, was_mounted: false, was_synced: false, size: source.size };
-        self.copies().insert((source.volume.clone(), Some(copy.stamp)), staged);
-        Ok(())
-    }
-
-    async fn remove_replaced(&self, copy: &ReplacedCopy) -> Result<(), VolumeError> {
-        self.replaced_copies().remove(copy);
-        Ok(())
-    }
-
     async fn snapshot_directory(&self, _: &VolumeId, _: &Path) -> Result<SnapshotDirectory, VolumeError> {
         Ok(SnapshotDirectory(temporary()?.keep()))
     }
@@ -378,11 +358,7 @@ impl Volumes for FakeVolumes {
     }
 
     async fn remove(&self, id: &VolumeId, stamp: Option<Timestamp>) -> Result<(), VolumeError> {
-        if self.unremovable.lock().unwrap_or_else(PoisonError::into_inner).as_ref() == Some(id) {
-            return Err(system("remove", id.to_string().as_ref())(
-                std::io::ErrorKind::ReadOnlyFilesystem.into(),
-            ));
-        }
+        self.check_removable(id)?;
         self.replaced_copies().retain(|copy, _| copy.volume != *id);
         self.discard(id, stamp).await
     }

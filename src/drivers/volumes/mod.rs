@@ -25,7 +25,7 @@ pub use fake::{FakeScratch, FakeVolumes};
 pub use loopback::LoopScratch;
 pub use mill_model::volume::{Disk, NewCopy};
 pub use persistent::LocalVolumes;
-pub use replaced::{REPLACED_KEPT_FOR, ReplacedCopy};
+pub use replaced::{ReplacedCopies, ReplacedCopy};
 pub use standby::{StandbyCopies, StandbyCopy};
 pub use starts::WriterStart;
 
@@ -112,7 +112,7 @@ pub trait EphemeralVolumes: Clone + Send + Sync + 'static {
 }
 
 /// A node's persistent volumes. Data with another stamp than the given one is foreign: it is set aside, never used or removed.
-pub trait Volumes: StandbyCopies + Clone + Send + Sync + 'static {
+pub trait Volumes: ReplacedCopies + StandbyCopies + Clone + Send + Sync + 'static {
     /// Mounts a volume. Creates it if there is none, repairs a damaged one and enlarges a smaller one.
     fn mount(
         &self,
@@ -199,27 +199,6 @@ pub trait Volumes: StandbyCopies + Clone + Send + Sync + 'static {
         volume: &VolumeId,
         stamp: Timestamp,
     ) -> impl Future<Output = Result<(), VolumeError>> + Send;
-
-    /// Keeps the former data with this stamp as a [`ReplacedCopy`] of the time `at`. Ignores a copy that never was the volume.
-    fn keep_replaced(
-        &self,
-        volume: &VolumeId,
-        stamp: Option<Timestamp>,
-        at: Timestamp,
-    ) -> impl Future<Output = Result<(), VolumeError>> + Send;
-
-    /// Lists the replaced copies of all volumes, the oldest first.
-    fn replaced(&self) -> impl Future<Output = Result<Vec<ReplacedCopy>, VolumeError>> + Send;
-
-    /// As [`Self::stage`], with the data of a replaced copy. Discarding the new copy leaves the replaced one.
-    fn stage_replaced(
-        &self,
-        source: &ReplacedCopy,
-        copy: NewCopy,
-    ) -> impl Future<Output = Result<(), VolumeError>> + Send;
-
-    /// Removes a replaced copy. Fails if it is staged.
-    fn remove_replaced(&self, copy: &ReplacedCopy) -> impl Future<Output = Result<(), VolumeError>> + Send;
 
     /// Makes an empty directory on a disk that has space for the volume's files, which are at `data`.
     fn snapshot_directory(
@@ -347,9 +326,10 @@ pub enum VolumeError {
     #[error("the volume is being reverted to this copy")]
     Reverting,
     #[error(
-        "the node's disk has no room for a copy of its {used}: it can give {room}. `pause=#false` needs none"
+        "the node's disk has too little space for a copy of its {}: it can give {}. `pause=#false` needs none",
+        space(.used.0), space(.room.0)
     )]
-    NoRoomForSnapshot { used: String, room: String },
+    NoRoomForSnapshot { used: Bytes, room: Bytes },
     #[error(
         "the disk has too little space for the new data beside the present data: it needs {}, and can give {}. Free some space, or stop the volume's services and discard its data with `mill volume reset {volume}` first",
         space(.needed.0), space(.room.0)

@@ -8,6 +8,7 @@
 //! - **A mount goes on when its caller stops waiting.** The check of a large volume takes longer than a start may, and the
 //!   next start finds it done.
 
+mod replaced;
 mod standby;
 
 use std::collections::BTreeMap;
@@ -24,8 +25,8 @@ use super::disk::{self, DiskPoint};
 use super::image::{Image, sync_parent};
 use super::starts::{StartCounter, WriterStart};
 use super::{
-    Disk, MountedVolume, NewCopy, ReplacedCopy, SnapshotDirectory, VolumeError, VolumeStatus, Volumes,
-    copies, directory, inspect, replaced, stamp, system,
+    Disk, MountedVolume, NewCopy, SnapshotDirectory, VolumeError, VolumeStatus, Volumes, copies, directory,
+    inspect, stamp, system,
 };
 use crate::bind_source::BindSource;
 use crate::files::{self, Measurement, NamedLocks};
@@ -48,6 +49,8 @@ struct LocalVolume {
     timings: Arc<Timings>,
     /// Held by each change of its files.
     turn: tokio::sync::Mutex<()>,
+    /// Held while one of its replaced copies is removed.
+    removal: tokio::sync::Mutex<()>,
     /// Cloned for each container that is being started with it.
     starts: Arc<()>,
     writer_starts: StartCounter,
@@ -85,6 +88,10 @@ impl LocalVolumes {
         self.disks.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    fn forget(&self, id: &VolumeId) {
+        self.known.lock().unwrap_or_else(PoisonError::into_inner).remove(id);
+    }
+
     fn volume(&self, id: &VolumeId) -> Arc<LocalVolume> {
         let point = self.directory.join(id.project.as_str()).join(id.name.as_str());
         let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
@@ -101,6 +108,9 @@ impl Volumes for LocalVolumes {
         stamp: Option<Timestamp>,
         size: Option<Bytes>,
     ) -> Result<MountedVolume, VolumeError> {
+        if let Some(size) = size {
+            self.make_room_for_image(id, stamp, size).await;
+        }
         let volume = self.volume(id);
         self.detached(async move { volume.mount(&volume.turn.lock().await, stamp, size).await }).await
     }
@@ -209,6 +219,12 @@ impl Volumes for LocalVolumes {
 
     async fn stage(&self, id: &VolumeId, copy: NewCopy) -> Result<PathBuf, VolumeError> {
         let volume = self.volume(id);
+        if let Some(size) = copy.size
+            && !volume.is_on_disk()
+            && !volume.off_thread(move |point| copies::is_incoming(point, Some(copy.stamp))).await?
+        {
+            self.make_room(size).await;
+        }
         let id = id.clone();
         let stage = async move {
             let turn = volume.turn.lock().await;
@@ -240,6 +256,9 @@ impl Volumes for LocalVolumes {
     ) -> Result<(), VolumeError> {
         let volume = self.volume(id);
         let needed = size.filter(|_| !volume.is_on_disk()).unwrap_or(data);
+        if !volume.is_on_disk() {
+            self.make_room(needed).await;
+        }
         let measure = move |point: &Path| {
             let disk = point.parent().and_then(host::disk);
             let spare = if size.is_some() { Image::at(point).spare_bytes() } else { 0 };
@@ -276,39 +295,6 @@ impl Volumes for LocalVolumes {
             .await
     }
 
-    async fn keep_replaced(
-        &self,
-        id: &VolumeId,
-        stamp: Option<Timestamp>,
-        at: Timestamp,
-    ) -> Result<(), VolumeError> {
-        let volume = self.volume(id);
-        let _turn = volume.turn.lock().await;
-        volume.off_thread(move |point| replaced::keep(point, stamp, at)).await
-    }
-
-    async fn replaced(&self) -> Result<Vec<ReplacedCopy>, VolumeError> {
-        let directory = self.directory.clone();
-        files::off_thread(move || replaced::list(&directory)).await.map_err(system("read", &self.directory))
-    }
-
-    async fn stage_replaced(&self, source: &ReplacedCopy, copy: NewCopy) -> Result<(), VolumeError> {
-        let volume = self.volume(&source.volume);
-        let at = source.replaced_at;
-        let _turn = volume.turn.lock().await;
-        volume.off_thread(move |point| replaced::stage(point, at, copy)).await
-    }
-
-    async fn remove_replaced(&self, copy: &ReplacedCopy) -> Result<(), VolumeError> {
-        let volume = self.volume(&copy.volume);
-        let at = copy.replaced_at;
-        let turn = volume.turn.lock().await;
-        let expired = volume.off_thread(move |point| replaced::expire(point, at)).await?;
-        // The volume may be mounted while the files are removed.
-        drop(turn);
-        volume.off_thread(move |_| copies::remove_all(&expired)).await
-    }
-
     async fn snapshot_directory(&self, id: &VolumeId, data: &Path) -> Result<SnapshotDirectory, VolumeError> {
         let volume = self.volume(id);
         let (own, data) = (volume.point.clone(), data.to_owned());
@@ -319,6 +305,9 @@ impl Volumes for LocalVolumes {
                 if own == place { Err(error) } else { copies::snapshot_directory(place, &data) }
             })
         };
+        let made = volume.off_thread(make.clone()).await;
+        let Err(VolumeError::NoRoomForSnapshot { used, .. }) = made else { return made };
+        self.make_room(used).await;
         volume.off_thread(make).await
     }
 
@@ -374,12 +363,13 @@ impl Volumes for LocalVolumes {
             files::remove(&image.file).map_err(system("remove", &image.file))?;
             files::unless_gone(mounts::remove_dir_all(point)).map_err(system("remove", point))?;
             copies::remove_snapshots(point)?;
-            replaced::remove_all(point)?;
+            copies::discard(point, stamp)?;
+            super::replaced::remove_all(point)?;
             directory::remove_marker(point)?;
             stamp::remove(point)
         };
         volume.off_thread(remove).await?;
-        self.known.lock().unwrap_or_else(PoisonError::into_inner).remove(id);
+        self.forget(id);
         Ok(())
     }
 }

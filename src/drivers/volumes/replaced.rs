@@ -1,4 +1,5 @@
-//! Keeps the data that an import, a restore or a revert has replaced, as `VOLUME.replaced-TIME`.
+//! Keeps the data that an import, a restore or a revert has replaced, as `VOLUME.replaced-TIME`. So are deleted volumes and
+//! dropped standby copies, but those are *reclaimable*: the user has given them up, so they go early when their space is needed.
 //!
 //! # Why
 //! A revert copies nothing, so it also works on a nearly full disk. Its incoming copy only names the replaced one, which stays in its
@@ -7,22 +8,65 @@
 use std::fs;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
+use mill_model::limits::REPLACED_KEPT_FOR;
 use mill_model::{Bytes, Timestamp, VolumeId};
 
 use super::copies::{self, beside};
 use super::image::{Image, sync_parent};
-use super::{NewCopy, VolumeError, disk, stamp, system};
+use super::{NewCopy, VolumeError, disk, stamp, standby, system};
 use crate::files;
-
-/// Time for which replaced data is kept: a mistake may only be noticed the next morning, and the copy takes disk space.
-pub const REPLACED_KEPT_FOR: Duration = Duration::from_secs(24 * 60 * 60);
 
 const KIND: &str = "replaced";
 
 /// The file in an incoming copy that has the time of the replaced copy with its data.
 const SOURCE: &str = "source";
+
+/// The file that marks a copy as reclaimable. It has the number of bytes that the copy takes.
+const RECLAIMABLE: &str = "reclaimable";
+
+/// A node's former data of volumes.
+pub trait ReplacedCopies {
+    /// Keeps the former data with this stamp as a [`ReplacedCopy`] of the time `at`. Ignores a copy that never was the volume.
+    fn keep_replaced(
+        &self,
+        volume: &VolumeId,
+        stamp: Option<Timestamp>,
+        at: Timestamp,
+    ) -> impl Future<Output = Result<(), VolumeError>> + Send;
+
+    /// Lists the replaced copies of all volumes, the oldest first.
+    fn replaced(&self) -> impl Future<Output = Result<Vec<ReplacedCopy>, VolumeError>> + Send;
+
+    /// As [`Self::stage`], with the data of a replaced copy. Discarding the new copy leaves the replaced one.
+    fn stage_replaced(
+        &self,
+        source: &ReplacedCopy,
+        copy: NewCopy,
+    ) -> impl Future<Output = Result<(), VolumeError>> + Send;
+
+    /// Removes a replaced copy. Fails if it is staged.
+    fn remove_replaced(&self, copy: &ReplacedCopy) -> impl Future<Output = Result<(), VolumeError>> + Send;
+
+    /// Removes a volume, and keeps its data as its newest copy, of the time `at` or later. All its copies become reclaimable.
+    fn keep_deleted(
+        &self,
+        volume: &VolumeId,
+        stamp: Option<Timestamp>,
+        at: Timestamp,
+    ) -> impl Future<Output = Result<(), VolumeError>> + Send;
+
+    /// Turns a standby copy into a reclaimable one. Discards it if it has no complete sync.
+    fn keep_standby(
+        &self,
+        volume: &VolumeId,
+        stamp: Timestamp,
+        at: Timestamp,
+    ) -> impl Future<Output = Result<(), VolumeError>> + Send;
+
+    /// Returns the oldest reclaimable copy if the disk is nearly full.
+    fn next_to_reclaim(&self) -> impl Future<Output = Option<ReplacedCopy>> + Send;
+}
 
 /// Former data of a volume.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -31,6 +75,9 @@ pub struct ReplacedCopy {
     pub volume: VolumeId,
     /// The size that the volume had.
     pub size: Option<Bytes>,
+    /// The space that it takes, if it may be removed early.
+    pub reclaimable: Option<Bytes>,
+    pub is_standby: bool,
 }
 
 impl ReplacedCopy {
@@ -49,6 +96,20 @@ pub(super) fn keep(point: &Path, stamp: Option<Timestamp>, at: Timestamp) -> Res
     }
 }
 
+pub(super) fn keep_deleted(point: &Path, stamp: Option<Timestamp>, at: Timestamp) -> Result<(), VolumeError> {
+    keep(point, stamp, newest_time(point, at))?;
+    stamp::list_beside(point, KIND).iter().try_for_each(|directory| mark_as_reclaimable(directory))
+}
+
+pub(super) fn keep_standby(point: &Path, stamp: Timestamp, at: Timestamp) -> Result<(), VolumeError> {
+    let incoming = beside(point, "incoming", Some(stamp));
+    Image::at(&incoming.join("data")).release()?;
+    mark_as_reclaimable(&incoming)?;
+    let kept = beside(point, KIND, Some(newest_time(point, at)));
+    fs::rename(&incoming, kept).map_err(system("rename", &incoming))?;
+    sync_parent(point)
+}
+
 /// Lists the copies below the directory of all volumes. Those of a cloud volume are on its disk.
 pub(super) fn list(directory: &Path) -> Vec<ReplacedCopy> {
     let entries =
@@ -56,11 +117,15 @@ pub(super) fn list(directory: &Path) -> Vec<ReplacedCopy> {
     let mut found = vec![];
     for entry in entries(directory).flat_map(|project| entries(&project)) {
         let describe = |path: PathBuf| {
-            let time = path.extension()?.to_str()?.strip_prefix(KIND)?.strip_prefix('-')?;
             Some(ReplacedCopy {
-                replaced_at: Timestamp(time.parse().ok()?),
+                replaced_at: time_of(&path)?,
                 volume: entry.strip_prefix(directory).ok()?.with_extension("").to_str()?.parse().ok()?,
                 size: Image::at(&path.join("data")).status().and_then(|status| status.size),
+                reclaimable: fs::read_to_string(path.join(RECLAIMABLE))
+                    .ok()
+                    .and_then(|text| text.parse().ok())
+                    .map(Bytes),
+                is_standby: path.join(standby::SYNCED).exists(),
             })
         };
         if entry.extension().is_some_and(|kind| kind == disk::EXTENSION) {
@@ -106,4 +171,23 @@ pub(super) fn expire(point: &Path, at: Timestamp) -> Result<PathBuf, VolumeError
 
 pub(super) fn remove_all(point: &Path) -> Result<(), VolumeError> {
     stamp::list_beside(point, KIND).iter().try_for_each(|directory| copies::remove_all(directory))
+}
+
+fn mark_as_reclaimable(directory: &Path) -> Result<(), VolumeError> {
+    let file = directory.join(RECLAIMABLE);
+    if file.exists() {
+        return Ok(());
+    }
+    files::replace(&file, &[files::tree_bytes(directory).to_string().as_bytes()])
+        .map_err(system("write", &file))
+}
+
+/// Returns `at`, or a later time if a copy has that or a later one. They come from the clocks of several nodes.
+fn newest_time(point: &Path, at: Timestamp) -> Timestamp {
+    let times = stamp::list_beside(point, KIND).into_iter().filter_map(|directory| time_of(&directory));
+    times.map(|time| Timestamp(time.0.saturating_add(1))).fold(at, Timestamp::max)
+}
+
+fn time_of(directory: &Path) -> Option<Timestamp> {
+    directory.extension()?.to_str()?.strip_prefix(KIND)?.strip_prefix('-')?.parse().ok().map(Timestamp)
 }

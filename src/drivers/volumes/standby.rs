@@ -24,7 +24,7 @@ use super::{MountedVolume, NewCopy, VolumeError};
 use crate::files;
 use crate::tree::mirror::{ChangeLog, Mirror};
 
-const SYNCED: &str = "synced";
+pub(super) const SYNCED: &str = "synced";
 const JOURNAL: &str = "journal-";
 const APPLYING: &str = "applying-";
 

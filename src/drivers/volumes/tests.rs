@@ -1,5 +1,6 @@
 //! Tests persistent volumes with the kernel's loop devices and ext4.
 
+mod deleted;
 mod standby;
 
 use std::fs::{self, File};

@@ -1,5 +1,13 @@
 //! Limits of persistent volumes, their transfers and their backups.
 
+use std::time::Duration;
+
+/// Time for which replaced and deleted data is kept: a mistake may only be noticed the next morning, and the copy takes disk space.
+pub const REPLACED_KEPT_FOR: Duration = Duration::from_secs(24 * 60 * 60);
+
+/// Use of a node's disk from which deleted data is removed early. Transfers and uploads fail from 95%.
+pub const DISK_RECLAIM_PERCENT: u64 = 90;
+
 /// From how many percent on a volume counts as nearly full.
 pub const VOLUME_NEARLY_FULL_PERCENT: u64 = 85;
 

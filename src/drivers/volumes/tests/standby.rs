@@ -120,3 +120,25 @@ async fn data_from_before_a_failover_outlives_its_volume() {
         assert_eq!(disk.volumes.diverged().await, [(disk.id.clone(), directory)]);
     }
 }
+
+#[tokio::test]
+async fn dropped_copy_is_kept_with_its_last_complete_sync() {
+    for mebibytes in [0, 16] {
+        let disk = Disk::new();
+        drop(disk.standby(mebibytes, None).await);
+        disk.volumes.keep_standby(&disk.id, STANDBY, Timestamp(20)).await.unwrap();
+        assert_eq!(disk.names(), [""; 0], "it has had no sync");
+
+        let source = tempfile::tempdir().unwrap();
+        fs::write(source.path().join("rows"), "first").unwrap();
+        let (mut original, mut standby) = synced(&disk, mebibytes, source.path()).await;
+        fs::write(source.path().join("rows"), "second").unwrap();
+        send_pass(&mut original, &mut standby, 2);
+        drop(standby);
+        disk.volumes.keep_standby(&disk.id, STANDBY, Timestamp(20)).await.unwrap();
+
+        let kept = disk.copies().await.remove(0);
+        assert!(kept.is_standby && kept.reclaimable.is_some());
+        assert_eq!(disk.rows_after_revert(&kept).await, b"first");
+    }
+}

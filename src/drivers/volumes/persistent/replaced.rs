@@ -1,0 +1,185 @@
+//! Implements [`ReplacedCopies`] on the node's disk, and frees the space of reclaimable ones.
+
+use std::io::ErrorKind;
+use std::path::Path;
+
+use mill_model::limits::DISK_RECLAIM_PERCENT;
+use mill_model::volume::{percent_full, reservable};
+use mill_model::{Bytes, Timestamp, VolumeId};
+use tracing::{info, warn};
+
+use super::LocalVolumes;
+use crate::volumes::image::Image;
+use crate::volumes::{
+    NewCopy, ReplacedCopies, ReplacedCopy, StandbyCopies as _, VolumeError, Volumes as _, copies, directory,
+    replaced, system,
+};
+use crate::{error_chain, files, host};
+
+impl ReplacedCopies for LocalVolumes {
+    async fn keep_replaced(
+        &self,
+        id: &VolumeId,
+        stamp: Option<Timestamp>,
+        at: Timestamp,
+    ) -> Result<(), VolumeError> {
+        let volume = self.volume(id);
+        let _turn = volume.turn.lock().await;
+        volume.off_thread(move |point| replaced::keep(point, stamp, at)).await
+    }
+
+    async fn replaced(&self) -> Result<Vec<ReplacedCopy>, VolumeError> {
+        let directory = self.directory.clone();
+        files::off_thread(move || replaced::list(&directory)).await.map_err(system("read", &self.directory))
+    }
+
+    async fn stage_replaced(&self, source: &ReplacedCopy, copy: NewCopy) -> Result<(), VolumeError> {
+        let volume = self.volume(&source.volume);
+        let at = source.replaced_at;
+        let _turn = volume.turn.lock().await;
+        volume.off_thread(move |point| replaced::stage(point, at, copy)).await
+    }
+
+    async fn remove_replaced(&self, copy: &ReplacedCopy) -> Result<(), VolumeError> {
+        let volume = self.volume(&copy.volume);
+        let at = copy.replaced_at;
+        let _removal = volume.removal.lock().await;
+        let turn = volume.turn.lock().await;
+        let expired = volume.off_thread(move |point| replaced::expire(point, at)).await?;
+        // The volume may be mounted while the files are removed.
+        drop(turn);
+        volume.off_thread(move |_| copies::remove_all(&expired)).await
+    }
+
+    async fn keep_deleted(
+        &self,
+        id: &VolumeId,
+        stamp: Option<Timestamp>,
+        at: Timestamp,
+    ) -> Result<(), VolumeError> {
+        let volume = self.volume(id);
+        let turn = volume.turn.lock().await;
+        volume.give_back_free_space(&turn, stamp).await;
+        let keep = move |point: &Path| {
+            if !point.parent().is_some_and(Path::exists) {
+                return Ok(());
+            }
+            copies::remove_snapshots(point)?;
+            copies::claim(point, stamp)?;
+            replaced::keep_deleted(point, stamp, at)?;
+            directory::remove_marker(point)
+        };
+        let kept = volume.off_thread(keep).await;
+        drop(turn);
+
+        match kept {
+            // Deleting a volume is a way out of a full disk.
+            Err(VolumeError::System { source, .. }) if source.kind() == ErrorKind::StorageFull => {
+                warn!(volume = %id, "the disk is too full to keep a deleted volume");
+                volume.off_thread(replaced::remove_all).await?;
+                self.remove(id, stamp).await
+            }
+            kept => kept.map(|()| self.forget(id)),
+        }
+    }
+
+    async fn keep_standby(&self, id: &VolumeId, stamp: Timestamp, at: Timestamp) -> Result<(), VolumeError> {
+        if let Err(error) = self.keep_last_sync(id, stamp, at).await {
+            warn!(volume = %id, error = error_chain(&error), "a dropped standby copy can't be kept");
+        }
+        self.discard_standby(id, stamp).await
+    }
+
+    async fn next_to_reclaim(&self) -> Option<ReplacedCopy> {
+        let disk = self.measure_disk().await?;
+        if percent_full(Bytes(disk.size.0.saturating_sub(disk.free.0)), disk.free) < DISK_RECLAIM_PERCENT {
+            return None;
+        }
+        self.reclaimable().await.into_iter().next()
+    }
+}
+
+impl LocalVolumes {
+    /// Removes the oldest reclaimable copies until this much can be reserved. Removes none if all of them wouldn't be enough.
+    /// The caller must hold no volume's turn.
+    pub(super) async fn make_room(&self, needed: Bytes) {
+        let Some(disk) = self.measure_disk().await else { return };
+        let mut lacking = needed.0.saturating_sub(reservable(disk.free, disk.size).0);
+        if lacking == 0 {
+            return;
+        }
+        let copies = self.reclaimable().await;
+        let bytes = |copy: &ReplacedCopy| copy.reclaimable.unwrap_or_default().0;
+        if copies.iter().map(bytes).sum::<u64>() < lacking {
+            return;
+        }
+
+        for copy in &copies {
+            match self.remove_replaced(copy).await {
+                Ok(()) => {
+                    info!(volume = %copy.volume, "removed deleted data early, because its space is needed");
+                    lacking = lacking.saturating_sub(bytes(copy));
+                }
+                Err(error) => {
+                    warn!(volume = %copy.volume, error = error_chain(&error), "deleted data can't be removed");
+                }
+            }
+            if lacking == 0 {
+                return;
+            }
+        }
+    }
+
+    /// Makes room for the part of an image that isn't reserved yet. An incoming copy with this stamp is that image.
+    pub(super) async fn make_room_for_image(&self, id: &VolumeId, stamp: Option<Timestamp>, size: Bytes) {
+        let measure = move |point: &Path| {
+            let mut data = point.to_owned();
+            if copies::is_incoming(point, stamp)? {
+                data = replaced::source_of(point, &copies::beside(point, "incoming", stamp))?.join("data");
+            }
+            Ok(Image::at(&data).file.metadata().map_or(0, |file| files::disk_bytes(&file)))
+        };
+        if let Ok(reserved) = self.volume(id).off_thread(measure).await {
+            self.make_room(Bytes(size.0.saturating_sub(reserved))).await;
+        }
+    }
+
+    async fn keep_last_sync(
+        &self,
+        id: &VolumeId,
+        stamp: Timestamp,
+        at: Timestamp,
+    ) -> Result<(), VolumeError> {
+        let volume = self.volume(id);
+        let find = move |point: &Path| {
+            let image = Image::at(&copies::beside(point, "incoming", Some(stamp)).join("data"));
+            let size = image.status().and_then(|status| status.size);
+            Ok(copies::is_incoming(point, Some(stamp))?.then_some(NewCopy {
+                stamp,
+                size,
+                replaces: None,
+                is_dense: false,
+            }))
+        };
+        let Some(copy) = volume.off_thread(find).await? else { return Ok(()) };
+
+        // Opening it completes a sync that was being applied.
+        let standby = self.open_standby(id, copy, None).await?;
+        if standby.synced().is_none() {
+            return Ok(());
+        }
+        let _turn = volume.turn.lock().await;
+        volume.off_thread(move |point| replaced::keep_standby(point, stamp, at)).await
+    }
+
+    async fn reclaimable(&self) -> Vec<ReplacedCopy> {
+        let mut copies = self.replaced().await.unwrap_or_default();
+        copies.retain(|copy| copy.reclaimable.is_some());
+        copies
+    }
+
+    async fn measure_disk(&self) -> Option<host::Disk> {
+        let directory = self.directory.clone();
+        files::off_thread(move || host::disk(&directory)).await.ok()?
+    }
+}

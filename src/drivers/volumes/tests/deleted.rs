@@ -1,0 +1,86 @@
+//! Tests that deleted data can be brought back, and that it gives way to other data.
+
+use super::*;
+
+const DELETED_AT: Timestamp = Timestamp(20);
+
+impl Disk {
+    async fn delete_with_rows(&self, mebibytes: u64, rows: usize) {
+        self.mount(mebibytes).await;
+        self.write("rows", rows).unwrap();
+        self.volumes.keep_deleted(&self.id, STAMP, DELETED_AT).await.unwrap();
+    }
+
+    pub(super) async fn copies(&self) -> Vec<ReplacedCopy> {
+        self.volumes.replaced().await.unwrap()
+    }
+
+    pub(super) async fn rows_after_revert(&self, source: &ReplacedCopy) -> Vec<u8> {
+        let copy = NewCopy { stamp: Timestamp(30), size: source.size, replaces: None, is_dense: false };
+        self.volumes.stage_replaced(source, copy).await.unwrap();
+        let mounted = self.volumes.mount(&self.id, Some(copy.stamp), source.size).await.unwrap();
+        fs::read(mounted.path.join("rows")).unwrap()
+    }
+}
+
+#[tokio::test]
+async fn deleted_volume_keeps_its_files_but_not_its_reserved_space() {
+    for mebibytes in [0, 160] {
+        let disk = Disk::new();
+        disk.delete_with_rows(mebibytes, 1).await;
+        // A crash before the cluster has forgotten the volume repeats the deletion.
+        disk.volumes.keep_deleted(&disk.id, STAMP, DELETED_AT).await.unwrap();
+        disk.delete_with_rows(mebibytes, 2).await;
+        assert_eq!(disk.names(), ["data.replaced-20", "data.replaced-21"]);
+        assert_eq!(disk.rows_after_revert(&disk.copies().await[0]).await.len(), 1);
+    }
+}
+
+#[tokio::test]
+async fn new_volume_takes_the_space_of_the_oldest_deleted_data_if_that_is_enough() {
+    let disk = Disk::new();
+    disk.delete_with_rows(0, 80 << 20).await;
+    disk.delete_with_rows(0, 80 << 20).await;
+    let before = disk.copies().await;
+
+    disk.volumes.mount(&disk.id, STAMP, Some(Bytes(1 << 30))).await.unwrap_err();
+    assert_eq!(disk.copies().await, before);
+    disk.mount(120).await;
+    assert_eq!(disk.copies().await, before[1..]);
+}
+
+#[tokio::test]
+async fn nearly_full_disk_reclaims_deleted_data_but_not_that_which_an_import_has_replaced() {
+    let disk = Disk::new();
+    disk.delete_with_rows(0, 1).await;
+    assert_eq!(disk.volumes.next_to_reclaim().await, None);
+    disk.mount(0).await;
+    disk.write("rows", 235 << 20).unwrap();
+    disk.volumes.keep_replaced(&disk.id, STAMP, Timestamp(10)).await.unwrap();
+
+    let next = disk.volumes.next_to_reclaim().await.unwrap();
+    assert_eq!(next.replaced_at, DELETED_AT);
+    disk.volumes.remove_replaced(&next).await.unwrap();
+    assert_eq!(disk.volumes.next_to_reclaim().await, None);
+}
+
+#[tokio::test]
+async fn deletion_frees_a_full_disk() {
+    let disk = Disk::new();
+    disk.mount(0).await;
+    disk.write("rows", 257 << 20).unwrap_err();
+    disk.volumes.keep_deleted(&disk.id, STAMP, DELETED_AT).await.unwrap();
+    if let Some(copy) = disk.volumes.next_to_reclaim().await {
+        disk.volumes.remove_replaced(&copy).await.unwrap();
+    }
+    assert_eq!(disk.names(), [""; 0]);
+}
+
+#[tokio::test]
+async fn stored_mark_of_a_deleted_volume_is_read() {
+    let disk = Disk::new();
+    let directory = disk.point.with_extension("replaced-20");
+    fs::create_dir_all(&directory).unwrap();
+    fs::write(directory.join("reclaimable"), include_bytes!("golden/reclaimable")).unwrap();
+    assert_eq!(disk.copies().await[0].reclaimable, Some(Bytes(4096)));
+}
