@@ -81,7 +81,7 @@ fn reseal(seal: &impl Seal, cluster: &Cluster) -> Result<ResealedValues, Renewal
         }
     };
     let (mut secrets, mut logins) = (vec![], vec![]);
-    for (id, secret) in cluster.secrets() {
+    for (id, secret) in cluster.stored_secrets() {
         for (number, version) in secret.versions.iter().filter(|(_, version)| version.has_old_key) {
             let Some(sealed) = again(&id.to_string(), &version.sealed)? else { break };
             secrets.push((id.clone(), *number, sealed));

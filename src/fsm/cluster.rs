@@ -18,6 +18,7 @@ use crate::alloc::Alloc;
 use crate::backup::BackupStore;
 use crate::certificate::Certificates;
 use crate::cloud::Provider;
+use crate::deletion::Deletion;
 use crate::deploy::Deploy;
 use crate::event::Event;
 use crate::idempotency::IdempotencyRecord;
@@ -80,6 +81,7 @@ pub struct Cluster {
     /// still connect to one, with a password perhaps.
     pub former_addresses: Vector<(Workload, Ipv4Addr)>,
     pub volumes: OrdMap<VolumeId, Volume>,
+    pub deletions: OrdMap<VolumeId, Deletion>,
     /// Active transfers of volumes, and the latest ended ones.
     pub transfers: OrdMap<TransferId, Transfer>,
     pub leftovers: OrdSet<Leftover>,
@@ -180,6 +182,7 @@ impl Default for Cluster {
             shipping: None,
             origins: OrdMap::new(),
             storage: OrdMap::new(),
+            deletions: OrdMap::new(),
             images: OrdMap::new(),
             certificates: Arc::default(),
             settings: ClusterSettings::default(),

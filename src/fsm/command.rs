@@ -308,6 +308,10 @@ pub enum DataCommand {
     FailRecovery(VolumeId, String),
     Standby(Vec<VolumeId>, StandbyStep),
     ReportPresence(PresenceReport),
+    /// Ends the time in which the deletion of a volume at this time can be undone.
+    ForgetDeletion(VolumeId, Timestamp),
+    /// Brings back the secrets of a purged project.
+    RestoreSecrets(ProjectName),
 }
 
 impl From<DataCommand> for Command {

@@ -51,7 +51,7 @@ use crate::{DataCommand, NewDeploy};
 /// 20. The presence of volumes' data. Monitored updates. Applications and own volumes in origins.
 /// 21. A deploy with its secrets and origin in one entry. The record of storage. Stopped services.
 /// 22. Purges that keep secrets.
-/// 23. Removals of services that are no releases. Targets of links in origins.
+/// 23. Removals of services that are no releases. Targets of links in origins. Deletions of volumes that can be undone.
 pub const LEVEL: u32 = 23;
 
 /// The first at which a node may say what it is known by in the mesh.
@@ -226,6 +226,9 @@ pub const REMOVALS: u32 = 23;
 /// The first level at which an origin has the targets of uploaded links. Nodes below it would drop them.
 pub const LINK_TARGETS: u32 = 23;
 
+/// The first level at which deleted volumes and their project's secrets are kept for a day.
+pub const DELETIONS: u32 = 23;
+
 /// Levels before this one have no cluster any more: what they know isn't told apart from it.
 const OLDEST: u32 = 2;
 
@@ -332,6 +335,7 @@ impl DataCommand {
             | Self::SetSchedule(_)
             | Self::StoreVerified(_)
             | Self::FailRecovery(..) => BACKUP_SETS,
+            Self::ForgetDeletion(..) | Self::RestoreSecrets(_) => DELETIONS,
             Self::ReportPresence(_) => PRESENCE,
             Self::Standby(..) => STANDBYS,
             Self::BeginTransfer(new) if new.is_failover() => STANDBYS,

@@ -17,6 +17,7 @@ pub mod backup;
 pub mod cloud;
 pub mod cluster;
 pub mod command;
+pub mod deletion;
 pub mod deploy;
 mod directory;
 pub mod event;

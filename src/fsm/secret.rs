@@ -25,6 +25,14 @@ pub struct Secret {
     pub latest: u32,
     /// By number. None: it was deleted, and the history still names it.
     pub versions: OrdMap<u32, SecretVersion>,
+    /// The last version that a purge has deleted, while that can be undone. See [`crate::deletion`].
+    pub purged: Option<u32>,
+}
+
+impl Secret {
+    fn exists(&self) -> bool {
+        !self.versions.is_empty() && self.purged != Some(self.latest)
+    }
 }
 
 /// One value that a secret had or has.
@@ -69,12 +77,17 @@ impl fmt::Display for SecretUser {
 impl Cluster {
     /// All secrets, sealed.
     pub fn secrets(&self) -> impl Iterator<Item = (&SecretId, &Arc<Secret>)> {
-        self.secrets.iter().filter(|(_, secret)| !secret.versions.is_empty())
+        self.secrets.iter().filter(|(_, secret)| secret.exists())
+    }
+
+    /// The same with those of purged projects, which also need each new cluster key.
+    pub fn stored_secrets(&self) -> impl Iterator<Item = (&SecretId, &Arc<Secret>)> {
+        self.secrets.iter()
     }
 
     /// A secret, sealed.
     pub fn secret(&self, id: &SecretId) -> Option<&Arc<Secret>> {
-        self.secrets.get(id).filter(|secret| !secret.versions.is_empty())
+        self.secrets.get(id).filter(|secret| secret.exists())
     }
 
     /// The version of a secret that a pin names.

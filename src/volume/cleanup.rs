@@ -49,7 +49,7 @@ impl Removal {
     fn operations(&self, context: &Context<'_>) -> VecDeque<Operation> {
         match &self.target {
             Target::Volume(id, stamp) => [
-                Operation::Storage(id.clone(), StorageOperation::Remove(*stamp)),
+                Operation::Storage(id.clone(), deletion(context, id, *stamp)),
                 Operation::write(Command::ForgetVolume(id.clone())),
             ]
             .into(),
@@ -84,13 +84,37 @@ impl Procedure for Removal {
     }
 }
 
+fn deletion(context: &Context<'_>, id: &VolumeId, stamp: Option<Timestamp>) -> StorageOperation {
+    match context.cluster.deletions.get(id) {
+        Some(deletion) => StorageOperation::KeepDeleted { stamp, at: deletion.at },
+        None => StorageOperation::Remove(stamp),
+    }
+}
+
+fn standby_removal(context: &Context<'_>, id: &VolumeId, stamp: Timestamp) -> StorageOperation {
+    let cluster = context.cluster;
+    if cluster.volumes.get(id).is_some_and(|volume| !volume.is_deleted) {
+        return StorageOperation::KeepStandby { stamp, at: context.now };
+    }
+    match cluster.deletions.get(id) {
+        // The time is a copy's id, so it must differ from that of the volume's own data.
+        Some(deletion) => {
+            StorageOperation::KeepStandby { stamp, at: Timestamp(deletion.at.0.saturating_sub(1)) }
+        }
+        None => StorageOperation::DiscardStandby(stamp),
+    }
+}
+
 fn leftover_operations(context: &Context<'_>, leftover: &Leftover) -> Vec<StorageOperation> {
     match (leftover.kind, leftover.stamp) {
         (LeftoverKind::Diverged, stamp) => {
             return vec![StorageOperation::KeepDiverged { stamp, at: context.now }];
         }
         (LeftoverKind::Standby, stamp) => {
-            return stamp.map(StorageOperation::DiscardStandby).into_iter().collect();
+            return stamp
+                .map(|stamp| standby_removal(context, &leftover.volume, stamp))
+                .into_iter()
+                .collect();
         }
         (LeftoverKind::Copy, _) => {}
     }

@@ -65,6 +65,16 @@ pub enum StorageOperation {
         stamp: Option<Timestamp>,
         at: Timestamp,
     },
+    /// Removes the volume, and keeps its data as a replaced copy.
+    KeepDeleted {
+        stamp: Option<Timestamp>,
+        at: Timestamp,
+    },
+    /// Keeps a dropped standby copy as a replaced copy.
+    KeepStandby {
+        stamp: Timestamp,
+        at: Timestamp,
+    },
     Discard(Option<Timestamp>),
     /// Removes a copy unless it has been the volume.
     DiscardIncoming(Timestamp),
@@ -302,6 +312,7 @@ impl StorageOperation {
             Self::MountDisk(_) => "mounting",
             Self::UnmountDisk => "unmounting",
             Self::KeepReplaced { .. } => "keeping the replaced data",
+            Self::KeepDeleted { .. } | Self::KeepStandby { .. } => "setting the deleted data aside",
             Self::SettleStandby(_) => "applying the last sync",
             Self::KeepDiverged { .. } => "setting the former data aside",
             Self::Discard(_) | Self::DiscardIncoming(_) | Self::DiscardStandby(_) => "removing a copy",

@@ -53,6 +53,8 @@ pub(super) async fn execute<O: NodeDrivers>(
         StorageOperation::Install(stamp) => install(node, id, Some(stamp)).await,
         StorageOperation::UnmountDisk => volumes.unmount_disk(id).await,
         StorageOperation::KeepReplaced { stamp, at } => volumes.keep_replaced(id, stamp, at).await,
+        StorageOperation::KeepDeleted { stamp, at } => volumes.keep_deleted(id, stamp, at).await,
+        StorageOperation::KeepStandby { stamp, at } => volumes.keep_standby(id, stamp, at).await,
         StorageOperation::Discard(stamp) => volumes.discard(id, stamp).await,
         StorageOperation::DiscardIncoming(stamp) => volumes.discard_incoming(id, stamp).await,
         StorageOperation::Remove(stamp) => volumes.remove(id, stamp).await,

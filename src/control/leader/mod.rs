@@ -5,6 +5,7 @@
 //! again to it. Its caller proposes the
 //! commands and asks again once they are applied; a command that is rejected meanwhile is decided anew.
 
+mod deletions;
 mod deploys;
 pub mod disks;
 mod fetches;
@@ -177,6 +178,7 @@ pub fn decide(facts: &LeaderInput<'_>, random: &mut dyn FnMut() -> u64) -> Decis
     rebalance::advance(facts, &idle, &mut decision);
     retention::ended(facts, &mut decision);
     previews::expire(facts, &mut decision);
+    deletions::expire(facts, &mut decision);
     decision
 }
 

@@ -66,7 +66,7 @@ impl Cluster {
     }
 
     /// Makes a backup of the state due.
-    pub(super) fn note_change_to_save(&mut self) {
+    pub(crate) fn note_change_to_save(&mut self) {
         if self.level >= BACKUP_SETS
             && let Some(store) = &mut self.backup_store
         {

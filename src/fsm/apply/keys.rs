@@ -36,7 +36,7 @@ impl Cluster {
         for (id, secret) in self.secrets.clone() {
             let old = |version: &SecretVersion| SecretVersion { has_old_key: true, ..version.clone() };
             let versions = secret.versions.iter().map(|(number, version)| (*number, old(version))).collect();
-            self.secrets.insert(id, Arc::new(Secret { latest: secret.latest, versions }));
+            self.secrets.insert(id, Arc::new(Secret { versions, ..*secret }));
         }
         self.registries = std::mem::take(&mut self.registries)
             .into_iter()
@@ -86,7 +86,7 @@ impl Cluster {
             let sealed = if sealed.is_empty() { Arc::clone(&old.sealed) } else { sealed.into() };
             let version = SecretVersion { sealed, has_old_key: false, ..old.clone() };
             let versions = secret.versions.update(number, version);
-            let secret = Secret { latest: secret.latest, versions };
+            let secret = Secret { versions, ..**secret };
             self.secrets.insert(id, Arc::new(secret));
         }
         for (host, sealed) in new.logins {

@@ -36,7 +36,7 @@ impl Cluster {
             self.delete_volume(volume)?;
         }
         for secret in &data.secrets {
-            self.delete_secret(secret, by.to_owned(), touched)?;
+            self.purge_secret(secret, by.to_owned(), touched)?;
         }
         for image in &data.images {
             self.delete_image(image)?;

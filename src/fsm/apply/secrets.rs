@@ -70,6 +70,23 @@ impl Cluster {
         Ok(CommandOutput::Plain)
     }
 
+    /// Deletes a secret of a purged project. Its versions stay hidden while a volume of that project can be brought back.
+    pub(super) fn purge_secret(
+        &mut self,
+        id: &SecretId,
+        by: String,
+        touched: &mut ChangedState,
+    ) -> ApplyResult {
+        let known = self.secret(id).map(|secret| Secret::clone(secret));
+        self.delete_secret(id, by, touched)?;
+        if let Some(known) = known
+            && id.scope.project().is_some_and(|project| self.has_deletions(project))
+        {
+            self.secrets.insert(id.clone(), Arc::new(Secret { purged: Some(known.latest), ..known }));
+        }
+        Ok(CommandOutput::Plain)
+    }
+
     /// Checks that the target can be started: each secret version that it names is kept, and its project may use it.
     pub(super) fn check_pins(&self, target: &ProjectSpec) -> Result<(), Rejected> {
         for pin in target.pins() {
@@ -84,7 +101,7 @@ impl Cluster {
     }
 
     /// Drops versions that nothing names beyond the newest few, and deleted secrets that nothing names any more.
-    pub(super) fn prune_secrets(&mut self) {
+    pub(crate) fn prune_secrets(&mut self) {
         let surplus = |secret: &Secret| {
             secret.versions.is_empty() || secret.versions.len() > limits::SECRET_VERSIONS_KEPT
         };
@@ -107,10 +124,11 @@ impl Cluster {
             }
             let newest: Vec<u32> =
                 secret.versions.keys().rev().take(limits::SECRET_VERSIONS_KEPT).copied().collect();
-            let kept = |number: &u32| newest.contains(number) || of_it(number);
+            let kept =
+                |number: &u32| newest.contains(number) || of_it(number) || secret.purged == Some(*number);
             let versions = secret.versions.iter().filter(|(number, _)| kept(number));
             let versions = versions.map(|(number, version)| (*number, version.clone())).collect();
-            let secret = Secret { latest: secret.latest, versions };
+            let secret = Secret { versions, ..**secret };
             self.secrets.insert(id, Arc::new(secret));
         }
     }

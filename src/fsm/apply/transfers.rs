@@ -23,6 +23,14 @@ impl Cluster {
             }
             DataCommand::Standby(volumes, step) => self.advance_standby(&volumes, step),
             DataCommand::ReportPresence(report) => self.report_presence(&report),
+            DataCommand::ForgetDeletion(id, at) => {
+                self.forget_deletion(&id, at);
+                Ok(CommandOutput::Plain)
+            }
+            DataCommand::RestoreSecrets(project) => {
+                self.restore_secrets(&project);
+                Ok(CommandOutput::Plain)
+            }
             DataCommand::Cloud(command) => self.run_cloud_command(command),
             DataCommand::SetStore(store) => self.set_store(store.map(|store| *store)),
             DataCommand::RequestBackup(volume) => self.request_backup(&volume),
@@ -183,7 +191,12 @@ impl Cluster {
         for (id, size) in transfer.volume_ids().zip(transfer.volumes.values()) {
             let copied_at = Some(transfer.stamp());
             let presence = self.recordable(Presence::Present);
-            let mut new = Volume { copied_at, presence, ..self.created(transfer.to, *size)? };
+            let mut new = Volume {
+                copied_at,
+                presence,
+                owner: self.former_owner(&id),
+                ..self.created(transfer.to, *size)?
+            };
             if let Some(old) = self.volumes.get(&id).cloned() {
                 let kind = if transfer.is_failover() { LeftoverKind::Diverged } else { LeftoverKind::Copy };
                 self.leave_over(Leftover { volume: id.clone(), node: old.node, stamp: old.stamp(), kind });

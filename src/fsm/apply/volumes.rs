@@ -156,6 +156,7 @@ impl Cluster {
         } else if let Some((user, _)) = self.data_users(id).next().filter(|_| !self.is_former_directory(id)) {
             return Err(Rejected::VolumeUsed { volume: id.clone(), by: user.workload.clone() });
         }
+        self.record_deletion(id, &known);
         self.drop_standby(id);
         let disk = known.disk.clone().map(|disk| self.in_phase(disk, DiskPhase::Leaving(known.node)));
         match self.nodes.contains_key(&known.node) || disk.is_some() {

@@ -19,6 +19,7 @@ pub(super) fn to_message((id, secret): (&SecretId, &Arc<Secret>)) -> pb::Secret 
     pb::Secret {
         id: id.to_string(),
         latest: secret.latest,
+        purged: secret.purged,
         versions: secret.versions.iter().map(version).collect(),
     }
 }
@@ -29,5 +30,8 @@ pub(super) fn read(message: pb::Secret) -> Result<(SecretId, Arc<Secret>), Malfo
         Ok((number, SecretVersion { sealed: sealed.into(), at: time(at_ms), by, has_old_key }))
     };
     let versions = each(message.versions, version)?.into_iter().collect();
-    Ok((text(&message.id, "secret")?, Arc::new(Secret { latest: message.latest, versions })))
+    Ok((
+        text(&message.id, "secret")?,
+        Arc::new(Secret { latest: message.latest, versions, purged: message.purged }),
+    ))
 }

@@ -35,6 +35,10 @@ impl Wire for DataCommand {
             Self::StoreVerified(verified) => Kind::StoreVerified(verified.wire()),
             Self::FailRecovery(id, reason) => Kind::FailRecovery(recovery::failure_to_message(id, reason)),
             Self::Standby(volumes, step) => Kind::Standby(standby::command_to_message(volumes, step)),
+            Self::ForgetDeletion(id, at) => {
+                Kind::ForgetDeletion(pb::ForgetDeletion { volume: id.to_string(), at_ms: at.0 })
+            }
+            Self::RestoreSecrets(project) => Kind::RestoreSecrets(project.to_string()),
             Self::ReportPresence(report) => Kind::ReportPresence(report.wire()),
             Self::ReportBackup { volume, result } => Kind::ReportBackup(pb::ReportBackup {
                 volume: volume.as_ref().map(ToString::to_string),
@@ -68,6 +72,10 @@ pub(super) fn command(message: pb::DataCommand) -> Result<DataCommand, Malformed
             recovery::failure(message).map(|(id, reason)| DataCommand::FailRecovery(id, reason))?
         }
         Kind::Standby(message) => standby::command(message)?,
+        Kind::ForgetDeletion(message) => {
+            DataCommand::ForgetDeletion(text(&message.volume, "volume")?, time(message.at_ms))
+        }
+        Kind::RestoreSecrets(project) => DataCommand::RestoreSecrets(text(&project, "project name")?),
         Kind::ReportPresence(message) => DataCommand::ReportPresence(volume::read_presence(&message)?),
         Kind::ReportBackup(message) => DataCommand::ReportBackup {
             volume: message.volume.map(|volume| text(&volume, "volume")).transpose()?,

@@ -9,6 +9,7 @@ use super::read::{Malformed, text, time};
 use super::{Wire, backup, cloud, standby};
 use crate::anonymous::VolumeOwner;
 use crate::command::Command;
+use crate::deletion::Deletion;
 use crate::presence::{Presence, PresenceReport};
 use crate::volume::Volume;
 
@@ -34,12 +35,7 @@ pub(super) fn to_message((id, volume): (&VolumeId, &Volume)) -> pb::Volume {
         }
         .into(),
         fingerprint: volume.fingerprint.map(|it| it.0),
-        owner: volume.owner.as_ref().map(|owner| pb::VolumeOwner {
-            service: owner.service.to_string(),
-            slot: owner.slot,
-            path: owner.path.clone(),
-            used_at_ms: owner.used_at.0,
-        }),
+        owner: volume.owner.as_ref().map(owner_to_message),
     }
 }
 
@@ -66,6 +62,33 @@ pub(super) fn read(message: &pb::Volume) -> Result<(VolumeId, Volume), Malformed
         fingerprint: message.fingerprint.map(Fingerprint),
     };
     Ok((text(&message.id, "volume")?, volume))
+}
+
+pub(super) fn deletion_to_message((id, deletion): (&VolumeId, &Deletion)) -> pb::VolumeDeletion {
+    pb::VolumeDeletion {
+        volume: id.to_string(),
+        node: deletion.node.0,
+        at_ms: deletion.at.0,
+        owner: deletion.owner.as_ref().map(owner_to_message),
+    }
+}
+
+pub(super) fn read_deletion(message: &pb::VolumeDeletion) -> Result<(VolumeId, Deletion), Malformed> {
+    let deletion = Deletion {
+        node: NodeId(message.node),
+        at: time(message.at_ms),
+        owner: message.owner.as_ref().map(owner).transpose()?,
+    };
+    Ok((text(&message.volume, "volume")?, deletion))
+}
+
+fn owner_to_message(owner: &VolumeOwner) -> pb::VolumeOwner {
+    pb::VolumeOwner {
+        service: owner.service.to_string(),
+        slot: owner.slot,
+        path: owner.path.clone(),
+        used_at_ms: owner.used_at.0,
+    }
 }
 
 fn owner(message: &pb::VolumeOwner) -> Result<VolumeOwner, Malformed> {

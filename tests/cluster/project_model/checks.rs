@@ -50,8 +50,8 @@ pub(super) struct Checker {
     states: BTreeMap<Environment, Vec<Project>>,
     /// The rows that each environment's database has written last.
     rows: BTreeMap<Environment, String>,
-    /// All files with rows that must still exist.
-    files: BTreeMap<PathBuf, (Environment, String)>,
+    /// All files with rows. They must still exist, since even those of a deleted volume stay for a day.
+    files: BTreeMap<PathBuf, String>,
     steps: usize,
     transcript: Vec<String>,
 }
@@ -128,7 +128,7 @@ impl Checker {
         self.check_containers(&attempts)?;
 
         self.world.settle().await;
-        self.check_data(&attempts[0].command)
+        self.check_data(&attempts[0].command, &before[&environment])
     }
 
     fn checkout_of(&self, command: &Command) -> &Checkout {
@@ -312,12 +312,14 @@ impl Checker {
     }
 
     /// Plays the database: it expects the rows that it has left, and writes new ones.
-    fn check_data(&mut self, command: &Command) -> Result<(), Violation> {
+    fn check_data(&mut self, command: &Command, before: &Snapshot) -> Result<(), Violation> {
         let own = command.environment;
-        if command.verb == (Verb::Down { volumes: true }) {
-            self.files.retain(|_, (environment, _)| *environment != own);
-        }
-        for (path, (_, rows)) in &self.files {
+        let volumes = self.world.snapshot(own).volumes;
+        let may_delete = command.verb == Verb::Down { volumes: true };
+        self.ensure(may_delete || volumes.is_superset(&before.volumes), Promise::DataIsKept, || {
+            format!("only {volumes:?} are left of {:?}", before.volumes)
+        })?;
+        for (path, rows) in &self.files {
             let found = fs::read_to_string(path).ok();
             self.ensure(found.as_ref() == Some(rows), Promise::DataIsKept, || {
                 format!("{} has {found:?} instead of {rows:?}", path.display())
@@ -340,7 +342,7 @@ impl Checker {
 
         let rows = format!("{own:?} rows of step {}", self.steps);
         fs::write(&path, &rows).unwrap();
-        self.files.insert(path, (own, rows.clone()));
+        self.files.insert(path, rows.clone());
         self.rows.insert(own, rows);
         for state in self.states.get_mut(&own).unwrap() {
             state.may_switch_data = false;

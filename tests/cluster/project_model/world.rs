@@ -37,7 +37,7 @@ pub(super) struct Snapshot {
     pub(super) containers: BTreeMap<Service, BTreeSet<ContainerName>>,
     /// Each secret with its version.
     secrets: Vec<(String, u32)>,
-    volumes: Vec<String>,
+    pub(super) volumes: BTreeSet<String>,
     last_deploy: Option<u64>,
 }
 

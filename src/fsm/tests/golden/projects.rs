@@ -1,10 +1,15 @@
 //! Writes the part of a golden log in which one entry changes a project.
 
-use mill_model::RunAction;
+use std::collections::BTreeMap;
+
 use mill_model::compose::ProjectOrigin;
+use mill_model::names::VolumeName;
 use mill_model::spec::NodeMount;
+use mill_model::{Bytes, RunAction};
 
 use super::*;
+use crate::DataCommand;
+use crate::transfer::{Transfer, TransferKind, TransferState, TransferStep};
 
 /// A deploy brings a secret and an origin, and an outdated one is refused. Its service is stopped and started until
 /// the history is full, and its removal leaves a record of storage. A purge keeps a secret.
@@ -50,6 +55,46 @@ pub(super) fn changes_a_project(author: &mut Author) {
     author.writes(4, Command::SetSecret { secret: secret.clone(), sealed: vec![7; 8], by: by.clone() });
     author.writes(4, Command::PurgeProject { project: "saved".parse().unwrap(), by, keeps_secrets: true });
     assert!(author.cluster.secret(&secret).is_some());
+    undoes_a_purge(author);
+}
+
+/// A purge hides a secret beside deleted volumes. It is restored, and hidden again.
+fn undoes_a_purge(author: &mut Author) {
+    let project: ProjectName = "undone".parse().unwrap();
+    let volumes = ["a", "b"].map(|name| (name.parse().unwrap(), None));
+    import(author, &project, volumes.into());
+    let secret: SecretId = "undone/key".parse().unwrap();
+    let by = "ann".to_owned();
+    author.writes(4, Command::SetSecret { secret: secret.clone(), sealed: vec![7; 8], by: by.clone() });
+
+    let purge = Command::PurgeProject { project: project.clone(), by, keeps_secrets: false };
+    for command in [purge.clone(), DataCommand::RestoreSecrets(project.clone()).into(), purge] {
+        author.writes(4, command);
+    }
+    let first: VolumeId = "undone/a".parse().unwrap();
+    let at = author.cluster.deletions[&first].at;
+    author.writes(4, DataCommand::ForgetDeletion(first, at).into());
+    assert!(author.cluster.secret(&secret).is_none() && author.cluster.has_purged_secrets(&project));
+}
+
+fn import(author: &mut Author, project: &ProjectName, volumes: BTreeMap<VolumeName, Option<Bytes>>) {
+    let id = author.cluster.next_transfer(author.cluster.time);
+    let transfer = Transfer {
+        id,
+        project: project.clone(),
+        volumes,
+        to: NodeId(1),
+        kind: TransferKind::Import,
+        state: TransferState::Copying,
+        bytes: Bytes(0),
+        standby: None,
+    };
+    author.writes(4, DataCommand::BeginTransfer(transfer).into());
+    for step in [TransferStep::Copied(Bytes(0)), TransferStep::Pause] {
+        author.writes(4, DataCommand::AdvanceTransfer(id, step).into());
+    }
+    let complete = TransferStep::Complete { paused_at: Some(author.cluster.time), bytes: Bytes(0) };
+    author.writes(4, DataCommand::AdvanceTransfer(id, complete).into());
 }
 
 fn deploy(kind: DeployKind, target: ProjectSpec) -> NewDeploy {

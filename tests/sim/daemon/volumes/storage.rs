@@ -43,12 +43,15 @@ impl World {
             (StorageOperation::SettleStandby(StandbyTarget { copy, committed }), Some(files)) => {
                 return Ok(Ok(Reply::Found(!files.stage(copy) || files.settle(copy.stamp, committed))));
             }
-            (StorageOperation::DiscardStandby(stamp), Some(files)) => files.discard_incoming(Some(stamp)),
+            (
+                StorageOperation::DiscardStandby(stamp) | StorageOperation::KeepStandby { stamp, .. },
+                Some(files),
+            ) => files.discard_incoming(Some(stamp)),
             (StorageOperation::KeepDiverged { stamp, .. }, Some(files)) => {
                 files.open(stamp);
                 files.take_former(stamp);
             }
-            (StorageOperation::Remove(stamp), Some(files)) => {
+            (StorageOperation::Remove(stamp) | StorageOperation::KeepDeleted { stamp, .. }, Some(files)) => {
                 files.remove(stamp);
                 self.tally.volumes_removed += 1;
             }
