@@ -133,6 +133,7 @@ pub(crate) fn describe(view: &View<'_>, id: &VolumeId) -> Option<Volume> {
         damaged: false,
         missing: volume.is_missing(),
         unconfirmed: false,
+        recoverable: false,
         set_aside: vec![],
         moving_to: cluster
             .transfer_of(id)

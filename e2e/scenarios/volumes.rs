@@ -92,15 +92,19 @@ fn postgres(world: &mut World) -> Result<(), Failed> {
     world.mill.ok(&["undeploy", "shop", "--yes"])?;
     let left = world.mill.ok(&["volume", "list"])?;
     expect(left.out.contains("shop/db-data"), "the volume outlives its project", &left)?;
+    world.mill.ok(&["volume", "delete", "shop/db-data", "--yes"])?;
+    world.mill.ok(&["volume", "revert", "shop/db-data", "--yes"])?;
     world.deploy_ok(&config("300M", "v2"))?;
-    has_orders(world, "1000").or_fail("after its project was removed and came back")?;
+    has_orders(world, "1000").or_fail("after its project and its volume were removed and came back")?;
 
     world.mill.ok(&["undeploy", "shop", "--yes"])?;
     world.mill.ok(&["volume", "delete", "shop/db-data", "--yes"])?;
-    let image = world.node.data().join("volumes/shop/db-data.img");
+    world.mill.ok(&["volume", "replaced", "shop/db-data", "--delete", "--yes"])?;
+    let directory = world.node.data().join("volumes/shop");
     until("its data is gone", REMOVED_WITHIN, || {
         let left = world.mill.json(&["volume", "list"])?;
-        Ok(PollResult::at(left.list("")?.is_empty() && !image.exists(), left))
+        let files = std::fs::read_dir(&directory).or_fail("the project's directory")?.count();
+        Ok(PollResult::at(left.list("")?.is_empty() && files == 0, (left, files)))
     })
     .map(drop)
 }

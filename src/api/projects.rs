@@ -105,6 +105,9 @@ pub struct Project {
 pub struct Purge {
     /// Volumes, whose nodes remove the data.
     pub volumes: Vec<VolumeId>,
+    /// The volumes whose data is kept for a day. Reverting one also brings the secrets back.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub recoverable: Vec<VolumeId>,
     /// Secrets, with all their versions.
     pub secrets: Vec<SecretId>,
     /// Secrets that stay, because the store has backups of the project's volumes, or can't be read.

@@ -33,7 +33,11 @@ pub const UPLOAD: Endpoint<VolumeId, UploadQuery, Messages<ArchiveAsk, ArchiveTo
 const REPLACED_PATH: &str = "/v1/projects/{project}/volumes/{volume}/replaced";
 
 pub const REPLACED: Endpoint<VolumeId, (), Vec<ReplacedData>> =
-    Endpoint::get(REPLACED_PATH, "List the data that imports and restores replaced, oldest first");
+    Endpoint::get(REPLACED_PATH, "List a volume's replaced and deleted data").details(
+        "Standby copies come first, and then the rest, oldest first. The volume needn't exist any more.",
+    );
+pub const ALL_REPLACED: Endpoint<(), (), Vec<ReplacedData>> =
+    Endpoint::get("/v1/replaced-data", "List the replaced and deleted data on all nodes that answer");
 pub const DELETE_REPLACED: Endpoint<VolumeId, (), Vec<ReplacedData>> =
     Endpoint::delete(REPLACED_PATH, "Delete a volume's replaced data before it expires")
         .effect(Effect::Write);
@@ -41,7 +45,7 @@ pub const REVERT: Endpoint<VolumeId, RevertRequest, Transfer> = Endpoint::post(
     "/v1/projects/{project}/volumes/{volume}/revert",
     "Start reverting a volume to its replaced data",
 )
-.details("The transfer is an import that needs no upload. The current data is kept as replaced data. Volumes that were restored together are reverted together.")
+.details("The transfer is an import that needs no upload. The current data is kept as replaced data. Volumes that were restored together are reverted together. A deleted volume is created again, and a purged project gets its secrets back.")
 .effect(Effect::Write);
 
 pub(crate) const ROUTES: &[Route] = &[
@@ -50,6 +54,7 @@ pub(crate) const ROUTES: &[Route] = &[
     CANCEL.route,
     UPLOAD.route,
     REPLACED.route,
+    ALL_REPLACED.route,
     DELETE_REPLACED.route,
     REVERT.route,
 ];
@@ -174,6 +179,18 @@ pub struct ReplacedData {
     pub id: u64,
     pub replaced_at: Timestamp,
     pub expires_at: Timestamp,
+    /// Absent if the node runs a version before 0.3.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub volume: Option<VolumeId>,
+    /// The node that has the copy. Absent if that runs a version before 0.3.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub node: Option<NodeName>,
+    /// The space that deleted data takes. Such data is removed early if its node needs the space.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reclaimable: Option<Bytes>,
+    /// True for a former standby copy, which lacks the writes after its last sync.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub standby: bool,
 }
 
 /// Selects the data that a volume gets back.

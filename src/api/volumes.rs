@@ -102,6 +102,9 @@ pub struct Volume {
     /// True if the volume's data is being removed.
     #[serde(default)]
     pub deleted: bool,
+    /// True in the answer to a deletion or a reset if the node keeps the data for a day.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub recoverable: bool,
     /// True if its file system has errors, and can't be written until it is repaired.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub damaged: bool,

@@ -15,6 +15,7 @@ use super::invocation::Invocation;
 use super::project::down::{Down, volumes_of};
 use super::stop::GraceOption;
 use super::ui::{Ui, count};
+use super::volume::replaced::explain_recovery;
 
 /// Stop and remove the current directory's project
 ///
@@ -135,6 +136,7 @@ async fn purge(ui: &mut Ui<'_>, api: &Api, down: &Down<'_>, yes: bool) -> Result
             count(purged.kept_secrets.len(), "secret")
         ))?;
     }
+    explain_recovery(ui, &purged.recoverable)?;
     ui.line(&purged, |purged, _| {
         let counts = [
             count(purged.volumes.len(), "volume"),

@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use mill_api::standbys::{CONFIRM, FAIL_OVER, PREVIEW, StandbyStatus};
 use mill_api::status::PROBLEMS;
-use mill_api::transfers::{BEGIN, TransferKind, TransferRequest, TransferState};
+use mill_api::transfers::{
+    BEGIN, DELETE_REPLACED, REPLACED, REVERT, RevertRequest, TransferKind, TransferRequest, TransferState,
+};
 use mill_api::{Api, ClientError, volumes};
 use mill_model::NodeName;
 
@@ -181,4 +183,23 @@ async fn node_that_boots_without_a_leader_needs_the_standby_node_or_an_operator(
         assert_eq!(ended(&api, &begun).await.state, TransferState::Done);
         assert_eq!(boot_only(&mut town, &[home, standby]).await, 0);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn deleted_volume_returns_from_its_own_data_or_from_its_standby_copy() {
+    let (town, [home, standby, third]) = with_standby(69).await;
+    let api = town.machines[third].api();
+    town.machines[third].end_of(api.undeploy(&id().project).await.unwrap().id).await;
+    api.delete_volume(&id()).await.unwrap();
+    let kept = api.call(REPLACED, &id(), &()).await.unwrap();
+    let places: Vec<_> = kept.iter().map(|data| (index(data.node.as_ref().unwrap()), data.standby)).collect();
+    assert_eq!(places, [(standby, true), (home, false)]);
+
+    let revert = async |index: usize| api.call(REVERT, &id(), &RevertRequest { to: kept[index].id }).await;
+    assert_eq!(ended(&api, &revert(0).await.unwrap()).await.state, TransferState::Done);
+    assert_eq!(fs::read_to_string(rows(&town, standby)).unwrap(), "synced");
+    assert!(hint(revert(1).await).contains(&format!("mill volume move shop/data node-{}", home + 1)));
+
+    assert_eq!(api.call(DELETE_REPLACED, &id(), &()).await.unwrap(), kept[1..]);
+    assert_eq!(api.call(REPLACED, &id(), &()).await.unwrap(), []);
 }

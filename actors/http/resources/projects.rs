@@ -49,6 +49,12 @@ async fn purge<B: Backend>(call: Call<B>, project: ProjectName) -> Answer<Purge>
     let mut data = server.cluster().project_data(&project);
     let purge = Purge {
         kept_secrets: if keeps_secrets { std::mem::take(&mut data.secrets) } else { vec![] },
+        recoverable: data
+            .volumes
+            .iter()
+            .filter(|id| super::volumes::keeps_data(cluster, id))
+            .cloned()
+            .collect(),
         volumes: data.volumes,
         secrets: data.secrets,
         images: data.images.len(),

@@ -1,9 +1,13 @@
-//! Lists, deletes and brings back the data that imports and restores have replaced. Only the volume's node knows that data.
+//! Lists, deletes and brings back the former data of volumes. Only the node that has a copy knows of it.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
-use futures::future::try_join_all;
-use mill_api::transfers::{DELETE_REPLACED, REPLACED, REVERT, ReplacedData, RevertRequest, Transfer};
+use futures::future::{join_all, try_join_all};
+use mill_api::transfers::{
+    ALL_REPLACED, DELETE_REPLACED, REPLACED, REVERT, ReplacedData, RevertRequest, Transfer,
+};
 use mill_api::{ApiError, Code};
 use mill_control::leader::transfers::new_transfer;
 use mill_drivers::error_chain;
@@ -14,35 +18,57 @@ use mill_model::limits::VOLUME_REASON_CHARS_MAX;
 use mill_model::text::cut;
 use mill_model::{Bytes, NodeId, VolumeId};
 use mill_volume::new_copy;
+use tokio::time::timeout;
 
 use crate::backend::Backend;
+use crate::http::caller::Caller;
 use crate::http::lookup;
 use crate::http::refusal::rejected_write;
 use crate::http::router::{Answer, Call, Router};
 use crate::http::server::Server;
 
+/// Longest wait for a node that may have a standby copy or older data. It only has to read a directory.
+const OTHER_NODE_DEADLINE: Duration = Duration::from_secs(3);
+
 pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {
-    router.serve(REPLACED, list).serve(DELETE_REPLACED, delete).serve(REVERT, revert);
+    router
+        .serve(ALL_REPLACED, list_all)
+        .serve(REPLACED, list)
+        .serve(DELETE_REPLACED, delete)
+        .serve(REVERT, revert);
+}
+
+/// Lists the data of all projects on the nodes that answer.
+pub(super) async fn all<B: Backend>(server: &Server<B>, caller: &Caller) -> Answer<Vec<ReplacedData>> {
+    let mut all: Vec<ReplacedData> =
+        unexpired(server).await?.iter().map(|copy| describe(server, copy)).collect();
+    let ask = async |node| {
+        let api = server.api_of(node).ok()?;
+        timeout(OTHER_NODE_DEADLINE, api.call(ALL_REPLACED, &(), &())).await.ok()?.ok()
+    };
+    all.extend(
+        join_all(other_nodes(server, caller).into_iter().map(ask)).await.into_iter().flatten().flatten(),
+    );
+    all.sort_by_key(|data| (data.volume.clone(), data.id));
+    Ok(all)
+}
+
+async fn list_all<B: Backend>(Call { server, caller, .. }: Call<B>) -> Answer<Vec<ReplacedData>> {
+    let mut all = all(&server, &caller).await?;
+    all.retain(|data| data.volume.as_ref().is_some_and(|id| caller.role.sees(&id.project)));
+    Ok(all)
 }
 
 async fn list<B: Backend>(call: Call<B>, id: VolumeId) -> Answer<Vec<ReplacedData>> {
-    let Call { server, caller, .. } = &call;
-    if let Some(node) = other_node(&call, &id)? {
-        let api = server.api_for(node, caller.passed_on())?;
-        return api.call(REPLACED, &id, &()).await.map_err(|error| server.refusal_of(node, error));
-    }
-    Ok(copies(server, &id).await?.iter().map(describe).collect())
+    Ok(locate(&call, &id).await?.into_iter().map(|(_, data)| data).collect())
 }
 
 async fn delete<B: Backend>(call: Call<B>, id: VolumeId) -> Answer<Vec<ReplacedData>> {
-    let Call { server, caller, .. } = &call;
-    if let Some(node) = other_node(&call, &id)? {
-        let api = server.api_for(node, caller.passed_on())?;
-        return api.call(DELETE_REPLACED, &id, &()).await.map_err(|error| server.refusal_of(node, error));
-    }
+    let Call { server, caller, cluster, .. } = &call;
+    let here = own_node(server)?;
+    let found = locate(&call, &id).await?;
     server.propose(caller, Command::AuditOnly).await?;
-    let copies = copies(server, &id).await?;
-    for copy in &copies {
+    for copy in &copies(server, &id).await? {
         server
             .backend
             .volumes()
@@ -50,29 +76,47 @@ async fn delete<B: Backend>(call: Call<B>, id: VolumeId) -> Answer<Vec<ReplacedD
             .await
             .map_err(|error| failed(&id, "deleted", &error))?;
     }
-    Ok(copies.iter().map(describe).collect())
+    let others: BTreeSet<NodeId> = found.iter().map(|(node, _)| *node).filter(|node| *node != here).collect();
+    for node in others {
+        let api = server.api_for(node, caller.passed_on())?;
+        api.call(DELETE_REPLACED, &id, &()).await.map_err(|error| server.refusal_of(node, error))?;
+    }
+
+    if let Some(deletion) = cluster.deletions.get(&id)
+        && !caller.is_passed_on
+    {
+        let forget = DataCommand::ForgetDeletion(id, deletion.at);
+        server.propose(&caller.for_part("/record").doing("record"), forget.into()).await?;
+    }
+    Ok(found.into_iter().map(|(_, data)| data).collect())
 }
 
 async fn revert<B: Backend>(call: Call<B>, id: VolumeId, request: RevertRequest) -> Answer<Transfer> {
     let Call { server, caller, .. } = &call;
-    if let Some(node) = other_node(&call, &id)? {
+    let unknown = || {
+        ApiError::new(Code::NotFound, format!("`{id}` has no replaced data with the id {}", request.to))
+            .hint(format!("`mill volume replaced {id}` lists the ids"))
+    };
+    let here = own_node(server)?;
+    let found = locate(&call, &id).await?;
+    let (node, _) = found.into_iter().rfind(|(_, data)| data.id == request.to).ok_or_else(unknown)?;
+    if node != here {
         let api = server.api_for(node, caller.passed_on())?;
         let begun = api.call(REVERT, &id, &request).await.map_err(|error| server.refusal_of(node, error))?;
         server.readable(|cluster| cluster.transfers.contains_key(&begun.id)).await?;
         return Ok(begun);
     }
+
+    require_volume_here(server, &id, here)?;
     let source = copies(server, &id).await?.into_iter().find(|copy| copy.replaced_at.0 == request.to);
-    let source = source.ok_or_else(|| {
-        ApiError::new(Code::NotFound, format!("`{id}` has no replaced data with the id {}", request.to))
-            .hint(format!("`mill volume replaced {id}` lists the ids"))
-    })?;
-    let mut sources = vec![source];
-    let cluster = server.cluster();
-    for name in cluster.volumes_written_with(&id).iter().filter(|name| **name != id.name) {
-        let others = copies(server, &VolumeId::new(&id.project, name)).await?;
-        sources.extend(others.into_iter().find(|copy| copy.replaced_at.0 == request.to));
+    let source = source.ok_or_else(unknown)?;
+    // The secrets come first, so that an interruption can't leave the data without them.
+    if source.reclaimable.is_some() && server.cluster().has_purged_secrets(&id.project) {
+        let restore = DataCommand::RestoreSecrets(id.project.clone());
+        server.propose(&caller.for_part("/secrets").doing("secrets"), restore.into()).await?;
     }
-    let here = lookup::node(&cluster, &server.node_name())?.facts.id;
+    let cluster = server.cluster();
+    let sources = with_companions(server, &cluster, source).await?;
     let group = (id.project.clone(), sources.iter().map(|it| (it.volume.name.clone(), it.size)).collect());
     let transfer = new_transfer(cluster.next_transfer(server.now()), group, here, TransferKind::Import);
     let begin = DataCommand::BeginTransfer(transfer.clone()).into();
@@ -91,30 +135,135 @@ async fn revert<B: Backend>(call: Call<B>, id: VolumeId, request: RevertRequest)
     Ok(mill_views::transfers::transfer(&server.view(&cluster), &transfer))
 }
 
-/// Returns the volume's node if the request has to be forwarded to it.
-fn other_node<B: Backend>(call: &Call<B>, id: &VolumeId) -> Answer<Option<NodeId>> {
-    let volume =
-        call.cluster.volumes.get(id).ok_or_else(|| rejected_write(&Rejected::NoSuchVolume(id.clone())))?;
-    let is_here = call.caller.is_passed_on || volume.node_name == call.server.node_name();
-    Ok((!is_here).then_some(volume.node))
+/// Adds the copies of the volumes that were restored together with this one. Deleted volumes return one by one, although a purge
+/// gives them the same time: otherwise the revert of the second would undo that of the first.
+async fn with_companions<B: Backend>(
+    server: &Server<B>,
+    cluster: &Cluster,
+    source: ReplacedCopy,
+) -> Answer<Vec<ReplacedCopy>> {
+    if source.reclaimable.is_some() {
+        return Ok(vec![source]);
+    }
+    let id = &source.volume;
+    let mut sources = vec![source.clone()];
+    for name in cluster.volumes_written_with(id).iter().filter(|name| **name != id.name) {
+        let others = copies(server, &VolumeId::new(&id.project, name)).await?;
+        sources.extend(others.into_iter().find(|copy| copy.replaced_at == source.replaced_at));
+    }
+    Ok(sources)
 }
 
-/// Returns the copies that haven't expired. Waits for the copy of a transfer that is just ending.
-async fn copies<B: Backend>(server: &Server<B>, id: &VolumeId) -> Answer<Vec<ReplacedCopy>> {
-    let is_settled = |cluster: &Arc<Cluster>| {
-        let node = cluster.volumes.get(id).map(|volume| volume.node);
-        cluster.blocking_transfer(id).is_none()
-            && !cluster.leftovers.iter().any(|it| it.volume == *id && Some(it.node) == node)
+/// Fails if the volume is on another node than its former data.
+fn require_volume_here<B: Backend>(server: &Server<B>, id: &VolumeId, here: NodeId) -> Answer<()> {
+    let cluster = server.cluster();
+    let elsewhere =
+        cluster.volumes.get(id).filter(|it| it.node != here && cluster.nodes.contains_key(&it.node));
+    let Some(volume) = elsewhere else { return Ok(()) };
+    let name = server.node_name();
+    let remedy = if volume.is_missing() {
+        format!("stop its services, run `mill volume reset {id}`")
+    } else {
+        format!("run `mill volume move {id} {name}`")
     };
-    server.reaches(is_settled).await;
-    let mut copies =
-        server.backend.volumes().replaced().await.map_err(|error| failed(id, "listed", &error))?;
-    copies.retain(|copy| copy.volume == *id && copy.expires_at() > server.now());
+    Err(ApiError::new(Code::Conflict, format!("`{id}` can't be reverted on {}", volume.node_name))
+        .because(format!("that data is on {name}"))
+        .hint(format!("{remedy}, and revert it again")))
+}
+
+/// Finds a volume's former data on all nodes. The nodes that have or had the volume must answer, or a revert could take older data
+/// for the newest.
+async fn locate<B: Backend>(call: &Call<B>, id: &VolumeId) -> Answer<Vec<(NodeId, ReplacedData)>> {
+    let Call { server, caller, cluster, .. } = call;
+    let homes = [cluster.volumes.get(id).map(|it| it.node), cluster.deletions.get(id).map(|it| it.node)];
+    let no_such_volume = || rejected_write(&Rejected::NoSuchVolume(id.clone()));
+    if !caller.role.sees(&id.project) {
+        return Err(no_such_volume());
+    }
+
+    let ask = async |node: NodeId| {
+        let request = async {
+            let api = server.api_for(node, caller.passed_on())?;
+            api.call(REPLACED, id, &()).await.map_err(|error| server.refusal_of(node, error))
+        };
+        let copies = if homes.contains(&Some(node)) {
+            request.await?
+        } else {
+            timeout(OTHER_NODE_DEADLINE, request).await.ok().and_then(Result::ok).unwrap_or_default()
+        };
+        Ok::<_, ApiError>(copies.into_iter().map(move |data| (node, data)))
+    };
+    let here = own_node(server)?;
+    let mut found: Vec<_> =
+        copies(server, id).await?.iter().map(|copy| (here, describe(server, copy))).collect();
+    found.extend(try_join_all(other_nodes(server, caller).into_iter().map(ask)).await?.into_iter().flatten());
+
+    if found.is_empty() && homes == [None, None] && !caller.is_passed_on {
+        return Err(no_such_volume());
+    }
+    // Clients before Mill 0.3 revert to the last one.
+    found.sort_by_key(|(_, data)| (!data.standby, data.id));
+    Ok(found)
+}
+
+/// Returns the nodes to ask: none if the request comes from one of them.
+fn other_nodes<B: Backend>(server: &Server<B>, caller: &Caller) -> Vec<NodeId> {
+    if caller.is_passed_on {
+        return vec![];
+    }
+    let cluster = server.cluster();
+    let others =
+        cluster.nodes.values().filter(|node| node.is_member && node.facts.name != server.node_name());
+    others.map(|node| node.facts.id).collect()
+}
+
+fn own_node<B: Backend>(server: &Server<B>) -> Answer<NodeId> {
+    Ok(lookup::node(&server.cluster(), &server.node_name())?.facts.id)
+}
+
+/// Returns this node's copies of a volume. Waits for that of a transfer or a deletion that is just ending.
+async fn copies<B: Backend>(server: &Server<B>, id: &VolumeId) -> Answer<Vec<ReplacedCopy>> {
+    let here = own_node(server)?;
+    let is_being_deleted = |cluster: &Cluster| {
+        cluster.volumes.get(id).is_some_and(|it| it.is_deleted && it.node == here && it.disk.is_none())
+    };
+    let is_settled = |cluster: &Arc<Cluster>| {
+        !is_being_deleted(cluster)
+            && cluster.blocking_transfer(id).is_none_or(|transfer| transfer.to != here)
+            && !cluster.leftovers.iter().any(|it| it.volume == *id && it.node == here)
+    };
+    if is_being_deleted(server.reaches(is_settled).await.as_ref()) {
+        return Err(ApiError::new(
+            Code::Conflict,
+            format!("{} is still deleting `{id}`", server.node_name()),
+        )
+        .hint("try again; `mill status` shows a deletion that fails"));
+    }
+    let mut copies = unexpired(server).await?;
+    copies.retain(|copy| copy.volume == *id);
     Ok(copies)
 }
 
-fn describe(copy: &ReplacedCopy) -> ReplacedData {
-    ReplacedData { id: copy.replaced_at.0, replaced_at: copy.replaced_at, expires_at: copy.expires_at() }
+async fn unexpired<B: Backend>(server: &Server<B>) -> Answer<Vec<ReplacedCopy>> {
+    let mut copies = server.backend.volumes().replaced().await.map_err(|error| {
+        ApiError::new(Code::Conflict, format!("{} can't list its replaced data", server.node_name()))
+            .because(error_chain(&error))
+            .hint("try again; `mill doctor` on that node checks its disk")
+    })?;
+    copies.retain(|copy| copy.expires_at() > server.now());
+    Ok(copies)
+}
+
+fn describe<B: Backend>(server: &Server<B>, copy: &ReplacedCopy) -> ReplacedData {
+    ReplacedData {
+        id: copy.replaced_at.0,
+        replaced_at: copy.replaced_at,
+        expires_at: copy.expires_at(),
+        volume: Some(copy.volume.clone()),
+        node: Some(server.node_name()),
+        reclaimable: copy.reclaimable,
+        standby: copy.is_standby,
+    }
 }
 
 fn failed(id: &VolumeId, action: &str, error: &VolumeError) -> ApiError {

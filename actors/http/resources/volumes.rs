@@ -108,6 +108,13 @@ pub(super) fn describe(view: &View<'_>, id: &VolumeId) -> Answer<Volume> {
         .ok_or_else(|| rejected_write(&Rejected::NoSuchVolume(id.clone())))
 }
 
+/// Returns true if a volume's node has data that it would keep after a deletion.
+pub(super) fn keeps_data(cluster: &Cluster, id: &VolumeId) -> bool {
+    let has_data =
+        cluster.volumes.get(id).is_some_and(|it| !it.is_missing() && cluster.nodes.contains_key(&it.node));
+    has_data && cluster.is_recoverable(id)
+}
+
 async fn delete<B: Backend>(call: Call<B>, id: VolumeId) -> Answer<Volume> {
     let told = describe(&call.server.view(&call.cluster), &id)?;
     if let Some(user) = told.used_by.as_ref().filter(|_| told.node_removed && told.cloud.is_none()) {
@@ -156,7 +163,7 @@ async fn give_up<B: Backend>(
     volume: Volume,
     command: Command,
 ) -> Answer<Volume> {
-    let told = Volume { deleted: true, ..volume };
+    let told = Volume { deleted: true, recoverable: keeps_data(&server.cluster(), &volume.id()), ..volume };
     server.propose(&caller.answering(&told), command).await?;
     let id = told.id();
     // A service that waited may have created it anew by then.

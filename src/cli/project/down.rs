@@ -14,6 +14,7 @@ use crate::error::CliError;
 use crate::follow;
 use crate::invocation::Invocation;
 use crate::ui::Ui;
+use crate::volume::replaced::explain_recovery;
 
 pub(crate) struct Down<'a> {
     pub(crate) project: &'a ProjectName,
@@ -60,12 +61,17 @@ impl<'a> Down<'a> {
         if self.services.as_ref().is_none_or(|services| !services.is_empty()) {
             self.remove(ui, api).await?;
         }
+        let mut recoverable = vec![];
         for volume in &self.volumes {
-            if api.delete_volume(volume).await?.directory.is_none() {
+            let deleted = api.delete_volume(volume).await?;
+            if deleted.directory.is_none() {
                 ui.say(&format!("deleted the volume {volume}"))?;
             }
+            if deleted.recoverable {
+                recoverable.push(volume.clone());
+            }
         }
-        Ok(())
+        explain_recovery(ui, &recoverable)
     }
 
     async fn remove(&self, ui: &mut Ui<'_>, api: &Api) -> Result<(), CliError> {

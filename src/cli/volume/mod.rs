@@ -5,7 +5,7 @@ pub(super) mod create;
 mod failover;
 mod import;
 mod release;
-mod replaced;
+pub(super) mod replaced;
 pub(super) mod transfer;
 
 use clap::{Args, Subcommand};
@@ -60,13 +60,14 @@ enum VolumeCommand {
     Cancel(OneArgs),
     /// Delete a persistent volume and its data
     ///
-    /// Fails while a service's config references the volume.
+    /// Fails while a service's config references the volume. For a day, `mill volume revert` can bring it back,
+    /// unless it is a cloud volume.
     #[command(alias = "rm", alias = "remove")]
     Delete(PromptArgs),
     /// Discard a volume's data so that its services start with an empty volume
     ///
     /// Use this when the volume's data is missing, or after `mill remove NODE` when its node is permanently lost. Otherwise
-    /// stop the volume's services first. A standby copy is discarded too.
+    /// stop the volume's services first. A standby copy is discarded too. For a day, `mill volume revert` can undo it.
     Reset(ResetArgs),
 }
 
@@ -150,6 +151,10 @@ pub(crate) async fn run(ui: &mut Ui<'_>, invocation: &Invocation, args: &VolumeA
                 false if deleted.directory.is_some() => {
                     ui.say(&format!("{volume} is forgotten; its files stay"))
                 }
+                false if deleted.recoverable => {
+                    ui.say(&format!("deleted the volume {volume}"))?;
+                    replaced::explain_recovery(ui, &[deleted.id()])
+                }
                 false if deleted.cloud.is_some() => ui.say(&format!("the provider destroys {volume}")),
                 false => ui.say(&format!("{} removes the data of {volume}", deleted.node)),
             }
@@ -193,6 +198,10 @@ async fn reset(ui: &mut Ui<'_>, api: &Api, id: &VolumeId, yes: bool) -> Result<(
     let reset = api.call(RESET, id, &()).await?;
     if ui.json {
         return ui.answer(&reset, |_, _| String::new());
+    }
+    if reset.recoverable {
+        ui.say(&format!("{id} will be empty when it is next mounted"))?;
+        return replaced::explain_recovery(ui, &[reset.id()]);
     }
     let fate = match (&reset.cloud, reset.node_removed) {
         _ if reset.directory.is_some() => return ui.say(&format!("no service waits for {id} any more")),

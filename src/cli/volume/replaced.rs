@@ -3,9 +3,10 @@
 use clap::Args;
 use mill_api::Api;
 use mill_api::transfers::{
-    DELETE_REPLACED, REPLACED, REVERT, ReplacedData, RevertRequest, Transfer, TransferKind,
+    ALL_REPLACED, DELETE_REPLACED, REPLACED, REVERT, ReplacedData, RevertRequest, Transfer, TransferKind,
 };
 use mill_model::VolumeId;
+use mill_model::text::space;
 
 use super::transfer::{follow, names};
 use crate::connection::ConnectionArgs;
@@ -13,17 +14,17 @@ use crate::error::CliError;
 use crate::exit::Exit;
 use crate::ui::{Align, Table, Terminal, Ui, age, ahead};
 
-/// List or delete data replaced by imports and restores
+/// List or delete the former data of volumes
 ///
-/// The volume's node keeps replaced data for a day. Use `mill volume revert` to restore it.
+/// Nodes keep data for a day after an import, a restore, a reset or a deletion. Use `mill volume revert` to restore it.
 #[derive(Debug, Args)]
 pub(super) struct ReplacedArgs {
-    /// The volume, as `PROJECT/NAME`
+    /// The volume, as `PROJECT/NAME` (default: list the data of all volumes)
     #[arg(value_parser = crate::names::parse_volume)]
-    volume: VolumeId,
+    volume: Option<VolumeId>,
 
     /// Delete the replaced data now, to free disk space
-    #[arg(long)]
+    #[arg(long, requires = "volume")]
     delete: bool,
 
     /// Skip the confirmation prompt
@@ -34,10 +35,10 @@ pub(super) struct ReplacedArgs {
     pub(super) reach: ConnectionArgs,
 }
 
-/// Undo an import or restore from the last 24 hours
+/// Undo an import, restore, reset or deletion from the last 24 hours
 ///
 /// Restarts the volume's services with the previous data. The current data is then kept for a day. Volumes that were
-/// restored together are reverted together.
+/// restored together are reverted together. A purged project also gets its secrets back.
 #[derive(Debug, Args)]
 pub(super) struct RevertArgs {
     /// The volume, as `PROJECT/NAME`
@@ -57,7 +58,9 @@ pub(super) struct RevertArgs {
 }
 
 pub(super) async fn run(ui: &mut Ui<'_>, api: &Api, args: &ReplacedArgs) -> Result<(), CliError> {
-    let id = &args.volume;
+    let Some(id) = &args.volume else {
+        return ui.list(&api.call(ALL_REPLACED, &(), &()).await?, "no replaced data", render);
+    };
     if !args.delete {
         return ui.list(&api.call(REPLACED, id, &()).await?, "no replaced data", render);
     }
@@ -70,19 +73,25 @@ pub(super) async fn run(ui: &mut Ui<'_>, api: &Api, args: &ReplacedArgs) -> Resu
 pub(super) async fn revert(ui: &mut Ui<'_>, api: &Api, args: &RevertArgs) -> Result<(), CliError> {
     let id = &args.volume;
     let all = api.call(REPLACED, id, &()).await?;
-    let data = all.iter().rfind(|data| args.to.is_none_or(|to| to == data.id)).ok_or_else(|| {
+    let data = all.iter().rfind(|data| args.to.map_or(!data.standby, |to| to == data.id)).ok_or_else(|| {
+        if let (None, Some(standby)) = (args.to, all.last()) {
+            return CliError::new(Exit::Failed, format!("only a standby copy of {id} is kept"))
+                .because("it lacks the writes after its last sync")
+                .hint(format!("`mill volume revert {id} --to {}` uses it", standby.id));
+        }
         CliError::new(Exit::Failed, format!("{id} has no such replaced data"))
-            .because("replaced data is kept for a day, on the node where it was replaced")
+            .because("replaced data is kept for a day; deleted data goes earlier if its node needs the space, and an empty volume leaves none")
             .hint(format!(
                 "`mill volume replaced {id}` lists it; `mill volume backups {id}` lists the backups"
             ))
     })?;
-    ui.confirm(&format!("Revert the volume {id} to its data of {}?", data.replaced_at), args.yes)?;
+    let source = if data.standby { "standby copy that was dropped at" } else { "data of" };
+    ui.confirm(&format!("Revert the volume {id} to its {source} {}?", data.replaced_at), args.yes)?;
     let begun = api.call(REVERT, id, &RevertRequest { to: data.id }).await?;
     let done = follow(ui, api, id, begun).await?;
     ui.answer(&done, |done, _| {
         let what = if done.volumes.len() == 1 { "is reverted to its" } else { "are reverted to their" };
-        format!("{} {what} data of {}\n", names(done), data.replaced_at)
+        format!("{} {what} {source} {}\n", names(done), data.replaced_at)
     })
 }
 
@@ -97,18 +106,38 @@ pub(super) async fn explain_undo(
         return Ok(());
     }
     let all = api.call(REPLACED, id, &()).await.unwrap_or_default();
-    let Some(data) = all.last().filter(|data| data.replaced_at >= done.begun_at) else { return Ok(()) };
+    let Some(data) = all.last().filter(|data| !data.standby && data.replaced_at >= done.begun_at) else {
+        return Ok(());
+    };
     ui.say(&format!(
         "the previous data is kept for a day: `mill volume revert {id} --to {}` brings it back",
         data.id
     ))
 }
 
+/// Says how to bring deleted volumes back, and how to free their space.
+pub(crate) fn explain_recovery(ui: &mut Ui<'_>, volumes: &[VolumeId]) -> Result<(), CliError> {
+    let Some(first) = volumes.first() else { return Ok(()) };
+    let what = if volumes.len() == 1 { "it" } else { "one volume" };
+    ui.say(&format!(
+        "the data is kept for a day, unless its node runs short of space: `mill volume revert {first}` brings {what} back, \
+         and `mill volume replaced {first} --delete` removes it now"
+    ))
+}
+
 fn render(all: &[ReplacedData], terminal: &Terminal) -> String {
-    let mut table = Table::new(["ID", "REPLACED", "EXPIRES"].map(|head| (head, Align::Left)));
+    let mut table =
+        Table::new(["ID", "REPLACED", "EXPIRES", "VOLUME", "NODE", "KIND"].map(|head| (head, Align::Left)));
     for data in all {
         let row = table.row().cell(data.id.to_string());
         row.cell(age(data.replaced_at, terminal.now)).cell(ahead(data.expires_at, terminal.now));
+        row.cell(data.volume.as_ref().map_or_else(|| "-".to_owned(), ToString::to_string));
+        row.cell(data.node.as_ref().map_or("-", |node| node.as_str()));
+        row.cell(match data.reclaimable {
+            Some(bytes) if data.standby => format!("standby copy, {}", space(bytes.0)),
+            Some(bytes) => format!("deleted, {}", space(bytes.0)),
+            None => "replaced".to_owned(),
+        });
     }
     table.render(terminal)
 }

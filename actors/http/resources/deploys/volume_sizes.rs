@@ -20,7 +20,7 @@ use super::privileges::may_run;
 use crate::backend::Backend;
 use crate::http::caller::Caller;
 use crate::http::resources::top::{self, human};
-use crate::http::resources::{transfers, volumes};
+use crate::http::resources::{replaced_data, transfers, volumes};
 use crate::http::server::Server;
 
 /// The room that each node which answers can still reserve.
@@ -56,12 +56,9 @@ pub(super) async fn check<B: Backend>(
     if wanted.is_empty() {
         return Ok(());
     }
-    let (known, top) =
-        tokio::join!(volumes::all(server, &cluster, caller), top::whole(server, &cluster, caller));
-    let disks = top.nodes.into_iter().filter_map(|node| Some((node.name, node.volume_disk?)));
-    let mut rooms: Rooms = disks
-        .map(|(node, disk)| (node, reservable(Bytes(disk.size.0.saturating_sub(disk.used.0)), disk.size)))
-        .collect();
+    let (known, rooms) =
+        tokio::join!(volumes::all(server, &cluster, caller), rooms(server, &cluster, caller));
+    let mut rooms = rooms?;
     for (id, (size, user)) in wanted {
         let warning = match (known.get(&id).filter(|volume| !volume.deleted), size) {
             (Some(volume), size) => check_change(volume, size, &mut rooms)?,
@@ -73,6 +70,26 @@ pub(super) async fn check<B: Backend>(
         }
     }
     Ok(())
+}
+
+/// Counts deleted data as free, because a node removes it when it needs the space.
+async fn rooms<B: Backend>(
+    server: &Server<B>,
+    cluster: &Cluster,
+    caller: &Caller,
+) -> Result<Rooms, ApiError> {
+    let (top, replaced) =
+        tokio::join!(top::whole(server, cluster, caller), replaced_data::all(server, caller));
+    let replaced = replaced?;
+    let mut rooms = Rooms::new();
+    for node in top.nodes {
+        let Some(disk) = node.volume_disk else { continue };
+        let own = replaced.iter().filter(|data| data.node.as_ref() == Some(&node.name));
+        let reclaimable: u64 = own.filter_map(|data| data.reclaimable).map(|bytes| bytes.0).sum();
+        let used = disk.used.0.saturating_sub(reclaimable);
+        rooms.insert(node.name, reservable(Bytes(disk.size.0.saturating_sub(used)), disk.size));
+    }
+    Ok(rooms)
 }
 
 /// Warns of cloud volumes that will be larger than their config says, because they are paid for by their size.
