@@ -61,6 +61,13 @@ impl FromStr for VolumeId {
     }
 }
 
+/// Returns true for a name such as `local-data-d872e2`, which a deploy gives to its copy of a client's directory or file.
+pub fn is_local_copy(name: &VolumeName) -> bool {
+    let Some((start, checksum)) = name.as_str().rsplit_once('-') else { return false };
+    let has_checksum = checksum.len() == 6 && checksum.bytes().all(|byte| byte.is_ascii_hexdigit());
+    has_checksum && (start.starts_with("local-") || start.starts_with("file-"))
+}
+
 /// Returns the server of `HOST:/EXPORT`. An IPv6 address keeps its brackets.
 pub fn file_server(export: &str) -> &str {
     export.split_once(":/").map_or(export, |(server, _)| server)

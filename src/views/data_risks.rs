@@ -7,6 +7,7 @@ use std::path::Path;
 use mill_api::plan::{Warning, WarningCode};
 use mill_fsm::Cluster;
 use mill_model::names::VolumeName;
+use mill_model::volume::is_local_copy;
 use mill_model::{ContainerSpec, ProjectSpec, VolumeId, WorkloadName};
 
 use crate::plan::Notes;
@@ -113,10 +114,12 @@ impl Comparison<'_> {
         }
     }
 
-    /// Returns true for a volume that a user has created, imported or restored, and that nothing has mounted yet.
+    /// Returns true for a volume that a user has created, imported or restored, and that nothing has mounted yet. The copy
+    /// that an interrupted deploy has left isn't one.
     fn is_prepared(&self, id: &VolumeId) -> bool {
         self.cluster.volumes.get(id).is_some_and(|volume| volume.copied_at.is_some())
             && !self.used_volumes.contains(&id.name)
+            && !is_local_copy(&id.name)
     }
 
     /// Returns true if the path has a volume that nothing fills, as for a read-only source that a checkout lacked.

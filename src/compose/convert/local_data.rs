@@ -1,7 +1,8 @@
 //! Converts bind mounts of a client's data into volumes, which get a copy of that data once.
 //!
 //! # Why
-//! A volume's name follows from the path alone, so every clone of the project finds it, and so does a deploy from the node.
+//! A volume's name follows from the path alone, so every clone of the project finds it, and so does a deploy from the node. The
+//! cluster recognizes it too: see [`mill_model::volume::is_local_copy`].
 
 use std::path::{Path, PathBuf};
 

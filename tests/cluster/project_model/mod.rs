@@ -15,7 +15,7 @@ mod world;
 use std::ops::Range;
 
 use self::checks::{Checker, Violation};
-use self::steps::{Command, Edit, Flaw, Service, Step, User, Verb};
+use self::steps::{Command, Edit, Fault, Flaw, Service, Step, Storage, User, Verb};
 use self::world::{Rewrite, World};
 use super::client::run_test;
 
@@ -44,6 +44,19 @@ fn rollback_skips_the_removal_of_a_service() {
         Command { service: Some(Service::Db), ..Command::new(User::Node, Verb::Down { volumes: false }) };
     let update = Step::Edit(Edit::NewVersion);
     check(&[on_node(Verb::UP), Step::Run(down, None), update, on_node(Verb::UP), on_node(Verb::Rollback)]);
+}
+
+#[test]
+fn copy_of_an_interrupted_deploy_needs_consent_again() {
+    let consenting = Command { consents: true, ..Command::new(User::Laptop, Verb::UP) };
+    for request in 7..10 {
+        check(&[
+            on_node(Verb::UP),
+            Step::Edit(Edit::Storage(Storage::Directory)),
+            Step::Run(consenting.clone(), Some(Fault::Kill { request })),
+            Step::Run(Command::new(User::Ci, Verb::UP), None),
+        ]);
+    }
 }
 
 fn on_node(verb: Verb) -> Step {
