@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use mill_api::transfers::ALL_REPLACED;
 use mill_cli::Exit;
 use mill_drivers::volumes::ReplacedCopies as _;
+use mill_model::VolumeId;
 use mill_model::limits::REPLACED_KEPT_FOR;
 
 use super::client::{Client, only_node, run_test};
@@ -152,5 +153,20 @@ fn token_of_another_project_cannot_see_or_change_deleted_data() {
         }
         assert_eq!(node.api().call(ALL_REPLACED, &(), &()).await.unwrap().len(), 2);
         assert!(!other.expect("volume replaced", Exit::Ok).await.contains("notes/"));
+    });
+}
+
+#[test]
+fn volume_is_created_again_only_after_its_deletion_has_ended() {
+    run_test(async || {
+        let (node, root) = deployed("").await;
+        let id: VolumeId = VOLUMES[0].parse().unwrap();
+        node.fakes.volumes.refuse_removal(VOLUMES[0].parse().ok());
+        root.expect("down --volumes --yes", Exit::Ok).await;
+        root.expect("volume create data", Exit::Failed).await;
+
+        node.fakes.volumes.refuse_removal(None);
+        root.expect("volume create data", Exit::Ok).await;
+        assert!(!node.cluster().volumes[&id].is_deleted);
     });
 }

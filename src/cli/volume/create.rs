@@ -3,17 +3,20 @@
 use std::fs;
 use std::io::{self, Cursor};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use clap::Args;
 use mill_api::Api;
 use mill_api::names::in_mill;
 use mill_api::plan::Plan;
 use mill_api::transfers::{BEGIN, TransferKind, TransferRequest, UploadQuery};
+use mill_api::volumes::Volume;
 use mill_compose::Seed;
 use mill_local::tree::{Walk, archive};
 use mill_model::text::space;
 use mill_model::{Bytes, NodeName, VolumeId};
 use tempfile::TempDir;
+use tokio::time::{Instant, sleep};
 
 use super::import::upload;
 use super::transfer::{follow, request};
@@ -27,6 +30,12 @@ use crate::ui::Ui;
 
 /// A tar archive without entries: its two end blocks.
 const EMPTY_ARCHIVE: [u8; 1024] = [0; 1024];
+
+/// A node visits each file of a volume that it deletes. After this time it is more likely down or stuck.
+const DELETION_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// It is far below a token's rate limit.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Create an empty volume
 ///
@@ -57,7 +66,7 @@ pub(super) async fn run(
 ) -> Result<(), CliError> {
     let id = &volume_id(invocation, &args.volume)?;
     crate::target_line::announce(ui, Some(&id.project))?;
-    let volumes = api.volumes().await?;
+    let volumes = volumes_after_deletion(api, id).await?;
     if !volumes.iter().any(|volume| volume.id() == *id) {
         // A service's volumes must be on one node.
         let sibling = volumes.iter().find(|volume| volume.id().project == id.project && !volume.node_removed);
@@ -89,13 +98,29 @@ fn volume_id(invocation: &Invocation, text: &str) -> Result<VolumeId, CliError> 
         .map_err(|reason| CliError::usage(format!("`{text}` isn't a volume's name")).because(reason))
 }
 
+/// Lists all volumes. If this one is being deleted, it waits until its name is free.
+async fn volumes_after_deletion(api: &Api, id: &VolumeId) -> Result<Vec<Volume>, CliError> {
+    let deadline = Instant::now() + DELETION_TIMEOUT;
+    loop {
+        let volumes = api.clone().consistent().volumes().await?;
+        let Some(old) = volumes.iter().find(|volume| volume.id() == *id && volume.deleted) else {
+            return Ok(volumes);
+        };
+        if Instant::now() >= deadline {
+            return Err(CliError::new(Exit::Failed, format!("the volume {id} can't be created yet"))
+                .because(format!("{} is still deleting one of that name", old.node))
+                .hint("try again; `mill status` shows a node that is down, and a deletion that fails"));
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
 fn new_volume(node: Option<NodeName>) -> TransferRequest {
     TransferRequest { node, only_new: true, ..request(TransferKind::Import) }
 }
 
 /// Copies local files and directories into their new volumes, on the nodes that `plan` has for their services.
 pub(crate) async fn seed(ui: &mut Ui<'_>, api: &Api, plan: &Plan, seeds: &[Seed]) -> Result<(), CliError> {
-    let volumes = api.clone().consistent().volumes().await?;
     for Seed { volume, source, service, is_withheld } in seeds {
         let id = &VolumeId::new(&plan.project, volume);
         let unreadable = |error: io::Error| {
@@ -103,7 +128,7 @@ pub(crate) async fn seed(ui: &mut Ui<'_>, api: &Api, plan: &Plan, seeds: &[Seed]
                 .source(&error)
                 .hint("make it readable, and try again; nothing was deployed")
         };
-        if volumes.iter().any(|volume| volume.id() == *id) {
+        if volumes_after_deletion(api, id).await?.iter().any(|volume| volume.id() == *id) {
             continue;
         }
         let blank = is_withheld.then(|| blank_like(source)).transpose().map_err(unreadable)?;
