@@ -12,6 +12,8 @@ pub(super) struct Checkout {
     pub(super) replicas: u32,
     pub(super) storage: Storage,
     pub(super) has_agent: bool,
+    pub(super) has_profile: bool,
+    pub(super) has_network: bool,
 }
 
 /// The running containers of a service, as a test can see them.
@@ -52,6 +54,7 @@ struct Spec {
     replicas: u32,
     password: Option<Password>,
     storage: Option<Storage>,
+    has_network: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -68,8 +71,15 @@ struct Data {
 }
 
 impl Checkout {
-    pub(super) const FIRST: Self =
-        Self { version: 1, password: 1, replicas: 1, storage: Storage::Volume("data"), has_agent: false };
+    pub(super) const FIRST: Self = Self {
+        version: 1,
+        password: 1,
+        replicas: 1,
+        storage: Storage::Volume("data"),
+        has_agent: false,
+        has_profile: false,
+        has_network: false,
+    };
 
     pub(super) const fn edit(&mut self, edit: Edit) {
         match edit {
@@ -78,7 +88,13 @@ impl Checkout {
             Edit::Replicas(replicas) => self.replicas = replicas,
             Edit::Storage(storage) => self.storage = storage,
             Edit::ToggleAgent => self.has_agent = !self.has_agent,
+            Edit::ToggleProfile => self.has_profile = !self.has_profile,
+            Edit::ToggleNetwork => self.has_network = !self.has_network,
         }
+    }
+
+    fn activates(&self, service: Service) -> bool {
+        service != Service::Agent || self.has_agent && !self.has_profile
     }
 
     fn defines(&self, service: Service) -> bool {
@@ -169,7 +185,7 @@ impl Project {
                 *service != Service::Agent
             }
             (Some(named), _) => *service == named && (!follows_dependencies || checkout.defines(named)),
-            (None, _) => !follows_file || checkout.defines(*service),
+            (None, _) => !follows_file || checkout.activates(*service),
         };
         self.services.keys().copied().filter(is_meant).collect()
     }
@@ -189,7 +205,7 @@ impl Project {
             Some(_) => &[Service::Web, Service::Db],
             None => &Service::ALL,
         };
-        for &service in deployed.iter().filter(|service| checkout.defines(**service)) {
+        for &service in deployed.iter().filter(|service| checkout.activates(**service)) {
             services.insert(service, self.spec(service, checkout));
             self.stopped.retain(|stopped| *stopped != service);
         }
@@ -197,10 +213,13 @@ impl Project {
     }
 
     fn spec(&self, service: Service, checkout: &Checkout) -> Spec {
-        let plain = Spec { version: 1, replicas: 1, password: self.password, storage: None };
+        let plain =
+            Spec { version: 1, replicas: 1, password: self.password, storage: None, has_network: false };
         match service {
             Service::Web => Spec { version: checkout.version, replicas: checkout.replicas, ..plain },
-            Service::Db => Spec { storage: Some(checkout.storage), ..plain },
+            Service::Db => {
+                Spec { storage: Some(checkout.storage), has_network: checkout.has_network, ..plain }
+            }
             Service::Agent => Spec { password: None, ..plain },
         }
     }

@@ -22,6 +22,10 @@ pub(super) enum Edit {
     Replicas(u32),
     Storage(Storage),
     ToggleAgent,
+    /// Puts the agent into a profile that no client activates, or takes it out.
+    ToggleProfile,
+    /// Adds the database to a named network, or removes it.
+    ToggleNetwork,
 }
 
 /// The database's mount, as the Compose file has it.
@@ -237,11 +241,13 @@ impl Dice {
     }
 
     fn edit(&self) -> Edit {
-        match self.below(10) {
+        match self.below(13) {
             0..3 => Edit::NewVersion,
             3..6 => Edit::NewPassword,
             6 => Edit::Replicas(self.pick(&[1, 2])),
-            7 => Edit::ToggleAgent,
+            7 | 8 => Edit::ToggleAgent,
+            9 => Edit::ToggleProfile,
+            10 => Edit::ToggleNetwork,
             _ => Edit::Storage(self.storage()),
         }
     }

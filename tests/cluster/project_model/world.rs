@@ -202,7 +202,7 @@ fn token_of(user: User) -> CreateToken {
 }
 
 fn compose_file(checkout: &Checkout, flaw: Option<Flaw>) -> String {
-    let Checkout { version, replicas, storage, has_agent, .. } = checkout;
+    let Checkout { version, replicas, storage, has_agent, has_profile, has_network, .. } = checkout;
     let image = if flaw == Some(Flaw::CrashingImage) { "crash" } else { "web" };
     let kind = match flaw {
         Some(Flaw::ServiceAsTask) => "x-mill: {task: true}".to_owned(),
@@ -233,10 +233,19 @@ services:
     volumes: ['{source}:/data']
 "
     );
+    if *has_network {
+        text.push_str("    networks: [default, back]\n");
+    }
     if *has_agent {
         text.push_str(
             "  agent:\n    image: registry.test/agent:v1\n    restart: always\n    deploy: {mode: global}\n",
         );
+        if *has_profile {
+            text.push_str("    profiles: [ops]\n");
+        }
+    }
+    if *has_network {
+        text.push_str("networks:\n  back: {name: backend}\n");
     }
     if let Storage::Volume(key) = storage {
         writeln!(text, "volumes:\n  {key}:").unwrap();
