@@ -145,6 +145,10 @@ pub(super) fn stage(point: &Path, at: Timestamp, copy: NewCopy) -> Result<(), Vo
     files::replace(&file, &[at.0.to_string().as_bytes()]).map_err(system("write", &file))
 }
 
+pub(super) fn image(point: &Path, at: Timestamp) -> Image {
+    Image::at(&beside(point, KIND, Some(at)).join("data"))
+}
+
 /// Returns the directory that has the data of an incoming copy: a replaced copy, or its own.
 pub(super) fn source_of(point: &Path, incoming: &Path) -> Result<PathBuf, VolumeError> {
     let file = incoming.join(SOURCE);

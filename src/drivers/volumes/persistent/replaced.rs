@@ -36,8 +36,14 @@ impl ReplacedCopies for LocalVolumes {
     async fn stage_replaced(&self, source: &ReplacedCopy, copy: NewCopy) -> Result<(), VolumeError> {
         let volume = self.volume(&source.volume);
         let at = source.replaced_at;
-        let _turn = volume.turn.lock().await;
-        volume.off_thread(move |point| replaced::stage(point, at, copy)).await
+        let turn = volume.turn.lock().await;
+        volume.off_thread(move |point| replaced::stage(point, at, copy)).await?;
+        drop(turn);
+
+        let reserved = self.reserve_again(source, copy).await;
+        let Err(VolumeError::NoRoom { size, .. }) = reserved else { return reserved };
+        self.make_room_for_image(&source.volume, Some(copy.stamp), size).await;
+        self.reserve_again(source, copy).await
     }
 
     async fn remove_replaced(&self, copy: &ReplacedCopy) -> Result<(), VolumeError> {
@@ -142,6 +148,21 @@ impl LocalVolumes {
         if let Ok(reserved) = self.volume(id).off_thread(measure).await {
             self.make_room(Bytes(size.0.saturating_sub(reserved))).await;
         }
+    }
+
+    /// Reserves the whole size of a replaced image, which may have given its free space back. A sparse image on a full disk
+    /// would lose writes.
+    async fn reserve_again(&self, source: &ReplacedCopy, copy: NewCopy) -> Result<(), VolumeError> {
+        let volume = self.volume(&source.volume);
+        let at = source.replaced_at;
+        let reserve = move |point: &Path| replaced::image(point, at).fill_holes();
+        let turn = volume.turn.lock().await;
+        let reserved = volume.off_thread(reserve).await;
+        let (Err(VolumeError::NoRoom { .. }), Some(present)) = (&reserved, copy.replaces) else {
+            return reserved;
+        };
+        volume.give_back_free_space(&turn, present).await;
+        volume.off_thread(reserve).await
     }
 
     async fn keep_last_sync(

@@ -84,3 +84,23 @@ async fn stored_mark_of_a_deleted_volume_is_read() {
     fs::write(directory.join("reclaimable"), include_bytes!("golden/reclaimable")).unwrap();
     assert_eq!(disk.copies().await[0].reclaimable, Some(Bytes(4096)));
 }
+
+#[tokio::test]
+async fn reverted_image_gets_its_whole_size_from_its_successor_or_is_refused() {
+    let disk = Disk::new();
+    disk.delete_with_rows(160, 1).await;
+    let source = disk.copies().await.remove(0);
+    let copy = NewCopy { stamp: Timestamp(30), size: source.size, replaces: Some(STAMP), is_dense: false };
+
+    let other = disk.dir.path().join("other");
+    fs::write(&other, vec![1; 160 << 20]).unwrap();
+    let refused = disk.volumes.stage_replaced(&source, copy).await;
+    assert!(matches!(refused, Err(VolumeError::NoRoom { .. })), "{refused:?}");
+    disk.volumes.discard_incoming(&disk.id, copy.stamp).await.unwrap();
+    fs::remove_file(other).unwrap();
+
+    disk.mount(160).await;
+    disk.volumes.stage_replaced(&source, copy).await.unwrap();
+    let image = replaced::image(&disk.point, source.replaced_at).file;
+    assert_eq!(files::disk_bytes(&image.metadata().unwrap()), 160 << 20);
+}
