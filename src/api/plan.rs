@@ -168,6 +168,8 @@ pub enum WarningCode {
     ClientAddress,
     /// A path that has data would get another volume or directory, or none.
     DataDetached,
+    /// A volume needs the space of deleted data that can still be reverted.
+    DeletedDataErased,
     /// Replicas stop before their successors start.
     Downtime,
     /// The image's `HEALTHCHECK` isn't used.

@@ -180,13 +180,18 @@ async fn plan(api: &Api, deployment: &Deployment) -> Result<Plan, CliError> {
     api.plan(&deployment.request).await.map_err(|error| deployment.refused(error))
 }
 
-/// Asks before a deploy changes a secret or detaches data. Returns the warnings that the user has seen.
+/// Asks before a deploy changes a secret, or detaches or erases data. Returns the warnings that the user has seen.
 fn confirm_risks(ui: &mut Ui<'_>, plan: Plan) -> Result<Vec<Warning>, CliError> {
     let mut risks = plan.warnings;
     for service in plan.services {
         risks.extend(service.warnings.into_iter().map(|warning| warning.about(&service.name)));
     }
-    risks.retain(|warning| matches!(warning.code, WarningCode::SecretChanged | WarningCode::DataDetached));
+    risks.retain(|warning| {
+        matches!(
+            warning.code,
+            WarningCode::SecretChanged | WarningCode::DataDetached | WarningCode::DeletedDataErased
+        )
+    });
     if !risks.is_empty() {
         follow::say_warnings(ui, &risks)?;
         ui.confirm("Deploy anyway?", false)?;

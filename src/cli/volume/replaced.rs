@@ -6,6 +6,7 @@ use mill_api::transfers::{
     ALL_REPLACED, DELETE_REPLACED, REPLACED, REVERT, ReplacedData, RevertRequest, Transfer, TransferKind,
 };
 use mill_model::VolumeId;
+use mill_model::limits::DISK_RECLAIM_PERCENT;
 use mill_model::text::space;
 
 use super::transfer::{follow, names};
@@ -85,6 +86,11 @@ pub(super) async fn revert(ui: &mut Ui<'_>, api: &Api, args: &RevertArgs) -> Res
                 "`mill volume replaced {id}` lists it; `mill volume backups {id}` lists the backups"
             ))
     })?;
+    if args.to.is_none() && all.iter().any(|other| !other.standby && other.id != data.id) {
+        ui.say(&format!(
+            "older data is kept too: `mill volume replaced {id}` lists it, and `--to ID` selects it"
+        ))?;
+    }
     let source = if data.standby { "standby copy that was dropped at" } else { "data of" };
     ui.confirm(&format!("Revert the volume {id} to its {source} {}?", data.replaced_at), args.yes)?;
     let begun = api.call(REVERT, id, &RevertRequest { to: data.id }).await?;
@@ -120,7 +126,7 @@ pub(crate) fn explain_recovery(ui: &mut Ui<'_>, volumes: &[VolumeId]) -> Result<
     let Some(first) = volumes.first() else { return Ok(()) };
     let what = if volumes.len() == 1 { "it" } else { "one volume" };
     ui.say(&format!(
-        "the data is kept for a day, unless its node runs short of space: `mill volume revert {first}` brings {what} back, \
+        "the data is kept for a day, unless its disk is {DISK_RECLAIM_PERCENT}% full or the space is needed: `mill volume revert {first}` brings {what} back, \
          and `mill volume replaced {first} --delete` removes it now"
     ))
 }

@@ -64,7 +64,7 @@ pub trait ReplacedCopies {
         at: Timestamp,
     ) -> impl Future<Output = Result<(), VolumeError>> + Send;
 
-    /// Returns the oldest reclaimable copy if the disk is nearly full.
+    /// Returns the copy to remove next if the disk is nearly full, and reclaiming would help.
     fn next_to_reclaim(&self) -> impl Future<Output = Option<ReplacedCopy>> + Send;
 }
 

@@ -11,6 +11,7 @@ use mill_api::plan::{Warning, WarningCode};
 use mill_api::volumes::Volume;
 use mill_api::{ApiError, Code};
 use mill_fsm::{Cluster, Project};
+use mill_model::limits::DISK_RECLAIM_PERCENT;
 use mill_model::spec::VolumeUser;
 use mill_model::volume::reservable;
 use mill_model::{Bytes, NodeName, ProjectSpec, VolumeId};
@@ -49,47 +50,72 @@ pub(super) async fn check<B: Backend>(
     note_cloud_sizes(&cluster, target, notes);
     let present = cluster.projects.get(&target.name).map(Project::spec);
     let (deployed, mut wanted) = (present.as_ref().map(sizes).unwrap_or_default(), sizes(target));
-    wanted.retain(|id, (size, _)| match cluster.volumes.contains_key(id) {
+    wanted.retain(|id, (size, _)| match cluster.volumes.get(id).is_some_and(|it| !it.is_deleted) {
         true => deployed.get(id).is_none_or(|(before, _)| before != size),
         false => size.is_some(),
     });
     if wanted.is_empty() {
         return Ok(());
     }
+    // Right after `down -v`, the old volumes still have their space.
+    let down = server.down();
+    let is_leaving = |volume: &mill_fsm::volume::Volume| volume.is_deleted && !down.contains(&volume.node);
+    server.reaches(|now| !wanted.keys().filter_map(|id| now.volumes.get(id)).any(is_leaving)).await;
+
     let (known, rooms) =
         tokio::join!(volumes::all(server, &cluster, caller), rooms(server, &cluster, caller));
-    let mut rooms = rooms?;
+    let (mut rooms, floors) = rooms?;
     for (id, (size, user)) in wanted {
+        let before = rooms.clone();
         let warning = match (known.get(&id).filter(|volume| !volume.deleted), size) {
             (Some(volume), size) => check_change(volume, size, &mut rooms)?,
             (None, Some(size)) => check_new(&cluster, (&id, size), user, &mut rooms)?,
             (None, None) => None,
         };
-        if let Some(warning) = warning {
+        let cleared = rooms
+            .iter()
+            .find(|(node, room)| before.get(*node) != Some(room) && floors.get(*node) > Some(room));
+        for warning in warning.into_iter().chain(cleared.map(|(node, _)| erases_deleted_data(&id, node))) {
             notes.entry(user.name.clone()).or_default().push(warning);
         }
     }
     Ok(())
 }
 
-/// Counts deleted data as free, because a node removes it when it needs the space.
+/// Counts deleted data as free, because a node removes it when it needs the space. Also returns the room below which each
+/// node does that.
 async fn rooms<B: Backend>(
     server: &Server<B>,
     cluster: &Cluster,
     caller: &Caller,
-) -> Result<Rooms, ApiError> {
+) -> Result<(Rooms, Rooms), ApiError> {
     let (top, replaced) =
         tokio::join!(top::whole(server, cluster, caller), replaced_data::all(server, caller));
     let replaced = replaced?;
     let mut rooms = Rooms::new();
+    let mut floors = Rooms::new();
     for node in top.nodes {
         let Some(disk) = node.volume_disk else { continue };
         let own = replaced.iter().filter(|data| data.node.as_ref() == Some(&node.name));
         let reclaimable: u64 = own.filter_map(|data| data.reclaimable).map(|bytes| bytes.0).sum();
+        if reclaimable > 0 {
+            let margin = reservable(Bytes(disk.size.0 / 100 * (100 - DISK_RECLAIM_PERCENT)), disk.size);
+            floors.insert(node.name.clone(), Bytes(reclaimable + margin.0));
+        }
         let used = disk.used.0.saturating_sub(reclaimable);
         rooms.insert(node.name, reservable(Bytes(disk.size.0.saturating_sub(used)), disk.size));
     }
-    Ok(rooms)
+    Ok((rooms, floors))
+}
+
+fn erases_deleted_data(id: &VolumeId, node: &NodeName) -> Warning {
+    Warning::new(
+        WarningCode::DeletedDataErased,
+        format!(
+            "to make room for the volume {id}, {node} may erase deleted volumes that can still be reverted"
+        ),
+        "`mill volume replaced` lists them, and `mill volume revert VOLUME` brings one back",
+    )
 }
 
 /// Warns of cloud volumes that will be larger than their config says, because they are paid for by their size.

@@ -101,12 +101,16 @@ impl ReplacedCopies for LocalVolumes {
         if percent_full(Bytes(disk.size.0.saturating_sub(disk.free.0)), disk.free) < DISK_RECLAIM_PERCENT {
             return None;
         }
-        self.reclaimable().await.into_iter().next()
+        let copies = self.reclaimable(&disk).await;
+        if is_negligible(copies.iter().map(bytes).sum(), &disk) {
+            return None;
+        }
+        copies.into_iter().next()
     }
 }
 
 impl LocalVolumes {
-    /// Removes the oldest reclaimable copies until this much can be reserved. Removes none if all of them wouldn't be enough.
+    /// Removes reclaimable copies until this much can be reserved. Removes none if all of them wouldn't be enough.
     /// The caller must hold no volume's turn.
     pub(super) async fn make_room(&self, needed: Bytes) {
         let Some(disk) = self.measure_disk().await else { return };
@@ -114,8 +118,7 @@ impl LocalVolumes {
         if lacking == 0 {
             return;
         }
-        let copies = self.reclaimable().await;
-        let bytes = |copy: &ReplacedCopy| copy.reclaimable.unwrap_or_default().0;
+        let copies = self.reclaimable(&disk).await;
         if copies.iter().map(bytes).sum::<u64>() < lacking {
             return;
         }
@@ -193,9 +196,11 @@ impl LocalVolumes {
         volume.off_thread(move |point| replaced::keep_standby(point, stamp, at)).await
     }
 
-    async fn reclaimable(&self) -> Vec<ReplacedCopy> {
+    /// Lists the copies in the order of their removal: the oldest first, but tiny ones last.
+    async fn reclaimable(&self, disk: &host::Disk) -> Vec<ReplacedCopy> {
         let mut copies = self.replaced().await.unwrap_or_default();
         copies.retain(|copy| copy.reclaimable.is_some());
+        copies.sort_by_key(|copy| is_negligible(bytes(copy), disk));
         copies
     }
 
@@ -203,4 +208,13 @@ impl LocalVolumes {
         let directory = self.directory.clone();
         files::off_thread(move || host::disk(&directory)).await.ok()?
     }
+}
+
+fn bytes(copy: &ReplacedCopy) -> u64 {
+    copy.reclaimable.unwrap_or_default().0
+}
+
+/// Returns true if freeing this much wouldn't even change the disk's use by one percent.
+const fn is_negligible(bytes: u64, disk: &host::Disk) -> bool {
+    bytes < disk.size.0 / 100
 }

@@ -50,16 +50,17 @@ async fn new_volume_takes_the_space_of_the_oldest_deleted_data_if_that_is_enough
 }
 
 #[tokio::test]
-async fn nearly_full_disk_reclaims_deleted_data_but_not_that_which_an_import_has_replaced() {
+async fn nearly_full_disk_reclaims_only_deleted_data_that_is_large_enough_to_help() {
     let disk = Disk::new();
     disk.delete_with_rows(0, 1).await;
+    disk.delete_with_rows(0, 5 << 20).await;
     assert_eq!(disk.volumes.next_to_reclaim().await, None);
     disk.mount(0).await;
     disk.write("rows", 235 << 20).unwrap();
     disk.volumes.keep_replaced(&disk.id, STAMP, Timestamp(10)).await.unwrap();
 
     let next = disk.volumes.next_to_reclaim().await.unwrap();
-    assert_eq!(next.replaced_at, DELETED_AT);
+    assert_eq!(next.replaced_at, Timestamp(21));
     disk.volumes.remove_replaced(&next).await.unwrap();
     assert_eq!(disk.volumes.next_to_reclaim().await, None);
 }
