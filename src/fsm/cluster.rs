@@ -98,6 +98,8 @@ pub struct Cluster {
     pub origins: OrdMap<ProjectName, ProjectOrigin>,
     /// The users of each project's data. It is kept as long as an origin. See [`Cluster::storage_of`].
     pub(crate) storage: OrdMap<ProjectName, Arc<ProjectStorage>>,
+    /// The paths of nodes that projects have mounted for writing, the oldest first. Their files outlive even a purge.
+    pub written_paths: Vector<(ProjectName, String)>,
     /// Images that were pushed to the cluster.
     pub images: OrdMap<ImageId, PushedImage>,
     /// Certificates of the hosts that routes name.
@@ -182,6 +184,7 @@ impl Default for Cluster {
             shipping: None,
             origins: OrdMap::new(),
             storage: OrdMap::new(),
+            written_paths: Vector::new(),
             deletions: OrdMap::new(),
             images: OrdMap::new(),
             certificates: Arc::default(),

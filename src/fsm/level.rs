@@ -52,6 +52,7 @@ use crate::{DataCommand, NewDeploy};
 /// 21. A deploy with its secrets and origin in one entry. The record of storage. Stopped services.
 /// 22. Purges that keep secrets.
 /// 23. Removals of services that are no releases. Targets of links in origins. Deletions of volumes that can be undone.
+///     The paths that projects have written.
 pub const LEVEL: u32 = 23;
 
 /// The first at which a node may say what it is known by in the mesh.
@@ -228,6 +229,9 @@ pub const LINK_TARGETS: u32 = 23;
 
 /// The first level at which deleted volumes and their project's secrets are kept for a day.
 pub const DELETIONS: u32 = 23;
+
+/// The first level at which the state remembers the paths that projects have written.
+pub const WRITTEN_PATHS: u32 = 23;
 
 /// Levels before this one have no cluster any more: what they know isn't told apart from it.
 const OLDEST: u32 = 2;

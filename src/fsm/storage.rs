@@ -7,12 +7,12 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use mill_model::limits::WORKLOADS_PER_PROJECT_MAX;
+use mill_model::limits::{VOLUMES_MAX, WORKLOADS_PER_PROJECT_MAX};
 use mill_model::names::VolumeName;
 use mill_model::spec::Place;
 use mill_model::{ContainerSpec, ProjectName, ProjectSpec, ServiceSpec, VolumeId, WorkloadName};
 
-use crate::level::STORAGE_RECORDS;
+use crate::level::{STORAGE_RECORDS, WRITTEN_PATHS};
 use crate::{Cluster, Outcome, Project};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -67,12 +67,28 @@ impl Cluster {
         if self.level >= STORAGE_RECORDS {
             self.storage.insert(project.clone(), Arc::new(self.storage_of(project)));
         }
+        if self.level >= WRITTEN_PATHS {
+            self.record_written_paths(project);
+        }
     }
 
     /// A new volume with the name of a deleted one has never been mounted.
     pub(crate) fn forget_use_of(&mut self, volume: &VolumeId) {
         if let Some(record) = self.storage.get_mut(&volume.project) {
             Arc::make_mut(record).used_volumes.remove(&volume.name);
+        }
+    }
+
+    fn record_written_paths(&mut self, project: &ProjectName) {
+        let containers = self.storage.get(project).into_iter().flat_map(|record| record.users.containers());
+        for mount in containers.flat_map(ContainerSpec::writable_mounts) {
+            let entry = (project.clone(), mount.source.clone());
+            if !self.written_paths.contains(&entry) {
+                self.written_paths.push_back(entry);
+            }
+            if self.written_paths.len() > VOLUMES_MAX {
+                self.written_paths.pop_front();
+            }
         }
     }
 

@@ -96,6 +96,8 @@ impl Cluster {
         self.former_addresses =
             self.former_addresses.iter().filter(|(workload, _)| sees(&workload.project)).cloned().collect();
         self.volumes = kept(&self.volumes, |id, _| sees(&id.project));
+        self.written_paths =
+            self.written_paths.iter().filter(|(project, _)| sees(project)).cloned().collect();
         self.deletions = kept(&self.deletions, |id, _| sees(&id.project));
         self.recovery.pending.retain(|id| sees(&id.project));
         self.recovery.failures.retain(|id, _| sees(&id.project));

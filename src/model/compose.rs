@@ -110,6 +110,9 @@ pub struct DeployedProject {
     /// The volumes and writable mounts of each service and task that has data, also if it was removed or is being deployed.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub storage: BTreeMap<WorkloadName, DeployedService>,
+    /// The paths of nodes that it has ever mounted for writing. Their files outlive `down --volumes` and a purge.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub written_paths: BTreeSet<String>,
     /// A number that changes with each new config, for the `preconditions` of a deploy. Absent until all nodes have Mill 0.3.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub revision: Option<DeployId>,
@@ -138,7 +141,13 @@ pub struct DeployedService {
 impl DeployedProject {
     /// Returns true if the cluster has nothing of the project.
     pub fn is_empty(&self) -> bool {
-        *self == Self { revision: self.revision, has_one_node: self.has_one_node, ..Self::default() }
+        *self
+            == Self {
+                revision: self.revision,
+                has_one_node: self.has_one_node,
+                written_paths: self.written_paths.clone(),
+                ..Self::default()
+            }
     }
 
     /// Returns the mode of a service whose Compose file names none. One that runs in mapped mode stays so, and so does a project that

@@ -60,6 +60,12 @@ pub fn of(cluster: &Cluster, project: &ProjectName, here: &NodeName) -> Deployed
             .chain(cluster.origins.get(project).into_iter().flat_map(|origin| origin.images.clone()))
             .collect(),
         storage: storage(cluster, project),
+        written_paths: cluster
+            .written_paths
+            .iter()
+            .filter(|(own, _)| own == project)
+            .map(|(_, path)| path.clone())
+            .collect(),
         revision: (cluster.level >= PROJECT_CHANGES).then(|| cluster.revision(project)),
         lacks_update_monitor: cluster.level < MONITORED_UPDATES,
         lacks_private_mode: cluster.level < CONTAINER_NETWORK,

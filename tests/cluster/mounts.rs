@@ -251,3 +251,25 @@ fn directory_that_is_restored_after_its_deletion_reaches_its_service() {
         });
     }
 }
+
+#[test]
+fn directory_of_a_purged_project_reaches_no_other_environment_and_is_not_left_silently() {
+    run_test(async || {
+        let node = only_node().await;
+        let root = Client::on_node(&node);
+        let mut laptop = laptop(&node).await;
+        let file = "x-mill: {environments: {staging: {}}}
+services: {web: {image: registry.test/web:v1, volumes: ['./data:/x']}}";
+        root.write("compose.yaml", file);
+        root.write("data/rows", "production");
+        for line in ["up", "down --purge --yes", "up --env staging"] {
+            root.expect(line, Exit::Ok).await;
+        }
+        assert!(!web(&node).mounts[0].source.join("rows").exists());
+
+        laptop.write("compose.yaml", file);
+        laptop.answer = Some("n");
+        let text = laptop.expect("up", Exit::Refused).await;
+        assert!(text.contains(root.path("data").to_str().unwrap()), "{text}");
+    });
+}

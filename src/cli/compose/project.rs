@@ -151,7 +151,7 @@ async fn add_production_paths(
     let Some(production) = model.production() else { return Ok(()) };
     let state = match api.project_state(production).await {
         Err(ClientError::Refused(refusal)) if refusal.code == Code::Forbidden => None,
-        state => state?.filter(|state| !state.is_empty()),
+        state => state?.filter(|state| !state.is_empty() || !state.written_paths.is_empty()),
     };
     let Some(state) = state else {
         // A token for some projects may not see production. On a node, any directory of the project may be live then.
@@ -163,7 +163,10 @@ async fn add_production_paths(
     // A directory keeps its record after `mill down`.
     let volumes = api.volumes().await?.into_iter().filter(|volume| volume.project == *production);
     let mounts = state.services.into_values().flat_map(|service| service.mounts.into_values());
-    let paths = mounts.chain(volumes.filter_map(|volume| volume.directory)).map(PathBuf::from);
+    let paths = mounts
+        .chain(volumes.filter_map(|volume| volume.directory))
+        .chain(state.written_paths)
+        .map(PathBuf::from);
     // A monitoring service may mount `/`.
     let is_own = |path: &PathBuf| model.directory().parent().is_none_or(|parent| !parent.starts_with(path));
     request.production_paths = paths.filter(is_own).collect();

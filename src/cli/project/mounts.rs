@@ -29,7 +29,13 @@ pub(crate) fn explain(ui: &mut Ui<'_>, deployment: &Deployment) -> Result<(), Cl
 
 /// Names the local files that don't reach the containers. Unlike the file's other warnings, each deploy repeats these.
 pub(crate) fn warn_of_undeployed(ui: &mut Ui<'_>, deployment: &Deployment) -> Result<(), CliError> {
-    for LocalMount { source, undeployed, .. } in local_mounts(deployment) {
+    for LocalMount { source, undeployed, left_on_node, .. } in local_mounts(deployment) {
+        if let Some(path) = left_on_node {
+            let message =
+                format!("{source} gets a new volume, without the project's earlier files in a node's {path}");
+            let hint = "to use those, deploy on that node; once the volume exists, the mount needs `x-mill: {kind: host}` for that";
+            ui.say(&format!("warning: {}\n   hint: {hint}", escape::line(&message)))?;
+        }
         let (message, otherwise) = match undeployed {
             None => continue,
             Some(UndeployedFiles::Edit { file, volume }) => (
@@ -65,6 +71,11 @@ pub(super) fn may_freeze_code(deployment: &Deployment) -> bool {
     local_mounts(deployment).iter().any(|it| {
         matches!(it.undeployed, Some(UndeployedFiles::CopiedCode { .. } | UndeployedFiles::CodeOnNode { .. }))
     })
+}
+
+/// Returns true if a new volume takes the place of a directory whose record a deletion has removed.
+pub(super) fn may_leave_data(deployment: &Deployment) -> bool {
+    local_mounts(deployment).iter().any(|mount| mount.left_on_node.is_some())
 }
 
 pub(super) fn missing_directories(deployment: &Deployment) -> &[String] {

@@ -90,7 +90,7 @@ impl Up<'_> {
         links::confirm(ui, api, deployment, self.options.yes).await?;
         links::record(deployment);
         mounts::warn_of_undeployed(ui, deployment)?;
-        if self.asks(ui) && mounts::may_freeze_code(deployment) {
+        if self.asks(ui) && (mounts::may_freeze_code(deployment) || mounts::may_leave_data(deployment)) {
             ui.confirm("Deploy anyway?", false)?;
         }
         add_commit_and_revision(api, deployment).await?;

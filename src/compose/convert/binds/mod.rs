@@ -34,6 +34,8 @@ pub struct LocalMount {
     pub kind: MountKind,
     pub reason: MountReason,
     pub undeployed: Option<UndeployedFiles>,
+    /// The path of a node that the project has written before, if a new volume takes its place.
+    pub left_on_node: Option<String>,
 }
 
 /// Local files that a user may expect in the containers, but that deploys don't deliver.
@@ -96,7 +98,12 @@ impl Converter<'_> {
                 );
             }
             let undeployed = self.undeployed(mount, kind, &facts, &new);
-            self.local_mounts.push(LocalMount { source, kind, reason, undeployed });
+            let mut left_on_node = None;
+            if kind == MountKind::Data && !facts.deployed.has_volume && !self.options.is_on_node {
+                let written = self.model.deployed.written_paths.iter();
+                left_on_node = usage::find_on_node(self.model, mount.source, written).map(str::to_owned);
+            }
+            self.local_mounts.push(LocalMount { source, kind, reason, undeployed, left_on_node });
         }
         match kind {
             MountKind::Content => Some(self.content(mount, &facts)),

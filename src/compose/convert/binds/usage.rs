@@ -143,14 +143,23 @@ pub(super) fn is_placed(service: &Node) -> bool {
 
 /// Returns the path that an earlier deploy from the node gave a relative source, even if its service was removed since.
 pub(super) fn recorded_path<'a>(model: &'a Model, source: &str, target: &str) -> Option<&'a str> {
-    let relative = paths::relative(Path::new(source), &model.directory);
-    let tail: PathBuf = relative.components().filter(|part| matches!(part, Component::Normal(_))).collect();
     let state = &model.deployed;
     let deployed = state
         .services
         .values()
         .chain(state.storage.values())
         .filter_map(|service| service.mounts.get(target));
+    find_on_node(model, source, deployed)
+}
+
+/// Returns the path of a node that ends like a relative source.
+pub(super) fn find_on_node<'a>(
+    model: &Model,
+    source: &str,
+    on_node: impl Iterator<Item = &'a String>,
+) -> Option<&'a str> {
+    let relative = paths::relative(Path::new(source), &model.directory);
+    let tail: PathBuf = relative.components().filter(|part| matches!(part, Component::Normal(_))).collect();
     // If `./a/data` and `./data` both match, the shorter one is meant.
-    deployed.filter(|source| Path::new(source).ends_with(&tail)).min_by_key(|it| it.len()).map(String::as_str)
+    on_node.filter(|source| Path::new(source).ends_with(&tail)).min_by_key(|it| it.len()).map(String::as_str)
 }
