@@ -277,7 +277,7 @@ fn about_place(rejected: &Rejected) -> ApiError {
         }
         Rejected::VolumesApart { .. } => plain(
             Code::Conflict,
-            "give the service a new volume in place of one of them, and copy the data from the other",
+            "`mill volume list` shows their nodes, and `mill volume move VOLUME NODE` brings one to the other",
         ),
         Rejected::TooManyVolumes => plain(
             Code::Conflict,
