@@ -51,10 +51,14 @@ impl ReplacedCopies for LocalVolumes {
         let at = copy.replaced_at;
         let _removal = volume.removal.lock().await;
         let turn = volume.turn.lock().await;
-        let expired = volume.off_thread(move |point| replaced::expire(point, at)).await?;
+        // Deleted data is on the node's own disk, also if a cloud volume has taken its name.
+        let point = if copy.reclaimable.is_some() { volume.point.clone() } else { volume.place()? };
+        let unreachable = || system("reach", &volume.point);
+        let expired =
+            files::off_thread(move || replaced::expire(&point, at)).await.map_err(unreachable())??;
         // The volume may be mounted while the files are removed.
         drop(turn);
-        volume.off_thread(move |_| copies::remove_all(&expired)).await
+        files::off_thread(move || copies::remove_all(&expired)).await.map_err(unreachable())?
     }
 
     async fn keep_deleted(

@@ -105,3 +105,12 @@ async fn reverted_image_gets_its_whole_size_from_its_successor_or_is_refused() {
     let image = replaced::image(&disk.point, source.replaced_at).file;
     assert_eq!(files::disk_bytes(&image.metadata().unwrap()), 160 << 20);
 }
+
+#[tokio::test]
+async fn deleted_data_is_removed_after_a_cloud_volume_has_taken_its_name() {
+    let disk = Disk::new();
+    disk.delete_with_rows(0, 1).await;
+    fs::create_dir(disk.point.with_extension("disk")).unwrap();
+    disk.volumes.remove_replaced(&disk.copies().await[0]).await.unwrap();
+    assert_eq!(disk.names(), ["data.disk"]);
+}
