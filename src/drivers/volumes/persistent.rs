@@ -289,7 +289,11 @@ impl Volumes for LocalVolumes {
     async fn discard_incoming(&self, id: &VolumeId, stamp: Timestamp) -> Result<(), VolumeError> {
         let volume = self.volume(id);
         // A cancelled transfer may still be creating the copy.
-        drop(volume.turn.lock().await);
+        let turn = volume.turn.lock().await;
+        if let Err(error) = volume.release_staged_image(&turn, stamp).await {
+            warn!(volume = %id, error = error_chain(&error), "replaced data keeps its reserved space");
+        }
+        drop(turn);
         volume
             .off_thread(move |point| copies::remove_all(&copies::beside(point, "incoming", Some(stamp))))
             .await
@@ -332,6 +336,9 @@ impl Volumes for LocalVolumes {
     async fn keep_room(&self, id: &VolumeId) -> Result<(), VolumeError> {
         let volume = self.volume(id);
         let Some(_turn) = volume.turn.try_lock().ok().filter(|_| !volume.is_on_disk()) else { return Ok(()) };
+        if volume.off_thread(super::replaced::is_reverting).await? {
+            return Ok(());
+        }
         volume.off_thread(|point| Image::at(point).fill_holes()).await
     }
 

@@ -145,6 +145,15 @@ pub(super) fn stage(point: &Path, at: Timestamp, copy: NewCopy) -> Result<(), Vo
     files::replace(&file, &[at.0.to_string().as_bytes()]).map_err(system("write", &file))
 }
 
+pub(super) fn is_reverting(point: &Path) -> Result<bool, VolumeError> {
+    for incoming in stamp::list_beside(point, "incoming-") {
+        if source_of(point, &incoming)? != incoming {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
 pub(super) fn image(point: &Path, at: Timestamp) -> Image {
     Image::at(&beside(point, KIND, Some(at)).join("data"))
 }

@@ -6,9 +6,10 @@ use std::path::Path;
 use mill_model::limits::DISK_RECLAIM_PERCENT;
 use mill_model::volume::{percent_full, reservable};
 use mill_model::{Bytes, Timestamp, VolumeId};
+use tokio::sync::MutexGuard;
 use tracing::{info, warn};
 
-use super::LocalVolumes;
+use super::{LocalVolume, LocalVolumes};
 use crate::volumes::image::Image;
 use crate::volumes::{
     NewCopy, ReplacedCopies, ReplacedCopy, StandbyCopies as _, VolumeError, Volumes as _, copies, directory,
@@ -38,12 +39,16 @@ impl ReplacedCopies for LocalVolumes {
         let at = source.replaced_at;
         let turn = volume.turn.lock().await;
         volume.off_thread(move |point| replaced::stage(point, at, copy)).await?;
-        drop(turn);
+        if source.size.is_none() {
+            return Ok(());
+        }
 
-        let reserved = self.reserve_again(source, copy).await;
-        let Err(VolumeError::NoRoom { size, .. }) = reserved else { return reserved };
-        self.make_room_for_image(&source.volume, Some(copy.stamp), size).await;
-        self.reserve_again(source, copy).await
+        // The image may have given its free space back, and a sparse one loses writes on a full disk. That space comes from
+        // the present data, and never from deleted data, which the user may want to bring back next.
+        if let Some(present) = copy.replaces {
+            volume.give_back_free_space(&turn, present).await;
+        }
+        volume.off_thread(move |point| replaced::image(point, at).fill_holes()).await
     }
 
     async fn remove_replaced(&self, copy: &ReplacedCopy) -> Result<(), VolumeError> {
@@ -157,21 +162,6 @@ impl LocalVolumes {
         }
     }
 
-    /// Reserves the whole size of a replaced image, which may have given its free space back. A sparse image on a full disk
-    /// would lose writes.
-    async fn reserve_again(&self, source: &ReplacedCopy, copy: NewCopy) -> Result<(), VolumeError> {
-        let volume = self.volume(&source.volume);
-        let at = source.replaced_at;
-        let reserve = move |point: &Path| replaced::image(point, at).fill_holes();
-        let turn = volume.turn.lock().await;
-        let reserved = volume.off_thread(reserve).await;
-        let (Err(VolumeError::NoRoom { .. }), Some(present)) = (&reserved, copy.replaces) else {
-            return reserved;
-        };
-        volume.give_back_free_space(&turn, present).await;
-        volume.off_thread(reserve).await
-    }
-
     async fn keep_last_sync(
         &self,
         id: &VolumeId,
@@ -211,6 +201,31 @@ impl LocalVolumes {
     async fn measure_disk(&self) -> Option<host::Disk> {
         let directory = self.directory.clone();
         files::off_thread(move || host::disk(&directory)).await.ok()?
+    }
+}
+
+impl LocalVolume {
+    /// Frees the space that a revert with this stamp has reserved, because the present data needs it again.
+    pub(super) async fn release_staged_image(
+        &self,
+        _turn: &MutexGuard<'_, ()>,
+        stamp: Timestamp,
+    ) -> Result<(), VolumeError> {
+        let find = move |point: &Path| {
+            let incoming = copies::beside(point, "incoming", Some(stamp));
+            let source = replaced::source_of(point, &incoming)?;
+            let data = source.join("data");
+            if source == incoming || !Image::at(&data).exists()? {
+                return Ok(None);
+            }
+            std::fs::create_dir_all(&data).map_err(system("create", &data))?;
+            Ok(Some(Image::at(&data)))
+        };
+        let Some(image) = self.off_thread(find).await? else { return Ok(()) };
+
+        image.mount(None, false, &self.timings).await?;
+        let trimmed = image.trim().await;
+        self.off_thread(move |_| image.release()).await.and(trimmed)
     }
 }
 

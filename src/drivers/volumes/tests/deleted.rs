@@ -104,6 +104,12 @@ async fn reverted_image_gets_its_whole_size_from_its_successor_or_is_refused() {
     disk.volumes.stage_replaced(&source, copy).await.unwrap();
     let image = replaced::image(&disk.point, source.replaced_at).file;
     assert_eq!(files::disk_bytes(&image.metadata().unwrap()), 160 << 20);
+
+    // After a cancellation the successor gets its space back.
+    disk.volumes.discard_incoming(&disk.id, copy.stamp).await.unwrap();
+    disk.volumes.keep_room(&disk.id).await.unwrap();
+    assert!(files::disk_bytes(&disk.image().file.metadata().unwrap()) > 140 << 20);
+    assert_eq!(disk.copies().await, [source]);
 }
 
 #[tokio::test]
