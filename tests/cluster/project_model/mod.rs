@@ -59,6 +59,19 @@ fn copy_of_an_interrupted_deploy_needs_consent_again() {
     }
 }
 
+#[test]
+fn rollback_returns_to_a_config_that_a_failed_deploy_brought_and_a_later_one_confirmed() {
+    let consenting = |verb| Step::Run(Command { consents: true, ..Command::new(User::Ci, verb) }, None);
+    check(&[
+        consenting(Verb::UP),
+        Step::Edit(Edit::Storage(Storage::Volume("store"))),
+        consenting(Verb::Up { scale: None, flaw: Some(Flaw::CrashingImage) }),
+        consenting(Verb::UP),
+        consenting(Verb::Scale(3)),
+        consenting(Verb::Rollback),
+    ]);
+}
+
 fn on_node(verb: Verb) -> Step {
     Step::Run(Command::new(User::Node, verb), None)
 }

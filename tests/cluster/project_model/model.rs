@@ -152,7 +152,9 @@ impl Project {
                 next.stopped.retain(|service| *service != Service::Web);
                 let mut services = self.services.clone();
                 services.entry(Service::Web).and_modify(|web| web.replicas = replicas);
-                next.release(services);
+                if services != self.services || next.stopped != self.stopped {
+                    next.release(services);
+                }
             }
         }
         next.may_switch_data |= command.consents && self.changes_data(&next);

@@ -8,7 +8,7 @@ use mill_api::deploys::{Deploy, Preconditions};
 use mill_api::plan::Warning;
 use mill_api::{ApiError, Code};
 use mill_fsm::level::{COMMITS, HOST_OWNERS, PROJECT_CHANGES};
-use mill_fsm::{Cluster, Command, DeployKind, NewDeploy, ProjectChange};
+use mill_fsm::{Cluster, Command, DeployKind, NewDeploy, Outcome, ProjectChange};
 use mill_model::compose::ProjectOrigin;
 use mill_model::limits::DURATION_MAX;
 use mill_model::{Commit, ProjectName, ProjectSpec, WorkloadName};
@@ -211,6 +211,12 @@ fn current<'a>(cluster: &'a Cluster, change: &ProjectChange) -> Option<&'a Arc<m
         return None;
     }
     let project = cluster.projects.get(&target.name)?;
+    // A failed deploy or a removal may have left a config that is no release yet. A later rollback would skip it.
+    let release =
+        project.history.iter().rfind(|past| past.outcome == Outcome::Succeeded && past.is_release());
+    if *kind == DeployKind::Deploy && release.is_some_and(|past| !project.is(&past.target)) {
+        return None;
+    }
     let newest = mill_views::projects::current(project).or(project.history.back())?;
     cluster.deploys.get(&newest.deploy)
 }
