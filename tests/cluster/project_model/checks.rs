@@ -268,7 +268,13 @@ impl Checker {
         let start = &self.states[&environment];
         let is_race = attempts.len() > 1;
         let apply = |states: Vec<Project>, attempt: &Attempt| {
-            states.iter().flat_map(|state| self.outcomes(state, attempt, is_race)).collect()
+            let mut outcomes = vec![];
+            for state in &states {
+                for checkout in state.meanings(self.checkout_of(&attempt.command)) {
+                    outcomes.extend(Self::outcomes(state, attempt, &checkout, is_race));
+                }
+            }
+            outcomes
         };
         let mut predicted: Vec<Project> = attempts.iter().fold(start.clone(), apply);
         predicted.extend(attempts.iter().rev().fold(start.clone(), apply));
@@ -293,9 +299,9 @@ impl Checker {
     }
 
     /// Returns the states that a command with this exit code may lead to.
-    fn outcomes(&self, state: &Project, attempt: &Attempt, is_race: bool) -> Vec<Project> {
+    fn outcomes(state: &Project, attempt: &Attempt, checkout: &Checkout, is_race: bool) -> Vec<Project> {
         let command = &attempt.command;
-        let prediction = state.predict(command, self.checkout_of(command));
+        let prediction = state.predict(command, checkout);
         let mut outcomes = vec![];
         let exit = attempt.exit();
         if exit.is_none() || exit != Some(Exit::Ok) && (prediction.may_be_refused || is_race) {

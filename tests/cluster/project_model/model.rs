@@ -21,6 +21,7 @@ pub(super) struct Checkout {
 pub(super) struct Container {
     pub(super) image: String,
     pub(super) password: Option<String>,
+    pub(super) has_host_path: bool,
 }
 
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
@@ -109,6 +110,7 @@ impl Project {
         let replicas = |(service, spec): (&Service, &Spec)| {
             let container = Container {
                 image: format!("{}:v{}", service.name(), spec.version),
+                has_host_path: spec.storage == Some(Storage::HostPath),
                 password: spec.password.map(|password| format!("password-{}", password.value)),
             };
             (*service, vec![container; spec.replicas as usize])
@@ -119,6 +121,17 @@ impl Project {
     /// Returns true if a broken update has a version to return to.
     pub(super) fn runs_web_and_db(&self) -> bool {
         self.stopped.is_empty() && [Service::Web, Service::Db].iter().all(|it| self.services.contains_key(it))
+    }
+
+    /// Returns the meanings that a checkout may have. `./data` keeps its kind while the database has that data.
+    pub(super) fn meanings(&self, checkout: &Checkout) -> Vec<Checkout> {
+        let present = self.data.filter(|data| data.deletions == self.deletions).map(|data| data.storage);
+        let kinds = match (checkout.storage, present) {
+            (Storage::Directory, Some(kind @ (Storage::Directory | Storage::HostPath))) => vec![kind],
+            (Storage::Directory, _) => vec![Storage::Directory, Storage::HostPath],
+            (volume, _) => vec![volume],
+        };
+        kinds.into_iter().map(|storage| Checkout { storage, ..*checkout }).collect()
     }
 
     pub(super) fn predict(&self, command: &Command, checkout: &Checkout) -> Prediction {
@@ -140,7 +153,10 @@ impl Project {
                 };
                 next.stopped.clear();
                 next.release(release.clone());
-                may_be_refused = !command.consents && self.changes_data(&next);
+                // Only an admin may give a host path back to a project that has left it.
+                let lacks_rights =
+                    command.user == User::Ci && next.data.is_some_and(|it| it.storage == Storage::HostPath);
+                may_be_refused = (!command.consents || lacks_rights) && self.changes_data(&next);
             }
             Verb::Down { volumes } => {
                 next.down(&meant, volumes);

@@ -34,6 +34,8 @@ pub(super) enum Storage {
     Volume(&'static str),
     /// `./data`
     Directory,
+    /// `./data` as a bind mount of the node, instead of a copy. Only the model tells them apart.
+    HostPath,
 }
 
 #[derive(Debug, Clone)]

@@ -124,14 +124,14 @@ impl World {
         tokio::join!(first, second)
     }
 
-    /// Waits until no deploy is open, and each container is healthy.
+    /// Waits until no deploy or transfer is open, and each container is healthy.
     pub(super) async fn settle(&self) {
         until("the node is idle", async || {
             let cluster = self.node.cluster();
             let open = cluster.deploys.values().find(|deploy| deploy.outcome.is_none());
             let busy = cluster.allocs.values().find(|it| it.is_live() && it.status.phase != Phase::Healthy);
             match (open, busy) {
-                (None, None) => Ok(()),
+                (None, None) if cluster.active_transfers().next().is_none() => Ok(()),
                 _ => Err(format!("{:?}, {:?}", open.map(|it| &it.steps), busy.map(|it| &it.status))),
             }
         })
@@ -170,9 +170,11 @@ impl World {
     pub(super) fn containers(&self, environment: Environment) -> BTreeMap<Service, Vec<Container>> {
         let started = self.node.fakes.containers.started();
         let describe = |name: &ContainerName| {
-            let Launch { image, env, .. } = started.iter().find(|launch| launch.name == *name).unwrap();
+            let Launch { image, env, options, .. } =
+                started.iter().find(|launch| launch.name == *name).unwrap();
             Container {
                 image: format!("{}:{}", image.repository, image.tag.as_deref().unwrap_or_default()),
+                has_host_path: !options.mounts.is_empty(),
                 password: env.iter().find(|(name, _)| name == "DB_PASSWORD").map(|(_, value)| value.clone()),
             }
         };
@@ -213,7 +215,7 @@ fn compose_file(checkout: &Checkout, flaw: Option<Flaw>) -> String {
     };
     let source = match storage {
         Storage::Volume(key) => key,
-        Storage::Directory => "./data",
+        Storage::Directory | Storage::HostPath => "./data",
     };
     let mut text = format!(
         "name: notes
