@@ -273,3 +273,34 @@ services: {web: {image: registry.test/web:v1, volumes: ['./data:/x']}}";
         assert!(text.contains(root.path("data").to_str().unwrap()), "{text}");
     });
 }
+
+#[test]
+fn link_brings_no_data_of_production_to_staging() {
+    run_test(async || {
+        let node = only_node().await;
+        let root = Client::on_node(&node);
+        let write = |volumes: &str| {
+            let web = format!("{{image: registry.test/web:v1, volumes: [{volumes}]}}");
+            root.write(
+                "compose.yaml",
+                &format!("x-mill: {{environments: {{staging: {{}}}}}}\nservices: {{web: {web}}}"),
+            );
+        };
+        write("./data:/x");
+        root.write("data/rows", "production");
+        root.write("public/index", "public");
+        symlink("../data", root.path("public/storage")).unwrap();
+        root.expect("up", Exit::Ok).await;
+        root.expect("stop", Exit::Ok).await;
+
+        write("./public/storage/rows:/x:ro");
+        root.expect("up --env staging", Exit::Usage).await;
+        write("./public/storage:/x");
+        root.expect("up --env staging", Exit::Ok).await;
+        assert!(!web(&node).mounts[0].source.join("rows").exists());
+
+        write("./data:/x, ./public:/public:ro");
+        let plan = root.expect("plan --env staging", Exit::Ok).await;
+        assert!(plan.contains("in an image"), "an image keeps the link:\n{plan}");
+    });
+}

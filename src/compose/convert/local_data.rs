@@ -9,7 +9,6 @@ use std::path::{Path, PathBuf};
 use mill_config::authoring::{likeness, quote, text};
 use mill_model::WorkloadName;
 use mill_model::names::VolumeName;
-use mill_model::spec::paths_overlap;
 
 use super::mounts::Mount;
 use super::page::{FALSE, Line, TRUE};
@@ -65,7 +64,7 @@ impl Converter<'_> {
     /// Returns true if the volume's source may be production's live data.
     pub(super) fn is_withheld(&self, volume: &LocalVolume<'_>) -> bool {
         self.options.files.kind(volume.root) != PathKind::Missing
-            && self.model.production_paths.iter().any(|path| paths_overlap(path, volume.root))
+            && self.model.production_paths.iter().any(|path| self.shares_files(path, volume.root))
     }
 
     /// Returns the line that mounts a path from its volume.

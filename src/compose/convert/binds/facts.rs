@@ -63,7 +63,7 @@ impl<'a> Converter<'a> {
             is_text: kind == PathKind::File && self.is_text(path),
             has_new_code: is_application && new.code.is_some(),
             is_live: self.is_live(path, kind),
-            is_live_data: self.model.production_data.iter().any(|live| paths_overlap(live, path)),
+            is_live_data: self.model.production_data.iter().any(|live| self.shares_files(live, path)),
         };
 
         let pinning = self.pinning(workload.service, path);
@@ -133,7 +133,9 @@ impl<'a> Converter<'a> {
     }
 
     fn upload(&self, path: &Path) -> Upload {
-        if self.options.files.portable_size(path).is_some_and(|size| size <= self.file_bytes_left) {
+        if self.options.files.portable_size(path).is_some_and(|size| size <= self.file_bytes_left)
+            && !self.links_to_live_data(path)
+        {
             Upload::Inline
         } else if !self.is_above_project(path) && self.options.files.fits_in_image(path) {
             Upload::Image
@@ -149,10 +151,38 @@ impl<'a> Converter<'a> {
             && self.options.files.portable_size(path).is_some()
     }
 
+    /// Returns true if one path is within the other, by their names or through symbolic links.
+    pub(in crate::convert) fn shares_files(&self, first: &Path, second: &Path) -> bool {
+        let files = self.options.files;
+        paths_overlap(first, second) || files.is_within(first, second) || files.is_within(second, first)
+    }
+
+    /// Returns true if a small upload of this directory would follow a link to production's data. An image keeps the link instead.
+    pub(super) fn links_to_live_data(&self, directory: &Path) -> bool {
+        if self.model.production_paths.is_empty() {
+            return false;
+        }
+        let files = self.options.files.list(directory);
+        files
+            .iter()
+            .any(|file| !file.name.is_empty() && self.leads_into_live_data(&directory.join(&file.name)))
+    }
+
+    fn leads_into_live_data(&self, path: &Path) -> bool {
+        let written = self.usage.written_directories.iter().map(Path::new);
+        let shared =
+            written.filter(|own| self.model.production_paths.iter().any(|live| self.shares_files(live, own)));
+        let mut live = self.model.production_data.iter().map(PathBuf::as_path).chain(shared);
+        live.any(|data| !path.starts_with(data) && self.options.files.is_within(path, data))
+    }
+
     fn is_live(&self, path: &Path, kind: PathKind) -> bool {
         let mut mounted = self.model.production_paths.iter();
         if kind != PathKind::File {
-            return mounted.any(|live| paths_overlap(live, path));
+            return mounted.any(|live| self.shares_files(live, path));
+        }
+        if self.leads_into_live_data(path) {
+            return true;
         }
         // A node of Mill 0.2 doesn't say whether the environment has a copy, which it must keep.
         let state = &self.model.deployed;

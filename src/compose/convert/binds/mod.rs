@@ -164,6 +164,9 @@ impl Converter<'_> {
     /// Returns the line for a file or directory that is part of the deploy's request. `None` if it doesn't fit.
     pub(super) fn portable(&mut self, source: &str, target: &str, origin: Span) -> Option<Line> {
         let size = self.options.files.portable_size(Path::new(source))?;
+        if self.links_to_live_data(Path::new(source)) {
+            return None;
+        }
         self.file_bytes_left = self.file_bytes_left.checked_sub(size)?;
         self.travelling.insert(target.to_owned(), source.to_owned());
         self.small_files.insert(source.into());
