@@ -79,7 +79,7 @@ pub(crate) async fn start(
         services: args.project.services(api, invocation, &args.names).await?,
         ..RunOptions::default()
     };
-    if let Ok(file) = spec_here(invocation) {
+    if let Ok(file) = spec_here(invocation).await {
         let least = u32::from(!args.names.is_empty());
         for spec in file.services {
             let workload = Workload { project: file.name.clone(), name: spec.name };

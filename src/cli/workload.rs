@@ -79,7 +79,7 @@ pub(crate) async fn services(
 ) -> Result<Vec<Service>, CliError> {
     let mut all = api.services().await?;
     let wanted = match names {
-        [] => in_start_order(&spec_here(invocation)?),
+        [] => in_start_order(&spec_here(invocation).await?),
         _ => find_all(api, invocation, names).await?,
     };
     all.retain(|service| {
@@ -133,15 +133,17 @@ pub(crate) async fn qualified(api: &Api, invocation: &Invocation, name: &str) ->
     let other = origin(api, &found.project).await?;
     let is_environment = own.application.as_ref().unwrap_or(&here.project)
         == other.application.as_ref().unwrap_or(&found.project);
-    let is_in_file = || {
-        spec_here(invocation).is_ok_and(|spec| spec.workloads().any(|(defined, ..)| *defined == found.name))
+    let is_in_file = async || {
+        spec_here(invocation)
+            .await
+            .is_ok_and(|spec| spec.workloads().any(|(defined, ..)| *defined == found.name))
     };
     // A file whose project is unknown may have been deployed under another name, from this checkout or a clone of it.
     let is_from_elsewhere = Path::new(&other.directory)
         .file_name()
         .is_some_and(|checkout| invocation.shell().directory.iter().all(|part| part != checkout));
     let is_other_file = projects.contains(&here.project) || is_from_elsewhere;
-    let is_own = own.services.contains(&found.name) || is_other_file && is_in_file();
+    let is_own = own.services.contains(&found.name) || is_other_file && Box::pin(is_in_file()).await;
     Ok(if is_environment || is_own { here.to_string() } else { name.to_owned() })
 }
 

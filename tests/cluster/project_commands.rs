@@ -86,3 +86,17 @@ fn up_follows_the_verdict_of_the_cluster() {
         }
     });
 }
+
+#[test]
+fn stop_and_start_read_the_file_with_the_variables_of_the_cluster() {
+    run_test(async || {
+        let node = only_node().await;
+        let root = Client::on_node(&node);
+        root.write("compose.yaml", &COMPOSE.replace("registry.test/web:v1", "'registry.test/web:${TAG:?}'"));
+        root.expect("env set TAG=v1", Exit::Ok).await;
+        for (line, running) in [("up", 2), ("stop", 0), ("start", 2), ("restart", 2)] {
+            root.expect(line, Exit::Ok).await;
+            assert_eq!(node.fakes.containers.running().len(), running, "{line}");
+        }
+    });
+}

@@ -79,16 +79,6 @@ pub(crate) struct Deployment {
 }
 
 impl FileArgs {
-    /// Reads the project, or only `services` of it. The error contains everything that is wrong.
-    pub(crate) fn read(
-        &self,
-        invocation: &Invocation,
-        services: &[String],
-        is_on_node: bool,
-    ) -> Result<Deployment, CliError> {
-        self.prepare(self.source.format(invocation)?, services, is_on_node)
-    }
-
     /// Reads the project for a deploy to a cluster, whose volumes, mounts and secrets a Compose file keeps.
     pub(crate) async fn read_for(
         &self,
@@ -333,13 +323,18 @@ impl ProjectHere {
 }
 
 /// The project of the working directory with the services of its active profiles.
-pub(crate) fn spec_here(invocation: &Invocation) -> Result<ProjectSpec, CliError> {
+pub(crate) async fn spec_here(invocation: &Invocation) -> Result<ProjectSpec, CliError> {
     if !SourceArgs::default().has_file(invocation) {
         return Err(CliError::usage("which service?")
             .because(format!("none was named, and there is no {FILE} and no Compose file here"))
             .hint("`mill services` lists them"));
     }
-    Ok(FileArgs::default().read(invocation, &[], true)?.spec)
+    let mut format = SourceArgs::default().format(invocation)?;
+    if let Format::Compose(files) = &mut format {
+        // A mount that couldn't be deployed from here must not keep a service from being stopped.
+        files.request.skips_mounts = true;
+    }
+    Ok(FileArgs::default().read_format(format, &[], invocation).await?.spec)
 }
 
 fn parse_image(text: &str) -> Result<(WorkloadName, ImageRef), String> {

@@ -46,12 +46,18 @@ fn in_directory(name: &str, text: &str) -> (tempfile::TempDir, FileArgs) {
     (holder, of(file))
 }
 
+impl FileArgs {
+    fn read_offline(&self, services: &[String], is_on_node: bool) -> Result<Deployment, CliError> {
+        self.prepare(self.source.format(&here())?, services, is_on_node)
+    }
+}
+
 #[test]
 fn a_file_is_sent_as_it_is_with_its_directorys_name() {
     let (_holder, args) = in_directory("My Shop", GOOD);
     let images = vec![parse_image("web=nginx:2").unwrap()];
     let request =
-        FileArgs { images: images.clone(), ..args.clone() }.read(&here(), &[], true).unwrap().request;
+        FileArgs { images: images.clone(), ..args.clone() }.read_offline(&[], true).unwrap().request;
     assert_eq!(request.source, GOOD);
     assert_eq!(request.default_project.as_str(), "my-shop");
     assert_eq!(request.images, images.into_iter().collect());
@@ -68,7 +74,7 @@ fn a_file_is_sent_as_it_is_with_its_directorys_name() {
 #[test]
 fn a_bad_file_is_refused_with_every_complaint_before_anyone_is_asked() {
     let (_holder, args) = in_directory("shop", "service \"web\" {\n    replica 2\n    prot 80\n}\n");
-    let mut error = args.read(&here(), &[], true).unwrap_err();
+    let mut error = args.read_offline(&[], true).unwrap_err();
     assert_eq!(error.exit, Exit::Usage);
     let complaints = &mut error.config.as_mut().unwrap().complaints.list;
     assert!(complaints.len() >= 3, "{complaints:?}");
@@ -95,11 +101,11 @@ fn options_that_do_not_fit_the_file_are_refused() {
         (of("/nonexistent/mill.kdl"), "`-f FILE`"),
         (of("/"), "check that it is a file"),
     ] {
-        let error = args.read(&here(), &[], true).unwrap_err();
+        let error = args.read_offline(&[], true).unwrap_err();
         assert_eq!(error.exit, Exit::Usage);
         assert!(error.hint.as_ref().unwrap().contains(hint), "{error:?}");
     }
-    assert!(named(&args, "shop").read(&here(), &[], true).is_ok());
+    assert!(named(&args, "shop").read_offline(&[], true).is_ok());
     assert!(parse_image("web").is_err() && parse_image("web=A B").is_err());
 }
 
@@ -116,7 +122,7 @@ fn a_file_that_is_too_long_or_no_text_is_refused_unread() {
 #[test]
 fn complaints_of_a_server_that_point_nowhere_are_drawn_all_the_same() {
     let (_holder, args) = in_directory("shop", "service \"web\" {\n    replica 2\n}\n");
-    let mut error = args.read(&here(), &[], true).unwrap_err();
+    let mut error = args.read_offline(&[], true).unwrap_err();
     for complaint in &mut error.config.as_mut().unwrap().complaints.list {
         complaint.place.start = 99_999;
         complaint.place.end = 7;
@@ -137,7 +143,7 @@ fn compose_file_is_known_by_name_or_content_and_its_errors_point_into_it() {
     std::fs::copy(odd, &usual).unwrap();
     std::fs::write(odd.with_file_name("a.env"), "A_PASSWORD=hunter2").unwrap();
     for args in [&args, &of(&usual)] {
-        let deployment = args.read(&here(), &[], false).unwrap();
+        let deployment = args.read_offline(&[], false).unwrap();
         let DeployRequest { source, secrets, files, .. } = &deployment.request;
         assert!(!source.contains("hunter2") && secrets.len() == 2 && files.is_empty(), "{source}");
         let source = mill_config::Source { file: "", text: "\n\n\nwrong", default_project: Some("shop") };
@@ -152,8 +158,8 @@ fn compose_file_is_known_by_name_or_content_and_its_errors_point_into_it() {
         source: SourceArgs { files: vec![usual, over], ..SourceArgs::default() },
         ..FileArgs::default()
     };
-    let drawn = both.read(&here(), &[], false).unwrap_err().render(&fixtures::terminal());
+    let drawn = both.read_offline(&[], false).unwrap_err().render(&fixtures::terminal());
     assert!(drawn.contains("over.yml:2:9") && drawn.contains("2 |   web: {uts: host}"), "{drawn}");
     let (_holder, config) = in_directory("shop", GOOD);
-    assert_eq!(config.read(&here(), &["web".to_owned()], true).unwrap_err().exit, Exit::Usage);
+    assert_eq!(config.read_offline(&["web".to_owned()], true).unwrap_err().exit, Exit::Usage);
 }
