@@ -81,7 +81,7 @@ pub(super) async fn revert(ui: &mut Ui<'_>, api: &Api, args: &RevertArgs) -> Res
                 .hint(format!("`mill volume revert {id} --to {}` uses it", standby.id));
         }
         CliError::new(Exit::Failed, format!("{id} has no such replaced data"))
-            .because("replaced data is kept for a day; deleted data goes earlier if its node needs the space, and an empty volume leaves none")
+            .because("replaced data is kept for a day on its node, which may have left the cluster; deleted data goes earlier if its node needs the space, and an empty volume leaves none")
             .hint(format!(
                 "`mill volume replaced {id}` lists it; `mill volume backups {id}` lists the backups"
             ))
