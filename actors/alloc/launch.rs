@@ -143,7 +143,7 @@ pub(super) fn launch(
         default_port: spec.only_port().filter(|_| told == PortView::Unset),
         confidential: !outside.secrets.is_empty(),
         files: spec.secrets.iter().map(file).collect::<Result<_, _>>()?,
-        resources: spec.resources,
+        resources: spec.reservation(),
         ceilings: spec.ceilings(),
         layer: outside.layer,
         options: spec.options.clone(),

@@ -1,11 +1,13 @@
 //! Defines the caller of a request: who it is, what it may do, and how the audit log names it.
 
 use std::net::IpAddr;
+use std::sync::Arc;
 
 use http::HeaderValue;
 use mill_api::access::Access;
 use mill_api::{ApiError, Code};
 use mill_fsm::{Author, Command, IdempotencyKey};
+use mill_model::grant::Grant;
 use mill_model::limits::ONCE_ANSWER_BYTES_MAX;
 use mill_model::{ProjectName, Role, Timestamp, TokenId};
 use serde::Serialize;
@@ -28,6 +30,7 @@ pub(super) struct Caller {
     /// Name of the token, or `local`.
     pub(super) name: String,
     pub(super) role: Role,
+    pub(super) grant: Arc<Grant>,
     /// Its token; `None`: it needs none.
     pub(super) token: Option<TokenId>,
     pub(super) expires_at: Option<Timestamp>,

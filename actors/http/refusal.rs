@@ -5,6 +5,7 @@ use http::header::{RETRY_AFTER, WWW_AUTHENTICATE};
 use http::{HeaderValue, StatusCode};
 use mill_api::{ApiError, Code};
 use mill_config::HOST_TAKEN;
+use mill_fsm::quota::QuotaError;
 use mill_fsm::{NetworkRefusal, Rejected, SecretUser};
 use mill_model::DeployId;
 
@@ -153,6 +154,7 @@ pub(super) fn rejected_write(rejected: &Rejected) -> ApiError {
             about_image(rejected)
         }
         Rejected::Data(refusal) => super::resources::transfers::refused(refusal),
+        Rejected::Quota(error) => over_quota(error),
         Rejected::TooManyReceivers => plain(Code::Conflict, "`mill notify remove` makes room"),
         Rejected::NoSuchReceiver(_) => plain(Code::NotFound, "`mill notify list` shows those that there are"),
         Rejected::KeyReused => key_reused(said),
@@ -175,6 +177,18 @@ pub(super) fn rejected_write(rejected: &Rejected) -> ApiError {
         | Rejected::WrongProject => plain(Code::Conflict, LEADERS_OWN),
         Rejected::Invariant(broken) => defect(said).because(broken.to_string()),
     }
+}
+
+fn over_quota(error: &QuotaError) -> ApiError {
+    let hint = match error {
+        QuotaError::Budget { .. } => {
+            "delete one of its projects with `mill down -p PROJECT --purge`, lower the limits in the file, or ask an admin for a larger budget"
+        }
+        QuotaError::PreviewShare(_) => {
+            "the rest is kept for other projects; delete a preview with `mill down -p PROJECT --purge`"
+        }
+    };
+    ApiError::new(Code::Conflict, error.to_string()).hint(hint)
 }
 
 fn defect(said: String) -> ApiError {

@@ -191,6 +191,7 @@ impl<O: NodeDrivers> Node<O> {
         Some(Command::CreateToken(NewToken {
             name,
             role: Role::Join,
+            grant: Default::default(),
             hash: token.secret_hash(),
             expires_at: Some(self.args.outside.drivers().clock().now().after(life)),
             // Scripts make whole clusters with it.

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 
+use mill_model::grant::Grant;
 use mill_model::{ProjectName, ProjectPattern, Projects, Role, RoleName, Timestamp, TokenId, TokenName};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -74,6 +75,9 @@ pub struct TokenInfo {
     /// started.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_used: Option<LastUsed>,
+    /// The limits of a project-scoped token within its projects.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub grant: Option<Grant>,
 }
 
 /// Last use of a token.
@@ -106,6 +110,9 @@ pub struct CreateToken {
     /// Number of machines that a join token will admit; absent if unlimited. A machine that asks again counts once.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub uses: Option<u32>,
+    /// The limits of a project-scoped token within its projects.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub grant: Option<Grant>,
 }
 
 impl CreateToken {
@@ -118,6 +125,7 @@ impl CreateToken {
             name: None,
             expires_in_ms: None,
             uses: None,
+            grant: None,
         }
     }
 
@@ -213,6 +221,7 @@ mod tests {
     fn a_new_token_in_a_log_shows_no_secret() {
         let token = Token::new(crate::token::TokenKind::Api, [7; 20], Fingerprint::of(b"ca"));
         let info = TokenInfo {
+            grant: None,
             id: TokenId(2),
             name: "ci".parse().unwrap(),
             role: RoleName::Viewer,

@@ -4,7 +4,7 @@
 //! Without `--env`, the environment whose project is meant applies. Otherwise a plain `mill up` would replace production with the
 //! files for development.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use mill_config::Code;
@@ -46,6 +46,8 @@ pub struct Environments {
     pub prefix: String,
     /// The project of production, which identifies the application.
     pub application: Option<ProjectName>,
+    /// The domains of all environments, except those that depend on a variable.
+    pub hosts: BTreeSet<String>,
 }
 
 #[derive(Debug, Clone)]
@@ -108,7 +110,10 @@ pub(crate) fn select(
     let context = context.map(|node| reader.text(&node, "context")).transpose()?;
     let prefix = format!("{}-", likeness(&reader.head.base).unwrap_or_default());
     let application = projects.get(PRODUCTION).cloned().or_else(|| likeness(&reader.head.base)?.parse().ok());
-    Ok(Environments { context, projects, selected, prefix, application })
+    let domains =
+        reader.settings.entries("environments").flat_map(|(_, definition)| one_or_more(definition, "domain"));
+    let hosts = domains.filter_map(|node| Some(node.text().parse::<DomainRequest>().ok()?.host)).collect();
+    Ok(Environments { context, projects, selected, prefix, application, hosts })
 }
 
 impl Reader<'_> {

@@ -8,6 +8,9 @@
 //! - **The time of a token's last use is a fact of the node** that received the token, and not part of the state: it
 //!   changes with each request.
 
+use std::sync::Arc;
+
+use mill_model::grant::Grant;
 use mill_model::image::password_life;
 use mill_model::{Role, Timestamp, TokenId, TokenName};
 
@@ -17,6 +20,7 @@ pub struct Token {
     pub id: TokenId,
     pub name: TokenName,
     pub role: Role,
+    pub grant: Arc<Grant>,
     pub created_at: Timestamp,
     /// Creator of the token: a token's name, or `local`.
     pub created_by: String,

@@ -80,6 +80,11 @@ impl Alloc {
         is_up && self.is_wanted() && !self.is_task && self.address.is_some()
     }
 
+    /// Returns true if the alloc belongs to a preview. Every other container reserves some memory.
+    pub fn is_preview(&self) -> bool {
+        self.resources == Resources::default()
+    }
+
     /// Returns true if the alloc takes resources on its node.
     pub fn is_live(&self) -> bool {
         !self.status.phase.is_terminal()

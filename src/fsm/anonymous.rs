@@ -137,7 +137,10 @@ impl Cluster {
                             volume.owner.clone().map(|owner| VolumeOwner { path: String::new(), ..owner });
                         self.volumes.insert(id.clone(), Volume { owner, ..volume.clone() });
                     }
-                    (self.unused_volume_id(&alloc.workload, &wanted.path)?, self.created(alloc.node, None)?)
+                    (
+                        self.unused_volume_id(&alloc.workload, &wanted.path)?,
+                        self.created(alloc.node, wanted.size)?,
+                    )
                 }
             };
             let mount =

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use mill_model::compose::ProjectOrigin;
+use mill_model::grant::Grant;
 use mill_model::maintenance::Maintenance;
 use mill_model::node::NodeFacts;
 use mill_model::{
@@ -325,6 +326,7 @@ impl From<DataCommand> for Command {
 pub struct NewToken {
     pub name: TokenName,
     pub role: Role,
+    pub grant: Arc<Grant>,
     /// SHA-256 of its secret.
     pub hash: [u8; 32],
     /// Time at which the token expires; `None` if it doesn't.

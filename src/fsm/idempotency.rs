@@ -82,7 +82,15 @@ mod tests {
         let mut hash = [7; 32];
         hash[..4].copy_from_slice(&key.to_be_bytes());
         let name = name.parse().unwrap();
-        let new = NewToken { name, role: Role::Viewer, hash, expires_at: None, uses: None, by: "ann".into() };
+        let new = NewToken {
+            name,
+            role: Role::Viewer,
+            grant: Default::default(),
+            hash,
+            expires_at: None,
+            uses: None,
+            by: "ann".into(),
+        };
         Command::Audited { author, once: Some(once), command: Box::new(Command::CreateToken(new)) }
     }
 

@@ -60,6 +60,8 @@ pub(crate) struct OnNode {
     pub(crate) allocs: Allocs,
     /// Resources reserved by the allocs that haven't ended.
     reserved: Resources,
+    /// Allocs of previews that haven't ended.
+    previews: u32,
     /// Number of allocs per mapped port, without those that have ended. Contains no zeros.
     ports: OrdMap<u16, u32>,
     /// Ports that are named more than once.
@@ -72,6 +74,7 @@ impl OnNode {
             return;
         }
         self.reserved = self.reserved.plus(alloc.resources);
+        self.previews += u32::from(alloc.is_preview());
         for port in &alloc.status.ports {
             let named = self.ports.entry(port.mapped.get()).or_default();
             *named += 1;
@@ -84,6 +87,7 @@ impl OnNode {
             return;
         }
         self.reserved = self.reserved.minus(alloc.resources);
+        self.previews = self.previews.saturating_sub(alloc.is_preview().into());
         for port in alloc.status.ports.iter().map(|port| port.mapped.get()) {
             match self.ports.get(&port).copied().unwrap_or_default() {
                 0 | 1 => drop(self.ports.remove(&port)),
@@ -150,6 +154,11 @@ impl Cluster {
     /// All allocs of a node, ended ones too.
     pub fn allocs_on(&self, node: NodeId) -> impl Iterator<Item = &Arc<Alloc>> {
         self.by_node.get(&node).into_iter().flat_map(|on_node| on_node.allocs.values())
+    }
+
+    /// Returns the number of a node's live allocs that belong to previews.
+    pub fn previews_on(&self, node: NodeId) -> u32 {
+        self.by_node.get(&node).map_or(0, |on_node| on_node.previews)
     }
 
     /// All allocs that have ended and aren't forgotten.

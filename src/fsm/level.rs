@@ -53,7 +53,8 @@ use crate::{DataCommand, NewDeploy};
 /// 22. Purges that keep secrets.
 /// 23. Removals of services that are no releases. Targets of links in origins. Deletions of volumes that can be undone.
 ///     The paths that projects have written.
-pub const LEVEL: u32 = 23;
+/// 24. Containers of previews. Grants of tokens.
+pub const LEVEL: u32 = 24;
 
 /// The first at which a node may say what it is known by in the mesh.
 pub const MESH_KEYS: u32 = 4;
@@ -233,6 +234,12 @@ pub const DELETIONS: u32 = 23;
 /// The first level at which the state remembers the paths that projects have written.
 pub const WRITTEN_PATHS: u32 = 23;
 
+/// The first level at which the containers of previews reserve nothing. Nodes below it would count their reservations.
+pub const PREVIEW_PRIORITY: u32 = 24;
+
+/// The first level at which tokens have grants, and previews a share of the cluster's limits.
+pub const GRANTS: u32 = 24;
+
 /// Levels before this one have no cluster any more: what they know isn't told apart from it.
 const OLDEST: u32 = 2;
 
@@ -260,6 +267,7 @@ impl Command {
             Self::ResealValues(new) if new.shipping.is_some() => SHIPPING,
             Self::Notify(_) => MONITORING,
             Self::ResealValues(new) if !new.receivers.is_empty() => MONITORING,
+            Self::CreateToken(new) if !new.grant.is_unlimited() => GRANTS,
             Self::CreateToken(new) if !new.role.wildcards().is_empty() => PROJECT_PATTERNS,
             Self::CreateToken(new) if new.role == Role::Metrics => MONITORING,
             Self::Data(command) => command.level(),
@@ -309,6 +317,7 @@ impl Command {
 
 fn origin_level(origin: &ProjectOrigin) -> u32 {
     highest([
+        (GRANTS, !origin.reserved_hosts.is_empty()),
         (LINK_TARGETS, origin.link_targets.is_some()),
         (OWNERSHIP, origin.own_volumes.is_some() || origin.application.is_some()),
         (ORIGINS, true),

@@ -32,6 +32,7 @@ pub mod presence;
 pub mod project;
 pub mod project_change;
 pub mod purge;
+pub mod quota;
 pub mod rebalance;
 pub mod recovery;
 pub mod rejected;

@@ -19,6 +19,10 @@ pub struct ProjectData {
 }
 
 impl Cluster {
+    pub fn is_preview(&self, project: &ProjectName) -> bool {
+        self.origins.get(project).is_some_and(|origin| origin.preview.is_some())
+    }
+
     pub fn project_data(&self, project: &ProjectName) -> ProjectData {
         let volumes = self.volumes.iter().filter(|(id, volume)| id.project == *project && !volume.is_deleted);
         let secrets = self.secrets().filter(|(id, _)| id.scope.project() == Some(project));

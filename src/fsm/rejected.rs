@@ -9,6 +9,7 @@ use thiserror::Error;
 
 use crate::deploy::StepState;
 use crate::invariants::InvariantViolation;
+use crate::quota::QuotaError;
 use crate::secret::SecretUser;
 
 /// A command that every node refuses alike.
@@ -78,6 +79,8 @@ pub enum Rejected {
     /// Too many tasks wait or run.
     #[error("{} tasks wait or run, and no more are taken", limits::TASKS_MAX)]
     TasksFull,
+    #[error(transparent)]
+    Quota(#[from] QuotaError),
     /// A task would have a service's name.
     #[error("`{0}` is a service")]
     NotATask(Workload),

@@ -88,7 +88,7 @@ impl Cluster {
     }
 
     /// All services that projects have, will have after a deploy, or would have again if that fails.
-    fn claimed_services(&self) -> impl Iterator<Item = (Workload, &ServiceSpec)> {
+    pub fn claimed_services(&self) -> impl Iterator<Item = (Workload, &ServiceSpec)> {
         let present = self.projects.values().flat_map(|project| {
             project.services.values().map(|service| (&project.name, service.spec.as_ref()))
         });

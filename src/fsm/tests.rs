@@ -142,6 +142,7 @@ fn access(kind: Dice, dice: Dice) -> Command {
                 &[Role::Viewer, Role::Admin, Role::Deployer(Projects::All), role_of("shop"), Role::Join],
                 dice >> 3,
             ),
+            grant: Default::default(),
             hash: [u8::try_from(dice >> 5 & 3).unwrap(); 32],
             expires_at: (dice & 128 == 0).then_some(Timestamp(u64::from(dice >> 8 & 1023))),
             uses: (dice & 1024 == 0).then_some(dice >> 11 & 3),

@@ -42,6 +42,9 @@ pub struct ProjectOrigin {
     /// has deployed it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub link_targets: Option<BTreeSet<String>>,
+    /// The domains of all environments in its files. No preview gets one of them.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub reserved_hosts: BTreeSet<String>,
 }
 
 /// A temporary copy of an environment.

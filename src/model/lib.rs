@@ -18,6 +18,7 @@ pub mod dns;
 pub mod exec_error;
 pub mod external_address;
 pub mod failure;
+pub mod grant;
 pub mod hostname;
 pub mod image;
 pub mod ingress;

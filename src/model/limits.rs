@@ -1,9 +1,11 @@
 //! Bounds, each with its reason (docs/reference/guarantees.md P11).
 
+mod grants;
 mod logs;
 mod monitoring;
 mod volumes;
 
+pub use grants::*;
 pub use logs::*;
 pub use monitoring::*;
 pub use volumes::*;

@@ -196,6 +196,13 @@ pub struct NodePort {
     pub protocol: Protocol,
 }
 
+impl NodePort {
+    /// Returns true for the ports of HTTP and HTTPS, which the ingress shares.
+    pub fn is_web(self) -> bool {
+        matches!(self.number.get(), 80 | 443) && self.protocol == Protocol::Tcp
+    }
+}
+
 impl fmt::Display for NodePort {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}/{}", self.number, self.protocol)

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
+use mill_model::limits::PREVIEWS_PER_NODE_MAX;
 use mill_model::names::VolumeName;
 use mill_model::spec::DeviceRequest;
 use mill_model::{AllocId, Bytes, LabelValue, Millicores, NodeName, Resources, WorkloadName};
@@ -64,6 +65,8 @@ pub enum NodeMismatch {
     NoOwner { name: WorkloadName },
     /// A sidecar of the replica can't run on it.
     Sidecar { name: WorkloadName, mismatch: Box<Self> },
+    /// It runs as many containers of previews as it may.
+    Previews,
     /// Too little processor time is left.
     Cpu { free: Millicores, wanted: Millicores },
     /// Too little memory is left.
@@ -92,6 +95,7 @@ impl fmt::Display for NodeMismatch {
             Self::Volume { volume, node, is_removed: true } => {
                 write!(f, "the volume {volume} was on {node}, which left the cluster")
             }
+            Self::Previews => write!(f, "already runs {PREVIEWS_PER_NODE_MAX} containers of previews"),
             Self::NoServer => f.write_str("isn't known as a server of the provider"),
             Self::CloudVolumes { max } => {
                 write!(f, "would have more than the {max} cloud volumes that a server takes")

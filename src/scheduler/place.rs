@@ -14,6 +14,7 @@
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
+use mill_model::limits::PREVIEWS_PER_NODE_MAX;
 use mill_model::names::VolumeName;
 use mill_model::spec::{DeviceRequest, NodeMount, Place};
 use mill_model::{
@@ -35,6 +36,8 @@ pub struct NodeView<'a> {
     pub capacity: Resources,
     /// Free resources of the node.
     pub free: Resources,
+    /// Number of its containers that belong to previews. They reserve nothing, so this number spreads and limits them.
+    pub previews: u32,
     /// Paths that containers may mount.
     pub mounts: &'a [String],
     /// Numbers of its free devices, by kind.
@@ -65,7 +68,14 @@ impl NodeView<'_> {
     }
 
     fn has_room(&self, request: &Request<'_>) -> bool {
-        self.free.holds(&request.resources) && self.lacks(request.devices).is_none()
+        self.free.holds(&request.resources)
+            && self.lacks(request.devices).is_none()
+            && self.rivals(request) < PREVIEWS_PER_NODE_MAX
+    }
+
+    /// Returns the number of previews' containers with which a replica would compete.
+    const fn rivals(&self, request: &Request<'_>) -> u32 {
+        if request.is_preview { self.previews } else { 0 }
     }
 }
 
@@ -84,6 +94,7 @@ pub struct Request<'a> {
     pub devices: &'a [DeviceRequest],
     /// True if it binds ports of its node, so that a node takes only one replica.
     pub has_host_ports: bool,
+    pub is_preview: bool,
 }
 
 impl<'a> Request<'a> {
@@ -91,7 +102,16 @@ impl<'a> Request<'a> {
         let (mounts, devices) = (&container.options.mounts, &container.options.cdi_devices);
         let ties = container.persistent_volumes().next().map(|volume| &volume.name);
         let has_host_ports = !container.host_ports().is_empty();
-        Self { resources: container.resources, place, volume, ties, mounts, devices, has_host_ports }
+        Self {
+            resources: container.reservation(),
+            place,
+            volume,
+            ties,
+            mounts,
+            devices,
+            has_host_ports,
+            is_preview: container.options.preview,
+        }
     }
 }
 
@@ -256,7 +276,8 @@ impl<'a> CandidateNodes<'a> {
                 PlacementPolicy::Spread => low.cmp(high),
                 PlacementPolicy::Pack => high.cmp(low),
             };
-            fails.then_with(|| self.replicas(*a).cmp(self.replicas(*b))).then(by_load)
+            let by_previews = nodes[*a].rivals(&self.request).cmp(&nodes[*b].rivals(&self.request));
+            fails.then_with(|| self.replicas(*a).cmp(self.replicas(*b))).then(by_previews).then(by_load)
         });
         let Some((at, _)) = best else { return Err(self.refusal(nodes)) };
         self.count(at);
@@ -270,6 +291,7 @@ impl<'a> CandidateNodes<'a> {
             self.close(|other| (other == at).then_some(NodeMismatch::HostPorts { by: None }));
         }
         node.free = node.free.minus(wanted);
+        node.previews += u32::from(self.request.is_preview);
         node.count_devices(self.request.devices, u32::saturating_sub);
         Ok(node.id)
     }
@@ -401,7 +423,9 @@ fn never(node: &NodeView<'_>, request: &Request<'_>) -> Option<NodeMismatch> {
 fn misfit(node: &NodeView<'_>, request: &Request<'_>) -> Option<NodeMismatch> {
     let wanted = request.resources;
     never(node, request).or_else(|| {
-        if wanted.cpu > node.free.cpu {
+        if node.rivals(request) >= PREVIEWS_PER_NODE_MAX {
+            Some(NodeMismatch::Previews)
+        } else if wanted.cpu > node.free.cpu {
             Some(NodeMismatch::Cpu { free: node.free.cpu, wanted: wanted.cpu })
         } else if wanted.memory > node.free.memory {
             Some(NodeMismatch::Memory { free: node.free.memory, wanted: wanted.memory })

@@ -179,6 +179,7 @@ fn container(spec: &ContainerSpec) -> Fields {
     fields.maybe("stop signal", spec.stop.signal.clone());
     fields.set("stop grace", time(spec.stop.grace));
     fields.set("stop drain", time(spec.stop.drain));
+    fields.maybe("priority", spec.options.preview.then_some("preview"));
     fields.maybe("generation", (spec.options.generation > 0).then(|| spec.options.generation.to_string()));
     describe_options(&spec.options).for_each(|(name, value)| fields.set(name, value));
     fields

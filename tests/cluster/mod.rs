@@ -27,6 +27,7 @@ mod mounts;
 mod notify;
 mod panics;
 mod ports;
+mod previews;
 mod programs;
 mod project_commands;
 mod project_model;

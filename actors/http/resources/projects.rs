@@ -42,7 +42,7 @@ async fn latest<B: Backend>(Call { cluster, .. }: Call<B>) -> Answer<Vec<Project
 async fn purge<B: Backend>(call: Call<B>, project: ProjectName) -> Answer<Purge> {
     let Call { server, caller, cluster, .. } = &call;
     // A backup may be useless without the key that encrypts its rows. No one returns to a preview.
-    let is_preview = cluster.origins.get(&project).is_some_and(|origin| origin.preview.is_some());
+    let is_preview = cluster.is_preview(&project);
     let has_secrets = !cluster.project_data(&project).secrets.is_empty();
     let keeps_secrets = has_secrets && !is_preview && backups::may_exist(&call, &project).await;
 

@@ -9,7 +9,7 @@ use mill_control::ingress;
 use mill_drivers::seal::Seal;
 use mill_fsm::Cluster;
 use mill_model::route::{ANY_HOST, PublishedPort, wildcard_above};
-use mill_model::{ProjectSpec, Role, basic_auth};
+use mill_model::{ProjectSpec, ServiceSpec, basic_auth};
 use mill_views::count;
 
 use crate::backend::Backend;
@@ -111,13 +111,13 @@ async fn ports<B: Backend>(Call { server, cluster, .. }: Call<B>) -> Answer<Vec<
 /// Refuses a config whose ports or hosts aren't free or not the deployer's to take, or whose lists of users can't be read.
 pub(super) fn check(
     cluster: &Cluster,
-    role: &Role,
+    caller: &Caller,
     target: &ProjectSpec,
     seal: &impl Seal,
 ) -> Result<(), ApiError> {
-    if role.only().is_some() {
+    if caller.role.only().is_some() {
         check_new_ports(cluster, target)?;
-        check_new_hosts(cluster, role, target)?;
+        check_new_hosts(cluster, caller, target)?;
     }
     cluster.check_published_ports(target).map_err(|taken| not_proposed(ProposeError::Rejected(taken)))?;
     let routes = target.services.iter().flat_map(|spec| spec.routes.iter().map(move |route| (spec, route)));
@@ -184,11 +184,22 @@ fn admits_more(wanted: &PublishedPort, had: &PublishedPort) -> bool {
         || wanted.allow_networks.iter().any(|new| !had.allow_networks.iter().any(|old| old.contains(new)))
 }
 
-/// Refuses a host whose requests go to another project's `route "*"`. [`Cluster::check_hosts`] covers hosts that have a route.
+/// Refuses a host whose requests go to another project's `route "*"` or proxy. [`Cluster::check_hosts`] covers hosts that have a route.
 /// This rule isn't in the state machine, which must still accept the deploys in existing Raft logs.
-fn check_new_hosts(cluster: &Cluster, role: &Role, target: &ProjectSpec) -> Result<(), ApiError> {
-    let elsewhere = cluster.routes_elsewhere(&target.name);
-    if !elsewhere.iter().any(|((host, _), service)| host == ANY_HOST && !role.deploys(&service.project)) {
+fn check_new_hosts(cluster: &Cluster, caller: &Caller, target: &ProjectSpec) -> Result<(), ApiError> {
+    // Beside another project's own proxy, previews have their own rule.
+    let is_preview = target.containers().any(|container| container.options.preview);
+    let catches = |spec: &ServiceSpec| {
+        if is_preview {
+            spec.routes.iter().any(|route| route.host == ANY_HOST)
+        } else {
+            spec.takes_other_hosts()
+        }
+    };
+    if !cluster
+        .claimed_services()
+        .any(|(service, spec)| catches(spec) && !caller.role.deploys(&service.project))
+    {
         return Ok(());
     }
     let open = cluster.deploys.values().filter(|deploy| deploy.outcome.is_none());
@@ -197,9 +208,12 @@ fn check_new_hosts(cluster: &Cluster, role: &Role, target: &ProjectSpec) -> Resu
     let known: BTreeSet<&String> = routes.map(|route| &route.host).collect();
     for route in target.services.iter().flat_map(|service| &service.routes) {
         let host = &route.host;
-        if !known.contains(host) && !wildcard_above(host).is_some_and(|above| known.contains(&above)) {
+        if !caller.grant.names_host(host)
+            && !known.contains(host)
+            && !wildcard_above(host).is_some_and(|above| known.contains(&above))
+        {
             return Err(ApiError::new(Code::Forbidden, format!("this token may not add the host `{host}`"))
-                .because("requests for that host go to the `route \"*\"` of a project that the token may not deploy")
+                .because("requests for that host go to the `route \"*\"` or the proxy of a project that the token may not deploy")
                 .hint(DEPLOY_UNSCOPED));
         }
     }

@@ -12,13 +12,13 @@ use mill_model::limits::{DURATION_MAX, NAME_LENGTH_MAX};
 use mill_model::spec::defaults::RESERVATION;
 use mill_model::spec::{Place, VolumeMount};
 use mill_model::{
-    AllocId, Ceilings, ContainerSpec, ImageRef, ProjectName, ProjectSpec, Role, ServiceSpec, TaskSpec,
-    Workload, WorkloadName,
+    AllocId, Ceilings, ContainerSpec, ImageRef, ProjectName, ProjectSpec, ServiceSpec, TaskSpec, Workload,
+    WorkloadName,
 };
 
 use super::deploys::images::{UnresolvedImage, check_registries, pin_task};
 use super::deploys::submit::{facts, prepare_run};
-use super::deploys::{privileges, pushed_images};
+use super::deploys::{grants, privileges, pushed_images};
 use super::secrets::shelf;
 use crate::backend::Backend;
 use crate::http::caller::Caller;
@@ -55,7 +55,7 @@ async fn spawn<B: Backend>(Call { server, caller, .. }: Call<B>, request: SpawnR
     let cluster = server.cluster();
     // An answer names only objects that the caller may see.
     let base = base(&server, &cluster.visible_to(&caller.role), &project, &request)?;
-    let (spec, mut warnings) = prepare(&server, &cluster, (&project, base), &request, &caller.role).await?;
+    let (spec, mut warnings) = prepare(&server, &cluster, (&project, base), &request, &caller).await?;
     warnings.extend(missing_volumes(&cluster, &project, &request));
     let input = request.stdin.then_some(request.tty);
     Ok(Task { warnings, ..submit(&server, &caller, project, spec, input).await? })
@@ -89,6 +89,11 @@ async fn submit<B: Backend>(
     if stdin {
         spec.container.options.tty = input == Some(true);
     }
+    spec.timeout = spec.timeout.min(caller.grant.max_lifetime.unwrap_or(spec.timeout));
+    let mut alone = ProjectSpec { name: project.clone(), services: vec![], tasks: vec![spec] };
+    grants::apply(&cluster, &caller.grant, &mut alone, cluster.is_preview(&project))?;
+    let spec = alone.tasks.remove(0);
+
     let id = draw(server, &cluster, &spec.name)?;
     let (spec, by) = (Arc::new(spec), caller.name.clone());
     let command = Command::SpawnTask { id, project, spec, by };
@@ -167,8 +172,9 @@ async fn prepare<B: Backend>(
     cluster: &Cluster,
     (project, base): (&ProjectName, TaskSpec),
     request: &SpawnRequest,
-    role: &Role,
+    caller: &Caller,
 ) -> Result<(TaskSpec, Vec<Warning>), ApiError> {
+    let role = &caller.role;
     let inline = AdHocTask {
         project,
         name: &base.name,
@@ -190,7 +196,7 @@ async fn prepare<B: Backend>(
     let task = inline.over(base.clone(), &parsed);
     let mut alone = ProjectSpec { name: project.clone(), services: vec![], tasks: vec![task] };
     level::apply_defaults(&mut alone, cluster.level);
-    check_registries(cluster, role, &alone)?;
+    check_registries(cluster, caller, &alone)?;
     if let Some((_, reason)) = pushed_images::pin(cluster, &server.down(), role, &mut alone)?.pop() {
         return Err(ApiError::new(Code::NoImage, "the task's image can't be had")
             .because(reason)

@@ -1,6 +1,7 @@
 //! Tokens are made, listed and revoked; who asks is told who they are.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use mill_api::names::closest;
@@ -10,7 +11,8 @@ use mill_api::trust::{Fingerprint, Trust};
 use mill_api::{ApiError, Code, Token};
 use mill_fsm::level::JOIN_USES;
 use mill_fsm::{Cluster, Command, CommandOutput, NewToken};
-use mill_model::limits::{DURATION_MAX, TOKEN_PROJECTS_MAX};
+use mill_model::grant::Grant;
+use mill_model::limits::{DURATION_MAX, GRANT_ENTRIES_MAX, TOKEN_PROJECTS_MAX};
 use mill_model::{Role, RoleName, Timestamp, TokenId, TokenName};
 
 use crate::backend::Backend;
@@ -65,6 +67,7 @@ pub(super) fn info<B: Backend>(server: &Server<B>, token: &mill_fsm::Token) -> T
         expires_at: token.expires_at,
         expired: token.is_expired(server.now()),
         uses_left: token.uses_left,
+        grant: (!token.grant.is_unlimited()).then(|| Grant::clone(&token.grant)),
         last_used: server.guard.last_used(token.id),
     }
 }
@@ -80,6 +83,8 @@ async fn create<B: Backend>(
             .because(format!("a token can be scoped to at most {TOKEN_PROJECTS_MAX}"))
             .hint("a deployer without projects has all of them"));
     }
+    let grant = Arc::new(request.grant.unwrap_or_default());
+    check_grant(&grant, &role)?;
     let is_join = role == Role::Join;
     check_uses(request.uses, is_join, cluster.level)?;
     let life = request.expires_in_ms.map(Duration::from_millis);
@@ -99,7 +104,7 @@ async fn create<B: Backend>(
     let kind = if is_join { TokenKind::Join } else { TokenKind::Api };
     let token = Token::new(kind, secret, Fingerprint::of(&ca));
     let (hash, uses, by) = (token.secret_hash(), request.uses, caller.name.clone());
-    let new = NewToken { name, role, hash, expires_at, uses, by };
+    let new = NewToken { name, role, grant, hash, expires_at, uses, by };
     let is_there = |cluster: &Cluster, _: &CommandOutput| cluster.tokens.contains_key(&hash);
     let (cluster, _) = server.write(&caller, Command::CreateToken(new), is_there).await?;
     let made = cluster.tokens.get(&hash).ok_or_else(|| {
@@ -127,6 +132,27 @@ fn no_such_role(request: &CreateToken) -> ApiError {
             }
         })
         .hint("leave the projects away, or make it a deployer's")
+}
+
+fn check_grant(grant: &Grant, role: &Role) -> Result<(), ApiError> {
+    let lengths = [
+        grant.hosts.iter().flatten().count(),
+        grant.images.iter().flatten().count(),
+        grant.shared_secrets.iter().flatten().count(),
+        grant.node_labels.len(),
+    ];
+    let reason = if !grant.is_unlimited() && role.only().is_none() {
+        "only a project-scoped deployer token can have limits".to_owned()
+    } else if lengths.iter().any(|length| *length > GRANT_ENTRIES_MAX) {
+        format!("each list has at most {GRANT_ENTRIES_MAX} entries")
+    } else if grant.max_lifetime.is_some_and(|time| time < Duration::from_secs(1) || time > DURATION_MAX) {
+        format!("the lifetime of a preview is from 1s to {}", humantime::format_duration(DURATION_MAX))
+    } else {
+        return Ok(());
+    };
+    Err(ApiError::new(Code::BadRequest, "the token can't have these limits")
+        .because(reason)
+        .hint("see `mill token create --help`"))
 }
 
 /// Only join tokens have a number of uses, and it isn't zero.

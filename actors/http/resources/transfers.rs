@@ -7,7 +7,7 @@ use mill_control::leader::transfers::{VolumeGroup, choose_node, group_of, new_tr
 use mill_fsm::transfer::{self as stored, TransferKind as Kind, TransferStep};
 use mill_fsm::{Cluster, DataCommand, DataRefusal, Rejected};
 use mill_model::backup::{SavedVolume, Snapshot};
-use mill_model::limits::{SCRATCH_BYTES_MIN, TRANSFERS_MAX};
+use mill_model::limits::{BUDGETED_VOLUME, SCRATCH_BYTES_MIN, TRANSFERS_MAX};
 use mill_model::{Bytes, NodeId, Role, VolumeId};
 use mill_views::standbys::failover_hint;
 use tokio::time::timeout;
@@ -120,6 +120,10 @@ async fn begin<B: Backend>(call: Call<B>, id: VolumeId, request: TransferRequest
         (_, None) => ([(id.name.clone(), size_of(&cluster, &id).flatten())].into(), Kind::Import),
     };
     volumes.entry(id.name.clone()).and_modify(|size| *size = request.size.or(*size));
+    if caller.grant.storage.is_some() && matches!(request.kind, TransferKind::Import | TransferKind::Restore)
+    {
+        add_sizes(&mut volumes, &set);
+    }
     if let Some(active) = cluster.transfer_of(&id).filter(|_| request.kind != TransferKind::Verify) {
         // A client that was interrupted follows it again.
         let is_same =
@@ -151,6 +155,15 @@ fn companions(cluster: &Cluster, restored: &VolumeId, backups: &[Snapshot]) -> V
         Some((saved.id.name.clone(), size))
     };
     backups.iter().filter_map(Snapshot::volume).filter_map(with_size).collect()
+}
+
+/// Gives a size to each volume that has none, for a token with a storage budget. Restored data gets room to double.
+fn add_sizes(volumes: &mut VolumeGroup, backups: &[Snapshot]) {
+    let largest = backups.iter().map(|backup| backup.bytes.0).max().unwrap_or_default();
+    let units = largest.saturating_mul(2).div_ceil(BUDGETED_VOLUME.0).max(1);
+    for size in volumes.values_mut() {
+        size.get_or_insert(Bytes(units.saturating_mul(BUDGETED_VOLUME.0)));
+    }
 }
 
 fn check_quota(cluster: &Cluster, role: &Role) -> Answer<()> {
@@ -261,7 +274,13 @@ fn target<B: Backend>(
             }
         }
         _ => {
-            let veto = |node| pass_over(Some(node) == home || asked.is_some_and(|asked| asked != node));
+            let is_granted =
+                |node| cluster.nodes.get(&node).is_some_and(|it| call.caller.grant.allows_node(&it.labels));
+            let veto = |node| {
+                pass_over(Some(node) == home || asked.is_some_and(|asked| asked != node)).or_else(|| {
+                    (!is_granted(node)).then(|| "lacks a label that the token requires".to_owned())
+                })
+            };
             choose_node(cluster, &down, (&id.project, volumes), veto).map_err(|reasons| {
                 ApiError::new(Code::Unplaceable, format!("`{id}` has no node to go to"))
                     .because(reasons)

@@ -134,7 +134,15 @@ async fn what_is_not_deployed_is_inspected_too_and_shows_nothing_that_is_secret(
     let spec = std::sync::Arc::new(task("job", "job:1"));
     world.apply(Command::SpawnTask { id, project, spec, by: "test".into() }).unwrap();
     let (name, hash) = ("ops".parse().unwrap(), [7; 32]);
-    let new = NewToken { name, role: Role::Admin, hash, expires_at: None, uses: None, by: "test".into() };
+    let new = NewToken {
+        name,
+        role: Role::Admin,
+        grant: Default::default(),
+        hash,
+        expires_at: None,
+        uses: None,
+        by: "test".into(),
+    };
     world.apply(Command::CreateToken(new)).unwrap();
     let room = TestApi::new(world).await;
     let api = room.api();

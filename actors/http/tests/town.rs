@@ -41,7 +41,8 @@ pub(super) fn roles() -> Vec<(&'static str, Role, Token)> {
 
 pub(super) fn make(world: &mut World, name: &str, role: Role, token: &Token, expires_at: Option<Timestamp>) {
     let (name, hash) = (name.parse().unwrap(), token.secret_hash());
-    let new = NewToken { name, role, hash, expires_at, uses: None, by: "test".into() };
+    let new =
+        NewToken { name, role, grant: Default::default(), hash, expires_at, uses: None, by: "test".into() };
     world.apply(Command::CreateToken(new)).unwrap();
 }
 

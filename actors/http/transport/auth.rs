@@ -3,6 +3,7 @@
 
 use std::hint::black_box;
 use std::net::IpAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use http::Method;
@@ -69,6 +70,7 @@ pub(in crate::http) fn root(what: String) -> Caller {
     Caller {
         name: "local".to_owned(),
         role: Role::Admin,
+        grant: Arc::default(),
         token: None,
         expires_at: None,
         origin: Origin::Local,
@@ -98,6 +100,7 @@ fn passed_on(cluster: &Cluster, request: &Parts, now: Timestamp) -> Result<Calle
     Ok(Caller {
         name: token.name.to_string(),
         role: token.role.clone(),
+        grant: Arc::clone(&token.grant),
         token: Some(token.id),
         expires_at: token.expires_at,
         origin: Origin::Remote(address),
@@ -143,6 +146,7 @@ fn identify<B: Backend>(
     Ok(Caller {
         name: token.name.to_string(),
         role: token.role.clone(),
+        grant: Arc::clone(&token.grant),
         token: Some(token.id),
         expires_at: token.expires_at,
         origin: Origin::Remote(address),

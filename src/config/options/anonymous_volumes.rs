@@ -19,7 +19,7 @@ pub(super) fn read(field: &Field<'_>, owner: &str, out: &mut DiagnosticSink) -> 
     let copy = inner.one("copy").is_none_or(|field| values::flag(field, out).is_ok_and(|flag| flag.value));
     let target = path::read_mount(values::text(&field.without_fields(), out)?, out)?;
     // The path identifies the volume, so `/data/` and `/data` must be equal.
-    let volume = AnonymousVolume { path: path::tidy(&target.value), copy };
+    let volume = AnonymousVolume { path: path::tidy(&target.value), copy, size: None };
     Ok((target, volume))
 }
 

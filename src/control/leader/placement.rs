@@ -404,6 +404,7 @@ pub(super) fn views<'a>(cluster: &'a Cluster, down: &DownNodes) -> Vec<NodeView<
         },
         capacity: node.facts.capacity,
         free: node.free(),
+        previews: cluster.previews_on(node.facts.id),
         mounts: &node.facts.offer.mounts,
         free_devices: free_devices(cluster, node),
     });

@@ -124,7 +124,7 @@ impl<'a> VolumeSites<'a> {
         };
         let group =
             spec.volume_groups().into_iter().find(|group| group.iter().any(shares)).unwrap_or_default();
-        let replicas = group.iter().flat_map(|user| (0..user.replicas).map(|_| user.container.resources));
+        let replicas = group.iter().flat_map(|user| (0..user.replicas).map(|_| user.container.reservation()));
         let all = replicas.fold(Resources::default(), Resources::plus);
         let others = group.iter().filter(|user| user.name != name).map(|user| {
             let site = self.later_site(&spec.name, user.container);

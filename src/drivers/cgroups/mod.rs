@@ -244,6 +244,15 @@ impl Cgroups {
             true => ("cpu.cfs_quota_us", quota.to_string()),
             false => ("cpu.max", format!("{quota} {CPU_PERIOD_US}")),
         };
+        self.write_cpu_file(name, file, &text)
+    }
+
+    /// Lets any other group preempt this one at once (`cpu.idle` in Linux's `cgroup-v2.rst`).
+    pub(crate) fn set_cpu_idle(&self, name: &str) -> Result<(), CgroupError> {
+        self.write_cpu_file(name, "cpu.idle", "1")
+    }
+
+    fn write_cpu_file(&self, name: &str, file: &str, text: &str) -> Result<(), CgroupError> {
         let path = self.file("cpu", name, file)?;
         // Never created: a group that is gone isn't a directory for a file of ours.
         let file = std::fs::OpenOptions::new().write(true).open(&path);

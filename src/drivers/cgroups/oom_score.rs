@@ -2,7 +2,7 @@
 //!
 //! The kernel kills the process with the most points: its memory, plus `oom_score_adj` thousandths of all memory
 //! (`oom_badness` in Linux's `mm/oom_kill.c`). A container's score takes its reservation off these points, and adds half of all
-//! memory, so that containers go before the node's own programs.
+//! memory, so that containers go before the node's own programs. Only previews have the highest score, so they go first.
 //!
 //! # Why
 //! The kernel compares processes, not containers. Fifty workers of 100 MB would outlive a neighbour of 200 MB. So the memory of a
@@ -31,6 +31,8 @@ pub(crate) struct OomScale {
 }
 
 impl OomScale {
+    pub(crate) const PREVIEW: i64 = WHOLE;
+
     pub(crate) fn of(cgroups: &Cgroups) -> Self {
         let info = rustix::system::sysinfo();
         let machine = info.totalram.saturating_add(info.totalswap).saturating_mul(info.mem_unit.into());
@@ -47,7 +49,7 @@ impl OomScale {
     pub(crate) fn score(self, reserved: Bytes, others: Bytes) -> i64 {
         let share = |size: Bytes| (i128::from(size.0) * i128::from(WHOLE)) / i128::from(self.total.max(1));
         let over = i64::try_from(share(others) - share(reserved)).unwrap_or_default();
-        BASE.saturating_add(over).clamp(self.lowest, WHOLE)
+        BASE.saturating_add(over).clamp(self.lowest, Self::PREVIEW - 1)
     }
 
     /// Returns true if a container's use has changed by enough to score it again.
@@ -60,6 +62,11 @@ impl OomScale {
         let (files, file) = (Files::of(cgroups), |file| cgroups.file("memory", name, file));
         let listed = read(&file("cgroup.procs")?)?;
         let processes = || listed.lines().map(|pid| Path::new("/proc").join(pid));
+        let mut scores = processes().filter_map(|process| read(&process.join("oom_score_adj")).ok());
+        if scores.all(|score| score.trim().parse() == Ok(Self::PREVIEW)) {
+            return Ok(());
+        }
+
         // The page cache is given back before anything is killed.
         let stat = file("memory.stat")?;
         let used = key(&stat, files.anonymous)?.saturating_add(key(&stat, files.shared).unwrap_or_default());

@@ -24,7 +24,15 @@ impl Cluster {
         // A label always: it is none that a person gave.
         if let Ok(name) = TokenName::new(FIRST) {
             let by = FIRST.to_owned();
-            self.put_token(NewToken { name, role: Role::Admin, hash, expires_at: None, uses: None, by });
+            self.put_token(NewToken {
+                name,
+                role: Role::Admin,
+                grant: Default::default(),
+                hash,
+                expires_at: None,
+                uses: None,
+                by,
+            });
         }
     }
 
@@ -47,11 +55,11 @@ impl Cluster {
     }
 
     fn put_token(&mut self, new: NewToken) -> TokenId {
-        let NewToken { name, role, hash, expires_at, uses, by } = new;
+        let NewToken { name, role, grant, hash, expires_at, uses, by } = new;
         let id = self.next_token;
         self.next_token = id.next();
         let (created_at, created_by) = (self.time, by);
-        let token = Token { id, name, role, created_at, created_by, expires_at, uses_left: uses };
+        let token = Token { id, name, role, grant, created_at, created_by, expires_at, uses_left: uses };
         self.tokens.insert(hash, token);
         id
     }
@@ -152,7 +160,15 @@ mod tests {
         let mut hash = [0; 32];
         hash.iter_mut().zip(name.bytes()).for_each(|(byte, letter)| *byte = letter);
         let (name, expires_at) = (name.parse().unwrap(), expires_at.map(Timestamp));
-        Command::CreateToken(NewToken { name, role, hash, expires_at, uses: None, by: "init".to_owned() })
+        Command::CreateToken(NewToken {
+            name,
+            role,
+            grant: Default::default(),
+            hash,
+            expires_at,
+            uses: None,
+            by: "init".to_owned(),
+        })
     }
 
     fn revoke(id: u64) -> Command {

@@ -33,7 +33,7 @@ impl Cluster {
                 return Err(Rejected::NoSuchTask(new.id));
             }
             let node = self.nodes.get(&new.node).ok_or(Rejected::NoSuchNode(new.node))?;
-            let wanted = runnable.container().resources;
+            let wanted = runnable.container().reservation();
             let sum = reserved.entry(new.node).or_default();
             let devices = self.choose_devices(node, &runnable.container().options.cdi_devices);
             let Some(devices) = devices.filter(|_| node.free().minus(*sum).holds(&wanted)) else {

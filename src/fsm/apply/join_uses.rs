@@ -66,6 +66,7 @@ mod tests {
         let new = NewToken {
             name: "join".parse().unwrap(),
             role: Role::Join,
+            grant: Default::default(),
             hash: [9; 32],
             expires_at: None,
             uses: Some(uses),

@@ -33,7 +33,7 @@ use std::collections::BTreeSet;
 use mill_model::limits;
 
 use self::nodes::InitialCluster;
-use crate::access::RegistryLogin;
+use crate::access::{Author, RegistryLogin};
 use crate::cluster::Cluster;
 use crate::command::{ApplyResult, Command, CommandOutput, Entry};
 use crate::event::{Event, EventKind};
@@ -59,7 +59,9 @@ impl Cluster {
         if let Some(told) = self.repeated(once.as_ref()) {
             return Ok(told);
         }
+        let quota = self.quota_for(author.as_ref(), &command);
         let result = next.run(command, &mut touched).and_then(|done| {
+            quota.check(self, &next)?;
             if let Some(author) = author {
                 next.audit(author, &done);
             }
@@ -79,8 +81,12 @@ impl Cluster {
     ///
     /// # Errors
     /// The command would be refused.
-    pub fn dry_run(&self, command: Command) -> ApplyResult {
-        self.clone().run(command, &mut ChangedState::default())
+    pub fn dry_run(&self, author: &Author, command: Command) -> ApplyResult {
+        let quota = self.quota_for(Some(author), &command);
+        let mut next = self.clone();
+        let output = next.run(command, &mut ChangedState::default())?;
+        quota.check(self, &next)?;
+        Ok(output)
     }
 
     #[expect(clippy::too_many_lines, reason = "a table, in which each command stands once")]

@@ -133,7 +133,7 @@ impl Cluster {
         }
     }
 
-    fn secrets_bytes(&self) -> usize {
+    pub(crate) fn secrets_bytes(&self) -> usize {
         let versions = self.secrets.values().flat_map(|secret| secret.versions.values());
         versions.map(|version| version.sealed.len()).sum()
     }

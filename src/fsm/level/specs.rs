@@ -8,9 +8,9 @@ use mill_model::{ContainerSpec, ProjectSpec, ServiceSpec, TaskSpec};
 
 use super::{
     ACCESS_RULES, APPLICATIONS, BACKUP_SETS, CONTAINER_NETWORK, DISK_LIMITS, DOCKER_LIFECYCLE,
-    DOCKER_OPTIONS, HEALTH_ANSWERS, MONITORED_UPDATES, MOUNT_ACCESS, NEW_PRIVILEGES, PROXIES, REMOTE_VOLUMES,
-    REPLICA_DATA, ROUTES, SERVICE_ADDRESSES, SHARED_VOLUMES, SHM_SIZES, STANDBYS, TASK_INPUT, TRANSFERS,
-    TRIALS, VOLUMES, highest,
+    DOCKER_OPTIONS, GRANTS, HEALTH_ANSWERS, MONITORED_UPDATES, MOUNT_ACCESS, NEW_PRIVILEGES,
+    PREVIEW_PRIORITY, PROXIES, REMOTE_VOLUMES, REPLICA_DATA, ROUTES, SERVICE_ADDRESSES, SHARED_VOLUMES,
+    SHM_SIZES, STANDBYS, TASK_INPUT, TRANSFERS, TRIALS, VOLUMES, highest,
 };
 use crate::wire::options::further;
 
@@ -19,6 +19,8 @@ pub(super) fn project_level(project: &ProjectSpec) -> u32 {
     let any_service = |needs: fn(&ServiceSpec) -> bool| project.services.iter().any(needs);
     highest([
         (MONITORED_UPDATES, any_service(|spec| spec.update.monitor.is_some())),
+        (PREVIEW_PRIORITY, any_container(|spec| spec.options.preview)),
+        (GRANTS, any_container(has_sized_anonymous_volume)),
         (REPLICA_DATA, any_container(ContainerSpec::has_anonymous_volumes)),
         (MOUNT_ACCESS, any_container(has_mount_access)),
         (CONTAINER_NETWORK, any_container(has_network_options)),
@@ -49,6 +51,8 @@ pub(super) fn project_level(project: &ProjectSpec) -> u32 {
 
 pub(super) fn task_level(task: &TaskSpec) -> u32 {
     highest([
+        (PREVIEW_PRIORITY, task.container.options.preview),
+        (GRANTS, has_sized_anonymous_volume(&task.container)),
         (REPLICA_DATA, task.container.has_anonymous_volumes()),
         (MOUNT_ACCESS, has_mount_access(&task.container)),
         (CONTAINER_NETWORK, has_network_options(&task.container)),
@@ -63,6 +67,10 @@ pub(super) fn task_level(task: &TaskSpec) -> u32 {
         (DOCKER_OPTIONS, has_docker_options(&task.container)),
         (TASK_INPUT, task.container.options.stdin),
     ])
+}
+
+fn has_sized_anonymous_volume(container: &ContainerSpec) -> bool {
+    container.options.anonymous_volumes.iter().any(|volume| volume.size.is_some())
 }
 
 fn has_mount_access(container: &ContainerSpec) -> bool {

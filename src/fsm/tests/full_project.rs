@@ -202,6 +202,7 @@ fn options() -> ContainerOptions {
         lifecycle: mill_model::spec::Lifecycle::Strict,
         max_restarts: None,
         generation: 0,
+        preview: false,
         tmpfs: [].into(),
         host_pid: false,
         host_ipc: false,
@@ -227,7 +228,7 @@ fn options() -> ContainerOptions {
         privileged: true,
         metadata: true,
         keep_writes: true,
-        anonymous_volumes: vec![AnonymousVolume { path: "/cache".to_owned(), copy: true }],
+        anonymous_volumes: vec![AnonymousVolume { path: "/cache".to_owned(), copy: true, size: None }],
         files: vec![ConfigFile {
             path: "/etc/app".to_owned(),
             from: Some("conf".to_owned()),

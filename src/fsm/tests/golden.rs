@@ -235,7 +235,15 @@ fn kills_a_task(author: &mut Author) {
 /// A token is created and revoked.
 fn revokes_a_token(author: &mut Author) {
     let (name, by, hash) = ("brief".parse().unwrap(), "ann".to_owned(), [9; 32]);
-    let new = NewToken { name, role: Role::Viewer, hash, expires_at: None, uses: None, by };
+    let new = NewToken {
+        name,
+        role: Role::Viewer,
+        grant: Default::default(),
+        hash,
+        expires_at: None,
+        uses: None,
+        by,
+    };
     author.writes(4, Command::CreateToken(new));
     let token = author.cluster.tokens[&hash].id;
     author.writes(4, Command::RevokeToken { token, even_last_admin: false });

@@ -3,9 +3,9 @@
 use mill_model::{Projects, Role, TokenId};
 use mill_protos::v1 as pb;
 
-use super::Wire;
 use super::once::done_once;
 use super::read::{Malformed, each, required, text, texts, time};
+use super::{Wire, grant};
 use crate::access::{AuditRecord, Author, RegistryLogin, RetiringCa, Token};
 use crate::cluster::Cluster;
 use crate::command::NewToken;
@@ -20,6 +20,7 @@ pub(super) fn wire(cluster: &Cluster) -> pb::Access {
         created_by: token.created_by.clone(),
         expires_at_ms: token.expires_at.map(|end| end.0),
         uses_left: token.uses_left,
+        grant: grant::to_message(&token.grant),
     };
     let registry = |(host, login): (&mill_model::RegistryHost, &RegistryLogin)| pb::RegistryLogin {
         host: host.to_string(),
@@ -63,6 +64,7 @@ fn token(message: pb::Token) -> Result<([u8; 32], Token), Malformed> {
         created_by: message.created_by,
         expires_at: message.expires_at_ms.map(time),
         uses_left: message.uses_left,
+        grant: grant::read(message.grant)?.into(),
     };
     Ok((hash(&message.hash)?, token))
 }
@@ -176,6 +178,7 @@ impl Wire for NewToken {
             expires_at_ms: self.expires_at.map(|end| end.0),
             by: self.by.clone(),
             uses: self.uses,
+            grant: grant::to_message(&self.grant),
         }
     }
 }
@@ -188,5 +191,6 @@ pub(super) fn new_token(message: pb::CreateToken) -> Result<NewToken, Malformed>
         expires_at: message.expires_at_ms.map(time),
         by: message.by,
         uses: message.uses,
+        grant: grant::read(message.grant)?.into(),
     })
 }

@@ -109,7 +109,7 @@ pub(super) fn alloc(
         node: NodeId(message.node),
         deploy: mill_model::DeployId(message.deploy),
         placed_at: time(message.placed_at_ms),
-        resources: runnable.container().resources,
+        resources: runnable.container().reservation(),
         devices: message.devices,
         address: message.address.map(|address| text(&address, "alloc address")).transpose()?,
         network_of: message.network_of.map(|id| text(&id, "alloc id")).transpose()?,

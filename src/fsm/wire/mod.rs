@@ -9,6 +9,7 @@ mod cloud;
 mod command;
 mod deploy;
 mod event;
+mod grant;
 pub(crate) mod hash;
 mod image;
 mod keys;

@@ -38,7 +38,11 @@ pub(crate) fn further(options: &ContainerOptions) -> Option<pb::FurtherOptions> 
         pb::NodeMount { source, path, read_only, access, volume: volume.map(|name| name.to_string()) }
     };
     let device = |DeviceRequest { kind, count }| pb::DeviceRequest { kind, count };
-    let anonymous = |AnonymousVolume { path, copy }| pb::AnonymousVolume { path, copy };
+    let anonymous = |AnonymousVolume { path, copy, size }| pb::AnonymousVolume {
+        path,
+        copy,
+        size_bytes: size.map(|size| size.0),
+    };
     let hook = |Hook { command, user, workdir, env }| pb::Hook { command, user, workdir, env: values(&env) };
     let message = pb::FurtherOptions {
         hostname: options.hostname.clone(),
@@ -61,6 +65,7 @@ pub(crate) fn further(options: &ContainerOptions) -> Option<pb::FurtherOptions> 
         docker_lifecycle: options.lifecycle == Lifecycle::Docker,
         max_restarts: options.max_restarts,
         generation: options.generation,
+        preview: options.preview,
         tmpfs: values(&options.tmpfs),
         host_pid: options.host_pid,
         host_ipc: options.host_ipc,
@@ -93,7 +98,11 @@ pub(super) fn with_further(message: pb::FurtherOptions) -> Result<ContainerOptio
         let volume = volume.map(|name| text(&name, "volume")).transpose()?;
         Ok(NodeMount { source, path, read_only, access, volume })
     };
-    let anonymous = |pb::AnonymousVolume { path, copy }| AnonymousVolume { path, copy };
+    let anonymous = |pb::AnonymousVolume { path, copy, size_bytes }| AnonymousVolume {
+        path,
+        copy,
+        size: size_bytes.map(mill_model::Bytes),
+    };
     let device = |pb::DeviceRequest { kind, count }| DeviceRequest { kind, count };
     let hook = |pb::Hook { command, user, workdir, env }| Hook { command, user, workdir, env: values(env) };
     Ok(ContainerOptions {
@@ -117,6 +126,7 @@ pub(super) fn with_further(message: pb::FurtherOptions) -> Result<ContainerOptio
         lifecycle: if message.docker_lifecycle { Lifecycle::Docker } else { Lifecycle::Strict },
         max_restarts: message.max_restarts,
         generation: message.generation,
+        preview: message.preview,
         tmpfs: values(message.tmpfs),
         host_pid: message.host_pid,
         host_ipc: message.host_ipc,

@@ -177,6 +177,11 @@ impl ContainerSpec {
         self.options.mounts.iter().filter(|mount| !mount.read_only)
     }
 
+    /// Returns the resources that it takes from its node's capacity. A preview takes none, so it never blocks a placement.
+    pub fn reservation(&self) -> Resources {
+        if self.options.preview { Resources::default() } else { self.resources }
+    }
+
     /// The resources that it can't exceed.
     pub fn ceilings(&self) -> Ceilings {
         self.ceilings.unwrap_or(self.resources.into())

@@ -31,8 +31,8 @@ pub use self::volumes::{AnonymousVolume, BackupPolicy, StandbyPolicy, VolumeKind
 use crate::image::ImageRef;
 use crate::isolation::Callers;
 use crate::names::{NodeName, ProjectName, WorkloadName};
-use crate::route::PublishedPort;
 pub use crate::route::Route;
+use crate::route::{ANY_HOST, PublishedPort};
 use crate::secret::Pin;
 use crate::template::{Part, ServiceRef};
 use crate::time::human;
@@ -289,6 +289,12 @@ impl ServiceSpec {
     /// Returns true if an update stops a replica before it starts the successor.
     pub fn stops_first(&self) -> bool {
         self.update.order == UpdateOrder::StopFirst || self.container.has_anonymous_volumes()
+    }
+
+    /// Returns true if it gets the requests for hosts that have no route.
+    pub fn takes_other_hosts(&self) -> bool {
+        let mut ports = self.listen.iter().flat_map(PublishedPort::ports);
+        self.routes.iter().any(|route| route.host == ANY_HOST) || ports.any(|(port, _)| port.is_web())
     }
 
     /// A service of one replica of `image`, everything else by default.

@@ -90,6 +90,9 @@ pub struct ContainerOptions {
     /// Number of deploys that were asked to recreate its containers. Only a deploy sets this, never a config.
     #[serde(default, skip_serializing_if = "super::is_default")]
     pub generation: u32,
+    /// True if it belongs to a preview, and yields to other containers. Only a deploy sets this, never a config.
+    #[serde(default, skip_serializing_if = "super::is_default")]
+    pub preview: bool,
     /// File systems in memory: their mount options, by their paths in the container.
     #[serde(default, skip_serializing_if = "super::is_default")]
     pub tmpfs: BTreeMap<String, String>,

@@ -46,6 +46,9 @@ pub struct AnonymousVolume {
     pub path: String,
     /// True if the empty volume gets the image's files at its path.
     pub copy: bool,
+    /// The size of a new volume. Only a deploy sets this, for a token with a storage budget.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub size: Option<Bytes>,
 }
 
 /// Kinds of volumes.

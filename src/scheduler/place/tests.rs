@@ -39,6 +39,7 @@ fn views(machines: &[Machine]) -> Vec<NodeView<'_>> {
         unready: machine.unready,
         capacity: machine.capacity,
         free: machine.capacity,
+        previews: 0,
         free_devices: Default::default(),
         mounts: Default::default(),
     });
@@ -68,6 +69,7 @@ fn replicas_of_a_service_spread_first_and_load_second() {
         ties: None,
         devices: Default::default(),
         has_host_ports: false,
+        is_preview: false,
         mounts: Default::default(),
     };
     let machines = [machine("a", &[]), machine("b", &[])];
@@ -97,6 +99,7 @@ fn single_replicas_of_many_services_fill_all_nodes_alike() {
         ties: None,
         devices: Default::default(),
         has_host_ports: false,
+        is_preview: false,
         mounts: Default::default(),
     };
     let placed: Vec<u64> = (0..12).flat_map(|_| place(&mut nodes, request, &[], 1)).collect();
@@ -121,6 +124,7 @@ fn replicas_spread_over_zones_before_they_spread_over_their_nodes() {
             ties: None,
             devices: Default::default(),
             has_host_ports: false,
+            is_preview: false,
             mounts: Default::default(),
         };
         place_all(&machines, request, 6)
@@ -146,6 +150,7 @@ fn what_is_in_a_zone_counts_though_its_node_takes_no_more() {
         ties: None,
         devices: Default::default(),
         has_host_ports: false,
+        is_preview: false,
         mounts: Default::default(),
     };
     assert_eq!(place(&mut views(&machines), request, &[1, 99], 3), [3, 2, 3]);
@@ -171,6 +176,7 @@ fn a_refusal_names_every_node_with_its_reason() {
         ties: None,
         devices: Default::default(),
         has_host_ports: false,
+        is_preview: false,
         mounts: Default::default(),
     };
     let mut sites = CandidateNodes::new(&nodes, request, []);
@@ -196,6 +202,7 @@ fn a_refusal_names_every_node_with_its_reason() {
         ties: None,
         devices: Default::default(),
         has_host_ports: false,
+        is_preview: false,
         mounts: Default::default(),
     };
     let refusal = CandidateNodes::new(&nodes[..1], large, []).place(&mut nodes[..1]).unwrap_err();
@@ -284,7 +291,7 @@ proptest! {
         place in places(),
         replicas in 0..40_usize,
     ) {
-        let request = Request { resources: resources(100, 64), place: &place, volume: None, ties: None, devices: Default::default(), mounts: Default::default(), has_host_ports: false };
+        let request = Request { resources: resources(100, 64), place: &place, volume: None, ties: None, devices: Default::default(), mounts: Default::default(), has_host_ports: false, is_preview: false };
         let mut nodes = views(&machines);
         let mut sites = CandidateNodes::new(&nodes, request, []);
         for _ in 0..replicas {
@@ -307,7 +314,7 @@ proptest! {
         place in places(),
         replicas in 0..40_usize,
     ) {
-        let request = Request { resources: resources(100, 64), place: &place, volume: None, ties: None, devices: Default::default(), mounts: Default::default(), has_host_ports: false };
+        let request = Request { resources: resources(100, 64), place: &place, volume: None, ties: None, devices: Default::default(), mounts: Default::default(), has_host_ports: false, is_preview: false };
         let mut nodes = views(&machines);
         let placed = self::place(&mut nodes, request, &[], replicas);
         let counts = counted(&nodes, &request, &placed);
@@ -329,7 +336,7 @@ proptest! {
         place in places(),
         there in proptest::collection::vec(1..12_u64, 0..20),
     ) {
-        let request = Request { resources: resources(100, 64), place: &place, volume: None, ties: None, devices: Default::default(), mounts: Default::default(), has_host_ports: false };
+        let request = Request { resources: resources(100, 64), place: &place, volume: None, ties: None, devices: Default::default(), mounts: Default::default(), has_host_ports: false, is_preview: false };
         let mut nodes = views(&machines);
         let there: Vec<u64> = there.into_iter().filter(|id| *id <= nodes.len() as u64).collect();
         let open: Vec<_> = nodes.iter().filter(|node| may_have(node, &request)).cloned().collect();

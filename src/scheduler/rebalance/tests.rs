@@ -45,6 +45,7 @@ impl TestCluster {
             unready: None,
             capacity: resources(1000),
             free: resources(1000).minus(reserved(at)),
+            previews: 0,
             free_devices: Default::default(),
             mounts: Default::default(),
         };
@@ -63,6 +64,7 @@ impl TestCluster {
                 ties: None,
                 devices: Default::default(),
                 has_host_ports: false,
+                is_preview: false,
                 mounts: Default::default(),
             };
             let there = nodes.iter().map(id);

@@ -294,7 +294,11 @@ impl World {
         container.options.keep_writes = passes_data_on && dice.percent(50);
         container.options.anonymous_volumes.clear();
         if passes_data_on && dice.percent(40) {
-            container.options.anonymous_volumes.push(AnonymousVolume { path: "/own".to_owned(), copy: true });
+            container.options.anonymous_volumes.push(AnonymousVolume {
+                path: "/own".to_owned(),
+                copy: true,
+                size: None,
+            });
         }
         // A replica alone may have data that outlives it.
         if service.replicas == 1

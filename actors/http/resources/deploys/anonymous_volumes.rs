@@ -40,11 +40,11 @@ pub(super) async fn add_from_images<B: Backend>(
         match (image, deployed) {
             (Ok(image), _) => {
                 let paths = image.unmounted_volumes(&service.container).into_iter();
-                service
-                    .container
-                    .options
-                    .anonymous_volumes
-                    .extend(paths.map(|path| AnonymousVolume { path, copy: true }));
+                service.container.options.anonymous_volumes.extend(paths.map(|path| AnonymousVolume {
+                    path,
+                    copy: true,
+                    size: None,
+                }));
             }
             // A registry that is down must not stop a deploy that doesn't change the image.
             (Err(_), Some(deployed)) => carry_over(&deployed.container, &mut service.container),

@@ -16,7 +16,7 @@ use mill_views::deploys as views;
 use mill_views::plan::Notes;
 
 use super::sent_secrets::NewSecrets;
-use super::{origin, privileges};
+use super::{origin, preview_hosts, privileges};
 use crate::backend::Backend;
 use crate::http::caller::Caller;
 use crate::http::lookup;
@@ -74,7 +74,8 @@ impl DeployIntent {
             .check_revision(project, self.preconditions.revision)
             .map_err(|changed| rejected_write(&changed))?;
         privileges::check(cluster, &caller.role, target)?;
-        routes::check(cluster, &caller.role, target, server.backend.seal())?;
+        preview_hosts::check(cluster, caller, target, self.origin.as_ref())?;
+        routes::check(cluster, caller, target, server.backend.seal())?;
         let mut scope = cluster.projects_in_scope(&caller.role);
         // An empty list would be written to the log as no scope at all.
         scope.iter_mut().for_each(|projects| _ = projects.insert(project.clone()));
@@ -116,6 +117,7 @@ impl DeployIntent {
     fn dry_run<B: Backend>(
         &self,
         server: &Server<B>,
+        caller: &Caller,
         cluster: &Cluster,
         change: &ProjectChange,
     ) -> Result<(), ApiError> {
@@ -123,7 +125,9 @@ impl DeployIntent {
         if needs > cluster.level {
             return Err(not_proposed(ProposeError::Level { needs, level: cluster.level }));
         }
-        cluster.dry_run(self.command(server, change)?).map_err(|rejected| rejected_write(&rejected))?;
+        cluster
+            .dry_run(&caller.author(), self.command(server, change)?)
+            .map_err(|rejected| rejected_write(&rejected))?;
         Ok(())
     }
 }
@@ -139,7 +143,7 @@ pub(super) fn check<B: Backend>(
     if current(&cluster, &change).is_some() {
         return Ok(());
     }
-    wanted.dry_run(server, &cluster, &change)
+    wanted.dry_run(server, caller, &cluster, &change)
 }
 
 /// Begins a deploy, unless there would be nothing to do.
@@ -162,7 +166,7 @@ pub(in crate::http) async fn begin<B: Backend>(
         server.begin(&wanted.secrets.named_in(&caller), || wanted.command(server, &change)).await?
     } else {
         // Nodes of earlier versions need an entry for each part.
-        wanted.dry_run(server, &before, &change)?;
+        wanted.dry_run(server, &caller, &before, &change)?;
         wanted.secrets.store(server, &caller, Arc::make_mut(&mut change.deploy.target), &change.kept).await?;
         let begun = server.begin(&caller, || Ok(Command::BeginDeploy(change.deploy.clone()))).await?;
         origin::record(server, &caller, project, change.origin).await;

@@ -14,8 +14,8 @@ use mill_fsm::{Cluster, Command, DeployKind, DeployRecord, Outcome, Project};
 use mill_model::limits::REPLICAS_MAX;
 use mill_model::{ContainerSpec, DeployId, ProjectName, ProjectSpec, RunAction, Workload, WorkloadName};
 
-use super::anonymous_volumes;
 use super::apply::{DeployIntent, about_services, begin};
+use super::{anonymous_volumes, grants};
 use crate::backend::Backend;
 use crate::http::caller::Caller;
 use crate::http::lookup;
@@ -60,7 +60,9 @@ async fn rollback<B: Backend>(
         None => last_good(&cluster, project)?,
     };
     let kind = DeployKind::Rollback { to: past.deploy };
-    let target = Arc::new(anonymous_volumes::for_rollback(project, &past.target));
+    let mut target = anonymous_volumes::for_rollback(project, &past.target);
+    grants::apply(&cluster, &caller.grant, &mut target, cluster.is_preview(&name))?;
+    let target = Arc::new(target);
     let warnings = about_services(mill_views::data_risks::of(&cluster, &target)).collect();
     let wanted =
         DeployIntent { preconditions: preconditions.unwrap_or_default(), ..DeployIntent::new(kind, target) };

@@ -13,11 +13,13 @@ use mill_api::{ApiError, Code};
 use mill_drivers::images::{Images, PullError, is_of_node};
 use mill_fsm::Cluster;
 use mill_model::limits::{BLOB_ATTEMPTS_MAX, IMAGES_RESOLVED_AT_ONCE};
-use mill_model::{ContainerSpec, Digest, Failure, ImageRef, ProjectSpec, Role, Timings, WorkloadName};
+use mill_model::{ContainerSpec, Digest, Failure, ImageRef, ProjectSpec, Timings, WorkloadName};
 use mill_views::plan::Notes;
 use tokio::time::{Instant, timeout_at};
 
+use super::grants;
 use crate::backend::Backend;
+use crate::http::caller::Caller;
 
 /// An image that can't be resolved.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -31,10 +33,11 @@ pub(in crate::http) struct UnresolvedImage {
 /// send requests to any of its programs, which may trust it. A registry there that the cluster uses already is no secret.
 pub(in crate::http) fn check_registries(
     cluster: &Cluster,
-    role: &Role,
+    caller: &Caller,
     spec: &ProjectSpec,
 ) -> Result<(), ApiError> {
-    if role.only().is_none() {
+    grants::check_images(cluster, caller, spec)?;
+    if caller.role.only().is_none() {
         return Ok(());
     }
     let is_used = |registry: &str| {

@@ -2,9 +2,10 @@
 
 use mill_api::deploys::DeployRequest;
 use mill_api::{ApiError, Code};
-use mill_fsm::level::{LINK_TARGETS, ORIGINS, OWNERSHIP, PREVIEWS};
+use mill_fsm::level::{GRANTS, LINK_TARGETS, ORIGINS, OWNERSHIP, PREVIEWS};
 use mill_fsm::{Cluster, Command};
 use mill_model::compose::{Preview, ProjectOrigin};
+use mill_model::grant::Grant;
 use mill_model::limits::DURATION_MAX;
 use mill_model::{ProjectName, ProjectSpec, Timestamp};
 
@@ -60,8 +61,9 @@ pub(super) fn check_preview(
 }
 
 /// Starts a preview's lifetime again.
-fn renew(preview: &mut Preview, before: Option<&Preview>, now: Timestamp) {
-    preview.lifetime = preview.lifetime.or(before.and_then(|before| before.lifetime));
+fn renew(preview: &mut Preview, before: Option<&Preview>, grant: &Grant, now: Timestamp) {
+    let asked = preview.lifetime.or(before.and_then(|before| before.lifetime));
+    preview.lifetime = asked.into_iter().chain(grant.max_lifetime).min();
     preview.expires_at = preview.lifetime.map(|lifetime| now.after(lifetime));
     if let Some(before) = before {
         preview.kept_volumes.clone_from(&before.kept_volumes);
@@ -71,6 +73,7 @@ fn renew(preview: &mut Preview, before: Option<&Preview>, now: Timestamp) {
 /// Returns the origin of a request, with the fields that the cluster sets.
 pub(super) fn of<B: Backend>(
     server: &Server<B>,
+    grant: &Grant,
     target: &ProjectSpec,
     request: &DeployRequest,
 ) -> Option<ProjectOrigin> {
@@ -82,11 +85,19 @@ pub(super) fn of<B: Backend>(
         target.workloads().map(|(name, container, _)| (name, pulled(name).unwrap_or(&container.image)));
     origin.images = images.map(|(name, image)| (name.clone(), image.clone())).collect();
     if let Some(preview) = &mut origin.preview {
-        renew(preview, cluster.origins.get(project).and_then(|old| old.preview.as_ref()), server.now());
+        renew(
+            preview,
+            cluster.origins.get(project).and_then(|old| old.preview.as_ref()),
+            grant,
+            server.now(),
+        );
     }
     if cluster.level < OWNERSHIP {
         origin.own_volumes = None;
         origin.application = None;
+    }
+    if cluster.level < GRANTS {
+        origin.reserved_hosts.clear();
     }
     if cluster.level < LINK_TARGETS {
         origin.link_targets = None;

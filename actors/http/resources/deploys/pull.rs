@@ -27,7 +27,7 @@ async fn pull<B: Backend>(
     }
     let tasks = images.into_iter().map(|(name, image)| TaskSpec::new(name, image)).collect();
     let mut spec = ProjectSpec { name: project.clone(), services: vec![], tasks };
-    check_registries(&server.cluster(), &caller.role, &spec)?;
+    check_registries(&server.cluster(), &caller, &spec)?;
     // Without the cluster's state, a registry that is down is an error, and no reason to keep the deployed image.
     let pinned = pin(&server.backend, &server.timings, &Cluster::default(), &mut spec).await;
     pinned.map_err(|unresolved| cannot_pull(&unresolved))?;

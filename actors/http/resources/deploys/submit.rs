@@ -20,7 +20,7 @@ use super::images::{UnresolvedImage, check_registries, containers_mut, pin};
 use super::mount_access::{MountPolicy, deployed_specs};
 use super::sent_secrets::NewSecrets;
 use super::{
-    abstract_sockets, anonymous_volumes, image_settings, mounts, origin, privileges, pushed_images,
+    abstract_sockets, anonymous_volumes, grants, image_settings, mounts, origin, privileges, pushed_images,
     volume_sizes,
 };
 use crate::backend::Backend;
@@ -37,7 +37,7 @@ pub(in crate::http) fn serve<B: Backend>(router: &mut Router<B>) {
 async fn plan<B: Backend>(Call { server, caller, .. }: Call<B>, request: DeployRequest) -> Answer<Plan> {
     let PreparedDeploy { target, notes, warnings, secrets } =
         prepare(&server, &caller, &request, Purpose::Plan).await?;
-    let wanted = intent(&server, request, target, secrets);
+    let wanted = intent(&server, &caller, request, target, secrets);
     apply::check(&server, &caller, &wanted)?;
     let plan =
         mill_views::plan::plan(&server.cluster(), &server.down(), &wanted.target, &wanted.kept, &notes);
@@ -54,19 +54,21 @@ async fn deploy<B: Backend>(Call { server, caller, .. }: Call<B>, request: Deplo
     let PreparedDeploy { target, notes, mut warnings, secrets } =
         prepare(&server, &caller, &request, Purpose::Deploy).await?;
     warnings.extend(about_services(notes));
-    let deploy = begin(&server, caller, intent(&server, request, target, secrets)).await?;
+    let wanted = intent(&server, &caller, request, target, secrets);
+    let deploy = begin(&server, caller, wanted).await?;
     Ok(Deploy { warnings, ..deploy })
 }
 
 fn intent<B: Backend>(
     server: &Server<B>,
+    caller: &Caller,
     request: DeployRequest,
     target: ProjectSpec,
     secrets: NewSecrets,
 ) -> DeployIntent {
     DeployIntent {
         kind: DeployKind::Deploy,
-        origin: origin::of(server, &target, &request),
+        origin: origin::of(server, &caller.grant, &target, &request),
         target: Arc::new(target),
         replace: request.replace,
         watch: request.watch,
@@ -122,7 +124,10 @@ async fn prepare<B: Backend>(
     override_images(&mut parsed, request)?;
     level::apply_defaults(&mut parsed.spec, cluster.level);
     let warnings = parsed.warnings.iter().cloned().map(Warning::from).chain(secrets.warnings()).collect();
-    check_registries(&cluster, &caller.role, &parsed.spec)?;
+    if purpose != Purpose::Run {
+        grants::check_lifetime(&caller.grant, request)?;
+    }
+    check_registries(&cluster, caller, &parsed.spec)?;
     let unavailable = pushed_images::pin(&cluster, &server.down(), &caller.role, &mut parsed.spec)?;
     if purpose != Purpose::Plan && !unavailable.is_empty() {
         let complaints = parsed.images_without_digest(&unavailable.into_iter().collect());
@@ -157,6 +162,9 @@ async fn prepare<B: Backend>(
     let added = anonymous_volumes::add_from_images(server, &cluster, &mut parsed).await;
     added.map_err(|unread| bad_config(request, &parsed.images_without_digest(&unread).into()))?;
     let mut target = parsed.spec;
+    let is_preview =
+        request.origin.as_ref().map_or(cluster.is_preview(&target.name), |origin| origin.preview.is_some());
+    grants::apply(&cluster, &caller.grant, &mut target, is_preview)?;
     volume_sizes::check(server, caller, &target, &mut notes).await?;
     let unused = image_settings::unused(server, &cluster, &target).await;
     let conflicts = abstract_sockets::conflicts(server, &cluster, &target).await;

@@ -17,7 +17,8 @@ fn with_layer(image: &str, replicas: u32) -> ServiceSpec {
 
 fn with_volume(image: &str, replicas: u32) -> ServiceSpec {
     let mut spec = with_layer(image, replicas);
-    spec.container.options.anonymous_volumes = vec![AnonymousVolume { path: "/data".to_owned(), copy: true }];
+    spec.container.options.anonymous_volumes =
+        vec![AnonymousVolume { path: "/data".to_owned(), copy: true, size: None }];
     spec
 }
 

@@ -1,12 +1,15 @@
 //! Tests the expiry of previews, and purges.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use mill_fsm::Rejected;
 use mill_fsm::certificate::{FinishedOrder, OrderFailure};
 use mill_fsm::image::NewImage;
 use mill_fsm::purge::ProjectData;
+use mill_model::ProjectSpec;
 use mill_model::compose::{Preview, ProjectOrigin};
+use mill_model::limits::PREVIEWS_PER_NODE_MAX;
 use mill_model::route::Route;
 use mill_model::{Issuer, ProjectName};
 
@@ -140,4 +143,38 @@ fn project_is_purged_only_when_its_containers_have_ended() {
         purge(&mut world).unwrap();
         assert_only_production_is_left(&world);
     }
+}
+
+fn one_service(name: &str, memory: Bytes, replicas: u32, is_preview: bool) -> Arc<ProjectSpec> {
+    let mut web = service("web", "web:1", replicas, &[]);
+    web.container.resources.memory = memory;
+    web.container.options.preview = is_preview;
+    project(name, vec![web], vec![])
+}
+
+#[test]
+fn previews_spread_over_the_nodes_and_leave_all_capacity_to_production() {
+    let mut world = World::new();
+    let whole = world.cluster.nodes[&NodeId(1)].facts.capacity.memory;
+    world.join(2, whole.0 >> 20, &[]);
+    for name in ["shop-pr-1", "shop-pr-2"] {
+        world.begin(&one_service(name, whole, 1, true), DeployKind::Deploy);
+    }
+    world.settle("shop/web");
+    assert_eq!([1, 2].map(|node| world.cluster.previews_on(NodeId(node))), [1, 1]);
+
+    world.begin(&one_service("shop", whole, 2, false), DeployKind::Deploy);
+    world.settle("shop/web");
+    assert_eq!(world.healthy("shop/web").len(), 2);
+}
+
+#[test]
+fn node_runs_a_limited_number_of_previews() {
+    let mut world = World::new();
+    world.begin(
+        &one_service("shop-pr-1", Bytes(8 << 20), PREVIEWS_PER_NODE_MAX + 1, true),
+        DeployKind::Deploy,
+    );
+    world.settle("shop/web");
+    assert_eq!(world.cluster.previews_on(NodeId(1)), PREVIEWS_PER_NODE_MAX);
 }

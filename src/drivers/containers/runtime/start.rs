@@ -128,9 +128,20 @@ impl RuntimeState {
         node_paths.iter().try_for_each(|path| path.confirm(running.pid))?;
         self.connect(launch, mapping.as_ref(), running.pid).await?;
         may.await.map_err(StartError::CalledOff)?;
+        self.lower_preview_priority(launch);
         let start = api::StartRequest { container_id: launch.name.to_string(), exec_id: String::new() };
         self.containerd.call("start a task", self.containerd.tasks().start(start)).await?;
         self.becomes(launch, laid, &command).await.map(|()| running)
+    }
+
+    fn lower_preview_priority(&self, launch: &Launch) {
+        // Before Linux 5.15 the file is missing, and the container has only the lowest weight.
+        if launch.options.preview
+            && let Err(error) = self.cgroups.set_cpu_idle(&launch.name.to_string())
+            && !error.is_not_found()
+        {
+            tracing::warn!(container = %launch.name, %error, "failed to lower the preview's CPU priority");
+        }
     }
 
     /// Maps the container's ports, or connects its own network namespace. Its cgroup is there, and its program doesn't run yet.
@@ -180,7 +191,11 @@ impl RuntimeState {
         let targets = directories.map(|mount| &mount.path).chain(launch.options.tmpfs.keys());
         binds::add_mount_points(&binds, targets).map_err(self.in_memory())?;
         binds.extend(other_binds);
-        let oom_score = OomScale::of(&self.cgroups).score(launch.resources.memory, Bytes(0));
+        let oom_score = if launch.options.preview {
+            OomScale::PREVIEW
+        } else {
+            OomScale::of(&self.cgroups).score(launch.resources.memory, Bytes(0))
+        };
         let found = ResolvedLaunch {
             identity,
             devices,

@@ -16,7 +16,7 @@ pub(super) fn passes_data_on(author: &mut Author) {
     plain.container.options.keep_writes = true;
     let mut with_volume = plain.clone();
     with_volume.container.options.anonymous_volumes =
-        vec![AnonymousVolume { path: "/data".to_owned(), copy: true }];
+        vec![AnonymousVolume { path: "/data".to_owned(), copy: true, size: None }];
     for (id, spec, kind) in [
         ("kept-2222", plain.clone(), DeployKind::Deploy),
         ("kept-3333", plain, DeployKind::Restart { service: name(0) }),
@@ -76,6 +76,7 @@ pub(super) fn passes_data_on(author: &mut Author) {
 
 fn records_a_preview(author: &mut Author, project: ProjectName) {
     let origin = ProjectOrigin {
+        reserved_hosts: ["staging.shop.test".to_owned()].into(),
         own_volumes: Some(["data".parse().unwrap()].into()),
         link_targets: Some(["/etc/keys/site.key".to_owned()].into()),
         application: Some("notes".parse().unwrap()),

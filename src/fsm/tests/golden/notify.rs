@@ -50,6 +50,7 @@ pub(super) fn announces_problems(author: &mut Author) {
         .for_each(|it| author.writes(4, Command::SetShipping(it)));
 
     let (name, role, by) = ("prometheus".parse().unwrap(), Role::Metrics, "ann".to_owned());
-    let token = NewToken { name, role, hash: [17; 32], expires_at: None, uses: None, by };
+    let token =
+        NewToken { name, role, grant: Default::default(), hash: [17; 32], expires_at: None, uses: None, by };
     author.writes(4, Command::CreateToken(token));
 }

@@ -3,7 +3,10 @@
 use std::collections::BTreeMap;
 
 use mill_model::compose::ProjectOrigin;
+use mill_model::grant::Grant;
 use mill_model::names::VolumeName;
+use mill_model::node::parse_label;
+use mill_model::spec::AnonymousVolume;
 use mill_model::spec::NodeMount;
 use mill_model::{Bytes, RunAction};
 
@@ -56,6 +59,54 @@ pub(super) fn changes_a_project(author: &mut Author) {
     author.writes(4, Command::PurgeProject { project: "saved".parse().unwrap(), by, keeps_secrets: true });
     assert!(author.cluster.secret(&secret).is_some());
     undoes_a_purge(author);
+    limits_a_preview(author);
+}
+
+/// A token with a grant deploys a preview, and one more replica is over its budget.
+fn limits_a_preview(author: &mut Author) {
+    let grant = Grant {
+        hosts: Some(["pr-*.shop.test".parse().unwrap()].into()),
+        images: Some(["r.test".parse().unwrap()].into()),
+        shared_secrets: Some([].into()),
+        node_labels: [parse_label("pool=previews").unwrap()].into(),
+        max_lifetime: Some(limits::DURATION_MAX),
+        cpu: Some(limits::BUDGETED_CPU),
+        memory: Some(limits::BUDGETED_MEMORY),
+        pids: Some(limits::BUDGETED_PIDS),
+        storage: Some(Bytes(1 << 40)),
+    };
+    let token = NewToken {
+        name: "granted".parse().unwrap(),
+        role: Role::Deployer(Projects::Only(["granted-*".parse().unwrap()].into())),
+        grant: Arc::new(grant),
+        hash: [24; 32],
+        expires_at: None,
+        uses: None,
+        by: "ann".to_owned(),
+    };
+    author.writes(4, Command::CreateToken(token));
+
+    let project: ProjectName = "granted-1".parse().unwrap();
+    let mut service = ServiceSpec::new(name(0), "r.test/app:v1".parse().unwrap());
+    service.container.options.preview = true;
+    service.container.options.anonymous_volumes =
+        vec![AnonymousVolume { path: "/data".to_owned(), copy: true, size: Some(limits::BUDGETED_VOLUME) }];
+    for replicas in [1, 2] {
+        let target = ProjectSpec {
+            name: project.clone(),
+            services: vec![ServiceSpec { replicas, ..service.clone() }],
+            tasks: vec![],
+        };
+        let by = crate::Author {
+            token: "granted".to_owned(),
+            from: "192.0.2.1".to_owned(),
+            what: "POST /v1/deploys".to_owned(),
+        };
+        let command = Box::new(Command::BeginDeploy(deploy(DeployKind::Deploy, target)));
+        author.writes(4, Command::Audited { author: by, once: None, command });
+    }
+    assert_eq!(author.cluster.open_deploys(&project).count(), 1);
+    finish(author, &project);
 }
 
 /// A purge hides a secret beside deleted volumes. It is restored, and hidden again.

@@ -1,5 +1,7 @@
 //! Implements the `mill token` command.
 
+mod grant;
+
 use std::fmt::Write as _;
 use std::time::Duration;
 
@@ -8,6 +10,7 @@ use mill_api::Api;
 use mill_api::tokens::{CreateToken, CreatedToken, TokenInfo, scope};
 use mill_model::{ProjectPattern, RoleName, TokenName};
 
+use self::grant::GrantArgs;
 use super::connection::ConnectionArgs;
 use super::error::CliError;
 use super::ui::{Align, Colour, Table, Terminal, Ui, age, ahead};
@@ -28,7 +31,7 @@ enum TokenCommand {
     /// projects. An admin has full access. A metrics token can only read `/v1/metrics`.
     ///
     /// Root on a node needs no token to run this command. Use that to regain access if the last admin token is lost.
-    Create(CreateArgs),
+    Create(Box<CreateArgs>),
     /// List tokens, without their secret values
     #[command(alias = "ls")]
     List(ListArgs),
@@ -42,14 +45,14 @@ enum TokenCommand {
 #[derive(Debug, Args)]
 struct CreateArgs {
     /// Role of the token: viewer, deployer, admin or metrics
-    #[arg(long, value_parser = parse_role, required_unless_present = "join")]
+    #[arg(long, value_parser = parse_role, required_unless_present_any = ["join", "previews_of"])]
     role: Option<RoleName>,
 
     /// Create a join token and print the command to run on new nodes
     ///
     /// Treat the token like a root password: a machine that joins becomes a full member, receives the cluster's keys
     /// and can read every secret. By default, the token expires after a day.
-    #[arg(long, conflicts_with_all = ["role", "projects"])]
+    #[arg(long, conflicts_with_all = ["role", "projects", "GrantArgs"])]
     join: bool,
 
     /// Number of machines that can join with the token (default: unlimited)
@@ -69,6 +72,8 @@ struct CreateArgs {
     /// Token name for lists and the audit log (default: the role and a number)
     #[arg(long)]
     name: Option<TokenName>,
+    #[command(flatten)]
+    grant: GrantArgs,
 
     #[command(flatten)]
     reach: ConnectionArgs,
@@ -123,21 +128,22 @@ pub(crate) async fn run(ui: &mut Ui<'_>, api: &Api, args: &TokenArgs) -> Result<
 }
 
 async fn create(ui: &mut Ui<'_>, api: &Api, args: &CreateArgs) -> Result<(), CliError> {
-    // Without a role it is one for machines: clap asks for one of both.
-    let role = args.role.unwrap_or(RoleName::Join);
-    if role != RoleName::Deployer && !args.projects.is_empty() {
+    let role = args.role.unwrap_or(if args.join { RoleName::Join } else { RoleName::Deployer });
+    let mut projects = args.projects.clone();
+    let grant = args.grant.resolve(api, &mut projects).await?;
+    if role != RoleName::Deployer && !projects.is_empty() {
         return Err(CliError::usage(format!("the {role} role can't be restricted to projects"))
             .because("only deployer tokens can be project-scoped")
             .hint("omit `--project`, or use `--role deployer`"));
     }
     let request = CreateToken {
         role,
-        projects: Some(args.projects.iter().filter_map(ProjectPattern::exact).collect())
-            .filter(|_| !args.projects.is_empty()),
-        project_patterns: args.projects.iter().filter(|pattern| pattern.exact().is_none()).cloned().collect(),
+        projects: (!projects.is_empty()).then(|| projects.iter().filter_map(ProjectPattern::exact).collect()),
+        project_patterns: projects.iter().filter(|pattern| pattern.exact().is_none()).cloned().collect(),
         name: args.name.clone(),
         expires_in_ms: args.expires.map(|life| u64::try_from(life.as_millis()).unwrap_or(u64::MAX)),
         uses: args.uses,
+        grant: (!grant.is_unlimited()).then_some(grant),
     };
     let made = api.create_token(&request).await?;
     ui.answer(&made, created)?;
@@ -156,6 +162,9 @@ fn created(made: &CreatedToken, _: &Terminal) -> String {
     if let Some(end) = made.info.expires_at {
         let _ = writeln!(text, "Ends:  {end}");
     }
+    if let Some(grant) = &made.info.grant {
+        text.push_str(&grant::describe(grant));
+    }
     if let Some(address) = &made.join_at {
         // Printed without the token, which `mill join` asks for: other users of that machine could read it there.
         let _ = writeln!(text, "Join:  mill join {address}");
@@ -173,7 +182,8 @@ pub(crate) fn may(token: &TokenInfo) -> String {
         (Some(projects), _) => {
             let scope = scope(Some(projects), &token.project_patterns);
             let projects: Vec<&str> = scope.iter().map(ProjectPattern::as_str).collect();
-            format!("{} of {}", token.role, projects.join(", "))
+            let limits = if token.grant.is_some() { ", with limits" } else { "" };
+            format!("{} of {}{limits}", token.role, projects.join(", "))
         }
     }
 }
