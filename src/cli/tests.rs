@@ -263,7 +263,7 @@ async fn a_file_is_posted_whole_and_a_bad_one_never() {
     let (asked, _, result) =
         cluster.run(&format!("deploy -f {} --image web=nginx:2 -d", file.display())).await;
     result.unwrap();
-    assert_eq!([&asked[0], &asked[2]], ["GET /v1/projects/shop/state", "GET /v1/projects"]);
+    assert_eq!([&asked[0], &asked[2]], ["GET /v1/projects/shop/state", "GET /v1/deploys/14/diff"]);
     assert!(
         asked[1].starts_with("POST /v1/deploys {\"source\":\"project \\\"shop\\\"\\nservice"),
         "{asked:?}"

@@ -1,4 +1,8 @@
 //! Reads the commit of a directory with the user's `git`.
+//!
+//! # Why
+//! The checkout may come from an archive or be writable by a container, and its `.git/config` can name programs. None of them
+//! is run: no file system monitor, no filter, no transport, and nothing of a submodule.
 
 use std::path::Path;
 use std::process::Stdio;
@@ -10,6 +14,17 @@ use tokio::process::Command;
 /// Time for each call of `git`. A deploy continues without its commit rather than wait for a slow file system.
 const DEADLINE: Duration = Duration::from_secs(5);
 
+/// The relation of a checkout to another commit.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Ancestry {
+    /// The checkout is that commit, or builds on it.
+    Contains,
+    /// That commit builds on the checkout.
+    Older,
+    /// That commit is on another branch, or wasn't fetched.
+    Lacks,
+}
+
 /// Returns the commit that is checked out. `None` if Git is missing, or tracks no file in the directory.
 pub async fn commit_of(directory: &Path) -> Option<Commit> {
     // A directory may lie within an unrelated repository, such as one of dotfiles.
@@ -18,8 +33,43 @@ pub async fn commit_of(directory: &Path) -> Option<Commit> {
     let described = git(directory, &format).await?;
     let mut parts = described.trim_end().splitn(3, '\0').map(str::to_owned);
     let (id, author, message) = (parts.next()?, parts.next()?, parts.next()?);
-    let changes = git(directory, &["status", "--porcelain", "--untracked-files=no"]).await?;
+    let changes = changed_files(directory).await?;
     Some(Commit { id, message, author, is_dirty: !changes.is_empty() }.shortened())
+}
+
+/// Compares the checkout with a commit. `None` if its history can't tell, as in a shallow clone.
+pub async fn ancestry(directory: &Path, other: &Commit) -> Option<Ancestry> {
+    // The id comes from the cluster, and must not pass for an option.
+    if !other.id.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+        return None;
+    }
+    if git(directory, &["merge-base", "--is-ancestor", &other.id, "HEAD"]).await.is_some() {
+        return Some(Ancestry::Contains);
+    }
+    if git(directory, &["merge-base", "--is-ancestor", "HEAD", &other.id]).await.is_some() {
+        return Some(Ancestry::Older);
+    }
+    let is_shallow = git(directory, &["rev-parse", "--is-shallow-repository"]).await?;
+    (is_shallow.trim() == "false").then_some(Ancestry::Lacks)
+}
+
+/// Runs `git status` without the filters of the checkout's own configuration. The user's, such as Git LFS, still apply.
+async fn changed_files(directory: &Path) -> Option<String> {
+    let settings = git(directory, &["config", "--list", "--show-scope", "--name-only"]).await?;
+    let mut options = vec![];
+    for (scope, name) in settings.lines().filter_map(|line| line.split_once('\t')) {
+        if name.starts_with("filter.") && !matches!(scope, "global" | "system") {
+            // `-c` couldn't override such a name.
+            if name.contains(['=', char::REPLACEMENT_CHARACTER]) {
+                return None;
+            }
+            options.extend(["-c".to_owned(), format!("{name}=")]);
+        }
+    }
+
+    let mut args: Vec<&str> = options.iter().map(String::as_str).collect();
+    args.extend(["status", "--porcelain", "--untracked-files=no", "--ignore-submodules=dirty"]);
+    git(directory, &args).await
 }
 
 async fn git(directory: &Path, args: &[&str]) -> Option<String> {
@@ -28,6 +78,8 @@ async fn git(directory: &Path, args: &[&str]) -> Option<String> {
     // Without the option, `git status` would write the index, as root after `sudo mill up`.
     command
         .arg("--no-optional-locks")
+        .args(["-c", "core.fsmonitor="])
+        .env("GIT_ALLOW_PROTOCOL", "")
         .args(args)
         .current_dir(directory)
         .stdin(Stdio::null())
@@ -67,5 +119,45 @@ mod tests {
         assert_eq!(commit_of(&other).await, None);
         fs::write(app.join("compose.yaml"), "two").unwrap();
         assert!(commit_of(&app).await.unwrap().is_dirty);
+    }
+
+    async fn commit(root: &Path, text: &str) -> Commit {
+        fs::write(root.join("file"), text).unwrap();
+        for line in [
+            "init",
+            "add .",
+            "-c user.name=test -c user.email=test@example.com -c commit.gpgSign=false commit -m text",
+        ] {
+            git(root, &Vec::from_iter(line.split(' '))).await.unwrap();
+        }
+        commit_of(root).await.unwrap()
+    }
+
+    #[tokio::test]
+    async fn programs_in_the_configuration_of_a_checkout_are_not_run() {
+        let repository = tempfile::tempdir().unwrap();
+        let root = repository.path();
+        commit(root, "one").await;
+        fs::write(root.join(".gitattributes"), "* filter=own").unwrap();
+        fs::write(root.join("file"), "two").unwrap();
+        for name in ["core.fsmonitor", "filter.own.clean"] {
+            git(root, &["config", name, "touch ran; true"]).await.unwrap();
+        }
+
+        assert!(commit_of(root).await.unwrap().is_dirty);
+        assert!(!root.join("ran").exists());
+    }
+
+    #[tokio::test]
+    async fn checkout_is_compared_with_another_commit() {
+        let repository = tempfile::tempdir().unwrap();
+        let root = repository.path();
+        let first = commit(root, "one").await;
+        let second = commit(root, "two").await;
+        assert_eq!(ancestry(root, &first).await, Some(Ancestry::Contains));
+
+        git(root, &["checkout", &first.id]).await.unwrap();
+        assert_eq!(ancestry(root, &second).await, Some(Ancestry::Older));
+        assert_eq!(ancestry(root, &Commit { id: "1".repeat(40), ..second }).await, Some(Ancestry::Lacks));
     }
 }

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::names::{VolumeName, WorkloadName};
 use crate::spec::{Lifecycle, NetworkMode};
-use crate::{DeployId, ImageRef, ProjectName, SecretName, Timestamp};
+use crate::{Commit, DeployId, ImageRef, ProjectName, SecretName, Timestamp};
 
 /// The Compose project from which a project was last deployed.
 #[derive(Debug, Default, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -125,6 +125,9 @@ pub struct DeployedProject {
     /// True if the cluster has only one node.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_one_node: bool,
+    /// The commit of its present config.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub commit: Option<Commit>,
 }
 
 /// The storage and the secrets of a deployed service or task.

@@ -9,6 +9,7 @@ use mill_model::spec::NodeMount;
 use mill_model::template::Part;
 use mill_model::{ContainerSpec, NodeName, ProjectName, ProjectSpec, VolumeId, WorkloadName};
 
+use crate::projects;
 use crate::risks::last_spec;
 
 pub fn of(cluster: &Cluster, project: &ProjectName, here: &NodeName) -> DeployedProject {
@@ -42,6 +43,10 @@ pub fn of(cluster: &Cluster, project: &ProjectName, here: &NodeName) -> Deployed
             .iter()
             .map(|(id, volume)| (id.name.clone(), volume.copied_at.unwrap_or(volume.created_at)))
             .collect(),
+        commit: cluster
+            .projects
+            .get(project)
+            .and_then(|known| projects::commit(cluster, projects::current(known)?)),
         has_one_node: cluster.nodes.len() == 1,
         anonymous_volumes: cluster
             .anonymous_volumes(project)

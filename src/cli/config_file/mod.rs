@@ -240,6 +240,10 @@ impl Deployment {
             .hint(format!("create it with `mill volume create {id}`, or copy Docker's with `mill volume import {id} --docker {name}`")))
     }
 
+    pub(crate) fn is_preview(&self) -> bool {
+        self.request.origin.as_ref().is_some_and(|origin| origin.preview.is_some())
+    }
+
     pub(crate) fn environment(&self) -> Option<&Environment> {
         self.compose.as_ref()?.model.environment()
     }

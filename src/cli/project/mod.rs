@@ -2,6 +2,7 @@
 //!
 //! The front ends read their options, choose the services and print the summary.
 
+mod changes;
 pub(crate) mod down;
 mod exited;
 pub(crate) mod links;

@@ -6,10 +6,11 @@ use mill_api::deploys::{Deploy, Preconditions};
 use mill_api::plan::{Plan, Warning, WarningCode};
 use mill_api::{Api, Code};
 use mill_local::git;
-use mill_model::Phase;
+use mill_model::compose::DeployedProject;
 use mill_model::limits::DEPLOYS_WAITING_MAX;
+use mill_model::{Commit, Phase};
 
-use super::{UpOptions, exited, links, mounts};
+use super::{UpOptions, changes, exited, links, mounts};
 use crate::compose::{deployed_spec, identity};
 use crate::config_file::{Deployment, FileArgs, Format};
 use crate::error::CliError;
@@ -93,13 +94,19 @@ impl Up<'_> {
         if self.asks(ui) && (mounts::may_freeze_code(deployment) || mounts::may_leave_data(deployment)) {
             ui.confirm("Deploy anyway?", false)?;
         }
-        add_commit_and_revision(api, deployment).await?;
+        let deployed_commit = add_commit_and_revision(api, deployment).await?;
+        let older_commit = changes::older_commit(deployment, deployed_commit.as_ref()).await;
         let build = if self.is_compose() { self.options.build.reusing_latest() } else { self.options.build };
         let builds = PendingBuilds::find(api, deployment, &build).await?;
 
         let mut confirmed = vec![];
         if self.asks(ui) {
-            confirmed = confirm_risks(ui, plan(api, deployment).await?)?;
+            confirmed = risks(plan(api, deployment).await?);
+            confirmed.extend(older_commit);
+            follow::say_warnings(ui, &confirmed)?;
+            ui.confirm("Deploy anyway?", confirmed.is_empty())?;
+        } else {
+            follow::say_warnings(ui, older_commit.as_slice())?;
         }
         let has_consent =
             self.options.yes || confirmed.iter().any(|risk| risk.code == WarningCode::DataDetached);
@@ -123,6 +130,7 @@ impl Up<'_> {
         let mut deploy = api.deploy(&deployment.request).await.map_err(|error| deployment.refused(error))?;
         deployment.locate_warnings(&mut deploy.warnings);
         deploy.warnings.retain(|warning| !confirmed.contains(warning));
+        changes::show(ui, api, deployment, &deploy).await?;
         Ok(deploy)
     }
 
@@ -161,27 +169,27 @@ impl Up<'_> {
     }
 }
 
-/// Adds the fields that the node accepts. Nodes of earlier versions refuse unknown ones.
-async fn add_commit_and_revision(api: &Api, deployment: &mut Deployment) -> Result<(), CliError> {
-    let revision = match &deployment.compose {
-        Some(project) => project.model.deployed().revision,
+/// Adds the fields that the node accepts. Nodes of earlier versions refuse unknown ones. Returns the deployed commit.
+async fn add_commit_and_revision(api: &Api, deployment: &mut Deployment) -> Result<Option<Commit>, CliError> {
+    let DeployedProject { revision, commit, .. } = match &deployment.compose {
+        Some(project) => project.model.deployed().clone(),
         None => match api.project_state(&deployment.spec.name).await? {
-            Some(state) => state.revision,
-            None => return Ok(()),
+            Some(state) => state,
+            None => return Ok(None),
         },
     };
     deployment.request.commit = git::commit_of(&deployment.directory).await;
     deployment.request.preconditions =
         revision.is_some().then_some(Preconditions { revision, keeps_data: false });
-    Ok(())
+    Ok(commit)
 }
 
 async fn plan(api: &Api, deployment: &Deployment) -> Result<Plan, CliError> {
     api.plan(&deployment.request).await.map_err(|error| deployment.refused(error))
 }
 
-/// Asks before a deploy changes a secret, or detaches or erases data. Returns the warnings that the user has seen.
-fn confirm_risks(ui: &mut Ui<'_>, plan: Plan) -> Result<Vec<Warning>, CliError> {
+/// Returns the warnings that a deploy changes a secret, or detaches or erases data.
+fn risks(plan: Plan) -> Vec<Warning> {
     let mut risks = plan.warnings;
     for service in plan.services {
         risks.extend(service.warnings.into_iter().map(|warning| warning.about(&service.name)));
@@ -192,9 +200,5 @@ fn confirm_risks(ui: &mut Ui<'_>, plan: Plan) -> Result<Vec<Warning>, CliError> 
             WarningCode::SecretChanged | WarningCode::DataDetached | WarningCode::DeletedDataErased
         )
     });
-    if !risks.is_empty() {
-        follow::say_warnings(ui, &risks)?;
-        ui.confirm("Deploy anyway?", false)?;
-    }
-    Ok(risks)
+    risks
 }

@@ -81,7 +81,7 @@ pub(crate) async fn recorded_preview(
     api: &Api,
     deployment: &Deployment,
 ) -> Result<Option<Preview>, CliError> {
-    if deployment.request.origin.as_ref().is_none_or(|origin| origin.preview.is_none()) {
+    if !deployment.is_preview() {
         return Ok(None);
     }
     let state = api.clone().consistent().project_state(&deployment.spec.name).await?;
