@@ -192,6 +192,10 @@ pub enum WarningCode {
     ScaleOverridden,
     /// A stored secret would get another value.
     SecretChanged,
+    /// Another environment gets a secret of production.
+    SecretShared,
+    /// A database, or a service with a protected route, is open to anyone.
+    Exposed,
     /// A secret's value has a trailing newline or a byte order mark.
     SecretValue,
     /// A task runs in deploys from now on.

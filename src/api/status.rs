@@ -64,6 +64,11 @@ pub struct Problems {
     pub silent_nodes: BTreeSet<NodeName>,
 }
 
+const PUBLIC_DATABASE: Advice = Advice::mend(
+    "anyone who reaches a node can connect to the database",
+    "close it with `mill up --close-port SERVICE:PORT`, or confirm it with `--open-port SERVICE:PORT`",
+);
+
 const DISK_FILLING: Advice = Advice::mend(
     "nothing is failing yet, but containers share the disk, and a single one can fill it",
     "`mill top --sort disk` shows disk usage; `disk \"10G\"` limits a service",
@@ -135,9 +140,11 @@ pub enum Alarm {
     Notification,
     /// The collector doesn't take logs or traces.
     Shipping,
+    /// A Compose project publishes a database port, and no user has confirmed that.
+    PublicDatabase,
 }
 
-mill_model::every!(Alarm: LogTrouble, NoLeader, Halted, Unmapped, Ingress, Certificate, Backup, StoreBackup, Store, Verification, Apart, Runtime, VolumeFull, VolumeCritical, VolumeMissing, VolumeDamaged, VolumeSetAside, VolumeWaits, VolumeStuck, Standby, VolumeUnconfirmed, VolumeDiverged, FileServer, Sealed, DiskFilling, DiskFull, PasswordExpires, ClockSet, Notification, Shipping);
+mill_model::every!(Alarm: LogTrouble, NoLeader, Halted, Unmapped, Ingress, Certificate, Backup, StoreBackup, Store, Verification, Apart, Runtime, VolumeFull, VolumeCritical, VolumeMissing, VolumeDamaged, VolumeSetAside, VolumeWaits, VolumeStuck, Standby, VolumeUnconfirmed, VolumeDiverged, FileServer, Sealed, DiskFilling, DiskFull, PasswordExpires, ClockSet, Notification, Shipping, PublicDatabase);
 
 impl Alarm {
     pub const fn as_str(self) -> &'static str {
@@ -171,6 +178,7 @@ impl Alarm {
             Self::PasswordExpires => "a registry's password expires",
             Self::ClockSet => "this node's clock was set",
             Self::Notification => "a notification can't be delivered",
+            Self::PublicDatabase => "a database port is public",
             Self::Shipping => "logs or traces can't be shipped",
         }
     }
@@ -206,6 +214,7 @@ impl Alarm {
             Self::ClockSet => "clock_set",
             Self::Notification => "notification",
             Self::Shipping => "shipping",
+            Self::PublicDatabase => "public_database",
         }
     }
 
@@ -284,6 +293,7 @@ impl Alarm {
             Self::FileServer => volumes::FILE_SERVER,
             Self::Sealed => seal::SEALED,
             Self::Notification => notify::UNDELIVERED,
+            Self::PublicDatabase => PUBLIC_DATABASE,
             Self::Shipping => crate::shipping::UNSHIPPED,
             Self::DiskFilling => DISK_FILLING,
             Self::DiskFull => DISK_FULL,

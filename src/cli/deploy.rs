@@ -90,7 +90,7 @@ pub(crate) async fn run(ui: &mut Ui<'_>, invocation: &Invocation, args: &DeployA
         front_end: FrontEnd::Deploy { replace: args.replace },
         watch: args.watch,
     };
-    let mut deployment = up.read().await?;
+    let mut deployment = up.read(ui).await?;
     target_line::announce(ui, Some(&deployment.spec.name))?;
     deployment.draw_warnings(ui)?;
     let api = invocation.api()?;

@@ -64,7 +64,7 @@ impl Invocation {
             environment: self.selection.environment.clone(),
             ..Request::default()
         };
-        ComposeFiles { request, disk: Disk::default() }
+        ComposeFiles { request, disk: Disk::default(), proposes_choices: false }
     }
 
     /// Returns true if the working directory has a config file, which takes precedence over a Compose file.

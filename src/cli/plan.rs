@@ -14,7 +14,7 @@ use super::image::{BuildArgs, PendingBuilds};
 use super::ui::{Colour, Terminal, Ui, count, image};
 use crate::escape;
 use crate::invocation::Invocation;
-use crate::project::{links, mounts};
+use crate::project::{choices, links, mounts};
 
 /// Preview a deploy without changing anything
 ///
@@ -40,6 +40,7 @@ pub(crate) async fn run(ui: &mut Ui<'_>, invocation: &Invocation, args: &PlanArg
     deployment.draw_warnings(ui)?;
     deployment.require_state()?;
     let api = invocation.api()?;
+    choices::remind(ui, &deployment)?;
     links::warn(ui, &api, &deployment).await?;
     mounts::warn_of_undeployed(ui, &deployment)?;
     let builds = PendingBuilds::find(&api, &mut deployment, &BuildArgs::default()).await?;

@@ -50,6 +50,7 @@ pub use docker_socket::DockerSocket;
 pub use domain::{DomainError, DomainRequest};
 pub use dotenv::quote_value;
 pub use environment::{Environment, EnvironmentKind, EnvironmentRequest, Environments};
+pub use load::LocalVariables;
 pub use locate::{FILE_NAMES, is_compose};
 pub use model::Model;
 pub use report::{Findings, Texts};
@@ -146,6 +147,8 @@ pub struct Request {
     /// `None` selects the environment whose project is meant, if there is one.
     pub environment: Option<EnvironmentRequest>,
     pub stored: StoredVariables,
+    /// True if `.env` isn't read. The project's choices set this after that file has had its say on the project's name.
+    pub skips_env_file: bool,
     /// The paths that production mounts from its node. Other environments get no copy of their data.
     pub production_paths: Vec<PathBuf>,
     /// Those of them that production is known to mount for writing.

@@ -1,6 +1,6 @@
 //! Reads the files of a project into one tree: variables, includes, `extends` and overrides.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
@@ -30,6 +30,28 @@ pub(crate) struct Project {
     pub(crate) environments: Environments,
     /// The variables of the environment and of the cluster, which go over those of `.env`.
     pub(crate) overlay: Variables,
+    pub(crate) env_file: LocalVariables,
+}
+
+/// The variables of `.env` or `--env-file` that the cluster lacks, or stores with another value.
+#[derive(Debug, Clone, Default)]
+pub struct LocalVariables {
+    pub values: Variables,
+    /// The names of those that the cluster stores.
+    pub overridden: BTreeSet<String>,
+    /// True if the deploy doesn't use the file.
+    pub is_skipped: bool,
+}
+
+impl LocalVariables {
+    /// A missing or wrong file gives none. If the deploy uses it, that is reported elsewhere.
+    fn read(&mut self, named: &[PathBuf], directory: &Path, outer: &Variables, files: &dyn Files) {
+        let mut paths = if named.is_empty() { vec![directory.join(".env")] } else { named.to_vec() };
+        // A pipe can be read only once.
+        paths.retain(|path| files.kind(path) == PathKind::File);
+        self.values =
+            Loader::new(files, &mut Report::new(directory)).assignments(outer, &paths).unwrap_or_default();
+    }
 }
 
 /// A project's own files before they are merged, with its variables and its name.
@@ -52,14 +74,30 @@ pub(crate) fn project(
     let environments = environment::select(request, &mut head, report)?;
     let mut overlay = environments.selected.as_ref().map(|it| it.variables.clone()).unwrap_or_default();
     overlay.extend(request.stored.values.clone());
-    if environments.selected.is_some() || !overlay.is_empty() {
+    let mut env_file = LocalVariables::default();
+    let mut outer = request.variables.clone();
+    if environments.selected.is_some() || !overlay.is_empty() || !request.choices().is_empty() {
         // Other files may be read now, and `.env` may refer to the new variables.
         let refined = request.refined(files, environments.selected.as_ref(), &overlay);
         let passwords = head.notes.passwords;
         *report = Report::new(&request.working_directory);
         head = Head { name: head.name, ..self::head(&refined, files, report)? };
         head.notes.passwords.extend(passwords);
+        // A stored value no longer shows that it was made from a password.
+        head.notes
+            .passwords
+            .extend(request.stored.values.keys().filter(|name| request.deployed.has_secret(name)).cloned());
+        env_file.is_skipped = refined.skips_env_file;
+        outer = refined.variables;
     }
+    env_file.read(&request.env_files(), &head.directory, &outer, files);
+    env_file.values.retain(|name, value| match request.stored.values.get(name) {
+        Some(stored) => stored != value,
+        None => !overlay.contains_key(name),
+    });
+    env_file.overridden =
+        env_file.values.keys().filter(|name| request.stored.values.contains_key(*name)).cloned().collect();
+
     let Head { directory, mut documents, mut variables, notes, name, .. } = head;
     let name = environments.selected.as_ref().map_or(name, |selected| selected.spelling.clone());
     variables.insert(PROJECT_NAME.to_owned(), name.clone());
@@ -70,7 +108,7 @@ pub(crate) fn project(
     let mut loader = Loader { notes, ..Loader::new(files, report) };
     let mut tree = loader.merge_all(documents, &Scope { directory: &directory, variables: &variables })?;
     tree.child_mut("services").into_iter().flat_map(Node::children_mut).for_each(remove_repeats);
-    Ok(Project { name, directory, tree, variables, notes: loader.notes, environments, overlay })
+    Ok(Project { name, directory, tree, variables, notes: loader.notes, environments, overlay, env_file })
 }
 
 pub(crate) fn head(request: &Request, files: &dyn Files, report: &mut Report) -> Result<Head, FatalError> {
@@ -90,7 +128,11 @@ pub(crate) fn head(request: &Request, files: &dyn Files, report: &mut Report) ->
         true => loader.variables(&request.variables, &[], here)?,
         false => request.variables.clone(),
     };
-    let variables = loader.variables(&outer, &request.env_files(), &directory)?;
+    let variables = if request.skips_env_file {
+        request.variables.clone()
+    } else {
+        loader.variables(&outer, &request.env_files(), &directory)?
+    };
     let written = loader.written_name(&documents, &variables)?;
     let of_variable = variables.get(PROJECT_NAME).map(String::as_str);
     let of_directory = directory.file_name().map(|name| name.to_string_lossy());

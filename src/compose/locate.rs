@@ -2,6 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
+use mill_model::choices::DeployChoices;
+
 use crate::load::Loader;
 use crate::report::Report;
 use crate::{Environment, Files, PathKind, Request, Variables, paths};
@@ -25,8 +27,11 @@ impl Request {
             return self.files.iter().map(|file| paths::absolute(file, here)).collect();
         }
         // Errors in the variables are reported when the project is read.
-        let variables =
-            Loader::new(files, &mut Report::new(here)).variables(&self.variables, &self.env_files(), here);
+        let variables = if self.skips_env_file {
+            Ok(self.variables.clone())
+        } else {
+            Loader::new(files, &mut Report::new(here)).variables(&self.variables, &self.env_files(), here)
+        };
         if let Some(named) = variables
             .as_ref()
             .unwrap_or(&self.variables)
@@ -56,8 +61,11 @@ impl Request {
 
     /// Returns the override file that is read though the command line doesn't name it, unless an environment is selected.
     pub fn automatic_override(&self, files: &dyn Files) -> Option<PathBuf> {
-        let is_override = |path: &PathBuf| OVERRIDE_NAMES.iter().any(|name| path.ends_with(name));
-        self.find_files(files).into_iter().skip(1).find(is_override).filter(|_| self.files.is_empty())
+        self.find_files(files)
+            .into_iter()
+            .skip(1)
+            .find(|file| is_override(file))
+            .filter(|_| self.files.is_empty())
     }
 
     /// Returns the request with the files of an environment, and with further variables below the shell's.
@@ -67,7 +75,12 @@ impl Request {
         environment: Option<&Environment>,
         overlay: &Variables,
     ) -> Self {
-        let mut refined = Self { variables: Variables::new(), ..self.clone() };
+        let choices = self.choices();
+        let mut refined = Self {
+            variables: Variables::new(),
+            skips_env_file: choices.skips_env_file && self.env_files.is_empty(),
+            ..self.clone()
+        };
         if let Some(environment) = environment {
             let skipped = self.automatic_override(files);
             refined.files = self.find_files(files);
@@ -78,7 +91,22 @@ impl Request {
             refined.variables.extend(domain.map(|domain| ("MILL_DOMAIN".to_owned(), domain.host.clone())));
         }
         refined.variables.extend(overlay.clone().into_iter().chain(self.variables.clone()));
+        if choices.skips_override
+            && let Some(skipped) = refined.automatic_override(files)
+        {
+            refined.files = refined.find_files(files);
+            refined.files.retain(|file| *file != skipped);
+        }
         refined
+    }
+
+    pub(crate) fn choices(&self) -> DeployChoices {
+        self.deployed.choices.clone().unwrap_or_default()
+    }
+
+    /// Returns true if the command line names an override file.
+    pub fn names_override(&self) -> bool {
+        self.files.iter().any(|file| is_override(file))
     }
 
     pub(crate) fn env_files(&self) -> Vec<PathBuf> {
@@ -94,4 +122,8 @@ pub fn is_compose(text: &str) -> bool {
     lines
         .next()
         .is_some_and(|first| first.starts_with(['#', '{', '%']) || first.starts_with("---") || is_key(first))
+}
+
+fn is_override(path: &Path) -> bool {
+    OVERRIDE_NAMES.iter().any(|name| path.ends_with(name))
 }

@@ -9,7 +9,7 @@ use mill_model::ProjectName;
 use mill_model::compose::{DeployedProject, DeployedService, Preview, ProjectOrigin};
 
 use crate::dotenv::{Assignments, EnvFile, Syntax};
-use crate::load::Project;
+use crate::load::{LocalVariables, Project};
 use crate::normalize::RELATIVE;
 use crate::passwords::{STORED, VariableNotes, ends_sensitive};
 use crate::report::{FatalError, FileKind, Findings, Report};
@@ -34,6 +34,7 @@ pub struct Model {
     pub(crate) environments: Environments,
     pub(crate) production_paths: Vec<PathBuf>,
     pub(crate) production_data: Vec<PathBuf>,
+    pub(crate) env_file: LocalVariables,
     pub(crate) report: Report,
 }
 
@@ -47,11 +48,12 @@ struct VariableSources<'a> {
     overlay: &'a Variables,
     /// True if the cluster has variables, so that `dotenv` needn't exist.
     has_stored: bool,
+    skips_dotenv: bool,
 }
 
 impl Model {
     pub(crate) fn new(project: Project, request: &Request, files: &dyn Files, report: Report) -> Self {
-        let Project { name, directory, tree, variables, notes, environments, overlay } = project;
+        let Project { name, directory, tree, variables, notes, environments, overlay, env_file } = project;
         let mut model = Self {
             name,
             directory,
@@ -65,6 +67,7 @@ impl Model {
             production_paths: request.production_paths.clone(),
             production_data: request.production_data.clone(),
             environments,
+            env_file,
             report,
         };
         model.drop_docker_socket(request.docker_socket);
@@ -75,6 +78,7 @@ impl Model {
             dotenv: model.directory.join(".env"),
             overlay: &overlay,
             has_stored: !request.stored.values.is_empty(),
+            skips_dotenv: model.env_file.is_skipped,
         };
         for (name, service) in model.tree.child_mut("services").and_then(Node::map_mut).into_iter().flatten()
         {
@@ -103,6 +107,7 @@ impl Model {
             }
         }
         model.warn_of_unset();
+        model.warn_of_skipped_env_file();
         model.warn_of_denied_variables(request);
         model
     }
@@ -162,6 +167,10 @@ impl Model {
     /// The project's state in the cluster, as the request gave it.
     pub const fn deployed(&self) -> &DeployedProject {
         &self.deployed
+    }
+
+    pub const fn local_variables(&self) -> &LocalVariables {
+        &self.env_file
     }
 
     /// The directory of its first file.
@@ -285,6 +294,17 @@ impl Model {
         self.report.warning(RawDiagnostic::new(Code::UnsetVariable, Span::default(), message).hint(hint));
     }
 
+    fn warn_of_skipped_env_file(&mut self) {
+        if self.env_file.is_skipped && (!self.notes.unset.is_empty() || self.report.has_errors()) {
+            let problem = RawDiagnostic::new(
+                Code::UnsetVariable,
+                Span::default(),
+                "this project takes its variables from the cluster, not from `.env`",
+            );
+            self.report.warning(problem.hint("set one with `mill env set NAME=VALUE`"));
+        }
+    }
+
     fn warn_of_unset(&mut self) {
         let unset = &self.notes.unset;
         let Some(first) = unset.values().min() else { return };
@@ -353,7 +373,8 @@ fn gather_environment(
         let is_dotenv = path == sources.dotenv;
         let is_stored = is_dotenv && sources.has_stored;
         let is_required = file.text_at("required") != "false" && !is_stored;
-        if is_required || files.kind(path) != PathKind::Missing {
+        let is_skipped = is_dotenv && sources.skips_dotenv;
+        if !is_skipped && (is_required || files.kind(path) != PathKind::Missing) {
             let (text, start) = report.open(files, (path, FileKind::Variables), Some(file.span))?;
             let syntax = if file.text_at("format") == "raw" { Syntax::Raw } else { Syntax::Compose };
             EnvFile { text: &text, start, syntax }.read(variables, &mut found, notes, report)?;

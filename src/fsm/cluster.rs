@@ -94,7 +94,7 @@ pub struct Cluster {
     pub receivers: OrdMap<ReceiverName, Receiver>,
     /// `None`: no output is shipped.
     pub shipping: Option<Shipping>,
-    /// Origins of Compose projects. One is kept while its project or a volume of that project exists.
+    /// Origins of Compose projects. One is kept while it has choices, or its project or a volume of that project exists.
     pub origins: OrdMap<ProjectName, ProjectOrigin>,
     /// The users of each project's data. It is kept as long as an origin. See [`Cluster::storage_of`].
     pub(crate) storage: OrdMap<ProjectName, Arc<ProjectStorage>>,

@@ -53,7 +53,7 @@ use crate::{DataCommand, NewDeploy};
 /// 22. Purges that keep secrets.
 /// 23. Removals of services that are no releases. Targets of links in origins. Deletions of volumes that can be undone.
 ///     The paths that projects have written.
-/// 24. Containers of previews. Grants of tokens.
+/// 24. Containers of previews. Grants of tokens. Choices in origins.
 pub const LEVEL: u32 = 24;
 
 /// The first at which a node may say what it is known by in the mesh.
@@ -240,6 +240,9 @@ pub const PREVIEW_PRIORITY: u32 = 24;
 /// The first level at which tokens have grants, and previews a share of the cluster's limits.
 pub const GRANTS: u32 = 24;
 
+/// The first level at which an origin has the user's choices. Nodes below it would drop them.
+pub const CHOICES: u32 = 24;
+
 /// Levels before this one have no cluster any more: what they know isn't told apart from it.
 const OLDEST: u32 = 2;
 
@@ -317,6 +320,7 @@ impl Command {
 
 fn origin_level(origin: &ProjectOrigin) -> u32 {
     highest([
+        (CHOICES, origin.choices.is_some()),
         (GRANTS, !origin.reserved_hosts.is_empty()),
         (LINK_TARGETS, origin.link_targets.is_some()),
         (OWNERSHIP, origin.own_volumes.is_some() || origin.application.is_some()),

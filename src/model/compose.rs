@@ -8,6 +8,7 @@ use std::time::Duration;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::choices::DeployChoices;
 use crate::names::{VolumeName, WorkloadName};
 use crate::spec::{Lifecycle, NetworkMode};
 use crate::{Commit, DeployId, ImageRef, ProjectName, SecretName, Timestamp};
@@ -45,6 +46,9 @@ pub struct ProjectOrigin {
     /// The domains of all environments in its files. No preview gets one of them.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub reserved_hosts: BTreeSet<String>,
+    /// The parts of its files that aren't deployed. A deploy without this field keeps the earlier value.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub choices: Option<DeployChoices>,
 }
 
 /// A temporary copy of an environment.
@@ -128,6 +132,9 @@ pub struct DeployedProject {
     /// The commit of its present config.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub commit: Option<Commit>,
+    /// The parts of its files that aren't deployed. Absent until all nodes have Mill 0.3.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub choices: Option<DeployChoices>,
 }
 
 /// The storage and the secrets of a deployed service or task.
@@ -150,6 +157,7 @@ impl DeployedProject {
         *self
             == Self {
                 revision: self.revision,
+                choices: self.choices.clone(),
                 has_one_node: self.has_one_node,
                 written_paths: self.written_paths.clone(),
                 ..Self::default()

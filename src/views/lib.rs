@@ -7,6 +7,7 @@ pub mod deploys;
 pub mod diff;
 pub mod disks;
 pub mod events;
+pub mod exposure;
 pub mod failures;
 pub mod fields;
 mod gap;

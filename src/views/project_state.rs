@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use mill_fsm::Cluster;
-use mill_fsm::level::{CONTAINER_NETWORK, MONITORED_UPDATES, PROJECT_CHANGES};
+use mill_fsm::level::{CHOICES, CONTAINER_NETWORK, MONITORED_UPDATES, PROJECT_CHANGES};
 use mill_model::compose::{DeployedProject, DeployedService};
 use mill_model::spec::NodeMount;
 use mill_model::template::Part;
@@ -47,6 +47,7 @@ pub fn of(cluster: &Cluster, project: &ProjectName, here: &NodeName) -> Deployed
             .projects
             .get(project)
             .and_then(|known| projects::commit(cluster, projects::current(known)?)),
+        choices: (cluster.level >= CHOICES).then(|| cluster.choices(project)),
         has_one_node: cluster.nodes.len() == 1,
         anonymous_volumes: cluster
             .anonymous_volumes(project)
@@ -75,6 +76,11 @@ pub fn of(cluster: &Cluster, project: &ProjectName, here: &NodeName) -> Deployed
         lacks_update_monitor: cluster.level < MONITORED_UPDATES,
         lacks_private_mode: cluster.level < CONTAINER_NETWORK,
     };
+    free_unused_name(cluster, project, &mut state);
+    state
+}
+
+fn free_unused_name(cluster: &Cluster, project: &ProjectName, state: &mut DeployedProject) {
     let is_deployed =
         cluster.projects.get(project).is_some_and(|it| !it.services.is_empty() || !it.tasks.is_empty());
     let has_data = !state.volumes.is_empty()
@@ -86,7 +92,6 @@ pub fn of(cluster: &Cluster, project: &ProjectName, here: &NodeName) -> Deployed
         state.services.clear();
         state.storage.clear();
     }
-    state
 }
 
 fn storage(cluster: &Cluster, project: &ProjectName) -> BTreeMap<WorkloadName, DeployedService> {

@@ -99,6 +99,7 @@ pub fn of_cluster(view: &View<'_>, now: Timestamp) -> Vec<Warning> {
             Trouble::Verification(None) => Warning::new(Alarm::Verification, &"cluster", detail),
         });
     }
+    all.extend(crate::exposure::public_databases(view.cluster));
     all.extend(crate::missing_data::warnings(view.cluster));
     all.extend(crate::standbys::warnings(view, now));
     for [one, other] in view.pairs_apart() {

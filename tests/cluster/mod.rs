@@ -15,6 +15,7 @@ mod cloud;
 mod deletions;
 mod devices;
 mod disks;
+mod first_deploy;
 mod formation;
 mod full_restore;
 mod images;

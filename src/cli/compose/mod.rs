@@ -151,7 +151,7 @@ async fn run_on_project(
         ComposeCommand::Ps(args) => list::ps(ui, target, args).await,
         ComposeCommand::Port(args) => list::port(ui, target, args).await,
         ComposeCommand::Pull(args) => images::pull(ui, target, args).await,
-        ComposeCommand::Build(args) => images::build(ui, target, args).await,
+        ComposeCommand::Build(args) => Box::pin(images::build(ui, target, args)).await,
         ComposeCommand::Config(_)
         | ComposeCommand::Convert(_)
         | ComposeCommand::Version(_)

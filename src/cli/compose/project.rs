@@ -9,6 +9,7 @@ use mill_api::tokens::WHOAMI;
 use mill_api::{Api, ClientError, Code};
 use mill_compose::{Conversion, ConvertOptions, EnvironmentKind, Findings, Model, Request};
 use mill_config::{Diagnostics, Source, ValidConfig};
+use mill_model::choices::DeployChoices;
 use mill_model::compose::ProjectOrigin;
 
 use super::Disk;
@@ -23,6 +24,8 @@ use crate::{attachments, env};
 pub(crate) struct ComposeFiles {
     pub(crate) request: Request,
     pub(crate) disk: Disk,
+    /// True if a first deploy is to leave out the files for development. The look-up clears it for any other deploy.
+    pub(crate) proposes_choices: bool,
 }
 
 /// A project that can be deployed.
@@ -68,9 +71,24 @@ impl ComposeFiles {
             asked.like = preview.map(|preview| preview.like.clone());
         }
         self.request.deployed = state;
+        self.propose_choices(&model);
         add_production_paths(&mut self.request, &api, invocation.shell(), &model).await?;
         self.request.stored = Box::pin(env::stored::for_model(&api, &project, &self.read()?)).await?;
         Ok(true)
+    }
+
+    fn propose_choices(&mut self, model: &Model) {
+        let state = &self.request.deployed;
+        let is_new = state.origin.is_none() && state.services.is_empty() && state.deploying.is_empty();
+        self.proposes_choices &= is_new
+            && model.origin().preview.is_none()
+            && state.choices.as_ref().is_some_and(DeployChoices::is_empty);
+        if self.proposes_choices {
+            self.request.deployed.choices = Some(DeployChoices {
+                skips_override: !self.request.names_override(),
+                ..DeployChoices::default()
+            });
+        }
     }
 
     /// Converts it into a config whose paths are relative to `directory`.
@@ -117,8 +135,13 @@ impl ComposeFiles {
     }
 
     pub(crate) fn wrong(&self, findings: Findings) -> CliError {
-        CliError::usage(format!("{} can't be deployed", self.name()))
-            .findings(findings)
+        let mut error = CliError::usage(format!("{} can't be deployed", self.name()));
+        if self.request.deployed.choices.as_ref().is_some_and(|choices| choices.skips_override)
+            && let Some(skipped) = self.request.automatic_override(&self.disk)
+        {
+            error = error.because(format!("{} is read only if `-f` names it too", skipped.display()));
+        }
+        error.findings(findings)
             .hint("fix the errors above, or name the services that can run: `mill up SERVICE…`; nothing was changed")
     }
 

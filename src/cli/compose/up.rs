@@ -106,7 +106,7 @@ pub(super) async fn start(
         front_end: FrontEnd::Compose { removes_orphans },
         watch: None,
     };
-    let mut deployment = up.read().await?;
+    let mut deployment = up.read(ui).await?;
     let known = KnownWarnings::of(target.invocation.shell(), &deployment);
     known.say_new(ui)?;
     let api = connect(ui, target.invocation, options.yes).await?;

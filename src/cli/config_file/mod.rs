@@ -4,12 +4,13 @@
 
 mod grants;
 mod kdl;
+mod ports;
 mod pull;
 mod source;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -19,6 +20,7 @@ use mill_api::deploys::DeployRequest;
 use mill_api::plan::Warning;
 use mill_compose::{DomainRequest, Environment, FILE_NAMES, Findings, Model};
 use mill_config::{Code, ValidConfig};
+use mill_model::choices::ServicePort;
 use mill_model::{ImageRef, ProjectName, ProjectSpec, WorkloadName};
 
 pub(crate) use self::pull::{Pull, PullPolicy};
@@ -55,6 +57,8 @@ pub(crate) struct FileArgs {
     /// Remove the domains that `--domain` has set
     #[arg(long, conflicts_with = "domains")]
     no_domain: bool,
+    #[command(flatten)]
+    ports: ports::PortArgs,
 
     /// Delete the preview with all its data when it hasn't been deployed for this long, such as `7d`
     #[arg(long, value_name = "TIME", requires = "like", value_parser = humantime::parse_duration)]
@@ -76,6 +80,12 @@ pub(crate) struct Deployment {
     lookup_error: Option<CliError>,
     /// The override file that is about to reach a remote cluster, though the command line doesn't name it.
     remote_override: Option<PathBuf>,
+    /// The override file that exists, and isn't read.
+    pub(crate) skipped_override: Option<PathBuf>,
+    /// The ports that the files publish, and `spec` doesn't.
+    pub(crate) closed_ports: BTreeSet<ServicePort>,
+    /// True if this is a first deploy with safe choices, which the user has yet to confirm.
+    pub(crate) is_proposal: bool,
 }
 
 impl FileArgs {
@@ -123,6 +133,7 @@ impl FileArgs {
             }
             Format::Config(_) => (false, None),
         };
+        let is_proposal = matches!(&format, Format::Compose(files) if files.proposes_choices);
         let prepared = self.prepare(format, services, invocation.connection().is_on_node());
         let deployment = prepared.map_err(|error| explain_missing_variables(error, lookup_error.as_ref()))?;
         let model = deployment.compose.as_ref().map(|project| &project.model);
@@ -132,12 +143,21 @@ impl FileArgs {
             return Err(CliError::usage("a file from a pipe can't pin the context")
                 .hint(format!("add `--context {context}`")));
         }
-        let is_read = model.is_some_and(|model| model.environment().is_none());
-        Ok(Deployment {
-            lookup_error,
-            remote_override: automatic.filter(|_| is_read && invocation.connection().is_remote()),
-            ..deployment
-        })
+        let is_read = model.is_some_and(|model| {
+            model.environment().is_none()
+                && model.deployed().choices.as_ref().is_none_or(|it| !it.skips_override)
+        });
+
+        let mut deployment = Deployment { lookup_error, is_proposal, ..deployment };
+        if !is_read {
+            deployment.skipped_override = automatic;
+        } else if invocation.connection().is_remote() {
+            deployment.remote_override = automatic;
+        }
+        if deployment.lookup_error.is_none() {
+            Box::pin(self.ports.apply(invocation, &mut deployment)).await?;
+        }
+        Ok(deployment)
     }
 
     fn prepare(&self, format: Format, services: &[String], is_on_node: bool) -> Result<Deployment, CliError> {
@@ -184,6 +204,9 @@ impl FileArgs {
             overridden,
             lookup_error: None,
             remote_override: None,
+            skipped_override: None,
+            closed_ports: BTreeSet::new(),
+            is_proposal: false,
         };
         deployment.choose_images(Pull::default());
         Ok(deployment)

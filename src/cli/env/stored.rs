@@ -53,7 +53,7 @@ pub(super) async fn newest(api: &Api, project: &ProjectName) -> Result<(u32, Var
 }
 
 /// Changes a project's variables. If another client changes them first, the edit is applied to its result.
-pub(super) async fn change(
+pub(crate) async fn change(
     api: &Api,
     project: &ProjectName,
     edit: impl Fn(&mut Variables) -> Result<(), CliError>,

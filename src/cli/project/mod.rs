@@ -3,6 +3,7 @@
 //! The front ends read their options, choose the services and print the summary.
 
 mod changes;
+pub(crate) mod choices;
 pub(crate) mod down;
 mod exited;
 pub(crate) mod links;

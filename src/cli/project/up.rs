@@ -10,6 +10,7 @@ use mill_model::compose::DeployedProject;
 use mill_model::limits::DEPLOYS_WAITING_MAX;
 use mill_model::{Commit, Phase};
 
+use super::choices::{self, Proposal};
 use super::{UpOptions, changes, exited, links, mounts};
 use crate::compose::{deployed_spec, identity};
 use crate::config_file::{Deployment, FileArgs, Format};
@@ -44,9 +45,12 @@ pub(crate) enum FrontEnd {
 
 impl Up<'_> {
     /// Converts the files for the project's present state.
-    pub(crate) async fn read(&self) -> Result<Deployment, CliError> {
+    pub(crate) async fn read(&self, ui: &Ui<'_>) -> Result<Deployment, CliError> {
         let mut format = self.format.clone();
         self.options.change(&mut format)?;
+        if let Format::Compose(files) = &mut format {
+            files.proposes_choices = self.proposes_choices(ui);
+        }
         let mut deployment = self.file.read_format(format, &self.options.services, self.invocation).await?;
         self.options.apply(&mut deployment, self.is_compose());
         deployment.request.watch = self.watch;
@@ -63,6 +67,7 @@ impl Up<'_> {
     ) -> Result<Deploy, CliError> {
         deployment.require_state()?;
         deployment.warn_of_override(ui)?;
+        choices::remind(ui, deployment)?;
         for _ in 1..PLANS_MAX {
             match Box::pin(self.submit(ui, api, deployment)).await {
                 Err(error) if error.refusal == Some(Code::Outdated) => {
@@ -72,7 +77,7 @@ impl Up<'_> {
                 Err(error) if error.refusal == Some(Code::DataAtRisk) && self.asks(ui) => {}
                 result => return result,
             }
-            *deployment = self.read().await?;
+            *deployment = self.read(ui).await?;
             deployment.require_state()?;
         }
         Box::pin(self.submit(ui, api, deployment)).await
@@ -99,12 +104,15 @@ impl Up<'_> {
         let build = if self.is_compose() { self.options.build.reusing_latest() } else { self.options.build };
         let builds = PendingBuilds::find(api, deployment, &build).await?;
 
+        let mut proposal = Proposal::default();
+        if self.proposes_choices(ui) {
+            proposal = Proposal::make(api, deployment, self.reads_default_env_file()).await?;
+        }
         let mut confirmed = vec![];
         if self.asks(ui) {
             confirmed = risks(plan(api, deployment).await?);
             confirmed.extend(older_commit);
-            follow::say_warnings(ui, &confirmed)?;
-            ui.confirm("Deploy anyway?", confirmed.is_empty())?;
+            proposal.confirm(ui, deployment, &confirmed)?;
         } else {
             follow::say_warnings(ui, older_commit.as_slice())?;
         }
@@ -127,6 +135,7 @@ impl Up<'_> {
                 exited::restart(ui, api, deployment, |alloc| alloc.phase == Phase::Completed).await?;
             }
         }
+        proposal.store_variables(api, deployment).await?;
         let mut deploy = api.deploy(&deployment.request).await.map_err(|error| deployment.refused(error))?;
         deployment.locate_warnings(&mut deploy.warnings);
         deploy.warnings.retain(|warning| !confirmed.contains(warning));
@@ -160,6 +169,14 @@ impl Up<'_> {
         Ok(())
     }
 
+    fn proposes_choices(&self, ui: &Ui<'_>) -> bool {
+        self.asks(ui) && !self.invocation.connection().is_on_node()
+    }
+
+    fn reads_default_env_file(&self) -> bool {
+        matches!(&self.format, Format::Compose(files) if files.request.env_files.is_empty())
+    }
+
     const fn is_compose(&self) -> bool {
         matches!(self.front_end, FrontEnd::Compose { .. })
     }
@@ -188,7 +205,7 @@ async fn plan(api: &Api, deployment: &Deployment) -> Result<Plan, CliError> {
     api.plan(&deployment.request).await.map_err(|error| deployment.refused(error))
 }
 
-/// Returns the warnings that a deploy changes a secret, or detaches or erases data.
+/// Returns the warnings that a deploy changes or shares a secret, or detaches or erases data.
 fn risks(plan: Plan) -> Vec<Warning> {
     let mut risks = plan.warnings;
     for service in plan.services {
@@ -197,7 +214,10 @@ fn risks(plan: Plan) -> Vec<Warning> {
     risks.retain(|warning| {
         matches!(
             warning.code,
-            WarningCode::SecretChanged | WarningCode::DataDetached | WarningCode::DeletedDataErased
+            WarningCode::SecretChanged
+                | WarningCode::SecretShared
+                | WarningCode::DataDetached
+                | WarningCode::DeletedDataErased
         )
     });
     risks

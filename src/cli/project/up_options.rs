@@ -47,7 +47,8 @@ pub(crate) struct UpOptions {
     wait_timeout: Option<u32>,
 
     /// Don't prompt before creating a cluster, changing a secret, detaching data, uploading a linked file from outside of
-    /// the project, or changing a project deployed from another directory
+    /// the project, or changing a project deployed from another directory. A first deploy takes the files as they are,
+    /// with all ports and the override file
     #[arg(short, long)]
     pub(crate) yes: bool,
 }

@@ -80,7 +80,7 @@ pub(crate) async fn run(ui: &mut Ui<'_>, invocation: &Invocation, args: &UpArgs)
         front_end: FrontEnd::Up,
         watch: args.watch,
     };
-    let mut deployment = up.read().await?;
+    let mut deployment = up.read(ui).await?;
     target_line::announce(ui, Some(&deployment.spec.name))?;
     ui.say(&heading(&deployment))?;
     let known = KnownWarnings::of(invocation.shell(), &deployment);

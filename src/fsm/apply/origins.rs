@@ -1,11 +1,16 @@
 //! Records and forgets the origins of Compose projects.
 
+use mill_model::choices::DeployChoices;
 use mill_model::compose::ProjectOrigin;
 use mill_model::{ProjectName, VolumeId};
 
 use crate::{ApplyResult, Cluster, CommandOutput, Rejected};
 
 impl Cluster {
+    pub fn choices(&self, project: &ProjectName) -> DeployChoices {
+        self.origins.get(project).and_then(|origin| origin.choices.clone()).unwrap_or_default()
+    }
+
     pub(super) fn set_origin(&mut self, project: ProjectName, mut origin: ProjectOrigin) -> ApplyResult {
         if !self.projects.contains_key(&project) {
             return Err(Rejected::NoSuchProject(project));
@@ -28,7 +33,10 @@ impl Cluster {
             return;
         }
         if !self.projects.contains_key(project) && !self.volumes.keys().any(|id| id.project == *project) {
-            self.origins.remove(project);
+            // After `down --volumes`, a script must not publish the ports that a user has closed.
+            if self.choices(project).is_empty() {
+                self.origins.remove(project);
+            }
             self.storage.remove(project);
         }
     }

@@ -3,10 +3,11 @@
 use std::num::NonZeroU16;
 
 use mill_model::ProjectName;
+use mill_model::choices::DeployChoices;
 use mill_model::compose::{Domain, Preview, ProjectOrigin};
 use mill_protos::v1 as pb;
 
-use super::read::{Malformed, duration, millis, required, text, time};
+use super::read::{Malformed, duration, millis, required, text, texts, time};
 use crate::Command;
 
 pub(super) fn to_message((project, origin): (&ProjectName, &ProjectOrigin)) -> pb::ProjectOrigin {
@@ -32,6 +33,12 @@ pub(super) fn to_message((project, origin): (&ProjectName, &ProjectOrigin)) -> p
             kept_volumes: preview.kept_volumes.iter().map(ToString::to_string).collect(),
         }),
         project: project.to_string(),
+        choices: origin.choices.as_ref().map(|choices| pb::DeployChoices {
+            closed_ports: choices.closed_ports.iter().map(ToString::to_string).collect(),
+            open_ports: choices.open_ports.iter().map(ToString::to_string).collect(),
+            skips_override: choices.skips_override,
+            skips_env_file: choices.skips_env_file,
+        }),
         reserved_hosts: origin.reserved_hosts.iter().cloned().collect(),
         name: origin.name.clone(),
         directory: origin.directory.clone(),
@@ -65,6 +72,7 @@ pub(super) fn read(message: pb::ProjectOrigin) -> Result<(ProjectName, ProjectOr
         images: images.collect::<Result<_, Malformed>>()?,
         preview: message.preview.map(preview).transpose()?,
         name: message.name,
+        choices: message.choices.as_ref().map(choices).transpose()?,
         reserved_hosts: message.reserved_hosts.into_iter().collect(),
         directory: message.directory,
         services: services.collect::<Result<_, _>>()?,
@@ -80,6 +88,15 @@ fn preview(message: pb::ProjectPreview) -> Result<Preview, Malformed> {
         like: message.like,
         lifetime: message.lifetime_ms.map(duration),
         expires_at: message.expires_at_ms.map(time),
+    })
+}
+
+fn choices(message: &pb::DeployChoices) -> Result<DeployChoices, Malformed> {
+    Ok(DeployChoices {
+        closed_ports: texts(&message.closed_ports, "port")?.into_iter().collect(),
+        open_ports: texts(&message.open_ports, "port")?.into_iter().collect(),
+        skips_override: message.skips_override,
+        skips_env_file: message.skips_env_file,
     })
 }
 

@@ -62,6 +62,7 @@ async fn rollback<B: Backend>(
     let kind = DeployKind::Rollback { to: past.deploy };
     let mut target = anonymous_volumes::for_rollback(project, &past.target);
     grants::apply(&cluster, &caller.grant, &mut target, cluster.is_preview(&name))?;
+    cluster.choices(&name).close_ports(&mut target);
     let target = Arc::new(target);
     let warnings = about_services(mill_views::data_risks::of(&cluster, &target)).collect();
     let wanted =

@@ -2,8 +2,9 @@
 
 use mill_api::deploys::DeployRequest;
 use mill_api::{ApiError, Code};
-use mill_fsm::level::{GRANTS, LINK_TARGETS, ORIGINS, OWNERSHIP, PREVIEWS};
+use mill_fsm::level::{CHOICES, GRANTS, LINK_TARGETS, ORIGINS, OWNERSHIP, PREVIEWS};
 use mill_fsm::{Cluster, Command};
+use mill_model::choices::DeployChoices;
 use mill_model::compose::{Preview, ProjectOrigin};
 use mill_model::grant::Grant;
 use mill_model::limits::DURATION_MAX;
@@ -60,6 +61,15 @@ pub(super) fn check_preview(
     Ok(())
 }
 
+/// Returns the choices of a request, or else the recorded ones. `None` for a config file, which is deployed as it is.
+pub(super) fn choices(
+    cluster: &Cluster,
+    project: &ProjectName,
+    request: &DeployRequest,
+) -> Option<DeployChoices> {
+    Some(request.origin.as_ref()?.choices.clone().unwrap_or_else(|| cluster.choices(project)))
+}
+
 /// Starts a preview's lifetime again.
 fn renew(preview: &mut Preview, before: Option<&Preview>, grant: &Grant, now: Timestamp) {
     let asked = preview.lifetime.or(before.and_then(|before| before.lifetime));
@@ -96,6 +106,8 @@ pub(super) fn of<B: Backend>(
         origin.own_volumes = None;
         origin.application = None;
     }
+    origin.choices =
+        choices(&cluster, project, request).filter(|choices| cluster.level >= CHOICES && !choices.is_empty());
     if cluster.level < GRANTS {
         origin.reserved_hosts.clear();
     }

@@ -15,7 +15,7 @@ use mill_drivers::seal::Seal;
 use mill_fsm::Cluster;
 use mill_fsm::project_change::pin_secret;
 use mill_model::limits::SECRETS_MAX;
-use mill_model::{ProjectName, ProjectSpec, SecretId, WorkloadName};
+use mill_model::{ProjectName, ProjectSpec, SecretBox, SecretId, WorkloadName};
 use mill_secrets::SecretIndex;
 
 use crate::backend::Backend;
@@ -43,10 +43,7 @@ impl NewSecrets {
             let id = SecretId::of_project(project.clone(), name.clone());
             mill_secrets::check(value.bytes().expose()).map_err(|error| unfit(&id, error))?;
             let known = cluster.secret(&id);
-            let newest = known.and_then(|secret| {
-                seal.open(&id.to_string(), &secret.versions.get(&secret.latest)?.sealed).ok()
-            });
-            if newest.as_ref() != Some(value.bytes()) {
+            if newest(cluster, &id, seal).as_ref() != Some(value.bytes()) {
                 new.insert(id, (known.map_or(0, |secret| secret.latest).saturating_add(1), value.clone()));
             }
         }
@@ -59,6 +56,31 @@ impl NewSecrets {
         let hint = format!("a database keeps the password that it was created with; `mill secret history {id}` lists the versions");
         Warning::new(WarningCode::SecretChanged, format!("the secret {id} gets a new value"), hint)
     })
+    }
+
+    /// Warns if another environment gets the secrets of production, because both are deployed with the same `.env`.
+    pub(super) fn shared_with_production<B: Backend>(
+        &self,
+        server: &Server<B>,
+        caller: &Caller,
+        request: &DeployRequest,
+    ) -> Option<Warning> {
+        // For other callers, the warning would confirm a guessed password.
+        let production =
+            request.origin.as_ref()?.application.as_ref().filter(|project| caller.role.deploys(project))?;
+        let cluster = server.cluster();
+        let mut shared = vec![];
+        for (id, (_, value)) in &self.0 {
+            let original = SecretId::of_project(production.clone(), id.name.clone());
+            if newest(&cluster, &original, server.backend.seal()).as_ref() == Some(value.bytes()) {
+                shared.push(id.name.as_str());
+            }
+        }
+
+        let project = self.0.keys().next()?.scope.project()?;
+        (!shared.is_empty()).then(|| Warning::new(WarningCode::SecretShared,
+format!("{project} gets the same {} as production", shared.join(", ")),
+format!("give it its own with `mill env set -p {project} NAME=VALUE`, or `mill env import -p {project} FILE`")))
     }
 
     /// Makes the facts those of a cluster that has them.
@@ -100,4 +122,9 @@ impl NewSecrets {
         }
         Ok(())
     }
+}
+
+fn newest(cluster: &Cluster, id: &SecretId, seal: &impl Seal) -> Option<SecretBox<Vec<u8>>> {
+    let secret = cluster.secret(id)?;
+    seal.open(&id.to_string(), &secret.versions.get(&secret.latest)?.sealed).ok()
 }

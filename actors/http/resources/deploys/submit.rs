@@ -13,6 +13,7 @@ use mill_fsm::{Cluster, DeployKind, level};
 use mill_model::limits::{DURATION_MAX, PATH_BYTES_MAX};
 use mill_model::{ProjectSpec, Role, Workload, WorkloadName};
 use mill_secrets::SecretIndex;
+use mill_views::exposure;
 use mill_views::plan::Notes;
 
 use super::apply::{self, DeployIntent, about_services, begin};
@@ -123,7 +124,9 @@ async fn prepare<B: Backend>(
     let (mut parsed, secrets) = read(caller, request, &cluster, server.backend.seal())?;
     override_images(&mut parsed, request)?;
     level::apply_defaults(&mut parsed.spec, cluster.level);
-    let warnings = parsed.warnings.iter().cloned().map(Warning::from).chain(secrets.warnings()).collect();
+    let mut warnings: Vec<_> =
+        parsed.warnings.iter().cloned().map(Warning::from).chain(secrets.warnings()).collect();
+    warnings.extend(secrets.shared_with_production(server, caller, request));
     if purpose != Purpose::Run {
         grants::check_lifetime(&caller.grant, request)?;
     }
@@ -165,14 +168,12 @@ async fn prepare<B: Backend>(
     let is_preview =
         request.origin.as_ref().map_or(cluster.is_preview(&target.name), |origin| origin.preview.is_some());
     grants::apply(&cluster, &caller.grant, &mut target, is_preview)?;
-    volume_sizes::check(server, caller, &target, &mut notes).await?;
-    let unused = image_settings::unused(server, &cluster, &target).await;
-    let conflicts = abstract_sockets::conflicts(server, &cluster, &target).await;
-    for (name, warnings) in
-        unused.into_iter().chain(conflicts).chain(mill_views::risks::of(&cluster, &target))
-    {
-        notes.entry(name).or_default().extend(warnings);
+    if let Some(choices) = origin::choices(&cluster, &target.name, request) {
+        choices.close_ports(&mut target);
+        exposure::note_databases(&choices, &target, &mut notes);
     }
+    volume_sizes::check(server, caller, &target, &mut notes).await?;
+    note_risks(server, &cluster, &target, &mut notes).await;
     // Asking the registries took time.
     let cluster = server.cluster();
     add_kept(&mut target, request, &cluster)?;
@@ -180,6 +181,20 @@ async fn prepare<B: Backend>(
         notes.entry(name).or_default().extend(warnings);
     }
     Ok(PreparedDeploy { target, notes, warnings, secrets })
+}
+
+async fn note_risks<B: Backend>(
+    server: &Server<B>,
+    cluster: &Cluster,
+    target: &ProjectSpec,
+    notes: &mut Notes,
+) {
+    let unused = image_settings::unused(server, cluster, target).await;
+    let conflicts = abstract_sockets::conflicts(server, cluster, target).await;
+    for (name, warnings) in unused.into_iter().chain(conflicts).chain(mill_views::risks::of(cluster, target))
+    {
+        notes.entry(name).or_default().extend(warnings);
+    }
 }
 
 /// Reads the file, and holds it against what the cluster has.

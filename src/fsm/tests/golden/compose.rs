@@ -1,6 +1,7 @@
 //! Writes the part of a golden log that has kept layers, anonymous volumes and an origin.
 
 use mill_model::Commit;
+use mill_model::choices::DeployChoices;
 use mill_model::compose::{Domain, Preview, ProjectOrigin};
 use mill_model::maintenance::Maintenance;
 use mill_model::spec::AnonymousVolume;
@@ -76,6 +77,12 @@ pub(super) fn passes_data_on(author: &mut Author) {
 
 fn records_a_preview(author: &mut Author, project: ProjectName) {
     let origin = ProjectOrigin {
+        choices: Some(DeployChoices {
+            closed_ports: ["db:5432".parse().unwrap()].into(),
+            open_ports: ["web:80".parse().unwrap()].into(),
+            skips_override: true,
+            skips_env_file: true,
+        }),
         reserved_hosts: ["staging.shop.test".to_owned()].into(),
         own_volumes: Some(["data".parse().unwrap()].into()),
         link_targets: Some(["/etc/keys/site.key".to_owned()].into()),
