@@ -5,7 +5,8 @@ use std::path::{Path, PathBuf};
 
 use clap::{ArgMatches, Command, CommandFactory as _};
 use mill_api::names::in_mill;
-use mill_compose::{EnvironmentRequest, Environments};
+use mill_compose::{EnvironmentRequest, Environments, Findings};
+use mill_config::Code;
 use mill_model::ProjectName;
 use mill_model::names::check_label;
 
@@ -144,9 +145,7 @@ impl CommandLine {
         match mill_compose::read_environments(&files.request, &files.disk) {
             Ok(environments) => Ok(environments),
             // A file that is being edited stops no command, unless it may pin another cluster.
-            Err(findings) if !is_asked && !findings.texts.values().any(|text| may_pin_context(text)) => {
-                Ok(Environments::default())
-            }
+            Err(findings) if !is_asked && !may_select_cluster(&findings) => Ok(Environments::default()),
             Err(_) if !is_asked && bare.connection().is_explicit() => Ok(Environments::default()),
             Err(findings) => Err(CliError::usage("the cluster and the project can't be selected")
                 .findings(findings)
@@ -159,6 +158,12 @@ impl CommandLine {
 fn is_compose_file(path: &Path) -> bool {
     let is_yaml = path.extension().is_some_and(|ending| ending == "yaml" || ending == "yml");
     path.is_file() && (is_yaml || super::read_text(path).is_ok_and(|text| mill_compose::is_compose(&text)))
+}
+
+fn may_select_cluster(findings: &Findings) -> bool {
+    let has_misspelled_key =
+        findings.diagnostics.list.iter().any(|finding| finding.code == Code::UnknownField);
+    has_misspelled_key || findings.texts.values().any(|text| may_pin_context(text))
 }
 
 fn may_pin_context(text: &str) -> bool {

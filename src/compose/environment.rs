@@ -13,6 +13,7 @@ use mill_model::ProjectName;
 use mill_model::limits::NAME_LENGTH_MAX;
 use mill_model::names::check_label;
 
+use crate::checksum::checksum;
 use crate::load::Head;
 use crate::merge::merge;
 use crate::normalize::flag;
@@ -25,6 +26,9 @@ use crate::{DomainRequest, Request, Variables, paths};
 const PRODUCTION: &str = "production";
 
 const KEYS: [&str; 6] = ["context", "project", "files", "variables", "domain", "publish-ports"];
+
+/// The keys of the top-level `x-mill`.
+pub(crate) const SETTINGS: [&str; 5] = ["context", "environments", "network", "lifecycle", "docker-socket"];
 
 /// An environment as the command line names it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -92,6 +96,7 @@ pub(crate) fn select(
         merge(&mut settings, own.clone(), "x-mill");
     }
     let mut reader = Reader { head, report, settings };
+    reader.refuse_misspelled_settings()?;
     let projects = reader.projects()?;
     let selected = match &request.environment {
         Some(asked) => Some(reader.requested(asked, &projects)?),
@@ -119,6 +124,27 @@ pub(crate) fn select(
 impl Reader<'_> {
     fn definition(&self, name: &str) -> Option<Node> {
         self.settings.get("environments")?.child(name).cloned()
+    }
+
+    /// Other unknown keys only get a warning, because files may keep anchors there.
+    fn refuse_misspelled_settings(&mut self) -> Result<(), FatalError> {
+        for (key, node) in
+            self.settings.map().into_iter().flatten().filter(|(key, _)| !SETTINGS.contains(&key.as_str()))
+        {
+            if let Some(hint) = did_you_mean(&key.to_lowercase(), SETTINGS) {
+                let problem = RawDiagnostic::new(
+                    Code::UnknownField,
+                    node.key,
+                    format!("the top-level `x-mill` has no key {}", quote(key)),
+                );
+                return Err(self.report.abort(
+                    problem
+                        .because("without the setting, a command could reach the wrong cluster or project")
+                        .hint(hint),
+                ));
+            }
+        }
+        Ok(())
     }
 
     /// Checks the keys of all environments, and returns their projects.
@@ -187,6 +213,11 @@ impl Reader<'_> {
         EnvironmentRequest { name, like }: &EnvironmentRequest,
         projects: &BTreeMap<String, ProjectName>,
     ) -> Result<Environment, FatalError> {
+        let name = &if projects.contains_key(name) || name == PRODUCTION {
+            name.clone()
+        } else {
+            name_of_branch(name, &self.head.base)
+        };
         let at = self.settings.get("environments").map_or(Span::default(), |all| all.key);
         let missing = like.as_deref().or((name == PRODUCTION).then_some(PRODUCTION));
         if let Some(missing) = missing.filter(|missing| !projects.contains_key(*missing)) {
@@ -315,6 +346,18 @@ fn one_or_more<'a>(definition: &'a Node, key: &str) -> &'a [Node] {
         Some(Node { value: Value::List(items), .. }) => items,
         other => other.map_or(&[], std::slice::from_ref),
     }
+}
+
+/// Returns a name such as `feature-login-3fa29c` for a text that can't be part of a project's name. The checksum keeps similar
+/// branches apart, and a branch `Staging` from the environment `staging`.
+fn name_of_branch(text: &str, application: &str) -> String {
+    let room = NAME_LENGTH_MAX.saturating_sub(application.len() + 1);
+    if text.is_empty() || check_label(text).is_ok() && text.len() <= room {
+        return text.to_owned();
+    }
+    let suffix = format!("-{:06x}", checksum(text) >> 8);
+    let start: String = text.chars().take(room.saturating_sub(suffix.len())).collect();
+    format!("{}{suffix}", likeness(&start).as_deref().unwrap_or("x"))
 }
 
 /// Returns `pr-42.staging.example.com` for `staging.example.com`. A wildcard stays in front.

@@ -9,6 +9,7 @@
 //!   point into the Compose file.
 //! - **No disk and no environment.** The caller hands in [`Files`] and the variables.
 
+mod checksum;
 mod convert;
 mod docker_socket;
 mod domain;

@@ -100,3 +100,15 @@ fn stop_and_start_read_the_file_with_the_variables_of_the_cluster() {
         }
     });
 }
+
+#[test]
+fn misspelled_context_stops_every_command() {
+    run_test(async || {
+        let node = only_node().await;
+        let root = Client::on_node(&node);
+        root.write("compose.yaml", &COMPOSE.replace("{environments", "{contxt: prod, environments"));
+        for line in ["up", "down", "secret list"] {
+            assert!(root.expect(line, Exit::Usage).await.contains("did you mean `context`?"));
+        }
+    });
+}

@@ -1,17 +1,22 @@
 //! Keeps an environment from using the ports, host names and data of another one.
 
-use mill_config::authoring::{Span, text};
+use mill_config::authoring::{Span, listed, quote, text};
 use mill_model::route::ANY_HOST;
 use mill_model::spec::NetworkMode;
 
 use super::page::{Line, TRUE};
 use super::{Converter, Workload, differs, unsupported};
 use crate::EnvironmentKind;
-use crate::environment::{preview_host, undefined};
+use crate::environment::{SETTINGS, preview_host, undefined};
 
 impl Converter<'_> {
     pub(super) fn check_environment(&mut self, at: Span) {
         let model = self.model;
+        for (key, node) in model.tree.entries("x-mill").filter(|(key, _)| !SETTINGS.contains(key)) {
+            let problem =
+                differs(node.key, format!("{} has no effect in the top-level `x-mill`", quote(key)));
+            self.warning(problem.hint(format!("it has {}", listed(&SETTINGS))));
+        }
         if let Some(environment) = model.environment().filter(|it| it.kind == EnvironmentKind::Undefined) {
             self.error(undefined(&environment.name, &model.environments.projects, at));
         }

@@ -13,6 +13,7 @@ use mill_model::names::VolumeName;
 use super::mounts::Mount;
 use super::page::{FALSE, Line, TRUE};
 use super::{Converter, MountKind, Workload, differs, names};
+use crate::checksum::checksum;
 use crate::{PathKind, paths};
 
 /// Characters of a name that come from the path. The rest is for its prefix and its checksum.
@@ -151,9 +152,4 @@ impl Converter<'_> {
             format!("{prefix}-{}-{:06x}", stem.as_deref().unwrap_or("project"), checksum(&relative) >> 8);
         Some(LocalVolume { name: name.parse().ok()?, root, is_file })
     }
-}
-
-/// FNV-1a. Names of existing volumes depend on it, so it must never change.
-fn checksum(text: &str) -> u32 {
-    text.bytes().fold(0x811c_9dc5, |sum, byte| (sum ^ u32::from(byte)).wrapping_mul(0x0100_0193))
 }

@@ -125,13 +125,10 @@ fn deploy_of_other_services_keeps_the_domain_of_its_environment() {
 
 #[test]
 fn mistakes_are_refused_with_their_cause() {
-    let long = "a".repeat(35);
     for ((from, to), name, like, message) in [
         (("", ""), "stagin", "", "there is no environment `stagin`"),
         (("", ""), "pr-1", "stagin", "there is no environment `stagin`"),
         (("", ""), "staging", "production", "can't be a preview"),
-        (("", ""), "PR/1", "staging", "can't be the name of an environment"),
-        (("", ""), &long, "staging", "can't be the project"),
         (("production:", "live:"), "production", "staging", "there is no environment `production`"),
         (("domain: staging.test", "project: notes"), "staging", "", "already the project"),
         (("domain: staging.test", "project: notes-pr-1"), "pr-1", "staging", "already the project"),
@@ -179,4 +176,23 @@ fn preview_gets_no_copy_of_a_text_file_that_production_writes() {
     assert!(preview.config().seeds.is_empty());
     preview.request.production_paths = vec!["/srv/shop/db.json".into()];
     assert!(preview.config().seeds[0].is_withheld);
+}
+
+#[test]
+fn branch_names_give_separate_previews() {
+    let long = "dependabot/npm_and_yarn/a-package-with-a-long-name-";
+    let branches = [
+        "feature/Login",
+        "feature/login",
+        "feature-login",
+        "Staging",
+        "修正",
+        &format!("{long}1"),
+        &format!("{long}2"),
+    ];
+    let names =
+        branches.map(|branch| project(FILE, branch, "staging").model().project().unwrap().to_string());
+    assert_eq!(names[0], "notes-feature-login-b79538");
+    assert_eq!(names[2], "notes-feature-login");
+    assert_eq!(std::collections::BTreeSet::from(names).len(), branches.len());
 }
