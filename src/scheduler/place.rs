@@ -149,6 +149,8 @@ pub struct CandidateNodes<'a> {
     counts: Vec<u32>,
     /// Positions of nodes that are chosen last: replicas keep failing there, or the sharers of a volume have no room.
     failing: Vec<usize>,
+    /// Positions of nodes that are chosen just before those, because the project's data is elsewhere.
+    distant: Vec<usize>,
     policy: PlacementPolicy,
 }
 
@@ -182,7 +184,8 @@ impl<'a> CandidateNodes<'a> {
         let open = nodes.iter().enumerate().filter_map(may).collect();
         let counts = vec![0; all + 1 + known.len()];
         let (closed, policy) = (BTreeMap::new(), PlacementPolicy::Spread);
-        let mut sites = Self { request, open, closed, groups, levels, counts, failing: vec![], policy };
+        let mut sites =
+            Self { request, open, closed, groups, levels, counts, failing: vec![], distant: vec![], policy };
         for node in there {
             // A replica may be on a node that is gone from the list.
             if let Ok(at) = nodes.binary_search_by_key(&node, |view| view.id) {
@@ -197,6 +200,13 @@ impl<'a> CandidateNodes<'a> {
     pub fn last(mut self, nodes: &[NodeView<'_>], failing: &[NodeId]) -> Self {
         let position = |node: &NodeId| nodes.binary_search_by_key(node, |view| view.id).ok();
         self.failing.extend(failing.iter().filter_map(position));
+        self
+    }
+
+    /// Prefers the other nodes to these, which lack the project's data.
+    #[must_use]
+    pub fn away_from(mut self, nodes: &[NodeView<'_>], distant: &[NodeId]) -> Self {
+        self.distant.extend(self.open.iter().filter(|at| distant.contains(&nodes[**at].id)));
         self
     }
 
@@ -271,13 +281,17 @@ impl<'a> CandidateNodes<'a> {
         let loads = fits.map(|at| (at, load(nodes[at].capacity, nodes[at].free.minus(wanted))));
         // The first of equals has the lowest id.
         let best = loads.min_by(|(a, low), (b, high)| {
-            let fails = self.failing.contains(a).cmp(&self.failing.contains(b));
+            let rank = |at| (self.failing.contains(at), self.distant.contains(at));
             let by_load = match self.policy {
                 PlacementPolicy::Spread => low.cmp(high),
                 PlacementPolicy::Pack => high.cmp(low),
             };
             let by_previews = nodes[*a].rivals(&self.request).cmp(&nodes[*b].rivals(&self.request));
-            fails.then_with(|| self.replicas(*a).cmp(self.replicas(*b))).then(by_previews).then(by_load)
+            rank(a)
+                .cmp(&rank(b))
+                .then_with(|| self.replicas(*a).cmp(self.replicas(*b)))
+                .then(by_previews)
+                .then(by_load)
         });
         let Some((at, _)) = best else { return Err(self.refusal(nodes)) };
         self.count(at);

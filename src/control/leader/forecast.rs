@@ -42,6 +42,9 @@ pub fn forecast<'a>(
         let Some(asked) = asked(&volumes, down, target, step, there.len()) else { continue };
         let sites = CandidateNodes::new(&nodes, asked.request, there).with_policy(cluster.settings.placement);
         let mut sites = sites.with_sidecars(&nodes, &sidecar_requests(&volumes, target, &name));
+        if volumes.can_join_data(&target.name, asked.container) {
+            sites = sites.away_from(&nodes, &volumes.nodes_without_data(&nodes, target, asked.container));
+        }
         if volumes.chooses_for_others(&target.name, asked.container) {
             sites = volumes.narrow(sites, &nodes, target, (&name, asked.container));
         }

@@ -101,11 +101,16 @@ impl<'a> PlacementRequest<'a> {
             .with_sidecars(nodes, &sidecars.needs(volumes))
             .without(nodes, |node| missing_owner(cluster, node, *self));
         let Workload { project, name } = self.workload;
-        let candidates = match volumes.missing_disks(project, container).count() {
+        let mut candidates = match volumes.missing_disks(project, container).count() {
             0 => candidates,
             count => candidates
                 .without(nodes, |node| disks::mismatch(cluster, node, count + volumes.new_disks(node))),
         };
+        if volumes.can_join_data(project, container)
+            && let Some(spec) = coming_spec(cluster, project)
+        {
+            candidates = candidates.away_from(nodes, &volumes.nodes_without_data(nodes, &spec, container));
+        }
         match volumes.chooses_for_others(project, container).then(|| coming_spec(cluster, project)).flatten()
         {
             Some(spec) => volumes.narrow(candidates, nodes, &spec, (name, container)),

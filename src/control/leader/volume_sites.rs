@@ -4,13 +4,13 @@
 //! The first user of a shared volume chooses the node for all of them, and for the users of their other shared volumes. So it
 //! is placed only where each of these could follow.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use mill_fsm::volume::Volume;
 use mill_fsm::{Cluster, Runnable};
 use mill_model::spec::{VolumeMount, VolumeUser};
 use mill_model::{ContainerSpec, NodeId, ProjectName, ProjectSpec, Resources, VolumeId, WorkloadName};
-use mill_scheduler::{CandidateNodes, NodeView, Request, VolumeSite};
+use mill_scheduler::{CandidateNodes, NodeView, Request, VolumeSite, excluded};
 
 /// The nodes of volumes: those of the state, and those that a decision or a forecast has added to it.
 pub(super) struct VolumeSites<'a> {
@@ -131,6 +131,56 @@ impl<'a> VolumeSites<'a> {
             (user.name, Request::new(user.container, user.place, site))
         });
         candidates.beside(nodes, &others.collect::<Vec<_>>(), all)
+    }
+
+    /// Returns the nodes to choose last for a container's new volumes: those without the project's other data. A project with
+    /// data on two nodes fails with either of them.
+    pub(super) fn nodes_without_data(
+        &self,
+        nodes: &[NodeView<'_>],
+        spec: &ProjectSpec,
+        container: &ContainerSpec,
+    ) -> Vec<NodeId> {
+        // Services with one image and separate volumes are probably replicas of a database.
+        let is_twin = |user: VolumeUser<'_>| {
+            user.container.image == container.image
+                && user
+                    .container
+                    .persistent_volumes()
+                    .all(|other| container.persistent_volumes().all(|own| own.name != other.name))
+        };
+        if spec.volume_users().any(is_twin) {
+            return vec![];
+        }
+
+        let existing = self
+            .cluster
+            .volumes
+            .iter()
+            .filter(|(_, volume)| !volume.is_deleted && volume.disk.is_none())
+            .map(|(id, volume)| (id, volume.node));
+        let all = existing.chain(self.new.iter().map(|(id, node)| (id, *node)));
+        let homes: BTreeSet<NodeId> =
+            all.filter(|(id, _)| id.project == spec.name).map(|(_, node)| node).collect();
+        if !homes.is_empty() {
+            return nodes.iter().map(|node| node.id).filter(|node| !homes.contains(node)).collect();
+        }
+
+        let users: Vec<_> = spec.workloads().filter(|(_, other, _)| other.is_stateful()).collect();
+        let needed =
+            users.iter().map(|(_, other, _)| other.reservation()).fold(Resources::default(), Resources::plus);
+        let suits_all = |node: &NodeView<'_>| {
+            node.free.holds(&needed)
+                && users.iter().all(|(.., place)| excluded((node.name, node.labels), place).is_none())
+        };
+        nodes.iter().filter(|node| !suits_all(node)).map(|node| node.id).collect()
+    }
+
+    /// Returns true if a container's volumes are new, and have no size. The scheduler doesn't know the nodes' free disk space.
+    pub(super) fn can_join_data(&self, project: &ProjectName, container: &'a ContainerSpec) -> bool {
+        container.persistent_volumes().next().is_some()
+            && container.persistent_volumes().all(|mount| mount.size().is_none())
+            && self.later_site(project, container).is_none()
     }
 
     fn free_site(&self, project: &ProjectName, mount: &'a VolumeMount) -> Option<VolumeSite<'a>> {

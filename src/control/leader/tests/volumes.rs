@@ -131,3 +131,24 @@ fn renamed_service_gets_its_volume_after_the_old_one_has_ended() {
         assert_eq!((world.outcome(id), world.healthy("shop/b").len()), (Outcome::Succeeded, 1));
     }
 }
+
+#[test]
+fn new_volumes_of_a_project_share_a_node_unless_they_are_replicas_or_do_not_fit() {
+    for (has_same_image, percent, is_together) in [(false, 30, true), (true, 30, false), (false, 60, false)] {
+        let mut world = World::new();
+        let whole = world.cluster.nodes[&NodeId(1)].facts.capacity.memory.0;
+        world.join(2, whole >> 20, &[]);
+        let mut services = vec![mounting("db", &["rows"], false), mounting("web", &["uploads"], false)];
+        if has_same_image {
+            services[1].container.image = services[0].container.image.clone();
+        }
+        for service in &mut services {
+            service.container.resources.memory = Bytes(whole / 100 * percent);
+        }
+
+        let deploy = world.begin(&project("shop", services, vec![]), DeployKind::Deploy);
+        world.settle("shop/web");
+        assert_eq!(world.outcome(deploy), Outcome::Succeeded);
+        assert_eq!(world.spread("shop/db") == world.spread("shop/web"), is_together);
+    }
+}
