@@ -6,6 +6,7 @@ use futures::future::join_all;
 use mill_api::backups::{BackupStatus, RunningBackup};
 use mill_api::status::Alarm;
 use mill_api::volumes::{Volume, alarm};
+use mill_control::backups::is_excluded;
 use mill_control::backups::scheduled;
 use mill_drivers::volumes::StandbyCopies as _;
 use mill_fsm::Cluster;
@@ -117,7 +118,10 @@ pub(crate) fn describe(view: &View<'_>, id: &VolumeId) -> Option<Volume> {
     let state_failed = cluster.backup_store.as_ref().is_some_and(|store| {
         store.state_backups.failure.is_some() || store.status.saved.image_failure.is_some()
     });
-    let backup = Some(backup_status(&volume.backups, scheduled(cluster, id, volume)));
+    let backup = Some(BackupStatus {
+        excluded: cluster.backup_store.is_some() && is_excluded(cluster, id, volume),
+        ..backup_status(&volume.backups, scheduled(cluster, id, volume))
+    });
     Some(Volume {
         project: id.project.clone(),
         name: id.name.clone(),

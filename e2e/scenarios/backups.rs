@@ -56,7 +56,11 @@ fn shop_returns(machine: &mut Machine) -> Result<(), Failed> {
     let (first, spare, rehearsal) = (&hosts.all[0], &hosts.all[3], &hosts.all[4]);
     up(&hosts)?;
     let status = first.mill.ok(&["status"])?;
-    expect(status.out.contains("not backed up: shop/dir-uploads, shop/wal;"), "they are named", &status)?;
+    expect(
+        status.out.contains("not backed up: shop/data, shop/dir-uploads, shop/wal;"),
+        "they are named",
+        &status,
+    )?;
     let mut store = Store::start(machine, &hosts)?;
     let set = ["backup", "store", "set", &store.location, "--schedule", "nightly", "--passphrase-file", "-"];
     Store::client(&first.mill).feed(&set, PASSPHRASE)?;

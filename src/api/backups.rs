@@ -190,6 +190,9 @@ pub struct BackupStatus {
     /// True if the store lacks the cluster's current state or a pushed image, which a restore on a new machine needs too.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub state_failed: bool,
+    /// True if no backup is expected, as with the schedule `never` or in a preview.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub excluded: bool,
 }
 
 /// The progress of a volume's backup.

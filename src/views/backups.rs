@@ -76,7 +76,7 @@ pub fn finding(cluster: &Cluster, now: Timestamp) -> Option<Finding> {
     let fixes = [(&volumes, unprotected_hint(cluster)), (&mounts, MOUNTS_HINT)];
     let fixes: Vec<&str> = fixes.iter().filter(|(names, _)| !names.is_empty()).map(|(_, fix)| *fix).collect();
     if fixes.is_empty() {
-        let what = "each volume has a schedule or a recent backup, or is excluded";
+        let what = "each volume has a scheduled or recent backup, or is excluded";
         return (!cluster.volumes.is_empty() && !cluster.is_rehearsal)
             .then(|| Finding::ok(Check::Backups, what));
     }
@@ -86,9 +86,9 @@ pub fn finding(cluster: &Cluster, now: Timestamp) -> Option<Finding> {
 }
 
 const fn unprotected_hint(cluster: &Cluster) -> &'static str {
-    if cluster.backup_store.is_some() {
-        "run `mill backup schedule nightly`"
-    } else {
-        "run `mill backup store set LOCATION`"
+    match &cluster.backup_store {
+        Some(store) if store.schedule.backups.is_some() => "run `mill backup now`",
+        Some(_) => "run `mill backup schedule nightly`, and `mill backup now`",
+        None => "run `mill backup store set LOCATION`",
     }
 }

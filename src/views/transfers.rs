@@ -116,5 +116,6 @@ pub fn backup_status(status: &mill_fsm::backup::BackupStatus, next_at: Option<Ti
         cancelled,
         running: None,
         state_failed: false,
+        excluded: false,
     }
 }

@@ -1,5 +1,6 @@
 //! Implements the `mill backup` command.
 
+mod now;
 mod recovery;
 mod restore;
 mod schedule;
@@ -60,6 +61,7 @@ enum BackupCommand {
     ///
     /// With `--all`, the restore continues if the command is interrupted. Run the command again to follow it.
     Restore(restore::RestoreArgs),
+    Now(now::NowArgs),
     Store(store::StoreArgs),
     Schedule(schedule::ScheduleArgs),
     #[command(alias = "ls")]
@@ -107,6 +109,7 @@ impl BackupArgs {
             BackupCommand::Create(args) => &args.reach,
             BackupCommand::Restore(args) => &args.reach,
             BackupCommand::Store(args) => args.reach(),
+            BackupCommand::Now(args) => &args.reach,
             BackupCommand::Schedule(args) => &args.reach,
             BackupCommand::List(args) => &args.reach,
             BackupCommand::Verify(args) => &args.reach,
@@ -119,6 +122,7 @@ pub(crate) async fn run(ui: &mut Ui<'_>, invocation: &Invocation, args: &BackupA
     match &args.command {
         BackupCommand::Create(args) => create(ui, &api.map_err(no_daemon)?, args).await,
         BackupCommand::Restore(args) => restore::run(ui, &api.map_err(no_daemon)?, args).await,
+        BackupCommand::Now(args) => now::run(ui, &api?, invocation.project(args.project.as_ref())).await,
         BackupCommand::Store(args) => store::run(ui, &api?, args).await,
         BackupCommand::Schedule(args) => schedule::run(ui, &api?, args).await,
         BackupCommand::List(args) => backups::list(ui, &api?, args).await,

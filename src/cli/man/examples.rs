@@ -11,7 +11,7 @@ pub(super) fn of(path: &[&str]) -> &'static [Example] {
     all.find(|(command, _)| *command == path).map_or(&[], |(_, examples)| examples)
 }
 
-const EXAMPLES: [(&str, &[Example]); 137] = [
+const EXAMPLES: [(&str, &[Example]); 138] = [
     (
         "",
         &[
@@ -361,6 +361,7 @@ const EXAMPLES: [(&str, &[Example]); 137] = [
     ),
     ("backup store remove", &[("mill backup store remove", "Stop all backups to the store.")]),
     ("backup list", &[("mill backup list", "List the backups of all volumes and of the cluster state.")]),
+    ("backup now", &[("mill backup now", "Back up every volume, for example before an upgrade.")]),
     (
         "backup verify",
         &[("mill backup verify shop/db-data", "Read the latest backup and report the time taken.")],

@@ -93,7 +93,7 @@ impl RestoreArgs {
     }
 }
 
-pub(super) async fn back_up(ui: &mut Ui<'_>, api: &Api, id: &VolumeId) -> Result<(), CliError> {
+pub(crate) async fn back_up(ui: &mut Ui<'_>, api: &Api, id: &VolumeId) -> Result<(), CliError> {
     api.call(REQUEST, id, &()).await?;
     ui.say(&format!("backing up {id}"))?;
     let api = api.clone().consistent();

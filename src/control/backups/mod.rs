@@ -21,7 +21,7 @@ use mill_model::{Timestamp, Timings, VolumeId};
 
 pub use history::History;
 use schedule::schedule_of;
-pub use schedule::{unprotected, unsaved_mounts};
+pub use schedule::{is_excluded, unprotected, unsaved_mounts};
 
 use crate::leader::DownNodes;
 

@@ -56,20 +56,26 @@ fn is_configured(cluster: &Cluster, id: &VolumeId, volume: &Volume) -> bool {
         || containers.flat_map(ContainerSpec::persistent_volumes).any(|mount| mount.name == id.name)
 }
 
-/// Returns the volumes that have neither a schedule nor a recent backup. Those whose config says `never` are left out.
+/// Returns the volumes that have no backup yet, or neither a schedule nor a recent one.
 pub fn unprotected(cluster: &Cluster, now: Timestamp) -> Vec<&VolumeId> {
     let is_unprotected = |(id, volume): &(&VolumeId, &Volume)| {
-        let last = volume.backups.last.as_ref();
-        !cluster.is_rehearsal
-            && needs_backup(volume)
-            && !cluster.is_former_directory(id)
-            && cluster.backup_policy(id).is_none()
-            && schedule_of(cluster, id).is_none()
-            && last.is_none_or(|last| {
-                is_configured(cluster, id, volume) && now.since(last.begun_at) > UNSCHEDULED_BACKUP_AGE_MAX
+        !is_excluded(cluster, id, volume)
+            && volume.backups.last.as_ref().is_none_or(|last| {
+                schedule_of(cluster, id).is_none()
+                    && is_configured(cluster, id, volume)
+                    && now.since(last.begun_at) > UNSCHEDULED_BACKUP_AGE_MAX
             })
     };
     cluster.volumes.iter().filter(is_unprotected).map(|(id, _)| id).collect()
+}
+
+/// Returns true if no one expects a backup of the volume.
+pub fn is_excluded(cluster: &Cluster, id: &VolumeId, volume: &Volume) -> bool {
+    cluster.is_rehearsal
+        || !needs_backup(volume)
+        || cluster.is_former_directory(id)
+        || cluster.is_preview(&id.project)
+        || cluster.backup_policy(id).is_some_and(|(_, policy)| policy.schedule == NEVER)
 }
 
 /// Returns the writable bind mounts of services that belong to no volume, each with its project.

@@ -107,7 +107,7 @@ fn default_schedule_covers_the_volumes_whose_config_has_none() {
     let own = |schedule: &str| vec![BackupPolicy { schedule: schedule.to_owned(), ..nightly("y", 9) }];
     let cases = [
         (vec![], vec!["x", "y"], Some(hour(2)), 2),
-        (own("0 5 * * *"), vec!["x"], Some(hour(5)), 2),
+        (own("0 5 * * *"), vec!["x", "y"], Some(hour(5)), 2),
         (own("never"), vec!["x"], None, 1),
     ];
     for (policies, named, due_of_y, saved_with_x) in cases {
@@ -118,7 +118,7 @@ fn default_schedule_covers_the_volumes_whose_config_has_none() {
         let schedule = StoreSchedule { backups, keep: 1, ..StoreSchedule::default() };
         world.apply(DataCommand::SetSchedule(schedule).into()).unwrap();
         let cluster = &world.cluster;
-        assert!(unprotected(cluster, hour(1)).is_empty());
+        assert_eq!(unprotected(cluster, hour(1)), Vec::from_iter(&named), "a schedule is no backup");
         let next = |name| due(cluster, &id(name), &cluster.volumes[&id(name)], &Timings::default());
         assert_eq!([next("x"), next("y")], [Some(hour(2)), due_of_y]);
         assert_eq!(set_of(cluster, &id("x")).len(), saved_with_x);
@@ -143,7 +143,7 @@ fn default_schedule_saves_the_volume_of_an_undeployed_project_once_and_expires_n
     let all =
         [(1, "x"), (2, "x"), (3, "y"), (4, "y")].map(|(at, name)| of_volume("own", at, saved(&world, name)));
     assert!(History::new(cluster, &all).expired_volumes(&id("x").project).is_empty());
-    assert!(unprotected(cluster, hour(999)).is_empty());
+    assert_eq!(unprotected(cluster, hour(999)), [&id("y")]);
 }
 
 #[test]
