@@ -22,6 +22,7 @@ pub mod progress;
 pub mod project_state;
 pub mod projects;
 mod readiness;
+pub mod redaction;
 pub mod risks;
 pub mod services;
 pub mod standbys;

@@ -1,8 +1,10 @@
 //! Tests which services the commands of a project act on, and the results that they report.
 
 use mill_api::services::Readiness;
+use mill_api::tokens::CreateToken;
 use mill_cli::Exit;
 use mill_drivers::containers::Script;
+use mill_model::RoleName;
 
 use super::client::{Client, only_node, run_test};
 use super::{ms, secs};
@@ -109,6 +111,31 @@ fn misspelled_context_stops_every_command() {
         root.write("compose.yaml", &COMPOSE.replace("{environments", "{contxt: prod, environments"));
         for line in ["up", "down", "secret list"] {
             assert!(root.expect(line, Exit::Usage).await.contains("did you mean `context`?"));
+        }
+    });
+}
+
+#[test]
+fn viewer_reads_no_value_of_a_variable() {
+    run_test(async || {
+        let node = only_node().await;
+        let root = Client::on_node(&node);
+        root.write("compose.yaml", "services: {web: {image: registry.test/web:v1, environment: [HOOK]}}");
+        for line in ["up", "env set HOOK=https://chat.test/tulip", "up"] {
+            root.expect(line, Exit::Ok).await;
+        }
+        let started = root.expect("compose run --detach -e PIN=tulip web", Exit::Ok).await;
+        let task = started.split_whitespace().last().unwrap();
+
+        let viewer = Client::remote(&node, &CreateToken::new(RoleName::Viewer)).await;
+        for line in [
+            "inspect notes/web",
+            "inspect project:notes",
+            "history notes --diff 2",
+            &format!("inspect {task}"),
+        ] {
+            assert!(root.expect(line, Exit::Ok).await.contains("tulip"), "{line}");
+            assert!(!viewer.expect(line, Exit::Ok).await.contains("tulip"), "{line}");
         }
     });
 }

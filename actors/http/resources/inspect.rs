@@ -10,7 +10,7 @@ use mill_api::names::NameIndex;
 use mill_api::objects::{ObjectIndex, ObjectRef};
 use mill_api::{ApiError, Code};
 use mill_model::spec::{FileContent, FileSummary};
-use mill_views::View;
+use mill_views::{View, redaction};
 use sha2::{Digest as _, Sha256};
 
 use super::actors::both;
@@ -52,14 +52,15 @@ async fn one<B: Backend>(Call { server, caller, cluster, .. }: Call<B>, name: St
         }
     }
     if !Access::Deploy.admits(&caller.role, None) {
-        hide_files(&mut inspected);
+        hide_values(&mut inspected);
     }
     Ok(inspected)
 }
 
-/// Replaces the content of a spec's files by their size and digest. A deployer can read them in the container anyway.
-fn hide_files(inspected: &mut Inspected) {
-    let containers = match inspected {
+/// Replaces the content of a spec's files by their size and digest, and hides its variables. A deployer can read both in the
+/// container anyway.
+fn hide_values(inspected: &mut Inspected) {
+    let mut containers = match inspected {
         Inspected::Alloc { spec, .. } | Inspected::Service { spec, .. } | Inspected::Task { spec, .. } => {
             match spec.as_mut() {
                 WorkloadSpec::Service(service) => vec![&mut service.container],
@@ -74,6 +75,7 @@ fn hide_files(inspected: &mut Inspected) {
         | Inspected::Registry { .. }
         | Inspected::Actor { .. } => vec![],
     };
+    containers.iter_mut().for_each(|container| redaction::hide_variables(container));
     let files = containers.into_iter().flat_map(|container| &mut container.options.files);
     for entry in files.flat_map(|file| &mut file.entries) {
         let FileContent(bytes) = std::mem::take(&mut entry.content);

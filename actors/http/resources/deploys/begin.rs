@@ -44,8 +44,13 @@ async fn show<B: Backend>(Call { cluster, .. }: Call<B>, id: DeployId) -> Answer
     Ok(mill_views::deploys::deploy(&cluster, deploy))
 }
 
-async fn diff<B: Backend>(Call { cluster, .. }: Call<B>, id: DeployId) -> Answer<DeployDiff> {
-    Ok(mill_views::diff::of_deploy(&cluster, lookup::deploy(&cluster, id)?))
+async fn diff<B: Backend>(Call { cluster, caller, .. }: Call<B>, id: DeployId) -> Answer<DeployDiff> {
+    let deploy = lookup::deploy(&cluster, id)?;
+    let mut diff = mill_views::diff::of_deploy(&cluster, deploy);
+    if !caller.role.deploys(&deploy.project) {
+        mill_views::redaction::hide_changed_variables(&mut diff);
+    }
+    Ok(diff)
 }
 
 async fn rollback<B: Backend>(
