@@ -17,6 +17,8 @@ pub(super) struct Caches {
     pub(super) moves: Mutex<Option<KnownMoves>>,
     /// Each listing of the backup store is a process, so one request at a time makes it.
     pub(super) store_turn: Arc<Mutex<()>>,
+    /// Compiling a log search's pattern can take a core for some time, so one request at a time does it.
+    pub(super) pattern_turn: Arc<Mutex<()>>,
     /// Held while a project-scoped token begins a transfer, so that concurrent requests can't exceed its quota.
     pub(super) transfer_quota: Mutex<()>,
 }

@@ -1,9 +1,12 @@
 //! Checks a query for logs: finds the source that it names, and compiles its pattern.
 
+use std::sync::Arc;
+
 use mill_api::logs::{LogQuery, RetainedQuery};
 use mill_api::names::{NameError, NameIndex, Target};
 use mill_api::{ApiError, Code};
 use mill_drivers::logs::Pattern;
+use mill_drivers::off_thread;
 use mill_fsm::Cluster;
 use mill_fsm::level::LOG_RETENTION;
 use mill_model::limits::LOG_PATTERN_BYTES_MAX;
@@ -11,6 +14,7 @@ use mill_model::{AllocId, ProjectName, RetainedLog, Workload};
 
 use super::retained_logs::{self, LogOnNode};
 use crate::backend::Backend;
+use crate::http::caches::Caches;
 use crate::http::caller::Caller;
 use crate::http::refusal::not_proposed;
 use crate::http::server::Server;
@@ -75,7 +79,11 @@ fn find_retained(mut logs: Vec<LogOnNode>, name: &str) -> Option<Whose> {
 }
 
 /// Compiles the pattern of a query, and refuses filters that some nodes would ignore.
-pub(super) fn check_filters(query: &LogQuery, cluster: &Cluster) -> Result<Option<Pattern>, ApiError> {
+pub(super) async fn check_filters(
+    caches: &Caches,
+    query: &LogQuery,
+    cluster: &Cluster,
+) -> Result<Option<Pattern>, ApiError> {
     if (query.grep.is_some() || query.until.is_some()) && cluster.level < LOG_RETENTION {
         return Err(not_proposed(ProposeError::Level { needs: LOG_RETENTION, level: cluster.level }));
     }
@@ -90,7 +98,15 @@ pub(super) fn check_filters(query: &LogQuery, cluster: &Cluster) -> Result<Optio
             .because(format!("it has more than {LOG_PATTERN_BYTES_MAX} bytes"))
             .hint("search for a part of it"));
     }
-    Pattern::new(text).map(Some).map_err(|error| {
+
+    let turn = Arc::clone(&caches.pattern_turn).lock_owned().await;
+    let text = text.clone();
+    let compile = move || {
+        let _turn = turn;
+        Pattern::new(&text)
+    };
+    let compiled = off_thread(compile).await.map_err(|error| invalid.clone().because(error.to_string()))?;
+    compiled.map(Some).map_err(|error| {
         // The lines before the last one draw the place of the error.
         let explanation = error.to_string();
         let cause = explanation.lines().last().unwrap_or_default().trim_start_matches("error: ");

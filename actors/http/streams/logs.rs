@@ -82,7 +82,7 @@ async fn stream<B: Backend>(
     let now = server.now();
     // A log that is opened later, or on another node, begins at the same time.
     query.start = query.start.or(query.since.map(|age| Timestamp(now.0.saturating_sub(millis(age)))));
-    let pattern = check_filters(&query, &cluster)?;
+    let pattern = check_filters(&server.caches, &query, &cluster).await?;
     let whose = resolve(&server, &caller, &cluster, &mut query).await?;
     query.all |= query.history;
     // The log of an earlier run or a replaced container has ended, so it can't be followed.

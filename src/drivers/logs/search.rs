@@ -22,17 +22,27 @@ const BLOCK_BYTES: usize = 256 << 10;
 /// Matches that are closer than this are read together. Finding a place in the index costs as much as reading these bytes.
 const NEAR_BYTES: usize = 2 << 10;
 
+/// Memory for a compiled pattern. Each `\w` takes 50 KB with the letters of Unicode.
+const AUTOMATON_BYTES_MAX: usize = 1 << 20;
+
 /// A regular expression that selects lines.
 #[derive(Debug, Clone)]
 pub struct Pattern(Regex);
 
 impl Pattern {
-    /// Compiles an expression in the syntax of the `regex` crate, whose searches take linear time.
+    /// Compiles an expression in the syntax of the `regex` crate, whose searches take linear time. If it is too large with
+    /// the classes of Unicode, it gets those of ASCII.
     ///
     /// # Errors
     /// It isn't valid, or its automaton would be too large.
     pub fn new(text: &str) -> Result<Self, regex::Error> {
-        RegexBuilder::new(text).multi_line(true).build().map(Self)
+        let mut builder = RegexBuilder::new(text);
+        match builder.multi_line(true).size_limit(AUTOMATON_BYTES_MAX).build() {
+            Err(error @ regex::Error::CompiledTooBig(_)) => {
+                builder.unicode(false).build().map(Self).map_err(|_| error)
+            }
+            result => result.map(Self),
+        }
     }
 
     /// Returns the chunk with only its matching lines. A notice of missing output stays, since the match may have been there.

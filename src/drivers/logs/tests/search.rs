@@ -99,3 +99,9 @@ async fn follower_gets_new_matches_and_ends_at_its_time() {
     let rest = output.collect().await.unwrap();
     assert_eq!(Vec::from_iter(rest.iter().map(|chunk| &chunk.bytes)), ["hit 2\n"]);
 }
+
+#[test]
+fn pattern_is_refused_if_it_is_too_large_even_in_ascii() {
+    Pattern::new(r"\w{200}").unwrap();
+    assert!(matches!(Pattern::new(r"\pL{100}"), Err(regex::Error::CompiledTooBig(_))));
+}
