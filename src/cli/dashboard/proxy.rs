@@ -31,6 +31,38 @@ const LOGIN_PAGE: &str = r#"<!doctype html><title>Mill</title><link rel="icon" h
 <script>sessionStorage.setItem("mill-token", location.hash.slice(1)); location.replace("/ui");</script>
 "#;
 
+/// The paths below `/v1/` that the dashboard reads. With any others, the key could read secrets or create a lasting token.
+const READS: [&str; 18] = [
+    "actors",
+    "allocs",
+    "deploys/*",
+    "deploys/*/diff",
+    "events",
+    "history",
+    "load",
+    "logs",
+    "nodes",
+    "ports",
+    "problems",
+    "projects",
+    "projects/*/services/*/why",
+    "routes",
+    "services",
+    "status",
+    "volumes",
+    "whoami",
+];
+
+/// The paths of its buttons.
+const ACTIONS: [&str; 6] = [
+    "actors/restart",
+    "deploys/*/cancel",
+    "deploys/*/promote",
+    "projects/*/rollback",
+    "projects/*/services/*/restart",
+    "projects/*/services/*/scale",
+];
+
 type Body = BoxBody<Bytes, hyper::Error>;
 
 pub(super) struct Proxy {
@@ -80,8 +112,8 @@ impl Proxy {
             );
         }
         let body = match (&head.method, Limited::new(body, BODY_BYTES_MAX).collect().await) {
-            (&Method::GET, _) => None,
-            (&Method::POST, Ok(body)) => Some(body.to_bytes()),
+            (&Method::GET, _) if is_dashboard_file(&head) || is_among(&READS, &head) => None,
+            (&Method::POST, Ok(body)) if is_among(&ACTIONS, &head) => Some(body.to_bytes()),
             _ => {
                 return refusal(
                     StatusCode::BAD_REQUEST,
@@ -105,6 +137,18 @@ impl Proxy {
             given.len() == self.key.len() && std::hint::black_box(difference) == 0
         })
     }
+}
+
+fn is_among(patterns: &[&str], head: &Parts) -> bool {
+    let Some(path) = head.uri.path().strip_prefix("/v1/") else { return false };
+    let matches = |(wanted, given): (&str, &str)| match wanted {
+        "*" => given.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-'),
+        word => word == given,
+    };
+    patterns.iter().any(|pattern| {
+        pattern.split('/').count() == path.split('/').count()
+            && pattern.split('/').zip(path.split('/')).all(matches)
+    })
 }
 
 /// A browser loads these files without a token. They hold no data.
@@ -163,6 +207,10 @@ mod tests {
             ("GET /v1/status", &proxy.key, "502"),
             ("POST /v1/deploys/1/cancel", &proxy.key, "502"),
             ("DELETE /v1/projects/shop", &proxy.key, "400"),
+            ("POST /v1/tokens", &proxy.key, "400"),
+            ("POST /v1/deploys", &proxy.key, "400"),
+            ("GET /v1/secrets/key/value", &proxy.key, "400"),
+            ("GET /v1/deploys/..%2ftokens", &proxy.key, "400"),
             ("GET /v1/status", "", "401"),
             ("GET /v1/status", &other, "401"),
             ("GET /v1/status", &longer, "401"),
