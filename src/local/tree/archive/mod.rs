@@ -14,7 +14,7 @@ use bytes::{Buf as _, Bytes};
 use flate2::read::MultiGzDecoder;
 use mill_model::limits::{ARCHIVE_HEADER_BYTES_MAX, ARCHIVE_PART_BYTES};
 use tar::{Archive, Builder, EntryType, Header};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 
 use super::{Attributes, Entry, EntryWriter, Kind, OpenEntry, TreeWriter, Walk, at};
 use crate::files;
@@ -59,17 +59,24 @@ pub fn read(mut input: impl Read + Send + 'static) -> Parts {
 }
 
 /// Returns the way in for an archive's parts, and the work that unpacks them and returns the writer. The top entry is to be
-/// called `rename`, if that is given.
+/// called `rename`, if that is given. The work stops when it is dropped.
 pub fn unpack(
     mut writer: TreeWriter,
     rename: Option<PathBuf>,
 ) -> (mpsc::Sender<Bytes>, impl Future<Output = io::Result<TreeWriter>>) {
     let (sender, parts) = mpsc::channel(PARTS_WAITING);
+    let (cancelled, waiting) = oneshot::channel::<()>();
     let work = move || {
-        read_archive(PartReader { parts, part: Bytes::new() }, &mut writer, rename.as_deref())?;
+        read_archive(PartReader { parts, part: Bytes::new() }, &mut writer, rename.as_deref(), &|| {
+            cancelled.is_closed()
+        })?;
         Ok(writer)
     };
-    (sender, async { files::off_thread(work).await.flatten() })
+    let unpacked = async move {
+        let _waiting = waiting;
+        files::off_thread(work).await.flatten()
+    };
+    (sender, unpacked)
 }
 
 fn produce(sender: &mpsc::Sender<io::Result<Bytes>>, write: impl FnOnce(&mut dyn Write) -> io::Result<()>) {
@@ -134,13 +141,14 @@ pub(super) fn read_archive(
     input: impl Read,
     writer: &mut impl EntryWriter,
     rename: Option<&Path>,
+    is_cancelled: &dyn Fn() -> bool,
 ) -> io::Result<()> {
     let allowed = Cell::new(ARCHIVE_HEADER_BYTES_MAX);
     let headers = RefCell::new(vec![]);
     let mut archive = Archive::new(BoundedReader { input, allowed: &allowed, headers: &headers });
     for packed in archive.entries()? {
         // Its words may quote any bytes of the input.
-        let mut packed = packed.map_err(|error| match error.kind() {
+        let packed = packed.map_err(|error| match error.kind() {
             io::ErrorKind::Other => {
                 io::Error::new(io::ErrorKind::InvalidData, "it isn't a tar archive, or a damaged one")
             }
@@ -151,6 +159,7 @@ pub(super) fn read_archive(
         let records = Records::in_headers(&read[read.len() % size_of::<Header>()..])?;
         let entry = entry_of(&packed, &records, rename, writer.keeps_attributes())?;
         allowed.set(u64::MAX);
+        let mut packed = CancellableReader { input: packed, is_cancelled };
         if let Some(entry) = entry {
             writer.replace(&entry, &mut packed)?;
         }
@@ -236,6 +245,21 @@ impl<R: Read> Read for BoundedReader<'_, R> {
             self.headers.borrow_mut().extend(&buffer[..count]);
         }
         Ok(count)
+    }
+}
+
+/// The holes of a sparse file need no input, so the end of the input doesn't stop them.
+struct CancellableReader<'a, R> {
+    input: R,
+    is_cancelled: &'a dyn Fn() -> bool,
+}
+
+impl<R: Read> Read for CancellableReader<'_, R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        if (self.is_cancelled)() {
+            return Err(io::Error::other("it was cancelled"));
+        }
+        self.input.read(buffer)
     }
 }
 

@@ -48,7 +48,7 @@ fn archive_keeps_all_metadata_and_counts_only_when_it_is_whole() {
     let mut archive = vec![];
     write_archive(walk(&from), &mut archive).unwrap();
     let unpack = |bytes: &[u8], to: &TempDir| {
-        read_archive(bytes, &mut TreeWriter::new(File::open(to).unwrap(), Ownership::Exact), None)
+        read_archive(bytes, &mut TreeWriter::new(File::open(to).unwrap(), Ownership::Exact), None, &|| false)
     };
     unpack(&archive, &to).unwrap();
     assert_eq!(listing(&to), listing(&from));
@@ -86,7 +86,7 @@ fn archive_of_gnu_tar_keeps_its_acls_and_exact_times() {
         let archive = tar.args(options).arg("-C").arg(from.path()).args(["-c", "."]).output().unwrap().stdout;
         let [to] = directories();
         let mut writer = TreeWriter::new(File::open(&to).unwrap(), Ownership::Exact);
-        read_archive(archive.as_slice(), &mut writer, None).unwrap();
+        read_archive(archive.as_slice(), &mut writer, None, &|| false).unwrap();
         assert_eq!(listing(&to), listing(&from), "{options:?}");
     }
 }
@@ -118,7 +118,7 @@ fn archive_that_is_cut_within_a_file_leaves_the_old_file() {
     let mut archive = vec![];
     write_archive(walk(&from), &mut archive).unwrap();
     let mut writer = TreeWriter::new(File::open(&to).unwrap(), Ownership::Own);
-    read_archive(&archive[..50_000], &mut writer, None).unwrap_err();
+    read_archive(&archive[..50_000], &mut writer, None, &|| false).unwrap_err();
     assert_eq!(fs::read(to.path().join("dump")).unwrap(), b"old");
     assert_eq!(fs::read_dir(&to).unwrap().count(), 1);
 }
@@ -167,12 +167,36 @@ fn copy_lands_where_cp_puts_it_and_links_lead_as_in_the_container() {
         let found = destination(&root, Path::new(to), contents).ok();
         assert_eq!(found.is_some(), expected.is_some(), "{from} {to}");
         let Some(((target, rename), expected)) = found.zip(expected) else { continue };
-        read_archive(archive.as_slice(), &mut TreeWriter::new(target, Ownership::Own), rename.as_deref())
-            .unwrap();
+        read_archive(
+            archive.as_slice(),
+            &mut TreeWriter::new(target, Ownership::Own),
+            rename.as_deref(),
+            &|| false,
+        )
+        .unwrap();
         assert_eq!(
             fs::read(directory.path().join(expected)).ok().as_deref(),
             Some(&b"page"[..]),
             "{from} {to}"
         );
     }
+}
+
+#[test]
+fn cancellation_stops_within_the_hole_of_a_sparse_file() {
+    let from = tempfile::tempdir().unwrap();
+    File::create(from.path().join("hole")).unwrap().set_len(1 << 30).unwrap();
+    let packed = Command::new("tar")
+        .args(["--format=gnu", "--sparse", "-c", "hole"])
+        .current_dir(&from)
+        .output()
+        .unwrap();
+
+    let to = tempfile::tempdir().unwrap();
+    let mut writer = TreeWriter::new(File::open(&to).unwrap(), Ownership::Own);
+    let reads = std::cell::Cell::new(0);
+    let error =
+        read_archive(packed.stdout.as_slice(), &mut writer, None, &|| reads.replace(reads.get() + 1) > 10)
+            .unwrap_err();
+    assert!(error.to_string().contains("cancelled"), "{error}");
 }

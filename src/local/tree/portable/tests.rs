@@ -12,7 +12,7 @@ fn download(from: &Path, to: &Path, takes_contents: bool) -> io::Result<()> {
     let mut archive = vec![];
     write_archive(tree::local_source(from)?, &mut archive)?;
     let (mut writer, name) = local_destination(to, takes_contents, Ownership::Own)?;
-    read_archive(archive.as_slice(), &mut writer, name.as_deref())
+    read_archive(archive.as_slice(), &mut writer, name.as_deref(), &|| false)
 }
 
 fn entries(walk: impl Iterator<Item = io::Result<OpenEntry>>) -> Vec<Entry> {
@@ -85,8 +85,13 @@ fn archive_that_is_cut_within_a_file_leaves_the_old_file() {
     fs::write(to.path().join("dump"), "old").unwrap();
     let mut archive = vec![];
     write_archive(local_source(&from.path().join("dump")).unwrap(), &mut archive).unwrap();
-    read_archive(&archive[..50_000], &mut TreeWriter::new(to.path().to_owned(), Ownership::Own), None)
-        .unwrap_err();
+    read_archive(
+        &archive[..50_000],
+        &mut TreeWriter::new(to.path().to_owned(), Ownership::Own),
+        None,
+        &|| false,
+    )
+    .unwrap_err();
     assert_eq!(fs::read(to.path().join("dump")).unwrap(), b"old");
     assert_eq!(fs::read_dir(&to).unwrap().count(), 1);
 }
