@@ -83,7 +83,7 @@ pub fn default_capabilities(options: &ContainerOptions) -> impl Iterator<Item = 
 /// A set of privileges.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Privileges {
-    /// Paths of the node's devices.
+    /// Paths of the node's devices, and CDI kinds.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub devices: BTreeSet<String>,
     /// Capabilities beyond the default ones, without `CAP_`.
@@ -100,6 +100,7 @@ impl Privileges {
         let is_extra = |name: &&String| !default_capabilities(&container.options).any(|own| own == *name);
         let ContainerOptions {
             devices,
+            cdi_devices,
             cap_add,
             ulimits,
             privileged,
@@ -122,7 +123,7 @@ impl Privileges {
         ];
         let options = options.into_iter().filter(|(_, is_set)| *is_set);
         Self {
-            devices: devices.iter().cloned().collect(),
+            devices: devices.iter().chain(cdi_devices.iter().map(|request| &request.kind)).cloned().collect(),
             capabilities: capabilities.collect(),
             options: options.map(|(name, _)| name.to_owned()).collect(),
         }
@@ -178,14 +179,21 @@ mod tests {
             options: ContainerOptions {
                 cap_add: texts(&["CHOWN", "NET_ADMIN", "SYS_ADMIN"]),
                 devices: texts(&["/dev/fuse"]),
+                cdi_devices: vec![crate::spec::DeviceRequest { kind: "nvidia.com/gpu".to_owned(), count: 1 }],
                 ..Default::default()
             },
             ..ContainerSpec::new("r.test/app:v1".parse().unwrap())
         };
         let asked = Privileges::of(&container);
-        assert_eq!(asked.to_string(), "device /dev/fuse and capabilities NET_ADMIN, SYS_ADMIN");
+        assert_eq!(
+            asked.to_string(),
+            "devices /dev/fuse, nvidia.com/gpu and capabilities NET_ADMIN, SYS_ADMIN"
+        );
         let allowed = Privileges { capabilities: ["NET_ADMIN".to_owned()].into(), ..Privileges::default() };
-        assert_eq!(asked.without(&allowed).to_string(), "device /dev/fuse and capability SYS_ADMIN");
+        assert_eq!(
+            asked.without(&allowed).to_string(),
+            "devices /dev/fuse, nvidia.com/gpu and capability SYS_ADMIN"
+        );
         assert!(asked.without(&asked).is_empty());
     }
 }

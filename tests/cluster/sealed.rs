@@ -70,6 +70,10 @@ async fn secrets_wait_for_shares_after_all_nodes_were_off_and_outlive_a_new_clus
     }
     runs(&town, &["plain", "plain", "plain", "secret", "secret", "secret"]).await;
     assert!(town.machines[2].cluster().allocs.values().all(|alloc| alloc.status.failures == 0));
+    assert_eq!(
+        town.machines[2].cluster().audit.iter().filter(|it| it.author.what.contains("seal")).count(),
+        3
+    );
 
     let cluster = until("all is encrypted anew", async || {
         let cluster = town.machines[2].cluster();

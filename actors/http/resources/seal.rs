@@ -4,9 +4,11 @@ use mill_api::seal::{self, SealStatus, Shares, SplitRequest, UnsealRequest};
 use mill_api::{ApiError, Code};
 use mill_drivers::error_chain;
 use mill_drivers::seal::{RootKeyStore, Seal as _, UnsealError};
-use tracing::info;
+use mill_fsm::{Author, Command};
+use tracing::warn;
 
 use crate::backend::Backend;
+use crate::http::caller::Caller;
 use crate::http::router::{Answer, Call, Router};
 use crate::http::server::Server;
 
@@ -38,18 +40,28 @@ async fn unseal<B: Backend>(
             .because(error_chain(&error))
             .hint(hint)
     })?;
-    info!(by = caller.name, "took a share of the root key");
+    audit(&server, caller).await;
     Ok(status(&server))
 }
 
-async fn split<B: Backend>(Call { server, .. }: Call<B>, request: SplitRequest) -> Answer<Shares> {
+async fn split<B: Backend>(Call { server, caller, .. }: Call<B>, request: SplitRequest) -> Answer<Shares> {
     let shares = root(&server)?.split(request.scheme).map_err(|error| {
         ApiError::new(Code::Conflict, "the root key can't be split")
             .because(error.to_string())
             .hint("run this on a node that is unsealed")
     })?;
-    info!(shares = shares.len(), "split the root key once more");
+    audit(&server, caller).await;
     Ok(Shares { shares })
+}
+
+/// Records the request. A cluster that has just booted may have no leader, and must be unsealed all the same.
+async fn audit<B: Backend>(server: &Server<B>, caller: Caller) {
+    // The state can't answer a repeated request.
+    let caller = Caller { once: None, ..caller };
+    if server.propose(&caller, Command::AuditOnly).await.is_err() {
+        let Author { token, from, what } = caller.author();
+        warn!(target: "audit", token, from, what, "root key used without a record in the audit log");
+    }
 }
 
 fn status<B: Backend>(server: &Server<B>) -> SealStatus {

@@ -42,8 +42,11 @@ fn names(
 fn device(path: &str) -> Result<String, (&'static str, &'static str)> {
     let mut parts = path.split('/').skip(2);
     let is_plain = path.starts_with("/dev/") && parts.all(|part| !matches!(part, "" | "." | ".."));
-    let wrong = ("it isn't the path of a device", "as config files name them: `/dev/fuse,/dev/net/tun`");
-    is_plain.then(|| path.to_owned()).ok_or(wrong)
+    let is_cdi_kind = path
+        .split_once('/')
+        .is_some_and(|(vendor, class)| vendor.trim_matches('.').contains('.') && !class.contains(['/', '=']));
+    let wrong = ("it isn't the path of a device", "as config files name them: `/dev/fuse,nvidia.com/gpu`");
+    (is_plain || is_cdi_kind).then(|| path.to_owned()).ok_or(wrong)
 }
 
 fn mount(path: &str) -> Result<String, (&'static str, &'static str)> {

@@ -8,7 +8,7 @@ use mill_model::spec::defaults;
 use serde_json::{Value, json};
 
 use super::{HostFacts, ResolvedLaunch};
-use crate::containers::Launch;
+use crate::containers::{Launch, Mount};
 
 /// Paths that show or change the node; nothing is seen there. Docker's list.
 pub(super) const MASKED: [&str; 12] = [
@@ -41,7 +41,7 @@ pub(super) fn all(launch: &Launch, found: &ResolvedLaunch, host: &HostFacts) -> 
     mounts.extend(
         found.resolv_conf.iter().filter(|_| !is_overridden).map(|node| bind(node, RESOLV_CONF, true, host)),
     );
-    let binds = volumes.into_iter().map(|it| (&it.path, bind(&it.source, &it.path, it.read_only, host)));
+    let binds = volumes.into_iter().map(|it| (&it.path, data(it, launch, host)));
     let mut own: Vec<_> = binds
         .chain(launch.options.tmpfs.iter().map(|(path, options)| (path, tmpfs(path, options))))
         .collect();
@@ -74,6 +74,20 @@ pub(in crate::containers) fn targets(launch: &Launch) -> Vec<String> {
                 .cloned(),
         )
         .collect()
+}
+
+/// Builds the mount of a volume, or of a node's path. Only the latter may have devices, unless the container is privileged, as one
+/// with a nested Docker Engine is.
+fn data(mount: &Mount, launch: &Launch, host: &HostFacts) -> Value {
+    let mut built = bind(&mount.source, &mount.path, mount.read_only, host);
+    let is_volume = launch.mounts.iter().any(|volume| volume.path == mount.path);
+    if is_volume
+        && !launch.options.privileged
+        && let Some(options) = built["options"].as_array_mut()
+    {
+        options.push("nodev".into());
+    }
+    built
 }
 
 /// Builds a tmpfs with Docker's defaults. Later options override earlier ones.
