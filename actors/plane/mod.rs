@@ -11,6 +11,7 @@
 //! after its own crash while the daemon is down. A lock refuses a second data plane on the same directory.
 
 mod carry;
+mod firewall;
 mod ingress;
 mod logs;
 mod name_server;
@@ -73,6 +74,8 @@ pub struct Config {
     pub name_server: Arc<dyn dns::NameServer>,
     pub probes: ProbeServer,
     pub freezer: Arc<dyn Freezer>,
+    /// The state directory of the daemon's datapath. `None` if the plane leaves the firewall alone.
+    pub datapath_state: Option<PathBuf>,
 }
 
 /// Error of starting a data plane.
@@ -177,6 +180,9 @@ impl<L: Logs, M: Mesh, I: Ingress> kit::Actor for Plane<L, M, I> {
         let freezer = Arc::clone(&args.config.freezer);
         let pause_limit = PauseLimit::new(tables_seen.clone(), freezer, ctx.timings().backup_pause_max);
         ctx.spawn_job("pause-limit", move || pause_limit.clone())?;
+        if let Some(state) = args.config.datapath_state.clone() {
+            ctx.spawn_job("firewall", move || firewall::Firewall::new(state.clone()))?;
+        }
         let readers = logs::Args { logs: args.logs, tables: tables_seen, progress };
         ctx.spawn_child::<Readers<L>>("logs", readers, Restart::OnCrash)?;
         let listener = listen(&args.config.socket)?;

@@ -36,6 +36,7 @@ fn be_a_plane_if_told() {
         socket: node.join("plane.sock"),
         name_server: Arc::new(FakeNameServer),
         probes: ProbeServer::new(FakeNet::default(), |_| None),
+        datapath_state: None,
         freezer: Arc::new(FakeContainers::default()),
     };
     runtime(&Timings::default()).unwrap().block_on(async {

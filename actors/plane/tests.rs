@@ -44,6 +44,7 @@ impl Node {
             socket: self.path().join("plane.sock"),
             name_server: Arc::new(FakeNameServer),
             probes: ProbeServer::new(FakeNet::default(), |_| None),
+            datapath_state: None,
             freezer: Arc::new(FakeContainers::default()),
         }
     }

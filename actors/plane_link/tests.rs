@@ -62,6 +62,7 @@ impl Planes {
             socket: self.socket(),
             name_server: Arc::new(FakeNameServer),
             probes: plane::ProbeServer::new(FakeNet::default(), |_| None),
+            datapath_state: None,
             freezer: Arc::new(FakeContainers::default()),
         };
         let tree = plane::start(

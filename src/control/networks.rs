@@ -12,6 +12,7 @@ use std::net::IpAddr;
 use mill_fsm::Cluster;
 use mill_model::container_network::{NetworkTable, Overlay};
 use mill_model::isolation::Callers;
+use mill_model::route::{NodePort, PublishedPort};
 use mill_model::spec::{DEFAULT_NETWORK, NetworkMembership, NetworkMode};
 use mill_model::{ContainerSpec, NodeId, ProjectName, Workload};
 
@@ -47,7 +48,21 @@ pub fn table(cluster: &Cluster, here: NodeId, name_server_port: Option<u16>) -> 
         overlay: cluster.networks.mesh.map_or_else(vxlan, Overlay::Mesh),
         name_service: cluster.networks.name_server(),
         name_server_port,
+        node_ports: node_ports(cluster),
     })
+}
+
+/// Returns the published ports, and those that containers in host mode declare.
+fn node_ports(cluster: &Cluster) -> BTreeSet<NodePort> {
+    let listens = cluster
+        .claimed_services()
+        .flat_map(|(_, spec)| &spec.listen)
+        .filter(|published| published.only_at().is_none());
+    let mut ports: BTreeSet<NodePort> =
+        listens.flat_map(PublishedPort::ports).map(|(port, _)| port).collect();
+    let declared = cluster.runnables.values().flat_map(|runnable| runnable.container().host_ports());
+    ports.extend(declared.map(|port| NodePort { number: port.number, protocol: port.protocol }));
+    ports
 }
 
 impl NetworkId {

@@ -5,13 +5,14 @@
 //! # Why
 //! A node routes to all containers of another node by one subnet, so it reaches new ones also while its daemon is down.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::ops::RangeInclusive;
 
 use ipnet::Ipv4Net;
 
 use crate::networks::overlap;
+use crate::route::NodePort;
 
 /// Prefix length of a node's subnet: 1,021 containers on each of 64 nodes in a /16. `shared.h` has the same number.
 pub const SUBNET_PREFIX: u8 = 22;
@@ -43,6 +44,8 @@ pub struct NetworkTable {
     pub name_service: Option<Ipv4Addr>,
     /// The port at which the node's name server listens. `None`: it isn't known.
     pub name_server_port: Option<u16>,
+    /// The ports of other nodes that containers may reach, besides mapped ports and those of Mill's own servers.
+    pub node_ports: BTreeSet<NodePort>,
 }
 
 /// The way to the containers of other nodes.

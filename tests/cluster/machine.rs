@@ -144,6 +144,7 @@ impl TestNode {
             data: path.join("data/plane"),
             socket: path.join("plane.sock"),
             name_server: Arc::new(FakeNameServer),
+            datapath_state: None,
             freezer: Arc::new(containers.clone()),
             probes: plane::ProbeServer::new(net.clone(), move |_| Some(containers.running())),
         };

@@ -23,6 +23,7 @@ pub(super) fn outlives_the_daemons(cluster: &mut Cluster) -> Result<(), Failed> 
     let before = cluster.addresses("shop/api")?;
     let clients = clients(cluster);
     cluster.hosts.all.iter_mut().try_for_each(|host| host.node.end_daemon())?;
+    super::neighbours::table_returns_after_a_flush(cluster)?;
     keep_asking(&clients)?;
     cluster.hosts.all.iter_mut().try_for_each(|host| host.node.begin_again())?;
     cluster.until("shop/client", "wget -qO- http://proxy/version", "v2")?;

@@ -6,6 +6,7 @@ mod development;
 mod inside;
 mod lifecycle;
 mod modes;
+mod neighbours;
 mod outside;
 
 use std::fs;
@@ -66,6 +67,8 @@ fn run(machine: &Machine, nodes: u8, init: &[&str]) -> Result<(), Failed> {
     inside::networks_separate(&cluster).or_fail("networks")?;
     outside::clients_keep_their_addresses(&cluster).or_fail("published ports")?;
     outside::one_source_port_serves_several_connections(&cluster).or_fail("a shared source port")?;
+    neighbours::programs_of_other_nodes_are_closed(&cluster).or_fail("other nodes")?;
+    neighbours::only_published_ports_of_docker_are_open(&cluster).or_fail("Docker")?;
     outside::doctor_names_the_missing_rules(&cluster).or_fail("mill doctor")?;
     outside::passes_the_firewall(&cluster).or_fail("the node's firewall")?;
     lifecycle::update_fails_no_request(&cluster).or_fail("an update")?;

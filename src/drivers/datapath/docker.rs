@@ -80,7 +80,7 @@ fn bridges() -> BTreeMap<u32, u32> {
 }
 
 /// Docker calls its bridges `docker0`, and `br-` with twelve digits of the network's id. `br-lan` isn't Docker's.
-fn is_bridge(name: &str) -> bool {
+pub(super) fn is_bridge(name: &str) -> bool {
     let is_id = |id: &str| id.len() == 12 && id.bytes().all(|digit| digit.is_ascii_hexdigit());
     matches!(name, "docker0" | "docker_gwbridge") || name.strip_prefix("br-").is_some_and(is_id)
 }

@@ -21,6 +21,7 @@ pub(super) const VERSION: &str = "v1";
 pub(super) const NODE: &str = "node";
 pub(super) const ENTRIES: &str = "entries";
 pub(super) const PORTS: &str = "ports";
+pub(super) const NODE_PORTS: &str = "node_ports";
 pub(super) const PROFILES: &str = "profiles";
 pub(super) const OPENINGS: &str = "openings";
 pub(super) const METADATA: &str = "metadata";
@@ -37,9 +38,9 @@ pub(super) const NETWORK: &str = "network";
 pub(super) const MEMBERS: &str = "members";
 pub(super) const INTERFACES: &str = "interfaces";
 pub(super) const NAMESPACES: &str = "namespaces";
-pub(super) const MAPS: [&str; 21] = [
+pub(super) const MAPS: [&str; 22] = [
     NODE, ENTRIES, PORTS, "bound", "beliefs", PROFILES, OPENINGS, METADATA, MESH, SERVICES, HOST, GUESTS,
-    BRIDGES, CLOSED, CALLERS, ALLOWED, REFUSALS, NETWORK, MEMBERS, INTERFACES, NAMESPACES,
+    BRIDGES, CLOSED, CALLERS, ALLOWED, REFUSALS, NETWORK, MEMBERS, INTERFACES, NAMESPACES, NODE_PORTS,
 ];
 
 /// The programs that refuse what containers mustn't reach or be reached by. They need no mapped ports.

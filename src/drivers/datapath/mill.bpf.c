@@ -731,6 +731,22 @@ INLINE struct profile *the_profile(void)
 	return id ? bpf_map_lookup_elem(&profiles, &id) : 0;
 }
 
+/* Whether it is a port of another node that is closed to the caller. A container in host mode counts as its node. */
+INLINE int is_closed_node_port(struct bpf_sock_addr *ctx, const struct place *place)
+{
+	struct network *net = the_network();
+	__u8 protocol = spoken(ctx);
+
+	if (!net || !protocol || !is_v4(place->at) || !is_other_node(net, place->at[3]))
+		return 0;
+	if (is_node_port(place->port, protocol) || is_answer(ctx, protocol))
+		return 0;
+
+	struct profile *profile = the_profile();
+
+	return profile && !(profile->flags & IS_HOST);
+}
+
 /* The address of Docker's embedded DNS server, which configs name. */
 #define EMBEDDED_DNS 0x7f00000b
 
@@ -785,7 +801,7 @@ INLINE int send_to(struct bpf_sock_addr *ctx, struct place *place, struct place 
 	/* A replica's port may have the number of one that the caller binds. */
 	if (choice != REPLICA && reach(ctx, place, is_datagram) != ALLOW)
 		return refuse(ctx, place);
-	if (!may_call(place, spoken(ctx)))
+	if (!may_call(place, spoken(ctx)) || is_closed_node_port(ctx, place))
 		return refuse(ctx, place);
 	if (choice != NO_SERVICE)
 		remember_peer(ctx, &asked, place);

@@ -56,6 +56,7 @@ use tokio::sync::watch;
 pub use fake::FakeDatapath;
 pub use kernel::KernelDatapath;
 pub use mapping::{Mapping, MappingError, Pair};
+pub use network::firewall::TableGuard;
 pub(crate) use network::in_namespace;
 pub use network::{Attachment, NetworkError, PathReport, PathTargets};
 

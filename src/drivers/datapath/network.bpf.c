@@ -19,10 +19,6 @@ char LICENSE[] SEC("license") = "Dual MIT/GPL";
 
 #define VXLAN_ID 1
 
-/* As in limits.rs. */
-#define MAPPED_PORTS_FIRST 20000
-#define MAPPED_PORTS_LAST 29999
-
 enum { MAY_LEAVE_CLUSTER = 1, MAY_ASK_METADATA = 2 };
 
 /* By the addresses of this node's containers. */
@@ -46,11 +42,6 @@ struct {
 INLINE int is_in_own_subnet(const struct network *net, __be32 address)
 {
 	return !((address ^ net->gateway) & SUBNET_MASK);
-}
-
-INLINE int is_in_mesh(const struct network *net, __be32 address)
-{
-	return net->mesh_mask && (address & net->mesh_mask) == net->mesh;
 }
 
 INLINE const struct caller *owner_of(__be32 address)
@@ -104,6 +95,18 @@ INLINE void expect_replies(const struct packet *p)
 	remember(&replies, 0, 0);
 }
 
+INLINE int may_reach_other_node(const struct packet *p)
+{
+	if (!has_ports(p))
+		return p->ip.protocol == IPPROTO_ICMP;
+	if (is_node_port(ntohs(p->transport.destination), p->ip.protocol))
+		return 1;
+
+	struct flow replies = flow_of(p, REPLIES);
+
+	return p->ip.protocol == IPPROTO_UDP && recall(&replies);
+}
+
 /* Whether a container may send a packet to an address that isn't a container's. */
 INLINE int may_reach_host(const struct network *net, const struct packet *p)
 {
@@ -116,6 +119,9 @@ INLINE int may_reach_host(const struct network *net, const struct packet *p)
 		return 0;
 	if (!may_be_request(p))
 		return 1;
+	if (is_other_node(net, to) && !may_reach_other_node(p))
+		return 0;
+
 	struct replica_port port = { { 0, 0, htonl(0xffff), to }, ntohs(p->transport.destination), p->ip.protocol, 0 };
 	if (!(*own & MAY_ASK_METADATA) && !(has_ports(p) && port.port == DNS) && bpf_map_lookup_elem(&metadata, port.at))
 		return 0;
@@ -163,8 +169,7 @@ INLINE int send_to_container(struct __sk_buff *skb, const struct network *net, c
 
 INLINE int send_to_host(struct __sk_buff *skb, const struct network *net, const struct packet *p)
 {
-	__be32 to = p->ip.destination;
-	if (to != net->node && to != net->gateway && (is_in_range(net, to) || is_in_mesh(net, to)))
+	if (is_other_node(net, p->ip.destination))
 		return send_to_other_node(skb, net, p);
 	return TC_ACT_OK;
 }
@@ -247,9 +252,10 @@ INLINE int receive(struct __sk_buff *skb, const struct network *net, struct pack
 	__u32 interface = interface_of(p->ip.destination);
 	if (!interface)
 		return turn_into_reset(skb, p) ? TC_ACT_SHOT : bpf_redirect(skb->ifindex, 0);
-	if (is_container(net, p->ip.source))
+	/* The replies to a client of the ingress have a flow of their own. */
+	if (p->transport_at == p->ip_at + IP_BYTES)
 		expect_replies(p);
-	else if (show_client(skb, p))
+	if (!is_container(net, p->ip.source) && show_client(skb, p))
 		return TC_ACT_SHOT;
 	if (!p->ip_at && (bpf_skb_change_head(skb, ETHERNET_BYTES, 0) || write_ethernet(skb)))
 		return TC_ACT_SHOT;

@@ -171,6 +171,42 @@ INLINE int is_container(const struct network *net, __be32 address)
 	return is_in_range(net, address) && (address & ~SUBNET_MASK) != htonl(1);
 }
 
+/* As in limits.rs. */
+#define MAPPED_PORTS_FIRST 20000
+#define MAPPED_PORTS_LAST 29999
+
+/* The further ports of other nodes that containers may reach, as protocol << 16 | port. Key 0 says that the map is filled. */
+struct {
+	__uint(type, BPF_MAP_TYPE_HASH);
+	__uint(max_entries, 131072);
+	__uint(map_flags, BPF_F_NO_PREALLOC);
+	__type(key, __u32);
+	__type(value, __u32);
+} node_ports SEC(".maps");
+
+INLINE int is_in_mesh(const struct network *net, __be32 address)
+{
+	return net->mesh_mask && (address & net->mesh_mask) == net->mesh;
+}
+
+/* Whether an address is another node's own, in the mesh or as its gateway. */
+INLINE int is_other_node(const struct network *net, __be32 address)
+{
+	if (address == net->node || address == net->gateway)
+		return 0;
+	return is_in_mesh(net, address) || (is_in_range(net, address) && !is_container(net, address));
+}
+
+/* Whether containers may reach a port of another node. Its firewall admits everything that comes through the mesh. */
+INLINE int is_node_port(__u32 port, __u32 protocol)
+{
+	__u32 key = protocol << 16 | port, is_filled = 0;
+
+	if (port >= MAPPED_PORTS_FIRST && port <= MAPPED_PORTS_LAST)
+		return 1;
+	return bpf_map_lookup_elem(&node_ports, &key) || !bpf_map_lookup_elem(&node_ports, &is_filled);
+}
+
 /* Whether a closed service allows a caller. It allows none that isn't known. */
 INLINE int allows(__u64 service, const struct caller *caller)
 {

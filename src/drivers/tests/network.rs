@@ -26,6 +26,7 @@ fn table() -> NetworkTable {
         overlay: Overlay::Vxlan(BTreeMap::new()),
         name_service: None,
         name_server_port: None,
+        node_ports: [].into(),
     }
 }
 

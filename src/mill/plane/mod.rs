@@ -123,6 +123,7 @@ impl Process<'_> {
             socket: self.config.socket.clone(),
             name_server,
             probes,
+            datapath_state: self.config.socket.parent().map(|run| run.join("containers")),
             freezer: Arc::new(CgroupFreezer::default()),
         };
         let started =

@@ -10,11 +10,12 @@ use aya::maps::{Map, MapData};
 use aya::{Ebpf, EbpfLoader};
 use mill_model::Ipv4Net;
 use mill_model::container_network::{NetworkTable, Overlay, gateway};
+use mill_model::ports::Protocol;
 
 use super::attachment::AttachedContainer;
 use super::error::refused;
 use super::links;
-use crate::datapath::layout::{INTERFACES, MAPS, NAMESPACES, NETWORK, joined};
+use crate::datapath::layout::{INTERFACES, MAPS, NAMESPACES, NETWORK, NODE_PORTS, joined};
 use crate::datapath::pins::Pins;
 use crate::datapath::programs::loaded;
 use crate::datapath::{DatapathError, maps};
@@ -81,6 +82,9 @@ impl Programs {
     }
 }
 
+/// The ingress, and the API, from which a container may read each node's metrics with a token.
+const PUBLIC_PORTS: [u16; 3] = [80, 443, 4400];
+
 /// The size of `struct network`.
 const NETWORK_BYTES: usize = 36;
 
@@ -103,6 +107,7 @@ pub(super) fn write_network(
         ),
     };
     maps::write_all(pins, NODES, &nodes)?;
+    write_node_ports(pins, table)?;
     let addresses = [
         table.range.network(),
         table.range.netmask(),
@@ -118,6 +123,27 @@ pub(super) fn write_network(
         numbers.map(u32::to_ne_bytes).as_flattened(),
     ]);
     maps::write_only(pins, NETWORK, &network).map(drop)
+}
+
+fn write_node_ports(pins: &Pins, table: &NetworkTable) -> Result<(), DatapathError> {
+    let key = |protocol, port: u16| {
+        let number = match protocol {
+            Protocol::Tcp => libc::IPPROTO_TCP,
+            Protocol::Udp => libc::IPPROTO_UDP,
+        };
+        number.unsigned_abs() << 16 | u32::from(port)
+    };
+    let name_server = [Protocol::Tcp, Protocol::Udp]
+        .map(|protocol| key(protocol, table.name_server_port.unwrap_or(dns::PORT)));
+    let public = PUBLIC_PORTS.map(|port| key(Protocol::Tcp, port));
+    let keys = table
+        .node_ports
+        .iter()
+        .map(|port| key(port.protocol, port.number.get()))
+        .chain(name_server)
+        .chain(public)
+        .chain([0]);
+    maps::write_all(pins, NODE_PORTS, &keys.map(|key| (key, 1_u32)).collect()).map(drop)
 }
 
 pub(super) fn clear_network(pins: &Pins) -> Result<(), DatapathError> {

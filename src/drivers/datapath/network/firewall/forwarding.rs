@@ -9,6 +9,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use super::{NetworkError, VETH_PREFIX, at};
+use crate::datapath::docker;
 use crate::files;
 
 const SETTINGS: &str = "/proc/sys/net/ipv4/conf";
@@ -20,6 +21,7 @@ const LEFT_OUT: [&str; 5] = ["all", "default", "lo", mill_model::mesh::INTERFACE
 pub(super) struct ForwardingPlan {
     /// The node's own interfaces that forward only because of Mill.
     pub(super) guarded: BTreeSet<String>,
+    pub(super) docker_bridges: BTreeSet<String>,
     /// The interfaces that don't forward yet.
     pending: Vec<String>,
 }
@@ -41,6 +43,9 @@ pub(super) fn plan(record: &Path) -> Result<ForwardingPlan, NetworkError> {
         // The name becomes part of an nftables script.
         let is_plain = name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte));
         let is_container = name.starts_with(VETH_PREFIX);
+        if is_plain && docker::is_bridge(&name) {
+            plan.docker_bridges.insert(name.clone());
+        }
         if !is_plain || LEFT_OUT.contains(&name.as_str()) || is_router && !is_container {
             continue;
         }

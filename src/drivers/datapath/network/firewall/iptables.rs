@@ -41,11 +41,18 @@ fn changes(spec: &FirewallSpec, present: &str) -> Option<Vec<String>> {
     let may_drop = present
         .iter()
         .any(|line| line.starts_with("-A") || line.starts_with("-P") && !line.ends_with("ACCEPT"));
-    let wanted = rules(spec);
+    let mut wanted = vec![];
+    if present.contains("-N DOCKER-USER") {
+        // Docker's chains decide on its published ports, with the admin's rules.
+        wanted.extend(["br-+", "docker+"].map(|bridges| {
+            format!("-A {PREFIX}FORWARD -i {VETH_PREFIX}+ -o {bridges} -m conntrack --ctstate DNAT -j RETURN")
+        }));
+    }
+    wanted.extend(rules(spec));
     let own = present.iter().copied().filter(|line| line.starts_with(&format!("-A {PREFIX}")));
     let lacking: Vec<&str> =
         CHAINS.into_iter().filter(|chain| !present.contains(jump("-A", chain).as_str())).collect();
-    if !may_drop || lacking.is_empty() && own.eq(&wanted) {
+    if !may_drop || lacking.is_empty() && own.eq(BTreeSet::from_iter(&wanted)) {
         return None;
     }
     let declarations = CHAINS.map(|chain| format!(":{PREFIX}{chain} - [0:0]"));

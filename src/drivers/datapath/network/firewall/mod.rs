@@ -3,9 +3,10 @@
 //! # Why
 //! - **A packet must pass every table.** Mill's own nftables table masquerades, but can't accept what Docker, ufw or firewalld drops.
 //!   So these get rules too.
-//! - **A reload may remove any of them,** so they are checked after each change of the ruleset. No isolation depends on them.
+//! - **A reload may remove any of them,** so they are checked after each change of the ruleset. No isolation between containers depends on them.
 
 mod forwarding;
+mod guard;
 mod iptables;
 mod nftables;
 
@@ -17,11 +18,14 @@ use std::process::{Command, Stdio};
 use mill_model::Ipv4Net;
 use tracing::info;
 
+pub use self::guard::TableGuard;
 use super::VETH_PREFIX;
 use super::error::{NetworkError, at};
+use crate::files;
 
 /// The directory exists while firewalld runs.
 const FIREWALLD: &str = "/run/firewalld";
+const SCRIPT: &str = "firewall.nft";
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(in crate::datapath) struct FirewallSpec {
@@ -35,6 +39,8 @@ pub(in crate::datapath) struct FirewallSpec {
 pub(in crate::datapath) struct Firewall {
     /// Lists the interfaces on which Mill has enabled forwarding. It exists while the firewall may have rules of Mill.
     record: PathBuf,
+    /// The copy of the table from which the plane restores it.
+    script: PathBuf,
     applied: Option<AppliedRules>,
 }
 
@@ -49,7 +55,7 @@ struct AppliedRules {
 impl Firewall {
     /// `state` is a directory of this Mill's own that doesn't survive a reboot.
     pub(in crate::datapath) fn new(state: &Path) -> Self {
-        Self { record: state.join("forwarding"), applied: None }
+        Self { record: state.join("forwarding"), script: state.join(SCRIPT), applied: None }
     }
 
     /// Applies the rules. Unless `must_check` is set, it runs no program if this process has applied the same rules before.
@@ -59,13 +65,14 @@ impl Firewall {
         must_check: bool,
     ) -> Result<(), NetworkError> {
         let forwarding = forwarding::plan(&self.record)?;
-        let script = nftables::script(spec, &forwarding.guarded);
+        let script = nftables::script(spec, &forwarding);
         let known = self.applied.take().filter(|applied| applied.script == script && applied.spec == *spec);
         let applied = match known {
             Some(applied) if !must_check => applied,
             known => {
                 let is_intact = known.is_some_and(|applied| applied.listing == nftables::list());
                 if !is_intact {
+                    files::replace(&self.script, &[script.as_bytes()]).map_err(at(&self.script))?;
                     nftables::apply(&script)?;
                     info!("wrote the nftables rules of the container network");
                 }
@@ -88,6 +95,7 @@ impl Firewall {
         }
         self.applied = None;
         forwarding::disable(&self.record)?;
+        files::unless_gone(std::fs::remove_file(&self.script)).map_err(at(&self.script))?;
         nftables::remove()?;
         iptables::remove()?;
         if Path::new(FIREWALLD).exists() {

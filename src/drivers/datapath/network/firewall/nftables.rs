@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use super::forwarding::ForwardingPlan;
 use super::{FirewallSpec, NetworkError, VETH_PREFIX, run};
 
 /// Declaring the table first lets the deletion succeed if there is none. A script is one transaction.
@@ -11,14 +12,15 @@ const REMOVE: &str = "table ip mill\ndelete table ip mill\n";
 const REPLY_MARK: u32 = 0x6d69_6c6c;
 
 /// Returns the script for the whole table. Nothing but replies is forwarded from the `guarded` interfaces.
-pub(super) fn script(spec: &FirewallSpec, guarded: &BTreeSet<String>) -> String {
+pub(super) fn script(spec: &FirewallSpec, plan: &ForwardingPlan) -> String {
     let FirewallSpec { range, subnet, .. } = spec;
-    let names: Vec<String> = guarded.iter().map(|name| format!("\"{name}\"")).collect();
-    let guard = if names.is_empty() {
-        String::new()
-    } else {
-        format!("iifname {{ {} }} ct state != {{ established, related }} drop", names.join(", "))
-    };
+    let guard = rule_for("iifname", &plan.guarded, "ct state != { established, related } drop");
+    // As from another Docker network, only published ports are reached.
+    let docker = rule_for(
+        "oifname",
+        &plan.docker_bridges,
+        &format!(r#"iifname "{VETH_PREFIX}*" ct state new ct status & dnat == 0 drop"#),
+    );
     format!(
         r#"{REMOVE}table ip mill {{
     chain forward {{
@@ -29,6 +31,7 @@ pub(super) fn script(spec: &FirewallSpec, guarded: &BTreeSet<String>) -> String 
         # These would leave without masquerading, or with a port that their receiver doesn't know.
         iifname "{VETH_PREFIX}*" ct state invalid drop
         iifname "{VETH_PREFIX}*" ct state new tcp flags & (syn | ack) != syn drop
+        {docker}
         iifname "{VETH_PREFIX}*" accept
         ip daddr {range} iifname != "docker*" iifname != "br-*" drop
         # With br_netfilter, frames that a bridge switches pass this hook too.
@@ -55,4 +58,10 @@ pub(super) fn list() -> Option<String> {
 
 pub(super) fn remove() -> Result<(), NetworkError> {
     run("nft", &["-f", "-"], REMOVE).map(drop)
+}
+
+/// Returns a rule for a set of interfaces, or none for an empty set, which nft refuses.
+fn rule_for(direction: &str, interfaces: &BTreeSet<String>, rest: &str) -> String {
+    let names: Vec<String> = interfaces.iter().map(|name| format!("\"{name}\"")).collect();
+    if names.is_empty() { String::new() } else { format!("{direction} {{ {} }} {rest}", names.join(", ")) }
 }
