@@ -64,7 +64,14 @@ pub(super) fn write(table: &IngressTable) -> v1::Ingress {
 fn write_path(path: &IngressPath) -> v1::IngressPath {
     let Route { websocket, h2c, https_off, port, ref rules, .. } = path.route;
     let all = path.replicas.iter().map(ToString::to_string).collect();
-    let (replicas, guarded_replicas) = if rules.is_guarded() { (vec![], all) } else { (all, vec![]) };
+    let mut lists = v1::IngressPath::default();
+    if rules.forward_auth.is_some() {
+        lists.replicas_behind_auth = all;
+    } else if rules.is_guarded() {
+        lists.guarded_replicas = all;
+    } else {
+        lists.replicas = all;
+    }
     let users = |secret: &SealedSecret| v1::SealedSecret {
         label: secret.label.clone(),
         value: secret.value.to_vec().into(),
@@ -79,8 +86,8 @@ fn write_path(path: &IngressPath) -> v1::IngressPath {
         port: port.get().into(),
         rules: if rules.is_empty() { String::new() } else { json!(rules).to_string() },
         users: path.users.as_ref().map(users),
-        replicas,
-        guarded_replicas,
+        auth_replicas: path.auth_replicas.iter().map(ToString::to_string).collect(),
+        ..lists
     }
 }
 
@@ -129,12 +136,18 @@ fn read_path(host: &str, path: &v1::IngressPath) -> Read<IngressPath> {
     // Daemons of earlier versions don't tell it. The plane goes by the addresses of the replicas.
     let port = u16::try_from(path.port).ok().and_then(NonZeroU16::new).unwrap_or(NonZeroU16::MAX);
     let route = Route { websocket, h2c, https_off, rules, ..Route::new(host, &path.prefix, port) };
-    let replicas = replicas(path.replicas.iter().chain(&path.guarded_replicas))?;
+    let auth_replicas = replicas(path.auth_replicas.iter())?;
+    let replicas =
+        replicas(path.replicas.iter().chain(&path.guarded_replicas).chain(&path.replicas_behind_auth))?;
     let users = path
         .users
         .as_ref()
         .map(|secret| SealedSecret { label: secret.label.clone(), value: secret.value.to_vec().into() });
-    Ok(IngressPath { users, ..IngressPath::new(service(&path.project, &path.service)?, route, replicas) })
+    Ok(IngressPath {
+        users,
+        auth_replicas,
+        ..IngressPath::new(service(&path.project, &path.service)?, route, replicas)
+    })
 }
 
 fn service(project: &str, name: &str) -> Read<Workload> {

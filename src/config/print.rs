@@ -41,6 +41,15 @@ pub fn print_rules(rules: &RouteRules) -> Vec<String> {
         line("timeout", rules.timeout.map(duration)),
         line("max-body", rules.max_body.map(|size| text(&size.to_string()))),
         line("basic-auth", rules.basic_auth.as_deref().map(text)),
+        line("forward-auth", rules.forward_auth.as_ref().map(|auth| text(&auth.url()))),
+        line(
+            "forward-auth-headers",
+            rules
+                .forward_auth
+                .as_ref()
+                .filter(|auth| !auth.headers.is_empty())
+                .map(|auth| texts(&auth.headers)),
+        ),
         networks(&rules.allow_networks),
         line("rate-limit", rules.rate_limit.map(|rate| text(&rate.to_string()))),
         is_set("sticky", rules.sticky),

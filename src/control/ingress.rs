@@ -9,9 +9,9 @@ use std::time::Duration;
 use mill_fsm::{Alloc, Cluster, Runnable};
 use mill_model::ingress::{IngressPath, IngressPort, IngressTable, SealedCertificate, SealedSecret};
 use mill_model::ports::Protocol;
-use mill_model::route::PublishedPort;
+use mill_model::route::{ForwardAuth, PublishedPort};
 use mill_model::spec::Route;
-use mill_model::{AllocId, ServiceSpec, Workload};
+use mill_model::{AllocId, ProjectName, ServiceSpec, Workload};
 
 use crate::rotation::Rotation;
 use crate::services::endpoints;
@@ -91,10 +91,11 @@ fn guard_early(cluster: &Cluster, rotation: &Rotation, table: &mut IngressTable)
         for (spec, route) in routes.filter(|(_, route)| route.rules.is_guarded()) {
             let service = Workload { project: deploy.project.clone(), name: spec.name.clone() };
             let Some(host) = table.hosts.get_mut(&route.host) else { continue };
-            if host
-                .find(&route.path)
-                .is_some_and(|open| open.service == service && !open.route.rules.is_guarded())
-            {
+            if host.find(&route.path).is_some_and(|open| {
+                open.service == service
+                    && (!open.route.rules.is_guarded()
+                        || route.rules.is_private() && !open.route.rules.is_private())
+            }) {
                 host.paths.insert(route.path.clone(), path(cluster, rotation, &service, spec, route));
             }
         }
@@ -114,8 +115,41 @@ fn path(
     let replicas = replicas(cluster, rotation, service, (route.port, Protocol::Tcp), port_in);
     Arc::new(IngressPath {
         users: users(cluster, spec, route),
+        auth_replicas: auth_replicas(cluster, rotation, service, route),
         ..IngressPath::new(service.clone(), route.clone(), replicas)
     })
+}
+
+fn auth_replicas(
+    cluster: &Cluster,
+    rotation: &Rotation,
+    caller: &Workload,
+    route: &Route,
+) -> BTreeSet<SocketAddrV4> {
+    match route.rules.forward_auth.as_ref().filter(|auth| may_ask(cluster, &caller.project, auth)) {
+        Some(auth) => {
+            replicas(cluster, rotation, &auth.workload(&caller.project), (auth.port, Protocol::Tcp), |_| None)
+        }
+        None => BTreeSet::new(),
+    }
+}
+
+/// Returns true if the service is the project's own, or public anyway. The ingress must not open other projects' services.
+pub fn may_ask(cluster: &Cluster, project: &ProjectName, auth: &ForwardAuth) -> bool {
+    let asked = auth.workload(project);
+    let is_public = |spec: &ServiceSpec| {
+        spec.routes.iter().all(|route| !route.rules.is_private())
+            && spec
+                .routes
+                .iter()
+                .any(|route| route.port == auth.port && route.path == "/" && route.rules.redirect.is_none())
+    };
+    asked.project == *project
+        || cluster
+            .projects
+            .get(&asked.project)
+            .and_then(|other| other.services.get(&asked.name))
+            .is_some_and(|service| is_public(&service.spec))
 }
 
 /// The secret with the users of a service's route, in the version that the service is deployed with.

@@ -53,7 +53,7 @@ use crate::{DataCommand, NewDeploy};
 /// 22. Purges that keep secrets.
 /// 23. Removals of services that are no releases. Targets of links in origins. Deletions of volumes that can be undone.
 ///     The paths that projects have written.
-/// 24. Containers of previews. Grants of tokens. Choices in origins.
+/// 24. Containers of previews. Grants of tokens. Choices in origins. Routes with `forward-auth`.
 pub const LEVEL: u32 = 24;
 
 /// The first at which a node may say what it is known by in the mesh.
@@ -242,6 +242,9 @@ pub const GRANTS: u32 = 24;
 
 /// The first level at which an origin has the user's choices. Nodes below it would drop them.
 pub const CHOICES: u32 = 24;
+
+/// The first level at which a route can have `forward-auth`. Nodes below it would let everybody in.
+const FORWARD_AUTH: u32 = 24;
 
 /// Levels before this one have no cluster any more: what they know isn't told apart from it.
 const OLDEST: u32 = 2;

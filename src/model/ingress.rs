@@ -49,13 +49,22 @@ pub struct IngressPath {
     pub name: String,
     /// The secret that the route's `basic_auth` names. A route that names one and lacks it lets no visitor in.
     pub users: Option<SealedSecret>,
+    /// Addresses of the healthy replicas of the service that `forward_auth` names.
+    pub auth_replicas: BTreeSet<SocketAddrV4>,
     /// Addresses of the healthy replicas.
     pub replicas: BTreeSet<SocketAddrV4>,
 }
 
 impl IngressPath {
     pub fn new(service: Workload, route: Route, replicas: BTreeSet<SocketAddrV4>) -> Self {
-        Self { service, name: format!("{}{}", route.host, route.path), route, users: None, replicas }
+        Self {
+            service,
+            name: format!("{}{}", route.host, route.path),
+            route,
+            users: None,
+            auth_replicas: BTreeSet::new(),
+            replicas,
+        }
     }
 }
 
@@ -120,7 +129,11 @@ impl IngressTable {
     /// The healthy replicas of all services.
     pub fn replicas(&self) -> BTreeSet<SocketAddrV4> {
         let of_ports = self.ports.values().flat_map(|port| &port.replicas);
-        self.paths().flat_map(|path| &path.replicas).chain(of_ports).copied().collect()
+        self.paths()
+            .flat_map(|path| path.replicas.iter().chain(&path.auth_replicas))
+            .chain(of_ports)
+            .copied()
+            .collect()
     }
 
     /// The service for a request. The longest path prefix wins; an exact host comes before a wildcard.

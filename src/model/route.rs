@@ -9,6 +9,8 @@ use ipnet::IpNet;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::limits::PATH_BYTES_MAX;
+use crate::names::{ProjectName, Workload, WorkloadName};
 use crate::ports::Protocol;
 use crate::resources::Bytes;
 use crate::time::{human, optional_human};
@@ -61,6 +63,9 @@ pub struct RouteRules {
     pub max_body: Option<Bytes>,
     /// Name of the secret with the users who may visit.
     pub basic_auth: Option<String>,
+    /// The service that decides on each request.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub forward_auth: Option<ForwardAuth>,
     /// Networks from which visitors may come. Empty: all.
     #[schemars(with = "Vec<String>")]
     pub allow_networks: Vec<IpNet>,
@@ -87,7 +92,59 @@ impl RouteRules {
 
     /// Returns true if some requests are kept from the service.
     pub const fn is_guarded(&self) -> bool {
-        self.basic_auth.is_some() || !self.allow_networks.is_empty() || self.rate_limit.is_some()
+        self.is_private() || self.rate_limit.is_some()
+    }
+
+    /// Returns true if some clients may not use the route at all.
+    pub const fn is_private(&self) -> bool {
+        self.basic_auth.is_some() || self.forward_auth.is_some() || !self.allow_networks.is_empty()
+    }
+}
+
+/// A service that the ingress asks before it forwards a request, such as oauth2-proxy or Authelia.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct ForwardAuth {
+    pub service: WorkloadName,
+    /// The service's project. Absent: that of the route.
+    pub project: Option<ProjectName>,
+    /// A declared port of the service.
+    pub port: NonZeroU16,
+    /// Path and query of the request to it.
+    pub path: String,
+    /// The headers that are copied from its response to the request, in lower case.
+    pub headers: Vec<String>,
+}
+
+impl ForwardAuth {
+    /// Reads `http://SERVICE[.PROJECT][:PORT][/PATH]`.
+    pub fn new(url: &str, headers: Vec<String>) -> Option<Self> {
+        let rest = url.strip_prefix("http://")?;
+        if rest.len() > PATH_BYTES_MAX
+            || !rest.bytes().all(|byte| byte.is_ascii_graphic() && !b"#<>`\"".contains(&byte))
+        {
+            return None;
+        }
+        let (authority, path) = rest.split_once('/').unwrap_or((rest, ""));
+        let (host, port) = authority.split_once(':').unwrap_or((authority, "80"));
+        let host = host.replace('_', "-");
+        let mut labels = host.splitn(2, '.');
+        Some(Self {
+            service: labels.next()?.parse().ok()?,
+            project: labels.next().map(str::parse).transpose().ok()?,
+            port: port.parse().ok()?,
+            path: format!("/{path}"),
+            headers,
+        })
+    }
+
+    pub fn url(&self) -> String {
+        let project = self.project.as_ref().map(|project| format!(".{project}")).unwrap_or_default();
+        format!("http://{}{project}:{}{}", self.service, self.port, self.path)
+    }
+
+    /// Returns the service that a route of this project asks.
+    pub fn workload(&self, project: &ProjectName) -> Workload {
+        Workload { project: self.project.as_ref().unwrap_or(project).clone(), name: self.service.clone() }
     }
 }
 

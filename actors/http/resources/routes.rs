@@ -219,3 +219,29 @@ fn check_new_hosts(cluster: &Cluster, caller: &Caller, target: &ProjectSpec) -> 
     }
     Ok(())
 }
+
+/// Refuses a `forward-auth` that would answer every request with 503.
+pub(super) fn check_forward_auth(cluster: &Cluster, target: &ProjectSpec) -> Result<(), ApiError> {
+    let routes = target.services.iter().flat_map(|service| &service.routes);
+    for auth in routes.filter_map(|route| route.rules.forward_auth.as_ref()) {
+        let asked = auth.workload(&target.name);
+        let has_port = |spec: &ServiceSpec| spec.container.ports.iter().any(|port| port.number == auth.port);
+        let (reason, hint) = if !ingress::may_ask(cluster, &target.name, auth) {
+            (
+                format!("`{asked}` has no public route to that port"),
+                "another project's service needs one for `/`, and no protected route",
+            )
+        } else if asked.project == target.name && !target.service(&asked.name).is_some_and(has_port) {
+            (
+                format!("the project has no service `{}` that declares port {}", asked.name, auth.port),
+                "deploy that service too, with the port in `expose` or `port`",
+            )
+        } else {
+            continue;
+        };
+        return Err(ApiError::new(Code::BadConfig, format!("`forward-auth` can't ask {}", auth.url()))
+            .because(reason)
+            .hint(hint));
+    }
+    Ok(())
+}

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use mill_model::IpNet;
 use mill_model::limits::{HSTS_MAX, RULE_ENTRIES_MAX};
-use mill_model::route::{self as model, ANY_HOST, HeaderRule, Redirect, RouteRules};
+use mill_model::route::{self as model, ANY_HOST, ForwardAuth, HeaderRule, Redirect, RouteRules};
 
 use super::container::{choice, secret_name};
 use super::fields::{Field, Fields};
@@ -64,6 +64,7 @@ fn rules(fields: &Fields<'_>, out: &mut DiagnosticSink) -> RouteRules {
         timeout,
         max_body: fields.one("max-body").and_then(|field| Some(values::size(field, 1, out).ok()?.value)),
         basic_auth: None,
+        forward_auth: forward_auth(fields, out),
         allow_networks: networks(fields, out),
         rate_limit: rate_limit.and_then(|text| rate::read(&text, out).ok()),
         sticky: is_set(fields, "sticky", out),
@@ -75,6 +76,28 @@ fn rules(fields: &Fields<'_>, out: &mut DiagnosticSink) -> RouteRules {
     }
 }
 
+fn forward_auth(fields: &Fields<'_>, out: &mut DiagnosticSink) -> Option<ForwardAuth> {
+    let url = text(fields.one("forward-auth")?, out).ok()?;
+    let mut headers = vec![];
+    if let Some(field) = fields.one("forward-auth-headers") {
+        check_count("forward-auth-headers", field.values.iter().map(|_| field.whole), out);
+        headers.extend(
+            field.values.iter().filter_map(|name| header::read_name(plain(field, name, out).ok()?, out).ok()),
+        );
+    }
+
+    let auth = ForwardAuth::new(&url.value, headers);
+    if auth.is_none() {
+        let problem = RawDiagnostic::new(
+            Code::BadValue,
+            url.span,
+            "`forward-auth` takes the URL of a service in the cluster",
+        );
+        out.error(problem.hint("write `http://SERVICE:PORT/PATH`, or `http://SERVICE.PROJECT:PORT/PATH`"));
+    }
+    auth
+}
+
 /// Complains about rules that would have no effect, or an endless one.
 fn check_rules(route: &model::Route, fields: &Fields<'_>, out: &mut DiagnosticSink) {
     let mut refuse = |name, message: &str, hint: &str| {
@@ -84,6 +107,13 @@ fn check_rules(route: &model::Route, fields: &Fields<'_>, out: &mut DiagnosticSi
     };
     if fields.one("redirect").is_none() {
         refuse("permanent", "`permanent` without `redirect`", "add `redirect=\"https://…\"`, or remove it");
+    }
+    if fields.one("forward-auth").is_none() {
+        refuse(
+            "forward-auth-headers",
+            "`forward-auth-headers` without `forward-auth`",
+            "add `forward-auth`, or remove it",
+        );
     }
     if route.h2c && route.rules.compress {
         refuse("compress", "`compress` with `protocol=\"h2c\"`", "remove it: gRPC has its own compression");

@@ -23,6 +23,8 @@ pub(super) const ROUTE: &[Field] = &[
         .default("none"),
     field("max-body", SIZE, "Maximum size of a request body. Larger requests get 413.", "max-body=\"10M\"").default("none"),
     field("basic-auth", "a secret name", "Require HTTP basic authentication. The secret has one `NAME:PASSWORD` per line. The service receives the name in `X-Forwarded-User`, and no `Authorization` header.", "basic-auth=\"staff\""),
+    field("forward-auth", "a service's URL", "Ask this service about each request. A 2xx response lets it pass, and any other goes to the client.", "forward-auth=\"http://auth:4180/\""),
+    field("forward-auth-headers", "a list of header names", "Headers to copy from that 2xx response to the request. The client's own are removed.", "forward-auth-headers=\"Remote-User\""),
     NETWORKS,
     field("rate-limit", "a rate, as `REQUESTS/PERIOD`", "Rate limit per client and node. The whole allowance may be used in one burst. Further requests get 429. An IPv6 /64 counts as one client.", "rate-limit=\"600/m\""),
     flag("sticky", "Sticky sessions: a cookie keeps each client on one replica while that replica is healthy.", "sticky=#true"),

@@ -51,6 +51,7 @@ fn every_example_of_a_property_is_accepted_as_property_and_as_child() {
             let needs: Vec<&str> = match field.name {
                 "path" | "tcp" | "exec" | "grpc" | "image" if owner == "health" => vec![],
                 "promote-after" => vec!["canary=1"],
+                "forward-auth-headers" => vec!["forward-auth=\"http://web:80\""],
                 "permanent" => vec!["redirect=\"/new\""],
                 "cloud" => vec!["path=\"/v\" size=\"1G\""],
                 "size" | "nfs" | "shared" | "backup" | "standby" => vec!["path=\"/v\""],

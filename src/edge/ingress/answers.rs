@@ -13,6 +13,7 @@ use pingora_core::Result;
 use pingora_http::{RequestHeader, ResponseHeader};
 use thiserror::Error;
 
+use super::forward_auth::AuthResponse;
 use super::headers::{REQUEST_ID, words};
 
 /// An answer that no replica gave.
@@ -26,6 +27,8 @@ pub(super) enum Answer {
         permanent: bool,
     },
     Maintenance(Arc<Maintenance>),
+    /// The response by which the service of `forward-auth` has refused the request.
+    Login(Box<AuthResponse>),
 }
 
 impl From<Refusal> for Answer {
@@ -55,6 +58,8 @@ pub(super) enum Refusal {
     NoUser(String),
     #[error("the route's users aren't known")]
     NoUsers,
+    #[error("the service of `forward-auth` doesn't answer")]
+    NoAuthService,
     #[error("the body is larger than the route takes")]
     TooLarge,
     #[error("the replica didn't answer within the route's timeout")]
@@ -91,7 +96,7 @@ impl Refusal {
             Self::NoUser(_) => (StatusCode::UNAUTHORIZED, "This site needs a name and a password."),
             Self::TooLarge => (StatusCode::PAYLOAD_TOO_LARGE, "The upload is too large for this site."),
             Self::Timeout => (StatusCode::GATEWAY_TIMEOUT, "This site did not answer in time."),
-            Self::NoUsers | Self::Busy | Self::NoReplica | Self::Unreachable => {
+            Self::NoUsers | Self::NoAuthService | Self::Busy | Self::NoReplica | Self::Unreachable => {
                 (StatusCode::SERVICE_UNAVAILABLE, "This site is not available at the moment.")
             }
             Self::BrokenOff(_) => (StatusCode::BAD_GATEWAY, "This site did not answer."),
@@ -109,6 +114,7 @@ impl Answer {
     ) -> Result<(ResponseHeader, Option<Bytes>)> {
         let (mut header, body) = match self {
             Self::Refusal(refusal) => refusal.response(request, id.to_str().unwrap_or_default())?,
+            Self::Login(response) => return response.for_client(request),
             Self::Maintenance(page) => maintenance(page, request)?,
             Self::Challenge(proof) => {
                 let mut header = ResponseHeader::build(StatusCode::OK, None)?;

@@ -15,6 +15,7 @@ mod certificates;
 mod compression;
 mod connection;
 mod counts;
+mod forward_auth;
 mod gate;
 mod headers;
 mod holds;

@@ -25,7 +25,7 @@ use super::traces::{SpanContext, TRACEPARENT, TRACESTATE};
 use super::visit::Visit;
 use super::visitor::{OpenRequest, Visitor};
 use super::workers::Worker;
-use super::{gate, headers, rules};
+use super::{forward_auth, gate, headers, rules};
 
 /// Closed connections that a request may meet before its replica counts as tried.
 const REUSED_MAX: u32 = 8;
@@ -95,6 +95,9 @@ impl Proxy {
         let Some((path, visitor)) = visit.path.as_ref().zip(Visitor::of(session)) else { return Ok(()) };
         let (route, request, scheme) = (&path.route, session.req_header(), visit.origin(visitor).scheme);
         rules::for_visitor(route, response, scheme)?;
+        if let Some(approval) = &visit.approval {
+            approval.add_cookies(response)?;
+        }
         let replica = visit.lease.as_ref().filter(|_| route.rules.sticky).map(|lease| lease.replica.address);
         if let Some(replica) =
             replica.filter(|replica| rules::sticky_replica(path, request) != Some(*replica))
@@ -150,11 +153,21 @@ impl ProxyHttp for Proxy {
         visit.request = OpenRequest::new(&visitor, visit.behind.as_ref(), is_uploading);
         let traced = self.0.site.load().table.traced_per_million;
         visit.span = SpanContext::of(&session.req_header().headers, traced, || self.0.random());
-        let admitted = match visit.request {
+        let mut admitted = match visit.request {
             Some(_) => gate::admit(&self.0, session.req_header(), &visitor, visit),
             None => Err(Refusal::Busy.into()),
         };
+        if admitted.is_ok()
+            && let Some(rule) = visit.rules().and_then(|rules| rules.forward_auth.as_ref())
+        {
+            let checked =
+                Box::pin(forward_auth::check(&self.0, session.req_header(), &visitor, visit, rule)).await;
+            admitted = checked.map(|approval| visit.approval = Some(approval));
+        }
         if let Err(answer) = admitted {
+            if let Answer::Refusal(reason @ Refusal::NoAuthService) = &answer {
+                self.log(visit, reason);
+            }
             if matches!(answer, Answer::Refusal(Refusal::Busy | Refusal::TooLarge)) {
                 session.set_keepalive(None);
             }
@@ -270,6 +283,11 @@ impl ProxyHttp for Proxy {
             visitor.is_proxy,
             &visit.id,
         )?;
+        if let Some((approval, rule)) =
+            visit.approval.as_ref().zip(visit.rules().and_then(|it| it.forward_auth.as_ref()))
+        {
+            approval.add_identity(rule, request)?;
+        }
         if let Some(span) = visit.span {
             request.insert_header(TRACEPARENT, span.header())?;
             if span.parent.is_none() {

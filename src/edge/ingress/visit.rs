@@ -11,6 +11,7 @@ use mill_model::route::RouteRules;
 use super::answers::Refusal;
 use super::attempts::Attempts;
 use super::compression::Compression;
+use super::forward_auth::AuthResponse;
 use super::origin::Origin;
 use super::replicas::Lease;
 use super::traces::SpanContext;
@@ -33,6 +34,8 @@ pub(super) struct Visit {
     pub(super) span: Option<SpanContext>,
     /// The name by which the visitor has logged in.
     pub(super) user: Option<String>,
+    /// The response by which the service of `forward-auth` has let the request pass.
+    pub(super) approval: Option<Box<AuthResponse>>,
     /// Bytes of the request's body so far.
     pub(super) uploaded: u64,
     pub(super) lease: Option<Lease>,
@@ -57,6 +60,7 @@ impl Visit {
             uncounted: None,
             span: None,
             user: None,
+            approval: None,
             uploaded: 0,
             lease: None,
             attempts: Attempts::default(),

@@ -5,7 +5,7 @@ use std::io;
 use std::net::{SocketAddr, SocketAddrV4, TcpListener};
 use std::os::fd::{AsFd, OwnedFd};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -21,6 +21,7 @@ use mill_model::limits::{
 use mill_model::ports::Protocol;
 use mill_model::route::NodePort;
 use pingora_core::apps::HttpServerOptions;
+use pingora_core::connectors::http::v1::Connector;
 use pingora_core::protocols::http::v2::server::H2Options;
 use pingora_core::server::configuration::ServerConf;
 use pingora_proxy::{HttpProxy, http_proxy};
@@ -127,6 +128,8 @@ pub(super) struct Worker {
     pub(super) datagram: Mutex<Vec<u8>>,
     pub(super) access_log: Arc<LogLimit>,
     pub(super) failure_log: LogLimit,
+    /// The connections to the services of `forward-auth`.
+    pub(super) auth_connector: OnceLock<Connector>,
 }
 
 impl Workers {
@@ -159,6 +162,7 @@ impl Workers {
             let known = Arc::<Replicas>::default();
             replicas.push(Arc::downgrade(&known));
             let worker = Arc::new(Worker {
+                auth_connector: OnceLock::new(),
                 site: Arc::clone(site),
                 tls: tls.clone(),
                 replicas: known,

@@ -8,7 +8,7 @@ use mill_model::{ContainerSpec, ProjectSpec, ServiceSpec, TaskSpec};
 
 use super::{
     ACCESS_RULES, APPLICATIONS, BACKUP_SETS, CONTAINER_NETWORK, DISK_LIMITS, DOCKER_LIFECYCLE,
-    DOCKER_OPTIONS, GRANTS, HEALTH_ANSWERS, MONITORED_UPDATES, MOUNT_ACCESS, NEW_PRIVILEGES,
+    DOCKER_OPTIONS, FORWARD_AUTH, GRANTS, HEALTH_ANSWERS, MONITORED_UPDATES, MOUNT_ACCESS, NEW_PRIVILEGES,
     PREVIEW_PRIORITY, PROXIES, REMOTE_VOLUMES, REPLICA_DATA, ROUTES, SERVICE_ADDRESSES, SHARED_VOLUMES,
     SHM_SIZES, STANDBYS, TASK_INPUT, TRANSFERS, TRIALS, VOLUMES, highest,
 };
@@ -19,6 +19,10 @@ pub(super) fn project_level(project: &ProjectSpec) -> u32 {
     let any_service = |needs: fn(&ServiceSpec) -> bool| project.services.iter().any(needs);
     highest([
         (MONITORED_UPDATES, any_service(|spec| spec.update.monitor.is_some())),
+        (
+            FORWARD_AUTH,
+            any_service(|spec| spec.routes.iter().any(|route| route.rules.forward_auth.is_some())),
+        ),
         (PREVIEW_PRIORITY, any_container(|spec| spec.options.preview)),
         (GRANTS, any_container(has_sized_anonymous_volume)),
         (REPLICA_DATA, any_container(ContainerSpec::has_anonymous_volumes)),

@@ -178,6 +178,7 @@ fn route_rules() -> RouteRules {
         timeout: Some(Duration::from_secs(30)),
         max_body: Some(Bytes(1 << 20)),
         basic_auth: Some("users".to_owned()),
+        forward_auth: None,
         allow_networks: vec!["10.0.0.0/8".parse().unwrap()],
         rate_limit: Some(RateLimit { requests: 100.try_into().unwrap(), per: Duration::from_secs(60) }),
         sticky: true,

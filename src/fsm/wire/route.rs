@@ -2,7 +2,9 @@
 
 use mill_model::Bytes;
 use mill_model::ports::Port;
-use mill_model::route::{HeaderRule, NodePort, PublishedPort, RateLimit, Redirect, Route, RouteRules};
+use mill_model::route::{
+    ForwardAuth, HeaderRule, NodePort, PublishedPort, RateLimit, Redirect, Route, RouteRules,
+};
 use mill_protos::v1 as pb;
 
 use super::Wire;
@@ -45,6 +47,10 @@ impl Wire for RouteRules {
             timeout_ms: self.timeout.map(millis),
             max_body_bytes: self.max_body.map(|size| size.0),
             basic_auth: self.basic_auth.clone(),
+            forward_auth: self
+                .forward_auth
+                .as_ref()
+                .map(|auth| pb::ForwardAuth { url: auth.url(), headers: auth.headers.clone() }),
             allow_networks: self.allow_networks.iter().map(ToString::to_string).collect(),
             rate_limit: self.rate_limit.map(rate),
             sticky: self.sticky,
@@ -69,6 +75,10 @@ fn rules(message: pb::RouteRules) -> Result<RouteRules, Malformed> {
         timeout: message.timeout_ms.map(duration),
         max_body: message.max_body_bytes.map(Bytes),
         basic_auth: message.basic_auth,
+        forward_auth: message
+            .forward_auth
+            .map(|auth| ForwardAuth::new(&auth.url, auth.headers).ok_or("forward-auth"))
+            .transpose()?,
         allow_networks: texts(&message.allow_networks, "network")?,
         rate_limit: message.rate_limit.map(rate).transpose()?,
         sticky: message.sticky,

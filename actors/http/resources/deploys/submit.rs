@@ -27,6 +27,7 @@ use super::{
 use crate::backend::Backend;
 use crate::http::caller::Caller;
 use crate::http::refusal::rejected_write;
+use crate::http::resources::routes;
 use crate::http::resources::secrets::{shelf, sizes};
 use crate::http::router::{Answer, Call, Router};
 use crate::http::server::Server;
@@ -177,6 +178,7 @@ async fn prepare<B: Backend>(
     // Asking the registries took time.
     let cluster = server.cluster();
     add_kept(&mut target, request, &cluster)?;
+    routes::check_forward_auth(&cluster, &target)?;
     for (name, warnings) in mill_views::data_risks::of(&cluster, &target) {
         notes.entry(name).or_default().extend(warnings);
     }

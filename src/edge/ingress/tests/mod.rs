@@ -1,5 +1,6 @@
 //! The ingress between real clients and real replicas, on the loopback device.
 
+mod forward_auth;
 mod holding;
 mod odd_peers;
 mod proxies;

@@ -6,6 +6,7 @@ use mill_model::compose::ProjectOrigin;
 use mill_model::grant::Grant;
 use mill_model::names::VolumeName;
 use mill_model::node::parse_label;
+use mill_model::route::{ForwardAuth, Route};
 use mill_model::spec::AnonymousVolume;
 use mill_model::spec::NodeMount;
 use mill_model::{Bytes, RunAction};
@@ -89,6 +90,9 @@ fn limits_a_preview(author: &mut Author) {
     let project: ProjectName = "granted-1".parse().unwrap();
     let mut service = ServiceSpec::new(name(0), "r.test/app:v1".parse().unwrap());
     service.container.options.preview = true;
+    service.routes = vec![Route::new("pr-1.shop.test", "/", 80.try_into().unwrap())];
+    service.routes[0].rules.forward_auth =
+        ForwardAuth::new("http://auth.sso:4180/check?a", vec!["remote-user".to_owned()]);
     service.container.options.anonymous_volumes =
         vec![AnonymousVolume { path: "/data".to_owned(), copy: true, size: Some(limits::BUDGETED_VOLUME) }];
     for replicas in [1, 2] {
