@@ -132,6 +132,9 @@ pub struct DeployedProject {
     /// The commit of its present config.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub commit: Option<Commit>,
+    /// The hosts at which a service has no protected route, although it has one on another host.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub open_hosts: BTreeSet<String>,
     /// The parts of its files that aren't deployed. Absent until all nodes have Mill 0.3.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub choices: Option<DeployChoices>,

@@ -1,11 +1,15 @@
 //! Finds the ports and routes that are probably open by mistake.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use mill_api::plan::{self, WarningCode};
 use mill_api::status::Alarm;
 use mill_fsm::Cluster;
 use mill_fsm::level::CHOICES;
-use mill_model::ProjectSpec;
 use mill_model::choices::{DeployChoices, ServicePort};
+use mill_model::ingress::covers;
+use mill_model::route::Route;
+use mill_model::{ProjectSpec, ServiceSpec};
 
 use crate::plan::Notes;
 use crate::warnings::Warning;
@@ -35,4 +39,51 @@ pub(crate) fn public_databases(cluster: &Cluster) -> Vec<Warning> {
         }
     }
     warnings
+}
+
+pub(crate) fn open_hosts(service: &ServiceSpec) -> BTreeSet<String> {
+    let protected: BTreeSet<&String> =
+        service.routes.iter().filter(|route| route.rules.is_private()).map(|route| &route.host).collect();
+    let hosts = service.routes.iter().map(|route| &route.host);
+    hosts.filter(|host| !protected.is_empty() && !protected.contains(host)).cloned().collect()
+}
+
+/// Warns of the ports and hosts at which anyone gets the pages of a protected route.
+pub(crate) fn open_ways(service: &ServiceSpec) -> Option<plan::Warning> {
+    let mut by_host: BTreeMap<&String, Vec<&Route>> = BTreeMap::new();
+    for route in &service.routes {
+        by_host.entry(&route.host).or_default().push(route);
+    }
+
+    service.routes.iter().filter(|route| route.rules.is_private()).find_map(|protected| {
+        let receivers = by_host.values().filter_map(|routes| {
+            routes
+                .iter()
+                .filter(|route| covers(&route.path, &protected.path))
+                .max_by_key(|route| route.path.len())
+        });
+        let hosts = receivers.filter(|route| {
+            route.port == protected.port && !route.rules.is_private() && route.rules.redirect.is_none()
+        });
+        let ports = service
+            .listen
+            .iter()
+            .filter(|it| it.port == protected.port && !it.loopback && it.allow_networks.is_empty());
+        let ways: Vec<String> = hosts
+            .map(|route| route.host.clone())
+            .chain(ports.map(|port| format!("port {}", port.label())))
+            .collect();
+        (!ways.is_empty()).then(|| {
+            plan::Warning::new(
+                WarningCode::Exposed,
+                format!(
+                    "{}{} is protected, but the same service is open at {}",
+                    protected.host,
+                    protected.path,
+                    ways.join(", ")
+                ),
+                "give each route the same rules, and don't publish its port",
+            )
+        })
+    })
 }

@@ -9,8 +9,8 @@ use mill_model::spec::NodeMount;
 use mill_model::template::Part;
 use mill_model::{ContainerSpec, NodeName, ProjectName, ProjectSpec, VolumeId, WorkloadName};
 
-use crate::projects;
 use crate::risks::last_spec;
+use crate::{exposure, projects};
 
 pub fn of(cluster: &Cluster, project: &ProjectName, here: &NodeName) -> DeployedProject {
     let spec = last_spec(cluster, project);
@@ -48,6 +48,7 @@ pub fn of(cluster: &Cluster, project: &ProjectName, here: &NodeName) -> Deployed
             .get(project)
             .and_then(|known| projects::commit(cluster, projects::current(known)?)),
         choices: (cluster.level >= CHOICES).then(|| cluster.choices(project)),
+        open_hosts: spec.iter().flat_map(|spec| &spec.services).flat_map(exposure::open_hosts).collect(),
         has_one_node: cluster.nodes.len() == 1,
         anonymous_volumes: cluster
             .anonymous_volumes(project)

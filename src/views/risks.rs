@@ -26,6 +26,7 @@ pub fn of(cluster: &Cluster, target: &ProjectSpec) -> Notes {
         warnings.extend(
             target.service(name).filter(|spec| Some(published(spec)) != old_ports).and_then(client_address),
         );
+        warnings.extend(target.service(name).and_then(crate::exposure::open_ways));
         notes.insert(name.clone(), warnings);
     }
     notes

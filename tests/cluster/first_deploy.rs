@@ -101,3 +101,39 @@ fn staging_gets_neither_the_ports_nor_the_secrets_of_production_with_enter() {
         assert!(!laptop.expect("env show --env staging --values", Exit::Ok).await.contains("tulip"));
     });
 }
+
+#[test]
+fn domain_inherits_the_guards_of_its_service_and_an_open_way_is_named() {
+    run_test(async || {
+        let node = only_node().await;
+        let root = Client::on_node(&node);
+        let routes =
+            "[a.test: {allow-networks: 10.0.0.0/8}, a.test: {path: /admin, forward-auth: 'http://web:8000'}]";
+        let file = format!(
+            "services: {{web: {{image: registry.test/web:v1, ports: ['8000:8000'], x-mill: {{route: {routes}}}}}}}"
+        );
+        let protected = || {
+            node.cluster()
+                .routes()
+                .iter()
+                .filter(|(_, route)| route.host == "notes.test" && route.rules.is_private())
+                .count()
+        };
+        root.write("compose.yaml", &file);
+        assert!(root.expect(UP, Exit::Ok).await.contains("is open at port 8000/tcp"));
+        assert_eq!(protected(), 2);
+
+        root.write("compose.yaml", &file.replace("[a.test", "[notes.test, a.test"));
+        root.expect("up", Exit::Ok).await;
+        root.write("compose.yaml", &file);
+        assert!(root.expect("up", Exit::Ok).await.contains("is open at notes.test"));
+        assert_eq!(protected(), 0, "a deployed site stays open");
+
+        root.write("compose.yaml", &file.replace("//web:", "//web.notes:").replace("a.test", "b.test"));
+        assert!(
+            root.expect("up -p other --close-port web:8000", Exit::Usage)
+                .await
+                .contains("has no public route")
+        );
+    });
+}

@@ -3,6 +3,7 @@
 //! # Why
 //! The cluster remembers them, because a `mill up` without the flag would otherwise take the site offline.
 
+use std::collections::BTreeMap;
 use std::num::NonZeroU16;
 
 use mill_config::Code;
@@ -18,6 +19,9 @@ use crate::tree::Node;
 
 /// Usual names of the service that browsers talk to, the likeliest first.
 const WEB_NAMES: [&str; 4] = ["web", "www", "frontend", "app"];
+
+/// The rules of a route that keep clients out.
+const GUARDS: [&str; 4] = ["basic-auth", "forward-auth", "forward-auth-headers", "allow-networks"];
 
 const HTTP: u16 = 80;
 const HTTPS: u16 = 443;
@@ -102,6 +106,7 @@ impl Converter<'_> {
     /// Adds the service's domains, except those for which the file has a route of its own.
     pub(super) fn domain_routes(&self, workload: &mut Workload<'_>) {
         let name = names::of(workload.name);
+        let written: Vec<Line> = workload.lines.iter().filter(|line| line.name == "route").cloned().collect();
         for domain in self.domains.iter().filter(|domain| domain.service.as_str() == name) {
             let is_same = |line: &Line| {
                 line.name == "route"
@@ -112,10 +117,43 @@ impl Converter<'_> {
                 let port = domain.port.map(NonZeroU16::get).or_else(|| http_port(workload.service));
                 let route = Line::new("route", workload.service.key).text(&domain.host);
                 let line = proxies::to_port(workload, route, port);
-                workload.add(line);
+                // A site that is deployed without the guards stays open, and the cluster warns of it.
+                let stays_open = self.model.deployed.open_hosts.contains(&domain.host);
+                let routes = if stays_open { vec![line] } else { with_guards(&line, &written) };
+                workload.lines.extend(routes);
             }
         }
     }
+}
+
+/// Returns a domain's route, and one for each protected path. A path is protected if all of the file's routes for it are.
+fn with_guards(root: &Line, written: &[Line]) -> Vec<Line> {
+    let value = |line: &Line, name: &str| {
+        line.fields.iter().find(|field| field.name == name).map(|field| field.values.concat())
+    };
+    let guards = |line: &Line| -> Vec<Line> {
+        line.fields.iter().filter(|field| GUARDS.contains(&field.name.as_str())).cloned().collect()
+    };
+    let has_same_port = |line: &&Line| {
+        value(line, "port")
+            .zip(value(root, "port"))
+            .is_none_or(|(own, other)| own == other || own.starts_with('"'))
+    };
+
+    let mut by_path: BTreeMap<Option<String>, Vec<&Line>> = BTreeMap::new();
+    for line in written.iter().filter(has_same_port).filter(|line| value(line, "redirect").is_none()) {
+        by_path.entry(value(line, "path").filter(|path| *path != text("/"))).or_default().push(line);
+    }
+
+    let mut routes = BTreeMap::from([(None, root.clone())]);
+    for (path, lines) in by_path {
+        if lines.iter().all(|line| !guards(line).is_empty() && line.values != root.values) {
+            let mut route = root.clone().maybe("path", path.clone());
+            route.fields.extend(lines.into_iter().take(1).flat_map(guards));
+            routes.insert(path, route);
+        }
+    }
+    routes.into_values().collect()
 }
 
 /// Returns the service that browsers talk to, if one stands out.
