@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mill_control::certificates::{failure, next, scheduled, watched};
-use mill_drivers::acme::{Acme, AcmeError, NewAccount, NewCertificate};
+use mill_drivers::acme::{Acme, AcmeError, CertificateRequest, NewAccount, NewCertificate};
 use mill_drivers::clock::Clock as _;
 use mill_drivers::error_chain;
 use mill_drivers::ingress;
@@ -121,8 +121,8 @@ impl<O: NodeDrivers> Certificates<O> {
             return;
         }
         if due <= now {
-            self.questions.remove(host);
-            return self.order(ctx, Arc::clone(&cluster), host);
+            self.questions.remove(&host);
+            return self.order(ctx, Arc::clone(&cluster), &host);
         }
         self.questions.retain(|host, _| cluster.certificates.hosts.contains_key(host));
         let watched = watched(&cluster, now).into_iter().filter(|_| cluster.certificates.account.is_some());
@@ -155,7 +155,7 @@ impl<O: NodeDrivers> Certificates<O> {
             let command = match stepped {
                 Ok(command) => command,
                 Err(_)
-                    if (&tried.issuer, &tried.external_key) != (&present.issuer, &present.external_key) =>
+                    if tried.issuer != present.issuer || tried.account_keys().ne(present.account_keys()) =>
                 {
                     return;
                 }
@@ -200,8 +200,18 @@ impl<O: NodeDrivers> Args<O> {
             (self.outside.acme(), self.outside.drivers().seal(), &cluster.certificates.issuer);
         let Some(account) = &cluster.certificates.account else { return self.register(cluster).await };
         let credentials = seal.open(ACCOUNT, &account.sealed)?;
-        let replaced = cluster.certificates.shown(host).map(|(_, issued)| &*issued.chain);
-        let ordered = match acme.order(issuer, &credentials, host, replaced).await {
+        let replaced = cluster
+            .certificates
+            .shown(host)
+            .filter(|(name, _)| *name == host)
+            .map(|(_, issued)| &*issued.chain);
+        let dns_key = cluster.certificates.dns_key.as_ref().filter(|_| host.starts_with("*."));
+        let dns_key =
+            dns_key.map(|key| seal.open(&ingress::label(ExternalKey::DNS_NAME), &key.sealed)).transpose()?;
+        let ordered = match acme
+            .order(issuer, &credentials, CertificateRequest { host, replaced, dns_key: dns_key.as_ref() })
+            .await
+        {
             // The order counts as failed. Otherwise a server that keeps forgetting accounts would get one after the other.
             Err(AcmeError::UnknownAccount) => {
                 let command = self.register(cluster).await?;

@@ -9,7 +9,7 @@ use mill_drivers::ingress;
 use mill_drivers::node_drivers::{Drivers as _, NodeDrivers};
 use mill_drivers::seal::{Seal, SealError};
 use mill_fsm::backup::BackupStore;
-use mill_fsm::certificate::ExternalKey;
+
 use mill_fsm::cloud::Provider;
 use mill_fsm::notify::Receiver;
 use mill_fsm::shipping::Shipping;
@@ -97,9 +97,9 @@ fn reseal(seal: &impl Seal, cluster: &Cluster) -> Result<ResealedValues, Renewal
         let Some(sealed) = again(&ingress::label(host), &issued.sealed_key)? else { break };
         certificates.push((host.clone(), sealed));
     }
-    if let Some(external) = cluster.certificates.external_key.as_ref().filter(|key| key.has_old_key) {
-        let sealed = again(&ingress::label(ExternalKey::NAME), &external.sealed)?;
-        certificates.extend(sealed.map(|sealed| (ExternalKey::NAME.to_owned(), sealed)));
+    for (name, external) in cluster.certificates.account_keys().filter(|(_, key)| key.has_old_key) {
+        let sealed = again(&ingress::label(name), &external.sealed)?;
+        certificates.extend(sealed.map(|sealed| (name.to_owned(), sealed)));
     }
     let store = cluster.backup_store.as_ref().filter(|store| store.has_old_key);
     let backup_store = store.map(|store| again(BackupStore::LABEL, &store.sealed)).transpose()?.flatten();

@@ -5,6 +5,7 @@ use std::net::IpAddr;
 
 use std::fmt;
 
+use mill_model::issuer::DnsProvider;
 use mill_model::route::{NodePort, PublishedPort};
 use mill_model::traffic::{DURATIONS_MS, Traffic};
 use mill_model::{Issuer, NodeName, ProjectName, Timestamp, Workload};
@@ -269,6 +270,26 @@ pub struct SetIssuer {
     /// Absolute path of a program on all primaries that sets DNS records, by which wildcards prove themselves.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub dns_hook: Option<String>,
+    /// The DNS provider at which Mill sets those records itself.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub dns_account: Option<DnsAccount>,
+}
+
+/// A DNS provider with its key.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct DnsAccount {
+    /// `cloudflare` or `rfc2136://HOST:PORT`.
+    #[schemars(with = "String")]
+    pub provider: DnsProvider,
+    /// An API token or a TSIG key. It is never shown again.
+    pub key: String,
+}
+
+impl fmt::Debug for DnsAccount {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("DnsAccount").field("provider", &self.provider).finish_non_exhaustive()
+    }
 }
 
 /// Credentials for external account binding (RFC 8555 §7.3.4).
@@ -287,13 +308,16 @@ impl fmt::Debug for ExternalAccount {
 }
 
 impl From<SetIssuer> for Issuer {
-    fn from(SetIssuer { directory, ca, contact, external_account, dns_hook }: SetIssuer) -> Self {
+    fn from(
+        SetIssuer { directory, ca, contact, external_account, dns_hook, dns_account }: SetIssuer,
+    ) -> Self {
         Self {
             directory,
             ca,
             contact,
             external_account: external_account.map(|account| account.key_id),
             dns_hook,
+            dns_provider: dns_account.map(|account| account.provider),
         }
     }
 }

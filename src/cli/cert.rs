@@ -6,8 +6,9 @@ use clap::{Args, Subcommand};
 use mill_api::Api;
 use mill_api::certs::{Certificate, Owner, RotateCa, RotatedCa};
 use mill_api::routes::{
-    AddCertificate, ExternalAccount, HostCertificate, HostRoute, OwnCertificate, SetIssuer,
+    AddCertificate, DnsAccount, ExternalAccount, HostCertificate, HostRoute, OwnCertificate, SetIssuer,
 };
+use mill_model::issuer::DnsProvider;
 use mill_model::{Issuer, Timestamp};
 use serde_json::json;
 
@@ -119,6 +120,12 @@ struct IssuerArgs {
     /// name servers of the domain serve the TXT record, and exit within five minutes.
     #[arg(long, value_name = "PATH", requires = "directory")]
     dns_hook: Option<String>,
+    /// DNS provider for wildcard certificates: `cloudflare`, or `rfc2136://HOST:PORT`. Prompts for its key
+    #[arg(long, value_name = "PROVIDER", requires = "directory", conflicts_with = "dns_hook")]
+    dns_provider: Option<DnsProvider>,
+    /// Read the provider's API token or TSIG key from a file; `-` reads stdin [env: MILL_DNS_KEY]
+    #[arg(long, value_name = "FILE", requires = "dns_provider")]
+    dns_key_file: Option<PathBuf>,
 
     #[command(flatten)]
     reach: ConnectionArgs,
@@ -201,6 +208,7 @@ async fn issuer(ui: &mut Ui<'_>, api: &Api, args: &IssuerArgs) -> Result<(), Cli
                 contact,
                 external_account: account.transpose()?,
                 dns_hook,
+                dns_account: dns_account(ui, args)?,
             })
             .await?
         }
@@ -208,11 +216,27 @@ async fn issuer(ui: &mut Ui<'_>, api: &Api, args: &IssuerArgs) -> Result<(), Cli
     ui.answer(&issuer, |issuer, _| {
         let contact = issuer.contact.as_deref().unwrap_or("-");
         let ca = if issuer.ca.is_some() { "your own" } else { "those that the nodes trust" };
-        let more = [("Account:  ", &issuer.external_account), ("DNS hook: ", &issuer.dns_hook)];
+        let provider = issuer.dns_provider.as_ref().map(ToString::to_string);
+        let more = [
+            ("DNS:      ", &provider),
+            ("Account:  ", &issuer.external_account),
+            ("DNS hook: ", &issuer.dns_hook),
+        ];
         let more: String =
             more.iter().filter_map(|(name, value)| Some(format!("{name} {}\n", value.as_ref()?))).collect();
         format!("Directory: {}\nCAs:       {ca}\nContact:   {contact}\n{more}", issuer.directory)
     })
+}
+
+fn dns_account(ui: &mut Ui<'_>, args: &IssuerArgs) -> Result<Option<DnsAccount>, CliError> {
+    let Some(provider) = args.dns_provider.clone() else { return Ok(None) };
+    let source = SecretSource {
+        what: "key of the DNS provider",
+        file: args.dns_key_file.as_deref(),
+        option: "--dns-key-file",
+        variable: "MILL_DNS_KEY",
+    };
+    Ok(Some(DnsAccount { provider, key: source.get(ui)? }))
 }
 
 fn read_pem(path: &Path) -> Result<String, CliError> {

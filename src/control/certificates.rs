@@ -6,7 +6,7 @@ use std::time::Duration;
 use mill_fsm::Cluster;
 use mill_fsm::certificate::{HostCertificate, IssuedCertificate, OrderFailure};
 use mill_fsm::level::CERTIFICATE_SOURCES;
-use mill_model::route::ANY_HOST;
+use mill_model::route::{ANY_HOST, Route};
 use mill_model::{Issuer, Timestamp, Timings};
 
 /// Endings of names that no public issuer knows (RFC 6761, RFC 8375, and `.internal` by ICANN's resolution 2024.07.29.06).
@@ -31,32 +31,52 @@ pub fn exemption(host: &str, issuer: &Issuer) -> Option<&'static str> {
     if host == ANY_HOST {
         return Some("a certificate is for a name");
     }
-    if host.starts_with("*.") && issuer.dns_hook.is_none() {
-        return Some("a wildcard proves itself by DNS: `mill cert issuer --dns-hook`");
+    if host.starts_with("*.") && !issuer.can_order_wildcards() {
+        return Some("a wildcard proves itself by DNS: `mill cert issuer --dns-provider`");
     }
     let is_private = !host.contains('.') || PRIVATE.into_iter().any(is_below);
     (issuer.is_lets_encrypt() && is_private).then_some("public issuers don't know such names")
 }
 
 /// The host whose order is due first, with its time. The past means: now.
-pub fn next(cluster: &Cluster) -> Option<(Timestamp, &str)> {
-    let certificates = &cluster.certificates;
-    ordered_hosts(cluster).into_iter().map(|host| (due(certificates.hosts.get(host)), host)).min()
+pub fn next(cluster: &Cluster) -> Option<(Timestamp, String)> {
+    ordered_hosts(cluster).into_iter().map(|host| (due(cluster.certificates.hosts.get(&host)), host)).min()
 }
 
-/// The hosts for which certificates are ordered.
-fn ordered_hosts(cluster: &Cluster) -> BTreeSet<&str> {
-    let routes = cluster.routes().into_iter().filter(|(_, route)| !route.https_off && !cluster.is_rehearsal);
-    let hosts = routes.map(|(_, route)| route.host.as_str());
+/// The hosts and wildcards for which certificates are ordered.
+fn ordered_hosts(cluster: &Cluster) -> BTreeSet<String> {
     let certificates = &cluster.certificates;
-    let has_own = |host: &str| certificates.shown(host).is_some_and(|(_, issued)| issued.is_own);
-    hosts.filter(|host| exemption(host, &certificates.issuer).is_none() && !has_own(host)).collect()
+    let mut names = BTreeSet::new();
+    for (service, Route { host, https_off, .. }) in cluster.routes() {
+        let shown = certificates.shown(host);
+        if *https_off
+            || cluster.is_rehearsal
+            || exemption(host, &certificates.issuer).is_some()
+            || shown.is_some_and(|(_, issued)| issued.is_own)
+        {
+            continue;
+        }
+
+        // A host renews the certificate that it has, and gets one if the wildcard has none that is valid.
+        let wildcard = cluster.shared_wildcard(&service.project, host);
+        let has_failed = |name: &String| {
+            certificates.hosts.get(name).is_some_and(|known| {
+                known.failure.is_some()
+                    && known.issued.as_ref().is_none_or(|issued| issued.until <= cluster.time)
+            })
+        };
+        if wildcard.as_ref().is_none_or(has_failed) || shown.is_some_and(|(name, _)| name == host) {
+            names.insert(host.clone());
+        }
+        names.extend(wildcard);
+    }
+    names
 }
 
 /// The certificates whose issuer is asked when it wants them replaced.
 pub fn watched(cluster: &Cluster, now: Timestamp) -> Vec<(&str, &IssuedCertificate)> {
     let hosts = ordered_hosts(cluster).into_iter().filter(|_| cluster.level >= CERTIFICATE_SOURCES);
-    let issued = hosts.filter_map(|host| cluster.certificates.shown(host));
+    let issued = hosts.filter_map(|host| cluster.certificates.shown(&host));
     issued.filter(|(_, issued)| !issued.is_due && now < renewed_at(issued)).collect()
 }
 
@@ -111,8 +131,8 @@ pub enum ProblemCause<'a> {
 /// Returns the websites without a valid certificate, and those whose certificate should have been renewed by now.
 pub fn problems<'a>(cluster: &'a Cluster, now: Timestamp, timings: &Timings) -> Vec<CertificateProblem<'a>> {
     let certificates = &cluster.certificates;
-    let judge = |host| {
-        let known = certificates.hosts.get(host)?;
+    let judge = |host: String| {
+        let (host, known) = certificates.hosts.get_key_value(&host)?;
         let (issued, failure) = (known.issued.as_ref(), known.failure.as_ref());
         let is_missing = match issued {
             Some(issued) if now >= issued.until => true,
@@ -156,6 +176,7 @@ fn pause(attempts: u32, timings: &Timings) -> Duration {
 mod tests {
     use mill_fsm::certificate::{FinishedOrder, OwnCertificate};
     use mill_fsm::{Command, DeployKind};
+    use mill_model::compose::{Preview, ProjectOrigin};
     use mill_model::spec::Route;
 
     use super::*;
@@ -189,7 +210,7 @@ mod tests {
         let route = |host: &str| Route::new(host, "/", 80.try_into().unwrap());
         web.routes = vec![Route { https_off: true, ..route("0.com") }, route("a.com"), route("b.com")];
         world.begin(&project("shop", vec![web], vec![]), DeployKind::Deploy);
-        assert_eq!(next(&world.cluster), Some((Timestamp(0), "a.com")));
+        assert_eq!(next(&world.cluster), Some((Timestamp(0), "a.com".to_owned())));
 
         let timings = Timings::default();
         let now = Timestamp(1000);
@@ -198,7 +219,11 @@ mod tests {
             let failure = failure(&world.cluster, "a.com", "refused".to_owned(), now, &timings);
             pauses.push(failure.retry_at.since(now).as_secs() / 60);
             finish(&mut world, "a.com", Err(failure));
-            assert_eq!(next(&world.cluster), Some((Timestamp(0), "b.com")), "the others don't wait for it");
+            assert_eq!(
+                next(&world.cluster),
+                Some((Timestamp(0), "b.com".to_owned())),
+                "the others don't wait for it"
+            );
         }
         assert_eq!(pauses, [1, 5, 30, 120, 360, 360, 360]);
 
@@ -211,9 +236,9 @@ mod tests {
         assert_eq!(missing(&world, 0), [("a.com".to_owned(), None)], "b.com wasn't tried yet");
         finish(&mut world, "a.com", Ok(issued.clone()));
         finish(&mut world, "b.com", Ok(IssuedCertificate { is_due: true, ..issued.clone() }));
-        assert_eq!(next(&world.cluster), Some((Timestamp(0), "b.com")));
+        assert_eq!(next(&world.cluster), Some((Timestamp(0), "b.com".to_owned())));
         finish(&mut world, "b.com", Ok(issued));
-        assert_eq!(next(&world.cluster), Some((from.after(60 * DAY), "a.com")));
+        assert_eq!(next(&world.cluster), Some((from.after(60 * DAY), "a.com".to_owned())));
 
         let failed = failure(&world.cluster, "a.com", "refused".to_owned(), now, &timings);
         finish(&mut world, "a.com", Err(failed));
@@ -252,6 +277,29 @@ mod tests {
         };
         assert_eq!(told(334), []);
         assert_eq!(told(335), [("*.shop.com", ProblemCause::Own)]);
+    }
+
+    #[test]
+    fn preview_renews_a_wildcard_and_orders_its_own_only_while_that_is_missing() {
+        let mut world = World::new();
+        let issuer = Issuer { dns_hook: Some("/hook".to_owned()), ..Issuer::default() };
+        world.apply(Command::SetIssuer { issuer, external_key: None, dns_key: None }).unwrap();
+        let mut web = service("web", "v1", 1, &[]);
+        web.routes = vec![Route::new("pr-1.shop.com", "/", 80.try_into().unwrap())];
+        let preview = project("shop-pr-1", vec![web], vec![]);
+        world.begin(&preview, DeployKind::Deploy);
+        let origin = ProjectOrigin { preview: Some(Preview::default()), ..ProjectOrigin::default() };
+        world.apply(Command::SetOrigin(preview.name.clone(), origin)).unwrap();
+        assert_eq!(Vec::from_iter(ordered_hosts(&world.cluster)), ["*.shop.com"]);
+
+        let from = world.cluster.time;
+        let failed = failure(&world.cluster, "*.shop.com", "refused".to_owned(), from, &Timings::default());
+        finish(&mut world, "*.shop.com", Err(failed));
+        assert_eq!(next(&world.cluster), Some((Timestamp(0), "pr-1.shop.com".to_owned())));
+
+        let issued = IssuedCertificate::new("".into(), [].into(), from, from.after(90 * DAY));
+        finish(&mut world, "*.shop.com", Ok(issued));
+        assert_eq!(next(&world.cluster), Some((from.after(60 * DAY), "*.shop.com".to_owned())));
     }
 
     fn finish(world: &mut World, host: &str, result: Result<IssuedCertificate, OrderFailure>) {

@@ -15,11 +15,12 @@ use std::fmt;
 use std::sync::Arc;
 
 use imbl::OrdMap;
-use mill_model::Timestamp;
 use mill_model::issuer::Issuer;
 use mill_model::route::wildcard_above;
+use mill_model::{ProjectName, Timestamp};
 
 use crate::cluster::Cluster;
+use crate::level::DNS_PROVIDERS;
 
 /// All certificates of hosts, with their issuer.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -29,6 +30,8 @@ pub struct Certificates {
     pub account: Option<AcmeAccount>,
     /// The key of the issuer's external account.
     pub external_key: Option<ExternalKey>,
+    /// The key for its DNS provider.
+    pub dns_key: Option<ExternalKey>,
     pub hosts: OrdMap<String, HostCertificate>,
     /// Exposed certificates that aren't shown any more and are still to be revoked, with their hosts.
     pub revocations: Vec<(String, IssuedCertificate)>,
@@ -43,12 +46,19 @@ impl Certificates {
             Some((name.as_str(), known.issued.as_ref()?))
         };
         let exact = issued(host);
-        let above = || issued(&wildcard_above(host)?).filter(|(_, issued)| issued.is_own);
-        exact.filter(|(_, issued)| issued.is_own).or_else(above).or(exact)
+        let above = wildcard_above(host).and_then(|wildcard| issued(&wildcard));
+        exact.into_iter().chain(above).min_by_key(|(_, issued)| !issued.is_own)
+    }
+
+    /// Lists the keys of the issuer's accounts, with their names.
+    pub fn account_keys(&self) -> impl Iterator<Item = (&'static str, &ExternalKey)> {
+        [(ExternalKey::NAME, &self.external_key), (ExternalKey::DNS_NAME, &self.dns_key)]
+            .into_iter()
+            .filter_map(|(name, key)| Some((name, key.as_ref()?)))
     }
 }
 
-/// The key of an account with the issuer's operator (RFC 8555 §7.3.4).
+/// The key of an account with the issuer's operator (RFC 8555 §7.3.4), or with a DNS provider.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ExternalKey {
     /// Encrypted with the cluster key.
@@ -60,6 +70,7 @@ pub struct ExternalKey {
 impl ExternalKey {
     /// Its name among the keys of certificates. No host has it.
     pub const NAME: &str = "external account";
+    pub const DNS_NAME: &str = "dns provider";
 }
 
 /// A certificate that the operator adds.
@@ -160,6 +171,27 @@ pub struct FinishedOrder {
 }
 
 impl Cluster {
+    /// Returns the wildcard whose certificate a project's host shares. Otherwise each preview would count against the issuer's limits.
+    pub fn shared_wildcard(&self, project: &ProjectName, host: &str) -> Option<String> {
+        if self.level < DNS_PROVIDERS
+            || !self.is_preview(project)
+            || !self.certificates.issuer.can_order_wildcards()
+        {
+            return None;
+        }
+        wildcard_above(host).filter(|wildcard| wildcard.matches('.').count() > 1)
+    }
+
+    /// Returns the routed hosts, and the wildcards that they share.
+    pub(crate) fn certified_names(&self) -> BTreeSet<String> {
+        let routes = self.routes().into_iter();
+        routes
+            .flat_map(|(service, route)| {
+                self.shared_wildcard(&service.project, &route.host).into_iter().chain([route.host.clone()])
+            })
+            .collect()
+    }
+
     /// The hosts that routes name.
     pub fn routed_hosts(&self) -> BTreeSet<&str> {
         self.routes().into_iter().map(|(_, route)| route.host.as_str()).collect()

@@ -225,7 +225,11 @@ pub enum Command {
     /// Forgets an image that nothing uses. Its nodes remove the bytes.
     DeleteImage(ImageId),
     /// Has certificates issued by another ACME server. The key is that of its external account.
-    SetIssuer(Issuer, Option<ExternalKey>),
+    SetIssuer {
+        issuer: Issuer,
+        external_key: Option<ExternalKey>,
+        dns_key: Option<ExternalKey>,
+    },
     /// Has a certificate of the operator's shown for its hosts.
     AddCertificate(OwnCertificate),
     /// Forgets the operator's certificate for a host. Its other hosts keep it.

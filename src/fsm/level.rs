@@ -8,7 +8,7 @@ mod specs;
 
 use mill_model::compose::ProjectOrigin;
 use mill_model::spec::defaults::{FIXED_RESOURCES, RESERVATION};
-use mill_model::{AllocStatus, Failure, ProjectSpec, Role, Roles, SettingsChange};
+use mill_model::{AllocStatus, Failure, Issuer, ProjectSpec, Role, Roles, SettingsChange};
 
 use self::specs::{project_level, task_level};
 use crate::alloc::StopReason;
@@ -53,7 +53,7 @@ use crate::{DataCommand, NewDeploy};
 /// 22. Purges that keep secrets.
 /// 23. Removals of services that are no releases. Targets of links in origins. Deletions of volumes that can be undone.
 ///     The paths that projects have written.
-/// 24. Containers of previews. Grants of tokens. Choices in origins. Routes with `forward-auth`.
+/// 24. Containers of previews. Grants of tokens. Choices in origins. Routes with `forward-auth`. DNS providers.
 pub const LEVEL: u32 = 24;
 
 /// The first at which a node may say what it is known by in the mesh.
@@ -246,6 +246,9 @@ pub const CHOICES: u32 = 24;
 /// The first level at which a route can have `forward-auth`. Nodes below it would let everybody in.
 const FORWARD_AUTH: u32 = 24;
 
+/// The first level at which an issuer has a DNS provider, and previews share a wildcard certificate.
+pub const DNS_PROVIDERS: u32 = 24;
+
 /// Levels before this one have no cluster any more: what they know isn't told apart from it.
 const OLDEST: u32 = 2;
 
@@ -288,7 +291,7 @@ impl Command {
             Self::ChangeSettings(change) => settings_level(change),
             Self::RegisterNode(facts) if !facts.offer.used_networks.is_empty() => CONTAINER_NETWORK,
             Self::RegisterNode(facts) if !facts.offer.is_empty() => APPLICATIONS,
-            Self::SetIssuer(issuer, key) if key.is_some() || issuer.dns_hook.is_some() => CERTIFICATE_SOURCES,
+            Self::SetIssuer { issuer, .. } => issuer_level(issuer),
             Self::AddCertificate(_) | Self::RemoveCertificate { .. } | Self::ScheduleRenewal { .. } => {
                 CERTIFICATE_SOURCES
             }
@@ -298,7 +301,7 @@ impl Command {
             Self::DeleteVolume(_) | Self::ForgetVolume(_) => VOLUMES,
             Self::BeginRebalance { .. } | Self::MoveReplica(_) | Self::EndRebalance(_) => REBALANCE,
             Self::StopAllocs { reason: StopReason::Moved, .. } => REBALANCE,
-            Self::SetIssuer(..) | Self::SetAcmeAccount { .. } | Self::FinishOrder(_) => ROUTES,
+            Self::SetAcmeAccount { .. } | Self::FinishOrder(_) => ROUTES,
             Self::ResealValues(new) if !new.certificates.is_empty() => ROUTES,
             Self::RotateKeys(_) | Self::ResealValues(_) => ROTATED_KEYS,
             Self::AdmitNode(new) if new.facts.tls_key.is_some() => ROTATED_KEYS,
@@ -319,6 +322,14 @@ impl Command {
             _ => OLDEST,
         }
     }
+}
+
+fn issuer_level(issuer: &Issuer) -> u32 {
+    highest([
+        (DNS_PROVIDERS, issuer.dns_provider.is_some()),
+        (CERTIFICATE_SOURCES, issuer.external_account.is_some() || issuer.dns_hook.is_some()),
+        (ROUTES, true),
+    ])
 }
 
 fn origin_level(origin: &ProjectOrigin) -> u32 {

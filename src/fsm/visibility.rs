@@ -36,6 +36,7 @@ impl Cluster {
         seen.registries.clear();
         Arc::make_mut(&mut seen.certificates).account = None;
         Arc::make_mut(&mut seen.certificates).external_key = None;
+        Arc::make_mut(&mut seen.certificates).dns_key = None;
         Arc::make_mut(&mut seen.certificates).revocations.clear();
         seen.leftovers.clear();
         if let Some(store) = &mut seen.backup_store {

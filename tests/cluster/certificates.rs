@@ -194,7 +194,14 @@ async fn order_with_options_that_were_corrected_since_counts_as_no_failure() {
         // The fake's key is the account's id.
         let external_account = Some(ExternalAccount { key_id: "ops".to_owned(), key: key.to_owned() });
         let directory = "https://ca.test/directory".to_owned();
-        let issuer = SetIssuer { directory, ca: None, contact: None, external_account, dns_hook: None };
+        let issuer = SetIssuer {
+            directory,
+            ca: None,
+            contact: None,
+            external_account,
+            dns_hook: None,
+            dns_account: None,
+        };
         machine.api().set_issuer(&issuer).await.unwrap();
     };
     machine.acme.refuse(Some("not yet"));

@@ -213,7 +213,8 @@ async fn external_account_outlives_the_cluster_key_that_it_was_encrypted_with() 
     // The fake's key is the account's id.
     let external_account = Some(ExternalAccount { key_id: "ops".to_owned(), key: "b3Bz".to_owned() });
     let directory = "https://ca.test/directory".to_owned();
-    let issuer = SetIssuer { directory, ca: None, contact: None, external_account, dns_hook: None };
+    let issuer =
+        SetIssuer { directory, ca: None, contact: None, external_account, dns_hook: None, dns_account: None };
     town.machines[0].api().set_issuer(&issuer).await.unwrap();
     remove(&town, 0, 2).await;
     for number in [0, 1] {

@@ -7,8 +7,9 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use http::Uri;
 use mill_api::endpoint::EmptyAnswer;
-use mill_api::routes::{self, AddCertificate, ExternalAccount, OwnCertificate, SetIssuer};
+use mill_api::routes::{self, AddCertificate, DnsAccount, ExternalAccount, OwnCertificate, SetIssuer};
 use mill_api::{ApiError, Code};
+use mill_drivers::acme::check_dns_key;
 use mill_drivers::ingress::{CheckedCertificate, label};
 use mill_drivers::seal::Seal;
 use mill_fsm::certificate::{self, ExternalKey};
@@ -108,20 +109,34 @@ async fn issuer<B: Backend>(Call { cluster, .. }: Call<B>) -> Answer<Issuer> {
 
 async fn set_issuer<B: Backend>(Call { server, caller, .. }: Call<B>, issuer: SetIssuer) -> Answer<Issuer> {
     let key = issuer.external_account.as_ref().map(external_key).transpose()?;
+    let dns_key = issuer.dns_account.as_ref().map(dns_key).transpose()?;
     let issuer = Issuer::from(issuer);
     check(&issuer)?;
     let caller = caller.answering(&issuer);
     let command = || {
-        let sealed =
-            key.as_ref().map(|key| seal(server.backend.seal(), ExternalKey::NAME, key)).transpose()?;
-        Ok(Command::SetIssuer(
-            issuer.clone(),
-            sealed.map(|sealed| ExternalKey { sealed, has_old_key: false }),
-        ))
+        let sealed = |name, key| {
+            seal(server.backend.seal(), name, key).map(|sealed| ExternalKey { sealed, has_old_key: false })
+        };
+        Ok(Command::SetIssuer {
+            issuer: issuer.clone(),
+            external_key: key.as_ref().map(|key| sealed(ExternalKey::NAME, key)).transpose()?,
+            dns_key: dns_key.as_ref().map(|key| sealed(ExternalKey::DNS_NAME, key)).transpose()?,
+        })
     };
     server.propose_sealed(&caller, command).await?;
     server.readable(|cluster| cluster.certificates.issuer == issuer).await?;
     Ok(issuer)
+}
+
+fn dns_key(DnsAccount { provider, key }: &DnsAccount) -> Result<SecretBox<Vec<u8>>, ApiError> {
+    let reason = match check_dns_key(provider, key) {
+        Ok(()) if key.len() <= PATH_BYTES_MAX => return Ok(SecretBox::new(key.clone().into_bytes())),
+        Ok(()) => format!("the key has more than {PATH_BYTES_MAX} bytes"),
+        Err(error) => error.to_string(),
+    };
+    Err(ApiError::new(Code::BadRequest, "the DNS provider can't be used")
+        .because(reason)
+        .hint("is it the right file?"))
 }
 
 /// Operators give the key out in either alphabet of Base64, with or without padding.

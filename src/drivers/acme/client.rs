@@ -24,8 +24,8 @@ use tokio::net::lookup_host;
 use tokio::time::timeout;
 use tracing::warn;
 
-use super::hook::Record;
-use super::{Acme, AcmeError, NewAccount, NewCertificate, RenewalWindow};
+use super::dns::Challenge;
+use super::{Acme, AcmeError, CertificateRequest, NewAccount, NewCertificate, RenewalWindow};
 use crate::error_chain;
 use crate::node_directory::{Validity, authority_key_and_serial};
 
@@ -68,13 +68,12 @@ impl AcmeClient {
         Ok(Account::builder_with_http(self.http(issuer)?).from_credentials(credentials).await?)
     }
 
-    /// Has a host prove itself. `record` gets the DNS record that may have been set for it.
-    async fn prove<'a>(
+    /// Has a host prove itself. A wildcard needs `dns`.
+    async fn prove(
         &self,
         order: &mut Order,
         host: &str,
-        hook: Option<&'a str>,
-        record: &mut Option<Record<'a>>,
+        mut dns: Option<&mut Challenge>,
     ) -> Result<(), AcmeError> {
         let mut authorizations = order.authorizations();
         while let Some(authorization) = authorizations.next().await {
@@ -83,7 +82,7 @@ impl AcmeClient {
             if authorization.status == AuthorizationStatus::Valid {
                 continue;
             }
-            let (kind, name) = if hook.is_some() {
+            let (kind, name) = if dns.is_some() {
                 (ChallengeType::Dns01, "DNS-01")
             } else {
                 (ChallengeType::Http01, "HTTP-01")
@@ -92,12 +91,8 @@ impl AcmeClient {
             let mut challenge =
                 challenge.ok_or_else(|| AcmeError::Refused(format!("it offers no {name} challenge")))?;
             // Nodes answer HTTP-01 for any token.
-            if let Some(program) = hook {
-                let value = challenge.key_authorization().dns_value();
-                record
-                    .insert(Record::new(program, host, value, self.timings.dns_hook_deadline))
-                    .present()
-                    .await?;
+            if let Some(dns) = &mut dns {
+                dns.present(challenge.key_authorization().dns_value()).await?;
             }
             challenge.set_ready().await?;
         }
@@ -150,21 +145,21 @@ impl Acme for AcmeClient {
         &self,
         issuer: &Issuer,
         credentials: &SecretBox<Vec<u8>>,
-        host: &str,
-        replaced: Option<&str>,
+        CertificateRequest { host, replaced, dns_key }: CertificateRequest<'_>,
     ) -> Result<NewCertificate, AcmeError> {
         let account = self.account(issuer, credentials).await?;
-        let (hook, mut record) = (issuer.dns_hook.as_deref().filter(|_| host.starts_with("*.")), None);
+        let mut dns = Challenge::new(issuer, dns_key, host, &self.timings)?;
+        let deadline = self.timings.acme_order_deadline
+            + dns.as_ref().map_or(Duration::ZERO, |_| self.timings.dns_hook_deadline);
         let issue = async {
             let mut order = new_order(&account, host, replaced).await?;
-            self.prove(&mut order, host, hook, &mut record).await?;
+            self.prove(&mut order, host, dns.as_mut()).await?;
             self.finalize(&mut order, host).await
         };
-        let deadline = self.timings.acme_order_deadline
-            + hook.map_or(Duration::ZERO, |_| self.timings.dns_hook_deadline);
+
         let issued = timeout(deadline, issue).await;
-        if let Some(record) = record
-            && let Err(error) = record.clean_up().await
+        if let Some(dns) = dns
+            && let Err(error) = dns.clean_up().await
         {
             warn!(host, error = error_chain(&error), "the record of a challenge stays in DNS");
         }

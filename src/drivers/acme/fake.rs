@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use mill_model::{Issuer, SecretBox, Timestamp};
 
-use super::{Acme, AcmeError, NewAccount, NewCertificate, RenewalWindow};
+use super::{Acme, AcmeError, CertificateRequest, NewAccount, NewCertificate, RenewalWindow};
 
 /// Validity of the fake server's certificates, from 1970 on: longer than any test.
 const LIFE: Duration = Duration::from_secs(1000 * 365 * 24 * 3600);
@@ -80,8 +80,7 @@ impl Acme for FakeAcme {
         &self,
         _: &Issuer,
         credentials: &SecretBox<Vec<u8>>,
-        host: &str,
-        _: Option<&str>,
+        CertificateRequest { host, .. }: CertificateRequest<'_>,
     ) -> Result<NewCertificate, AcmeError> {
         let mut state = self.state();
         let account =

@@ -3,11 +3,11 @@
 //! # Why
 //! - **HTTP-01**, because any node can answer it without knowing the order: the answer is the challenge's token followed by the
 //!   thumbprint of the account's key (§8.3).
-//! - **DNS records are set by a program of the operator's.** There are a hundred providers, each with an API of its own.
+//! - **Most DNS providers need a program of the operator's.** There are a hundred of them, each with an API of its own.
 
 mod client;
+mod dns;
 mod fake;
-mod hook;
 mod revoke;
 
 use std::future::Future;
@@ -18,8 +18,8 @@ use mill_model::{Issuer, SecretBox, Timestamp};
 use thiserror::Error;
 
 pub use client::AcmeClient;
+pub use dns::{DnsError, check_dns_key};
 pub use fake::FakeAcme;
-pub use hook::HookError;
 
 pub trait Acme: Clone + Send + Sync + 'static {
     /// Creates an account, and with it accepts the server's terms of service. `external_key` is that of the issuer's external account.
@@ -29,14 +29,12 @@ pub trait Acme: Clone + Send + Sync + 'static {
         external_key: Option<&SecretBox<Vec<u8>>>,
     ) -> impl Future<Output = Result<NewAccount, AcmeError>> + Send;
 
-    /// Orders a certificate for a host. The server asks the host for the answer to its challenge meanwhile. `replaced` is the
-    /// chain that the host has: servers exempt its replacement from their limits.
+    /// Orders a certificate for a host. The server asks the host for the answer to its challenge meanwhile.
     fn order(
         &self,
         issuer: &Issuer,
         credentials: &SecretBox<Vec<u8>>,
-        host: &str,
-        replaced: Option<&str>,
+        request: CertificateRequest<'_>,
     ) -> impl Future<Output = Result<NewCertificate, AcmeError>> + Send;
 
     /// Has the first certificate of a chain revoked, because its key is compromised. That key signs the request.
@@ -54,6 +52,15 @@ pub trait Acme: Clone + Send + Sync + 'static {
         credentials: &SecretBox<Vec<u8>>,
         chain: &str,
     ) -> impl Future<Output = Result<Option<RenewalWindow>, AcmeError>> + Send;
+}
+
+#[derive(Debug, Clone, Copy)]
+pub struct CertificateRequest<'a> {
+    pub host: &'a str,
+    /// The chain that the host has. Servers exempt its replacement from their limits.
+    pub replaced: Option<&'a str>,
+    /// The key for the issuer's DNS provider.
+    pub dns_key: Option<&'a SecretBox<Vec<u8>>>,
 }
 
 /// The time within which an issuer wants a certificate replaced.
@@ -99,13 +106,13 @@ pub enum AcmeError {
     /// The server didn't get the answer to its challenge from the host.
     #[error("{host} doesn't prove itself to the ACME server: {reason} ({})", resolution(host, addresses))]
     Unproved { host: String, reason: String, addresses: Vec<IpAddr> },
-    /// The server didn't find the record that the hook has set.
+    /// The server didn't find the record that was set.
     #[error(
-        "{host} doesn't prove itself to the ACME server: {reason} (does the hook wait until all name servers have the record?)"
+        "{host} doesn't prove itself to the ACME server: {reason} (did all name servers have the record in time?)"
     )]
     NoRecord { host: String, reason: String },
     #[error(transparent)]
-    Hook(#[from] HookError),
+    Dns(#[from] DnsError),
     #[error("the ACME server answers something else than RFC 8555 says")]
     Protocol(#[source] Box<dyn std::error::Error + Send + Sync>),
     #[error("the ACME server didn't finish in time")]

@@ -17,8 +17,13 @@ use crate::rejected::Rejected;
 impl Cluster {
     /// Failed orders are tried again at once: a new issuer probably fixes their cause. The cluster registers anew with a server of
     /// its own, which may have been set up again. It doesn't with the same external account: some of those bind only once.
-    pub(super) fn set_issuer(&mut self, issuer: Issuer, external_key: Option<ExternalKey>) -> ApplyResult {
-        if let Some(key) = &external_key {
+    pub(super) fn set_issuer(
+        &mut self,
+        issuer: Issuer,
+        external_key: Option<ExternalKey>,
+        dns_key: Option<ExternalKey>,
+    ) -> ApplyResult {
+        for key in external_key.iter().chain(&dns_key) {
             self.check_cluster_key(ClusterKeyId::of_sealed(&key.sealed))?;
         }
         let registers =
@@ -26,6 +31,7 @@ impl Cluster {
         let certificates = Arc::make_mut(&mut self.certificates);
         let before = std::mem::replace(&mut certificates.issuer, issuer);
         certificates.external_key = external_key;
+        certificates.dns_key = dns_key;
         if before.directory != certificates.issuer.directory {
             self.replace_certificates(|issued| IssuedCertificate {
                 is_due: issued.is_due || !issued.is_own,
@@ -156,7 +162,7 @@ impl Cluster {
 
     /// Has exposed certificates revoked that get no successor, because no route names their hosts.
     pub(super) fn revoke_unrouted(&mut self) {
-        let routed = self.routed_hosts();
+        let routed = self.certified_names();
         let unrouted = self
             .certificates
             .hosts
@@ -193,7 +199,7 @@ impl Cluster {
         if self.certificates.hosts.is_empty() {
             return;
         }
-        let routed = self.routed_hosts();
+        let routed = self.certified_names();
         let is_valid = |issued: &IssuedCertificate| issued.is_own || issued.until > self.time;
         let is_kept = |name: &str, host: &HostCertificate| {
             routed.contains(name) || host.issued.as_ref().is_some_and(is_valid)
@@ -252,7 +258,12 @@ mod tests {
         apply(&mut cluster, 4, failed("b.test")).unwrap();
         let host = &cluster.certificates.hosts["a.test"];
         assert!(host.issued.is_some() && host.failure.is_some());
-        apply(&mut cluster, 4, Command::SetIssuer(Issuer::default(), None)).unwrap();
+        apply(
+            &mut cluster,
+            4,
+            Command::SetIssuer { issuer: Issuer::default(), external_key: None, dns_key: None },
+        )
+        .unwrap();
         let host = &cluster.certificates.hosts["a.test"];
         assert!(host.issued.is_some() && host.failure.is_none(), "it is tried again at once");
 
@@ -272,7 +283,7 @@ mod tests {
         let account = Command::SetAcmeAccount { directory, account };
         apply(&mut cluster, 3, account.clone()).unwrap();
         let issuer = Issuer { directory: "https://ca.test/dir".to_owned(), ..Issuer::default() };
-        apply(&mut cluster, 4, Command::SetIssuer(issuer, None)).unwrap();
+        apply(&mut cluster, 4, Command::SetIssuer { issuer, external_key: None, dns_key: None }).unwrap();
         let issued = cluster.certificates.hosts["a.test"].issued.as_ref();
         assert!(issued.is_some_and(|issued| issued.is_due), "it is shown until there is another");
         assert_eq!(cluster.certificates.account, None);
@@ -292,7 +303,7 @@ mod tests {
         let issuer = Issuer { directory: "https://ca.test/dir".to_owned(), ..Issuer::default() };
         apply(&mut cluster, 10, order("shop.test", 50)).unwrap();
         apply(&mut cluster, 10, order("a.shop.test", 60)).unwrap();
-        apply(&mut cluster, 10, Command::SetIssuer(issuer, None)).unwrap();
+        apply(&mut cluster, 10, Command::SetIssuer { issuer, external_key: None, dns_key: None }).unwrap();
         let shown = |cluster: &Cluster, host| {
             let (_, issued) = cluster.certificates.shown(host).unwrap();
             (issued.chain.to_string(), issued.is_due)
@@ -314,7 +325,11 @@ mod tests {
         let set = |key_id: &str| {
             let external_account = Some(key_id.to_owned());
             let issuer = Issuer { directory: directory.clone(), external_account, ..Issuer::default() };
-            Command::SetIssuer(issuer, Some(ExternalKey { sealed: [1].into(), has_old_key: false }))
+            Command::SetIssuer {
+                issuer,
+                external_key: Some(ExternalKey { sealed: [1].into(), has_old_key: false }),
+                dns_key: None,
+            }
         };
         apply(&mut cluster, 3, set("one")).unwrap();
         let account = AcmeAccount { thumbprint: "t".to_owned(), sealed: [1].into() };

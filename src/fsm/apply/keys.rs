@@ -43,7 +43,8 @@ impl Cluster {
             .map(|(host, login)| (host, crate::RegistryLogin { has_old_key: true, ..login }))
             .collect();
         self.replace_certificates(|issued| IssuedCertificate { is_due: true, has_old_key: true, ..issued });
-        if let Some(key) = &mut Arc::make_mut(&mut self.certificates).external_key {
+        let certificates = Arc::make_mut(&mut self.certificates);
+        for key in certificates.external_key.iter_mut().chain(&mut certificates.dns_key) {
             key.has_old_key = true;
         }
         if let Some(store) = &mut self.backup_store {
@@ -68,7 +69,7 @@ impl Cluster {
         versions.any(|version| version.has_old_key)
             || self.registries.values().any(|login| login.has_old_key)
             || issued.any(|issued| issued.has_old_key)
-            || self.certificates.external_key.as_ref().is_some_and(|key| key.has_old_key)
+            || self.certificates.account_keys().any(|(_, key)| key.has_old_key)
             || self.backup_store.as_ref().is_some_and(|store| store.has_old_key)
             || self.provider.as_ref().is_some_and(|provider| provider.has_old_key)
             || self.shipping.as_ref().is_some_and(|shipping| shipping.has_old_key)
@@ -100,7 +101,11 @@ impl Cluster {
         let certificates = Arc::make_mut(&mut self.certificates);
         for (host, sealed) in new.certificates {
             let issued = certificates.hosts.get_mut(&host).and_then(|host| host.issued.as_mut());
-            let external = certificates.external_key.as_mut().filter(|_| host == ExternalKey::NAME);
+            let external = match host.as_str() {
+                ExternalKey::NAME => certificates.external_key.as_mut(),
+                ExternalKey::DNS_NAME => certificates.dns_key.as_mut(),
+                _ => None,
+            };
             let old = issued.map(|issued| (&mut issued.has_old_key, &mut issued.sealed_key));
             let old = old.or(external.map(|key| (&mut key.has_old_key, &mut key.sealed)));
             if let Some((has_old_key, key)) = old.filter(|(has_old_key, _)| **has_old_key) {

@@ -168,7 +168,9 @@ impl Cluster {
             Command::AddImage(new) => self.add_image(new),
             Command::HoldImage { id, node, is_held } => self.hold_image(&id, node, is_held),
             Command::DeleteImage(id) => self.delete_image(&id),
-            Command::SetIssuer(issuer, external_key) => self.set_issuer(issuer, external_key),
+            Command::SetIssuer { issuer, external_key, dns_key } => {
+                self.set_issuer(issuer, external_key, dns_key)
+            }
             Command::AddCertificate(own) => self.add_certificate(own),
             Command::RemoveCertificate { host } => self.remove_certificate(host),
             Command::ScheduleRenewal { host, until, at } => self.schedule_renewal(&host, until, at),

@@ -6,6 +6,7 @@
 //! versions would disagree during a rolling upgrade, and a node would misread its own disk after it.
 
 mod backups;
+mod certificates;
 mod cloud;
 mod compose;
 mod network;
@@ -21,16 +22,13 @@ use std::path::{Path, PathBuf};
 use mill_model::node::NodeOffer;
 use mill_model::spec::{VolumeKind, VolumeMount};
 use mill_model::{
-    ClusterKeyId, Issuer, Labels, MeshPublicKey, PlacementPolicy, ProjectName, SettingsChange, VolumeId,
+    ClusterKeyId, Labels, MeshPublicKey, PlacementPolicy, ProjectName, SettingsChange, VolumeId,
 };
 
 use super::full_project::everything;
 use super::*;
 use crate::DataCommand;
 use crate::backup::{BackupFailure, BackupStore, SavedBackup, StateSaved, StorePruned};
-use crate::certificate::{
-    AcmeAccount, ExternalKey, FinishedOrder, IssuedCertificate, OrderFailure, OwnCertificate,
-};
 use crate::image::pushed;
 use crate::keys::{CaRotation, KeyRotation, ResealedValues, SealedClusterKey};
 use crate::level::LEVEL;
@@ -165,36 +163,6 @@ fn leaves_volumes(author: &mut Author) {
     author.writes(4, Command::ResetVolume("store/reset".parse().unwrap()));
     author.writes(4, Command::AdoptVolume { id: "store/adopted".parse().unwrap(), node: NodeId(1) });
     assert_eq!(author.cluster.volumes.values().map(|volume| volume.node.0).collect::<Vec<_>>(), [1, 3]);
-}
-
-/// Certificates are ordered from another issuer than the usual one: one is issued, one isn't.
-fn orders_certificates(author: &mut Author) {
-    let directory = "https://ca.test/directory".to_owned();
-    let (ca, contact) = (Some("ca pem".to_owned()), Some("ann@shop.test".to_owned()));
-    let (external_account, dns_hook) = (Some("key id".to_owned()), Some("/etc/mill/dns".to_owned()));
-    let issuer = Issuer { directory: directory.clone(), ca, contact, external_account, dns_hook };
-    author.writes(
-        4,
-        Command::SetIssuer(issuer, Some(ExternalKey { sealed: [4; 40].into(), has_old_key: false })),
-    );
-    let account = AcmeAccount { thumbprint: "thumbprint".to_owned(), sealed: [5; 40].into() };
-    author.writes(4, Command::SetAcmeAccount { directory: directory.clone(), account });
-    let (from, until) = (Timestamp(4), Timestamp(1 << 41));
-    let issued = IssuedCertificate::new("chain pem".into(), [6; 40].into(), from, until);
-    let failure = OrderFailure { reason: "refused".to_owned(), attempts: 2, retry_at: Timestamp(1 << 40) };
-    for result in [Ok(issued), Err(failure)] {
-        let order = FinishedOrder { host: WEBSITE.to_owned(), directory: directory.clone(), result };
-        author.writes(4, Command::FinishOrder(order));
-    }
-    author.writes(4, Command::ScheduleRenewal { host: WEBSITE.to_owned(), until, at: Timestamp(1 << 40) });
-    let keys = ["*.own.test", "own.test"].map(|host| (host.to_owned(), [7; 40].into())).into();
-    author.writes(4, Command::AddCertificate(OwnCertificate { chain: "own pem".into(), from, until, keys }));
-    author.writes(4, Command::RemoveCertificate { host: "own.test".to_owned() });
-    assert_eq!(author.cluster.certificates.hosts.len(), 2);
-    let is_about_certificates = |event: &&Event| {
-        matches!(event.kind, EventKind::CertificateIssued { .. } | EventKind::CertificateFailed { .. })
-    };
-    assert_eq!(author.cluster.events.iter().filter(is_about_certificates).count(), 2);
 }
 
 fn deploys_everything(author: &mut Author) {
@@ -419,7 +387,7 @@ fn written() -> String {
     standbys::fails_over(&mut author);
     network::assigns_addresses(&mut author);
     deploys_everything(&mut author);
-    orders_certificates(&mut author);
+    certificates::orders_certificates(&mut author);
     drains_a_node(&mut author);
     kills_a_task(&mut author);
     revokes_a_token(&mut author);

@@ -27,7 +27,11 @@ pub(super) fn to_message(certificates: &Certificates) -> Option<pb::Certificates
         failure: None,
     };
     (*certificates != Certificates::default()).then(|| pb::Certificates {
-        issuer: Some(issuer_message(&certificates.issuer, certificates.external_key.as_ref())),
+        issuer: Some(issuer_message(
+            &certificates.issuer,
+            certificates.external_key.as_ref(),
+            certificates.dns_key.as_ref(),
+        )),
         account: certificates.account.as_ref().map(Wire::wire),
         hosts: certificates.hosts.iter().map(host).collect(),
         revocations: certificates.revocations.iter().map(revocation).collect(),
@@ -39,8 +43,9 @@ pub(super) fn read(message: pb::Certificates) -> Result<Certificates, Malformed>
         let (issued, failure) = (host.issued.map(issued), host.failure.map(failure));
         (host.host, HostCertificate { issued, failure })
     };
-    let (issuer, external_key) = issuer(required(message.issuer, "issuer")?);
+    let Certificates { issuer, external_key, dns_key, .. } = issuer(required(message.issuer, "issuer")?)?;
     Ok(Certificates {
+        dns_key,
         issuer,
         external_key,
         account: message.account.map(account),
@@ -53,23 +58,37 @@ pub(super) fn read(message: pb::Certificates) -> Result<Certificates, Malformed>
     })
 }
 
-pub(super) fn issuer_message(issuer: &Issuer, external_key: Option<&ExternalKey>) -> pb::SetIssuer {
-    let Issuer { directory, ca, contact, external_account, dns_hook } = issuer.clone();
-    let external_account = external_account.zip(external_key).map(|(key_id, key)| pb::ExternalAccount {
+pub(super) fn issuer_message(
+    issuer: &Issuer,
+    external_key: Option<&ExternalKey>,
+    dns_key: Option<&ExternalKey>,
+) -> pb::SetIssuer {
+    let Issuer { directory, ca, contact, external_account, dns_hook, dns_provider } = issuer.clone();
+    let account = |(key_id, key): (String, &ExternalKey)| pb::ExternalAccount {
         key_id,
         sealed_key: key.sealed.to_vec(),
         has_old_key: key.has_old_key,
-    });
-    pb::SetIssuer { directory, ca, contact, external_account, dns_hook }
+    };
+    let external_account = external_account.zip(external_key).map(account);
+    let dns_account = dns_provider.map(String::from).zip(dns_key).map(account);
+    pb::SetIssuer { directory, ca, contact, external_account, dns_hook, dns_account }
 }
 
-pub(super) fn issuer(message: pb::SetIssuer) -> (Issuer, Option<ExternalKey>) {
-    let pb::SetIssuer { directory, ca, contact, external_account, dns_hook } = message;
+/// Returns the issuer and its keys, without any certificate.
+fn issuer(message: pb::SetIssuer) -> Result<Certificates, Malformed> {
+    let pb::SetIssuer { directory, ca, contact, external_account, dns_hook, dns_account } = message;
     let parts = |pb::ExternalAccount { key_id, sealed_key, has_old_key }| {
         (key_id, ExternalKey { sealed: sealed_key.into(), has_old_key })
     };
-    let (external_account, key) = external_account.map(parts).unzip();
-    (Issuer { directory, ca, contact, external_account, dns_hook }, key)
+    let (external_account, external_key) = external_account.map(parts).unzip();
+    let (dns_provider, dns_key) = dns_account.map(parts).unzip();
+    let dns_provider = dns_provider.map(|name| name.parse().map_err(|_| "DNS provider")).transpose()?;
+    Ok(Certificates {
+        issuer: Issuer { directory, ca, contact, external_account, dns_hook, dns_provider },
+        external_key,
+        dns_key,
+        ..Certificates::default()
+    })
 }
 
 impl Wire for OwnCertificate {
@@ -107,9 +126,9 @@ impl Wire for AcmeAccount {
     }
 }
 
-pub(super) fn set_issuer(message: pb::SetIssuer) -> Command {
-    let (issuer, external_key) = issuer(message);
-    Command::SetIssuer(issuer, external_key)
+pub(super) fn set_issuer(message: pb::SetIssuer) -> Result<Command, Malformed> {
+    let Certificates { issuer, external_key, dns_key, .. } = issuer(message)?;
+    Ok(Command::SetIssuer { issuer, external_key, dns_key })
 }
 
 pub(super) fn schedule_renewal(message: pb::ScheduleRenewal) -> Command {

@@ -193,8 +193,8 @@ impl Wire for Command {
                 Kind::HoldImage(pb::HoldImage { id: id.to_string(), node: node.0, is_held: *is_held })
             }
             Command::DeleteImage(id) => Kind::DeleteImage(pb::DeleteImage { id: id.to_string() }),
-            Command::SetIssuer(issuer, key) => {
-                Kind::SetIssuer(certificate::issuer_message(issuer, key.as_ref()))
+            Command::SetIssuer { issuer, external_key, dns_key } => {
+                Kind::SetIssuer(certificate::issuer_message(issuer, external_key.as_ref(), dns_key.as_ref()))
             }
             Command::AddCertificate(own) => Kind::AddCertificate(own.wire()),
             Command::RemoveCertificate { host } => {
@@ -297,7 +297,7 @@ fn command(kind: Kind, level: u32) -> Result<Command, Malformed> {
         Kind::HoldImage(message) => super::image::read_holding(&message)?,
         Kind::DeleteImage(message) => Command::DeleteImage(text(&message.id, "image")?),
         Kind::ForgetVolume(message) => Command::ForgetVolume(text(&message.id, "volume")?),
-        Kind::SetIssuer(message) => certificate::set_issuer(message),
+        Kind::SetIssuer(message) => certificate::set_issuer(message)?,
         Kind::AddCertificate(message) => Command::AddCertificate(certificate::own(message)),
         Kind::RemoveCertificate(message) => Command::RemoveCertificate { host: message.host },
         Kind::ScheduleRenewal(message) => certificate::schedule_renewal(message),
