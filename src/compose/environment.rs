@@ -25,7 +25,7 @@ use crate::{DomainRequest, Request, Variables, paths};
 /// The environment that has the project's own name.
 const PRODUCTION: &str = "production";
 
-const KEYS: [&str; 6] = ["context", "project", "files", "variables", "domain", "publish-ports"];
+const KEYS: [&str; 7] = ["context", "project", "files", "variables", "domain", "publish-ports", "clean-task"];
 
 /// The keys of the top-level `x-mill`.
 pub(crate) const SETTINGS: [&str; 5] = ["context", "environments", "network", "lifecycle", "docker-socket"];
@@ -52,6 +52,8 @@ pub struct Environments {
     pub application: Option<ProjectName>,
     /// The domains of all environments, except those that depend on a variable.
     pub hosts: BTreeSet<String>,
+    /// The `clean-task` of each environment that has one.
+    pub clean_tasks: BTreeSet<String>,
 }
 
 #[derive(Debug, Clone)]
@@ -65,6 +67,8 @@ pub struct Environment {
     pub(crate) variables: Variables,
     pub(crate) domains: Vec<DomainRequest>,
     pub(crate) publishes_ports: bool,
+    /// The service that removes private data before the others start.
+    pub clean_task: Option<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -118,7 +122,12 @@ pub(crate) fn select(
     let domains =
         reader.settings.entries("environments").flat_map(|(_, definition)| one_or_more(definition, "domain"));
     let hosts = domains.filter_map(|node| Some(node.text().parse::<DomainRequest>().ok()?.host)).collect();
-    Ok(Environments { context, projects, selected, prefix, application, hosts })
+    let clean_tasks = reader
+        .settings
+        .entries("environments")
+        .filter_map(|(_, definition)| Some(definition.get("clean-task")?.text().to_owned()))
+        .collect();
+    Ok(Environments { context, projects, selected, prefix, application, hosts, clean_tasks })
 }
 
 impl Reader<'_> {
@@ -249,6 +258,7 @@ impl Reader<'_> {
             variables: original.variables,
             domains: original.domains,
             publishes_ports: false,
+            clean_task: original.clean_task,
             ..blank
         })
     }
@@ -269,7 +279,17 @@ impl Reader<'_> {
             variables: self.variables(definition)?,
             domains: vec![],
             publishes_ports: true,
+            clean_task: definition.get("clean-task").map(|node| node.text().to_owned()),
         };
+        if let Some(node) = definition.get("clean-task")
+            && (is_main || name == PRODUCTION)
+        {
+            return Err(self.refuse(
+                node,
+                "production can't have a `clean-task`",
+                "move it to the environment that gets a copy of the data",
+            ));
+        }
         for file in one_or_more(definition, "files") {
             environment.files.push(paths::absolute(self.text(file, "files")?, &self.head.directory));
         }

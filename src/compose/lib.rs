@@ -10,6 +10,7 @@
 //! - **No disk and no environment.** The caller hands in [`Files`] and the variables.
 
 mod checksum;
+mod clean_task;
 mod convert;
 mod docker_socket;
 mod domain;

@@ -71,6 +71,7 @@ impl Model {
             report,
         };
         model.drop_docker_socket(request.docker_socket);
+        model.apply_clean_task();
         model.select(request);
         let sources = VariableSources {
             files,

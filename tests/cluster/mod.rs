@@ -19,6 +19,7 @@ mod first_deploy;
 mod formation;
 mod full_restore;
 mod images;
+mod initial_data;
 mod keys;
 mod kills;
 mod leaving;

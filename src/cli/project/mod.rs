@@ -4,6 +4,7 @@
 
 mod changes;
 pub(crate) mod choices;
+mod data;
 pub(crate) mod down;
 mod exited;
 pub(crate) mod links;

@@ -11,6 +11,7 @@ use mill_model::limits::DEPLOYS_WAITING_MAX;
 use mill_model::{Commit, Phase};
 
 use super::choices::{self, Proposal};
+use super::data::{self, InitialData};
 use super::{UpOptions, changes, exited, links, mounts};
 use crate::compose::{deployed_spec, identity};
 use crate::config_file::{Deployment, FileArgs, Format};
@@ -89,16 +90,7 @@ impl Up<'_> {
         api: &Api,
         deployment: &mut Deployment,
     ) -> Result<Deploy, CliError> {
-        self.keep_orphans(ui, api, deployment).await?;
-        if let Some(project) = &deployment.compose {
-            identity::confirm(ui, &deployment.spec.name, &project.model, self.options.yes)?;
-        }
-        links::confirm(ui, api, deployment, self.options.yes).await?;
-        links::record(deployment);
-        mounts::warn_of_undeployed(ui, deployment)?;
-        if self.asks(ui) && (mounts::may_freeze_code(deployment) || mounts::may_leave_data(deployment)) {
-            ui.confirm("Deploy anyway?", false)?;
-        }
+        self.check_files(ui, api, deployment).await?;
         let deployed_commit = add_commit_and_revision(api, deployment).await?;
         let older_commit = changes::older_commit(deployment, deployed_commit.as_ref()).await;
         let build = if self.is_compose() { self.options.build.reusing_latest() } else { self.options.build };
@@ -108,6 +100,7 @@ impl Up<'_> {
         if self.proposes_choices(ui) {
             proposal = Proposal::make(api, deployment, self.reads_default_env_file()).await?;
         }
+        let initial_data = self.initial_data(ui, api, deployment).await?;
         let mut confirmed = vec![];
         if self.asks(ui) {
             confirmed = risks(plan(api, deployment).await?);
@@ -127,6 +120,7 @@ impl Up<'_> {
         }
 
         builds.run(ui, api, deployment).await?;
+        initial_data.restore(ui, api, deployment).await?;
         mounts::prepare(ui, api, deployment).await?;
         match self.front_end {
             FrontEnd::Deploy { .. } => {}
@@ -141,6 +135,38 @@ impl Up<'_> {
         deploy.warnings.retain(|warning| !confirmed.contains(warning));
         changes::show(ui, api, deployment, &deploy).await?;
         Ok(deploy)
+    }
+
+    /// Settles the questions that the local files raise.
+    async fn check_files(
+        &self,
+        ui: &mut Ui<'_>,
+        api: &Api,
+        deployment: &mut Deployment,
+    ) -> Result<(), CliError> {
+        self.keep_orphans(ui, api, deployment).await?;
+        if let Some(project) = &deployment.compose {
+            identity::confirm(ui, &deployment.spec.name, &project.model, self.options.yes)?;
+        }
+        links::confirm(ui, api, deployment, self.options.yes).await?;
+        links::record(deployment);
+        mounts::warn_of_undeployed(ui, deployment)?;
+        if self.asks(ui) && (mounts::may_freeze_code(deployment) || mounts::may_leave_data(deployment)) {
+            ui.confirm("Deploy anyway?", false)?;
+        }
+        Ok(())
+    }
+
+    async fn initial_data(
+        &self,
+        ui: &mut Ui<'_>,
+        api: &Api,
+        deployment: &Deployment,
+    ) -> Result<InitialData, CliError> {
+        data::check_cleaning(deployment)?;
+        let Some(name) = &self.options.data_from else { return Ok(InitialData::default()) };
+        let source = data::source(self.invocation.environments(), deployment, name)?;
+        InitialData::find(ui, api, deployment, source, self.options.yes).await
     }
 
     /// Keeps the services that the file doesn't define, as Docker does.

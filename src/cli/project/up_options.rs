@@ -34,6 +34,9 @@ pub(crate) struct UpOptions {
     /// Override a service's number of replicas: `--scale web=3`
     #[arg(long, value_name = "SERVICE=N", value_parser = parse_scale)]
     scale: Vec<(String, u32)>,
+    /// Start staging or a preview from the latest backups of this environment. Existing volumes keep their data
+    #[arg(long, value_name = "ENVIRONMENT", conflicts_with = "services")]
+    pub(super) data_from: Option<String>,
 
     #[command(flatten)]
     grace: GraceOption,

@@ -152,7 +152,7 @@ pub(super) fn progress(running: RunningBackup) -> String {
 }
 
 /// Lists the store. The node refuses with `Deadline` for as long as its first listing makes progress.
-async fn stored(ui: &mut Ui<'_>, api: &Api) -> Result<Vec<StoredBackup>, CliError> {
+pub(crate) async fn stored(ui: &mut Ui<'_>, api: &Api) -> Result<Vec<StoredBackup>, CliError> {
     loop {
         match api.call(LIST, &(), &()).await {
             Err(ClientError::Refused(refused)) if refused.code == Code::Deadline => {

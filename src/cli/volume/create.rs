@@ -99,7 +99,7 @@ fn volume_id(invocation: &Invocation, text: &str) -> Result<VolumeId, CliError> 
 }
 
 /// Lists all volumes. If this one is being deleted, it waits until its name is free.
-async fn volumes_after_deletion(api: &Api, id: &VolumeId) -> Result<Vec<Volume>, CliError> {
+pub(crate) async fn volumes_after_deletion(api: &Api, id: &VolumeId) -> Result<Vec<Volume>, CliError> {
     let deadline = Instant::now() + DELETION_TIMEOUT;
     loop {
         let volumes = api.clone().consistent().volumes().await?;

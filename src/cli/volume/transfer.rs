@@ -52,7 +52,7 @@ pub(super) struct MoveArgs {
     pub(super) reach: ConnectionArgs,
 }
 
-pub(super) const fn request(kind: TransferKind) -> TransferRequest {
+pub(crate) const fn request(kind: TransferKind) -> TransferRequest {
     TransferRequest { kind, node: None, size: None, backup: None, together: false, only_new: false }
 }
 
@@ -113,7 +113,7 @@ pub(super) async fn finish(
 }
 
 /// Waits until a transfer is done and its services are healthy, and tells of each stage.
-pub(super) async fn follow(
+pub(crate) async fn follow(
     ui: &mut Ui<'_>,
     api: &Api,
     id: &VolumeId,
