@@ -17,7 +17,8 @@ env:
   MILL_RELEASE_URL: ${{ vars.MILL_RELEASE_URL }}
 
 # The jobs of one pull request run in turn, so that a late deploy doesn't bring a closed preview back.
-concurrency: deploy-${{ github.event.number || github.ref }}
+# So do those of all tags, which share production.
+concurrency: deploy-${{ github.event.number || github.ref_type }}
 
 defaults:
   run:
@@ -32,17 +33,25 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
+          fetch-depth: 0
+      # GitHub doesn't start waiting jobs in their order.
+      - name: Refuse a tag that a later one contains
+        if: github.ref_type == 'tag'
+        run: test "$(git tag --list 'v*' --contains HEAD)" = "$(git tag --list 'v*' --points-at HEAD)"
       - name: Install Mill
         run: curl --fail --silent --show-error --location "$MILL_RELEASE_URL/install.sh" | sudo sh
       - name: Deploy
         env:
           MILL_TOKEN: ${{ secrets.MILL_TOKEN }}
           TARGET: ${{ github.ref_type == 'tag' && 'production' || 'staging' }}
-        run: mill up --env "$TARGET" --yes
+        run: mill up --env "$TARGET"
 
   preview:
-    # Pull requests from forks get no secrets.
-    if: github.event_name == 'pull_request' && github.event.pull_request.head.repo.full_name == github.repository
+    # Pull requests from forks and from Dependabot get no secrets.
+    if: >-
+      github.event_name == 'pull_request'
+      && github.event.pull_request.head.repo.full_name == github.repository
+      && github.event.pull_request.user.login != 'dependabot[bot]'
     runs-on: ubuntu-24.04
     env:
       PREVIEW: pr-${{ github.event.number }}
@@ -57,7 +66,7 @@ jobs:
         env:
           MILL_TOKEN: ${{ secrets.MILL_PREVIEW_TOKEN }}
         run: |
-          mill up --env "$PREVIEW" --like staging --expires 7d --yes --json | tee "$RUNNER_TEMP/up.json"
+          mill up --env "$PREVIEW" --like staging --expires 7d --json | tee "$RUNNER_TEMP/up.json"
           echo "Preview: $(tail -n 1 "$RUNNER_TEMP/up.json" | jq --raw-output .url)" >> "$GITHUB_STEP_SUMMARY"
       - name: Delete the preview
         if: github.event.action == 'closed'
