@@ -33,6 +33,11 @@ impl AcmeServer {
 
     /// Starts one at an address. It asks the node at `hosts` for the answers to its challenges.
     pub fn start(folder: &Path, at: IpAddr, hosts: IpAddr) -> Result<Self, Failed> {
+        Self::with_resolver(folder, at, hosts, &format!("{at}:8053"))
+    }
+
+    /// Starts one that sends its DNS queries to `resolver`.
+    pub fn with_resolver(folder: &Path, at: IpAddr, hosts: IpAddr, resolver: &str) -> Result<Self, Failed> {
         let folder = folder.join("acme");
         fs::create_dir_all(&folder).or_fail("the ACME server's folder")?;
         let file = |name: &str| folder.join(name);
@@ -83,7 +88,7 @@ impl AcmeServer {
         )?;
         let config = file("config.json");
         let config = config.to_str().or_fail("a path that is text")?;
-        let pebble = start("pebble", &["-config", config, "-dnsserver", &format!("{at}:8053")])?;
+        let pebble = start("pebble", &["-config", config, "-dnsserver", resolver])?;
         let hook = write_hook(&folder, at)?;
         let server = Self { pebble, names, directory: format!("https://{at}:14000/dir"), ca, root, hook };
         server.fetch_root(at)?;

@@ -21,6 +21,7 @@ pub mod json;
 pub mod leaks;
 pub mod line;
 pub mod local_api;
+pub mod name_server;
 pub mod namespaces;
 pub mod node;
 pub mod pressure;

@@ -50,6 +50,7 @@ mod own_data;
 mod paths;
 mod plain_reboot;
 mod prefetch;
+mod previews;
 mod private_network;
 mod progress;
 mod random_kills;
@@ -206,6 +207,8 @@ pub const FURTHER: &[Scenario] = &[
     private_network::DEVELOPMENT,
     volumes::SHARED,
     environments::PREVIEWS,
+    previews::GREEDY,
+    previews::WILDCARD,
     applications::OFFICE,
     disks::FAILS,
     getting_started::INSTALL,
@@ -258,6 +261,8 @@ pub const AREAS: &[(&[&str], &[Scenario])] = &[
         &["actors/monitor/", "actors/http/dashboard/", "src/cli/console/"],
         &[bad_day::BAD_DAY, day_two::DAY_TWO],
     ),
+    (&["src/fsm/quota/", "actors/http/resources/deploys/"], &[previews::GREEDY]),
+    (&["src/drivers/acme/", "src/control/certificates.rs"], &[previews::WILDCARD]),
     (&["src/config/"], &[refusals::CONFIGS, applications::OFFICE]),
     (
         &["src/alloc/", "actors/agent/", "actors/alloc/", "src/drivers/containers/"],

@@ -50,6 +50,7 @@ const NEEDED: &[(&str, &str)] = &[
     ("curl", "curl"),
     ("openssl", "openssl"),
     ("pebble", "pebble"),
+    ("named", "bind9"),
     ("prometheus", "prometheus"),
     ("tcpdump", "tcpdump"),
     ("unshare", "util-linux"),

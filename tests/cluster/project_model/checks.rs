@@ -99,7 +99,9 @@ impl Checker {
     fn applicable(&self, command: &Command) -> Command {
         let is_running = self.states[&command.environment].iter().all(Project::runs_web_and_db);
         match command.verb {
-            Verb::Up { flaw: Some(_), .. } if !is_running => Command { verb: Verb::UP, ..command.clone() },
+            Verb::Up { flaw: Some(Flaw::CrashingImage | Flaw::ServiceAsTask), .. } if !is_running => {
+                Command { verb: Verb::UP, ..command.clone() }
+            }
             _ => command.clone(),
         }
     }

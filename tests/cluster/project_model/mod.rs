@@ -15,7 +15,7 @@ mod world;
 use std::ops::Range;
 
 use self::checks::{Checker, Violation};
-use self::steps::{Command, Edit, Fault, Flaw, Service, Step, Storage, User, Verb};
+use self::steps::{Command, Edit, Environment, Fault, Flaw, Service, Step, Storage, User, Verb};
 use self::world::{Rewrite, World};
 use super::client::run_test;
 
@@ -70,6 +70,15 @@ fn rollback_returns_to_a_config_that_a_failed_deploy_brought_and_a_later_one_con
         consenting(Verb::Scale(3)),
         consenting(Verb::Rollback),
     ]);
+}
+
+#[test]
+fn preview_takes_neither_the_cpus_nor_the_host_of_a_later_deploy() {
+    let preview = |verb| {
+        Step::Run(Command { environment: Environment::Preview, ..Command::new(User::PreviewCi, verb) }, None)
+    };
+    let staging = Command { environment: Environment::Staging, ..Command::new(User::Ci, Verb::UP) };
+    check(&[preview(Verb::UP), on_node(Verb::UP), preview(Verb::TAKE_HOST), Step::Run(staging, None)]);
 }
 
 fn on_node(verb: Verb) -> Step {

@@ -139,7 +139,7 @@ impl Project {
         let meant = self.meant(command, checkout);
         let mut may_be_refused = meant.is_empty();
         match command.verb {
-            Verb::Up { flaw: Some(Flaw::ServiceAsTask), .. } => {
+            Verb::Up { flaw: Some(Flaw::ServiceAsTask | Flaw::ForeignHost), .. } => {
                 return Prediction { success: None, may_be_refused: true };
             }
             Verb::Up { scale, .. } => {

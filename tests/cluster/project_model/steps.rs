@@ -86,7 +86,7 @@ pub(super) struct Command {
     pub(super) verb: Verb,
     /// `None` means all services.
     pub(super) service: Option<Service>,
-    /// True if the user answers each question with yes, or passes `--yes` without a terminal.
+    /// True if the user answers each question with yes, or passes `--yes` without a terminal. Other users press Enter.
     pub(super) consents: bool,
 }
 
@@ -107,6 +107,8 @@ pub(super) enum Flaw {
     CrashingImage,
     /// It makes a task of a deployed service, which only the state machine refuses.
     ServiceAsTask,
+    /// A preview asks for the domain of staging, which may not be deployed yet.
+    ForeignHost,
 }
 
 impl User {
@@ -141,6 +143,7 @@ impl Service {
 
 impl Verb {
     pub(super) const UP: Self = Self::Up { scale: None, flaw: None };
+    pub(super) const TAKE_HOST: Self = Self::Up { scale: None, flaw: Some(Flaw::ForeignHost) };
 }
 
 impl Command {
@@ -194,6 +197,9 @@ impl Command {
             environment if self.user == User::Elsewhere => format!("--project {}", environment.project()),
             Environment::Production => String::new(),
             Environment::Staging => "--env staging".to_owned(),
+            Environment::Preview if self.verb == Verb::TAKE_HOST => {
+                "--env pr-1 --like staging --domain web=staging.notes.test".to_owned()
+            }
             Environment::Preview => "--env pr-1 --like staging".to_owned(),
         }
     }
@@ -286,6 +292,9 @@ impl Dice {
             user => user,
         };
 
+        if environment == Environment::Preview && verb == Verb::UP && self.percent(30) {
+            return Command { environment, consents: true, ..Command::new(user, Verb::TAKE_HOST) };
+        }
         let service = match verb {
             Verb::Down { volumes: false } if self.percent(50) => {
                 Some(self.pick(&[Service::Web, Service::Db]))

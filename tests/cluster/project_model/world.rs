@@ -38,6 +38,7 @@ pub(super) struct Snapshot {
     /// Each secret with its version.
     secrets: Vec<(String, u32)>,
     pub(super) volumes: BTreeSet<String>,
+    hosts: BTreeSet<String>,
     last_deploy: Option<u64>,
 }
 
@@ -62,10 +63,13 @@ impl World {
         let mut client = self.clients[&command.user].clone();
         if command.user != User::Elsewhere {
             let flaw = if let Verb::Up { flaw, .. } = command.verb { flaw } else { None };
-            client.write("compose.yaml", &compose_file(checkout, flaw));
-            client.write(".env", &format!("DB_PASSWORD=password-{}\n", checkout.password));
+            client.write("compose.yaml", &compose_file(checkout, command.environment, flaw));
+            let password = format!("password-{}", checkout.password);
+            client.write(".env", &format!("DB_PASSWORD={password}\n"));
+            // After a first deploy from a terminal, only the shell overrides the stored value.
+            client.shell.variables.insert("DB_PASSWORD".to_owned(), password);
         }
-        client.answer = command.user.has_terminal().then_some(if command.consents { "y" } else { "n" });
+        client.answer = command.user.has_terminal().then_some(if command.consents { "y" } else { "" });
         client
     }
 
@@ -158,11 +162,13 @@ impl World {
 
         let secrets = cluster.secrets().filter(|(id, _)| id.scope.project() == Some(&project));
         let volumes = cluster.volumes.iter().filter(|(id, it)| id.project == project && !it.is_deleted);
+        let routes = cluster.routes().into_iter().filter(|(service, _)| service.project == project);
         let deploys = cluster.deploys.values().filter(|deploy| deploy.project == project);
         Snapshot {
             containers,
             secrets: secrets.map(|(id, secret)| (id.to_string(), secret.latest)).collect(),
             volumes: volumes.map(|(id, _)| id.to_string()).collect(),
+            hosts: routes.map(|(_, route)| route.host.clone()).collect(),
             last_deploy: deploys.map(|deploy| deploy.id.0).max(),
         }
     }
@@ -203,9 +209,10 @@ fn token_of(user: User) -> CreateToken {
     }
 }
 
-fn compose_file(checkout: &Checkout, flaw: Option<Flaw>) -> String {
+fn compose_file(checkout: &Checkout, environment: Environment, flaw: Option<Flaw>) -> String {
     let Checkout { version, replicas, storage, has_agent, has_profile, has_network, .. } = checkout;
-    let image = if flaw == Some(Flaw::CrashingImage) { "crash" } else { "web" };
+    let crashes = flaw == Some(Flaw::CrashingImage);
+    let image = if crashes { "crash" } else { "web" };
     let kind = match flaw {
         Some(Flaw::ServiceAsTask) => "x-mill: {task: true}".to_owned(),
         _ => format!(
@@ -217,15 +224,19 @@ fn compose_file(checkout: &Checkout, flaw: Option<Flaw>) -> String {
         Storage::Volume(key) => key,
         Storage::Directory | Storage::HostPath => "./data",
     };
+    // If a preview got all of the node's CPUs, no other environment could start a container.
+    let cpus = if environment == Environment::Preview { "4" } else { "0.1" };
     let mut text = format!(
         "name: notes
 x-mill:
   environments:
-    staging: {{}}
+    staging: {{domain: web=staging.notes.test}}
 services:
   web:
     image: registry.test/{image}:v{version}
     depends_on: [db]
+    expose: [80]
+    healthcheck: {{test: [CMD, 'true'], disable: {crashes}}}
     environment: {{DB_PASSWORD: '${{DB_PASSWORD}}'}}
     {kind}
   db:
@@ -233,6 +244,7 @@ services:
     restart: always
     environment: {{DB_PASSWORD: '${{DB_PASSWORD}}'}}
     volumes: ['{source}:/data']
+    deploy: {{resources: {{reservations: {{cpus: '{cpus}'}}}}}}
 "
     );
     if *has_network {
