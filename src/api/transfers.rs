@@ -93,6 +93,9 @@ pub struct TransferRequest {
     /// True if an import may only create the volume, and is refused if it exists.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub only_new: bool,
+    /// A task that cleans the new data. Until a deploy has run it, the project can have no route or public port.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub clean_task: Option<WorkloadName>,
 }
 
 /// Selects one of a volume's transfers.

@@ -53,7 +53,8 @@ use crate::{DataCommand, NewDeploy};
 /// 22. Purges that keep secrets.
 /// 23. Removals of services that are no releases. Targets of links in origins. Deletions of volumes that can be undone.
 ///     The paths that projects have written.
-/// 24. Containers of previews. Grants of tokens. Choices in origins. Routes with `forward-auth`. DNS providers.
+/// 24. Containers of previews. Grants of tokens. Choices in origins. Routes with `forward-auth`. DNS providers. Volumes that wait
+///     for a task.
 pub const LEVEL: u32 = 24;
 
 /// The first at which a node may say what it is known by in the mesh.
@@ -249,6 +250,9 @@ const FORWARD_AUTH: u32 = 24;
 /// The first level at which an issuer has a DNS provider, and previews share a wildcard certificate.
 pub const DNS_PROVIDERS: u32 = 24;
 
+/// The first level at which a volume can wait for a task that cleans its data.
+const CLEAN_TASKS: u32 = 24;
+
 /// Levels before this one have no cluster any more: what they know isn't told apart from it.
 const OLDEST: u32 = 2;
 
@@ -369,6 +373,7 @@ impl DataCommand {
             Self::ForgetDeletion(..) | Self::RestoreSecrets(_) => DELETIONS,
             Self::ReportPresence(_) => PRESENCE,
             Self::Standby(..) => STANDBYS,
+            Self::BeginTransfer(new) if new.clean_task.is_some() => CLEAN_TASKS,
             Self::BeginTransfer(new) if new.is_failover() => STANDBYS,
             Self::BeginTransfer(new) if new.from().is_none() && new.volumes.len() > 1 => BACKUP_SETS,
             Self::Cloud(_) => REMOTE_VOLUMES,

@@ -13,7 +13,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use mill_model::names::VolumeName;
-use mill_model::{AllocId, Bytes, NodeId, ProjectName, Timestamp, TransferId, VolumeId};
+use mill_model::{AllocId, Bytes, NodeId, ProjectName, Timestamp, TransferId, VolumeId, WorkloadName};
 
 use crate::alloc::Alloc;
 use crate::cluster::Cluster;
@@ -32,6 +32,8 @@ pub struct Transfer {
     pub bytes: Bytes,
     /// The stamp of the standby copies that become the volumes. The state sets it when the transfer begins.
     pub standby: Option<Timestamp>,
+    /// The task that must run before the copies are served.
+    pub clean_task: Option<WorkloadName>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]

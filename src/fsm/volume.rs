@@ -10,6 +10,7 @@
 //! - **A name doesn't identify data.** A machine may have files of that name from another cluster, or from a volume that
 //!   was given up while it was away. The stamp tells them apart.
 
+use mill_model::WorkloadName;
 use mill_model::spec::VolumeMount;
 use mill_model::volume::Fingerprint;
 use mill_model::{
@@ -53,6 +54,8 @@ pub struct Volume {
     pub presence: Presence,
     /// The directory or image in which its node has last found files. `None` if it hasn't found any yet.
     pub fingerprint: Option<Fingerprint>,
+    /// The task that must run before the data is served, because it is a copy from another environment.
+    pub clean_task: Option<WorkloadName>,
 }
 
 impl Volume {

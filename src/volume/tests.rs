@@ -31,6 +31,7 @@ fn volume(created_at: u64) -> Volume {
         is_deleted: false,
         is_stamped: true,
         copied_at: None,
+        clean_task: None,
         backups: BackupStatus::default(),
         disk: None,
         owner: None,

@@ -131,6 +131,7 @@ async fn volumes_of_a_service_are_saved_with_the_state_and_expired_restored_and_
         backup: None,
         together: true,
         only_new: false,
+        clean_task: None,
     };
     ended(&api, &api.call(BEGIN, &id(), &request).await.unwrap()).await;
     have("third").await;

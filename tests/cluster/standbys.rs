@@ -111,6 +111,7 @@ async fn move_sends_only_the_changes_to_the_standby_node() {
         backup: None,
         together: false,
         only_new: false,
+        clean_task: None,
     };
     let done = ended(&api, &api.call(BEGIN, &id(), &request).await.unwrap()).await;
     assert_eq!((done.state, index(&done.to)), (TransferState::Done, standby));
@@ -141,8 +142,15 @@ async fn missing_volume_keeps_its_copy_and_fails_over_while_its_node_is_up() {
     assert!(problem(&api, "standby").await.contains("its data is missing"));
 
     for kind in [TransferKind::Move, TransferKind::Import] {
-        let request =
-            TransferRequest { kind, node: None, size: None, backup: None, together: false, only_new: false };
+        let request = TransferRequest {
+            kind,
+            node: None,
+            size: None,
+            backup: None,
+            together: false,
+            only_new: false,
+            clean_task: None,
+        };
         assert!(hint(api.call(BEGIN, &id(), &request).await).contains("`mill volume failover shop/data`"));
     }
     let begun = api.call(FAIL_OVER, &id(), &()).await.unwrap();

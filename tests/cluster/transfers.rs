@@ -38,6 +38,7 @@ async fn begin(api: &Api, kind: TransferKind, node: Option<usize>) -> Transfer {
             backup: None,
             together: false,
             only_new: false,
+            clean_task: None,
         },
     )
     .await

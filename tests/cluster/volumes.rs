@@ -137,6 +137,7 @@ async fn volume_that_cannot_be_removed_blocks_no_other_and_names_the_cause() {
         backup: None,
         together: false,
         only_new: false,
+        clean_task: None,
     };
     let moved = api.call(BEGIN, &id(), &request).await;
     assert!(matches!(moved, Err(ClientError::Refused(error)) if error.code == Code::NotFound));

@@ -136,7 +136,9 @@ async fn begin<B: Backend>(call: Call<B>, id: VolumeId, request: TransferRequest
     }
     check_quota(&cluster, &caller.role)?;
     let to = target(&call, &cluster, (&id, &volumes), &kind, asked)?;
-    let transfer = new_transfer(cluster.next_transfer(server.now()), (id.project.clone(), volumes), to, kind);
+    let mut transfer =
+        new_transfer(cluster.next_transfer(server.now()), (id.project.clone(), volumes), to, kind);
+    transfer.clean_task = request.clean_task;
     let doing = caller
         .doing(&format!("{:?} on {}", request.kind, server.view(&cluster).node_name(to)).to_lowercase());
     server
@@ -199,6 +201,16 @@ fn check_request<B: Backend>(call: &Call<B>, id: &VolumeId, request: &TransferRe
     if request.only_new && call.server.cluster().volumes.get(id).is_some_and(|volume| !volume.is_deleted) {
         return Err(ApiError::new(Code::Conflict, format!("the volume `{id}` exists"))
             .hint("it is unchanged; `mill volume import` replaces its files"));
+    }
+    let cluster = call.server.cluster();
+    if request.clean_task.is_some()
+        && cluster.claimed_services().any(|(service, spec)| service.project == id.project && spec.is_public())
+    {
+        return Err(ApiError::new(
+            Code::Conflict,
+            format!("`{}` would serve the data before it is cleaned", id.project),
+        )
+        .hint("remove its services first, with `mill down`"));
     }
     check_cloud(call, id, request)
 }

@@ -101,6 +101,9 @@ impl InitialData {
                 size: mount.size(),
                 backup: Some(backup.id.clone()),
                 only_new: true,
+                clean_task: deployment
+                    .environment()
+                    .and_then(|it| in_mill(it.clean_task.as_ref()?).parse().ok()),
                 ..transfer::request(TransferKind::Restore)
             };
             let begun = api.call(BEGIN, id, &request).await?;
@@ -139,10 +142,7 @@ pub(super) fn check_cleaning(deployment: &Deployment) -> Result<(), CliError> {
     };
     let spec = &deployment.spec;
     let task = spec.tasks.iter().find(|task| task.name.as_str() == in_mill(name));
-    let mut public = spec
-        .services
-        .iter()
-        .filter(|service| !service.routes.is_empty() || service.listen.iter().any(|port| !port.loopback));
+    let mut public = spec.services.iter().filter(|service| service.is_public());
     let Some(early) =
         public.find(|service| task.is_none_or(|task| !spec.depends_on(&service.name).contains(&task.name)))
     else {

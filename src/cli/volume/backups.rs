@@ -89,6 +89,7 @@ impl RestoreArgs {
             backup: self.from.clone(),
             together: !self.only,
             only_new: false,
+            clean_task: None,
         }
     }
 }

@@ -53,7 +53,15 @@ pub(super) struct MoveArgs {
 }
 
 pub(crate) const fn request(kind: TransferKind) -> TransferRequest {
-    TransferRequest { kind, node: None, size: None, backup: None, together: false, only_new: false }
+    TransferRequest {
+        kind,
+        node: None,
+        size: None,
+        backup: None,
+        together: false,
+        only_new: false,
+        clean_task: None,
+    }
 }
 
 pub(super) async fn move_volume(ui: &mut Ui<'_>, api: &Api, args: &MoveArgs) -> Result<(), CliError> {

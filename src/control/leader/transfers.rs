@@ -272,5 +272,15 @@ pub fn new_transfer(
     kind: TransferKind,
 ) -> Transfer {
     let (project, volumes) = group;
-    Transfer { id, project, volumes, to, kind, state: TransferState::Copying, bytes: Bytes(0), standby: None }
+    Transfer {
+        id,
+        project,
+        volumes,
+        to,
+        kind,
+        state: TransferState::Copying,
+        bytes: Bytes(0),
+        standby: None,
+        clean_task: None,
+    }
 }

@@ -15,6 +15,7 @@ use crate::level::{MONITORED_UPDATES, PROJECT_ROLLBACKS};
 use crate::project::{Project, Service, Task};
 use crate::rejected::Rejected;
 use crate::trial::CanaryPhase;
+use crate::volume::Volume;
 use crate::wire::hash::{service_hash, task_hash};
 
 impl Cluster {
@@ -229,9 +230,24 @@ impl Cluster {
             (_, Some(spec), Some(to)) => {
                 let task = Task { spec: Arc::new(spec.clone()), hash: to.version.hash };
                 project.tasks.insert(step.name.clone(), task);
+                if step.change == Change::Run && deploy.kind == DeployKind::Deploy {
+                    self.mark_as_cleaned(deploy, &step.name);
+                }
             }
             _ => {
                 project.services.remove(&step.name);
+            }
+        }
+    }
+
+    /// Releases the volumes that waited for a task, if they had their data when its deploy was requested.
+    fn mark_as_cleaned(&mut self, deploy: &Deploy, task: &WorkloadName) {
+        for (id, volume) in &self.volumes.clone() {
+            if id.project == deploy.project
+                && volume.clean_task.as_ref() == Some(task)
+                && volume.created_at <= deploy.created_at
+            {
+                self.volumes.insert(id.clone(), Volume { clean_task: None, ..volume.clone() });
             }
         }
     }

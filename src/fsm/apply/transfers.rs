@@ -195,12 +195,14 @@ impl Cluster {
                 copied_at,
                 presence,
                 owner: self.former_owner(&id),
+                clean_task: transfer.clean_task.clone(),
                 ..self.created(transfer.to, *size)?
             };
             if let Some(old) = self.volumes.get(&id).cloned() {
                 let kind = if transfer.is_failover() { LeftoverKind::Diverged } else { LeftoverKind::Copy };
                 self.leave_over(Leftover { volume: id.clone(), node: old.node, stamp: old.stamp(), kind });
                 new.standby = self.standby_after(&id, &new);
+                new.clean_task = new.clean_task.or(old.clean_task);
                 new.size = if old.disk.is_some() { old.size } else { new.size };
                 if let Some(source) = old.directory.as_ref().filter(|_| old.node_name != new.node_name) {
                     self.follow_directory(&id.project, source, &old.node_name, &new.node_name);

@@ -120,6 +120,7 @@ impl Cluster {
             is_deleted: false,
             is_stamped,
             copied_at: None,
+            clean_task: None,
             owner: None,
             directory: None,
             standby: None,

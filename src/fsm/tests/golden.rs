@@ -317,6 +317,7 @@ fn transfers_data(author: &mut Author) {
         let (id, volumes) =
             (author.cluster.next_transfer(at), [(volume.name.clone(), Some(Bytes(1 << 30)))].into());
         let transfer = Transfer {
+            clean_task: "scrub".parse().ok(),
             standby: None,
             id,
             project: volume.project.clone(),

@@ -157,6 +157,7 @@ impl Wire for Transfer {
             }),
             bytes: self.bytes.0,
             standby_ms: self.standby.map(|stamp| stamp.0),
+            clean_task: self.clean_task.as_ref().map(ToString::to_string),
         }
     }
 }
@@ -187,6 +188,7 @@ pub(super) fn transfer(message: pb::Transfer) -> Result<Transfer, Malformed> {
         },
         bytes: Bytes(message.bytes),
         standby: message.standby_ms.map(time),
+        clean_task: message.clean_task.as_ref().map(|name| text(name, "task name")).transpose()?,
     })
 }
 

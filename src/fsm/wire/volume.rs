@@ -27,6 +27,7 @@ pub(super) fn to_message((id, volume): (&VolumeId, &Volume)) -> pb::Volume {
         disk: volume.disk.as_ref().map(Wire::wire),
         directory: volume.directory.clone(),
         standby: volume.standby.as_ref().map(Wire::wire),
+        clean_task: volume.clean_task.as_ref().map(ToString::to_string),
         presence: match volume.presence {
             Presence::Unrecorded => pb::Presence::Unrecorded,
             Presence::New => pb::Presence::New,
@@ -53,6 +54,7 @@ pub(super) fn read(message: &pb::Volume) -> Result<(VolumeId, Volume), Malformed
         owner: message.owner.as_ref().map(owner).transpose()?,
         directory: message.directory.clone(),
         standby: message.standby.clone().map(standby::read),
+        clean_task: message.clean_task.as_ref().map(|name| text(name, "task name")).transpose()?,
         presence: match pb::Presence::try_from(message.presence).map_err(|_| "presence of a volume")? {
             pb::Presence::Unrecorded => Presence::Unrecorded,
             pb::Presence::New => Presence::New,

@@ -286,6 +286,11 @@ impl ProjectSpec {
 }
 
 impl ServiceSpec {
+    /// Returns true if it has a route, or a port that other machines can reach.
+    pub fn is_public(&self) -> bool {
+        !self.routes.is_empty() || self.listen.iter().any(|port| !port.loopback)
+    }
+
     /// Returns true if an update stops a replica before it starts the successor.
     pub fn stops_first(&self) -> bool {
         self.update.order == UpdateOrder::StopFirst || self.container.has_anonymous_volumes()

@@ -4,6 +4,7 @@ mod abstract_sockets;
 mod anonymous_volumes;
 pub(super) mod apply;
 pub(super) mod begin;
+mod clean_task;
 pub(in crate::http) mod grants;
 mod image_settings;
 pub(super) mod images;

@@ -32,6 +32,7 @@ pub(super) fn restores_a_directory(author: &mut Author) {
     deploy(author, &id, Place::Node { name: lost.name });
     author.writes(4, Command::RemoveNode(lost.id));
     let transfer = Transfer {
+        clean_task: None,
         id: author.cluster.next_transfer(at),
         project: id.project.clone(),
         volumes: [(id.name.clone(), None)].into(),

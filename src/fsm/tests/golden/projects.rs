@@ -135,6 +135,7 @@ fn undoes_a_purge(author: &mut Author) {
 fn import(author: &mut Author, project: &ProjectName, volumes: BTreeMap<VolumeName, Option<Bytes>>) {
     let id = author.cluster.next_transfer(author.cluster.time);
     let transfer = Transfer {
+        clean_task: None,
         id,
         project: project.clone(),
         volumes,
