@@ -17,7 +17,7 @@ pub(super) struct WhichArgs {
     #[arg(value_name = "NAME")]
     name: SecretId,
 
-    /// Project of the secret (default: the current directory's project, or that of the existing secret)
+    /// Project of the secret (default: the current directory's project; without one, that of the existing secret)
     #[arg(short, long, value_name = "PROJECT", conflicts_with = "shared")]
     project: Option<ProjectName>,
 
@@ -68,6 +68,11 @@ impl WhichArgs {
             let is_known = known.clone().any(|known| *known == of_here);
             if is_known || (new && known.clone().next().is_none()) {
                 return Ok(of_here);
+            }
+            if let Some(other) = known.clone().find(|known| known.scope.project().is_some()) {
+                return Err(CliError::usage(format!("which `{name}`?"))
+                    .because(format!("this directory's project has no such secret, but there is `{other}`"))
+                    .hint(format!("write `{of_here}` or `{other}`; nothing was changed")));
             }
         }
         match (known.next(), known.next()) {
@@ -163,6 +168,7 @@ mod tests {
         for (typed, known, here, new, hint) in [
             ("key", &["shop/key", "key"][..], None::<&ProjectName>, false, "--shared"),
             ("key", &[], None, true, "--project PROJECT"),
+            ("key", &["blog/key"], here, true, "`shop/key` or `blog/key`"),
             ("key", &["kex"], None, false, "did you mean `kex`?"),
             ("shop/key", &["key"], None, false, "mill secret list"),
             ("shop/key -p blog", &[], None, true, "use only one"),
