@@ -194,6 +194,8 @@ pub enum WarningCode {
     SecretChanged,
     /// Another environment gets a secret of production.
     SecretShared,
+    /// A protected route becomes open to anyone.
+    ProtectionRemoved,
     /// A database, or a service with a protected route, is open to anyone.
     Exposed,
     /// A secret's value has a trailing newline or a byte order mark.

@@ -48,6 +48,35 @@ pub(crate) fn open_hosts(service: &ServiceSpec) -> BTreeSet<String> {
     hosts.filter(|host| !protected.is_empty() && !protected.contains(host)).cloned().collect()
 }
 
+/// Returns the protected routes whose pages anyone gets after a deploy.
+pub fn opened_routes<'a>(cluster: &'a Cluster, target: &ProjectSpec) -> Vec<&'a Route> {
+    let is_opened = |old: &&Route| {
+        let routes = target.services.iter().flat_map(|service| &service.routes);
+        let receiver = routes
+            .filter(|new| new.host == old.host && covers(&new.path, &old.path))
+            .max_by_key(|new| new.path.len());
+        receiver.is_some_and(|new| !new.rules.is_private() && new.rules.redirect.is_none())
+    };
+    let deployed =
+        cluster.projects.get(&target.name).into_iter().flat_map(|project| project.services.values());
+    deployed
+        .flat_map(|service| &service.spec.routes)
+        .filter(|route| route.rules.is_private())
+        .filter(is_opened)
+        .collect()
+}
+
+pub fn removed_protections(cluster: &Cluster, target: &ProjectSpec) -> Vec<plan::Warning> {
+    let warning = |route: &Route| {
+        plan::Warning::new(
+            WarningCode::ProtectionRemoved,
+            format!("{}{} is protected today, and becomes open to anyone", route.host, route.path),
+            "to keep it protected, deploy its route with `basic-auth`, `forward-auth` or `allow-networks`",
+        )
+    };
+    opened_routes(cluster, target).into_iter().map(warning).collect()
+}
+
 /// Warns of the ports and hosts at which anyone gets the pages of a protected route.
 pub(crate) fn open_ways(service: &ServiceSpec) -> Option<plan::Warning> {
     let mut by_host: BTreeMap<&String, Vec<&Route>> = BTreeMap::new();

@@ -3,6 +3,7 @@
 use mill_api::tokens::CreateToken;
 use mill_cli::Exit;
 use mill_model::RoleName;
+use mill_model::compose::ProjectOrigin;
 
 use super::client::{Client, only_node, run_test};
 use super::machine::TestNode;
@@ -24,6 +25,14 @@ async fn checkout(node: &TestNode, variables: &str, answer: Option<&'static str>
     client
 }
 
+/// Deploys as Mill 0.2 does: without choices, and without guards for the domain.
+async fn refusal_of_old_client(node: &TestNode) -> String {
+    let source = r#"service "web" { image "registry.test/web:v1"; port 8000; route "notes.test"; route "a.test" allow-networks="10.0.0.0/8"; }"#;
+    let origin = ProjectOrigin { choices: None, ..node.cluster().origins.values().next().unwrap().clone() };
+    let request = serde_json::json!({"source": source, "file": "compose.yaml", "default_project": "notes", "origin": origin});
+    format!("{:?}", node.api().deploy(&serde_json::from_value(request).unwrap()).await.unwrap_err())
+}
+
 async fn published(node: &TestNode) -> Vec<u16> {
     node.api().ports().await.unwrap().iter().map(|port| port.listen.at.number.get()).collect()
 }
@@ -38,6 +47,7 @@ fn enter_publishes_only_the_domain_and_binds_other_clients() {
         assert!(first.contains("db:5432, web:8000") && first.contains("MAIL, SECRET_KEY"), "{first}");
         assert_eq!(first.matches("? [").count(), 1, "{first}");
 
+        assert!(refusal_of_old_client(&node).await.contains("it would read compose.override.yaml"));
         let running = node.fakes.containers.running();
         let script = checkout(&node, "DEBUG=1\nMAIL=localhost\n", None).await;
         assert!(script.expect("up", Exit::Ok).await.contains("not your local values of DEBUG, MAIL"));
@@ -124,6 +134,10 @@ fn domain_inherits_the_guards_of_its_service_and_an_open_way_is_named() {
         assert_eq!(protected(), 2);
 
         root.write("compose.yaml", &file.replace("[a.test", "[notes.test, a.test"));
+        let mut terminal = root.clone();
+        terminal.answer = Some("");
+        assert!(terminal.expect("up", Exit::Refused).await.contains("notes.test/admin is protected today"));
+        assert!(refusal_of_old_client(&node).await.contains("remove the protection"));
         root.expect("up", Exit::Ok).await;
         root.write("compose.yaml", &file);
         assert!(root.expect("up", Exit::Ok).await.contains("is open at notes.test"));

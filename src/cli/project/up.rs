@@ -231,7 +231,7 @@ async fn plan(api: &Api, deployment: &Deployment) -> Result<Plan, CliError> {
     api.plan(&deployment.request).await.map_err(|error| deployment.refused(error))
 }
 
-/// Returns the warnings that a deploy changes or shares a secret, or detaches or erases data.
+/// Returns the warnings that a deploy changes or shares a secret, opens a protected route, or detaches or erases data.
 fn risks(plan: Plan) -> Vec<Warning> {
     let mut risks = plan.warnings;
     for service in plan.services {
@@ -242,6 +242,7 @@ fn risks(plan: Plan) -> Vec<Warning> {
             warning.code,
             WarningCode::SecretChanged
                 | WarningCode::SecretShared
+                | WarningCode::ProtectionRemoved
                 | WarningCode::DataDetached
                 | WarningCode::DeletedDataErased
         )

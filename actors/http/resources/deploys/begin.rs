@@ -69,7 +69,8 @@ async fn rollback<B: Backend>(
     grants::apply(&cluster, &caller.grant, &mut target, cluster.is_preview(&name))?;
     cluster.choices(&name).close_ports(&mut target);
     let target = Arc::new(target);
-    let warnings = about_services(mill_views::data_risks::of(&cluster, &target)).collect();
+    let mut warnings = mill_views::exposure::removed_protections(&cluster, &target);
+    warnings.extend(about_services(mill_views::data_risks::of(&cluster, &target)));
     let wanted =
         DeployIntent { preconditions: preconditions.unwrap_or_default(), ..DeployIntent::new(kind, target) };
     Ok(Deploy { warnings, ..begin(&server, caller, wanted).await? })

@@ -8,7 +8,9 @@ use mill_model::choices::DeployChoices;
 use mill_model::compose::{Preview, ProjectOrigin};
 use mill_model::grant::Grant;
 use mill_model::limits::DURATION_MAX;
+use mill_model::route::Route;
 use mill_model::{ProjectName, ProjectSpec, Timestamp};
+use mill_views::exposure::opened_routes;
 
 use crate::backend::Backend;
 use crate::http::caller::Caller;
@@ -59,6 +61,35 @@ pub(super) fn check_preview(
             .hint(format!("choose another name, or delete it first with `mill down -p {project} --purge`")));
     }
     Ok(())
+}
+
+/// Refuses a client before Mill 0.3, which sends no choices, if it would undo what a later one has set up.
+pub(super) fn check_client(
+    cluster: &Cluster,
+    target: &ProjectSpec,
+    request: &DeployRequest,
+) -> Result<(), ApiError> {
+    let Some(origin) =
+        request.origin.as_ref().filter(|origin| cluster.level >= CHOICES && origin.choices.is_none())
+    else {
+        return Ok(());
+    };
+    let choices = cluster.choices(&target.name);
+    let is_inherited = |opened: &&Route| {
+        let mut routes = target.services.iter().flat_map(|service| &service.routes);
+        origin.domains.iter().any(|domain| domain.host == opened.host)
+            && routes.any(|route| route.path == opened.path && route.rules.is_private())
+    };
+    let reason = if choices.skips_override || choices.skips_env_file {
+        "it would read compose.override.yaml and .env, which the first deploy has left out"
+    } else if opened_routes(cluster, target).iter().any(is_inherited) {
+        "it would remove the protection that a domain has from the service's routes"
+    } else {
+        return Ok(());
+    };
+    Err(ApiError::new(Code::Conflict, format!("this client is too old to deploy `{}`", target.name))
+        .because(reason)
+        .hint("install Mill 0.3 or later on this machine"))
 }
 
 /// Returns the choices of a request, or else the recorded ones. `None` for a config file, which is deployed as it is.

@@ -179,6 +179,8 @@ async fn prepare<B: Backend>(
     let cluster = server.cluster();
     add_kept(&mut target, request, &cluster)?;
     routes::check_forward_auth(&cluster, &target)?;
+    origin::check_client(&cluster, &target, request)?;
+    warnings.extend(exposure::removed_protections(&cluster, &target));
     for (name, warnings) in mill_views::data_risks::of(&cluster, &target) {
         notes.entry(name).or_default().extend(warnings);
     }
