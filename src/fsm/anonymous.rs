@@ -12,11 +12,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use mill_model::limits::{NAME_LENGTH_MAX, VOLUMES_MAX};
 use mill_model::names::VolumeName;
-use mill_model::spec::{VolumeKind, VolumeMount};
+use mill_model::spec::{VolumeKind, VolumeMount, VolumeUser};
 use mill_model::{ContainerSpec, NodeId, ProjectName, Timestamp, VolumeId, Workload, WorkloadName};
 
 use crate::volume::Volume;
-use crate::{Alloc, Cluster, DataRefusal, Rejected};
+use crate::{Alloc, Cluster, DataRefusal, Node, Rejected};
 
 /// The use of an anonymous volume.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -75,6 +75,25 @@ impl Cluster {
         let mut slots: Vec<Slot<'a>> = slots.into_values().collect();
         slots.sort_by_key(|slot| Reverse((slot.is_taken(), slot.used_at)));
         slots
+    }
+
+    /// Returns the node that a service's only replica can't leave without losing the files of its anonymous volumes.
+    pub fn anonymous_home(&self, project: &ProjectName, user: &VolumeUser<'_>) -> Option<&Node> {
+        if user.replicas > 1 || !user.container.has_anonymous_volumes() {
+            return None;
+        }
+        let service = Workload { project: project.clone(), name: user.name.clone() };
+        let of_slot = self
+            .slots(&service, user.container)
+            .first()
+            .and_then(|slot| Some(slot.volumes.values().next()?.1.node));
+        // A new volume starts with the files of the present container.
+        let of_layer = || {
+            self.allocs_of(&service)
+                .find(|it| !it.is_task && (it.is_wanted() || it.is_layer_retained))
+                .map(|it| it.node)
+        };
+        self.nodes.get(&of_slot.or_else(of_layer)?)
     }
 
     /// The anonymous volumes of a project, without those that are being deleted.

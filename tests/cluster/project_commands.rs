@@ -7,6 +7,7 @@ use mill_drivers::containers::Script;
 use mill_model::RoleName;
 
 use super::client::{Client, only_node, run_test};
+use super::test_cluster::TestCluster;
 use super::{ms, secs};
 
 const COMPOSE: &str = "x-mill: {environments: {staging: {}}}
@@ -137,5 +138,27 @@ fn viewer_reads_no_value_of_a_variable() {
             assert!(root.expect(line, Exit::Ok).await.contains("tulip"), "{line}");
             assert!(!viewer.expect(line, Exit::Ok).await.contains("tulip"), "{line}");
         }
+    });
+}
+
+#[test]
+fn new_mount_does_not_take_a_service_away_from_its_anonymous_volume() {
+    run_test(async || {
+        let cluster = TestCluster::of(2, 1);
+        cluster.machines.iter().for_each(|machine| machine.fakes.datapath.be_able());
+        let cluster = cluster.form().await;
+        let root = Client::on_node(&cluster.machines[0]);
+        let file = |settings: &str| {
+            format!("services: {{db: {{image: registry.test/db:v1, {settings}}}}}\nvolumes: {{dumps: {{}}}}")
+        };
+        root.write("compose.yaml", &file("volumes: [/data], x-mill: {node: node-1}"));
+        root.expect("deploy", Exit::Ok).await;
+        root.expect("volume create notes/dumps --node node-2", Exit::Ok).await;
+
+        root.write("compose.yaml", &file("volumes: [/data, 'dumps:/dumps']"));
+        assert!(root.expect("deploy --yes", Exit::Refused).await.contains("mill volume move VOLUME node-1"));
+        root.expect("volume move notes/dumps node-1", Exit::Ok).await;
+        root.expect("deploy", Exit::Ok).await;
+        assert_eq!(cluster.machines[0].cluster().volumes.len(), 2);
     });
 }

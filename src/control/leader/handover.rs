@@ -30,6 +30,11 @@ pub(super) fn must_stop_first(cluster: &Cluster, old: &Alloc, next: Version) -> 
     old.version != next && (has_volumes || cluster.inherits_layer(old, next.hash))
 }
 
+/// Returns true if a new anonymous volume of version `next` starts with this replica's files.
+pub(super) fn is_seed(cluster: &Cluster, old: &Alloc, next: Version) -> bool {
+    cluster.inherits_layer(old, next.hash) && !cluster.is_same_container(old, next.hash)
+}
+
 /// Returns true while another service writes to a bind mount that a deploy, or its rollback, passes to this one. Two
 /// services write at once only if one version of the project lets both (docs/reference/guarantees.md P7).
 pub(super) fn waits_for_writer(cluster: &Cluster, wanted: PlacementRequest<'_>) -> bool {
@@ -59,7 +64,7 @@ pub(super) fn pending<'a>(
     wanted: PlacementRequest<'_>,
 ) -> Vec<Handover<'a>> {
     let is_up = |node: NodeId| cluster.nodes.contains_key(&node) && !down.contains(&node);
-    let is_seed = |old: &Alloc| !cluster.is_same_container(old, wanted.version.hash);
+    let is_seed = |old: &Alloc| is_seed(cluster, old, wanted.version);
     let container = wanted.runnable.container();
     let layers = cluster.retained_layers(wanted.workload, wanted.version.hash);
     let is_single = is_single(cluster, wanted);

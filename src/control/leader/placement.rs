@@ -284,6 +284,10 @@ impl<'a> Placer<'a> {
             {
                 return Some(alloc.node);
             }
+            // Its successor copies its files, and so would wait for this node for ever.
+            if handover::is_seed(self.cluster, alloc, wanted.version) && !self.down.contains(&alloc.node) {
+                return None;
+            }
             sites.place(&mut nodes).ok().or_else(|| sites.waits_at(&nodes, alloc.node))
         };
         leaving.iter().map(successor).collect()

@@ -127,7 +127,9 @@ impl<'a> VolumeSites<'a> {
         let replicas = group.iter().flat_map(|user| (0..user.replicas).map(|_| user.container.reservation()));
         let all = replicas.fold(Resources::default(), Resources::plus);
         let others = group.iter().filter(|user| user.name != name).map(|user| {
-            let site = self.later_site(&spec.name, user.container);
+            let site = self
+                .later_site(&spec.name, user.container)
+                .or_else(|| anonymous_site(self.cluster, &spec.name, user));
             (user.name, Request::new(user.container, user.place, site))
         });
         candidates.beside(nodes, &others.collect::<Vec<_>>(), all)
@@ -205,4 +207,21 @@ impl<'a> VolumeSites<'a> {
                 || self.cluster.volumes.get(&id).is_some_and(|it| it.next_node().is_some()),
         })
     }
+}
+
+/// Returns the place for a new shared volume at which one of its users keeps its anonymous volumes.
+fn anonymous_site<'a>(
+    cluster: &'a Cluster,
+    project: &ProjectName,
+    user: &VolumeUser<'a>,
+) -> Option<VolumeSite<'a>> {
+    let home = &cluster.anonymous_home(project, user)?.facts;
+    Some(VolumeSite {
+        volume: &user.container.persistent_volumes().next()?.name,
+        node: home.id,
+        node_name: &home.name,
+        is_removed: false,
+        user: None,
+        is_in_transfer: false,
+    })
 }

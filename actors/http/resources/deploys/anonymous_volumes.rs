@@ -7,7 +7,7 @@ use mill_api::{ApiError, Code};
 use mill_config::ValidConfig;
 use mill_fsm::level::REPLICA_DATA;
 use mill_fsm::{Cluster, Project, service_hash};
-use mill_model::spec::AnonymousVolume;
+use mill_model::spec::{AnonymousVolume, VolumeUser};
 use mill_model::{ContainerSpec, ProjectSpec, WorkloadName};
 
 use super::image_settings::{settings, unchanged};
@@ -81,6 +81,41 @@ pub(super) async fn check_unsaved_data<B: Backend>(
                 .because("that data is in the container's writable layer, and in no volume yet")
                 .hint("deploy once without the new mount, which copies the data into a volume; or turn `keep-image-volumes` off to discard it"));
         }
+    }
+    Ok(())
+}
+
+/// Refuses a new mount that would take a service away from its anonymous volumes. It would start with empty ones.
+pub(super) fn check_nodes(cluster: &Cluster, target: &ProjectSpec) -> Result<(), ApiError> {
+    let project = &target.name;
+    let earlier = cluster.storage_of(project).users;
+    let has_new_mount = |user: &VolumeUser<'_>| {
+        let old =
+            || earlier.service(user.name).into_iter().flat_map(|old| old.container.persistent_volumes());
+        user.container.persistent_volumes().any(|new| old().all(|old| old.name != new.name))
+    };
+
+    for group in target.volume_groups().iter().filter(|group| group.iter().any(has_new_mount)) {
+        let mut homes =
+            group.iter().filter_map(|user| Some((user.name, &cluster.anonymous_home(project, user)?.facts)));
+        let Some((service, home)) = homes.next() else { continue };
+        let mut named = group.iter().flat_map(|user| cluster.volumes_of(project, user.container));
+        let reason = if let Some((id, volume)) = named.find(|(_, it)| !it.is_deleted && it.node != home.id) {
+            format!("it must run beside the volume {id}, which is on {}", volume.node_name)
+        } else if let Some((other, node)) = homes.find(|(_, node)| node.id != home.id) {
+            format!("it shares a volume with `{other}`, whose data is on {}", node.name)
+        } else {
+            continue;
+        };
+        return Err(ApiError::new(
+            Code::Conflict,
+            format!("`{service}` would lose its anonymous volumes on {}", home.name),
+        )
+        .because(reason)
+        .hint(format!(
+            "first run `mill volume move VOLUME {}`, or remove the service and delete those volumes; `mill volume list` shows them",
+            home.name
+        )));
     }
     Ok(())
 }

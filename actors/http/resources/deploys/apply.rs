@@ -16,7 +16,7 @@ use mill_views::deploys as views;
 use mill_views::plan::Notes;
 
 use super::sent_secrets::NewSecrets;
-use super::{clean_task, origin, preview_hosts, privileges};
+use super::{anonymous_volumes, clean_task, origin, preview_hosts, privileges};
 use crate::backend::Backend;
 use crate::http::caller::Caller;
 use crate::http::lookup;
@@ -75,6 +75,7 @@ impl DeployIntent {
             .map_err(|changed| rejected_write(&changed))?;
         privileges::check(cluster, &caller.role, target)?;
         clean_task::check(cluster, self)?;
+        anonymous_volumes::check_nodes(cluster, target)?;
         preview_hosts::check(cluster, caller, target, self.origin.as_ref())?;
         routes::check(cluster, caller, target, server.backend.seal())?;
         let mut scope = cluster.projects_in_scope(&caller.role);

@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 
 use mill_fsm::Alloc;
 use mill_model::ServiceSpec;
-use mill_model::spec::{AnonymousVolume, MountAccess, NodeMount, UpdateOrder};
+use mill_model::spec::{AnonymousVolume, MountAccess, NodeMount, Place, UpdateOrder, VolumeKind};
 
-use super::volumes::three_nodes;
+use super::volumes::{mounting, three_nodes};
 use super::*;
 
 fn with_layer(image: &str, replicas: u32) -> ServiceSpec {
@@ -157,4 +157,28 @@ fn bind_mount_has_one_writer_when_it_passes_to_another_service() {
         }
         assert_eq!(world.healthy(last).len(), 1, "{last}");
     }
+}
+
+#[test]
+fn new_shared_volume_goes_to_the_anonymous_volumes_of_its_later_user() {
+    let mut world = three_nodes();
+    deploy(&mut world, with_volume("v1", 1));
+    let before = volumes(&world);
+    let mut agent = mounting("agent", &["dumps"], true);
+    agent.container.volumes[0].kind = VolumeKind::Persistent { size: Some(Bytes(1 << 30)) };
+    let mut db = with_volume("v1", 1);
+    db.container.volumes.clone_from(&agent.container.volumes);
+    db.depends_on = vec![agent.name.clone()];
+    world.begin(&project("shop", vec![agent, db], vec![]), DeployKind::Deploy);
+    world.settle("shop/db");
+    assert_eq!(volumes(&world), before);
+    assert_eq!(world.spread("shop/agent"), world.spread("shop/db"));
+}
+
+#[test]
+fn replica_keeps_running_if_the_successor_that_needs_its_files_may_not_use_its_node() {
+    let mut world = three_nodes();
+    let on = |node: &str| vec![Place::Node { name: node.parse().unwrap() }];
+    deploy(&mut world, ServiceSpec { place: on("node-1"), ..with_layer("v1", 1) });
+    assert_eq!(deploy(&mut world, ServiceSpec { place: on("node-2"), ..with_volume("v2", 1) }), 1);
 }
