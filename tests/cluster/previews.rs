@@ -94,6 +94,22 @@ fn budget_holds_for_concurrent_deploys_and_tasks() {
 }
 
 #[test]
+fn task_before_the_first_deploy_belongs_to_the_preview() {
+    run_test(async || {
+        let node = only_node().await;
+        let ci = Client::remote(&node, &pattern_token()).await;
+        ci.write("compose.yaml", &compose("mem_reservation: 4g"));
+        ci.expect("--env pr-1 --like staging compose run --detach web", Exit::Ok).await;
+
+        let root = Client::on_node(&node);
+        root.write("compose.yaml", &compose("mem_reservation: 1g"));
+        root.expect("up", Exit::Ok).await;
+        let deployed = ci.expect(&format!("{PREVIEW} --expires 1h"), Exit::Ok).await;
+        assert!(!deployed.contains("existed before the preview"), "{deployed}");
+    });
+}
+
+#[test]
 fn token_uses_only_nodes_with_its_labels() {
     run_test(async || {
         let node = only_node().await;
@@ -116,6 +132,7 @@ fn preview_takes_no_host_of_production_with_any_token() {
         refuses_hosts(&ci).await;
         refuses(&ci, "up -p notes-pr-2 --domain www.notes.test", "may not add the host").await;
         refuses_hosts(&root).await;
+        refuses(&root, "up --env www --like staging --domain www.notes.test", "its own proxy").await;
     });
 }
 

@@ -41,7 +41,11 @@ pub(super) fn check(
             other.reserved_hosts.contains(host)
                 || other.preview.is_none() && other.domains.iter().any(|it| it.host == *host)
         });
-        let is_own = caller.grant.names_host(host) || names.iter().any(|name| has_name(host, name));
+        // A branch may be called `api`, like a host of production.
+        let is_distinct =
+            |name: &str| name.contains(|c: char| !c.is_ascii_alphabetic()) || is_below_staging(cluster, host);
+        let is_own = caller.grant.names_host(host)
+            || names.iter().any(|name| has_name(host, name) && is_distinct(name));
 
         let reason = if host == ANY_HOST || others.iter().any(|(_, spec)| has_route(spec, host)) {
             "it belongs to projects that aren't previews"
@@ -93,6 +97,14 @@ fn own_names<'a>(
 /// Looks for whole words in front of the registered domain.
 fn has_name(host: &str, name: &str) -> bool {
     host.rsplit('.').skip(2).any(|label| format!("-{label}-").contains(&format!("-{name}-")))
+}
+
+fn is_below_staging(cluster: &Cluster, host: &str) -> bool {
+    let environments =
+        cluster.origins.values().filter(|origin| origin.application.is_some() && origin.preview.is_none());
+    environments
+        .flat_map(|origin| &origin.domains)
+        .any(|domain| host.split_once('.').is_some_and(|(_, parent)| parent == domain.host))
 }
 
 fn has_route(service: &ServiceSpec, host: &str) -> bool {

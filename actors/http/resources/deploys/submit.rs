@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use mill_api::deploys::{self, Deploy, DeployRequest};
+use mill_api::deploys::{self, Deploy, DeployRequest, Preconditions};
 use mill_api::names::closest;
 use mill_api::plan::{self, Plan, Warning, WarningCode};
 use mill_api::{ApiError, Code};
@@ -11,7 +11,7 @@ use mill_config::{ClusterFacts, Diagnostics, HostOwner, Source, ValidConfig, par
 use mill_drivers::seal::Seal;
 use mill_fsm::{Cluster, DeployKind, level};
 use mill_model::limits::{DURATION_MAX, PATH_BYTES_MAX};
-use mill_model::{ProjectSpec, Role, Workload, WorkloadName};
+use mill_model::{ProjectName, ProjectSpec, Role, Workload, WorkloadName};
 use mill_secrets::SecretIndex;
 use mill_views::exposure;
 use mill_views::plan::Notes;
@@ -90,9 +90,38 @@ pub(in crate::http) async fn prepare_run<B: Backend>(
 ) -> Result<(ProjectSpec, Vec<Warning>), ApiError> {
     let PreparedDeploy { mut target, secrets, .. } = prepare(server, caller, request, Purpose::Run).await?;
     privileges::check(&server.cluster(), &caller.role, &target)?;
+    Box::pin(create_preview(server, caller, request, &target.name)).await?;
     let warnings = secrets.warnings().collect();
     secrets.store(server, caller, &mut target, &BTreeSet::new()).await?;
     Ok((target, warnings))
+}
+
+/// Creates a preview without services, if a task comes before its first deploy. The task then yields, and its volumes expire.
+async fn create_preview<B: Backend>(
+    server: &Server<B>,
+    caller: &Caller,
+    request: &DeployRequest,
+    project: &ProjectName,
+) -> Result<(), ApiError> {
+    let cluster = server.cluster();
+    let is_new = !cluster.origins.contains_key(project)
+        && cluster.deploys.values().all(|deploy| deploy.project != *project);
+    let empty = ProjectSpec { name: project.clone(), services: vec![], tasks: vec![] };
+    let origin = origin::of(server, &caller.grant, &empty, request).filter(|origin| origin.preview.is_some());
+    if !is_new || origin.is_none() || cluster.level < level::PREVIEW_PRIORITY {
+        return Ok(());
+    }
+
+    let wanted = DeployIntent {
+        origin,
+        preconditions: Preconditions { revision: Some(cluster.revision(project)), keeps_data: false },
+        ..DeployIntent::new(DeployKind::Deploy, Arc::new(empty))
+    };
+    match begin(server, caller.for_part("/preview"), wanted).await {
+        // Another client was faster.
+        Err(_) if server.cluster().is_preview(project) => Ok(()),
+        begun => begun.map(drop),
+    }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
