@@ -42,9 +42,13 @@ fn paths(machine: &mut Machine) -> Result<(), Failed> {
     // The state that a node receives when it joins is larger than a packet.
     hosts.all.iter().try_for_each(|host| host.knows(3))?;
     until("large packets fit the narrow path", SETTLES_WITHIN, || {
-        let mesh = first.mill.json(&["mesh"])?;
-        let fits = |peer: &Value| peer.is("/node", "node-3") == peer.pointer("/mtu").is_some();
-        Ok(PollResult::at(mesh.list("/peers")?.iter().all(fits), mesh))
+        // With `br_netfilter`, the bridge fragments the packets to host 3. Only those from it are always dropped.
+        let narrow = third.mill.json(&["mesh"])?;
+        let wide = first.mill.json(&["mesh"])?;
+        let is_limited = |peer: &Value| peer.pointer("/mtu").is_some();
+        let fits = narrow.list("/peers")?.iter().filter(|peer| is_limited(peer)).count() == 2
+            && wide.list("/peers")?.iter().any(|peer| peer.is("/node", "node-2") && !is_limited(peer));
+        Ok(PollResult::at(fits, (narrow, wide)))
     })?;
     large_transfers_pass(&hosts)?;
 
