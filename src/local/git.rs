@@ -19,9 +19,9 @@ const DEADLINE: Duration = Duration::from_secs(5);
 pub enum Ancestry {
     /// The checkout is that commit, or builds on it.
     Contains,
-    /// That commit builds on the checkout.
+    /// The other commit builds on the checkout.
     Older,
-    /// That commit is on another branch, or wasn't fetched.
+    /// The other commit is on another branch, or wasn't fetched.
     Lacks,
 }
 

@@ -39,7 +39,7 @@ impl InitialData {
             ))?;
             return Ok(Self::default());
         }
-        // It refuses a caller who may not see the source, for whom the list would just be empty.
+        // This request fails for a token without access to the source. The list of backups would just be empty.
         api.project_state(source).await?;
 
         let mounts = spec.containers().flat_map(|container| container.persistent_volumes());

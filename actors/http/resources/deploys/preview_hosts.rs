@@ -1,4 +1,4 @@
-//! Keeps previews from taking the hosts of other projects, whoever deploys them.
+//! Keeps previews from taking the hosts of other projects, with any token.
 //!
 //! # Why
 //! Mill doesn't know which hosts a project serves behind a wildcard, `route "*"` or its own proxy on ports 80 and 443. There a
