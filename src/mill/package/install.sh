@@ -76,6 +76,20 @@ install_client() {
     case :$PATH: in *:"$directory":*) ;; *) echo "add $directory to your PATH" ;; esac
 }
 
+# Runs apt-get, and repeats it while another program has one of its locks, as cloud-init does on a new machine.
+# DPkg::Lock::Timeout covers only dpkg's lock, not those of the package lists and the downloads.
+patient_apt() {
+    for _ in $(seq 120); do
+        code=0
+        LC_ALL=C apt-get "$@" </dev/null 2>"$work/errors" || code=$?
+        grep -q '^E: Could not get lock' "$work/errors" || break
+        echo "waiting for another package manager"
+        sleep 5
+    done
+    cat "$work/errors" >&2
+    return "$code"
+}
+
 install_node() {
     case $name in *-linux-*) ;; *) fail "a node needs Linux" "leave out --node to install only the command" ;; esac
     [ "$(id -u)" = 0 ] || fail "only root can install the package" "run this with sudo"
@@ -84,12 +98,14 @@ install_node() {
         # apt reads the file as a user of its own.
         chmod 755 "$work"
         # A new machine has no package lists. If one source fails, the others may have the dependencies.
-        apt-get update -q </dev/null || true
-        DEBIAN_FRONTEND=noninteractive apt-get install -y -q -o DPkg::Lock::Timeout=300 \
-            -o Dpkg::Options::=--force-confold "$work/$name.deb" </dev/null
+        patient_apt update -q || true
+        export DEBIAN_FRONTEND=noninteractive
+        # The package only recommends nftables, and many server images leave out recommended packages.
+        has nft || set -- nftables
+        patient_apt install -y -q -o Dpkg::Options::=--force-confold "$work/$name.deb" "$@"
     elif has dnf; then
         download "$name.rpm"
-        dnf install -y "$work/$name.rpm" </dev/null
+        dnf install -y "$work/$name.rpm" nftables </dev/null
     else
         fail "neither apt-get nor dnf is installed" "leave out --node, and run \`mill daemon\` from your init system"
     fi

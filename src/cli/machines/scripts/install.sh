@@ -26,18 +26,32 @@ install_deb() {
     # This finishes an installation that a reboot has cut short. It fails while another one runs, for which apt waits.
     dpkg --configure --pending --force-confold || true
     # A new machine has no package lists. If one source fails, the others may have the dependencies.
-    apt-get update -q || true
-    apt_install
+    patient_apt update -q || true
+    # The package only recommends nftables, and many server images leave out recommended packages.
+    if command -v nft >/dev/null; then apt_install; else apt_install nftables; fi
+}
+
+# Runs apt-get, and repeats it while another program has one of its locks, as cloud-init does on a new machine.
+# DPkg::Lock::Timeout covers only dpkg's lock, not those of the package lists and the downloads.
+patient_apt() {
+    for _ in $(seq 120); do
+        code=0
+        LC_ALL=C apt-get "$@" </dev/null 2>"$work/errors" || code=$?
+        grep -q '^E: Could not get lock' "$work/errors" || break
+        sleep 5
+    done
+    cat "$work/errors" >&2
+    return "$code"
 }
 
 apt_install() {
-    apt-get install -y -q --reinstall --no-remove -o DPkg::Lock::Timeout=300 -o Dpkg::Options::=--force-confold "$package"
+    patient_apt install -y -q --reinstall --no-remove -o Dpkg::Options::=--force-confold "$package" "$@"
 }
 
 install_rpm() {
     [ "$(rpm --query --package --queryformat '%{NAME}' "$package")" = mill ] || fail "the file isn't Mill's package"
     if ! rpm --quiet --query mill; then
-        dnf install -y "$package"
+        dnf install -y "$package" nftables
     elif rpm --verify --package --nodeps --noconfig --nomtime "$package"; then
         echo unchanged >"$work/result"
     else
