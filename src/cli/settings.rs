@@ -27,6 +27,7 @@ pub(crate) struct SettingsArgs {
 
 const PLACEMENT: &str = "placement";
 const REBALANCE: &str = "rebalance";
+const CONTAINER_IPV6: &str = "container-ipv6";
 const CONTAINER_NETWORK: &str = "container-network";
 const ISOLATE: &str = "isolate";
 const LOG_RETENTION: &str = "log-retention";
@@ -47,7 +48,13 @@ fn parse(text: &str) -> Result<SettingsChange, String> {
         (REBALANCE, "off" | "false" | "no") => Ok(SettingsChange { rebalance: Some(false), ..change }),
         (ISOLATE, "on" | "true" | "yes") => Ok(SettingsChange { isolate: Some(true), ..change }),
         (ISOLATE, "off" | "false" | "no") => Ok(SettingsChange { isolate: Some(false), ..change }),
-        (REBALANCE | ISOLATE, _) => wrong("on or off"),
+        (CONTAINER_IPV6, "on" | "true" | "yes") => {
+            Ok(SettingsChange { container_ipv6: Some(true), ..change })
+        }
+        (CONTAINER_IPV6, "off" | "false" | "no") => {
+            Ok(SettingsChange { container_ipv6: Some(false), ..change })
+        }
+        (REBALANCE | ISOLATE | CONTAINER_IPV6, _) => wrong("on or off"),
         (NODE_TIMEOUT, value) => {
             Ok(SettingsChange { node_timeout_seconds: Some(timeout_seconds(value)?), ..change })
         }
@@ -72,7 +79,7 @@ fn parse(text: &str) -> Result<SettingsChange, String> {
         (TRUSTED_PROXIES, list) => Ok(SettingsChange { trusted_proxies: Some(networks(list)?), ..change }),
         _ => Err(format!(
             "there is no setting `{name}`: the settings are {PLACEMENT}, {REBALANCE}, {ISOLATE}, {NODE_TIMEOUT}, {TRUSTED_PROXIES}, \
-             {LOG_RETENTION}, {LOG_SIZE} and {CONTAINER_NETWORK}"
+             {LOG_RETENTION}, {LOG_SIZE}, {CONTAINER_IPV6} and {CONTAINER_NETWORK}"
         )),
     }
 }
@@ -117,6 +124,7 @@ pub(crate) async fn run(ui: &mut Ui<'_>, api: &Api, args: &SettingsArgs) -> Resu
         container_network: next.container_network.or(all.container_network),
         log_retention_seconds: next.log_retention_seconds.or(all.log_retention_seconds),
         log_bytes: next.log_bytes.or(all.log_bytes),
+        container_ipv6: next.container_ipv6.or(all.container_ipv6),
     };
     let settings = match args.changes.is_empty() {
         true => api.settings().await?,
@@ -165,6 +173,12 @@ fn table(settings: &ClusterSettings, terminal: &Terminal) -> String {
         .cell(LOG_SIZE)
         .cell(settings.log_bytes.to_string())
         .cell("a node keeps this much of each service's logs");
+    let (ipv6, meaning) = if settings.container_ipv6 {
+        ("on", "containers in private mode connect out over IPv6 if their node can")
+    } else {
+        ("off", "containers in private mode have only IPv4")
+    };
+    table.row().cell(CONTAINER_IPV6).cell(ipv6).cell(meaning);
     if let Some(range) = settings.container_network {
         table
             .row()
@@ -192,6 +206,7 @@ mod tests {
             node_timeout_seconds: 90,
             log_retention_seconds: 14 * 86_400,
             log_bytes: mill_model::Bytes(1 << 30),
+            container_ipv6: false,
             container_network: "172.16.0.0/16".parse().ok(),
         };
         let shown = table(&settings, &fixtures::terminal());

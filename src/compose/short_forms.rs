@@ -77,6 +77,11 @@ pub(crate) fn volume(node: &Node) -> Result<Vec<Node>, &'static str> {
     if has("nocopy") {
         long.insert("volume", node.with_fields(&[("nocopy", "true")]));
     }
+    let is_propagation =
+        |option: &&str| matches!(option.trim_start_matches('r'), "private" | "slave" | "shared");
+    if let Some(propagation) = options.split(',').rfind(is_propagation) {
+        long.insert("bind", node.with_fields(&[("propagation", propagation)]));
+    }
     Ok(vec![long])
 }
 

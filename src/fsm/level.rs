@@ -55,7 +55,8 @@ use crate::{DataCommand, NewDeploy};
 ///     The paths that projects have written.
 /// 24. Containers of previews. Grants of tokens. Choices in origins. Routes with `forward-auth`. DNS providers. Volumes that wait
 ///     for a task.
-pub const LEVEL: u32 = 24;
+/// 25. AppArmor profiles, log sizes, MTUs and mount propagation of containers. IPv6 in private mode.
+pub const LEVEL: u32 = 25;
 
 /// The first at which a node may say what it is known by in the mesh.
 pub const MESH_KEYS: u32 = 4;
@@ -253,6 +254,12 @@ pub const DNS_PROVIDERS: u32 = 24;
 /// The first level at which a volume can wait for a task that cleans its data.
 const CLEAN_TASKS: u32 = 24;
 
+/// The first level at which a container can have an AppArmor profile, a log size, an MTU and mounts that propagate.
+pub const HOST_OPTIONS: u32 = 25;
+
+/// The first level at which containers in private mode can have IPv6.
+pub const CONTAINER_IPV6: u32 = 25;
+
 /// Levels before this one have no cluster any more: what they know isn't told apart from it.
 const OLDEST: u32 = 2;
 
@@ -414,6 +421,7 @@ fn settings_level(change: &SettingsChange) -> u32 {
     highest([
         (LOG_RETENTION, change.log_retention_seconds.is_some() || change.log_bytes.is_some()),
         (CONTAINER_NETWORK, change.container_network.is_some()),
+        (CONTAINER_IPV6, change.container_ipv6.is_some()),
         (NODE_TIMEOUT, change.node_timeout_seconds.is_some()),
         (ACCESS_RULES, change.isolate.is_some()),
         (PROXIES, change.trusted_proxies.is_some()),

@@ -108,6 +108,9 @@ pub struct DeployedProject {
     /// True while the cluster has nodes of a version without `update monitor`. Those don't send this field.
     #[serde(default = "always")]
     pub lacks_update_monitor: bool,
+    /// True while the cluster has nodes of a version without `apparmor`, `log-size`, `mtu` and `propagation`. Those don't send this field.
+    #[serde(default = "always")]
+    pub lacks_host_options: bool,
     /// Its services and tasks that have the strict lifecycle, also after it was undeployed.
     #[serde(default)]
     pub strict: BTreeSet<WorkloadName>,

@@ -54,6 +54,9 @@ pub struct ClusterSettings {
     /// Bytes of logs that each node keeps of each service.
     #[serde(default = "default_log_bytes")]
     pub log_bytes: Bytes,
+    /// True if containers in private mode connect out over IPv6 where their node can. An upgrade leaves it off.
+    #[serde(default)]
+    pub container_ipv6: bool,
 }
 
 impl Default for ClusterSettings {
@@ -67,6 +70,7 @@ impl Default for ClusterSettings {
             container_network: None,
             log_retention_seconds: default_log_retention(),
             log_bytes: default_log_bytes(),
+            container_ipv6: false,
         }
     }
 }
@@ -84,6 +88,7 @@ impl ClusterSettings {
             container_network: change.container_network.or(self.container_network),
             log_retention_seconds: change.log_retention_seconds.unwrap_or(self.log_retention_seconds),
             log_bytes: change.log_bytes.unwrap_or(self.log_bytes),
+            container_ipv6: change.container_ipv6.unwrap_or(self.container_ipv6),
         }
     }
 }
@@ -126,4 +131,7 @@ pub struct SettingsChange {
     /// From 1 MiB to 64 GiB.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub log_bytes: Option<Bytes>,
+    /// It applies to each container at its next start.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub container_ipv6: Option<bool>,
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use mill_fsm::Cluster;
-use mill_fsm::level::{CHOICES, CONTAINER_NETWORK, MONITORED_UPDATES, PROJECT_CHANGES};
+use mill_fsm::level::{CHOICES, CONTAINER_NETWORK, HOST_OPTIONS, MONITORED_UPDATES, PROJECT_CHANGES};
 use mill_model::compose::{DeployedProject, DeployedService};
 use mill_model::spec::NodeMount;
 use mill_model::template::Part;
@@ -76,6 +76,7 @@ pub fn of(cluster: &Cluster, project: &ProjectName, here: &NodeName) -> Deployed
         revision: (cluster.level >= PROJECT_CHANGES).then(|| cluster.revision(project)),
         lacks_update_monitor: cluster.level < MONITORED_UPDATES,
         lacks_private_mode: cluster.level < CONTAINER_NETWORK,
+        lacks_host_options: cluster.level < HOST_OPTIONS,
     };
     free_unused_name(cluster, project, &mut state);
     state

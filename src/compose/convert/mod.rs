@@ -8,6 +8,7 @@ mod environments;
 mod extension;
 mod health;
 mod hooks;
+mod host_options;
 mod lifecycle;
 mod local_data;
 mod mounts;

@@ -30,7 +30,19 @@ pub(super) struct Mount<'a> {
     pub(super) origin: Span,
 }
 
-impl Mount<'_> {
+impl<'a> Mount<'a> {
+    fn of(node: &'a Node, is_read_only: bool) -> Self {
+        Self {
+            source: node.text_at("source"),
+            target: node.text_at("target"),
+            is_read_only: is_read_only || node.is_set("read_only"),
+            must_exist: node.text_at("bind.create_host_path") == "false",
+            is_left_empty: node.is_set("volume.nocopy"),
+            subpath: node.text_at("volume.subpath"),
+            origin: node.span,
+        }
+    }
+
     fn quoted_subpath(self) -> Option<String> {
         (!matches!(self.subpath, "" | ".")).then(|| text(self.subpath))
     }
@@ -63,16 +75,8 @@ impl<'a> Converter<'a> {
         let mut targets = BTreeSet::new();
         all.retain(|(node, _)| targets.insert(Path::new(node.text_at("target"))));
         for (node, is_read_only) in all {
-            let (source, target) = (node.text_at("source"), node.text_at("target"));
-            let mount = Mount {
-                source,
-                target,
-                is_read_only: is_read_only || node.is_set("read_only"),
-                must_exist: node.text_at("bind.create_host_path") == "false",
-                is_left_empty: node.is_set("volume.nocopy"),
-                subpath: node.text_at("volume.subpath"),
-                origin: node.span,
-            };
+            let mount = Mount::of(node, is_read_only);
+            let Mount { source, target, .. } = mount;
             self.check_declared_kind(node);
             let is_covered = Path::new(target).ancestors().skip(1).any(|above| targets.contains(above));
             let line = match node.get("type").map_or("volume", Node::text) {
@@ -93,6 +97,7 @@ impl<'a> Converter<'a> {
                 }
             };
             let line = line.map(|line| self.name_directory(workload, node, line));
+            let line = line.map(|line| self.with_propagation(line, node));
             let kind = match line.as_ref().map(|line| line.name.as_str()) {
                 Some("file") => Some(MountKind::Content),
                 Some("mount") => Some(MountKind::Host),

@@ -193,6 +193,7 @@ impl Converter<'_> {
             .lines
             .extend(filled("hostname").map(|node| Line::new("hostname", node.span).text(node.text())));
         self.security(workload);
+        self.host_options(workload);
         self.settings(workload);
     }
 
@@ -201,7 +202,7 @@ impl Converter<'_> {
         for option in workload.service.items("security_opt") {
             match option.text().split_once([':', '=']).unwrap_or((option.text(), "true")) {
                 ("no-new-privileges", value) => may_gain = value == "false",
-                ("label", _) | ("apparmor", "unconfined") => {}
+                ("label" | "apparmor", _) => {}
                 (name, _) => {
                     let problem =
                         differs(option.span, format!("{} in `security_opt` has no effect", quote(name)));

@@ -52,9 +52,10 @@ pub(crate) const KEYS: &[Key] = keys! {
         "external" Any, Private("The network needn't exist. `PROJECT_NAME` is another project's network.");
         "name" Text, Honoured("In private mode, projects that use the same name share the network.");
         "ipam" Any, Ignored;
-        "driver_opts labels" Pairs, Ignored;
+        "driver_opts" Pairs, Honoured("Only `com.docker.network.driver.mtu`.");
+        "labels" Pairs, Ignored;
         "attachable enable_ipv4" Flag, Ignored;
-        "enable_ipv6" Flag, Warning("networks have only IPv4", "published ports accept IPv6 clients anyway; `x-mill: {network: mapped}` gives a service its node's IPv6");
+        "enable_ipv6" Flag, Warning("containers reach each other only over IPv4", "published ports accept IPv6 clients anyway, and `container-ipv6` in `mill settings` lets containers connect out");
     }
     "volumes" {
         "name" Text, Honoured("Identifies the volume within its project, so the key can be renamed.");
@@ -118,7 +119,7 @@ pub(crate) const KEYS: &[Key] = keys! {
         "sysctls" Pairs, Honoured("In mapped mode, `net.…` parameters aren't set and cause a warning.");
         "cap_add cap_drop" Texts, Honoured("An admin must deploy added capabilities first. In mapped mode, NET_RAW isn't a default, and NET_ADMIN acts on the node's network.");
         "privileged" Flag, Honoured("An admin must deploy it first.");
-        "security_opt" Texts, Honoured("Only `no-new-privileges`. SELinux labels and AppArmor profiles aren't applied, and `seccomp` causes a warning.");
+        "security_opt" Texts, Honoured("Only `no-new-privileges` and `apparmor`. SELinux labels aren't applied, and `seccomp` causes a warning.");
         "devices" Maps(Form(device)), Honoured("Either a device at the same path with all permissions, or a CDI kind. An admin must deploy devices first.");
         "gpus" Maps(Form(gpus)), Honoured("NVIDIA GPUs through CDI, for the service's exclusive use. `all` means one GPU.");
         "platform" Text, Honoured("Each node pulls the image for its own CPU architecture. Operating systems other than Linux are errors.");
@@ -220,7 +221,8 @@ pub(crate) const KEYS: &[Key] = keys! {
     }
     "services.volumes.bind" {
         "create_host_path" Flag, Honoured("With `false`, a missing source is an error.");
-        "propagation selinux recursive" Any, Ignored;
+        "propagation" Text, Honoured("Always recursive. `shared` acts as `slave` unless the container has SYS_ADMIN.");
+        "selinux recursive" Any, Ignored;
     }
     "services.volumes.volume" {
         "subpath" Text, Honoured("A missing directory is created. The path can't contain symbolic links.");
@@ -250,7 +252,7 @@ pub(crate) const KEYS: &[Key] = keys! {
     }
     "services.logging" {
         "driver" Text, Warning("container logs are stored on the node", "read them with `mill logs`"), unless ["json-file", "local", "journald", "none"];
-        "options" Pairs, Ignored;
+        "options" Pairs, Honoured("Only `max-size` and `max-file`.");
     }
     "services.deploy" {
         "mode" Choice(&["replicated", "global", "replicated-job", "global-job"]), Honoured("A job runs once. `global-job` is an error.");

@@ -86,3 +86,27 @@ fn service_name_with_a_dot_resolves() {
     assert!(conversion.source.contains(r#"join "default" alias="log.index""#), "{}", conversion.source);
     assert_eq!(conversion.findings().diagnostics.list, []);
 }
+
+#[test]
+fn host_options_are_converted_once_all_nodes_know_them() {
+    const SERVICES: &str = "services:
+  web:
+    image: a
+    security_opt: ['apparmor=own']
+    logging: {options: {max-size: 10m, max-file: 3}}
+    volumes: ['/mnt:/m:ro,rslave']
+  quiet: {image: a, logging: {driver: none}}
+networks: {default: {driver_opts: {com.docker.network.driver.mtu: 1300}}}";
+    for is_old in [false, true] {
+        let source = Project::new(SERVICES).deployed(&json!({"lacks_host_options": is_old})).config().source;
+        for line in [
+            r#"apparmor "own""#,
+            r#"log-size "30M""#,
+            r#"log-size "none""#,
+            r#"propagation="rslave""#,
+            "mtu 1300",
+        ] {
+            assert_eq!(source.contains(line), !is_old, "{line} in {source}");
+        }
+    }
+}

@@ -11,7 +11,7 @@ use crate::raw_diagnostic::{DiagnosticSink, RawDiagnostic, quote};
 /// Items of one network setting. They are part of each node's tables.
 const ITEMS_MAX: usize = 64;
 
-const NEED_PRIVATE_MODE: [&str; 5] = ["join", "dns-round-robin", "dns", "dns-search", "dns-options"];
+const NEED_PRIVATE_MODE: [&str; 6] = ["join", "mtu", "dns-round-robin", "dns", "dns-search", "dns-options"];
 
 pub(super) fn check(workload: &Workload, out: &mut DiagnosticSink) {
     let container = &workload.container;

@@ -135,6 +135,11 @@ pub(crate) const OPTIONS: &[OptionRow] = &[
         value: |options| Value::Texts(options.network.dns_options.clone()),
     },
     OptionRow {
+        field: field("mtu", COUNT, "Upper limit for the MTU of the container's interface. Needs private mode.", "mtu 1300").default("the node's, at most 1420"),
+        read: |reader, options| options.network.mtu = reader.spanned(network::mtu),
+        value: |options| Value::Lines(options.network.mtu.iter().map(u32::to_string).collect()),
+    },
+    OptionRow {
         field: field("hostname", "a host name", "Host name inside the container. In private mode, the members of its networks can resolve it; otherwise use `alias`.", "hostname \"rabbit\"")
             .default("the service name with a persistent volume, otherwise the alloc ID"),
         read: |reader, options| options.hostname = reader.one(|field, out| settings::host_name(&values::text(field, out)?, out)),
@@ -226,6 +231,16 @@ pub(crate) const OPTIONS: &[OptionRow] = &[
         field: field("privileged", FLAG, "Grant all capabilities and all devices of the node, and disable the seccomp filter. An admin must deploy it first.", "privileged #true").default("`#false`"),
         read: |reader, options| options.privileged = reader.flag() == Some(true),
         value: |options| Value::Flag(options.privileged),
+    },
+    OptionRow {
+        field: field("apparmor", "a profile name", "AppArmor profile, which must be loaded on the node, or `unconfined`. It has no effect on a node without AppArmor.", "apparmor \"unconfined\"").default("`mill-default`"),
+        read: |reader, options| options.apparmor = reader.one(|field, out| Ok(values::text(field, out)?.value)),
+        value: |options| Value::Text(options.apparmor.clone()),
+    },
+    OptionRow {
+        field: field("log-size", "a size, or `none`", "Size of a replica's log, for each of stdout and stderr. `none` discards a service's output.", "log-size \"30M\"").default("the cluster's `log-size`, which is also the maximum"),
+        read: |reader, options| options.log_size = reader.one(settings::log_size),
+        value: |options| Value::Text(options.log_size.map(|size| if size.0 == 0 { "none".to_owned() } else { size.to_string() })),
     },
     OptionRow {
         field: field("host-pid", FLAG, "Use the node's PID namespace. The container can then see and signal the node's processes. An admin must deploy it first.", "host-pid #true").default("`#false`"),

@@ -1,13 +1,13 @@
 //! Reads and prints `mount`.
 
-use mill_model::spec::NodeMount;
+use mill_model::spec::{NodeMount, Propagation};
 
 use super::Item;
 use crate::code::Code;
 use crate::draft::Directory;
 use crate::print::text as quoted;
 use crate::raw_diagnostic::{DiagnosticSink, ErrorGuaranteed, RawDiagnostic};
-use crate::read::{Field, Fields, backup, values};
+use crate::read::{Field, Fields, backup, choice, values};
 use crate::reference::{self, FLAG, field};
 use crate::value::{name, path};
 
@@ -17,6 +17,7 @@ pub(super) const FIELDS: &[reference::Field] = &[
     field("read-only", FLAG, "Mount the path read-only.", "read-only=#true").default("`#false`"),
     field("volume", "a name", "Back up and restore this writable directory as a volume with this name. Mill never moves or deletes its files. Changing the name restarts nothing.", "volume=\"uploads\"")
         .default("none: the directory isn't backed up"),
+    field("propagation", "`rprivate`, `rslave` or `rshared`", "With `rslave`, the container sees file systems that the node mounts below the path later. With `rshared`, the node also sees those of a container with SYS_ADMIN.", "propagation=\"rslave\"").default("`rprivate`"),
     reference::VOLUME_BACKUP,
 ];
 
@@ -36,7 +37,10 @@ pub(super) fn read(
     let mount = NodeMount::new(source.value, &target.value, read_only);
     let directory = read_directory(&inner, &mount, out)?;
     let volume = directory.as_ref().map(|directory| directory.name.value.clone());
-    Ok((target, (NodeMount { volume, ..mount }, directory)))
+    let propagation =
+        inner.one("propagation").map(|field| choice(field, &Propagation::WORDS, out)).transpose()?;
+    let propagation = propagation.map(|choice| choice.value).unwrap_or_default();
+    Ok((target, (NodeMount { volume, propagation, ..mount }, directory)))
 }
 
 fn read_directory(
@@ -65,5 +69,9 @@ pub(super) fn print(mount: &NodeMount) -> String {
     let read_only = if mount.read_only { " read-only=#true" } else { "" };
     let volume =
         mount.volume.as_ref().map(|name| format!(" volume={}", quoted(name.as_str()))).unwrap_or_default();
-    format!("{} path={}{read_only}{volume}", quoted(&mount.source), quoted(&mount.path))
+    let propagation = match mount.propagation {
+        Propagation::Private => String::new(),
+        other => format!(" propagation={}", quoted(other.word())),
+    };
+    format!("{} path={}{read_only}{propagation}{volume}", quoted(&mount.source), quoted(&mount.path))
 }

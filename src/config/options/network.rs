@@ -104,3 +104,8 @@ pub(super) fn dns_option(text: Spanned<String>, out: &mut DiagnosticSink) -> Rea
         finding.because("it is one word of `options` in resolv.conf(5)").hint("for example \"timeout:2\""),
     ))
 }
+
+/// Every host must accept packets of 576 bytes (RFC 791 §3.1).
+pub(super) fn mtu(field: &Field<'_>, out: &mut DiagnosticSink) -> Read<u32> {
+    values::count(field, 576..=65_536, out)
+}

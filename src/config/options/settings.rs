@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
+use mill_model::Bytes;
 use mill_model::spec::{HOST_GATEWAY, ULIMITS, Ulimit};
 
 use crate::code::Code;
@@ -206,4 +207,12 @@ fn check_name(name: &Text, most: usize, out: &mut DiagnosticSink) -> Result<(), 
             .because(format!("it has at most {most} letters, digits, `.`, `-` and `_`"))
             .hint("for example \"db\""),
     ))
+}
+
+/// Reads `none` as 0.
+pub(super) fn log_size(field: &Field<'_>, out: &mut DiagnosticSink) -> Result<Bytes, ErrorGuaranteed> {
+    if values::text(field, out)?.value == "none" {
+        return Ok(Bytes(0));
+    }
+    Ok(values::size(field, 1, out)?.value)
 }

@@ -11,7 +11,7 @@ fn accept(text: &str) {
 fn companions(name: &str) -> &'static str {
     match name {
         "health" | "route" | "listen" => "port \"http\" 80\n",
-        "join" | "dns-round-robin" | "dns" | "dns-search" | "dns-options" => "network \"private\"\n",
+        "join" | "mtu" | "dns-round-robin" | "dns" | "dns-search" | "dns-options" => "network \"private\"\n",
         _ => "",
     }
 }

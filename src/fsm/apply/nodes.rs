@@ -33,6 +33,7 @@ impl Cluster {
         (self.level, self.id) = (level, cluster_id);
         self.ca_certificate = ca_certificate;
         self.networks = networks;
+        self.settings.container_ipv6 = level >= crate::level::CONTAINER_IPV6;
         self.first_token(admin_token_hash);
         let id = facts.id;
         let node = Node {

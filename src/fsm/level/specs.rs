@@ -3,14 +3,14 @@
 use std::collections::BTreeSet;
 
 use mill_model::route::{ANY_HOST, Route};
-use mill_model::spec::{MountAccess, NetworkOptions, OnFailure, Place, Probe, VolumeMount};
+use mill_model::spec::{MountAccess, NetworkOptions, OnFailure, Place, Probe, Propagation, VolumeMount};
 use mill_model::{ContainerSpec, ProjectSpec, ServiceSpec, TaskSpec};
 
 use super::{
     ACCESS_RULES, APPLICATIONS, BACKUP_SETS, CONTAINER_NETWORK, DISK_LIMITS, DOCKER_LIFECYCLE,
-    DOCKER_OPTIONS, FORWARD_AUTH, GRANTS, HEALTH_ANSWERS, MONITORED_UPDATES, MOUNT_ACCESS, NEW_PRIVILEGES,
-    PREVIEW_PRIORITY, PROXIES, REMOTE_VOLUMES, REPLICA_DATA, ROUTES, SERVICE_ADDRESSES, SHARED_VOLUMES,
-    SHM_SIZES, STANDBYS, TASK_INPUT, TRANSFERS, TRIALS, VOLUMES, highest,
+    DOCKER_OPTIONS, FORWARD_AUTH, GRANTS, HEALTH_ANSWERS, HOST_OPTIONS, MONITORED_UPDATES, MOUNT_ACCESS,
+    NEW_PRIVILEGES, PREVIEW_PRIORITY, PROXIES, REMOTE_VOLUMES, REPLICA_DATA, ROUTES, SERVICE_ADDRESSES,
+    SHARED_VOLUMES, SHM_SIZES, STANDBYS, TASK_INPUT, TRANSFERS, TRIALS, VOLUMES, highest,
 };
 use crate::wire::options::further;
 
@@ -25,6 +25,7 @@ pub(super) fn project_level(project: &ProjectSpec) -> u32 {
         ),
         (PREVIEW_PRIORITY, any_container(|spec| spec.options.preview)),
         (GRANTS, any_container(has_sized_anonymous_volume)),
+        (HOST_OPTIONS, any_container(has_host_options)),
         (REPLICA_DATA, any_container(ContainerSpec::has_anonymous_volumes)),
         (MOUNT_ACCESS, any_container(has_mount_access)),
         (CONTAINER_NETWORK, any_container(has_network_options)),
@@ -57,6 +58,7 @@ pub(super) fn task_level(task: &TaskSpec) -> u32 {
     highest([
         (PREVIEW_PRIORITY, task.container.options.preview),
         (GRANTS, has_sized_anonymous_volume(&task.container)),
+        (HOST_OPTIONS, has_host_options(&task.container)),
         (REPLICA_DATA, task.container.has_anonymous_volumes()),
         (MOUNT_ACCESS, has_mount_access(&task.container)),
         (CONTAINER_NETWORK, has_network_options(&task.container)),
@@ -71,6 +73,14 @@ pub(super) fn task_level(task: &TaskSpec) -> u32 {
         (DOCKER_OPTIONS, has_docker_options(&task.container)),
         (TASK_INPUT, task.container.options.stdin),
     ])
+}
+
+fn has_host_options(container: &ContainerSpec) -> bool {
+    let options = &container.options;
+    options.apparmor.is_some()
+        || options.log_size.is_some()
+        || options.network.mtu.is_some()
+        || options.mounts.iter().any(|mount| mount.propagation != Propagation::Private)
 }
 
 fn has_sized_anonymous_volume(container: &ContainerSpec) -> bool {

@@ -199,6 +199,8 @@ fn options() -> ContainerOptions {
         summary: None,
     };
     ContainerOptions {
+        apparmor: Some("own".to_owned()),
+        log_size: Some(Bytes(0)),
         network: mill_model::spec::NetworkOptions::default(),
         lifecycle: mill_model::spec::Lifecycle::Strict,
         max_restarts: None,

@@ -230,6 +230,7 @@ fn moves_a_replica(author: &mut Author) {
         node_timeout_seconds: Some(10),
         log_retention_seconds: Some(3600),
         log_bytes: Some(Bytes(1 << 30)),
+        container_ipv6: Some(true),
     };
     let id: AllocId = "store-2222".parse().unwrap();
     for command in [

@@ -31,6 +31,7 @@ impl Wire for NetworkOptions {
             dns_servers: self.dns_servers.iter().map(ToString::to_string).collect(),
             dns_search: self.dns_search.clone(),
             dns_options: self.dns_options.clone(),
+            mtu: self.mtu,
         }
     }
 }
@@ -57,5 +58,6 @@ pub(super) fn read(message: pb::NetworkOptions) -> Result<NetworkOptions, Malfor
         dns_servers: texts(&message.dns_servers, "DNS server")?,
         dns_search: message.dns_search,
         dns_options: message.dns_options,
+        mtu: message.mtu,
     })
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use mill_model::spec::{
     AnonymousVolume, ConfigFile, ContainerOptions, DeviceRequest, FileContent, FileEntry, Hook, Lifecycle,
-    MountAccess, NetworkOptions, NodeMount, Ulimit,
+    MountAccess, NetworkOptions, NodeMount, Propagation, Ulimit,
 };
 use mill_protos::v1 as pb;
 use mill_protos::v1::node_mount::Access;
@@ -29,14 +29,6 @@ pub(crate) fn further(options: &ContainerOptions) -> Option<pb::FurtherOptions> 
         image: image.map(|image| image.to_string()),
         entries: entries.into_iter().map(entry).collect(),
     };
-    let mount = |NodeMount { source, path, read_only, access, volume }| {
-        let access = match access {
-            MountAccess::Allowed => None,
-            MountAccess::Restricted => Some(Access::Restricted(pb::Empty {})),
-            MountAccess::Granted { resolved } => Some(Access::Granted(resolved)),
-        };
-        pb::NodeMount { source, path, read_only, access, volume: volume.map(|name| name.to_string()) }
-    };
     let device = |DeviceRequest { kind, count }| pb::DeviceRequest { kind, count };
     let anonymous = |AnonymousVolume { path, copy, size }| pb::AnonymousVolume {
         path,
@@ -59,13 +51,15 @@ pub(crate) fn further(options: &ContainerOptions) -> Option<pb::FurtherOptions> 
         keep_writes: options.keep_writes,
         anonymous_volumes: options.anonymous_volumes.iter().cloned().map(anonymous).collect(),
         files: options.files.iter().cloned().map(file).collect(),
-        mounts: options.mounts.iter().cloned().map(mount).collect(),
+        mounts: options.mounts.iter().cloned().map(mount_to_message).collect(),
         cdi_devices: options.cdi_devices.iter().cloned().map(device).collect(),
         network: (options.network != NetworkOptions::default()).then(|| options.network.wire()),
         docker_lifecycle: options.lifecycle == Lifecycle::Docker,
         max_restarts: options.max_restarts,
         generation: options.generation,
         preview: options.preview,
+        apparmor: options.apparmor.clone(),
+        log_bytes: options.log_size.map(|size| size.0),
         tmpfs: values(&options.tmpfs),
         host_pid: options.host_pid,
         host_ipc: options.host_ipc,
@@ -88,15 +82,6 @@ pub(super) fn with_further(message: pb::FurtherOptions) -> Result<ContainerOptio
     let file = |pb::ConfigFile { path, from, entries, image }| {
         let image = image.map(|image| text(&image, "image")).transpose()?;
         Ok(ConfigFile { path, from, entries: entries.into_iter().map(entry).collect(), image })
-    };
-    let mount = |pb::NodeMount { source, path, read_only, access, volume }| {
-        let access = match access {
-            None => MountAccess::Allowed,
-            Some(Access::Restricted(_)) => MountAccess::Restricted,
-            Some(Access::Granted(resolved)) => MountAccess::Granted { resolved },
-        };
-        let volume = volume.map(|name| text(&name, "volume")).transpose()?;
-        Ok(NodeMount { source, path, read_only, access, volume })
     };
     let anonymous = |pb::AnonymousVolume { path, copy, size_bytes }| AnonymousVolume {
         path,
@@ -127,6 +112,8 @@ pub(super) fn with_further(message: pb::FurtherOptions) -> Result<ContainerOptio
         max_restarts: message.max_restarts,
         generation: message.generation,
         preview: message.preview,
+        apparmor: message.apparmor,
+        log_size: message.log_bytes.map(mill_model::Bytes),
         tmpfs: values(message.tmpfs),
         host_pid: message.host_pid,
         host_ipc: message.host_ipc,
@@ -134,4 +121,36 @@ pub(super) fn with_further(message: pb::FurtherOptions) -> Result<ContainerOptio
         pre_stop: message.pre_stop.into_iter().map(hook).collect(),
         ..ContainerOptions::default()
     })
+}
+
+fn mount_to_message(mount: NodeMount) -> pb::NodeMount {
+    let NodeMount { source, path, read_only, access, volume, propagation } = mount;
+    let access = match access {
+        MountAccess::Allowed => None,
+        MountAccess::Restricted => Some(Access::Restricted(pb::Empty {})),
+        MountAccess::Granted { resolved } => Some(Access::Granted(resolved)),
+    };
+    let propagation = match propagation {
+        Propagation::Private => pb::Propagation::Unspecified,
+        Propagation::Slave => pb::Propagation::Slave,
+        Propagation::Shared => pb::Propagation::Shared,
+    };
+    let volume = volume.map(|name| name.to_string());
+    pb::NodeMount { source, path, read_only, access, volume, propagation: propagation.into() }
+}
+
+fn mount(message: pb::NodeMount) -> Result<NodeMount, Malformed> {
+    let pb::NodeMount { source, path, read_only, access, volume, propagation } = message;
+    let access = match access {
+        None => MountAccess::Allowed,
+        Some(Access::Restricted(_)) => MountAccess::Restricted,
+        Some(Access::Granted(resolved)) => MountAccess::Granted { resolved },
+    };
+    let propagation = match pb::Propagation::try_from(propagation).map_err(|_| "mount propagation")? {
+        pb::Propagation::Unspecified => Propagation::Private,
+        pb::Propagation::Slave => Propagation::Slave,
+        pb::Propagation::Shared => Propagation::Shared,
+    };
+    let volume = volume.map(|name| text(&name, "volume")).transpose()?;
+    Ok(NodeMount { source, path, read_only, access, volume, propagation })
 }

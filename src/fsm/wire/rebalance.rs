@@ -19,6 +19,7 @@ pub(super) fn settings_to_message(settings: &ClusterSettings) -> Option<pb::Clus
         container_network,
         log_retention_seconds,
         log_bytes,
+        container_ipv6,
     } = settings;
     let defaults = ClusterSettings::default();
     (*settings != defaults).then(|| pb::ClusterSettings {
@@ -26,6 +27,7 @@ pub(super) fn settings_to_message(settings: &ClusterSettings) -> Option<pb::Clus
         keeps_replicas: !rebalance,
         trusted_proxies: networks(trusted_proxies),
         isolate: *isolate,
+        container_ipv6: *container_ipv6,
         node_timeout_seconds: *node_timeout_seconds,
         container_network: container_network.map(|range| range.to_string()),
         log_retention_seconds: Some(*log_retention_seconds)
@@ -39,6 +41,7 @@ pub(super) fn settings(message: &pb::ClusterSettings) -> Result<ClusterSettings,
     Ok(ClusterSettings {
         log_retention_seconds: message.log_retention_seconds.unwrap_or(defaults.log_retention_seconds),
         log_bytes: message.log_bytes.map_or(defaults.log_bytes, Bytes),
+        container_ipv6: message.container_ipv6,
         placement: placement(message.placement()),
         rebalance: !message.keeps_replicas,
         trusted_proxies: texts(&message.trusted_proxies, "network")?,
@@ -90,6 +93,7 @@ impl Wire for SettingsChange {
             container_network: self.container_network.map(|range| range.to_string()),
             log_retention_seconds: self.log_retention_seconds,
             log_bytes: self.log_bytes.map(|bytes| bytes.0),
+            container_ipv6: self.container_ipv6,
         }
     }
 }
@@ -100,6 +104,7 @@ pub(super) fn settings_change(message: pb::ChangeSettings) -> Result<SettingsCha
     Ok(SettingsChange {
         log_retention_seconds: message.log_retention_seconds,
         log_bytes: message.log_bytes.map(Bytes),
+        container_ipv6: message.container_ipv6,
         placement,
         rebalance: message.rebalance,
         trusted_proxies,

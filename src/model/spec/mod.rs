@@ -24,8 +24,8 @@ pub use self::health::{HealthCheck, OnFailure, Probe};
 pub use self::lifecycle::Lifecycle;
 pub use self::network::{DEFAULT_NETWORK, NetworkMembership, NetworkMode, NetworkOptions, SIDECAR_PREFIX};
 pub use self::options::{
-    ContainerOptions, DeviceRequest, HOST_GATEWAY, Hook, MountAccess, NodeMount, PRIVATE_PATHS, ULIMITS,
-    Ulimit, paths_overlap,
+    ContainerOptions, DeviceRequest, HOST_GATEWAY, Hook, MountAccess, NodeMount, PRIVATE_PATHS, Propagation,
+    ULIMITS, Ulimit, paths_overlap,
 };
 pub use self::volumes::{AnonymousVolume, BackupPolicy, StandbyPolicy, VolumeKind, VolumeMount, VolumeUser};
 use crate::image::ImageRef;

@@ -36,6 +36,9 @@ pub struct NetworkOptions {
     /// Options of resolv.conf(5). Empty: the node's.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub dns_options: Vec<String>,
+    /// Upper limit for the MTU of its interface, which otherwise follows the node's.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub mtu: Option<u32>,
 }
 
 /// The network namespace of a container.

@@ -108,6 +108,19 @@ pub struct ContainerOptions {
     /// Commands that run in it before its stop signal, in this order.
     #[serde(default, skip_serializing_if = "super::is_default")]
     pub pre_stop: Vec<Hook>,
+    /// The name of its AppArmor profile, or `unconfined`. `None`: Mill's default.
+    #[serde(default, skip_serializing_if = "super::is_default")]
+    pub apparmor: Option<String>,
+    /// Size of the log of each of its output streams. With 0 a service's output is discarded. `None`: the cluster's setting.
+    #[serde(default, skip_serializing_if = "super::is_default")]
+    pub log_size: Option<Bytes>,
+}
+
+impl ContainerOptions {
+    /// Returns true if the container gets a capability that isn't among the defaults.
+    pub fn adds_capability(&self, name: &str) -> bool {
+        self.privileged || self.cap_add.iter().any(|added| added == name)
+    }
 }
 
 /// A command that runs in a container when it starts or stops.
@@ -178,6 +191,30 @@ pub struct NodeMount {
     /// The name under which the directory is backed up and restored, like a volume.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub volume: Option<VolumeName>,
+    #[serde(default, skip_serializing_if = "super::is_default")]
+    pub propagation: Propagation,
+}
+
+/// The directions in which later mounts below a bind mount become visible (mount_namespaces(7)).
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum Propagation {
+    #[default]
+    Private,
+    /// From the node to the container.
+    Slave,
+    /// In both directions.
+    Shared,
+}
+
+impl Propagation {
+    /// The names in a config, which are also the options of mount(8).
+    pub const WORDS: [(&str, Self); 3] =
+        [("rprivate", Self::Private), ("rslave", Self::Slave), ("rshared", Self::Shared)];
+
+    pub fn word(self) -> &'static str {
+        Self::WORDS.iter().find(|(_, value)| *value == self).map_or("", |(word, _)| word)
+    }
 }
 
 /// The permission by which a container has a bind mount.
@@ -213,6 +250,7 @@ impl NodeMount {
             read_only,
             access: MountAccess::Allowed,
             volume: None,
+            propagation: Propagation::Private,
         }
     }
 

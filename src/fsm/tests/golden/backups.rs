@@ -53,6 +53,7 @@ pub(super) fn restores_a_directory(author: &mut Author) {
 fn deploy(author: &mut Author, id: &VolumeId, place: Place) {
     let mut spec = ServiceSpec::new(name(0), "r.test/app:v1".parse().unwrap());
     spec.container.options.mounts = vec![NodeMount {
+        propagation: mill_model::spec::Propagation::Slave,
         volume: Some(id.name.clone()),
         ..NodeMount::new("/srv/uploads", "/uploads", false)
     }];

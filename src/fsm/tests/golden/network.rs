@@ -27,7 +27,10 @@ pub(super) fn assigns_addresses(author: &mut Author) {
         dns_servers: vec![[192, 0, 2, 53].into()],
         dns_search: vec!["example.com".to_owned()],
         dns_options: vec!["timeout:2".to_owned()],
+        mtu: Some(1300),
     };
+    task.container.options.apparmor = Some("unconfined".to_owned());
+    task.container.options.log_size = Some(Bytes(1 << 20));
     let id: AllocId = "probe-2222".parse().unwrap();
     let workload = Workload { project: "mail".parse().unwrap(), name: task.name.clone() };
     let version = Version { hash: task_hash(&task), restarts: 0 };
